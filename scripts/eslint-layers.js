@@ -53,7 +53,9 @@ const MAY_DESTROY = ['reclaim/',
   // A failed upload, by its writer.
   'store/objects.ts', 'catalogue/writer.ts',
   // Expired parts of the catalogue, and replaced tables of its index.
-  'catalogue/maintain.ts', 'catalogue/index/index_replicas.ts'];
+  'catalogue/maintain.ts', 'catalogue/index/index_replicas.ts',
+  // Superseded owner records.
+  'keeper/lease.ts'];
 const RANDOM_NAMES = new Set(['randomBytes', 'randomUUID', 'randomInt', 'randomFillSync']);
 
 /** Path of a linted file relative to the repository, with forward slashes. */

@@ -28,6 +28,8 @@ export const DEFAULT_TUNING = {
   pollMs: SECOND_MS,
   heartbeatMs: 10 * SECOND_MS,
   catalogueMs: 10 * MINUTE_MS,
+  /** How long the owner of an archive counts as alive after its last sign on the targets. */
+  leaseMs: 15 * MINUTE_MS,
   /** Retry of failed files, and recording of reads. */
   retryMs: HOUR_MS,
   rescanMs: 7 * DAY_MS,
@@ -49,6 +51,8 @@ export const POLLS = {
   /** Of the tasks that look whether their work is due. */
   keeper: 10,
   state: 30,
+  /** Between two reads of a copy that fails. */
+  reread: 60,
   /** After repeated errors. */
   backoffMax: 30,
   /** How long a stopping agent waits for its tasks. */

@@ -6,6 +6,7 @@
  *   cluster_key                                      ours: key ids, net/key/key_ring.ts
  *   opened_inodes                                    ours: for archive agents, fs/opened_inodes.ts
  *   unlinked_inodes                                  ours: likewise, fs/removals.ts
+ *   clone_id                                         ours: likewise, disk/clone_id.ts
  *   waiting_users                                    ours: likewise, fs/data_waiters.ts
  *   archive_agent                                    ours: agent reports, metrics/agent_file.ts
  *   hold debug/holds                                 ours: for --online, observe/hold_lines.ts
@@ -51,6 +52,7 @@ export interface ShownMount {
   readonly fsid: bigint;
   readonly rid: bigint;
   readonly formatVersion: number;
+  readonly cloneId: number;
   readonly dataMajMin: readonly [number, number];
   readonly options: Readonly<MountOptions>;
   readonly log: Log;
@@ -91,6 +93,7 @@ export function addMountFiles(tree: ControlTree, m: ShownMount): void {
   tree.add('data_device_maj_min', { read: () => `${major}:${minor}\n` });
   tree.add('format_version', { read: () => `${m.formatVersion}\n` });
   tree.add('fsid', { read: () => `${hex16(m.fsid)}\n` });
+  tree.add('clone_id', { read: () => `${m.cloneId}\n` });
   tree.add('rid', { read: () => `${hex16(m.rid)}\n` });
   tree.add('options', { read: () => `${shownOptions(m.options)}\n` });
   tree.add('log_level', {

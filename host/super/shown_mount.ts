@@ -2,6 +2,7 @@
  * Connects the control files to a running mount: reads and changes values in the mount, its core
  * and its quorum member's thread.
  */
+import { cloneIdOf } from '../disk/clone_id.js';
 import type { Clock } from '../env/clock.js';
 import type { MountOptions } from '../mount/options.js';
 import { changeOption } from '../mount/options.js';
@@ -76,6 +77,7 @@ export function shownMount(clock: Clock, client: MountClient, vol: Volume, log: 
   const lines = (all: readonly string[]): string => all.map((l) => `${l}\n`).join('');
   return {
     fsid: vol.metaSuper.hdr.fsid, rid: vol.rid, formatVersion: vol.metaSuper.fmtVers,
+    cloneId: cloneIdOf(vol.metaSuper),
     dataMajMin: vol.dataDevice.majMin, options: vol.options, log,
     get compactDelayMs() { return client.loops.compactDelayMs; },
     set compactDelayMs(ms) { client.loops.compactDelayMs = ms; },

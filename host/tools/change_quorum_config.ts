@@ -22,6 +22,7 @@ import { ScoutfsError } from '../observe/errors.js';
 import { viewOf } from '../util/bytes.js';
 import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
 import { checkUnmounted } from './in_use.js';
+import { cloneConfigVersion } from '../disk/clone_id.js';
 import { addrText, checkSlots, configuredSlots, slotArray } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
 import { checkIsMeta, readOfflineSuper, rewriteSuper } from '../disk/super.js';
@@ -53,7 +54,8 @@ export async function changeQuorumConfig(meta: Device, slots: readonly SlotConfi
   checkIsMeta(meta, sb);
   if (isCopy) checkAllNew(meta.path, sb, slots);
   else if (!isCrashed) await checkUnmounted(meta, sb);
-  const qconf = { version: sb.qconf.version + 1, slots: slotArray(slots) };
+  const version = isCopy ? cloneConfigVersion(sb, env.random) : sb.qconf.version + 1;
+  const qconf = { version, slots: slotArray(slots) };
   QuorumConfig.write(viewOf(block), QCONF_OFFSET, qconf);
   await rewriteSuper(exclusion.guard(meta), block);
   // Without the data device there is no lock, and a member that has just started has the old slots.

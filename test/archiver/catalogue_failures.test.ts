@@ -46,7 +46,7 @@ await t.test('a corrupt part does not make the keeper read the catalogue in a lo
   await s.once();
   await s.write('b');
   await s.once();
-  const parts = (): string[] => [...s.near.objects.keys()].filter((key) => key.startsWith('n/'));
+  const parts = (): string[] => [...s.near.objects.keys()].filter((key) => key.startsWith('n/0'));
   const [before, newest] = [parts().length, parts().at(-1) as string];
   const intact = structuredClone(s.near.objects.get(newest)?.bytes) as Uint8Array;
   s.near.corrupt(newest, 40);

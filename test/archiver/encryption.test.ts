@@ -93,7 +93,7 @@ t.test('without the identity', async (t) => {
   s.secrets.set('/id', C.identity);
   t.strictSame(await stage(s, ['a']), ['retry'], 'a reader waits');
   t.equal((await s.status()).targets[0]?.badCopies, 0, 'no copy is marked bad');
-  s.near.corrupt([...s.near.objects.keys()].find((key) => key.startsWith('n/')) as string, 4200);
+  s.near.corrupt([...s.near.objects.keys()].find((key) => key.startsWith('n/0')) as string, 4200);
   t.equal((await verify(s)).corrupt, 1, 'verify finds a corrupt part');
   s.secrets.set('/id', A.identity);
   t.strictSame(await stage(s, ['a']), ['done']);

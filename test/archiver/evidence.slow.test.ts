@@ -76,7 +76,7 @@ void t.test('a target that has lost its catalogue gets it again before a release
   await s.write('a');
   await s.once();
   await s.clock.advance(2 * HOUR_MS);
-  for (const key of [...s.far.objects.keys()]) if (key.startsWith('n/')) s.far.objects.delete(key);
+  for (const key of [...s.far.objects.keys()]) if (key.startsWith('n/0')) s.far.objects.delete(key);
   s.far.capacityBytes = 0;
   t.match(await s.once(), { length: 1, 0: /the catalogue on far/ });
   t.strictSame(s.offline('a'), []);
@@ -89,7 +89,7 @@ void t.test('a part that is lost on all targets is replaced in the same run', as
   const s = await Scene.start(ONE + AT_ONCE);
   await s.write('a');
   await s.once();
-  const parts = (): string[] => [...s.near.objects.keys()].filter((key) => key.startsWith('n/'));
+  const parts = (): string[] => [...s.near.objects.keys()].filter((key) => key.startsWith('n/0'));
   await s.once();
   for (const key of parts()) s.near.objects.delete(key);
   t.strictSame(await s.once(), []);
@@ -144,7 +144,7 @@ void t.test('a version that was replaced by rename stays until its successor is 
     const s = await Scene.start(`${ONE}after: 12h\n${KEEP}`);
     await s.mount.write('doc', bytesOf('first'));
     await runDaily(s, 1);
-    const [oldest] = [...s.near.objects.keys()].filter((key) => key.startsWith('n/'));
+    const [oldest] = [...s.near.objects.keys()].filter((key) => key.startsWith('n/0'));
     for (let day = 0; day < 20; day++) {
       await s.clock.advance(DAY_MS);
       await s.mount.write('doc.new', bytesOf(`day ${day}`));
@@ -153,7 +153,7 @@ void t.test('a version that was replaced by rename stays until its successor is 
     }
     t.strictSame([has(s, s.near, 'first'), s.near.objects.has(oldest ?? '')], [true, true],
       'its container and its catalogue part are kept');
-    t.ok([...s.near.objects.keys()].filter((key) => key.startsWith('n/')).length < 12);
+    t.ok([...s.near.objects.keys()].filter((key) => key.startsWith('n/0')).length < 12);
     await runDaily(s, 12);
     t.strictSame([has(s, s.near, 'first'), s.near.objects.has(oldest ?? '')], [false, false]);
     t.ok(has(s, s.near, 'day 19'));

@@ -72,7 +72,7 @@ void t.test('maintenance with nothing to do lists no old parts', async (t) => {
 void t.test('maintenance still fills and deletes old parts', async (t) => {
   const s = await aged(15, `${TWO}${ON_DEMAND}keep: forever\n`);
   const partsOf = ({ objects }: MemoryTarget): string[] =>
-    [...objects.keys()].filter((key) => key.startsWith('n/')).sort();
+    [...objects.keys()].filter((key) => key.startsWith('n/0')).sort();
   const lose = (...indexes: number[]): void => {
     const keys = partsOf(s.far);
     for (const i of indexes) s.far.objects.delete(keys.at(i) ?? '');
@@ -111,7 +111,7 @@ void t.test('maintenance still fills and deletes old parts', async (t) => {
 
 void t.test('a foreign part is noticed in an old archive', async (t) => {
   const s = await aged(15, `${ONE}${ON_DEMAND}keep: forever\n`);
-  const [key = '', object] = [...s.near.objects].filter(([each]) => each.startsWith('n/')).at(-1) ?? [];
+  const [key = '', object] = [...s.near.objects].filter(([each]) => each.startsWith('n/0')).at(-1) ?? [];
   if (object !== undefined) s.near.objects.set(key.replace(/\d{12}/, '000000005000'), object);
   await t.rejects(s.with((ctx) => ctx.checkOwner()), /another volume wrote catalogue part 5000/);
 });

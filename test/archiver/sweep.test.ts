@@ -81,7 +81,7 @@ void t.test('the last copy stays if its target falls behind during the first del
   for (const [target, other] of [[s.near, s.far], [s.far, s.near]] as const) {
     target.onStep = async ({ op, phase }) => {
       if (op !== 'delete' || phase !== 'begin') return;
-      other.objects.delete([...other.objects.keys()].filter((k) => k.startsWith('n/')).sort().at(-1) ?? '');
+      other.objects.delete([...other.objects.keys()].filter((k) => k.startsWith('n/0')).sort().at(-1) ?? '');
       await s.clock.sleep(8 * SECOND_MS);
     };
   }
@@ -139,7 +139,7 @@ void t.test('a dry run changes nothing, and names what the sweep then does', asy
 
 void t.test('a target whose own catalogue is behind keeps its copy', async (t) => {
   const s = await expired(TWO, 1);
-  const parts = [...s.far.objects.keys()].filter((key) => key.startsWith('n/')).sort();
+  const parts = [...s.far.objects.keys()].filter((key) => key.startsWith('n/0')).sort();
   s.far.objects.delete(parts.at(-1) ?? '');
   const { lines, failures } = await swept(s);
   t.strictSame([s.containers(s.near).length, s.containers(s.far).length, failures], [0, 1, 1]);

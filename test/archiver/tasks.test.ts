@@ -6,7 +6,7 @@ import type { TaskTimes } from '../../host/archiver/store/heartbeat.js';
 import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import { TASK_NAMES } from '../../host/observe/archive/tasks.js';
-import { TargetError } from '../../host/archiver/targets/target.js';
+import { TargetError, UnavailableError } from '../../host/archiver/targets/target.js';
 import { ONE, ON_DEMAND, Scene } from './scene.js';
 
 const KEEP = `${ON_DEMAND}keep: 8h\n`;
@@ -86,7 +86,7 @@ void t.test('a task that the policy has dropped is not overdue', async (t) => {
   await s.write('a');
   await s.once();
   s.near.onStep = ({ op, key }) => {
-    if (op === 'get' && key.startsWith('c/')) throw new TargetError('refused', 'near', 'no');
+    if (op === 'get' && key.startsWith('c/')) throw new UnavailableError('near', 'no cartridge');
   };
   startAgent(s);
   await s.clock.advance(3 * HOUR_MS);

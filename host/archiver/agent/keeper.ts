@@ -9,16 +9,19 @@ import type { MaintainOptions } from '../catalogue/catalogue.js';
 import { updateIndex } from '../catalogue/index/indexer.js';
 import { StateFiles } from '../catalogue/state.js';
 import { Places } from '../copy/places.js';
+import { Audit } from '../keeper/audit.js';
 import { Merger } from '../keeper/merge.js';
+import type { PooledTarget } from '../pool/target_pool.js';
 import { sweep } from '../reclaim/sweep.js';
 import { catalogueNeeds } from '../reclaim/witness.js';
+import { auditRequestName } from '../state/audit_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { unknownObjects } from '../store/verify.js';
-import { failureOf } from '../targets/target.js';
+import { keepInForce } from '../store/keep.js';
 import { DAY_MS } from '../tuning.js';
 
-const UNKNOWN_LOGGED_MAX = 10;
+/** The pause after an audit is this multiple of its duration, for a target that keeps failing. */
+const AUDIT_PAUSE_FACTOR = 20;
 
 export class Keeper {
   /** The latest of a sweep. */
@@ -28,6 +31,7 @@ export class Keeper {
   private wroteMs = -Infinity;
   private checkedLedgersMs = -Infinity;
   private witnessFailedMs = -Infinity;
+  private nextAuditMs = -Infinity;
 
   constructor(private readonly ctx: Context) {}
 
@@ -68,9 +72,7 @@ export class Keeper {
   /** Space that has become free goes to the catalogue first. */
   private async catchUpFullTargets(): Promise<void> {
     if ((await this.ctx.catalogue.fullTargets()).length === 0) return;
-    await this.writeCatalogue(0).catch((e: unknown) => {
-      if (asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
-    });
+    await this.writeCatalogueIfAccepted();
     await this.fillCatalogue();
   }
 
@@ -87,7 +89,8 @@ export class Keeper {
     };
     // The caller repeats a failed step within seconds, and each attempt reads the whole catalogue.
     const mayDelete = ctx.clock.monotonicMs() - this.witnessFailedMs >= ctx.tuning.retryMs;
-    await this.maintain({ keepMs: ctx.policy.keepMs, verify, ...mayDelete && { neededParts } });
+    const { keepMs } = await keepInForce(ctx);
+    await this.maintain({ keepMs, verify, ...mayDelete && { neededParts } });
   }
 
   /** Only fills lagging targets. */
@@ -148,29 +151,53 @@ export class Keeper {
     });
   }
 
-  /** Weekly: verifies the catalogue and reports unknown objects. @returns whether it was due */
-  async auditIfDue(): Promise<boolean> {
-    const { ctx } = this;
-    if (!await this.isDue('audit', ctx.tuning.rescanMs)) return false;
-    await this.maintainCatalogue(true);
-    await using places = await Places.open(ctx);
-    await places?.prune();
-    const unknown: Record<string, number> = {};
-    for (const target of ctx.targets.all) {
-      let count = 0;
-      try {
-        for await (const { key } of unknownObjects(ctx, target)) {
-          if (++count > UNKNOWN_LOGGED_MAX) continue;
-          ctx.log.warn(`target ${target.name}: ${JSON.stringify(key)} is unknown to this volume`);
-        }
-        unknown[target.name] = count;
-      } catch (e) {
-        if (failureOf(e) === null) throw e;
-        ctx.log.warn(`cannot list the containers: ${asScoutfsError(e).message}`);
+  /**
+   * Weekly and after a change of the policy, verifies the catalogue and audits all targets. In
+   * between, audits those for which that was requested.
+   * @returns null if nothing was due
+   */
+  async auditIfDue(): Promise<Audit | null> {
+    const { ctx, ctx: { clock, state } } = this;
+    const startMs = clock.monotonicMs();
+    if (startMs < this.nextAuditMs) return null;
+    const isWeekly = await this.isDue('audit', ctx.tuning.rescanMs);
+    const targets = isWeekly ? ctx.targets.all : await this.requestedAudits();
+    if (!isWeekly && targets.length === 0) return null;
+    await ctx.checkOwner();
+    const audit = new Audit(ctx);
+    try {
+      // First, because reading the catalogue takes much longer than a listing.
+      await audit.compare(targets);
+      if (isWeekly) {
+        await this.maintainCatalogue(true);
+        await audit.placeHistory(() => this.writeCatalogueIfAccepted());
+        await using places = await Places.open(ctx);
+        await places?.prune();
       }
+    } finally {
+      this.nextAuditMs = clock.monotonicMs() +
+        Math.min(ctx.tuning.retryMs, AUDIT_PAUSE_FACTOR * (clock.monotonicMs() - startMs));
     }
-    await ctx.state.set('audit', { at: ctx.now(), policy: ctx.policyId, unknown });
-    return true;
+    const last = isWeekly ? null : await state.get('audit');
+    await state.set('audit', { at: ctx.now(), policy: ctx.policyId, ...last,
+      unknown: { ...fieldsOf(last?.['unknown'] ?? {}, 'arc.audit'), ...audit.unknown } });
+    return audit;
+  }
+
+  private async requestedAudits(): Promise<PooledTarget[]> {
+    const { state, targets } = this.ctx;
+    const requested: PooledTarget[] = [];
+    for (const target of targets.all) {
+      if (await state.get(auditRequestName(target.name)) === null) continue;
+      if (await target.isReachable('read')) requested.push(target);
+    }
+    return requested;
+  }
+
+  private async writeCatalogueIfAccepted(): Promise<void> {
+    await this.writeCatalogue(0).catch((e: unknown) => {
+      if (asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
+    });
   }
 
   private async maintain(options: MaintainOptions): Promise<void> {

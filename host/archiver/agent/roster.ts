@@ -10,6 +10,7 @@
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { hex16 } from '../../util/text.js';
+import { AGENT_VERSION } from '../policy/agent_version.js';
 import { ALL_SHARES } from '../state/cursor.js';
 import type { State } from '../state/state.js';
 import type { Context } from '../store/context.js';
@@ -26,6 +27,8 @@ export class Roster {
   shares: readonly number[] = ALL_SHARES;
   verifyShares: readonly number[] = ALL_SHARES;
   isKeeper = true;
+  /** The first of the agents that know leases; the keeper may be of an earlier release. */
+  holdsLease = true;
   liveAgents = 1;
   /** the most that any agent's staging is waiting for */
   wantedBytes = 0;
@@ -45,7 +48,7 @@ export class Roster {
     return {
       id: this.id, ...ctx.effects.process, started: this.started, at, beat: ++this.beats,
       keeper: this.isKeeper, shares: this.shares.length, verifies: true, ...activity, counters,
-      stageLatency,
+      stageLatency, version: AGENT_VERSION,
       targetErrors: Object.fromEntries(ctx.targets.all.map((t) => [t.name, t.errors])),
       problems: ctx.targets.reports(), errors: Object.fromEntries(errors),
       tasks: tasks.ages(ctx.clock.monotonicMs()).map((task) => ({
@@ -83,6 +86,7 @@ export class Roster {
     this.shares = this.sharesAmong(live);
     this.verifyShares = this.sharesAmong(live.filter((other) => other.verifies));
     this.isKeeper = live.every((other) => other.id > this.id);
+    this.holdsLease = live.every((other) => other.id > this.id || other.version === undefined);
     this.wantedBytes = Math.max(0, ...live.map((other) => other.wantedBytes));
     await ctx.state.agentsFile.setXattr(AGENT + this.id, encodeJson(this.describe(ctx, activity)));
   }

@@ -7,6 +7,7 @@
  */
 import type { TaskName } from '../../observe/archive/tasks.js';
 import { inBatches } from '../../util/async.js';
+import { recordOwner } from '../keeper/lease.js';
 import { verifyOnlineOf } from '../policy/policy.js';
 import { updateExceededRules } from '../quota/exceeded.js';
 import { BUSY } from '../state/record.js';
@@ -85,7 +86,9 @@ async function heartbeat(w: Workers): Promise<Outcome> {
 async function checkState(ctx: Context): Promise<void> {
   if (await ctx.state.isIntact()) return;
   await using state = await State.create(ctx.volume);
-  if (await state.get('id') === null) await state.initialize(ctx.archive, ctx.policyText);
+  if (await state.get('id') === null) {
+    await state.initialize(ctx.archive, ctx.policyText, ctx.keepHold);
+  }
   ctx.log.warn("the manager's state in the volume was removed; restored it");
   ctx.stop.stop();
 }
@@ -108,6 +111,14 @@ async function retryLeased(w: Workers): Promise<Outcome> {
   const { freed, left } = await retryBusy(ctx, w.roster.shares);
   w.leasedFiles = left;
   return { hasMoved: freed > 0 };
+}
+
+async function renewLease({ ctx, isOnce, roster }: Workers): Promise<Outcome> {
+  if (!roster.holdsLease) return {};
+  const why = await recordOwner(ctx, isOnce ? 'leave' : roster.liveAgents > 1 ? 'shared' : 'sole');
+  // A failing target has its own report.
+  return why === null ? { delayMs: ctx.tuning.leaseMs / 3 }
+    : { undone: !isOnce && why, delayMs: ctx.tuning.leaseMs / 15 };
 }
 
 /** An agent also writes the catalogue parts that its releases wait for. */
@@ -231,9 +242,16 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
       const count = await keeper.sweepIfDue();
       return failed(count, `containers could not be removed (${keeper.sweepFailure})`);
     } },
-  // Verifies the catalogue, and lists unknown objects.
+  // Compares ledgers and listings, and verifies the catalogue.
   audit: { scope: 'keeper', needs: 'targets', limitMs: 7 * DAY_MS, intervalMs: polls(POLLS.keeper),
-    step: async ({ keeper }) => ({ isNotDue: !await keeper.auditIfDue() }) },
+    async step({ keeper }) {
+      const audit = await keeper.auditIfDue();
+      return { hasMoved: audit?.hasMarked === true,
+        ...failed(audit?.lost ?? null, 'containers are missing on all their targets') };
+    } },
+  // Names this volume as the owner on the targets, and renews its lease.
+  lease: { scope: 'agent', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
+    step: renewLease },
 };
 
 export function isInPolicy({ needs }: Task, { policy }: Context): boolean {

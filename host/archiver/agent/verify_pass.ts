@@ -11,7 +11,7 @@ import { countOf, isOlder, listOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { ALL_SHARES, SHARES } from '../state/cursor.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isGood, isUnused, readLedger } from '../state/ledger.js';
+import { isRetained, readLedger } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
@@ -25,9 +25,9 @@ async function readTimes(ctx: Context): Promise<number[]> {
 }
 
 function dueCopies(ctx: Context, ledger: Ledger | null): Copy[] {
-  return ledger === null || isUnused(ledger) ? [] : ledger.copies.filter((copy) => {
+  return ledger === null || !isRetained(ledger) ? [] : ledger.copies.filter((copy) => {
     const verifyMs = ctx.targets.find(copy.target)?.spec.verifyMs ?? null;
-    return isGood(copy) && verifyMs !== null && isOlder(copy.verified, ctx.now(), verifyMs);
+    return copy.bad === null && verifyMs !== null && isOlder(copy.verified, ctx.now(), verifyMs);
   });
 }
 

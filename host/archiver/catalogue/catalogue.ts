@@ -4,6 +4,7 @@
  *
  *   writing   writer.ts, collector.ts, describe.ts, children.ts, state.ts, maintain.ts,
  *             coverage.ts, writer_queue.ts
+ *   owner     ownership.ts, owner_record.ts, succession.ts
  *   format    part.ts, line.ts
  *   reading   part_store.ts, chain.ts, snapshot.ts, sorter.ts, sparse_index.ts, earlier.ts,
  *             needs.ts, adopt.ts
@@ -12,12 +13,13 @@
  * Invariants
  *   - if a survey's `seq` for a target has reached a file that has not failed, that target has the
  *     file's current state, a path to it and the ledgers of its containers
- *   - nothing is deleted, and no part written, while the newest parts are not this volume's
+ *   - nothing is deleted, and no part written, unless this volume owns the archive
  *   - all state is in the volume, so any number of agents may call any method at any time
  */
 import { isOlder, nowMs } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Elapsed } from '../state/elapsed.js';
+import type { Tenure } from '../state/tenure.js';
 import type { Target } from '../targets/target.js';
 import { takeOver } from './adopt.js';
 import type { TargetCoverage } from './coverage.js';
@@ -29,7 +31,10 @@ import type { Maintained, MaintainOptions } from './maintain.js';
 import { maintain } from './maintain.js';
 import type { Needs, NeedsOptions } from './needs.js';
 import { needsOf } from './needs.js';
+import type { OwnerDeps } from './ownership.js';
+import { OWNERSHIP_PARTS, judgeOwnership } from './ownership.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
+import type { ListedPart } from './part_store.js';
 import { PartStore } from './part_store.js';
 import type { CatalogueState, PartEntry } from './state.js';
 import { StateFiles } from './state.js';
@@ -40,8 +45,6 @@ export type { CatalogueDeps, Maintained, MaintainOptions };
 
 /** The `code` of the error for a volume that must not write to its targets. */
 const NOT_OWNER = 'ARCHIVE_NOT_OWNER';
-/** How many of the newest parts the ownership check examines. */
-const OWNERSHIP_PARTS = 8;
 const INCOMPLETE_SHOWN_MAX = 1000;
 /** How long the loss of a part before the current base can go unnoticed. */
 const WHOLE_PASS_MS = 24 * 3600_000;
@@ -67,6 +70,8 @@ export interface Ownership {
   owned: boolean;
   /** Why not, with the way out; empty if owned. */
   reason: string;
+  /** It is the owner, and deletes nothing that it has inherited until a takeover. */
+  interim: boolean;
 }
 
 export interface CatalogueStatus {
@@ -90,6 +95,7 @@ interface Listing {
   store: PartStore;
   /** False if older parts were left out. */
   isWhole: boolean;
+  tenure: Tenure;
 }
 
 export class Catalogue {
@@ -98,7 +104,7 @@ export class Catalogue {
   /** The last pass of `maintain` over all parts that has left them on every target. */
   private wholePass: { base: number; timeMs: number } | null = null;
 
-  constructor(private readonly d: CatalogueDeps) {}
+  constructor(private readonly d: CatalogueDeps & OwnerDeps) {}
 
   /**
    * Writes a part with the committed changes, if there are any. With `drain` it continues until
@@ -172,6 +178,7 @@ export class Catalogue {
     for (let n = state.floor; store.unreachable.length > 0 && n < state.next; n++) {
       const entry = await this.entries.get(files, state, n);
       if (entry?.confirmed !== true || store.find(entry.ids[0] ?? '') !== undefined) continue;
+      if ((await files.part(n))?.expired === true) continue;
       throw errnoError('EAGAIN', `nothing is deleted while catalogue part ${n} cannot be read: `
         + store.unreachable.join('; '));
     }
@@ -197,25 +204,38 @@ export class Catalogue {
     return PartStore.list(this.d.targets, this.d.archiveId);
   }
 
+  /** The listed parts that have not expired. A target that refuses deletions also has others. */
+  async retainedParts(): Promise<{ store: PartStore; parts: ListedPart[] }> {
+    const store = await this.list();
+    await using files = await StateFiles.open(this.d.volume);
+    const [{ floor }, parts] = [await files.read(), [] as ListedPart[]];
+    for (const part of store.parts) {
+      const entry = await files.part(part.number);
+      if (entry === null ? part.number >= floor : entry.expired !== true) parts.push(part);
+    }
+    return { store, parts };
+  }
+
   /** Whether this volume may write to the targets and delete from them. Lists each target once. */
   async ownership(): Promise<Ownership> {
     const store = await this.list();
     await using files = await StateFiles.open(this.d.volume);
-    const { owned, reason } = await judge(files, store);
-    return { owned, reason };
+    const { refusal, tenure } = await judgeOwnership(this.d, files, store);
+    const owned = refusal === null;
+    return { owned, reason: refusal ?? '', interim: owned && tenure.inheritedMs > 0 };
   }
 
   /** Whether the next use would drop the catalogue's state and start a new base. */
   async hasLostState(): Promise<boolean> {
     const store = await this.list();
     await using files = await StateFiles.open(this.d.volume);
-    return (await judge(files, store)).hasLostState;
+    return (await judgeOwnership(this.d, files, store)).hasLostState;
   }
 
-  /** @throws NOT_OWNER */
-  async checkOwner(): Promise<void> {
+  /** @returns a listing with the newest parts and the owner records @throws NOT_OWNER */
+  async checkOwner(): Promise<Pick<Listing, 'store' | 'tenure'>> {
     await using files = await StateFiles.open(this.d.volume);
-    await this.listAsOwner(files, ({ next }) => next);
+    return await this.listAsOwner(files, ({ next }) => next);
   }
 
   /**
@@ -240,11 +260,12 @@ export class Catalogue {
     return this.d.queue?.run(work) ?? work();
   }
 
-  private async maintainListed(files: StateFiles, { state, store, isWhole }: Listing,
-    o: MaintainOptions): Promise<Maintained> {
+  private async maintainListed(files: StateFiles, listing: Listing, o: MaintainOptions):
+  Promise<Maintained> {
+    const { state, store, isWhole } = listing;
     const timeMs = nowMs(this.d.clock);
     if (isWhole) this.wholePass = null;
-    const floor = isWhole ? await this.floorOf(files, state, o) : state.floor;
+    const floor = isWhole ? await this.floorOf(files, listing, o) : state.floor;
     const result = await maintain(this.d, files, state, store, {
       floor, pinned: this.pinned,
       entryOf: (number) => this.entries.get(files, state, number),
@@ -272,9 +293,10 @@ export class Catalogue {
   }
 
   /** The lowest part number that `keep` protects. */
-  private async floorOf(files: StateFiles, state: CatalogueState, { keepMs }: MaintainOptions):
+  private async floorOf(files: StateFiles, { state, tenure }: Listing, { keepMs }: MaintainOptions):
   Promise<number> {
-    const expired = keepMs === null ? undefined : await this.coversAt(files, state, keepMs);
+    if (keepMs === null || tenure.inheritedMs > 0) return state.floor;
+    const expired = await this.coversAt(files, state, keepMs);
     return Math.max(state.floor, expired?.base ?? 0);
   }
 
@@ -291,7 +313,7 @@ export class Catalogue {
     const complete = await this.targetsWithParts(files, listing, firstOf(state));
     const isIdle = complete.length === store.reachable.length &&
       await this.hasChainEverywhere(files, listing) &&
-      await this.floorOf(files, state, o) === state.floor;
+      await this.floorOf(files, listing, o) === state.floor;
     return isIdle ? listing : this.listAsOwner(files);
   }
 
@@ -344,41 +366,15 @@ export class Catalogue {
     const isWhole = first <= state.floor;
     const store = await PartStore.list(this.d.targets, this.d.archiveId, isWhole ? 0 : first);
     if (!isWhole && store.parts.length < OWNERSHIP_PARTS) return this.listAsOwner(files);
-    const { owned, reason, hasLostState } = await judge(files, store);
-    if (!owned) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: reason });
+    const { refusal, tenure, hasLostState } = await judgeOwnership(this.d, files, store);
+    if (refusal !== null) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: refusal });
     if (!hasLostState) {
       await confirmHead(this.d, files, state);
-      return { state, store, isWhole };
+      return { state, store, isWhole, tenure };
     }
     if (!isWhole) return this.listAsOwner(files);
     this.d.log.warn('catalogue: its state in the volume was lost; starting a new base');
     await takeOver(this.d, store);
-    return { state: await files.read(), store, isWhole };
+    return { state: await files.read(), store, isWhole, tenure };
   }
-}
-
-type Judgement = Ownership & { hasLostState: boolean };
-
-/** A part is entered in the volume before it is written, so `store` must be listed first. */
-async function judge(files: StateFiles, store: PartStore): Promise<Judgement> {
-  const not = (reason: string): Judgement => ({ owned: false, reason, hasLostState: false });
-  const entered = await files.lastEntered();
-  const lastOwn = entered === null ? 0 : numberOfId(entered);
-  const { rebuilding, next } = await files.read();
-  if (rebuilding !== null) {
-    return not("a rebuild of this volume has not finished: run 'scoutfs archive rebuild' again");
-  }
-  let hasLostState = next <= Math.max(lastOwn, store.parts.at(-1)?.number ?? 0);
-  for (const part of store.parts.slice(-OWNERSHIP_PARTS).reverse()) {
-    const entry = await files.part(part.number);
-    // Expired parts lose their entries, possibly after the listing.
-    if (entry?.ids.includes(part.id) === true || part.number < (await files.read()).floor) continue;
-    // This volume has used every number up to its newest part, so only the entry is lost.
-    hasLostState = entry === null && (part.number < lastOwn || part.id === entered);
-    if (hasLostState) continue;
-    return not(`another volume wrote catalogue part ${part.number} to target ${
-      part.replicas[0]?.target.name ?? ''}, so this one is a clone or an older dump, or has lost `
-      + "its state; if no other volume uses the archive, run 'scoutfs archive adopt'");
-  }
-  return { owned: true, reason: '', hasLostState };
 }

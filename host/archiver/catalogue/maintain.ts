@@ -5,22 +5,30 @@
  *   - only parts that the volume wrote or adopted are copied or deleted
  *   - a part is deleted only if a later base has been complete for `keep`, is on the same target,
  *     and no live file has its last archived version in that part
+ *   - a target that keeps an expired part holds up no other, and the part is not copied again
  *   - a copy is written under a new key, because an earlier attempt may have used any other
  *   - if a part of the current chain is lost on all targets, the chain is dropped: releases stop
  *     until a new base is complete
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { requestAudit } from '../state/audit_requests.js';
+import { readMarker } from '../targets/marker.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import type { TargetCoverage } from './coverage.js';
 import { isOnTarget } from './coverage.js';
 import { PART_PREFIX, Part, parsePartKey, partKey } from './part.js';
-import type { ListedPart, PartStore } from './part_store.js';
+import type { ListedPart, PartStore, ReadFailure, Replica } from './part_store.js';
 import { checkWithoutKey, readReplica } from './part_store.js';
 import type { CatalogueState, PartEntry, StateFiles } from './state.js';
 import { NO_CHAIN } from './state.js';
 import type { CatalogueDeps } from './writer.js';
 import { putPart } from './writer.js';
+
+/** A part that fails this many reads while its target answers is replaced like a corrupt one. */
+const READ_ATTEMPTS = 3;
+/** After this many failed deletions in a row, a target is asked for no more in this pass. */
+const REFUSALS_MAX = 4;
 
 export interface MaintainOptions {
   /** Null keeps all parts. */
@@ -61,6 +69,7 @@ class Maintenance {
     { filled: 0, corrupt: 0, pruned: 0, lost: [], unknown: [], errors: [] };
   /** Targets that have failed in this pass and are left alone until the next. */
   private readonly failing = new Set<Target>();
+  private readonly refusals = new Map<Target, number>();
 
   constructor(private readonly d: CatalogueDeps, private readonly files: StateFiles,
     private readonly state: CatalogueState, private readonly store: PartStore,
@@ -76,11 +85,13 @@ class Maintenance {
     for (const part of kept) {
       const entry = await this.tools.entryOf(part.number);
       if (!verify && store.reachable.every(({ name }) => isOnTarget(part, entry, name))) continue;
+      if ((await files.part(part.number))?.expired === true) continue;
       if (await files.knows(part)) await this.fill(part, entry, verify);
       else if (part.number >= floor) result.unknown.push(part.id);
     }
     const isChainIntact = await this.findLost();
     if (!isChainIntact) {
+      for (const { name } of store.reachable) await requestAudit(this.d.volume, name);
       this.d.log.warn('catalogue: a needed part is lost on all targets; starting a new base');
       await files.update((now) => now.base === state.base ? NO_CHAIN : {});
     }
@@ -102,8 +113,8 @@ class Maintenance {
     const unverified: typeof corrupt = [];
     for (const replica of part.replicas) {
       const isTrusted = !verify && replica.size === (entry?.size ?? replica.size);
-      const read: Awaited<ReturnType<typeof readReplica>> = good !== null && isTrusted ? good
-        : await readReplica(replica, d.archiveId, part.id);
+      const read: Part | ReadFailure =
+        good !== null && isTrusted ? good : await this.read(replica, part.id, verify);
       if (read instanceof Part) good = read;
       const needsKey = !(read instanceof Part) && read.needsKey === true;
       const failure = read instanceof Part ? null
@@ -141,7 +152,19 @@ class Maintenance {
         continue;
       }
       result.filled++;
+      await requestAudit(d.volume, target.name);
       part.replicas.push({ target, key, size: good.bytes.length });
+    }
+  }
+
+  private async read(replica: Replica, id: string, verify: boolean): Promise<Part | ReadFailure> {
+    for (let attempt = 1; ; attempt++) {
+      const read = await readReplica(replica, this.d.archiveId, id);
+      if (!verify || read instanceof Part || read.corrupt || read.needsKey === true ||
+        read.isLate === true || await readMarker(replica.target).catch(() => null) === null) {
+        return read;
+      }
+      if (attempt === READ_ATTEMPTS) return { ...read, corrupt: true };
     }
   }
 
@@ -168,6 +191,8 @@ class Maintenance {
   Promise<void> {
     const { files, store, state, tools: { pinned } } = this;
     const expired: ListedPart[] = [];
+    /** The numbers of the parts that some target still has. */
+    const left = new Set<number>();
     for (const part of store.parts.filter(({ number }) => number < floor)) {
       if (await files.knows(part)) expired.push(part);
     }
@@ -177,15 +202,9 @@ class Maintenance {
       pinned.clear();
       for (const number of needed) pinned.add(number);
       for (const part of expired.filter(({ number }) => !pinned.has(number))) {
-        for (const { target, key, size } of part.replicas) {
-          await this.attempt(target, async () => {
-            await target.delete(key);
-            this.d.logDeletion?.(`target ${target.name}: deleted ${key} (${size} bytes): a later `
-              + "base of the catalogue has been complete for 'keep'");
-          });
-        }
-        this.result.pruned++;
-        if (part.number < state.floor && this.isEverywhere) await files.removePart(part.number);
+        if (!await this.delete(part)) left.add(part.number);
+        if (part.number >= state.floor || left.has(part.number)) continue;
+        if (this.isEverywhere) await files.removePart(part.number);
       }
     }
     for (const target of store.reachable) {
@@ -201,8 +220,36 @@ class Maintenance {
     if (!this.isEverywhere) return;
     await files.update((now) => ({ floor: Math.max(now.floor, floor) }));
     for (let number = state.floor; number < floor; number++) {
-      if (!pinned.has(number)) await files.removePart(number);
+      if (!pinned.has(number) && !left.has(number)) await files.removePart(number);
     }
+  }
+
+  /** @returns whether no listed object of the part is left */
+  private async delete({ number, replicas }: ListedPart): Promise<boolean> {
+    const { files, refusals, result } = this;
+    const entry = await files.part(number);
+    if (entry !== null && entry.expired !== true) {
+      await files.setPart(number, { ...entry, expired: true });
+    }
+    let deleted = 0;
+    for (const { target, key, size } of replicas) {
+      const refused = refusals.get(target) ?? 0;
+      if (this.failing.has(target) || refused === REFUSALS_MAX) continue;
+      try {
+        await target.delete(key);
+      } catch (e) {
+        if (failureOf(e) === null) throw e;
+        if (refused === 0) result.errors.push(asScoutfsError(e).message);
+        refusals.set(target, refused + 1);
+        continue;
+      }
+      deleted++;
+      refusals.delete(target);
+      this.d.logDeletion?.(`target ${target.name}: deleted ${key} (${size} bytes): a later `
+        + "base of the catalogue has been complete for 'keep'");
+    }
+    if (deleted > 0) result.pruned++;
+    return deleted === replicas.length;
   }
 
   /** The entry of a part is needed until every target has deleted its objects. */

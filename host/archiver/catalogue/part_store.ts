@@ -6,6 +6,7 @@
  *   - a target that cannot be listed is recorded as unreachable, never treated as empty
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { StallError } from '../targets/stall.js';
 import type { ObjectEntry, Target } from '../targets/target.js';
 import { UnavailableError, collect, failureOf } from '../targets/target.js';
 import type { PartContents, PartName } from './part.js';
@@ -31,6 +32,8 @@ export interface ReadFailure {
   message: string;
   /** It is encrypted, and this node cannot decrypt it or does not trust its writer. */
   needsKey?: true;
+  /** The read has not failed, but was given up. */
+  isLate?: true;
 }
 
 export class PartStore {
@@ -120,6 +123,7 @@ Promise<Part | ReadFailure> {
     if (e instanceof UnavailableError && target.checkStored !== undefined) {
       return { corrupt: false, message, needsKey: true };
     }
+    if (e instanceof StallError) return { corrupt: false, message, isLate: true };
     if (failureOf(e) !== null) return { corrupt: failureOf(e) === 'missing', message };
     if (code !== 'BAD_CATALOGUE' && code !== 'TOO_LARGE') throw e;
     return { corrupt: true, message: `target ${target.name}: ${key} is corrupt: ${message}` };

@@ -63,6 +63,8 @@ export interface PartEntry {
   size?: number | undefined;
   /** The count of `state/elapsed.ts` at `timeMs`; without it, the part is older than that count. */
   elapsedMs?: number | undefined;
+  /** Its deletion has begun, and some target may still have it. */
+  expired?: true;
   /** Present once the part is confirmed and its chain has a complete base. */
   covers?: { seq: bigint; base: number; failed?: number[] };
 }
@@ -156,7 +158,7 @@ export class StateFiles implements AsyncDisposable {
     return {
       ids: listOf(f['ids'], what).map((id) => textOf(id, what)), timeMs: countOf(f['timeMs'], what),
       confirmed: f['confirmed'] === true, size: optional(f['size']),
-      elapsedMs: optional(f['elapsedMs']),
+      elapsedMs: optional(f['elapsedMs']), ...f['expired'] === true && { expired: true },
       ...covers && { covers: {
         seq: u64Of(covers['seq'], what), base: countOf(covers['base'], what),
         failed: listOf(covers['failed'] ?? [], what).map((ino) => countOf(ino, what)),

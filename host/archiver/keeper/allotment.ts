@@ -3,8 +3,8 @@
  * when it was written, but renames and policy changes can separate them.
  *
  * Invariant: a target is sent a member only if the member's own rule names the target, or if it
- * was sent that member before. The rule of a deleted member is unknown, so it goes to an added
- * target only if every rule with copies names that target.
+ * was sent that member before. The members that no file refers to all go to an added target if
+ * every rule with copies names it. Otherwise their lines in the catalogue decide (`history.ts`).
  */
 import { mapAhead } from '../../util/async.js';
 import { GAPS_MAX } from '../format/container_repack.js';
@@ -17,12 +17,15 @@ import { membersOf } from '../state/members.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { holds, inspect } from '../store/inspect.js';
+import type { Version } from './history.js';
 
 /** Two headers and a block of data: members that are closer have no other one between them. */
 const MEMBER_DISTANCE_MIN = 7 * BLOCK;
 
 export interface Placed extends Members {
   files: (Member & { targets: readonly string[] })[];
+  /** The versions within `keep` that some copy still has and that no file refers to. */
+  history: readonly Version[];
 }
 
 export interface Allotment {
@@ -35,7 +38,7 @@ export interface Allotment {
 /** The members of a container, with the targets of their rules. */
 export async function placedMembers(ctx: Context, id: bigint): Promise<Placed> {
   const { files, isUncertain } = await membersOf(ctx.volume, id);
-  const placed: Placed = { files: [], isUncertain };
+  const placed: Placed = { files: [], history: [], isUncertain };
   const found = mapAhead(files, ctx.tuning.fileParallel, async (member) => {
     await using file = await ctx.volume.open(member.ino);
     const view = file === null ? null : await inspect(ctx, file);
@@ -48,14 +51,18 @@ export async function placedMembers(ctx: Context, id: bigint): Promise<Placed> {
 export function allotmentOf(policy: Policy, ledger: Ledger, members: Placed, target: string):
 Allotment {
   const copies = ledger.copies.filter((copy) => copy.target === target);
-  const allowed = members.files.filter(({ segment, targets }) =>
-    targets.includes(target) || copies.some((copy) => holds(copy, segment)));
+  const isAllowed = ({ segment, targets }: Pick<Version, 'segment' | 'targets'>): boolean =>
+    targets.includes(target) || copies.some((copy) => holds(copy, segment));
+  const allowed = members.files.filter(isAllowed);
   const mayHaveDeleted = !ledger.added.includes(target) ||
     policy.rules.every((rule) => rule.copies.length === 0 || rule.copies.includes(target));
+  // A replaced copy stays for `keep`, which is as long as its earlier versions are needed.
+  const earlier = members.history.filter((version) => (mayHaveDeleted || isAllowed(version)) &&
+    !copies.some((copy) => copy.bad === null && holds(copy, version.segment)));
   return {
     isWhole: copies.some((copy) => copy.gaps.length === 0) ||
       (mayHaveDeleted && allowed.length === members.files.length),
-    missing: distinct(allowed.map(({ segment }) => segment))
+    missing: distinct([...allowed, ...earlier].map(({ segment }) => segment))
       .filter((segment) => !copies.some((copy) => isGood(copy) && holds(copy, segment))),
   };
 }

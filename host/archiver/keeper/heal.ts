@@ -5,8 +5,9 @@
  * A new copy is streamed from a good one under a new key, whole or with only the members that
  * belong on its target (`allotment.ts`). Files without any good copy are rescued one by one,
  * because most members of a corrupt container are still intact: they are staged and then copied
- * again. Once no file needs it, the container is dead. Dead containers get no new copies, and their
- * bad ones are retired, so that they raise no further alarm.
+ * again. Once no file needs it, the container is dead. Dead containers are healed like the others
+ * until they expire. If none of their copies is good, the bad ones are retired, so that they raise
+ * no further alarm.
  *
  * Invariant: the mark is removed only after the container's online files were offered for release
  * again, and is set again if the ledger or a member's rule has changed meanwhile.
@@ -23,7 +24,8 @@ import { withSlots } from '../pool/target_pool.js';
 import type { StageService } from '../stage/stage.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
-  DEAD, REPAIR, isGood, isUnused, lackingTargets, ledgerPath, moreName, readLedgerOf, wantName,
+  DEAD, REPAIR, isGood, isRetained, isUnused, lackingTargets, moreName, openForChange, readLedgerOf,
+  wantName,
 } from '../state/ledger.js';
 import { isNeeded, markedContainers, membersOf } from '../state/members.js';
 import type { Segment } from '../state/record.js';
@@ -37,15 +39,18 @@ import type { Uploaded } from '../store/upload_waits.js';
 import { verifyCopy } from '../store/verify.js';
 import { StallError } from '../targets/stall.js';
 import { failureOf } from '../targets/target.js';
+import { POLLS } from '../tuning.js';
 import type { Inode } from '../volume/volume.js';
 import type { Placed } from './allotment.js';
 import { allotmentOf, placedMembers, withinGapLimit } from './allotment.js';
+import { HistoryCache, usableCopies } from './history.js';
 
 type Outcome = 'written' | 'bad' | 'unreadable';
 
 /** The copies on the policy's targets, the best source first. */
 function sourcesOf(ctx: Context, ledger: Ledger): Copy[] {
   const rank = (c: Copy): number =>
+    (c.failing === undefined ? 0 : 32) +
     (c.old === null ? 0 : 16) + (c.cold ? 8 : 0) + Math.sign(c.gaps.length) +
     (ctx.targets.get(c.target).hasStalledTransfer ? 4 : 0) +
     (ctx.targets.get(c.target).spec.sequential ? 2 : 0);
@@ -53,11 +58,20 @@ function sourcesOf(ctx: Context, ledger: Ledger): Copy[] {
     .sort((a, b) => rank(a) - rank(b));
 }
 
+function failingCopies(ctx: Context, ledger: Ledger): Copy[] {
+  return isRetained(ledger) ? usableCopies(ctx, ledger).filter((c) => c.failing !== undefined) : [];
+}
+
 export class Healer {
   /** When each container without a good copy was last rescued. */
   private readonly rescuedMs = new Map<bigint, number>();
+  /** When the failing copies of each container were last read. */
+  private readonly rereadMs = new Map<bigint, number>();
+  private readonly history: HistoryCache;
 
-  constructor(private readonly ctx: Context, private readonly stager: StageService) {}
+  constructor(private readonly ctx: Context, private readonly stager: StageService) {
+    this.history = new HistoryCache(ctx);
+  }
 
   /** @returns the number of containers that still lack a copy */
   async run(): Promise<number> {
@@ -83,14 +97,17 @@ export class Healer {
   /** @returns whether the container now has all its copies */
   async heal(id: bigint): Promise<boolean> {
     const { ctx } = this;
-    await using file = await ctx.volume.openPath(ledgerPath(id));
+    await using file = await openForChange(ctx.volume, id);
     if (file === null) return true;
-    const before = await readLedgerOf(file, id);
+    let before = await readLedgerOf(file, id);
+    if (await this.reread(before)) before = await readLedgerOf(file, id);
     if (lackingTargets(ctx.policy, before).length > 0) await this.fill(file, before);
     const ledger = await readLedgerOf(file, id);
     const lacking = lackingTargets(ctx.policy, ledger);
-    if (lacking.length > 0) return false;
+    if (lacking.length + failingCopies(ctx, ledger).length > 0) return false;
     this.rescuedMs.delete(id);
+    this.rereadMs.delete(id);
+    await this.history.forget(id);
     for (const name of ledger.more) await file.removeXattr(moreName(name));
     const isReplaced = (copy: Copy): boolean =>
       ledger.copies.some((other) => other.target === copy.target && isGood(other));
@@ -101,9 +118,44 @@ export class Healer {
     const isSplit = ledger.wants.length < before.wants.length ||
       ledger.copies.some((copy) => isGood(copy) && copy.gaps.length > 0);
     if (isSplit && !isUnused(ledger)) await this.requestMissing(ledger);
-    if (lackingTargets(ctx.policy, await readLedgerOf(file, id)).length === 0) return true;
+    const after = await readLedgerOf(file, id);
+    if ([...lackingTargets(ctx.policy, after), ...failingCopies(ctx, after)].length === 0) {
+      return true;
+    }
     await setFact(ctx, file, REPAIR);
     return false;
+  }
+
+  /** Reads the copies whose last read has failed. @returns whether there were any, and due */
+  private async reread(ledger: Ledger): Promise<boolean> {
+    const { ctx, ctx: { clock, tuning }, rereadMs } = this;
+    const copies = failingCopies(ctx, ledger);
+    const ageMs = clock.monotonicMs() - (rereadMs.get(ledger.id) ?? -Infinity);
+    if (copies.length === 0 || ageMs < POLLS.reread * tuning.pollMs) return false;
+    for (const copy of copies) await verifyCopy(ctx, ledger.id, copy);
+    rereadMs.set(ledger.id, clock.monotonicMs());
+    return true;
+  }
+
+  /**
+   * Adds the earlier versions, unless whole copies carry them anyway.
+   * @returns false if they are unknown
+   */
+  private async addHistory(ledger: Ledger, members: Placed, names: readonly string[]):
+  Promise<boolean> {
+    const { ctx } = this;
+    const usable = usableCopies(ctx, ledger);
+    if (usable.length === 0 || (usable.every(({ gaps }) => gaps.length === 0) &&
+      names.every((name) => allotmentOf(ctx.policy, ledger, members, name).isWhole))) return true;
+    const referenced = new Set(members.files.map(({ segment }) => segment.at));
+    try {
+      members.history = (await this.history.of(ledger.id)).filter(({ segment }) =>
+        !referenced.has(segment.at) && usable.some((copy) => holds(copy, segment)));
+      return true;
+    } catch (e) {
+      if (isFatal(e) || asScoutfsError(e).errno !== 'EAGAIN') throw e;
+      return false;
+    }
   }
 
   /** The copy pass leaves a file to a repair that is under way, which may not have seen it. */
@@ -126,6 +178,11 @@ export class Healer {
     if (targets.length === 0 && sources.some((c) => c.gaps.length === 0)) return;
     const members = await placedMembers(ctx, id);
     if (targets.length > 0) await ctx.checkOwner();
+    const hasHistory = await this.addHistory(ledger, members, lacking);
+    // One object is better than two, unless it has to be thawed.
+    const hasAll = (copy: Copy): number => Number(members.history.length > 0 && !copy.cold &&
+      members.history.every(({ segment }) => holds(copy, segment)));
+    sources.sort((a, b) => hasAll(b) - hasAll(a));
     for (const source of targets.length === 0 ? [] : sources) {
       const outcome = await this.fillFrom(file, id, source, targets, members);
       if (outcome !== 'unreadable' || !source.cold) continue;
@@ -136,8 +193,11 @@ export class Healer {
     const after = await readLedgerOf(file, id);
     const left = sourcesOf(ctx, after).filter((c) => c.bad === null);
     const stranded = members.files.filter((m) => !left.some((copy) => holds(copy, m.segment)));
-    for (const name of lacking) await this.settleTarget(file, after, members, name);
-    if (left.length > 0 && stranded.length === 0) return;
+    for (const name of lacking) {
+      if (hasHistory) await this.settleTarget(file, after, members, name);
+      else await setFact(ctx, file, moreName(name));
+    }
+    if (isUnused(after) || (left.length > 0 && stranded.length === 0)) return;
     await this.rescue(file, id, stranded.filter((m) => m.isCurrent).map((m) => m.ino),
       sourcesOf(ctx, ledger).filter((c) => c.bad !== null));
   }
@@ -184,7 +244,7 @@ export class Healer {
       if (copies.some(isGood)) await setFact(ctx, file, moreName(name));
       return;
     }
-    if (!copies.some(isGood) && (isWhole || !ledger.done)) return;
+    if (!copies.some(isGood) && (isWhole || (!ledger.done && ledger.dead === null))) return;
     if (!copies.some(isGood)) await file.removeXattr(wantName(name));
     await file.removeXattr(moreName(name));
     await retire(ctx, file, copies.filter((copy) => copy.bad !== null));
@@ -219,7 +279,7 @@ export class Healer {
       // Corruption can break a tar header before the checksum shows it.
       if (failureOf(e) === null && await verifyCopy(ctx, id, source) === 'bad') return 'bad';
       if (failureOf(e) === null) throw e;
-      if (failureOf(e) !== 'cold') from.failed('read', e);
+      if (failureOf(e) !== 'cold') await ctx.unreadable.note(id, source, e);
       else if (source.cold) await stager.fetcher.thaw(from, source);
       else await updateCopy(ctx, id, source, { cold: true });
       return 'unreadable';

@@ -114,6 +114,9 @@ export class PooledTarget {
   readonly readBacks: ReadBacks<HeldTarget> | null;
   /** Failed operations since the start. */
   errors = 0;
+  /** When a container was last read or written, and how many have been unreadable since. */
+  transferredMs = -Infinity;
+  failedObjects = 0;
   private readonly slots: Semaphore;
   private readonly heldIo: Target;
   private readonly guard: StallGuard;
@@ -231,6 +234,7 @@ export class PooledTarget {
       retain: (work) => { retained.push(work); },
       succeeded: (access) => {
         measure();
+        [this.transferredMs, this.failedObjects] = [this.clock.monotonicMs(), 0];
         this.succeeded(access);
       },
       failed: (access, e) => {

@@ -12,7 +12,9 @@ import { assert, errnoError } from '../../observe/errors.js';
 import { repack } from '../format/container_repack.js';
 import type { HeldTarget } from '../pool/target_pool.js';
 import type { Ledger } from '../state/ledger.js';
-import { DEAD, DONE, REPAIR, isUnused, ledgerPath, objectName, storedOf } from '../state/ledger.js';
+import {
+  DEAD, DONE, EXPIRED, REPAIR, fixDeadSeq, isUnused, ledgerPath, objectName, readLedgerOf, storedOf,
+} from '../state/ledger.js';
 import { isNeeded } from '../state/members.js';
 import type { Context } from '../store/context.js';
 import type { Written } from '../store/objects.js';
@@ -92,6 +94,12 @@ async function removeObject(ctx: Context, file: Inode, deletion: Deletion, o: Do
 /** A target that fails does not hold up the others. @throws the first error */
 async function remove(ctx: Context, file: Inode, deletion: Deletion, grounds: Grounds,
   e: Execution): Promise<void> {
+  const { id, dead } = grounds.ledger;
+  if (deletion.rule !== 'replaced' && dead?.expired !== true) {
+    // Otherwise the healer would replace each deleted copy from one that has to stay.
+    await fixDeadSeq(file);
+    await file.setXattr(EXPIRED, encodeJson({ dead: dead?.since }));
+  }
   const errors: unknown[] = [];
   for (const o of deletion.objects) {
     await removeObject(ctx, file, deletion, o, grounds, e).catch((error: unknown) => {
@@ -100,7 +108,10 @@ async function remove(ctx: Context, file: Inode, deletion: Deletion, grounds: Gr
     });
   }
   if (errors.length > 0) throw errors[0];
-  if (deletion.isLast) await ctx.volume.unlink(ledgerPath(grounds.ledger.id));
+  if (!deletion.isLast) return;
+  // The healer may have begun a copy just before the container expired.
+  const { copies, uploads } = await readLedgerOf(file, id);
+  if (copies.length + uploads.length === 0) await ctx.volume.unlink(ledgerPath(id));
 }
 
 async function setMark(ctx: Context, file: Inode, ledger: Ledger, m: Mark): Promise<unknown> {

@@ -12,7 +12,10 @@ import type { Needs } from '../catalogue/needs.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isGood, ledgerPath } from '../state/ledger.js';
 import { liveTotals, membersOf } from '../state/members.js';
+import type { Tenure } from '../state/tenure.js';
+import { isInherited } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
+import { keepInForce } from '../store/keep.js';
 import type { Health } from '../store/objects.js';
 import { probeCopy } from '../store/objects.js';
 import { verifyCopy } from '../store/verify.js';
@@ -43,11 +46,14 @@ export class Gatherer {
 
   private constructor(private readonly ctx: Context, private readonly shared: SweepFacts,
     readonly totals: ReadonlyMap<bigint, { bytes: number; files: number }>,
-    private readonly full: FullTargets, private readonly isDryRun: boolean) {}
+    private readonly full: FullTargets, private readonly isDryRun: boolean,
+    private readonly tenure: Tenure) {}
 
   /** @param isDryRun reads no container, and does not mark the bad ones that it finds */
   static async start(ctx: Context, isDryRun: boolean): Promise<Gatherer> {
-    const { catalogue, policy, policy: { keepMs }, tuning: { abandonMs, coldKeepMs } } = ctx;
+    const { catalogue, tuning: { abandonMs, coldKeepMs } } = ctx;
+    const [{ tenure }, { keepMs }] = [await catalogue.checkOwner(), await keepInForce(ctx)];
+    const policy = { targets: ctx.policy.targets, keepMs };
     const { jump, ms: elapsedMs } = await catalogue.tick();
     const totals = await liveTotals(ctx.volume);
     const coveredSeq = (await catalogue.coverage()).seq;
@@ -56,11 +62,16 @@ export class Gatherer {
     return new Gatherer(ctx, {
       policy, abandonMs, coldKeepMs, coveredSeq, expiredSeq, elapsedMs, fullTargets: full.names,
       isClockSuspect: (jump?.ageMs ?? Infinity) < Math.min(ctx.tuning.retryMs, keepMs ?? Infinity),
-    }, totals, full, isDryRun);
+    }, totals, full, isDryRun, tenure);
   }
 
   plainFacts(id: bigint): PlainFacts {
-    return { ...this.shared, nowMs: this.ctx.now(), live: this.totals.get(id) ?? null };
+    const { ctx, shared, shared: { policy } } = this;
+    const facts = { ...shared, nowMs: ctx.now(), live: this.totals.get(id) ?? null };
+    if (isInherited(this.tenure, id)) {
+      return { ...facts, policy: { ...policy, keepMs: null }, keptBy: 'inheritance' };
+    }
+    return policy.keepMs === ctx.policy.keepMs ? facts : { ...facts, keptBy: 'hold' };
   }
 
   /** Call it after reading ledgers, and before the questions about them. */

@@ -82,6 +82,8 @@ function isExpired(retired: Retired, f: Facts): boolean {
 }
 
 function whyUnexpired(f: Facts): string {
+  if (f.keptBy === 'inheritance') return "it is inherited: see 'scoutfs archive takeover'";
+  if (f.keptBy === 'hold') return "the shorter 'keep' does not apply yet";
   return f.policy.keepMs === null ? "'keep' is forever" : "'keep' has not passed";
 }
 
@@ -178,7 +180,7 @@ function* fullTargetRule(ledger: Ledger, dead: Retired, f: Facts): Verdicts<bool
   const since = found?.dead === dead.since ? found : null;
   if (found === undefined) {
     yield ask({ fact: 'unneededMark' });
-  } else if (since === null ? f.metaSeq <= f.coveredSeq
+  } else if (since === null ? seqOf(dead, f) <= f.coveredSeq
     : !isOlder(since.since, f.nowMs, keepMs) || f.elapsedMs - since.elapsed < keepMs) {
     // If a part has the dead mark, a change of the ledger would start `keep` again.
     return false;

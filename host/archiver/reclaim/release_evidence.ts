@@ -4,7 +4,7 @@
  *
  * Invariant: `check` passes only if, for every segment of the file,
  *   - a target of its rule has just reported an object with that segment and the right size
- *   - no target of its rule has reported such an object missing
+ *   - no target of its rule has reported such an object missing, or has failed its last read
  *   - the catalogue on every target of its rule has the file, its ancestors and the ledger
  */
 import type { Survey } from '../catalogue/catalogue.js';
@@ -107,6 +107,11 @@ export class Evidence {
     const missing = targets.filter((_, i) => found[i] === 'bad');
     if (missing.length > 0) {
       return { outcome: 'refused', reason: `its copy on ${missing.join(', ')} is missing` };
+    }
+    const failing = copies.find((copy) =>
+      copy.failing !== undefined && targets.includes(copy.target) && holds(copy, segment));
+    if (failing !== undefined) {
+      return { outcome: 'refused', reason: `its copy on ${failing.target} failed its last read` };
     }
     if (found.includes('good')) return null;
     const why = targets.map((name) => this.ctx.targets.get(name)).map((target) =>

@@ -18,6 +18,7 @@ import { ledgerPath, readLedgerOf } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
+import { failureOf } from '../targets/target.js';
 import { execute } from './execute.js';
 import { Gatherer } from './facts.js';
 import { isSettled, judge } from './judge.js';
@@ -35,7 +36,7 @@ const NO_BASE = 'sweep: nothing is deleted or repacked until the catalogue has a
 export interface SweepOptions {
   /** Changes no ledger and no object. */
   isDryRun?: boolean;
-  /** Gets each container that is in use and needs no work. */
+  /** Gets each container that is in use, needs no work, and could expire. */
   onSettled?: (ledger: Ledger) => void;
   /** Gets each warning about work that could not be done. */
   onFailure?: (text: string) => void;
@@ -95,8 +96,8 @@ class Sweep {
   private async *unsettled(): AsyncGenerator<bigint, void, undefined> {
     for await (const { id, ledger, isPadded } of walkLedgers(this.ctx)) {
       const facts = this.gatherer.plainFacts(id);
-      if (ledger !== null && isPadded && isSettled(ledger, facts)) this.o.onSettled?.(ledger);
-      else yield id;
+      if (ledger === null || !isPadded || !isSettled(ledger, facts)) yield id;
+      else if (facts.policy.keepMs !== null) this.o.onSettled?.(ledger);
     }
   }
 
@@ -185,12 +186,17 @@ class Sweep {
     if (hasWork && file === null) return;
     const onDone = (verdict: Verdict): void => { o.onVerdict?.(ledger, verdict); };
     const targets = async (): Promise<Facts['targets']> => (await this.gatherer.clear()).targets;
+    // One target that refuses does not hold up the verdicts on the others.
+    const unlessTarget = (e: unknown): void => {
+      if (failureOf(e) === null) throw e;
+      this.noteFailure(`container ${ledger.id}`, e);
+    };
     for (const verdict of verdicts) {
       // The second round repeats what the first has not changed.
       const isRepeated = !isFinal && (verdict.action === 'keep' || file === null);
       if (verdict.action === 'ask' || isRepeated) continue;
       if (file === null) onDone(verdict);
-      else await execute(ctx, file, verdict, { targets, onDone });
+      else await execute(ctx, file, verdict, { targets, onDone }).catch(unlessTarget);
       if (verdict.action === 'keep' && verdict.isOverdue === true) {
         this.noteOverdue(ledger, verdict.reason, verdict.object?.target);
       }
@@ -219,17 +225,20 @@ class Sweep {
       return await work();
     } catch (e) {
       if (isFatal(e) || isNotOwner(e)) throw e;
-      this.ctx.stop.check();
-      this.warn(`${subject}: ${asScoutfsError(e).message}`);
-      this.failures++;
+      this.noteFailure(subject, e);
       return null;
     }
+  }
+
+  private noteFailure(subject: string, e: unknown): void {
+    this.ctx.stop.check();
+    this.warn(`${subject}: ${asScoutfsError(e).message}`);
+    this.failures++;
   }
 }
 
 /** @returns the number of objects and containers with work that could not be done */
 export async function sweep(ctx: Context, options: SweepOptions = {}): Promise<number> {
-  await ctx.checkOwner();
   const pass = new Sweep(ctx, await Gatherer.start(ctx, options.isDryRun === true), options);
   await pass.firstRound();
   await pass.secondRound();

@@ -30,6 +30,8 @@ export interface SweepFacts {
 /** The facts that cost nothing. */
 export interface PlainFacts extends SweepFacts {
   nowMs: number;
+  /** Why `policy.keepMs` is longer than the stored policy's, if it is. */
+  keptBy?: 'inheritance' | 'hold';
   /** What files refer to. Up to 10 s old, so it can only prompt a search. */
   live: { bytes: number; files: number } | null;
 }

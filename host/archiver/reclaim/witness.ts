@@ -25,8 +25,8 @@ async function isExempt(ctx: Context, ino: bigint): Promise<boolean> {
 export async function catalogueNeeds(ctx: Context, containers: ReadonlySet<bigint>,
   target?: string): Promise<Needs | null> {
   const incomplete = new Set<bigint>();
-  // A dead container needs no repair and has no mark, but it can have the version that a file has
-  // replaced. Unless that one reached all its targets, the version before it is still needed.
+  // A dead container can be beyond repair, and yet have the version that a file has replaced.
+  // Unless that one reached all its targets, the version before it is still needed.
   for await (const { id, ledger } of walkLedgers(ctx)) {
     const lacking = ledger && lackingTargets(ctx.policy, { ...ledger, dead: null });
     if (lacking?.length !== 0) incomplete.add(id);

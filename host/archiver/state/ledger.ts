@@ -6,11 +6,14 @@
  *                                             added later, for some of the members
  *   arc.more.TARGET       {since}             a member may be in none of the target's copies
  *   arc.put.TARGET:KEY    {since}             an upload was started
- *   arc.copy.TARGET:KEY   {size,sha256,gaps,cold,written,verified,encoding?}   a confirmed upload
+ *   arc.copy.TARGET:KEY   {size,sha256,gaps,cold,written,verified,...}   a confirmed upload
  *   arc.bad.TARGET:KEY    {since,reason}      the object is missing or corrupt
  *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned
  *   arc.done              {since}             the writer has set all references
  *   arc.dead              {since,seq?,needed?,revived?}   no file refers to the container
+ *   arc.dead              {since,seq?,needed?}   no file refers to the container
+ *   arc.died              {dead,seq}          the ledger's sequence number under that dead mark
+ *   arc.expired           {dead}              the sweep has begun to delete it under that mark
  *   arc.into.ID           {since}             members were merged into that container
  *   srch.arc.resume.HASH                      a segment of an unfinished copy (`copy/resume.ts`)
  *   srch.arc.repair       {since}             a wanted copy may be missing or bad
@@ -31,10 +34,13 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { Gap } from '../format/container_repack.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
+import { getJson } from '../volume/volume.js';
 
 export const CONTAINERS_DIR = `${STATE_DIR}/containers`;
 export const DONE = `${ARC}done`;
 export const DEAD = `${ARC}dead`;
+const DIED = `${ARC}died`;
+export const EXPIRED = `${ARC}expired`;
 export const REPAIR = `${ARC_SEARCHABLE}repair`;
 
 const ID_RANDOM_BITS = 20n;
@@ -57,6 +63,8 @@ export interface Retired {
   needed?: boolean;
   /** Files got references before the mark could expire (`restore/pins.ts`). Permits a release. */
   revived?: boolean;
+  /** Its deletion has begun. */
+  expired?: boolean;
 }
 
 /** The object of a compressed or encrypted copy (`codec/container_codec.ts`). */
@@ -84,6 +92,8 @@ export interface CopyInfo {
   verified: number;
   /** The number of live files at the repack; another one is useless until that changes. */
   packedFiles?: number;
+  /** Since when its reads fail although its target answers (`store/unreadable.ts`). */
+  failing?: number | undefined;
 }
 
 export interface Copy extends ObjectId, CopyInfo {
@@ -160,8 +170,9 @@ export function objectName(fact: 'put' | 'copy' | 'bad' | 'old', o: ObjectId): s
 }
 
 export function encodeCopy(copy: CopyInfo): Buffer {
-  const { size, sha256, gaps, cold, written, verified, packedFiles, encoding } = copy;
-  return encodeJson({ size, sha256, gaps, cold, written, verified, packedFiles, encoding });
+  const { size, sha256, gaps, cold, written, verified, packedFiles, encoding, failing } = copy;
+  return encodeJson(
+    { size, sha256, gaps, cold, written, verified, packedFiles, encoding, failing });
 }
 
 /** The size and SHA-256 of a copy's object. */
@@ -189,6 +200,7 @@ function copyInfoOf(f: Fields, what: string): CopyInfo {
     }),
     written: countOf(f['written'], what), verified: countOf(f['verified'], what),
     ...f['packedFiles'] === undefined ? {} : { packedFiles: countOf(f['packedFiles'], what) },
+    ...f['failing'] !== undefined && { failing: countOf(f['failing'], what) },
     ...f['encoding'] !== undefined && { encoding: encodingOf(fieldsOf(f['encoding'], what), what) },
   };
 }
@@ -214,6 +226,9 @@ export function decodeLedger(id: bigint, xattrs: ReadonlyMap<string, Uint8Array>
     into: [...xattrs.keys()].flatMap((name) => INTO.exec(name)?.[1] ?? []).map(BigInt),
     done: xattrs.has(DONE), dead: get(DEAD, retiredOf), repair: xattrs.has(REPAIR),
   };
+  const [{ dead }, died, expired] = [ledger, get(DIED, (f) => f), get(EXPIRED, (f) => f)];
+  if (dead !== null && died?.['dead'] === dead.since) dead.seq = u64Of(died['seq'], what);
+  if (dead !== null && expired?.['dead'] === dead.since) dead.expired = true;
   for (const [name, value] of xattrs) {
     if (name.startsWith(MORE)) ledger.more.push(name.slice(MORE.length));
     if (name.startsWith(WANT)) {
@@ -251,6 +266,28 @@ export async function readLedgerOf(file: Inode, id: bigint): Promise<Ledger> {
 export async function readLedger(volume: Volume, id: bigint): Promise<Ledger | null> {
   await using file = await volume.openPath(ledgerPath(id));
   return file === null ? null : await readLedgerOf(file, id);
+}
+
+/**
+ * Call it before changing a ledger that may be dead. `keep` counts from the part that has covered
+ * the ledger, so every verification would start it again.
+ */
+export async function fixDeadSeq(file: Inode): Promise<void> {
+  const dead = (await getJson(file, DEAD))?.['since'];
+  if (dead === undefined || (await getJson(file, DIED))?.['dead'] === dead) return;
+  await file.setXattr(DIED, encodeJson({ dead, seq: (await file.stat()).metaSeq }));
+}
+
+/** Opens a ledger for a change that must not prolong `keep`. @returns null if there is none */
+export async function openForChange(volume: Volume, id: bigint): Promise<Inode | null> {
+  const file = await volume.openPath(ledgerPath(id));
+  try {
+    if (file !== null) await fixDeadSeq(file);
+    return file;
+  } catch (e) {
+    await file?.[Symbol.asyncDispose]();
+    throw e;
+  }
 }
 
 /** Creates a ledger without facts. @returns false when it exists */
@@ -294,7 +331,12 @@ export function isGood(copy: Copy): boolean {
   return copy.bad === null && copy.old === null;
 }
 
-/** Whether no file needs the container. */
+/** Whether the container has a file's present contents, or a version within `keep`. */
+export function isRetained(ledger: Ledger): boolean {
+  return !isUnused(ledger) || ledger.dead?.expired !== true;
+}
+
+/** Whether no existing file needs the container. */
 export function isUnused({ dead }: Ledger): boolean {
   return dead !== null && dead.needed !== true;
 }
@@ -302,8 +344,11 @@ export function isUnused({ dead }: Ledger): boolean {
 /** The targets of the policy that should have members of a container, and may lack some. */
 export function lackingTargets(policy: { targets: readonly { name: string }[] }, ledger: Ledger):
 string[] {
-  if (isUnused(ledger)) return [];
-  return policy.targets.map((target) => target.name).filter((name) => {
+  const names = policy.targets.map((target) => target.name);
+  // Only the files that exist can be rescued without a source.
+  const hasSource = ledger.copies.some((c) => c.bad === null && names.includes(c.target));
+  if (!isRetained(ledger) || (isUnused(ledger) && !hasSource)) return [];
+  return names.filter((name) => {
     const copies = ledger.copies.filter((c) => c.target === name && c.old === null);
     if (!ledger.wants.includes(name) || copies.some((c) => isGood(c) && c.gaps.length === 0)) {
       return false;

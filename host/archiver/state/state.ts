@@ -2,7 +2,7 @@
  * The manager's state in the volume: `.scoutfs-archive/`, whose files have xattrs and no data.
  * Those change atomically, also when the data device is full.
  *
- *   state             arc.id {id,created}, arc.policy {text}, arc.cursor.NAME, arc.clock, ...
+ *   state             arc.id {id,created}, arc.policy {text,hold?}, arc.cursor.NAME, arc.clock, ...
  *   agents            arc.agent.ID: heartbeats (`agent/roster.ts`)
  *   places            where each directory was when its files were judged (`copy/places.ts`)
  *   catalogue, children, parts   the catalogue's own state (`catalogue/`)
@@ -17,7 +17,7 @@
 import type { Clock } from '../../env/clock.js';
 import { AGENTS_FILE } from '../../observe/archive/space_protocol.js';
 import type { Fields } from '../../observe/archive/stored.js';
-import { ARC, countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
+import { ARC, countOf, encodeJson, fieldsOf, textOf } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs } from '../../util/async.js';
 import { PLACES_FILE, SPARE_DIR, STATE_DIR, STATE_FILE } from '../volume/state_paths.js';
@@ -39,6 +39,24 @@ const SETTLE_TIMEOUT_MS = 120_000;
 export interface ArchiveId {
   id: string;
   created: number;
+}
+
+/** A `keep` that stays in force although the policy has a shorter one (`store/keep.ts`). */
+export interface KeepHold {
+  keepMs: number | null;
+  /** When the hold began, by the clock and by the count of `elapsed.ts`. */
+  since: number;
+  elapsedMs: number;
+}
+
+export interface StoredPolicy {
+  text: string;
+  hold: KeepHold | null;
+}
+
+function holdOf({ keepMs, since, elapsedMs }: Fields): KeepHold {
+  return { keepMs: keepMs === null ? null : countOf(keepMs, 'arc.policy'),
+    since: countOf(since, 'arc.policy'), elapsedMs: countOf(elapsedMs, 'arc.policy') };
 }
 
 function notInitialized(): ScoutfsError {
@@ -156,9 +174,15 @@ export class State implements AsyncDisposable {
 
   /** @throws NOT_INITIALIZED */
   async policyText(): Promise<string> {
+    return (await this.policy()).text;
+  }
+
+  /** @throws NOT_INITIALIZED */
+  async policy(): Promise<StoredPolicy> {
     const f = await this.get('policy');
     if (f === null) throw notInitialized();
-    return textOf(f['text'], 'arc.policy');
+    return { text: textOf(f['text'], 'arc.policy'),
+      hold: f['hold'] == null ? null : holdOf(fieldsOf(f['hold'], 'arc.policy')) };
   }
 
   /** Whether this is still the state that the directory has, with its id and policy. */
@@ -173,15 +197,15 @@ export class State implements AsyncDisposable {
     return await this.get('id') !== null && await this.get('policy') !== null;
   }
 
-  async setPolicy(text: string): Promise<void> {
-    await this.set('policy', { text });
+  async setPolicy(text: string, hold?: KeepHold | null): Promise<void> {
+    await this.set('policy', { text, ...hold && { hold } });
     await restoreFiles(this.volume);
     await this.volume.sync();
   }
 
   /** Stores the policy and, last, the id, which marks the volume as initialized. */
-  async initialize(id: ArchiveId, policyText: string): Promise<void> {
-    await this.set('policy', { text: policyText });
+  async initialize(id: ArchiveId, policyText: string, hold?: KeepHold | null): Promise<void> {
+    await this.set('policy', { text: policyText, ...hold && { hold } });
     await this.set('id', id);
     await restoreFiles(this.volume);
     await this.volume.sync();

@@ -13,13 +13,14 @@ import type { Log } from '../../observe/log.js';
 import type { CatalogueDeps } from '../catalogue/catalogue.js';
 import { Catalogue } from '../catalogue/catalogue.js';
 import type { IndexLimits } from '../catalogue/index/indexer.js';
+import type { Processes } from '../catalogue/owner_record.js';
 import { WriterQueue } from '../catalogue/writer_queue.js';
 import { parsePolicy } from '../policy/parser.js';
 import type { FileFacts, Placement, Policy, TargetSpec } from '../policy/policy.js';
 import { compileRules } from '../policy/policy.js';
 import { TargetPool } from '../pool/target_pool.js';
 import type { Uptime } from '../state/elapsed.js';
-import type { ArchiveId } from '../state/state.js';
+import type { ArchiveId, KeepHold, StoredPolicy } from '../state/state.js';
 import { NOT_INITIALIZED, State } from '../state/state.js';
 import { Stats } from '../stats.js';
 import { Stop } from '../stop.js';
@@ -31,6 +32,7 @@ import { Mender } from './mender.js';
 import type { Store } from './store.js';
 import type { FindTargetFiles } from './target_files.js';
 import { TargetFiles } from './target_files.js';
+import { Unreadable } from './unreadable.js';
 
 /** An ownership check is valid for this multiple of its duration. */
 const OWNER_CHECK_FACTOR = 20;
@@ -49,6 +51,7 @@ export interface Effects {
   targetFiles?: FindTargetFiles;
   /** Identifies this process in `status`. */
   process: { host: string; pid: number };
+  processes?: Processes;
   /** Counts towards `keep`. By default only the time within this process does. */
   uptime?: () => Uptime;
   tuning?: Partial<Tuning>;
@@ -76,6 +79,9 @@ export class Context implements Store, AsyncDisposable {
   readonly logDeletion: (line: string) => void;
   readonly tuning: Tuning;
   readonly policy: Policy;
+  readonly policyText: string;
+  /** As last seen, for restoring a lost state. Deletions ask `keepInForce`. */
+  keepHold: KeepHold | null;
   /** Changes with the policy's meaning, not with its comments. */
   readonly policyId: string;
   readonly place: (file: FileFacts) => Placement;
@@ -86,16 +92,18 @@ export class Context implements Store, AsyncDisposable {
   readonly stop: Stop;
   readonly reading = new Map<bigint, number>();
   readonly targetFiles: TargetFiles;
+  readonly unreadable: Unreadable;
   private ownedUntilMs = -Infinity;
 
   private constructor(readonly effects: Effects, readonly state: State,
-    readonly archive: ArchiveId, readonly policyText: string, readonly stats: Stats,
+    readonly archive: ArchiveId, stored: StoredPolicy, readonly stats: Stats,
     readonly mode: Mode) {
     const { volume, clock, random, log } = effects;
     [this.volume, this.clock, this.random, this.log] = [volume, clock, random, log];
     this.logDeletion = effects.logDeletion ?? ((line) => { log.info(line); });
     this.tuning = { ...DEFAULT_TUNING, ...effects.tuning };
-    this.policy = parsePolicy(Buffer.from(policyText), 'the stored policy');
+    [this.policyText, this.keepHold] = [stored.text, stored.hold];
+    this.policy = parsePolicy(Buffer.from(stored.text), 'the stored policy');
     this.policyId = createHash('sha256').update(JSON.stringify(this.policy)).digest('hex')
       .slice(0, 16);
     this.place = compileRules(this.policy);
@@ -114,7 +122,8 @@ export class Context implements Store, AsyncDisposable {
       heartbeatMs: this.tuning.heartbeatMs, turnLimitMs: () => this.targets.stepLimitMs });
     this.catalogue = new Catalogue({ volume, clock, random, log, uptime, archiveId: archive.id,
       queue, targets: this.targets.all.map((target) => target.io), logDeletion: this.logDeletion,
-      ...effects.catalogue });
+      processes: effects.processes, ...effects.catalogue });
+    this.unreadable = new Unreadable(this, mode === 'agent');
     this.mender = new Mender(this);
     this.targetFiles = new TargetFiles(this, effects.targetFiles);
     this.stop.onStop(() => { this.targets.close(); });
@@ -134,12 +143,19 @@ export class Context implements Store, AsyncDisposable {
   private static async openOnce(effects: Effects, stats: Stats, mode: Mode): Promise<Context> {
     const state = await State.open(effects.volume);
     try {
-      const [archive, policyText] = [await state.archiveId(), await state.policyText()];
-      return new Context(effects, state, archive, policyText, stats, mode);
+      const [archive, policy] = [await state.archiveId(), await state.policy()];
+      return new Context(effects, state, archive, policy, stats, mode);
     } catch (e) {
       await state[Symbol.asyncDispose]();
       throw e;
     }
+  }
+
+  /** Targets as another policy has them. The caller closes them. */
+  openTargets(specs: readonly TargetSpec[]): TargetPool {
+    const { effects, random } = this;
+    return new TargetPool(specs, (spec) => effects.openTarget(spec), this.archive.id, this.clock,
+      this.log, { ...effects.codec && { codec: { io: effects.codec, random } } });
   }
 
   now(): number {
@@ -161,7 +177,10 @@ export class Context implements Store, AsyncDisposable {
 
   /** Stops the context if the volume has another policy by now. @throws the stop error */
   async checkPolicy(): Promise<void> {
-    if (await this.state.policyText() !== this.policyText) {
+    const { text, hold } = await this.state.policy();
+    if (text === this.policyText) {
+      this.keepHold = hold;
+    } else {
       this.log.info('the policy has changed');
       this.stop.stop();
     }

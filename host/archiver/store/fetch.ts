@@ -46,6 +46,7 @@ export interface FetchDeps extends Pick<Context, 'clock' | 'log' | 'stop' | 'tar
   tuning: Pick<Tuning, 'smallBytes' | 'fileParallel' | 'thawPollMs'>;
   stats?: { fetchedBytes: number };
   now(): number;
+  unreadable?: Context['unreadable'];
   /** Replaces the target's backoff after a failed read. */
   isWorthTrying?(target: PooledTarget): Promise<boolean>;
 }
@@ -166,6 +167,8 @@ export class Fetcher {
   private readonly thawPolls = new Map<string, Promise<string | null>>();
   /** Objects that a lifecycle rule has made cold, which their ledgers may not show yet. */
   private readonly turnedCold = new Set<string>();
+  /** Since when each object has failed every read. */
+  private readonly failingMs = new Map<string, number>();
   private readonly locations = new Map<string, Promise<string | null>>();
 
   /** @param copiesOf called again after each copy: repacking may have replaced the object */
@@ -283,15 +286,27 @@ export class Fetcher {
           } else {
             reason = await this.readFailure(target, copy, e);
             if (e instanceof UnavailableError) unavailable = reason;
+            else if (failureOf(e) !== 'cold') this.noteFailing(id, copy, e);
           }
         }
-        if (reason === null) return;
-        this.postpone(postponed, run, copy, reason, unavailable !== null);
+        if (reason === null) this.failingMs.delete(`${copy.target}:${copy.key}`);
+        else this.postpone(postponed, run, copy, reason, unavailable !== null);
       });
       // Thawing is slow and costs money: a warm target gets some time to come back first.
       const since = target.problem('read')?.since;
       if (since !== undefined && d.now() - since < d.tuning.thawPollMs) mayThaw = false;
     }
+  }
+
+  /** A reader does not wait for the verdict, which needs another request. */
+  private noteFailing(id: bigint, copy: Copy, error: unknown): void {
+    const { d: { clock, tuning, unreadable }, failingMs } = this;
+    const [object, nowMs] = [`${copy.target}:${copy.key}`, clock.monotonicMs()];
+    if (failingMs.size >= THAWS_MAX) failingMs.clear();
+    const sinceMs = failingMs.get(object);
+    if (sinceMs !== undefined && nowMs - sinceMs < tuning.thawPollMs) return;
+    failingMs.set(object, nowMs);
+    if (sinceMs !== undefined) unreadable?.note(id, copy, error).catch(() => undefined);
   }
 
   private postpone<W extends Wanted>(postponed: Map<W, Unfetched>, run: readonly W[], copy: Copy,

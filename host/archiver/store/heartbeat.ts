@@ -35,6 +35,8 @@ export interface Heartbeat {
   shares: number;
   /** Absent in agents that leave the verification of copies to the keeper. */
   verifies?: true;
+  /** See `agentVersionOf`. */
+  version?: number;
   /** Blocks that processes on the agent's mount are waiting for, and the longest wait. */
   waiters: number;
   waitMs: number;
@@ -51,6 +53,11 @@ export interface Heartbeat {
   tasks?: TaskTimes[];
 }
 
+/** See `policy/agent_version.ts`. The first two versions do not state theirs. */
+export function agentVersionOf({ version, verifies }: Heartbeat): number {
+  return version ?? (verifies === true ? 2 : 1);
+}
+
 /** Heartbeats are advisory, so malformed ones are skipped. */
 export async function readHeartbeats(state: State): Promise<Heartbeat[]> {
   const beats: Heartbeat[] = [];
@@ -62,4 +69,11 @@ export async function readHeartbeats(state: State): Promise<Heartbeat[]> {
     }
   }
   return beats.sort((a, b) => (a.id < b.id ? -1 : 1));
+}
+
+/** The agents whose last heartbeat is recent by this host's clock. */
+export async function liveAgents(state: State, nowMs: number, heartbeatMs: number):
+Promise<Heartbeat[]> {
+  return (await readHeartbeats(state))
+    .filter(({ at }) => nowMs - at < MISSED_BEATS_MAX * heartbeatMs);
 }

@@ -15,10 +15,11 @@ import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { isUndecodable } from '../codec/bytes.js';
 import type { StoredCopy } from '../format/container_repack.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
+import { requestAudit } from '../state/audit_requests.js';
 import type { Copy, CopyInfo, Encoding, ObjectId } from '../state/ledger.js';
 import {
   REPAIR, createLedgerFile, encodeCopy, ledgerPath, moreName, newContainerId, newContainerKey,
-  objectName, storedOf, wantName,
+  objectName, openForChange, storedOf, wantName,
 } from '../state/ledger.js';
 import { startPuts } from '../targets/fan_out.js';
 import type { Range, Target } from '../targets/target.js';
@@ -236,14 +237,15 @@ async function confirm(ctx: Store, id: bigint, side: Put, put: Promise<void>,
   if (copy === null || !await ledger.removeXattr(objectName('put', o))) return false;
   const now = ctx.now();
   await ledger.setXattr(objectName('copy', o),
-    encodeCopy({ ...copy, cold: target.io.cold, written: now, verified: now }), 'create');
+    encodeCopy({ ...copy, cold: target.io.cold, written: now, verified: now, failing: undefined }),
+    'create');
   return true;
 }
 
 /** Requests that the keeper give each of these targets the members that belong there. */
 export async function requestRepair(ctx: Store, id: bigint, targets: readonly string[]):
 Promise<void> {
-  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  await using ledger = await openForChange(ctx.volume, id);
   if (ledger === null) return;
   for (const name of targets) {
     await setFact(ctx, ledger, wantName(name));
@@ -258,19 +260,22 @@ export async function retire(ctx: Store, ledger: Inode, copies: readonly Copy[])
 }
 
 export async function markBad(ctx: Store, id: bigint, copy: Copy, why: unknown): Promise<void> {
-  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  await using ledger = await openForChange(ctx.volume, id);
   if (ledger === null || await ledger.getXattr(objectName('copy', copy)) === null) return;
   const reason = asScoutfsError(why).message;
   if (await setFact(ctx, ledger, objectName('bad', copy), { reason })) {
     ctx.stats.counters.badCopies++;
     ctx.log.error(`bad copy: ${reason}`);
+    if (failureOf(why) === 'missing') await requestAudit(ctx.volume, copy.target);
+    // It may have had earlier versions that its replacement lacks.
+    if (copy.old !== null) await setFact(ctx, ledger, moreName(copy.target));
   }
   await setFact(ctx, ledger, REPAIR);
 }
 
 /**
  * Asks a target whether it has a copy with its size, and marks the copy if it has not. A copy that
- * this node cannot decrypt is unreachable.
+ * this node cannot decrypt is unreachable, and so is one whose last read has failed.
  */
 export async function probeCopy(ctx: Store, id: bigint, copy: Copy, { marksBad = true } = {}):
 Promise<Health> {
@@ -280,7 +285,7 @@ Promise<Health> {
     const { size } = await target.io.stat(copy.key);
     if (size !== storedOf(copy).size) throw mismatch(copy, 'has the wrong size');
     await checkKeyFor(target, copy);
-    return 'good';
+    return copy.failing === undefined ? 'good' : 'unreachable';
   } catch (e) {
     ctx.stop.check();
     if (isBadObject(e)) {
@@ -296,6 +301,6 @@ Promise<Health> {
 /** Changes what a ledger states about a copy, unless the copy was removed meanwhile. */
 export async function updateCopy(ctx: Store, id: bigint, copy: Copy, changes: Partial<CopyInfo>):
 Promise<void> {
-  await using ledger = await ctx.volume.openPath(ledgerPath(id));
+  await using ledger = await openForChange(ctx.volume, id);
   await ledger?.setXattr(objectName('copy', copy), encodeCopy({ ...copy, ...changes }), 'replace');
 }

@@ -2,26 +2,26 @@
  * Verifies copies, and finds objects on a target that the volume does not know.
  *
  * Invariants
- *   - an unreachable target proves nothing about its objects: only a missing object or wrong bytes
- *     mark a copy bad
+ *   - an unreachable target proves nothing about its objects: only a missing object, wrong bytes
+ *     or an object that keeps failing by itself (`unreadable.ts`) mark a copy bad
  *   - unknown objects are reported and never deleted
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Copy } from '../state/ledger.js';
 import {
-  containerOfKey, ledgerIds, ledgerPath, objectName, readLedger, storedOf,
+  containerOfKey, isRetained, ledgerIds, ledgerPath, objectName, readLedger, storedOf,
 } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
-import { StallError } from '../targets/stall.js';
 import type { ObjectEntry } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import type { Context } from './context.js';
+import type { Inventory } from './inventory.js';
 import type { Health } from './objects.js';
 import { checkObject, isBadObject, markBad, updateCopy } from './objects.js';
 
 /**
- * The copies on these targets. Retired objects are left out: they only wait for their deletion.
+ * The copies on these targets. Expired ones are left out, and bad ones that were replaced.
  * @param errors receives the message of each ledger that cannot be read
  */
 export async function* copiesOn(ctx: Context, targets: readonly PooledTarget[], errors: string[]):
@@ -32,8 +32,9 @@ AsyncGenerator<{ id: bigint; copy: Copy }> {
       errors.push(asScoutfsError(e).message);
       return null;
     });
-    for (const copy of ledger?.copies ?? []) {
-      if (copy.old === null && targets.some((t) => t.name === copy.target)) yield { id, copy };
+    for (const copy of ledger !== null && isRetained(ledger) ? ledger.copies : []) {
+      if (copy.old !== null && copy.bad !== null) continue;
+      if (targets.some((t) => t.name === copy.target)) yield { id, copy };
     }
   }
 }
@@ -44,8 +45,11 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<
   if (!target.isWorthTrying('read')) return 'unreachable';
   let wasRead: boolean;
   try {
-    wasRead = await target.withSlot((held) => checkObject(held, copy.key, copy, held.io.cold),
-      { hasAlternative: ctx.targets.skips.transfers });
+    wasRead = await target.withSlot(async (held) => {
+      const isWarm = await checkObject(held, copy.key, copy, held.io.cold);
+      held.succeeded('read');
+      return isWarm;
+    }, { hasAlternative: ctx.targets.skips.transfers });
   } catch (e) {
     ctx.stop.check();
     if (isBadObject(e)) {
@@ -53,26 +57,29 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy): Promise<
       return 'bad';
     }
     if (failureOf(e) === null) throw e;
-    if (!(e instanceof StallError)) target.failed('read', e);
-    return 'unreachable';
+    return ctx.unreadable.note(id, copy, e);
   }
-  target.succeeded('read');
   // The size of a cold object does not refute the wrong bytes that a reader has seen.
   if (!wasRead && copy.bad !== null) return 'bad';
   if (wasRead) ctx.stats.counters.verifiedBytes += storedOf(copy).size;
   // A lifecycle rule can move an object to a cold class, and back.
-  await updateCopy(ctx, id, copy, { verified: ctx.now(), cold: !wasRead });
+  await updateCopy(ctx, id, copy, { verified: ctx.now(), cold: !wasRead, failing: undefined });
   if (copy.bad === null) return 'good';
   await using ledger = await ctx.volume.openPath(ledgerPath(id));
   await ledger?.removeXattr(objectName('bad', copy));
   return 'good';
 }
 
-/** The containers on a target that no ledger names. @throws TargetError */
-export async function* unknownObjects(ctx: Context, target: PooledTarget):
+/**
+ * The containers on a target that no ledger names.
+ * @param inventory receives the whole listing
+ * @throws TargetError
+ */
+export async function* unknownObjects(ctx: Context, target: PooledTarget, inventory?: Inventory):
 AsyncGenerator<ObjectEntry, void, undefined> {
   for await (const entry of target.io.list('c/')) {
     ctx.stop.check();
+    inventory?.add(entry);
     const id = containerOfKey(entry.key);
     const isKnown = async (): Promise<boolean> => {
       const ledger = id === null ? null : await readLedger(ctx.volume, id);

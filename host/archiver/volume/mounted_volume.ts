@@ -277,6 +277,11 @@ export class MountedVolume implements Volume, AsyncDisposable {
     return this.root.writeControlFile(this.ident, name, text);
   }
 
+  async cloneId(): Promise<number | null> {
+    const text = await this.root.readControlFile(this.ident, 'clone_id');
+    return text === '' ? null : Number(text);
+  }
+
   async unlinkedInodes(): Promise<bigint[]> {
     const text = await this.root.readControlFile(this.ident, 'unlinked_inodes');
     return (text.match(/^\d+$/gm) ?? []).map(BigInt);

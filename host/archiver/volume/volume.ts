@@ -214,6 +214,8 @@ export interface Volume {
   /** null once the mount is known to have none */
   readonly batch: BatchCalls | null;
   stat(): Promise<VolumeStat>;
+  /** 0 unless the volume is a `--copy` clone; null where the mount does not tell. */
+  cloneId?(): Promise<number | null>;
   space(): Promise<Space>;
   /** Commits the changes of this mount. */
   sync(): Promise<void>;

@@ -10,9 +10,11 @@ export const forgetCommand = archiveCommand({
   name: 'forget',
   args: ['TARGET'],
   description: 'Forget the copies on a target that no rule uses, unless it has a last copy',
+  options: [{ long: 'confirm',
+    description: 'Give up the deleted files and earlier versions that only this target has' }],
   run: (args, io) => withArchive(args, io, async (ctx) => {
     const target = args.positional(0);
-    const copies = await forgetTarget(ctx, target);
+    const copies = await forgetTarget(ctx, target, { confirm: args.flag('confirm') });
     io.out(`Forgot ${counted(copies, 'copy', 'copies')} on ${target}; no object was deleted.`);
     if (ctx.targets.find(target) !== undefined) {
       io.out('It receives the catalogue until you remove it from the policy.');

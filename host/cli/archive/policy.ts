@@ -2,11 +2,16 @@
  * `scoutfs archive policy [FILE] [--dry-run]`: shows, changes or tries out the policy. A dry run
  * of a file needs no archive, so a policy can be tried before `init`.
  */
-import { checkPolicyChange, dryRun, newTargets, storePolicy } from '../../archiver.js';
+import {
+  Context, NOT_INITIALIZED, checkPolicyChange, dryRun, keepChange, keepInForce, newTargets,
+  storePolicy,
+} from '../../archiver.js';
 import type { MountedVolume, PolicyFile, Rule } from '../../archiver.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
+import { holdText, keepChangeText } from './keep_text.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { publishingTargets } from './release_guard.js';
 import {
@@ -38,7 +43,33 @@ Promise<number> {
   io.out(`would be released now: ${amountText(result.release)}`);
   io.out(`can be released when space is needed: ${amountText(result.releasable)}`);
   if (result.unreadable > 0) io.out(`unreadable inodes: ${result.unreadable}`);
-  io.result(snakeCase({ dryRun: true, ...result, warnings }, ['targets']) as object);
+  await using ctx = await Context.open(effectsOf(volume, io)).catch((e: unknown) => {
+    if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
+    return null;
+  });
+  const shorterKeep = ctx && await keepChange(ctx, policy.keepMs);
+  if (ctx !== null && shorterKeep !== null) io.out(keepChangeText(shorterKeep, ctx.now()));
+  io.result(snakeCase({ dryRun: true, ...result, shorterKeep, warnings }, ['targets']) as object);
+  return 0;
+}
+
+async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, confirm: boolean,
+  io: CommandIo): Promise<number> {
+  const warnings = await checkPolicyFile(file, volume, io);
+  const added = await newTargets(ctx, file.policy);
+  const notes = await checkPolicyChange(ctx, file.policy, added, { confirm });
+  const shorterKeep = await keepChange(ctx, file.policy.keepMs);
+  createFolders(added);
+  await publishingTargets(volume, file.policy.targets,
+    () => storePolicy(ctx, file.text, added, { confirm }));
+  await using next = await Context.open(ctx.effects);
+  const { hold } = await keepInForce(next);
+  if (shorterKeep !== null) notes.push(keepChangeText(shorterKeep, ctx.now()));
+  if (hold !== null) notes.push(holdText(hold));
+  for (const note of notes) ctx.log.warn(note);
+  io.out('Stored the policy. Running agents apply it within seconds.');
+  io.result({ stored: true, new_targets: added.map((spec) => spec.name),
+    shorter_keep: snakeCase(shorterKeep), warnings: [...warnings, ...notes] });
   return 0;
 }
 
@@ -46,34 +77,25 @@ export const policyCommand = archiveCommand({
   name: 'policy',
   args: ['[FILE]'],
   description: 'Print the policy, or test the targets of a new one and store it',
-  options: [{ short: 'n', long: 'dry-run',
-    description: 'Count files and bytes per rule and what would be released; change nothing' }],
+  options: [
+    { short: 'n', long: 'dry-run',
+      description: 'Count files and bytes per rule and what would be released; change nothing' },
+    { long: 'confirm',
+      description: 'Apply a shorter keep now, and give up history that a target takes with it' },
+  ],
   run: async (args, io) => {
-    const path = args.optional(0);
+    const [path, confirm] = [args.optional(0), args.flag('confirm')];
     const file = path === undefined ? null : readPolicyFile(path);
     if (file !== null && args.flag('dry-run')) {
       await using volume = await openVolume(args);
       return await showDryRun(volume, file, io);
     }
     return withArchive(args, io, async (ctx, volume) => {
-      if (args.flag('dry-run')) {
-        return showDryRun(volume, { policy: ctx.policy, text: ctx.policyText }, io);
-      }
-      if (file === null) {
-        io.write(ctx.policyText.endsWith('\n') ? ctx.policyText : `${ctx.policyText}\n`);
-        io.result({ text: ctx.policyText, policy: snakeCase(ctx.policy) });
-        return 0;
-      }
-      const warnings = await checkPolicyFile(file, volume, io);
-      const added = await newTargets(ctx, file.policy);
-      const outages = await checkPolicyChange(ctx, file.policy, added);
-      createFolders(added);
-      await publishingTargets(volume, file.policy.targets,
-        () => storePolicy(ctx, file.text, added));
-      for (const outage of outages) ctx.log.warn(outage);
-      io.out('Stored the policy. Running agents apply it within seconds.');
-      io.result({ stored: true, new_targets: added.map((spec) => spec.name),
-        warnings: [...warnings, ...outages] });
+      const stored = { policy: ctx.policy, text: ctx.policyText };
+      if (args.flag('dry-run')) return showDryRun(volume, stored, io);
+      if (file !== null || confirm) return change(ctx, volume, file ?? stored, confirm, io);
+      io.write(ctx.policyText.endsWith('\n') ? ctx.policyText : `${ctx.policyText}\n`);
+      io.result({ text: ctx.policyText, policy: snakeCase(ctx.policy) });
       return 0;
     });
   },

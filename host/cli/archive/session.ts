@@ -8,6 +8,7 @@ import { Context, openMountedVolume, openTarget } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { descriptorLimit } from '../../env/os/mount_root.js';
+import { hostProcesses } from '../../env/os/process_id.js';
 import { hostUptime } from '../../env/os/uptime.js';
 import { realScratch } from '../../env/scratch.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -61,7 +62,7 @@ export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog
   return {
     volume, clock, random, log, process: { host: hostname(), pid: process.pid }, uptime: hostUptime,
     tuning: { openFiles: Math.floor(descriptorLimit() / DESCRIPTOR_SHARE) },
-    index: { scratch: realScratch },
+    index: { scratch: realScratch }, processes: hostProcesses,
     openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
     codec: realCodecIo,
     targetFiles: (policy) => targetFilesOn(volume, policy),

@@ -24,6 +24,7 @@ import type { Device } from '../../env/device.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import type { Random } from '../../env/random.js';
 import { blockCrc, checkBlock, deviceBlocks, writeBlock } from '../../disk/block.js';
+import { cloneConfigVersion } from '../../disk/clone_id.js';
 import { viewOf } from '../../util/bytes.js';
 import { bytesText } from '../../util/text.js';
 import { checkVolume } from '../check.js';
@@ -82,8 +83,8 @@ async function newSuper(dump: Dump, opts: LoadOptions): Promise<Uint8Array> {
     checkSlots(slots);
     const sb = SuperBlock.read(v, 0);
     if (opts.copy === true) checkAllNew(dump.path, sb, slots);
-    QuorumConfig.write(v, QCONF_OFFSET,
-      { version: sb.qconf.version + 1, slots: slotArray(slots) });
+    const version = opts.copy === true ? cloneConfigVersion(sb, opts.random) : sb.qconf.version + 1;
+    QuorumConfig.write(v, QCONF_OFFSET, { version, slots: slotArray(slots) });
   }
   if (opts.copy === true) {
     v.setBigUint64(FSID_OFFSET, randomFsid(opts.random), true);

@@ -78,7 +78,7 @@ export class Faults {
   spoilPart(name: string): void {
     const { site } = this;
     const target = site.target(name);
-    const keys = [...target.objects.keys()].filter((key) => key.startsWith('n/'));
+    const keys = [...target.objects.keys()].filter((key) => key.startsWith('n/0'));
     const key = keys.at(-1 - site.below(6));
     if (key === undefined || target.unmounted) return;
     site.trace(`fault: spoil ${name}:${key}`);

@@ -51,7 +51,7 @@ export function noteUncheckedParts({ stored }: Site): void {
 
 /** Limit 3: whether the catalogue of a target can have a gap without a fault on it. */
 export function mayHaveGap(site: Site, name: string): boolean {
-  const newest = [...site.target(name).objects.keys()].filter((key) => key.startsWith('n/')).sort();
+  const newest = [...site.target(name).objects.keys()].filter((key) => key.startsWith('n/0')).sort();
   const isFilling = withoutAge(newest.at(-1) ?? '').split('.').length === 4;
   return isFilling || site.stored.soleWriters.has(name);
 }

@@ -141,7 +141,7 @@ export const MUTATIONS: readonly Mutation[] = [
     edits: [['commands/adopt.js', 'await o.onLoss(ino, reason);', '']] },
   { name: 'forget drops the last copy', seed: 4,
     check: 'read', faults: ['forget'],
-    edits: [['commands/setup.js', 'files.add(member.ino);', '']] },
+    edits: [['commands/last_copies.js', 'files.add(member.ino);', '']] },
   { name: 'a target gets whole containers', seed: 16,
     check: 'placement', faults: ['policy'],
     edits: [['keeper/allotment.js', 'allowed.length === members.files.length', 'true']] },

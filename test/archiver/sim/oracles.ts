@@ -124,7 +124,7 @@ export class Oracles implements Observer {
   putDone(target: MemoryTarget, key: string, bytes: Buffer, by: Process): void {
     const { site, site: { history, stored } } = this;
     const decoded = this.checkEncoding(target.name, key, bytes);
-    if (decoded === null) return;
+    if (decoded === null || key.startsWith('n/owner.')) return;
     if (key.startsWith('n/')) {
       if (target.corruptPuts) stored.miswritten.push({ target, key, by, atMs: this.site.nowMs });
       const isAlone = history.layout.targets.some((name) => name !== target.name &&

@@ -228,7 +228,7 @@ export class Recovery {
     comparison.checkContents();
     // A target that has just been added has no part, and so closes no gap.
     const withParts = targets.filter((name) =>
-      [...site.target(name).objects.keys()].some((key) => key.startsWith('n/')));
+      [...site.target(name).objects.keys()].some((key) => key.startsWith('n/0')));
     // Limit 3: the others have missed the part that a fault has hit. Their own drills judge them.
     const isExcused = result.hasGaps && (withParts.every((name) => mayHaveGap(site, name)) ||
       targets.some((name) => site.stored.faultyCatalogues.has(name)));

@@ -25,7 +25,7 @@ export const TUNING = {
   callInodes: 2,
   waiterBusyPollMs: 250, waiterIdlePollMs: 1000, pollMs: 1000, heartbeatMs: 4000,
   catalogueMs: 20_000, retryMs: 40_000, rescanMs: 100_000, abandonMs: 60_000, thawPollMs: 4000,
-  coldKeepMs: 30_000, mergeBytes: 20_000, gatherMs: 5000,
+  coldKeepMs: 30_000, mergeBytes: 20_000, gatherMs: 5000, leaseMs: 90_000,
 };
 
 /** What the oracles check. */

@@ -93,7 +93,7 @@ export class TimedHosts {
           const startMs = site.nowMs;
           await timing.request(verb, key);
           await volume.step(op);
-          if (!key.includes('/')) return;
+          if (!key.includes('/') || key.startsWith('n/owner.')) return;
           site.trace(`host ${host} ${verb} ${name}:${key} took ${site.nowMs - startMs} ms`);
           if (verb === 'put') site.count(key.startsWith('n/') ? 'parts' : 'containers');
         });

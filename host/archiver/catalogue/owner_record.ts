@@ -1,0 +1,74 @@
+/**
+ * The objects that name the owner of an archive. All fields are in the key, so the listing of the
+ * catalogue, which precedes every write and deletion, shows them without another request.
+ *
+ *   n/owner.EPOCH.SERIAL.VOLUME.AGENT.INHERITED.KEEP.TIME.LEASE.PROCESS.RANDOM
+ *
+ * Invariant: every reader of the same listing takes the same record for the newest.
+ */
+import { isOlder } from '../../observe/archive/stored.js';
+import type { Tenure } from '../state/tenure.js';
+import { PART_PREFIX } from './part.js';
+import type { PartStore, Replica } from './part_store.js';
+
+export const OWNER_PREFIX = `${PART_PREFIX}owner.`;
+const COUNT = '(\\d{1,15})';
+/** Later releases can add fields before the last. */
+const FIELDS = new RegExp(`^${[COUNT, COUNT, '([\\w-]+)', COUNT, COUNT, '(\\d{1,16}|forever)',
+  COUNT, COUNT, '([\\w-]+)'].join('\\.')}\\.`);
+/** The `process` of a lease that several agents keep up, and of a record without a lease. */
+export const NO_PROCESS = 'none';
+
+export interface OwnerRecord extends Pick<Tenure, 'volume' | 'epoch' | 'inheritedMs'> {
+  serial: number;
+  /** The oldest version of an agent that may write to the targets. */
+  agentMin: number;
+  keepMs: number | null;
+  timeMs: number;
+  /** 0 if no agent is running. */
+  leaseMs: number;
+  /** The owner's only agent. */
+  process: string;
+}
+
+/** Lets a host see that an agent of its own was killed, without waiting for its lease. */
+export interface Processes {
+  self: string;
+  /** False for a process of any other host. */
+  isGone(id: string): boolean;
+}
+
+export function ownerKey(r: OwnerRecord, random: Uint8Array): string {
+  return OWNER_PREFIX + [r.epoch, r.serial, r.volume, r.agentMin, r.inheritedMs,
+    r.keepMs ?? 'forever', r.timeMs, r.leaseMs, r.process, Buffer.from(random).toString('hex'),
+  ].join('.');
+}
+
+function parseOwnerKey(key: string): OwnerRecord | null {
+  const fields = key.startsWith(OWNER_PREFIX) ? FIELDS.exec(key.slice(OWNER_PREFIX.length)) : null;
+  if (fields === null) return null;
+  const [, epoch, serial, volume = '', agentMin, inherited, keep, time, lease, process = ''] =
+    fields;
+  return { epoch: Number(epoch), serial: Number(serial), volume, agentMin: Number(agentMin),
+    inheritedMs: Number(inherited), keepMs: keep === 'forever' ? null : Number(keep),
+    timeMs: Number(time), leaseMs: Number(lease), process };
+}
+
+/** Positive if `a` has the better right. Two volumes can begin the same epoch at once. */
+export function compareTenures(a: Tenure, b: Tenure): number {
+  return a.epoch - b.epoch || Math.sign(b.inheritedMs) - Math.sign(a.inheritedMs) ||
+    Number(a.volume > b.volume) - Number(a.volume < b.volume);
+}
+
+/** Newest first. Of those that were written together, the one with the shortest lease is. */
+export function ownerRecords(store: PartStore): (OwnerRecord & Replica)[] {
+  return store.others.flatMap(({ target, key }) => {
+    const record = parseOwnerKey(key);
+    return record === null ? [] : { ...record, target, key };
+  }).sort((a, b) => compareTenures(b, a) || b.serial - a.serial || a.leaseMs - b.leaseMs);
+}
+
+export function hasLease(record: OwnerRecord, nowMs: number, processes?: Processes): boolean {
+  return !isOlder(record.timeMs, nowMs, record.leaseMs) &&
+    processes?.isGone(record.process) !== true;
+}

@@ -1,0 +1,127 @@
+/**
+ * Decides whether a volume may write to the targets. One that may not only reads and stages.
+ *
+ *   the volume                                      writes   deletes
+ *   ran `init` or `takeover`                        yes      yes
+ *   was rebuilt or adopted without a live owner     yes      only what it wrote itself
+ *   was rebuilt beside a live owner, or is a clone  no       no
+ *
+ * There are two witnesses: the owner records, and the newest catalogue parts. The parts also show
+ * agents of earlier releases, and a second volume with the same identity.
+ *
+ * Invariants
+ *   - tenures and parts are entered in the volume before they are written, so the targets are
+ *     listed before the volume is read
+ *   - a lease that runs out gives no right to delete
+ */
+import { timeText } from '../../env/clock.js';
+import { nowMs } from '../../observe/archive/stored.js';
+import { AGENT_VERSION } from '../policy/agent_version.js';
+import type { Tenure } from '../state/tenure.js';
+import { firstTenure, isCloneName, readTenure, volumeName } from '../state/tenure.js';
+import type { OwnerRecord, Processes } from './owner_record.js';
+import { compareTenures, hasLease, ownerRecords } from './owner_record.js';
+import { numberOfId } from './part.js';
+import type { PartStore } from './part_store.js';
+import type { StateFiles } from './state.js';
+import type { CatalogueDeps } from './writer.js';
+
+/** How many of the newest parts are examined. */
+export const OWNERSHIP_PARTS = 8;
+export const DRILL_TEXT = 'this volume was rebuilt with --drill, so it only reads and stages';
+const TAKEOVER = "'scoutfs archive takeover'";
+
+export type OwnerDeps =
+  Pick<CatalogueDeps, 'volume' | 'clock'> & { processes?: Processes | undefined };
+
+export interface Judgement {
+  /** Why the volume must not write, with the way out; null if it may. */
+  refusal: string | null;
+  tenure: Tenure;
+  /** The catalogue's state in the volume is incomplete. */
+  hasLostState: boolean;
+}
+
+export function leaseText({ volume, timeMs, leaseMs }: OwnerRecord): string {
+  return `volume ${volume} owns the archive, and its agent has a lease until ${
+    timeText({ sec: Math.ceil((timeMs + leaseMs) / 1000), nsec: 0 })} UTC`;
+}
+
+export function upgradeText({ agentMin }: OwnerRecord): string {
+  return `the archive needs agent version ${agentMin}, and this is ${AGENT_VERSION}: upgrade `
+    + 'scoutfs';
+}
+
+/** For a rebuilt volume that has not recorded itself as the owner yet. */
+function whyNotHeir(d: OwnerDeps, after: number, store: PartStore, newest?: OwnerRecord):
+string | null {
+  if (store.reachable.length === 0) {
+    return `no target shows whether the archive has another owner: ${store.unreachable.join('; ')}`;
+  }
+  if (newest === undefined) return null;
+  if (hasLease(newest, nowMs(d.clock), d.processes)) {
+    return `${leaseText(newest)}, so this one only reads and stages; if that volume is gone, run `
+      + "'scoutfs archive takeover --force'";
+  }
+  // A drill must not take the archive when production reboots.
+  return newest.serial <= after ? null : `volume ${newest.volume} has used the archive since this `
+    + `one was rebuilt, so this one only reads and stages; to replace it, run ${TAKEOVER}`;
+}
+
+async function judgeRecords(d: OwnerDeps, store: PartStore):
+Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
+  const [stored, [newest]] = [await readTenure(d.volume), ownerRecords(store)];
+  const name = await volumeName(d.volume, (stored ?? newest)?.volume);
+  const known = stored ?? (newest?.volume !== name ? null
+    : { ...newest, formerKeepMs: newest.inheritedMs > 0 ? newest.keepMs : undefined });
+  const tenure: Tenure = known ?? firstTenure(name);
+  const not = (refusal: string | null): Pick<Judgement, 'refusal' | 'tenure'> =>
+    ({ refusal, tenure });
+  if (tenure.isDrill === true) return not(DRILL_TEXT);
+  if (known === null ? isCloneName(name) : known.volume !== name) {
+    return not('this volume is a clone, so it only reads and stages; to replace the original, run '
+      + TAKEOVER);
+  }
+  if (newest !== undefined && newest.agentMin > AGENT_VERSION) return not(upgradeText(newest));
+  if (newest !== undefined && (known === null || compareTenures(newest, known) > 0)) {
+    return not(newest.volume === name
+      ? 'another volume with this identity has taken the archive, so this one is an older dump; '
+        + "if no other volume uses the archive, run 'scoutfs archive adopt'"
+      : `another volume (${newest.volume}) owns the archive, so this one only reads and stages; to `
+        + `take the archive back, run ${TAKEOVER}`);
+  }
+  const { after, epoch } = tenure;
+  const isRecorded = newest?.epoch === epoch && newest.volume === name;
+  return not(after === undefined || isRecorded ? null : whyNotHeir(d, after, store, newest));
+}
+
+async function judgeParts(files: StateFiles, store: PartStore):
+Promise<Pick<Judgement, 'refusal' | 'hasLostState'>> {
+  const entered = await files.lastEntered();
+  const lastOwn = entered === null ? 0 : numberOfId(entered);
+  const { rebuilding, next } = await files.read();
+  if (rebuilding !== null) {
+    return { hasLostState: false,
+      refusal: "a rebuild of this volume has not finished: run 'scoutfs archive rebuild' again" };
+  }
+  let hasLostState = next <= Math.max(lastOwn, store.parts.at(-1)?.number ?? 0);
+  for (const part of store.parts.slice(-OWNERSHIP_PARTS).reverse()) {
+    const entry = await files.part(part.number);
+    // Expired parts lose their entries, possibly after the listing.
+    if (entry?.ids.includes(part.id) === true || part.number < (await files.read()).floor) continue;
+    // This volume has used every number up to its newest part, so only the entry is lost.
+    hasLostState = entry === null && (part.number < lastOwn || part.id === entered);
+    if (hasLostState) continue;
+    return { hasLostState, refusal: `another volume wrote catalogue part ${part.number} to target ${
+      part.replicas[0]?.target.name ?? ''}, so this one is a clone or an older dump, or has lost `
+      + "its state; if no other volume uses the archive, run 'scoutfs archive adopt'" };
+  }
+  return { refusal: null, hasLostState };
+}
+
+export async function judgeOwnership(d: OwnerDeps, files: StateFiles, store: PartStore):
+Promise<Judgement> {
+  const { refusal, tenure } = await judgeRecords(d, store);
+  return refusal === null || (await files.read()).rebuilding !== null
+    ? { tenure, ...await judgeParts(files, store) } : { tenure, refusal, hasLostState: false };
+}

@@ -1,0 +1,128 @@
+/**
+ * Checks that the targets that leave an archive take no version within `keep` with them
+ * (`keeper/history.ts`).
+ *
+ * Invariants
+ *   - a version is safe only if a remaining target shows an object with it now
+ *   - a leaving target that is silent counts as having what its ledgers say
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { inBatches } from '../../util/async.js';
+import { counted, printable } from '../../util/text.js';
+import { isNotOwner } from '../catalogue/catalogue.js';
+import type { Version } from '../keeper/history.js';
+import { CONTAINERS_MAX, targetsWithout, usableCopies, versionsIn } from '../keeper/history.js';
+import type { Copy, Ledger } from '../state/ledger.js';
+import { isRetained, readLedger } from '../state/ledger.js';
+import type { Context } from '../store/context.js';
+import { holds } from '../store/inspect.js';
+import { walkLedgers } from '../store/ledger_walk.js';
+import { probeCopy, requestRepair } from '../store/objects.js';
+import { targetsWithCopies } from './last_copies.js';
+
+const WAY_OUT = "run 'scoutfs archive run --once' or wait for the agent; or give them up with "
+  + '--confirm';
+
+class Check {
+  count = 0;
+  example: Version | null = null;
+
+  constructor(private readonly ctx: Context, private readonly leaving: readonly string[]) {}
+
+  async run(): Promise<void> {
+    const { ctx } = this;
+    for await (const batch of inBatches(this.doubtful(), CONTAINERS_MAX)) {
+      await ctx.catalogue.write({ drain: true }).catch((e: unknown) => {
+        if (!isNotOwner(e) && asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
+      });
+      for (const open = new Set(batch); open.size > 0;) {
+        for (const [id, versions] of await versionsIn(ctx, open)) {
+          open.delete(id);
+          const ledger = await readLedger(ctx.volume, id);
+          if (ledger !== null) await this.judge(ledger, [...versions.values()]);
+        }
+      }
+    }
+  }
+
+  /** The containers that no remaining target has whole. */
+  private async *doubtful(): AsyncGenerator<bigint, void, undefined> {
+    for await (const { id, ledger } of walkLedgers(this.ctx)) {
+      if (ledger === null || !isRetained(ledger) || this.going(ledger).length === 0) continue;
+      if (!(await this.staying(ledger)).some(({ gaps }) => gaps.length === 0)) yield id;
+    }
+  }
+
+  /** Bad ones too: most members of a corrupt container are intact. */
+  private going({ copies }: Ledger): Copy[] {
+    return copies.filter(({ target }) => this.leaving.includes(target));
+  }
+
+  private async staying(ledger: Ledger): Promise<Copy[]> {
+    const shown: Copy[] = [];
+    for (const copy of usableCopies(this.ctx, ledger)) {
+      if (this.leaving.includes(copy.target)) continue;
+      if (await probeCopy(this.ctx, ledger.id, copy) === 'good') shown.push(copy);
+    }
+    return shown;
+  }
+
+  private async judge(ledger: Ledger, versions: readonly Version[]): Promise<void> {
+    const { ctx } = this;
+    const [staying, going, sources] = [await this.staying(ledger), [] as Copy[], [] as Copy[]];
+    for (const copy of this.going(ledger)) {
+      const health = await probeCopy(ctx, ledger.id, copy);
+      if (health === 'good' || (health === 'unreachable' && copy.bad === null)) going.push(copy);
+      if (health === 'good' && copy.bad === null) sources.push(copy);
+    }
+    const wanted = new Set<string>();
+    for (const version of versions) {
+      const has = (copy: Copy): boolean => holds(copy, version.segment);
+      if (staying.some(has) || !going.some(has)) continue;
+      const names = targetsWithout(ctx, ledger, version);
+      // Waiting would not help such a file, and the agent copies it again if its rule says so.
+      if ((names.length === 0 || !sources.some(has)) && await this.isCurrent(version)) continue;
+      for (const name of names) wanted.add(name);
+      this.count++;
+      this.example ??= version;
+    }
+    if (wanted.size > 0) await requestRepair(ctx, ledger.id, [...wanted]);
+  }
+
+  /** `last_copies.ts` has judged the present contents of the files. */
+  private async isCurrent({ ino, crtimeNs, dataVersion }: Version): Promise<boolean> {
+    await using file = await this.ctx.volume.open(ino);
+    const stat = file?.posix.type === 'file' ? await file.stat() : null;
+    return stat?.crtimeNs === crtimeNs && stat.dataVersion === dataVersion;
+  }
+}
+
+/** Also requests the copies that are missing. @throws EBUSY */
+export async function checkNoLastVersion(ctx: Context, leaving: readonly string[]): Promise<void> {
+  const check = new Check(ctx, leaving);
+  await check.run().catch((e: unknown) => {
+    const { errno, message } = asScoutfsError(e);
+    throw errno !== 'EAGAIN' ? e : errnoError('EBUSY', `cannot tell which earlier versions only `
+      + `target ${leaving.join(', ')} has: ${message}; try again, or give them up with --confirm`);
+  });
+  if (check.example === null) return;
+  const { path, ino } = check.example;
+  await ctx.volume.sync();
+  throw errnoError('EBUSY', `target ${leaving.join(', ')} has the only copy of ${
+    counted(check.count, 'version')} within 'keep', such as one of ${path === null ? `inode ${ino}`
+    : printable(JSON.stringify(Buffer.from(path, 'latin1').toString()))}: name another target in `
+    + `their rule, and ${WAY_OUT}`);
+}
+
+/** @throws EBUSY if a part that `restore --at` needs is only on the leaving targets */
+export async function checkNoLastParts(ctx: Context, leaving: readonly string[],
+  remaining: readonly string[]): Promise<void> {
+  if ((await targetsWithCopies(ctx, remaining)).size === 0) return;
+  const { store, parts } = await ctx.catalogue.retainedParts();
+  for (const part of parts) {
+    if (part.replicas.some(({ target }) => remaining.includes(target.name))) continue;
+    if (await store.read(part, () => undefined) === null) continue;
+    throw errnoError('EBUSY', `target ${leaving.join(', ')} has catalogue parts within 'keep' that `
+      + `no other target shows, such as part ${part.number}: ${WAY_OUT}`);
+  }
+}

@@ -1,0 +1,101 @@
+/**
+ * Checks the new location of a target before a policy names it, while the old one still exists.
+ * A copy that was made while the agents ran lacks their latest objects.
+ *
+ * Invariant: nothing is marked here, because the ledgers still describe the old location. The
+ * audit that follows every change of the policy does that.
+ */
+import { errnoError } from '../../observe/errors.js';
+import { counted } from '../../util/text.js';
+import { PartStore } from '../catalogue/part_store.js';
+import { usableCopies } from '../keeper/history.js';
+import type { Policy, TargetSpec } from '../policy/policy.js';
+import type { TargetPool } from '../pool/target_pool.js';
+import type { Copy } from '../state/ledger.js';
+import { isRetained, storedOf } from '../state/ledger.js';
+import type { Context } from '../store/context.js';
+import { Inventory } from '../store/inventory.js';
+import { walkLedgers } from '../store/ledger_walk.js';
+import { probeCopy } from '../store/objects.js';
+import { unlessMissing } from '../targets/target.js';
+
+interface Lack {
+  target: string;
+  key: string;
+  /** Another target of the new policy shows the same data. */
+  isElsewhere: boolean;
+}
+
+function locationOf(spec: TargetSpec): string {
+  return spec.kind === 'folder' ? spec.folder : spec.kind === 's3' ? spec.url : spec.command;
+}
+
+/** @param staying the other targets of the new policy */
+async function* lackingContainers(ctx: Context, moved: TargetPool, staying: readonly string[]):
+AsyncGenerator<Lack> {
+  const inventories = new Map<string, Inventory>();
+  for (const { name, io } of moved.all) {
+    const inventory = new Inventory();
+    for await (const entry of io.list('c/')) inventory.add(entry);
+    inventories.set(name, inventory);
+  }
+  for await (const { id, ledger } of walkLedgers(ctx)) {
+    const copies = ledger !== null && isRetained(ledger) ? usableCopies(ctx, ledger) : [];
+    const isShown = async (copy: Copy): Promise<boolean> => {
+      if (inventories.get(copy.target)?.has(copy) === true) return true;
+      if (staying.includes(copy.target)) return await probeCopy(ctx, id, copy) === 'good';
+      // Both locations can be the same storage, to which an agent has just written.
+      const stat = await moved.find(copy.target)?.io.stat(copy.key).catch(unlessMissing);
+      return stat?.size === storedOf(copy).size;
+    };
+    for (const copy of copies.filter(({ target }) => inventories.has(target))) {
+      if (await isShown(copy)) continue;
+      let isElsewhere = false;
+      for (const other of copies.filter((c) => c !== copy)) {
+        isElsewhere ||= (other.gaps.length === 0 || other.sha256 === copy.sha256) &&
+          await isShown(other);
+      }
+      yield { target: copy.target, key: copy.key, isElsewhere };
+    }
+  }
+}
+
+async function* lackingParts(ctx: Context, moved: TargetPool, staying: readonly string[]):
+AsyncGenerator<Lack> {
+  const { parts } = await ctx.catalogue.retainedParts();
+  const store = await PartStore.list(moved.all.map(({ io }) => io), ctx.archive.id);
+  for (const { id, replicas } of parts) {
+    for (const { target: { name }, key, size } of replicas) {
+      const found = store.find(id)?.replicas.filter((replica) => replica.size === size) ?? [];
+      if (!moved.find(name) || found.some(({ target }) => target.name === name)) continue;
+      yield { target: name, key, isElsewhere:
+        found.length > 0 || replicas.some(({ target }) => staying.includes(target.name)) };
+    }
+  }
+}
+
+/** @returns warnings @throws EBUSY if a new location lacks an object that no other target has */
+export async function checkMovedTargets(ctx: Context, next: Policy, confirm: boolean):
+Promise<string[]> {
+  const specs = next.targets.filter((spec) =>
+    locationOf(spec) !== locationOf(ctx.targets.find(spec.name)?.spec ?? spec));
+  if (specs.length === 0) return [];
+  const staying = next.targets.filter((spec) => !specs.includes(spec)).map(({ name }) => name);
+  const moved = ctx.openTargets(specs);
+  const counts = new Map<string, number>();
+  try {
+    for (const find of [lackingContainers, lackingParts]) {
+      for await (const { target, key, isElsewhere } of find(ctx, moved, staying)) {
+        counts.set(target, (counts.get(target) ?? 0) + 1);
+        if (isElsewhere || confirm) continue;
+        throw errnoError('EBUSY', `the new location of target ${target} lacks ${key}, which no `
+          + 'other target has: stop the agents and copy the rest of the old location, or accept '
+          + 'the loss with --confirm');
+      }
+    }
+  } finally {
+    moved.close();
+  }
+  return [...counts].map(([name, count]) => `the new location of target ${name} lacks ${
+    counted(count, 'object')}: keep the old one until 'scoutfs archive run --once' succeeds`);
+}

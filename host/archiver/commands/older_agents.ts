@@ -1,0 +1,26 @@
+/**
+ * Refuses a change that a running agent of an earlier release cannot follow. Such an agent exits
+ * on a policy key that it does not know, and applies a shorter `keep` at once.
+ */
+import { errnoError } from '../../observe/errors.js';
+import { printable } from '../../util/text.js';
+import { GUARDED_VERSION, featuresOf } from '../policy/agent_version.js';
+import type { Policy } from '../policy/policy.js';
+import type { Context } from '../store/context.js';
+import { agentVersionOf, liveAgents } from '../store/heartbeat.js';
+import { isShorter, keepInForce } from '../store/keep.js';
+
+/** @param confirm a shorter `keep` is meant to apply at once @throws EBUSY */
+export async function checkAgentsFollow(ctx: Context, next: Policy, confirm: boolean):
+Promise<void> {
+  const isHeld = !confirm && isShorter(next.keepMs, (await keepInForce(ctx)).keepMs);
+  for (const agent of await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs)) {
+    const version = agentVersionOf(agent);
+    const unknown = featuresOf(next).find((feature) => feature.version > version);
+    if (unknown === undefined && !(isHeld && version < GUARDED_VERSION)) continue;
+    throw errnoError('EBUSY', `the agent on ${printable(agent.host)} (pid ${agent.pid}) is of an `
+      + `earlier release, which ${unknown === undefined
+        ? "would apply the shorter 'keep' at once: upgrade or stop it, or use --confirm"
+        : `does not know '${unknown.name}': upgrade or stop it first`}`);
+  }
+}

@@ -1,0 +1,93 @@
+/**
+ * Keeps an owner record on every target (`catalogue/owner_record.ts`). The keeper renews its lease,
+ * the last agent to stop ends it, and a command only writes a record that is missing or outdated.
+ *
+ * Invariants
+ *   - a record is deleted only after its target has accepted a newer one, and that of another
+ *     volume only after a takeover
+ *   - a target that never frees a record's space gets two renewals a day
+ */
+import { encodeJson, isOlder } from '../../observe/archive/stored.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { OwnerRecord } from '../catalogue/owner_record.js';
+import { NO_PROCESS, ownerKey, ownerRecords } from '../catalogue/owner_record.js';
+import type { Replica } from '../catalogue/part_store.js';
+import { GUARDED_VERSION, featuresOf } from '../policy/agent_version.js';
+import { readTenure, writeTenure } from '../state/tenure.js';
+import type { Context } from '../store/context.js';
+import { keepInForce, longerOf } from '../store/keep.js';
+import type { Target } from '../targets/target.js';
+import { failureOf } from '../targets/target.js';
+import { DAY_MS } from '../tuning.js';
+
+const LONG_LEASE_MS = 2 * DAY_MS;
+/** A lease is renewed when this share of it has passed. */
+const RENEWAL_SHARE = 1 / 4;
+/** More records of one volume show that a target refuses deletions. */
+const RECORDS_MAX = 3;
+const TERMS = ['volume', 'epoch', 'inheritedMs', 'agentMin', 'keepMs'] as const;
+
+/** `sole` and `shared` renew the lease, for the only agent or for one of several. */
+export type LeaseAction = 'sole' | 'shared' | 'end' | 'leave';
+
+type Terms = Pick<OwnerRecord, (typeof TERMS)[number] | 'serial'>;
+
+/** @param last the newest record on the target @returns null if that one will do */
+function nextRecord(ctx: Context, terms: Terms, action: LeaseAction, leaseMs: number,
+  [last, newest]: (OwnerRecord | undefined)[]): OwnerRecord | null {
+  const isCurrent = last !== undefined && TERMS.every((name) => last[name] === terms[name]);
+  const ended = { ...terms, timeMs: ctx.now(), leaseMs: 0, process: NO_PROCESS };
+  if (action === 'end') return isCurrent && last.leaseMs === 0 ? null : ended;
+  if (action === 'leave') {
+    return isCurrent ? null : newest?.volume === terms.volume ? { ...newest, ...terms } : ended;
+  }
+  const process = (action === 'sole' ? ctx.effects.processes?.self : null) ?? NO_PROCESS;
+  const isFresh = isCurrent && last.process === process &&
+    !isOlder(last.timeMs, ctx.now(), last.leaseMs * RENEWAL_SHARE);
+  return isFresh ? null : { ...ended, leaseMs, process };
+}
+
+/** @returns null once the target has the record, else the reason */
+async function replace(ctx: Context, target: Target, record: OwnerRecord,
+  superseded: readonly Replica[]): Promise<string | null> {
+  const body = encodeJson({ archive: ctx.archive.id, ...ctx.effects.process });
+  let isStored = false;
+  try {
+    await target.put(ownerKey(record, ctx.random.bytes(4)), [body],
+      { warm: true, sizeHint: body.length });
+    isStored = true;
+    // Oldest first, because a target's own retention ends in that order.
+    for (const { key } of superseded.toReversed()) await target.delete(key);
+    return null;
+  } catch (e) {
+    if (failureOf(e) === null) throw e;
+    return isStored ? null : asScoutfsError(e).message;
+  }
+}
+
+/** @returns why no target has a current record; null if one has @throws NOT_OWNER */
+export async function recordOwner(ctx: Context, action: LeaseAction): Promise<string | null> {
+  const { store, tenure } = await ctx.catalogue.checkOwner();
+  const [records, { keepMs, hold }] = [ownerRecords(store), await keepInForce(ctx)];
+  await ctx.checkPolicy();
+  if (store.reachable.length > 0 && await readTenure(ctx.volume) === null) {
+    await writeTenure(ctx.volume, tenure, 'create');
+  }
+  const { volume, epoch, inheritedMs } = tenure;
+  const terms: Terms = {
+    volume, epoch, inheritedMs, keepMs: longerOf(keepMs, tenure.formerKeepMs),
+    serial: records.reduce((max, { serial }) => Math.max(max, serial), 0) + 1,
+    agentMin: Math.max(hold !== null || inheritedMs > 0 ? GUARDED_VERSION : 1,
+      ...featuresOf(ctx.policy).map(({ version }) => version)),
+  };
+  const errors = await Promise.all(store.reachable.map(async (target) => {
+    const listed = records.filter((record) => record.target === target);
+    const own = listed.filter((record) => record.volume === volume);
+    const isLong = ctx.targets.get(target.name).spec.sequential ?? own.length > RECORDS_MAX;
+    const record = nextRecord(ctx, terms, action, isLong ? LONG_LEASE_MS : ctx.tuning.leaseMs,
+      [listed[0], records[0]]);
+    return record && await replace(ctx, target, record, inheritedMs > 0 ? own : listed);
+  }));
+  return errors.includes(null) ? null
+    : `no target has recorded the owner: ${[...store.unreachable, ...errors].join('; ')}`;
+}

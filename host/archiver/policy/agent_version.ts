@@ -1,0 +1,29 @@
+/**
+ * Which agents can follow a policy. The version of an agent counts the releases that have added to
+ * what an agent must understand. It is in its heartbeat, and in the owner records.
+ *
+ * Invariant: a new policy key gets a row in `FEATURES`, because an older agent exits on it.
+ */
+import type { Policy } from './policy.js';
+
+export const AGENT_VERSION = 3;
+/** The first that knows owner records, and a shorter `keep` that does not apply yet. */
+export const GUARDED_VERSION = 3;
+
+export interface Feature {
+  name: string;
+  version: number;
+}
+
+const FEATURES: readonly (Feature & { isIn(policy: Policy): boolean })[] = [
+  { name: 'max_delay', version: 3, isIn: (policy) => 'maxDelayMs' in policy },
+  { name: 'verify_online', version: 2, isIn: (policy) => 'verifyOnline' in policy },
+  { name: 'release.wait', version: 2, isIn: ({ release }) => 'waitMs' in release },
+  ...['compress', 'encrypt', 'sequential'].map((name) =>
+    ({ name, version: 2, isIn: ({ targets }: Policy) => targets.some((spec) => name in spec) })),
+];
+
+/** The keys of a policy that the first agents did not know. */
+export function featuresOf(policy: Policy): Feature[] {
+  return FEATURES.filter((feature) => feature.isIn(policy));
+}

@@ -1,0 +1,17 @@
+/**
+ * Requests to compare a target's listing with the ledgers before the weekly audit is due. Whatever
+ * has removed one object or catalogue part, such as a rollback, has probably removed others.
+ *
+ *   state: arc.audit.TARGET   {}
+ */
+import { ARC, encodeJson } from '../../observe/archive/stored.js';
+import { STATE_FILE } from '../volume/state_paths.js';
+import type { Volume } from '../volume/volume.js';
+
+/** For `State.get` and `State.remove`. */
+export const auditRequestName = (target: string): string => `audit.${target}`;
+
+export async function requestAudit(volume: Volume, target: string): Promise<void> {
+  await using file = await volume.openPath(STATE_FILE);
+  await file?.setXattr(ARC + auditRequestName(target), encodeJson({}), 'create');
+}

@@ -1,0 +1,76 @@
+/**
+ * What a volume knows of its own right to the archive. `catalogue/ownership.ts` compares it with
+ * the owner records on the targets.
+ *
+ *   state, spare: arc.tenure   {volume,epoch,inherited,formerKeep?,after?,drill?}
+ *
+ * Invariant: a tenure is durable before a target gets an owner record with its epoch.
+ */
+import { ARC, countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
+import { hex16 } from '../../util/text.js';
+import { SPARE_DIR, STATE_FILE } from '../volume/state_paths.js';
+import type { Volume } from '../volume/volume.js';
+import { getJson } from '../volume/volume.js';
+import { containerTimeMs } from './ledger.js';
+
+const NAME = `${ARC}tenure`;
+
+export interface Tenure {
+  /** See `volumeName`. A clone has the tenure of its original, and another name. */
+  volume: string;
+  /** Grows with each change of the owner. */
+  epoch: number;
+  /** Nothing that was created up to this time is deleted; 0 after a takeover. */
+  inheritedMs: number;
+  /** The former owner's `keep`, until a takeover. */
+  formerKeepMs?: number | null | undefined;
+  /** Until the first record of this epoch: the serial number of the former owner's last one. */
+  after?: number | undefined;
+  /** The volume never writes to a target. */
+  isDrill?: boolean;
+}
+
+export function firstTenure(volume: string): Tenure {
+  return { volume, epoch: 1, inheritedMs: 0 };
+}
+
+/** `FSID`, or `FSID-CLONE` for a `--copy` clone: a block-level copy keeps the fsid. */
+export async function volumeName(volume: Volume, known?: string): Promise<string> {
+  const fsid = hex16((await volume.stat()).fsid);
+  const cloneId = await volume.cloneId?.() ?? null;
+  if (cloneId === null && known?.startsWith(fsid) === true) return known;
+  return cloneId === null || cloneId === 0 ? fsid : `${fsid}-${cloneId.toString(16)}`;
+}
+
+export const isCloneName = (name: string): boolean => name.includes('-');
+
+export function isInherited({ inheritedMs }: Pick<Tenure, 'inheritedMs'>, id: bigint): boolean {
+  return inheritedMs > 0 && containerTimeMs(id) <= inheritedMs;
+}
+
+/** @returns null in an archive of an earlier release, and after a loss of the state */
+export async function readTenure(volume: Volume): Promise<Tenure | null> {
+  for (const path of [STATE_FILE, SPARE_DIR]) {
+    await using file = await volume.openPath(path);
+    const f = file && await getJson(file, NAME);
+    if (f === null) continue;
+    const { formerKeep, after } = f;
+    return {
+      volume: textOf(f['volume'], NAME), epoch: countOf(f['epoch'], NAME),
+      inheritedMs: countOf(f['inherited'], NAME), isDrill: f['drill'] === true,
+      formerKeepMs: formerKeep == null ? formerKeep : countOf(formerKeep, NAME),
+      after: after === undefined ? after : countOf(after, NAME),
+    };
+  }
+  return null;
+}
+
+export async function writeTenure(volume: Volume, t: Tenure, only?: 'create'): Promise<void> {
+  const value = encodeJson({ volume: t.volume, epoch: t.epoch, inherited: t.inheritedMs,
+    formerKeep: t.formerKeepMs, after: t.after, ...t.isDrill === true && { drill: true } });
+  for (const path of [SPARE_DIR, STATE_FILE]) {
+    await using file = await volume.openPath(path);
+    await file?.setXattr(NAME, value, only);
+  }
+  await volume.sync();
+}
