@@ -204,7 +204,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $value | humanize1024 }}B of volume {{ $labels.fsid }} has no copy, and the oldest file is over an hour late'
-          description: 'A target is unavailable, the agents cannot keep up, or a file never stops changing.'
+          description: 'A target is unavailable, the agents cannot keep up, or a file never stops changing and waits for max_delay.'
+
+      - alert: ScoutfsArchiveChangesUnrecoverable
+        expr: max by (fsid) (scoutfs_archive_unrecoverable_age_seconds > scoutfs_archive_copy_max_delay_seconds + 3600 > scoutfs_archive_copy_delay_seconds + 3600)
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: 'A recovery of volume {{ $labels.fsid }} would lose a change that is {{ $value | humanizeDuration }} old'
+          description: 'A file has no copy, or the catalogue is not being written. Run scoutfs archive status.'
 
       - alert: ScoutfsArchiveBadCopies
         expr: max by (fsid) (scoutfs_archive_bad_copies) > 0 or sum by (fsid) (increase(scoutfs_archive_bad_copies_found_total[1h])) > 0

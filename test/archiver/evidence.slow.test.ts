@@ -141,7 +141,7 @@ for (const [what, others] of [['deleted', 0], ['repacked', 1]] as const) {
 
 void t.test('a version that was replaced by rename stays until its successor is copied',
   async (t) => {
-    const s = await Scene.start(`${ONE}after: 12h\n${KEEP}`);
+    const s = await Scene.start(`${ONE}after: 12h\nmax_delay: never\n${KEEP}`);
     await s.mount.write('doc', bytesOf('first'));
     await runDaily(s, 1);
     const [oldest] = [...s.near.objects.keys()].filter((key) => key.startsWith('n/0'));

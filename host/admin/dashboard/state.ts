@@ -54,8 +54,8 @@ export interface PageWait {
 export interface PageArchive {
   /** null unless an agent on this host is running */
   volume: Record<'agents' | 'archivedBytes' | 'containers' | 'uncopiedFiles' | 'uncopiedBytes' |
-    'uncopiedAgeSec' | 'lostContainers' | 'lostBytes' | 'failedFiles' | 'queued', number> &
-    { complete: boolean } | null;
+    'uncopiedAgeSec' | 'lostContainers' | 'lostBytes' | 'failedFiles' | 'queued' |
+    'unrecoverableAgeSec', number> & { complete: boolean } | null;
   /** Since the local agents started. */
   stages: { count: number; meanSecs: number; p99BelowSecs: number | null };
   targets: readonly (Record<'name' | 'kind' | 'state', string> &

@@ -87,7 +87,11 @@ function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[]
     ...v.uncopiedAgeSec < v.afterSec + OVERDUE_SEC ? [] : [warning(dir,
       `${v.complete ? '' : 'at least '}${counted(v.uncopiedFiles, 'file')} (${
         bytesText(v.uncopiedBytes)}) without a copy, the oldest for ${
-        ageText(v.uncopiedAgeSec * 1000)}`, DETAILS)],
+        ageText(v.uncopiedAgeSec * 1000)}`,
+      `${DETAILS}; a file that keeps changing is copied after the policy's 'max_delay'`)],
+    ...v.unrecoverableAgeSec < Math.max(v.afterSec, v.maxDelaySec) + OVERDUE_SEC ? []
+      : [warning(dir, `the oldest change that is not recoverable yet is ${
+        ageText(v.unrecoverableAgeSec * 1000)} old`, DETAILS)],
     ...v.failedFiles === 0 ? []
       : [warning(dir, `${counted(v.failedFiles, 'file')} could not be copied or staged`, DETAILS)],
   ];
@@ -100,6 +104,12 @@ function quotaFindings({ dir, report: { volume } }: Agent): Finding[] {
     "add 'quotas: on' to the policy with 'scoutfs archive policy FILE'")];
 }
 
+function unrecoverableText(all: readonly Agent[]): string {
+  const ageSec = Math.max(...all.map(({ report }) => report.volume?.unrecoverableAgeSec ?? 0));
+  return ageSec === 0 ? ''
+    : `; the oldest change that is not recoverable yet is ${ageText(ageSec * 1000)} old`;
+}
+
 export const ARCHIVE_CHECKS: readonly Check[] = [
   { name: 'archive agent', find: (f) => f.mounts.flatMap(agentFindings),
     okText: (f) => agents(f).length === 0 ? ''
@@ -107,7 +117,8 @@ export const ARCHIVE_CHECKS: readonly Check[] = [
   { name: 'archive targets', find: (f) => agents(f).flatMap(targetFindings),
     okText: (f) => oneAgentPerVolume(f).length === 0 ? '' : 'no target errors' },
   { name: 'archive copies', find: (f) => oneAgentPerVolume(f).flatMap(copyFindings),
-    okText: (f) => oneAgentPerVolume(f).length === 0 ? '' : 'no bad or overdue copies' },
+    okText: (f) => oneAgentPerVolume(f).length === 0 ? ''
+      : `no bad or overdue copies${unrecoverableText(oneAgentPerVolume(f))}` },
   { name: 'quota accounting', find: (f) => oneAgentPerVolume(f).flatMap(quotaFindings),
     okText: () => '' },
 ];

@@ -3,12 +3,14 @@
  *
  * A loop that fails logs the error, backs off and tries again; the others are not affected. The
  * agent exits only on request, or when its mount is gone. A policy change stops all loops
- * and starts them again with a new context.
+ * and starts them again with a new context. A requested stop ends with a catalogue part.
  */
 import type { TaskName } from '../../observe/archive/tasks.js';
 import { TASK_NAMES } from '../../observe/archive/tasks.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs, withTimeout } from '../../util/async.js';
+import { isNotOwner } from '../catalogue/catalogue.js';
+import { catalogueNow } from '../copy/catalogue_now.js';
 import { Stats } from '../stats.js';
 import type { Stop } from '../stop.js';
 import { isFatal, isMountGone } from '../stop.js';
@@ -18,6 +20,12 @@ import { POLLS } from '../tuning.js';
 import { Roster } from './roster.js';
 import { TASKS, isInPolicy, runStep } from './tasks.js';
 import { Workers } from './workers.js';
+
+/**
+ * How long a stopping agent waits for its last part, in units of `pollMs`: longer than a silent
+ * target delays the others, and with `POLLS.stop` shorter than `umount` waits for the agent.
+ */
+const LAST_PART_POLLS = 13;
 
 export interface AgentOptions {
   /** Fail the waiters of this mount with ENODATA. */
@@ -89,8 +97,8 @@ async function runLoops(w: Workers): Promise<void> {
   const names = TASK_NAMES.filter((name) =>
     isInPolicy(TASKS[name], ctx) && (!isReadOnly || TASKS[name].isReadOnly === true));
   const loops = names.map((name) => loop(w, name));
-  const ended =
-    Promise.allSettled(loops).then(() => Promise.all([w.waiters.drain(), w.copy.queue.drain()]));
+  const ended = Promise.allSettled(loops).then(() =>
+    Promise.all([w.waiters.drain(), w.copy.queue.drain(), w.copy.overdue.queue.drain()]));
   await Promise.race(loops);
   // A call can be blocked on an offline file, until the next context or agent stages it.
   await withTimeout(ctx.clock, POLLS.stop * ctx.tuning.pollMs, ended);
@@ -98,6 +106,23 @@ async function runLoops(w: Workers): Promise<void> {
   await timeline.tick();
   if (!isReadOnly) await timeline.save().catch(() => undefined);
   await w.pressure.leave().catch(() => undefined);
+}
+
+/** After a failure the journal keeps the copies for the next writer. */
+async function writeLastPart(effects: Effects): Promise<void> {
+  try {
+    await using ctx = await Context.open(effects, { mode: 'agent' });
+    if (ctx.policy.targets.length === 0) return;
+    const limitMs = LAST_PART_POLLS * ctx.tuning.pollMs;
+    if (await withTimeout(ctx.clock, limitMs, catalogueNow(ctx).then(() => true)) !== true) {
+      throw errnoError('ETIMEDOUT', `it took more than ${limitMs / 1000} s`);
+    }
+  } catch (e) {
+    const { errno, message } = asScoutfsError(e);
+    if (errno === 'EROFS' || isNotOwner(e)) return;
+    effects.log.warn(`cannot write the last catalogue part: ${message}; recent copies may not be `
+      + "recoverable until an agent or 'scoutfs archive run --once' runs");
+  }
 }
 
 /** Runs an agent until `stop`. @throws when the mount is gone, or the archive cannot be opened */
@@ -122,4 +147,5 @@ Promise<void> {
     // A heartbeat that cannot be removed expires.
     if (stop.stopped as boolean) await roster.leave(ctx.state).catch(() => undefined);
   }
+  await writeLastPart(effects);
 }

@@ -6,11 +6,14 @@
  *            under another rule, and offers files that release has skipped to it again.
  *
  * The files go to the `CopyQueue`. An agent walks on while they are copied (`copy_progress.ts`).
+ * Neither cursor reaches a file that never rests; `copy_overdue.ts` copies those.
  */
 import { countOf, isOlder, u64Of } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
+import { listBatches } from '../catalogue/journal.js';
 import type { Candidate } from '../copy/candidate.js';
+import { catalogueNow } from '../copy/catalogue_now.js';
 import type { Plan } from '../copy/copy.js';
 import { planCopy, removeObsolete } from '../copy/copy.js';
 import { copyNow, recoverRecords } from '../copy/copy_now.js';
@@ -31,6 +34,7 @@ import { linksOf } from '../volume/inode_snapshot.js';
 import { OpenFiles } from '../volume/open_files.js';
 import type { Inode, Position } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
+import { OverdueCopies } from './copy_overdue.js';
 import { CopyProgress } from './copy_progress.js';
 import type { Pressure } from './pressure.js';
 import type { Requests } from './requests.js';
@@ -42,6 +46,7 @@ type Visit = Exclude<Plan, 'obsolete'> | 'early';
 export class CopyPass {
   readonly cursor: Cursor;
   readonly queue: CopyQueue;
+  readonly overdue: OverdueCopies;
   private readonly changes: CopyProgress;
   private rescanning: CopyProgress | null = null;
   private readonly ledgers: LedgerCache;
@@ -50,16 +55,18 @@ export class CopyPass {
     private readonly stager: StageService, private readonly requests: Requests,
     private readonly pressure: Pressure) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'copy');
+    this.overdue = new OverdueCopies(ctx, timeline, pressure);
     // `run --once` waits for each batch, and has no later one.
     this.queue = new CopyQueue(ctx, () => ctx.mode === 'agent' &&
-      pressure.restMs(ctx.tuning.gatherMs) >= ctx.tuning.gatherMs);
+      pressure.restMs(ctx.tuning.gatherMs) >= ctx.tuning.gatherMs, this.overdue.onEnd);
     this.changes = new CopyProgress(ctx, this.queue, this.cursor);
     this.ledgers = new LedgerCache(ctx);
   }
 
   /** The targets that files are waiting for. */
   get blockedTargets(): string[] {
-    return [...new Set([...this.changes.blockedOn, ...this.rescanning?.blockedOn ?? []])];
+    return [...new Set([...this.changes.blockedOn, ...this.rescanning?.blockedOn ?? [],
+      ...this.overdue.blockedOn])];
   }
 
   /** Copies one batch of changed files. @returns whether more is due */
@@ -71,8 +78,10 @@ export class CopyPass {
     const restedNs = BigInt(ctx.now() - afterMs) * 1_000_000n;
     const isRested = (at: Position, file: Inode): boolean =>
       at.seq <= restedSeq || file.posix.ctimeNs <= restedNs;
-    return this.walk(this.changes, shares, timeline.committedSeq,
+    const more = await this.walk(this.changes, shares, timeline.committedSeq,
       (at, file) => this.visit(at, file, isRested(at, file)));
+    await this.overdue.run(shares, more ? null : this.cursor);
+    return more;
   }
 
   /** Rescans one batch. @returns whether more is due */
@@ -127,6 +136,15 @@ export class CopyPass {
         if (staged.get(ino)?.outcome === 'done') await this.unmark(ino, at).catch(() => undefined);
       }
     }
+    if (ctx.mode === 'agent') await this.catalogueLeftovers();
+  }
+
+  /** A keeper of an earlier release writes parts, and leaves the journal as it is. */
+  private async catalogueLeftovers(): Promise<void> {
+    const { ctx } = this;
+    const [oldest] = await listBatches(ctx.volume);
+    if (oldest === undefined || !isOlder(oldest.timeMs, ctx.now(), ctx.tuning.retryMs / 2)) return;
+    if (((await ctx.catalogue.status()).partMs ?? 0) > oldest.timeMs) await catalogueNow(ctx);
   }
 
   /** Removes a failure mark that the retry has not renewed. */
@@ -240,7 +258,11 @@ export class CopyPass {
     const { ctx } = this;
     const stat = await file.stat();
     // It has changed again and will be listed at its new place.
-    if (stat.metaSeq > at.seq) return null;
+    if (stat.metaSeq > at.seq) {
+      const { interrupted, moved } = this.overdue;
+      (stat.dataSeq > at.seq && isRested ? interrupted : moved).add(at.ino);
+      return null;
+    }
     const view = await inspect(ctx, file, stat);
     if (view === null) return null;
     await this.requests.note(file, view.flags);

@@ -27,7 +27,7 @@ import type { Description } from './describe.js';
 import { describe } from './describe.js';
 import { InoSet, groupOf } from './ino_set.js';
 import type { InodeLine } from './line.js';
-import { LINE_BYTES_MAX, encodeLine } from './line.js';
+import { LINE_BYTES_MAX, ROOT_INO, encodeLine } from './line.js';
 import { PartBuilder } from './part.js';
 import { containersOf } from './records.js';
 
@@ -57,6 +57,8 @@ export interface CollectorOptions {
   cursor: Position;
   /** The files of the manager, other than ledgers. They get no line. */
   ignored: ReadonlySet<number>;
+  /** The lines of the journal. */
+  journal?: readonly InodeLine[];
 }
 
 interface Directory {
@@ -94,6 +96,8 @@ export class Collector {
   isUnfinished = false;
   /** The groups of the inodes that got a line. */
   readonly groups = new Set<number>();
+  /** The line that each inode of the journal has got. */
+  readonly journalled = new Map<number, InodeLine | null>();
   private readonly seen = new Set<number>();
   private readonly ledgers = new Map<bigint, Promise<void>>();
   private readonly directories = new Map<number, Directory>();
@@ -105,7 +109,9 @@ export class Collector {
   private removalsFromBytes = 0;
   private successorBytes = 0;
 
-  constructor(private readonly o: CollectorOptions) {}
+  constructor(private readonly o: CollectorOptions) {
+    for (const { ino } of o.journal ?? []) this.journalled.set(ino, null);
+  }
 
   get isFull(): boolean {
     return this.seen.size >= this.o.limits.inodes || this.part.textBytes >= this.o.limits.textBytes;
@@ -115,6 +121,27 @@ export class Collector {
   async add(inos: readonly number[]): Promise<void> {
     for (const ino of inos) this.enqueue(ino);
     await this.drain();
+  }
+
+  /** Describes the inodes of the journal as they are now, or records that they are deleted. */
+  async addJournalled(): Promise<void> {
+    const { journal = [] } = this.o;
+    await this.add(journal.flatMap(({ ino, links }) => [ino, ...links.map(({ dir }) => dir)]));
+    this.removalsFromBytes = this.part.textBytes;
+    for (const { ino, links } of journal) {
+      if (!this.vanished.has(ino) || !await this.resolve(ino)) continue;
+      for (const { dir } of links) this.directory(dir).removed.push(ino);
+    }
+    await this.drain();
+  }
+
+  /** Makes this an interim part: lines of the journal, with the ledgers that they need. */
+  async addInterim(lines: Iterable<InodeLine>): Promise<void> {
+    for (const line of lines) {
+      this.part.add(encodeLine(line));
+      await this.enqueueLedgers(line).catch((e: unknown) => { this.fail(line.ino, e); });
+    }
+    await this.add([ROOT_INO]);
   }
 
   /** Compares the changed directories with their known children and records what has left. */
@@ -209,6 +236,7 @@ export class Collector {
         { message: `its names and xattrs exceed ${LINE_BYTES_MAX >> 20} MiB` });
     }
     this.part.add(line);
+    if (this.journalled.has(inode.ino)) this.journalled.set(inode.ino, inode);
     this.described.set(inode.ino, inode.incomplete === true);
     this.groups.add(groupOf(inode.ino));
     for (const { dir, name } of inode.links) {

@@ -49,11 +49,15 @@ Promise<Pick<InodeLine, 'xattrs' | 'incomplete'>> {
   return { xattrs, ...visible === null ? { incomplete: true } : {} };
 }
 
+export function essentialsOf(whole: InodeLine): InodeLine {
+  return { ...whole, incomplete: true, links: whole.links.slice(0, LINKS_MAX),
+    xattrs: whole.xattrs.filter(({ name }) => isEssential(name.toString('latin1'))) };
+}
+
 function fitted(whole: InodeLine): { inode: InodeLine; line: string } {
   const line = encodeLine(whole);
   if (Buffer.byteLength(line) <= LINE_BYTES_MAX) return { inode: whole, line };
-  const inode: InodeLine = { ...whole, incomplete: true, links: whole.links.slice(0, LINKS_MAX),
-    xattrs: whole.xattrs.filter(({ name }) => isEssential(name.toString('latin1'))) };
+  const inode = essentialsOf(whole);
   return { inode, line: encodeLine(inode) };
 }
 

@@ -34,6 +34,8 @@ export interface Wanted {
   inode: Pick<InodeLine, 'ino' | 'crtime' | 'links'>;
   /** Relative to the root, without a leading slash; null if unknown. */
   path: Buffer | null;
+  /** Also search under its former names, as after a save by rename and another rename. */
+  followsRenames?: boolean;
 }
 
 export interface Earlier {
@@ -47,6 +49,8 @@ export interface SearchOptions {
   /** Parts with a higher number are left out. */
   lastNumber?: number | undefined;
   warn: (message: string) => void;
+  /** Required for `followsRenames`. It gets each part that shows a former name of a file. */
+  onFormerName?: (file: Wanted, part: ListedPart) => void;
   progress?: (done: number, total: number) => void;
 }
 
@@ -127,14 +131,25 @@ class Search<W extends Wanted> {
       const { inode: { ino, crtime, links }, path } = each;
       this.inos.add(ino);
       this.add(`inode ${ino} ${crtime}`, each);
-      for (const link of links) {
-        this.add(entryKey(link), each);
-        this.names.add(JSON.stringify(link.name.toString()));
-        this.unborn.add(link.dir);
-      }
+      for (const link of links) this.addLink(link, each);
       if (path === null) continue;
       this.add(`path ${path.toString('latin1')}`, each);
       this.names.add(JSON.stringify(path.subarray(path.lastIndexOf('/') + 1).toString()));
+    }
+  }
+
+  /** Adds the names that the files have in a part. @returns the files that got another one */
+  *learnNames(lines: PartLines): Generator<W> {
+    for (const { ino, text } of lines.files) {
+      const inode = this.inos.has(ino) ? decoded(text) : null;
+      if (inode === null) continue;
+      for (const each of this.byKey.get(`inode ${ino} ${inode.crtime}`) ?? []) {
+        for (const link of each.followsRenames === true && this.open.has(each) ? inode.links : []) {
+          const path = lines.pathOf(link);
+          const isNewPath = path !== null && this.add(`path ${path}`, each);
+          if (this.addLink(link, each) || isNewPath) yield each;
+        }
+      }
     }
   }
 
@@ -161,10 +176,19 @@ class Search<W extends Wanted> {
     }
   }
 
-  private add(key: string, wanted: W): void {
+  private addLink(link: Link, wanted: W): boolean {
+    this.names.add(JSON.stringify(link.name.toString()));
+    if (!this.born.has(link.dir)) this.unborn.add(link.dir);
+    return this.add(entryKey(link), wanted);
+  }
+
+  /** @returns whether the key is new for the file */
+  private add(key: string, wanted: W): boolean {
     const list = this.byKey.get(key);
+    if (list?.includes(wanted) === true) return false;
     if (list === undefined) this.byKey.set(key, [wanted]);
     else list.push(wanted);
+    return true;
   }
 }
 
@@ -189,6 +213,9 @@ Promise<Searched> {
     } catch (e) {
       if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
       o.warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);
+    }
+    if (lines !== null && o.onFormerName !== undefined) {
+      for (const each of state.learnNames(lines)) o.onFormerName(each, listed);
     }
     for (const [each, inode, isByPath] of lines === null ? [] : state.matches(lines)) {
       if (!isByPath || each.inode.links.length === 0) {

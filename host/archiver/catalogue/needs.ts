@@ -5,11 +5,13 @@
  *
  * A live file needs the containers of the records in its newest line. Until one of those has all
  * its copies, it also needs its earlier versions (`earlier.ts`), back to the first that has.
+ * A possibly inconsistent record ends that search only for others of its kind. The earlier versions
+ * are searched under the file's present names, as a recovery does, and under its former names.
  *
  * Invariant: the result comes from parts that were read now; with a gap there is no result.
  */
 import { errnoError } from '../../observe/errors.js';
-import type { Segment } from '../state/record.js';
+import type { FileRecord, Segment } from '../state/record.js';
 import { readChain } from './chain.js';
 import type { Wanted } from './earlier.js';
 import { PartLines, decoded, findEarlier } from './earlier.js';
@@ -25,6 +27,7 @@ const WANTED_MAX = 200_000;
 /** The container of each segment of a record, which is JSON within a JSON string. */
 const CONTAINER = /,\\"(\d{1,20})\\",\d+,\\"[0-9a-f]{64}\\"\]/g;
 const RECORD = /\["scoutfs\.hide\.arc\.\d[\d.]*","\{/;
+const INCONSISTENT = '\\"inconsistent\\":';
 
 export interface Need {
   /** The live file. */
@@ -54,10 +57,17 @@ export interface NeedsOptions {
   warn: (message: string) => void;
 }
 
+interface Live extends Wanted, Pick<Need, 'names'> {
+  /** A possibly inconsistent record with all its copies was found. */
+  hasInconsistent: boolean;
+}
+
+const isConsistent = (record: FileRecord): boolean => record.inconsistentMs === undefined;
+
 class Witness {
   readonly needs: Needs = { byContainer: new Map(), parts: new Set() };
   private readonly seen = new InoBitmap();
-  private wanted: (Wanted & Pick<Need, 'names'>)[] = [];
+  private wanted: Live[] = [];
 
   constructor(private readonly store: PartStore, private readonly o: NeedsOptions) {}
 
@@ -81,10 +91,12 @@ class Witness {
       const inode = newest.delete(text) && this.mayMatter(text) ? decoded(text) : null;
       if (inode === null) continue;
       const names = inode.links.map((link) => ({ ...link, path: lines.pathOf(link) }));
-      if (this.note(inode.ino, names, inode) || !hasData(inode)) continue;
       const path = names[0]?.path ?? null;
-      this.wanted.push({ inode: { ino: inode.ino, crtime: inode.crtime, links: inode.links },
-        path: path === null ? null : Buffer.from(path, 'latin1'), names });
+      const file = { inode: { ino: inode.ino, crtime: inode.crtime, links: inode.links },
+        path: path === null ? null : Buffer.from(path, 'latin1'), names, hasInconsistent: false };
+      if (!this.note(file, inode) && (hasData(inode) || file.hasInconsistent)) {
+        this.wanted.push(file);
+      }
     }
     if (this.wanted.length >= WANTED_MAX) await this.searchHistory();
   }
@@ -92,32 +104,46 @@ class Witness {
   /** Saves decoding the usual line, whose containers are complete and not in question. */
   private mayMatter(text: string): boolean {
     const ids = [...text.matchAll(CONTAINER)].map(([, id = '']) => BigInt(id));
-    return ids.length === 0 || !RECORD.test(text) ||
+    return ids.length === 0 || !RECORD.test(text) || text.includes(INCONSISTENT) ||
       ids.some((id) => this.o.containers.has(id) || this.o.incomplete.has(id));
   }
 
-  /** Enters the segments of a line. @returns whether one of its records has all its copies */
-  private note(ino: number, names: Need['names'], line: InodeLine): boolean {
-    const records = recordsOf(line);
+  /** Enters the segments of a line. @returns whether a consistent record has all its copies */
+  private note(file: Live, line: InodeLine): boolean {
+    const { inode: { ino }, names } = file;
+    const records = recordsOf(line).filter((r) => !file.hasInconsistent || isConsistent(r));
     for (const segment of records.flatMap((record) => record.segments)) {
       if (!this.o.containers.has(segment.container)) continue;
       const list = this.needs.byContainer.get(segment.container) ?? [];
       this.needs.byContainer.set(segment.container, list);
+      const last = list.at(-1);
+      if (last?.line === line && last.names === names && last.segment.at === segment.at) continue;
       list.push({ ino: BigInt(ino), names, segment, line });
     }
-    return records.some((record) =>
+    const complete = records.filter((record) =>
       !record.segments.some((segment) => this.o.incomplete.has(segment.container)));
+    file.hasInconsistent ||= !complete.every(isConsistent);
+    return complete.some(isConsistent);
   }
 
   private async searchHistory(): Promise<void> {
-    const { wanted, o } = this;
+    const { wanted } = this;
     this.wanted = [];
-    const checked = new Set<Wanted>();
-    const { isAllRead } = await findEarlier(this.store, wanted, o, async (file, earlier) => {
-      if (!checked.has(file) && await o.isExempt(BigInt(file.inode.ino))) return true;
-      checked.add(file);
+    // A match under a former name must not end the search under the present ones.
+    const all = [...wanted, ...wanted.map((file) => ({ ...file, followsRenames: true }))];
+    const renames = new Map<Wanted, number[]>();
+    const o = { ...this.o, onFormerName: (file: Wanted, { number }: { number: number }): void => {
+      renames.set(file, [...renames.get(file) ?? [], number]);
+    } };
+    const checked = new Set<number>();
+    const { isAllRead } = await findEarlier(this.store, all, o, async (file, earlier) => {
+      const { ino } = file.inode;
+      if (!checked.has(ino) && await this.o.isExempt(BigInt(ino))) return true;
+      checked.add(ino);
+      if (file.hasInconsistent && !recordsOf(earlier.inode).some(isConsistent)) return false;
       this.needs.parts.add(earlier.part.number);
-      return this.note(file.inode.ino, file.names, earlier.inode);
+      for (const number of renames.get(file) ?? []) this.needs.parts.add(number);
+      return this.note(file, earlier.inode);
     });
     if (!isAllRead) throw unreadable();
   }

@@ -6,6 +6,7 @@
  *   3. claim the part's number, enter its id, and commit
  *   4. put the part on every target and read it back
  *   5. confirm it, which moves the cursors; then remove the children that have left
+ *   6. put the interim parts (`interim.ts`), and remove their batches from the journal
  *
  * The first base of a chain is the walk of the meta index from 0. Later bases scan by inode number,
  * which cannot miss an inode that keeps changing, and share their parts with the ongoing changes.
@@ -16,6 +17,7 @@
  *   - the commit in step 3 makes everything that the part describes durable before it is visible
  *   - a target that has missed a part gets later ones only after it (`maintain.ts`), unless no
  *     other target accepts them: a gap would hide the older, complete catalogue that it has
+ *   - a target gets interim parts after the regular one, so they are not its newest
  *   - the cursors move only after one target has returned the part intact
  */
 import type { Clock } from '../../env/clock.js';
@@ -34,10 +36,13 @@ import { SPARE_DIR, STATE_DIR } from '../volume/state_paths.js';
 import type { Position, Volume } from '../volume/volume.js';
 import { INO_MAX } from '../volume/volume.js';
 import { Children } from './children.js';
-import type { PartLimits } from './collector.js';
+import type { CollectorOptions, PartLimits } from './collector.js';
 import { Collector, PART_LIMITS } from './collector.js';
 import { markFull } from './coverage.js';
 import { InoSet, firstOfGroup, groupOf } from './ino_set.js';
+import type { Interim } from './interim.js';
+import { planInterim, stampsOf } from './interim.js';
+import { loadBatches, removeBatches } from './journal.js';
 import { Part, numberOfId, partId, partKey } from './part.js';
 import { readReplica } from './part_store.js';
 import type { CatalogueState, StateFiles } from './state.js';
@@ -53,6 +58,7 @@ const GROUPS_PER_PART = 20_000;
 /** More would not fit into the state's xattr. */
 const FAILED_MAX = 1000;
 const GROUP_RUNS_MAX = 1000;
+const RECENT_INODES_MAX = 1000;
 const BATCH_TUNING = { fileParallel: 4, callInodes: BATCH_INODES / 4, smallBytes: 0 };
 
 export interface CatalogueDeps {
@@ -62,7 +68,7 @@ export interface CatalogueDeps {
   /** With their marker check (`withMarker`). */
   targets: readonly Target[];
   archiveId: string;
-  clock: Pick<Clock, 'now'>;
+  clock: Pick<Clock, 'now'> & Partial<Pick<Clock, 'sleep'>>;
   random: Random;
   log: Pick<Log, 'warn' | 'info'>;
   uptime: () => Uptime;
@@ -104,6 +110,43 @@ export async function putPart(d: CatalogueDeps, target: Target, key: string, id:
   return result.message;
 }
 
+interface Finished {
+  id: string;
+  bytes: Buffer;
+}
+
+/**
+ * Tries each list of targets until one has a target that accepts the part.
+ * @returns the targets that have it
+ */
+async function putOnAny(d: CatalogueDeps, { id, bytes }: Finished, errors: string[],
+  ...lists: (readonly Target[])[]): Promise<Target[]> {
+  const name = `catalogue part ${numberOfId(id)}`;
+  for (const some of lists) {
+    const outcomes = await Promise.all(some.map((t) => putPart(d, t, partKey(id), id, bytes)));
+    errors.push(...outcomes.filter((outcome) => outcome !== null));
+    if (!outcomes.includes(null)) continue;
+    for (const error of new Set(errors)) d.log.warn(`${name}: ${error}`);
+    return some.filter((_, i) => outcomes[i] === null);
+  }
+  throw new ScoutfsError('CATALOGUE_NOT_WRITTEN', 'EAGAIN',
+    { message: `no target has accepted ${name}: ${[...new Set(errors)].join('; ')}` });
+}
+
+/** They get the numbers from `state.next` on, and stamps before `nextMs`. */
+async function finishInterim(d: CatalogueDeps, options: CollectorOptions, state: CatalogueState,
+  planned: readonly Interim[], nextMs: number): Promise<Finished[]> {
+  const [stamps, parts] = [stampsOf(planned, state.timeMs, nextMs), [] as Finished[]];
+  for (const [i, { lines }] of planned.entries()) {
+    const collector = new Collector(options);
+    await collector.addInterim(lines.values());
+    const id = partId(state.next + i, stamps[i] ?? nextMs, d.random.bytes(8));
+    parts.push({ id, bytes: collector.part.finish(
+      { archive: d.archiveId, id, previous: parts.at(-1)?.id ?? state.head, base: state.base }) });
+  }
+  return parts;
+}
+
 async function managerFiles(volume: Volume): Promise<Set<number>> {
   const inos = new Set<number>();
   for (const path of [STATE_DIR, SPARE_DIR]) {
@@ -126,6 +169,18 @@ async function collectChanges(volume: Volume, collector: Collector, from: Positi
   }
   await collector.add(batch);
   return lastSeq < from.seq ? from : { seq: lastSeq, ino: INO_MAX };
+}
+
+/**
+ * A file that is written in every transaction can stay beyond `lastSeq`. Without a line, nothing
+ * would keep the last archived version of the file whose path it has taken.
+ */
+async function collectRecent(volume: Volume, collector: Collector, lastSeq: bigint): Promise<void> {
+  const inos: number[] = [];
+  for await (const { ino } of volume.recentInodes(lastSeq)) {
+    if (inos.push(Number(ino)) === RECENT_INODES_MAX) break;
+  }
+  await collector.add(inos);
 }
 
 /** @returns the next inode number, or SCANNED */
@@ -169,6 +224,10 @@ async function collect(d: CatalogueDeps, state: CatalogueState, collector: Colle
     ? await collectBase(d.volume, collector, scan.ino, state.groups, batch)
     : cursor.ino === INO_MAX ? SCANNED : 1;
   await collector.add(state.failed);
+  if (collector.part.lines > 0 && !collector.isFull) {
+    await collectRecent(d.volume, collector, lastSeq);
+  }
+  if (state.base !== null || ino === SCANNED) await collector.addJournalled();
   await collector.finish();
 
   for (const each of collector.busy) await markBusy(d.volume, BigInt(each));
@@ -228,11 +287,13 @@ Promise<PartOutcome> {
   await using childrenFile = await openStateFile(d.volume, 'children');
   const children = new Children(childrenFile, d.random);
   const firstKnown = await children.firstPart(state.next);
-  const collector = new Collector({
+  const options: CollectorOptions = {
     volume: d.volume, batch: new InodeBatch({ volume: d.volume, tuning: BATCH_TUNING }),
     children, limits: { ...PART_LIMITS, ...d.limits }, cursor: state.cursor,
     ignored: await managerFiles(d.volume),
-  });
+  };
+  const journal = await loadBatches(d.volume, options.limits, nowMs(d.clock));
+  const collector = new Collector({ ...options, journal: journal.batches.flatMap((b) => b.lines) });
   const after = await collect(d, state, collector, lastSeq, firstKnown);
   const { lines } = collector.part;
   const changesNothing = after.base === state.base && after.scan?.ino === state.scan?.ino &&
@@ -241,41 +302,46 @@ Promise<PartOutcome> {
 
   const { targets, errors } = await upToDate(after.base ?? after.scan?.from ?? state.next);
   await collector.storeAdditions();
+  const missed = planInterim(journal.batches, collector.journalled);
+  // An interim part continues a complete base.
+  const planned = state.base === null ? [] : missed;
+  const number = state.next + planned.length;
+  // Each part needs a millisecond of its own, or `restore --at` could not select it.
+  if (planned.length > 0) await d.clock.sleep?.(planned.length + 1);
   // Numbers give the order. A time that was forced to ascend would stay wrong after a clock jump.
   const [timeMs, elapsedMs] = [nowMs(d.clock), (await tick(d, state)).ms];
-  const id = partId(state.next, timeMs, d.random.bytes(8));
-  const claimed = await files.swap(state, { next: state.next + 1, timeMs, elapsedMs });
+  const interim = await finishInterim(d, options, state, planned, timeMs);
+  const id = partId(number, timeMs, d.random.bytes(8));
+  const claimed = await files.swap(state, { next: number + 1, timeMs, elapsedMs });
   if (claimed === null) return { lines: 0, more: true };
   const { base } = after;
   const bytes = collector.part.finish({ archive: d.archiveId, id, previous: state.head, base });
-  const entry = { ids: [id], timeMs, elapsedMs, size: bytes.length, confirmed: false };
-  // After a loss of the state, the swap also succeeds for an agent whose state is outdated.
-  if (!await files.setPart(state.next, entry, 'create')) return { lines: 0, more: true };
+  for (const [i, part] of [...interim, { id, bytes }].entries()) {
+    const entry = { ids: [part.id], timeMs, elapsedMs, size: part.bytes.length, confirmed: false };
+    // After a loss of the state, the swap also succeeds for an agent whose state is outdated.
+    if (!await files.setPart(state.next + i, entry, 'create')) return { lines: 0, more: true };
+  }
   await files.setLastEntered(id);
   await d.volume.sync();
 
-  const putOn = async (some: readonly Target[]): Promise<boolean> => {
-    const outcomes = await Promise.all(some.map((t) => putPart(d, t, partKey(id), id, bytes)));
-    errors.push(...outcomes.filter((outcome) => outcome !== null));
-    return outcomes.includes(null);
-  };
-  if (!await putOn(targets) && !await putOn(d.targets.filter((t) => !targets.includes(t)))) {
-    throw new ScoutfsError('CATALOGUE_NOT_WRITTEN', 'EAGAIN', { message:
-      `no target has accepted catalogue part ${state.next}: ${[...new Set(errors)].join('; ')}` });
-  }
-  for (const error of new Set(errors)) d.log.warn(`catalogue part ${state.next}: ${error}`);
+  let holders = await putOnAny(d, { id, bytes }, errors,
+    targets, d.targets.filter((target) => !targets.includes(target)));
 
   const { cursor, scan, baseMs, groups, failed, incomplete } = after;
   const confirmed =
     await files.swap(claimed, { head: id, base, baseMs, cursor, scan, groups, failed, incomplete });
   if (confirmed === null) {
-    d.log.warn(`catalogue part ${state.next} is void, because another process has changed the `
+    d.log.warn(`catalogue part ${number} is void, because another process has changed the `
       + 'catalogue during its upload; the next part repeats it');
     return { lines: 0, more: true };
   }
   await confirmHead(d, files, confirmed);
   await collector.storeRemovals();
+  for (const part of interim) holders = await putOnAny(d, part, [], holders);
+  const isPostponed = planned.length < missed.length;
+  if (!isPostponed) await removeBatches(d.volume, journal.batches);
   await d.volume.sync();
   const isScanning = scan !== null && scan.ino !== SCANNED;
-  return { lines, more: collector.isUnfinished || cursor.ino !== INO_MAX || isScanning };
+  return { lines, more: collector.isUnfinished || cursor.ino !== INO_MAX || isScanning ||
+    isPostponed || journal.more };
 }

@@ -11,6 +11,8 @@ import { printable } from '../../util/text.js';
 import { awaitLeases } from '../agent/busy_pass.js';
 import { whileServing } from '../agent/serving.js';
 import { WaiterService } from '../agent/waiters.js';
+import type { Survey } from '../catalogue/catalogue.js';
+import { catalogueNow } from '../copy/catalogue_now.js';
 import { copyNow } from '../copy/copy_now.js';
 import { Healer } from '../keeper/heal.js';
 import type { ReleaseResult } from '../reclaim/release.js';
@@ -28,8 +30,14 @@ import { releaseNow } from './release_now.js';
 import type { Side } from './resolve.js';
 import { resolveConflict } from './resolve.js';
 
+/** The file has all its copies. The catalogue on `targets` must reach `metaSeq`. */
+interface Copied {
+  metaSeq: bigint;
+  targets: readonly string[];
+}
+
 /** `lacking`: containers that need healing. */
-type Check = 'copied' | 'exempt' | 'deleted'
+type Check = Copied | 'exempt' | 'deleted'
   | { reason: string; lacking: bigint[]; cause?: 'leased' };
 
 async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: LedgerCache):
@@ -38,9 +46,10 @@ Promise<Check> {
     const view = await inodes.use(ino, (file) => inspect(ctx, file));
     if (view === null) return 'deleted';
     if (view.placement.copies.length === 0) return 'exempt';
-    if (view.stat.size === 0) return 'copied';
+    const copied = { metaSeq: view.stat.metaSeq, targets: view.placement.copies };
+    if (view.stat.size === 0) return copied;
     const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
-    if (unusable === null && lacking.length === 0) return 'copied';
+    if (unusable === null && lacking.length === 0) return copied;
     const missing = [...new Set(lacking.flatMap((l) => l.targets))];
     const problem = ctx.targets.problems().find((p) => view.placement.copies.includes(p.target));
     const cause = view.failure?.reason ?? problem?.message ??
@@ -69,12 +78,16 @@ export class FileCommands {
       () => work(new FileCommands(ctx, stager)));
   }
 
-  /** Gives files all the copies of their rule. @returns the number that the policy does not copy */
+  /**
+   * Makes files recoverable from every target of their rule.
+   * @returns the number that the policy does not copy
+   */
   async copy<F extends { ino: bigint }>(batch: readonly F[],
     onFailure: (file: F, reason: string) => void): Promise<number> {
     const { ctx } = this;
     await copyNow(ctx, batch.map((file) => file.ino));
     let [exempt, open] = [0, batch];
+    const copied = new Map<F, Copied>();
     for (const isLast of [false, true]) {
       const [ledgers, lacking, left] = [new LedgerCache(ctx), new Set<bigint>(), [] as F[]];
       const leased: bigint[] = [];
@@ -83,6 +96,7 @@ export class FileCommands {
         const result = await check(ctx, inodes, file.ino, ledgers);
         if (result === 'exempt') exempt++;
         if (typeof result === 'string') return;
+        if ('metaSeq' in result) return void copied.set(file, result);
         if (isLast) onFailure(file, result.reason);
         if (result.cause === 'leased') leased.push(file.ino);
         for (const id of result.lacking) lacking.add(id);
@@ -96,7 +110,40 @@ export class FileCommands {
       }
       open = left;
     }
+    if (copied.size > 0 || ctx.stats.counters.copiedFiles > 0) {
+      await this.catalogue(copied, onFailure);
+    }
     return exempt;
+  }
+
+  private async catalogue<F extends { ino: bigint }>(copied: ReadonlyMap<F, Copied>,
+    onFailure: (file: F, reason: string) => void): Promise<void> {
+    const { ctx, ctx: { catalogue } } = this;
+    const lagging = ({ targets }: Survey, [{ ino }, file]: [F, Copied]): string[] =>
+      file.targets.filter((name) => {
+        const { seq = 0n, failed = [] } = targets.get(name) ?? {};
+        return seq < file.metaSeq || failed.includes(Number(ino));
+      });
+    try {
+      await ctx.state.settle(ctx.clock);
+      await catalogueNow(ctx);
+      const first = await catalogue.survey();
+      const names = new Set([...copied].flatMap((entry) => lagging(first, entry)));
+      if (names.size === 0) return;
+      for (const name of names) await ctx.targets.get(name).require();
+      const { errors } = await catalogue.maintain({ keepMs: null, isForRelease: true });
+      const second = await catalogue.survey();
+      for (const entry of copied) {
+        const behind = lagging(second, entry);
+        if (behind.length === 0) continue;
+        onFailure(entry[0], `it has a copy, but is not in the catalogue on ${behind.join(', ')}: ${
+          errors[0] ?? "see 'scoutfs archive status'"}`);
+      }
+    } catch (e) {
+      if (isFatal(e) || copied.size === 0) throw e;
+      const reason = `it has a copy, but is not in the catalogue: ${asScoutfsError(e).message}`;
+      for (const file of copied.keys()) onFailure(file, reason);
+    }
   }
 
   release<F extends { ino: bigint }>(batch: readonly F[],

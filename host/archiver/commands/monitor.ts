@@ -11,6 +11,7 @@ import { REPORT_EVERY_MS } from '../../observe/archive/agent_report.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { silentLog } from '../../observe/log.js';
+import { maxDelayMsOf } from '../policy/policy.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { unmaintainedLimits } from '../quota/status.js';
 import type { Stats } from '../stats.js';
@@ -155,6 +156,8 @@ function volumeReport({ status, ctx, atMs, limits }: Reading, monotonicMs: numbe
     archivedBytes: archived.bytes, containers: archived.containers,
     uncopiedFiles: uncopied.files, uncopiedBytes: uncopied.bytes, complete: uncopied.complete,
     uncopiedAgeSec: uncopied.oldestAgeMs / SECOND_MS, afterSec: ctx.policy.afterMs / SECOND_MS,
+    unrecoverableAgeSec: status.unrecoverableAgeMs / SECOND_MS,
+    maxDelaySec: (maxDelayMsOf(ctx.policy) ?? ctx.policy.afterMs) / SECOND_MS,
     lostContainers: lost.containers, lostBytes: lost.bytes, failedFiles: status.failed.files,
     unmaintainedLimits: limits,
     queued: status.queued, conflicts: status.conflicts.files,

@@ -19,6 +19,9 @@ import { despiteLease, isBusy } from '../state/busy.js';
 import { START, earliest, endOf, later, readCursor, shareOf } from '../state/cursor.js';
 import type { ClockJump } from '../state/elapsed.js';
 import { readElapsed } from '../state/elapsed.js';
+import type { FirstChange, FirstChanges } from '../state/first_changes.js';
+import { changedGroups, firstChangeOf, groupStart, readFirstChanges, successorOf }
+  from '../state/first_changes.js';
 import { isGood, lackingTargets, readLedger } from '../state/ledger.js';
 import { markedContainers, membersOf } from '../state/members.js';
 import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from '../state/record.js';
@@ -29,14 +32,21 @@ import { MISSED_BEATS_MAX, readHeartbeats } from '../store/heartbeat.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from '../store/inspect.js';
 import type { TargetKeys } from '../store/key_needs.js';
 import { keyNeeds } from '../store/key_needs.js';
+import { containersWithoutData, filesWithoutData } from '../store/no_data.js';
+import { MINUTE_MS } from '../tuning.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode, Position, PosixStat, Space } from '../volume/volume.js';
 import { ROOT_INO, isBefore } from '../volume/volume.js';
+import { CatalogueLag } from './status_catalogue.js';
 import { TotalsReader } from './status_totals.js';
 
 const EXAMPLES_DEFAULT = 10;
 const PENDING_MAX = 500_000;
 const FAILED_READ_MAX = 1000;
+/** Of the files whose first change is known, so many of the oldest are read on every call. */
+const CHANGED_READ_MAX = 1000;
+/** So many of those are looked up by path if they are gone, as after a save by rename. */
+const REPLACED_MAX = 100;
 
 export interface TargetStatus {
   name: string;
@@ -67,6 +77,10 @@ export interface ArchiveStatus {
   archived: { containers: number; segments: number; bytes: number };
   /** Files that need a copy and have none. The numbers are lower bounds unless `complete`. */
   uncopied: { files: number; bytes: number; oldestAgeMs: number; complete: boolean };
+  /** The age of the oldest change that has no copy or is not in the catalogue; 0 without one. */
+  unrecoverableAgeMs: number;
+  /** Offline files without a good copy on any target of the policy. Needs a probe. */
+  noData: { files: number; examples: { ino: bigint; path: Buffer }[] };
   /** Containers that files need and that have no good copy on any target. */
   lost: { containers: number; bytes: number };
   failed: {
@@ -105,6 +119,8 @@ interface Pending {
   at: Position;
   bytes: number;
   sinceMs: number;
+  /** Of its latest record. */
+  version?: string;
   /** It is offline without a record, so it cannot get a copy. */
   isUnrecorded?: true;
 }
@@ -113,10 +129,16 @@ export class StatusReader {
   private readonly pending = new Map<bigint, Pending>();
   private readonly totals: TotalsReader;
   private walked = START;
+  private readonly lag: CatalogueLag;
+  /** The containers of the offline files without a good copy that this reader has seen. */
+  private readonly withoutData = new Set<bigint>();
+  private readonly firstChanges = new Map<bigint, Promise<FirstChanges>>();
+  private watchedMs = 0;
 
   /** Make a new reader with a new context when `ctx.policyText` is no longer the stored one. */
   constructor(private readonly ctx: Context) {
     this.totals = new TotalsReader(ctx);
+    this.lag = new CatalogueLag(ctx);
   }
 
   async read(options: StatusOptions = {}): Promise<ArchiveStatus> {
@@ -131,17 +153,24 @@ export class StatusReader {
     const alive = agents.filter((agent) => agent.alive);
     const reporters = alive.length > 0 || lastOnce === null ? alive : [lastOnce];
     const targets = await this.targets(reporters.flatMap((r) => r.problems), options);
-    const marked: bigint[] = [];
-    for await (const id of markedContainers(ctx.volume)) marked.push(id);
-    const { archived, totals } = await this.totals.read(marked);
-    const lost = await this.countCorrupt(targets, marked, totals);
+    this.firstChanges.clear();
+    this.watchedMs = alive.length > 0 ? now - MINUTE_MS : lastOnce?.at ?? ctx.archive.created;
     const { examplesMax = EXAMPLES_DEFAULT } = options;
     const isWalked = await this.walkPending(committedSeq, options);
     const moved = await this.movedFiles(committedSeq, options.inodesMax ?? Infinity);
     const { failed, uncopied } = await this.failedFiles(examplesMax);
+    const changing = await this.changingFiles(committedSeq);
+    const marked = new Set(this.withoutData);
+    for await (const id of markedContainers(ctx.volume)) marked.add(id);
+    for await (const id of containersWithoutData(ctx.volume)) marked.add(id);
+    const { archived, totals } = await this.totals.read([...marked]);
+    const lost = await this.countCorrupt(targets, [...marked], totals);
+    const noData = options.probe !== true ? []
+      : await filesWithoutData(ctx, marked, Math.max(FAILED_READ_MAX, examplesMax));
     const complete = isWalked && moved.complete;
-    const pending = [...new Map([...this.pending, ...moved.files, ...uncopied]).values()]
-      .filter((file) => file.isUnrecorded !== true);
+    const all = new Map([...this.pending, ...changing, ...moved.files, ...uncopied]);
+    const pending = [...all.values()].filter((file) => file.isUnrecorded !== true);
+    const oldestAgeMs = pending.reduce((oldest, p) => Math.max(oldest, now - p.sinceMs), 0);
     const catalogue = await ctx.catalogue.status();
     const flawed = [...new Set([...catalogue.failed, ...catalogue.incomplete])].map(BigInt);
     let queued = 0;
@@ -156,8 +185,10 @@ export class StatusReader {
       archived,
       uncopied: {
         files: pending.length, bytes: pending.reduce((sum, p) => sum + p.bytes, 0), complete,
-        oldestAgeMs: pending.reduce((oldest, p) => Math.max(oldest, now - p.sinceMs), 0),
+        oldestAgeMs,
       },
+      unrecoverableAgeMs: Math.max(oldestAgeMs, now - await this.lag.sinceMs(committedSeq)),
+      noData: { files: noData.length, examples: await this.named(noData, examplesMax) },
       lost, failed, queued, waiters: (await ctx.volume.waiters()).length, targets, agents, lastOnce,
       catalogue, conflicts: await this.conflicts(examplesMax),
       uncatalogued: { inodes: flawed.length, examples: await this.named(flawed, examplesMax) },
@@ -259,8 +290,10 @@ export class StatusReader {
     } catch (e) {
       if (isFatal(e)) throw e;
       // Nothing shows that a leased file has a copy.
-      return isBusy(e) && posix !== undefined && posix.size > 0
-        ? { at, bytes: posix.size, sinceMs: Number(posix.ctimeNs / 1_000_000n) } : null;
+      if (!isBusy(e) || posix === undefined || posix.size === 0) return null;
+      const first = (await this.firstChangesOf(at.ino)).get(at.ino);
+      return { at, bytes: posix.size,
+        sinceMs: first?.sinceMs ?? Number(posix.ctimeNs / 1_000_000n) };
     }
   }
 
@@ -272,9 +305,10 @@ export class StatusReader {
     if (view.record === null && view.stat.offlineBlocks > 0) {
       return view.failure === null ? { at, bytes: 0, sinceMs: 0, isUnrecorded: true } : null;
     }
+    const { unusable, lacking, lostIn } = await protectionOf(ctx, view, ledgers);
+    if (lostIn !== undefined && view.stat.offlineBlocks > 0) this.withoutData.add(lostIn);
     if (view.placement.copies.length === 0) return null;
     if (view.record !== null) {
-      const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
       // Copies that were requested count for their target instead.
       const isRequested = lacking.every(({ ledger, targets }) =>
         targets.every((name) => lackingTargets(ctx.policy, ledger).includes(name)));
@@ -286,7 +320,47 @@ export class StatusReader {
     // A failure mark moves ctime, but mtime can be much older than the file's arrival.
     const sinceNs = view.failure === null ? ctimeNs
       : mtimeNs > view.stat.crtimeNs ? mtimeNs : view.stat.crtimeNs;
-    return { at, bytes: view.stat.size, sinceMs: Number(sinceNs / 1_000_000n) };
+    const first =
+      firstChangeOf(view, (await this.firstChangesOf(at.ino)).get(at.ino), this.watchedMs);
+    return { at, bytes: view.stat.size, version: first.version,
+      sinceMs: Math.min(first.sinceMs, Number(sinceNs / 1_000_000n)) };
+  }
+
+  private firstChangesOf(ino: bigint): Promise<FirstChanges> {
+    const group = groupStart(ino);
+    if (this.firstChanges.size >= CHANGED_READ_MAX) this.firstChanges.clear();
+    const changes = this.firstChanges.get(group) ?? readFirstChanges(this.ctx.volume, group);
+    this.firstChanges.set(group, changes);
+    return changes;
+  }
+
+  /** A file that keeps changing can be behind the cursor, or beyond the committed changes. */
+  private async changingFiles(committedSeq: bigint): Promise<Map<bigint, Pending>> {
+    const { ctx, ctx: { volume } } = this;
+    const files = new Map<bigint, Pending>();
+    if (ctx.policy.targets.length === 0) return files;
+    let oldest: [bigint, FirstChange][] = [];
+    for (const group of await changedGroups(volume)) {
+      const more = [...await this.firstChangesOf(group)].filter(([ino]) => !this.pending.has(ino));
+      oldest = [...oldest, ...more].sort(([, a], [, b]) => a.sinceMs - b.sinceMs)
+        .slice(0, CHANGED_READ_MAX);
+    }
+    const inos = new Set(oldest.map(([ino]) => ino));
+    for await (const { ino } of volume.recentInodes(committedSeq)) {
+      if (inos.add(ino).size >= 2 * CHANGED_READ_MAX) break;
+    }
+    const [ledgers, batch] = [new LedgerCache(ctx), new InodeBatch(ctx)];
+    const visits = mapAhead([...inos], batch.parallel, (ino) =>
+      this.pendingAt({ seq: 0n, ino }, ledgers, batch));
+    for await (const found of visits) if (found !== null) files.set(found.at.ino, found);
+    for (const [, change] of oldest.filter(([ino]) => !files.has(ino)).slice(0, REPLACED_MAX)) {
+      const ino = await successorOf(volume, change);
+      const found = ino === null ? null
+        : files.get(ino) ?? await this.pendingAt({ seq: 0n, ino }, ledgers, batch);
+      if (found?.version !== '') continue;
+      files.set(found.at.ino, { ...found, sinceMs: Math.min(found.sinceMs, change.sinceMs) });
+    }
+    return files;
   }
 
   /** The files that need a copy below the renamed directories that no agent has handled yet. */
@@ -339,9 +413,10 @@ export class StatusReader {
       options.onProgress?.(inodes);
       this.walked = at;
       // A file that keeps changing has been without a copy since it was first seen.
-      const sinceMs = pending.get(at.ino)?.sinceMs;
+      const before = pending.get(at.ino);
+      const seenMs = before?.version === found?.version ? before?.sinceMs ?? Infinity : Infinity;
       if (found === null) pending.delete(at.ino);
-      else pending.set(at.ino, { ...found, sinceMs: sinceMs ?? found.sinceMs });
+      else pending.set(at.ino, { ...found, sinceMs: Math.min(seenMs, found.sinceMs) });
     }
     this.walked = endOf(committedSeq);
     return true;

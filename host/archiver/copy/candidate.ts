@@ -2,6 +2,8 @@
  * A file that needs a copy, as it was when that was decided.
  */
 import type { FileRecord, RecordId } from '../state/record.js';
+import type { FileView } from '../store/inspect.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
 
 export interface Candidate extends RecordId {
   ino: bigint;
@@ -16,4 +18,20 @@ export interface Candidate extends RecordId {
   copies: readonly string[];
   /** It has earlier records or a failure mark, which a new record makes obsolete. */
   hasLeftovers: boolean;
+  /** The oldest known change that this copy makes recoverable. */
+  sinceMs: number;
+  /** It is copied even if it changes, and its record is marked as possibly inconsistent. */
+  isChanging?: true;
+}
+
+export function candidateOf(view: FileView): Candidate {
+  const { stat, posix, record } = view;
+  return {
+    ino: view.ino, path: view.paths[0] as Buffer, size: stat.size, version: stat.dataVersion,
+    generation: record?.version === stat.dataVersion ? record.generation + 1 : 0,
+    dataSeq: stat.dataSeq, mtimeNs: posix.mtimeNs, earlier: record,
+    dataBytes: stat.onlineBlocks * BLOCK_BYTES, copies: view.placement.copies,
+    hasLeftovers: view.records.length > 0 || view.failure !== null,
+    sinceMs: Number(posix.ctimeNs / 1_000_000n),
+  };
 }

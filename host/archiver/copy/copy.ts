@@ -4,13 +4,14 @@
  *
  * Order of the steps for a container
  *   1. create the ledger; upload and confirm the objects (`store/objects.ts`)
- *   2. for each unchanged file, set the references and then the record
+ *   2. enter the unchanged files in the journal; for each, set the references and then the record
  *   3. remove that file's earlier records, if the new one has all its copies
  *   4. mark the ledger `done`
  *
  * Invariants
  *   - a file gets a record only if its version and `dataSeq` were the same before and after it was
- *     read, and that `dataSeq` was committed: any later write then has a higher `dataSeq`
+ *     read, and that `dataSeq` was committed: any later write then has a higher `dataSeq`. The
+ *     exception is a possibly inconsistent record (`agent/copy_overdue.ts`).
  *   - a file gets a record only if every segment has a confirmed copy on at least one target
  *   - a record with other bytes never replaces one of the same data; that is a conflict
  */
@@ -36,6 +37,7 @@ import {
 import type { Context } from '../store/context.js';
 import type { FileView, LedgerCache } from '../store/inspect.js';
 import { markFailed, protectionOf, readRange } from '../store/inspect.js';
+import { markNoData } from '../store/no_data.js';
 import { newLedger, requestRepair, setFact, upload } from '../store/objects.js';
 import type { Uploaded } from '../store/upload_waits.js';
 import { StallError } from '../targets/stall.js';
@@ -43,8 +45,9 @@ import type { Range } from '../targets/target.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { OpenFiles } from '../volume/open_files.js';
 import type { Inode } from '../volume/volume.js';
-import { BLOCK_BYTES } from '../volume/volume.js';
 import type { Candidate } from './candidate.js';
+import { candidateOf } from './candidate.js';
+import { CopyLines } from './copy_lines.js';
 import { encodeNote, findResumed, resumeName } from './resume.js';
 
 /** One container is read back while the next is written. */
@@ -58,11 +61,17 @@ const AHEAD_BYTES = 16 << 20;
 export interface Queued extends Candidate {
   /** May have the file open. */
   open: OpenFiles;
+  /** Its copy was given up, because it has changed. */
+  hasChanged?: true;
+  /** Its copy is confirmed and in the journal. */
+  isRecorded?: true;
 }
 
 /** A range of a candidate on its way into a container. */
 interface Part extends Range {
   file: Queued;
+  /** Describes the file when it is read. Absent if that is done. */
+  lines?: CopyLines;
   /** For a file with segments: the total length of all its ranges. */
   stored?: number;
   /** Set once the range is in a confirmed container. */
@@ -104,11 +113,13 @@ Promise<Plan> {
   if (!isOnline && record === null) return 'unrecorded';
   // A repair of the volume can drop a reference. The file is then visited again.
   if (!isOnline && record !== null && await setReferences(file, [record], view.names)) return null;
+  const protection = isOnline ? null : await protectionOf(ctx, view, ledgers);
+  if (protection?.lostIn !== undefined) await markNoData(ctx.volume, protection.lostIn);
   if (placement.copies.length === 0 || stat.size === 0) {
     return isOnline && view.records.some((r) => r.version < stat.dataVersion) ? 'obsolete' : null;
   }
   if (isCurrent || !isOnline) {
-    const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
+    const { unusable, lacking } = protection ?? await protectionOf(ctx, view, ledgers);
     for (const { ledger, targets } of lacking) {
       const requested = ledger.repair ? lackingTargets(ctx.policy, ledger) : [];
       if (targets.every((name) => requested.includes(name))) continue;
@@ -122,18 +133,22 @@ Promise<Plan> {
     if (unusable === null || !isOnline) return null;
   }
   if (!Number.isSafeInteger(stat.size)) throw errnoError('EFBIG', 'the file is larger than 8 PiB');
-  return {
-    ino: view.ino, path: view.paths[0] as Buffer, size: stat.size, version: stat.dataVersion,
-    generation: isCurrent ? record.generation + 1 : 0, dataSeq: stat.dataSeq,
-    mtimeNs: view.posix.mtimeNs, earlier: record, dataBytes: stat.onlineBlocks * BLOCK_BYTES,
-    copies: placement.copies,
-    hasLeftovers: view.records.length > 0 || view.failure !== null,
-  };
+  return candidateOf(view);
 }
 
-async function isUnchanged(file: Inode, c: Candidate): Promise<boolean> {
+/** Whether the file is unchanged, or is copied although it changes. */
+async function mayContinue(file: Inode, c: Queued): Promise<boolean> {
+  if (c.isChanging) return true;
   const { dataVersion, dataSeq } = await file.stat();
-  return dataVersion === c.version && dataSeq === c.dataSeq;
+  if (dataVersion !== c.version || dataSeq !== c.dataSeq) c.hasChanged = true;
+  return c.hasChanged !== true;
+}
+
+function recordOf(c: Candidate, parts: readonly Part[], startMs: number): FileRecord {
+  const { version, generation, size, dataSeq, mtimeNs } = c;
+  return { version, generation, size, dataSeq, mtimeNs,
+    segments: parts.flatMap((part) => part.segment ?? []),
+    inconsistentMs: c.isChanging ? startMs : c.earlier?.inconsistentMs };
 }
 
 /** The tar member of a range of a file. */
@@ -171,20 +186,20 @@ export class Copier {
 
   /** @param files with the same targets */
   async copyPacked(files: readonly Queued[]): Promise<boolean> {
-    const parts = files.map((file): Part => ({ file, offset: 0, length: file.size }));
+    const [lines, startMs] = [new CopyLines(this.ctx), this.ctx.now()];
+    const parts = files.map((file): Part => ({ file, lines, offset: 0, length: file.size }));
     const { id, isBlocked } = await this.writeContainer(parts);
-    const batch = new InodeBatch(this.ctx);
-    await forEachLimit(parts, batch.parallel, async (part) => {
-      if (part.segment !== undefined) await this.record(batch, part.file, [part]);
-      await part.file.open.close([part.file.ino]);
-    });
+    await this.recordAll(lines, startMs, parts.filter((part) => part.segment !== undefined)
+      .map((part) => ({ file: part.file, parts: [part] })));
+    await forEachLimit(files, this.ctx.tuning.fileParallel, ({ ino, open }) => open.close([ino]));
     await this.markDone(id);
     return !isBlocked;
   }
 
   async copySegmented(c: Queued): Promise<boolean> {
     const { ctx } = this;
-    const ranges = await this.rangesOf(c);
+    const [lines, startMs] = [new CopyLines(ctx), ctx.now()];
+    const ranges = await this.rangesOf(c, lines);
     if (ranges === null) return true;
     const stored = totalLength(ranges);
     const note = await resumeName(ctx, c, ranges);
@@ -202,18 +217,21 @@ export class Copier {
     });
     // After an outage the next attempt continues with these segments.
     if (!isAccepted) return false;
-    if (isWhole) await this.record(new InodeBatch(ctx), c, parts);
+    if (isWhole) await this.recordAll(lines, startMs, [{ file: c, parts }]);
     for (const { segment } of parts) await this.markDone(segment?.container ?? null, note);
     return true;
   }
 
   /** @returns null when the file has changed, has failed, or was copied while it was queued */
-  private async rangesOf(c: Candidate): Promise<Range[] | null> {
+  private async rangesOf(c: Queued, lines: CopyLines): Promise<Range[] | null> {
     try {
       await using file = await this.ctx.volume.open(c.ino);
       if (file === null || await file.getXattr(recordName(c)) !== null) return null;
       const extents = await file.extents();
-      return await isUnchanged(file, c) ? segmentRanges(c.size, extents, this.ctx.tuning) : null;
+      await lines.describe(file);
+      // It is being rewritten, and a copy would have only holes.
+      if (c.isChanging && c.dataBytes > 0 && extents.length === 0) return null;
+      return await mayContinue(file, c) ? segmentRanges(c.size, extents, this.ctx.tuning) : null;
     } catch (e) {
       await markFailed(this.ctx, c.ino, 'copy', e);
       return null;
@@ -311,15 +329,40 @@ export class Copier {
     }
   }
 
+  /** As tar does, this pads a changing file that has shrunk after its header was written. */
+  private async *readPadded(file: Inode, part: Part): AsyncGenerator<Uint8Array> {
+    let left = part.length;
+    for await (const chunk of this.read(file, part)) {
+      left -= chunk.length;
+      yield chunk;
+    }
+    const { smallBytes } = this.ctx.tuning;
+    for (; left > 0; left -= smallBytes) yield new Uint8Array(Math.min(left, smallBytes));
+  }
+
+  private dataOf(file: Inode, part: Part): AsyncGenerator<Uint8Array> {
+    return part.file.isChanging ? this.readPadded(file, part) : this.read(file, part);
+  }
+
+  /** Call it just before a part is read. @returns false if a changing file is empty now */
+  private async prepare(file: Inode, part: Part, lengthMax: number): Promise<boolean> {
+    await part.lines?.describe(file);
+    if (!part.file.isChanging || part.stored !== undefined) return true;
+    part.file.size = part.length = Math.min((await file.stat()).size, lengthMax);
+    part.file.mtimeNs = file.posix.mtimeNs;
+    return part.length > 0;
+  }
+
   /** Reads a small part into memory. @returns null when the file changed or failed */
   private async load(batch: InodeBatch, part: Part):
   Promise<{ member: Member; data: Uint8Array[] } | null> {
     try {
       return await batch.use(part.file.ino, async (file) => {
+        if (!await this.prepare(file, part, this.ctx.tuning.smallBytes)) return null;
         const member = await memberOf(file, part);
         const data: Uint8Array[] = [];
-        for await (const chunk of this.read(file, part)) data.push(chunk);
-        return await isUnchanged(file, part.file) ? { member, data } : null;
+        for await (const chunk of this.dataOf(file, part)) data.push(chunk);
+        return await mayContinue(file, part.file) ? { member, data } : null;
       }, { readsData: true, opener: part.file.open });
     } catch (e) {
       await markFailed(this.ctx, part.file.ino, 'copy', e);
@@ -332,9 +375,10 @@ export class Copier {
   AsyncGenerator<Uint8Array, Placed | null> {
     try {
       await using file = await this.ctx.volume.open(part.file.ino);
-      if (file === null || !await isUnchanged(file, part.file)) return null;
-      const member = yield* writer.add(await memberOf(file, part), this.read(file, part));
-      if (!await isUnchanged(file, part.file)) return null;
+      if (file === null || !await mayContinue(file, part.file)) return null;
+      if (!await this.prepare(file, part, this.ctx.tuning.segmentBytes)) return null;
+      const member = yield* writer.add(await memberOf(file, part), this.dataOf(file, part));
+      if (!await mayContinue(file, part.file)) return null;
       if (member.error !== null) throw member.error;
       return member;
     } catch (e) {
@@ -343,16 +387,27 @@ export class Copier {
     }
   }
 
-  private async record(batch: InodeBatch, c: Queued, parts: readonly Part[]): Promise<void> {
-    const { version, generation, size, dataSeq, mtimeNs, earlier } = c;
-    const segments = parts.flatMap((part) => part.segment ?? []);
-    const record: FileRecord = { version, generation, size, dataSeq, mtimeNs, segments };
+  /** @param copies for each file, all its parts */
+  private async recordAll(lines: CopyLines, startMs: number,
+    copies: readonly { file: Queued; parts: readonly Part[] }[]): Promise<void> {
+    const all = copies.map((each) =>
+      ({ ...each, record: recordOf(each.file, each.parts, startMs) }));
+    await lines.store(all);
+    for (const { file } of all) file.isRecorded = true;
+    const batch = new InodeBatch(this.ctx);
+    await forEachLimit(all, batch.parallel, ({ file, parts, record }) =>
+      this.record(batch, file, record, parts));
+  }
+
+  private async record(batch: InodeBatch, c: Queued, record: FileRecord, parts: readonly Part[]):
+  Promise<void> {
+    const [{ version, earlier }, { segments }] = [c, record];
     const count = (): void => {
       this.ctx.stats.counters.copiedFiles++;
       this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
     };
     try {
-      const isFirst = earlier === null && !c.hasLeftovers;
+      const isFirst = earlier === null && !c.hasLeftovers && !c.isChanging;
       const change = { ino: c.ino, dataVersion: version, set: xattrsOfRecord(record) };
       if (isFirst && await batch.record(change)) {
         count();

@@ -65,8 +65,12 @@ export class CopyQueue {
   private readonly jobs = new Set<Promise<void>>();
   private isDraining = false;
 
-  /** @param mayGather whether files may wait for others; its owner must call `start` regularly */
-  constructor(private readonly ctx: Context, private readonly mayGather = (): boolean => false) {}
+  /**
+   * @param mayGather whether files may wait for others; its owner must call `start` regularly
+   * @param onEnd gets each file after the attempt to copy it
+   */
+  constructor(private readonly ctx: Context, private readonly mayGather = (): boolean => false,
+    private readonly onEnd?: (file: Queued) => void) {}
 
   /**
    * Copies files and commits their records. A file that fails is marked; one that changed is left
@@ -223,6 +227,7 @@ export class CopyQueue {
     }
     for (const entry of entries) {
       if (this.entries.get(entry.file.ino) === entry) this.entries.delete(entry.file.ino);
+      this.onEnd?.(entry.file);
       entry.end(outcome);
     }
   }

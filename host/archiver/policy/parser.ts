@@ -144,7 +144,7 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
   }
   const root = readYaml(bytes, fileName);
   const f = root.fields(
-    ['targets', 'rules', 'after', 'release', 'keep', 'quotas', 'verify_online']);
+    ['targets', 'rules', 'after', 'max_delay', 'release', 'keep', 'quotas', 'verify_online']);
   const quotas = f.quotas?.parse((text) => /^(?:on|yes|true)$/i.test(text) ||
     (/^(?:off|no|false)$/i.test(text) ? false : null), 'on or off') ?? false;
   if (f.targets === undefined && f.quotas === undefined) {
@@ -158,6 +158,7 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
     targets,
     rules: parseRules(f.rules, targets.map(({ name }) => name)),
     afterMs: duration(f.after, DEFAULTS.afterMs),
+    ...f.max_delay === undefined ? {} : { maxDelayMs: durationOrNever(f.max_delay, null) },
     release: parseRelease(f.release),
     keepMs: parseKeep(f.keep),
     ...quotas ? { quotas } : {},

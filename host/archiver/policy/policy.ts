@@ -98,6 +98,8 @@ export interface Policy {
   rules: Rule[];
   /** A file is copied when it has been unchanged for this long. */
   afterMs: number;
+  /** Absent without the key, so that the policy's id is stable. Read it with `maxDelayMsOf`. */
+  maxDelayMs?: number | null;
   release: {
     /** Watermarks as fractions of the data device. */
     high: number;
@@ -121,6 +123,12 @@ export interface Policy {
 export function spaceWaitMsOf({ release: { waitMs = 300_000 } }: Pick<Policy, 'release'>):
 number | null {
   return waitMs;
+}
+
+/** A file that keeps changing is copied this long after its first change; null for never. */
+export function maxDelayMsOf({ afterMs, maxDelayMs = Math.max(afterMs, 86_400_000) }: Policy):
+number | null {
+  return maxDelayMs;
 }
 
 export function verifyOnlineOf(policy: Pick<Policy, 'verifyOnline'>): VerifyOnline {

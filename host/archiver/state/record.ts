@@ -4,7 +4,7 @@
  *
  *   scoutfs.hide.arc.VERSION[.GENERATION]
  *       {"size":N,"dataSeq":"N","mtime":"NS","segments":[[offset,length,"CONTAINER",at,"SHA"],...],
- *        "was":["CONTAINER",at]}
+ *        "was":["CONTAINER",at],"inconsistent":TIME}
  *   scoutfs.hide.srch.totl.arc.6386275.CONTAINER.0       bytes of this file in that container
  *
  * Invariants
@@ -13,6 +13,7 @@
  *     version. Copying the same version again, because its copies were lost or its bytes changed,
  *     creates the next generation. A concurrent release thus never leaves a file without a record.
  *   - a record that `CONFLICT` names is never removed
+ *   - a possibly inconsistent record never replaces a consistent one
  *   - a container holds at most one segment of a file
  */
 import {
@@ -62,6 +63,8 @@ export interface FileRecord extends RecordId {
   segments: Segment[];
   /** Where its one segment was before a merge. That container stays for `keep`. */
   was?: Pick<Segment, 'container' | 'at'> | undefined;
+  /** The file was still changing when this copy began, at this time (`agent/copy_overdue.ts`). */
+  inconsistentMs?: number | undefined;
 }
 
 /** The value of the xattr `CONFLICT`. */
@@ -102,7 +105,7 @@ export function encodeRecord(r: FileRecord): Buffer {
   return encodeJson({
     size: r.size, dataSeq: r.dataSeq, mtime: r.mtimeNs,
     segments: r.segments.map((s) => [s.offset, s.length, s.container, s.at, s.sha256]),
-    was: r.was && [r.was.container, r.was.at],
+    was: r.was && [r.was.container, r.was.at], inconsistent: r.inconsistentMs,
   });
 }
 
@@ -122,8 +125,9 @@ export function decodeRecord(id: RecordId, value: Uint8Array): FileRecord {
     end = s.offset + s.length;
     return s;
   });
-  const { mtime, was } = fields;
+  const { mtime, was, inconsistent } = fields;
   return { ...id, size, dataSeq: u64Of(fields['dataSeq'], what), segments,
+    ...inconsistent !== undefined && { inconsistentMs: countOf(inconsistent, what) },
     ...Array.isArray(was) && { was: { container: u64Of(was[0], what), at: countOf(was[1], what) } },
     ...typeof mtime === 'string' && /^-?\d{1,28}$/.test(mtime) ? { mtimeNs: BigInt(mtime) } : {} };
 }
@@ -217,13 +221,14 @@ export async function removeReferences(file: Inode, record: FileRecord,
  * @param isComplete false while `id` lacks a copy. The oldest record, which had all of them, and
  *   the latest few then stay.
  */
-export async function removeRecordsBefore(file: Inode, id: RecordId, isComplete = true):
-Promise<void> {
+export async function removeRecordsBefore(file: Inode,
+  id: RecordId & Pick<FileRecord, 'inconsistentMs'>, isComplete = true): Promise<void> {
   const records = await readRecords(file);
   // Read second: the mark names a record before the next one exists.
   const kept = (await readConflict(file))?.kept ?? [];
-  const earlier =
-    records.filter((r) => compareRecordIds(r, id) < 0 && !kept.includes(recordName(r)));
+  const earlier = records
+    .filter((r) => compareRecordIds(r, id) < 0 && !kept.includes(recordName(r)))
+    .filter((r) => id.inconsistentMs === undefined || r.inconsistentMs !== undefined);
   const obsolete = isComplete ? earlier : earlier.slice(EARLIER_MAX - 1, -1);
   for (const record of obsolete) {
     await removeReferences(file, record, records.filter((r) => !obsolete.includes(r)));

@@ -121,6 +121,8 @@ export function holds(copy: Copy, segment: Segment): boolean {
 export interface Protection {
   /** Why the file needs a new copy; null if its record is usable. */
   unusable: string | null;
+  /** The container that makes it unusable, because no target has a good copy of its segment. */
+  lostIn?: bigint;
   /** The targets with a good copy of every segment. */
   present: string[];
   /** The containers that lack a copy which the file's rule asks for. */
@@ -148,7 +150,9 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
     const good = ledger.copies.filter((c) => isGood(c) && configured.includes(c.target));
     const present = good.filter((c) => holds(c, segment)).map((c) => c.target);
     const targets = view.placement.copies.filter((name) => !present.includes(name));
-    if (present.length === 0) return unusable(`container ${id} has no good copy`);
+    if (present.length === 0) {
+      return { ...unusable(`container ${id} has no good copy`), lostIn: id };
+    }
     result.present = result.present.filter((name) => present.includes(name));
     if (targets.length > 0) result.lacking.push({ ledger, targets });
   }

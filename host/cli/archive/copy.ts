@@ -1,6 +1,6 @@
 /**
  * `scoutfs archive copy PATH...`: gives files all the copies of their rule now, without waiting
- * for `after`. The steps and checks are the agent's.
+ * for `after`, and writes a catalogue part with them. The steps and checks are the agent's.
  */
 import { FileCommands } from '../../archiver.js';
 import { inBatches } from '../../util/async.js';

@@ -20,7 +20,7 @@ import { archiveCommand, isRoot, messageOf, withArchive } from './session.js';
 
 const FILES_PARALLEL = 8;
 
-type UserView = Pick<FileView, 'stat' | 'names' | 'record' | 'flags' | 'failure'>;
+type UserView = Pick<FileView, 'stat' | 'names' | 'record' | 'records' | 'flags' | 'failure'>;
 
 interface Row extends UserView {
   file: NamedFile;
@@ -40,8 +40,9 @@ export async function readAsUser(path: Buffer): Promise<UserView> {
 
 export async function userView(file: Inode): Promise<UserView> {
   const [stat, names] = await Promise.all([file.stat(), file.hiddenXattrNames()]);
+  const records = await readRecords(file, names);
   return {
-    stat, names, record: recordFor(await readRecords(file, names), stat),
+    stat, names, records, record: recordFor(records, stat),
     flags: names.includes(SAM_FLAGS) ? await readFlags(file) : 0n,
     failure: names.includes(FAILED) ? await readFailure(file) : null,
   };
@@ -71,10 +72,13 @@ function stateOf({ stat }: Row): string {
   return stat.offlineBlocks === 0 ? 'online' : stat.onlineBlocks === 0 ? 'offline' : 'partial';
 }
 
+const isInconsistent = ({ records }: Row): boolean => records[0]?.inconsistentMs !== undefined;
+
 function line(row: Row): string {
   const notes = [
     ...(row.flags & STAGE_REQUESTED) === 0n ? [] : ['stage requested'],
     ...row.names.includes(CONFLICT) ? ['conflict'] : [],
+    ...isInconsistent(row) ? ['its last copy is possibly inconsistent'] : [],
     ...row.failure === null ? [] : [`${row.failure.step} failed: ${printable(row.failure.reason)}`],
   ];
   return [
@@ -90,7 +94,7 @@ function json(row: Row): object {
     ...bytesJson('path', file.path), ino: file.ino, size: stat.size, state: stateOf(row), archive,
     online_bytes: stat.onlineBlocks * BLOCK_BYTES, offline_bytes: stat.offlineBlocks * BLOCK_BYTES,
     data_version: stat.dataVersion, copies, missing, segments: row.record?.segments ?? [],
-    conflict: row.names.includes(CONFLICT),
+    conflict: row.names.includes(CONFLICT), inconsistent: isInconsistent(row),
     stage_requested: (row.flags & STAGE_REQUESTED) !== 0n,
     failure: failure && { step: failure.step, reason: failure.reason, at: failure.at },
   };

@@ -55,6 +55,9 @@ export function problemsOf(s: ArchiveStatus): string[] {
     ...s.owner?.owned === false ? [s.owner.reason] : [],
     ...s.lost.containers === 0 ? [] : [`${counted(s.lost.containers, 'container')} (${
       bytesText(s.lost.bytes)}) without any good copy: find the files with 'scoutfs archive ls'`],
+    ...fileProblems(s.noData.files, s.noData.examples, (path) => `${path} has no data: it is `
+      + 'offline, and no target of the policy has a good copy; add the target that has one, or '
+      + 'restore an earlier version', 'have no data'),
     ...s.targets.flatMap(targetProblems),
     ...s.lostLedgers === null || s.lostLedgers === 0 ? [] : [`the volume has lost the ledgers of ${
       counted(s.lostLedgers, 'container')}: the agent or 'scoutfs archive adopt' restores them`],
@@ -114,6 +117,8 @@ function lines(s: ArchiveStatus): [label: string, text: string][] {
     ['archived', `${bytesText(archived.bytes)} in ${counted(archived.containers, 'container')}`],
     ['no copy yet', (uncopied.complete ? '' : 'at least ') + amountText(uncopied)
       + (uncopied.files === 0 ? '' : `, oldest ${ageText(uncopied.oldestAgeMs)}`)],
+    ['recovery', s.unrecoverableAgeMs === 0 ? 'no change is waiting for a copy or the catalogue'
+      : `the oldest change that is not recoverable yet is ${ageText(s.unrecoverableAgeMs)} old`],
     ['staging', `${counted(s.waiters, 'waiter')} on this mount, ${counted(s.queued, 'request')}`],
     ['catalogue', catalogue.partMs === null ? 'not written yet'
       : `part ${catalogue.part ?? 0}, written ${ageText(s.at - catalogue.partMs)} ago`],
@@ -140,7 +145,8 @@ export const statusCommand = archiveCommand({
     for (const [label, text] of lines(status)) io.out(`${label.padEnd(12)} ${text}`);
     if (ctx.policy.quotas === true) io.out(`${'quotas'.padEnd(12)} on; see 'scoutfs quota report'`);
     for (const problem of problems) io.out(`${io.style('red', 'problem'.padEnd(12))} ${problem}`);
-    const lists = (['failed', 'conflicts', 'uncatalogued'] as const).map((key): [string, object] =>
+    const keys = ['failed', 'conflicts', 'uncatalogued', 'noData'] as const;
+    const lists = keys.map((key): [string, object] =>
       [key, { ...status[key],
         examples: status[key].examples.map((f) => ({ ...f, ...bytesJson('path', f.path) })) }]);
     io.result(snakeCase({ ...status, ...Object.fromEntries(lists), problems },

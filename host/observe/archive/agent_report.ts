@@ -24,10 +24,11 @@ const TARGET_NUMBERS = ['errors', 'missingCopies', 'badCopies'] as const;
 const VOLUME_NUMBERS = [
   'ageSec', 'agents', 'archivedBytes', 'containers', 'uncopiedFiles', 'uncopiedBytes',
   'uncopiedAgeSec', 'afterSec', 'lostContainers', 'lostBytes', 'failedFiles', 'queued',
-  'conflicts', 'clockJumpSec', 'unmaintainedLimits',
+  'conflicts', 'clockJumpSec', 'unmaintainedLimits', 'unrecoverableAgeSec', 'maxDelaySec',
 ] as const;
 /** An agent of an earlier release does not report these. */
-const VOLUME_DEFAULTS = { conflicts: 0, clockJumpSec: 0, unmaintainedLimits: 0 };
+const VOLUME_DEFAULTS = { conflicts: 0, clockJumpSec: 0, unmaintainedLimits: 0,
+  unrecoverableAgeSec: 0, maxDelaySec: 0 };
 
 export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
   name: string;

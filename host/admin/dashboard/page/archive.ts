@@ -19,6 +19,8 @@ function tilesOf({ volume: v, stages, targets }: PageArchive): Tile[] {
     ['No copy yet', (v.complete ? '' : '≥ ') + units.bytes(v.uncopiedBytes),
       counted(v.uncopiedFiles, 'file')
         + (v.uncopiedFiles === 0 ? '' : `, oldest ${units.seconds(v.uncopiedAgeSec)}`)],
+    ['Not recoverable yet',
+      v.unrecoverableAgeSec === 0 ? '–' : units.seconds(v.unrecoverableAgeSec), 'oldest change'],
     ['Bad copies', units.count(bad),
       v.lostContainers === 0 ? '' : `${units.bytes(v.lostBytes)} has no good copy`,
       bad + v.lostContainers > 0],

@@ -1,0 +1,242 @@
+/**
+ * Copies the files that never rest. Each change moves a file ahead of the copy cursor again, so
+ * this pass notes the first change of the files there (`state/first_changes.ts`), and copies those
+ * that are still changing after `max_delay`. They have their own queue, and hold up no cursor.
+ *
+ * Invariant: a possibly inconsistent record has a version that the file has already left behind,
+ * and no `dataSeq`. No release of the manager takes it for the file's contents, so it permits no
+ * release and causes no conflict.
+ */
+import { isOlder } from '../../observe/archive/stored.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { forEachLimit, groupBy, inBatches } from '../../util/async.js';
+import type { Candidate } from '../copy/candidate.js';
+import { candidateOf } from '../copy/candidate.js';
+import type { Queued } from '../copy/copy.js';
+import { CopyQueue } from '../copy/copy_queue.js';
+import { maxDelayMsOf } from '../policy/policy.js';
+import type { Cursor } from '../state/cursor.js';
+import { START, earliest, endOf, later, shareOf } from '../state/cursor.js';
+import type { FirstChange, FirstChanges } from '../state/first_changes.js';
+import { changedGroups, firstChangeOf, groupStart, successorOf, updateFirstChanges }
+  from '../state/first_changes.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
+import { inspect } from '../store/inspect.js';
+import { POLLS } from '../tuning.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { OpenFiles } from '../volume/open_files.js';
+import type { Pressure } from './pressure.js';
+import type { Timeline } from './timeline.js';
+
+/** A copy starts late by at most this fraction of `max_delay`. */
+const REVIEW_SHARE = 1 / 16;
+/** The pause after a review is at least this multiple of its duration. */
+const PAUSE_FACTOR = 10;
+
+type Use = (view: FileView, change: FirstChange) => void;
+
+export class OverdueCopies {
+  readonly queue: CopyQueue;
+  /** Files that the copy cursor has passed, and that changed before their copy was complete. */
+  readonly interrupted = new Set<bigint>();
+  /** Other files that it has passed, because they had moved on in the index. */
+  readonly moved = new Set<bigint>();
+  /** The targets that have not accepted the files of the last review. */
+  readonly blockedOn = new Set<string>();
+  private readonly copied = new Set<bigint>();
+  private readonly copying = new Set<bigint>();
+  private scanned = { shares: '', to: START };
+  private watchedMs: number | null = null;
+  private nextReviewMs = -Infinity;
+  private nextRecentMs = -Infinity;
+
+  constructor(private readonly ctx: Context, private readonly timeline: Timeline,
+    private readonly pressure: Pressure) {
+    this.queue = new CopyQueue(ctx, undefined, this.onEnd);
+  }
+
+  /** For the copy queues. */
+  readonly onEnd = ({ ino, hasChanged, isRecorded, isChanging }: Queued): void => {
+    if (hasChanged) this.interrupted.add(ino);
+    if (isRecorded) this.copied.add(ino);
+    if (isChanging) this.moved.add(ino);
+  };
+
+  /** @param cursor the copy cursor, unless it has a backlog of rested files */
+  async run(shares: readonly number[], cursor: Cursor | null): Promise<void> {
+    const { ctx, ctx: { clock, tuning } } = this;
+    this.watchedMs ??= Number((await ctx.state.get('once'))?.['at'] ?? ctx.archive.created);
+    await this.noteOutcomes();
+    if (cursor !== null) await this.scan(shares, cursor);
+    const startMs = clock.monotonicMs();
+    if (ctx.mode === 'agent' ? startMs < this.nextReviewMs : cursor === null) return;
+    const delayMs = maxDelayMsOf(ctx.policy) ?? Infinity;
+    await this.review(shares, delayMs);
+    await this.noteOutcomes();
+    this.nextReviewMs = startMs + Math.max(Math.min(tuning.catalogueMs, delayMs * REVIEW_SHARE),
+      Math.min(tuning.retryMs, PAUSE_FACTOR * (clock.monotonicMs() - startMs)));
+  }
+
+  private async noteOutcomes(): Promise<void> {
+    const take = (set: Set<bigint>): bigint[] => [...set].filter((ino) => set.delete(ino));
+    // The entry of a copied file must not pass to a file that replaces it.
+    for (const [group, inos] of groupBy(take(this.copied), groupStart)) {
+      await updateFirstChanges(this.ctx.volume, group, (changes) => {
+        for (const ino of inos) changes.delete(ino);
+      });
+    }
+    await this.note(take(this.interrupted), true);
+    await this.note(take(this.moved), false);
+  }
+
+  /** Notes the files that have changed since the last scan, and are ahead of the cursor. */
+  private async scan(shares: readonly number[], cursor: Cursor): Promise<void> {
+    const { ctx, ctx: { clock, state, tuning, volume }, timeline: { committedSeq } } = this;
+    const [nowMs, to] = [ctx.now(), endOf(committedSeq)];
+    const from = later(earliest(shares.map((share) => cursor.positionOf(share))),
+      this.scanned.shares === shares.join() ? this.scanned.to : START);
+    const indexes = cursor.hasReached(committedSeq) ? [] : [volume.inodes(from, committedSeq)];
+    // A file that is written in every transaction can stay beyond what all mounts have committed.
+    if (clock.monotonicMs() >= this.nextRecentMs) {
+      this.nextRecentMs = clock.monotonicMs() + POLLS.keeper * tuning.pollMs;
+      indexes.push(volume.recentInodes(committedSeq));
+    }
+    for (const index of indexes) {
+      for await (const positions of inBatches(index, tuning.batchFiles)) {
+        await this.note(positions.map(({ ino }) => ino)
+          .filter((ino) => shares.includes(shareOf(ino)) && !state.isOwnInode(ino)), false);
+      }
+    }
+    [this.scanned, this.watchedMs] = [{ shares: shares.join(), to }, nowMs];
+  }
+
+  private async note(inos: readonly bigint[], isInterrupted: boolean): Promise<void> {
+    for (const [group, some] of groupBy(inos, groupStart)) {
+      await updateFirstChanges(this.ctx.volume, group, (changes) =>
+        this.refresh(changes, some, (_, change) => { change.isInterrupted ||= isInterrupted; }));
+    }
+  }
+
+  /** Drops the entries of copied and deleted files, and starts the copies that are due. */
+  private async review(shares: readonly number[], delayMs: number): Promise<void> {
+    const { ctx, ctx: { policy, tuning, volume } } = this;
+    const isOld = ({ sinceMs }: FirstChange, ageMs: number): boolean =>
+      isOlder(sinceMs, ctx.now(), ageMs);
+    const due = new Map<bigint, Candidate>();
+    const use: Use = (view, change) => {
+      if (!isOld(change, delayMs) || this.copying.has(view.ino)) return;
+      for (const file of this.plan(view, change)) due.set(file.ino, file);
+    };
+    const flush = async (): Promise<void> => {
+      if (due.size > 0) await this.copy([...due.values()]);
+      due.clear();
+    };
+    this.blockedOn.clear();
+    for (const group of await changedGroups(volume)) {
+      if (!shares.includes(shareOf(group))) continue;
+      const orphans: FirstChange[] = [];
+      await updateFirstChanges(volume, group, async (changes) => {
+        const inos = [...changes].flatMap(([ino, change]) =>
+          (isOld(change, Math.min(delayMs, policy.afterMs)) && !this.copying.has(ino) ? ino : []));
+        const deleted = await this.refresh(changes, inos, use);
+        // A lookup could wait for a directory that is locked until this agent frees space.
+        for (const ino of this.pressure.waitedFor.size > 0 ? [] : deleted) {
+          orphans.push(changes.get(ino) as FirstChange);
+          changes.delete(ino);
+        }
+      });
+      for (const orphan of orphans) await this.passOn(orphan, use);
+      if (due.size >= tuning.batchFiles) await flush();
+    }
+    await flush();
+  }
+
+  /** A file that is saved by rename is a new inode each time, and none of those gets old. */
+  private async passOn(orphan: FirstChange, use: Use): Promise<void> {
+    const ino = await successorOf(this.ctx.volume, orphan);
+    if (ino === null) return;
+    await updateFirstChanges(this.ctx.volume, groupStart(ino), (changes) => {
+      const own = changes.get(ino) ?? { ...orphan, version: '', isInterrupted: false };
+      if (own.version === '') own.sinceMs = Math.min(own.sinceMs, orphan.sinceMs);
+      return this.refresh(changes.set(ino, own), [ino], use);
+    });
+  }
+
+  /**
+   * Updates the entries of some files, and calls `use` for those that need a copy.
+   * @returns the files that are deleted; their entries stay
+   */
+  private async refresh(changes: FirstChanges, inos: readonly bigint[], use: Use):
+  Promise<bigint[]> {
+    const deleted: bigint[] = [];
+    const { ctx } = this;
+    const batch = new InodeBatch(ctx);
+    await forEachLimit(inos, batch.parallel, async (ino) => {
+      ctx.stop.check();
+      // The copy cursor marks a file that is leased or unreadable.
+      const view = await batch.use(ino, (file) => inspect(ctx, file)).catch((e: unknown) => {
+        if (isFatal(e)) throw e;
+      });
+      if (view === null) return void deleted.push(ino);
+      // A file that is being rewritten is empty for a moment.
+      if (view === undefined || (view.stat.size === 0 && !this.isRested(view))) return;
+      if (view.record !== null || view.stat.size === 0 || view.stat.offlineBlocks > 0 ||
+        view.placement.copies.length === 0) {
+        changes.delete(ino);
+        return;
+      }
+      const change = firstChangeOf(view, changes.get(ino), this.watchedMs ?? 0);
+      // A clock that was ahead must not postpone the copy.
+      change.sinceMs = Math.min(change.sinceMs, ctx.now());
+      change.path = view.paths[0]?.toString('latin1');
+      changes.set(ino, change);
+      use(view, change);
+    });
+    return deleted;
+  }
+
+  private isRested({ stat, posix }: FileView): boolean {
+    const { ctx, ctx: { policy: { afterMs } }, timeline } = this;
+    return stat.metaSeq <= timeline.seqOlderThan(afterMs) ||
+      (stat.metaSeq <= timeline.committedSeq &&
+        isOlder(Number(posix.ctimeNs / 1_000_000n), ctx.now(), afterMs));
+  }
+
+  private plan(view: FileView, { sinceMs, isInterrupted }: FirstChange): Candidate[] {
+    const [{ ctx }, { stat, failure }] = [this, view];
+    const isFailing =
+      failure?.step === 'copy' && !isOlder(failure.at, ctx.now(), ctx.tuning.retryMs);
+    if (isFailing || this.pressure.waitedFor.has(view.ino) || !Number.isSafeInteger(stat.size)) {
+      return [];
+    }
+    const version = stat.dataVersion - 1n;
+    // Only its attributes keep changing, or it was written just once.
+    const isDataAtRest = version <= (view.records[0]?.version ?? 0n) ||
+      (!isInterrupted && stat.dataSeq <= this.timeline.seqOlderThan(ctx.policy.afterMs));
+    if (this.isRested(view) && (isDataAtRest || !isInterrupted)) return [];
+    const c = { ...candidateOf(view), sinceMs };
+    // Generation 0 is left to a consistent copy of that version, which may be under way.
+    return [isDataAtRest ? c : { ...c, version, generation: 1, dataSeq: 0n, isChanging: true }];
+  }
+
+  /** An agent does not wait for the copies. The next review repeats those that fail. */
+  private async copy(files: readonly Candidate[]): Promise<void> {
+    const { ctx } = this;
+    // A consistent copy needs committed data. The copier reads the file only after this.
+    await ctx.volume.sync();
+    const { committedSeq } = await ctx.volume.stat();
+    for (const { ino } of files) this.copying.add(ino);
+    const copies = (async () => {
+      await using open = new OpenFiles(ctx);
+      const { blockedOn } = await this.queue.copy(files, committedSeq, open);
+      for (const name of blockedOn) this.blockedOn.add(name);
+    })().finally(() => { for (const { ino } of files) this.copying.delete(ino); });
+    if (ctx.mode !== 'agent') await copies;
+    copies.catch((e: unknown) => {
+      if (isFatal(e) || ctx.stop.stopped) return;
+      ctx.log.error(`cannot copy the files that keep changing: ${asScoutfsError(e).message}`);
+    });
+  }
+}

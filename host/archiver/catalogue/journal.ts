@@ -1,0 +1,111 @@
+/**
+ * The copies that no part has yet. A record disappears with its file, so the copier also stores the
+ * file's line here. The next part shows which of these lines are still needed (`interim.ts`).
+ *
+ *   journal: arc.copied.TIME.SINCE.ID.PAGES.PAGE   gzipped lines of files and of their ancestors
+ *
+ * A *batch* has the files of one container, or one file with segments. TIME is when their copies
+ * were confirmed, and SINCE the time of their oldest change.
+ *
+ * Invariants
+ *   - a batch is stored before its records, by the same mount, so it is durable if one of them is
+ *   - a batch is removed only after a target has returned parts with all its versions
+ */
+import { gunzipSync, gzipSync } from 'node:zlib';
+import { ARC, isOlder } from '../../observe/archive/stored.js';
+import { JOURNAL_FILE, openJournalToWrite } from '../state/journal_file.js';
+import { DAY_MS } from '../tuning.js';
+import type { Inode, Volume } from '../volume/volume.js';
+import type { PartLimits } from './collector.js';
+import { decoded } from './earlier.js';
+import type { InodeLine } from './line.js';
+import { encodeLine } from './line.js';
+
+const PAGE_BYTES = 60_000;
+const PAGE = /^(scoutfs\.hide\.arc\.copied\.(\d+)\.(\d+)\.\d+\.(\d+))\.\d+$/;
+/** Each batch can need a part of its own. */
+const BATCHES_MAX = 1000;
+
+export interface BatchName {
+  prefix: string;
+  timeMs: number;
+  sinceMs: number;
+  pages: number;
+  /** False while it is being stored or removed, and after a kill during that. */
+  isWhole: boolean;
+}
+
+export interface Batch extends BatchName {
+  lines: InodeLine[];
+}
+
+export async function storeBatch(volume: Volume, id: bigint, timeMs: number, sinceMs: number,
+  lines: readonly InodeLine[]): Promise<void> {
+  const bytes = gzipSync(lines.map(encodeLine).join('\n'), { level: 1 });
+  const pages = Math.ceil(bytes.length / PAGE_BYTES);
+  await using file = await openJournalToWrite(volume);
+  for (let page = 0; page < pages; page++) {
+    await file.setXattr(`${ARC}copied.${timeMs}.${Math.max(0, sinceMs)}.${id}.${pages}.${page}`,
+      bytes.subarray(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
+  }
+}
+
+async function batchesIn(file: Inode): Promise<BatchName[]> {
+  const found = new Map<string, BatchName & { seen: number }>();
+  for await (const name of file.eachHiddenXattrName()) {
+    const [, prefix, time, since, pages] = PAGE.exec(name) ?? [];
+    if (prefix === undefined) continue;
+    const seen = (found.get(prefix)?.seen ?? 0) + 1;
+    found.set(prefix, { prefix, timeMs: Number(time), sinceMs: Number(since), pages: Number(pages),
+      seen, isWhole: seen === Number(pages) });
+  }
+  return [...found.values()].sort((a, b) => a.timeMs - b.timeMs);
+}
+
+/** The whole batches, oldest first. */
+export async function listBatches(volume: Volume): Promise<BatchName[]> {
+  await using file = await volume.openPath(JOURNAL_FILE);
+  return file === null ? [] : (await batchesIn(file)).filter((batch) => batch.isWhole);
+}
+
+/** @returns no text if the batch is corrupt, or another writer has just removed it */
+async function readText(file: Inode, { prefix, pages }: BatchName): Promise<string> {
+  const values: Buffer[] = [];
+  for (let page = 0; page < pages; page++) {
+    values.push(await file.getXattr(`${prefix}.${page}`) ?? Buffer.alloc(0));
+  }
+  try {
+    return gunzipSync(Buffer.concat(values)).toString();
+  } catch {
+    return '';
+  }
+}
+
+/** The oldest batches, as many as one part takes. Also removes what killed writers have left. */
+export async function loadBatches(volume: Volume, limits: PartLimits, nowMs: number):
+Promise<{ batches: Batch[]; more: boolean }> {
+  const batches: Batch[] = [];
+  await using file = await volume.openPath(JOURNAL_FILE);
+  if (file === null) return { batches, more: false };
+  let [inodes, bytes] = [0, 0];
+  for (const name of await batchesIn(file)) {
+    if (!name.isWhole && !isOlder(name.timeMs, nowMs, DAY_MS)) continue;
+    if (inodes >= limits.inodes || bytes >= limits.textBytes || batches.length === BATCHES_MAX) {
+      return { batches, more: true };
+    }
+    const text = await readText(file, name);
+    const lines = text.split('\n').flatMap((line) => decoded(line) ?? []);
+    if (lines.length === 0) await removeBatches(volume, [name]);
+    else batches.push({ ...name, lines });
+    inodes += lines.length;
+    bytes += text.length;
+  }
+  return { batches, more: false };
+}
+
+export async function removeBatches(volume: Volume, batches: readonly BatchName[]): Promise<void> {
+  await using file = batches.length === 0 ? null : await volume.openPath(JOURNAL_FILE);
+  for (const { prefix, pages } of batches) {
+    for (let page = 0; page < pages; page++) await file?.removeXattr(`${prefix}.${page}`);
+  }
+}

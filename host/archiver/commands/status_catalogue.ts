@@ -1,0 +1,61 @@
+/**
+ * Finds the oldest change that the catalogue lacks, for `status`. It reads the names of the
+ * journal, and the first inodes that the meta index has after the catalogue's cursor.
+ */
+import { mapAhead } from '../../util/async.js';
+import { listBatches } from '../catalogue/journal.js';
+import type { CatalogueState } from '../catalogue/state.js';
+import { StateFiles } from '../catalogue/state.js';
+import { parsePartKey, partKey } from '../catalogue/part.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { pathsOf } from '../volume/inode_snapshot.js';
+import { isStatePath } from '../volume/state_paths.js';
+import { INO_MAX } from '../volume/volume.js';
+
+const INODES_MAX = 1000;
+
+export class CatalogueLag {
+  /** A directory that keeps changing has been behind since it was first seen. */
+  private last: { head: string | null; sinceMs: number } = { head: null, sinceMs: Infinity };
+
+  constructor(private readonly ctx: Context) {}
+
+  /** @returns Infinity if the catalogue has every committed change */
+  async sinceMs(committedSeq: bigint): Promise<number> {
+    const { policy, volume } = this.ctx;
+    if (policy.targets.length === 0) return Infinity;
+    await using files = await StateFiles.open(volume);
+    const state = await files.read();
+    if (state.head !== this.last.head || this.last.sinceMs === Infinity) {
+      this.last = { head: state.head, sinceMs: await this.oldestInode(state, committedSeq) };
+    }
+    return (await listBatches(volume))
+      .reduce((min, { sinceMs }) => Math.min(min, sinceMs), this.last.sinceMs);
+  }
+
+  private async oldestInode({ head, cursor, failed }: CatalogueState, committedSeq: bigint):
+  Promise<number> {
+    const { ctx, ctx: { volume } } = this;
+    const partMs = parsePartKey(partKey(head ?? ''))?.timeMs ?? ctx.archive.created;
+    const inos = failed.map(BigInt);
+    for await (const { ino } of volume.inodes(cursor, committedSeq)) {
+      if (!ctx.state.isOwnInode(ino) && inos.push(ino) >= INODES_MAX) break;
+    }
+    const batch = new InodeBatch(ctx);
+    const times = mapAhead(inos, batch.parallel, (ino) => batch.use(ino, async (file) => {
+      const changedMs = Number(file.posix.ctimeNs / 1_000_000n);
+      // Reads, staging and release move a file in the index, and leave its line as it is.
+      const isKnown =
+        cursor.ino === INO_MAX && changedMs <= partMs && !failed.includes(Number(ino));
+      return isKnown || (await pathsOf(volume, file, 1)).some(isStatePath) ? null : changedMs;
+    }).catch((e: unknown) => {
+      if (isFatal(e)) throw e;
+      return partMs;
+    }));
+    let oldestMs = Infinity;
+    for await (const timeMs of times) oldestMs = Math.min(oldestMs, timeMs ?? Infinity);
+    return oldestMs === Infinity && inos.length >= INODES_MAX ? partMs : oldestMs;
+  }
+}

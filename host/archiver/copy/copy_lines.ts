@@ -1,0 +1,85 @@
+/**
+ * Describes files while they are copied, and stores their lines in the catalogue's journal once the
+ * copies are confirmed. By then a file and its directories can be gone.
+ */
+import { ScoutfsError } from '../../observe/errors.js';
+import { describe, describeOpen, essentialsOf } from '../catalogue/describe.js';
+import type { Description } from '../catalogue/describe.js';
+import { storeBatch } from '../catalogue/journal.js';
+import type { InodeLine } from '../catalogue/line.js';
+import { ROOT_INO } from '../catalogue/line.js';
+import type { FileRecord } from '../state/record.js';
+import { hasSameBytes, xattrsOfRecord } from '../state/record.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Inode } from '../volume/volume.js';
+import type { Candidate } from './candidate.js';
+
+/** Bounds memory: once the lines have this much text, long ones become `incomplete`. */
+const TEXT_BYTES_MAX = 24 << 20;
+const LONG_LINE_BYTES = 4096;
+
+function withRecord(line: InodeLine, record: FileRecord): InodeLine {
+  const added = xattrsOfRecord(record).map(({ name, value }) =>
+    ({ name: Buffer.from(name, 'latin1'), value: Buffer.from(value) }));
+  const others = line.xattrs.filter(({ name }) => !added.some((each) => each.name.equals(name)));
+  return { ...line, xattrs: [...others, ...added],
+    ...line.version !== record.version && { size: BigInt(record.size), holes: [] } };
+}
+
+export class CopyLines {
+  private readonly files = new Map<bigint, InodeLine>();
+  private readonly directories = new Map<number, InodeLine | null>([[ROOT_INO, null]]);
+  private readonly batch: InodeBatch;
+  private textBytes = 0;
+
+  constructor(private readonly ctx: Context) {
+    this.batch = new InodeBatch(ctx);
+  }
+
+  /** Call it before the last check that the file is unchanged. */
+  async describe(file: Inode): Promise<void> {
+    const line = this.bounded(await describeOpen(this.ctx.volume, file));
+    if (line === null) return;
+    this.files.set(file.ino, line);
+    await this.describeAncestors(line);
+  }
+
+  /** Call it before the records are set. */
+  async store(copies: readonly { file: Candidate; record: FileRecord }[]): Promise<void> {
+    const lines = copies.flatMap(({ file: { ino, earlier }, record }) => {
+      const line = this.files.get(ino);
+      // The line lacks the mark of a conflict, so possibly corrupt bytes would pass for good ones.
+      const isConflict = earlier?.size === record.size && !hasSameBytes(earlier, record);
+      return line === undefined || isConflict ? [] : withRecord(line, record);
+    });
+    const [first] = copies;
+    if (first === undefined || lines.length === 0) return;
+    const nowMs = this.ctx.now();
+    await storeBatch(this.ctx.volume, first.record.segments[0]?.container ?? first.file.ino, nowMs,
+      copies.reduce((min, { file }) => Math.min(min, file.sinceMs), nowMs),
+      [...[...this.directories.values()].filter((line) => line !== null), ...lines]);
+  }
+
+  private async describeAncestors({ links }: InodeLine): Promise<void> {
+    for (const { dir } of links) {
+      if (this.directories.has(dir)) continue;
+      this.directories.set(dir, null);
+      // The catalogue reports an unreadable directory. Its files are copied nevertheless.
+      const line = this.bounded(await describe(this.batch, dir).catch((e: unknown) => {
+        if (isFatal(e) || !(e instanceof ScoutfsError)) throw e;
+        return null;
+      }));
+      this.directories.set(dir, line);
+      if (line !== null) await this.describeAncestors(line);
+    }
+  }
+
+  private bounded(found: Description | null): InodeLine | null {
+    if (found === null) return null;
+    this.textBytes += found.line.length;
+    return this.textBytes > TEXT_BYTES_MAX && found.line.length > LONG_LINE_BYTES
+      ? { ...essentialsOf(found.inode), holes: [] } : found.inode;
+  }
+}

@@ -1,0 +1,315 @@
+/**
+ * "Copied" means recoverable: from the targets alone, whatever happens to the file afterwards, and
+ * also for a file that never rests.
+ */
+import t from 'tap';
+import { runAgent } from '../../host/archiver/agent/agent.js';
+import { listBatches } from '../../host/archiver/catalogue/journal.js';
+import { FileCommands } from '../../host/archiver/commands/file_commands.js';
+import { StatusReader } from '../../host/archiver/commands/status.js';
+import { copyNow } from '../../host/archiver/copy/copy_now.js';
+import { parsePolicy } from '../../host/archiver/policy/parser.js';
+import { maxDelayMsOf } from '../../host/archiver/policy/policy.js';
+import type { PathVersion } from '../../host/archiver/restore/path_versions.js';
+import { listVersions } from '../../host/archiver/restore/path_versions.js';
+import type { Report } from '../../host/archiver/restore/report.js';
+import { Recovery } from '../../host/archiver/restore/recovery.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
+import type { FileRecord } from '../../host/archiver/state/record.js';
+import { decodeRecord, parseRecordName } from '../../host/archiver/state/record.js';
+import { Stop } from '../../host/archiver/stop.js';
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { problemsOf } from '../../host/cli/archive/status.js';
+import { nowMs } from '../../host/observe/archive/stored.js';
+import { memoryScratch } from './catalogue/oracle.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
+import { archived, failing, recover, release, runDays, verifyFile } from './scene_steps.js';
+import { SimCreator } from './sim/creator.js';
+import { userFiles } from './sim/history.js';
+import { loadManager } from './sim/manager.js';
+import type { SimMount } from './sim_cluster.js';
+import { SimCluster, contentsOf } from './sim_cluster.js';
+
+const manager = await loadManager([]);
+const policyOf = (text: string): Recovery['policy'] => parsePolicy(Buffer.from(text), 'policy');
+
+/** Rebuilds a new volume from the target `near`, and reads its files. */
+async function rebuilt(s: Scene, options: Parameters<typeof Recovery.open>[3] = {}):
+Promise<{ files: Record<string, string>; report: Report; mount: SimMount }> {
+  const mount = new SimCluster(s.clock, 2n).mount();
+  const near = s.near.frozen();
+  const effects = { ...s.effects(mount.volume()), openTarget: () => near };
+  return s.clock.until((async () => {
+    await using recovery = await Recovery.open(
+      { ...effects, scratch: memoryScratch, err: () => undefined }, policyOf(ONE), null, options);
+    const { report } =
+      await manager.rebuild(recovery, effects.volume, ONE, () => new SimCreator(manager, mount));
+    await using ctx = await manager.Context.open(effects);
+    const all = userFiles(mount.cluster);
+    if (report.problemCount === 0) {
+      await new StageService(ctx).stageFiles(all.map(({ node }) => node.ino));
+    }
+    return { report, mount,
+      files: Object.fromEntries(all.map(({ path, node }) => [path, contentsOf(node).toString()])) };
+  })());
+}
+
+async function versions(s: Scene, path: string): Promise<PathVersion[]> {
+  const source = { shown: path, names: path.split('/').map((n) => Buffer.from(n)), existing: 0 };
+  return (await recover(s, (recovery) => listVersions(recovery, source, null))).versions;
+}
+
+/** Writes a file, and copies it as an agent that is then killed. @returns the time of that */
+async function copied(s: Scene, path: string, text: string): Promise<number> {
+  await s.clock.advance(1000);
+  await s.mount.write(path, Buffer.from(text));
+  s.cluster.commitAll();
+  await s.with((ctx) => copyNow(ctx, [s.mount.find(path).ino]));
+  const atMs = nowMs(s.clock);
+  await s.clock.advance(1000);
+  return atMs;
+}
+
+async function copyCommand(s: Scene, path: string): Promise<string[]> {
+  const failures: string[] = [];
+  s.cluster.commitAll();
+  await s.with((ctx) => FileCommands.run(ctx, (commands) =>
+    commands.copy([s.mount.find(path)], (_, reason) => failures.push(reason))));
+  return failures;
+}
+
+function records(s: Scene, path: string): FileRecord[] {
+  return [...s.mount.find(path).xattrs].flatMap(([name, value]) => {
+    const id = parseRecordName(name);
+    return id === null ? [] : decodeRecord(id, value);
+  });
+}
+
+const append = (s: Scene, path: string): Promise<void> =>
+  s.mount.write(path, Buffer.from('line\n'), s.mount.lookup(path)?.size ?? 0);
+
+/** @returns a function that stops it */
+function agent(s: Scene): () => Promise<void> {
+  const stop = new Stop(s.clock);
+  const running = runAgent(s.effects(), stop);
+  return () => {
+    stop.stop();
+    return s.clock.until(running, 20_000);
+  };
+}
+
+async function started(policy: string): Promise<Scene> {
+  const s = await Scene.start(policy);
+  await s.once();
+  return s;
+}
+
+await t.test('copy succeeds only once every target has the file in its catalogue', async (t) => {
+  const s = await started(TWO);
+  await copied(s, 'f', 'one');
+  s.near.capacityBytes = s.near.usedBytes;
+  t.match(await copyCommand(s, 'f'), [/not in the catalogue on near/]);
+  s.near.capacityBytes = Infinity;
+  t.same(await copyCommand(s, 'f'), []);
+  t.same((await rebuilt(s)).files, { f: 'one' });
+});
+
+for (const hangs of [false, true]) {
+  await t.test(`a stopping agent writes a part${hangs ? ' while a target hangs' : ''}`, async (t) => {
+    const s = await started(TWO + ON_DEMAND);
+    const stop = agent(s);
+    await s.clock.advance(5000);
+    await s.mount.write('f', Buffer.from('one'));
+    await s.clock.advance(10_000);
+    if (hangs) s.far.onStep = (): Promise<void> => new Promise(() => undefined);
+    await stop();
+    t.same((await rebuilt(s)).files, { f: 'one' });
+  });
+}
+
+await t.test('every copied version comes back, and only live files are rebuilt', async (t) => {
+  const s = await started(`${ONE}keep: 5d\n`);
+  const expected: [path: string, text: string, atMs: number][] = [];
+  const copy = async (path: string, text: string): Promise<void> => {
+    expected.push([path, text, await copied(s, path, text)]);
+  };
+  for (const text of ['one', 'two', 'three']) await copy('overwritten', text);
+  await copied(s, 'overwritten', 'the last');
+  for (const text of ['first', 'x'.repeat(200_000)]) {
+    s.mount.mkdir('d');
+    await copy('d/deleted', text);
+    for (const path of ['d/deleted', 'd']) s.mount.unlink(path);
+  }
+  await copy('saved', 'old');
+  await copied(s, 'tmp', 'new');
+  s.mount.rename('tmp', 'saved');
+  t.same(await s.once(), []);
+  t.same(await s.with((ctx) => listBatches(ctx.volume)), []);
+  await runDays(s, 4);
+  for (const [path, text, atMs] of expected) {
+    t.ok((await rebuilt(s, { atMs })).files[path] === text, `${path} at the time of its copy`);
+    t.ok((await versions(s, path)).some((version) => version.atMs === atMs), 'is listed');
+  }
+  t.same((await rebuilt(s)).files, { overwritten: 'the last', saved: 'new' });
+  await runDays(s, 4);
+  t.equal(s.containers().length, 2, "they expire after 'keep'");
+});
+
+for (const step of [0, 1, 2]) {
+  await t.test(`a deleted file is catalogued although part ${step + 1} fails`, async (t) => {
+    const s = await Scene.start(ONE);
+    await copied(s, 'f', 'one');
+    s.mount.unlink('f');
+    let puts = 0;
+    s.near.onStep = ({ op, key, phase }): void => {
+      if (op !== 'put' || phase !== 'begin' || !key.startsWith('n/0')) return;
+      if (puts++ === step) s.near.failing = 'refused';
+    };
+    t.notSame(await s.once(), []);
+    s.near.failing = null;
+    if (step > 0) t.same((await rebuilt(s)).files, {});
+    t.same(await s.once(), []);
+    const [version] = await versions(s, 'f');
+    t.same((await rebuilt(s, { atMs: version?.atMs })).files, { f: 'one' });
+    t.same((await rebuilt(s)).files, {});
+  });
+}
+
+await t.test('a log is copied after max_delay, across restarts of the agent', async (t) => {
+  const s = await started(`${ONE}after: 10s\nmax_delay: 1m\n`);
+  await copied(s, 'log', 'start\n');
+  for (const round of [1, 2, 3]) {
+    const stop = agent(s);
+    for (let i = 0; i < 25; i++) {
+      await append(s, 'log');
+      await s.clock.advance(1000);
+    }
+    await stop();
+    const { uncopied } = await s.status();
+    t.equal(uncopied.files, 1);
+    if (round < 3) t.ok(uncopied.oldestAgeMs >= round * 25_000 - 7000, 'from its first change');
+    else t.ok(uncopied.oldestAgeMs < 16_000, 'from its copy');
+    t.equal(records(s, 'log').length, round < 3 ? 1 : 2);
+  }
+  t.match((await rebuilt(s)).files['log'], /^start\n(line\n){60,}$/);
+});
+
+await t.test('a database that changes during every copy', async (t) => {
+  const s = await archived(`${ONE}${ON_DEMAND}max_delay: 1h\nkeep: 1d\n`, 200_000);
+  const write = (): Promise<void> => s.mount.write('a', Buffer.from('changed'));
+  s.near.onStep = ({ op, key }): Promise<void> | undefined =>
+    (op === 'put' && key.startsWith('c/') ? write() : undefined);
+  await write();
+  await runDays(s, 12);
+  t.same(records(s, 'a').map((r) => r.inconsistentMs !== undefined), [false, true]);
+  t.ok(s.containers().length < 30, 'earlier inconsistent copies expire');
+  t.equal((await release(s, 'a')).outcome, 'refused');
+  t.equal((await verifyFile(s, 'a')).outcome, 'unchecked');
+  const { files } = await rebuilt(s);
+  t.ok(files['a'] === contentsOf(s.mount.find('a')).toString(), 'its newest copy is recovered');
+  s.near.onStep = null;
+  await s.once();
+  t.same(records(s, 'a').map((r) => r.inconsistentMs), [undefined], 'a copy at rest replaces both');
+  t.equal((await s.status()).conflicts.files, 0);
+});
+
+await t.test('a file that is always saved by rename before it has rested', async (t) => {
+  const s = await started(`${ONE}after: 5m\nmax_delay: 10m\n`);
+  for (let i = 0; i < 15; i++) {
+    await s.mount.write('tmp', Buffer.from(`state ${i}`));
+    s.mount.rename('tmp', 'f');
+    if (i === 9) t.ok((await s.status()).uncopied.oldestAgeMs >= 9 * MINUTE_MS);
+    await s.once();
+    await s.clock.advance(MINUTE_MS);
+  }
+  t.same((await rebuilt(s)).files, { f: 'state 10' });
+});
+
+await t.test('max_delay', async (t) => {
+  t.same(['', 'after: 2d', 'max_delay: 1h'].map((line) => maxDelayMsOf(policyOf(ONE + line))),
+    [DAY_MS, 2 * DAY_MS, HOUR_MS]);
+  t.notOk('maxDelayMs' in policyOf(ONE), 'a policy without it keeps its id');
+  const s = await started(`${ONE}max_delay: never\n`);
+  for (let day = 0; day < 4; day++) {
+    await s.clock.advance(DAY_MS);
+    await append(s, 'log');
+    await s.once();
+  }
+  t.same(s.containers(), []);
+  t.ok((await s.status()).unrecoverableAgeMs >= 3 * DAY_MS);
+});
+
+await t.test('the age of the oldest change that is not recoverable', async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  const changes = {
+    uncopied: () => s.write('b'),
+    uncatalogued: () => copied(s, 'c', 'one'),
+    deleted: () => { s.mount.unlink('b'); },
+  };
+  for (const [name, change] of Object.entries(changes)) {
+    await s.clock.advance(HOUR_MS);
+    t.equal((await s.status()).unrecoverableAgeMs, 0);
+    await change();
+    await s.clock.advance(HOUR_MS);
+    t.equal(Math.round((await s.status()).unrecoverableAgeMs / MINUTE_MS), 60, name);
+    await s.once();
+  }
+});
+
+await t.test('a file without data after a partial rebuild is a problem', async (t) => {
+  const s = await archived(TWO.replace('[near, far]', '[far]') + ON_DEMAND);
+  const { mount } = await rebuilt(s);
+  for (const when of ['at once', 'after a run']) {
+    mount.commit();
+    const status =
+      await s.with((ctx) => new StatusReader(ctx).read({ probe: true }), mount.volume(), 'probe');
+    t.match(problemsOf(status).join('\n'), /'a' has no data/, when);
+    t.equal(status.lost.containers, 1);
+    await s.once(mount.volume());
+  }
+});
+
+/** Each replaces `d/f`, with a run between its steps, and returns the successor's path. */
+const REPLACEMENTS: Record<string, (s: Scene) => Promise<string>> = {
+  'was empty meanwhile': async (s) => {
+    await s.mount.truncate('d/f', 0);
+    await s.clock.advance(HOUR_MS);
+    await s.once();
+    await s.write('d/f');
+    return 'd/f';
+  },
+  'was deleted and created again': async (s) => {
+    s.mount.unlink('d/f');
+    await s.once();
+    await s.write('d/f');
+    return 'd/f';
+  },
+  'was saved by rename and renamed': async (s) => {
+    await s.write('tmp');
+    s.mount.rename('tmp', 'd/f');
+    await s.once();
+    s.mount.rename('d/f', 'g');
+    return 'g';
+  },
+  'is in a replaced directory': async (s) => {
+    s.mount.mkdir('new');
+    await s.write('new/f');
+    s.mount.unlink('d/f');
+    s.mount.rename('new', 'd');
+    return 'd/f';
+  },
+};
+
+for (const [name, replace] of Object.entries(REPLACEMENTS)) {
+  await t.test(`the last copy outlives 'keep' if an uncopied file ${name}`, async (t) => {
+    const s = await started(`${ONE}keep: 1d\n`);
+    s.mount.mkdir('d');
+    await copied(s, 'd/f', bytesOf('old').toString());
+    await s.once();
+    const before = [...s.near.objects.keys()].filter((key) => /^[cn]\/\d/.test(key)).slice(-2);
+    const path = await replace(s);
+    await runDays(s, 17, failing(s, path, 'read', 'EIO'));
+    t.same(before.filter((key) => s.near.objects.has(key)), before, 'with its part');
+    if (path === 'd/f') t.ok((await rebuilt(s)).files[path] === bytesOf('old').toString());
+  });
+}
