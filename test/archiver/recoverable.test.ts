@@ -24,7 +24,7 @@ import { nowMs } from '../../host/observe/archive/stored.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { archived, failing, recover, release, runDays, verifyFile } from './scene_steps.js';
-import { SimCreator } from './sim/creator.js';
+import { simRoot } from './sim_tree.js';
 import { userFiles } from './sim/history.js';
 import { loadManager } from './sim/manager.js';
 import type { SimMount } from './sim_cluster.js';
@@ -43,7 +43,7 @@ Promise<{ files: Record<string, string>; report: Report; mount: SimMount }> {
     await using recovery = await Recovery.open(
       { ...effects, scratch: memoryScratch, err: () => undefined }, policyOf(ONE), null, options);
     const { report } =
-      await manager.rebuild(recovery, effects.volume, ONE, () => new SimCreator(manager, mount));
+      await manager.rebuild(recovery, effects.volume, ONE, simRoot(mount.volume()));
     await using ctx = await manager.Context.open(effects);
     const all = userFiles(mount.cluster);
     if (report.problemCount === 0) {

@@ -80,9 +80,12 @@ class Tracker {
   }
 }
 
-/** A path that never existed has no entry in the result. */
-export async function lastStates(store: PartStore, paths: readonly Path[], o: SearchOptions):
-Promise<Map<Path, LastState>> {
+/**
+ * A path that never existed has no entry in the result.
+ * @param isIgnored whether an inode does not count as the path's
+ */
+export async function lastStates(store: PartStore, paths: readonly Path[], o: SearchOptions,
+  isIgnored: (inode: InodeLine) => boolean = () => false): Promise<Map<Path, LastState>> {
   const texts = new Map(paths.map((path) => [path, path.map((name) => name.toString('latin1'))]));
   const tracker = new Tracker(new Set([...texts.values()].flat()));
   const found = new Map<Path, { part: ListedPart; inodes: InodeLine[] }>();
@@ -97,7 +100,8 @@ Promise<Map<Path, LastState>> {
     }
     for (const [path, text] of texts) {
       const inodes = tracker.resolve(text, part.header.base ?? 0);
-      if (inodes !== null) found.set(path, { part: listed, inodes });
+      if (inodes === null || inodes.slice(-1).some(isIgnored)) continue;
+      found.set(path, { part: listed, inodes });
     }
     o.progress?.(i + 1, store.parts.length);
   }

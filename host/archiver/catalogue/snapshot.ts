@@ -33,6 +33,9 @@ export interface Entry {
   nlink: number;
 }
 
+/** What a walk needs. */
+export type Namespace = Pick<Snapshot, 'chain' | 'children'>;
+
 export interface SnapshotOptions extends ChainOptions {
   scratch: Scratch;
   progress?: (what: string, done: number, total: number, unit: string) => void;

@@ -5,22 +5,36 @@
  * `rebuild` shares.
  *
  * Invariants
- *   - the volume becomes the owner in the last step; all earlier steps can be repeated
+ *   - the volume becomes the owner only after its online data was checked
+ *   - every step can be repeated
+ *   - the volume remembers the adopted catalogue until it is rolled forward to it
  *   - the status is 0 only if every offline file has a good copy on a reachable target, and no
  *     unreachable target can have newer parts
  */
+import { textOf, u64Of } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
 import { importLedgers, markMissingCopies, takeOver } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
+import type { Snapshot } from '../catalogue/snapshot.js';
 import { UNRECORDED } from '../copy/copy_now.js';
+import { Holdings } from '../restore/holdings.js';
+import type { Fork, Newer } from '../restore/newer.js';
+import { Difference, findFork } from '../restore/newer.js';
+import { Pins } from '../restore/pins.js';
+import { Quarantine } from '../restore/quarantine.js';
 import type { Recovery } from '../restore/recovery.js';
+import { Report } from '../restore/report.js';
+import type { AdoptedTree } from '../restore/roll_forward.js';
+import { rollForward } from '../restore/roll_forward.js';
+import type { TreeDirectory } from '../restore/tree.js';
 import { START } from '../state/cursor.js';
-import { containerOfKey } from '../state/ledger.js';
+import { containerOfKey, readLedger } from '../state/ledger.js';
 import { liveTotals } from '../state/members.js';
 import { readRecords, recordFor, setReferences } from '../state/record.js';
 import { State } from '../state/state.js';
+import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, holds, inspect, markFailed } from '../store/inspect.js';
 import { checkKeyFor } from '../store/objects.js';
@@ -28,10 +42,14 @@ import { failureOf } from '../targets/target.js';
 import type { Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 import { relocate } from './relocate.js';
+import type { Suspect } from './reused_blocks.js';
+import { BlockCheck } from './reused_blocks.js';
 
 /** Files whose records are searched in one pass over the catalogue. */
 const SEARCH_FILES = 100_000;
 const EXAMPLE_CONTAINERS = 100;
+/** In the state: `{part,coveredSeq,lastSharedSeq}`, for a later roll-forward. */
+const ADOPTED = 'adopted';
 
 export interface Adopted {
   status: 0 | 1;
@@ -43,10 +61,21 @@ export interface Adopted {
   records: number;
   missingCopies: number;
   withoutData: number;
+  /** How many files have gone to the quarantine. */
+  quarantined: number;
+  /** Null if that was not asked for, or there was nothing to roll forward to. */
+  rolledForward: { chain: Chain; report: Report } | null;
 }
 
 export interface AdoptOptions {
   allowGaps?: boolean;
+  /** The root of the volume. Without it, only the manager's state is restored. */
+  root?: TreeDirectory;
+  rollForward?: boolean;
+  /** Called for each difference between the volume and the adopted catalogue. */
+  onNewer?(newer: Newer): void;
+  /** Called for each file whose blocks may have been reused. */
+  onSuspect?(suspect: Suspect): void;
   /** Called for each offline file without data on a reachable target. */
   onLoss(ino: bigint, reason: string): Promise<void> | void;
 }
@@ -123,13 +152,14 @@ async function lacksRecord(ctx: Context, ino: bigint): Promise<boolean> {
     (stat.onlineBlocks > 0 && (await inspect(ctx, file))?.placement.copies[0] !== undefined);
 }
 
-/** Restores lost records and reports the files without data. */
+/** Restores lost records and, unless `o` is null, reports the files without data. */
 async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet<string>,
-  o: AdoptOptions): Promise<Pick<Adopted, 'records' | 'withoutData'>> {
+  o: AdoptOptions | null): Promise<Pick<Adopted, 'records' | 'withoutData'>> {
   const counts = { records: 0, withoutData: 0 };
   const ledgers = new LedgerCache(ctx);
   const lose = async (ino: bigint, reason: string): Promise<void> => {
     counts.withoutData++;
+    if (o === null) return;
     await o.onLoss(ino, reason);
     await markFailed(ctx, ino, 'stage', errnoError('ENODATA', reason), { isLogged: true });
   };
@@ -157,6 +187,93 @@ async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet
   return counts;
 }
 
+/** The steps that concern the users' files. */
+class TreeSteps {
+  problems = 0;
+  readonly tree: AdoptedTree;
+  private isListed = false;
+
+  constructor(private readonly ctx: Context, recovery: Recovery, root: TreeDirectory,
+    private readonly o: AdoptOptions) {
+    this.tree = { recovery, root, pins: new Pins(ctx), quarantine: new Quarantine(root),
+      holdings: new Holdings(recovery, [(id) => readLedger(ctx.volume, id)]) };
+  }
+
+  /** @param snapshot null if the volume owns the archive */
+  async beforeTakeOver(snapshot: Snapshot | null): Promise<void> {
+    const { ctx, o } = this;
+    const fork = await findFork(ctx);
+    // A run that was killed in `takeOver` or before its base has reset the volume's coverage.
+    const stored = fork.coveredSeq === 0n ? await this.stored() : null;
+    if (stored !== null && stored.part === (snapshot?.chain.head.id ?? stored.part)) return;
+    const { count } = snapshot === null ? { count: 0 } : await this.compare(snapshot, fork);
+    // A volume that has only lost its state has no coverage, and its blocks are its own.
+    if (fork.isLoaded || (snapshot !== null && fork.coveredSeq > 0n)) {
+      await new BlockCheck(this.tree, snapshot, fork, (suspect) => {
+        const isPruned = o.rollForward === true && snapshot !== null;
+        if (suspect.outcome === 'unverified' || (suspect.outcome === 'quarantined' && !isPruned)) {
+          this.problems++;
+        }
+        o.onSuspect?.(suspect);
+      }).run();
+    }
+    if (snapshot === null) return;
+    const { coveredSeq, lastSharedSeq } = fork;
+    await (count === 0 ? ctx.state.remove(ADOPTED)
+      : ctx.state.set(ADOPTED, { part: snapshot.chain.head.id, coveredSeq, lastSharedSeq }));
+  }
+
+  /** Writes the base without which the adopted volume could not be recovered, and rolls forward. */
+  async afterTakeOver(adopted: Snapshot | null): Promise<Adopted['rolledForward']> {
+    const { ctx, o, tree: { recovery } } = this;
+    const stored = await this.stored();
+    if ((adopted === null && stored === null) || !await this.writeCatalogue()) return null;
+    if (stored === null || o.rollForward !== true) return null;
+    await using loaded = adopted === null ? await recovery.load(stored.part) : null;
+    const [snapshot, report] = [(adopted ?? loaded) as Snapshot, new Report(recovery.err)];
+    await rollForward(this.tree, (await this.compare(snapshot, stored)).difference, report);
+    this.problems += report.problemCount;
+    if (await this.writeCatalogue() && recovery.status(report.problemCount) === 0) {
+      await ctx.state.remove(ADOPTED);
+    }
+    return { chain: snapshot.chain, report };
+  }
+
+  private async stored(): Promise<(Fork & { part: string }) | null> {
+    const f = await this.ctx.state.get(ADOPTED);
+    return f && { part: textOf(f['part'], ADOPTED), coveredSeq: u64Of(f['coveredSeq'], ADOPTED),
+      lastSharedSeq: u64Of(f['lastSharedSeq'], ADOPTED) };
+  }
+
+  private async compare(snapshot: Snapshot, fork: Fork):
+  Promise<{ difference: Difference; count: number }> {
+    const result = { difference: new Difference(this.ctx, snapshot, fork), count: 0 };
+    this.tree.recovery.progress.print('comparing the volume with the catalogue');
+    for await (const newer of result.difference.find()) {
+      result.count++;
+      if (!this.isListed) this.o.onNewer?.(newer);
+    }
+    this.isListed = true;
+    return result;
+  }
+
+  private async writeCatalogue(): Promise<boolean> {
+    const { ctx, tree: { recovery } } = this;
+    recovery.progress.print('writing the catalogue');
+    try {
+      await ctx.state.settle(ctx.clock);
+      await ctx.catalogue.write({ drain: true });
+      return true;
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      recovery.warn(`cannot write the catalogue: ${asScoutfsError(e).message}; run the same `
+        + 'command again');
+      this.problems++;
+      return false;
+    }
+  }
+}
+
 /** @param recovery on the policy of `ctx` @throws before any change if it must not run */
 export async function adoptArchive(ctx: Context, recovery: Recovery, o: AdoptOptions):
 Promise<Adopted> {
@@ -168,21 +285,26 @@ Promise<Adopted> {
     throw errnoError('EAGAIN', 'an unreachable target may have the newest catalogue parts: make it '
       + 'available, or continue without it with --allow-gaps');
   }
-  let [chain, containers] = [null as Chain | null, 0];
-  if (!owned) {
-    await using snapshot = await recovery.load();
-    ({ chain } = snapshot);
-    containers = await importLedgers(deps, snapshot, (n) => { progress.count('containers', n); });
-  }
+  await using snapshot = owned ? null : await recovery.load();
+  let containers = snapshot === null ? 0
+    : await importLedgers(deps, snapshot, (n) => { progress.count('containers', n); });
   progress.print('checking the containers');
   const { ids, listed } = await knownContainers(ctx, recovery);
   const restored = [...(await ctx.mender.restoreLedgers(ids)).values()];
   containers += restored.filter((outcome) => outcome === 'restored').length;
   const missingCopies = await markMissingCopies(deps, store.reachable);
-  const counts = await checkFiles(ctx, recovery, listed, o);
+  const counts = await checkFiles(ctx, recovery, listed, o.rollForward === true ? null : o);
+  const steps = o.root && new TreeSteps(ctx, recovery, o.root, o);
+  await steps?.beforeTakeOver(snapshot);
   const parts = owned ? 0 : await takeOver(deps, store);
+  const rolledForward = await steps?.afterTakeOver(snapshot) ?? null;
+  // A roll-forward replaces or removes the files whose copies have expired since the dump.
+  if (o.rollForward === true && counts.withoutData > 0) {
+    counts.withoutData = (await checkFiles(ctx, recovery, listed, o)).withoutData;
+  }
   await ctx.volume.sync();
   if (store.unreachable.length > 0) recovery.mayBeStale = true;
-  return { status: recovery.status(counts.withoutData), chain, parts, containers, missingCopies,
-    ...counts };
+  return { status: recovery.status(counts.withoutData + (steps?.problems ?? 0)), parts, containers,
+    chain: snapshot?.chain ?? null, missingCopies, ...counts, rolledForward,
+    quarantined: steps?.tree.quarantine.count ?? 0 };
 }

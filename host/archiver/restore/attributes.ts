@@ -1,5 +1,5 @@
 /**
- * Gives a created inode the attributes of its catalogue line.
+ * Gives an inode the attributes of its catalogue line.
  *
  * The order matters: chown clears the setuid bits and file capabilities, an ACL changes the mode,
  * every change moves ctime, and retention forbids all further changes.
@@ -8,43 +8,81 @@
  *   - an attribute that cannot be set is reported and does not stop the others
  *   - a file never gets a setuid or setgid bit without its owner
  */
-import type { ArchiveFile } from '../../api/file.js';
 import { timestampOf } from '../../api/file.js';
-import { chmod, chown, pathOfFd, setTimes } from '../../env/os/tree_calls.js';
 import type { InodeLine } from '../catalogue/line.js';
+import { xattrMap } from '../catalogue/records.js';
 import { isManagerXattr } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
 import { unless } from './directory.js';
+import type { TreeFile, TreeStat } from './tree.js';
 
 const ACLS = ['system.posix_acl_access', 'system.posix_acl_default'];
 const SET_ID_BITS = 0o6000;
+/** The system sets the other xattrs by itself, for example the labels of SELinux. */
+const REMOVABLE = /^(user\.|trusted\.|scoutfs\.|system\.posix_acl_|security\.capability$)/;
 
 /** Runs one step and reports its failure. @returns whether it succeeded */
 export type Attempt = (what: string, step: Promise<unknown>) => Promise<boolean>;
 
 /** Removes what a new inode has inherited from the default ACL of its directory. */
-export async function removeAcls(file: ArchiveFile): Promise<void> {
+export async function removeAcls(file: TreeFile): Promise<void> {
   for (const name of ACLS) await unless(file.removeXattr(name), 'EOPNOTSUPP', 'EACCES');
 }
 
-/** Owner, xattrs, mode, atime and mtime. */
-export async function setPosixAttributes(file: ArchiveFile, inode: InodeLine, isScoutfs: boolean,
-  attempt: Attempt): Promise<void> {
-  const path = pathOfFd(file.fd);
-  const isOwned = await attempt('owner', chown(path, inode.uid, inode.gid));
-  for (const { name, value } of inode.xattrs) {
+/** The xattrs of a line that a destination gets, by names with one character per byte. */
+export function restoredXattrs(inode: InodeLine, isScoutfs: boolean): Map<string, Buffer> {
+  return new Map([...xattrMap(inode)].filter(([name]) =>
+    !isManagerXattr(name) && (isScoutfs || !name.startsWith('scoutfs.'))));
+}
+
+/** The xattrs that an inode has got since its line. */
+export async function extraXattrs(file: TreeFile, inode: InodeLine, isScoutfs: boolean):
+Promise<Buffer[]> {
+  if (inode.incomplete === true) return [];
+  const names = await unless(file.listXattrs(), 'EOPNOTSUPP', 'E2BIG') ?? [];
+  if (isScoutfs && file.mode !== 'path') {
+    for await (const name of file.hiddenXattrs()) names.push(name);
+  }
+  const wanted = xattrMap(inode);
+  return names.filter((name) => {
     const text = name.toString('latin1');
-    if (isManagerXattr(text) || (!isScoutfs && text.startsWith('scoutfs.'))) continue;
+    return REMOVABLE.test(text) && !isManagerXattr(text) && !wanted.has(text);
+  });
+}
+
+/** Whether an inode has the attributes of a line, apart from atime, ctime and crtime. */
+export async function hasAttributes(file: TreeFile, stat: TreeStat, inode: InodeLine,
+  isScoutfs: boolean): Promise<boolean> {
+  if (Number(stat.uid) !== inode.uid || Number(stat.gid) !== inode.gid ||
+    stat.mtimeNs !== inode.mtime ||
+    (typeOf(inode) !== 'symlink' && Number(stat.mode) !== inode.mode)) return false;
+  if (isScoutfs && file.mode !== 'path') {
+    const { projectId = 0n, retention = false } = await file.attributes();
+    if (projectId !== inode.project || (inode.retention && !retention)) return false;
+  }
+  for (const [name, value] of restoredXattrs(inode, isScoutfs)) {
+    const own = await unless(file.getXattr(Buffer.from(name, 'latin1')), 'EOPNOTSUPP');
+    if (own?.equals(value) !== true) return false;
+  }
+  return (await extraXattrs(file, inode, isScoutfs)).length === 0;
+}
+
+/** Owner, atime, mtime, xattrs and mode. The mode comes last: it marks a directory as finished. */
+export async function setPosixAttributes(file: TreeFile, inode: InodeLine, isScoutfs: boolean,
+  attempt: Attempt): Promise<void> {
+  const isOwned = await attempt('owner', file.chown(inode.uid, inode.gid));
+  await attempt('times', file.setTimes(inode.atime, inode.mtime));
+  for (const [text, value] of restoredXattrs(inode, isScoutfs)) {
+    const name = Buffer.from(text, 'latin1');
     await attempt(`xattr ${name.toString()}`, file.setXattr(name, value));
   }
   if (typeOf(inode) !== 'symlink') {
-    await attempt('mode', chmod(path, inode.mode & 0o7777 & (isOwned ? ~0 : ~SET_ID_BITS)));
+    await attempt('mode', file.chmod(inode.mode & 0o7777 & (isOwned ? ~0 : ~SET_ID_BITS)));
   }
-  await attempt('times', setTimes(file.fd, inode.atime, inode.mtime));
 }
 
 /** A new inode inherits the project id of its directory. */
-export async function setProject(file: ArchiveFile, inode: InodeLine, inherited: bigint | null,
+export async function setProject(file: TreeFile, inode: InodeLine, inherited: bigint | null,
   attempt: Attempt): Promise<void> {
   if (inode.project === inherited) return;
   const step = file.setAttributes({ projectId: inode.project });
@@ -53,12 +91,12 @@ export async function setProject(file: ArchiveFile, inode: InodeLine, inherited:
 }
 
 /** Makes a file changeable, so that it can get another name. */
-export async function clearRetention(file: ArchiveFile): Promise<void> {
+export async function clearRetention(file: TreeFile): Promise<void> {
   await unless(file.setAttributes({ retention: false }), 'EOPNOTSUPP');
 }
 
 /** The last change to a file or directory on scoutfs. */
-export async function seal(file: ArchiveFile, inode: InodeLine, withTimes: boolean,
+export async function seal(file: TreeFile, inode: InodeLine, withTimes: boolean,
   attempt: Attempt): Promise<void> {
   if (withTimes) {
     await attempt('ctime',

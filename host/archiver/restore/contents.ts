@@ -1,18 +1,17 @@
 /**
- * The contents of a regular file that `rebuild` creates: offline, with the xattrs that locate its
- * data. `reader.ts` has the counterpart for `restore`.
+ * The contents of a file that is created as released: offline, with the xattrs that locate its
+ * data. `reader.ts` has the counterpart for online files.
  *
  * Invariants
  *   - references are set before the records that need them
  *   - only records of the file's own contents get its `data_seq`, so no other one is ever staged
  *   - holes stay holes
  */
-import type { ArchiveFile } from '../../api/file.js';
-import { ftruncate } from '../../env/os/tree_calls.js';
 import type { Hole, InodeLine } from '../catalogue/line.js';
 import type { FileRecord } from '../state/record.js';
 import { CONFLICT, encodeRecord, recordName, referenceName } from '../state/record.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
+import type { TreeFile } from './tree.js';
 
 export interface Contents {
   record: FileRecord;
@@ -23,7 +22,7 @@ export interface Contents {
 }
 
 /** The holes of the line, and the ranges outside all segments. Whole blocks. */
-export function* holesOf(inode: InodeLine, record: FileRecord): Generator<Hole> {
+function* holesOf(inode: InodeLine, record: FileRecord): Generator<Hole> {
   yield* inode.holes;
   let at = 0;
   const end = { offset: roundUpToBlock(Number(inode.size)), length: 0 };
@@ -48,10 +47,10 @@ Generator<[name: string, value: Buffer]> {
 }
 
 /** Makes an empty file a released one. */
-export async function fillOffline(file: ArchiveFile, inode: InodeLine, contents: Contents | null):
+export async function fillOffline(file: TreeFile, inode: InodeLine, contents: Contents | null):
 Promise<void> {
   if (contents === null) {
-    if (inode.size > 0n) await ftruncate(file.fd, Number(inode.size));
+    if (inode.size > 0n) await file.truncate(Number(inode.size));
     return;
   }
   const dataVersion = inode.version;

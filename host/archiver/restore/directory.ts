@@ -1,5 +1,5 @@
 /**
- * An open directory in which `restore` and `rebuild` create entries.
+ * An open directory of a real file system, as a destination (`tree.ts`).
  *
  * Invariant: nothing is created or changed outside it. Every operation takes one validated path
  * component, resolves it from the descriptor, and does not follow a symlink. That also holds if
@@ -11,21 +11,20 @@ import { O_PATH } from '../../env/arch.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { realSyscalls } from '../../env/os/syscalls.js';
 import {
-  constants, linkOpenFile, makeNode, mkdir, open, pathOfFd, rename, stat, symlink, unlink,
+  chmod, chown, constants, ftruncate, linkOpenFile, makeNode, mkdir, open, pathOfFd, rename, rmdir,
+  setTimes, stat, symlink, syncFilesystem, unlink,
 } from '../../env/os/tree_calls.js';
-import { realRandom } from '../../env/random.js';
 import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { isSafeName } from '../catalogue/line.js';
 import { typeOf } from '../volume/file_type.js';
+import type { Extent } from '../volume/volume.js';
+import type { TreeDirectory, TreeFile, TreeFileSystem } from './tree.js';
+import { UNFINISHED_MODE, temporaryName } from './tree.js';
 
-const { O_CREAT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR, S_IFMT } =
-  constants;
-/**
- * The mode of a directory until its entries are complete. The sticky bit has no effect with these
- * permissions; it identifies the directories of an interrupted run.
- */
-export const UNFINISHED_MODE = 0o1700;
+const {
+  O_CREAT, O_DIRECTORY, O_EXCL, O_NOATIME, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR, S_IFMT,
+} = constants;
 
 /** Resolves to null if the promise fails with one of these errnos. */
 export function unless<T>(promise: Promise<T>, ...errnos: string[]): Promise<T | null> {
@@ -40,38 +39,66 @@ export async function isDirectory(path: string): Promise<boolean> {
   return (await unless(stat(encodePath(path)), 'ENOENT', 'ENOTDIR'))?.isDirectory() ?? false;
 }
 
-export function temporaryName(): Buffer {
-  return Buffer.from(`.scoutfs-restore-${realRandom.u64().toString(16)}`);
+class RealFile extends ArchiveFile implements TreeFile {
+  chown(uid: number, gid: number): Promise<void> {
+    return chown(pathOfFd(this.fd), uid, gid);
+  }
+
+  chmod(mode: number): Promise<void> {
+    return chmod(pathOfFd(this.fd), mode);
+  }
+
+  setTimes(atimeNs: bigint, mtimeNs: bigint): Promise<void> {
+    return setTimes(this.fd, atimeNs, mtimeNs);
+  }
+
+  truncate(size: number): Promise<void> {
+    return ftruncate(this.fd, size);
+  }
+
+  async listExtents(): Promise<Extent[]> {
+    const extents: Extent[] = [];
+    for await (const { offset, length, unknown, unwritten } of this.extents()) {
+      extents.push({ offset: Number(offset), length: Number(length),
+        state: unknown ? 'offline' : unwritten ? 'unwritten' : 'online' });
+    }
+    return extents;
+  }
+
+  async reopen(): Promise<TreeFile> {
+    const [path, flags] = [pathOfFd(this.fd), O_RDONLY | O_NONBLOCK];
+    // With O_NOATIME the agents do not take the file for used. Only its owner and root may set it.
+    const fd = await unless(open(path, flags | O_NOATIME), 'EPERM') ?? await open(path, flags);
+    return new RealFile(realSyscalls, fd, '');
+  }
 }
 
-export class Directory implements AsyncDisposable {
-  private constructor(readonly file: ArchiveFile) {}
+export class Directory implements TreeDirectory {
+  readonly creatorUid = process.geteuid?.() ?? 0;
+
+  private constructor(readonly file: RealFile) {}
 
   /** Opens the path that the user gave; only here are symlinks followed. */
   static async open(path: string | Buffer): Promise<Directory> {
     const fd = await open(path, O_RDONLY | O_DIRECTORY);
-    return new Directory(new ArchiveFile(realSyscalls, fd, ''));
+    return new Directory(new RealFile(realSyscalls, fd, ''));
   }
 
-  /** @throws ENOTDIR or ELOOP for anything but a directory */
   async openDirectory(name: Buffer): Promise<Directory> {
     const fd = await open(this.pathOf(name), O_RDONLY | O_DIRECTORY | O_NOFOLLOW);
-    return new Directory(new ArchiveFile(realSyscalls, fd, ''));
+    return new Directory(new RealFile(realSyscalls, fd, ''));
   }
 
-  /** Opens an entry of any type with O_PATH. */
-  async openEntry(name: Buffer): Promise<ArchiveFile> {
+  async openEntry(name: Buffer): Promise<TreeFile> {
     const fd = await open(this.pathOf(name), O_PATH | O_NOFOLLOW);
-    return new ArchiveFile(realSyscalls, fd, '', 'path');
+    return new RealFile(realSyscalls, fd, '', 'path');
   }
 
-  /** @returns false if the name exists */
   async makeDirectory(name: Buffer): Promise<boolean> {
     return await unless(mkdir(this.pathOf(name), UNFINISHED_MODE), 'EEXIST') !== null;
   }
 
-  /** Creates a symlink or special file and opens it with O_PATH. */
-  async makeNode(name: Buffer, inode: InodeLine): Promise<ArchiveFile> {
+  async makeNode(name: Buffer, inode: InodeLine): Promise<TreeFile> {
     const type = inode.mode & S_IFMT;
     if (typeOf(inode) !== 'symlink') await makeNode(this.pathOf(name), type, inode.rdev);
     else if (inode.target.includes(0)) throw errnoError('EINVAL', 'invalid symlink target');
@@ -83,14 +110,14 @@ export class Directory implements AsyncDisposable {
     throw errnoError('EEXIST', 'replaced by another process');
   }
 
-  /** Creates a regular file that gets its name only if `fill` succeeds. @throws EEXIST */
-  async makeFile(name: Buffer, fill: (file: ArchiveFile) => Promise<void>): Promise<ArchiveFile> {
+  async makeFile(name: Buffer, fill: (file: TreeFile) => Promise<void>): Promise<TreeFile> {
     const unnamed =
       await unless(createTemporaryFile(pathOfFd(this.file.fd), realSyscalls), 'EOPNOTSUPP');
     // NFS and some other file systems have no O_TMPFILE.
-    const temporary = temporaryName();
-    const file = unnamed ?? new ArchiveFile(realSyscalls,
-      await open(this.pathOf(temporary), O_RDWR | O_CREAT | O_EXCL, 0o600), '', 'r+');
+    const temporary = temporaryName(name);
+    if (unnamed === null) await this.unlink(temporary);
+    const fd = unnamed?.fd ?? await open(this.pathOf(temporary), O_RDWR | O_CREAT | O_EXCL, 0o600);
+    const file = new RealFile(realSyscalls, fd, unnamed?.name ?? '', 'r+');
     try {
       await fill(file);
       await this.link(file, name);
@@ -103,17 +130,25 @@ export class Directory implements AsyncDisposable {
     }
   }
 
-  /** @throws EEXIST */
-  async link(file: ArchiveFile, name: Buffer): Promise<void> {
+  async link(file: RealFile, name: Buffer): Promise<void> {
     await linkOpenFile(file.fd, this.pathOf(name));
   }
 
-  async rename(from: Buffer, to: Buffer): Promise<void> {
-    await rename(this.pathOf(from), this.pathOf(to));
+  async rename(from: Buffer, into: Directory, to: Buffer): Promise<void> {
+    await rename(this.pathOf(from), into.pathOf(to));
   }
 
   async unlink(name: Buffer): Promise<void> {
     await unless(unlink(this.pathOf(name)), 'ENOENT');
+  }
+
+  async removeDirectory(name: Buffer): Promise<void> {
+    await rmdir(this.pathOf(name));
+  }
+
+  async syncAll(): Promise<void> {
+    await syncFilesystem(this.file.fd);
+    await this.file.sync();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -126,15 +161,8 @@ export class Directory implements AsyncDisposable {
   }
 }
 
-/** Opens a regular file for ioctls, given its O_PATH descriptor. */
-export async function reopen(file: ArchiveFile): Promise<ArchiveFile> {
-  return new ArchiveFile(realSyscalls, await open(pathOfFd(file.fd), O_RDONLY | O_NONBLOCK), '');
-}
-
-/** Calls `use` with the directory and the last name of a path. It follows no symlink. */
-export async function inParent<T>(directory: Directory, [name, ...rest]: readonly Buffer[],
-  use: (parent: Directory, name: Buffer) => Promise<T>): Promise<T> {
-  if (rest.length === 0) return use(directory, name as Buffer);
-  await using next = await directory.openDirectory(name as Buffer);
-  return await inParent(next, rest, use);
-}
+export const realFileSystem: TreeFileSystem = {
+  open: (path) => Directory.open(encodePath(path)),
+  isDirectory,
+  mkdir: (path) => mkdir(encodePath(path)),
+};

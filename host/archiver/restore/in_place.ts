@@ -5,21 +5,18 @@
  *   - it changes no contents, and removes no name
  *   - it changes only the inode that listed.ts has examined
  */
-import type { ArchiveFile } from '../../api/file.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Attempt } from './attributes.js';
 import { removeAcls, setPosixAttributes } from './attributes.js';
-import type { Directory } from './directory.js';
-import { inParent, unless } from './directory.js';
+import { unless } from './directory.js';
 import type { Existing } from './listed.js';
-import type { Place, Report } from './report.js';
-import { reasonOf } from './report.js';
+import type { Report } from './report.js';
+import { placeOf, reasonOf } from './report.js';
 import type { Path } from './selection.js';
+import type { TreeDirectory, TreeFile } from './tree.js';
+import { inParent } from './tree.js';
 
-const placeOf = (path: Path): Place | null => path.reduce<Place | null>((parent, name) =>
-  ({ parent, name: name.toString('latin1') }), null);
-
-async function update(top: Directory, file: ArchiveFile,
+async function update(top: TreeDirectory, file: TreeFile,
   { at, kinds, inode, paths, isMisplaced }: Existing, report: Report): Promise<boolean> {
   if (Number((await file.inode()).ino) !== inode.ino) return false;
   const attempt: Attempt = (what, step) => step.then(() => true, (e: unknown) => {
@@ -43,7 +40,7 @@ async function update(top: Directory, file: ArchiveFile,
 }
 
 /** @returns whether nothing of its losses is left */
-export async function restoreInPlace(top: Directory, existing: Existing, report: Report):
+export async function restoreInPlace(top: TreeDirectory, existing: Existing, report: Report):
 Promise<boolean> {
   try {
     await using file = existing.at.length === 0 ? null
@@ -56,7 +53,7 @@ Promise<boolean> {
 }
 
 /** Gives a restored file its later name. It replaces nothing. */
-export async function moveRestored(top: Directory, from: Path, to: Path, report: Report):
+export async function moveRestored(top: TreeDirectory, from: Path, to: Path, report: Report):
 Promise<void> {
   await inParent(top, from, async (parent, name) => {
     await using file = await unless(parent.openEntry(name), 'ENOENT');

@@ -17,7 +17,6 @@
  *     only if its ctime is the current one, if the inode has none of its own, or with `overwrite`.
  *     That is decided here, because restoring an entry changes the ctime of its directory
  */
-import type { ArchiveFile } from '../../api/file.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import type { InodeLine, Link } from '../catalogue/line.js';
 import { ROOT_INO, isSafeName } from '../catalogue/line.js';
@@ -25,14 +24,14 @@ import type { Snapshot } from '../catalogue/snapshot.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
-import { Directory, inParent, unless } from './directory.js';
+import { Directory, unless } from './directory.js';
 import type { Path } from './selection.js';
+import type { TreeStat } from './tree.js';
+import { inParent, splitPath as split } from './tree.js';
 
 const SLASH = Buffer.from('/');
 /** The mode that a repair gives a directory whose inode is lost. */
 const INVENTED_MODE = 0o040700;
-
-type Stat = Awaited<ReturnType<ArchiveFile['inode']>>;
 
 export interface ListedLoss {
   kind: string;
@@ -67,8 +66,6 @@ export interface Listed {
 export const joinPath = (path: Path): Buffer =>
   (path.length === 0 ? SLASH : Buffer.concat(path.flatMap((name) => [SLASH, name])));
 
-const split = (path: Buffer): Path => path.toString('latin1').split('/')
-  .filter((name) => name !== '').map((name) => Buffer.from(name, 'latin1'));
 const includes = (paths: readonly Path[], path: Path): boolean =>
   paths.some((other) => joinPath(other).equals(joinPath(path)));
 const isState = (path: Path): boolean => path[0]?.toString() === STATE_DIR;
@@ -137,7 +134,7 @@ class Selector {
     }
   }
 
-  private async statAt(path: Path): Promise<Stat | null> {
+  private async statAt(path: Path): Promise<TreeStat | null> {
     if (path.length === 0) return this.root.file.inode();
     if (!path.every(isSafeName)) return null;
     await using file = await unless(inParent(this.root, path, (dir, name) => dir.openEntry(name)),

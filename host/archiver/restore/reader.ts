@@ -7,8 +7,6 @@
  *   - no copy is marked and no object is changed; a cold one is thawed
  *   - holes stay holes
  */
-import type { ArchiveFile } from '../../api/file.js';
-import { ftruncate } from '../../env/os/tree_calls.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
 import type { FileRecord, Segment } from '../state/record.js';
@@ -18,13 +16,14 @@ import { failureOf } from '../targets/target.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import type { Recovery } from './recovery.js';
 import { Problem } from './report.js';
+import type { TreeFile } from './tree.js';
 
 const ZEROS = Buffer.alloc(BLOCK_BYTES);
 
 const keyOf = ({ container, at }: Segment): string => `${container} ${at}`;
 
 /** Writes a sparse file without its blocks of zeros. */
-async function writeSparse(file: ArchiveFile, bytes: Uint8Array, offset: number): Promise<void> {
+async function writeSparse(file: TreeFile, bytes: Uint8Array, offset: number): Promise<void> {
   let start = 0;
   for (let at = 0; at < bytes.length;) {
     const end = Math.min(bytes.length, at + BLOCK_BYTES - (offset + at) % BLOCK_BYTES);
@@ -69,7 +68,7 @@ export class Reader {
   }
 
   /** Writes the archived contents into an empty file. @throws Problem */
-  async fill(file: ArchiveFile, inode: InodeLine, record: FileRecord | null): Promise<void> {
+  async fill(file: TreeFile, inode: InodeLine, record: FileRecord | null): Promise<void> {
     let isCold = false;
     for (const segment of record?.segments ?? []) {
       const why = await this.fillSegment(file, inode, segment);
@@ -81,10 +80,10 @@ export class Reader {
     if (isCold) {
       throw new Problem('cold', 'requested from cold storage; run the same command again later');
     }
-    if (inode.size > 0n) await ftruncate(file.fd, Number(inode.size));
+    if (inode.size > 0n) await file.truncate(Number(inode.size));
   }
 
-  private async fillSegment(file: ArchiveFile, inode: InodeLine, segment: Segment):
+  private async fillSegment(file: TreeFile, inode: InodeLine, segment: Segment):
   Promise<Unfetched | undefined> {
     const write = async (bytes: Uint8Array, offset: number): Promise<void> => {
       await (inode.holes.length > 0 ? writeSparse(file, bytes, offset) : file.write(bytes, offset));
@@ -101,7 +100,7 @@ export class Reader {
       write: (_, bytes) => write(bytes, offset),
       async stream(_, read) {
         // The bytes of a corrupt copy must not remain where this one has a hole.
-        if (offset > segment.offset) await ftruncate(file.fd, offset = segment.offset);
+        if (offset > segment.offset) await file.truncate(offset = segment.offset);
         for await (const bytes of read()) {
           await write(bytes, offset);
           offset += bytes.length;

@@ -1,5 +1,5 @@
 /**
- * What `restore` and `rebuild` have created, and what they could not.
+ * What `restore`, `adopt` and `rebuild` have created, and what they could not.
  *
  * Every problem is printed at once on standard error. Names are escaped there, so that they cannot
  * control a terminal or forge a line.
@@ -48,6 +48,9 @@ export class Problem extends Error {
   }
 }
 
+export const placeOf = (path: readonly Buffer[]): Place | null =>
+  path.reduce<Place | null>((parent, name) => ({ parent, name: name.toString('latin1') }), null);
+
 export function namesOf(place: Place | null): Buffer[] {
   const names: Buffer[] = [];
   for (let at = place; at !== null; at = at.parent) names.push(Buffer.from(at.name, 'latin1'));
@@ -73,7 +76,9 @@ export function cannot(verb: string, path: string): (e: unknown) => never {
 }
 
 export class Report {
-  readonly counts = { files: 0, directories: 0, other: 0, hard_links: 0, unchanged: 0, bytes: 0n };
+  /** `released` is a part of `files`, and `corrected` a part of `unchanged`. */
+  readonly counts = { files: 0, directories: 0, other: 0, hard_links: 0, unchanged: 0, bytes: 0n,
+    released: 0, corrected: 0 };
   readonly problems: { path: string; kind: ProblemKind; reason: string }[] = [];
   problemCount = 0;
   readonly older: Older[] = [];

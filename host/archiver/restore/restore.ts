@@ -1,46 +1,38 @@
 /**
- * Writes files and directory trees from the targets as new, online files, in their old places or
- * anywhere else.
+ * `restore`: selects files and directory trees, and a destination for `sync_tree.ts`: their old
+ * places, or anywhere else.
  *
  * Invariants
  *   - it writes only below its destination, and replaces a file only with `overwrite`
- *   - the new files have no record, so they keep no container alive; the agent copies them again
- *   - it changes neither the targets nor the manager's state, so it also works on a volume that
- *     does not own its archive, and without any volume
- *   - memory for file data is bounded by one batch
+ *   - new online files have no record, so they keep no container alive; the agent copies them again
+ *   - without `released` it changes neither the targets nor the manager's state, so it also works
+ *     on a volume that does not own its archive, and without any volume
  */
 import { basename, dirname, join } from 'node:path';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
-import { lstat, mkdir, pathOfFd, syncFilesystem } from '../../env/os/tree_calls.js';
 import { errnoError } from '../../observe/errors.js';
 import { ledgerIn } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
 import { isSafeName } from '../catalogue/line.js';
+import type { RemovedTree } from '../catalogue/removal.js';
 import { readLedger } from '../state/ledger.js';
-import type { Segment } from '../state/record.js';
+import type { Context } from '../store/context.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
-import { Directory, isDirectory, unless } from './directory.js';
+import { realFileSystem, unless } from './directory.js';
 import type { LedgerSource } from './holdings.js';
 import { Holdings } from './holdings.js';
 import { moveRestored, restoreInPlace } from './in_place.js';
 import type { Listed, ListedLoss } from './listed.js';
 import { joinPath, selectListed } from './listed.js';
-import { Reader } from './reader.js';
+import { Pins } from './pins.js';
 import type { Recovery } from './recovery.js';
-import type { Place } from './report.js';
-import { Problem, Report, cannot, pathOf } from './report.js';
+import { Problem, Report, cannot } from './report.js';
 import type { Path } from './selection.js';
-import { Selection } from './selection.js';
-import type { Step, Steps } from './steps.js';
-import { Levels } from './steps.js';
-import { TreeWriter } from './tree_writer.js';
-import type { Leaf } from './versions.js';
-import { Versions, reportIncomplete } from './versions.js';
-
-const BATCH_BYTES = 128 << 20;
-const BATCH_STEPS = 20_000;
+import { Selection, isUnfinished } from './selection.js';
+import { syncTree } from './sync_tree.js';
+import type { TreeDirectory, TreeFileSystem } from './tree.js';
 
 export interface Source {
   /** As the user gave it. */
@@ -59,6 +51,10 @@ export interface RestoreOptions {
   /** Required without a volume. */
   to: string | undefined;
   overwrite: boolean;
+  /** The context of the mount, to create files as released. */
+  released?: Context | undefined;
+  /** Has `to` and the mount's path; by default the real one. */
+  fileSystem?: TreeFileSystem;
   /** `written` is the number of its newest catalogue part, read before the targets were listed. */
   mount: { volume: Volume; path: string; written: number | null } | null;
 }
@@ -68,6 +64,8 @@ export interface Restored {
   report: Report;
   chain: Chain;
   destination: string;
+  /** The deleted directories among the sources. */
+  removed: ({ path: string } & Pick<RemovedTree, 'before' | 'leftOut'>)[];
   /** With `losses`: how many inodes were updated in place, and those that are left as they are. */
   listed?: { updated: number; left: number[] };
 }
@@ -102,85 +100,42 @@ function commonAncestor(sources: readonly Source[]): Path {
   return common;
 }
 
-async function destinationOf({ sources, isList, to, mount }: RestoreOptions): Promise<Destination> {
+async function destinationOf({ sources, isList, to, mount }: RestoreOptions, fs: TreeFileSystem):
+Promise<Destination> {
   if (to === undefined) {
     const top = commonAncestor(sources);
     return { directory: join(mount?.path ?? '.', ...top.map(decodePath)), top };
   }
   const path = isList ? [] : sources[0]?.names ?? [];
   const top = path.slice(0, -1);
-  if (path.length === 0) await unless(mkdir(encodePath(to)), 'EEXIST').catch(cannot('create', to));
-  if (path.length === 0 || await isDirectory(to)) return { directory: to, top };
+  if (path.length === 0) await unless(fs.mkdir(to), 'EEXIST').catch(cannot('create', to));
+  if (path.length === 0 || await fs.isDirectory(to)) return { directory: to, top };
   const rename = encodePath(basename(to));
   if (!isSafeName(rename)) throw errnoError('EINVAL', `${escapePath(to)}: invalid destination`);
   return { directory: dirname(to), top, rename };
 }
 
-/** Creates the entries in batches, each after the data of its small files was fetched. */
-class Restorer {
-  private readonly reader: Reader;
-  private readonly writer: TreeWriter;
-  /** Whether the directories of the current batch exist. */
-  private readonly existing = new Map<Place | null, boolean>();
+/** Whether the volume lacks a directory, or has only what an interrupted run has restored of it. */
+async function isDeleted({ losses, mount }: RestoreOptions, path: Path): Promise<boolean> {
+  if (mount === null || losses !== undefined) return false;
+  await using inode = await unless(mount.volume.openPath(joinPath(path).subarray(1)),
+    'ENOTDIR', 'ELOOP', 'ENAMETOOLONG', 'EXDEV');
+  return inode === null || isUnfinished(inode.posix);
+}
 
-  constructor(recovery: Recovery, holdings: Holdings, private readonly versions: Versions,
-    private readonly top: Directory, isScoutfs: boolean, private readonly overwrite: boolean,
-    private readonly report: Report) {
-    this.reader = new Reader(recovery, holdings.copiesOf);
-    this.writer = new TreeWriter(top, isScoutfs, {
-      mode: overwrite ? 'overwrite' : 'restore', report,
-      fill: (file, { inode, contents }) => this.reader.fill(file, inode, contents?.record ?? null),
-      placed: (place, leaf) => { leaf.report(report, place); },
-      progress: () => { recovery.progress.count('names restored', report.done); },
-    });
+/** @throws EXDEV if released files are wanted outside the volume */
+async function dataFor(recovery: Recovery, { released, mount }: RestoreOptions, fs: TreeFileSystem,
+  top: TreeDirectory): Promise<'online' | Pins> {
+  if (released === undefined) return 'online';
+  await using root = mount && await fs.open(mount.path);
+  if ((await root?.file.inode())?.dev !== (await top.file.inode()).dev) {
+    throw errnoError('EXDEV', 'the destination is outside the mount, where no file can be '
+      + 'released; omit --released, or choose another --to');
   }
-
-  async run(steps: Steps): Promise<void> {
-    const levels = new Levels(this.writer.top, this.writer);
-    for await (const { batch, segments } of this.batches(steps)) {
-      await this.reader.prefetch(segments);
-      for (const { step, leaf } of batch) {
-        await levels.follow(step);
-        if (levels.current === null) continue;
-        if (leaf !== null) await this.writer.leaf(levels.current, leaf);
-        else if (step.kind === 'enter' && levels.current.isOurs) {
-          reportIncomplete(this.report, step.item.place, step.item.inode);
-        }
-      }
-      await this.writer.drainAll();
-    }
-  }
-
-  private async *batches(steps: Steps):
-  AsyncGenerator<{ batch: { step: Step; leaf: Leaf | null }[]; segments: Segment[] }> {
-    let [batch, segments, bytes] = [[] as { step: Step; leaf: Leaf | null }[], [] as Segment[], 0];
-    for await (const step of steps) {
-      const leaf = step.kind === 'leaf' ? await this.versions.leafOf(step.item) : null;
-      const small = leaf?.contents == null ? [] : this.reader.smallSegments(leaf.contents.record);
-      // A second run must not fetch or thaw what the first has restored.
-      if (small.length > 0 && (this.overwrite || !await this.exists(step.item.place))) {
-        segments.push(...small);
-        bytes += small.reduce((sum, segment) => sum + segment.length, 0);
-      }
-      bytes += step.item.inode.xattrs.reduce((sum, { value }) => sum + value.length, 0);
-      if (batch.push({ step, leaf }) < BATCH_STEPS && bytes < BATCH_BYTES) continue;
-      yield { batch, segments };
-      [batch, segments, bytes] = [[], [], 0];
-      this.existing.clear();
-    }
-    yield { batch, segments };
-  }
-
-  /** Only a hint: it follows symlinks, and the writer checks again. */
-  private async exists(place: Place): Promise<boolean> {
-    const { parent } = place;
-    if (!this.existing.has(parent)) {
-      this.existing.set(parent, parent === null || await this.exists(parent));
-    }
-    return this.existing.get(parent) === true &&
-      lstat(encodePath(`${pathOfFd(this.top.file.fd)}/${pathOf(place)}`))
-        .then(() => true, () => false);
-  }
+  const { owned, reason } = await released.catalogue.ownership();
+  if (owned) return new Pins(released);
+  recovery.warn(`writing the data, because only the archive's owner can keep copies: ${reason}`);
+  return 'online';
 }
 
 /** Reports the sources that cannot be restored. @returns the others */
@@ -197,7 +152,7 @@ function withoutFailures(o: RestoreOptions, selection: Selection, report: Report
 }
 
 /** Runs after the files are restored, because a new entry changes the times of its directory. */
-async function finishListed(top: Directory, { existing, moves, nameless, left }: Listed,
+async function finishListed(top: TreeDirectory, { existing, moves, nameless, left }: Listed,
   report: Report): Promise<NonNullable<Restored['listed']>> {
   for (const { from, to } of moves) await moveRestored(top, from, to, report);
   for (const ino of nameless) {
@@ -229,24 +184,30 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     : await selectListed(snapshot, o.losses, o.mount, o.overwrite);
   const wanted = listed?.paths.map((names) =>
     ({ shown: decodePath(joinPath(names)), names, existing: 0 })) ?? o.sources;
-  await selection.select(pathsIn(wanted));
+  await selection.select(pathsIn(wanted), (path) => isDeleted(o, path));
   const report = new Report(recovery.err);
   const sources = withoutFailures({ ...o, sources: wanted }, selection, report);
-  const { directory, top: above, rename } = await destinationOf({ ...o, sources });
-  await using top = await Directory.open(encodePath(directory)).catch(cannot('open', directory));
+  const { fileSystem: fs = realFileSystem } = o;
+  const { directory, top: above, rename } = await destinationOf({ ...o, sources }, fs);
+  await using top = await fs.open(directory).catch(cannot('open', directory));
 
   const holdings =
     new Holdings(recovery, [(id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
-  await using versions = new Versions(recovery, holdings, 'restore');
-  await versions.plan(selection.steps(above, rename));
-  const isScoutfs = await top.file.stat().then(() => true, () => false);
-  await new Restorer(recovery, holdings, versions, top, isScoutfs, o.overwrite, report)
-    .run(selection.steps(above, rename));
+  await syncTree(recovery, {
+    top, holdings, report, steps: () => selection.steps(above, rename),
+    data: await dataFor(recovery, o, fs, top),
+    overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
+    // Without a time, the user asks for the last archived version.
+    revertsUncopied: o.overwrite && recovery.atMs === undefined,
+  });
   const finished = listed && { listed: await finishListed(top, listed, report) };
-  await syncFilesystem(top.file.fd);
-  await top.file.sync();
+  if (finished !== undefined) await top.syncAll();
+  const removed = sources.flatMap(({ shown, names }) => {
+    const tree = selection.removed.get(names);
+    return tree === undefined ? [] : { path: shown, before: tree.before, leftOut: tree.leftOut };
+  });
 
   const names = rename === undefined ? only?.names.slice(above.length) ?? [] : [rename];
   return { status: recovery.status(report.problemCount), report, chain: selection.chain,
-    destination: join(directory, ...names.map(decodePath)), ...finished };
+    destination: join(directory, ...names.map(decodePath)), removed, ...finished };
 }

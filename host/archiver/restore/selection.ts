@@ -2,17 +2,21 @@
  * The paths that `restore` was given, merged into one tree with their ancestors.
  *
  * A path is looked up in the snapshot. Without `atMs`, the paths that it lacks are searched in the
- * history, all in one pass. Only a deleted directory needs another snapshot, the last with it.
+ * history, all in one pass. Only a deleted directory needs another snapshot, the last with it,
+ * and the names that its removal had taken by then (`catalogue/removal.ts`).
  *
  * Invariant: each name occurs once, however the paths overlap.
  */
+import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Chain } from '../catalogue/chain.js';
+import type { LastState } from '../catalogue/history.js';
 import { lastStates } from '../catalogue/history.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import type { ListedPart } from '../catalogue/part_store.js';
-import type { Entry, Snapshot } from '../catalogue/snapshot.js';
+import { NameHistory, RemovedTree } from '../catalogue/removal.js';
+import type { Entry, Namespace, Snapshot } from '../catalogue/snapshot.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Recovery } from './recovery.js';
@@ -20,6 +24,7 @@ import { catalogueText } from './recovery.js';
 import { Problem } from './report.js';
 import type { Item, Steps } from './steps.js';
 import { childItem, stepsOf } from './steps.js';
+import { hasUnfinishedMode } from './tree.js';
 
 /** The names that lead from the root of the volume to a file. */
 export type Path = readonly Buffer[];
@@ -30,7 +35,7 @@ interface Node {
   lastNumber: number;
   isNamed: boolean;
   /** For a named directory: where its entries are. */
-  snapshot: Snapshot | null;
+  snapshot: Namespace | null;
   /** By name, with one character per byte. */
   children: Map<string, Node>;
 }
@@ -40,6 +45,10 @@ const newNode = (entry: Entry | null, lastNumber: number): Node =>
 const isDirectory = ({ entry }: Pick<Node, 'entry'>): boolean =>
   entry === null || typeOf(entry.inode) === 'directory';
 
+/** A directory that an interrupted `restore` has left. An agent catalogues it like any other. */
+export const isUnfinished = (inode: { mode: number; uid: number }): boolean =>
+  typeOf(inode) === 'directory' && inode.uid === 0 && hasUnfinishedMode(inode.mode);
+
 export class Selection implements AsyncDisposable {
   /** The paths that cannot be restored. */
   readonly failures = new Map<Path, Problem>();
@@ -47,6 +56,9 @@ export class Selection implements AsyncDisposable {
   chain: Chain;
   /** The newest first. */
   readonly snapshots: Snapshot[];
+  /** The deleted directories among the paths. */
+  readonly removed = new Map<Path, RemovedTree>();
+  private history: NameHistory | null = null;
   private readonly root = newNode(null, 0);
   private readonly directories = new Map<string, Entry | null>();
   /** The named files by inode number, for names that were deleted at different times. */
@@ -57,19 +69,27 @@ export class Selection implements AsyncDisposable {
     this.snapshots = [newest];
   }
 
-  async select(paths: readonly Path[]): Promise<void> {
-    const { recovery, newest } = this;
+  /** @param isDeleted whether the volume lacks a directory that the newest part still has */
+  async select(paths: readonly Path[], isDeleted: (path: Path) => Promise<boolean>): Promise<void> {
+    const { recovery, newest, newest: { chain: { head } } } = this;
     const missing: Path[] = [];
+    const states = new Map<Path, LastState>();
     for (const path of paths) {
       const entries = await this.entriesAlong(path);
-      if (entries === null) missing.push(path);
-      else this.add(path, entries, newest.chain.head, newest);
+      const inode = entries?.at(-1)?.inode;
+      const isRemoved = recovery.atMs === undefined && inode !== undefined &&
+        typeOf(inode) === 'directory' && (isUnfinished(inode) || await isDeleted(path));
+      if (entries === null || isRemoved) missing.push(path);
+      else this.add(path, entries, head, newest);
+      if (entries !== null && isRemoved) states.set(path, { part: head, entries });
     }
-    const states = recovery.atMs !== undefined || missing.length === 0 ? null
-      : await lastStates(recovery.store, missing, recovery.search);
+    if (recovery.atMs === undefined && missing.length > 0) {
+      const found = await lastStates(recovery.store, missing, recovery.search, isUnfinished);
+      for (const [path, state] of found) states.set(path, state);
+    }
     let latest: ListedPart | null = null;
     for (const path of missing.toSorted((a, b) => a.length - b.length)) {
-      const { part, entries } = states?.get(path) ?? {};
+      const { part, entries } = states.get(path) ?? {};
       if (part === undefined || entries === undefined) {
         this.failures.set(path, new Problem('not_found', `not in ${catalogueText(newest)}; `
           + 'check the path, or choose another time with --at'));
@@ -77,7 +97,8 @@ export class Selection implements AsyncDisposable {
       }
       try {
         const hasEntries = isDirectory({ entry: entries.at(-1) ?? null });
-        this.add(path, entries, part, hasEntries ? await this.snapshotAt(part) : null);
+        if (hasEntries) await this.addRemoved(path, entries, part);
+        else this.add(path, entries, part, null);
         if (part.number > (latest?.number ?? 0)) latest = part;
       } catch (e) {
         if (paths.length === 1 || asScoutfsError(e).code !== 'CATALOGUE_GAP') throw e;
@@ -108,11 +129,12 @@ export class Selection implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     for (const snapshot of this.snapshots.slice(1)) await snapshot.close();
+    await this.history?.[Symbol.asyncDispose]();
   }
 
   /** @param inherited the snapshot of a named directory above, if it has this one too */
   private async *below(node: Node, parent: Item | null, relocate = (item: Item): Item => item,
-    inherited: Snapshot | null = null): Steps {
+    inherited: Namespace | null = null): Steps {
     const snapshot = node.snapshot ?? inherited;
     const named = new Map(node.children);
     const visited = new InoBitmap();
@@ -131,7 +153,7 @@ export class Selection implements AsyncDisposable {
   }
 
   private async *at(node: Node, parent: Item | null, relocate: (item: Item) => Item,
-    inherited: Snapshot | null = null): Steps {
+    inherited: Namespace | null = null): Steps {
     const item = relocate(childItem(parent, node.entry as Entry, node.lastNumber));
     if (inherited === null) item.role = node.isNamed ? 'named' : 'ancestor';
     if (!isDirectory(node)) {
@@ -167,7 +189,17 @@ export class Selection implements AsyncDisposable {
     return snapshot;
   }
 
-  private add(path: Path, entries: readonly Entry[], part: ListedPart, snapshot: Snapshot | null):
+  private async addRemoved(path: Path, entries: readonly Entry[], part: ListedPart): Promise<void> {
+    const { store, search, effects: { clock, scratch } } = this.recovery;
+    const [snapshot, entry] = [await this.snapshotAt(part), entries.at(-1) as Entry];
+    this.history ??= await NameHistory.load(store, scratch, search);
+    const tree = await RemovedTree.of(this.history, snapshot, entry.inode.ino, nowMs(clock));
+    const top = await tree.top(entries.at(-2)?.inode.ino ?? ROOT_INO, entry);
+    this.removed.set(path, tree);
+    this.add(path, entries.with(-1, top), part, tree);
+  }
+
+  private add(path: Path, entries: readonly Entry[], part: ListedPart, snapshot: Namespace | null):
   void {
     let node = this.root;
     for (const entry of entries) {

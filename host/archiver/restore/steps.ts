@@ -1,13 +1,16 @@
 /**
- * A walk through catalogue entries as a sequence of steps, so that `restore` and `rebuild` can run
+ * A walk through catalogue entries as a sequence of steps, so that `sync_tree.ts` can run
  * it twice, first to choose versions and then to create inodes, and can look ahead.
  *
  * Invariant: every `enter` has its `leave`, and a directory in `visited` is not entered again.
  */
-import type { InoBitmap } from '../catalogue/ino_set.js';
+import { InoBitmap } from '../catalogue/ino_set.js';
+import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
-import type { Entry, Snapshot } from '../catalogue/snapshot.js';
+import { hasData } from '../catalogue/records.js';
+import type { Entry, Namespace, Snapshot } from '../catalogue/snapshot.js';
 import { typeOf } from '../volume/file_type.js';
+import { STATE_DIR } from '../volume/state_paths.js';
 import type { Place } from './report.js';
 
 /** An entry and where it comes from. */
@@ -20,8 +23,11 @@ export interface Item extends Entry {
   dir: number;
   /** The newest catalogue part that may describe it. */
   lastNumber: number;
-  /** `named`: the user gave its path. `ancestor`: it only leads to such a path. */
-  role?: 'named' | 'ancestor';
+  /**
+   * `named`: the user gave its path. `ancestor`: it only leads to such a path. `existing`: the same
+   * for a directory of the destination, which `inode` does not describe.
+   */
+  role?: 'named' | 'ancestor' | 'existing';
 }
 
 export interface Step {
@@ -40,7 +46,7 @@ export function childItem(parent: Item | null, entry: Entry, lastNumber: number)
 }
 
 /** An item and everything below it. */
-export async function* stepsOf(snapshot: Snapshot, top: Item, visited: InoBitmap): Steps {
+export async function* stepsOf(snapshot: Namespace, top: Item, visited: InoBitmap): Steps {
   // Nested generators would pass each step through every level.
   const open: { item: Item; children: AsyncIterator<Entry, void> }[] = [];
   for (let item: Item | null = top; ;) {
@@ -61,10 +67,52 @@ export async function* stepsOf(snapshot: Snapshot, top: Item, visited: InoBitmap
   }
 }
 
+/** An entry for the directory of the strays, under a name that the catalogue allows. */
+async function lostAndFound(snapshot: Snapshot, root: InodeLine): Promise<Entry> {
+  for (let n = 0; ; n++) {
+    const name = Buffer.from(n === 0 ? 'lost+found' : `lost+found.${n}`);
+    const entry = await snapshot.lookup([name]);
+    if (entry === null) {
+      return { name, nlink: 1, inode: { ...root, mode: 0o40700, uid: 0, gid: 0, xattrs: [] } };
+    }
+    if (typeOf(entry.inode) === 'directory') return entry;
+  }
+}
+
+/** A lost ledger is created again as another inode, which takes the name of its earlier line. */
+function isStrayLedger({ name, inode }: Entry): boolean {
+  return typeOf(inode) === 'file' && inode.uid === 0 && inode.size <= 1n && !hasData(inode) &&
+    /^\d+-\d{18,20}$/.test(name.toString());
+}
+
+/** The whole tree, and then lost+found with the entries that have no valid path. */
+export async function* allSteps(snapshot: Snapshot, root: InodeLine,
+  onStray?: (count: number) => void): Steps {
+  const { number } = snapshot.chain.head;
+  const visited = new InoBitmap();
+  visited.add(ROOT_INO);
+  for await (const entry of snapshot.children(ROOT_INO)) {
+    if (entry.name.toString() === STATE_DIR) await snapshot.skip(entry, visited);
+    else yield* stepsOf(snapshot, childItem(null, entry, number), visited);
+  }
+  let item: Item | null = null;
+  let strays = 0;
+  for await (const stray of snapshot.strays(visited)) {
+    if (isStrayLedger(stray)) continue;
+    if (item === null) {
+      item = { ...childItem(null, await lostAndFound(snapshot, root), number), path: null };
+      yield { kind: 'enter', item };
+    }
+    onStray?.(++strays);
+    yield* stepsOf(snapshot, childItem(item, stray, number), visited);
+  }
+  if (item !== null) yield { kind: 'leave', item };
+}
+
 /** Creates directories; `D` is its handle of one. */
 export interface DirectoryCreator<D> {
   /** @returns null if the directory cannot be created, which it has reported */
-  enter(parent: D, entry: Entry): Promise<D | null>;
+  enter(parent: D, item: Item): Promise<D | null>;
   /** Waits for the directory's entries and sets its attributes. */
   leave(directory: D, entry: Pick<Entry, 'inode'>): Promise<void>;
 }

@@ -1,48 +1,71 @@
 /**
- * Creates the entries of a catalogue snapshot below a directory, for `restore` and `rebuild`.
+ * Keeps, corrects, creates or replaces each entry for `sync_tree.ts`.
  *
  * Invariants
  *   - a regular file gets its name only after its contents and POSIX attributes are complete
  *   - an existing entry is replaced only with `overwrite`, atomically, and never a directory
+ *   - an entry with the wanted contents stays; with `overwrite` it gets the wanted attributes
  *   - a directory is private until its entries are complete, and gets its attributes last
  *   - a second run continues an interrupted one: it recognizes what the first has created
  *   - one failing entry is reported and does not stop the others; a full or lost destination does
  */
-import type { BigIntStats } from 'node:fs';
-import type { ArchiveFile } from '../../api/file.js';
-import { constants } from '../../env/os/tree_calls.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
+import { currentRecord } from '../catalogue/records.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Attempt } from './attributes.js';
 import {
-  clearRetention, removeAcls, seal, setPosixAttributes, setProject,
+  clearRetention, extraXattrs, hasAttributes, removeAcls, seal, setPosixAttributes, setProject,
 } from './attributes.js';
-import type { Directory } from './directory.js';
-import { UNFINISHED_MODE, inParent, reopen, temporaryName, unless } from './directory.js';
+import { ExistingFile, hasType } from './compare.js';
+import { unless } from './directory.js';
+import type { Holdings } from './holdings.js';
 import type { Place, Report } from './report.js';
 import { Problem, namesOf, reasonOf } from './report.js';
 import type { DirectoryCreator, Item } from './steps.js';
+import type { TreeDirectory, TreeFile, TreeStat } from './tree.js';
+import { hasUnfinishedMode, inParent, temporaryName } from './tree.js';
 import type { Leaf } from './versions.js';
 
-const PARALLEL = 8;
 const FATAL = new Set(['ENOSPC', 'EROFS', 'ENOTCONN', 'ECONNABORTED']);
 
-export interface TreeOptions {
-  /** `rebuild` also sets ctime and crtime, and owns everything that already exists. */
-  mode: 'rebuild' | 'restore' | 'overwrite';
-  report: Report;
-  /** Gives an empty, unnamed file its contents. @throws Problem */
-  fill(file: ArchiveFile, leaf: Leaf): Promise<void>;
-  /** The destination has this version now, from this run or an earlier one. */
-  placed?(place: Place, leaf: Leaf): void;
-  progress?(): void;
+/** What happens to the entries that exist. */
+export interface TreeRules {
+  /** `always` also replaces equal files, whose blocks or metadata are in doubt. */
+  overwrite: boolean | 'always';
+  /** A file in a version without a copy is replaced even if the catalogue has that very version. */
+  revertsUncopied?: boolean;
+  /** The tree stands for the archived one: it gets ctime and crtime, and existing entries too. */
+  isReplica?: boolean;
+  /** Runs before an entry is replaced. @returns false to leave it @throws Problem */
+  mayReplace?(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean>;
 }
+
+interface TreeOptions extends TreeRules {
+  report: Report;
+  holdings: Holdings;
+  parallel: number;
+  /**
+   * Gives an empty, unnamed file its contents.
+   * @returns whether it is released @throws Problem; FillAgain
+   */
+  fill(file: TreeFile, leaf: Leaf, place: Place, isRetry: boolean): Promise<boolean>;
+  progress(): void;
+}
+
+/** Discards the file, and asks for one more call of `fill` with a new one. */
+export class FillAgain extends Error {}
+
+/**
+ * - `attributes`: only those differ
+ * - `newest`: it has the contents of the catalogue's line, which the targets cannot deliver
+ */
+type Likeness = 'equal' | 'attributes' | 'newest' | 'different';
 
 /** A directory whose entries are being created. */
 export interface Level {
-  directory: Directory;
+  directory: TreeDirectory;
   place: Place | null;
   /** It gets the attributes of its line when its entries are complete. */
   isOurs: boolean;
@@ -57,10 +80,12 @@ export interface Level {
 interface LinkSource {
   place: Place;
   ino: bigint;
+  /** See `Likeness`. */
+  isNewest: boolean;
   namesLeft: number;
 }
 
-function rethrowIfFatal(e: unknown): void {
+export function rethrowIfFatal(e: unknown): void {
   const { code, errno } = asScoutfsError(e);
   if (code === 'ASSERT' || FATAL.has(errno)) {
     throw new ScoutfsError(code, errno,
@@ -74,13 +99,13 @@ export class TreeWriter implements DirectoryCreator<Level> {
   private readonly running = new Set<Promise<void>>();
   private fatal: { error: unknown } | null = null;
 
-  constructor(directory: Directory, private readonly isScoutfs: boolean,
+  constructor(directory: TreeDirectory, private readonly isScoutfs: boolean,
     private readonly o: TreeOptions) {
-    this.top = { directory, place: null, isOurs: o.mode === 'rebuild', existed: true,
+    this.top = { directory, place: null, isOurs: o.isReplica === true, existed: true,
       project: null, pending: new Set() };
   }
 
-  /** For `rebuild`, whose top directory is the root: symlinks inherit its project id. */
+  /** Symlinks inherit the project id of their directory, so it comes first. */
   async setTopProject(root: InodeLine): Promise<void> {
     await setProject(this.top.directory.file, root, null, this.attempt(null));
   }
@@ -89,24 +114,25 @@ export class TreeWriter implements DirectoryCreator<Level> {
   Promise<Level | null> {
     this.throwIfFatal();
     const place = { parent: parent.place, name: name.toString('latin1') };
-    let directory: Directory | null = null;
+    let directory: TreeDirectory | null = null;
     try {
-      const existed = !await parent.directory.makeDirectory(name);
+      const existed = role === 'existing' || !await parent.directory.makeDirectory(name);
       directory = await unless(parent.directory.openDirectory(name), 'ENOTDIR', 'ELOOP');
       if (directory === null) {
         throw new Problem('exists', 'exists and is not a directory; its contents were left out');
       }
       const { mode, uid } = await directory.file.inode();
-      const isUnfinished = (Number(mode) & 0o1777) === UNFINISHED_MODE &&
-        Number(uid) === process.geteuid?.();
-      const isOurs = isUnfinished || (this.o.mode !== 'restore' && role !== 'ancestor');
+      const isUnfinished = role !== 'existing' && hasUnfinishedMode(Number(mode)) &&
+        [directory.creatorUid, inode.uid].includes(Number(uid));
+      const isWanted = role === undefined || role === 'named';
+      const isOurs = isUnfinished || (this.correctsAttributes && isWanted);
       if (isUnfinished && parent.existed) await removeAcls(directory.file);
       if (isOurs && this.isScoutfs) {
         await setProject(directory.file, inode, existed ? null : parent.project,
           this.attempt(place));
       }
       if (isOurs) this.o.report.counts.directories++;
-      else if (role !== 'ancestor') this.o.report.counts.unchanged++;
+      else if (isWanted) this.o.report.counts.unchanged++;
       return { directory, place, isOurs, existed, project: isOurs ? inode.project : null,
         pending: new Set() };
     } catch (e) {
@@ -119,17 +145,25 @@ export class TreeWriter implements DirectoryCreator<Level> {
   }
 
   async leave(level: Level, { inode }: Pick<Entry, 'inode'>): Promise<void> {
-    await using directory = level.directory;
-    await this.drain(level);
-    if (!level.isOurs) return;
-    const attempt = this.attempt(level.place);
-    if (level.existed) await removeAcls(directory.file);
-    await setPosixAttributes(directory.file, inode, this.isScoutfs, attempt);
-    if (this.isScoutfs) await seal(directory.file, inode, this.o.mode === 'rebuild', attempt);
+    try {
+      await Promise.all(level.pending);
+      this.throwIfFatal();
+      if (level.isOurs) await this.finishDirectory(level, inode);
+    } finally {
+      await level.directory.file.close();
+    }
+  }
+
+  async finishDirectory({ directory: { file }, existed, place }: Level, inode: InodeLine):
+  Promise<void> {
+    const [attempt, { isReplica = false }] = [this.attempt(place), this.o];
+    if (existed) await (isReplica ? this.removeExtraXattrs(file, place, inode) : removeAcls(file));
+    await setPosixAttributes(file, inode, this.isScoutfs, attempt);
+    if (this.isScoutfs) await seal(file, inode, isReplica, attempt);
   }
 
   async leaf(level: Level, entry: Leaf): Promise<void> {
-    while (this.running.size >= PARALLEL) await Promise.race(this.running);
+    while (this.running.size >= this.o.parallel) await Promise.race(this.running);
     this.throwIfFatal();
     const place = { parent: level.place, name: entry.name.toString('latin1') };
     const task = this.create(level, place, entry)
@@ -146,10 +180,9 @@ export class TreeWriter implements DirectoryCreator<Level> {
     if (entry.nlink > 1) await task;
   }
 
-  /** Waits for the entries of a directory. */
-  async drain(level: Level): Promise<void> {
-    await Promise.all(level.pending);
-    this.throwIfFatal();
+  async wouldReplace(old: TreeFile, leaf: Leaf): Promise<boolean> {
+    return this.o.overwrite !== false &&
+      await this.compare(old, await old.inode(), leaf) === 'different';
   }
 
   /** Waits for the entries of all directories. */
@@ -158,13 +191,17 @@ export class TreeWriter implements DirectoryCreator<Level> {
     this.throwIfFatal();
   }
 
+  private get correctsAttributes(): boolean {
+    return this.o.overwrite !== false || this.o.isReplica === true;
+  }
+
   private throwIfFatal(): void {
     if (this.fatal !== null) throw this.fatal.error;
   }
 
   private advance(): void {
     this.o.report.done++;
-    this.o.progress?.();
+    this.o.progress();
   }
 
   private failed(place: Place | null, e: unknown): void {
@@ -181,77 +218,126 @@ export class TreeWriter implements DirectoryCreator<Level> {
     });
   }
 
-  private async create(level: Level, place: Place, entry: Leaf): Promise<void> {
-    const { id, inode, name } = entry;
+  private async create(level: Level, place: Place, leaf: Leaf): Promise<void> {
+    const [{ id, inode, name }, { counts }] = [leaf, this.o.report];
     const source = this.sources.get(id);
     if (source !== undefined && --source.namesLeft === 0) this.sources.delete(id);
     await using old =
       level.existed ? await unless(level.directory.openEntry(name), 'ENOENT') : null;
-    await using made = old === null || this.o.mode === 'overwrite'
-      ? await this.makeOrReplace(level, place, entry, source, old !== null) : null;
-    const file = made ?? old;
-    if (file === null) return;
+    const likeness = old === null ? 'different' : await this.keep(level, place, old, leaf, source);
+    if (old !== null && likeness === 'different' &&
+      await this.o.mayReplace?.(old, leaf, place) === false) return;
+    await using made = likeness !== 'different' ? null
+      : await this.makeOrReplace(level, place, leaf, source, old !== null);
+    const file = (made ?? old) as TreeFile;
     if (made === null) {
-      if (await this.hasNewest(file, entry)) {
-        this.o.report.counts.unchanged++;
-        return;
-      }
-      await this.keep(level, file, place, inode, source);
+      counts.unchanged++;
     } else if (source !== undefined) {
-      this.o.report.counts.hard_links++;
+      counts.hard_links++;
     } else {
-      this.o.report.counts[typeOf(inode) === 'file' ? 'files' : 'other']++;
-      this.o.report.counts.bytes += inode.size;
+      counts[typeOf(inode) === 'file' ? 'files' : 'other']++;
+      counts.bytes += inode.size;
     }
-    this.o.placed?.(place, entry);
-    if (made !== null || this.o.mode === 'rebuild') await this.finish(file, place, inode);
-    if (source === undefined && entry.nlink > 1) {
+    const isNewest = source?.isNewest ?? likeness === 'newest';
+    if (!isNewest) leaf.report(this.o.report, place);
+    if (made !== null || this.o.isReplica === true) await this.finish(file, place, inode);
+    if (source === undefined && leaf.nlink > 1) {
       const { ino } = await file.inode();
-      this.sources.set(id, { place, ino, namesLeft: entry.nlink - 1 });
+      this.sources.set(id, { place, ino, isNewest, namesLeft: leaf.nlink - 1 });
     }
   }
 
-  /**
-   * Whether an existing file has the newest contents, although the targets cannot deliver them.
-   * @throws Problem if it only seems to, because it is offline
-   */
-  private async hasNewest(old: ArchiveFile, { inode, newest, refusal }: Leaf): Promise<boolean> {
-    if (this.o.mode !== 'restore' || (inode === newest && refusal === null) ||
-      !await isSame(old, await old.inode(), newest)) return false;
-    await using readable = this.isScoutfs ? await reopen(old) : null;
-    if (readable === null || Number((await readable.stat()).offlineBlocks) === 0) return true;
+  /** Keeps an existing entry unless the result is `different`. @throws Problem */
+  private async keep(level: Level, place: Place, old: TreeFile, leaf: Leaf,
+    source: LinkSource | undefined): Promise<Likeness> {
+    const [stat, { inode, newest }] = [await old.inode(), leaf];
+    // Without O_TMPFILE, a killed run can leave a second name.
+    if (stat.nlink > 1n && !this.isScoutfs) await level.directory.unlink(temporaryName(leaf.name));
+    const likeness = source === undefined ? await this.compare(old, stat, leaf)
+      : stat.ino === source.ino ? 'equal' : 'different';
+    // A symlink or special file has its name before its attributes, and a file before retention.
+    const mayCorrect = this.correctsAttributes || level.isOurs;
+    const isForeign = likeness === 'attributes' && !mayCorrect && typeOf(inode) === 'file' &&
+      (stat.mtimeNs !== inode.mtime || Number(stat.uid) !== inode.uid);
+    if (isForeign || (likeness === 'different' && this.o.overwrite === false)) {
+      throw new Problem('exists', this.o.isReplica === true ? 'exists with other contents'
+        : 'exists; use --overwrite to replace it, or --to for another destination');
+    }
+    if (mayCorrect && (likeness === 'attributes' || likeness === 'newest')) {
+      await this.correct(old, stat, place, likeness === 'newest' ? newest : inode);
+    }
+    return likeness;
+  }
+
+  private async compare(old: TreeFile, stat: TreeStat, leaf: Leaf): Promise<Likeness> {
+    const [{ inode, contents }, { holdings, overwrite }] = [leaf, this.o];
+    if (overwrite === 'always' || !hasType(stat.mode, inode)) return 'different';
+    // Other paths would get the attributes, too.
+    const isShared = overwrite && stat.nlink > leaf.nlink;
+    if (typeOf(inode) !== 'file') {
+      const isSame = typeOf(inode) === 'special' ? stat.rdev === inode.rdev
+        : inode.target.equals(await old.readLink());
+      if (!isSame || isShared) return 'different';
+      return await hasAttributes(old, stat, inode, this.isScoutfs) ? 'equal' : 'attributes';
+    }
+    if (stat.size !== inode.size && stat.size !== leaf.newest.size) return 'different';
+    await using existing = await ExistingFile.open(old, stat, this.isScoutfs);
+    if (existing === null || (overwrite && await existing.hasConflict())) return 'different';
+    // Another user can have prepared a file with these bytes, and hold it open for writing.
+    const isPlanted = overwrite && !existing.isOffline && Number(stat.uid) !== inode.uid;
+    if ((isShared || isPlanted) && !existing.isInodeOf(inode)) return 'different';
+    if (await this.hasNewest(existing, leaf)) return 'newest';
+    if (!await existing.hasContents(inode, contents?.record ?? null, holdings)) return 'different';
+    return await hasAttributes(existing.file, stat, inode, this.isScoutfs) ? 'equal' : 'attributes';
+  }
+
+  /** @throws Problem if the file only seems to have the newest contents, because it is offline */
+  private async hasNewest(existing: ExistingFile, { inode, newest, refusal }: Leaf):
+  Promise<boolean> {
+    const { holdings, overwrite, revertsUncopied = false } = this.o;
+    if ((inode === newest && refusal === null) || revertsUncopied) return false;
+    const record = currentRecord(newest);
+    const isNewest = record === null ? existing.isVersionOf(newest)
+      : await existing.hasContents(newest, record, holdings);
+    if (!isNewest || !existing.isOffline) return isNewest;
+    if (overwrite !== false) return false;
     throw refusal ?? new Problem('exists', 'exists, but it is offline and its copy is out of '
       + 'reach; use --overwrite or --to for an older version');
   }
 
-  /** Accepts an existing entry if an earlier run has created it. @throws Problem */
-  private async keep(level: Level, old: ArchiveFile, place: Place, inode: InodeLine,
-    source: LinkSource | undefined): Promise<void> {
-    const stat = await old.inode();
-    if (source === undefined ? !await isSame(old, stat, inode) : stat.ino !== source.ino) {
-      throw new Problem('exists', this.o.mode === 'rebuild' ? 'exists with other attributes'
-        : 'exists; use --overwrite to replace it, or --to for another destination');
-    }
-    this.o.report.counts.unchanged++;
-    // A symlink or special file has its name before it has its attributes.
-    if (level.isOurs && typeOf(inode) !== 'file' && stat.mtimeNs !== inode.mtime) {
-      await setPosixAttributes(old, inode, this.isScoutfs, this.attempt(place));
+  private async correct(old: TreeFile, stat: TreeStat, place: Place, inode: InodeLine):
+  Promise<void> {
+    await using readable = this.isScoutfs && typeOf(inode) === 'file' ? await old.reopen() : null;
+    const [file, attempt] = [readable ?? old, this.attempt(place)];
+    if (await hasAttributes(file, stat, inode, this.isScoutfs)) return;
+    await this.removeExtraXattrs(file, place, inode);
+    if (readable !== null) await setProject(file, inode, null, attempt);
+    await setPosixAttributes(file, inode, this.isScoutfs, attempt);
+    if (readable !== null) await seal(file, inode, false, attempt);
+    this.o.report.counts.corrected++;
+  }
+
+  private async removeExtraXattrs(file: TreeFile, place: Place | null, inode: InodeLine):
+  Promise<void> {
+    for (const name of await extraXattrs(file, inode, this.isScoutfs)) {
+      await this.attempt(place)(`xattr ${name.toString()}`, file.removeXattr(name));
     }
   }
 
   private async makeOrReplace(level: Level, place: Place, leaf: Leaf,
-    source: LinkSource | undefined, replace: boolean): Promise<ArchiveFile> {
+    source: LinkSource | undefined, replace: boolean): Promise<TreeFile> {
     const [{ directory }, { name, inode }] = [level, leaf];
-    if (leaf.refusal !== null) throw leaf.refusal;
+    if (leaf.refusal !== null && source === undefined) throw leaf.refusal;
     if (replace && leaf.awaitsTarget) {
       throw new Problem('exists', 'not replaced by an older version while the target with the '
         + 'newest one is unreachable; use --to for another destination');
     }
-    const first = replace ? temporaryName() : name;
+    const first = replace ? temporaryName(name) : name;
+    if (replace) await directory.unlink(first);
     const file = source === undefined ? await this.make(level, place, first, leaf)
       : await this.link(directory, first, inode, source);
     try {
-      if (replace) await directory.rename(first, name);
+      if (replace) await directory.rename(first, directory, name);
       return file;
     } catch (e) {
       await file.close();
@@ -262,27 +348,35 @@ export class TreeWriter implements DirectoryCreator<Level> {
     }
   }
 
-  private async make(level: Level, place: Place, name: Buffer, leaf: Leaf): Promise<ArchiveFile> {
+  private async make(level: Level, place: Place, name: Buffer, leaf: Leaf): Promise<TreeFile> {
     const { inode } = leaf;
     const attempt = this.attempt(place);
-    const setAttributes = async (file: ArchiveFile): Promise<void> => {
+    const setAttributes = async (file: TreeFile): Promise<void> => {
       if (level.existed && typeOf(inode) !== 'symlink') await removeAcls(file);
       await setPosixAttributes(file, inode, this.isScoutfs, attempt);
     };
     if (typeOf(inode) === 'file') {
-      return level.directory.makeFile(name, async (file) => {
-        if (this.isScoutfs) await setProject(file, inode, level.project, attempt);
-        await this.o.fill(file, leaf);
-        await setAttributes(file);
+      let isReleased = false as boolean;
+      const makeFile = (isRetry: boolean): Promise<TreeFile> =>
+        level.directory.makeFile(name, async (file) => {
+          if (this.isScoutfs) await setProject(file, inode, level.project, attempt);
+          isReleased = await this.o.fill(file, leaf, place, isRetry);
+          await setAttributes(file);
+        });
+      const file = await makeFile(false).catch((e: unknown) => {
+        if (!(e instanceof FillAgain)) throw e;
+        return makeFile(true);
       });
+      if (isReleased) this.o.report.counts.released++;
+      return file;
     }
     const node = await level.directory.makeNode(name, inode);
     await setAttributes(node);
     return node;
   }
 
-  private async link(directory: Directory, name: Buffer, inode: InodeLine, source: LinkSource):
-  Promise<ArchiveFile> {
+  private async link(directory: TreeDirectory, name: Buffer, inode: InodeLine, source: LinkSource):
+  Promise<TreeFile> {
     const file = await inParent(this.top.directory, namesOf(source.place),
       (parent, first) => parent.openEntry(first));
     try {
@@ -290,7 +384,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
         throw new Problem('failed', 'its first name was replaced by another process');
       }
       if (inode.retention && this.isScoutfs) {
-        await using readable = await reopen(file);
+        await using readable = await file.reopen();
         await clearRetention(readable);
       }
       await directory.link(file, name);
@@ -302,20 +396,11 @@ export class TreeWriter implements DirectoryCreator<Level> {
   }
 
   /** Each new name moves ctime, so this follows each of them. */
-  private async finish(file: ArchiveFile, place: Place, inode: InodeLine): Promise<void> {
-    const withTimes = this.o.mode === 'rebuild';
+  private async finish(file: TreeFile, place: Place, inode: InodeLine): Promise<void> {
+    const withTimes = this.o.isReplica === true;
     if (!this.isScoutfs || typeOf(inode) !== 'file' || !(withTimes || inode.retention)) return;
-    await using readable = file.mode === 'path' ? await reopen(file) : null;
+    await using readable = file.mode === 'path' ? await file.reopen() : null;
     if (readable !== null && inode.retention) await clearRetention(readable);
     await seal(readable ?? file, inode, withTimes, this.attempt(place));
   }
-}
-
-/** Like rsync, this compares regular files by their attributes and not by their contents. */
-async function isSame(old: ArchiveFile, stat: BigIntStats, inode: InodeLine): Promise<boolean> {
-  if (((Number(stat.mode) ^ inode.mode) & constants.S_IFMT) !== 0) return false;
-  if (typeOf(inode) === 'symlink') return inode.target.equals(await old.readLink());
-  if (typeOf(inode) === 'special') return stat.rdev === inode.rdev;
-  return stat.size === inode.size && stat.mtimeNs === inode.mtime &&
-    Number(stat.uid) === inode.uid;
 }

@@ -2,17 +2,18 @@
  * `scoutfs archive adopt [POLICY]`: restores the manager's state from the targets, after an older
  * dump was loaded or the state was lost. The steps are in `archiver/commands/adopt.ts`.
  */
-import type { Adopted, Effects, MountedVolume } from '../../archiver.js';
+import type { Adopted, Effects, MountedVolume, Newer } from '../../archiver.js';
 import {
-  Context, NOT_INITIALIZED, adoptArchive, catalogueText, restoreIdentity,
+  Context, Directory, NOT_INITIALIZED, QUARANTINE_DIR, adoptArchive, catalogueText, restoreIdentity,
 } from '../../archiver.js';
+import { isoText } from '../../env/calendar.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson } from '../mounted.js';
 import { pathText } from './files.js';
 import { checkPolicyFile, readPolicyFile } from './policy_file.js';
-import { GAPS_OPTION, catalogueJson, openRecovery } from './recovery.js';
+import { GAPS_OPTION, catalogueJson, countsText, openRecovery, printFindings } from './recovery.js';
 import { archiveCommand, effectsOf, openVolume } from './session.js';
 
 /** The JSON result lists at most this many files. */
@@ -47,13 +48,36 @@ function summary({ chain, parts, containers, records }: Adopted): string {
     : `Restored ${counted(containers, 'ledger')} and ${counted(records, 'record')}.`;
 }
 
+/** Prints all differences, and keeps the first for the JSON result. */
+class NewerList {
+  readonly counts = { created: 0, changed: 0, renamed: 0, deleted: 0 };
+  readonly first: object[] = [];
+
+  constructor(private readonly io: CommandIo) {}
+
+  readonly add = ({ kind, path, from }: Newer): void => {
+    if (this.first.length === 0) this.io.out('Newer in the archive than in this volume:');
+    this.io.out(`  ${kind}  ${from === undefined ? '' : `${pathText(from)} -> `}${pathText(path)}`);
+    this.counts[kind]++;
+    if (this.first.length >= PROBLEMS_MAX) return;
+    this.first.push({ kind, ...bytesJson('path', path), ...from && bytesJson('from', from) });
+  };
+}
+
 async function run(args: Args, io: CommandIo): Promise<number> {
   await using volume = await openVolume(args);
   await using ctx = await openArchive(args, io, volume, effectsOf(volume, io));
   await using recovery = await openRecovery(args, io, ctx.policy, ctx.archive.id);
-  const problems: object[] = [];
+  await using root = await Directory.open(volume.root.self);
+  const [problems, suspects, newer] = [[] as object[], [] as object[], new NewerList(io)];
+  const rollForward = args.flag('roll-forward');
+  let suspectCount = 0;
   const result = await adoptArchive(ctx, recovery, {
-    allowGaps: args.flag('allow-gaps'),
+    allowGaps: args.flag('allow-gaps'), root, rollForward, onNewer: newer.add,
+    onSuspect: ({ path, ...rest }) => {
+      if (suspectCount++ < PROBLEMS_MAX) suspects.push({ ...bytesJson('path', path), ...rest });
+      recovery.err(`${pathText(path)}: ${rest.reason}`);
+    },
     onLoss: async (ino, reason) => {
       const [path = Buffer.from(`inode ${ino}`)] = await volume.paths(ino, 1);
       if (problems.length < PROBLEMS_MAX) problems.push({ ...bytesJson('path', path), reason });
@@ -62,20 +86,35 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   });
   recovery.progress.stop();
 
-  const { chain, parts, containers, records, missingCopies, withoutData } = result;
-  io.out(summary(result));
+  const { chain, parts, containers, records, missingCopies, withoutData, rolledForward } = result;
+  if (chain !== null || rolledForward === null) io.out(summary(result));
   if (missingCopies > 0) {
     io.out(`Missing on the targets: ${counted(missingCopies, 'container object')}.`);
   }
   if (withoutData > 0) io.out(`Without data: ${counted(withoutData, 'offline file')}.`);
-  if (recovery.mayBeStale) io.out('Possibly outdated: newer catalogue parts may exist.');
-  if (chain !== null) {
+  if (result.quarantined > 0) {
+    io.out(`In ${QUARANTINE_DIR}: ${counted(result.quarantined, 'file')}. `
+      + 'Delete that directory to free their space.');
+  }
+  if (rolledForward !== null) {
+    const { report } = rolledForward;
+    io.out(`Rolled forward to ${catalogueText(rolledForward)}: ${countsText(report)}.`);
+    printFindings(io, recovery, report);
+  } else {
+    if (recovery.mayBeStale) io.out('Possibly outdated: newer catalogue parts may exist.');
+    if (rollForward) io.out('Nothing was rolled forward.');
+  }
+  if (chain !== null && rolledForward === null && newer.first.length > 0) {
     io.out("Files that are newer than this volume stay available for the time 'keep':\n"
-      + `  scoutfs archive restore PATH --at @${Math.floor(chain.head.timeMs / 1000)}`);
+      + '  scoutfs archive adopt --roll-forward\n'
+      + `  scoutfs archive restore PATH --at ${isoText(chain.head.timeMs)}`);
   }
   io.result({
     adopted: chain !== null, ...chain && { catalogue: catalogueJson(recovery, { chain }) }, parts,
     containers, records, missing_copies: missingCopies, problem_count: withoutData, problems,
+    newer_counts: newer.counts, newer: newer.first, suspect_count: suspectCount, suspects,
+    quarantined: result.quarantined, ...rolledForward && { rolled_forward: {
+      catalogue: catalogueJson(recovery, rolledForward), ...rolledForward.report.toJson() } },
   });
   return result.status;
 }
@@ -84,6 +123,9 @@ export const adoptCommand = archiveCommand({
   name: 'adopt',
   args: ['[POLICY-FILE]'],
   description: "Restore the manager's state from the targets, after a loss or an older dump",
-  options: [GAPS_OPTION],
+  options: [
+    { long: 'roll-forward', description: 'Apply the changes that were archived after the dump' },
+    GAPS_OPTION,
+  ],
   run,
 });

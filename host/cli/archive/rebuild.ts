@@ -2,7 +2,7 @@
  * `scoutfs archive rebuild`: fills an empty volume from the targets alone. The steps and their
  * invariants are in `archiver/restore/rebuild.ts`.
  */
-import { Directory, catalogueText, checkVolume, mountedCreator, rebuild } from '../../archiver.js';
+import { Directory, catalogueText, checkVolume, rebuild } from '../../archiver.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { checkPolicyFile, readPolicyFile } from './policy_file.js';
@@ -20,7 +20,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   await checkVolume(volume);
   await using recovery = await openRecovery(args, io, policy, null);
   await using top = await Directory.open(volume.root.self);
-  const result = await rebuild(recovery, volume, text, (report) => mountedCreator(top, report));
+  const result = await rebuild(recovery, volume, text, top);
   recovery.progress.stop();
 
   const { report, strays, missingCopies: missing } = result;

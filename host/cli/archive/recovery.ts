@@ -66,12 +66,13 @@ export function printFindings(io: CommandIo, recovery: Recovery, report: Report)
 }
 
 export function countsText({ counts }: Report): string {
-  const { files, directories, other, hard_links: links, unchanged, bytes } = counts;
+  const { files, directories, other, hard_links: links, unchanged, bytes, corrected } = counts;
   return [
     `${counted(files, 'file')} (${bytesText(Number(bytes))})`,
     ...directories > 0 ? [counted(directories, 'directory', 'directories')] : [],
     ...other > 0 ? [counted(other, 'symlink or special file', 'symlinks or special files')] : [],
     ...links > 0 ? [counted(links, 'hard link')] : [],
     ...unchanged > 0 ? [`${unchanged} already there`] : [],
+    ...corrected > 0 ? [`attributes of ${corrected} corrected`] : [],
   ].join(', ');
 }

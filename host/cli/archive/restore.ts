@@ -5,14 +5,15 @@
 import * as fs from 'node:fs/promises';
 import { buffer } from 'node:stream/consumers';
 import type { ListedLoss, Recovery, RestoreOptions, Source } from '../../archiver.js';
-import { cannot, catalogueText, restore } from '../../archiver.js';
+import { Context, cannot, catalogueText, restore, utcText } from '../../archiver.js';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseLosses } from '../loss_lines.js';
 import { AT_OPTION, GAPS_OPTION, catalogueJson, countsText, printFindings } from './recovery.js';
-import { archiveCommand } from './session.js';
+import { archiveCommand, effectsOf } from './session.js';
+import type { Mount } from './sources.js';
 import { POLICY_OPTION, withSources } from './sources.js';
 
 const readInput = (path: string): Promise<Buffer> =>
@@ -40,17 +41,44 @@ async function pathsOf(args: Args): Promise<string[]> {
   return [...given, ...decodePath(bytes).split('\0').filter((path) => path !== '')];
 }
 
-async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recovery,
-  sources: readonly Source[], mount: RestoreOptions['mount']): Promise<number> {
-  const isList = sources.length !== 1 || args.value('files-from') !== undefined;
+type Restored = Awaited<ReturnType<typeof restore>>;
+
+async function restoreWithFlags(args: Args, io: CommandIo, recovery: Recovery, mount: Mount | null,
+  o: Pick<RestoreOptions, 'sources' | 'losses' | 'isList'>): Promise<Restored> {
+  await using released = mount !== null && args.flag('released')
+    ? await Context.open(effectsOf(mount.volume, io)) : undefined;
   const result = await restore(recovery,
-    { sources, isList, mount, to: args.value('to'), overwrite: args.flag('overwrite') });
+    { ...o, mount, released, to: args.value('to'), overwrite: args.flag('overwrite') });
   recovery.progress.stop();
+  return result;
+}
+
+function printDetails(args: Args, io: CommandIo, { removed, report: { counts } }: Restored): void {
+  if (args.flag('released') && counts.files > 0) {
+    io.out(`Created as released: ${counts.released} of ${counted(counts.files, 'file')}.`);
+  }
+  for (const { path, before, leftOut: { deleted, moved } } of removed) {
+    io.out(`${escapePath(path)} includes what was deleted after ${utcText(before.timeMs)}, `
+      + 'when its removal began.');
+    if (deleted + moved === 0) continue;
+    io.out(`Left out: ${counted(deleted, 'name')} deleted earlier, ${moved} moved elsewhere; `
+      + 'choose another time with --at.');
+  }
+}
+
+async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recovery,
+  sources: readonly Source[], mount: Mount | null): Promise<number> {
+  const isList = sources.length !== 1 || args.value('files-from') !== undefined;
+  const result = await restoreWithFlags(args, io, recovery, mount, { sources, isList });
   const { destination, report } = result;
   io.out(`Restored ${isList ? `${counted(sources.length, 'path')} below ` : ''}${
     escapePath(destination)} from ${catalogueText(result)}: ${countsText(report)}.`);
+  printDetails(args, io, result);
   printFindings(io, recovery, report);
-  io.result({ destination, catalogue: catalogueJson(recovery, result), ...report.toJson() });
+  io.result({ destination, catalogue: catalogueJson(recovery, result), ...report.toJson(),
+    deleted_directories: result.removed.map(({ path, before, leftOut }) => ({ path,
+      part: before.number, time_ms: before.timeMs, deleted_earlier: leftOut.deleted,
+      moved: leftOut.moved })) });
   return result.status;
 }
 
@@ -66,10 +94,9 @@ async function lossesOf(args: Args, path: string): Promise<ListedLoss[]> {
 }
 
 async function restoreLosses(args: Args, io: CommandIo, recovery: Recovery,
-  losses: readonly ListedLoss[], mount: RestoreOptions['mount']): Promise<number> {
-  const result = await restore(recovery,
-    { sources: [], losses, isList: true, mount, to: undefined, overwrite: args.flag('overwrite') });
-  recovery.progress.stop();
+  losses: readonly ListedLoss[], mount: Mount | null): Promise<number> {
+  const result =
+    await restoreWithFlags(args, io, recovery, mount, { sources: [], losses, isList: true });
   const { destination, report, listed: { updated, left } = { updated: 0, left: [] } } = result;
   io.out(`Restored from ${catalogueText(result)}: ${countsText(report)}${
     updated === 0 ? '' : `, attributes or names of ${counted(updated, 'inode')}`}.`);
@@ -77,6 +104,7 @@ async function restoreLosses(args: Args, io: CommandIo, recovery: Recovery,
     io.out(`Left as they are: ${counted(left.length, 'listed inode')}; --json has their numbers.${
       args.flag('overwrite') ? '' : ' --overwrite replaces the outdated and unverified ones.'}`);
   }
+  printDetails(args, io, result);
   printFindings(io, recovery, report);
   io.result({
     destination, catalogue: catalogueJson(recovery, result), ...report.toJson(), updated, left,
@@ -90,6 +118,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     const losses = await lossesOf(args, reportPath);
     return withSources(args, io, [],
       (recovery, _, mount) => restoreLosses(args, io, recovery, losses, mount));
+  }
+  if (args.value('policy') !== undefined && args.flag('released')) {
+    throw new UsageError('--released needs the mounted volume; omit --policy');
   }
   if (args.value('policy') !== undefined && args.value('to') === undefined) {
     throw new UsageError('--policy needs --to DESTINATION');
@@ -111,7 +142,8 @@ export const restoreCommand = archiveCommand({
     { long: 'to', value: 'DESTINATION',
       description: 'Write into this directory, or under this new name, on any file system; '
         + 'a list of paths keeps its directories from the root of the volume' },
-    { long: 'overwrite', description: 'Replace existing files' },
+    { long: 'overwrite', description: 'Replace existing files that differ' },
+    { long: 'released', description: 'Create files as released, without moving their data' },
     POLICY_OPTION,
     GAPS_OPTION,
   ],

@@ -16,6 +16,8 @@ import { openVolume } from './session.js';
 export const POLICY_OPTION: OptionSpec = { long: 'policy', value: 'FILE',
   description: 'Use no volume: take the targets from FILE; PATH starts at the archived root' };
 
+export type Mount = RestoreOptions['mount'] & { volume: MountedVolume };
+
 const namesIn = (path: string): Buffer[] =>
   path.split('/').filter((name) => name !== '' && name !== '.').map(encodePath);
 
@@ -55,7 +57,7 @@ async function writtenPart(volume: MountedVolume): Promise<number | null> {
 }
 
 export async function withSources<T>(args: Args, io: CommandIo, paths: readonly string[],
-  use: (recovery: Recovery, sources: Source[], mount: RestoreOptions['mount']) => Promise<T>):
+  use: (recovery: Recovery, sources: Source[], mount: Mount | null) => Promise<T>):
 Promise<T> {
   const policyPath = args.value('policy');
   if (policyPath !== undefined) {

@@ -11,7 +11,7 @@ import { loadFfi } from '../ffi.js';
 import { syscall } from './syscalls.js';
 
 export const { constants } = fs;
-export const { chmod, chown, lstat, mkdir, rename, stat, symlink, unlink } = fs.promises;
+export const { chmod, chown, mkdir, rename, rmdir, stat, symlink, unlink } = fs.promises;
 export const open = promisify(fs.open);
 export const ftruncate = promisify(fs.ftruncate);
 

@@ -113,7 +113,8 @@ t.test('rebuild continues after kills, and refuses what would lose data', { skip
   t.match(rig.archive('rebuild', rig.policy), { status: 1, out: /not empty/ });
   fs.unlinkSync(join(rig.mnt, 'file'));
   const parts = (target: string): string[] =>
-    fs.readdirSync(join(rig.dir, target, 'n')).sort().map((n) => join(rig.dir, target, 'n', n));
+    fs.readdirSync(join(rig.dir, target, 'n')).filter((n) => !n.startsWith('owner.')).sort()
+      .map((n) => join(rig.dir, target, 'n', n));
   const [near = '', far = ''] = [parts('near').at(-1), parts('far').at(-1)];
   fs.truncateSync(near, 200);
   fs.renameSync(far, join(rig.dir, 'saved'));

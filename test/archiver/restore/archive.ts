@@ -25,8 +25,11 @@ import { rebuild } from '../../../host/archiver/restore/rebuild.js';
 import type { RecoveryOptions } from '../../../host/archiver/restore/recovery.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { Report } from '../../../host/archiver/restore/report.js';
+import { pathOf } from '../../../host/archiver/restore/report.js';
 import type { RestoreOptions, Restored, Source } from '../../../host/archiver/restore/restore.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
+import type { Level } from '../../../host/archiver/restore/tree_writer.js';
+import { TreeWriter } from '../../../host/archiver/restore/tree_writer.js';
 import type { Leaf } from '../../../host/archiver/restore/versions.js';
 import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
 import type { Target } from '../../../host/archiver/targets/target.js';
@@ -43,6 +46,8 @@ import { memoryScratch } from '../catalogue/oracle.js';
 import type { StoredObject } from '../memory_target.js';
 import { MemoryTarget } from '../memory_target.js';
 import { SimCluster } from '../sim_cluster.js';
+import { simRoot } from '../sim_tree.js';
+import type { SimVolume } from '../sim_volume.js';
 import { CountingTarget } from './counting_target.js';
 
 const STATE_INO = 1_000_000;
@@ -95,7 +100,7 @@ export interface Options extends RecoveryOptions {
   /** Replaces arguments of `restore`. */
   args?: Partial<RestoreOptions>;
   /** The volume of `rebuild`; by default a new one. */
-  volume?: Volume;
+  volume?: SimVolume;
   /** Called for each path that `rebuild` creates, except directories. */
   onLeaf?: () => void;
 }
@@ -238,21 +243,20 @@ export class Archive {
     return fs.lstatSync(join(this.dir, 'to', path));
   }
 
-  /** Rebuilds a simulated volume. The leaves are only recorded. */
+  /** Rebuilds a simulated volume, and records the chosen versions. */
   async rebuild(o: Options = {}): Promise<Rebuilt & { leaves: Map<string, Leaf>; volume: Volume }> {
     const volume = o.volume ?? new SimCluster(this.clock).mount().volume();
     const leaves = new Map<string, Leaf>();
     await using recovery = await this.open(o);
-    const result = await rebuild<string>(recovery, volume, Archive.policy(o), () => ({
-      begin: async () => '',
-      enter: async (parent, { name }) => `${parent}${name.toString()}/`,
-      leaf: async (parent, leaf) => {
-        o.onLeaf?.();
-        leaves.set(parent + leaf.name.toString(), leaf);
-      },
-      leave: async () => undefined,
-      drain: async () => undefined,
-    }));
+    const { leaf: create } = TreeWriter.prototype as { leaf: (...args: [Level, Leaf]) => Promise<void> };
+    TreeWriter.prototype.leaf = function (level, leaf) {
+      o.onLeaf?.();
+      const path = pathOf({ parent: level.place, name: leaf.name.toString('latin1') });
+      if (leaf.refusal === null) leaves.set(path, leaf);
+      return create.call(this, level, leaf);
+    };
+    const result = await rebuild(recovery, volume, Archive.policy(o), simRoot(volume))
+      .finally(() => { TreeWriter.prototype.leaf = create; });
     return { ...result, leaves, volume };
   }
 

@@ -14,7 +14,7 @@ import { SimClock } from '../../lib/simclock.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, countBlocks } from '../sim_cluster.js';
-import { SimCreator } from './creator.js';
+import { simRoot } from '../sim_tree.js';
 import { RECOVERY_CODEC } from './forms.js';
 import type { Layout } from './history.js';
 import { userFiles } from './history.js';
@@ -132,7 +132,7 @@ export class Commands {
     return this.recover((clock) => new SimCluster(clock), async (effects, mount) => {
       await using recovery = await this.openRecovery(effects, policy, null);
       const { status, report, chain } = await manager.rebuild(recovery, effects.volume, text,
-        () => new SimCreator(manager, mount));
+        simRoot(mount.volume()));
       return { status, named: pathsOf(report.problems), older: pathsOf(report.older),
         part: chain.head.number, hasGaps: recovery.hasGaps };
     });

@@ -12,7 +12,6 @@ import type * as Contexts from '../../../host/archiver/store/context.js';
 import type * as Inspect from '../../../host/archiver/store/inspect.js';
 import type * as Verify from '../../../host/archiver/store/verify.js';
 import type * as Files from '../../../host/archiver/commands/file_commands.js';
-import type * as Contents from '../../../host/archiver/restore/contents.js';
 import type * as Rebuild from '../../../host/archiver/restore/rebuild.js';
 import type * as Recovery from '../../../host/archiver/restore/recovery.js';
 import type * as Setup from '../../../host/archiver/commands/setup.js';
@@ -22,13 +21,13 @@ import type * as Stop from '../../../host/archiver/stop.js';
 import { tempDir } from '../../lib/shared.js';
 
 export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Stop & typeof Inspect
-  & typeof Stage & typeof Status & typeof Verify & typeof Contents & typeof Rebuild
+  & typeof Stage & typeof Status & typeof Verify & typeof Rebuild
   & typeof Recovery & typeof Adopt & typeof Once & typeof Files;
 
 export type Edit = readonly [file: string, from: string, to: string];
 
 const ENTRY_POINTS = ['agent/agent.js', 'agent/once.js', 'commands/adopt.js',
-  'commands/file_commands.js', 'commands/setup.js', 'commands/status.js', 'restore/contents.js',
+  'commands/file_commands.js', 'commands/setup.js', 'commands/status.js',
   'restore/rebuild.js', 'restore/recovery.js', 'stage/stage.js', 'stop.js', 'store/context.js',
   'store/inspect.js', 'store/verify.js'];
 const ORIGINAL = fileURLToPath(new URL('../../../host/archiver', import.meta.url));

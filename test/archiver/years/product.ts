@@ -17,13 +17,11 @@ import { makeLog } from '../../../host/observe/log.js';
 import { seeded } from '../../lib/core.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import { KEYS, syncCodec } from '../codec_rig.js';
-import { SimCreator } from '../sim/creator.js';
-import { loadManager } from '../sim/manager.js';
+import { simRoot } from '../sim_tree.js';
 import type { SimVolume } from '../sim_volume.js';
 import type { Host, Settings, Site, Storage, TargetEntry } from './site.js';
 
 const { Context, FileCommands, Recovery } = archiver;
-const manager = await loadManager();
 const COMMAND_LIMIT_MS = 3_600_000;
 const COUNTERS = ['releasedFiles', 'deletedObjects', 'healedCopies', 'repackedCopies'] as const;
 /** `restore` ends with syncfs(2), which is free on tmpfs. */
@@ -208,8 +206,7 @@ export class Product {
     const { policy, text } = policyFile(this.site.settings);
     return this.process(`rebuild${isDrill ? ' --drill' : ''}`, async (effects) => {
       await using recovery = await Recovery.open(effects, policy, null);
-      await archiver.rebuild(recovery, effects.volume, text,
-        () => new SimCreator(manager, this.host.mount));
+      await archiver.rebuild(recovery, effects.volume, text, simRoot(this.host.mount.volume()));
     });
   }
 
@@ -223,7 +220,9 @@ export class Product {
         const [path = ''] = this.host.cluster.pathsOf(ino);
         effects.err(`${path}: ${reason}`);
         named.add(path);
-      } });
+      }, root: simRoot(this.host.mount.volume()),
+      onNewer: ({ path }) => named.add(path.toString('latin1')),
+      onSuspect: ({ path }) => named.add(path.toString('latin1')) });
       return named;
     });
   }

@@ -1,0 +1,303 @@
+/**
+ * A deleted directory as it was before its removal began. `rm -r` can span any number of parts, so
+ * the last snapshot with the directory has only what was removed last.
+ *
+ *   parts --sort by inode--> the names that each line adds or drops --sort by directory--> events
+ *
+ * The catalogue does not say which deletions belong together; `startOf` infers it, and includes
+ * them when in doubt. Memory is linear in the parts and in the deleted hard links.
+ *
+ * Invariants
+ *   - a name returns with the last line that had it, so no change during the removal is undone
+ *   - a name whose inode got another name in the same part was moved, and does not return
+ */
+import type { Scratch } from '../../env/scratch.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { DAY_MS, MINUTE_MS } from '../tuning.js';
+import { typeOf } from '../volume/file_type.js';
+import type { Chain } from './chain.js';
+import type { SearchOptions } from './earlier.js';
+import { decoded } from './earlier.js';
+import { InoBitmap } from './ino_set.js';
+import type { InodeLine } from './line.js';
+import { encodeLine, inoOfLine, isSafeName } from './line.js';
+import type { ListedPart, PartStore } from './part_store.js';
+import type { Entry, Namespace, Snapshot } from './snapshot.js';
+import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from './sorter.js';
+import { SparseIndex } from './sparse_index.js';
+
+/** A removal has ended if a part this much later shows no further deletion. */
+const PAUSE_MS = 60 * MINUTE_MS;
+/** Without such a part, as with a daily `run --once`. */
+const UNOBSERVED_PAUSE_MS = DAY_MS + PAUSE_MS;
+/** If most of the tree is gone, as when an interrupted `rm -r` is repeated after a weekend. */
+const INTERRUPTED_PAUSE_MS = 3 * DAY_MS;
+
+/** Stored as `DIR NAME PART KIND INO NLINK JSON`, with the line from before the event. */
+interface NameEvent {
+  /** Hexadecimal. */
+  name: string;
+  /** The index of its part in the store. */
+  part: number;
+  /** `modified`: the mtime of a directory has changed. */
+  kind: 'added' | 'deleted' | 'moved' | 'modified';
+  ino: number;
+  entry(): Entry;
+}
+
+/** What a part has done to a tree, in names. */
+type Tally = Record<NameEvent['kind'], number>;
+
+function parseEvent(line: string): NameEvent {
+  const json = line.indexOf('{');
+  const [, name = '', part = '', kind, ino, nlink] = line.slice(0, json).split(' ');
+  return { name, part: parseInt(part, 16), kind: kind as NameEvent['kind'], ino: Number(ino),
+    entry: () => ({ name: Buffer.from(name, 'hex'), nlink: Number(nlink),
+      inode: decoded(line.slice(json)) as InodeLine }) };
+}
+
+const placesOf = (inode: InodeLine | null): Set<string> => new Set(inode?.links
+  .flatMap(({ dir, name }) => (isSafeName(name) ? `${hex(dir)} ${name.toString('hex')}` : [])));
+
+function* eventsBetween(before: InodeLine | null, after: InodeLine | null, part: number):
+Generator<string> {
+  const [had, has] = [placesOf(before), placesOf(after)];
+  const added = [...has].filter((place) => !had.has(place));
+  for (const place of added) yield `${place} ${hex(part)} added ${after?.ino} 0 {}`;
+  if (before === null) return;
+  const isModified = typeOf(before) === 'directory' && before.mtime !== after?.mtime;
+  for (const place of [...had].filter((each) => isModified || !has.has(each))) {
+    const kind = has.has(place) ? 'modified' : added.length > 0 ? 'moved' : 'deleted';
+    yield `${place} ${hex(part)} ${kind} ${before.ino} ${had.size} ${
+      encodeLine({ ...before, links: [] })}`;
+  }
+}
+
+/** The changes of names in all retained parts. */
+export class NameHistory implements AsyncDisposable {
+  /** For each part, the index of the first of its chain. A rebuild reuses inode numbers. */
+  readonly chainStarts: number[] = [];
+  private readonly events: LineFile;
+  private readonly index: SparseIndex;
+
+  private constructor(readonly parts: readonly ListedPart[], scratch: Scratch) {
+    this.events = new LineFile(scratch);
+    this.index = new SparseIndex(scratch);
+  }
+
+  static async load(store: PartStore, scratch: Scratch, o: SearchOptions): Promise<NameHistory> {
+    const history = new NameHistory(store.parts, scratch);
+    const [byInode, byName] = [new Sorter(scratch), new Sorter(scratch)];
+    try {
+      await history.readParts(store, byInode, o);
+      await history.findEvents(byInode, byName);
+      await history.keep(byName);
+      return history;
+    } catch (e) {
+      await history[Symbol.asyncDispose]();
+      throw e;
+    } finally {
+      await byInode.close();
+      await byName.close();
+    }
+  }
+
+  /** The events of a directory in a range of parts, by name, and then oldest first. */
+  async *eventsIn(dir: number, first: number, last: number): AsyncGenerator<NameEvent, undefined> {
+    const prefix = `${hex(dir)} `;
+    for await (const lines of this.events.read(await this.index.offsetBefore(prefix))) {
+      for (const line of lines.filter((each) => each >= prefix)) {
+        if (!line.startsWith(prefix)) return undefined;
+        const event = parseEvent(line);
+        if (event.part >= first && event.part <= last) yield event;
+      }
+    }
+    return undefined;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.events.close();
+    await this.index.close();
+  }
+
+  private async readParts(store: PartStore, byInode: Sorter, o: SearchOptions): Promise<void> {
+    for (const [i, listed] of this.parts.entries()) {
+      const part = await store.read(listed, ({ message }) => { o.warn(message); });
+      const start = part?.header.previous === null ? i : this.chainStarts.at(-1) ?? 0;
+      this.chainStarts.push(start);
+      try {
+        for (const lines of part?.batches() ?? []) {
+          for (const line of lines) {
+            const key = [start, inoOfLine(line) ?? 0, i, byInode.count].map((n) => hex(n)).join('');
+            if (byInode.add(key + line)) await byInode.spill();
+          }
+        }
+      } catch (e) {
+        if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
+        o.warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);
+      }
+      o.progress?.(i + 1, this.parts.length);
+    }
+  }
+
+  private async findEvents(byInode: Sorter, byName: Sorter): Promise<void> {
+    let last = { key: '', text: '', inode: null as InodeLine | null };
+    for await (const lines of byInode.sorted()) {
+      for (const line of lines) {
+        const [key, text] = [line.slice(0, 2 * DIGITS), line.slice(4 * DIGITS)];
+        if (key === last.key && text === last.text) continue;
+        const part = parseInt(line.slice(2 * DIGITS, 3 * DIGITS), 16);
+        const [before, inode] = [key === last.key ? last.inode : null, decoded(text)];
+        last = { key, text, inode };
+        // The oldest base lists inodes that are not new.
+        const startMs = this.parts[this.chainStarts[part] ?? 0]?.timeMs ?? 0;
+        if (before === null && (inode?.ctime ?? 0n) / 1_000_000n < startMs) continue;
+        for (const event of eventsBetween(before, inode, part)) {
+          if (byName.add(event)) await byName.spill();
+        }
+      }
+    }
+  }
+
+  private async keep(byName: Sorter): Promise<void> {
+    const { events, index } = this;
+    for await (const lines of byName.sorted()) {
+      for (const line of lines) {
+        if (index.add(line.slice(0, line.indexOf('{')), events.size)) await index.flush();
+        if (events.add(line)) await events.flush();
+      }
+    }
+    await events.flush();
+    await index.flush();
+  }
+}
+
+/**
+ * The first part of the removal: since then the tree has been smaller, and has kept shrinking.
+ * @param timesMs of the parts; the last is the one that lacks the directory
+ * @param left the number of names before that part
+ */
+function startOf(tallies: ReadonlyMap<number, Tally>, timesMs: readonly number[], left: number):
+number {
+  const end = timesMs.length - 1;
+  const lossOf = (t?: Tally): number => (t === undefined ? 0 : t.deleted + t.moved - t.added);
+  let size = [...tallies].reduce((sum, [part, t]) => sum + (part < end ? lossOf(t) : 0), left);
+  let [start, removed, lastMs] = [0, 0, -Infinity];
+  for (const [part, timeMs] of timesMs.entries()) {
+    const isOver = removed > size ? timeMs - lastMs > INTERRUPTED_PAUSE_MS
+      : timeMs - lastMs > UNOBSERVED_PAUSE_MS || (timesMs[part - 1] ?? 0) - lastMs > PAUSE_MS;
+    if (isOver) [start, removed] = [part, 0];
+    const tally = tallies.get(part);
+    if (part === end || tally === undefined || tally.added + tally.deleted === 0) continue;
+    size -= lossOf(tally);
+    removed += lossOf(tally);
+    // The removal may have begun just after the additions of this part.
+    if (removed <= 0) [start, removed] = [part, 0];
+    if (tally.deleted > 0 && (start === part || lossOf(tally) > 0)) lastMs = timeMs;
+  }
+  while (start < end && (tallies.get(start)?.deleted ?? 0) === 0) start++;
+  return start;
+}
+
+export class RemovedTree implements Namespace {
+  readonly chain: Chain;
+  /** Names that do not return: deleted before the removal, and moved during it. */
+  readonly leftOut = { deleted: 0, moved: 0 };
+  /** The indexes of the first part of the removal, and of the part after the snapshot. */
+  private start: number;
+  private readonly end: number;
+  /** Of the last part whose events apply. */
+  private readonly last: number;
+  private readonly nlinks = new Map<number, number>();
+  /** The inodes that have got a name within the tree after the snapshot. */
+  private readonly renamed = new InoBitmap();
+
+  private constructor(private readonly history: NameHistory, private readonly snapshot: Snapshot) {
+    const { parts, chainStarts } = history;
+    this.chain = snapshot.chain;
+    this.end = parts.findIndex(({ id }) => id === snapshot.chain.head.id) + 1;
+    this.start = chainStarts[this.end - 1] ?? 0;
+    this.last = chainStarts[this.end] === this.start ? this.end : this.end - 1;
+  }
+
+  /** @param snapshot the last one with the directory */
+  static async of(history: NameHistory, snapshot: Snapshot, dir: number, nowMs: number):
+  Promise<RemovedTree> {
+    const tree = new RemovedTree(history, snapshot);
+    const { tallies, left } = await tree.survey(dir);
+    const timesMs = [...history.parts.map(({ timeMs }) => timeMs), nowMs].slice(0, tree.end + 1);
+    tree.start = startOf(tallies, timesMs, left);
+    for (const [part, { added, deleted, moved }] of tallies) {
+      if (part < tree.start) tree.leftOut.deleted += deleted;
+      else tree.leftOut.moved += Math.max(0, moved - added);
+    }
+    return tree;
+  }
+
+  /** The last part before the removal began. */
+  get before(): ListedPart {
+    return this.history.parts[this.start - 1] ?? this.chain.head;
+  }
+
+  async *children(dir: number): AsyncGenerator<Entry, void, undefined> {
+    const entries = this.snapshot.children(dir);
+    const events = this.history.eventsIn(dir, this.start, this.last);
+    let [entry, event] = [await entries.next(), (await events.next()).value];
+    for (;;) {
+      const own = entry.done === true ? null : entry.value;
+      const [name] = [own?.name.toString('hex'), event?.name].sort();
+      if (name === undefined) return;
+      const same: NameEvent[] = [];
+      for (; event?.name === name; event = (await events.next()).value) same.push(event);
+      const isOwn = own?.name.toString('hex') === name;
+      if (isOwn) entry = await entries.next();
+      const found = isOwn ? own : same.findLast(({ kind }) => kind === 'deleted')?.entry();
+      if (found === undefined) continue;
+      const isMoved = !this.renamed.has(found.inode.ino) && same.some(({ kind, part, ino }) =>
+        kind === 'moved' && part === this.end && ino === found.inode.ino);
+      if (!isMoved) yield this.asBefore(found, same);
+    }
+  }
+
+  /** The directory itself, which is an entry of `dir`. */
+  async top(dir: number, entry: Entry): Promise<Entry> {
+    for await (const event of this.history.eventsIn(dir, this.start, this.last)) {
+      if (event.kind === 'modified' && event.ino === entry.inode.ino) {
+        return this.asBefore(entry, [event]);
+      }
+    }
+    return entry;
+  }
+
+  /** Undoes what the removal has done to the link count, or to the mtime of a directory. */
+  private asBefore({ name, nlink, inode }: Entry, events: readonly NameEvent[]): Entry {
+    const first = events.find(({ kind, ino }) => kind === 'modified' && ino === inode.ino);
+    return { name, nlink: Math.max(nlink, this.nlinks.get(inode.ino) ?? 0),
+      inode: { ...inode, mtime: first?.entry().inode.mtime ?? inode.mtime } };
+  }
+
+  /** Counts the events below a directory by part, and the names that the snapshot has there. */
+  private async survey(top: number): Promise<{ tallies: Map<number, Tally>; left: number }> {
+    const [tallies, visited, open] = [new Map<number, Tally>(), new InoBitmap(), [top]];
+    let left = 0;
+    for (let dir = open.pop(); dir !== undefined; dir = open.pop()) {
+      if (visited.has(dir)) continue;
+      visited.add(dir);
+      for await (const { inode } of this.snapshot.children(dir)) {
+        left++;
+        if (typeOf(inode) === 'directory') open.push(inode.ino);
+      }
+      for await (const event of this.history.eventsIn(dir, this.start, this.last)) {
+        const tally = tallies.get(event.part) ?? { added: 0, deleted: 0, moved: 0, modified: 0 };
+        tallies.set(event.part, tally);
+        tally[event.kind]++;
+        if (event.kind === 'added' && event.part === this.end) this.renamed.add(event.ino);
+        if (event.kind !== 'deleted') continue;
+        const { inode, nlink } = event.entry();
+        if (typeOf(inode) === 'directory') open.push(inode.ino);
+        else if (nlink > (this.nlinks.get(inode.ino) ?? 1)) this.nlinks.set(inode.ino, nlink);
+      }
+    }
+    return { tallies, left };
+  }
+}

@@ -1,0 +1,130 @@
+/**
+ * Compares an existing inode with a version from the catalogue.
+ *
+ * Invariants
+ *   - timestamps are no evidence: online data is hashed, and offline data is judged by the hashes
+ *     in the record of its data version
+ *   - a range is read only if it has just been seen online, so comparing stages nothing
+ *   - an offline file is equal only if its own record still leads to the data
+ */
+import { createHash } from 'node:crypto';
+import { timestampOf } from '../../api/file.js';
+import type { InodeLine } from '../catalogue/line.js';
+import { hasData } from '../catalogue/records.js';
+import { clip, uncovered } from '../stage/stage_plan.js';
+import type { FileRecord, Segment } from '../state/record.js';
+import {
+  CONFLICT, decodeRecord, hasSameBytes, recordFor, recordIds, recordName,
+} from '../state/record.js';
+import type { Extent } from '../volume/volume.js';
+import { unless } from './directory.js';
+import type { Holdings } from './holdings.js';
+import type { TreeFile, TreeStat } from './tree.js';
+
+const S_IFMT = 0o170000;
+
+export const hasType = (mode: number | bigint, inode: InodeLine): boolean =>
+  ((Number(mode) ^ inode.mode) & S_IFMT) === 0;
+
+async function hasHash(file: TreeFile, { offset, length, sha256 }: Segment): Promise<boolean> {
+  const hash = createHash('sha256');
+  for await (const chunk of file.read(offset, length)) hash.update(chunk);
+  return hash.digest('hex') === sha256;
+}
+
+/** A regular file in the destination. */
+export class ExistingFile implements AsyncDisposable {
+  /** @param more null on another file system than scoutfs */
+  private constructor(readonly file: TreeFile, private readonly stat: TreeStat,
+    private readonly more: Awaited<ReturnType<TreeFile['stat']>> | null) {}
+
+  /** @returns null if it is leased or unreadable, and so cannot be shown to be equal */
+  static async open(entry: TreeFile, stat: TreeStat, isScoutfs: boolean):
+  Promise<ExistingFile | null> {
+    const file = await unless(entry.reopen(), 'EAGAIN', 'EACCES');
+    try {
+      return file && new ExistingFile(file, stat, isScoutfs ? await file.stat() : null);
+    } catch (e) {
+      await file?.close();
+      throw e;
+    }
+  }
+
+  get isOffline(): boolean {
+    return (this.more?.offlineBlocks ?? 0n) > 0n;
+  }
+
+  /** Whether the line describes this very inode. */
+  isInodeOf({ ino, crtime }: InodeLine): boolean {
+    const { sec, nsec } = timestampOf(crtime);
+    return Number(this.stat.ino) === ino && this.more?.crtime.sec === sec &&
+      this.more.crtime.nsec === nsec;
+  }
+
+  /** Whether nothing has written to the inode since that line. */
+  isVersionOf(line: InodeLine): boolean {
+    return this.isInodeOf(line) && this.more?.dataVersion === line.version &&
+      this.more.dataSeq === line.dataSeq && this.stat.size === line.size;
+  }
+
+  async hasConflict(): Promise<boolean> {
+    return this.more !== null && await this.file.getXattr(CONFLICT) !== null;
+  }
+
+  /** @param record that of the line's contents, if they have one */
+  async hasContents(line: InodeLine, record: FileRecord | null, holdings: Holdings):
+  Promise<boolean> {
+    if (this.stat.size !== line.size || (record === null && hasData(line))) return false;
+    return await unless(this.matches(record, holdings), 'EIO', 'EUCLEAN') ?? false;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.file.close();
+  }
+
+  private async matches(record: FileRecord | null, holdings: Holdings): Promise<boolean> {
+    const { file, more } = this;
+    if (this.isOffline && !await this.isRecorded(record, holdings)) return false;
+    if (more?.onlineBlocks === 0n && this.isOffline) return true;
+    for (const segment of record?.segments ?? []) {
+      // An agent can release the file while an earlier segment is read.
+      const isOnline = more === null || (await file.stat()).offlineBlocks === 0n ||
+        clip(await file.listExtents(), 'offline', segment).length === 0;
+      if (!await (isOnline ? hasHash(file, segment) : this.isRecorded(record, holdings))) {
+        return false;
+      }
+    }
+    return await this.isZeroOutside(record?.segments ?? []) &&
+      (more === null || (await file.stat()).dataVersion === more.dataVersion);
+  }
+
+  private async isZeroOutside(segments: readonly Segment[]): Promise<boolean> {
+    const size = Number(this.stat.size);
+    const ranges = uncovered(segments, size);
+    if (ranges.length === 0) return true;
+    // Other file systems show dirty pages in their extents only after writeback.
+    if (this.more === null) await this.file.sync();
+    const extents: Extent[] = await unless(this.file.listExtents(), 'EOPNOTSUPP', 'ENOTTY')
+      ?? [{ offset: 0, length: size, state: 'online' }];
+    for (const { offset, length } of ranges.flatMap((range) => clip(extents, 'online', range))) {
+      for await (const chunk of this.file.read(offset, length)) {
+        if (!Buffer.alloc(chunk.length).equals(chunk)) return false;
+      }
+    }
+    return true;
+  }
+
+  /** Whether staging would give the file the bytes of a record. */
+  private async isRecorded(wanted: FileRecord | null, holdings: Holdings): Promise<boolean> {
+    const [names, records]: [string[], FileRecord[]] = [[], []];
+    for await (const name of this.file.hiddenXattrs()) names.push(name.toString('latin1'));
+    for (const id of recordIds(names)) {
+      const value = await this.file.getXattr(recordName(id));
+      if (value !== null) records.push(decodeRecord(id, value));
+    }
+    const own = this.more && recordFor(records, this.more);
+    if (own === null || wanted === null || !hasSameBytes(own, wanted)) return false;
+    return own.segments.every(({ container }, i) => container === wanted.segments[i]?.container) ||
+      (await holdings.availability(own)).reach === 'reachable';
+  }
+}

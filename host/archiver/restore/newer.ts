@@ -1,0 +1,172 @@
+/**
+ * Compares a volume that was loaded from a dump with a later catalogue. A dump keeps inode numbers,
+ * so a rename is recognized as such. Memory is a few bits per inode.
+ *
+ * Invariants
+ *   - it changes nothing and reads no data: contents are compared by their data version
+ *   - what was created or written since the load is never taken for outdated or deleted
+ */
+import { mapAhead } from '../../util/async.js';
+import { describe } from '../catalogue/describe.js';
+import { InoBitmap } from '../catalogue/ino_set.js';
+import type { InodeLine } from '../catalogue/line.js';
+import { currentRecord } from '../catalogue/records.js';
+import type { Snapshot } from '../catalogue/snapshot.js';
+import { START } from '../state/cursor.js';
+import { containerTimeMs } from '../state/ledger.js';
+import type { Context } from '../store/context.js';
+import { typeOf } from '../volume/file_type.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { isStatePath } from '../volume/state_paths.js';
+import { restoredXattrs } from './attributes.js';
+import { hasType } from './compare.js';
+import { unless } from './directory.js';
+import { joinPath } from './listed.js';
+import { namesOf } from './report.js';
+import type { Item, Steps } from './steps.js';
+import { allSteps } from './steps.js';
+
+/** `load-metadata` advances the seq to the time in microseconds, which no volume reaches itself. */
+const LOADED_SEQ = 10n ** 15n;
+/** No catalogue lags this far behind its volume, and two loads are more than a second apart. */
+const JUMP_SEQS = 10n ** 6n;
+
+/** Where the history of a volume left that of the archive. */
+export interface Fork {
+  /** The volume's catalogue had the changes up to here. */
+  coveredSeq: bigint;
+  /** Later changes were made in this volume only. */
+  lastSharedSeq: bigint;
+}
+
+/** `isLoaded`: a dump was loaded since the volume's last catalogue part. */
+export async function findFork(ctx: Context): Promise<Fork & { isLoaded: boolean }> {
+  const { seq: coveredSeq } = await ctx.catalogue.coverage();
+  const seq = await ctx.state.settle(ctx.clock);
+  const limit = coveredSeq < LOADED_SEQ ? LOADED_SEQ : coveredSeq + JUMP_SEQS;
+  return { coveredSeq, isLoaded: seq > limit, lastSharedSeq: seq > limit ? limit : seq };
+}
+
+export interface Newer {
+  kind: 'created' | 'changed' | 'renamed' | 'deleted';
+  path: Buffer;
+  /** With `renamed`: its path in the volume. */
+  from?: Buffer;
+}
+
+/** For two lines with one inode number or path. Symlinks and special files have no crtime. */
+export const isSameInode = (a: InodeLine, b: InodeLine): boolean =>
+  hasType(a.mode, b) && a.crtime === b.crtime && a.target.equals(b.target) && a.rdev === b.rdev;
+
+function hasChanged(own: InodeLine, { inode, nlink }: Item): boolean {
+  const [ours, theirs] = [restoredXattrs(own, true), restoredXattrs(inode, true)];
+  return (['mode', 'uid', 'gid', 'project', 'retention', 'version', 'size'] as const)
+    .some((key) => own[key] !== inode[key]) || own.links.length !== nlink ||
+    (typeOf(inode) !== 'directory' && own.mtime !== inode.mtime) || ours.size !== theirs.size ||
+    [...ours].some(([name, value]) => theirs.get(name)?.equals(value) !== true);
+}
+
+export class Difference {
+  /** By the catalogue's inode numbers: those that the volume has under the same number. */
+  readonly shared = new InoBitmap();
+  /** By the catalogue's inode numbers: those that the volume lacks, or has in another state. */
+  readonly outdated = new InoBitmap();
+  /** The volume's inodes at a path for which the catalogue has another inode. */
+  private readonly superseded = new InoBitmap();
+  private readonly batch: InodeBatch;
+
+  constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork) {
+    this.batch = new InodeBatch(ctx);
+  }
+
+  async *steps(): Steps {
+    if (this.snapshot.root !== null) yield* allSteps(this.snapshot, this.snapshot.root);
+  }
+
+  /** An inode of the volume as it is now. */
+  async lineOf(ino: number | bigint): Promise<InodeLine | null> {
+    return (await describe(this.batch, Number(ino)))?.inode ?? null;
+  }
+
+  /** Those outside the quarantine and the rest of the manager's state. */
+  async pathsOf(ino: bigint): Promise<Buffer[]> {
+    return (await this.ctx.volume.paths(ino)).filter((path) => !isStatePath(path));
+  }
+
+  /** Whether an inode of the volume was created or written since the load. */
+  async isLocal(own: InodeLine): Promise<boolean> {
+    const { fork, snapshot } = this;
+    const isAfterHead = (ns: bigint): boolean =>
+      !this.shared.has(own.ino) && ns / 1_000_000n > snapshot.chain.head.timeMs;
+    if (typeOf(own) === 'file') {
+      // A file that `adopt` has created as released has an old crtime and an old container.
+      const record = currentRecord(own);
+      const id = record?.version === own.version ? record.segments[0]?.container : undefined;
+      const isAdopted = id !== undefined && containerTimeMs(id) <= snapshot.chain.head.timeMs &&
+        !this.shared.has(own.ino);
+      return isAfterHead(own.crtime) || (own.dataSeq > fork.lastSharedSeq && !isAdopted);
+    }
+    if (typeOf(own) !== 'directory') return isAfterHead(own.mtime);
+    await using directory = await this.ctx.volume.open(BigInt(own.ino));
+    return ((await directory?.stat())?.dataSeq ?? 0n) > fork.lastSharedSeq ||
+      isAfterHead(own.crtime);
+  }
+
+  /** The bitmaps are complete when it ends. */
+  async *find(): AsyncGenerator<Newer, void, undefined> {
+    const { batch: { parallel }, ctx: { clock, state, volume } } = this;
+    const ofCatalogue = mapAhead(this.steps(), parallel, async ({ kind, item }) =>
+      (kind === 'leave' ? [] : await this.ofItem(item)));
+    for await (const found of ofCatalogue) yield* found;
+    const positions = volume.inodes(START, await state.settle(clock));
+    for await (const found of mapAhead(positions, parallel, ({ ino }) => this.ofInode(ino))) {
+      yield* found;
+    }
+  }
+
+  private async ofItem(item: Item): Promise<Newer[]> {
+    const [{ inode, dir, name }, found] = [item, [] as Newer[]];
+    const path = joinPath(namesOf(item.place)).subarray(1);
+    let own = await this.lineOf(inode.ino);
+    const isInPlace = own?.links.some((link) => link.dir === dir && link.name.equals(name));
+    const paths = isInPlace === false ? await this.pathsOf(BigInt(inode.ino)) : [];
+    if (own !== null && isSameInode(own, inode) && (isInPlace === true || paths.length > 0)) {
+      this.shared.add(inode.ino);
+      if (paths[0] !== undefined && !paths.some((each) => each.equals(path))) {
+        found.push(item.nlink > own.links.length ? { kind: 'created', path }
+          : { kind: 'renamed', path, from: paths[0] });
+      }
+    } else {
+      own = await this.lineAt(path);
+      if (own !== null) this.superseded.add(own.ino);
+      // Only the hashes can show whether another inode is equal.
+      this.outdated.add(inode.ino);
+    }
+    if (own === null) return [{ kind: 'created', path }];
+    const isChanged = !isSameInode(own, inode) || hasChanged(own, item);
+    if (isChanged || found.length > 0) this.outdated.add(inode.ino);
+    const isOnlyLocal = isChanged && inode.dataSeq <= this.fork.coveredSeq &&
+      typeOf(own) === 'file' && await this.isLocal(own);
+    if (isChanged && !isOnlyLocal && found[0]?.kind !== 'created') {
+      found.push({ kind: 'changed', path });
+    }
+    return found;
+  }
+
+  private async lineAt(path: Buffer): Promise<InodeLine | null> {
+    const ino = await this.batch.single(async () => {
+      await using inode =
+        await unless(this.ctx.volume.openPath(path), 'ENOTDIR', 'ELOOP', 'ENAMETOOLONG', 'EXDEV');
+      return inode?.ino;
+    });
+    return ino === undefined ? null : this.lineOf(ino);
+  }
+
+  private async ofInode(ino: bigint): Promise<Newer[]> {
+    if (this.shared.has(Number(ino)) || this.superseded.has(Number(ino))) return [];
+    const paths = await this.pathsOf(ino);
+    const own = paths.length === 0 ? null : await this.lineOf(ino);
+    return own === null || await this.isLocal(own) ? []
+      : paths.map((path) => ({ kind: 'deleted', path }));
+  }
+}

@@ -1,0 +1,114 @@
+/**
+ * Decides whether a new, released file may rely on an earlier copy, while sweeps run.
+ *
+ * A sweep deletes a container only if its `dead` mark is older than `keep`, and a search after that
+ * finds no file (`reclaim/judge.ts`). A reference that is committed while the mark is absent or
+ * younger is therefore found by every sweep that could delete the container.
+ *
+ * Invariants
+ *   - `pin` reads the ledger after the references are committed, and before the file has a name
+ *   - a target has just shown a good copy of each segment. A replaced copy does not count.
+ *   - a `dead` mark stays. It is set to `needed` at once, so that `keep` starts again for the
+ *     restored version even if the file goes before the next sweep.
+ */
+import { encodeJson } from '../../observe/archive/stored.js';
+import type { Copy, Ledger } from '../state/ledger.js';
+import { DEAD, isGood, isUnused, ledgerPath, readLedger } from '../state/ledger.js';
+import type { FileRecord, Segment } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import { holds } from '../store/inspect.js';
+import { probeCopy } from '../store/objects.js';
+import { MINUTE_MS } from '../tuning.js';
+
+/** Before the end of `keep`, for the clocks of other hosts; at most a quarter of `keep`. */
+const MARGIN_MS = 60 * MINUTE_MS;
+/** How long evidence is used; at most a tenth of the margin. */
+const EVIDENCE_MS = 5000;
+const CACHED_CONTAINERS = 10_000;
+
+interface Evidence {
+  ledger: Ledger;
+  probes: Map<Copy, Promise<boolean>>;
+  revival?: Promise<void>;
+}
+
+export class Pins {
+  private readonly cache = new Map<bigint, { atMs: number; evidence: Promise<Evidence | null> }>();
+  private readonly keepMs: number;
+  private readonly marginMs: number;
+  private lastCommit: Promise<unknown> = Promise.resolve();
+  private nextCommit: Promise<void> | null = null;
+
+  /** @param ctx of the volume that owns the archive: no other volume's references are searched */
+  constructor(readonly ctx: Context) {
+    this.keepMs = ctx.policy.keepMs ?? Infinity;
+    this.marginMs = Math.min(MARGIN_MS, this.keepMs / 4);
+  }
+
+  /** Whether the copies of a record exist, and cannot expire in the next moments. */
+  async canPin({ segments }: FileRecord): Promise<boolean> {
+    for (const segment of segments) if (await this.evidenceFor(segment) === null) return false;
+    return true;
+  }
+
+  /** Call it when a file has the references of the record. @returns whether its copies stay */
+  async pin({ segments }: FileRecord): Promise<boolean> {
+    await this.commit();
+    for (const segment of segments) {
+      const evidence = await this.evidenceFor(segment);
+      if (evidence === null) return false;
+      await (evidence.revival ??= this.revive(evidence.ledger));
+    }
+    return true;
+  }
+
+  /** All callers that arrive during one commit share the next. */
+  private commit(): Promise<void> {
+    if (this.nextCommit !== null) return this.nextCommit;
+    this.nextCommit = this.lastCommit.then(() => {
+      this.nextCommit = null;
+      return this.ctx.volume.sync();
+    });
+    this.lastCommit = this.nextCommit.catch(() => undefined);
+    return this.nextCommit;
+  }
+
+  private async revive({ id, dead }: Ledger): Promise<void> {
+    if (dead === null || dead.revived === true) return;
+    await using file = await this.ctx.volume.openPath(ledgerPath(id));
+    await file?.setXattr(DEAD, encodeJson({ since: this.ctx.now(), needed: true, revived: true }));
+  }
+
+  private async evidenceFor(segment: Segment): Promise<Evidence | null> {
+    const evidence = await this.evidenceOf(segment.container);
+    if (evidence === null) return null;
+    const { ledger, probes } = evidence;
+    const ageMs = this.ctx.now() - (ledger.dead?.since ?? 0);
+    if (isUnused(ledger) && ageMs >= this.keepMs - this.marginMs) return null;
+    for (const copy of ledger.copies.filter((each) => isGood(each) && holds(each, segment))) {
+      const probe = probes.get(copy) ??
+        probeCopy(this.ctx, ledger.id, copy).then((health) => health === 'good');
+      probes.set(copy, probe);
+      if (await probe) return evidence;
+    }
+    return null;
+  }
+
+  private evidenceOf(id: bigint): Promise<Evidence | null> {
+    const [atMs, cached] = [this.ctx.clock.monotonicMs(), this.cache.get(id)];
+    const validMs = Math.min(EVIDENCE_MS, this.marginMs / 10);
+    if (cached !== undefined && atMs - cached.atMs < validMs) return cached.evidence;
+    if (this.cache.size >= CACHED_CONTAINERS) this.cache.clear();
+    const evidence = this.load(id);
+    this.cache.set(id, { atMs, evidence });
+    return evidence;
+  }
+
+  private async load(id: bigint): Promise<Evidence | null> {
+    const { policyText, state, volume } = this.ctx;
+    const ledger = await readLedger(volume, id);
+    // Another policy can have a shorter `keep`, or lack the target.
+    return ledger === null || await state.policyText() !== policyText ? null
+      : { ledger, probes: new Map() };
+  }
+}

@@ -1,0 +1,59 @@
+/**
+ * `.scoutfs-archive/quarantine/INODE`: data without a copy that `adopt` takes out of the users'
+ * tree. Only root can read it there, and no agent copies it, so it never becomes a version.
+ *
+ * Invariant: nothing here is replaced or removed; the administrator deletes the directory.
+ */
+import { clip } from '../stage/stage_plan.js';
+import { STATE_DIR } from '../volume/state_paths.js';
+import type { Inode } from '../volume/volume.js';
+import { unless } from './directory.js';
+import type { TreeDirectory, TreeFile } from './tree.js';
+
+const NAME = 'quarantine';
+const CHUNK_BYTES = 1 << 20;
+export const QUARANTINE_DIR = `${STATE_DIR}/${NAME}`;
+
+export class Quarantine {
+  /** The files that this run has put there. */
+  count = 0;
+
+  constructor(private readonly root: TreeDirectory) {}
+
+  /** Gives a file another name there. @returns its path */
+  async link(file: TreeFile): Promise<string> {
+    return this.add((await file.inode()).ino, (directory, name) => directory.link(file, name));
+  }
+
+  /** Copies the online blocks of a file. @returns the path of the copy */
+  copy(file: Inode): Promise<string> {
+    return this.add(file.ino, async (directory, name) => {
+      const made = await directory.makeFile(name, async (copy) => {
+        const whole = { offset: 0, length: file.posix.size };
+        for (const { offset, length } of clip(await file.extents(), 'online', whole)) {
+          for (let at = offset; at < offset + length; at += CHUNK_BYTES) {
+            await copy.write(await file.read(at, Math.min(CHUNK_BYTES, offset + length - at)), at);
+          }
+        }
+        await copy.sync();
+      });
+      await made.close();
+    });
+  }
+
+  private async add(ino: bigint, make: (directory: TreeDirectory, name: Buffer) => Promise<void>):
+  Promise<string> {
+    await using state = await this.root.openDirectory(Buffer.from(STATE_DIR));
+    await state.makeDirectory(Buffer.from(NAME));
+    await using directory = await state.openDirectory(Buffer.from(NAME));
+    for (let n = 0; ; n++) {
+      const name = n === 0 ? String(ino) : `${ino}.${n}`;
+      await using taken = await unless(directory.openEntry(Buffer.from(name)), 'ENOENT');
+      if (taken === null) {
+        await make(directory, Buffer.from(name));
+        this.count++;
+      }
+      if (taken === null || (await taken.inode()).ino === ino) return `${QUARANTINE_DIR}/${name}`;
+    }
+  }
+}

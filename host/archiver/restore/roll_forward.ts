@@ -1,0 +1,202 @@
+/**
+ * `adopt --roll-forward`: applies a `Difference` to its volume, in three walks.
+ *
+ *   1. rename   the inodes that both sides have get the catalogue's names, and keep their numbers
+ *   2. prune    the names that the catalogue lacks are removed
+ *   3. sync     `sync_tree.ts` creates and replaces the rest, as released files
+ *
+ * Invariants
+ *   - what was created or written since the load is neither replaced nor removed
+ *   - data goes only if a target has just shown its copy, or if it exists nowhere. Other data
+ *     goes to the quarantine. The caller has catalogued the volume, so `restore` finds the copies.
+ *   - nothing is pruned by a catalogue with gaps
+ *   - each walk can be repeated after a kill
+ */
+import { escapePath } from '../../env/os/path_bytes.js';
+import type { InodeLine } from '../catalogue/line.js';
+import { ROOT_INO } from '../catalogue/line.js';
+import { currentRecord, hasData, xattrMap } from '../catalogue/records.js';
+import { CONFLICT } from '../state/record.js';
+import { typeOf } from '../volume/file_type.js';
+import { STATE_DIR } from '../volume/state_paths.js';
+import { unless } from './directory.js';
+import type { Holdings } from './holdings.js';
+import type { Difference } from './newer.js';
+import { isSameInode } from './newer.js';
+import type { Pins } from './pins.js';
+import type { Quarantine } from './quarantine.js';
+import type { Recovery } from './recovery.js';
+import type { Place, Report } from './report.js';
+import { Problem, pathOf, reasonOf } from './report.js';
+import type { Item, Steps } from './steps.js';
+import { Levels } from './steps.js';
+import { syncTree } from './sync_tree.js';
+import type { TreeDirectory, TreeFile } from './tree.js';
+import { inParent, splitPath } from './tree.js';
+import { rethrowIfFatal } from './tree_writer.js';
+import type { Leaf } from './versions.js';
+
+/** Leaves room for the suffix of a name that is moved aside. */
+const ASIDE_NAME_BYTES = 200;
+
+/** What `adopt` changes the users' tree with. */
+export interface AdoptedTree {
+  recovery: Recovery;
+  root: TreeDirectory;
+  holdings: Holdings;
+  pins: Pins;
+  quarantine: Quarantine;
+}
+
+const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'directory';
+
+class RollForward {
+  constructor(private readonly tree: AdoptedTree, private readonly difference: Difference,
+    private readonly report: Report) {}
+
+  async run(): Promise<void> {
+    const { difference, report, tree: { recovery, root, holdings, pins } } = this;
+    await this.renameAll();
+    if (!recovery.hasGaps) await this.prune(root, ROOT_INO, null);
+    await syncTree(recovery, {
+      top: root, holdings, report, data: pins, overwrite: true, isReplica: true,
+      ...difference.snapshot.root && { topInode: difference.snapshot.root },
+      async *steps(): Steps {
+        for await (const step of difference.steps()) {
+          if (step.kind !== 'leaf' || difference.outdated.has(step.item.inode.ino)) yield step;
+        }
+      },
+      mayReplace: (old, leaf, place) => this.mayReplace(old, leaf, place),
+    });
+  }
+
+  /** From the root down, so that no directory is moved into itself. */
+  private async renameAll(): Promise<void> {
+    const levels = new Levels<TreeDirectory>(this.tree.root, {
+      enter: (parent, { name, place }) => this.guarded(place, async () => {
+        await parent.makeDirectory(name);
+        return unless(parent.openDirectory(name), 'ENOTDIR', 'ELOOP');
+      }),
+      leave: (directory) => directory.file.close(),
+    });
+    for await (const step of this.difference.steps()) {
+      const [{ current }, { kind, item }] = [levels, step];
+      if (kind !== 'leave' && current !== null) {
+        await this.guarded(item.place, () => this.rename(current, item));
+      }
+      await levels.follow(step);
+    }
+  }
+
+  private async rename(directory: TreeDirectory, { name, inode }: Item): Promise<void> {
+    const { difference, tree: { root } } = this;
+    const isShared = difference.shared.has(inode.ino);
+    await using entry = await unless(directory.openEntry(name), 'ENOENT');
+    const ino = entry && Number((await entry.inode()).ino);
+    if (isShared && ino === inode.ino) return;
+    const other = ino === null ? null : await difference.lineOf(ino);
+    if (other !== null) {
+      const isInTheWay = difference.shared.has(other.ino) ||
+        ((isShared || isDirectory(other) !== isDirectory(inode)) &&
+        !await difference.isLocal(other));
+      if (!isInTheWay) return;
+      // Its own step, or the next walk, takes it from there.
+      await directory.rename(name, directory, Buffer.concat(
+        [name.subarray(0, ASIDE_NAME_BYTES), Buffer.from(`.before-roll-forward.${other.ino}`)]));
+    }
+    const [from] = isShared ? await difference.pathsOf(BigInt(inode.ino)) : [];
+    if (from === undefined) return;
+    await inParent(root, splitPath(from), async (parent, oldName) => {
+      await using source = await parent.openEntry(oldName);
+      if (Number((await source.inode()).ino) !== inode.ino) return;
+      // Whether a file keeps its other names is for the next walk to decide.
+      await (isDirectory(inode) ? parent.rename(oldName, directory, name)
+        : directory.link(source, name));
+    });
+  }
+
+  /** @param dir the catalogue's directory with the same path, if there is one */
+  private async prune(directory: TreeDirectory, dir: number | undefined, parent: Place | null):
+  Promise<void> {
+    const { difference: { snapshot }, tree: { pins } } = this;
+    await using listed = await pins.ctx.volume.open((await directory.file.inode()).ino);
+    for await (const { name, ino, isFile } of listed?.entries() ?? []) {
+      const place = { parent, name: name.toString('latin1') };
+      if (parent === null && place.name === STATE_DIR) continue;
+      const entry = dir === undefined ? null : await snapshot.lookup([name], dir);
+      await this.guarded(place, async () => {
+        await using below =
+          isFile ? null : await unless(directory.openDirectory(name), 'ENOTDIR', 'ELOOP');
+        // Another file system can be mounted there.
+        if (below !== null && (await below.file.inode()).ino !== ino) return;
+        if (below !== null) await this.prune(below, entry?.inode.ino, place);
+        if (entry === null) await this.remove(directory, name, place);
+      });
+    }
+  }
+
+  private async remove(directory: TreeDirectory, name: Buffer, place: Place): Promise<void> {
+    const { difference } = this;
+    await using file = await unless(directory.openEntry(name), 'ENOENT');
+    const own = file && await difference.lineOf((await file.inode()).ino);
+    if (file === null || own === null) return;
+    if (difference.shared.has(own.ino) ? own.links.length === 1 : await difference.isLocal(own)) {
+      return;
+    }
+    if (isDirectory(own)) {
+      await unless(directory.removeDirectory(name), 'ENOTEMPTY');
+      return;
+    }
+    if (own.links.length === 1) await this.preserve(file, own, place);
+    await directory.unlink(name);
+  }
+
+  private async mayReplace(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean> {
+    const [{ difference }, { inode, newest }] = [this, leaf];
+    const own = await difference.lineOf((await old.inode()).ino);
+    if (own === null) return true;
+    if (await difference.isLocal(own)) {
+      if (typeOf(newest) === 'file' && newest.dataSeq <= difference.fork.coveredSeq &&
+        isSameInode(own, newest)) return false;
+      throw new Problem('exists', 'kept, because it was written after the dump was loaded; get the '
+        + "archive's version with 'scoutfs archive restore --at --to'");
+    }
+    if (leaf.refusal !== null) throw leaf.refusal;
+    if (isSameInode(own, newest) && inode.version < own.version && !await this.isLost(own)) {
+      throw new Problem('not_archived', 'kept, because the archive has only an older version');
+    }
+    await this.preserve(old, own, place);
+    return true;
+  }
+
+  /** Whether the data of a file is neither on the data device nor on any target. */
+  private async isLost(own: InodeLine): Promise<boolean> {
+    const [{ holdings, pins }, record] = [this.tree, currentRecord(own)];
+    await using file = await pins.ctx.volume.open(BigInt(own.ino));
+    return (await file?.stat())?.onlineBlocks === 0 && (record === null ||
+      ['gone', 'unknown'].includes((await holdings.availability(record)).reach));
+  }
+
+  private async preserve(file: TreeFile, own: InodeLine, place: Place): Promise<void> {
+    const [{ pins, quarantine, recovery }, record] = [this.tree, currentRecord(own)];
+    if (typeOf(own) !== 'file' || !hasData(own)) return;
+    const isCopied = record !== null && !xattrMap(own).has(CONFLICT) && await pins.canPin(record);
+    if (isCopied || await this.isLost(own)) return;
+    recovery.err(`${escapePath(pathOf(place))}: the dump's version has no copy; it is kept as ${
+      await quarantine.link(file)}`);
+  }
+
+  private guarded<T>(place: Place, work: () => Promise<T>): Promise<T | null> {
+    return work().catch((e: unknown) => {
+      rethrowIfFatal(e);
+      this.report.problem(place, 'failed', reasonOf(e));
+      return null;
+    });
+  }
+}
+
+/** @param difference after its `find` */
+export function rollForward(tree: AdoptedTree, difference: Difference, report: Report):
+Promise<void> {
+  return new RollForward(tree, difference, report).run();
+}

@@ -1,0 +1,182 @@
+/**
+ * The one operation of `restore`, `adopt` and `rebuild`: makes the entries below a directory equal
+ * to those of the catalogue at one time. It removes no other entry.
+ *
+ *   steps.ts --> versions.ts --> tree_writer.ts, compare.ts --> reader.ts, or contents.ts, pins.ts
+ *   the names    the version     keep, correct or create        online data, or a released file
+ *
+ * Invariants
+ *   - it writes nothing to the targets, and fetches or thaws only what it has to write
+ *   - it keeps no state: a second run skips what is equal, and so resumes the first
+ *   - no user can write in the transaction whose number a new record has as its `data_seq`
+ *   - memory for file data is bounded by one batch
+ */
+import type { InodeLine } from '../catalogue/line.js';
+import type { Segment } from '../state/record.js';
+import type { Contents } from './contents.js';
+import { fillOffline } from './contents.js';
+import type { Holdings } from './holdings.js';
+import type { Pins } from './pins.js';
+import { Reader } from './reader.js';
+import type { Recovery } from './recovery.js';
+import type { Place, Report } from './report.js';
+import { namesOf } from './report.js';
+import type { Step, Steps } from './steps.js';
+import { Levels } from './steps.js';
+import type { TreeDirectory, TreeFile } from './tree.js';
+import type { TreeRules } from './tree_writer.js';
+import { FillAgain, TreeWriter } from './tree_writer.js';
+import type { Leaf } from './versions.js';
+import { Versions, reportIncomplete } from './versions.js';
+
+const BATCH_BYTES = 128 << 20;
+const BATCH_STEPS = 20_000;
+const PARALLEL = 8;
+/** Files that wait for a commit share it. */
+const PARALLEL_PINNED = 64;
+
+export interface SyncOptions extends TreeRules {
+  top: TreeDirectory;
+  /** The attributes for `top`; by default it keeps its own. */
+  topInode?: InodeLine;
+  /** Called twice, for the same steps. */
+  steps(): Steps | Iterable<Step>;
+  /** The number of names, for the progress bar. */
+  total?: number;
+  holdings: Holdings;
+  report: Report;
+  /**
+   * How new files get their data:
+   * - `online`: it is read from the targets
+   * - `offline`: they are released, in a volume that has neither users nor sweeps yet
+   * - pins: they are released where that is safe and their rule allows it, and otherwise online
+   */
+  data: 'online' | 'offline' | Pins;
+  /** Runs when the versions are chosen, before the first change. */
+  onPlanned?(): Promise<void>;
+}
+
+interface Batch {
+  entries: { step: Step; leaf: Leaf | null }[];
+  segments: Segment[];
+}
+
+class TreeSync {
+  private readonly reader: Reader;
+  private readonly writer: TreeWriter;
+
+  /** @param where of `top`: its device, and with pins its path in the volume */
+  constructor(recovery: Recovery, private readonly versions: Versions,
+    private readonly where: { isScoutfs: boolean; dev: bigint; path: Buffer[] },
+    private readonly o: SyncOptions) {
+    const [{ progress }, { report, total }] = [recovery, o];
+    this.reader = new Reader(recovery, o.holdings.copiesOf);
+    this.writer = new TreeWriter(o.top, where.isScoutfs, {
+      ...o, parallel: typeof o.data === 'string' ? PARALLEL : PARALLEL_PINNED,
+      fill: (file, leaf, place, isRetry) => this.fill(file, leaf, place, isRetry),
+      progress() {
+        if (total === undefined) progress.count('names restored', report.done);
+        else progress.update('creating', report.done, total, 'names');
+      },
+    });
+  }
+
+  async run(): Promise<void> {
+    const { writer, o: { report, top, topInode } } = this;
+    const levels = new Levels(writer.top, writer);
+    if (topInode !== undefined) await writer.setTopProject(topInode);
+    for await (const { entries, segments } of this.batches()) {
+      await this.reader.prefetch(segments);
+      for (const { step, leaf } of entries) {
+        await levels.follow(step);
+        if (levels.current === null) continue;
+        if (leaf !== null) await writer.leaf(levels.current, leaf);
+        else if (step.kind === 'enter' && levels.current.isOurs) {
+          reportIncomplete(report, step.item.place, step.item.inode);
+        }
+      }
+      await writer.drainAll();
+    }
+    await top.syncAll();
+    if (topInode === undefined) return;
+    reportIncomplete(report, null, topInode);
+    await writer.finishDirectory(writer.top, topInode);
+  }
+
+  /** Looks ahead, so that the small files of a batch take one request per container. */
+  private async *batches(): AsyncGenerator<Batch> {
+    let [batch, bytes]: [Batch, number] = [{ entries: [], segments: [] }, 0];
+    const existing = new Levels<TreeDirectory>(this.o.top, {
+      enter: (parent, { name }) => parent.openDirectory(name).catch(() => null),
+      leave: (directory) => directory.file.close(),
+    });
+    for await (const step of this.o.steps()) {
+      await existing.follow(step);
+      const leaf = step.kind === 'leaf' ? await this.versions.leafOf(step.item) : null;
+      const small = leaf === null ? [] : await this.ahead(existing.current, leaf, step.item.place);
+      batch.segments.push(...small);
+      bytes += small.reduce((sum, segment) => sum + segment.length, 0);
+      bytes += step.item.inode.xattrs.reduce((sum, { value }) => sum + value.length, 0);
+      if (batch.entries.push({ step, leaf }) < BATCH_STEPS && bytes < BATCH_BYTES) continue;
+      yield batch;
+      [batch, bytes] = [{ entries: [], segments: [] }, 0];
+    }
+    yield batch;
+  }
+
+  /** The segments to prefetch. Only a hint: the writer decides again. */
+  private async ahead(directory: TreeDirectory | null, leaf: Leaf, place: Place):
+  Promise<Segment[]> {
+    if (leaf.contents === null || this.o.data === 'offline') return [];
+    const small = this.reader.smallSegments(leaf.contents.record);
+    if (small.length === 0 || await this.releasable(leaf, place) !== null) return [];
+    await using old = await directory?.openEntry(leaf.name).catch(() => null) ?? null;
+    if (old === null) return small;
+    // A large file is not hashed twice for the sake of its last segment.
+    if (small.length < leaf.contents.record.segments.length) return [];
+    return await this.writer.wouldReplace(old, leaf).catch(() => false) ? small : [];
+  }
+
+  /** What a released file gets in a volume that is in use; null if it has to be online. */
+  private async releasable({ inode, contents }: Leaf, place: Place): Promise<Contents | null> {
+    const { data: pins } = this.o;
+    if (typeof pins === 'string' || contents?.conflict !== null ||
+      contents.record.inconsistentMs !== undefined) return null;
+    const path = [...this.where.path, ...namesOf(place)].map((name) => name.toString('latin1'));
+    const { copies, release } =
+      pins.ctx.place({ ...inode, paths: [Buffer.from(path.join('/'), 'latin1')] });
+    return copies.length > 0 && release && await pins.canPin(contents.record)
+      ? { ...contents, kept: [] } : null;
+  }
+
+  /** @returns whether the file is released */
+  private async fill(file: TreeFile, leaf: Leaf, place: Place, isRetry: boolean): Promise<boolean> {
+    const [{ data }, { inode, contents }] = [this.o, leaf];
+    if (data === 'offline') {
+      await fillOffline(file, inode, contents);
+      return contents !== null;
+    }
+    const released = isRetry ? null : await this.releasable(leaf, place);
+    // Another file system can be mounted below the destination.
+    if (data === 'online' || released === null || (await file.inode()).dev !== this.where.dev) {
+      await this.reader.fill(file, inode, contents?.record ?? null);
+      return false;
+    }
+    await fillOffline(file, inode, released);
+    if (!await data.pin(released.record)) throw new FillAgain();
+    return true;
+  }
+}
+
+/** Each entry that cannot be made equal goes to the report. */
+export async function syncTree(recovery: Recovery, o: SyncOptions): Promise<void> {
+  const { data, holdings, top } = o;
+  await using versions =
+    new Versions(recovery, holdings, data === 'offline' ? 'rebuild' : 'restore');
+  await versions.plan(o.steps());
+  await o.onPlanned?.();
+  const { dev, ino } = await top.file.inode();
+  const isScoutfs = await top.file.stat().then(() => true, () => false);
+  const path = typeof data === 'string' ? [] : await data.ctx.volume.paths(ino, 1);
+  await new TreeSync(recovery, versions, { isScoutfs, dev, path }, o).run();
+}

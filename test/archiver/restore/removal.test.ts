@@ -1,0 +1,90 @@
+/** `restore` of a directory whose removal has spanned several catalogue parts. */
+import t from 'tap';
+import { MINUTE_MS } from '../../../host/archiver/tuning.js';
+import { DIR, deleted, line } from '../catalogue/crafted.js';
+import { ONE, ON_DEMAND, Scene } from '../scene.js';
+import { runDays } from '../scene_steps.js';
+import { Archive, archived } from './archive.js';
+import { archive, put, removeTree, restoreIn, treeOf, withKills } from './site.js';
+
+async function project(): Promise<Scene> {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await put(s.mount, { 'p/1/a': 'a', 'p/1/b': 'b', 'p/2/c': 'c', 'p/3/d': 'd', 'p/old': 'old' });
+  s.mount.link('p/1/a', 'p/3/link');
+  s.mount.symlink('a', 'p/1/symlink');
+  await archive(s);
+  return s;
+}
+
+/** A part follows each step. */
+async function removeSlowly(s: Scene, ...paths: string[]): Promise<void> {
+  for (const path of paths) {
+    removeTree(s.mount, path);
+    await s.clock.advance(40 * MINUTE_MS);
+    await archive(s);
+  }
+}
+
+for (const isCatalogued of [true, false]) {
+  void t.test(`it returns whole ${isCatalogued ? 'after' : 'before'} its last part`, async (t) => {
+    const s = await project();
+    await removeSlowly(s, 'p/old');
+    await runDays(s, 2);
+    const before = await treeOf(s);
+    await removeSlowly(s, 'p/1/a', 'p/1', 'p/2', 'p/3/d');
+    removeTree(s.mount, 'p');
+    if (isCatalogued) await archive(s);
+    t.match(await restoreIn(s, 'p'), { status: 0, removed: [{ leftOut: { deleted: 1 } }] });
+    t.strictSame(await treeOf(s), before);
+  });
+}
+
+void t.test('moved files stay away, and changes during the removal are kept', async (t) => {
+  const s = await project();
+  s.mount.link('p/1/b', 'outside');
+  await removeSlowly(s, 'p/old');
+  await put(s.mount, { 'p/new': 'the tree is still in use' });
+  await archive(s);
+  s.mount.rename('p/2', 'moved');
+  await removeSlowly(s, 'p/1');
+  await put(s.mount, { 'p/log': 'log', 'p/3/d': 'later' });
+  await archive(s);
+  s.mount.rename('p/new', 'saved');
+  await removeSlowly(s, 'p');
+  await restoreIn(s, 'p');
+  t.strictSame(Object.keys(await treeOf(s)).filter((path) => path.startsWith('p/')).sort(),
+    ['p/1', 'p/1/a', 'p/1/b', 'p/1/symlink', 'p/3', 'p/3/d', 'p/3/link', 'p/log']);
+  t.equal(String(await s.read('p/3/d')), 'later');
+});
+
+void t.test('an interrupted removal that is finished two days later', async (t) => {
+  const s = await project();
+  const before = await treeOf(s);
+  await removeSlowly(s, 'p/1', 'p/2');
+  await runDays(s, 2);
+  await removeSlowly(s, 'p');
+  await restoreIn(s, 'p');
+  t.strictSame(await treeOf(s), before);
+});
+
+void t.test('a killed restore resumes after an agent has catalogued its work', async (t) => {
+  await withKills(25, async (killAt, survive) => {
+    const s = await project();
+    const before = await treeOf(s);
+    await removeSlowly(s, 'p/1', 'p');
+    await survive(restoreIn(s, 'p', { killAt }));
+    await archive(s);
+    t.strictSame([(await restoreIn(s, 'p')).status, await treeOf(s)], [0, before]);
+  });
+});
+
+void t.test('the index gives the same tree', async (t) => {
+  const a = new Archive(t);
+  const [f, g] = await a.pack([a.near], 'f', 'g');
+  a.part([line(2, DIR, [[1, 'd']]), line(3, DIR, [[2, 'sub']]), archived(4, [[3, 'f']], f),
+    archived(5, [[2, 'g']], g)]);
+  for (const ino of [4, 3, 5, 2]) a.part([deleted(ino)]);
+  await a.index();
+  await a.restore('d');
+  t.strictSame([a.files(), a.partsRead], [{ 'd/g': 'g', 'd/sub/f': 'f' }, []]);
+});

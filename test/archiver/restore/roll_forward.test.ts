@@ -1,0 +1,138 @@
+/** `adopt` of an older dump: what it lists, `--roll-forward`, and blocks that were reused. */
+import t from 'tap';
+import { QUARANTINE_DIR } from '../../../host/archiver/restore/quarantine.js';
+import { ONE, ON_DEMAND, Scene } from '../scene.js';
+import { runDays } from '../scene_steps.js';
+import type { SimCluster, SimMount } from '../sim_cluster.js';
+import { contentsOf } from '../sim_cluster.js';
+import { loadDump } from '../sim_tree.js';
+import {
+  adoptIn, archive, put, removeTree, restoreIn, transfers, treeOf, withKills,
+} from './site.js';
+
+const POLICY = `${ONE.replace('[{', '[{match: "*.tmp", copies: []}, {')}${ON_DEMAND}keep: 2d\n`;
+const FORWARD = { rollForward: true };
+
+function dumpOf(s: Scene): SimCluster {
+  s.cluster.commitAll();
+  return s.cluster.clone();
+}
+
+const textsOf = (tree: Record<string, string>): Record<string, string | undefined> =>
+  Object.fromEntries(Object.entries(tree).map(([path, facts]) => [path, facts.split(' ')[0]]));
+
+const quarantined = (mount: SimMount): string[] => [...mount.find(QUARANTINE_DIR).entries.keys()]
+  .map((name) => String(contentsOf(mount.find(`${QUARANTINE_DIR}/${name}`)))).sort();
+
+function reuseBlocks(mount: SimMount, ...paths: string[]): void {
+  for (const path of paths) {
+    mount.find(path).blocks.set(0, { bytes: Buffer.alloc(4096, '!'), state: 'online' });
+  }
+}
+
+/** A dump is loaded offline, after every kind of change. */
+async function outdated(days = 0):
+Promise<{ s: Scene; mount: SimMount; newest: Record<string, string> }> {
+  const s = await Scene.start(POLICY);
+  await put(s.mount, { same: 'same', x: 'x', y: 'y', 'outer/inner/f': 'f', mode: 'mode' });
+  await archive(s);
+  await put(s.mount, { edited: 'old', 'gone/g': 'g', type: 'file', saved: 'old' });
+  s.mount.link('edited', 'link');
+  await archive(s);
+  const dump = dumpOf(s);
+  for (const path of ['gone', 'type']) removeTree(s.mount, path);
+  await put(s.mount, { edited: 'new', 'type/created': 'created', temporary: 'new' });
+  for (const move of ['x z', 'y x', 'z y', 'outer/inner inner', 'outer inner/outer',
+    'temporary saved']) s.mount.rename(...move.split(' ') as [string, string]);
+  s.mount.setXattr('mode', 'user.note', 'x');
+  s.mount.symlink('same', 'symlink');
+  await archive(s);
+  await runDays(s, days);
+  return { s, newest: await treeOf(s), mount: loadDump(dump, { offline: true }).mount() };
+}
+
+void t.test('adopt lists what is newer, and a later roll-forward applies it', async (t) => {
+  const { s, mount, newest } = await outdated();
+  const { status, named } = await adoptIn(s, mount);
+  t.strictSame([status, named], [0, ['changed edited', 'changed link', 'changed mode',
+    'changed saved', 'changed type', 'created symlink', 'created type/created', 'deleted gone',
+    'deleted gone/g', 'renamed inner', 'renamed inner/outer', 'renamed x', 'renamed y']]);
+  t.match(await restoreIn(s, '/', { volume: mount.volume() }),
+    { status: 0, report: { counts: { files: 0 } } }, 'the catalogue has the adopted volume');
+  await runDays(s, 1, mount.volume());
+  const [{ ino }, seen] = [mount.find('outer/inner/f'), transfers(s)];
+  t.match(await adoptIn(s, mount, FORWARD), { status: 0, quarantined: 0 });
+  await archive(s, mount);
+  t.strictSame([seen, mount.find('inner/f').ino], [[], ino]);
+  await runDays(s, 5, mount.volume());
+  t.strictSame(await treeOf(s, mount), newest);
+  t.equal((await adoptIn(s, mount, FORWARD)).rolledForward, null, 'it is applied once');
+});
+
+void t.test('a dump that is older than keep is rolled forward without a loss', async (t) => {
+  const { s, mount, newest } = await outdated(6);
+  t.match((await treeOf(s, mount))['edited'], /^EIO/);
+  t.match(await adoptIn(s, mount, FORWARD), { status: 0, withoutData: 0 });
+  t.strictSame(await treeOf(s, mount), newest);
+});
+
+void t.test('what was written after the load stays', async (t) => {
+  const { s, mount } = await outdated();
+  await put(mount, { edited: 'mine', 'gone/early': 'mine' });
+  await adoptIn(s, mount);
+  await put(mount, { same: 'mine', late: 'mine', 'gone/g': 'mine' });
+  await archive(s, mount);
+  const { status, rolledForward } = await adoptIn(s, mount, FORWARD);
+  t.strictSame([status, rolledForward?.report.problems.map(({ path }) => path)],
+    [1, ['edited', 'link']]);
+  t.match(textsOf(await treeOf(s, mount)), { edited: 'mine', 'gone/early': 'mine', same: 'mine',
+    late: 'mine', 'gone/g': 'mine', saved: 'new' });
+});
+
+void t.test('a roll-forward that is killed resumes', async (t) => {
+  await withKills(process.env['SCOUTFS_NIGHTLY'] === '1' ? 7 : 131, async (killAt, survive) => {
+    const { s, mount, newest } = await outdated();
+    await survive(adoptIn(s, mount, { ...FORWARD, killAt }));
+    t.strictSame([(await adoptIn(s, mount, FORWARD)).status, await treeOf(s, mount)], [0, newest]);
+  });
+});
+
+void t.test('reused blocks are not served, and become no version', async (t) => {
+  const s = await Scene.start(POLICY);
+  await put(s.mount, { intact: 'intact', released: 'r', 'same.tmp': 'same', 'gone.tmp': 'scratch' });
+  await archive(s);
+  await put(s.mount, { 'd/growing': 'gr', pending: 'pen', deleted: 'dele' });
+  const dump = dumpOf(s);
+  await put(s.mount, { 'd/growing': 'grown', deleted: 'last' });
+  await archive(s);
+  for (const path of ['deleted', 'gone.tmp']) s.mount.unlink(path);
+  s.mount.rename('d/growing', 'd/done');
+  await archive(s);
+  const mount = loadDump(dump).mount();
+  reuseBlocks(mount, 'released', 'd/growing', 'pending', 'deleted');
+  const { status, named } = await adoptIn(s, mount);
+  t.strictSame([status, named.filter((line) => !/^(changed|deleted|renamed)/.test(line))],
+    [1, ['quarantined deleted', 'released pending', 'released released', 'replaced d/growing',
+      'unverified gone.tmp']]);
+  const seen = transfers(s);
+  await archive(s, mount);
+  t.strictSame(seen, []);
+  const common = { intact: 'intact', released: 'r', 'same.tmp': 'same', pending: 'pen', d: '' };
+  t.strictSame(textsOf(await treeOf(s, mount)),
+    { ...common, 'd/growing': 'grown', 'gone.tmp': 'scratch' });
+
+  t.match(await adoptIn(s, mount, FORWARD), { status: 0 });
+  await restoreIn(s, 'deleted', { volume: mount.volume() });
+  t.strictSame(textsOf(await treeOf(s, mount)), { ...common, 'd/done': 'grown', deleted: 'last' });
+  t.strictSame(quarantined(mount), ['!', '!!', '!!!', '!!!!', 'scratch']);
+});
+
+void t.test('blocks are also checked if no part was written after the dump', async (t) => {
+  const s = await Scene.start(POLICY);
+  await put(s.mount, { released: 'good' });
+  await archive(s);
+  const mount = loadDump(dumpOf(s)).mount();
+  reuseBlocks(mount, 'released');
+  t.strictSame([(await adoptIn(s, mount)).named, textsOf(await treeOf(s, mount))],
+    [['released released'], { released: 'good' }]);
+});

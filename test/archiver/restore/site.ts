@@ -1,0 +1,130 @@
+/** `restore` and `adopt` as whole commands, on the mounts of a `Scene`. */
+import type { Adopted } from '../../../host/archiver/commands/adopt.js';
+import { adoptArchive } from '../../../host/archiver/commands/adopt.js';
+import { Recovery } from '../../../host/archiver/restore/recovery.js';
+import type { Restored } from '../../../host/archiver/restore/restore.js';
+import { restore } from '../../../host/archiver/restore/restore.js';
+import { splitPath } from '../../../host/archiver/restore/tree.js';
+import { StageService } from '../../../host/archiver/stage/stage.js';
+import type { Context } from '../../../host/archiver/store/context.js';
+import { memoryScratch } from '../catalogue/oracle.js';
+import type { Scene } from '../scene.js';
+import type { SimMount } from '../sim_cluster.js';
+import { contentsOf, countBlocks, isFile } from '../sim_cluster.js';
+import { simFileSystem, simRoot } from '../sim_tree.js';
+import type { SimVolume } from '../sim_volume.js';
+
+const KILLED = 'killed';
+
+export interface Options {
+  volume?: SimVolume;
+  atMs?: number;
+  /** Kills the command before this call to the volume; it then fails with `KILLED`. */
+  killAt?: number;
+}
+
+function command<T>(s: Scene, { volume = s.mount.volume(), atMs, killAt }: Options,
+  run: (recovery: Recovery, ctx: Context, volume: SimVolume) => Promise<T>): Promise<T> {
+  return s.with(async (ctx) => {
+    await using recovery = await Recovery.open(
+      { ...ctx.effects, scratch: memoryScratch, err: () => undefined }, ctx.policy, ctx.archive.id,
+      { atMs });
+    let calls = 0;
+    const killed = new Promise<never>((_, reject) => {
+      volume.onStep ??= () => {
+        if (++calls !== killAt) return;
+        volume.kill();
+        reject(new Error(KILLED));
+      };
+    });
+    return await Promise.race([run(recovery, ctx, volume), killed]);
+  }, volume);
+}
+
+export function restoreIn(s: Scene, path: string,
+  o: Options & { overwrite?: boolean; released?: boolean } = {}): Promise<Restored> {
+  return command(s, o, (recovery, ctx, volume) => restore(recovery, {
+    sources: [{ shown: path, names: splitPath(Buffer.from(path)), existing: 0 }], isList: false,
+    to: undefined, overwrite: o.overwrite ?? false, released: o.released === true ? ctx : undefined,
+    mount: { volume, path: '/', written: null }, fileSystem: simFileSystem(volume),
+  }));
+}
+
+/** `named` has `KIND PATH` for everything that the command prints about a file. */
+export function adoptIn(s: Scene, mount: SimMount, o: Options & { rollForward?: boolean } = {}):
+Promise<Adopted & { named: string[] }> {
+  const named: string[] = [];
+  return command(s, { ...o, volume: mount.volume() }, async (recovery, ctx, volume) => ({
+    ...await adoptArchive(ctx, recovery, {
+      root: simRoot(volume), rollForward: o.rollForward ?? false,
+      onLoss: (ino) => { named.push(`lost ${mount.cluster.pathsOf(ino).join()}`); },
+      onNewer: ({ kind, path }) => named.push(`${kind} ${path.toString()}`),
+      onSuspect: ({ outcome, path }) => named.push(`${outcome} ${path.toString()}`),
+    }), named: named.sort(),
+  }));
+}
+
+/** Runs the agent once, with a second on either side. @returns a time that selects its part */
+export async function archive(s: Scene, mount = s.mount): Promise<number> {
+  await s.clock.advance(1000);
+  await s.once(mount.volume());
+  await s.clock.advance(1000);
+  return Number(s.cluster.nowNs() / 1_000_000n) - 500;
+}
+
+/** Creates or overwrites files, with their directories. */
+export async function put(mount: SimMount, files: Record<string, string>): Promise<void> {
+  for (const [path, text] of Object.entries(files)) {
+    for (const { index } of path.matchAll(/\//g)) {
+      if (mount.lookup(path.slice(0, index)) === undefined) mount.mkdir(path.slice(0, index));
+    }
+    if (mount.lookup(path) !== undefined) await mount.truncate(path, 0);
+    await mount.write(path, Buffer.from(text));
+  }
+}
+
+export function removeTree(mount: SimMount, path: string): void {
+  for (const name of [...mount.find(path).entries.keys()]) removeTree(mount, `${path}/${name}`);
+  mount.unlink(path);
+}
+
+/** What users would see and read. It stages in a copy of the volume. */
+export async function treeOf(s: Scene, { cluster: original } = s.mount):
+Promise<Record<string, string>> {
+  original.commitAll();
+  const cluster = original.clone();
+  const nodes = [...cluster.nodes.values()];
+  const offline = nodes.filter((node) => countBlocks(node, 'offline') > 0).map(({ ino }) => ino);
+  await s.with((ctx) => new StageService(ctx).stageFiles(offline), cluster.mount().volume());
+  return Object.fromEntries(nodes.flatMap((node) => cluster.pathsOf(node.ino)
+    .filter((path) => !path.startsWith('.scoutfs-archive')).map((path) => [path, [
+      countBlocks(node, 'offline') > 0 ? 'EIO' : isFile(node) ? contentsOf(node) : node.target,
+      node.mode.toString(8), node.uid, node.links.length, node.mtimeNs,
+      ...[...node.xattrs.keys()].filter((name) => name.startsWith('user.')),
+    ].join(' ')])));
+}
+
+/** Collects the reads and writes of containers from now on. */
+export function transfers({ near }: Scene): string[] {
+  const seen: string[] = [];
+  near.onStep = ({ op, key, phase }) => {
+    if (phase === 'begin' && key.startsWith('c/') && (op === 'get' || op === 'put')) seen.push(op);
+  };
+  return seen;
+}
+
+/** Calls `attempt` with later and later kills, until its command completes. @returns the kills */
+export async function withKills(stride: number,
+  attempt: (killAt: number, survive: (run: Promise<unknown>) => Promise<void>) => Promise<void>):
+Promise<number> {
+  for (let kills = 0; ; kills++) {
+    let isKilled = false as boolean;
+    await attempt(1 + kills * stride, async (run) => {
+      await run.catch((e: unknown) => {
+        if ((e as Error).message !== KILLED) throw e;
+        isKilled = true;
+      });
+    });
+    if (!isKilled) return kills;
+  }
+}
