@@ -205,7 +205,11 @@ await t.test('a database that changes during every copy', async (t) => {
   t.ok(s.containers().length < 30, 'earlier inconsistent copies expire');
   t.equal((await release(s, 'a')).outcome, 'refused');
   t.equal((await verifyFile(s, 'a')).outcome, 'unchecked');
-  const { files } = await rebuilt(s);
+  const { files, report } = await rebuilt(s);
+  t.same(report.inconsistent, ['a']);
+  t.equal((await versions(s, 'a')).at(-1)?.isInconsistent, true);
+  t.ok((await rebuilt(s, { onlyConsistent: true })).files['a'] === bytesOf('a', 200_000).toString(),
+    "its consistent copy outlives 'keep'");
   t.ok(files['a'] === contentsOf(s.mount.find('a')).toString(), 'its newest copy is recovered');
   s.near.onStep = null;
   await s.once();

@@ -40,6 +40,8 @@ export interface PathVersion {
   part: number;
   /** As it is created. */
   inode: InodeLine;
+  /** It was copied while it was changing. */
+  isInconsistent: boolean;
 }
 
 interface Line {
@@ -95,11 +97,14 @@ function resolve({ lines }: State, path: Path, lastNumber: number):
   return found;
 }
 
+const isInconsistent = ({ contents }: Pick<Leaf, 'contents'>): boolean =>
+  contents?.record.inconsistentMs !== undefined;
+
 function identityOf({ inode, contents }: Pick<Leaf, 'inode' | 'contents'>): string {
   const { mode, uid, gid, size, mtime, rdev, target } = inode;
   const data = contents?.record.segments.map(({ offset, sha256 }) => `${offset}:${sha256}`) ?? [];
   return createHash('sha256').update([mode, uid, gid, size, mtime, rdev, target.toString('hex'),
-    ...data].join(' ')).digest('hex');
+    isInconsistent({ contents }), ...data].join(' ')).digest('hex');
 }
 
 class Lister {
@@ -154,7 +159,8 @@ class Lister {
       const leaf = await this.leafOf(found.item);
       if (leaf !== null && !this.versions.has(identityOf(leaf))) {
         this.versions.set(identityOf(leaf),
-          { atMs: listed.timeMs, part: head.number, inode: leaf.inode });
+          { atMs: listed.timeMs, part: head.number, inode: leaf.inode,
+            isInconsistent: isInconsistent(leaf) });
       }
       recovery.progress.update('checking versions', i + 1, parts.length, 'parts');
     }

@@ -60,6 +60,8 @@ export interface RecoveryEffects {
 export interface RecoveryOptions {
   atMs?: number | undefined;
   allowGaps?: boolean;
+  /** Passes over the copies that were made while their file was changing. */
+  onlyConsistent?: boolean;
 }
 
 const ignore = (): void => undefined;
@@ -96,6 +98,7 @@ export class Recovery implements AsyncDisposable {
   /** Whether newer versions may exist than those that were used. */
   mayBeStale = false;
   readonly atMs: number | undefined;
+  readonly onlyConsistent: boolean;
   readonly progress: RecoveryProgress;
   private readonly log: Log;
   private readonly warned = new Set<string>();
@@ -104,6 +107,7 @@ export class Recovery implements AsyncDisposable {
   private constructor(readonly effects: RecoveryEffects, readonly policy: Policy,
     private readonly o: RecoveryOptions, private readonly opened: ReadonlyMap<TargetSpec, Target>) {
     this.atMs = o.atMs;
+    this.onlyConsistent = o.onlyConsistent === true;
     this.progress = effects.progress ?? NO_PROGRESS;
     this.log = makeLog('warn', (_, text) => { this.warn(text); });
   }

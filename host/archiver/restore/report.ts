@@ -83,6 +83,9 @@ export class Report {
   problemCount = 0;
   readonly older: Older[] = [];
   olderCount = 0;
+  /** The files that were copied while they were changing. */
+  readonly inconsistent: string[] = [];
+  inconsistentCount = 0;
   /** Entries that were handled, with any outcome. */
   done = 0;
 
@@ -104,8 +107,16 @@ export class Report {
       newer === 'not_copied' ? '; its last change had not been copied to a target' : ''}`);
   }
 
+  inconsistentVersion(place: Place): void {
+    const path = pathOf(place);
+    if (this.inconsistentCount++ < PROBLEMS_MAX) this.inconsistent.push(path);
+    this.err(`${escapePath(path)}: possibly inconsistent, because it was copied while it was `
+      + "changing; 'restore --consistent' returns its last consistent copy, if it has one");
+  }
+
   toJson(): object {
     return { ...this.counts, bytes: Number(this.counts.bytes), problem_count: this.problemCount,
-      problems: this.problems, older_count: this.olderCount, older: this.older };
+      problems: this.problems, older_count: this.olderCount, older: this.older,
+      inconsistent_count: this.inconsistentCount, inconsistent: this.inconsistent };
   }
 }

@@ -8,7 +8,7 @@
  *
  * Invariants
  *   - data of another inode comes with that inode's owner, mode and xattrs, so no user gains access
- *   - a file that is older, has no data within reach, or has a conflict is always reported
+ *   - a file that is older, possibly inconsistent, out of reach or in conflict is always reported
  *   - a file with data and without a record is refused, never created with zeros
  */
 import { encodeJson } from '../../observe/archive/stored.js';
@@ -77,11 +77,6 @@ interface Doubt {
 }
 
 const idOf = ({ ino, crtime, version }: InodeLine): string => `${ino} ${crtime} ${version}`;
-
-function usableRecord(line: InodeLine): FileRecord | null {
-  const record = currentRecord(line);
-  return record !== null && record.size <= line.size ? record : null;
-}
 
 /** Whether a record was made of the contents that the newest line describes. */
 function isOfNewest(newest: InodeLine, line: InodeLine, record: FileRecord, isSameInode: boolean):
@@ -158,7 +153,7 @@ export class Versions implements AsyncDisposable {
     for await (const { kind, item } of steps) {
       if (kind !== 'leaf' || typeOf(item.inode) !== 'file' || !hasData(item.inode)) continue;
       this.recovery.progress.count('files checked', ++done);
-      const record = usableRecord(item.inode);
+      const record = this.usableRecord(item.inode);
       if (record !== null && (await this.holdings.availability(record)).reach === 'reachable') {
         continue;
       }
@@ -180,7 +175,8 @@ export class Versions implements AsyncDisposable {
     if (typeOf(newest) !== 'file' || !hasData(newest)) return leaf;
     const choice = await this.choiceOf(newest);
     if (choice === null) {
-      const reason = `its ${newest.size} bytes had not been copied to a target`;
+      const reason = `its ${newest.size} bytes had not been copied to a target${
+        this.recovery.onlyConsistent ? ' in a consistent state' : ''}`;
       return { ...leaf, refusal: new Problem('not_archived', reason) };
     }
     const { reach, reason } = await this.holdings.availability(choice.record);
@@ -206,10 +202,20 @@ export class Versions implements AsyncDisposable {
     return this.choices.close();
   }
 
+  private isAllowed(record: FileRecord): boolean {
+    return record.inconsistentMs === undefined || !this.recovery.onlyConsistent;
+  }
+
+  private usableRecord(line: InodeLine): FileRecord | null {
+    const record = currentRecord(line);
+    return record !== null && record.size <= line.size && this.isAllowed(record) ? record : null;
+  }
+
   private report(report: Report, place: Place, newest: InodeLine, inode: InodeLine, choice: Choice):
   void {
     const { isOlder, missed, line } = choice;
     if (isOlder) report.olderVersion(place, inode, missed === null ? 'not_copied' : 'unreachable');
+    if (choice.record.inconsistentMs !== undefined) report.inconsistentVersion(place);
     if (isOlder && missed !== null) {
       report.problem(place, 'newer_unreachable',
         `a newer version had a copy, but ${missed.reason}`);
@@ -232,7 +238,7 @@ export class Versions implements AsyncDisposable {
   private async settle(items: readonly Item[]): Promise<void> {
     const doubts = new Map<string, Doubt>();
     const wanted: (Wanted & { doubt: Doubt; lastNumber: number })[] = [];
-    await this.holdings.examine(items.flatMap(({ inode }) => usableRecord(inode) ?? []));
+    await this.holdings.examine(items.flatMap(({ inode }) => this.usableRecord(inode) ?? []));
     for (const { inode, dir, name, path, lastNumber } of items) {
       if (this.index.has(idOf(inode))) continue;
       let doubt = doubts.get(idOf(inode));
@@ -264,6 +270,7 @@ export class Versions implements AsyncDisposable {
     // A version of the file itself goes before one of the file that had its name.
     const isWanted = doubt.choice === null || (isSameInode && !doubt.choice.isSameInode);
     for (const record of isWanted ? recordsOf(line) : []) {
+      if (!this.isAllowed(record)) continue;
       // A record that does not fit its own line is corrupt.
       if (record.version >= line.version && !isOfNewest(line, line, record, true)) continue;
       if (isOfNewest(doubt.newest, line, record, isSameInode)) doubt.reference ??= record;
@@ -285,7 +292,7 @@ export class Versions implements AsyncDisposable {
     const choice = doubt.choice ?? doubt.spare;
     if (choice === null) return;
     const { line, record, ...facts } = choice;
-    const own = line === doubt.newest ? usableRecord(line) : null;
+    const own = line === doubt.newest ? this.usableRecord(line) : null;
     if (own !== null && compareRecordIds(own, record) === 0) return;
     const start = this.choices.size;
     const isFull =
@@ -297,7 +304,7 @@ export class Versions implements AsyncDisposable {
   private async choiceOf(newest: InodeLine): Promise<Choice | null> {
     const range = this.index.get(idOf(newest));
     if (range === undefined) {
-      const record = usableRecord(newest);
+      const record = this.usableRecord(newest);
       return record && { line: newest, record, isOlder: false, isSameInode: true, missed: null };
     }
     const { value: lines } = await this.choices.read(...range).next();

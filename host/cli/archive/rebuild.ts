@@ -7,7 +7,7 @@ import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { checkPolicyFile, readPolicyFile } from './policy_file.js';
 import {
-  AT_OPTION, GAPS_OPTION, catalogueJson, countsText, openRecovery, printFindings,
+  AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, catalogueJson, countsText, openRecovery, printFindings,
 } from './recovery.js';
 import { archiveCommand, openVolume } from './session.js';
 
@@ -38,6 +38,6 @@ export const rebuildCommand = archiveCommand({
   name: 'rebuild',
   args: ['POLICY-FILE'],
   description: 'Fill an empty volume from the catalogue on the targets of a policy',
-  options: [AT_OPTION, GAPS_OPTION],
+  options: [AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION],
   run,
 });

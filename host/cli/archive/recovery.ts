@@ -16,6 +16,8 @@ import { startProgress } from '../progress.js';
 
 export const AT_OPTION: OptionSpec = { long: 'at', value: 'TIME',
   description: 'Use the catalogue as of this time: 2026-01-31T12:00, @SECONDS, or an age like 2h' };
+export const CONSISTENT_OPTION: OptionSpec = { long: 'consistent',
+  description: 'Skip copies that were made while their file was changing, and use earlier ones' };
 export const GAPS_OPTION: OptionSpec = { long: 'allow-gaps',
   description: 'Continue if catalogue parts are lost; their changes are then missing' };
 
@@ -48,7 +50,8 @@ export async function openRecovery(args: Args, io: CommandIo, policy: Policy,
     codec: realCodecIo,
     // The line replaces the progress bar.
     err: (line) => { io.err(`${process.stderr.isTTY ? '\r\x1b[K' : ''}${printable(line)}`); },
-  }, policy, archiveId, { atMs, allowGaps: args.flag('allow-gaps') });
+  }, policy, archiveId,
+  { atMs, allowGaps: args.flag('allow-gaps'), onlyConsistent: args.flag('consistent') });
 }
 
 export function catalogueJson({ store, mayBeStale }: Recovery, { chain }: { chain: Chain }):
@@ -59,8 +62,11 @@ object {
 
 /** The last lines of the output; the files are named on standard error. */
 export function printFindings(io: CommandIo, recovery: Recovery, report: Report): void {
-  const { olderCount, problemCount } = report;
+  const { inconsistentCount, olderCount, problemCount } = report;
   if (olderCount > 0) io.out(`Older than their last change: ${counted(olderCount, 'file')}.`);
+  if (inconsistentCount > 0) {
+    io.out(`Possibly inconsistent: ${counted(inconsistentCount, 'file')}.`);
+  }
   if (problemCount > 0) io.out(`Incomplete: ${counted(problemCount, 'problem')}.`);
   if (recovery.mayBeStale) io.out('Possibly outdated: newer catalogue parts may exist.');
 }

@@ -11,7 +11,9 @@ import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseLosses } from '../loss_lines.js';
-import { AT_OPTION, GAPS_OPTION, catalogueJson, countsText, printFindings } from './recovery.js';
+import {
+  AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, catalogueJson, countsText, printFindings,
+} from './recovery.js';
 import { archiveCommand, effectsOf } from './session.js';
 import type { Mount } from './sources.js';
 import { POLICY_OPTION, withSources } from './sources.js';
@@ -145,6 +147,7 @@ export const restoreCommand = archiveCommand({
     { long: 'overwrite', description: 'Replace existing files that differ' },
     { long: 'released', description: 'Create files as released, without moving their data' },
     POLICY_OPTION,
+    CONSISTENT_OPTION,
     GAPS_OPTION,
   ],
   run,

@@ -13,20 +13,20 @@ import { POLICY_OPTION, withSources } from './sources.js';
 
 const PERMISSION_BITS = 0o7777;
 
-type Row = Record<'at' | 'type', string> &
+type Row = Record<'at' | 'type', string> & { inconsistent: boolean } &
   Record<'time_ms' | 'part' | 'size' | 'mtime_ms' | 'mode' | 'uid' | 'gid', number>;
 
-function jsonOf({ atMs, part, inode }: PathVersion): Row {
+function jsonOf({ atMs, part, inode, isInconsistent }: PathVersion): Row {
   const { size, mtime, mode, uid, gid } = inode;
   return { at: isoText(atMs), time_ms: atMs, part, type: typeOf(inode) ?? 'special',
     size: Number(size), mtime_ms: Number(mtime / 1_000_000n), mode: mode & PERMISSION_BITS, uid,
-    gid };
+    gid, inconsistent: isInconsistent };
 }
 
 function tableOf(versions: readonly Row[]): string[] {
   const rows = [['AT', 'TYPE', 'MODE', 'OWNER', 'SIZE', 'MODIFIED'], ...versions.map((v) =>
     [v.at, v.type, v.mode.toString(8).padStart(4, '0'), `${v.uid}:${v.gid}`, String(v.size),
-      utcText(v.mtime_ms)])];
+      utcText(v.mtime_ms) + (v.inconsistent ? '  (possibly inconsistent)' : '')])];
   const widths = rows.reduce<number[]>((max, row) =>
     row.map((cell, i) => Math.max(cell.length, max[i] ?? 0)), []);
   return rows.map((row) => row.map((cell, i) => cell.padEnd(widths[i] ?? 0)).join('  ').trimEnd());

@@ -46,6 +46,7 @@ function policyFile(s: Settings): archiver.PolicyFile {
     ...s.targets.map((t) => `  ${t.name}: {folder: ${t.storage.path}${t.isEncrypted ? keys : ''}}`),
     `rules: [{copies: [${s.copies.join()}]}]`,
     `after: ${s.afterMs}ms`,
+    'max_delay: 1h',
     `keep: ${s.keepMs === Infinity ? 'forever' : `${s.keepMs}ms`}`,
   ].join('\n')), 'policy');
 }
