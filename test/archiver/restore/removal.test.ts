@@ -1,5 +1,6 @@
 /** `restore` of a directory whose removal has spanned several catalogue parts. */
 import t from 'tap';
+import { copyNow } from '../../../host/archiver/copy/copy_now.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
 import { DIR, deleted, line } from '../catalogue/crafted.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
@@ -55,6 +56,18 @@ void t.test('moved files stay away, and changes during the removal are kept', as
   t.strictSame(Object.keys(await treeOf(s)).filter((path) => path.startsWith('p/')).sort(),
     ['p/1', 'p/1/a', 'p/1/b', 'p/1/symlink', 'p/3', 'p/3/d', 'p/3/link', 'p/log']);
   t.equal(String(await s.read('p/3/d')), 'later');
+});
+
+void t.test('files that were copied and deleted between two parts', async (t) => {
+  const s = await project();
+  const fresh = { 'p/1/fresh': 'fresh', 'q/f': 'f' };
+  await put(s.mount, fresh);
+  const before = await treeOf(s);
+  await s.with((ctx) => copyNow(ctx, Object.keys(fresh).map((path) => s.mount.find(path).ino)));
+  removeTree(s.mount, 'q');
+  await removeSlowly(s, 'p/1', 'p/2', 'p');
+  for (const path of ['p', 'q']) await restoreIn(s, path);
+  t.strictSame(await treeOf(s), before);
 });
 
 void t.test('an interrupted removal that is finished two days later', async (t) => {
