@@ -30,14 +30,14 @@ import type { AdoptedTree } from '../restore/roll_forward.js';
 import { rollForward } from '../restore/roll_forward.js';
 import type { TreeDirectory } from '../restore/tree.js';
 import { START } from '../state/cursor.js';
-import { containerOfKey, readLedger } from '../state/ledger.js';
+import { containerOfKey, isGood, readLedger } from '../state/ledger.js';
 import { liveTotals } from '../state/members.js';
 import { readRecords, recordFor, setReferences } from '../state/record.js';
 import { State } from '../state/state.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, holds, inspect, markFailed } from '../store/inspect.js';
-import { checkKeyFor } from '../store/objects.js';
+import { checkKeyFor, requestRepair } from '../store/objects.js';
 import { failureOf } from '../targets/target.js';
 import type { Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
@@ -132,8 +132,12 @@ async function whyNoData(ctx: Context, ino: bigint, targets: ReadonlySet<string>
   await setReferences(file, [record], names);
   for (const segment of record.segments) {
     const copies = (await ledgers.get(segment.container))?.copies ?? [];
-    const whyLocked = await Promise.all(copies
-      .filter((c) => c.bad === null && targets.has(c.target) && holds(c, segment))
+    // A repack since the dump has dropped the file, and only the replaced objects still have it.
+    const holding = copies.filter((c) => c.bad === null && holds(c, segment));
+    if (holding.length > 0 && !holding.some(isGood)) {
+      await requestRepair(ctx, segment.container, holding.map((c) => c.target));
+    }
+    const whyLocked = await Promise.all(holding.filter((c) => targets.has(c.target))
       .map((c) => checkKeyFor(ctx.targets.get(c.target), c)
         .then(() => null, (e: unknown) => asScoutfsError(e).message)));
     if (whyLocked.includes(null)) continue;

@@ -18,6 +18,7 @@ import { describeOpen } from '../catalogue/describe.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
 import type { Entry, Snapshot } from '../catalogue/snapshot.js';
+import { releaseReused } from '../reclaim/release.js';
 import { unless } from '../restore/directory.js';
 import type { Fork } from '../restore/newer.js';
 import { isSameInode } from '../restore/newer.js';
@@ -33,7 +34,6 @@ import { START } from '../state/cursor.js';
 import type { Context } from '../store/context.js';
 import { typeOf } from '../volume/file_type.js';
 import { isStatePath } from '../volume/state_paths.js';
-import { roundUpToBlock } from '../volume/volume.js';
 
 /** Files that share one pass over the snapshot. */
 const BATCH_FILES = 50_000;
@@ -121,8 +121,9 @@ export class BlockCheck {
       if (!isWrong && stat.offlineBlocks === 0) return null;
       if (!await pins.canPin(record)) return { own, paths, isWrong };
       const savedAs = isWrong ? await unless(quarantine.copy(file), 'ENOSPC') : '';
-      if (savedAs === null) return { own, paths, isWrong };
-      await file.release(0, roundUpToBlock(stat.size), stat.dataVersion, { evenIfOpen: true });
+      if (savedAs === null || !await releaseReused(pins, file, record, stat.dataVersion)) {
+        return { own, paths, isWrong };
+      }
       if (isWrong) {
         this.note(paths, 'released', `${DIFFERED}; it is now staged from its copy, and those `
           + `blocks are kept as ${savedAs}`);

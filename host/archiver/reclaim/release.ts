@@ -9,9 +9,11 @@
  *     (`stage/conflict.ts`).
  * Blocks that hold no data are freed with them (`prealloc.ts`).
  *
- * The invariant has one exception: `releaseForKept`, for `archive resolve --keep copy`.
+ * The invariant has two exceptions: `releaseForKept`, for `archive resolve --keep copy`, and
+ * `releaseReused`, for `archive adopt`.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import type { Pins } from '../restore/pins.js';
 import { DIFFERS, hasDataOutside, matches, reportConflict } from '../stage/conflict.js';
 import { readArchived } from '../stage/read_archived.js';
 import type { StageService } from '../stage/stage.js';
@@ -191,7 +193,7 @@ export function releaseSegments(ctx: Context, stager: StageService, ino: bigint,
 }
 
 /**
- * The exception: frees blocks that differ from their copy, because an administrator has chosen the
+ * Frees blocks that differ from their copy, because an administrator has chosen the
  * copy. The caller has archived the blocks first, if their rule asks for that.
  * @param record the copy's, with a new generation; all its data is read and checked here
  * @returns false if the file has such a record already
@@ -202,5 +204,17 @@ export async function releaseForKept(ctx: Context, stager: StageService, file: I
   if (!await createRecord(file, record)) return false;
   const { size } = await file.stat();
   await file.release(0, roundUpToBlock(size), record.version, { evenIfOpen: true });
+  return true;
+}
+
+/**
+ * Frees the blocks of a file in a loaded dump, which other files may have used since. The caller
+ * has saved those that differ from the record.
+ * @returns false unless a target has just shown a copy that stays
+ */
+export async function releaseReused(pins: Pins, file: Inode, record: FileRecord, version: bigint):
+Promise<boolean> {
+  if (!await pins.pin(record)) return false;
+  await file.release(0, roundUpToBlock(file.posix.size), version, { evenIfOpen: true });
   return true;
 }

@@ -76,6 +76,21 @@ void t.test('a dump that is older than keep is rolled forward without a loss', a
   t.strictSame(await treeOf(s, mount), newest);
 });
 
+void t.test('a file that a repack has dropped since the dump gets a good copy again', async (t) => {
+  const s = await Scene.start(POLICY);
+  await put(s.mount, { small: 'small', large: 'x'.repeat(40_000) });
+  await archive(s);
+  await runDays(s, 3);
+  const dump = dumpOf(s);
+  s.mount.unlink('large');
+  await runDays(s, 2);
+  t.equal(s.containers().length, 2, 'the replaced object is still there');
+  const mount = loadDump(dump, { offline: true }).mount();
+  await adoptIn(s, mount);
+  await archive(s, mount);
+  t.equal(s.containers().length, 3);
+});
+
 void t.test('what was written after the load stays', async (t) => {
   const { s, mount } = await outdated();
   await put(mount, { edited: 'mine', 'gone/early': 'mine' });

@@ -176,7 +176,8 @@ export class Site {
   /** `load-metadata [--copy]`, which skips the numbers that the original can have used. */
   load(role: string, dump: SimCluster, isCopy: boolean): Host {
     const [name, skipped] = [this.unique(role), BigInt(this.serial) * 1_000_000n];
-    const host = new Host(name, Object.assign(dump.clone(), { lastSeq: skipped, lastRid: skipped,
+    const host = new Host(name, Object.assign(dump.clone(), {
+      lastSeq: BigInt(Math.floor(this.nowMs)) * 1000n + skipped, lastRid: skipped,
       inodesMade: skipped, fsid: isCopy ? BigInt(this.serial) : dump.fsid }));
     host.versionMin = skipped;
     return host;

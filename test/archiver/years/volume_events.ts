@@ -136,6 +136,11 @@ async function checkAdopted(r: Routine, dumped: Host['files'], latest: Host['fil
     site.violate('wrong bytes', `the newest archived version of ${path} has reused blocks`);
   }
   for (const path of paths.filter((each) => !production.files.has(each))) r.remove(path);
+  // As `adopt` advises. Like any file, one in the quarantine keeps its last archived version.
+  const quarantine = '.scoutfs-archive/quarantine';
+  for (const name of [...production.mount.lookup(quarantine)?.entries.keys() ?? []]) {
+    production.mount.unlink(`${quarantine}/${name}`);
+  }
 }
 
 /** The metadata device is lost, or both are. The steps are those of docs/backup.md. */
