@@ -7,7 +7,7 @@ export { runOnce } from './archiver/agent/once.js';
 export type { Chain } from './archiver/catalogue/chain.js';
 export { numberOfId } from './archiver/catalogue/part.js';
 export { StateFiles } from './archiver/catalogue/state.js';
-export type { Adopted } from './archiver/commands/adopt.js';
+export type { AdoptOptions, Adopted } from './archiver/commands/adopt.js';
 export { adoptArchive, restoreIdentity } from './archiver/commands/adopt.js';
 export { dryRun } from './archiver/commands/dry_run.js';
 export { FileCommands } from './archiver/commands/file_commands.js';
@@ -28,6 +28,7 @@ export type { ArchiveStatus, TargetStatus } from './archiver/commands/status.js'
 export { StatusReader } from './archiver/commands/status.js';
 export type { SweepLine } from './archiver/commands/sweep_now.js';
 export { sweepNow } from './archiver/commands/sweep_now.js';
+export { takeOverArchive } from './archiver/commands/takeover.js';
 export { POLICY_BYTES_MAX, parsePolicy } from './archiver/policy/parser.js';
 export type { Policy, Rule, TargetSpec } from './archiver/policy/policy.js';
 export { parseDuration } from './archiver/policy/values.js';

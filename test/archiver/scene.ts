@@ -84,12 +84,12 @@ export class Scene {
     return this.with((ctx) => new StatusReader(ctx).read({ probe: true }), undefined, 'probe');
   }
 
-  setPolicy(text: string): Promise<void> {
+  setPolicy(text: string, confirm = false): Promise<void> {
     const { policy } = readPolicy(Buffer.from(text), 'policy');
     return this.with(async (ctx) => {
       const added = await newTargets(ctx, policy);
-      await checkPolicyChange(ctx, policy, added);
-      await storePolicy(ctx, text, added);
+      await checkPolicyChange(ctx, policy, added, { confirm });
+      await storePolicy(ctx, text, added, { confirm });
     });
   }
 

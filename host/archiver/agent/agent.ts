@@ -11,11 +11,13 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs, withTimeout } from '../../util/async.js';
 import { isNotOwner } from '../catalogue/catalogue.js';
 import { catalogueNow } from '../copy/catalogue_now.js';
+import { recordOwner } from '../keeper/lease.js';
 import { Stats } from '../stats.js';
 import type { Stop } from '../stop.js';
 import { isFatal, isMountGone } from '../stop.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
+import { liveAgents } from '../store/heartbeat.js';
 import { POLLS } from '../tuning.js';
 import { Roster } from './roster.js';
 import { TASKS, isInPolicy, runStep } from './tasks.js';
@@ -108,13 +110,22 @@ async function runLoops(w: Workers): Promise<void> {
   await w.pressure.leave().catch(() => undefined);
 }
 
+/** Lets a rebuilt volume continue at once. A lease that cannot be ended runs out. */
+async function endLease(ctx: Context): Promise<void> {
+  await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs)
+    .then((others) => (others.length > 0 ? null : recordOwner(ctx, 'end'))).catch(() => undefined);
+}
+
 /** After a failure the journal keeps the copies for the next writer. */
 async function writeLastPart(effects: Effects): Promise<void> {
   try {
     await using ctx = await Context.open(effects, { mode: 'agent' });
     if (ctx.policy.targets.length === 0) return;
     const limitMs = LAST_PART_POLLS * ctx.tuning.pollMs;
-    if (await withTimeout(ctx.clock, limitMs, catalogueNow(ctx).then(() => true)) !== true) {
+    let isWritten = false as boolean;
+    const part = catalogueNow(ctx).then(() => { isWritten = true; });
+    await withTimeout(ctx.clock, limitMs, part.finally(() => endLease(ctx)));
+    if (!isWritten) {
       throw errnoError('ETIMEDOUT', `it took more than ${limitMs / 1000} s`);
     }
   } catch (e) {

@@ -14,11 +14,13 @@
 import { textOf, u64Of } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
-import { importLedgers, markMissingCopies, takeOver } from '../catalogue/adopt.js';
+import { importLedgers, markMissingCopies } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
+import { checkSuccession, isOwnHistory, succeedAsAdopted } from '../catalogue/succession.js';
 import { UNRECORDED } from '../copy/copy_now.js';
+import { recordOwner } from '../keeper/lease.js';
 import { Holdings } from '../restore/holdings.js';
 import type { Fork, Newer } from '../restore/newer.js';
 import { Difference, findFork } from '../restore/newer.js';
@@ -69,6 +71,8 @@ export interface Adopted {
 
 export interface AdoptOptions {
   allowGaps?: boolean;
+  /** Ignore the lease of another volume. */
+  force?: boolean;
   /** The root of the volume. Without it, only the manager's state is restored. */
   root?: TreeDirectory;
   rollForward?: boolean;
@@ -211,8 +215,10 @@ class TreeSteps {
     const stored = fork.coveredSeq === 0n ? await this.stored() : null;
     if (stored !== null && stored.part === (snapshot?.chain.head.id ?? stored.part)) return;
     const { count } = snapshot === null ? { count: 0 } : await this.compare(snapshot, fork);
-    // A volume that has only lost its state has no coverage, and its blocks are its own.
-    if (fork.isLoaded || (snapshot !== null && fork.coveredSeq > 0n)) {
+    // A volume that has only lost its state has no coverage, and its blocks are its own. So are
+    // those of a former owner.
+    if (fork.isLoaded || (snapshot !== null && fork.coveredSeq > 0n &&
+      await isOwnHistory(ctx.volume, this.tree.recovery.store, snapshot))) {
       await new BlockCheck(this.tree, snapshot, fork, (suspect) => {
         const isPruned = o.rollForward === true && snapshot !== null;
         if (suspect.outcome === 'unverified' || (suspect.outcome === 'quarantined' && !isPruned)) {
@@ -265,6 +271,7 @@ class TreeSteps {
     const { ctx, tree: { recovery } } = this;
     recovery.progress.print('writing the catalogue');
     try {
+      await recordOwner(ctx, 'leave');
       await ctx.state.settle(ctx.clock);
       await ctx.catalogue.write({ drain: true });
       return true;
@@ -282,9 +289,10 @@ class TreeSteps {
 export async function adoptArchive(ctx: Context, recovery: Recovery, o: AdoptOptions):
 Promise<Adopted> {
   const { store, progress } = recovery;
-  const deps = recovery.deps(ctx.volume);
+  const deps = { ...recovery.deps(ctx.volume), processes: ctx.effects.processes };
   const { owned, reason } = await ctx.catalogue.ownership();
   if ((await ctx.catalogue.status()).rebuilding) throw errnoError('EBUSY', reason);
+  if (!owned) await checkSuccession(deps, store, o.force === true ? 'anybody' : 'original');
   if (store.unreachable.length > 0 && o.allowGaps !== true) {
     throw errnoError('EAGAIN', 'an unreachable target may have the newest catalogue parts: make it '
       + 'available, or continue without it with --allow-gaps');
@@ -300,7 +308,7 @@ Promise<Adopted> {
   const counts = await checkFiles(ctx, recovery, listed, o.rollForward === true ? null : o);
   const steps = o.root && new TreeSteps(ctx, recovery, o.root, o);
   await steps?.beforeTakeOver(snapshot);
-  const parts = owned ? 0 : await takeOver(deps, store);
+  const parts = owned ? 0 : await succeedAsAdopted(deps, store, ctx.policy.keepMs);
   const rolledForward = await steps?.afterTakeOver(snapshot) ?? null;
   // A roll-forward replaces or removes the files whose copies have expired since the dump.
   if (o.rollForward === true && counts.withoutData > 0) {

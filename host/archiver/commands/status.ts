@@ -11,7 +11,7 @@
 import { asScoutfsError, assert } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
-import type { CatalogueStatus } from '../catalogue/catalogue.js';
+import type { CatalogueStatus, Ownership } from '../catalogue/catalogue.js';
 import { UNRECORDED } from '../copy/copy_now.js';
 import { Places, filesBelow, movesCursor } from '../copy/places.js';
 import type { TargetProblem } from '../pool/target_pool.js';
@@ -30,6 +30,7 @@ import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
 import { MISSED_BEATS_MAX, readHeartbeats } from '../store/heartbeat.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from '../store/inspect.js';
+import { keepInForce } from '../store/keep.js';
 import type { TargetKeys } from '../store/key_needs.js';
 import { keyNeeds } from '../store/key_needs.js';
 import { containersWithoutData, filesWithoutData } from '../store/no_data.js';
@@ -71,7 +72,9 @@ export interface ArchiveStatus {
   /** when this was read, in milliseconds since 1970, as are all times here */
   at: number;
   /** null when the targets were not probed */
-  owner: { owned: boolean; reason: string } | null;
+  owner: Ownership | null;
+  /** The longer `keep` that is still in force after a change of the policy. */
+  keepHold: { keepMs: number | null; leftMs: number } | null;
   space: Space & { high: number; low: number };
   /** What files refer to. A file counts once per segment. Up to 10 s old. */
   archived: { containers: number; segments: number; bytes: number };
@@ -177,10 +180,11 @@ export class StatusReader {
     for await (const inos of inBatches(ctx.volume.search(QUEUED), ctx.tuning.batchFiles)) {
       queued += inos.length;
     }
-    const { high, low } = ctx.policy.release;
+    const [{ high, low }, { hold }] = [ctx.policy.release, await keepInForce(ctx)];
     return {
       id: ctx.archive.id, at: now,
       owner: options.probe === true ? await ctx.catalogue.ownership() : null,
+      keepHold: hold && { keepMs: hold.keepMs, leftMs: hold.leftMs },
       space: { ...await ctx.volume.space(), high, low },
       archived,
       uncopied: {

@@ -13,7 +13,7 @@
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { DEAD, isGood, isUnused, ledgerPath, readLedger } from '../state/ledger.js';
+import { DEAD, isGood, isRetained, isUnused, ledgerPath, readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { holds } from '../store/inspect.js';
@@ -84,7 +84,9 @@ export class Pins {
     if (evidence === null) return null;
     const { ledger, probes } = evidence;
     const ageMs = this.ctx.now() - (ledger.dead?.since ?? 0);
-    if (isUnused(ledger) && ageMs >= this.keepMs - this.marginMs) return null;
+    if (!isRetained(ledger) || (isUnused(ledger) && ageMs >= this.keepMs - this.marginMs)) {
+      return null;
+    }
     for (const copy of ledger.copies.filter((each) => isGood(each) && holds(each, segment))) {
       const probe = probes.get(copy) ??
         probeCopy(this.ctx, ledger.id, copy).then((health) => health === 'good');

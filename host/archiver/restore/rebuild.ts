@@ -11,11 +11,12 @@
  */
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
-import { importLedgers, markMissingCopies, takeOver } from '../catalogue/adopt.js';
+import { importLedgers, markMissingCopies } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
+import { beginDrill, succeedAsRebuilt } from '../catalogue/succession.js';
 import {
   DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, readLedger, wantName,
 } from '../state/ledger.js';
@@ -97,7 +98,7 @@ async function recordDiscovered(volume: Volume, holdings: Holdings, since: numbe
  * @throws before any change if the volume is not empty, or the catalogue is not usable
  */
 export async function rebuild(recovery: Recovery, volume: Volume, policyText: string,
-  top: TreeDirectory): Promise<Rebuilt> {
+  top: TreeDirectory, { drill = false } = {}): Promise<Rebuilt> {
   const { store, progress } = recovery;
   const resumed = await checkVolume(volume);
   await using snapshot = await recovery.load(resumed ?? undefined);
@@ -112,6 +113,7 @@ export async function rebuild(recovery: Recovery, volume: Volume, policyText: st
 
   await using state = await State.create(volume);
   await using files = await StateFiles.open(volume);
+  if (drill) await beginDrill(volume);
   await files.update(() => ({ rebuilding: chain.head.id }));
   const report = new Report(recovery.err);
   await top.file.chown(0, 0);
@@ -129,6 +131,6 @@ export async function rebuild(recovery: Recovery, volume: Volume, policyText: st
   progress.print('checking the containers');
   const missingCopies = await markMissingCopies(recovery.deps(volume), store.reachable);
   await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 }, policyText);
-  await takeOver(recovery.deps(volume), store);
+  await succeedAsRebuilt(recovery.deps(volume), store);
   return { status: recovery.status(report.problemCount), report, chain, strays, missingCopies };
 }

@@ -11,7 +11,6 @@
  *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned
  *   arc.done              {since}             the writer has set all references
  *   arc.dead              {since,seq?,needed?,revived?}   no file refers to the container
- *   arc.dead              {since,seq?,needed?}   no file refers to the container
  *   arc.died              {dead,seq}          the ledger's sequence number under that dead mark
  *   arc.expired           {dead}              the sweep has begun to delete it under that mark
  *   arc.into.ID           {since}             members were merged into that container

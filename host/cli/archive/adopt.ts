@@ -2,22 +2,15 @@
  * `scoutfs archive adopt [POLICY]`: restores the manager's state from the targets, after an older
  * dump was loaded or the state was lost. The steps are in `archiver/commands/adopt.ts`.
  */
-import type { Adopted, Effects, MountedVolume, Newer } from '../../archiver.js';
-import {
-  Context, Directory, NOT_INITIALIZED, QUARANTINE_DIR, adoptArchive, catalogueText, restoreIdentity,
-} from '../../archiver.js';
-import { isoText } from '../../env/calendar.js';
+import type { Effects, MountedVolume } from '../../archiver.js';
+import { Context, Directory, NOT_INITIALIZED, adoptArchive, restoreIdentity }
+  from '../../archiver.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
-import { bytesJson } from '../mounted.js';
-import { pathText } from './files.js';
+import { AdoptOutput } from './adopt_output.js';
 import { checkPolicyFile, readPolicyFile } from './policy_file.js';
-import { GAPS_OPTION, catalogueJson, countsText, openRecovery, printFindings } from './recovery.js';
+import { GAPS_OPTION, INTERIM_ADVICE, openRecovery } from './recovery.js';
 import { archiveCommand, effectsOf, openVolume } from './session.js';
-
-/** The JSON result lists at most this many files. */
-const PROBLEMS_MAX = 10_000;
 
 async function openArchive(args: Args, io: CommandIo, volume: MountedVolume, effects: Effects):
 Promise<Context> {
@@ -38,84 +31,18 @@ Promise<Context> {
   return await Context.open(effects);
 }
 
-function summary({ chain, parts, containers, records }: Adopted): string {
-  if (chain !== null) {
-    return `Adopted the archive up to ${catalogueText({ chain })}: ${counted(parts, 'newer part')}`
-      + `, ${counted(containers, 'newer container')}, `
-      + `copies of ${counted(records, 'file')}.`;
-  }
-  return containers + records === 0 ? 'This volume owns its archive; there is nothing to adopt.'
-    : `Restored ${counted(containers, 'ledger')} and ${counted(records, 'record')}.`;
-}
-
-/** Prints all differences, and keeps the first for the JSON result. */
-class NewerList {
-  readonly counts = { created: 0, changed: 0, renamed: 0, deleted: 0 };
-  readonly first: object[] = [];
-
-  constructor(private readonly io: CommandIo) {}
-
-  readonly add = ({ kind, path, from }: Newer): void => {
-    if (this.first.length === 0) this.io.out('Newer in the archive than in this volume:');
-    this.io.out(`  ${kind}  ${from === undefined ? '' : `${pathText(from)} -> `}${pathText(path)}`);
-    this.counts[kind]++;
-    if (this.first.length >= PROBLEMS_MAX) return;
-    this.first.push({ kind, ...bytesJson('path', path), ...from && bytesJson('from', from) });
-  };
-}
-
 async function run(args: Args, io: CommandIo): Promise<number> {
   await using volume = await openVolume(args);
   await using ctx = await openArchive(args, io, volume, effectsOf(volume, io));
   await using recovery = await openRecovery(args, io, ctx.policy, ctx.archive.id);
   await using root = await Directory.open(volume.root.self);
-  const [problems, suspects, newer] = [[] as object[], [] as object[], new NewerList(io)];
-  const rollForward = args.flag('roll-forward');
-  let suspectCount = 0;
-  const result = await adoptArchive(ctx, recovery, {
-    allowGaps: args.flag('allow-gaps'), root, rollForward, onNewer: newer.add,
-    onSuspect: ({ path, ...rest }) => {
-      if (suspectCount++ < PROBLEMS_MAX) suspects.push({ ...bytesJson('path', path), ...rest });
-      recovery.err(`${pathText(path)}: ${rest.reason}`);
-    },
-    onLoss: async (ino, reason) => {
-      const [path = Buffer.from(`inode ${ino}`)] = await volume.paths(ino, 1);
-      if (problems.length < PROBLEMS_MAX) problems.push({ ...bytesJson('path', path), reason });
-      recovery.err(`${pathText(path)}: ${reason}`);
-    },
-  });
+  const [output, rollForward] = [new AdoptOutput(io, volume, recovery), args.flag('roll-forward')];
+  const result = await adoptArchive(ctx, recovery,
+    { ...output.listeners, allowGaps: args.flag('allow-gaps'), root, rollForward });
   recovery.progress.stop();
-
-  const { chain, parts, containers, records, missingCopies, withoutData, rolledForward } = result;
-  if (chain !== null || rolledForward === null) io.out(summary(result));
-  if (missingCopies > 0) {
-    io.out(`Missing on the targets: ${counted(missingCopies, 'container object')}.`);
-  }
-  if (withoutData > 0) io.out(`Without data: ${counted(withoutData, 'offline file')}.`);
-  if (result.quarantined > 0) {
-    io.out(`In ${QUARANTINE_DIR}: ${counted(result.quarantined, 'file')}. `
-      + 'Delete that directory to free their space.');
-  }
-  if (rolledForward !== null) {
-    const { report } = rolledForward;
-    io.out(`Rolled forward to ${catalogueText(rolledForward)}: ${countsText(report)}.`);
-    printFindings(io, recovery, report);
-  } else {
-    if (recovery.mayBeStale) io.out('Possibly outdated: newer catalogue parts may exist.');
-    if (rollForward) io.out('Nothing was rolled forward.');
-  }
-  if (chain !== null && rolledForward === null && newer.first.length > 0) {
-    io.out("Files that are newer than this volume stay available for the time 'keep':\n"
-      + '  scoutfs archive adopt --roll-forward\n'
-      + `  scoutfs archive restore PATH --at ${isoText(chain.head.timeMs)}`);
-  }
-  io.result({
-    adopted: chain !== null, ...chain && { catalogue: catalogueJson(recovery, { chain }) }, parts,
-    containers, records, missing_copies: missingCopies, problem_count: withoutData, problems,
-    newer_counts: newer.counts, newer: newer.first, suspect_count: suspectCount, suspects,
-    quarantined: result.quarantined, ...rolledForward && { rolled_forward: {
-      catalogue: catalogueJson(recovery, rolledForward), ...rolledForward.report.toJson() } },
-  });
+  const [json, owner] = [output.finish(result, rollForward), await ctx.catalogue.ownership()];
+  if (owner.interim) io.out(INTERIM_ADVICE);
+  io.result({ ...json, owner });
   return result.status;
 }
 

@@ -2,14 +2,16 @@
  * `scoutfs archive rebuild`: fills an empty volume from the targets alone. The steps and their
  * invariants are in `archiver/restore/rebuild.ts`.
  */
-import { Directory, catalogueText, checkVolume, rebuild } from '../../archiver.js';
-import { counted } from '../../util/text.js';
+import { Context, Directory, catalogueText, checkVolume, rebuild } from '../../archiver.js';
+import { silentLog } from '../../observe/log.js';
+import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { checkPolicyFile, readPolicyFile } from './policy_file.js';
 import {
-  AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, catalogueJson, countsText, openRecovery, printFindings,
+  AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, INTERIM_ADVICE, catalogueJson, countsText,
+  openRecovery, printFindings,
 } from './recovery.js';
-import { archiveCommand, openVolume } from './session.js';
+import { archiveCommand, effectsOf, openVolume } from './session.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const file = readPolicyFile(args.positional(0));
@@ -20,7 +22,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   await checkVolume(volume);
   await using recovery = await openRecovery(args, io, policy, null);
   await using top = await Directory.open(volume.root.self);
-  const result = await rebuild(recovery, volume, text, top);
+  const result = await rebuild(recovery, volume, text, top, { drill: args.flag('drill') });
   recovery.progress.stop();
 
   const { report, strays, missingCopies: missing } = result;
@@ -28,9 +30,13 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (strays > 0) io.out(`In lost+found: ${counted(strays, 'inode')} without a valid path.`);
   if (missing > 0) io.out(`Missing on the targets: ${counted(missing, 'container object')}.`);
   printFindings(io, recovery, report);
+  await using ctx = await Context.open(effectsOf(volume, io, silentLog), { mode: 'probe' });
+  const owner = await ctx.catalogue.ownership();
   io.out("All data is offline. Start 'scoutfs archive run' to read it.");
+  io.out(owner.owned ? 'The archive has no live owner, so that agent takes it; for a trial, '
+    + `rebuild with --drill instead.\n${INTERIM_ADVICE}` : `Note: ${printable(owner.reason)}.`);
   io.result({ catalogue: catalogueJson(recovery, result), ...report.toJson(),
-    lost_and_found: strays, missing_copies: missing, warnings });
+    lost_and_found: strays, missing_copies: missing, owner, warnings });
   return result.status;
 }
 
@@ -38,6 +44,7 @@ export const rebuildCommand = archiveCommand({
   name: 'rebuild',
   args: ['POLICY-FILE'],
   description: 'Fill an empty volume from the catalogue on the targets of a policy',
-  options: [AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION],
+  options: [AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION,
+    { long: 'drill', description: 'Make a trial volume, which never writes to a target' }],
   run,
 });

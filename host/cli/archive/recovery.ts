@@ -21,6 +21,9 @@ export const CONSISTENT_OPTION: OptionSpec = { long: 'consistent',
 export const GAPS_OPTION: OptionSpec = { long: 'allow-gaps',
   description: 'Continue if catalogue parts are lost; their changes are then missing' };
 
+export const INTERIM_ADVICE = 'Nothing that this volume has inherited is deleted. If the original '
+  + "volume is gone for good, run 'scoutfs archive takeover'.";
+
 /** A time in whole seconds includes that second, so that the output of date(1) does not round. */
 export function parseAt(text: string, now: number): number {
   const [, seconds, fraction] = /^@(\d{1,12})(\.\d+)?$/.exec(text) ?? [];

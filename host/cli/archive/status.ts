@@ -9,6 +9,7 @@ import { ageText, bytesText, counted, printable } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
 import { snakeCase } from '../json_keys.js';
 import { pathText } from './files.js';
+import { holdText } from './keep_text.js';
 import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
 
 const EXAMPLES_MAX = 100;
@@ -110,8 +111,14 @@ function lines(s: ArchiveStatus): [label: string, text: string][] {
   ]);
   const idle = s.lastOnce === null ? 'none is running'
     : `none is running; 'run --once' ended ${ageText(s.at - s.lastOnce.at)} ago`;
+  const notes: [string, string][] = [];
+  if (s.owner?.interim === true) {
+    notes.push(['owner', "interim: nothing inherited is deleted until 'scoutfs archive takeover'"]);
+  }
+  if (s.keepHold !== null) notes.push(['keep', holdText(s.keepHold)]);
   return [
     ['archive', s.id],
+    ...notes,
     ['data device', `${percent(1 - freeBytes / totalBytes)} of ${bytesText(totalBytes)} used; `
       + `release starts at ${percent(high)} and stops at ${percent(low)}`],
     ['archived', `${bytesText(archived.bytes)} in ${counted(archived.containers, 'container')}`],

@@ -17,6 +17,7 @@ import { runCommand } from '../archive/run.js';
 import { stageCommand } from '../archive/stage.js';
 import { statusCommand } from '../archive/status.js';
 import { sweepCommand } from '../archive/sweep.js';
+import { takeoverCommand } from '../archive/takeover.js';
 import { verifyCommand } from '../archive/verify.js';
 import { versionsCommand } from '../archive/versions.js';
 import type { CommandSpec } from '../command.js';
@@ -34,7 +35,7 @@ export const archiveCommand: CommandSpec = {
   subcommands: [
     initCommand, policyCommand, runCommand, statusCommand, lsCommand, duCommand, copyCommand,
     releaseCommand, stageCommand, verifyCommand, sweepCommand, resolveCommand, forgetCommand,
-    restoreCommand, versionsCommand, rebuildCommand, adoptCommand,
+    restoreCommand, versionsCommand, rebuildCommand, adoptCommand, takeoverCommand,
   ],
   run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
 };

@@ -1,0 +1,110 @@
+/**
+ * How `rebuild`, `adopt` and `takeover` change the owner of an archive (`ownership.ts`).
+ *
+ * Invariants
+ *   - nothing here writes to a target
+ *   - the tenure is stored before the volume enters the parts, which ends its refusal to write
+ *   - a drill enters no parts, so that agents of earlier releases only stage there, too
+ */
+import { nowMs } from '../../observe/archive/stored.js';
+import { errnoError } from '../../observe/errors.js';
+import { AGENT_VERSION } from '../policy/agent_version.js';
+import { containerTimeMs, ledgerIds } from '../state/ledger.js';
+import type { Tenure } from '../state/tenure.js';
+import { firstTenure, isCloneName, readTenure, volumeName, writeTenure } from '../state/tenure.js';
+import { STATE_DIR } from '../volume/state_paths.js';
+import type { Volume } from '../volume/volume.js';
+import type { AdoptDeps } from './adopt.js';
+import { componentsOf, takeOver } from './adopt.js';
+import { hasLease, ownerRecords } from './owner_record.js';
+import type { OwnerDeps } from './ownership.js';
+import { DRILL_TEXT, leaseText, upgradeText } from './ownership.js';
+import type { PartStore } from './part_store.js';
+import type { Snapshot } from './snapshot.js';
+import { StateFiles } from './state.js';
+
+/** A tenure that outranks the listed records. */
+export async function nextTenure(volume: Volume, store: PartStore): Promise<Tenure> {
+  const [stored, [newest]] = [await readTenure(volume), ownerRecords(store)];
+  // An owner of an earlier release has no record, and begins with epoch 1 after its upgrade.
+  return { ...firstTenure(await volumeName(volume, stored?.volume)),
+    epoch: Math.max(1, stored?.epoch ?? 0, newest?.epoch ?? 0) + 1 };
+}
+
+/** The same, with all containers that the volume knows as inherited. */
+async function interimTenure(d: OwnerDeps, store: PartStore): Promise<Tenure> {
+  let inheritedMs = Math.max(1, nowMs(d.clock));
+  for await (const id of ledgerIds(d.volume)) {
+    inheritedMs = Math.max(inheritedMs, containerTimeMs(id));
+  }
+  return { ...await nextTenure(d.volume, store), inheritedMs,
+    formerKeepMs: ownerRecords(store)[0]?.keepMs };
+}
+
+/** Whether a later state of this very volume has written the snapshot, as before a rollback. */
+export async function isOwnHistory(volume: Volume, store: PartStore, snapshot: Snapshot):
+Promise<boolean> {
+  const [stored, [newest]] = [await readTenure(volume), ownerRecords(store)];
+  if (newest !== undefined && (newest.epoch > (stored?.epoch ?? 1) ||
+    newest.volume !== await volumeName(volume, stored?.volume))) return false;
+  // A rebuilt volume of an earlier release leaves no record, but has its own state directory.
+  await using dir = await volume.openPath(STATE_DIR);
+  const theirs = await snapshot.lookup(componentsOf(STATE_DIR));
+  return theirs?.inode.crtime === (await dir?.stat())?.crtimeNs;
+}
+
+/** At the start of a rebuild, so that it stays a drill if it is continued without the option. */
+export async function beginDrill(volume: Volume): Promise<void> {
+  await writeTenure(volume, { ...firstTenure(await volumeName(volume)), isDrill: true });
+}
+
+/** The last step of a rebuild. */
+export async function succeedAsRebuilt(d: AdoptDeps, store: PartStore): Promise<void> {
+  if ((await readTenure(d.volume))?.isDrill === true) {
+    await using files = await StateFiles.open(d.volume);
+    await files.update(() => ({ rebuilding: null }));
+    await d.volume.sync();
+    return;
+  }
+  await writeTenure(d.volume,
+    { ...await interimTenure(d, store), after: ownerRecords(store)[0]?.serial ?? 0 });
+  await takeOver(d, store);
+}
+
+/**
+ * For a volume that is not the owner.
+ * @param ignored whose lease is no obstacle. A loaded dump cannot tell the lease of its lost
+ *   original from that of a live one.
+ * @throws EPERM, EBUSY
+ */
+export async function checkSuccession(d: OwnerDeps, store: PartStore,
+  ignored: 'nobody' | 'original' | 'anybody'): Promise<void> {
+  const [stored, [newest]] = [await readTenure(d.volume), ownerRecords(store)];
+  if (stored?.isDrill === true) {
+    throw errnoError('EPERM', `${DRILL_TEXT}: rebuild a new volume without that option`);
+  }
+  if (newest === undefined) return;
+  if (newest.agentMin > AGENT_VERSION) throw errnoError('EPERM', upgradeText(newest));
+  if (ignored === 'anybody' || !hasLease(newest, nowMs(d.clock), d.processes)) return;
+  if (ignored === 'original' && newest.volume === await volumeName(d.volume, newest.volume)) return;
+  throw errnoError('EBUSY', `${leaseText(newest)}: stop its agents, or run 'scoutfs archive `
+    + "takeover --force'");
+}
+
+/**
+ * The last step of `adopt`. A dump of the owner continues with its rights, unless the original may
+ * be alive, or has had a longer `keep` than the dump's policy.
+ * @returns as `takeOver`
+ */
+export async function succeedAsAdopted(d: AdoptDeps & OwnerDeps, store: PartStore,
+  keepMs: number | null): Promise<number> {
+  const [stored, [newest]] = [await readTenure(d.volume), ownerRecords(store)];
+  const next = await nextTenure(d.volume, store);
+  const last = newest ?? stored;
+  const wasOwner = last === null ? !isCloneName(next.volume)
+    : last.volume === next.volume && last.inheritedMs === 0;
+  const isDoubtful = newest !== undefined && (hasLease(newest, nowMs(d.clock), d.processes) ||
+    (keepMs ?? Infinity) < (newest.keepMs ?? Infinity));
+  await writeTenure(d.volume, wasOwner && !isDoubtful ? next : await interimTenure(d, store));
+  return takeOver(d, store);
+}

@@ -1,0 +1,35 @@
+/**
+ * `scoutfs archive takeover`: makes this volume the owner of its archive, with the right to delete.
+ * The steps are in `archiver/commands/takeover.ts`.
+ */
+import { Directory, keepChange, keepInForce, takeOverArchive } from '../../archiver.js';
+import { AdoptOutput } from './adopt_output.js';
+import { holdText, keepChangeText } from './keep_text.js';
+import { GAPS_OPTION, openRecovery } from './recovery.js';
+import { archiveCommand, withArchive } from './session.js';
+
+export const takeoverCommand = archiveCommand({
+  name: 'takeover',
+  args: [],
+  description: 'Make this volume the owner of its archive, and let it delete what it has inherited',
+  options: [
+    { short: 'f', long: 'force', description: 'Take the archive although its owner has a lease' },
+    GAPS_OPTION,
+  ],
+  run: (args, io) => withArchive(args, io, async (ctx, volume) => {
+    await using recovery = await openRecovery(args, io, ctx.policy, ctx.archive.id);
+    await using root = await Directory.open(volume.root.self);
+    const output = new AdoptOutput(io, volume, recovery);
+    const { isChanged, adopted } = await takeOverArchive(ctx, recovery,
+      { ...output.listeners, root, allowGaps: args.flag('allow-gaps'), force: args.flag('force') });
+    recovery.progress.stop();
+    const adoption = adopted && output.finish(adopted, false);
+    io.out(isChanged ? 'This volume now owns the archive. What it does not need is deleted after '
+      + "'keep', and all other volumes only read and stage." : 'This volume owns its archive.');
+    const [change, { hold }] = [await keepChange(ctx, ctx.policy.keepMs), await keepInForce(ctx)];
+    if (change !== null) ctx.log.warn(keepChangeText(change, ctx.now()));
+    if (hold !== null) ctx.log.warn(holdText(hold));
+    io.result({ changed: isChanged, adoption });
+    return adopted?.status ?? 0;
+  }),
+});
