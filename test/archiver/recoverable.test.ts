@@ -110,8 +110,8 @@ await t.test('copy succeeds only once every target has the file in its catalogue
   s.near.capacityBytes = s.near.usedBytes;
   t.match(await copyCommand(s, 'f'), [/not in the catalogue on near/]);
   s.near.capacityBytes = Infinity;
-  t.same(await copyCommand(s, 'f'), []);
-  t.same((await rebuilt(s)).files, { f: 'one' });
+  t.strictSame(await copyCommand(s, 'f'), []);
+  t.strictSame((await rebuilt(s)).files, { f: 'one' });
 });
 
 for (const hangs of [false, true]) {
@@ -123,9 +123,22 @@ for (const hangs of [false, true]) {
     await s.clock.advance(10_000);
     if (hangs) s.far.onStep = (): Promise<void> => new Promise(() => undefined);
     await stop();
-    t.same((await rebuilt(s)).files, { f: 'one' });
+    t.strictSame((await rebuilt(s)).files, { f: 'one' });
   });
 }
+
+await t.test('an agent stops in time although its only target hangs', async (t) => {
+  const s = await started(ONE + ON_DEMAND);
+  const stop = agent(s);
+  await copied(s, 'f', 'one');
+  s.near.onStep = ({ op }): Promise<void> | undefined =>
+    (op === 'put' ? new Promise(() => undefined) : undefined);
+  await stop();
+  s.near.onStep = null;
+  t.strictSame((await rebuilt(s)).files, {});
+  await s.once();
+  t.strictSame((await rebuilt(s)).files, { f: 'one' });
+});
 
 await t.test('every copied version comes back, and only live files are rebuilt', async (t) => {
   const s = await started(`${ONE}keep: 5d\n`);
@@ -143,14 +156,14 @@ await t.test('every copied version comes back, and only live files are rebuilt',
   await copy('saved', 'old');
   await copied(s, 'tmp', 'new');
   s.mount.rename('tmp', 'saved');
-  t.same(await s.once(), []);
-  t.same(await s.with((ctx) => listBatches(ctx.volume)), []);
+  t.strictSame(await s.once(), []);
+  t.strictSame(await s.with((ctx) => listBatches(ctx.volume)), []);
   await runDays(s, 4);
   for (const [path, text, atMs] of expected) {
     t.ok((await rebuilt(s, { atMs })).files[path] === text, `${path} at the time of its copy`);
     t.ok((await versions(s, path)).some((version) => version.atMs === atMs), 'is listed');
   }
-  t.same((await rebuilt(s)).files, { overwritten: 'the last', saved: 'new' });
+  t.strictSame((await rebuilt(s)).files, { overwritten: 'the last', saved: 'new' });
   await runDays(s, 4);
   t.equal(s.containers().length, 2, "they expire after 'keep'");
 });
@@ -165,13 +178,13 @@ for (const step of [0, 1, 2]) {
       if (op !== 'put' || phase !== 'begin' || !key.startsWith('n/0')) return;
       if (puts++ === step) s.near.failing = 'refused';
     };
-    t.notSame(await s.once(), []);
+    t.strictNotSame(await s.once(), []);
     s.near.failing = null;
-    if (step > 0) t.same((await rebuilt(s)).files, {});
-    t.same(await s.once(), []);
+    if (step > 0) t.strictSame((await rebuilt(s)).files, {});
+    t.strictSame(await s.once(), []);
     const [version] = await versions(s, 'f');
-    t.same((await rebuilt(s, { atMs: version?.atMs })).files, { f: 'one' });
-    t.same((await rebuilt(s)).files, {});
+    t.strictSame((await rebuilt(s, { atMs: version?.atMs })).files, { f: 'one' });
+    t.strictSame((await rebuilt(s)).files, {});
   });
 }
 
@@ -201,19 +214,19 @@ await t.test('a database that changes during every copy', async (t) => {
     (op === 'put' && key.startsWith('c/') ? write() : undefined);
   await write();
   await runDays(s, 12);
-  t.same(records(s, 'a').map((r) => r.inconsistentMs !== undefined), [false, true]);
+  t.strictSame(records(s, 'a').map((r) => r.inconsistentMs !== undefined), [false, true]);
   t.ok(s.containers().length < 30, 'earlier inconsistent copies expire');
   t.equal((await release(s, 'a')).outcome, 'refused');
   t.equal((await verifyFile(s, 'a')).outcome, 'unchecked');
   const { files, report } = await rebuilt(s);
-  t.same(report.inconsistent, ['a']);
+  t.strictSame(report.inconsistent, ['a']);
   t.equal((await versions(s, 'a')).at(-1)?.isInconsistent, true);
   t.ok((await rebuilt(s, { onlyConsistent: true })).files['a'] === bytesOf('a', 200_000).toString(),
     "its consistent copy outlives 'keep'");
   t.ok(files['a'] === contentsOf(s.mount.find('a')).toString(), 'its newest copy is recovered');
   s.near.onStep = null;
   await s.once();
-  t.same(records(s, 'a').map((r) => r.inconsistentMs), [undefined], 'a copy at rest replaces both');
+  t.strictSame(records(s, 'a').map((r) => r.inconsistentMs), [undefined], 'a copy at rest replaces both');
   t.equal((await s.status()).conflicts.files, 0);
 });
 
@@ -226,11 +239,11 @@ await t.test('a file that is always saved by rename before it has rested', async
     await s.once();
     await s.clock.advance(MINUTE_MS);
   }
-  t.same((await rebuilt(s)).files, { f: 'state 10' });
+  t.strictSame((await rebuilt(s)).files, { f: 'state 10' });
 });
 
 await t.test('max_delay', async (t) => {
-  t.same(['', 'after: 2d', 'max_delay: 1h'].map((line) => maxDelayMsOf(policyOf(ONE + line))),
+  t.strictSame(['', 'after: 2d', 'max_delay: 1h'].map((line) => maxDelayMsOf(policyOf(ONE + line))),
     [DAY_MS, 2 * DAY_MS, HOUR_MS]);
   t.notOk('maxDelayMs' in policyOf(ONE), 'a policy without it keeps its id');
   const s = await started(`${ONE}max_delay: never\n`);
@@ -239,7 +252,7 @@ await t.test('max_delay', async (t) => {
     await append(s, 'log');
     await s.once();
   }
-  t.same(s.containers(), []);
+  t.strictSame(s.containers(), []);
   t.ok((await s.status()).unrecoverableAgeMs >= 3 * DAY_MS);
 });
 
@@ -313,7 +326,7 @@ for (const [name, replace] of Object.entries(REPLACEMENTS)) {
     const before = [...s.near.objects.keys()].filter((key) => /^[cn]\/\d/.test(key)).slice(-2);
     const path = await replace(s);
     await runDays(s, 17, failing(s, path, 'read', 'EIO'));
-    t.same(before.filter((key) => s.near.objects.has(key)), before, 'with its part');
+    t.strictSame(before.filter((key) => s.near.objects.has(key)), before, 'with its part');
     if (path === 'd/f') t.ok((await rebuilt(s)).files[path] === bytesOf('old').toString());
   });
 }

@@ -36,6 +36,9 @@ const placeOf = ({ dir, name }: Link): string => `${dir}/${name.toString('latin1
 function isCoveredBy(line: InodeLine, now: InodeLine | null | undefined): boolean {
   const places = new Set(now?.links.map(placeOf));
   if (now == null || !line.links.every((link) => places.has(placeOf(link)))) return false;
+  // The usual case, without decoding: a journalled line ends with its new record.
+  const name = line.xattrs.at(-1)?.name;
+  if (now.version === line.version && now.xattrs.some((x) => name?.equals(x.name))) return true;
   const [record] = recordsOf(line);
   if (record === undefined) return true;
   const shown = record.inconsistentMs !== undefined && hasData(now) ? recordsOf(now)[0]
