@@ -23,7 +23,7 @@ export interface Options {
   killAt?: number;
 }
 
-function command<T>(s: Scene, { volume = s.mount.volume(), atMs, killAt }: Options,
+export function command<T>(s: Scene, { volume = s.mount.volume(), atMs, killAt }: Options,
   run: (recovery: Recovery, ctx: Context, volume: SimVolume) => Promise<T>): Promise<T> {
   return s.with(async (ctx) => {
     await using recovery = await Recovery.open(

@@ -1,0 +1,188 @@
+/** Two volumes and one archive: drills, clones, leases, takeovers, and agents of other releases. */
+import t from 'tap';
+import { runAgent } from '../../host/archiver/agent/agent.js';
+import { readPolicy } from '../../host/archiver/commands/setup.js';
+import { takeOverArchive } from '../../host/archiver/commands/takeover.js';
+import { rebuild } from '../../host/archiver/restore/rebuild.js';
+import { Recovery } from '../../host/archiver/restore/recovery.js';
+import { Stop } from '../../host/archiver/stop.js';
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { memoryScratch } from './catalogue/oracle.js';
+import { adoptIn, command, treeOf } from './restore/site.js';
+import type { Scene } from './scene.js';
+import { AT_ONCE, ONE } from './scene.js';
+import { archived } from './scene_steps.js';
+import type { SimMount } from './sim_cluster.js';
+import { SimCluster } from './sim_cluster.js';
+import { loadDump, simRoot } from './sim_tree.js';
+
+const POLICY = `${ONE}${AT_ONCE}keep: 1h\n`;
+
+async function rebuilt(s: Scene, { drill = false, text = POLICY } = {}): Promise<SimMount> {
+  const mount = new SimCluster(s.clock, 2n).mount();
+  const volume = mount.volume();
+  await s.clock.until((async () => {
+    await using recovery = await Recovery.open(
+      { ...s.effects(volume), scratch: memoryScratch, err: () => undefined },
+      readPolicy(Buffer.from(text), 'policy').policy, null);
+    await rebuild(recovery, volume, text, simRoot(volume), { drill });
+  })());
+  await s.clock.advance(1000);
+  return mount;
+}
+
+function takeover(s: Scene, volume = s.mount.volume(), force = false): Promise<unknown> {
+  return command(s, { volume }, (recovery, ctx) =>
+    takeOverArchive(ctx, recovery, { root: simRoot(volume), force, onLoss: () => undefined }));
+}
+
+/** Long enough for a deleted file's container to expire. @returns what the last run left undone */
+async function outlastKeep(s: Scene, mount: SimMount): Promise<string> {
+  let undone: string[] = [];
+  for (let i = 0; i < 3; i++) {
+    undone = await s.once(mount.volume());
+    await s.clock.advance(2 * HOUR_MS);
+  }
+  return undone.join();
+}
+
+/** Leaves a lease behind. */
+async function killedAgent(s: Scene, runMs = 2000): Promise<void> {
+  const agent = s.agent();
+  await s.clock.advance(runMs);
+  agent.kill();
+}
+
+const keysOf = (s: Scene): string[] => [...s.near.objects.keys()];
+const ownerKeys = (s: Scene): string[] => keysOf(s).filter((key) => key.startsWith('n/owner.'));
+
+void t.test('beside a live owner, a rebuilt volume only stages', async (t) => {
+  const s = await archived(POLICY);
+  const agent = s.agent();
+  await s.clock.advance(16 * MINUTE_MS);
+  t.equal(ownerKeys(s).length, 1, 'a renewal replaces the record');
+  const [drill, tree] = [await rebuilt(s), await treeOf(s)];
+  t.strictSame(await treeOf(s, drill), tree);
+  drill.unlink('a');
+  t.match((await s.once(drill.volume())).join(), /has a lease until .* only reads and stages/);
+  await t.rejects(adoptIn(s, drill), /has a lease.*takeover --force/);
+  await t.rejects(takeover(s, drill.volume()), /has a lease.*takeover --force/);
+  await s.clock.advance(5 * MINUTE_MS);
+  agent.kill();
+  const before = keysOf(s);
+  t.match(await outlastKeep(s, drill), /has used the archive since/, 'also after a crash there');
+  t.strictSame(keysOf(s), before);
+  await s.write('b');
+  t.strictSame([await s.once(), s.offline('a', 'b')], [[], ['a', 'b']]);
+});
+
+void t.test('a lease ends with the last agent, runs out, or is overridden', async (t) => {
+  for (const how of ['stop', 'wait', 'force']) {
+    const s = await archived(POLICY);
+    if (how === 'stop') {
+      const stop = new Stop(s.clock);
+      const agent = runAgent(s.effects(), stop);
+      await s.clock.advance(2000);
+      stop.stop();
+      await s.clock.until(agent);
+    } else {
+      await killedAgent(s);
+    }
+    const heir = await rebuilt(s);
+    if (how === 'wait') await s.clock.advance(15 * MINUTE_MS);
+    if (how === 'force') await takeover(s, heir.volume(), true);
+    await heir.write('b', Buffer.from('new'));
+    t.strictSame([await s.once(heir.volume()), s.containers().length], [[], 2], how);
+    t.match((await s.once()).join(), /owns the archive.*take the archive back/);
+  }
+});
+
+void t.test('an interim owner deletes only its own, and the former one returns', async (t) => {
+  const s = await archived(POLICY);
+  await s.write('uncopied');
+  const [before, tree, heir] = [keysOf(s), await treeOf(s), await rebuilt(s)];
+  await heir.write('b', Buffer.from('new'));
+  await s.once(heir.volume());
+  for (const name of ['a', 'b']) heir.unlink(name);
+  await s.clock.advance(8 * DAY_MS);
+  t.equal(await outlastKeep(s, heir), '');
+  t.strictSame([before.filter((key) => !s.near.objects.has(key)), s.containers().length], [[], 1]);
+  t.match(await takeover(s), { isChanged: true, adopted: { status: 0, quarantined: 0 } });
+  t.match((await s.once(heir.volume())).join(), /owns the archive/);
+  t.strictSame([await outlastKeep(s, s.mount), await treeOf(s)], ['', tree]);
+});
+
+void t.test('after a takeover, inherited data expires', async (t) => {
+  const s = await archived(POLICY);
+  const heir = await rebuilt(s);
+  heir.unlink('a');
+  await takeover(s, heir.volume());
+  t.strictSame([await outlastKeep(s, heir), s.containers(), ownerKeys(s).length], ['', [], 1]);
+});
+
+void t.test('a policy file or a dump with a shorter keep deletes nothing at once', async (t) => {
+  for (const how of ['rebuild', 'dump']) {
+    const s = await archived(POLICY);
+    const dump = s.cluster.clone();
+    await s.setPolicy(POLICY.replace('1h', 'forever'));
+    await s.write('b');
+    await s.once();
+    const heir = how === 'dump' ? loadDump(dump).mount() : await rebuilt(s);
+    if (how === 'dump') await adoptIn(s, heir);
+    heir.unlink('a');
+    await outlastKeep(s, heir);
+    await takeover(s, heir.volume());
+    t.strictSame([await outlastKeep(s, heir), s.containers().length], ['', 2], how);
+  }
+});
+
+void t.test('rebuild --drill never writes to a target', async (t) => {
+  const s = await archived(POLICY);
+  const [before, drill] = [keysOf(s), await rebuilt(s, { drill: true })];
+  t.strictSame(await treeOf(s, drill), await treeOf(s));
+  drill.unlink('a');
+  await drill.write('b', Buffer.from('new'));
+  t.match(await outlastKeep(s, drill), /--drill/);
+  await t.rejects(adoptIn(s, drill), /--drill/);
+  await t.rejects(takeover(s, drill.volume(), true), /--drill/);
+  t.strictSame(keysOf(s), before);
+});
+
+void t.test('a clone with the same fsid only stages, until a takeover', async (t) => {
+  const s = await archived(POLICY);
+  const [before, clone] = [keysOf(s), s.cluster.clone().mount()];
+  const volume = (): ReturnType<SimMount['volume']> =>
+    Object.assign(clone.volume(), { cloneId: () => Promise.resolve(5) });
+  await clone.write('b', Buffer.from('new'));
+  t.match((await s.once(volume())).join(), /is a clone/);
+  t.strictSame(keysOf(s), before);
+  await takeover(s, volume());
+  t.match((await s.once()).join(), /owns the archive/);
+  t.strictSame([await s.once(volume()), s.containers().length], [[], 2]);
+});
+
+void t.test('an agent that is too old for the archive only stages', async (t) => {
+  const s = await archived(POLICY);
+  await s.near.put('n/owner.1.9.0000000000000001.99.0.forever.0.0.none.more.00', []);
+  await s.write('b');
+  t.match((await s.once()).join(), /needs agent version 99.*upgrade/);
+  await t.rejects(takeover(s), /upgrade/);
+  t.equal(s.containers().length, 1);
+});
+
+void t.test('a policy that a running older agent cannot follow is refused', async (t) => {
+  const s = await archived(POLICY);
+  const beat = (more: object): Promise<boolean> => s.with((ctx) =>
+    ctx.state.agentsFile.setXattr('scoutfs.hide.arc.agent.old',
+      Buffer.from(JSON.stringify({ id: 'old', host: 'h2', pid: 7, at: ctx.now(), ...more }))));
+  await beat({});
+  await t.rejects(s.setPolicy(`${POLICY}verify_online: 1d`), /agent on h2.*'verify_online'/);
+  await beat({ verifies: true });
+  await s.setPolicy(`${POLICY}verify_online: 1d`);
+  await t.rejects(s.setPolicy(`${POLICY}max_delay: 1h`), /agent on h2.*'max_delay'/);
+  await t.rejects(s.setPolicy(POLICY.replace('1h', '1m')), /shorter 'keep' at once/);
+  await s.clock.advance(2 * MINUTE_MS);
+  await s.setPolicy(`${POLICY}max_delay: 1h`);
+  await s.once();
+  t.match(ownerKeys(s), [/^n\/owner\.1\.\d+\.0+1\.3\./]);
+});
