@@ -11,7 +11,7 @@ import type { Tenure } from '../state/tenure.js';
 import { PART_PREFIX } from './part.js';
 import type { PartStore, Replica } from './part_store.js';
 
-export const OWNER_PREFIX = `${PART_PREFIX}owner.`;
+const OWNER_PREFIX = `${PART_PREFIX}owner.`;
 const COUNT = '(\\d{1,15})';
 /** Later releases can add fields before the last. */
 const FIELDS = new RegExp(`^${[COUNT, COUNT, '([\\w-]+)', COUNT, COUNT, '(\\d{1,16}|forever)',
