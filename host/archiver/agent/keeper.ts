@@ -168,12 +168,10 @@ export class Keeper {
     try {
       // First, because reading the catalogue takes much longer than a listing.
       await audit.compare(targets);
-      if (isWeekly) {
-        await this.maintainCatalogue(true);
-        await audit.placeHistory(() => this.writeCatalogueIfAccepted());
-        await using places = await Places.open(ctx);
-        await places?.prune();
-      }
+      if (isWeekly) await this.maintainCatalogue(true);
+      await audit.placeHistory(isWeekly, () => this.writeCatalogueIfAccepted());
+      await using places = isWeekly ? await Places.open(ctx) : null;
+      await places?.prune();
     } finally {
       this.nextAuditMs = clock.monotonicMs() +
         Math.min(ctx.tuning.retryMs, AUDIT_PAUSE_FACTOR * (clock.monotonicMs() - startMs));

@@ -34,7 +34,7 @@ import { needsOf } from './needs.js';
 import type { OwnerDeps } from './ownership.js';
 import { OWNERSHIP_PARTS, judgeOwnership } from './ownership.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
-import type { ListedPart } from './part_store.js';
+import type { ListedPart, ReadFailure } from './part_store.js';
 import { PartStore } from './part_store.js';
 import type { CatalogueState, PartEntry } from './state.js';
 import { StateFiles } from './state.js';
@@ -72,6 +72,13 @@ export interface Ownership {
   reason: string;
   /** It is the owner, and deletes nothing that it has inherited until a takeover. */
   interim: boolean;
+}
+
+export interface RetainedParts {
+  store: PartStore;
+  parts: ListedPart[];
+  /** False if an unreachable target may have others. */
+  isComplete: boolean;
 }
 
 export interface CatalogueStatus {
@@ -185,8 +192,20 @@ export class Catalogue {
     const entryOf = (n: number): Promise<PartEntry | null> => this.entries.get(files, state, n);
     const headId = target === undefined ? state.head
       : (await entryOf(await newestComplete(entryOf, state, store, target)))?.ids[0];
-    return headId === undefined ? null
-      : await needsOf(store, { ...o, headId, warn: (message) => { this.d.log.warn(message); } });
+    return headId === undefined ? null : await needsOf(this.skippingUnreadable(store),
+      { ...o, headId, warn: (message) => { this.d.log.warn(message); } });
+  }
+
+  /** A part that has failed its verification and fails again counts as corrupt. */
+  skippingUnreadable(store: PartStore): PartStore {
+    return store.withReader(async (part, onFailure) => {
+      const failures: ReadFailure[] = [];
+      const contents = await store.read(part, (failure) => failures.push(failure));
+      await using files = contents === null ? await StateFiles.open(this.d.volume) : null;
+      const isLost = (await files?.part(part.number))?.unreadable === part.id;
+      for (const failure of failures) onFailure(isLost ? { ...failure, corrupt: true } : failure);
+      return contents;
+    });
   }
 
   /** The targets that had no space for the last part that they were sent. */
@@ -205,15 +224,22 @@ export class Catalogue {
   }
 
   /** The listed parts that have not expired. A target that refuses deletions also has others. */
-  async retainedParts(): Promise<{ store: PartStore; parts: ListedPart[] }> {
+  async retainedParts(): Promise<RetainedParts> {
     const store = await this.list();
     await using files = await StateFiles.open(this.d.volume);
-    const [{ floor }, parts] = [await files.read(), [] as ListedPart[]];
+    const [{ floor, next }, parts] = [await files.read(), [] as ListedPart[]];
     for (const part of store.parts) {
       const entry = await files.part(part.number);
       if (entry === null ? part.number >= floor : entry.expired !== true) parts.push(part);
     }
-    return { store, parts };
+    let isComplete = store.reachable.length > 0;
+    for (let n = floor; isComplete && store.unreachable.length > 0 && n < next; n++) {
+      const entry = await files.part(n);
+      // An adopted part is never confirmed, and has no size.
+      const wasStored = entry !== null && (entry.confirmed || entry.size === undefined);
+      isComplete = !wasStored || entry.expired === true || entry.ids.some((id) => store.find(id));
+    }
+    return { store, parts, isComplete };
   }
 
   /** Whether this volume may write to the targets and delete from them. Lists each target once. */

@@ -136,6 +136,7 @@ class Maintenance {
       result.errors.push(message);
     }
     part.replicas = part.replicas.filter(({ target }) => have.has(target));
+    if (good !== null || (verify && isCertain)) await this.setUnreadable(part, good === null);
     if (good === null) {
       // An interrupted upload can leave a truncated object, which nothing needs.
       const isNeeded = (await this.files.part(part.number))?.confirmed === true ||
@@ -155,6 +156,12 @@ class Maintenance {
       await requestAudit(d.volume, target.name);
       part.replicas.push({ target, key, size: good.bytes.length });
     }
+  }
+
+  private async setUnreadable({ id, number }: ListedPart, isUnreadable: boolean): Promise<void> {
+    const entry = await this.files.part(number);
+    if (entry === null || (entry.unreadable === id) === isUnreadable) return;
+    await this.files.setPart(number, { ...entry, unreadable: isUnreadable ? id : undefined });
   }
 
   private async read(replica: Replica, id: string, verify: boolean): Promise<Part | ReadFailure> {

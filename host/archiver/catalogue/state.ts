@@ -65,6 +65,8 @@ export interface PartEntry {
   elapsedMs?: number | undefined;
   /** Its deletion has begun, and some target may still have it. */
   expired?: true;
+  /** The one of `ids` that no target could return in the last verification, though all answered. */
+  unreadable?: string | undefined;
   /** Present once the part is confirmed and its chain has a complete base. */
   covers?: { seq: bigint; base: number; failed?: number[] };
 }
@@ -159,6 +161,7 @@ export class StateFiles implements AsyncDisposable {
       ids: listOf(f['ids'], what).map((id) => textOf(id, what)), timeMs: countOf(f['timeMs'], what),
       confirmed: f['confirmed'] === true, size: optional(f['size']),
       elapsedMs: optional(f['elapsedMs']), ...f['expired'] === true && { expired: true },
+      ...f['unreadable'] !== undefined && { unreadable: textOf(f['unreadable'], what) },
       ...covers && { covers: {
         seq: u64Of(covers['seq'], what), base: countOf(covers['base'], what),
         failed: listOf(covers['failed'] ?? [], what).map((ino) => countOf(ino, what)),

@@ -35,8 +35,10 @@ class Check {
       await ctx.catalogue.write({ drain: true }).catch((e: unknown) => {
         if (!isNotOwner(e) && asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
       });
+      const retained = await ctx.catalogue.retainedParts();
+      if (!retained.isComplete) throw errnoError('EAGAIN', retained.store.unreachable.join('; '));
       for (const open = new Set(batch); open.size > 0;) {
-        for (const [id, versions] of await versionsIn(ctx, open)) {
+        for (const [id, versions] of await versionsIn(ctx, retained, open)) {
           open.delete(id);
           const ledger = await readLedger(ctx.volume, id);
           if (ledger !== null) await this.judge(ledger, [...versions.values()]);

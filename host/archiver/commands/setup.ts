@@ -217,6 +217,8 @@ export async function forgetTarget(ctx: Context, name: string,
       + "'scoutfs archive policy FILE' first");
   }
   if (!confirm) await checkNoLastVersion(ctx, [name]);
+  // The same rules can return with an empty target of this name before any agent has run.
+  await ctx.state.remove('history');
   let forgotten = 0;
   for await (const id of ledgerIds(ctx.volume)) {
     await using file = await openForChange(ctx.volume, id);

@@ -54,13 +54,16 @@ export class Audit {
   }
 
   /** After `compare`. The copy pass applies new rules only to the files that exist. */
-  async placeHistory(writeCatalogue: () => Promise<void>): Promise<void> {
+  async placeHistory(isWeekly: boolean, writeCatalogue: () => Promise<void>): Promise<void> {
     const { ctx, found } = this;
     const rules = hash('sha256', JSON.stringify(ctx.policy.rules)).slice(0, 16);
     const isNew = (await ctx.state.get('history'))?.['rules'] !== rules;
-    if (isNew ? found.partial : found.stranded) {
+    if (isNew ? found.partial : isWeekly && found.stranded) {
       await writeCatalogue();
-      if (await requestHistory(ctx) > 0) this.hasMarked = true;
+      const { requests, isComplete } = await requestHistory(ctx);
+      this.hasMarked ||= requests > 0;
+      // The audit that follows the target's return tries again.
+      if (!isComplete) return;
     }
     if (isNew) await ctx.state.set('history', { rules });
   }

@@ -131,7 +131,10 @@ export class Healer {
     const { ctx, ctx: { clock, tuning }, rereadMs } = this;
     const copies = failingCopies(ctx, ledger);
     const ageMs = clock.monotonicMs() - (rereadMs.get(ledger.id) ?? -Infinity);
-    if (copies.length === 0 || ageMs < POLLS.reread * tuning.pollMs) return false;
+    // Each attempt can load a cartridge, and on an idle tape the copy never turns bad.
+    const isOnTape = copies.some(({ target }) => ctx.targets.get(target).spec.sequential);
+    const intervalMs = isOnTape ? tuning.retryMs / 2 : POLLS.reread * tuning.pollMs;
+    if (copies.length === 0 || ageMs < intervalMs) return false;
     for (const copy of copies) await verifyCopy(ctx, ledger.id, copy);
     rereadMs.set(ledger.id, clock.monotonicMs());
     return true;

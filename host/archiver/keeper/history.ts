@@ -6,9 +6,11 @@
  * to delete its container (`isRetained`). It belongs on the targets that the present policy gives
  * to the name and attributes in its line.
  *
- * Invariant: a part that may exist and cannot be read is an error, so no result lacks a version.
+ * Invariant: a listed part that may be intact and cannot be read is an error. Repairs continue
+ * without the parts that only an unreachable target has, or that keep failing; `forget` does not.
  */
 import { errnoError } from '../../observe/errors.js';
+import type { RetainedParts } from '../catalogue/catalogue.js';
 import { PartLines, decoded } from '../catalogue/earlier.js';
 import { recordsOf } from '../catalogue/records.js';
 import type { Copy, Ledger } from '../state/ledger.js';
@@ -36,11 +38,16 @@ export interface Version {
   path: string | null;
 }
 
-/** Each segment of each line, newest first. @throws EAGAIN */
-async function* retainedVersions(ctx: Context, isWanted: (id: bigint) => boolean):
-AsyncGenerator<Version, void, undefined> {
-  const { store, parts } = await ctx.catalogue.retainedParts();
+/** @throws EAGAIN */
+async function partsForRepair({ catalogue }: Context): Promise<RetainedParts> {
+  const { store, ...rest } = await catalogue.retainedParts();
   if (store.reachable.length === 0) throw errnoError('EAGAIN', store.unreachable.join('; '));
+  return { store: catalogue.skippingUnreadable(store), ...rest };
+}
+
+/** Each segment of each line, newest first. @throws EAGAIN */
+async function* retainedVersions(ctx: Context, { store, parts }: RetainedParts,
+  isWanted: (id: bigint) => boolean): AsyncGenerator<Version, void, undefined> {
   for (const listed of parts.toReversed()) {
     ctx.stop.check();
     const outages: string[] = [];
@@ -69,12 +76,12 @@ AsyncGenerator<Version, void, undefined> {
  * The versions in the first of these containers, and in as many of the next as fit in memory, by
  * their position. Reads the whole catalogue.
  */
-export async function versionsIn(ctx: Context, ids: Iterable<bigint>):
+export async function versionsIn(ctx: Context, retained: RetainedParts, ids: Iterable<bigint>):
 Promise<Map<bigint, Map<number, Version>>> {
   const order = [...ids];
   const found = new Map(order.map((id) => [id, new Map<number, Version>()]));
   let count = 0;
-  for await (const version of retainedVersions(ctx, (id) => found.has(id))) {
+  for await (const version of retainedVersions(ctx, retained, (id) => found.has(id))) {
     const versions = found.get(version.segment.container);
     if (versions === undefined || versions.has(version.segment.at)) continue;
     versions.set(version.segment.at, version);
@@ -99,11 +106,12 @@ export function targetsWithout(ctx: Context, ledger: Ledger, version: Version): 
     : version.targets.filter((name) => !holders.some(({ target }) => target === name));
 }
 
-/** Asks the healer for every version that a target lacks. @returns the number of requests */
-export async function requestHistory(ctx: Context): Promise<number> {
-  const ledgers = new LedgerCache(ctx);
+/** Asks the healer for every version that a target lacks. */
+export async function requestHistory(ctx: Context):
+Promise<{ requests: number; isComplete: boolean }> {
+  const [ledgers, retained] = [new LedgerCache(ctx), await partsForRepair(ctx)];
   let requests = 0;
-  for await (const version of retainedVersions(ctx, () => true)) {
+  for await (const version of retainedVersions(ctx, retained, () => true)) {
     const ledger = await ledgers.get(version.segment.container);
     if (ledger === null || !isRetained(ledger)) continue;
     const names = targetsWithout(ctx, ledger, version);
@@ -112,7 +120,7 @@ export async function requestHistory(ctx: Context): Promise<number> {
     ledgers.forget(ledger.id);
     requests++;
   }
-  return requests;
+  return { requests, isComplete: retained.isComplete };
 }
 
 /** Lets one reading of the catalogue serve many containers that wait for the healer. */
@@ -152,6 +160,7 @@ export class HistoryCache {
       else if (before.size < CONTAINERS_MAX) before.add(id);
       if (ids.size === CONTAINERS_MAX) break;
     }
-    return versionsIn(this.ctx, new Set([first, ...ids, ...before]));
+    return versionsIn(this.ctx, await partsForRepair(this.ctx),
+      new Set([first, ...ids, ...before]));
   }
 }
