@@ -1,5 +1,5 @@
 /** Events that users and their applications cause. */
-import { DAY_MS, MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
+import { DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
 import { describe } from './oracle.js';
 import type { Routine } from './routine.js';
 
@@ -63,6 +63,28 @@ export function busyFile(r: Routine): Promise<void> {
     }
     await r.archive();
   });
+}
+
+/** All files are overwritten. The restored ones depend on containers that were about to expire. */
+export async function massOverwrite(r: Routine): Promise<void> {
+  const { site, paths, site: { nowMs, production: { files } } } = r;
+  const before = new Map(files);
+  await r.wait(SECOND_MS);
+  for (const path of paths) await r.write(path, site.pick([0, undefined]), files.get(path)?.length);
+  await r.archive();
+  const halfKeepMs = Math.min(site.settings.keepMs, 365 * DAY_MS) / 2;
+  for (let left = site.below(3); left > 0; left--) {
+    await r.wait(site.pick([2 * DAY_MS, halfKeepMs - HOUR_MS]));
+    await r.run();
+  }
+  await r.product.restoreReleased(paths, nowMs);
+  for (const path of paths) {
+    files.set(path, before.get(path) as Buffer);
+    r.oracle.noteChanged(path);
+  }
+  await r.oracle.checkFiles();
+  await r.wait(site.pick([SECOND_MS, r.pastKeepMs]));
+  await r.archive();
 }
 
 /** Catalogue parts are written during `rm -r`. Days later, `restore DIR` must undo all of it. */

@@ -104,6 +104,7 @@ export class Oracle {
   /** Reads files in a copy of the volume, so that they stay released. A string is an error. */
   async read(host: Host, paths: readonly string[]): Promise<Map<string, Buffer | string>> {
     const copy = new Host(host.name, this.site.dump(host));
+    copy.cloneId = host.cloneId;
     const isOffline = (path: string): boolean => {
       const node = copy.mount.lookup(path);
       return node !== undefined && countBlocks(node, 'offline') > 0;

@@ -4,9 +4,6 @@
  *
  * Invariant: no other file of this simulation runs code of the archive manager.
  */
-import * as fs from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join, relative } from 'node:path';
 import * as archiver from '../../../host/archiver.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
 import { problemsOf } from '../../../host/cli/archive/status.js';
@@ -15,17 +12,18 @@ import { randomFrom } from '../../../host/env/random.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { makeLog } from '../../../host/observe/log.js';
 import { seeded } from '../../lib/core.js';
+import { SimClock } from '../../lib/simclock.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import { KEYS, syncCodec } from '../codec_rig.js';
-import { simRoot } from '../sim_tree.js';
+import { userFiles } from '../sim/history.js';
+import { SimCluster, contentsOf } from '../sim_cluster.js';
+import { simFileSystem, simRoot } from '../sim_tree.js';
 import type { SimVolume } from '../sim_volume.js';
 import type { Host, Settings, Site, Storage, TargetEntry } from './site.js';
 
 const { Context, FileCommands, Recovery } = archiver;
 const COMMAND_LIMIT_MS = 3_600_000;
 const COUNTERS = ['releasedFiles', 'deletedObjects', 'healedCopies', 'repackedCopies'] as const;
-/** `restore` ends with syncfs(2), which is free on tmpfs. */
-const RESTORE_ROOT = fs.existsSync('/dev/shm') ? '/dev/shm' : tmpdir();
 
 type Effects = archiver.Effects & archiver.Recovery['effects'] & { volume: SimVolume };
 
@@ -44,7 +42,9 @@ function policyFile(s: Settings): archiver.PolicyFile {
   return archiver.readPolicy(Buffer.from([
     'targets:',
     ...s.targets.map((t) => `  ${t.name}: {folder: ${t.storage.path}${t.isEncrypted ? keys : ''}}`),
-    `rules: [{copies: [${s.copies.join()}]}]`,
+    'rules:',
+    ...s.homeCopies === null ? [] : [`  - {match: "home/**", copies: [${s.homeCopies.join()}]}`],
+    `  - {copies: [${s.copies.join()}]}`,
     `after: ${s.afterMs}ms`,
     'max_delay: 1h',
     `keep: ${s.keepMs === Infinity ? 'forever' : `${s.keepMs}ms`}`,
@@ -52,8 +52,8 @@ function policyFile(s: Settings): archiver.PolicyFile {
 }
 
 /**
- * For a command that waits for real system calls, whose duration must not affect the run:
- * a back-off ends at once, a timeout never expires, and the site's time stands still.
+ * For the oracle's commands, which must not affect the run: a back-off ends at once, a timeout
+ * never expires, and the site's time stands still.
  */
 function detachedClock(clock: Clock): Clock {
   let sleptMs = 0;
@@ -84,8 +84,8 @@ export class Product {
     return this.command(`policy ${confirm ? '--confirm ' : ''}${JSON.stringify(text)}`,
       async (ctx) => {
         const added = await archiver.newTargets(ctx, policy);
-        await archiver.checkPolicyChange(ctx, policy, added);
-        await archiver.storePolicy(ctx, text, added);
+        await archiver.checkPolicyChange(ctx, policy, added, { confirm });
+        await archiver.storePolicy(ctx, text, added, { confirm });
       });
   }
 
@@ -99,14 +99,14 @@ export class Product {
   }
 
   /** `run` in the background, and SIGTERM after `work`. */
-  async withAgent(work: () => Promise<void>): Promise<void> {
+  async withAgent<T>(work: () => Promise<T>): Promise<T> {
     const { site } = this;
     const [effects, stop] = [this.spawn('run'), new archiver.Stop(site.clock)];
     const ended = archiver.runAgent(effects, stop).catch((e: unknown) => {
       site.violate('no progress', `the agent has exited: ${asScoutfsError(e).message}`);
     });
     try {
-      await work();
+      return await work();
     } finally {
       site.trace(`${this.host.name}: SIGTERM`);
       stop.stop();
@@ -163,7 +163,7 @@ export class Product {
 
   /** `keys` has the recipients of each line of that name. */
   status(): Promise<{ problems: string[]; isOwner: boolean; isIncomplete: boolean;
-    conflicts: string[]; keys: (readonly string[])[]; }> {
+    keys: (readonly string[])[]; }> {
     return this.command('status', async (ctx) => {
       await ctx.volume.sync();
       const s = await new archiver.StatusReader(ctx).read({ probe: true, examplesMax: Infinity });
@@ -171,7 +171,6 @@ export class Product {
       for (const line of problems) this.site.trace(`  problem: ${line}`);
       return { problems, isOwner: s.owner?.owned === true,
         isIncomplete: s.targets.some((target) => target.missingCopies > 0),
-        conflicts: s.conflicts.examples.map(({ path }) => path.toString()),
         keys: s.targets.flatMap((target) => target.keys?.needs ?? []).map((n) => n.recipients) };
     }, 'probe');
   }
@@ -187,17 +186,6 @@ export class Product {
     });
   }
 
-  verifyOnline(paths: readonly string[]): Promise<void> {
-    return this.command('verify --online', (ctx) => FileCommands.run(ctx, async (commands) => {
-      for (const { ino } of this.named(paths)) await commands.verifyOnline(ino);
-    }));
-  }
-
-  async keepCopy(path: string): Promise<void> {
-    await this.command(`resolve --keep copy ${path}`, (ctx) => FileCommands.run(ctx, (commands) =>
-      commands.resolve(this.host.mount.find(path).ino, 'copy')));
-  }
-
   async forget(target: string): Promise<void> {
     await this.command(`forget ${target}`, (ctx) => archiver.forgetTarget(ctx, target));
   }
@@ -207,47 +195,47 @@ export class Product {
     const { policy, text } = policyFile(this.site.settings);
     return this.process(`rebuild${isDrill ? ' --drill' : ''}`, async (effects) => {
       await using recovery = await Recovery.open(effects, policy, null);
-      await archiver.rebuild(recovery, effects.volume, text, simRoot(this.host.mount.volume()));
+      await archiver.rebuild(recovery, effects.volume, text, simRoot(effects.volume),
+        { drill: isDrill });
     });
   }
 
-  /** @returns the paths that it has named */
-  adopt(): Promise<Set<string>> {
-    return this.process('adopt', async (effects) => {
-      await using ctx = await Context.open(effects);
-      await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id);
-      const named = new Set<string>();
-      await archiver.adoptArchive(ctx, recovery, { onLoss: (ino, reason) => {
-        const [path = ''] = this.host.cluster.pathsOf(ino);
-        effects.err(`${path}: ${reason}`);
-        named.add(path);
-      }, root: simRoot(this.host.mount.volume()),
-      onNewer: ({ path }) => named.add(path.toString('latin1')),
-      onSuspect: ({ path }) => named.add(path.toString('latin1')) });
-      return named;
+  /** `adopt [--roll-forward]` @returns the paths that it has named */
+  adopt(rollForward: boolean): Promise<Set<string>> {
+    return this.adopting(`adopt${rollForward ? ' --roll-forward' : ''}`,
+      (ctx, recovery, o) => archiver.adoptArchive(ctx, recovery, { ...o, rollForward }));
+  }
+
+  /** `takeover [--force]` */
+  async takeover(force = false): Promise<void> {
+    await this.adopting(`takeover${force ? ' --force' : ''}`,
+      (ctx, recovery, o) => archiver.takeOverArchive(ctx, recovery, { ...o, force }));
+  }
+
+  /** `restore PATH... --at TIME --overwrite --released` */
+  restoreReleased(paths: readonly string[], atMs: number): Promise<void> {
+    return this.process(`restore --overwrite --released ${paths.join(' ')}`, async (effects) => {
+      const { volume } = effects;
+      await using released = await Context.open(effects);
+      await using recovery = await Recovery.open(effects, released.policy, null, { atMs });
+      const { report } = await archiver.restore(recovery, { sources: paths.map(sourceOf),
+        isList: true, to: undefined, overwrite: true, released,
+        mount: { volume, path: '/', written: null }, fileSystem: simFileSystem(volume) });
+      this.site.count('files restored as released', report.counts.released);
     });
   }
 
-  /** Makes this volume the owner of the archive. */
-  async takeover(): Promise<void> {
-    if (!(await this.status()).isOwner) await this.adopt();
-  }
-
-  /** `restore PATH... --to DIR [--at TIME]` */
+  /** `restore PATH... --to DIR [--at TIME]`, into another file system. */
   async restore(paths: readonly string[], atMs: number | undefined, via: Via):
   Promise<Restored> {
-    const [to, lines] = [fs.mkdtempSync(join(RESTORE_ROOT, 'scoutfs-years-')), [] as string[]];
-    try {
-      const status = await this.reading(atMs, via, lines, async (recovery, mount) =>
-        (await archiver.restore(recovery,
-          { sources: paths.map(sourceOf), isList: true, to, overwrite: false, mount })).status);
-      const files = fs.readdirSync(to, { recursive: true, withFileTypes: true })
-        .filter((entry) => entry.isFile()).map((entry) => join(entry.parentPath, entry.name));
-      return { files: new Map(files.map((path) => [relative(to, path), fs.readFileSync(path)])),
-        output: [`exit status ${status ?? 1}`, ...lines.sort().slice(0, 3)].join('; ') };
-    } finally {
-      fs.rmSync(to, { recursive: true });
-    }
+    const [scratch, lines] = [new SimCluster(new SimClock()), [] as string[]];
+    const fileSystem = simFileSystem(scratch.mount().volume());
+    const status = await this.reading(atMs, via, lines, async (recovery, mount) =>
+      (await archiver.restore(recovery, { sources: paths.map(sourceOf), isList: true, to: 'to',
+        overwrite: false, mount, fileSystem })).status);
+    return { output: [`exit status ${status ?? 1}`, ...lines.sort().slice(0, 3)].join('; '),
+      files: new Map(userFiles(scratch).map(({ path, node }) =>
+        [path.slice('to/'.length), contentsOf(node)])) };
   }
 
   /** `versions PATH` @returns the times of the versions that have this size */
@@ -258,6 +246,26 @@ export class Product {
     }) ?? [];
   }
 
+  /** @returns the paths that the command has named */
+  private adopting(line: string,
+    work: (...args: Parameters<typeof archiver.adoptArchive>) => Promise<unknown>):
+  Promise<Set<string>> {
+    return this.process(line, async (effects) => {
+      await using ctx = await Context.open(effects);
+      await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id);
+      const named = new Set<string>();
+      const name = (path: string, what: string): void => {
+        effects.err(`${path}: ${what}`);
+        named.add(path);
+      };
+      await work(ctx, recovery, { root: simRoot(effects.volume),
+        onLoss: (ino, reason) => { name(this.host.cluster.pathsOf(ino)[0] ?? '', reason); },
+        onNewer: ({ path, kind }) => { name(path.toString('latin1'), kind); },
+        onSuspect: ({ path, outcome }) => { name(path.toString('latin1'), outcome); } });
+      return named;
+    });
+  }
+
   /** Leaves the site's clock and random numbers alone. @returns null after an error */
   private async reading<T>(atMs: number | undefined, via: Via, lines: string[],
     use: (recovery: archiver.Recovery, mount: archiver.RestoreOptions['mount']) => Promise<T>):
@@ -266,7 +274,7 @@ export class Product {
       err: (line: string) => { lines.push(line); } };
     const { volume } = effects;
     const { policy } = policyFile({ ...this.site.settings,
-      ...typeof via === 'object' && { targets: [via], copies: [via.name] } });
+      ...typeof via === 'object' && { targets: [via], copies: [via.name], homeCopies: null } });
     try {
       await using recovery = await Recovery.open(effects, policy, null, { atMs });
       return await use(recovery, via === 'volume' ? { volume, path: '/', written: null } : null);
@@ -319,7 +327,8 @@ export class Product {
       if (/merged \d+ files/.test(line)) site.count('merges');
     };
     return {
-      volume: host.mount.volume(), clock, err, log: makeLog('info', (_, text) => { err(text); }),
+      volume: Object.assign(host.mount.volume(), { cloneId: () => Promise.resolve(host.cloneId) }),
+      clock, err, log: makeLog('info', (_, text) => { err(text); }),
       random: randomFrom((length) => Uint8Array.from({ length }, () => below(256))),
       process: { host: host.name, pid },
       uptime: () => ({ boot: host.name, ms: clock.monotonicMs() }),

@@ -87,6 +87,8 @@ export interface TargetEntry {
 export interface Settings {
   targets: readonly TargetEntry[];
   copies: readonly string[];
+  /** The targets of a separate rule for `home/**`. */
+  homeCopies: readonly string[] | null;
   /** Infinity is `forever`. */
   keepMs: number;
   afterMs: number;
@@ -101,6 +103,7 @@ export class Host {
   /** What applications have written, by path. */
   files = new Map<string, Buffer>();
   mayWriteTargets = true;
+  cloneId = 0;
   /** After `load-metadata`, a file's data version jumps at its first change. */
   versionMin = 0n;
 
@@ -130,7 +133,7 @@ export class Site {
     this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
     const targets = [this.newTarget(isEncrypted)];
     if (this.below(3) > 0) targets.splice(this.below(2), 0, this.newTarget(false));
-    this.settings = { targets, copies: targets.map(({ name }) => name),
+    this.settings = { targets, copies: targets.map(({ name }) => name), homeCopies: null,
       keepMs: this.pick([30, 30, 90, 365, Infinity]) * DAY_MS,
       afterMs: this.pick([0, 0, 0, 300_000]), recipient: KEYS[0].recipient, trust: [] };
     this.production = this.newHost('production');
@@ -173,12 +176,12 @@ export class Site {
     return host.cluster.clone();
   }
 
-  /** `load-metadata [--copy]`, which skips the numbers that the original can have used. */
-  load(role: string, dump: SimCluster, isCopy: boolean): Host {
+  /** `load-metadata`, which skips the numbers that the original can have used. */
+  load(role: string, dump: SimCluster): Host {
     const [name, skipped] = [this.unique(role), BigInt(this.serial) * 1_000_000n];
     const host = new Host(name, Object.assign(dump.clone(), {
       lastSeq: BigInt(Math.floor(this.nowMs)) * 1000n + skipped, lastRid: skipped,
-      inodesMade: skipped, fsid: isCopy ? BigInt(this.serial) : dump.fsid }));
+      inodesMade: skipped }));
     host.versionMin = skipped;
     return host;
   }

@@ -34,10 +34,11 @@ async function fill(r: Routine): Promise<void> {
 
 /** "Add, replace or retire a target" in docs/archiver.md. */
 async function replace(r: Routine, old: TargetEntry): Promise<void> {
-  const { site, site: { settings: { targets, copies } } } = r;
+  const { site, site: { settings: { targets, copies, homeCopies } } } = r;
   const added = site.newTarget(old.isEncrypted);
-  await r.setPolicy({ targets: [...targets, added],
-    copies: copies.map((name) => (name === old.name ? added.name : name)) });
+  const swap = (name: string): string => (name === old.name ? added.name : name);
+  await r.setPolicy({ targets: [...targets, added], copies: copies.map(swap),
+    homeCopies: homeCopies?.map(swap) ?? null });
   await fill(r);
   await patiently(r, () => r.product.forget(old.name));
   await patiently(r, () => r.setPolicy({ targets: targets.map((t) => (t === old ? added : t)) }));
@@ -46,8 +47,7 @@ async function replace(r: Routine, old: TargetEntry): Promise<void> {
 }
 
 /** Leaves a container that only an earlier version needs. */
-async function makeHistory(r: Routine): Promise<void> {
-  const path = r.newPath();
+async function makeHistory(r: Routine, path = r.newPath()): Promise<void> {
   await r.write(path);
   await r.archive();
   await r.change(path);
@@ -58,6 +58,21 @@ async function makeHistory(r: Routine): Promise<void> {
 export async function retiredTarget(r: Routine): Promise<void> {
   await makeHistory(r);
   await replace(r, r.site.pick(r.site.settings.targets));
+}
+
+/** A target is retired while two rules have one target each. Afterwards both get everything. */
+export async function retiredUnderTwoRules(r: Routine): Promise<void> {
+  const { site } = r;
+  const targets = [...site.settings.targets, site.newTarget(false)].slice(0, 2);
+  const names = targets.map(({ name }) => name);
+  await r.setPolicy({ targets, homeCopies: names.slice(0, 1), copies: names.slice(1) });
+  for (const prefix of ['f', 'home/f']) await makeHistory(r, site.unique(prefix));
+  await replace(r, site.pick(targets));
+  await r.oracle.auditAll();
+  await r.setPolicy({ homeCopies: null, copies: site.settings.targets.map(({ name }) => name) });
+  await r.archive();
+  await fill(r);
+  await r.oracle.auditAll(site.pick(site.settings.targets));
 }
 
 export async function lostTarget(r: Routine): Promise<void> {

@@ -10,6 +10,8 @@ import { accepted } from './routine.js';
 import type { Host } from './site.js';
 
 const FOREIGN = 'FOREIGN!';
+/** Long enough for an agent to take its lease. */
+const AGENT_START_MS = 3 * SECOND_MS;
 
 /** A new volume, which must have all files of production. */
 async function rebuilt(r: Routine, role: string, { mayWrite = true, isDrill = false } = {}):
@@ -27,7 +29,7 @@ async function playWith(r: Routine, host: Host, isProductionUp: boolean): Promis
   const { site } = r;
   const product = new Product(site, host);
   await host.mount.write('test', Buffer.from('written on the second volume'));
-  if (site.oneIn(2)) await product.withAgent(() => site.clock.advance(3 * SECOND_MS));
+  if (site.oneIn(2)) await product.withAgent(() => site.clock.advance(AGENT_START_MS));
   else await accepted(product.copy(['test']));
   for (const path of host.files.keys()) host.mount.unlink(path);
   for (const waitMs of [SECOND_MS, 2 * DAY_MS, r.pastKeepMs]) {
@@ -39,21 +41,68 @@ async function playWith(r: Routine, host: Host, isProductionUp: boolean): Promis
   await r.work();
 }
 
-/** A trial rebuild. It needs `--drill` only if production is down. */
+/** A trial rebuild with `--drill`, or without it beside an agent, which holds a lease. */
 export async function drill(r: Routine): Promise<void> {
   const { site } = r;
-  const isProductionUp = !site.oneIn(3);
   await r.release();
-  await (isProductionUp ? r.run() : r.wait(10 * DAY_MS));
-  const isDrill = !isProductionUp || site.oneIn(3);
-  await playWith(r, await rebuilt(r, 'drill', { mayWrite: false, isDrill }), isProductionUp);
+  if (site.oneIn(2)) {
+    const isProductionUp = site.oneIn(2);
+    await (isProductionUp ? r.run() : r.wait(10 * DAY_MS));
+    await playWith(r, await rebuilt(r, 'drill', { mayWrite: false, isDrill: true }), isProductionUp);
+    return;
+  }
+  site.count('drills beside an agent');
+  await playWith(r, await r.product.withAgent(async () => {
+    await site.clock.advance(AGENT_START_MS);
+    const host = await rebuilt(r, 'drill', { mayWrite: false });
+    await accepted(new Product(site, host).once());
+    return host;
+  }), true);
 }
 
-/** `load-metadata --copy` */
+/**
+ * A trial rebuild without `--drill`, where production only has `run --once` and thus no lease. The
+ * trial volume becomes the interim owner, until the administrator notices and takes the archive back.
+ */
+export async function carelessDrill(r: Routine): Promise<void> {
+  const { site } = r;
+  await r.release();
+  await r.run();
+  const host = await rebuilt(r, 'drill');
+  const product = new Product(site, host);
+  r.oracle.noteNewVolume();
+  await product.once();
+  for (const path of host.files.keys()) host.mount.unlink(path);
+  for (const waitMs of [2 * DAY_MS, site.pick([HOUR_MS, r.pastKeepMs])]) {
+    await r.wait(waitMs);
+    await product.once();
+  }
+  await r.oracle.checkFiles();
+  site.production.mayWriteTargets = false;
+  if (!String(await r.product.once().catch(String)).includes('archive takeover')) {
+    site.violate('no progress', "'run --once' does not report that another volume has the archive");
+  }
+  site.production.mayWriteTargets = true;
+  if (site.oneIn(2)) await r.product.takeover();
+  else {
+    await product.withAgent(async () => {
+      await site.clock.advance(AGENT_START_MS);
+      await r.product.takeover(true);
+      host.mayWriteTargets = false;
+    });
+  }
+  host.mayWriteTargets = false;
+  await r.archive();
+  await accepted(product.once());
+}
+
+/** `load-metadata --copy`. A clone has an fsid of its own, or the same one and a clone ID. */
 export async function clone(r: Routine): Promise<void> {
   const { site } = r;
   await r.release();
-  const host = site.load('clone', site.dump(), true);
+  const host = site.load('clone', site.dump());
+  if (site.oneIn(3)) Object.assign(host.cluster, { fsid: BigInt(site.unique('')) });
+  else host.cloneId = 1 + site.below(1000);
   host.files = new Map(site.production.files);
   host.mayWriteTargets = false;
   await r.oracle.checkFiles(host);
@@ -143,6 +192,15 @@ async function checkAdopted(r: Routine, dumped: Host['files'], latest: Host['fil
   }
 }
 
+/** Everything was archived before the loss, so the volume must be as it was then. */
+async function checkRolledForward({ site, oracle }: Routine, latest: Host['files']): Promise<void> {
+  site.count('dumps rolled forward');
+  site.production.files = new Map(latest);
+  await oracle.checkFiles();
+  const extra = userFiles(site.production.cluster).find(({ path }) => !latest.has(path));
+  if (extra !== undefined) site.violate('wrong bytes', `the roll-forward has left ${extra.path}`);
+}
+
 /** The metadata device is lost, or both are. The steps are those of docs/backup.md. */
 export async function oldDump(r: Routine): Promise<void> {
   const { site, site: { production: lost } } = r;
@@ -157,16 +215,12 @@ export async function oldDump(r: Routine): Promise<void> {
   }
   attachData(dump, hasDevice ? lost.cluster : null);
   site.trace(`load-metadata${hasDevice ? '' : ' --offline'}`);
-  r.switchTo(site.load('loaded', dump, false));
+  r.switchTo(site.load('loaded', dump));
   await r.wait(site.pick([HOUR_MS, 2 * DAY_MS]));
-  const named = await r.product.adopt();
-  await r.product.takeover();
-  if (hasDevice) {
-    await r.product.verifyOnline(userFiles(site.production.cluster).map(({ path }) => path));
-    for (const path of (await r.product.status()).conflicts) {
-      if (!await accepted(r.product.keepCopy(path))) named.add(path);
-    }
-  }
+  const rollForward = site.oneIn(2);
+  const named = await r.product.adopt(rollForward);
+  if (site.oneIn(2)) await r.product.takeover();
+  if (rollForward) await checkRolledForward(r, lost.files);
   await checkAdopted(r, dumped, lost.files, named);
   await r.work();
 }

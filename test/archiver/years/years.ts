@@ -5,22 +5,24 @@
  */
 import { DAY_MS, HOUR_MS } from '../../../host/archiver/tuning.js';
 import { seeded } from '../../lib/core.js';
-import { agentSpell, busyFile, copyCommand, slowRemoval } from './file_events.js';
+import { agentSpell, busyFile, copyCommand, massOverwrite, slowRemoval } from './file_events.js';
 import { Routine } from './routine.js';
 import { Site } from './site.js';
 import {
   appendOnlyTarget, changedKeep, dropOldIdentity, finalExpiry, keyRotation, lostTarget,
-  mistakenKeep, mistakenRule, movedTarget, retiredTarget, rolledBackTarget, unreadableObject,
+  mistakenKeep, mistakenRule, movedTarget, retiredTarget, retiredUnderTwoRules, rolledBackTarget,
+  unreadableObject,
 } from './target_events.js';
-import { clone, disaster, drill, failback, oldDump } from './volume_events.js';
+import { carelessDrill, clone, disaster, drill, failback, oldDump } from './volume_events.js';
 
 const EVENTS = {
   work: (r: Routine) => r.work(),
-  copy: copyCommand, agent: agentSpell, busy: busyFile, rm: slowRemoval,
-  retire: retiredTarget, lose: lostTarget, move: movedTarget, rollback: rolledBackTarget,
+  copy: copyCommand, agent: agentSpell, busy: busyFile, rm: slowRemoval, undo: massOverwrite,
+  retire: retiredTarget, 'two-rules': retiredUnderTwoRules,
+  lose: lostTarget, move: movedTarget, rollback: rolledBackTarget,
   unreadable: unreadableObject, 'append-only': appendOnlyTarget, keys: keyRotation,
   'wrong-keep': mistakenKeep, 'new-keep': changedKeep, 'wrong-rule': mistakenRule,
-  drill, clone, disaster, failback, dump: oldDump,
+  drill, 'careless-drill': carelessDrill, clone, disaster, failback, dump: oldDump,
 };
 export type EventName = keyof typeof EVENTS;
 export const EVENT_NAMES = Object.keys(EVENTS) as EventName[];
@@ -31,6 +33,8 @@ const EVENTS_PER_SEED = 4;
 export interface Options {
   /** Replaces the classes that the seed chooses. */
   events?: readonly EventName[] | undefined;
+  /** Replaces the random order of events. */
+  sequence?: (seed: number) => readonly EventName[];
   /** The number of events. */
   length?: number | undefined;
   /** Restores all versions after each event, which shows the one that has lost a version. */
@@ -58,7 +62,9 @@ async function simulate(seed: number, o: Options): Promise<Site> {
   const below = seeded(Math.imul(seed + 1, 0xc2b2ae35));
   const classes = o.events ?? Array.from({ length: CLASSES_PER_SEED },
     () => EVENT_NAMES[below(EVENT_NAMES.length)] as EventName);
-  const site = new Site(seed, classes.includes('keys'), o.trace);
+  const sequence = o.sequence?.(seed) ?? Array.from({ length: o.length ?? EVENTS_PER_SEED },
+    () => classes[below(classes.length)] as EventName);
+  const site = new Site(seed, [...classes, ...sequence].includes('keys'), o.trace);
   const r = new Routine(site);
   const step = async (name: string, work: () => Promise<void>): Promise<void> => {
     if (site.violations.size > 0) return;
@@ -72,8 +78,7 @@ async function simulate(seed: number, o: Options): Promise<Site> {
     for (let left = 4; left > 0; left--) await r.write(r.newPath());
     await r.archive();
   });
-  for (let left = o.length ?? EVENTS_PER_SEED; left > 0; left--) {
-    const name = classes[below(classes.length)] as EventName;
+  for (const name of sequence) {
     await step('quiet period', () => quietPeriod(r));
     await step(name, async () => {
       site.count(`event ${name}`);
