@@ -24,7 +24,9 @@ interface Version {
   fromMs: number;
   /** Infinity while the path has these bytes. */
   untilMs: number;
-  /** Whether it was reported under a rule with several targets. */
+  /** If not, the user takes the time for `--at` from `versions`. */
+  isTimeKnown: boolean;
+  /** Whether a command has reported it on several targets. */
   isRedundant: boolean;
 }
 
@@ -57,7 +59,7 @@ export class Oracle {
   /** Whether another report for this path would add nothing. */
   knows(path: string): boolean {
     const version = this.current.get(path);
-    return version !== undefined && version.reporter !== 'a running agent' &&
+    return version !== undefined && version.isTimeKnown &&
       (version.isRedundant || this.site.settings.copies.length < 2);
   }
 
@@ -66,6 +68,7 @@ export class Oracle {
     if (this.knows(path)) return;
     this.noteChanged(path);
     const version = { path, bytes: site.production.files.get(path) as Buffer, reporter,
+      isTimeKnown: reporter !== 'a running agent',
       fromMs: site.nowMs, untilMs: Infinity, isRedundant: site.settings.copies.length > 1 };
     this.versions.push(version);
     this.current.set(path, version);
@@ -81,6 +84,16 @@ export class Oracle {
   /** From now on the catalogue describes another volume. */
   noteNewVolume(): void {
     for (const path of [...this.current.keys()]) this.noteChanged(path);
+  }
+
+  /** The catalogue describes another volume for a while, but the users stay on this one. */
+  noteInterimOwner(): void {
+    for (const version of this.current.values()) version.isTimeKnown = false;
+  }
+
+  /** `status` shows several targets as complete, which includes the earlier versions. */
+  noteFilled(): void {
+    for (const version of this.versions) version.isRedundant = true;
   }
 
   auditAll(only?: Via): Promise<void> {
@@ -141,7 +154,7 @@ export class Oracle {
   /** Versions that existed at the same time share one `restore`. */
   private async audit(versions: readonly Version[], only?: Via): Promise<void> {
     const product = new Product(this.site, this.site.production);
-    let left = versions.filter(({ reporter }) => reporter !== 'a running agent');
+    let left = versions.filter(({ isTimeKnown }) => isTimeKnown);
     for (let last = left.at(-1); last !== undefined; last = left.at(-1)) {
       const [atMs, via] = [Math.max(last.fromMs, this.horizonMs), only ?? this.anyWay()];
       const group = left.filter((version) => version === last || version.untilMs > atMs);
@@ -152,7 +165,7 @@ export class Oracle {
           `${commandText(via)} ${dateText(atMs)}`, output);
       }
     }
-    for (const version of versions.filter(({ reporter }) => reporter === 'a running agent')) {
+    for (const version of versions.filter(({ isTimeKnown }) => !isTimeKnown)) {
       await this.search(product, version, only ?? this.anyWay());
     }
   }

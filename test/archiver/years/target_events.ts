@@ -32,6 +32,19 @@ async function fill(r: Routine): Promise<void> {
   }
 }
 
+function twoTargets({ site }: Routine): TargetEntry[] {
+  return [...site.settings.targets, site.newTarget(false)].slice(0, 2);
+}
+
+/** Gives all files two targets, and believes `status` that those have all versions. */
+async function makeRedundant(r: Routine): Promise<void> {
+  if (r.oracle.isRedundant) return;
+  const targets = twoTargets(r);
+  await r.setPolicy({ targets, homeCopies: null, copies: targets.map(({ name }) => name) });
+  await fill(r);
+  r.oracle.noteFilled();
+}
+
 /** "Add, replace or retire a target" in docs/archiver.md. */
 async function replace(r: Routine, old: TargetEntry): Promise<void> {
   const { site, site: { settings: { targets, copies, homeCopies } } } = r;
@@ -63,20 +76,18 @@ export async function retiredTarget(r: Routine): Promise<void> {
 /** A target is retired while two rules have one target each. Afterwards both get everything. */
 export async function retiredUnderTwoRules(r: Routine): Promise<void> {
   const { site } = r;
-  const targets = [...site.settings.targets, site.newTarget(false)].slice(0, 2);
+  const targets = twoTargets(r);
   const names = targets.map(({ name }) => name);
   await r.setPolicy({ targets, homeCopies: names.slice(0, 1), copies: names.slice(1) });
   for (const prefix of ['f', 'home/f']) await makeHistory(r, site.unique(prefix));
   await replace(r, site.pick(targets));
   await r.oracle.auditAll();
-  await r.setPolicy({ homeCopies: null, copies: site.settings.targets.map(({ name }) => name) });
-  await r.archive();
-  await fill(r);
+  await makeRedundant(r);
   await r.oracle.auditAll(site.pick(site.settings.targets));
 }
 
 export async function lostTarget(r: Routine): Promise<void> {
-  if (!r.oracle.isRedundant) return;
+  await makeRedundant(r);
   await makeHistory(r);
   const target = r.site.pick(r.site.settings.targets);
   r.site.trace(`fault: ${target.name} is lost`);
@@ -110,7 +121,7 @@ export async function movedTarget(r: Routine): Promise<void> {
 /** A target's storage returns to a snapshot, and nobody tells the administrator. */
 export async function rolledBackTarget(r: Routine): Promise<void> {
   const { site } = r;
-  if (!r.oracle.isRedundant) return;
+  await makeRedundant(r);
   const [target, snapshot] = [site.pick(site.settings.targets), site.newStorage()];
   const { name, storage } = target;
   snapshot.copyFrom(storage, 'mirror');

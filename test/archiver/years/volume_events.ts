@@ -48,7 +48,8 @@ export async function drill(r: Routine): Promise<void> {
   if (site.oneIn(2)) {
     const isProductionUp = site.oneIn(2);
     await (isProductionUp ? r.run() : r.wait(10 * DAY_MS));
-    await playWith(r, await rebuilt(r, 'drill', { mayWrite: false, isDrill: true }), isProductionUp);
+    const host = await rebuilt(r, 'drill', { mayWrite: false, isDrill: true });
+    await playWith(r, host, isProductionUp);
     return;
   }
   site.count('drills beside an agent');
@@ -62,7 +63,7 @@ export async function drill(r: Routine): Promise<void> {
 
 /**
  * A trial rebuild without `--drill`, where production only has `run --once` and thus no lease. The
- * trial volume becomes the interim owner, until the administrator notices and takes the archive back.
+ * trial volume becomes the interim owner, until the administrator takes the archive back.
  */
 export async function carelessDrill(r: Routine): Promise<void> {
   const { site } = r;
@@ -70,7 +71,7 @@ export async function carelessDrill(r: Routine): Promise<void> {
   await r.run();
   const host = await rebuilt(r, 'drill');
   const product = new Product(site, host);
-  r.oracle.noteNewVolume();
+  r.oracle.noteInterimOwner();
   await product.once();
   for (const path of host.files.keys()) host.mount.unlink(path);
   for (const waitMs of [2 * DAY_MS, site.pick([HOUR_MS, r.pastKeepMs])]) {
@@ -78,6 +79,7 @@ export async function carelessDrill(r: Routine): Promise<void> {
     await product.once();
   }
   await r.oracle.checkFiles();
+  await r.edit();
   site.production.mayWriteTargets = false;
   if (!String(await r.product.once().catch(String)).includes('archive takeover')) {
     site.violate('no progress', "'run --once' does not report that another volume has the archive");
