@@ -55,10 +55,14 @@ export class ExistingFile implements AsyncDisposable {
   }
 
   /** Whether the line describes this very inode. */
-  isInodeOf({ ino, crtime }: InodeLine): boolean {
+  isInodeOf(line: InodeLine): boolean {
+    return Number(this.stat.ino) === line.ino && this.hasCrtimeOf(line);
+  }
+
+  /** A rebuild keeps crtime, and only root can set it. */
+  hasCrtimeOf({ crtime }: InodeLine): boolean {
     const { sec, nsec } = timestampOf(crtime);
-    return Number(this.stat.ino) === ino && this.more?.crtime.sec === sec &&
-      this.more.crtime.nsec === nsec;
+    return this.more?.crtime.sec === sec && this.more.crtime.nsec === nsec;
   }
 
   /** Whether nothing has written to the inode since that line. */

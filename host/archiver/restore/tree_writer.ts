@@ -256,7 +256,10 @@ export class TreeWriter implements DirectoryCreator<Level> {
     const likeness = source === undefined ? await this.compare(old, stat, leaf)
       : stat.ino === source.ino ? 'equal' : 'different';
     // A symlink or special file has its name before its attributes, and a file before retention.
-    const mayCorrect = this.correctsAttributes || level.isOurs;
+    // A user can make a directory look unfinished, so its entries must have the right owner.
+    const owners = [inode.uid, ...typeOf(inode) === 'file' ? [] : [level.directory.creatorUid]];
+    const mayCorrect =
+      this.correctsAttributes || (level.isOurs && owners.includes(Number(stat.uid)));
     const isForeign = likeness === 'attributes' && !mayCorrect && typeOf(inode) === 'file' &&
       (stat.mtimeNs !== inode.mtime || Number(stat.uid) !== inode.uid);
     if (isForeign || (likeness === 'different' && this.o.overwrite === false)) {
@@ -284,7 +287,8 @@ export class TreeWriter implements DirectoryCreator<Level> {
     await using existing = await ExistingFile.open(old, stat, this.isScoutfs);
     if (existing === null || (overwrite && await existing.hasConflict())) return 'different';
     // Another user can have prepared a file with these bytes, and hold it open for writing.
-    const isPlanted = overwrite && !existing.isOffline && Number(stat.uid) !== inode.uid;
+    const isPlanted = overwrite && Number(stat.uid) !== inode.uid &&
+      !(existing.isOffline && existing.hasCrtimeOf(inode));
     if ((isShared || isPlanted) && !existing.isInodeOf(inode)) return 'different';
     if (await this.hasNewest(existing, leaf)) return 'newest';
     if (!await existing.hasContents(inode, contents?.record ?? null, holdings)) return 'different';

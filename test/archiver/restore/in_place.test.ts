@@ -63,6 +63,23 @@ void t.test('corrupt blocks with the right data version are replaced', async (t)
   t.equal(String(await s.read('f')), 'good');
 });
 
+void t.test("another user's equal file does not become root's", async (t) => {
+  for (const overwrite of [true, false]) {
+    const s = await Scene.start(ONE + AT_ONCE);
+    await put(s.mount, { 'd/tool': 'tool' });
+    Object.assign(s.mount.find('d/tool'), { uid: 0 });
+    Object.assign(s.mount.find('d'), { uid: 7 });
+    const atMs = await archive(s);
+    s.mount.unlink('d/tool');
+    await put(s.mount, { 'd/tool': 'tool' });
+    const theirs = Object.assign(s.mount.find('d/tool'), { uid: 7 });
+    Object.assign(s.mount.find('d'), { mode: 0o41700 });
+    await archive(s);
+    const { status } = await restoreIn(s, 'd', { atMs, overwrite });
+    t.strictSame([status, theirs.uid], [overwrite ? 0 : 1, 7]);
+  }
+});
+
 void t.test('released files use dead containers, which then stay', async (t) => {
   const { s, atMs, good } = await overwritten();
   await deadSince(s);
