@@ -48,7 +48,6 @@ export type { ListedLoss } from './archiver/restore/listed.js';
 export type { Newer } from './archiver/restore/newer.js';
 export type { PathVersion } from './archiver/restore/path_versions.js';
 export { listVersions } from './archiver/restore/path_versions.js';
-export { QUARANTINE_DIR } from './archiver/restore/quarantine.js';
 export { checkVolume, rebuild } from './archiver/restore/rebuild.js';
 export { Recovery, catalogueText, utcText } from './archiver/restore/recovery.js';
 export { Report, cannot } from './archiver/restore/report.js';
@@ -78,6 +77,6 @@ export { SAM_FLAGS, STAGE_REQUESTED, readFlags } from './archiver/volume/gateway
 export { InodeBatch } from './archiver/volume/inode_batch.js';
 export { MountedInode } from './archiver/volume/mounted_inode.js';
 export { MountedVolume, openMountedVolume } from './archiver/volume/mounted_volume.js';
-export { STATE_DIR, STATE_FILE } from './archiver/volume/state_paths.js';
+export { QUARANTINE_DIR, STATE_DIR, STATE_FILE } from './archiver/volume/state_paths.js';
 export type { Inode } from './archiver/volume/volume.js';
 export { BLOCK_BYTES, ROOT_INO } from './archiver/volume/volume.js';

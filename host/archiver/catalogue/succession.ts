@@ -47,7 +47,12 @@ Promise<boolean> {
   const [stored, [newest]] = [await readTenure(volume), ownerRecords(store)];
   if (newest !== undefined && (newest.epoch > (stored?.epoch ?? 1) ||
     newest.volume !== await volumeName(volume, stored?.volume))) return false;
-  // A rebuilt volume of an earlier release leaves no record, but has its own state directory.
+  // A rebuilt volume of an earlier release leaves no record.
+  return hasSameOrigin(volume, snapshot);
+}
+
+/** A dump or clone shares the state directory of its original, and a rebuilt volume does not. */
+export async function hasSameOrigin(volume: Volume, snapshot: Snapshot): Promise<boolean> {
   await using dir = await volume.openPath(STATE_DIR);
   const theirs = await snapshot.lookup(componentsOf(STATE_DIR));
   return theirs?.inode.crtime === (await dir?.stat())?.crtimeNs;

@@ -32,7 +32,7 @@ import { BUSY } from '../state/record.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import { SPARE_DIR, STATE_DIR } from '../volume/state_paths.js';
+import { QUARANTINE_NAME, SPARE_DIR, STATE_DIR } from '../volume/state_paths.js';
 import type { Position, Volume } from '../volume/volume.js';
 import { INO_MAX } from '../volume/volume.js';
 import { Children } from './children.js';
@@ -152,7 +152,8 @@ async function managerFiles(volume: Volume): Promise<Set<number>> {
   for (const path of [STATE_DIR, SPARE_DIR]) {
     await using dir = await volume.openPath(path);
     for await (const { name, ino } of dir?.entries() ?? []) {
-      if (name.toString() !== 'containers') inos.add(Number(ino));
+      // Without a line for their directory, a rebuild would put its files into lost+found.
+      if (!['containers', QUARANTINE_NAME].includes(name.toString())) inos.add(Number(ino));
     }
   }
   return inos;

@@ -11,19 +11,20 @@
  *   - the status is 0 only if every offline file has a good copy on a reachable target, and no
  *     unreachable target can have newer parts
  */
-import { textOf, u64Of } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
 import { importLedgers, markMissingCopies } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { checkSuccession, isOwnHistory, succeedAsAdopted } from '../catalogue/succession.js';
+import { checkSuccession, succeedAsAdopted } from '../catalogue/succession.js';
 import { UNRECORDED } from '../copy/copy_now.js';
 import { recordOwner } from '../keeper/lease.js';
+import type { Fork } from '../restore/fork.js';
+import { findFork, readAdopted, writeAdopted } from '../restore/fork.js';
 import { Holdings } from '../restore/holdings.js';
-import type { Fork, Newer } from '../restore/newer.js';
-import { Difference, findFork } from '../restore/newer.js';
+import type { Newer } from '../restore/newer.js';
+import { Difference } from '../restore/newer.js';
 import { Pins } from '../restore/pins.js';
 import { Quarantine } from '../restore/quarantine.js';
 import type { Recovery } from '../restore/recovery.js';
@@ -50,8 +51,6 @@ import { BlockCheck } from './reused_blocks.js';
 /** Files whose records are searched in one pass over the catalogue. */
 const SEARCH_FILES = 100_000;
 const EXAMPLE_CONTAINERS = 100;
-/** In the state: `{part,coveredSeq,lastSharedSeq}`, for a later roll-forward. */
-const ADOPTED = 'adopted';
 
 export interface Adopted {
   status: 0 | 1;
@@ -210,15 +209,12 @@ class TreeSteps {
   /** @param snapshot null if the volume owns the archive */
   async beforeTakeOver(snapshot: Snapshot | null): Promise<void> {
     const { ctx, o } = this;
-    const fork = await findFork(ctx);
+    const { fork, isRolledBack } = await findFork(ctx, this.tree.recovery.store, snapshot);
     // A run that was killed in `takeOver` or before its base has reset the volume's coverage.
-    const stored = fork.coveredSeq === 0n ? await this.stored() : null;
+    const stored = fork.coveredSeq === 0n ? await readAdopted(ctx) : null;
     if (stored !== null && stored.part === (snapshot?.chain.head.id ?? stored.part)) return;
     const { count } = snapshot === null ? { count: 0 } : await this.compare(snapshot, fork);
-    // A volume that has only lost its state has no coverage, and its blocks are its own. So are
-    // those of a former owner.
-    if (fork.isLoaded || (snapshot !== null && fork.coveredSeq > 0n &&
-      await isOwnHistory(ctx.volume, this.tree.recovery.store, snapshot))) {
+    if (isRolledBack) {
       await new BlockCheck(this.tree, snapshot, fork, (suspect) => {
         const isPruned = o.rollForward === true && snapshot !== null;
         if (suspect.outcome === 'unverified' || (suspect.outcome === 'quarantined' && !isPruned)) {
@@ -227,16 +223,16 @@ class TreeSteps {
         o.onSuspect?.(suspect);
       }).run();
     }
-    if (snapshot === null) return;
-    const { coveredSeq, lastSharedSeq } = fork;
-    await (count === 0 ? ctx.state.remove(ADOPTED)
-      : ctx.state.set(ADOPTED, { part: snapshot.chain.head.id, coveredSeq, lastSharedSeq }));
+    // A dump can remember a catalogue that its original chose not to roll forward to.
+    if (snapshot === null && !fork.isLoaded) return;
+    await writeAdopted(ctx,
+      snapshot === null || count === 0 ? null : { ...fork, part: snapshot.chain.head.id });
   }
 
   /** Writes the base without which the adopted volume could not be recovered, and rolls forward. */
   async afterTakeOver(adopted: Snapshot | null): Promise<Adopted['rolledForward']> {
     const { ctx, o, tree: { recovery } } = this;
-    const stored = await this.stored();
+    const stored = await readAdopted(ctx);
     if ((adopted === null && stored === null) || !await this.writeCatalogue()) return null;
     if (stored === null || o.rollForward !== true) return null;
     await using loaded = adopted === null ? await recovery.load(stored.part) : null;
@@ -244,15 +240,9 @@ class TreeSteps {
     await rollForward(this.tree, (await this.compare(snapshot, stored)).difference, report);
     this.problems += report.problemCount;
     if (await this.writeCatalogue() && recovery.status(report.problemCount) === 0) {
-      await ctx.state.remove(ADOPTED);
+      await writeAdopted(ctx, null);
     }
     return { chain: snapshot.chain, report };
-  }
-
-  private async stored(): Promise<(Fork & { part: string }) | null> {
-    const f = await this.ctx.state.get(ADOPTED);
-    return f && { part: textOf(f['part'], ADOPTED), coveredSeq: u64Of(f['coveredSeq'], ADOPTED),
-      lastSharedSeq: u64Of(f['lastSharedSeq'], ADOPTED) };
   }
 
   private async compare(snapshot: Snapshot, fork: Fork):

@@ -20,7 +20,7 @@ import { currentRecord } from '../catalogue/records.js';
 import type { Entry, Snapshot } from '../catalogue/snapshot.js';
 import { releaseReused } from '../reclaim/release.js';
 import { unless } from '../restore/directory.js';
-import type { Fork } from '../restore/newer.js';
+import type { Fork } from '../restore/fork.js';
 import { isSameInode } from '../restore/newer.js';
 import { Report, reasonOf } from '../restore/report.js';
 import type { AdoptedTree } from '../restore/roll_forward.js';
@@ -80,8 +80,7 @@ export class BlockCheck {
 
   /** @param snapshot null if no part was written after the dump */
   constructor(private readonly tree: AdoptedTree, private readonly snapshot: Snapshot | null,
-    private readonly fork: Fork & { isLoaded: boolean },
-    private readonly onSuspect: (suspect: Suspect) => void) {
+    private readonly fork: Fork, private readonly onSuspect: (suspect: Suspect) => void) {
     this.ctx = tree.pins.ctx;
   }
 
@@ -140,6 +139,9 @@ export class BlockCheck {
     for await (const entry of snapshot.placed()) {
       const doubt = byIno.get(entry.inode.ino);
       if (doubt === undefined || !isSameInode(doubt.own, entry.inode)) continue;
+      // Files that were created together can share a crtime, and swap their numbers in a rebuild.
+      const hasName = doubt.own.links.some(({ name }) => name.equals(entry.name));
+      if (this.fork.isRenumbered && !hasName) continue;
       doubt.later = entry;
       const { version } = entry.inode;
       const isIntact = version < doubt.own.version ? !this.fork.isLoaded

@@ -1,16 +1,18 @@
 /**
- * Compares a volume that was loaded from a dump with a later catalogue. A dump keeps inode numbers,
- * so a rename is recognized as such. Memory is a few bits per inode.
+ * Compares a volume with a catalogue that was written after their fork (`fork.ts`). A dump keeps
+ * inode numbers, so a rename is recognized as such. Across a rebuild, files are matched by path.
+ * Memory is a few bits per inode.
  *
  * Invariants
  *   - it changes nothing and reads no data: contents are compared by their data version
- *   - what was created or written since the load is never taken for outdated or deleted
+ *   - what was created or written here since the fork is never taken for outdated or deleted
  */
 import { mapAhead } from '../../util/async.js';
+import { ledgerIn } from '../catalogue/adopt.js';
 import { describe } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
-import { currentRecord } from '../catalogue/records.js';
+import { currentRecord, hasData } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { START } from '../state/cursor.js';
 import { containerTimeMs } from '../state/ledger.js';
@@ -21,31 +23,11 @@ import { isStatePath } from '../volume/state_paths.js';
 import { restoredXattrs } from './attributes.js';
 import { hasType } from './compare.js';
 import { unless } from './directory.js';
+import type { Fork } from './fork.js';
 import { joinPath } from './listed.js';
 import { namesOf } from './report.js';
 import type { Item, Steps } from './steps.js';
 import { allSteps } from './steps.js';
-
-/** `load-metadata` advances the seq to the time in microseconds, which no volume reaches itself. */
-const LOADED_SEQ = 10n ** 15n;
-/** No catalogue lags this far behind its volume, and two loads are more than a second apart. */
-const JUMP_SEQS = 10n ** 6n;
-
-/** Where the history of a volume left that of the archive. */
-export interface Fork {
-  /** The volume's catalogue had the changes up to here. */
-  coveredSeq: bigint;
-  /** Later changes were made in this volume only. */
-  lastSharedSeq: bigint;
-}
-
-/** `isLoaded`: a dump was loaded since the volume's last catalogue part. */
-export async function findFork(ctx: Context): Promise<Fork & { isLoaded: boolean }> {
-  const { seq: coveredSeq } = await ctx.catalogue.coverage();
-  const seq = await ctx.state.settle(ctx.clock);
-  const limit = coveredSeq < LOADED_SEQ ? LOADED_SEQ : coveredSeq + JUMP_SEQS;
-  return { coveredSeq, isLoaded: seq > limit, lastSharedSeq: seq > limit ? limit : seq };
-}
 
 export interface Newer {
   kind: 'created' | 'changed' | 'renamed' | 'deleted';
@@ -57,6 +39,11 @@ export interface Newer {
 /** For two lines with one inode number or path. Symlinks and special files have no crtime. */
 export const isSameInode = (a: InodeLine, b: InodeLine): boolean =>
   hasType(a.mode, b) && a.crtime === b.crtime && a.target.equals(b.target) && a.rdev === b.rdev;
+
+function wasCopiedBy(line: InodeLine, timeMs: number): boolean {
+  const id = currentRecord(line)?.segments[0]?.container;
+  return id !== undefined && containerTimeMs(id) <= timeMs;
+}
 
 function hasChanged(own: InodeLine, { inode, nlink }: Item): boolean {
   const [ours, theirs] = [restoredXattrs(own, true), restoredXattrs(inode, true)];
@@ -93,23 +80,32 @@ export class Difference {
     return (await this.ctx.volume.paths(ino)).filter((path) => !isStatePath(path));
   }
 
-  /** Whether an inode of the volume was created or written since the load. */
+  /** Whether an inode of the volume was created or written since the fork. */
   async isLocal(own: InodeLine): Promise<boolean> {
     const { fork, snapshot } = this;
     const isAfterHead = (ns: bigint): boolean =>
       !this.shared.has(own.ino) && ns / 1_000_000n > snapshot.chain.head.timeMs;
     if (typeOf(own) === 'file') {
-      // A file that `adopt` has created as released has an old crtime and an old container.
+      // A rebuild leaves out data without a copy, so the other volume has never had it.
+      const isUnseen = fork.isRenumbered && !fork.isLoaded && hasData(own) &&
+        !wasCopiedBy(own, snapshot.chain.head.timeMs);
+      if (isUnseen || isAfterHead(own.crtime)) return true;
+      if (own.dataSeq <= fork.lastSharedSeq) return false;
+      // A file that `adopt` has created as released has a container that the catalogue knows.
       const record = currentRecord(own);
       const id = record?.version === own.version ? record.segments[0]?.container : undefined;
-      const isAdopted = id !== undefined && containerTimeMs(id) <= snapshot.chain.head.timeMs &&
-        !this.shared.has(own.ino);
-      return isAfterHead(own.crtime) || (own.dataSeq > fork.lastSharedSeq && !isAdopted);
+      return id === undefined || this.shared.has(own.ino) || await ledgerIn(snapshot, id) === null;
     }
     if (typeOf(own) !== 'directory') return isAfterHead(own.mtime);
     await using directory = await this.ctx.volume.open(BigInt(own.ino));
     return ((await directory?.stat())?.dataSeq ?? 0n) > fork.lastSharedSeq ||
       isAfterHead(own.crtime);
+  }
+
+  /** Whether a file of the catalogue was last written before the fork. */
+  isFromBeforeFork(inode: InodeLine): boolean {
+    const { coveredMs, coveredSeq, isRenumbered } = this.fork;
+    return isRenumbered ? wasCopiedBy(inode, coveredMs) : inode.dataSeq <= coveredSeq;
   }
 
   /** The bitmaps are complete when it ends. */
@@ -127,7 +123,7 @@ export class Difference {
   private async ofItem(item: Item): Promise<Newer[]> {
     const [{ inode, dir, name }, found] = [item, [] as Newer[]];
     const path = joinPath(namesOf(item.place)).subarray(1);
-    let own = await this.lineOf(inode.ino);
+    let own = this.fork.isRenumbered ? null : await this.lineOf(inode.ino);
     const isInPlace = own?.links.some((link) => link.dir === dir && link.name.equals(name));
     const paths = isInPlace === false ? await this.pathsOf(BigInt(inode.ino)) : [];
     if (own !== null && isSameInode(own, inode) && (isInPlace === true || paths.length > 0)) {
@@ -145,7 +141,7 @@ export class Difference {
     if (own === null) return [{ kind: 'created', path }];
     const isChanged = !isSameInode(own, inode) || hasChanged(own, item);
     if (isChanged || found.length > 0) this.outdated.add(inode.ino);
-    const isOnlyLocal = isChanged && inode.dataSeq <= this.fork.coveredSeq &&
+    const isOnlyLocal = isChanged && this.isFromBeforeFork(inode) &&
       typeOf(own) === 'file' && await this.isLocal(own);
     if (isChanged && !isOnlyLocal && found[0]?.kind !== 'created') {
       found.push({ kind: 'changed', path });

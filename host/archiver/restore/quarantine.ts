@@ -5,14 +5,12 @@
  * Invariant: nothing here is replaced or removed; the administrator deletes the directory.
  */
 import { clip } from '../stage/stage_plan.js';
-import { STATE_DIR } from '../volume/state_paths.js';
+import { QUARANTINE_DIR, QUARANTINE_NAME, STATE_DIR } from '../volume/state_paths.js';
 import type { Inode } from '../volume/volume.js';
 import { unless } from './directory.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
 
-const NAME = 'quarantine';
 const CHUNK_BYTES = 1 << 20;
-export const QUARANTINE_DIR = `${STATE_DIR}/${NAME}`;
 
 export class Quarantine {
   /** The files that this run has put there. */
@@ -44,8 +42,8 @@ export class Quarantine {
   private async add(ino: bigint, make: (directory: TreeDirectory, name: Buffer) => Promise<void>):
   Promise<string> {
     await using state = await this.root.openDirectory(Buffer.from(STATE_DIR));
-    await state.makeDirectory(Buffer.from(NAME));
-    await using directory = await state.openDirectory(Buffer.from(NAME));
+    await state.makeDirectory(Buffer.from(QUARANTINE_NAME));
+    await using directory = await state.openDirectory(Buffer.from(QUARANTINE_NAME));
     for (let n = 0; ; n++) {
       const name = n === 0 ? String(ino) : `${ino}.${n}`;
       await using taken = await unless(directory.openEntry(Buffer.from(name)), 'ENOENT');

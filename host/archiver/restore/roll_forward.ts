@@ -6,7 +6,7 @@
  *   3. sync     `sync_tree.ts` creates and replaces the rest, as released files
  *
  * Invariants
- *   - what was created or written since the load is neither replaced nor removed
+ *   - what was created or written here since the fork is neither replaced nor removed
  *   - data goes only if a target has just shown its copy, or if it exists nowhere. Other data
  *     goes to the quarantine. The caller has catalogued the volume, so `restore` finds the copies.
  *   - nothing is pruned by a catalogue with gaps
@@ -156,9 +156,9 @@ class RollForward {
     const own = await difference.lineOf((await old.inode()).ino);
     if (own === null) return true;
     if (await difference.isLocal(own)) {
-      if (typeOf(newest) === 'file' && newest.dataSeq <= difference.fork.coveredSeq &&
+      if (typeOf(newest) === 'file' && difference.isFromBeforeFork(newest) &&
         isSameInode(own, newest)) return false;
-      throw new Problem('exists', 'kept, because it was written after the dump was loaded; get the '
+      throw new Problem('exists', 'kept, because it was also written in this volume; get the '
         + "archive's version with 'scoutfs archive restore --at --to'");
     }
     if (leaf.refusal !== null) throw leaf.refusal;

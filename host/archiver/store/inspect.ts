@@ -17,7 +17,7 @@ import { FAILED, readRecords, recordFor, recordName, referenceName } from '../st
 import { isFatal } from '../stop.js';
 import { NO_ARCHIVE, SAM_FLAGS, isGatewayScratch, readFlags } from '../volume/gateway.js';
 import { pathsOf } from '../volume/inode_snapshot.js';
-import { isStatePath } from '../volume/state_paths.js';
+import { isQuarantined, isStatePath } from '../volume/state_paths.js';
 import type { Inode, InodeStat, PosixStat, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import type { Store } from './store.js';
@@ -72,8 +72,10 @@ export async function inspect(ctx: Pick<Store, 'volume' | 'place'>, file: Inode,
   if (posix.type !== 'file' || posix.nlink === 0) return null;
   const stat = known ?? await file.stat();
   // A link that is made after the open moves the inode in the index, so it is seen later.
-  const [names, paths] =
+  const [names, all] =
     await Promise.all([file.hiddenXattrNames(), pathsOf(ctx.volume, file, posix.nlink)]);
+  // A roll-forward that fails to replace a file leaves it with a second name in the quarantine.
+  const paths = all.filter((path) => !isQuarantined(path));
   if (paths.length === 0 || paths.some(isStatePath)) return null;
   const flags = names.includes(SAM_FLAGS) ? await readFlags(file) : 0n;
   const records = await readRecords(file, names);

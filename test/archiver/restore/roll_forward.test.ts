@@ -1,13 +1,13 @@
 /** `adopt` of an older dump: what it lists, `--roll-forward`, and blocks that were reused. */
 import t from 'tap';
-import { QUARANTINE_DIR } from '../../../host/archiver/restore/quarantine.js';
+import { QUARANTINE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimCluster, SimMount } from '../sim_cluster.js';
 import { contentsOf } from '../sim_cluster.js';
 import { loadDump } from '../sim_tree.js';
 import {
-  adoptIn, archive, put, removeTree, restoreIn, transfers, treeOf, withKills,
+  adoptIn, archive, put, rebuildIn, removeTree, restoreIn, textsOf, transfers, treeOf, withKills,
 } from './site.js';
 
 const POLICY = `${ONE.replace('[{', '[{match: "*.tmp", copies: []}, {')}${ON_DEMAND}keep: 2d\n`;
@@ -17,9 +17,6 @@ function dumpOf(s: Scene): SimCluster {
   s.cluster.commitAll();
   return s.cluster.clone();
 }
-
-const textsOf = (tree: Record<string, string>): Record<string, string | undefined> =>
-  Object.fromEntries(Object.entries(tree).map(([path, facts]) => [path, facts.split(' ')[0]]));
 
 const quarantined = (mount: SimMount): string[] => [...mount.find(QUARANTINE_DIR).entries.keys()]
   .map((name) => String(contentsOf(mount.find(`${QUARANTINE_DIR}/${name}`)))).sort();
@@ -150,4 +147,11 @@ void t.test('blocks are also checked if no part was written after the dump', asy
   reuseBlocks(mount, 'released');
   t.strictSame([(await adoptIn(s, mount)).named, textsOf(await treeOf(s, mount))],
     [['released released'], { released: 'good' }]);
+  await archive(s, mount);
+  const rebuilt = await rebuildIn(s);
+  t.strictSame([rebuilt.status, textsOf(await treeOf(s, rebuilt.mount))], [0, { released: 'good' }],
+    'the quarantine is not rebuilt');
+  mount.link(`${QUARANTINE_DIR}/${mount.find('released').ino}`, 'wanted');
+  await archive(s, mount);
+  t.equal(s.containers().length, 2, 'a file that also has a name outside it is copied');
 });

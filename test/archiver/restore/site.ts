@@ -1,6 +1,7 @@
 /** `restore` and `adopt` as whole commands, on the mounts of a `Scene`. */
 import type { Adopted } from '../../../host/archiver/commands/adopt.js';
 import { adoptArchive } from '../../../host/archiver/commands/adopt.js';
+import { rebuild } from '../../../host/archiver/restore/rebuild.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { Restored } from '../../../host/archiver/restore/restore.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
@@ -10,7 +11,7 @@ import type { Context } from '../../../host/archiver/store/context.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import type { Scene } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
-import { contentsOf, countBlocks, isFile } from '../sim_cluster.js';
+import { SimCluster, contentsOf, countBlocks, isFile } from '../sim_cluster.js';
 import { simFileSystem, simRoot } from '../sim_tree.js';
 import type { SimVolume } from '../sim_volume.js';
 
@@ -64,6 +65,14 @@ Promise<Adopted & { named: string[] }> {
   }));
 }
 
+/** Rebuilds a new volume from the targets. */
+export function rebuildIn(s: Scene): Promise<{ mount: SimMount; status: number }> {
+  const mount = new SimCluster(s.clock, 2n).mount();
+  const volume = mount.volume();
+  return command(s, {}, async (recovery, { policyText }) =>
+    ({ ...await rebuild(recovery, volume, policyText, simRoot(volume)), mount }));
+}
+
 /** Runs the agent once, with a second on either side. @returns a time that selects its part */
 export async function archive(s: Scene, mount = s.mount): Promise<number> {
   await s.clock.advance(1000);
@@ -103,6 +112,9 @@ Promise<Record<string, string>> {
       ...[...node.xattrs.keys()].filter((name) => name.startsWith('user.')),
     ].join(' ')])));
 }
+
+export const textsOf = (tree: Record<string, string>): Record<string, string | undefined> =>
+  Object.fromEntries(Object.entries(tree).map(([path, facts]) => [path, facts.split(' ')[0]]));
 
 /** Collects the reads and writes of containers from now on. */
 export function transfers({ near }: Scene): string[] {
