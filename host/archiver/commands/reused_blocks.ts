@@ -8,6 +8,7 @@
  *   differ, or no record  has another version with a copy          replaced
  *   differ, or no record  has deleted it                           quarantined
  *   have no record        has no version with a copy               unverified
+ *   have no record        is older than they are                   unverified
  *
  * Invariants
  *   - it runs before the volume owns the archive, so no agent copies such bytes as a new version
@@ -55,12 +56,19 @@ interface Doubt {
   later?: Entry | undefined;
   /** The archive has no version that its bytes could supersede. */
   isUnarchived?: boolean;
+  /** It was written after the catalogue, as when a repair has lost the manager's state. */
+  isNewer?: boolean;
   savedAs?: string;
 }
 
+function isWrittenAfter({ crtime, ctime, mtime }: InodeLine, timeMs: number): boolean {
+  const isAfter = (ns: bigint): boolean => ns / 1_000_000n > timeMs;
+  return isAfter(crtime) || (isAfter(mtime) && isAfter(ctime));
+}
+
 /** The steps that put the later version at each path of the file. */
-function* stepsFor({ later, own, paths }: Doubt, lastNumber: number): Generator<Step> {
-  if (later === undefined) return;
+function* stepsFor({ isNewer, later, own, paths }: Doubt, lastNumber: number): Generator<Step> {
+  if (later === undefined || isNewer === true) return;
   for (const path of paths) {
     const items: Item[] = [];
     for (const name of splitPath(path)) {
@@ -113,7 +121,10 @@ export class BlockCheck {
     const own = (await describeOpen(ctx.volume, file))?.inode;
     if (own === undefined || paths.length === 0) return null;
     const record = currentRecord(own);
-    if (record === null) return { own, paths, isWrong: false };
+    if (record === null) {
+      const isNewer = isWrittenAfter(own, this.snapshot?.chain.head.timeMs ?? 0);
+      return { own, paths, isWrong: false, isNewer };
+    }
     return await this.guarded(paths, async () => {
       const isWrong = await differsFrom(ctx, file, record);
       // A segment that is only partly online cannot be hashed.
@@ -178,7 +189,8 @@ export class BlockCheck {
     const [{ ctx, tree: { root, quarantine } }, { own, paths, isWrong }] = [this, doubt];
     const why = isWrong ? DIFFERED : DOUBTFUL;
     if (!isWrong && doubt.savedAs === undefined && (this.snapshot === null ||
-      doubt.isUnarchived === true || ctx.place({ ...own, paths }).copies.length === 0)) {
+      doubt.isNewer === true || doubt.isUnarchived === true ||
+      ctx.place({ ...own, paths }).copies.length === 0)) {
       this.note(paths, 'unverified', `${why}, and it has no copy to compare with; check it`);
       return;
     }

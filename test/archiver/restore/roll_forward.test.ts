@@ -1,13 +1,15 @@
 /** `adopt` of an older dump: what it lists, `--roll-forward`, and blocks that were reused. */
 import t from 'tap';
-import { QUARANTINE_DIR } from '../../../host/archiver/volume/state_paths.js';
+import { restoreIdentity } from '../../../host/archiver/commands/adopt.js';
+import { QUARANTINE_DIR, STATE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimCluster, SimMount } from '../sim_cluster.js';
 import { contentsOf } from '../sim_cluster.js';
 import { loadDump } from '../sim_tree.js';
 import {
-  adoptIn, archive, put, rebuildIn, removeTree, restoreIn, textsOf, transfers, treeOf, withKills,
+  adoptIn, archive, command, put, rebuildIn, removeTree, restoreIn, textsOf, transfers, treeOf,
+  withKills,
 } from './site.js';
 
 const POLICY = `${ONE.replace('[{', '[{match: "*.tmp", copies: []}, {')}${ON_DEMAND}keep: 2d\n`;
@@ -154,4 +156,18 @@ void t.test('blocks are also checked if no part was written after the dump', asy
   mount.link(`${QUARANTINE_DIR}/${mount.find('released').ino}`, 'wanted');
   await archive(s, mount);
   t.equal(s.containers().length, 2, 'a file that also has a name outside it is copied');
+});
+
+void t.test('a repair has lost the state: files newer than the catalogue stay', async (t) => {
+  const s = await Scene.start(POLICY);
+  await put(s.mount, { edited: 'old' });
+  await archive(s);
+  const files = { edited: 'new', created: 'new' };
+  await put(s.mount, files);
+  // A repair advances the seq as a load does.
+  const mount = loadDump(dumpOf(s)).mount();
+  removeTree(mount, STATE_DIR);
+  await command(s, {}, (recovery) => restoreIdentity(recovery, mount.volume(), POLICY));
+  t.match(await adoptIn(s, mount), { status: 1, quarantined: 0 });
+  t.strictSame(textsOf(await treeOf(s, mount)), files);
 });
