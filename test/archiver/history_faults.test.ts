@@ -5,8 +5,9 @@ import { Healer } from '../../host/archiver/keeper/heal.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
-import { archive } from './restore/site.js';
+import { adoptIn, archive, restoreIn } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene, TWO } from './scene.js';
+import { loadDump } from './sim_tree.js';
 
 const FOREVER = `${ON_DEMAND}keep: forever\n`;
 const TEN_DAYS = `${ON_DEMAND}keep: 10d\n`;
@@ -96,4 +97,19 @@ void t.test('an unreadable object does not keep a tape drive busy', async (t) =>
     for (let i = 0; i < 9; i++) await healer.run().then(() => ctx.clock.sleep(5 * MINUTE_MS));
   }, undefined, 'agent');
   t.equal(reads, 2);
+});
+
+void t.test('the dead mark in a dump does not expire a file that was restored since', async (t) => {
+  const s = await withHistory(ONE + TEN_DAYS);
+  await runAfter(s, [1]);
+  const dump = s.cluster.clone();
+  await restoreIn(s, 'a', { released: true });
+  await runAfter(s, [1, 8]);
+  const [atMs, loaded] = [await archive(s), loadDump(dump).mount()];
+  await adoptIn(s, loaded);
+  await runAfter(s, [1, 8], loaded);
+  t.equal((await restoreIn(s, 'a', { atMs, volume: loaded.volume() })).status, 0);
+  loaded.unlink('a');
+  await runAfter(s, [2, 2], loaded);
+  t.strictSame(s.containers(), [], 'it expires a whole keep after the adoption');
 });

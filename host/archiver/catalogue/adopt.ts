@@ -59,7 +59,11 @@ export async function importLedger(d: Pick<CatalogueDeps, 'volume' | 'clock'>, i
   await using file = await d.volume.openPath(ledgerPath(id));
   if (file === null) return isNew;
   for (const [name, value] of xattrs) await file.setXattr(name, value, 'create');
-  const { uploads, copies, old } = await readLedgerOf(file, id);
+  const { uploads, copies, old, dead } = await readLedgerOf(file, id);
+  // The other volume may have restored files from the container since this one marked it.
+  if (dead !== null && dead.needed !== true && dead.since !== theirs.dead?.since) {
+    await file.setXattr(DEAD, encodeJson({ since: nowMs(d.clock) }));
+  }
   for (const upload of uploads) {
     const isDecided = [...copies, ...old].some((o) =>
       o.target === upload.target && o.key === upload.key);
