@@ -44,6 +44,7 @@ import { checkKeyFor, requestRepair } from '../store/objects.js';
 import { failureOf } from '../targets/target.js';
 import type { Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
+import { restoreLastArchived } from './last_archived.js';
 import { relocate } from './relocate.js';
 import type { Suspect } from './reused_blocks.js';
 import { BlockCheck } from './reused_blocks.js';
@@ -199,6 +200,7 @@ class TreeSteps {
   problems = 0;
   readonly tree: AdoptedTree;
   private isListed = false;
+  private isLoaded = false;
 
   constructor(private readonly ctx: Context, recovery: Recovery, root: TreeDirectory,
     private readonly o: AdoptOptions) {
@@ -210,6 +212,7 @@ class TreeSteps {
   async beforeTakeOver(snapshot: Snapshot | null): Promise<void> {
     const { ctx, o } = this;
     const { fork, isRolledBack } = await findFork(ctx, this.tree.recovery.store, snapshot);
+    this.isLoaded = fork.isLoaded;
     // A run that was killed in `takeOver` or before its base has reset the volume's coverage.
     const stored = fork.coveredSeq === 0n ? await readAdopted(ctx) : null;
     if (stored !== null && stored.part === (snapshot?.chain.head.id ?? stored.part)) return;
@@ -233,7 +236,9 @@ class TreeSteps {
   async afterTakeOver(adopted: Snapshot | null): Promise<Adopted['rolledForward']> {
     const { ctx, o, tree: { recovery } } = this;
     const stored = await readAdopted(ctx);
-    if ((adopted === null && stored === null) || !await this.writeCatalogue()) return null;
+    // A dump that is newer than the last part can have copies that no part has.
+    const isUnchanged = adopted === null && stored === null && !this.isLoaded;
+    if (isUnchanged || !await this.writeCatalogue()) return null;
     if (stored === null || o.rollForward !== true) return null;
     await using loaded = adopted === null ? await recovery.load(stored.part) : null;
     const [snapshot, report] = [(adopted ?? loaded) as Snapshot, new Report(recovery.err)];
@@ -243,6 +248,15 @@ class TreeSteps {
       await writeAdopted(ctx, null);
     }
     return { chain: snapshot.chain, report };
+  }
+
+  async replaceLostFiles(): Promise<void> {
+    let replaced = 0;
+    this.problems += await restoreLastArchived(this.tree, (suspect) => {
+      replaced++;
+      this.o.onSuspect?.(suspect);
+    });
+    if (replaced > 0) await this.writeCatalogue();
   }
 
   private async compare(snapshot: Snapshot, fork: Fork):
@@ -302,6 +316,7 @@ Promise<Adopted> {
   const rolledForward = await steps?.afterTakeOver(snapshot) ?? null;
   // A roll-forward replaces or removes the files whose copies have expired since the dump.
   if (o.rollForward === true && counts.withoutData > 0) {
+    await steps?.replaceLostFiles();
     counts.withoutData = (await checkFiles(ctx, recovery, listed, o)).withoutData;
   }
   await ctx.volume.sync();

@@ -53,7 +53,7 @@ interface Doubt {
   /** It differs from its record. */
   isWrong: boolean;
   /** The file in the catalogue, or the one that has taken its name. */
-  later?: Entry | undefined;
+  later?: Pick<Entry, 'inode'> | undefined;
   /** The archive has no version that its bytes could supersede. */
   isUnarchived?: boolean;
   /** It was written after the catalogue, as when a repair has lost the manager's state. */
@@ -67,7 +67,8 @@ function isWrittenAfter({ crtime, ctime, mtime }: InodeLine, timeMs: number): bo
 }
 
 /** The steps that put the later version at each path of the file. */
-function* stepsFor({ isNewer, later, own, paths }: Doubt, lastNumber: number): Generator<Step> {
+export function* stepsFor({ isNewer, later, own, paths }: Omit<Doubt, 'isWrong'>,
+  lastNumber: number): Generator<Step> {
   if (later === undefined || isNewer === true) return;
   for (const path of paths) {
     const items: Item[] = [];

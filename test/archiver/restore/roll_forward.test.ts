@@ -75,6 +75,35 @@ void t.test('a dump that is older than keep is rolled forward without a loss', a
   t.strictSame(await treeOf(s, mount), newest);
 });
 
+for (const hasLaterPart of [false, true]) {
+  void t.test(`a file that was dumped before its copy, later part: ${hasLaterPart}`, async (t) => {
+    const s = await Scene.start(POLICY);
+    await put(s.mount, { edited: 'old', saved: 'old' });
+    s.mount.link('edited', 'link');
+    await archive(s);
+    await put(s.mount, { edited: 'new', temporary: 'new', never: 'new' });
+    s.mount.rename('temporary', 'saved');
+    const mount = loadDump(dumpOf(s), { offline: true }).mount();
+    if (hasLaterPart) await s.with((ctx) => ctx.catalogue.write());
+    t.strictSame((await adoptIn(s, mount, FORWARD)).named,
+      ['lost never', 'replaced edited', 'replaced saved']);
+    await runDays(s, 5, mount.volume());
+    t.strictSame(textsOf(await treeOf(s, mount)),
+      { edited: 'old', link: 'old', saved: 'old', never: 'EIO' });
+  });
+}
+
+void t.test('adopt catalogues a dump that is newer than the last part', async (t) => {
+  const s = await Scene.start(POLICY);
+  await put(s.mount, { a: 'a' });
+  await archive(s);
+  s.mount.rename('a', 'b');
+  const mount = loadDump(dumpOf(s), { offline: true }).mount();
+  await adoptIn(s, mount);
+  t.match(await restoreIn(s, '/', { volume: mount.volume() }),
+    { status: 0, report: { counts: { files: 0 } } });
+});
+
 void t.test('a file that a repack has dropped since the dump gets a good copy again', async (t) => {
   const s = await Scene.start(POLICY);
   await put(s.mount, { small: 'small', large: 'x'.repeat(40_000) });
