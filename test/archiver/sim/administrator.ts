@@ -5,13 +5,14 @@
  * A task is a list of commands. One that fails is tried again later, and the next one waits for it.
  */
 import { asScoutfsError } from '../../../host/observe/errors.js';
-import type { SimCluster } from '../sim_cluster.js';
+import type { SimCluster, SimMount } from '../sim_cluster.js';
 import { countBlocks } from '../sim_cluster.js';
 import type { Commands, Recovered } from './commands.js';
-import type { Data, Layout } from './history.js';
-import { blocksOf, dataOf, includes, nameOf, userFiles, userNodes } from './history.js';
+import type { Data, Entry, Layout } from './history.js';
+import { blocksOf, dataOf, includes, nameOf, since, userNodes } from './history.js';
 import type { Hosts } from './hosts.js';
-import { mayBeUnreadable } from './limits.js';
+import { checkForgotten } from './kept.js';
+import { mayBeUnlocated, mayBeUnreadable } from './limits.js';
 import type { Recovery } from './recovery.js';
 import type { Site } from './site.js';
 import { restricted } from './site.js';
@@ -19,6 +20,15 @@ import type { Workload } from './workload.js';
 
 const RETRY_MS = 5000;
 const TARGETS_MAX = 3;
+/** After so many refusals, the administrator gives up the history on a target that leaves. */
+const REFUSALS_MAX = 12;
+
+interface Dump {
+  cluster: SimCluster;
+  layout: Layout;
+  /** The files that had a copy. */
+  archived: { entry: Entry; data: Data }[];
+}
 
 export class Administrator {
   /** Why the first pending command has failed. */
@@ -28,8 +38,7 @@ export class Administrator {
   /** Contents for which `resolve --keep copy` was tried, and those whose kept copy is lost. */
   private readonly reverted = new WeakSet<Data>();
   private readonly lostCopies = new WeakSet<Data>();
-  private dump: { cluster: SimCluster; layout: Layout; atMs: number; archived: number[] } | null =
-    null;
+  private dump: Dump | null = null;
 
   constructor(private readonly site: Site, private readonly commands: Commands,
     private readonly recovery: Recovery, private readonly hosts: Hosts,
@@ -76,25 +85,30 @@ export class Administrator {
     this.retryAtMs = site.nowMs + delayMs;
     this.setPolicy({ ...next, targets: [...layout.targets, name] });
     let refusals = 0;
+    // Even with --confirm, the last copy of a released file must not go.
+    const isHasty = site.isWiped(old) || site.below(2) === 0;
+    const confirms = (): boolean => isHasty || refusals >= REFUSALS_MAX;
     const refused = async (e: unknown): Promise<never> => {
       // As the message advises.
       const isBusy = asScoutfsError(e).message.includes('the last copy');
-      if (isBusy && ++refusals % 3 === 0) await this.stageOrDelete(old);
+      if (++refusals % 3 === 0 && isBusy) await this.stageOrDelete(old);
       throw e;
     };
     this.pending.push(async () => {
-      await this.commands.forget(old).catch(refused);
+      await this.commands.forget(old, confirms()).catch(refused);
+      if (confirms()) site.givenUp.add(old);
+      else checkForgotten(site, old);
       site.trace(`admin: forgot ${old}`);
       site.forgotten.add(old);
       site.count('forgotten targets');
     });
-    this.setPolicy({ ...next, targets: swap(layout.targets) }, refused);
+    this.setPolicy({ ...next, targets: swap(layout.targets) }, refused, confirms);
   }
 
   /** The volume is lost, and perhaps all targets but one. */
   async rebuild(): Promise<void> {
     const { site, site: { history, stored } } = this;
-    const intact = site.survivors.filter((name) => !stored.faultyCatalogues.has(name));
+    const intact = site.survivors.filter((name) => !stored.parts.isLost([name]));
     if (intact.length === 0) return;
     const targets = site.below(2) === 0 ? site.survivors : [site.pick(intact)];
     const { result, problems } = await this.recovery.drill(targets);
@@ -110,35 +124,32 @@ export class Administrator {
   async dumpOrAdopt(): Promise<void> {
     const { site, site: { history, stored }, dump } = this;
     if (this.isBusy) return;
-    // The copy of a corrupt file has the bytes that were written.
-    const blocksOfFile = (uid: number): readonly string[] =>
-      userFiles(dump?.cluster ?? site.cluster).filter(({ node }) => node.uid === uid)
-        .flatMap(({ node }) => [blocksOf(node), ...history.of(node).versions.flatMap(({ data }) =>
-          (includes(data.rotten, blocksOf(node)) ? data.good : []))].flat());
     if (dump?.layout !== history.layout) {
       site.cluster.commitAll();
       site.trace('admin: dumps the metadata');
       const archived = history.files.filter((entry) => history.placement(entry).copies
-        .some((name) => dataOf(entry).archivedOn.has(name))).map(({ uid }) => uid);
-      this.dump =
-        { cluster: site.cluster.clone(), layout: history.layout, atMs: site.nowMs, archived };
+        .some((name) => dataOf(entry).archivedOn.has(name)))
+        .map((entry) => ({ entry, data: dataOf(entry) }));
+      this.dump = { cluster: site.cluster.clone(), layout: history.layout, archived };
       return;
     }
-    const result = await this.commands.adopt(dump.cluster);
+    const rollForward = site.below(3) > 0;
+    const result = await this.commands.adopt(dump.cluster, rollForward);
     if (typeof result === 'string') {
-      if (!stored.hasFaults) site.violate('recovery', `adopt refuses: ${result}`);
+      if (stored.parts.isLost(site.allTargets, site.survivors)) return;
+      site.violate('recovery', `adopt refuses: ${result}`);
       return;
     }
     site.trace(`admin: adopt exits ${result.status} and names ${JSON.stringify(result.named)}`);
-    site.count('adoptions');
-    const isFresh = site.nowMs - dump.atMs < site.keepMs;
-    const expected = dump.archived.filter((uid) =>
-      isFresh && !stored.hasFault([...site.targets.keys()], blocksOfFile(uid)));
-    const entries = expected.flatMap((uid) => history.entries.get(uid) ?? []);
-    for (const { check, text } of this.recovery.checkAdopted(result, entries)) {
+    site.count(rollForward ? 'roll-forwards' : 'adoptions');
+    const problems = rollForward ? this.recovery.checkRolledForward(result)
+      : this.recovery.checkAdopted(result, this.unexpired(dump));
+    for (const { check, text } of problems) site.violate(check, text);
+    this.continueOn(result, false);
+    // The adopted volume must be recoverable before an agent has run.
+    for (const { check, text } of (await this.recovery.drill(site.survivors)).problems) {
       site.violate(check, text);
     }
-    this.continueOn(result, false);
   }
 
   /** Resolves some of the conflicts that `status` shows. @returns whether it shows none */
@@ -180,16 +191,42 @@ export class Administrator {
     site.history.observe(site.cluster);
   }
 
-  private continueOn({ cluster, staged, older }: Recovered, isRebuilt: boolean): void {
+  /** The files of a dump whose contents are within `keep`, however old the dump is. */
+  private unexpired({ archived }: Dump): Entry[] {
+    const { site } = this;
+    return archived.filter(({ entry, data }) =>
+      since(entry.versions, site.nowMs - site.keepMs).some((version) => version.data === data) &&
+      ![...data.good, ...data.rotten].some((blocks) => mayBeUnlocated(site, blocks) ||
+        site.stored.isLost(site.allTargets, blocks, site.survivors))).map(({ entry }) => entry);
+  }
+
+  /** Until then a rebuilt volume only stages, or deletes nothing that it has inherited. */
+  private planTakeover(isRebuilt: boolean): void {
+    const { site } = this;
+    site.inherited = new Set((isRebuilt ? [...site.targets] : []).flatMap(([name, { objects }]) =>
+      [...objects.keys()].map((key) => `${name}:${key}`)));
+    // Sometimes after the lease of the lost volume has ended.
+    this.retryAtMs = site.nowMs + site.pick([0, 0, 0, 10_000, 10_000, isRebuilt ? 140_000 : 30_000]);
+    this.pending.push(async () => {
+      site.inherited.clear();
+      await this.commands.takeover();
+      site.trace('admin: takeover');
+      site.count('takeovers');
+    });
+  }
+
+  private continueOn({ cluster, staged, older, targets }: Recovered, isRebuilt: boolean): void {
     const { site, site: { history } } = this;
     [this.pending, this.dump] = [[], null];
     this.hosts.replaceVolume(cluster);
+    this.hosts.publish(targets);
+    this.planTakeover(isRebuilt);
     const uids = new Set([0]);
     const rank = ({ path }: { path: string }): number => Number(older.includes(path));
     for (const { node } of userNodes(cluster).sort((a, b) => rank(a) - rank(b))) {
       // lost+found is new, and an earlier version can come back beside its renamed inode.
       const isRequested = this.workload.requested.has(node.uid);
-      if (uids.has(node.uid)) node.uid = history.newUid();
+      if (uids.has(node.uid)) (site.mounts[0] as SimMount).dirty(node.ino).uid = history.newUid();
       if (isRequested) this.workload.requested.add(node.uid);
       uids.add(node.uid);
       const read = staged.nodes.get(node.ino);
@@ -205,9 +242,13 @@ export class Administrator {
     // Limit 1: the lost volume has written objects after its last catalogue part.
     const facts = new Set([...cluster.nodes.values()].flatMap(({ xattrs }) => [...xattrs.keys()]));
     for (const [name, object] of site.stored.objects) {
-      object.isConfirmed &&= facts.has(`scoutfs.hide.arc.copy.${name}`);
+      object.isConfirmed &&= facts.has(`scoutfs.hide.arc.copy.${name}`) ||
+        site.stored.parts.knows(site.survivors, name);
+      object.failedMs = Infinity;
     }
-    site.recoveredSeq = cluster.committedSeq;
+    site.rebuiltSeq = isRebuilt ? cluster.committedSeq : null;
+    site.journalLostMs = site.nowMs;
+    site.noteLostParts();
     history.observe(cluster, true);
     this.recovery.noteNewVolume(cluster, isRebuilt);
     this.workload.makeDirectories();
@@ -232,17 +273,18 @@ export class Administrator {
     return this.site.addTarget(`new${this.site.targets.size}`);
   }
 
-  private setPolicy(layout: Layout, refused?: (e: unknown) => Promise<never>): void {
+  private setPolicy(layout: Layout, refused?: (e: unknown) => Promise<never>,
+    confirms = (): boolean => false): void {
     this.pending.push(async () => {
       const { history, stored } = this.site;
       const leaving = history.layout.targets.filter((name) => !layout.targets.includes(name));
-      await this.commands.policy(layout).catch(refused);
-      const failed = leaving.filter((name) => stored.faultyCatalogues.has(name) ||
+      await this.commands.policy(layout, confirms()).catch(refused);
+      const failed = leaving.filter((name) => stored.parts.isLost([name]) ||
         (this.site.outages.get(name)?.untilMs ?? -1) >= this.site.nowMs);
       // Limit 3: a failed target that has left may have been the only one to accept some parts.
       for (const name of layout.targets) {
-        if (failed.some((other) => stored.hasMissedPartOf(name, other))) {
-          stored.soleWriters.add(name);
+        if (failed.some((other) => stored.parts.hasMissedPartOf(name, other))) {
+          stored.parts.soleWriters.add(name);
         }
       }
       this.site.trace(`admin: policy ${JSON.stringify(layout)}`);

@@ -12,13 +12,19 @@ import { encodePath } from '../../../host/env/os/path_bytes.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { SimClock } from '../../lib/simclock.js';
 import { memoryScratch } from '../catalogue/oracle.js';
+import type { MemoryTarget } from '../memory_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, countBlocks } from '../sim_cluster.js';
-import { simRoot } from '../sim_tree.js';
+import { loadDump, simRoot } from '../sim_tree.js';
+import type { SimVolume } from '../sim_volume.js';
 import { RECOVERY_CODEC } from './forms.js';
 import type { Layout } from './history.js';
 import { userFiles } from './history.js';
 import type { Site } from './site.js';
+
+/** About the number of changes that `adopt --roll-forward` makes. */
+const ADOPT_CHANGES = 400;
+const CHANGE = /^(set|remove|link|rename|unlink|mkdir|create|ch|sync)/;
 
 /** Of `rebuild` and `adopt`. */
 export interface Outcome {
@@ -40,6 +46,8 @@ export interface Recovered extends Outcome {
   cluster: SimCluster;
   /** A copy in which all files were staged. Those that still have offline blocks get EIO. */
   staged: SimCluster;
+  /** The frozen copies that it has used. */
+  targets: ReadonlyMap<string, MemoryTarget>;
 }
 
 function pathsOf(files: readonly { path: string }[]): string[] {
@@ -106,30 +114,43 @@ export class Commands {
     return this.onFiles((commands) => commands.resolve(ino, side));
   }
 
-  policy(layout: Layout): Promise<void> {
+  policy(layout: Layout, confirm: boolean): Promise<void> {
     const { site, site: { manager } } = this;
     const { policy, text } = site.policy(layout);
     return this.run(async (ctx) => {
       const added = await manager.newTargets(ctx, policy);
-      await manager.checkPolicyChange(ctx, policy, added);
+      await manager.checkPolicyChange(ctx, policy, added, { confirm });
       await manager.storePolicy(ctx, text, added);
       site.history.layout = layout;
     });
   }
 
-  forget(target: string): Promise<number> {
-    return this.run((ctx) => this.site.manager.forgetTarget(ctx, target));
+  forget(target: string, confirm: boolean): Promise<number> {
+    return this.run((ctx) => this.site.manager.forgetTarget(ctx, target, { confirm }));
+  }
+
+  /** `takeover --force`, with `--allow-gaps` only if a target is lost for good. */
+  takeover(): Promise<void> {
+    const { site } = this;
+    return this.run(async (ctx) => {
+      await using recovery = await this.openRecovery(ctx.effects, ctx.policy, ctx.archive.id);
+      await site.manager.takeOverArchive(ctx, recovery, {
+        force: true, root: simRoot(ctx.effects.volume as SimVolume), onLoss: () => undefined,
+        allowGaps: site.survivors.length < ctx.policy.targets.length,
+      });
+    });
   }
 
   /**
-   * `rebuild --allow-gaps` on a new volume. It reads a frozen copy of the targets and has its own
-   * clock, so it does not disturb the site.
+   * `rebuild --allow-gaps --consistent` on a new volume. It reads a frozen copy of the targets and
+   * has its own clock, so it does not disturb the site.
    * @returns the message if it refuses
    */
   rebuild(layout: Layout): Promise<Recovered | string> {
     const { manager } = this.site;
     const { policy, text } = this.site.policy(layout);
-    return this.recover((clock) => new SimCluster(clock), async (effects, mount) => {
+    const fsid = this.site.cluster.fsid + 1n;
+    return this.recover((clock) => new SimCluster(clock, fsid), async (effects, mount) => {
       await using recovery = await this.openRecovery(effects, policy, null);
       const { status, report, chain } = await manager.rebuild(recovery, effects.volume, text,
         simRoot(mount.volume()));
@@ -138,33 +159,56 @@ export class Commands {
     });
   }
 
-  /** `load-metadata --offline`, then `adopt --allow-gaps`. @returns the message if it refuses */
-  adopt(dump: SimCluster): Promise<Recovered | string> {
-    const { manager } = this.site;
-    return this.recover((clock) => {
-      const cluster = dump.clone(clock);
-      for (const { node: { blocks } } of userFiles(cluster)) {
-        for (const [nr, { bytes, state }] of blocks) {
-          if (state === 'online') blocks.set(nr, { bytes, state: 'offline' });
-        }
-      }
-      return cluster;
-    }, async (effects, { cluster }) => {
-      await using ctx = await manager.Context.open(effects);
-      await using recovery = await this.openRecovery(effects, ctx.policy, ctx.archive.id);
-      const named: string[] = [];
-      const { status, chain } = await manager.adoptArchive(ctx, recovery,
-        { allowGaps: true, onLoss: (ino) => { named.push(...cluster.pathsOf(ino)); } });
-      const { conflicts } = await new manager.StatusReader(ctx).read({ examplesMax: 1000 });
-      return { status, named, older: [], part: chain?.head.number ?? 0, hasGaps: recovery.hasGaps,
-        conflicts: conflicts.examples.map(({ ino }) => ino) };
+  /**
+   * `load-metadata --offline`, then `adopt --allow-gaps`, which is sometimes killed and run again.
+   * @returns the message if it refuses
+   */
+  adopt(dump: SimCluster, rollForward: boolean): Promise<Recovered | string> {
+    const { site } = this;
+    const load = (clock: SimClock): SimCluster => loadDump(dump, { offline: true, clock });
+    return this.recover(load, (effects, mount) => new Promise((resolve, reject) => {
+      const run = (volume: SimVolume): void => {
+        this.adoptOnce({ ...effects, volume }, rollForward).then(resolve, reject);
+      };
+      const first = mount.volume();
+      let changesLeft = 1 + site.below(2 * ADOPT_CHANGES);
+      first.onStep = (op) => {
+        if (!CHANGE.test(op) || --changesLeft !== 0) return;
+        site.trace(`fault: kill adopt at ${op}`);
+        site.count('killed adopt');
+        first.kill();
+        run(mount.volume());
+      };
+      run(first);
+    }));
+  }
+
+  private async adoptOnce(effects: Effects & { volume: SimVolume }, rollForward: boolean):
+  Promise<Outcome> {
+    const [{ manager }, { volume }] = [this.site, effects];
+    await using ctx = await manager.Context.open(effects);
+    await using recovery = await this.openRecovery(effects, ctx.policy, ctx.archive.id);
+    const [named, replaced]: [string[], string[]] = [[], []];
+    const { status, chain, rolledForward } = await manager.adoptArchive(ctx, recovery, {
+      allowGaps: true, root: simRoot(volume), rollForward,
+      onSuspect: ({ outcome, path }) => {
+        (outcome === 'replaced' ? replaced : named).push(path.toString('latin1'));
+      },
+      onLoss: (ino) => { named.push(...volume.mount.cluster.pathsOf(ino)); },
     });
+    volume.onStep = null;
+    const { problems = [], older = [] } = rolledForward?.report ?? {};
+    const { conflicts } = await new manager.StatusReader(ctx).read({ examplesMax: 1000 });
+    return { status, named: [...named, ...pathsOf(problems)],
+      older: [...replaced, ...pathsOf(older)],
+      part: chain?.head.number ?? 0, hasGaps: recovery.hasGaps,
+      conflicts: conflicts.examples.map(({ ino }) => ino) };
   }
 
   private openRecovery(effects: Effects, policy: Policy, id: string | null): Promise<Recovery> {
     const err = (line: string): void => { this.site.trace(`  ${JSON.stringify(line)}`); };
     return this.site.manager.Recovery.open({ ...effects, scratch: memoryScratch, err }, policy, id,
-      { allowGaps: true });
+      { allowGaps: true, onlyConsistent: true });
   }
 
   private async recover(makeVolume: (clock: SimClock) => SimCluster,
@@ -190,7 +234,7 @@ export class Commands {
       await new manager.StageService(ctx).stageFiles(userFiles(staged)
         .filter(({ node }) => countBlocks(node, 'offline') > 0).map(({ node }) => node.ino));
     })());
-    return { ...outcome, cluster, staged };
+    return { ...outcome, cluster, staged, targets };
   }
 
   private onFiles<T>(work: (commands: FileCommands) => Promise<T>): Promise<T> {

@@ -11,7 +11,7 @@ import type { Commands } from './commands.js';
 import type { Blocks } from './history.js';
 import { BLOCK, blocksOf, dataOf, nameOf, userFiles } from './history.js';
 import type { Site } from './site.js';
-import { containerOf } from './stored.js';
+import { containerOf, isWhole, nameOfObject } from './stored.js';
 import type { Workload } from './workload.js';
 
 /** A run has kills, stalls, outages and corruption on one target, and a random subset of these. */
@@ -20,7 +20,8 @@ export const FAULTS = ['objects', 'parts', 'wipe', 'rot', 'xattrs', 'ledgers', '
 export type Fault = (typeof FAULTS)[number];
 
 const YEAR_SEC = 365 * 86_400;
-const STATE_FILES = ['state', 'agents', 'catalogue', 'children', 'parts', 'places'];
+const STATE_FILES = ['state', 'agents', 'catalogue', 'children', 'parts', 'places', 'journal'];
+const UNREADABLE_MS = 60_000;
 
 export function isOpenInAgent(cluster: SimCluster, ino: bigint): boolean {
   return [...cluster.mounts].some((mount) => mount.isUp && [...mount.processes].some((process) =>
@@ -46,7 +47,7 @@ export class Faults {
     else if (how === 2) target.capacityBytes = 0;
     else if (how === 3) target.corruptPuts = true;
     else target.corruptGets = true;
-    if (how === 4) site.stored.returnsWrongBytes.add(target.name);
+    if (how === 4) site.stored.wrongBytesUntilMs.set(target.name, site.nowMs + ms);
     site.clock.after(ms, () => {
       Object.assign(target, { failing: null, unmounted: false, capacityBytes: Infinity,
         corruptPuts: false, corruptGets: false });
@@ -75,6 +76,21 @@ export class Faults {
     }
   }
 
+  /** As in an object store that has lost a block: HEAD succeeds, and GET fails for some time. */
+  async makeUnreadable(name: string): Promise<void> {
+    const { site, site: { stored } } = this;
+    const online = userFiles(site.cluster).filter(({ node }) => countBlocks(node, 'online') > 0)
+      .flatMap(({ node }) => blocksOf(node));
+    const victim = [...stored.objects.values()].findLast((o) => o.target.name === name &&
+      o.isConfirmed && isWhole(o) && o.members.some((m) => online.includes(m.blocks[0] ?? '')));
+    if (victim === undefined || victim.target.cold || victim.target.unmounted) return;
+    site.trace(`fault: ${nameOfObject(victim)} is unreadable`);
+    site.count('unreadable objects');
+    victim.unreadableUntilMs = site.nowMs + UNREADABLE_MS;
+    for (const member of victim.members) stored.corrupt(victim, member);
+    await this.commands.verify().catch(() => false);
+  }
+
   spoilPart(name: string): void {
     const { site } = this;
     const target = site.target(name);
@@ -83,9 +99,10 @@ export class Faults {
     if (key === undefined || target.unmounted) return;
     site.trace(`fault: spoil ${name}:${key}`);
     site.count('spoiled parts');
-    site.stored.faultyCatalogues.add(name);
+    site.stored.parts.noteFault(name, key);
     if (site.below(2) === 0) target.objects.delete(key);
     else target.corrupt(key, site.formOf(name).encrypt ? this.anyOffset(target, key) : 100);
+    site.noteLostParts();
   }
 
   /** Removes all objects of a target. Without its marker it is down for good. */
@@ -98,6 +115,7 @@ export class Faults {
       if (!keepsMarker || key.includes('/')) site.stored.lose(target, key, site.nowMs);
     }
     if (!keepsMarker) site.outages.set(name, { fromMs: site.nowMs, untilMs: Infinity });
+    site.noteLostParts();
   }
 
   /** Flips a bit on the data device. STAGE by a file's owner has the same effect. */
@@ -117,7 +135,10 @@ export class Faults {
     if (block.state !== 'online' || isOpenInAgent(site.cluster, node.ino)) return;
     site.trace(`fault: rot in block ${nr} of ${nameOf(entry)}, copies on [${copies.join()}]`);
     site.count('rot');
-    if (copies.length === 0 && site.forgotten.size > 0 && data.rotten.length === 0) {
+    const isGivenUp = [...site.forgotten].some((name) => site.givenUp.has(name) ||
+      site.stored.hasFault([name], blocksOf(node)) ||
+      history.placements(entry, data.writtenMs).some((rule) => rule.copies.length === 0));
+    if (copies.length === 0 && isGivenUp && data.rotten.length === 0) {
       site.corruptedWithoutCopy.add(data);
     }
     const at = site.below(Math.min(BLOCK, node.size - nr * BLOCK));
@@ -156,19 +177,23 @@ export class Faults {
     const isAll = site.below(4) === 0;
     for (const path of paths.filter(() => isAll || site.below(5) === 0)) {
       this.loseFile(path);
-      for (const { key, members } of site.stored.objects.values()) {
-        if (containerOf(key) !== `c/${basename(path)}`) continue;
-        const blocks = members.flatMap((member) => member.blocks);
-        this.noteLostLocation(containerOf(key), blocks, hasBase);
-        if (site.stored.cataloguedContainers.has(containerOf(key))) continue;
-        for (const id of blocks) site.uncatalogued.add(id);
-      }
+      const container = `c/${basename(path)}`;
+      const objects =
+        [...site.stored.objects.values()].filter(({ key }) => containerOf(key) === container);
+      const blocks = objects.flatMap(({ members }) => members.flatMap((member) => member.blocks));
+      const isCatalogued = objects.some((object) => site.survivors.includes(object.target.name) &&
+        site.stored.parts.knows(site.survivors, nameOfObject(object)));
+      site.lostLedgers.add(container);
+      this.noteLostLocation(container, blocks, hasBase || isCatalogued);
+      for (const id of isCatalogued ? [] : blocks) site.uncatalogued.add(id);
     }
     site.count('lost ledgers');
   }
 
   loseStateFile(): void {
-    this.loseFile(`.scoutfs-archive/${this.site.pick(STATE_FILES)}`);
+    const name = this.site.pick(STATE_FILES);
+    this.loseFile(`.scoutfs-archive/${name}`);
+    if (name === 'journal') this.site.journalLostMs = this.site.nowMs;
     this.site.count('lost state files');
   }
 
@@ -189,18 +214,16 @@ export class Faults {
   }
 
   private async hasBase(): Promise<boolean> {
-    const { recoveredSeq } = this.site;
-    return recoveredSeq === null ||
-      await this.commands.catalogue().then((c) => c.coveredSeq >= recoveredSeq, () => false);
+    const { rebuiltSeq } = this.site;
+    return rebuiltSeq === null ||
+      await this.commands.catalogue().then((c) => c.coveredSeq >= rebuiltSeq, () => false);
   }
 
-  /** Limit 1: only the catalogue has it now, and a recovered volume has none before its base. */
+  /** Limit 1: only the catalogue has it now, and a rebuilt volume has none before its base. */
   private noteLostLocation(what: string, blocks: Blocks, hasBase: boolean): void {
     const { site } = this;
     site.lostLocations.set(what, [...site.lostLocations.get(what) ?? [], ...blocks]);
-    for (const name of hasBase ? [] : site.targets.keys()) {
-      site.stored.noteFault(name, blocks, 'missing');
-    }
+    for (const id of hasBase ? [] : blocks) site.lostBeforeBase.add(id);
   }
 
   /** Removes a file of the manager, or only its xattrs. */

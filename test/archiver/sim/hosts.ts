@@ -94,6 +94,23 @@ export class Hosts {
     this.oracles.attach();
   }
 
+  /** Gives the targets what a command has written to their frozen copies. */
+  publish(copies: ReadonlyMap<string, MemoryTarget>): void {
+    const process = this.spawn(0);
+    for (const [name, { objects }] of copies) {
+      const target = this.site.target(name);
+      for (const key of [...target.objects.keys()].filter((each) => !objects.has(each))) {
+        this.oracles.deleting(target, key, process);
+        target.objects.delete(key);
+      }
+      for (const [key, object] of [...objects].filter(([each]) => !target.objects.has(each))) {
+        this.oracles.putStarted(target, key, process);
+        this.oracles.putDone(target, key, object.bytes, process);
+        target.objects.set(key, object);
+      }
+    }
+  }
+
   private spawn(host: number): Process {
     const process = { host, volume: (this.site.mounts[host] as SimMount).volume(), stalls: [] };
     const { volume } = process;

@@ -1,40 +1,50 @@
 /**
  * The exemptions of the oracles. Each is a limit of the archive manager that the manual states.
  *
- *   1  A fault that hits every copy of a file loses it, and so do the loss of its record or
- *      ledger together with the catalogue parts that have them, or before the first catalogue base
- *      of a recovered volume. The file must be reported. Objects that no part knows do not count,
- *      nor do those that its record does not name.
- *      The kept copy of a conflict is lost with a ledger that no part has yet.
- *   2  `rebuild`, `adopt` and release check that an object exists with its size, and do not read
- *      it. A corrupt copy is found by `verify`, or when the file is read; a cold one only then.
- *      A part that is being copied to a target counts for a moment before it has been read back.
- *   3  A target that has lost catalogue parts promises nothing by itself until it is filled again.
- *      A rebuild from it alone cannot notice that the newest parts are missing. One that has
- *      missed parts can have a gap while it is filled, or while the others fail or lack parts.
+ * A fault on a copy or a catalogue part counts only until it is repaired, and `world.ts` bounds that
+ * time. It excuses nothing while the targets in use have another intact copy.
+ *
+ *   1  A file is lost, and must be reported, after
+ *      - a fault on each of its copies, before the first is repaired. With one copy, that is one
+ *        fault. A superseded container, which its record does not name, is no copy.
+ *      - the loss of its record or ledger, and of a catalogue part on every target that had it
+ *      - the loss of the volume, and then of its record, or of a ledger that no part has, before
+ *        the first base of the rebuilt volume
+ *      Race: the volume or the journal is lost between a copy and the next part.
+ *      Double faults: a conflict, and the loss of its kept copy's ledger before the next part; the
+ *      loss of both the ledger and a copy of an earlier version. The bytes on disk of a conflict
+ *      are not catalogued if the file changes before the next part.
+ *   2  Race: release, `forget`, `rebuild` and `adopt` trust a copy between its corruption and its
+ *      next read, which for a cold copy is the next stage. A failed read is forgotten if its
+ *      process is interrupted before the commit, or its ledger is lost.
+ *      Race: a part that is being copied to a target counts before it has been read back.
+ *   3  Double fault: a target loses or misses a part, and before it is filled again, the volume is
+ *      lost with every target that has the part. A part that all targets have lost takes its
+ *      earlier versions with it.
  *   4  Release and deletion rely on what they saw moments before, and a policy change or a rename
  *      does not stop a batch that has begun.
- *   5  Online data is not checked on reads. Corruption goes unnoticed in a file that has no copy
- *      yet or needs none, if the file is modified before it is verified, between the checksum
- *      of a release and the release itself, or if the file has lost its record and is copied again.
- *   6  A target holds a file only while the file's rule names it. An earlier version is not kept
- *      for a file that was empty meanwhile, that was deleted and created again, or that was both
- *      renamed and saved by rename before the catalogue had its new name. A file without an
- *      archived version comes back, listed as older, as the file that last had its path.
- *      After a rebuild, the rename of a directory above a saved file counts as its rename.
- *      If a file changes while it is without its references, `keep` counts from their loss.
+ *   5  Corruption on the data device goes unnoticed in three races: before the file has a copy
+ *      (always, under `copies: []`; again, after `forget --confirm` has dropped it), before a write
+ *      that precedes the next comparison, and between the checksum of a release and the release.
+ *      Double fault: the corrupt file also loses its record or its only copy, and is copied again.
+ *   6  Race: a file is both saved by rename and renamed, and the volume is lost before its new
+ *      contents have a copy. `rebuild` must name it, and the old version stays for `keep`. After a
+ *      rebuild, the rename of a directory above it counts as its rename.
+ *      Race: a file loses its references, and changes before they are restored. `keep` then counts
+ *      from their loss.
  *   7  A part is not an atomic snapshot: a file that was renamed or deleted just before the loss
  *      can come back under an earlier name or in lost+found.
- *   8  A metadata dump knows nothing of later changes, and one that is older than `keep` can refer
- *      to deleted containers. After `adopt`, recovery needs the first new catalogue base.
+ *   8  (Unused.)
  *   9  Deleted files, earlier versions, and superseded or unfinished copies in a container follow
  *      the rule under which it was written: they go with it to a target of that rule, or to its
  *      replacement.
  *  10  On a compressed or encrypted target, a corrupt byte makes its whole frame unreadable.
  */
 import { withoutAge } from './forms.js';
-import type { Data } from './history.js';
+import type { Blocks, Data } from './history.js';
 import type { Site } from './site.js';
+import type { SentObject } from './stored.js';
+import { nameOfObject } from './stored.js';
 
 /** Limit 4, for the time between the check of an object and the step that relies on it. */
 export const JUST_NOW_MS = 6000;
@@ -43,9 +53,9 @@ export const POLICY_LAG_MS = 15_000;
 
 /** Limits 2 and 3: a part was corrupted as it was written, and its writer could not remove it. */
 export function noteUncheckedParts({ stored }: Site): void {
-  for (const { target, key, by: { volume, stalls } } of stored.miswritten) {
+  for (const { target, key, by: { volume, stalls } } of stored.parts.miswritten) {
     const isInterrupted = volume.isKilled || !volume.mount.isUp || stalls.length > 0;
-    if (isInterrupted && target.objects.has(key)) stored.faultyCatalogues.add(target.name);
+    if (isInterrupted && target.objects.has(key)) stored.parts.noteFault(target.name, key);
   }
 }
 
@@ -53,25 +63,36 @@ export function noteUncheckedParts({ stored }: Site): void {
 export function mayHaveGap(site: Site, name: string): boolean {
   const newest = [...site.target(name).objects.keys()].filter((key) => key.startsWith('n/0')).sort();
   const isFilling = withoutAge(newest.at(-1) ?? '').split('.').length === 4;
-  return isFilling || site.stored.soleWriters.has(name);
+  const { parts } = site.stored;
+  return (isFilling || parts.soleWriters.has(name)) && parts.isLagging(name);
 }
 
-/** Limit 1: whether faults have hit a file on every target that has it. */
-export function mayBeUnreadable(site: Site, data: Data): boolean {
-  const { stored } = site;
+/** Limit 1: whether the record or ledger of some blocks is lost, and no part can replace it. */
+export function mayBeUnlocated(site: Site, blocks: Blocks): boolean {
+  const unlocated = site.stored.parts.isLost(site.allTargets, site.survivors)
+    ? [...site.lostLocations.values()].flat() : [];
+  return blocks.some((id) => unlocated.includes(id) || site.lostBeforeBase.has(id));
+}
+
+/**
+ * Limit 1: whether every copy of some block of a file has an unrepaired fault.
+ * @param sinceMs when the read can have begun
+ */
+export function mayBeUnreadable(site: Site, data: Data, sinceMs = site.nowMs): boolean {
+  const { stored, allTargets } = site;
   const isKeptCopyLost = data.rotten.length > 0 &&
     data.good.some((blocks) => blocks.some((id) => site.uncatalogued.has(id)));
   if (isKeptCopyLost) return true;
-  const hasNoCatalogue = site.survivors.every((name) => stored.faultyCatalogues.has(name));
-  const unlocated = hasNoCatalogue ? [...site.lostLocations.values()].flat() : [];
-  return [...data.good, ...data.rotten].some((blocks) => {
-    if (blocks.some((id) => unlocated.includes(id))) return true;
-    const isFaulty = (name: string): boolean =>
-      stored.hasFault([name], blocks) || stored.returnsWrongBytes.has(name);
-    return [...site.targets.keys()].some(isFaulty) &&
-      site.survivors.every((name) =>
-        isFaulty(name) || site.forgotten.has(name) ||
-        // An earlier version can have the same blocks, as before a truncate.
-        !stored.has(name, blocks, (object) => object.createdMs >= data.writtenMs));
-  });
+  const garbling = allTargets.filter((name) => (stored.wrongBytesUntilMs.get(name) ?? -1) >= sinceMs);
+  const readable =
+    site.survivors.filter((name) => !site.forgotten.has(name) && !garbling.includes(name));
+  // An agent can be killed between the read-back of a copy and its entry in the ledger.
+  const isRecorded = (object: SentObject): boolean => [...site.cluster.nodes.values()]
+    .some(({ xattrs }) => xattrs.has(`scoutfs.hide.arc.copy.${nameOfObject(object)}`));
+  // An earlier version can have the same blocks, as before a truncate.
+  const isOnlyGarbled = (id: string): boolean => garbling.some((name) => stored.has(name, [id])) &&
+    !readable.some((name) => stored.has(name, [id], (o) => o.createdMs >= data.writtenMs));
+  return [...data.good, ...data.rotten].some((blocks) => mayBeUnlocated(site, blocks) ||
+    blocks.some(isOnlyGarbled) || stored.isLost(allTargets, blocks, readable, undefined, (o) =>
+    isRecorded(o) || stored.parts.knows(readable, nameOfObject(o))));
 }

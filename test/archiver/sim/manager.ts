@@ -17,17 +17,18 @@ import type * as Recovery from '../../../host/archiver/restore/recovery.js';
 import type * as Setup from '../../../host/archiver/commands/setup.js';
 import type * as Stage from '../../../host/archiver/stage/stage.js';
 import type * as Status from '../../../host/archiver/commands/status.js';
+import type * as Takeover from '../../../host/archiver/commands/takeover.js';
 import type * as Stop from '../../../host/archiver/stop.js';
 import { tempDir } from '../../lib/shared.js';
 
 export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Stop & typeof Inspect
   & typeof Stage & typeof Status & typeof Verify & typeof Rebuild
-  & typeof Recovery & typeof Adopt & typeof Once & typeof Files;
+  & typeof Recovery & typeof Adopt & typeof Once & typeof Files & typeof Takeover;
 
 export type Edit = readonly [file: string, from: string, to: string];
 
 const ENTRY_POINTS = ['agent/agent.js', 'agent/once.js', 'commands/adopt.js',
-  'commands/file_commands.js', 'commands/setup.js', 'commands/status.js',
+  'commands/file_commands.js', 'commands/setup.js', 'commands/status.js', 'commands/takeover.js',
   'restore/rebuild.js', 'restore/recovery.js', 'stage/stage.js', 'stop.js', 'store/context.js',
   'store/inspect.js', 'store/verify.js'];
 const ORIGINAL = fileURLToPath(new URL('../../../host/archiver', import.meta.url));

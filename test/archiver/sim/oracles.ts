@@ -13,20 +13,22 @@ import type { SimVolume } from '../sim_volume.js';
 import { STALL_MS } from '../../../host/archiver/targets/stall.js';
 import { decode, formName, leakOf, withoutAge } from './forms.js';
 import type { Blocks, Entry } from './history.js';
-import { blockId, dataOf, nameOf, since, writtenBlocks } from './history.js';
+import { blockId, dataOf, nameOf, since } from './history.js';
+import { Records } from './kept.js';
 import { JUST_NOW_MS, POLICY_LAG_MS, mayBeUnreadable } from './limits.js';
 import type { Recovery } from './recovery.js';
 import type { Process, Site } from './site.js';
 import { TUNING } from './site.js';
 import type { SentObject } from './stored.js';
-import { containerOf, partOf } from './stored.js';
+import { containerOf, isWhole } from './stored.js';
 
 const RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.(\d+))?$/;
 const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
 const UPLOAD = 'scoutfs.hide.arc.put.';
 const COPY = 'scoutfs.hide.arc.copy.';
 const GATEWAY = ['scoutfs.hide.sam_flags', 'scoutfs.hide.srch.arc.queued'];
-const MARKS = ['scoutfs.hide.srch.arc.failed', 'scoutfs.hide.srch.arc.conflict'];
+const CONFLICT = 'scoutfs.hide.srch.arc.conflict';
+const MARKS = ['scoutfs.hide.srch.arc.failed', CONFLICT];
 /** An agent does not try a target again at once after an outage. */
 const BACKOFF_MS = 12_000;
 
@@ -43,6 +45,7 @@ export class Oracles implements Observer {
   readonly copiedTwice = new Set<number>();
   /** A fault has changed the manager's state or the clock, so any file may be copied again. */
   isStateFaulty = false;
+  readonly records: Records;
   /** When the upload of each `TARGET:KEY` began. */
   private readonly startedMs = new Map<string, number>();
   /** When the batch of each container began, at the earliest. */
@@ -58,7 +61,9 @@ export class Oracles implements Observer {
   private readonly recopied = new Set<number>();
 
   constructor(private readonly site: Site, private readonly recovery: Recovery,
-    private readonly requested: ReadonlySet<number>) {}
+    private readonly requested: ReadonlySet<number>) {
+    this.records = new Records(site);
+  }
 
   /** Watches the site's volume. */
   attach(): void {
@@ -102,10 +107,11 @@ export class Oracles implements Observer {
     else if (!isRight) site.violate('read', `staged wrong bytes into ${nameOf(entry)}`);
   }
 
-  failWaiter(node: SimNode, block: number): void {
+  failWaiter(node: SimNode, block: number, _: string, by: SimVolume): void {
     const entry = this.site.history.of(node);
     this.site.count('failed readers');
-    if (mayBeUnreadable(this.site, dataOf(entry))) return;
+    const sinceMs = this.site.recently(this.processes.get(by) as Process, JUST_NOW_MS);
+    if (mayBeUnreadable(this.site, dataOf(entry), sinceMs)) return;
     this.site.violate('read', `failed a reader of block ${block} of ${nameOf(entry)}`);
   }
 
@@ -126,17 +132,18 @@ export class Oracles implements Observer {
     const decoded = this.checkEncoding(target.name, key, bytes);
     if (decoded === null || key.startsWith('n/owner.')) return;
     if (key.startsWith('n/')) {
-      if (target.corruptPuts) stored.miswritten.push({ target, key, by, atMs: this.site.nowMs });
+      const { parts } = stored;
+      if (target.corruptPuts) parts.miswritten.push({ target, key, by, atMs: this.site.nowMs });
       const isAlone = history.layout.targets.some((name) => name !== target.name &&
-        (stored.faultyCatalogues.has(name) || stored.hasMissedPartOf(name, target.name) ||
+        (parts.isLost([name]) || parts.hasMissedPartOf(name, target.name) ||
           (site.outages.get(name)?.untilMs ?? -Infinity) > site.recently(by, JUST_NOW_MS)));
       // A stall delays calls but not timers, so the other targets seem to hang.
       const seemsAlone = by.stalls.some(({ fromMs, untilMs }) =>
         untilMs - fromMs >= STALL_MS && untilMs > site.nowMs - JUST_NOW_MS);
       if ((isAlone || seemsAlone) && site.outages.has(target.name)) {
-        stored.soleWriters.add(target.name);
+        parts.soleWriters.add(target.name);
       }
-      stored.addPart(target.name, key, decoded);
+      stored.addPart(target, key, bytes, decoded);
     }
     if (!key.startsWith('c/')) return;
     const object = stored.add(target, key, bytes, decoded, site.nowMs);
@@ -167,11 +174,22 @@ export class Oracles implements Observer {
   }
 
   /** An agent has received a whole object, or the size of a cold one. */
-  readBack(target: MemoryTarget, key: string, received: Buffer | number): void {
+  readBack(target: MemoryTarget, key: string, received: Buffer | number, by: Process): void {
     const object = this.site.stored.objects.get(`${target.name}:${key}`);
     if (object === undefined) return;
     object.isConfirmed ||= typeof received === 'number' ? received === object.bytes.length
       : received.equals(object.bytes);
+    if (typeof received !== 'number' && !isWhole(object)) this.noteFailedRead(object, by);
+  }
+
+  /** Whether the object is unreadable, although its target answers. */
+  refusesRead(target: MemoryTarget, key: string, isWholeRead: boolean, by: Process): boolean {
+    const { nowMs, outages, stored } = this.site;
+    const object = stored.objects.get(`${target.name}:${key}`);
+    if (object === undefined || object.unreadableUntilMs <= nowMs) return false;
+    const isUp = (outages.get(target.name)?.untilMs ?? -1) < nowMs;
+    if (isWholeRead && isUp) this.noteFailedRead(object, by);
+    return true;
   }
 
   deleting(target: MemoryTarget, key: string, by: Process): void {
@@ -185,15 +203,15 @@ export class Oracles implements Observer {
     site.count('deletes');
     const startedMs = this.startedMs.get(name);
     if (startedMs === undefined) site.violate('retention', `deleted ${name}, which is unknown`);
+    if (site.inherited.has(name)) site.violate('retention', `deleted the inherited ${name}`);
     // The key has the time of the part; a later copy of it has a longer key.
     const ageMs = site.nowMs - (startedMs ?? 0);
-    const isCorrupt = site.stored.returnsWrongBytes.has(target.name) ||
-      site.stored.faultyCatalogues.has(target.name) ||
-      site.stored.miswritten.some((part) => part.target === target && part.key === key);
+    const isCorrupt = !site.stored.parts.isIntact(target, key) ||
+      (site.stored.wrongBytesUntilMs.get(target.name) ?? -Infinity) >= site.recently(by, 1000);
     if (/^n\/[^.]+\.[^.]+\.gz$/.test(withoutAge(key)) && ageMs < site.keepMs && !isCorrupt) {
       site.violate('retention', `deleted ${name} after ${ageMs} ms`);
     }
-    if (key.startsWith('n/') && !isCorrupt) site.stored.expiredParts.add(partOf(key));
+    if (!isCorrupt) site.stored.parts.noteExpired(key);
     const object = site.stored.objects.get(name);
     if (object === undefined) return;
     const owners = object.members.flatMap(({ blocks }) =>
@@ -246,7 +264,13 @@ export class Oracles implements Observer {
     if (value === null || record === null) return;
     this.noteLocated(`uid ${node.uid}`);
     if (node.xattrs.has(name)) site.violate('progress', `replaced ${name} of ${file}`);
+    // Limit 1: the second side of a conflict is not journalled. A merge makes no new version.
+    if (!node.xattrs.has(CONFLICT) && !keepsCtime) this.records.noteSet(node, name, value);
     if (record[2] === undefined) return;
+    if (value.includes('"inconsistent"') && BigInt(record[1] ?? 0) < node.dataVersion) {
+      site.count('inconsistent copies');
+      return;
+    }
     site.count(keepsCtime ? 'merged files' : 'recopies');
     if (keepsCtime) return;
     if (!this.isExcused(node)) site.violate('ctime', `copied ${file} again for no reason`);
@@ -278,10 +302,19 @@ export class Oracles implements Observer {
   /** Limit 1 ends for a record or ledger that comes back from intact catalogues. */
   private noteLocated(what: string): void {
     const { site } = this;
-    if (site.stored.faultyCatalogues.size === 0) site.lostLocations.delete(what);
+    if (!site.stored.parts.isLost(site.allTargets, site.survivors)) site.lostLocations.delete(what);
   }
 
-  /** A release must have seen one copy, and must have noticed each that is missing. */
+  /** Limit 2: the result is lost if the process is interrupted before it is committed. */
+  private noteFailedRead(object: SentObject, { volume, stalls }: Process): void {
+    const { site, site: { nowMs } } = this;
+    site.clock.after(JUST_NOW_MS, () => {
+      if (volume.isKilled || !volume.mount.isUp || (stalls.at(-1)?.untilMs ?? 0) > nowMs) return;
+      object.failedMs = Math.min(object.failedMs, nowMs);
+    });
+  }
+
+  /** A release must have seen one copy, and must have noticed each that is missing or bad. */
   private checkEvidence(entry: Entry, blocks: Blocks, copies: readonly string[], by: Process):
   void {
     const { site, site: { stored } } = this;
@@ -295,7 +328,12 @@ export class Oracles implements Observer {
     if (![...site.targets.keys()].some((name) => isThere(name) && !wasDown(name))) {
       site.violate('release', `released ${nameOf(entry)}, but no reachable target has its copy`);
     }
+    const isTrusted = (o: SentObject): boolean => o.isConfirmed && !o.isDeleted &&
+      (o.failedMs >= fromMs || isWhole(o) || site.lostLedgers.has(containerOf(o.key)));
     for (const name of copies) {
+      if (!stored.wasSent(name, blocks, isTrusted)) {
+        site.violate('release', `released ${nameOf(entry)}, whose copy on ${name} has failed a read`);
+      }
       if (isThere(name) || (site.outages.get(name)?.untilMs ?? -Infinity) > fromMs - BACKOFF_MS) {
         continue;
       }
@@ -307,17 +345,18 @@ export class Oracles implements Observer {
     const { site, site: { history, stored } } = this;
     const { name } = object.target;
     const what = `deleted ${name}:${object.key}, which has`;
-    const isLastOn = (blocks: Blocks): boolean =>
-      blocks.length > 0 && stored.has(name, blocks) && !stored.has(name, blocks, (o) => o !== object);
     const archived = this.recovery.lastArchived(entry, name);
     for (const version of entry.versions) {
       const { data, fromMs, untilMs } = version;
-      const blocks = writtenBlocks(data);
-      if (!data.archivedOn.has(name) || data.good.length > 1 || !isLastOn(blocks)) continue;
+      const blocks = data.good.find((each) => stored.has(name, each));
+      if (!data.archivedOn.has(name) || blocks === undefined ||
+        data.good.some((each) => stored.has(name, each, (o) => o !== object))) continue;
       const isRuled = history.placements(entry, fromMs).every((r) => r.copies.includes(name));
       const keptFromMs = untilMs === Infinity ? untilMs : data.unreferencedMs ?? untilMs;
       const isElsewhere =
         site.survivors.some((other) => other !== name && stored.has(other, blocks));
+      const wasMoved = site.allTargets.some((other) => other !== name && data.good.some((each) =>
+        stored.wasSent(other, each, (o) => o.isConfirmed && !o.isDeleted)));
       if (stored.hasFault([name], blocks)) {
         // The object may be one that was replaced, and the fault may have hit its replacement.
         const isRecent = stored.wasSent(name, blocks.slice(0, 1), (o) =>
@@ -331,7 +370,7 @@ export class Oracles implements Observer {
       } else if (untilMs === Infinity && !isElsewhere &&
         countBlocks(entry.node as SimNode, 'offline') > 0) {
         site.violate('retention', `${what} the only copy of the released file ${nameOf(entry)}`);
-      } else if (isRuled && keptFromMs > site.nowMs - site.keepMs) {
+      } else if ((isRuled || !wasMoved) && keptFromMs > site.nowMs - site.keepMs) {
         site.violate('retention', `${what} ${nameOf(entry)} as it was ${
           Math.max(0, site.nowMs - untilMs)} ms ago`);
       } else if (version === archived && !since(entry.versions, untilMs).some((later) =>
@@ -342,6 +381,7 @@ export class Oracles implements Observer {
   }
 
   private noteCommit(): void {
+    this.records.noteCommit();
     if (this.pendingUploads.size === 0) return;
     const nodes = this.site.cluster.committedNodes();
     for (const [name, ino] of this.pendingUploads) {

@@ -30,19 +30,23 @@ export class ProcessTarget implements Target {
 
   async *get(key: string, range?: Range): AsyncGenerator<Uint8Array> {
     await this.step('get', key);
+    if (this.oracles?.refusesRead(this.target, key, range === undefined, this.process) === true) {
+      throw new TargetError('down', this.name, `${key}: internal error`);
+    }
     const chunks: Uint8Array[] = [];
     for await (const chunk of this.target.get(key, range)) {
       chunks.push(chunk);
       yield chunk;
       await this.step('get chunk', key);
     }
-    if (range === undefined) this.oracles?.readBack(this.target, key, Buffer.concat(chunks));
+    if (range !== undefined) return;
+    this.oracles?.readBack(this.target, key, Buffer.concat(chunks), this.process);
   }
 
   async stat(key: string): Promise<ObjectStat> {
     await this.step('stat', key);
     const stat = await this.target.stat(key);
-    if (this.cold) this.oracles?.readBack(this.target, key, stat.size);
+    if (this.cold) this.oracles?.readBack(this.target, key, stat.size, this.process);
     return stat;
   }
 

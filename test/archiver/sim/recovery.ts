@@ -14,11 +14,11 @@ import type { SimCluster, SimNode } from '../sim_cluster.js';
 import { countBlocks, isFile } from '../sim_cluster.js';
 import type { Commands, Recovered } from './commands.js';
 import { withoutAge } from './forms.js';
-import type { Entry, Version } from './history.js';
+import type { Blocks, Entry, Version } from './history.js';
 import {
   NOTE, blocksOf, dataOf, includes, linksOf, nameOf, since, userFiles, userNodes, writtenBlocks,
 } from './history.js';
-import { JUST_NOW_MS, mayHaveGap, noteUncheckedParts } from './limits.js';
+import { JUST_NOW_MS, mayBeUnlocated, mayHaveGap, noteUncheckedParts } from './limits.js';
 import type { Site, Violation } from './site.js';
 import { restricted } from './site.js';
 
@@ -58,7 +58,7 @@ class Comparison {
         this.fail('recovery', `created ${JSON.stringify(path)} with the unknown uid ${node.uid}`);
       } else if (countBlocks(node, 'offline') === 0) {
         this.checkReadable(entry, node);
-      } else if (!this.isIn(result.named, node) && !this.mayBeCorrupt(entry)) {
+      } else if (!this.isIn(result.named, node) && !this.mayBeCorrupt(entry, node)) {
         this.fail('report', `exits ${result.status} and does not name ${nameOf(entry)}, which `
           + 'has no data');
       }
@@ -125,8 +125,9 @@ class Comparison {
     if (version === undefined) {
       this.fail('recovery', `returns ${nameOf(entry)} with contents that it never had`);
     } else if (!includes(version.data.good, blocksOf(node))) {
+      // `resolve --keep disk` makes them a version of their own.
       if (this.isIn(result.named, node) || result.conflicts?.includes(node.ino) === true ||
-        version.untilMs !== Infinity) return;
+        candidates.some(({ data }) => includes(data.good, blocksOf(node)))) return;
       this.fail('rot', `returns ${nameOf(entry)} with its corrupt bytes, and no command says so`);
     } else if (!isOlder && version.data.mtimeNs !== node.mtimeNs &&
       since(entry.versions, version.untilMs).some(({ data }) => data.mtimeNs === node.mtimeNs)) {
@@ -136,10 +137,11 @@ class Comparison {
     }
   }
 
-  /** Limit 2. */
-  private mayBeCorrupt({ versions }: Entry): boolean {
-    return versions.flatMap(({ data }) => [...data.good, ...data.rotten])
-      .some((blocks) => this.site.stored.hasFault(this.targets, blocks, 'corrupt'));
+  /** Limit 2: a copy is corrupt, and the targets have no other. */
+  private mayBeCorrupt({ versions }: Entry, { size }: SimNode): boolean {
+    return versions.filter(({ data }) => data.sizes.has(size))
+      .flatMap(({ data }) => [...data.good, ...data.rotten])
+      .some((blocks) => this.site.stored.isLost(this.targets, blocks, this.targets, 'corrupt'));
   }
 
   private isIn(paths: readonly string[], node: SimNode): boolean {
@@ -174,8 +176,9 @@ export class Recovery {
 
   noteRelease(entry: Entry, copies: readonly string[], openedMs: number): void {
     const version = entry.versions.at(-1) as Version;
+    const { miswritten } = this.site.stored.parts;
     // Limit 2: a release can list a corrupt part before its writer has read it back.
-    const isUnchecked = (name: string): boolean => this.site.stored.miswritten.some((part) =>
+    const isUnchecked = (name: string): boolean => miswritten.some((part) =>
       part.target.name === name && withoutAge(part.key).split('.').length === 4 &&
       part.atMs > this.site.nowMs - JUST_NOW_MS);
     for (const target of [...copies.filter((name) => !isUnchecked(name)), ALL]) {
@@ -212,13 +215,10 @@ export class Recovery {
     noteUncheckedParts(site);
     const part = await this.commands.catalogue().then((status) => status.part, () => null);
     const result = await this.commands.rebuild(restricted(history.layout, targets));
-    const sources = targets.length === site.survivors.length ? [...targets, ALL] : targets;
-    for (const source of sources) this.untested.delete(source);
-    const claims = sources.flatMap((source) => [...history.entries.values()]
-      .flatMap((entry) => this.claim(entry, source, targets) ?? []));
+    const claims = this.claimsOn(targets);
     const command = `rebuild from ${targets.join()}`;
     site.trace(`${command}: ${typeof result === 'string' ? result
-      : JSON.stringify({ ...result, cluster: undefined, staged: undefined })}`);
+      : JSON.stringify({ ...result, cluster: undefined, staged: undefined, targets: undefined })}`);
     if (typeof result === 'string') {
       const lost = claims.find((claim) => claim.isFirm)?.lineage[0];
       return { result: null, problems: lost === undefined ? [] : [{ check: 'recovery',
@@ -226,23 +226,22 @@ export class Recovery {
     }
     const comparison = new Comparison(site, targets, result, command);
     comparison.checkContents();
-    // A target that has just been added has no part, and so closes no gap.
-    const withParts = targets.filter((name) =>
-      [...site.target(name).objects.keys()].some((key) => key.startsWith('n/0')));
-    // Limit 3: the others have missed the part that a fault has hit. Their own drills judge them.
-    const isExcused = result.hasGaps && (withParts.every((name) => mayHaveGap(site, name)) ||
-      targets.some((name) => site.stored.faultyCatalogues.has(name)));
-    for (const claim of isExcused ? [] : claims) {
-      const entry = claim.lineage[0] as Entry;
-      if (entry.versions.length === 0) comparison.checkDirectory(entry, claim.fromMs);
-      else comparison.checkClaim(claim);
-    }
-    site.count('promises checked', claims.filter((claim) => claim.isFirm).length);
+    this.checkClaims(comparison, claims, targets, result.hasGaps);
     site.count('older files', result.older.length);
     if (targets.length === 1 && result.part === part && !result.hasGaps) {
       this.noteReturned(targets[0] as string, comparison.returned);
     }
     return { result, problems: comparison.problems };
+  }
+
+  /** `adopt --roll-forward` owes what a rebuild from all targets does. */
+  checkRolledForward(result: Recovered): Violation[] {
+    const { site, site: { survivors } } = this;
+    noteUncheckedParts(site);
+    const comparison = new Comparison(site, survivors, result, 'adopt --roll-forward');
+    comparison.checkContents();
+    this.checkClaims(comparison, this.claimsOn(survivors), survivors, result.hasGaps);
+    return comparison.problems;
   }
 
   /** @returns the files of an adopted dump that have no data and should have */
@@ -261,15 +260,40 @@ export class Recovery {
     if (isRebuilt) this.rebuiltMs = this.site.nowMs;
     if (isRebuilt) this.promises.delete(ALL);
     else this.promises.clear();
-    for (const { node } of isRebuilt ? userFiles(cluster) : []) {
+    for (const { node } of userFiles(cluster)) {
       const entry = this.site.history.of(node);
       // One that has just got its uid is in no catalogue under that.
       if (entry.versions[0]?.fromMs !== this.site.nowMs) this.promise(ALL, entry, 0);
     }
   }
 
+  private claimsOn(targets: readonly string[]): Claim[] {
+    const { history, survivors } = this.site;
+    const sources = targets.length === survivors.length ? [...targets, ALL] : targets;
+    for (const source of sources) this.untested.delete(source);
+    return sources.flatMap((source) => [...history.entries.values()]
+      .flatMap((entry) => this.claim(entry, source, targets) ?? []));
+  }
+
+  private checkClaims(comparison: Comparison, claims: readonly Claim[], targets: readonly string[],
+    hasGaps: boolean): void {
+    const { site } = this;
+    // A target that has just been added has no part, and so closes no gap.
+    const withParts = targets.filter((name) =>
+      [...site.target(name).objects.keys()].some((key) => key.startsWith('n/0')));
+    // Limit 3: the others have missed the part that a fault has hit. Their own drills judge them.
+    if (hasGaps && (withParts.every((name) => mayHaveGap(site, name)) ||
+      site.stored.parts.isLost(targets))) return;
+    for (const claim of claims) {
+      const entry = claim.lineage[0] as Entry;
+      if (entry.versions.length === 0) comparison.checkDirectory(entry, claim.fromMs);
+      else comparison.checkClaim(claim);
+    }
+    site.count('promises checked', claims.filter((claim) => claim.isFirm).length);
+  }
+
   private noteReturned(target: string, returned: ReadonlyMap<Entry, Version>): void {
-    if (this.site.stored.faultyCatalogues.has(target)) return;
+    if (this.site.stored.parts.isLost([target])) return;
     for (const [entry, { data, fromMs }] of returned) {
       if (writtenBlocks(data).length === 0) continue;
       this.promise(target, entry, fromMs);
@@ -284,29 +308,42 @@ export class Recovery {
 
   /** What is left of a promise after the later changes and faults. */
   private claim(entry: Entry, source: string, targets: readonly string[]): Claim | null {
-    const { history, stored } = this.site;
+    const { site, site: { history, stored } } = this;
     const fromMs = this.promises.get(source)?.get(entry);
     const lineage = fromMs === undefined ? null : lineageOf(entry, fromMs);
-    const from = source === ALL ? [...this.site.targets.keys()] : [source];
-    if (fromMs === undefined || lineage === null ||
-      from.some((target) => stored.faultyCatalogues.has(target))) return null;
+    const from = source === ALL ? site.allTargets : [source];
+    if (fromMs === undefined || lineage === null || stored.parts.isLost(from, targets)) return null;
     if (source === ALL && (entry.node === null || countBlocks(entry.node, 'offline') === 0)) {
       return null;
     }
     const contents = lineage.flatMap((each) => since(each.versions, fromMs))
       .flatMap(({ data }) => [...data.good, ...data.rotten]);
+    const isWithinKeep = fromMs > site.nowMs - site.keepMs && !site.forgotten.has(source);
+    // Beyond `keep`, a target has only what the rules give it. No rebuild owes a scratch file.
     const isRuled = source === ALL || entry.versions.length === 0 || lineage.every((each) =>
-      history.placements(each, fromMs).every(({ copies }) => copies.includes(source)));
+      history.placements(each, fromMs).every(({ copies }) =>
+        copies.includes(source) || (isWithinKeep && copies.length > 0)));
     const paths = lineage.flatMap((each, i) =>
       since(each.attributes, lineage[i - 1]?.savedAs?.atMs ?? fromMs).map((state) => state.paths));
     // Limit 6: directories have new inode numbers, so only the path connects the two files.
     const isDisconnected = lineage.length > 1 && this.rebuiltMs > fromMs &&
       !paths[0]?.some((path) => paths.every((later) => later.includes(path)));
     // A corrupt copy of a newer version, on any target, can hide an intact older one.
-    const isFirm = isRuled && !isDisconnected && contents.every((blocks) => blocks.length > 0 &&
-      !stored.hasFault(from, blocks) && !stored.hasFault(targets, blocks, 'corrupt'));
+    const isLost = (blocks: Blocks): boolean => stored.isLost(from, blocks, targets) ||
+      stored.isLost(targets, blocks, targets, 'corrupt') || mayBeUnlocated(site, blocks);
+    // An empty file needs no copy, so its earlier version expires like any other.
+    const isFirm = isRuled && !isDisconnected && !isRenamedAndSaved(lineage, fromMs) &&
+      contents.every((blocks) => (blocks.length > 0 || isWithinKeep) && !isLost(blocks));
     return { lineage, fromMs, isFirm };
   }
+}
+
+/** Limit 6: only the name connects a file with the one that was saved in its place. */
+function isRenamedAndSaved(lineage: readonly Entry[], fromMs: number): boolean {
+  return lineage.slice(0, -1).some(({ attributes, savedAs }, i) => savedAs !== undefined &&
+    [...since(attributes, lineage[i - 1]?.savedAs?.atMs ?? fromMs),
+      ...since(savedAs.entry.attributes, savedAs.atMs)]
+      .some(({ links }) => !links.includes(savedAs.link)));
 }
 
 /** @returns null if the file was deleted since, other than by saving a new one in its place */
@@ -318,9 +355,6 @@ function lineageOf(entry: Entry, fromMs: number): Entry[] | null {
   if (entry.node !== null) return [entry];
   const { savedAs } = entry;
   if (savedAs === undefined || savedAs.atMs !== states.at(-1)?.untilMs) return null;
-  // Limit 6: only the name connects the two.
-  const both = [...states, ...since(savedAs.entry.attributes, savedAs.atMs)];
-  if (!both.every(({ links }) => links.includes(savedAs.link))) return null;
   const later = lineageOf(savedAs.entry, savedAs.atMs);
   return later && [entry, ...later];
 }

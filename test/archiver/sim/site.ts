@@ -63,6 +63,8 @@ export interface Settings {
   keep: number;
   parallel: number;
   verifyOnline: string;
+  /** If it is set, the workload has files that keep changing. */
+  maxDelay?: number;
 }
 
 export interface Process {
@@ -109,6 +111,8 @@ export class Site {
   readonly outages = new Map<string, { fromMs: number; untilMs: number }>();
   /** The targets whose copies `forget` has dropped. They can still be in the policy. */
   readonly forgotten = new Set<string>();
+  /** The targets that `forget --confirm` has dropped. */
+  readonly givenUp = new Set<string>();
   /** Contents that were corrupted when `forget` had left them without a copy (limit 5). */
   readonly corruptedWithoutCopy = new WeakSet<object>();
   readonly violations: Violation[] = [];
@@ -120,10 +124,20 @@ export class Site {
   readonly lostLocations = new Map<string, Blocks>();
   /** The blocks whose ledger was lost before any catalogue part had it. */
   readonly uncatalogued = new Set<string>();
+  /** The blocks whose location was lost before the first base of a rebuilt volume. */
+  readonly lostBeforeBase = new Set<string>();
+  /** `c/ID` of the containers that have ever lost their ledger. */
+  readonly lostLedgers = new Set<string>();
+  /** When the journal was last lost, alone or with the volume. */
+  journalLostMs = -1;
+  /** Some catalogue part has been lost on all targets. */
+  hasLostParts = false;
+  /** Until `takeover`: `TARGET:KEY` of the objects that a rebuilt volume has inherited. */
+  inherited = new Set<string>();
   /** The hosts whose mounts have no batch calls, like upstream's module. */
   readonly singleCallHosts: number[];
-  /** The last change of `rebuild` or `adopt`, if the volume comes from one. */
-  recoveredSeq: bigint | null = null;
+  /** The last change of `rebuild`, if the volume comes from one. */
+  rebuiltSeq: bigint | null = null;
   private readonly forms = new Map<string, Form>();
   /** Separate from `below`, so that the choice of settings does not shift the other choices. */
   private readonly formBelow: (n: number) => number;
@@ -186,8 +200,17 @@ export class Site {
     return this.history.layout.targets.filter((name) => !this.isWiped(name));
   }
 
+  get allTargets(): string[] {
+    return [...this.targets.keys()];
+  }
+
+  /** Call it after a part or a target is lost. */
+  noteLostParts(): void {
+    this.hasLostParts ||= this.stored.parts.isLost(this.allTargets, this.survivors);
+  }
+
   policy({ targets, one, pin, rest }: Layout): PolicyFile {
-    const { after, stay, idle, keep, parallel, verifyOnline } = this.settings;
+    const { after, stay, idle, keep, parallel, verifyOnline, maxDelay } = this.settings;
     return this.manager.readPolicy(Buffer.from(`targets:
 ${targets.map((name) =>
     `  ${name}: {${policyKeys(name, this.formOf(name))}, verify: 80s, parallel: ${parallel}}`)
@@ -201,6 +224,7 @@ after: ${after}s
 release: {high: 60%, low: 40%, stay: ${stay}s, idle: ${idle}}
 keep: ${keep}s
 verify_online: ${verifyOnline}
+${maxDelay === undefined ? '' : `max_delay: ${maxDelay}s`}
 `), 'policy');
   }
 

@@ -3,11 +3,10 @@
  * it. Data is identified by its bytes, so neither records nor ledgers are needed.
  */
 import assert from 'node:assert';
-import { gunzipSync } from 'node:zlib';
 import type { MemoryTarget } from '../memory_target.js';
 import type { Blocks } from './history.js';
 import { BLOCK, blockId } from './history.js';
-import type { Process } from './site.js';
+import { StoredParts } from './stored_parts.js';
 
 const FRAME_BYTES = 256 << 10;
 
@@ -35,6 +34,15 @@ export interface SentObject {
   createdMs: number;
   /** When a fault removed it. */
   lostMs: number;
+  /** Until then reads of it fail, although its target answers. */
+  unreadableUntilMs: number;
+  /** When a verification of it has failed. */
+  failedMs: number;
+}
+
+interface ObjectFault {
+  object: SentObject;
+  kind: 'missing' | 'corrupt';
 }
 
 /** The part of a key that all objects of a container share. */
@@ -42,9 +50,12 @@ export function containerOf(key: string): string {
   return key.split('.')[0] as string;
 }
 
-/** Likewise for the copies of a catalogue part. */
-export function partOf(key: string): string {
-  return key.split('.').slice(0, 2).join('.');
+export function nameOfObject({ target, key }: SentObject): string {
+  return `${target.name}:${key}`;
+}
+
+export function isWhole({ target, key, bytes }: SentObject): boolean {
+  return target.objects.get(key)?.bytes.equals(bytes) === true;
 }
 
 function tarMembers(bytes: Buffer): Member[] {
@@ -78,22 +89,11 @@ function isIntact({ target, key, bytes, tar }: SentObject, { at, length }: Membe
 export class StoredData {
   /** by `TARGET:KEY` */
   readonly objects = new Map<string, SentObject>();
-  /** Targets on which a fault has removed or corrupted a catalogue part. */
-  readonly faultyCatalogues = new Set<string>();
-  /** Catalogue parts that a target has stored with a flipped bit. */
-  miswritten: { target: MemoryTarget; key: string; by: Process; atMs: number }[] = [];
-  /** Targets that were sent a catalogue part while another one failed or had left the policy. */
-  readonly soleWriters = new Set<string>();
-  /** Targets that have delivered wrong bytes for intact objects. */
-  readonly returnsWrongBytes = new Set<string>();
-  /** `TARGET BLOCK-ID` of the blocks that a fault has hit, and how. */
-  private readonly faults = new Map<string, Set<'missing' | 'corrupt'>>();
-  /** As `zgrep` finds them in the parts. */
-  readonly cataloguedContainers = new Set<string>();
-  /** Catalogue parts that an agent has deleted although they were intact. */
-  readonly expiredParts = new Set<string>();
-  /** The catalogue parts that each target was sent. */
-  private readonly parts = new Map<string, Set<string>>();
+  readonly parts = new StoredParts();
+  /** Until when each target has delivered wrong bytes for intact objects. */
+  readonly wrongBytesUntilMs = new Map<string, number>();
+  /** By block id: the faults that the agents have not repaired yet. */
+  private readonly faults = new Map<string, ObjectFault[]>();
   private readonly createdMs = new Map<string, number>();
   /** By block id. */
   private readonly places = new Map<string, { object: SentObject; member: Member }[]>();
@@ -103,7 +103,7 @@ export class StoredData {
     const createdMs = this.createdMs.get(containerOf(key)) ?? nowMs;
     this.createdMs.set(containerOf(key), createdMs);
     const object = { target, key, bytes, tar, members: tarMembers(tar), isConfirmed: false,
-      isDeleted: false, lostMs: Infinity, createdMs };
+      isDeleted: false, lostMs: Infinity, createdMs, unreadableUntilMs: 0, failedMs: Infinity };
     this.objects.set(`${target.name}:${key}`, object);
     for (const member of object.members) {
       for (const id of member.blocks) {
@@ -120,18 +120,15 @@ export class StoredData {
       object.target.name === target && accept(object, member)));
   }
 
-  addPart(target: string, key: string, bytes: Buffer): void {
-    const text = this.parts.get(target)?.has(partOf(key)) === true ? '' : String(gunzipSync(bytes));
-    for (const [, id = ''] of text.matchAll(/arc\.copy\.\w+:(c\/\d+)/g)) {
-      this.cataloguedContainers.add(id);
+  /** A fault ends once the target has a replacement, and a part that names it. */
+  addPart(target: MemoryTarget, key: string, bytes: Buffer, decoded: Buffer): void {
+    const copies = this.parts.add(target, key, bytes, decoded);
+    for (const [id, faults] of target.corruptPuts || target.unmounted ? [] : this.faults) {
+      const sent = this.places.get(id)?.map(({ object }) => object) ?? [];
+      this.faults.set(id, faults.filter(({ object }) => object.target !== target ||
+        !this.alternatives(object, id, [target.name]).some((other) =>
+          copies.has(nameOfObject(other)) && sent.indexOf(other) > sent.indexOf(object))));
     }
-    this.parts.set(target, (this.parts.get(target) ?? new Set<string>()).add(partOf(key)));
-  }
-
-  /** Whether `other` was sent a part that `target` was not, and that has not expired. */
-  hasMissedPartOf(target: string, other: string): boolean {
-    return [...this.parts.get(other) ?? []]
-      .some((part) => this.parts.get(target)?.has(part) !== true && !this.expiredParts.has(part));
   }
 
   containersWith(id: string): number {
@@ -145,49 +142,69 @@ export class StoredData {
       accept(object) && object.isConfirmed && isIntact(object, member));
   }
 
-  noteFault(target: string, blocks: Blocks, kind: 'missing' | 'corrupt'): void {
-    for (const name of blocks.map((id) => `${target} ${id}`)) {
-      this.faults.set(name, (this.faults.get(name) ?? new Set<typeof kind>()).add(kind));
-    }
+  /** Whether one of these blocks has an unrepaired fault on one of the targets. */
+  hasFault(targets: readonly string[], blocks: Blocks, kind?: ObjectFault['kind']): boolean {
+    return blocks.some((id) => this.hit(targets, id, kind).length > 0);
   }
 
-  /** Whether a fault has hit one of these blocks on one of the targets. */
-  hasFault(targets: readonly string[], blocks: Blocks, kind?: 'missing' | 'corrupt'): boolean {
-    return targets.some((target) => blocks.some((id) => {
-      const kinds = this.faults.get(`${target} ${id}`);
-      return kinds !== undefined && (kind === undefined || kinds.has(kind));
-    }));
+  /** The same, and `readable` has no other copy of that container which `isKnown` accepts. */
+  isLost(targets: readonly string[], blocks: Blocks, readable: readonly string[],
+    kind?: ObjectFault['kind'],
+    isKnown = (o: SentObject): boolean => this.parts.knows(readable, nameOfObject(o))): boolean {
+    return blocks.some((id) => this.hit(targets, id, kind)
+      .some((object) => !this.alternatives(object, id, readable).some(isKnown)));
+  }
+
+  /** The objects with which a target has lost blocks that a whole object on `sources` still has. */
+  repairable(target: string, blocks: Blocks, sources: readonly string[]): SentObject[] {
+    return blocks.filter((id) => !this.has(target, [id])).flatMap((id) =>
+      this.hit([target], id).filter((object) => this.alternatives(object, id, sources)
+        .some((other) => isWhole(other) && this.parts.knows(sources, nameOfObject(other)))));
   }
 
   get hasFaults(): boolean {
-    return this.faults.size + this.faultyCatalogues.size + this.returnsWrongBytes.size +
-      this.miswritten.length > 0;
+    return this.faults.size + this.wrongBytesUntilMs.size > 0 || this.parts.hasFaults;
   }
 
-  /** After `verify` has run and the agents have replaced the bad copies. */
+  /** After the agents have replaced the bad copies, and the lost files were deleted. */
   forgetFaults(): void {
     this.faults.clear();
-    this.faultyCatalogues.clear();
-    this.returnsWrongBytes.clear();
-    this.miswritten = [];
-    this.soleWriters.clear();
+    this.wrongBytesUntilMs.clear();
+    this.parts.forgetFaults();
   }
 
   /** Removes an object, as a careless administrator or a lifecycle rule does. */
   lose(target: MemoryTarget, key: string, nowMs: number): void {
     target.objects.delete(key);
-    if (key.startsWith('n/')) this.faultyCatalogues.add(target.name);
+    this.parts.noteFault(target.name, key);
     const object = this.objects.get(`${target.name}:${key}`);
     if (object === undefined) return;
     object.lostMs = nowMs;
-    this.noteFault(target.name, object.members.flatMap((member) => member.blocks), 'missing');
+    this.noteFault({ object, kind: 'missing' }, object.members);
   }
 
   corrupt(object: SentObject, member: Member): void {
     const { target, key, bytes, tar } = object;
     target.corrupt(key, Math.floor(member.at * bytes.length / tar.length));
     // Limit 10.
-    const hit = tar === bytes ? [member] : object.members;
-    this.noteFault(target.name, hit.flatMap(({ blocks }) => blocks), 'corrupt');
+    this.noteFault({ object, kind: 'corrupt' }, tar === bytes ? [member] : object.members);
+  }
+
+  private noteFault(fault: ObjectFault, members: readonly Member[]): void {
+    for (const id of members.flatMap(({ blocks }) => blocks)) {
+      this.faults.set(id, [...this.faults.get(id) ?? [], fault]);
+    }
+  }
+
+  private hit(targets: readonly string[], id: string, only?: ObjectFault['kind']): SentObject[] {
+    return (this.faults.get(id) ?? []).flatMap(({ object, kind }) =>
+      (targets.includes(object.target.name) && kind === (only ?? kind) ? object : []));
+  }
+
+  /** The other objects of the same container that have a block intact. */
+  private alternatives(of: SentObject, id: string, targets: readonly string[]): SentObject[] {
+    return (this.places.get(id) ?? []).filter(({ object, member }) => object !== of &&
+      targets.includes(object.target.name) && containerOf(object.key) === containerOf(of.key) &&
+      object.isConfirmed && isIntact(object, member)).map(({ object }) => object);
   }
 }

@@ -101,7 +101,8 @@ export class Workload {
     const { path, node } = site.pick(files);
     const offset = below(node.size + 1);
     site.trace(`user operation ${what} on ${JSON.stringify(path)}, uid ${node.uid}`);
-    if (what < 46) await mount.read(path, below(2) * offset);
+    if (what < 26 && site.settings.maxDelay !== undefined) await this.keepWriting(mount, path);
+    else if (what < 46) await mount.read(path, below(2) * offset);
     else if (what < 55) await mount.write(path, this.bytes(BYTES_MIN + (this.size() >> 2)), offset);
     else if (what < 58) await mount.truncate(path, BYTES_MIN + below(node.size + 20_000));
     else if (what < 61) mount.growByFallocate(path, node.size + 1 + below(9000));
@@ -124,6 +125,17 @@ export class Workload {
     // A hole of more than a segment.
     if (below(8) === 0) await mount.write(path, this.bytes(3000), 60_000 + below(30_000));
     this.observe();
+  }
+
+  /** As to a log or a database, for longer than `max_delay`. */
+  private async keepWriting(mount: SimMount, path: string): Promise<void> {
+    const { site, site: { below } } = this;
+    for (let count = 0; count < 12; count++) {
+      const { size } = mount.find(path);
+      await mount.write(path, this.bytes(100), site.pick([size, below(size + 1)]));
+      this.observe();
+      await site.clock.sleep(1500);
+    }
   }
 
   /** As an editor does it. Sometimes the temporary name lasts long enough to be catalogued. */

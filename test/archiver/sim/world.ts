@@ -25,6 +25,7 @@ import type { Entry } from './history.js';
 import { blocksOf, dataOf, includes, nameOf, userFiles } from './history.js';
 import type { OnlyFault } from './hosts.js';
 import { Hosts } from './hosts.js';
+import { unhealed } from './kept.js';
 import { mayBeUnreadable } from './limits.js';
 import type { Manager } from './manager.js';
 import { Oracles } from './oracles.js';
@@ -60,6 +61,8 @@ const SHORT_CHAOS_MS = 25_000;
 const PHASE_LIMIT_MS = 500_000;
 /** What copying may take after `after` when nothing fails. The weekly rescan takes longer. */
 const COPY_LIMIT_MS = 35_000;
+/** The intervals of verification and audit, their delay, and the retry of a failing object. */
+const REPAIR_LIMIT_MS = 240_000;
 const VERIFY_ONLINE_SEC = 60;
 const FOREIGN_KEY = 'c/1000.abcd.tar';
 const RECORD_OR_FAILED = /hide\.(arc\.\d|srch\.arc\.failed)/;
@@ -86,6 +89,9 @@ class World {
       after: site.pick([0, 0, 4]), stay: site.pick([0, 6]), keep: site.pick([0, 20, 20, 60]),
       idle: site.pick(['0s', '8s', '20s', 'never']), parallel, verifyOnline,
     };
+    // Nothing expires in these runs, which end before `empty`.
+    if (!isShort && options.seed % 6 === 4) site.settings.keep = 3600;
+    if (site.settings.after > 0) site.settings.maxDelay = site.settings.after + 2;
     // Few kinds in one run, because some faults hide the consequences of others.
     const chosen = FAULTS.filter(() => site.below(4) === 0);
     this.enabled = isShort ? [] : options.faults ?? chosen;
@@ -164,7 +170,10 @@ class World {
     if (STATE_FAULTS.includes(fault)) this.oracles.isStateFaulty = true;
     const target = site.pick(site.survivors);
     await {
-      objects: () => { faults.spoilObject(target, site.below(3) > 0); },
+      objects: async () => {
+        if (site.below(5) === 0) await faults.makeUnreadable(target);
+        else faults.spoilObject(target, site.below(3) > 0);
+      },
       parts: () => { faults.spoilPart(target); },
       wipe: () => {
         if (admin.isBusy || site.survivors.length < 2) return;
@@ -233,6 +242,8 @@ class World {
         ...site.survivors.map((name) => site.outages.get(name)?.untilMs ?? 0));
       return endMs >= site.nowMs ? 'a fault continues' : undefined;
     });
+    // Waiting for the agents' own verification takes long.
+    if (this.options.seed % 4 === 3) await this.awaitRepairs();
     if (stored.hasFaults) {
       await this.until(() => commands.verify().then(
         (isComplete) => (isComplete ? undefined : 'verify cannot reach a copy'),
@@ -241,8 +252,18 @@ class World {
     }
     await this.resolveConflicts();
     await this.until(() => this.uncopied() ?? this.unserved());
+    await this.awaitRepairs();
     await this.settleCatalogue();
     site.cluster.capacityBytes = capacityBytes;
+  }
+
+  /** Bounds the time for which a single fault excuses anything (limits 1 to 3). */
+  private awaitRepairs(): Promise<void> {
+    const { site } = this;
+    return this.until(() => {
+      const name = site.stored.parts.unrepaired(site.survivors);
+      return name === undefined ? unhealed(site) : `${name} still lacks a catalogue part`;
+    }, 'progress', REPAIR_LIMIT_MS);
   }
 
   /** Each file reads back as it was written, or `status` names it; it is then deleted. */
@@ -327,14 +348,16 @@ class World {
     const seq = site.cluster.committedSeq;
     await this.until(async () => ((await commands.catalogue()).coveredSeq < seq
       ? 'status shows no new catalogue part' : undefined));
+    await this.until(() => this.oracles.records.uncatalogued(), 'recovery', COPY_LIMIT_MS);
     if (this.hasFailed) return;
     // The keeper fills the targets that have missed a part within its next interval.
     const isLagging = site.survivors
-      .some((name) => site.survivors.some((other) => stored.hasMissedPartOf(name, other)));
+      .some((name) => site.survivors.some((other) => stored.parts.hasMissedPartOf(name, other)));
     if (stored.hasFaults || site.outages.size > 0 || isLagging) {
       await this.pass(TUNING.catalogueMs + 5000);
     }
     stored.forgetFaults();
+    site.lostBeforeBase.clear();
     this.recovery.noteSettled();
     for (const name of site.survivors) {
       const { result, problems } = await this.recovery.drill([name]);

@@ -1,0 +1,89 @@
+/**
+ * The checks of the versions within `keep`: each copy reaches the catalogue, a bad one is replaced,
+ * and no target leaves with the last one.
+ */
+import type { SimNode } from '../sim_cluster.js';
+import type { Entry, Version } from './history.js';
+import { dataOf, nameOf, since, writtenBlocks } from './history.js';
+import type { Site } from './site.js';
+import { containerOf } from './stored.js';
+import { SHA256 } from './stored_parts.js';
+
+/** The versions that were archived on a target, and have not expired. */
+function keptOn(site: Site, name: string): (Version & { entry: Entry })[] {
+  const oldestMs = site.nowMs - site.keepMs;
+  return [...site.history.entries.values()].flatMap((entry) => since(entry.versions, oldestMs)
+    .filter(({ data }) => data.archivedOn.has(name) && (data.unreferencedMs ?? Infinity) > oldestMs)
+    .map((version) => ({ ...version, entry })));
+}
+
+/** A copy that a fault has hit, although another target has its container intact. */
+export function unhealed(site: Site): string | undefined {
+  const { history, stored, survivors } = site;
+  for (const name of survivors) {
+    for (const { entry, data, fromMs } of keptOn(site, name)) {
+      const blocks = writtenBlocks(data);
+      if (!history.placements(entry, fromMs).every(({ copies }) => copies.includes(name))) continue;
+      // Limit 1: the container has lost both its ledger and a copy.
+      const object = stored.repairable(name, blocks, survivors)
+        .find(({ key }) => !site.lostLedgers.has(containerOf(key)));
+      if (object !== undefined) return `${name}:${object.key} with ${nameOf(entry)} is not replaced`;
+    }
+  }
+  return undefined;
+}
+
+/** After `forget` without `--confirm`. */
+export function checkForgotten(site: Site, name: string): void {
+  const { stored } = site;
+  // Limit 3: without its line, nothing leads to an earlier version.
+  if (site.hasLostParts) return;
+  for (const { entry, data, untilMs } of keptOn(site, name)) {
+    const blocks = writtenBlocks(data);
+    // The present contents of an online file need no copy, and readers judge a released one.
+    if ((entry.node !== null && dataOf(entry) === data) ||
+      !stored.has(name, blocks, ({ key }) => !site.lostLedgers.has(containerOf(key)))) continue;
+    site.count('versions checked after forget');
+    // Limit 2: the other copy can be corrupt.
+    const isElsewhere = (id: string): boolean => site.survivors.some((other) => other !== name &&
+      stored.wasSent(other, [id], (o) => o.isConfirmed && o.target.objects.has(o.key)));
+    if (data.good.some((each) => each.every(isElsewhere))) continue;
+    site.violate('retention', `forgot ${name}, which has the only copy of ${nameOf(entry)} as it `
+      + `was ${site.nowMs - untilMs} ms ago`);
+  }
+}
+
+/** Follows each committed record until a catalogue part has its checksums. */
+export class Records {
+  private uncommitted: { node: SimNode; name: string; value: Buffer }[] = [];
+  private committed: { entry: Entry; checksum: string; atMs: number }[] = [];
+
+  constructor(private readonly site: Site) {}
+
+  noteSet(node: SimNode, name: string, value: Buffer): void {
+    this.uncommitted.push({ node, name, value });
+  }
+
+  noteCommit(): void {
+    if (this.uncommitted.length === 0) return;
+    const { cluster, history, nowMs: atMs } = this.site;
+    const nodes = cluster.committedNodes();
+    this.uncommitted = this.uncommitted.filter(({ node, name, value }) => {
+      const isIn = (each?: SimNode): boolean => each?.xattrs.get(name)?.equals(value) === true;
+      if (!isIn(nodes.get(node.ino))) return isIn(cluster.nodes.get(node.ino));
+      for (const checksum of String(value).match(SHA256) ?? []) {
+        this.committed.push({ entry: history.of(node), checksum, atMs });
+      }
+      return false;
+    });
+  }
+
+  uncatalogued(): string | undefined {
+    const { journalLostMs, stored: { parts } } = this.site;
+    // Limit 1: the journal was lost before the next part.
+    this.committed = this.committed
+      .filter(({ checksum, atMs }) => atMs > journalLostMs && !parts.checksums.has(checksum));
+    const [first] = this.committed;
+    return first && `no part has the copy of ${nameOf(first.entry)} from ${first.atMs} ms`;
+  }
+}
