@@ -129,6 +129,14 @@ export class Commands {
     return this.run((ctx) => this.site.manager.forgetTarget(ctx, target, { confirm }));
   }
 
+  /** `adopt` on the owner, which restores lost ledgers at once. */
+  async restoreLedgers(): Promise<void> {
+    await this.run(async (ctx) => {
+      await using recovery = await this.openRecovery(ctx.effects, ctx.policy, ctx.archive.id);
+      return await this.site.manager.adoptArchive(ctx, recovery, { onLoss: () => undefined });
+    });
+  }
+
   /** `takeover --force`, with `--allow-gaps` only if a target is lost for good. */
   takeover(): Promise<void> {
     const { site } = this;

@@ -24,9 +24,7 @@ export function unhealed(site: Site): string | undefined {
     for (const { entry, data, fromMs } of keptOn(site, name)) {
       const blocks = writtenBlocks(data);
       if (!history.placements(entry, fromMs).every(({ copies }) => copies.includes(name))) continue;
-      // Limit 1: the container has lost both its ledger and a copy.
-      const object = stored.repairable(name, blocks, survivors)
-        .find(({ key }) => !site.lostLedgers.has(containerOf(key)));
+      const [object] = stored.repairable(name, blocks, survivors);
       if (object !== undefined) return `${name}:${object.key} with ${nameOf(entry)} is not replaced`;
     }
   }

@@ -32,6 +32,7 @@ import { Oracles } from './oracles.js';
 import { Recovery } from './recovery.js';
 import type { Violation } from './site.js';
 import { Site, TUNING } from './site.js';
+import { containerOf, isWhole } from './stored.js';
 import { FLAGS, Workload } from './workload.js';
 
 export interface RunOptions {
@@ -242,6 +243,11 @@ class World {
         ...site.survivors.map((name) => site.outages.get(name)?.untilMs ?? 0));
       return endMs >= site.nowMs ? 'a fault continues' : undefined;
     });
+    // `verify` cannot read a copy without its ledger, and only lists it as unknown.
+    if ([...stored.objects.values()].some((object) => object.isConfirmed && !object.isDeleted &&
+      !isWhole(object) && site.lostLedgers.has(containerOf(object.key)))) {
+      await commands.restoreLedgers();
+    }
     // Waiting for the agents' own verification takes long.
     if (this.options.seed % 4 === 3) await this.awaitRepairs();
     if (stored.hasFaults) {
