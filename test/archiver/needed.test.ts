@@ -8,7 +8,7 @@ import { DAY_MS, HOUR_MS } from '../../host/archiver/tuning.js';
 import type { MemoryTarget } from './memory_target.js';
 import { archive, restoreIn } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
-import { archived, release } from './scene_steps.js';
+import { archived, firstLedger, release } from './scene_steps.js';
 import { contentsOf } from './sim_cluster.js';
 
 const FOREVER = `${ON_DEMAND}keep: forever\n`;
@@ -65,6 +65,19 @@ void t.test('a retired target leaves its history behind', async (t) => {
   await s.setPolicy(ONLY_FAR + FOREVER);
   s.near.objects.clear();
   t.ok(await comesBack(s, 'a', atMs));
+});
+
+void t.test('forget sees the versions in a container that has lost its ledger', async (t) => {
+  const { s } = await withDeleted(ONE + FOREVER);
+  s.mount.unlink(firstLedger(s));
+  await s.write('b');
+  await s.once();
+  await s.setPolicy(TO_FAR + FOREVER);
+  await s.once();
+  await t.rejects(forget(s), /only copy of 1 version/);
+  await s.once();
+  await forget(s);
+  t.ok(has(s.far, 'a'));
 });
 
 void t.test('a silent target leaves with its history only after a confirmation', async (t) => {

@@ -13,11 +13,13 @@ import { isNotOwner } from '../catalogue/catalogue.js';
 import type { Version } from '../keeper/history.js';
 import { CONTAINERS_MAX, targetsWithout, usableCopies, versionsIn } from '../keeper/history.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isRetained, readLedger } from '../state/ledger.js';
+import { containerOfKey, isRetained, readLedger } from '../state/ledger.js';
 import type { Context } from '../store/context.js';
 import { holds } from '../store/inspect.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 import { probeCopy, requestRepair } from '../store/objects.js';
+import { unknownObjects } from '../store/verify.js';
+import { failureOf } from '../targets/target.js';
 import { targetsWithCopies } from './last_copies.js';
 
 const WAY_OUT = "run 'scoutfs archive run --once' or wait for the agent; or give them up with "
@@ -31,6 +33,7 @@ class Check {
 
   async run(): Promise<void> {
     const { ctx } = this;
+    await this.restoreLedgers();
     for await (const batch of inBatches(this.doubtful(), CONTAINERS_MAX)) {
       await ctx.catalogue.write({ drain: true }).catch((e: unknown) => {
         if (!isNotOwner(e) && asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
@@ -43,6 +46,23 @@ class Check {
           const ledger = await readLedger(ctx.volume, id);
           if (ledger !== null) await this.judge(ledger, [...versions.values()]);
         }
+      }
+    }
+  }
+
+  /** No agent restores the lost ledger of a container that has only earlier versions. */
+  private async restoreLedgers(): Promise<void> {
+    const { ctx } = this;
+    // All objects of a target that was forgotten are unknown.
+    for (const name of await targetsWithCopies(ctx, this.leaving)) {
+      const target = ctx.targets.find(name);
+      if (target === undefined) continue;
+      try {
+        for await (const objects of inBatches(unknownObjects(ctx, target), CONTAINERS_MAX)) {
+          await ctx.mender.restoreLedgers(objects.flatMap(({ key }) => containerOfKey(key) ?? []));
+        }
+      } catch (e) {
+        if (failureOf(e) === null) throw e;
       }
     }
   }

@@ -5,7 +5,9 @@
 import type { SimNode } from '../sim_cluster.js';
 import type { Entry, Version } from './history.js';
 import { dataOf, nameOf, since, writtenBlocks } from './history.js';
+import { JUST_NOW_MS } from './limits.js';
 import type { Site } from './site.js';
+import type { SentObject } from './stored.js';
 import { containerOf } from './stored.js';
 import { SHA256 } from './stored_parts.js';
 
@@ -36,11 +38,16 @@ export function checkForgotten(site: Site, name: string): void {
   const { stored } = site;
   // Limit 3: without its line, nothing leads to an earlier version.
   if (site.hasLostParts) return;
+  const hasOutage = site.history.layout.targets
+    .some((each) => (site.outages.get(each)?.untilMs ?? -1) > site.nowMs - JUST_NOW_MS);
   for (const { entry, data, untilMs } of keptOn(site, name)) {
     const blocks = writtenBlocks(data);
     // The present contents of an online file need no copy, and readers judge a released one.
-    if ((entry.node !== null && dataOf(entry) === data) ||
-      !stored.has(name, blocks, ({ key }) => !site.lostLedgers.has(containerOf(key)))) continue;
+    if (entry.node !== null && dataOf(entry) === data) continue;
+    // Limit 1: a ledger is lost, and an outage hides its objects or the part that has it.
+    const isHidden = ({ key }: SentObject): boolean => site.lostLedgers.has(containerOf(key)) &&
+      (hasOutage || blocks.some((id) => site.uncatalogued.has(id)));
+    if (!stored.has(name, blocks, (object) => !isHidden(object))) continue;
     site.count('versions checked after forget');
     // Limit 2: the other copy can be corrupt.
     const isElsewhere = (id: string): boolean => site.survivors.some((other) => other !== name &&

@@ -10,10 +10,10 @@
  *      - the loss of its record or ledger, and of a catalogue part on every target that had it
  *      - the loss of the volume, and then of its record, or of a ledger that no part has, before
  *        the first base of the rebuilt volume
- *      Race: the volume or the journal is lost between a copy and the next part.
+ *      Race: the volume, the journal or the ledger of an earlier version is lost between a copy
+ *      and the next part. The bytes on disk of a conflict are not journalled at all.
  *      Double faults: a conflict, and the loss of its kept copy's ledger before the next part; the
- *      loss of both the ledger and a copy of an earlier version. The bytes on disk of a conflict
- *      are not catalogued if the file changes before the next part.
+ *      loss of the ledger of an earlier version, and an outage during `forget`.
  *   2  Race: release, `forget`, `rebuild` and `adopt` trust a copy between its corruption and its
  *      next read, which for a cold copy is the next stage. A failed read is forgotten if its
  *      process is interrupted before the commit, or its ledger is lost.
