@@ -118,8 +118,10 @@ void t.test('forget keeps the only copy of an online file that is corrupt on dis
       await t.rejects(forget(), /last copy of 1 .*resolve/);
       await s.with((ctx) =>
         FileCommands.run(ctx, (commands) => commands.resolve(s.mount.find('a').ino, 'copy')));
-      await s.once();
+    } else {
+      await t.rejects(forget(), /only copy of 1 version/, 'the file could be overwritten next');
     }
+    await s.once();
     t.ok(await forget() > 0);
     t.ok((await s.read('a')).equals(bytesOf('a')));
   }

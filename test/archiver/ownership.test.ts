@@ -186,3 +186,13 @@ void t.test('a policy that a running older agent cannot follow is refused', asyn
   await s.once();
   t.match(ownerKeys(s), [/^n\/owner\.1\.\d+\.0+1\.3\./]);
 });
+
+void t.test('an owner without an agent is alive on the host that has it mounted', async (t) => {
+  const s = await archived(POLICY);
+  const [drill, effects, mounted] = [await rebuilt(s), s.effects.bind(s), new Set([1n, 2n])];
+  s.effects = (volume) => ({ ...effects(volume),
+    processes: { self: 'sim', isGone: () => false, isMounted: (fsid) => mounted.has(fsid) } });
+  t.match((await s.once(drill.volume())).join(), /is mounted on this host/);
+  mounted.delete(1n);
+  t.strictSame(await s.once(drill.volume()), []);
+});

@@ -6,16 +6,16 @@
  *
  * Invariant: every reader of the same listing takes the same record for the newest.
  */
-import { isOlder } from '../../observe/archive/stored.js';
 import type { Tenure } from '../state/tenure.js';
+import { DAY_MS } from '../tuning.js';
 import { PART_PREFIX } from './part.js';
 import type { PartStore, Replica } from './part_store.js';
 
 const OWNER_PREFIX = `${PART_PREFIX}owner.`;
 const COUNT = '(\\d{1,15})';
 /** Later releases can add fields before the last. */
-const FIELDS = new RegExp(`^${[COUNT, COUNT, '([\\w-]+)', COUNT, COUNT, '(\\d{1,16}|forever)',
-  COUNT, COUNT, '([\\w-]+)'].join('\\.')}\\.`);
+const FIELDS = new RegExp(`^${[COUNT, COUNT, '([0-9a-f]{16}[\\w-]*)', COUNT, COUNT,
+  '(\\d{1,16}|forever)', COUNT, COUNT, '([\\w-]+)'].join('\\.')}\\.`);
 /** The `process` of a lease that several agents keep up, and of a record without a lease. */
 export const NO_PROCESS = 'none';
 
@@ -31,11 +31,13 @@ export interface OwnerRecord extends Pick<Tenure, 'volume' | 'epoch' | 'inherite
   process: string;
 }
 
-/** Lets a host see that an agent of its own was killed, without waiting for its lease. */
+/** What a host sees of an owner that it runs itself, which is more than a lease shows. */
 export interface Processes {
   self: string;
   /** False for a process of any other host. */
   isGone(id: string): boolean;
+  /** Whether a daemon of this host serves that volume. */
+  isMounted(fsid: bigint): boolean;
 }
 
 export function ownerKey(r: OwnerRecord, random: Uint8Array): string {
@@ -69,6 +71,8 @@ export function ownerRecords(store: PartStore): (OwnerRecord & Replica)[] {
 }
 
 export function hasLease(record: OwnerRecord, nowMs: number, processes?: Processes): boolean {
-  return !isOlder(record.timeMs, nowMs, record.leaseMs) &&
+  const ageMs = nowMs - record.timeMs;
+  // A new host can have its clock in the wrong time zone.
+  return record.leaseMs > 0 && ageMs < record.leaseMs && ageMs > -DAY_MS &&
     processes?.isGone(record.process) !== true;
 }

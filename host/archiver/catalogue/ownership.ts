@@ -63,6 +63,10 @@ string | null {
     return `${leaseText(newest)}, so this one only reads and stages; if that volume is gone, run `
       + "'scoutfs archive takeover --force'";
   }
+  if (d.processes?.isMounted(BigInt(`0x${newest.volume.slice(0, 16)}`)) === true) {
+    return `volume ${newest.volume} owns the archive and is mounted on this host, so this one only `
+      + `reads and stages; to replace it, run ${TAKEOVER}`;
+  }
   // A drill must not take the archive when production reboots.
   return newest.serial <= after ? null : `volume ${newest.volume} has used the archive since this `
     + `one was rebuilt, so this one only reads and stages; to replace it, run ${TAKEOVER}`;

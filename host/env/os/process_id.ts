@@ -1,10 +1,12 @@
 /**
- * Names a process so that another one can tell later, on the same host, that it has ended.
+ * What a host can tell about the owner of an archive: that its agent has ended here, or that a
+ * daemon here serves its volume.
  *
  * Invariant: a process of another boot or PID namespace never counts as gone.
  */
 import { createHash } from 'node:crypto';
 import { readlinkSync } from 'node:fs';
+import { listMounts } from './rundir.js';
 import { hostUptime } from './uptime.js';
 
 /** Within this scope, a pid means the same to every process. */
@@ -29,5 +31,9 @@ export const hostProcesses = {
     } catch (e) {
       return (e as NodeJS.ErrnoException).code === 'ESRCH';
     }
+  },
+
+  isMounted(fsid: bigint): boolean {
+    return listMounts().some((mount) => mount.alive && mount.fsid === fsid);
   },
 };
