@@ -17,6 +17,10 @@ const ODD = `"$(printf "it's\\n\\\\\\\\x41")"`;
 const LISTING = `find . -path ./.scoutfs-archive -prune -o -type f -printf '%p %n %U %m %s\\n' |
   sort | od -c; getfacl -n shared; cat first ${LATIN_1} ${ODD} shared`;
 
+/** Keeps a file's inode out of the sectors that have its other xattrs. */
+const padXattrs = (file: string, more = ''): string => `for n in a b c d ${more}; do
+  setfattr -n user.$n -v $(printf 'p%.0s' $(seq 800)) ${file}; done`;
+
 void t.test('restore from a report', { skip }, async (t) => {
   const rig = new ArchiveRig('repair-restore');
   t.teardown(() => { rig.end(); });
@@ -29,12 +33,14 @@ void t.test('restore from a report', { skip }, async (t) => {
     for name in ${LATIN_1} ${ODD} first; do echo data >"$name"; setfattr -n user.m -v LEAF "$name"; done
     ln first second; pad m
     echo private >shared; chmod 600 shared
-    setfacl -m "$(seq -s, -f 'u:%.0f:rw' 1263681669 1263682069)" shared; pad z`, rig.mnt);
+    setfacl -m "$(seq -s, -f 'u:%.0f:rw' 1263681669 1263682069)" shared
+    ${padXattrs('shared', 'HIT')}; pad z`, rig.mnt);
   rig.mustArchive('run', '--once');
   const before = sh(LISTING, rig.mnt);
   rig.umount();
   zeroMetadata(rig.meta, 'LEAF', META_BLOCK_BYTES);
-  zeroMetadata(rig.meta, 'MARK', SECTOR_BYTES);
+  // Zeros inside the ACL could be its value. Those in a name show the repair where the damage is.
+  for (const text of ['MARK', 'user.HIT']) zeroMetadata(rig.meta, text, SECTOR_BYTES);
 
   const [text, json] = [join(rig.dir, 'repair.txt'), join(rig.dir, 'repair.json')];
   const planned = rig.scoutfs('repair', '-n', rig.meta, rig.data).out;
@@ -115,7 +121,7 @@ void t.test('lost state of the archive manager is reported', { skip }, async (t)
   await rig.wipe();
   rig.writePolicy({ near: rig.folder('near') });
   rig.mustArchive('init', rig.policy);
-  sh('echo data >file', rig.mnt);
+  sh(`echo data >file; ${padXattrs('file')}; sync file`, rig.mnt);
   rig.mustArchive('run', '--once');
   rig.umount();
   for (const text of ['scoutfs.hide.arc.copy.', '"segments"']) {

@@ -220,9 +220,9 @@ class TreeSteps {
     if (isRolledBack) {
       await new BlockCheck(this.tree, snapshot, fork, (suspect) => {
         const isPruned = o.rollForward === true && snapshot !== null;
-        if (suspect.outcome === 'unverified' || (suspect.outcome === 'quarantined' && !isPruned)) {
-          this.problems++;
-        }
+        // Without a later part nothing shows that the volume has run on, as after any repair.
+        if (suspect.outcome === 'unverified' && snapshot !== null) this.problems++;
+        if (suspect.outcome === 'quarantined' && !isPruned) this.problems++;
         o.onSuspect?.(suspect);
       }).run();
     }

@@ -37,6 +37,7 @@ t.test('release waits until every target lists the file', OPTIONS, async (t) => 
   rig.mustArchive('run', '--once');
   rig.sh('seq 100000 >file');
   rig.mustArchive('copy', rig.file('file'));
+  rig.sh('chmod 600 file');
   t.equal(rig.without('far', () => rig.archive('release', rig.file('file'))).status, 1);
   t.equal(rig.isOffline('file'), false, 'it stays online while a target lacks its catalogue part');
 

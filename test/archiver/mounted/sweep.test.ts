@@ -21,7 +21,8 @@ void t.test('sweep', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t)
 
   rig.sh('rm first; sync .');
   await until(() => /^mark +container \d+: no file refers to it$/m.test(sweep()), 'it is marked');
-  // A release writes a catalogue part, and does not sweep.
+  // The release of a changed file writes a catalogue part, and does not sweep.
+  rig.sh('chmod 600 kept');
   rig.mustArchive('release', rig.file('kept'));
   await until(() => sweep('--dry-run').includes(`delete  near ${first.key} (`), 'it has expired');
   t.match(rig.mustArchive('sweep', '--dry-run'), { dry_run: true, objects: 1, bytes: first.bytes,
