@@ -273,6 +273,16 @@ await t.test('the age of the oldest change that is not recoverable', async (t) =
   }
 });
 
+await t.test('that age does not count from before a rebuild', async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  await s.clock.advance(100 * DAY_MS);
+  const { mount } = await rebuilt(s);
+  mount.commit();
+  await s.clock.advance(HOUR_MS);
+  const status = await s.with((ctx) => new StatusReader(ctx).read(), mount.volume(), 'probe');
+  t.equal(Math.round(status.unrecoverableAgeMs / MINUTE_MS), 60);
+});
+
 await t.test('a file without data after a partial rebuild is a problem', async (t) => {
   const s = await archived(TWO.replace('[near, far]', '[far]') + ON_DEMAND);
   const { mount } = await rebuilt(s);

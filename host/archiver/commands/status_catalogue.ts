@@ -11,7 +11,7 @@ import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import { pathsOf } from '../volume/inode_snapshot.js';
-import { isStatePath } from '../volume/state_paths.js';
+import { STATE_DIR, isStatePath } from '../volume/state_paths.js';
 import { INO_MAX } from '../volume/volume.js';
 
 const INODES_MAX = 1000;
@@ -56,6 +56,9 @@ export class CatalogueLag {
     }));
     let oldestMs = Infinity;
     for await (const timeMs of times) oldestMs = Math.min(oldestMs, timeMs ?? Infinity);
-    return oldestMs === Infinity && inos.length >= INODES_MAX ? partMs : oldestMs;
+    if (oldestMs === Infinity && inos.length >= INODES_MAX) oldestMs = partMs;
+    // A rebuild creates the state directory, and gives the files their old ctimes.
+    await using dir = await volume.openPath(STATE_DIR);
+    return Math.max(oldestMs, Number(((await dir?.stat())?.crtimeNs ?? 0n) / 1_000_000n));
   }
 }
