@@ -2,6 +2,7 @@
 import t from 'tap';
 import { keepChange } from '../../host/archiver/commands/keep_change.js';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';
+import { LedgerCache, inspect, protectionOf } from '../../host/archiver/store/inspect.js';
 import { copiesOn, verifyCopy } from '../../host/archiver/store/verify.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { DAY_MS, HOUR_MS } from '../../host/archiver/tuning.js';
@@ -200,8 +201,14 @@ void t.test('one failed read is forgiven', async (t) => {
   const s = await archived(ONE.replace('/n}', '/n, verify: 1d}') + FOREVER);
   refuse(s.near, 'get', s.containers());
   await runEvery(s, DAY_MS, 1);
+  const isFailing = (): Promise<boolean> => s.with(async (ctx) => {
+    await using file = await ctx.volume.openPath('a');
+    const view = file && await inspect(ctx, file);
+    return view !== null && 'failingIn' in await protectionOf(ctx, view, new LedgerCache(ctx));
+  });
+  t.ok(await isFailing(), "for the check of 'scoutfs release'");
   s.near.onStep = null;
-  t.strictSame([await s.once(), s.containers().length], [[], 1]);
+  t.strictSame([await s.once(), s.containers().length, await isFailing()], [[], 1, false]);
   t.match(await release(s, 'a'), { outcome: 'released' });
 });
 

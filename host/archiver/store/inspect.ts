@@ -125,6 +125,8 @@ export interface Protection {
   unusable: string | null;
   /** The container that makes it unusable, because no target has a good copy of its segment. */
   lostIn?: bigint;
+  /** A container in which every good copy of its segment has failed its last read. */
+  failingIn?: bigint;
   /** The targets with a good copy of every segment. */
   present: string[];
   /** The containers that lack a copy which the file's rule asks for. */
@@ -155,6 +157,7 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
     if (present.length === 0) {
       return { ...unusable(`container ${id} has no good copy`), lostIn: id };
     }
+    if (!good.some((c) => holds(c, segment) && c.failing === undefined)) result.failingIn = id;
     result.present = result.present.filter((name) => present.includes(name));
     if (targets.length > 0) result.lacking.push({ ledger, targets });
   }

@@ -94,7 +94,10 @@ Promise<string | null> {
     if (ctx.policy.targets.length === 0) return null;
     const why = await whyNoRecord(file);
     const view = why === null ? await inspect(ctx, file) : null;
-    return view === null ? why : (await protectionOf(ctx, view, new LedgerCache(ctx))).unusable;
+    if (view === null) return why;
+    const { unusable, failingIn } = await protectionOf(ctx, view, new LedgerCache(ctx));
+    return failingIn === undefined ? unusable
+      : `container ${failingIn} failed its last read ('scoutfs archive verify' reads it again)`;
   }, { path: root });
 }
 
