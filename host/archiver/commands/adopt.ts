@@ -218,13 +218,14 @@ class TreeSteps {
     if (stored !== null && stored.part === (snapshot?.chain.head.id ?? stored.part)) return;
     const { count } = snapshot === null ? { count: 0 } : await this.compare(snapshot, fork);
     if (isRolledBack) {
-      await new BlockCheck(this.tree, snapshot, fork, (suspect) => {
+      const errors = await new BlockCheck(this.tree, snapshot, fork, (suspect) => {
         const isPruned = o.rollForward === true && snapshot !== null;
         // Without a later part nothing shows that the volume has run on, as after any repair.
         if (suspect.outcome === 'unverified' && snapshot !== null) this.problems++;
         if (suspect.outcome === 'quarantined' && !isPruned) this.problems++;
         o.onSuspect?.(suspect);
       }).run();
+      this.problems += errors;
     }
     // A dump can remember a catalogue that its original chose not to roll forward to.
     if (snapshot === null && !fork.isLoaded) return;

@@ -40,9 +40,8 @@ async function lostFile(volume: Volume, ino: bigint): Promise<Lost | null> {
 async function* lostFiles({ pins: { ctx } }: AdoptedTree): AsyncGenerator<Lost> {
   const { clock, state, tuning, volume } = ctx;
   const positions = volume.inodes(START, await state.settle(clock));
-  for await (const lost of mapAhead(positions, tuning.fileParallel, (p) => lostFile(volume, p.ino))) {
-    if (lost !== null) yield lost;
-  }
+  const found = mapAhead(positions, tuning.fileParallel, ({ ino }) => lostFile(volume, ino));
+  for await (const lost of found) if (lost !== null) yield lost;
 }
 
 /** Files without any archived version stay as they are. @returns the number of problems */

@@ -86,6 +86,7 @@ export function* stepsFor({ isNewer, later, own, paths }: Omit<Doubt, 'isWrong'>
 
 export class BlockCheck {
   private readonly ctx: Context;
+  private errors = 0;
 
   /** @param snapshot null if no part was written after the dump */
   constructor(private readonly tree: AdoptedTree, private readonly snapshot: Snapshot | null,
@@ -93,13 +94,14 @@ export class BlockCheck {
     this.ctx = tree.pins.ctx;
   }
 
-  /** Reads all online data that has a record. */
-  async run(): Promise<void> {
+  /** Reads all online data that has a record. @returns the number of files with an error */
+  async run(): Promise<number> {
     for await (const batch of inBatches(this.doubts(), BATCH_FILES)) {
       const doubts = await this.withLater(batch);
       await this.replace(doubts);
       for (const doubt of doubts) await this.guarded(doubt.paths, () => this.conclude(doubt));
     }
+    return this.errors;
   }
 
   private async *doubts(): AsyncGenerator<Doubt> {
@@ -219,6 +221,7 @@ export class BlockCheck {
   private guarded<T>(paths: readonly Buffer[], work: () => Promise<T>): Promise<T | null> {
     return work().catch((e: unknown) => {
       rethrowIfFatal(e);
+      this.errors++;
       this.note(paths, 'unverified', `${DOUBTFUL}, and it stays as it is: ${reasonOf(e)}`);
       return null;
     });

@@ -1,12 +1,13 @@
 /** `adopt` of an older dump: what it lists, `--roll-forward`, and blocks that were reused. */
 import t from 'tap';
-import { restoreIdentity } from '../../../host/archiver/commands/adopt.js';
+import { adoptArchive, restoreIdentity } from '../../../host/archiver/commands/adopt.js';
 import { QUARANTINE_DIR, STATE_DIR } from '../../../host/archiver/volume/state_paths.js';
+import { errnoError } from '../../../host/observe/errors.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimCluster, SimMount } from '../sim_cluster.js';
 import { contentsOf } from '../sim_cluster.js';
-import { loadDump } from '../sim_tree.js';
+import { loadDump, simRoot } from '../sim_tree.js';
 import {
   adoptIn, archive, command, put, rebuildIn, removeTree, restoreIn, textsOf, transfers, treeOf,
   withKills,
@@ -185,6 +186,18 @@ void t.test('blocks are also checked if no part was written after the dump', asy
   mount.link(`${QUARANTINE_DIR}/${mount.find('released').ino}`, 'wanted');
   await archive(s, mount);
   t.equal(s.containers().length, 2, 'a file that also has a name outside it is copied');
+});
+
+void t.test('adopt fails if a file keeps its reused blocks', async (t) => {
+  const s = await Scene.start(POLICY);
+  await put(s.mount, { f: 'good' });
+  await archive(s);
+  const volume = loadDump(dumpOf(s)).mount().volume();
+  reuseBlocks(volume.mount, 'f');
+  volume.onStep = (op) => { if (op === 'create temp') throw errnoError('EIO'); };
+  const { status } = await command(s, { volume }, (recovery, ctx) =>
+    adoptArchive(ctx, recovery, { root: simRoot(volume), onLoss: () => undefined }));
+  t.equal(status, 1);
 });
 
 void t.test('a repair has lost the state: files newer than the catalogue stay', async (t) => {
