@@ -66,6 +66,8 @@ export interface Restored {
   destination: string;
   /** The deleted directories among the sources. */
   removed: ({ path: string } & Pick<RemovedTree, 'before' | 'leftOut'>)[];
+  /** See `Selection`. */
+  omitsDeleted: boolean;
   /** With `losses`: how many inodes were updated in place, and those that are left as they are. */
   listed?: { updated: number; left: number[] };
 }
@@ -199,6 +201,8 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
     // Without a time, the user asks for the last archived version.
     revertsUncopied: o.overwrite && recovery.atMs === undefined,
+    // Once it is finished and catalogued, a directory hides the deleted one from the next run.
+    awaitsThaw: o.to === undefined && selection.removed.size > 0,
   });
   const finished = listed && { listed: await finishListed(top, listed, report) };
   if (finished !== undefined) await top.syncAll();
@@ -209,5 +213,6 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
 
   const names = rename === undefined ? only?.names.slice(above.length) ?? [] : [rename];
   return { status: recovery.status(report.problemCount), report, chain: selection.chain,
-    destination: join(directory, ...names.map(decodePath)), removed, ...finished };
+    destination: join(directory, ...names.map(decodePath)), removed,
+    omitsDeleted: selection.omitsDeleted, ...finished };
 }

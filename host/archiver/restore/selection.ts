@@ -58,6 +58,8 @@ export class Selection implements AsyncDisposable {
   readonly snapshots: Snapshot[];
   /** The deleted directories among the paths. */
   readonly removed = new Map<Path, RemovedTree>();
+  /** A named directory still exists, so the files that were deleted from it are left out. */
+  omitsDeleted = false;
   private history: NameHistory | null = null;
   private readonly root = newNode(null, 0);
   private readonly directories = new Map<string, Entry | null>();
@@ -77,8 +79,10 @@ export class Selection implements AsyncDisposable {
     for (const path of paths) {
       const entries = await this.entriesAlong(path);
       const inode = entries?.at(-1)?.inode;
-      const isRemoved = recovery.atMs === undefined && inode !== undefined &&
-        typeOf(inode) === 'directory' && (isUnfinished(inode) || await isDeleted(path));
+      const isNewestDirectory =
+        recovery.atMs === undefined && inode !== undefined && typeOf(inode) === 'directory';
+      const isRemoved = isNewestDirectory && (isUnfinished(inode) || await isDeleted(path));
+      this.omitsDeleted ||= isNewestDirectory && !isRemoved;
       if (entries === null || isRemoved) missing.push(path);
       else this.add(path, entries, head, newest);
       if (entries !== null && isRemoved) states.set(path, { part: head, entries });

@@ -38,6 +38,8 @@ export interface TreeRules {
   revertsUncopied?: boolean;
   /** The tree stands for the archived one: it gets ctime and crtime, and existing entries too. */
   isReplica?: boolean;
+  /** The new directories above a cold file stay unfinished, as after an interruption. */
+  awaitsThaw?: boolean;
   /** Runs before an entry is replaced. @returns false to leave it @throws Problem */
   mayReplace?(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean>;
 }
@@ -97,6 +99,8 @@ export class TreeWriter implements DirectoryCreator<Level> {
   readonly top: Level;
   private readonly sources = new Map<string, LinkSource>();
   private readonly running = new Set<Promise<void>>();
+  /** The cold files and their ancestors, with `awaitsThaw`. */
+  private readonly thawing = new WeakSet<Place>();
   private fatal: { error: unknown } | null = null;
 
   constructor(directory: TreeDirectory, private readonly isScoutfs: boolean,
@@ -148,7 +152,8 @@ export class TreeWriter implements DirectoryCreator<Level> {
     try {
       await Promise.all(level.pending);
       this.throwIfFatal();
-      if (level.isOurs) await this.finishDirectory(level, inode);
+      const isThawing = level.place !== null && this.thawing.has(level.place);
+      if (level.isOurs && !isThawing) await this.finishDirectory(level, inode);
     } finally {
       await level.directory.file.close();
     }
@@ -205,6 +210,9 @@ export class TreeWriter implements DirectoryCreator<Level> {
   }
 
   private failed(place: Place | null, e: unknown): void {
+    if (this.o.awaitsThaw === true && e instanceof Problem && e.kind === 'cold') {
+      for (let at = place; at !== null; at = at.parent) this.thawing.add(at);
+    }
     rethrowIfFatal(e);
     this.o.report.problem(place, e instanceof Problem ? e.kind : 'failed', reasonOf(e));
   }

@@ -75,6 +75,10 @@ async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recovery,
   const { destination, report } = result;
   io.out(`Restored ${isList ? `${counted(sources.length, 'path')} below ` : ''}${
     escapePath(destination)} from ${catalogueText(result)}: ${countsText(report)}.`);
+  if (result.omitsDeleted) {
+    io.out('Note: a directory that still exists, or was created again, is restored without the '
+      + 'files that were deleted from it; name those files, or choose a time with --at.');
+  }
   printDetails(args, io, result);
   printFindings(io, recovery, report);
   io.result({ destination, catalogue: catalogueJson(recovery, result), ...report.toJson(),

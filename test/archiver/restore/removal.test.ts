@@ -91,6 +91,26 @@ void t.test('a killed restore resumes after an agent has catalogued its work', a
   });
 });
 
+void t.test('a restore from cold storage is completed by the same command', async (t) => {
+  const s = await project();
+  const before = await treeOf(s);
+  await removeSlowly(s, 'p');
+  for (const [key, object] of s.near.objects) if (key.startsWith('c/')) object.state = 'cold';
+  t.match(await restoreIn(s, 'p'), { status: 1, report: { problems: [{ kind: 'cold' }] } });
+  s.near.finishThaws();
+  await archive(s);
+  t.strictSame([(await restoreIn(s, 'p')).status, await treeOf(s)], [0, before]);
+});
+
+void t.test('a directory that exists again is reported as lacking its deleted files', async (t) => {
+  const s = await project();
+  await removeSlowly(s, 'p');
+  t.equal((await restoreIn(s, 'p/old')).omitsDeleted, false);
+  const atMs = await archive(s);
+  t.equal((await restoreIn(s, 'p')).omitsDeleted, true);
+  t.equal((await restoreIn(s, 'p', { atMs })).omitsDeleted, false);
+});
+
 void t.test('the index gives the same tree', async (t) => {
   const a = new Archive(t);
   const [f, g] = await a.pack([a.near], 'f', 'g');
