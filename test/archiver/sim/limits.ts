@@ -27,9 +27,10 @@
  *      (always, under `copies: []`; again, after `forget --confirm` has dropped it), before a write
  *      that precedes the next comparison, and between the checksum of a release and the release.
  *      Double fault: the corrupt file also loses its record or its only copy, and is copied again.
- *   6  Race: a file is both saved by rename and renamed, and the volume is lost before its new
- *      contents have a copy. `rebuild` must name it, and the old version stays for `keep`. After a
- *      rebuild, the rename of a directory above it counts as its rename.
+ *   6  Race: a file is both saved by rename and renamed, and the volume is lost before a part has
+ *      the new file's copy. The old version stays for `keep`. `rebuild` must name the file, unless
+ *      it has changed directories. After a rebuild, the rename of a directory above it counts as
+ *      its rename.
  *      Race: a file loses its references, and changes before they are restored. `keep` then counts
  *      from their loss.
  *   7  A part is not an atomic snapshot: a file that was renamed or deleted just before the loss

@@ -355,6 +355,10 @@ function lineageOf(entry: Entry, fromMs: number): Entry[] | null {
   if (entry.node !== null) return [entry];
   const { savedAs } = entry;
   if (savedAs === undefined || savedAs.atMs !== states.at(-1)?.untilMs) return null;
+  // Limit 6: a part can have the deletion in one directory, and not yet the new file in another.
+  const directory = savedAs.link.slice(0, savedAs.link.indexOf('/') + 1);
+  const both = [...states, ...since(savedAs.entry.attributes, savedAs.atMs)];
+  if (!both.every(({ links }) => links.some((link) => link.startsWith(directory)))) return null;
   const later = lineageOf(savedAs.entry, savedAs.atMs);
   return later && [entry, ...later];
 }
