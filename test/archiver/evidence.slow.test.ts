@@ -61,6 +61,17 @@ void t.test('the agent releases nothing during an outage, and resumes after it',
   t.strictSame(s.offline('a'), ['a']);
 });
 
+void t.test('a release notices a copy that has vanished', async (t) => {
+  const s = await Scene.start(`${TWO}after: 0s\nrelease: {idle: 1h}\n`);
+  await s.write('a');
+  await s.once();
+  await s.clock.advance(2 * HOUR_MS);
+  for (const key of s.containers(s.far)) s.far.objects.delete(key);
+  s.far.capacityBytes = 0;
+  await s.once();
+  t.strictSame(s.offline('a'), []);
+});
+
 void t.test('one reachable copy is enough if the other target was complete', async (t) => {
   const s = await Scene.start(`${TWO}after: 0s\nrelease: {idle: 1h}\n`);
   await s.write('a');

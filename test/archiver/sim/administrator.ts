@@ -11,7 +11,7 @@ import type { Commands, Recovered } from './commands.js';
 import type { Data, Entry, Layout } from './history.js';
 import { blocksOf, dataOf, includes, nameOf, since, userNodes } from './history.js';
 import type { Hosts } from './hosts.js';
-import { checkForgotten } from './kept.js';
+import { checkForgotten, checkReleasedFiles } from './kept.js';
 import { mayBeUnlocated, mayBeUnreadable } from './limits.js';
 import type { Recovery } from './recovery.js';
 import type { Site } from './site.js';
@@ -96,6 +96,7 @@ export class Administrator {
     };
     this.pending.push(async () => {
       await this.commands.forget(old, confirms()).catch(refused);
+      checkReleasedFiles(site, old);
       if (confirms()) site.givenUp.add(old);
       else checkForgotten(site, old);
       site.trace(`admin: forgot ${old}`);
@@ -206,7 +207,8 @@ export class Administrator {
     site.inherited = new Set((isRebuilt ? [...site.targets] : []).flatMap(([name, { objects }]) =>
       [...objects.keys()].map((key) => `${name}:${key}`)));
     // Sometimes after the lease of the lost volume has ended.
-    this.retryAtMs = site.nowMs + site.pick([0, 0, 0, 10_000, 10_000, isRebuilt ? 140_000 : 30_000]);
+    this.retryAtMs =
+      site.nowMs + site.pick([0, 0, 0, 10_000, 10_000, isRebuilt ? 140_000 : 30_000]);
     this.pending.push(async () => {
       site.inherited.clear();
       await this.commands.takeover();

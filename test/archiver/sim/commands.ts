@@ -2,6 +2,7 @@
  * The commands of `scoutfs archive` on a simulated volume, reduced to what they tell their user.
  * The manager's own code makes every decision. Paths have one character per byte.
  */
+import assert from 'node:assert';
 import type { FileCommands } from '../../../host/archiver/commands/file_commands.js';
 import type { Context, Effects, Mode } from '../../../host/archiver/store/context.js';
 import type { Policy } from '../../../host/archiver/policy/policy.js';
@@ -16,7 +17,7 @@ import type { MemoryTarget } from '../memory_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, countBlocks } from '../sim_cluster.js';
 import { loadDump, simRoot } from '../sim_tree.js';
-import type { SimVolume } from '../sim_volume.js';
+import { SimVolume } from '../sim_volume.js';
 import { RECOVERY_CODEC } from './forms.js';
 import type { Layout } from './history.js';
 import { userFiles } from './history.js';
@@ -142,8 +143,9 @@ export class Commands {
     const { site } = this;
     return this.run(async (ctx) => {
       await using recovery = await this.openRecovery(ctx.effects, ctx.policy, ctx.archive.id);
+      assert(ctx.effects.volume instanceof SimVolume);
       await site.manager.takeOverArchive(ctx, recovery, {
-        force: true, root: simRoot(ctx.effects.volume as SimVolume), onLoss: () => undefined,
+        force: true, root: simRoot(ctx.effects.volume), onLoss: () => undefined,
         allowGaps: site.survivors.length < ctx.policy.targets.length,
       });
     });

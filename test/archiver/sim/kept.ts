@@ -4,7 +4,7 @@
  */
 import type { SimNode } from '../sim_cluster.js';
 import type { Entry, Version } from './history.js';
-import { dataOf, nameOf, since, writtenBlocks } from './history.js';
+import { blockId, dataOf, nameOf, since, writtenBlocks } from './history.js';
 import { JUST_NOW_MS } from './limits.js';
 import type { Site } from './site.js';
 import type { SentObject } from './stored.js';
@@ -19,6 +19,12 @@ function keptOn(site: Site, name: string): (Version & { entry: Entry })[] {
     .map((version) => ({ ...version, entry })));
 }
 
+/** Limit 2: the other copy can be corrupt. */
+function isElsewhere({ stored, survivors }: Site, name: string, id: string): boolean {
+  return survivors.some((other) => other !== name &&
+    stored.wasSent(other, [id], (o) => o.isConfirmed && o.target.objects.has(o.key)));
+}
+
 /** A copy that a fault has hit, although another target has its container intact. */
 export function unhealed(site: Site): string | undefined {
   const { history, stored, survivors } = site;
@@ -27,10 +33,22 @@ export function unhealed(site: Site): string | undefined {
       const blocks = writtenBlocks(data);
       if (!history.placements(entry, fromMs).every(({ copies }) => copies.includes(name))) continue;
       const [object] = stored.repairable(name, blocks, survivors);
-      if (object !== undefined) return `${name}:${object.key} with ${nameOf(entry)} is not replaced`;
+      if (object !== undefined) return `${name}:${object.key} with ${nameOf(entry)} is still bad`;
     }
   }
   return undefined;
+}
+
+/** After any `forget`. */
+export function checkReleasedFiles(site: Site, name: string): void {
+  for (const entry of site.history.files) {
+    const offline = [...entry.node.blocks]
+      .flatMap(([nr, { bytes, state }]) => (state === 'offline' ? blockId(nr, bytes) : []));
+    // After `resolve --keep copy`, the model's offline blocks still have the corrupt bytes.
+    const needed = offline.filter((id) => dataOf(entry).good.every((each) => each.includes(id)));
+    if (needed.every((id) => !site.stored.has(name, [id]) || isElsewhere(site, name, id))) continue;
+    site.violate('read', `forgot ${name}, which has the only data of ${nameOf(entry)}`);
+  }
 }
 
 /** After `forget` without `--confirm`. */
@@ -42,17 +60,14 @@ export function checkForgotten(site: Site, name: string): void {
     .some((each) => (site.outages.get(each)?.untilMs ?? -1) > site.nowMs - JUST_NOW_MS);
   for (const { entry, data, untilMs } of keptOn(site, name)) {
     const blocks = writtenBlocks(data);
-    // The present contents of an online file need no copy, and readers judge a released one.
+    // The present contents of an online file need no copy.
     if (entry.node !== null && dataOf(entry) === data) continue;
     // Limit 1: a ledger is lost, and an outage hides its objects or the part that has it.
     const isHidden = ({ key }: SentObject): boolean => site.lostLedgers.has(containerOf(key)) &&
       (hasOutage || blocks.some((id) => site.uncatalogued.has(id)));
     if (!stored.has(name, blocks, (object) => !isHidden(object))) continue;
     site.count('versions checked after forget');
-    // Limit 2: the other copy can be corrupt.
-    const isElsewhere = (id: string): boolean => site.survivors.some((other) => other !== name &&
-      stored.wasSent(other, [id], (o) => o.isConfirmed && o.target.objects.has(o.key)));
-    if (data.good.some((each) => each.every(isElsewhere))) continue;
+    if (data.good.some((each) => each.every((id) => isElsewhere(site, name, id)))) continue;
     site.violate('retention', `forgot ${name}, which has the only copy of ${nameOf(entry)} as it `
       + `was ${site.nowMs - untilMs} ms ago`);
   }

@@ -1,8 +1,8 @@
 /**
  * The exemptions of the oracles. Each is a limit of the archive manager that the manual states.
  *
- * A fault on a copy or a catalogue part counts only until it is repaired, and `world.ts` bounds that
- * time. It excuses nothing while the targets in use have another intact copy.
+ * A fault on a copy or a catalogue part counts only until it is repaired, and `world.ts` bounds
+ * that time. It excuses nothing while the targets in use have another intact copy.
  *
  *   1  A file is lost, and must be reported, after
  *      - a fault on each of its copies, before the first is repaired. With one copy, that is one
@@ -31,6 +31,8 @@
  *      the new file's copy. The old version stays for `keep`. `rebuild` must name the file, unless
  *      it has changed directories. After a rebuild, the rename of a directory above it counts as
  *      its rename.
+ *      Double fault: the volume is lost with all targets of a file's rule. A target of its former
+ *      rule owes its earlier version to a rebuild only within `keep`, and only to the first one.
  *      Race: a file loses its references, and changes before they are restored. `keep` then counts
  *      from their loss.
  *   7  A part is not an atomic snapshot: a file that was renamed or deleted just before the loss
@@ -84,7 +86,8 @@ export function mayBeUnreadable(site: Site, data: Data, sinceMs = site.nowMs): b
   const isKeptCopyLost = data.rotten.length > 0 &&
     data.good.some((blocks) => blocks.some((id) => site.uncatalogued.has(id)));
   if (isKeptCopyLost) return true;
-  const garbling = allTargets.filter((name) => (stored.wrongBytesUntilMs.get(name) ?? -1) >= sinceMs);
+  const garbling =
+    allTargets.filter((name) => (stored.wrongBytesUntilMs.get(name) ?? -1) >= sinceMs);
   const readable =
     site.survivors.filter((name) => !site.forgotten.has(name) && !garbling.includes(name));
   // An agent can be killed between the read-back of a copy and its entry in the ledger.

@@ -36,6 +36,8 @@ export type Mutation = Simulated | Scripted;
 
 /** The executor would refuse the wrong verdict, and no oracle would see it. */
 const NO_ASSERTIONS: Edit = ['reclaim/execute.js', 'assertGrounds(verdict, ledger, facts);', ''];
+/** It also protects most released files. */
+const NO_VERSION_CHECK: Edit = ['commands/last_versions.js', 'check.example === null', 'true'];
 
 export const MUTATIONS: readonly Mutation[] = [
   { name: 'release trusts the version', seed: 4,
@@ -82,8 +84,8 @@ export const MUTATIONS: readonly Mutation[] = [
     edits: [['reclaim/release.js', 'let bytes = 0;',
       "let bytes = 0; await file.setXattr('scoutfs.hide.arc.released', Buffer.alloc(0));"]] },
 
-  { name: 'release trusts the ledger', seed: 2,
-    check: 'release', faults: ['objects', 'wipe'],
+  { name: 'release trusts the ledger',
+    test: ['evidence.slow', 'a copy that has vanished'],
     edits: [['reclaim/release_evidence.js', 'probeCopy(this.ctx, segment.container, copy)', "'good'"]] },
   { name: 'release needs no reachable copy',
     test: ['evidence.slow', 'during an outage'],
@@ -139,12 +141,12 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'adopt is silent about files without data', seed: 1,
     check: 'report', faults: ['adopt'],
     edits: [['commands/adopt.js', 'await o.onLoss(ino, reason);', '']] },
-  { name: 'forget drops the last copy', seed: 4,
+  { name: 'forget drops the last copy', seed: 1,
     check: 'read', faults: ['forget'],
-    edits: [['commands/last_copies.js', 'files.add(member.ino);', '']] },
+    edits: [['commands/last_copies.js', 'files.add(member.ino);', ''], NO_VERSION_CHECK] },
   { name: 'forget drops the last copy of an earlier version',
     test: ['needed', 'leaves its history behind'],
-    edits: [['commands/last_versions.js', 'check.example === null', 'true']] },
+    edits: [NO_VERSION_CHECK] },
   { name: 'copies are not journalled', seed: 1,
     check: 'recovery', faults: [],
     edits: [['copy/copy.js', 'await lines.store(all);', '']] },

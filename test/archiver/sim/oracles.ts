@@ -332,7 +332,7 @@ export class Oracles implements Observer {
       (o.failedMs >= fromMs || isWhole(o) || site.lostLedgers.has(containerOf(o.key)));
     for (const name of copies) {
       if (!stored.wasSent(name, blocks, isTrusted)) {
-        site.violate('release', `released ${nameOf(entry)}, whose copy on ${name} has failed a read`);
+        site.violate('release', `released ${nameOf(entry)}, whose copy on ${name} is bad`);
       }
       if (isThere(name) || (site.outages.get(name)?.untilMs ?? -Infinity) > fromMs - BACKOFF_MS) {
         continue;

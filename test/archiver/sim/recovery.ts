@@ -318,7 +318,9 @@ export class Recovery {
     }
     const contents = lineage.flatMap((each) => since(each.versions, fromMs))
       .flatMap(({ data }) => [...data.good, ...data.rotten]);
-    const isWithinKeep = fromMs > site.nowMs - site.keepMs && !site.forgotten.has(source);
+    // Limit 6: a rebuild and a rename disconnect a file from its earlier versions.
+    const isWithinKeep = fromMs > Math.max(site.nowMs - site.keepMs, this.rebuiltMs) &&
+      !site.forgotten.has(source);
     // Beyond `keep`, a target has only what the rules give it. No rebuild owes a scratch file.
     const isRuled = source === ALL || entry.versions.length === 0 || lineage.every((each) =>
       history.placements(each, fromMs).every(({ copies }) =>

@@ -104,7 +104,7 @@ export class StoredParts {
       .some((part) => !part.isExpired && wasSentTo(part, other) && !wasSentTo(part, name));
   }
 
-  /** After the agents have had time to replace the parts that were lost everywhere by a new base. */
+  /** After a new base has replaced the parts that were lost everywhere. */
   forgetFaults(): void {
     this.faults = [];
     this.miswritten = [];
