@@ -182,7 +182,7 @@ export class Faults {
         [...site.stored.objects.values()].filter(({ key }) => containerOf(key) === container);
       const blocks = objects.flatMap(({ members }) => members.flatMap((member) => member.blocks));
       const isCatalogued = objects.some((object) => site.survivors.includes(object.target.name) &&
-        site.stored.parts.knows(site.survivors, nameOfObject(object)));
+        site.stored.parts.knows(site.survivors, nameOfObject(object), { withInterim: true }));
       site.lostLedgers.add(container);
       this.noteLostLocation(container, blocks, hasBase || isCatalogued);
       for (const id of isCatalogued ? [] : blocks) site.uncatalogued.add(id);

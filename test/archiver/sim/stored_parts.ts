@@ -13,6 +13,8 @@ interface SentPart {
   replicas: { target: MemoryTarget; key: string; bytes: Buffer }[];
   /** `TARGET:KEY` of the copies in its ledgers. */
   copies: Set<string>;
+  /** It was sent after a part with a higher number, so no chain includes it. */
+  isInterim: boolean;
   /** An agent has deleted an intact replica. */
   isExpired: boolean;
 }
@@ -45,7 +47,7 @@ export class StoredParts {
     return this.faults.length + this.miswritten.length > 0;
   }
 
-  /** @returns `TARGET:KEY` of the copies that the part names */
+  /** @returns `TARGET:KEY` of the copies that a recovery learns from the part */
   add(target: MemoryTarget, key: string, bytes: Buffer, decoded: Buffer): ReadonlySet<string> {
     // Before a replacement can expire.
     this.faults = this.faults.filter(({ name, part }) => !isIntactOn(part, [name]));
@@ -53,12 +55,14 @@ export class StoredParts {
     if (part === undefined) {
       const text = String(gunzipSync(decoded));
       part = { replicas: [], isExpired: false,
+        isInterim: [...this.parts].some(([id, other]) =>
+          id > partOf(key) && wasSentTo(other, target.name)),
         copies: new Set(text.match(/(?<=arc\.copy\.)\w+:c\/[\w.]+/g)) };
       this.parts.set(partOf(key), part);
       for (const checksum of text.match(SHA256) ?? []) this.checksums.add(checksum);
     }
     part.replicas.push({ target, key, bytes });
-    return part.copies;
+    return part.isInterim ? new Set() : part.copies;
   }
 
   noteFault(name: string, key: string): void {
@@ -89,8 +93,9 @@ export class StoredParts {
   }
 
   /** Whether an intact part on one of these targets names the copy `TARGET:KEY`. */
-  knows(names: readonly string[], copy: string): boolean {
-    return [...this.parts.values()].some((p) => p.copies.has(copy) && isIntactOn(p, names));
+  knows(names: readonly string[], copy: string, { withInterim = false } = {}): boolean {
+    return [...this.parts.values()].some((part) =>
+      (withInterim || !part.isInterim) && part.copies.has(copy) && isIntactOn(part, names));
   }
 
   /** Whether a target lacks a part that has not expired. */
