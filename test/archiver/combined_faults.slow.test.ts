@@ -378,3 +378,22 @@ void t.test("rescans continue after another agent's save has moved the cursor ba
   await s.clock.advance(3 * MINUTE_MS);
   t.not(await started(), first);
 });
+
+void t.test('a part with the deletion of a hard-linked file has all its successors', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  for (const dir of ['a', 'b']) s.mount.mkdir(dir);
+  await s.write('a/doc');
+  s.mount.link('a/doc', 'b/doc');
+  await s.once();
+  await save(s, 'a/doc', 'first');
+  s.cluster.commitAll();
+  await save(s, 'b/doc', 'second');
+  const [{ id }, effects] = [await s.status(), s.effects.bind(s)];
+  s.effects = (volume) => ({ ...effects(volume), catalogue: { limits: { inodes: 1 } } });
+  for (let more = true; more;) {
+    ({ more } = await s.with((ctx) => ctx.catalogue.write()));
+    const found = await namespaceOf(await snapshotOf([s.near], id));
+    t.strictSame([...found.values()].flatMap(({ paths }) => paths).filter((p) => p.endsWith('doc'))
+      .sort(), ['a/doc', 'b/doc']);
+  }
+});

@@ -9,6 +9,7 @@
  *   arc.dir.INO.GEN.PAGE   the continuation of TEXT
  *   arc.dir.INO.index      {"generation":N,"revision":N,"ends":[N,...],"size":N,"next":"N"}
  *   arc.dir.INO.GEN.lock   empty; exists while an agent changes pages of this generation
+ *   arc.dir.INO.linked     {"dirs":[INO,...]}: directories that share hard-linked files with it
  *   arc.since              {"part":N}: the sets cover the lines of the parts from this one on
  *
  * A set that exceeds one xattr is wholly in pages (`child_pages.ts`), followed by empty pages for
@@ -39,6 +40,8 @@ import { InoSet } from './ino_set.js';
 const PAGE_CHARS = 60_000;
 /** The ends of so many pages fit into one xattr. A larger set has no index. */
 const INDEXED_PAGES_MAX = 3500;
+/** Bounds what one removal adds to a part. */
+export const LINKED_MAX = 64;
 const READ_ATTEMPTS = 3;
 const SINCE = `${ARC}since`;
 
@@ -86,6 +89,7 @@ interface Loaded extends Known {
 
 const headName = (dir: number): string => `${ARC}dir.${dir}`;
 const indexName = (dir: number): string => `${headName(dir)}.index`;
+const linkedName = (dir: number): string => `${headName(dir)}.linked`;
 const nameIn = (dir: number, generation: number, page: number | 'lock'): string =>
   `${headName(dir)}.${generation}.${page}`;
 const pageNames = (dir: number, { more: [generation, pages] = [0, 0] }: Head): string[] =>
@@ -141,6 +145,23 @@ export class Children {
   Promise<void> {
     const old = await this.read(dir, await this.head(dir));
     await this.replace(dir, old, change(old.inos), listing);
+  }
+
+  /** The directories in which a file that leaves this one may have had another name. */
+  async linkedWith(dir: number): Promise<number[]> {
+    return (JSON.parse(await this.text(linkedName(dir)) ?? '{}') as { dirs?: number[] }).dirs ?? [];
+  }
+
+  /** The latest `LINKED_MAX` are kept. */
+  async addLinked(dir: number, more: ReadonlySet<number>): Promise<void> {
+    const old = await this.linkedWith(dir);
+    const dirs = [...new Set([...old, ...more])];
+    if (dirs.length === old.length) return;
+    await this.file.setXattr(linkedName(dir), encodeJson({ dirs: dirs.slice(-LINKED_MAX) }));
+  }
+
+  async removeLinked(dir: number): Promise<void> {
+    await this.file.removeXattr(linkedName(dir));
   }
 
   private async text(name: string): Promise<string | null> {

@@ -10,7 +10,8 @@
  *   - an inode is recorded as deleted only after a lookup by number has failed, and a directory
  *     only after all its known children are accounted for
  *   - with the deletion of a file, a part has the file that took its name (`addSuccessors`). The
- *     deletion is therefore recorded only after a listing of its directory.
+ *     deletion is therefore recorded only after a listing of its directory, and brings in the
+ *     directories that share hard links with that one.
  *   - an inode that cannot be read goes to `failed` and does not stop the others
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
@@ -23,6 +24,7 @@ import type { InodeBatch } from '../volume/inode_batch.js';
 import type { DirEntry, Inode, Position, Volume } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
 import type { Children, Known, Listed, Tail } from './children.js';
+import { LINKED_MAX } from './children.js';
 import type { Description } from './describe.js';
 import { describe } from './describe.js';
 import { InoSet, groupOf } from './ino_set.js';
@@ -69,6 +71,8 @@ interface Directory {
   /** Known children that have left, and got a line. */
   removed: number[];
   listing: Listed | null;
+  /** The other directories of its hard-linked children. */
+  linked?: Set<number>;
 }
 
 interface Listing extends Omit<Listed, 'tail'> {
@@ -159,7 +163,8 @@ export class Collector {
 
   /** Call before the part is written. */
   async storeAdditions(): Promise<void> {
-    for (const [dir, { added, listing }] of this.directories) {
+    for (const [dir, { added, listing, linked }] of this.directories) {
+      if (linked !== undefined) await this.o.children.addLinked(dir, linked);
       const more = InoSet.of(added).union(listing?.inos ?? InoSet.EMPTY);
       if (!more.isEmpty) await this.o.children.add(dir, more, listing);
     }
@@ -170,7 +175,14 @@ export class Collector {
     for (const [dir, { added, removed, listing }] of this.directories) {
       // A child that left after it was described still has a line with this directory.
       const less = InoSet.of(removed).minus(InoSet.of(added));
-      if (!less.isEmpty) await this.o.children.update(dir, (inos) => inos.minus(less), listing);
+      if (less.isEmpty) continue;
+      let isEmpty = false as boolean;
+      await this.o.children.update(dir, (inos) => {
+        const left = inos.minus(less);
+        ({ isEmpty } = left);
+        return left;
+      }, listing);
+      if (isEmpty) await this.o.children.removeLinked(dir);
     }
   }
 
@@ -244,6 +256,13 @@ export class Collector {
       this.directory(dir).names.add(nameKey(inode.ino, name));
       this.enqueue(dir);
     }
+    const dirs = inode.links.slice(0, LINKED_MAX).map(({ dir }) => dir);
+    for (const dir of dirs.length > 1 ? dirs : []) {
+      for (const other of dirs.filter((each) => each !== dir)) {
+        const linked = this.directory(dir).linked ??= new Set();
+        if (linked.size < LINKED_MAX) linked.add(other);
+      }
+    }
   }
 
   /** Lists a directory, and gives a line to the known children that it no longer has. */
@@ -265,6 +284,7 @@ export class Collector {
     directory.listing = { inos, after, tail: end.size > limits.smallDirectoryBytes ? end : null };
     await this.resolveAll(dir, known.inos.minus(inos));
     if (directory.removed.length === 0) return;
+    for (const other of await children.linkedWith(dir)) this.enqueue(other);
     const fromBytes = this.part.textBytes;
     await this.withDirectory(dir, (open) => this.addSuccessors(open, known, listing));
     // Successors have their own budget: removals that wait for a later part hold the cursor.
