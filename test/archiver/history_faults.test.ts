@@ -5,7 +5,7 @@ import { Healer } from '../../host/archiver/keeper/heal.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
-import { adoptIn, archive, restoreIn } from './restore/site.js';
+import { archive, restoreIn, takeover } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene, TWO } from './scene.js';
 import { loadDump } from './sim_tree.js';
 
@@ -106,7 +106,7 @@ void t.test('the dead mark in a dump does not expire a file that was restored si
   await restoreIn(s, 'a', { released: true });
   await runAfter(s, [1, 8]);
   const [atMs, loaded] = [await archive(s), loadDump(dump).mount()];
-  await adoptIn(s, loaded);
+  await takeover(s, loaded.volume());
   await runAfter(s, [1, 8], loaded);
   t.equal((await restoreIn(s, 'a', { atMs, volume: loaded.volume() })).status, 0);
   loaded.unlink('a');

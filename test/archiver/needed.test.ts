@@ -1,5 +1,6 @@
 /** Every version within `keep` survives the administration of targets and policies. */
 import t from 'tap';
+import { FileCommands } from '../../host/archiver/commands/file_commands.js';
 import { keepChange } from '../../host/archiver/commands/keep_change.js';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';
 import { LedgerCache, inspect, protectionOf } from '../../host/archiver/store/inspect.js';
@@ -244,4 +245,19 @@ void t.test('a target that refuses deletions, or is down, stops no expiry elsewh
     await runEvery(s, 8 * DAY_MS, 2);
     t.strictSame([s.containers(stuck), hasFirst(stuck)], [[], false], 'it catches up');
   }
+});
+
+void t.test('a second copy command notices a container that is gone', async (t) => {
+  const s = await archived(ONE + FOREVER);
+  s.near.objects.delete(s.containers()[0] as string);
+  await s.with((ctx) => FileCommands.run(ctx, (commands) =>
+    commands.copy([s.mount.find('a')], (_, reason) => t.fail(reason))));
+  t.ok(has(s.near, 'a'));
+});
+
+void t.test('a file that needs no copy does not keep the record of a forgotten one', async (t) => {
+  const s = await archived(ONE + FOREVER);
+  await s.setPolicy(TWO.replace('[near, far]', '[]') + FOREVER);
+  await forget(s);
+  t.strictSame([await s.once(), s.copied('a')], [[], []]);
 });

@@ -2,13 +2,12 @@
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { readPolicy } from '../../host/archiver/commands/setup.js';
-import { takeOverArchive } from '../../host/archiver/commands/takeover.js';
 import { rebuild } from '../../host/archiver/restore/rebuild.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { memoryScratch } from './catalogue/oracle.js';
-import { adoptIn, command, treeOf } from './restore/site.js';
+import { adoptIn, takeover, treeOf } from './restore/site.js';
 import type { Scene } from './scene.js';
 import { AT_ONCE, ONE } from './scene.js';
 import { archived } from './scene_steps.js';
@@ -29,11 +28,6 @@ async function rebuilt(s: Scene, { drill = false, text = POLICY } = {}): Promise
   })());
   await s.clock.advance(1000);
   return mount;
-}
-
-function takeover(s: Scene, volume = s.mount.volume(), force = false): Promise<unknown> {
-  return command(s, { volume }, (recovery, ctx) =>
-    takeOverArchive(ctx, recovery, { root: simRoot(volume), force, onLoss: () => undefined }));
 }
 
 /** Long enough for a deleted file's container to expire. @returns what the last run left undone */
@@ -182,6 +176,8 @@ void t.test('a policy that a running older agent cannot follow is refused', asyn
   await t.rejects(s.setPolicy(`${POLICY}max_delay: 1h`), /agent on h2.*'max_delay'/);
   await t.rejects(s.setPolicy(POLICY.replace('1h', '1m')), /shorter 'keep' at once/);
   await s.clock.advance(2 * MINUTE_MS);
+  await s.with((ctx) => ctx.state.set('once', { host: 'h3', at: ctx.now() }));
+  await t.rejects(s.setPolicy(POLICY.replace('1h', '1m')), /'run --once', on h3/);
   await s.setPolicy(`${POLICY}max_delay: 1h`);
   await s.once();
   t.match(ownerKeys(s), [/^n\/owner\.1\.\d+\.0+1\.3\./]);
@@ -193,6 +189,20 @@ void t.test('an owner without an agent is alive on the host that has it mounted'
   s.effects = (volume) => ({ ...effects(volume),
     processes: { self: 'sim', isGone: () => false, isMounted: (fsid) => mounted.has(fsid) } });
   t.match((await s.once(drill.volume())).join(), /is mounted on this host/);
+  await t.rejects(adoptIn(s, drill), /is mounted on this host/);
   mounted.delete(1n);
   t.strictSame(await s.once(drill.volume()), []);
+});
+
+void t.test('a dump that is adopted beside its silent original deletes nothing', async (t) => {
+  const s = await archived(POLICY);
+  const trial = loadDump(s.cluster.clone()).mount();
+  await s.write('b');
+  await s.once();
+  const tree = await treeOf(s);
+  await adoptIn(s, trial);
+  trial.unlink('a');
+  await outlastKeep(s, trial);
+  await takeover(s);
+  t.strictSame([await s.once(), await treeOf(s)], [[], tree]);
 });

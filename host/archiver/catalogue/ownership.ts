@@ -52,9 +52,17 @@ export function upgradeText({ agentMin }: OwnerRecord): string {
     + 'scoutfs';
 }
 
+/** @param name of the volume that asks. Mounts with its own fsid can be its own. */
+export function whyMountedHere(d: OwnerDeps, { volume }: OwnerRecord, name: string): string | null {
+  const fsid = volume.slice(0, 16);
+  return name.startsWith(fsid) || d.processes?.isMounted(BigInt(`0x${fsid}`)) !== true ? null
+    : `volume ${volume} owns the archive and is mounted on this host, so this one only reads and `
+      + `stages; to replace it, run ${TAKEOVER}`;
+}
+
 /** For a rebuilt volume that has not recorded itself as the owner yet. */
-function whyNotHeir(d: OwnerDeps, after: number, store: PartStore, newest?: OwnerRecord):
-string | null {
+function whyNotHeir(d: OwnerDeps, { after = 0, volume }: Tenure, store: PartStore,
+  newest?: OwnerRecord): string | null {
   if (store.reachable.length === 0) {
     return `no target shows whether the archive has another owner: ${store.unreachable.join('; ')}`;
   }
@@ -63,10 +71,8 @@ string | null {
     return `${leaseText(newest)}, so this one only reads and stages; if that volume is gone, run `
       + "'scoutfs archive takeover --force'";
   }
-  if (d.processes?.isMounted(BigInt(`0x${newest.volume.slice(0, 16)}`)) === true) {
-    return `volume ${newest.volume} owns the archive and is mounted on this host, so this one only `
-      + `reads and stages; to replace it, run ${TAKEOVER}`;
-  }
+  const mounted = whyMountedHere(d, newest, volume);
+  if (mounted !== null) return mounted;
   // A drill must not take the archive when production reboots.
   return newest.serial <= after ? null : `volume ${newest.volume} has used the archive since this `
     + `one was rebuilt, so this one only reads and stages; to replace it, run ${TAKEOVER}`;
@@ -89,14 +95,14 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   if (newest !== undefined && newest.agentMin > AGENT_VERSION) return not(upgradeText(newest));
   if (newest !== undefined && (known === null || compareTenures(newest, known) > 0)) {
     return not(newest.volume === name
-      ? 'another volume with this identity has taken the archive, so this one is an older dump; '
-        + "if no other volume uses the archive, run 'scoutfs archive adopt'"
+      ? 'another volume with this identity has taken the archive, so one of the two is a dump; '
+        + `if this one is to keep the archive, run 'scoutfs archive adopt' or ${TAKEOVER}`
       : `another volume (${newest.volume}) owns the archive, so this one only reads and stages; to `
         + `take the archive back, run ${TAKEOVER}`);
   }
   const { after, epoch } = tenure;
   const isRecorded = newest?.epoch === epoch && newest.volume === name;
-  return not(after === undefined || isRecorded ? null : whyNotHeir(d, after, store, newest));
+  return not(after === undefined || isRecorded ? null : whyNotHeir(d, tenure, store, newest));
 }
 
 async function judgeParts(files: StateFiles, store: PartStore):

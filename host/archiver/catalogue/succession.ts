@@ -11,14 +11,14 @@ import { errnoError } from '../../observe/errors.js';
 import { AGENT_VERSION } from '../policy/agent_version.js';
 import { containerTimeMs, ledgerIds } from '../state/ledger.js';
 import type { Tenure } from '../state/tenure.js';
-import { firstTenure, isCloneName, readTenure, volumeName, writeTenure } from '../state/tenure.js';
+import { firstTenure, readTenure, volumeName, writeTenure } from '../state/tenure.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import type { AdoptDeps } from './adopt.js';
 import { componentsOf, takeOver } from './adopt.js';
 import { hasLease, ownerRecords } from './owner_record.js';
 import type { OwnerDeps } from './ownership.js';
-import { DRILL_TEXT, leaseText, upgradeText } from './ownership.js';
+import { DRILL_TEXT, leaseText, upgradeText, whyMountedHere } from './ownership.js';
 import type { PartStore } from './part_store.js';
 import type { Snapshot } from './snapshot.js';
 import { StateFiles } from './state.js';
@@ -90,26 +90,22 @@ export async function checkSuccession(d: OwnerDeps, store: PartStore,
   }
   if (newest === undefined) return;
   if (newest.agentMin > AGENT_VERSION) throw errnoError('EPERM', upgradeText(newest));
+  const name = await volumeName(d.volume, (stored ?? newest).volume);
+  const isFormerOwner = stored?.volume === name && stored.epoch < newest.epoch;
+  const mounted = ignored === 'original' && !isFormerOwner ? whyMountedHere(d, newest, name) : null;
+  if (mounted !== null) throw errnoError('EBUSY', mounted);
   if (ignored === 'anybody' || !hasLease(newest, nowMs(d.clock), d.processes)) return;
-  if (ignored === 'original' && newest.volume === await volumeName(d.volume, newest.volume)) return;
+  if (ignored === 'original' && newest.volume === name) return;
   throw errnoError('EBUSY', `${leaseText(newest)}: stop its agents, or run 'scoutfs archive `
     + "takeover --force'");
 }
 
 /**
- * The last step of `adopt`. A dump of the owner continues with its rights, unless the original may
- * be alive, or has had a longer `keep` than the dump's policy.
+ * The last step of `adopt`. Even a dump of the owner is only an interim owner: nothing shows that
+ * its original is gone.
  * @returns as `takeOver`
  */
-export async function succeedAsAdopted(d: AdoptDeps & OwnerDeps, store: PartStore,
-  keepMs: number | null): Promise<number> {
-  const [stored, [newest]] = [await readTenure(d.volume), ownerRecords(store)];
-  const next = await nextTenure(d.volume, store);
-  const last = newest ?? stored;
-  const wasOwner = last === null ? !isCloneName(next.volume)
-    : last.volume === next.volume && last.inheritedMs === 0;
-  const isDoubtful = newest !== undefined && (hasLease(newest, nowMs(d.clock), d.processes) ||
-    (keepMs ?? Infinity) < (newest.keepMs ?? Infinity));
-  await writeTenure(d.volume, wasOwner && !isDoubtful ? next : await interimTenure(d, store));
+export async function succeedAsAdopted(d: AdoptDeps, store: PartStore): Promise<number> {
+  await writeTenure(d.volume, await interimTenure(d, store));
   return takeOver(d, store);
 }

@@ -313,7 +313,7 @@ Promise<Adopted> {
   const counts = await checkFiles(ctx, recovery, listed, o.rollForward === true ? null : o);
   const steps = o.root && new TreeSteps(ctx, recovery, o.root, o);
   await steps?.beforeTakeOver(snapshot);
-  const parts = owned ? 0 : await succeedAsAdopted(deps, store, ctx.policy.keepMs);
+  const parts = owned ? 0 : await succeedAsAdopted(deps, store);
   const rolledForward = await steps?.afterTakeOver(snapshot) ?? null;
   // A roll-forward replaces or removes the files whose copies have expired since the dump.
   if (o.rollForward === true && counts.withoutData > 0) {

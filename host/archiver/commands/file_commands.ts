@@ -21,10 +21,12 @@ import { verifyOnline } from '../stage/conflict.js';
 import { readArchived } from '../stage/read_archived.js';
 import { StageService } from '../stage/stage.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
+import { isGood } from '../state/ledger.js';
 import type { FileRecord } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
+import { probeCopy } from '../store/objects.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import { releaseNow } from './release_now.js';
 import type { Side } from './resolve.js';
@@ -40,14 +42,42 @@ interface Copied {
 type Check = Copied | 'exempt' | 'deleted'
   | { reason: string; lacking: bigint[]; cause?: 'leased' };
 
-async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: LedgerCache):
-Promise<Check> {
+/** Asks the targets for the copies that were made before a command, once for each container. */
+class EarlierCopies {
+  hasBad = false;
+  private readonly startMs: number;
+  private readonly probes = new Map<bigint, Promise<void>>();
+
+  constructor(private readonly ctx: Context) {
+    this.startMs = ctx.now();
+  }
+
+  async probe(record: FileRecord | null, ledgers: LedgerCache): Promise<void> {
+    for (const { container: id } of record?.segments ?? []) {
+      const probe = this.probes.get(id) ?? this.probeContainer(id, ledgers);
+      this.probes.set(id, probe);
+      await probe;
+    }
+  }
+
+  private async probeContainer(id: bigint, ledgers: LedgerCache): Promise<void> {
+    for (const copy of (await ledgers.get(id))?.copies.filter(isGood) ?? []) {
+      if (copy.written > this.startMs || await probeCopy(this.ctx, id, copy) !== 'bad') continue;
+      this.hasBad = true;
+      ledgers.forget(id);
+    }
+  }
+}
+
+async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: LedgerCache,
+  earlier: EarlierCopies): Promise<Check> {
   try {
     const view = await inodes.use(ino, (file) => inspect(ctx, file));
     if (view === null) return 'deleted';
     if (view.placement.copies.length === 0) return 'exempt';
     const copied = { metaSeq: view.stat.metaSeq, targets: view.placement.copies };
     if (view.stat.size === 0) return copied;
+    await earlier.probe(view.record, ledgers);
     const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
     if (unusable === null && lacking.length === 0) return copied;
     const missing = [...new Set(lacking.flatMap((l) => l.targets))];
@@ -85,6 +115,7 @@ export class FileCommands {
   async copy<F extends { ino: bigint }>(batch: readonly F[],
     onFailure: (file: F, reason: string) => void): Promise<number> {
     const { ctx } = this;
+    const earlier = new EarlierCopies(ctx);
     await copyNow(ctx, batch.map((file) => file.ino));
     let [exempt, open] = [0, batch];
     const copied = new Map<F, Copied>();
@@ -93,7 +124,7 @@ export class FileCommands {
       const leased: bigint[] = [];
       const inodes = new InodeBatch(ctx);
       await forEachLimit(open, inodes.parallel, async (file) => {
-        const result = await check(ctx, inodes, file.ino, ledgers);
+        const result = await check(ctx, inodes, file.ino, ledgers, earlier);
         if (result === 'exempt') exempt++;
         if (typeof result === 'string') return;
         if ('metaSeq' in result) return void copied.set(file, result);
@@ -103,6 +134,7 @@ export class FileCommands {
         left.push(file);
       });
       if (!isLast) for (const id of lacking) await this.healer.heal(id);
+      if (!isLast && earlier.hasBad) await copyNow(ctx, left.map((file) => file.ino));
       if (!isLast && leased.length > 0) {
         await awaitLeases(ctx, leased);
         await ctx.state.settle(ctx.clock);

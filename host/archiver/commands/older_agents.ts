@@ -7,13 +7,21 @@ import { printable } from '../../util/text.js';
 import { GUARDED_VERSION, featuresOf } from '../policy/agent_version.js';
 import type { Policy } from '../policy/policy.js';
 import type { Context } from '../store/context.js';
+import type { Heartbeat } from '../store/heartbeat.js';
 import { agentVersionOf, liveAgents } from '../store/heartbeat.js';
-import { isShorter, keepInForce } from '../store/keep.js';
+import { HOLD_MS, isShorter, keepInForce } from '../store/keep.js';
 
 /** @param confirm a shorter `keep` is meant to apply at once @throws EBUSY */
 export async function checkAgentsFollow(ctx: Context, next: Policy, confirm: boolean):
 Promise<void> {
   const isHeld = !confirm && isShorter(next.keepMs, (await keepInForce(ctx)).keepMs);
+  const once = isHeld ? await ctx.state.get('once') as Heartbeat | null : null;
+  // It may be a cron job.
+  if (once !== null && agentVersionOf(once) < GUARDED_VERSION && ctx.now() - once.at < HOLD_MS) {
+    throw errnoError('EBUSY', `the last 'run --once', on ${printable(once.host)}, was of an `
+      + "earlier release, which would apply the shorter 'keep' at once: upgrade it and run it "
+      + 'again, or use --confirm');
+  }
   for (const agent of await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs)) {
     const version = agentVersionOf(agent);
     const unknown = featuresOf(next).find((feature) => feature.version > version);

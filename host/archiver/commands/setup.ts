@@ -17,9 +17,12 @@ import { parsePolicy } from '../policy/parser.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
 import { ledgerIds, moreName, objectName, openForChange, readLedgerOf, wantName }
   from '../state/ledger.js';
+import { membersOf } from '../state/members.js';
+import { removeRecordsBefore } from '../state/record.js';
 import { NOT_INITIALIZED, State } from '../state/state.js';
 import { firstTenure, readTenure, volumeName, writeTenure } from '../state/tenure.js';
 import type { Context, Effects } from '../store/context.js';
+import { inspect } from '../store/inspect.js';
 import { keyNeeds, proveKeys } from '../store/key_needs.js';
 import { checkMarker, formOf, readMarker, writeMarker } from '../targets/marker.js';
 import { readmeOf } from '../targets/readme.js';
@@ -204,6 +207,18 @@ export async function storePolicy(ctx: Context, text: string, added: readonly Ta
   if (confirm) await ctx.state.remove('swept');
 }
 
+/** No new copy would replace these records, and they would go on claiming one. */
+async function dropExemptRecords(ctx: Context, id: bigint): Promise<void> {
+  for (const { ino } of (await membersOf(ctx.volume, id)).files.filter((m) => m.isCurrent)) {
+    await using file = await ctx.volume.open(ino);
+    const view = file && await inspect(ctx, file);
+    if (file === null || view?.record == null || view.stat.offlineBlocks > 0 ||
+      view.placement.copies.length > 0) continue;
+    const { version, generation } = view.record;
+    await removeRecordsBefore(file, { version, generation: generation + 1 });
+  }
+}
+
 /**
  * Removes a target from all ledgers. Its objects are not touched.
  * @returns the number of copies that were forgotten
@@ -233,6 +248,8 @@ export async function forgetTarget(ctx: Context, name: string,
         await file.removeXattr(objectName(fact, o));
       }
     }
+    const targets = new Set(ledger.copies.map(({ target }) => target));
+    if (targets.size === 1 && targets.has(name)) await dropExemptRecords(ctx, id);
   }
   await ctx.volume.sync();
   if (forgotten === 0 && ctx.targets.find(name) === undefined) {

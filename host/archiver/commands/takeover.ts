@@ -41,8 +41,8 @@ Promise<TakenOver> {
   const { volume } = ctx;
   const { owned, interim } = await ctx.catalogue.ownership();
   if (!owned) await checkSuccession(ctx.effects, recovery.store, o.force ? 'anybody' : 'nobody');
-  const adopted =
-    owned || await isCurrent(ctx, recovery) ? null : await adoptArchive(ctx, recovery, o);
+  const adopted = owned || await isCurrent(ctx, recovery) ? null
+    : await adoptArchive(ctx, recovery, { ...o, force: true });
   const isChanged = !owned || interim;
   if (isChanged) {
     const formerMs = longerOf(longerOf(0, ownerRecords(recovery.store)[0]?.keepMs),

@@ -9,7 +9,7 @@ import type { KeepHold } from '../state/state.js';
 import { DAY_MS } from '../tuning.js';
 import type { Context } from './context.js';
 
-const HOLD_MS = 7 * DAY_MS;
+export const HOLD_MS = 7 * DAY_MS;
 
 export interface Keep {
   /** Null keeps everything. */

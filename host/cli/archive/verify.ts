@@ -80,7 +80,9 @@ function runVerifyCopies(args: Args, io: CommandIo): Promise<number> {
       report.bad.length} bad, ${report.unreachable} unreachable`);
     const [corrupt, lost] = [catalogue?.corrupt ?? 0, catalogue?.lost.length ?? 0];
     if (corrupt + lost > 0) io.out(`catalogue: ${corrupt} corrupt objects, ${lost} lost parts`);
-    if (report.bad.length > 0) io.out("The agent, or 'scoutfs archive run --once', repairs them.");
+    if (report.bad.length > 0) {
+      io.out("The owner's agent, or 'scoutfs archive run --once', repairs those with a source.");
+    }
     io.result({ ...report, bytes, catalogue });
     return report.bad.length + report.unreachable + report.errors.length + corrupt + lost === 0
       ? 0 : 1;

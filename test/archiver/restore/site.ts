@@ -2,6 +2,7 @@
 import type { Adopted } from '../../../host/archiver/commands/adopt.js';
 import { adoptArchive } from '../../../host/archiver/commands/adopt.js';
 import { rebuild } from '../../../host/archiver/restore/rebuild.js';
+import { takeOverArchive } from '../../../host/archiver/commands/takeover.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { Restored } from '../../../host/archiver/restore/restore.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
@@ -139,4 +140,9 @@ Promise<number> {
     });
     if (!isKilled) return kills;
   }
+}
+
+export function takeover(s: Scene, volume = s.mount.volume(), force = false): Promise<unknown> {
+  return command(s, { volume }, (recovery, ctx) =>
+    takeOverArchive(ctx, recovery, { root: simRoot(volume), force, onLoss: () => undefined }));
 }

@@ -221,7 +221,7 @@ export async function oldDump(r: Routine): Promise<void> {
   await r.wait(site.pick([HOUR_MS, 2 * DAY_MS]));
   const rollForward = site.oneIn(2);
   const named = await r.product.adopt(rollForward);
-  if (site.oneIn(2)) await r.product.takeover();
+  await r.product.takeover();
   if (rollForward) await checkRolledForward(r, lost.files);
   await checkAdopted(r, dumped, lost.files, named);
   await r.work();
