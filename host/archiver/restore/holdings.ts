@@ -11,6 +11,7 @@
  *   - a target that cannot be listed is down, never empty
  *   - nothing is written, and nothing is thawed
  */
+import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { groupBy } from '../../util/async.js';
 import { findLedgers } from '../catalogue/earlier.js';
@@ -125,6 +126,16 @@ export class Holdings {
       await this.test(c, segments.filter((s) =>
         !c.tested.has(s.at) && this.ofSegment(c, s).reach === 'suspect'));
     }
+  }
+
+  /** Reads the objects of a container that no ledger names. One that lacks a segment is bad. */
+  async scanAll(id: bigint, segments: readonly Segment[]): Promise<Copy[]> {
+    const c = await this.load(id);
+    for (const segment of segments) c.asked.set(segment.at, segment);
+    for (const object of unnamedOf(c)) await this.scan(c, object);
+    const bad = { since: nowMs(this.recovery.effects.clock), reason: 'lacks the data of a file' };
+    return this.scannedOf(c).filter(({ found }) => found.size > 0)
+      .map(({ copy, found }) => (found.size < c.asked.size ? { ...copy, bad } : copy));
   }
 
   /** Whether any reachable target has an object of each container of the record. */

@@ -9,7 +9,7 @@
  *   - the status is 0 only if every file has a good copy on a reachable target, and no target is
  *     unreachable that could have newer parts
  */
-import { encodeJson, nowMs } from '../../observe/archive/stored.js';
+import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { importLedgers, markMissingCopies } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
@@ -17,13 +17,12 @@ import { ROOT_INO } from '../catalogue/line.js';
 import { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
 import { beginDrill, succeedAsRebuilt } from '../catalogue/succession.js';
-import {
-  DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, readLedger, wantName,
-} from '../state/ledger.js';
+import { readLedger } from '../state/ledger.js';
 import { State } from '../state/state.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { unless } from './directory.js';
+import { recordDiscovered } from './discovered.js';
 import { Holdings } from './holdings.js';
 import type { Recovery } from './recovery.js';
 import { catalogueText } from './recovery.js';
@@ -71,27 +70,6 @@ Promise<void> {
   await importLedgers(recovery.deps(volume), newest, count);
 }
 
-/** Enters the copies that the snapshot's ledgers lack, so that the agent can stage from them. */
-async function recordDiscovered(volume: Volume, holdings: Holdings, since: number): Promise<void> {
-  for (const { id, wants, copies } of holdings.discovered()) {
-    await createLedgerFile(volume, id);
-    await using file = await volume.openPath(ledgerPath(id));
-    const set = async (name: string, value: Buffer): Promise<void> => {
-      await file?.setXattr(name, value, 'create');
-    };
-    for (const name of wants.length > 0 ? wants : copies.map((copy) => copy.target)) {
-      await set(wantName(name), encodeJson({}));
-    }
-    for (const name of [DONE, REPAIR]) await set(name, encodeJson({ since }));
-    for (const copy of copies) {
-      if (copy.bad !== null) await set(objectName('bad', copy), encodeJson(copy.bad));
-      if (copy.old !== null) await set(objectName('old', copy), encodeJson({ since }));
-      await set(objectName('copy', copy), encodeCopy(copy));
-      await file?.removeXattr(objectName('put', copy));
-    }
-  }
-}
-
 /**
  * @param policyText the text of `recovery.policy`, which is stored in the volume
  * @param top the root of the volume; it is private until the tree is complete
@@ -126,7 +104,7 @@ export async function rebuild(recovery: Recovery, volume: Volume, policyText: st
     top, topInode: root, total: snapshot.size, holdings, report,
     data: 'offline', overwrite: false, isReplica: true,
     steps: () => allSteps(snapshot, root, (count) => { strays = count; }),
-    onPlanned: () => recordDiscovered(volume, holdings, nowMs(recovery.effects.clock)),
+    onPlanned: () => recordDiscovered(volume, holdings.discovered(), nowMs(recovery.effects.clock)),
   });
   progress.print('checking the containers');
   const missingCopies = await markMissingCopies(recovery.deps(volume), store.reachable);

@@ -1,9 +1,12 @@
 /** `adopt` of an older dump: what it lists, `--roll-forward`, and blocks that were reused. */
 import t from 'tap';
 import { adoptArchive, restoreIdentity } from '../../../host/archiver/commands/adopt.js';
+import {
+  containerOfKey, isGood, ledgerPath, readLedger,
+} from '../../../host/archiver/state/ledger.js';
 import { QUARANTINE_DIR, STATE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { errnoError } from '../../../host/observe/errors.js';
-import { ONE, ON_DEMAND, Scene } from '../scene.js';
+import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimCluster, SimMount } from '../sim_cluster.js';
 import { contentsOf } from '../sim_cluster.js';
@@ -213,3 +216,30 @@ void t.test('a repair has lost the state: files newer than the catalogue stay', 
   t.match(await adoptIn(s, mount), { status: 1, quarantined: 0 });
   t.strictSame(textsOf(await treeOf(s, mount)), files);
 });
+
+for (const corrupt of [[], ['near'], ['near', 'far']] as const) {
+  void t.test(`a lost ledger is in no part; corrupt copies: ${corrupt.length}`, async (t) => {
+    const s = await Scene.start(TWO + ON_DEMAND);
+    await archive(s);
+    const parts = new Set(s.near.objects.keys());
+    await put(s.mount, { f: 'first-data', g: 'second-data' });
+    await archive(s);
+    for (const { objects } of [s.near, s.far]) {
+      for (const key of objects.keys()) {
+        if (key.startsWith('n/0') && !parts.has(key)) objects.delete(key);
+      }
+    }
+    const [key = ''] = s.containers();
+    for (const target of corrupt.map((name) => s[name])) {
+      target.corrupt(key, target.objects.get(key)?.bytes.indexOf('first-data') ?? 0);
+    }
+    const id = containerOfKey(key) ?? 0n;
+    s.mount.unlink(ledgerPath(id));
+    const [mount, isLost] = [loadDump(dumpOf(s), { offline: true }).mount(), corrupt.length === 2];
+    t.equal((await adoptIn(s, mount, FORWARD)).status, isLost ? 1 : 0);
+    const copies = (await readLedger(mount.volume(), id))?.copies ?? [];
+    t.equal(copies.filter(isGood).length, 2 - corrupt.length);
+    t.strictSame(textsOf(await treeOf(s, mount)),
+      { f: isLost ? 'EIO' : 'first-data', g: 'second-data' });
+  });
+}

@@ -1,0 +1,57 @@
+/**
+ * Writes ledger entries for objects that `rebuild` and `adopt` have found on the targets.
+ *
+ * Invariant: no fact of a ledger is replaced.
+ */
+import { encodeJson, nowMs } from '../../observe/archive/stored.js';
+import {
+  DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, wantName,
+} from '../state/ledger.js';
+import { membersOf } from '../state/members.js';
+import type { Copies } from '../store/fetch.js';
+import type { Volume } from '../volume/volume.js';
+import { Holdings } from './holdings.js';
+import type { Recovery } from './recovery.js';
+
+/** Enters the copies that the ledgers lack, so that the agent can stage from them. */
+export async function recordDiscovered(volume: Volume, found: Iterable<Copies & { id: bigint }>,
+  since: number): Promise<void> {
+  for (const { id, wants, copies } of found) {
+    await createLedgerFile(volume, id);
+    await using file = await volume.openPath(ledgerPath(id));
+    const set = async (name: string, value: Buffer): Promise<void> => {
+      await file?.setXattr(name, value, 'create');
+    };
+    for (const name of wants.length > 0 ? wants : copies.map((copy) => copy.target)) {
+      await set(wantName(name), encodeJson({}));
+    }
+    for (const name of [DONE, REPAIR]) await set(name, encodeJson({ since }));
+    for (const copy of copies) {
+      if (copy.bad !== null) await set(objectName('bad', copy), encodeJson(copy.bad));
+      if (copy.old !== null) await set(objectName('old', copy), encodeJson({ since }));
+      await set(objectName('copy', copy), encodeCopy(copy));
+      await file?.removeXattr(objectName('put', copy));
+    }
+  }
+}
+
+/**
+ * Recreates lost ledgers that the catalogue lacks, by reading their objects. A container whose
+ * files are all online is not read, because the agent copies those again.
+ * @returns how many ledgers were recreated
+ */
+export async function recreateLedgers(recovery: Recovery, volume: Volume, ids: readonly bigint[]):
+Promise<number> {
+  const holdings = new Holdings(recovery, []);
+  let count = 0;
+  for (const id of ids) {
+    const { files } = await membersOf(volume, id);
+    if (!files.some((file) => file.isOnlyArchived)) continue;
+    const copies = await holdings.scanAll(id, files.map((file) => file.segment));
+    if (copies.length === 0) continue;
+    await recordDiscovered(volume, [{ id, wants: [], copies }], nowMs(recovery.effects.clock));
+    recovery.warn(`container ${id} had lost its ledger; recreated it from the container`);
+    count++;
+  }
+  return count;
+}
