@@ -44,7 +44,8 @@
  *  10  On a compressed or encrypted target, a corrupt byte makes its whole frame unreadable.
  */
 import { withoutAge } from './forms.js';
-import type { Blocks, Data } from './history.js';
+import type { Blocks, Data, Entry } from './history.js';
+import { dataOf } from './history.js';
 import type { Site } from './site.js';
 import type { SentObject } from './stored.js';
 import { nameOfObject } from './stored.js';
@@ -53,6 +54,15 @@ import { nameOfObject } from './stored.js';
 export const JUST_NOW_MS = 6000;
 /** Limit 4, for a batch that continues under the earlier policy or name. */
 export const POLICY_LAG_MS = 15_000;
+
+export const RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.(\d+))?$/;
+
+/** Limit 1: the file has a record, which does not lead to this object. */
+export function isSuperseded({ key }: SentObject, { node }: Entry): boolean {
+  const records = [...node?.xattrs ?? []].filter(([name]) => RECORD.test(name));
+  const id = /^c\/(\d+)/.exec(key)?.[1] ?? '';
+  return records.length > 0 && !records.some(([, value]) => value.includes(`"${id}"`));
+}
 
 /** Limits 2 and 3: a part was corrupted as it was written, and its writer could not remove it. */
 export function noteUncheckedParts({ stored }: Site): void {
@@ -94,8 +104,10 @@ export function mayBeUnreadable(site: Site, data: Data, sinceMs = site.nowMs): b
   const isRecorded = (object: SentObject): boolean => [...site.cluster.nodes.values()]
     .some(({ xattrs }) => xattrs.has(`scoutfs.hide.arc.copy.${nameOfObject(object)}`));
   // An earlier version can have the same blocks, as before a truncate.
+  const isCopy = (object: SentObject): boolean => object.createdMs >= data.writtenMs &&
+    !site.history.files.some((entry) => dataOf(entry) === data && isSuperseded(object, entry));
   const isOnlyGarbled = (id: string): boolean => garbling.some((name) => stored.has(name, [id])) &&
-    !readable.some((name) => stored.has(name, [id], (o) => o.createdMs >= data.writtenMs));
+    !readable.some((name) => stored.has(name, [id], isCopy));
   return [...data.good, ...data.rotten].some((blocks) => mayBeUnlocated(site, blocks) ||
     blocks.some(isOnlyGarbled) || stored.isLost(allTargets, blocks, readable, undefined, (o) =>
     isRecorded(o) || stored.parts.knows(readable, nameOfObject(o))));

@@ -15,14 +15,13 @@ import { decode, formName, leakOf, withoutAge } from './forms.js';
 import type { Blocks, Entry } from './history.js';
 import { blockId, dataOf, nameOf, since } from './history.js';
 import { Records } from './kept.js';
-import { JUST_NOW_MS, POLICY_LAG_MS, mayBeUnreadable } from './limits.js';
+import { JUST_NOW_MS, POLICY_LAG_MS, RECORD, isSuperseded, mayBeUnreadable } from './limits.js';
 import type { Recovery } from './recovery.js';
 import type { Process, Site } from './site.js';
 import { TUNING } from './site.js';
 import type { SentObject } from './stored.js';
 import { containerOf, isWhole } from './stored.js';
 
-const RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.(\d+))?$/;
 const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
 const UPLOAD = 'scoutfs.hide.arc.put.';
 const COPY = 'scoutfs.hide.arc.copy.';
@@ -31,13 +30,6 @@ const CONFLICT = 'scoutfs.hide.srch.arc.conflict';
 const MARKS = ['scoutfs.hide.srch.arc.failed', CONFLICT];
 /** An agent does not try a target again at once after an outage. */
 const BACKOFF_MS = 12_000;
-
-/** Limit 1: the file has a record, which does not lead to this object. */
-function isSuperseded({ key }: SentObject, { node }: Entry): boolean {
-  const records = [...node?.xattrs ?? []].filter(([name]) => RECORD.test(name));
-  const id = /^c\/(\d+)/.exec(key)?.[1] ?? '';
-  return records.length > 0 && !records.some(([, value]) => value.includes(`"${id}"`));
-}
 
 export class Oracles implements Observer {
   readonly processes = new WeakMap<SimVolume, Process>();
