@@ -90,7 +90,10 @@ export class Difference {
       const isUnseen = fork.isRenumbered && !fork.isLoaded && hasData(own) &&
         !wasCopiedBy(own, snapshot.chain.head.timeMs);
       if (isUnseen || isAfterHead(own.crtime)) return true;
-      if (own.dataSeq <= fork.lastSharedSeq) return false;
+      // Unlike a load, a snapshot rollback leaves no gap in the seqs, so only the time shows it.
+      const isAfterRollback = !fork.isLoaded && own.dataSeq > fork.coveredSeq &&
+        own.mtime <= own.ctime && own.mtime / 1_000_000n > snapshot.chain.head.timeMs;
+      if (own.dataSeq <= fork.lastSharedSeq && !isAfterRollback) return false;
       // A file that `adopt` has created as released has a container that the catalogue knows.
       const record = currentRecord(own);
       const id = record?.version === own.version ? record.segments[0]?.container : undefined;

@@ -44,6 +44,10 @@ export type Search<T> = T | 'absent' | 'unknown';
 function describes(line: InodeLine, file: Inode, stat: InodeStat): boolean {
   const isSameSeq = line.dataSeq === stat.dataSeq;
   if (line.crtime !== stat.crtimeNs || line.size > BigInt(stat.size)) return false;
+  // After a snapshot rollback, other data gets the same version and data_seq. Online data can be
+  // copied again, so it gets no record that is in doubt.
+  const { ctimeNs, mtimeNs } = file.posix;
+  if (stat.offlineBlocks === 0 && mtimeNs !== line.mtime && ctimeNs > line.ctime) return false;
   // fallocate(2) raises the version and the size, and leaves the data as it is.
   if (line.version < stat.dataVersion) return isSameSeq && line.ino === Number(file.ino);
   // A rebuild changes the data_seq, and utimes(2) the mtime.
