@@ -33,6 +33,7 @@ import type { Path } from './selection.js';
 import { Selection, isUnfinished } from './selection.js';
 import { syncTree } from './sync_tree.js';
 import type { TreeDirectory, TreeFileSystem } from './tree.js';
+import { hasUnfinishedMode } from './tree.js';
 
 export interface Source {
   /** As the user gave it. */
@@ -102,8 +103,20 @@ function commonAncestor(sources: readonly Source[]): Path {
   return common;
 }
 
-async function destinationOf({ sources, isList, to, mount }: RestoreOptions, fs: TreeFileSystem):
-Promise<Destination> {
+/** Whether an interrupted run has left `to` in place of the selected entry of `top`. */
+async function isResumed(fs: TreeFileSystem, to: string, selection: Selection, top: Path):
+Promise<boolean> {
+  const [name, first] = [encodePath(basename(to)), await selection.steps(top).next()];
+  if (first.done === true || first.value.kind !== 'enter' || !isSafeName(name)) return false;
+  await using parent = await unless(fs.open(dirname(to)), 'EACCES');
+  await using entry = parent && await parent.openEntry(name);
+  const stat = await entry?.inode();
+  return stat !== undefined && hasUnfinishedMode(Number(stat.mode)) &&
+    [parent?.creatorUid, first.value.item.inode.uid].includes(Number(stat.uid));
+}
+
+async function destinationOf({ sources, isList, to, mount }: RestoreOptions, fs: TreeFileSystem,
+  selection: Selection): Promise<Destination> {
   if (to === undefined) {
     const top = commonAncestor(sources);
     return { directory: join(mount?.path ?? '.', ...top.map(decodePath)), top };
@@ -111,7 +124,9 @@ Promise<Destination> {
   const path = isList ? [] : sources[0]?.names ?? [];
   const top = path.slice(0, -1);
   if (path.length === 0) await unless(fs.mkdir(to), 'EEXIST').catch(cannot('create', to));
-  if (path.length === 0 || await fs.isDirectory(to)) return { directory: to, top };
+  if (path.length === 0 || (await fs.isDirectory(to) && !await isResumed(fs, to, selection, top))) {
+    return { directory: to, top };
+  }
   const rename = encodePath(basename(to));
   if (!isSafeName(rename)) throw errnoError('EINVAL', `${escapePath(to)}: invalid destination`);
   return { directory: dirname(to), top, rename };
@@ -190,7 +205,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const report = new Report(recovery.err);
   const sources = withoutFailures({ ...o, sources: wanted }, selection, report);
   const { fileSystem: fs = realFileSystem } = o;
-  const { directory, top: above, rename } = await destinationOf({ ...o, sources }, fs);
+  const { directory, top: above, rename } = await destinationOf({ ...o, sources }, fs, selection);
   await using top = await fs.open(directory).catch(cannot('open', directory));
 
   const holdings =
