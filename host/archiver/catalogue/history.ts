@@ -12,6 +12,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { typeOf } from '../volume/file_type.js';
 import type { SearchOptions } from './earlier.js';
 import { decoded } from './earlier.js';
+import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, inoOfLine } from './line.js';
 import type { PartContents } from './part.js';
@@ -25,6 +26,13 @@ export interface LastState {
   part: ListedPart;
   /** One for each name of the path. */
   entries: Entry[];
+  /** For a directory that was always empty: the last one at its path that was not. */
+  populated?: LastState;
+}
+
+interface Found {
+  part: ListedPart;
+  inodes: InodeLine[];
 }
 
 interface Line {
@@ -35,6 +43,8 @@ interface Line {
 }
 
 class Tracker {
+  /** The directories that have had an entry. */
+  parents = new InoBitmap();
   private readonly byPlace = new Map<string, Line>();
   private readonly byIno = new Map<number, Line>();
 
@@ -59,6 +69,7 @@ class Tracker {
     if (part.header.previous === null) {
       this.byPlace.clear();
       this.byIno.clear();
+      this.parents = new InoBitmap();
     }
     for (const lines of part.batches()) for (const text of lines) this.applyLine(text, number);
   }
@@ -71,6 +82,7 @@ class Tracker {
     }
     this.byIno.delete(ino);
     const inode = decoded(text);
+    for (const { dir } of inode?.links ?? []) this.parents.add(dir);
     const places = (inode?.links ?? []).flatMap(({ dir, name }) =>
       this.names.has(name.toString('latin1')) ? `${dir}/${name.toString('latin1')}` : []);
     if (inode === null || places.length === 0) return;
@@ -88,7 +100,7 @@ export async function lastStates(store: PartStore, paths: readonly Path[], o: Se
   isIgnored: (inode: InodeLine) => boolean = () => false): Promise<Map<Path, LastState>> {
   const texts = new Map(paths.map((path) => [path, path.map((name) => name.toString('latin1'))]));
   const tracker = new Tracker(new Set([...texts.values()].flat()));
-  const found = new Map<Path, { part: ListedPart; inodes: InodeLine[] }>();
+  const [found, populated] = [new Map<Path, Found>(), new Map<Path, Found>()];
   for (const [i, listed] of store.parts.entries()) {
     const part = await store.read(listed, ({ message }) => { o.warn(message); });
     if (part === null) continue;
@@ -101,12 +113,21 @@ export async function lastStates(store: PartStore, paths: readonly Path[], o: Se
     for (const [path, text] of texts) {
       const inodes = tracker.resolve(text, part.header.base ?? 0);
       if (inodes === null || inodes.slice(-1).some(isIgnored)) continue;
-      found.set(path, { part: listed, inodes });
+      const state = { part: listed, inodes };
+      found.set(path, state);
+      if (tracker.parents.has(inodes.at(-1)?.ino ?? ROOT_INO)) populated.set(path, state);
     }
     o.progress?.(i + 1, store.parts.length);
   }
-  return new Map([...found].map(([path, { part, inodes }]) => [path, { part,
+  const stateOf = (path: Path, { part, inodes }: Found): LastState => ({ part,
     entries: inodes.map((inode, i) =>
       ({ name: path[i] as Buffer, nlink: inode.links.length, inode: { ...inode, links: [] } })),
-  }]));
+  });
+  return new Map([...found].map(([path, last]) => {
+    const [earlier, inode] = [populated.get(path) ?? last, last.inodes.at(-1)];
+    const isRecreated = inode !== undefined && typeOf(inode) === 'directory' &&
+      inode.crtime !== earlier.inodes.at(-1)?.crtime;
+    const state = stateOf(path, last);
+    return [path, isRecreated ? { ...state, populated: stateOf(path, earlier) } : state];
+  }));
 }

@@ -89,7 +89,7 @@ export class Selection implements AsyncDisposable {
     }
     if (recovery.atMs === undefined && missing.length > 0) {
       const found = await lastStates(recovery.store, missing, recovery.search, isUnfinished);
-      for (const [path, state] of found) states.set(path, state);
+      for (const [path, state] of found) states.set(path, await this.preferPopulated(state));
     }
     let latest: ListedPart | null = null;
     for (const path of missing.toSorted((a, b) => a.length - b.length)) {
@@ -191,6 +191,18 @@ export class Selection implements AsyncDisposable {
     const snapshot = await this.recovery.load(part.id);
     this.snapshots.push(snapshot);
     return snapshot;
+  }
+
+  /** An empty directory that took the name does not hide a deleted one, until that expires. */
+  private async preferPopulated(state: LastState): Promise<LastState> {
+    if (state.populated === undefined) return state;
+    try {
+      await this.snapshotAt(state.populated.part);
+      return state.populated;
+    } catch (e) {
+      if (asScoutfsError(e).code !== 'CATALOGUE_GAP') throw e;
+      return state;
+    }
   }
 
   private async addRemoved(path: Path, entries: readonly Entry[], part: ListedPart): Promise<void> {
