@@ -12,7 +12,7 @@
  *   - nothing is pruned by a catalogue with gaps
  *   - each walk can be repeated after a kill
  */
-import { escapePath } from '../../env/os/path_bytes.js';
+import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { currentRecord, hasData, xattrMap } from '../catalogue/records.js';
@@ -50,7 +50,11 @@ export interface AdoptedTree {
 
 const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'directory';
 
+const asideSuffix = (ino: number): string => `.before-roll-forward.${ino}`;
+
 class RollForward {
+  private readonly movedAside: { ino: number; place: Place }[] = [];
+
   constructor(private readonly tree: AdoptedTree, private readonly difference: Difference,
     private readonly report: Report) {}
 
@@ -58,6 +62,7 @@ class RollForward {
     const { difference, report, tree: { recovery, root, holdings, pins } } = this;
     await this.renameAll();
     if (!recovery.hasGaps) await this.prune(root, ROOT_INO, null);
+    await this.reportMovedAside();
     await syncTree(recovery, {
       top: root, holdings, report, data: pins, overwrite: true, isReplica: true,
       ...difference.snapshot.root && { topInode: difference.snapshot.root },
@@ -68,6 +73,17 @@ class RollForward {
       },
       mayReplace: (old, leaf, place) => this.mayReplace(old, leaf, place),
     });
+  }
+
+  /** Most have got their final name or were pruned by now. */
+  private async reportMovedAside(): Promise<void> {
+    for (const { ino, place } of this.movedAside) {
+      const paths = (await this.difference.pathsOf(BigInt(ino))).map(decodePath);
+      const path = paths.find((each) => each.endsWith(asideSuffix(ino)));
+      if (path === undefined) continue;
+      this.tree.recovery.err(`${escapePath(pathOf(place))}: renamed to ${escapePath(path)}, `
+        + 'because the archive has another file or directory with its name');
+    }
   }
 
   /** From the root down, so that no directory is moved into itself. */
@@ -88,7 +104,7 @@ class RollForward {
     }
   }
 
-  private async rename(directory: TreeDirectory, { name, inode }: Item): Promise<void> {
+  private async rename(directory: TreeDirectory, { name, inode, place }: Item): Promise<void> {
     const { difference, tree: { root } } = this;
     const isShared = difference.shared.has(inode.ino);
     await using entry = await unless(directory.openEntry(name), 'ENOENT');
@@ -102,7 +118,8 @@ class RollForward {
       if (!isInTheWay) return;
       // Its own step, or the next walk, takes it from there.
       await directory.rename(name, directory, Buffer.concat(
-        [name.subarray(0, ASIDE_NAME_BYTES), Buffer.from(`.before-roll-forward.${other.ino}`)]));
+        [name.subarray(0, ASIDE_NAME_BYTES), Buffer.from(asideSuffix(other.ino))]));
+      this.movedAside.push({ ino: other.ino, place });
     }
     const [from] = isShared ? await difference.pathsOf(BigInt(inode.ino)) : [];
     if (from === undefined) return;
@@ -158,8 +175,9 @@ class RollForward {
     if (await difference.isLocal(own)) {
       if (typeOf(newest) === 'file' && difference.isFromBeforeFork(newest) &&
         isSameInode(own, newest)) return false;
+      const at = new Date(difference.snapshot.chain.head.timeMs).toISOString();
       throw new Problem('exists', 'kept, because it was also written in this volume; get the '
-        + "archive's version with 'scoutfs archive restore --at --to'");
+        + `archive's version with 'scoutfs archive restore PATH --at ${at} --to NEW_PATH'`);
     }
     if (leaf.refusal !== null) throw leaf.refusal;
     if (isSameInode(own, newest) && inode.version < own.version && !await this.isLost(own)) {
