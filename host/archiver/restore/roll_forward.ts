@@ -175,7 +175,7 @@ class RollForward {
     if (await difference.isLocal(own)) {
       if (typeOf(newest) === 'file' && difference.isFromBeforeFork(newest) &&
         isSameInode(own, newest)) return false;
-      const at = new Date(difference.snapshot.chain.head.timeMs).toISOString();
+      const at = `@${(difference.snapshot.chain.head.timeMs / 1000).toFixed(3)}`;
       throw new Problem('exists', 'kept, because it was also written in this volume; get the '
         + `archive's version with 'scoutfs archive restore PATH --at ${at} --to NEW_PATH'`);
     }

@@ -107,5 +107,5 @@ void t.test('a roll-forward names what it has moved aside, and a complete comman
       { root: simRoot(volume), rollForward: true, onLoss: () => undefined });
   });
   t.match(lines.sort(), { length: 2, 0: /^d: renamed to d\.before-roll-forward\.\d+,/,
-    1: /^f: kept.*restore PATH --at \d{4}-\S+Z --to NEW_PATH'/ });
+    1: /^f: kept.*restore PATH --at @\d+\.\d{3} --to NEW_PATH'/ });
 });
