@@ -254,6 +254,8 @@ class World {
       await this.until(() => commands.verify().then(
         (isComplete) => (isComplete ? undefined : 'verify cannot reach a copy'),
         (e: unknown) => `verify fails: ${asScoutfsError(e).message}`));
+    }
+    if (stored.hasFaults || site.lostBeforeBase.size > 0) {
       await this.readAll(site.history.files.filter((file) => mayBeUnreadable(site, dataOf(file))));
     }
     await this.resolveConflicts();
