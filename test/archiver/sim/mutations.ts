@@ -40,10 +40,10 @@ const NO_ASSERTIONS: Edit = ['reclaim/execute.js', 'assertGrounds(verdict, ledge
 const NO_VERSION_CHECK: Edit = ['commands/last_versions.js', 'check.example === null', 'true'];
 
 export const MUTATIONS: readonly Mutation[] = [
-  { name: 'release trusts the version', seed: 4,
+  { name: 'release trusts the version', seed: 2,
     check: 'release', faults: ['rot'],
     edits: [['reclaim/release.js', '!await matches(ctx, file, unit)', 'false']] },
-  { name: 'one copy is enough to release', seed: 3,
+  { name: 'one copy is enough to release', seed: 1,
     check: 'release',
     edits: [['reclaim/release.js', 'missing.size === 0', 'true'],
       ['reclaim/release_evidence.js', 'missing.length > 0', 'false']] },
@@ -100,7 +100,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'a target gets parts after a gap',
     test: ['combined_faults.slow', 'has missed a part'],
     edits: [['catalogue/catalogue.js', 'isOnTarget(part, entry, name)', 'true']] },
-  { name: 'deletion does not ask the catalogue', seed: 4,
+  { name: 'deletion does not ask the catalogue', seed: 11,
     check: 'retention', faults: ['xattrs'],
     edits: [['catalogue/needs.js', 'list.push({ ino: BigInt(ino), names, segment, line });', '']] },
   { name: 'pruning drops the last archived version',

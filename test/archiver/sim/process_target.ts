@@ -89,7 +89,7 @@ export class ProcessTarget implements Target {
 
   private async *sending(key: string, data: Chunks): AsyncGenerator<Uint8Array> {
     const chunks: Uint8Array[] = [];
-    for await (const chunk of data) {
+    for await (const chunk of data as AsyncIterable<Uint8Array>) {
       chunks.push(chunk);
       yield chunk;
       await this.step('put chunk', key);
