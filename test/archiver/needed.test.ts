@@ -261,3 +261,16 @@ void t.test('a file that needs no copy does not keep the record of a forgotten o
   await forget(s);
   t.strictSame([await s.once(), s.copied('a')], [[], []]);
 });
+
+void t.test('a version whose only copy went bad comes back from its new copy', async (t) => {
+  for (const fault of ['missing', 'unreadable']) {
+    const s = await Scene.start(ONE.replace('/n}', '/n, verify: 1d}') + FOREVER);
+    await s.write('a');
+    const atMs = await archive(s);
+    if (fault === 'missing') s.near.objects.delete(s.containers()[0] as string);
+    else refuse(s.near, 'get', s.containers());
+    await runEvery(s, DAY_MS, 2);
+    s.mount.unlink('a');
+    t.ok(await comesBack(s, 'a', atMs), fault);
+  }
+});

@@ -20,7 +20,7 @@ import type { Pins } from './pins.js';
 import { Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
-import { namesOf } from './report.js';
+import { Problem, namesOf } from './report.js';
 import type { Step, Steps } from './steps.js';
 import { Levels } from './steps.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
@@ -149,6 +149,18 @@ class TreeSync {
       ? { ...contents, kept: [] } : null;
   }
 
+  private async fillOnline(file: TreeFile, { inode, contents }: Leaf): Promise<void> {
+    try {
+      await this.reader.fill(file, inode, contents?.record ?? null);
+    } catch (e) {
+      if (!(e instanceof Problem) || e.kind !== 'failed' || contents === null) throw e;
+      const recopy = await this.versions.recopies.of(inode, contents.record);
+      if (recopy === null) throw e;
+      await file.truncate(0);
+      await this.reader.fill(file, inode, recopy.record);
+    }
+  }
+
   /** @returns whether the file is released */
   private async fill(file: TreeFile, leaf: Leaf, place: Place, isRetry: boolean): Promise<boolean> {
     const [{ data }, { inode, contents }] = [this.o, leaf];
@@ -159,7 +171,7 @@ class TreeSync {
     const released = isRetry ? null : await this.releasable(leaf, place);
     // Another file system can be mounted below the destination.
     if (data === 'online' || released === null || (await file.inode()).dev !== this.where.dev) {
-      await this.reader.fill(file, inode, contents?.record ?? null);
+      await this.fillOnline(file, leaf);
       return false;
     }
     await fillOffline(file, inode, released);

@@ -28,6 +28,7 @@ import {
 import { typeOf } from '../volume/file_type.js';
 import type { Contents } from './contents.js';
 import type { Availability, Holdings, Reach } from './holdings.js';
+import { Recopies } from './recopies.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
 import { Problem } from './report.js';
@@ -132,6 +133,7 @@ function reportWithoutData(report: Report, place: Place, inode: InodeLine): void
 }
 
 export class Versions implements AsyncDisposable {
+  readonly recopies: Recopies;
   private readonly choices: LineFile;
   private readonly index = new Map<string, [start: number, end: number]>();
   private readonly place: ReturnType<typeof compileRules>;
@@ -144,6 +146,7 @@ export class Versions implements AsyncDisposable {
   constructor(private readonly recovery: Recovery, private readonly holdings: Holdings,
     private readonly mode: 'rebuild' | 'restore') {
     this.choices = new LineFile(recovery.effects.scratch);
+    this.recopies = new Recopies(recovery, holdings);
     this.place = compileRules(recovery.policy);
     this.accepted = ['reachable', 'suspect', ...mode === 'rebuild' ? ['down' as const] : []];
   }
@@ -278,8 +281,10 @@ export class Versions implements AsyncDisposable {
       if (await this.holdings.isListed(record)) await this.holdings.examine([record]);
       const availability = await this.holdings.availability(record);
       const choice = { line, record, isOlder, isSameInode, missed: doubt.missed };
-      if (this.accepted.includes(availability.reach)) {
-        doubt.choice = choice;
+      const recopy =
+        isOlder || availability.reach === 'reachable' ? null : await this.recopies.of(line, record);
+      if (recopy !== null || this.accepted.includes(availability.reach)) {
+        doubt.choice = { ...choice, ...recopy };
         break;
       }
       doubt.missed ??= availability;
