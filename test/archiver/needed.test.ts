@@ -274,3 +274,14 @@ void t.test('a version whose only copy went bad comes back from its new copy', a
     t.ok(await comesBack(s, 'a', atMs), fault);
   }
 });
+
+void t.test('a lost target is not incomplete once it has left the rules', async (t) => {
+  const s = await Scene.start(TWO + FOREVER);
+  const missing = async (): Promise<unknown> => (await s.status()).targets[0]?.missingCopies;
+  s.near.failing = 'down';
+  await s.write('a');
+  await s.once();
+  t.equal(await missing(), 1);
+  await s.setPolicy(TO_FAR + FOREVER);
+  t.equal(await missing(), 0);
+});

@@ -228,12 +228,15 @@ export class StatusReader {
   private async countCorrupt(targets: readonly TargetStatus[], marked: readonly bigint[],
     totals: ReadonlyMap<bigint, number | null>): Promise<ArchiveStatus['lost']> {
     const lost = { containers: 0, bytes: 0 };
+    // A lost target that is being retired would stay incomplete, and hold up its own retirement.
+    const fillable = targets.filter(({ name, reachable }) =>
+      reachable !== false || this.ctx.policy.rules.some((rule) => rule.copies.includes(name)));
     for (const id of marked) {
       const ledger = await readLedger(this.ctx.volume, id);
       if (ledger === null) continue;
       const bytes = totals.get(id) ?? 0;
       const lacking = lackingTargets(this.ctx.policy, ledger);
-      for (const target of targets.filter(({ name }) => lacking.includes(name))) {
+      for (const target of fillable.filter(({ name }) => lacking.includes(name))) {
         target.missingCopies++;
         target.missingBytes += bytes;
         if (ledger.copies.some((c) => c.target === target.name && c.bad !== null)) {
