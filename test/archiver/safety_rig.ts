@@ -131,8 +131,8 @@ export class SafetyRig extends ArchiveRig {
   }
 
   /** Repairs the unmounted volume. */
-  repair(): Loss[] {
-    const { status, out, err } = this.scoutfs('repair', '--json', this.meta, this.data);
+  repair(...options: string[]): Loss[] {
+    const { status, out, err } = this.scoutfs('repair', '--json', ...options, this.meta, this.data);
     if (status !== 1 && status !== 3) throw new Error(`repair: status ${status}: ${err}${out}`);
     return (JSON.parse(out) as { losses: Loss[] }).losses;
   }

@@ -17,7 +17,7 @@ import type { MountCounters } from '../../host/super.js';
 import { programPath, tempDir } from './shared.js';
 
 const GIB = 1024 ** 3;
-const COMMAND_TIMEOUT_MS = 240_000;
+const COMMAND_TIMEOUT_MS = nightly() ? 900_000 : 240_000;
 const COUNTERS_WAIT_MS = 10_000;
 const EXIT_WAIT_MS = 60_000;
 

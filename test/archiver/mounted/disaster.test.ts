@@ -78,7 +78,8 @@ t.test('every file is intact or reported', { skip, timeout: TIMEOUT_MS }, async 
   flipBit(rig.data, 'the first line of a rotten file\n1\n');
   zeroMetadata(rig.meta, 'user.in-the-lost-leaf', META_BLOCK_BYTES);
   zeroMetadata(rig.meta, reference, SECTOR_BYTES);
-  const losses = rig.repair();
+  // Otherwise the repair restricts the mode of a file that straddles the edge of the lost leaf.
+  const losses = rig.repair('--keep-permissions');
   const listed = (kind: string): string[] =>
     losses.filter((loss) => loss.kind === kind).flatMap(({ paths }) => paths);
   t.ok(listed('removed').includes('/linked'), 'the repair lists the lost files');

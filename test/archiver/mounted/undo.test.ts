@@ -3,11 +3,11 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
-import { sh, skipWithoutFuse } from '../../lib/mounted.js';
+import { nightly, sh, skipWithoutFuse } from '../../lib/mounted.js';
 import { ArchiveRig } from '../catalogue/rig.js';
 import { describeTree, makeTree } from '../catalogue/tree.js';
 
-const FILES = process.env['SCOUTFS_NIGHTLY'] === '1' ? 10_000 : 200;
+const FILES = nightly() ? 10_000 : 200;
 const options = { skip: skipWithoutFuse(), timeout: 900_000 };
 t.setTimeout(options.timeout);
 
