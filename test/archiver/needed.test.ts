@@ -198,6 +198,15 @@ void t.test('an object that keeps failing while its target answers is a bad copy
   t.match(await release(s, 'a'), { outcome: 'released' });
 });
 
+void t.test('copy does not report a copy that has failed its last read', async (t) => {
+  const s = await archived(ONE.replace('/n}', '/n, verify: 1d}') + FOREVER);
+  refuse(s.near, 'get', s.containers());
+  await runEvery(s, DAY_MS, 1);
+  await s.with((ctx) => FileCommands.run(ctx, (commands) =>
+    commands.copy([s.mount.find('a')], (_, reason) => { t.fail(reason); })));
+  t.equal(s.containers().length, 2, 'it makes a new one');
+});
+
 void t.test('one failed read is forgiven', async (t) => {
   const s = await archived(ONE.replace('/n}', '/n, verify: 1d}') + FOREVER);
   refuse(s.near, 'get', s.containers());

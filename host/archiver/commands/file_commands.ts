@@ -78,7 +78,10 @@ async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: Led
     const copied = { metaSeq: view.stat.metaSeq, targets: view.placement.copies };
     if (view.stat.size === 0) return copied;
     await earlier.probe(view.record, ledgers);
-    const { unusable, lacking } = await protectionOf(ctx, view, ledgers);
+    const { unusable, lacking, failingIn } = await protectionOf(ctx, view, ledgers);
+    if (failingIn !== undefined) {
+      return { lacking: [failingIn], reason: `container ${failingIn} failed its last read` };
+    }
     if (unusable === null && lacking.length === 0) return copied;
     const missing = [...new Set(lacking.flatMap((l) => l.targets))];
     const problem = ctx.targets.problems().find((p) => view.placement.copies.includes(p.target));
@@ -134,7 +137,9 @@ export class FileCommands {
         left.push(file);
       });
       if (!isLast) for (const id of lacking) await this.healer.heal(id);
-      if (!isLast && earlier.hasBad) await copyNow(ctx, left.map((file) => file.ino));
+      if (!isLast && (earlier.hasBad || ctx.stats.counters.badCopies > 0)) {
+        await copyNow(ctx, left.map((file) => file.ino));
+      }
       if (!isLast && leased.length > 0) {
         await awaitLeases(ctx, leased);
         await ctx.state.settle(ctx.clock);

@@ -271,6 +271,8 @@ export async function markBad(ctx: Store, id: bigint, copy: Copy, why: unknown):
     if (copy.old !== null) await setFact(ctx, ledger, moreName(copy.target));
   }
   await setFact(ctx, ledger, REPAIR);
+  // The probe before a release finds a missing object again after a crash, but no wrong bytes.
+  if (copy.bad === null && failureOf(why) !== 'missing') await ctx.volume.sync();
 }
 
 /**

@@ -48,6 +48,7 @@ export class Unreadable {
     if (!this.isAgent) this.marked.add(`${copy.target}:${copy.key}`);
     await updateCopy(ctx, id, copy, { failing: ctx.now() });
     await requestRepair(ctx, id, []);
+    await ctx.volume.sync();
     return 'unreachable';
   }
 
