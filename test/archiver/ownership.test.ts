@@ -206,3 +206,32 @@ void t.test('a dump that is adopted beside its silent original deletes nothing',
   await takeover(s);
   t.strictSame([await s.once(), await treeOf(s)], [[], tree]);
 });
+
+void t.test('a dump that knows the newest part deletes nothing before a takeover', async (t) => {
+  const s = await archived(POLICY);
+  const trial = loadDump(s.cluster.clone()).mount();
+  trial.unlink('a');
+  t.strictSame([await outlastKeep(s, trial), s.containers().length], ['', 1]);
+  t.match((await s.once()).join(), /one of the two is a dump/);
+  await takeover(s, trial.volume());
+  t.strictSame([await outlastKeep(s, trial), s.containers()], ['', []]);
+});
+
+void t.test('such a dump only stages beside the lease of its original, until adopt', async (t) => {
+  const s = await archived(POLICY);
+  await killedAgent(s);
+  const [before, dump] = [keysOf(s), loadDump(s.cluster.clone()).mount()];
+  dump.unlink('a');
+  t.match((await s.once(dump.volume())).join(), /has a lease/);
+  t.strictSame(keysOf(s), before);
+  await adoptIn(s, dump);
+  t.strictSame([await outlastKeep(s, dump), s.containers().length], ['', 1]);
+});
+
+void t.test('a repair advances only the seq, and the volume stays the owner', async (t) => {
+  const s = await archived(POLICY);
+  const repaired = loadDump(s.cluster.clone()).mount();
+  repaired.cluster['inodesMade'] = s.cluster['inodesMade'];
+  repaired.unlink('a');
+  t.strictSame([await outlastKeep(s, repaired), s.containers()], ['', []]);
+});

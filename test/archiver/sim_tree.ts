@@ -12,7 +12,7 @@ import { UNFINISHED_MODE } from '../../host/archiver/restore/tree.js';
 import type { Extent, Inode } from '../../host/archiver/volume/volume.js';
 import { BLOCK_BYTES, ROOT_INO } from '../../host/archiver/volume/volume.js';
 import { encodePath } from '../../host/env/os/path_bytes.js';
-import { counterAfterLoad } from '../../host/core/load_gap.js';
+import { LOAD_GAP, counterAfterLoad } from '../../host/core/load_gap.js';
 import { errnoError } from '../../host/observe/errors.js';
 import type { SimCluster, SimNode } from './sim_cluster.js';
 import { S_IFDIR, S_IFLNK, S_IFMT, S_IFREG } from './sim_cluster.js';
@@ -218,7 +218,7 @@ class SimDirectory implements TreeDirectory {
 
   async makeFile(name: Buffer, fill: (file: TreeFile) => Promise<void>): Promise<TreeFile> {
     const { volume, volume: { mount } } = this;
-    await volume.step('create temp');
+    await volume.step('create file');
     const node = mount.cluster.newNode(S_IFREG | 0o600);
     node.dataSeq = mount.dirty(node.ino, node).metaSeq;
     unnamedOf(volume).add(node.ino);
@@ -275,7 +275,7 @@ export function simFileSystem(volume: SimVolume): TreeFileSystem {
   };
 }
 
-/** `load-metadata`, which advances the seq to the time in microseconds. */
+/** `load-metadata`, which advances the seq and the inode numbers. */
 export function loadDump(dump: SimCluster, { offline = false, clock = dump.clock } = {}): SimCluster {
   const cluster = dump.clone(clock);
   for (const { blocks } of offline ? cluster.nodes.values() : []) {
@@ -283,7 +283,7 @@ export function loadDump(dump: SimCluster, { offline = false, clock = dump.clock
       if (state === 'online') blocks.set(nr, { bytes, state: 'offline' });
     }
   }
-  Object.assign(cluster,
-    { lastSeq: BigInt(counterAfterLoad(Number(cluster['lastSeq']), clock.now())) });
+  Object.assign(cluster, { inodesMade: cluster['inodesMade'] + BigInt(LOAD_GAP),
+    lastSeq: BigInt(counterAfterLoad(Number(cluster['lastSeq']), clock.now())) });
   return cluster;
 }

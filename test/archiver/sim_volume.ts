@@ -226,6 +226,10 @@ class SimTempFile implements TempFile {
 
   constructor(private readonly volume: SimVolume) {}
 
+  ino(): Promise<bigint> {
+    return Promise.resolve(this.volume.mount.cluster.newNode(0).ino);
+  }
+
   async write(bytes: Uint8Array, offset: number): Promise<void> {
     await this.volume.step('write temp');
     for (let at = offset; at < offset + bytes.length; at += BLOCK_BYTES - at % BLOCK_BYTES) {

@@ -6,6 +6,8 @@
  *   was rebuilt or adopted without a live owner     yes      only what it wrote itself
  *   was rebuilt beside a live owner, or is a clone  no       no
  *
+ * A loaded dump counts as rebuilt, because its original may still exist.
+ *
  * There are two witnesses: the owner records, and the newest catalogue parts. The parts also show
  * agents of earlier releases, and a second volume with the same identity.
  *
@@ -16,9 +18,12 @@
  */
 import { timeText } from '../../env/clock.js';
 import { nowMs } from '../../observe/archive/stored.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import { AGENT_VERSION } from '../policy/agent_version.js';
+import { hasJumped, readCounters } from '../state/counters.js';
 import type { Tenure } from '../state/tenure.js';
-import { firstTenure, isCloneName, readTenure, volumeName } from '../state/tenure.js';
+import { firstTenure, inheritAll, isCloneName, readTenure, volumeName, writeTenure }
+  from '../state/tenure.js';
 import type { OwnerRecord, Processes } from './owner_record.js';
 import { compareTenures, hasLease, ownerRecords } from './owner_record.js';
 import { numberOfId } from './part.js';
@@ -60,7 +65,7 @@ export function whyMountedHere(d: OwnerDeps, { volume }: OwnerRecord, name: stri
       + `stages; to replace it, run ${TAKEOVER}`;
 }
 
-/** For a rebuilt volume that has not recorded itself as the owner yet. */
+/** For a rebuilt or loaded volume that has not recorded itself as the owner yet. */
 function whyNotHeir(d: OwnerDeps, { after = 0, volume }: Tenure, store: PartStore,
   newest?: OwnerRecord): string | null {
   if (store.reachable.length === 0) {
@@ -75,7 +80,8 @@ function whyNotHeir(d: OwnerDeps, { after = 0, volume }: Tenure, store: PartStor
   if (mounted !== null) return mounted;
   // A drill must not take the archive when production reboots.
   return newest.serial <= after ? null : `volume ${newest.volume} has used the archive since this `
-    + `one was rebuilt, so this one only reads and stages; to replace it, run ${TAKEOVER}`;
+    + `one was rebuilt or loaded, so this one only reads and stages; to replace it, run `
+    + TAKEOVER;
 }
 
 async function judgeRecords(d: OwnerDeps, store: PartStore):
@@ -129,9 +135,39 @@ Promise<Pick<Judgement, 'refusal' | 'hasLostState'>> {
   return { refusal: null, hasLostState };
 }
 
+/** A dump that knows the newest parts passes all other checks, so only the counters show it. */
+async function judgeLoad(d: OwnerDeps, files: StateFiles, store: PartStore, tenure: Tenure):
+Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
+  const { volume } = d;
+  const last = tenure.counters ?? { seq: (await files.read()).cursor.seq, ino: 0n };
+  const isUnknown = tenure.counters === undefined && last.seq === 0n;
+  if (isUnknown || !hasJumped(last.seq, (await volume.stat()).committedSeq)) {
+    return { refusal: null, tenure };
+  }
+  if (store.reachable.length === 0) return { refusal: whyNotHeir(d, tenure, store), tenure };
+  const [newest] = ownerRecords(store);
+  const next = !hasJumped(last.ino, (await readCounters(volume)).ino) ? tenure : {
+    ...tenure, epoch: tenure.epoch + 1, after: newest?.serial ?? 0, formerKeepMs: newest?.keepMs,
+    inheritedMs: await inheritAll(volume, nowMs(d.clock)),
+  };
+  // Another process may have done the same meanwhile, and then a takeover.
+  if ((await readTenure(volume))?.counters?.seq === tenure.counters?.seq) {
+    await writeTenure(volume, next);
+  }
+  return judgeRecords(d, store);
+}
+
 export async function judgeOwnership(d: OwnerDeps, files: StateFiles, store: PartStore):
 Promise<Judgement> {
   const { refusal, tenure } = await judgeRecords(d, store);
-  return refusal === null || (await files.read()).rebuilding !== null
-    ? { tenure, ...await judgeParts(files, store) } : { tenure, refusal, hasLostState: false };
+  if (refusal !== null && (await files.read()).rebuilding === null) {
+    return { tenure, refusal, hasLostState: false };
+  }
+  const byParts = { tenure, ...await judgeParts(files, store) };
+  if (byParts.refusal !== null) return byParts;
+  return { ...byParts, ...await judgeLoad(d, files, store, tenure).catch((e: unknown) => {
+    // A read-only mount cannot delete anything either.
+    if (asScoutfsError(e).errno !== 'EROFS') throw e;
+    return {};
+  }) };
 }

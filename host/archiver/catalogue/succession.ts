@@ -9,9 +9,8 @@
 import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { AGENT_VERSION } from '../policy/agent_version.js';
-import { containerTimeMs, ledgerIds } from '../state/ledger.js';
 import type { Tenure } from '../state/tenure.js';
-import { firstTenure, readTenure, volumeName, writeTenure } from '../state/tenure.js';
+import { firstTenure, inheritAll, readTenure, volumeName, writeTenure } from '../state/tenure.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import type { AdoptDeps } from './adopt.js';
@@ -33,10 +32,7 @@ export async function nextTenure(volume: Volume, store: PartStore): Promise<Tenu
 
 /** The same, with all containers that the volume knows as inherited. */
 async function interimTenure(d: OwnerDeps, store: PartStore): Promise<Tenure> {
-  let inheritedMs = Math.max(1, nowMs(d.clock));
-  for await (const id of ledgerIds(d.volume)) {
-    inheritedMs = Math.max(inheritedMs, containerTimeMs(id));
-  }
+  const inheritedMs = await inheritAll(d.volume, nowMs(d.clock));
   return { ...await nextTenure(d.volume, store), inheritedMs,
     formerKeepMs: ownerRecords(store)[0]?.keepMs };
 }
@@ -98,6 +94,17 @@ export async function checkSuccession(d: OwnerDeps, store: PartStore,
   if (ignored === 'original' && newest.volume === name) return;
   throw errnoError('EBUSY', `${leaseText(newest)}: stop its agents, or run 'scoutfs archive `
     + "takeover --force'");
+}
+
+/**
+ * For `adopt`: ends the wait of a loaded dump for the lease of its original.
+ * @returns whether it was waiting
+ */
+export async function ignoreOriginal(volume: Volume, store: PartStore): Promise<boolean> {
+  const stored = await readTenure(volume);
+  if (stored?.after === undefined || ownerRecords(store)[0]?.volume !== stored.volume) return false;
+  await writeTenure(volume, { ...stored, after: undefined });
+  return true;
 }
 
 /**

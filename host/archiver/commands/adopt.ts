@@ -17,7 +17,7 @@ import { importLedgers, markMissingCopies } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { checkSuccession, succeedAsAdopted } from '../catalogue/succession.js';
+import { checkSuccession, ignoreOriginal, succeedAsAdopted } from '../catalogue/succession.js';
 import { UNRECORDED } from '../copy/copy_now.js';
 import { recordOwner } from '../keeper/lease.js';
 import { recreateLedgers } from '../restore/discovered.js';
@@ -296,13 +296,15 @@ export async function adoptArchive(ctx: Context, recovery: Recovery, o: AdoptOpt
 Promise<Adopted> {
   const { store, progress } = recovery;
   const deps = { ...recovery.deps(ctx.volume), processes: ctx.effects.processes };
-  const { owned, reason } = await ctx.catalogue.ownership();
-  if ((await ctx.catalogue.status()).rebuilding) throw errnoError('EBUSY', reason);
-  if (!owned) await checkSuccession(deps, store, o.force === true ? 'anybody' : 'original');
+  const before = await ctx.catalogue.ownership();
+  if ((await ctx.catalogue.status()).rebuilding) throw errnoError('EBUSY', before.reason);
+  if (!before.owned) await checkSuccession(deps, store, o.force === true ? 'anybody' : 'original');
   if (store.unreachable.length > 0 && o.allowGaps !== true) {
     throw errnoError('EAGAIN', 'an unreachable target may have the newest catalogue parts: make it '
       + 'available, or continue without it with --allow-gaps');
   }
+  const { owned } = !before.owned && await ignoreOriginal(ctx.volume, store)
+    ? await ctx.catalogue.ownership() : before;
   await using snapshot = owned ? null : await recovery.load();
   let containers = snapshot === null ? 0
     : await importLedgers(deps, snapshot, (n) => { progress.count('containers', n); });

@@ -2,16 +2,18 @@
  * What a volume knows of its own right to the archive. `catalogue/ownership.ts` compares it with
  * the owner records on the targets.
  *
- *   state, spare: arc.tenure   {volume,epoch,inherited,formerKeep?,after?,drill?}
+ *   state, spare: arc.tenure   {volume,epoch,inherited,seq,ino,formerKeep?,after?,drill?}
  *
  * Invariant: a tenure is durable before a target gets an owner record with its epoch.
  */
-import { ARC, countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
+import { ARC, countOf, encodeJson, textOf, u64Of } from '../../observe/archive/stored.js';
 import { hex16 } from '../../util/text.js';
 import { SPARE_DIR, STATE_FILE } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
-import { containerTimeMs } from './ledger.js';
+import type { Counters } from './counters.js';
+import { readCounters } from './counters.js';
+import { containerTimeMs, ledgerIds } from './ledger.js';
 
 const NAME = `${ARC}tenure`;
 
@@ -28,6 +30,8 @@ export interface Tenure {
   after?: number | undefined;
   /** The volume never writes to a target. */
   isDrill?: boolean;
+  /** When it was stored. */
+  counters?: Counters | undefined;
 }
 
 export function firstTenure(volume: string): Tenure {
@@ -48,18 +52,28 @@ export function isInherited({ inheritedMs }: Pick<Tenure, 'inheritedMs'>, id: bi
   return inheritedMs > 0 && containerTimeMs(id) <= inheritedMs;
 }
 
+/** The `inheritedMs` that covers all containers which the volume knows. */
+export async function inheritAll(volume: Volume, nowMs: number): Promise<number> {
+  let inheritedMs = Math.max(1, nowMs);
+  for await (const id of ledgerIds(volume)) {
+    inheritedMs = Math.max(inheritedMs, containerTimeMs(id));
+  }
+  return inheritedMs;
+}
+
 /** @returns null in an archive of an earlier release, and after a loss of the state */
 export async function readTenure(volume: Volume): Promise<Tenure | null> {
   for (const path of [STATE_FILE, SPARE_DIR]) {
     await using file = await volume.openPath(path);
     const f = file && await getJson(file, NAME);
     if (f === null) continue;
-    const { formerKeep, after } = f;
+    const { formerKeep, after, seq } = f;
     return {
       volume: textOf(f['volume'], NAME), epoch: countOf(f['epoch'], NAME),
       inheritedMs: countOf(f['inherited'], NAME), isDrill: f['drill'] === true,
       formerKeepMs: formerKeep == null ? formerKeep : countOf(formerKeep, NAME),
       after: after === undefined ? after : countOf(after, NAME),
+      counters: seq === undefined ? seq : { seq: u64Of(seq, NAME), ino: u64Of(f['ino'], NAME) },
     };
   }
   return null;
@@ -67,7 +81,8 @@ export async function readTenure(volume: Volume): Promise<Tenure | null> {
 
 export async function writeTenure(volume: Volume, t: Tenure, only?: 'create'): Promise<void> {
   const value = encodeJson({ volume: t.volume, epoch: t.epoch, inherited: t.inheritedMs,
-    formerKeep: t.formerKeepMs, after: t.after, ...t.isDrill === true && { drill: true } });
+    formerKeep: t.formerKeepMs, after: t.after, ...t.isDrill === true && { drill: true },
+    ...await readCounters(volume) });
   for (const path of [SPARE_DIR, STATE_FILE]) {
     await using file = await volume.openPath(path);
     await file?.setXattr(NAME, value, only);

@@ -47,6 +47,10 @@ const OPEN_QUERY_INODES_MAX = 1024;
 class MountedTempFile implements TempFile {
   constructor(private readonly file: ArchiveFile, private readonly root: MountRoot) {}
 
+  ino(): Promise<bigint> {
+    return this.file.inode().then(({ ino }) => ino, rethrow);
+  }
+
   write(bytes: Uint8Array, offset: number): Promise<void> {
     return this.file.write(bytes, offset).catch(rethrow);
   }

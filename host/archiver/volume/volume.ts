@@ -87,6 +87,7 @@ export interface Link {
 
 /** An unnamed file in the volume; closing it, or a kill, frees it. */
 export interface TempFile extends AsyncDisposable {
+  ino(): Promise<bigint>;
   write(bytes: Uint8Array, offset: number): Promise<void>;
   /** Moves blocks into offline blocks of `to`. @throws EINVAL when they are not offline */
   stageInto(to: Inode, move: { from: number; offset: number; length: number }, version: bigint):

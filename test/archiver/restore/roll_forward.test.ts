@@ -197,7 +197,7 @@ void t.test('adopt fails if a file keeps its reused blocks', async (t) => {
   await archive(s);
   const volume = loadDump(dumpOf(s)).mount().volume();
   reuseBlocks(volume.mount, 'f');
-  volume.onStep = (op) => { if (op === 'create temp') throw errnoError('EIO'); };
+  volume.onStep = (op) => { if (op === 'create file') throw errnoError('EIO'); };
   const { status } = await command(s, { volume }, (recovery, ctx) =>
     adoptArchive(ctx, recovery, { root: simRoot(volume), onLoss: () => undefined }));
   t.equal(status, 1);

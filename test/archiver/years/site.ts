@@ -5,6 +5,7 @@
 import type { Target } from '../../../host/archiver/targets/target.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import { DAY_MS } from '../../../host/archiver/tuning.js';
+import { LOAD_GAP } from '../../../host/core/load_gap.js';
 import { nowMs } from '../../../host/observe/archive/stored.js';
 import { seeded } from '../../lib/core.js';
 import { SimClock } from '../../lib/simclock.js';
@@ -178,7 +179,7 @@ export class Site {
 
   /** `load-metadata`, which skips the numbers that the original can have used. */
   load(role: string, dump: SimCluster): Host {
-    const [name, skipped] = [this.unique(role), BigInt(this.serial) * 1_000_000n];
+    const [name, skipped] = [this.unique(role), BigInt(this.serial * LOAD_GAP)];
     const host = new Host(name, Object.assign(dump.clone(), {
       lastSeq: BigInt(Math.floor(this.nowMs)) * 1000n + skipped, lastRid: skipped,
       inodesMade: skipped }));

@@ -62,14 +62,16 @@ export async function drill(r: Routine): Promise<void> {
 }
 
 /**
- * A trial rebuild without `--drill`, where production only has `run --once` and thus no lease. The
- * trial volume becomes the interim owner, until the administrator takes the archive back.
+ * A trial rebuild without `--drill`, or a load without `--copy`, where production only has
+ * `run --once` and thus no lease. The trial volume becomes the interim owner, until the
+ * administrator takes the archive back.
  */
 export async function carelessDrill(r: Routine): Promise<void> {
   const { site } = r;
   await r.release();
   await r.run();
-  const host = await rebuilt(r, 'drill');
+  const host = site.oneIn(3) ? site.load('drill', site.dump()) : await rebuilt(r, 'drill');
+  host.files = new Map(site.production.files);
   const product = new Product(site, host);
   r.oracle.noteInterimOwner();
   await product.once();

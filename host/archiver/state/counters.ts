@@ -1,0 +1,21 @@
+/**
+ * Tells whether a volume has been loaded from a dump. A load advances both the seq and the inode
+ * numbers by `LOAD_GAP`. A repair advances only the seq, unless the super block was lost.
+ */
+import { LOAD_GAP } from '../../core/load_gap.js';
+import type { Volume } from '../volume/volume.js';
+
+export interface Counters {
+  seq: bigint;
+  /** 0 in a volume whose seq has never jumped. */
+  ino: bigint;
+}
+
+export const hasJumped = (from: bigint, to: bigint): boolean => to - from > LOAD_GAP / 2;
+
+export async function readCounters(volume: Volume): Promise<Counters> {
+  const { committedSeq: seq } = await volume.stat();
+  // No ioctl returns the next inode number.
+  await using file = hasJumped(0n, seq) ? await volume.tempFile() : null;
+  return { seq, ino: await file?.ino() ?? 0n };
+}
