@@ -11,8 +11,8 @@ import { O_PATH } from '../../env/arch.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { realSyscalls } from '../../env/os/syscalls.js';
 import {
-  chmod, chown, constants, ftruncate, linkOpenFile, makeNode, mkdir, open, pathOfFd, rename, rmdir,
-  setTimes, stat, symlink, syncFilesystem, unlink,
+  chmod, chown, constants, fchown, ftruncate, linkOpenFile, makeNode, mkdir, open, pathOfFd, rename,
+  rmdir, setTimes, stat, symlink, syncFilesystem, unlink,
 } from '../../env/os/tree_calls.js';
 import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -40,8 +40,12 @@ export async function isDirectory(path: string): Promise<boolean> {
 }
 
 class RealFile extends ArchiveFile implements TreeFile {
+  /**
+   * For the first SETATTR after an ioctl has set the size, the daemon needs the caller's descriptor
+   * (`fuse/size_growth.ts`). If the system call names none, it searches all of them in procfs.
+   */
   chown(uid: number, gid: number): Promise<void> {
-    return chown(pathOfFd(this.fd), uid, gid);
+    return this.mode === 'path' ? chown(pathOfFd(this.fd), uid, gid) : fchown(this.fd, uid, gid);
   }
 
   chmod(mode: number): Promise<void> {

@@ -13,6 +13,7 @@ import { syscall } from './syscalls.js';
 export const { constants } = fs;
 export const { chmod, chown, mkdir, rename, rmdir, stat, symlink, unlink } = fs.promises;
 export const open = promisify(fs.open);
+export const fchown = promisify(fs.fchown);
 export const ftruncate = promisify(fs.ftruncate);
 
 /** Node has no name for it. It includes O_DIRECTORY, which depends on the architecture. */
