@@ -82,6 +82,17 @@ void t.test('forget sees the versions in a container that has lost its ledger', 
   t.ok(has(s.far, 'a'));
 });
 
+void t.test('forget finds a lost ledger although its target is down', async (t) => {
+  const { s } = await withDeleted(TWO.replace('[near, far]', '[near]') + FOREVER);
+  const ledger = firstLedger(s);
+  await s.write('b');
+  await s.once();
+  s.near.failing = 'down';
+  await s.setPolicy(TO_FAR + FOREVER);
+  s.mount.unlink(ledger);
+  await t.rejects(forget(s), /only copy of 1 version.*"a"/);
+});
+
 void t.test('a silent target leaves with its history only after a confirmation', async (t) => {
   const { s } = await withDeleted(TWO.replace('[near, far]', '[near]') + FOREVER);
   s.near.failing = 'down';

@@ -9,13 +9,17 @@
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { inBatches } from '../../util/async.js';
 import { counted, printable } from '../../util/text.js';
+import type { RetainedParts } from '../catalogue/catalogue.js';
 import { isNotOwner } from '../catalogue/catalogue.js';
+import { findLedgers } from '../catalogue/earlier.js';
 import type { Version } from '../keeper/history.js';
-import { CONTAINERS_MAX, targetsWithout, usableCopies, versionsIn } from '../keeper/history.js';
+import { CONTAINERS_MAX, containersWithoutLedger, targetsWithout, usableCopies, versionsIn }
+  from '../keeper/history.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { containerOfKey, isRetained, readLedger } from '../state/ledger.js';
+import { containerOfKey, isRetained, isUnused, readLedger } from '../state/ledger.js';
 import type { Context } from '../store/context.js';
 import { holds } from '../store/inspect.js';
+import { keepInForce } from '../store/keep.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 import { probeCopy, requestRepair } from '../store/objects.js';
 import { unknownObjects } from '../store/verify.js';
@@ -38,8 +42,7 @@ class Check {
       await ctx.catalogue.write({ drain: true }).catch((e: unknown) => {
         if (!isNotOwner(e) && asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
       });
-      const retained = await ctx.catalogue.retainedParts();
-      if (!retained.isComplete) throw errnoError('EAGAIN', retained.store.unreachable.join('; '));
+      const retained = await this.retainedParts();
       for (const open = new Set(batch); open.size > 0;) {
         for (const [id, versions] of await versionsIn(ctx, retained, open)) {
           open.delete(id);
@@ -59,12 +62,40 @@ class Check {
       if (target === undefined) continue;
       try {
         for await (const objects of inBatches(unknownObjects(ctx, target), CONTAINERS_MAX)) {
-          await ctx.mender.restoreLedgers(objects.flatMap(({ key }) => containerOfKey(key) ?? []));
+          await this.restore(objects.flatMap(({ key }) => containerOfKey(key) ?? []));
         }
       } catch (e) {
         if (failureOf(e) === null) throw e;
+        await this.restoreUnlisted(name);
       }
     }
+  }
+
+  /** Without a listing of the target, only the catalogue shows which ledgers are lost. */
+  private async restoreUnlisted(name: string): Promise<void> {
+    const { ctx } = this;
+    const [retained, { keepMs }] = [await this.retainedParts(), await keepInForce(ctx)];
+    const hasExpired = (ledger: Ledger): boolean => !isRetained(ledger) ||
+      (isUnused(ledger) && ctx.now() - (ledger.dead?.since ?? 0) >= (keepMs ?? Infinity));
+    for await (const ids of inBatches(containersWithoutLedger(ctx, retained), CONTAINERS_MAX)) {
+      const { found } = await findLedgers(retained.store, ids, { warn: () => undefined });
+      await this.restore([...found].flatMap(([id, { ledger }]) =>
+        (ledger.copies.some(({ target }) => target === name) && !hasExpired(ledger) ? id : [])));
+    }
+  }
+
+  /** @throws EAGAIN */
+  private async restore(ids: readonly bigint[]): Promise<void> {
+    const outcomes = await this.ctx.mender.restoreLedgers(ids);
+    // An unreachable target matters only if it can have parts that the others lack.
+    if ([...outcomes.values()].includes('unknown')) await this.retainedParts();
+  }
+
+  /** @throws EAGAIN */
+  private async retainedParts(): Promise<RetainedParts> {
+    const retained = await this.ctx.catalogue.retainedParts();
+    if (!retained.isComplete) throw errnoError('EAGAIN', retained.store.unreachable.join('; '));
+    return retained;
   }
 
   /** The containers that no remaining target has whole. */

@@ -14,7 +14,7 @@ import type { RetainedParts } from '../catalogue/catalogue.js';
 import { PartLines, decoded } from '../catalogue/earlier.js';
 import { recordsOf } from '../catalogue/records.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isRetained } from '../state/ledger.js';
+import { isRetained, ledgerIds } from '../state/ledger.js';
 import { markedContainers } from '../state/members.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
@@ -92,6 +92,17 @@ Promise<Map<bigint, Map<number, Version>>> {
     }
   }
   return found;
+}
+
+/** The containers of retained lines that have expired or lost their ledger. @throws EAGAIN */
+export async function* containersWithoutLedger(ctx: Context, retained: RetainedParts):
+AsyncGenerator<bigint, void, undefined> {
+  const seen = new Set<bigint>();
+  for await (const id of ledgerIds(ctx.volume)) seen.add(id);
+  for await (const { segment } of retainedVersions(ctx, retained, (id) => !seen.has(id))) {
+    seen.add(segment.container);
+    yield segment.container;
+  }
 }
 
 /** The copies that `restore --at` can use. A replaced one stays for `keep`, so it counts. */

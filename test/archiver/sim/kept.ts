@@ -5,7 +5,6 @@
 import type { SimNode } from '../sim_cluster.js';
 import type { Entry, Version } from './history.js';
 import { blockId, dataOf, nameOf, since, writtenBlocks } from './history.js';
-import { JUST_NOW_MS } from './limits.js';
 import type { Site } from './site.js';
 import type { SentObject } from './stored.js';
 import { containerOf } from './stored.js';
@@ -56,15 +55,13 @@ export function checkForgotten(site: Site, name: string): void {
   const { stored } = site;
   // Limit 3: without its line, nothing leads to an earlier version.
   if (site.hasLostParts) return;
-  const hasOutage = site.history.layout.targets
-    .some((each) => (site.outages.get(each)?.untilMs ?? -1) > site.nowMs - JUST_NOW_MS);
   for (const { entry, data, untilMs } of keptOn(site, name)) {
     const blocks = writtenBlocks(data);
     // The present contents of an online file need no copy.
     if (entry.node !== null && dataOf(entry) === data) continue;
-    // Limit 1: a ledger is lost, and an outage hides its objects or the part that has it.
+    // Limit 1: a ledger was lost before any part had it.
     const isHidden = ({ key }: SentObject): boolean => site.lostLedgers.has(containerOf(key)) &&
-      (hasOutage || blocks.some((id) => site.uncatalogued.has(id)));
+      blocks.some((id) => site.uncatalogued.has(id));
     if (!stored.has(name, blocks, (object) => !isHidden(object))) continue;
     site.count('versions checked after forget');
     if (data.good.some((each) => each.every((id) => isElsewhere(site, name, id)))) continue;

@@ -12,8 +12,7 @@
  *        the first base of the rebuilt volume
  *      Race: the volume, the journal or the ledger of an earlier version is lost between a copy
  *      and the next part. The bytes on disk of a conflict are not journalled at all.
- *      Double faults: a conflict, and the loss of its kept copy's ledger before the next part; the
- *      loss of the ledger of an earlier version, and an outage during `forget`.
+ *      Double fault: a conflict, and the loss of its kept copy's ledger before the next part.
  *   2  Race: release, `forget`, `rebuild` and `adopt` trust a copy between its corruption and its
  *      next read, which for a cold copy is the next stage. A failed read is forgotten if its
  *      process is interrupted before the commit, or its ledger is lost.
