@@ -382,6 +382,8 @@ export class Collector {
   private async resolveAll(dir: number, leavers: InoSet, mayWait = true): Promise<boolean> {
     const { limits } = this.o;
     for (const ino of leavers) {
+      // It can still be in the queue, and turn out to be deleted.
+      if (this.seen.has(ino)) await this.drain();
       if (!this.seen.has(ino) || this.vanished.has(ino)) {
         const mustWait = mayWait &&
           (this.removals >= limits.removals || this.hasFilledText(this.removalsFromBytes));

@@ -132,6 +132,8 @@ function changeSomething(w: World, mount: SimMount): void {
 async function randomHistory(seed: number): Promise<{ violations: string[]; checked: number }> {
   const w = await World.create(seed * 7919);
   const mounts = [w.mount, w.cluster.mount()];
+  // A single agent finds every deletion without a later base.
+  const isAlone = seed % 3 === 1;
   const options =
     { limits: { inodes: 6, removals: 3, smallDirectoryBytes: 4 }, baseIntervalMs: 4000 };
   const covered = new Set<bigint>();
@@ -160,7 +162,7 @@ async function randomHistory(seed: number): Promise<{ violations: string[]; chec
     w.nowMs += 1000;
     for (let n = w.below(8); n > 0; n--) changeSomething(w, mounts[w.below(2)] ?? w.mount);
     if (w.below(3) > 0) w.cluster.commitAll();
-    await Promise.all(w.below(4) === 0 ? [agent(0), agent(1)] : [agent(w.below(2))]);
+    await Promise.all(!isAlone && w.below(4) === 0 ? [agent(0), agent(1)] : [agent(w.below(2))]);
     const covers = await coveredBy(w.catalogue());
     const nodes = w.cluster.committedNodes();
     for (const name of w.names()) {
