@@ -29,11 +29,20 @@ import { targetsWithCopies } from './last_copies.js';
 const WAY_OUT = "run 'scoutfs archive run --once' or wait for the agent; or give them up with "
   + '--confirm';
 
+/** @throws EAGAIN */
+async function ledgersIn({ store }: RetainedParts, ids: readonly bigint[]):
+Promise<Map<bigint, { ledger: Ledger }>> {
+  const { found, isAllRead } = await findLedgers(store, ids, { warn: () => undefined });
+  if (!isAllRead) throw errnoError('EAGAIN', 'a catalogue part cannot be read');
+  return found;
+}
+
 class Check {
   count = 0;
   example: Version | null = null;
 
-  constructor(private readonly ctx: Context, private readonly leaving: readonly string[]) {}
+  constructor(private readonly ctx: Context, private readonly leaving: readonly string[],
+    private readonly mayBeForgotten: boolean) {}
 
   async run(): Promise<void> {
     const { ctx } = this;
@@ -57,7 +66,11 @@ class Check {
   private async restoreLedgers(): Promise<void> {
     const { ctx } = this;
     // All objects of a target that was forgotten are unknown.
-    for (const name of await targetsWithCopies(ctx, this.leaving)) {
+    const named = await targetsWithCopies(ctx, this.leaving);
+    for (const name of this.mayBeForgotten ? [] : this.leaving) {
+      if (!named.has(name)) await this.restoreUnlisted(name);
+    }
+    for (const name of named) {
       const target = ctx.targets.find(name);
       if (target === undefined) continue;
       try {
@@ -78,7 +91,7 @@ class Check {
     const hasExpired = (ledger: Ledger): boolean => !isRetained(ledger) ||
       (isUnused(ledger) && ctx.now() - (ledger.dead?.since ?? 0) >= (keepMs ?? Infinity));
     for await (const ids of inBatches(containersWithoutLedger(ctx, retained), CONTAINERS_MAX)) {
-      const { found } = await findLedgers(retained.store, ids, { warn: () => undefined });
+      const found = await ledgersIn(retained, ids);
       await this.restore([...found].flatMap(([id, { ledger }]) =>
         (ledger.copies.some(({ target }) => target === name) && !hasExpired(ledger) ? id : [])));
     }
@@ -88,7 +101,10 @@ class Check {
   private async restore(ids: readonly bigint[]): Promise<void> {
     const outcomes = await this.ctx.mender.restoreLedgers(ids);
     // An unreachable target matters only if it can have parts that the others lack.
-    if ([...outcomes.values()].includes('unknown')) await this.retainedParts();
+    const unknown = ids.filter((id) => outcomes.get(id) === 'unknown');
+    if (unknown.length > 0 && (await ledgersIn(await this.retainedParts(), unknown)).size > 0) {
+      throw errnoError('EAGAIN', 'a lost ledger is not restored yet');
+    }
   }
 
   /** @throws EAGAIN */
@@ -150,9 +166,14 @@ class Check {
   }
 }
 
-/** Also requests the copies that are missing. @throws EBUSY */
-export async function checkNoLastVersion(ctx: Context, leaving: readonly string[]): Promise<void> {
-  const check = new Check(ctx, leaving);
+/**
+ * Also requests the copies that are missing.
+ * @param mayBeForgotten a target that no ledger names has left through `forget`
+ * @throws EBUSY
+ */
+export async function checkNoLastVersion(ctx: Context, leaving: readonly string[],
+  { mayBeForgotten = false } = {}): Promise<void> {
+  const check = new Check(ctx, leaving, mayBeForgotten);
   await check.run().catch((e: unknown) => {
     const { errno, message } = asScoutfsError(e);
     throw errno !== 'EAGAIN' ? e : errnoError('EBUSY', `cannot tell which earlier versions only `

@@ -190,7 +190,7 @@ export async function checkPolicyChange(ctx: Context, next: Policy, added: reado
     await checkNoLastCatalogue(ctx, leaving, remaining);
   }
   if (leaving.length > 0 && !confirm) {
-    await checkNoLastVersion(ctx, leaving);
+    await checkNoLastVersion(ctx, leaving, { mayBeForgotten: true });
     await checkNoLastParts(ctx, leaving, remaining);
   }
   return warnings;
