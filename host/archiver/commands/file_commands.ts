@@ -80,7 +80,8 @@ async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: Led
     await earlier.probe(view.record, ledgers);
     const { unusable, lacking, failingIn } = await protectionOf(ctx, view, ledgers);
     if (failingIn !== undefined) {
-      return { lacking: [failingIn], reason: `container ${failingIn} failed its last read` };
+      return { lacking: view.record?.segments.map(({ container }) => container) ?? [],
+        reason: `container ${failingIn} failed its last read` };
     }
     if (unusable === null && lacking.length === 0) return copied;
     const missing = [...new Set(lacking.flatMap((l) => l.targets))];
