@@ -111,7 +111,7 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   return not(after === undefined || isRecorded ? null : whyNotHeir(d, tenure, store, newest));
 }
 
-async function judgeParts(files: StateFiles, store: PartStore):
+export async function judgeParts(files: StateFiles, store: PartStore):
 Promise<Pick<Judgement, 'refusal' | 'hasLostState'>> {
   const entered = await files.lastEntered();
   const lastOwn = entered === null ? 0 : numberOfId(entered);

@@ -17,7 +17,7 @@ import type { AdoptDeps } from './adopt.js';
 import { componentsOf, takeOver } from './adopt.js';
 import { hasLease, ownerRecords } from './owner_record.js';
 import type { OwnerDeps } from './ownership.js';
-import { DRILL_TEXT, leaseText, upgradeText, whyMountedHere } from './ownership.js';
+import { DRILL_TEXT, judgeParts, leaseText, upgradeText, whyMountedHere } from './ownership.js';
 import type { PartStore } from './part_store.js';
 import type { Snapshot } from './snapshot.js';
 import { StateFiles } from './state.js';
@@ -96,15 +96,16 @@ export async function checkSuccession(d: OwnerDeps, store: PartStore,
     + "takeover --force'");
 }
 
-/**
- * For `adopt`: ends the wait of a loaded dump for the lease of its original.
- * @returns whether it was waiting
- */
-export async function ignoreOriginal(volume: Volume, store: PartStore): Promise<boolean> {
-  const stored = await readTenure(volume);
-  if (stored?.after === undefined || ownerRecords(store)[0]?.volume !== stored.volume) return false;
-  await writeTenure(volume, { ...stored, after: undefined });
-  return true;
+/** @returns null unless the volume is a loaded dump that only its original's lease holds up */
+export async function tenureWithoutOriginal(volume: Volume, store: PartStore):
+Promise<Tenure | null> {
+  const [stored, [newest]] = [await readTenure(volume), ownerRecords(store)];
+  if (stored?.after === undefined || newest?.volume !== stored.volume ||
+    newest.epoch >= stored.epoch || stored.volume !== await volumeName(volume, stored.volume)) {
+    return null;
+  }
+  await using files = await StateFiles.open(volume);
+  return (await judgeParts(files, store)).refusal === null ? { ...stored, after: undefined } : null;
 }
 
 /**

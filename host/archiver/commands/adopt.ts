@@ -17,7 +17,8 @@ import { importLedgers, markMissingCopies } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { checkSuccession, ignoreOriginal, succeedAsAdopted } from '../catalogue/succession.js';
+import { checkSuccession, succeedAsAdopted, tenureWithoutOriginal }
+  from '../catalogue/succession.js';
 import { UNRECORDED } from '../copy/copy_now.js';
 import { recordOwner } from '../keeper/lease.js';
 import { recreateLedgers } from '../restore/discovered.js';
@@ -38,6 +39,7 @@ import { containerOfKey, isGood, readLedger } from '../state/ledger.js';
 import { liveTotals } from '../state/members.js';
 import { readRecords, recordFor, setReferences } from '../state/record.js';
 import { State } from '../state/state.js';
+import { writeTenure } from '../state/tenure.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, holds, inspect, markFailed } from '../store/inspect.js';
@@ -303,8 +305,8 @@ Promise<Adopted> {
     throw errnoError('EAGAIN', 'an unreachable target may have the newest catalogue parts: make it '
       + 'available, or continue without it with --allow-gaps');
   }
-  const { owned } = !before.owned && await ignoreOriginal(ctx.volume, store)
-    ? await ctx.catalogue.ownership() : before;
+  const waiting = before.owned ? null : await tenureWithoutOriginal(ctx.volume, store);
+  const owned = before.owned || waiting !== null;
   await using snapshot = owned ? null : await recovery.load();
   let containers = snapshot === null ? 0
     : await importLedgers(deps, snapshot, (n) => { progress.count('containers', n); });
@@ -317,6 +319,7 @@ Promise<Adopted> {
   const counts = await checkFiles(ctx, recovery, listed, o.rollForward === true ? null : o);
   const steps = o.root && new TreeSteps(ctx, recovery, o.root, o);
   await steps?.beforeTakeOver(snapshot);
+  if (waiting !== null) await writeTenure(ctx.volume, waiting);
   const parts = owned ? 0 : await succeedAsAdopted(deps, store);
   const rolledForward = await steps?.afterTakeOver(snapshot) ?? null;
   // A roll-forward replaces or removes the files whose copies have expired since the dump.

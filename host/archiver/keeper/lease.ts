@@ -88,6 +88,10 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
       [listed[0], records[0]]);
     return record && await replace(ctx, target, record, inheritedMs > 0 ? own : listed);
   }));
+  if (errors.includes(null) && tenure.after !== undefined && records[0]?.epoch !== epoch) {
+    ctx.log.warn('this volume is now the interim owner of the archive: the former owner only '
+      + "stages, and nothing inherited is deleted until 'scoutfs archive takeover'");
+  }
   return errors.includes(null) ? null
     : `no target has recorded the owner: ${[...store.unreachable, ...errors].join('; ')}`;
 }

@@ -88,7 +88,7 @@ export class AdoptOutput {
     }
     if (chain !== null && rolledForward === null && newer.first.length > 0) {
       io.out("Files that are newer than this volume stay available for the time 'keep':\n"
-        + '  scoutfs archive adopt --roll-forward    # also applies deletions; not after a drill\n'
+        + '  scoutfs archive adopt --roll-forward    # also applies deletions; not after a trial\n'
         + `  scoutfs archive restore PATH --at ${isoText(chain.head.timeMs)}`);
     }
     return {
