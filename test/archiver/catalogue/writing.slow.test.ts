@@ -134,8 +134,8 @@ async function randomHistory(seed: number): Promise<{ violations: string[]; chec
   const mounts = [w.mount, w.cluster.mount()];
   // A single agent finds every deletion without a later base.
   const isAlone = seed % 3 === 1;
-  const options =
-    { limits: { inodes: 6, removals: 3, smallDirectoryBytes: 4 }, baseIntervalMs: 4000 };
+  const options = { limits: { inodes: 6, removals: 3, smallDirectoryBytes: 4 },
+    baseIntervalMs: isAlone ? DAY_MS : 4000 };
   const covered = new Set<bigint>();
   const violations: string[] = [];
   let checked = 0;
