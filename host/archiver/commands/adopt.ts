@@ -228,6 +228,11 @@ class TreeSteps {
         if (suspect.outcome === 'quarantined' && !isPruned) this.problems++;
         o.onSuspect?.(suspect);
       }).run();
+      // After the next catalogue part, nothing would show that the check is still due.
+      if (errors > 0 && o.allowGaps !== true) {
+        throw errnoError('EIO', 'some files could not be checked for reused blocks: fix the cause '
+          + 'or delete them, and run the command again, or continue with --allow-gaps');
+      }
       this.problems += errors;
     }
     // A dump can remember a catalogue that its original chose not to roll forward to.

@@ -10,8 +10,9 @@ import { errnoError } from '../../observe/errors.js';
 import { ownerRecords } from '../catalogue/owner_record.js';
 import { OWNERSHIP_PARTS } from '../catalogue/ownership.js';
 import { StateFiles } from '../catalogue/state.js';
-import { checkSuccession, nextTenure } from '../catalogue/succession.js';
+import { checkSuccession, nextTenure, tenureWithoutOriginal } from '../catalogue/succession.js';
 import { recordOwner } from '../keeper/lease.js';
+import { findFork } from '../restore/fork.js';
 import type { Recovery } from '../restore/recovery.js';
 import { readTenure, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
@@ -41,7 +42,10 @@ Promise<TakenOver> {
   const { volume } = ctx;
   const { owned, interim } = await ctx.catalogue.ownership();
   if (!owned) await checkSuccession(ctx.effects, recovery.store, o.force ? 'anybody' : 'nobody');
-  const adopted = owned || await isCurrent(ctx, recovery) ? null
+  // A dump that knows the newest parts can still have reused blocks.
+  const isUnchecked = (interim || await tenureWithoutOriginal(volume, recovery.store) !== null) &&
+    (await findFork(ctx, recovery.store, null)).fork.isLoaded;
+  const adopted = !isUnchecked && (owned || await isCurrent(ctx, recovery)) ? null
     : await adoptArchive(ctx, recovery, { ...o, force: true });
   const isChanged = !owned || interim;
   if (isChanged) {

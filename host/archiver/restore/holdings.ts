@@ -132,7 +132,10 @@ export class Holdings {
   async scanAll(id: bigint, segments: readonly Segment[]): Promise<Copy[]> {
     const c = await this.load(id);
     for (const segment of segments) c.asked.set(segment.at, segment);
-    for (const object of unnamedOf(c)) await this.scan(c, object);
+    let isAllRead = true;
+    for (const object of unnamedOf(c)) if (!await this.scan(c, object)) isAllRead = false;
+    // A ledger with only bad copies would hide the unread one from the next run.
+    if (!isAllRead && this.scannedOf(c).every(({ found }) => found.size < c.asked.size)) return [];
     const bad = { since: nowMs(this.recovery.effects.clock), reason: 'lacks the data of a file' };
     return this.scannedOf(c).filter(({ found }) => found.size > 0)
       .map(({ copy, found }) => (found.size < c.asked.size ? { ...copy, bad } : copy));
@@ -316,7 +319,8 @@ export class Holdings {
     }
   }
 
-  private async scan(c: Container, object: Listed): Promise<void> {
+  /** @returns false if the target has failed, so that the object may be intact */
+  private async scan(c: Container, object: Listed): Promise<boolean> {
     const target = this.recovery.pool.get(object.target);
     c.scans.set(object, null);
     if (target.io.cold) {
@@ -325,7 +329,7 @@ export class Holdings {
       if (twin !== undefined && target.codec === null) {
         this.learn(c, twinOf({ ...twin, encoding: undefined }, object, true));
       }
-      return;
+      return true;
     }
     try {
       let encoding: CopyInfo['encoding'];
@@ -334,11 +338,13 @@ export class Holdings {
       })()));
       c.scans.set(object, { ...scan, encoding });
       c.scanned = null;
+      return true;
     } catch (e) {
       const { code, message } = asScoutfsError(e);
       if (failureOf(e) === null && code !== 'BAD_CONTAINER' && !isBadObject(e)) throw e;
       this.recovery.warn(
         code === 'BAD_CONTAINER' ? `target ${target.name}: ${object.key}: ${message}` : message);
+      return code === 'BAD_CONTAINER' || isBadObject(e);
     }
   }
 

@@ -4,6 +4,7 @@ import { adoptArchive, restoreIdentity } from '../../../host/archiver/commands/a
 import {
   containerOfKey, isGood, ledgerPath, readLedger,
 } from '../../../host/archiver/state/ledger.js';
+import { TargetError } from '../../../host/archiver/targets/target.js';
 import { QUARANTINE_DIR, STATE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { errnoError } from '../../../host/observe/errors.js';
 import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
@@ -13,7 +14,7 @@ import { contentsOf } from '../sim_cluster.js';
 import { loadDump, simRoot } from '../sim_tree.js';
 import {
   adoptIn, archive, command, put, rebuildIn, removeTree, restoreIn, textsOf, transfers, treeOf,
-  withKills,
+  takeover, withKills,
 } from './site.js';
 
 const POLICY = `${ONE.replace('[{', '[{match: "*.tmp", copies: []}, {')}${ON_DEMAND}keep: 2d\n`;
@@ -198,9 +199,10 @@ void t.test('adopt fails if a file keeps its reused blocks', async (t) => {
   const volume = loadDump(dumpOf(s)).mount().volume();
   reuseBlocks(volume.mount, 'f');
   volume.onStep = (op) => { if (op === 'create file') throw errnoError('EIO'); };
-  const { status } = await command(s, { volume }, (recovery, ctx) =>
-    adoptArchive(ctx, recovery, { root: simRoot(volume), onLoss: () => undefined }));
-  t.equal(status, 1);
+  await t.rejects(command(s, { volume }, (recovery, ctx) =>
+    adoptArchive(ctx, recovery, { root: simRoot(volume), onLoss: () => undefined })), /reused/);
+  await takeover(s, volume.mount.volume());
+  t.strictSame(textsOf(await treeOf(s, volume.mount)), { f: 'good' }, 'takeover checks it again');
 });
 
 void t.test('a repair has lost the state: files newer than the catalogue stay', async (t) => {
@@ -236,6 +238,13 @@ for (const corrupt of [[], ['near'], ['near', 'far']] as const) {
     const id = containerOfKey(key) ?? 0n;
     s.mount.unlink(ledgerPath(id));
     const [mount, isLost] = [loadDump(dumpOf(s), { offline: true }).mount(), corrupt.length === 2];
+    if (corrupt.length === 1) {
+      s.far.onStep = (step) => {
+        if (step.op === 'get' && step.key === key) throw new TargetError('down', 'far', 'injected');
+      };
+      t.equal((await adoptIn(s, mount)).status, 1, 'the intact copy is unreadable at first');
+      s.far.onStep = null;
+    }
     t.equal((await adoptIn(s, mount, FORWARD)).status, isLost ? 1 : 0);
     const copies = (await readLedger(mount.volume(), id))?.copies ?? [];
     t.equal(copies.filter(isGood).length, 2 - corrupt.length);
