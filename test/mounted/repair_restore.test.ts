@@ -121,8 +121,10 @@ void t.test('lost state of the archive manager is reported', { skip }, async (t)
   await rig.wipe();
   rig.writePolicy({ near: rig.folder('near') });
   rig.mustArchive('init', rig.policy);
-  sh(`echo data >file; ${padXattrs('file')}; sync file`, rig.mnt);
+  sh('echo data >file', rig.mnt);
   rig.mustArchive('run', '--once');
+  // Each change stores the inode's value anew, here far from the sector of its record.
+  sh(`${padXattrs('file')}; sync file; touch -a file`, rig.mnt);
   rig.umount();
   for (const text of ['scoutfs.hide.arc.copy.', '"segments"']) {
     zeroMetadata(rig.meta, text, SECTOR_BYTES);

@@ -72,7 +72,7 @@ export const MUTATIONS: readonly Mutation[] = [
       ['agent/release_pass.js', 'at.seq > coverage.seq', 'false']] },
   { name: 'the ledger is not committed before the upload', seed: 1,
     check: 'progress', isQuick: true,
-    edits: [['store/objects.js', 'await ctx.volume.sync();', '']] },
+    edits: [['store/objects.js', '}\n    await ctx.volume.sync();', '}']] },
   { name: 'a late agent replaces a record', seed: 1,
     check: 'progress',
     edits: [['state/record.js', "encodeRecord(record), 'create')", 'encodeRecord(record))']] },
