@@ -24,6 +24,8 @@ export interface Child {
   stdout: AsyncIterable<Uint8Array>;
   /** `stderr` is the end of what it printed. Rejects if the program cannot be started. */
   exit: Promise<{ status: number | null; signal: string | null; stderr: string }>;
+  /** Calls `listener` for empty lines on standard error, and leaves them out of `stderr`. */
+  onKeepAlive(listener: () => void): void;
   /** Kills its process group, before any pipe is closed. Does nothing after a complete run. */
   kill(): void;
 }
@@ -54,6 +56,7 @@ function spawn(program: string, args: readonly string[], env: Record<string, str
   const child = (createRequire(import.meta.url)('node:child_process') as typeof ChildProcess)
     .spawn(program, args, { detached: true, cwd: '/', env: { ...process.env, ...env } });
   let stderr = '';
+  let onKeepAlive: (() => void) | null = null;
   const exit: Child['exit'] = new Promise((resolve, reject) => {
     child.on('error', reject).on('exit', (status, signal) => {
       const finish = (): void => {
@@ -66,7 +69,10 @@ function spawn(program: string, args: readonly string[], env: Record<string, str
   });
   exit.catch(() => undefined);
   child.stderr.setEncoding('utf8').on('data', (text: string) => {
-    stderr = (stderr + text).slice(-STDERR_CHARS_MAX);
+    const all = stderr + text;
+    const kept = onKeepAlive === null ? all : all.replace(/^\n+|(?<=\n)\n+/g, '');
+    if (kept.length < all.length) onKeepAlive?.();
+    stderr = kept.slice(-STDERR_CHARS_MAX);
   });
   for (const pipe of [child.stdin, child.stdout, child.stderr]) pipe.on('error', () => undefined);
   // Without a listener, Node discards unread output when the program exits.
@@ -78,6 +84,7 @@ function spawn(program: string, args: readonly string[], env: Record<string, str
     endInput: () => { child.stdin.end(); },
     stdout: child.stdout,
     exit,
+    onKeepAlive: (listener) => { onKeepAlive = listener; },
     kill() {
       const isRunning = child.exitCode === null && child.signalCode === null;
       if (isRunning && child.pid !== undefined) sendSignal(-child.pid, 'SIGKILL');

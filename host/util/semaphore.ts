@@ -63,7 +63,13 @@ export class Semaphore {
   private readonly urgent = new FairQueue();
   private readonly others = new FairQueue();
 
-  constructor(private readonly limit: number) {}
+  constructor(private limit: number) {}
+
+  /** After a reduction, the tasks that are running continue. */
+  resize(limit: number): void {
+    this.limit = limit;
+    this.admit();
+  }
 
   async run<T>(task: () => Promise<T>, turn?: Turn): Promise<T> {
     const queued = this.acquire(turn);
@@ -90,13 +96,17 @@ export class Semaphore {
   }
 
   release(): void {
-    const next = this.urgent.shift() ?? this.others.shift();
-    if (next === undefined) {
-      this.used--;
-      return;
+    this.used--;
+    this.admit();
+  }
+
+  private admit(): void {
+    for (; this.used < this.limit; this.used++) {
+      const next = this.urgent.shift() ?? this.others.shift();
+      if (next === undefined) return;
+      this.lastPlace = next.place;
+      next.admit();
     }
-    this.lastPlace = next.place;
-    next.admit();
   }
 
   /** Fails the queued tasks that have an alternative. */

@@ -17,12 +17,15 @@ import { seeded } from '../lib/core.js';
 import { SimClock } from '../lib/simclock.js';
 import { KEYS, syncCodec } from './codec_rig.js';
 import { MemoryTarget } from './memory_target.js';
+import type { LibraryOptions } from './queueing_target.js';
+import { QueueingTarget } from './queueing_target.js';
 import { SimCluster, countBlocks } from './sim_cluster.js';
 import type { SimVolume } from './sim_volume.js';
 
 export const FLAGS = 'scoutfs.hide.sam_flags';
 export const TWO = 'targets: {near: {folder: /n}, far: {folder: /f}}\nrules: [{copies: [near, far]}]\n';
 export const ONE = 'targets: {near: {folder: /n}}\nrules: [{copies: [near]}]\n';
+export const TAPE = 'targets: {far: {command: /tape, sequential: true}}\n';
 export const AT_ONCE = 'after: 0s\nrelease: {idle: 0s}\n';
 export const ON_DEMAND = 'after: 0s\n';
 
@@ -35,7 +38,7 @@ export class Scene {
   readonly cluster = new SimCluster(this.clock);
   readonly mount = this.cluster.mount();
   readonly near = new MemoryTarget('near');
-  readonly far: MemoryTarget;
+  far: MemoryTarget;
   /** The identity files. */
   readonly secrets = new Map<string, string>([['/id', KEYS[0].identity]]);
   pipeline: Pipeline | undefined;
@@ -49,6 +52,16 @@ export class Scene {
     const s = new Scene(isCold);
     await s.clock.until(initArchive(s.effects(), readPolicy(Buffer.from(policy), 'policy')));
     return s;
+  }
+
+  /** The target `far` is a tape library. */
+  static async withTape(policy: string, options?: LibraryOptions):
+  Promise<{ s: Scene; tape: QueueingTarget }> {
+    const s = new Scene(false);
+    const tape = s.far = new QueueingTarget('far', s.clock, options);
+    await s.clock.until(initArchive(s.effects(), readPolicy(Buffer.from(policy), 'policy')));
+    tape.resetCounts();
+    return { s, tape };
   }
 
   effects(volume = this.mount.volume()): Effects {

@@ -8,6 +8,8 @@
  *   - `withSlots` holds one slot of each target for a whole task, which may read and write at
  *     once. The task must use the views that it is given, or it would wait for its own slot.
  *
+ * If the target's program has a queue, reads have that many slots of their own.
+ *
  * A target that hangs must delay only what needs it (`targets/stall.ts`). It is *silent* while its
  * marker or catalogue listing is stalled, and then counts as down. It is *jammed* while stalled
  * transfers hold all its slots; tasks that have an alternative then do not queue for one.
@@ -29,6 +31,8 @@ import type { CodecEnv } from '../codec/container_codec.js';
 import { ContainerCodec } from '../codec/container_codec.js';
 import { SealedCatalogue } from '../codec/sealed_catalogue.js';
 import type { TargetSpec } from '../policy/policy.js';
+import type { Features } from '../targets/features.js';
+import { NO_FEATURES } from '../targets/features.js';
 import { Latency } from '../targets/latency.js';
 import { checkMarker, formOf, withMarker } from '../targets/marker.js';
 import type { Locks } from '../targets/object_lock.js';
@@ -64,6 +68,10 @@ const STEP_REQUESTS = 30;
 /** An unavailable object is reported until no reader has asked for it for this long. */
 const UNAVAILABLE_MS = 120_000;
 const UNAVAILABLE_MAX = 32;
+/** A drive can be added, or can fail. */
+const FEATURES_VALID_MS = 60_000;
+/** What each key adds to the stall limit of `locateAll`. */
+const LOCATE_KEY_MS = 10;
 
 export interface Retries {
   /** For calls on `PooledTarget.io`. */
@@ -98,6 +106,8 @@ export interface Skips {
 export interface SlotTurn extends Turn {
   /** Staging and the catalogue go first under a `limit`. */
   hasPriority?: boolean;
+  /** The task uploads to the target. */
+  writes?: boolean;
 }
 
 export type Access = 'read' | 'write';
@@ -132,7 +142,12 @@ export class PooledTarget {
   /** When a container was last read or written, and how many have been unreadable since. */
   transferredMs = -Infinity;
   failedObjects = 0;
+  /** The latest result of `features`. */
+  announced = NO_FEATURES;
+  private firstFeatures: Promise<void> | null = null;
+  private featuresUntilMs = -Infinity;
   private readonly slots: Semaphore;
+  private readonly queuedGets = new Semaphore(1);
   private readonly prioritySlots: Semaphore;
   private readonly rateLimit: RateLimit | null;
   private readonly heldIo: Target;
@@ -150,8 +165,9 @@ export class PooledTarget {
     { problem: TargetProblem; delayMs: number; retryAtMs: number; isStall: boolean }>();
   private readonly unavailable = new Map<string, { problem: TargetProblem; untilMs: number }>();
 
-  constructor(readonly spec: TargetSpec, raw: Target, private readonly archiveId: string,
-    private readonly clock: Clock, private readonly log: Log, retries: Retries,
+  constructor(readonly spec: TargetSpec, private readonly raw: Target,
+    private readonly archiveId: string, private readonly clock: Clock, private readonly log: Log,
+    retries: Retries,
     private readonly pool: Pick<TargetPool, 'all' | 'skips' | 'noteStall' | 'pipeline'>,
     codecEnv?: CodecEnv) {
     this.name = spec.name;
@@ -175,6 +191,29 @@ export class PooledTarget {
     }
     this.io = this.sealed?.io ?? limited;
     this.readBacks = spec.sequential ? new ReadBacks(clock, (task) => this.withSlot(task)) : null;
+  }
+
+  /** Only the first call waits for the program. Later ones refresh the result in the background. */
+  async features(): Promise<Features> {
+    if (this.spec.sequential && this.clock.monotonicMs() >= this.featuresUntilMs) {
+      const asked = this.askFeatures();
+      this.firstFeatures ??= asked;
+    }
+    await this.firstFeatures;
+    return this.announced;
+  }
+
+  private async askFeatures(): Promise<void> {
+    this.featuresUntilMs = Infinity;
+    this.announced = await this.raw.features?.() ?? NO_FEATURES;
+    this.featuresUntilMs = this.clock.monotonicMs() + FEATURES_VALID_MS;
+    this.queuedGets.resize(Math.max(1, this.announced.queue));
+  }
+
+  /** For `locate.ts`, which also serves the targets without this feature. */
+  locateAll(keys: readonly string[]): Promise<Map<string, string>> {
+    return this.guard.call('other', keys.length * LOCATE_KEY_MS, (watch) =>
+      watch.call(this.raw.locateAll?.(keys) ?? Promise.resolve(new Map<string, string>())));
   }
 
   get isJammed(): boolean {
@@ -227,7 +266,7 @@ export class PooledTarget {
     const held = this.hold(retained, turn.hasPriority === true);
     held.watch.onChange(() => {
       this.stalledSlots += held.watch.isStalled ? 1 : -1;
-      for (const queue of this.isJammed ? [this.slots, this.prioritySlots] : []) {
+      for (const queue of this.isJammed ? [this.slots, this.prioritySlots, this.queuedGets] : []) {
         queue.turnAway(new StallError(this.name));
       }
       if (held.watch.isStalled) this.pool.noteStall();
@@ -246,12 +285,14 @@ export class PooledTarget {
 
   /** @returns the semaphore to release */
   private async acquireSlot(turn: SlotTurn): Promise<Semaphore> {
+    const hasQueue = this.spec.sequential === true && (await this.features()).queue > 0;
     if (turn.hasAlternative === true && this.isJammed) throw new StallError(this.name);
     // A throttled upload holds a slot of each of its targets for minutes, so readers get their
     // own. The `parallel` of a program can be its number of drives.
     const hasOwn = turn.hasPriority === true && this.spec.kind !== 'command' &&
       this.pool.all.some(({ spec }) => spec.limit !== undefined);
-    const slots = hasOwn ? this.prioritySlots : this.slots;
+    const slots = hasQueue && turn.writes !== true ? this.queuedGets
+      : hasOwn ? this.prioritySlots : this.slots;
     await slots.acquire(turn);
     return slots;
   }
@@ -543,16 +584,18 @@ export class TargetPool {
 /**
  * Runs a task that holds one transfer slot of each target.
  * @param task receives the targets in the given order; one that is listed twice has one slot
+ * @param turn its `source` is only read from
  */
 export function withSlots<T>(targets: readonly PooledTarget[],
-  task: (held: HeldTarget[]) => Promise<T>, turn?: Turn): Promise<T> {
+  task: (held: HeldTarget[]) => Promise<T>, turn?: Turn & { source?: PooledTarget | undefined }):
+Promise<T> {
   const views = new Map<PooledTarget, HeldTarget>();
   const acquire = ([first, ...rest]: PooledTarget[]): Promise<T> => first === undefined
     ? task(targets.map((target) => views.get(target) as HeldTarget))
     : first.withSlot((held) => {
       views.set(first, held);
       return acquire(rest);
-    }, turn);
+    }, { ...turn, writes: first !== turn?.source });
   const rankOf = ({ spec }: PooledTarget): string => `${spec.sequential ? 0 : 1}${spec.name}`;
   return acquire([...new Set(targets)].sort((a, b) => (rankOf(a) < rankOf(b) ? -1 : 1)));
 }

@@ -6,18 +6,23 @@
  *   PROGRAM list PREFIX               prints one line `KEY SIZE` per object
  *   PROGRAM delete KEY
  *   PROGRAM locate KEY                optional; prints a sort key
+ *   PROGRAM features                  optional; see `features.ts`
+ *   PROGRAM locate-all                if announced; prints `KEY POSITION` for the keys on its input
  *
  * Invariants
  *   - no shell is involved, and no argument can begin with a dash
- *   - the time limit runs only while the target waits for the program
+ *   - the time limit runs only while the target waits for the program. A program that queues
+ *     restarts it with an empty line on standard error.
  *   - an abandoned `put` kills the program before its input is closed, so that it never takes a
  *     truncated stream for a whole one (it still can if the agent itself is killed)
  */
 import type { Child } from '../../env/archive_io.js';
 import { recycle } from '../../env/pipeline.js';
 import type { CommandSpec } from '../policy/policy.js';
+import type { Features } from './features.js';
+import { NO_FEATURES, parseFeatures } from './features.js';
 import type {
-  Chunks, ObjectEntry, ObjectStat, Range, Target, TargetEnv, TargetFailure, Upload,
+  Chunks, ObjectEntry, ObjectStat, PutOptions, Range, Target, TargetEnv, TargetFailure, Upload,
 } from './target.js';
 import {
   TargetError, UnavailableError, checkKey, checkPrefix, checkRange, collect, isKey, unlessMissing,
@@ -31,9 +36,13 @@ const FAILURES: Readonly<Record<number, TargetFailure>> = {
 /** EX_UNAVAILABLE from a sequential target: the object's cartridge is not in the library. */
 const STATUS_UNAVAILABLE = 69;
 const LINE_BYTES_MAX = 4096;
+const FEATURES_TIMEOUT_MS = 10_000;
 
 /** One run of the program. */
 class Run {
+  /** Set by a keep-alive. */
+  aliveUntilMs = -Infinity;
+
   constructor(private readonly target: string, private readonly what: string,
     private readonly child: Child, private readonly watchdog: Watchdog,
     private readonly mayBeUnavailable: boolean) {}
@@ -46,18 +55,20 @@ class Run {
   async send(data: Chunks): Promise<boolean> {
     for await (const chunk of data) {
       const written = this.child.write(chunk).then(() => true, () => false);
-      if (!await this.watchdog.wait(this.what, written)) return false;
+      if (!await this.wait(written)) return false;
       recycle(chunk);
     }
     this.child.endInput();
     return true;
   }
 
-  async *output(): AsyncGenerator<Uint8Array> {
+  async *output(input?: Uint8Array): AsyncGenerator<Uint8Array> {
+    // The program may print before it has read all of its input.
+    if (input !== undefined) this.child.write(input).catch(() => undefined);
     this.child.endInput();
     const chunks = this.child.stdout[Symbol.asyncIterator]();
     for (;;) {
-      const next = await this.watchdog.wait(this.what, chunks.next().catch(() => null));
+      const next = await this.wait(chunks.next().catch(() => null));
       if (next === null || next.done === true) {
         await this.finish();
         if (next === null) throw this.error('down', 'cannot read its output');
@@ -78,7 +89,7 @@ class Run {
 
   /** @param absent the class of status 66 @throws unless the program exits with status 0 */
   async finish(absent: TargetFailure = 'missing'): Promise<void> {
-    const { status, signal, stderr } = await this.watchdog.wait(this.what,
+    const { status, signal, stderr } = await this.wait(
       this.child.exit.catch((e: unknown) => { throw startError(this.target, this.what, e); }));
     if (status === 0) return;
     if (status === STATUS_UNAVAILABLE && this.mayBeUnavailable) {
@@ -91,6 +102,10 @@ class Run {
 
   stop(): void {
     this.child.kill();
+  }
+
+  private wait<T>(call: Promise<T>): Promise<T> {
+    return this.watchdog.wait(this.what, call, () => this.aliveUntilMs);
   }
 }
 
@@ -107,26 +122,28 @@ export class CommandTarget implements Target {
   readonly cold = false;
   private readonly watchdog: Watchdog;
   private readonly runs = new Set<Run>();
+  private hasQueue = false;
 
   constructor(private readonly spec: CommandSpec, private readonly env: TargetEnv) {
     this.name = spec.name;
     this.watchdog = new Watchdog(spec.name, env.clock, spec.timeoutMs);
   }
 
-  async put(key: string, data: Chunks): Promise<void> {
+  async put(key: string, data: Chunks, options?: PutOptions): Promise<void> {
     checkKey(this.name, key);
-    await this.feed('put', key, data);
+    await this.feed('put', key, data, options?.onProgress);
   }
 
-  async *get(key: string, range?: Range): AsyncGenerator<Uint8Array> {
+  async *get(key: string, range?: Range, onProgress?: () => void): AsyncGenerator<Uint8Array> {
     checkKey(this.name, key);
     if (range === undefined) {
-      yield* this.read('get', key);
+      yield* this.read(['get', key], { onProgress });
       return;
     }
     checkRange(range);
     let left = range.length;
-    for await (const chunk of this.read('get', key, String(range.offset), String(range.length))) {
+    const args = ['get', key, String(range.offset), String(range.length)];
+    for await (const chunk of this.read(args, { onProgress })) {
       left -= chunk.length;
       if (left < 0) {
         throw new TargetError('refused', this.name,
@@ -153,7 +170,7 @@ export class CommandTarget implements Target {
   async *list(prefix: string): AsyncGenerator<ObjectEntry> {
     checkPrefix(this.name, prefix);
     try {
-      for await (const line of lines(this.read('list', prefix))) {
+      for await (const line of lines(this.read(['list', prefix]))) {
         if (line === '') continue;
         const [, key, size] = /^(.*\S)[ \t]+(\d{1,15})$/.exec(line) ?? [];
         if (key === undefined || line.length > LINE_BYTES_MAX) {
@@ -192,9 +209,27 @@ export class CommandTarget implements Target {
   /** The order is only an optimisation, so any failure means "unknown". */
   async locate(key: string): Promise<string | null> {
     checkKey(this.name, key);
-    const output = await collect(this.read('locate', key), LINE_BYTES_MAX).catch(() => null);
+    const output = await collect(this.read(['locate', key]), LINE_BYTES_MAX).catch(() => null);
     const position = output?.toString().replace(/\p{Cc}+/gu, ' ').trim() ?? '';
     return position === '' ? null : position;
+  }
+
+  async locateAll(keys: readonly string[]): Promise<Map<string, string>> {
+    const [wanted, positions] = [new Set(keys.filter(isKey)), new Map<string, string>()];
+    const input = Buffer.from([...wanted].map((key) => `${key}\n`).join(''));
+    for await (const line of lines(this.read(['locate-all'], { input }))) {
+      const [, key = '', position = ''] = /^(\S+) +(.+)$/.exec(line.replace(/\p{Cc}+/gu, ' ')) ?? [];
+      if (wanted.has(key)) positions.set(key, position);
+    }
+    return positions;
+  }
+
+  async features(): Promise<Features> {
+    const output = this.read(['features'], { limitMs: FEATURES_TIMEOUT_MS });
+    const features = await collect(output, LINE_BYTES_MAX)
+      .then((text) => parseFeatures(text.toString()), () => NO_FEATURES);
+    this.hasQueue ||= features.queue > 0;
+    return features;
   }
 
   close(): void {
@@ -202,13 +237,19 @@ export class CommandTarget implements Target {
     for (const run of this.runs) run.stop();
   }
 
-  private start(args: readonly string[]): Run {
+  private start(args: readonly string[], onProgress?: () => void): Run {
     this.watchdog.checkOpen();
     const what = [this.spec.command, ...args.slice(0, 2)].join(' ').trim();
     try {
       const child = this.env.io.spawn(this.spec.command, args, { SCOUTFS_TARGET: this.name });
       const run = new Run(this.name, what, child, this.watchdog,
         this.spec.sequential === true && args[0] === 'get');
+      if (this.hasQueue) {
+        child.onKeepAlive(() => {
+          run.aliveUntilMs = this.env.clock.monotonicMs() + this.spec.timeoutMs;
+          onProgress?.();
+        });
+      }
       this.runs.add(run);
       return run;
     } catch (e) {
@@ -221,8 +262,9 @@ export class CommandTarget implements Target {
     this.runs.delete(run);
   }
 
-  private async feed(verb: string, key: string, data: Chunks): Promise<void> {
-    const run = this.start([verb, key]);
+  private async feed(verb: string, key: string, data: Chunks, onProgress?: () => void):
+  Promise<void> {
+    const run = this.start([verb, key], onProgress);
     try {
       run.discardOutput();
       const isComplete = await run.send(data);
@@ -233,11 +275,16 @@ export class CommandTarget implements Target {
     }
   }
 
-  private async *read(...args: string[]): AsyncGenerator<Uint8Array> {
-    const run = this.start(args);
+  private async *read(args: readonly string[], { input, limitMs, onProgress }:
+  { input?: Uint8Array; limitMs?: number; onProgress?: (() => void) | undefined } = {}):
+  AsyncGenerator<Uint8Array> {
+    const run = this.start(args, onProgress);
+    const timer = limitMs === undefined ? null
+      : this.env.clock.after(limitMs, () => { run.stop(); });
     try {
-      yield* run.output();
+      yield* run.output(input);
     } finally {
+      timer?.cancel();
       this.end(run);
     }
   }

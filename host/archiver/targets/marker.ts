@@ -126,9 +126,9 @@ export function withMarker(target: Target, archiveId: string, form: Form = 'plai
     name: target.name,
     cold: target.cold,
     put: (key, data, options) => write(() => target.put(key, data, options)),
-    async *get(key, range) {
+    async *get(...request) {
       try {
-        yield* target.get(key, range);
+        yield* target.get(...request);
       } catch (e) {
         await rethrow(e);
       }

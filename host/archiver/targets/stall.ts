@@ -46,6 +46,8 @@ export class StallWatch {
     return () => this.listeners.delete(listener);
   }
 
+  readonly onProgress = (): void => { this.progress(0); };
+
   async call<T>(call: Promise<T>): Promise<T> {
     this.progress(1);
     try {
@@ -82,8 +84,7 @@ export class StallWatch {
         progress(1);
       }
     }
-    const onProgress = (): void => { progress(0); };
-    return this.call(target.put(key, source(), { ...options, onProgress }));
+    return this.call(target.put(key, source(), { ...options, onProgress: this.onProgress }));
   }
 
   /** The result of a watched call. @throws StallError once it stalls */
@@ -190,8 +191,8 @@ export class StallGuard {
       cold: target.cold,
       put: (key, data, options) => this.call('put', (options?.sizeHint ?? 0) / BYTES_PER_MS_MIN,
         (watch) => watch.put(target, key, data, options)),
-      get: (key, range) =>
-        this.stream(key === MARKER_KEY ? 'marker' : 'get', () => target.get(key, range)),
+      get: (key, range) => this.stream(key === MARKER_KEY ? 'marker' : 'get',
+        (watch) => target.get(key, range, watch.onProgress)),
       stat: (key) => call('stat', () => target.stat(key)),
       list: (prefix, after) => (prefix.startsWith('n/')
         ? this.stream('list', () => target.list(prefix, after)) : target.list(prefix, after)),
@@ -204,7 +205,7 @@ export class StallGuard {
     };
   }
 
-  private async call<T>(kind: Kind, extraMs: number, start: (watch: StallWatch) => Promise<T>):
+  async call<T>(kind: Kind, extraMs: number, start: (watch: StallWatch) => Promise<T>):
   Promise<T> {
     const { watch, succeeded } = this.admit(kind, extraMs);
     const call = start(watch).then((result) => {
@@ -214,12 +215,13 @@ export class StallGuard {
     return this.isEnabled() ? watch.unlessStalled(call) : call;
   }
 
-  private async *stream<T>(kind: Kind, start: () => AsyncIterable<T>): AsyncGenerator<T, void> {
+  private async *stream<T>(kind: Kind, start: (watch: StallWatch) => AsyncIterable<T>):
+  AsyncGenerator<T, void> {
     const { watch, succeeded } = this.admit(kind, 0);
     async function* items(): AsyncGenerator<T, void> {
       let hasFailed = false;
       try {
-        yield* watch.stream(start());
+        yield* watch.stream(start(watch));
       } catch (e) {
         hasFailed = true;
         throw e;
@@ -270,7 +272,7 @@ export function withWatch(target: Target, watch: StallWatch): Target {
   return {
     ...target,
     put: (key, data, options) => watch.put(target, key, data, options),
-    get: (key, range) => watch.stream(target.get(key, range)),
+    get: (key, range) => watch.stream(target.get(key, range, watch.onProgress)),
     stat: (key) => watch.call(target.stat(key)),
     delete: (key) => watch.call(target.delete(key)),
     unfinished: (prefix) => watch.stream(target.unfinished(prefix)),

@@ -15,6 +15,7 @@ import type { Clock } from '../../env/clock.js';
 import type { Random } from '../../env/random.js';
 import type { ErrnoName } from '../../observe/errors.js';
 import { ScoutfsError, assert } from '../../observe/errors.js';
+import type { Features } from './features.js';
 
 /**
  * down     unreachable, unmounted, timed out or overloaded: retry later
@@ -81,7 +82,7 @@ export interface PutOptions {
   warm?: boolean;
   /** The approximate size. Required above 64 GiB, where S3 needs larger parts. */
   sizeHint?: number;
-  /** A target that buffers much of the stream calls this whenever it has sent some of it. */
+  /** A target that buffers much of the stream calls this whenever the upload advances. */
   onProgress?: () => void;
   /** Requests a receipt. It comes before `put` resolves, or never if the target has no evidence. */
   onReceipt?: (receipt: Receipt) => void;
@@ -120,8 +121,11 @@ export interface Target {
   putAsLarge?(key: string, bytes: Uint8Array): Promise<string | null>;
   /** Tests whether `put` can give receipts. Stores nothing. */
   verifiesChecksums?(): Promise<boolean>;
-  /** The whole object, or a range of it. Errors are thrown by the iteration. */
-  get(key: string, range?: Range): AsyncIterable<Uint8Array>;
+  /**
+   * The whole object, or a range of it. Errors are thrown by the iteration.
+   * @param onProgress called while the request waits in a queue that advances
+   */
+  get(key: string, range?: Range, onProgress?: () => void): AsyncIterable<Uint8Array>;
   /** Checks an encrypted catalogue part without a key. @throws missing if it is corrupt */
   checkStored?(key: string): Promise<void>;
   stat(key: string): Promise<ObjectStat>;
@@ -140,6 +144,10 @@ export interface Target {
   abort(upload: Upload): Promise<void>;
   /** A sort key for reading objects in their physical order; null if the target has none. */
   locate(key: string): Promise<string | null>;
+  /** The known positions, by key. Only for a target that announces it. */
+  locateAll?(keys: readonly string[]): Promise<Map<string, string>>;
+  /** Asks a sequential target what it supports. It does not throw. */
+  features?(): Promise<Features>;
   /** Closes connections and stops programs. Calls in progress, and later ones, fail as `down`. */
   close(): void;
 }

@@ -18,8 +18,11 @@ export class Watchdog {
     if (this.isClosed) throw new TargetError('down', this.target, 'closed');
   }
 
-  /** The result of `call`. @throws down on timeout or close; the call itself is not stopped */
-  wait<T>(what: string, call: Promise<T>): Promise<T> {
+  /**
+   * The result of `call`. @throws down on timeout or close; the call itself is not stopped
+   * @param aliveUntilMs the call does not time out before this time
+   */
+  wait<T>(what: string, call: Promise<T>, aliveUntilMs = (): number => -Infinity): Promise<T> {
     return new Promise((resolve, reject) => {
       const abandon = (why: string): void => {
         this.waiting.delete(abandon);
@@ -27,8 +30,12 @@ export class Watchdog {
         this.stuck++;
         reject(new TargetError('down', this.target, `${what}: ${why}`));
       };
-      const timer = this.clock.after(this.timeoutMs,
-        () => { abandon(`no progress for ${this.timeoutMs / 1000} s`); });
+      const expire = (): void => {
+        const leftMs = Math.ceil(aliveUntilMs() - this.clock.monotonicMs());
+        if (leftMs > 0) timer = this.clock.after(leftMs, expire);
+        else abandon(`no progress for ${this.timeoutMs / 1000} s`);
+      };
+      let timer = this.clock.after(this.timeoutMs, expire);
       this.waiting.add(abandon);
       void call.then(resolve, reject).then(() => {
         timer.cancel();
