@@ -27,7 +27,7 @@ import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, inspect } from '../store/inspect.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import { releaseNow } from './release_now.js';
+import { releaseNow } from '../agent/release_now.js';
 
 /** In units of `tuning.pollMs`: how long pending deletions and a starting agent are waited for. */
 const PATIENCE_POLLS = 10;

@@ -3,13 +3,13 @@
  * part is written first if the files need one.
  */
 import { forEachLimit } from '../../util/async.js';
-import { awaitLeases } from '../agent/busy_pass.js';
 import type { ReleaseResult } from '../reclaim/release.js';
 import { releaseFile } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { StageService } from '../stage/stage.js';
 import { unmarkBusy } from '../state/busy.js';
 import type { Context } from '../store/context.js';
+import { awaitLeases } from './busy_pass.js';
 
 /** A running agent can touch a file, or write the part, at the same time. */
 const CATALOGUE_ATTEMPTS = 3;

@@ -1,0 +1,174 @@
+/**
+ * Copies and catalogues the files that `archive copy` has named, and finds out why one has failed.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { forEachLimit } from '../../util/async.js';
+import { printable } from '../../util/text.js';
+import type { Survey } from '../catalogue/catalogue.js';
+import { catalogueNow } from '../copy/catalogue_now.js';
+import { copyNow } from '../copy/copy_now.js';
+import type { Healer } from '../keeper/heal.js';
+import { BUSY_TEXT, isBusy, markBusy, unmarkBusy } from '../state/busy.js';
+import { isGood } from '../state/ledger.js';
+import type { FileRecord } from '../state/record.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
+import { probeCopy } from '../store/objects.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { awaitLeases } from './busy_pass.js';
+
+/** The file has all its copies. The catalogue on `targets` must reach `metaSeq`. */
+interface Copied {
+  metaSeq: bigint;
+  targets: readonly string[];
+}
+
+/** `lacking`: containers that need healing. */
+type Check = Copied | 'exempt' | 'deleted'
+  | { reason: string; lacking: bigint[]; cause?: 'leased' };
+
+/** Asks the targets for the copies that were made before a command, once for each container. */
+class EarlierCopies {
+  hasBad = false;
+  private readonly startMs: number;
+  private readonly probes = new Map<bigint, Promise<void>>();
+
+  constructor(private readonly ctx: Context) {
+    this.startMs = ctx.now();
+  }
+
+  async probe(record: FileRecord | null, ledgers: LedgerCache): Promise<void> {
+    for (const { container: id } of record?.segments ?? []) {
+      const probe = this.probes.get(id) ?? this.probeContainer(id, ledgers);
+      this.probes.set(id, probe);
+      await probe;
+    }
+  }
+
+  private async probeContainer(id: bigint, ledgers: LedgerCache): Promise<void> {
+    for (const copy of (await ledgers.get(id))?.copies.filter(isGood) ?? []) {
+      if (copy.written > this.startMs || await probeCopy(this.ctx, id, copy) !== 'bad') continue;
+      this.hasBad = true;
+      ledgers.forget(id);
+    }
+  }
+}
+
+/** An empty file gets no record, so only this brings it into a part before the first base. */
+async function touched(ctx: Context, ino: bigint, copied: Copied): Promise<Check> {
+  await using file = await ctx.volume.open(ino);
+  if (file === null) return 'deleted';
+  if ((await file.stat()).retention) {
+    await markBusy(ctx.volume, ino);
+    await unmarkBusy(ctx.volume, ino);
+  } else {
+    await file.touch();
+  }
+  return { ...copied, metaSeq: (await file.stat()).metaSeq };
+}
+
+async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: LedgerCache,
+  earlier: EarlierCopies, unscannedSeq: bigint): Promise<Check> {
+  try {
+    const view = await inodes.use(ino, (file) => inspect(ctx, file));
+    if (view === null) return 'deleted';
+    if (view.placement.copies.length === 0) return 'exempt';
+    const copied = { metaSeq: view.stat.metaSeq, targets: view.placement.copies };
+    if (view.stat.size === 0) {
+      return copied.metaSeq > unscannedSeq ? copied
+        : await inodes.single(() => touched(ctx, ino, copied));
+    }
+    await earlier.probe(view.record, ledgers);
+    const { unusable, lacking, failingIn } = await protectionOf(ctx, view, ledgers);
+    if (failingIn !== undefined) {
+      return { lacking: view.record?.segments.map(({ container }) => container) ?? [],
+        reason: `container ${failingIn} failed its last read` };
+    }
+    if (unusable === null && lacking.length === 0) return copied;
+    const missing = [...new Set(lacking.flatMap((l) => l.targets))];
+    const problem = ctx.targets.problems().find((p) => view.placement.copies.includes(p.target));
+    const cause = view.failure?.reason ?? problem?.message ??
+      (view.stat.offlineBlocks > 0 ? 'it is offline' : 'it is being changed');
+    return {
+      reason: `${unusable ?? `it has no copy on ${missing.join(', ')}`}: ${cause}`,
+      lacking: lacking.map((l) => l.ledger.id),
+    };
+  } catch (e) {
+    if (isFatal(e)) throw e;
+    return isBusy(e) ? { reason: BUSY_TEXT, lacking: [], cause: 'leased' }
+      : { reason: printable(asScoutfsError(e).message), lacking: [] };
+  }
+}
+
+/**
+ * Makes files recoverable from every target of their rule.
+ * @returns the number that the policy does not copy
+ */
+export async function copyNamed<F extends { ino: bigint }>(ctx: Context, healer: Healer,
+  batch: readonly F[], onFailure: (file: F, reason: string) => void): Promise<number> {
+  const earlier = new EarlierCopies(ctx);
+  const { unscannedSeq } = await ctx.catalogue.coverage();
+  await copyNow(ctx, batch.map((file) => file.ino));
+  let [exempt, open] = [0, batch];
+  const copied = new Map<F, Copied>();
+  for (const isLast of [false, true]) {
+    const [ledgers, lacking, left] = [new LedgerCache(ctx), new Set<bigint>(), [] as F[]];
+    const leased: bigint[] = [];
+    const inodes = new InodeBatch(ctx);
+    await forEachLimit(open, inodes.parallel, async (file) => {
+      const result = await check(ctx, inodes, file.ino, ledgers, earlier, unscannedSeq);
+      if (result === 'exempt') exempt++;
+      if (typeof result === 'string') return;
+      if ('metaSeq' in result) return void copied.set(file, result);
+      if (isLast) onFailure(file, result.reason);
+      if (result.cause === 'leased') leased.push(file.ino);
+      for (const id of result.lacking) lacking.add(id);
+      left.push(file);
+    });
+    if (!isLast) for (const id of lacking) await healer.heal(id);
+    if (!isLast && (earlier.hasBad || ctx.stats.counters.badCopies > 0)) {
+      await copyNow(ctx, left.map((file) => file.ino));
+    }
+    if (!isLast && leased.length > 0) {
+      await awaitLeases(ctx, leased);
+      await ctx.state.settle(ctx.clock);
+      await copyNow(ctx, leased);
+    }
+    open = left;
+  }
+  if (copied.size > 0 || ctx.stats.counters.copiedFiles > 0) {
+    await catalogueAll(ctx, copied, onFailure);
+  }
+  return exempt;
+}
+
+async function catalogueAll<F extends { ino: bigint }>(ctx: Context, copied: ReadonlyMap<F, Copied>,
+  onFailure: (file: F, reason: string) => void): Promise<void> {
+  const { catalogue } = ctx;
+  const lagging = ({ targets }: Survey, [{ ino }, file]: [F, Copied]): string[] =>
+    file.targets.filter((name) => {
+      const { seq = 0n, failed = [] } = targets.get(name) ?? {};
+      return seq < file.metaSeq || failed.includes(Number(ino));
+    });
+  try {
+    await ctx.state.settle(ctx.clock);
+    await catalogueNow(ctx);
+    const first = await catalogue.survey();
+    const names = new Set([...copied].flatMap((entry) => lagging(first, entry)));
+    if (names.size === 0) return;
+    for (const name of names) await ctx.targets.get(name).require();
+    const { errors } = await catalogue.maintain({ keepMs: null, isForRelease: true });
+    const second = await catalogue.survey();
+    for (const entry of copied) {
+      const behind = lagging(second, entry);
+      if (behind.length === 0) continue;
+      onFailure(entry[0], `it has a copy, but is not in the catalogue on ${behind.join(', ')}: ${
+        errors[0] ?? "see 'scoutfs archive status'"}`);
+    }
+  } catch (e) {
+    if (isFatal(e) || copied.size === 0) throw e;
+    const reason = `it has a copy, but is not in the catalogue: ${asScoutfsError(e).message}`;
+    for (const file of copied.keys()) onFailure(file, reason);
+  }
+}
