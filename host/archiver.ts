@@ -65,6 +65,7 @@ export { Stats } from './archiver/stats.js';
 export { Stop, isFatal } from './archiver/stop.js';
 export type { Effects, Mode } from './archiver/store/context.js';
 export { Context } from './archiver/store/context.js';
+export { missingDrives, withDrives } from './archiver/store/drives.js';
 export type { Heartbeat } from './archiver/store/heartbeat.js';
 export type { FileView } from './archiver/store/inspect.js';
 export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/store/inspect.js';

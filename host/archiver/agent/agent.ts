@@ -17,6 +17,7 @@ import { Stats } from '../stats.js';
 import { Stop, isFatal, isMountGone } from '../stop.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
+import { mayReach, missingDrives } from '../store/drives.js';
 import { liveAgents } from '../store/heartbeat.js';
 import { POLLS } from '../tuning.js';
 import { shortenPromise } from './pressure.js';
@@ -109,7 +110,7 @@ async function runLoops(w: Workers): Promise<void> {
   const loops = names.map((name) => loop(w, name));
   const ended = Promise.allSettled(loops).then(() => Promise.all(
     [w.waiters.drain(), w.helping.drain(), w.copy.queue.drain(), w.copy.overdue.queue.drain(),
-      w.filling]));
+      w.calls.drain(), w.filling]));
   await Promise.race(loops);
   // A call can be blocked on an offline file, until the next context or agent stages it.
   await withTimeout(ctx.clock, POLLS.stop * ctx.tuning.pollMs, ended);
@@ -142,6 +143,13 @@ function timedOut(limitMs: number): Error {
   return errnoError('ETIMEDOUT', `it took more than ${limitMs / 1000} s`);
 }
 
+/** Whether this host has no drive, and another agent can write the last part to all targets. */
+async function isLeftToOthers(ctx: Context): Promise<boolean> {
+  return (await missingDrives(ctx.targets, null)).length > 0 &&
+    (await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs))
+      .some((agent) => ctx.targets.all.every(({ name }) => mayReach(agent, name)));
+}
+
 /** After a failure the journal keeps the copies for the next writer. */
 async function writeLastPart(effects: Effects): Promise<void> {
   let step = 'part' as 'part' | 'deletions' | 'lease';
@@ -150,10 +158,11 @@ async function writeLastPart(effects: Effects): Promise<void> {
     if (ctx.policy.targets.length === 0) return;
     const limitMs = LAST_PART_POLLS * ctx.tuning.pollMs;
     const [startMs, stoppedMs] = [ctx.clock.monotonicMs(), ctx.now()];
-    const part = catalogueNow(ctx).then(async () => {
+    const part = isLeftToOthers(ctx).then(async (isLeft) => {
+      if (!isLeft) await catalogueNow(ctx);
       step = 'deletions';
       // The other half is for the part that is then under way, and for ending the lease.
-      await writeDeletions(ctx, startMs, limitMs / 2);
+      if (!isLeft) await writeDeletions(ctx, startMs, limitMs / 2);
       step = 'lease';
     });
     await withTimeout(ctx.clock, limitMs, part.finally(() => endLease(ctx)))

@@ -103,22 +103,22 @@ async function check(ctx: Context, inodes: InodeBatch, ino: bigint, ledgers: Led
 
 /**
  * Makes files recoverable from every target of their rule.
- * @returns the number that the policy does not copy
+ * @returns those that the policy does not copy
  */
 export async function copyNamed<F extends { ino: bigint }>(ctx: Context, healer: Healer,
-  batch: readonly F[], onFailure: (file: F, reason: string) => void): Promise<number> {
+  batch: readonly F[], onFailure: (file: F, reason: string) => void): Promise<Set<F>> {
   const earlier = new EarlierCopies(ctx);
   const { unscannedSeq } = await ctx.catalogue.coverage();
   await copyNow(ctx, batch.map((file) => file.ino));
-  let [exempt, open] = [0, batch];
-  const copied = new Map<F, Copied>();
+  let open = batch;
+  const [copied, exempt] = [new Map<F, Copied>(), new Set<F>()];
   for (const isLast of [false, true]) {
     const [ledgers, lacking, left] = [new LedgerCache(ctx), new Set<bigint>(), [] as F[]];
     const leased: bigint[] = [];
     const inodes = new InodeBatch(ctx);
     await forEachLimit(open, inodes.parallel, async (file) => {
       const result = await check(ctx, inodes, file.ino, ledgers, earlier, unscannedSeq);
-      if (result === 'exempt') exempt++;
+      if (result === 'exempt') exempt.add(file);
       if (typeof result === 'string') return;
       if ('metaSeq' in result) return void copied.set(file, result);
       if (isLast) onFailure(file, result.reason);

@@ -1,7 +1,8 @@
 /**
  * Finds out which agents can write to which targets. The marker does not show that: a host without
  * the tape drive reads it from the shared index. So an agent *probes* a target with a small object,
- * after an error of its own or when another agent's probe has failed.
+ * after an error of its own or when another agent's probe has failed. A program that announces
+ * `drives 0` needs no probe, and causes none on the other hosts.
  *
  * An agent is on *standby* while another one reaches more targets. Its shares and roles then go to
  * the others (`roster.ts`). Among equally many targets, the earlier ones in the policy count: if
@@ -15,6 +16,7 @@
  */
 import { backoffMs } from '../../util/async.js';
 import type { PooledTarget } from '../pool/target_pool.js';
+import type { ProbeResult } from '../reclaim/write_probe.js';
 import { probeWrite } from '../reclaim/write_probe.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
@@ -47,6 +49,7 @@ class Probes {
 }
 
 const errorsOf = (target: PooledTarget): number => target.errors + target.failedCalls;
+const hasNoDrive = (target: PooledTarget): boolean => target.announced.drives === 0;
 
 export class Reach {
   /** The other live agents that take jobs. */
@@ -55,6 +58,7 @@ export class Reach {
   /** In the order of the policy. */
   private names: string[] = [];
   private hasNews = false;
+  private driveless = '';
 
   get reached(): string[] {
     return [...this.targets].flatMap(([name, { verdict }]) => (verdict === 'reached' ? name : []));
@@ -109,8 +113,10 @@ export class Reach {
       if (this.peers.length === 0 || !ctx.targets.find(name)) this.targets.delete(name);
     }
     if (this.peers.length > 0) for (const target of ctx.targets.all) this.check(ctx, target);
-    const { hasNews } = this;
-    this.hasNews = false;
+    for (const target of ctx.targets.all) void target.features();
+    const driveless = ctx.targets.all.filter(hasNoDrive).map(({ name }) => name).join();
+    const hasNews = this.hasNews || driveless !== this.driveless;
+    [this.hasNews, this.driveless] = [false, driveless];
     return hasNews;
   }
 
@@ -124,20 +130,38 @@ export class Reach {
     if (p.verdict === 'cut off' && !worksElsewhere) {
       [p.verdict, p.nextMs] = ['failed', ctx.clock.monotonicMs()];
     }
+    if (p.verdict === 'cut off' && target.spec.kind === 'command') target.noteCutOff();
     this.dropStaleProblem(ctx, target, p);
     const isDue = (p.verdict === 'unknown' && failsElsewhere) ||
-      (p.verdict === 'failed' && worksElsewhere) ||
+      (p.verdict === 'failed' && worksElsewhere) || (hasNoDrive(target) && !p.isFailing) ||
       ((p.isFailing || errorsOf(target) !== p.errors) && ctx.clock.monotonicMs() >= p.nextMs);
     if (!isDue || p.isRunning) return;
     p.isRunning = true;
-    void probeWrite(ctx, target).then(({ error, isPermanent = false }) => {
+    void this.probe(ctx, target, p).then(({ error, isPermanent = false, isAssumed = false }) => {
       const [failure, success] =
         [worksElsewhere ? 'cut off' : 'failed', failsElsewhere ? 'reached' : 'unknown'] as const;
-      if (error !== null && !p.isFailing) ctx.log.warn(`write probe: ${error}`);
+      if (error !== null && !p.isFailing && !isAssumed) ctx.log.warn(`write probe: ${error}`);
+      const wasFailing = p.isFailing;
       this.record(ctx, target, p, error === null ? success : failure, isPermanent);
+      // The other agents have done the work, so no copy may come that would end the report.
+      const kind = error !== null || isAssumed ? undefined : target.problem('write')?.kind;
+      if (kind === 'down' || (kind === 'refused' && wasFailing)) target.succeeded('write');
     // The tasks that write report such an error.
     }, () => ctx.stop.sleep(PAUSE_BEATS_MAX.failing * ctx.tuning.heartbeatMs))
       .then(() => { p.isRunning = false; });
+  }
+
+  /** A probe stays on a tape, so it is written only to compare hosts that may have a drive. */
+  private async probe(ctx: Context, target: PooledTarget, p: Probes):
+  Promise<ProbeResult & { isAssumed?: true }> {
+    const { name, spec } = target;
+    if (spec.sequential) await target.features();
+    if (hasNoDrive(target)) return { error: 'this host has no drive', isAssumed: true };
+    const rivals = this.peers.filter(({ driveless }) => !driveless?.includes(name));
+    const isInDoubt = p.isFailing || errorsOf(target) !== p.errors ||
+      rivals.some(({ unreached }) => unreached?.includes(name));
+    return rivals.length > 0 && isInDoubt ? probeWrite(ctx, target)
+      : { error: null, isAssumed: true };
   }
 
   /** Only a container ends such a report, and this agent may get none after another has helped. */
@@ -146,14 +170,15 @@ export class Reach {
     if (errors !== p.lastError.errors) p.lastError = { errors, atMs };
     if (p.isFailing || atMs - p.lastError.atMs < STALE_BEATS * tuning.heartbeatMs ||
       target.problem('write') === null || target.hasStalledTransfer) return;
-    if (this.peers.some(({ problems }) => problems.every((each) => each.target !== name))) {
+    if (this.peers.some(({ driveless, problems }) =>
+      !driveless?.includes(name) && problems.every((each) => each.target !== name))) {
       target.succeeded('write');
     }
   }
 
   private record({ clock, tuning }: Context, target: PooledTarget, p: Probes,
     verdict: Probes['verdict'], isPermanent: boolean): void {
-    const [wasFailing, isNew, nowMs] = [p.isFailing, verdict !== p.verdict, clock.monotonicMs()];
+    const [isNew, nowMs] = [verdict !== p.verdict, clock.monotonicMs()];
     const wasQuiet = nowMs - p.nextMs > QUIET_BEATS * tuning.heartbeatMs;
     [p.verdict, p.errors] = [verdict, errorsOf(target)];
     p.repeats = isNew || wasQuiet ? 0 : p.repeats + 1;
@@ -163,8 +188,5 @@ export class Reach {
     p.nextMs = nowMs + tuning.heartbeatMs * (isNew && verdict === 'cut off'
       ? backoffMs(1, 2 * p.cutOffs++, PAUSE_BEATS_MAX.standby) : backoffMs(1, p.repeats, beatsMax));
     this.hasNews ||= isNew;
-    // The other agents have done the work, so no copy may come that would end the report.
-    const kind = p.isFailing ? undefined : target.problem('write')?.kind;
-    if (kind === 'down' || (kind === 'refused' && wasFailing)) target.succeeded('write');
   }
 }

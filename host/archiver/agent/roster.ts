@@ -17,7 +17,7 @@ import { ALL_SHARES } from '../state/cursor.js';
 import type { State } from '../state/state.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
-import { AGENT, MISSED_BEATS_MAX, readHeartbeats } from '../store/heartbeat.js';
+import { AGENT, MISSED_BEATS_MAX, Silences, readHeartbeats } from '../store/heartbeat.js';
 import { Reach } from './reach.js';
 
 /** The heartbeat of a dead agent stays this many intervals, for `status`. */
@@ -43,7 +43,7 @@ export class Roster {
   wantedBytes = 0;
   private beats = 0;
   private isStandby = false;
-  private readonly seen = new Map<string, { beat: number; sinceMs: number }>();
+  private readonly silences = new Silences();
 
   private constructor(readonly id: string, private readonly started: number) {}
 
@@ -55,13 +55,17 @@ export class Roster {
 
   describe(ctx: Context, activity: Activity): Heartbeat {
     const [{ counters, stageLatency, errors, tasks }, at] = [ctx.stats, ctx.now()];
+    const driveless = ctx.targets.all.flatMap((t) => (t.announced.drives === 0 ? t.name : []));
     return {
       id: this.id, ...ctx.effects.process, started: this.started, at, beat: ++this.beats,
       keeper: this.isKeeper, shares: this.shares.length, verifies: true, ...activity, counters,
-      stageLatency, version: AGENT_VERSION, heals: true,
+      stageLatency, version: AGENT_VERSION, heals: true, driveless,
       reached: this.reach.reached, unreached: this.reach.unreached, standby: this.isStandby,
       targetErrors: Object.fromEntries(ctx.targets.all.map((t) => [t.name, t.errors])),
-      problems: ctx.targets.reports(), errors: Object.fromEntries(errors),
+      // An agent without a drive has no transfer that would end such a report.
+      problems: ctx.targets.reports().filter(({ kind, target }) =>
+        kind !== 'down' || !driveless.includes(target) || ctx.mode !== 'agent'),
+      errors: Object.fromEntries(errors),
       tasks: tasks.ages(ctx.clock.monotonicMs()).map((task) => ({
         name: task.name, started: at - task.startAgeMs, overdue: task.isOverdue,
         succeeded: task.successAgeMs === null ? null : at - task.successAgeMs,
@@ -87,12 +91,12 @@ export class Roster {
     }
     const live: Heartbeat[] = [];
     for (const other of others) {
-      const silentMs = this.silence(ctx, other);
+      const silentMs = this.silences.of(ctx, other);
       if (silentMs < MISSED_BEATS_MAX * heartbeatMs) live.push(other);
       if (silentMs < KEPT_BEATS * heartbeatMs) continue;
       await ctx.state.agentsFile.removeXattr(AGENT + other.id);
     }
-    for (const id of this.seen.keys()) if (!others.some((o) => o.id === id)) this.seen.delete(id);
+    this.silences.keep(others);
     if (live.length + 1 !== this.liveAgents) ctx.log.info(`${live.length + 1} agents are running`);
     this.liveAgents = live.length + 1;
     this.dead = new Set(others.filter((other) => !live.includes(other)).map(({ id }) => id));
@@ -138,21 +142,5 @@ export class Roster {
       const agent = agents[share % agents.length];
       return (agent?.standby === true ? heirs[turn++ % heirs.length] ?? agent : agent) === self;
     });
-  }
-
-  /** How long a heartbeat has been unchanged. */
-  private silence(ctx: Context, other: Heartbeat): number {
-    const nowMs = ctx.clock.monotonicMs();
-    let seen = this.seen.get(other.id);
-    if (seen === undefined) {
-      // The wall clock gives a first estimate, which the next beat of a live agent corrects.
-      const deadMs = MISSED_BEATS_MAX * ctx.tuning.heartbeatMs;
-      const ageMs = Math.min(Math.max(0, ctx.now() - other.at), deadMs);
-      seen = { beat: other.beat, sinceMs: nowMs - ageMs };
-    } else if (seen.beat !== other.beat) {
-      seen = { beat: other.beat, sinceMs: nowMs };
-    }
-    this.seen.set(other.id, seen);
-    return nowMs - seen.sinceMs;
   }
 }

@@ -91,6 +91,7 @@ async function help(w: Workers): Promise<Outcome> {
   await board.pause();
   ctx.stop.check();
   if (roster.reach.poll(ctx)) await roster.beat(ctx, w.activity);
+  await w.calls.poll();
   await helping.poll(await board.poll());
   const { cutOff, isSplit } = roster.reach;
   return { undone: isSplit && 'no host can write to all targets, so files with a copy on '
@@ -161,7 +162,8 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
   heartbeat: { scope: 'agent', limitMs: HOUR_MS, intervalMs: () => 0, step: heartbeat },
   state: { scope: 'agent', limitMs: HOUR_MS, intervalMs: polls(POLLS.state),
     step: ({ ctx }) => ok(checkState(ctx)) },
-  // Offers this agent's backlog to the others, takes on theirs, and probes failing targets.
+  // Offers this agent's backlog to the others, takes on theirs and the calls of hosts without a
+  // drive, and probes failing targets.
   help: { scope: 'agent', needs: 'targets', limitMs: HOUR_MS, intervalMs: () => 0, step: help },
   // Charges changed inodes to their accounts.
   quota: { scope: 'share', needs: 'quotas', limitMs: HOUR_MS, intervalMs: polls(POLLS.quota),

@@ -6,6 +6,7 @@ import { QuotaPass } from '../quota/quota_pass.js';
 import { StageService } from '../stage/stage.js';
 import type { Context } from '../store/context.js';
 import { POLLS } from '../tuning.js';
+import { CallServer } from './call_server.js';
 import { CopyPass } from './copy_pass.js';
 import type { JobKinds } from './helping.js';
 import { Helping } from './helping.js';
@@ -16,6 +17,8 @@ import { OnlinePass } from './online_pass.js';
 import { Pressure } from './pressure.js';
 import { ReleaseJobs } from './release_jobs.js';
 import { ReleasePass } from './release_pass.js';
+import { serveSplit, serveStage } from './remote_reads.js';
+import { callBetterHost, serveBatch } from './remote_writes.js';
 import { Requests } from './requests.js';
 import type { Activity, Roster } from './roster.js';
 import { Timeline } from './timeline.js';
@@ -29,6 +32,7 @@ export class Workers {
   readonly requests: Requests;
   readonly board: JobBoard;
   readonly helping: Helping;
+  readonly calls: CallServer;
   readonly copy: CopyPass;
   readonly moves: MovesPass;
   readonly online: OnlinePass;
@@ -49,8 +53,19 @@ export class Workers {
   constructor(readonly ctx: Context, readonly roster: Roster, readonly noStage: boolean) {
     this.isOnce = ctx.mode !== 'agent';
     this.stager = new StageService(ctx, { remembersLines: true });
-    this.waiters = new WaiterService(ctx, this.stager, noStage ? 'refuse' : 'serve',
-      () => this.keeper.writeCatalogue(POLLS.catalogueMin * ctx.tuning.pollMs));
+    const { stager } = this;
+    const writePart = (): Promise<object> =>
+      this.keeper.writeCatalogue(POLLS.catalogueMin * ctx.tuning.pollMs).then(() => ({}));
+    this.waiters = new WaiterService(ctx, stager, noStage ? 'refuse' : 'serve', async () => {
+      const lacking = await stager.remote.lacking();
+      if (!await callBetterHost(ctx, stager, lacking, { kind: 'catalogue' })) await writePart();
+    });
+    this.calls = new CallServer(ctx, roster.id, {
+      catalogue: writePart, split: (request) => serveSplit(stager, request),
+      stage: (request, withdrawn) => serveStage(ctx, stager, request, withdrawn),
+      copy: (request, withdrawn) => serveBatch(ctx, 'copy', request, withdrawn),
+      release: (request, withdrawn) => serveBatch(ctx, 'release', request, withdrawn),
+    });
     this.timeline = new Timeline(ctx);
     this.pressure = new Pressure(ctx, this.timeline, this.stager);
     this.requests = new Requests(ctx, this.stager);

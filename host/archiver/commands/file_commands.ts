@@ -5,26 +5,21 @@
  * Invariant: this process's own waiters are served meanwhile, because these commands read files
  * that an agent can release.
  */
-import { copyNamed } from '../agent/copy_named.js';
-import { releaseNow } from '../agent/release_now.js';
+import { runBatch } from '../agent/remote_writes.js';
 import { whileServing } from '../agent/serving.js';
 import { WaiterService } from '../agent/waiters.js';
-import { Healer } from '../keeper/heal.js';
 import type { ReleaseResult } from '../reclaim/release.js';
 import type { OnlineVerdict } from '../stage/conflict.js';
 import { verifyOnline } from '../stage/conflict.js';
 import { readArchived } from '../stage/read_archived.js';
 import { StageService } from '../stage/stage.js';
 import type { FileRecord } from '../state/record.js';
+import type { Context } from '../store/context.js';
 import type { Side } from './resolve.js';
 import { resolveConflict } from './resolve.js';
 
 export class FileCommands {
-  private readonly healer: Healer;
-
-  private constructor(private readonly ctx: Context, private readonly stager: StageService) {
-    this.healer = new Healer(ctx, stager);
-  }
+  private constructor(private readonly ctx: Context, private readonly stager: StageService) {}
 
   static run<T>(ctx: Context, work: (commands: FileCommands) => Promise<T>): Promise<T> {
     const stager = new StageService(ctx);
@@ -32,15 +27,20 @@ export class FileCommands {
       () => work(new FileCommands(ctx, stager)));
   }
 
-  /** As `copyNamed`. */
-  copy<F extends { ino: bigint }>(batch: readonly F[],
+  /** As `copyNamed`. @returns the number of files that the policy does not copy */
+  async copy<F extends { ino: bigint }>(batch: readonly F[],
     onFailure: (file: F, reason: string) => void): Promise<number> {
-    return copyNamed(this.ctx, this.healer, batch, onFailure);
+    let exempt = 0;
+    await runBatch(this.ctx, this.stager, 'copy', batch, (file, result) => {
+      if (result.outcome === 'exempt') exempt++;
+      if (result.outcome === 'failed') onFailure(file, result.reason);
+    });
+    return exempt;
   }
 
   release<F extends { ino: bigint }>(batch: readonly F[],
     onDone: (file: F, result: ReleaseResult) => void): Promise<void> {
-    return releaseNow(this.ctx, this.stager, batch, onDone);
+    return runBatch(this.ctx, this.stager, 'release', batch, onDone);
   }
 
   verifyOnline(ino: bigint, onRead?: (bytes: number) => void): Promise<OnlineVerdict> {

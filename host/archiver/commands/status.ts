@@ -28,6 +28,7 @@ import { lackingTargets } from '../state/ledger.js';
 import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
+import { unservedProblems } from '../store/drives.js';
 import type { Heartbeat } from '../store/heartbeat.js';
 import { MISSED_BEATS_MAX, readHeartbeats } from '../store/heartbeat.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from '../store/inspect.js';
@@ -182,6 +183,9 @@ export class StatusReader {
     const alive = agents.filter((agent) => agent.alive);
     const reporters = alive.length > 0 || lastOnce === null ? alive : [lastOnce];
     const targets = await this.targets(reporters.flatMap((r) => r.problems), options);
+    for (const { name, problems } of targets) {
+      problems.push(...unservedProblems(alive, ctx.targets.get(name)));
+    }
     this.firstChanges.clear();
     this.watchedMs = alive.length > 0 ? now - MINUTE_MS : lastOnce?.at ?? ctx.archive.created;
     const { examplesMax = EXAMPLES_DEFAULT } = options;

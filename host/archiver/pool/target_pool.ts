@@ -142,6 +142,8 @@ export class PooledTarget {
   /** When a container was last read or written, and how many have been unreadable since. */
   transferredMs = -Infinity;
   failedObjects = 0;
+  /** When this host was last seen to lack a drive that other hosts may have. */
+  cutOffMs = -Infinity;
   /** The latest result of `features`. */
   announced = NO_FEATURES;
   private firstFeatures: Promise<void> | null = null;
@@ -384,6 +386,10 @@ export class PooledTarget {
         }
       },
     };
+  }
+
+  noteCutOff(): void {
+    this.cutOffMs = this.clock.monotonicMs();
   }
 
   problem(access: Access): TargetProblem | null {

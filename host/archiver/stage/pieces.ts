@@ -14,11 +14,14 @@ import type { Context } from '../store/context.js';
 import type { Fetcher, Unfetched, Wanted } from '../store/fetch.js';
 import { markBad } from '../store/objects.js';
 import { roundUpToBlock } from '../volume/volume.js';
+import type { Remote } from './remote.js';
 import { unlessNoSpace } from './stage_plan.js';
 
 /** A piece is at most this part of the data device, and of a segment of the default size. */
 const PIECES_PER_WHOLE = 16;
 const SEGMENTS_KEPT_MAX = 1000;
+
+type Split = { outcome: 'done'; pieces: Segment[] } | Unfetched;
 
 function keyOf({ container, at, offset, sha256 }: Segment): string {
   return `${container} ${at} ${offset} ${sha256}`;
@@ -28,7 +31,8 @@ export class Pieces {
   private readonly done = new Map<string, Segment[]>();
   private readonly running = new Map<string, Promise<Segment[] | Unfetched>>();
 
-  constructor(private readonly ctx: Context, private readonly fetcher: Fetcher) {}
+  constructor(private readonly ctx: Context, private readonly fetcher: Fetcher,
+    private readonly remote: Remote) {}
 
   /** The size of a piece on a data device of this size. */
   sizeFor(totalBytes: number): number {
@@ -41,18 +45,38 @@ export class Pieces {
     return this.done.get(keyOf(segment));
   }
 
-  /** Reads a segment of the file `ino` from a target, unless its pieces are known. */
-  async split(ino: bigint, segment: Segment): Promise<Segment[] | Unfetched> {
-    const key = keyOf(segment);
-    const result = this.done.get(key) ?? this.running.get(key);
+  /**
+   * Reads a segment of the file `ino` from a target, unless its pieces are known.
+   * @param options `isForwarded`: another host has asked, so this must not wait for that host
+   */
+  async split(ino: bigint, segment: Segment, { isForwarded = false } = {}):
+  Promise<Segment[] | Unfetched> {
+    const key = `${keyOf(segment)} ${isForwarded}`;
+    const result = this.known(segment) ?? this.running.get(key);
     if (result !== undefined) return result;
-    const reading = this.read(ino, segment).finally(() => this.running.delete(key));
+    const reading = (isForwarded ? this.read(ino, segment) : this.readAnywhere(ino, segment))
+      .finally(() => this.running.delete(key));
     this.running.set(key, reading);
     return reading;
   }
 
+  private async readAnywhere(ino: bigint, segment: Segment): Promise<Segment[] | Unfetched> {
+    const [wanted, { container }] = [{ segment }, segment];
+    const result = (await this.remote.read<Wanted, Split>([wanted], {
+      here: async () => {
+        const pieces = await this.read(ino, segment);
+        return new Map([[wanted, Array.isArray(pieces) ? { outcome: 'done', pieces } : pieces]]);
+      },
+      request: () => ({ kind: 'split', ino, segment }),
+    })).get(wanted) as Split;
+    if (result.outcome !== 'done') return result;
+    if (result.pieces.length === 1) return [segment];
+    return this.known(segment) ??
+      this.keep(segment, result.pieces.map((piece) => ({ ...piece, container })));
+  }
+
   private async read(ino: bigint, segment: Segment): Promise<Segment[] | Unfetched> {
-    const { ctx, done } = this;
+    const { ctx } = this;
     const pieceBytes = this.sizeFor((await ctx.volume.space()).totalBytes);
     if (segment.length <= pieceBytes) return [segment];
     let pieces: Segment[] = [];
@@ -71,8 +95,11 @@ export class Pieces {
       blocksSlot: () => ctx.reading.has(ino),
       badCopy: (id, copy, e) => markBad(ctx, id, copy, e).catch(unlessNoSpace),
     }, { urgent: true });
-    const failure = unfetched.get(wanted);
-    if (failure !== undefined) return failure;
+    return unfetched.get(wanted) ?? this.keep(segment, pieces);
+  }
+
+  private keep(segment: Segment, pieces: Segment[]): Segment[] {
+    const { done } = this;
     const [oldest = ''] = done.keys();
     if (done.size >= SEGMENTS_KEPT_MAX) done.delete(oldest);
     done.set(keyOf(segment), pieces);

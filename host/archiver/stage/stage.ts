@@ -24,6 +24,7 @@ import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
 import { KnownLines } from './known_lines.js';
 import { Pieces } from './pieces.js';
 import { ReleaseTurns } from './release_turns.js';
+import { Remote } from './remote.js';
 import type { Need } from './stage_plan.js';
 import {
   fileOfflineBytesOf, isNoSpace, planStage, stageFromMemory, stageFromStream, stageZeros,
@@ -41,7 +42,7 @@ export const DATA_FULL = 'the data device is full';
 export const BEING_EXECUTED = 'it is being executed';
 
 /** The reasons that callers act on. */
-type Cause = 'executed' | 'metadata full' | 'data full';
+type Cause = 'executed' | 'metadata full' | 'data full' | 'unlinked';
 
 export type StageResult =
   | { outcome: 'done' }
@@ -65,6 +66,7 @@ const SEVERITY = ['done', 'retry', 'error', 'lost'];
 
 export class StageService {
   readonly fetcher: Fetcher;
+  readonly remote: Remote;
   readonly pieces: Pieces;
   readonly lines: KnownLines;
   readonly releases = new ReleaseTurns();
@@ -81,7 +83,8 @@ export class StageService {
   constructor(private readonly ctx: Context,
     private readonly options: { remembersLines?: boolean } = {}) {
     this.fetcher = new Fetcher(ctx, (id) => ctx.mender.ledgerOf(id));
-    this.pieces = new Pieces(ctx, this.fetcher);
+    this.remote = new Remote(ctx, this.fetcher);
+    this.pieces = new Pieces(ctx, this.fetcher, this.remote);
     this.lines = new KnownLines(ctx);
   }
 
@@ -159,7 +162,33 @@ export class StageService {
     return (await this.planAll([ino], around)).get(ino) ?? [];
   }
 
-  async stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
+  /** Stages on this host, or through one that has the drive. */
+  stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
+    const { isWanted, speculative, urgent, user } = options;
+    return this.remote.read<Need, StageResult>(needs, {
+      isWanted, here: (some) => this.stageHere(some, options),
+      request: async (some) => {
+        await this.rememberLines([...new Map(some.map((need) => [need.ino, need])).values()]);
+        return { kind: 'stage', speculative, urgent, user, ranges: some.map((need) =>
+          [need.ino, need.segment.offset, need.segment.length, need.window ? 1 : 0]) };
+      },
+      received: (need, result) => this.noteRemote(need, result),
+    });
+  }
+
+  /** The serving agent has counted the stage, so only a command counts it again. */
+  private noteRemote({ ino, offlineBytes }: Need, result: StageResult): StageResult {
+    const { mode, stats } = this.ctx;
+    if (mode === 'agent') return result.outcome === 'done' ? DONE : result;
+    if (result.outcome !== 'done') {
+      return result.cause === 'data full' ? this.waitForSpace(ino, offlineBytes) : result;
+    }
+    stats.counters.stagedBytes += offlineBytes;
+    stats.fetchedBytes += offlineBytes;
+    return DONE;
+  }
+
+  async stageHere(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
     const results = new Map<Need, StageResult>();
     const unfetched = await this.fetcher.fetch(needs, this.sink(options, results), options);
     await this.stageFromBeforeMerge(unfetched, results, options);
@@ -210,7 +239,7 @@ export class StageService {
     return blocks * BLOCK_BYTES > (await volume.space()).totalBytes;
   }
 
-  private async planAll(inos: readonly bigint[], around?: number): Promise<Map<bigint, Planned>> {
+  async planAll(inos: readonly bigint[], around?: number): Promise<Map<bigint, Planned>> {
     const plans = new Map<bigint, Planned>();
     const batch = new InodeBatch(this.ctx);
     const planEach = (some: readonly bigint[]): Promise<void> =>

@@ -7,6 +7,7 @@ import { ARC } from '../../observe/archive/stored.js';
 import type { TargetProblem } from '../pool/target_pool.js';
 import type { State } from '../state/state.js';
 import { getJson } from '../volume/volume.js';
+import type { Context } from './context.js';
 
 export const AGENT = `${ARC}agent.`;
 export const MISSED_BEATS_MAX = 6;
@@ -41,6 +42,8 @@ export interface Heartbeat {
   /** The results of write probes (`agent/reach.ts`). Absent in agents that take no jobs. */
   reached?: string[];
   unreached?: string[];
+  /** The targets whose program announces `drives 0`. Absent in agents that take no calls. */
+  driveless?: string[];
   /** It leaves its shares and roles to agents that reach more targets. */
   standby?: boolean;
   /** See `agentVersionOf`. */
@@ -85,4 +88,30 @@ export async function liveAgents(state: State, nowMs: number, heartbeatMs: numbe
 Promise<Heartbeat[]> {
   return (await readHeartbeats(state))
     .filter(({ at }) => nowMs - at < MISSED_BEATS_MAX * heartbeatMs);
+}
+
+/** Times the heartbeats of other agents by the observer's own clock. */
+export class Silences {
+  private readonly seen = new Map<string, { beat: number; sinceMs: number }>();
+
+  /** Forgets all other agents. */
+  keep(agents: readonly Heartbeat[]): void {
+    for (const id of this.seen.keys()) if (!agents.some((a) => a.id === id)) this.seen.delete(id);
+  }
+
+  /** How long a heartbeat has been unchanged. */
+  of(ctx: Context, other: Heartbeat): number {
+    const nowMs = ctx.clock.monotonicMs();
+    let seen = this.seen.get(other.id);
+    if (seen === undefined) {
+      // The wall clock gives a first estimate, which the next beat of a live agent corrects.
+      const deadMs = MISSED_BEATS_MAX * ctx.tuning.heartbeatMs;
+      const ageMs = Math.min(Math.max(0, ctx.now() - other.at), deadMs);
+      seen = { beat: other.beat, sinceMs: nowMs - ageMs };
+    } else if (seen.beat !== other.beat) {
+      seen = { beat: other.beat, sinceMs: nowMs };
+    }
+    this.seen.set(other.id, seen);
+    return nowMs - seen.sinceMs;
+  }
 }

@@ -35,6 +35,8 @@ export class Unreadable {
     if (error instanceof UnavailableError) target.failed('read', error);
     if (error instanceof UnavailableError || !await target.probe('read')) return 'unreachable';
     if (copy.bad !== null) return 'bad';
+    // Every read fails on a host without the drive.
+    if (target.cutOffMs > target.transferredMs) return 'unreachable';
     const { message } = asScoutfsError(error);
     if (copy.failing !== undefined) {
       if (!this.keepsFailing(copy, copy.failing)) return 'unreachable';

@@ -5,7 +5,10 @@
 import * as fs from 'node:fs/promises';
 import { buffer } from 'node:stream/consumers';
 import type { ListedLoss, Recovery, RestoreOptions, Source } from '../../archiver.js';
-import { Context, cannot, catalogueText, restore, utcText } from '../../archiver.js';
+import {
+  Context, DEFAULT_TUNING, State, cannot, catalogueText, missingDrives, restore, utcText,
+  withDrives,
+} from '../../archiver.js';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
@@ -45,8 +48,16 @@ async function pathsOf(args: Args): Promise<string[]> {
 
 type Restored = Awaited<ReturnType<typeof restore>>;
 
+async function checkDrives({ effects: { clock }, pool, warn }: Recovery, mount: Mount | null):
+Promise<void> {
+  await using state = mount && await State.open(mount.volume);
+  const ctx = mount && state && { volume: mount.volume, state, clock, tuning: DEFAULT_TUNING };
+  withDrives(pool.all, await missingDrives(pool, ctx), warn);
+}
+
 async function restoreWithFlags(args: Args, io: CommandIo, recovery: Recovery, mount: Mount | null,
   o: Pick<RestoreOptions, 'sources' | 'losses' | 'isList'>): Promise<Restored> {
+  if (!args.flag('released')) await checkDrives(recovery, mount);
   await using released = mount !== null && args.flag('released')
     ? await Context.open(effectsOf(mount.volume, io)) : undefined;
   const result = await restore(recovery,

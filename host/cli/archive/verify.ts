@@ -3,7 +3,8 @@
  * that the volume does not know. A bad copy is marked, and the agent replaces it.
  */
 import type { Context, PooledTarget } from '../../archiver.js';
-import { copiesOn, isFatal, unknownObjects, verifyCopy } from '../../archiver.js';
+import { copiesOn, isFatal, missingDrives, unknownObjects, verifyCopy, withDrives }
+  from '../../archiver.js';
 import { errnoError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { bytesText, counted, printable } from '../../util/text.js';
@@ -65,7 +66,12 @@ function runVerifyCopies(args: Args, io: CommandIo): Promise<number> {
       throw errnoError('ENOENT', `the policy has no target '${printable(name ?? '')}'; it has `
         + ctx.targets.all.map((target) => target.name).join(', '));
     }
-    const report = await verify(ctx, targets, io);
+    const readable = withDrives(targets, await missingDrives(ctx.targets, ctx),
+      (message) => { ctx.log.warn(message); });
+    const report = await verify(ctx, readable, io);
+    for (const target of targets.filter((each) => !readable.includes(each))) {
+      report.errors.push(`target ${target.name} was not verified: this host has no drive`);
+    }
     const catalogue = await ctx.catalogue.maintain({ keepMs: null, verify: true })
       .catch((e: unknown) => {
         if (isFatal(e)) throw e;

@@ -50,7 +50,7 @@ function inosOf(value: unknown): bigint[] {
   return listOf(value, 'inodes').map((ino) => u64Of(ino, 'inode'));
 }
 
-function leaseOf(f: Fields): Lease {
+export function leaseOf(f: Fields): Lease {
   return { at: countOf(f['at'], 'at'), validMs: countOf(f['validMs'], 'validMs') };
 }
 

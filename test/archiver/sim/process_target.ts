@@ -2,6 +2,8 @@
  * One process's connection to a simulated target. Every call passes the process's `step`, where it
  * can be stalled or killed, and is reported to the oracles.
  */
+import type { Features } from '../../../host/archiver/targets/features.js';
+import { NO_FEATURES } from '../../../host/archiver/targets/features.js';
 import type {
   Chunks, ObjectEntry, ObjectStat, PutOptions, Range, Target, Upload,
 } from '../../../host/archiver/targets/target.js';
@@ -10,6 +12,9 @@ import type { MemoryTarget } from '../memory_target.js';
 import type { Oracles } from './oracles.js';
 import type { Process } from './site.js';
 
+/** A host without the drive. Its program announces `drives 0`, or has no features and fails. */
+export type NoDrive = 'announced' | 'failing';
+
 export class ProcessTarget implements Target {
   readonly name: string;
   readonly cold: boolean;
@@ -17,7 +22,8 @@ export class ProcessTarget implements Target {
 
   constructor(private readonly target: MemoryTarget, private readonly oracles: Oracles | null,
     private readonly process: Process,
-    private readonly onStep: (op: string, key: string) => Promise<void>) {
+    private readonly onStep: (op: string, key: string) => Promise<void>,
+    private readonly noDrive?: NoDrive) {
     ({ name: this.name, cold: this.cold } = target);
   }
 
@@ -28,13 +34,13 @@ export class ProcessTarget implements Target {
     await this.step('put done', key);
   }
 
-  async *get(key: string, range?: Range): AsyncGenerator<Uint8Array> {
+  async *get(key: string, range?: Range, onProgress?: () => void): AsyncGenerator<Uint8Array> {
     await this.step('get', key);
     if (this.oracles?.refusesRead(this.target, key, range === undefined, this.process) === true) {
       throw new TargetError('down', this.name, `${key}: internal error`);
     }
     const chunks: Uint8Array[] = [];
-    for await (const chunk of this.target.get(key, range)) {
+    for await (const chunk of (this.target as Target).get(key, range, onProgress)) {
       chunks.push(chunk);
       yield chunk;
       await this.step('get chunk', key);
@@ -83,6 +89,15 @@ export class ProcessTarget implements Target {
     return this.target.locate(key);
   }
 
+  async locateAll(keys: readonly string[]): Promise<Map<string, string>> {
+    return await (this.target as Target).locateAll?.(keys) ?? new Map<string, string>();
+  }
+
+  async features(): Promise<Features> {
+    if (this.noDrive) return { ...NO_FEATURES, drives: this.noDrive === 'announced' ? 0 : null };
+    return await (this.target as Target).features?.() ?? NO_FEATURES;
+  }
+
   close(): void {
     this.isClosed = true;
   }
@@ -100,5 +115,8 @@ export class ProcessTarget implements Target {
   private async step(op: string, key: string): Promise<void> {
     await this.onStep(`target ${op} ${/^[cn]\//.exec(key)?.[0] ?? 'marker'}`, key);
     if (this.isClosed) throw new TargetError('down', this.name, 'closed');
+    if (this.noDrive && (op === 'put' || (op === 'get' && key.startsWith('c/')))) {
+      throw new TargetError('down', this.name, 'no such device');
+    }
   }
 }
