@@ -240,6 +240,7 @@ export class Pressure {
     this.hadWriters = (wasOn && this.hadWriters) || this.demands.some((d) => d.stageBytes === 0);
     this.isOn = this.demands.length > 0 ||
       (this.hadWriters && freeBytes < this.goalBytes && !isExhausted);
+    ctx.targets.isSpaceShort = this.isOn;
     const ailingMs = isAiling(ctx) ? nowMs - this.ailing.polledMs : 0;
     this.ailing = { ms: this.ailing.ms + ailingMs, polledMs: nowMs };
     const hasRested = nowMs - this.endedMs > MINUTE_MS;

@@ -179,14 +179,18 @@ interface Container {
 
 /** `copyPacked` and `copySegment` return false if no target has accepted the container. */
 export class Copier {
+  /** Files of which a segment could not be read. Their other segments are useless. */
+  private readonly spoiled = new WeakSet<Queued>();
+
   /** @param containers limits the containers that are written at once */
   constructor(private readonly ctx: Context, private readonly containers: Semaphore) {}
 
-  /** @param files with the same targets */
-  async copyPacked(files: readonly Queued[], onWritten: () => void): Promise<boolean> {
+  /** @param files with the same targets @param isWanted asked when the container has its turn */
+  async copyPacked(files: readonly Queued[], onWritten: () => void, isWanted?: () => boolean):
+  Promise<boolean> {
     const [lines, startMs] = [new CopyLines(this.ctx), this.ctx.now()];
     const parts = files.map((file): Part => ({ file, lines, offset: 0, length: file.size }));
-    const { id, isBlocked } = await this.writeContainer(parts);
+    const { id, isBlocked } = await this.writeContainer(parts, isWanted);
     onWritten();
     await this.recordAll(lines, startMs, parts.filter((part) => part.segment !== undefined)
       .map((part) => ({ file: part.file, parts: [part] })));
@@ -214,9 +218,9 @@ export class Copier {
   }
 
   /** Sets `part.segment`, unless the file has changed or failed. @param note of `resume.ts` */
-  async copySegment(part: Part, note: string | null, onWritten: (isBlocked: boolean) => void):
-  Promise<boolean> {
-    const { id, isBlocked } = await this.writeContainer([part]);
+  async copySegment(part: Part, note: string | null, onWritten: (isBlocked: boolean) => void,
+    isWanted?: () => boolean): Promise<boolean> {
+    const { id, isBlocked } = await this.writeContainer([part], isWanted);
     onWritten(isBlocked);
     if (part.segment === undefined) await this.markDone(id);
     else if (note !== null) await this.noteSegment(note, part.segment);
@@ -246,12 +250,16 @@ export class Copier {
   }
 
   /** Sets `segment` in the parts that are now safely stored. */
-  private async writeContainer(parts: readonly Part[]): Promise<Container> {
+  private async writeContainer(parts: readonly Part[], isWanted = (): boolean => true):
+  Promise<Container> {
     const { ctx } = this;
-    const { copies } = (parts[0] as Part).file;
+    const { file, file: { copies } } = parts[0] as Part;
     const placed = new Map<Part, Segment>();
-    const { id, uploaded } = await announcing(copies.map((name) => ctx.targets.get(name)), () =>
-      this.containers.run(() => this.uploadContainer(parts, placed)));
+    const started = await announcing(copies.map((name) => ctx.targets.get(name)), () =>
+      this.containers.run(() => (isWanted() && !this.spoiled.has(file)
+        ? this.uploadContainer(parts, placed) : Promise.resolve(null))));
+    if (started === null) return { id: null, isBlocked: false };
+    const { id, uploaded } = started;
     const confirmed = await uploaded?.confirmed() ?? [];
     if (id === null || confirmed.length === 0) return { id, isBlocked: true };
     const isComplete = confirmed.length === copies.length;
@@ -327,6 +335,8 @@ export class Copier {
       const { offset, length } = part;
       placed.set(part, { offset, length, container, at: member.offset, sha256: member.sha256 });
     }
+    const first = parts[0] as Part;
+    if (first.stored !== undefined && placed.size === 0) this.spoiled.add(first.file);
     yield* writer.finish();
     return writer.stored;
   }

@@ -32,6 +32,8 @@ const TURN_SEGMENTS = 32;
 /** Another agent gets the time for a job at this rate, or this multiple of the owner's time. */
 const HELPER_BYTES_PER_MS = 1024;
 const HELPER_TIME_FACTOR = 4;
+/** Beside those that feed a queue, one upload is prepared and one ends on its other targets. */
+const OVERLAPPING_UPLOADS = 2;
 const OFFER = 'an offer';
 
 /** The owner's own attempt reports the error. */
@@ -58,17 +60,33 @@ function decodeInos(value: unknown): bigint[] {
 export class CopyJobs {
   readonly queue: JobQueue;
   private readonly copier: Copier;
+  private readonly containers: Semaphore;
 
   constructor(private readonly ctx: Context, private readonly peers: Peers | undefined,
     private readonly targets: readonly string[], private readonly isSmall: boolean) {
-    // A transfer slot stays free for readers and for files of the other size.
-    const spare = Math.min(...targets.map((name) => ctx.targets.get(name).spec.parallel - 1));
-    const uploads = Math.max(isSmall ? 2 : 1, spare);
-    this.copier = new Copier(ctx, new Semaphore(uploads));
+    const { uploads } = this;
+    this.containers = new Semaphore(uploads);
+    this.copier = new Copier(ctx, this.containers);
     // Two hosts that take turns at one tape drive are far slower than one.
     this.queue = new JobQueue(ctx, peers, isSequential(ctx, targets)
       ? { targets, width: Math.max(uploads, BATCH_CONTAINERS), isExclusive: true }
       : { targets, width: uploads });
+  }
+
+  private get uploads(): number {
+    // A transfer slot stays free for readers and for files of the other size.
+    const spare = this.targets.map((name) => this.ctx.targets.get(name)).map((target) =>
+      (target.announced.queue > 0 ? target.feeds + OVERLAPPING_UPLOADS : target.spec.parallel - 1));
+    return Math.max(this.isSmall ? 2 : 1, Math.min(...spare));
+  }
+
+  /** Adapts the limits to what the programs of sequential targets announce. */
+  async resize(): Promise<void> {
+    const targets = this.targets.map((name) => this.ctx.targets.get(name));
+    await Promise.all(targets.map((target) => target.features()));
+    this.containers.resize(this.uploads);
+    this.queue.resize(
+      Math.max(this.uploads, BATCH_CONTAINERS, ...targets.map(({ runs }) => runs.window)));
   }
 
   /** How many containers keep all agents busy. */
@@ -85,7 +103,8 @@ export class CopyJobs {
         dataSeq: left.reduce((max, { dataSeq }) => (dataSeq > max ? dataSeq : max), 0n) }),
       run: async (freeSlot) => {
         left = left.filter((file) => this.keeps(file));
-        return left.length === 0 || await this.copier.copyPacked(left, freeSlot);
+        return left.length === 0 || await this.copier.copyPacked(left, freeSlot,
+          () => left.some((file) => this.keeps(file)));
       },
       isOverdue: (waitedMs) => this.isOverdue(waitedMs, left.reduce((sum, c) => sum + c.size, 0)),
       review: async () => (left = await this.stillDue(left)).length === 0,
@@ -97,6 +116,7 @@ export class CopyJobs {
     const store = async (part: Part, note: string): Promise<void> => {
       const isWanted = (): boolean => isWhole && isAccepted && this.keeps(c);
       const { offset, length, stored } = part;
+      if (isSequential(this.ctx, this.targets)) await this.resize();
       if (!isWanted() || await this.queue.run({
         describe: () => ({ kind: 'segment', ino: c.ino, dataSeq: c.dataSeq, record: recordName(c),
           path: c.path.toString('latin1'), range: [offset, length, stored], note }),
@@ -104,7 +124,7 @@ export class CopyJobs {
           await this.copier.copySegment(part, length === stored ? null : note, (isBlocked) => {
             isWhole &&= isBlocked || part.segment !== undefined;
             freeSlot();
-          }),
+          }, isWanted),
         isOverdue: (waitedMs) => this.isOverdue(waitedMs, length),
         review: async (result) => {
           if (result !== null) await this.adopt(part, note, result).catch(ignore);
@@ -127,6 +147,7 @@ export class CopyJobs {
   foreignJob(offer: Fields, isLocked: (ino: bigint) => boolean): ForeignJob {
     const { ctx } = this;
     return { queue: this.queue, task: async (freeSlot) => {
+      if (isSequential(ctx, this.targets)) await this.resize();
       await using open = new OpenFiles(ctx);
       if (offer['kind'] === 'segment') return await this.helpWithSegment(offer, open, freeSlot);
       const inos = decodeInos(offer['inos']).filter((ino) => !isLocked(ino));

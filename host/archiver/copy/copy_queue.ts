@@ -9,6 +9,7 @@
  *
  * Invariant: a file is queued at most once, so no container gets it twice.
  */
+import { BATCH_CONTAINERS } from '../pool/read_backs.js';
 import type { Context } from '../store/context.js';
 import type { OpenFiles } from '../volume/open_files.js';
 import type { Candidate } from './candidate.js';
@@ -55,6 +56,7 @@ export interface Lane {
   jobs: number;
   /** In those jobs. */
   files: number;
+  bytes: number;
 }
 
 function isSameCopy(a: Candidate, b: Candidate): boolean {
@@ -170,7 +172,7 @@ export class CopyQueue {
     const key = `${targets} ${sizeClass} ${this.isPacked(c)}`;
     const isSmall = sizeClass === 0;
     const lane = this.lanes.get(key) ?? {
-      key, copies: c.copies, isSmall, waiting: new Set(), jobs: 0, files: 0,
+      key, copies: c.copies, isSmall, waiting: new Set(), jobs: 0, files: 0, bytes: 0,
       copier: this.copierFor(c.copies, isSmall),
     };
     this.lanes.set(key, lane);
@@ -190,10 +192,14 @@ export class CopyQueue {
     return true;
   }
 
-  private mayStart({ copier, copies, files, jobs, waiting }: Lane): boolean {
+  private mayStart(lane: Lane): boolean {
+    const { copier, copies, files, jobs, waiting } = lane;
     const { batchFiles, containerBytes } = this.ctx.tuning;
     if (jobs < EAGER_JOBS) return true;
     if (jobs >= copier.window || files >= STARTED_BATCHES_MAX * batchFiles) return false;
+    // A window can have hundreds of containers, and so can each file.
+    if (copier.window > BATCH_CONTAINERS && isSequential(this.ctx, copies) &&
+      lane.bytes >= 2 * copier.window * containerBytes) return false;
     // The files for a sequential target have gathered already.
     if (isSequential(this.ctx, copies) || 2 * waiting.size >= batchFiles) return true;
     let bytes = 0;
@@ -204,11 +210,14 @@ export class CopyQueue {
   private startJobs(lane: Lane): void {
     while (lane.waiting.size > 0 && this.mayStart(lane) && !this.isGathering(lane)) {
       const entries = this.take(lane);
+      const bytes = entries.reduce((sum, { file }) => sum + costOf(file, this.ctx.tuning), 0);
       lane.jobs++;
+      lane.bytes += bytes;
       lane.files += entries.length;
       const job = this.run(lane, entries).then(() => {
         this.jobs.delete(job);
         lane.jobs--;
+        lane.bytes -= bytes;
         lane.files -= entries.length;
         this.startJobs(lane);
       });
@@ -231,12 +240,17 @@ export class CopyQueue {
     return taken;
   }
 
-  private async run({ copier, key }: Lane, entries: readonly Entry[]): Promise<void> {
+  private async run(lane: Lane, entries: readonly Entry[]): Promise<void> {
+    const { copier, copies, key } = lane;
     const files = entries.map((entry) => entry.file).sort(byPath);
     const first = files[0] as Queued;
     let outcome: Outcome;
     try {
       this.ctx.stop.check();
+      if (isSequential(this.ctx, copies)) {
+        await copier.resize();
+        this.startJobs(lane);
+      }
       const isAccepted = await (this.isPacked(first) ? copier.copyPacked(files, key)
         : copier.copySegmented(first, key));
       if (isAccepted && !files.every((file) => file.isDropped)) await this.ctx.volume.sync();

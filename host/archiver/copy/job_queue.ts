@@ -74,6 +74,11 @@ export class JobQueue {
     this.slots = new Semaphore(options.width);
   }
 
+  resize(width: number): void {
+    this.options.width = width;
+    this.slots.resize(width);
+  }
+
   get hasFreeSlot(): boolean {
     return this.load < this.options.width;
   }

@@ -6,7 +6,7 @@
  */
 import type { Policy } from './policy.js';
 
-export const AGENT_VERSION = 4;
+export const AGENT_VERSION = 5;
 /** The first that knows owner records, and a shorter `keep` that does not apply yet. */
 export const GUARDED_VERSION = 3;
 
@@ -16,6 +16,8 @@ export interface Feature {
 }
 
 const FEATURES: readonly (Feature & { isIn(policy: Policy): boolean })[] = [
+  { name: 'confirm: checksum', version: 5, isIn: ({ targets }) =>
+    targets.some(({ kind, confirm }) => kind === 'command' && confirm === 'checksum') },
   ...['limit', 'thaw', 'profile', 'sse', 'lock'].map((name) =>
     ({ name, version: 4, isIn: ({ targets }: Policy) => targets.some((spec) => name in spec) })),
   { name: 'rescan', version: 3, isIn: (policy) => 'rescanMs' in policy },

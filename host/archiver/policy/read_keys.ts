@@ -21,7 +21,8 @@ Pick<TargetSpec, 'confirm' | 'confirmSample' | 'verifySample'> {
     (['read', 'checksum'] as const).find((word) => word === text.toLowerCase()) ?? null,
   'read or checksum');
   if (f.confirm !== undefined && confirm === 'checksum' && !hasChecksums) {
-    throw f.confirm.error('only an s3 target can confirm by checksum; remove confirm');
+    throw f.confirm.error(
+      'only an s3 or command target can confirm by checksum; remove confirm');
   }
   if (f.confirm_sample !== undefined && confirm !== 'checksum') {
     throw f.confirm_sample.error(

@@ -186,7 +186,7 @@ function parseTarget(target: Value): TargetSpec {
     // A tape is only appended to, so a repack would take space and free none.
     repack: f.repack === undefined ? !isSequential : isAllowed(f.repack),
     verifyMs: durationOrNever(f.verify, DEFAULTS.verifyMs),
-    ...readSettings(f, kind === 's3'),
+    ...readSettings(f, kind !== 'folder'),
     ...isCompressed && { compress: 'gzip' as const }, ...encrypt && { encrypt },
     ...isSequential && { sequential: true as const },
     ...f.limit && { limit: limitOf(f.limit) }, ...f.thaw && { thaw: parseThaw(f.thaw, f.class) },

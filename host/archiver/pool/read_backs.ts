@@ -57,14 +57,17 @@ export class ReadBacks<Slot> {
   }
 }
 
+type Announced = Pick<ReadBacks<never>, 'announce'>;
+
 /** Runs the part of an upload that writes, and keeps the read-backs of its targets waiting. */
 export async function announcing<T>(
-  targets: readonly { readBacks: Pick<ReadBacks<never>, 'announce'> | null }[],
+  targets: readonly { readBacks: Announced | null; runs: Announced }[],
   write: () => Promise<T>): Promise<T> {
-  const ends = targets.map((target) => target.readBacks?.announce());
+  const ends = targets.flatMap(({ readBacks, runs }) =>
+    (readBacks === null ? [] : [readBacks.announce(), runs.announce()]));
   try {
     return await write();
   } finally {
-    for (const end of ends) end?.();
+    for (const end of ends) end();
   }
 }

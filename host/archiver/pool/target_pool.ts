@@ -8,7 +8,7 @@
  *   - `withSlots` holds one slot of each target for a whole task, which may read and write at
  *     once. The task must use the views that it is given, or it would wait for its own slot.
  *
- * If the target's program has a queue, reads have that many slots of their own.
+ * If the target's program has a queue, `queue_slots.ts` and `write_runs.ts` set the limits instead.
  *
  * A target that hangs must delay only what needs it (`targets/stall.ts`). It is *silent* while its
  * marker or catalogue listing is stalled, and then counts as down. It is *jammed* while stalled
@@ -47,7 +47,11 @@ import {
 import type { Target } from '../targets/target.js';
 import { TargetError, UnavailableError, failureOf } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
+import { locateAll } from './locate.js';
+import type { SlotKind } from './queue_slots.js';
+import { QueueSlots } from './queue_slots.js';
 import { ReadBacks } from './read_backs.js';
+import { RUN_MS_MAX, WriteRuns } from './write_runs.js';
 
 const BACKOFF_FIRST_MS = 500;
 /** A probe detects cheaply that a target is up again; other write failures cost an upload. */
@@ -87,8 +91,13 @@ const AGENT_RETRIES: Retries = {
 
 /** A target whose slot the caller holds. Its `io` does not wait for another one. */
 export interface HeldTarget
-  extends Pick<PooledTarget, 'name' | 'io' | 'codec' | 'readBacks' | 'succeeded' | 'failed'> {
+  extends Pick<PooledTarget, 'name' | 'io' | 'codec' | 'succeeded' | 'failed'> {
   readonly pipeline: Pipeline;
+  /** Null unless the target is sequential. */
+  readonly readBacks:
+    { run(read: (held: HeldTarget) => Promise<unknown>, key: string): Promise<unknown> } | null;
+  /** Only for an upload to a program that queues: lets the next one send its data. */
+  readonly sent: (() => void) | undefined;
   /** Of the calls on this `io`. */
   readonly watch: StallWatch;
   /** Keeps the slot until `work` has ended, even if the task returns earlier. */
@@ -108,6 +117,11 @@ export interface SlotTurn extends Turn {
   hasPriority?: boolean;
   /** The task uploads to the target. */
   writes?: boolean;
+}
+
+interface Slot {
+  sent?: () => void;
+  release: () => void;
 }
 
 export type Access = 'read' | 'write';
@@ -135,6 +149,8 @@ export class PooledTarget {
   readonly locks: Locks | null;
   /** Null unless the target is sequential. */
   readonly readBacks: ReadBacks<HeldTarget> | null;
+  /** Replaces `readBacks` while the program announces a queue. */
+  readonly runs: WriteRuns<HeldTarget>;
   /** Failed operations since the start. */
   errors = 0;
   /** Failed writes and listings on `io`, which their callers report. */
@@ -146,10 +162,11 @@ export class PooledTarget {
   cutOffMs = -Infinity;
   /** The latest result of `features`. */
   announced = NO_FEATURES;
+  private lastReply = NO_FEATURES;
   private firstFeatures: Promise<void> | null = null;
   private featuresUntilMs = -Infinity;
   private readonly slots: Semaphore;
-  private readonly queuedGets = new Semaphore(1);
+  private readonly queueSlots: QueueSlots;
   private readonly prioritySlots: Semaphore;
   private readonly rateLimit: RateLimit | null;
   private readonly heldIo: Target;
@@ -170,7 +187,8 @@ export class PooledTarget {
   constructor(readonly spec: TargetSpec, private readonly raw: Target,
     private readonly archiveId: string, private readonly clock: Clock, private readonly log: Log,
     retries: Retries,
-    private readonly pool: Pick<TargetPool, 'all' | 'skips' | 'noteStall' | 'pipeline'>,
+    private readonly pool:
+    Pick<TargetPool, 'all' | 'skips' | 'noteStall' | 'pipeline' | 'isSpaceShort'>,
     codecEnv?: CodecEnv) {
     this.name = spec.name;
     this.locks = locksOf(raw);
@@ -193,9 +211,16 @@ export class PooledTarget {
     }
     this.io = this.sealed?.io ?? limited;
     this.readBacks = spec.sequential ? new ReadBacks(clock, (task) => this.withSlot(task)) : null;
+    this.queueSlots = new QueueSlots(clock);
+    this.runs = new WriteRuns({
+      clock, share: spec.confirm === 'checksum' ? spec.confirmSample ?? 0 : 1,
+      features: () => this.announced, isSpaceShort: () => pool.isSpaceShort,
+      locate: (keys) => locateAll(this, keys),
+      withSlot: (task) => this.withSlot(task, { urgent: true }),
+    });
   }
 
-  /** Only the first call waits for the program. Later ones refresh the result in the background. */
+  /** Only the first call waits for the program. Later ones refresh in the background. */
   async features(): Promise<Features> {
     if (this.spec.sequential && this.clock.monotonicMs() >= this.featuresUntilMs) {
       const asked = this.askFeatures();
@@ -207,9 +232,22 @@ export class PooledTarget {
 
   private async askFeatures(): Promise<void> {
     this.featuresUntilMs = Infinity;
-    this.announced = await this.raw.features?.() ?? NO_FEATURES;
+    const features = await this.raw.features?.() ?? NO_FEATURES;
+    // One timeout on a busy host must not stop a streaming drive.
+    if (features !== NO_FEATURES || this.lastReply === NO_FEATURES) this.announced = features;
+    this.lastReply = features;
     this.featuresUntilMs = this.clock.monotonicMs() + FEATURES_VALID_MS;
-    this.queuedGets.resize(Math.max(1, this.announced.queue));
+    this.queueSlots.resize(this.feeds, Math.max(1, this.announced.queue));
+  }
+
+  /** How many uploads send their data at once to a program that queues. */
+  get feeds(): number {
+    return Math.max(this.spec.parallel, this.announced.drives ?? 1);
+  }
+
+  /** Whether a put could take a drive away from the reads of this process. */
+  get isOnlyReading(): boolean {
+    return this.queueSlots.isReading && !this.runs.isActive;
   }
 
   /** For `locate.ts`, which also serves the targets without this feature. */
@@ -231,7 +269,14 @@ export class PooledTarget {
     // Under a limit, the containers in the slots take long, and a read-back shows no progress.
     const queuedBytes = this.spec.parallel * DEFAULT_TUNING.containerBytes;
     return STEP_TRANSFERS * this.transferStallMs + STEP_REQUESTS * this.guard.latencyMs('list') +
-      (this.rateLimit?.durationMs(queuedBytes) ?? 0) / BACKGROUND_SHARE_MIN;
+      (this.rateLimit?.durationMs(queuedBytes) ?? 0) / BACKGROUND_SHARE_MIN + this.queueMs;
+  }
+
+  /** For a run and its read-back, on any host, and for the waits of a program that is alive. */
+  private get queueMs(): number {
+    if (this.announced.queue === 0 && this.announced.drives !== 0) return 0;
+    const isHung = this.hasStalledTransfer || this.guard.isOpen('put');
+    return 2 * RUN_MS_MAX + (isHung ? 0 : this.queueSlots.longestWaitMs);
   }
 
   /** How long a transfer may make no progress. An upload also waits for the marker. */
@@ -263,14 +308,13 @@ export class PooledTarget {
 
   /** Runs a task that holds one transfer slot. @throws StallError if jammed and `hasAlternative` */
   async withSlot<T>(task: (held: HeldTarget) => Promise<T>, turn: SlotTurn = {}): Promise<T> {
-    const slots = await this.acquireSlot(turn);
+    const { sent, release } = await this.acquireSlot(turn.writes === true ? 'feed' : 'get', turn);
     const retained: Promise<unknown>[] = [];
-    const held = this.hold(retained, turn.hasPriority === true);
+    const held = this.hold(retained, turn.hasPriority === true, sent);
     held.watch.onChange(() => {
       this.stalledSlots += held.watch.isStalled ? 1 : -1;
-      for (const queue of this.isJammed ? [this.slots, this.prioritySlots, this.queuedGets] : []) {
-        queue.turnAway(new StallError(this.name));
-      }
+      const queues = [this.slots, this.prioritySlots, this.queueSlots, this.runs];
+      for (const queue of this.isJammed ? queues : []) queue.turnAway(new StallError(this.name));
       if (held.watch.isStalled) this.pool.noteStall();
     });
     const startMs = this.clock.monotonicMs();
@@ -280,30 +324,39 @@ export class PooledTarget {
       if (this.clock.monotonicMs() - startMs >= TIMED_OUT_MS) this.noteTimeout(e);
       throw e;
     } finally {
-      if (retained.length === 0) slots.release();
-      else void Promise.allSettled(retained).then(() => { slots.release(); });
+      if (retained.length === 0) release();
+      else void Promise.allSettled(retained).then(release);
     }
   }
 
-  /** @returns the semaphore to release */
-  private async acquireSlot(turn: SlotTurn): Promise<Semaphore> {
+  private async acquireSlot(kind: SlotKind, turn: SlotTurn): Promise<Slot> {
     const hasQueue = this.spec.sequential === true && (await this.features()).queue > 0;
     if (turn.hasAlternative === true && this.isJammed) throw new StallError(this.name);
+    if (hasQueue) return this.acquireQueued(kind, turn);
     // A throttled upload holds a slot of each of its targets for minutes, so readers get their
     // own. The `parallel` of a program can be its number of drives.
     const hasOwn = turn.hasPriority === true && this.spec.kind !== 'command' &&
       this.pool.all.some(({ spec }) => spec.limit !== undefined);
-    const slots = hasQueue && turn.writes !== true ? this.queuedGets
-      : hasOwn ? this.prioritySlots : this.slots;
+    const slots = hasOwn ? this.prioritySlots : this.slots;
     await slots.acquire(turn);
-    return slots;
+    return { release: () => { slots.release(); } };
+  }
+
+  private async acquireQueued(kind: SlotKind, turn: Turn): Promise<Slot> {
+    const { sent, release } = await this.queueSlots.acquire(kind, turn);
+    if (kind !== 'feed') return { release };
+    const leave = await this.runs.admit(turn).catch((e: unknown) => {
+      release();
+      throw e;
+    });
+    return { sent, release: () => { leave(); release(); } };
   }
 
   private paced(target: Target, hasPriority: boolean): Target {
     return this.rateLimit?.wrap(target, hasPriority) ?? target;
   }
 
-  private hold(retained: Promise<unknown>[], hasPriority: boolean): HeldTarget {
+  private hold(retained: Promise<unknown>[], hasPriority: boolean, sent?: () => void): HeldTarget {
     const watch = new StallWatch(this.name, this.clock, this.transferStallMs);
     const measure = (): void => {
       this.latency.add(watch.longestMs, this.clock.monotonicMs());
@@ -312,7 +365,7 @@ export class PooledTarget {
     const io = this.paced(withWatch(this.heldIo, watch), hasPriority);
     return {
       name: this.name, io, watch, codec: this.codec,
-      readBacks: this.readBacks, pipeline: this.pool.pipeline,
+      sent, readBacks: sent ? this.runs : this.readBacks, pipeline: this.pool.pipeline,
       retain: (work) => { retained.push(work); },
       succeeded: (access) => {
         measure();
@@ -346,12 +399,11 @@ export class PooledTarget {
   }
 
   /** @returns the function that releases the slot @throws if the target timed out meanwhile */
-  private async acquire(): Promise<() => void> {
+  private async acquire(kind: SlotKind): Promise<() => void> {
     if (this.borrowers > 0) return () => undefined;
     const before = this.timeout;
-    const slots = await this.acquireSlot(
+    const { release } = await this.acquireSlot(kind,
       { urgent: true, hasPriority: true, hasAlternative: this.pool.skips.silent });
-    const release = (): void => { slots.release(); };
     if (this.timeout === null || this.timeout === before) return release;
     // The caller has waited through one timeout already.
     release();
@@ -359,7 +411,7 @@ export class PooledTarget {
   }
 
   private limited(target: Target): Target {
-    const acquire = (): Promise<() => void> => this.acquire();
+    const acquire = (kind: SlotKind): Promise<() => void> => this.acquire(kind);
     const count = (e: unknown): never => {
       this.failedCalls++;
       throw e;
@@ -367,7 +419,7 @@ export class PooledTarget {
     return {
       ...target,
       async put(key, data, options) {
-        const release = await acquire();
+        const release = await acquire('smallPut');
         await target.put(key, data, options).catch(count).finally(release);
       },
       async *list(prefix, after) {
@@ -378,7 +430,7 @@ export class PooledTarget {
         }
       },
       async *get(key, range) {
-        const release = await acquire();
+        const release = await acquire(key.startsWith('c/') ? 'get' : 'smallGet');
         try {
           yield* target.get(key, range);
         } finally {
@@ -499,6 +551,8 @@ export class TargetPool {
   readonly pipeline: Pipeline;
   /** The containers whose upload or repair is running in the background. */
   readonly unfinished = new Set<bigint>();
+  /** Processes wait for space on the volume. */
+  isSpaceShort = false;
   private readonly stallListeners = new Set<() => void>();
 
   constructor(specs: readonly TargetSpec[], open: (spec: TargetSpec) => Target, archiveId: string,

@@ -5,7 +5,8 @@
  * Invariants
  *   - an object is in its ledger, durably, before its upload starts
  *   - a copy is recorded only after it was read back with the right SHA-256, or its target has
- *     given a receipt for that SHA-256; on a cold target, at least after its size was compared
+ *     given a receipt for that SHA-256; at least after its size was compared on a cold target,
+ *     and on a program whose checksums the policy trusts
  *   - only `readChecked`, `readRange` and `readUnknown` return a container's bytes, and they
  *     return those of the tar file on a target of any form
  */
@@ -193,9 +194,16 @@ class Put {
         { ...options, ...confirm === 'checksum' && { onReceipt } }) };
   }
 
+  /** A program gives no receipt. With `confirm: checksum`, its exit status replaces one. */
+  get isTrusted(): boolean {
+    return this.spec.kind === 'command' && this.spec.confirm === 'checksum';
+  }
+
   /** @throws if the target's receipt is for other bytes */
   needsReadBack({ log }: Store, expected: Expected): boolean {
     const { spec, key, receipt } = this;
+    // A run chooses its own sample.
+    if (this.isTrusted) return this.target.sent !== undefined || isInConfirmSample(spec, key);
     if (receipt === null) {
       if (spec.confirm !== 'checksum') return true;
       if (!withoutReceipts.has(spec)) log.warn(noChecksumsText(this.target.io));
@@ -259,9 +267,9 @@ async function confirm(ctx: Store, id: bigint, side: Put, put: Promise<void>,
     const expected = { ...stored, encoding: side.encoding };
     const readBack = (held: HeldTarget): Promise<boolean> =>
       checkObject(held, key, expected, held.io.cold);
-    if (side.needsReadBack(ctx, expected)) {
-      await (target.readBacks?.run(readBack) ?? readBack(target));
-    }
+    const check = (): Promise<unknown> => target.readBacks?.run(readBack, key) ?? readBack(target);
+    await Promise.all([side.needsReadBack(ctx, expected) ? check() : null,
+      side.isTrusted ? checkObject(target, key, expected, true) : null]);
     target.succeeded('write');
     copy = expected;
   } catch (e) {

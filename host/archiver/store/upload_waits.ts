@@ -3,7 +3,7 @@
  * target while another one has the data; that upload ends in the background.
  *
  * Invariant: while the writer holds its slots, it never waits for the read-back of a sequential
- * target, which needs one of them.
+ * target, which needs one of them, nor for the acknowledgement of a program that queues.
  */
 import type { HeldTarget, TargetPool } from '../pool/target_pool.js';
 
@@ -22,7 +22,7 @@ interface Side {
 
 /**
  * @param outcomes whether each target's copy counts
- * @returns once the slots can be released. Those of stalled targets are retained.
+ * @returns once the slots can be released. Those of stalled and queued puts are retained.
  */
 export async function followUploads(pool: TargetPool, id: bigint,
   targets: readonly HeldTarget[], puts: readonly Promise<void>[],
@@ -60,7 +60,9 @@ export async function followUploads(pool: TargetPool, id: bigint,
   const needsSlot = ({ target, put, outcome }: Side): boolean =>
     (target.readBacks === null ? outcome : put) === null;
 
-  await until(needsSlot, (side) => isConfirmed(side) || awaitsReadBack(side));
+  for (const { sent } of targets) sent?.();
+  await until((side) => needsSlot(side) && side.target.sent === undefined,
+    (side) => isConfirmed(side) || awaitsReadBack(side));
   for (const [i, side] of sides.entries()) {
     if (needsSlot(side)) side.target.retain(ends[i]?.slot as Promise<void>);
   }

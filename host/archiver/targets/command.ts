@@ -218,18 +218,27 @@ export class CommandTarget implements Target {
     const [wanted, positions] = [new Set(keys.filter(isKey)), new Map<string, string>()];
     const input = Buffer.from([...wanted].map((key) => `${key}\n`).join(''));
     for await (const line of lines(this.read(['locate-all'], { input }))) {
-      const [, key = '', position = ''] = /^(\S+) +(.+)$/.exec(line.replace(/\p{Cc}+/gu, ' ')) ?? [];
+      const [, key = '', position = ''] =
+        /^(\S+) +(.+)$/.exec(line.replace(/\p{Cc}+/gu, ' ')) ?? [];
       if (wanted.has(key)) positions.set(key, position);
     }
     return positions;
   }
 
   async features(): Promise<Features> {
-    const output = this.read(['features'], { limitMs: FEATURES_TIMEOUT_MS });
-    const features = await collect(output, LINE_BYTES_MAX)
-      .then((text) => parseFeatures(text.toString()), () => NO_FEATURES);
-    this.hasQueue ||= features.queue > 0;
-    return features;
+    let run: Run | undefined;
+    try {
+      run = this.start(['features']);
+      const features = parseFeatures(String(
+        await new Watchdog(this.name, this.env.clock, FEATURES_TIMEOUT_MS)
+          .wait('features', collect(run.output(), LINE_BYTES_MAX))));
+      this.hasQueue ||= features.queue > 0;
+      return features;
+    } catch {
+      return NO_FEATURES;
+    } finally {
+      if (run !== undefined) this.end(run);
+    }
   }
 
   close(): void {
@@ -275,16 +284,13 @@ export class CommandTarget implements Target {
     }
   }
 
-  private async *read(args: readonly string[], { input, limitMs, onProgress }:
-  { input?: Uint8Array; limitMs?: number; onProgress?: (() => void) | undefined } = {}):
+  private async *read(args: readonly string[], { input, onProgress }:
+  { input?: Uint8Array; onProgress?: (() => void) | undefined } = {}):
   AsyncGenerator<Uint8Array> {
     const run = this.start(args, onProgress);
-    const timer = limitMs === undefined ? null
-      : this.env.clock.after(limitMs, () => { run.stop(); });
     try {
       yield* run.output(input);
     } finally {
-      timer?.cancel();
       this.end(run);
     }
   }
