@@ -116,7 +116,7 @@ void t.test('the keys are validated, need a current agent and start no rescan', 
     t.throws(() => policyOf(keys), expected);
   }
   t.throws(() => parsePolicy(Buffer.from('targets: {a: {folder: /a, confirm: checksum}}'), 'p'),
-    /only an s3 target/);
+    /only an s3 or command target/);
   const policy =
     policyOf('confirm: checksum, confirm_sample: 1%, verify_sample: 0%, proxy: "http://localhost"');
   t.strictSame(featuresOf(policy).map(({ name }) => name), ['confirm', 'verify_sample', 'proxy']);

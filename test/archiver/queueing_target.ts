@@ -99,7 +99,7 @@ export class QueueingTarget extends MemoryTarget {
   }
 
   private scaled(key: string, bytes: number): number {
-    return key.startsWith('c/') ? bytes * (this.options.scale ?? 2 ** 14) : bytes;
+    return key.startsWith('c/') ? Math.round(bytes * (this.options.scale ?? 2 ** 14)) : bytes;
   }
 
   private async *spooled(data: Chunks): AsyncGenerator<Uint8Array> {

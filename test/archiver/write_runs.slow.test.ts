@@ -8,8 +8,8 @@ import type { QueueingTarget } from './queueing_target.js';
 import { ONE, ON_DEMAND, Scene, TAPE, bytesOf } from './scene.js';
 
 /** A segment, which stands for 1 GiB with its tar headers. */
-const SEGMENT_BYTES = 65_536;
-const SCALE = 2 ** 30 / 71_680;
+const SEGMENT_BYTES = 4096;
+const SCALE = 2 ** 30 / 8704;
 const BOTH = TAPE.replace('{far', '{near: {folder: /n}, far') + 'rules: [{copies: [near, far]}]\n';
 const sampled = (share: string): string =>
   TAPE.replace('true', `true, confirm: checksum, confirm_sample: ${share}`);
@@ -21,7 +21,8 @@ Promise<{ s: Scene; tape: QueueingTarget; names: string[] }> {
   s.effects = (volume) => {
     const all = effects(volume);
     return { ...all, tuning: { ...all.tuning, containerBytes: SEGMENT_BYTES, firstBatchFiles: 4,
-      pollMs: 4 * SECOND_MS, waiterIdlePollMs: MINUTE_MS } };
+      segmentBytes: SEGMENT_BYTES, smallBytes: 128, pollMs: 4 * SECOND_MS,
+      waiterIdlePollMs: MINUTE_MS } };
   };
   tape.announced.queue = queue * drives;
   const names = Array.from({ length: files }, (_, i) => `f${i}`);
@@ -46,9 +47,9 @@ function runsOf({ trace }: QueueingTarget): string {
 void t.test('the drives stream, across files and within one', async (t) => {
   const rates: number[] = [];
   for (const [policy, files, options, runs, least] of [
-    [TAPE, 256, {}, 'w128 r128 w128 r128', 160],
-    [BOTH, 1, { segments: 256 }, 'w128 r128 w128 r128', 160],
-    [sampled('2%'), 4, { segments: 64 }, 'w256 r6', 320],
+    [TAPE, 130, {}, 'w128 r128 w2 r2', 160],
+    [BOTH, 1, { segments: 128 }, 'w128 r128', 160],
+    [sampled('2%'), 4, { segments: 33 }, 'w132 r3', 320],
     [TAPE, 2, { segments: 128, drives: 2 }, 'w256 r256', 0],
   ] as const) {
     const { s, tape, names } = await start(policy, files, options);
@@ -66,7 +67,7 @@ void t.test('a failed sample has its whole run read, and nothing counts before',
   let [stored, copiedAtFirstRead] = [0, -1];
   tape.onStep = ({ op, key, phase }) => {
     if (!key.startsWith('c/')) return;
-    if (op === 'put' && phase === 'done' && ++stored > 6) tape.corrupt(key, 9000);
+    if (op === 'put' && phase === 'done' && ++stored > 6) tape.corrupt(key, 5000);
     if (op === 'get' && copiedAtFirstRead < 0) copiedAtFirstRead = s.copied(...names).length;
   };
   await copy(s, names);
@@ -87,7 +88,7 @@ void t.test('without a sample, the size is compared, with a queue or without', a
 });
 
 void t.test('a file that changes is not written to its end', async (t) => {
-  const { s, tape, names } = await start(TAPE, 1, { segments: 40 });
+  const { s, tape, names } = await start(TAPE, 1, { segments: 40, queue: 4 });
   s.clock.after(SECOND_MS, () => void s.write('f0'));
   await copy(s, names);
   t.strictSame(s.copied(...names), []);

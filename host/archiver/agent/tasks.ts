@@ -18,6 +18,7 @@ import type { Context } from '../store/context.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS, POLLS } from '../tuning.js';
 import { awaitLeases, retryBusy } from './busy_pass.js';
 import { touchReadFiles } from './release_pass.js';
+import { deferPart } from './part_deferral.js';
 import { releaseStaged } from './staged_pass.js';
 import { verifyDueCopies } from './verify_pass.js';
 import type { Workers } from './workers.js';
@@ -249,7 +250,8 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
   // Deletion waits for a part, so a short `keep` needs parts more often.
   catalogue: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS,
     intervalMs: (ctx) => quarter(ctx, ctx.policy.keepMs, ctx.tuning.catalogueMs),
-    async step({ isOnce, keeper, roster }) {
+    async step({ ctx, isOnce, keeper, roster }) {
+      if (!isOnce) await deferPart(ctx);
       // A part would record lost ledgers as deleted.
       if (!isOnce) await keeper.restoreLedgersIfDue();
       await keeper.updateCatalogue(roster.reach.isSplit);

@@ -47,6 +47,7 @@ import type { Placed } from './allotment.js';
 import { allotmentOf, placedMembers, withinGapLimit } from './allotment.js';
 import { OnlineSource } from './heal_online.js';
 import { HistoryCache, usableCopies } from './history.js';
+import { MemberBudget } from './member_budget.js';
 import { ThawWindow } from './thaw_window.js';
 
 type Outcome = 'written' | 'bad' | 'unreadable';
@@ -85,11 +86,13 @@ export class Healer {
   /** The targets that have not confirmed their last upload from a cold copy. */
   private readonly rejecting = new Set<string>();
   private readonly online: OnlineSource;
+  private readonly budget: MemberBudget;
   readonly history: HistoryCache;
   readonly window: ThawWindow;
 
   constructor(private readonly ctx: Context, private readonly stager: StageService) {
     this.online = new OnlineSource(ctx);
+    this.budget = new MemberBudget(ctx);
     this.history = new HistoryCache(ctx);
     this.window = new ThawWindow(ctx);
   }
@@ -194,7 +197,7 @@ export class Healer {
       (await file.stat()).metaSeq > (await ctx.volume.stat()).committedSeq) {
       await ctx.state.settle(ctx.clock);
     }
-    const members = await placedMembers(ctx, id);
+    using members = await this.budget.load(id, writable);
     const targets: PooledTarget[] = [];
     for (const target of writable) {
       const needsThaw = (): Promise<boolean> => this.needsThaw(sources, members, target);
@@ -339,7 +342,8 @@ export class Healer {
           ranges === undefined ? data : repack(data, copy, ranges, ctx.pipeline), copy.size);
       };
       const uploaded = await announcing(targets, () =>
-        withSlots([from, ...targets], write, { hasAlternative: ctx.targets.skips.transfers }));
+        withSlots([from, ...targets], write, { hasAlternative: ctx.targets.skips.transfers,
+          source: targets.includes(from) ? undefined : from }));
       const confirmed = await uploaded.confirmed();
       for (const { name } of source.cold ? targets : []) this.rejecting.add(name);
       for (const { name } of confirmed) this.rejecting.delete(name);

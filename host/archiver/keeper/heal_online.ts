@@ -116,7 +116,7 @@ export class OnlineSource {
     const source = this.stream(ledger, layout);
     const uploaded = await announcing([target], () => target.withSlot(
       (held) => upload(ctx, file, ledger.id, [held], source, sizeHint),
-      { hasAlternative: ctx.targets.skips.transfers }));
+      { writes: true, hasAlternative: ctx.targets.skips.transfers }));
     if ((await uploaded.confirmed()).length === 0) return false;
     ctx.log.info(`container ${ledger.id}: new copy on ${target.name}, from online files`);
     ctx.stats.counters.healedCopies++;

@@ -36,8 +36,11 @@ function widthFor(ctx: Context, ledger: Ledger | null): number {
   if (!ledger || !source) return 1;
   const specs = [source.target, ...lackingTargets(ctx.policy, ledger)]
     .map((name) => ctx.targets.get(name).spec);
+  // Repairs that wait for a run would hold all read slots of a sequential source.
+  const windows = specs[0]?.sequential ? []
+    : specs.map(({ name }) => ctx.targets.get(name).runs.window);
   // Those that go to a sequential target together are read back together.
-  return specs.some(({ sequential }) => sequential) ? BATCH_CONTAINERS
+  return specs.some(({ sequential }) => sequential) ? Math.max(BATCH_CONTAINERS, ...windows)
     : Math.max(1, Math.min(...specs.map(({ parallel }) => parallel - 1)));
 }
 
@@ -66,6 +69,7 @@ class HealPass {
     await history.dropExpired();
     for (const inos = this.marked(); (await inos.next()).done !== true;) this.total++;
     if (this.total === 0) return;
+    for (const target of ctx.targets.all) if (target.spec.sequential) await target.features();
     reportPass(ctx, 'heal', 0, this.total);
     try {
       let sinceMs = clock.monotonicMs();

@@ -158,8 +158,8 @@ async function rewrite(ctx: Context, file: Inode, { id }: Ledger,
     return { ...yield* repack(data, copy, ranges, ctx.pipeline), packedFiles: files };
   }
   try {
-    const uploaded =
-      await target.withSlot((held) => upload(ctx, file, id, [held], source(held), copy.size));
+    const uploaded = await target.withSlot(
+      (held) => upload(ctx, file, id, [held], source(held), copy.size), { writes: true });
     if ((await uploaded.confirmed()).length === 0) return false;
   } catch (e) {
     if (failureOf(e) === 'cold') {

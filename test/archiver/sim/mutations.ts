@@ -49,7 +49,7 @@ export const MUTATIONS: readonly Mutation[] = [
       ['reclaim/release_evidence.js', 'missing.length > 0', 'false']] },
   { name: 'no read-back', seed: 1,
     check: 'release',
-    edits: [['store/objects.js', 'await (target.readBacks?.run(readBack) ?? readBack(target));', '']] },
+    edits: [['store/objects.js', 'side.needsReadBack(ctx, expected)', 'false']] },
   { name: 'small segments are staged unchecked', seed: 1,
     check: 'read',
     edits: [['store/fetch.js', 'sums[i] !== segment.sha256', 'false']] },
