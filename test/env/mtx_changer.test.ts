@@ -17,12 +17,14 @@ Data Transfer Element 2:Full (Unknown Storage Element Loaded)
 `;
 
 t.test('the output of mtx status', (t) => {
-  t.strictSame(parseInventory('/dev/sg1', STATUS, 0), { drive: null, slots: [
-    { slot: 1, isFull: true, barcode: 'A00001L8' }, { slot: 2, isFull: false, barcode: null },
-    { slot: 3, isFull: true, barcode: null }, { slot: 4, isFull: true, barcode: 'A00004L8' },
+  const drives = [null, { barcode: 'A00002L8', sourceSlot: 2 }, { barcode: null, sourceSlot: null }];
+  t.strictSame(parseInventory('/dev/sg1', STATUS, 0), { drive: null, drives, slots: [
+    { slot: 1, isFull: true, isMailSlot: false, barcode: 'A00001L8' },
+    { slot: 2, isFull: false, isMailSlot: false, barcode: null },
+    { slot: 3, isFull: true, isMailSlot: false, barcode: null },
+    { slot: 4, isFull: true, isMailSlot: true, barcode: 'A00004L8' },
   ] });
-  t.strictSame([1, 2].map((index) => parseInventory('/dev/sg1', STATUS, index).drive),
-    [{ barcode: 'A00002L8', sourceSlot: 2 }, { barcode: null, sourceSlot: null }]);
+  t.strictSame([0, 1, 2].map((index) => parseInventory('/dev/sg1', STATUS, index).drive), drives);
   t.throws(() => parseInventory('/dev/sg1', STATUS, 3), /no drive 3; its drives are 0 to 2/);
   t.throws(() => parseInventory('/dev/sg1', '', 0), /lists no drive/);
   t.end();
@@ -38,7 +40,9 @@ t.test('moves, and their errors', async (t) => {
   const changer = mtxChanger('changer', 1, `${dir}/mtx`);
   await changer.load(3);
   await changer.unload(4);
-  t.equal(readFileSync(`${dir}/mtx.log`, 'utf8'), '-f changer load 3 1\n-f changer unload 4 1\n');
+  await changer.transfer(4, 2);
+  t.equal(readFileSync(`${dir}/mtx.log`, 'utf8'),
+    '-f changer load 3 1\n-f changer unload 4 1\n-f changer transfer 4 2\n');
   await t.rejects(changer.load(9), { kind: 'device', message: 'changer: mtx load 9 1 failed: ' +
     'Sense Key Illegal Request, Sense Code 3B, MOVE MEDIUM Failed' });
   await t.rejects(mtxChanger('changer', 0, `${dir}/missing`).inventory(),

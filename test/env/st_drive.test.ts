@@ -10,8 +10,8 @@ import type { ErrnoName } from '../../host/observe/errors.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { repoDir } from '../lib/shared.js';
 
-const [EOT, EOD, ONLINE] = [0x20000000, 0x08000000, 0x01000000];
-const [MEDIUM_ERROR, BLANK_CHECK] = [3, 8];
+const [EOT, EOD, ONLINE, DR_OPEN, CLN] = [0x20000000, 0x08000000, 0x01000000, 0x40000, 0x8000];
+const [MEDIUM_ERROR, HARDWARE_ERROR, UNIT_ATTENTION, BLANK_CHECK] = [3, 4, 6, 8];
 const BLOCK = Buffer.alloc(512);
 
 const ofKind = (kind: TapeFailure): { name: string; kind: string } => ({ name: 'TapeError', kind });
@@ -25,7 +25,7 @@ function drive(calls: Partial<StCalls>, operations: number[] = []): Promise<Tape
   return stDriveOn('/dev/nst7', {
     operate: (operation) => Promise.resolve(void operations.push(operation)),
     status: status(0), read: gives(0), write: gives(BLOCK.length), probe: gives(0),
-    close: gives(undefined), ...calls,
+    tapeAlert: fails('EPERM'), serialPage: fails('ENOENT'), close: gives(undefined), ...calls,
   });
 }
 
@@ -91,4 +91,78 @@ t.test('errors are classified, and name the device', async (t) => {
   const stuck = await drive({ operate: fails('EIO'), probe: gives(BLANK_CHECK) });
   await t.rejects(stuck.spaceFiles(2), ofKind('end-of-data'));
   await t.rejects(stuck.spaceFiles(-2), ofKind('device'));
+});
+
+/** A TapeAlert page whose flags are cleared by reading it. */
+const alerts = (...flags: number[]): StCalls['tapeAlert'] => () => {
+  const set = flags.splice(0);
+  const parameters = Array.from({ length: 64 }, (_, i) => [0, i + 1, 0, 1, Number(set.includes(i + 1))]);
+  return Promise.resolve({ senseKey: 0, data: Buffer.from([0x2e, 0, 1, 0x40, ...parameters.flat()]) });
+};
+
+t.test('an empty drive differs from one that is not ready', async (t) => {
+  for (const flags of [0, DR_OPEN]) {
+    const idle = await drive({ status: gives({ flags, blockBytes: 0, file: -1, block: -1 }) });
+    t.hasStrict(await idle.status(), { hasMedium: false, isEmpty: flags === DR_OPEN });
+  }
+});
+
+t.test('a fault of the drive is not a medium error', async (t) => {
+  for (const [calls, kind, fault] of [
+    [{}, 'medium', 'unknown'], [{ tapeAlert: alerts(3, 5, 21) }, 'medium', 'unknown'],
+    [{ tapeAlert: alerts(3, 4) }, 'medium', 'cartridge'], [{ tapeAlert: alerts(4, 31) }, 'device', 'drive'],
+    [{ tapeAlert: alerts(3, 20) }, 'device', 'drive'], [{ probe: gives(HARDWARE_ERROR) }, 'device', 'drive'],
+  ] as const) {
+    const bad = await drive({ read: fails('EIO'), ...calls });
+    for (let i = 0; i < 2; i++) await t.rejects(bad.read(BLOCK), { ...ofKind(kind), fault });
+  }
+});
+
+t.test('the cleaning request and the serial number', async (t) => {
+  t.strictSame(await (await drive({})).health(),
+    { serial: null, needsCleaning: false, fault: 'unknown', alerts: [] });
+  const serialPage = gives(Buffer.from('\x01\x80\x00\x06  HU12rest', 'latin1'));
+  for (const calls of [{ status: status(CLN) }, { tapeAlert: alerts(21) }]) {
+    t.hasStrict(await (await drive({ ...calls, serialPage })).health(), { serial: 'HU12', needsCleaning: true });
+  }
+});
+
+t.test('a flush writes no mark, and succeeds after the early warning', async (t) => {
+  const sent: number[][] = [];
+  const full = await drive({ write: fails('ENOSPC'),
+    operate: (...args) => sent.push(args) === 1 ? fails('ENOSPC')() : Promise.resolve() });
+  await t.rejects(full.write(BLOCK), ofKind('end-of-medium'));
+  await full.flush();
+  t.strictSame(sent, [[MT.WEOF, 0], [MT.WEOF, 0]]);
+});
+
+t.test('no flush succeeds after another call has received a deferred error', async (t) => {
+  const steps: ((d: TapeDrive) => Promise<unknown>)[] =
+    [(d) => d.status(), (d) => d.writeFileMark(false), (d) => d.flush(), (d) => d.spaceFiles(1)];
+  for (const step of steps) {
+    let errors = 0;
+    const operate = (): Promise<void> => errors-- > 0 ? fails('EIO')() : Promise.resolve();
+    const bad = await drive({ operate, status: () => operate().then(status(0)), probe: gives(BLANK_CHECK) });
+    await bad.write(BLOCK);
+    errors = 1;
+    await t.rejects(step(bad));
+    await t.rejects(bad.flush(), /lost buffered data/);
+    await bad.rewind();
+    await bad.write(BLOCK);
+  }
+});
+
+t.test('reading TapeAlert hides neither a deferred error nor a reset', async (t) => {
+  const reset = await drive({ tapeAlert: gives({ senseKey: UNIT_ATTENTION, data: BLOCK }) });
+  await reset.write(BLOCK);
+  await reset.health();
+  await t.resolves(reset.flush(), 'the page is not read before the flush');
+  await reset.health();
+  await t.rejects(reset.write(BLOCK), ofKind('device'));
+});
+
+t.test('a drive opens although a reset blocks MTIOCGET', async (t) => {
+  const operations: number[] = [];
+  await drive({ status: () => (operations.length > 0 ? status(0) : fails('EIO'))() }, operations);
+  t.strictSame(operations, [MT.REW]);
 });

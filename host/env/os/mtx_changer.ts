@@ -13,7 +13,7 @@ const OUTPUT_BYTES_MAX = 16 * 1024 * 1024;
 const DETAIL_LENGTH_MAX = 300;
 
 const DRIVE = /^Data Transfer Element (\d+):(Full|Empty)(?: \(Storage Element (\d+) Loaded\))?/;
-const SLOT = /^Storage Element (\d+)(?: IMPORT\/EXPORT)?:(Full|Empty)/;
+const SLOT = /^Storage Element (\d+)( IMPORT\/EXPORT)?:(Full|Empty)/;
 const SENSE = /^mtx: Request Sense: (?:Additional )?(Sense (?:Key|Code|Qualifier)) ?= ?(.*)/;
 
 function barcodeOf(line: string): string | null {
@@ -24,25 +24,24 @@ function barcodeOf(line: string): string | null {
 /** Parses the output of `mtx status`. */
 export function parseInventory(path: string, output: string, driveIndex: number): Inventory {
   const slots: Inventory['slots'] = [];
-  let drive: Inventory['drive'] | undefined;
-  let drives = 0;
+  const drives: Inventory['drives'] = [];
   for (const line of output.split('\n').map((text) => text.trim())) {
-    const [, slot, slotState] = SLOT.exec(line) ?? [];
+    const [, slot, mail, slotState] = SLOT.exec(line) ?? [];
     if (slot !== undefined) {
       const isFull = slotState === 'Full';
-      slots.push({ slot: Number(slot), isFull, barcode: isFull ? barcodeOf(line) : null });
+      slots.push({ slot: Number(slot), isFull, isMailSlot: mail !== undefined,
+        barcode: isFull ? barcodeOf(line) : null });
     }
     const [, index, state, source] = DRIVE.exec(line) ?? [];
     if (index === undefined) continue;
-    drives++;
-    if (Number(index) !== driveIndex) continue;
-    drive = state === 'Empty' ? null
+    drives[Number(index)] = state === 'Empty' ? null
       : { barcode: barcodeOf(line), sourceSlot: source === undefined ? null : Number(source) };
   }
-  if (drive !== undefined) return { drive, slots };
-  throw new TapeError('device', drives === 0
+  const drive = drives[driveIndex];
+  if (drive !== undefined) return { drive, drives, slots };
+  throw new TapeError('device', drives.length === 0
     ? `${path}: mtx status lists no drive; check that this is the changer's device`
-    : `${path}: the changer has no drive ${driveIndex}; its drives are 0 to ${drives - 1}`);
+    : `${path}: the changer has no drive ${driveIndex}; its drives are 0 to ${drives.length - 1}`);
 }
 
 /** mtx prints a dozen lines of sense data. Three of them identify the error. */
@@ -75,5 +74,6 @@ export function mtxChanger(path: string, driveIndex: number, program = 'mtx'): T
     inventory: async () => parseInventory(path, await mtx('status'), driveIndex),
     load: async (slot) => { await mtx('load', slot, driveIndex); },
     unload: async (slot) => { await mtx('unload', slot, driveIndex); },
+    transfer: async (fromSlot, toSlot) => { await mtx('transfer', fromSlot, toSlot); },
   };
 }

@@ -9,14 +9,19 @@
  * also sets the EOM bit, read(2) returns 0 as at a file mark, or (tgt) a buffer of stale bytes.
  * So every suspected end of data is confirmed by a READ command of our own (SG_IO), whose sense key
  * must be BLANK CHECK. Without CAP_SYS_RAWIO, spacing over one block provides that evidence.
+ *
+ * st also gives EIO for a hardware error, and hides the sense data. The TapeAlert log page (SG_IO)
+ * tells the two apart. A drive reports a deferred write error or a reset only once, to any command,
+ * so one that st may have missed blocks writes here.
  */
 import { constants } from 'node:fs';
 import { open, readFile, stat } from 'node:fs/promises';
 import type { ErrnoName } from '../../observe/errors.js';
 import { asScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
 import { lazyBindings } from '../ffi.js';
-import type { DriveStatus, TapeDrive, TapeFailure } from '../tape.js';
+import type { DriveHealth, DriveStatus, TapeDrive, TapeFailure } from '../tape.js';
 import { TAPE_BLOCK_BYTES, TapeError } from '../tape.js';
+import { TapeAlerts, parseSerial } from './tape_pages.js';
 
 const ST_MAJOR = 9n;
 const MINOR_NO_REWIND = 0x80n;
@@ -31,7 +36,10 @@ const MTIOCTOP = 0x40086d01;
 const MTIOCGET = 0x80306d02;
 const MTGET = { bytes: 48, dsreg: 16, gstat: 24, fileno: 40, blkno: 44 } as const;
 const BLOCK_SIZE_MASK = 0xffffff;
-const GMT = { EOT: 0x20000000, EOD: 0x08000000, WR_PROT: 0x04000000, ONLINE: 0x01000000 } as const;
+const GMT = {
+  EOT: 0x20000000, EOD: 0x08000000, WR_PROT: 0x04000000, ONLINE: 0x01000000, DR_OPEN: 0x40000,
+  CLN: 0x8000,
+} as const;
 export const MT = {
   FSF: 1, BSF: 2, FSR: 3, WEOF: 5, REW: 6, OFFL: 7, EOM: 12, SETBLK: 20, WEOFI: 35,
 } as const;
@@ -47,11 +55,19 @@ const SG_HEADER = {
   bytes: 88, id: 0, direction: 4, commandLength: 8, senseLength: 9, dataLength: 12, data: 16,
   command: 24, sense: 32, timeoutMs: 40,
 } as const;
-const READ_6 = 0x08;
-const PROBE_BYTES = 1024;
-const PROBE_TIMEOUT_MS = 900_000;
+const SG_DATA_BYTES = 1024;
+const SG_TIMEOUT_MS = 900_000;
+const READ_6 = [0x08, 0, 0, SG_DATA_BYTES >> 8, 0, 0];
+/** LOG SENSE for the current values of page 0x2e. */
+const LOG_SENSE_TAPE_ALERT = [0x4d, 0, 0x40 | 0x2e, 0, 0, 0, 0, SG_DATA_BYTES >> 8, 0, 0];
 const SENSE_BYTES = 64;
-const BLANK_CHECK = 8;
+const SENSE_KEY = { HARDWARE_ERROR: 4, UNIT_ATTENTION: 6, BLANK_CHECK: 8 } as const;
+
+interface ScsiReply {
+  /** 0 without sense data. */
+  senseKey: number;
+  data: Buffer;
+}
 
 export interface StStatus {
   /** The GMT bits. */
@@ -70,6 +86,10 @@ export interface StCalls {
   write(block: Uint8Array): Promise<number>;
   /** Sends a READ past the driver. @returns its sense key, 0 if it has none */
   probe(): Promise<number>;
+  /** Reads the TapeAlert log page, which clears its flags. */
+  tapeAlert(): Promise<ScsiReply>;
+  /** The kernel's copy of VPD page 0x80. */
+  serialPage(): Promise<Buffer>;
   close(): Promise<void>;
 }
 
@@ -90,6 +110,10 @@ class StDrive implements TapeDrive {
   private isPositionLost = false;
   /** The last operation has confirmed the end of data. */
   private isAtEnd = false;
+  private hasUnflushedWrites = false;
+  /** Buffered data or the position may be lost. */
+  private isWriteBlocked = false;
+  private readonly alerts = new TapeAlerts();
   private readonly input = Buffer.alloc(READ_BYTES);
 
   constructor(private readonly path: string, private readonly calls: StCalls) {}
@@ -99,6 +123,7 @@ class StDrive implements TapeDrive {
     const isKnown = !this.isPositionLost && file >= 0 && file < SPACE_COUNT_MAX;
     return {
       hasMedium: (flags & GMT.ONLINE) !== 0,
+      isEmpty: (flags & GMT.DR_OPEN) !== 0,
       isWriteProtected: (flags & GMT.WR_PROT) !== 0,
       file: isKnown ? file : null,
       block: isKnown && block >= 0 && !this.isAtEnd ? block : null,
@@ -106,9 +131,17 @@ class StDrive implements TapeDrive {
     };
   }
 
+  async health(): Promise<DriveHealth> {
+    const { flags } = await this.guard('read the status', this.calls.status());
+    if (!this.hasUnflushedWrites) await this.readAlerts();
+    const report = this.alerts.report();
+    return { ...report, needsCleaning: report.needsCleaning || (flags & GMT.CLN) !== 0,
+      serial: await this.calls.serialPage().then(parseSerial, () => null) };
+  }
+
   async rewind(): Promise<void> {
     await this.guard('rewind', this.operate(MT.REW, 1));
-    this.isPositionLost = false;
+    this.isPositionLost = this.hasUnflushedWrites = this.isWriteBlocked = false;
   }
 
   async spaceFiles(count: number): Promise<void> {
@@ -116,11 +149,13 @@ class StDrive implements TapeDrive {
     try {
       await this.operate(count > 0 ? MT.FSF : MT.BSF, Math.abs(count));
     } catch (e) {
+      this.noteError(e);
       // Only a drive that reports the end of data also reports how many marks were left.
       if (!(await this.status()).isAtEndOfData) this.isPositionLost = true;
       if (count > 0 && isIoError(e) && await this.confirmEndOfData()) {
         throw new TapeError('end-of-data', `${this.path}: the recorded data ends before that file`);
       }
+      if (isIoError(e)) await this.readAlerts();
       throw this.failure(`space over ${count} file marks`, e);
     }
   }
@@ -145,9 +180,10 @@ class StDrive implements TapeDrive {
         throw errnoError('ENOMEM');
       }
     } catch (e) {
+      this.noteError(e);
       if (asScoutfsError(e).errno === 'ENOMEM') {
         throw new TapeError('medium', `${this.path}: a block is too large; another program has ` +
-          'written this cartridge');
+          'written this cartridge', 'cartridge');
       }
       if (!isIoError(e)) throw this.failure('read', e);
       error = e;
@@ -159,17 +195,23 @@ class StDrive implements TapeDrive {
   }
 
   async write(block: Uint8Array): Promise<void> {
-    this.isAtEnd = false;
-    const length = await this.calls.write(block).catch(async (e: unknown) => {
-      throw await this.transferFailure('write', e);
+    await this.writing('write', async () => {
+      if (await this.calls.write(block) !== block.length) throw errnoError('ENOSPC');
     });
-    if (length !== block.length) throw this.failure('write', errnoError('ENOSPC'));
   }
 
   async writeFileMark(flush: boolean): Promise<void> {
-    await this.operate(flush ? MT.WEOF : MT.WEOFI, 1).catch(async (e: unknown) => {
-      throw await this.transferFailure('write a file mark', e);
-    });
+    await this.writing('write a file mark', () => this.operate(flush ? MT.WEOF : MT.WEOFI, 1));
+    this.hasUnflushedWrites = !flush;
+  }
+
+  async flush(): Promise<void> {
+    await this.writing('flush', () => this.operate(MT.WEOF, 0).catch((e: unknown) => {
+      // st reports the early warning of an asynchronous write instead of sending the command.
+      if (asScoutfsError(e).errno !== 'ENOSPC') throw e;
+      return this.operate(MT.WEOF, 0);
+    }));
+    this.hasUnflushedWrites = false;
   }
 
   async eject(): Promise<void> {
@@ -183,7 +225,11 @@ class StDrive implements TapeDrive {
   }
 
   async useVariableBlocks(): Promise<void> {
-    const { flags, blockBytes } = await this.guard('read the status', this.calls.status());
+    const { flags, blockBytes } = await this.calls.status().catch(async (e: unknown) => {
+      // After a reset, older kernels refuse even MTIOCGET until the tape is rewound.
+      if (isIoError(e)) await this.rewind();
+      return this.guard('read the status', this.calls.status());
+    });
     if ((flags & GMT.ONLINE) === 0 || blockBytes === 0) return;
     // After a reset the driver refuses this until the tape is rewound.
     await this.operate(MT.SETBLK, 0).catch(async () => {
@@ -194,12 +240,14 @@ class StDrive implements TapeDrive {
 
   /** The tape moves if this is not the end of data. */
   private async confirmEndOfData(): Promise<boolean> {
-    const isEnd = await this.calls.probe().then((key) => key === BLANK_CHECK,
-      async (e: unknown) => {
-        if (asScoutfsError(e).errno !== 'EPERM') return false;
-        const hasMoved = await this.operate(MT.FSR, 1).then(() => true, () => false);
-        return !hasMoved && (await this.status()).isAtEndOfData;
-      });
+    const isEnd = await this.calls.probe().then((key) => {
+      this.noteSense(key);
+      return key === SENSE_KEY.BLANK_CHECK;
+    }, async (e: unknown) => {
+      if (asScoutfsError(e).errno !== 'EPERM') return false;
+      const hasMoved = await this.operate(MT.FSR, 1).then(() => true, () => false);
+      return !hasMoved && (await this.status()).isAtEndOfData;
+    });
     if (!isEnd) this.isPositionLost = true;
     // Spacing by 0 clears the driver's EOT flag, which would fail the next write with ENOSPC.
     else await this.operate(MT.FSR, 0).catch(() => undefined);
@@ -207,22 +255,57 @@ class StDrive implements TapeDrive {
     return isEnd;
   }
 
+  private async writing(action: string, call: () => Promise<void>): Promise<void> {
+    if (this.isWriteBlocked) {
+      throw new TapeError('device', `${this.path}: cannot ${action}: an earlier error or reset ` +
+        'may have lost buffered data; see the kernel log');
+    }
+    this.isAtEnd = false;
+    this.hasUnflushedWrites = true;
+    await call().catch(async (e: unknown) => { throw await this.transferFailure(action, e); });
+  }
+
+  /** Learns nothing without CAP_SYS_RAWIO, or from a drive without TapeAlert. */
+  private async readAlerts(): Promise<void> {
+    const reply = await this.calls.tapeAlert().catch(() => null);
+    if (reply === null) return;
+    this.noteSense(reply.senseKey);
+    this.alerts.addPage(reply.data);
+  }
+
+  /** For the result of a command that st has not seen. */
+  private noteSense(key: number): void {
+    if (key === SENSE_KEY.HARDWARE_ERROR) this.alerts.addHardwareError();
+    if (key === SENSE_KEY.UNIT_ATTENTION) this.isPositionLost = this.isWriteBlocked = true;
+  }
+
+  private noteError(e: unknown): void {
+    if (this.hasUnflushedWrites && asScoutfsError(e).errno !== 'ENOSPC') this.isWriteBlocked = true;
+  }
+
   private operate(operation: number, count: number): Promise<void> {
     this.isAtEnd = false;
     return this.calls.operate(operation, count);
   }
 
-  /** EIO is the cartridge's fault, unless the drive is not ready or a reset lost the position. */
+  /** EIO is a medium error, unless the drive is not ready, was reset or reports its own fault. */
   private async transferFailure(action: string, e: unknown, before?: DriveStatus):
   Promise<TapeError> {
     if (!isIoError(e)) return this.failure(action, e);
     const { flags, file } = await this.guard(action, this.calls.status());
+    await this.readAlerts();
     const wasReset = file < 0 && before?.file !== null;
     return this.failure(action, e, (flags & GMT.ONLINE) === 0 || wasReset ? 'device' : 'medium');
   }
 
   private failure(action: string, e: unknown, otherwise: TapeFailure = 'device'): TapeError {
+    this.noteError(e);
     const { errno } = asScoutfsError(e);
+    const { fault, alerts } = this.alerts.report();
+    if (errno === 'EIO' && fault !== 'unknown') {
+      return new TapeError(fault === 'drive' ? 'device' : otherwise,
+        `${this.path}: cannot ${action}: the drive reports: ${alerts.join(', ')}`, fault);
+    }
     const [kind, cause] = FAILURES[errno] ?? [otherwise, `${errno}; see the kernel log`];
     return new TapeError(kind, `${this.path}: cannot ${action}: ${cause}`);
   }
@@ -261,28 +344,29 @@ const libc = lazyBindings((ffi) => {
 });
 type Libc = NonNullable<ReturnType<typeof libc>>;
 
-async function probe(c: Libc, fd: number): Promise<number> {
+async function sendCommand(c: Libc, fd: number, cdb: readonly number[]): Promise<ScsiReply> {
   const header = Buffer.alloc(SG_HEADER.bytes);
   // One allocation, so that reading the sense data afterwards keeps all of it alive.
-  const memory = Buffer.alloc(PROBE_BYTES + SENSE_BYTES + 6);
-  const sense = memory.subarray(PROBE_BYTES, PROBE_BYTES + SENSE_BYTES);
-  const command = memory.subarray(PROBE_BYTES + SENSE_BYTES);
-  command.set([READ_6, 0, 0, PROBE_BYTES >> 8, 0, 0]);
+  const memory = Buffer.alloc(SG_DATA_BYTES + SENSE_BYTES + cdb.length);
+  const sense = memory.subarray(SG_DATA_BYTES, SG_DATA_BYTES + SENSE_BYTES);
+  const command = memory.subarray(SG_DATA_BYTES + SENSE_BYTES);
+  command.set(cdb);
   header.write('S', SG_HEADER.id);
   header.writeInt32LE(SG_DXFER_FROM_DEV, SG_HEADER.direction);
   header.writeUInt8(command.length, SG_HEADER.commandLength);
   header.writeUInt8(SENSE_BYTES, SG_HEADER.senseLength);
-  header.writeUInt32LE(PROBE_BYTES, SG_HEADER.dataLength);
+  header.writeUInt32LE(SG_DATA_BYTES, SG_HEADER.dataLength);
   header.writeBigUInt64LE(c.address(memory), SG_HEADER.data);
   header.writeBigUInt64LE(c.address(command), SG_HEADER.command);
   header.writeBigUInt64LE(c.address(sense), SG_HEADER.sense);
-  header.writeUInt32LE(PROBE_TIMEOUT_MS, SG_HEADER.timeoutMs);
+  header.writeUInt32LE(SG_TIMEOUT_MS, SG_HEADER.timeoutMs);
   await c.ioctl(fd, SG_IO, header);
   // Response codes 0x72 and 0x73 are the descriptor format, 0x70 and 0x71 the fixed one.
-  return sense.readUInt8((sense.readUInt8(0) & 0x7e) === 0x72 ? 1 : 2) & 0x0f;
+  const senseKey = sense.readUInt8((sense.readUInt8(0) & 0x7e) === 0x72 ? 1 : 2) & 0x0f;
+  return { senseKey, data: memory.subarray(0, SG_DATA_BYTES) };
 }
 
-async function openCalls(c: Libc, path: string): Promise<StCalls> {
+async function openCalls(c: Libc, path: string, rdev: bigint): Promise<StCalls> {
   const file = await open(path, constants.O_RDWR | constants.O_NONBLOCK);
   return {
     operate: (operation, count) =>
@@ -299,7 +383,9 @@ async function openCalls(c: Libc, path: string): Promise<StCalls> {
     },
     read: async (buffer) => (await file.read(buffer, 0, buffer.length, null)).bytesRead,
     write: async (block) => (await file.write(block, 0, block.length, null)).bytesWritten,
-    probe: () => probe(c, file.fd),
+    probe: async () => (await sendCommand(c, file.fd, READ_6)).senseKey,
+    tapeAlert: () => sendCommand(c, file.fd, LOG_SENSE_TAPE_ALERT),
+    serialPage: () => readFile(`${sysfsDir(rdev)}/device/vpd_pg80`),
     close: () => file.close(),
   };
 }
@@ -320,10 +406,12 @@ export function whyUnusable(rdev: bigint | null, options: number): string | null
     : `the st option ${name} is not supported; clear it with: mt -f DEVICE stclearoptions ${name}`;
 }
 
+function sysfsDir(rdev: bigint): string {
+  return `/sys/dev/char/${ST_MAJOR}:${rdev & 0xffn | rdev >> 12n & 0xfff00n}`;
+}
+
 async function optionsOf(rdev: bigint): Promise<number> {
-  const minor = rdev & 0xffn | rdev >> 12n & 0xfff00n;
-  return Number(await readFile(`/sys/dev/char/${ST_MAJOR}:${minor}/options`, 'utf8')
-    .catch(() => '0'));
+  return Number(await readFile(`${sysfsDir(rdev)}/options`, 'utf8').catch(() => '0'));
 }
 
 /** The device is checked before it is opened: closing a rewinding device would move the tape. */
@@ -339,5 +427,5 @@ export async function openStDrive(path: string): Promise<TapeDrive> {
   if (cause !== null) throw refuse(cause);
   const c = libc();
   if (c === null) throw refuse('ioctl(2) cannot be called on this platform (no koffi)');
-  return stDriveOn(path, await openCalls(c, path).catch(openFailed));
+  return stDriveOn(path, await openCalls(c, path, found.rdev).catch(openFailed));
 }

@@ -27,6 +27,7 @@ const STEPS: Record<string, (n: number) => Promise<unknown>> = {
   end: () => drive.seekEndOfData(),
   mark: () => drive.writeFileMark(true),
   quickmark: () => drive.writeFileMark(false),
+  flush: () => drive.flush(),
   read: async (bytes) => {
     const buffer = Buffer.alloc(bytes);
     const result = await drive.read(buffer);
@@ -36,6 +37,8 @@ const STEPS: Record<string, (n: number) => Promise<unknown>> = {
   write: (bytes) => drive.write(block(bytes)),
   fill: async (bytes) => { for (;;) await drive.write(block(bytes)); },
   medium: async () => (await drive.status()).hasMedium,
+  empty: async () => (await drive.status()).isEmpty,
+  serial: async () => (await drive.health()).serial !== null,
   file: async () => (await drive.status()).file ?? 'unknown',
 };
 
