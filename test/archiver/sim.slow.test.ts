@@ -18,6 +18,7 @@ const SEEDS = nightly() ? Array.from({ length: 500 }, (_, i) => i + 1) : [1, 2, 
 /** The first five have every profile. */
 const PROGRESS_SEEDS = nightly() ? 300 : 5;
 const HELPING_SEEDS = nightly() ? 300 : 1;
+const REMOTE_SEEDS = nightly() ? 100 : 1;
 const STRIDE = nightly() ? 1 : 600;
 
 const manager = await loadManager();
@@ -46,6 +47,15 @@ void t.test('with real delays, all work ends in time', async (t) => {
     ...Object.keys(PROFILES).map((name) => `rebuilds from ${name}`)]) {
     t.ok((tally.counts[what] ?? 0) > 0, `the runs had ${what}`);
   }
+});
+
+void t.test('a host without the tape drive is served in time', async (t) => {
+  const tally = new Tally();
+  for (let seed = 4; seed < 4 + REMOTE_SEEDS; seed++) {
+    tally.add(`seed ${seed}`, await simulateProgress(manager, { seed, remote: true }));
+  }
+  t.strictSame(tally.failures, []);
+  t.ok((tally.counts['served calls'] ?? 0) > 0);
 });
 
 void t.test('a kill at any step keeps all invariants', async (t) => {

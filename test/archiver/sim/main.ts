@@ -11,6 +11,7 @@
  * `--faults rot,clock` replaces the classes of faults that each seed chooses (see `faults.ts`).
  * `--targets mixed` runs only the seeds whose targets have mixed settings, `plain` only the others.
  * `--helping` causes a backlog, and kills the agent that helps with it; also with `--every-step`.
+ * `--remote` is `--progress` with a tape library that queues, and a host without a drive.
  * `--update` stores the detecting seeds in `mutations.ts`.
  * `--ignore REGEXP` continues after the violations that match.
  */
@@ -33,6 +34,7 @@ const { values } = parseArgs({ options: {
   mutations: { type: 'boolean' }, match: { type: 'string', default: '' },
   faults: { type: 'string' }, ignore: { type: 'string' }, targets: { type: 'string' },
   progress: { type: 'boolean' }, update: { type: 'boolean' }, helping: { type: 'boolean' },
+  remote: { type: 'boolean' },
 } });
 const first = Number(values.first);
 const faults = values.faults?.split(',').filter((name) => name !== '').map((name) => {
@@ -67,12 +69,12 @@ if (values.mutations === true) {
   if (values['every-step'] === true) {
     await everyStep(manager, first, Number(values.stride), tally, values.helping);
   } else {
-    const run = values.progress === true ? simulateProgress : simulate;
+    const run = values.progress === true || values.remote === true ? simulateProgress : simulate;
     for (let seed = first; seed < first + Number(values.seeds ?? 1); seed++) {
       if (values.targets === (isMixed(seed) ? 'plain' : 'mixed')) continue;
       const trace = values.trace === true ? print : undefined;
-      const { helping } = values;
-      tally.add(`seed ${seed}`, await run(manager, { seed, faults, trace, ignore, helping }));
+      const { helping, remote } = values;
+      tally.add(`seed ${seed}`, await run(manager, { seed, faults, trace, ignore, helping, remote }));
     }
   }
   print(`${tally.runs} runs, ${tally.failures.length} failed, kills at ${tally.killedAt.size} `

@@ -7,6 +7,7 @@
 import { HOUR_MS, MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import type { MemoryTarget } from '../memory_target.js';
+import { QueueingTarget } from '../queueing_target.js';
 import type { Site } from './site.js';
 
 /** Nine of ten delays are between the first two values, and the others up to the third. */
@@ -66,6 +67,8 @@ export class TargetTiming {
     const hungMs = Math.max(0, this.hungUntilMs - site.nowMs);
     await clock.sleep(Math.min(profile.timeoutMs, hungMs + this.draw(profile.request)));
     if (hungMs >= profile.timeoutMs) throw new TargetError('down', this.target.name, 'timed out');
+    // It models its drives itself.
+    if (this.target instanceof QueueingTarget) return;
     if (verb !== 'put' && !(verb === 'get' && key.startsWith('c/'))) return;
     const endMs = Math.max(site.nowMs, this.driveFreeMs) + this.draw(profile.transfer);
     if (profile.hasOneDrive) this.driveFreeMs = endMs;

@@ -13,6 +13,7 @@
  */
 import { MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
+import { QueueingTarget } from '../queueing_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, contentsOf, countBlocks } from '../sim_cluster.js';
 import { Commands } from './commands.js';
@@ -59,12 +60,15 @@ class ProgressRun {
   private isChaos = true;
   private serial = 0;
 
-  constructor(manager: Manager, { seed, trace, ignore }: RunOptions) {
+  constructor(manager: Manager, { seed, trace, ignore, remote = false }: RunOptions) {
     const site = this.site = new Site(manager, seed, trace, ignore);
-    this.names = SETUPS[seed % SETUPS.length] ?? [];
+    const setups = SETUPS.filter((names) => !remote || names.includes('tape'));
+    this.names = setups[seed % setups.length] ?? [];
     const profiles = this.names.map((name): Profile => PROFILES[name]);
+    for (const name of this.names) site.addTarget(name, name === 'cold');
+    if (remote) site.targets.set('tape', new QueueingTarget('tape', site.clock));
     const timings = this.names.map((name) =>
-      new TargetTiming(site, site.target(site.addTarget(name, name === 'cold')), PROFILES[name]));
+      new TargetTiming(site, site.target(name), PROFILES[name]));
     const targetsMs = profiles.reduce((sum, { request, transfer }) =>
       sum + ROUND.requests * request[1] + ROUND.transfers * (transfer?.[1] ?? 0), 0);
     this.thawMs = Math.min(...profiles.map(({ thaw }) => (thaw ? thaw[2] + PERIOD_MS : 0)));
@@ -73,7 +77,8 @@ class ProgressRun {
     const pollMs = targetsMs > 5 * MINUTE_MS || this.names.includes('cold') ? 20 * SECOND_MS
       : targetsMs > MINUTE_MS ? 10 * SECOND_MS : site.pick([1, 3, 3]) * SECOND_MS;
     this.roundMs = targetsMs + ROUND.polls * pollMs;
-    this.hosts = new TimedHosts(site, timings, pollMs);
+    this.hosts = new TimedHosts(site, timings, pollMs,
+      !remote ? undefined : seed % 3 === 0 ? 'failing' : 'announced');
     const [clock] = site.hostClocks;
     clock.sleep = (delayMs) => site.clock.sleep(Math.max(delayMs, pollMs / 2));
     site.cluster = Object.assign(new SimCluster(clock),

@@ -9,6 +9,7 @@ import { DEFAULT_TUNING } from '../../../host/archiver/tuning.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { makeLog } from '../../../host/observe/log.js';
 import type { SimMount } from '../sim_cluster.js';
+import type { NoDrive } from './process_target.js';
 import { ProcessTarget } from './process_target.js';
 import type { TargetTiming } from './profiles.js';
 import type { Process, Site } from './site.js';
@@ -21,8 +22,9 @@ export class TimedHosts {
   impairedUntilMs = 0;
   private readonly agents: Process[] = [];
 
+  /** @param noDrive of the first host, for the target `tape` */
   constructor(private readonly site: Site, private readonly timings: readonly TargetTiming[],
-    private readonly pollMs: number) {
+    private readonly pollMs: number, private readonly noDrive?: NoDrive) {
     if (pollMs <= DEFAULT_TUNING.heartbeatMs) return;
     // An agent polls up to four times as often while a process waits for space.
     site.hostClocks[1].after = (delayMs, fn) =>
@@ -72,7 +74,7 @@ export class TimedHosts {
     this.impairedUntilMs = Math.max(this.impairedUntilMs, nowMs + ms);
   }
 
-  effects(process = this.spawn(0)): Effects {
+  effects(process = this.spawn(this.noDrive ? 1 : 0)): Effects {
     const { site, pollMs } = this;
     const { volume, host } = process;
     const [, clock] = site.hostClocks;
@@ -96,7 +98,7 @@ export class TimedHosts {
           if (!key.includes('/') || key.startsWith('n/owner.')) return;
           site.trace(`host ${host} ${verb} ${name}:${key} took ${site.nowMs - startMs} ms`);
           if (verb === 'put') site.count(key.startsWith('n/') ? 'parts' : 'containers');
-        });
+        }, host === 0 && name === 'tape' ? this.noDrive : undefined);
       },
     };
   }
@@ -105,7 +107,8 @@ export class TimedHosts {
     const { site } = this;
     const process: Process = { host, volume: (site.mounts[host] as SimMount).volume(), stalls: [] };
     if (site.singleCallHosts.includes(host)) process.volume.batch = null;
-    process.volume.onStep = () => {
+    process.volume.onStep = (op) => {
+      if (/^setxattr .*arc\.reply\./.test(op)) site.count('served calls');
       const stalledMs = (process.stalls.at(-1)?.untilMs ?? 0) - site.nowMs;
       return stalledMs > 0 ? site.clock.sleep(stalledMs) : undefined;
     };

@@ -46,6 +46,8 @@ export interface RunOptions {
   only?: OnlyFault;
   /** Slow links cause a backlog, and faults are aimed at the agent that helps with it. */
   helping?: boolean | undefined;
+  /** For `progress.ts`: the tape is a library that queues, and the first host has no drive. */
+  remote?: boolean | undefined;
   trace?: ((line: string) => void) | undefined;
 }
 
