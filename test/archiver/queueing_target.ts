@@ -45,6 +45,8 @@ export class QueueingTarget extends MemoryTarget {
   private readonly requests = new Set<Request>();
   private readonly drives: Drive[];
   private spooling = 0;
+  /** When a put last received data. That of a killed process never ends. */
+  private spooledMs = 0;
 
   constructor(name: string, private readonly clock: Clock,
     private readonly options: LibraryOptions = {}) {
@@ -105,9 +107,11 @@ export class QueueingTarget extends MemoryTarget {
   private async *spooled(data: Chunks): AsyncGenerator<Uint8Array> {
     const { spoolBytesPerMs = 1.5e6 } = this.options;
     this.spooling++;
+    this.spooledMs = this.clock.monotonicMs();
     try {
       for await (const chunk of data) {
         await this.clock.sleep(Math.ceil(this.scaled('c/', chunk.length) / spoolBytesPerMs));
+        this.spooledMs = this.clock.monotonicMs();
         yield chunk;
       }
     } finally {
@@ -169,7 +173,8 @@ export class QueueingTarget extends MemoryTarget {
       const next = own.find(({ place }) => !place || place.at >= drive.at) ?? own[0];
       if (next === undefined) {
         await this.clock.sleep(POLL_MS);
-        if (!isWriting || this.spooling === 0) idleMs += POLL_MS;
+        const isFed = this.spooling > 0 && this.clock.monotonicMs() - this.spooledMs < KEEP_ALIVE_MS;
+        if (!isWriting || !isFed) idleMs += POLL_MS;
         if (idleMs >= IDLE_FLUSH_MS) await flush();
         continue;
       }
