@@ -11,6 +11,7 @@ import { seeded } from '../../lib/core.js';
 import { SimClock } from '../../lib/simclock.js';
 import { strictPipeline } from '../../lib/strict_pipeline.js';
 import { memoryScratch } from '../catalogue/oracle.js';
+import { NO_FEATURES } from '../../../host/archiver/targets/features.js';
 import { MemoryTarget } from '../memory_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster } from '../sim_cluster.js';
@@ -184,6 +185,9 @@ export class Site {
   addTarget(name: string, isCold = false): string {
     const target = new MemoryTarget(name, isCold);
     target.chunkBytes = 7000;
+    // Only a sequential target is asked.
+    const features = { ...NO_FEATURES, queue: this.seed % 3 === 0 ? 0 : 3 };
+    Object.assign(target, { features: () => Promise.resolve(features) });
     this.targets.set(name, target);
     if (isMixed(this.seed)) this.forms.set(name, this.chooseForm(name));
     return name;
