@@ -1,6 +1,7 @@
 /** The agent's writes to a program that queues, with LTO-9's times on the simulated clock. */
 import t from 'tap';
 import { deferPart } from '../../host/archiver/agent/part_deferral.js';
+import { FileCommands } from '../../host/archiver/commands/file_commands.js';
 import { copyNow } from '../../host/archiver/copy/copy_now.js';
 import { collect } from '../../host/archiver/targets/target.js';
 import { HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
@@ -103,6 +104,17 @@ void t.test('a new target is filled in runs, from online files and from copies',
     t.strictSame(await s.once(), []);
     t.equal(runsOf(tape), 'w16 r16 w8 r8');
   }
+});
+
+void t.test('a command repairs in runs, within the memory for members', async (t) => {
+  const { s, tape, names } = await start(ONE, 8, { queue: 4 });
+  await copy(s, names);
+  await s.setPolicy(BOTH + ON_DEMAND);
+  await s.with((ctx) => FileCommands.run(ctx, (commands) => {
+    ctx.tuning.batchMembers = 6;
+    return commands.copy(names.map((name) => s.mount.find(name)), (_, why) => t.fail(why));
+  }));
+  t.equal(runsOf(tape), 'w6 r6 w2 r2');
 });
 
 void t.test('a run spans the batches of an agent, and ends early if space is short', async (t) => {

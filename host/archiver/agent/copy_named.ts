@@ -8,6 +8,7 @@ import type { Survey } from '../catalogue/catalogue.js';
 import { catalogueNow } from '../copy/catalogue_now.js';
 import { copyNow } from '../copy/copy_now.js';
 import type { Healer } from '../keeper/heal.js';
+import { healNow } from '../keeper/heal_now.js';
 import { BUSY_TEXT, isBusy, markBusy, unmarkBusy } from '../state/busy.js';
 import { isGood } from '../state/ledger.js';
 import type { FileRecord } from '../state/record.js';
@@ -126,7 +127,7 @@ export async function copyNamed<F extends { ino: bigint }>(ctx: Context, healer:
       for (const id of result.lacking) lacking.add(id);
       left.push(file);
     });
-    if (!isLast) for (const id of lacking) await healer.heal(id);
+    if (!isLast) await healNow(ctx, healer, [...lacking]);
     if (!isLast && (earlier.hasBad || ctx.stats.counters.badCopies > 0)) {
       await copyNow(ctx, left.map((file) => file.ino));
     }

@@ -5,13 +5,16 @@
  * Invariant: the order is only an optimisation, so a failure means that a position is unknown.
  */
 import { forEachLimit } from '../../util/async.js';
-import type { PooledTarget } from './target_pool.js';
+import type { Target } from '../targets/target.js';
 
 const LOOKUPS_PARALLEL = 4;
 
+/** A `PooledTarget`. */
+type Locating = Required<Pick<Target, 'features' | 'locateAll'>> & { io: Target };
+
 /** @returns the known positions, by key. It does not throw. */
-export async function locateAll(target: Pick<PooledTarget, 'io' | 'features' | 'locateAll'>,
-  keys: readonly string[]): Promise<Map<string, string>> {
+export async function locateAll(target: Locating, keys: readonly string[]):
+Promise<Map<string, string>> {
   const positions = new Map<string, string>();
   if (keys.length > 1 && (await target.features()).locateAll) {
     return await target.locateAll(keys).catch(() => positions);
