@@ -71,7 +71,7 @@ export type { FileView } from './archiver/store/inspect.js';
 export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/store/inspect.js';
 export { keepInForce } from './archiver/store/keep.js';
 export type { TargetFile } from './archiver/store/target_files.js';
-export { copiesOn, unknownObjects, verifyCopy } from './archiver/store/verify.js';
+export { copiesOn, unknownObjects, verifyCopies, verifyCopy } from './archiver/store/verify.js';
 export { openTarget } from './archiver/targets/open.js';
 export { credentialProgram } from './archiver/targets/s3_credentials.js';
 export type { Range } from './archiver/targets/target.js';

@@ -1,6 +1,7 @@
 /**
  * Reads each copy once per `verify` interval of its target. The agents divide the ledgers by their
  * directory. Each copy has the time of its last verification, so a restart repeats no reading.
+ * Sequential targets have a pass of their own (`verify_tapes.ts`).
  *
  *   state: arc.verified   {policy,intervals,at:[MS,...]}
  *
@@ -13,6 +14,7 @@
 import { countOf, isOlder, listOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { endPass, reportPass } from '../passes.js';
+import type { TargetSpec } from '../policy/policy.js';
 import { ALL_SHARES, SHARES } from '../state/cursor.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isRetained, readLedger } from '../state/ledger.js';
@@ -22,6 +24,10 @@ import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 import { verifyCopy } from '../store/verify.js';
 import { DAY_MS, POLLS } from '../tuning.js';
+import { verifyDueTapes } from './verify_tapes.js';
+
+const periodOf = (spec?: TargetSpec): number | null =>
+  (spec === undefined || spec.sequential ? null : spec.verifyMs);
 
 const intervalsOf = ({ policy }: Context): string =>
   policy.targets.map(({ name, verifyMs }) => `${name} ${verifyMs}`).sort().join();
@@ -35,7 +41,7 @@ async function readTimes(ctx: Context): Promise<number[]> {
 
 function dueCopies(ctx: Context, ledger: Ledger | null): Copy[] {
   return ledger === null || !isRetained(ledger) ? [] : ledger.copies.filter((copy) => {
-    const verifyMs = ctx.targets.find(copy.target)?.spec.verifyMs ?? null;
+    const verifyMs = periodOf(ctx.targets.find(copy.target)?.spec);
     return copy.bad === null && verifyMs !== null && isOlder(copy.verified, ctx.now(), verifyMs);
   });
 }
@@ -70,9 +76,15 @@ async function verifyDirectory(ctx: Context, dirNr: number): Promise<number> {
 }
 
 /** @returns the number of containers that could not be verified; null if no pass is due */
-export async function verifyDueCopies(ctx: Context, shares: readonly number[]):
+export async function verifyDueCopies(ctx: Context, shares: readonly number[], agent = ''):
 Promise<number | null> {
-  const periodMs = Math.min(...ctx.policy.targets.map((target) => target.verifyMs ?? Infinity));
+  const inShares = await verifyShares(ctx, shares);
+  const onTape = await verifyDueTapes(ctx, agent, shares.length > 0);
+  return onTape === null ? inShares : onTape + (inShares ?? 0);
+}
+
+async function verifyShares(ctx: Context, shares: readonly number[]): Promise<number | null> {
+  const periodMs = Math.min(...ctx.policy.targets.map((target) => periodOf(target) ?? Infinity));
   if (periodMs === Infinity) return null;
   // A verification is at most a quarter late.
   const intervalMs = Math.min(DAY_MS, periodMs / 4);

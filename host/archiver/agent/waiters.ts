@@ -3,7 +3,8 @@
  *
  * The segment that a process waits for comes first. The rest of its file follows in the
  * background, and so does the rest of a container that several processes have requested. A file
- * that is larger than the free space is streamed instead (`streaming.ts`).
+ * that is larger than the free space is streamed instead (`streaming.ts`). On tape, the first
+ * waiter stages its whole container (`stage/container_recalls.ts`).
  *
  * Waiters queue on the target that has their data, where users take turns. Those whose targets are
  * down or thawing are *parked*: of all that wait for the same thing, only one is tried at a time.
@@ -14,6 +15,7 @@
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs, inBatches } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
+import { ContainerRecalls } from '../stage/container_recalls.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { referenceName } from '../state/record.js';
@@ -84,12 +86,14 @@ export class WaiterService {
   private recent = { sinceMs: 0, byContainer: new Map<bigint, number>() };
   private busyUntilMs = 0;
   private readonly streaming: Streaming;
+  private readonly recalls: ContainerRecalls;
 
   /**
    * @param mode `refuse` fails all waiters with ENODATA; `own` serves only this process's reads
    */
   constructor(private readonly ctx: Context, private readonly stager: StageService,
     private readonly mode: 'serve' | 'refuse' | 'own', writeCatalogue?: () => Promise<void>) {
+    this.recalls = new ContainerRecalls(ctx, stager);
     this.streaming = new Streaming(ctx, stager, (work) => { this.start(work); }, writeCatalogue);
   }
 
@@ -267,8 +271,9 @@ export class WaiterService {
       result = step;
     } else if (need !== undefined) {
       need = step?.need ?? need;
-      result = (await stager.stage([need],
-        { urgent: true, user: uid ?? need.owner, isWanted: () => !wait.isGone })).get(need);
+      const options = { urgent: true, user: uid ?? need.owner, isWanted: () => !wait.isGone };
+      result = this.mode === 'serve' && step === null ? await this.recalls.stage(need, options)
+        : (await stager.stage([need], options)).get(need);
       if (result?.outcome === 'retry' && result.waitsFor !== undefined) {
         this.park(wait, result.waitsFor);
       }

@@ -8,18 +8,18 @@
 import { openFile } from '../../api/open.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
-import { forEachLimit } from '../../util/async.js';
+import { forEachLimit, inBatches } from '../../util/async.js';
 import { bytesText } from '../../util/text.js';
 import { WHOLE_FILE_HINT_BYTES } from '../agent/streaming.js';
 import { StageService, TOO_LARGE } from '../stage/stage.js';
 import { offlineBytesOf } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
+import type { Segment } from '../state/record.js';
 import { readRecords, recordFor } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { thawAhead } from '../store/thaw_ahead.js';
-import type { Range } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../volume/gateway.js';
 import { InodeBatch } from '../volume/inode_batch.js';
@@ -27,6 +27,7 @@ import { BLOCK_BYTES } from '../volume/volume.js';
 import type { AheadMethod } from './stage_ahead.js';
 import { StageAhead, stageWindowBytes } from './stage_ahead.js';
 import { NO_ROOM, StageRoom } from './stage_room.js';
+import { TapeStage } from './stage_tape.js';
 
 export interface NamedFile {
   /** as given, or below what was given */
@@ -56,7 +57,7 @@ interface Failures {
 
 export interface OfflineFile extends NamedFile {
   offlineBytes: number;
-  segments: readonly Range[];
+  segments: readonly Segment[];
   /** sorts by container and offset */
   place: string;
 }
@@ -67,6 +68,8 @@ type View = Pick<FileView, 'stat' | 'record'>;
 export interface StageMethod extends AheadMethod<NamedFile> {
   batchFiles?: number;
   stage(files: readonly OfflineFile[], job: StageJob): Promise<OfflineFile[]>;
+  /** Sorts the reads of one pass, if the method can. */
+  tapeStage?(job: StageJob): TapeStage<OfflineFile>;
   /** How far `stage` has come within its batch, if it knows. */
   fetchedBytes(): number;
 }
@@ -139,6 +142,7 @@ export class StageJob {
   /** @returns whether a file was offline */
   async pass(all: AsyncIterable<NamedFile>): Promise<boolean> {
     let [wasOffline, end] = [false, 0];
+    await using tape = this.method.tapeStage?.(this);
     this.rewindThaws();
     for await (const batch of batchesOf(all, this.method)) {
       [this.position, end] = [end, batch.reduce((sum, { size }) => sum + size, end)];
@@ -150,15 +154,21 @@ export class StageJob {
       if (files.length === 0) continue;
       wasOffline = true;
       this.plannedBytes += offlineBytesOf(files);
-      for (const { ino, offlineBytes } of await this.method.stage(files, this)) {
-        if (this.staged.has(ino)) continue;
-        if (this.inos.has(ino)) this.staged.add(ino);
-        this.total.files++;
-        this.total.bytes += offlineBytes;
-      }
+      await this.stage(await tape?.take(files) ?? files);
     }
+    const { batchFiles = DEFAULT_TUNING.batchFiles } = this.method;
+    for await (const files of inBatches(tape?.run() ?? [], batchFiles)) await this.stage(files);
     this.passes++;
     return wasOffline;
+  }
+
+  private async stage(files: readonly OfflineFile[]): Promise<void> {
+    for (const { ino, offlineBytes } of await this.method.stage(files, this)) {
+      if (this.staged.has(ino)) continue;
+      if (this.inos.has(ino)) this.staged.add(ino);
+      this.total.files++;
+      this.total.bytes += offlineBytes;
+    }
   }
 
   private whyHopeless({ offlineBytes }: OfflineFile): string | null {
@@ -291,6 +301,7 @@ export function stagingAsRoot(ctx: Context, isRequest: boolean): StageMethod {
     thaw: (segments) => thawAhead(ctx, stager.fetcher, segments),
     stage: (files, job) => (isRequest ? requestStage(ctx, files, job.named)
       : stageDirectly(ctx, stager, files, job)),
+    ...!isRequest && { tapeStage: (job) => new TapeStage(ctx, stager, job) },
     fetchedBytes: () => ctx.stats.fetchedBytes,
   };
 }

@@ -4,21 +4,26 @@
  *
  * Containers that need the catalogue are put off and share one reading of it (`history.ts`).
  * Those in the thaw window take turns with the others, so that they are copied before they expire
- * and the window is refilled as it drains.
+ * and the window is refilled as it drains. Those whose source is on tape come last, in tape order,
+ * and all go to the agent with the first share.
  *
  * Invariant: a target with several transfer slots keeps one free for staging and for new files.
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { Gate } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
 import { isNotOwner } from '../catalogue/catalogue.js';
 import { endPass, reportPass } from '../passes.js';
 import { BATCH_CONTAINERS } from '../pool/read_backs.js';
+import type { PooledTarget } from '../pool/target_pool.js';
 import { ALL_SHARES, SHARES } from '../state/cursor.js';
 import type { Ledger } from '../state/ledger.js';
 import { REPAIR, containerOfInode, containerTimeMs, lackingTargets, ledgerPath, readLedger }
   from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
+import { liveAgents } from '../store/heartbeat.js';
+import { TapeOrder } from '../store/tape_order.js';
 import { DAY_MS } from '../tuning.js';
 import type { Healer } from './heal.js';
 import { sourcesOf } from './heal.js';
@@ -49,6 +54,10 @@ class HealPass {
   private done = 0;
   private total = 0;
   private putOff = new U64Set();
+  private readonly onTape = new U64Set();
+  /** False beside an agent of an earlier release, which heals exactly its shares. */
+  private hasOneTapeReader = false;
+  private readonly writable = new Map<PooledTarget, boolean>();
   private readonly running = new Set<Promise<void>>();
   private readonly fatal: unknown[] = [];
   /** The containers in the thaw window whose turn has not come yet, the next one last. */
@@ -66,18 +75,22 @@ class HealPass {
 
   async run(): Promise<void> {
     const { ctx, ctx: { clock }, healer: { history, window } } = this;
+    this.hasOneTapeReader = ctx.targets.all.some(({ spec }) => spec.sequential) &&
+      (await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs))
+        .every(({ driveless }) => driveless !== undefined);
     await history.dropExpired();
     for (const inos = this.marked(); (await inos.next()).done !== true;) this.total++;
     if (this.total === 0) return;
     for (const target of ctx.targets.all) if (target.spec.sequential) await target.features();
     reportPass(ctx, 'heal', 0, this.total);
     try {
+      await using order = new TapeOrder(ctx, ctx.spill);
       let sinceMs = clock.monotonicMs();
       await this.loadThawed();
       const inWindow = new Set(this.thawed);
       for await (const ino of this.marked()) {
         const id = await containerOfInode(ctx.volume, ino);
-        if (id !== null && !inWindow.has(id)) await this.visit(id, null);
+        if (id !== null && !inWindow.has(id)) await this.visit(id, null, order);
         // Filling a target can take weeks.
         if (clock.monotonicMs() - sinceMs < history.validMs || this.putOff.size === 0) continue;
         await this.healPutOff();
@@ -85,6 +98,7 @@ class HealPass {
       }
       await this.healPutOff();
       while (await this.startThawed());
+      await this.healFromTape(order);
       await this.untilFewerThan(1);
       if (this.inspects) {
         window.inspectAtMs =
@@ -100,8 +114,31 @@ class HealPass {
   private async *marked(): AsyncGenerator<bigint, void, undefined> {
     for await (const ino of this.ctx.volume.search(REPAIR)) {
       this.ctx.stop.check();
-      if (this.shares().includes(shareOfLedger(ino))) yield ino;
+      if (await this.isMine(ino)) yield ino;
     }
+  }
+
+  private async isMine(ino: bigint): Promise<boolean> {
+    const [isOwn, isFirst] = [shareOfLedger(ino), 0].map((share) => this.shares().includes(share));
+    const isMoved = this.hasOneTapeReader && isOwn !== isFirst && await this.isOnTape(ino);
+    return (isMoved ? isFirst : isOwn) === true;
+  }
+
+  private async isOnTape(ino: bigint): Promise<boolean> {
+    const { ctx } = this;
+    const id = await containerOfInode(ctx.volume, ino);
+    const ledger = id === null ? null : await this.ledgerOf(id);
+    const source = ledger && sourcesOf(ctx, ledger).find((copy) => copy.bad === null);
+    return source ? ctx.targets.get(source.target).spec.sequential === true : false;
+  }
+
+  /** Probes each target once per pass. */
+  private async hasDestination(ledger: Ledger | null): Promise<boolean> {
+    for (const target of this.lacking(ledger)) {
+      if (!this.writable.has(target)) this.writable.set(target, await target.isReachable('write'));
+      if (this.writable.get(target) === true || target.problem('write') === null) return true;
+    }
+    return false;
   }
 
   private async healPutOff(): Promise<void> {
@@ -110,11 +147,47 @@ class HealPass {
     this.putOff = new U64Set();
     for (const id of ids) {
       await using file = await this.ctx.volume.openPath(ledgerPath(id));
-      if (file !== null && this.shares().includes(shareOfLedger(file.ino))) {
+      if (file !== null && await this.isMine(file.ino)) {
         await this.visit(id, ids);
       }
     }
     await this.untilFewerThan(1);
+  }
+
+  private async healFromTape(order: TapeOrder): Promise<void> {
+    const { ctx, ctx: { clock } } = this;
+    const endMs = ctx.mode === 'agent' ? clock.monotonicMs() + DAY_MS : Infinity;
+    const starts = new Gate(1);
+    await order.forEachMedium(async (medium) => {
+      // New marks and thawed containers must not wait for weeks. The next pass continues.
+      const isLate = clock.monotonicMs() > endMs;
+      await medium.read(async ({ items: [item = ''] }) => {
+        if (isLate) {
+          this.left++;
+          return;
+        }
+        const id = BigInt(item);
+        let healed: Promise<void> | undefined;
+        const goesToTape = await starts.run(async () => {
+          const ledger = await this.ledgerOf(id);
+          const specs = this.lacking(ledger).map(({ spec }) => spec);
+          const hasTape = specs.some(({ sequential }) => sequential);
+          // A repair holds the slots of its destinations while it waits for the drive.
+          const width = Math.min(...specs.map(({ parallel }) => parallel - 1));
+          if (!hasTape) await this.untilFewerThan(Math.max(1, width));
+          await this.start(ledger, () => (healed = this.heal(id, this.onTape)));
+          return hasTape;
+        });
+        // A new copy on tape is confirmed only together with the following ones.
+        if (!goesToTape) await healed;
+      });
+      await Promise.all(this.running);
+    }, { isBackground: true });
+  }
+
+  private lacking(ledger: Ledger | null): PooledTarget[] {
+    const { policy, targets } = this.ctx;
+    return (ledger === null ? [] : lackingTargets(policy, ledger)).map((name) => targets.get(name));
   }
 
   private async untilFewerThan(count: number): Promise<void> {
@@ -146,7 +219,7 @@ class HealPass {
     return true;
   }
 
-  private async visit(id: bigint, group: U64Set | null): Promise<void> {
+  private async visit(id: bigint, group: U64Set | null, order?: TapeOrder): Promise<void> {
     const { ctx, ctx: { clock, tuning }, healer: { window } } = this;
     if (this.thawed.length === 0 && this.leftInWindow.size > 0 &&
       clock.monotonicMs() - this.thawedTurnMs >= tuning.retryMs) {
@@ -155,6 +228,12 @@ class HealPass {
     }
     const ledger = await this.ledgerOf(id);
     const source = ledger && sourcesOf(ctx, ledger).find((copy) => copy.bad === null);
+    // While its destinations are down, a container is not worth locating.
+    if (order && source && ctx.targets.get(source.target).spec.sequential &&
+      await this.hasDestination(ledger)) {
+      this.onTape.add(id);
+      return order.add(source, String(id));
+    }
     const mustWait = (): boolean => source?.cold === true && !window.hasRoom(id, source);
     while (await this.startThawed() && mustWait());
     // Its files may be online. A refill takes weeks, so only recent ones are inspected each time.

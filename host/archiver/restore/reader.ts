@@ -13,13 +13,16 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { FIND_DATA } from '../format/tasks.js';
 import type { FileRecord, Segment } from '../state/record.js';
-import type { Copies, Sink, Unfetched, Wanted } from '../store/fetch.js';
+import type { Copies, Sink, TapeCopies, Unfetched, Wanted } from '../store/fetch.js';
 import { Fetcher } from '../store/fetch.js';
 import { failureOf } from '../targets/target.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import type { Recovery } from './recovery.js';
 import { Problem } from './report.js';
 import type { TreeFile } from './tree.js';
+
+/** The segments that were written into a file, or why not, by their offset. */
+export type Fetched = Map<number, Unfetched | undefined>;
 
 const keyOf = ({ container, at }: Segment): string => `${container} ${at}`;
 
@@ -46,6 +49,10 @@ export class Reader {
     this.smallBytes = deps.tuning.smallBytes;
   }
 
+  tapeCopies(): TapeCopies {
+    return this.fetcher.tapeCopies();
+  }
+
   /** The segments of a record that `prefetch` keeps in memory. */
   smallSegments({ segments }: FileRecord): Segment[] {
     return segments.filter((segment) => segment.length <= this.smallBytes);
@@ -66,11 +73,13 @@ export class Reader {
     for (const [{ segment }, why] of unfetched) ahead.set(keyOf(segment), why);
   }
 
-  /** Writes the archived contents into an empty file. @throws Problem */
-  async fill(file: TreeFile, inode: InodeLine, record: FileRecord | null): Promise<void> {
+  /** Writes the archived contents into a file that has only `fetched`. @throws Problem */
+  async fill(file: TreeFile, inode: InodeLine, record: FileRecord | null, fetched?: Fetched):
+  Promise<void> {
     let isCold = false;
     for (const segment of record?.segments ?? []) {
-      const why = await this.fillSegment(file, inode, segment);
+      const why = fetched?.has(segment.offset) ? fetched.get(segment.offset)
+        : await this.fillSegment(file, inode, segment, fetched === undefined);
       if (why === undefined) continue;
       if (why.isThawing !== true) throw new Problem('failed', `no readable copy: ${why.reason}`);
       // The other segments are requested, too.
@@ -82,37 +91,42 @@ export class Reader {
     if (inode.size > 0n) await file.truncate(Number(inode.size));
   }
 
-  private async fillSegment(file: TreeFile, inode: InodeLine, segment: Segment):
+  async write(file: TreeFile, data: Uint8Array | AsyncIterable<Uint8Array>, { offset }: Segment,
+    isSparse: boolean): Promise<void> {
+    for await (const bytes of data instanceof Uint8Array ? [data] : data) {
+      if (isSparse) await writeSparse(this.pipeline, file, bytes, offset);
+      else await file.write(bytes, offset);
+      offset += bytes.length;
+      if (bytes !== data) recycle(bytes);
+    }
+  }
+
+  /** @param isAtEof the file has no later segment yet */
+  private async fillSegment(file: TreeFile, inode: InodeLine, segment: Segment, isAtEof: boolean):
   Promise<Unfetched | undefined> {
-    const write = async (bytes: Uint8Array, offset: number): Promise<void> => {
-      await (inode.holes.length > 0 ? writeSparse(this.pipeline, file, bytes, offset)
-        : file.write(bytes, offset));
-    };
+    let [isSparse, isRetry] = [inode.holes.length > 0, false];
     const ahead = this.ahead.get(keyOf(segment));
     if (ahead !== undefined) {
       if (!(ahead instanceof Uint8Array)) return ahead;
-      await write(ahead, segment.offset);
+      await this.write(file, ahead, segment, isSparse);
       return undefined;
     }
     const item = { segment };
-    let offset = segment.offset;
     const unfetched = await this.fetch([item], {
-      write: (_, bytes) => write(bytes, offset),
-      async stream(_, read) {
+      write: (_, bytes) => this.write(file, bytes, segment, isSparse),
+      stream: async (_, read) => {
         // The bytes of a corrupt copy must not remain where this one has a hole.
-        if (offset > segment.offset) await file.truncate(offset = segment.offset);
-        for await (const bytes of read()) {
-          await write(bytes, offset);
-          offset += bytes.length;
-          recycle(bytes);
-        }
+        if (isRetry && isAtEof) await file.truncate(segment.offset);
+        else if (isRetry) isSparse = false;
+        isRetry = true;
+        await this.write(file, read(), segment, isSparse);
       },
     });
     return unfetched.get(item);
   }
 
-  private async fetch(items: readonly Wanted[], sink: Sink<Wanted>):
-  Promise<Map<Wanted, Unfetched>> {
+  async fetch<W extends Wanted>(items: readonly W[], sink: Sink<W>, position?: string):
+  Promise<Map<W, Unfetched>> {
     const bad: [bigint, string][] = [];
     const unfetched = await this.fetcher.fetch(items, { ...sink,
       badCopy(id, { target, key }, e) {
@@ -120,7 +134,7 @@ export class Reader {
           : asScoutfsError(e).message]);
         return Promise.resolve();
       },
-    }, { urgent: true });
+    }, { urgent: true, position });
     const failed = new Set([...unfetched.keys()].map(({ segment }) => segment.container));
     for (const [id, reason] of bad) {
       this.recovery.warn(failed.has(id) ? reason : `${reason}; used another copy`);

@@ -5,6 +5,8 @@
  *   steps.ts --> versions.ts --> tree_writer.ts, compare.ts --> reader.ts, or contents.ts, pins.ts
  *   the names    the version     keep, correct or create        online data, or a released file
  *
+ * Files whose data is on tape are created after the walk (`tape_files.ts`).
+ *
  * Invariants
  *   - it writes nothing to the targets, and fetches or thaws only what it has to write
  *   - it keeps no state: a second run skips what is equal, and so resumes the first
@@ -18,6 +20,7 @@ import type { Contents } from './contents.js';
 import { fillOffline } from './contents.js';
 import type { Holdings } from './holdings.js';
 import type { Pins } from './pins.js';
+import type { Fetched } from './reader.js';
 import { Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
@@ -25,6 +28,7 @@ import { Problem, namesOf } from './report.js';
 import { SpillMap } from './spill_map.js';
 import type { Step, Steps } from './steps.js';
 import { Levels } from './steps.js';
+import { TapeFiles } from './tape_files.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
 import type { LinkSource, TreeRules } from './tree_writer.js';
 import { FillAgain, TreeWriter } from './tree_writer.js';
@@ -68,6 +72,7 @@ interface Batch {
 class TreeSync {
   private readonly reader: Reader;
   private readonly writer: TreeWriter;
+  private readonly tape: TapeFiles;
 
   /** @param where of `top`: its device, and with pins its path in the volume */
   constructor(recovery: Recovery, private readonly versions: Versions,
@@ -79,14 +84,22 @@ class TreeSync {
     this.writer = new TreeWriter(o.top, where, {
       ...o, sources, parallel: typeof o.data === 'string' ? PARALLEL : PARALLEL_PINNED,
       fill: (file, leaf, place, isRetry) => this.fill(file, leaf, place, isRetry),
+      ...o.data !== 'offline' && recovery.policy.targets.some((spec) => spec.sequential) && {
+        deferFile: async (level, leaf, place) =>
+          await this.releasable(leaf, place) === null && this.tape.addFile(level, leaf),
+      },
+      deferDirectory: (level, inode) => this.tape.addLater({ level, inode }),
       progress() {
         if (total === undefined) progress.count('names restored', report.done);
         else progress.update('creating', report.done, total, 'names');
       },
     });
+    this.tape = new TapeFiles(recovery, { reader: this.reader, writer: this.writer, versions,
+      complete: (file, leaf, fetched) => this.fillOnline(file, leaf, fetched) });
   }
 
   async run(): Promise<void> {
+    await using tape = this.tape;
     const { writer, o: { report, top, topInode } } = this;
     const levels = new Levels(writer.top, writer);
     if (topInode !== undefined) await writer.setTopProject(topInode);
@@ -99,6 +112,7 @@ class TreeSync {
       }
     }
     await writer.drainAll();
+    await tape.run();
     await top.syncAll();
     if (topInode === undefined) return;
     reportIncomplete(report, null, topInode);
@@ -146,6 +160,7 @@ class TreeSync {
     if (leaf.contents === null) return [];
     const small = this.reader.smallSegments(leaf.contents.record);
     if (small.length === 0 || await this.releasable(leaf, place) !== null) return [];
+    if ((await this.tape.segmentsOnTape(leaf)).length > 0) return [];
     await using old = await directory?.openEntry(leaf.name).catch(() => null) ?? null;
     if (old === null) return small;
     // A large file is not hashed twice for the sake of its last segment.
@@ -165,9 +180,10 @@ class TreeSync {
       ? { ...contents, kept: [] } : null;
   }
 
-  private async fillOnline(file: TreeFile, { inode, contents }: Leaf): Promise<void> {
+  private async fillOnline(file: TreeFile, { inode, contents }: Leaf, fetched?: Fetched):
+  Promise<void> {
     try {
-      await this.reader.fill(file, inode, contents?.record ?? null);
+      await this.reader.fill(file, inode, contents?.record ?? null, fetched);
     } catch (e) {
       if (!(e instanceof Problem) || e.kind !== 'failed' || contents === null) throw e;
       const recopy = await this.versions.recopies.of(inode, contents.record);

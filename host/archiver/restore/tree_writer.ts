@@ -24,7 +24,7 @@ import { ExistingFile, hasType } from './compare.js';
 import { unless } from './directory.js';
 import type { Holdings } from './holdings.js';
 import type { Place, Report } from './report.js';
-import { Problem, namesOf, reasonOf } from './report.js';
+import { Problem, namesOf, pathOf, placeOf, reasonOf } from './report.js';
 import type { SpillMap } from './spill_map.js';
 import type { DirectoryCreator, Item } from './steps.js';
 import type { TreeDirectory, TreeFile, TreeStat } from './tree.js';
@@ -61,9 +61,15 @@ interface TreeOptions extends TreeRules {
    * Gives an empty, unnamed file its contents.
    * @returns whether it is released @throws Problem; FillAgain
    */
-  fill(file: TreeFile, leaf: Leaf, place: Place, isRetry: boolean): Promise<boolean>;
+  fill: (file: TreeFile, leaf: Leaf, place: Place, isRetry: boolean) => Promise<boolean>;
   progress(): void;
+  /** Takes over a file that has to be written. @returns whether `createDeferred` will follow */
+  deferFile?(level: ClosedLevel, leaf: Leaf, place: Place): Promise<boolean>;
+  /** Takes over a directory above such a file, for `finishDeferred`. */
+  deferDirectory(level: ClosedLevel, inode: InodeLine): Promise<void>;
 }
+
+type Fill = TreeOptions['fill'];
 
 /** Discards the file, and asks for one more call of `fill` with a new one. */
 export class FillAgain extends Error {}
@@ -89,7 +95,21 @@ export interface Level {
   parent: Level | null;
   /** The entries in progress, including directories that the walk has left. */
   pending: Set<Promise<void>>;
+  /** Device and inode number. */
+  identity: string;
+  /** A file below it is created after the walk. */
+  hasDeferred?: true;
+  /** Replaces that of the options. */
+  fill?: Fill | undefined;
 }
+
+/** What is needed to open a level again. */
+export interface ClosedLevel extends Pick<Level, 'identity' | 'isOurs' | 'existed' | 'project'> {
+  names: Buffer[];
+}
+
+const closed = ({ identity, isOurs, existed, project, place }: Level): ClosedLevel =>
+  ({ identity, isOurs, existed, project, names: namesOf(place) });
 
 /** The first name of an inode that has several. */
 export interface LinkSource {
@@ -117,8 +137,9 @@ export class TreeWriter implements DirectoryCreator<Level> {
   private onEnded: (() => void) | null = null;
   private readonly isScoutfs: boolean;
   private readonly dev: bigint;
-  /** The cold files and their ancestors, with `awaitsThaw`. */
-  private readonly thawing = new WeakSet<Place>();
+  /** The paths of the directories above cold files, with `awaitsThaw`. */
+  private readonly thawing = new Set<string>();
+  private isWalking = true;
   private fatal: { error: unknown } | null = null;
 
   constructor(directory: TreeDirectory, where: { isScoutfs: boolean; dev: bigint; ino: bigint },
@@ -126,7 +147,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     ({ isScoutfs: this.isScoutfs, dev: this.dev } = where);
     this.singles = new Semaphore(o.parallel);
     this.top = { directory, ino: where.ino, place: null, isOurs: o.isReplica === true,
-      existed: true, project: null, parent: null, pending: new Set() };
+      existed: true, project: null, parent: null, pending: new Set(), identity: '' };
   }
 
   /** Symlinks inherit the project id of their directory, so it comes first. */
@@ -162,7 +183,8 @@ export class TreeWriter implements DirectoryCreator<Level> {
       if (isOurs) this.o.report.counts.directories++;
       else if (isWanted) this.o.report.counts.unchanged++;
       return { directory, ino: dev === this.dev ? ino : null, place, isOurs, existed,
-        project: isOurs ? inode.project : null, parent, pending: new Set() };
+        project: isOurs ? inode.project : null, parent, pending: new Set(),
+        identity: `${dev} ${ino}` };
     } catch (e) {
       await directory?.file.close();
       this.failed(place, e);
@@ -179,8 +201,10 @@ export class TreeWriter implements DirectoryCreator<Level> {
       try {
         await Promise.all(level.pending);
         this.throwIfFatal();
-        const isThawing = level.place !== null && this.thawing.has(level.place);
-        if (level.isOurs && !isThawing) await this.finishDirectory(level, inode);
+        if (level.hasDeferred && level.parent !== null) level.parent.hasDeferred = true;
+        if (!level.isOurs || this.isThawing(level)) return;
+        await (level.hasDeferred ? this.o.deferDirectory(closed(level), inode)
+          : this.finishDirectory(level, inode));
       } finally {
         this.leaving.delete(level);
         await level.directory.file.close();
@@ -206,6 +230,26 @@ export class TreeWriter implements DirectoryCreator<Level> {
     if (entry.nlink > 1) await task;
   }
 
+  async createDeferred(at: ClosedLevel, leaf: Leaf, fill?: Fill): Promise<void> {
+    this.isWalking = false;
+    const place = { parent: placeOf(at.names), name: leaf.name.toString('latin1') };
+    await this.reopened(at, place, async (level) => {
+      await this.create({ ...level, fill }, place, leaf, await this.o.sources.get(leaf.id));
+    });
+    this.advance();
+  }
+
+  finishDeferred(at: ClosedLevel, inode: InodeLine): Promise<void> {
+    return this.reopened(at, placeOf(at.names), async (level) => {
+      if (!this.isThawing(level)) await this.finishDirectory(level, inode);
+    });
+  }
+
+  /** The deferred files that are in work fail without a report. */
+  abort(error: unknown): void {
+    this.fatal ??= { error };
+  }
+
   async wouldReplace(old: TreeFile, leaf: Leaf): Promise<boolean> {
     return this.o.overwrite !== false &&
       await this.compare(old, await old.inode(), leaf) === 'different';
@@ -215,6 +259,29 @@ export class TreeWriter implements DirectoryCreator<Level> {
   async drainAll(): Promise<void> {
     await Promise.all(this.running);
     this.throwIfFatal();
+  }
+
+  /** @param place gets the report of an error */
+  private async reopened(at: ClosedLevel, place: Place | null,
+    use: (level: Level) => Promise<void>): Promise<void> {
+    const { top } = this;
+    try {
+      await using directory = at.names.length === 0 ? null
+        : await inParent(top.directory, at.names, (parent, name) => parent.openDirectory(name));
+      const stat = await directory?.file.inode();
+      if (stat !== undefined && `${stat.dev} ${stat.ino}` !== at.identity) {
+        throw new Problem('failed', 'its directory was replaced by another process');
+      }
+      await use(directory === null ? top
+        : { ...top, ...at, directory, ino: null, place: placeOf(at.names) });
+    } catch (e) {
+      this.throwIfFatal();
+      this.failed(place, e);
+    }
+  }
+
+  private isThawing({ place }: Level): boolean {
+    return this.thawing.size > 0 && this.thawing.has(pathOf(place));
   }
 
   private get correctsAttributes(): boolean {
@@ -253,7 +320,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
 
   private failed(place: Place | null, e: unknown): void {
     if (this.o.awaitsThaw === true && e instanceof Problem && e.kind === 'cold') {
-      for (let at = place; at !== null; at = at.parent) this.thawing.add(at);
+      for (let at = place?.parent; at; at = at.parent) this.thawing.add(pathOf(at));
     }
     rethrowIfFatal(e);
     this.o.report.problem(place, e instanceof Problem ? e.kind : 'failed', reasonOf(e));
@@ -313,6 +380,13 @@ export class TreeWriter implements DirectoryCreator<Level> {
     await using old =
       level.existed ? await unless(level.directory.openEntry(name), 'ENOENT') : null;
     const likeness = old === null ? 'different' : await this.keep(level, place, old, leaf, source);
+    if (this.isWalking && likeness === 'different' && source === undefined &&
+      await this.o.deferFile?.(closed(level), leaf, place) === true) {
+      level.hasDeferred = true;
+      // It counts when it is created.
+      this.o.report.done--;
+      return;
+    }
     if (old !== null && likeness === 'different' &&
       await this.o.mayReplace?.(old, leaf, place) === false) return;
     await using made = likeness !== 'different' ? null
@@ -444,7 +518,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
       const makeFile = (isRetry: boolean): Promise<TreeFile> =>
         level.directory.makeFile(name, async (file) => {
           if (this.isScoutfs) await setProject(file, inode, level.project, attempt);
-          isReleased = await this.o.fill(file, leaf, place, isRetry);
+          isReleased = await (level.fill ?? this.o.fill)(file, leaf, place, isRetry);
           await setAttributes(file);
         });
       const file = await makeFile(false).catch((e: unknown) => {

@@ -177,7 +177,7 @@ export class Versions implements AsyncDisposable {
   }
 
   /** Call `plan` first, with the same items. */
-  async leafOf({ name, nlink, inode: newest }: Item): Promise<Leaf> {
+  async leafOf({ name, nlink, inode: newest }: Entry): Promise<Leaf> {
     const leaf: Leaf = {
       name, nlink, inode: newest, newest, id: idOf(newest), contents: null, refusal: null,
       awaitsTarget: false, report: (report, place) => { reportWithoutData(report, place, newest); },

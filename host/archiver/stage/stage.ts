@@ -162,6 +162,19 @@ export class StageService {
     return (await this.planAll([ino], around)).get(ino) ?? [];
   }
 
+  /** What these files need from one container. Files that cannot be planned are left out. */
+  async needsIn(container: bigint, inos: readonly bigint[]): Promise<Need[]> {
+    return [...(await this.planAll(inos, container)).values()]
+      .flatMap((planned) => (Array.isArray(planned) ? planned : []))
+      // `stageFiles` and waiters also restore a lost record, which needs the file to be offline.
+      .filter((need) => need.segment.container === container && !need.isRecovered);
+  }
+
+  /** Whether so much can be staged below the high watermark. */
+  async hasSpareRoom(bytes: number): Promise<boolean> {
+    return await this.checkSpace(0n, bytes, { speculative: true }) === null;
+  }
+
   /** Stages on this host, or through one that has the drive. */
   stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
     const { isWanted, speculative, urgent, user } = options;
@@ -239,7 +252,7 @@ export class StageService {
     return blocks * BLOCK_BYTES > (await volume.space()).totalBytes;
   }
 
-  async planAll(inos: readonly bigint[], around?: number): Promise<Map<bigint, Planned>> {
+  async planAll(inos: readonly bigint[], around?: number | bigint): Promise<Map<bigint, Planned>> {
     const plans = new Map<bigint, Planned>();
     const batch = new InodeBatch(this.ctx);
     const planEach = (some: readonly bigint[]): Promise<void> =>
@@ -254,7 +267,7 @@ export class StageService {
     return plans;
   }
 
-  private async planOne(file: Inode, around?: number): Promise<Planned> {
+  private async planOne(file: Inode, around?: number | bigint): Promise<Planned> {
     if (file.posix.type !== 'file') return [];
     let isUnknown = false as boolean;
     const plan = await planStage(this.ctx, file, (stat) => {
@@ -334,7 +347,8 @@ export class StageService {
   private async checkSpace(ino: bigint, bytes: number, options: StageOptions):
   Promise<StageResult | null> {
     // A small urgent stage just tries: that is faster than querying the free space.
-    if (options.urgent === true && bytes <= this.ctx.tuning.smallBytes) return null;
+    const isRequired = options.urgent === true && options.speculative !== true;
+    if (isRequired && bytes <= this.ctx.tuning.smallBytes) return null;
     const { totalBytes, freeBytes } = await this.ctx.volume.space();
     const left = freeBytes - this.reservedBytes - bytes;
     if (options.speculative !== true) return left < 0 ? this.waitForSpace(ino, bytes) : null;

@@ -131,27 +131,32 @@ function offlineIn(extents: readonly Extent[], segment: Segment, size: number): 
   return clip(extents, 'offline', { offset: segment.offset, length: end - segment.offset });
 }
 
-function windowAround(at: number, stat: InodeStat, tuning: Tuning): Need['window'] {
+function windowAround(at: number | bigint, { segments }: FileRecord, stat: InodeStat,
+  tuning: Tuning): Need['window'] {
   if (!isHuge(stat, tuning)) return undefined;
+  const fileOfflineBytes = stat.offlineBlocks * BLOCK_BYTES;
+  if (typeof at === 'bigint') {
+    const { offset = 0, length = BLOCK_BYTES } = segments.find((s) => s.container === at) ?? {};
+    return { offset, length, fileOfflineBytes };
+  }
   const reachBytes = WINDOW_SEGMENTS * tuning.segmentBytes;
   const offset = Math.max(0, at - reachBytes);
-  return { offset, length: at + reachBytes - offset,
-    fileOfflineBytes: stat.offlineBlocks * BLOCK_BYTES };
+  return { offset, length: at + reachBytes - offset, fileOfflineBytes };
 }
 
 /**
  * @param recover called if the file has no record of its data
- * @param around a block's offset; of a huge file, only the range near it is planned
+ * @param around a block's offset, or a container; of a huge file, only that range is planned
  */
 export async function planStage(ctx: { volume: Volume; tuning: Tuning }, file: Inode,
-  recover: (stat: InodeStat) => FileRecord | null, around?: number): Promise<Plan> {
+  recover: (stat: InodeStat) => FileRecord | null, around?: number | bigint): Promise<Plan> {
   const stat = await file.stat();
   const version = stat.dataVersion;
   if (stat.offlineBlocks === 0) return { version, needs: [], zeros: [] };
   const own = recordFor(await readRecords(file), stat);
   const record = own ?? recover(stat);
   if (record === null) return { version, needs: null, zeros: [] };
-  const window = around === undefined ? undefined : windowAround(around, stat, ctx.tuning);
+  const window = around === undefined ? undefined : windowAround(around, record, stat, ctx.tuning);
   const isNear = ({ offset, length }: Range): boolean => window === undefined ||
     (offset < window.offset + window.length && offset + length > window.offset);
   const units: Segment[] = [];

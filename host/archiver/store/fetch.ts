@@ -6,7 +6,7 @@
  * the order of the policy), replaced ones, bad ones. A bad container usually still has intact
  * members, and every segment is checked anyway. A read that stalls fails over to another warm copy.
  *
- * A sequential target gets the containers of a call one at a time, in the order of the medium.
+ * A sequential target gets the containers of a call in tape order, each with one request.
  *
  * Invariants
  *   - a sink gets a small segment only after its SHA-256 has matched, and the stream of a large one
@@ -31,6 +31,9 @@ import { UnavailableError, failureOf } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
 import type { Context } from './context.js';
 import { checkKeyFor, isBadObject, mismatch, readRange } from './objects.js';
+import type { RangeReader } from './span_reader.js';
+import { SpanReader } from './span_reader.js';
+import { TapeOrder, asRecall } from './tape_order.js';
 
 /** Small segments that are at most this far apart are fetched with one request. */
 const JOIN_GAP_BYTES = 256 << 10;
@@ -41,6 +44,7 @@ const LOOKUPS_PARALLEL = 8;
 const BATCH_FETCHES_MIN = 2;
 const THAW_POLL_FIRST_MS = 1000;
 const THAWS_MAX = 100_000;
+const CACHED_LEDGERS = 10_000;
 
 /** A `Context` is one. */
 export interface FetchDeps extends Pick<Context, 'clock' | 'log' | 'stop' | 'targets' | 'policy'> {
@@ -53,6 +57,9 @@ export interface FetchDeps extends Pick<Context, 'clock' | 'log' | 'stop' | 'tar
 }
 
 export type Copies = Pick<Ledger, 'wants' | 'copies'>;
+
+/** The copy that a segment would be read from, if that is on a sequential target. */
+export type TapeCopies = (segment: Segment) => Promise<Copy | null>;
 
 export interface Wanted {
   segment: Segment;
@@ -91,6 +98,8 @@ export interface FetchOptions {
   user?: number;
   /** Asked when the turn has come; false if the process has stopped waiting. */
   isWanted?: () => boolean;
+  /** Of the one container on its tape, from `TapeOrder`. */
+  position?: string | undefined;
 }
 
 /** Why a segment was not delivered. */
@@ -200,28 +209,52 @@ export class Fetcher {
       }
     };
     // Each target has its own queue, so that a slow one does not hold up the others.
-    const firsts = new Map<bigint, { target: string; place: string | null }>();
-    const { all } = this.d.targets;
+    const firsts = new Map<bigint, Copy | undefined>();
+    const { targets, targets: { all } } = this.d;
     const parallel = Math.max(CONTAINERS_PARALLEL_MIN, ...all.map(({ spec }) => spec.parallel));
     if (containers.length > (all.some(({ spec }) => spec.sequential) ? 1
       : all.length > 1 ? parallel : Infinity)) {
-      await forEachLimit(containers, LOOKUPS_PARALLEL, async ([id]) => {
-        const [copy] = this.ordered(await this.copiesOf(id).catch(() => null), options.prefer);
-        if (copy === undefined) return;
-        const target = this.d.targets.get(copy.target);
-        firsts.set(id, { target: copy.target,
-          place: target.spec.sequential ? await this.placeOf(target, copy, 0, {}) : null });
+      await forEachLimit(containers, LOOKUPS_PARALLEL, async ([id, members]) => {
+        const ledger = await this.copiesOf(id).catch(() => null);
+        firsts.set(id, this.firstCopy(ledger, (members[0] as W).segment, options.prefer));
       });
     }
-    const placeOf = ([id]: [bigint, W[]]): string => firsts.get(id)?.place ?? '';
-    const queues = [...groupBy(containers, ([id]) => firsts.get(id)?.target).values()];
-    await forEachLimit(queues, queues.length, (queue) => {
-      const isInOrder = queue.some((container) => placeOf(container) !== '');
-      if (isInOrder) queue.sort((a, b) => (placeOf(a) < placeOf(b) ? -1 : 1));
-      return forEachLimit(queue, isInOrder ? 1 : parallel, ([id, members]) =>
-        guarded(members, () => this.fetchContainer(id, members, job)));
+    const fetchOne = ([id, members]: [bigint, W[]], position = options.position): Promise<void> =>
+      guarded(members, () =>
+        this.fetchContainer(id, members, { ...job, options: { ...options, position } }));
+    const queues = [...groupBy(containers, ([id]) => firsts.get(id)?.target)];
+    await forEachLimit(queues, queues.length, async ([name, queue]) => {
+      if (name === undefined || targets.get(name).spec.sequential !== true) {
+        return forEachLimit(queue, parallel, fetchOne);
+      }
+      await using order = new TapeOrder(this.d);
+      for (const [i, [id]] of queue.entries()) await order.add(firsts.get(id) as Copy, String(i));
+      await order.read(({ items: [i], position }) =>
+        fetchOne(queue[Number(i)] as [bigint, W[]], position));
     });
     return new Map([...job.results].filter((entry): entry is [W, Unfetched] => entry[1] !== null));
+  }
+
+  /** For planning one job: the function caches ledgers. The fetch reports their errors. */
+  tapeCopies(): TapeCopies {
+    const { targets } = this.d;
+    const ledgers = new Map<bigint, Promise<Copies | null>>();
+    return async (segment) => {
+      if (!targets.all.some(({ spec }) => spec.sequential)) return null;
+      if (ledgers.size >= CACHED_LEDGERS) ledgers.clear();
+      const id = segment.container;
+      const ledger = ledgers.get(id) ?? this.readLedger(id).catch(() => null);
+      ledgers.set(id, ledger);
+      const copy = this.firstCopy(await ledger, segment);
+      return copy !== undefined && targets.get(copy.target).spec.sequential ? copy : null;
+    };
+  }
+
+  /** The copy that will probably deliver a segment. */
+  private firstCopy(ledger: Copies | null, segment: Segment, prefer?: readonly string[]):
+  Copy | undefined {
+    const copies = this.ordered(ledger, prefer).filter((copy) => rangeIn(copy, segment) !== null);
+    return copies.find((c) => this.d.targets.get(c.target).problem('read') === null) ?? copies[0];
   }
 
   /** Callers share a read only until it starts, so none gets an older state than it asked for. */
@@ -274,9 +307,10 @@ export class Fetcher {
       const needsThaw = copy.cold && !this.thaws.has(`${copy.target}:${copy.key}`);
       const held = open.filter((item) => rangeIn(copy, item.segment) !== null &&
         !(needsThaw && postponed.get(item)?.isThawing === true));
-      const parallel = target.spec.sequential ? 1 : batchFetchesOf(target);
+      const runs = target.spec.sequential && held.length > 0 ? [held]
+        : joinNear(held, d.tuning.smallBytes);
       let unavailable = null as string | null;
-      await forEachLimit(joinNear(held, d.tuning.smallBytes), parallel, async (run) => {
+      await forEachLimit(runs, batchFetchesOf(target), async (run) => {
         d.stop.check();
         let reason = unavailable ?? await this.whyUnreadable(target, copy, mayThaw);
         const hasAlternative = d.targets.skips.silent &&
@@ -417,13 +451,13 @@ export class Fetcher {
   }
 
   /** The position of a range on the medium, as a key for sorting. */
-  private async placeOf(target: PooledTarget, copy: Copy, offset: number, turn: Turn):
-  Promise<string> {
+  private async placeOf(target: PooledTarget, copy: Copy, offset: number, turn: Turn,
+    position?: string): Promise<string> {
     const name = `${copy.target}:${copy.key}`;
     if (this.locations.size >= THAWS_MAX) this.locations.clear();
-    const location = this.locations.get(name) ??
+    const location = position ?? this.locations.get(name) ??
       this.queuesOf(target).lookups.run(() => target.io.locate(copy.key), turn).catch(() => null);
-    this.locations.set(name, location);
+    if (typeof location !== 'string') this.locations.set(name, location);
     return `${await location ?? ''} ${copy.key} ${String(offset).padStart(16, '0')}`;
   }
 
@@ -434,27 +468,64 @@ export class Fetcher {
    */
   private async fetchRun<W extends Wanted>(target: PooledTarget, copy: Copy, run: readonly W[],
     job: Job<W>, hasAlternative: boolean): Promise<string | null> {
-    const { sink, options: { urgent = false, user = -1, isWanted } } = job;
+    const { sink, options: { urgent = false, user = -1, isWanted, position } } = job;
     const { errors } = target;
     const task = async (slot: HeldTarget): Promise<string | null> => {
       if (isWanted?.() === false) return 'no process is waiting any more';
       // Otherwise each queued request would run into the same timeout.
       const problem = target.errors === errors ? null : target.problem('read');
       if (problem !== null && this.d.isWorthTrying === undefined) return problem.message;
-      const held = hasAlternative ? failingOnStall(slot) : slot;
-      const transfer = (): Promise<void> => this.transfer(held, copy, run, job)
-        .catch((e: unknown) => this.salvage(held, copy, run, job, e));
-      await (sink.admit?.(run, transfer) ?? transfer());
-      for (const item of run) job.results.set(item, null);
+      await this.deliver(hasAlternative ? failingOnStall(slot) : slot, copy, run, job);
       return null;
     };
     if (run.some((item) => sink.blocksSlot?.(item))) return target.withBorrowedSlot(task);
-    const place = await this.placeOf(target, copy, (run[0] as W).segment.at, { urgent, user });
+    const place =
+      await this.placeOf(target, copy, (run[0] as W).segment.at, { urgent, user }, position);
     const inSlot = (): Promise<string | null> =>
       target.withSlot(task, { urgent, place, hasAlternative, hasPriority: true,
         // Turns between users would change cartridges for every file.
         ...target.spec.sequential !== true && { user } });
-    return urgent ? inSlot() : this.queuesOf(target).batches.run(inSlot, { place });
+    if (target.spec.sequential && urgent) return asRecall(this.d.clock, target, inSlot);
+    // `TapeOrder` limits the requests in a program's queue.
+    return urgent || target.announced.queue > 0 ? inSlot()
+      : this.queuesOf(target).batches.run(inSlot, { place });
+  }
+
+  /**
+   * Passes the items of a request to the sink, a few at a time. After corruption each further run
+   * gets a request of its own, because the fault may lie between the runs.
+   */
+  private async deliver<W extends Wanted>(held: HeldTarget, copy: Copy, items: readonly W[],
+    job: Job<W>): Promise<void> {
+    const runs = joinNear(items, this.d.tuning.smallBytes);
+    const last = rangeIn(copy, (runs.at(-1)?.at(-1) as W).segment) as Range;
+    await using span =
+      new SpanReader((range) => readRange(held, copy, range), last.offset + last.length);
+    let isShared = runs.length > 1;
+    const errors: unknown[] = [];
+    for (const run of runs) {
+      const alone = (some: readonly W[]): Promise<void> => this.transfer(held, copy, some, job)
+        .catch((e: unknown) => this.salvage(held, copy, some, job, e));
+      const transfer = (): Promise<void> => (!isShared ? alone(run)
+        : this.transfer(held, copy, run, job, (range) => span.read(range))
+          .catch(async (e: unknown) => {
+            if (!isBadObject(e)) throw e;
+            errors.push(e);
+            isShared = false;
+            await span[Symbol.asyncDispose]();
+            await alone(run.filter((item) => !job.results.has(item)));
+          }));
+      try {
+        await (job.sink.admit?.(run, transfer) ?? transfer());
+        for (const item of run) job.results.set(item, null);
+      } catch (e) {
+        if (!isBadObject(e)) throw e;
+        errors.push(e);
+        // The object is missing or truncated, so the later runs are lost too.
+        if (failureOf(e) === 'missing') break;
+      }
+    }
+    if (errors.length > 0) throw errors[0];
   }
 
   /**
@@ -484,14 +555,15 @@ export class Fetcher {
   }
 
   private async transfer<W extends Wanted>(target: HeldTarget, copy: Copy, run: readonly W[],
-    { sink, results }: Job<W>): Promise<void> {
+    { sink, results }: Job<W>, source: RangeReader = (range) => readRange(target, copy, range)):
+  Promise<void> {
     const { tuning, stats, targets: { pipeline } } = this.d;
     const rangeOf = ({ segment }: W): Range => rangeIn(copy, segment) as Range;
     const [first, last] = [run[0] as W, rangeOf(run.at(-1) as W)];
     const { offset } = rangeOf(first);
     async function* read(): AsyncGenerator<Uint8Array> {
       const range = { offset, length: last.offset + last.length - offset };
-      for await (const chunk of readRange(target, copy, range)) {
+      for await (const chunk of source(range)) {
         if (stats !== undefined) stats.fetchedBytes += chunk.length;
         yield chunk;
       }

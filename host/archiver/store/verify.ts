@@ -7,6 +7,7 @@
  *   - unknown objects are reported and never deleted
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { mapAhead } from '../../util/async.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
@@ -14,12 +15,22 @@ import {
 } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { ObjectEntry } from '../targets/target.js';
-import { failureOf } from '../targets/target.js';
+import { UnavailableError, failureOf } from '../targets/target.js';
 import { resolveAssumedHash } from './assumed_hash.js';
 import type { Context } from './context.js';
 import type { Health } from './objects.js';
 import { checkObject, isBadObject, markBad, updateCopy } from './objects.js';
 import { isInVerifySample } from './sampling.js';
+import type { Medium } from './tape_order.js';
+import { TapeOrder } from './tape_order.js';
+
+const COPIES_PARALLEL = 4;
+
+interface VerifyOptions {
+  /** Compare only the size, unless the copy is in doubt or in its target's sample. */
+  isRoutine?: boolean;
+  onUnavailable?: () => void;
+}
 
 /**
  * The copies on these targets. Expired ones are left out, and bad ones that were replaced.
@@ -28,24 +39,59 @@ import { isInVerifySample } from './sampling.js';
 export async function* copiesOn(ctx: Context, targets: readonly PooledTarget[], errors: string[]):
 AsyncGenerator<{ id: bigint; copy: Copy }> {
   for await (const id of ledgerIds(ctx.volume)) {
-    const ledger = await readLedger(ctx.volume, id).catch((e: unknown) => {
-      if (isFatal(e)) throw e;
-      errors.push(asScoutfsError(e).message);
-      return null;
-    });
-    for (const copy of ledger !== null && isRetained(ledger) ? ledger.copies : []) {
-      if (copy.old !== null && copy.bad !== null) continue;
+    for (const copy of await copiesOf(ctx, id, errors)) {
       if (targets.some((t) => t.name === copy.target)) yield { id, copy };
     }
   }
 }
 
-/**
- * Reads a copy and records the result. A bad mark is removed when the copy reads correctly.
- * @param isRoutine compare only the size, unless the copy is in doubt or in its target's sample
- */
-export async function verifyCopy(ctx: Context, id: bigint, copy: Copy, { isRoutine = false } = {}):
-Promise<Health> {
+async function copiesOf(ctx: Context, id: bigint, errors: string[]): Promise<Copy[]> {
+  const ledger = await readLedger(ctx.volume, id).catch((e: unknown) => {
+    if (isFatal(e)) throw e;
+    errors.push(asScoutfsError(e).message);
+    return null;
+  });
+  return (ledger !== null && isRetained(ledger) ? ledger.copies : [])
+    .filter((copy) => copy.old === null || copy.bad === null);
+}
+
+/** Verifies what `copiesOn` yields: those on sequential targets last, and in tape order. */
+export async function verifyCopies(ctx: Context, targets: readonly PooledTarget[],
+  errors: string[], onVerdict: (copy: Copy, verdict: Health) => void): Promise<void> {
+  await using order = new TapeOrder(ctx, ctx.spill);
+  async function* others(): ReturnType<typeof copiesOn> {
+    for await (const { id, copy } of copiesOn(ctx, targets, errors)) {
+      if (ctx.targets.get(copy.target).spec.sequential) await order.add(copy, String(id));
+      else yield { id, copy };
+    }
+  }
+  const verdicts = mapAhead(others(), COPIES_PARALLEL,
+    async ({ id, copy }) => ({ copy, verdict: await verifyCopy(ctx, id, copy) }));
+  for await (const { copy, verdict } of verdicts) onVerdict(copy, verdict);
+  await order.forEachMedium((medium) => {
+    const verify = verifierOn(ctx, medium);
+    return medium.read(async ({ target, key, items: [item = ''] }) => {
+      const id = BigInt(item);
+      for (const copy of await copiesOf(ctx, id, errors)) {
+        if (copy.target === target && copy.key === key) onVerdict(copy, await verify(id, copy));
+      }
+    });
+  });
+}
+
+/** `verifyCopy` for the copies on one medium. It stops asking for one that is absent. */
+export function verifierOn(ctx: Context, { name, target }: Medium, options: VerifyOptions = {}):
+(id: bigint, copy: Copy) => Promise<Health> {
+  let isAbsent = false;
+  // The positions of a program without features need not begin with the medium.
+  const onUnavailable = (): void => { isAbsent = name !== '' && target.announced.queue > 0; };
+  return async (id, copy) =>
+    (isAbsent ? 'unreachable' : verifyCopy(ctx, id, copy, { ...options, onUnavailable }));
+}
+
+/** Reads a copy and records the result. A bad mark is removed when the copy reads correctly. */
+export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
+  { isRoutine = false, onUnavailable }: VerifyOptions = {}): Promise<Health> {
   const target = ctx.targets.get(copy.target);
   if (!target.isWorthTrying('read')) return 'unreachable';
   const startMs = ctx.now();
@@ -73,6 +119,7 @@ Promise<Health> {
       return 'bad';
     }
     if (failureOf(e) === null) throw e;
+    if (e instanceof UnavailableError) onUnavailable?.();
     return ctx.unreadable.note(id, copy, e);
   }
   // The size of a cold object does not refute the wrong bytes that a reader has seen.

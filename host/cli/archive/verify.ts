@@ -3,10 +3,9 @@
  * that the volume does not know. A bad copy is marked, and the agent replaces it.
  */
 import type { Context, PooledTarget } from '../../archiver.js';
-import { copiesOn, isFatal, missingDrives, unknownObjects, verifyCopy, withDrives }
+import { copiesOn, isFatal, missingDrives, unknownObjects, verifyCopies, withDrives }
   from '../../archiver.js';
 import { errnoError } from '../../observe/errors.js';
-import { mapAhead } from '../../util/async.js';
 import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
@@ -15,7 +14,6 @@ import { runVerifyOnline } from './verify_online.js';
 
 /** 1 means that a copy or a file is bad. */
 const CANNOT_RUN_STATUS = 2;
-const COPIES_PARALLEL = 4;
 
 interface Report {
   good: number;
@@ -33,15 +31,11 @@ Promise<Report> {
     for await (const { copy } of copiesOn(ctx, targets, [])) totalBytes += copy.size;
   }
   await withProgress(io, (progress) => { showBytes(progress, 'verifying', doneBytes, totalBytes); },
-    async () => {
-      const verdicts = mapAhead(copiesOn(ctx, targets, report.errors), COPIES_PARALLEL,
-        async ({ id, copy }) => ({ copy, verdict: await verifyCopy(ctx, id, copy) }));
-      for await (const { copy: { target, key, size }, verdict } of verdicts) {
-        doneBytes += size;
-        if (verdict === 'bad') report.bad.push({ target, key });
-        else report[verdict]++;
-      }
-    });
+    () => verifyCopies(ctx, targets, report.errors, ({ target, key, size }, verdict) => {
+      doneBytes += size;
+      if (verdict === 'bad') report.bad.push({ target, key });
+      else report[verdict]++;
+    }));
   for (const target of targets) {
     try {
       for await (const { key } of unknownObjects(ctx, target)) {

@@ -1,0 +1,158 @@
+/**
+ * The periodic verification of sequential targets: by one agent that has a drive, cartridge by
+ * cartridge. When one copy on a cartridge is due, all that were not read recently are read with it,
+ * so they fall due together the next time.
+ *
+ *   state: arc.verified.TARGET   {verifyMs,at,agent?,medium?}
+ *
+ * `at` is when the last complete pass began. `agent` is running a pass, and has come to `medium`.
+ *
+ * Invariant: each copy has its own time, so a restart or a second agent repeats hardly any reading.
+ */
+import { isOlder } from '../../observe/archive/stored.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { endPass, reportPass } from '../passes.js';
+import type { PooledTarget } from '../pool/target_pool.js';
+import type { Copy, Ledger } from '../state/ledger.js';
+import { isRetained, readLedger } from '../state/ledger.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { liveAgents } from '../store/heartbeat.js';
+import { walkLedgers } from '../store/ledger_walk.js';
+import type { Medium } from '../store/tape_order.js';
+import { TapeOrder } from '../store/tape_order.js';
+import { verifierOn } from '../store/verify.js';
+import { DAY_MS } from '../tuning.js';
+
+/** A copy that was verified within this part of the interval is not read with its cartridge. */
+const RECENT_SHARE = 1 / 4;
+
+class TapePass {
+  private failures = 0;
+  private done = 0;
+  private total = 0;
+  private isUnfinished = false;
+  private readonly stateName: string;
+  private readonly startMs: number;
+
+  constructor(private readonly ctx: Context, private readonly target: PooledTarget,
+    private readonly verifyMs: number, private readonly agent: string) {
+    [this.stateName, this.startMs] = [`verified.${target.name}`, ctx.now()];
+  }
+
+  async runIfDue(hasShares: boolean): Promise<number | null> {
+    const { ctx, ctx: { state, tuning }, startMs, verifyMs } = this;
+    const intervalMs = Math.min(DAY_MS, verifyMs / 4);
+    const saved = await state.get(this.stateName) ?? {};
+    if (saved['verifyMs'] === verifyMs && !isOlder(Number(saved['at']), startMs, intervalMs)) {
+      return null;
+    }
+    // An agent that cannot reach a target has no shares.
+    if (((await this.target.features()).drives ?? Number(hasShares)) === 0) return null;
+    const live = await liveAgents(state, startMs, tuning.heartbeatMs);
+    if (live.some(({ id }) => id === saved['agent'] && id !== this.agent)) return null;
+    await ctx.checkOwner();
+    const from = typeof saved['medium'] === 'string' ? saved['medium'] : undefined;
+    await this.claim(from);
+    try {
+      await using order = new TapeOrder(ctx, ctx.spill);
+      if (await this.collect(order) || from !== undefined) {
+        await order.forEachMedium((medium) => this.verify(medium, medium.name === from),
+          { isBackground: true, from: from ?? '' });
+      }
+      // After a failure, the next pass comes as early as the retry of a file.
+      const earlyMs = this.failures > 0 ? Math.max(0, intervalMs - tuning.retryMs) : 0;
+      if (!this.isUnfinished) await state.set(this.stateName, { verifyMs, at: startMs - earlyMs });
+      return this.failures;
+    } finally {
+      endPass(ctx, 'verify');
+      // This host may lose its drive before the next step.
+      const left = ctx.stop.stopped ? null : await state.get(this.stateName);
+      if (left?.['agent'] === this.agent) {
+        await state.set(this.stateName, { ...left, agent: undefined });
+      }
+    }
+  }
+
+  private async claim(medium: string | undefined): Promise<void> {
+    const { agent, verifyMs } = this;
+    await this.ctx.state.set(this.stateName, { verifyMs, at: 0, agent, medium });
+  }
+
+  /** Of two agents that have started together, the one with the later claim continues. */
+  private async hasClaim(): Promise<boolean> {
+    const isMine = (await this.ctx.state.get(this.stateName))?.['agent'] === this.agent;
+    this.isUnfinished ||= !isMine;
+    return isMine;
+  }
+
+  private candidatesOf(ledger: Ledger | null): Copy[] {
+    return ledger === null || !isRetained(ledger) ? [] : ledger.copies.filter((copy) =>
+      copy.target === this.target.name && copy.bad === null &&
+      isOlder(copy.verified, this.ctx.now(), RECENT_SHARE * this.verifyMs));
+  }
+
+  /** Adds the items `ID` and `ID due`. @returns whether any copy is due */
+  private async collect(order: TapeOrder): Promise<boolean> {
+    const { ctx } = this;
+    let isAnyDue = false;
+    for await (const { id, ledger } of walkLedgers(ctx)) {
+      const found = ledger ?? await this.guarded(id, () => readLedger(ctx.volume, id));
+      for (const copy of this.candidatesOf(found)) {
+        const isDue = isOlder(copy.verified, ctx.now(), this.verifyMs);
+        await order.add(copy, `${id}${isDue ? ' due' : ''}`);
+        isAnyDue ||= isDue;
+        this.total += Number(isDue);
+      }
+    }
+    return isAnyDue;
+  }
+
+  private async verify(medium: Medium, isResumed: boolean): Promise<void> {
+    const { ctx } = this;
+    let isDue = isResumed;
+    for await (const { items } of medium.objects()) isDue ||= items[0]?.endsWith('due') === true;
+    if (!isDue || this.isUnfinished || !await this.hasClaim()) return;
+    await this.claim(medium.name);
+    // A pass can take weeks, and the other targets need their turns.
+    this.isUnfinished = ctx.mode === 'agent' && this.done > 0 &&
+      isOlder(this.startMs, ctx.now(), DAY_MS);
+    if (this.isUnfinished) return;
+    const verifyCopy = verifierOn(ctx, medium, { isRoutine: true });
+    await medium.read(async ({ key, items }) => {
+      const [text = '', due] = items[0]?.split(' ') ?? [];
+      const id = BigInt(text);
+      await ctx.checkPolicy();
+      if (!await this.hasClaim()) return;
+      await this.guarded(id, async () => {
+        const copy = this.candidatesOf(await readLedger(ctx.volume, id)).find((c) => c.key === key);
+        const verdict = copy && await ctx.targets.unlessStalled(id, () => verifyCopy(id, copy));
+        if (verdict === null || verdict === 'unreachable') this.failures++;
+      });
+      if (due !== undefined) reportPass(ctx, 'verify', ++this.done, this.total, this.verifyMs);
+    });
+  }
+
+  private guarded<T>(id: bigint, work: () => Promise<T>): Promise<T | null> {
+    return work().catch((e: unknown) => {
+      if (isFatal(e)) throw e;
+      this.ctx.stop.check();
+      this.ctx.log.warn(`container ${id}: ${asScoutfsError(e).message}`);
+      this.failures++;
+      return null;
+    });
+  }
+}
+
+/** @returns the number of containers that could not be verified; null if no pass is due here */
+export async function verifyDueTapes(ctx: Context, agent: string, hasShares: boolean):
+Promise<number | null> {
+  let sum: number | null = null;
+  for (const target of ctx.targets.all) {
+    const { sequential, verifyMs } = target.spec;
+    if (sequential !== true || verifyMs === null) continue;
+    const failures = await new TapePass(ctx, target, verifyMs, agent).runIfDue(hasShares);
+    if (failures !== null) sum = (sum ?? 0) + failures;
+  }
+  return sum;
+}
