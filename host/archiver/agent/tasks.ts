@@ -220,7 +220,8 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
   // Reads copies back. One step can read a large part of the archive.
   verify: { scope: 'share', needs: 'targets', limitMs: 7 * DAY_MS, intervalMs: polls(POLLS.keeper),
     step: async ({ ctx, roster }) => failed(
-      await verifyDueCopies(ctx, roster.verifyShares, roster.id), 'containers could not be verified') },
+      await verifyDueCopies(ctx, roster.verifyShares, roster.id),
+      'containers could not be verified') },
   rescan: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
     async step({ copy, roster }) {
       const delayMs = await copy.rescan(roster.shares);
