@@ -48,10 +48,11 @@ class Host {
     return volume;
   }
 
-  command<T>(work: (ctx: Context) => Promise<T>): Promise<T> {
+  command<T>(work: (ctx: Context, volume: SimVolume) => Promise<T>): Promise<T> {
+    const volume = this.mount.volume();
     return this.s.clock.until((async () => {
-      await using ctx = await Context.open(this.effects(this.mount.volume()));
-      return await work(ctx);
+      await using ctx = await Context.open(this.effects(volume));
+      return await work(ctx, volume);
     })(), HOUR_MS);
   }
 
@@ -232,10 +233,10 @@ void t.test('the calls of a dead process are withdrawn', async (t) => {
   await s.clock.advance(2000);
   s.far.onStep = ({ op, key, phase }) =>
     (op === 'get' && phase === 'begin' && key.startsWith('c/') ? s.clock.sleep(20_000) : undefined);
-  await new Host(s, 'announced').command(async (ctx) => {
+  await new Host(s, 'announced').command(async (ctx, volume) => {
     new StageService(ctx).stageFiles([s.mount.find('f').ino]).catch(() => undefined);
     await s.clock.sleep(2000);
-    (ctx.volume as SimVolume).onStep = () => new Promise(() => undefined);
+    volume.onStep = () => new Promise(() => undefined);
     t.equal(calls(s).length, 2);
   });
   await s.clock.advance(EXPIRY_MS);
