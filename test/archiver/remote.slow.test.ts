@@ -246,6 +246,15 @@ void t.test('the calls of a dead process are withdrawn', async (t) => {
   t.strictSame([reads > 0, a.count('get c/'), s.offline('f')], [true, reads, ['f']]);
 });
 
+void t.test('the reader of a file that no other mount can open gets EIO', async (t) => {
+  const s = await released();
+  const { b, server } = await twoAgents(s, 'announced');
+  const [{ ino }, open] = [s.mount.find('f'), server.open.bind(server)];
+  server.batch = null;
+  server.open = (other) => (other === ino ? Promise.resolve(null) : open(other));
+  t.has(await soon(s, b.mount.read('f').catch((e: unknown) => e)), { errno: 'EIO' });
+});
+
 void t.test('a host with a drive uses its own', async (t) => {
   const s = await released();
   const { a, b } = await twoAgents(s);

@@ -52,7 +52,8 @@ export class CallServer {
         names.has(pageName('reply', id))) continue;
       const withdrawn = new Stop(clock);
       this.started.set(id, withdrawn);
-      const work: Promise<void> = this.run(id, withdrawn).then(() => { this.running.delete(work); });
+      const work: Promise<void> =
+        this.run(id, withdrawn).then(() => { this.running.delete(work); });
       this.running.add(work);
     }
   }

@@ -58,19 +58,20 @@ export async function callBetterHost({ targets }: Context, { remote }: StageServ
 
 /** Runs a batch on a host with the drives: at once, or after a command target has failed here. */
 export async function runBatch<K extends Kind, F extends { ino: bigint }>(ctx: Context,
-  stager: StageService, kind: K, batch: readonly F[], onDone: (file: F, result: Results[K]) => void):
-Promise<void> {
+  stager: StageService, kind: K, batch: readonly F[],
+  onDone: (file: F, result: Results[K]) => void): Promise<void> {
   const [targets, step] = [commandTargets(ctx.targets), STEPS[kind] as Step<Results[K]>];
   if (targets.length === 0) return step(ctx, stager, batch, onDone);
   const open = new Map<F, Results[K] | null>(batch.map((file) => [file, null]));
   const delegate = async (lacking: readonly PooledTarget[]): Promise<boolean> => {
     const files = [...open.keys()];
-    const reply = await callBetterHost(ctx, stager, lacking, { kind, inos: files.map((f) => f.ino) });
+    const reply =
+      await callBetterHost(ctx, stager, lacking, { kind, inos: files.map((f) => f.ino) });
     if (reply === null) return false;
     const counters = fieldsOf(reply['counters'], 'counters') as Partial<Counters>;
     for (const name of COUNTERS) ctx.stats.counters[name] += counters[name] ?? 0;
     const [results, items] = [listOf(reply['results'], 'results'), listOf(reply['items'], 'items')];
-    for (const [i, file] of files.entries()) onDone(file, results[items[i] as number] as Results[K]);
+    files.forEach((file, i) => { onDone(file, results[items[i] as number] as Results[K]); });
     return true;
   };
   const missing = (await missingDrives(ctx.targets, ctx)).map(({ target }) => target);

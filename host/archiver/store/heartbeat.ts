@@ -7,7 +7,7 @@ import { ARC } from '../../observe/archive/stored.js';
 import type { TargetProblem } from '../pool/target_pool.js';
 import type { State } from '../state/state.js';
 import { getJson } from '../volume/volume.js';
-import type { Context } from './context.js';
+import type { Store } from './store.js';
 
 export const AGENT = `${ARC}agent.`;
 export const MISSED_BEATS_MAX = 6;
@@ -100,7 +100,7 @@ export class Silences {
   }
 
   /** How long a heartbeat has been unchanged. */
-  of(ctx: Context, other: Heartbeat): number {
+  of(ctx: Store, other: Heartbeat): number {
     const nowMs = ctx.clock.monotonicMs();
     let seen = this.seen.get(other.id);
     if (seen === undefined) {
