@@ -216,3 +216,31 @@ void t.test('a lost target is filled in tape order', async (t) => {
   readsOnce(t, site);
   t.equal(tape.counts.locates, 1);
 });
+
+void t.test('many compressed files share one read', async (t) => {
+  const policy = TAPE.replace('true', 'true, compress: true');
+  const { s, tape } = await archived(policy);
+  const names = Array.from({ length: 120 }, (_, i) => `f${999 - i}`);
+  await s.write(...names);
+  await s.setPolicy(policy + AT_ONCE);
+  await s.once();
+  await s.setPolicy(policy + ON_DEMAND);
+  tape.resetCounts();
+  s.agent();
+  for (const name of [...names, 'b/y2']) await s.read(name);
+  t.equal(tape.counts.reads, 2);
+  t.equal(tape.inFlightMax.get, 2, 'the last member has a request of its own');
+});
+
+void t.test('stage makes room without reading a container again', async (t) => {
+  const site = await archived();
+  const { s, tape, files } = site;
+  const count = s.containers(tape).length;
+  await s.mount.write('filler', bytesOf('filler', 800_000));
+  await s.once();
+  s.cluster.capacityBytes = 1_400_000;
+  tape.resetCounts();
+  t.strictSame(await stageAll(site), []);
+  t.strictSame(s.offline('filler', ...files.keys()), ['filler']);
+  t.equal(tape.counts.reads, count);
+});
