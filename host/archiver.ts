@@ -33,7 +33,7 @@ export { sweepNow } from './archiver/commands/sweep_now.js';
 export { takeOverArchive } from './archiver/commands/takeover.js';
 export { POLICY_BYTES_MAX, parsePolicy } from './archiver/policy/parser.js';
 export type { Policy, Rule, TargetSpec } from './archiver/policy/policy.js';
-export { parseDuration } from './archiver/policy/values.js';
+export { parseBytes, parseDuration } from './archiver/policy/values.js';
 export type { MountPoint } from './archiver/policy/warnings.js';
 export { checksumWarnings } from './archiver/commands/checksum_support.js';
 export { policyWarnings } from './archiver/policy/warnings.js';

@@ -37,6 +37,13 @@ export class TapeError extends Error {
   }
 }
 
+/** Another process has the device open. */
+export class DriveBusy extends TapeError {
+  constructor(message: string) {
+    super('device', message);
+  }
+}
+
 /** The largest block that is written. */
 export const TAPE_BLOCK_BYTES = 256 * 1024;
 /** How long a drive may stay not ready. LTO-9 calibrates a new cartridge for up to 132 minutes. */
@@ -151,6 +158,8 @@ export interface TapeChanger {
 
 /** The real devices (os/st_drive.ts, os/mtx_changer.ts), or a test's. */
 export interface TapeDevices {
+  /** Whether this host has the device; true by default. It does not open the drive. */
+  hasDrive?(path: string): boolean;
   openDrive(path: string): Promise<TapeDrive>;
   changer(path: string, driveIndex: number): TapeChanger;
 }

@@ -11,10 +11,12 @@
 import * as fs from 'node:fs';
 import { asScoutfsError } from '../observe/errors.js';
 import { appendCached, findEnd } from './append.js';
+import type { TapeContext } from './context.js';
 import { Failure, NoCartridge } from './errors.js';
 import { encodeLabel } from './format.js';
-import type { Library, TapeContext } from './library.js';
-import { barcodesOf, changerOf, identityText, withLibrary } from './library.js';
+import type { Library } from './library.js';
+import { identityText, withLibrary } from './library.js';
+import { barcodesOf, changerOf } from './loader.js';
 import type { Cartridge, Entry, State, Waiting } from './object_index.js';
 import { BEING_REMOVED, RUN_SCAN, newCartridge } from './object_index.js';
 import { mayLoad, scanInto, withAnyIndex } from './scan.js';
@@ -77,9 +79,9 @@ function doubtOf({ isScanned, problem }: Cartridge): string | null {
 }
 
 /** @throws unless the loaded cartridge shows that erasing it loses nothing */
-async function checkErasing(library: Library, state: State, cartridge: Cartridge): Promise<void> {
+async function checkErasing(library: Library, cartridge: Cartridge): Promise<void> {
   // A stale index does not know the last records.
-  if (cartridge.isScanned) await findEnd(library, state, cartridge);
+  if (cartridge.isScanned) await findEnd(library, cartridge);
   const lost = liveOn(library.ctx, cartridge).filter((entry) => !hasCache(library.ctx, entry));
   const why = lost[0] === undefined ? doubtOf(cartridge)
     : `holds ${lost.length} live object${lost.length === 1 ? '' : 's'}, such as ${lost[0].key}`;
@@ -91,7 +93,7 @@ async function checkErasing(library: Library, state: State, cartridge: Cartridge
 /** @returns the cartridge of the index that is about to be erased */
 async function checkLabelling(library: Library, state: State, name: string, force: boolean):
 Promise<Cartridge | undefined> {
-  await library.load(name);
+  await library.loadWhenFree(name);
   const found = await library.identify();
   const old = typeof found === 'string' ? undefined : state.cartridges.find((c) => (c.id === null
     ? c.name === found.name && found.pool === library.ctx.config.pool : c.id === found.cartridge));
@@ -108,7 +110,7 @@ Promise<Cartridge | undefined> {
   if ((await (await library.drive()).status()).isWriteProtected) {
     throw new Failure('refused', `cartridge ${name} is write-protected; reset its switch`);
   }
-  if (old !== undefined) await checkErasing(library, state, old);
+  if (old !== undefined) await checkErasing(library, old);
   return old;
 }
 
@@ -119,7 +121,7 @@ Promise<number> {
     if (!(e instanceof NoCartridge)) throw e;
     return 0;
   });
-  await library.load(name);
+  await library.loadWhenFree(name);
   await library.verify(cartridge);
   return lost;
 }
@@ -133,7 +135,7 @@ export function label(ctx: TapeContext, name: string, force: boolean): Promise<n
   }
   return withAnyIndex(ctx, `label ${name}`, async (library, state) => {
     if (isNew(state)) {
-      await library.load(name);
+      await library.loadWhenFree(name);
       await scanInto(library, state, []);
       if (state.cartridges.length > 0) {
         throw new Failure('down', `the index in ${index.dir} is missing, but pool ${
@@ -162,13 +164,14 @@ export function label(ctx: TapeContext, name: string, force: boolean): Promise<n
     state.invalid = null;
     index.save(state);
     return lost + await finishRemovals(library, state);
-  });
+  }, name);
 }
 
 /** @returns the number of live objects that are lost */
 export function forget(ctx: TapeContext, name: string, force: boolean): Promise<number> {
   ctx.index.load();
-  return withLibrary(ctx, `forget ${name}`, (library) => {
+  return withLibrary(ctx, `forget ${name}`, async (library) => {
+    await library.takePool();
     const state = ctx.index.load();
     const cartridge = state.cartridges.find((c) => c.name === name);
     if (cartridge === undefined) {
@@ -220,7 +223,7 @@ export async function status(ctx: TapeContext): Promise<TapeStatus> {
   const inventory = await changerOf(ctx)?.inventory().catch((e: unknown) => {
     changerError = asScoutfsError(e).message;
   }) ?? null;
-  const present = new Set(inventory === null ? [] : barcodesOf(inventory));
+  const present = new Set(inventory === null ? [] : barcodesOf(ctx, inventory));
   const live = new Map(cartridges.map((c) => [c.id, { liveBytes: 0, liveObjects: 0 }]));
   for (const entry of ctx.index.entries('')) {
     const sum = live.get(entry.cartridge);
@@ -232,8 +235,9 @@ export async function status(ctx: TapeContext): Promise<TapeStatus> {
     pool: ctx.config.pool,
     cartridges: cartridges.toSorted((a, b) => a.name < b.name ? -1 : 1).map((c) => ({
       name: c.name, state: stateOf(c), problem: c.problem,
-      location: inventory === null ? null : inventory.drive?.barcode === c.name ? 'drive'
-        : present.has(c.name) ? 'slot' : 'absent',
+      location: inventory === null ? null
+        : inventory.drives.some((d) => d?.barcode === c.name) ? 'drive'
+          : present.has(c.name) ? 'slot' : 'absent',
       usedBytes: c.usedBytes, liveBytes: 0, liveObjects: 0, ...live.get(c.id),
     })),
     waiting: ctx.index.waiting().filter((w) => !present.has(w.cartridge) &&

@@ -29,11 +29,51 @@ export class WrongCartridge extends Failure {
 /** No cartridge that takes writes is at hand. The drive and the index are in order. */
 export class NoCartridge extends Failure {}
 
-/** An object has unreadable blocks. The spool holds its first `headBytes`, then its last bytes. */
-export class BadBlocks extends Failure {
-  constructor(message: string, readonly headBytes: number) {
+/** A lock was not released in time. */
+export class InUse extends Failure {
+  constructor(resource: string, holder: string) {
+    super('down', `${resource} is in use by ${holder}; try again later`);
+  }
+}
+
+export class CartridgeBusy extends Failure {
+  constructor(name: string) {
+    super('absent', `cartridge ${name} is in use in another drive; try again later`);
+  }
+}
+
+/** A cartridge is in an idle drive that only another host can make eject it. */
+export class Stranded extends Failure {
+  constructor(message: string) {
+    super('absent', message);
+  }
+}
+
+/** A drive did not become ready with a cartridge, which is back in its slot. */
+export class Rejected extends Failure {
+  constructor(message: string) {
+    super('absent', message);
+  }
+}
+
+/** A record has failed two reads. Only the evidence `cartridge` rules out the drive. */
+export class BadRecord extends Failure {
+  constructor(message: string, readonly evidence: 'cartridge' | 'checksum' | 'io-error') {
     super('missing', message);
   }
+}
+
+/** An object has unreadable blocks. The spool holds its first `headBytes`, then its last bytes. */
+export class BadBlocks extends BadRecord {
+  constructor(message: string, evidence: BadRecord['evidence'], readonly headBytes: number) {
+    super(message, evidence);
+  }
+}
+
+/** Rethrows all other errors. */
+export function unlessTapeError(e: unknown): TapeError {
+  if (e instanceof TapeError) return e;
+  throw e;
 }
 
 export function isTapeError(e: unknown, kind: TapeError['kind']): e is TapeError {

@@ -1,32 +1,23 @@
 /**
- * The drive and its optional changer, for a process that holds the drive lock.
+ * Identifies and positions the cartridge in a drive, and runs jobs on a drive.
  *
  * Invariant: barcodes and the driver's file number are hints. Only a label that this process has
  * read proves which cartridge is loaded and where the tape is. A correct hint saves a rewind.
  */
-import { join } from 'node:path';
-import type { Clock } from '../env/clock.js';
-import type { Random } from '../env/random.js';
-import type { Inventory, TapeChanger, TapeDevices, TapeDrive } from '../env/tape.js';
 import { TAPE_BLOCK_BYTES, TapeError } from '../env/tape.js';
-import type { TapeConfig } from './config.js';
-import { Failure, WrongCartridge, isTapeError } from './errors.js';
-import { withLock } from './files.js';
+import { Access, driveInUse } from './access.js';
+import type { DriveConfig } from './config.js';
+import type { TapeContext } from './context.js';
+import { isSuspended, mustUnloadWhenIdle, readDrive, requireDrives } from './drives.js';
+import { CartridgeBusy, Stranded, WrongCartridge, isTapeError } from './errors.js';
 import type { Label, VolumeLabel } from './format.js';
 import { decodeLabel } from './format.js';
-import type { Cartridge, ObjectIndex } from './object_index.js';
+import { Loader } from './loader.js';
+import type { Cartridge } from './object_index.js';
 
-/** A drive calibrates a cartridge for minutes before it is ready. */
-const READY_WAIT_MS = 10 * 60_000;
-const READY_POLL_MS = 1000;
-
-export interface TapeContext {
-  config: TapeConfig;
-  index: ObjectIndex;
-  devices: TapeDevices;
-  clock: Clock;
-  random: Random;
-}
+/** Enough for another host to start an owner, and for that to unload its idle drive. */
+export const STRANDED_MS_MAX = 5 * 60_000;
+export const CARTRIDGE_RETRY_MS = 5000;
 
 /** What is at the beginning of a cartridge. */
 export type Identity = VolumeLabel | 'blank' | 'foreign' | 'unreadable';
@@ -38,71 +29,38 @@ export function identityText(found: Identity): string {
   return `is labelled ${found.name} of pool ${found.pool}`;
 }
 
-export function barcodesOf({ drive, slots }: Inventory): string[] {
-  return [drive, ...slots].flatMap((element) => element?.barcode ?? []);
-}
-
-export function changerOf({ config, devices }: TapeContext): TapeChanger | null {
-  return config.changer === null ? null : devices.changer(config.changer, config.driveIndex);
-}
-
-export class Library {
+export class Library extends Loader {
   readonly buffer = Buffer.allocUnsafe(TAPE_BLOCK_BYTES);
-  readonly changer: TapeChanger | null;
-  private opened: TapeDrive | null = null;
-  /** The driver can keep the state of the previous cartridge until a rewind. */
-  private needsRewind = false;
 
-  constructor(readonly ctx: TapeContext) {
-    this.changer = changerOf(ctx);
+  /** For jobs: repeats `action` for a time while it needs a cartridge from another drive. */
+  async retrying<T>(action: () => Promise<T>): Promise<T> {
+    const { clock, config } = this.ctx;
+    const deadlineMs = clock.monotonicMs() + Math.min(STRANDED_MS_MAX, config.waitMs);
+    for (;;) {
+      try {
+        return await action();
+      } catch (e) {
+        const isElsewhere = e instanceof CartridgeBusy || e instanceof Stranded;
+        if (!isElsewhere || clock.monotonicMs() >= deadlineMs) throw e;
+        await clock.sleep(CARTRIDGE_RETRY_MS);
+      }
+    }
   }
 
-  async drive(): Promise<TapeDrive> {
-    return this.opened ??= await this.ctx.devices.openDrive(this.ctx.config.drive);
+  loadWhenFree(name: string): Promise<void> {
+    return this.retrying(() => this.load(name));
   }
 
-  async close(): Promise<void> {
-    const { opened } = this;
-    this.opened = null;
-    await opened?.close();
-  }
-
-  /** Gets the cartridge with this barcode into the drive, if there is a changer. @throws absent */
-  async load(name: string): Promise<void> {
-    if (this.changer === null) {
-      if (!await this.hasMedium()) throw this.absent(name, 'is empty');
-      return;
-    }
-    const inventory = await this.changer.inventory();
-    let slot = inventory.slots.find((s) => s.barcode === name)?.slot;
-    if (inventory.drive !== null) {
-      const isWanted = inventory.drive.barcode === name ||
-        (slot === undefined && inventory.drive.barcode === null && await this.isLabelled(name));
-      if (isWanted && await this.hasMedium()) return;
-      if (isWanted) slot = await this.unload(this.changer, inventory);
-      else if (slot !== undefined) await this.unload(this.changer, inventory);
-    }
-    if (slot === undefined) {
-      throw new Failure('absent', `cartridge ${name} is not in the library; insert it`);
-    }
-    // The numbers of st devices can change at boot, and `label` would write to the other drive.
-    if (inventory.drive === null && await this.hasMedium()) {
-      throw new Failure('down', `${this.ctx.config.drive} has a cartridge, but the changer ` +
-        'reports an empty drive; check that drive and drive_index name the same drive');
-    }
+  /** Stops all other drives for the rest of a job, which may then change the list of cartridges. */
+  async takePool(): Promise<void> {
     await this.close();
-    await this.changer.load(slot);
-    this.needsRewind = true;
-    await this.waitUntilReady(name);
-  }
-
-  async hasMedium(): Promise<boolean> {
-    return (await (await this.drive()).status()).hasMedium;
+    await this.access.exclude();
   }
 
   /** Rewinds, and reads the first block. */
   async identify(): Promise<Identity> {
     const drive = await this.drive();
+    this.position = null;
     await drive.rewind();
     this.needsRewind = false;
     try {
@@ -179,7 +137,10 @@ export class Library {
 
   private async tryHint(cartridge: Cartridge, file: number): Promise<Label | null> {
     const drive = await this.drive();
-    const { file: at, block } = await drive.status();
+    const { position } = this;
+    this.position = null;
+    const { file: at, block } =
+      position?.cartridge === cartridge.id ? { ...position, block: 0 } : await drive.status();
     if (this.needsRewind || at === null || file === 0) return null;
     try {
       if (at < file) {
@@ -196,56 +157,47 @@ export class Library {
     }
   }
 
-  /** For changers that do not report the barcode of a loaded cartridge. */
-  private async isLabelled(name: string): Promise<boolean> {
+  protected async isLabelled(name: string): Promise<boolean> {
     const found = await this.hasMedium() ? await this.identify() : 'blank';
     return typeof found !== 'string' && found.name === name;
   }
-
-  /** @returns the slot */
-  private async unload(changer: TapeChanger, { drive, slots }: Inventory): Promise<number> {
-    const empty = slots.filter((s) => !s.isFull);
-    const home = empty.find((s) => s.slot === drive?.sourceSlot) ?? empty[0];
-    if (home === undefined) {
-      throw new Failure('down', 'no empty slot for the cartridge in the drive; free a slot');
-    }
-    if (await this.hasMedium()) await (await this.drive()).eject();
-    await this.close();
-    await changer.unload(home.slot);
-    return home.slot;
-  }
-
-  private async waitUntilReady(name: string): Promise<void> {
-    const { clock, config } = this.ctx;
-    const deadlineMs = clock.monotonicMs() + Math.min(READY_WAIT_MS, config.waitMs);
-    while (!await this.hasMedium()) {
-      await this.close();
-      if (clock.monotonicMs() >= deadlineMs) {
-        throw new Failure('down', `${config.drive} is not ready after loading ${name}; check ` +
-          'that drive and drive_index name the same drive');
-      }
-      await clock.sleep(READY_POLL_MS);
-    }
-  }
-
-  private absent(name: string, driveText: string): Failure {
-    return new Failure('absent',
-      `cartridge ${name} is needed, but ${this.ctx.config.drive} ${driveText}; insert ${name}`);
-  }
 }
 
-/** Runs `action` with exclusive use of the drive. @param purpose shown to processes that wait */
-export function withLibrary<T>(ctx: TapeContext, purpose: string,
-  action: (library: Library) => Promise<T>): Promise<T> {
-  const { config, clock } = ctx;
-  return withLock({ path: join(config.index, 'drive.lock'), resource: `the drive ${config.drive}`,
-    purpose, clock, waitMs: config.waitMs }, async () => {
-    const library = new Library(ctx);
+/** Prefers a healthy drive, then one without a long job, with the cartridge, idle, not writing. */
+function chooseDrive(ctx: TapeContext, cartridge: string | undefined): DriveConfig {
+  const cost = ({ index }: DriveConfig): string => {
+    const d = readDrive(ctx, index);
+    return [isSuspended(ctx, d), d.activity === 'job' || d.activity === 'calibrating',
+      d.cartridge !== cartridge, d.activity !== 'idle', d.isFilling].map(Number).join('');
+  };
+  return requireDrives(ctx).reduce((best, drive) => cost(drive) < cost(best) ? drive : best);
+}
+
+/**
+ * Runs a job with exclusive use of one drive. The other drives continue until `takePool`.
+ * @param purpose shown to processes that wait
+ * @param cartridge the first one that the job needs
+ */
+export async function withLibrary<T>(ctx: TapeContext, purpose: string,
+  action: (library: Library) => Promise<T>, cartridge?: string): Promise<T> {
+  const access = new Access(ctx, chooseDrive(ctx, cartridge), purpose);
+  let library: Library | undefined;
+  try {
+    if (!await access.acquire('job')) throw driveInUse(ctx, access.drive);
+    library = new Library(ctx, access, 'job');
+    return await action(library);
+  } catch (e) {
+    if (isTapeError(e, 'device') && e.fault !== 'cartridge') library?.noteFault(e);
+    throw e;
+  } finally {
     try {
-      return await action(library);
+      if (access.hasPool && mustUnloadWhenIdle(ctx, access.drive)) {
+        await library?.close();
+        await access.share().then(() => library?.tryUnload(), () => undefined);
+      }
+      await library?.finish();
     } finally {
-      // Whatever counts was flushed by a file mark.
-      await library.close().catch(() => undefined);
+      access.release();
     }
-  });
+  }
 }

@@ -1,7 +1,7 @@
 /**
  * The index on disk: where each object is, and what is known about each cartridge.
  *
- *   state.json           the cartridges; changed under the drive lock
+ *   state.json           the cartridges; see `save` and `saveCartridge`
  *   objects/BUCKET/KEY   the position of a live object   ┐
  *   deleted/BUCKET/KEY   a tombstone                     │ changed under the index lock,
  *   pending/KEY          a deletion not yet on tape      │ which is held only briefly
@@ -19,7 +19,7 @@ import { dirname, join } from 'node:path';
 import type { Clock } from '../env/clock.js';
 import type { TapeConfig } from './config.js';
 import { Failure } from './errors.js';
-import { ifPresent, makeDirectory, saveFile, syncPath, withLock } from './files.js';
+import { ifPresent, makeDirectory, namesIn, saveFile, syncPath, withLock } from './files.js';
 import type { Journal } from './format.js';
 import { isName } from './format.js';
 import { blocksOf, openCopy, sha256Of } from './spool.js';
@@ -97,10 +97,6 @@ function bucketOf(key: string): string {
   return `@${fileName(stem.slice(0, key.startsWith('c/') ? CONTAINER_BUCKET_CHARS : -2))}`;
 }
 
-function namesIn(dir: string): string[] {
-  return (ifPresent(() => fs.readdirSync(dir)) ?? []).filter((name) => !name.startsWith('.'));
-}
-
 export class ObjectIndex {
   readonly dir: string;
 
@@ -135,8 +131,22 @@ export class ObjectIndex {
     return state;
   }
 
+  /** The caller holds the whole pool (access.ts). */
   save(state: State): void {
     saveFile(join(this.dir, 'state.json'), [`${JSON.stringify(state)}\n`]);
+  }
+
+  /**
+   * Saves the cartridge that is in the caller's drive, while other drives save theirs.
+   * @param change runs first, on the current state and under the lock
+   */
+  saveCartridge(cartridge: Cartridge, change?: (state: State) => void): Promise<void> {
+    return this.locked(() => {
+      const state = this.find() ?? this.load();
+      state.cartridges = state.cartridges.map((c) => c.name === cartridge.name ? cartridge : c);
+      change?.(state);
+      this.save(state);
+    });
   }
 
   entry(key: string): Entry | null {

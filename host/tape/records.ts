@@ -6,7 +6,7 @@
  *   - a walk passes one file mark at a time, so it knows the file number at the end of data
  */
 import { TapeError } from '../env/tape.js';
-import { BadBlocks, Failure, isFailure, isTapeError } from './errors.js';
+import { BadBlocks, BadRecord, isFailure, isTapeError } from './errors.js';
 import type { Contents, Journal, Label, RecordLabel } from './format.js';
 import { decodeJournal, isCached, roleOf } from './format.js';
 import type { Library } from './library.js';
@@ -37,17 +37,18 @@ async function passMark(library: Library, count = 1): Promise<boolean> {
 }
 
 /** Reads a file and its mark. Stops at the end of data, and in a file that is too long. */
-async function readFile(library: Library, { size, sha256 }: Contents, spool: Spool):
-Promise<'intact' | 'corrupt' | 'too-long' | 'end-of-data'> {
+async function readFile(library: Library, { size, sha256 }: Contents, spool: Spool,
+  skipsHash = false): Promise<'intact' | 'corrupt' | 'too-long' | 'end-of-data'> {
   const drive = await library.drive();
   spool.clear();
   for (;;) {
     const result = await drive.read(library.buffer);
     if (result === 'end-of-data') return result;
     if (result === 'file-mark') {
-      return spool.size === size && spool.sha256() === sha256 ? 'intact' : 'corrupt';
+      return spool.size === size && (skipsHash || spool.sha256() === sha256) ? 'intact' : 'corrupt';
     }
     if (spool.size + result > size) return 'too-long';
+    library.noteProgress();
     spool.append(library.buffer.subarray(0, result));
   }
 }
@@ -83,19 +84,24 @@ Promise<void> {
 /**
  * Reads the data in `file` and stops after its mark.
  * @param salvage whether to read past bad blocks
- * @throws missing unless it is intact; BadBlocks only with `salvage`
+ * @param callerHashes whether a matching header and size are enough
+ * @throws BadRecord unless it is intact; BadBlocks only with `salvage`
  */
 export async function readData(library: Library, cartridge: Cartridge, record: Stored,
-  spool: Spool, salvage = false): Promise<void> {
+  spool: Spool, { salvage = false, callerHashes = false } = {}): Promise<void> {
   const what =
     `${record.key ?? 'the journal'} in file ${record.file} of cartridge ${cartridge.name}`;
-  const isIntact = async (marks: number): Promise<boolean> =>
-    await passMark(library, marks) && await readFile(library, record, spool) === 'intact';
+  const isIntact = async (marks: number, skipsHash = false): Promise<boolean> => {
+    if (!await passMark(library, marks) ||
+      await readFile(library, record, spool, skipsHash) !== 'intact') return false;
+    library.position = { cartridge: cartridge.id, file: record.file + 1 };
+    return true;
+  };
   let isOverwritten = false;
   try {
     const header = await library.seekLabel(cartridge, record.file - 1);
     isOverwritten = header?.type !== 'header' || header.sequence !== record.sequence;
-    if (!isOverwritten && await isIntact(1)) return;
+    if (!isOverwritten && await isIntact(1, callerHashes)) return;
   } catch (e) {
     if (!isTapeError(e, 'medium')) throw e;
   }
@@ -108,13 +114,14 @@ export async function readData(library: Library, cartridge: Cartridge, record: S
   } catch (e) {
     if (!isTapeError(e, 'medium')) throw e;
     const [message, headBytes] = [`${what} is unreadable: ${e.message}`, spool.size];
-    if (!salvage || isOverwritten) throw new Failure('missing', message);
+    const evidence = e.fault === 'cartridge' ? e.fault : 'io-error';
+    if (!salvage || isOverwritten) throw new BadRecord(message, evidence);
     await readTail(library, cartridge, record, spool);
-    throw new BadBlocks(message, headBytes);
+    throw new BadBlocks(message, evidence, headBytes);
   }
   const why = isOverwritten ? 'has no matching label; the cartridge was overwritten'
     : 'does not match its size and SHA-256';
-  throw new Failure('missing', `${what} ${why}`);
+  throw new BadRecord(`${what} ${why}`, 'checksum');
 }
 
 /** Applies the records of a cartridge to the index. */

@@ -12,11 +12,13 @@ import * as fs from 'node:fs';
 import { TapeError } from '../env/tape.js';
 import { appendCached } from './append.js';
 import type { TapeConfig } from './config.js';
-import { Failure, isFailure, isTapeError } from './errors.js';
+import type { TapeContext } from './context.js';
+import { CartridgeBusy, Failure, Stranded, isFailure, isTapeError } from './errors.js';
 import type { VolumeLabel } from './format.js';
 import { isCached, isName, roleOf } from './format.js';
-import type { Library, TapeContext } from './library.js';
-import { barcodesOf, identityText, withLibrary } from './library.js';
+import type { Library } from './library.js';
+import { identityText, withLibrary } from './library.js';
+import { barcodesOf } from './loader.js';
 import type { Cartridge, Entry, State } from './object_index.js';
 import { newCartridge } from './object_index.js';
 import { Walk } from './records.js';
@@ -56,9 +58,9 @@ class Scan {
   /** @param barcode null for the cartridge in a drive without a changer */
   async cartridge(barcode: string | null): Promise<void> {
     const { config } = this.library.ctx;
-    let name = barcode ?? config.drive;
+    let name = barcode ?? this.library.path;
     try {
-      if (barcode !== null) await this.library.load(barcode);
+      if (barcode !== null) await this.library.loadWhenFree(barcode);
       const found = await this.library.identify();
       if (typeof found !== 'string' && found.pool === config.pool &&
         (barcode ?? found.name) === found.name) {
@@ -163,7 +165,7 @@ class Scan {
   private async walkAll(walk: Walk, cartridge: Cartridge, volume: VolumeLabel):
   Promise<string | null> {
     const bad: number[] = [];
-    let [attempts, stuckAt] = [0, 0];
+    let [attempts, stuckAt, isProven] = [0, 0, false];
     for (let next = 0; ;) {
       let isPositioned = false;
       // Outside the `try`: a drive that fails here proves nothing about the cartridge.
@@ -180,6 +182,7 @@ class Scan {
       } catch (e) {
         if (isTapeError(e, 'end-of-data')) break;
         if (!isTapeError(e, 'medium') && !isTapeError(e, 'device')) throw e;
+        if (e.fault === 'drive') throw e;
         // The driver reports a failure to space over a bad place as an error of the device.
         if (!isPositioned || e.kind === 'device') {
           next = Math.max(1, walk.file);
@@ -187,13 +190,18 @@ class Scan {
           continue;
         }
         bad.push(walk.file);
+        isProven ||= e.fault === 'cartridge' || roleOf(walk.file) !== 'data';
         next = walk.file + 1;
         const { header } = walk;
         if (roleOf(walk.file) === 'trailer' && header !== null) await walk.salvage(header);
         walk.header = null;
       }
     }
-    return bad.length === 0 ? null : `has unreadable files: ${bad.slice(0, 10).join(', ')}`;
+    const problem = `has unreadable files: ${bad.slice(0, 10).join(', ')}`;
+    if (isProven) return problem;
+    // A drive that reads labels can still fail on data, so the cartridge stays writable.
+    if (bad.length > 0) this.problem(volume.name, problem);
+    return null;
   }
 }
 
@@ -204,13 +212,13 @@ Promise<Scan> {
   const run = new Scan(library, state);
   if (library.changer === null) {
     if (!await library.hasMedium()) {
-      throw new TapeError('no-medium', `${config.drive} is empty; insert a cartridge`);
+      throw new TapeError('no-medium', `${library.path} is empty; insert a cartridge`);
     }
     await run.cartridge(null);
     run.finish((c) => names.includes(c.name));
     return run;
   }
-  const present = barcodesOf(await library.changer.inventory()).filter((barcode) =>
+  const present = barcodesOf(library.ctx, await library.changer.inventory()).filter((barcode) =>
     mayLoad(config, barcode) || state.cartridges.some((c) => c.name === barcode));
   // Only a scan of everything can make an index valid.
   const isPartial = names.length > 0 && state.invalid === null;
@@ -221,12 +229,22 @@ Promise<Scan> {
   return run;
 }
 
-/** Takes the drive, with the index directory created if necessary. */
+/**
+ * Takes a drive and the whole pool, with the index directory created if necessary.
+ * @param cartridge is loaded first, so that the other drives continue while it calibrates
+ */
 export function withAnyIndex<T>(ctx: TapeContext, purpose: string,
-  action: (library: Library, state: State) => Promise<T>): Promise<T> {
+  action: (library: Library, state: State) => Promise<T>, cartridge?: string): Promise<T> {
   fs.mkdirSync(ctx.config.index, { recursive: true, mode: 0o700 });
-  return withLibrary(ctx, purpose,
-    (library) => action(library, ctx.index.find() ?? ctx.index.create()));
+  return withLibrary(ctx, purpose, async (library) => {
+    try {
+      if (cartridge !== undefined) await library.load(cartridge);
+    } catch (e) {
+      if (!(e instanceof CartridgeBusy || e instanceof Stranded)) throw e;
+    }
+    await library.takePool();
+    return action(library, ctx.index.find() ?? ctx.index.create());
+  }, cartridge);
 }
 
 export function scan(ctx: TapeContext, names: readonly string[]): Promise<ScanResult> {

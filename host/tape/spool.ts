@@ -7,7 +7,7 @@
  */
 import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import type { Random } from '../env/random.js';
 import { TAPE_BLOCK_BYTES } from '../env/tape.js';
 import { asScoutfsError } from '../observe/errors.js';
@@ -34,21 +34,22 @@ export function sha256Of(chunks: Iterable<Uint8Array | string>): string {
 
 export class Spool {
   size = 0;
-  private hash = createHash('sha256');
 
   private constructor(readonly fd: number, private readonly dir: string) {}
 
   /** A spool without a name, so that a killed process leaves nothing behind. */
   static anonymous(dir: string, random: Random): Spool {
-    const name = `.${random.u64().toString(16)}`;
-    const spool = Spool.named(dir, name);
-    fs.unlinkSync(join(dir, name));
+    const path = join(dir, `.${random.u64().toString(16)}`);
+    fs.mkdirSync(dir, { recursive: true, mode: 0o700 });
+    const spool = Spool.create(path);
+    fs.unlinkSync(path);
     return spool;
   }
 
-  static named(dir: string, name: string): Spool {
-    fs.mkdirSync(dir, { recursive: true, mode: 0o700 });
-    return new Spool(fs.openSync(join(dir, name), 'w+', 0o600), dir);
+  static create(path: string): Spool {
+    // An existing file may have other links.
+    if (fs.existsSync(path)) fs.rmSync(path, { force: true });
+    return new Spool(fs.openSync(path, 'wx+', 0o600), dirname(path));
   }
 
   append(chunk: Uint8Array): void {
@@ -60,23 +61,20 @@ export class Spool {
       throw new Failure('down', `cannot write to the spool directory ${this.dir}: ${
         strerror(asScoutfsError(e).errno)}; free space there, or set spool in the configuration`);
     }
-    this.hash.update(chunk);
     this.size += chunk.length;
   }
 
   clear(): void {
     this.size = 0;
-    this.hash = createHash('sha256');
   }
 
-  /** `sha256` is meaningless afterwards. */
   truncate(size: number): void {
     fs.ftruncateSync(this.fd, size);
     this.size = size;
   }
 
   sha256(): string {
-    return this.hash.copy().digest('hex');
+    return sha256Of(this.blocks());
   }
 
   blocks(): Generator<Buffer> {
@@ -94,4 +92,15 @@ export function openCopy(path: string, size: number): number | null {
   if (fd === null || fs.fstatSync(fd).size === size) return fd;
   fs.closeSync(fd);
   return null;
+}
+
+/** Gives a file a second name. @returns false if it is gone, or hard links are not supported */
+export function shareFile(from: string, to: string): boolean {
+  fs.rmSync(to, { force: true });
+  try {
+    fs.linkSync(from, to);
+    return true;
+  } catch {
+    return false;
+  }
 }

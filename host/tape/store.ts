@@ -4,28 +4,30 @@
  * Invariants
  *   - `list`, `locate`, `delete` and reads of cached objects never wait for the drive
  *   - a container without a range is always read from the tape
- *   - a range is served from a spool of the whole object, which is kept for the next process, so
- *     ranges in any order within an object move the tape once
- *   - a range fails with `missing` only after this process has failed to read it from the tape
+ *   - a range fails with `missing` only after a read from the tape has failed for this request
  */
 import * as fs from 'node:fs';
-import { join } from 'node:path';
 import type { Range } from '../archiver.js';
-import { append, findEnd, writable } from './append.js';
+import { WRITE_ERRORS_MAX, writable } from './append.js';
 import { finishRemovals } from './cartridges.js';
-import { BadBlocks, Failure, isFailure } from './errors.js';
-import { ifPresent } from './files.js';
+import { Client } from './client.js';
+import type { TapeContext } from './context.js';
+import { isSuspended, localDrives, mustUnloadWhenIdle, poolDrives } from './drives.js';
+import { Failure } from './errors.js';
+import { isLocked } from './files.js';
 import { isCached } from './format.js';
-import type { Library, TapeContext } from './library.js';
 import { withLibrary } from './library.js';
 import type { Cartridge, Entry, State } from './object_index.js';
-import { RUN_SCAN } from './object_index.js';
-import { readData } from './records.js';
-import { Spool, blocksOf, openCopy } from './spool.js';
+import { BEING_REMOVED, RUN_SCAN } from './object_index.js';
+import { ownerPath } from './owner.js';
+import type { Reply } from './queue.js';
+import { QUEUE_DEPTH } from './queue.js';
+import type { OpenRange } from './recalls.js';
+import { keepRecalled, openRecalled, openSalvaged, recallPath } from './recalls.js';
+import { blocksOf, openCopy, sha256Of } from './spool.js';
 
-const RECALLS_KEPT = 2;
-/** With a number, the file holds that many bytes from the start of the object, then its end. */
-const RECALL_NAME = /^recall-([0-9a-f]{64})(?:-(\d+))?$/;
+/** The input of a put ends a moment before the death of its caller can be detected. */
+const CALLER_EXIT_MS = 50;
 const NAMES_MAX = 5;
 
 /** @throws unless every known cartridge has been scanned, since any key may be on the others */
@@ -43,56 +45,56 @@ function cartridgeOf(state: State, entry: Entry): Cartridge {
   throw new Failure('down', `the index lacks the cartridge of ${entry.key}; ${RUN_SCAN}`);
 }
 
+function throwIfFailed(reply: Reply | null): void {
+  if (reply?.error !== undefined) throw new Failure(reply.error.kind, reply.error.message);
+}
+
 /** @param confirm throws if the end of `input` may not be the end of the object */
 export async function put(ctx: TapeContext, key: string, input: AsyncIterable<Uint8Array>,
   confirm: () => void): Promise<void> {
-  ctx.index.load();
-  const spool = Spool.anonymous(ctx.config.spool, ctx.random);
+  const hasRemovals = ctx.index.load().cartridges.some((c) => c.problem === BEING_REMOVED);
+  const client = new Client(ctx);
   try {
-    for await (const chunk of input) spool.append(chunk);
+    const contents = await client.spool(input);
+    if (hasRemovals) {
+      await withLibrary(ctx, `put ${key}`, async (library) => {
+        await library.takePool();
+        await finishRemovals(library, ctx.index.load());
+      });
+    }
+    if (ctx.startOwner !== null) await ctx.clock.sleep(CALLER_EXIT_MS);
     confirm();
-    await withLibrary(ctx, `put ${key}`, async (library) => {
-      const state = ctx.index.load();
-      await finishRemovals(library, state);
-      await append(library, state,
-        { key, size: spool.size, sha256: spool.sha256(), blocks: () => spool.blocks(), confirm });
-    });
+    throwIfFailed(await client.run({ kind: 'put', key, ...contents }, () => {
+      confirm();
+      return false;
+    }));
   } finally {
-    spool.close();
+    client.close();
   }
 }
 
-/** Runs an action on a cartridge, and records for `status` whether a reader waits for it. */
-async function onCartridge(library: Library, { name }: Cartridge, key: string,
-  action: () => Promise<unknown>): Promise<void> {
-  const { index } = library.ctx;
-  try {
-    await library.load(name);
-    await action();
-  } catch (e) {
-    if (isFailure(e, 'absent')) index.noteWaiting(name, key);
-    else index.clearWaiting(name);
-    throw e;
-  }
-  index.clearWaiting(name);
+/** Records for `status` whether a reader waits for a cartridge. */
+function noteOutcome(ctx: TapeContext, cartridge: string, key: string, reply: Reply | null): void {
+  if (reply?.error?.kind === 'absent') ctx.index.noteWaiting(cartridge, key);
+  else ctx.index.clearWaiting(cartridge);
 }
 
 /** Compares the index with the cartridges that would have received a later write. */
-async function checkCurrent(library: Library, key: string): Promise<void> {
-  const state = library.ctx.index.load();
-  for (const cartridge of writable(state)) {
-    const check = (): Promise<unknown> => findEnd(library, state, cartridge);
-    if (cartridge.sequence > 0) {
-      await onCartridge(library, cartridge, key, check);
-      continue;
+async function checkCurrent(ctx: TapeContext, state: State, key: string): Promise<void> {
+  const client = new Client(ctx);
+  try {
+    // Each drive may have started an empty one.
+    let emptyLeft = poolDrives(ctx).length;
+    for (const { name, sequence, writeErrors } of writable(state)) {
+      if (writeErrors >= WRITE_ERRORS_MAX) continue;
+      const reply = await client.run({ kind: 'check', cartridge: name });
+      if (sequence > 0) noteOutcome(ctx, name, key, reply);
+      else if (reply?.error?.kind === 'absent' || reply?.error?.kind === 'refused') continue;
+      throwIfFailed(reply);
+      if (sequence === 0 && --emptyLeft === 0) return;
     }
-    try {
-      await library.load(cartridge.name);
-      await check();
-      return;
-    } catch (e) {
-      if (!isFailure(e, 'absent') && !isFailure(e, 'refused')) throw e;
-    }
+  } finally {
+    client.close();
   }
 }
 
@@ -102,7 +104,7 @@ async function lookUp(ctx: TapeContext, key: string): Promise<Entry> {
   if (entry === null && !ctx.index.isDeleted(key)) {
     checkComplete(state, 'absent');
     if (!isCached(key)) {
-      await withLibrary(ctx, `get ${key}`, (library) => checkCurrent(library, key));
+      await checkCurrent(ctx, state, key);
       entry = ctx.index.entry(key);
     }
   }
@@ -110,96 +112,68 @@ async function lookUp(ctx: TapeContext, key: string): Promise<Entry> {
   return entry;
 }
 
-function recallPath(ctx: TapeContext, entry: Entry): string {
-  return join(ctx.config.spool, `recall-${entry.sha256}`);
-}
-
-/** An open file, and the offset of the requested bytes in it. */
-interface Source {
-  fd: number;
-  offset: number;
-}
-
-/** Finds a range in what was salvaged from an object with bad blocks. */
-function openSalvaged(dir: string, entry: Entry, { offset, length }: Range): Source | null {
-  for (const name of ifPresent(() => fs.readdirSync(dir)) ?? []) {
-    const [, sha256, head] = RECALL_NAME.exec(name) ?? [];
-    if (sha256 !== entry.sha256 || head === undefined) continue;
-    const fd = ifPresent(() => fs.openSync(join(dir, name), 'r'));
-    if (fd === null) continue;
-    const lostBytes = entry.size - fs.fstatSync(fd).size;
-    if (offset + length <= Number(head)) return { fd, offset };
-    if (offset >= Number(head) + lostBytes) return { fd, offset: offset - lostBytes };
-    fs.closeSync(fd);
-  }
-  return null;
-}
-
-/** Makes room for one more recalled object. */
-function evictRecalls(dir: string): void {
-  const paths = (ifPresent(() => fs.readdirSync(dir)) ?? []).filter((n) => RECALL_NAME.test(n))
-    .map((name) => join(dir, name))
-    .map((path) => ({ path, ms: ifPresent(() => fs.statSync(path).mtimeMs) ?? 0 }))
-    .sort((a, b) => b.ms - a.ms);
-  for (const { path } of paths.slice(RECALLS_KEPT - 1)) fs.rmSync(path, { force: true });
-}
-
-/** Reads an object from the tape. @returns an open file with its data */
-async function recall(library: Library, entry: Entry, keep: boolean): Promise<number> {
-  const { ctx } = library;
-  const dir = ctx.config.spool;
-  const cartridge = cartridgeOf(ctx.index.load(), entry);
-  const partial = `partial-${ctx.config.pool}`;
-  const spool = keep ? Spool.named(dir, partial) : Spool.anonymous(dir, ctx.random);
-  const keepAs = (suffix: string): void => {
-    fs.fsyncSync(spool.fd);
-    fs.renameSync(join(dir, partial), `${recallPath(ctx, entry)}${suffix}`);
-  };
+function isIntact(path: string, { size, sha256 }: Entry): boolean {
+  const fd = openCopy(path, size);
   try {
-    await onCartridge(library, cartridge, entry.key, () => {
-      if (keep) evictRecalls(dir);
-      return readData(library, cartridge, entry, spool, keep).catch((e: unknown) => {
-        if (e instanceof BadBlocks) keepAs(`-${e.headBytes}`);
-        throw e;
-      });
-    });
-    if (isCached(entry.key)) await ctx.index.add(entry, spool.blocks());
-    if (keep) keepAs('');
-    return spool.fd;
-  } catch (e) {
-    spool.close();
-    fs.rmSync(join(dir, partial), { force: true });
-    throw e;
+    return fd !== null && sha256Of(blocksOf(fd, 0, size)) === sha256;
+  } finally {
+    if (fd !== null) fs.closeSync(fd);
   }
+}
+
+/** Has an object read from the tape. @returns null if the caller has to look it up again */
+async function recall(ctx: TapeContext, client: Client, entry: Entry, range: Range | null):
+Promise<OpenRange | null> {
+  const cartridge = cartridgeOf(ctx.index.load(), entry).name;
+  const isRange = range !== null && !isCached(entry.key);
+  const isOnDisk = (): boolean => isRange &&
+    fs.statSync(recallPath(ctx, entry), { throwIfNoEntry: false })?.size === entry.size;
+  for (const ownerHashes of [false, true]) {
+    const reply =
+      await client.run({ kind: 'get', cartridge, entry, isRange, ownerHashes }, isOnDisk);
+    if (reply === null) return null;
+    const [{ error }, path] = [reply, client.outputPath];
+    if (error !== undefined && ctx.index.entry(entry.key)?.sequence !== entry.sequence) return null;
+    noteOutcome(ctx, cartridge, entry.key, reply);
+    if (isRange && error?.headBytes != null) {
+      const salvaged = openSalvaged(path, error.headBytes, entry, range);
+      keepRecalled(ctx, entry, path, error.headBytes);
+      if (salvaged !== null) return salvaged;
+    }
+    throwIfFailed(reply);
+    if (!isIntact(path, entry)) continue;
+    const fd = fs.openSync(path, 'r');
+    if (isCached(entry.key)) await ctx.index.add(entry, blocksOf(fd, 0, entry.size));
+    if (isRange) keepRecalled(ctx, entry, path, null);
+    return { fd, offset: range?.offset ?? 0 };
+  }
+  throw new Failure('down', `${entry.key} was corrupted in ${ctx.config.spool}; check that disk`);
+}
+
+function openOnDisk(ctx: TapeContext, entry: Entry, range: Range | null): OpenRange | null {
+  if (!isCached(entry.key)) return range === null ? null : openRecalled(ctx, entry, range);
+  const fd = ctx.index.openCached(entry);
+  return fd === null ? null : { fd, offset: range?.offset ?? 0 };
 }
 
 export async function* get(ctx: TapeContext, key: string, range: Range | null):
 AsyncGenerator<Uint8Array> {
-  const entry = await lookUp(ctx, key);
-  const keep = range !== null && !isCached(key);
-  const start = range?.offset ?? 0;
-  const onDisk = (): Source | null => {
-    const fd = isCached(key) ? ctx.index.openCached(entry)
-      : keep ? openCopy(recallPath(ctx, entry), entry.size) : null;
-    if (fd !== null) return { fd, offset: start };
-    return keep ? openSalvaged(ctx.config.spool, entry, range) : null;
-  };
-  const fromTape = async (library: Library): Promise<Source> => {
-    try {
-      return { fd: await recall(library, entry, keep), offset: start };
-    } catch (e) {
-      const salvaged = e instanceof BadBlocks ? onDisk() : null;
-      if (salvaged === null) throw e;
-      return salvaged;
-    }
-  };
-  const { fd, offset } = onDisk() ?? await withLibrary(ctx, `get ${key}`,
-    async (library) => onDisk() ?? await fromTape(library));
+  let client: Client | undefined;
+  let source: OpenRange | null = null;
   try {
-    // The agent recognises a range past the end by the short output.
-    yield* blocksOf(fd, offset, Math.min(range?.length ?? Infinity, entry.size - start));
+    while (source === null) {
+      const entry = await lookUp(ctx, key);
+      source = openOnDisk(ctx, entry, range);
+      // A withdrawn request must leave the queue before the output can block.
+      client?.close();
+      source ??= await recall(ctx, client = new Client(ctx), entry, range);
+      // The agent recognises a range past the end by the short output.
+      const length = Math.min(range?.length ?? Infinity, entry.size - (range?.offset ?? 0));
+      if (source !== null) yield* blocksOf(source.fd, source.offset, length);
+    }
   } finally {
-    fs.closeSync(fd);
+    if (source !== null) fs.closeSync(source.fd);
+    client?.close();
   }
 }
 
@@ -223,12 +197,38 @@ export async function remove(ctx: TapeContext, key: string): Promise<void> {
 }
 
 /** The cartridge and the file number of the data, as a string that sorts in tape order. */
+function positionText(cartridge: string, { file }: Entry): string {
+  return `${cartridge} ${String(file).padStart(10, '0')}`;
+}
+
 export function locate(ctx: TapeContext, key: string): string {
   const state = ctx.index.load();
   const entry = ctx.index.entry(key);
-  if (entry !== null) {
-    return `${cartridgeOf(state, entry).name} ${String(entry.file).padStart(10, '0')}`;
-  }
+  if (entry !== null) return positionText(cartridgeOf(state, entry).name, entry);
   if (!ctx.index.isDeleted(key)) checkComplete(state, 'down');
   throw new Failure('missing', `${key} not found`);
+}
+
+/** `locate` for many keys. The function returns null for an unknown one. */
+export function locator(ctx: TapeContext): (key: string) => string | null {
+  const names = new Map(ctx.index.load().cartridges.map(({ id, name }) => [id, name]));
+  return (key) => {
+    const entry = ctx.index.entry(key);
+    const name = names.get(entry?.cartridge ?? '');
+    return entry === null || name === undefined ? null : positionText(name, entry);
+  };
+}
+
+/** Agents call this regularly, so it also frees a cartridge that a killed owner has left loaded. */
+export function features(ctx: TapeContext): string[] {
+  const [local, pool] = [localDrives(ctx), poolDrives(ctx)];
+  const healthy = pool.filter((d) => !isSuspended(ctx, d));
+  const usable = local.filter(({ index }) => healthy.some((d) => d.index === index));
+  for (const drive of usable.filter((d) => mustUnloadWhenIdle(ctx, d, pool))) {
+    if (isLocked(ownerPath(ctx, drive.index, 'owner'))) continue;
+    void ctx.startOwner?.(drive.index, ownerPath(ctx, drive.index, 'log'));
+  }
+  // With 0, the agent passes its work to a host whose drive is healthy.
+  const drives = (healthy.length > 0 ? usable : local).length;
+  return [`queue ${QUEUE_DEPTH * Math.max(1, drives)}`, `drives ${drives}`, 'locate-all'];
 }

@@ -5,19 +5,25 @@
  * "try later".
  */
 import * as fs from 'node:fs';
+import { hostname } from 'node:os';
+import { resolve as resolvePath } from 'node:path';
 import { isKey, quote } from '../../archiver.js';
 import { timeText } from '../../env/clock.js';
+import { startDetachedSelf } from '../../env/os/detached_self.js';
 import { mtxChanger } from '../../env/os/mtx_changer.js';
 import { openStDrive } from '../../env/os/st_drive.js';
 import type { TapeDevices } from '../../env/tape.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { forget, label, status } from '../../tape/cartridges.js';
 import { CONFIG_DIR, checkName, configPath, readConfig } from '../../tape/config.js';
+import type { TapeContext } from '../../tape/context.js';
+import { requireDrives } from '../../tape/drives.js';
 import { Failure, STATUS } from '../../tape/errors.js';
-import type { TapeContext } from '../../tape/library.js';
+import { Locks, ifPresent } from '../../tape/files.js';
 import { ObjectIndex } from '../../tape/object_index.js';
+import { runOwner } from '../../tape/owner.js';
 import { scan } from '../../tape/scan.js';
-import { get, list, locate, put, remove } from '../../tape/store.js';
+import { features, get, list, locate, locator, put, remove } from '../../tape/store.js';
 import { bytesText, counted, tableLines } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
@@ -39,6 +45,12 @@ export interface TapeHost {
   output(chunk: Uint8Array | string): Promise<void>;
   /** Returns a test of whether the process that feeds the input has died. */
   watchCaller(): () => boolean;
+  /** Runs `scoutfs tape ARGS` as a daemon; see `TapeContext.startOwner`. */
+  startDaemon?: (args: readonly string[], logPath: string) => Promise<string | null>;
+  keepAlive?: () => void;
+  /** For simulated hosts and processes. */
+  hostname?: string;
+  locks?: Locks;
 }
 
 /** A killed agent closes the input like a finished one, but it also closes the output. */
@@ -55,9 +67,21 @@ function watchCaller(): () => boolean {
   };
 }
 
+/** Only to a program: empty lines would litter a terminal or a log file. */
+function keepAlive(): void {
+  const stat = fs.fstatSync(2);
+  try {
+    if (stat.isFIFO() || stat.isSocket()) fs.writeSync(2, '\n');
+  } catch (e) {
+    if (asScoutfsError(e).errno === 'EPIPE') throw new Failure('down', 'the caller has exited');
+  }
+}
+
 export function processHost(devices: TapeDevices): TapeHost {
   return {
-    devices, watchCaller,
+    devices, watchCaller, keepAlive,
+    startDaemon: (args, logPath) =>
+      startDetachedSelf(process.argv[2] === 'tape' ? ['tape', ...args] : args, logPath),
     input: () => process.stdin,
     output: (chunk) => new Promise((resolve, reject) => {
       process.stdout.write(chunk, (e) => { if (e instanceof Error) reject(e); else resolve(); });
@@ -70,6 +94,7 @@ interface Call {
   args: Args;
   io: CommandIo;
   host: TapeHost;
+  configFile: string;
 }
 
 interface Verb extends Pick<CommandSpec, 'name' | 'args' | 'description' | 'json'> {
@@ -118,6 +143,36 @@ async function runList({ ctx, args, host }: Call): Promise<void> {
   } finally {
     if (text !== '') await host.output(text);
   }
+}
+
+async function runLocateAll({ ctx, host }: Call): Promise<void> {
+  const positionOf = locator(ctx);
+  const answer = (line: string): string => {
+    const key = line.trim();
+    const position = isKey(key) ? positionOf(key) : null;
+    return position === null ? '' : `${key} ${position}\n`;
+  };
+  let rest = '';
+  for await (const chunk of host.input()) {
+    const lines = (rest + Buffer.from(chunk).toString('latin1')).split('\n');
+    rest = lines.pop()?.slice(0, LIST_CHARS_MAX) ?? '';
+    await host.output(lines.map(answer).join(''));
+  }
+  await host.output(answer(rest));
+}
+
+async function runServe({ ctx, args, configFile }: Call): Promise<void> {
+  const drives = requireDrives(ctx);
+  const drive = drives.find(({ index }) => String(index) === args.positional(0));
+  if (drive === undefined) {
+    throw new UsageError(`invalid drive_index ${quote(args.positional(0))}: this host has ${
+      drives.map(({ index }) => index).join(', ')}`);
+  }
+  ctx.index.load();
+  // After a change, the clients start an owner with the new configuration.
+  const changedMs = (): number | null => ifPresent(() => fs.statSync(configFile).mtimeMs);
+  const startMs = changedMs();
+  await runOwner(ctx, drive, true, () => changedMs() !== startMs);
 }
 
 async function runLabel({ ctx, args, io }: Call): Promise<void> {
@@ -187,6 +242,13 @@ const VERBS: readonly Verb[] = [
   { name: 'locate', args: ['KEY'],
     run: ({ ctx, args, host }) => host.output(`${locate(ctx, keyOf(args))}\n`),
     description: 'Print the cartridge and file number of an object' },
+  { name: 'locate-all', args: [], run: runLocateAll,
+    description: 'Print the key and position of each known key on standard input' },
+  { name: 'features', args: [],
+    run: ({ ctx, host }) => host.output(`${features(ctx).join('\n')}\n`),
+    description: 'Print the queue depth and the number of drives of this host, for the agent' },
+  { name: 'serve', args: ['DRIVE_INDEX'], run: runServe,
+    description: 'Serve the queued requests with one drive; put and get start this themselves' },
 ];
 
 function environment(name: string): string | undefined {
@@ -194,21 +256,31 @@ function environment(name: string): string | undefined {
 }
 
 async function runVerb(verb: Verb, args: Args, io: CommandIo, host: TapeHost): Promise<number> {
+  const { devices, startDaemon, locks = new Locks() } = host;
+  const notify = (message: string): void => {
+    io.err(`scoutfs: tape ${verb.name}: ${message.replace(/[\p{Cc}\p{Cf}]+/gu, ' ').trim()}`);
+  };
   try {
-    const config = readConfig(configPath(
+    const configFile = configPath(
       args.value('config') ?? environment('SCOUTFS_TAPE_CONFIG') ?? CONFIG_DIR,
-      args.value('target') ?? environment('SCOUTFS_TARGET') ?? 'tape'));
+      args.value('target') ?? environment('SCOUTFS_TARGET') ?? 'tape');
+    const config = readConfig(configFile);
     const { clock, random } = io.env;
-    const ctx = { config, clock, random, devices: host.devices,
-      index: new ObjectIndex(config, clock) };
-    const result = await verb.run({ ctx, args, io, host });
+    const ctx: TapeContext = { config, clock, random, devices, locks, notify,
+      index: new ObjectIndex(config, clock), hostname: host.hostname ?? hostname(),
+      keepAlive: () => host.keepAlive?.(),
+      startOwner: startDaemon === undefined ? null : (drive, logPath) =>
+        startDaemon(['serve', String(drive), '--config', resolvePath(configFile)], logPath) };
+    const result = await verb.run({ ctx, args, io, host, configFile });
     return typeof result === 'number' ? result : 0;
   } catch (e) {
     if (e instanceof UsageError) throw e;
     const { code, errno, message } = asScoutfsError(e);
-    io.err(`scoutfs: tape ${verb.name}: ${message.replace(/[\p{Cc}\p{Cf}]+/gu, ' ').trim()}`);
+    notify(message);
     io.result({ error: { code, errno, message } });
     return STATUS[e instanceof Failure ? e.kind : 'down'];
+  } finally {
+    locks.releaseAll();
   }
 }
 
@@ -235,5 +307,5 @@ export function tapeCommandOn(host: TapeHost): CommandSpec {
   };
 }
 
-export const tapeCommand =
-  tapeCommandOn(processHost({ openDrive: openStDrive, changer: mtxChanger }));
+export const tapeCommand = tapeCommandOn(
+  processHost({ hasDrive: fs.existsSync, openDrive: openStDrive, changer: mtxChanger }));

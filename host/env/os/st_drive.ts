@@ -20,7 +20,7 @@ import type { ErrnoName } from '../../observe/errors.js';
 import { asScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
 import { lazyBindings } from '../ffi.js';
 import type { DriveHealth, DriveStatus, TapeDrive, TapeFailure } from '../tape.js';
-import { TAPE_BLOCK_BYTES, TapeError } from '../tape.js';
+import { DriveBusy, TAPE_BLOCK_BYTES, TapeError } from '../tape.js';
 import { TapeAlerts, parseSerial } from './tape_pages.js';
 
 const ST_MAJOR = 9n;
@@ -419,7 +419,8 @@ export async function openStDrive(path: string): Promise<TapeDrive> {
   const refuse = (cause: string): TapeError => new TapeError('device', `${path}: ${cause}`);
   const openFailed = (e: unknown): never => {
     const { errno } = asScoutfsError(e);
-    throw refuse(OPEN_FAILURES[errno] ?? `cannot open the drive: ${errno}; see the kernel log`);
+    const why = OPEN_FAILURES[errno] ?? `cannot open the drive: ${errno}; see the kernel log`;
+    throw errno === 'EBUSY' ? new DriveBusy(`${path}: ${why}`) : refuse(why);
   };
   const found = await stat(path, { bigint: true }).catch(openFailed);
   const cause = whyUnusable(found.isCharacterDevice() ? found.rdev : null,

@@ -30,7 +30,7 @@ export interface RigOptions {
   /** Named A00001, A00002, ...; default 3. */
   cartridges?: number;
   capacityBytes?: number;
-  /** Default 1. The configuration names only the first; see `drivePath`. */
+  /** Default 1. */
   drives?: number;
   /** Empty mail slots, after the storage slots; default 0. */
   mailSlots?: number;
@@ -74,7 +74,9 @@ export class TapeRig {
       otherDrives: Array.from({ length: drives - 1 }, newDrive),
       capacityBytes: Object.fromEntries(this.names.map((name) => [name, capacityBytes])),
     }, inProcess);
-    fs.writeFileSync(this.configPath, `drive: ${this.drivePath(0)}\nindex: ${this.indexDir}\n${
+    const list = Array.from({ length: drives }, (_, i) => `{drive: ${this.drivePath(i)}, drive_index: ${i}}`);
+    const driveLine = drives === 1 ? `drive: ${this.drivePath(0)}` : `drives: [${list.join(', ')}]`;
+    fs.writeFileSync(this.configPath, `${driveLine}\nindex: ${this.indexDir}\n${
       hasChanger ? `changer: ${this.libraryDir}/sg1\n` : ''}${config}\n`);
     fs.writeFileSync(this.program, '#!/bin/sh\nunset NODE_EXTRA_CA_CERTS\n' +
       `SCOUTFS_TAPE_CONFIG='${this.configPath}' exec '${process.execPath}' '${

@@ -82,7 +82,8 @@ t.test('a write that is interrupted at any point does not count or harm', async 
     for (let after = 0; after < 7; after++) {
       const data = randomBytes(300 * KIB);
       rig.change((s) => { s.crash = { after, how }; });
-      t.equal(spawnSync(rig.program, ['put', `c/cut${after}`], { input: data }).signal, 'SIGKILL');
+      const env = { ...process.env, FAKE_TAPE_NO_DAEMON: '1' };
+      t.equal(spawnSync(rig.program, ['put', `c/cut${after}`], { input: data, env }).signal, 'SIGKILL');
       if (after === 6) objects.set('c/cut6', data);
       if (after % 2 === 1) await rescan(rig);
       objects.set(`c/next${after}`, await put(rig, `c/next${after}`, 10));
@@ -296,7 +297,7 @@ t.test('processes share the drive, and only drive users wait for it', async (t) 
   }
   fs.appendFileSync(rig.configPath, 'wait: 100ms\n');
   await withLock({ path: join(rig.indexDir, 'drive.lock'), resource: '', purpose: 'put c/9',
-    clock: realClock, waitMs: 0 }, async () => {
+    clock: realClock, waitMs: 30_000 }, async () => {
     fails(t, await rig.run(['get', 'c/0']), 75, /in use by process \d+ on .* \(put c\/9\) since/);
     await reads(t, rig, MARKER, marker);
     for (const args of [['list', ''], ['locate', 'c/0'], ['delete', 'c/0'], ['status']]) await ok(rig, args);

@@ -6,7 +6,7 @@
  */
 import * as fs from 'node:fs';
 import type { DriveHealth, DriveStatus, TapeDrive, TapeFailure, TapeFault } from '../../../../host/env/tape.js';
-import { TapeError } from '../../../../host/env/tape.js';
+import { DriveBusy, TapeError } from '../../../../host/env/tape.js';
 import { drain, loseWrites, release } from './buffer.js';
 import { MARK, Medium } from './medium.js';
 import type { Address, Completion, FakeProcess } from './process.js';
@@ -73,7 +73,7 @@ export class FakeDrive implements TapeDrive {
       const d = driveOf(s, address.drive);
       if (d.hosts?.includes(caller.host) === false) throw failed('device', 'no such device');
       if (d.isBroken) throw failed('device', 'Input/output error');
-      if (isOpen(d)) throw failed('device', 'Device or resource busy');
+      if (isOpen(d)) throw new DriveBusy('fake drive: Device or resource busy');
       release(address.dir, d);
       const readiness = readinessOf(s, d, caller.nowMs());
       switchHost(address.dir, d, caller.host);

@@ -10,6 +10,7 @@ import { cutPower } from './buffer.js';
 import { fakeChanger } from './changer.js';
 import { FakeDrive } from './drive.js';
 import type { FakeState } from './state.js';
+import { drivesOf } from './state.js';
 import { changeState } from './storage.js';
 import type { Operation } from './timing.js';
 
@@ -56,6 +57,10 @@ export class FakeProcess {
   isDead = false;
   commands = 0;
   readonly devices: TapeDevices = {
+    hasDrive: (path) => changeState(dirname(path), (s) => {
+      const drive = drivesOf(s)[Number(/nst(\d+)$/.exec(path)?.[1])];
+      return drive !== undefined && drive.hosts?.includes(this.host) !== false;
+    }),
     openDrive: (path) =>
       FakeDrive.open(this, { dir: dirname(path), drive: Number(/nst(\d+)$/.exec(path)?.[1]) }),
     changer: (path, drive) => fakeChanger(this, { dir: dirname(path), drive }),

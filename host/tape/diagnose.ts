@@ -1,0 +1,68 @@
+/**
+ * Decides whether the drive or the copy has caused a failed read, if the drive does not report it.
+ *
+ * Invariant: an I/O error is blamed on the copy only after this drive has read another record with
+ * blocks of the same size. A failing head can still read short blocks, such as labels.
+ */
+import { TAPE_BLOCK_BYTES, TapeError } from '../env/tape.js';
+import type { BadRecord } from './errors.js';
+import { Failure, isFailure, isTapeError } from './errors.js';
+import { RECORD_FILES } from './format.js';
+import type { Library } from './library.js';
+import type { Cartridge, Entry } from './object_index.js';
+import { readData } from './records.js';
+import { Spool } from './spool.js';
+
+/** The records that are tried, by their distance from a starting point. */
+const DISTANCES = [1, -1, 2, -2, 3, -3, 4, -4, 8, -8, 16, -16];
+const FAILURES_PER_CARTRIDGE = 2;
+const OTHER_CARTRIDGES = 2;
+
+/** Whether a record near the data in `file` is readable; null if none is large enough. */
+async function readsNear(library: Library, cartridge: Cartridge, file: number, bytesMin: number):
+Promise<boolean | null> {
+  const spool = Spool.anonymous(library.ctx.config.spool, library.ctx.random);
+  let failures = 0;
+  try {
+    await library.load(cartridge.name);
+    for (const at of DISTANCES.map((distance) => file + distance * RECORD_FILES)) {
+      if (at < 0 || at > cartridge.lastLabel) continue;
+      try {
+        const trailer = await library.seekLabel(cartridge, at + 1);
+        if (trailer?.type !== 'trailer' || trailer.size < bytesMin) continue;
+        await readData(library, cartridge, { ...trailer, file: at }, spool);
+        return true;
+      } catch (e) {
+        if (!isFailure(e, 'missing') && !isTapeError(e, 'medium')) throw e;
+        if (++failures === FAILURES_PER_CARTRIDGE) break;
+      }
+    }
+  } catch (e) {
+    if (!(e instanceof Failure) || e.kind === 'down') throw e;
+  } finally {
+    spool.close();
+  }
+  return failures === 0 ? null : false;
+}
+
+/** May load other cartridges. @returns `error` if the copy is bad, or else a TapeError */
+export async function attributeReadError(library: Library, cartridge: Cartridge, entry: Entry,
+  error: BadRecord): Promise<Error> {
+  if (error.evidence === 'cartridge') return error;
+  const bytesMin = Math.min(entry.size, TAPE_BLOCK_BYTES);
+  let isWorking = await readsNear(library, cartridge, entry.file, bytesMin);
+  if (isWorking === true) return error;
+  const inSlots = new Set((await library.changer?.inventory())?.slots.map((s) => s.barcode));
+  const others = library.ctx.index.load().cartridges.filter((c) =>
+    inSlots.has(c.name) && c.problem === null && c.usedBytes >= bytesMin);
+  for (const other of others.slice(-OTHER_CARTRIDGES)) {
+    isWorking = await readsNear(library, other, other.lastLabel + 2, bytesMin) ?? isWorking;
+    if (isWorking === true) return error;
+  }
+  // Wrong data that has passed the drive's own checksums twice was most likely written that way.
+  if (isWorking === null && error.evidence === 'checksum') return error;
+  const fault = new TapeError('device', `${error.message}, but ${library.path} has read no other ` +
+    'object either; clean or replace the drive');
+  library.noteFault(fault);
+  return fault;
+}

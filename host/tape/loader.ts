@@ -1,0 +1,385 @@
+/**
+ * Gets cartridges into and out of one drive, and publishes the drive's state.
+ *
+ * Invariants
+ *   - a move and the inventory that it relies on happen under the changer's lock
+ *   - a cartridge leaves a drive only under that drive's lock, and never a drive of another pool
+ *   - `load` can give up its share of the pool meanwhile, so callers read the state after it
+ */
+import { join } from 'node:path';
+import type { DriveStatus, Inventory, TapeChanger, TapeDrive } from '../env/tape.js';
+import { DriveBusy, READY_TIMEOUT_MS, TapeError } from '../env/tape.js';
+import type { Access } from './access.js';
+import type { TapeContext } from './context.js';
+import type { DriveRecord } from './drives.js';
+import { drivePath, localDrives, poolDrives, publishDrive, readDrive } from './drives.js';
+import { CartridgeBusy, Failure, Rejected, Stranded, unlessTapeError } from './errors.js';
+import type { Lock } from './files.js';
+import { makeDirectory, pollMs, withLock } from './files.js';
+
+const READY_POLL_MS = 1000;
+/** After a load, a drive may report no cartridge for this long. */
+const EMPTY_MS_MAX = 10_000;
+/** A drive that is not ready after this long is taken to be calibrating. */
+const LOAD_MS_MAX = 60_000;
+/** A labelled cartridge has been calibrated. After this long it is unloaded, if that works. */
+const LABELLED_READY_MS_MAX = 10 * 60_000;
+/** A killed process keeps the device until its last command has ended. */
+const BUSY_MS_MAX = 5 * 60_000;
+const CHANGER_WAIT_MS = 30 * 60_000;
+const PROGRESS_INTERVAL_MS = 10_000;
+const REJECTIONS_KEPT = 100;
+const CHECK_NUMBER = 'check that drive and drive_index name the same drive';
+
+export function changerOf({ config, devices }: TapeContext, drive = config.drives[0]?.index ?? 0):
+TapeChanger | null {
+  return config.changer === null ? null : devices.changer(config.changer, drive);
+}
+
+/** The cartridges in the slots and in the drives of this pool. */
+export function barcodesOf(ctx: TapeContext, { drives, slots }: Inventory): string[] {
+  return [...poolDrives(ctx).map(({ index }) => drives[index]), ...slots]
+    .flatMap((element) => element?.barcode ?? []);
+}
+
+export function calibrationText({ index, cartridge }: DriveRecord): string {
+  return `waiting for drive ${index} to become ready with ${cartridge ?? 'its cartridge'}; ` +
+    'calibrating a new cartridge takes about two hours at most';
+}
+
+/** Runs `action` on an inventory that no other process of the pool changes meanwhile. */
+function withInventory<T>({ config, clock, locks }: TapeContext, changer: TapeChanger,
+  action: (inventory: Inventory) => T | Promise<T>): Promise<T> {
+  return withLock({ path: join(config.index, 'changer.lock'), resource: 'the changer',
+    purpose: 'move', clock, locks, waitMs: CHANGER_WAIT_MS },
+  async () => action(await inventoryOf(changer)));
+}
+
+/** A changer that does not respond is not a fault of the drive. */
+function inventoryOf(changer: TapeChanger): Promise<Inventory> {
+  return changer.inventory().catch((e: unknown) => {
+    throw new Failure('down', unlessTapeError(e).message);
+  });
+}
+
+/** Moves the cartridge of the changer's drive to a slot. @returns the error of the move */
+function putAway(ctx: TapeContext, changer: TapeChanger): Promise<TapeError | null> {
+  return withInventory(ctx, changer, ({ drive, slots }) => {
+    if (drive === null) return null;
+    const empty = slots.filter((s) => !s.isFull);
+    const storage = empty.filter((s) => !s.isMailSlot);
+    const home = storage.find((s) => s.slot === drive.sourceSlot) ?? storage[0] ?? empty[0];
+    if (home === undefined) {
+      throw new Failure('down', 'no empty slot for the cartridge in the drive; free a slot');
+    }
+    return changer.unload(home.slot).then(() => null, unlessTapeError);
+  });
+}
+
+async function ejectFrom(ctx: TapeContext, path: string): Promise<void> {
+  const drive = await ctx.devices.openDrive(path);
+  try {
+    if ((await drive.status()).hasMedium) await drive.eject();
+  } finally {
+    await drive.close();
+  }
+}
+
+/** Returns a cartridge from another drive to a slot. @throws absent, CartridgeBusy, Stranded */
+async function retrieve(ctx: TapeContext, name: string, index: number): Promise<void> {
+  const where = `cartridge ${name} is in drive ${index}`;
+  const changer = changerOf(ctx, index);
+  if (changer === null || !poolDrives(ctx).some((d) => d.index === index)) {
+    throw new Failure('absent', `${where}, which is not in the configuration; unload it`);
+  }
+  const lock = ctx.locks.take(drivePath(ctx, index, 'lock'));
+  if (lock === null) throw new CartridgeBusy(name);
+  try {
+    const { drive } = await inventoryOf(changer);
+    if (drive === null || (drive.barcode ?? name) !== name) return;
+    const record = { ...readDrive(ctx, index), activity: 'idle', position: null } as const;
+    publishDrive(ctx, { ...record, cartridge: name });
+    const local = localDrives(ctx).find((d) => d.index === index);
+    if (local !== undefined) await ejectFrom(ctx, local.path).catch(unlessTapeError);
+    // Many libraries eject by themselves.
+    const error = await putAway(ctx, changer);
+    if (error !== null) {
+      const message = `${where}, last used by ${record.host ?? 'another host'}, and cannot be ` +
+        `unloaded (${error.message}); eject it with mt offline or at the library's panel`;
+      throw local === undefined ? new Stranded(message) : new Failure('absent', message);
+    }
+    publishDrive(ctx, { ...record, cartridge: null, isFilling: false });
+  } finally {
+    lock.release();
+  }
+}
+
+export abstract class Loader {
+  readonly changer: TapeChanger | null;
+  readonly path: string;
+  readonly record: DriveRecord;
+  /** The cartridge that `load` has made ready, until the device is closed. */
+  loaded: string | null = null;
+  /** A hint like the driver's file number, but valid for all hosts. */
+  position: DriveRecord['position'];
+  /** The driver can keep the state of the previous cartridge until a rewind. */
+  protected needsRewind = false;
+  private opened: TapeDrive | null = null;
+  /** Keeps a second drive from giving up its cartridge for the same one. */
+  private reservation: Lock | null = null;
+  private progressMs = -Infinity;
+
+  constructor(readonly ctx: TapeContext, readonly access: Access,
+    activity: DriveRecord['activity']) {
+    this.changer = changerOf(ctx, access.drive.index);
+    this.path = access.drive.path;
+    this.record = readDrive(ctx, access.drive.index);
+    this.position = this.record.position;
+    this.publish({ host: ctx.hostname, activity, position: null });
+  }
+
+  publish(changes: Partial<DriveRecord>): void {
+    const before = JSON.stringify(this.record);
+    Object.assign(this.record, changes);
+    if (JSON.stringify(this.record) !== before) publishDrive(this.ctx, this.record);
+  }
+
+  /** Shows waiting clients that the drive is not hung. */
+  noteProgress(): void {
+    const nowMs = this.ctx.clock.monotonicMs();
+    if (this.record.activity === 'job' || nowMs - this.progressMs < PROGRESS_INTERVAL_MS) return;
+    this.progressMs = nowMs;
+    this.publish({ progress: this.record.progress + 1 });
+  }
+
+  noteFault({ message }: Error): void {
+    this.publish({ fault: { message, sec: this.ctx.clock.now().sec } });
+  }
+
+  /** Reading TapeAlert flags clears them, so they are kept until a load shows none. */
+  async noteHealth(isAfterLoad = false): Promise<void> {
+    const health = await this.opened?.health().catch(unlessTapeError);
+    if (health === undefined || health instanceof TapeError) return;
+    const kept = isAfterLoad ? health : this.record;
+    this.publish({ serial: health.serial, needsCleaning: health.needsCleaning || kept.needsCleaning,
+      alerts: [...new Set([...kept.alerts, ...health.alerts])] });
+  }
+
+  async drive(): Promise<TapeDrive> {
+    const { clock, config, devices } = this.ctx;
+    const startMs = clock.monotonicMs();
+    for (;;) {
+      try {
+        return this.opened ??= await devices.openDrive(this.path);
+      } catch (e) {
+        const waitedMs = clock.monotonicMs() - startMs;
+        if (!(e instanceof DriveBusy) || waitedMs >= Math.min(BUSY_MS_MAX, config.waitMs)) throw e;
+        await clock.sleep(pollMs(waitedMs));
+      }
+    }
+  }
+
+  /** Errors do not matter here: whatever counts has been flushed. */
+  async close(): Promise<void> {
+    const { opened } = this;
+    this.opened = this.loaded = null;
+    await opened?.close().catch(unlessTapeError);
+  }
+
+  /** Ends the use of the drive. The caller then releases its access. */
+  async finish(): Promise<void> {
+    this.reservation?.release();
+    await this.noteHealth().finally(() => this.close());
+    this.publish({ activity: 'idle', position: this.position });
+  }
+
+  async hasMedium(): Promise<boolean> {
+    return (await (await this.drive()).status()).hasMedium;
+  }
+
+  /**
+   * Gets the cartridge with this barcode into the drive, if there is a changer.
+   * @throws absent, including CartridgeBusy, Stranded and Rejected
+   */
+  async load(name: string): Promise<void> {
+    if (this.loaded === name) return;
+    if (this.changer === null) {
+      if (await this.waitUntilReady(0) !== null && !await this.hasMedium()) {
+        throw this.absent(name, 'is empty');
+      }
+      this.noteCartridge(name);
+    } else {
+      this.reserve(name);
+      try {
+        while (!await this.tryLoad(this.changer, name)) continue;
+      } catch (e) {
+        this.reservation?.release();
+        throw e;
+      }
+    }
+    this.loaded = name;
+    this.publish({ rejected: this.record.rejected.filter((r) => r.cartridge !== name) });
+  }
+
+  /** Returns the cartridge in the drive, if any, to a slot. */
+  async unload(): Promise<void> {
+    if (this.changer === null) return;
+    await this.empty(this.changer);
+    this.reservation?.release();
+    this.noteCartridge(null);
+  }
+
+  /** For the benefit of other drives, so a failure is only published. */
+  async tryUnload(): Promise<void> {
+    await this.unload().catch((e: unknown) => {
+      if (!(e instanceof Failure)) this.noteFault(unlessTapeError(e));
+    });
+  }
+
+  /** For changers that do not report the barcode of a loaded cartridge. */
+  protected abstract isLabelled(name: string): Promise<boolean>;
+
+  protected absent(name: string, driveText: string): Failure {
+    return new Failure('absent',
+      `cartridge ${name} is needed, but ${this.path} ${driveText}; insert ${name}`);
+  }
+
+  private reserve(name: string): void {
+    const dir = join(this.ctx.config.index, 'reserved');
+    makeDirectory(dir);
+    this.reservation?.release();
+    this.reservation = this.ctx.locks.take(join(dir, name));
+    if (this.reservation === null) throw new CartridgeBusy(name);
+  }
+
+  private noteCartridge(cartridge: string | null): void {
+    if (cartridge !== this.record.cartridge) this.publish({ cartridge, isFilling: false });
+  }
+
+  /** @returns false if the inventory has to be read again */
+  private async tryLoad(changer: TapeChanger, name: string): Promise<boolean> {
+    let inventory = await inventoryOf(changer);
+    // A cartridge in the robot's gripper is not listed.
+    if (!barcodesOf(this.ctx, inventory).includes(name)) {
+      inventory = await withInventory(this.ctx, changer, (settled) => settled);
+    }
+    const { drive, drives, slots } = inventory;
+    if (drive?.barcode !== null) this.noteCartridge(drive?.barcode ?? null);
+    let isHere = drive?.barcode === name;
+    if (!isHere && !slots.some((s) => s.barcode === name)) {
+      const other = drives.findIndex((d, i) => d !== null &&
+        (d.barcode ?? readDrive(this.ctx, i).cartridge) === name && i !== this.record.index);
+      isHere = drive?.barcode === null && await this.isLabelled(name);
+      if (!isHere && other < 0) {
+        throw new Failure('absent', `cartridge ${name} is not in the library; insert it`);
+      }
+      if (!isHere) await retrieve(this.ctx, name, other);
+    }
+    if (drive !== null) {
+      const status = await this.probe();
+      const isLoading = !(status instanceof TapeError || status.hasMedium || status.isEmpty);
+      if (isLoading && await this.waitUntilReady(0) === null) return false;
+      this.noteCartridge(name);
+      if (isHere && !(status instanceof TapeError) && status.hasMedium) return true;
+      await this.empty(changer);
+    } else if (await this.hasMedium()) {
+      // The numbers of st devices can change at boot, and `label` would write to the other drive.
+      throw new TapeError('device', `${this.path} has a cartridge, but the changer reports an ` +
+        `empty drive; ${CHECK_NUMBER}`, 'drive');
+    }
+    await this.insert(changer, name);
+    return true;
+  }
+
+  private async insert(changer: TapeChanger, name: string): Promise<void> {
+    const { ctx } = this;
+    this.noteCartridge(name);
+    await this.close();
+    [this.needsRewind, this.position] = [true, null];
+    let cause = await withInventory(ctx, changer, ({ slots }) => {
+      const slot = slots.find((s) => s.barcode === name)?.slot;
+      if (slot !== undefined) {
+        return changer.load(slot).then(() => null, (e: unknown) => unlessTapeError(e).message);
+      }
+      this.noteCartridge(null);
+      throw new Failure('absent', `cartridge ${name} is not in the library; insert it`);
+    });
+    this.noteProgress();
+    cause ??= await this.waitUntilReady(EMPTY_MS_MAX);
+    await this.noteHealth(cause === null);
+    if (cause === null) return;
+    await this.unload();
+    // If the empty drive does not open either, the cartridge is not the cause.
+    await this.hasMedium();
+    const message = `${this.path} cannot load cartridge ${name} (${cause}); inspect the ` +
+      `cartridge, and ${CHECK_NUMBER}`;
+    this.publish({ rejected: [...this.record.rejected.filter((r) => r.cartridge !== name),
+      { cartridge: name, message, sec: ctx.clock.now().sec }].slice(-REJECTIONS_KEPT) });
+    throw new Rejected(message);
+  }
+
+  private async empty(changer: TapeChanger): Promise<void> {
+    const status = await this.probe();
+    this.position = null;
+    if (!(status instanceof TapeError) && status.hasMedium) {
+      await this.noteHealth();
+      await (await this.drive()).eject();
+    }
+    await this.close();
+    const error = await putAway(this.ctx, changer);
+    if (error !== null) throw status instanceof TapeError ? status : error;
+    this.noteProgress();
+  }
+
+  /** A cartridge that the drive rejects can make the open fail. */
+  private probe(): Promise<DriveStatus | TapeError> {
+    return this.drive().then((drive) => drive.status()).catch((e: unknown) => {
+      if (e instanceof DriveBusy) throw e;
+      return unlessTapeError(e);
+    });
+  }
+
+  /** @returns null, or why the drive does not become ready */
+  private async waitUntilReady(emptyMsMax: number): Promise<string | null> {
+    const { access, changer, ctx, record } = this;
+    const [startMs, { activity }] = [ctx.clock.monotonicMs(), record];
+    let unloadAfterMs = LABELLED_READY_MS_MAX;
+    for (;;) {
+      const waitedMs = ctx.clock.monotonicMs() - startMs;
+      const cause = await this.readiness(waitedMs, emptyMsMax);
+      if (cause !== null) await this.close();
+      const mayUnload = cause === undefined && changer !== null && waitedMs >= unloadAfterMs;
+      if (mayUnload) unloadAfterMs = Infinity;
+      const isUnloaded = mayUnload &&
+        ctx.index.find()?.cartridges.some((c) => c.name === record.cartridge) === true &&
+        await putAway(ctx, changer) === null;
+      if (cause !== undefined || isUnloaded) {
+        if (record.activity === 'calibrating' && !access.isExclusive) await access.share();
+        this.publish({ activity });
+        return cause === undefined ? 'not ready after 10 minutes' : cause;
+      }
+      if (waitedMs >= LOAD_MS_MAX && record.activity !== 'calibrating') {
+        this.publish({ activity: 'calibrating' });
+        ctx.notify(calibrationText(record));
+        // A process that waited for this share would keep all other drives stopped.
+        if (!access.isExclusive) access.leavePool();
+      }
+      this.noteProgress();
+      await ctx.clock.sleep(waitedMs < LOAD_MS_MAX ? READY_POLL_MS : PROGRESS_INTERVAL_MS);
+    }
+  }
+
+  /** @returns like `waitUntilReady`; undefined if the drive may still become ready */
+  private async readiness(waitedMs: number, emptyMsMax: number):
+  Promise<string | null | undefined> {
+    const status = await this.probe();
+    if (status instanceof TapeError) return waitedMs < emptyMsMax ? undefined : status.message;
+    if (status.hasMedium) return null;
+    const { fault, alerts } = await (await this.drive()).health();
+    const report = `the drive reports: ${alerts.join(', ')}`;
+    if (fault === 'drive') throw new TapeError('device', `${this.path}: ${report}`, fault);
+    if (fault === 'cartridge') return report;
+    if (status.isEmpty && waitedMs >= emptyMsMax) return 'the drive stays empty';
+    return waitedMs < READY_TIMEOUT_MS ? undefined : 'not ready after 3 hours';
+  }
+}

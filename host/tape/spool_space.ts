@@ -1,0 +1,48 @@
+/**
+ * The limits of the spool: `spool_size`, and the free space of its file system.
+ *
+ * Invariant: puts and gets have separate shares, and puts leave more space free, so puts that wait
+ * for the drive never stop the gets that it is serving.
+ */
+import * as fs from 'node:fs';
+import type { TapeContext } from './context.js';
+import { ifPresent } from './files.js';
+import type { Queue } from './queue.js';
+import { QUEUE_DEPTH } from './queue.js';
+
+const SHARES = { in: 3 / 4, out: 1 / 4 } as const;
+const RESERVE_BYTES_MAX = 2 * 2 ** 30;
+
+export class SpoolSpace {
+  constructor(private readonly ctx: TapeContext, private readonly queue: Queue) {}
+
+  limitBytes(side: 'in' | 'out'): number {
+    return this.ctx.config.spoolBytes * SHARES[side];
+  }
+
+  /** How much a put may write between two checks. */
+  stepBytes(): number {
+    return this.fileSystem().reserveBytes / QUEUE_DEPTH;
+  }
+
+  usedBytes(side: 'in' | 'out'): number {
+    const stats = this.queue.spooled(side)
+      .flatMap((id) => ifPresent(() => fs.statSync(this.queue.spoolPath(id, side))) ?? []);
+    // Gets of one object share an inode.
+    return [...new Map(stats.map((s) => [s.ino, s.size])).values()].reduce((a, b) => a + b, 0);
+  }
+
+  hasRoom(side: 'in' | 'out', bytes: number): boolean {
+    const { freeBytes, reserveBytes } = this.fileSystem();
+    return freeBytes - bytes >= reserveBytes * (side === 'in' ? 3 : 1) &&
+      this.usedBytes(side) + bytes <= this.limitBytes(side);
+  }
+
+  private fileSystem(): { freeBytes: number; reserveBytes: number } {
+    const { spool, spoolBytes } = this.ctx.config;
+    const { bavail, blocks, bsize } = fs.statfsSync(spool);
+    // Some file systems report no size.
+    const [size, freeBytes] = blocks > 0 ? [blocks * bsize, bavail * bsize] : [Infinity, Infinity];
+    return { freeBytes, reserveBytes: Math.min(RESERVE_BYTES_MAX, spoolBytes / 8, size / 8) };
+  }
+}
