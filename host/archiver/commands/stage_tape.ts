@@ -85,7 +85,9 @@ export class TapeStage<F extends File> implements AsyncDisposable {
       await using round = this.order;
       this.order = new TapeOrder(ctx, ctx.spill);
       await round.read((object) => this.stage(object));
-      if (this.hasPostponed()) await ctx.stop.sleep(POLLS.keeper * ctx.tuning.pollMs);
+      // Unlike `stop.sleep`, this keeps the process alive.
+      if (this.hasPostponed()) await ctx.clock.sleep(POLLS.keeper * ctx.tuning.pollMs);
+      ctx.stop.check();
     }
     for await (const line of this.files.drain()) {
       const file = JSON.parse(line.slice(line.indexOf('{'))) as { path: string; ino: string };
