@@ -257,6 +257,46 @@ groups:
         annotations:
           summary: '{{ $value }} files of volume {{ $labels.fsid }} cannot be copied or staged'
 
+      - alert: ScoutfsArchiveTapeFault
+        expr: max by (fsid) (scoutfs_archive_tape_faulty_drives) > 0 or max by (fsid) (scoutfs_archive_tape_faulty_changers) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'A tape drive or changer of volume {{ $labels.fsid }} has a fault'
+          description: '`scoutfs tape status` shows the device and the error.'
+
+      - alert: ScoutfsArchiveTapeNeedsCleaning
+        expr: max by (fsid) (scoutfs_archive_tape_cleaning_requests) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'A tape drive of volume {{ $labels.fsid }} requests cleaning'
+          description: '`scoutfs tape status` shows the drive.'
+
+      - alert: ScoutfsArchiveTapeWanted
+        expr: max by (fsid) (scoutfs_archive_tape_wanted_cartridges) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Readers of volume {{ $labels.fsid }} wait for {{ $value }} absent cartridges'
+          description: '`scoutfs tape status` names them. Insert them, and run `scoutfs tape import`.'
+
+      - alert: ScoutfsArchiveTapeRejected
+        expr: max by (fsid) (scoutfs_archive_tape_rejected_cartridges) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Drives have rejected {{ $value }} cartridges of volume {{ $labels.fsid }}'
+          description: '`scoutfs tape status` names them. Export and inspect them.'
+
+      - alert: ScoutfsArchiveTapePoolLow
+        expr: min by (fsid) (scoutfs_archive_tape_writable_cartridges) < 2
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'A tape pool of volume {{ $labels.fsid }} has {{ $value }} writable cartridges left'
+          description: 'Run `scoutfs tape label` for new cartridges, or `scoutfs tape reclaim`.'
+
       # Raise the threshold for tape and cold storage classes.
       - alert: ScoutfsArchiveStageSlow
         expr: histogram_quantile(0.99, rate(scoutfs_archive_stage_duration_seconds_bucket[30m])) > 600

@@ -29,6 +29,12 @@ void t.test('nonsense, failure and silence announce nothing', async (t) => {
   t.strictSame(await silent, NO_FEATURES);
 });
 
+void t.test('health keeps only valid counts and barcodes', async (t) => {
+  t.strictSame(await program(t, `echo '{"busy_drives": 1, "drives": -1, "x": 1, "wanted": ["A1", "a b"]}'`).health(),
+    { busyDrives: 1, wanted: ['A1'] });
+  for (const body of ['echo ok', 'echo null', 'exit 75']) t.equal(await program(t, body).health(), null);
+});
+
 void t.test('locate-all takes more keys than a pipe holds', async (t) => {
   const keys = Array.from({ length: 20_000 }, (_, i) => `c/${String(i).padStart(30, '0')}`);
   const found = await program(t, 'echo other T1 1; sed "1d; s/$/ T2 07/"').locateAll(keys);

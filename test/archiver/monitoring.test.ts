@@ -117,6 +117,20 @@ t.test('doctor', async (t) => {
   t.equal(findings(failed, failed).length, 1, 'once per volume');
 });
 
+t.test('tape libraries', async (t) => {
+  const reportWith = (...pools: object[]): AgentReport => sampleReport(
+    { targets: pools.map((more) => target({ tape: { drives: 2, wanted: [], ...more } })) });
+  for (const [health, wanted] of [
+    [{}, /^$/], [{ faultyDrives: 1 }, /^warning .*1 drive with a fault$/], [{ faultyDrives: 2 }, /^trouble/],
+    [{ faultyChangers: 1 }, /changer/], [{ cleaningRequests: 1 }, /cleaning/], [{ rejectedCartridges: 1 }, /rejected/],
+    [{ wantedCartridges: 2, wanted: ['A1'] }, /2 absent cartridges .*: A1 and others$/],
+    [{ writableCartridges: 1 }, /^note/], [{ writableCartridges: 0 }, /^warning .*0 writable/],
+  ] as const) t.match(findings(mountWith(reportWith(health))).join(), wanted);
+  const agent = reportWith({ writableCartridges: 9 }, { writableCartridges: 1 });
+  t.strictSame(ARCHIVE.flatMap((m) => 'read' in m && m.name.includes('_tape_') ? m.read({ agent } as Sample) ?? [] : []),
+    [4, 1], 'all drives, the emptiest pool, and nothing that is unknown');
+});
+
 t.test('the dashboard combines the agents of a volume', async (t) => {
   t.equal(archiveOf([mountWith(null)]), null);
   const panel = archiveOf([mountWith(sampleReport()), mountWith(null), mountWith(sampleReport(
@@ -169,6 +183,10 @@ t.test('alerts fire', { skip }, async (t) => {
     test('ClockJump', true, { archive_clock_jump_seconds: '86400x30' }),
     test('BadCopies', true, { archive_bad_copies_found_total: '0x10 1x20' }),
     test('TargetUnavailable', true, { 'archive_targets{state="full"}': '1x30' }),
+    test('Tape.*', false, { archive_tape_faulty_drives: '0x30', archive_tape_writable_cartridges: '2x30' }),
+    ...Object.entries({ Fault: 'faulty_changers', NeedsCleaning: 'cleaning_requests', Wanted: 'wanted_cartridges',
+      Rejected: 'rejected_cartridges', PoolLow: 'writable_cartridges' })
+      .map(([alert, name]) => test(`Tape${alert}`, true, { [`archive_tape_${name}`]: '1x30' })),
     test('TargetErrors', true, { archive_target_errors_total: '0+1x30' }),
     test('AgentFailing', true, { archive_status_age_seconds: '1000x30' }),
     test('TaskOverdue', false, { 'archive_task_overdue{task="sweep"}': '0x30' }),

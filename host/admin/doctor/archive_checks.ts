@@ -5,6 +5,7 @@
 import type { AgentReport, TargetReport } from '../../observe/archive/agent_report.js';
 import { precisionText, recoveryText, reportIn } from '../../observe/archive/agent_report.js';
 import { PASS_REMEDIES, progressText, tooSlowText } from '../../observe/archive/passes.js';
+import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import { ageText, bytesText, counted } from '../../util/text.js';
 import type { Check, Facts, Finding, MountFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';
@@ -68,6 +69,46 @@ function targetFindings({ dir, report }: Agent): Finding[] {
     : [level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS)]);
 }
 
+interface Tape {
+  dir: string;
+  name: string;
+  tape: TapeHealth;
+}
+
+function tapes(f: Facts): Tape[] {
+  return oneAgentPerVolume(f).flatMap(({ dir, report }) =>
+    report.targets.flatMap(({ name, tape }) => tape === undefined ? [] : { dir, name, tape }));
+}
+
+function tapeFindings({ dir, name, tape }: Tape): Finding[] {
+  const { faultyDrives = 0, wantedCartridges = 0, writableCartridges = Infinity, wanted } = tape;
+  const command = (verb: string): string => `'scoutfs tape ${verb} --target ${name}'`;
+  const ifAny = (count: number | undefined, noun: string, text: string, level = warning,
+    advice = `run ${command('status')} for details`): Finding[] => (count ?? 0) === 0 ? []
+    : [level(dir, `target ${name} has ${counted(count ?? 0, noun)} ${text}`, advice)];
+  const names = wanted.length === 0 ? ''
+    : `: ${wanted.join(', ')}${wantedCartridges > wanted.length ? ' and others' : ''}`;
+  return [
+    ...ifAny(faultyDrives, 'drive', 'with a fault',
+      faultyDrives === tape.drives ? problem : warning),
+    ...ifAny(tape.faultyChangers, 'changer', 'with a fault'),
+    ...ifAny(tape.cleaningRequests, 'drive', 'with a cleaning request'),
+    ...ifAny(tape.rejectedCartridges, 'cartridge', 'that a drive has rejected'),
+    ...ifAny(wantedCartridges, 'absent cartridge', `that readers wait for${names}`, warning,
+      `put each into a mail slot and run ${command('import')}, or insert it by hand`),
+    ...writableCartridges > 1 ? [] : [(writableCartridges === 0 ? warning : note)(dir,
+      `target ${name} has ${counted(writableCartridges, 'writable cartridge')} left`,
+      `add cartridges with ${command('label')}, or run ${command('reclaim')}`)],
+  ];
+}
+
+function tapeText({ name, tape }: Tape): string {
+  const counts = { 'drive': tape.drives, 'queued write': tape.queuedWrites,
+    'queued read': tape.queuedReads, 'writable cartridge': tape.writableCartridges };
+  return `target ${name} has ${['no faults', ...Object.entries(counts)
+    .flatMap(([noun, count]) => count === undefined ? [] : counted(count, noun))].join(', ')}`;
+}
+
 function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[] {
   if (v === null) return [];
   return [
@@ -123,6 +164,8 @@ export const ARCHIVE_CHECKS: readonly Check[] = [
       : `running on ${counted(agents(f).length, 'mount')}${runningText(agents(f))}` },
   { name: 'archive targets', find: (f) => agents(f).flatMap(targetFindings),
     okText: (f) => oneAgentPerVolume(f).length === 0 ? '' : 'no target errors' },
+  { name: 'tape libraries', find: (f) => tapes(f).flatMap(tapeFindings),
+    okText: (f) => tapes(f).map(tapeText).join('; ') },
   { name: 'archive copies', find: (f) => oneAgentPerVolume(f).flatMap(copyFindings),
     okText: (f) => oneAgentPerVolume(f).length === 0 ? ''
       : `no bad or overdue copies${unrecoverableText(oneAgentPerVolume(f))}` },

@@ -9,6 +9,7 @@ import type { AgentReport, TargetReport, VolumeReport }
   from '../../observe/archive/agent_report.js';
 import { REPORT_EVERY_MS } from '../../observe/archive/agent_report.js';
 import { nowMs } from '../../observe/archive/stored.js';
+import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { silentLog } from '../../observe/log.js';
 import { describePasses } from '../passes.js';
@@ -42,6 +43,7 @@ export class Monitor {
   private readonly stop: Stop;
   private readonly startedMs: number;
   private last: Reading | null = null;
+  private readonly tapes = new WeakMap<PooledTarget, TapeHealth | null>();
   private publishing = Promise.resolve();
   private lastError = '';
 
@@ -99,10 +101,18 @@ export class Monitor {
     const [state = 'up'] = [...own?.problems ?? [], target.problem('read')]
       .flatMap((p) => (p?.target === name && p.kind !== 'unavailable' ? p.kind : []));
     const { missingCopies = 0, badCopies = 0 } = status.targets.find((t) => t.name === name) ?? {};
+    const tape = this.tapes.get(target);
     return {
       name, kind: target.spec.kind, state, missingCopies, badCopies,
-      errors: own?.targetErrors[name] ?? 0,
+      errors: own?.targetErrors[name] ?? 0, ...tape && { tape },
     };
+  }
+
+  private async watchTape(ctx: Context, target: PooledTarget): Promise<void> {
+    while (!ctx.stop.stopped) {
+      this.tapes.set(target, await target.health());
+      await ctx.stop.sleep(PROBE_MS);
+    }
   }
 
   private async readStatus(): Promise<void> {
@@ -124,7 +134,10 @@ export class Monitor {
     await using ctx = await Context.open({ ...this.effects, log: silentLog });
     const forget = this.stop.onStop(() => { ctx.stop.stop(); });
     try {
-      for (const target of ctx.targets.all) void probe(ctx, target);
+      for (const target of ctx.targets.all) {
+        void probe(ctx, target);
+        if (target.spec.sequential) void this.watchTape(ctx, target);
+      }
       const reader = new StatusReader(ctx);
       while (!ctx.stop.stopped && await ctx.state.policyText() === ctx.policyText) {
         const atMs = clock.monotonicMs();

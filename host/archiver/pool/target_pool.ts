@@ -22,6 +22,7 @@ import type { Clock } from '../../env/clock.js';
 import { Pipeline } from '../../env/pipeline.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, assert } from '../../observe/errors.js';
+import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import type { Log } from '../../observe/log.js';
 import { backoffMs } from '../../util/async.js';
 import type { Turn } from '../../util/semaphore.js';
@@ -228,6 +229,10 @@ export class PooledTarget {
     }
     await this.firstFeatures;
     return this.announced;
+  }
+
+  async health(): Promise<TapeHealth | null> {
+    return (await this.features()).health ? await this.raw.health?.() ?? null : null;
   }
 
   private async askFeatures(): Promise<void> {

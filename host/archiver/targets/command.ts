@@ -8,6 +8,7 @@
  *   PROGRAM locate KEY                optional; prints a sort key
  *   PROGRAM features                  optional; see `features.ts`
  *   PROGRAM locate-all                if announced; prints `KEY POSITION` for the keys on its input
+ *   PROGRAM health                    if announced; see `tape_health.ts`
  *
  * Invariants
  *   - no shell is involved, and no argument can begin with a dash
@@ -18,6 +19,8 @@
  */
 import type { Child } from '../../env/archive_io.js';
 import { recycle } from '../../env/pipeline.js';
+import type { TapeHealth } from '../../observe/archive/tape_health.js';
+import { tapeHealthOf } from '../../observe/archive/tape_health.js';
 import type { CommandSpec } from '../policy/policy.js';
 import type { Features } from './features.js';
 import { NO_FEATURES, parseFeatures } from './features.js';
@@ -37,6 +40,8 @@ const FAILURES: Readonly<Record<number, TargetFailure>> = {
 const STATUS_UNAVAILABLE = 69;
 const LINE_BYTES_MAX = 4096;
 const FEATURES_TIMEOUT_MS = 10_000;
+/** A changer may reply only after its current move. */
+const HEALTH_TIMEOUT_MS = 300_000;
 
 /** One run of the program. */
 class Run {
@@ -226,24 +231,34 @@ export class CommandTarget implements Target {
   }
 
   async features(): Promise<Features> {
-    let run: Run | undefined;
-    try {
-      run = this.start(['features']);
-      const features = parseFeatures(String(
-        await new Watchdog(this.name, this.env.clock, FEATURES_TIMEOUT_MS)
-          .wait('features', collect(run.output(), LINE_BYTES_MAX))));
-      this.hasQueue ||= features.queue > 0;
-      return features;
-    } catch {
-      return NO_FEATURES;
-    } finally {
-      if (run !== undefined) this.end(run);
-    }
+    const features =
+      await this.query('features', FEATURES_TIMEOUT_MS, parseFeatures) ?? NO_FEATURES;
+    this.hasQueue ||= features.queue > 0;
+    return features;
+  }
+
+  health(): Promise<TapeHealth | null> {
+    return this.query('health', HEALTH_TIMEOUT_MS, (text) => tapeHealthOf(JSON.parse(text)));
   }
 
   close(): void {
     this.watchdog.close();
     for (const run of this.runs) run.stop();
+  }
+
+  /** Runs an optional verb. @returns null after any failure */
+  private async query<T>(verb: string, timeoutMs: number, parse: (text: string) => T):
+  Promise<T | null> {
+    let run: Run | undefined;
+    try {
+      run = this.start([verb]);
+      return parse(String(await new Watchdog(this.name, this.env.clock, timeoutMs)
+        .wait(verb, collect(run.output(), LINE_BYTES_MAX))));
+    } catch {
+      return null;
+    } finally {
+      if (run !== undefined) this.end(run);
+    }
   }
 
   private start(args: readonly string[], onProgress?: () => void): Run {

@@ -15,6 +15,7 @@ import type { Clock } from '../../env/clock.js';
 import type { Random } from '../../env/random.js';
 import type { ErrnoName } from '../../observe/errors.js';
 import { ScoutfsError, assert } from '../../observe/errors.js';
+import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import type { Features } from './features.js';
 
 /**
@@ -148,6 +149,8 @@ export interface Target {
   locateAll?(keys: readonly string[]): Promise<Map<string, string>>;
   /** Asks a sequential target what it supports. It does not throw. */
   features?(): Promise<Features>;
+  /** Only for a target that announces it. Null after any failure. */
+  health?(): Promise<TapeHealth | null>;
   /** Closes connections and stops programs. Calls in progress, and later ones, fail as `down`. */
   close(): void;
 }

@@ -2,9 +2,9 @@
  * The report that an agent writes to its mount's control file `archive_agent` every few seconds.
  * Metrics, `doctor` and the dashboard read it there, so they never touch the volume or a target.
  *
- * Invariant: a report contains only numbers, enumerated values and target names. Every user can
- * read control files, and `scoutfs report` collects them, so error messages, file names and target
- * locations stay out. `parseReport` drops everything else.
+ * Invariant: a report contains only numbers, enumerated values, target names and barcodes. Every
+ * user can read control files, and `scoutfs report` collects them, so error messages, file names
+ * and target locations stay out. `parseReport` drops everything else.
  */
 import { ageText } from '../../util/text.js';
 import { errnoError } from '../errors.js';
@@ -12,6 +12,8 @@ import type { Counters, Latency } from './counters.js';
 import { COUNTERS, LATENCY_BOUNDS_MS } from './counters.js';
 import type { PassReport } from './passes.js';
 import { PASS_NAMES } from './passes.js';
+import type { TapeHealth } from './tape_health.js';
+import { tapeHealthOf } from './tape_health.js';
 import type { TaskName } from './tasks.js';
 import { TASK_NAMES } from './tasks.js';
 
@@ -37,6 +39,7 @@ export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
   name: string;
   kind: (typeof TARGET_KINDS)[number];
   state: (typeof TARGET_STATES)[number];
+  tape?: TapeHealth;
 };
 
 /** `uncopied*` are exact if `complete`, and else `estimated` or minimums. */
@@ -107,7 +110,8 @@ function targetOf(value: unknown): TargetReport {
   const state = TARGET_STATES.find((s) => s === f['state']);
   if (typeof name !== 'string' || !TARGET_NAME.test(name) || kind === undefined ||
     state === undefined) throw invalid('target');
-  return { name, kind, state, ...numbersOf(f, TARGET_NUMBERS) };
+  const tape = tapeHealthOf(f['tape']);
+  return { name, kind, state, ...numbersOf(f, TARGET_NUMBERS), ...tape && { tape } };
 }
 
 /** A task of a later release is left out. */

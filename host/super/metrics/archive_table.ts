@@ -9,6 +9,7 @@ import type { Counters } from '../../observe/archive/counters.js';
 import { LATENCY_BOUNDS_MS } from '../../observe/archive/counters.js';
 import type { PassReport } from '../../observe/archive/passes.js';
 import { PASS_NAMES } from '../../observe/archive/passes.js';
+import type { TapeCount } from '../../observe/archive/tape_health.js';
 import { TASK_NAMES } from '../../observe/archive/tasks.js';
 import type { Sample } from './sample.js';
 import type { Metric } from './table.js';
@@ -36,6 +37,16 @@ function ofTargets(name: string, key: 'errors' | 'missingCopies' | 'badCopies', 
 Metric {
   return { name: `scoutfs_archive_${name}`, group, type: key === 'errors' ? 'counter' : 'gauge',
     help, read: (s) => targetsOf(s)?.reduce((sum, target) => sum + target[key], 0) ?? null };
+}
+
+const total = (...counts: number[]): number => counts.reduce((sum, count) => sum + count);
+
+function ofTapes(name: string, key: TapeCount, help: string, combine = total): Metric {
+  return { name: `scoutfs_archive_tape_${name}`, group, type: 'gauge', help,
+    read: (s) => {
+      const counts = targetsOf(s)?.flatMap(({ tape }) => tape?.[key] ?? []) ?? [];
+      return counts.length === 0 ? null : combine(...counts);
+    } };
 }
 
 function ofAgent(name: string, key: keyof Counters, help: string): Metric {
@@ -119,6 +130,19 @@ export const ARCHIVE: readonly Metric[] = [
         TARGET_STATES.map((state) => targets.filter((target) => target.state === state).length);
     } },
   ofTargets('target_errors_total', 'errors', 'Failed target operations of this agent'),
+  ofTapes('drives', 'drives', 'Drives of the tape targets, on all hosts'),
+  ofTapes('busy_drives', 'busyDrives', 'Tape drives that are in use'),
+  ofTapes('faulty_drives', 'faultyDrives', 'Tape drives with a fault since their last transfer'),
+  ofTapes('cleaning_requests', 'cleaningRequests', 'Tape drives that request cleaning'),
+  ofTapes('faulty_changers', 'faultyChangers', 'Changers whose inventory this host cannot read'),
+  ofTapes('queued_writes', 'queuedWrites', 'Writes that wait for a tape drive or are in progress'),
+  ofTapes('queued_reads', 'queuedReads', 'Reads that wait for a tape drive or are in progress'),
+  ofTapes('queue_age_seconds', 'queueAgeSec', 'Age of the oldest queued tape request', Math.max),
+  ofTapes('wanted_cartridges', 'wantedCartridges', 'Absent cartridges that readers wait for'),
+  ofTapes('rejected_cartridges', 'rejectedCartridges',
+    'Cartridges in the library that a drive has failed to load within a day'),
+  ofTapes('writable_cartridges', 'writableCartridges',
+    'Cartridges that can receive data, in the pool that has the fewest', Math.min),
   ofAgent('copied_bytes', 'copiedBytes', 'File data copied by this agent'),
   ofAgent('verified_bytes', 'verifiedBytes', 'Data read by this agent to verify copies'),
   ofAgent('bad_copies_found', 'badCopies', 'Copies that this agent found corrupt or missing'),
