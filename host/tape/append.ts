@@ -19,7 +19,7 @@ import type { Contents, Journal } from './format.js';
 import { encodeLabel, isCached, roleOf } from './format.js';
 import type { Library } from './library.js';
 import type { Cartridge, Entry, State } from './object_index.js';
-import { BEING_REMOVED, RUN_SCAN } from './object_index.js';
+import { BEING_ERASED, BEING_REMOVED, RUN_SCAN } from './object_index.js';
 import type { End } from './records.js';
 import { Walk } from './records.js';
 import { blocksOf, sha256Of } from './spool.js';
@@ -29,7 +29,7 @@ export const WRITE_ERRORS_MAX = 2;
 const REJECTIONS_MAX = 3;
 /** An object is refused if this many empty cartridges have ended before its size. */
 const OVERFLOWS_MAX = 2;
-const JOURNAL_DELETIONS_MAX = 50_000;
+export const JOURNAL_DELETIONS_MAX = 50_000;
 /** Pending deletions are read again for every object until the flush. */
 const UNFLUSHED_DELETIONS_MAX = 1000;
 const REASONS_MAX = 3;
@@ -37,11 +37,13 @@ const REASONS_MAX = 3;
 const LAST_BLOCK_BYTES_MIN = 512;
 
 export interface Source extends Contents {
+  /** The sequence number of the record that this one copies. A copy does not enter the index. */
+  copyOf?: number;
   blocks(): Iterable<Uint8Array>;
   /** Called before the header and before the trailer. @throws to abandon the write */
   confirm?(): void;
   /** Called when the record is on the medium and in the index. */
-  onStored?(): void;
+  onStored?(place: Pick<Entry, 'cartridge' | 'file'>): void;
 }
 
 /** The cartridges that take writes: the most recently written first, then by name. */
@@ -143,13 +145,17 @@ export class Appender {
     return this.unflushedDeletions().length > UNFLUSHED_DELETIONS_MAX;
   }
 
-  /** Sends a record to the drive's buffer. An error of the source affects no other record. */
-  async write(source: Source): Promise<void> {
-    checkFits(this.state, source.size);
+  /**
+   * Sends a record to the drive's buffer. An error of the source affects no other record.
+   * @param source null for only a journal
+   */
+  async write(source: Source | null): Promise<void> {
+    if (source !== null) checkFits(this.state, source.size);
     this.library.position = null;
     try {
-      await this.journal();
-      await this.record(source);
+      // Copies have old sequence numbers, so only a journal before them reveals a stale index.
+      await this.journal(source?.copyOf !== undefined);
+      if (source !== null) await this.record(source);
     } catch (e) {
       if (!(e instanceof TapeError)) throw e;
       await this.stop(e);
@@ -178,17 +184,18 @@ export class Appender {
   }
 
   /** Records deletions and the list of cartridges, if either has changed. */
-  private async journal(): Promise<void> {
+  private async journal(isRequired: boolean): Promise<void> {
     const { index } = this.library.ctx;
     const sent = new Map(this.unflushedDeletions().map(({ key, sequence }) => [key, sequence]));
     const deleted = index.pendingDeletions(JOURNAL_DELETIONS_MAX)
       .filter(({ key, sequence }) => sent.get(key) !== sequence);
     if (deleted.length === 0 && this.written.length > 0) return;
     this.state = index.load();
-    const cartridges = this.state.cartridges.filter((c) => c.problem !== BEING_REMOVED)
+    const cartridges = this.state.cartridges
+      .filter((c) => c.problem !== BEING_REMOVED && c.problem !== BEING_ERASED)
       .map(({ name, id, isFull }) => ({ name, id, isFull }));
     const hash = sha256Of([JSON.stringify(cartridges)]);
-    if (deleted.length === 0 && this.cartridge.journalled === hash) return;
+    if (deleted.length === 0 && this.cartridge.journalled === hash && !isRequired) return;
     const data = Buffer.from(`${JSON.stringify({ cartridges, deleted } satisfies Journal)}\n`);
     const step = TAPE_BLOCK_BYTES;
     const source = { key: null, size: data.length, sha256: sha256Of([data]),
@@ -210,7 +217,7 @@ export class Appender {
         Math.max(clock.now().sec * 1_000_000, key === null ? 0 : index.lastSequence(key) + 1));
     });
     while (end.isOpen || roleOf(end.file) !== 'header') await this.mark();
-    const { sequence } = cartridge;
+    const sequence = source.copyOf ?? cartridge.sequence;
     const label = { cartridge: cartridge.id ?? '', key, size, sha256, sequence };
     await this.block(encodeLabel({ type: 'header', file: end.file, ...label }));
     await this.mark();
@@ -245,7 +252,7 @@ export class Appender {
     for (const { source, sequence, file } of stored) {
       const { key, size, sha256 } = source;
       const journal = this.journals.get(source);
-      if (key !== null) {
+      if (key !== null && source.copyOf === undefined) {
         const entry = { cartridge: cartridge.id ?? '', key, size, sha256, sequence, file };
         await index.add(entry, isCached(key) ? source.blocks() : null);
       } else if (journal !== undefined) {
@@ -258,7 +265,9 @@ export class Appender {
     }
     this.journals.clear();
     await index.saveCartridge(cartridge);
-    for (const { source } of stored) source.onStored?.();
+    for (const { source, file } of stored) {
+      source.onStored?.({ cartridge: cartridge.id ?? '', file });
+    }
   }
 
   /** Stores the complete records at the end of the medium. @throws for any other error */
@@ -317,7 +326,9 @@ function candidates({ ctx, record }: Library, state: State): Cartridge[] {
   const rejected = new Set(pool.flatMap((d) => recentRejections(ctx, d)).map((r) => r.cartridge));
   const taken = new Set(pool.filter((d) => d.index !== record.index && d.isFilling &&
     !isSuspended(ctx, d)).map((d) => d.cartridge));
-  const doubt = (c: Cartridge): number =>
+  // An operator may have put an exported cartridge back without `import`.
+  const exported = ctx.index.exported();
+  const doubt = (c: Cartridge): number => Number(exported.has(c.name)) +
     Math.floor(c.writeErrors / WRITE_ERRORS_MAX) + Number(rejected.has(c.name));
   const distance = (c: Cartridge): number =>
     c.name === record.cartridge && record.isFilling ? -1 : Number(taken.has(c.name));
@@ -328,13 +339,14 @@ function candidates({ ctx, record }: Library, state: State): Cartridge[] {
  * Moves to the end of data of the first cartridge that takes writes.
  * @param size of the first object
  * @param held the state, if the caller holds the whole pool and will save it
+ * @param excluded names of cartridges
  * @throws full, refused, down; CartridgeBusy or Stranded if only other drives have a cartridge
  */
-export async function openAppender(library: Library, size: number, held: State | null):
-Promise<Appender> {
+export async function openAppender(library: Library, size: number, held: State | null,
+  excluded: readonly string[] = []): Promise<Appender> {
   const state = held ?? library.ctx.index.load();
   const skipped: Failure[] = [];
-  const cartridges = candidates(library, state);
+  const cartridges = candidates(library, state).filter((c) => !excluded.includes(c.name));
   if (cartridges.length > 0) checkFits(state, size);
   let rejections = 0;
   for (const { name } of cartridges) {

@@ -1,5 +1,5 @@
 /**
- * Adds cartridges to the pool, drops them from it, and reports on them.
+ * Adds cartridges to the pool, and drops them from it.
  *
  * Invariants
  *   - without `force`, a label goes only to the end of data of a cartridge that reads as blank
@@ -9,26 +9,21 @@
  *   - cached objects, such as the marker and the catalogue, survive the cartridge that held them
  */
 import * as fs from 'node:fs';
-import { asScoutfsError } from '../observe/errors.js';
 import { appendCached, findEnd } from './append.js';
 import type { TapeContext } from './context.js';
 import { Failure, NoCartridge } from './errors.js';
 import { encodeLabel } from './format.js';
 import type { Library } from './library.js';
 import { identityText, withLibrary } from './library.js';
-import { barcodesOf, changerOf } from './loader.js';
-import type { Cartridge, Entry, State, Waiting } from './object_index.js';
+import type { Cartridge, Entry, State } from './object_index.js';
 import { BEING_REMOVED, RUN_SCAN, newCartridge } from './object_index.js';
 import { mayLoad, scanInto, withAnyIndex } from './scan.js';
-
-/** The agent repeats a read for as long as its reader waits. */
-const WAITING_SEC_MAX = 24 * 3600;
 
 function isNew(state: State): boolean {
   return state.invalid !== null && state.cartridges.length === 0;
 }
 
-function liveOn(ctx: TapeContext, cartridge: Cartridge): Entry[] {
+export function liveOn(ctx: TapeContext, cartridge: Cartridge): Entry[] {
   return [...ctx.index.entries('')].filter((entry) => entry.cartridge === cartridge.id);
 }
 
@@ -126,9 +121,26 @@ Promise<number> {
   return lost;
 }
 
+/** Labels the loaded cartridge, and reads the label back. @returns it, for the index */
+export async function writeLabel(library: Library, name: string, force: boolean):
+Promise<Cartridge> {
+  const { config, random } = library.ctx;
+  const drive = await library.drive();
+  const id = Buffer.from(random.bytes(16)).toString('hex');
+  await drive.rewind();
+  // If the drive was wrong about a blank cartridge, this preserves the data.
+  if (!force) await drive.seekEndOfData();
+  await drive.write(
+    encodeLabel({ type: 'volume', cartridge: id, file: 0, name, pool: config.pool }));
+  await drive.writeFileMark(true);
+  const cartridge = { ...newCartridge(name, id), isScanned: true };
+  await library.verify(cartridge);
+  return cartridge;
+}
+
 /** @returns the number of live objects that were erased */
 export function label(ctx: TapeContext, name: string, force: boolean): Promise<number> {
-  const { config, index, random } = ctx;
+  const { config, index } = ctx;
   if (config.changer !== null && !mayLoad(config, name)) {
     throw new Failure('refused', `${name} is a cleaning cartridge, or does not match barcodes in ` +
       'the configuration');
@@ -146,16 +158,7 @@ export function label(ctx: TapeContext, name: string, force: boolean): Promise<n
     }
     const old = await checkLabelling(library, state, name, force);
     const lost = old === undefined ? 0 : await evacuate(library, state, old, name);
-    const drive = await library.drive();
-    const id = Buffer.from(random.bytes(16)).toString('hex');
-    await drive.rewind();
-    // If the drive was wrong about a blank cartridge, this preserves the data.
-    if (!force) await drive.seekEndOfData();
-    await drive.write(
-      encodeLabel({ type: 'volume', cartridge: id, file: 0, name, pool: config.pool }));
-    await drive.writeFileMark(true);
-    const cartridge = { ...newCartridge(name, id), isScanned: true };
-    await library.verify(cartridge);
+    const cartridge = await writeLabel(library, name, force);
     // A name stays unique even if the rest fails.
     for (const c of state.cartridges.filter((each) => each === old || each.name === name)) {
       c.name = `erased-${c.id?.slice(0, 8) ?? ''}`;
@@ -188,61 +191,4 @@ export function forget(ctx: TapeContext, name: string, force: boolean): Promise<
         `not on another cartridge yet: ${e.message}`);
     });
   });
-}
-
-export interface CartridgeStatus {
-  name: string;
-  state: 'empty' | 'writable' | 'full' | 'read-only' | 'unscanned';
-  problem: string | null;
-  /** Null without a changer, or if it does not respond. */
-  location: 'drive' | 'slot' | 'absent' | null;
-  usedBytes: number;
-  liveBytes: number;
-  liveObjects: number;
-}
-
-export interface TapeStatus {
-  pool: string;
-  cartridges: CartridgeStatus[];
-  waiting: Waiting[];
-  /** Deletions that are not on tape yet. */
-  pendingDeletions: number;
-  changerError: string | null;
-}
-
-function stateOf(c: Cartridge): CartridgeStatus['state'] {
-  if (!c.isScanned) return 'unscanned';
-  if (c.isFull) return 'full';
-  return c.problem !== null ? 'read-only' : c.sequence === 0 ? 'empty' : 'writable';
-}
-
-/** Does not use the drive. */
-export async function status(ctx: TapeContext): Promise<TapeStatus> {
-  const { cartridges } = ctx.index.load();
-  let changerError: string | null = null;
-  const inventory = await changerOf(ctx)?.inventory().catch((e: unknown) => {
-    changerError = asScoutfsError(e).message;
-  }) ?? null;
-  const present = new Set(inventory === null ? [] : barcodesOf(ctx, inventory));
-  const live = new Map(cartridges.map((c) => [c.id, { liveBytes: 0, liveObjects: 0 }]));
-  for (const entry of ctx.index.entries('')) {
-    const sum = live.get(entry.cartridge);
-    if (sum === undefined) continue;
-    sum.liveBytes += entry.size;
-    sum.liveObjects++;
-  }
-  return {
-    pool: ctx.config.pool,
-    cartridges: cartridges.toSorted((a, b) => a.name < b.name ? -1 : 1).map((c) => ({
-      name: c.name, state: stateOf(c), problem: c.problem,
-      location: inventory === null ? null
-        : inventory.drives.some((d) => d?.barcode === c.name) ? 'drive'
-          : present.has(c.name) ? 'slot' : 'absent',
-      usedBytes: c.usedBytes, liveBytes: 0, liveObjects: 0, ...live.get(c.id),
-    })),
-    waiting: ctx.index.waiting().filter((w) => !present.has(w.cartridge) &&
-      ctx.clock.now().sec - w.lastRequestSec < WAITING_SEC_MAX),
-    pendingDeletions: ctx.index.pendingDeletions().length,
-    changerError,
-  };
 }

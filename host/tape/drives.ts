@@ -20,7 +20,7 @@ export interface DriveRecord {
   /** The host that used the drive last. */
   host: string | null;
   /** A `job` is a command such as `label` or `scan`. */
-  activity: 'idle' | 'reading' | 'writing' | 'calibrating' | 'job';
+  activity: 'idle' | 'reading' | 'writing' | 'calibrating' | 'reclaiming' | 'job';
   /** The cartridge that is loaded or being loaded, and whether the drive has been filling it. */
   cartridge: string | null;
   isFilling: boolean;

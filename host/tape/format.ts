@@ -37,7 +37,7 @@ export interface RecordLabel extends Contents {
   type: 'header' | 'trailer';
   cartridge: string;
   file: number;
-  /** Orders the records of all cartridges. */
+  /** Orders the records of all cartridges. A copy by `reclaim` keeps that of its original. */
   sequence: number;
 }
 

@@ -164,11 +164,12 @@ export class Library extends Loader {
 }
 
 /** Prefers a healthy drive, then one without a long job, with the cartridge, idle, not writing. */
-function chooseDrive(ctx: TapeContext, cartridge: string | undefined): DriveConfig {
+function chooseDrive(ctx: TapeContext, cartridge?: string, spared?: string): DriveConfig {
   const cost = ({ index }: DriveConfig): string => {
     const d = readDrive(ctx, index);
     return [isSuspended(ctx, d), d.activity === 'job' || d.activity === 'calibrating',
-      d.cartridge !== cartridge, d.activity !== 'idle', d.isFilling].map(Number).join('');
+      d.cartridge !== cartridge, d.activity !== 'idle', d.cartridge === spared, d.isFilling]
+      .map(Number).join('');
   };
   return requireDrives(ctx).reduce((best, drive) => cost(drive) < cost(best) ? drive : best);
 }
@@ -177,10 +178,11 @@ function chooseDrive(ctx: TapeContext, cartridge: string | undefined): DriveConf
  * Runs a job with exclusive use of one drive. The other drives continue until `takePool`.
  * @param purpose shown to processes that wait
  * @param cartridge the first one that the job needs
+ * @param spared a cartridge that should stay loaded, if another drive is idle
  */
 export async function withLibrary<T>(ctx: TapeContext, purpose: string,
-  action: (library: Library) => Promise<T>, cartridge?: string): Promise<T> {
-  const access = new Access(ctx, chooseDrive(ctx, cartridge), purpose);
+  action: (library: Library) => Promise<T>, cartridge?: string, spared?: string): Promise<T> {
+  const access = new Access(ctx, chooseDrive(ctx, cartridge, spared), purpose);
   let library: Library | undefined;
   try {
     if (!await access.acquire('job')) throw driveInUse(ctx, access.drive);

@@ -7,7 +7,7 @@
  *   - `load` can give up its share of the pool meanwhile, so callers read the state after it
  */
 import { join } from 'node:path';
-import type { DriveStatus, Inventory, TapeChanger, TapeDrive } from '../env/tape.js';
+import type { DriveStatus, Inventory, Slot, TapeChanger, TapeDrive } from '../env/tape.js';
 import { DriveBusy, READY_TIMEOUT_MS, TapeError } from '../env/tape.js';
 import type { Access } from './access.js';
 import type { TapeContext } from './context.js';
@@ -36,9 +36,20 @@ TapeChanger | null {
   return config.changer === null ? null : devices.changer(config.changer, drive);
 }
 
+/** Omits the mail slots in which an exported cartridge waits for the operator. */
+function usableSlots(ctx: TapeContext, slots: Slot[]): Slot[] {
+  const exported = ctx.index.exported();
+  return slots.filter((s) => !s.isMailSlot || !exported.has(s.barcode ?? ''));
+}
+
+export function notInLibrary(ctx: TapeContext, name: string): Failure {
+  return new Failure('absent', `cartridge ${name} is not in the library; insert it${
+    ctx.index.exported().has(name) ? ' and run scoutfs tape import' : ''}`);
+}
+
 /** The cartridges in the slots and in the drives of this pool. */
 export function barcodesOf(ctx: TapeContext, { drives, slots }: Inventory): string[] {
-  return [...poolDrives(ctx).map(({ index }) => drives[index]), ...slots]
+  return [...poolDrives(ctx).map(({ index }) => drives[index]), ...usableSlots(ctx, slots)]
     .flatMap((element) => element?.barcode ?? []);
 }
 
@@ -48,7 +59,7 @@ export function calibrationText({ index, cartridge }: DriveRecord): string {
 }
 
 /** Runs `action` on an inventory that no other process of the pool changes meanwhile. */
-function withInventory<T>({ config, clock, locks }: TapeContext, changer: TapeChanger,
+export function withInventory<T>({ config, clock, locks }: TapeContext, changer: TapeChanger,
   action: (inventory: Inventory) => T | Promise<T>): Promise<T> {
   return withLock({ path: join(config.index, 'changer.lock'), resource: 'the changer',
     purpose: 'move', clock, locks, waitMs: CHANGER_WAIT_MS },
@@ -86,7 +97,7 @@ async function ejectFrom(ctx: TapeContext, path: string): Promise<void> {
 }
 
 /** Returns a cartridge from another drive to a slot. @throws absent, CartridgeBusy, Stranded */
-async function retrieve(ctx: TapeContext, name: string, index: number): Promise<void> {
+export async function retrieve(ctx: TapeContext, name: string, index: number): Promise<void> {
   const where = `cartridge ${name} is in drive ${index}`;
   const changer = changerOf(ctx, index);
   if (changer === null || !poolDrives(ctx).some((d) => d.index === index)) {
@@ -218,6 +229,7 @@ export abstract class Loader {
       }
     }
     this.loaded = name;
+    this.ctx.index.clearExported(name);
     this.publish({ rejected: this.record.rejected.filter((r) => r.cartridge !== name) });
   }
 
@@ -266,13 +278,11 @@ export abstract class Loader {
     const { drive, drives, slots } = inventory;
     if (drive?.barcode !== null) this.noteCartridge(drive?.barcode ?? null);
     let isHere = drive?.barcode === name;
-    if (!isHere && !slots.some((s) => s.barcode === name)) {
+    if (!isHere && !usableSlots(this.ctx, slots).some((s) => s.barcode === name)) {
       const other = drives.findIndex((d, i) => d !== null &&
         (d.barcode ?? readDrive(this.ctx, i).cartridge) === name && i !== this.record.index);
       isHere = drive?.barcode === null && await this.isLabelled(name);
-      if (!isHere && other < 0) {
-        throw new Failure('absent', `cartridge ${name} is not in the library; insert it`);
-      }
+      if (!isHere && other < 0) throw notInLibrary(this.ctx, name);
       if (!isHere) await retrieve(this.ctx, name, other);
     }
     if (drive !== null) {
@@ -297,12 +307,12 @@ export abstract class Loader {
     await this.close();
     [this.needsRewind, this.position] = [true, null];
     let cause = await withInventory(ctx, changer, ({ slots }) => {
-      const slot = slots.find((s) => s.barcode === name)?.slot;
+      const slot = usableSlots(ctx, slots).find((s) => s.barcode === name)?.slot;
       if (slot !== undefined) {
         return changer.load(slot).then(() => null, (e: unknown) => unlessTapeError(e).message);
       }
       this.noteCartridge(null);
-      throw new Failure('absent', `cartridge ${name} is not in the library; insert it`);
+      throw notInLibrary(ctx, name);
     });
     this.noteProgress();
     cause ??= await this.waitUntilReady(EMPTY_MS_MAX);

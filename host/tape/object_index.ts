@@ -7,11 +7,13 @@
  *   pending/KEY          a deletion not yet on tape      │ which is held only briefly
  *   cache/BUCKET/KEY     the data of a cached object     ┘
  *   waiting/NAME         the last read that failed because this cartridge was absent
+ *   exported/NAME        `export` has moved this cartridge to a mail slot
  *
  * Invariants
  *   - readers take no lock: every file is replaced atomically
  *   - a lookup reads one file, and a listing only the buckets that can match its prefix
  *   - the highest sequence number wins, so records can be applied repeatedly and in any order
+ *   - an entry moves to another copy of its record only after that copy has been read from tape
  *   - a missing or stale index is an error, never an empty one
  */
 import * as fs from 'node:fs';
@@ -31,6 +33,9 @@ const CONTAINER_BUCKET_CHARS = 'c/'.length + 6;
 export const RUN_SCAN = 'run scoutfs tape scan';
 /** The problem of a cartridge while its cached objects move elsewhere. Journals omit it. */
 export const BEING_REMOVED = 'is being removed; finish with scoutfs tape forget';
+/** The problems of a cartridge during a reclaim. Journals omit one that is being erased. */
+export const BEING_RECLAIMED = 'is being reclaimed';
+export const BEING_ERASED = 'is being erased by a reclaim';
 
 export interface Cartridge {
   name: string;
@@ -88,6 +93,12 @@ export function newCartridge(name: string, id: string | null): Cartridge {
   return { name, id, isScanned: false, isFull: false, problem: null, writeErrors: 0, lastLabel: 0,
     sequence: 0, usedBytes: 0, overflowBytes: null, journalled: null };
 }
+
+export const isInReclaim = ({ problem }: Cartridge): boolean =>
+  problem === BEING_RECLAIMED || problem === BEING_ERASED;
+
+export const isSamePlace = (a: Entry | null, b: Entry): boolean =>
+  a?.cartridge === b.cartridge && a.file === b.file;
 
 const fileName = (key: string): string => key.replaceAll('/', '+');
 
@@ -181,10 +192,19 @@ export class ObjectIndex {
       (tombstone === null || tombstone.sequence < sequence + (tombstone.isLost === true ? 1 : 0));
   }
 
-  /** @param data to be cached */
-  add(entry: Entry, data: Iterable<Uint8Array> | null): Promise<void> {
+  /** The entry of a record's key, if it names another copy of that record. */
+  otherCopy(record: Entry): Entry | null {
+    const entry = this.entry(record.key);
+    return entry?.sequence === record.sequence && !isSamePlace(entry, record) ? entry : null;
+  }
+
+  /**
+   * @param data to be cached
+   * @param isVerified the caller has read the record intact, and still has its cartridge loaded
+   */
+  add(entry: Entry, data: Iterable<Uint8Array> | null, isVerified = false): Promise<void> {
     return this.locked(() => {
-      if (!this.isLive(entry)) return;
+      if (!this.isLive(entry) || (!isVerified && this.otherCopy(entry) !== null)) return;
       if (data !== null) this.write(this.path('cache', entry.key), data);
       this.write(this.path('objects', entry.key), [`${JSON.stringify(entry)}\n`]);
     });
@@ -198,6 +218,15 @@ export class ObjectIndex {
       const tombstone = { key, sequence: entry.sequence };
       saveFile(join(this.dir, 'pending', fileName(key)), [JSON.stringify(tombstone)]);
       this.bury(tombstone);
+    });
+  }
+
+  /** Makes a deletion pending again, because its journal is about to be erased. */
+  repeatDeletion(tombstone: Tombstone): Promise<void> {
+    return this.locked(() => {
+      const path = join(this.dir, 'pending', fileName(tombstone.key));
+      if ((this.read<Tombstone>(path, 'sequence')?.sequence ?? 0) >= tombstone.sequence) return;
+      saveFile(path, [JSON.stringify(tombstone)]);
     });
   }
 
@@ -244,6 +273,19 @@ export class ObjectIndex {
       return ifPresent(() => ({ cartridge, key: fs.readFileSync(path, 'utf8'),
         lastRequestSec: Math.floor(fs.statSync(path).mtimeMs / 1000) })) ?? [];
     });
+  }
+
+  /** The caller holds the changer's lock. */
+  noteExported(cartridge: string): void {
+    saveFile(join(this.dir, 'exported', cartridge), []);
+  }
+
+  clearExported(cartridge: string): void {
+    fs.rmSync(join(this.dir, 'exported', cartridge), { force: true });
+  }
+
+  exported(): Set<string> {
+    return new Set(namesIn(join(this.dir, 'exported')));
   }
 
   private bury(tombstone: Tombstone): void {

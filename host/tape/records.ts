@@ -13,7 +13,7 @@ import type { Library } from './library.js';
 import type { Cartridge } from './object_index.js';
 import { Spool } from './spool.js';
 
-const JOURNAL_BYTES_MAX = 64 * 1024 * 1024;
+export const JOURNAL_BYTES_MAX = 64 * 1024 * 1024;
 /** Each failed read can take minutes, and a drive may not get past the block. */
 const BAD_BLOCKS_MAX = 16;
 
@@ -85,10 +85,12 @@ Promise<void> {
  * Reads the data in `file` and stops after its mark.
  * @param salvage whether to read past bad blocks
  * @param callerHashes whether a matching header and size are enough
+ * @param isAfterHeader whether the caller has just read the record's header
  * @throws BadRecord unless it is intact; BadBlocks only with `salvage`
  */
 export async function readData(library: Library, cartridge: Cartridge, record: Stored,
-  spool: Spool, { salvage = false, callerHashes = false } = {}): Promise<void> {
+  spool: Spool, { salvage = false, callerHashes = false, isAfterHeader = false } = {}):
+Promise<void> {
   const what =
     `${record.key ?? 'the journal'} in file ${record.file} of cartridge ${cartridge.name}`;
   const isIntact = async (marks: number, skipsHash = false): Promise<boolean> => {
@@ -99,8 +101,10 @@ export async function readData(library: Library, cartridge: Cartridge, record: S
   };
   let isOverwritten = false;
   try {
-    const header = await library.seekLabel(cartridge, record.file - 1);
-    isOverwritten = header?.type !== 'header' || header.sequence !== record.sequence;
+    if (!isAfterHeader) {
+      const header = await library.seekLabel(cartridge, record.file - 1);
+      isOverwritten = header?.type !== 'header' || header.sequence !== record.sequence;
+    }
     if (!isOverwritten && await isIntact(1, callerHashes)) return;
   } catch (e) {
     if (!isTapeError(e, 'medium')) throw e;
@@ -187,13 +191,17 @@ export class Walk {
     this.spool.close();
   }
 
+  private needsData({ key, ...header }: RecordLabel): boolean {
+    if (key === null) return header.size <= JOURNAL_BYTES_MAX;
+    // Of the copies that a reclaim has left, any one may be the only intact one.
+    return isCached(key) ||
+      this.library.ctx.index.otherCopy({ ...header, key, file: this.file }) !== null;
+  }
+
   private async passData(): Promise<boolean> {
     const { header } = this;
     this.data = 'skipped';
-    if (header === null ||
-      !(header.key === null ? header.size <= JOURNAL_BYTES_MAX : isCached(header.key))) {
-      return passMark(this.library);
-    }
+    if (header === null || !this.needsData(header)) return passMark(this.library);
     const result = await readFile(this.library, header, this.spool);
     this.data = result === 'intact' ? result : 'corrupt';
     return result === 'too-long' ? passMark(this.library) : result !== 'end-of-data';
@@ -219,15 +227,16 @@ export class Walk {
   private async apply({ key, size, sha256, sequence, cartridge }: RecordLabel, file: number):
   Promise<void> {
     const { index } = this.library.ctx;
+    const entry = key === null ? null : { key, size, sha256, sequence, cartridge, file };
     if (this.data === 'corrupt' &&
-      (key === null || index.isLive({ key, size, sha256, sequence, cartridge, file }))) {
+      (entry === null || (index.isLive(entry) && index.otherCopy(entry) === null))) {
       this.corrupt.push(`${key ?? 'the journal'} in file ${file}`);
     }
     const data = this.data === 'intact' && (key === null || isCached(key))
       ? this.spool.blocks() : null;
-    if (key !== null) {
+    if (entry !== null) {
       if (data !== null) this.intact.add(file);
-      await index.add({ key, size, sha256, sequence, cartridge, file }, data);
+      await index.add(entry, data, this.data === 'intact');
     } else if (data !== null && size <= JOURNAL_BYTES_MAX) {
       const { cartridges, deleted } = decodeJournal(Buffer.concat([...data]));
       for (const deletion of deleted) await index.applyDeletion(deletion);

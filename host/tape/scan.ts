@@ -34,9 +34,10 @@ export interface ScanResult {
   problems: { cartridge: string; reason: string }[];
 }
 
-/** Cleaning cartridges begin with CLN. */
+export const isCleaning = (barcode: string): boolean => barcode.startsWith('CLN');
+
 export function mayLoad(config: TapeConfig, barcode: string): boolean {
-  return isName(barcode) && !barcode.startsWith('CLN') &&
+  return isName(barcode) && !isCleaning(barcode) &&
     config.barcodes.some((prefix) => barcode.startsWith(prefix));
 }
 
@@ -81,7 +82,7 @@ class Scan {
   /** Adds the cartridges that only the newest journal knows, and reports those not read. */
   finish(expected: (cartridge: Cartridge) => boolean): void {
     const { state, journal, result } = this;
-    const isCurrent = (journal?.sequence ?? 0) >= this.journalSequenceMin;
+    const isCurrent = (journal?.sequence ?? 0) > this.journalSequenceMin;
     let usedIds: Set<string | null> | undefined;
     for (const { name, id, isFull } of journal?.cartridges ?? []) {
       if (isCurrent && this.known(name) === undefined) {

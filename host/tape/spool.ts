@@ -35,7 +35,8 @@ export function sha256Of(chunks: Iterable<Uint8Array | string>): string {
 export class Spool {
   size = 0;
 
-  private constructor(readonly fd: number, private readonly dir: string) {}
+  private constructor(readonly fd: number, private readonly dir: string,
+    readonly offset = 0) {}
 
   /** A spool without a name, so that a killed process leaves nothing behind. */
   static anonymous(dir: string, random: Random): Spool {
@@ -52,10 +53,16 @@ export class Spool {
     return new Spool(fs.openSync(path, 'wx+', 0o600), dirname(path));
   }
 
+  /** An empty spool after this one in the same file. Closing either closes both. */
+  next(): Spool {
+    return new Spool(this.fd, this.dir, this.offset + this.size);
+  }
+
   append(chunk: Uint8Array): void {
     try {
       for (let done = 0; done < chunk.length;) {
-        done += fs.writeSync(this.fd, chunk, done, chunk.length - done, this.size + done);
+        done += fs.writeSync(this.fd, chunk, done, chunk.length - done,
+          this.offset + this.size + done);
       }
     } catch (e) {
       throw new Failure('down', `cannot write to the spool directory ${this.dir}: ${
@@ -69,7 +76,7 @@ export class Spool {
   }
 
   truncate(size: number): void {
-    fs.ftruncateSync(this.fd, size);
+    fs.ftruncateSync(this.fd, this.offset + size);
     this.size = size;
   }
 
@@ -78,7 +85,7 @@ export class Spool {
   }
 
   blocks(): Generator<Buffer> {
-    return blocksOf(this.fd, 0, this.size);
+    return blocksOf(this.fd, this.offset, this.size);
   }
 
   close(): void {

@@ -18,7 +18,7 @@ import { isLocked } from './files.js';
 import { isCached } from './format.js';
 import { withLibrary } from './library.js';
 import type { Cartridge, Entry, State } from './object_index.js';
-import { BEING_REMOVED, RUN_SCAN } from './object_index.js';
+import { BEING_REMOVED, RUN_SCAN, isSamePlace } from './object_index.js';
 import { ownerPath } from './owner.js';
 import type { Reply } from './queue.js';
 import { QUEUE_DEPTH } from './queue.js';
@@ -133,7 +133,7 @@ Promise<OpenRange | null> {
       await client.run({ kind: 'get', cartridge, entry, isRange, ownerHashes }, isOnDisk);
     if (reply === null) return null;
     const [{ error }, path] = [reply, client.outputPath];
-    if (error !== undefined && ctx.index.entry(entry.key)?.sequence !== entry.sequence) return null;
+    if (error !== undefined && !isSamePlace(ctx.index.entry(entry.key), entry)) return null;
     noteOutcome(ctx, cartridge, entry.key, reply);
     if (isRange && error?.headBytes != null) {
       const salvaged = openSalvaged(path, error.headBytes, entry, range);
@@ -230,5 +230,6 @@ export function features(ctx: TapeContext): string[] {
   }
   // With 0, the agent passes its work to a host whose drive is healthy.
   const drives = (healthy.length > 0 ? usable : local).length;
-  return [`queue ${QUEUE_DEPTH * Math.max(1, drives)}`, `drives ${drives}`, 'locate-all'];
+  return [`queue ${QUEUE_DEPTH * Math.max(1, drives)}`, `drives ${drives}`, 'locate-all',
+    'health'];
 }

@@ -8,26 +8,26 @@ import * as fs from 'node:fs';
 import { hostname } from 'node:os';
 import { resolve as resolvePath } from 'node:path';
 import { isKey, quote } from '../../archiver.js';
-import { timeText } from '../../env/clock.js';
 import { startDetachedSelf } from '../../env/os/detached_self.js';
 import { mtxChanger } from '../../env/os/mtx_changer.js';
 import { openStDrive } from '../../env/os/st_drive.js';
 import type { TapeDevices } from '../../env/tape.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { forget, label, status } from '../../tape/cartridges.js';
-import { CONFIG_DIR, checkName, configPath, readConfig } from '../../tape/config.js';
+import { CONFIG_DIR, configPath, readConfig } from '../../tape/config.js';
 import type { TapeContext } from '../../tape/context.js';
 import { requireDrives } from '../../tape/drives.js';
 import { Failure, STATUS } from '../../tape/errors.js';
 import { Locks, ifPresent } from '../../tape/files.js';
 import { ObjectIndex } from '../../tape/object_index.js';
 import { runOwner } from '../../tape/owner.js';
-import { scan } from '../../tape/scan.js';
+import { health } from '../../tape/status.js';
 import { features, get, list, locate, locator, put, remove } from '../../tape/store.js';
-import { bytesText, counted, tableLines } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { snakeCase } from '../json_keys.js';
+import type { PoolCall } from './tape_pool.js';
+import { runExport, runForget, runImport, runLabel, runReclaim, runScan, runStatus }
+  from './tape_pool.js';
 
 const LIST_CHARS_MAX = 64 * 1024;
 const OPTIONS: readonly OptionSpec[] = [
@@ -89,16 +89,13 @@ export function processHost(devices: TapeDevices): TapeHost {
   };
 }
 
-interface Call {
-  ctx: TapeContext;
-  args: Args;
-  io: CommandIo;
+interface Call extends PoolCall {
   host: TapeHost;
   configFile: string;
 }
 
 interface Verb extends Pick<CommandSpec, 'name' | 'args' | 'description' | 'json'> {
-  force?: string;
+  options?: readonly OptionSpec[];
   /** @returns the exit status, if not 0 */
   run(call: Call): Promise<unknown>;
 }
@@ -175,63 +172,26 @@ async function runServe({ ctx, args, configFile }: Call): Promise<void> {
   await runOwner(ctx, drive, true, () => changedMs() !== startMs);
 }
 
-async function runLabel({ ctx, args, io }: Call): Promise<void> {
-  const labelled = [];
-  for (const name of args.rest().map((n) => checkName('cartridge name', n))) {
-    const lostObjects = await label(ctx, name, args.flag('force'));
-    labelled.push({ name, lost_objects: lostObjects });
-    io.out(`labelled ${name} for pool ${ctx.config.pool}${
-      lostObjects === 0 ? '' : `; erased ${counted(lostObjects, 'live object')}`}`);
-  }
-  io.result({ labelled });
-}
-
-async function runForget({ ctx, args, io }: Call): Promise<void> {
-  const name = checkName('cartridge name', args.positional(0));
-  const lostObjects = await forget(ctx, name, args.flag('force'));
-  io.out(`removed ${name} and ${counted(lostObjects, 'live object')} from the index`);
-  io.result({ name, lost_objects: lostObjects });
-}
-
-async function runScan({ ctx, args, io }: Call): Promise<number> {
-  const result = await scan(ctx, args.rest().map((n) => checkName('cartridge name', n)));
-  for (const name of result.scanned) io.out(`scanned ${name}`);
-  for (const { cartridge, reason } of result.ignored) io.out(`ignored ${cartridge}: it ${reason}`);
-  for (const { cartridge, reason } of result.problems) {
-    io.err(`scoutfs: tape scan: cartridge ${cartridge} ${reason}`);
-  }
-  io.result(result);
-  return result.problems.length === 0 ? 0 : 1;
-}
-
-async function runStatus({ ctx, io }: Call): Promise<void> {
-  const report = await status(ctx);
-  const rows = report.cartridges.map((c) => [c.name, c.state, c.location ?? '-',
-    bytesText(c.usedBytes), bytesText(c.liveBytes), String(c.liveObjects), c.problem ?? '']);
-  const head = ['CARTRIDGE', 'STATE', 'LOCATION', 'USED', 'LIVE', 'OBJECTS', ''];
-  for (const line of tableLines([head, ...rows])) io.out(line);
-  for (const { cartridge, lastRequestSec: sec } of report.waiting) {
-    io.out(`Readers are waiting for cartridge ${cartridge}; insert it (last request ${
-      timeText({ sec, nsec: 0 })} UTC).`);
-  }
-  if (report.pendingDeletions > 0) {
-    io.out(`The next write records ${counted(report.pendingDeletions, 'deletion')} on tape.`);
-  }
-  if (report.changerError !== null) io.out(`Changer error: ${report.changerError}`);
-  io.result(snakeCase(report) as object);
-}
-
 const VERBS: readonly Verb[] = [
   { name: 'label', args: ['CARTRIDGE...'], json: true, run: runLabel,
     description: 'Label blank cartridges, named by barcode, so that they receive data',
-    force: 'Erase a cartridge that is not blank' },
+    options: [{ long: 'force', description: 'Erase a cartridge that is not blank' }] },
   { name: 'status', args: [], json: true, run: runStatus,
-    description: 'List the cartridges with their used and live bytes, and those readers need' },
+    description: 'Show the cartridges, the drives and the queue, and what readers wait for' },
   { name: 'scan', args: ['[CARTRIDGE...]'], json: true, run: runScan,
     description: 'Rebuild or update the index from the cartridges; exit 1 if one was not read' },
   { name: 'forget', args: ['CARTRIDGE'], json: true, run: runForget,
     description: 'Remove a lost or retired cartridge from the index',
-    force: 'Give up the live objects on it' },
+    options: [{ long: 'force', description: 'Give up the live objects on it' }] },
+  { name: 'export', args: ['CARTRIDGE...'], json: true, run: runExport,
+    description: 'Move cartridges to the mail slots; exit 1 if one was not moved' },
+  { name: 'import', args: ['[CARTRIDGE...]'], json: true, run: runImport,
+    description: 'Move cartridges from the mail slots to storage; exit 1 if one was not moved' },
+  { name: 'reclaim', args: ['[CARTRIDGE...]'], json: true, run: runReclaim,
+    description: 'Move the live objects off cartridges and erase those; exit 1 if one was kept',
+    options: [{ long: 'threshold', value: 'PERCENT', description:
+      'The highest share of live data (default: 50%, or 100% for named cartridges)' },
+    { short: 'n', long: 'dry-run', description: 'Only show what would be reclaimed' }] },
   { name: 'put', args: ['KEY'], run: runPut, description: 'Store standard input as an object' },
   { name: 'get', args: ['KEY', '[OFFSET]', '[LENGTH]'], run: runGet,
     description: 'Write an object, or a range of it, to standard output' },
@@ -247,6 +207,9 @@ const VERBS: readonly Verb[] = [
   { name: 'features', args: [],
     run: ({ ctx, host }) => host.output(`${features(ctx).join('\n')}\n`),
     description: 'Print the queue depth and the number of drives of this host, for the agent' },
+  { name: 'health', args: [],
+    run: async ({ ctx, host }) => host.output(`${JSON.stringify(snakeCase(await health(ctx)))}\n`),
+    description: 'Print counts of drives, faults, requests and cartridges as JSON, for the agent' },
   { name: 'serve', args: ['DRIVE_INDEX'], run: runServe,
     description: 'Serve the queued requests with one drive; put and get start this themselves' },
 ];
@@ -297,8 +260,7 @@ export function tapeCommandOn(host: TapeHost): CommandSpec {
       name: `tape ${verb.name}`,
       args: verb.args,
       description: verb.description,
-      options: [...OPTIONS,
-        ...verb.force === undefined ? [] : [{ long: 'force', description: verb.force }]],
+      options: [...OPTIONS, ...verb.options ?? []],
       json: verb.json ?? false,
       failureStatus: STATUS.down,
       run: (args, io) => runVerb(verb, args, io, host),
