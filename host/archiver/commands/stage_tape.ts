@@ -85,8 +85,7 @@ export class TapeStage<F extends File> implements AsyncDisposable {
       await using round = this.order;
       this.order = new TapeOrder(ctx, ctx.spill);
       await round.read((object) => this.stage(object));
-      // Unlike `stop.sleep`, this keeps the process alive.
-      if (this.hasPostponed()) await ctx.clock.sleep(POLLS.keeper * ctx.tuning.pollMs);
+      if (this.hasPostponed()) await ctx.stop.sleep(POLLS.keeper * ctx.tuning.pollMs);
       ctx.stop.check();
     }
     for await (const line of this.files.drain()) {

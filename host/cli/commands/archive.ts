@@ -2,6 +2,7 @@
  * `scoutfs archive`: the archive manager. Each subcommand has a file in `cli/archive/`; the work
  * is done in `host/archiver`.
  */
+import { keepingAlive } from '../../env/keep_alive.js';
 import { adoptCommand } from '../archive/adopt.js';
 import { copyCommand } from '../archive/copy.js';
 import { duCommand } from '../archive/du.js';
@@ -24,6 +25,14 @@ import type { CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { PATH_OPTION } from '../mounted.js';
 
+/**
+ * Most timers of the archive manager are unreferenced. Node would exit with 13 while a command
+ * waits for nothing but one of them, such as the next attempt for an absent cartridge.
+ */
+function keptAlive(command: CommandSpec): CommandSpec {
+  return { ...command, run: (args, io) => keepingAlive(() => command.run(args, io)) };
+}
+
 export const archiveCommand: CommandSpec = {
   name: 'archive',
   group: 'Archive and quotas',
@@ -36,6 +45,6 @@ export const archiveCommand: CommandSpec = {
     initCommand, policyCommand, runCommand, statusCommand, lsCommand, duCommand, copyCommand,
     releaseCommand, stageCommand, verifyCommand, sweepCommand, resolveCommand, forgetCommand,
     restoreCommand, versionsCommand, rebuildCommand, adoptCommand, takeoverCommand,
-  ],
+  ].map(keptAlive),
   run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
 };
