@@ -76,10 +76,10 @@ export function isFile(node: SimNode): boolean {
 }
 
 /** A file's bytes, including those of its offline blocks. */
-export function contentsOf(node: SimNode): Buffer {
-  const bytes = Buffer.alloc(node.size);
-  for (const [nr, block] of node.blocks) {
-    if (nr * BLOCK_BYTES < node.size) block.bytes.copy(bytes, nr * BLOCK_BYTES);
+export function contentsOf(node: SimNode, offset = 0, length = Infinity): Buffer {
+  const bytes = Buffer.alloc(Math.max(0, Math.min(length, node.size - offset)));
+  for (let at = -(offset % BLOCK_BYTES); at < bytes.length; at += BLOCK_BYTES) {
+    node.blocks.get((offset + at) / BLOCK_BYTES)?.bytes.copy(bytes, Math.max(0, at), Math.max(0, -at));
   }
   return bytes;
 }
@@ -420,8 +420,7 @@ export class SimMount {
   async read(path: string, offset = 0, length = Infinity): Promise<Buffer> {
     const { ino } = this.find(path);
     this.opens.push(ino);
-    return this.whenOnline(ino, offset, length, null, (node) =>
-      contentsOf(node).subarray(offset, Math.min(node.size, offset + length)));
+    return this.whenOnline(ino, offset, length, null, (node) => contentsOf(node, offset, length));
   }
 
   /** Runs `then` at a moment at which no block of a range is offline. */

@@ -135,7 +135,7 @@ class SimInode implements Inode {
     await this.volume.step('read');
     try {
       return await this.volume.mount.whenOnline(this.ino, offset, length, this.volume, (node) =>
-        contentsOf(node).subarray(offset, offset + length));
+        contentsOf(node, offset, length));
     } finally {
       await this.volume.step('read done');
     }
