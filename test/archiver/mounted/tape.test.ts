@@ -10,6 +10,7 @@ import t from 'tap';
 import { KEYS } from '../codec_rig.js';
 import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
 import { skipWithoutFuse } from '../../lib/mounted.js';
+import { bundleProgram, cacheMarker } from '../tape/bundle.js';
 import { TapeRig } from '../tape/rig.js';
 
 const CONTAINERS = 6;
@@ -22,10 +23,12 @@ const contentsOf = (name: string): Buffer =>
 t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
   const rig = await SafetyRig.mounted(t);
   const tape = await TapeRig.labelled(rig.path('tape'), { capacityBytes: 3_000_000 });
+  await bundleProgram(tape);
   fs.writeFileSync(rig.path('identity'), KEYS[0].identity, { mode: 0o600 });
   rig.writePolicy({ tape: `{command: ${tape.program}, sequential: true, compress: gzip, identity: ${
     rig.path('identity')}, encrypt: [${KEYS[0].recipient}, ${KEYS[1].recipient}]}` });
   rig.mustArchive('init', rig.policy);
+  await cacheMarker(tape);
   // Neighbours by name are in different containers.
   const names = Array.from({ length: FILES }, (_, i) => `f${String(i).padStart(4, '0')}`);
   for (let round = 0; round < CONTAINERS; round++) {
