@@ -41,6 +41,8 @@ export interface SiteOptions extends RigOptions {
 export interface StartOptions {
   /** Default `a`. */
   host?: string;
+  /** The time that the program takes to start; default 0. */
+  startMs?: number;
   input?: Uint8Array | AsyncIterable<Uint8Array>;
   /** Replaces `stdout`. */
   output?: (chunk: Uint8Array | string) => Promise<void>;
@@ -100,7 +102,7 @@ export class TapeSite {
       } });
     const exit = new Promise<number>((resolve, reject) => {
       process.onKill.add(() => { locks.releaseAll(); resolve(KILLED); });
-      clock.sleep(0).then(() => main(['tape', '--config', this.configOf(host), ...args], [command],
+      clock.sleep(options.startMs ?? 0).then(() => main(['tape', '--config', this.configOf(host), ...args], [command],
         { ...realEnv, clock, random }, { out, err: (text) => { stderr += text; } })).then(resolve, reject);
     }).then((status) => {
       this.running.delete(program);
