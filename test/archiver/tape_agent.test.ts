@@ -28,7 +28,7 @@ t.test('a container on tape is deleted after keep, unless a file needs part of i
   await s.write('d');
   await s.once();
   t.equal(s.containers(tape).length, 2);
-  for (const name of ['b', 'c', 'd']) await s.mount.unlink(name);
+  for (const name of ['b', 'c', 'd']) s.mount.unlink(name);
   for (let round = 0; round < 4; round++) {
     s.cluster.commitAll();
     await s.once();

@@ -17,6 +17,8 @@ export const CRASHES = {
 export interface Workload {
   prepare(stored: Map<string, Buffer>): Promise<TapeSite>;
   run(site: TapeSite, stored: Map<string, Buffer>): Promise<unknown>;
+  /** Whether to rebuild the index directly after the crash too. */
+  losesIndex?: boolean;
   /** Shows that work continues after the crash. */
   resume(site: TapeSite, stored: Map<string, Buffer>): Promise<unknown>;
 }
@@ -36,6 +38,7 @@ Promise<number> {
       await site.until(workload.run(site, stored));
       await site.idle();
       site.onCommand = null;
+      if (workload.losesIndex === true) await site.rescan().then(check);
       await site.until(workload.resume(site, stored));
       await check();
       await site.rescan();

@@ -66,6 +66,19 @@ async function useKey(site: TapeSite, key: string, below: Below): Promise<(Buffe
   return [...current, ...failed];
 }
 
+let reclaims = 0;
+
+/** Reclaims the cartridges that hold objects. */
+async function reclaimSome(site: TapeSite, below: Below): Promise<void> {
+  for (let round = 0; round < 2; round++) {
+    await site.clock.sleep(below(10 * MINUTE_MS));
+    const names = /^\w+/.exec(String((await site.start(['locate', `c/${1 + below(5)}`]).exit).stdout)) ?? [];
+    const { status, stdout, stderr } = await site.start(['reclaim', ...names], { host: 'ab'.charAt(below(2)) }).exit;
+    if (![0, 1, KILLED].includes(status)) throw new Error(stderr);
+    if (stdout.includes('reclaimed')) reclaims++;
+  }
+}
+
 const isAmong = (versions: (Buffer | null)[], status: number, stdout: Buffer): boolean =>
   versions.some((v) => v === null ? status === 66 : status === 0 && v.equals(stdout));
 
@@ -93,12 +106,15 @@ for (let seed = 0; seed < Number(process.env['TAPE_SEEDS'] ?? (nightly() ? 24 : 
       if (below(200) === 0) process.kill();
       if (below(100) === 0) site.clock.after(0, () => { injectFault(site, below(drives), below); });
     };
+    const reclaiming = reclaimSome(site, below);
     const model = await site.until(Promise.all(['c/1', 'c/2', 'c/3', 'c/4', 'c/5', 'n/6']
       .map(async (key) => ({ key, versions: await useKey(site, key, below) }))));
     site.onCommand = null;
+    await site.until(reclaiming);
     await site.clock.advance(15 * MINUTE_MS);
     for (let i = 0; i < drives; i++) site.rig.changeDrive(i, { isFaulty: false, deferredError: null });
     await site.until(Promise.all([site.ok(['features'], { host: 'b' }), site.put('c/last')]));
+    await site.until(site.ok(['reclaim']));
     t.notMatch(String(await site.until(site.ok(['status']))), /read-only/);
     for (const index of ['surviving', 'rebuilt']) {
       if (index === 'rebuilt') await site.rescan();
@@ -110,6 +126,8 @@ for (let seed = 0; seed < Number(process.env['TAPE_SEEDS'] ?? (nightly() ? 24 : 
     t.strictSame(site.ownerErrors, []);
   });
 }
+
+t.test('the random runs have erased cartridges', async (t) => { t.ok(reclaims > 0, `${reclaims} times`); });
 
 t.test('real clients survive a SIGKILL of their owner', async (t) => {
   const rig = await labelled({ config: 'linger: 1s' });

@@ -1,4 +1,4 @@
-/** `scoutfs tape reclaim` against the promises of docs/tape.md. Crashes are in crashes.slow.test.ts. */
+/** `scoutfs tape reclaim` against the promises of docs/tape.md. Crashes are in reclaim_crashes.slow.test.ts. */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
