@@ -2,8 +2,8 @@
  * Tape through Linux's st driver and mtx, against the library that tgt emulates (lib/tape_vm.ts).
  *
  * The oracle of the drive and the changer is their interface, host/env/tape.ts. The oracle of the
- * archive is a manifest of the original tree. The volume and the agent run on the host; only
- * `scoutfs tape` runs in the guest, and its index exists only there.
+ * archive is a manifest of the original tree. The volume and the agent run on the host. Node
+ * starts slowly in the guest, so the verbs that only read the shared index run on the host too.
  */
 import { randomBytes } from 'node:crypto';
 import * as fs from 'node:fs';
@@ -23,6 +23,7 @@ t.setTimeout(TIMEOUT_MS);
 /** Steps of drive_steps.ts with their results; `!` marks an error. Each continues the last. */
 const DRIVE_STORIES = {
   'an empty drive': 'rewinding=!device open medium=false empty=true read=!no-medium close loaded=none',
+  'the mail slot': 'mail=4,none export:2 mail=4,TAPE02 export:1=!device import:2 mail=4,none',
   'the changer': 'load:3=!device load:1 loaded=TAPE01 load:2=!device',
   'a blank cartridge': 'open medium=true serial=true rewind read=end-of-data read=end-of-data file=0',
   'closing after a write adds a file mark':
@@ -49,39 +50,61 @@ t.test('the drive and the changer', options, async (t) => {
 });
 
 const MIB = 1024 * 1024;
-const CARTRIDGE_MIB = 8;
-/** Two fit on a cartridge, and the third hits the end of the medium. */
-const LARGE_BYTES = 3 * MIB;
-const LARGE_FILES = ['large1', 'large2', 'large3', 'large4', 'large5'];
+const CARTRIDGE_MIB = 6;
+/** One fits on a cartridge, and the second hits the end of the medium. */
+const LARGE_BYTES = 3.5 * MIB;
+const LARGE_FILES = ['large1', 'large2'];
 const OURS = ['TAPE02', 'TAPE03', 'TAPE04', 'TAPE05'];
 /** In the first slot, where a careless program would begin to write. */
 const FOREIGN = 'TAPE01';
-const TAPE = `'${process.execPath}' '${programPath('scoutfs')}' tape`;
-const INDEX = '/tmp/index';
-/** A journal and a header take at most 4 blocks, and a large file takes 12. */
+const TAPE = `'${process.execPath}' '${programPath('scoutfs-tape')}'`;
+/** A journal and a header take at most 4 blocks, and a large file takes 14. */
 const KILLED_AT_BLOCK = 8;
+const FIND_OWNERS = "pgrep -f 'tape.js [s]erve'";
+const WAIT_FOR_OWNERS = `while ${FIND_OWNERS} >/dev/null; do sleep 1; done`;
 
-/** Writes the configuration, and the program that the agent runs. @returns the policy's path */
-function configure(vm: TapeVm, rig: SafetyRig): string {
-  vm.must(`mkdir -p /etc/scoutfs/tape
-    printf '%s\\n' 'drive: /dev/nst0' 'changer: /dev/changer' 'index: ${INDEX}' \\
-      >/etc/scoutfs/tape/tape.yaml`);
-  // strace counts system calls per thread, hence the pool of one.
-  fs.writeFileSync(join(vm.shared, 'tape'), `case "$1 $2" in 'put c/'*)
-      rm /tmp/kill-next 2>/dev/null && UV_THREADPOOL_SIZE=1 exec strace -f -o /tmp/killed \\
-        -P /dev/nst0 -e trace=write -e inject=write:signal=KILL:when=${KILLED_AT_BLOCK} ${TAPE} "$@"
-    esac
-    exec ${TAPE} "$@"`);
-  const relay = [...vm.relay, 'sh', join(vm.shared, 'tape')].map((word) => `'${word}'`).join(' ');
-  fs.writeFileSync(rig.path('tape'), `#!/bin/sh\nexec ${relay} "$@"\n`, { mode: 0o755 });
-  fs.writeFileSync(rig.policy,
-    `targets: {tape: {command: ${rig.path('tape')}, sequential: true}}\nafter: 0s\n`);
-  return rig.policy;
+/** Leaves no index. The directories that are polled are in the guest's memory. */
+function clearIndex(vm: TapeVm): void {
+  vm.must(`${WAIT_FOR_OWNERS}; cd '${vm.shared}'; rm -rf index /run/tape-guest
+    mkdir -p index /run/tape-guest/{queue,drives}; ln -s /run/tape-guest/* index`);
 }
 
-/** Moves a cartridge to the drive with the standard tools. */
+function configureDrives(vm: TapeVm, count: number): void {
+  const drives = Array.from({ length: count }, (_, i) => `{drive: /dev/nst${i}, drive_index: ${i}}`);
+  vm.must(`mkdir -p /etc/scoutfs/tape
+    printf '%s\\n' 'drives: [${drives.join(', ')}]' 'changer: /dev/changer' 'index: ${vm.shared}/index' \\
+      'spool: /run/tape-guest/spool' >/etc/scoutfs/tape/tape.yaml
+    ${TAPE} features >'${vm.shared}/features'`);
+}
+
+/** Writes the program that the agent runs, and the policy. */
+function configureAgent(vm: TapeVm, rig: SafetyRig): void {
+  // The pool's lock holds the owner back until strace has attached. That counts system calls per
+  // thread, hence the thread pool of one.
+  fs.writeFileSync(join(vm.shared, 'tape'), `case "$1 $2" in 'put c/'*) if [ -e /tmp/kill-next ]; then
+      rm /tmp/kill-next; ${WAIT_FOR_OWNERS}; export UV_THREADPOOL_SIZE=1
+      exec 9>>'${vm.shared}/index/drive.lock'; flock 9
+      ( until owner=$(${FIND_OWNERS}); do sleep 1; done
+        strace -f -p $owner -o /tmp/killed -P /dev/nst0 -e trace=write \\
+          -e inject=write:signal=KILL:when=${KILLED_AT_BLOCK} 9>&- 2>/tmp/strace &
+        until [ -s /tmp/strace ]; do sleep 1; done ) &
+    fi esac
+    exec ${TAPE} "$@" 9>&-`);
+  const relay = [...vm.relay, 'sh', join(vm.shared, 'tape')].map((word) => `'${word}'`).join(' ');
+  fs.writeFileSync(rig.path('tape.yaml'), `drive: ${rig.path('no-drive')}\nindex: ${vm.shared}/index\n`);
+  fs.writeFileSync(rig.path('tape'), `#!/bin/sh
+    case "$1 $2" in
+      put*|delete*|'get c/'*) exec ${relay} "$@";;
+      features*) exec cat '${vm.shared}/features';;
+    esac
+    SCOUTFS_TAPE_CONFIG='${rig.path('tape.yaml')}' exec ${TAPE} "$@"\n`, { mode: 0o755 });
+  rig.writePolicy({ tape: `{command: ${rig.path('tape')}, sequential: true}` });
+}
+
+/** Moves a cartridge from its original slot to the first drive with the standard tools. */
 function loadByHand(vm: TapeVm, barcode: string): void {
-  vm.must(`if mtx -f /dev/changer status | grep 'Transfer Element 0:Full'; then
+  vm.must(`${WAIT_FOR_OWNERS}
+    if mtx -f /dev/changer status | grep 'Transfer Element 0:Full'; then
       mt -f /dev/nst0 offline; mtx -f /dev/changer unload
     fi
     mtx -f /dev/changer load ${Number(barcode.slice(-2))}; mt -f /dev/nst0 rewind`);
@@ -95,64 +118,81 @@ function manualRecipe(file: number): string {
   return recipe.replace(/fsf \d+/, `fsf ${file}`);
 }
 
+const onHost = (rig: SafetyRig, words: string): string => rig.sh(`'${rig.path('tape')}' ${words}`);
+
 /** Where the container of a file is. */
-function locate(vm: TapeVm, rig: SafetyRig, name: string): { barcode: string; file: number } {
+function locate(rig: SafetyRig, name: string): { key: string; barcode: string; file: number } {
   const [segment] = rig.mustArchive('ls', rig.file(name))['segments'] as { container: string }[];
-  const [barcode = '', file] = vm.must(`key=$(${TAPE} list c/ | grep -F ${segment?.container})
-    ${TAPE} locate "\${key% *}"`).split(' ');
-  return { barcode, file: Number(file) };
+  const [key = ''] = onHost(rig, `list c/ | grep -F ${segment?.container}`).split(' ');
+  const [barcode = '', file] = onHost(rig, `locate ${key}`).split(' ');
+  return { key, barcode, file: Number(file) };
 }
 
-async function fillArchive(t: Test, vm: TapeVm, rig: SafetyRig): Promise<void> {
+function writeWithOneDrive(t: Test, vm: TapeVm, rig: SafetyRig): void {
+  vm.must('touch /tmp/kill-next');
   for (const name of LARGE_FILES) {
     fs.writeFileSync(rig.file(name), randomBytes(LARGE_BYTES));
-    if (name === 'large3') {
-      vm.must('touch /tmp/kill-next');
-      t.not(rig.archive('copy', rig.file(name)).status, 0, 'a killed write is not a copy');
-      t.match(vm.must('cat /tmp/killed'), /= 262144\n[^]*killed by SIGKILL/, 'it was in mid-write');
-    }
     rig.mustArchive('copy', rig.file(name));
   }
-  rig.sh('mkdir odd');
-  await makeTree(rig.file('odd'), MIB / 4);
-  rig.mustArchive('run', '--once');
+  t.match(vm.must('cat /tmp/killed'), /= 262144\n[^]*killed by SIGKILL/, 'an owner was killed in mid-write');
+  t.strictSame(LARGE_FILES.map((name) => locate(rig, name).barcode), OURS.slice(0, 2));
+
+  // This container follows the truncated record.
+  const { barcode, file } = locate(rig, 'large1');
+  loadByHand(vm, barcode);
+  const labels = vm.must(`mkdir '${vm.shared}/recovered'; cd '${vm.shared}/recovered'
+    ${manualRecipe(file - 1)}`);
+  t.match(labels, /"type":"header".*\n.*"type":"trailer"/, 'labels enclose the container');
+  t.ok(fs.readFileSync(join(vm.shared, 'recovered', 'large1'))
+    .equals(fs.readFileSync(rig.file('large1'))), 'mt and tar recover a file');
+}
+
+function exportAndReclaim(t: Test, vm: TapeVm, rig: SafetyRig): void {
+  const json = (words: string): unknown => JSON.parse(vm.must(`${TAPE} ${words} --json`));
+  const { key, barcode: name } = locate(rig, 'large1');
+  t.match(json(`export ${name}`), { exported: [{ name }] }, 'a cartridge is exported from a drive');
+  t.match(vm.must('mtx -f /dev/changer status'), new RegExp(`IMPORT/EXPORT:Full.*${name}`));
+  t.match(vm.run(`${TAPE} get ${key}`), { status: 69, err: /tape import/ });
+  t.match(json('import'), { imported: [{ name, kind: 'pool' }] });
+
+  t.match(json(`reclaim ${name}`), { cartridges: [{ name, outcome: 'reclaimed' }] });
+  t.equal(locate(rig, 'large1').barcode, 'TAPE04', 'the copy has passed the end of a medium');
+  const drive = { cartridge: /^TAPE/, serial: /./, fault: null };
+  t.match(json('status'), { cartridges: [{ name, state: 'empty' }], drives: [drive, drive] }, 'both drives were used');
 }
 
 t.test('a volume is rebuilt from the tapes alone', options, async (t) => {
   const vm = await TapeVm.start(t, OURS.length + 1, CARTRIDGE_MIB);
   const rig = await SafetyRig.mounted(t);
   t.teardown(() => { if (!t.passing()) t.comment(vm.log('requests')); });
-  const policy = configure(vm, rig);
+  clearIndex(vm);
+  configureDrives(vm, 1);
+  configureAgent(vm, rig);
   loadByHand(vm, FOREIGN);
   vm.must('tar -cf /dev/nst0 -C /etc scoutfs');
   const foreign = vm.image(FOREIGN);
-  vm.must(`${TAPE} label ${OURS.join(' ')}`);
-  t.match(vm.run(`${TAPE} label ${FOREIGN}`), { status: 77, err: /without a scoutfs label/ });
+  t.match(vm.run(`${TAPE} label ${OURS.join(' ')} ${FOREIGN}`), { status: 77, err: /without a scoutfs label/ });
+  rig.mustArchive('init', rig.policy);
+  writeWithOneDrive(t, vm, rig);
 
-  rig.mustArchive('init', policy);
-  await fillArchive(t, vm, rig);
+  configureDrives(vm, 2);
+  exportAndReclaim(t, vm, rig);
+  fs.writeFileSync(rig.file('later'), randomBytes(LARGE_BYTES));
+  rig.sh('mkdir odd');
+  await makeTree(rig.file('odd'), MIB / 4);
+  rig.mustArchive('run', '--once');
+  t.equal(locate(rig, 'later').barcode, 'TAPE02', 'the reclaimed cartridge is filled again');
   const manifest = await describeTree(rig.mnt, { data: true, scoutfs: true });
-  const places = LARGE_FILES.map((name) => locate(vm, rig, name));
-  t.ok(new Set(places.map(({ barcode }) => barcode)).size >= 3, 'it spans three cartridges');
 
-  // This container follows the truncated record.
-  const { barcode = '', file = 0 } = places[2] ?? {};
-  loadByHand(vm, barcode);
-  const labels = vm.must(`mkdir '${vm.shared}/recovered'; cd '${vm.shared}/recovered'
-    ${manualRecipe(file - 1)}`);
-  t.match(labels, /"type":"header".*\n.*"type":"trailer"/, 'labels enclose the container');
-  t.ok(fs.readFileSync(join(vm.shared, 'recovered', 'large3'))
-    .equals(fs.readFileSync(rig.file('large3'))), 'mt and tar recover a file');
-
-  const objects = vm.must(`${TAPE} list | sort`);
-  vm.must(`rm -r ${INDEX}`);
+  const objects = onHost(rig, 'list | sort');
+  clearIndex(vm);
   await rig.wipe();
-  t.match(vm.run(`${TAPE} list`), { status: 75, err: /tape scan/ }, 'a lost index is not empty');
+  t.match(onHost(rig, 'list 2>&1 || echo $?'), /tape scan.*\n75/, 'a lost index is not empty');
   const scan = JSON.parse(vm.must(`${TAPE} scan --json`)) as { scanned: string[] };
   t.strictSame(scan.scanned.sort(), OURS, 'the scan reads only our cartridges');
-  t.equal(vm.must(`${TAPE} list | sort`), objects, 'the scan finds every complete object');
+  t.equal(onHost(rig, 'list | sort'), objects, 'the scan finds every complete object');
 
-  t.match(rig.mustArchive('rebuild', policy), { problem_count: 0 });
+  t.match(rig.mustArchive('rebuild', rig.policy), { problem_count: 0 });
   t.ok(rig.isOffline('large1'), 'the data is only on tape');
   rig.mustArchive('stage', rig.mnt);
   t.strictSame(await describeTree(rig.mnt, { data: true, scoutfs: true }), manifest);

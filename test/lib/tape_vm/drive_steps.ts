@@ -9,6 +9,8 @@ import { openStDrive } from '../../../host/env/os/st_drive.js';
 import type { TapeDrive } from '../../../host/env/tape.js';
 import { TAPE_BLOCK_BYTES, TapeError } from '../../../host/env/tape.js';
 
+/** In a library with two cartridges. */
+const MAIL_SLOT = 4;
 const changer = mtxChanger('/dev/changer', 0);
 let drive: TapeDrive;
 
@@ -17,6 +19,10 @@ const block = (bytes: number): Buffer => Buffer.alloc(bytes, `block of ${bytes} 
 const STEPS: Record<string, (n: number) => Promise<unknown>> = {
   load: (slot) => changer.load(slot),
   unload: (slot) => changer.unload(slot),
+  mail: async () => (await changer.inventory()).slots.filter((s) => s.isMailSlot)
+    .map((s) => `${s.slot},${s.barcode ?? 'none'}`).join(),
+  export: (slot) => changer.transfer(slot, MAIL_SLOT),
+  import: (slot) => changer.transfer(MAIL_SLOT, slot),
   loaded: async () => (await changer.inventory()).drive?.barcode ?? 'none',
   open: async () => { drive = await openStDrive('/dev/nst0'); },
   rewinding: () => openStDrive('/dev/st0'),

@@ -15,7 +15,7 @@ for directory in bin sbin lib lib64; do /busybox ln -s usr/$directory /$director
 export PATH=/usr/bin:/usr/sbin HOME=/tmp
 
 # SCSI devices are probed in the background. Type 8 is a medium changer.
-until [ -e /dev/nst0 ] && type=$(grep -lx 8 /sys/class/scsi_generic/*/device/type); do sleep 1; done
+until [ -e /dev/nst1 ] && type=$(grep -lx 8 /sys/class/scsi_generic/*/device/type); do sleep 1; done
 ln -s "$(echo "$type" | cut -d / -f 5)" /dev/changer
 
 exec </dev/ttyS1

@@ -7,7 +7,8 @@
 #
 # KERNEL-DIR is an unpacked linux-image package. The guest sees WORK-DIR/shared, and /usr and each
 # DIRECTORY read-only, all at their host paths. The cartridges are WORK-DIR/cartridges/TAPE01 and so
-# on, in slots 1 and up; one more slot is empty. The drive is /dev/nst0, the changer /dev/changer.
+# on, in slots 1 and up; an empty slot and a mail slot follow. The drives are /dev/nst0 and
+# /dev/nst1, and the changer is /dev/changer.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 work=$1 kernel=$2 cartridges=$3 size_mib=$4
@@ -26,12 +27,15 @@ start_library() {
   mkdir cartridges; head -c 1024 /dev/zero >changer
   admin --mode target --op new --targetname $IQN
   admin --mode lu --op new --lun 1 --device-type tape
+  admin --mode lu --op new --lun 3 --device-type tape
   admin --mode lu --op new --lun 2 --device-type changer --backing-store "$work/changer"
   changer "media_home=$work/cartridges"
-  # Element types: 1 is the picker, 2 a slot, 4 a drive.
+  # Element types: 1 is the picker, 2 a slot, 3 a mail slot, 4 a drive.
   changer element_type=1,start_address=16,quantity=1
-  changer element_type=4,start_address=1,quantity=1
+  changer element_type=4,start_address=1,quantity=2
   changer element_type=4,address=1,tid=1,lun=1
+  changer element_type=4,address=2,tid=1,lun=3
+  changer element_type=3,start_address=32,quantity=1
   changer element_type=2,start_address=1024,quantity=$((cartridges + 1))
   for ((n = 1; n <= cartridges; n++)); do
     printf -v barcode TAPE%02d $n
@@ -78,4 +82,5 @@ qemu-system-x86_64 -accel tcg -m 1024 -nodefaults -display none -no-reboot \
   -serial file:console.log -chardev pipe,id=requests,path=requests -serial chardev:requests \
   "${shares[@]}" -device virtio-scsi-pci \
   -drive "if=none,id=drive,format=raw,file=$lun/1" -device scsi-generic,drive=drive \
+  -drive "if=none,id=second,format=raw,file=$lun/3" -device scsi-generic,drive=second \
   -drive "if=none,id=changer,format=raw,file=$lun/2" -device scsi-generic,drive=changer
