@@ -47,11 +47,9 @@ function readsPerContainer(model: Model, { counters }: Measurement): number {
 export async function write(setup: Setup, gib: number, agents: Host[] = ['a']): Promise<Result> {
   using model = await Model.create(setup);
   const names = namesOf(gib / LARGE_FILE_GIB);
-  // Agents that start on a backlog copy some files twice, until they have divided the work.
-  if (agents.length > 1) await model.startIdleAgents(agents);
   return await model.measure(names.length * LARGE_FILE_GIB, async () => {
     await model.write(names, LARGE_FILE_GIB);
-    if (agents.length === 1) model.startAgent('a');
+    for (const host of agents) model.startAgent(host);
     await model.awaitCopies(names);
   }, 'write');
 }

@@ -8,6 +8,7 @@ import { StageService } from '../../host/archiver/stage/stage.js';
 import { readMessage, writeMessage } from '../../host/archiver/state/calls.js';
 import { shareOf } from '../../host/archiver/state/cursor.js';
 import { Stop } from '../../host/archiver/stop.js';
+import { Caller } from '../../host/archiver/store/caller.js';
 import type { Effects } from '../../host/archiver/store/context.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { missingDrives, withDrives } from '../../host/archiver/store/drives.js';
@@ -213,6 +214,31 @@ for (const how of ['readers', 'stage']) {
     t.ok(tape.counts.loads <= 2, tape.trace.join());
   });
 }
+
+void t.test('an agent without a drive that starts on a backlog tries no put', async (t) => {
+  const s = await Scene.start(TAPE + ON_DEMAND);
+  await s.write('f');
+  s.cluster.commitAll();
+  const { b } = await twoAgents(s, 'announced');
+  await s.clock.advance(20_000);
+  t.strictSame([s.copied('f'), b.count('put')], [['f'], 0]);
+});
+
+void t.test('calls beyond the limit wait for their turn', async (t) => {
+  const s = await Scene.start(MANUAL);
+  new Host(s).agent();
+  await s.clock.advance(2000);
+  let most = 0;
+  const answers = await new Host(s, 'announced').command((ctx, volume) => {
+    const caller = new Caller(ctx);
+    volume.onStep = () => {
+      most = Math.max(most, calls(s).filter((name) => name.includes('.call.')).length);
+    };
+    return Promise.all(Array.from({ length: 520 },
+      () => caller.call({ kind: 'stage', ranges: [] }, ([agent]) => agent)));
+  });
+  t.strictSame([most, answers.includes(null), calls(s)], [512, false, []]);
+});
 
 void t.test('a call fails over when its agent dies', async (t) => {
   const s = await released();

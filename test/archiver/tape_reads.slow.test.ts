@@ -57,7 +57,7 @@ function readsOnce(t: Test, { s, tape }: Site): void {
     { loads: 3, reads: s.containers(tape).length, reversals: 0 });
 }
 
-function stageAll({ s, files }: Site): Promise<string[]> {
+function stageAll({ s, files }: Site, isRequest = false): Promise<string[]> {
   async function* walk(): AsyncGenerator<NamedFile> {
     for (const [name, { length: size }] of files) {
       yield { path: Buffer.from(name), ino: s.mount.find(name).ino, size, nlink: 1, argument: 0 };
@@ -67,7 +67,7 @@ function stageAll({ s, files }: Site): Promise<string[]> {
     const failed: string[] = [];
     await new StageJob({ get failed() { return failed.length; },
       fail: (path) => { failed.push(path.toString()); } },
-    { ...stagingAsRoot(ctx, false), batchFiles: 2 }, Infinity).run(walk);
+    { ...stagingAsRoot(ctx, isRequest), batchFiles: 2 }, Infinity).run(walk);
     return failed;
   });
 }
@@ -131,6 +131,63 @@ void t.test('a restore continues with the cartridge that was absent', async (t) 
   tape.resetCounts();
   t.strictSame(await restoreAll(site, to), []);
   t.match(tape.counts, { loads: 1, reads: s.containers(tape).length / 3 });
+});
+
+void t.test('stage reads the other cartridges while it waits for one', async (t) => {
+  const site = await archived();
+  const { s, tape, files } = site;
+  let [offline, refusals] = [[] as string[], 0];
+  const get = tape.get.bind(tape);
+  tape.get = async function* (...request) {
+    try {
+      yield* get(...request);
+    } catch (e) {
+      if (request[0].startsWith('c/') && tape.counts.loads === 0) refusals++;
+      throw e;
+    }
+  };
+  tape.exported.add('T00001');
+  s.clock.after(9 * MINUTE_MS, () => {
+    offline = s.offline(...files.keys());
+    tape.exported.clear();
+  });
+  t.strictSame(await stageAll(site), []);
+  t.strictSame(offline, [...files.keys()].filter((name) => name.endsWith('0')));
+  t.equal(refusals, 4, 'the first round asks for only a few of its containers');
+  t.strictSame([s.offline(...files.keys()), tape.counts.loads], [[], 3]);
+});
+
+for (const mode of ['agent', 'once']) {
+  void t.test(`${mode}: stage requests are sorted across batches`, async (t) => {
+    const site = await archived();
+    const { s, tape, files } = site;
+    const effects = s.effects.bind(s);
+    s.effects = (volume) =>
+      ({ ...effects(volume), tuning: { ...effects(volume).tuning, batchFiles: 2 } });
+    s.corrupt(tape, 'b/y1');
+    await stageAll(site, true);
+    if (mode === 'agent') s.agent();
+    await (mode === 'agent' ? sleep(s, 25 * MINUTE_MS) : s.once());
+    t.strictSame(s.offline(...files.keys()), ['b/y1']);
+    t.strictSame([...files.keys()].filter((name) => s.flags(name) !== s.flags('a/x0')), ['b/y1']);
+    const first = tape.trace.filter((line) => line.startsWith('read c/'));
+    t.equal(first.filter((line) => line === first[0]).length, 1, 'a container is read once');
+  });
+}
+
+void t.test('an interrupted verification continues on its cartridge', async (t) => {
+  const site = await archived();
+  const { s, tape } = site;
+  const count = s.containers(tape).length;
+  await sleep(s, 91 * DAY_MS);
+  await t.rejects(s.with((ctx) => {
+    tape.onStep = () => { if (tape.counts.reads > count / 3) ctx.stop.stop(); };
+    return verifyDueCopies(ctx, ALL_SHARES);
+  }), /interrupted/);
+  tape.onStep = null;
+  t.ok(tape.counts.reads < count * 2 / 3);
+  t.equal(await verifyDue(site), 0);
+  readsOnce(t, site);
 });
 
 void t.test('a corrupt member costs no other file', async (t) => {

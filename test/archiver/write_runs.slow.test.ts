@@ -63,6 +63,20 @@ void t.test('the drives stream, across files and within one', async (t) => {
   }
 });
 
+void t.test('several puts feed each drive, and a disk keeps a slot for readers', async (t) => {
+  for (const [policy, feeds] of [[TAPE, 8], [BOTH, 3]] as const) {
+    const { s } = await start(policy, 0, { drives: 2 });
+    let [feeding, most] = [0, 0];
+    await s.with((ctx) => Promise.all(Array.from({ length: 10 }, () =>
+      ctx.targets.get('far').withSlot(async () => {
+        most = Math.max(most, ++feeding);
+        await s.clock.sleep(SECOND_MS);
+        feeding--;
+      }, { writes: true }))));
+    t.equal(most, feeds);
+  }
+});
+
 void t.test('a failed sample has its whole run read, and nothing counts before', async (t) => {
   const { s, tape, names } = await start(sampled('1%'), 10);
   let [stored, copiedAtFirstRead] = [0, -1];
@@ -73,6 +87,25 @@ void t.test('a failed sample has its whole run read, and nothing counts before',
   };
   await copy(s, names);
   t.strictSame([runsOf(tape), copiedAtFirstRead, s.copied(...names).length], ['w10 r10', 0, 6]);
+});
+
+void t.test('containers on an unknown medium are all read back', async (t) => {
+  const { s, tape, names } = await start(sampled('1%'), 6);
+  tape.locateAll = () => Promise.reject(new Error('the index is busy'));
+  await copy(s, names);
+  t.equal(runsOf(tape), 'w6 r6');
+});
+
+void t.test('an agent that joins repeats no container of a run', async (t) => {
+  for (const delayMs of [0, 40 * SECOND_MS]) {
+    const { s, tape, names } = await start(TAPE, 4, { segments: 5, queue: 8 });
+    // The share of the files goes to the first mount.
+    s.agent(s.cluster.mount());
+    if (delayMs > 0) await s.clock.advance(delayMs);
+    s.agent();
+    await s.clock.advance(6 * MINUTE_MS);
+    t.strictSame([s.copied(...names), s.containers(tape).length], [names, 20]);
+  }
 });
 
 void t.test('without a sample, the size is compared, with a queue or without', async (t) => {
@@ -93,7 +126,7 @@ void t.test('a file that changes is not written to its end', async (t) => {
   s.clock.after(SECOND_MS, () => void s.write('f0'));
   await copy(s, names);
   t.strictSame(s.copied(...names), []);
-  t.ok(tape.counts.writes < 8, `${tape.counts.writes} containers`);
+  t.ok(tape.counts.writes <= 10, `${tape.counts.writes} containers`);
 });
 
 void t.test('a new target is filled in runs, from online files and from copies', async (t) => {

@@ -18,7 +18,7 @@ import { Stop, isFatal, isMountGone } from '../stop.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
 import { mayReach, missingDrives } from '../store/drives.js';
-import { liveAgents } from '../store/heartbeat.js';
+import { MISSED_BEATS_MAX, liveAgents } from '../store/heartbeat.js';
 import { POLLS } from '../tuning.js';
 import { shortenPromise } from './pressure.js';
 import { Roster } from './roster.js';
@@ -101,13 +101,27 @@ async function join(w: Workers): Promise<boolean> {
   return false;
 }
 
+/** Gives an agent with a drive the time to take over the work that would fail on this host. */
+async function awaitStandby({ ctx, pressure, roster }: Workers): Promise<void> {
+  const { clock, stop, targets, tuning } = ctx;
+  if ((await missingDrives(targets, null)).length === 0) return;
+  const endMs = clock.monotonicMs() + MISSED_BEATS_MAX * tuning.heartbeatMs;
+  while (roster.shares.length > 0 && !pressure.isOn && !stop.stopped &&
+    clock.monotonicMs() < endMs) await stop.sleep(tuning.pollMs);
+}
+
 /** Returns when the context stops. @throws when the mount is gone */
 async function runLoops(w: Workers): Promise<void> {
   const { ctx, timeline } = w;
   const isReadOnly = await join(w);
   const names = TASK_NAMES.filter((name) =>
     isInPolicy(TASKS[name], ctx) && (!isReadOnly || TASKS[name].isReadOnly === true));
-  const loops = names.map((name) => loop(w, name));
+  const ready = ctx.policy.targets.some((spec) => spec.sequential) ? awaitStandby(w) : null;
+  const loops = names.map((name) => {
+    const { needs, scope } = TASKS[name];
+    const isDivided = needs === 'targets' && (scope !== 'agent' || name === 'lease');
+    return ready !== null && isDivided ? ready.then(() => loop(w, name)) : loop(w, name);
+  });
   const ended = Promise.allSettled(loops).then(() => Promise.all(
     [w.waiters.drain(), w.helping.drain(), w.copy.queue.drain(), w.copy.overdue.queue.drain(),
       w.calls.drain(), w.filling]));

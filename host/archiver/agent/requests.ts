@@ -20,6 +20,7 @@ import { MINUTE_MS } from '../tuning.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode, Position } from '../volume/volume.js';
+import { TapeRequests } from './tape_requests.js';
 
 const ERRORS_MAX = 5;
 const RETRY_MAX_MS = 30_000;
@@ -30,6 +31,7 @@ const QUEUE_BATCHES_MAX = 50;
 
 export class Requests {
   private readonly cursor: Cursor;
+  private readonly tape: TapeRequests;
   private readonly queue = new Map<bigint, { attempts: number; errors: number; dueMs: number }>();
   private readonly staging = new Set<bigint>();
   /** The requests that had no room since the last search began. */
@@ -38,6 +40,8 @@ export class Requests {
 
   constructor(private readonly ctx: Context, private readonly stager: StageService) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'flags');
+    this.tape = new TapeRequests(ctx, stager, { finish: (results) => this.finishAll(results),
+      stage: async (inos) => this.finishAll(await stager.stageFiles(inos)) });
   }
 
   get pending(): number {
@@ -82,8 +86,10 @@ export class Requests {
       }
       this.searched = { shares: shares.join(), atMs: nowMs };
     }
-    const due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino)
-      .filter((ino) => !this.staging.has(ino));
+    let due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino)
+      .filter((ino) => !this.staging.has(ino) && !this.tape.has(ino));
+    if (this.tape.isWorthwhile(due.length + this.staging.size)) due = await this.tape.take(due);
+    await this.tape.startIfDue();
     for await (const inos of inBatches(due, ctx.tuning.batchFiles)) {
       if (this.staging.size >= BATCHES_MAX * ctx.tuning.batchFiles) return;
       const work = this.stage(inos);
@@ -93,15 +99,18 @@ export class Requests {
 
   /** After an error the requests are still queued and due. */
   private async stage(inos: readonly bigint[]): Promise<void> {
-    const { ctx } = this;
     for (const ino of inos) this.staging.add(ino);
     try {
-      const results = await this.stager.stageFiles(inos);
-      await forEachLimit([...results], ctx.tuning.fileParallel, ([ino, result]) =>
-        this.finish(ino, result).catch((e: unknown) => markFailed(ctx, ino, 'stage', e)));
+      await this.finishAll(await this.stager.stageFiles(inos));
     } finally {
       for (const ino of inos) this.staging.delete(ino);
     }
+  }
+
+  private finishAll(results: ReadonlyMap<bigint, StageResult>): Promise<void> {
+    const { ctx } = this;
+    return forEachLimit([...results], ctx.tuning.fileParallel, ([ino, result]) =>
+      this.finish(ino, result).catch((e: unknown) => markFailed(ctx, ino, 'stage', e)));
   }
 
   private enqueue(ino: bigint): void {

@@ -7,6 +7,9 @@
  * the catalogue and merges and removes containers. The turns of an agent on standby (`reach.ts`)
  * go to the others. No further turn moves, because agents of earlier releases know no standby.
  *
+ * A copy on tape is recorded only after its whole run, and a duplicate keeps its space. So with a
+ * sequential target, an agent copies the files of a new share only once no other agent lists it.
+ *
  * Agents can disagree for a while. That only repeats or delays work: no invariant rests on it.
  */
 import { encodeJson } from '../../observe/archive/stored.js';
@@ -22,8 +25,13 @@ import { Reach } from './reach.js';
 
 /** The heartbeat of a dead agent stays this many intervals, for `status`. */
 const KEPT_BEATS = 360;
+/** The longest wait for a share: enough for a run and its read-back. */
+const HANDOVER_BEATS_MAX = 180;
 
-export type Activity = Pick<Heartbeat, 'stages' | 'waiters' | 'waitMs' | 'wantedBytes'>;
+const hasTape = ({ policy }: Context): boolean => policy.targets.some((spec) => spec.sequential);
+
+export type Activity =
+  Pick<Heartbeat, 'stages' | 'waiters' | 'waitMs' | 'wantedBytes' | 'copying'>;
 
 /** Outlives the contexts of an agent, so that a policy change moves no share. */
 export class Roster {
@@ -43,6 +51,8 @@ export class Roster {
   wantedBytes = 0;
   private beats = 0;
   private isStandby = false;
+  /** The new shares that another agent may still be copying, and since when. */
+  private readonly handovers = new Map<number, number>();
   private readonly silences = new Silences();
 
   private constructor(readonly id: string, private readonly started: number) {}
@@ -53,6 +63,10 @@ export class Roster {
       ctx.now());
   }
 
+  get copyShares(): readonly number[] {
+    return this.shares.filter((share) => !this.handovers.has(share));
+  }
+
   describe(ctx: Context, activity: Activity): Heartbeat {
     const [{ counters, stageLatency, errors, tasks }, at] = [ctx.stats, ctx.now()];
     const driveless = ctx.targets.all.flatMap((t) => (t.announced.drives === 0 ? t.name : []));
@@ -60,6 +74,7 @@ export class Roster {
       id: this.id, ...ctx.effects.process, started: this.started, at, beat: ++this.beats,
       keeper: this.isKeeper, shares: this.shares.length, verifies: true, ...activity, counters,
       stageLatency, version: AGENT_VERSION, heals: true, driveless,
+      copying: hasTape(ctx) ? [...new Set([...this.shares, ...activity.copying ?? []])] : undefined,
       reached: this.reach.reached, unreached: this.reach.unreached, standby: this.isStandby,
       targetErrors: Object.fromEntries(ctx.targets.all.map((t) => [t.name, t.errors])),
       // An agent without a drive has no transfer that would end such a report.
@@ -100,14 +115,35 @@ export class Roster {
     if (live.length + 1 !== this.liveAgents) ctx.log.info(`${live.length + 1} agents are running`);
     this.liveAgents = live.length + 1;
     this.dead = new Set(others.filter((other) => !live.includes(other)).map(({ id }) => id));
+    const before = this.beats === 0 ? [] : this.shares;
     this.divide(ctx, live);
+    for (const share of hasTape(ctx) ? this.shares : []) {
+      if (!before.includes(share)) this.handovers.set(share, ctx.clock.monotonicMs());
+    }
     this.wantedBytes = Math.max(0, ...live.map((other) => other.wantedBytes));
-    await ctx.state.agentsFile.setXattr(AGENT + this.id, encodeJson(this.describe(ctx, activity)));
+    const heartbeat = encodeJson(this.describe(ctx, activity));
+    try {
+      await ctx.state.agentsFile.setXattr(AGENT + this.id, heartbeat);
+    } finally {
+      if (this.handovers.size > 0) await this.endHandovers(ctx);
+    }
   }
 
   /** Hands the shares over at once. */
   async leave(state: State): Promise<void> {
     await state.agentsFile.removeXattr(AGENT + this.id);
+  }
+
+  /** It reads after the own heartbeat is written, so one of two new agents sees the other. */
+  private async endHandovers({ clock, state, tuning }: Context): Promise<void> {
+    const listed = (await readHeartbeats(state))
+      .flatMap(({ id, copying = [] }) => (id === this.id || this.dead.has(id) ? [] : copying));
+    for (const [share, sinceMs] of this.handovers) {
+      const isOverdue = clock.monotonicMs() - sinceMs >= HANDOVER_BEATS_MAX * tuning.heartbeatMs;
+      if (isOverdue || !listed.includes(share) || !this.shares.includes(share)) {
+        this.handovers.delete(share);
+      }
+    }
   }
 
   private divide(ctx: Context, live: readonly Heartbeat[]): void {

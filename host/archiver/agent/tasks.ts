@@ -201,7 +201,7 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
   copy: { scope: 'share', needs: 'targets', limitMs: DAY_MS, isUrgent: true,
     intervalMs: (ctx) => Math.max(ctx.tuning.pollMs, Math.min(MINUTE_MS, ctx.policy.afterMs / 5)),
     async step(w) {
-      const hasBacklog = await w.copy.run(w.roster.shares);
+      const hasBacklog = await w.copy.run(w.roster.copyShares);
       if (hasBacklog) await w.yieldToRelease();
       return { more: hasBacklog };
     },
@@ -224,7 +224,7 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
       'containers could not be verified') },
   rescan: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
     async step({ copy, roster }) {
-      const delayMs = await copy.rescan(roster.shares);
+      const delayMs = await copy.rescan(roster.copyShares);
       return delayMs === null ? {} : { more: true, delayMs };
     } },
   // Returns to failed files, and to those that had a lease.

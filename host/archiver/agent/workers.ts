@@ -88,7 +88,7 @@ export class Workers {
   get activity(): Activity {
     return {
       stages: !this.noStage, waiters: this.waiters.count, waitMs: this.waiters.longestWaitMs,
-      wantedBytes: this.stager.wantedBytes,
+      wantedBytes: this.stager.wantedBytes, copying: [...this.copy.queue.sharesInRuns],
     };
   }
 

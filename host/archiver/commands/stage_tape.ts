@@ -15,7 +15,7 @@ import { containerOfKey } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { TapeCopies } from '../store/fetch.js';
-import type { Located } from '../store/tape_order.js';
+import type { Located, Medium } from '../store/tape_order.js';
 import { TapeOrder } from '../store/tape_order.js';
 import { POLLS } from '../tuning.js';
 import { StageRoom } from './stage_room.js';
@@ -81,10 +81,10 @@ export class TapeStage<F extends File> implements AsyncDisposable {
   /** Waits for absent cartridges after it has read the others. @returns the files that it kept */
   async *run(): AsyncGenerator<F> {
     const { ctx } = this;
-    while (!this.order.isEmpty) {
+    for (let isFirst = true; !this.order.isEmpty; isFirst = false) {
       await using round = this.order;
       this.order = new TapeOrder(ctx, ctx.spill);
-      await round.read((object) => this.stage(object));
+      await round.forEachMedium((medium) => this.read(medium, isFirst && medium.name !== ''));
       if (this.hasPostponed()) await ctx.stop.sleep(POLLS.keeper * ctx.tuning.pollMs);
       ctx.stop.check();
     }
@@ -103,8 +103,22 @@ export class TapeStage<F extends File> implements AsyncDisposable {
     return !this.order.isEmpty;
   }
 
-  private async stage(object: Located): Promise<void> {
-    const { ctx, stager } = this;
+  /**
+   * @param mayLeave at the first container that has to wait. An absent cartridge would otherwise
+   * delay the others by a program start for each of its thousands of containers.
+   */
+  private read(medium: Medium, mayLeave: boolean): Promise<void> {
+    let isLeft = false;
+    return medium.read(async (object) => {
+      const waiting = isLeft ? object.items : await this.stage(object);
+      isLeft ||= mayLeave && waiting.length > 0;
+      for (const item of waiting) await this.turns.run(() => this.order.add(object, item));
+    });
+  }
+
+  /** @returns the items that wait for a target or cartridge */
+  private async stage(object: Located): Promise<string[]> {
+    const [{ ctx, stager }, waiting] = [this, [] as string[]];
     let inos = [...new Set(object.items)].map(BigInt);
     for (let attempt = 0; attempt < ATTEMPTS_MAX && inos.length > 0; attempt++) {
       // One at a time, so that the requests start in tape order.
@@ -119,10 +133,11 @@ export class TapeStage<F extends File> implements AsyncDisposable {
         const { reason } = result;
         if (!this.reported.has(reason)) ctx.log.warn(`waiting (Ctrl-C is safe): ${reason}`);
         this.reported.add(reason);
-        await this.turns.run(() => this.order.add(object, String(ino)));
+        waiting.push(String(ino));
       }
       inos = this.job.noRoom === null ? [...full] : [];
     }
+    return waiting;
   }
 
   /** Makes room before the request, which would otherwise have to be repeated. */
@@ -130,7 +145,7 @@ export class TapeStage<F extends File> implements AsyncDisposable {
     const needs = await this.stager.needsIn(containerOfKey(key) ?? 0n, inos);
     const { job, ctx: { stop, tuning, volume } } = this;
     const bytes = offlineBytesOf(needs);
-    const goalBytes = Math.min(AHEAD_FACTOR * bytes, this.leftBytes);
+    const goalBytes = Math.min(AHEAD_FACTOR * bytes, Math.max(bytes, this.leftBytes));
     this.leftBytes -= bytes;
     while (job.noRoom === null && this.activeBytes + bytes > (await volume.space()).freeBytes) {
       stop.check();

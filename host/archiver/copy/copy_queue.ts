@@ -10,6 +10,7 @@
  * Invariant: a file is queued at most once, so no container gets it twice.
  */
 import { BATCH_CONTAINERS } from '../pool/read_backs.js';
+import { shareOf } from '../state/cursor.js';
 import type { Context } from '../store/context.js';
 import type { OpenFiles } from '../volume/open_files.js';
 import type { Candidate } from './candidate.js';
@@ -123,6 +124,18 @@ export class CopyQueue {
     return [...this.lanes.values()].some((lane) => lane.isSmall && !this.hasRoom(lane) &&
       lane.copies.map((name) => this.ctx.targets.get(name))
         .some((target) => !target.hasStalledTransfer && target.problem('write') === null));
+  }
+
+  /** The shares of the files that are being copied to a working program that queues. */
+  get sharesInRuns(): Set<number> {
+    const lanes = new Set([...this.lanes.values()].filter(({ copies }) => copies
+      .map((name) => this.ctx.targets.get(name))
+      .some((t) => t.announced.queue > 0 && !t.hasStalledTransfer && t.problem('write') === null)));
+    const shares = new Set<number>();
+    for (const [ino, entry] of lanes.size === 0 ? [] : this.entries) {
+      if (lanes.has(entry.lane) && !entry.lane.waiting.has(entry)) shares.add(shareOf(ino));
+    }
+    return shares;
   }
 
   /** Whether one of the targets may accept files now, from this agent or from another. */

@@ -75,6 +75,8 @@ const UNAVAILABLE_MS = 120_000;
 const UNAVAILABLE_MAX = 32;
 /** A drive can be added, or can fail. */
 const FEATURES_VALID_MS = 60_000;
+/** One pipe, and the process behind it, can be slower than a drive. */
+const FEEDS_PER_DRIVE = 4;
 /** What each key adds to the stall limit of `locateAll`. */
 const LOCATE_KEY_MS = 10;
 
@@ -247,7 +249,10 @@ export class PooledTarget {
 
   /** How many uploads send their data at once to a program that queues. */
   get feeds(): number {
-    return Math.max(this.spec.parallel, this.announced.drives ?? 1);
+    const drives = this.announced.drives ?? 1;
+    // An upload that waits for spool space holds a slot of its other targets. Readers keep one.
+    const spare = this.pool.all.flatMap(({ spec }) => (spec.sequential ? [] : spec.parallel - 1));
+    return Math.max(this.spec.parallel, drives, Math.min(FEEDS_PER_DRIVE * drives, ...spare));
   }
 
   /** Whether a put could take a drive away from the reads of this process. */

@@ -126,8 +126,9 @@ export class WriteRuns<Slot> {
         this.advance(true);
       });
     }
-    // One place is left to the catalogue.
-    this.places.resize(this.state === 'open' ? Math.max(1, this.d.features().queue - 1) : 0);
+    // One place is left to the catalogue. Uploads enter one by one, as each can close the run.
+    const places = Math.min(this.inFlight + 1, Math.max(1, this.d.features().queue - 1));
+    this.places.resize(this.state === 'open' ? places : 0);
   }
 
   private async endRun(): Promise<void> {
@@ -138,7 +139,9 @@ export class WriteRuns<Slot> {
     const at = ({ key }: Entry<Slot>): string => positions.get(key) ?? '';
     run.sort((a, b) => Number(at(a) > at(b)) - Number(at(a) < at(b)));
     const media = [...groupBy(run, (entry) => at(entry).split(' ')[0]).values()];
-    const samples = media.map((all) => all.splice(-Math.ceil(all.length * this.d.share)));
+    // After a failed lookup, a sample could miss a whole medium and its drive.
+    const share = this.d.features().locateAll && positions.size < run.length ? 1 : this.d.share;
+    const samples = media.map((all) => all.splice(-Math.ceil(all.length * share)));
     if (await this.readBack(samples)) for (const { resolve } of media.flat()) resolve();
     else await this.readBack(media);
     [this.state, this.admitted] = ['open', 0];

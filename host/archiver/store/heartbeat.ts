@@ -53,6 +53,8 @@ export interface Heartbeat {
   waitMs: number;
   /** Free space that staging is waiting for. */
   wantedBytes: number;
+  /** With a sequential target: its shares, and former ones whose copies are still in a run. */
+  copying?: number[] | undefined;
   counters: Counters;
   stageLatency: Latency;
   /** failed operations by target */
