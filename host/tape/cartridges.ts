@@ -24,7 +24,10 @@ function isNew(state: State): boolean {
 }
 
 export function liveOn(ctx: TapeContext, cartridge: Cartridge): Entry[] {
-  return [...ctx.index.entries('')].filter((entry) => entry.cartridge === cartridge.id);
+  // The whole index need not fit in memory.
+  const live = [];
+  for (const entry of ctx.index.entries('')) if (entry.cartridge === cartridge.id) live.push(entry);
+  return live;
 }
 
 function hasCache(ctx: TapeContext, entry: Entry): boolean {

@@ -60,11 +60,15 @@ async function isPartlyErased(library: Library, cartridge: Cartridge): Promise<b
   if (!isPlausible) return false;
   // With a stale index, the cartridge may have been filled again.
   const drive = await library.drive();
-  await drive.rewind();
-  const next = await drive.spaceFiles(1).then(() => drive.read(library.buffer))
-    .catch(unlessTapeError);
-  if (typeof next === 'object' && next.fault === 'drive') throw next;
-  return typeof next === 'object' || next === 'end-of-data';
+  // A torn label and a bad header both fail a read, but only a record adds a second file mark.
+  for (let attempt = 0; attempt < 2; attempt++) {
+    await drive.rewind();
+    const error = await drive.spaceFiles(2).then(() => null, unlessTapeError);
+    if (error === null) return false;
+    if (error.fault === 'drive') throw error;
+    if (error.kind === 'end-of-data') break;
+  }
+  return true;
 }
 
 /** The reclaim of one cartridge. */

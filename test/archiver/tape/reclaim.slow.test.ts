@@ -203,6 +203,11 @@ t.test('an index from the moment of an erasure does not repeat it', async (t) =>
   restore?.();
   t.match(await run(site, 'status'), { out: /reclaim was interrupted/ });
   t.match(await run(site, 'reclaim'), { status: 1, err: /labelled again/ });
+  for (const badFiles of [['A00001:1'], ['A00001:0', 'A00001:1']]) {
+    site.rig.change((s) => { s.badFiles = badFiles; });
+    t.match(await run(site, 'reclaim'), { status: 1 }, 'a read error does not prove that it is empty');
+  }
+  site.rig.change((s) => { s.badFiles = []; });
   await site.rescan();
   t.strictSame(await listed(site), LIVE.toSorted());
 });
