@@ -160,6 +160,8 @@ export interface TapeChanger {
 export interface TapeDevices {
   /** Whether this host has the device; true by default. It does not open the drive. */
   hasDrive?(path: string): boolean;
+  /** The serial number, if it is known without a command to the drive. */
+  serialOf?(path: string): Promise<string | null>;
   openDrive(path: string): Promise<TapeDrive>;
   changer(path: string, driveIndex: number): TapeChanger;
 }

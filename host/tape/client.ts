@@ -17,7 +17,7 @@ import { poolDrives, requireDrives } from './drives.js';
 import { Failure } from './errors.js';
 import type { Lock } from './files.js';
 import { isLocked, makeDirectory, pollMs, publishJson } from './files.js';
-import { calibrationText } from './loader.js';
+import { calibrationText, isAbsent, notInLibrary } from './loader.js';
 import { ownerPath, runOwner } from './owner.js';
 import type { Operation, Reply, Request } from './queue.js';
 import { DEATHS_MAX, Queue } from './queue.js';
@@ -26,6 +26,8 @@ import { SpoolSpace } from './spool_space.js';
 
 const KEEP_ALIVE_MS = 30_000;
 const PROGRESS_CHECK_MS = 15_000;
+/** A read that has waited this long checks that its cartridge is in the library. */
+const ABSENCE_CHECK_MS = 15_000;
 const OWNER_CHECK_MS = 3000;
 /** One command of a working drive or changer can take this long, however short `wait` is. */
 const COMMAND_MS_MAX = 15 * 60_000;
@@ -160,7 +162,8 @@ export class Client {
   }
 
   private async waitForReply(isObsolete: () => boolean): Promise<Reply | null> {
-    const { ctx, queue, ticket } = this;
+    const { ctx, queue, request, ticket } = this;
+    let unchecked = request === null || request.kind === 'put' ? null : request.cartridge;
     const startMs = this.beginWait();
     const isOver = (): boolean => {
       if (queue.reply(ticket.id) !== null || isObsolete()) return true;
@@ -170,6 +173,15 @@ export class Client {
     while (!isOver()) {
       if (ctx.startOwner === null && await this.actAsOwner(isOver)) break;
       this.startOwners();
+      if (unchecked !== null && ctx.clock.monotonicMs() - startMs >= ABSENCE_CHECK_MS) {
+        const absent = await isAbsent(ctx, unchecked);
+        if (absent === true) {
+          const { kind, message } = notInLibrary(ctx, unchecked);
+          return { drive: this.drives[0].index, host: ctx.hostname,
+            error: { kind, message, mayBeDrive: false, headBytes: null } };
+        }
+        if (absent === false) unchecked = null;
+      }
       await ctx.clock.sleep(pollMs(ctx.clock.monotonicMs() - startMs));
     }
     return queue.reply(ticket.id);

@@ -16,6 +16,7 @@ import { Failure, InUse } from './errors.js';
 const LOCK_SH = 1;
 const LOCK_EX = 2;
 const LOCK_NB = 4;
+const STALE_RETRIES_MAX = 5;
 const POLL_MS = { min: 20, max: 1000 } as const;
 
 const libc = lazyBindings((ffi) => ({
@@ -30,6 +31,28 @@ export function ifPresent<T>(read: () => T): T | null {
   } catch (e) {
     if (['ENOENT', 'ESTALE'].includes(asScoutfsError(e).errno)) return null;
     throw e;
+  }
+}
+
+/**
+ * Like `ifPresent`, for a path whose absence is evidence. NFS fails the read of a file that another
+ * client has just replaced, and caches the absence of a name until its directory is opened.
+ * @param root the highest directory in which another client may have created a part of `path`
+ */
+export function ifPresentNow<T>(root: string, path: string, read: (path: string) => T): T | null {
+  const revalidate = (dir: string): void => {
+    if (dir.length > root.length) revalidate(dirname(dir));
+    fs.closeSync(fs.openSync(dir, 'r'));
+  };
+  for (let retries = 0; ; retries++) {
+    try {
+      if (retries > 0) revalidate(dirname(path));
+      return read(path);
+    } catch (e) {
+      const { errno } = asScoutfsError(e);
+      if (errno === 'ENOENT' && retries > 0) return null;
+      if (!['ENOENT', 'ESTALE'].includes(errno) || retries === STALE_RETRIES_MAX) throw e;
+    }
   }
 }
 

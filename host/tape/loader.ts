@@ -4,6 +4,7 @@
  * Invariants
  *   - a move and the inventory that it relies on happen under the changer's lock
  *   - a cartridge leaves a drive only under that drive's lock, and never a drive of another pool
+ *   - a device is open only under the lock of its serial number, whatever its `drive_index`
  *   - `load` can give up its share of the pool meanwhile, so callers read the state after it
  */
 import { join } from 'node:path';
@@ -15,7 +16,7 @@ import type { DriveRecord } from './drives.js';
 import { drivePath, localDrives, poolDrives, publishDrive, readDrive } from './drives.js';
 import { CartridgeBusy, Failure, Rejected, Stranded, unlessTapeError } from './errors.js';
 import type { Lock } from './files.js';
-import { makeDirectory, pollMs, withLock } from './files.js';
+import { holderOf, makeDirectory, pollMs, withLock } from './files.js';
 
 const READY_POLL_MS = 1000;
 /** After a load, a drive may report no cartridge for this long. */
@@ -66,6 +67,30 @@ export function withInventory<T>({ config, clock, locks }: TapeContext, changer:
   async () => action(await inventoryOf(changer)));
 }
 
+/**
+ * Whether a cartridge is certainly not in the library. It needs no drive and waits for no lock.
+ * @returns null if the caller should ask again
+ */
+export async function isAbsent(ctx: TapeContext, name: string): Promise<boolean | null> {
+  const changer = changerOf(ctx);
+  if (changer === null || poolDrives(ctx).some((d) => d.cartridge === name)) return false;
+  const held: Lock[] = [];
+  try {
+    // One client asks at a time. Only the second inventory excludes moves, which hide a cartridge.
+    for (const file of ['inventory.lock', 'changer.lock']) {
+      const lock = ctx.locks.take(join(ctx.config.index, file));
+      if (lock === null) return null;
+      held.push(lock);
+      const found = await changer.inventory().catch(unlessTapeError);
+      if (found instanceof TapeError || barcodesOf(ctx, found).includes(name) ||
+        found.drives.some((d) => d !== null && (d.barcode ?? name) === name)) return false;
+    }
+    return true;
+  } finally {
+    for (const lock of held) lock.release();
+  }
+}
+
 /** A changer that does not respond is not a fault of the drive. */
 function inventoryOf(changer: TapeChanger): Promise<Inventory> {
   return changer.inventory().catch((e: unknown) => {
@@ -87,12 +112,42 @@ function putAway(ctx: TapeContext, changer: TapeChanger): Promise<TapeError | nu
   });
 }
 
+interface OpenDevice {
+  drive: TapeDrive;
+  close: () => Promise<void>;
+}
+
+/**
+ * st refuses a second open only on the same host. Another host with a wrong `drive_index` could
+ * rewind the tape during a write, which would then overwrite the whole cartridge.
+ */
+async function openDevice(ctx: TapeContext, path: string): Promise<OpenDevice> {
+  const serial = await ctx.devices.serialOf?.(path) ?? null;
+  let lock: Lock | null = null;
+  if (serial !== null) {
+    const lockPath = join(ctx.config.index, 'drives', `serial-${encodeURIComponent(serial)}.lock`);
+    lock = ctx.locks.take(lockPath);
+    if (lock === null) {
+      throw new DriveBusy(`${path} (serial number ${serial}) is in use by ${holderOf(lockPath)}; ` +
+        `on all hosts, ${CHECK_NUMBER}`);
+    }
+  }
+  try {
+    lock?.describe(path, ctx.clock);
+    const drive = await ctx.devices.openDrive(path);
+    return { drive, close: () => drive.close().finally(() => lock?.release()) };
+  } catch (e) {
+    lock?.release();
+    throw e;
+  }
+}
+
 async function ejectFrom(ctx: TapeContext, path: string): Promise<void> {
-  const drive = await ctx.devices.openDrive(path);
+  const { drive, close } = await openDevice(ctx, path);
   try {
     if ((await drive.status()).hasMedium) await drive.eject();
   } finally {
-    await drive.close();
+    await close();
   }
 }
 
@@ -135,7 +190,7 @@ export abstract class Loader {
   position: DriveRecord['position'];
   /** The driver can keep the state of the previous cartridge until a rewind. */
   protected needsRewind = false;
-  private opened: TapeDrive | null = null;
+  private opened: OpenDevice | null = null;
   /** Keeps a second drive from giving up its cartridge for the same one. */
   private reservation: Lock | null = null;
   private progressMs = -Infinity;
@@ -169,7 +224,7 @@ export abstract class Loader {
 
   /** Reading TapeAlert flags clears them, so they are kept until a load shows none. */
   async noteHealth(isAfterLoad = false): Promise<void> {
-    const health = await this.opened?.health().catch(unlessTapeError);
+    const health = await this.opened?.drive.health().catch(unlessTapeError);
     if (health === undefined || health instanceof TapeError) return;
     const kept = isAfterLoad ? health : this.record;
     this.publish({ serial: health.serial, needsCleaning: health.needsCleaning || kept.needsCleaning,
@@ -177,11 +232,11 @@ export abstract class Loader {
   }
 
   async drive(): Promise<TapeDrive> {
-    const { clock, config, devices } = this.ctx;
+    const { clock, config } = this.ctx;
     const startMs = clock.monotonicMs();
     for (;;) {
       try {
-        return this.opened ??= await devices.openDrive(this.path);
+        return (this.opened ??= await openDevice(this.ctx, this.path)).drive;
       } catch (e) {
         const waitedMs = clock.monotonicMs() - startMs;
         if (!(e instanceof DriveBusy) || waitedMs >= Math.min(BUSY_MS_MAX, config.waitMs)) throw e;

@@ -21,7 +21,9 @@ import { dirname, join } from 'node:path';
 import type { Clock } from '../env/clock.js';
 import type { TapeConfig } from './config.js';
 import { Failure } from './errors.js';
-import { ifPresent, makeDirectory, namesIn, saveFile, syncPath, withLock } from './files.js';
+import {
+  ifPresent, ifPresentNow, makeDirectory, namesIn, saveFile, syncPath, withLock,
+} from './files.js';
 import type { Journal } from './format.js';
 import { isName } from './format.js';
 import { blocksOf, openCopy, sha256Of } from './spool.js';
@@ -178,7 +180,8 @@ export class ObjectIndex {
     const buckets = prefix.includes('.') ? [bucketOf(prefix)] : fs.readdirSync(root)
       .filter((bucket) => bucket.startsWith(`@${start}`) || `@${start}`.startsWith(bucket));
     for (const bucket of buckets) {
-      for (const name of namesIn(join(root, bucket)).filter((n) => n.startsWith(start))) {
+      const names = ifPresentNow(root, join(root, bucket), (dir) => fs.readdirSync(dir)) ?? [];
+      for (const name of names.filter((n) => n.startsWith(start) && !n.startsWith('.'))) {
         const entry = this.read<Entry>(join(root, bucket, name), 'sha256');
         if (entry !== null) yield entry;
       }
@@ -313,7 +316,7 @@ export class ObjectIndex {
   }
 
   private read<T extends object>(path: string, required: keyof T): T | null {
-    const text = ifPresent(() => fs.readFileSync(path, 'utf8'));
+    const text = ifPresentNow(this.dir, path, (file) => fs.readFileSync(file, 'utf8'));
     if (text === null) return null;
     try {
       const value = JSON.parse(text) as T;

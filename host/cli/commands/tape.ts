@@ -10,7 +10,7 @@ import { resolve as resolvePath } from 'node:path';
 import { isKey, quote } from '../../archiver.js';
 import { startDetachedSelf } from '../../env/os/detached_self.js';
 import { mtxChanger } from '../../env/os/mtx_changer.js';
-import { openStDrive } from '../../env/os/st_drive.js';
+import { openStDrive, stSerialOf } from '../../env/os/st_drive.js';
 import type { TapeDevices } from '../../env/tape.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { CONFIG_DIR, configPath, readConfig } from '../../tape/config.js';
@@ -269,5 +269,5 @@ export function tapeCommandOn(host: TapeHost): CommandSpec {
   };
 }
 
-export const tapeCommand = tapeCommandOn(
-  processHost({ hasDrive: fs.existsSync, openDrive: openStDrive, changer: mtxChanger }));
+export const tapeCommand = tapeCommandOn(processHost(
+  { hasDrive: fs.existsSync, serialOf: stSerialOf, openDrive: openStDrive, changer: mtxChanger }));

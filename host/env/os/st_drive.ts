@@ -385,7 +385,7 @@ async function openCalls(c: Libc, path: string, rdev: bigint): Promise<StCalls> 
     write: async (block) => (await file.write(block, 0, block.length, null)).bytesWritten,
     probe: async () => (await sendCommand(c, file.fd, READ_6)).senseKey,
     tapeAlert: () => sendCommand(c, file.fd, LOG_SENSE_TAPE_ALERT),
-    serialPage: () => readFile(`${sysfsDir(rdev)}/device/vpd_pg80`),
+    serialPage: () => serialPageOf(rdev),
     close: () => file.close(),
   };
 }
@@ -412,6 +412,14 @@ function sysfsDir(rdev: bigint): string {
 
 async function optionsOf(rdev: bigint): Promise<number> {
   return Number(await readFile(`${sysfsDir(rdev)}/options`, 'utf8').catch(() => '0'));
+}
+
+const serialPageOf = (rdev: bigint): Promise<Buffer> =>
+  readFile(`${sysfsDir(rdev)}/device/vpd_pg80`);
+
+export function stSerialOf(path: string): Promise<string | null> {
+  return stat(path, { bigint: true }).then(({ rdev }) => serialPageOf(rdev))
+    .then(parseSerial, () => null);
 }
 
 /** The device is checked before it is opened: closing a rewinding device would move the tape. */

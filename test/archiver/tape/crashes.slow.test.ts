@@ -42,6 +42,14 @@ for (const crash of Object.keys(CRASHES) as (keyof typeof CRASHES)[]) {
   });
 }
 
+t.test('a power cut directly after the acknowledgement', async (t) => {
+  const site = await TapeSite.labelled({ isInstant: true });
+  t.teardown(() => { site.remove(); });
+  await site.until(site.put('c/1').then(() => { site.rig.cutPower(); }));
+  await site.rescan();
+  await t.resolves(site.until(site.get('c/1')));
+});
+
 type Below = (n: number) => number;
 
 /** Works on one key. @returns the versions that it may have; null stands for none */

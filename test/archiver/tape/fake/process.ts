@@ -61,6 +61,7 @@ export class FakeProcess {
       const drive = drivesOf(s)[Number(/nst(\d+)$/.exec(path)?.[1])];
       return drive !== undefined && drive.hosts?.includes(this.host) !== false;
     }),
+    serialOf: (path) => Promise.resolve(path.replace(/.*nst/, 'FAKE')),
     openDrive: (path) =>
       FakeDrive.open(this, { dir: dirname(path), drive: Number(/nst(\d+)$/.exec(path)?.[1]) }),
     changer: (path, drive) => fakeChanger(this, { dir: dirname(path), drive }),
