@@ -10,16 +10,19 @@ import { MUTATIONS, caughtIn } from './mutations.js';
 const LONG = nightly();
 const LIMIT_MS = LONG ? 3_600_000 * 6 : 600_000;
 const SEEDS = LONG ? 2000 : 12;
+const FSYNC_SEEDS = LONG ? 500 : 1;
 /** Faults that so many seeds always have. */
 const FAULT_KINDS = [
   'udp partitioned', 'udp dropped', 'udp doubled', 'udp late',
   'tcp split', 'tcp late', 'tcp timeout',
   'partition', 'reset', 'slow io', 'io error', 'pause', 'kill', 'power off', 'power cut', 'clock',
+  'follower crash', 'leader crash', 'cluster crash',
 ];
 /** Noticed in their first seeds, so that the short form stays short. */
 const SHORT_MUTATIONS: readonly string[] = [
   'sync-does-not-wait', 'locks-conflict', 'recovery-forgets', 'late-answers', 'commit-unflushed',
   'index-items-stay', 'idle-never-commits', 'file-locks-during-recovery', 'hold-reuses-block',
+  'fsync-does-nothing', 'fsync-data-unflushed',
 ];
 
 /** So rare that few seeds may do without. */
@@ -45,10 +48,13 @@ t.test('a run is determined by its seed', { timeout: LIMIT_MS }, async (t) => {
 t.test('no fault violates an invariant', { timeout: LIMIT_MS }, async (t) => {
   const checks = new Map<string, number>();
   const kinds = new Set<string>();
-  for (let seed = 1; seed <= SEEDS; seed++) {
-    const r = await firstRun(seed);
+  for (let nr = 1; nr <= SEEDS + FSYNC_SEEDS; nr++) {
+    const fsyncs = nr > SEEDS;
+    const seed = fsyncs ? nr - SEEDS : nr;
+    const r = await (fsyncs ? Cluster.run(seed, { fsyncs }) : firstRun(seed));
     runs.delete(seed);
-    t.strictSame(r.violations, [], `npm run sim -- --seed ${seed} --trace`);
+    t.strictSame(r.violations, [],
+      `npm run sim -- --seed ${seed} --trace${fsyncs ? ' --fsyncs' : ''}`);
     for (const [rule, n] of Object.entries(r.checks) as [string, number][]) {
       checks.set(rule, (checks.get(rule) ?? 0) + n);
     }

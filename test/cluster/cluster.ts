@@ -5,6 +5,9 @@
  *   --> some are away for a while (absence.ts) --> every mount sees what the model says
  *   --> changes are listed in time (feed.ts) --> unmount --> check
  *
+ * With the fsync workload, crashes after fsyncs (crashes.ts) replace the absence and the feed
+ * check, and only even seeds have the other faults.
+ *
  * The seed determines a run, event for event. `trace` records the events; `violations` is empty
  * when the cluster behaved correctly.
  */
@@ -13,10 +16,11 @@ import { checkVolume } from '../../host/tools/check.js';
 import type { Log } from '../../host/observe/log.js';
 import type { CutReport } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
-import type { SimVolume } from '../lib/simmount.js';
+import type { SimVolume, SimVolumeOptions } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { Absence } from './absence.js';
 import { Agents } from './agents.js';
+import { Crashes } from './crashes.js';
 import { FeedCheck } from './feed.js';
 import { Lockers } from './file_locks.js';
 import { Holders } from './holds.js';
@@ -43,6 +47,7 @@ const IDLE_LIMIT_MS = 60_000;
 const CORE_MB = 24;
 /** Search files are compacted within a run, not once in a while. */
 const COMPACT_DELAY_MAX_MS = 10_000;
+const READ_BYTES = 1 << 20;
 const UNMOUNT_LIMIT_MS = 120_000;
 /** Room for the reserves of seven mounts. */
 const META_BYTES = 64 * 2 ** 30;
@@ -57,6 +62,10 @@ export interface RunOptions {
   faultMs?: number;
   /** no faults at all */
   calm?: boolean;
+  /** the fsync workload (work.ts) and its crashes */
+  fsyncs?: boolean;
+  /** further options for mkfs */
+  volume?: SimVolumeOptions;
 }
 
 export interface RunResult {
@@ -97,6 +106,8 @@ export class Cluster {
   readonly world: ClusterWorld;
   readonly members: Member[] = [];
   readonly model: Model;
+  /** Called when an fsync has succeeded. */
+  onFsync: ((m: Member) => void) | null = null;
   private readonly journal: Journal;
   private readonly writers: WriterOracle;
   private readonly locks: LockOracle;
@@ -110,7 +121,7 @@ export class Cluster {
   private constructor(world: ClusterWorld, readonly volume: SimVolume,
     private readonly opts: RunOptions) {
     this.world = world;
-    this.journal = new Journal(volume.meta);
+    this.journal = new Journal(volume.meta, (rid) => world.processOf(rid) !== undefined);
     this.model = new Model(this.journal, (text) => { world.note(text); }, ROOT_INO);
     this.agents = new Agents({
       below: world.below, note: (text) => { world.note(text); },
@@ -146,9 +157,11 @@ export class Cluster {
 
   private static async runSeed(seed: number, opts: RunOptions): Promise<RunResult> {
     const world = new ClusterWorld(seed);
-    const mounts = SIZES[world.below(SIZES.length)] ?? 3;
+    const mounts = opts.fsyncs === true ? 3 + world.below(2)
+      : SIZES[world.below(SIZES.length)] ?? 3;
     const slots = mounts >= 5 && world.below(2) === 0 ? 5 : 3;
-    const volume = await simVolume(world, { slots, metaBytes: META_BYTES, dataBytes: DATA_BYTES });
+    const volume = await simVolume(world,
+      { slots, metaBytes: META_BYTES, dataBytes: DATA_BYTES, ...opts.volume });
     const cluster = new Cluster(world, volume, opts);
     cluster.options = `quorum_heartbeat_timeout_ms=${2000 + world.below(4) * 1000
     },tcp_keepalive_timeout_ms=${3001 + world.below(3) * 4000},orphan_scan_delay_ms=${
@@ -208,22 +221,27 @@ export class Cluster {
 
   private async scenario(): Promise<void> {
     const { world, members, opts } = this;
-    const operations = opts.operations ?? 12;
+    const fsyncs = opts.fsyncs === true;
+    const hasFaults = opts.calm !== true && !(fsyncs && world.seed % 2 === 1);
+    const operations = opts.operations ?? (fsyncs && hasFaults ? 40 : 12);
     for (const m of members) {
       m.left = operations;
       this.start(m);
       await world.clock.advance(world.below(300));
     }
     await this.until(() => members.some((m) => m.mount !== null), 'the first mount');
-    if (opts.calm !== true) {
+    if (hasFaults) {
       const nemesis = new Nemesis(world, this);
       await nemesis.run(opts.faultMs ?? 8000 + world.below(20_000));
     }
     await this.settle();
-    if (this.model.violations.length === 0) await this.stay();
-    if (this.model.violations.length === 0) await this.absence();
-    if (this.model.violations.length === 0) await this.compare();
-    if (this.model.violations.length === 0) await new FeedCheck(world, this, this.checks).run();
+    const compare = (): Promise<void> => this.compare(members);
+    const crashes = opts.calm === true ? [] : [() => new Crashes(world, this).run()];
+    const phases = fsyncs ? [compare, ...crashes, compare] : [
+      () => this.stay(), () => this.absence(), compare,
+      () => new FeedCheck(world, this, this.checks).run(),
+    ];
+    for (const phase of phases) if (this.model.violations.length === 0) await phase();
     if (this.model.violations.length === 0) await this.unmountAll();
   }
 
@@ -269,12 +287,42 @@ export class Cluster {
     this.observers.push(new Observer(model, mount, m.life, () => world.failing,
       this.checks));
     this.locks.watch(mount);
-    const callers = 1 + world.below(2);
+    this.watchFsyncs(m, mount, m.life);
     m.doing.clear();
-    for (let i = 0; i < callers; i++) this.work(m, mount, m.life, i);
+    this.resume(m, m.left);
     void this.agents.run(mount);
     this.lockers.start(mount);
     this.holders.start(mount);
+  }
+
+  /** An fsync that succeeds promises all changes that its mount made before the call. */
+  private watchFsyncs(m: Member, { kernel }: SimMount, life: ModelMount): void {
+    // Where an fsync has to commit, a missing commit shows without a crash. The fsync workload
+    // does without that, so that its mutations prove the oracle for crashes.
+    const allCommit = this.journal.hasUpstreamFormat && this.opts.fsyncs !== true;
+    const fsync = kernel.fsync.bind(kernel);
+    kernel.fsync = (ino, dataOnly) => {
+      const { step } = life;
+      const done = fsync(ino, dataOnly);
+      done.then(() => {
+        if (life.dead) return;
+        this.checks.fsyncs += 1;
+        this.model.synced(life, step, allCommit || ino === ROOT_INO);
+        this.onFsync?.(m);
+      }, () => undefined);
+      return done;
+    };
+  }
+
+  /** Starts callers that share some operations. */
+  resume(m: Member, operations: number): void {
+    const { mount, life } = m;
+    if (mount === null || life === null) return;
+    m.left = operations;
+    const callers = 1 + this.world.below(this.opts.fsyncs === true ? 4 : 2);
+    for (let nr = 0; nr < callers; nr++) {
+      this.work(m, mount, life, nr, Math.ceil((operations - nr) / Math.max(2, callers)));
+    }
   }
 
   /** Registers a user of the mount other than its workers. @returns the release function */
@@ -285,10 +333,9 @@ export class Cluster {
     return () => { m?.doing.delete(user); };
   }
 
-  private work(m: Member, mount: SimMount, life: ModelMount, nr: number): void {
+  private work(m: Member, mount: SimMount, life: ModelMount, nr: number, share: number): void {
     const { world, model } = this;
     const name = `${life.name}.${nr}`;
-    const share = nr === 0 ? Math.ceil(m.left / 2) : Math.floor(m.left / 2);
     const worker: Worker = new Worker({
       mount, name: String(m.nr), below: world.below,
       began: (what) => {
@@ -301,8 +348,11 @@ export class Cluster {
         m.left -= 1;
       },
       leaves: () => m.leaving,
-      synced: (seq) => { if (mount.process.alive()) model.synced(life, seq); },
-      lastSeq: () => model.lastSeq(life),
+      fsyncs: this.opts.fsyncs === true,
+      probed: (violations) => {
+        this.checks.indexProbes += 1;
+        for (const v of violations) model.violated(`${name}: ${v}`);
+      },
       pass: () => world.gateOf(mount.process).pass(),
       sleep: (ms) => mount.process.env.clock.sleep(ms),
     }, share);
@@ -330,7 +380,7 @@ export class Cluster {
     await mount.unmount();
     world.note(`${life.name} is unmounted`);
     // An unmount keeps everything.
-    this.model.synced(life, this.model.lastSeq(life));
+    this.model.synced(life, life.step, true);
   }
 
   /** A mount's process ends where it is; with its host, or alone. */
@@ -421,7 +471,6 @@ export class Cluster {
       return world.fencing === 0
         && members.every((m) => m.mount !== null && !m.leaving && m.doing.size === 0);
     }, 'the end of all work');
-    this.model.decideAll();
     await this.until(() => this.busy().length === 0, 'the end of all waiting', IDLE_LIMIT_MS);
     for (const what of this.busy()) this.model.violated(what);
   }
@@ -446,13 +495,17 @@ export class Cluster {
 
   /** Partitions some mounts for a while, and remounts those that were fenced. */
   private async absence(): Promise<void> {
+    await new Absence(this.world, this).run();
+    await this.allReturned();
+  }
+
+  /** Remounts the dead, and waits until all work has ended. */
+  async allReturned(): Promise<void> {
     const { world, members } = this;
-    await new Absence(world, this).run();
     await this.until(() => {
       for (const m of members) if (m.mount === null) this.start(m);
       return world.fencing === 0 && members.every((m) => m.mount !== null && m.doing.size === 0);
     }, 'the return of all');
-    this.model.decideAll();
   }
 
   /** Pending work. Deletions continue after the workload. */
@@ -470,9 +523,9 @@ export class Cluster {
     return found;
   }
 
-  /** Every mount sees what the model says. */
-  private async compare(): Promise<void> {
-    for (const m of this.members) {
+  /** These mounts see what the model says. */
+  async compare(members: readonly Member[]): Promise<void> {
+    for (const m of members) {
       const { mount } = m;
       if (mount !== null) {
         await this.finish(this.walk(mount, m.nr === 1), `a tree walk on ${m.name}`);
@@ -482,9 +535,21 @@ export class Cluster {
     if (first !== undefined) await this.finish(this.holders.verifyNoneLeft(first), 'the holds');
   }
 
-  private async walk(mount: SimMount, withData: boolean): Promise<void> {
+  /** Reads another member's private directory. The observer validates results and errors. */
+  async visit(mount: SimMount, owner: Member): Promise<void> {
+    const done = this.use(mount, `reading the directory of ${owner.name}`);
+    try {
+      const dir = await mount.kernel.lookup(ROOT_INO, `p${owner.nr}`);
+      if (dir !== null) await this.walk(mount, true, dir.ino);
+    } catch (e) {
+      this.world.note(`${mount.process.name} visits ${owner.name}: ${asScoutfsError(e).message}`);
+    }
+    done();
+  }
+
+  private async walk(mount: SimMount, withData: boolean, top = ROOT_INO): Promise<void> {
     const { kernel: k } = mount;
-    const dirs = [ROOT_INO];
+    const dirs = [top];
     for (let dir = dirs.pop(); dir !== undefined; dir = dirs.pop()) {
       for (const e of await k.readdir(dir)) {
         const attr = await k.lookup(dir, e.name);
@@ -493,7 +558,7 @@ export class Cluster {
         if (inode?.kind === 'dir') dirs.push(attr.ino);
         if (inode?.kind === 'link') await k.readlink(attr.ino);
         for (const name of inode?.xattrs.keys() ?? []) await k.getxattr(attr.ino, name);
-        if (withData && inode?.kind === 'file') await k.read(attr.ino, 0, 1 << 16);
+        if (withData && inode?.kind === 'file') await k.read(attr.ino, 0, READ_BYTES);
         k.forget(attr.ino);
       }
     }
@@ -525,6 +590,7 @@ export class Cluster {
       if (m.mount !== null && m.life !== null) await this.unmountOne(m, m.mount, m.life);
     });
     await this.finish(Promise.all(all), 'the unmount of all');
+    this.model.decideAll();
     const report = await checkVolume(volume.meta, volume.data);
     for (const f of report.findings) this.model.violated(`check: ${f.id}: ${f.message}`);
     const { inodes, orphans } = report.summary;

@@ -31,7 +31,7 @@ export async function commitChange({ kernel }: SimMount, name: string): Promise<
   let ino = 0;
   for (const nr of [1, 2]) {
     ({ ino } = await kernel.mkdir(ROOT_INO, `${name}.${nr}`));
-    await kernel.fsync(ino);
+    await kernel.fsync(ROOT_INO);
     kernel.forget(ino);
   }
   return ino;

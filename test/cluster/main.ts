@@ -15,7 +15,7 @@ import { runJobs, serveJobs } from './pool.js';
 const CHUNK_SEEDS = 20;
 const HOW_SHOWN = 100;
 const USAGE = `usage: sim [--seed N] [--seeds N] [--processes N] [--trace] [--verbose]
-           [--operations N] [--fault-ms N] [--calm]
+           [--operations N] [--fault-ms N] [--calm] [--fsyncs]
        sim --mutations | --mutation NAME [--seed N] [--seeds N] [--processes N]`;
 
 interface Args {
@@ -50,6 +50,7 @@ function parse(argv: string[]): Args {
       case '--operations': a.opts.operations = value(); break;
       case '--fault-ms': a.opts.faultMs = value(); break;
       case '--calm': a.opts.calm = true; break;
+      case '--fsyncs': a.opts.fsyncs = true; break;
       case '--mutation': a.mutation = mutationNamed(argv[++i] ?? '').name; break;
       case '--mutations': a.mutation = 'all'; break;
       case '--verbose': a.verbose = true; break;

@@ -3,14 +3,17 @@
  *
  * An operation changes the model in the same tick as the real file system (observe.ts). Every mount
  * must see that state in that tick: cluster locks must make the cluster behave like one machine.
- * Each change is recorded with its undo and its transaction, because a dead mount's uncommitted
- * transactions are lost.
+ * Each change is recorded with its undo and its step, which is one tick of an operation.
  *
- *   mount killed  -->  undecided: its last transactions may or may not be committed
- *   first access by others to what they changed (their locks kept it hidden until the mount
- *   was reclaimed)  -->  decided by the super block on the device
+ * A prefix of a dead mount's steps survives. It may end within a transaction, and must include all
+ * that was promised: by an acknowledged fsync, a clean unmount, a commit, or by showing it to
+ * another mount.
  *
- * If a lost transaction overwrote file data in place (data.md), each block may have the old or the
+ *   mount killed  -->  undecided: recovery may still add changes to its log tree
+ *   first access by others to a change that is not there (its lock kept it hidden until the mount
+ *   was recovered)  -->  decided: the rest is undone, and may never appear
+ *
+ * If a lost change overwrote file data in place (data.md), each block may have the old or the
  * new contents until it is first read.
  */
 import type { U64 } from '../../host/core/u64.js';
@@ -39,8 +42,7 @@ export class ModelInode {
   version: U64 = 0;
   /** when the archive says that it was created */
   crtimeSec: U64 | null = null;
-  /** the last mount that changed it */
-  writer: ModelMount | null = null;
+  lastChange: Change | null = null;
   /** contents since the oldest read at work began */
   readers = 0;
   versions: Buffer[] = [];
@@ -60,12 +62,17 @@ export class ModelInode {
 
 /** One life of a mount. */
 export class ModelMount {
-  decided = false;
+  /** The last step in which it stored an inode. */
+  step = 0;
+  /** Its changes up to this step may never be lost. */
+  promisedStep = 0;
+  /** The first step that was found lost. */
+  lostStep = Infinity;
 
   /** `alive`: whether its process still runs */
   constructor(readonly rid: bigint, readonly name: string, private readonly alive: () => boolean) {}
 
-  /** It writes nothing any more; what it has not committed is lost. */
+  /** It writes nothing any more. */
   get dead(): boolean {
     return !this.alive();
   }
@@ -75,14 +82,21 @@ interface Change {
   mount: ModelMount;
   /** seq of the transaction */
   seq: number;
+  step: number;
+  /** power cuts before it */
+  cuts: number;
   what: string;
-  synced: boolean;
+  touched: ModelInode[];
   undo: () => void;
 }
 
 export class Model {
   readonly inodes = new Map<number, ModelInode>();
   readonly violations: string[] = [];
+  /** Steps that all mounts together have begun. */
+  steps = 0;
+  private cuts = 0;
+  private readonly writers = new Set<ModelMount>();
   private changes: Change[] = [];
   /** writes of file data that are under way, with the transaction that refers to them */
   private readonly dataWrites = new Map<Promise<unknown>, { mount: ModelMount; seq: number }>();
@@ -97,87 +111,86 @@ export class Model {
     this.note(`VIOLATION ${text}`);
   }
 
-  /** The inode as every mount must see it now. */
+  /** The inode as every mount must see it now. The caller's mount must hold the inode's lock. */
   get(ino: number): ModelInode | undefined {
-    const inode = this.inodes.get(ino);
-    const { writer } = inode ?? { writer: null };
-    if (writer?.dead === true && !writer.decided) {
-      this.decide(writer);
-      return this.inodes.get(ino);
+    const last = this.inodes.get(ino)?.lastChange;
+    if (last?.mount.dead === true && last.step > this.journal.lastStep(last.mount.rid)) {
+      // A committed change can lack its stamp (see `decide`), and its lock may have moved on.
+      if (last.seq > this.journal.committed(last.mount.rid)) this.decide(last.mount);
     }
-    return inode;
+    return this.inodes.get(ino);
   }
 
   /** Notes a change that was just made. */
   changed(mount: ModelMount, seq: number, what: string, touched: ModelInode[],
     undo: () => void): void {
-    const before = touched.map((i) => i.writer);
-    for (const i of touched) i.writer = mount;
-    this.changes.push({
-      mount, seq, what, synced: false,
+    const before = touched.map((i) => i.lastChange);
+    const change: Change = {
+      mount, seq, step: mount.step, cuts: this.cuts, what, touched,
       undo: () => {
         undo();
-        touched.forEach((i, n) => { i.writer = before[n] ?? null; });
+        touched.forEach((i, n) => { i.lastChange = before[n] ?? null; });
       },
-    });
+    };
+    for (const i of touched) {
+      this.observed(mount, i);
+      i.lastChange = change;
+    }
+    this.writers.add(mount);
+    this.changes.push(change);
   }
 
-  /** Seq of the last transaction in which the mount changed something; 0 without one. */
-  lastSeq(mount: ModelMount): number {
-    return this.changes.findLast((c) => c.mount === mount)?.seq ?? 0;
+  /** A mount has seen the inode. If another mount changed it, that change must survive. */
+  observed(by: ModelMount, { lastChange: last }: ModelInode): void {
+    if (last === null || last.mount === by) return;
+    last.mount.promisedStep = Math.max(last.mount.promisedStep, last.step);
   }
 
-  /** What the mount changed up to transaction `seq` may never be lost. */
-  synced(mount: ModelMount, seq: number): void {
-    if (seq === 0) return;
+  /** An fsync or unmount that began after `step` has succeeded. */
+  synced(mount: ModelMount, step: number, mustCommit: boolean): void {
+    mount.promisedStep = Math.max(mount.promisedStep, step);
+    if (!mustCommit) return;
+    const seq = this.changes.findLast((c) => c.mount === mount && c.step <= step)?.seq ?? 0;
     const committed = this.journal.committed(mount.rid);
     if (committed < seq) {
       this.violated(`${mount.name}: synced transaction ${seq}, but ${committed} is committed`);
     }
-    for (const c of this.changes) if (c.mount === mount && c.seq <= seq) c.synced = true;
   }
 
-  /** All power is gone: what remains is in the super block that the device kept. */
+  /** All power is gone. Which changes survive is known only after recovery. */
   powerLost(): void {
-    const committed = this.journal.committedAll();
-    this.drop((c) => c.seq > (committed.get(c.mount.rid) ?? 0));
-    for (const c of this.changes) {
-      if (c.mount.dead) c.mount.decided = true;
-    }
-    for (const i of this.inodes.values()) {
-      i.writer = null;
-      for (const [b, alts] of i.doubt) i.maybe.set(b, [...i.maybe.get(b) ?? [], ...alts]);
-    }
+    this.cuts += 1;
+    for (const i of this.inodes.values()) allowUnflushed(i);
   }
 
-  /** Decides about all dead mounts. */
+  /** Decides about all dead mounts, which must have been recovered. */
   decideAll(): void {
-    for (const c of [...this.changes]) if (c.mount.dead && !c.mount.decided) this.decide(c.mount);
+    for (const mount of this.writers) if (mount.dead) this.decide(mount);
   }
 
   private decide(mount: ModelMount): void {
-    mount.decided = true;
+    const lastStep = this.journal.lastStep(mount.rid);
     const committed = this.journal.committed(mount.rid);
-    const lost = this.drop((c) => c.mount === mount && c.seq > committed);
-    this.note(`${mount.name}: transactions up to ${committed} are committed, ${lost} changes lost`);
-  }
-
-  private drop(which: (c: Change) => boolean): number {
-    let lost = 0;
-    const kept: Change[] = [];
-    for (const c of this.changes.reverse()) {
-      if (!which(c)) {
-        kept.push(c);
-        continue;
-      }
-      lost += 1;
-      if (c.synced) {
-        this.violated(`lost although synced: ${c.mount.name} ${c.what} (transaction ${c.seq})`);
-      }
-      c.undo();
+    if (lastStep >= mount.lostStep) {
+      this.violated(`${mount.name}: step ${mount.lostStep} was recovered after others missed it`);
     }
-    this.changes = kept.reverse();
-    return lost;
+    const isPromised = (c: Change): boolean => c.step <= mount.promisedStep || c.seq <= committed;
+    const missing = this.changes.filter((c) => c.mount === mount && c.step > lastStep);
+    // A deleted inode takes its stamp with it, so only inodes with a name prove a loss here.
+    const broken = missing.find((c) => isPromised(c) && c.touched.some((i) => i.nlink > 0));
+    if (broken !== undefined) {
+      this.violated(`lost although synced, committed or seen by another mount: ${mount.name} ${
+        broken.what} (step ${broken.step}, transaction ${broken.seq})`);
+    }
+    const lost = missing.filter((c) => broken !== undefined || !isPromised(c)).reverse();
+    if (lost.length === 0) return;
+    for (const c of lost) {
+      c.undo();
+      mount.lostStep = c.step;
+    }
+    new Set(lost.flatMap((c) => c.cuts < this.cuts ? c.touched : [])).forEach(allowUnflushed);
+    this.changes = this.changes.filter((c) => !lost.includes(c));
+    this.note(`${mount.name}: steps up to ${lastStep} survive, ${lost.length} changes lost`);
   }
 
   // ---- file data ----
@@ -295,6 +308,11 @@ export class Model {
     inode.data = data;
     inode.versions = inode.versions.map((x) => x === v ? data : x);
   }
+}
+
+/** After a power cut, blocks that were read but never flushed may have other contents again. */
+function allowUnflushed({ doubt, maybe }: ModelInode): void {
+  for (const [b, alts] of doubt) maybe.set(b, [...new Set([...maybe.get(b) ?? [], ...alts])]);
 }
 
 /** A block after the bytes `from .. to` of a file's contents were written over it. */

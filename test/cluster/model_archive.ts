@@ -111,7 +111,7 @@ function move(model: Model, from: ModelInode, to: ModelInode, blocks: readonly n
 }
 
 /** The end of a file moves, and zeros come to light. */
-function grow(model: Model, inode: ModelInode, size: number): Undo {
+export function grow(model: Model, inode: ModelInode, size: number): Undo {
   const { data } = inode;
   if (size <= data.length) return () => undefined;
   const next = Buffer.alloc(size);

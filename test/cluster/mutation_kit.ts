@@ -8,6 +8,8 @@ export interface Mutation {
   rule: string;
   /** seeds, from 1 on, within which it is noticed */
   seeds?: number;
+  /** It needs the fsync workload. */
+  fsyncs?: true;
   apply(): () => void;
 }
 

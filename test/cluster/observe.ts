@@ -6,19 +6,24 @@
  * the model must give the same result and make the same change.
  */
 import type { DataBuffer } from '../../host/disk/data_buffer.js';
+import type { InodeRec } from '../../host/fs/inode_item.js';
 import type { Attr, EntryOut, Name } from '../../host/fs/vfs.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
 import type { ReadIn, SetAttr, WriteIn } from '../../host/fs/vfs.js';
 import { FIRST_POS } from '../../host/fuse/readdir.js';
+import type { Op } from '../../host/mount/op.js';
 import { Wait } from '../../host/mount/op.js';
 import type { ErrnoName } from '../../host/observe/errors.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
+import { indexHoldOf } from '../lib/archive_steps.js';
 import type { SimMount } from '../lib/simmount.js';
 import type { Model, ModelMount } from './model.js';
 import { BLOCK_BYTES, ModelInode } from './model.js';
+import { grow } from './model_archive.js';
 import type { ArchiveChecks } from './observe_archive.js';
 import { ArchiveObserver } from './observe_archive.js';
 
+const FALLOC_KEEP_SIZE = 1;
 const S_IFMT = 0o170000;
 const TYPES = { file: 0o100000, dir: 0o040000, link: 0o120000 } as const;
 /** What a mount that cannot reach the cluster or its devices may say at any time. */
@@ -28,6 +33,13 @@ const OUTSIDE: readonly ErrnoName[] = ['ENOLINK', 'ESHUTDOWN', 'ECONNABORTED'];
 type Verdict<R> = ErrnoName | { touched: ModelInode[]; apply: (result: R) => (() => void) | null };
 
 type Args = readonly unknown[];
+
+/** The byte range of an fallocate. */
+interface Allocation {
+  from: number;
+  to: number;
+  keepsSize: boolean;
+}
 
 function text(name: Name): string {
   return Buffer.from(name.bytes.subarray(name.off, name.off + name.len)).toString();
@@ -48,6 +60,80 @@ export class Observer {
     this.watchFiles();
     this.watchXattrs();
     this.watchData();
+    this.stampSteps();
+    this.watchFallocate();
+  }
+
+  /**
+   * Stamps each stored inode with the number of its step, so that the journal can tell how far a
+   * log tree goes. The stamp replaces the nanoseconds of the creation time, which nothing uses.
+   */
+  private stampSteps(): void {
+    const { model, life } = this;
+    const hold = indexHoldOf(this.m);
+    const begin = hold.begin.bind(hold);
+    hold.begin = (op) => {
+      model.steps += 1;
+      begin(op);
+    };
+    for (const name of ['create', 'update'] as const) {
+      const store = hold[name].bind(hold);
+      hold[name] = (lock, inode) => {
+        life.step = model.steps;
+        inode.crtimeNsec = life.step;
+        store(lock, inode);
+      };
+    }
+  }
+
+  /** An fallocate may take several steps, and each is a change. */
+  private watchFallocate(): void {
+    const { fs } = this;
+    const calls = new WeakMap<Op, Allocation>();
+    let current: Allocation | undefined;
+    const fallocate = fs.fallocate.bind(fs);
+    fs.fallocate = (op, call, ino, fh, mode, offset, len) => {
+      const from = Number(offset);
+      calls.set(op, { from, to: from + Number(len), keepsSize: mode === FALLOC_KEEP_SIZE });
+      let rest: Promise<void> | undefined;
+      try {
+        rest = fallocate(op, call, ino, fh, mode, offset, len);
+      } finally {
+        if (rest === undefined) calls.delete(op);
+      }
+      return rest?.finally(() => calls.delete(op));
+    };
+    const hold = indexHoldOf(this.m);
+    const [begin, update] = [hold.begin.bind(hold), hold.update.bind(hold)];
+    hold.begin = (op) => {
+      current = calls.get(op);
+      begin(op);
+    };
+    hold.update = (lock, inode) => {
+      update(lock, inode);
+      if (current !== undefined && this.m.process.alive()) this.allocated(inode, current);
+    };
+  }
+
+  private allocated(stored: InodeRec, { from, to, keepsSize }: Allocation): void {
+    const inode = this.model.get(stored.ino);
+    const size = Number(stored.size);
+    const what = `fallocate(${stored.ino}, ${from} to ${to})`;
+    const before = inode?.data.length ?? 0;
+    if (inode === undefined || size < before || size > Math.max(before, keepsSize ? 0 : to)) {
+      this.wrong(`${what} changed the size from ${before} to ${size}`);
+      return;
+    }
+    for (const b of inode.offline) {
+      if (b * BLOCK_BYTES >= to || (b + 1) * BLOCK_BYTES <= from) continue;
+      (inode.reserved ??= new Set()).add(b);
+    }
+    const version = this.archive.newVersion(inode, size > before);
+    const contents = grow(this.model, inode, size);
+    this.model.changed(this.life, this.seq, what, [inode], () => {
+      contents();
+      version();
+    });
   }
 
   /** File data counts as written when a flush that began after it has succeeded. */
@@ -89,7 +175,7 @@ export class Observer {
       try {
         result = real(op, call, ...args);
       } catch (e) {
-        if (!(e instanceof Wait)) this.failed(name, args, e, verdictOf(...args as never[]));
+        if (!(e instanceof Wait)) this.failed(name, args, e, () => verdictOf(...args as never[]));
         throw e;
       }
       if (this.m.process.alive()) this.succeeded(name, args, result, verdictOf(...args as never[]));
@@ -97,11 +183,14 @@ export class Observer {
     };
   }
 
-  private failed(name: string, args: Args, e: unknown, verdict: Verdict<never>): void {
+  private failed(name: string, args: Args, e: unknown, verdictOf: () => Verdict<never>): void {
     if (!this.m.process.alive()) return;
     this.operations += 1;
     const { errno, message } = asScoutfsError(e);
-    if (verdict === errno || this.outside(errno)) return;
+    // Such a call may not have got its locks, so it must not consult the model.
+    if (this.outside(errno)) return;
+    const verdict = verdictOf();
+    if (verdict === errno) return;
     const want = typeof verdict === 'string' ? verdict : 'success';
     this.model.violated(`${this.life.name}: ${name}(${show(args)}) failed with ${errno} (${message
     }) instead of ${want}`);
@@ -129,6 +218,7 @@ export class Observer {
 
   /** What the mount says of an inode against what is true. */
   private checkAttr(what: string, inode: ModelInode, attr: Attr): void {
+    this.model.observed(this.life, inode);
     const is = `${attr.mode & S_IFMT} size ${attr.size} nlink ${attr.nlink}`;
     const nlink = inode.kind === 'dir' && inode.nlink > 0 ? 2 + inode.subdirs : inode.nlink;
     // A symbolic link's size counts its NUL on the device, not for callers.
@@ -182,6 +272,7 @@ export class Observer {
       return {
         touched: [],
         apply: () => {
+          model.observed(this.life, dir);
           const want = dir.entries.get(text(n)) ?? 0;
           const inode = want === 0 ? undefined : model.get(want);
           if (out.ino !== want) {
@@ -303,7 +394,8 @@ export class Observer {
   private isAbove(dir: ModelInode, below: ModelInode): boolean {
     if (dir === below) return true;
     return [...dir.entries.values()].some((ino) => {
-      const child = this.model.get(ino);
+      // The rename does not lock these.
+      const child = this.model.inodes.get(ino);
       return child?.kind === 'dir' && this.isAbove(child, below);
     });
   }
@@ -319,6 +411,7 @@ export class Observer {
         touched: [],
         apply: () => {
           if (pos > FIRST_POS) return null;
+          model.observed(this.life, dir);
           const got = seen.sort().join(' ');
           const want = [...dir.entries].map(([n, i]) => `${n}=${i}`).sort().join(' ');
           if (got !== want) this.wrong(`directory ${ino} shows [${got}] instead of [${want}]`);
@@ -430,6 +523,7 @@ export class Observer {
       }
       const from = Number(r.offset);
       this.archive.mustBeOnline('a read', inode, from, Math.min(from + r.size, inode.data.length));
+      model.observed(this.life, inode);
       const since = model.beginRead(inode);
       const check = (got: Uint8Array): Uint8Array => {
         const offset = Number(r.offset);
@@ -490,6 +584,7 @@ export class Observer {
         touched: [],
         apply: (r: Uint8Array) => {
           const got = Buffer.from(r).toString();
+          model.observed(this.life, inode);
           if (got !== want) this.wrong(`xattr ${text(n)} of ${ino}: ${got} instead of ${want}`);
           return null;
         },

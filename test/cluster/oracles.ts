@@ -47,13 +47,16 @@ export interface Checks extends ArchiveChecks, FeedChecks, FileLockChecks, HoldC
   serverWrites: number;
   roots: number;
   messages: number;
+  /** acknowledged fsyncs, and the indexes that were queried after one */
+  fsyncs: number;
+  indexProbes: number;
 }
 
 export function noChecks(): Checks {
   return {
     locks: 0, writeSeqs: 0, servers: 0, serverWrites: 0, roots: 0, messages: 0,
     feedIdle: 0, feedDead: 0, feedReadOnly: 0, ...noArchiveChecks(), ...noFileLockChecks(),
-    holdsConfirmed: 0, holdsLost: 0,
+    holdsConfirmed: 0, holdsLost: 0, fsyncs: 0, indexProbes: 0,
   };
 }
 

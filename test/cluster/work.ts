@@ -5,9 +5,14 @@
  * A worker is one caller on one mount. It looks up names like a path walk, operates on what it
  * finds, and releases its references. Sometimes it keeps a file open while others delete it. The
  * model validates failures (observe.ts); here an errno only ends the operation.
+ *
+ * The fsync workload follows every other operation with an fsync. It mostly stays in the private
+ * directory and seldom uses tagged xattrs, because lock handovers and those xattrs force commits.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
+import { TAGS, probeIndex } from '../lib/fsync_indexes.js';
+import { numberBlocks, overwrite } from '../lib/fsync_load.js';
 import { SimArchive } from '../lib/simarchive.js';
 import type { SimMount } from '../lib/simmount.js';
 
@@ -24,6 +29,13 @@ const ARCHIVE_KINDS = [
 ] as const;
 /** Xattrs that are indexed, so that there are search files to compact. */
 const MARKS = ['scoutfs.srch.s', 'scoutfs.srch.t', 'scoutfs.srch.u'];
+const FSYNC_KINDS = [
+  'create', 'create', 'mkdir', 'symlink', 'link', 'unlink', 'unlink', 'rename', 'rename', 'rename',
+  'write', 'write', 'write', 'write', 'append', 'append', 'read', 'truncate', 'truncate', 'rmdir',
+  'plainXattr', 'plainXattr', 'xattr', 'overwrite', 'overwrite', 'overwrite', 'fallocate',
+  'fallocate', 'shortLived', 'shortLived', 'unlinkOpen', 'unlinkOpen', 'probe', 'release', 'stage',
+  'move', 'moveStaging', 'releaseAndPunch', 'releaseAndStage', 'restore',
+] as const;
 
 export interface WorkerDeps {
   mount: SimMount;
@@ -33,10 +45,10 @@ export interface WorkerDeps {
   /** called before and after an operation */
   began(what: string): void;
   ended(outcome: string): void;
-  /** what the caller has done before is on the devices now */
-  synced(seq: number): void;
-  /** seq of the last transaction in which the mount changed something */
-  lastSeq(): number;
+  /** whether to run the fsync workload */
+  fsyncs: boolean;
+  /** an index was queried after an fsync */
+  probed(violations: string[]): void;
   /** whether the mount is to be unmounted: nothing new is begun */
   leaves(): boolean;
   /** resolves when the process may continue */
@@ -62,7 +74,7 @@ export class Worker {
     const { d } = this;
     while (this.left > 0 && !d.leaves()) {
       this.left -= 1;
-      await d.sleep(d.below(3) === 0 ? d.below(400) : d.below(20));
+      await d.sleep(d.below(d.below(d.fsyncs ? 30 : 3) === 0 ? 400 : d.fsyncs ? 4 : 20));
       await d.pass();
       await this.one();
     }
@@ -70,20 +82,24 @@ export class Worker {
 
   private async one(): Promise<void> {
     const { d } = this;
-    const dirName = d.below(4) === 0 ? `p${d.name}` : this.pick(SHARED);
+    const isPrivate = d.fsyncs ? d.below(12) !== 0 : d.below(4) === 0;
+    const dirName = isPrivate ? `p${d.name}` : this.pick(SHARED);
     const kinds = [
       'create', 'create', 'mkdir', 'symlink', 'link', 'unlink', 'unlink', 'rename', 'rename',
       'write', 'write', 'append', 'append', 'read', 'read', 'truncate', 'xattr', 'xattr', 'xattr',
       'readdir', 'fsync', 'keep', 'keep', 'keep', 'rmdir', 'mark', 'mark', 'mark',
       ...ARCHIVE_KINDS,
     ] as const;
-    const kind = this.pick(kinds);
+    const kind = this.pick<string>(d.fsyncs ? FSYNC_KINDS : kinds);
     d.began(`${kind} in ${dirName}`);
     const known: number[] = [];
     let outcome = 'ok';
     try {
       const dir = await this.dir(dirName, known);
       outcome = await this.act(kind, dir, known);
+      if (d.fsyncs && d.below(2) === 0) {
+        await this.sync(d.below(30) === 0 ? ROOT_INO : this.pick(known));
+      }
     } catch (e) {
       outcome = e instanceof Error ? e.message : String(e);
     }
@@ -105,9 +121,9 @@ export class Worker {
   }
 
   /** A file under some name, mostly made when there is none; null for none and for others. */
-  private async file(dir: number, known: number[]): Promise<number | null> {
+  private async file(dir: number, known: number[], name = this.pick(NAMES)):
+  Promise<number | null> {
     const { k } = this;
-    const name = this.pick(NAMES);
     let attr = await k.lookup(dir, name);
     if (attr === null && this.d.below(4) !== 0) {
       attr = await k.create(dir, name);
@@ -142,7 +158,8 @@ export class Worker {
         await k.rmdir(dir, name);
         return name;
       case 'rename': {
-        const other = this.d.below(2) === 0 ? dir : await this.dir(this.pick(SHARED), known);
+        const stays = this.d.fsyncs ? this.d.below(6) !== 0 : this.d.below(2) === 0;
+        const other = stays ? dir : await this.dir(this.pick(SHARED), known);
         const name2 = this.pick(NAMES);
         await k.rename(dir, name, other, name2);
         return `${name} to ${name2} in ${other}`;
@@ -152,9 +169,46 @@ export class Worker {
       case 'fsync':
         await this.sync(dir);
         return 'ok';
+      case 'shortLived':
+      case 'probe':
+        return this.temporary(dir, kind === 'probe');
+      case 'unlinkOpen':
+        return this.unlinkOpen(dir, name, known);
       default:
         return this.onFile(kind, dir, name, known);
     }
+  }
+
+  /** Creates and deletes a file that no other worker changes. */
+  private async temporary(dir: number, probes: boolean): Promise<string> {
+    const { k, d } = this;
+    const name = `t${d.below(1000)}`;
+    const { ino } = await k.create(dir, name);
+    try {
+      await k.write(ino, 0, this.bytes());
+      if (probes) d.probed(await probeIndex(this.pick([...TAGS, 'unstable']), d.mount, ino));
+      else if (d.below(2) === 0) await this.sync(ino);
+      await k.unlink(dir, name);
+    } finally {
+      k.release(ino);
+      k.forget(ino);
+    }
+    return `inode ${ino}`;
+  }
+
+  private async unlinkOpen(dir: number, name: string, known: number[]): Promise<string> {
+    const { k } = this;
+    const ino = await this.file(dir, known, name);
+    if (ino === null) return 'nothing there';
+    await k.open(ino);
+    try {
+      await k.unlink(dir, name);
+      await k.write(ino, 0, this.bytes());
+      await this.sync(ino);
+    } finally {
+      k.release(ino);
+    }
+    return `inode ${ino}`;
   }
 
   private async onFile(kind: string, dir: number, name: string, known: number[]):
@@ -182,6 +236,18 @@ export class Worker {
         break;
       case 'xattr':
         await this.xattr(ino);
+        break;
+      case 'plainXattr':
+        // Up to three items, so that a shorter value removes some.
+        if (d.below(4) === 0) await k.removexattr(ino, 'user.x');
+        else await k.setxattr(ino, 'user.x', this.filled(d.below(2500)));
+        break;
+      case 'overwrite':
+        await overwrite(d.below, (offset, len) => k.write(ino, offset, this.filled(len)),
+          () => this.sync(ino));
+        break;
+      case 'fallocate':
+        await k.fallocate(ino, d.below(2), at, 1 + d.below(FILE_MAX_BLOCKS * BLOCK));
         break;
       case 'mark':
         await k.setxattr(ino, this.pick(MARKS), Buffer.from('m'), 0);
@@ -222,6 +288,11 @@ export class Worker {
         const bytes = this.bytes(Math.max(0, end - first * BLOCK));
         return `staged ${await a.stage(ino, first, bytes, version)} of ${bytes.length}`;
       }
+      case 'releaseAndPunch':
+      case 'releaseAndStage':
+        await a.release(ino, 0, blocks, version);
+        if (d.below(2) === 0) await this.sync(ino);
+        return this.archive(kind === 'releaseAndPunch' ? 'punch' : 'stage', dir, ino, known);
       case 'cycle':
         await k.write(ino, 0, this.bytes());
         await a.release(ino, 0, FILE_MAX_BLOCKS, (await a.stat(ino)).dataVersion);
@@ -241,15 +312,15 @@ export class Worker {
         return `inode ${made.ino} restored`;
       }
       default:
-        return this.move(a, kind === 'moveStaging' && offlineBlocks > 0n, ino, size, version);
+        return this.move(a, kind === 'moveStaging' && offlineBlocks > 0n, dir, ino, size, version);
     }
   }
 
   /** Moves blocks from a temporary file to past EOF, or over offline blocks. */
-  private async move(a: SimArchive, staging: boolean, ino: number, size: number, version: bigint):
-  Promise<string> {
+  private async move(a: SimArchive, staging: boolean, dir: number, ino: number, size: number,
+    version: bigint): Promise<string> {
     const { k, d } = this;
-    const from = await k.tmpfile(ROOT_INO);
+    const from = await k.tmpfile(d.fsyncs ? dir : ROOT_INO);
     try {
       const bytes = this.bytes(staging ? size : undefined);
       await k.write(from.ino, 0, bytes);
@@ -289,17 +360,22 @@ export class Worker {
   }
 
   private async sync(ino: number): Promise<void> {
-    const seq = this.d.lastSeq();
-    await this.k.fsync(ino);
-    this.d.synced(seq);
+    await this.k.fsync(ino, this.d.fsyncs && this.d.below(2) === 0);
   }
 
   /** Some bytes that identify their writer. */
   private bytes(lenBytes?: number): Uint8Array {
     const { d } = this;
-    this.fill = (this.fill + 1) % 26;
+    if (d.fsyncs && lenBytes !== undefined && lenBytes > 0) return this.filled(lenBytes);
     const len = lenBytes ?? d.below(3) === 0 ? BLOCK * (1 + d.below(3)) : 1 + d.below(2 * BLOCK);
+    return this.filled(len);
+  }
+
+  private filled(lenBytes: number): Uint8Array {
+    const { d } = this;
+    this.fill = (this.fill + 1) % 26;
     const base = d.below(2) === 0 ? 65 : 97;
-    return new Uint8Array(len).fill(base + (this.fill + d.below(26)) % 26);
+    const bytes = new Uint8Array(lenBytes).fill(base + (this.fill + d.below(26)) % 26);
+    return d.fsyncs ? numberBlocks(bytes) : bytes;
   }
 }

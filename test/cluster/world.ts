@@ -65,6 +65,8 @@ export class ClusterWorld extends SimWorld {
   onFenced: ((rid: bigint) => void) | null = null;
   /** Called before a host is powered off. */
   onFence: ((hostNr: number) => void) | null = null;
+  /** Called when the fence agent checks a mount, whose recovery follows. */
+  onFenceCheck: (() => void) | null = null;
   ioTrigger: IoTrigger | null = null;
   /** Devices that fail for some of their users (outage.ts). */
   outage: ((path: string, io: DeviceIo) => Fate) | null = null;
@@ -163,6 +165,7 @@ export class ClusterWorld extends SimWorld {
     return {
       ...base,
       stateOf: (rid) => {
+        this.onFenceCheck?.();
         const state = base.stateOf(rid);
         return state === 'gone' && this.stillWriting(rid) ? 'unclear' : state;
       },

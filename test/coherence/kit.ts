@@ -78,8 +78,8 @@ export class Case {
 
 /** Commits what every mount has done. */
 export function syncAll(x: Case): void {
-  for (const n of x.nodes.keys()) {
-    const fd = c.ok(c.open(x.p(n), c.O.RDONLY));
+  for (const n of x.nodes) {
+    const fd = c.ok(c.open(n.mnt, c.O.RDONLY));
     c.ok(c.fsync(fd));
     c.close(fd);
   }

@@ -142,6 +142,11 @@ interface Inside {
   ioctl: FileSystem['ioctl'];
 }
 
+/** Every step of an operation that changes inodes calls `begin` on this, and stores them here. */
+export function indexHoldOf(m: SimMount): DataContext['cx']['hold'] {
+  return (m.client.fs as unknown as Inside).data.d.cx.hold;
+}
+
 /** Reports all archive operations of a mount to `w`. */
 export function watchArchive(m: SimMount, w: ArchiveWatcher): void {
   new Watch(m, w).install();

@@ -79,6 +79,9 @@ interface Pending {
 /** Chances in percent that a cut keeps a unit; one is drawn for each cut. */
 const KEEP_PERCENT = [0, 10, 50, 90, 100] as const;
 
+/** What a power cut does to a device's unflushed units. */
+export type Unflushed = 'lost' | 'kept' | 'random';
+
 /** The user for I/O on a device that was not opened. */
 export const ITSELF: DeviceUser = { name: 'itself', alive: () => true };
 
@@ -127,11 +130,12 @@ export class SimDevice implements Device {
   }
 
   /** The device as it would be after a cut now, which does not happen. */
-  afterCut(opts: SimDeviceOptions): { device: SimDevice; report: CutReport } {
+  afterCut(opts: SimDeviceOptions, unflushed: Unflushed = 'random'):
+  { device: SimDevice; report: CutReport } {
     const device = new SimDevice(this.path, this.sizeBytes, opts);
     for (const [nr, unit] of this.durable) device.durable.set(nr, unit);
     device.pending = [...this.pending];
-    return { device, report: device.cut() };
+    return { device, report: device.cut(unflushed) };
   }
 
   /** What readers see now, without the device taking notice. */
@@ -155,7 +159,7 @@ export class SimDevice implements Device {
   }
 
   /** The power fails: keeps some units of what was not durable, and forgets the rest. */
-  cut(): CutReport {
+  cut(unflushed: Unflushed = 'random'): CutReport {
     const keepPercent = KEEP_PERCENT[this.below(KEEP_PERCENT.length)] ?? 0;
     // A device that orders its cache by age, newest last or first, is as likely as chance.
     const favoured = this.below(4);
@@ -165,7 +169,8 @@ export class SimDevice implements Device {
       const dropped = favoured === 1 && i === this.pending.length - 1;
       for (let at = 0; at < w.bytes.length; at += DEVICE_UNIT_BYTES) {
         report.units += 1;
-        const kept = certain || (!dropped && this.below(100) < keepPercent);
+        const kept = unflushed !== 'random' ? unflushed === 'kept'
+          : certain || (!dropped && this.below(100) < keepPercent);
         if (kept) this.durable.set(unitNr(w.offset + at), unitOf(w.bytes, at));
         else report.lost += 1;
       }

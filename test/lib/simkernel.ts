@@ -281,8 +281,8 @@ export class SimKernel implements KernelSide {
     });
   }
 
-  async fsync(ino: number): Promise<void> {
-    await this.run((op, call) => (this.client.fs as VfsOps).fsync(op, call, ino, false));
+  async fsync(ino: number, dataOnly = false): Promise<void> {
+    await this.run((op, call) => (this.client.fs as VfsOps).fsync(op, call, ino, dataOnly));
   }
 
   lseek(ino: number, offset: number, whence: number): Promise<number> {

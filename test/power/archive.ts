@@ -14,6 +14,7 @@ import { SimArchive } from '../lib/simarchive.js';
 import type { SimMount } from '../lib/simmount.js';
 import type { Change, Model } from './model.js';
 import { BLOCK } from './model.js';
+import { countSteps } from './steps.js';
 
 /** Between two attempts to bring a file back whose device fails. */
 const AGAIN_MS = 100;
@@ -28,6 +29,7 @@ export class Archive implements ArchiveWatcher {
 
   private constructor(private readonly m: SimMount, private readonly model: Model) {
     this.calls = new SimArchive(m);
+    countSteps(m, model);
     watchArchive(m, this);
     const { waiters } = m.client.fs;
     const wait = waiters.wait.bind(waiters);
@@ -77,7 +79,7 @@ export class Archive implements ArchiveWatcher {
   }
 
   private note(c: Change): void {
-    this.model.note(this.m.client.trans.seq, c);
+    this.model.note(c);
   }
 
   /**

@@ -16,6 +16,7 @@ import type { SimVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 import { adopt, differences, readMount } from './compare.js';
 import { Model } from './model.js';
+import type { PowerOptions } from './power.js';
 import { Violation } from './power.js';
 import { HIDDEN_XATTRS, Work } from './workload.js';
 
@@ -55,12 +56,13 @@ function drawFault(below: (n: number) => number): Fault {
 }
 
 /** One seed. @throws Violation */
-export async function failingRun(seed: number, figures: FailFigures): Promise<void> {
+export async function failingRun(seed: number, figures: FailFigures,
+  o: Pick<PowerOptions, 'fsyncs' | 'volume'> = {}): Promise<void> {
   const below = seeded(Math.imul(seed, 48_271));
   for (let i = 0; i < 5; i++) below(2);
   const at = `failing seed ${seed}`;
   const w = new SimWorld(seed, { latencyMaxMs: below(3) });
-  const v = await simVolume(w, { dataBytes: 8 * GIB });
+  const v = await simVolume(w, { dataBytes: 8 * GIB, ...o.volume });
   const m = await w.run(SimMount.start(w.host(1), v, { options: 'orphan_scan_delay_ms=2000' }));
   const model = new Model(adopt(await readMount(w, m, HIDDEN_XATTRS), new Map()));
   figures.seeds += 1;
@@ -69,7 +71,7 @@ export async function failingRun(seed: number, figures: FailFigures): Promise<vo
       const fault = drawFault(below);
       startFault(v, fault, below, figures);
       const work = new Work(m, model, {
-        below, ops: 10 + below(40), workers: 1 + below(5), failing: true,
+        below, ops: 10 + below(40), workers: 1 + below(5), failing: true, fsyncs: o.fsyncs === true,
       });
       const done = work.run();
       await w.clock.advance(fault.durationMs);

@@ -1,13 +1,12 @@
 /**
  * A model of a file system that knows what a crash may leave.
  *
- * Every change is recorded with the seq of the transaction it was made in, in the tick in which the
- * mount made it. A crash must leave the state at one commit boundary: all changes up to some seq S
- * and none after it, S being at least what the last completed sync covered. `stateAt(S)` is that
- * state.
+ * Every change is recorded with its step, which is one tick of an operation (steps.ts). A crash
+ * must leave a prefix: all changes up to some step S and none after it, S being at least what the
+ * last acknowledged fsync covered. S need not end a transaction. `stateAt(S)` is that state.
  *
  * As in upstream, one thing is not transactional: a committed file's blocks are overwritten in
- * place. For every block that existed at S, any whole 4 KiB version that a later transaction wrote
+ * place. For every block that existed at S, any whole 4 KiB version that a later step wrote
  * to it is therefore also acceptable (`Block.later`), until the file frees the block. A moved block
  * keeps its identity: data written to it in the other file is acceptable in the first. Source:
  * trans.md 8, data.md 5 and 8.
@@ -65,15 +64,15 @@ export interface Inode {
 export type State = Map<number, Inode>;
 
 interface Noted {
-  seq: number;
+  step: number;
   change: Change;
 }
 
-/** An operation that may have taken several transactions, seen from `firstSeq` on. */
+/** An operation that may have taken several steps, seen from `firstStep` on. */
 interface Spread {
   ino: number;
-  firstSeq: number;
-  lastSeq: number;
+  firstStep: number;
+  lastStep: number;
 }
 
 function cloneInode(n: Inode): Inode {
@@ -283,16 +282,18 @@ function noteLater(s: State, now: State, c: Change, origins: Origins): void {
 /** What was true at one moment, for a later comparison. */
 export interface Moment {
   readonly changes: number;
-  readonly floorSeq: number;
+  readonly floorStep: number;
 }
 
 export class Model {
   /** The state after all changes, which a running mount must show. */
   readonly now: State;
+  /** The step that the mount began last. */
+  step = 0;
   private readonly base: State;
   private readonly noted: Noted[] = [];
   private readonly spreads: Spread[] = [];
-  private floorSeq = 0;
+  private floorStep = 0;
 
   /** Starts with a state that is durable. */
   constructor(start: State) {
@@ -300,48 +301,50 @@ export class Model {
     this.now = cloneState(start);
   }
 
-  /** The mount made a change, in its transaction `seq`, in this tick. */
-  note(seq: number, change: Change): void {
+  /** The mount made a change, in the current step. */
+  note(change: Change): void {
     if (isNothing(this.now, change)) return;
     apply(this.now, change);
-    this.noted.push({ seq, change });
+    this.noted.push({ step: this.step, change });
   }
 
-  /** A change of `ino` may have been completed only in a later transaction. */
-  noteSpread(ino: number, firstSeq: number, lastSeq: number): void {
-    if (lastSeq > firstSeq) this.spreads.push({ ino, firstSeq, lastSeq });
+  /** A change of `ino` may have been completed only in a later step. */
+  noteSpread(ino: number, firstStep: number, lastStep: number): void {
+    if (lastStep > firstStep) this.spreads.push({ ino, firstStep, lastStep });
   }
 
   /** What a sync that begins now covers; to be handed to `synced` when it has completed. */
-  get lastSeq(): number {
-    return this.noted.at(-1)?.seq ?? 0;
+  get lastStep(): number {
+    return this.noted.at(-1)?.step ?? 0;
   }
 
-  /** Everything up to a `lastSeq` is durable. */
-  synced(seq: number): void {
-    this.floorSeq = Math.max(this.floorSeq, seq);
+  /** Everything up to a `lastStep` is durable. */
+  synced(step: number): void {
+    this.floorStep = Math.max(this.floorStep, step);
   }
 
   moment(): Moment {
-    return { changes: this.noted.length, floorSeq: this.floorSeq };
+    return { changes: this.noted.length, floorStep: this.floorStep };
   }
 
   /** The boundaries at which a crash at that moment may leave the volume, ascending. */
   boundaries(m: Moment): number[] {
-    const seqs = new Set([m.floorSeq]);
-    for (const { seq } of this.noted.slice(0, m.changes)) if (seq > m.floorSeq) seqs.add(seq);
-    return [...seqs].sort((a, b) => a - b);
+    const steps = new Set([m.floorStep]);
+    for (const { step } of this.noted.slice(0, m.changes)) {
+      if (step > m.floorStep) steps.add(step);
+    }
+    return [...steps].sort((a, b) => a - b);
   }
 
   /** The state at a boundary, with what was written in place later. */
-  stateAt(seq: number, m: Moment): State {
+  stateAt(step: number, m: Moment): State {
     const s = cloneState(this.base);
     const changes = this.noted.slice(0, m.changes);
-    for (const n of changes) if (n.seq <= seq) apply(s, n.change);
+    for (const n of changes) if (n.step <= step) apply(s, n.change);
     const now = cloneState(s);
     const origins: Origins = new Map();
     for (const n of changes) {
-      if (n.seq <= seq) continue;
+      if (n.step <= step) continue;
       noteLater(s, now, n.change, origins);
       apply(now, n.change);
     }
@@ -350,18 +353,18 @@ export class Model {
 
   /** What was done to an inode, one line each, for messages. */
   history(ino: number, m: Moment): string[] {
-    return this.noted.slice(0, m.changes).flatMap(({ seq, change: c }) => {
+    return this.noted.slice(0, m.changes).flatMap(({ step, change: c }) => {
       if (!('ino' in c) || (c.ino !== ino && !(c.what === 'move' && c.from === ino))) return [];
       const { what, ...rest } = c;
       const text = Object.entries(rest).map(([k, v]) =>
         `${k} ${v instanceof Uint8Array ? `${v[0]}x${v.length}` : v}`).join(', ');
-      return [`transaction ${seq}: ${what} ${text}`];
+      return [`step ${step}: ${what} ${text}`];
     });
   }
 
   /** Inodes of which an operation was under way over that boundary: any of its parts may be. */
-  spreadOver(seq: number): Set<number> {
-    return new Set(this.spreads.filter((s) => s.firstSeq <= seq && seq < s.lastSeq)
+  spreadOver(step: number): Set<number> {
+    return new Set(this.spreads.filter((s) => s.firstStep <= step && step < s.lastStep)
       .map((s) => s.ino));
   }
 }

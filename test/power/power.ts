@@ -9,8 +9,8 @@
  * gives as many cuts as it has writes and flushes. Each image is mounted in a separate simulation.
  * Recoveries can be cut as well, and so on.
  *
- * For every image: `check` finds nothing; mounting succeeds; the tree equals the model at a commit
- * boundary at or after the last completed sync (model.ts); it still does after log trees were
+ * For every image: `check` finds nothing; mounting succeeds; the tree equals the model at a step
+ * at or after the last acknowledged fsync (model.ts); it still does after log trees were
  * merged and orphans deleted; after the unmount `check` finds nothing again and counts exactly the
  * inodes that have names.
  */
@@ -19,7 +19,7 @@ import type { Fate, DeviceIo } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
-import type { SimVolume } from '../lib/simmount.js';
+import type { SimVolume, SimVolumeOptions } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 import { adopt, differences, readMount } from './compare.js';
 import type { Found } from './compare.js';
@@ -97,6 +97,10 @@ export interface PowerOptions {
   losePercent: number;
   /** Further mount options. */
   options?: string;
+  /** The fsync workload. */
+  fsyncs?: boolean;
+  /** Further options for mkfs. */
+  volume?: SimVolumeOptions;
   log?: (line: string) => void;
 }
 
@@ -123,7 +127,7 @@ export class PowerRun {
     const { o } = this;
     o.figures.seeds += 1;
     const w = new SimWorld(o.seed, { latencyMaxMs: o.latencyMaxMs });
-    const v = await simVolume(w, { dataBytes: 8 * GIB });
+    const v = await simVolume(w, { dataBytes: 8 * GIB, ...o.volume });
     await this.cycle(w, v, null, `seed ${o.seed}`, 0);
   }
 
@@ -136,17 +140,17 @@ export class PowerRun {
     const { o } = this;
     const images: Image[] = [];
     const source: { model: Model | null; moment: () => Moment } = {
-      model: old?.model ?? null, moment: () => old?.moment ?? { changes: 0, floorSeq: 0 },
+      model: old?.model ?? null, moment: () => old?.moment ?? { changes: 0, floorStep: 0 },
     };
     const dirty = { is: (): boolean => false };
     if (old !== null) this.takeImages(w, v, images, source, dirty, at, depth);
     this.mounting = true;
-    const m = await this.must(at, 'mounting', w.run(SimMount.start(w.host(1), v,
+    const m = await must(at, 'mounting', w.run(SimMount.start(w.host(1), v,
       { ...(o.options === undefined ? {} : { options: o.options }) })));
     this.mounting = false;
     dirty.is = () => m.client.trans.isDirty;
-    const found = await this.must(at, 'reading', readMount(w, m, HIDDEN_XATTRS));
-    const start = old === null ? startState(found) : this.compare(found, old, at);
+    const found = await must(at, 'reading', readMount(w, m, HIDDEN_XATTRS));
+    const start = old === null ? startState(found) : compare(found, old, at);
     if (old === null) this.takeImages(w, v, images, source, dirty, at, depth);
     // Images from here on are compared with what is done from here on.
     const model = new Model(start);
@@ -155,7 +159,7 @@ export class PowerRun {
     source.moment = () => model.moment();
     if (old !== null && this.below(100) < o.settlePercent) await this.settle(w, m, model, at);
     if (old === null || this.below(100) < o.workPercent) await this.work(w, m, model, at);
-    await this.end(w, v, m, model, at);
+    await end(w, v, m, model, at);
     await this.recoverAll(images, model);
   }
 
@@ -224,7 +228,7 @@ export class PowerRun {
   private async recover(i: Image, model: Model): Promise<void> {
     const { o } = this;
     o.figures.recoveries += 1;
-    await this.check(i.volume, `${i.at}, before recovery`);
+    await check(i.volume, `${i.at}, before recovery`);
     const w = new SimWorld(mix(o.seed, i.depth, this.below(1 << 30)),
       { latencyMaxMs: this.below(2) === 0 ? 0 : o.latencyMaxMs });
     const v: SimVolume = {
@@ -234,30 +238,18 @@ export class PowerRun {
     await this.cycle(w, v, { model, moment: i.moment }, i.at, i.depth);
   }
 
-  /** Compares the recovered state with the model's boundaries. @returns the new base state */
-  private compare(found: Found, old: { model: Model; moment: Moment }, at: string): State {
-    const { model, moment } = old;
-    let least: string[] | null = null;
-    for (const seq of model.boundaries(moment).reverse()) {
-      const state = model.stateAt(seq, moment);
-      const bad = differences(found, state, model.spreadOver(seq));
-      if (bad.length === 0) return adopt(found, state);
-      if (least === null || bad.length < least.length) {
-        least = [`nearest: transaction ${seq} of ${model.boundaries(moment).join(' ')}`, ...bad];
-      }
-    }
-    const ino = /\((\d+)\)/.exec(least?.join(' ') ?? '')?.[1];
-    if (ino !== undefined) least?.push(...model.history(Number(ino), moment));
-    return this.violated(at, `the tree is at no commit boundary`, least ?? []);
-  }
-
   private async work(w: SimWorld, m: SimMount, model: Model, at: string): Promise<void> {
     const { o } = this;
-    const work = new Work(m, model, { below: this.below, ops: o.ops, workers: o.workers });
-    await this.must(at, 'working', w.run(work.run()));
+    const work = new Work(m, model, {
+      below: this.below, ops: o.ops, workers: o.workers, fsyncs: o.fsyncs === true,
+      // The fsync of a file reports a failed flush of its data.
+      failing: o.fsyncs === true && o.losePercent > 0,
+    });
+    if (o.fsyncs === true && model.now.size === 1) await w.run(work.populate());
+    await must(at, 'working', w.run(work.run()));
     if (this.below(2) === 0) await w.clock.advance(this.below(12_000));
     this.eventsLeft = this.below(LAST_EVENTS);
-    await this.must(at, 'syncing', w.run(work.sync()));
+    await must(at, 'syncing', w.run(work.sync()));
     work.close();
     for (const [what, n] of work.done) o.figures.ops.set(what, (o.figures.ops.get(what) ?? 0) + n);
     await this.same(w, m, model, `${at}, after work`);
@@ -270,48 +262,68 @@ export class PowerRun {
   }
 
   private async same(w: SimWorld, m: SimMount, model: Model, at: string): Promise<void> {
-    const found = await this.must(at, 'reading', readMount(w, m, HIDDEN_XATTRS));
+    const found = await must(at, 'reading', readMount(w, m, HIDDEN_XATTRS));
     const bad = differences(found, model.now, new Set());
-    if (bad.length > 0) this.violated(at, 'the live tree is not what was done', bad);
-    if (m.broken !== null) this.violated(at, 'the mount broke', [m.broken.message]);
+    if (bad.length > 0) violated(at, 'the live tree is not what was done', bad);
+    if (m.broken !== null) violated(at, 'the mount broke', [m.broken.message]);
   }
+}
 
-  private async end(w: SimWorld, v: SimVolume, m: SimMount, model: Model, at: string):
-  Promise<void> {
-    await this.must(at, 'unmounting', w.run(m.unmount()));
-    for (const d of [v.meta, v.data]) {
-      d.begun = null;
-      d.faults = null;
-      if (d.violations.length > 0) this.violated(at, 'devices', d.violations);
-    }
-    const { inodes, orphans } = await this.check(v, `${at}, after the unmount`);
-    const live = [...model.now.values()].filter((n) => n.nlink > 0 || n.ino === 1).length;
-    if (inodes - orphans !== live) {
-      this.violated(at, `${inodes} inodes, ${orphans} of them orphans, instead of ${live}`, []);
-    }
-  }
-
-  private async check(v: SimVolume, at: string): Promise<{ inodes: number; orphans: number }> {
-    const report = await this.must(at, 'check', checkVolume(v.meta, v.data));
-    const { findings, summary } = report;
-    if (findings.length > 0) {
-      this.violated(at, 'check', findings.map((f) => `${f.id}: ${f.message}`));
-    }
-    return summary;
-  }
-
-  private async must<T>(at: string, what: string, p: Promise<T>): Promise<T> {
-    try {
-      return await p;
-    } catch (e) {
-      if (e instanceof Violation) throw e;
-      return this.violated(at, `${what} failed`, [asScoutfsError(e).stack ?? '']);
+/** Compares the recovered state with the model's boundaries. @returns the new base state */
+export function compare(found: Found, old: { model: Model; moment: Moment }, at: string):
+State {
+  const { model, moment } = old;
+  let least: string[] | null = null;
+  for (const step of model.boundaries(moment).reverse()) {
+    const state = model.stateAt(step, moment);
+    const bad = differences(found, state, model.spreadOver(step));
+    if (bad.length === 0) return adopt(found, state);
+    if (least === null || bad.length < least.length) {
+      least = [`nearest: step ${step} of ${model.boundaries(moment).join(' ')}`, ...bad];
     }
   }
+  const ino = /\((\d+)\)/.exec(least?.join(' ') ?? '')?.[1];
+  if (ino !== undefined) least?.push(...model.history(Number(ino), moment));
+  return violated(at, 'the tree is no prefix that includes the acknowledged fsyncs', least ?? []);
+}
 
-  private violated(at: string, what: string, lines: readonly string[]): never {
-    throw new Violation([`${at}: ${what}`, ...lines.slice(0, LINES_MAX)].join('\n    '));
+/** Unmounts, and checks the volume. */
+export async function end(w: SimWorld, v: SimVolume, m: SimMount, model: Model, at: string):
+Promise<void> {
+  await must(at, 'unmounting', w.run(m.unmount()));
+  for (const d of [v.meta, v.data]) {
+    d.begun = null;
+    d.faults = null;
+    if (d.violations.length > 0) violated(at, 'devices', d.violations);
   }
+  const { inodes, orphans } = await check(v, `${at}, after the unmount`);
+  const live = [...model.now.values()].filter((n) => n.nlink > 0 || n.ino === 1).length;
+  if (inodes - orphans !== live) {
+    violated(at, `${inodes} inodes, ${orphans} of them orphans, instead of ${live}`, []);
+  }
+}
+
+export async function check(v: SimVolume, at: string):
+Promise<{ inodes: number; orphans: number }> {
+  const report = await must(at, 'check', checkVolume(v.meta, v.data));
+  const { findings, summary } = report;
+  if (findings.length > 0) {
+    violated(at, 'check', findings.map((f) => `${f.id}: ${f.message}`));
+  }
+  return summary;
+}
+
+export async function must<T>(at: string, what: string, p: Promise<T>): Promise<T> {
+  try {
+    return await p;
+  } catch (e) {
+    if (e instanceof Violation) throw e;
+    return violated(at, `${what} failed`, [asScoutfsError(e).stack ?? '']);
+  }
+}
+
+function violated(at: string, what: string, lines: readonly string[]): never {
+  throw new Violation([`${at}: ${what}`, ...lines.slice(0, LINES_MAX)].join('\n    '));
 }
 
 /**
@@ -319,7 +331,7 @@ export class PowerRun {
  * model learns of it: what is noted by the end of the tick belongs to it. What a sync covers
  * does not change by that.
  */
-function momentOf(moment: () => Moment): Moment {
+export function momentOf(moment: () => Moment): Moment {
   const at = { ...moment() };
   void Promise.resolve().then(() => { at.changes = moment().changes; });
   return at;

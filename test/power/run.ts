@@ -3,24 +3,33 @@
  *
  *     node dist/test/power/run.js --seeds 2000 --from 1      random cuts
  *     node dist/test/power/run.js --workloads 30             cuts at every write and flush
+ *     node dist/test/power/run.js --sweep 4 [--sample 20]    the fsync sweep (sweep.ts)
  *     node dist/test/power/run.js --failing 500              devices that return EIO
  *     node dist/test/power/run.js --mutation 'no flush before the commit' --seeds 20
+ *
+ * `--fsyncs` gives the other forms the workload of the sweep.
  *
  * Prints statistics, and exits with 1 when there was a violation, or when too many cuts put nothing
  * at risk. Same seed, same run.
  */
 import { parseArgs } from 'node:util';
+import type { SimVolumeOptions } from '../lib/simmount.js';
 import { failingRun } from './failing.js';
 import type { Mutation } from './power.js';
 import { Violation, newFigures } from './power.js';
 import { everyEvent, figuresText, harmlessTooOften, randomCuts } from './suites.js';
+import { sweep } from './sweep.js';
 
 const { values } = parseArgs({ options: {
   seeds: { type: 'string', default: '0' }, workloads: { type: 'string', default: '0' },
-  failing: { type: 'string', default: '0' },
+  failing: { type: 'string', default: '0' }, fsyncs: { type: 'boolean', default: false },
+  sweep: { type: 'string', default: '0' }, sample: { type: 'string', default: 'Infinity' },
   from: { type: 'string', default: '1' }, mutation: { type: 'string', default: 'none' },
 } });
 const from = Number(values.from);
+const { fsyncs } = values;
+/** Options for mkfs. */
+const volume: SimVolumeOptions = {};
 const figures = newFigures();
 const started = performance.now();
 let violations = 0;
@@ -37,7 +46,7 @@ async function one(what: string, run: Promise<void>): Promise<void> {
 
 const fails = { seeds: 0, failed: 0, calls: 0 };
 for (let seed = from; seed < from + Number(values.failing); seed++) {
-  await one('failing', failingRun(seed, fails));
+  await one('failing', failingRun(seed, fails, { fsyncs, volume }));
 }
 if (fails.seeds > 0) {
   console.log(`failing devices: ${violations} violations in ${fails.seeds} seeds, ${
@@ -45,9 +54,13 @@ if (fails.seeds > 0) {
   process.exit(violations > 0 ? 1 : 0);
 }
 
+for (let seed = from; seed < from + Number(values.sweep); seed++) {
+  await one('fsync', sweep({ seed, figures, volume, sample: Number(values.sample) }));
+}
+
 const last = from + Math.max(Number(values.seeds), Number(values.workloads));
 for (let seed = from; seed < last; seed++) {
-  const o = { seed, figures, mutation: values.mutation as Mutation };
+  const o = { seed, figures, fsyncs, volume, mutation: values.mutation as Mutation };
   if (Number(values.workloads) > 0) await one(`workload ${seed}`, everyEvent(o));
   else await one(`seed ${seed}`, randomCuts(o));
   if (seed % (Number(values.workloads) > 0 ? 5 : 50) === 0) {

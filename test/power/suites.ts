@@ -2,17 +2,14 @@
  * The suites of power cuts, for the tests and the command.
  */
 import { seeded } from '../lib/core.js';
-import type { Figures, Mutation } from './power.js';
+import type { Figures, PowerOptions } from './power.js';
 import { PowerRun } from './power.js';
 
 /** More harmless cuts than this among all, and the run proves too little. */
 export const HARMLESS_MAX_PERCENT = 5;
 
-export interface SuiteOptions {
-  seed: number;
-  figures: Figures;
-  mutation?: Mutation;
-}
+export type SuiteOptions =
+  Pick<PowerOptions, 'seed' | 'figures' | 'mutation' | 'fsyncs' | 'volume'>;
 
 /** A long workload, cut at some random events; recoveries are cut too. */
 export function randomCuts(o: SuiteOptions): Promise<void> {
@@ -36,7 +33,7 @@ export function everyEvent(o: SuiteOptions): Promise<void> {
   }).run();
 }
 
-function mountOptions(below: (n: number) => number): string {
+export function mountOptions(below: (n: number) => number): string {
   const options = [
     `data_prealloc_contig_only=${below(2)}`, `data_prealloc_blocks=${1 + below(64)}`,
     `orphan_scan_delay_ms=${1000 + below(5000)}`, `log_merge_wait_timeout_ms=${100 + below(400)}`,

@@ -5,12 +5,16 @@
  * current model. If another worker gets there first, the call fails and nothing is recorded. Every
  * change is recorded in the tick in which the mount made it. Calls may fail only with errnos that a
  * race, a full volume or a failing device explains.
+ *
+ * The fsync workload draws its operations without replacement, so that a short run has every kind,
+ * and follows many of them with an fsync or fdatasync of a file or a directory.
  */
 import { ROOT_INO } from '../../host/core/constants.js';
 import {
   RENAME_EXCHANGE, RENAME_NOREPLACE, SET_GID, SET_MODE, SET_MTIME_NOW, SET_SIZE, SET_UID,
 } from '../../host/fs/vfs.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
+import { numberBlocks, overwrite } from '../lib/fsync_load.js';
 import type { SimMount } from '../lib/simmount.js';
 import { Archive } from './archive.js';
 import type { Change, Inode, Model } from './model.js';
@@ -41,6 +45,8 @@ export interface WorkOptions {
   workers: number;
   /** Devices fail: EIO is an answer too. */
   failing?: boolean;
+  /** The fsync workload. */
+  fsyncs?: boolean;
 }
 
 /** Chances of the operations; the sum does not matter. */
@@ -54,10 +60,17 @@ const STEPS: readonly (readonly [weight: number, step: Step])[] = [
   [2, (w) => w.restore()],
 ];
 const WEIGHTS = STEPS.reduce((sum, [weight]) => sum + weight, 0);
+export const FSYNC_STEPS: readonly Step[] = [
+  ...STEPS.map(([, step]) => step),
+  (w) => w.create(), (w) => w.write(), (w) => w.write(), (w) => w.xattr('user.long'),
+  (w) => w.overwrite(), (w) => w.shortLived(), (w) => w.unlinkOpen(), (w) => w.releaseAndPunch(),
+];
 
 export class Work {
   /** Calls that succeeded, by what they were. */
   readonly done = new Map<string, number>();
+  /** Operations of the fsync workload that have not been drawn yet. */
+  private readonly deck: Step[] = [];
   private left: number;
   /** Inodes that stay open, with or without a name. */
   private readonly open: number[] = [];
@@ -91,31 +104,73 @@ export class Work {
   }
 
   private async step(): Promise<void> {
+    try {
+      await this.draw()?.(this);
+      if (this.o.fsyncs === true && this.below(2) === 0) await this.syncAny();
+    } catch (e) {
+      const { errno } = asScoutfsError(e);
+      if (!EXPECTED.has(errno) && !(this.o.failing === true && errno === 'EIO')) throw e;
+    }
+  }
+
+  private draw(): Step | undefined {
+    const { deck } = this;
+    if (this.o.fsyncs === true) {
+      if (deck.length === 0) deck.push(...FSYNC_STEPS);
+      return deck.splice(this.below(deck.length), 1)[0];
+    }
     let at = this.below(WEIGHTS);
-    for (const [weight, step] of STEPS) {
-      at -= weight;
-      if (at >= 0) continue;
-      try {
-        await step(this);
-      } catch (e) {
-        const { errno } = asScoutfsError(e);
-        if (!EXPECTED.has(errno) && !(this.o.failing === true && errno === 'EIO')) throw e;
-      }
-      return;
+    return STEPS.find(([weight]) => (at -= weight) < 0)?.[1];
+  }
+
+  /** Makes a directory and a few files, so that the first operations find something. */
+  async populate(): Promise<void> {
+    await this.mkdir();
+    for (const name of ['f0', 'f1', 'f2']) {
+      const ino = await this.createAs(this.dir(), name);
+      await this.writeTo(ino);
+      this.letGo(ino);
     }
   }
 
   // --- the operations ---------------------------------------------------------
 
   async create(): Promise<void> {
-    const dir = this.dir();
-    const name = this.name();
-    const { ino } = await this.k.create(dir, name, 0o600 + this.below(64), (a) => {
-      this.note('create', { what: 'make', ino: a.ino, type: 'file', mode: a.mode & 0o7777 },
-        { what: 'name', dir, name, ino: a.ino });
-    });
+    const ino = await this.createAs(this.dir(), this.name());
     if (this.below(3) > 0) await this.writeTo(ino);
     this.keepOrDrop(ino);
+  }
+
+  /** A file that is created and deleted within a transaction, unless its fsync commits. */
+  async shortLived(): Promise<void> {
+    const [dir, name] = [this.dir(), this.name()];
+    const ino = await this.createAs(dir, name);
+    try {
+      await this.writeTo(ino);
+      if (this.below(2) === 0) await this.sync(ino);
+      await this.unlinkAt(dir, name);
+    } finally {
+      this.letGo(ino);
+    }
+  }
+
+  async unlinkOpen(): Promise<void> {
+    await this.onFile(async (ino) => {
+      await this.k.open(ino);
+      try {
+        const at = this.entry((n) => n.ino === ino);
+        if (at !== null) await this.unlinkAt(at.dir, at.name);
+        await this.writeTo(ino);
+        await this.sync(ino);
+      } finally {
+        this.k.release(ino);
+      }
+    });
+  }
+
+  async overwrite(): Promise<void> {
+    await this.onFile((ino) => overwrite(this.below,
+      (offset, len) => this.writeAt(ino, offset, this.bytes(len), false), () => this.sync(ino)));
   }
 
   async mkdir(): Promise<void> {
@@ -167,10 +222,7 @@ export class Work {
 
   async unlink(): Promise<void> {
     const at = this.entry((n) => n.type !== 'dir');
-    if (at === null) return;
-    await this.k.unlink(at.dir, at.name, () => {
-      this.note('unlink', { what: 'unname', dir: at.dir, name: at.name });
-    });
+    if (at !== null) await this.unlinkAt(at.dir, at.name);
   }
 
   async rmdir(): Promise<void> {
@@ -190,9 +242,9 @@ export class Work {
       const now = this.model.now.get(ino)?.size ?? 0;
       const size = [this.below(FILE_BYTES_MAX), this.below(now + 1), this.below(9000), 0,
         now + this.below(5000), this.below(30) * 4096][this.below(6)] ?? 0;
-      await this.spread(ino, () => this.k.setattr(ino, { valid: SET_SIZE, size }, () => {
+      await this.k.setattr(ino, { valid: SET_SIZE, size }, () => {
         this.note('truncate', { what: 'size', ino, size });
-      }));
+      });
     });
   }
 
@@ -201,10 +253,9 @@ export class Work {
       const offset = this.below(FILE_BYTES_MAX);
       const len = 1 + this.below(100_000);
       const keep = this.below(2) === 0;
-      await this.spread(ino, () => this.k.fallocate(ino, keep ? FALLOC_KEEP_SIZE : 0, offset, len,
-        () => {
-          if (!keep) this.note('fallocate', { what: 'grow', ino, size: offset + len });
-        }));
+      await this.k.fallocate(ino, keep ? FALLOC_KEEP_SIZE : 0, offset, len, () => {
+        if (!keep) this.note('fallocate', { what: 'grow', ino, size: offset + len });
+      });
     });
   }
 
@@ -225,9 +276,9 @@ export class Work {
     });
   }
 
-  async xattr(): Promise<void> {
+  async xattr(given?: string): Promise<void> {
     await this.onFile(async (ino) => {
-      const name = XATTRS[this.below(XATTRS.length)] ?? '';
+      const name = given ?? XATTRS[this.below(XATTRS.length)] ?? '';
       if (this.below(3) === 0) {
         await this.k.removexattr(ino, name, () => {
           this.note('removexattr', { what: 'xattr', ino, name, value: null });
@@ -235,7 +286,8 @@ export class Work {
         return;
       }
       const value = name.includes('totl') ? Buffer.from(String(this.below(1000)))
-        : Buffer.alloc(this.below(name === 'user.long' ? 3000 : 40), this.below(256));
+        : name.includes('indx') && this.o.fsyncs === true ? Buffer.alloc(0)
+          : Buffer.alloc(this.below(name === 'user.long' ? 3000 : 40), this.below(256));
       await this.k.setxattr(ino, name, value, 0, () => {
         this.note('setxattr', { what: 'xattr', ino, name, value });
       });
@@ -278,6 +330,13 @@ export class Work {
   async punch(): Promise<void> {
     await this.onArchived('punch', async ({ ino, version, first, len }) => {
       await this.archive.calls.punch(ino, first, len, version);
+    });
+  }
+
+  async releaseAndPunch(): Promise<void> {
+    await this.onArchived('punch', async ({ ino, version, first, len }) => {
+      await this.archive.calls.release(ino, first, len, version);
+      await this.archive.calls.punch(ino, first, 1 + this.below(len), version);
     });
   }
 
@@ -334,12 +393,18 @@ export class Work {
     });
   }
 
-  async sync(): Promise<void> {
+  async sync(ino = ROOT_INO): Promise<void> {
     // All that was noted until now is covered when the sync has completed.
-    const { lastSeq } = this.model;
-    await this.k.fsync(ROOT_INO);
-    this.model.synced(lastSeq);
-    this.count('sync');
+    const { lastStep } = this.model;
+    await this.k.fsync(ino, ino !== ROOT_INO && this.below(2) === 0);
+    this.model.synced(lastStep);
+    this.count(ino === ROOT_INO ? 'sync' : 'fsync');
+  }
+
+  /** Avoids the root, whose fsync always commits. */
+  private syncAny(): Promise<void> {
+    const dir = this.dir();
+    return dir === ROOT_INO ? this.onFile((ino) => this.sync(ino)) : this.sync(dir);
   }
 
   drop(): Promise<void> {
@@ -354,35 +419,45 @@ export class Work {
     return this.m.kernel;
   }
 
+  private async createAs(dir: number, name: string): Promise<number> {
+    const { ino } = await this.k.create(dir, name, 0o600 + this.below(64), (a) => {
+      this.note('create', { what: 'make', ino: a.ino, type: 'file', mode: a.mode & 0o7777 },
+        { what: 'name', dir, name, ino: a.ino });
+    });
+    return ino;
+  }
+
+  private unlinkAt(dir: number, name: string): Promise<void> {
+    return this.k.unlink(dir, name, () => { this.note('unlink', { what: 'unname', dir, name }); });
+  }
+
   private async writeTo(ino: number): Promise<void> {
     const now = this.model.now.get(ino)?.size ?? 0;
     const offset = [this.below(FILE_BYTES_MAX), this.below(now + 1), now, 4096 * this.below(20),
       now + this.below(6000)][this.below(5)] ?? 0;
     const len = 1 + ([this.below(200), this.below(9000), 4095 + 4096 * this.below(4),
       this.below(this.below(4) === 0 ? 300_000 : 30_000)][this.below(4)] ?? 0);
-    const bytes = new Uint8Array(len).fill(1 + this.below(255));
-    const append = this.below(5) === 0;
+    await this.writeAt(ino, offset, this.bytes(len), this.below(5) === 0);
+  }
+
+  private bytes(lenBytes: number): Uint8Array {
+    const bytes = new Uint8Array(lenBytes).fill(1 + this.below(255));
+    return this.o.fsyncs === true ? numberBlocks(bytes) : bytes;
+  }
+
+  private async writeAt(ino: number, offset: number, bytes: Uint8Array, append: boolean):
+  Promise<void> {
+    const len = bytes.length;
     // A direct write that fails has still changed the file, which the model does not allow.
     const direct = len % 4096 === 0 && this.o.failing !== true;
-    const n = await this.spread(ino, () => this.k.write(ino, offset, bytes, () => {
+    const n = await this.k.write(ino, offset, bytes, () => {
       this.note('write', { what: 'write', ino, offset: append ? 'append' : offset, bytes });
-    }, append, direct));
+    }, append, direct);
     if (n !== len) throw new Error(`a write of ${len} bytes wrote ${n}`);
   }
 
-  /** Notes an operation that ended in another transaction than its first change was made in. */
-  private async spread<T>(ino: number, run: () => Promise<T>): Promise<T> {
-    const { trans } = this.m.client;
-    const before = trans.seq;
-    try {
-      return await run();
-    } finally {
-      this.model.noteSpread(ino, before, trans.seq);
-    }
-  }
-
   private note(what: string, ...changes: Change[]): void {
-    for (const c of changes) this.model.note(this.m.client.trans.seq, c);
+    for (const c of changes) this.model.note(c);
     this.count(what);
   }
 

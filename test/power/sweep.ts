@@ -1,0 +1,167 @@
+/**
+ * The power-cut sweep: the fsync workload with a cut at every write and flush of both devices.
+ *
+ * Each cut yields several images, in which each device has lost all its unflushed pages, none, or
+ * a random part. An image is skipped if an equal one had to keep the same fsyncs. The recovery of
+ * one image per workload is swept in the same way. That image has the most acknowledged fsyncs
+ * since a commit, which leaves recovery the most to do.
+ *
+ * Every image must pass `check`, mount, show a prefix of the operations that includes all
+ * acknowledged fsyncs, and pass `check` after the unmount. What a recovered mount has shown must
+ * survive the second cut.
+ */
+import { installMemoryPool, releaseMemories } from '../cluster/memory.js';
+import { seeded } from '../lib/core.js';
+import type { DeviceIo, SimDevice, Unflushed } from '../lib/sim_device.js';
+import type { SimVolume } from '../lib/simmount.js';
+import { SimMount, simVolume } from '../lib/simmount.js';
+import { SimWorld } from '../lib/simworld.js';
+import { adopt, readMount } from './compare.js';
+import type { Moment } from './model.js';
+import { Model } from './model.js';
+import { check, compare, end, momentOf, must } from './power.js';
+import type { SuiteOptions } from './suites.js';
+import { mountOptions } from './suites.js';
+import { FSYNC_STEPS, HIDDEN_XATTRS, Work } from './workload.js';
+
+const DATA_BYTES = 8 * 2 ** 30;
+const OUTCOMES: readonly (readonly [meta: Unflushed, data: Unflushed])[] = [
+  ['lost', 'lost'], ['kept', 'lost'], ['lost', 'kept'], ['kept', 'kept'], ['random', 'random'],
+];
+
+export interface SweepOptions extends Pick<SuiteOptions, 'seed' | 'figures' | 'volume'> {
+  /** Recovers only this many of the first cuts, evenly spaced, and as many second cuts. */
+  sample?: number;
+}
+
+/** What a cut at some moment must preserve. */
+interface Expected {
+  model: Model;
+  moment: Moment;
+  /** acknowledged fsyncs since the last commit */
+  fsyncs: number;
+}
+
+interface Image extends Expected {
+  volume: SimVolume;
+  at: string;
+  /** Seeds the recovery, which is thus the same in a sample and in the full sweep. */
+  seed: number;
+  units: number;
+  lost: number;
+}
+
+/** Sweeps one workload. @throws Violation */
+export async function sweep(o: SweepOptions): Promise<void> {
+  installMemoryPool();
+  o.figures.seeds += 1;
+  const images = await runWorkload(o);
+  for (const image of sampleOf(images, o)) await recover(image, o, false);
+  const hardest = images.reduce((a, b) =>
+    (b.fsyncs - a.fsyncs || b.moment.floorStep - a.moment.floorStep) > 0 ? b : a);
+  for (const image of sampleOf(await recover(hardest, o, true), o)) {
+    o.figures.nested += 1;
+    await recover(image, o, false);
+  }
+}
+
+function sampleOf(images: Image[], { sample = Infinity }: SweepOptions): Image[] {
+  const stride = Math.max(1, Math.floor(images.length / sample));
+  return images.filter((_, i) => i % stride === stride >> 1);
+}
+
+async function runWorkload(o: SweepOptions): Promise<Image[]> {
+  const at = `sweep ${o.seed}`;
+  const w = new SimWorld(o.seed, { latencyMaxMs: 2 });
+  const { below } = w;
+  const v = await simVolume(w, { dataBytes: DATA_BYTES, ...o.volume });
+  const m = await w.run(SimMount.start(w.host(1), v, { options: mountOptions(below) }));
+  const model = new Model(adopt(await readMount(w, m, HIDDEN_XATTRS), new Map()));
+  const work = new Work(m, model,
+    { below, ops: FSYNC_STEPS.length, workers: 4 - o.seed % 4, fsyncs: true });
+  await w.run(work.populate());
+  await w.run(work.sync());
+  const acknowledged = (): number => work.done.get('fsync') ?? 0;
+  let opened = { seq: 0, fsyncs: 0 };
+  const images = takeImages(w, v, o, at, () => {
+    const { seq } = m.client.trans;
+    if (seq !== opened.seq) opened = { seq, fsyncs: acknowledged() };
+    const moment = momentOf(() => model.moment());
+    return { model, moment, fsyncs: acknowledged() - opened.fsyncs };
+  });
+  await must(at, 'working', w.run(work.run()));
+  work.close();
+  await end(w, v, m, model, at);
+  model.synced(model.lastStep);
+  w.powerCut();
+  images.push({
+    model, moment: model.moment(), fsyncs: -1, volume: v, at: `${at}, cut after the unmount`,
+    seed: o.seed, units: 0, lost: 0,
+  });
+  for (const [what, n] of work.done) o.figures.ops.set(what, (o.figures.ops.get(what) ?? 0) + n);
+  releaseMemories();
+  return images;
+}
+
+/** @returns the images of the second cuts, if `cutsAgain` */
+async function recover(image: Image, o: SweepOptions, cutsAgain: boolean): Promise<Image[]> {
+  const { at, volume: { meta, data } } = image;
+  o.figures.cuts += 1;
+  o.figures.unitsAtRisk += image.units;
+  o.figures.unitsLost += image.lost;
+  await check(image.volume, `${at}, before recovery`);
+  const w = new SimWorld(image.seed, { latencyMaxMs: cutsAgain ? 2 : 0 });
+  const v = {
+    meta: w.addDevice('meta', meta.sizeBytes, meta),
+    data: w.addDevice('data', data.sizeBytes, data),
+  };
+  let expected: Expected = image;
+  const images = cutsAgain ? takeImages(w, v, o, at, () => expected) : [];
+  const m = await must(at, 'mounting', w.run(SimMount.start(w.host(1), v)));
+  const found = await must(at, 'reading', readMount(w, m, HIDDEN_XATTRS));
+  const model = new Model(compare(found, image, at));
+  expected = { model, moment: model.moment(), fsyncs: 0 };
+  await end(w, v, m, model, at);
+  releaseMemories();
+  return images;
+}
+
+/** @returns a list that grows at every write and flush until the unmount */
+function takeImages(w: SimWorld, v: SimVolume, { figures }: SweepOptions, at: string,
+  expectedNow: () => Expected): Image[] {
+  const images: Image[] = [];
+  const seen = new Set<string>();
+  const below = seeded(1 + w.below(1 << 30));
+  let event = 0;
+  const begun = (device: SimDevice, io: DeviceIo): void => {
+    if (io.kind === 'read') return;
+    event += 1;
+    figures.events += 1;
+    if (io.kind === 'write') figures.writes += 1;
+    const expected = expectedNow();
+    for (const [ofMeta, ofData] of OUTCOMES) {
+      const meta = cut(v.meta, ofMeta, below);
+      const data = cut(v.data, ofData, below);
+      const key = `${meta.key ?? event}, ${data.key ?? event}, ${expected.moment.floorStep}`;
+      if (seen.has(key)) continue;
+      seen.add(key);
+      images.push({
+        ...expected, volume: { meta: meta.device, data: data.device }, seed: below(1 << 30),
+        units: meta.units + data.units, lost: meta.lost + data.lost,
+        at: `${at}, cut at event ${event} (${io.user}: ${io.kind} of ${device.path} at ${
+          io.offset}; unflushed metadata ${ofMeta}, data ${ofData})`,
+      });
+    }
+  };
+  for (const device of [v.meta, v.data]) device.begun = (io) => { begun(device, io); };
+  return images;
+}
+
+/** Cuts of a device that have the same `key` hold the same writes. A torn one has no key. */
+function cut(from: SimDevice, unflushed: Unflushed, below: (n: number) => number):
+{ device: SimDevice; units: number; lost: number; key: string | null } {
+  const { device, report: { writes, units, lost } } = from.afterCut({ below }, unflushed);
+  const key = lost === 0 ? `all ${from.stats.writes}`
+    : lost === units ? `flushed ${from.stats.writes - writes}` : null;
+  return { device, units, lost, key };
+}
