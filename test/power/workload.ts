@@ -62,8 +62,9 @@ const STEPS: readonly (readonly [weight: number, step: Step])[] = [
 const WEIGHTS = STEPS.reduce((sum, [weight]) => sum + weight, 0);
 export const FSYNC_STEPS: readonly Step[] = [
   ...STEPS.map(([, step]) => step),
-  (w) => w.create(), (w) => w.write(), (w) => w.write(), (w) => w.xattr('user.long'),
+  (w) => w.create(), (w) => w.write(), (w) => w.write(), (w) => w.xattr(['user.long']),
   (w) => w.overwrite(), (w) => w.shortLived(), (w) => w.unlinkOpen(), (w) => w.releaseAndPunch(),
+  (w) => w.xattr(HIDDEN_XATTRS), (w) => w.fallocate(false),
 ];
 
 export class Work {
@@ -248,11 +249,11 @@ export class Work {
     });
   }
 
-  async fallocate(): Promise<void> {
+  async fallocate(mayKeepSize = true): Promise<void> {
     await this.onFile(async (ino) => {
       const offset = this.below(FILE_BYTES_MAX);
       const len = 1 + this.below(100_000);
-      const keep = this.below(2) === 0;
+      const keep = mayKeepSize && this.below(2) === 0;
       await this.k.fallocate(ino, keep ? FALLOC_KEEP_SIZE : 0, offset, len, () => {
         if (!keep) this.note('fallocate', { what: 'grow', ino, size: offset + len });
       });
@@ -276,10 +277,12 @@ export class Work {
     });
   }
 
-  async xattr(given?: string): Promise<void> {
+  async xattr(names = XATTRS): Promise<void> {
     await this.onFile(async (ino) => {
-      const name = given ?? XATTRS[this.below(XATTRS.length)] ?? '';
-      if (this.below(3) === 0) {
+      const name = names[this.below(names.length)] ?? '';
+      const mayRemove =
+        this.o.fsyncs !== true || this.model.now.get(ino)?.xattrs.has(name) === true;
+      if (mayRemove && this.below(3) === 0) {
         await this.k.removexattr(ino, name, () => {
           this.note('removexattr', { what: 'xattr', ino, name, value: null });
         });
