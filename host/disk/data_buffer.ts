@@ -20,12 +20,14 @@
  *     a block has its last durable contents, or newer ones
  *   - after a failure only the retry writes to the device, until it succeeds
  *   - at most about `HELD_MAX_BYTES` are held: writers check `room` before they change anything
+ *   - while a writer waits for the backlog (`backlog.ts`), a flush is running or about to start
  */
 import { asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import type { Pending } from '../observe/pending.js';
 import type { Clock } from '../env/clock.js';
 import type { Device } from '../env/device.js';
 import { DEVICE_UNIT_BYTES, alignedMemory } from '../env/device.js';
+import { Backlog } from './backlog.js';
 import { CHUNK_BYTES, HeldBlocks } from './held_blocks.js';
 
 /** A flush starts automatically when this much is held. */
@@ -117,8 +119,11 @@ export class DataBuffer implements Device {
   private failing: { sinceMs: number; why: string } | null = null;
   /** Incremented whenever held blocks are released. */
   private releaseCount = 0;
+  private readonly backlog: Backlog;
 
-  constructor(private readonly device: Device, private readonly deps: DataBufferDeps) {}
+  constructor(private readonly device: Device, private readonly deps: DataBufferDeps) {
+    this.backlog = new Backlog(deps.clock, FLUSH_AT_BYTES);
+  }
 
   get path(): string { return this.device.path; }
   get sizeBytes(): number { return this.device.sizeBytes; }
@@ -139,6 +144,19 @@ export class DataBuffer implements Device {
     const written = [...this.writing.keys()].flatMap((w) => w.stretches);
     const blocks = [...this.stretches, ...written].reduce((sum, s) => sum + s.count, 0);
     return this.queuedBytes + blocks * DEVICE_UNIT_BYTES;
+  }
+
+  /** Keeps flushes short for a while, because processes are likely to wait for further ones. */
+  boundBacklog(): void { this.backlog.arm(); }
+
+  /**
+   * What a write waits for, once and before it takes any lock; null if nothing. Never rejects.
+   * While the device is failing, only `room` limits writers.
+   */
+  throttle(lenBytes: number): Promise<void> | null {
+    const wait = this.fault === null ? this.backlog.throttle(lenBytes, this.held.lenBytes) : null;
+    if (wait !== null) this.flushIfFull();
+    return wait;
   }
 
   /** Backpressure: a promise to wait for before calling `put` again, or null if there is room. */
@@ -351,7 +369,12 @@ export class DataBuffer implements Device {
   // --- durable ----------------------------------------------------------------
 
   private flushIfFull(): void {
-    if (this.held.lenBytes >= FLUSH_AT_BYTES) void this.flush().catch(() => undefined);
+    const { backlog, held: { lenBytes } } = this;
+    if (this.next !== null) return;
+    if (lenBytes >= FLUSH_AT_BYTES || backlog.hasWaiters || backlog.isFull(lenBytes)) {
+      // A flush retries until it succeeds. It rejects only if the mount has been aborted.
+      void this.flush().catch(() => undefined);
+    }
   }
 
   private async flushAfter(before: Promise<void> | null): Promise<void> {
@@ -365,15 +388,21 @@ export class DataBuffer implements Device {
     const covered = this.held;
     this.covered = covered;
     this.held = this.newBlocks();
+    const { backlog, deps: { clock } } = this;
+    const beganMs = clock.monotonicMs();
+    backlog.flushStarted();
     try {
       await this.written(covered);
       await this.device.flush();
+      backlog.flushSucceeded(covered.lenBytes, clock.monotonicMs() - beganMs);
     } catch (e) {
+      backlog.flushFailed();
       await this.writeAgain(covered, e);
     }
     covered.free();
     this.covered = null;
     this.releaseCount += 1;
+    this.flushIfFull();
   }
 
   /** Resolves when all of `blocks` have been written. @throws the write error */

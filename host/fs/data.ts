@@ -160,6 +160,7 @@ export class Data {
     };
     if (w.data.length === 0) return 0;
     if (w.cached) return this.finishWrite(op, ino, w, p);
+    this.throttle(op, w);
     const lock = op.lockInode(ino, MODE_WRITE);
     if (this.d.inodes.read(lock, ino, this.scratch).truncating) {
       return this.finishWrite(op, ino, w, p);
@@ -167,6 +168,18 @@ export class Data {
     this.writeStep(op, ino, w, p);
     if (p.io === null && p.doneBytes === p.endBytes) return p.doneBytes;
     return this.finishWrite(op, ino, w, p);
+  }
+
+  /**
+   * Waits for the data backlog, unless readers or a revocation could be waiting for this write: it
+   * already holds its cluster lock, or it has locked pages, as writeback has. @throws Wait
+   */
+  private throttle(op: Op, w: WriteIn): void {
+    if (op.pace?.hasPassedThrottle !== false) return;
+    op.pace.hasPassedThrottle = true;
+    if (op.hasLocks === true || op.duringDrain === true || w.buffered === true) return;
+    const wait = this.d.writer.throttle(w.data.length);
+    if (wait !== null) throw new Wait(wait);
   }
 
   private async finishWrite(op: Op, ino: number, w: WriteIn, p: Progress): Promise<number> {

@@ -30,6 +30,11 @@ export class DataWriter {
     buffer.late = (ino, e) => { this.deferError(ino, e); };
   }
 
+  /** See `DataBuffer.throttle`. */
+  throttle(lenBytes: number): Promise<void> | null {
+    return this.buffer.throttle(lenBytes);
+  }
+
   /** Backpressure: what to wait for before making changes that lead to `send`; null if nothing. */
   room(): Promise<void> | null {
     return this.buffer.room();

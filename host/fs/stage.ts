@@ -71,6 +71,14 @@ export class Stages {
     }
   }
 
+  /** Called between stages. If the data backlog is full, releases the locks and waits. */
+  async throttle(op: Op, lenBytes: number): Promise<void> {
+    const wait = this.d.writer.throttle(lenBytes);
+    if (wait === null) return;
+    op.unlockAll();
+    await wait;
+  }
+
   /** @returns the first block that was not staged */
   private async write(op: Op, ino: number, first: number, last: number, image: Uint8Array,
     check: Check): Promise<number> {

@@ -7,6 +7,7 @@ import type { LockRange } from '../core/keys.js';
 import type { Lock } from '../net/messages.js';
 import type { LockKind } from './lock_kinds.js';
 import { GROUP } from './lock_kinds.js';
+import type { LockTurn } from './lock_turn.js';
 import { MODE_READ, MODE_WRITE, MODE_WRITE_ONLY } from './op.js';
 import type { LockMode } from './op.js';
 
@@ -48,13 +49,8 @@ export class ClientLock {
   readonly waiting: [number, number, number, number] = [0, 0, 0, 0];
   readonly reductions: Invalidation[] = [];
   working = false;
-  /** a writer has asked for the lock during its last downgrade */
-  isInterrupted = false;
-  /** until when a downgrade may wait for that writer, and whether one is waiting */
-  holdUntilMs: number | null = null;
-  isHolding = false;
-  /** since the grant, or since the last step of the hold */
-  hasWritten = false;
+  /** Set from the grant of a contended lock until its turn is over. */
+  turn: LockTurn | null = null;
   /** waiters that were woken and have not tried again */
   retries = 0;
   /** item reads in progress, and the waiters for their completion */

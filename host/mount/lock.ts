@@ -19,8 +19,8 @@
  *     requests, nor for waiters beyond the tick in which a grant woke them
  *   - a downgrade gets a response only if all its steps have succeeded. Otherwise the mount is
  *     aborted, and the server reclaims the lock after fencing it.
- *   - a writer that a downgrade has interrupted keeps its next grant while it writes, for about
- *     `HOLD_MAX_MS`. Otherwise a reader on another mount would cost it a commit per write.
+ *   - a downgrade of a contended inode lock waits for the end of this mount's turn
+ *     (`lock_turn.ts`). A grant has at most one turn, and a request for another mode ends it.
  *   - overlapping users cannot postpone a downgrade indefinitely (`holdsBack`)
  *   - `mode` never allows more than the server has granted and not revoked
  *   - changes made under a lock are committed before its items are dropped, whatever old mode the
@@ -30,7 +30,6 @@
  *
  * Source: lock.md 1 to 5; fuse.md 5; vectors `lock_client_traces`.
  */
-import type { Clock } from '../env/clock.js';
 import type { Key } from '../core/format.js';
 import { LOCK_NULL, LOCK_READ, LOCK_WRITE, LOCK_WRITE_ONLY } from '../core/constants.js';
 import type { LockPtr } from '../core/items.js';
@@ -44,13 +43,12 @@ import type { Invalidation } from './client_lock.js';
 import { ClientLock, byMode, canRead, canWrite, modeServes } from './client_lock.js';
 import { IdleLocks } from './idle_locks.js';
 import { LockKind, groupOf, idOf, idOfKey, rangeOf } from './lock_kinds.js';
+import type { TurnDeps } from './lock_turn.js';
+import { CONTENDED_WITHIN_MS, LockTurn } from './lock_turn.js';
 import type { LockMode } from './op.js';
 
 /** Number of recently revoked locks that are remembered. */
 const TAKEN_MAX = 4096;
-/** About the time of a handover. The hold ends after a step without a write. */
-const HOLD_MAX_MS = 30;
-const HOLD_STEP_MS = 5;
 /** The periods after a revocation in which new users wait. They repeat every `BARRIER_CYCLE_MS`. */
 const BARRIERS_MS = [[250, 500], [1000, 2000], [4000, 8000], [16_000, 32_000]] as const;
 const BARRIER_CYCLE_MS = 64_000;
@@ -64,8 +62,7 @@ export interface CoreLocks {
   invalidate(ptr: LockPtr): void;
 }
 
-export interface LockDeps {
-  clock: Clock;
+export interface LockDeps extends TurnDeps {
   core: CoreLocks;
   counters?: Counters;
   /** Sends a LOCK request; its response comes back through `grant`. @throws when closed */
@@ -195,7 +192,6 @@ export class LockClient {
     const lock = this.find(kind, arg) ?? this.create(kind, groupOf(kind, arg));
     if (modeServes(lock.mode, mode)) return lock.barrier?.lifted ?? Promise.resolve();
     this.count.inc(C.lock_wait);
-    lock.isInterrupted ||= lock.working && mode === LOCK_WRITE && kind === LockKind.inode;
     if (!lock.requestPending) {
       try {
         this.deps.send({ key: lock.range.start, writeSeq: 0, oldMode: lock.mode, newMode: mode });
@@ -211,6 +207,11 @@ export class LockClient {
     this.idle.delete(lock);
     lock.waiting[mode] += 1;
     lock.waitingSinceMs ??= this.deps.clock.monotonicMs();
+    if (lock.turn !== null) {
+      // The server grants an upgrade only after the downgrade that the turn defers.
+      lock.turn = null;
+      this.work(lock);
+    }
     return new Promise((resolve) => { lock.waiters.push(resolve); });
   }
 
@@ -227,10 +228,8 @@ export class LockClient {
   unlock(lock: ClientLock, mode: LockMode): void {
     assert(lock.users[mode] > 0, 'a lock is unlocked as often as it was locked');
     this.count.inc(C.lock_unlock);
-    if (canWrite(mode)) {
-      lock.dirtiedSeq = this.deps.transSeq();
-      lock.hasWritten = true;
-    }
+    if (canWrite(mode)) lock.dirtiedSeq = this.deps.transSeq();
+    if (mode === lock.mode && lock.turn?.use() === false) lock.turn = null;
     lock.users[mode] -= 1;
     if (lock.reductions.length > 0) this.work(lock);
     else if (!lock.hasUsers) this.settle(lock);
@@ -304,8 +303,7 @@ export class LockClient {
     lock.writeSeq = granted.writeSeq;
     lock.requestPending = false;
     lock.grantNr = ++this.grants;
-    lock.holdUntilMs = lock.isInterrupted ? this.deps.clock.monotonicMs() + HOLD_MAX_MS : null;
-    lock.isInterrupted = lock.hasWritten = false;
+    lock.turn = this.newTurn(lock);
     if (!canRead(granted.oldMode) && canRead(granted.newMode)) {
       lock.refreshGen = this.nextRefreshGen++;
     }
@@ -482,6 +480,7 @@ export class LockClient {
     }
     lock.requestPending = true;
     lock.requestedMode = LOCK_NULL;
+    lock.turn = null;
     this.idle.delete(lock);
     return true;
   }
@@ -492,7 +491,8 @@ export class LockClient {
     // A grant and the next downgrade often arrive in one segment. The woken waiters run first;
     // otherwise two mounts could pass a lock back and forth indefinitely without using it.
     if (lock.working || next === undefined || lock.retries > 0) return;
-    if (!usersFit(lock, next.lock.newMode) || this.isHeld(lock)) return;
+    if (!usersFit(lock, next.lock.newMode) || lock.turn?.defersRevocation() === true) return;
+    lock.turn = null;
     assert(lock.invalidatingMode === null, 'a lock has one downgrade in progress');
     this.count.inc(C.lock_invalidate_work);
     lock.working = true;
@@ -511,6 +511,7 @@ export class LockClient {
   private holdsBack(lock: ClientLock, mode: LockMode): boolean {
     const next = lock.reductions[0];
     if (next === undefined || lock.working || modeServes(next.lock.newMode, mode)) return false;
+    if (lock.turn?.defersRevocation() === true) return false;
     if (lock.barrier !== null) return true;
     const { clock } = this.deps;
     const atMs = (clock.monotonicMs() - (this.revoked.get(lock) ?? 0)) % BARRIER_CYCLE_MS;
@@ -528,20 +529,15 @@ export class LockClient {
     return true;
   }
 
-  /** Whether the downgrade waits for further writes. */
-  private isHeld(lock: ClientLock): boolean {
-    const { clock } = this.deps;
-    if (lock.isHolding) return true;
-    if (lock.holdUntilMs === null || !lock.hasWritten || clock.monotonicMs() >= lock.holdUntilMs) {
-      lock.holdUntilMs = null;
-      return false;
-    }
-    [lock.isHolding, lock.hasWritten] = [true, false];
-    clock.after(HOLD_STEP_MS, () => {
-      lock.isHolding = false;
+  /** The turn of a new grant; null if the lock is not contended. */
+  private newTurn(lock: ClientLock): LockTurn | null {
+    if (lock.kind !== LockKind.inode || lock.waitingSinceMs === null) return null;
+    // Measured up to the request, because a grant can take seconds on a slow device.
+    const unneededMs = lock.waitingSinceMs - (this.taken.get(lock.id) ?? -Infinity);
+    if (unneededMs >= CONTENDED_WITHIN_MS) return null;
+    return new LockTurn(this.deps, () => {
       if (this.locks.get(lock.id) === lock) this.work(lock);
     });
-    return true;
   }
 
   private async reduce(lock: ClientLock, r: Invalidation): Promise<void> {

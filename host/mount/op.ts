@@ -99,6 +99,8 @@ export type LockMode = 0 | 1 | 2 | 3;
 
 /** The operation in progress: the locks that it holds and the means to take more. */
 export interface Op {
+  /** Whether it holds any cluster lock. */
+  readonly hasLocks?: boolean;
   /** The kernel waits for this operation inside a notification, which may block other requests. */
   readonly duringDrain?: boolean;
   /** Without it, the operation neither yields nor keeps the position of a seek. */

@@ -72,6 +72,8 @@ export class MountOp implements Op {
     private readonly inos: InoPools, readonly pace?: Pace,
   ) {}
 
+  get hasLocks(): boolean { return this.nr > 0; }
+
   lockInode(ino: number, mode: LockMode): LockPtr {
     return this.lock(LockKind.inode, ino, Math.floor(ino / GROUP), mode);
   }

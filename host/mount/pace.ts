@@ -26,6 +26,8 @@ export class Pace {
   position = 0;
   /** The progress of other scans, by a name that each chooses; see `progressOf`. */
   saved: Map<string, unknown> | null = null;
+  /** A write is throttled for the data backlog only once, however often it is retried. */
+  hasPassedThrottle = false;
   private steps = 0;
   private retries = 0;
   private reads: { once: Set<string>; again: Set<string> } | null = null;
@@ -56,6 +58,7 @@ export class Pace {
   reset(): void {
     this.position = this.steps = this.retries = 0;
     this.reads = this.saved = null;
+    this.hasPassedThrottle = false;
   }
 
   /** @returns the number of ranges that were read more than once */

@@ -5,15 +5,18 @@
  * sync again would start the next commit while the others are still making changes, and each of
  * those would wait for two commits. So it waits until as many callers have arrived as waited for
  * the last commit, but at most half as long as that commit took. If no other caller arrives, the
- * next syncs skip the wait.
+ * next syncs skip the wait. The same wait serves as the pause between commits (`commit_pause.ts`).
  */
 import type { Clock } from '../env/clock.js';
+import { CommitPause } from './commit_pause.js';
 
 const WAIT_MAX_MS = 10;
+const TIMER_MIN_MS = 1;
 /** After a wait that gathered no other caller, this many syncs skip the wait. */
 const SKIP_WAITS = 16;
 
 export class SyncGroup {
+  readonly pause: CommitPause;
   /** Callers that waited for the last commit. */
   private expected = 0;
   /** Callers waiting for the running commit or the next one. */
@@ -23,7 +26,9 @@ export class SyncGroup {
   private gathering: Promise<void> | null = null;
   private go: () => void = () => undefined;
 
-  constructor(private readonly clock: Clock) {}
+  constructor(private readonly clock: Clock) {
+    this.pause = new CommitPause(clock);
+  }
 
   /** A caller has joined the running commit. */
   joined(): void {
@@ -35,6 +40,7 @@ export class SyncGroup {
     this.expected = this.waiting;
     this.waiting = 0;
     this.lastCommitMs = tookMs;
+    this.pause.commitEnded(tookMs);
     this.go();
   }
 
@@ -43,7 +49,7 @@ export class SyncGroup {
     this.waiting += 1;
     if (this.gathering === null) {
       if (this.waiting >= this.expected) return;
-      if (this.atOnce > 0) {
+      if (this.atOnce > 0 && this.pause.leftMs === 0) {
         this.atOnce -= 1;
         return;
       }
@@ -55,15 +61,24 @@ export class SyncGroup {
   }
 
   private others(): Promise<void> {
-    return new Promise((resolve) => {
-      const timer = this.clock.after(Math.min(this.lastCommitMs / 2, WAIT_MAX_MS), () => {
-        if (this.waiting === 1) this.atOnce = SKIP_WAITS;
-        resolve();
-      });
-      this.go = () => {
-        timer.cancel();
-        resolve();
-      };
+    return new Promise((resolve) => { this.wait(this.lastCommitMs / 2, resolve); });
+  }
+
+  private wait(forMs: number, done: () => void): void {
+    const { pause } = this;
+    pause.waitStarted();
+    const timer = this.clock.after(Math.min(forMs, WAIT_MAX_MS), () => {
+      pause.waitEnded();
+      if (pause.leftMs >= TIMER_MIN_MS) {
+        this.wait(pause.leftMs, done);
+        return;
+      }
+      this.atOnce = this.waiting === 1 ? SKIP_WAITS : 0;
+      done();
     });
+    this.go = () => {
+      timer.cancel();
+      done();
+    };
   }
 }

@@ -28,6 +28,7 @@
 import type { Core } from '../core/core.js';
 import type { LogTrees } from '../core/format.js';
 import { BLOCK_SM_SIZE } from '../core/format.js';
+import type { DataBuffer } from '../disk/data_buffer.js';
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { Device } from '../env/device.js';
 import type { ScoutfsError } from '../observe/errors.js';
@@ -47,6 +48,8 @@ const SYNC_DEADLINE_MS = 10_000;
 /** After this time without activity on the volume, empty transactions are not committed. */
 export const QUIET_AFTER_MS = 300_000;
 const RETRY_MS = 2000;
+/** The moving average of commit times: its start, a sample's weight, and the cap on outliers. */
+const COMMIT_MS = { initial: 5, weight: 0.25, max: 50 };
 /** What the server reported about free metadata blocks counts as current for this long. */
 const FRESH_MS = 50;
 /** Metadata blocks reserved for the commit itself and for operations when space is low. */
@@ -64,7 +67,7 @@ export interface TransDeps {
   core: Core;
   client: TransClient;
   metaDevice: Device;
-  dataDevice: Device;
+  dataDevice: DataBuffer;
   clock: Clock;
   log: Log;
   counters?: Counters;
@@ -82,6 +85,8 @@ export class Trans {
   seq = 0;
   /** The last transaction freed data blocks. */
   lastFreedData = false;
+  /** The typical duration of a commit, which scales lock turns. */
+  commitMs = COMMIT_MS.initial;
   readonly tree: OpenLogTree;
   readonly stats = { commits: 0, retries: 0, itemsWritten: 0 };
   readonly stages: CommitStages;
@@ -149,6 +154,7 @@ export class Trans {
       throw new Wait(this.settled(this.commit()));
     }
     this.dirty = true;
+    this.syncs.pause.changed();
     this.tree.writeEarlyIfDue();
   }
 
@@ -167,6 +173,7 @@ export class Trans {
    * @throws ENOLINK when forced down
    */
   async sync(): Promise<void> {
+    this.deps.dataDevice.boundBacklog();
     if (this.running !== null) {
       // Nothing was changed since it began.
       this.syncs.joined();
@@ -176,6 +183,12 @@ export class Trans {
     const { seq } = this;
     await this.syncs.gather();
     if (this.seq === seq) await this.commit();
+  }
+
+  /** Commits for a lock handover, without the wait of `sync`. */
+  commitForHandover(): Promise<void> {
+    this.deps.dataDevice.boundBacklog();
+    return this.commit();
   }
 
   /** For an unmount: also commits changes that were waiting for a running commit. */
@@ -308,7 +321,9 @@ export class Trans {
     this.stages.ended('next');
     // The server has not yet counted the blocks that its own commit frees, so check again.
     if (next !== null && this.tree.metaLow) this.openedMs = -Infinity;
-    this.syncs.ended(this.deps.clock.monotonicMs() - beganMs);
+    const tookMs = this.deps.clock.monotonicMs() - beganMs;
+    this.commitMs += COMMIT_MS.weight * (Math.min(tookMs, COMMIT_MS.max) - this.commitMs);
+    this.syncs.ended(tookMs);
   }
 
   private async untilDone<T>(what: string, fn: () => Promise<T>): Promise<T> {

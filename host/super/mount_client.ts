@@ -207,7 +207,7 @@ export class MountClient {
       clock: env.clock, core: this.coreLocks, counters: this.counters,
       send: (lock) => { this.requestLock(lock); },
       transSeq: () => this.trans.seq,
-      commit: () => this.trans.commit(),
+      commit: () => this.trans.commitForHandover(), commitMs: () => this.trans.commitMs,
       drain: ({ firstIno }, from, to) => this.drain(firstIno, from, to),
       dropQuotaRules: () => { this.fs.quotas.drop(); },
       idleCount: () => options.lockIdleCount,

@@ -12,18 +12,21 @@
  * | lock-shrink-consistency | in attributes.test.ts |
  *
  * Additional cases: mounts that fill neighbouring directories, or move files between their own, do
- * not revoke each other's locks; batches of creates and removals in one directory.
+ * not revoke each other's locks; batches of creates and removals in one directory; a listing
+ * beside a remote writer.
  * lock-pr-cw-conflict needs the index walk ioctl and has no test here.
  */
 import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as c from '../lib/syscalls.js';
+import { until } from '../lib/until.js';
 import type { Case, CaseFn } from './kit.js';
 import { getFile, putFile, runCases, size } from './kit.js';
 
 const ADDS = size(4, 200);
 const CREATES = size(100, 50_000);
 const FILL = 100;
+const LISTED = 500;
 const MOVES = 30;
 const BATCH = size(15, 1000);
 const BATCHES = size(2, 20);
@@ -109,6 +112,23 @@ const CASES: Record<string, CaseFn> = {
       x.t.strictSame(next.flat(), [], 'removed at once');
       x.all(0, (n) => names(x.p(n)).length, 'nothing is left');
     }
+  },
+
+  async 'a listing beside a remote writer'(x) {
+    for (let i = 0; i < LISTED; i++) putFile(x.p(0, `f${i}`), '');
+    const appending = x.actorEach()[0]?.run('appendUntil', x.p(0, 'f0'), x.p(0, 'stop'));
+    const grows = async (): Promise<void> => {
+      const before = fs.statSync(x.p(1, 'f0')).size;
+      await until(() => fs.statSync(x.p(1, 'f0')).size > before, 'further appends');
+    };
+    await grows();
+    const before = reductions(x);
+    x.t.equal(names(x.p(1)).map((name) => c.lstat(x.p(1, name))).length, LISTED);
+    const revoked = reductions(x) - before;
+    x.t.ok(revoked < LISTED / 2, `${revoked} revocations for ${LISTED} entries`);
+    await grows();
+    putFile(x.p(0, 'stop'), '');
+    await appending;
   },
 
   async 'lock user counts do not leak'(x) {

@@ -5,6 +5,7 @@
  * in separate processes. A task returns what it observed; a string that starts with "bad:" is a
  * violation. The caller's paths select the mount.
  */
+import * as fs from 'node:fs';
 import { basename } from 'node:path';
 import { handMade, openHandle } from '../lib/handles.js';
 import * as c from '../lib/syscalls.js';
@@ -125,6 +126,13 @@ export const TASKS = {
       const n = c.write(c.ok(fd), text);
       if (n !== text.length) throw new Error(`append: ${n}`);
     }
+    c.close(fd);
+  },
+
+  /** Appends to a file without pause, until `stopPath` exists. */
+  appendUntil(path: string, stopPath: string): void {
+    const fd = c.ok(c.open(path, c.O.APPEND | c.O.WRONLY), 'open');
+    while (!fs.existsSync(stopPath)) for (let i = 0; i < 100; i++) c.ok(c.write(fd, 'line\n'));
     c.close(fd);
   },
 

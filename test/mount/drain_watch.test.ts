@@ -34,7 +34,7 @@ class Holder {
   readonly kernel =
     { oldestWait: () => this.wait, oldestId: 0, hasAdmitted: () => this.hasAdmitted };
   readonly locks = new LockClient({
-    clock: this.clock,
+    clock: this.clock, commitMs: () => 5,
     core: { alloc: () => 1, setMode: nothing, free: nothing, invalidate: nothing },
     send: nothing, transSeq: () => 1,
     commit: async () => {

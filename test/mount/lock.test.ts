@@ -69,6 +69,7 @@ class Mount {
   effects: Effect[] = [];
   idleCount = 10_000;
   transSeq = 50;
+  commitMs = 12;
   holdCommit = false;
   failSend = false;
   readonly clock = new SimClock();
@@ -81,7 +82,7 @@ class Mount {
   readonly held = new Map<number, [ClientLock, LockMode]>();
 
   readonly locks = new LockClient({
-    clock: this.clock,
+    clock: this.clock, commitMs: () => this.commitMs,
     core: {
       alloc: (start) => {
         this.records.set(this.nextPtr, { start: Buffer.from(start).toString('hex'), mode: 0, writeSeq: 0 });
@@ -383,34 +384,69 @@ t.test('unmounting', async (t) => {
   t.equal(m.records.size, 0);
 });
 
-t.test('a writer that a downgrade has interrupted keeps its next grant briefly', async (t) => {
-  const name = 'ino_group 5';
-  /** Writes once per millisecond. @returns when the downgrade after the second grant ends */
-  async function handoverMs(isInterrupted: boolean, writes: number): Promise<number> {
-    const m = new Mount();
-    const write = (): void => {
-      const lock = m.locks.tryLock(LockKind.inode, 5 * 1024, 2);
-      if (lock !== null) m.locks.unlock(lock, 2);
-    };
-    const request = (): void => { void m.locks.request(LockKind.inode, 5 * 1024, 2).then(write); };
-    request();
-    m.grant(name, 0, 2, 7);
+const SHARED = 'ino_group 5';
+
+function use(m: Mount, mode: LockMode): void {
+  const lock = m.locks.tryLock(LockKind.inode, 5 * 1024, mode);
+  if (lock !== null) m.locks.unlock(lock, mode);
+}
+
+/** A mount whose lock has been granted, used and revoked twice, `gapMs` apart. */
+async function revokedTwice(mode: LockMode, commitMs = 12, gapMs = 0): Promise<Mount> {
+  const m = Object.assign(new Mount(), { commitMs });
+  for (const id of [1, 2]) {
+    await m.clock.advance(gapMs);
+    void m.locks.request(LockKind.inode, 5 * 1024, mode).then(() => { use(m, mode); });
+    m.grant(SHARED, 0, mode, id);
+    m.invalidate(id, SHARED, mode, 0);
     await settle();
-    m.invalidate(1, name, 2, 0);
-    if (!isInterrupted) await settle();
-    request();
-    await settle();
-    m.grant(name, 0, 2, 8);
-    m.invalidate(2, name, 2, 0);
-    await settle();
-    while (!m.effects.some((effect) => effect['id'] === 2)) {
-      await m.clock.advance(1);
-      if (m.clock.monotonicMs() < writes) write();
-      await settle();
-    }
-    return m.clock.monotonicMs();
   }
-  t.equal(await handoverMs(false, 1000), 0, 'mounts that take turns do not wait');
-  t.equal(await handoverMs(true, 1000), 30, 'a writer that continues');
-  t.equal(await handoverMs(true, 1), 5, 'a writer that has finished');
+  return m;
+}
+
+/** Uses the lock in `mode` twice per millisecond. @returns the time until the second response */
+async function handoverMs(m: Mount, mode?: LockMode): Promise<number> {
+  let ms = 0;
+  await settle();
+  for (; ms < 200 && !m.effects.some((effect) => effect['id'] === 2); ms++) {
+    for (const stepMs of [0.5, 0.5]) {
+      if (mode !== undefined) use(m, mode);
+      await m.clock.advance(stepMs);
+    }
+  }
+  return ms;
+}
+
+t.test('the length of a turn', async (t) => {
+  for (const mode of [1, 2] as const) {
+    for (const [commitMs, turnMs, idleMs] of [[0, 20, 1], [12, 24, 4], [5000, 100, 5]]) {
+      t.equal(await handoverMs(await revokedTwice(mode, commitMs), mode), turnMs, 'in use');
+      t.equal(await handoverMs(await revokedTwice(mode, commitMs)), idleMs, 'idle');
+    }
+    t.equal(await handoverMs(await revokedTwice(mode, 12, 1000), mode), 0, 'not contended');
+  }
+  t.equal(await handoverMs(await revokedTwice(2), 1), 4, 'reads do not extend a write turn');
+});
+
+t.test('an upgrade, a failover and unmounts during a turn', async (t) => {
+  let m = await revokedTwice(1);
+  void m.locks.request(LockKind.inode, 5 * 1024, 2);
+  t.equal(await handoverMs(m, 1), 0, 'an upgrade ends it');
+
+  m = await revokedTwice(2);
+  t.match(m.locks.recover(makeKey({})), [{ newMode: 2 }], 'the lock is recovered as held');
+  m.invalidate(3, SHARED, 2, 0);
+  t.equal(await handoverMs(m, 2), 24);
+  t.match(m.effects.at(-1), { id: 3 }, 'the new leader waits for no second turn');
+
+  m = await revokedTwice(2);
+  m.locks.shutdown();
+  t.equal(await handoverMs(m, 2), 4);
+
+  m = await revokedTwice(2);
+  m.locks.force();
+  m.locks.destroy();
+  m.effects = [];
+  await m.clock.advance(200);
+  t.strictSame(m.effects, [], 'a destroyed lock is left alone');
 });

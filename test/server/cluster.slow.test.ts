@@ -68,7 +68,7 @@ class Node {
     };
     this.env = env;
     this.locks = new LockClient({
-      clock: w.clock,
+      clock: w.clock, commitMs: () => 5,
       core: { alloc: () => 1, setMode: () => undefined, free: () => undefined,
         invalidate: () => undefined },
       send: (lock) => { this.client.lock(lock); },

@@ -70,7 +70,7 @@ class Cluster {
 
   private makeClient(i: number): LockClient {
     return new LockClient({
-      clock: this.clock,
+      clock: this.clock, commitMs: () => 5,
       core: {
         alloc: () => 1, setMode: () => undefined, free: () => undefined, invalidate: () => undefined,
       },

@@ -151,8 +151,9 @@ function stageStep(d: DataDeps, inv: Invocation<ArgOf<'STAGE'>>): Step {
     check(d.inodes.read(op.lockInode(ino, MODE_WRITE), ino));
     const bytes = inv.load(bufPtr + BigInt(staged), Math.min(length - staged, STAGE_MAX_BYTES));
     const first = Number(offset / BLOCK_BYTES) + staged / Number(BLOCK_BYTES);
-    return d.stages.stage(op, ino, first, bytes, check).then((n) => {
+    return d.stages.stage(op, ino, first, bytes, check).then(async (n) => {
       staged += n;
+      await d.stages.throttle(op, n);
       return { result: staged, more: n === bytes.length && staged < length };
     });
   };
