@@ -159,6 +159,9 @@ export class DataBuffer implements Device {
     return wait;
   }
 
+  /** Replaces `throttle` for a write that must not wait. */
+  noteExempt(lenBytes: number): void { this.backlog.noteExempt(lenBytes); }
+
   /** Backpressure: a promise to wait for before calling `put` again, or null if there is room. */
   room(): Promise<void> | null {
     if (this.heldBytes < HELD_MAX_BYTES) return null;
@@ -388,13 +391,13 @@ export class DataBuffer implements Device {
     const covered = this.held;
     this.covered = covered;
     this.held = this.newBlocks();
-    const { backlog, deps: { clock } } = this;
+    const { backlog, unwrittenBytes, deps: { clock } } = this;
     const beganMs = clock.monotonicMs();
     backlog.flushStarted();
     try {
       await this.written(covered);
       await this.device.flush();
-      backlog.flushSucceeded(covered.lenBytes, clock.monotonicMs() - beganMs);
+      backlog.flushSucceeded(covered.lenBytes, clock.monotonicMs() - beganMs, unwrittenBytes);
     } catch (e) {
       backlog.flushFailed();
       await this.writeAgain(covered, e);

@@ -159,8 +159,8 @@ export class Data {
       inGroup,
     };
     if (w.data.length === 0) return 0;
-    if (w.cached) return this.finishWrite(op, ino, w, p);
     this.throttle(op, w);
+    if (w.cached) return this.finishWrite(op, ino, w, p);
     const lock = op.lockInode(ino, MODE_WRITE);
     if (this.d.inodes.read(lock, ino, this.scratch).truncating) {
       return this.finishWrite(op, ino, w, p);
@@ -171,13 +171,16 @@ export class Data {
   }
 
   /**
-   * Waits for the data backlog, unless readers or a revocation could be waiting for this write: it
-   * already holds its cluster lock, or it has locked pages, as writeback has. @throws Wait
+   * Waits for the data backlog, unless a revocation could be waiting for this write. A buffered
+   * write waits as it would for its lock: a drain that needs its pages reruns it. @throws Wait
    */
   private throttle(op: Op, w: WriteIn): void {
     if (op.pace?.hasPassedThrottle !== false) return;
     op.pace.hasPassedThrottle = true;
-    if (op.hasLocks === true || op.duringDrain === true || w.buffered === true) return;
+    if (op.hasLocks === true || op.duringDrain === true || w.cached) {
+      this.d.writer.noteExempt(w.data.length);
+      return;
+    }
     const wait = this.d.writer.throttle(w.data.length);
     if (wait !== null) throw new Wait(wait);
   }

@@ -35,6 +35,9 @@ export class DataWriter {
     return this.buffer.throttle(lenBytes);
   }
 
+  /** See `DataBuffer.noteExempt`. */
+  noteExempt(lenBytes: number): void { this.buffer.noteExempt(lenBytes); }
+
   /** Backpressure: what to wait for before making changes that lead to `send`; null if nothing. */
   room(): Promise<void> | null {
     return this.buffer.room();

@@ -36,14 +36,37 @@ t.test('the window follows a device whose speed changes', async (t) => {
   stream(backlog, 0, 0);
   t.notOk(backlog.isFull(63 * MIB), 'an instant device gets the largest window');
   for (const [baseMs, mibMs, maxMs, minRate] of [
-    [3, 3, 20, 0.75], [0.1, 0.5, 17, 0.9], [14, 0.5, 30, 0.55], [2000, 3, 2200, 0.8],
-    [1, 100, 310, 0.9], [3, 3, 20, 0.75],
+    [3, 3, 33, 0.9], [0.1, 0.5, 17, 0.9], [14, 0.5, 46, 0.9], [2000, 3, 2200, 0.8],
+    [1, 100, 310, 0.9], [3, 3, 33, 0.9],
   ] as const) {
     const { ms, rate } = stream(backlog, baseMs, mibMs);
     t.ok(ms <= maxMs && rate >= minRate, `${baseMs} ms + ${mibMs} ms/MiB: ${ms} ms, rate ${rate}`);
   }
   await clock.advance(30_000);
   t.notOk(backlog.isFull(64 * MIB), 'the bound expires');
+});
+
+t.test('only sustained syncs trade throughput for latency', async (t) => {
+  const clock = new SimClock();
+  const backlog = new Backlog(clock, 64 * MIB);
+  for (const [syncs, gapMs, windowMs] of [[50, 1, 100], [5, 200, 40], [1, 500, 100]] as const) {
+    for (let i = 0; i < syncs; i++) {
+      backlog.arm();
+      await clock.advance(gapMs);
+    }
+    const { ms } = stream(backlog, 10, 5);
+    t.ok(Math.abs(ms - windowMs) <= 5, `${syncs} syncs, ${gapMs} ms apart: windows of ${ms} ms`);
+  }
+});
+
+t.test('throttling resumes after a stream that is exempt from it', async (t) => {
+  const backlog = new Backlog(new SimClock(), 64 * MIB);
+  backlog.arm();
+  backlog.noteExempt(8 * MIB);
+  for (const waits of [false, false, true]) {
+    t.equal(backlog.throttle(MIB, 8 * MIB) !== null, waits);
+    backlog.flushStarted();
+  }
 });
 
 /** A buffer with one full window, whose flush is about to start. */

@@ -444,9 +444,9 @@ t.test('an upgrade, a failover and unmounts during a turn', async (t) => {
   t.equal(await handoverMs(m, 2), 4);
 
   m = await revokedTwice(2);
+  const lock = m.locks.peek(LockKind.inode, 5 * 1024);
   m.locks.force();
   m.locks.destroy();
-  m.effects = [];
   await m.clock.advance(200);
-  t.strictSame(m.effects, [], 'a destroyed lock is left alone');
+  t.equal(lock?.mode, 2, 'no downgrade starts on a destroyed lock');
 });

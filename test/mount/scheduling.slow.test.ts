@@ -78,13 +78,16 @@ t.test('three mounts share directories', async (t) => {
   const commits = commitsOf(...mounts);
   t.ok(Math.min(...creates) >= Math.max(3 * commits, Math.max(...creates) / 3),
     `${creates.join()} creates in ${commits} commits`);
+  let longestMs = 0;
   const counts = await w.loops(1000, ...mounts.map(({ kernel }, nr) => async (i: number) => {
+    const beganMs = w.clock.monotonicMs();
     const [from, to] = nr === 1 ? [dir, ROOT_INO] : [ROOT_INO, dir];
     await kernel.lookup(from, `${nr}-${i}`);
     await kernel.create(from, `${nr}-${i}`);
     await kernel.rename(from, `${nr}-${i}`, to, `${nr}-${i}`);
+    longestMs = Math.max(longestMs, w.clock.monotonicMs() - beganMs);
   }));
-  t.ok(Math.min(...counts) >= 3, `none starves with several locks: ${counts.join()}`);
+  t.ok(longestMs < 500, `none starves with several locks: ${counts.join()}, ${longestMs} ms`);
 });
 
 for (const ioMs of [2, 20]) {
@@ -120,6 +123,28 @@ for (const cause of ['fsync', 'handover', 'neither']) {
     t.equal((await w.run(a.kernel.read(ino, 0, 10))).length, 10, 'readers continue');
     t.equal(written, cause === 'neither' ? 8 : 2, 'MiB accepted');
     t.equal(a.client.locks.peek(LockKind.inode, ino)?.hasUsers, false, 'the writer holds no lock');
+    await w.run(stream);
+  });
+}
+
+for (const kind of ['buffered', 'cached']) {
+  t.test(`a stream of ${kind} writes cannot starve other writers`, async (t) => {
+    const w = new World(1);
+    const { kernel, client } = await w.mount(1);
+    const { ino } = await w.run(kernel.create(ROOT_INO, 'stream'));
+    await w.run(kernel.write(ino, 16 * MIB, LINE).then(() => kernel.fsync(ino)));
+    w.stall = w.clock.sleep(1000);
+    const data = new Uint8Array(MIB);
+    let written = 0;
+    const stream = (async () => {
+      for (; written < 8; written++) {
+        await kernel.run((op, call) => client.fs.write(op, call, ino, { fh: 0, offset: 0, data,
+          append: false, cached: false, killSuidgid: false, writtenAt: 0, [kind]: true }));
+      }
+      for (; written < 12; written++) await kernel.write(ino, written * MIB, data);
+    })();
+    await w.clock.advance(500);
+    t.equal(written, kind === 'buffered' ? 2 : 12, 'either it is throttled, or no writer is');
     await w.run(stream);
   });
 }
