@@ -2,7 +2,7 @@
  * The metadata allocator of one transaction.
  *
  *  ╒═══════════════╤═══════════════╤══════════════╤══════════════╤═══════╤═══════╕
- *  │ avail head  32│ freed head  32│dirty avail  4│dirty freed  4│ wset 4│ pad  4│
+ *  │ avail head  32│ freed head  32│dirty avail  4│dirty freed  4│ wset 4│ rsvd 4│
  *  ╘═══════════════╧═══════════════╧══════════════╧══════════════╧═══════╧═══════╛
  *
  * Block numbers are allocated from the first block of `avail` and freed into the first block of
@@ -32,6 +32,7 @@ export const AL_FREED: usize = 32;
 const AL_DIRTY_AVAIL: usize = 64;
 const AL_DIRTY_FREED: usize = 68;
 const AL_WSET: usize = 72;
+const AL_RESERVED: usize = 76;
 export const ALLOC_BYTES: i32 = 80;
 
 /** The first use starts a new freed block if the current one has fewer free entries than this. */
@@ -44,7 +45,11 @@ export function allocInit(al: usize, wset: usize, avail: usize, freed: usize): v
   store<u32>(al, 0, AL_DIRTY_AVAIL);
   store<u32>(al, 0, AL_DIRTY_FREED);
   store<u32>(al, <u32>wset, AL_WSET);
+  store<u32>(al, 0, AL_RESERVED);
 }
+
+/** The highest `nr` numbers of the avail block are never allocated: sync-log.md 2. */
+export function allocReserve(al: usize, nr: u32): void { store<u32>(al, nr, AL_RESERVED); }
 
 /** First use in a transaction. @returns 0, NEED_BLOCK, -ENOSPC or another error */
 export function allocPrepare(al: usize): i32 {
@@ -67,7 +72,7 @@ export function allocPrepare(al: usize): i32 {
 }
 
 function firstUse(al: usize, avail: usize, freed: usize): i32 {
-  if (load<u64>(avail) == 0 || load<u32>(avail, LH_FIRST) < 2) return -ENOSPC;
+  if (load<u64>(avail) == 0 || allocAvailNr(al) < 2) return -ENOSPC;
   const a0 = blockRead(avail + LH_REF, MAGIC_ALLOC_LIST);
   if (a0 == 0) return blockErr;
   if (!listHeadOk(avail, a0)) return corrupt(CORRUPT_LIST_HEAD, load<u64>(avail));
@@ -135,7 +140,7 @@ export function allocMeta(al: usize): u64 {
     return 0;
   }
   const a = <usize>load<u32>(al, AL_DIRTY_AVAIL);
-  if (listNr(a) == 0) {
+  if (listNr(a) <= load<u32>(al, AL_RESERVED)) {
     setBlockErr(-ENOSPC);
     return 0;
   }
@@ -183,7 +188,10 @@ export function allocPrepareCommit(al: usize): void {
 }
 
 /** Numbers left to allocate from the first avail block. */
-export function allocAvailNr(al: usize): u32 { return load<u32>(al, AL_AVAIL + LH_FIRST); }
+export function allocAvailNr(al: usize): u32 {
+  const nr = load<u32>(al, AL_AVAIL + LH_FIRST);
+  return nr - min(nr, load<u32>(al, AL_RESERVED));
+}
 
 /** Free entries in the first freed block, ignoring rotation. */
 export function allocFreedRoom(al: usize): u32 {

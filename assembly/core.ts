@@ -9,7 +9,7 @@
  */
 import {
   allocInit, allocAvailNr, allocFreedRemaining, allocFreedRoom, allocPrepare, allocPrepareCommit,
-  AL_AVAIL, AL_FREED, freeMeta,
+  allocReserve, AL_AVAIL, AL_FREED, freeMeta,
 } from './alloc_meta';
 import { arenaAt, arenaSet } from './arena';
 import {
@@ -202,6 +202,7 @@ export function alloc_first_use(al: usize): i32 {
   return allocPrepare(al);
 }
 
+export function alloc_reserve(al: usize, nr: i32): void { allocReserve(al, <u32>nr); }
 export function alloc_avail_nr(al: usize): i32 { return <i32>allocAvailNr(al); }
 export function alloc_freed_room(al: usize): i32 { return <i32>allocFreedRoom(al); }
 export function alloc_freed_remaining(al: usize): i32 { return <i32>allocFreedRemaining(al); }

@@ -426,9 +426,10 @@ export function forestNextHint(fsRoot: usize, logsRoot: usize, key: usize): i32 
 
 /**
  * Counts the log trees started so far. A tree's nr cannot identify it: a mount that reconnects
- * after its last tree was merged and deleted gets the same nr again.
+ * after its last tree was merged and deleted gets the same nr again. It starts at 1, so that a new
+ * lock also sets its bits in a tree that another core began.
  */
-let treesBegun: u64 = 0;
+let treesBegun: u64 = 1;
 
 /** Sets the lock's bits in the bloom block of the log tree, once per tree. */
 function setBloom(lt: usize, alloc: usize, wset: usize, lock: usize): i32 {

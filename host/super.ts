@@ -51,7 +51,9 @@ import { MetricsThread, MountMetrics } from './super/metrics/serve.js';
 import { summaryText } from './super/metrics/summary.js';
 import { MountClient } from './super/mount_client.js';
 import { addMountFiles } from './super/mount_files.js';
-import { VOLUME_CORRUPT, corruptionRefusal, refuseIfCorrupt } from './super/refusal.js';
+import {
+  VOLUME_CORRUPT, corruptionRefusal, refuseCorruptSyncLog, refuseIfCorrupt,
+} from './super/refusal.js';
 import { startOnSameVolume } from './super/same_volume.js';
 import { shownMount } from './super/shown_mount.js';
 import { reportingWaits } from './super/start_waits.js';
@@ -220,7 +222,10 @@ export class Mount {
       log.warn(advice);
       this.warnings.push(advice);
     }
-    if (!vol.options.noRecovery) await refuseIfCorrupt(vol);
+    if (!vol.options.noRecovery) {
+      await refuseIfCorrupt(vol);
+      await refuseCorruptSyncLog(vol, env.random);
+    }
     const tree = new ControlTree();
     const keys = await this.loadKeys(tree);
     await this.announce(dir);
@@ -232,7 +237,7 @@ export class Mount {
     preferLargePages(client.core.bytes);
     const view = new VolumeView(env.clock, {
       core: client.core, feedHolders: () => client.feed.holders,
-      readSuper: () => readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper.fmtVers),
+      readSuper: () => readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper),
       reservedBlocks: async () =>
         reservedMetaBlocks((await client.member?.state())?.clients ?? 0),
     });

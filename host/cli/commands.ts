@@ -43,6 +43,7 @@ import { reportCommand } from './commands/report.js';
 import { resizeDevicesCommand } from './commands/resize-devices.js';
 import { scrubCommand } from './commands/scrub.js';
 import { statCommand, statfsCommand } from './commands/stat.js';
+import { syncLogCommand } from './commands/sync-log.js';
 import { tapeCommand } from './commands/tape.js';
 import { umountCommand } from './commands/umount.js';
 import { watchCommand } from './commands/watch.js';
@@ -112,4 +113,5 @@ export const COMMANDS: readonly CommandSpec[] = [
   demoCommand,
   installHelpersCommand(() => COMMANDS),
   completionCommand(() => COMMANDS),
+  syncLogCommand,
 ];

@@ -61,6 +61,7 @@ export interface CoreExports extends ItemExports {
   alloc_init(al: Ptr, ws: Ptr, avail: Ptr, freed: Ptr): void;
   alloc_finish(al: Ptr, avail: Ptr, freed: Ptr): void;
   alloc_first_use(al: Ptr): number;
+  alloc_reserve(al: Ptr, nr: number): void;
   alloc_avail_nr(al: Ptr): number;
   alloc_freed_room(al: Ptr): number;
   alloc_freed_remaining(al: Ptr): number;

@@ -1011,11 +1011,26 @@ export const VolumeOptions = {
   },
 };
 
+/** Our extension: this bit of `fmt_vers` marks a volume with the sync log (sync-log.md 1). */
+const FMT_VERS_SYNC_LOG = 0x10000;
+
+/** The whole field `fmt_vers`, as it is in super blocks and greetings. */
+export function storedVersion(s: Pick<SuperBlock, 'fmtVers' | 'syncLog'>): number {
+  return s.fmtVers + (s.syncLog === true ? FMT_VERS_SYNC_LOG : 0);
+}
+
+function splitVersion(stored: number): Pick<SuperBlock, 'fmtVers' | 'syncLog'> {
+  return (stored & FMT_VERS_SYNC_LOG) === 0 ? { fmtVers: stored }
+    : { fmtVers: stored - FMT_VERS_SYNC_LOG, syncLog: true };
+}
+
 /** `struct scoutfs_super_block`, 1488 bytes. */
 export interface SuperBlock {
   hdr: BlockHeader;
   id: number;
+  /** Without the sync log bit. */
   fmtVers: number;
+  syncLog?: boolean;
   flags: number;
   uuid: Uint8Array;
   seq: number;
@@ -1041,7 +1056,7 @@ export const SuperBlock = {
     return {
       hdr: BlockHeader.read(v, o),
       id: u64(v, o + 32),
-      fmtVers: u64(v, o + 40),
+      ...splitVersion(u64(v, o + 40)),
       flags: u64(v, o + 48),
       uuid: bytes(v, o + 56, 16),
       seq: u64(v, o + 72),
@@ -1069,7 +1084,7 @@ export const SuperBlock = {
     zero(v, o, 1488);
     BlockHeader.write(v, o, s.hdr);
     setU64(v, o + 32, s.id);
-    setU64(v, o + 40, s.fmtVers);
+    setU64(v, o + 40, storedVersion(s));
     setU64(v, o + 48, s.flags);
     setBytes(v, o + 56, 16, s.uuid);
     setU64(v, o + 72, s.seq);

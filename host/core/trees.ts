@@ -126,6 +126,11 @@ export class TreeSpace extends TreeReader {
     f.free();
   }
 
+  /** Until the next `begin`, the list's highest blocks are neither allocated nor in `availNr`. */
+  reserve(blocks: number): void {
+    this.core.x.alloc_reserve(this.al, blocks);
+  }
+
   /**
    * Releases the list blocks and returns the current heads. Every path must call it before writing.
    */

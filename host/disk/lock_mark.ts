@@ -22,8 +22,8 @@ const TOTAL_DATA_OFFSET = 104;
 const MARK = 0x000cn;
 const EXCESS_BLOCKS = 1n << 50n;
 
-export const LOCKED_TEXT = 'the volume is locked by scoutfs repair or change-format-version; wait '
-  + 'for that command, or if it was interrupted, run it again';
+export const LOCKED_TEXT = 'the volume is locked by scoutfs repair, change-format-version or '
+  + 'sync-log; wait for that command, or if it was interrupted, run it again';
 
 /** The owner and heartbeat of a locked super block; null for any other block. */
 export function lockOf(block: Uint8Array): bigint | null {

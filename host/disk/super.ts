@@ -14,7 +14,7 @@
  */
 import {
   BLOCK_MAGIC_SUPER, FLAG_IS_META_BDEV, FORMAT_VERSION_MAX, FORMAT_VERSION_MIN, SUPER_BLKNO,
-  SuperBlock,
+  SuperBlock, storedVersion,
 } from '../core/format.js';
 import type { Device } from '../env/device.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
@@ -32,6 +32,8 @@ export interface RawSuper {
 
 /** `hdr.seq` of every super block that an offline tool writes. */
 export const OFFLINE_SEQ = 1n;
+export const SYNC_LOG_MISMATCH =
+  'the sync log is on for only one of the two devices; repeat scoutfs sync-log on or off';
 const MAGIC_OFFSET = 4;
 
 function bad(dev: Device, cause: string, errno: 'EINVAL' | 'EIO' = 'EINVAL'): ScoutfsError {
@@ -129,15 +131,15 @@ export function checkRoles(meta: Device, metaSuper: SuperBlock, data: Device,
 
 /**
  * Reads the super block of the metadata device again while mounted, with the format
- * version settled on at mount.
+ * version and sync log setting of `known`.
  * @throws BAD_SUPER (EINVAL), DEVICE_IO (EIO)
  */
-export async function readMetaSuper(meta: Device, data: Device, fmtVers: number):
-Promise<SuperBlock> {
+export async function readMetaSuper(meta: Device, data: Device,
+  known: Pick<SuperBlock, 'fmtVers' | 'syncLog'>): Promise<SuperBlock> {
   const { sb } = await readRawSuper(meta, 'EINVAL');
   checkVersion(meta, sb);
-  if (sb.fmtVers !== fmtVers) {
-    throw bad(meta, `format version changed from ${fmtVers} to ${sb.fmtVers}`);
+  if (storedVersion(sb) !== storedVersion(known)) {
+    throw bad(meta, `format version changed from ${storedVersion(known)} to ${storedVersion(sb)}`);
   }
   checkSizes(meta, sb, meta, data);
   return sb;
@@ -170,6 +172,7 @@ Promise<{ meta: SuperBlock; data: SuperBlock }> {
     throw bad(data, `format version ${dataSuper.fmtVers} does not match ${meta.path} ` +
       `(${metaSuper.fmtVers}); repeat change-format-version`);
   }
+  if (metaSuper.syncLog !== dataSuper.syncLog) throw bad(data, SYNC_LOG_MISMATCH);
   return { meta: metaSuper, data: dataSuper };
 }
 

@@ -109,6 +109,8 @@ const OWN = [
   'net_refused_peers', 'net_refused_greetings', 'net_refused_requests',
   // file data released and staged
   'data_released_blocks', 'data_staged_blocks',
+  // records of failed mounts that this mount's server has replayed
+  'sync_log_replayed_records',
 ] as const;
 
 const NAMES = [...UPSTREAM, ...OWN] as const;

@@ -9,7 +9,7 @@
  *   request   awaiting the server's response    recovery      rid, outstanding steps
  *   lock      key, mode, waiters                farewell      rid that wants to unmount
  *   commit    the error being retried           lock_request  key, mode, requester, holders
- *   device    read, write or flush in flight
+ *   device    read, write or flush in flight    replay        why a sync log cannot be replayed
  *   drain     revoked lock that is not yet returned: key, mode, step
  *   member    why the quorum member cannot take part in elections
  *   offline   inode whose data has to be staged
@@ -22,7 +22,7 @@
 /** Waits for the cluster or a device: all kinds except `offline` and `space`. */
 export const PENDING_KINDS = [
   'server', 'request', 'lock', 'commit', 'device', 'member', 'fence', 'recovery', 'farewell',
-  'lock_request', 'drain',
+  'lock_request', 'drain', 'replay',
 ] as const;
 export type PendingKind = (typeof PENDING_KINDS)[number];
 

@@ -12,6 +12,7 @@ import type { Pending } from '../observe/pending.js';
 import { hex16 } from '../util/text.js';
 import { mayLeave } from './farewell.js';
 import type { MountedClients } from './mounted_clients.js';
+import type { SyncLogRecovery } from './sync_log_recovery.js';
 
 export interface FarewellDeps {
   votesNeeded: number;
@@ -19,6 +20,8 @@ export interface FarewellDeps {
   recovering(rid: bigint): boolean;
   /** whether a client has a socket now */
   connected(rid: bigint): boolean;
+  /** null on a volume without the sync log */
+  syncLogs: SyncLogRecovery | null;
   reclaim(rid: bigint): Promise<void>;
   /** Ends the open transaction of a mount that has to stay, if it still has one. */
   endTransaction(rid: bigint): Promise<void>;
@@ -77,7 +80,11 @@ export class FarewellWorker {
 
   private async work(): Promise<void> {
     const rids = [...new Set(this.waiting.map((w) => w.rid))];
-    const chosen = mayLeave(rids, await this.mounted.list(), this.deps.votesNeeded,
+    const { syncLogs } = this.deps;
+    if (syncLogs !== null) for (const rid of rids) await syncLogs.afterFarewell(rid);
+    // A mount with a corrupt log stays recorded until a repair, for which all others must unmount.
+    const mounted = (await this.mounted.list()).filter((m) => syncLogs?.hasFailed(m.rid) !== true);
+    const chosen = mayLeave(rids, mounted, this.deps.votesNeeded,
       (rid) => this.deps.recovering(rid), (rid) => this.deps.connected(rid));
     for (const rid of chosen) await this.deps.reclaim(rid);
     const leaving = new Set(chosen);

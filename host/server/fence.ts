@@ -74,6 +74,8 @@ interface Request {
   error: boolean;
   /** the local agent cannot determine the mount's state */
   isUnclear: boolean;
+  /** fenced, but not to be reclaimed before the timer fires */
+  isDeferred: boolean;
   timer: TimerHandle;
 }
 
@@ -90,7 +92,7 @@ export class FenceRequests {
     const nowMs = this.clock.monotonicMs();
     const request: Request = {
       rid, ipv4Addr, reason, createdMs: nowMs, progressMs: nowMs, fenced: false, error: false,
-      isUnclear: false, timer: this.startTimer(rid),
+      isUnclear: false, isDeferred: false, timer: this.startTimer(rid),
     };
     this.requests.set(rid, request);
     this.changed(rid);
@@ -133,6 +135,17 @@ export class FenceRequests {
     if (this.requests.get(rid)?.fenced === false) this.drop(rid);
   }
 
+  /** The fenced mount cannot be reclaimed now. Its request stays, so it is not fenced again. */
+  defer(rid: bigint, delayMs: number): void {
+    const r = this.requests.get(rid);
+    if (r === undefined) return;
+    r.isDeferred = true;
+    r.timer = this.clock.after(delayMs, () => {
+      r.isDeferred = false;
+      this.changed(rid);
+    });
+  }
+
   /** The mount was reclaimed. */
   remove(rid: bigint): void {
     if (this.drop(rid)) this.local?.reclaimed(rid);
@@ -158,13 +171,14 @@ export class FenceRequests {
 
   /** A rid that is fenced and waits to be reclaimed. */
   nextFenced(): bigint | null {
-    for (const r of this.requests.values()) if (r.fenced && !r.error) return r.rid;
+    for (const r of this.requests.values()) if (r.fenced && !r.error && !r.isDeferred) return r.rid;
     return null;
   }
 
   /** Whether requests have failed, and no other one is left to wait for or to reclaim. */
   get failed(): boolean {
-    return this.requests.size > 0 && [...this.requests.values()].every((r) => r.error);
+    const active = [...this.requests.values()].filter((r) => !r.isDeferred);
+    return active.length > 0 && active.every((r) => r.error);
   }
 
   /** The requests that are not fenced yet. */

@@ -48,6 +48,11 @@ const ALLOC_INODES_MAX = 1_048_576n;
 
 export class LogTreesService {
   readonly finalizer: Finalizer;
+  /**
+   * The mounts whose transaction now belongs to the replay of their sync log. One that is fenced
+   * off the devices can still send a commit, whose blocks the replay overwrites.
+   */
+  readonly evicted = new Set<bigint>();
   private readonly share: DataShare;
   private loggedBadFreeCount = false;
 
@@ -77,6 +82,7 @@ export class LogTreesService {
     const tx = await commits.hold();
     const lt = new LogTreesRec(core);
     try {
+      this.checkNotEvicted(rid);
       const state = await this.open(rid, lt);
       if (state === 'replay') {
         await tx.apply();
@@ -91,6 +97,10 @@ export class LogTreesService {
       tx.release();
       lt.free();
     }
+  }
+
+  private checkNotEvicted(rid: bigint): void {
+    if (this.evicted.has(rid)) throw errnoError('ENOLINK', `mount ${hex16(rid)} was evicted`);
   }
 
   /** Loads the rid's open tree or starts the next one. */
@@ -241,7 +251,7 @@ export class LogTreesService {
    * @throws EIO for another mount's value or transaction, ENOENT without one, EINVAL for
    *         references outside the device
    */
-  async commit(rid: bigint, payload: Uint8Array): Promise<void> {
+  async commit(rid: bigint, payload: Uint8Array, isFromSyncLog = false): Promise<void> {
     const { commits, core } = this.s;
     const received = decode(LogTrees, payload);
     if (received.rid !== rid) {
@@ -249,6 +259,7 @@ export class LogTreesService {
         `log_trees of ${hex16(received.rid)} sent by ${hex16(rid)}`);
     }
     return commits.transact(async () => {
+      if (!isFromSyncLog) this.checkNotEvicted(rid);
       const { space, sup } = commits;
       const key = logTreesKey(rid, received.nr);
       const bytes = await space.lookup(sup.logsRoot, key);

@@ -3,6 +3,8 @@
  *
  *   locks -> open log tree -> srch compactions -> merge requests -> open map -> its item
  *
+ * A server must replay the mount's sync log first (sync_log_recovery.ts): these steps discard it.
+ *
  * Every step is idempotent, and the mounted client item is deleted last: as long as it exists, a
  * later server repeats the reclaim. May take several commits. Source: server.md 8.3, recovery.md 4.
  */

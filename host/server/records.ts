@@ -127,6 +127,7 @@ export class LogTreesRec {
   read(): LogTrees { return LogTrees.read(this.core.view, this.rec.ptr); }
   free(): void { this.rec.free(); }
 
+  get ptr(): Ptr { return this.rec.ptr; }
   get metaAvail(): Ptr { return this.rec.ptr; }
   get metaFreed(): Ptr { return this.rec.ptr + 32; }
   get itemRoot(): Ptr { return this.rec.ptr + 64; }

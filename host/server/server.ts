@@ -12,11 +12,12 @@
  * Outstanding requests then get no response: clients resend them to the next server, which
  * recognises completed ones. Source: server.md 1, 4, 8, 9; recovery.md 2, 3.4.
  */
-import type { SuperBlock } from '../core/format.js';
+import { storedVersion, type SuperBlock } from '../core/format.js';
 import type { Core } from '../core/core.js';
 import type { Device } from '../env/device.js';
 import { readMetaSuper } from '../disk/super.js';
 import type { Clock } from '../env/clock.js';
+import type { Env } from '../env/env.js';
 import { endpointString } from '../env/net.js';
 import type { Net, TcpListener, TcpSocket } from '../env/net.js';
 import { TurnBudget } from '../env/turns.js';
@@ -52,6 +53,7 @@ import { Requests } from './requests.js';
 import { ClientServices } from './services.js';
 import { SnapshotHolds } from './snapshot_holds.js';
 import { SrchCompactions } from './srch.js';
+import { SyncLogRecovery } from './sync_log_recovery.js';
 
 const SERVER_LISTS_BLOCKS = 2 * 8185;
 /** Transaction lists, srch compaction, merge request, and a log tree of height 3. */
@@ -71,6 +73,8 @@ export interface ServerDeps {
   dataDevice: Device;
   fsid: bigint;
   fmtVers: number;
+  /** Given if, and only if, the volume has the sync log. */
+  replayEnv?: Pick<Env, 'random' | 'openDevice'> | undefined;
   /** configured quorum slots, and ours */
   slots: readonly Slot[];
   slotNr: number;
@@ -111,6 +115,7 @@ interface Running {
   farewells: FarewellWorker;
   known: KnownMounts;
   holds: SnapshotHolds;
+  syncLogs: SyncLogRecovery | null;
 }
 
 /** Blocks reserved for commits while `clients` are connected. */
@@ -158,6 +163,7 @@ export class Server {
     const { running } = this;
     yield* this.deps.fences.pending();
     if (running === null) return;
+    yield* running.syncLogs?.pending() ?? [];
     yield* [...running.recovery.pendingClients(), ...running.farewells.pending()];
     yield* running.services.locks.pending();
   }
@@ -300,7 +306,8 @@ export class Server {
 
   private async load(): Promise<void> {
     const { metaDevice, dataDevice, fmtVers, core, fsid } = this.deps;
-    const sb = await readMetaSuper(metaDevice, dataDevice, fmtVers);
+    const syncLog = this.deps.replayEnv !== undefined;
+    const sb = await readMetaSuper(metaDevice, dataDevice, { fmtVers, syncLog });
     // The next server may have written since: what was read must not be written again.
     this.checkNotStopped();
     if (sb.hdr.fsid !== fsid) throw errnoError('EINVAL', 'the device holds another volume');
@@ -322,9 +329,9 @@ export class Server {
   }
 
   private assemble(sb: SuperBlock): Running {
-    const { core, metaDevice, dataDevice, env, log, counters, fsid, fmtVers, term } = this.deps;
+    const { core, metaDevice, dataDevice, env, log, counters, fsid, replayEnv, term } = this.deps;
     const refusals = new Refusals(log, 'server', () => env.clock.monotonicMs());
-    const net: NetServer = new NetServer(env.clock, { fsid, fmtVers, term }, {
+    const net: NetServer = new NetServer(env.clock, { fsid, fmtVers: storedVersion(sb), term }, {
       record: (rid, from, quorum) => mounted.record(rid, from, quorum).catch((e: unknown) => {
         // a server that cannot record mounts is useless; another one may be able to
         this.fail('cannot record a new mount', e);
@@ -366,6 +373,8 @@ export class Server {
     const services = new ClientServices(context, recovery, net, this.deps.silenceTimeoutMs,
       () => { farewells.kick(); });
     const trees = new LogTreesService(context);
+    const syncLogs = replayEnv === undefined ? null
+      : new SyncLogRecovery(context, trees, replayEnv);
     const freeing = new FreeingWorker(context);
     const feed = new FeedWatch(context, (rid) => { services.requestCommit(rid); });
     const srch = new SrchCompactions(context);
@@ -375,6 +384,7 @@ export class Server {
       recovering: (rid) => recovery.pending(RECOV_LOCKS, rid),
       connected: (rid) => net.isConnected(rid),
       nowMs: () => env.clock.monotonicMs(),
+      syncLogs,
       reclaim: (rid) => this.reclaim(rid),
       endTransaction: (rid) => trees.endLastTransaction(rid),
       failed: (e) => { this.fail('cannot process a farewell', e); },
@@ -387,7 +397,7 @@ export class Server {
     });
     return {
       context, net, services, trees, srch, merges, freeing, recovery, requests, farewells, known,
-      feed, holds,
+      feed, holds, syncLogs,
     };
   }
 
@@ -468,6 +478,13 @@ export class Server {
       if (fences.failed) throw errnoError('EIO', 'a mount could not be fenced');
       const rid = fences.nextFenced();
       if (rid === null) return;
+      const { syncLogs } = this.running;
+      const retryMs = syncLogs === null ? null : await syncLogs.afterFence(rid);
+      if (retryMs !== null) {
+        fences.defer(rid, retryMs);
+        this.running.farewells.kick();
+        continue;
+      }
       await this.reclaim(rid);
       this.running.net.forget(rid);
       fences.remove(rid);
@@ -487,6 +504,7 @@ export class Server {
     services.fileLocks.reclaim(rid);
     running.holds.release(rid);
     running.known.delete(rid);
+    trees.evicted.delete(rid);
   }
 
   // ---- stopping ----

@@ -18,7 +18,7 @@ import type { FenceView, LocalFenceAgent } from './fence.js';
 import { FenceRequests } from './fence.js';
 import type { ServerView } from './quorum/member_protocol.js';
 import type { Slot } from './quorum/quorum_block.js';
-import { Server } from './server.js';
+import { Server, type ServerDeps } from './server.js';
 
 export interface ServerRun {
   /** Resolves when it is up. Rejects when it could not start; its resources are released then. */
@@ -56,6 +56,7 @@ export interface ServerParts {
   dataDevice: Device;
   fsid: bigint;
   fmtVers: number;
+  replayEnv?: ServerDeps['replayEnv'];
   /** of the mount this server belongs to */
   rid: bigint;
   slotNr: number;
@@ -82,7 +83,7 @@ export function makeServer(p: ServerParts, term: number, events: ServerEvents): 
     staleNext: () => p.triggers.fires('block_remove_stale'),
   });
   const server: Server = new Server({
-    env: p.env, core,
+    env: p.env, core, replayEnv: p.replayEnv,
     metaDevice: p.metaDevice, dataDevice: p.dataDevice, fsid: p.fsid, fmtVers: p.fmtVers,
     slots: p.slots, slotNr: p.slotNr, term, rid: p.rid, fences, options: p.options,
     silenceTimeoutMs: p.silenceTimeoutMs, log: p.log, counters: p.counters, triggers: p.triggers,

@@ -23,9 +23,9 @@ const LOOKUP_MEMORY_BYTES = 16 * 1024 * 1024;
  * The leader's address according to the quorum blocks, or null if there is none. It may be stale,
  * which a connection attempt reveals. @throws if the super block or all quorum blocks are bad
  */
-export async function findServer(meta: Device, data: Device, fmtVers: number):
+export async function findServer(meta: Device, data: Device, known: SuperBlock):
 Promise<FoundServer | null> {
-  const sb = await readMetaSuper(meta, data, fmtVers);
+  const sb = await readMetaSuper(meta, data, known);
   const leader = await findLeader(meta, presentSlots(sb.qconf), sb.hdr.fsid);
   return leader === null ? null : { ...leader.at, isForeign: !isMarkedRid(leader.rid) };
 }
@@ -43,7 +43,7 @@ export class MountedLookup {
   /** @throws when it cannot be read */
   async isMounted(): Promise<boolean> {
     const { vol } = this;
-    const sb = await readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper.fmtVers);
+    const sb = await readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper);
     if (sb.mountedClients.height === 0) return false;
     this.reader ??= this.makeReader(sb);
     this.root ??= new Rec(this.reader.core, BtreeRoot.size);

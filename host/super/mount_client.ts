@@ -15,7 +15,9 @@ import {
   BLOCK_LG_SIZE, FORMAT_VERSION_MAX, LOCK_INODE_GROUP_NR, ROOT_INO,
 } from '../core/constants.js';
 import type { SuperBlock } from '../core/format.js';
+import { storedVersion } from '../core/format.js';
 import { readMetaSuper, readOfflineSuper } from '../disk/super.js';
+import { SYNC_LOG_CORRUPT } from '../disk/sync_log/read.js';
 import type { Env } from '../env/env.js';
 import { callerGroups, callerHasCapability } from '../env/env.js';
 import { DataBuffer } from '../disk/data_buffer.js';
@@ -180,11 +182,11 @@ export class MountClient {
       clock: env.clock, log, counters: this.counters,
       net: this.guardedNet(keys),
       keyMismatch: (e, times) => { if (times >= KEY_MISMATCHES_MAX) this.failStart?.(e); },
-      identity: { fsid: sb.hdr.fsid, fmtVers: sb.fmtVers, rid: vol.rid, members: true,
+      identity: { fsid: sb.hdr.fsid, fmtVers: storedVersion(sb), rid: vol.rid, members: true,
         quorum: options.quorumSlotNr !== null, fileLocks: this.fileLocks !== null },
       silenceTimeoutMs: options.tcpKeepaliveTimeoutMs,
       ownServer: presentSlots(sb.qconf).find((s) => s.nr === options.quorumSlotNr)?.at ?? null,
-      findServer: () => findServer(metaDevice, dataDevice, sb.fmtVers),
+      findServer: () => findServer(metaDevice, dataDevice, sb),
       lookupFailed: (e, times) => { if (times >= LOOKUP_FAILURES_MAX) this.failStart?.(e); },
       beforeBlockRefs: () => { this.refreshSizes(); },
       shared: this.shown,
@@ -486,7 +488,11 @@ export class MountClient {
       logMergeWaitTimeoutMs: vol.options.logMergeWaitTimeoutMs,
     }, log, {
       fences: (requests) => { files.fences(requests); },
-      corrupt: (c) => { this.corruption.note(c); },
+      corrupt: (c) => {
+        this.corruption.note(c);
+        if (c.id !== SYNC_LOG_CORRUPT) return;
+        this.failStart?.(errnoError('EIO', 'the sync log of a failed mount cannot be replayed'));
+      },
       serverFailed: (e) => { this.serverFailed(e); },
       failed: (e) => {
         log.error(`quorum: ${e.message}`);
@@ -634,7 +640,7 @@ export class MountClient {
 
   private readSuper(): Promise<SuperBlock> {
     const { metaDevice, dataDevice, metaSuper } = this.vol;
-    return readMetaSuper(metaDevice, dataDevice, metaSuper.fmtVers);
+    return readMetaSuper(metaDevice, dataDevice, metaSuper);
   }
 
   /** Probes the devices: waits for pending writes, then reads an uncached block. */

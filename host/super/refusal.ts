@@ -9,10 +9,12 @@ import { probeOutdated } from '../tools/repair/newer.js';
 import { badBlockText, scrubVolume } from '../disk/scrub.js';
 import { readSoleSuper } from '../disk/super.js';
 import type { Device } from '../env/device.js';
+import type { Random } from '../env/random.js';
 import type { Corruption } from '../observe/corruption_log.js';
-import { CORRUPTION_ERRNOS, blockName } from '../observe/corruption_log.js';
+import { CORRUPTION_ERRNOS, blockName, corruptionOf } from '../observe/corruption_log.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { findServer, presentSlots } from '../server/quorum/quorum_block.js';
+import { probeSyncLogs } from './sync_log_probe.js';
 import type { OpenVolume } from './volume.js';
 
 export const VOLUME_CORRUPT = 'VOLUME_CORRUPT';
@@ -54,6 +56,15 @@ export async function refuseIfCorrupt(vol: OpenVolume): Promise<void> {
     : refusal(vol, `${metaDevice.path}: ${outdated.message}`, { blkno: 0, ...outdated },
       '; add --keep-super if the older state was restored on purpose');
   if (error !== null) throw error;
+}
+
+/** A probe that fails proves nothing: the leader reads each log in full before it replays. */
+export async function refuseCorruptSyncLog(vol: OpenVolume, random: Random): Promise<void> {
+  if (vol.metaSuper.syncLog !== true) return;
+  const error = await probeSyncLogs(random, vol.metaDevice).catch(() => null);
+  const corruption = corruptionOf(error);
+  if (error === null || corruption === null) return;
+  throw refusal(vol, `${vol.metaDevice.path}: ${error.message}`, corruption);
 }
 
 /**

@@ -58,7 +58,7 @@ async function pendingText(client: MountClient, clock: Clock): Promise<string> {
 export function membersView(clock: Clock, client: MountClient, vol: Volume): MembersView {
   const members = new MembersView(clock, vol.metaDevice, vol.metaSuper, {
     core: client.core,
-    readSuper: () => readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper.fmtVers),
+    readSuper: () => readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper),
     leaderConnections: () => client.client.members(),
     lostLeader: () => client.client.lostServer,
     unansweredMs: async () => (await client.member?.state())?.unansweredMs ?? new Map(),

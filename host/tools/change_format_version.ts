@@ -1,16 +1,16 @@
 /**
- * Raises the format version of a volume that is not mounted.
+ * Raises the format version of a volume that is not mounted, or changes its sync log bit.
  *
  * Both super blocks carry the version. They are written one after the other; if the second write
  * fails they differ, the volume cannot be mounted, and repeating the command finishes the work.
  * The volume is locked meanwhile, so that no mount's commit is overwritten (exclusion.ts).
  *
- * Spec: mkfs.md 8.2.
+ * Spec: mkfs.md 8.2, sync-log.md 1.
  */
-import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../core/format.js';
+import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN, storedVersion } from '../core/format.js';
 import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
-import { ScoutfsError } from '../observe/errors.js';
+import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { viewOf } from '../util/bytes.js';
 import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
 import { checkNotInUse } from './in_use.js';
@@ -41,9 +41,11 @@ function checkNoDowngrade(dev: Device, sb: SuperBlock, fmtVers: number): void {
   }
 }
 
-async function setVersion(dev: Device, { block, sb }: RawSuper, fmtVers: number): Promise<void> {
-  if (sb.fmtVers === fmtVers) return;
-  viewOf(block).setBigUint64(FMT_VERS_OFFSET, BigInt(fmtVers), true);
+async function setVersion(dev: Device, { block, sb }: RawSuper,
+  change: { fmtVers: number } | { syncLog: boolean }): Promise<void> {
+  const stored = storedVersion({ ...sb, ...change });
+  if (stored === storedVersion(sb)) return;
+  viewOf(block).setBigUint64(FMT_VERS_OFFSET, BigInt(stored), true);
   await rewriteSuper(dev, block);
 }
 
@@ -69,8 +71,39 @@ export async function changeFormatVersion(meta: Device, data: Device, fmtVers: n
   checkNoDowngrade(meta, metaSuper.sb, fmtVers);
   checkNoDowngrade(data, dataSuper.sb, fmtVers);
   await exclusion.locked(data, async () => {
-    await setVersion(exclusion.guard(meta), metaSuper, fmtVers);
-    await setVersion(exclusion.guard(data), dataSuper, fmtVers);
+    await setVersion(exclusion.guard(meta), metaSuper, { fmtVers });
+    await setVersion(exclusion.guard(data), dataSuper, { fmtVers });
+  });
+  return { sb, changed: true };
+}
+
+/**
+ * Turns the sync log on or off. A volume without recorded mounts has no live records.
+ * @throws as `changeFormatVersion`
+ */
+export async function changeSyncLog(meta: Device, data: Device, syncLog: boolean, env = REAL_ENV):
+Promise<VersionChange> {
+  await breakStaleLock(data, env);
+  const exclusion = new Exclusion(meta, data, env);
+  const metaSuper = await readOfflineSuper(meta);
+  const dataSuper = await readOfflineSuper(data, metaSuper.sb.hdr.fsid);
+  checkRoles(meta, metaSuper.sb, data, dataSuper.sb);
+  checkSupported(meta, metaSuper.sb);
+  checkSupported(data, dataSuper.sb);
+  const sb = { ...metaSuper.sb, syncLog };
+  if ([metaSuper, dataSuper].every((s) => (s.sb.syncLog === true) === syncLog)) {
+    return { sb, changed: false };
+  }
+  await checkNotInUse(meta, metaSuper.sb).catch((e: unknown) => {
+    const error = asScoutfsError(e);
+    if (error.code === 'IN_USE') {
+      error.message += '; unmount it on all hosts, or after a crash, mount and unmount it once';
+    }
+    throw error;
+  });
+  await exclusion.locked(data, async () => {
+    await setVersion(exclusion.guard(meta), metaSuper, { syncLog });
+    await setVersion(exclusion.guard(data), dataSuper, { syncLog });
   });
   return { sb, changed: true };
 }

@@ -71,6 +71,8 @@ export interface MkfsOptions {
   force?: boolean;
   allowSmallSize?: boolean;
   fmtVers?: number;
+  /** Turns the sync log on. Upstream's module and earlier releases then refuse the volume. */
+  syncLog?: boolean;
   /** Identity and time, for reproducible volumes; chosen when absent. */
   fsid?: bigint;
   uuid?: Uint8Array;
@@ -178,6 +180,7 @@ interface Plan {
   uuid: Uint8Array;
   now: WallTime;
   fmtVers: number;
+  syncLog: boolean;
   totalMetaBlocks: number;
   totalDataBlocks: number;
   zoneBlocks: number | undefined;
@@ -209,6 +212,7 @@ function planSuper(p: Plan): SuperBlock {
     hdr: { crc: 0, magic: 0, fsid: p.fsid, seq: BigInt(MKFS_SEQ), blkno: 0 },
     id: 0,
     fmtVers: p.fmtVers,
+    ...p.syncLog ? { syncLog: true } : {},
     flags: 0,
     uuid: p.uuid,
     seq: MKFS_SEQ,
@@ -287,6 +291,7 @@ function makePlan(meta: Device, data: Device, opts: MkfsOptions, env: MkfsEnv): 
     uuid: opts.uuid ?? randomUuid(env.random),
     now: opts.now ?? env.clock.now(),
     fmtVers: opts.fmtVers ?? FORMAT_VERSION_MAX,
+    syncLog: opts.syncLog === true,
     totalMetaBlocks,
     totalDataBlocks,
     zoneBlocks: opts.zoneBlocks,

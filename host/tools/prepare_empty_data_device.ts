@@ -56,6 +56,7 @@ export function dataSuperBlock(sb: SuperBlock): Uint8Array {
     ...empty,
     id: sb.id,
     fmtVers: sb.fmtVers,
+    syncLog: sb.syncLog === true,
     flags: sb.flags - FLAG_IS_META_BDEV,
     uuid: sb.uuid,
     seq: sb.seq,

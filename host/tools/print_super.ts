@@ -47,6 +47,7 @@ export function superText(block: Uint8Array, sb: SuperBlock): string {
     `super blkno ${sb.hdr.blkno}`,
     `  ${headerText(block)}`,
     `  fmt_vers ${sb.fmtVers} uuid ${uuidText(sb.uuid)}`,
+    ...sb.syncLog === true ? ['  sync_log on'] : [],
     `  flags: 0x${hex16(BigInt(sb.flags))}`,
     `  next_ino ${sb.nextIno} inode_count ${sb.inodeCount} seq ${sb.seq}`,
     `  total_meta_blocks ${sb.totalMetaBlocks} total_data_blocks ${sb.totalDataBlocks}`,

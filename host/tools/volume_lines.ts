@@ -30,6 +30,7 @@ export function identityLines(sb: SuperBlock): VolumeLine[] {
 export function sizeLines(sb: SuperBlock): VolumeLine[] {
   return [
     ['format version', String(sb.fmtVers)],
+    ...sb.syncLog === true ? [['sync log', 'on'] satisfies VolumeLine] : [],
     ['64KB metadata blocks', countText(sb.totalMetaBlocks, BLOCK_LG_SIZE)],
     ['4KB data blocks', countText(sb.totalDataBlocks, BLOCK_SM_SIZE)],
   ];
@@ -57,6 +58,7 @@ export function volumeJson(sb: SuperBlock): object {
     fsid: fsidText(sb),
     uuid: uuidText(sb.uuid),
     formatVersion: sb.fmtVers,
+    sync_log: sb.syncLog === true,
     totalMetaBlocks: sb.totalMetaBlocks,
     totalDataBlocks: sb.totalDataBlocks,
     quorumConfigVersion: sb.qconf.version,

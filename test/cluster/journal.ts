@@ -48,7 +48,7 @@ export class Journal {
 
   /** In upstream's format, only a commit can make a change durable. */
   get hasUpstreamFormat(): boolean {
-    return SuperBlock.read(viewOf(this.current()), 0).fmtVers <= UPSTREAM_VERSION;
+    return SuperBlock.read(viewOf(this.current()), 0).syncLog !== true;
   }
 
   /** Whether these are, or were, the roots of a super block on the device. */

@@ -54,8 +54,8 @@ t.test('device pairs that do not form a volume', async (t) => {
     t.ok(e?.message.startsWith(`${names.path}: `), 'the device is named');
   };
   t.match(await readSupers(meta, data), { meta: { flags: 1 }, data: { flags: 0 } });
-  t.match(await readMetaSuper(meta, data, 2), { fmtVers: 2 });
-  await t.rejects(readMetaSuper(meta, data, 1), { code: 'BAD_SUPER' }, 'the version changed');
+  t.match(await readMetaSuper(meta, data, { fmtVers: 2 }), { fmtVers: 2 });
+  await t.rejects(readMetaSuper(meta, data, { fmtVers: 1 }), { code: 'BAD_SUPER' }, 'the version changed');
   await refused(data, meta, data, /is a data device, not a metadata device/);
   await refused(meta, otherMeta, otherMeta, /is a metadata device, not a data device/);
   await refused(meta, otherData, otherData, /uuid .* does not match/);

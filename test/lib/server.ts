@@ -58,6 +58,7 @@ export interface VolumeOptions {
   dataBytes?: number;
   zoneBlocks?: number;
   slots?: number;
+  syncLog?: boolean;
 }
 
 export async function makeVolume(o: VolumeOptions = {}): Promise<Volume> {
@@ -66,7 +67,7 @@ export async function makeVolume(o: VolumeOptions = {}): Promise<Volume> {
   const slots = Array.from({ length: o.slots ?? 1 }, (_, nr) =>
     ({ nr, addr: ADDR, port: 4000 + nr }));
   const sb = await mkfs(meta, data, {
-    slots, allowSmallSize: true,
+    slots, allowSmallSize: true, syncLog: o.syncLog === true,
     ...(o.zoneBlocks === undefined ? {} : { zoneBlocks: o.zoneBlocks }),
   }, { clock: realClock, random: seededRandom(7), remark: () => undefined });
   return { meta, data, fsid: sb.hdr.fsid };
@@ -101,6 +102,10 @@ Promise<TestServer> {
     env: { clock, net },
     core: new Core(seededRandom(nextTerm * 13), { memoryBytes: 160 << 20 }),
     metaDevice: v.meta, dataDevice: v.data, fsid: v.fsid, fmtVers: sb.fmtVers,
+    replayEnv: sb.syncLog !== true ? undefined : {
+      random: seededRandom(nextTerm * 17),
+      openDevice: (path) => Promise.resolve(path === v.meta.path ? v.meta : v.data),
+    },
     slots, slotNr: 0, term: nextTerm++, rid: 1n, fences,
     silenceTimeoutMs: 24_000, log: silentLog, counters: new Counters(),
     options: { logMergeWaitTimeoutMs: 100 }, ...over,

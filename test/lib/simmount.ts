@@ -33,6 +33,7 @@ export interface SimVolumeOptions {
   slots?: number;
   zoneBlocks?: number;
   fmtVers?: number;
+  syncLog?: boolean;
 }
 
 /** Makes a volume on two devices of the world, named `meta` and `data`. */
@@ -42,7 +43,7 @@ export async function simVolume(world: SimWorld, o: SimVolumeOptions = {}): Prom
   const slots = Array.from({ length: o.slots ?? 1 }, (_, nr) =>
     ({ nr, addr: world.host(nr + 1).addr, port: PORT + nr }));
   await world.run(mkfs(meta, data, {
-    slots, allowSmallSize: true,
+    slots, allowSmallSize: true, syncLog: o.syncLog === true,
     ...(o.zoneBlocks === undefined ? {} : { zoneBlocks: o.zoneBlocks }),
     ...(o.fmtVers === undefined ? {} : { fmtVers: o.fmtVers }),
   }, { clock: world.clock, random: seededRandom(world.seed), remark: () => undefined }));

@@ -196,6 +196,7 @@ const WAIT_ADVICE: Readonly<Record<string, string>> = {
   commit: 'fix the reported error; no data is lost while the daemon keeps running',
   device: 'repair the path to the device, or free space in its backing store',
   member: 'check that the other members are running and reachable',
+  replay: 'check the devices; a corrupt sync log needs scoutfs repair',
   recovery: 'no action needed: mounts that do not reconnect are fenced',
   farewell: 'unmount the other members too, or leave them mounted',
 };

@@ -49,6 +49,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     ...zoneBlocks(args),
     force: args.flag('force'),
     allowSmallSize: args.flag('allow-small-size'),
+    syncLog: args.flag('sync-log'),
     fmtVers: parseInRange(args.value('format-version') ?? String(FORMAT_VERSION_MAX),
       'format-version', FORMAT_VERSION_MIN, FORMAT_VERSION_MAX),
   };
@@ -90,6 +91,8 @@ export const mkfsCommand: CommandSpec = {
       description: 'Allow devices below the minimum size' },
     { short: 'V', long: 'format-version', value: 'VERSION',
       description: 'Format version, 1 or 2 (default)' },
+    { long: 'sync-log',
+      description: 'Turn on the log for fast fsync; the kernel module then refuses the volume' },
   ],
   json: true,
   run,

@@ -105,7 +105,7 @@ class MemberThread {
       makeServer: (term, events) => makeServer({
         env: { clock: env.clock, random: env.random, net }, log,
         metaDevice: metaDevice.forTerm(term), dataDevice,
-        fsid: config.fsid, fmtVers: sb.fmtVers,
+        fsid: config.fsid, fmtVers: sb.fmtVers, replayEnv: sb.syncLog === true ? env : undefined,
         rid: config.rid, slotNr: config.slotNr, slots, options: config, counters: this.counters,
         silenceTimeoutMs: config.silenceTimeoutMs, coreMemoryBytes: config.coreMemoryBytes,
         triggers: this.triggers,

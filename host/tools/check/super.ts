@@ -18,6 +18,7 @@ import { alignedMemory } from '../../env/device.js';
 import type { Device } from '../../env/device.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { LOCKED_TEXT, removeLock } from '../../disk/lock_mark.js';
+import { SYNC_LOG_MISMATCH } from '../../disk/super.js';
 import { crcOk } from './blocks.js';
 import { decode, isExact } from './decode.js';
 import type { Reporter } from './report.js';
@@ -94,6 +95,7 @@ export function checkSupers(meta: Device, data: Device, report: Reporter): Super
     if (!Buffer.from(sb.uuid).equals(copy.uuid)) {
       report.finding('CHK_SUPER_UUID', 'the two devices have super blocks of different volumes');
     }
+    if (sb.syncLog !== copy.syncLog) report.finding('CHK_SUPER_VERSION', SYNC_LOG_MISMATCH);
     if (sb.fmtVers !== copy.fmtVers) {
       report.finding('CHK_SUPER_VERSION',
         `the devices have format versions ${sb.fmtVers} and ${copy.fmtVers}`);

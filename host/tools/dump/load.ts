@@ -228,7 +228,8 @@ Promise<LoadedVolume> {
   await meta.flush();
   const sb = SuperBlock.read(viewOf(superBlock), 0);
   // An existing super block has the original's totals, which a mount checks against the devices.
-  if (!isItsData || isAnew || opts.copy === true) {
+  if (!isItsData || isAnew || opts.copy === true ||
+      (await readOfflineSuper(data)).sb.syncLog !== sb.syncLog) {
     await writeBlock(data, 'small', SUPER_BLKNO, dataSuperBlock(sb));
     await data.flush();
   }

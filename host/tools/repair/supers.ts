@@ -18,7 +18,7 @@ import { probeDevice } from '../probe.js';
 import { checkSlots, configuredSlots, slotArray } from '../../disk/quorum_slots.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { readOnlyDevice } from '../../disk/read_only.js';
-import { checkRoles, readOfflineSuper, uuidText } from '../../disk/super.js';
+import { SYNC_LOG_MISMATCH, checkRoles, readOfflineSuper, uuidText } from '../../disk/super.js';
 import type { RawSuper } from '../../disk/super.js';
 import type { Roots } from './roots.js';
 import { correctBit } from './torn.js';
@@ -95,6 +95,9 @@ export function identify(meta: Device, metaSb: SuperBlock | undefined, data: Dev
     throw refusal('BAD_SUPER', `the devices have format versions ${sb.fmtVers} and `
       + `${dataSb.fmtVers}; repeat scoutfs change-format-version`);
   }
+  if (dataSb !== undefined && sb.syncLog !== dataSb.syncLog) {
+    throw refusal('BAD_SUPER', SYNC_LOG_MISMATCH);
+  }
   // A short data device is judged once the files on it are known (data_device.ts).
   for (const [dev, unit, total, least] of [[meta, 'large', sb.totalMetaBlocks, sb.totalMetaBlocks],
     [data, 'small', sb.totalDataBlocks, DATA_DEV_START_BLKNO + 1]] as const) {
@@ -128,6 +131,7 @@ export function withoutTrees(sb: SuperBlock): SuperBlock {
   return {
     ...SuperBlock.read(viewOf(newBlock('small')), 0),
     hdr, fmtVers, uuid, totalMetaBlocks, totalDataBlocks, qconf, volopt, seq, nextIno,
+    ...sb.syncLog === true ? { syncLog: true } : {},
   };
 }
 

@@ -1,0 +1,38 @@
+/**
+ * `scoutfs sync-log`: turns the sync log of an unmounted volume on or off, or shows its state.
+ *
+ * Spec: sync-log.md 1.
+ */
+import { readSupers } from '../../disk/super.js';
+import { changeSyncLog } from '../../tools/change_format_version.js';
+import { fsidText } from '../../tools/volume_lines.js';
+import { forChange, forReading, withPair } from '../../tools/with_devices.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+
+async function run(args: Args, io: CommandIo): Promise<number> {
+  const [action, metaPath, dataPath] = [args.positional(0), args.positional(1), args.positional(2)];
+  if (!['on', 'off', 'status'].includes(action)) {
+    throw new UsageError(`unknown action '${action}': use on, off or status`);
+  }
+  const mode = action === 'status' ? forReading : forChange;
+  const { sb, changed } = await withPair(io.env, mode(metaPath), mode(dataPath),
+    async (meta, data) => action === 'status'
+      ? { sb: (await readSupers(meta, data, true)).meta, changed: false }
+      : changeSyncLog(meta, data, action === 'on'));
+  const isOn = sb.syncLog === true;
+  io.out(`the sync log is ${changed ? 'now ' : ''}${isOn ? 'on' : 'off'}`);
+  io.result({ fsid: fsidText(sb), sync_log: isOn, changed });
+  return 0;
+}
+
+export const syncLogCommand: CommandSpec = {
+  name: 'sync-log',
+  group: 'Setup',
+  args: ['ACTION', 'META-DEVICE', 'DATA-DEVICE'],
+  description: 'Set or show the log for fast fsync: on, off or status',
+  options: [],
+  json: true,
+  usageStatus: 2,
+  run,
+};

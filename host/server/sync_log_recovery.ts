@@ -1,0 +1,124 @@
+/**
+ * The leader's replay of sync logs, which precedes every other step of reclaiming a mount.
+ *
+ *   refuse the mount's commits -> read its log -> replay -> commit -> (reclaim.ts)
+ *
+ * Replay does not hold the server's commit, so other mounts wait only for the dead mount's locks.
+ * If it fails, that mount keeps its locks and its open transaction, and the server keeps running:
+ * another leader would fence again and meet the same log. Spec: sync-log.md 7.
+ */
+import { LogTrees } from '../core/format.js';
+import { syncLogBlocks } from '../disk/sync_log/location.js';
+import { SYNC_LOG_CORRUPT, readSyncLog } from '../disk/sync_log/read.js';
+import type { Device } from '../env/device.js';
+import type { Env } from '../env/env.js';
+import { TurnBudget } from '../env/turns.js';
+import { encode } from '../net/messages.js';
+import { REPAIR_ADVICE } from '../observe/corruption_log.js';
+import { C } from '../observe/counters.js';
+import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import type { Pending } from '../observe/pending.js';
+import { hex16 } from '../util/text.js';
+import type { ServerContext } from './context.js';
+import type { LogTreesService } from './log_trees.js';
+import { lastLogTrees } from './log_trees_items.js';
+import { replaySyncLog } from './sync_log_replay.js';
+
+const RETRY_MS = { min: 1000, max: 60_000 };
+const CANNOT_OPEN = 'SYNC_LOG_DEVICE';
+
+export class SyncLogRecovery {
+  private readonly running = new Map<bigint, Promise<void>>();
+  private readonly failures = new Map<bigint, Pending>();
+
+  constructor(private readonly s: ServerContext, private readonly trees: LogTreesService,
+    private readonly env: Pick<Env, 'random' | 'openDevice'>) {}
+
+  /** Whether the mount is fenced, but its log could not be replayed. */
+  hasFailed(rid: bigint): boolean { return this.failures.has(rid); }
+  pending(): Pending[] { return [...this.failures.values()]; }
+
+  /**
+   * Replays the log of a fenced mount.
+   * @returns null if the mount may be reclaimed; otherwise the delay until the next attempt, in ms
+   * @throws if this server has to stop, because only another one can succeed
+   */
+  async afterFence(rid: bigint): Promise<number | null> {
+    const { commits, clock, log } = this.s;
+    try {
+      await this.replayOnce(rid, false);
+      this.failures.delete(rid);
+      return null;
+    } catch (e) {
+      const { code, errno, message } = asScoutfsError(e);
+      if (code === CANNOT_OPEN || errno === 'ESHUTDOWN' || commits.failure !== null) throw e;
+      const text = code === SYNC_LOG_CORRUPT ? `${message}; ${REPAIR_ADVICE}`
+        : `cannot replay the sync log of mount ${hex16(rid)}, retrying: ${message}; if this ` +
+          `persists, ${REPAIR_ADVICE}`;
+      const last = this.failures.get(rid);
+      if (text !== last?.text) log.error(`server: ${text}`);
+      const sinceMs = last?.sinceMs ?? clock.monotonicMs();
+      this.failures.set(rid, { kind: 'replay', sinceMs, text });
+      if (code === SYNC_LOG_CORRUPT) this.s.failedOnBlock?.(e, true);
+      return Math.min(RETRY_MS.max, RETRY_MS.min + clock.monotonicMs() - sinceMs);
+    }
+  }
+
+  /** A mount commits before its farewell, so its log should be empty and is not read in full. */
+  afterFarewell(rid: bigint): Promise<void> {
+    return this.replayOnce(rid, !this.hasFailed(rid));
+  }
+
+  /** A mount can be fenced while its farewell is processed. */
+  private replayOnce(rid: bigint, isQuick: boolean): Promise<void> {
+    const run = this.running.get(rid) ??
+      this.replay(rid, isQuick).finally(() => this.running.delete(rid));
+    this.running.set(rid, run);
+    return run;
+  }
+
+  private async replay(rid: bigint, isQuick: boolean): Promise<void> {
+    const { commits, clock, counters, log, metaDevice, dataDevice } = this.s;
+    this.trees.evicted.add(rid);
+    const { lt } = await commits.inspectStable(() =>
+      lastLogTrees(commits.space, commits.sup.logsRoot, rid)) ?? {};
+    if (lt === undefined || syncLogBlocks(lt) === 0) return;
+    const found = await readSyncLog(metaDevice, commits.stable, lt, isQuick);
+    if (found.error !== null) throw found.error;
+    const name = `the sync log of mount ${hex16(rid)}`;
+    if (found.state === 'torn') log.warn(`server: ignoring the incomplete last record of ${name}`);
+    if (found.records === 0) return;
+    const budget = new TurnBudget(clock);
+    const opened: Device[] = [];
+    try {
+      const replayed = await replaySyncLog({
+        random: this.env.random, meta: await this.open(metaDevice, opened),
+        data: () => this.open(dataDevice, opened),
+        step: () => {
+          if (commits.failure !== null) throw commits.failure;
+          return budget.spend();
+        },
+      }, commits.stable, lt, found);
+      // The seq of a lock that an earlier server granted may never have been stored.
+      commits.raiseSeq(replayed.maxItemSeq);
+      await this.trees.commit(rid, encode(LogTrees, replayed), true);
+    } finally {
+      await Promise.allSettled(opened.map((device) => device.close()));
+    }
+    counters.add(C.sync_log_replayed_records, found.records);
+    log.info(`server: replayed ${found.records} records of ${name}`);
+  }
+
+  /** Replay flushes independently of commits, and the server's data device is read-only. */
+  private async open({ path }: Device, opened: Device[]): Promise<Device> {
+    try {
+      const device = await this.env.openDevice(path);
+      opened.push(device);
+      return device;
+    } catch (e) {
+      const { errno, message } = asScoutfsError(e);
+      throw new ScoutfsError(CANNOT_OPEN, errno,
+        { message: `replaying a sync log needs write access to ${path}: ${message}`, cause: e });
+    }
+  }
+}

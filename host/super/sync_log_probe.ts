@@ -1,0 +1,49 @@
+/**
+ * Finds a corrupt sync log before a mount joins the cluster. The leader cannot report one to other
+ * mounts, which would wait for the dead mount's locks indefinitely.
+ *
+ * The logs may belong to running mounts. Corruption therefore counts only if a second read stops
+ * at the same record, and the transaction is still open after that. Spec: sync-log.md 7.
+ */
+import { Core } from '../core/core.js';
+import type { LogTrees, SuperBlock } from '../core/format.js';
+import { TreeReader, withRoot } from '../core/trees.js';
+import { readOfflineSuper } from '../disk/super.js';
+import { syncLogBlocks } from '../disk/sync_log/location.js';
+import { readSyncLog } from '../disk/sync_log/read.js';
+import type { Device } from '../env/device.js';
+import type { Random } from '../env/random.js';
+import type { ScoutfsError } from '../observe/errors.js';
+import { lastLogTreesOfAll } from '../server/log_trees_items.js';
+
+const CORE_MEMORY_BYTES = 16 * 1024 * 1024;
+
+/** The current super block, and its transactions that can have a log. @throws ESTALE, EIO */
+export async function openTransactions(random: Random, meta: Device):
+Promise<{ sb: SuperBlock; open: LogTrees[] }> {
+  const { sb } = await readOfflineSuper(meta);
+  const core = new Core(random, { memoryBytes: CORE_MEMORY_BYTES });
+  core.setVolume(meta, sb.hdr.fsid, sb.totalMetaBlocks);
+  const open: LogTrees[] = [];
+  await withRoot(core, sb.logsRoot, async (root) => {
+    for await (const { lt } of lastLogTreesOfAll(new TreeReader(core), root)) {
+      if (syncLogBlocks(lt) > 0) open.push(lt);
+    }
+  });
+  return { sb, open };
+}
+
+/** @returns the error of the first corrupt log, or null @throws ESTALE, EIO */
+export async function probeSyncLogs(random: Random, meta: Device): Promise<ScoutfsError | null> {
+  const { sb, open } = await openTransactions(random, meta);
+  for (const lt of open) {
+    const first = await readSyncLog(meta, sb, lt, true);
+    if (first.state !== 'corrupt') continue;
+    // After a resize, valid entries can exceed the earlier totals.
+    const second = await readSyncLog(meta, (await readOfflineSuper(meta)).sb, lt, true);
+    if (second.state !== 'corrupt' || second.records !== first.records) continue;
+    const now = await openTransactions(random, meta);
+    if (now.open.some((o) => o.getTransSeq === lt.getTransSeq)) return second.error;
+  }
+  return null;
+}
