@@ -19,6 +19,7 @@ export {
 } from './forest';
 export { forestScan } from './forest_scan';
 export { itemInos, itemRefs } from './item_batch';
+export { captureStart, captureUsed } from './capture';
 export { bloomBit } from './bloom';
 export { totlAddSeq, totlBegin, totlResolve } from './totl';
 export { itemDirtyItems } from './page';

@@ -16,6 +16,7 @@
  *
  * Spec: item.md 2, 3, 4.
  */
+import { captureForget, isCapturing } from './capture';
 import { check, C_ITEM_COUNT } from './check';
 import {
   count, N_ITEM_CREATE, N_ITEM_DELETE, N_ITEM_DELTA, N_ITEM_DIRTY, N_ITEM_LOOKUP, N_ITEM_NEXT,
@@ -166,6 +167,7 @@ function put(key: usize, seq: u64, flags: u8, val: usize, valLen: i32): i32 {
 
 /** Removes `item`, which is in no tree. */
 function removeFound(): void {
+  if (isCapturing()) captureForget(item);
   pageRemove(page, place);
   pageAccount(page);
 }

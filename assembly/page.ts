@@ -19,6 +19,7 @@
  *
  * Spec: item.md 1 and 4.
  */
+import { captureItem, isCapturing } from './capture';
 import { check, C_ITEM_COUNT, C_PAGE_SPACE } from './check';
 import { count, N_ITEM_CLEAR_DIRTY, N_ITEM_MARK_DIRTY, N_ITEM_PAGE_COMPACT } from './count';
 import { keyCmp, keyCopy } from './key';
@@ -268,8 +269,14 @@ export function pageRemove(page: usize, i: i32): void {
   }
 }
 
-/** Sets the item's flags, marks and counts it as dirty, and clears F_WRITTEN. */
+/**
+ * Sets the item's flags, marks and counts it as dirty, and clears F_WRITTEN. Its new seq and value
+ * must be stored already, because the sync log captures them here.
+ */
 export function itemSetDirty(page: usize, item: usize, flags: u8): void {
+  if (isCapturing()) {
+    captureItem(item, itemSeq(item), (flags & F_DELETION) != 0, itemVal(item), itemValLen(item));
+  }
   const old = itemFlags(item);
   if ((old & F_DIRTY) == 0) {
     count(N_ITEM_MARK_DIRTY);

@@ -1,7 +1,7 @@
 /**
  * The raw calls of the core's item cache, locks and forest as TypeScript sees them. They are
  * documented at their definitions: assembly/lock.ts, item.ts, entry.ts, item_range.ts,
- * item_batch.ts, item_write.ts, page.ts, pages.ts, forest.ts, forest_scan.ts.
+ * item_batch.ts, item_write.ts, page.ts, pages.ts, forest.ts, forest_scan.ts, capture.ts.
  * test/core/boundary.test.ts compares this interface with the module's exports.
  */
 
@@ -69,6 +69,8 @@ export interface ItemExports {
   itemDirtyPages(): number;
   itemPages(): number;
   itemFreePages(): number;
+  captureStart(buffer: Ptr, lenBytes: number): void;
+  captureUsed(): number;
 
   forestRead(fsRoot: Ptr, logsRoot: Ptr, lock: Ptr, key: Ptr, barrier: number): number;
   forestReadWeak(fsRoot: Ptr, logsRoot: Ptr, bloomKey: Ptr, key: Ptr, mergeSeq: number, out: Ptr,

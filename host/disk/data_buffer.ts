@@ -99,6 +99,8 @@ class WriteWaiter {
 export class DataBuffer implements Device {
   /** Called with the owner of blocks whose background write failed. The write is retried. */
   late: (owner: number, e: unknown) => void = () => undefined;
+  /** Called with all blocks that enter the buffer, for the sync log. */
+  onWrite: ((nr: number, bytes: Uint8Array) => void) | null = null;
   private readonly spare: Uint8Array[] = [];
   /** Blocks buffered since the last flush began. */
   private held = this.newBlocks();
@@ -129,6 +131,8 @@ export class DataBuffer implements Device {
   get sizeBytes(): number { return this.device.sizeBytes; }
   get isBlockDevice(): boolean { return this.device.isBlockDevice; }
   get majMin(): readonly [number, number] { return this.device.majMin; }
+  get isFlushed(): boolean { return this.heldBytes === 0; }
+  get isFailing(): boolean { return this.fault !== null; }
 
   /**
    * Describes the current write failure, if any, for as long as data may be missing on the device.
@@ -176,7 +180,7 @@ export class DataBuffer implements Device {
   put(offset: number, bytes: Uint8Array, owner = 0, wait = false): Promise<void> | null {
     const nr = offset / DEVICE_UNIT_BYTES;
     const count = bytes.length / DEVICE_UNIT_BYTES;
-    const place = this.held.put(nr, bytes);
+    const place = this.hold(nr, bytes);
     const last = this.queue.at(-1);
     this.queuedBytes += bytes.length;
     let waiter: WriteWaiter | null = null;
@@ -205,7 +209,7 @@ export class DataBuffer implements Device {
     const run = { blocks: this.held, nr, place: this.held.lenBytes, count, owner, waiter };
     const write = { nr, end: nr + count, stretches: [{ nr, count, bytes, run }] };
     this.writing.set(write, this.send(write));
-    this.held.put(nr, bytes);
+    this.hold(nr, bytes);
     this.flushIfFull();
     return waiter.done;
   }
@@ -263,6 +267,12 @@ export class DataBuffer implements Device {
   close(): Promise<void> { return this.device.close(); }
 
   private get heldBytes(): number { return this.held.lenBytes + (this.covered?.lenBytes ?? 0); }
+
+  /** The only way for blocks to reach the device. @returns their place */
+  private hold(nr: number, bytes: Uint8Array): number {
+    this.onWrite?.(nr, bytes);
+    return this.held.put(nr, bytes);
+  }
 
   private newBlocks(): HeldBlocks {
     return new HeldBlocks(this.spare, HELD_MAX_BYTES / CHUNK_BYTES);

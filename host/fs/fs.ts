@@ -102,6 +102,8 @@ export interface FsDeps {
   statfsSum?: boolean;
   /** Commits and waits. */
   sync(): Promise<void>;
+  /** Makes all changes durable, with the sync log if possible. The default is `sync`. */
+  fsync?(): Promise<void>;
   /** See `KernelDrain.evictUnused`. By default nothing is cached. */
   evictUnused?(inos: readonly number[]): Promise<void>;
   /** Commits because space ran out in the open transaction. */
@@ -114,7 +116,7 @@ export interface FsDeps {
   /** Additional dependencies of the ioctls. */
   ioctl: Pick<IoctlDeps, 'memory' | 'committed' | 'stableSeq' | 'statfsMore' | 'allocDetail'
     | 'resizeDevices' | 'readOnly' | 'fileOf' | 'checkWritableMount' | 'checkBindMounts'
-    | 'sampleIndex'>;
+    | 'sampleIndex' | 'commitLogged'>;
   /** A background task failed; the orphan scan will try again. */
   failed(what: string, error: unknown): void;
 }
@@ -391,7 +393,10 @@ export class FileSystem implements VfsOps {
   }
 
   fsync(_op: Op, _call: Call, ino: number): Promise<void> {
-    return this.writer.synced(ino, () => this.syncDeletions.fsync());
+    const { deps } = this;
+    // The root always commits, so that applications can make changes visible in all indexes.
+    const sync = (): Promise<void> => (ino === ROOT_INO ? null : deps.fsync?.()) ?? deps.sync();
+    return this.writer.synced(ino, () => this.syncDeletions.fsync(sync));
   }
 
   flush(ino: number): void {

@@ -35,11 +35,11 @@ export class SyncDeletions {
     removals.onLate = () => { this.commitSoon(); };
   }
 
-  /** Commits for fsync, after the deletions. */
-  async fsync(): Promise<void> {
+  /** Calls `sync` after the deletions. */
+  async fsync(sync: () => Promise<void>): Promise<void> {
     if (this.removals.isBusy) await this.finishLocal();
     this.removals.syncs += 1;
-    return this.d.sync();
+    return sync();
   }
 
   /**

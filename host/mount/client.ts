@@ -27,7 +27,7 @@ import { MemberConnections } from '../net/member_messages.js';
 import type { Codec, Lock } from '../net/messages.js';
 import {
   EMPTY, LockGrant, LockPlain, LockRecover, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_HOLD,
-  U64, commandName, decode, encode,
+  NET_CMD_SYNC_LOG_LEASE, U64, commandName, decode, encode,
 } from '../net/messages.js';
 import { KEY_MISMATCH } from '../net/key/cluster_key.js';
 import type { ClientIdentity } from '../net/net_client.js';
@@ -252,6 +252,11 @@ export class Client {
 
   getLastSeq(): Promise<number> {
     return this.call(F.NET_CMD_GET_LAST_SEQ, EMPTY, null, U64);
+  }
+
+  /** Only on a volume with the sync log. @returns whether the lease is granted */
+  async syncLogLease(): Promise<boolean> {
+    return await this.call(NET_CMD_SYNC_LOG_LEASE, EMPTY, null, U64) === 1;
   }
 
   srchGetCompact(): Promise<F.SrchCompact> {

@@ -52,6 +52,8 @@ export class DataExtents {
   spentBlocks = 0;
   /** Frees that the tree rejected because some blocks were already free: corruption. */
   readonly refused: DataRun[] = [];
+  /** Called for each allocation and free, for the sync log. */
+  onChange: ((kind: 'alloc' | 'free', blkno: number, count: number) => void) | null = null;
   private readonly core: Core;
   private avail: Rec | null = null;
   private freed: Rec | null = null;
@@ -116,7 +118,9 @@ export class DataExtents {
   alloc(count: number): DataRun | 'need-refill' | 'empty' {
     assert(this.open && count > 0, 'data blocks are allocated inside a transaction');
     const got = this.take(count);
-    if (typeof got !== 'string') this.allocatedBlocks += got.count;
+    if (typeof got === 'string') return got;
+    this.allocatedBlocks += got.count;
+    this.onChange?.('alloc', got.blkno, got.count);
     return got;
   }
 
@@ -152,6 +156,12 @@ export class DataExtents {
       throw freedTwice(blkno, count);
     }
     addExtent(this.pending, { start: blkno, len: count });
+    this.onChange?.('free', blkno, count);
+  }
+
+  /** Afterwards, `refused` covers all earlier frees. @throws ENOSPC, EIO */
+  async insertFrees(): Promise<void> {
+    while (this.pendingFrees > 0) await this.drain();
   }
 
   /**

@@ -535,7 +535,7 @@ export class LockClient {
     // Measured up to the request, because a grant can take seconds on a slow device.
     const unneededMs = lock.waitingSinceMs - (this.taken.get(lock.id) ?? -Infinity);
     if (unneededMs >= CONTENDED_WITHIN_MS) return null;
-    return new LockTurn(this.deps, () => {
+    return new LockTurn(this.deps, canWrite(lock.mode), () => {
       if (this.locks.get(lock.id) === lock) this.work(lock);
     });
   }

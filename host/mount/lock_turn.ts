@@ -23,6 +23,8 @@ export interface TurnDeps {
   clock: Clock;
   /** The typical duration of this mount's commits. */
   commitMs(): number;
+  /** When an fsync last waited for the sync log. */
+  syncLogBusyMs?(): number;
 }
 
 export class LockTurn {
@@ -31,7 +33,8 @@ export class LockTurn {
   private hasTimer = false;
 
   /** @param retry calls `defersRevocation` again */
-  constructor(private readonly deps: TurnDeps, private readonly retry: () => void) {
+  constructor(private readonly deps: TurnDeps, private readonly isWrite: boolean,
+    private readonly retry: () => void) {
     this.usedMs = deps.clock.monotonicMs();
   }
 
@@ -46,7 +49,9 @@ export class LockTurn {
   defersRevocation(): boolean {
     if (this.hasTimer) return true;
     const { clock } = this.deps;
-    const idleAtMs = this.usedMs + this.scaledMs(IDLE_MS);
+    // A writer in fsync holds no lock, but is not idle.
+    const loggedMs = this.isWrite && this.endMs !== null ? this.deps.syncLogBusyMs?.() : undefined;
+    const idleAtMs = Math.max(this.usedMs, loggedMs ?? -Infinity) + this.scaledMs(IDLE_MS);
     const leftMs = Math.min(this.endMs ?? Infinity, idleAtMs) - clock.monotonicMs();
     if (leftMs <= 0) return false;
     this.hasTimer = true;

@@ -21,6 +21,8 @@ import { SrchLog } from './srch.js';
 
 /** Offset of srch_file in a log_trees struct. */
 const SRCH_FILE_OFFSET = 184;
+/** The bytes of that struct other than item_root, bloom_ref and max_item_seq. */
+const NON_ITEM_RANGES = [[0, 64], [104, 432], [440, LogTrees.size]] as const;
 /** Dirty items written between yields to the event loop, to keep ticks short. */
 const WRITE_BATCH_ITEMS = 2000;
 /**
@@ -38,6 +40,9 @@ export class OpenLogTree {
   readonly dataExtents: DataExtents;
   readonly srch: SrchLog;
   private lt: LogTrees | null = null;
+  /** The struct and the srch entry count when the transaction was opened. */
+  private opened: Uint8Array = new Uint8Array(0);
+  private openedSrchEntries = 0;
   /** The struct in core memory: items' roots and seqs and the srch file change in place. */
   private readonly rec: Rec;
   private readonly dataAvail: Rec;
@@ -71,13 +76,24 @@ export class OpenLogTree {
       this.core.view.getBigUint64(this.dataFreed.ptr, true) > 0n;
   }
 
+  /** Whether anything has changed besides items, data extents and the inode count. */
+  get hasOtherChanges(): boolean {
+    const { opened, core: { bytes }, rec: { ptr } } = this;
+    for (const [from, to] of NON_ITEM_RANGES) {
+      for (let i = from; i < to; i++) if (bytes[ptr + i] !== opened[i]) return true;
+    }
+    return this.srch.stats.entries !== this.openedSrchEntries;
+  }
+
   /** Loads the value that opens a transaction. */
   begin(lt: LogTrees, dataDeviceBlocks: number): void {
     assert(this.core.x.itemDirtyItems() === 0, 'no item changes between two transactions');
     this.lt = lt;
     this.inodeCountDelta = lt.inodeCountDelta;
     this.space.begin(encode(AllocListHead, lt.metaAvail), encode(AllocListHead, lt.metaFreed));
-    this.rec.set(encode(LogTrees, lt));
+    this.opened = encode(LogTrees, lt);
+    this.openedSrchEntries = this.srch.stats.entries;
+    this.rec.set(this.opened);
     this.dataAvail.set(encode(AllocRoot, lt.dataAvail));
     this.dataFreed.set(encode(AllocRoot, lt.dataFreed));
     this.dataExtents.begin(this.dataAvail, this.dataFreed,

@@ -21,12 +21,15 @@
  * Unlike upstream both devices are flushed before the commit is sent, except that a server in this
  * process flushes the metadata device for us (commit_request.ts).
  *
+ * On a volume with the sync log, `fsync` usually appends a record instead (sync_log/writer.ts). The
+ * transaction stays dirty, so everything else commits it as usual.
+ *
  * An empty transaction is committed at the deadline too, because the change feed ends below the
  * oldest open one. That stops on a quiet volume, and resumes with `volumeActive`.
  * Source: trans.md 1 to 6, client.md 4.
  */
 import type { Core } from '../core/core.js';
-import type { LogTrees } from '../core/format.js';
+import type { LogTrees, SuperBlock } from '../core/format.js';
 import { BLOCK_SM_SIZE } from '../core/format.js';
 import type { DataBuffer } from '../disk/data_buffer.js';
 import type { Clock, TimerHandle } from '../env/clock.js';
@@ -42,6 +45,8 @@ import { CommitStages } from './commit_stages.js';
 import { Wait } from './op.js';
 import { OpenLogTree } from './open_log_tree.js';
 import { SyncGroup } from './sync_group.js';
+import type { SyncLogDeps } from './sync_log/writer.js';
+import { SyncLogWriter } from './sync_log/writer.js';
 
 /** A commit follows the previous one after this time, unless the volume is quiet. */
 const SYNC_DEADLINE_MS = 10_000;
@@ -65,7 +70,8 @@ const DIRTY_SLOT_SHARE = 0.5;
 
 export interface TransDeps {
   core: Core;
-  client: TransClient;
+  client: TransClient & SyncLogDeps['client'];
+  sb: Pick<SuperBlock, 'hdr' | 'syncLog'>;
   metaDevice: Device;
   dataDevice: DataBuffer;
   clock: Clock;
@@ -90,6 +96,8 @@ export class Trans {
   readonly tree: OpenLogTree;
   readonly stats = { commits: 0, retries: 0, itemsWritten: 0 };
   readonly stages: CommitStages;
+  /** Null on a volume without the sync log. */
+  readonly syncLog: SyncLogWriter | null;
   private running: Promise<void> | null = null;
   private readonly syncs: SyncGroup;
   private dirty = false;
@@ -112,6 +120,14 @@ export class Trans {
     this.stages = new CommitStages(deps.clock);
     this.tree = new OpenLogTree(deps.core, deps.clock, this.stats,
       () => this.running !== null || this.forced);
+    this.syncLog = deps.sb.syncLog !== true ? null : new SyncLogWriter({
+      ...deps, fsid: deps.sb.hdr.fsid, tree: this.tree, counters: this.counters,
+      isForced: () => this.forced,
+      evicted: (e) => {
+        this.force();
+        deps.broken(e);
+      },
+    });
   }
 
   /** Opens the first transaction. @throws what GET_LOG_TREES failed with */
@@ -183,6 +199,25 @@ export class Trans {
     const { seq } = this;
     await this.syncs.gather();
     if (this.seq === seq) await this.commit();
+  }
+
+  /**
+   * Like `sync`, but the changes need not become visible in the committed trees.
+   * @param commit calls `sync`; used if the sync log cannot make them durable
+   */
+  fsync(commit = (): Promise<void> => this.sync()): Promise<void> {
+    const { syncLog, seq } = this;
+    if (syncLog === null) return commit();
+    this.deps.dataDevice.boundBacklog();
+    if (!this.isDirty) return Promise.resolve();
+    return syncLog.sync().then((isDurable) => isDurable || this.seq !== seq ? undefined : commit());
+  }
+
+  /** Makes fsynced changes visible in the committed trees. @returns null if they are already */
+  commitLogged(): Promise<void> | null {
+    if (this.syncLog?.hasRecords !== true) return null;
+    this.counters.inc(C.sync_log_query_commits);
+    return this.commit();
   }
 
   /** Commits for a lock handover, without the wait of `sync`. */
@@ -280,6 +315,7 @@ export class Trans {
   private open(lt: LogTrees): void {
     this.lastFreedData = this.tree.freesData;
     this.tree.begin(lt, Math.floor(this.deps.dataDevice.sizeBytes / BLOCK_SM_SIZE));
+    this.syncLog?.begin(lt);
     this.openedMs = this.deps.clock.monotonicMs();
     this.seq = lt.getTransSeq;
     this.dirty = false;
@@ -311,6 +347,8 @@ export class Trans {
 
   private async runCommit(): Promise<void> {
     if (this.seq === 0) return;
+    const record = this.syncLog?.seal() ?? null;
+    if (record !== null) await record;
     const beganMs = this.deps.clock.monotonicMs();
     if (this.dirty) this.activeMs = beganMs;
     const next = await this.untilDone('commit', () => this.writeAndCommit());

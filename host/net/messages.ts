@@ -35,6 +35,9 @@ export const GREETING_FLAG_MEMBERS = 1n << 33n;
 /** Our command for online dumps and checks, and its greeting flag. */
 export const NET_CMD_HOLD = 130;
 export const GREETING_FLAG_HOLDS = 1n << 34n;
+/** Our command on volumes with the sync log, and how long its grant lasts: sync-log.md 8. */
+export const NET_CMD_SYNC_LOG_LEASE = 131;
+export const SYNC_LOG_LEASE_MS = 500;
 const LOCK_MODE_LAST = F.LOCK_WRITE_ONLY;
 
 /** A codec for a payload. `sizeOf` is the exact encoded length of a value. */
@@ -172,6 +175,7 @@ const OURS: ReadonlyMap<number, Command> = new Map([
   [NET_CMD_FILE_LOCK, command('FILE_LOCK', 'client', -1, 64, 'shutdown')],
   [NET_CMD_GET_MEMBERS, command('GET_MEMBERS', 'client', 0, -1)],
   [NET_CMD_HOLD, command('HOLD', 'client', 8, -1)],
+  [NET_CMD_SYNC_LOG_LEASE, command('SYNC_LOG_LEASE', 'client', 0, 8)],
 ]);
 
 /** One of upstream's commands or ours; undefined for an unknown number. */

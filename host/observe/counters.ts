@@ -109,8 +109,13 @@ const OWN = [
   'net_refused_peers', 'net_refused_greetings', 'net_refused_requests',
   // file data released and staged
   'data_released_blocks', 'data_staged_blocks',
-  // records of failed mounts that this mount's server has replayed
-  'sync_log_replayed_records',
+  // logs and records of failed mounts that this mount's server has replayed
+  'sync_log_replays', 'sync_log_replayed_records',
+  // this mount's sync log
+  'sync_log_fsyncs', 'sync_log_records', 'sync_log_bytes', 'sync_log_data_flushes',
+  'sync_log_query_commits', 'sync_log_fallback_unsupported', 'sync_log_fallback_buffer_full',
+  'sync_log_fallback_log_full', 'sync_log_fallback_replay_limit', 'sync_log_fallback_space_low',
+  'sync_log_fallback_no_leader', 'sync_log_fallback_error',
 ] as const;
 
 const NAMES = [...UPSTREAM, ...OWN] as const;

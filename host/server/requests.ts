@@ -11,7 +11,8 @@ import { HoldRequestCodec, HoldResponseCodec } from '../net/hold_messages.js';
 import type { MemberConnection } from '../net/member_messages.js';
 import { MemberConnections } from '../net/member_messages.js';
 import {
-  LockPlain, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_HOLD, U64, commandName, decode, encode,
+  LockPlain, NET_CMD_FILE_LOCK, NET_CMD_GET_MEMBERS, NET_CMD_HOLD, NET_CMD_SYNC_LOG_LEASE,
+  U64, commandName, decode, encode,
 } from '../net/messages.js';
 import type { NetRequest } from '../net/peer.js';
 import { C } from '../observe/counters.js';
@@ -26,6 +27,7 @@ import type { ClientServices } from './services.js';
 import type { SnapshotHolds } from './snapshot_holds.js';
 import type { SrchCompactions } from './srch.js';
 import { statfs } from './statfs.js';
+import type { SyncLogRecovery } from './sync_log_recovery.js';
 import { clearVolopt, getVolopt, setVolopt } from './volopt.js';
 
 export interface RequestParts {
@@ -35,6 +37,7 @@ export interface RequestParts {
   services: ClientServices;
   farewells: FarewellWorker;
   holds: SnapshotHolds;
+  syncLogs: SyncLogRecovery | null;
 }
 
 export interface RequestHooks {
@@ -62,7 +65,7 @@ export class Requests {
 
   constructor(private readonly s: ServerContext, private readonly parts: RequestParts,
     private readonly hooks: RequestHooks) {
-    const { trees, srch, merges } = parts;
+    const { trees, srch, merges, syncLogs } = parts;
     this.table = {
       [F.NET_CMD_ALLOC_INODES]: (_rid, p) => trees.allocInodes(viewOf(p).getBigUint64(0, true)),
       [F.NET_CMD_GET_LOG_TREES]: (rid) => trees.get(rid),
@@ -80,6 +83,9 @@ export class Requests {
       [NET_CMD_GET_MEMBERS]: () => Promise.resolve(encode(MemberConnections, hooks.members())),
       [NET_CMD_HOLD]: async (rid, p) =>
         encode(HoldResponseCodec, await parts.holds.request(rid, decode(HoldRequestCodec, p))),
+      ...syncLogs !== null && {
+        [NET_CMD_SYNC_LOG_LEASE]: async (rid) => encode(U64, Number(await syncLogs.lease(rid))),
+      },
     };
   }
 

@@ -15,7 +15,7 @@
 import { storedVersion, type SuperBlock } from '../core/format.js';
 import type { Core } from '../core/core.js';
 import type { Device } from '../env/device.js';
-import { readMetaSuper } from '../disk/super.js';
+import { readMetaSuper, readOfflineSuper } from '../disk/super.js';
 import type { Clock } from '../env/clock.js';
 import type { Env } from '../env/env.js';
 import { endpointString } from '../env/net.js';
@@ -374,7 +374,7 @@ export class Server {
       () => { farewells.kick(); });
     const trees = new LogTreesService(context);
     const syncLogs = replayEnv === undefined ? null
-      : new SyncLogRecovery(context, trees, replayEnv);
+      : new SyncLogRecovery(context, trees, replayEnv, () => this.stopIfReplaced());
     const freeing = new FreeingWorker(context);
     const feed = new FeedWatch(context, (rid) => { services.requestCommit(rid); });
     const srch = new SrchCompactions(context);
@@ -390,15 +390,13 @@ export class Server {
       failed: (e) => { this.fail('cannot process a farewell', e); },
     });
     const holds = new SnapshotHolds(context, (rid) => known.addrOf(rid));
-    const requests = new Requests(context, { trees, srch, merges, services, farewells, holds }, {
+    const parts = { trees, srch, merges, services, farewells, holds, syncLogs };
+    const requests = new Requests(context, parts, {
       members: () => known.members(net),
       answering: () => this.state === 'up' && commits.failure === null,
       refused: (rid, why) => { refusals.note(net.nameOf(rid), why); },
     });
-    return {
-      context, net, services, trees, srch, merges, freeing, recovery, requests, farewells, known,
-      feed, holds, syncLogs,
-    };
+    return { ...parts, context, net, freeing, recovery, requests, known, feed };
   }
 
   private serve(): void {
@@ -452,6 +450,16 @@ export class Server {
     const latest = await latestElection(metaDevice, slots, fsid, slotNr);
     if (latest === null || latest.term <= term) return;
     throw errnoError('ESTALE', `slot ${latest.slot} was elected in term ${latest.term}`);
+  }
+
+  /** @throws ESTALE if it was replaced; EIO without access to the device */
+  private async stopIfReplaced(): Promise<void> {
+    // `checkElected` skips unreadable blocks, so it would pass on a host that is fenced off.
+    await readOfflineSuper(this.deps.metaDevice, this.deps.fsid);
+    await this.checkElected().catch((e: unknown) => {
+      this.fail('cannot grant a sync log lease', e);
+      throw e;
+    });
   }
 
   /** Reclaims fenced mounts one after the other, now and once a second. */

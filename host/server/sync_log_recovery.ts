@@ -1,11 +1,11 @@
 /**
  * The leader's replay of sync logs, which precedes every other step of reclaiming a mount.
  *
- *   refuse the mount's commits -> read its log -> replay -> commit -> (reclaim.ts)
+ *   refuse the mount's commits -> let its lease expire -> read its log -> replay -> commit
  *
  * Replay does not hold the server's commit, so other mounts wait only for the dead mount's locks.
  * If it fails, that mount keeps its locks and its open transaction, and the server keeps running:
- * another leader would fence again and meet the same log. Spec: sync-log.md 7.
+ * another leader would fence again and meet the same log. Spec: sync-log.md 7, 8.
  */
 import { LogTrees } from '../core/format.js';
 import { syncLogBlocks } from '../disk/sync_log/location.js';
@@ -13,7 +13,7 @@ import { SYNC_LOG_CORRUPT, readSyncLog } from '../disk/sync_log/read.js';
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { TurnBudget } from '../env/turns.js';
-import { encode } from '../net/messages.js';
+import { SYNC_LOG_LEASE_MS, encode } from '../net/messages.js';
 import { REPAIR_ADVICE } from '../observe/corruption_log.js';
 import { C } from '../observe/counters.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
@@ -25,14 +25,35 @@ import { lastLogTrees } from './log_trees_items.js';
 import { replaySyncLog } from './sync_log_replay.js';
 
 const RETRY_MS = { min: 1000, max: 60_000 };
+/** With a margin for clock drift. */
+const LEASE_WAIT_MS = 1.2 * SYNC_LOG_LEASE_MS;
 const CANNOT_OPEN = 'SYNC_LOG_DEVICE';
 
 export class SyncLogRecovery {
   private readonly running = new Map<bigint, Promise<void>>();
   private readonly failures = new Map<bigint, Pending>();
+  /** When each mount last requested a lease. Those of earlier servers precede `startedMs`. */
+  private readonly leasedMs = new Map<bigint, number>();
+  private readonly startedMs: number;
 
+  /** @param checkLeader rejects if another leader may have been elected */
   constructor(private readonly s: ServerContext, private readonly trees: LogTreesService,
-    private readonly env: Pick<Env, 'random' | 'openDevice'>) {}
+    private readonly env: Pick<Env, 'random' | 'openDevice'>,
+    private readonly checkLeader: () => Promise<void>) {
+    this.startedMs = s.clock.monotonicMs();
+  }
+
+  /** SYNC_LOG_LEASE. @returns whether no leader will read the mount's log during the lease */
+  async lease(rid: bigint): Promise<boolean> {
+    const { commits, clock } = this.s;
+    if (this.trees.evicted.has(rid)) return false;
+    this.leasedMs.set(rid, clock.monotonicMs());
+    await this.checkLeader();
+    // An earlier server may have replayed the log, and stopped before it removed the mount.
+    const last = await commits.inspect(() =>
+      lastLogTrees(commits.space, commits.sup.logsRoot, rid));
+    return last !== null && syncLogBlocks(last.lt) > 0;
+  }
 
   /** Whether the mount is fenced, but its log could not be replayed. */
   hasFailed(rid: bigint): boolean { return this.failures.has(rid); }
@@ -80,6 +101,9 @@ export class SyncLogRecovery {
   private async replay(rid: bigint, isQuick: boolean): Promise<void> {
     const { commits, clock, counters, log, metaDevice, dataDevice } = this.s;
     this.trees.evicted.add(rid);
+    // A mount acknowledges nothing after its farewell.
+    if (!isQuick) await this.leaseExpired(rid);
+    this.leasedMs.delete(rid);
     const { lt } = await commits.inspectStable(() =>
       lastLogTrees(commits.space, commits.sup.logsRoot, rid)) ?? {};
     if (lt === undefined || syncLogBlocks(lt) === 0) return;
@@ -105,8 +129,15 @@ export class SyncLogRecovery {
     } finally {
       await Promise.allSettled(opened.map((device) => device.close()));
     }
+    counters.inc(C.sync_log_replays);
     counters.add(C.sync_log_replayed_records, found.records);
     log.info(`server: replayed ${found.records} records of ${name}`);
+  }
+
+  private async leaseExpired(rid: bigint): Promise<void> {
+    const { clock } = this.s;
+    const endMs = (this.leasedMs.get(rid) ?? this.startedMs) + LEASE_WAIT_MS;
+    while (clock.monotonicMs() < endMs) await clock.sleep(Math.ceil(endMs - clock.monotonicMs()));
   }
 
   /** Replay flushes independently of commits, and the server's data device is read-only. */

@@ -175,7 +175,7 @@ export class MountClient {
     assert(this.core.x.itemInit(memoryBytes * ITEM_SHARE) !== 0, 'memory for items');
     const lookup = new MountedLookup(env, vol);
     this.fileLocks = options.locks === 'local' || options.noRecovery ? null : new FileLockClient({
-      rid: vol.rid, log, clock: env.clock, sync: () => this.trans.sync(),
+      rid: vol.rid, log, clock: env.clock, sync: () => this.trans.fsync(),
       send: (request, respond) => { this.client.fileLock(request, respond); },
     });
     this.client = this.makeClient({
@@ -200,7 +200,7 @@ export class MountClient {
     this.dataDevice = this.dataBuffer();
     this.trans = new Trans({
       core: this.core, client: this.client, metaDevice, dataDevice: this.dataDevice,
-      clock: env.clock, log, counters: this.counters, broken,
+      clock: env.clock, log, counters: this.counters, broken, sb,
       // No other mount frees the blocks of our transaction, so a stale one is corrupt.
       failed: (e) => { this.corruption.note(corruptionOf(e)); },
     });
@@ -208,7 +208,7 @@ export class MountClient {
     this.locks = new LockClient({
       clock: env.clock, core: this.coreLocks, counters: this.counters,
       send: (lock) => { this.requestLock(lock); },
-      transSeq: () => this.trans.seq,
+      transSeq: () => this.trans.seq, syncLogBusyMs: () => this.trans.syncLog?.busyMs ?? -Infinity,
       commit: () => this.trans.commitForHandover(), commitMs: () => this.trans.commitMs,
       drain: ({ firstIno }, from, to) => this.drain(firstIno, from, to),
       dropQuotaRules: () => { this.fs.quotas.drop(); },
@@ -573,6 +573,10 @@ export class MountClient {
   private makeFs(space: SpaceMaker): FileSystem {
     const { vol, env, log } = this;
     const items = new CoreItems(this.core, (lock) => this.missing(lock));
+    const sync = (): Promise<void> => {
+      this.counters.inc(C.trans_commit_fsync);
+      return this.trans.sync();
+    };
     return new FileSystem({
       items, ops: this.ops, openMap: this.openMap,
       dataAlloc: new DataSpace(this.trans.tree.dataExtents, space, this.counters),
@@ -594,10 +598,7 @@ export class MountClient {
         return this.client.statfs();
       },
       counters: this.counters,
-      sync: () => {
-        this.counters.inc(C.trans_commit_fsync);
-        return this.trans.sync();
-      },
+      sync, fsync: () => this.trans.fsync(sync),
       evictUnused: async (inos) => this.session?.drain.evictUnused(inos),
       totals: new Totals(this.weak),
       requestCommit: () => space.run(),
@@ -618,6 +619,7 @@ export class MountClient {
         committed: new Committed(this.weak),
         sampleIndex: (range, max) =>
           new Committed(this.weak).sampleIndex(range, max, btreeReader(vol.metaDevice)),
+        commitLogged: () => this.trans.commitLogged(),
         stableSeq: () => this.client.getLastSeq(),
         resizeDevices: (totals) => this.client.resizeDevices(totals),
         statfsMore: () => this.statfsMore(),

@@ -3,6 +3,7 @@
  *
  *   data_device_maj_min format_version fsid rid      identity
  *   options log_level                                ours: mount options as text; the log
+ *   sync_log                                         ours: whether the volume has the sync log
  *   cluster_key                                      ours: key ids, net/key/key_ring.ts
  *   opened_inodes                                    ours: for archive agents, fs/opened_inodes.ts
  *   unlinked_inodes                                  ours: likewise, fs/removals.ts
@@ -52,6 +53,7 @@ export interface ShownMount {
   readonly fsid: bigint;
   readonly rid: bigint;
   readonly formatVersion: number;
+  readonly hasSyncLog: boolean;
   readonly cloneId: number;
   readonly dataMajMin: readonly [number, number];
   readonly options: Readonly<MountOptions>;
@@ -92,6 +94,7 @@ export function addMountFiles(tree: ControlTree, m: ShownMount): void {
   const [major, minor] = m.dataMajMin;
   tree.add('data_device_maj_min', { read: () => `${major}:${minor}\n` });
   tree.add('format_version', { read: () => `${m.formatVersion}\n` });
+  tree.add('sync_log', { read: () => `${Number(m.hasSyncLog)}\n` });
   tree.add('fsid', { read: () => `${hex16(m.fsid)}\n` });
   tree.add('clone_id', { read: () => `${m.cloneId}\n` });
   tree.add('rid', { read: () => `${hex16(m.rid)}\n` });

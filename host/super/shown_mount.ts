@@ -77,7 +77,7 @@ export function shownMount(clock: Clock, client: MountClient, vol: Volume, log: 
   const lines = (all: readonly string[]): string => all.map((l) => `${l}\n`).join('');
   return {
     fsid: vol.metaSuper.hdr.fsid, rid: vol.rid, formatVersion: vol.metaSuper.fmtVers,
-    cloneId: cloneIdOf(vol.metaSuper),
+    cloneId: cloneIdOf(vol.metaSuper), hasSyncLog: vol.metaSuper.syncLog === true,
     dataMajMin: vol.dataDevice.majMin, options: vol.options, log,
     get compactDelayMs() { return client.loops.compactDelayMs; },
     set compactDelayMs(ms) { client.loops.compactDelayMs = ms; },

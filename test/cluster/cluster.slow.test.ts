@@ -48,13 +48,14 @@ t.test('a run is determined by its seed', { timeout: LIMIT_MS }, async (t) => {
 t.test('no fault violates an invariant', { timeout: LIMIT_MS }, async (t) => {
   const checks = new Map<string, number>();
   const kinds = new Set<string>();
-  for (let nr = 1; nr <= SEEDS + FSYNC_SEEDS; nr++) {
+  for (let nr = 1; nr <= SEEDS + 2 * FSYNC_SEEDS; nr++) {
     const fsyncs = nr > SEEDS;
-    const seed = fsyncs ? nr - SEEDS : nr;
-    const r = await (fsyncs ? Cluster.run(seed, { fsyncs }) : firstRun(seed));
+    const syncLog = nr > SEEDS + FSYNC_SEEDS;
+    const seed = fsyncs ? (nr - SEEDS - 1) % FSYNC_SEEDS + 1 : nr;
+    const r = await (fsyncs ? Cluster.run(seed, { fsyncs, volume: { syncLog } }) : firstRun(seed));
     runs.delete(seed);
-    t.strictSame(r.violations, [],
-      `npm run sim -- --seed ${seed} --trace${fsyncs ? ' --fsyncs' : ''}`);
+    t.strictSame(r.violations, [], `npm run sim -- --seed ${seed} --trace${
+      fsyncs ? ' --fsyncs' : ''}${syncLog ? ' --sync-log' : ''}`);
     for (const [rule, n] of Object.entries(r.checks) as [string, number][]) {
       checks.set(rule, (checks.get(rule) ?? 0) + n);
     }

@@ -17,7 +17,8 @@ import type { Log } from '../../host/observe/log.js';
 import type { CutReport } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import type { SimVolume, SimVolumeOptions } from '../lib/simmount.js';
-import { SimMount, simVolume } from '../lib/simmount.js';
+import { SIM_CHECK, SimMount, simVolume } from '../lib/simmount.js';
+import { compareReplays, countRecords, shrinkSyncLog } from '../lib/sync_log_oracle.js';
 import { Absence } from './absence.js';
 import { Agents } from './agents.js';
 import { Crashes } from './crashes.js';
@@ -47,6 +48,8 @@ const IDLE_LIMIT_MS = 60_000;
 const CORE_MB = 24;
 /** Search files are compacted within a run, not once in a while. */
 const COMPACT_DELAY_MAX_MS = 10_000;
+/** The share of commits that are compared with a replay of their sync log. */
+const COMPARE_ONE_IN = 8;
 const READ_BYTES = 1 << 20;
 const UNMOUNT_LIMIT_MS = 120_000;
 /** Room for the reserves of seven mounts. */
@@ -175,6 +178,7 @@ export class Cluster {
     };
     process.on('unhandledRejection', escaped);
     process.on('uncaughtException', escaped);
+    const stopCounting = countRecords(cluster.checks);
     try {
       await cluster.scenario();
     } catch (e) {
@@ -182,6 +186,7 @@ export class Cluster {
       cluster.model.violated(`the run broke off: ${message}${
         e instanceof Error && process.env['SIM_STACK'] !== undefined ? e.stack ?? '' : ''}`);
     }
+    stopCounting();
     process.off('unhandledRejection', escaped);
     process.off('uncaughtException', escaped);
     return cluster.result(seed);
@@ -288,6 +293,11 @@ export class Cluster {
       this.checks));
     this.locks.watch(mount);
     this.watchFsyncs(m, mount, m.life);
+    shrinkSyncLog(mount, world.below);
+    compareReplays(mount, this.volume, {
+      checks: this.checks, violated: (what) => { model.violated(`${m.name}: ${what}`); },
+      isDue: () => !world.failing && world.below(COMPARE_ONE_IN) === 0,
+    });
     m.doing.clear();
     this.resume(m, m.left);
     void this.agents.run(mount);
@@ -591,7 +601,7 @@ export class Cluster {
     });
     await this.finish(Promise.all(all), 'the unmount of all');
     this.model.decideAll();
-    const report = await checkVolume(volume.meta, volume.data);
+    const report = await checkVolume(volume.meta, volume.data, SIM_CHECK);
     for (const f of report.findings) this.model.violated(`check: ${f.id}: ${f.message}`);
     const { inodes, orphans } = report.summary;
     const want = this.reachable();

@@ -22,6 +22,7 @@ import type { HeldCommit } from '../../host/mount/holds.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import type { SimDevice } from '../lib/sim_device.js';
 import type { SimMount } from '../lib/simmount.js';
+import { SIM_CHECK } from '../lib/simmount.js';
 
 const HOLDS_PER_MOUNT = 2;
 const PAUSE_MAX_MS = 3000;
@@ -102,7 +103,8 @@ export class Holders {
 export async function faultsOf(mount: SimMount, meta: Device, { sb, lateMounts }: HeldCommit,
   openSeqs: ReadonlyMap<bigint, number> = new Map(), isDumped = true): Promise<string[]> {
   const data = dataStandIn(meta, sb);
-  const held = await checkVolume(snapshotDevice(meta, sb, quorumBlocks(sb.hdr.fsid)), data);
+  const held =
+    await checkVolume(snapshotDevice(meta, sb, quorumBlocks(sb.hdr.fsid)), data, SIM_CHECK);
   if (held.findings.length > 0) return held.findings.map((f) => `${f.id}: ${f.message}`);
   const missing = [...openSeqs.values()].filter((seq) => seq > sb.seq)
     .map((seq) => `it is older than transaction ${seq}`);
@@ -112,7 +114,7 @@ export async function faultsOf(mount: SimMount, meta: Device, { sb, lateMounts }
   if (!isDumped) return missing;
   const { device, error } =
     await unmountedSnapshot(mount.process.env, { meta, sb }, RECLAIM_MEMORY_BYTES);
-  const { findings, summary } = await checkVolume(device, data);
+  const { findings, summary } = await checkVolume(device, data, SIM_CHECK);
   return [
     ...missing, ...error === null ? [] : [`its mounts cannot be removed: ${error.message}`],
     ...findings.map((f) => `as a dump: ${f.id}: ${f.message}`),

@@ -13,9 +13,11 @@ import { runJobs, serveJobs } from './pool.js';
 
 /** Seeds per job with several processes; a single process reports each seed at once. */
 const CHUNK_SEEDS = 20;
+/** So many seeds of the fsync workload must replay a sync log. */
+const REPLAY_SEEDS = 3;
 const HOW_SHOWN = 100;
 const USAGE = `usage: sim [--seed N] [--seeds N] [--processes N] [--trace] [--verbose]
-           [--operations N] [--fault-ms N] [--calm] [--fsyncs]
+           [--operations N] [--fault-ms N] [--calm] [--fsyncs] [--sync-log]
        sim --mutations | --mutation NAME [--seed N] [--seeds N] [--processes N]`;
 
 interface Args {
@@ -51,6 +53,7 @@ function parse(argv: string[]): Args {
       case '--fault-ms': a.opts.faultMs = value(); break;
       case '--calm': a.opts.calm = true; break;
       case '--fsyncs': a.opts.fsyncs = true; break;
+      case '--sync-log': a.opts.volume = { syncLog: true }; break;
       case '--mutation': a.mutation = mutationNamed(argv[++i] ?? '').name; break;
       case '--mutations': a.mutation = 'all'; break;
       case '--verbose': a.verbose = true; break;
@@ -84,6 +87,8 @@ class Totals {
   private readonly kinds = new Map<string, number>();
   private readonly sizes = new Map<number, number>();
   private readonly checks = new Map<string, number>();
+
+  get hasReplays(): boolean { return (this.checks.get('recordsReplayed') ?? 0) > 0; }
 
   add(r: Run): void {
     this.seeds += 1;
@@ -133,7 +138,10 @@ async function runSeeds(args: Args): Promise<boolean> {
     }
   });
   totals.print(performance.now() - startMs);
-  return totals.failed.length === 0;
+  const isIdle = args.opts.volume?.syncLog === true && args.opts.fsyncs === true &&
+    args.opts.calm !== true && totals.seeds >= REPLAY_SEEDS && !totals.hasReplays;
+  if (isIdle) console.log('no record of the sync log was replayed');
+  return totals.failed.length === 0 && !isIdle;
 }
 
 /** Breaks rules. @returns whether all were noticed */

@@ -23,6 +23,8 @@ import { Server } from '../../host/server/server.js';
 import { viewOf } from '../../host/util/bytes.js';
 import type { SimMount } from '../lib/simmount.js';
 import type { SimProcess } from '../lib/simworld.js';
+import type { SyncLogChecks } from '../lib/sync_log_oracle.js';
+import { noSyncLogChecks } from '../lib/sync_log_oracle.js';
 import type { FeedChecks } from './feed.js';
 import type { FileLockChecks } from './file_locks.js';
 import { noFileLockChecks } from './file_locks.js';
@@ -38,7 +40,8 @@ import { HostClock } from './world.js';
 const SMALL_BYTES = 4096;
 
 /** How often each rule was checked: a rule that is never checked cannot fail. */
-export interface Checks extends ArchiveChecks, FeedChecks, FileLockChecks, HoldChecks {
+export interface Checks extends ArchiveChecks, FeedChecks, FileLockChecks, HoldChecks,
+  SyncLogChecks {
   /** locks of others after a grant */
   locks: number;
   writeSeqs: number;
@@ -56,7 +59,7 @@ export function noChecks(): Checks {
   return {
     locks: 0, writeSeqs: 0, servers: 0, serverWrites: 0, roots: 0, messages: 0,
     feedIdle: 0, feedDead: 0, feedReadOnly: 0, ...noArchiveChecks(), ...noFileLockChecks(),
-    holdsConfirmed: 0, holdsLost: 0, fsyncs: 0, indexProbes: 0,
+    holdsConfirmed: 0, holdsLost: 0, fsyncs: 0, indexProbes: 0, ...noSyncLogChecks(),
   };
 }
 

@@ -20,6 +20,8 @@ import { seededRandom } from './treespace.js';
 const MIB = 1024 * 1024;
 const GIB = 1024 * MIB;
 const PORT = 4000;
+/** Options for `check`. By default it sizes its tables for the mounts' reserves, at up to 84 MiB. */
+export const SIM_CHECK = { memoryLimitBytes: 8 * MIB };
 
 export interface SimVolume {
   readonly meta: SimDevice;

@@ -33,7 +33,7 @@ const SERIES_MAX = 650;
 
 const times = new OpTimes();
 const sample: Sample = {
-  members: { up: 2, down: 1, unmounted: 0 }, reservedBytes: 1,
+  members: { up: 2, down: 1, unmounted: 0 }, reservedBytes: 1, hasSyncLog: true,
   counter: (name) => name.length, times, channel: new ChannelCounters(), parked: 1,
   kernelInodes: 2, locks: 3, offlineWaiters: 4, spaceWaiters: 0, isConnected: true,
   commits: { retries: 5, itemsWritten: 6 },

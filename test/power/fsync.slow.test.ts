@@ -11,12 +11,14 @@ import { nightly } from '../lib/mounted.js';
 import type { SimVolumeOptions } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
+import { countRecords } from '../lib/sync_log_oracle.js';
 import { newFigures } from './power.js';
 import { figuresText } from './suites.js';
 import { sweep } from './sweep.js';
 
 /** Options for mkfs. Every test runs on each kind of volume. */
-const VOLUMES: Record<string, SimVolumeOptions> = { 'default volume': {} };
+const VOLUMES: Record<string, SimVolumeOptions> =
+  { 'default volume': {}, 'sync log': { syncLog: true } };
 const LONG = nightly();
 const WORKLOADS = LONG ? 4 : 1;
 const SAMPLE = 8;
@@ -50,11 +52,13 @@ for (const [kind, volume] of Object.entries(VOLUMES)) {
 
   t.test(`${kind}: no power cut loses an acknowledged fsync`, async (t) => {
     const figures = newFigures();
+    t.teardown(countRecords(figures));
     for (let seed = 1; seed <= WORKLOADS; seed++) {
       await t.resolves(sweep({ seed, figures, volume, sample: LONG ? Infinity : SAMPLE }));
     }
     t.comment(figuresText(figures));
     t.ok(figures.nested > 0 && figures.unitsLost > 0 && figures.ops.has('fsync'));
+    t.equal(figures.recordsReplayed > 0 && figures.replaysCompared > 0, volume.syncLog === true);
   });
 
   for (const m of FSYNC_MUTATIONS) {

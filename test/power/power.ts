@@ -18,9 +18,11 @@ import { checkVolume } from '../../host/tools/check.js';
 import type { Fate, DeviceIo } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
-import { SimMount, simVolume } from '../lib/simmount.js';
+import { SIM_CHECK, SimMount, simVolume } from '../lib/simmount.js';
 import type { SimVolume, SimVolumeOptions } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
+import type { SyncLogChecks } from '../lib/sync_log_oracle.js';
+import { noSyncLogChecks, shrinkSyncLog } from '../lib/sync_log_oracle.js';
 import { adopt, differences, readMount } from './compare.js';
 import type { Found } from './compare.js';
 import type { Moment, State } from './model.js';
@@ -37,7 +39,7 @@ export const MUTATIONS = [
 ] as const;
 export type Mutation = 'none' | (typeof MUTATIONS)[number];
 
-export interface Figures {
+export interface Figures extends SyncLogChecks {
   seeds: number;
   /** Cuts, and those of them where nothing was unflushed and nothing uncommitted. */
   cuts: number;
@@ -58,7 +60,7 @@ export interface Figures {
 export function newFigures(): Figures {
   return {
     seeds: 0, cuts: 0, harmless: 0, nested: 0, recoveries: 0, events: 0, writes: 0,
-    unitsAtRisk: 0, unitsLost: 0, flushesLost: 0, ops: new Map(),
+    unitsAtRisk: 0, unitsLost: 0, flushesLost: 0, ops: new Map(), ...noSyncLogChecks(),
   };
 }
 
@@ -148,6 +150,7 @@ export class PowerRun {
     const m = await must(at, 'mounting', w.run(SimMount.start(w.host(1), v,
       { ...(o.options === undefined ? {} : { options: o.options }) })));
     this.mounting = false;
+    shrinkSyncLog(m, this.below);
     dirty.is = () => m.client.trans.isDirty;
     const found = await must(at, 'reading', readMount(w, m, HIDDEN_XATTRS));
     const start = old === null ? startState(found) : compare(found, old, at);
@@ -305,7 +308,7 @@ Promise<void> {
 
 export async function check(v: SimVolume, at: string):
 Promise<{ inodes: number; orphans: number }> {
-  const report = await must(at, 'check', checkVolume(v.meta, v.data));
+  const report = await must(at, 'check', checkVolume(v.meta, v.data, SIM_CHECK));
   const { findings, summary } = report;
   if (findings.length > 0) {
     violated(at, 'check', findings.map((f) => `${f.id}: ${f.message}`));

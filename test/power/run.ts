@@ -7,13 +7,14 @@
  *     node dist/test/power/run.js --failing 500              devices that return EIO
  *     node dist/test/power/run.js --mutation 'no flush before the commit' --seeds 20
  *
- * `--fsyncs` gives the other forms the workload of the sweep.
+ * `--fsyncs` gives the other forms the workload of the sweep. `--sync-log` turns the sync log on.
  *
  * Prints statistics, and exits with 1 when there was a violation, or when too many cuts put nothing
  * at risk. Same seed, same run.
  */
 import { parseArgs } from 'node:util';
 import type { SimVolumeOptions } from '../lib/simmount.js';
+import { countRecords } from '../lib/sync_log_oracle.js';
 import { failingRun } from './failing.js';
 import type { Mutation } from './power.js';
 import { Violation, newFigures } from './power.js';
@@ -25,12 +26,14 @@ const { values } = parseArgs({ options: {
   failing: { type: 'string', default: '0' }, fsyncs: { type: 'boolean', default: false },
   sweep: { type: 'string', default: '0' }, sample: { type: 'string', default: 'Infinity' },
   from: { type: 'string', default: '1' }, mutation: { type: 'string', default: 'none' },
+  'sync-log': { type: 'boolean', default: false },
 } });
 const from = Number(values.from);
 const { fsyncs } = values;
 /** Options for mkfs. */
-const volume: SimVolumeOptions = {};
+const volume: SimVolumeOptions = { syncLog: values['sync-log'] };
 const figures = newFigures();
+countRecords(figures);
 const started = performance.now();
 let violations = 0;
 
@@ -70,4 +73,6 @@ for (let seed = from; seed < last; seed++) {
 }
 console.log(`${violations} violations in ${figuresText(figures)}`);
 console.log([...figures.ops].sort((a, b) => b[1] - a[1]).map(([k, n]) => `${k} ${n}`).join(', '));
-if (violations > 0 || harmlessTooOften(figures)) process.exitCode = 1;
+const isLogIdle = volume.syncLog === true && figures.recordsReplayed === 0;
+if (isLogIdle) console.log('no record of the sync log was replayed');
+if (violations > 0 || isLogIdle || harmlessTooOften(figures)) process.exitCode = 1;

@@ -48,5 +48,7 @@ export function harmlessTooOften(f: Figures): boolean {
 export function figuresText(f: Figures): string {
   return `${f.seeds} seeds, ${f.cuts} cuts (${f.nested} of recoveries, ${f.harmless} harmless), ` +
     `${f.writes} writes, ${f.events} writes and flushes, ${f.unitsLost} of ${f.unitsAtRisk} ` +
-    `unflushed units lost, ${f.flushesLost} flushes failed`;
+    `unflushed units lost, ${f.flushesLost} flushes failed` +
+    (f.recordsWritten === 0 ? '' : `, ${f.recordsWritten} sync log records written, ${
+      f.recordsReplayed} replayed, ${f.replaysCompared} commits compared with a replay`);
 }

@@ -16,10 +16,11 @@ import type { DeviceIo, SimDevice, Unflushed } from '../lib/sim_device.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
+import { compareReplays } from '../lib/sync_log_oracle.js';
 import { adopt, readMount } from './compare.js';
 import type { Moment } from './model.js';
 import { Model } from './model.js';
-import { check, compare, end, momentOf, must } from './power.js';
+import { Violation, check, compare, end, momentOf, must } from './power.js';
 import type { SuiteOptions } from './suites.js';
 import { mountOptions } from './suites.js';
 import { FSYNC_STEPS, HIDDEN_XATTRS, Work } from './workload.js';
@@ -77,6 +78,8 @@ async function runWorkload(o: SweepOptions): Promise<Image[]> {
   const v = await simVolume(w, { dataBytes: DATA_BYTES, ...o.volume });
   const m = await w.run(SimMount.start(w.host(1), v, { options: mountOptions(below) }));
   const model = new Model(adopt(await readMount(w, m, HIDDEN_XATTRS), new Map()));
+  const wrong: string[] = [];
+  compareReplays(m, v, { checks: o.figures, violated: (what) => { wrong.push(what); } });
   const work = new Work(m, model,
     { below, ops: FSYNC_STEPS.length, workers: 4 - o.seed % 4, fsyncs: true });
   await w.run(work.populate());
@@ -92,6 +95,7 @@ async function runWorkload(o: SweepOptions): Promise<Image[]> {
   await must(at, 'working', w.run(work.run()));
   work.close();
   await end(w, v, m, model, at);
+  if (wrong.length > 0) throw new Violation(`${at}: ${wrong.join('\n    ')}`);
   model.synced(model.lastStep);
   w.powerCut();
   images.push({

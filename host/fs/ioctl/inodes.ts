@@ -24,7 +24,8 @@ import { MODE_READ } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
 import { U64_MAX } from '../../util/bytes.js';
 import type { Handlers } from './frame.js';
-import { batches, once } from './once.js';
+import type { LoggedDeps } from './once.js';
+import { afterFsyncs, batches, once } from './once.js';
 import { WALK_DATA_SEQ, WALK_META_SAMPLE, WALK_META_SEQ, WALK_META_UNSTABLE } from './table.js';
 import type { ArgOf } from './table.js';
 
@@ -35,7 +36,7 @@ const STEP_INODES = 64;
 const RESULT_MAX = 2 ** 31 - 1;
 const SAMPLE_MAX = 8192;
 
-export interface InodesDeps {
+export interface InodesDeps extends LoggedDeps {
   items: Items;
   committed: Pick<Committed, 'scan'>;
   /** See `Committed.sampleIndex`. */
@@ -55,14 +56,14 @@ export function inodesIoctls(d: InodesDeps): Handlers {
         makeKey({ zone: INODE_INDEX_ZONE, type, second, third });
       const from = key(arg.firstMajor, arg.firstIno);
       const last = key(arg.lastMajor, arg.lastIno);
-      return batches(arg.entriesPtr, max, from, (at, room) => {
+      return afterFsyncs(d, batches(arg.entriesPtr, max, from, (at, room) => {
         const end = arg.index === WALK_META_UNSTABLE ? U64_MAX : BigInt(stable());
         const to = last.second <= end ? last : { ...last, second: end, third: U64_MAX };
         const range = { lockStart: null, from: at, last: to };
         if (arg.index !== WALK_META_SAMPLE) return d.committed.scan('index', range, room, true);
         if (d.sampleIndex === undefined) throw errnoError('EINVAL');
         return d.sampleIndex(range, Math.min(room, SAMPLE_MAX));
-      });
+      }));
     },
 
     GET_ALLOCATED_INOS: ({ arg }) => {

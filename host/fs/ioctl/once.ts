@@ -18,6 +18,22 @@ export function once<T>(fetch: () => Promise<T>): () => T {
   };
 }
 
+export interface LoggedDeps {
+  /** See `Trans.commitLogged`. */
+  commitLogged?(): Promise<void> | null;
+}
+
+/** Delays a step that reads committed state until that includes this mount's earlier fsyncs. */
+export function afterFsyncs(d: LoggedDeps, step: Step): Step {
+  let isCommitted = false;
+  return (op) => {
+    const commit = isCommitted ? null : d.commitLogged?.() ?? null;
+    if (commit !== null) throw new Wait(commit.then(() => { isCommitted = true; }));
+    isCommitted = true;
+    return step(op);
+  };
+}
+
 /**
  * A step that writes up to `max` committed records to `addr`, one batch at a time. `read` gets the
  * key to continue from and the remaining capacity.

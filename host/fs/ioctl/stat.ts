@@ -15,7 +15,8 @@ import type { FreeCount } from '../../server/alloc_counts.js';
 import type { Inodes } from '../inode.js';
 import { InodeRec } from '../inode_item.js';
 import type { Handlers } from './frame.js';
-import { once } from './once.js';
+import type { LoggedDeps } from './once.js';
+import { afterFsyncs, once } from './once.js';
 import { ALLOC_AVAIL, ALLOC_META, AllocDetailEntry, StatMore, StatfsMore } from './table.js';
 
 const MAX_COUNT = BigInt(Number.MAX_SAFE_INTEGER);
@@ -32,7 +33,7 @@ export interface StatfsNumbers {
   reservedMetaBlocks: number;
 }
 
-export interface StatDeps {
+export interface StatDeps extends LoggedDeps {
   inodes: Inodes;
   statfsMore(): Promise<StatfsNumbers>;
   allocDetail(): Promise<FreeCount[]>;
@@ -54,19 +55,19 @@ export function statIoctls(d: StatDeps): Handlers {
 
     STATFS_MORE: () => {
       const numbers = once(() => d.statfsMore());
-      return () => {
+      return afterFsyncs(d, () => {
         const s = numbers();
         return { result: 0, reply: StatfsMore.encode({
           fsid: s.fsid, rid: s.rid, committedSeq: BigInt(s.committedSeq),
           totalMetaBlocks: BigInt(s.totalMetaBlocks), totalDataBlocks: BigInt(s.totalDataBlocks),
           reservedMetaBlocks: BigInt(s.reservedMetaBlocks),
         }) };
-      };
+      });
     },
 
     ALLOC_DETAIL: ({ arg }) => {
       const pools = once(() => d.allocDetail());
-      return () => {
+      return afterFsyncs(d, () => {
         const all = pools();
         if (BigInt(all.length) > arg.entriesNr) throw errnoError('EOVERFLOW');
         const bytes = AllocDetailEntry.encodeAll(all.map((p) => ({
@@ -76,7 +77,7 @@ export function statIoctls(d: StatDeps): Handlers {
             | (p.avail || (p.meta && p.id === 0n) ? ALLOC_AVAIL : 0),
         })));
         return { result: all.length, stores: [{ addr: arg.entriesPtr, bytes }] };
-      };
+      });
     },
 
     RESIZE_DEVICES: ({ arg }) => {

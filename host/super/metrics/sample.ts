@@ -45,6 +45,7 @@ export interface Sample {
   offlineWaiters: number;
   spaceWaiters: number;
   isConnected: boolean;
+  hasSyncLog: boolean;
   commits: { retries: number; itemsWritten: number };
   /** Total seconds spent in each commit stage. */
   commitStages: Readonly<Record<CommitStage, number>>;
@@ -116,7 +117,7 @@ export class Sampler {
       counter: (name) => counters.at(C[name]),
       times, channel: session.counters, parked: session.parkedCount,
       kernelInodes: session.inodes, locks: client.locks.lockCount,
-      spaceWaiters: client.spaceWaits.count,
+      spaceWaiters: client.spaceWaits.count, hasSyncLog: this.s.shown.hasSyncLog,
       offlineWaiters: client.fs.waiters.count, isConnected: client.client.isConnected,
       commits: client.trans.stats, commitStages: client.trans.stages.secs,
       core: client.core.stats, waits: waitsOf(this.waits),

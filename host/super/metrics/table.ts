@@ -7,6 +7,7 @@
  * become label values, so a mount has a fixed set of a few hundred series.
  */
 import { COMMIT_STAGES } from '../../mount/commit_stages.js';
+import { FALLBACKS } from '../../mount/sync_log/writer.js';
 import type { CounterName } from '../../observe/counters.js';
 import type { Histogram } from '../../observe/op_times.js';
 import { OP_KINDS } from '../../observe/op_times.js';
@@ -101,7 +102,7 @@ const COMMITS: readonly Metric[] = [
   countedBy('Commits', 'scoutfs_commit_causes_total', 'cause', {
     timer: 'trans_commit_timer', fsync: 'trans_commit_fsync', unmount: 'trans_commit_sync_fs',
     cache_full: 'trans_commit_dirty_meta_full', metadata_low: 'trans_commit_meta_alloc_low',
-    data_low: 'trans_commit_data_alloc_low',
+    data_low: 'trans_commit_data_alloc_low', query: 'sync_log_query_commits',
   }, 'Commit requests by cause; one commit can have several causes'),
   { name: 'scoutfs_commit_stage_seconds_total', group: 'Commits', type: 'counter',
     help: 'Commit time by stage: writing items to the log tree, writing its blocks, flushing both '
@@ -114,6 +115,23 @@ const COMMITS: readonly Metric[] = [
     help: 'Dirty items written to the log tree', read: (s) => s.commits.itemsWritten },
   counted('Commits', 'scoutfs_server_commits_total', 'server_commit_worker',
     'Server commits while this mount is the leader'),
+  { name: 'scoutfs_sync_log_enabled', group: 'Commits', type: 'gauge',
+    help: '1 if the volume has the sync log', read: (s) => Number(s.hasSyncLog) },
+  counted('Commits', 'scoutfs_sync_log_fsyncs_total', 'sync_log_fsyncs',
+    'Calls of fsync that the sync log served without a commit'),
+  counted('Commits', 'scoutfs_sync_log_records_total', 'sync_log_records',
+    'Records written to the sync log; concurrent fsyncs share one'),
+  counted('Commits', 'scoutfs_sync_log_written_bytes_total', 'sync_log_bytes',
+    'Pages written to the sync log, including file data'),
+  counted('Commits', 'scoutfs_sync_log_data_flushes_total', 'sync_log_data_flushes',
+    'Records that flushed the data device first, because they covered over 256 KiB of file data'),
+  countedBy('Commits', 'scoutfs_sync_log_fallbacks_total', 'reason',
+    Object.fromEntries(FALLBACKS.map((why) => [why, `sync_log_fallback_${why}` as const])),
+    'Calls of fsync that committed because the sync log was closed'),
+  counted('Commits', 'scoutfs_sync_log_replays_total', 'sync_log_replays',
+    'Sync logs of failed mounts that this mount replayed as leader'),
+  counted('Commits', 'scoutfs_sync_log_replayed_records_total', 'sync_log_replayed_records',
+    'Records in the sync logs that this mount replayed as leader'),
 ];
 
 const LOCKS: readonly Metric[] = [
