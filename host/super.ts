@@ -57,6 +57,7 @@ import {
 import { startOnSameVolume } from './super/same_volume.js';
 import { shownMount } from './super/shown_mount.js';
 import { reportingWaits } from './super/start_waits.js';
+import { missingFsyncs } from './super/sync_log_probe.js';
 import type { HelperMemory, Volume } from './super/volume.js';
 import { openVolume } from './super/volume.js';
 import { VolumeView } from './super/volume_view.js';
@@ -218,9 +219,11 @@ export class Mount {
         'mount when a request waits for a lock that long');
     }
     const advice = slotAdvice(presentSlots(vol.metaSuper.qconf).length);
-    if (advice !== null) {
-      log.warn(advice);
-      this.warnings.push(advice);
+    const missing = vol.options.noRecovery
+      ? await missingFsyncs(env.random, vol.metaDevice, vol.metaSuper) : null;
+    for (const warning of [advice, missing].filter((text) => text !== null)) {
+      log.warn(warning);
+      this.warnings.push(warning);
     }
     if (!vol.options.noRecovery) {
       await refuseIfCorrupt(vol);

@@ -130,7 +130,8 @@ export async function withHold<T>(io: ToolIo, meta: Device, bytesPerSec: number,
     if ((await superHeader(meta)).seq < sb.hdr.seq) throw noHold(meta, NOT_MOUNTED);
     if (late !== '0') {
       io.err(`${WARNING}${meta.path}: ${late} mounts did not commit in time; their changes ` +
-        'since their last commit or fsync are not included');
+        (sb.syncLog === true ? 'since their last commit are not included, even if fsynced'
+          : 'since their last commit or fsync are not included'));
     }
     runInBackground();
     meta.refreshSize?.();

@@ -1,6 +1,7 @@
 /**
  * Finds a corrupt sync log before a mount joins the cluster. The leader cannot report one to other
- * mounts, which would wait for the dead mount's locks indefinitely.
+ * mounts, which would wait for the dead mount's locks indefinitely. Also counts the live records,
+ * for commands that do not replay them.
  *
  * The logs may belong to running mounts. Corruption therefore counts only if a second read stops
  * at the same record, and the transaction is still open after that. Spec: sync-log.md 7.
@@ -46,4 +47,27 @@ export async function probeSyncLogs(random: Random, meta: Device): Promise<Scout
     if (now.open.some((o) => o.getTransSeq === lt.getTransSeq)) return second.error;
   }
   return null;
+}
+
+/** The number of records that no commit has yet; null if that cannot be determined. */
+export async function liveRecords(random: Random, meta: Device): Promise<number | null> {
+  const found = await openTransactions(random, meta).catch(() => null);
+  if (found === null) return null;
+  let records = 0;
+  for (const lt of found.open) {
+    const log = await readSyncLog(meta, found.sb, lt);
+    if (log.error !== null) return null;
+    records += log.records;
+  }
+  return records;
+}
+
+/** What the last commit of the volume `sb` lacks, for a warning; null if it has all fsyncs. */
+export async function missingFsyncs(random: Random, meta: Device, sb: SuperBlock):
+Promise<string | null> {
+  if (sb.syncLog !== true || sb.mountedClients.ref.blkno === 0) return null;
+  const records = await liveRecords(random, meta);
+  if (records === 0) return null;
+  return records === null ? 'fsynced changes may be missing: a sync log is corrupt or unreadable'
+    : `fsynced changes are missing: ${records} sync log records have not been replayed`;
 }

@@ -97,6 +97,8 @@ Promise<VersionChange> {
   await checkNotInUse(meta, metaSuper.sb).catch((e: unknown) => {
     const error = asScoutfsError(e);
     if (error.code === 'IN_USE') {
+      // A load can leave only the data device's bit wrong. Correcting it affects no log.
+      if ((metaSuper.sb.syncLog === true) === syncLog) return;
       error.message += '; unmount it on all hosts, or after a crash, mount and unmount it once';
     }
     throw error;

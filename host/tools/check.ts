@@ -29,6 +29,7 @@ import { reportMismatches } from './check/mismatch.js';
 import { namePaths } from './check/paths.js';
 import { Reporter } from './check/report.js';
 import { checkQuorumBlocks, checkSupers } from './check/super.js';
+import { checkSyncLogs } from './check/sync_log.js';
 import { checkAccounting, part, usedBlocksOf, walkContext, walkVolume } from './check/walk.js';
 import type { WalkOptions } from './check/walk.js';
 import { probeOutdated } from './repair/newer.js';
@@ -52,7 +53,7 @@ export interface CheckOptions {
   memoryLimitBytes?: number;
   /** How many findings and how many notes are kept; counts stay complete. Default 1000. */
   maxFindings?: number;
-  /** Also reads some free blocks, to notice an outdated super block. */
+  /** Also reads some free blocks, to notice an outdated super block and to verify sync logs. */
   readsFreeBlocks?: boolean;
 }
 
@@ -68,6 +69,9 @@ Promise<CheckReport> {
     ? await probeOutdated(meta, sb, PROBED_BLOCKS) : null;
   if (outdated !== null) report.finding(outdated.id, outdated.message, outdated);
   const summary = sb === null ? emptySummary() : checkTrees(meta, sb, report, opts);
+  if (sb?.syncLog === true && opts.readsFreeBlocks === true) {
+    summary.sync_log_records = await checkSyncLogs(meta, sb, report);
+  }
   for (const [id, n] of report.counts) summary.counts[id] = n;
   return { findings: report.findings, notes: report.notes, summary };
 }

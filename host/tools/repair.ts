@@ -8,11 +8,13 @@
  *   trees.ts     roots and parents                 commit.ts    the writes
  *   survey.ts    the walk of `check`               newer.ts     an outdated super block
  *   data_device.ts   missing file data             reformatted.ts   a mistaken mkfs
+ *   sync_logs.ts     fsyncs since the last commit
  *
  * Invariants
  *   - a consistent volume is not written
  *   - a file is unchanged or named in the report; it never gets a hole or another file's blocks
- *   - the report is complete before the first write, and an interrupted repair changes no file
+ *   - the report is complete before the first write, and an interrupted repair changes no file,
+ *     except that it may have written the file data of a sync log
  *   - nothing is written once another host has mounted the volume (exclusion.ts)
  *
  * Design: decisions/0031-repair-by-rebuilding.md.
@@ -55,6 +57,7 @@ import { badQuorumBlocks, correctedSuper, identify, quorumFor, readSuperOrNull, 
   refuseForeign, refuseMounted, scannedSuper, tagOfSuper, withoutTrees } from './repair/supers.js';
 import { Survey } from './repair/survey.js';
 import type { BlockRange } from './repair/survey.js';
+import { SyncLogs } from './repair/sync_logs.js';
 import { Trees } from './repair/trees.js';
 import type { RawSuper } from '../disk/super.js';
 
@@ -83,6 +86,8 @@ export interface RepairOptions extends DataOptions {
   keepsSuper?: boolean;
   /** Leave owners, modes and ACLs that may be outdated as they are. */
   keepsPermissions?: boolean;
+  /** Continue without the sync log records that cannot be replayed. */
+  discardsSyncLog?: boolean;
   /** Replaces the quorum's slots. */
   slots?: readonly SlotConfig[] | undefined;
   /** Lets scans skip the holes of an image file. */
@@ -113,7 +118,7 @@ export interface RepairReport {
 
 /**
  * @throws before anything is written: IN_USE (EBUSY), NO_SPACE (ENOSPC), CHECK_MEMORY (ENOMEM),
- *   WRONG_DEVICE, BAD_SUPER, NO_SLOTS, BAD_SLOTS, EXISTING_CONTENTS (EINVAL)
+ *   WRONG_DEVICE, BAD_SUPER, NO_SLOTS, BAD_SLOTS, EXISTING_CONTENTS, SYNC_LOG_LOSS (EINVAL)
  */
 export async function repairVolume(meta: Device, data: Device, opts: RepairOptions):
     Promise<RepairReport> {
@@ -205,6 +210,7 @@ class Repair {
       : [...outdated, ...reporter.findings.filter((f) => f.id !== 'CHK_SUPER_LOCKED')];
     report.damage = [...ofSupers, ...[...badQuorum.values()].flat()];
     const trees = this.findTrees();
+    const syncLogs = await this.replaySyncLogs(trees, outdated.length > 0);
     const edits = new Edits(trees);
     const tails = new Tails();
     const survey = new Survey(trees, edits, this.progress('checking'), tails.add);
@@ -212,15 +218,20 @@ class Repair {
     const claimed = evidence.claimedBlocks();
     const lost = await this.lostData(trees, survey, tails, claimed);
     const mismatches = survey.identify([...claimed, ...lost]);
-    report.damage.push(...survey.damage);
+    report.damage.push(...survey.damage, ...syncLogs.damage);
     const isMetaValid = await readSuperOrNull(meta) !== null;
     // A bad quorum block or data super block alone needs no new trees.
     const needsTrees = !isMetaValid || survey.damage.length > 0 || outdated.length > 0
       || lost.length > 0 || opts.output !== undefined || opts.slots !== undefined
-      || deviceBlocks(data, 'small') < known.totalDataBlocks
+      || deviceBlocks(data, 'small') < known.totalDataBlocks || syncLogs.damage.length > 0
       || (supers.data !== undefined && ofSupers.length > 0);
     const build = needsTrees
-      ? await this.plan(new Plan(trees, edits), survey, evidence, mismatches, lost) : null;
+      ? await this.plan(new Plan(trees, edits), survey, evidence, mismatches, lost, syncLogs)
+      : null;
+    if (syncLogs.replayedRecords > 0) {
+      report.notes.push(`The ${needsTrees ? 'repair' : 'next mount'} replays `
+        + `${syncLogs.replayedRecords} sync log records.`);
+    }
     if (report.damage.length > 0 || report.losses.length > 0) {
       report.status = report.losses.length > 0 ? 'repaired-with-loss' : 'repaired';
     }
@@ -313,6 +324,20 @@ class Repair {
     return new Trees(meta, scannedSuper(known, roots, meta, data), scanner, memory, roots);
   }
 
+  private async replaySyncLogs(trees: Trees, isOutdated: boolean): Promise<SyncLogs> {
+    const { data, supers, opts } = this;
+    const logs = new SyncLogs(trees, {
+      valid: this.metaSuper?.sb ?? null, isRolledBack: isOutdated && opts.keepsSuper === true,
+      mayDiscard: opts.discardsSyncLog === true, data, dataSeq: supers.data?.seq ?? 0,
+      random: opts.random,
+    });
+    // After a mkfs of both devices, nothing shows whether the former volume had the log on.
+    const isUnknown = supers.isReformatted && supers.data === undefined;
+    if (this.known.syncLog === true || isUnknown) await logs.replay();
+    this.report.notes.push(...logs.notes);
+    return logs;
+  }
+
   /**
    * The blocks of file data that the data device has lost.
    * @throws WRONG_DEVICE (EINVAL) after reporting the files that may be affected
@@ -321,8 +346,9 @@ class Repair {
       Promise<BlockRange[]> {
     const { data: dev, opts, report } = this;
     const isIdentified = this.supers.data !== undefined || hasUuid(dev, this.known.uuid);
+    const stored = tails.all.filter(({ blkno }) => trees.replayed?.data.has(blkno) !== true);
     const verdict = judgeDataDevice(
-      { dev, isIdentified, written: survey.written, claimed, tails: tails.all }, opts);
+      { dev, isIdentified, written: survey.written, claimed, tails: stored }, opts);
     const { files, count } =
       filesIn(trees, verdict.doubtful, verdict.doubt, survey.walk.fs.parents);
     if (verdict.refusal === undefined) {
@@ -343,7 +369,8 @@ class Repair {
   }
 
   private async plan(plan: Plan, survey: Survey, evidence: Evidence,
-    mismatches: Mismatch[], overwritten: readonly BlockRange[]): Promise<Build> {
+    mismatches: Mismatch[], overwritten: readonly BlockRange[], { discarded }: SyncLogs):
+      Promise<Build> {
     const { known, opts, opts: { output, random }, scanner } = this;
     const { trees, edits } = plan;
     const qconf = quorumFor(known, opts.slots);
@@ -358,8 +385,8 @@ class Repair {
     const outcome = makePlan(plan, survey, evidence, mismatches, {
       now: { sec: BigInt(now.sec), nsec: now.nsec }, isAllArchived: opts.isAllArchived === true,
       keepsUnverified: opts.keepsUnverified === true, overwritten,
-      keepsPermissions: opts.keepsPermissions === true, data: this.data,
-      isSuperLost: this.metaSuper === null,
+      keepsPermissions: opts.keepsPermissions === true, isSuperLost: this.metaSuper === null,
+      data: trees.replayed?.dataView() ?? this.data, discarded,
       nextIno: this.metaSuper === null ? counterAfterLoad(nextIno, now) : nextIno,
     });
     Object.assign(this.report, { losses: outcome.losses, recovered: outcome.recovered });
@@ -376,7 +403,7 @@ class Repair {
       : deviceBlocks(output, 'large');
     const hasBadOptions = this.report.damage.some((f) => f.id === 'CHK_SUPER_VOLOPT');
     const build: Build = {
-      edits, target: output ?? this.meta,
+      edits, target: output ?? this.meta, replayed: trees.replayed,
       sb: {
         ...trees.sb, id: 0, flags: FLAG_IS_META_BDEV, seq: edits.seq + 1, nextIno: outcome.nextIno,
         qconf, ...hasBadOptions ? { volopt: NO_VOLOPT } : {},
@@ -419,8 +446,10 @@ class Repair {
     }
     const copy = new Reporter(1);
     readSuper(data, false, copy);
+    // The old device keeps its logs. The new seq shows a later repair of it that they are obsolete.
+    const leavesLogs = opts.output !== undefined && build?.replayed !== undefined;
     // A mount also compares the sizes in the data device's copy with the devices.
-    if (supers.data === undefined || copy.findings.length > 0
+    if (supers.data === undefined || copy.findings.length > 0 || leavesLogs
         || supers.data.totalMetaBlocks > sb.totalMetaBlocks
         || supers.data.totalDataBlocks > sb.totalDataBlocks) {
       await writeDataSuper(data, sb);
@@ -441,6 +470,7 @@ class Repair {
     assert(sb.seq > this.known.seq && sb.hdr.fsid === this.known.hdr.fsid,
       'the new super block is a later one of the same volume');
     exclusion.verify();
+    await build.replayed?.writeData(exclusion.guard(this.data));
     await writeSmall(target, quorumBlocks(sb.hdr.fsid));
     await writeSmall(target, [[SUPER_BLKNO, superBlockOf(sb)]]);
     return sb;

@@ -15,7 +15,9 @@ import { corruptionGroups } from '../lib/corruption_groups.js';
 /** Kinds that need conditions a case cannot make from a volume alone. */
 const NOT_FROM_DAMAGE: FindingId[] = ['CHK_INTERNAL', 'CHK_BLOCK_READ',
   // test/repair/devices.slow.test.ts has these.
-  'CHK_SUPER_LOCKED', 'CHK_SUPER_OUTDATED', 'CHK_DATA_MISSING'];
+  'CHK_SUPER_LOCKED', 'CHK_SUPER_OUTDATED', 'CHK_DATA_MISSING',
+  // test/repair/sync_log.slow.test.ts has this.
+  'CHK_SYNC_LOG'];
 
 t.test('corruption', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
   const check = (v: VolumeEditor): Promise<CheckReport> => checkVolume(v.meta, v.data);

@@ -33,7 +33,7 @@ import { parsePending } from '../../observe/pending.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import { FILE_LOCK_FILES } from '../file_lock_view.js';
 import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
-import { probeBlocks } from './scrub_probe.js';
+import { probeBlocks, syncLogStatus } from './scrub_probe.js';
 import { isStopped, pidPath } from '../../env/os/proc.js';
 
 const DEVICE_TIMEOUT_MS = 5000;
@@ -228,6 +228,8 @@ async function probeMetadata(v: VolumeFacts, withPaths: boolean): Promise<void> 
   const known = v.mounts.flatMap((m) => parseCorruptions(m.files?.get(CORRUPTION_FILE) ?? ''))
     .filter((c) => withPaths && !isSmallBlock(c));
   v.badBlocks = await probeBlocks(v.meta.path, known.map((c) => c.blkno));
+  if (v.sb.syncLog !== true || v.data === null) return;
+  v.syncLogs = await syncLogStatus(v.meta.path, v.data.path);
 }
 
 /** @throws EINVAL for a directory without a mount */

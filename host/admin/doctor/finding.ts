@@ -64,6 +64,8 @@ export interface VolumeFacts {
   latestEvent: { sec: number; slot: number } | null;
   /** Bad blocks among those that mounting needs or a mount has reported; null if that failed. */
   badBlocks?: ScrubResult['bad'] | null;
+  /** From `sync-log status`, if the log is on; null if that failed. */
+  syncLogs?: { records: number | null; corruption: string | null } | null;
 }
 
 export interface Facts {

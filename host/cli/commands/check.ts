@@ -50,6 +50,8 @@ function summaryLines({ summary: s }: CheckReport): string[] {
     `  entries:         ${s.entries}, ${s.xattrs} xattrs, ${s.extents} extents, ` +
       `${s.srchEntries} search entries`,
     `  log trees:       ${s.logTrees}, ${s.mountedClients} mounted clients`,
+    ...s.sync_log_records === undefined ? []
+      : [`  sync log:        ${s.sync_log_records} records to replay`],
   ];
 }
 

@@ -58,7 +58,7 @@ function dumpOnline(io: CommandIo, shared: Device, sink: DumpSink, bytesPerSec: 
   return withHold(io, shared, bytesPerSec, async (held) => {
     const { device, error } = await unmountedSnapshot(io.env, held);
     const dumped = await dumpVolume(device, sink,
-      { ...opts, isCrashed: true, confirm: () => { held.end(); } });
+      { ...opts, isCrashed: true, isHeld: true, confirm: () => { held.end(); } });
     // A corrupt volume is dumped as it is; any other must not be restored with its mounts.
     if (error !== null && !isCorrupt(dumped)) throw error;
     return dumped;
@@ -157,6 +157,10 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (path !== '-' && !args.flag('quiet')) {
     io.out(`Dumped ${blocksText(head.blocks, BLOCK_LG_SIZE)} metadata blocks of ${metaPath} to ` +
       `${path}, ${bytesText(bytes)}.`);
+  }
+  if (head.lacks_fsyncs === true) {
+    io.err(`${WARNING}${metaPath}: fsynced changes in the sync log are missing from the dump; to ` +
+      'include them, mount or repair the volume, and dump it again');
   }
   const corruption = corruptionText(metaPath, dumped);
   if (corruption !== null) io.err(corruption);

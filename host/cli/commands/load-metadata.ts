@@ -21,7 +21,7 @@ const VALUE_COLUMN = 26;
 const USAGE_STATUS = 2;
 
 /** Warnings about the restored volume. */
-function adviceOn({ sb, hasData, lacksData }: LoadedVolume, { head, badBlocks }: Dump,
+function adviceOn({ sb, hasData, lacksData, dropsFsyncs }: LoadedVolume, { head, badBlocks }: Dump,
   dataPath: string): string[] {
   const findingsNr = Math.max(head.findingsNr, badBlocks);
   return [
@@ -35,6 +35,11 @@ function adviceOn({ sb, hasData, lacksData }: LoadedVolume, { head, badBlocks }:
     ...(lacksData ? [`${dataPath}: lacks the file data; copy everything after the super block ` +
       `before mounting the volume: dd if=OLD-DATA-DEVICE of=${dataPath} bs=256K skip=1 ` +
       'seek=1 conv=notrunc'] : []),
+    ...(head.lacks_fsyncs === true
+      ? ['fsynced changes that were only in the sync log are missing from the dump'] : []),
+    ...(dropsFsyncs ? ['the sync log of the overwritten volume was discarded'] : []),
+    ...(head.sync_log === true ? [`the sync log is now off; to turn it on again, ${
+      head.mountedClients > 0 ? 'mount and unmount once, and ' : ''}run scoutfs sync-log on`] : []),
     metaSizeAdvice(sb.totalMetaBlocks) ?? [],
   ].flat();
 }

@@ -10,8 +10,10 @@ import { QUORUM_BLKNO, QUORUM_BLOCKS } from '../../core/format.js';
 import { readBlock } from '../../disk/block.js';
 import type { Device } from '../../env/device.js';
 import { printVolume } from '../../tools/print.js';
-import type { PrintResult } from '../../tools/print.js';
+import type { PrintOptions, PrintResult } from '../../tools/print.js';
 import { eventName, rawEvents } from '../../tools/print_super.js';
+import { printSyncLogs } from '../../tools/print_sync_log.js';
+import type { PrintedSyncLog } from '../../tools/print_sync_log.js';
 import { uuidText } from '../../disk/super.js';
 import { ScoutfsError } from '../../observe/errors.js';
 import { viewOf } from '../../util/bytes.js';
@@ -72,15 +74,18 @@ async function run(args: Args, io: CommandIo): Promise<number> {
       progress.count('MB printed', Math.round(written / 1e6));
     });
     let result: PrintResult;
+    let logs: PrintedSyncLog[];
     try {
-      result = printVolume(meta, {
+      const opts: PrintOptions = {
         skipLikelyHuge: args.flag('skip-likely-huge'), write: (t) => { text.add(t); },
-      });
+      };
+      result = printVolume(meta, opts);
+      logs = await printSyncLogs(meta, result, opts);
     } finally {
       text.end();
       progress.stop();
     }
-    if (io.json) io.result(resultJson(result, await quorumJson(meta)));
+    if (io.json) io.result({ ...resultJson(result, await quorumJson(meta)), sync_logs: logs });
     if (result.problems > 0) {
       throw new ScoutfsError('PRINT_PROBLEMS', 'EIO', {
         message: `${path}: ${result.problems} problems, see the lines beginning with !!`,

@@ -84,7 +84,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     dryRun, force: args.flag('force'), isCrashed: args.flag('crashed'),
     isAllArchived: args.flag('assume-archived'), keepsUnverified: args.flag('keep-unverified'),
     dataOverwrittenBytes, dataTruncatedBytes, keepsSuper: args.flag('keep-super'),
-    acceptsData: args.flag('accept-data'),
+    acceptsData: args.flag('accept-data'), discardsSyncLog: args.flag('discard-sync-log'),
     nextFileData: (offset) => nextData(dataPath, offset),
     onWrite: () => {
       state.isWriting = true;
@@ -154,6 +154,8 @@ export const repairCommand: CommandSpec = {
       'foreign' },
     { long: 'keep-super', description: 'Keep the state that the super block describes, although ' +
       'the device has a newer or a former one' },
+    { long: 'discard-sync-log', description: 'Discard the sync log records that cannot be ' +
+      'replayed, and lose their fsynced changes' },
     { short: 'Q', long: 'quorum-slot', value: 'NR,ADDR,PORT',
       description: 'Configure a quorum slot; replaces all slots, if they are lost or outdated' },
   ],

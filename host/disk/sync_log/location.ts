@@ -18,10 +18,10 @@ import { deviceBlocks, readChecked } from '../block.js';
 import { PAGE_BYTES } from './pages.js';
 import type { SyncLogId } from './pages.js';
 
-const LOG_BLOCKS_MAX = 512;
+export const LOG_BLOCKS_MAX = 512;
 /** A short list gives one block in this many to the log. */
 const LIST_SHARE = 8;
-const BLOCK_PAGES = BLOCK_LG_SIZE / PAGE_BYTES;
+export const BLOCK_PAGES = BLOCK_LG_SIZE / PAGE_BYTES;
 const [LIST_START, LIST_NR, LIST_BLKNOS] = [48, 52, 56];
 
 export interface SyncLogLocation {
@@ -37,6 +37,10 @@ export interface SyncLogLocation {
 export function syncLogBlocks(lt: LogTrees): number {
   if (lt.flags % 2 === LOG_TREES_FINALIZED || lt.getTransSeq <= lt.commitTransSeq) return 0;
   return Math.min(LOG_BLOCKS_MAX, Math.floor(lt.metaAvail.firstNr / LIST_SHARE));
+}
+
+export function syncLogId(fsid: bigint, lt: LogTrees): SyncLogId {
+  return { fsid, rid: lt.rid, transSeq: lt.getTransSeq, listSeq: lt.metaAvail.ref.seq };
 }
 
 /**
@@ -63,10 +67,7 @@ Promise<SyncLogLocation> {
   const end = deviceBlocks(meta, 'large');
   if (all.sort().some((blkno, i) => blkno < META_DEV_START_BLKNO || blkno >= end ||
     blkno === ref.blkno || blkno === all[i + 1])) throw invalid();
-  return {
-    id: { fsid, rid: lt.rid, transSeq: lt.getTransSeq, listSeq: ref.seq },
-    blknos, pages: blocks * BLOCK_PAGES, nextListBlkno,
-  };
+  return { id: syncLogId(fsid, lt), blknos, pages: blocks * BLOCK_PAGES, nextListBlkno };
 }
 
 /** The byte offset of a page on the metadata device. */

@@ -34,6 +34,8 @@ export interface SyncLog {
   /** The valid records at the start of the log, and all their entries. */
   records: number;
   entries: Entries;
+  /** The offset in `entries` at which each record ends. */
+  recordEnds: readonly number[];
 }
 
 /** @param blkno the metadata block at which the corruption was detected */
@@ -46,7 +48,7 @@ export function syncLogCorruption(rid: bigint, blkno: number, cause: string): Sc
 
 /** Assembles records from pages, which it gets in order. */
 class Assembler {
-  records = 0;
+  readonly recordEnds: number[] = [];
   /** The last page that belongs to the log. */
   lastSeenPage = -1;
   private entries = new Entries(new Uint8Array(0));
@@ -92,7 +94,7 @@ class Assembler {
       const problem = entries.problem(at, end, this.bounds);
       if (problem !== null) throw this.corrupt(problem);
     }
-    this.records += 1;
+    this.recordEnds.push(end);
     this.validBytes = end;
     this.firstPage += this.intactPages;
     this.recordBytes = this.intactPages = 0;
@@ -101,7 +103,7 @@ class Assembler {
   private corrupt(cause: string): ScoutfsError {
     const blkno = Math.floor(pageOffset(this.location, this.firstPage) / BLOCK_LG_SIZE);
     return syncLogCorruption(this.location.id.rid, blkno,
-      `record ${this.records + 1} in metadata block ${blkno}: ${cause}`);
+      `record ${this.recordEnds.length + 1} in metadata block ${blkno}: ${cause}`);
   }
 }
 
@@ -130,22 +132,30 @@ async function scan(meta: Device, assembler: Assembler, isQuick: boolean): Promi
  */
 export async function readSyncLog(meta: Device, sb: SuperBlock, lt: LogTrees, isQuick = false):
 Promise<SyncLog> {
-  let assembler: Assembler | null = null;
-  const result = (state: SyncLog['state'], error: ScoutfsError | null = null): SyncLog => ({
-    state, error, location: assembler?.location ?? null, records: assembler?.records ?? 0,
-    entries: new Entries(assembler?.valid ?? new Uint8Array(0)),
-  });
-  if (sb.syncLog !== true || syncLogBlocks(lt) === 0) return result('empty');
+  if (sb.syncLog !== true || syncLogBlocks(lt) === 0) return resultOf(null, null);
   try {
-    assembler = new Assembler(await locateSyncLog(meta, sb.hdr.fsid, lt),
-      { transSeq: lt.getTransSeq, totalDataBlocks: sb.totalDataBlocks });
-    await scan(meta, assembler, isQuick);
-    return result(assembler.isTorn ? 'torn' : assembler.records > 0 ? 'complete' : 'empty');
+    return await readSyncLogAt(meta, sb, await locateSyncLog(meta, sb.hdr.fsid, lt), isQuick);
   } catch (e) {
     const error = asScoutfsError(e);
-    if (error.code === 'BAD_BLOCK' || error.code === 'BLOCK_RANGE') {
-      return result('corrupt', syncLogCorruption(lt.rid, lt.metaAvail.ref.blkno, error.message));
-    }
-    return result(error.code === SYNC_LOG_CORRUPT ? 'corrupt' : 'unreadable', error);
+    return resultOf(null, error.code === 'BAD_BLOCK' || error.code === 'BLOCK_RANGE'
+      ? syncLogCorruption(lt.rid, lt.metaAvail.ref.blkno, error.message) : error);
   }
+}
+
+/** As `readSyncLog`, for a log whose location is known. */
+export async function readSyncLogAt(meta: Device, { totalDataBlocks }: SuperBlock,
+  location: SyncLogLocation, isQuick = false): Promise<SyncLog> {
+  const assembler = new Assembler(location, { transSeq: location.id.transSeq, totalDataBlocks });
+  return resultOf(assembler, await scan(meta, assembler, isQuick).then(() => null, asScoutfsError));
+}
+
+function resultOf(assembler: Assembler | null, error: ScoutfsError | null): SyncLog {
+  const recordEnds = assembler?.recordEnds ?? [];
+  const records = recordEnds.length;
+  return {
+    state: error !== null ? (error.code === SYNC_LOG_CORRUPT ? 'corrupt' : 'unreadable')
+      : assembler?.isTorn === true ? 'torn' : records > 0 ? 'complete' : 'empty',
+    error, location: assembler?.location ?? null, records, recordEnds,
+    entries: new Entries(assembler?.valid ?? new Uint8Array(0)),
+  };
 }

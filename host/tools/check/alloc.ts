@@ -112,7 +112,7 @@ function recordFree(ctx: Context, spec: AllocSpec, start: number, len: number,
     return;
   }
   ctx.summary.freeDataBlocks += len;
-  const clash = ctx.data.mark(start, len);
+  const clash = ctx.data.markExcept(start, len, ctx.items.replayed?.allocated);
   if (clash !== -1) {
     ctx.report.finding('CHK_DATA_TWICE',
       `data block ${clash}, free in ${spec.name}, is also mapped or free elsewhere`,

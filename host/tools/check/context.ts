@@ -26,6 +26,8 @@ export interface ItemWalk {
   wanted?: (child: Child) => boolean;
   /** Replaces the log trees that `logs_root` lists. */
   logs?: LogTree[] | undefined;
+  /** Data blocks that the sync logs among `logs` have allocated and freed. */
+  replayed?: { allocated: DataMap; freed: DataMap } | undefined;
   /** Live leaves that no parent references any more, in chains of ascending keys. */
   leaves?: readonly Iterable<Ref>[];
   /** Receives unreadable blocks, which then no longer suspend the cross checks of their inodes. */
@@ -75,6 +77,8 @@ export interface CheckSummary {
   srchEntries: number;
   logTrees: number;
   mountedClients: number;
+  /** Valid records in the sync logs, if those were read. */
+  sync_log_records?: number;
   /** How often each kind was found; complete even when not every finding is kept. */
   counts: Record<string, number>;
 }

@@ -145,6 +145,17 @@ export class DataMap {
     return clash;
   }
 
+  /** As `mark`, without the blocks that `except` has. */
+  markExcept(start: number, len: number, except: DataMap | undefined): number {
+    if (except === undefined || this.off) return this.mark(start, len);
+    return Array.from(except.runs(start, start + len, false), (run) => this.mark(...run))
+      .find((clash) => clash !== -1) ?? -1;
+  }
+
+  hasAll(start: number, len: number): boolean {
+    return this.runs(start, start + len, false).next().done === true;
+  }
+
   /** Whether any of the blocks `start .. start + len - 1` is marked. */
   hasAny(start: number, len: number): boolean {
     return this.marked(start, start + len).next().done !== true;

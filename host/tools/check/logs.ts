@@ -28,6 +28,8 @@ export interface LogTree {
   lt: LogTrees;
   name: string;
   finalized: boolean;
+  /** A repair has built it in memory, without a bloom filter. */
+  isSyncLog?: boolean;
 }
 
 /** Steps through a server tree; items of the wrong key or size are reported and skipped. */
@@ -165,7 +167,7 @@ export class LogItemCheck {
     const { lt, name } = log;
     const { blkno } = lt.bloomRef;
     if (blkno === 0) {
-      if (lt.itemRoot.height !== 0) {
+      if (lt.itemRoot.height !== 0 && log.isSyncLog !== true) {
         ctx.report.finding('CHK_BLOOM', `${name} has items, but no bloom filter`);
       }
       return;

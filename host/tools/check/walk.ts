@@ -125,6 +125,7 @@ function checkFreeSpace(ctx: Context): void {
   });
   summary.metaAllocBlocks += summary.btreeBlocks - before;
   checkAllocRoot(ctx, { root: sb.dataAlloc, name: 'data_alloc', unit: 'data', id: 2 });
+  for (const run of ctx.items.replayed?.freed.marked(0, Infinity) ?? []) ctx.data.mark(...run);
   const lists = { server_meta_avail: sb.serverMetaAvail, server_meta_freed: sb.serverMetaFreed };
   for (const [name, heads] of Object.entries(lists)) {
     heads.forEach((head, i) => {

@@ -23,6 +23,10 @@ export interface DumpHead {
   anonymous: boolean;
   /** Clients recorded as mounted at dump time, whether live or crashed. */
   mountedClients: number;
+  /** Set if the volume had the sync log on. The dumped super block never has. */
+  sync_log?: boolean;
+  /** Set if sync logs may have had records, which no dump has. */
+  lacks_fsyncs?: boolean;
   /** False after `--no-check`. */
   checked: boolean;
   /** The first findings of `scoutfs check`, and their total number. */

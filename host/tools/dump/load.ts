@@ -25,6 +25,7 @@ import { ScoutfsError } from '../../observe/errors.js';
 import type { Random } from '../../env/random.js';
 import { blockCrc, checkBlock, deviceBlocks, writeBlock } from '../../disk/block.js';
 import { cloneConfigVersion } from '../../disk/clone_id.js';
+import { missingFsyncs } from '../../super/sync_log_probe.js';
 import { viewOf } from '../../util/bytes.js';
 import { bytesText } from '../../util/text.js';
 import { checkVolume } from '../check.js';
@@ -132,6 +133,8 @@ export interface LoadedVolume {
   /** Files have data, which is either on the data device or still has to be copied there. */
   hasData: boolean;
   lacksData: boolean;
+  /** The volume that was overwritten had sync logs to replay. */
+  dropsFsyncs: boolean;
 }
 
 /** What a load writes in addition to the large blocks. */
@@ -217,6 +220,8 @@ Promise<LoadedVolume> {
     ? await rebuilt(dump, meta, data, SuperBlock.read(viewOf(planned), 0), opts)
     : exact(dump, meta, planned, opts);
   const replaced = await countersOn(meta, SuperBlock.read(viewOf(planned), 0).hdr.fsid);
+  const old = await readOfflineSuper(meta).catch(() => null);
+  const dropsFsyncs = old !== null && await missingFsyncs(opts.random, meta, old.sb) !== null;
   beforeLoad.verify();
   await retireVolume(meta, data, opts.checkUnused);
   const exclusion = new Exclusion(meta, data, REAL_ENV);
@@ -236,7 +241,9 @@ Promise<LoadedVolume> {
   await writeBlock(meta, 'small', SUPER_BLKNO, superBlock);
   await meta.flush();
   const isMapped = dump.head.mappedDataBlocks > 0 && opts.offline !== true;
-  return { sb, isAnew, hasData: isMapped && isItsData, lacksData: isMapped && !isItsData };
+  return {
+    sb, isAnew, hasData: isMapped && isItsData, lacksData: isMapped && !isItsData, dropsFsyncs,
+  };
 }
 
 /** @throws NO_SLOTS (EINVAL) for a copy that would use the original's addresses */

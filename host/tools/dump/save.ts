@@ -9,7 +9,8 @@
  *   super 16 ─ check ─▶ which blocks ─▶ head │ small 17..31 │ large, ascending │ small 16 │ end
  *
  * Free blocks are omitted. So is the data device, whose super block only repeats fields of the
- * metadata device's. Spec: dump.md 2 and 3.
+ * metadata device's. Sync logs are in free blocks, so the dumped volume has the log off: a load
+ * onto the same device would otherwise revive them. Spec: dump.md 2 and 3.
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO } from
   '../../core/format.js';
@@ -19,6 +20,7 @@ import { alignedMemory } from '../../env/device.js';
 import type { Random } from '../../env/random.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { newBlock } from '../../disk/block.js';
+import { missingFsyncs } from '../../super/sync_log_probe.js';
 import { checkVolume } from '../check.js';
 import type { CheckReport, Finding } from '../check.js';
 import { MemoryBudget } from '../check/memory.js';
@@ -59,6 +61,8 @@ export interface DumpOptions {
   program: string;
   /** All hosts that had it mounted have crashed: skip the check for active mounts. */
   isCrashed?: boolean;
+  /** The device is a held commit, whose free blocks are still being written. */
+  isHeld?: boolean;
   random: Random;
   /** Replace names and values (rebuild/anonymous.ts). */
   anonymous?: boolean;
@@ -131,7 +135,7 @@ class BlockDump {
     private readonly dumped: Dumped, private readonly spool: Spool | undefined,
     private readonly walk: ReferenceWalk | null) {}
 
-  async run(blocks: BlockSet, opts: DumpOptions): Promise<void> {
+  async run(blocks: BlockSet, sb: SuperBlock, opts: DumpOptions): Promise<void> {
     await this.writer.add(RECORD.head, 0, encodeHead(this.dumped.head));
     for (let i = 0; i < QUORUM_BLOCKS; i++) await this.small(QUORUM_BLKNO + i);
     for (let blkno = 0, done = 0; done < blocks.size; blkno++) {
@@ -141,7 +145,8 @@ class BlockDump {
       done++;
       opts.onProgress?.('dumping', done, blocks.size);
     }
-    await this.small(SUPER_BLKNO);
+    if (sb.syncLog !== true) await this.small(SUPER_BLKNO);
+    else await this.writer.add(RECORD.small, SUPER_BLKNO, superBlockOf({ ...sb, syncLog: false }));
   }
 
   private async small(blkno: number): Promise<void> {
@@ -178,14 +183,14 @@ function loopbackSlots(sb: SuperBlock): SuperBlock['qconf'] {
  * of findings are recorded, because their messages contain names.
  */
 async function dumpAnonymous(meta: Device, { sb }: RawSuper, report: CheckReport,
-  writer: DumpWriter, opts: DumpOptions, blocks: number): Promise<DumpHead> {
-  const { random } = opts;
+  writer: DumpWriter, opts: DumpOptions, plain: DumpHead): Promise<DumpHead> {
+  const [{ random }, { blocks }] = [opts, plain];
   const identity = {
     fsid: randomFsid(random), uuid: randomUuid(random), qconf: loopbackSlots(sb),
   };
   const shown = { ...sb, ...identity, hdr: { ...sb.hdr, fsid: identity.fsid } };
   const head = {
-    ...headOf(shown, report, opts.program, blocks), anonymous: true, mountedClients: 0,
+    ...plain, ...headOf(shown, report, opts.program, blocks), anonymous: true, mountedClients: 0,
     findings: [...new Set(report.findings.map((f) => f.id))],
   };
   await writer.add(RECORD.head, 0, encodeHead(head));
@@ -203,7 +208,7 @@ async function dumpAnonymous(meta: Device, { sb }: RawSuper, report: CheckReport
   for (const [blkno, block] of quorumBlocks(identity.fsid)) {
     await writer.add(RECORD.small, blkno, block);
   }
-  await writer.add(RECORD.small, SUPER_BLKNO, superBlockOf(built));
+  await writer.add(RECORD.small, SUPER_BLKNO, superBlockOf({ ...built, syncLog: false }));
   return { ...head, blocks: written };
 }
 
@@ -239,11 +244,15 @@ Promise<Dumped> {
     head: { ...headOf(raw.sb, report, opts.program, blocks.size), checked: walk === null },
     bytes: 0, unreadable: [],
   };
+  if (raw.sb.syncLog === true) dumped.head.sync_log = true;
+  if (opts.isHeld !== true && await missingFsyncs(opts.random, meta, raw.sb) !== null) {
+    dumped.head.lacks_fsyncs = true;
+  }
   opts.onStart?.(dumped);
   if (opts.anonymous === true) {
-    dumped.head = await dumpAnonymous(meta, raw, report, writer, opts, blocks.size);
+    dumped.head = await dumpAnonymous(meta, raw, report, writer, opts, dumped.head);
   } else {
-    await new BlockDump(meta, writer, dumped, spool, walk).run(blocks, opts);
+    await new BlockDump(meta, writer, dumped, spool, walk).run(blocks, raw.sb, opts);
   }
   if (Buffer.compare((await readOfflineSuper(meta)).block, raw.block) !== 0) {
     throw new ScoutfsError('CHANGED', 'EBUSY', {

@@ -32,6 +32,7 @@ import { OFFLINE_SEQ } from '../../disk/super.js';
 import type { Edits } from './edits.js';
 import { tagOf } from './scan.js';
 import { withSmallBlocks, withoutTrees } from './supers.js';
+import type { Replayed } from './sync_log/replayed.js';
 
 /** Maximum concurrent writes. */
 const WRITES_MAX = 4;
@@ -48,6 +49,8 @@ export interface Build {
   /** Identity, counters and options of the new volume. */
   sb: SuperBlock;
   target: Device;
+  /** Has file data to write between the check and the quorum blocks. */
+  replayed?: Replayed | undefined;
   options: RebuildOptions;
 }
 

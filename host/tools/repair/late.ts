@@ -49,7 +49,7 @@ const SKIPPED_SEQS_MAX = 2;
 function firstLoggedSeq(trees: Trees): number {
   let least = Infinity;
   const ctx = trees.context({ onGap: () => { least = 0; } });
-  for (const log of trees.logs) {
+  for (const log of trees.committedLogs) {
     for (const c = itemTree(ctx, log); c.next();) least = Math.min(least, c.seq);
   }
   return least;

@@ -23,8 +23,10 @@ import { listLosses, separateDeleted } from './report.js';
 import { Settler } from './settle.js';
 import type { BlockRange, Survey } from './survey.js';
 import { Suspicion } from './suspect.js';
+import { reportDiscarded } from './sync_log/discarded.js';
 import { nameTraces, vanishedRanges } from './traces.js';
 import { idAt, secondOfId, thirdOfId, zoneOfId } from './version.js';
+import type { Id, Version } from './version.js';
 
 export interface PlanOptions {
   now: Timespec;
@@ -33,6 +35,8 @@ export interface PlanOptions {
   keepsPermissions: boolean;
   data: Device;
   isSuperLost: boolean;
+  /** Items of discarded sync log records; null if none is discarded. */
+  discarded: ReadonlyMap<Id, Version> | null;
   /** Data blocks that were overwritten or cut off. */
   overwritten: readonly BlockRange[];
   /** The first inode number that was never handed out. */
@@ -68,7 +72,7 @@ export function makePlan(plan: Plan, survey: Survey, evidence: Evidence,
   const suspicion = new Suspicion(trees, evidence);
   const mergedSeq = trees.scannedAtSeq ?? survey.most.fsSeq;
   const committedSeq = trees.scannedAtSeq === null ? trees.sb.seq
-    : trees.logs.reduce((most, { lt }) => Math.max(most, lt.maxItemSeq), mergedSeq);
+    : trees.committedLogs.reduce((most, { lt }) => Math.max(most, lt.maxItemSeq), mergedSeq);
   // Without the whole index, an inode without links may be a user's file.
   if (suspicion.lackIndex.size === 0) for (const ino of survey.walk.fs.leaked) plan.leaked.add(ino);
   fixIndexes(plan, mismatches);
@@ -84,6 +88,7 @@ export function makePlan(plan: Plan, survey: Survey, evidence: Evidence,
       trees.sb.fmtVers >= 2 && (log === null || evidence.mayHave(log, QUOTA_RULES[0]))));
   const taken: Claim[] = trees.scannedAtSeq === null ? []
     : reportLate(plan, evidence, { mergedSeq, committedSeq, isFsScanned: o.isSuperLost });
+  if (o.discarded !== null) reportDiscarded(plan, o.discarded);
   const { parents } = survey.walk.fs;
   const { blindGaps } = suspicion;
   const settler = new Settler(plan, {

@@ -152,7 +152,7 @@ export class Scanner {
   }
 
   /** The blocks that are not in a hole of an image file. */
-  private *written(totalBlocks: number, wanted: (blkno: number) => boolean): Generator<number> {
+  *written(totalBlocks: number, wanted: (blkno: number) => boolean): Generator<number> {
     for (let blkno = META_DEV_START_BLKNO; blkno < totalBlocks;) {
       const range = this.nextData(blkno * BLOCK_LG_SIZE);
       if (range === null) return;

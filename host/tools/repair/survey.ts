@@ -58,7 +58,7 @@ export class Survey {
   readonly badLeaves: { child: Child; log: LogTree | null }[] = [];
   readonly report: InodeReporter;
   readonly walk: Walk;
-  /** Data blocks that hold file data. */
+  /** Data blocks that hold file data, without those that a sync log is about to write. */
   readonly written: DataMap;
   /** The greatest numbers in the items. */
   readonly most = { seq: 0, fsSeq: 0, ino: 0, dataBlkno: 0 };
@@ -156,6 +156,7 @@ export class Survey {
     if (blkno < DATA_DEV_START_BLKNO || blkno + len > this.mapped.totalBlocks) return;
     this.most.dataBlkno = Math.max(this.most.dataBlkno, blkno + len - 1);
     if (this.mapped.mark(blkno, len) !== -1) this.clashes.push([blkno, blkno + len - 1]);
-    if ((flags & SEF_UNWRITTEN) === 0) this.written.mark(blkno, len);
+    if ((flags & SEF_UNWRITTEN) !== 0) return;
+    this.written.markExcept(blkno, len, this.trees.replayed?.pending);
   }
 }

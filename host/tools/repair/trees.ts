@@ -32,6 +32,7 @@ import { ambiguous } from './losses.js';
 import { RootFinder } from './roots.js';
 import type { Roots } from './roots.js';
 import type { Found, Scanner } from './scan.js';
+import type { Replayed } from './sync_log/replayed.js';
 import { zoneOfId } from './version.js';
 
 const FINDINGS_MAX = 10000;
@@ -62,6 +63,8 @@ export class Trees {
   hasLateGaps = false;
   /** Damage in blocks that later walks no longer reach. */
   readonly bypassed: Finding[] = [];
+  /** Set if `logs` includes sync logs. */
+  replayed: Replayed | undefined;
   private badParents: BadParent[] = [];
   private isFreeKnown = false;
   private isAdopting = false;
@@ -87,10 +90,21 @@ export class Trees {
 
   /** The state for a walk of these trees. */
   context(items: ItemWalk = {}, o: WalkOptions = {}): Context {
-    return walkContext(this.meta, this.sb, {
+    const { replayed } = this;
+    return walkContext(replayed?.meta ?? this.meta, replayed?.sb ?? this.sb, {
       pool: this.pool, expectBlocks: this.owners.usedBlocks + this.adopted.size, ...o,
-      items: { leaves: this.leaves, logs: this.logs, onGap: () => undefined, ...items },
+      items: { leaves: this.leaves, logs: this.logs, replayed, onGap: () => undefined, ...items },
     });
+  }
+
+  addReplayed(replayed: Replayed): void {
+    this.replayed = replayed;
+    this.logs = [...this.logs, ...replayed.logs];
+    this.freeData = replayed.freeAfter(this.freeData);
+  }
+
+  get committedLogs(): LogTree[] {
+    return this.logs.filter((log) => log.isSyncLog !== true);
   }
 
   /** Whether leaves without a parent may belong to a log tree. */

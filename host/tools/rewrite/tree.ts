@@ -19,6 +19,7 @@ import {
 } from '../../core/format.js';
 import type { BtreeRoot } from '../../core/format.js';
 import { assert } from '../../observe/errors.js';
+import { ITEM_FLAGS } from '../check/btree.js';
 import { KEY_BYTES, ONES, bucketAt, compareKeys, setNum } from '../check/keys.js';
 import type { BlockOut } from './out.js';
 
@@ -54,13 +55,14 @@ class OpenBlock {
       <= this.valuesStart;
   }
 
-  add(key: Uint8Array, seq: number, value: Uint8Array): void {
+  add(key: Uint8Array, seq: number, value: Uint8Array, flags = 0): void {
     const { bytes, view: v } = this;
     const o = ITEMS_START + this.nr * ITEM_BYTES;
     bytes.set(key, o + 8);
     assert(this.nr === 0 || compareKeys(v, o - ITEM_BYTES + 8, v, o + 8) < 0,
       'items of a new tree come in key order');
     setNum(v, o + 40, seq);
+    v.setUint8(o + ITEM_FLAGS, flags);
     if (value.length > 0) {
       this.valuesStart -= align(value.length);
       bytes.set(value, this.valuesStart);
@@ -130,8 +132,8 @@ export class TreeBuilder {
   constructor(private readonly out: BlockOut) {}
 
   /** Adds an item whose key is greater than all before it. */
-  add({ key, seq, value }: Item): void {
-    this.into(0, value.length).add(key, seq, value);
+  add({ key, seq, value }: Item, flags = 0): void {
+    this.into(0, value.length).add(key, seq, value, flags);
   }
 
   /** Closes all blocks; the builder must not be used any more. */

@@ -1,0 +1,22 @@
+/**
+ * Reports sync logs that wait for replay, or that keep the volume from being mounted.
+ */
+import type { Check } from './finding.js';
+import { note, problem } from './finding.js';
+
+export const SYNC_LOG_CHECK: Check = {
+  name: 'sync log',
+  okText: (f) => f.volumes.some((v) => v.sb?.syncLog === true) ? 'the sync log is on' : '',
+  find: (f) => f.volumes.flatMap(({ meta: { path }, mounts, syncLogs }) => {
+    if (syncLogs === undefined) return [];
+    if (syncLogs?.corruption != null) {
+      return [problem(path, syncLogs.corruption, 'unmount everywhere and run scoutfs repair')];
+    }
+    // The logs of running mounts have records, and change while they are read.
+    if (mounts.length > 0 || syncLogs?.records === 0) return [];
+    return [syncLogs?.records == null
+      ? note(path, 'the sync logs could not be read', 'run scoutfs check')
+      : note(path, `${syncLogs.records} sync log records hold fsynced changes that are not ` +
+        'committed yet', 'if no host has the volume mounted, mount it to replay them')];
+  }),
+};
