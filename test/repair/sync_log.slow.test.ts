@@ -1,5 +1,6 @@
 /** The offline tools on a volume with sync log records. Spec: sync-log.md 8. */
 import t from 'tap';
+import { ROOT_INO } from '../../host/core/format.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
 import { pageOffset } from '../../host/disk/sync_log/location.js';
 import { missingFsyncs } from '../../host/super/sync_log_probe.js';
@@ -16,7 +17,7 @@ import type { RepairReport } from '../../host/tools/repair.js';
 import { configuredSlots } from '../../host/disk/quorum_slots.js';
 import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { SimDevice } from '../lib/sim_device.js';
-import { SimMount } from '../lib/simmount.js';
+import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 import { TestLog } from '../lib/sync_log.js';
@@ -190,4 +191,21 @@ t.test('a resize keeps the log on', async (t) => {
   await w.run(m.client.client.resizeDevices(
     { newTotalMetaBlocks: 2 ** 19, newTotalDataBlocks: 2 ** 23 }));
   t.strictSame([await isOn(copyOf(v)), await mountAndRead(v)], [true, ALL]);
+});
+
+t.test('repair replays what the fsyncs of two mounts have logged', async (t) => {
+  const w = new SimWorld(4);
+  const v = await simVolume(w, { syncLog: true });
+  const one = await w.run(SimMount.start(w.host(1), v, { background: false }));
+  const two = await w.run(SimMount.start(w.host(2), v, { background: false, slotNr: null }));
+  const { ino: dir } = await w.run(one.kernel.mkdir(ROOT_INO, 'dir'));
+  const a = await w.run(one.kernel.writeFile(dir, 'a', Buffer.alloc(1000, 'o')));
+  const b = await w.run(two.kernel.writeFile(dir, 'b', Buffer.alloc(1000, 'b')));
+  await w.run(one.kernel.open(a));
+  await w.run(one.kernel.write(a, 0, Buffer.alloc(1000, 'a')));
+  await w.run(Promise.all([one.kernel.fsync(a), two.kernel.fsync(b)]));
+  w.powerCut();
+  const image = erased(v, SUPER);
+  t.match((await repair(image)).notes.join(), /replays 2 sync log records/);
+  t.equal(await mountAndRead(image), 'ab');
 });
