@@ -18,6 +18,7 @@ import { BLOCK_BYTES } from './ext.js';
 /** Larger files are not cached: device latency is a smaller share of their read time. */
 export const SMALL_FILE_BYTES = 4 * BLOCK_BYTES;
 const KEPT_BYTES = 16 << 20;
+const INITIAL_BYTES = 256 << 10;
 
 interface SmallFile {
   readonly dataVersion: U64;
@@ -28,7 +29,7 @@ interface SmallFile {
 }
 
 export class SmallFiles {
-  /** A ring buffer, allocated for the first file; its pages are touched as it fills. */
+  /** A ring buffer, which gets its full size once `INITIAL_BYTES` are used. */
   private memory: Uint8Array | null = null;
   private end = 0;
   /** The oldest first. */
@@ -36,7 +37,12 @@ export class SmallFiles {
 
   /** The file consists of `bytes`, which begin at device block `blkno`. */
   put(ino: number, dataVersion: U64, blkno: number, bytes: Uint8Array): void {
-    this.memory ??= new Uint8Array(KEPT_BYTES);
+    this.memory ??= new Uint8Array(INITIAL_BYTES);
+    if (this.memory.length < KEPT_BYTES && this.end + bytes.length > INITIAL_BYTES) {
+      const full = new Uint8Array(KEPT_BYTES);
+      full.set(this.memory);
+      this.memory = full;
+    }
     const room = KEPT_BYTES - this.end % KEPT_BYTES;
     if (room < bytes.length) this.end += room;
     this.memory.set(bytes, this.end % KEPT_BYTES);

@@ -49,7 +49,7 @@ const CORE_MB = 24;
 /** Search files are compacted within a run, not once in a while. */
 const COMPACT_DELAY_MAX_MS = 10_000;
 /** The share of commits that are compared with a replay of their sync log. */
-const COMPARE_ONE_IN = 8;
+const COMPARE_ONE_IN = 3;
 const READ_BYTES = 1 << 20;
 const UNMOUNT_LIMIT_MS = 120_000;
 /** Room for the reserves of seven mounts. */
@@ -163,8 +163,10 @@ export class Cluster {
     const mounts = opts.fsyncs === true ? 3 + world.below(2)
       : SIZES[world.below(SIZES.length)] ?? 3;
     const slots = mounts >= 5 && world.below(2) === 0 ? 5 : 3;
+    // Each `check` takes time in proportion to the size.
+    const metaBytes = opts.fsyncs === true ? META_BYTES / 2 : META_BYTES;
     const volume = await simVolume(world,
-      { slots, metaBytes: META_BYTES, dataBytes: DATA_BYTES, ...opts.volume });
+      { slots, metaBytes, dataBytes: DATA_BYTES, ...opts.volume });
     const cluster = new Cluster(world, volume, opts);
     cluster.options = `quorum_heartbeat_timeout_ms=${2000 + world.below(4) * 1000
     },tcp_keepalive_timeout_ms=${3001 + world.below(3) * 4000},orphan_scan_delay_ms=${

@@ -36,6 +36,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import type { OpenLogTree } from '../open_log_tree.js';
 import { Capture } from './capture.js';
+import { RecordGroup } from './group.js';
 import { Lease } from './lease.js';
 
 /** Why an fsync commits on a volume with the log. Each has a counter. */
@@ -64,6 +65,7 @@ export class SyncLogWriter {
   /** Tests lower it. */
   pagesMax = Infinity;
   private readonly lease: Lease;
+  private readonly group: RecordGroup;
   /** The value that opened the transaction; null while the log is closed. */
   private lt: LogTrees | null = null;
   private fallback: Fallback | null = null;
@@ -74,10 +76,10 @@ export class SyncLogWriter {
   /** Both resolve to whether their record may be acknowledged. The second is not cut yet. */
   private inFlight: Promise<boolean> | null = null;
   private queued: Promise<boolean> | null = null;
-  private endedMs = -Infinity;
 
   constructor(private readonly d: SyncLogDeps) {
     this.capture = new Capture(d.core, d.tree, d.dataDevice);
+    this.group = new RecordGroup(d.clock);
     this.lease = new Lease(d.clock, () => d.client.syncLogLease());
   }
 
@@ -86,7 +88,8 @@ export class SyncLogWriter {
 
   /** When an fsync last waited for a record. */
   get busyMs(): number {
-    return (this.queued ?? this.inFlight) === null ? this.endedMs : this.d.clock.monotonicMs();
+    return (this.queued ?? this.inFlight) === null ? this.group.endedMs
+      : this.d.clock.monotonicMs();
   }
 
   /** Opens the log of a transaction that has no changes yet. */
@@ -104,13 +107,14 @@ export class SyncLogWriter {
   /** Closes the log for a commit. @returns what the commit has to wait for; it never rejects */
   seal(): Promise<unknown> | null {
     this.lt = null;
+    this.group.release();
     return this.queued ?? this.inFlight;
   }
 
   /** Makes all changes before the call durable. @returns false if the caller has to commit */
   async sync(): Promise<boolean> {
     const isDurable = this.checkOpen() !== null &&
-      await (this.capture.isEmpty ? this.inFlight ?? true : this.queued ??= this.writeNext());
+      await (this.capture.isEmpty ? this.inFlight ?? true : this.joinNext());
     if (isDurable) this.d.counters.inc(C.sync_log_fsyncs);
     else if (this.fallback !== null) this.d.counters.inc(C[`sync_log_fallback_${this.fallback}`]);
     return isDurable;
@@ -142,6 +146,11 @@ export class SyncLogWriter {
     return this.lt;
   }
 
+  private joinNext(): Promise<boolean> {
+    this.group.joined();
+    return this.queued ??= this.writeNext();
+  }
+
   private async writeNext(): Promise<boolean> {
     const { metaDevice, fsid } = this.d;
     await this.gather();
@@ -151,21 +160,21 @@ export class SyncLogWriter {
       this.failed(e);
     }
     this.queued = null;
+    this.group.began();
     const lt = this.checkOpen();
     if (lt === null || this.location === null) return false;
     this.inFlight = this.writeRecord(lt, this.location).catch((e: unknown) => this.failed(e))
       .finally(() => {
         this.inFlight = null;
-        this.endedMs = this.d.clock.monotonicMs();
+        this.group.ended();
       });
     return this.inFlight;
   }
 
-  /** Waits for the record in flight, and then for the requests that have arrived meanwhile. */
+  /** Waits for the record in flight, and then for further callers. */
   private async gather(): Promise<void> {
-    if (this.inFlight === null) return;
     await this.inFlight;
-    await this.d.clock.nextTurn?.();
+    if (this.lt !== null) await this.group.others();
   }
 
   private async writeRecord(lt: LogTrees, location: SyncLogLocation): Promise<boolean> {
