@@ -271,7 +271,10 @@ export class LogTreesService {
         throw errnoError('EIO', `transaction ${received.getTransSeq} of ${hex16(rid)} ` +
           `is not the last one opened, ${stored.getTransSeq}`);
       }
-      if (stored.commitTransSeq === received.getTransSeq) return;
+      if (stored.commitTransSeq === received.getTransSeq) {
+        if (commits.stable.syncLog === true) this.checkResent(stored, received);
+        return;
+      }
       checkLogTrees(this.s, stored, received);
       await checkLogTreesBlocks(this.s, stored, received);
       await space.dirty(sup.logsRoot, key);
@@ -287,6 +290,16 @@ export class LogTreesService {
         lt.free();
       }
     });
+  }
+
+  /**
+   * An earlier server may have ended the transaction with a replay, and stopped before it removed
+   * the mount. The mount's own commit is lost then, and must not be acknowledged.
+   */
+  private checkResent(stored: LogTrees, { rid, itemRoot }: LogTrees): void {
+    if (stored.itemRoot.ref.seq === itemRoot.ref.seq) return;
+    this.evicted.add(rid);
+    this.checkNotEvicted(rid);
   }
 
   /** GET_ROOTS: always of the stable super. */

@@ -47,6 +47,23 @@ async function writeMany(s: Scene, files: number): Promise<void> {
   for (let i = 0; i < files; i++) await s.write(`many${i}`, 1);
 }
 
+/** Logs a file. @returns the part of the server that has granted the lease */
+async function firstRecord(s: Scene): Promise<SyncLogRecovery> {
+  const servers: SyncLogRecovery[] = [];
+  const undo = patch(SyncLogRecovery, 'lease', (real) => function lease(rid) {
+    servers.push(this as SyncLogRecovery);
+    return real.call(this, rid);
+  });
+  await s.logged('a').finally(undo);
+  return servers[0] as SyncLogRecovery;
+}
+
+/** Replays the log, and forgets the eviction as a new leader would. */
+async function replayAndForget(s: Scene, server: SyncLogRecovery): Promise<void> {
+  await server.afterFence(s.m.rid);
+  (server as unknown as { trees: { evicted: Set<bigint> } }).trees.evicted.clear();
+}
+
 export const CASES = {
   'one write and one flush': onLeader(async (s) => {
     const counts = (): number[] => [s.v.meta, s.v.data].flatMap(({ stats }) =>
@@ -190,14 +207,22 @@ export const CASES = {
     await s.w.clock.sleep(100);
     assert.deepEqual([s.count('sync_log_records'), s.count('sync_log_fsyncs')], [1, 0]);
   }),
+  'record after an earlier leader has replayed': onFollower(async (s) => {
+    await replayAndForget(s, await firstRecord(s));
+    await assert.rejects(s.logged('b'), { errno: 'ENOLINK' });
+    assert.match(String(s.m.broken), /has fenced this mount/);
+  }),
+  'commit after an earlier leader has replayed': onFollower(async (s) => {
+    const server = await firstRecord(s);
+    const { metaDevice } = s.m.client.vol;
+    const flush = metaDevice.flush.bind(metaDevice);
+    metaDevice.flush = () => flush().then(() => replayAndForget(s, server));
+    await s.write('b');
+    void s.fsync(ROOT_INO);
+    await s.w.clock.sleep(5000);
+  }),
   'replayed while it can still write': onFollower(async (s) => {
-    const servers: SyncLogRecovery[] = [];
-    const undo = patch(SyncLogRecovery, 'lease', (real) => function lease(rid) {
-      servers.push(this as SyncLogRecovery);
-      return real.call(this, rid);
-    });
-    await s.logged('a').finally(undo);
-    const replayed = servers[0]?.afterFence(s.m.rid);
+    const replayed = (await firstRecord(s)).afterFence(s.m.rid);
     for (let i = 0; i < 20 && s.m.broken === null; i++) {
       await s.logged(`f${i}`).catch(() => null);
       await s.w.clock.sleep(50);

@@ -7,6 +7,7 @@ import { Lease } from '../../../host/mount/sync_log/lease.js';
 import { SyncLogWriter } from '../../../host/mount/sync_log/writer.js';
 import { Trans } from '../../../host/mount/trans.js';
 import type { FenceRequests } from '../../../host/server/fence.js';
+import { LogTreesService } from '../../../host/server/log_trees.js';
 import { Server } from '../../../host/server/server.js';
 import { SyncLogRecovery } from '../../../host/server/sync_log_recovery.js';
 import { nothing, patch } from '../../cluster/mutation_kit.js';
@@ -71,6 +72,8 @@ export const MUTATIONS: readonly Mutation[] = [
     })],
   ['fsync needs no lease', 'replayed while it can still write', LOST,
     () => patch(Lease, 'confirm', () => () => true)],
+  ['a replay counts as the commit', 'commit after an earlier leader has replayed', LOST,
+    () => patch(LogTreesService, 'checkResent', () => nothing)],
   ['replay ignores the lease', 'replayed while it can still write', LOST,
     () => patch(SyncLogRecovery, 'leaseExpired', () => nothing)],
 ];
