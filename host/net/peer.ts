@@ -29,7 +29,9 @@ import { ScoutfsError, assert } from '../observe/errors.js';
 import { viewOf } from '../util/bytes.js';
 import type { FramedSocket } from './frame.js';
 import type { Header } from './messages.js';
-import { encodeMessage, wireErrno, wireError } from './messages.js';
+import {
+  NET_CMD_SYNC_LOG_LEASE, encodeMessage, wireErrno, wireError,
+} from './messages.js';
 
 /** Maximum outstanding requests. Submitting more fails with ENOBUFS. */
 const KEPT_MESSAGES_MAX = 1_000_000;
@@ -200,6 +202,7 @@ export class Peer {
   /**
    * The other end is a new incarnation, with which no messages have been exchanged. It may not know
    * commands that upstream does not have, so those requests are dropped without a response.
+   * The exception is SYNC_LOG_LEASE, which every server of such a volume knows.
    */
   newIncarnation(): void {
     this.epoch++;
@@ -207,7 +210,7 @@ export class Peer {
     this.responses.clear();
     this.responseBytes = 0;
     for (const [id, { cmd, isBound, done }] of this.requests) {
-      if (cmd < F.NET_CMD_UNKNOWN && !isBound) continue;
+      if ((cmd < F.NET_CMD_UNKNOWN || cmd === NET_CMD_SYNC_LOG_LEASE) && !isBound) continue;
       this.requests.delete(id);
       this.seqOfRequest.delete(id);
       if (isBound) done('ECONNRESET', NO_BYTES);

@@ -9,6 +9,7 @@ import { SyncLogRecovery } from '../../../host/server/sync_log_recovery.js';
 import { patch } from '../../cluster/mutation_kit.js';
 import { TAGS, probeIndex } from '../../lib/fsync_indexes.js';
 import type { DeviceIo, Fate } from '../../lib/sim_device.js';
+import { SimMount } from '../../lib/simmount.js';
 import { TestLog } from '../../lib/sync_log.js';
 import { Scene } from './scene.js';
 
@@ -199,6 +200,12 @@ export const CASES = {
     void s.fsync(await s.write('b'));
     await s.w.clock.sleep(100);
     assert.deepEqual([s.count('sync_log_records'), s.count('sync_log_fallback_no_leader')], [1, 1]);
+  }),
+  'failover during a lease request': onFollower(async (s) => {
+    const resume = await s.stalledRecord();
+    s.leader.crash();
+    await Promise.all([resume(), SimMount.start(s.w.host(1), s.v)]);
+    assert.equal(s.count('sync_log_fsyncs'), 1);
   }),
   'leader without device access': onFollower(async (s) => {
     await s.write('a');
