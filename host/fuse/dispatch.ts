@@ -154,7 +154,8 @@ export class Dispatcher {
 
   private registerFiles(): void {
     const { vfs, locks } = this;
-    const io = new FileIo(this.channel, vfs, this.nodes, this.drain, this.eof, this.growth);
+    const io = new FileIo(this.channel, vfs, this.nodes, this.drain, this.eof, this.growth,
+      (r) => this.makeDurable(r, r.nodeid, false));
     this.on(OP.OPEN, (r) => {
       const flags = r.u32(P.OPEN_IN.FLAGS);
       this.opts.openWaits.check(r, flags);
@@ -467,9 +468,13 @@ export class Dispatcher {
 
   private fsync(r: Request, ino: number): Done {
     const dataOnly = (r.u32(P.FSYNC_IN.FLAGS) & P.FSYNC_DATA) !== 0;
-    this.locks?.noteFsync(ino);
-    const pending = this.vfs.fsync(op(r), r, ino, dataOnly);
+    const pending = this.makeDurable(r, ino, dataOnly);
     return pending === undefined ? this.replyEmpty(r) : pending.then(() => this.replyEmpty(r));
+  }
+
+  private makeDurable(r: Request, ino: number, dataOnly: boolean): Done {
+    this.locks?.noteFsync(ino);
+    return this.vfs.fsync(op(r), r, ino, dataOnly);
   }
 
   private ioctl(r: Request): Done {

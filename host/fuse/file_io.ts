@@ -11,6 +11,7 @@
  * Spec: fuse.md 4.3, 4.5 and 5.2.
  */
 import { addPos } from '../core/bytepos.js';
+import { O_DSYNC } from '../env/arch.js';
 import type { VfsOps, WriteIn } from '../fs/vfs.js';
 import { SET_KILL_SUIDGID } from '../fs/vfs.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
@@ -38,6 +39,7 @@ export class FileIo {
     private readonly drain: Invalidator,
     private readonly eof: EofReads,
     private readonly growth: SizeGrowth,
+    private readonly fsync: (r: Request) => Done,
   ) {}
 
   read(r: Request): Done {
@@ -82,7 +84,8 @@ export class FileIo {
     const stale = w.buffered && outdated !== null ? file.markStale(outdated) : NONE;
     file.noteWritten(w.writtenAt, w.data.length);
 
-    if (written instanceof Promise || stale.length > 0 || isMisplaced(w) || w.modeChanged) {
+    if (written instanceof Promise || stale.length > 0 || isMisplaced(w) || w.modeChanged ||
+        needsFsync(r, w)) {
       const sizeHold = file.hold('write');
       return this.finishWrite(r, node, w, written, outdated, stale)
         .finally(() => { sizeHold.release(); });
@@ -121,6 +124,7 @@ export class FileIo {
   Promise<void> {
     const { file } = node;
     const { pages } = this.drain;
+    const syncs = needsFsync(r, w);
     // The write may span several transactions. No page may be filled before the last one.
     const hold = writing instanceof Promise && outdated !== null ? file.hold('write', outdated)
       : null;
@@ -138,6 +142,7 @@ export class FileIo {
       await (w.buffered ? pages.dropWritten(node, w, [pagesOf(w.offset, w.data.length)], false)
         : storeLast());
     }
+    if (syncs) await this.fsync(r);
     this.replyWritten(r, node, w, lenBytes);
     if (!misplaced || !w.buffered) return;
     // The WRITE may have locked the page. If not, its padding must go before the size grows.
@@ -204,6 +209,11 @@ export class FileIo {
     void this.vfs.setattr(op(r), r, r.nodeid, r.set, r.entry);
     throw new Wait(this.drain.dropAttributes(r.nodeid));
   }
+}
+
+/** For O_SYNC and O_DSYNC, the kernel sends FSYNC only after a write through the page cache. */
+function needsFsync(r: Request, w: WriteIn): boolean {
+  return w.buffered !== true && (r.u32(P.IO_IN.OPEN_FLAGS) & O_DSYNC) !== 0;
 }
 
 /** Whether an append landed where the kernel's size or its pages would miss it. */

@@ -243,6 +243,17 @@ function ioctls(tt: Test, rig: Rig): void {
   fs.closeSync(fd);
 }
 
+function syncWrites(tt: Test, tree: Tree, rig: Rig): void {
+  const { O_CREAT, O_DSYNC, O_RDWR, O_SYNC, O_WRONLY } = fs.constants;
+  for (const flags of [O_RDWR | O_SYNC, O_WRONLY | O_DSYNC]) {
+    const fd = fs.openSync(join(rig.mnt, 'synced'), O_CREAT | flags);
+    const before = tree.number('counters/trans_commit_fsync');
+    fs.writeSync(fd, 'x');
+    tt.ok(tree.number('counters/trans_commit_fsync') > before, `a write with flags ${flags} syncs`);
+    fs.closeSync(fd);
+  }
+}
+
 type Test = Pick<typeof t,
   'equal' | 'match' | 'notMatch' | 'ok' | 'resolves' | 'strictSame' | 'throws'>;
 
@@ -257,6 +268,7 @@ void t.test('control tree and commands', { skip }, async (tt) => {
   await effects(tt, tree, rig);
   commands(tt, tree, rig);
   ioctls(tt, rig);
+  syncWrites(tt, tree, rig);
 
   const dead = rig.control;
   rig.kill();
