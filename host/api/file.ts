@@ -290,7 +290,10 @@ export class ArchiveFile extends Descriptor {
     await calls.writeAt(this.fd, bytes, BigInt(offset)).catch(this.failed('write'));
   }
 
-  /** fsync(2): commits this mount's transaction, with the changes to all other files. */
+  /**
+   * fsync(2): commits this mount's transaction, with the changes to all other files. With the sync
+   * log they become durable, but only the root and a file in the mode `scan` are sure to commit.
+   */
   async sync(): Promise<void> {
     await fsync(this.fd).catch(this.failed('fsync'));
   }

@@ -135,7 +135,7 @@ export const MAN_EXAMPLES: readonly { title: string; commands: readonly string[]
 ];
 
 const TAIL = `.SH NOTES
-fsync(2) and sync(2) commit; syncfs(2) needs the option syncfs.
+fsync(2) and sync(2) make changes durable; syncfs(2) needs the option syncfs.
 docs/limits.md in the package lists all differences from a local file system, and
 docs/space.md the required device sizes.
 .SH SEE ALSO

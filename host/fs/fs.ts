@@ -50,7 +50,7 @@ import { InodeRec, S_IFDIR, S_IFMT, S_IFREG, keptBits } from './inode_item.js';
 import { Permissions } from './permission.js';
 import type { Callers } from './permission.js';
 import { OfflineWatch } from './offline_watch.js';
-import { OpenFiles } from './open_files.js';
+import { OpenFiles, isAgentHandle } from './open_files.js';
 import { OpenedInodes } from './opened_inodes.js';
 import { Moves } from './move.js';
 import { Quotas } from './quota.js';
@@ -392,10 +392,12 @@ export class FileSystem implements VfsOps {
       write.killSuidgid ? (gid) => this.isInGroup(call, gid) : null);
   }
 
-  fsync(_op: Op, _call: Call, ino: number): Promise<void> {
+  fsync(_op: Op, _call: Call, ino: number, _dataOnly = false, fh = 0): Promise<void> {
     const { deps } = this;
     // The root always commits, so that applications can make changes visible in all indexes.
-    const sync = (): Promise<void> => (ino === ROOT_INO ? null : deps.fsync?.()) ?? deps.sync();
+    // So does an agent's handle: agents of all releases rely on that before they delete a copy.
+    const commits = ino === ROOT_INO || isAgentHandle(fh);
+    const sync = (): Promise<void> => (commits ? null : deps.fsync?.()) ?? deps.sync();
     return this.writer.synced(ino, () => this.syncDeletions.fsync(sync));
   }
 

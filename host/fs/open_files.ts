@@ -28,6 +28,10 @@ export function isWritable(openFlags: number): boolean {
   return ((openFlags + 1) & 2) !== 0;
 }
 
+export function isAgentHandle(openFlags: number): boolean {
+  return (openFlags & (O_ACCMODE | O_NOATIME)) === O_NOATIME;
+}
+
 export class OpenFiles {
   /** Handles by inode. */
   private readonly counts: Record<Use, Map<number, number>> =
@@ -37,7 +41,7 @@ export class OpenFiles {
 
   /** Counts a handle that was opened (1) or closed (-1). */
   count(ino: number, openFlags: number, delta: 1 | -1): void {
-    if ((openFlags & (O_ACCMODE | O_NOATIME)) !== O_NOATIME) add(this.counts.open, ino, delta);
+    if (!isAgentHandle(openFlags)) add(this.counts.open, ino, delta);
     if (isWritable(openFlags)) add(this.counts.writable, ino, delta);
   }
 

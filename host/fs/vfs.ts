@@ -297,7 +297,8 @@ export interface VfsOps {
    * @returns whether there was any work
    */
   doIdleWork?(): boolean;
-  fsync(op: Op, call: Call, ino: number, dataOnly: boolean): Promise<void> | undefined;
+  /** @param fh absent for a directory */
+  fsync(op: Op, call: Call, ino: number, dataOnly: boolean, fh?: number): Promise<void> | undefined;
   /**
    * Called on close of a handle that may have written. Needed only if writes are deferred.
    * @throws a write error of the file that has not been reported yet

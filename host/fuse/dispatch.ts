@@ -174,7 +174,7 @@ export class Dispatcher {
     });
     this.on(OP.READ, (r) => io.read(r));
     this.on(OP.WRITE, (r) => io.write(r));
-    this.on(OP.FSYNC, (r) => this.fsync(r, r.nodeid));
+    this.on(OP.FSYNC, (r) => this.fsync(r, r.nodeid, r.u64(P.FSYNC_IN.FH)));
     if (vfs.flush !== undefined) {
       this.on(OP.FLUSH, (r) => locks?.flush(r)?.then(() => this.replyFlush(r))
         ?? this.replyFlush(r));
@@ -466,15 +466,15 @@ export class Dispatcher {
     this.drain.pruneIdle(node.ino);
   }
 
-  private fsync(r: Request, ino: number): Done {
+  private fsync(r: Request, ino: number, fh?: number): Done {
     const dataOnly = (r.u32(P.FSYNC_IN.FLAGS) & P.FSYNC_DATA) !== 0;
-    const pending = this.makeDurable(r, ino, dataOnly);
+    const pending = this.makeDurable(r, ino, dataOnly, fh);
     return pending === undefined ? this.replyEmpty(r) : pending.then(() => this.replyEmpty(r));
   }
 
-  private makeDurable(r: Request, ino: number, dataOnly: boolean): Done {
+  private makeDurable(r: Request, ino: number, dataOnly: boolean, fh?: number): Done {
     this.locks?.noteFsync(ino);
-    return this.vfs.fsync(op(r), r, ino, dataOnly);
+    return this.vfs.fsync(op(r), r, ino, dataOnly, fh);
   }
 
   private ioctl(r: Request): Done {

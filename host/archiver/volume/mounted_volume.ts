@@ -111,7 +111,10 @@ export class MountedVolume implements Volume, AsyncDisposable {
     return { totalBytes: total * BLOCK_BYTES, freeBytes: free * BLOCK_BYTES };
   }
 
-  /** fsync(2) takes the inode lock. That of the root can be held by a user, and users need it. */
+  /**
+   * fsync(2) takes the inode lock. That of the root can be held by a user, and users need it.
+   * With the sync log, the anchor commits only because it is open in the mode `scan`.
+   */
   async sync(): Promise<void> {
     const opening = this.anchor ??= this.openAnchor();
     const anchor = await opening;
