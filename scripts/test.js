@@ -5,6 +5,7 @@
  *                                          installs, mounts and checks the package
  *   node scripts/test.js slow              `*.slow.test.ts`: simulators, fuzzers, property tests
  *   node scripts/test.js mounted           tests on real mounts
+ *   node scripts/test.js sync-log          most of those, on volumes with the sync log
  *   node scripts/test.js long              scripts/nightly: all tests that have a nightly variant
  *   node scripts/test.js coverage          scripts/coverage.js: `quick` and `slow`
  *   node scripts/test.js quick disk fs/    only the files whose path contains one of the words
@@ -90,7 +91,7 @@ const GROUPS = {
       'archiver/mounted/safety_copies', 'archiver/mounted/disaster',
       'archiver/mounted/safety_policy', 'mounted/json_keys', 'archiver/mounted/rebuild',
       'mounted/enospc', 'coherence/file_locks', 'coherence/data', 'mounted/mount8',
-      'mounted/drains',
+      'mounted/drains', 'failover/sync_log', 'mounted/sync_log',
       'failover/storage', 'mounted/examples', 'archiver/mounted/example_agent_cluster',
       'archiver/mounted/example_agent', 'failover/no_carrier', 'coherence/locks',
       'archiver/mounted/release_stage', 'archiver/mounted/restore', 'mounted/bad_input',
@@ -113,6 +114,12 @@ const GROUPS = {
     longest: [],
     env: { SCOUTFS_NIGHTLY: '1', TAP_TIMEOUT: `${LONG_TIMEOUT_S}` },
   },
+};
+GROUPS['sync-log'] = {
+  ...GROUPS.mounted,
+  // Many tests in mounted/ examine commits or the stored format, and earlier releases have no log.
+  has: (path) => groupOf(path) === 'mounted' && !/^(mounted\/|failover\/upgrade)/.test(path),
+  env: { SCOUTFS_TEST_SYNC_LOG: '1' },
 };
 
 /**
@@ -272,6 +279,10 @@ const names = (group in GROUPS ? filesOf(GROUPS[group], words) : [])
 if (names.length === 0) {
   console.error(`usage: node scripts/test.js ${Object.keys(GROUPS).join('|')} [${
     STRICT_SKIPS}] [--shard=I/N] [WORD...]: no such test`);
+  process.exit(2);
+}
+if (process.env.SCOUTFS_TEST_SYNC_LOG === '1' && !names.some((name) => MOUNTED.test(name))) {
+  console.error('SCOUTFS_TEST_SYNC_LOG affects only tests on real mounts, and none is selected');
   process.exit(2);
 }
 const expected = args.includes(STRICT_SKIPS) ? readExpectedSkips() : null;

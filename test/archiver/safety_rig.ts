@@ -117,9 +117,9 @@ export class SafetyRig extends ArchiveRig {
    */
   releaseWithIsolatedRecord(name: string): string {
     const pad = (prefix: string): void => {
-      execFileSync('sh', ['-ec', `sync "$0"
+      execFileSync('sh', ['-ec', `sync "$1"
         for i in 1 2; do setfattr -n user.${prefix}$i -v ${'n'.repeat(700)} "$0"; done
-        sync "$0"`, this.file(name)]);
+        sync "$1"`, this.file(name), this.mnt]);
     };
     pad('before');
     this.mustArchive('copy', this.file(name));

@@ -26,6 +26,7 @@ import { NetHosts, havePacketFilter, skipWithoutNetns } from '../lib/netns.js';
 import { buildPackage } from '../lib/packages.js';
 import { fixturesDir, repoDir, tempDir } from '../lib/shared.js';
 import { skipWithoutSystemd } from '../lib/systemd.js';
+import { wantsSyncLog } from '../lib/sync_log_mode.js';
 import { until } from '../lib/until.js';
 
 const MEMBERS = 3;
@@ -56,7 +57,9 @@ class Page {
   private readonly examples = parseExamples(['deployment.md', 'host-failure.md']
     .map((name) => fs.readFileSync(join(repoDir, 'docs', name), 'utf8')).join('\n'));
 
-  readonly blocks = this.examples.steps.map((step) => step.shell);
+  readonly blocks = this.examples.steps.map((step) => (wantsSyncLog()
+    ? step.shell.replace('scoutfs mkfs', '$& --sync-log') : step.shell));
+
   readonly errors = this.examples.errors;
 
   /** Takes the next block, which must be for these hosts. */
@@ -205,6 +208,7 @@ t.test('deployment.md', { skip }, async (t) => {
   await page.run('node1', node1); // mkfs
   await page.run('every host', members); // mount
   for (const out of await page.run('every host', members)) t.match(out, '3 of 3 members are up');
+  t.equal(await members[0]?.run('cat /run/scoutfs/f.*/sync_log'), `${Number(wantsSyncLog())}\n`);
   await page.run('node1', node1); // scrub
 
   await page.run('every host', members); // writers

@@ -21,8 +21,9 @@ import type { CheckReport } from '../../host/tools/check.js';
 import { sendSignal } from '../../host/env/os/signal.js';
 import { Background } from './background.js';
 import type { Result } from './mounted.js';
-import { freePort, isRunning, umountArgs } from './mounted.js';
+import { commit, freePort, isRunning, umountArgs } from './mounted.js';
 import { programPath, tempDir } from './shared.js';
+import { assertSyncLog, wantsSyncLog } from './sync_log_mode.js';
 import { until } from './until.js';
 
 const GIB = 1024 ** 3;
@@ -301,7 +302,10 @@ export class ClusterMounts {
       n.port = await freePort();
       slots.push('-Q', `${n.slot},${n.host.addr},${n.port}`);
     }
-    await this.node(0).must('mkfs', '-A', '-f', ...slots, this.meta, this.data);
+    const usesSyncLog = wantsSyncLog() && this.nodes.every((n) => n.host.program === undefined);
+    const options = usesSyncLog ? ['--sync-log'] : [];
+    await this.node(0).must('mkfs', '-A', '-f', ...options, ...slots, this.meta, this.data);
+    if (usesSyncLog) assertSyncLog(this.meta);
   }
 
   /** Node `nr`. */
@@ -355,6 +359,8 @@ export class ClusterMounts {
   rotateSrchLog(path: string): void {
     const { leader } = this;
     if (leader === null) throw new Error('no leader');
+    const node = this.nodes.find((n) => `${path}/`.startsWith(`${n.mnt}/`));
+    if (node === undefined) throw new Error(`${path}: not on a mount of the cluster`);
     const rotations = leader.counter('srch_rotate_log');
     const fd = fs.openSync(path, 'r');
     for (let tries = 0; leader.counter('srch_rotate_log') === rotations; tries++) {
@@ -362,7 +368,7 @@ export class ClusterMounts {
       fs.writeFileSync(leader.control('debug', 'trigger', 'srch_force_log_rotate'), '1');
       // A transaction without changes is not committed.
       fs.futimesSync(fd, tries, tries);
-      fs.fsyncSync(fd);
+      commit(node.mnt);
     }
     fs.closeSync(fd);
   }
@@ -392,10 +398,8 @@ export class ClusterMounts {
   /** Changes something on every mounted node, and commits it. */
   private touchAll(dir: string): void {
     for (const n of this.nodes.filter((o) => o.pid !== 0)) {
-      const fd = fs.openSync(n.p(dir, `merge${n.nr}`), 'w');
-      fs.writeSync(fd, 'merge');
-      fs.fsyncSync(fd);
-      fs.closeSync(fd);
+      fs.writeFileSync(n.p(dir, `merge${n.nr}`), 'merge');
+      commit(n.mnt);
     }
   }
 

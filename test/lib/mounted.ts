@@ -6,8 +6,9 @@
  * without them.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
-import { closeSync, existsSync, mkdirSync, openSync, readFileSync, readdirSync, truncateSync }
-  from 'node:fs';
+import {
+  closeSync, existsSync, fsyncSync, mkdirSync, openSync, readFileSync, readdirSync, truncateSync,
+} from 'node:fs';
 import { createServer } from 'node:net';
 import { join } from 'node:path';
 import type { CheckReport } from '../../host/tools/check.js';
@@ -15,6 +16,7 @@ import { daemonRuns } from '../../host/env/os/rundir.js';
 import { sendSignal } from '../../host/env/os/signal.js';
 import type { MountCounters } from '../../host/super.js';
 import { programPath, tempDir } from './shared.js';
+import { assertSyncLog, hasSyncLog, wantsSyncLog } from './sync_log_mode.js';
 
 const GIB = 1024 ** 3;
 const COMMAND_TIMEOUT_MS = nightly() ? 900_000 : 240_000;
@@ -84,6 +86,16 @@ export function umountArgs(dir: string): string[] {
   done`, dir];
 }
 
+/** Commits a mount. With the sync log, an fsync of anything but the root may not. */
+export function commit(mountPoint: string): void {
+  const fd = openSync(mountPoint, 'r');
+  try {
+    fsyncSync(fd);
+  } finally {
+    closeSync(fd);
+  }
+}
+
 export class Rig {
   readonly dir: string;
   readonly meta: string;
@@ -112,10 +124,15 @@ export class Rig {
     return { ...process.env, SCOUTFS_RUN_DIR: this.run };
   }
 
+  private get usesSyncLog(): boolean {
+    return wantsSyncLog() && this.program === programPath('scoutfs');
+  }
+
   /** Runs `scoutfs`. */
   scoutfs(...args: string[]): Result {
     // Without env, the test runner would load itself into the command and its daemon.
     const words = ['NODE_OPTIONS=', process.execPath, this.program, ...args];
+    if (args[0] === 'mkfs' && this.usesSyncLog) words.push('--sync-log');
     const r = spawnSync('env', words, {
       encoding: 'utf8', env: this.env,
       timeout: COMMAND_TIMEOUT_MS, maxBuffer: 1 << 28,
@@ -150,6 +167,11 @@ export class Rig {
   }
 
   mount(options = ''): void {
+    if (this.usesSyncLog && !hasSyncLog(this.meta)) {
+      // A fixture or a loaded dump.
+      this.must('sync-log', 'on', this.meta, this.data);
+      assertSyncLog(this.meta);
+    }
     this.must(...this.mountArgs(options));
   }
 

@@ -24,7 +24,7 @@ void t.test('the feed and its diagnostics', { skip: skipWithoutFuse() }, async (
   sh(`mount -i -o remount,ro ${leader.p()}`);
   /** The second transaction is later than those of the other mounts. */
   const write = (name: string): void => {
-    sh(`echo x > first; sync first; echo data > ${name}; sync ${name}`, writer.p());
+    sh(`echo x > first; sync .; echo data > ${name}; sync .`, writer.p());
   };
   const isListed = async (name: string): Promise<boolean> =>
     (await writer.must('watch', '-p', writer.p())).includes(`"${name}"`);

@@ -48,7 +48,7 @@ rules: [{match: "**/*.v", copies: [vault]}, {copies: [near]}]\n`);
     let isDone = false;
     const result = a.scoutfs('archive', ...args, '-p', a.mnt).finally(() => { isDone = true; });
     await until(async () => {
-      await sh(b, 'touch beat && sync beat && sleep 0.2');
+      await sh(b, 'touch beat && sync . && sleep 0.2');
       return isDone;
     }, args.join(' '));
     return result;
@@ -143,7 +143,7 @@ t.test('the agent works behind a writer and a rename that hold kernel locks', HO
   startAgent(a);
   await ends(reader.readFile('utf8').then((text) => tt.ok(text === large)), 'a reader');
   await reader.close();
-  await sh(b, 'seq 30000 >d/sub/new; rm first; sync d');
+  await sh(b, 'seq 30000 >d/sub/new; rm first; sync .');
   await using volume = await openMountedVolume(a.mnt);
   await using locked = await volume.open(fs.statSync(b.p('log.v'), { bigint: true }).ino);
   const mark = 'scoutfs.hide.test';
@@ -157,7 +157,7 @@ t.test('the agent works behind a writer and a rename that hold kernel locks', HO
   })(), 'xattr changes of the locked file');
   fs.writeFileSync(path('near-only'), `targets: {near: {folder: ${path('near')}}}`);
   await until(async () => {
-    await sh(b, 'touch beat && sync beat && sleep 2');
+    await sh(b, 'touch beat && sync . && sleep 2');
     await b.scoutfs('archive', 'restore', '--policy', path('near-only'), '--to', path('new'),
       'd/sub/new');
     return fs.existsSync(path('new'));
@@ -217,7 +217,7 @@ t.test('files that are open on a mount without an agent stay online', HOW, async
 
   startAgent(a);
   const offline = async (names: string[]) => {
-    await sh(b, 'touch beat && sync beat && sleep 0.3');
+    await sh(b, 'touch beat && sync . && sleep 0.3');
     return Promise.all(names.map((name) => isOffline(a.p(name))));
   };
   const allOffline = (names: string[]) => until(async () => !(await offline(names)).includes(false),

@@ -10,7 +10,7 @@ import { chargeName, readUsage } from '../../../host/archiver/quota/accounts.js'
 import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
 import { openFile } from '../../../host/index.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';
-import { skipWithoutFuse } from '../../lib/mounted.js';
+import { commit, skipWithoutFuse } from '../../lib/mounted.js';
 import { programPath } from '../../lib/shared.js';
 import { until } from '../../lib/until.js';
 import * as c from '../../lib/syscalls.js';
@@ -64,10 +64,13 @@ void t.test('quotas', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t
   });
 
   // The other mount's older transaction is still open, and holds the stable seq back.
-  for (let i = 0; i < 2; i++) fs.writeFileSync(b.p('hot'), 'x', { flush: true });
+  for (let i = 0; i < 2; i++) {
+    fs.writeFileSync(b.p('hot'), 'x');
+    commit(b.mnt);
+  }
   const recent: bigint[] = [];
   for await (const { ino } of volume.recentInodes(0n)) recent.push(ino);
-  t.ok(recent.includes(fs.statSync(b.p('hot'), { bigint: true }).ino), 'a synced file is listed');
+  t.ok(recent.includes(fs.statSync(b.p('hot'), { bigint: true }).ino), 'listed after a commit');
 
   t.match(await quota('set', '--user', '4001', '--files', '100'), { status: 0,
     out: 'user 4001: 100 files, no limit on bytes\n', err: /nothing maintains .* 'quotas: on'/ });

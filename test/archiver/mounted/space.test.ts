@@ -38,7 +38,7 @@ void t.test('an allocation waits for free blocks that another mount holds', opti
     run('fallocate', ['-l', '20M', join(node.mnt, `first${node.nr}`)])));
   tt.pass('simultaneous first allocations');
   const file = await fs.promises.open(join(a.mnt, 'large'), 'w');
-  await file.sync();
+  await run('sync', [a.mnt]);
   b.stop();
   const allocated = run('fallocate', ['-l', '212M', `/proc/${process.pid}/fd/${file.fd}`]);
   await Promise.race([allocated, sleep(2000)]).finally(() => { b.resume(); });

@@ -1,6 +1,7 @@
 /**
  * access(2), stat(2) with statx(2), statfs(2).
  */
+import { commit } from '../../lib/mounted.js';
 import * as c from '../../lib/syscalls.js';
 import { BIRTH_TIME, OTHER, USER, put, tick } from './kit.js';
 import type { Area } from './kit.js';
@@ -56,6 +57,7 @@ export function access(x: Area): void {
     const fd = c.ok(c.open(`${d}/big`, c.O.CREAT | c.O.RDWR));
     t.equal(c.fallocate(fd, 0, 0, 64 << 20), 0);
     t.equal(c.fsync(fd), 0);
+    commit(x.rig.mnt);
     c.close(fd);
     tick();
     t.ok(s.bfree - c.statfs(d).bfree >= (64 << 20) / 4096, 'what is allocated is not free');

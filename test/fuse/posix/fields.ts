@@ -6,6 +6,7 @@
  */
 import type { Test } from 'tap';
 import { IOCTLS } from '../../../host/fs/ioctl/table.js';
+import { commit } from '../../lib/mounted.js';
 import * as c from '../../lib/syscalls.js';
 import { fdOf, put, tick } from './kit.js';
 import type { Area } from './kit.js';
@@ -50,14 +51,12 @@ function changes(a: Seen, b: Seen): string {
 }
 
 /** Runs `what` in a separate transaction and returns its effect on each of `paths`. */
-function effect(d: string, paths: string[], what: () => void): string[] {
-  const dir = fdOf(d, O.RDONLY);
-  c.ok(c.fsync(dir), 'fsync');
+function effect(x: Area, paths: string[], what: () => void): string[] {
+  commit(x.rig.mnt);
   const before = paths.map(seen);
   tick();
   what();
   const after = paths.map(seen);
-  c.close(dir);
   return after.map((s, i) => {
     const b = before[i];
     return b === undefined ? '' : changes(b, s);
@@ -68,7 +67,7 @@ export function fields(x: Area): void {
   x.root('names', (t, d) => {
     const p = (n: string): string => `${d}/${n}`;
     const is = (want: string[], paths: string[], what: string, run: () => void): void => {
-      t.strictSame(effect(d, paths, run), want, what);
+      t.strictSame(effect(x, paths, run), want, what);
     };
     put(p('f'), 'x');
     c.ok(c.mkdir(p('s')));
@@ -115,7 +114,7 @@ export function fields(x: Area): void {
     const f = `${d}/f`;
     put(f, 'data');
     const is = (want: string, what: string, run: () => void): void => {
-      t.strictSame(effect(d, [f, d], run), [want, ''], what);
+      t.strictSame(effect(x, [f, d], run), [want, ''], what);
     };
     is('cM', 'chmod', () => { c.ok(c.chmod(f, 0o600)); });
     is('cM', 'chown', () => { c.ok(c.chown(f, 1, 2)); });
@@ -130,7 +129,7 @@ export function fields(x: Area): void {
     t.strictSame([seen(f).dataVersion > 0n, seen(f).online], [true, 1]);
   });
 
-  x.root('data', (t, d) => { dataRows(t, d); });
+  x.root('data', (t, d) => { dataRows(x, t, d); });
 
   x.root('blocks', (t, d) => {
     const f = `${d}/f`;
@@ -161,13 +160,13 @@ export function fields(x: Area): void {
   });
 }
 
-function dataRows(t: Test, d: string): void {
+function dataRows(x: Area, t: Test, d: string): void {
   const f = `${d}/f`;
   put(f, 'x'.repeat(10_000));
   const fd = fdOf(f, O.RDWR);
   const r = fdOf(f, O.RDONLY);
   const is = (want: string | RegExp, what: string, run: () => void): void => {
-    const [file, dir] = effect(d, [f, d], run);
+    const [file, dir] = effect(x, [f, d], run);
     if (typeof want === 'string') t.equal(file, want, what);
     else t.match(file, want, what);
     t.equal(dir, '', `${what}: the directory stays`);
@@ -199,7 +198,7 @@ function dataRows(t: Test, d: string): void {
   is('', 'seeking', () => { c.lseek(fd, 0, c.SEEK.DATA); });
   const tmp = fdOf(d, O.TMPFILE | O.RDWR);
   c.ok(c.write(tmp, 'x'));
-  t.strictSame(effect(d, [`/proc/self/fd/${tmp}`, d], () => {
+  t.strictSame(effect(x, [`/proc/self/fd/${tmp}`, d], () => {
     c.ok(c.linkat(CWD, `/proc/self/fd/${tmp}`, CWD, `${d}/named`, c.AT_SYMLINK_FOLLOW));
   }), ['cM', 'cmM'], 'naming a tmpfile');
   for (const n of [fd, r, tmp]) c.close(n);
