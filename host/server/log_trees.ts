@@ -25,7 +25,7 @@ import type { ServerContext } from './context.js';
 import { DataShare } from './data_share.js';
 import { Finalizer, type Ours } from './finalize.js';
 import {
-  allLogTrees, isFinalized, lastLogTrees, lastLogTreesOfAll, logTreesKey,
+  allLogTrees, isAbandoned, isFinalized, lastLogTrees, lastLogTreesOfAll, logTreesKey,
 } from './log_trees_items.js';
 import { moveAll, moveExtents, type ZoneChoice } from './moves.js';
 import {
@@ -49,8 +49,8 @@ const ALLOC_INODES_MAX = 1_048_576n;
 export class LogTreesService {
   readonly finalizer: Finalizer;
   /**
-   * The mounts whose transaction now belongs to the replay of their sync log. One that is fenced
-   * off the devices can still send a commit, whose blocks the replay overwrites.
+   * The mounts that this server is replaying or reclaiming. One that is fenced off the devices can
+   * still send a commit, whose blocks are overwritten or freed. Later servers use `isAbandoned`.
    */
   readonly evicted = new Set<bigint>();
   private readonly share: DataShare;
@@ -59,7 +59,8 @@ export class LogTreesService {
   /** The last get of each mount, so that a mount's gets follow one another. */
   private readonly gets = new Map<bigint, Promise<void>>();
 
-  constructor(private readonly s: ServerContext) {
+  /** @param fence called for a mount that an earlier server has begun to reclaim */
+  constructor(private readonly s: ServerContext, private readonly fence: (rid: bigint) => void) {
     this.finalizer = new Finalizer(s);
     this.share = new DataShare(s, this.finalizer);
   }
@@ -103,6 +104,13 @@ export class LogTreesService {
     if (this.evicted.has(rid)) throw errnoError('ENOLINK', `mount ${hex16(rid)} was evicted`);
   }
 
+  /** A mount takes either a successful commit or a new transaction as proof that it committed. */
+  private checkNotAbandoned(stored: LogTrees): void {
+    if (!isAbandoned(stored)) return;
+    this.fence(stored.rid);
+    throw errnoError('ENOLINK', `mount ${hex16(stored.rid)} was evicted by an earlier leader`);
+  }
+
   /** Loads the rid's open tree or starts the next one. */
   private async open(rid: bigint, lt: LogTreesRec): Promise<'stored' | 'new' | 'replay'> {
     const { space, sup } = this.s.commits;
@@ -112,6 +120,7 @@ export class LogTreesService {
       lt.reset(rid, last === null ? this.startNr(isFirst) : last.lt.nr + 1);
       return 'new';
     }
+    this.checkNotAbandoned(last.lt);
     lt.set(last.bytes);
     if (lt.getTransSeq < lt.commitTransSeq) {
       throw errnoError('EINVAL', `log_trees of ${hex16(rid)} committed before it was opened`);
@@ -271,10 +280,8 @@ export class LogTreesService {
         throw errnoError('EIO', `transaction ${received.getTransSeq} of ${hex16(rid)} ` +
           `is not the last one opened, ${stored.getTransSeq}`);
       }
-      if (stored.commitTransSeq === received.getTransSeq) {
-        if (commits.stable.syncLog === true) this.checkResent(stored, received);
-        return;
-      }
+      if (stored.commitTransSeq === received.getTransSeq) return;
+      this.checkNotAbandoned(stored);
       checkLogTrees(this.s, stored, received);
       await checkLogTreesBlocks(this.s, stored, received);
       await space.dirty(sup.logsRoot, key);
@@ -282,7 +289,9 @@ export class LogTreesService {
       try {
         const force = lt.srchFile.ref.blkno !== 0 && this.s.triggers.fires('srch_force_log_rotate');
         await rotateSrchLog(this.s, lt, force);
-        lt.commitTransSeq = received.getTransSeq;
+        // A replay is not the mount's commit, so it leaves the transaction abandoned.
+        if (isFromSyncLog) await commits.giveBack(lt.metaAvail);
+        else lt.commitTransSeq = received.getTransSeq;
         await space.update(sup.logsRoot, key, lt.get());
       } catch (e) {
         throw commits.fatal(e);
@@ -290,16 +299,6 @@ export class LogTreesService {
         lt.free();
       }
     });
-  }
-
-  /**
-   * An earlier server may have ended the transaction with a replay, and stopped before it removed
-   * the mount. The mount's own commit is lost then, and must not be acknowledged.
-   */
-  private checkResent(stored: LogTrees, { rid, itemRoot }: LogTrees): void {
-    if (stored.itemRoot.ref.seq === itemRoot.ref.seq) return;
-    this.evicted.add(rid);
-    this.checkNotEvicted(rid);
   }
 
   /** GET_ROOTS: always of the stable super. */

@@ -36,6 +36,11 @@ export function isOpen(lt: LogTrees): boolean {
   return !isFinalized(lt);
 }
 
+/** Whether a replay or an unfinished reclaim has taken the block list of the open transaction. */
+export function isAbandoned(lt: LogTrees): boolean {
+  return isOpen(lt) && lt.getTransSeq > lt.commitTransSeq && lt.metaAvail.totalNr === 0;
+}
+
 /** @throws EIO for an item under the wrong key: writing it would create a second one */
 function itemOf(key: Key, val: Uint8Array): LogTreesItem {
   const bytes = sized(val, LogTrees.size, 'log_trees');

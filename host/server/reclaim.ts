@@ -28,7 +28,9 @@ Promise<void> {
   const tx = await s.commits.hold();
   try {
     const skipped = s.triggers.fires('reclaim_skip_finalize');
-    if (!skipped && await parts.finalizer.reclaimLogTrees(tx, rid)) await tx.again();
+    // One commit finalizes the tree and deletes the item. A mount that could reconnect in between
+    // would find its lost transaction marked as committed.
+    if (!skipped) await parts.finalizer.reclaimLogTrees(tx, rid);
     await parts.srch.reclaim(tx, rid);
     await parts.merges.reclaim(tx, rid);
     parts.omap.remove(rid);

@@ -372,7 +372,8 @@ export class Server {
       (rids) => { this.recoveryExpired(rids); });
     const services = new ClientServices(context, recovery, net, this.deps.silenceTimeoutMs,
       () => { farewells.kick(); });
-    const trees = new LogTreesService(context);
+    const trees = new LogTreesService(context,
+      (rid) => { this.clientLost(rid, known.addrOf(rid), 'was evicted by an earlier leader'); });
     const syncLogs = replayEnv === undefined ? null
       : new SyncLogRecovery(context, trees, replayEnv, () => this.stopIfReplaced());
     const freeing = new FreeingWorker(context);
@@ -414,13 +415,13 @@ export class Server {
 
   // ---- clients that are gone ----
 
-  private clientLost(rid: bigint, addr: number): void {
+  private clientLost(rid: bigint, addr: number, why = 'reconnect timed out'): void {
     const { running } = this;
     if (running === null) return;
     // A mount whose farewell was processed, but which missed the response, needs no fencing.
     this.checkElected().then(() => running.context.mounted.list()).then((all) => {
       if (this.state === 'up' && all.some((m) => m.rid === rid)) {
-        this.deps.log.warn(`server: client ${hex16(rid)} reconnect timed out, fencing`);
+        this.deps.log.warn(`server: client ${hex16(rid)} ${why}, fencing`);
         this.deps.fences.create(rid, addr, 'client_reconnect');
       }
     }, (e: unknown) => { this.fail('cannot look up a lost client', e); });
@@ -506,6 +507,7 @@ export class Server {
     const { running } = this;
     if (running === null) return;
     const { services, srch, merges, trees, context } = running;
+    trees.evicted.add(rid);
     await reclaimMount(context, {
       locks: services.locks, omap: services.omap, finalizer: trees.finalizer, srch, merges,
     }, rid);

@@ -73,7 +73,10 @@ export const MUTATIONS: readonly Mutation[] = [
   ['fsync needs no lease', 'replayed while it can still write', LOST,
     () => patch(Lease, 'confirm', () => () => true)],
   ['a replay counts as the commit', 'commit after an earlier leader has replayed', LOST,
-    () => patch(LogTreesService, 'checkResent', () => nothing)],
+    () => patch(LogTreesService, 'commit', (real) => function f(rid, payload) {
+      (this as LogTreesService).evicted.clear();
+      return real.call(this, rid, payload);
+    })],
   ['replay ignores the lease', 'replayed while it can still write', LOST,
     () => patch(SyncLogRecovery, 'leaseExpired', () => nothing)],
 ];
