@@ -392,12 +392,14 @@ export class FileSystem implements VfsOps {
       write.killSuidgid ? (gid) => this.isInGroup(call, gid) : null);
   }
 
-  fsync(_op: Op, _call: Call, ino: number, _dataOnly = false, fh = 0): Promise<void> {
+  fsync(op: Op, _call: Call, ino: number, _dataOnly = false, fh = 0): Promise<void> {
     const { deps } = this;
     // The root always commits, so that applications can make changes visible in all indexes.
     // So does an agent's handle: agents of all releases rely on that before they delete a copy.
     const commits = ino === ROOT_INO || isAgentHandle(fh);
     const sync = (): Promise<void> => (commits ? null : deps.fsync?.()) ?? deps.sync();
+    // An O_SYNC write still holds its lock, and a deletion may be waiting for that lock's handover.
+    if (op.hasLocks === true) return this.writer.synced(ino, sync);
     return this.writer.synced(ino, () => this.syncDeletions.fsync(sync));
   }
 

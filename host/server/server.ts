@@ -446,9 +446,9 @@ export class Server {
    * stopped or partitioned, may have been replaced, and its clients may belong to another server.
    * @throws ESTALE if it was replaced
    */
-  private async checkElected(): Promise<void> {
-    const { metaDevice, slots, fsid, slotNr, term } = this.deps;
-    const latest = await latestElection(metaDevice, slots, fsid, slotNr);
+  private async checkElected(skippedSlot: number | null = this.deps.slotNr): Promise<void> {
+    const { metaDevice, slots, fsid, term } = this.deps;
+    const latest = await latestElection(metaDevice, slots, fsid, skippedSlot);
     if (latest === null || latest.term <= term) return;
     throw errnoError('ESTALE', `slot ${latest.slot} was elected in term ${latest.term}`);
   }
@@ -457,7 +457,8 @@ export class Server {
   private async stopIfReplaced(): Promise<void> {
     // `checkElected` skips unreadable blocks, so it would pass on a host that is fenced off.
     await readOfflineSuper(this.deps.metaDevice, this.deps.fsid);
-    await this.checkElected().catch((e: unknown) => {
+    // A host that replaces this one uses the same slot.
+    await this.checkElected(null).catch((e: unknown) => {
       this.fail('cannot grant a sync log lease', e);
       throw e;
     });

@@ -108,8 +108,12 @@ export class SyncLogRecovery {
       lastLogTrees(commits.space, commits.sup.logsRoot, rid)) ?? {};
     if (lt === undefined || syncLogBlocks(lt) === 0) return;
     const found = await readSyncLog(metaDevice, commits.stable, lt, isQuick);
-    if (found.error !== null) throw found.error;
     const name = `the sync log of mount ${hex16(rid)}`;
+    if (found.error !== null) {
+      if (!isQuick || found.state !== 'unreadable' || found.records > 0) throw found.error;
+      // A bad sector in a free block would otherwise stop one leader after another.
+      log.warn(`server: cannot read ${name}, which has unmounted cleanly: ${found.error.message}`);
+    }
     if (found.state === 'torn') log.warn(`server: ignoring the incomplete last record of ${name}`);
     if (found.records === 0) return;
     const budget = new TurnBudget(clock);

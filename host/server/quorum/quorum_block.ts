@@ -214,7 +214,7 @@ Promise<{ at: Endpoint; rid: bigint } | null> {
  * slots whose blocks cannot be read are skipped. @returns null when there was none
  */
 export async function latestElection(device: Device, slots: readonly Slot[], fsid: bigint,
-  ownSlot: number): Promise<{ slot: number; term: number } | null> {
+  ownSlot: number | null): Promise<{ slot: number; term: number } | null> {
   let latest: { slot: number; term: number } | null = null;
   for (const { nr } of slots) {
     if (nr === ownSlot) continue;

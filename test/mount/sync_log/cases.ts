@@ -1,10 +1,16 @@
 /** Scripted cases for fsync through the sync log. A power cut and a check follow each (scene.ts). */
 import assert from 'node:assert/strict';
-import { ROOT_INO } from '../../../host/core/constants.js';
-import { syncLogBlocks } from '../../../host/disk/sync_log/location.js';
+import {
+  BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_EVENT_ELECT, ROOT_INO,
+} from '../../../host/core/constants.js';
+import { pageOffset, syncLogBlocks } from '../../../host/disk/sync_log/location.js';
 import type { IoctlName } from '../../../host/fs/ioctl/table.js';
 import { IOCTLS } from '../../../host/fs/ioctl/table.js';
+import { MODE_WRITE } from '../../../host/mount/op.js';
 import type { Fallback } from '../../../host/mount/sync_log/writer.js';
+import {
+  encodeQuorumBlock, quorumEvent, readQuorumBlock,
+} from '../../../host/server/quorum/quorum_block.js';
 import { SyncLogRecovery } from '../../../host/server/sync_log_recovery.js';
 import { patch } from '../../cluster/mutation_kit.js';
 import { TAGS, probeIndex } from '../../lib/fsync_indexes.js';
@@ -213,6 +219,40 @@ export const CASES = {
     void s.fsync();
     await s.w.clock.sleep(100);
     assert.deepEqual([s.count('sync_log_records'), s.count('sync_log_fsyncs')], [1, 0]);
+  }),
+  'leader replaced in its own slot': onLeader(async (s) => {
+    await s.write('a');
+    const block = await readQuorumBlock(s.v.meta, 0, s.m.client.vol.metaSuper.hdr.fsid);
+    quorumEvent(block, QUORUM_EVENT_ELECT).term += 1;
+    s.v.meta.writeSync(QUORUM_BLKNO * BLOCK_SM_SIZE, encodeQuorumBlock(block));
+    s.fsync().catch(() => null);
+    await s.w.clock.sleep(50);
+    assert.deepEqual([s.count('sync_log_records'), s.count('sync_log_fsyncs')], [1, 0]);
+    assert.equal(s.m.client.client.isConnected, false, 'the server is still running');
+  }),
+  'unmount with a bad sector in the empty log': onFollower(async (s) => {
+    const { location } = await TestLog.open(s.v.meta, s.m.rid);
+    s.v.meta.faults = (io) => io.offset === pageOffset(location, 0) ? 'fail' : 'do';
+    const unmounted = s.m.unmount().then(() => true);
+    assert.ok(await Promise.race([unmounted, s.w.clock.sleep(5000)]), 'the unmount hangs');
+  }),
+  'O_SYNC write beside a deletion that waits for its lock': onFollower(async (s) => {
+    const [ino, unlinked] = [await s.write('a'), await s.write('b')];
+    const { kernel, client: { fs } } = s.m;
+    await kernel.lookup(s.dir, 'b');
+    await s.remove('b');
+    let tookMs = Infinity;
+    await kernel.run(async (op, call) => {
+      op.lockInode(ino, MODE_WRITE);
+      void s.leader.kernel.read(ino, 0, 1);
+      // New users of a revoked lock wait from 4 to 8 s.
+      await s.w.clock.sleep(4100);
+      kernel.forget(unlinked);
+      const beganMs = s.w.clock.monotonicMs();
+      await fs.fsync(op, call, ino);
+      tookMs = s.w.clock.monotonicMs() - beganMs;
+    });
+    assert.ok(tookMs < 100, `the write has stalled for ${tookMs} ms`);
   }),
   'record after an earlier leader has replayed': onFollower(async (s) => {
     await replayAndForget(s, await firstRecord(s));
