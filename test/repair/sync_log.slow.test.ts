@@ -1,4 +1,4 @@
-/** The offline tools on a volume with sync log records. Spec: sync-log.md 8. */
+/** The offline tools on a volume with sync log records. Spec: sync-log.md 9. */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/format.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
@@ -152,7 +152,12 @@ t.test('an obsolete log is not revived', async (t) => {
     await repair(v);
     t.equal(await mountAndRead(v), 'kabN');
   }
-  t.ok(losses(await repair(outdated, { keepsSuper: true })).includes('removed/dir/a'));
+  // The second has no records under its own super block, but later transactions may have some.
+  for (const v of [copyOf(outdated), erased(outdated, location.blknos[0] ?? 0)]) {
+    await t.rejects(repair(v, { keepsSuper: true }), /--discard-sync-log/);
+  }
+  t.match(losses(await repair(outdated, { keepsSuper: true, discardsSyncLog: true })).join(),
+    /^fsync.*removed\/dir\/a/);
   t.equal(await mountAndRead(outdated), LAST_COMMIT);
 });
 

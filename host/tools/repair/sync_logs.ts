@@ -7,7 +7,7 @@
  *   possibly obsolete, or based on a lost commit    none: its data could overwrite newer data
  *
  * Invariant: a record that may be live is discarded only on request, and as a reported loss.
- * Spec: sync-log.md 8.
+ * Spec: sync-log.md 9.
  */
 import { BLOCK_SM_SIZE, FS_ZONE } from '../../core/format.js';
 import type { LogTrees, SuperBlock } from '../../core/format.js';
@@ -91,6 +91,8 @@ export class SyncLogs {
   /** Adds the logs to the trees, in memory. @throws SYNC_LOG_LOSS (EINVAL) */
   async replay(): Promise<void> {
     const { trees, o } = this;
+    // The live logs are those of later transactions, which this super block does not list.
+    if (o.isRolledBack) this.discard('keeping the outdated super block discards all sync logs');
     const { logs, lateInos, unreadBlocks } = await findSyncLogs(trees, o.valid);
     this.lateInos = lateInos;
     if (unreadBlocks > 0) {
@@ -150,7 +152,7 @@ export class SyncLogs {
   }
 
   private discard(message: string): Map<Id, Version> {
-    if (!this.o.mayDiscard && !this.o.isRolledBack) {
+    if (!this.o.mayDiscard) {
       throw refusal('SYNC_LOG_LOSS', `${this.trees.meta.path}: ${message}; to continue without the `
         + 'affected fsyncs, use --discard-sync-log, first with -n to list the files');
     }
