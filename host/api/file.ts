@@ -292,7 +292,7 @@ export class ArchiveFile extends Descriptor {
 
   /**
    * fsync(2): commits this mount's transaction, with the changes to all other files. With the sync
-   * log they become durable, but only the root and a file in the mode `scan` are sure to commit.
+   * log they become durable, but may not be committed until the next `Filesystem.stat`.
    */
   async sync(): Promise<void> {
     await fsync(this.fd).catch(this.failed('fsync'));

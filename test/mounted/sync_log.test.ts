@@ -29,6 +29,9 @@ t.test('the agent\'s barrier covers a later transaction of another mount', { ski
   await own.must('archive', 'init', '-p', own.mnt, policy);
   fs.mkdirSync(other.p('dir'));
   await using volume = await openMountedVolume(own.mnt);
+  // As for a caller that may not use O_NOATIME.
+  const openFile = volume.fs.openFile.bind(volume.fs);
+  volume.fs.openFile = (what, mode) => openFile(what, mode === 'scan' ? 'r' : mode);
   await using state = await State.open(volume);
   await volume.sync();
   for (const name of ['first', 'file']) {
@@ -36,7 +39,6 @@ t.test('the agent\'s barrier covers a later transaction of another mount', { ski
     fs.writeFileSync(other.p('dir', name), 'text', { flush: true });
   }
   const changeSeq = BigInt(await other.must('stat', '-s', 'meta_seq', other.p('dir', 'file')));
-  const commits = own.counter('trans_commit_fsync');
   // Saves the wait for the other mount's commit timer.
   const timer = setInterval(() => {
     fs.appendFileSync(other.p('dir', 'first'), 'more');
@@ -44,7 +46,12 @@ t.test('the agent\'s barrier covers a later transaction of another mount', { ski
   }, 500);
   const settledSeq = await state.settle(realClock).finally(() => { clearInterval(timer); });
   t.ok(settledSeq >= changeSeq, `seq ${settledSeq} covers ${changeSeq}`);
-  t.equal(own.counter('trans_commit_fsync'), commits + 2, 'each of its fsyncs commits');
+
+  fs.writeFileSync(own.p('anchor'), 'text');
+  await using anchor = await openFile(own.p('anchor'), 'scan');
+  const commits = own.counter('trans_commit_fsync');
+  await anchor.sync();
+  t.equal(own.counter('trans_commit_fsync'), commits + 1, 'the barrier of release 0.3.0 commits');
 });
 
 t.test('archive, release, crash and stage', { skip }, async (t) => {

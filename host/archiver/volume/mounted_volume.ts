@@ -81,6 +81,8 @@ export class MountedVolume implements Volume, AsyncDisposable {
   private readonly stateDir: StateDirectory;
   private readonly openFiles: Coalescer<bigint, OpenFor | null>;
   private anchor: Promise<Inode | null> | null = null;
+  /** Also true without the control file, which a container may not see. */
+  private mayHaveSyncLog: Promise<boolean> | null = null;
   private leaseWaits = { leftMs: 0, untilMs: 0 };
 
   constructor(readonly root: MountRoot, readonly fs: Filesystem, private readonly dir: ArchiveFile,
@@ -113,12 +115,18 @@ export class MountedVolume implements Volume, AsyncDisposable {
 
   /**
    * fsync(2) takes the inode lock. That of the root can be held by a user, and users need it.
-   * With the sync log, the anchor commits only because it is open in the mode `scan`.
+   * With the sync log, an fsync need not commit, but STATFS_MORE then does (sync-log.md 6).
    */
   async sync(): Promise<void> {
     const opening = this.anchor ??= this.openAnchor();
     const anchor = await opening;
-    if (anchor !== null) return anchor.sync();
+    if (anchor !== null) {
+      await anchor.sync();
+      this.mayHaveSyncLog ??= this.root.readControlFile(this.ident, 'sync_log')
+        .then((text) => text.trim() !== '0', () => true);
+      if (await this.mayHaveSyncLog) await this.fs.stat().catch(rethrow);
+      return;
+    }
     if (this.anchor === opening) this.anchor = null;
     await this.dir.sync().catch(rethrow);
   }
