@@ -63,7 +63,7 @@ function shapes(tt: Test, tree: Tree, rig: Rig): void {
   tt.match(tree.read('fsid'), /^[0-9a-f]{16}\n$/);
   tt.match(tree.read('rid'), /^[0-9a-f]{16}\n$/);
   tt.match(tree.read('format_version'), /^[12]\n$/);
-  tt.match(tree.read('sync_log'), /^[01]\n$/);
+  tt.equal(tree.read('sync_log'), '0\n');
   tt.match(tree.read('data_device_maj_min'), /^\d+:\d+\n$/);
   tt.strictSame(list('counters'), COUNTER_NAMES.slice(0, OWN_START).sort(), 'all 202 counters');
   tt.equal(list('counters').length, 202);

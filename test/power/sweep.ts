@@ -8,15 +8,17 @@
  *
  * Every image must pass `check`, mount, show a prefix of the operations that includes all
  * acknowledged fsyncs, and pass `check` after the unmount. What a recovered mount has shown must
- * survive the second cut.
+ * survive the second cut. With the sync log, some images also go through `repair`'s own replay.
  */
 import { installMemoryPool, releaseMemories } from '../cluster/memory.js';
 import { seeded } from '../lib/core.js';
-import type { DeviceIo, SimDevice, Unflushed } from '../lib/sim_device.js';
+import type { DeviceIo, Unflushed } from '../lib/sim_device.js';
+import { SimDevice } from '../lib/sim_device.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 import { compareReplays } from '../lib/sync_log_oracle.js';
+import { copyOf, repair } from '../repair/sync_log_scene.js';
 import { adopt, readMount } from './compare.js';
 import type { Moment } from './model.js';
 import { Model } from './model.js';
@@ -60,10 +62,23 @@ export async function sweep(o: SweepOptions): Promise<void> {
   for (const image of sampleOf(images, o)) await recover(image, o, false);
   const hardest = images.reduce((a, b) =>
     (b.fsyncs - a.fsyncs || b.moment.floorStep - a.moment.floorStep) > 0 ? b : a);
+  if (o.volume?.syncLog === true) {
+    const some = sampleOf(images, { ...o, sample: Math.min(o.sample ?? Infinity, 100) / 4 });
+    for (const image of [hardest, ...some]) await recover(await repaired(image), o, false);
+  }
   for (const image of sampleOf(await recover(hardest, o, true), o)) {
     o.figures.nested += 1;
     await recover(image, o, false);
   }
+}
+
+/** A copy whose sync log `repair` has verified and replayed. A crash alone is no damage. */
+async function repaired(image: Image): Promise<Image> {
+  const [v, at] = [copyOf(image.volume), `${image.at}, repaired`];
+  const output = new SimDevice('meta', v.meta.sizeBytes);
+  const report = await must(at, 'repair', repair(v, { output }));
+  if (report.status !== 'consistent') throw new Violation(`${at}: ${JSON.stringify(report)}`);
+  return { ...image, at, volume: { meta: output, data: v.data } };
 }
 
 function sampleOf(images: Image[], { sample = Infinity }: SweepOptions): Image[] {
