@@ -2,7 +2,7 @@
  * Verifies the sync logs of an unmounted volume, by reading them and replaying them in memory.
  *
  * Live records are not corruption, and the rest of the check describes the last commit. A hold does
- * not protect log blocks, so an online check must not call this. Spec: sync-log.md 8.
+ * not protect log blocks, so an online check must not call this. Spec: sync-log.md 9.
  */
 import type { LogTrees, SuperBlock } from '../../core/format.js';
 import { syncLogBlocks } from '../../disk/sync_log/location.js';

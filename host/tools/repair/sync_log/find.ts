@@ -6,7 +6,7 @@
  * mount only the last. Pages are found by their headers if there is no list to locate them.
  *
  * Invariant: the blocks behind these conclusions are pinned, so the next attempt reaches the same.
- * Spec: sync-log.md 8.
+ * Spec: sync-log.md 9.
  */
 import { BLOCK_LG_SIZE, FS_ZONE, INODE_TYPE } from '../../../core/format.js';
 import type { LogTrees, SuperBlock } from '../../../core/format.js';
