@@ -78,7 +78,8 @@ export class Data {
   }
 
   /** @throws Wait, EISDIR, EINVAL, EPERM, EIO */
-  read(op: Op, call: Call, ino: number, r: ReadIn): Uint8Array | Promise<Uint8Array> {
+  read(op: Op, call: Call, ino: number, r: ReadIn, isRepeat = false):
+  Uint8Array | Promise<Uint8Array> {
     const { d } = this;
     const lock = op.lockInode(ino, r.forWrite ? MODE_WRITE : MODE_READ);
     const inode = d.inodes.read(lock, ino, this.scratch);
@@ -111,7 +112,8 @@ export class Data {
         d.blocks.small.read(ino, inode.dataVersion, piece.blkno, placeIn(image, first, piece))) {
       return out;
     }
-    return this.readPieces(op, call, ino, r, first, image, pieces, out);
+    return this.readPieces(ino, first, image, pieces, isRepeat).then(async (isValid) =>
+      isValid ? out : await repeat(op, () => this.read(op, call, ino, r, true)));
   }
 
   /** Returns the runs to read from the device and zeroes the rest of `image`. @throws Wait, EIO */
@@ -139,17 +141,22 @@ export class Data {
     return pieces;
   }
 
-  private async readPieces(op: Op, call: Call, ino: number, r: ReadIn, first: number,
-    image: Uint8Array, pieces: Piece[], out: Uint8Array): Promise<Uint8Array> {
+  /** @returns false if the read must be repeated (`guard.ts`) */
+  private async readPieces(ino: number, first: number, image: Uint8Array, pieces: Piece[],
+    excludesWrites: boolean): Promise<boolean> {
     const { guard, device } = this.d;
-    const token = guard.beginRead(ino);
+    const lenBlocks = image.length / BLOCK_BYTES;
+    const last = first + lenBlocks - 1;
+    const token = guard.beginRead(ino, pieces[0]?.lenBlocks === lenBlocks ? null : { first, last });
+    const unblock = excludesWrites ? guard.exclude(ino, first, last) : null;
     try {
       await Promise.all(pieces.map((p) =>
         device.read(p.blkno * BLOCK_BYTES, placeIn(image, first, p))));
     } finally {
       guard.endRead(ino, token);
+      unblock?.();
     }
-    return token.stale ? repeat(op, () => this.read(op, call, ino, r)) : out;
+    return !token.stale;
   }
 
   /** @throws Wait, EISDIR, EINVAL, EFBIG, EPERM, EDQUOT, ENOSPC, EIO */
@@ -285,6 +292,7 @@ export class Data {
 
     // An append that lands beyond the kernel's EOF is followed by a STORE of its last byte.
     if (w.buffered === true || start !== w.offset) d.guard.filled(ino);
+    d.guard.written(ino, first, last);
     p.start = start;
     w.writtenAt = start;
     const data = w.data.subarray(p.doneBytes, p.doneBytes + to - from);

@@ -4,6 +4,8 @@
  * Operations are atomic within their tick, but a device read takes longer than a tick. If blocks of
  * an inode are freed while a read of it is in flight, the read may return another file's data, so
  * it is repeated. Writes need no protection, because the device's buffer takes them immediately.
+ * A read of several extents or holes could return only a part of such a write, so it is repeated
+ * too, and then excludes further writes.
  *
  * The guard also tracks the kernel's page cache: which inodes may have cached pages, and which
  * blocks must not be filled now because their pages are being dropped.
@@ -11,8 +13,9 @@
  * Operations that release or stage data over several transactions block other I/O to those blocks
  * until they finish (`exclude`). They also wait for reads that have already started.
  *
- * These waits cannot deadlock. The operation that is waited for already holds I(ino) in WRITE, and
- * needs only locks that come later in the lock order. Source: data.md 5, 8.
+ * These waits cannot deadlock. A read that is waited for needs only the device. Any other operation
+ * already holds I(ino) in WRITE, and needs only locks that come later in the lock order. Source:
+ * data.md 5, 8.
  */
 
 /** A block range that other operations must not access until `done`. */
@@ -24,8 +27,10 @@ interface BlockedRange {
 
 /** A read in flight. */
 export interface ReadToken {
-  /** Blocks of the inode were freed since the read started. */
+  /** Blocks of the inode were freed, or blocks of `splitRange` written, since the read started. */
   stale: boolean;
+  /** The blocks of the read, unless one device read covers them all. */
+  splitRange: { first: number; last: number } | null;
   /** Called when the read completes. */
   ended: (() => void) | null;
 }
@@ -41,8 +46,8 @@ export class DataGuard {
     return overlapping(this.excluded.get(ino), first, last);
   }
 
-  beginRead(ino: number): ReadToken {
-    const token: ReadToken = { stale: false, ended: null };
+  beginRead(ino: number, splitRange: ReadToken['splitRange']): ReadToken {
+    const token: ReadToken = { stale: false, splitRange, ended: null };
     const set = this.reads.get(ino) ?? new Set();
     this.reads.set(ino, set.add(token));
     return token;
@@ -94,6 +99,14 @@ export class DataGuard {
   /** Records that the kernel has no pages of the `nr` inodes that start at `ino`. */
   noPages(ino: number, nr = 1): void {
     for (let at = ino; at < ino + nr && this.cached.size > 0; at++) this.cached.delete(at);
+  }
+
+  /** Blocks `first .. last` were written, so split reads of them must be repeated. */
+  written(ino: number, first: number, last: number): void {
+    for (const token of this.reads.get(ino) ?? []) {
+      const range = token.splitRange;
+      token.stale ||= range !== null && range.first <= last && first <= range.last;
+    }
   }
 
   /** Blocks of the inode were freed, so reads in flight must be repeated. */

@@ -275,6 +275,27 @@ t.test('a read is retried if its blocks are freed meanwhile', async (t) => {
   t.strictSame(f.bad(), []);
 });
 
+t.test('a read of a hole and an extent sees all of a concurrent write, or none', async (t) => {
+  const f = await File.make({ seed: 13 });
+  await f.write(BLOCK, Buffer.alloc(BLOCK, 1));
+  await f.write(64 * BLOCK, Buffer.alloc(BLOCK, 1));
+  await f.m.commit();
+  const { device } = f.m;
+  const read = device.read.bind(device);
+  const writes: Promise<unknown>[] = [];
+  // A write arrives during every device read.
+  device.read = async (offset, buf) => {
+    await read(offset, buf);
+    if (writes.length < 10) writes.push(f.write(0, Buffer.alloc(2 * BLOCK, 2 + writes.length)));
+    await new Promise(setImmediate);
+  };
+  const got = await f.read(0, 65 * BLOCK);
+  t.ok(got[0] === got[BLOCK] || (got[0] === 0 && got[BLOCK] === 1), `${got[0]}, ${got[BLOCK]}`);
+  t.ok(writes.length >= 2 && writes.length < 10, 'the writer does not starve the reader');
+  await Promise.all(writes);
+  t.strictSame(f.bad(), []);
+});
+
 t.test('a delayed write error is reported once', async (t) => {
   const f = await File.make({ seed: 14 });
   const fsync = (): Promise<string> => errno(f.m.run((op) => f.m.fs.fsync(op, f.m.caller, f.ino)));
