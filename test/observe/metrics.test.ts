@@ -32,6 +32,11 @@ import { repoDir, tempDir } from '../lib/shared.js';
 const SERIES_MAX = 650;
 
 const times = new OpTimes();
+const tape = {
+  drives: 2, busyDrives: 1, faultyDrives: 0, cleaningRequests: 0, faultyChangers: 0, queuedWrites: 3,
+  queuedReads: 4, queueAgeSec: 5, wantedCartridges: 0, rejectedCartridges: 0, writableCartridges: 6,
+  wanted: [],
+};
 const sample: Sample = {
   members: { up: 2, down: 1, unmounted: 0 }, reservedBytes: 1, hasSyncLog: true,
   counter: (name) => name.length, times, channel: new ChannelCounters(), parked: 1,
@@ -46,7 +51,7 @@ const sample: Sample = {
   space: { metadata: { total: 100, free: 10 }, data: { total: 1000, free: 500 }, inodes: 11 },
   work: { openLogTrees: 3, finalizedLogTrees: 0, mergeSecs: 1, orphans: 2, srchLogs: 1,
     srchSorted: 2, srchCompacting: 3 },
-  agent: sampleReport(),
+  agent: sampleReport({ targets: sampleReport().targets.map((target) => ({ ...target, tape })) }),
   corruption: { blocks: [], total: 1, mergeStalledMs: null, scrubSec: 14 },
   dumpSec: 15,
   process: { cpuSecs: 1.5, residentBytes: 12, startSec: 13 },
