@@ -3,7 +3,8 @@
  *
  * Every change is recorded with its step, which is one tick of an operation (steps.ts). A crash
  * must leave a prefix: all changes up to some step S and none after it, S being at least what the
- * last acknowledged fsync covered. S need not end a transaction. `stateAt(S)` is that state.
+ * last acknowledged fsync covered. Without the sync log, S must also end a transaction.
+ * `stateAt(S)` is that state.
  *
  * As in upstream, one thing is not transactional: a committed file's blocks are overwritten in
  * place. For every block that existed at S, any whole 4 KiB version that a later step wrote
@@ -65,6 +66,7 @@ export type State = Map<number, Inode>;
 
 interface Noted {
   step: number;
+  unit: number;
   change: Change;
 }
 
@@ -290,6 +292,8 @@ export class Model {
   readonly now: State;
   /** The step that the mount began last. */
   step = 0;
+  /** Identifies the current unit of changes that a crash cannot split. */
+  atomicUnit = (): number => this.step;
   private readonly base: State;
   private readonly noted: Noted[] = [];
   private readonly spreads: Spread[] = [];
@@ -305,7 +309,7 @@ export class Model {
   note(change: Change): void {
     if (isNothing(this.now, change)) return;
     apply(this.now, change);
-    this.noted.push({ step: this.step, change });
+    this.noted.push({ step: this.step, unit: this.atomicUnit(), change });
   }
 
   /** A change of `ino` may have been completed only in a later step. */
@@ -329,9 +333,10 @@ export class Model {
 
   /** The boundaries at which a crash at that moment may leave the volume, ascending. */
   boundaries(m: Moment): number[] {
-    const steps = new Set([m.floorStep]);
-    for (const { step } of this.noted.slice(0, m.changes)) {
-      if (step > m.floorStep) steps.add(step);
+    const steps = new Set(m.floorStep === 0 ? [0] : []);
+    const changes = this.noted.slice(0, m.changes);
+    for (const [i, { step, unit }] of changes.entries()) {
+      if (step >= m.floorStep && unit !== changes[i + 1]?.unit) steps.add(step);
     }
     return [...steps].sort((a, b) => a - b);
   }

@@ -1,5 +1,6 @@
 /**
- * Numbers the steps of a mount's operations for the model. A crash may cut between any two steps.
+ * Numbers the steps of a mount's operations for the model. With the sync log, a crash may cut
+ * between any two steps; without it, only between transactions.
  *
  * A step changes inodes in one tick, and most operations have exactly one. A write, truncate or
  * fallocate that has to wait midway continues in further steps. The model has the whole operation
@@ -14,6 +15,8 @@ const CONTINUING = ['write', 'setattr', 'fallocate'] as const;
 type Call = (op: Op, call: unknown, ino: number, ...rest: unknown[]) => unknown;
 
 export function countSteps(m: SimMount, model: Model): void {
+  const { trans } = m.client;
+  if (trans.syncLog === null) model.atomicUnit = () => trans.seq;
   const unfinished = new Map<Op, { ino: number; firstStep: number }>();
   const hold = indexHoldOf(m);
   const begin = hold.begin.bind(hold);
