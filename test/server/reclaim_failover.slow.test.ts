@@ -58,6 +58,7 @@ for (const kind of ['plain', 'fragmented', 'sync log']) {
     t.equal(late, 'ENOLINK', 'the first leader refuses the commit');
     await s.server.stop();
 
+    t.ok(images.length > 0, 'the reclaim has committed');
     let recorded = 0;
     for (const image of images) {
       // The greeting of any other mount is refused.

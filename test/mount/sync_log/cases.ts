@@ -232,9 +232,15 @@ export const CASES = {
   }),
   'unmount with a bad sector in the empty log': onFollower(async (s) => {
     const { location } = await TestLog.open(s.v.meta, s.m.rid);
-    s.v.meta.faults = (io) => io.offset === pageOffset(location, 0) ? 'fail' : 'do';
+    let failures = 0;
+    s.v.meta.faults = (io) => {
+      if (io.offset !== pageOffset(location, 0)) return 'do';
+      failures += 1;
+      return 'fail';
+    };
     const unmounted = s.m.unmount().then(() => true);
     assert.ok(await Promise.race([unmounted, s.w.clock.sleep(5000)]), 'the unmount hangs');
+    assert.ok(failures > 0, 'the bad sector was not read');
   }),
   'O_SYNC write beside a deletion that waits for its lock': onFollower(async (s) => {
     const [ino, unlinked] = [await s.write('a'), await s.write('b')];

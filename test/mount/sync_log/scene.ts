@@ -14,8 +14,9 @@ const OPTIONS = { background: false, coreMemoryMb: 32 };
 export class Scene {
   readonly checks = noSyncLogChecks();
   private readonly wrong: string[] = [];
-  private readonly written = new Map<string, Uint8Array>();
-  private promised = new Map<string, Uint8Array>();
+  /** Null for a removed file. */
+  private readonly written = new Map<string, Uint8Array | null>();
+  private promised = new Map<string, Uint8Array | null>();
   private fill = 0;
 
   /** @param m does the work, in `dir` */
@@ -63,7 +64,7 @@ export class Scene {
 
   async remove(name: string): Promise<void> {
     await this.m.kernel.unlink(this.dir, name);
-    this.written.delete(name);
+    this.written.set(name, null);
   }
 
   /** @returns whether it has committed */
@@ -101,7 +102,8 @@ export class Scene {
     for (const [name, bytes] of this.promised) {
       const attr = await k.lookup(this.dir, name);
       const found = attr === null ? new Uint8Array(0) : await k.read(attr.ino, 0, 1 << 20);
-      assert.ok(Buffer.compare(found, bytes) === 0, `the fsync of ${name} is lost`);
+      assert.ok(bytes === null ? attr === null : Buffer.compare(found, bytes) === 0,
+        `the fsync of ${name} is lost`);
     }
   }
 }
