@@ -30,7 +30,7 @@ import { DUMPED, HOLDS_FILE, HOLD_FILE } from '../observe/hold_lines.js';
 import { strerrorNr } from '../observe/strerror.js';
 import { reclaimAll } from '../server/reclaim_all.js';
 import { viewOf } from '../util/bytes.js';
-import { printable } from '../util/text.js';
+import { counted, printable } from '../util/text.js';
 
 /** How often a command verifies its hold, so that it stops soon after losing it. */
 const CHECK_MS = 1000;
@@ -44,6 +44,8 @@ export interface Held {
   sb: SuperBlock;
   /** The shared device. Its reads are rate-limited, and fail once the hold is known to be lost. */
   meta: Device;
+  /** Some mounts did not commit in time. */
+  hasLateMounts: boolean;
   /** Ends the hold. @throws NO_HOLD unless the commit was intact until now */
   end(): void;
 }
@@ -128,10 +130,10 @@ export async function withHold<T>(io: ToolIo, meta: Device, bytesPerSec: number,
     const sb = decode(SuperBlock, Buffer.from(hex, 'hex'));
     // A copy of the mounted device has its fsid, but not this commit.
     if ((await superHeader(meta)).seq < sb.hdr.seq) throw noHold(meta, NOT_MOUNTED);
-    if (late !== '0') {
-      io.err(`${WARNING}${meta.path}: ${late} mounts did not commit in time; their changes ` +
-        (sb.syncLog === true ? 'since their last commit are not included, even if fsynced'
-          : 'since their last commit or fsync are not included'));
+    const hasLateMounts = late !== '0';
+    if (hasLateMounts) {
+      io.err(`${WARNING}${meta.path}: ${counted(Number(late), 'mount')} did not commit in time; ` +
+        `uncommitted changes are not included${sb.syncLog === true ? ', even if fsynced' : ''}`);
     }
     runInBackground();
     meta.refreshSize?.();
@@ -146,7 +148,7 @@ export async function withHold<T>(io: ToolIo, meta: Device, bytesPerSec: number,
       return pace(lenBytes);
     };
     return await fn({
-      sb, meta: beforeReads(meta, clock, watch), end: () => { file.request('end'); },
+      sb, hasLateMounts, meta: beforeReads(meta, clock, watch), end: () => { file.request('end'); },
     });
   } catch (e) {
     // Any other error may only be a consequence.

@@ -9,12 +9,11 @@
  */
 import { LogTrees } from '../core/format.js';
 import { syncLogBlocks } from '../disk/sync_log/location.js';
-import { SYNC_LOG_CORRUPT, readSyncLog } from '../disk/sync_log/read.js';
+import { SYNC_LOG_ADVICE, SYNC_LOG_CORRUPT, readSyncLog } from '../disk/sync_log/read.js';
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { TurnBudget } from '../env/turns.js';
 import { SYNC_LOG_LEASE_MS, encode } from '../net/messages.js';
-import { REPAIR_ADVICE } from '../observe/corruption_log.js';
 import { C } from '../observe/counters.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import type { Pending } from '../observe/pending.js';
@@ -73,9 +72,9 @@ export class SyncLogRecovery {
     } catch (e) {
       const { code, errno, message } = asScoutfsError(e);
       if (code === CANNOT_OPEN || errno === 'ESHUTDOWN' || commits.failure !== null) throw e;
-      const text = code === SYNC_LOG_CORRUPT ? `${message}; ${REPAIR_ADVICE}`
+      const text = code === SYNC_LOG_CORRUPT ? `${message}; ${SYNC_LOG_ADVICE}`
         : `cannot replay the sync log of mount ${hex16(rid)}, retrying: ${message}; if this ` +
-          `persists, ${REPAIR_ADVICE}`;
+          `persists, ${SYNC_LOG_ADVICE}`;
       const last = this.failures.get(rid);
       if (text !== last?.text) log.error(`server: ${text}`);
       const sinceMs = last?.sinceMs ?? clock.monotonicMs();

@@ -14,6 +14,7 @@ import type { Corruption } from '../observe/corruption_log.js';
 import { CORRUPTION_ERRNOS, blockName, corruptionOf } from '../observe/corruption_log.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { findServer, presentSlots } from '../server/quorum/quorum_block.js';
+import { SYNC_LOG_CORRUPT } from '../disk/sync_log/read.js';
 import { probeSyncLogs } from './sync_log_probe.js';
 import type { OpenVolume } from './volume.js';
 
@@ -24,11 +25,17 @@ const AFTER_BLOCKS = 4096;
 /** Free blocks of each server list that are searched for later commits. */
 const PROBED_BLOCKS = 32;
 
+function readOnlyAdvice({ options, metaSuper }: OpenVolume): string {
+  return options.readOnly ? '' : `, or try -o ro to copy files first${
+    metaSuper.syncLog === true ? ' (without the changes fsynced since the last commit)' : ''}`;
+}
+
 function refusal(vol: OpenVolume, reason: string, { id, blkno }: Pick<Corruption, 'id' | 'blkno'>,
-  alternative = vol.options.readOnly ? '' : ', or try -o ro to copy files first'): ScoutfsError {
+  alternative = readOnlyAdvice(vol)): ScoutfsError {
   const { metaDevice, dataDevice } = vol;
   return new ScoutfsError(VOLUME_CORRUPT, 'EIO', {
-    message: `${reason}; unmount it on all hosts and run scoutfs repair ${metaDevice.path} ${
+    message: `${reason}; unmount the volume on all hosts and run scoutfs repair ${
+      id === SYNC_LOG_CORRUPT ? '--crashed ' : ''}${metaDevice.path} ${
       dataDevice.path}${alternative}`,
     data: { corruption: id, blkno },
   });

@@ -16,6 +16,7 @@ import type { Device } from '../env/device.js';
 import type { Random } from '../env/random.js';
 import type { ScoutfsError } from '../observe/errors.js';
 import { lastLogTreesOfAll } from '../server/log_trees_items.js';
+import { counted } from '../util/text.js';
 
 const CORE_MEMORY_BYTES = 16 * 1024 * 1024;
 
@@ -35,13 +36,14 @@ Promise<{ sb: SuperBlock; open: LogTrees[] }> {
 }
 
 /** @returns the error of the first corrupt log, or null @throws ESTALE, EIO */
-export async function probeSyncLogs(random: Random, meta: Device): Promise<ScoutfsError | null> {
+export async function probeSyncLogs(random: Random, meta: Device, isQuick = true):
+Promise<ScoutfsError | null> {
   const { sb, open } = await openTransactions(random, meta);
   for (const lt of open) {
-    const first = await readSyncLog(meta, sb, lt, true);
+    const first = await readSyncLog(meta, sb, lt, isQuick);
     if (first.state !== 'corrupt') continue;
     // After a resize, valid entries can exceed the earlier totals.
-    const second = await readSyncLog(meta, (await readOfflineSuper(meta)).sb, lt, true);
+    const second = await readSyncLog(meta, (await readOfflineSuper(meta)).sb, lt, isQuick);
     if (second.state !== 'corrupt' || second.records !== first.records) continue;
     const now = await openTransactions(random, meta);
     if (now.open.some((o) => o.getTransSeq === lt.getTransSeq)) return second.error;
@@ -49,25 +51,27 @@ export async function probeSyncLogs(random: Random, meta: Device): Promise<Scout
   return null;
 }
 
-/** The number of records that no commit has yet; null if that cannot be determined. */
-export async function liveRecords(random: Random, meta: Device): Promise<number | null> {
+/** Counts the valid and the torn records that no commit has; null if that cannot be determined. */
+export async function liveRecords(random: Random, meta: Device):
+Promise<{ records: number; torn: number } | null> {
   const found = await openTransactions(random, meta).catch(() => null);
   if (found === null) return null;
-  let records = 0;
+  const live = { records: 0, torn: 0 };
   for (const lt of found.open) {
     const log = await readSyncLog(meta, found.sb, lt);
     if (log.error !== null) return null;
-    records += log.records;
+    live.records += log.records;
+    if (log.state === 'torn') live.torn += 1;
   }
-  return records;
+  return live;
 }
 
 /** What the last commit of the volume `sb` lacks, for a warning; null if it has all fsyncs. */
 export async function missingFsyncs(random: Random, meta: Device, sb: SuperBlock):
 Promise<string | null> {
   if (sb.syncLog !== true || sb.mountedClients.ref.blkno === 0) return null;
-  const records = await liveRecords(random, meta);
+  const records = (await liveRecords(random, meta))?.records ?? null;
   if (records === 0) return null;
   return records === null ? 'fsynced changes may be missing: a sync log is corrupt or unreadable'
-    : `fsynced changes are missing: ${records} sync log records have not been replayed`;
+    : `fsynced changes are missing: ${counted(records, 'sync log record')} not replayed`;
 }

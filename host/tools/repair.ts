@@ -60,6 +60,7 @@ import type { BlockRange } from './repair/survey.js';
 import { SyncLogs } from './repair/sync_logs.js';
 import { Trees } from './repair/trees.js';
 import type { RawSuper } from '../disk/super.js';
+import { counted } from '../util/text.js';
 
 export { LOSSES } from './repair/losses.js';
 
@@ -230,7 +231,7 @@ class Repair {
       : null;
     if (syncLogs.replayedRecords > 0) {
       report.notes.push(`The ${needsTrees ? 'repair' : 'next mount'} replays `
-        + `${syncLogs.replayedRecords} sync log records.`);
+        + `${counted(syncLogs.replayedRecords, 'sync log record')}.`);
     }
     if (report.damage.length > 0 || report.losses.length > 0) {
       report.status = report.losses.length > 0 ? 'repaired-with-loss' : 'repaired';
@@ -392,8 +393,7 @@ class Repair {
     Object.assign(this.report, { losses: outcome.losses, recovered: outcome.recovered });
     this.report.notes.push(...outcome.notes);
     if (outcome.losses.some((l) => l.kind === 'unverified' && l.newPath !== undefined)) {
-      this.report.notes.push('Only root can read unverified files in lost+found. To leave them in '
-        + 'place instead, repair with --keep-unverified.');
+      this.report.notes.push('Only root can read unverified files in lost+found.');
     }
     // Without the super block, only blocks beyond the recorded sizes show that the volume grew.
     const total = (recorded: number, used: number, device: number): number =>

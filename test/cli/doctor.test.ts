@@ -260,3 +260,21 @@ t.test('a report has no part of a mount point name', async (t) => {
   t.equal(shown(texts.finding), '<mount point 2>: its daemon has died');
   t.match(shown(texts.log), /mount failed: <path>: not a directory\n/);
 });
+
+t.test('the advice for the corrupt sync log of a fenced mount', async (t) => {
+  const rid = '2'.padStart(16, '0');
+  const facts = factsOf(t.testdir(), { control: {
+    ...led('fencing'), [`fence/${rid}/fenced`]: '1\n',
+    'debug/corruption': 'block 77 id SYNC_LOG_CORRUPT vital 1 secs_since 3.0\n',
+    'debug/pending': `lock_request secs_since 29.0 16.1024.0.0.0.0 read rid 1 waits_for ${rid}\n`,
+  } });
+  const lines = ([
+    ['error', `server: the sync log of mount ${rid} is corrupt`],
+    ['error', 'SYNC_LOG_CORRUPT: metadata block 77 is corrupt'], ['warn', 'fencing'],
+  ] as const).map(([level, text]) => ({ time: '', level, text }));
+  const text = examine({ ...facts, logs: [{ path: 'log', sizeBytes: 0, text: '', lines }] })
+    .map((f) => `${f.text}: ${f.advice}`).join('\n');
+  t.notMatch(text, /scrub|resume|no pending fence/);
+  t.equal(text.match(/repair --crashed/g)?.length, 3);
+  t.match(text, /has failed, and holds the lock.*is fenced, but not reclaimed.*1 warning in/s);
+});

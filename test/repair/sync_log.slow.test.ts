@@ -1,4 +1,5 @@
 /** The offline tools on a volume with sync log records. Spec: sync-log.md 9. */
+import * as fs from 'node:fs';
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/format.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
@@ -15,6 +16,7 @@ import { printVolume } from '../../host/tools/print.js';
 import { printSyncLogs } from '../../host/tools/print_sync_log.js';
 import type { RepairReport } from '../../host/tools/repair.js';
 import { configuredSlots } from '../../host/disk/quorum_slots.js';
+import { scoutfs } from '../lib/cli.js';
 import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { SimDevice } from '../lib/sim_device.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
@@ -120,6 +122,34 @@ for (const [what, damage, lost, left] of [
   }
 }
 
+t.test('what the commands print for an empty, a torn and a corrupt log', async (t) => {
+  const dir = t.testdir();
+  const run = async (v: SimVolume, ...args: string[]): Promise<string> => {
+    const unit = new Uint8Array(4096);
+    for (const name of ['meta', 'data'] as const) {
+      const fd = fs.openSync(`${dir}/${name}`, 'w');
+      fs.ftruncateSync(fd, v[name].sizeBytes);
+      for (const nr of v[name].writtenUnits) {
+        v[name].peek(nr * unit.length, unit);
+        fs.writeSync(fd, unit, 0, unit.length, nr * unit.length);
+      }
+      fs.closeSync(fd);
+    }
+    const { status, stdout, stderr } = await scoutfs(dir, ...args, 'meta', 'data');
+    return `${stdout}${stderr}exit ${status}`;
+  };
+  const [torn, corrupt] = [copyOf(crashed), copyOf(crashed)];
+  logOf(torn).invert(nextPage - 1, 100);
+  logOf(corrupt).invert(3, 100);
+  t.match(await run(committed, 'sync-log', 'status'), /commit: 0\nexit 0/);
+  t.match(await run(torn, 'sync-log', 'status'), /commit: 2\nignoring 1 incomplete .*\nexit 0/);
+  t.match(await run(corrupt, 'sync-log', 'status'), /bad checksum.*repair --crashed\nexit 1/);
+  t.match(await run(torn, 'check'), /1 CHK_SYNC_LOG_TORN.* 2 valid records\n.*exit 0/s);
+  const discard = ['repair', '--crashed', '--discard-sync-log'];
+  t.match(await run(corrupt, ...discard, '-n'), /1 inode is restricted.*--keep-permissions/s);
+  t.match(await run(corrupt, ...discard), /^(?!.*--keep-permissions).*is restricted.*exit 3/s);
+});
+
 t.test('a power cut at each flush of a repair', async (t) => {
   const v = erased(crashed, SUPER, LIST);
   // The log is then where the repair would write first.
@@ -179,7 +209,10 @@ t.test('dumps lack the log, and a load onto the same device does not revive it',
   }
   const { device } =
     await unmountedSnapshot({ ...ENV, clock: realClock }, { meta: crashed.meta, sb }, 16 << 20);
-  await dumpTo(path, device, { isHeld: true });
+  for (const hasLateMounts of [true, false]) {
+    const { head } = await dumpTo(path, device, { held: { hasLateMounts } });
+    t.equal(head.lacks_fsyncs === true, hasLateMounts);
+  }
   const [v, meta] = [copyOf(crashed), newMeta()];
   await loadFrom(path, meta, v.data);
   t.equal(await mountAndRead({ ...v, meta }), LAST_COMMIT);

@@ -139,7 +139,8 @@ t.test('a corrupt log is kept, and the other mounts can work and unmount', async
   await w.run(other.client.trans.commit());
   t.strictSame([/^server: the sync log.*scoutfs repair/, /fencing/, /stopping/]
     .map((re) => lines.filter((line) => re.test(line)).length), [1, 1, 0]);
-  await t.rejects(refuseCorruptSyncLog(other.client.vol, seededRandom(1)), /scoutfs repair meta/);
+  await t.rejects(refuseCorruptSyncLog(other.client.vol, seededRandom(1)),
+    /scoutfs repair --crashed meta data, or try -o ro .*without the changes fsynced/);
   await w.run(Promise.all(rest.map((m) => m.unmount())));
   log.invert(0, 100);
   t.equal((await (await TestLog.open(log.meta, victim.rid)).read()).records, 2);

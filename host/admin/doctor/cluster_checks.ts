@@ -17,6 +17,7 @@ import type { Check, Finding, VolumeFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';
 import { hasFenceAgent } from './host_checks.js';
 import { pidPath } from '../../env/os/proc.js';
+import { SYNC_LOG_ADVICE } from '../../disk/sync_log/read.js';
 
 /** Heartbeats come ten times a second. */
 const NO_HEARTBEAT_SEC = 5;
@@ -196,10 +197,19 @@ const WAIT_ADVICE: Readonly<Record<string, string>> = {
   commit: 'fix the reported error; no data is lost while the daemon keeps running',
   device: 'repair the path to the device, or free space in its backing store',
   member: 'check that the other members are running and reachable',
-  replay: 'check the devices; a corrupt sync log needs scoutfs repair',
+  replay: `check the devices; for a corrupt sync log, ${SYNC_LOG_ADVICE}`,
   recovery: 'no action needed: mounts that do not reconnect are fenced',
   farewell: 'unmount the other members too, or leave them mounted',
 };
+
+/** A lock holder that has failed can be neither resumed nor unmounted. */
+function waitAdvice(clusters: readonly Cluster[], { kind, text }: ClusterWait): string | undefined {
+  const holders = / waits_for ([\w,]+)$/.exec(text)?.[1]?.split(',') ?? [];
+  const failed = clusters.flatMap((c) => c.mounts ?? [])
+    .find((m) => holders.includes(m.rid) && m.state === 'fencing');
+  return failed === undefined ? WAIT_ADVICE[kind] : `mount ${failed.rid} has failed, and holds ` +
+    'the lock until it is fenced and reclaimed; see the other findings';
+}
 
 /** Waiting for offline data is normal while an agent is staging it. */
 function offlineWait({ mountPoint, secs, text }: ClusterWait): Finding {
@@ -224,12 +234,22 @@ const waits: Check = {
     return [
       ...all.filter((w) => w.secs >= WAIT_SEC && WAIT_ADVICE[w.kind] !== undefined)
         .map((w) => problem(w.mountPoint, `has waited for ${w.kind.replace('_', ' ')} for ${
-          Math.floor(w.secs)} s: ${w.text}`, WAIT_ADVICE[w.kind])),
+          Math.floor(w.secs)} s: ${w.text}`, waitAdvice(clusters, w))),
       ...all.filter((w) => w.kind === 'offline').map(offlineWait),
       ...all.filter((w) => w.kind === 'space').map(spaceWait),
     ];
   },
 };
+
+/** A fence request stays until its mount is reclaimed, which a failed replay prevents. */
+function unreclaimed(mountPoint: string, files: ReadonlyMap<string, string>): Finding[] {
+  return [...files].flatMap(([path, value]) => {
+    const rid = /^fence\/(\w+)\/fenced$/.exec(path)?.[1];
+    return rid === undefined || value.trim() !== '1' ? [] : [note(mountPoint,
+      `mount ${rid} is fenced, but not reclaimed yet; its locks stay held`,
+      'if this persists, scoutfs cluster shows what the leader is waiting for')];
+  });
+}
 
 const fences: Check = {
   name: 'fencing',
@@ -246,7 +266,7 @@ const fences: Check = {
         : problem(m.mountPoint, `${text}; scoutfs-fenced is not running on this host`,
           `make sure that the mount is dead, then echo 1 > ${r.dir}/fenced; and run scoutfs ` +
           'fenced');
-    });
+    }).concat(unreclaimed(m.mountPoint, files));
   }),
 };
 

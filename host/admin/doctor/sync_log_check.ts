@@ -1,6 +1,8 @@
 /**
  * Reports sync logs that wait for replay, or that keep the volume from being mounted.
  */
+import { counted } from '../../util/text.js';
+import { SYNC_LOG_ADVICE } from '../../disk/sync_log/read.js';
 import type { Check } from './finding.js';
 import { note, problem } from './finding.js';
 
@@ -10,13 +12,13 @@ export const SYNC_LOG_CHECK: Check = {
   find: (f) => f.volumes.flatMap(({ meta: { path }, mounts, syncLogs }) => {
     if (syncLogs === undefined) return [];
     if (syncLogs?.corruption != null) {
-      return [problem(path, syncLogs.corruption, 'unmount everywhere and run scoutfs repair')];
+      return [problem(path, syncLogs.corruption, SYNC_LOG_ADVICE)];
     }
     // The logs of running mounts have records, and change while they are read.
     if (mounts.length > 0 || syncLogs?.records === 0) return [];
     return [syncLogs?.records == null
       ? note(path, 'the sync logs could not be read', 'run scoutfs check')
-      : note(path, `${syncLogs.records} sync log records hold fsynced changes that are not ` +
-        'committed yet', 'if no host has the volume mounted, mount it to replay them')];
+      : note(path, `the fsynced changes in ${counted(syncLogs.records, 'sync log record')} are ` +
+        'not committed yet', 'if no host has the volume mounted, mount it to replay them')];
   }),
 };

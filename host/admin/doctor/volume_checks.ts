@@ -8,8 +8,9 @@ import type { Corruption } from '../../observe/corruption_log.js';
 import { CORRUPTION_FILE, REPAIR_ADVICE, blockName, isSmallBlock, parseCorruptions } from
   '../../observe/corruption_log.js';
 import { FEED_LATE_MS } from '../../server/feed_holders.js';
-import { bytesText, hex16 } from '../../util/text.js';
+import { bytesText, counted, hex16 } from '../../util/text.js';
 import { fieldsOf } from '../cluster_view.js';
+import { SYNC_LOG_ADVICE, SYNC_LOG_CORRUPT } from '../../disk/sync_log/read.js';
 import { clusterKey } from './key_check.js';
 import type { Check, Facts, Finding, LogLine, MountFacts, VolumeFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';
@@ -153,6 +154,10 @@ function counterOf(m: MountFacts, name: string): number {
 
 /** A block that a mount has found corrupt, with the files behind it if they were looked up. */
 function corruptBlock(f: Facts, m: MountFacts, c: Corruption): Finding {
+  if (c.id === SYNC_LOG_CORRUPT) {
+    return problem(m.mount.mountPoint, `${c.id}: a sync log is corrupt at ${blockName(c)}`,
+      SYNC_LOG_ADVICE);
+  }
   const bad = f.volumes.find((v) => v.mounts.includes(m))?.badBlocks
     ?.find((b) => b.blkno === c.blkno && !isSmallBlock(c));
   const paths = bad?.paths ?? [];
@@ -252,6 +257,13 @@ function firstLine(text: string): string {
 
 const CORRUPTION = /\b(BLOCK|BTREE|ALLOC|SRCH)_[A-Z_]+\b|corrupt|damaged|checksum/;
 
+/** A scrub does not read sync logs, which are in free blocks. */
+function corruptionAdvice(message: string): string {
+  return /sync log of mount|SYNC_LOG_CORRUPT/.test(message)
+    ? `if it has not been repaired since, ${SYNC_LOG_ADVICE}`
+    : `run scoutfs scrub; if it finds bad blocks, ${REPAIR_ADVICE}`;
+}
+
 const logs: Check = {
   name: 'logs',
   okText: (f) => f.logs.length > 0 ? 'no errors in the last 24 hours' : '',
@@ -262,12 +274,14 @@ const logs: Check = {
       const isCorrupt = CORRUPTION.test(last.text);
       found.push((isCorrupt ? problem : warning)(path, `${nr === 1 ? '' : `${nr} times, last `}${
         last.time}: ${firstLine(last.text).slice(0, MESSAGE_CHARS)}`,
-      isCorrupt ? `run scoutfs scrub; if it finds bad blocks, ${REPAIR_ADVICE}` : ''));
+      isCorrupt ? corruptionAdvice(last.text) : ''));
     }
     const more = kinds.length - MESSAGES_MAX;
     if (more > 0) found.push(warning(path, `${more} more kinds of errors in the last 24 hours`));
     const warnings = lines.filter((l) => l.level === 'warn').length;
-    if (warnings > 0) found.push(note(path, `${warnings} warnings in the last 24 hours`));
+    if (warnings > 0) {
+      found.push(note(path, `${counted(warnings, 'warning')} in the last 24 hours`));
+    }
     if (sizeBytes >= LOG_MAX_BYTES) {
       found.push(warning(path, `has grown to ${bytesText(sizeBytes)}`, 'rotate it with logrotate'));
     }

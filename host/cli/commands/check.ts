@@ -10,7 +10,7 @@ import { KINDS, checkVolume } from '../../tools/check.js';
 import type { CheckOptions, CheckReport, Finding, FindingId } from '../../tools/check.js';
 import { liveQuorumBlocks, snapshotDevice } from '../../tools/snapshot.js';
 import type { Device } from '../../env/device.js';
-import { printable } from '../../util/text.js';
+import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { withHold } from '../../admin/online.js';
 import { toolProgress } from '../tool_progress.js';
@@ -51,7 +51,7 @@ function summaryLines({ summary: s }: CheckReport): string[] {
       `${s.srchEntries} search entries`,
     `  log trees:       ${s.logTrees}, ${s.mountedClients} mounted clients`,
     ...s.sync_log_records === undefined ? []
-      : [`  sync log:        ${s.sync_log_records} records to replay`],
+      : [`  sync log:        ${counted(s.sync_log_records, 'valid record')}`],
   ];
 }
 

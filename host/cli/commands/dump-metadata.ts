@@ -58,7 +58,7 @@ function dumpOnline(io: CommandIo, shared: Device, sink: DumpSink, bytesPerSec: 
   return withHold(io, shared, bytesPerSec, async (held) => {
     const { device, error } = await unmountedSnapshot(io.env, held);
     const dumped = await dumpVolume(device, sink,
-      { ...opts, isCrashed: true, isHeld: true, confirm: () => { held.end(); } });
+      { ...opts, isCrashed: true, held, confirm: () => { held.end(); } });
     // A corrupt volume is dumped as it is; any other must not be restored with its mounts.
     if (error !== null && !isCorrupt(dumped)) throw error;
     return dumped;
@@ -158,7 +158,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     io.out(`Dumped ${blocksText(head.blocks, BLOCK_LG_SIZE)} metadata blocks of ${metaPath} to ` +
       `${path}, ${bytesText(bytes)}.`);
   }
-  if (head.lacks_fsyncs === true) {
+  // For an online dump, the hold has warned already.
+  if (head.lacks_fsyncs === true && !isOnline) {
     io.err(`${WARNING}${metaPath}: fsynced changes in the sync log are missing from the dump; to ` +
       'include them, mount or repair the volume, and dump it again');
   }

@@ -36,7 +36,7 @@ function adviceOn({ sb, hasData, lacksData, dropsFsyncs }: LoadedVolume, { head,
       `before mounting the volume: dd if=OLD-DATA-DEVICE of=${dataPath} bs=256K skip=1 ` +
       'seek=1 conv=notrunc'] : []),
     ...(head.lacks_fsyncs === true
-      ? ['fsynced changes that were only in the sync log are missing from the dump'] : []),
+      ? ['the dump lacks any fsynced changes that were only in a sync log'] : []),
     ...(dropsFsyncs ? ['the sync log of the overwritten volume was discarded'] : []),
     ...(head.sync_log === true ? [`the sync log is now off; to turn it on again, ${
       head.mountedClients > 0 ? 'mount and unmount once, and ' : ''}run scoutfs sync-log on`] : []),

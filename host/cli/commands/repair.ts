@@ -12,7 +12,7 @@ import type { Device } from '../../env/device.js';
 import { nextData } from '../../env/device/holes.js';
 import { deviceId } from '../../env/device/writers.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { printable } from '../../util/text.js';
+import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { flushOutput, setCrashExit } from '../crash.js';
@@ -38,10 +38,20 @@ function planLines({ damage, losses, recovered, notes }: RepairReport): string[]
     ...damage.map(findingLine),
     ...recovered.map((r) => `recovered: ${inodeText(r)}`),
     ...losses.map(lossLine),
-    ...recovered.length === 0 ? [] : [`${recovered.length} inodes are recovered from older copies `
-      + 'or from the intact sectors of bad blocks.'],
+    ...recovered.length === 0 ? [] : [`${counted(recovered.length, 'inode is', 'inodes are')} `
+      + 'recovered from older copies or from the intact sectors of bad blocks.'],
     ...counts.length === 0 ? [] : ['Losses:', ...counts],
     ...notes.map(printable),
+  ];
+}
+
+/** Options that change the plan. They are of no use once the repair has run. */
+function optionLines({ losses }: RepairReport): string[] {
+  return [
+    ...losses.some((l) => l.restricted !== undefined)
+      ? ['To keep the last known owners and modes, repair with --keep-permissions.'] : [],
+    ...losses.some((l) => l.kind === 'unverified' && l.newPath !== undefined)
+      ? ['To leave unverified files in place, repair with --keep-unverified.'] : [],
   ];
 }
 
@@ -98,6 +108,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
       progress.stop();
       state.shown = report;
       for (const line of planLines(report)) io.out(line);
+      if (dryRun) for (const line of optionLines(report)) io.out(line);
       if (io.json && !dryRun) for (const loss of report.losses) io.err(lossLine(loss));
       // A refusal follows, and its JSON object has only the message.
       const isRefused = io.json && report.status === 'not-repaired';

@@ -1,7 +1,7 @@
 /**
  * `scoutfs sync-log`: turns the sync log of an unmounted volume on or off, or shows its state.
  *
- * Spec: sync-log.md 1.
+ * `status` exits with 1 for a corrupt log. Spec: sync-log.md 1.
  */
 import { readSupers } from '../../disk/super.js';
 import type { Device } from '../../env/device.js';
@@ -11,18 +11,28 @@ import { fsidText } from '../../tools/volume_lines.js';
 import { forChange, forReading, withPair } from '../../tools/with_devices.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
+import { counted } from '../../util/text.js';
+import { SYNC_LOG_ADVICE } from '../../disk/sync_log/read.js';
 
 async function status(io: CommandIo, meta: Device, data: Device): Promise<number> {
   const { meta: sb } = await readSupers(meta, data, true);
   const isOn = sb.syncLog === true;
-  const records = isOn ? await liveRecords(io.env.random, meta) : 0;
+  const live = isOn ? await liveRecords(io.env.random, meta) : { records: 0, torn: 0 };
+  const { records = null, torn = null } = live ?? {};
   const error = records !== null ? null
-    : (await probeSyncLogs(io.env.random, meta).catch(() => null))?.message ?? null;
+    : (await probeSyncLogs(io.env.random, meta, false).catch(() => null))?.message ?? null;
   io.out(`the sync log is ${isOn ? 'on' : 'off'}`);
-  if (error !== null) io.out(`${error}; run scoutfs repair`);
-  else if (records !== 0) io.out(`records since the last commit: ${records ?? 'unknown'}`);
-  io.result({ fsid: fsidText(sb), sync_log: isOn, changed: false, records, corruption: error });
-  return 0;
+  if (error !== null) io.out(`${error}; ${SYNC_LOG_ADVICE}`);
+  else if (isOn) io.out(`records since the last commit: ${records ?? 'unknown'}`);
+  if (torn !== null && torn > 0) {
+    io.out(`ignoring ${counted(torn, 'incomplete last record')}: an unfinished write, or ` +
+      'corruption of the last fsync');
+  }
+  io.result({
+    fsid: fsidText(sb), sync_log: isOn, changed: false, records, incomplete_records: torn,
+    corruption: error,
+  });
+  return error === null ? 0 : 1;
 }
 
 async function run(args: Args, io: CommandIo): Promise<number> {

@@ -9,6 +9,7 @@ import { BLOCK_LG_SIZE } from '../../core/format.js';
 import type { LogTrees, SuperBlock } from '../../core/format.js';
 import { alignedMemory } from '../../env/device.js';
 import type { Device } from '../../env/device.js';
+import { REPAIR_ADVICE } from '../../observe/corruption_log.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { hex16 } from '../../util/text.js';
 import { checkBlock } from '../block.js';
@@ -22,6 +23,8 @@ import {
 
 /** The error code and corruption id of a log that cannot be replayed. */
 export const SYNC_LOG_CORRUPT = 'SYNC_LOG_CORRUPT';
+/** The log's mount stays recorded, so a repair without the option refuses the volume. */
+export const SYNC_LOG_ADVICE = `${REPAIR_ADVICE} --crashed`;
 const CHUNK_PAGES = 256;
 
 export interface SyncLog {
@@ -69,7 +72,7 @@ class Assembler {
     const h = pageHeader(location.id, page);
     if (h === null) return;
     this.lastSeenPage = pageNr;
-    if (h.firstPage > firstPage) throw this.corrupt('it is incomplete, but is not the last');
+    if (h.firstPage > firstPage) throw this.corrupt('bad checksum or missing page');
     const endPage = firstPage + recordPages(h.recordBytes);
     if (h.pageNr !== pageNr || h.firstPage !== firstPage || h.reserved !== 0 || pageNr >= endPage ||
         endPage > location.pages || (this.isTorn && h.recordBytes !== this.recordBytes)) {

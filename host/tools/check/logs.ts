@@ -12,6 +12,7 @@ import { BLOCK_MAGIC_BLOOM, FOREST_BLOOM_BITS, LOG_TREES_FINALIZED, LOG_TREES_ZO
   MOUNTED_CLIENT_QUORUM, MOUNTED_CLIENT_ZONE, MountedClientBtreeVal } from '../../core/format.js';
 import type { AllocRoot, SrchFile } from '../../core/format.js';
 import { bloomBits } from '../../core/keys.js';
+import { counted } from '../../util/text.js';
 import { checkAllocList, checkAllocRoot } from './alloc.js';
 import { popcount } from './accounting.js';
 import type { Block } from './blocks.js';
@@ -245,7 +246,8 @@ export function checkClients(ctx: Context, logs: LogTree[], quorumRids: Set<bigi
   }
   ctx.summary.mountedClients = mounted.size;
   if (mounted.size > 0) {
-    report.note('CHK_CLIENT_MOUNTED', `${mounted.size} mounts are active or need recovery`);
+    report.note('CHK_CLIENT_MOUNTED',
+      `${counted(mounted.size, 'mount is', 'mounts are')} active or in need of recovery`);
   }
   for (const { lt, name, finalized } of logs) {
     if (!finalized && !mounted.has(lt.rid)) {

@@ -6,14 +6,14 @@
  */
 import type { LogTrees, SuperBlock } from '../../core/format.js';
 import { syncLogBlocks } from '../../disk/sync_log/location.js';
-import { SYNC_LOG_CORRUPT, readSyncLog } from '../../disk/sync_log/read.js';
+import { SYNC_LOG_ADVICE, SYNC_LOG_CORRUPT, readSyncLog } from '../../disk/sync_log/read.js';
 import type { SyncLog } from '../../disk/sync_log/read.js';
 import type { Device } from '../../env/device.js';
 import { realRandom } from '../../env/random.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { ScoutfsError } from '../../observe/errors.js';
 import { replaySyncLog } from '../../server/sync_log_replay.js';
-import { hex16 } from '../../util/text.js';
+import { counted, hex16 } from '../../util/text.js';
 import { snapshotDevice } from '../snapshot.js';
 import { readLogTrees } from './logs.js';
 import type { Reporter } from './report.js';
@@ -57,10 +57,13 @@ export async function checkSyncLogs(meta: Device, sb: SuperBlock, report: Report
     const problem = await replayProblem(meta, sb, lt, log);
     records += log.records;
     if (problem !== null) {
-      report.finding('CHK_SYNC_LOG', `${problem}; run scoutfs repair`);
-    } else if (log.state !== 'empty') {
-      report.note('CHK_SYNC_LOG_LIVE', `${logName(lt.rid)} has ${log.records} records${
-        log.state === 'torn' ? ', followed by an incomplete one' : ''}`);
+      report.finding('CHK_SYNC_LOG', `${problem}; ${SYNC_LOG_ADVICE}`);
+    } else if (log.records > 0) {
+      report.note('CHK_SYNC_LOG_LIVE', `${logName(lt.rid)} has ${counted(log.records, 'record')}`);
+    }
+    if (log.state === 'torn') {
+      report.note('CHK_SYNC_LOG_TORN',
+        `record ${log.records + 1} of ${logName(lt.rid)} is incomplete, and is ignored`);
     }
   }
   return records;

@@ -61,8 +61,8 @@ export interface DumpOptions {
   program: string;
   /** All hosts that had it mounted have crashed: skip the check for active mounts. */
   isCrashed?: boolean;
-  /** The device is a held commit, whose free blocks are still being written. */
-  isHeld?: boolean;
+  /** Set if the device is a held commit, whose free blocks are still being written. */
+  held?: { hasLateMounts: boolean };
   random: Random;
   /** Replace names and values (rebuild/anonymous.ts). */
   anonymous?: boolean;
@@ -244,9 +244,11 @@ Promise<Dumped> {
     head: { ...headOf(raw.sb, report, opts.program, blocks.size), checked: walk === null },
     bytes: 0, unreadable: [],
   };
-  if (raw.sb.syncLog === true) dumped.head.sync_log = true;
-  if (opts.isHeld !== true && await missingFsyncs(opts.random, meta, raw.sb) !== null) {
-    dumped.head.lacks_fsyncs = true;
+  if (raw.sb.syncLog === true) {
+    dumped.head.sync_log = true;
+    if (opts.held?.hasLateMounts ?? await missingFsyncs(opts.random, meta, raw.sb) !== null) {
+      dumped.head.lacks_fsyncs = true;
+    }
   }
   opts.onStart?.(dumped);
   if (opts.anonymous === true) {

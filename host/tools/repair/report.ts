@@ -10,6 +10,7 @@
 import { isUtf8 } from 'node:buffer';
 import { assert } from '../../observe/errors.js';
 import type { Parents } from '../check/dir.js';
+import { counted } from '../../util/text.js';
 import { partAt } from './archived.js';
 import { NO_INODE } from './history.js';
 import { inodeId } from './inode.js';
@@ -43,9 +44,9 @@ function assertGone({ losses, edits }: Plan): void {
 function notesOn(losses: readonly Loss[]): string[] {
   const restricted = new Set(losses.filter((l) => l.restricted !== undefined).map((l) => l.ino));
   return [
-    ...restricted.size === 0 ? [] : [`Access to ${restricted.size} inodes is restricted, because `
-      + 'a lost change may have done that. Verify their last known owners and modes, and set them '
-      + 'again. To keep them instead, repair with --keep-permissions.'],
+    ...restricted.size === 0 ? [] : [`Access to ${counted(restricted.size, 'inode')} is `
+      + 'restricted, because a lost change may have done that. Verify the last known owners and '
+      + 'modes, and set them again.'],
     ...losses.some((l) => l.archive !== undefined) ? ['The archive manager has lost state. Run '
       + 'scoutfs archive adopt after mounting, before you start the agents.'] : [],
   ];
