@@ -8,6 +8,7 @@
  *   - records are erased only by a process that has itself passed all of them, read their copies
  *     back, and proved the end of data before and after that
  *   - the newest journal omits a cartridge during its erasure, so `scan` does not miss a blank one
+ *   - the whole index is read only without a drive, because that can take longer than `wait`
  *   - a cartridge with errors is evacuated, but not erased
  */
 import { findEnd } from './append.js';
@@ -49,9 +50,12 @@ const messageOf = (e: unknown): string => (e instanceof Failure ? e : unlessTape
 const changed = (): Failure =>
   new Failure('refused', 'another command has changed it or its copies; repeat the reclaim');
 
-/** Whether the loaded cartridge holds only what an interrupted erasure leaves. */
+/**
+ * Whether the loaded cartridge holds only what an interrupted erasure leaves.
+ * @throws refused if the drive finds neither a record nor the end of data
+ */
 async function isPartlyErased(library: Library, cartridge: Cartridge): Promise<boolean> {
-  if (cartridge.problem !== BEING_ERASED || liveOn(library.ctx, cartridge).length > 0) return false;
+  if (cartridge.problem !== BEING_ERASED) return false;
   const found = await library.identify();
   const isPlausible = typeof found === 'string'
     ? found === 'blank' || (found === 'unreadable' && library.changer !== null)
@@ -60,15 +64,15 @@ async function isPartlyErased(library: Library, cartridge: Cartridge): Promise<b
   if (!isPlausible) return false;
   // With a stale index, the cartridge may have been filled again.
   const drive = await library.drive();
-  // A torn label and a bad header both fail a read, but only a record adds a second file mark.
-  for (let attempt = 0; attempt < 2; attempt++) {
-    await drive.rewind();
-    const error = await drive.spaceFiles(2).then(() => null, unlessTapeError);
-    if (error === null) return false;
-    if (error.fault === 'drive') throw error;
-    if (error.kind === 'end-of-data') break;
-  }
-  return true;
+  await drive.rewind();
+  // Only a record adds a second file mark. A torn label and a bad header can give the same error.
+  const error = await drive.spaceFiles(2).then(() => null, unlessTapeError);
+  if (error === null) return false;
+  if (error.fault === 'drive') throw error;
+  if (error.kind === 'end-of-data') return true;
+  throw new Failure('refused', 'its erasure was interrupted, and it may hold new records ' +
+    `(${error.message}); if the index is from a backup, ${RUN_SCAN}, otherwise scoutfs tape ` +
+    `forget --force ${cartridge.name} and label --force ${cartridge.name}`);
 }
 
 /** The reclaim of one cartridge. */
@@ -76,6 +80,8 @@ class Reclaim {
   private readonly turns: Turns;
   /** The cartridge is closed and known to be intact, so a failure returns it to normal use. */
   private canCancel = false;
+  /** The index had no object on the cartridge after it became BEING_ERASED. */
+  private isEvacuated = false;
 
   constructor(private readonly ctx: TapeContext, private source: Cartridge,
     private readonly result: Reclaimed) {
@@ -84,6 +90,8 @@ class Reclaim {
 
   async run(excluded: readonly string[]): Promise<void> {
     try {
+      this.isEvacuated =
+        this.source.problem === BEING_ERASED && liveOn(this.ctx, this.source).length === 0;
       await this.withSource(async (library, cartridge) => {
         await this.close(library, cartridge, BEING_RECLAIMED);
         this.source = cartridge;
@@ -107,6 +115,8 @@ class Reclaim {
     }
     if (result.reasons.length > 0) return;
     await this.setStage(BEING_ERASED);
+    this.isEvacuated = liveOn(ctx, source).length === 0;
+    if (!this.isEvacuated) throw changed();
     // In a pool without any room, only the erased cartridge can take the deletions.
     const isJournalled = await evacuation.writeJournals().then(() => true, (e: unknown) => {
       if (e instanceof NoCartridge) return false;
@@ -116,7 +126,7 @@ class Reclaim {
       await this.close(library, cartridge, BEING_ERASED);
       await library.verify(cartridge);
       if (!isInReclaim(cartridge) || cartridge.lastLabel !== source.lastLabel ||
-        !evacuation.isComplete()) throw changed();
+        !evacuation.isComplete(library)) throw changed();
       await this.erase(library);
     });
     // After a failure they stay pending for the next write.
@@ -131,7 +141,8 @@ class Reclaim {
       if ((await (await library.drive()).status()).isWriteProtected) {
         throw new Failure('refused', 'it is write-protected; reset its switch');
       }
-      if (!this.canCancel && await isPartlyErased(library, cartridge)) await this.erase(library);
+      const mayBeErased = this.isEvacuated && !this.canCancel;
+      if (mayBeErased && await isPartlyErased(library, cartridge)) await this.erase(library);
       else await action(library, cartridge);
       return true;
     });

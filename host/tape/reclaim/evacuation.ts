@@ -101,11 +101,16 @@ export class Evacuation {
     }
   }
 
-  /** Whether the index, as it is now, has a verified copy of every live record of the source. */
-  isComplete(): boolean {
+  /**
+   * Whether the index, as it is now, has a verified copy of every live record of the source. The
+   * pass has met all records, so even a `scan` cannot have entered other keys on the source.
+   */
+  isComplete(library: Library): boolean {
     const { index } = this.ctx;
-    return liveOn(this.ctx, this.source).length === 0 && [...this.verified.values()]
-      .every((copy) => isSamePlace(index.entry(copy.key), copy) || !index.isLive(copy));
+    return [...this.verified.values()].every((copy) => {
+      library.noteProgress();
+      return isSamePlace(index.entry(copy.key), copy) || !index.isLive(copy);
+    });
   }
 
   /** Writes the pending deletions and the list of cartridges. */

@@ -3,6 +3,9 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
+import { TapeError } from '../../../host/env/tape.js';
+import { isLocked } from '../../../host/tape/files.js';
+import { ObjectIndex } from '../../../host/tape/object_index.js';
 import { LIVE, json, listed, mostlyDead, newSite, placeOf, run, steps } from './pool_steps.js';
 import type { TapeSite } from './site.js';
 import { OBJECT_BYTES, dataOf } from './site.js';
@@ -208,6 +211,27 @@ t.test('an index from the moment of an erasure does not repeat it', async (t) =>
     t.match(await run(site, 'reclaim'), { status: 1 }, 'a read error does not prove that it is empty');
   }
   site.rig.change((s) => { s.badFiles = []; });
-  await site.rescan();
-  t.strictSame(await listed(site), LIVE.toSorted());
+  site.onCommand = (op) => { if (op === 'space') throw new TapeError('device', 'Input/output error'); };
+  t.match(await run(site, 'reclaim'), { status: 1, err: /may hold new records/ }, 'nor does a failure to space');
+  site.onCommand = null;
+  t.match(await run(site, 'scan'), { status: 1, err: /forget A00001 and[^]*forget A00002 and/ });
+  t.match(await run(site, 'forget A00002'), { status: 77, err: /live objects/ });
+  await steps(site, 'forget --force A00001', 'forget --force A00002', 'scan');
+  await holdsExactly(t, site, LIVE);
+});
+
+t.test('no drive is held while the whole index is read', async (t) => {
+  const site = await mostlyDead(t);
+  const held = new Set<boolean>();
+  const entries = Reflect.get(ObjectIndex.prototype, 'entries');
+  t.teardown(() => { ObjectIndex.prototype.entries = entries; });
+  ObjectIndex.prototype.entries = function (prefix) {
+    held.add(isLocked(join(site.rig.indexDir, 'drives', '0.lock')));
+    return entries.call(this, prefix);
+  };
+  site.onCommand = (_, process) => { if (isErased(site)) process.kill(); };
+  await run(site, 'reclaim');
+  site.onCommand = null;
+  t.match(await run(site, 'reclaim'), { status: 0, out: /^reclaimed A00001/ });
+  t.strictSame([...held], [false]);
 });

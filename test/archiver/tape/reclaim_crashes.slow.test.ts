@@ -6,6 +6,7 @@ import t from 'tap';
 import { nightly } from '../../lib/mounted.js';
 import type { Workload } from './crash_points.js';
 import { CRASHES, crashAtEveryCommand } from './crash_points.js';
+import { readState } from './fake.js';
 import { steps } from './pool_steps.js';
 import { OBJECT_BYTES, TapeSite, dataOf } from './site.js';
 
@@ -26,8 +27,13 @@ const reclaim = (losesIndex: boolean): Workload => ({
   run: (site) => site.start(['reclaim', 'A00002']).exit,
   async resume(site) {
     const { status, stderr } = await site.start(['reclaim', 'A00002']).exit;
+    // A torn label has no end of data, so nothing proves that the cartridge is empty.
+    const isTorn = readState(site.rig.libraryDir).torn.includes('A00002') && stderr.includes('may hold new records');
+    for (const verb of isTorn ? ['forget', 'label'] : []) await site.ok([verb, '--force', 'A00002']);
     // Without the index, a cartridge whose new label was lost has to be labelled by hand.
-    if (site.rig.medium('A00002').length > 2 || (status !== 0 && !losesIndex)) throw new Error(`kept: ${stderr}`);
+    if (site.rig.medium('A00002').length > 2 || (status !== 0 && !losesIndex && !isTorn)) {
+      throw new Error(`kept: ${stderr}`);
+    }
     if ((await site.start(['list']).exit).stdout.includes('c/old')) throw new Error('a deletion was lost');
   },
 });
