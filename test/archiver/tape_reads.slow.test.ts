@@ -6,10 +6,12 @@ import type { NamedFile } from '../../host/archiver/commands/stage_named.js';
 import { StageJob, stagingAsRoot } from '../../host/archiver/commands/stage_named.js';
 import { Healer } from '../../host/archiver/keeper/heal.js';
 import { healMarked } from '../../host/archiver/keeper/heal_pass.js';
+import { Holdings } from '../../host/archiver/restore/holdings.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { restore } from '../../host/archiver/restore/restore.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
+import { inspect } from '../../host/archiver/store/inspect.js';
 import { verifyCopies } from '../../host/archiver/store/verify.js';
 import { NO_FEATURES } from '../../host/archiver/targets/features.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
@@ -110,6 +112,27 @@ for (const hasQueue of [true, false]) {
     t.strictSame(s.offline(...files.keys()), []);
   });
 }
+
+void t.test('recovery scans the containers that no ledger names in tape order', async (t) => {
+  const site = await archived();
+  const { s, tape, files } = site;
+  for (const key of tape.objects.keys()) if (key.startsWith('n/')) tape.objects.delete(key);
+  const reaches = await s.with(async (ctx) => {
+    const records = [];
+    for (const name of files.keys()) {
+      await using file = await ctx.volume.openPath(name);
+      const record = file && (await inspect(ctx, file))?.record;
+      if (record) records.push(record);
+    }
+    await using recovery = await Recovery.open(
+      { ...ctx.effects, scratch: memoryScratch, err: () => undefined }, ctx.policy, null);
+    const holdings = new Holdings(recovery, []);
+    await holdings.examine(records);
+    return await Promise.all(records.map(async (r) => (await holdings.availability(r)).reach));
+  });
+  t.strictSame(reaches, Array.from(files, () => 'reachable'));
+  readsOnce(t, site);
+});
 
 void t.test('two drives read two cartridges at once', async (t) => {
   const site = await archived(TAPE, { drives: 2 });

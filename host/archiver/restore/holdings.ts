@@ -25,6 +25,7 @@ import type { FileRecord, Segment } from '../state/record.js';
 import type { Copies } from '../store/fetch.js';
 import { Fetcher, rangeIn } from '../store/fetch.js';
 import { checkKeyFor, isBadObject, readUnknown } from '../store/objects.js';
+import { TapeOrder } from '../store/tape_order.js';
 import { failureOf } from '../targets/target.js';
 import type { Recovery } from './recovery.js';
 
@@ -125,14 +126,16 @@ export class Holdings {
       open.set(c, lacking);
     }
     await this.searchLedgers([...open.keys()]);
+    const onTape = new Map<string, { object: Listed; read: () => Promise<void> }>();
     for (const [c, segments] of open) {
-      for (const object of unnamedOf(c)) {
-        if (c.scans.has(object) || this.lacking(c, segments).length === 0) continue;
-        await this.scan(c, object);
-      }
-      await this.test(c, segments.filter((s) =>
-        !c.tested.has(s.at) && this.ofSegment(c, s).reach === 'suspect'));
+      const object = open.size > 1 ? this.nextOnTape(c, segments) : undefined;
+      if (object === undefined) await this.read(c, segments);
+      else onTape.set(object.key, { object, read: () => this.read(c, segments) });
     }
+    if (onTape.size === 0) return;
+    await using order = new TapeOrder(this.recovery.fetchDeps());
+    for (const { object } of onTape.values()) await order.add(object, '');
+    await order.read(async ({ key }) => { await onTape.get(key)?.read(); });
   }
 
   /** Reads the objects of a container that no ledger names. One that lacks a segment is bad. */
@@ -177,6 +180,27 @@ export class Holdings {
       const copies = [...c.learned, ...scanned.map(({ copy }) => copy)];
       if (copies.length > 0) yield { id: c.id, wants: c.wants, copies };
     }
+  }
+
+  private async read(c: Container, segments: readonly Segment[]): Promise<void> {
+    for (const object of unnamedOf(c)) {
+      if (c.scans.has(object) || this.lacking(c, segments).length === 0) continue;
+      await this.scan(c, object);
+    }
+    await this.test(c, this.untested(c, segments));
+  }
+
+  /** The first object on a sequential target that `read` may need. */
+  private nextOnTape(c: Container, segments: readonly Segment[]): Listed | undefined {
+    const isOnTape = ({ target }: Listed): boolean =>
+      this.recovery.pool.get(target).spec.sequential === true;
+    if (!c.listed.some(isOnTape) || this.lacking(c, segments).length === 0) return undefined;
+    return [...unnamedOf(c).filter((object) => !c.scans.has(object)),
+      ...this.untested(c, segments).length > 0 ? c.listed : []].find(isOnTape);
+  }
+
+  private untested(c: Container, segments: readonly Segment[]): Segment[] {
+    return segments.filter((s) => !c.tested.has(s.at) && this.ofSegment(c, s).reach === 'suspect');
   }
 
   private lacking(c: Container, segments: readonly Segment[]): Segment[] {
