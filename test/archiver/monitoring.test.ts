@@ -126,6 +126,9 @@ t.test('tape libraries', async (t) => {
     [{ wantedCartridges: 2, wanted: ['A1'] }, /2 absent cartridges .*: A1 and others$/],
     [{ writableCartridges: 1 }, /^note/], [{ writableCartridges: 0 }, /^warning .*0 writable/],
   ] as const) t.match(findings(mountWith(reportWith(health))).join(), wanted);
+  const okText = (health: object): string | undefined => ARCHIVE_CHECKS.find(({ name }) => name === 'tape libraries')
+    ?.okText({ mounts: [mountWith(reportWith(health))] } as unknown as Facts);
+  t.match([okText({ faultyDrives: 0 }), okText({})], [/no faults/, /unknown drive state/]);
   const agent = reportWith({ writableCartridges: 9 }, { writableCartridges: 1 });
   t.strictSame(ARCHIVE.flatMap((m) => 'read' in m && m.name.includes('_tape_') ? m.read({ agent } as Sample) ?? [] : []),
     [4, 1], 'all drives, the emptiest pool, and nothing that is unknown');

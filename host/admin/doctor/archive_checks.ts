@@ -105,7 +105,8 @@ function tapeFindings({ dir, name, tape }: Tape): Finding[] {
 function tapeText({ name, tape }: Tape): string {
   const counts = { 'drive': tape.drives, 'queued write': tape.queuedWrites,
     'queued read': tape.queuedReads, 'writable cartridge': tape.writableCartridges };
-  return `target ${name} has ${['no faults', ...Object.entries(counts)
+  const faults = tape.faultyDrives === undefined ? 'an unknown drive state' : 'no faults';
+  return `target ${name} has ${[faults, ...Object.entries(counts)
     .flatMap(([noun, count]) => count === undefined ? [] : counted(count, noun))].join(', ')}`;
 }
 
