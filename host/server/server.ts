@@ -25,7 +25,7 @@ import { NetServer } from '../net/net_server.js';
 import { corruptionOf, type Corruption } from '../observe/corruption_log.js';
 import type { Counters } from '../observe/counters.js';
 import { C } from '../observe/counters.js';
-import { QUORUM_FENCE_TO_MS } from '../core/constants.js';
+import { QUORUM_EVENT_FENCE, QUORUM_FENCE_TO_MS } from '../core/constants.js';
 import { asScoutfsError, errnoError, type ScoutfsError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
@@ -375,7 +375,7 @@ export class Server {
     const trees = new LogTreesService(context,
       (rid) => { this.clientLost(rid, known.addrOf(rid), 'was evicted by an earlier leader'); });
     const syncLogs = replayEnv === undefined ? null
-      : new SyncLogRecovery(context, trees, replayEnv, () => this.stopIfReplaced());
+      : new SyncLogRecovery(context, trees, replayEnv, () => this.checkMayLease());
     const freeing = new FreeingWorker(context);
     const feed = new FeedWatch(context, (rid) => { services.requestCommit(rid); });
     const srch = new SrchCompactions(context);
@@ -446,22 +446,29 @@ export class Server {
    * stopped or partitioned, may have been replaced, and its clients may belong to another server.
    * @throws ESTALE if it was replaced
    */
-  private async checkElected(skippedSlot: number | null = this.deps.slotNr): Promise<void> {
-    const { metaDevice, slots, fsid, term } = this.deps;
-    const latest = await latestElection(metaDevice, slots, fsid, skippedSlot);
+  private async checkElected(): Promise<void> {
+    const { metaDevice, slots, fsid, term, slotNr } = this.deps;
+    const latest = await latestElection(metaDevice, slots, fsid, slotNr);
     if (latest === null || latest.term <= term) return;
     throw errnoError('ESTALE', `slot ${latest.slot} was elected in term ${latest.term}`);
   }
 
   /** @throws ESTALE if it was replaced; EIO without access to the device */
-  private async stopIfReplaced(): Promise<void> {
-    // `checkElected` skips unreadable blocks, so it would pass on a host that is fenced off.
-    await readOfflineSuper(this.deps.metaDevice, this.deps.fsid);
+  private async checkMayLease(): Promise<void> {
+    const { metaDevice, slots, fsid, term, slotNr } = this.deps;
+    // `latestElection` skips unreadable blocks, so it finds none on a host that is fenced off.
+    await readOfflineSuper(metaDevice, fsid);
     // A host that replaces this one uses the same slot.
-    await this.checkElected(null).catch((e: unknown) => {
-      this.fail('cannot grant a sync log lease', e);
-      throw e;
-    });
+    const latest = await latestElection(metaDevice, slots, fsid, null);
+    if (latest === null || latest.term <= term) return;
+    const error = errnoError('ESTALE', `slot ${latest.slot} was elected in term ${latest.term}`);
+    // A stop would cancel the fencing of this host, and the successor would then wait for its
+    // partitioned mount until the recovery timeout.
+    const serving = await latestElection(metaDevice, slots, fsid, null, QUORUM_EVENT_FENCE);
+    if (latest.slot === slotNr || (serving?.term ?? 0) > term) {
+      this.fail('cannot grant a sync log lease', error);
+    }
+    throw error;
   }
 
   /** Reclaims fenced mounts one after the other, now and once a second. */

@@ -1,6 +1,11 @@
 /** fsync through the sync log: scripted cases, and a mutation of each rule. Spec: sync-log.md 6. */
 import t from 'tap';
-import { ROOT_INO } from '../../host/core/constants.js';
+import {
+  BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_EVENT_ELECT, QUORUM_EVENT_FENCE, ROOT_INO,
+} from '../../host/core/constants.js';
+import {
+  encodeQuorumBlock, quorumEvent, readQuorumBlock,
+} from '../../host/server/quorum/quorum_block.js';
 import { installMemoryPool, releaseMemories } from '../cluster/memory.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
@@ -31,6 +36,25 @@ t.test('a full data device closes the log only below 1 GiB, and only for frees',
     t.strictSame((['sync_log_fsyncs', 'sync_log_fallback_space_low'] as const)
       .map((name) => client.counters.get(name)), [2 - fallbacks, fallbacks], `${freeGib} GiB free`);
   }
+});
+
+t.test('a replaced leader grants no lease, and stops once its successor has fenced', async (t) => {
+  const w = new SimWorld(1, { latencyMaxMs: 1 });
+  const v = await simVolume(w, { syncLog: true, slots: 3 });
+  const start = (nr: number) => SimMount.start(w.host(nr), v, { background: false });
+  const [{ kernel, client }] = await w.run(Promise.all([start(1), start(2)]));
+  const { ino } = await w.run(kernel.create(ROOT_INO, 'file'));
+  const block = await w.run(readQuorumBlock(v.meta, 2, client.vol.metaSuper.hdr.fsid));
+  for (const event of [QUORUM_EVENT_ELECT, QUORUM_EVENT_FENCE]) {
+    await w.run(kernel.write(ino, 0, new Uint8Array(4096)));
+    quorumEvent(block, event).term = 100;
+    v.meta.writeSync((QUORUM_BLKNO + 2) * BLOCK_SM_SIZE, encodeQuorumBlock(block));
+    kernel.fsync(ino).catch(() => null);
+    await w.run(w.clock.sleep(50));
+    t.equal(client.counters.get('sync_log_fsyncs'), 0);
+    t.equal(client.client.isConnected, event === QUORUM_EVENT_ELECT);
+  }
+  t.equal(client.counters.get('sync_log_records'), 2);
 });
 
 for (const [name, detectedBy, symptom, apply] of MUTATIONS) {

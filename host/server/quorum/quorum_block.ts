@@ -211,15 +211,18 @@ Promise<{ at: Endpoint; rid: bigint } | null> {
 
 /**
  * The last election of another slot than `ownSlot`, whether or not its server still runs;
- * slots whose blocks cannot be read are skipped. @returns null when there was none
+ * slots whose blocks cannot be read are skipped.
+ * @param event FENCE selects the leaders that have finished fencing
+ * @returns null when there was none
  */
 export async function latestElection(device: Device, slots: readonly Slot[], fsid: bigint,
-  ownSlot: number | null): Promise<{ slot: number; term: number } | null> {
+  ownSlot: number | null, event: number = F.QUORUM_EVENT_ELECT):
+Promise<{ slot: number; term: number } | null> {
   let latest: { slot: number; term: number } | null = null;
   for (const { nr } of slots) {
     if (nr === ownSlot) continue;
     const block = await readQuorumBlock(device, nr, fsid).catch(() => null);
-    const term = block === null ? 0 : quorumEvent(block, F.QUORUM_EVENT_ELECT).term;
+    const term = block === null ? 0 : quorumEvent(block, event).term;
     if (term > (latest?.term ?? 0)) latest = { slot: nr, term };
   }
   return latest;
