@@ -1,6 +1,8 @@
 /** The agent's part in the operation of a tape pool: it reports its health, and creates dead space. */
 import t from 'tap';
 import { Monitor, Stats } from '../../host/archiver.js';
+import { checksumWarnings } from '../../host/archiver/commands/checksum_support.js';
+import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import { parseReport } from '../../host/observe/archive/agent_report.js';
 import type { TapeHealth } from '../../host/observe/archive/tape_health.js';
 import { ON_DEMAND, Scene, TAPE } from './scene.js';
@@ -35,4 +37,10 @@ t.test('a container on tape is deleted after keep, unless a file needs part of i
     await s.clock.advance(3_600_000);
   }
   t.strictSame(s.containers(tape), partlyUsed);
+});
+
+t.test('a sampled read-back from tape causes no warning about checksums', async (t) => {
+  const { s } = await Scene.withTape(TAPE + ON_DEMAND);
+  const text = TAPE.replace('sequential: true', '$&, confirm: checksum, confirm_sample: 2%');
+  t.strictSame(await checksumWarnings(s.effects(), parsePolicy(Buffer.from(text), 'policy')), []);
 });

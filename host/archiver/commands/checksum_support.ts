@@ -11,6 +11,8 @@ import { noChecksumsText } from '../store/objects.js';
 export async function checksumWarnings(effects: Effects, policy: Policy): Promise<string[]> {
   const warnings: string[] = [];
   for (const spec of policy.targets.filter(({ confirm }) => confirm === 'checksum')) {
+    // The exit status of a program replaces the receipt.
+    if (spec.kind === 'command') continue;
     const target = effects.openTarget(spec);
     try {
       if (await target.verifiesChecksums?.() !== true) warnings.push(noChecksumsText(target));
