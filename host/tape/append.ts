@@ -18,8 +18,8 @@ import {
 import type { Contents, Journal } from './format.js';
 import { encodeLabel, isCached, roleOf } from './format.js';
 import type { Library } from './library.js';
-import type { Cartridge, Entry, State } from './object_index.js';
-import { BEING_ERASED, BEING_REMOVED, RUN_SCAN } from './object_index.js';
+import type { Cartridge, Entry, Place, State } from './object_index.js';
+import { RUN_SCAN, isLeaving } from './object_index.js';
 import type { End } from './records.js';
 import { Walk } from './records.js';
 import { blocksOf, sha256Of } from './spool.js';
@@ -37,13 +37,13 @@ const REASONS_MAX = 3;
 const LAST_BLOCK_BYTES_MIN = 512;
 
 export interface Source extends Contents {
-  /** The sequence number of the record that this one copies. A copy does not enter the index. */
+  /** The sequence number of the record that this one copies. The index gets it as a spare. */
   copyOf?: number;
   blocks(): Iterable<Uint8Array>;
   /** Called before the header and before the trailer. @throws to abandon the write */
   confirm?(): void;
   /** Called when the record is on the medium and in the index. */
-  onStored?(place: Pick<Entry, 'cartridge' | 'file'>): void;
+  onStored?(place: Place): void;
 }
 
 /** The cartridges that take writes: the most recently written first, then by name. */
@@ -191,8 +191,7 @@ export class Appender {
       .filter(({ key, sequence }) => sent.get(key) !== sequence);
     if (deleted.length === 0 && this.written.length > 0) return;
     this.state = index.load();
-    const cartridges = this.state.cartridges
-      .filter((c) => c.problem !== BEING_REMOVED && c.problem !== BEING_ERASED)
+    const cartridges = this.state.cartridges.filter((c) => !isLeaving(c))
       .map(({ name, id, isFull }) => ({ name, id, isFull }));
     const hash = sha256Of([JSON.stringify(cartridges)]);
     if (deleted.length === 0 && this.cartridge.journalled === hash && !isRequired) return;
@@ -248,13 +247,17 @@ export class Appender {
   private async commit(): Promise<void> {
     const { cartridge } = this;
     const { index } = this.library.ctx;
+    const placeOf = ({ copyOf }: Source, file: number): Place => ({ cartridge: cartridge.id ?? '',
+      file, copySequence: copyOf === undefined ? undefined : cartridge.sequence });
     const stored = this.written.splice(0).filter(({ file }) => file + 1 < this.end.file);
     for (const { source, sequence, file } of stored) {
       const { key, size, sha256 } = source;
       const journal = this.journals.get(source);
-      if (key !== null && source.copyOf === undefined) {
-        const entry = { cartridge: cartridge.id ?? '', key, size, sha256, sequence, file };
-        await index.add(entry, isCached(key) ? source.blocks() : null);
+      if (key !== null) {
+        const entry = { key, size, sha256, sequence, ...placeOf(source, file) };
+        if (source.copyOf === undefined || index.otherCopy(entry) !== null) {
+          await index.add(entry, isCached(key) ? source.blocks() : null);
+        }
       } else if (journal !== undefined) {
         cartridge.journalled = journal.hash;
         await index.clearPending(journal.deleted);
@@ -265,9 +268,7 @@ export class Appender {
     }
     this.journals.clear();
     await index.saveCartridge(cartridge);
-    for (const { source, file } of stored) {
-      source.onStored?.({ cartridge: cartridge.id ?? '', file });
-    }
+    for (const { source, file } of stored) source.onStored?.(placeOf(source, file));
   }
 
   /** Stores the complete records at the end of the medium. @throws for any other error */

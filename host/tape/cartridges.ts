@@ -4,19 +4,23 @@
  * Invariants
  *   - without `force`, a label goes only to the end of data of a cartridge that reads as blank
  *   - `force` erases no cartridge of the index that may hold the only data of a live object
+ *   - `force` erases no readable record of this pool that the index has never seen
  *   - a cartridge is marked as being removed before it is erased; the next write finishes that
  *   - labelling never turns a lost index into an empty one: it scans first
  *   - cached objects, such as the marker and the catalogue, survive the cartridge that held them
  */
 import * as fs from 'node:fs';
+import { counted } from '../util/text.js';
 import { appendCached, findEnd } from './append.js';
 import type { TapeContext } from './context.js';
 import { Failure, NoCartridge } from './errors.js';
+import type { VolumeLabel } from './format.js';
 import { encodeLabel } from './format.js';
 import type { Library } from './library.js';
 import { identityText, withLibrary } from './library.js';
 import type { Cartridge, Entry, State } from './object_index.js';
-import { BEING_REMOVED, RUN_SCAN, newCartridge } from './object_index.js';
+import { BEING_ERASED, BEING_REMOVED, RUN_SCAN, isNewer, newCartridge } from './object_index.js';
+import { hasLaterRecords } from './records.js';
 import { mayLoad, scanInto, withAnyIndex } from './scan.js';
 
 function isNew(state: State): boolean {
@@ -38,34 +42,42 @@ function hasCache(ctx: TapeContext, entry: Entry): boolean {
 
 /**
  * Drops a cartridge from the index. Its cached objects are written to another cartridge.
- * @returns the number of objects that are lost
+ * @returns the keys of the objects that are lost
  */
-async function drop(library: Library, state: State, cartridge: Cartridge): Promise<number> {
+async function drop(library: Library, state: State, cartridge: Cartridge): Promise<string[]> {
   const { index } = library.ctx;
   const cached: Entry[] = [];
-  const lost: Entry[] = [];
+  const uncached: Entry[] = [];
   for (const entry of liveOn(library.ctx, cartridge)) {
-    (hasCache(library.ctx, entry) ? cached : lost).push(entry);
+    (hasCache(library.ctx, entry) ? cached : uncached).push(entry);
   }
+  if (cartridge.problem !== BEING_REMOVED) index.noteForgotten(cartridge);
   cartridge.problem = BEING_REMOVED;
   index.save(state);
-  for (const { key, sequence } of lost) await index.applyDeletion({ key, sequence, isLost: true });
+  const lost = [];
+  for (const entry of uncached) if (!await index.giveUp(entry, state)) lost.push(entry.key);
+  if (lost.length < uncached.length) {
+    library.ctx.notify(`switched ${counted(uncached.length - lost.length, 'object')} to copies ` +
+      `on other cartridges; run scoutfs archive verify before you erase ${cartridge.name}`);
+  }
   for (const entry of cached) {
     // A deletion does not wait for the drive, and removes the cached data too.
     if (await appendCached(library, state, entry) || !index.isLive(entry)) continue;
     throw new Failure('down', `the cache has lost ${entry.key}; ${RUN_SCAN}`);
   }
   state.cartridges = state.cartridges.filter((c) => c !== cartridge);
+  // The records under the new label are still unknown.
+  if (cartridge.isRelabelled === true) state.cartridges.push(newCartridge(cartridge.name, null));
   index.save(state);
   index.clearWaiting(cartridge.name);
-  return lost.length;
+  return lost;
 }
 
 /** Completes an interrupted `label` or `forget`, whose cached objects may be on no cartridge. */
 export async function finishRemovals(library: Library, state: State): Promise<number> {
   let lost = 0;
   for (const cartridge of state.cartridges.filter((c) => c.problem === BEING_REMOVED)) {
-    lost += await drop(library, state, cartridge);
+    lost += (await drop(library, state, cartridge)).length;
   }
   return lost;
 }
@@ -76,16 +88,41 @@ function doubtOf({ isScanned, problem }: Cartridge): string | null {
   return isScanned ? problem : 'has not been scanned';
 }
 
+/** The original of a moved object is usually on a cartridge that is about to be retired. */
+function movedCopyText(ctx: TapeContext, { id }: Cartridge): string | null {
+  for (const entry of ctx.index.entries('c/')) {
+    if (entry.spares?.some((spare) => spare.cartridge === id && isNewer(spare, entry)) === true) {
+      return `holds the newest copy of ${entry.key}`;
+    }
+  }
+  return null;
+}
+
 /** @throws unless the loaded cartridge shows that erasing it loses nothing */
 async function checkErasing(library: Library, cartridge: Cartridge): Promise<void> {
   // A stale index does not know the last records.
   if (cartridge.isScanned) await findEnd(library, cartridge);
   const lost = liveOn(library.ctx, cartridge).filter((entry) => !hasCache(library.ctx, entry));
-  const why = lost[0] === undefined ? doubtOf(cartridge)
+  const why = lost[0] === undefined ? doubtOf(cartridge) ?? movedCopyText(library.ctx, cartridge)
     : `holds ${lost.length} live object${lost.length === 1 ? '' : 's'}, such as ${lost[0].key}`;
   if (why === null) return;
+  if (!cartridge.isScanned) {
+    throw new Failure('refused', `cartridge ${cartridge.name} ${why}; ${RUN_SCAN} first`);
+  }
   throw new Failure('refused', `cartridge ${cartridge.name} ${why}; to give up its contents, run ` +
     `scoutfs tape forget --force ${cartridge.name} first`);
+}
+
+/** For a cartridge of this pool that is not in the index. @throws if it has unknown records */
+async function checkForgotten(library: Library, { name, cartridge: id }: VolumeLabel):
+Promise<void> {
+  const old = library.ctx.index.forgotten(name);
+  const hasMore = await hasLaterRecords(library, old?.id === id ? old : newCartridge(name, id));
+  // Read errors are expected on a retired cartridge, and after a torn label.
+  const isGivenUp = old?.id === id || old?.problem === BEING_ERASED;
+  if (hasMore === false || (hasMore === null && isGivenUp)) return;
+  throw new Failure('refused', `cartridge ${name} ${hasMore === null ? 'may hold' : 'holds'} ` +
+    `records of this pool that the index has never seen; ${RUN_SCAN} first`);
 }
 
 /** @returns the cartridge of the index that is about to be erased */
@@ -102,13 +139,18 @@ Promise<Cartridge | undefined> {
       'erases it');
   }
   if (state.cartridges.some((c) => c.name === name && c !== old && c.problem !== BEING_REMOVED)) {
-    throw new Failure('refused', `the index has another cartridge named ${name}; if that one is ` +
-      `lost, run scoutfs tape forget ${name} first`);
+    throw new Failure('refused', `the index has another cartridge named ${name}; ${RUN_SCAN}, ` +
+      `or scoutfs tape forget --force ${name} if that one is lost`);
   }
   if ((await (await library.drive()).status()).isWriteProtected) {
     throw new Failure('refused', `cartridge ${name} is write-protected; reset its switch`);
   }
-  if (old !== undefined) await checkErasing(library, old);
+  if (old !== undefined) {
+    await checkErasing(library, old);
+    delete old.isRelabelled;
+  } else if (typeof found !== 'string' && found.pool === library.ctx.config.pool) {
+    await checkForgotten(library, found);
+  }
   return old;
 }
 
@@ -117,11 +159,11 @@ async function evacuate(library: Library, state: State, cartridge: Cartridge, na
 Promise<number> {
   const lost = await drop(library, state, cartridge).catch((e: unknown) => {
     if (!(e instanceof NoCartridge)) throw e;
-    return 0;
+    return [];
   });
   await library.loadWhenFree(name);
   await library.verify(cartridge);
-  return lost;
+  return lost.length;
 }
 
 /** Labels the loaded cartridge, and reads the label back. @returns it, for the index */
@@ -148,6 +190,7 @@ export function label(ctx: TapeContext, name: string, force: boolean): Promise<n
     throw new Failure('refused', `${name} is a cleaning cartridge, or does not match barcodes in ` +
       'the configuration');
   }
+  index.checkPool();
   return withAnyIndex(ctx, `label ${name}`, async (library, state) => {
     if (isNew(state)) {
       await library.loadWhenFree(name);
@@ -165,6 +208,7 @@ export function label(ctx: TapeContext, name: string, force: boolean): Promise<n
     // A name stays unique even if the rest fails.
     for (const c of state.cartridges.filter((each) => each === old || each.name === name)) {
       c.name = `erased-${c.id?.slice(0, 8) ?? ''}`;
+      delete c.isRelabelled;
     }
     state.cartridges.push(cartridge);
     state.invalid = null;
@@ -173,8 +217,8 @@ export function label(ctx: TapeContext, name: string, force: boolean): Promise<n
   }, name);
 }
 
-/** @returns the number of live objects that are lost */
-export function forget(ctx: TapeContext, name: string, force: boolean): Promise<number> {
+/** @returns the keys of the live objects that are lost */
+export function forget(ctx: TapeContext, name: string, force: boolean): Promise<string[]> {
   ctx.index.load();
   return withLibrary(ctx, `forget ${name}`, async (library) => {
     await library.takePool();
@@ -184,7 +228,8 @@ export function forget(ctx: TapeContext, name: string, force: boolean): Promise<
       throw new Failure('refused', `the index has no cartridge ${name}; see scoutfs tape status`);
     }
     const live = liveOn(ctx, cartridge).length;
-    const why = live > 0 ? `has live objects (${live})` : doubtOf(cartridge);
+    const isScanned = cartridge.isScanned || cartridge.isRelabelled === true;
+    const why = live > 0 ? `has live objects (${live})` : doubtOf({ ...cartridge, isScanned });
     if (!force && why !== null) {
       throw new Failure('refused', `cartridge ${name} ${why}; --force gives up what is on it`);
     }

@@ -61,8 +61,8 @@ export async function attributeReadError(library: Library, cartridge: Cartridge,
   }
   // Wrong data that has passed the drive's own checksums twice was most likely written that way.
   if (isWorking === null && error.evidence === 'checksum') return error;
-  const fault = new TapeError('device', `${error.message}, but ${library.path} has read no other ` +
-    'object either; clean or replace the drive');
+  const fault = new TapeError('device', `${error.message}; the drive ${library.path} may be ` +
+    'the cause, because no test read of another object succeeded; clean or replace the drive');
   library.noteFault(fault);
   return fault;
 }

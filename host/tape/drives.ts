@@ -24,6 +24,8 @@ export interface DriveRecord {
   /** The cartridge that is loaded or being loaded, and whether the drive has been filling it. */
   cartridge: string | null;
   isFilling: boolean;
+  /** Its owner is polling the queue, and not in a device command. */
+  isWaiting?: boolean;
   /** The tape was left at the start of this file, on the cartridge with this id. */
   position: { cartridge: string | null; file: number } | null;
   /** Increases while the drive serves requests or calibrates. */
@@ -55,12 +57,19 @@ export function publishDrive(ctx: TapeContext, record: DriveRecord): void {
   publishJson(drivePath(ctx, record.index, 'json'), record);
 }
 
+/** Whether only a configuration that has since been changed can have named the drive. */
+function isObsolete({ config, hostname }: TapeContext, d: DriveRecord): boolean {
+  const wasUsed = d.serial !== null || d.fault !== null || d.progress > 0;
+  return d.activity === 'idle' && d.cartridge === null && (d.host === hostname || !wasUsed) &&
+    !config.drives.some(({ index }) => index === d.index);
+}
+
 /** Includes the drives that only the configurations of other hosts name. */
 export function poolDrives(ctx: TapeContext): DriveRecord[] {
   const published = namesIn(join(ctx.config.index, 'drives'))
     .filter((name) => /^\d+\.json$/.test(name)).map((name) => parseInt(name, 10));
   return [...new Set([...ctx.config.drives.map((d) => d.index), ...published])]
-    .map((index) => readDrive(ctx, index));
+    .map((index) => readDrive(ctx, index)).filter((d) => !isObsolete(ctx, d));
 }
 
 export function localDrives({ config, devices, hostname }: TapeContext): DriveConfig[] {

@@ -14,6 +14,7 @@ import type { Label, VolumeLabel } from './format.js';
 import { decodeLabel } from './format.js';
 import { Loader } from './loader.js';
 import type { Cartridge } from './object_index.js';
+import { RUN_SCAN } from './object_index.js';
 
 /** Enough for another host to start an owner, and for that to unload its idle drive. */
 export const STRANDED_MS_MAX = 5 * 60_000;
@@ -92,7 +93,8 @@ export class Library extends Loader {
     const text = isRelabelled ? 'was labelled again' : identityText(found);
     if (this.changer === null) throw this.absent(cartridge.name, `has one that ${text}`);
     throw new WrongCartridge(`wrong cartridge: the one with barcode ${cartridge.name} ${text}; ` +
-      `insert the right one, or run scoutfs tape forget ${cartridge.name} if it is lost`);
+      (isRelabelled ? `the index may be stale, so ${RUN_SCAN}` : 'insert the right one, or run ' +
+        `scoutfs tape forget --force ${cartridge.name} if it is lost`));
   }
 
   /**

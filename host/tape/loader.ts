@@ -201,7 +201,7 @@ export abstract class Loader {
     this.path = access.drive.path;
     this.record = readDrive(ctx, access.drive.index);
     this.position = this.record.position;
-    this.publish({ host: ctx.hostname, activity, position: null });
+    this.publish({ host: ctx.hostname, activity, isWaiting: false, position: null });
   }
 
   publish(changes: Partial<DriveRecord>): void {

@@ -8,12 +8,14 @@
  *   cache/BUCKET/KEY     the data of a cached object     ┘
  *   waiting/NAME         the last read that failed because this cartridge was absent
  *   exported/NAME        `export` has moved this cartridge to a mail slot
+ *   forgotten/NAME       what the index knew of the last cartridge that it dropped under this name
  *
  * Invariants
  *   - readers take no lock: every file is replaced atomically
  *   - a lookup reads one file, and a listing only the buckets that can match its prefix
  *   - the highest sequence number wins, so records can be applied repeatedly and in any order
- *   - an entry moves to another copy of its record only after that copy has been read from tape
+ *   - an entry moves to another copy of its record only after that copy has been read from tape,
+ *     or when its own copy is given up. It remembers the other copies as spares.
  *   - a missing or stale index is an error, never an empty one
  */
 import * as fs from 'node:fs';
@@ -38,6 +40,11 @@ export const BEING_REMOVED = 'is being removed; finish with scoutfs tape forget'
 /** The problems of a cartridge during a reclaim. Journals omit one that is being erased. */
 export const BEING_RECLAIMED = 'is being reclaimed';
 export const BEING_ERASED = 'is being erased by a reclaim';
+/** Stops writes, but another reclaim can still erase the cartridge. */
+export const HAD_READ_ERRORS = 'had read errors during a reclaim';
+
+export const relabelledText = (name: string): string =>
+  `was labelled again; run scoutfs tape forget --force ${name}, then scoutfs tape scan`;
 
 export interface Cartridge {
   name: string;
@@ -45,6 +52,8 @@ export interface Cartridge {
   id: string | null;
   /** Whether the index has all of its records. */
   isScanned: boolean;
+  /** A scan has found another id under its name, and has not read those records. */
+  isRelabelled?: boolean;
   isFull: boolean;
   /** Why it takes no more writes, other than being full. */
   problem: string | null;
@@ -63,19 +72,28 @@ export interface Cartridge {
 
 export interface State {
   format: number;
+  /** Absent in the index of an earlier release until a scan. */
+  pool?: string;
   /** Why the index must not be used until a scan has finished. */
   invalid: string | null;
   cartridges: Cartridge[];
 }
 
-export interface Entry {
+export interface Place {
+  /** The id of the cartridge, and the file number of the data. */
+  cartridge: string;
+  file: number;
+  /** For a copy by a reclaim, the cartridge's sequence number at that time. */
+  copySequence?: number | undefined;
+}
+
+export interface Entry extends Place {
   key: string;
   size: number;
   sha256: string;
   sequence: number;
-  /** The id of the cartridge, and the file number of the data. */
-  cartridge: string;
-  file: number;
+  /** Other copies of the record. They may be bad, or erased by now. */
+  spares?: Place[] | undefined;
 }
 
 interface Tombstone {
@@ -99,8 +117,20 @@ export function newCartridge(name: string, id: string | null): Cartridge {
 export const isInReclaim = ({ problem }: Cartridge): boolean =>
   problem === BEING_RECLAIMED || problem === BEING_ERASED;
 
+export const isLeaving = ({ problem }: Cartridge): boolean =>
+  problem === BEING_REMOVED || problem === BEING_ERASED;
+
 export const isSamePlace = (a: Entry | null, b: Entry): boolean =>
   a?.cartridge === b.cartridge && a.file === b.file;
+
+export const isNewer = (a: Place, b: Place): boolean =>
+  (a.copySequence ?? 0) > (b.copySequence ?? 0);
+
+const placeOf = ({ cartridge, file, copySequence }: Place): Place =>
+  ({ cartridge, file, copySequence });
+
+export const sparesOf = (entry: Entry): Entry[] =>
+  (entry.spares ?? []).map((place) => ({ ...entry, ...placeOf(place) }));
 
 const fileName = (key: string): string => key.replaceAll('/', '+');
 
@@ -113,7 +143,7 @@ function bucketOf(key: string): string {
 export class ObjectIndex {
   readonly dir: string;
 
-  constructor(config: TapeConfig, private readonly clock: Clock) {
+  constructor(private readonly config: TapeConfig, private readonly clock: Clock) {
     this.dir = config.index;
   }
 
@@ -134,6 +164,14 @@ export class ObjectIndex {
     }
     if (state.invalid === null) return state;
     throw new Failure('down', `the index in ${this.dir} ${state.invalid}; ${RUN_SCAN}`);
+  }
+
+  /** @throws config if a write would mix two pools */
+  checkPool(): void {
+    const { pool = this.config.pool, cartridges = [] } = this.find() ?? {};
+    if (pool === this.config.pool || cartridges.length === 0) return;
+    throw new Failure('config', `the index in ${this.dir} belongs to pool ${pool}, not ${
+      this.config.pool}; correct pool or index in the configuration`);
   }
 
   /** An index that is invalid until the caller has filled it. */
@@ -168,6 +206,10 @@ export class ObjectIndex {
 
   isDeleted(key: string): boolean {
     return this.tombstone(key) !== null;
+  }
+
+  isLost(key: string): boolean {
+    return this.tombstone(key)?.isLost === true;
   }
 
   /** A new record of `key` counts only with a sequence number above this one. */
@@ -207,10 +249,29 @@ export class ObjectIndex {
    */
   add(entry: Entry, data: Iterable<Uint8Array> | null, isVerified = false): Promise<void> {
     return this.locked(() => {
-      if (!this.isLive(entry) || (!isVerified && this.otherCopy(entry) !== null)) return;
+      if (!this.isLive(entry)) return;
+      const old = this.entry(entry.key);
+      const others = (old?.sequence === entry.sequence ? [old, ...sparesOf(old)] : [])
+        .filter((copy) => !isSamePlace(copy, entry));
+      if (!isVerified && others[0] === old) {
+        this.writeEntry(old, [...others.slice(1), entry]);
+        return;
+      }
       if (data !== null) this.write(this.path('cache', entry.key), data);
-      this.write(this.path('objects', entry.key), [`${JSON.stringify(entry)}\n`]);
+      this.writeEntry(entry, others);
     });
+  }
+
+  /** Gives up the copy that an entry names. @returns whether a spare has replaced it */
+  async giveUp(entry: Entry, { cartridges }: State): Promise<boolean> {
+    const [spare, ...rest] = sparesOf(entry).filter((copy) => copy.cartridge !== entry.cartridge &&
+      cartridges.some((c) => c.id === copy.cartridge && !isLeaving(c)));
+    await this.locked(() => {
+      if (!isSamePlace(this.entry(entry.key), entry)) return;
+      if (spare !== undefined) this.writeEntry(spare, rest);
+      else this.bury({ key: entry.key, sequence: entry.sequence, isLost: true });
+    });
+    return spare !== undefined;
   }
 
   /** Deletes an object now, and on tape with the next write. */
@@ -289,6 +350,22 @@ export class ObjectIndex {
 
   exported(): Set<string> {
     return new Set(namesIn(join(this.dir, 'exported')));
+  }
+
+  /** The caller holds the whole pool. */
+  noteForgotten(cartridge: Cartridge): void {
+    saveFile(join(this.dir, 'forgotten', cartridge.name), [JSON.stringify(cartridge)]);
+  }
+
+  forgotten(name: string): Cartridge | null {
+    return this.read<Cartridge>(join(this.dir, 'forgotten', name), 'lastLabel');
+  }
+
+  private writeEntry(entry: Entry, others: Place[]): void {
+    const ids = new Set(others.length === 0 ? [] : this.find()?.cartridges.map((c) => c.id));
+    const spares = others.filter((copy) => ids.has(copy.cartridge)).map(placeOf);
+    this.write(this.path('objects', entry.key),
+      [`${JSON.stringify({ ...entry, spares: spares.length > 0 ? spares : undefined })}\n`]);
   }
 
   private bury(tombstone: Tombstone): void {

@@ -123,6 +123,7 @@ class Owner {
       schedule.refresh();
       const step =
         schedule.next(library.position?.file ?? null, session.hasUnflushed, startMs < Infinity);
+      library.publish({ isWaiting: step === 'wait' });
       if (step === 'leave') return;
       if (step === 'wait') {
         if (access.isJobWaiting && this.queue.items.length === 0) return;

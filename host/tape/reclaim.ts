@@ -20,9 +20,11 @@ import { withLock } from './files.js';
 import type { Library } from './library.js';
 import { notInLibrary } from './loader.js';
 import type { Cartridge } from './object_index.js';
-import { BEING_ERASED, BEING_RECLAIMED, RUN_SCAN, isInReclaim } from './object_index.js';
+import {
+  BEING_ERASED, BEING_RECLAIMED, HAD_READ_ERRORS, RUN_SCAN, isInReclaim,
+} from './object_index.js';
 import type { Progress } from './reclaim/evacuation.js';
-import { Evacuation } from './reclaim/evacuation.js';
+import { Evacuation, retireText } from './reclaim/evacuation.js';
 import { Turns, cartridgeWithId, loadById } from './reclaim/turns.js';
 import type { CartridgeStatus } from './status.js';
 import { isAway, reclaimLockPath, status } from './status.js';
@@ -47,6 +49,8 @@ export interface Reclaimed extends Progress {
 type Candidate = Cartridge & CartridgeStatus;
 
 const messageOf = (e: unknown): string => (e instanceof Failure ? e : unlessTapeError(e)).message;
+const mayErase = (c: Cartridge): boolean =>
+  c.problem === null || c.problem === HAD_READ_ERRORS || isInReclaim(c);
 const changed = (): Failure =>
   new Failure('refused', 'another command has changed it or its copies; repeat the reclaim');
 
@@ -78,14 +82,16 @@ async function isPartlyErased(library: Library, cartridge: Cartridge): Promise<b
 /** The reclaim of one cartridge. */
 class Reclaim {
   private readonly turns: Turns;
-  /** The cartridge is closed and known to be intact, so a failure returns it to normal use. */
+  /** The cartridge is closed and has its records, so a failure ends its reclaim. */
   private canCancel = false;
   /** The index had no object on the cartridge after it became BEING_ERASED. */
   private isEvacuated = false;
+  private hasReadErrors: boolean;
 
   constructor(private readonly ctx: TapeContext, private source: Cartridge,
     private readonly result: Reclaimed) {
     this.turns = new Turns(ctx, source.name);
+    this.hasReadErrors = source.problem === HAD_READ_ERRORS;
   }
 
   async run(excluded: readonly string[]): Promise<void> {
@@ -102,16 +108,17 @@ class Reclaim {
       this.ctx.index.load();
       this.result.reasons.push(messageOf(e));
     }
-    if (this.canCancel) await this.setStage(null).catch(messageOf);
+    if (!this.canCancel) return;
+    await this.setStage(this.hasReadErrors ? HAD_READ_ERRORS : null).catch(messageOf);
   }
 
   private async evacuateAndErase(excluded: readonly string[]): Promise<void> {
     const { ctx, result, source } = this;
     const evacuation = new Evacuation(ctx, this.turns, source, excluded, result);
-    await evacuation.run();
+    await evacuation.run().finally(() => { this.hasReadErrors ||= result.reasons.length > 0; });
     if (!isInReclaim(source)) {
-      result.reasons.push(`it ${source.problem ?? ''}; ${RUN_SCAN} ${source.name}, or retire it ` +
-        `with scoutfs tape forget --force ${source.name}`);
+      result.reasons.push(`it ${source.problem ?? ''}; ${RUN_SCAN} ${source.name}, or ${
+        retireText(source)}`);
     }
     if (result.reasons.length > 0) return;
     await this.setStage(BEING_ERASED);
@@ -150,7 +157,7 @@ class Reclaim {
 
   /** Proves the end of data, and stops writes. A cartridge with errors keeps its `problem`. */
   private async close(library: Library, cartridge: Cartridge, stage: string): Promise<void> {
-    if (isInReclaim(cartridge)) {
+    if (cartridge.problem !== null && mayErase(cartridge)) {
       await library.verify(cartridge);
       cartridge.problem = null;
     }
@@ -183,7 +190,9 @@ class Reclaim {
 
 /** Why a reclaim cannot succeed, as far as that is known without a drive. */
 function obstacleOf(ctx: TapeContext, c: Candidate, hasRoom: boolean): string | null {
-  if (!c.isScanned) return `it has not been scanned; ${RUN_SCAN} ${c.name}`;
+  // An interrupted erasure can have written the new label.
+  const isErased = c.isRelabelled === true && c.problem === BEING_ERASED;
+  if (!c.isScanned && !isErased) return `it has not been scanned; ${RUN_SCAN} ${c.name}`;
   if (isAway(c.location)) return notInLibrary(ctx, c.name).message;
   if (c.liveObjects === 0) return null;
   if (ctx.config.changer === null) return 'it has live objects, and moving them needs a changer';
@@ -210,7 +219,7 @@ async function reclaimAll(ctx: TapeContext, { names, threshold, dryRun }: Reclai
     c.liveBytes <= (threshold ?? THRESHOLD) * c.usedBytes;
   // An overflowed cartridge keeps an object that is too large from filling others.
   const listed = all.filter((c) => isNamed ? names.includes(c.name) : isInReclaim(c) ||
-    (c.state === 'full' && c.problem === null && c.overflowBytes === null && isDue(c)));
+    (c.state === 'full' && mayErase(c) && c.overflowBytes === null && isDue(c)));
   const whySkipped = (c: Candidate): string | null => {
     if (c.state === 'empty') return 'it is empty';
     if (!isNamed && isAway(c.location)) return 'it is not in the library';
@@ -228,7 +237,7 @@ async function reclaimAll(ctx: TapeContext, { names, threshold, dryRun }: Reclai
     } else if (!dryRun) {
       const later = chosen.slice(chosen.indexOf(c) + 1);
       await new Reclaim(ctx, c, result).run(later.map(({ name }) => name));
-    } else if (c.problem !== null && !isInReclaim(c)) {
+    } else if (c.problem !== null && !mayErase(c)) {
       result.reasons.push(`it ${c.problem}, so its objects would be moved without erasing it`);
     } else {
       Object.assign(result, { outcome: 'reclaimed', movedObjects: c.liveObjects,
@@ -245,6 +254,7 @@ export function reclaim(ctx: TapeContext, options: ReclaimOptions,
   const { clock, config, locks } = ctx;
   if (options.dryRun) return reclaimAll(ctx, options, report);
   ctx.index.load();
+  ctx.index.checkPool();
   requireDrives(ctx);
   return withLock({ path: reclaimLockPath(ctx), resource: `pool ${config.pool}`, purpose: 'reclaim',
     clock, locks, waitMs: config.waitMs }, () => reclaimAll(ctx, options, report));

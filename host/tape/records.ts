@@ -16,6 +16,7 @@ import { Spool } from './spool.js';
 export const JOURNAL_BYTES_MAX = 64 * 1024 * 1024;
 /** Each failed read can take minutes, and a drive may not get past the block. */
 const BAD_BLOCKS_MAX = 16;
+const BAD_LABELS_MAX = 4;
 
 type Stored = Contents & { file: number; sequence: number };
 
@@ -128,6 +129,32 @@ Promise<void> {
   throw new BadRecord(`${what} ${why}`, 'checksum');
 }
 
+/**
+ * Whether the loaded cartridge has records that `known` does not cover. The index is not changed.
+ * @returns null if read errors leave that open
+ */
+export async function hasLaterRecords(library: Library, known: Cartridge): Promise<boolean | null> {
+  const drive = await library.drive();
+  let errors = 0;
+  for (let at = 0, file = known.lastLabel + 1; errors < BAD_LABELS_MAX; file++) {
+    if (roleOf(file) === 'data') continue;
+    try {
+      if (at === 0) await drive.rewind();
+      if (file > at && !await passMark(library, file - at)) break;
+      const result = await drive.read(library.buffer);
+      if (result === 'end-of-data') break;
+      const label = result === 'file-mark' ? null : library.labelIn(result, known, file);
+      if (label !== null && label.type !== 'volume' && label.sequence > known.sequence) return true;
+      at = result === 'file-mark' ? file + 1 : file;
+    } catch (e) {
+      if (!(e instanceof TapeError) || e.fault === 'drive') throw e;
+      at = 0;
+      errors++;
+    }
+  }
+  return errors === 0 ? false : null;
+}
+
 /** Applies the records of a cartridge to the index. */
 export class Walk {
   /** The file that the walk is in. */
@@ -227,7 +254,10 @@ export class Walk {
   private async apply({ key, size, sha256, sequence, cartridge }: RecordLabel, file: number):
   Promise<void> {
     const { index } = this.library.ctx;
-    const entry = key === null ? null : { key, size, sha256, sequence, cartridge, file };
+    // Only a copy follows a record with a higher number.
+    const copySequence = this.sequence > sequence ? this.sequence : undefined;
+    const entry =
+      key === null ? null : { key, size, sha256, sequence, cartridge, file, copySequence };
     if (this.data === 'corrupt' &&
       (entry === null || (index.isLive(entry) && index.otherCopy(entry) === null))) {
       this.corrupt.push(`${key ?? 'the journal'} in file ${file}`);

@@ -5,11 +5,13 @@
  *   - a scan can be repeated, or done one cartridge at a time
  *   - it drops only objects that lie beyond the end of data of their cartridge
  *   - it writes only cached objects whose record is bad. No other read checks those records.
+ *   - of several copies of a record, the newest intact one is used, whatever the order of reading
  *   - a new index is unusable until its first scan has ended
  *   - a cartridge that a journal names stays in the index as unscanned until it has been read
  */
 import * as fs from 'node:fs';
 import { TapeError } from '../env/tape.js';
+import { groupBy } from '../util/async.js';
 import { appendCached } from './append.js';
 import type { TapeConfig } from './config.js';
 import type { TapeContext } from './context.js';
@@ -18,10 +20,11 @@ import type { VolumeLabel } from './format.js';
 import { isCached, isName, roleOf } from './format.js';
 import type { Library } from './library.js';
 import { identityText, withLibrary } from './library.js';
-import { barcodesOf } from './loader.js';
+import { barcodesOf, withInventory } from './loader.js';
 import type { Cartridge, Entry, State } from './object_index.js';
-import { newCartridge } from './object_index.js';
-import { Walk } from './records.js';
+import { HAD_READ_ERRORS, isNewer, newCartridge, sparesOf } from './object_index.js';
+import { Walk, readData } from './records.js';
+import { Spool } from './spool.js';
 
 /** Failures to get past one place, after which the rest of a cartridge is given up. */
 const ATTEMPTS_MAX = 3;
@@ -50,7 +53,8 @@ class Scan {
   /** An older journal would bring back cartridges that have been forgotten since. */
   private readonly journalSequenceMin: number;
 
-  constructor(private readonly library: Library, private readonly state: State) {
+  constructor(private readonly library: Library, private readonly state: State,
+    private readonly names: readonly string[]) {
     const written = state.invalid !== null ? []
       : state.cartridges.filter((c) => c.journalled !== null);
     this.journalSequenceMin = Math.max(0, ...written.map((c) => c.sequence));
@@ -96,8 +100,8 @@ class Scan {
     const seen = new Set([...result.scanned, ...result.problems.map((p) => p.cartridge)]);
     for (const { name } of state.cartridges.filter((c) => !c.isScanned || expected(c))) {
       if (!seen.has(name)) {
-        this.problem(name, `was not read; insert it and scan again, or run scoutfs tape forget ${
-          name} if it is lost`);
+        this.problem(name, 'was not read; insert it and scan again, or run scoutfs tape forget ' +
+          `--force ${name} if it is lost`);
       }
     }
   }
@@ -107,21 +111,50 @@ class Scan {
     const { library, library: { ctx: { index } }, state } = this;
     let mayWrite = true;
     const bad: Entry[] = [];
+    const newer: Entry[] = [];
     const isDestroyed = (e: Entry): boolean => e.file >= (this.ends.get(e.cartridge) ?? Infinity);
     for (const entry of index.entries('')) {
       if (isCached(entry.key) ? this.intact.get(entry.cartridge)?.has(entry.file) === false
         : isDestroyed(entry)) bad.push(entry);
+      else if (this.intact.has(entry.cartridge)) {
+        newer.push(...sparesOf(entry).filter((spare) => isNewer(spare, entry)));
+      }
     }
+    await this.preferCopies(newer);
     for (const entry of bad) {
-      const { key, sequence } = entry;
+      const { key } = entry;
       try {
         if (isCached(key) && (!mayWrite || await appendCached(library, state, entry))) continue;
-        if (isDestroyed(entry)) await index.applyDeletion({ key, sequence, isLost: true });
+        if (isDestroyed(entry)) await index.giveUp(entry, state);
       } catch (e) {
         if (!(e instanceof Failure || e instanceof TapeError)) throw e;
         mayWrite = false;
         this.problem(state.cartridges.find((c) => c.id === entry.cartridge)?.name ?? '',
           `has a bad record of ${key}, which was not replaced: ${e.message}`);
+      }
+    }
+  }
+
+  /** Returns objects to the copies that a reclaim has made, if those are at hand and intact. */
+  private async preferCopies(copies: Entry[]): Promise<void> {
+    const { library, library: { ctx: { config, index, random } } } = this;
+    if (library.changer === null) return;
+    for (const [id, group] of groupBy(copies, (copy) => copy.cartridge)) {
+      const cartridge = this.state.cartridges.find((c) => c.id === id);
+      if (cartridge?.problem !== null) continue;
+      for (const copy of group.sort((a, b) => a.file - b.file)) {
+        if (!isNewer(copy, index.entry(copy.key) ?? copy)) continue;
+        const spool = Spool.anonymous(config.spool, random);
+        try {
+          await library.loadWhenFree(cartridge.name);
+          await readData(library, cartridge, copy, spool);
+          await index.add(copy, null, true);
+        } catch (e) {
+          if (!(e instanceof Failure || e instanceof TapeError)) throw e;
+          if (!isFailure(e, 'missing')) break;
+        } finally {
+          spool.close();
+        }
       }
     }
   }
@@ -139,10 +172,19 @@ class Scan {
     const cartridge = this.known(volume.name) ?? newCartridge(volume.name, null);
     if (!this.state.cartridges.includes(cartridge)) this.state.cartridges.push(cartridge);
     if ((cartridge.id ??= volume.cartridge) !== volume.cartridge) {
+      cartridge.isScanned = false;
+      cartridge.isRelabelled = true;
+      index.save(this.state);
       this.problem(volume.name, 'is not the cartridge that the index has under this name; to ' +
-        `replace that one, run scoutfs tape forget ${volume.name} and scan again`);
+        `replace that one, run scoutfs tape forget --force ${volume.name} and scan again`);
       return;
     }
+    delete cartridge.isRelabelled;
+    this.state.pool ??= volume.pool;
+    // A scan skips most data, so it cannot disprove read errors.
+    const before = cartridge.lastLabel > 0 ? cartridge : index.forgotten(volume.name);
+    const staysReadOnly = before?.id === cartridge.id && before.problem === HAD_READ_ERRORS &&
+      !this.names.includes(volume.name);
     index.save(this.state);
     const walk = new Walk(this.library, cartridge);
     try {
@@ -150,6 +192,8 @@ class Scan {
     } finally {
       walk.close();
     }
+    if (cartridge.problem !== null) this.problem(volume.name, cartridge.problem);
+    else if (staysReadOnly) cartridge.problem = HAD_READ_ERRORS;
     this.intact.set(volume.cartridge, walk.intact);
     cartridge.isScanned = true;
     cartridge.writeErrors = 0;
@@ -158,7 +202,6 @@ class Scan {
     index.clearWaiting(volume.name);
     if ((walk.journal?.sequence ?? 0) > (this.journal?.sequence ?? 0)) this.journal = walk.journal;
     this.result.scanned.push(volume.name);
-    if (cartridge.problem !== null) this.problem(volume.name, cartridge.problem);
     for (const what of walk.corrupt) this.problem(volume.name, `has a corrupt object: ${what}`);
   }
 
@@ -210,7 +253,7 @@ class Scan {
 export async function scanInto(library: Library, state: State, names: readonly string[]):
 Promise<Scan> {
   const { config } = library.ctx;
-  const run = new Scan(library, state);
+  const run = new Scan(library, state, names);
   if (library.changer === null) {
     if (!await library.hasMedium()) {
       throw new TapeError('no-medium', `${library.path} is empty; insert a cartridge`);
@@ -244,14 +287,35 @@ export function withAnyIndex<T>(ctx: TapeContext, purpose: string,
       if (!(e instanceof CartridgeBusy || e instanceof Stranded)) throw e;
     }
     await library.takePool();
-    return action(library, ctx.index.find() ?? ctx.index.create());
+    const state = ctx.index.find() ?? ctx.index.create();
+    if (state.cartridges.length === 0) state.pool = ctx.config.pool;
+    return action(library, state);
   }, cartridge);
+}
+
+/** The marks of `export` are lost with the index. @returns the cartridges that get them again */
+async function markMailSlots({ ctx, changer }: Library, state: State, names: readonly string[]):
+Promise<string[]> {
+  if (changer === null || state.invalid === null) return [];
+  return withInventory(ctx, changer, ({ slots }) => {
+    const found = slots.filter((s) => s.isMailSlot).flatMap((s) => s.barcode ?? [])
+      .filter((name) => mayLoad(ctx.config, name) && !names.includes(name) &&
+        !state.cartridges.some((c) => c.name === name));
+    for (const name of found) ctx.index.noteExported(name);
+    return found;
+  });
 }
 
 export function scan(ctx: TapeContext, names: readonly string[]): Promise<ScanResult> {
   return withAnyIndex(ctx, 'scan', async (library, state) => {
+    const outside = await markMailSlots(library, state, names);
     const run = await scanInto(library, state, names);
     const { result } = run;
+    result.problems = result.problems.filter((p) => !outside.includes(p.cartridge));
+    for (const cartridge of outside) {
+      result.problems.push({ cartridge, reason: 'is in a mail slot; import it and scan again, or ' +
+        `run scoutfs tape forget --force ${cartridge} if it is retired or blank` });
+    }
     if (state.cartridges.length === 0) {
       const [first] = [...result.problems, ...result.ignored];
       throw new Failure('down', `found no cartridge of pool ${ctx.config.pool}${first === undefined

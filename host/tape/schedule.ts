@@ -23,6 +23,8 @@ const LINGERS = {
   gather: 0.2,
   /** For more work, before a change between reading and writing on one cartridge. */
   reverse: 0.4,
+  /** For an owner that is not using its drive, before it counts as stopped or hung. */
+  stall: 4,
   /** Output that is still unread after this long no longer holds other gets back. */
   unread: 6,
   /** For clients that are still receiving input or delivering output. */
@@ -30,6 +32,8 @@ const LINGERS = {
   /** For the drive that is filling a cartridge, before another starts one for a few puts. */
   join: 48,
 } as const;
+/** Enough for an owner to start. */
+const STALL_MS_MIN = 10_000;
 /** With more waiting puts than this for each writing drive, another drive joins. */
 const BACKLOG_PUTS = 2;
 /** Two readers of one region share a pass if the drive goes back for the slower one. */
@@ -58,6 +62,8 @@ export class Schedule {
   private spooledBytes = 0;
   /** Groups that are left alone for a time, or until a rival has been served. */
   private readonly deferred = new Map<string, { untilMs: number; rival: Item | undefined }>();
+  /** By drive: when it was last seen working. */
+  private readonly working = new Map<number, { progress: number; ms: number }>();
   private readonly space: SpoolSpace;
 
   /** @param lingerMs 0 for an owner that does not wait for more work */
@@ -72,6 +78,11 @@ export class Schedule {
     queue.refresh();
     this.pool = poolDrives(this.ctx);
     this.own = this.pool.find((d) => d.index === this.index) ?? this.own;
+    for (const { index, activity, isWaiting, progress } of this.pool) {
+      const isBusy = activity !== 'idle' && isWaiting !== true;
+      if (!isBusy && this.working.get(index)?.progress === progress) continue;
+      this.working.set(index, { progress, ms: this.ctx.clock.monotonicMs() });
+    }
     const waiting = queue.items.filter((item) => item.state === 'waiting');
     for (const [group, { untilMs, rival }] of this.deferred) {
       if (this.since(untilMs) >= 0 || (rival !== undefined && !waiting.includes(rival))) {
@@ -156,7 +167,10 @@ export class Schedule {
 
   private shouldWrite(item: Item, puts: number): boolean {
     if (this.own.isFilling || this.group === PUTS) return true;
-    const writers = this.drivesFor(item)
+    const isStalled = ({ index }: DriveRecord): boolean =>
+      this.since(Math.max(item.seenMs, this.working.get(index)?.ms ?? Infinity)) >
+        Math.max(STALL_MS_MIN, LINGERS.stall * this.ctx.config.lingerMs);
+    const writers = this.drivesFor(item).filter((d) => !isStalled(d))
       .filter((d) => d !== this.own && (d.isFilling || d.activity === 'writing'));
     return puts > BACKLOG_PUTS * writers.length || this.hasWaited(item, LINGERS.join);
   }

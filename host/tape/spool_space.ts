@@ -6,6 +6,7 @@
  */
 import * as fs from 'node:fs';
 import type { TapeContext } from './context.js';
+import { Failure } from './errors.js';
 import { ifPresent } from './files.js';
 import type { Queue } from './queue.js';
 import { QUEUE_DEPTH } from './queue.js';
@@ -40,7 +41,11 @@ export class SpoolSpace {
 
   private fileSystem(): { freeBytes: number; reserveBytes: number } {
     const { spool, spoolBytes } = this.ctx.config;
-    const { bavail, blocks, bsize } = fs.statfsSync(spool);
+    const stats = ifPresent(() => fs.statfsSync(spool));
+    if (stats === null) {
+      throw new Failure('down', `the spool directory ${spool} was removed; try again`);
+    }
+    const { bavail, blocks, bsize } = stats;
     // Some file systems report no size.
     const [size, freeBytes] = blocks > 0 ? [blocks * bsize, bavail * bsize] : [Infinity, Infinity];
     return { freeBytes, reserveBytes: Math.min(RESERVE_BYTES_MAX, spoolBytes / 8, size / 8) };

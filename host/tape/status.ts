@@ -17,7 +17,7 @@ import { localDrives, poolDrives } from './drives.js';
 import { isLocked } from './files.js';
 import { barcodesOf, changerOf } from './loader.js';
 import type { Cartridge, Waiting } from './object_index.js';
-import { isInReclaim } from './object_index.js';
+import { isInReclaim, relabelledText } from './object_index.js';
 import { Queue } from './queue.js';
 
 /** For rejections and failed reads. The agent repeats a read for as long as its reader waits. */
@@ -35,7 +35,7 @@ export interface CartridgeStatus {
 }
 
 interface LibraryStatus {
-  drives: Omit<DriveRecord, 'isFilling' | 'position' | 'progress' | 'rejected'>[];
+  drives: Omit<DriveRecord, 'isFilling' | 'isWaiting' | 'position' | 'progress' | 'rejected'>[];
   /** Unanswered requests, and the cartridges that the reads need. */
   queue: { writes: number; reads: number; oldestAgeSec: number; cartridges: string[] };
   waiting: Waiting[];
@@ -121,7 +121,9 @@ export async function status(ctx: TapeContext): Promise<TapeStatus> {
   return {
     pool: ctx.config.pool,
     cartridges: cartridges.toSorted((a, b) => a.name < b.name ? -1 : 1).map((c) => ({
-      name: c.name, state: stateOf(c), problem: c.problem, location: locationOf(c.name),
+      name: c.name, state: stateOf(c),
+      problem: c.isRelabelled === true ? relabelledText(c.name) : c.problem,
+      location: locationOf(c.name),
       usedBytes: c.usedBytes, liveBytes: 0, liveObjects: 0, ...live.get(c.id),
     })),
     ...library, pendingDeletions: ctx.index.pendingDeletions().length, isReclaimInterrupted,

@@ -18,7 +18,7 @@ import { isLocked } from './files.js';
 import { isCached } from './format.js';
 import { withLibrary } from './library.js';
 import type { Cartridge, Entry, State } from './object_index.js';
-import { BEING_REMOVED, RUN_SCAN, isSamePlace } from './object_index.js';
+import { BEING_REMOVED, RUN_SCAN, isSamePlace, relabelledText } from './object_index.js';
 import { ownerPath } from './owner.js';
 import type { Reply } from './queue.js';
 import { QUEUE_DEPTH } from './queue.js';
@@ -30,13 +30,18 @@ import { blocksOf, openCopy, sha256Of } from './spool.js';
 const CALLER_EXIT_MS = 50;
 const NAMES_MAX = 5;
 
+function checkLabel({ name, isRelabelled }: Cartridge): void {
+  if (isRelabelled === true) throw new Failure('down', `cartridge ${name} ${relabelledText(name)}`);
+}
+
 /** @throws unless every known cartridge has been scanned, since any key may be on the others */
 function checkComplete(state: State, kind: 'absent' | 'down'): void {
+  state.cartridges.forEach(checkLabel);
   const names = state.cartridges.filter((c) => !c.isScanned).map((c) => c.name);
   if (names.length === 0) return;
   throw new Failure(kind, `the index lacks cartridge ${names.slice(0, NAMES_MAX).join(', ')}${
     names.length > NAMES_MAX ? ' and others' : ''}; insert it and ${RUN_SCAN}, or run scoutfs ` +
-    'tape forget if it is lost');
+    'tape forget --force NAME if it is lost');
 }
 
 function cartridgeOf(state: State, entry: Entry): Cartridge {
@@ -52,6 +57,7 @@ function throwIfFailed(reply: Reply | null): void {
 /** @param confirm throws if the end of `input` may not be the end of the object */
 export async function put(ctx: TapeContext, key: string, input: AsyncIterable<Uint8Array>,
   confirm: () => void): Promise<void> {
+  ctx.index.checkPool();
   const hasRemovals = ctx.index.load().cartridges.some((c) => c.problem === BEING_REMOVED);
   const client = new Client(ctx);
   try {
@@ -108,6 +114,7 @@ async function lookUp(ctx: TapeContext, key: string): Promise<Entry> {
       entry = ctx.index.entry(key);
     }
   }
+  if (entry === null && ctx.index.isLost(key)) checkComplete(state, 'down');
   if (entry === null) throw new Failure('missing', `${key} not found`);
   return entry;
 }
@@ -124,7 +131,9 @@ function isIntact(path: string, { size, sha256 }: Entry): boolean {
 /** Has an object read from the tape. @returns null if the caller has to look it up again */
 async function recall(ctx: TapeContext, client: Client, entry: Entry, range: Range | null):
 Promise<OpenRange | null> {
-  const cartridge = cartridgeOf(ctx.index.load(), entry).name;
+  const holder = cartridgeOf(ctx.index.load(), entry);
+  checkLabel(holder);
+  const cartridge = holder.name;
   const isRange = range !== null && !isCached(entry.key);
   const isOnDisk = (): boolean => isRange &&
     fs.statSync(recallPath(ctx, entry), { throwIfNoEntry: false })?.size === entry.size;

@@ -24,6 +24,7 @@ export interface PoolCall {
   io: CommandIo;
 }
 
+const LOST_KEYS_SHOWN = 10;
 const IMPORT_HINTS: Readonly<Record<Imported['kind'], string>> = {
   pool: '',
   unscanned: '; run scoutfs tape scan to read it',
@@ -46,9 +47,11 @@ export async function runLabel({ ctx, args, io }: PoolCall): Promise<void> {
 
 export async function runForget({ ctx, args, io }: PoolCall): Promise<void> {
   const name = checkName('cartridge name', args.positional(0));
-  const lostObjects = await forget(ctx, name, args.flag('force'));
-  io.out(`removed ${name} and ${counted(lostObjects, 'live object')} from the index`);
-  io.result({ name, lost_objects: lostObjects });
+  const lost = await forget(ctx, name, args.flag('force'));
+  io.out(`removed ${name} and ${counted(lost.length, 'live object')} from the index${
+    lost.length === 0 ? '' : `: ${lost.slice(0, LOST_KEYS_SHOWN).join(', ')}`}${
+    lost.length > LOST_KEYS_SHOWN ? ' and others' : ''}`);
+  io.result({ name, lost_objects: lost.length, lost_keys: lost });
 }
 
 export async function runScan({ ctx, args, io }: PoolCall): Promise<number> {

@@ -45,6 +45,9 @@ interface Batch {
   bytesMax: number;
 }
 
+export const retireText = ({ name }: Cartridge): string =>
+  `retire the cartridge with scoutfs tape forget --force ${name} and export ${name}`;
+
 const lastFirst = (a: Entry, b: Entry): number => b.file - a.file;
 
 /** @returns why the record is bad, or null @throws a TapeError if the drive may be the cause */
@@ -169,7 +172,8 @@ export class Evacuation {
         batch.objects.set(entry, tail);
         batch.tail = tail.next();
       } else {
-        this.progress.reasons.push(`${error}; run scoutfs archive verify to replace that copy`);
+        this.progress.reasons.push(`${error}; run scoutfs archive verify to replace that copy, ` +
+          `and once it is replaced, ${retireText(this.source)}`);
       }
     }
     this.unread.pop();
@@ -265,11 +269,12 @@ export class Evacuation {
     });
   }
 
-  /** The copies of an earlier reclaim count only if they are readable now. */
+  /** The copies of an earlier reclaim count only if they are readable now, on a good cartridge. */
   private async checkDuplicates(spool: Spool): Promise<void> {
     const unverified = (): typeof this.duplicates => this.duplicates
       .filter(({ copy }) => !isSamePlace(this.verified.get(copy.key) ?? null, copy));
     for (const [id, copies] of groupBy(unverified().map((d) => d.copy), (c) => c.cartridge)) {
+      if (this.ctx.index.load().cartridges.find((c) => c.id === id)?.problem !== null) continue;
       await this.readBack(id, copies, spool).catch((e: unknown) => {
         if (!(e instanceof Failure) || e.kind === 'down') throw e;
       });

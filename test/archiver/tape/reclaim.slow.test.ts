@@ -142,7 +142,7 @@ t.test('an unreadable live object keeps its cartridge', async (t) => {
   const badFiles = [await placeOf(site, 'c/1'), await placeOf(site, 'n/0'), 'A00001:8'];
   site.rig.change((s) => { s.badFiles = badFiles; });
   t.match(await run(site, 'reclaim'), { status: 1, out: /moved 2 objects/, err: /^.*kept A00001: c\/1 .*unreadable.*\n$/ });
-  t.match(await json(site, 'status'), { cartridges: [{ state: 'full', problem: null, live_objects: 1 }] });
+  t.match(await json(site, 'status'), { cartridges: [{ state: 'full', problem: /read errors/, live_objects: 1 }] });
   corrupt(site, 'A00002', 'c/2');
   await steps(site, 'delete c/1');
   t.match(await run(site, 'reclaim'), { status: 0, out: /moved 1 object/ }, 'earlier copies are checked again');
@@ -192,7 +192,7 @@ t.test('an index from before a reclaim', async (t) => {
   restore();
   t.match(await run(site, 'reclaim'), { status: 1, err: /labelled again/ });
   t.match(await run(site, 'put c/9'), { status: 75, err: /tape scan/ });
-  t.match(await run(site, 'scan'), { status: 1, err: /forget A00001 and scan again/ });
+  t.match(await run(site, 'scan'), { status: 1, err: /forget --force A00001 and scan again/ });
   await steps(site, 'forget A00001', 'scan');
   await holdsExactly(t, site, LIVE);
 });
@@ -214,7 +214,7 @@ t.test('an index from the moment of an erasure does not repeat it', async (t) =>
   site.onCommand = (op) => { if (op === 'space') throw new TapeError('device', 'Input/output error'); };
   t.match(await run(site, 'reclaim'), { status: 1, err: /may hold new records/ }, 'nor does a failure to space');
   site.onCommand = null;
-  t.match(await run(site, 'scan'), { status: 1, err: /forget A00001 and[^]*forget A00002 and/ });
+  t.match(await run(site, 'scan'), { status: 1, err: /forget --force A00001 and[^]*forget --force A00002 and/ });
   t.match(await run(site, 'forget A00002'), { status: 77, err: /live objects/ });
   await steps(site, 'forget --force A00001', 'forget --force A00002', 'scan');
   await holdsExactly(t, site, LIVE);
