@@ -11,7 +11,7 @@ import { compare, contentsOf } from './oracle.js';
 import { runSeed, volumeOfSeed } from './property.js';
 import { agedVolume, volumeMaker } from './volumes.js';
 
-const SEEDS = nightly() ? 500 : 8;
+const SEEDS = nightly() ? 500 : 11;
 /** Files from bad leaves on a corrupt data device; a leaf without its header and hash table. */
 const RARE_SEEDS = nightly() ? [] : [47, 107, 171];
 
