@@ -232,7 +232,6 @@ t.test('A creates, B removes', async (t) => {
     await create(a, dir, `f${nr}`);
     await b.kernel.unlink(dir, `f${nr}`);
   });
-  // B removes the entry in one transaction and the inode in a later one, and A asks for both
-  // locks back after each; the last removal waits for the next round.
-  t.strictSame(cost, handedOver(2 * ROUNDS, [ROUNDS, 2 * ROUNDS - 1], 2));
+  // B deletes the inode within its turn with the locks, so one commit covers entry and inode.
+  t.strictSame(cost, handedOver(2 * ROUNDS, [ROUNDS, ROUNDS], 2));
 });
