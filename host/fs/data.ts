@@ -293,8 +293,7 @@ export class Data {
     // An append that lands beyond the kernel's EOF is followed by a STORE of its last byte.
     if (w.buffered === true || start !== w.offset) d.guard.filled(ino);
     d.guard.written(ino, first, last);
-    p.start = start;
-    w.writtenAt = start;
+    p.start = w.writtenAt = start;
     const data = w.data.subarray(p.doneBytes, p.doneBytes + to - from);
     p.doneBytes += data.length;
     p.io = this.send(inode, data, first, from, pieces, head, tail, w.direct === true);
