@@ -2,11 +2,11 @@
  * Decides whether the drive or the copy has caused a failed read, if the drive does not report it.
  *
  * Invariant: an I/O error is blamed on the copy only after this drive has read another record with
- * blocks of the same size. A failing head can still read short blocks, such as labels.
+ * blocks of the same size, and has then failed on the copy again. A failing head can still read
+ * short blocks, such as labels, and a clogged one can recover.
  */
 import { TAPE_BLOCK_BYTES, TapeError } from '../env/tape.js';
-import type { BadRecord } from './errors.js';
-import { Failure, isFailure, isTapeError } from './errors.js';
+import { BadRecord, Failure, isFailure, isTapeError } from './errors.js';
 import { RECORD_FILES } from './format.js';
 import type { Library } from './library.js';
 import type { Cartridge, Entry } from './object_index.js';
@@ -45,19 +45,36 @@ Promise<boolean | null> {
   return failures === 0 ? null : false;
 }
 
+/** Reads the copy again, now that the drive is known to work. @returns `error` if that fails */
+async function confirm(library: Library, cartridge: Cartridge, entry: Entry, error: BadRecord):
+Promise<Error> {
+  const spool = Spool.anonymous(library.ctx.config.spool, library.ctx.random);
+  try {
+    await library.load(cartridge.name);
+    await readData(library, cartridge, entry, spool);
+  } catch (e) {
+    if (e instanceof BadRecord) return error;
+    throw e;
+  } finally {
+    spool.close();
+  }
+  return new TapeError('device', `${error.message}, but a later read succeeded; try again, and ` +
+    `clean the drive ${library.path} if this recurs`);
+}
+
 /** May load other cartridges. @returns `error` if the copy is bad, or else a TapeError */
 export async function attributeReadError(library: Library, cartridge: Cartridge, entry: Entry,
   error: BadRecord): Promise<Error> {
   if (error.evidence === 'cartridge') return error;
   const bytesMin = Math.min(entry.size, TAPE_BLOCK_BYTES);
   let isWorking = await readsNear(library, cartridge, entry.file, bytesMin);
-  if (isWorking === true) return error;
+  if (isWorking === true) return confirm(library, cartridge, entry, error);
   const inSlots = new Set((await library.changer?.inventory())?.slots.map((s) => s.barcode));
   const others = library.ctx.index.load().cartridges.filter((c) =>
     inSlots.has(c.name) && c.problem === null && c.usedBytes >= bytesMin);
   for (const other of others.slice(-OTHER_CARTRIDGES)) {
     isWorking = await readsNear(library, other, other.lastLabel + 2, bytesMin) ?? isWorking;
-    if (isWorking === true) return error;
+    if (isWorking === true) return confirm(library, cartridge, entry, error);
   }
   // Wrong data that has passed the drive's own checksums twice was most likely written that way.
   if (isWorking === null && error.evidence === 'checksum') return error;

@@ -102,7 +102,11 @@ function injectFault(site: TapeSite, drive: number, below: Below): void {
   ][below(5)]?.();
 }
 
-for (let seed = 0; seed < Number(process.env['TAPE_SEEDS'] ?? (nightly() ? 24 : 8)); seed++) {
+const SEEDS = Number(process.env['TAPE_SEEDS'] ?? (nightly() ? 24 : 8));
+/** A drive fails a read, and recovers before its test read. */
+const RARE_SEEDS = [22];
+
+for (const seed of new Set([...Array(SEEDS).keys(), ...RARE_SEEDS])) {
   t.test(`two hosts with random work and faults, seed ${seed}`, async (t) => {
     let draws = 0;
     const below: Below = (n) => dataOf(`${seed} ${draws++}`, 4).readUInt32LE() % n;
