@@ -43,7 +43,7 @@ void t.test('every task succeeds, and only the keeper has its tasks', async (t) 
   const [keeper, other] = [true, false].map((is) => agents.find((a) => a.keeper === is)?.tasks);
   t.strictSame(namesOf(keeper), NAMES.toSorted());
   t.strictSame(namesOf(keeper).filter((name) => !namesOf(other).includes(name)),
-    ['audit', 'base', 'catalogue', 'expiry', 'index', 'ledgers', 'limits', 'sweep']);
+    ['audit', 'base', 'catalogue', 'expiry', 'index', 'ledgers', 'limits', 'pins', 'sweep']);
   t.strictSame(namesOf(keeper?.filter((task) => task.succeeded === null || task.overdue)), []);
 });
 

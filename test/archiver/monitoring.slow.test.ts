@@ -183,6 +183,8 @@ t.test('alerts fire', { skip }, async (t) => {
       archive_unrecoverable_age_seconds: `${age}x30`, archive_copy_max_delay_seconds: '86400x30' })),
     test('DataLost', true, { archive_lost_bytes: '5x30' }),
     test('Conflict', true, { archive_conflicts: '1x30' }),
+    test('KitOutdated', true, { archive_kit_outdated: '1x30' }),
+    test('KitOutdated', false, { archive_kit_outdated: '0x30' }),
     test('ClockJump', true, { archive_clock_jump_seconds: '86400x30' }),
     test('BadCopies', true, { archive_bad_copies_found_total: '0x10 1x20' }),
     test('TargetUnavailable', true, { 'archive_targets{state="full"}': '1x30' }),
