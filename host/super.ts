@@ -56,6 +56,7 @@ import {
 } from './super/refusal.js';
 import { startOnSameVolume } from './super/same_volume.js';
 import { shownMount } from './super/shown_mount.js';
+import { waitUntilFenced } from './super/lookup.js';
 import { reportingWaits } from './super/start_waits.js';
 import { missingFsyncs } from './super/sync_log_probe.js';
 import type { HelperMemory, Volume } from './super/volume.js';
@@ -99,6 +100,10 @@ export interface StartOptions {
   givingUp?: AbortSignal;
   /** Gets one line for each reason for which the start is delayed. */
   waiting?: (line: string) => void;
+  /** Called once the run directory has the mount's record. */
+  announced?: () => void;
+  /** The mount that this one replaces. The new one votes, but serves only once that is fenced. */
+  deadRid?: bigint;
 }
 
 function addClientFiles(tree: ControlTree, client: MountClient): void {
@@ -109,6 +114,8 @@ function addClientFiles(tree: ControlTree, client: MountClient): void {
   client.holdFiles.addTo(tree);
   tree.add('opened_inodes', { read: () => client.fs.openedInodes.text() });
   tree.add('waiting_users', { read: () => client.fs.waiters.usersText() });
+  tree.add('waiting_threads', { read: () => `ino op iblock uid tid waited_ms\n${
+    client.fs.waiters.threadsText()}${client.spaceWaits.threadsText()}` });
   tree.add('unlinked_inodes', { read: () => client.fs.removals.unlinkedText() });
 }
 
@@ -211,7 +218,8 @@ export class Mount {
     } };
   }
 
-  private async bringUp(dir: string, { givingUp, waiting }: StartOptions): Promise<void> {
+  /** Warns about the host and the volume. @throws if the volume is corrupt */
+  private async checkBeforeStart(): Promise<void> {
     const { env, vol, log } = this;
     const timeoutSec = await forcedRequestTimeoutSec();
     if (timeoutSec > 0) {
@@ -229,9 +237,14 @@ export class Mount {
       await refuseIfCorrupt(vol);
       await refuseCorruptSyncLog(vol, env.random);
     }
+  }
+
+  private async bringUp(dir: string, start: StartOptions): Promise<void> {
+    const { env, vol, log } = this;
+    await this.checkBeforeStart();
     const tree = new ControlTree();
     const keys = await this.loadKeys(tree);
-    await this.announce(dir);
+    await this.announce(dir, start);
     const client = new MountClient(env, log, vol, tree, (error) => {
       this.fail(error.stack ?? error.message);
     }, keys);
@@ -267,9 +280,12 @@ export class Mount {
       clock: env.clock, metaPath: vol.metaDevice.path, seq: () => client.trans.seq,
       readSuper: async () => (await readOfflineSuper(vol.metaDevice, vol.metaSuper.hdr.fsid)).sb,
       farewell: () => client.client.farewell(),
-    }, () => reportingWaits(env.clock, shown, (line) => waiting?.(line),
-      () => client.start(givingUp))).catch((e: unknown) => this.refuse(client, e));
+    }, () => reportingWaits(env.clock, shown, (line) => start.waiting?.(line),
+      () => client.start(start.givingUp))).catch((e: unknown) => this.refuse(client, e));
     this.leaveMaxMs = LEAVE_MAX_MS;
+    if (start.deadRid !== undefined && !vol.options.noRecovery) {
+      await waitUntilFenced(env, vol, start.deadRid, start);
+    }
     const { fuse, noSyncfs } =
       await mountInKernel(vol.dataDevice.path, dir, vol.options, this.ident);
     this.fuse = fuse;
@@ -322,7 +338,7 @@ export class Mount {
   }
 
   /** Records the mount in the run directory, and detaches the control trees of dead mounts. */
-  private async announce(dir: string): Promise<void> {
+  private async announce(dir: string, { announced }: StartOptions): Promise<void> {
     const { vol } = this;
     await detachDead();
     this.undo.push(() => removeMount(this.ident));
@@ -331,6 +347,7 @@ export class Mount {
       dataDevice: vol.dataDevice.path, metaDevice: vol.metaDevice.path,
       quorumSlotNr: vol.options.quorumSlotNr,
     });
+    announced?.();
   }
 
   /** It outlives the kernel's mount, so that sync(2) also waits for the last commit. */

@@ -69,14 +69,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: '{{ $labels.mountpoint }} on {{ $labels.instance }} has found corrupt metadata'
-          description: '`scoutfs doctor` names the blocks and files. Check the metadata device, unmount on all hosts and run `scoutfs repair`.'
+          description: '`scoutfs doctor` names the blocks and files. Check the metadata device, unmount on all hosts and run `scoutfs repair META-DEVICE DATA-DEVICE`.'
 
       - alert: ScoutfsVolumeUnmountable
         expr: max by (fsid) (scoutfs_volume_unmountable) > 0
         labels: { severity: critical }
         annotations:
           summary: 'Volume {{ $labels.fsid }} cannot be mounted read-write again'
-          description: 'A block that mounting and failover need is corrupt. Unmount on all hosts and run `scoutfs repair`.'
+          description: 'A block that mounting and failover need is corrupt. Unmount on all hosts and run `scoutfs repair META-DEVICE DATA-DEVICE`.'
 
       - alert: ScoutfsMergeStalled
         expr: max by (fsid) (scoutfs_log_merge_stalled) > 0
@@ -114,7 +114,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $value | humanizePercentage }} of the {{ $labels.kind }} space of volume {{ $labels.fsid }} is free'
-          description: 'Release archived files, remove files, or grow the device and run scoutfs resize-devices.'
+          description: 'Release archived files, remove files, or grow the device and run `scoutfs resize-devices -p MOUNT -d SIZE` (-m for metadata).'
 
       - alert: ScoutfsSpaceEnds
         expr: max by (fsid, kind) (predict_linear(scoutfs_volume_free_bytes[6h], 4 * 86400)) < 0
@@ -128,7 +128,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $value }} operations on {{ $labels.mountpoint }} have waited for offline data for 15 minutes'
-          description: 'Is the archive agent running, and is its archive storage reachable? `scoutfs data-waiting` lists the files.'
+          description: 'Is the archive agent running, and is its archive storage reachable? `scoutfs data-waiting -p MOUNT` lists the inodes.'
 
       - alert: ScoutfsMountLost
         expr: scoutfs_server_mounts{state="lost"} > 0
@@ -165,7 +165,7 @@ groups:
           summary: '{{ $labels.instance }} is rejecting connections or messages ({{ $labels.what }})'
           description: 'The log lists the source addresses. Restrict access with peer_networks and a firewall.'
 
-  # These need an archive agent (docs/archiver.md). For details, run `scoutfs archive status`.
+  # These need an archive agent (docs/archiver.md). For details, run `scoutfs archive status -p MOUNT`.
   - name: scoutfs-archive
     rules:
       # The second part covers a mount that was restarted without its agent.
@@ -182,14 +182,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: '{{ $value | humanize1024 }}B of volume {{ $labels.fsid }} has no good copy on any target'
-          description: 'Reads of the affected released files fail with EIO. `scoutfs archive ls` shows them as lost.'
+          description: 'Reads of the affected released files fail with EIO. `scoutfs archive ls MOUNT` shows them as lost.'
 
       - alert: ScoutfsArchiveConflict
         expr: max by (fsid) (scoutfs_archive_conflicts) > 0
         labels: { severity: critical }
         annotations:
           summary: '{{ $value }} files of volume {{ $labels.fsid }} differ from their archived copies'
-          description: 'The data device may have corrupted them. Both sides are kept until `scoutfs archive resolve`; `scoutfs archive status` names the files.'
+          description: 'The data device may have corrupted them. Both sides are kept until `scoutfs archive resolve --keep SIDE PATH`; `scoutfs archive status -p MOUNT` names the files.'
 
       - alert: ScoutfsArchiveClockJump
         expr: max by (fsid) (scoutfs_archive_clock_jump_seconds) > 0
@@ -197,6 +197,14 @@ groups:
         annotations:
           summary: 'The clock of a host of volume {{ $labels.fsid }} has jumped by {{ $value | humanizeDuration }}'
           description: 'The archive manager deletes nothing because of it. Check the time on all hosts.'
+
+      - alert: ScoutfsArchiveKitOutdated
+        expr: max by (fsid) (scoutfs_archive_kit_outdated) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The recovery kit of volume {{ $labels.fsid }} is outdated'
+          description: 'The policy or a key has changed. Update the kit with scoutfs archive kit -p MOUNT FILE.'
 
       - alert: ScoutfsArchiveCopiesOverdue
         expr: max by (fsid) (scoutfs_archive_uncopied_bytes and scoutfs_archive_uncopied_age_seconds > scoutfs_archive_copy_delay_seconds + 3600)
@@ -212,7 +220,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: 'A recovery of volume {{ $labels.fsid }} would lose a change that is {{ $value | humanizeDuration }} old'
-          description: 'A file has no copy, or the catalogue is not being written. Run scoutfs archive status.'
+          description: 'A file has no copy, or the catalogue is not being written. Run `scoutfs archive status -p MOUNT`.'
 
       - alert: ScoutfsArchiveBadCopies
         expr: max by (fsid) (scoutfs_archive_bad_copies) > 0 or sum by (fsid) (increase(scoutfs_archive_bad_copies_found_total[1h])) > 0
@@ -248,7 +256,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'The task {{ $labels.task }} of the archive agent on {{ $labels.instance }} is overdue'
-          description: 'It hangs or keeps failing. `scoutfs archive status` shows its last success and error.'
+          description: 'It hangs or keeps failing. `scoutfs archive status -p MOUNT` shows its last success and error.'
 
       - alert: ScoutfsArchiveFilesFail
         expr: max by (fsid) (scoutfs_archive_failed_files) > 0
@@ -263,7 +271,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'A tape drive or changer of volume {{ $labels.fsid }} has a fault'
-          description: '`scoutfs tape status` shows the device and the error.'
+          description: '`scoutfs tape status --target TARGET` shows the device and the error.'
 
       - alert: ScoutfsArchiveTapeNeedsCleaning
         expr: max by (fsid) (scoutfs_archive_tape_cleaning_requests) > 0
@@ -271,7 +279,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'A tape drive of volume {{ $labels.fsid }} requests cleaning'
-          description: '`scoutfs tape status` shows the drive.'
+          description: '`scoutfs tape status --target TARGET` shows the drive.'
 
       - alert: ScoutfsArchiveTapeWanted
         expr: max by (fsid) (scoutfs_archive_tape_wanted_cartridges) > 0
@@ -279,7 +287,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Readers of volume {{ $labels.fsid }} wait for {{ $value }} absent cartridges'
-          description: '`scoutfs tape status` names them. Insert them, and run `scoutfs tape import`.'
+          description: '`scoutfs tape status --target TARGET` names them. Insert them, and run `scoutfs tape import --target TARGET`.'
 
       - alert: ScoutfsArchiveTapeRejected
         expr: max by (fsid) (scoutfs_archive_tape_rejected_cartridges) > 0
@@ -287,7 +295,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Drives have rejected {{ $value }} cartridges of volume {{ $labels.fsid }}'
-          description: '`scoutfs tape status` names them. Export and inspect them.'
+          description: '`scoutfs tape status --target TARGET` names them. Export and inspect them.'
 
       - alert: ScoutfsArchiveTapePoolLow
         expr: min by (fsid) (scoutfs_archive_tape_writable_cartridges) < 2
@@ -295,7 +303,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'A tape pool of volume {{ $labels.fsid }} has {{ $value }} writable cartridges left'
-          description: 'Run `scoutfs tape label` for new cartridges, or `scoutfs tape reclaim`.'
+          description: 'Run `scoutfs tape label --target TARGET CARTRIDGE` for new cartridges, or `scoutfs tape reclaim --target TARGET`.'
 
       # Raise the threshold for tape and cold storage classes.
       - alert: ScoutfsArchiveStageSlow

@@ -20,8 +20,8 @@ import { dirname, join, relative, resolve, sep } from 'node:path';
 const DAEMON = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'super'];
 const LAYERS = [...DAEMON, 'tools', 'api', 'archiver', 'tape', 'admin', 'index', 'cli'];
 /** The folders of host/archiver from the bottom up. Its top level is below all of them. */
-const ARCHIVER = ['volume', 'policy', 'targets', 'format', 'state', 'catalogue', 'codec', 'pool',
-  'store', 'stage', 'restore', 'quota', 'copy', 'keeper', 'reclaim', 'agent', 'commands'];
+const ARCHIVER = ['volume', 'policy', 'users', 'targets', 'format', 'state', 'catalogue', 'codec',
+  'pool', 'store', 'stage', 'restore', 'quota', 'copy', 'keeper', 'reclaim', 'agent', 'commands'];
 const ARCHIVER_TOP = ['passes', 'stats', 'stop', 'tuning'];
 const SHARED = new Set(['util', 'env', 'observe']);
 

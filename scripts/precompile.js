@@ -14,15 +14,14 @@
 import { createHash } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { setFlagsFromString } from 'node:v8';
-import { Script } from 'node:vm';
 import { build } from 'esbuild';
 import ts from 'typescript';
+import { CACHE_SUFFIX, HEAD, TAIL, compile } from './code_cache.js';
 
-/** Node's CommonJS wrapper, in strict mode as ES modules are. */
-const HEAD = "(function (exports, require, module, __filename, __dirname) { 'use strict'; ";
-const TAIL = '\n})';
 const HASH_DIGITS = 8;
+/** esbuild copies the exports of a built-in module for every importer. */
+const IMPORT_FS = '__toESM(require("node:fs"), 1)';
+const SHARED_FS = `(sharedFs ??= ${IMPORT_FS})`;
 
 const START = `/** Runs a program of this directory; see scripts/precompile.js of the source. */
 'use strict';
@@ -57,6 +56,12 @@ await createRequire(import.meta.url)('./start.cjs')('${name}');
 `;
 }
 
+/** start.cjs reads the source as Latin-1, and esbuild does not escape regular expressions. */
+function asciiOnly(source) {
+  return source.replace(/[\x80-\uffff]/g,
+    (char) => `\\u${char.charCodeAt(0).toString(16).padStart(4, '0')}`);
+}
+
 /** Whether the node contains an await outside any function. */
 function waits(node) {
   if (ts.isFunctionLike(node)) return false;
@@ -70,14 +75,6 @@ function withoutTopLevelAwait(path) {
   const start = file.statements.find(waits)?.getStart(file);
   return start === undefined ? text
     : `${text.slice(0, start)}export const ended = (async () => { ${text.slice(start)}\n})();`;
-}
-
-/** V8's compiled code of all functions, not only of those that are called at the start. */
-function compile(source, filename) {
-  setFlagsFromString('--no-lazy');
-  const script = new Script(source, { filename });
-  setFlagsFromString('--lazy');
-  return script.createCachedData();
 }
 
 /** A program gets only those modules behind host/archiver.ts that it uses. */
@@ -100,7 +97,8 @@ export async function precompile(entries, outdir, external) {
     platform: 'node', target: 'node20', external, logLevel: 'warning',
     metafile: true, write: false,
     define: { 'import.meta.url': 'moduleUrl' },
-    banner: { js: 'const moduleUrl = require("node:url").pathToFileURL(__filename).href;' },
+    banner: {
+      js: 'const moduleUrl = require("node:url").pathToFileURL(__filename).href; let sharedFs;' },
     plugins: [leanArchiver, { name: 'top-level await', setup: ({ onLoad }) => {
       onLoad({ filter: /\.js$/ }, ({ path }) => entries.some((entry) => path.endsWith(`/${entry}`))
         ? { contents: withoutTopLevelAwait(path) } : undefined);
@@ -109,14 +107,13 @@ export async function precompile(entries, outdir, external) {
   const files = new Map([[join(outdir, 'start.cjs'), Buffer.from(START)]]);
   for (const { path, text } of outputFiles) {
     const isCommand = text.startsWith('#!');
-    const source = isCommand ? `//${text}` : text;
+    const source = asciiOnly(isCommand ? `//${text}` : text).replaceAll(IMPORT_FS, SHARED_FS);
     const hash = createHash('sha256').update(HEAD + source).digest('hex').slice(0, HASH_DIGITS);
     const [program, name] = [basename(path, '.js'), `${basename(path, '.js')}-${hash}`];
     const file = join(outdir, name);
     files.set(`${file}.cjs`, Buffer.from(source));
-    const code = `${file}.${process.version}-${process.arch}.code`;
-    files.set(code, existsSync(code) ? readFileSync(code)
-      : compile(HEAD + source + TAIL, `${file}.cjs`));
+    const code = file + CACHE_SUFFIX;
+    files.set(code, existsSync(code) ? readFileSync(code) : compile(source, `${file}.cjs`));
     // Written last, because the program may be started during the build.
     files.set(join(outdir, `${program}.js`), Buffer.from(launcher(name, isCommand)));
   }

@@ -21,9 +21,12 @@ jobs:
       fail-fast: false
       matrix:
         group: [lint, quick, slow, mounted]
+        node: [20]
+        include:
+          - { group: lts, node: 26 }
     # .ci/run expects Debian and root. The tests mount file systems and create namespaces.
     container:
-      image: node:20-bookworm
+      image: node:${{ matrix.node }}-bookworm
       options: --privileged --init --volume /dev:/dev --volume /mnt:/scratch
     env:
       # The container's own file system is an overlay; the test volumes need a disk.

@@ -6,8 +6,8 @@
  * result is reported and no dump is completed before `end` has returned. Decision 39.
  */
 import * as fs from 'node:fs';
-import { dumpSpacePath } from './doctor/dump_check.js';
-import type { DumpSpace } from './doctor/dump_check.js';
+import { dumpRecordPath } from './doctor/dump_check.js';
+import type { DumpRecords } from './doctor/dump_check.js';
 import type { ToolIo } from './io.js';
 import { beforeReads, pacer } from './pacing.js';
 import { BlockHeader, SUPER_BLKNO, SuperBlock } from '../core/format.js';
@@ -71,6 +71,13 @@ async function mountsOf(meta: Device): Promise<{ responsive: MountInfo[]; silent
     responsive: mounts.filter((_, i) => replies[i] !== null),
     silent: mounts.filter((_, i) => replies[i] === null),
   };
+}
+
+/** Where the volume is mounted on this host. @throws NO_HOLD */
+export async function mountPointOf(meta: Device): Promise<string> {
+  const [mount] = (await mountsOf(meta)).responsive;
+  if (mount === undefined) throw noHold(meta, 'no mount of the volume responds on this host');
+  return mount.mountPoint;
 }
 
 /** The calls block, because the checker does not return to the event loop. */
@@ -181,13 +188,14 @@ export async function recordDump(io: ToolIo, meta: Device): Promise<void> {
   }
 }
 
-/** Leaves the figures of a dump directory for `doctor`. */
-export async function recordDumpSpace(io: ToolIo, meta: Device, space: DumpSpace): Promise<void> {
+/** Leaves a result of a dump for `doctor`. */
+export async function recordForDoctor<K extends keyof DumpRecords>(io: ToolIo, meta: Device,
+  name: K, record: DumpRecords[K]): Promise<void> {
   try {
     for (const { ident } of (await mountsOf(meta)).responsive) {
-      replaceFile(dumpSpacePath(ident), JSON.stringify(space));
+      replaceFile(dumpRecordPath(ident, name), JSON.stringify(record));
     }
   } catch (e) {
-    io.err(`${WARNING}doctor will not know the space for dumps: ${asScoutfsError(e).message}`);
+    io.err(`${WARNING}doctor will not know about this dump: ${asScoutfsError(e).message}`);
   }
 }

@@ -74,6 +74,7 @@ export const POLLS = {
   /** Of the tasks that look whether their work is due. */
   keeper: 10,
   state: 30,
+  pins: 30,
   /** Between two reads of a copy that fails. */
   reread: 60,
   /** Between two saves of the position of a long pass. */

@@ -36,6 +36,9 @@ export interface OptionSpec {
   description: string;
 }
 
+/** What an example does, and its whole command line, starting with `scoutfs`. */
+export type Example = readonly [purpose: string, command: string];
+
 /** The arguments of one invocation; options by their long names. */
 export interface Args {
   /** Positional argument `i`; a required one is always there. */
@@ -71,6 +74,12 @@ export interface CommandSpec {
   /** One line. */
   description: string;
   options: readonly OptionSpec[];
+  /** Prefixes that were unique in a release, and the long options that they still mean. */
+  abbreviations?: Readonly<Record<string, string>>;
+  /** Shown by `--help` and the man page. The first one is the most common use. */
+  examples?: readonly Example[];
+  /** Suggested commands are completed on standard output too. Not for output that is data. */
+  printsAdvice?: boolean;
   /** Adds `--json`; `lines` where the result is any number of objects. */
   json?: boolean | 'lines';
   /** Commands named `NAME WORD`, chosen by the first argument; `run` is used if none is given. */

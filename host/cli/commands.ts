@@ -42,7 +42,9 @@ import { repairCommand } from './commands/repair.js';
 import { reportCommand } from './commands/report.js';
 import { resizeDevicesCommand } from './commands/resize-devices.js';
 import { scrubCommand } from './commands/scrub.js';
+import { setupCommand } from './commands/setup.js';
 import { statCommand, statfsCommand } from './commands/stat.js';
+import { superviseCommand } from './commands/supervise.js';
 import { syncLogCommand } from './commands/sync-log.js';
 import { tapeCommand } from './commands/tape.js';
 import { umountCommand } from './commands/umount.js';
@@ -98,6 +100,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   loadMetadataCommand,
   mountCommand,
   umountCommand,
+  superviseCommand,
   archiveCommand,
   tapeCommand,
   quotaCommand,
@@ -110,6 +113,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   fencedCommand,
   fenceLocalCommand,
   execCommand,
+  setupCommand(() => COMMANDS),
   demoCommand,
   installHelpersCommand(() => COMMANDS),
   completionCommand(() => COMMANDS),

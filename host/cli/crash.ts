@@ -10,6 +10,7 @@
 import { writeSync } from 'node:fs';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
+import { clearStatusLine } from './status_line.js';
 
 const STDERR = 2;
 /** Until the commands are loaded, it is not known what 1 would mean. */
@@ -29,6 +30,7 @@ let crashExit: CrashExit | null = null;
 function crash({ name, status, advice }: CrashExit, cause: string): never {
   const text = [cause.trim().replace(/\s*\n\s*/g, '; '), advice ?? []].flat().join('; ');
   try {
+    clearStatusLine();
     writeSync(STDERR, `scoutfs: ${name}: ${text}\n`);
   } catch {
     // Standard error may be what failed.
@@ -72,4 +74,10 @@ export async function flushOutput(): Promise<void> {
     const error = await new Promise((resolve) => stream.write('', resolve));
     if (error instanceof Error) throw error;
   }
+}
+
+/** Waits for a slow reader, such as a pager, so that a long listing does not pile up in memory. */
+export async function paceOutput(): Promise<void> {
+  if (!process.stdout.writableNeedDrain) return;
+  await new Promise((resolve) => process.stdout.write('', resolve));
 }

@@ -19,6 +19,7 @@ import { realEnv } from '../env/env.js';
 import { Parent } from '../env/os/parent.js';
 import { redirectOutput } from '../env/os/descriptors.js';
 import { writeLog } from '../env/os/log_thread.js';
+import { isVolume, mountOn } from '../env/os/mount_table.js';
 import { listMounts } from '../env/os/rundir.js';
 import type { LogLevel } from '../observe/log.js';
 import { openLog } from '../env/open_log.js';
@@ -76,9 +77,14 @@ async function main(): Promise<number> {
   process.on('unhandledRejection', (e) => {
     log.error(`unhandled: ${e instanceof Error ? e.stack ?? e.message : String(e)}`);
   });
+  // From its record on, an unmount finds this process and signals it.
+  const announced = (): void => {
+    if (cfg.deadRid !== undefined && !isVolume(mountOn(cfg.dir))) stop('by an unmount');
+  };
   try {
     mount = await Mount.start(realEnv, log, cfg.options, cfg.dataDevice, cfg.dir,
-      { countCrossings: counting, givingUp: givingUp.signal,
+      { countCrossings: counting, givingUp: givingUp.signal, announced,
+        ...cfg.deadRid !== undefined && { deadRid: BigInt(cfg.deadRid) },
         waiting: (line) => { parent.progress({ waiting: line }); } });
   } catch (e) {
     const err = asScoutfsError(e);

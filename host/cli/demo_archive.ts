@@ -17,16 +17,13 @@ import { runCommand } from '../env/os/run_command.js';
 import type { MountInfo } from '../env/os/rundir.js';
 import { controlDirOf } from '../env/os/rundir.js';
 import { programUrl } from '../env/paths.js';
-import { hex16 } from '../util/text.js';
+import { bytesText, hex16, shellWord } from '../util/text.js';
 import type { CommandIo } from './command.js';
 
 const SCOUTFS = fileURLToPath(programUrl('cli/scoutfs.js'));
+const OVERFLOW_FILE_BYTES = 16 << 20;
 const POLL_MS = 100;
 const START_LIMIT_MS = 30_000;
-
-function shellWord(path: string): string {
-  return /^[\w/.,+-]+$/.test(path) ? path : `'${path.replaceAll("'", "'\\''")}'`;
-}
 
 export function agentsOf({ connection }: MountInfo): number[] {
   return connection === null ? [] : usersOf(connection).map((u) => u.pid).filter(isAgent);
@@ -74,7 +71,8 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     }
   }
   await Promise.all(mounts.map((m) => startAgent(io, m, join(baseDir, 'archive.log'))));
-  const overflowGib = Math.ceil(1.25 * fs.statSync(join(baseDir, 'data.img')).size / 2 ** 30);
+  const deviceBytes = fs.statSync(join(baseDir, 'data.img')).size;
+  const overflowFiles = Math.ceil(1.25 * deviceBytes / OVERFLOW_FILE_BYTES);
   const [file, same] = [first, last].map((m) => shellWord(join(m.mountPoint, 'numbers')));
   return `An archive agent copies new files to ${target}.
 Watch a file leave the volume and come back when it is read:
@@ -83,10 +81,13 @@ Watch a file leave the volume and come back when it is read:
     npx scoutfs archive release ${file ?? ''} && npx scoutfs archive ls ${file ?? ''}
     tail -n 1 ${same ?? ''} && npx scoutfs archive ls ${same ?? ''}
 
-Write more than the data device holds. The writer waits while the agent frees space
-(the target needs ${overflowGib} GiB):
+Write ${bytesText(overflowFiles * OVERFLOW_FILE_BYTES)} to a data device of ${
+  bytesText(deviceBytes)}. The writer waits while the agent
+frees space; only a file that is still being written has to fit:
 
-    for i in $(seq ${overflowGib * 8}); do head -c 128M /dev/zero > ${file ?? ''}.$i; done
+    for i in $(seq ${overflowFiles}); do dd if=/dev/zero bs=1M count=${
+  OVERFLOW_FILE_BYTES >> 20} status=none > ${file ?? ''}.$i; done
+    npx scoutfs archive du ${shellWord(first.mountPoint)}
 
 `;
 }

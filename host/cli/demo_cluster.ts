@@ -18,6 +18,7 @@ import { sendSignal } from '../env/os/signal.js';
 import { addrText } from '../disk/quorum_slots.js';
 import type { SlotConfig } from '../disk/quorum_slots.js';
 import { errnoError } from '../observe/errors.js';
+import { shellWord } from '../util/text.js';
 import type { CommandIo } from './command.js';
 import { agentsOf, startDemoArchive } from './demo_archive.js';
 import { waitForExit } from './mounting/daemon.js';
@@ -137,9 +138,9 @@ Try in another terminal, as root:
 
     npx scoutfs cluster                            # members, leader, waits
     npx scoutfs dashboard                          # the same and more on a web page
-    echo hello > ${first.dir}/file; cat ${(second ?? first).dir}/file
+    echo hello > ${shellWord(first.dir)}/file; cat ${shellWord((second ?? first).dir)}/file
     kill -9 ${pidOf(last)}                                  # node ${last.nr} dies; others continue
-    tail -f ${join(this.baseDir, 'node*.log')}
+    tail -f ${shellWord(this.baseDir)}/node*.log
 
 ${archive}Ctrl-C unmounts all of them. The volume stays in ${this.baseDir}.
 `);

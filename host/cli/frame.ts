@@ -26,11 +26,13 @@ import type { Env } from '../env/env.js';
 import { packageVersion } from '../env/paths.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
+import { completeSuggestions } from '../util/suggestions.js';
 import { toJson, wrapped } from '../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from './command.js';
 import { UsageError, isOwnGroup, lastWord } from './command.js';
 import { setCrashExit } from './crash.js';
 import { helpText, shortUsage, usageText } from './help.js';
+import { suggestionContext } from './suggestion_context.js';
 
 /** Where output goes. */
 export interface Streams {
@@ -75,21 +77,27 @@ export function allOptions(spec: CommandSpec): OptionSpec[] {
   return [...ownOptions(spec), ...COMMON];
 }
 
+/** The long options that a name or an abbreviation can mean. */
+export function optionsMatching(spec: CommandSpec, name: string): string[] {
+  const found = allOptions(spec).map((o) => o.long).filter((long) => long.startsWith(name));
+  const meant = found.find((long) => long === name || long === spec.abbreviations?.[name]);
+  return meant === undefined ? found : [meant];
+}
+
 /** Completes unique prefixes of long options. @throws UsageError for ambiguous ones */
-function expandPrefixes(argv: readonly string[], options: readonly OptionSpec[]): string[] {
+function expandPrefixes(argv: readonly string[], spec: CommandSpec): string[] {
   const end = argv.indexOf('--');
   return argv.map((arg, i) => {
     const m = /^--([^=]+)(=.*)?$/s.exec(arg);
     const name = m?.[1];
     if (name === undefined || (end >= 0 && i >= end)) return arg;
-    const found = options.filter((o) => o.long.startsWith(name));
-    const exact = found.find((o) => o.long === name);
-    if (exact !== undefined || found.length === 0) return arg;
+    const found = optionsMatching(spec, name);
+    if (found.length === 0) return arg;
     if (found.length > 1) {
-      const names = found.map((o) => `'--${o.long}'`).join(' ');
+      const names = found.map((long) => `'--${long}'`).join(' ');
       throw new UsageError(`option '--${name}' is ambiguous; possibilities: ${names}`);
     }
-    return `--${found[0]?.long ?? ''}${m?.[2] ?? ''}`;
+    return `--${found[0] ?? ''}${m?.[2] ?? ''}`;
   });
 }
 
@@ -144,9 +152,9 @@ function parse(spec: CommandSpec, argv: readonly string[]): Args {
   const values = new Map<string, string[]>();
   let positional: readonly string[] = [];
   const c = quiet(spec.name).action(() => { positional = c.args; });
-  for (const arg of spec.args) {
-    c.argument(arg.startsWith('[') ? arg : `<${arg}>`);
-  }
+  // The parser only counts the arguments, and needs the required ones first.
+  for (const arg of spec.args) if (!arg.startsWith('[')) c.argument(`<${arg}>`);
+  for (const arg of spec.args) if (arg.startsWith('[')) c.argument(arg);
   for (const o of options) {
     const flags = `${o.short === undefined ? '' : `-${o.short}, `}--${o.long}`;
     c.addOption(new Option(o.value === undefined ? flags : `${flags} <${o.value}>`));
@@ -157,7 +165,7 @@ function parse(spec: CommandSpec, argv: readonly string[]): Args {
     });
   }
   try {
-    c.parse(expandPrefixes(argv, options), { from: 'user' });
+    c.parse(expandPrefixes(argv, spec), { from: 'user' });
   } catch (e) {
     if (e instanceof CommanderError) throw new UsageError(complaint(e));
     throw e;
@@ -216,6 +224,16 @@ function makeIo(env: Env, streams: Streams, json: boolean): CommandIo {
     results: (values) => {
       if (json) streams.out(values.map((value) => `${toJson(value)}\n`).join(''));
     },
+  };
+}
+
+function completingSuggestions(io: CommandIo, spec: CommandSpec, args: Args): CommandIo {
+  const complete = (line: string): string =>
+    line.includes('scoutfs ') ? completeSuggestions(line, suggestionContext(spec, args)) : line;
+  return {
+    ...io,
+    out: (line) => { io.out(spec.printsAdvice === true ? complete(line) : line); },
+    err: (line) => { io.err(complete(line)); },
   };
 }
 
@@ -285,6 +303,7 @@ export async function main(argv: readonly string[], commands: readonly CommandSp
     [spec, words] = chooseSubcommand(spec, words);
     const args = parse(spec, words);
     io = makeIo(env, withLog(streams, spec.logsTo?.(args)), args.flag('json'));
+    io = completingSuggestions(io, spec, args);
     const { failureStatus: status } = spec;
     if (status !== undefined) setCrashExit({ name: spec.name, status });
     return await spec.run(args, io);

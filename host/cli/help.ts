@@ -5,14 +5,36 @@
  * Spec: cli.md 1.1.
  */
 import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../core/format.js';
-import { GROUPS, lastWord } from './command.js';
-import type { CommandSpec, OptionSpec } from './command.js';
+import { GROUPS, lastWord, withSubcommands } from './command.js';
+import type { CommandSpec, Example, OptionSpec } from './command.js';
 
 const OPTION_COLUMN = 32;
+
+/** The commands that the help starts with, by title. Each is shown as its first example. */
+export const EVERYDAY: Readonly<Record<string, readonly string[]>> = {
+  'Everyday commands for administrators': ['setup', 'archive status', 'df', 'doctor'],
+  'Everyday commands for your own files': [
+    'archive ls', 'archive stage', 'archive queue', 'archive cancel', 'archive release',
+    'archive pin', 'archive diff', 'archive versions', 'archive restore',
+  ],
+};
 
 /** `META-DEVICE [DATA-DEVICE]` */
 export function synopsis(spec: CommandSpec): string {
   return spec.args.join(' ');
+}
+
+/** The purpose is a shell comment, so that both lines can be pasted. */
+export function exampleLines([purpose, command]: Example): string[] {
+  return [`  # ${purpose}`, `  ${command}`];
+}
+
+function everydayLines(commands: readonly CommandSpec[]): string[] {
+  return Object.entries(EVERYDAY).flatMap(([title, names]) => {
+    const examples =
+      names.flatMap((name) => commands.find((c) => c.name === name)?.examples?.slice(0, 1) ?? []);
+    return examples.length === 0 ? [] : ['', `${title}:`, ...examples.flatMap(exampleLines)];
+  });
 }
 
 /** What `scoutfs` alone prints. */
@@ -25,6 +47,7 @@ export function usageText(commands: readonly CommandSpec[]): string {
     'Help for a command is shown by `scoutfs <command> --help\'.',
     '',
     `Supported format version: ${FORMAT_VERSION_MIN}-${FORMAT_VERSION_MAX}`,
+    ...everydayLines(withSubcommands(commands)),
   ];
   for (const group of GROUPS) {
     const members = commands.filter((c) => c.group === group);
@@ -46,7 +69,9 @@ function optionHead(o: OptionSpec): string {
 /** What `<command> --help` prints. */
 export function helpText(spec: CommandSpec, options: readonly OptionSpec[]): string {
   const usage = `Usage: ${spec.name} [OPTION...] ${synopsis(spec)}`.trimEnd();
-  const lines = [usage, spec.description, ''];
+  const examples = spec.examples === undefined ? everydayLines(spec.subcommands ?? [])
+    : ['', 'Examples:', ...spec.examples.flatMap(exampleLines)];
+  const lines = [usage, spec.description, ...examples, '', 'Options:'];
   for (const o of options) {
     const head = optionHead(o);
     if (head.length < OPTION_COLUMN - 1) {

@@ -8,8 +8,12 @@ import type { ListedLoss } from '../archiver.js';
 import { LOSSES } from '../tools/repair/losses.js';
 import type { ArchivePart, Loss, NamedInode } from '../tools/repair/losses.js';
 import { decodePath, encodePath, escapePath } from '../env/os/path_bytes.js';
+import type { Chunks } from './input_records.js';
+import { badInput, jsonElements, splitRecords } from './input_records.js';
 
-const LINE = /^([a-z+-]+): inode (\d+)((?: '[^']*')*)(.*)$/;
+/** A loss has all names of its inode. */
+const LOSS_BYTES_MAX = 128 << 20;
+const LINE = /^([a-z+-]+): inode (\d+)((?: '[^']*')*)(.*)$/s;
 const ARCHIVE_PARTS: Record<ArchivePart, string> = {
   record: 'its archive record may be lost', ledger: 'archive ledger', state: 'archive state',
 };
@@ -40,36 +44,60 @@ export function lossLine(loss: Loss): string {
   ].filter((part) => part !== undefined).join(' ');
 }
 
-function lossesOfText(text: string): ListedLoss[] | null {
-  const losses = text.split(/\r?\n/).flatMap((line): ListedLoss[] => {
+function inoOf(value: unknown): number {
+  if (typeof value === 'number' && Number.isSafeInteger(value) && value >= 0) return value;
+  throw badInput('a loss has an invalid inode number');
+}
+
+async function* lossesOfText(chunks: Chunks): AsyncGenerator<ListedLoss> {
+  let isReport = false;
+  for await (const record of splitRecords(chunks, 0x0a, LOSS_BYTES_MAX)) {
+    const line = decodePath(record);
     const [, kind = '', ino, paths = '', rest = ''] = LINE.exec(line) ?? [];
-    if (!Object.hasOwn(LOSSES, kind)) return [];
+    isReport ||= Object.hasOwn(LOSSES, kind) || /^The volume (is|was|can be) /.test(line);
+    if (!Object.hasOwn(LOSSES, kind)) continue;
     const newPath = /^(?: \(name unknown\))? is now '([^']*)'/.exec(rest)?.[1];
-    return [{
-      kind, ino: Number(ino), newPath: newPath === undefined ? null : unescaped(newPath),
+    yield {
+      kind, ino: inoOf(Number(ino)), newPath: newPath === undefined ? null : unescaped(newPath),
       paths: paths.split("'").filter((_, i) => i % 2 === 1).map(unescaped),
       inodeRanges: kind !== 'unknown' ? []
         : Array.from(rest.matchAll(/(\d+)-(\d+)/g), ([, a, b]) => [Number(a), Number(b)]),
-    }];
-  });
-  return losses.length > 0 || /^The volume (is|was|can be) /m.test(text) ? losses : null;
+    };
+  }
+  if (!isReport) throw badInput('it has neither a loss nor a verdict');
 }
 
-function lossesOfJson(text: string): ListedLoss[] | null {
+function lossOfJson(loss: Loss): ListedLoss {
   try {
-    return (JSON.parse(text) as { losses: Loss[] }).losses.filter(({ ino }) => ino !== 0)
-      .map((loss) => ({
-        kind: loss.kind, ino: loss.ino, paths: bytesOf(loss),
-        newPath: loss.newPath === undefined ? null : Buffer.from(loss.newPath),
-        inodeRanges: [...loss.inodeRanges ?? []].map(([first, last]) => [first, last]),
-      }));
+    return {
+      kind: loss.kind, ino: inoOf(loss.ino), paths: bytesOf(loss),
+      newPath: loss.newPath === undefined ? null : Buffer.from(loss.newPath),
+      inodeRanges: [...loss.inodeRanges ?? []].map(([first, last]) => [first, last]),
+    };
   } catch {
-    return null;
+    throw badInput('a loss has an invalid inode number, path or range');
   }
 }
 
-/** The losses in the output of `repair`, with or without `--json`; null for any other text. */
-export function parseLosses(report: Buffer): ListedLoss[] | null {
-  const text = decodePath(report);
-  return text.trimStart().startsWith('{') ? lossesOfJson(text) : lossesOfText(text);
+/**
+ * The losses in the output of `repair`, with or without `--json`.
+ * @throws BAD_INPUT for any other text, possibly after some losses
+ */
+export async function* parseLosses(input: AsyncGenerator<Buffer, void>):
+AsyncGenerator<ListedLoss> {
+  let first = await input.next();
+  while (first.value?.toString().trim() === '') first = await input.next();
+  const head = first.value ?? Buffer.alloc(0);
+  const chunks = (async function* () {
+    yield head;
+    yield* input;
+  })();
+  if (!head.toString().trimStart().startsWith('{')) {
+    yield* lossesOfText(chunks);
+    return;
+  }
+  for await (const element of jsonElements(chunks, 'losses', LOSS_BYTES_MAX)) {
+    const loss = lossOfJson(element as Loss);
+    if (loss.ino !== 0) yield loss;
+  }
 }

@@ -11,7 +11,7 @@ import type { CommandSpec, OptionSpec } from './command.js';
 import { fencedCommand } from './commands/fenced.js';
 import { FENCED_VARIABLES } from '../admin/fencing/config.js';
 import { ownOptions } from './frame.js';
-import { synopsis } from './help.js';
+import { exampleLines, synopsis } from './help.js';
 
 type Entry = readonly [term: string, text: string];
 
@@ -161,7 +161,9 @@ function commandText(spec: CommandSpec): string {
   const args = synopsis(spec);
   const options = ownOptions(spec).map(optionText).join('');
   const head = escape(`${spec.name} ${args}`.trimEnd());
-  return `.SS ${head}\n${escape(spec.description)}.\n${options}`;
+  const examples = spec.examples === undefined ? ''
+    : `.PP\n.nf\n${spec.examples.flatMap(exampleLines).map(escape).join('\n')}\n.fi\n`;
+  return `.SS ${head}\n${escape(spec.description)}.\n${examples}${options}`;
 }
 
 function mountOptionsText(): string {

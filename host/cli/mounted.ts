@@ -15,6 +15,7 @@ import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { strerrorNr } from '../observe/strerror.js';
 import type { Args, CommandIo, OptionSpec } from './command.js';
 import { UsageError } from './command.js';
+import { paceOutput } from './crash.js';
 import type { Progress } from './progress.js';
 import { startProgress } from './progress.js';
 
@@ -93,9 +94,10 @@ export async function printAll<T>(io: CommandIo, found: AsyncIterable<T> | Itera
       nr += 1;
       if (nr % BATCH === 0) {
         flush();
+        await paceOutput();
         // On a terminal, the results themselves show progress.
-        progress ??= await startProgress(process.stderr.isTTY && !process.stdout.isTTY);
-        progress.count('found', nr);
+        progress ??= startProgress(process.stderr.isTTY && !process.stdout.isTTY);
+        progress.count('results', nr);
       }
     }
   } finally {

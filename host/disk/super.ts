@@ -33,7 +33,8 @@ export interface RawSuper {
 /** `hdr.seq` of every super block that an offline tool writes. */
 export const OFFLINE_SEQ = 1n;
 export const SYNC_LOG_MISMATCH =
-  'the sync log is on for only one of the two devices; repeat scoutfs sync-log on or off';
+  'the sync log is on for only one of the two devices; repeat ' +
+  'scoutfs sync-log on META-DEVICE DATA-DEVICE, or the same with off';
 const MAGIC_OFFSET = 4;
 
 function bad(dev: Device, cause: string, errno: 'EINVAL' | 'EIO' = 'EINVAL'): ScoutfsError {

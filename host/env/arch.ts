@@ -18,7 +18,8 @@ export interface Arch {
     'O_APPEND' | 'O_DSYNC' | 'O_DIRECT' | 'O_CLOEXEC' | 'O_PATH', number>>;
   /** System calls that some C libraries have no function for. */
   readonly syscall: Readonly<Record<'ioSetup' | 'ioSubmit' | 'ioGetevents' | 'fsopen' |
-    'fsconfig' | 'fsmount' | 'fspick' | 'pidfdOpen' | 'pidfdGetfd', number>>;
+    'fsconfig' | 'fsmount' | 'fspick' | 'pidfdOpen' | 'pidfdGetfd' | 'openTree' | 'moveMount',
+  number>>;
   /** read, readv, pread64, preadv, preadv2, sendfile, splice and copy_file_range. */
   readonly readSyscalls: readonly number[];
   /** By number: the argument that has the flags of open and openat; creat; open_by_handle_at. */
@@ -31,7 +32,7 @@ const COMMON_OPEN = { O_APPEND: 0o2000, O_DSYNC: 0o10000, O_CLOEXEC: 0o2000000,
   O_PATH: 0o10000000 };
 /** System calls added since Linux 5.1 have the same number everywhere. */
 const COMMON_SYSCALL = { fsopen: 430, fsconfig: 431, fsmount: 432, fspick: 433, pidfdOpen: 434,
-  pidfdGetfd: 438 };
+  pidfdGetfd: 438, openTree: 428, moveMount: 429 };
 
 /** By Node's name of the architecture (`process.arch`). */
 export const ARCHITECTURES = {

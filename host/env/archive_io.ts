@@ -42,7 +42,10 @@ export interface TargetIo {
   /** Runs a program without a shell, in a process group of its own. */
   spawn(program: string, args: readonly string[], env: Record<string, string>): Child;
   pipeline: Pipeline;
-  httpClient(): HttpClient;
+  /** @param ca certificates that are trusted in place of the default ones */
+  httpClient(ca?: string): HttpClient;
+  /** Keys and CA files from a recovery kit, by path. The host's own are then not read. */
+  givenFiles?: ReadonlyMap<string, string>;
   /** The effective user id. */
   uid(): number;
 }
@@ -150,6 +153,6 @@ export const realTargetIo: TargetIo = {
   watchDirectory,
   spawn,
   pipeline: realPipeline,
-  httpClient: () => threadedHttpClient(realPipeline),
+  httpClient: (ca) => threadedHttpClient(realPipeline, ca),
   uid: () => process.geteuid?.() ?? 0,
 };

@@ -3,7 +3,7 @@
  *
  * A file has mode 0600 and loses its name as soon as it is open, so a kill leaves nothing behind.
  */
-import { open, unlink } from 'node:fs/promises';
+import { open, statfs, unlink } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { ScoutfsError, asScoutfsError, assert } from '../observe/errors.js';
@@ -45,3 +45,35 @@ export const realScratch: Scratch = {
     };
   },
 };
+
+export async function freeScratchBytes(): Promise<number> {
+  const { bavail, bsize } = await statfs(tmpdir()).catch(failed);
+  return bavail * bsize;
+}
+
+/** @param error thrown by an append that would make the open files exceed the limit */
+export function limitedScratch(scratch: Scratch, limitBytes: () => Promise<number>, error: Error):
+Scratch {
+  let usedBytes = 0;
+  return {
+    async create() {
+      const file = await scratch.create();
+      let size = 0;
+      return {
+        async append(bytes) {
+          const limit = await limitBytes();
+          if (usedBytes + bytes.length > limit) throw error;
+          usedBytes += bytes.length;
+          size += bytes.length;
+          await file.append(bytes);
+        },
+        read: (offset, length) => file.read(offset, length),
+        close() {
+          usedBytes -= size;
+          size = 0;
+          return file.close();
+        },
+      };
+    },
+  };
+}

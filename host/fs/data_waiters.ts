@@ -28,7 +28,15 @@ export interface DataWaiter {
   /** Monotonic time. */
   readonly sinceMs: number;
   uid?: number;
+  tid?: number;
   wake(error: ScoutfsError | null): void;
+}
+
+/** A line of the control file `waiting_threads`; empty for a waiter without a thread. */
+export function threadLine(w: Pick<DataWaiter, 'ino' | 'sinceMs' | 'uid' | 'tid'>, op: string,
+  block: number, nowMs: number): string {
+  return w.uid === undefined ? ''
+    : `${w.ino} ${op} ${block} ${w.uid} ${w.tid ?? 0} ${Math.round(nowMs - w.sinceMs)}\n`;
 }
 
 /** A block that operations wait for. `op` is the union of their WAIT_ bits. */
@@ -73,7 +81,7 @@ export class DataWaiters {
     this.nr += 1;
     this.onWait?.();
     return new Wait(ready, { unlock: true, abandon: () => { this.remove(waiter); },
-      noteUser: (uid) => { waiter.uid = uid; } });
+      noteUser: (uid, tid) => { Object.assign(waiter, { uid, tid }); } });
   }
 
   /** Wakes all waiters of `ino`. */
@@ -119,6 +127,12 @@ export class DataWaiters {
   usersText(): string {
     return [...this.byIno].map(([ino, [oldest]]) =>
       (oldest?.uid === undefined ? '' : `${ino} ${oldest.uid}\n`)).join('');
+  }
+
+  threadsText(): string {
+    const nowMs = this.nowMs();
+    return [...this.byIno.values()].flatMap((set) => [...set])
+      .map((w) => threadLine(w, w.op === WAIT_READ ? 'read' : 'write', w.block, nowMs)).join('');
   }
 
   /** The waiters of an inode. */

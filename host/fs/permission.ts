@@ -32,8 +32,8 @@ const USER_SHIFT = 6;
 const GROUP_SHIFT = 3;
 
 /** Whether mode bits and access ACL (null: none) allow it. */
-function permits(inode: InodeRec, acl: Acl | null, creds: Credentials, want: number):
-boolean {
+export function permits(inode: Pick<InodeRec, 'mode' | 'uid' | 'gid'>, acl: Acl | null,
+  creds: Credentials, want: number): boolean {
   const { mode } = inode;
   if (creds.uid === inode.uid) return ((mode >> USER_SHIFT) & want) === want;
   const isIn = (gid: number): boolean => creds.gid === gid || creds.groups().includes(gid);

@@ -451,7 +451,7 @@ export class Channel {
     r.state = 'parked';
     r.abandon = wait.abandon ?? null;
     r.waitsForData = wait.isOffline;
-    wait.noteUser?.(r.uid);
+    wait.noteUser?.(r.uid, r.pid);
     r.uninterruptible = wait.uninterruptible;
     r.keep();
     if (wait.unlock && r.op !== null) {

@@ -4,6 +4,7 @@
  * Writeback counts against the same limit. If READs that wait for a lock or for offline data filled
  * it, a drain would wait for writeback that the kernel cannot send. Readahead beyond half of the
  * limit therefore fails, and the kernel reads such a page synchronously when a process needs it.
+ * So does readahead of offline data whose thread has exited, which would keep a recall running.
  *
  * Invariant: a synchronous READ never fails here. The request does not say which kind it is, so a
  * READ counts as readahead only if
@@ -11,6 +12,7 @@
  *   - its thread has sent two more since (one can be an older READ that the kernel had queued), or
  *   - its thread is seen not to wait for a reply.
  */
+import type { Clock } from '../env/clock.js';
 import { errnoError } from '../observe/errors.js';
 import { BACKGROUND_MAX } from './channel.js';
 import type { DrainHost } from './drain.js';
@@ -24,15 +26,47 @@ const PARKED_READS_MAX = BACKGROUND_MAX / 2;
 const SWEEP_PARKS = 64;
 /** Only the newest are inspected, each a few times, because a thread may still be running. */
 const SWEEP_READS_MAX = 4 * SWEEP_PARKS;
+const ORPHAN_POLL_MS = 2000;
+
+/** As in `SessionParts`. */
+interface Threads {
+  clock: Pick<Clock, 'after'>;
+  mayAwaitReply?(tid: number): boolean;
+  isExiting?: (tid: number) => boolean;
+}
 
 export class ReadaheadLimit {
   private parks = 0;
+  private isPolling = false;
 
   constructor(private readonly host: Pick<DrainHost, 'parked' | 'refuse'>,
-    private readonly mayAwaitReply: (tid: number) => boolean) {}
+    private readonly threads: Threads) {}
 
   noteParked(r: Request): void {
-    if (fillsCache(r) && ++this.parks % SWEEP_PARKS === 0) queueMicrotask(() => { this.sweep(); });
+    if (!fillsCache(r)) return;
+    if (++this.parks % SWEEP_PARKS === 0) queueMicrotask(() => { this.sweep(); });
+    this.pollOrphans();
+  }
+
+  private mayAwaitReply(tid: number): boolean {
+    return this.threads.mayAwaitReply?.(tid) ?? true;
+  }
+
+  /** The kernel sends no INTERRUPT for readahead. */
+  private pollOrphans(): void {
+    const { clock, isExiting } = this.threads;
+    if (this.isPolling || isExiting === undefined) return;
+    this.isPolling = true;
+    clock.after(ORPHAN_POLL_MS, () => {
+      this.isPolling = false;
+      const reads = [...this.host.parked()].filter((r) => fillsCache(r) && r.waitsForData);
+      for (const r of reads.slice(0, BACKGROUND_MAX)) {
+        const isOrphan = r.pid !== 0 && !r.duringDrain && isExiting(r.pid) &&
+          (r.u32(IO_IN.SIZE) > PAGE_BYTES || !this.mayAwaitReply(r.pid));
+        if (isOrphan) this.host.refuse(r, errnoError('EAGAIN'));
+      }
+      if (reads.length > 0) this.pollOrphans();
+    });
   }
 
   private sweep(): void {

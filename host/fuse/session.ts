@@ -135,7 +135,7 @@ export class FuseSession {
       log: (message) => { hooks.log(message); },
       fatal: (message) => { hooks.fatal(message); },
     }, opts.pageCache);
-    const readahead = new ReadaheadLimit(this.channel, (tid) => parts.mayAwaitReply?.(tid) ?? true);
+    const readahead = new ReadaheadLimit(this.channel, parts);
     const limit = new InodeLimit(drain, () => this.nodes.size > (opts.inodesMax ?? Infinity),
       parts.shrinkCache, (message) => { hooks.log(message); });
     const sizes = parts.sizes ?? NO_KERNEL_SIZES;

@@ -50,8 +50,8 @@ export class HoldClient {
     }
     if (!this.client.serverHasHolds) {
       throw noHold("the leader cannot hold a commit, because it runs upstream's module or an " +
-        'older release; move leadership to a mount of this release, or unmount on all hosts ' +
-        'and omit --online');
+        'older release; unmount the leader (scoutfs cluster shows it) so that a quorum member of ' +
+        'this release is elected, or unmount on all hosts and omit --online');
     }
     const { count, body } = await this.call({ op: 'begin', id });
     return { sb: unpackSuper(body, this.known), lateMounts: count };

@@ -39,8 +39,8 @@ export interface WaitOptions {
    * data is in flight.
    */
   uninterruptible?: boolean;
-  /** Receives the uid of the process that waits, if the driver knows it. */
-  noteUser?: ((uid: number) => void) | undefined;
+  /** Receives the uid and id of the thread that waits, if the driver knows them. */
+  noteUser?: ((uid: number, tid: number) => void) | undefined;
   /** The key whose range of items is being read. */
   missed?: Uint8Array | undefined;
 }

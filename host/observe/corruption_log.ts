@@ -17,7 +17,8 @@ import { secondsText } from './pending.js';
 export const CORRUPTION_FILE = 'debug/corruption';
 /** Limited so that a scrub's result fits in one write. */
 const CORRUPT_BLOCKS_MAX = 64;
-export const REPAIR_ADVICE = 'unmount on all hosts, then run scoutfs repair';
+export const REPAIR_ADVICE =
+  'unmount on all hosts, then run scoutfs repair META-DEVICE DATA-DEVICE';
 /** How corruption and device errors appear. The protocol turns the server's ESTALE into EINVAL. */
 export const CORRUPTION_ERRNOS: readonly ErrnoName[] = ['EIO', 'ESTALE', 'EINVAL'];
 

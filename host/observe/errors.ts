@@ -73,6 +73,11 @@ export function errnoError(errno: ErrnoName, message?: string): ScoutfsError {
   return new ScoutfsError(errno, errno, message === undefined ? {} : { message });
 }
 
+/** An error that root may pass on to any user: it names no secret and no hidden file. */
+export function publicError(errno: ErrnoName, message: string, code: string = errno): ScoutfsError {
+  return new ScoutfsError(code, errno, { message, data: { isPublic: true } });
+}
+
 /** Converts any thrown value. Node's system errors keep their errno; anything else is EIO. */
 export function asScoutfsError(e: unknown): ScoutfsError {
   if (e instanceof ScoutfsError) return e;

@@ -218,7 +218,8 @@ export class LogTreesService {
     if (freeBlocks <= sup.totalDataBlocks) return true;
     if (!this.loggedBadFreeCount) {
       log.error(`corrupt volume: free data block count ${freeBlocks} exceeds the total ${
-        sup.totalDataBlocks}; data allocation disabled; unmount everywhere and run scoutfs check`);
+        sup.totalDataBlocks}; data allocation disabled; unmount everywhere and run ` +
+        'scoutfs check META-DEVICE DATA-DEVICE');
     }
     this.loggedBadFreeCount = true;
     return false;

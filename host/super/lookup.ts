@@ -1,5 +1,5 @@
 /**
- * What a client reads from the devices itself: where the server is, and whether its own
+ * What a client reads from the devices itself: where the server is, and whether a
  * mounted client item still exists.
  */
 import type { Device } from '../env/device.js';
@@ -13,11 +13,14 @@ import { Rec, TreeReader } from '../core/trees.js';
 import { readMetaSuper } from '../disk/super.js';
 import type { FoundServer } from '../mount/client.js';
 import { isMarkedRid } from '../net/rid_mark.js';
+import { errnoError } from '../observe/errors.js';
 import { findLeader, presentSlots } from '../server/quorum/quorum_block.js';
+import { hex16 } from '../util/text.js';
 import type { Volume } from './volume.js';
 
 /** Memory of the small core that looks an item up. */
 const LOOKUP_MEMORY_BYTES = 16 * 1024 * 1024;
+const FENCE_POLL_MS = 250;
 
 /**
  * The leader's address according to the quorum blocks, or null if there is none. It may be stale,
@@ -31,7 +34,7 @@ Promise<FoundServer | null> {
 }
 
 /**
- * Looks up whether the volume still records this mount as a client. It is polled while there is no
+ * Looks up whether the volume still records a mount as a client. It is polled while there is no
  * server, so the core that reads the tree is created once.
  */
 export class MountedLookup {
@@ -41,7 +44,7 @@ export class MountedLookup {
   constructor(private readonly env: Env, private readonly vol: Volume) {}
 
   /** @throws when it cannot be read */
-  async isMounted(): Promise<boolean> {
+  async isMounted(rid = this.vol.rid): Promise<boolean> {
     const { vol } = this;
     const sb = await readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper);
     if (sb.mountedClients.height === 0) return false;
@@ -49,7 +52,7 @@ export class MountedLookup {
     this.root ??= new Rec(this.reader.core, BtreeRoot.size);
     BtreeRoot.write(this.reader.core.view, this.root.ptr, sb.mountedClients);
     const key = keyBytes({
-      zone: MOUNTED_CLIENT_ZONE, first: vol.rid, type: 0, second: 0n, third: 0n, fourth: 0,
+      zone: MOUNTED_CLIENT_ZONE, first: rid, type: 0, second: 0n, third: 0n, fourth: 0,
     });
     return await this.reader.lookup(this.root.ptr, key) !== null;
   }
@@ -58,5 +61,23 @@ export class MountedLookup {
     const core = new Core(this.env.random, { memoryBytes: LOOKUP_MEMORY_BYTES });
     core.setVolume(this.vol.metaDevice, sb.hdr.fsid, sb.totalMetaBlocks);
     return new TreeReader(core);
+  }
+}
+
+/**
+ * Waits until the leader has fenced and reclaimed a dead mount of this host. Fencing can power the
+ * host off, which would discard whatever applications had written to a new mount by then.
+ * @throws EINTR
+ */
+export async function waitUntilFenced(env: Env, vol: Volume, rid: bigint,
+  o: { givingUp?: AbortSignal; waiting?: (line: string) => void }): Promise<void> {
+  const lookup = new MountedLookup(env, vol);
+  // A read can fail because a commit has replaced the blocks.
+  for (let polls = 0; await lookup.isMounted(rid).catch(() => true); polls++) {
+    if (polls === 0) o.waiting?.(`waiting for the dead mount ${hex16(rid)} to be fenced`);
+    await env.clock.sleep(FENCE_POLL_MS);
+    if (o.givingUp?.aborted === true) {
+      throw errnoError('EINTR', `cancelled ${String(o.givingUp.reason)}`);
+    }
   }
 }

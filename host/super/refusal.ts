@@ -15,6 +15,7 @@ import { CORRUPTION_ERRNOS, blockName, corruptionOf } from '../observe/corruptio
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { findServer, presentSlots } from '../server/quorum/quorum_block.js';
 import { SYNC_LOG_CORRUPT } from '../disk/sync_log/read.js';
+import { shellWord } from '../util/text.js';
 import { probeSyncLogs } from './sync_log_probe.js';
 import type { OpenVolume } from './volume.js';
 
@@ -35,8 +36,8 @@ function refusal(vol: OpenVolume, reason: string, { id, blkno }: Pick<Corruption
   const { metaDevice, dataDevice } = vol;
   return new ScoutfsError(VOLUME_CORRUPT, 'EIO', {
     message: `${reason}; unmount the volume on all hosts and run scoutfs repair ${
-      id === SYNC_LOG_CORRUPT ? '--crashed ' : ''}${metaDevice.path} ${
-      dataDevice.path}${alternative}`,
+      id === SYNC_LOG_CORRUPT ? '--crashed ' : ''}${shellWord(metaDevice.path)} ${
+      shellWord(dataDevice.path)}${alternative}`,
     data: { corruption: id, blkno },
   });
 }
@@ -95,7 +96,7 @@ export async function explainBadSuper(e: unknown, meta: Device, data: Device): P
   if (error.code !== 'BAD_SUPER') throw e;
   if (await readSoleSuper(meta, data) !== null) {
     error.message += '; if this is the right device, its super block (4 KiB block 16) is ' +
-      'corrupt: run scoutfs repair';
+      `corrupt: run scoutfs repair ${shellWord(meta.path)} ${shellWord(data.path)}`;
   }
   throw error;
 }

@@ -13,6 +13,7 @@ import type { SuperBlock } from '../core/format.js';
 import type { Clock } from '../env/clock.js';
 import { ScoutfsError } from '../observe/errors.js';
 import { withTimeout } from '../util/async.js';
+import { shellWord } from '../util/text.js';
 
 const READS_MAX = 50;
 const BETWEEN_MS = 100;
@@ -60,6 +61,6 @@ async function refuse(m: Joined): Promise<never> {
   throw new ScoutfsError('COPY_MOUNTED', 'EBUSY', {
     message: `${m.metaPath}: is a copy (a snapshot?) of a volume that is in use at the same ` +
       'addresses. Mount the original, or give the copy its own addresses: ' +
-      `scoutfs change-quorum-config --offline --copy -Q NR,ADDR,PORT ${m.metaPath}`,
+      `scoutfs change-quorum-config --offline --copy -Q NR,ADDR,PORT ${shellWord(m.metaPath)}`,
   });
 }

@@ -24,6 +24,7 @@ import { encodeJson, nowMs } from '../observe/archive/stored.js';
 import { BLOCK_SM_SIZE } from '../core/constants.js';
 import type { Clock } from '../env/clock.js';
 import type { SpaceGate } from '../fs/block_map.js';
+import { threadLine } from '../fs/data_waiters.js';
 import { Wait } from '../mount/op.js';
 import type { ScoutfsError } from '../observe/errors.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
@@ -66,6 +67,8 @@ export interface SpaceWaitDeps {
 interface Waiter {
   ino: number;
   sinceMs: number;
+  uid?: number;
+  tid?: number;
   /** What the call needs to finish. */
   needBlocks: number;
   blockingSinceMs?: number | undefined;
@@ -114,6 +117,11 @@ export class SpaceWaits implements SpaceGate {
       text: `ino ${oldest.ino} requests ${this.waiters.size} free_blocks ${
         Number.isFinite(this.freeBlocks) ? this.freeBlocks : 0} reserve_blocks ${
         this.reserveBlocks}` }];
+  }
+
+  threadsText(): string {
+    const monotonicMs = this.d.clock.monotonicMs();
+    return [...this.waiters].map((w) => threadLine(w, 'space', 0, monotonicMs)).join('');
   }
 
   roomBlocks(ino: number, needBlocks: number): number {
@@ -194,6 +202,7 @@ export class SpaceWaits implements SpaceGate {
 
   private wait(request: Omit<Waiter, 'sinceMs' | 'wake'>): Wait {
     let abandon = (): void => undefined;
+    let noteUser: Wait['noteUser'];
     const ready = new Promise<void>((resolve, reject) => {
       const waiter: Waiter = { ...request, sinceMs: this.d.clock.monotonicMs(),
         wake: (error) => {
@@ -210,10 +219,11 @@ export class SpaceWaits implements SpaceGate {
         this.waiters.delete(waiter);
         this.withdraw(waiter.ino);
       };
+      noteUser = (uid, tid) => { Object.assign(waiter, { uid, tid }); };
       this.waiters.add(waiter);
     });
     this.serving ??= this.serve();
-    return new Wait(ready, { unlock: true, abandon });
+    return new Wait(ready, { unlock: true, abandon, noteUser });
   }
 
   private refresh(): Promise<void> {

@@ -25,6 +25,7 @@ import { markRid } from '../net/rid_mark.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
 import { presentSlots } from '../server/quorum/quorum_block.js';
 import { U64_MAX } from '../util/bytes.js';
+import { shellWord } from '../util/text.js';
 import { explainBadSuper } from './refusal.js';
 
 const RID_DRAWS_MAX = 99;
@@ -106,7 +107,8 @@ async function openMeta(env: Env, path: string, readOnly: boolean): Promise<Devi
     if (readOnly || !isProtected(e)) throw e;
     throw new ScoutfsError('WRITE_PROTECTED', 'EROFS', {
       message: `${path}: the metadata device is write-protected, and every mount writes there, ` +
-        'read-only ones too; make it writable (blockdev --setrw) or mount with norecovery',
+        `read-only ones too; make it writable (blockdev --setrw ${shellWord(path)}) or mount ` +
+        'with norecovery',
       cause: e,
     });
   }
@@ -143,7 +145,7 @@ async function claimDevices(env: Env, metaDevice: WatchedDevice, dataDevice: Wat
     message: `${metaDevice.path}: has the contents of a volume that is in use on other devices, ` +
       `by ${twin}: one is a copy (a snapshot?) of the other, and both would listen at ${
         slots.join(', ')}. Unmount the other first, or give the copy its own addresses: ` +
-      `scoutfs change-quorum-config --offline --copy -Q NR,ADDR,PORT ${metaDevice.path}`,
+      `scoutfs change-quorum-config --offline --copy -Q NR,ADDR,PORT ${shellWord(metaDevice.path)}`,
   });
 }
 

@@ -377,7 +377,8 @@ export async function openAppender(library: Library, size: number, held: State |
       `no writable cartridge: ${reasons.join('; ')}`);
   }
   const hint = state.cartridges.some((c) => !c.isScanned) ? `, or ${RUN_SCAN}` : '';
-  throw new NoCartridge('full', `no cartridge has room; add one with scoutfs tape label${hint}`);
+  throw new NoCartridge('full',
+    `no cartridge has room; add one with scoutfs tape label CARTRIDGE${hint}`);
 }
 
 /** Stores an object again from the cache. @returns false if the cache does not have it intact */

@@ -160,7 +160,7 @@ export class ObjectIndex {
     const state = this.find();
     if (state === null) {
       throw new Failure('down', `no index in ${this.dir}; ${RUN_SCAN}, or scoutfs tape label ` +
-        'for a new library');
+        'CARTRIDGE for a new library');
     }
     if (state.invalid === null) return state;
     throw new Failure('down', `the index in ${this.dir} ${state.invalid}; ${RUN_SCAN}`);

@@ -76,7 +76,7 @@ async function isPartlyErased(library: Library, cartridge: Cartridge): Promise<b
   if (error.kind === 'end-of-data') return true;
   throw new Failure('refused', 'its erasure was interrupted, and it may hold new records ' +
     `(${error.message}); if the index is from a backup, ${RUN_SCAN}, otherwise scoutfs tape ` +
-    `forget --force ${cartridge.name} and label --force ${cartridge.name}`);
+    `forget --force ${cartridge.name} and scoutfs tape label --force ${cartridge.name}`);
 }
 
 /** The reclaim of one cartridge. */
@@ -196,7 +196,7 @@ function obstacleOf(ctx: TapeContext, c: Candidate, hasRoom: boolean): string | 
   if (isAway(c.location)) return notInLibrary(ctx, c.name).message;
   if (c.liveObjects === 0) return null;
   if (ctx.config.changer === null) return 'it has live objects, and moving them needs a changer';
-  return hasRoom ? null : 'no other cartridge has room; add one with scoutfs tape label';
+  return hasRoom ? null : 'no other cartridge has room; add one with scoutfs tape label CARTRIDGE';
 }
 
 /** The cartridges with the least live data come first, which makes room for the others. */

@@ -319,7 +319,8 @@ export function scan(ctx: TapeContext, names: readonly string[]): Promise<ScanRe
     if (state.cartridges.length === 0) {
       const [first] = [...result.problems, ...result.ignored];
       throw new Failure('down', `found no cartridge of pool ${ctx.config.pool}${first === undefined
-        ? '' : ` (${first.cartridge} ${first.reason})`}; insert one, or run scoutfs tape label`);
+        ? '' : ` (${first.cartridge} ${first.reason})`}; insert one, or run ` +
+        'scoutfs tape label CARTRIDGE');
     }
     if (state.invalid !== null) {
       // No journal may name a cartridge that was not identified, yet it can hold any object.

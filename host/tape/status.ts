@@ -17,7 +17,7 @@ import { localDrives, poolDrives } from './drives.js';
 import { isLocked } from './files.js';
 import { barcodesOf, changerOf } from './loader.js';
 import type { Cartridge, Waiting } from './object_index.js';
-import { isInReclaim, relabelledText } from './object_index.js';
+import { BEING_REMOVED, isInReclaim, relabelledText } from './object_index.js';
 import { Queue } from './queue.js';
 
 /** For rejections and failed reads. The agent repeats a read for as long as its reader waits. */
@@ -122,7 +122,8 @@ export async function status(ctx: TapeContext): Promise<TapeStatus> {
     pool: ctx.config.pool,
     cartridges: cartridges.toSorted((a, b) => a.name < b.name ? -1 : 1).map((c) => ({
       name: c.name, state: stateOf(c),
-      problem: c.isRelabelled === true ? relabelledText(c.name) : c.problem,
+      problem: c.isRelabelled === true ? relabelledText(c.name)
+        : c.problem === BEING_REMOVED ? `${BEING_REMOVED} --force ${c.name}` : c.problem,
       location: locationOf(c.name),
       usedBytes: c.usedBytes, liveBytes: 0, liveObjects: 0, ...live.get(c.id),
     })),

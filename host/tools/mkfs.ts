@@ -117,7 +117,9 @@ function usedBytes(dev: Device, kind: 'meta' | 'data', max: number, opts: MkfsOp
   }
   if (size < MIN_DEVICE_BYTES) {
     const text = `${sizeText(size)} too small for min ${sizeText(MIN_DEVICE_BYTES)} ${kind} device`;
-    if (opts.allowSmallSize !== true) refuse('DEVICE_TOO_SMALL', text);
+    if (opts.allowSmallSize !== true) {
+      refuse('DEVICE_TOO_SMALL', `${text}; use -A (--allow-small-size) to accept it`);
+    }
     env.remark('err', `${text}, allowing with -A`);
   }
   return size;

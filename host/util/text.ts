@@ -2,9 +2,20 @@
  * Text for people: safe names, numbers with their units, wrapped lines and tables.
  */
 
+const CONTROLS = /[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
+
 /** Replaces control characters, so that untrusted names cannot manipulate a terminal. */
 export function printable(text: string): string {
-  return text.replace(/[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g, '?');
+  return text.replace(CONTROLS, '?');
+}
+
+/** One word of a suggested command. Control characters use `$'...'` quoting of POSIX.1-2024. */
+export function shellWord(word: string): string {
+  if (/^[\w/.,:=@%+-]+$/.test(word)) return word;
+  if (printable(word) === word) return `'${word.replaceAll("'", "'\\''")}'`;
+  return `$'${word.replace(/['\\]/g, '\\$&').replace(CONTROLS, (control) =>
+    [...new TextEncoder().encode(control)]
+      .map((byte) => `\\${byte.toString(8).padStart(3, '0')}`).join(''))}'`;
 }
 
 /** A rid or fsid as files and messages show it. */

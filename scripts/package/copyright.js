@@ -77,7 +77,7 @@ function termsOf(license, works) {
 }
 
 /** @param modules the staged npm packages, as paths of the lock file */
-export function copyrightText(root, modules, hasNode) {
+export function copyrightText(root, modules, node) {
   const bundled = bundledPackages(readFileSync(join(root, NOTICES), 'utf8'));
   const groups = [
     { files: '/*', works: [OURS] },
@@ -89,7 +89,9 @@ export function copyrightText(root, modules, hasNode) {
         `lists the works that it derives from, is in\n${NOTICES}.` },
     ...modules.map((module) => ({ files: `${PACKAGED_ROOT}/${module}/*`,
       works: worksOf(join(root, PACKAGED_ROOT), module) })),
-    ...hasNode ? [{ files: NODE_PATH, comment: `Node.js ${process.version}, unmodified.`,
+    ...node ? [{ files: `${dirname(NODE_PATH)}/*`,
+      comment: `Node.js ${process.version}, unmodified${
+        node.hasLibraries ? ' except for the default directories of OpenSSL' : ''}.`,
       works: ['MIT', 'Node-third-party']
         .map((license) => ({ license, holders: ['Node.js contributors and others'] })) }] : [],
   ];

@@ -30,13 +30,13 @@ function changelog() {
 `;
 }
 
-export function buildDeb({ work, root: staged, out, hasNode, configs }) {
+export function buildDeb({ work, root: staged, out, node, configs }) {
   const root = join(work, 'deb');
   run('cp', ['-al', staged, root]);
   // A version without a Debian revision is native: its changelog is not named changelog.Debian.
   write(join(root, DOC_DIR, 'changelog'), changelog());
   run('gzip', ['-9n', join(root, DOC_DIR, 'changelog')]);
-  write(join(root, 'usr/share/lintian/overrides/scoutfs'), lintianOverrides(hasNode));
+  write(join(root, 'usr/share/lintian/overrides/scoutfs'), lintianOverrides(node));
 
   const arch = ARCHITECTURES[process.arch].deb;
   const control = join(root, 'DEBIAN');
@@ -49,7 +49,8 @@ Version: ${pkg.version}
 Architecture: ${arch}
 Maintainer: ${maintainer()}
 Installed-Size: ${sizeKib}
-Depends: libc6 (>= 2.28), libgcc-s1, libstdc++6, mount${hasNode ? '' : `, nodejs (>= ${nodeMin})`}
+Depends: libc6 (>= 2.28), libgcc-s1, libstdc++6, mount${node ? '' : `, nodejs (>= ${nodeMin})`}${
+  node?.needsAtomic ? ', libatomic1' : ''}
 Recommends: ca-certificates, logrotate
 Suggests: fence-agents
 Section: admin

@@ -1,7 +1,8 @@
 /** The lintian tags that the .deb overrides, each with its reason. */
-import { NODE_PATH } from './metadata.js';
+import { NODE_LIBRARIES, NODE_PATH } from './metadata.js';
 
 const NODE = `[${NODE_PATH.slice(1)}]`;
+const LIBRARIES = `[${NODE_LIBRARIES.slice(1)}/*]`;
 
 const ALWAYS = `\
 # The package enables no unit, so deb-systemd-helper has no state to undo. Removal stops and
@@ -22,7 +23,17 @@ scoutfs: unstripped-binary-or-object ${NODE}
 scoutfs: hardening-no-pie ${NODE}
 `;
 
+const WITH_LIBRARIES = `\
+# The package includes conda-forge's build of Node.js with its private libraries. They are not
+# recompiled or stripped here, and some of them call no function of the C library.
+scoutfs: embedded-library * ${LIBRARIES}
+scoutfs: library-not-linked-against-libc ${LIBRARIES}
+scoutfs: shared-library-lacks-prerequisites ${LIBRARIES}
+scoutfs: unstripped-binary-or-object ${LIBRARIES}
+scoutfs: unstripped-binary-or-object ${NODE}
+`;
+
 /** The text of /usr/share/lintian/overrides/scoutfs. */
-export function lintianOverrides(hasNode) {
-  return hasNode ? ALWAYS + WITH_NODE : ALWAYS;
+export function lintianOverrides(node) {
+  return ALWAYS + (node === null ? '' : node.hasLibraries ? WITH_LIBRARIES : WITH_NODE);
 }

@@ -8,6 +8,7 @@ export const nodeMin = pkg.engines.node.replace('>=', '');
 export const DOC_DIR = '/usr/share/doc/scoutfs';
 /** SELinux labels files in /usr/lib as libraries, which systemd cannot run as a service. */
 export const NODE_PATH = '/usr/libexec/scoutfs/node';
+export const NODE_LIBRARIES = '/usr/libexec/scoutfs/lib';
 export const NODE_LICENCE = `${PACKAGED_ROOT}/LICENSE.node`;
 export const ARCHITECTURES = { x64: { deb: 'amd64', rpm: 'x86_64' },
   arm64: { deb: 'arm64', rpm: 'aarch64' } };
@@ -33,7 +34,7 @@ fi`,
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
   systemctl stop 'scoutfs-dump@*.timer' || true
-  systemctl disable scoutfs-dump@.timer || true
+  systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true
 fi`,
   afterRemoval: '[ ! -d /run/systemd/system ] || systemctl daemon-reload || true',
 };

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { pathsIn, run, write } from './files.js';
 import { ARCHITECTURES, DESCRIPTION, SCRIPTS, SUMMARY, nodeMin, pkg } from './metadata.js';
 
-export function buildRpm({ work, root, out, hasNode, configs }) {
+export function buildRpm({ work, root, out, node, configs }) {
   const arch = ARCHITECTURES[process.arch].rpm;
   const name = `scoutfs-${pkg.version}-1.${arch}.rpm`;
   const files = [
@@ -20,9 +20,10 @@ Summary: ${SUMMARY}
 License: ${pkg.license}
 AutoReqProv: no
 Requires: bash, coreutils, grep, tar, util-linux
-Requires: libc.so.6(GLIBC_2.28)(64bit), libgcc_s.so.1()(64bit), libstdc++.so.6()(64bit)
+Requires: libc.so.6(GLIBC_2.28)(64bit), libgcc_s.so.1()(64bit), libstdc++.so.6()(64bit)${
+  node?.needsAtomic ? ', libatomic.so.1()(64bit)' : ''}
 Requires(pre,preun): coreutils, grep
-${hasNode ? `Provides: bundled(nodejs) = ${process.versions.node}`
+${node ? `Provides: bundled(nodejs) = ${process.versions.node}`
     : `Requires: nodejs >= 1:${nodeMin}`}
 Recommends: ca-certificates, logrotate
 

@@ -2,7 +2,7 @@
  * Stages the files that both packages install. The current directory is the built checkout.
  *
  *   /usr/lib/scoutfs/        the npm package and its dependencies
- *   /usr/libexec/scoutfs/    `node`
+ *   /usr/libexec/scoutfs/    `node`, and its shared libraries if it has any
  *   /usr/bin, /usr/sbin      scripts that start its programs
  *   /usr/lib/systemd, /usr/share, /etc/logrotate.d      the files of `scoutfs install-helpers`
  */
@@ -12,28 +12,25 @@ import { COMMANDS } from '../../dist/host/cli/commands.js';
 import { PACKAGED_ROOT, helperFiles, starter }
   from '../../dist/host/cli/commands/install-helpers.js';
 import { LOG_DIR } from '../../dist/host/env/os/log_dir.js';
+import { CACHE_SUFFIX, compile } from '../code_cache.js';
 import { copyrightText } from './copyright.js';
 import { pathsIn, run, write } from './files.js';
-import { DOC_DIR, NODE_LICENCE, NODE_PATH, pkg } from './metadata.js';
+import { DOC_DIR, NODE_PATH, pkg } from './metadata.js';
+import { stageNode } from './node.js';
 
-/** What the binaries of nodejs.org need. A Node that needs more would not start on other hosts. */
-const BASE_LIBRARY = /^(ld-linux.*|lib(c|m|dl|rt|pthread|gcc_s|stdc\+\+))\.so/;
 /** Parts of npm packages that are never loaded: musl builds, build scripts, tests and manuals. */
 const UNUSED = [/\/@koromix\/.*\/musl_\w+$/, /\/koffi\/(doc|cnoke\.cjs|.*\/trampolines\.cjs)$/,
   /\/bintrees\/test$/, /\/\.(npmignore|travis\.yml)$/];
 
-/** Copies this process's Node and its licence. */
-function stageNode(root) {
-  const advice = 'build with a Node from nodejs.org or NodeSource, or pass --system-node';
-  const extra = [...run('ldd', [process.execPath]).matchAll(/(\S+) =>/g)]
-    .map(([, name]) => basename(name)).find((name) => !BASE_LIBRARY.test(name));
-  if (extra !== undefined) throw new Error(`${process.execPath} needs ${extra}: ${advice}`);
-  const licence = ['LICENSE', 'share/doc/nodejs/LICENSE', 'share/doc/node/LICENSE']
-    .map((path) => join(process.execPath, '../..', path)).find((path) => fs.existsSync(path));
-  if (licence === undefined) throw new Error(`${process.execPath} has no LICENSE file: ${advice}`);
-  fs.mkdirSync(join(root, dirname(NODE_PATH)), { recursive: true });
-  fs.copyFileSync(process.execPath, join(root, NODE_PATH));
-  fs.copyFileSync(licence, join(root, NODE_LICENCE));
+/** The checkout may have been built by another Node than the one that the package includes. */
+function compileForThisNode(programDir) {
+  for (const name of fs.readdirSync(programDir)) {
+    if (!name.endsWith('.code') || name.endsWith(CACHE_SUFFIX)) continue;
+    const program = join(programDir, name.slice(0, name.lastIndexOf('.v')));
+    fs.rmSync(join(programDir, name));
+    write(program + CACHE_SUFFIX,
+      compile(fs.readFileSync(`${program}.cjs`, 'latin1'), `${basename(program)}.cjs`));
+  }
 }
 
 /** Removes what only an npm installation needs. */
@@ -56,7 +53,7 @@ function linkManPages(root) {
   }
 }
 
-/** Creates the installed files under `root`. @returns the paths of the configuration files */
+/** Creates the installed files under `root`. @returns its Node and its configuration files */
 export function stage(root, hasNode) {
   const lib = join(root, PACKAGED_ROOT);
   for (const dir of [PACKAGED_ROOT, DOC_DIR, LOG_DIR, '/etc/scoutfs']) {
@@ -69,7 +66,8 @@ export function stage(root, hasNode) {
   run('cp', ['-RL', '--parents', 'package.json', 'README.md', 'LICENSE',
     ...pkg.files, ...modules, lib]);
   prune(lib);
-  if (hasNode) stageNode(root);
+  const node = hasNode ? stageNode(root) : null;
+  if (hasNode) compileForThisNode(join(lib, dirname(pkg.bin.scoutfs)));
 
   const runtime = { node: hasNode ? NODE_PATH : '/usr/bin/node',
     programDir: join(PACKAGED_ROOT, dirname(pkg.bin.scoutfs)), mark: 'Part of the scoutfs package' };
@@ -90,7 +88,7 @@ export function stage(root, hasNode) {
     'examples', 'packaging']) {
     fs.symlinkSync(`../../../lib/scoutfs/${name}`, join(root, DOC_DIR, name));
   }
-  write(join(root, DOC_DIR, 'copyright'), copyrightText(root, modules, hasNode));
+  write(join(root, DOC_DIR, 'copyright'), copyrightText(root, modules, node));
   run('chmod', ['-R', 'u=rwX,go=rX', root]);
-  return helpers.filter(({ isConfig }) => isConfig).map(({ path }) => path);
+  return { node, configs: helpers.filter(({ isConfig }) => isConfig).map(({ path }) => path) };
 }

@@ -37,8 +37,8 @@ t.test('every command of upstream is there', async (t) => {
   }
   t.strictSame(COMMANDS.filter((c) => c.json === undefined).map((c) => c.name),
     // The subcommands of `tape` declare it themselves, because its protocol verbs have none.
-    ['tape', 'fenced', 'fence-local', 'exec', 'completion'],
-    'all have --json, except the daemon and those that only have a status or shell code');
+    ['supervise', 'tape', 'fenced', 'fence-local', 'exec', 'completion'],
+    'all have --json, except the daemons and those that only have a status or shell code');
 });
 
 t.test('wrong arguments', async (t) => {

@@ -121,4 +121,7 @@ void t.test('the keys are validated, need a current agent and start no rescan', 
     policyOf('confirm: checksum, confirm_sample: 1%, verify_sample: 0%, proxy: "http://localhost"');
   t.strictSame(featuresOf(policy).map(({ name }) => name), ['confirm', 'verify_sample', 'proxy']);
   t.equal(placementIdOf(policy), placementIdOf(policyOf('')));
+  const withTls = (keys: string) =>
+    placementIdOf(parsePolicy(Buffer.from(textOf(keys).replace('http:', 'https:')), 'policy'));
+  t.equal(withTls('ca: /ca.pem, dumps: never'), withTls(''), 'these keys start no rescan either');
 });

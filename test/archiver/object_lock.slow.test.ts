@@ -10,6 +10,7 @@ import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { isoText } from '../../host/env/calendar.js';
 import { nowMs } from '../../host/observe/archive/stored.js';
 import { KEYS } from './codec_rig.js';
+import { HOUR_MS, fetchAll, upload } from './dump_steps.js';
 import { LockedBucket } from './locked_bucket.js';
 import { errorReply } from './mock_s3.js';
 import { AT_ONCE, Scene, bytesOf } from './scene.js';
@@ -256,4 +257,18 @@ t.test('policy refuses a change of sse that the server rejects', async (t) => {
   s.bucket.fault = () => null;
   await s.setPolicy(policyOf(`${LOCK}, sse: AES256`));
   t.strictSame(s.bucket.keys('probe'), []);
+});
+
+t.test('dumps survive a wipe, and are deleted when their locks have ended', async (t) => {
+  const settings = `${LOCK}, dumps: {keep: 1}`;
+  const s = await start(settings, 'file');
+  for (const text of 'abcde') await upload(s, text);
+  s.bucket.wipe();
+  t.strictSame(await fetchAll(s), ['a', 'b', 'c'], 'then one per day');
+  const period = [2.5, 1.5].map((hours) => isoText(nowMs(s.clock) - hours * HOUR_MS));
+  await s.setPolicy(policyOf(`${settings}, lock_ignore: [${period.join(', ')}]`));
+  t.strictSame(await fetchAll(s), ['a', 'b']);
+  await s.run(20);
+  await upload(s, 'f');
+  t.strictSame(await fetchAll(s), ['f']);
 });

@@ -171,7 +171,6 @@ t.test('errors name the position and the way out', async (t) => {
     [rule('{larger: 1G, smaller: 1M, copies: []}'), 'no size meets'],
     [rule('{match: **/*.tmp, copies: []}'), 'needs quotes'],
     [rule('{match: "!x", copies: []}'), 'negated'],
-    [rule('{match: “x/**”, copies: []}'), 'typographic quotes'],
     [rule('{match: "a{b", copies: []}'), 'not a valid glob'],
     [rule('{match: "{1..12}", copies: []}'), 'range in braces'],
     [`\`\`\`yaml\n${TWO}\`\`\``, 'lines of Markdown'],

@@ -44,6 +44,7 @@ t.test('a suspicious pattern is named, with what to write instead', async (t) =>
     ['{tmp,index}', directory('index', '{tmp,index}/')],
     ['home/*/cache', directory('home/ann/cache', 'home/*/cache/')],
     ['**/cache', directory('home/ann/cache', '**/cache/')],
+    ['“x/**”', 'has typographic quotes; use straight ones (")'],
     ['*.tmp,*.bak', list("['*.tmp', '*.bak']")],
     ['index/, **/*.{a,b},', list("['index/', '**/*.{a,b}']")],
   ];

@@ -77,12 +77,13 @@ export class QueueingTarget extends MemoryTarget {
   }
 
   /** All objects but containers are cached on disk. */
-  override async *get(key: string, range?: Range, onProgress?: () => void):
+  override async *get(key: string, range?: Range, onProgress?: () => void, signal?: AbortSignal):
   AsyncGenerator<Uint8Array> {
     const [object, name] = [this.objects.get(key), this.places.get(key)?.medium.name];
     if (key.startsWith('c/') && object !== undefined && name !== undefined) {
       if (this.exported.has(name)) throw new UnavailableError(this.name, `${name} is exported`);
-      await this.enqueue('get', key, object.bytes.length, onProgress);
+      await this.enqueue('get', key, object.bytes.length, onProgress, signal);
+      signal?.throwIfAborted();
     }
     yield* super.get(key, range);
   }
@@ -119,8 +120,8 @@ export class QueueingTarget extends MemoryTarget {
     }
   }
 
-  private async enqueue(op: 'put' | 'get', key: string, bytes: number, onProgress?: () => void):
-  Promise<void> {
+  private async enqueue(op: 'put' | 'get', key: string, bytes: number, onProgress?: () => void,
+    signal?: AbortSignal): Promise<void> {
     const keepAlive = (): void => {
       if (this.paused !== 'hung') onProgress?.();
       timer = this.clock.after(KEEP_ALIVE_MS, keepAlive);
@@ -129,7 +130,12 @@ export class QueueingTarget extends MemoryTarget {
     this.inFlightMax[op] = Math.max(this.inFlightMax[op], ++this.inFlight[op]);
     await new Promise<void>((done) => {
       const place = op === 'get' ? this.places.get(key) : undefined;
-      this.requests.add({ key, bytes: this.scaled(key, bytes), place, done });
+      const request = { key, bytes: this.scaled(key, bytes), place, done };
+      this.requests.add(request);
+      signal?.addEventListener('abort', () => {
+        this.requests.delete(request);
+        done();
+      });
       for (const drive of this.drives) if (!drive.isBusy) void this.run(drive);
     });
     this.inFlight[op]--;

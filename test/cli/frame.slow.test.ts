@@ -21,7 +21,7 @@ t.test('top-level usage', async (t) => {
   const none = await scoutfs(dir);
   t.equal(none.status, 1);
   t.equal(none.stdout, '');
-  t.match(none.stderr, /^usage: scoutfs <command> \[<args>\]\n\n.*\n.*\n\nSupported format version: 1-2\n\nCore admin:\n/);
+  t.match(none.stderr, /^usage: scoutfs <command> \[<args>\]\n\n.*\n.*\n\nSupported format version: 1-2\n\nEveryday [^]*\n\nCore admin:\n/);
   const names = [...none.stderr.matchAll(/^ +(\S+) [A-Z[]+-/gm)].map((m) => m[1]);
   t.ok(names.includes('mkfs'));
   const column = none.stderr.indexOf('mkfs META') - none.stderr.lastIndexOf('\n',

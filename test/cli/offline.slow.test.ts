@@ -67,7 +67,8 @@ t.test('mkfs errors', async (t) => {
   failed(t, await scoutfs(dir, 'mkfs', ...slot, '-A', 'x', 'd'),
     /^x: appears to contain an XFS file system, use -f/, 'mkfs failed: Invalid argument (22)');
   failed(t, await scoutfs(dir, 'mkfs', ...slot, '-f', 'm', 'd'),
-    /^128\.00MB too small for min 64\.00GB meta device\n/, 'mkfs failed: Invalid argument (22)');
+    /^128\.00MB too small for min 64\.00GB meta device; use -A .*\n/,
+    'mkfs failed: Invalid argument (22)');
   imageFile(dir, 'tiny', 64 * MIB);
   failed(t, await scoutfs(dir, 'mkfs', ...slot, '-fA', 'tiny', 'd'),
     /tiny: 1024 blocks of 65536 bytes cannot hold a volume/, 'mkfs failed: Invalid argument (22)');

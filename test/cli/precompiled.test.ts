@@ -11,18 +11,22 @@ import { programPath, repoDir, tempDir } from '../lib/shared.js';
 const lib = dirname(programPath('scoutfs'));
 
 t.test('the compiled code of this build is accepted', async (tt) => {
-  // The thread's program does nothing in a main thread.
-  const program = readdirSync(lib).find((name) => /^worker-.*\.cjs$/.test(name)) ?? '';
+  const programs = readdirSync(lib).flatMap((name) => /^(.*-\w+)\.cjs$/.exec(name)?.[1] ?? []);
+  tt.ok(programs.some((name) => /^scoutfs-\w+$/.test(name)));
   const script = `
     const vm = require('node:vm');
     vm.Script = class extends vm.Script {
       constructor(source, options) {
         super(source, options);
         console.log(options.cachedData.length > 0, this.cachedDataRejected);
+        process.exit();
       }
     };
-    require('${join(lib, 'start.cjs')}')('${program.replace(/\.cjs$/, '')}');`;
-  tt.equal(execFileSync(process.execPath, ['-e', script], { encoding: 'utf8' }), 'true false\n');
+    require('${join(lib, 'start.cjs')}')(process.argv[1]);`;
+  for (const program of programs) {
+    tt.equal(execFileSync(process.execPath, ['-e', script, program], { encoding: 'utf8' }),
+      'true false\n', program);
+  }
 });
 
 t.test('without the code cache the source is compiled', async (tt) => {

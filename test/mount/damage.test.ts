@@ -71,7 +71,8 @@ void t.test('a merge that reads a bad block backs off and reports it once', asyn
   t.ok(loops.merges >= 5 && loops.merges <= 10, `${loops.merges} attempts, not one every 5 s`);
   t.strictSame(lines.map((line) => line.replace(/(backing off): .*/, '$1')), [
     'log merge is stalled, backing off',
-    `BLOCK_HEADER: metadata block ${blkno} is corrupt; unmount on all hosts, then run scoutfs repair`,
+    `BLOCK_HEADER: metadata block ${blkno} is corrupt; unmount on all hosts, then run ` +
+      'scoutfs repair META-DEVICE DATA-DEVICE',
   ]);
   t.match(corruption.read(), new RegExp(`^block ${blkno} id BLOCK_HEADER .*\nmerge_stalled `));
   v.meta.writeSync(blkno * F.BLOCK_LG_SIZE, good);

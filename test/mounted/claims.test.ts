@@ -152,3 +152,18 @@ void t.test('copies and write-protected devices', { skip }, async (tt) => {
   rig.umount();
   tt.notMatch(rig.logText(), / (error|fatal) (?!mount failed)/);
 });
+
+t.test('an image file with a mounted file system is not formatted', { skip }, async (tt) => {
+  const rig = new Rig('loop-mounted');
+  tt.teardown(() => { rig.end(); });
+  await rig.mkfs();
+  sh(`mkfs.ext2 -qF ${rig.data} 4M`);
+  const dev = loop(tt, rig.data);
+  if (dev === null) return;
+  const mkfs = ['mkfs', '-f', '-A', '-Q', '0,127.0.0.1,12345', rig.meta, rig.data];
+  sh(`mount -t ext4 ${dev} ${rig.mnt}`);
+  const refused = rig.scoutfs(...mkfs);
+  sh(`umount ${rig.mnt}`);
+  tt.match(refused.err, `${rig.data}: in use by the file system at ${rig.mnt}`);
+  tt.equal(rig.scoutfs(...mkfs).status, 0, 'an unused loop device is no obstacle');
+});

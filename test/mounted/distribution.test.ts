@@ -10,10 +10,11 @@ import { basename, dirname, join } from 'node:path';
 import t from 'tap';
 import { packageVersion } from '../../host/env/paths.js';
 import { skipUnlessNightly, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
-import { buildPackage } from '../lib/packages.js';
+import { LTS_NODE, buildPackage } from '../lib/packages.js';
 import { repoDir, tempDir } from '../lib/shared.js';
 
 const SUITE = 'bookworm';
+const WITH_LTS = LTS_NODE === undefined ? [] : ['--node', LTS_NODE];
 const DEB_ONLY = ['/usr/share/doc/scoutfs/changelog.gz', '/usr/share/lintian/overrides/scoutfs'];
 /** lintian tags that only the tests' packages have, because buildPackage() skips compression. */
 const UNCOMPRESSED = 'uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball';
@@ -72,7 +73,7 @@ function linkedFrom(page: string): string[] {
 t.test('lintian', { skip: skipUnlessNightly() || skipWithout('lintian') }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-lintian');
   t.teardown(remove);
-  for (const options of [[], ['--system-node']]) {
+  for (const options of [WITH_LTS, ['--system-node']]) {
     const r = spawnSync('lintian', ['--allow-root', '--no-cfg', '--fail-on', 'error,warning',
       '--suppress-tags', UNCOMPRESSED, buildPackage(dir, 'deb', ...options)], { encoding: 'utf8' });
     t.equal(r.status, 0, `no errors or warnings with ${options[0] ?? 'the bundled Node'}`,
@@ -104,7 +105,7 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
   const before = new Set(files());
   const added = (): string[] => files().filter((path) => !before.has(path));
 
-  const deb = basename(buildPackage(join(tree, 'root'), 'deb'));
+  const deb = basename(buildPackage(join(tree, 'root'), 'deb', ...WITH_LTS));
   run('the .deb installs', `apt-get install -y --no-install-recommends ./${deb}
     [ -z "$(dpkg --verify scoutfs)" ]`);
   const installed = added();
@@ -126,7 +127,7 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
   t.notOk(fs.existsSync(join(tree, 'var/log/scoutfs')), 'nor its logs');
 
   // Debian has no rpm database that could satisfy the dependencies.
-  const rpm = basename(buildPackage(join(tree, 'root'), 'rpm'));
+  const rpm = basename(buildPackage(join(tree, 'root'), 'rpm', ...WITH_LTS));
   run('the .rpm installs', `rpm -i --nodeps ${rpm}; rpm -V --nodeps scoutfs`);
   t.strictSame(added(), installed.filter((path) => !DEB_ONLY.includes(path)), 'the same files');
   run('is used, upgraded and removed',

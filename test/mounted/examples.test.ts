@@ -1,100 +1,30 @@
 /**
  * Runs the shell examples of the README and the manual exactly as they are written.
  *
- * Each page gets a disposable host: private mount, network and PID namespaces, and a root
- * directory in which /etc, /usr and /var are overlays and the example devices are sparse files.
- * Nothing that an example installs, mounts or starts outlives its page. A new page in docs/ is
- * covered automatically. The markup is described in test/lib/doc_examples.ts.
+ * Each page gets a disposable host (test/lib/example_host.ts). A new page in docs/ is covered
+ * automatically. The markup is described in test/lib/doc_examples.ts.
  */
-import { spawnSync } from 'node:child_process';
-import { mkdirSync, readFileSync, readdirSync, realpathSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { readFileSync, readdirSync } from 'node:fs';
+import { join } from 'node:path';
 import t from 'tap';
+import { COMMANDS } from '../../host/cli/commands.js';
+import { usageText } from '../../host/cli/help.js';
 import { MAN_EXAMPLES } from '../../host/cli/man.js';
-import { parseExamples, scriptOf } from '../lib/doc_examples.js';
-import { skipWithoutFuse } from '../lib/mounted.js';
-import { programPath, repoDir, tempDir } from '../lib/shared.js';
+import { parseExamples } from '../lib/doc_examples.js';
+import { block, runPage, skipWithoutHost } from '../lib/example_host.js';
+import { skipWithout } from '../lib/mounted.js';
+import { repoDir } from '../lib/shared.js';
 
-const PAGE_TIMEOUT_MS = 240_000;
-const OUTPUT_LINES = 25;
 /**
  * Developer pages, whose commands run tests and benchmarks, the generated metrics page, and
- * the pages that need several hosts (test/failover/deployment.test.ts).
+ * the pages that need systemd (test/failover/deployment.test.ts, test/failover/setup.test.ts).
  */
 const NOT_HOW_TO = new Set(['architecture.md', 'dependencies.md', 'deployment.md',
-  'host-failure.md', 'metrics.md', 'performance.md', 'testing.md']);
-
-/** Arguments: scratch directory, node, the scoutfs program, directories to expose read-only. */
-const HOST = `set -e
-scratch=$1 node=$2 program=$3 root=$1/root; shift 3
-mount -t tmpfs -o mode=755 none "$root"; cd "$root"
-mkdir -p .layers .old .bin dev proc sys run tmp root mnt/archive archive backup scratch
-chmod 1777 tmp
-for d in bin sbin lib lib32 lib64 etc usr var; do
-  if [ -L "/$d" ]; then cp -P "/$d" .
-  elif [ -d "/$d" ]; then
-    mkdir "$d" ".layers/$d" ".layers/$d.work"
-    mount -t overlay -o "lowerdir=/$d,upperdir=.layers/$d,workdir=.layers/$d.work" none "$d"
-  fi
-done
-for d; do mkdir -p ".$d"; mount --bind -o ro "$d" ".$d"; done
-mount --bind "$scratch/files" scratch
-mount --rbind /sys sys
-mount -t proc none proc
-cp -a /dev/{null,zero,random,urandom,fuse} dev
-! cp -a /dev/loop-control dev || for nr in {0..99}; do mknod dev/loop$nr b 7 $nr; done
-ln -s /proc/self/fd dev/fd
-ln -s fd/0 dev/stdin; ln -s fd/1 dev/stdout; ln -s fd/2 dev/stderr
-for d in meta data newmeta newdata; do
-  truncate -s 64G "scratch/$d"; ln -s "/scratch/$d" "dev/$d"
-done
-ln -s "$node" .bin/node
-printf '#!/bin/sh\\nexec node "%s" "$@"\\n' "$program" > .bin/scoutfs; chmod +x .bin/scoutfs
-ip link set lo up
-for n in 1 2 3; do ip address add "10.0.0.$n/32" dev lo; done
-pivot_root . .old; umount -i -l /.old
-rm -f /etc/fstab; touch /etc/fstab
-mkdir /scratch/cwd; cd /scratch/cwd
-PATH=/.bin:$PATH exec bash /scratch/page.sh`;
-
-/** What `<!-- setup: mounted -->` calls. */
-const PRELUDE = `mounted() {
-  scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/meta /dev/data &&
-  scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data /mnt/archive
-}
-`;
-
-function skipWithoutHost(): false | string {
-  const missing = ['unshare', 'pivot_root', 'ip', 'nft']
-    .find((tool) => spawnSync(tool, ['-V']).error !== undefined);
-  return skipWithoutFuse() || (missing === undefined ? false : `no ${missing}`);
-}
-
-/** Runs the examples of a page. The namespaces end with the script, and so do its daemons. */
-function runPage(markdown: string): { status: number | null; output: string } {
-  const { dir, remove } = tempDir('scoutfs-examples');
-  try {
-    for (const name of ['root', 'files']) mkdirSync(join(dir, name));
-    writeFileSync(join(dir, 'files', 'page.sh'), PRELUDE + scriptOf(parseExamples(markdown)));
-    const exposed = [repoDir, join(repoDir, 'node_modules'), dirname(process.execPath)]
-      .map((path) => realpathSync(path));
-    const r = spawnSync('unshare', ['--mount', '--net', '--pid', '--fork', '--kill-child',
-      '--propagation', 'private', 'bash', '-c', `exec 2>&1; ${HOST}`, 'bash', dir,
-      process.execPath, realpathSync(programPath('scoutfs')), ...exposed], {
-      encoding: 'utf8', timeout: PAGE_TIMEOUT_MS, killSignal: 'SIGKILL',
-      stdio: ['ignore', 'pipe', 'pipe'],
-      env: { HOME: '/root', PATH: '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin' },
-    });
-    const lines = `${r.stdout}${r.stderr}`.split('\n');
-    const step = lines.filter((line) => line.startsWith('== line ')).pop() ?? 'before the examples';
-    return { status: r.status, output: [step, ...lines.slice(-OUTPUT_LINES)].join('\n') };
-  } finally {
-    remove();
-  }
-}
+  'host-failure.md', 'metrics.md', 'performance.md', 'setup.md', 'testing.md']);
 
 const skip = skipWithoutHost();
-const block = (shell: string): string => `\`\`\`sh\n${shell}\n\`\`\`\n`;
+// The pages run one after another.
+t.setTimeout(1_800_000);
 
 t.test('an example cannot escape the test', async (t) => {
   const errors = (markdown: string): number => parseExamples(markdown).errors.length;
@@ -132,4 +62,24 @@ t.test('scoutfs(8)', { skip }, async (t) => {
   const blocks = MAN_EXAMPLES.map((e) => block(e.commands.join('\n')));
   const { status, output } = runPage(blocks.join(''));
   t.equal(status, 0, `${MAN_EXAMPLES.length} examples succeed`, { output });
+});
+
+/** A project that was archived two days ago, and an agent. */
+const PROJECT = `mounted
+mkdir /dev/shm /mnt/archive/project
+seq 10000 >/mnt/archive/project/report.txt
+echo 'targets: {near: {folder: /archive}}' >policy
+faketime -f -2d scoutfs archive init -p /mnt/archive policy
+faketime -f -2d scoutfs archive copy /mnt/archive/project
+scoutfs archive run -p /mnt/archive &
+until grep 'running on 1 mount' <(scoutfs doctor /mnt/archive); do sleep 0.5; done`;
+
+t.test('scoutfs --help', { skip: skip || skipWithout('faketime') }, async (t) => {
+  const examples = (usageText(COMMANDS).match(/^ {2}scoutfs .*/gm) ?? []).map((line) => line
+    // This host has no systemd, and its findings depend on the machine.
+    .replace(/.* setup .*/, '$& --dry-run').replace(/.* doctor .*/, '$& || [ $? -le 2 ]')
+    .replace(/.* restore (.*)/, 'rm $1\n$&\nseq 10000 | cmp - $1'));
+  const [setup = '', ...others] = examples;
+  const { status, output } = runPage([setup, PROJECT, ...others].map(block).join(''));
+  t.equal(status, 0, `${examples.length} examples succeed`, { output });
 });

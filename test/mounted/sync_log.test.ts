@@ -13,7 +13,8 @@ import { copy } from '../fuse/posix/copy.js';
 import { fields } from '../fuse/posix/fields.js';
 import { runAreas } from '../fuse/posix/kit.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
-import { commit, skipWithoutFuse } from '../lib/mounted.js';
+import { Rig, commit, sh, skipWithoutFuse } from '../lib/mounted.js';
+import { skipWithoutZstd, unpackFixture } from '../lib/shared.js';
 import { SYNC_LOG_VARIABLE } from '../lib/sync_log_mode.js';
 
 process.env[SYNC_LOG_VARIABLE] = '1';
@@ -70,6 +71,24 @@ t.test('archive, release, crash and stage', { skip }, async (t) => {
   rig.mustArchive('run', '--once');
   rig.mustArchive('release', rig.file('changed'));
   t.ok(rig.read('changed') === changed, 'the change feed has listed the replayed write');
+  rig.umount();
+  t.strictSame(rig.check(), []);
+});
+
+t.test('a log in the released format is replayed', { skip: skip || skipWithoutZstd() }, async (t) => {
+  const rig = new Rig('sync-log-1');
+  t.teardown(() => { rig.end(); });
+  unpackFixture('sync-log-1', rig.dir);
+  const contents = () => Object.fromEntries(sh('find * -type f', rig.mnt).trim().split('\n')
+    .map((name) => [name, fs.readFileSync(join(rig.mnt, name), 'utf8')]));
+  const old = numbers(3000);
+  rig.mount('ro,norecovery');
+  t.strictSame(contents(), { 'old-name': old, 'overwritten': old }, 'the last commit');
+  rig.umount();
+  rig.mount();
+  t.strictSame(contents(), { 'dir/renamed': old, 'dir/small': numbers(10),
+    'large': numbers(300_000), 'overwritten': `X${old.slice(1)}` });
+  t.equal(sh('getfattr --only-values -n user.note dir/small', rig.mnt), 'logged');
   rig.umount();
   t.strictSame(rig.check(), []);
 });

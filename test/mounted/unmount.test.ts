@@ -36,5 +36,5 @@ t.test('umount shows its progress and the time left', { skip, timeout: 240_000 }
   const r = spawnSync('script', ['-qec', command, '/dev/null'],
     { encoding: 'utf8', env: { ...process.env, SCOUTFS_RUN_DIR: rig.run, TERM: 'xterm' } });
   t.equal(r.status, 0, r.stdout);
-  t.match(r.stdout, /mnt: writing .* \d+% of \d+ MB, [\d.]+\/s, \d+ s left/);
+  t.match(r.stdout, /writing: \d+%, [\d.]+ .iB of [\d.]+ MiB, [\d.]+ .iB\/s, \d+ s left/);
 });

@@ -190,10 +190,17 @@ async function archiveCommands(r: Recorder): Promise<void> {
   r.json('archive policy', '--dry-run');
   r.json('archive copy', file, exempt, r.file('missing'));
   r.json('archive run', '--once');
+  r.json('archive pin', '--for', '1d', file, r.file('missing'));
+  r.json('archive pins');
+  r.json('archive pins', '--files');
   r.json('archive ls', r.mnt);
+  r.json('archive unpin', file, r.file('missing'));
   r.json('archive du', r.mnt);
   r.json('archive versions', file);
   r.json('archive release', file, exempt);
+  r.json('archive stage', '--no-wait', file);
+  r.json('archive queue');
+  r.json('archive cancel', file, r.file('missing'));
   r.json('archive stage', file, r.file('missing'));
   r.json('archive stage', '--no-wait', file);
   r.json('archive restore', r.mnt, '--to', r.path('restored'));
@@ -204,6 +211,29 @@ async function archiveCommands(r: Recorder): Promise<void> {
   await r.stopAll();
   r.json('archive policy', writePolicy(r, 'near', 'far', 'third'));
   r.json('archive run', '--once');
+}
+
+/** With a corrupt dump on one target, and then with that target down. */
+function kitCommands(r: Recorder): void {
+  const kit = r.path('kit');
+  const upload = (): unknown => r.json('dump-metadata', '--online', '--upload', r.meta, `${kit}.dump`);
+  r.json('archive kit', kit);
+  upload();
+  sh('truncate -s 1 third/d/*.dump', r.dir);
+  r.json('archive dumps', '--verify');
+  fs.renameSync(r.path('third'), r.path('gone'));
+  upload();
+  r.json('archive kit', '--check', kit);
+  r.json('archive dumps', '--fetch', 'latest', '--to', r.path('fetched'));
+  fs.renameSync(r.path('gone'), r.path('third'));
+  // The directory targets have no file to install.
+  fs.writeFileSync(kit, `scoutfs recovery kit 1
+    [policy]
+    | targets: {far: {s3: "http://127.0.0.1/bucket", keys: "${kit}.keys"}}
+    [keys ${kit}.keys]
+    | dummy:dummy
+    sha256: edited`);
+  r.json('archive kit', '--install', kit);
 }
 
 function conflictCommands(r: Recorder): void {
@@ -302,6 +332,7 @@ export async function recordJsonKeys(program: string): Promise<JsonKeys> {
     quotaCommands(r);
     await hostCommands(r);
     await archiveCommands(r);
+    kitCommands(r);
     conflictCommands(r);
     archiveFaults(r);
     await recoveryCommands(r);

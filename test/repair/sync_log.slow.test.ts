@@ -143,7 +143,7 @@ t.test('what the commands print for an empty, a torn and a corrupt log', async (
   logOf(corrupt).invert(3, 100);
   t.match(await run(committed, 'sync-log', 'status'), /commit: 0\nexit 0/);
   t.match(await run(torn, 'sync-log', 'status'), /commit: 2\nignoring 1 incomplete .*\nexit 0/);
-  t.match(await run(corrupt, 'sync-log', 'status'), /bad checksum.*repair --crashed\nexit 1/);
+  t.match(await run(corrupt, 'sync-log', 'status'), /bad checksum.*repair --crashed meta data\nexit 1/);
   t.match(await run(torn, 'check'), /1 CHK_SYNC_LOG_TORN.* 2 valid records\n.*exit 0/s);
   const discard = ['repair', '--crashed', '--discard-sync-log'];
   t.match(await run(corrupt, ...discard, '-n'), /1 inode is restricted.*--keep-permissions/s);

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import t from 'tap';
-import { toolProgress } from '../../host/cli/tool_progress.js';
+import { toolProgress } from '../../host/cli/progress.js';
 import { BLOCK_LG_SIZE, ROOT_INO, XATTR_TOTL_ZONE } from '../../host/core/format.js';
 import { readOnlyDevice } from '../../host/disk/read_only.js';
 import { openDevice } from '../../host/env/device.js';
@@ -218,5 +218,5 @@ t.test('a log gets the remaining time once a minute', async (t) => {
     toolProgress({ json, env: { clock: { monotonicMs: () => sec * 1000 } } }, isQuiet,
       { isTTY: false, columns: 0, write: (line) => lines.push(line) }));
   for (; sec < 100; sec++) for (const progress of all) progress.update('checking', sec * 10, 1000);
-  t.strictSame(lines, ['checking: 60% of 1000 metadata blocks, 10/s, 40 s left\n']);
+  t.strictSame(lines, ['checking: 60% of 1000 metadata blocks, 10 blocks/s, 40 s left\n']);
 });

@@ -9,12 +9,15 @@
 import { hostname } from 'node:os';
 import type { Clock, TimerHandle } from '../../env/clock.js';
 import type { MountInfo } from '../../env/os/rundir.js';
+import { reportIn } from '../../observe/archive/agent_report.js';
+import type { QueueListing } from '../../observe/archive/queue.js';
 import { LONG_WAIT_MS } from '../../observe/wait_watch.js';
 import type { MetricValues } from '../../super/metrics/table.js';
 import type { MountReply, Cluster } from '../cluster_view.js';
 import { clustersOf } from '../cluster_view.js';
 import { archiveOf } from './archive.js';
 import { mergeFindings } from './findings.js';
+import { Queues } from './queue.js';
 import type { PageFinding, PageState, PageVolume } from './state.js';
 import type { Change, Reading } from './track.js';
 import { TrackLog, changeBetween, together } from './track.js';
@@ -45,6 +48,8 @@ export interface FeedSource {
   /** Reads the files of `debug/summary`. */
   query(mount: MountInfo): Promise<MountReply>;
   doctor(): Promise<readonly PageFinding[]>;
+  /** Asks the archive agent of a mount. */
+  queue?: (mount: MountInfo) => Promise<QueueListing>;
 }
 
 interface LastReading extends Reading {
@@ -71,8 +76,11 @@ export class Feed {
   private timer: TimerHandle | null = null;
   private polling = false;
   private ended = false;
+  private readonly queues: Queues;
 
-  constructor(private readonly s: FeedSource) {}
+  constructor(private readonly s: FeedSource) {
+    this.queues = new Queues(s.clock, s.queue);
+  }
 
   /** Resolves after the first poll. */
   async start(): Promise<void> {
@@ -151,6 +159,8 @@ export class Feed {
     this.draw(replies, sec + nsec / 1e9);
     this.show(replies);
     this.examine();
+    if (!this.isWatched) return;
+    this.queues.refresh(replies.flatMap((r) => (reportIn(r.files)?.running ? r.mount : [])));
   }
 
   /** Substitutes the previous response for a missing one while it is still valid. */
@@ -180,7 +190,8 @@ export class Feed {
   private show(replies: readonly MountReply[]): void {
     this.replies = replies;
     const current = replies.filter((a) => !replies.some((b) => replaces(b.mount, a.mount)));
-    this.volumes = clustersOf(current).map((c) => volumeOf(c, replies, this.readings));
+    this.volumes = clustersOf(current)
+      .map((c) => ({ ...volumeOf(c, replies, this.readings), queue: this.queues.of(c.fsid) }));
     this.seq += 1;
     for (const wake of this.waiting) wake();
     this.waiting.clear();

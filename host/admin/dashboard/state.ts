@@ -67,7 +67,17 @@ export interface PageArchive {
   }[];
 }
 
+/** As `scoutfs archive queue` lists it. */
+export interface PageQueue {
+  entries: readonly (Record<'path' | 'kind' | 'uid' | 'host' | 'process' | 'state', string> &
+    { secs: number | null })[];
+  omitted: number;
+  warnings: readonly string[];
+}
+
 export interface PageVolume {
+  /** null unless a local agent has replied recently */
+  queue?: PageQueue | null;
   /** null if no archive agent has run on a local mount */
   archive: PageArchive | null;
   fsid: string;

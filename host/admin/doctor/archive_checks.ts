@@ -98,7 +98,8 @@ function tapeFindings({ dir, name, tape }: Tape): Finding[] {
       `put each into a mail slot and run ${command('import')}, or insert it by hand`),
     ...writableCartridges > 1 ? [] : [(writableCartridges === 0 ? warning : note)(dir,
       `target ${name} has ${counted(writableCartridges, 'writable cartridge')} left`,
-      `add cartridges with ${command('label')}, or run ${command('reclaim')}`)],
+      `add cartridges with 'scoutfs tape label --target ${name} CARTRIDGE', or run ${
+        command('reclaim')}`)],
   ];
 }
 
@@ -120,7 +121,7 @@ function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[]
     ...v.conflicts === 0 ? [] : [problem(dir,
       `the contents of ${counted(v.conflicts, 'file')} differ from their copy; both are kept`,
       "list them with 'scoutfs archive status', check the data device, and decide with "
-        + "'scoutfs archive resolve'")],
+        + "'scoutfs archive resolve --keep SIDE PATH'")],
     ...v.clockJumpSec === 0 ? [] : [warning(dir,
       `a host's clock has jumped by ${ageText(v.clockJumpSec * 1000)} within the last day`,
       "check the time on all hosts; the jump does not count towards 'keep'")],
@@ -148,6 +149,12 @@ function quotaFindings({ dir, report: { volume } }: Agent): Finding[] {
     "add 'quotas: on' to the policy with 'scoutfs archive policy FILE'")];
 }
 
+function kitFindings({ dir, report }: Agent): Finding[] {
+  return report.kitOutdated !== true ? [] : [warning(dir,
+    "the recovery kit is outdated: the policy, or a target's key or configuration, has changed",
+    "update it with 'scoutfs archive kit FILE'")];
+}
+
 function runningText(all: readonly Agent[]): string {
   return all.flatMap(({ report }) => report.passes).filter((pass) => pass.progress !== null)
     .map((pass) => `; ${progressText(pass)}`).join('');
@@ -170,6 +177,7 @@ export const ARCHIVE_CHECKS: readonly Check[] = [
   { name: 'archive copies', find: (f) => oneAgentPerVolume(f).flatMap(copyFindings),
     okText: (f) => oneAgentPerVolume(f).length === 0 ? ''
       : `no bad or overdue copies${unrecoverableText(oneAgentPerVolume(f))}` },
+  { name: 'recovery kit', find: (f) => agents(f).flatMap(kitFindings), okText: () => '' },
   { name: 'quota accounting', find: (f) => oneAgentPerVolume(f).flatMap(quotaFindings),
     okText: () => '' },
 ];

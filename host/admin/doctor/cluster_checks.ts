@@ -27,6 +27,8 @@ const WAIT_SEC = 10;
 const RECALL_SEC = 600;
 /** After this many retransmissions the kernel has been waiting for several seconds. */
 const RESENT_MIN = 4;
+const CHANGE_SLOTS = 'unmount everywhere, then run ' +
+  'scoutfs change-quorum-config --offline -Q NR,ADDR,PORT META-DEVICE, with one -Q for each slot';
 const LOOPBACK = 127;
 const EPHEMERAL_PORTS = '/proc/sys/net/ipv4/ip_local_port_range';
 
@@ -43,13 +45,13 @@ const quorum: Check = {
     const advice = slotAdvice(slots.length);
     if (advice !== null) {
       found.push(warning(v.meta.path, advice,
-        'unmount everywhere, then run scoutfs change-quorum-config'));
+        CHANGE_SLOTS));
     }
     const local = slots.filter((s) => s.at.addr >>> 24 === LOOPBACK);
     if (local.length > 0 && local.length < slots.length) {
       found.push(problem(v.meta.path, `quorum slot ${local[0]?.nr} has the loopback address ${
         ipv4String(local[0]?.at.addr ?? 0)}, which other hosts cannot reach`,
-      'run scoutfs change-quorum-config with an address that all members can reach'));
+      `${CHANGE_SLOTS} and addresses that all members can reach`));
     }
     const [first = 0, last = 0] = f.system.read(EPHEMERAL_PORTS).split(/\s+/).map(Number);
     const taken = slots.filter((s) => s.at.port >= first && s.at.port <= last &&
@@ -176,7 +178,7 @@ const daemons: Check = {
         'locks are blocked', `kill -CONT ${m.pid}`)]
       : files !== null ? [] : [problem(m.mountPoint,
         `its daemon (process ${m.pid}) is not responding`, 
-        'see its log; if this persists, run scoutfs umount -f and mount again')]),
+        'see its log; if this persists, run scoutfs umount -f MOUNT and mount again')]),
     ...f.mounts.flatMap(({ mount: m }) => {
       const program = f.system.read(pidPath(m.pid, 'cmdline')).split('\0')[1] ?? '';
       return program === '' || f.system.exists(program) ? [] : [warning(m.mountPoint,
@@ -215,8 +217,8 @@ function waitAdvice(clusters: readonly Cluster[], { kind, text }: ClusterWait): 
 function offlineWait({ mountPoint, secs, text }: ClusterWait): Finding {
   return (secs < RECALL_SEC ? note : warning)(mountPoint,
     `requests have waited ${Math.floor(secs)} s for offline data: ${text}`,
-    'check that an archive agent is running and can read the archive; scoutfs data-waiting ' +
-    'lists all requests, and scoutfs ino-path shows the files');
+    'check that an archive agent is running and can read the archive; scoutfs archive queue ' +
+    'shows the files and why they wait, and scoutfs data-waiting lists the blocks');
 }
 
 /** Waiting for space is normal while writers are faster than the agents. */

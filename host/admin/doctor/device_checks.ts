@@ -10,7 +10,7 @@ import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { reservedMetaBlocks } from '../../server/server.js';
-import { bytesText } from '../../util/text.js';
+import { bytesText, shellWord } from '../../util/text.js';
 import { sizeOf } from './facts.js';
 import type { Check, Facts, Finding, VolumeFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';
@@ -74,7 +74,7 @@ const devices: Check = {
     ...everyDevice(f, responds),
     ...f.volumes.flatMap(({ fault }) => fault === null ? [] : [problem('', fault,
       'specify the metadata device first; if these are the right devices, unmount everywhere and ' +
-      'run scoutfs repair')]),
+      'run scoutfs repair META-DEVICE DATA-DEVICE')]),
     ...everyDevice(f, ({ path, majMin }) => brokenDisks(f.system, path, majMin)),
   ],
 };
@@ -85,7 +85,7 @@ const protection: Check = {
   find: (f) => everyDevice(f, ({ path, majMin }, { meta }) =>
     majMin === '' || f.system.read(`/sys/dev/block/${majMin}/ro`).trim() !== '1' ? []
       : [problem(path, `the ${path === meta.path ? 'metadata' : 'data'} device is write-protected`,
-        `blockdev --setrw ${path}`)]),
+        `blockdev --setrw ${shellWord(path)}`)]),
 };
 
 /** The number of mounts that the volume has, or will have when every slot is in use. */
@@ -113,13 +113,13 @@ const sizes: Check = {
       'grow the metadata device, then run scoutfs resize-devices -m SIZE'));
     }
     const unused = [
-      [meta, sb.totalMetaBlocks * UNITS.large.bytes, 'm'],
-      [data, sb.totalDataBlocks * UNITS.small.bytes, 'd']] as const;
-    for (const [probe, used, option] of unused) {
+      [meta, sb.totalMetaBlocks * UNITS.large.bytes, 'scoutfs resize-devices -m SIZE'],
+      [data, sb.totalDataBlocks * UNITS.small.bytes, 'scoutfs resize-devices -d SIZE']] as const;
+    for (const [probe, used, advice] of unused) {
       const left = probe?.state === 'read' ? sizeOf(f.system, probe) - used : 0;
       if (probe !== null && left >= BACKING_FREE_MIN_BYTES) {
         found.push(note(probe.path, `${bytesText(left)} past the end of the volume are unused`,
-          `scoutfs resize-devices -${option} SIZE`));
+          advice));
       }
     }
     return found;

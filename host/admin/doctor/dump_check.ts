@@ -1,5 +1,6 @@
 /**
- * Warns when the directory of `dump-metadata --online --keep` is too small for its dumps.
+ * Warns when the directory of `dump-metadata --online --keep` is too small for its dumps, and
+ * when the last `--upload` has failed.
  *
  * Only the command knows the directory, which may be on a server that hangs. So each run leaves
  * its figures in the records of this host's mounts, and `doctor` reads only those.
@@ -19,13 +20,21 @@ export interface DumpSpace {
   roomBytes: number;
 }
 
-export const dumpSpacePath = (ident: string): string => join(recordOf(ident), 'dump_space');
+/** By file name. Every user can read them, so they have no error messages. */
+export interface DumpRecords {
+  dump_space: DumpSpace;
+  /** `failed` has the names of targets; null if the archive could not be opened. */
+  dump_upload: { device: string; failed: string[] | null };
+}
 
-function recorded(f: Facts): DumpSpace[] {
-  const texts = new Set(f.mounts.map((m) => f.system.read(dumpSpacePath(m.mount.ident))));
+export const dumpRecordPath = (ident: string, name: keyof DumpRecords): string =>
+  join(recordOf(ident), name);
+
+function recorded<K extends keyof DumpRecords>(f: Facts, name: K): DumpRecords[K][] {
+  const texts = new Set(f.mounts.map((m) => f.system.read(dumpRecordPath(m.mount.ident, name))));
   return [...texts].flatMap((text) => {
     try {
-      return [JSON.parse(text) as DumpSpace];
+      return [JSON.parse(text) as DumpRecords[K]];
     } catch {
       return [];
     }
@@ -44,8 +53,16 @@ function shortage({ dir, keep, dumpBytes, roomBytes }: DumpSpace): Finding[] {
     : warning(dir, `${text}; the oldest are removed early`, `reduce --keep, ${advice}`)];
 }
 
+function failedUploads({ device, failed }: DumpRecords['dump_upload']): Finding[] {
+  return (failed?.map((name) => `target ${name}`) ?? ['any target']).map((where) =>
+    warning(device, `the last metadata dump was not uploaded to ${where}`,
+      "see the output of the dump; for the timer, run 'journalctl -t scoutfs-dump'"));
+}
+
 export const DUMP_CHECK: Check = {
   name: 'dumps',
-  okText: (f) => recorded(f).length > 0 ? 'the metadata dumps fit into their directory' : '',
-  find: (f) => recorded(f).flatMap(shortage),
+  okText: (f) => recorded(f, 'dump_space').length > 0
+    ? 'the metadata dumps fit into their directory' : '',
+  find: (f) => [...recorded(f, 'dump_space').flatMap(shortage),
+    ...recorded(f, 'dump_upload').flatMap(failedUploads)],
 };

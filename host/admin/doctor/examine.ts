@@ -1,6 +1,8 @@
 /**
  * The list of all checks, in the order of the report.
  */
+import type { SuggestionContext } from '../../util/suggestions.js';
+import { completeSuggestions } from '../../util/suggestions.js';
 import { HOLD_CHECK } from '../hold_view.js';
 import { ARCHIVE_CHECKS } from './archive_checks.js';
 import { CLUSTER_CHECKS } from './cluster_checks.js';
@@ -21,10 +23,22 @@ export interface CheckedFinding extends Finding {
   check: string;
 }
 
+/** The mount point and the devices of the volume that a finding is about. */
+function contextOf({ mounts, volumes }: Facts, subject: string): SuggestionContext {
+  const own = mounts.find(({ mount }) => mount.mountPoint === subject)?.mount;
+  if (own !== undefined) {
+    return { mount: subject, metaDevice: own.metaDevice, dataDevice: own.dataDevice };
+  }
+  const volume = volumes.find(({ meta, data }) => [meta.path, data?.path].includes(subject));
+  return { mount: volume?.mounts[0]?.mount.mountPoint ?? 'MOUNT',
+    metaDevice: volume?.meta.path, dataDevice: volume?.data?.path };
+}
+
 /** Runs all checks in order. A check without findings reports its `ok` text. */
 export function examine(f: Facts): CheckedFinding[] {
   return CHECKS.flatMap(({ name, okText, find }) => {
-    const found = find(f);
+    const found = find(f).map((one) =>
+      ({ ...one, advice: completeSuggestions(one.advice, contextOf(f, one.subject)) }));
     const text = found.length === 0 ? okText(f) : '';
     return found.length > 0 ? found.map((one) => ({ check: name, ...one }))
       : text === '' ? [] : [{ check: name, level: 'ok' as const, subject: '', text, advice: '' }];

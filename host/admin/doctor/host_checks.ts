@@ -5,10 +5,11 @@
  * feature is only a note, unless the version cannot mount at all.
  */
 import { isLocalAddr } from '../../env/host_addr.js';
-import { deviceOf, mountTable, unescapePath } from '../../env/os/mount_table.js';
+import { deviceOf, mountTable } from '../../env/os/mount_table.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
-import { splitOptions } from '../../mount/options.js';
+import type { FstabEntry } from '../../mount/fstab.js';
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { NOT_REQUESTED, STARTING } from '../../super/host_sync.js';
 import { bytesText } from '../../util/text.js';
 import type { Check, Facts, Finding } from './finding.js';
@@ -97,17 +98,8 @@ const sync: Check = {
   }),
 };
 
-interface FstabEntry {
-  dir: string;
-  options: readonly string[];
-}
-
 function fstabEntries(system: SystemFiles): FstabEntry[] {
-  return system.read('/etc/fstab').split('\n').flatMap((line) => {
-    const [source = '', dir = '', type = '', options = ''] = line.trim().split(/\s+/);
-    return source.startsWith('#') || !/^(fuse\.)?scoutfs$/.test(type) ? []
-      : [{ dir: unescapePath(dir), options: splitOptions(options) }];
-  });
+  return parseFstab(system.read(FSTAB)).filter((entry) => entry.isScoutfs);
 }
 
 /** The interpreter or script that an installed helper runs, if it no longer exists. */
@@ -177,8 +169,7 @@ const agent: Check = {
   find: (f) => !hasOtherHosts(f) || hasFenceAgent(f.system) ? [] : [warning('',
     'scoutfs-fenced is not running: if another host fails while the leader is on this host, ' +
       'mounts that need its locks will block',
-    'write /etc/scoutfs/scoutfs-fenced.conf and run scoutfs fenced: systemctl enable --now ' +
-    'scoutfs-fenced')],
+    'write /etc/scoutfs/scoutfs-fenced.conf and run systemctl enable --now scoutfs-fenced')],
 };
 
 const memory: Check = {

@@ -12,6 +12,16 @@ const ARROW = '-> ';
 /** Minimum text width. On narrower terminals the terminal wraps the lines. */
 const TEXT_WIDTH_MIN = 40;
 
+/** A command, up to the end of its clause. */
+const COMMAND =
+  /\b(scoutfs|systemctl|sysctl|blockdev|echo|kill) .*?(?=[;,] | (and|for|lists|on|shows|to) |$)/g;
+
+/** A command stays on one line, so that it can be pasted. */
+function adviceLines(advice: string, width: number): string[] {
+  const joined = printable(advice).replace(COMMAND, (command) => command.replaceAll(' ', '\0'));
+  return wrapped(joined, width).map((line) => line.replaceAll('\0', ' '));
+}
+
 /** @param columns terminal width */
 export function findingLines(f: CheckedFinding, io: Pick<ToolIo, 'style'>, columns = Infinity):
 string[] {
@@ -20,7 +30,7 @@ string[] {
   const margin = ' '.repeat(LEVEL_WIDTH + NAME_WIDTH);
   const width = Math.max(TEXT_WIDTH_MIN, columns - margin.length);
   const [first = '', ...more] = wrapped(printable(subject + f.text), width);
-  const advice = f.advice === '' ? [] : wrapped(printable(f.advice), width - ARROW.length);
+  const advice = f.advice === '' ? [] : adviceLines(f.advice, width - ARROW.length);
   return [
     `${level}${f.check.padEnd(NAME_WIDTH)}${first}`, ...more.map((line) => margin + line),
     ...advice.map((line, i) => margin + (i === 0 ? ARROW : ' '.repeat(ARROW.length)) + line),

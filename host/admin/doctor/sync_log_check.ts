@@ -17,7 +17,7 @@ export const SYNC_LOG_CHECK: Check = {
     // The logs of running mounts have records, and change while they are read.
     if (mounts.length > 0 || syncLogs?.records === 0) return [];
     return [syncLogs?.records == null
-      ? note(path, 'the sync logs could not be read', 'run scoutfs check')
+      ? note(path, 'the sync logs could not be read', 'run scoutfs check META-DEVICE DATA-DEVICE')
       : note(path, `the fsynced changes in ${counted(syncLogs.records, 'sync log record')} are ` +
         'not committed yet', 'if no host has the volume mounted, mount it to replay them')];
   }),

@@ -73,9 +73,9 @@ function spacesOf(m: MountFacts): Space[] {
 }
 
 const ADVICE = {
-  metadata: 'remove files, or grow the metadata device and run scoutfs resize-devices -m',
+  metadata: 'remove files, or grow the metadata device and run scoutfs resize-devices -m SIZE',
   data: 'release archived files, remove files, or grow the data device and run ' +
-    'scoutfs resize-devices -d',
+    'scoutfs resize-devices -d SIZE',
 };
 
 function forecast(s: Space): number {
@@ -173,7 +173,7 @@ function corruptBlock(f: Facts, m: MountFacts, c: Corruption): Finding {
 function probedBlocks({ meta, badBlocks = [] }: VolumeFacts): Finding[] {
   if (badBlocks === null) {
     return [warning(meta.path, 'the blocks that mounting needs could not be verified',
-      'run scoutfs scrub --quick for the reason')];
+      'run scoutfs scrub --quick META-DEVICE for the reason')];
   }
   return badBlocks.filter((b) => b.isVital || b.unit === 'small').map((b) => problem(meta.path,
     `${b.isVital ? 'the volume cannot be mounted read-write: ' : ''}${badBlockText(b)}`,

@@ -35,6 +35,8 @@ export interface AgentOptions {
   /** Fail the waiters of this mount with ENODATA. */
   noStage?: boolean;
   stats?: Stats;
+  /** Called for each context, once the agent has joined the others. */
+  onStart?: (w: Workers) => void;
 }
 
 /** Another agent is the keeper, and reports this task and its pass. */
@@ -111,9 +113,10 @@ async function awaitStandby({ ctx, pressure, roster }: Workers): Promise<void> {
 }
 
 /** Returns when the context stops. @throws when the mount is gone */
-async function runLoops(w: Workers): Promise<void> {
+async function runLoops(w: Workers, { onStart }: AgentOptions): Promise<void> {
   const { ctx, timeline } = w;
   const isReadOnly = await join(w);
+  onStart?.(w);
   const names = TASK_NAMES.filter((name) =>
     isInPolicy(TASKS[name], ctx) && (!isReadOnly || TASKS[name].isReadOnly === true));
   const ready = ctx.policy.targets.some((spec) => spec.sequential) ? awaitStandby(w) : null;
@@ -212,7 +215,7 @@ Promise<void> {
     stats.errors.clear();
     // Only for its warnings, so that a path on hung storage delays no reader.
     ctx.targetFiles.refresh().catch(() => undefined);
-    await runLoops(new Workers(ctx, roster, options.noStage === true)).finally(forget);
+    await runLoops(new Workers(ctx, roster, options.noStage === true), options).finally(forget);
     // A heartbeat that cannot be removed expires.
     if (stop.stopped as boolean) await roster.leave(ctx.state).catch(() => undefined);
   }

@@ -32,9 +32,17 @@ export class CallServer {
     ctx.stop.onStop(() => { for (const withdrawn of this.started.values()) withdrawn.stop(); });
   }
 
+  /**
+   * Without a target program, only `archive queue` makes calls, and it can wait one poll longer.
+   * @param names a recent listing of the file `agents`, which saves an idle agent its own
+   */
+  needsPoll(names: readonly string[]): boolean {
+    return commandTargets(this.ctx.targets).length > 0 || this.started.size > 0 ||
+      names.some((name) => name.startsWith(CALLER)) || pagesOf(names).length > 0;
+  }
+
   async poll(): Promise<void> {
-    const { clock, state: { agentsFile }, stop, targets } = this.ctx;
-    if (commandTargets(targets).length === 0) return;
+    const { clock, state: { agentsFile }, stop } = this.ctx;
     const names = new Set(await agentsFile.hiddenXattrNames());
     const pages = pagesOf(names);
     // A listing is not atomic, so it can have a call without the lease that was written before it.

@@ -74,7 +74,7 @@ const ORDER: readonly Step[] = [
   ({ w }) => w.timeline.load(), 'reads', settle, 'quota', 'limits',
   when(({ w }) => w.ctx.policy.targets.length > 0,
     when((run) => run.hasMoved, settleFor('quota')),
-    'clock', 'lease', 'ledgers',
+    'clock', 'lease', 'ledgers', 'pins',
     // A whole pass can take days, so copies and releases wait only for its first step.
     (run) => run.task('online', 1),
     'moves',

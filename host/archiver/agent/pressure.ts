@@ -21,6 +21,7 @@ import { spaceWaitMsOf } from '../policy/policy.js';
 import { releasableUnwrittenBytes } from '../reclaim/prealloc.js';
 import type { StageService } from '../stage/stage.js';
 import { START, earliest, readCursor, shareOf } from '../state/cursor.js';
+import { unexpired } from '../state/file_pins.js';
 import { REPAIR } from '../state/ledger.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
 import { Stop, isFatal } from '../stop.js';
@@ -56,10 +57,10 @@ function reserveBytesOf(totalBytes: number, high: number): number {
 }
 
 /** The entries of one kind, by name. */
-export async function readLeases({ state: { agentsFile } }: Context, kind: string):
-Promise<Map<string, Uint8Array>> {
+export async function readLeases({ state: { agentsFile } }: Context, kind: string,
+  names?: readonly string[]): Promise<Map<string, Uint8Array>> {
   const values = new Map<string, Uint8Array>();
-  for (const name of await agentsFile.hiddenXattrNames()) {
+  for (const name of names ?? await agentsFile.hiddenXattrNames()) {
     const value = name.startsWith(kind) ? await agentsFile.getXattr(name) : null;
     if (value !== null) values.set(name, value);
   }
@@ -77,6 +78,8 @@ export async function shortenPromise(ctx: Context, stoppedMs: number): Promise<v
 }
 
 export class Pressure {
+  /** Of the file `agents`, at the last poll. */
+  xattrNames: readonly string[] = [];
   isOn = false;
   /** Files whose writers wait and hold their inode lock, or that `archive stage` needs online. */
   waitedFor: ReadonlySet<bigint> = new Set();
@@ -179,7 +182,8 @@ export class Pressure {
   /** Call it before a batch, to learn of the latest writers. */
   async readDemands(): Promise<void> {
     const { agentsFile } = this.ctx.state;
-    const values = await readLeases(this.ctx, DEMAND);
+    this.xattrNames = await agentsFile.hiddenXattrNames();
+    const values = await readLeases(this.ctx, DEMAND, this.xattrNames);
     const live = this.leases.live(values);
     this.demands = [...live.values()];
     this.waitedFor = new Set(this.demands.flatMap((demand) => demand.inos));
@@ -370,6 +374,7 @@ export class Pressure {
       const view = bytes === 0 ? null : await inspect(ctx, file, stat);
       if (view?.placement.release !== true || view.placement.copies.length === 0 ||
         (view.flags & STAGE_REQUESTED) !== 0n || stat.size === 0) return 0;
+      if (unexpired(view.pins, ctx.now()).length > 0) return 0;
       const isCopied = view.record?.version === stat.dataVersion;
       if (view.failure?.step === (isCopied ? 'release' : 'copy') &&
         view.failure.version === String(stat.dataVersion)) return 0;

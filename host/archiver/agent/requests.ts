@@ -4,14 +4,18 @@
  *
  * Invariants
  *   - a request has the xattr `queued` before any cursor passes it, so a search finds it again
- *   - bit 1 is cleared only after the last block is staged, or together with setting bit 2
+ *   - an agent clears bit 1 only after the last block is staged, or together with setting bit 2
+ *   - each user with requests gets an equal share of the files that are being staged
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
-import { backoffMs, forEachLimit, inBatches } from '../../util/async.js';
+import { backoffMs, forEachLimit, groupBy, inBatches } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
 import { QUEUED } from '../state/record.js';
+import {
+  CANCELLED, isRequested, latestRequester, removeRequests,
+} from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { markFailed } from '../store/inspect.js';
@@ -28,24 +32,44 @@ const RETRY_MAX_MS = 30_000;
 const BATCHES_MAX = 4;
 /** The most requests in memory, in the same unit. A later search finds the others. */
 const QUEUE_BATCHES_MAX = 50;
+/** Further room for users' new requests, because those of root and the gateway have no limit. */
+const USER_BATCHES_MAX = 10;
+
+interface Entry {
+  attempts: number;
+  errors: number;
+  dueMs: number;
+  /** Of the last attempt. */
+  result?: StageResult;
+  /** Not known yet for a request that a search has found. */
+  user: number | undefined;
+}
 
 export class Requests {
   private readonly cursor: Cursor;
   private readonly tape: TapeRequests;
-  private readonly queue = new Map<bigint, { attempts: number; errors: number; dueMs: number }>();
+  private readonly queue = new Map<bigint, Entry>();
   private readonly staging = new Set<bigint>();
   /** The requests that had no room since the last search began. */
   private leftOut = 0;
   private searched = { shares: '', atMs: -Infinity };
+  private cancelled = 'null';
+  private readonly isWanted = (ino: bigint): boolean => this.queue.has(ino);
+  private readonly userOf = (ino: bigint): number => this.queue.get(ino)?.user ?? 0;
 
   constructor(private readonly ctx: Context, private readonly stager: StageService) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'flags');
     this.tape = new TapeRequests(ctx, stager, { finish: (results) => this.finishAll(results),
-      stage: async (inos) => this.finishAll(await stager.stageFiles(inos)) });
+      stage: (inos) => this.stageWanted(inos), isWanted: this.isWanted });
   }
 
   get pending(): number {
     return this.queue.size + this.leftOut;
+  }
+
+  /** For `archive queue`, oldest first. */
+  describe(): ReadonlyMap<bigint, Pick<Entry, 'result' | 'user'>> {
+    return this.queue;
   }
 
   /** Every cursor that opens a file passes its flags here. */
@@ -53,17 +77,20 @@ export class Requests {
     if ((flags & STAGE_REQUESTED) === 0n) return;
     if ((await file.stat()).offlineBlocks === 0) {
       await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
+      await removeRequests(file);
+      await file.removeXattr(QUEUED);
       return;
     }
     if (await file.getXattr(QUEUED) === null) {
       await file.setXattr(QUEUED, encodeJson({ since: this.ctx.now() }));
     }
-    this.enqueue(file.ino);
+    this.enqueue(file.ino, await latestRequester(file));
   }
 
   /** Reads the flags of the inodes that changed and that `copyCursor` has not seen yet. */
   async scan(shares: readonly number[], committedSeq: bigint, copyCursor: Cursor): Promise<void> {
     const { ctx, cursor } = this;
+    await this.dropCancelled();
     // The copy loop may not have loaded its positions for these shares yet.
     if (await cursor.assign(shares)) cursor.follow(await readCursor(ctx.state, 'copy'));
     cursor.follow(copyCursor.positions);
@@ -81,30 +108,85 @@ export class Requests {
     const nowMs = ctx.clock.monotonicMs();
     if (shares.join() !== this.searched.shares || nowMs - this.searched.atMs > MINUTE_MS) {
       this.leftOut = 0;
-      for await (const ino of ctx.volume.search(QUEUED)) {
-        if (shares.includes(shareOf(ino))) this.enqueue(ino);
-      }
+      await this.search(shares);
       this.searched = { shares: shares.join(), atMs: nowMs };
     }
+    await this.findUsers();
     let due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino)
       .filter((ino) => !this.staging.has(ino) && !this.tape.has(ino));
     if (this.tape.isWorthwhile(due.length + this.staging.size)) due = await this.tape.take(due);
     await this.tape.startIfDue();
-    for await (const inos of inBatches(due, ctx.tuning.batchFiles)) {
-      if (this.staging.size >= BATCHES_MAX * ctx.tuning.batchFiles) return;
+    const byUser = groupBy(due.filter((ino) =>
+      ctx.mode !== 'agent' || this.queue.get(ino)?.user !== undefined), this.userOf);
+    for (let inos; (inos = this.takeBatch(byUser)).length > 0;) {
       const work = this.stage(inos);
       await (ctx.targets.skips.transfers ? ctx.stop.waitFor(work, STALL_MS) : work);
     }
+  }
+
+  /** One batch per call, so that a long queue does not delay its first files. */
+  private async findUsers(): Promise<void> {
+    const [{ ctx, queue }, unknown] = [this, [] as [bigint, Entry][]];
+    for (const each of queue) {
+      if (each[1].user === undefined && unknown.push(each) === ctx.tuning.batchFiles) break;
+    }
+    const inodes = new InodeBatch(ctx);
+    await forEachLimit(unknown, inodes.parallel, async ([ino, entry]) => {
+      // Staging meets the same error and reports it.
+      entry.user = await inodes.use(ino, latestRequester).catch(() => null) ?? 0;
+    });
+  }
+
+  /** A batch has the files of several users, so that they are read from tape in one order. */
+  private takeBatch(due: ReadonlyMap<number, bigint[]>): bigint[] {
+    const { batchFiles } = this.ctx.tuning;
+    const staging = groupBy(this.staging, this.userOf);
+    const share = BATCHES_MAX * batchFiles / new Set([...due.keys(), ...staging.keys()]).size;
+    const ready =
+      [...due].filter(([user, own]) => own.length > 0 && (staging.get(user)?.length ?? 0) < share);
+    const count = Math.ceil(Math.min(share, batchFiles / ready.length));
+    return ready.flatMap(([, own]) => own.splice(0, count));
   }
 
   /** After an error the requests are still queued and due. */
   private async stage(inos: readonly bigint[]): Promise<void> {
     for (const ino of inos) this.staging.add(ino);
     try {
-      await this.finishAll(await this.stager.stageFiles(inos));
+      await this.stageWanted(inos);
     } finally {
       for (const ino of inos) this.staging.delete(ino);
     }
+  }
+
+  private async stageWanted(inos: readonly bigint[]): Promise<void> {
+    const { isWanted, stager, userOf } = this;
+    await this.finishAll(await stager.stageFiles(inos.filter(isWanted), { isWanted, userOf }));
+  }
+
+  /** A cursor would not do: a file that is being staged keeps moving ahead of it. */
+  private async dropCancelled(): Promise<void> {
+    const { ctx, queue } = this;
+    if (queue.size === 0) return;
+    const cancelled = JSON.stringify(await ctx.state.get(CANCELLED));
+    if (cancelled === this.cancelled) return;
+    await this.search([]);
+    this.cancelled = cancelled;
+  }
+
+  /**
+   * Adds the requests of these shares, and drops the withdrawn ones: a `cancel` that was killed has
+   * not announced them.
+   */
+  private async search(shares: readonly number[]): Promise<void> {
+    const { ctx, queue } = this;
+    const [absent, inodes] = [new Set(queue.keys()), new InodeBatch(ctx)];
+    for await (const ino of ctx.volume.search(QUEUED)) {
+      if (!absent.delete(ino) && shares.includes(shareOf(ino))) this.enqueue(ino);
+    }
+    // The search also lacks the requests that are not committed yet.
+    await forEachLimit([...absent], inodes.parallel, async (ino) => {
+      if (await inodes.use(ino, isRequested).catch(() => true) !== true) queue.delete(ino);
+    });
   }
 
   private finishAll(results: ReadonlyMap<bigint, StageResult>): Promise<void> {
@@ -113,10 +195,12 @@ export class Requests {
       this.finish(ino, result).catch((e: unknown) => markFailed(ctx, ino, 'stage', e)));
   }
 
-  private enqueue(ino: bigint): void {
-    if (this.queue.has(ino)) return;
-    if (this.queue.size >= QUEUE_BATCHES_MAX * this.ctx.tuning.batchFiles) this.leftOut++;
-    else this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0 });
+  private enqueue(ino: bigint, user?: number): void {
+    const entry = this.queue.get(ino);
+    const batches = QUEUE_BATCHES_MAX + ((user ?? 0) === 0 ? 0 : USER_BATCHES_MAX);
+    if (entry !== undefined) entry.user = user ?? entry.user;
+    else if (this.queue.size >= batches * this.ctx.tuning.batchFiles) this.leftOut++;
+    else this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, user });
   }
 
   private async visit(inodes: InodeBatch, { ino }: Position): Promise<void> {
@@ -133,7 +217,9 @@ export class Requests {
 
   private async finish(ino: bigint, result: StageResult): Promise<void> {
     const { ctx } = this;
-    const entry = this.queue.get(ino) ?? { attempts: 0, errors: 0, dueMs: 0 };
+    const entry = this.queue.get(ino);
+    if (entry === undefined) return;
+    entry.result = result;
     entry.dueMs = ctx.clock.monotonicMs() +
       backoffMs(ctx.tuning.pollMs, entry.attempts++, RETRY_MAX_MS);
     if (result.outcome === 'retry') return;
@@ -149,6 +235,7 @@ export class Requests {
       } else if ((await readFlags(file) & STAGE_REQUESTED) !== 0n) {
         return;
       }
+      await removeRequests(file);
       // Removing it moves the file in the index, so a new request is seen again.
       await file.removeXattr(QUEUED);
     }

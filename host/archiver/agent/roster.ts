@@ -31,7 +31,7 @@ const HANDOVER_BEATS_MAX = 180;
 const hasTape = ({ policy }: Context): boolean => policy.targets.some((spec) => spec.sequential);
 
 export type Activity =
-  Pick<Heartbeat, 'stages' | 'waiters' | 'waitMs' | 'wantedBytes' | 'copying'>;
+  Pick<Heartbeat, 'stages' | 'waiters' | 'waitMs' | 'wantedBytes' | 'copying' | 'hasQueue'>;
 
 /** Outlives the contexts of an agent, so that a policy change moves no share. */
 export class Roster {

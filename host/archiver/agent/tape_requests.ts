@@ -21,6 +21,7 @@ import { POLLS } from '../tuning.js';
 const PASS_BATCHES_MIN = 1 / 10;
 
 interface Owner {
+  isWanted: (ino: bigint) => boolean;
   stage(inos: readonly bigint[]): Promise<void>;
   finish(results: ReadonlyMap<bigint, StageResult>): Promise<void>;
 }
@@ -65,7 +66,7 @@ export class TapeRequests {
   async startIfDue(): Promise<void> {
     const { ctx, gathered, inPass } = this;
     if (this.isRunning || gathered.size === 0 || this.isGathering) return;
-    for (const ino of gathered) inPass.set(ino, { left: 0 });
+    for (const ino of gathered) if (this.owner.isWanted(ino)) inPass.set(ino, { left: 0 });
     gathered.clear();
     this.isRunning = true;
     const pass = this.run().finally(() => {
@@ -113,11 +114,11 @@ export class TapeRequests {
 
   private async read({ items, key, position }: Located): Promise<void> {
     const { inPass, owner, stager } = this;
-    const inos = items.map(BigInt);
+    const [inos, { isWanted }] = [items.map(BigInt), owner];
     // One at a time, so that the requests start in tape order.
-    const needs =
-      await this.turns.run(() => stager.needsIn(containerOfKey(key) ?? 0n, [...new Set(inos)]));
-    for (const [{ ino }, result] of await stager.stage(needs, { position })) {
+    const needs = await this.turns.run(() =>
+      stager.needsIn(containerOfKey(key) ?? 0n, [...new Set(inos)].filter(isWanted)));
+    for (const [{ ino }, result] of await stager.stage(needs, { position, isWanted })) {
       const file = inPass.get(ino);
       if (file !== undefined && result.outcome !== 'done') file.failure = result;
     }

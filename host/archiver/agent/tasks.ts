@@ -19,11 +19,12 @@ import { DAY_MS, HOUR_MS, MINUTE_MS, POLLS } from '../tuning.js';
 import { awaitLeases, retryBusy } from './busy_pass.js';
 import { touchReadFiles } from './release_pass.js';
 import { deferPart } from './part_deferral.js';
+import { reviewPins } from './pin_pass.js';
 import { releaseStaged } from './staged_pass.js';
 import { verifyDueCopies } from './verify_pass.js';
 import type { Workers } from './workers.js';
 
-/** With thousands of limits, the pause after checking them is this multiple of the duration. */
+/** With many limits or pins, the pause after checking them is this multiple of the duration. */
 const LIMITS_PAUSE_FACTOR = 20;
 /** The rate at which containers that wait for a target are visited again. */
 const UNHEALED_PER_POLL = 100;
@@ -92,7 +93,7 @@ async function help(w: Workers): Promise<Outcome> {
   await board.pause();
   ctx.stop.check();
   if (roster.reach.poll(ctx)) await roster.beat(ctx, w.activity);
-  await w.calls.poll();
+  if (w.calls.needsPoll(w.pressure.xattrNames)) await w.calls.poll();
   await helping.poll(await board.poll());
   const { cutOff, isSplit } = roster.reach;
   return { undone: isSplit && 'no host can write to all targets, so files with a copy on '
@@ -115,6 +116,13 @@ async function checkLimits(ctx: Context): Promise<Outcome> {
   await updateExceededRules(ctx.volume);
   const pausePolls = LIMITS_PAUSE_FACTOR * (ctx.clock.monotonicMs() - startMs) / ctx.tuning.pollMs;
   return { delayMs: polls(Math.max(POLLS.quota, Math.min(POLLS.keeper, pausePolls)))(ctx) };
+}
+
+async function checkPins({ ctx }: Workers): Promise<Outcome> {
+  const startMs = ctx.clock.monotonicMs();
+  const outcome = failed(await reviewPins(ctx), 'pins could not be updated');
+  const pauseMs = Math.min(HOUR_MS, LIMITS_PAUSE_FACTOR * (ctx.clock.monotonicMs() - startMs));
+  return { ...outcome, delayMs: Math.max(polls(POLLS.pins)(ctx), pauseMs) };
 }
 
 async function retryLeased(w: Workers): Promise<Outcome> {
@@ -245,6 +253,9 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
   release: { scope: 'share', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(1),
     isUrgent: true, step: releaseBatch,
     backlog: ({ release }) => [...release.postponed].map((s) => `a file was not released: ${s}`) },
+  // Removes the pins that have expired or exceed a limit.
+  pins: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.pins),
+    step: checkPins },
   ledgers: { scope: 'keeper', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(POLLS.keeper),
     step: async ({ keeper }) =>
       failed(await keeper.restoreLedgersIfDue(), 'lost ledgers could not be restored') },

@@ -4,7 +4,8 @@
  * The segment that a process waits for comes first. The rest of its file follows in the
  * background, and so does the rest of a container that several processes have requested. A file
  * that is larger than the free space is streamed instead (`streaming.ts`). On tape, the first
- * waiter stages its whole container (`stage/container_recalls.ts`).
+ * waiter stages its whole container (`stage/container_recalls.ts`). A read from a target stops
+ * when its processes have stopped waiting, and the rest of a file as `read_ahead.ts` decides.
  *
  * Waiters queue on the target that has their data, where users take turns. Those whose targets are
  * down or thawing are *parked*: of all that wait for the same thing, only one is tried at a time.
@@ -18,13 +19,15 @@ import { Semaphore } from '../../util/semaphore.js';
 import { ContainerRecalls } from '../stage/container_recalls.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
+import { clip } from '../stage/stage_plan.js';
 import { referenceName } from '../state/record.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { describeFile, markFailed } from '../store/inspect.js';
 import { MINUTE_MS } from '../tuning.js';
 import type { Waiter } from '../volume/volume.js';
-import { METADATA_FULL, roundUpToBlock } from '../volume/volume.js';
+import { BLOCK_BYTES, METADATA_FULL, roundUpToBlock } from '../volume/volume.js';
+import { ReadAhead } from './read_ahead.js';
 import { Streaming } from './streaming.js';
 
 /** Polling stays fast for this long after the last waiter. */
@@ -61,6 +64,12 @@ interface Wait {
   group: string;
   /** The process is no longer waiting. */
   isGone: boolean;
+  /** Once it is known for a process that is gone: whether it has left without its data. */
+  isAbandoned?: boolean | undefined;
+  /** Of the last attempt. */
+  result?: StageResult | undefined;
+  /** The uid of the file. */
+  owner?: number | undefined;
   parked: Parked | null;
 }
 
@@ -85,6 +94,8 @@ export class WaiterService {
   private readonly background = new Set<string>();
   private recent = { sinceMs: 0, byContainer: new Map<bigint, number>() };
   private busyUntilMs = 0;
+  private interestDueMs = 0;
+  private readonly readAhead: ReadAhead;
   private readonly streaming: Streaming;
   private readonly recalls: ContainerRecalls;
 
@@ -93,12 +104,18 @@ export class WaiterService {
    */
   constructor(private readonly ctx: Context, private readonly stager: StageService,
     private readonly mode: 'serve' | 'refuse' | 'own', writeCatalogue?: () => Promise<void>) {
+    this.readAhead = new ReadAhead(ctx);
     this.recalls = new ContainerRecalls(ctx, stager);
     this.streaming = new Streaming(ctx, stager, (work) => { this.start(work); }, writeCatalogue);
   }
 
   get count(): number {
     return this.waits.size;
+  }
+
+  /** For `archive queue`. */
+  describe(): Pick<Wait, 'waiter' | 'sinceMs' | 'result' | 'owner'>[] {
+    return [...this.waits.values()].filter(({ isGone }) => !isGone);
   }
 
   get longestWaitMs(): number {
@@ -113,6 +130,11 @@ export class WaiterService {
     const { clock, tuning } = this.ctx;
     if (this.isListingDue()) await this.list();
     const nowMs = clock.monotonicMs();
+    if (nowMs >= this.interestDueMs && (this.waits.size > 0 || this.readAhead.isActive)) {
+      this.interestDueMs = Infinity;
+      this.start(this.checkInterest()
+        .finally(() => { this.interestDueMs = clock.monotonicMs() + tuning.pollMs; }));
+    }
     for (const parked of this.parked.values()) {
       const [wait] = parked.waits;
       if (parked.isTrying) continue;
@@ -120,6 +142,27 @@ export class WaiterService {
       else if (nowMs >= parked.notBeforeMs) this.start(this.probe(parked, wait));
     }
     return nowMs < this.busyUntilMs ? tuning.waiterBusyPollMs : tuning.waiterIdlePollMs;
+  }
+
+  /** Finds the work in the background that no process wants any more. */
+  private async checkInterest(): Promise<void> {
+    for (const wait of [...this.waits.values()]) {
+      if (wait.isGone) await this.checkAbandoned(wait);
+      else this.readAhead.noteWaiter(wait.waiter.ino);
+    }
+    await this.readAhead.check();
+  }
+
+  /** A process also stops waiting because another task or host has staged its block. */
+  private async checkAbandoned(wait: Wait): Promise<void> {
+    if (wait.isAbandoned !== undefined) return;
+    const { ino, offset } = wait.waiter;
+    const block = { offset, length: BLOCK_BYTES };
+    await using file = await this.ctx.volume.open(ino);
+    const isUnserved = file === null ||
+      clip(await file.extents(block).catch(() => []), 'offline', block).length > 0;
+    if (wait.isGone) wait.isAbandoned = isUnserved;
+    if (wait.isAbandoned === true) this.readAhead.noteAbandoned(ino);
   }
 
   private isListingDue(): boolean {
@@ -159,6 +202,8 @@ export class WaiterService {
         this.waits.set(key, wait);
         this.busyUntilMs = nowMs + BUSY_MS;
       }
+      wait.isAbandoned = undefined;
+      this.readAhead.noteWaiter(waiter.ino);
       wait.waiter.needsAll = waiter.needsAll === true;
       if (wait.isServing || wait.parked !== null) continue;
       if (nowMs >= wait.notBeforeMs) this.start(this.attempt(wait));
@@ -265,6 +310,7 @@ export class WaiterService {
     let need = needs.find(({ segment: s }) =>
       s.offset <= offset && offset < roundUpToBlock(s.offset + s.length));
     let result: StageResult | undefined = Array.isArray(planned) ? undefined : planned;
+    wait.owner = need?.owner;
     const step = need === undefined ? null
       : await this.streaming.prepare(waiter, need, needs, ctx.clock.monotonicMs() - wait.sinceMs);
     if (step !== null && 'outcome' in step) {
@@ -272,7 +318,8 @@ export class WaiterService {
     } else if (need !== undefined) {
       need = step?.need ?? need;
       const options = { urgent: true, user: uid ?? need.owner, isWanted: () => !wait.isGone };
-      result = this.mode === 'serve' && step === null ? await this.recalls.stage(need, options)
+      result = this.mode === 'serve' && step === null
+        ? await this.recalls.stage(need, options, () => wait.isAbandoned === true)
         : (await stager.stage([need], options)).get(need);
       if (result?.outcome === 'retry' && result.waitsFor !== undefined) {
         this.park(wait, result.waitsFor);
@@ -283,12 +330,16 @@ export class WaiterService {
         if (need.isRecovered) {
           this.startOnce(`record ${ino}`, () => ctx.mender.restoreRecords([ino]));
         }
+      } else if (wait.isGone) {
+        await this.checkAbandoned(wait);
       }
-      if (this.mode === 'serve' && (wait.attempts === 0 || result?.outcome === 'done')) {
+      if (this.mode === 'serve' && wait.isAbandoned !== true &&
+        (wait.attempts === 0 || result?.outcome === 'done')) {
         const isNew = step === null && wait.attempts === 0 && wait.parked === null;
         this.prefetch(need, step?.ahead ?? (need.window === undefined ? needs : null), isNew);
       }
     }
+    wait.result = result;
     if (result?.outcome === 'retry' && ctx.reading.has(ino)) stager.releases.noteBlocked(ino);
     if (result?.outcome === 'retry' && result.cause === 'executed') await this.unblock(ino);
     if (result?.outcome === 'retry' && result.cause === 'metadata full') await this.giveUp(wait);
@@ -344,10 +395,11 @@ export class WaiterService {
     const { ctx, stager } = this;
     const isLater = (other: Need): boolean => other.segment.offset > need.segment.offset;
     if (needs?.some(isLater) ?? true) {
-      this.startOnce(`file ${need.ino}`, async () => {
+      this.startOnce(`file ${need.ino}`, () => this.readAhead.run(need.ino, async (isWanted) => {
         const all = needs ?? await stager.plan(need.ino);
-        if (!('outcome' in all)) await stager.stage(all.filter(isLater), { speculative: true });
-      });
+        if ('outcome' in all) return;
+        await stager.stage(all.filter(isLater), { speculative: true, isWanted });
+      }));
     }
     if (!isNew) return;
     const nowMs = ctx.clock.monotonicMs();

@@ -15,6 +15,8 @@ import { Keeper } from './keeper.js';
 import { MovesPass } from './moves_pass.js';
 import { OnlinePass } from './online_pass.js';
 import { Pressure } from './pressure.js';
+import type { ReportQuery } from './queue_report.js';
+import { reportQueue } from './queue_report.js';
 import { ReleaseJobs } from './release_jobs.js';
 import { ReleasePass } from './release_pass.js';
 import { serveSplit, serveStage } from './remote_reads.js';
@@ -63,6 +65,7 @@ export class Workers {
     this.calls = new CallServer(ctx, roster.id, {
       catalogue: writePart, split: (request) => serveSplit(stager, request),
       stage: (request, withdrawn) => serveStage(ctx, stager, request, withdrawn),
+      queue: (request) => reportQueue(ctx, this, request as unknown as ReportQuery),
       copy: (request, withdrawn) => serveBatch(ctx, 'copy', request, withdrawn),
       release: (request, withdrawn) => serveBatch(ctx, 'release', request, withdrawn),
     });
@@ -89,6 +92,7 @@ export class Workers {
     return {
       stages: !this.noStage, waiters: this.waiters.count, waitMs: this.waiters.longestWaitMs,
       wantedBytes: this.stager.wantedBytes, copying: [...this.copy.queue.sharesInRuns],
+      hasQueue: this.waiters.count + this.requests.pending + this.pressure.waitedFor.size > 0,
     };
   }
 

@@ -239,20 +239,19 @@ Promise<Searched> {
 
 /**
  * Offers each file the lines that have a record, its own newest one included, until `accept`
- * returns true. If that was for another inode, the file's own lines are still offered: it may have
- * lost the record of its present contents. Reads every part at most once. Memory is linear in
- * `wanted`.
+ * returns true. If that was for another inode, the file's own lines are still offered until one is
+ * accepted. Reads every part at most once. Memory is linear in `wanted`.
  */
 export function findEarlier<W extends Wanted>(store: PartStore, wanted: readonly W[],
   o: SearchOptions, accept: (wanted: W, earlier: Earlier) => Promise<boolean> | boolean):
 Promise<Searched> {
-  const [hasOwnLine, isAccepted] = [new Set<W>(), new Set<W>()];
+  const isAccepted = new Set<W>();
   return search(store, wanted, o, async (each, inode, part) => {
     const isSameInode = inode.ino === each.inode.ino && inode.crtime === each.inode.crtime;
     if (recordsOf(inode).length === 0 || (isAccepted.has(each) && !isSameInode)) return false;
-    if (isSameInode) hasOwnLine.add(each);
-    if (await accept(each, { inode, part, isSameInode })) isAccepted.add(each);
-    return isAccepted.has(each) && hasOwnLine.has(each);
+    if (!await accept(each, { inode, part, isSameInode })) return false;
+    isAccepted.add(each);
+    return isSameInode;
   });
 }
 

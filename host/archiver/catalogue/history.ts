@@ -26,12 +26,14 @@ export interface LastState {
   part: ListedPart;
   /** One for each name of the path. */
   entries: Entry[];
+  root: InodeLine | null;
   /** For a directory that was always empty: the last one at its path that was not. */
   populated?: LastState;
 }
 
 interface Found {
   part: ListedPart;
+  root: InodeLine | null;
   inodes: InodeLine[];
 }
 
@@ -43,6 +45,7 @@ interface Line {
 }
 
 class Tracker {
+  root: InodeLine | null = null;
   /** The directories that have had an entry. */
   parents = new InoBitmap();
   private readonly byPlace = new Map<string, Line>();
@@ -82,6 +85,7 @@ class Tracker {
     }
     this.byIno.delete(ino);
     const inode = decoded(text);
+    if (ino === ROOT_INO) this.root = inode;
     for (const { dir } of inode?.links ?? []) this.parents.add(dir);
     const places = (inode?.links ?? []).flatMap(({ dir, name }) =>
       this.names.has(name.toString('latin1')) ? `${dir}/${name.toString('latin1')}` : []);
@@ -113,13 +117,13 @@ export async function lastStates(store: PartStore, paths: readonly Path[], o: Se
     for (const [path, text] of texts) {
       const inodes = tracker.resolve(text, part.header.base ?? 0);
       if (inodes === null || inodes.slice(-1).some(isIgnored)) continue;
-      const state = { part: listed, inodes };
+      const state = { part: listed, root: tracker.root, inodes };
       found.set(path, state);
       if (tracker.parents.has(inodes.at(-1)?.ino ?? ROOT_INO)) populated.set(path, state);
     }
     o.progress?.(i + 1, store.parts.length);
   }
-  const stateOf = (path: Path, { part, inodes }: Found): LastState => ({ part,
+  const stateOf = (path: Path, { part, root, inodes }: Found): LastState => ({ part, root,
     entries: inodes.map((inode, i) =>
       ({ name: path[i] as Buffer, nlink: inode.links.length, inode: { ...inode, links: [] } })),
   });

@@ -164,6 +164,18 @@ export class InoBitmap {
     this.size++;
   }
 
+  /** In ascending order. The set must not change meanwhile. */
+  *[Symbol.iterator](): Generator<number> {
+    for (const key of this.keys.filter((each) => each !== 0).sort()) {
+      const first = this.slotOf(key) * BLOCK_WORDS;
+      for (let word = 0; word < BLOCK_WORDS; word++) {
+        for (let bits = this.words[first + word] ?? 0; bits !== 0; bits &= bits - 1) {
+          yield (key - 1) * BLOCK_INOS + word * 32 + 31 - Math.clz32(bits & -bits);
+        }
+      }
+    }
+  }
+
   /** The slot with this key, or the free one for it. */
   private slotOf(key: number): number {
     const mask = this.keys.length - 1;

@@ -20,10 +20,12 @@ import { timeText } from '../../env/clock.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { AGENT_VERSION } from '../policy/agent_version.js';
+import type { Counters } from '../state/counters.js';
 import { hasJumped, readCounters } from '../state/counters.js';
 import type { Tenure } from '../state/tenure.js';
 import { firstTenure, inheritAll, isCloneName, readTenure, volumeName, writeTenure }
   from '../state/tenure.js';
+import type { Volume } from '../volume/volume.js';
 import type { OwnerRecord, Processes } from './owner_record.js';
 import { compareTenures, hasLease, ownerRecords } from './owner_record.js';
 import { numberOfId } from './part.js';
@@ -118,7 +120,8 @@ Promise<Pick<Judgement, 'refusal' | 'hasLostState'>> {
   const { rebuilding, next } = await files.read();
   if (rebuilding !== null) {
     return { hasLostState: false,
-      refusal: "a rebuild of this volume has not finished: run 'scoutfs archive rebuild' again" };
+      refusal: 'a rebuild of this volume has not finished: '
+        + "run 'scoutfs archive rebuild POLICY' again" };
   }
   let hasLostState = next <= Math.max(lastOwn, store.parts.at(-1)?.number ?? 0);
   for (const part of store.parts.slice(-OWNERSHIP_PARTS).reverse()) {
@@ -135,20 +138,41 @@ Promise<Pick<Judgement, 'refusal' | 'hasLostState'>> {
   return { refusal: null, hasLostState };
 }
 
+/** @returns the counters before a load or repair that the tenure does not reflect yet, or null */
+async function countersBeforeJump(volume: Volume, files: StateFiles, known?: Counters):
+Promise<Counters | null> {
+  const last = known ?? { seq: (await files.read()).cursor.seq, ino: 0n };
+  const isUnknown = known === undefined && last.seq === 0n;
+  return isUnknown || !hasJumped(last.seq, (await volume.stat()).committedSeq) ? null : last;
+}
+
+/**
+ * Whether the volume was rebuilt, loaded or repaired, and the administrator has not yet confirmed
+ * that it continues the archive. An agent could make it the owner. No target is contacted.
+ */
+export async function awaitsTakeover(volume: Volume, files: StateFiles): Promise<boolean> {
+  const tenure = await readTenure(volume);
+  if ((await files.read()).rebuilding !== null) return true;
+  const name = await volumeName(volume, tenure?.volume);
+  // A drill or a clone only stages.
+  if (tenure === null ? isCloneName(name) : tenure.isDrill === true || tenure.volume !== name) {
+    return false;
+  }
+  return (tenure?.after !== undefined && tenure.startsAgent !== true) ||
+    await countersBeforeJump(volume, files, tenure?.counters) !== null;
+}
+
 /** A dump that knows the newest parts passes all other checks, so only the counters show it. */
 async function judgeLoad(d: OwnerDeps, files: StateFiles, store: PartStore, tenure: Tenure):
 Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   const { volume } = d;
-  const last = tenure.counters ?? { seq: (await files.read()).cursor.seq, ino: 0n };
-  const isUnknown = tenure.counters === undefined && last.seq === 0n;
-  if (isUnknown || !hasJumped(last.seq, (await volume.stat()).committedSeq)) {
-    return { refusal: null, tenure };
-  }
+  const last = await countersBeforeJump(volume, files, tenure.counters);
+  if (last === null) return { refusal: null, tenure };
   if (store.reachable.length === 0) return { refusal: whyNotHeir(d, tenure, store), tenure };
   const [newest] = ownerRecords(store);
   const next = !hasJumped(last.ino, (await readCounters(volume)).ino) ? tenure : {
     ...tenure, epoch: tenure.epoch + 1, after: newest?.serial ?? 0, formerKeepMs: newest?.keepMs,
-    inheritedMs: await inheritAll(volume, nowMs(d.clock)),
+    inheritedMs: await inheritAll(volume, nowMs(d.clock)), startsAgent: false,
   };
   // Another process may have done the same meanwhile, and then a takeover.
   if ((await readTenure(volume))?.counters?.seq === tenure.counters?.seq) {

@@ -76,7 +76,7 @@ export function partsUpTo<P extends PartName>(listed: readonly P[], atMs: number
     ...warnings.length === 0 ? [] : [`a clock was wrong: catalogue ${warnings.join('; ')}`],
     ...split === undefined ? [] : [`more than one volume wrote the catalogue from part ${
       split[0]?.number} (split brain); --at selects the volume that wrote last before that time, `
-      + "and 'scoutfs archive versions' lists the versions of all of them"],
+      + "and 'scoutfs archive versions PATH' lists the versions of all of them"],
   ];
   return { parts: upTo, warning: doubts.length === 0 ? null : doubts.join('; ') };
 }

@@ -23,7 +23,7 @@ import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { ListedPart, PartStore } from './part_store.js';
-import type { Entry, Namespace, Snapshot } from './snapshot.js';
+import type { Entry, Namespace } from './snapshot.js';
 import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from './sorter.js';
 import { SparseIndex } from './sparse_index.js';
 
@@ -116,14 +116,11 @@ export class NameHistory implements AsyncDisposable {
   }
 
   /** The events of a directory in a range of parts, by name, and then oldest first. */
-  async *eventsIn(dir: number, first: number, last: number): AsyncGenerator<NameEvent, undefined> {
-    const prefix = `${hex(dir)} `;
-    for await (const lines of this.events.read(await this.index.offsetBefore(prefix))) {
-      for (const line of lines.filter((each) => each >= prefix)) {
-        if (!line.startsWith(prefix)) return undefined;
-        const event = parseEvent(line);
-        if (event.part >= first && event.part <= last) yield event;
-      }
+  async *eventsIn(dir: number, first: number, last: number, only?: Buffer):
+  AsyncGenerator<NameEvent, undefined> {
+    const prefix = `${hex(dir)} ${only === undefined ? '' : `${only.toString('hex')} `}`;
+    for await (const event of this.index.scan(this.events, prefix, parseEvent)) {
+      if (event.part >= first && event.part <= last) yield event;
     }
     return undefined;
   }
@@ -226,7 +223,7 @@ export class RemovedTree implements Namespace {
   /** The inodes that have got a name within the tree after the snapshot. */
   private readonly renamed = new InoBitmap();
 
-  private constructor(private readonly history: NameHistory, private readonly snapshot: Snapshot) {
+  private constructor(private readonly history: NameHistory, private readonly snapshot: Namespace) {
     const { parts, chainStarts } = history;
     this.chain = snapshot.chain;
     this.end = parts.findIndex(({ id }) => id === snapshot.chain.head.id) + 1;
@@ -238,8 +235,8 @@ export class RemovedTree implements Namespace {
    * @param snapshot the last one with the directory
    * @param path the inodes from below the root to the directory
    */
-  static async of(history: NameHistory, snapshot: Snapshot, path: readonly number[], nowMs: number):
-  Promise<RemovedTree> {
+  static async of(history: NameHistory, snapshot: Namespace, path: readonly number[],
+    nowMs: number): Promise<RemovedTree> {
     const tree = new RemovedTree(history, snapshot);
     const { tallies, left, visited } = await tree.survey(path.at(-1) ?? ROOT_INO);
     for (const dir of [ROOT_INO, ...path]) visited.add(dir);
@@ -279,7 +276,7 @@ export class RemovedTree implements Namespace {
 
   /** The directory itself, which is an entry of `dir`. */
   async top(dir: number, entry: Entry): Promise<Entry> {
-    for await (const event of this.history.eventsIn(dir, this.start, this.last)) {
+    for await (const event of this.history.eventsIn(dir, this.start, this.last, entry.name)) {
       if (event.kind === 'modified' && event.ino === entry.inode.ino) {
         return this.asBefore(entry, [event]);
       }

@@ -36,6 +36,11 @@ export interface Entry {
 /** What a walk needs. */
 export type Namespace = Pick<Snapshot, 'chain' | 'children'>;
 
+/** A snapshot, or the same state from a `Timeline`. */
+export interface SnapshotView extends Namespace, Pick<Snapshot, 'root'> {
+  lookup(path: readonly [Buffer], dir: number): Promise<Entry | null>;
+}
+
 export interface SnapshotOptions extends ChainOptions {
   scratch: Scratch;
   progress?: (what: string, done: number, total: number, unit: string) => void;
@@ -95,8 +100,8 @@ export class Snapshot {
   }
 
   /** In the order of the names' bytes. */
-  async *children(dir: number): AsyncGenerator<Entry, void, undefined> {
-    for await (const line of this.linesOf(hex(dir))) yield parseEntry(line);
+  children(dir: number): AsyncGenerator<Entry, void, undefined> {
+    return this.index.scan(this.entries, hex(dir), parseEntry);
   }
 
   /** Every name that is in a known directory, with the inode number of that directory. */
@@ -112,9 +117,9 @@ export class Snapshot {
   async lookup(path: readonly Buffer[], dir = ROOT_INO): Promise<Entry | null> {
     const [name, ...rest] = path;
     if (name === undefined) return null;
-    const { value: line } = await this.linesOf(`${hex(dir)} ${name.toString('hex')} `).next();
-    if (line === undefined) return null;
-    const entry = parseEntry(line);
+    const prefix = `${hex(dir)} ${name.toString('hex')} `;
+    const { value: entry } = await this.index.scan(this.entries, prefix, parseEntry).next();
+    if (entry === undefined) return null;
     return rest.length === 0 ? entry : this.lookup(rest, entry.inode.ino);
   }
 
@@ -158,15 +163,6 @@ export class Snapshot {
       if (typeOf(inode) !== 'directory' || visited.has(inode.ino)) continue;
       visited.add(inode.ino);
       await this.markBelow(inode.ino, visited);
-    }
-  }
-
-  private async *linesOf(prefix: string): AsyncGenerator<string, void, undefined> {
-    for await (const lines of this.entries.read(await this.index.offsetBefore(prefix))) {
-      for (const line of lines) {
-        if (line.startsWith(prefix)) yield line;
-        else if (line > prefix) return;
-      }
     }
   }
 

@@ -9,6 +9,8 @@ import { LineFile } from './sorter.js';
 
 const STEP_BYTES = 16 << 10;
 const CACHED_PAGES = 64;
+/** A walk alternates between a few directories. */
+const CACHED_BATCHES = 8;
 
 interface Mark {
   key: string;
@@ -26,11 +28,24 @@ function before(marks: readonly Mark[], key: string): number {
   return low;
 }
 
+/** The position of the first line that does not sort before `key`. */
+export function firstFrom(lines: readonly string[], key: string): number {
+  let [low, high] = [0, lines.length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if ((lines[middle] as string) < key) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
+
 export class SparseIndex {
   private readonly file: LineFile;
   /** The first key of each page, and its offset in `file`. */
   private readonly pages: Mark[] = [];
   private readonly cache = new Map<number, Mark[]>();
+  /** The first lines at an offset of the indexed file, and where they end. */
+  private readonly batches = new Map<number, { lines: string[]; end: number }>();
   private lastOffset = -Infinity;
 
   constructor(scratch: Scratch, private readonly stepBytes = STEP_BYTES) {
@@ -58,7 +73,35 @@ export class SparseIndex {
     return marks[before(marks, key)]?.offset ?? 0;
   }
 
+  /** The lines of the indexed file from `offsetBefore`. Neighbouring keys share one read. */
+  async *batchesFrom(indexed: LineFile, key: string):
+  AsyncGenerator<readonly string[], void, undefined> {
+    const start = await this.offsetBefore(key);
+    let first = this.batches.get(start);
+    if (first === undefined) {
+      const lines = (await indexed.read(start).next()).value ?? [];
+      first = { lines, end: lines.reduce((at, line) => at + Buffer.byteLength(line) + 1, start) };
+      if (this.batches.size >= CACHED_BATCHES) this.batches.clear();
+      this.batches.set(start, first);
+    }
+    yield first.lines;
+    yield* indexed.read(first.end);
+  }
+
+  /** The lines of the indexed file that have a prefix. */
+  async *scan<T>(indexed: LineFile, prefix: string, parse: (line: string) => T):
+  AsyncGenerator<T, void, undefined> {
+    for await (const lines of this.batchesFrom(indexed, prefix)) {
+      for (let i = firstFrom(lines, prefix); i < lines.length; i++) {
+        const line = lines[i] as string;
+        if (!line.startsWith(prefix)) return;
+        yield parse(line);
+      }
+    }
+  }
+
   close(): Promise<void> {
+    this.batches.clear();
     return this.file.close();
   }
 

@@ -9,7 +9,7 @@
 import type { Scratch } from '../../env/scratch.js';
 import { assert } from '../../observe/errors.js';
 import { LineFile, Sorter } from './sorter.js';
-import { SparseIndex } from './sparse_index.js';
+import { SparseIndex, firstFrom } from './sparse_index.js';
 
 const PREFIX_CHARS_MAX = 40;
 
@@ -71,8 +71,7 @@ export class SpillTable implements AsyncDisposable {
     assert(prefix.length <= PREFIX_CHARS_MAX, 'the index has enough of each line');
     await (this.sealed ??= this.seal());
     const { disk } = this;
-    for await (const lines of disk?.file.read(await disk.index.offsetBefore(prefix))
-      ?? [this.lines]) {
+    for await (const lines of disk?.index.batchesFrom(disk.file, prefix) ?? [this.lines]) {
       for (let i = firstFrom(lines, prefix); i < lines.length; i++) {
         const line = lines[i] as string;
         if (!line.startsWith(prefix)) return;
@@ -112,15 +111,4 @@ export class SpillTable implements AsyncDisposable {
     await index.flush();
     await sorter.close();
   }
-}
-
-/** The position of the first line that does not sort before `key`. */
-function firstFrom(lines: readonly string[], key: string): number {
-  let [low, high] = [0, lines.length];
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if ((lines[middle] as string) < key) low = middle + 1;
-    else high = middle;
-  }
-  return low;
 }

@@ -106,7 +106,8 @@ Promise<void> {
     await using root = await volume.open(ROOT_INO);
     if (snapshot.root?.crtime !== (await root?.stat())?.crtimeNs) {
       throw errnoError('EINVAL', 'the archive of this policy belongs to another volume: use '
-        + "'scoutfs archive rebuild' on an empty volume, or 'scoutfs archive restore --policy'");
+        + "'scoutfs archive rebuild -p NEW-MOUNT POLICY' on an empty volume, or "
+        + "'scoutfs archive restore --policy POLICY --to DIR PATH'");
     }
   }
   await using state = await State.create(volume);

@@ -7,6 +7,7 @@ import type { Policy } from '../policy/policy.js';
 import { compileRules } from '../policy/policy.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
 import { START } from '../state/cursor.js';
+import { unexpired } from '../state/file_pins.js';
 import { isFatal } from '../stop.js';
 import type { Effects } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
@@ -86,6 +87,7 @@ export async function dryRun({ volume, clock }: Effects, policy: Policy,
     for (const name of placement.copies) add(result.targets[name], size);
     if (view.record?.version !== dataVersion) add(result.copy, size);
     if (!placement.release || bytes === 0) continue;
+    if (unexpired(view.pins, nowMs(clock)).length > 0) continue;
     add(result.releasable, bytes);
     const ageMs = nowMs(clock) - Number(view.posix.ctimeNs / 1_000_000n);
     if (ageMs >= (idleMs ?? Infinity) || (ageMs >= stayMs && result.release.bytes < excessBytes)) {

@@ -94,7 +94,8 @@ export async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     + `released ${hasKept ? 'or corrupt ' : ''}files, such as ${
       await describeFile(ctx.volume, first)}: add another target to their rule and let the agent `
     + 'copy them, or stage or delete them'
-    + (hasKept ? "; for the kept copy of a conflict, run 'scoutfs archive resolve'" : '')
+    + (hasKept ? '; for the kept copy of a conflict, '
+      + "run 'scoutfs archive resolve --keep SIDE PATH'" : '')
     + ctx.targets.reports().map((problem) => `; ${problem.message}`).join(''));
 }
 

@@ -46,9 +46,11 @@ export class Monitor {
   private readonly tapes = new WeakMap<PooledTarget, TapeHealth | null>();
   private publishing = Promise.resolve();
   private lastError = '';
+  private kitOutdated = false;
 
   constructor(private readonly effects: Effects, private readonly stats: Stats,
-    private readonly stages: boolean, private readonly write: (text: string) => Promise<void>) {
+    private readonly stages: boolean, private readonly write: (text: string) => Promise<void>,
+    private readonly isKitOutdated?: (ctx: Context) => Promise<boolean>) {
     this.stop = new Stop(effects.clock);
     this.startedMs = nowMs(effects.clock);
   }
@@ -83,7 +85,7 @@ export class Monitor {
     return {
       startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
       failingLoops: stats.errors.size + undone.length, counters: stats.counters,
-      stageLatency: stats.stageLatency,
+      stageLatency: stats.stageLatency, ...this.kitOutdated && { kitOutdated: true },
       tasks: tasks.map((task) => ({
         name: task.name, overdue: task.isOverdue,
         successAgeSec: task.successAgeMs === null ? null : task.successAgeMs / SECOND_MS,
@@ -115,6 +117,14 @@ export class Monitor {
     }
   }
 
+  private async watchKit(ctx: Context): Promise<void> {
+    while (!ctx.stop.stopped && this.isKitOutdated !== undefined) {
+      // The status read reports a volume that fails.
+      this.kitOutdated = await this.isKitOutdated(ctx).catch(() => this.kitOutdated);
+      await ctx.stop.sleep(PROBE_MS);
+    }
+  }
+
   private async readStatus(): Promise<void> {
     while (!this.stop.stopped) {
       try {
@@ -138,6 +148,7 @@ export class Monitor {
         void probe(ctx, target);
         if (target.spec.sequential) void this.watchTape(ctx, target);
       }
+      void this.watchKit(ctx);
       const reader = new StatusReader(ctx);
       while (!ctx.stop.stopped && await ctx.state.policyText() === ctx.policyText) {
         const atMs = clock.monotonicMs();

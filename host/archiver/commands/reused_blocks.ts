@@ -224,7 +224,7 @@ export class BlockCheck {
         + `blocks are kept as ${doubt.savedAs}`);
     } else {
       this.note(paths, 'quarantined', `${why}; it was moved to ${doubt.savedAs}: check it there, `
-        + "or use 'scoutfs archive restore'");
+        + "or use 'scoutfs archive restore PATH'");
     }
   }
 

@@ -16,7 +16,7 @@ import { startAtPresent } from '../catalogue/scan.js';
 import { hasIdentity } from '../policy/age_keys.js';
 import { parsePolicy } from '../policy/parser.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
-import { probeWrite } from '../reclaim/write_probe.js';
+import { probeNewTarget, probeWrite } from '../reclaim/write_probe.js';
 import { ledgerIds, moreName, objectName, openForChange, readLedgerOf, wantName }
   from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
@@ -45,6 +45,9 @@ export interface PolicyFile {
   text: string;
 }
 
+/** Enough to reach a target before there is a volume. */
+export type TargetEffects = Pick<Effects, 'clock' | 'random' | 'log' | 'codec' | 'openTarget'>;
+
 export interface ChangeOptions {
   /** The administrator accepts that the change gives up history. */
   confirm?: boolean;
@@ -67,7 +70,7 @@ export function readPolicy(bytes: Buffer, fileName: string): PolicyFile {
   return { policy, text };
 }
 
-async function withTarget<T>(effects: Effects, spec: TargetSpec,
+async function withTarget<T>(effects: TargetEffects, spec: TargetSpec,
   fn: (target: Target) => Promise<T>): Promise<T> {
   const target = effects.openTarget(spec);
   try {
@@ -77,7 +80,7 @@ async function withTarget<T>(effects: Effects, spec: TargetSpec,
   }
 }
 
-async function checkLockable(effects: Effects, specs: readonly TargetSpec[]): Promise<void> {
+async function checkLockable(effects: TargetEffects, specs: readonly TargetSpec[]): Promise<void> {
   for (const spec of specs.filter((each) => 'lock' in each)) {
     const warning = await withTarget(effects, spec, async (t) => locksOf(t)?.checkBucket());
     if (warning != null) effects.log.warn(warning);
@@ -122,14 +125,32 @@ function changedTargets(ctx: Context, next: Policy): TargetSpec[] {
     JSON.stringify(spec) !== JSON.stringify(ctx.targets.find(spec.name)?.spec));
 }
 
+/** @returns the id of the archive on a target, or null @throws if it is unreachable */
+export function archiveOn(effects: TargetEffects, spec: TargetSpec): Promise<string | null> {
+  return withTarget(effects, spec, readMarker);
+}
+
+/** Tests keys and write access, without claiming the targets. Nothing is written to a tape. */
+export async function testNewTargets(effects: TargetEffects, specs: readonly TargetSpec[]):
+Promise<void> {
+  await checkLockable(effects, specs);
+  for (const spec of specs) {
+    await proveKeys(effects, spec);
+    if (spec.sequential === true) continue;
+    await withTarget(effects, spec,
+      (target) => probeNewTarget(target, nowMs(effects.clock), effects.random));
+  }
+}
+
 /** @throws when a target is unreachable or belongs to another archive */
 async function checkUnclaimed(effects: Effects, specs: readonly TargetSpec[], id: string | null):
 Promise<void> {
   for (const spec of specs) {
-    const owner = await withTarget(effects, spec, readMarker);
+    const owner = await archiveOn(effects, spec);
     if (owner === null || owner === id) continue;
     throw errnoError('EEXIST', `target ${spec.name} holds another archive (${owner}): give this `
-      + "one its own directory or prefix, or recover that one with 'scoutfs archive rebuild' "
+      + 'one its own directory or prefix, or recover that one with '
+      + "'scoutfs archive rebuild POLICY' "
       + "(with 'scoutfs archive adopt POLICY' if it is this volume's)");
   }
 }

@@ -16,12 +16,12 @@ import { offlineBytesOf } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import type { Segment } from '../state/record.js';
 import { readRecords, recordFor } from '../state/record.js';
+import { addRequest } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { thawAhead } from '../store/thaw_ahead.js';
 import { DEFAULT_TUNING } from '../tuning.js';
-import { STAGE_FAILED, STAGE_REQUESTED, changeFlags } from '../volume/gateway.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import type { AheadMethod } from './stage_ahead.js';
@@ -37,6 +37,8 @@ export interface NamedFile {
   nlink: number;
   /** the position of the argument that it was found under */
   argument: number;
+  /** only for `pin` and `unpin` */
+  isDirectory?: boolean;
 }
 
 export const STAGE_FILES_PARALLEL = 8;
@@ -210,12 +212,15 @@ export class StageJob {
   }
 }
 
-export async function stageByReading({ path, segments }: OfflineFile): Promise<void> {
+/** @param onPassed gets the length of a segment when data of the next one has arrived */
+export async function stageByReading({ path, segments }: OfflineFile,
+  onPassed?: (bytes: number) => void): Promise<void> {
   await using file = await openFile(path);
-  for (const { offset, length } of segments) {
+  for (const [i, { offset, length }] of segments.entries()) {
     for (let at = WHOLE_FILE_HINT_BYTES; at < length; at += DEFAULT_TUNING.segmentBytes) {
       await file.read(offset + at, 1).next();
     }
+    onPassed?.(segments[i - 1]?.length ?? 0);
   }
   const { size } = await file.inode();
   for (let from = 0n, isDone = false; !isDone;) {
@@ -281,7 +286,7 @@ Promise<OfflineFile[]> {
   await forEachLimit(files, STAGE_FILES_PARALLEL, async (offline) => {
     try {
       await using file = await ctx.volume.open(offline.ino);
-      if (file !== null) await changeFlags(file, STAGE_REQUESTED, STAGE_FAILED);
+      if (file !== null) await addRequest(file, 0, ctx.now());
       requested.push(offline);
     } catch (e) {
       if (isFatal(e)) throw e;

@@ -165,7 +165,7 @@ export class Merger {
       view.names.includes(CONFLICT) || placeOf(view.placement.copies) !== place) return null;
     // The change would move it in the meta index, and `idle` would start again.
     const awaitsRelease = view.stat.onlineBlocks > 0 && view.placement.release &&
-      this.ctx.policy.release.idleMs !== null;
+      view.pins.length === 0 && this.ctx.policy.release.idleMs !== null;
     return awaitsRelease ? null : { file, view, record, segment };
   }
 

@@ -6,6 +6,7 @@
  */
 import type { KeyObject } from 'node:crypto';
 import { createPrivateKey, createPublicKey, diffieHellman } from 'node:crypto';
+import type { Random } from '../../env/random.js';
 import { errnoError } from '../../observe/errors.js';
 
 export const KEY_BYTES = 32;
@@ -69,6 +70,13 @@ export function identityOf(scalar: Uint8Array): Identity {
   const { x = '' } = createPublicKey(secret).export({ format: 'jwk' });
   const publicKey = Buffer.from(x, 'base64url');
   return { secret, publicKey, recipient: recipientOf(publicKey) };
+}
+
+/** A key pair in the text form of `age-keygen`. */
+export function newIdentity(random: Random): { secret: string; recipient: string } {
+  const scalar = random.bytes(KEY_BYTES);
+  return { secret: encode(IDENTITY_PREFIX, scalar).toUpperCase(),
+    recipient: identityOf(scalar).recipient };
 }
 
 /** @returns null for a point of low order, whose shared secret would be zero */

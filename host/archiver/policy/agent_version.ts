@@ -6,9 +6,11 @@
  */
 import type { Policy } from './policy.js';
 
-export const AGENT_VERSION = 5;
+export const AGENT_VERSION = 6;
 /** The first that knows owner records, and a shorter `keep` that does not apply yet. */
 export const GUARDED_VERSION = 3;
+/** The first that knows pins. */
+export const USERS_VERSION = 6;
 
 export interface Feature {
   name: string;
@@ -16,10 +18,13 @@ export interface Feature {
 }
 
 const FEATURES: readonly (Feature & { isIn(policy: Policy): boolean })[] = [
+  { name: 'users', version: USERS_VERSION, isIn: (policy) => 'users' in policy },
   { name: 'confirm: checksum', version: 5, isIn: ({ targets }) =>
     targets.some(({ kind, confirm }) => kind === 'command' && confirm === 'checksum') },
   ...['limit', 'thaw', 'profile', 'sse', 'lock'].map((name) =>
     ({ name, version: 4, isIn: ({ targets }: Policy) => targets.some((spec) => name in spec) })),
+  ...['ca', 'dumps'].map((name) =>
+    ({ name, version: 6, isIn: ({ targets }: Policy) => targets.some((spec) => name in spec) })),
   { name: 'rescan', version: 3, isIn: (policy) => 'rescanMs' in policy },
   { name: 'max_delay', version: 3, isIn: (policy) => 'maxDelayMs' in policy },
   ...Object.entries({ confirm: 'confirm', verify_sample: 'verifySample', proxy: 'proxy' })

@@ -10,6 +10,7 @@ import { globMatcher } from './glob.js';
 import type { Policy, Rule, VerifyOnline } from './policy.js';
 import { verifyOnlineOf } from './policy.js';
 import { duration, durationOrNever, isAllowed, isNever, parseTargets } from './targets.js';
+import { parseSwitch, parseUsers } from './users.js';
 import { nearest, parseBytes, parseFraction, parseRate } from './values.js';
 import type { Value } from './yaml.js';
 import { policyError, quote, readYaml } from './yaml.js';
@@ -28,7 +29,6 @@ function parsePattern(value: Value): string {
   const text = value.text();
   const refuse = (why: string): Error => value.error(`pattern ${quote(text)} ${why}`);
   if (text.length > PATTERN_CHARS_MAX) throw refuse(`exceeds ${PATTERN_CHARS_MAX} characters`);
-  if (/^[“”„‘’]/.test(text)) throw refuse('has typographic quotes; use straight ones (")');
   if (text.startsWith('!')) {
     throw refuse('is negated, which is not supported; put a rule for the exception first');
   }
@@ -150,9 +150,8 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
   }
   const root = readYaml(bytes, fileName);
   const f = root.fields(['targets', 'rules', 'after', 'max_delay', 'release', 'keep', 'quotas',
-    'verify_online', 'rescan']);
-  const quotas = f.quotas?.parse((text) => /^(?:on|yes|true)$/i.test(text) ||
-    (/^(?:off|no|false)$/i.test(text) ? false : null), 'on or off') ?? false;
+    'verify_online', 'rescan', 'users']);
+  const quotas = f.quotas !== undefined && parseSwitch(f.quotas);
   if (f.targets === undefined && f.quotas === undefined) {
     throw root.error("the policy needs a 'targets' section, or 'quotas: on'");
   }
@@ -170,6 +169,7 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
     ...quotas ? { quotas } : {},
     ...f.verify_online === undefined ? {} : { verifyOnline: parseVerifyOnline(f.verify_online) },
     ...f.rescan === undefined ? {} : { rescanMs: parseRescan(f.rescan) },
+    ...f.users === undefined ? {} : { users: parseUsers(f.users) },
   };
   const stored = Buffer.byteLength(JSON.stringify(policy));
   if (stored > STORED_BYTES_MAX) {

@@ -10,8 +10,10 @@
  *   - 0 <= release.low <= release.high <= 1
  */
 import { assert } from '../../observe/errors.js';
+import type { DumpsSpec } from './dumps.js';
 import { globMatcher } from './glob.js';
 import type { ThawSpec } from './thaw.js';
+import type { Users } from './users.js';
 
 export interface Encryption {
   /** Public keys, `age1...`, for which new objects are encrypted. */
@@ -46,6 +48,8 @@ interface CommonSpec {
   limit?: number;
   /** Only for an S3 target. */
   thaw?: ThawSpec;
+  /** Null for `dumps: never`. */
+  dumps?: DumpsSpec | null;
 }
 
 export interface FolderSpec extends CommonSpec {
@@ -74,6 +78,8 @@ export interface S3Spec extends CommonSpec {
   region: string;
   /** The origin of an HTTP proxy. */
   proxy?: string;
+  /** Absolute path of the certificates that are trusted in place of the default ones. */
+  ca?: string;
   /** Absolute path of the file with the access keys. */
   keys: string;
   /** A section of that file. */
@@ -148,6 +154,8 @@ export interface Policy {
   verifyOnline?: VerifyOnline;
   /** The interval of the periodic rescan. Absent without the key. */
   rescanMs?: number;
+  /** Absent without the key. Read it with `usersOf`. */
+  users?: Users | null;
 }
 
 /** How long writers wait for space while a target is failing; null for no limit. */

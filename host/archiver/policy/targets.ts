@@ -8,6 +8,7 @@
  */
 import { posix } from 'node:path';
 import { publicKeyOf } from './age_keys.js';
+import { parseDumps } from './dumps.js';
 import type { Encryption, S3Spec, TargetSpec } from './policy.js';
 import { READ_KEYS, readSettings } from './read_keys.js';
 import { S3_OPTION_KEYS, endpointOf, s3OptionsOf } from './s3_options.js';
@@ -18,9 +19,9 @@ import { quote } from './yaml.js';
 
 const KINDS = ['folder', 's3', 'command'] as const;
 const KEY_KEYS = ['encrypt', 'identity', 'recipients', 'trust'] as const;
-const COMMON_KEYS = ['parallel', 'limit', 'repack', 'verify', 'compress', ...KEY_KEYS,
+const COMMON_KEYS = ['parallel', 'limit', 'repack', 'verify', 'compress', 'dumps', ...KEY_KEYS,
   ...READ_KEYS] as const;
-const S3_KEYS = ['s3', 'region', 'keys', 'class', 'thaw', 'addressing', 'timeout', 'proxy',
+const S3_KEYS = ['s3', 'region', 'keys', 'class', 'thaw', 'addressing', 'timeout', 'proxy', 'ca',
   ...S3_OPTION_KEYS] as const;
 const TARGETS_MAX = 32;
 const PARALLEL_MAX = 64;
@@ -110,6 +111,7 @@ Omit<S3Spec, 'name' | 'parallel' | 'repack' | 'verifyMs'> {
   if (f.keys === undefined) {
     throw target.error(`target ${target.key} needs keys: the path of a file with its access keys`);
   }
+  if (f.ca !== undefined && url.protocol !== 'https:') throw f.ca.error('ca needs an https URL');
   const word = (text: string): string | null => /^[\w-]+$/.test(text) ? text : null;
   return {
     kind: 's3', url: url.origin + url.pathname.replace(/\/$/, ''), addressing,
@@ -119,6 +121,7 @@ Omit<S3Spec, 'name' | 'parallel' | 'repack' | 'verifyMs'> {
       'a storage class such as STANDARD_IA or DEEP_ARCHIVE') ?? null,
     timeoutMs: timeout(f.timeout, DEFAULTS.s3TimeoutMs),
     ...f.proxy && { proxy: proxyOrigin(f.proxy) },
+    ...f.ca && { ca: absolutePath(f.ca, 'a PEM file with CA certificates') },
     ...s3OptionsOf(f),
   };
 }
@@ -190,6 +193,7 @@ function parseTarget(target: Value): TargetSpec {
     ...isCompressed && { compress: 'gzip' as const }, ...encrypt && { encrypt },
     ...isSequential && { sequential: true as const },
     ...f.limit && { limit: limitOf(f.limit) }, ...f.thaw && { thaw: parseThaw(f.thaw, f.class) },
+    ...f.dumps && { dumps: parseDumps(f.dumps) },
   };
   if (kind === 's3') return { ...common, ...s3Settings(target, location) };
   if (kind === 'folder') {

@@ -49,6 +49,8 @@ class PatternChecker {
 
   /** @param pattern `written` as the parser has normalized it @returns why it is suspicious */
   async check(written: string, pattern: string): Promise<string | null> {
+    // The parser accepts these, because stored policies can have them.
+    if (/^[“”„‘’]/.test(written)) return 'has typographic quotes; use straight ones (")';
     return await this.checkCommas(written, pattern) ??
       await this.checkMountPoint(written, pattern) ?? await this.checkDirectory(written, pattern);
   }

@@ -29,7 +29,7 @@ const PREALLOC_BYTES = 8 << 20;
  * Online and offline data count alike, so that release and staging change no xattr. Space from
  * fallocate counts too, but not the little that the file system preallocates past EOF by itself.
  */
-async function bytesOf(file: Inode, stat: InodeStat): Promise<number> {
+export async function chargedBytes(file: Inode, stat: InodeStat): Promise<number> {
   const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
   const { inside, pastEof } = await unwrittenBytes(file, stat.size);
   return dataBytes + inside + (pastEof > Math.min(dataBytes, PREALLOC_BYTES) ? pastEof : 0);
@@ -101,7 +101,7 @@ async function charge(volume: Volume, file: Inode, inherited: Inherited): Promis
   });
   const known = (await file.hiddenXattrNames()).filter((name) => name.startsWith(CHARGE_PREFIX));
   const wanted = namesOf(file, stat.projectId);
-  const bytes = type === 'file' && wanted.length > 0 ? await bytesOf(file, stat) : 0;
+  const bytes = type === 'file' && wanted.length > 0 ? await chargedBytes(file, stat) : 0;
   return await apply(file, wanted, bytes, known, async () => {
     // A blocked writer holds the kernel's inode lock, which setxattr(2) would wait for.
     if (stat.offlineBlocks > 0 && (await volume.waiters()).some((w) => w.ino === ino)) {

@@ -19,7 +19,7 @@ Promise<{ limits: Limit[]; otherRules: number }> {
   const rules = await volume.quotaRules().catch((e: unknown) => {
     if (asScoutfsError(e).errno !== 'EOPNOTSUPP') throw e;
     throw errnoError('EOPNOTSUPP', 'quotas need format version 2: unmount the volume everywhere '
-      + "and run 'scoutfs change-format-version'");
+      + "and run 'scoutfs change-format-version --offline META-DEVICE DATA-DEVICE'");
   });
   const limits = rules.flatMap((rule) => limitOf(rule) ?? []);
   return { limits, otherRules: rules.length - limits.length };

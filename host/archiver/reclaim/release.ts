@@ -26,6 +26,7 @@ import type { StageService } from '../stage/stage.js';
 import { BEING_EXECUTED } from '../stage/stage.js';
 import { isNoSpace, unlessNoSpace } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
+import { readPins, whyPinned } from '../state/file_pins.js';
 import { storePieces } from '../state/piece_hashes.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { BUSY, createRecord, recordName } from '../state/record.js';
@@ -79,6 +80,8 @@ export async function whyNotReleasable(ctx: Context, view: FileView, ledgers: Le
 Promise<string | null> {
   if (view.placement.copies.length === 0) return 'the policy makes no copy of it';
   if (!view.placement.release) return "its rule has 'release: never'";
+  const pinned = whyPinned(view.pins, ctx.now());
+  if (pinned !== null) return pinned;
   if (await ctx.targetFiles.has(view.ino)) return 'a target needs it for staging';
   if ((view.flags & STAGE_REQUESTED) !== 0n) return 'a stage request is pending';
   if (view.record?.version !== view.stat.dataVersion) return 'it has no copy yet';
@@ -208,7 +211,7 @@ class Release {
     const { ctx, subject: { file, record } } = this;
     const units = this.matched.splice(0);
     const objection = (units.length > 0 && this.freedBytes > 0 ? await this.review() : null) ??
-      await this.probe(units);
+      await this.probe(units) ?? await this.checkPins();
     if (objection !== null) return objection;
     for (const unit of units) {
       await file.release(unit.offset, roundUpToBlock(unit.length), record.version);
@@ -217,6 +220,13 @@ class Release {
     }
     this.hashedBytes = 0;
     return null;
+  }
+
+  /** The file may have been pinned during the hashing. */
+  private async checkPins(): Promise<Objection | null> {
+    const { ctx, subject: { file } } = this;
+    const reason = whyPinned(await readPins(file, await file.hiddenXattrNames()), ctx.now());
+    return reason === null ? null : { outcome: 'refused', reason };
   }
 
   private count(bytes: number): void {

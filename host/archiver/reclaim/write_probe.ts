@@ -3,10 +3,12 @@
  *
  * Invariant: it deletes only probes. Nothing reads one, so that of another agent can go too.
  */
+import type { Random } from '../../env/random.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
-import { failureOf } from '../targets/target.js';
+import type { Target } from '../targets/target.js';
+import { TargetError, collect, failureOf } from '../targets/target.js';
 
 const PREFIX = 'probe.';
 const KEY = /^probe\.\d+-[0-9a-f]{8}$/;
@@ -20,16 +22,35 @@ export interface ProbeResult {
 }
 
 /** Those that a kill or a refusal has left. Oldest first, as a target's own retention ends. */
-async function deleteLeftovers({ io }: PooledTarget): Promise<void> {
+async function deleteLeftovers(io: Target): Promise<void> {
   const keys: string[] = [];
   for await (const { key } of io.list(PREFIX)) if (KEY.test(key)) keys.push(key);
   for (const key of keys.sort()) await io.delete(key);
 }
 
+function probeKey(nowMs: number, random: Random): string {
+  return `${PREFIX}${nowMs}-${Buffer.from(random.bytes(4)).toString('hex')}`;
+}
+
+/** For a target that no archive has claimed. It may be append-only. @throws TargetError */
+export async function probeNewTarget(target: Target, nowMs: number, random: Random): Promise<void> {
+  const key = probeKey(nowMs, random);
+  await target.put(key, [BODY], { warm: true, sizeHint: BODY.length });
+  try {
+    let isListed = false;
+    for await (const entry of target.list(PREFIX)) isListed ||= entry.key === key;
+    if (isListed && BODY.equals(await collect(target.get(key), 2 * BODY.length))) return;
+    throw new TargetError('refused', target.name,
+      'a test object is not listed or read back as it was written; check the server or program');
+  } finally {
+    await target.delete(key).then(() => deleteLeftovers(target)).catch(() => undefined);
+  }
+}
+
 /** @throws NOT_OWNER */
 export async function probeWrite(ctx: Context, target: PooledTarget): Promise<ProbeResult> {
   await ctx.checkOwner();
-  const key = `${PREFIX}${ctx.now()}-${Buffer.from(ctx.random.bytes(4)).toString('hex')}`;
+  const key = probeKey(ctx.now(), ctx.random);
   try {
     await target.io.put(key, [BODY], { warm: true, sizeHint: BODY.length });
   } catch (e) {
@@ -37,6 +58,6 @@ export async function probeWrite(ctx: Context, target: PooledTarget): Promise<Pr
     return { error: failureOf(e) === 'full' ? null : asScoutfsError(e).message };
   }
   const isDeleted = await target.io.delete(key).then(() => true, () => false);
-  await deleteLeftovers(target).catch(() => undefined);
+  await deleteLeftovers(target.io).catch(() => undefined);
   return { error: null, isPermanent: !isDeleted || target.spec.sequential === true };
 }

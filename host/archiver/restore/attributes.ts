@@ -86,7 +86,7 @@ export async function setProject(file: TreeFile, inode: InodeLine, inherited: bi
   attempt: Attempt): Promise<void> {
   if (inode.project === inherited) return;
   const step = file.setAttributes({ projectId: inode.project });
-  // A volume of format 1 has no project ids.
+  // A volume of format 1 has no project ids, and only root can set them.
   await attempt('project id', inode.project === 0n ? unless(step, 'EOPNOTSUPP') : step);
 }
 

@@ -80,17 +80,32 @@ class RealFile extends ArchiveFile implements TreeFile {
 export class Directory implements TreeDirectory {
   readonly creatorUid = process.geteuid?.() ?? 0;
 
-  private constructor(readonly file: RealFile) {}
+  private constructor(readonly file: RealFile, private readonly root?: Directory) {}
 
-  /** Opens the path that the user gave; only here are symlinks followed. */
-  static async open(path: string | Buffer): Promise<Directory> {
-    const fd = await open(path, O_RDONLY | O_DIRECTORY);
-    return new Directory(new RealFile(realSyscalls, fd, ''));
+  /**
+   * Opens the path that the user gave; only here are symlinks followed.
+   * @param root lets a directory of its file system be used with search permission alone, such as
+   *   a /home of mode 0711. It takes the calls that need a readable descriptor.
+   */
+  static async open(path: string | Buffer, root?: Directory, flags = 0): Promise<Directory> {
+    try {
+      const fd = await open(path, O_RDONLY | O_DIRECTORY | flags);
+      return new Directory(new RealFile(realSyscalls, fd, ''), root);
+    } catch (e) {
+      if (root === undefined || asScoutfsError(e).errno !== 'EACCES') throw e;
+      const fd = await open(path, O_PATH | O_DIRECTORY | flags);
+      const file = new RealFile(realSyscalls, fd, '', 'path');
+      // On a directory, it only shows that this is scoutfs.
+      file.stat = () => root.file.stat();
+      const [own, { dev }] = [await file.inode(), await root.file.inode()];
+      if (own.dev === dev) return new Directory(file, root);
+      await file.close();
+      throw e;
+    }
   }
 
   async openDirectory(name: Buffer): Promise<Directory> {
-    const fd = await open(this.pathOf(name), O_RDONLY | O_DIRECTORY | O_NOFOLLOW);
-    return new Directory(new RealFile(realSyscalls, fd, ''));
+    return await Directory.open(this.pathOf(name), this.root, O_NOFOLLOW);
   }
 
   async openEntry(name: Buffer): Promise<TreeFile> {
@@ -151,8 +166,9 @@ export class Directory implements TreeDirectory {
   }
 
   async syncAll(): Promise<void> {
-    await syncFilesystem(this.file.fd);
-    await this.file.sync();
+    const { file } = this.file.mode === 'path' ? this.root ?? this : this;
+    await syncFilesystem(file.fd);
+    await file.sync();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

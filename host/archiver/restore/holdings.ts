@@ -27,6 +27,7 @@ import { Fetcher, rangeIn } from '../store/fetch.js';
 import { checkKeyFor, isBadObject, readUnknown } from '../store/objects.js';
 import { TapeOrder } from '../store/tape_order.js';
 import { failureOf } from '../targets/target.js';
+import { CopyCheck } from './copy_check.js';
 import type { Recovery } from './recovery.js';
 
 const CACHED_CONTAINERS = 10_000;
@@ -85,6 +86,8 @@ const twinOf = (copy: Copy, { target, key }: ObjectId, cold: boolean): Copy =>
   ({ ...copy, target, key, cold, verified: 0, bad: null, old: null });
 
 export class Holdings {
+  /** Set by `forBrowsing`. */
+  private check: CopyCheck | null = null;
   private readonly cache = new Map<bigint, Promise<Container>>();
   /** Containers with facts that cannot be loaded again. */
   private readonly pinned = new Map<bigint, Container>();
@@ -103,10 +106,24 @@ export class Holdings {
     this.up = new Set(recovery.store.reachable.map((target) => target.name));
   }
 
+  /** It reads no object, so it never waits for a tape, and lists only what `stat` leaves open. */
+  static forBrowsing(recovery: Recovery, sources: LedgerSource[]): Holdings {
+    const holdings = new Holdings(recovery, sources);
+    holdings.check = new CopyCheck(recovery, async (id) => (await holdings.ledgerOf(id)).copies);
+    return holdings;
+  }
+
+  /** Whether `stat` finds a good copy of each segment. Calls may overlap. */
+  async isConfirmed(segments: readonly Segment[]): Promise<boolean> {
+    for (const segment of segments) if (await this.check?.confirms(segment) !== true) return false;
+    return true;
+  }
+
   /** That of the record's worst segment. */
   async availability({ segments }: FileRecord): Promise<Availability> {
     let worst = REACHABLE;
     for (const segment of segments) {
+      if (this.check !== null && await this.check.confirms(segment)) continue;
       const each = this.ofSegment(await this.container(segment.container), segment);
       if (rankOf(each) > rankOf(worst)) worst = each;
     }
@@ -118,6 +135,7 @@ export class Holdings {
     const open = new Map<Container, Segment[]>();
     const all = groupBy(records.flatMap((record) => record.segments), (s) => s.container);
     for (const [id, segments] of all) {
+      if (await this.isConfirmed(segments)) continue;
       const c = await this.container(id);
       const lacking = this.lacking(c, segments);
       // Without any object, only a lost ledger is worth a search: it names the targets.
@@ -126,6 +144,7 @@ export class Holdings {
       open.set(c, lacking);
     }
     await this.searchLedgers([...open.keys()]);
+    if (this.check !== null) return;
     const onTape = new Map<string, { object: Listed; read: () => Promise<void> }>();
     for (const [c, segments] of open) {
       const object = open.size > 1 ? this.nextOnTape(c, segments) : undefined;
@@ -153,6 +172,7 @@ export class Holdings {
 
   /** Whether any reachable target has an object of each container of the record. */
   async isListed({ segments }: FileRecord): Promise<boolean> {
+    if (await this.isConfirmed(segments)) return true;
     for (const { container } of segments) {
       if ((await this.container(container)).listed.length === 0) return false;
     }
@@ -163,7 +183,8 @@ export class Holdings {
   readonly copiesOf = async (id: bigint): Promise<Copies> => {
     const c = await this.container(id);
     const known = [...c.copies, ...this.scannedOf(c).map(({ copy }) => copy)];
-    const guesses = c.listed.filter((o) => !known.some((copy) => isSame(copy, o))).map((o) => ({
+    const listed = this.infersOffsets ? c.listed : [];
+    const guesses = listed.filter((o) => !known.some((copy) => isSame(copy, o))).map((o) => ({
       ...this.copyOf(c, o, { size: o.size, sha256: '', gaps: [] }), old: { since: 0 },
       gaps: known.find((copy) => copy.size === o.size)?.gaps ?? [],
     }));
@@ -182,8 +203,16 @@ export class Holdings {
     }
   }
 
+  /**
+   * Whether objects that no ledger names are used. A user receives a large segment before its
+   * SHA-256 is checked, and a wrong offset would deliver another user's file.
+   */
+  private get infersOffsets(): boolean {
+    return this.recovery.access === undefined;
+  }
+
   private async read(c: Container, segments: readonly Segment[]): Promise<void> {
-    for (const object of unnamedOf(c)) {
+    for (const object of this.infersOffsets ? unnamedOf(c) : []) {
       if (c.scans.has(object) || this.lacking(c, segments).length === 0) continue;
       await this.scan(c, object);
     }
@@ -241,7 +270,7 @@ export class Holdings {
     const listed = c.listed.find((o) => isSame(o, copy));
     if (listed === undefined) return { reach: 'gone', reason: `${where} is missing` };
     const locked = c.locked.get(copy);
-    if (locked !== undefined) return { reach: 'down', reason: locked };
+    if (locked !== undefined) return { reach: 'down', reason: this.recovery.redact(locked) };
     if (bad === null && listed.size === storedOf(copy).size) return REACHABLE;
     if (c.tested.get(segment.at) === false) return { reach: 'gone', reason: `${where} is corrupt` };
     return { reach: 'suspect',
@@ -261,10 +290,20 @@ export class Holdings {
     const prefix = ++this.loads > SINGLE_LISTINGS_MAX ? 'c/' : `c/${id}.`;
     const listed = await Promise.all([...this.up].map((name) => this.listed(name, prefix, id)));
     const c: Container = {
-      id, wants: [], copies: [], listed: listed.flat(),
+      id, ...await this.ledgerOf(id), listed: listed.flat(),
       learned: [], scans: new Map(), asked: new Map(), scanned: null, tested: new Map(),
       locked: new Map(), isSearched: false,
     };
+    this.learnTwins(c);
+    if (c.learned.length > 0 && !this.isRecorded) {
+      await this.onTwins?.({ id, wants: c.wants, copies: c.learned });
+    }
+    await this.checkKeys(c);
+    return c;
+  }
+
+  private async ledgerOf(id: bigint): Promise<Copies> {
+    const c: Copies = { wants: [], copies: [] };
     for (const source of this.sources) {
       const ledger = await source(id).catch((e: unknown) => {
         if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
@@ -276,11 +315,6 @@ export class Holdings {
       c.copies = [...c.copies.filter((a) => !ledger.copies.some((b) => isSame(a, b))),
         ...ledger.copies];
     }
-    this.learnTwins(c);
-    if (c.learned.length > 0 && !this.isRecorded) {
-      await this.onTwins?.({ id, wants: c.wants, copies: c.learned });
-    }
-    await this.checkKeys(c);
     return c;
   }
 

@@ -8,7 +8,8 @@
  *   attributes, xattrs, names,       attributes and names for the existing inode (in_place.ts)
  *   lost+found
  *
- * A repair keeps inode numbers, so the catalogue also has the names that a report lacks.
+ * A repair keeps inode numbers, so the catalogue also has the names that a report lacks. Both are
+ * sorted by inode number in scratch space, and joined.
  *
  * Invariants
  *   - only a path that the report lists as outdated or unverified can be overwritten, and only
@@ -17,15 +18,21 @@
  *     only if its ctime is the current one, if the inode has none of its own, or with `overwrite`.
  *     That is decided here, because restoring an entry changes the ctime of its directory
  */
-import { encodePath } from '../../env/os/path_bytes.js';
+import { decodePath, encodePath } from '../../env/os/path_bytes.js';
+import { joinSorted } from '../../util/join.js';
+import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine, Link } from '../catalogue/line.js';
-import { ROOT_INO, isSafeName } from '../catalogue/line.js';
+import { ROOT_INO, decodeLine, encodeLine, isSafeName } from '../catalogue/line.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import type { Spill } from '../catalogue/spill.js';
+import { SORTABLE_DIGITS as DIGITS, sortable } from '../catalogue/sorter.js';
+import type { SpillTable } from '../catalogue/spill.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { Directory, unless } from './directory.js';
+import { decodeNames, encodeNames } from './item_text.js';
+import type { SourceList } from './long_list.js';
+import type { Recovery } from './recovery.js';
 import type { Path } from './selection.js';
 import { SpillMap } from './spill_map.js';
 import type { TreeStat } from './tree.js';
@@ -55,10 +62,9 @@ export interface Existing {
 }
 
 export interface Listed {
-  paths: Path[];
-  existing: Existing[];
+  existing: AsyncIterable<Existing>;
   /** Restored files that have had a new name since the catalogue was written. */
-  moves: { from: Path; to: Path }[];
+  moves: AsyncIterable<{ from: Path; to: Path }>;
   /** Files that are gone, and that neither the report nor the catalogue can name. */
   nameless: number[];
   /** Inodes that stay as the repair has left them. */
@@ -74,29 +80,85 @@ const isState = (path: Path): boolean => path[0]?.toString() === STATE_DIR;
 
 type StoredLink = [dir: number, name: string];
 
+interface SortedLosses {
+  inos: InoBitmap;
+  /** `INODE POSITION JSON`, without the spaces. */
+  table: SpillTable;
+}
+
+interface SelectOptions {
+  /** The repaired one, and its mount point. */
+  volume: Volume;
+  path: string;
+  overwrite: boolean;
+  /** Gets the paths to restore. */
+  sources: SourceList;
+}
+
+const encodeLoss = ({ kind, ino, paths, newPath, inodeRanges }: ListedLoss): string =>
+  JSON.stringify([kind, ino, encodeNames(paths), newPath?.toString('hex'), inodeRanges]);
+
+function decodeLoss(text: string): ListedLoss {
+  const [kind, ino, paths, newPath, inodeRanges] =
+    JSON.parse(text) as [string, number, string, string | null, ListedLoss['inodeRanges']];
+  return { kind, ino, paths: decodeNames(paths), inodeRanges,
+    newPath: newPath === null ? null : Buffer.from(newPath, 'hex') };
+}
+
+const encodeExisting = ({ at, kinds, inode, paths, isMisplaced }: Existing): string => JSON
+  .stringify([encodeNames(at), [...kinds], encodeLine(inode), paths.map(encodeNames), isMisplaced]);
+
+async function* readExisting(table: SpillTable): Listed['existing'] {
+  for await (const text of table.drain()) {
+    const [at, kinds, inode, paths, isMisplaced] =
+      JSON.parse(text) as [string, string[], string, string[], boolean];
+    yield { at: decodeNames(at), kinds: new Set(kinds), inode: decodeLine(inode) as InodeLine,
+      paths: paths.map(decodeNames), isMisplaced };
+  }
+}
+
+async function* readMoves(table: SpillTable): Listed['moves'] {
+  for await (const text of table.drain()) {
+    const [from = [], to = []] = text.split(' ').map(decodeNames);
+    yield { from, to };
+  }
+}
+
+const addByInode = (table: SpillTable, ino: number, text: string): Promise<void> =>
+  table.add(sortable(ino) + sortable(table.count) + text);
+
+/** Reads the whole report, so that an invalid one fails before the catalogue is loaded. */
+export async function sortLosses(recovery: Recovery,
+  losses: Iterable<ListedLoss> | AsyncIterable<ListedLoss>): Promise<SortedLosses> {
+  const [inos, table] = [new InoBitmap(), recovery.newTable()];
+  for await (const loss of losses) {
+    inos.add(loss.ino);
+    await addByInode(table, loss.ino, encodeLoss(loss));
+    recovery.progress.count('losses read', table.count);
+  }
+  return { inos, table };
+}
+
 /** The listed inodes and all directories of a snapshot. */
 class Inodes {
-  readonly listed = new Map<number, InodeLine>();
+  constructor(readonly listed: InoBitmap, private readonly directories: SpillMap<StoredLink>) {}
 
-  constructor(private readonly directories: SpillMap<StoredLink>) {}
-
-  async read(snapshot: Snapshot, inos: ReadonlyMap<number, unknown>): Promise<void> {
-    if (snapshot.root !== null) this.listed.set(ROOT_INO, snapshot.root);
+  /** @param lines gets one for each name of a listed inode */
+  async read(snapshot: Snapshot, lines: SpillTable): Promise<void> {
+    if (snapshot.root !== null) await addByInode(lines, ROOT_INO, encodeLine(snapshot.root));
     for await (const { inode, dir, name } of snapshot.placed()) {
       if (typeOf(inode) === 'directory') {
         await this.directories.set(String(inode.ino), [dir, name.toString('latin1')]);
       }
-      if (!inos.has(inode.ino)) continue;
-      const known = this.listed.get(inode.ino) ?? { ...inode, links: [] };
-      known.links.push({ dir, name });
-      this.listed.set(inode.ino, known);
+      if (!this.listed.has(inode.ino)) continue;
+      await addByInode(lines, inode.ino, encodeLine({ ...inode, links: [{ dir, name }] }));
     }
   }
 
-  async pathsOf(ino: number): Promise<Path[]> {
-    if (ino === ROOT_INO) return [[]];
+  async pathsOf(inode: InodeLine | undefined): Promise<Path[]> {
+    if (inode?.ino === ROOT_INO) return [[]];
     const paths: Path[] = [];
-    for (const link of this.listed.get(ino)?.links ?? []) {
+    for (const link of inode?.links ?? []) {
       const path = await this.pathOf(link);
       if (path !== null) paths.push(path);
     }
@@ -118,18 +180,25 @@ class Inodes {
 }
 
 class Selector {
-  readonly result: Listed = { paths: [], existing: [], moves: [], nameless: [], left: [] };
+  readonly result: Listed;
+  private readonly existing: SpillTable;
+  private readonly moves: SpillTable;
 
-  constructor(private readonly snapshot: Snapshot, private readonly volume: Volume,
-    private readonly root: Directory, private readonly overwrite: boolean,
-    private readonly inodes: Inodes) {}
+  constructor(recovery: Recovery, private readonly snapshot: Snapshot,
+    private readonly root: Directory, private readonly inodes: Inodes,
+    private readonly o: SelectOptions) {
+    [this.existing, this.moves] = [recovery.newTable(), recovery.newTable()];
+    this.result = { existing: readExisting(this.existing), moves: readMoves(this.moves),
+      nameless: [], left: [] };
+  }
 
   /** @param losses all of one inode */
-  async add(ino: number, losses: readonly ListedLoss[]): Promise<void> {
+  async add(ino: number, losses: readonly ListedLoss[], inode: InodeLine | undefined):
+  Promise<void> {
     const { result, inodes } = this;
     const kinds = new Set(losses.map((loss) => loss.kind));
     const reported = (losses[0]?.paths ?? []).filter((path) => path[0] === SLASH[0]).map(split);
-    const [inode, archived] = [inodes.listed.get(ino), await inodes.pathsOf(ino)];
+    const archived = await inodes.pathsOf(inode);
     const newPath = losses.find((loss) => loss.newPath !== null)?.newPath ?? null;
     if ([...reported, ...archived].some(isState)) return;
     if (kinds.has('possibly-deleted') && archived.length === 0) {
@@ -137,7 +206,7 @@ class Selector {
     } else if (kinds.has('removed') || kinds.has('possibly-deleted')
       || (kinds.has('unverified') && newPath !== null)) {
       // The names of a possibly deleted file come from older metadata.
-      await this.addGone(ino, kinds.has('possibly-deleted') ? [] : reported, archived);
+      await this.addGone(ino, inode, kinds.has('possibly-deleted') ? [] : reported, archived);
     } else {
       const ranges = losses.flatMap((loss) => loss.inodeRanges);
       const at = newPath === null ? reported[0] : split(newPath);
@@ -147,6 +216,10 @@ class Selector {
       for (const settled of ['unknown', 'offline']) kinds.delete(settled);
       if (kinds.size > 0) await this.addExisting(ino, kinds, at, reported, inode);
     }
+  }
+
+  private addPath(names: Path): Promise<void> {
+    return this.o.sources.add({ shown: decodePath(joinPath(names)), names, existing: 0 });
   }
 
   private async statAt(path: Path): Promise<TreeStat | null> {
@@ -164,14 +237,14 @@ class Selector {
 
   /** Under any name. */
   private async exists(ino: number): Promise<boolean> {
-    await using inode = await this.volume.open(BigInt(ino));
+    await using inode = await this.o.volume.open(BigInt(ino));
     return inode !== null;
   }
 
   /** A file that was renamed since the last catalogue part may now be in a private directory. */
-  private async addGone(ino: number, reported: Path[], archived: Path[]): Promise<void> {
+  private async addGone(ino: number, inode: InodeLine | undefined, reported: Path[],
+    archived: Path[]): Promise<void> {
     const paths = [...archived.length === 0 ? reported : archived];
-    const inode = this.inodes.listed.get(ino);
     const renamed = inode === undefined || typeOf(inode) === 'directory' ? []
       : reported.filter((path) => !includes(paths, path));
     const former = archived.filter((path) => !includes(reported, path));
@@ -179,7 +252,7 @@ class Selector {
       const from = former[i];
       if (from === undefined || await this.inoAt(from) !== null) continue;
       if (await this.inoAt(to) === null) {
-        this.result.moves.push({ from, to });
+        await this.moves.add(`${encodeNames(from)} ${encodeNames(to)}`);
         continue;
       }
       // The name may be from an earlier run, or belong to another file.
@@ -188,7 +261,7 @@ class Selector {
     }
     if (reported.length + archived.length === 0) this.result.nameless.push(ino);
     for (const path of paths) {
-      if (!this.overwrite || await this.inoAt(path) === null) this.result.paths.push(path);
+      if (!this.o.overwrite || await this.inoAt(path) === null) await this.addPath(path);
       else if (this.result.left.at(-1) !== ino) this.result.left.push(ino);
     }
   }
@@ -201,7 +274,7 @@ class Selector {
         && ranges.some(([first, last]) => first <= ino && ino <= last)
         && await this.inoAt([...at, name]) === null && await this.inoAt(path) === null
         && !await this.exists(ino)) {
-        this.result.paths.push(path);
+        await this.addPath(path);
       }
     }
   }
@@ -212,37 +285,40 @@ class Selector {
     const isDoubtful = kinds.has('outdated') || kinds.has('unverified');
     const stat = at === undefined ? null : await this.statAt(at);
     if (inode === undefined || at === undefined || stat === null || Number(stat.ino) !== ino
-      || (isDoubtful && !this.overwrite)) {
+      || (isDoubtful && !this.o.overwrite)) {
       result.left.push(ino);
       return;
     }
-    const paths = await this.inodes.pathsOf(ino);
+    const paths = await this.inodes.pathsOf(inode);
     const current: Path[] = [];
     for (const path of reported) if (await this.inoAt(path) === ino) current.push(path);
     const known = current.filter((path) => includes(paths, path));
     if (isDoubtful && typeOf(inode) !== 'directory') {
-      result.paths.push(...known);
+      for (const path of known) await this.addPath(path);
       if (known.length === 0 || known.length < current.length) result.left.push(ino);
     } else if (kinds.has('attributes') ? Number(stat.mode) === INVENTED_MODE && stat.uid === 0n
       : kinds.has('outdated') || stat.ctimeNs === inode.ctime) {
       const isMisplaced = kinds.has('names') && known.length < current.length;
-      result.existing.push({ at, kinds, inode, paths, isMisplaced });
+      await this.existing.add(encodeExisting({ at, kinds, inode, paths, isMisplaced }));
     } else {
       result.left.push(ino);
     }
   }
 }
 
-/** @param mount the repaired volume */
-export async function selectListed(snapshot: Snapshot, losses: readonly ListedLoss[],
-  mount: { volume: Volume; path: string }, overwrite: boolean, spill: Spill): Promise<Listed> {
-  const byInode = new Map<number, ListedLoss[]>();
-  for (const loss of losses) byInode.set(loss.ino, [...byInode.get(loss.ino) ?? [], loss]);
-  await using root = await Directory.open(encodePath(mount.path));
-  await using directories = new SpillMap<StoredLink>(spill);
-  const inodes = new Inodes(directories);
-  await inodes.read(snapshot, byInode);
-  const selector = new Selector(snapshot, mount.volume, root, overwrite, inodes);
-  for (const [ino, some] of byInode) await selector.add(ino, some);
+export async function selectListed(recovery: Recovery, snapshot: Snapshot,
+  { inos, table }: SortedLosses, o: SelectOptions): Promise<Listed> {
+  await using root = await Directory.open(encodePath(o.path));
+  await using directories = new SpillMap<StoredLink>(recovery.spill);
+  const [inodes, lines] = [new Inodes(inos, directories), recovery.newTable()];
+  await inodes.read(snapshot, lines);
+  const selector = new Selector(recovery, snapshot, root, inodes, o);
+  const joined = joinSorted([table.drain(), lines.drain()], (text) => text.slice(0, DIGITS));
+  for await (const [reported = [], archived = []] of joined) {
+    const losses = reported.map((text) => decodeLoss(text.slice(2 * DIGITS)));
+    const names = archived.map((text) => decodeLine(text.slice(2 * DIGITS)) as InodeLine);
+    const inode = names[0] && { ...names[0], links: names.flatMap(({ links }) => links) };
+    if (losses[0] !== undefined) await selector.add(losses[0].ino, losses, inode);
+  }
   return selector.result;
 }

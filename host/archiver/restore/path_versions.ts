@@ -13,7 +13,7 @@
 import { createHash } from 'node:crypto';
 import { escapePath } from '../../env/os/path_bytes.js';
 import { nowMs } from '../../observe/archive/stored.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { asScoutfsError, publicError } from '../../observe/errors.js';
 import { readChain, selectHead } from '../catalogue/chain.js';
 import { decoded, findLedgers } from '../catalogue/earlier.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
@@ -55,6 +55,7 @@ interface Line {
 interface State {
   /** The latest lines that have a name of the path, by inode number; the latest of them last. */
   lines: ReadonlyMap<number, Line>;
+  root: InodeLine | null;
   /** The number of the newest part on the chain that is missing or flawed; -1 if there is none. */
   lost: number;
 }
@@ -70,19 +71,22 @@ function stateAfter(before: State, part: PartContents, path: Path): State {
   const number = numberOfId(part.header.id);
   const lines = new Map([...before.lines]
     .filter(([, line]) => line.number >= (part.header.base ?? 0)));
+  let { root } = before;
   for (const text of [...part.batches()].flat()) {
     lines.delete(inoOfLine(text) ?? 0);
     const inode = decoded(text);
+    if (inode?.ino === ROOT_INO) root = inode;
     if (inode?.links.some(({ name }) => path.some((each) => each.equals(name))) === true) {
       lines.set(inode.ino, { inode, text, number });
     }
   }
-  return { lines, lost: before.lost };
+  return { lines, root, lost: before.lost };
 }
 
 /** As in a snapshot, the latest line gets a name, and a directory has only its first. */
 function resolve({ lines }: State, path: Path, lastNumber: number):
-{ item: Item; text: string } | null {
+{ item: Item; text: string; entries: Item[] } | null {
+  const entries: Item[] = [];
   let found = null as { item: Item; text: string } | null;
   for (const name of path) {
     const parent: Item | null = found?.item ?? null;
@@ -93,8 +97,9 @@ function resolve({ lines }: State, path: Path, lastNumber: number):
     if (line === undefined) return null;
     const entry = { name, nlink: line.inode.links.length, inode: { ...line.inode, links: [] } };
     found = { item: { ...childItem(parent, entry, lastNumber), role: 'named' }, text: line.text };
+    entries.push(found.item);
   }
-  return found;
+  return found && { ...found, entries };
 }
 
 const isInconsistent = ({ contents }: Pick<Leaf, 'contents'>): boolean =>
@@ -116,7 +121,7 @@ class Lister {
     private readonly holdings: Holdings) {}
 
   async resolveAll(path: Path): Promise<void> {
-    const { recovery: { store, warn }, excerpt } = this;
+    const { recovery: { access, store, warn }, excerpt } = this;
     const states = new Map<string, State>();
     let [epoch, lastText] = [0, ''];
     for (const listed of store.parts) {
@@ -127,11 +132,14 @@ class Lister {
         continue;
       }
       const { previous, base } = part.header;
-      const state = stateAfter(states.get(previous ?? '') ??
-        { lines: new Map(), lost: previous === null ? -1 : numberOfId(previous) }, part, path);
+      const state = stateAfter(states.get(previous ?? '') ?? { lines: new Map(), root: null,
+        lost: previous === null ? -1 : numberOfId(previous) }, part, path);
       states.set(listed.id, state);
-      const found = base === null || state.lost >= base ? null
+      let found = base === null || state.lost >= base ? null
         : resolve(state, path, listed.number);
+      if (found && await access?.mayRestore(state.root, found.entries, listed.number) === false) {
+        found = null;
+      }
       // A file without a copy gets the data of another line.
       const hasFiles = [...part.batches()].flat()
         .some((text) => typeOf(decoded(text) ?? { mode: 0 }) === 'file');
@@ -204,11 +212,12 @@ export async function listVersions(recovery: Recovery, source: Source,
   checkRestorable(source);
   const shown = escapePath(source.shown);
   if (source.names.length === 0) {
-    throw errnoError('EINVAL', `${shown} is the root of the volume; give a path below it`);
+    throw publicError('EINVAL', `${shown} is the root of the volume; give a path below it`);
   }
   await using excerpt = await Excerpt.load(recovery.store,
     { ...recovery.reading, paths: [source.names], withTrees: false });
   recovery.store = excerpt.store;
+  await recovery.access?.history.read(excerpt.store, recovery.warn);
   const { found } = await findLedgers(excerpt.store, excerpt.containers, recovery.search);
   const lister = new Lister(recovery, excerpt, new Holdings(recovery,
     [(id) => Promise.resolve(found.get(id)?.ledger ?? null), ...volumeLedgers(mount)]));
@@ -221,7 +230,9 @@ export async function listVersions(recovery: Recovery, source: Source,
     recovery.store.unreachable.length === 0;
   const versions = [...lister.versions.values()].sort((a, b) => a.atMs - b.atMs);
   if (versions.length > 0) return { versions, isComplete };
-  const advice = isComplete ? 'check the path, and that the file was copied'
+  const advice = recovery.access !== undefined
+    ? 'check the path, that you may read the file, and that it was copied'
+    : isComplete ? 'check the path, and that the file was copied'
     : `make all targets available${hasGap ? ", or try 'restore --allow-gaps'" : ''}`;
-  throw errnoError('ENOENT', `${shown}: no version can be restored; ${advice}`);
+  throw publicError('ENOENT', `${shown}: no version can be restored; ${advice}`);
 }

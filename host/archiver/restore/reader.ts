@@ -42,7 +42,8 @@ export class Reader {
   private readonly pipeline: Pipeline;
   private ahead = new Map<string, Uint8Array | Unfetched>();
 
-  constructor(private readonly recovery: Recovery, copiesOf: (id: bigint) => Promise<Copies>) {
+  constructor(private readonly recovery: Recovery, copiesOf: (id: bigint) => Promise<Copies>,
+    private readonly onWritten?: (file: TreeFile, bytes: number) => void) {
     const deps = recovery.fetchDeps();
     this.fetcher = new Fetcher(deps, copiesOf);
     this.pipeline = deps.targets.pipeline;
@@ -81,7 +82,9 @@ export class Reader {
       const why = fetched?.has(segment.offset) ? fetched.get(segment.offset)
         : await this.fillSegment(file, inode, segment, fetched === undefined);
       if (why === undefined) continue;
-      if (why.isThawing !== true) throw new Problem('failed', `no readable copy: ${why.reason}`);
+      if (why.isThawing !== true) {
+        throw new Problem('failed', `no readable copy: ${this.recovery.redact(why.reason)}`);
+      }
       // The other segments are requested, too.
       isCold = true;
     }
@@ -97,6 +100,7 @@ export class Reader {
       if (isSparse) await writeSparse(this.pipeline, file, bytes, offset);
       else await file.write(bytes, offset);
       offset += bytes.length;
+      this.onWritten?.(file, bytes.length);
       if (bytes !== data) recycle(bytes);
     }
   }

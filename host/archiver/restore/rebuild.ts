@@ -52,12 +52,13 @@ export async function checkVolume(volume: Volume): Promise<string | null> {
   await using state = await unless(State.open(volume), 'ENOENT');
   if (await state?.get('id') != null) {
     throw errnoError('EEXIST', 'this volume already has an archive; rebuild needs a new, empty '
-      + "volume (for single files use 'scoutfs archive restore')");
+      + "volume (for single files use 'scoutfs archive restore PATH')");
   }
   await using root = await volume.open(BigInt(ROOT_INO));
   for await (const { name } of root?.entries() ?? []) {
     if (name.toString() === STATE_DIR) continue;
-    throw errnoError('ENOTEMPTY', "this volume is not empty; make a new one with 'scoutfs mkfs'");
+    throw errnoError('ENOTEMPTY', 'this volume is not empty; make a new one with '
+      + "'scoutfs mkfs -Q NR,ADDR,PORT NEW-META NEW-DATA'");
   }
   return null;
 }

@@ -11,13 +11,15 @@ import type { Pipeline } from '../../env/pipeline.js';
 import type { Random } from '../../env/random.js';
 import type { Scratch } from '../../env/scratch.js';
 import { nowMs } from '../../observe/archive/stored.js';
-import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError, errnoError, publicError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { makeLog } from '../../observe/log.js';
 import type { AdoptDeps } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { firstCompleteAfter } from '../catalogue/chain.js';
 import type { SearchOptions } from '../catalogue/earlier.js';
+import type { ExcerptOptions } from '../catalogue/index/excerpt.js';
+import { Excerpt } from '../catalogue/index/excerpt.js';
 import { numberOfId } from '../catalogue/part.js';
 import { PartStore } from '../catalogue/part_store.js';
 import type { SnapshotOptions } from '../catalogue/snapshot.js';
@@ -36,11 +38,13 @@ import type { Target } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import type { Volume } from '../volume/volume.js';
+import type { UserAccess } from './user/user_access.js';
 
 const BUDGET: RetryBudget = { transferMs: 30_000, probeMs: 1500 };
 /** A target that has failed a read and then the probe is left alone for this long. */
 const DEAD_MS = 300_000;
 const WARNINGS_MAX = 1000;
+const ASK_ROOT = "ask root to check the archive agent's log";
 
 export interface RecoveryProgress {
   update(what: string, done: number, total: number, unit: string): void;
@@ -68,6 +72,8 @@ export interface RecoveryOptions {
   allowGaps?: boolean;
   /** Passes over the copies that were made while their file was changing. */
   onlyConsistent?: boolean;
+  /** Acts for a user. Messages about the targets go to `log` instead. */
+  forUser?: { access: UserAccess; log(message: string): void };
 }
 
 const ignore = (): void => undefined;
@@ -105,9 +111,12 @@ export class Recovery implements AsyncDisposable {
   isPartial = false;
   /** Whether newer versions may exist than those that were used. */
   mayBeStale = false;
+  /** Limits a command that acts for a user. */
+  readonly access: UserAccess | undefined;
   readonly atMs: number | undefined;
   readonly onlyConsistent: boolean;
   readonly progress: RecoveryProgress;
+  private excerpt: Excerpt | null = null;
   private readonly log: Log;
   private readonly tables: SpillTable[] = [];
   private readonly warned = new Set<string>();
@@ -116,6 +125,7 @@ export class Recovery implements AsyncDisposable {
   private constructor(readonly effects: RecoveryEffects, readonly policy: Policy,
     private readonly o: RecoveryOptions, private readonly opened: ReadonlyMap<TargetSpec, Target>) {
     this.atMs = o.atMs;
+    this.access = o.forUser?.access;
     this.onlyConsistent = o.onlyConsistent === true;
     this.progress = effects.progress ?? NO_PROGRESS;
     this.log = makeLog('warn', (_, text) => { this.warn(text); });
@@ -137,6 +147,7 @@ export class Recovery implements AsyncDisposable {
           ...codec && { codec: { io: codec, random } } });
       recovery.store = await PartStore.list(recovery.pool.all.map((target) => target.io), id);
       for (const message of recovery.store.unreachable) recovery.warn(message);
+      if (o.forUser !== undefined) recovery.store.unreachable.fill('a target is unreachable');
       return recovery;
     } catch (e) {
       await recovery[Symbol.asyncDispose]();
@@ -146,8 +157,18 @@ export class Recovery implements AsyncDisposable {
 
   readonly err = (line: string): void => { this.effects.err(line); };
 
-  /** Prints each message once. */
   readonly warn = (message: string): void => {
+    this.warnAnyUser(this.redact(message, `a target or the catalogue has a problem; ${ASK_ROOT}`));
+  };
+
+  /** A text that can name the location or the credentials of a target, as the caller may see it. */
+  redact(text: string, replacement = ASK_ROOT): string {
+    this.o.forUser?.log(text);
+    return this.o.forUser === undefined ? text : replacement;
+  }
+
+  /** Prints each message once. */
+  readonly warnAnyUser = (message: string): void => {
     if (!this.warned.has(message)) this.err(`warning: ${message}`);
     if (this.warned.size < WARNINGS_MAX) this.warned.add(message);
   };
@@ -192,15 +213,29 @@ export class Recovery implements AsyncDisposable {
     };
   }
 
+  /**
+   * Replaces `store` with an excerpt if that is faster. For a user it is, because the history of
+   * the permissions is read from all parts. Call it once.
+   */
+  async narrow(what: Omit<ExcerptOptions, 'scratch'>): Promise<void> {
+    const [{ store, access }, o] = [this, { ...this.reading, ...what }];
+    const excerpt = await (access ? Excerpt.load(store, o) : Excerpt.ifFaster(store, o));
+    this.excerpt = excerpt;
+    // Only the parts themselves make a snapshot report their invalid lines.
+    const isUsable = excerpt !== null && !store.parts.some((part) => excerpt.isFlawed(part));
+    if (isUsable) this.store = excerpt.store;
+    await access?.history.read(excerpt?.store ?? store, this.warn);
+  }
+
   /** The snapshot at `atMs`, or of the part `headId`. */
-  async load(headId?: string): Promise<Snapshot> {
-    const atMs = headId === undefined ? this.atMs : undefined;
+  async load(headId?: string, atMs = headId === undefined ? this.atMs : undefined):
+  Promise<Snapshot> {
     const snapshot = await Snapshot.load(this.store, {
       ...this.reading, atMs, nowMs: nowMs(this.effects.clock), headId, warn: this.warn,
     }).catch(async (e: unknown) => {
       const isTooEarly = atMs !== undefined && asScoutfsError(e).code === 'NO_CATALOGUE';
       const beginning = isTooEarly ? await this.beginningAfter(0, atMs) : null;
-      throw beginning === null ? e : errnoError('ENOENT', `${beginning}; give --at a later time`);
+      throw beginning === null ? e : publicError('ENOENT', `${beginning}; give a later time`);
     });
     try {
       await this.checkFlaws(snapshot, atMs);
@@ -238,6 +273,7 @@ export class Recovery implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.progress.stop();
     for (const target of this.opened.values()) target.close();
+    await this.excerpt?.[Symbol.asyncDispose]();
     for (const table of this.tables) await table[Symbol.asyncDispose]();
   }
 
@@ -246,8 +282,8 @@ export class Recovery implements AsyncDisposable {
     const { head, gaps, complete, partial = false } = chain;
     if (partial) {
       this.isPartial = true;
-      this.warn('the first scan of the volume had not finished: the catalogue has the files that '
-        + 'were copied, and lacks some other files and directories');
+      this.warnAnyUser('the first scan of the volume had not finished: the catalogue has the '
+        + 'files that were copied, and lacks some other files and directories');
     }
     const flaws = [
       ...gaps.length === 0 ? [] : [`catalogue part ${gaps.map(numberOfId).reverse().join(', ')} is `
@@ -261,7 +297,7 @@ export class Recovery implements AsyncDisposable {
       this.warn(flaws);
       return;
     }
-    if (gaps.length > 0 && this.store.keyProblem !== null) {
+    if (gaps.length > 0 && this.store.keyProblem !== null && this.access === undefined) {
       throw new ScoutfsError('CATALOGUE_GAP', 'EIO', { message: `cannot read catalogue part ${
         gaps.map(numberOfId).reverse().join(', ')}: ${this.store.keyProblem}; or accept the loss `
         + 'with --allow-gaps' });
@@ -270,10 +306,14 @@ export class Recovery implements AsyncDisposable {
     const mayBeExpired = atMs !== undefined && this.store.unreachable.length === 0 &&
       gaps.every((id) => this.store.find(id) === undefined);
     const beginning = mayBeExpired ? await this.beginningAfter(head.number, atMs) : null;
+    if (this.access !== undefined) {
+      throw publicError('EIO', beginning !== null ? `${beginning}; give a later time`
+        : `${flaws}: choose another time, or ask root`, 'CATALOGUE_GAP');
+    }
     throw new ScoutfsError('CATALOGUE_GAP', 'EIO', { message: beginning === null
       ? `${flaws}: make all targets available, choose another time with --at, or accept the loss `
         + 'with --allow-gaps'
-      : `${beginning}; earlier parts are missing or have expired: give --at a later time, or use `
+      : `${beginning}; earlier parts are missing or have expired: give a later time, or use `
         + 'those that remain with --allow-gaps' });
   }
 

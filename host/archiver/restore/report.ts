@@ -6,7 +6,7 @@
  */
 import { timeText } from '../../env/clock.js';
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { asScoutfsError, publicError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import type { InodeLine } from '../catalogue/line.js';
 
@@ -29,9 +29,10 @@ export interface Place {
  * - `newer_unreachable`: created in an older version, although a newer one had a copy
  * - `conflict`: created, but its bytes may be corrupt
  * - `not_found`: one of several paths is not in the catalogue
+ * - `denied`: the user may not read it, or may not replace the existing file
  */
 export type ProblemKind = 'not_archived' | 'exists' | 'cold' | 'failed' | 'attribute' | 'no_data' |
-  'newer_unreachable' | 'conflict' | 'not_found';
+  'newer_unreachable' | 'conflict' | 'not_found' | 'denied';
 
 /** A file that came back without its last changes. */
 export interface Older {
@@ -71,7 +72,7 @@ export function reasonOf(e: unknown): string {
 export function cannot(verb: string, path: string): (e: unknown) => never {
   return (e) => {
     const { errno } = asScoutfsError(e);
-    throw errnoError(errno, `cannot ${verb} ${escapePath(path)}: ${strerrorNr(errno)}`);
+    throw publicError(errno, `cannot ${verb} ${escapePath(path)}: ${strerrorNr(errno)}`);
   };
 }
 

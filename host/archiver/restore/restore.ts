@@ -10,10 +10,10 @@
  */
 import { basename, dirname, join } from 'node:path';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
-import { errnoError } from '../../observe/errors.js';
+import { errnoError, publicError } from '../../observe/errors.js';
+import { inBatches } from '../../util/async.js';
 import { ledgerIn } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
-import { Excerpt } from '../catalogue/index/excerpt.js';
 import { isSafeName } from '../catalogue/line.js';
 import type { RemovedTree } from '../catalogue/removal.js';
 import { readLedger } from '../state/ledger.js';
@@ -25,30 +25,30 @@ import type { LedgerSource } from './holdings.js';
 import { Holdings } from './holdings.js';
 import { moveRestored, restoreInPlace } from './in_place.js';
 import type { Listed, ListedLoss } from './listed.js';
-import { joinPath, selectListed } from './listed.js';
+import { joinPath, selectListed, sortLosses } from './listed.js';
+import { MergedSteps, SourceList } from './long_list.js';
 import { Pins } from './pins.js';
 import type { Recovery } from './recovery.js';
 import { Problem, Report, cannot } from './report.js';
-import type { Path } from './selection.js';
+import type { Path, Source } from './selection.js';
 import { Selection, isUnfinished } from './selection.js';
 import { syncTree } from './sync_tree.js';
 import type { TreeDirectory, TreeFileSystem } from './tree.js';
 import { hasUnfinishedMode } from './tree.js';
 
-export interface Source {
-  /** As the user gave it. */
-  shown: string;
-  names: Path;
-  /** How many of the names lead to a directory that exists in the volume. */
-  existing: number;
-}
+export type { Source };
+
+const BATCH_PATHS = 20_000;
 
 export interface RestoreOptions {
-  sources: readonly Source[];
+  /** A `SourceList` needs `isList`. */
+  sources: readonly Source[] | SourceList;
+  /** How many paths are selected in memory at a time. */
+  batchPaths?: number;
   /** The sources are a list: below `to` they keep their paths, and each can fail by itself. */
   isList: boolean;
   /** The report of a repair, instead of sources. It needs the mount, and no `to`. */
-  losses?: readonly ListedLoss[] | undefined;
+  losses?: Iterable<ListedLoss> | AsyncIterable<ListedLoss> | undefined;
   /** Required without a volume. */
   to: string | undefined;
   overwrite: boolean;
@@ -56,6 +56,8 @@ export interface RestoreOptions {
   released?: Context | undefined;
   /** Has `to` and the mount's path; by default the real one. */
   fileSystem?: TreeFileSystem;
+  /** For a bind mount: the directory of the volume at the mount's path. It has all sources. */
+  subtree?: Path;
   /** `written` is the number of its newest catalogue part, read before the targets were listed. */
   mount: { volume: Volume; path: string; written: number | null } | null;
 }
@@ -66,7 +68,8 @@ export interface Restored {
   chain: Chain;
   destination: string;
   /** The deleted directories among the sources. */
-  removed: ({ path: string } & Pick<RemovedTree, 'before' | 'leftOut'>)[];
+  removed: ({ path: string; leftOut: RemovedTree['leftOut'] | null } &
+    Pick<RemovedTree, 'before'>)[];
   /** See `Selection`. */
   omitsDeleted: boolean;
   /** With `losses`: how many inodes were updated in place, and those that are left as they are. */
@@ -85,16 +88,16 @@ const isRestorable = ({ names }: Source): boolean =>
 
 export function checkRestorable(source: Source): void {
   if (isRestorable(source)) return;
-  throw errnoError('EINVAL', `${escapePath(source.shown)}: not a path that can be restored`);
+  throw publicError('EINVAL', `${escapePath(source.shown)}: not a path that can be restored`);
 }
 
 /** The volume also knows the copies that were made after a snapshot. */
 export const volumeLedgers = (mount: RestoreOptions['mount']): LedgerSource[] =>
   mount === null ? [] : [(id) => readLedger(mount.volume, id)];
 
-/** The deepest directory that exists and is above all sources. */
-function commonAncestor(sources: readonly Source[]): Path {
-  let common = sources[0]?.names ?? [];
+/** The deepest directory that exists and is above all sources, and is `start` or above it. */
+function commonAncestor(sources: readonly Source[], start = sources[0]?.names ?? []): Path {
+  let common = start;
   for (const { names, existing } of sources) {
     const length = Math.min(existing, Math.max(0, names.length - 1));
     const differs = common.findIndex((name, i) => i >= length || !name.equals(names[i] as Buffer));
@@ -115,26 +118,45 @@ Promise<boolean> {
     [parent?.creatorUid, first.value.item.inode.uid].includes(Number(stat.uid));
 }
 
-async function destinationOf({ sources, isList, to, mount }: RestoreOptions, fs: TreeFileSystem,
-  selection: Selection): Promise<Destination> {
+const onlySource = ({ sources, isList }: RestoreOptions): Source | undefined =>
+  (isList || sources instanceof SourceList ? undefined : sources[0]);
+
+/** @param common the result of `commonAncestor` */
+async function destinationOf(o: RestoreOptions, fs: TreeFileSystem, selection: Selection,
+  common: Path): Promise<Destination> {
+  const { to, mount, subtree = [] } = o;
   if (to === undefined) {
-    const top = commonAncestor(sources);
-    return { directory: join(mount?.path ?? '.', ...top.map(decodePath)), top };
+    const directory = join(mount?.path ?? '.', ...common.slice(subtree.length).map(decodePath));
+    if (common.length >= subtree.length) return { directory, top: common };
+    // The parent of a bind mount is out of reach, so only its entries are restored.
+    if (selection.canStartAt(subtree)) return { directory, top: subtree };
+    throw publicError('EBUSY', `${escapePath(directory)} is a mount point and cannot be replaced; `
+      + 'choose another time with --at, or another destination with --to');
   }
-  const path = isList ? [] : sources[0]?.names ?? [];
+  const path = onlySource(o)?.names ?? [];
   const top = path.slice(0, -1);
   if (path.length === 0) await unless(fs.mkdir(to), 'EEXIST').catch(cannot('create', to));
-  if (path.length === 0 || (await fs.isDirectory(to) && !await isResumed(fs, to, selection, top))) {
+  const isDirectory = await fs.isDirectory(to).catch(cannot('access', to));
+  if (path.length === 0 || (isDirectory && !await isResumed(fs, to, selection, top))) {
     return { directory: to, top };
   }
+  if (to.endsWith('/') && !selection.hasTrees) {
+    throw publicError('ENOTDIR',
+      `${escapePath(to)} is not a directory; create it, or omit the slash to name the new file`);
+  }
   const rename = encodePath(basename(to));
-  if (!isSafeName(rename)) throw errnoError('EINVAL', `${escapePath(to)}: invalid destination`);
+  if (!isSafeName(rename)) throw publicError('EINVAL', `${escapePath(to)}: invalid destination`);
   return { directory: dirname(to), top, rename };
 }
 
 /** Whether the volume lacks a directory, or has only what an interrupted run has restored of it. */
-async function isDeleted({ losses, mount }: RestoreOptions, path: Path): Promise<boolean> {
+async function isDeleted({ access }: Recovery, { losses, mount }: RestoreOptions, path: Path):
+Promise<boolean> {
   if (mount === null || losses !== undefined) return false;
+  if (access !== undefined) {
+    const current = await access.current.at(path);
+    return current === null || isUnfinished(current, access.user.uid);
+  }
   await using inode = await unless(mount.volume.openPath(joinPath(path).subarray(1)),
     'ENOTDIR', 'ELOOP', 'ENAMETOOLONG', 'EXDEV');
   return inode === null || isUnfinished(inode.posix);
@@ -156,28 +178,60 @@ async function dataFor(recovery: Recovery, { released, mount }: RestoreOptions, 
 }
 
 /** Reports the sources that cannot be restored. @returns the others */
-function withoutFailures(o: RestoreOptions, selection: Selection, report: Report): Source[] {
-  return o.sources.filter((source) => {
+function withoutFailures(o: RestoreOptions, sources: readonly Source[], selection: Selection,
+  report: Report): Source[] {
+  return sources.filter((source) => {
     const problem = isRestorable(source) ? selection.failures.get(source.names)
       : new Problem('failed', 'not a path that can be restored');
     if (problem === undefined) return true;
-    if (!o.isList) throw errnoError('ENOENT', `${escapePath(source.shown)}: ${problem.message}`);
+    if (!o.isList) throw publicError('ENOENT', `${escapePath(source.shown)}: ${problem.message}`);
     report.problem({ parent: null, name: encodePath(source.shown).toString('latin1') },
       problem.kind, problem.message);
     return false;
   });
 }
 
+const pathsIn = (sources: readonly Source[]): Path[] =>
+  sources.filter(isRestorable).map(({ names }) => names);
+
+/** @param merged gets the steps, if there are several batches */
+async function selectAll(recovery: Recovery, o: RestoreOptions, selection: Selection,
+  merged: MergedSteps | null, report: Report):
+Promise<Pick<Restored, 'removed'> & { common: Path }> {
+  const removed: Restored['removed'] = [];
+  let [common, done]: [Path | undefined, number] = [undefined, 0];
+  await using sorted =
+    merged === null || o.sources instanceof SourceList ? null : new SourceList(recovery.spill);
+  if (sorted !== null) for await (const source of o.sources) await sorted.add(source);
+  for await (const batch of inBatches(sorted ?? o.sources, o.batchPaths ?? BATCH_PATHS)) {
+    if (merged !== null) selection.startBatch();
+    await selection.select(pathsIn(batch), (path) => isDeleted(recovery, o, path));
+    const sources = withoutFailures(o, batch, selection, report);
+    if (sources.length > 0) common = commonAncestor(sources, common);
+    for (const { shown, names } of sources) {
+      const tree = selection.removed.get(names);
+      if (tree === undefined) continue;
+      // The counts include names that are hidden from a user.
+      const leftOut = recovery.access === undefined ? tree.leftOut : null;
+      removed.push({ path: shown, before: tree.before, leftOut });
+    }
+    await merged?.add(selection.steps([]));
+    recovery.progress.update('selecting', done += batch.length, o.sources.length, 'paths');
+  }
+  await merged?.merge();
+  return { removed, common: common ?? [] };
+}
+
 /** Runs after the files are restored, because a new entry changes the times of its directory. */
 async function finishListed(top: TreeDirectory, { existing, moves, nameless, left }: Listed,
   report: Report): Promise<NonNullable<Restored['listed']>> {
-  for (const { from, to } of moves) await moveRestored(top, from, to, report);
+  for await (const { from, to } of moves) await moveRestored(top, from, to, report);
   for (const ino of nameless) {
     report.problem({ parent: null, name: `inode ${ino}` }, 'not_found',
       'neither the report nor the catalogue has its name; choose an earlier time with --at');
   }
-  const result = { updated: 0, left: [...left] };
-  for (const entry of existing) {
+  const result = { updated: 0, left };
+  for await (const entry of existing) {
     if (await restoreInPlace(top, entry, report)) result.updated++;
     else result.left.push(entry.inode.ino);
   }
@@ -186,46 +240,45 @@ async function finishListed(top: TreeDirectory, { existing, moves, nameless, lef
 
 /** @throws if the catalogue is not usable, or a single path is not in it */
 export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Restored> {
-  const only = o.isList ? undefined : o.sources[0];
+  const only = onlySource(o);
   if (only !== undefined) checkRestorable(only);
-  const pathsIn = (some: readonly Source[]): Path[] =>
-    some.filter(isRestorable).map(({ names }) => names);
+  const losses = o.losses && await sortLosses(recovery, o.losses);
+  const paths = { async *[Symbol.asyncIterator]() {
+    for await (const source of o.sources) if (isRestorable(source)) yield source.names;
+  } };
   // An excerpt has only some paths, and losses are looked up by inode number.
-  await using excerpt = o.losses !== undefined ? null : await Excerpt.ifFaster(recovery.store,
-    { ...recovery.reading, paths: pathsIn(o.sources), withTrees: true, atMs: recovery.atMs });
-  recovery.store = excerpt?.store ?? recovery.store;
+  if (losses === undefined) await recovery.narrow({ paths, withTrees: true, atMs: recovery.atMs });
   await using snapshot = await recovery.load();
   recovery.checkCurrent(snapshot.chain, o.mount?.written);
   await using selection = new Selection(recovery, snapshot);
-  const listed = o.losses === undefined || o.mount === null ? undefined
-    : await selectListed(snapshot, o.losses, o.mount, o.overwrite, recovery.spill);
-  const wanted = listed?.paths.map((names) =>
-    ({ shown: decodePath(joinPath(names)), names, existing: 0 })) ?? o.sources;
-  await selection.select(pathsIn(wanted), (path) => isDeleted(o, path));
-  recovery.isPartial &&= selection.hasTrees || listed !== undefined;
+  await using lost = new SourceList(recovery.spill);
+  const listed = losses === undefined || o.mount === null ? undefined : await selectListed(
+    recovery, snapshot, losses, { ...o.mount, overwrite: o.overwrite, sources: lost });
+  const sources = listed === undefined ? o.sources : lost;
+  await using merged =
+    sources.length > (o.batchPaths ?? BATCH_PATHS) ? new MergedSteps(recovery) : null;
   const report = new Report(recovery.err);
-  const sources = withoutFailures({ ...o, sources: wanted }, selection, report);
+  const { removed, common } =
+    await selectAll(recovery, { ...o, sources }, selection, merged, report);
+  recovery.isPartial &&= selection.hasTrees || listed !== undefined;
   const { fileSystem: fs = realFileSystem } = o;
-  const { directory, top: above, rename } = await destinationOf({ ...o, sources }, fs, selection);
+  const { directory, top: above, rename } = await destinationOf(o, fs, selection, common);
   await using top = await fs.open(directory).catch(cannot('open', directory));
 
   const holdings =
     new Holdings(recovery, [(id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
   await syncTree(recovery, {
-    top, holdings, report, steps: () => selection.steps(above, rename),
+    top, holdings, report,
+    steps: () => selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename)),
     data: await dataFor(recovery, o, fs, top),
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
     // Without a time, the user asks for the last archived version.
     revertsUncopied: o.overwrite && recovery.atMs === undefined,
     // Once it is finished and catalogued, a directory hides the deleted one from the next run.
-    awaitsThaw: o.to === undefined && selection.removed.size > 0,
+    awaitsThaw: o.to === undefined && removed.length > 0,
   });
   const finished = listed && { listed: await finishListed(top, listed, report) };
   if (finished !== undefined) await top.syncAll();
-  const removed = sources.flatMap(({ shown, names }) => {
-    const tree = selection.removed.get(names);
-    return tree === undefined ? [] : { path: shown, before: tree.before, leftOut: tree.leftOut };
-  });
 
   const names = rename === undefined ? only?.names.slice(above.length) ?? [] : [rename];
   return { status: recovery.status(report.problemCount), report, chain: selection.chain,

@@ -5,7 +5,11 @@
  * history, all in one pass. Only a deleted directory needs another snapshot, the last with it,
  * and the names that its removal had taken by then (`catalogue/removal.ts`).
  *
- * Invariant: each name occurs once, however the paths overlap.
+ * Invariants
+ *   - each name occurs once, however the paths overlap
+ *   - the steps do not depend on the order of the paths, and `long_list.ts` gives the same ones
+ *   - in a directory, the entries of its snapshot come first, and then the others, newest first.
+ *     So a deleted hard link is linked to a name there that still exists.
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -16,9 +20,12 @@ import { InoBitmap } from '../catalogue/ino_set.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { NameHistory, RemovedTree } from '../catalogue/removal.js';
-import type { Entry, Namespace, Snapshot } from '../catalogue/snapshot.js';
+import type { Entry, Namespace, Snapshot, SnapshotView } from '../catalogue/snapshot.js';
+import { Timeline } from '../catalogue/timeline.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
+import { encodeNames } from './item_text.js';
+import { NamedLinks } from './named_links.js';
 import type { Recovery } from './recovery.js';
 import { catalogueText } from './recovery.js';
 import { Problem } from './report.js';
@@ -29,9 +36,24 @@ import { hasUnfinishedMode } from './tree.js';
 /** The names that lead from the root of the volume to a file. */
 export type Path = readonly Buffer[];
 
+export interface Source {
+  /** As the user gave it. */
+  shown: string;
+  names: Path;
+  /** How many of the names lead to a directory that exists in the volume. */
+  existing: number;
+}
+
+const TYPE_CONFLICT = 'another of the paths needs one of its names for another type of file';
+
+/** For directories that were deleted in more parts, one timeline is cheaper than snapshots. */
+const SNAPSHOTS_MAX = 2;
+
 interface Node {
   /** Null for the root. */
   entry: Entry | null;
+  /** The directory that had the entry. The parent node can be another one with the same path. */
+  dir: number;
   lastNumber: number;
   isNamed: boolean;
   /** For a named directory: where its entries are. */
@@ -40,80 +62,113 @@ interface Node {
   children: Map<string, Node>;
 }
 
-const newNode = (entry: Entry | null, lastNumber: number): Node =>
-  ({ entry, lastNumber, isNamed: false, snapshot: null, children: new Map() });
+const newNode = (): Node =>
+  ({ entry: null, dir: 0, lastNumber: 0, isNamed: false, snapshot: null, children: new Map() });
 const isDirectory = ({ entry }: Pick<Node, 'entry'>): boolean =>
   entry === null || typeOf(entry.inode) === 'directory';
 
 /** A directory that an interrupted `restore` has left. An agent catalogues it like any other. */
-export const isUnfinished = (inode: { mode: number; uid: number }): boolean =>
-  typeOf(inode) === 'directory' && inode.uid === 0 && hasUnfinishedMode(inode.mode);
+export const isUnfinished = (inode: { mode: number; uid: number }, callerUid = 0): boolean =>
+  typeOf(inode) === 'directory' && [0, callerUid].includes(inode.uid) &&
+  hasUnfinishedMode(inode.mode);
 
 export class Selection implements AsyncDisposable {
   /** The paths that cannot be restored. */
   readonly failures = new Map<Path, Problem>();
   /** The catalogue that the result names: the newest one that a path was found in. */
   chain: Chain;
-  /** The newest first. */
-  readonly snapshots: Snapshot[];
   /** The deleted directories among the paths. */
   readonly removed = new Map<Path, RemovedTree>();
   /** A named directory still exists, so the files that were deleted from it are left out. */
   omitsDeleted = false;
   /** Some path is a directory. */
   hasTrees = false;
+  /** Of all batches. */
+  readonly links: NamedLinks;
+  /** Those that were loaded for deleted directories. */
+  private readonly snapshots: Snapshot[] = [];
+  private readonly views = new Map<ListedPart, SnapshotView>();
   private history: NameHistory | null = null;
-  private readonly root = newNode(null, 0);
+  private timeline: Timeline | null = null;
+  private isBatched = false;
+  /** The newest part that a path was found in. */
+  private latest: ListedPart | null = null;
+  private root = newNode();
   private readonly directories = new Map<string, Entry | null>();
-  /** The named files by inode number, for names that were deleted at different times. */
-  private readonly names = new Map<number, number>();
+  /** The last named file in sort order, from `encodeNames`. */
+  private lastFile = '';
+  /** The same for the earlier batches. They are sorted, so no other file can be above a path. */
+  private earlierFile = '';
 
   constructor(private readonly recovery: Recovery, private readonly newest: Snapshot) {
     this.chain = newest.chain;
-    this.snapshots = [newest];
+    this.links = new NamedLinks(recovery.spill);
+    this.views.set(newest.chain.head, newest);
+  }
+
+  /** Forgets the paths so far, and keeps what was loaded for them; see `long_list.ts`. */
+  startBatch(): void {
+    [this.isBatched, this.root] = [true, newNode()];
+    this.earlierFile = this.lastFile;
+    for (const map of [this.failures, this.removed, this.directories]) map.clear();
   }
 
   /** @param isDeleted whether the volume lacks a directory that the newest part still has */
   async select(paths: readonly Path[], isDeleted: (path: Path) => Promise<boolean>): Promise<void> {
     const { recovery, newest, newest: { chain: { head } } } = this;
-    const missing: Path[] = [];
+    const [{ root }, uid] = [newest, recovery.access?.user.uid];
+    const missing = new Set<Path>();
     const states = new Map<Path, LastState>();
     for (const path of paths) {
-      const entries = await this.entriesAlong(path);
+      const along = await this.entriesAlong(path);
+      const entries =
+        along !== null && await this.isAllowed({ part: head, root, entries: along }) ? along : null;
       const inode = entries?.at(-1)?.inode;
       const isNewestDirectory =
         recovery.atMs === undefined && inode !== undefined && typeOf(inode) === 'directory';
-      const isRemoved = isNewestDirectory && (isUnfinished(inode) || await isDeleted(path));
+      const isRemoved = isNewestDirectory && (isUnfinished(inode, uid) || await isDeleted(path));
       this.omitsDeleted ||= isNewestDirectory && !isRemoved;
-      if (entries === null || isRemoved) missing.push(path);
-      else this.add(path, entries, head, newest);
-      if (entries !== null && isRemoved) states.set(path, { part: head, entries });
+      if (entries === null || isRemoved) missing.add(path);
+      if (entries !== null) states.set(path, { part: head, root, entries });
     }
-    if (recovery.atMs === undefined && missing.length > 0) {
-      const found = await lastStates(recovery.store, missing, recovery.search, isUnfinished);
-      for (const [path, state] of found) states.set(path, await this.preferPopulated(state));
+    if (recovery.atMs === undefined && missing.size > 0) {
+      const found = await this.lastStates([...missing]);
+      for (const [path, state] of found) {
+        if (!await this.isAllowed(state)) continue;
+        states.set(path, await this.preferPopulated(state));
+      }
     }
-    let latest: ListedPart | null = null;
-    for (const path of missing.toSorted((a, b) => a.length - b.length)) {
+    let { latest } = this;
+    for (const path of paths.toSorted((a, b) => a.length - b.length)) {
       const { part, entries } = states.get(path) ?? {};
       if (part === undefined || entries === undefined) {
-        this.failures.set(path, new Problem('not_found', `not in ${catalogueText(newest)}; `
+        this.failures.set(path, new Problem('not_found', `not in ${catalogueText(newest)}${
+          uid === undefined ? '' : ', or you may not read it'}; `
           + 'check the path, or choose another time with --at'));
         continue;
       }
       try {
         const hasEntries = isDirectory({ entry: entries.at(-1) ?? null });
-        if (hasEntries) await this.addRemoved(path, entries, part);
-        else this.add(path, entries, part, null);
+        if (!missing.has(path)) await this.add(path, entries, head, newest);
+        else if (hasEntries) await this.addRemoved(path, entries, part);
+        else await this.add(path, entries, part, null);
         if (part.number > (latest?.number ?? 0)) latest = part;
       } catch (e) {
-        if (paths.length === 1 || asScoutfsError(e).code !== 'CATALOGUE_GAP') throw e;
+        const isOnly = paths.length === 1 && !this.isBatched;
+        if (isOnly || asScoutfsError(e).code !== 'CATALOGUE_GAP') throw e;
         this.failures.set(path, new Problem('failed', asScoutfsError(e).message));
       }
     }
-    if (latest === null || missing.length < paths.length) return;
-    this.chain = this.snapshots.find(({ chain }) => chain.head === latest)?.chain ??
-      { ...newest.chain, head: latest };
+    this.latest = latest = missing.size < paths.length ? head : latest;
+    if (latest === null) return;
+    this.chain = this.views.get(latest)?.chain ?? { ...newest.chain, head: latest };
+  }
+
+  /** False for a named file or deleted directory, which needs a step of its own. */
+  canStartAt(top: Path): boolean {
+    let node: Node | undefined = this.root;
+    for (const name of top) node = node?.children.get(name.toString('latin1'));
+    return node?.isNamed !== true || (isDirectory(node) && node.snapshot === this.newest);
   }
 
   /**
@@ -134,8 +189,19 @@ export class Selection implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const snapshot of this.snapshots.slice(1)) await snapshot.close();
+    for (const snapshot of this.snapshots) await snapshot.close();
+    await this.links[Symbol.asyncDispose]();
     await this.history?.[Symbol.asyncDispose]();
+    await this.timeline?.[Symbol.asyncDispose]();
+  }
+
+  /** Batches share a timeline, so that the history is not read again for each. */
+  private async lastStates(paths: readonly Path[]): Promise<Map<Path, LastState>> {
+    const isIgnored = (inode: Entry['inode']): boolean =>
+      isUnfinished(inode, this.recovery.access?.user.uid);
+    const { store, search } = this.recovery;
+    if (!this.isBatched) return lastStates(store, paths, search, isIgnored);
+    return (await this.loadTimeline()).lastStates(paths, isIgnored);
   }
 
   /** @param inherited the snapshot of a named directory above, if it has this one too */
@@ -150,26 +216,35 @@ export class Selection implements AsyncDisposable {
       if (snapshot === null || (parent === null && name === STATE_DIR)) continue;
       const item = relocate(childItem(parent, entry, snapshot.chain.head.number));
       const child = named.get(name);
-      named.delete(name);
-      if (child === undefined) yield* stepsOf(snapshot, item, visited);
-      else if (child.isNamed || !isDirectory({ entry })) yield* this.at(child, parent, relocate);
-      else yield* this.at({ ...child, entry }, parent, relocate, snapshot);
+      if (child === undefined) {
+        yield* stepsOf(snapshot, item, visited);
+      } else if (!child.isNamed && isDirectory({ entry })) {
+        named.delete(name);
+        yield* this.at(child, item, snapshot);
+      }
     }
-    for (const child of named.values()) yield* this.at(child, parent, relocate);
+    const sorted = [...named]
+      .sort(([x, a], [y, b]) => b.lastNumber - a.lastNumber || (x < y ? -1 : 1));
+    for (const [, child] of sorted) {
+      const item = relocate(childItem(parent, child.entry as Entry, child.lastNumber));
+      item.dir = child.dir;
+      item.role = child.isNamed ? 'named' : 'ancestor';
+      yield* this.at(child, item);
+    }
   }
 
-  private async *at(node: Node, parent: Item | null, relocate: (item: Item) => Item,
-    inherited: Namespace | null = null): Steps {
-    const item = relocate(childItem(parent, node.entry as Entry, node.lastNumber));
-    if (inherited === null) item.role = node.isNamed ? 'named' : 'ancestor';
+  private async *at(node: Node, item: Item, inherited: Namespace | null = null): Steps {
     if (!isDirectory(node)) {
-      const nlink = Math.max(item.nlink, this.names.get(item.inode.ino) ?? 0);
-      yield { kind: 'leaf', item: { ...item, nlink } };
+      yield { kind: 'leaf', item };
       return;
     }
     yield { kind: 'enter', item };
     yield* this.below(node, item, undefined, inherited);
     yield { kind: 'leave', item };
+  }
+
+  private async isAllowed({ part, root, entries }: LastState): Promise<boolean> {
+    return await this.recovery.access?.mayRestore(root, entries, part.number) ?? true;
   }
 
   /** One entry for each name of the path. */
@@ -187,17 +262,26 @@ export class Selection implements AsyncDisposable {
     return entries;
   }
 
-  private async snapshotAt(part: ListedPart): Promise<Snapshot> {
-    const loaded = this.snapshots.find(({ chain }) => chain.head === part);
-    if (loaded !== undefined) return loaded;
-    const snapshot = await this.recovery.load(part.id);
-    this.snapshots.push(snapshot);
-    return snapshot;
+  private async loadTimeline(): Promise<Timeline> {
+    const { store, search, effects: { scratch } } = this.recovery;
+    return this.timeline ??= await Timeline.load(store, scratch, search);
+  }
+
+  private async snapshotAt(part: ListedPart): Promise<SnapshotView> {
+    if (!this.views.has(part) && this.snapshots.length >= SNAPSHOTS_MAX) await this.loadTimeline();
+    let view = this.views.get(part) ?? this.timeline?.viewAt(part);
+    if (view == null) {
+      const snapshot = await this.recovery.load(part.id);
+      this.snapshots.push(snapshot);
+      view = snapshot;
+    }
+    this.views.set(part, view);
+    return view;
   }
 
   /** An empty directory that took the name does not hide a deleted one, until that expires. */
   private async preferPopulated(state: LastState): Promise<LastState> {
-    if (state.populated === undefined) return state;
+    if (state.populated === undefined || !await this.isAllowed(state.populated)) return state;
     try {
       await this.snapshotAt(state.populated.part);
       return state.populated;
@@ -215,28 +299,47 @@ export class Selection implements AsyncDisposable {
     const tree = await RemovedTree.of(this.history, snapshot, inos, nowMs(clock));
     const top = await tree.top(entries.at(-2)?.inode.ino ?? ROOT_INO, entry);
     this.removed.set(path, tree);
-    this.add(path, entries.with(-1, top), part, tree);
+    const lines = [snapshot.root ?? [], entries.map(({ inode }) => inode)].flat();
+    const visible = this.recovery.access?.restrict(tree, snapshot, lines, () => {
+      this.recovery.isPartial = true;
+      this.recovery.warnAnyUser('a directory was moved or its permissions were changed during '
+        + 'its removal, so files may be missing; choose an earlier time with --at');
+    });
+    await this.add(path, entries.with(-1, top), part, visible ?? tree);
   }
 
-  private add(path: Path, entries: readonly Entry[], part: ListedPart, snapshot: Namespace | null):
-  void {
-    let node = this.root;
+  /** Call it for shorter paths first. An ancestor gets the newest entry that a path has for it. */
+  private async add(path: Path, entries: readonly Entry[], part: ListedPart,
+    snapshot: Namespace | null): Promise<void> {
+    const key = encodeNames(path);
+    if (this.isBelowFile(path, key)) {
+      this.failures.set(path, new Problem('exists', TYPE_CONFLICT));
+      return;
+    }
+    let [node, dir] = [this.root, ROOT_INO];
     for (const entry of entries) {
       const name = entry.name.toString('latin1');
-      const child = node.children.get(name) ?? newNode(entry, part.number);
-      if (isDirectory(child) !== isDirectory({ entry })) {
-        this.failures.set(path, new Problem('exists',
-          'another of the paths needs one of its names for another type of file'));
-        return;
+      const child = node.children.get(name) ?? newNode();
+      if (!child.isNamed && part.number > child.lastNumber) {
+        Object.assign(child, { entry, dir, lastNumber: part.number });
       }
       node.children.set(name, child);
-      node = child;
+      [node, dir] = [child, entry.inode.ino];
     }
     this.hasTrees ||= isDirectory(node);
     if (node.isNamed) return;
-    const entry = entries.at(-1) ?? null;
-    Object.assign(node, { entry, isNamed: true, lastNumber: part.number, snapshot });
-    if (entry === null || isDirectory(node)) return;
-    this.names.set(entry.inode.ino, (this.names.get(entry.inode.ino) ?? 0) + 1);
+    Object.assign(node, { isNamed: true, snapshot });
+    if (isDirectory(node) || key === this.earlierFile) return;
+    if (key > this.lastFile) this.lastFile = key;
+    await this.links.add(node.entry as Entry);
+  }
+
+  private isBelowFile(path: Path, key: string): boolean {
+    let node: Node | undefined = this.root;
+    for (const name of path) {
+      if (node !== undefined && !isDirectory(node)) return true;
+      node = node?.children.get(name.toString('latin1'));
+    }
+    return this.earlierFile !== '' && key.startsWith(`${this.earlierFile}/`);
   }
 }

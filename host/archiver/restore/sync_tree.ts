@@ -28,10 +28,12 @@ import { Problem, namesOf } from './report.js';
 import { SpillMap } from './spill_map.js';
 import type { Step, Steps } from './steps.js';
 import { Levels } from './steps.js';
+import { SyncProgress } from './sync_progress.js';
 import { TapeFiles } from './tape_files.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
 import type { LinkSource, TreeRules } from './tree_writer.js';
 import { FillAgain, TreeWriter } from './tree_writer.js';
+import type { UserAccess } from './user/user_access.js';
 import type { Leaf } from './versions.js';
 import { Versions, reportIncomplete } from './versions.js';
 
@@ -78,21 +80,22 @@ class TreeSync {
   constructor(recovery: Recovery, private readonly versions: Versions,
     sources: SpillMap<LinkSource>,
     private readonly where: { isScoutfs: boolean; dev: bigint; ino: bigint; path: Buffer[] },
-    private readonly o: SyncOptions) {
-    const [{ progress }, { report, total }] = [recovery, o];
-    this.reader = new Reader(recovery, o.holdings.copiesOf);
+    private readonly o: SyncOptions, private readonly progress: SyncProgress) {
+    this.reader = new Reader(recovery, o.holdings.copiesOf,
+      (file, bytes) => { progress.wrote(file, bytes); });
     this.writer = new TreeWriter(o.top, where, {
       ...o, sources, parallel: typeof o.data === 'string' ? PARALLEL : PARALLEL_PINNED,
       fill: (file, leaf, place, isRetry) => this.fill(file, leaf, place, isRetry),
       ...o.data !== 'offline' && recovery.policy.targets.some((spec) => spec.sequential) && {
-        deferFile: async (level, leaf, place) =>
-          await this.releasable(leaf, place) === null && this.tape.addFile(level, leaf),
+        deferFile: async (level, leaf, place) => {
+          const isDeferred =
+            await this.releasable(leaf, place) === null && await this.tape.addFile(level, leaf);
+          if (isDeferred) progress.deferred(leaf.newest);
+          return isDeferred;
+        },
       },
       deferDirectory: (level, inode) => this.tape.addLater({ level, inode }),
-      progress() {
-        if (total === undefined) progress.count('names restored', report.done);
-        else progress.update('creating', report.done, total, 'names');
-      },
+      progress: (leaf) => { progress.finished(leaf?.newest); },
     });
     this.tape = new TapeFiles(recovery, { reader: this.reader, writer: this.writer, versions,
       complete: (file, leaf, fetched) => this.fillOnline(file, leaf, fetched) });
@@ -180,7 +183,7 @@ class TreeSync {
       ? { ...contents, kept: [] } : null;
   }
 
-  private async fillOnline(file: TreeFile, { inode, contents }: Leaf, fetched?: Fetched):
+  private async fillOnline(file: TreeFile, { inode, newest, contents }: Leaf, fetched?: Fetched):
   Promise<void> {
     try {
       await this.reader.fill(file, inode, contents?.record ?? null, fetched);
@@ -190,6 +193,8 @@ class TreeSync {
       if (recopy === null) throw e;
       await file.truncate(0);
       await this.reader.fill(file, inode, recopy.record);
+    } finally {
+      this.progress.filled(file, newest);
     }
   }
 
@@ -212,16 +217,37 @@ class TreeSync {
   }
 }
 
+/** Leaves out what a user may not read or replace. */
+function forUser(access: UserAccess, o: SyncOptions): SyncOptions {
+  let isPlanned = false;
+  return {
+    ...o, userUid: access.user.uid,
+    steps: () => access.filter(o.steps(), ({ place }) => {
+      if (isPlanned) o.report.problem(place, 'denied', 'you may not read it');
+    }),
+    async onPlanned() {
+      isPlanned = true;
+      await o.onPlanned?.();
+    },
+    async mayReplace(old) {
+      if (await access.mayReplace(old)) return true;
+      throw new Problem('denied', 'you may not write to it; use --to for another destination');
+    },
+  };
+}
+
 /** Each entry that cannot be made equal goes to the report. */
-export async function syncTree(recovery: Recovery, o: SyncOptions): Promise<void> {
+export async function syncTree(recovery: Recovery, options: SyncOptions): Promise<void> {
+  const o = recovery.access === undefined ? options : forUser(recovery.access, options);
   const { data, holdings, top } = o;
   await using versions =
     new Versions(recovery, holdings, data === 'offline' ? 'rebuild' : 'restore');
-  await versions.plan(o.steps(), o.total);
+  const totalBytes = await versions.plan(o.steps(), o.total);
+  const progress = new SyncProgress(recovery.progress, o.report, o.total, totalBytes);
   await o.onPlanned?.();
   const { dev, ino } = await top.file.inode();
   const isScoutfs = await top.file.stat().then(() => true, () => false);
   const path = typeof data === 'string' ? [] : await data.ctx.volume.paths(ino, 1);
   await using sources = new SpillMap<LinkSource>(recovery.spill);
-  await new TreeSync(recovery, versions, sources, { isScoutfs, dev, ino, path }, o).run();
+  await new TreeSync(recovery, versions, sources, { isScoutfs, dev, ino, path }, o, progress).run();
 }

@@ -32,6 +32,8 @@ import { hasUnfinishedMode, inParent, temporaryName } from './tree.js';
 import type { Leaf } from './versions.js';
 
 const FATAL = new Set(['ENOSPC', 'EROFS', 'ENOTCONN', 'ECONNABORTED']);
+/** All files of a user's restore count towards that user's quota. */
+const FATAL_FOR_USER = new Set([...FATAL, 'EDQUOT']);
 /** Directories that stay open for their last entries while the walk continues. */
 const LEAVING_MAX = 64;
 
@@ -45,6 +47,8 @@ export interface TreeRules {
   isReplica?: boolean;
   /** The new directories above a cold file stay unfinished, as after an interruption. */
   awaitsThaw?: boolean;
+  /** The caller, unless that is root. It owns all new entries, and can correct only its own. */
+  userUid?: number;
   /** Runs before an entry is replaced. @returns false to leave it @throws Problem */
   mayReplace?(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean>;
 }
@@ -62,7 +66,7 @@ interface TreeOptions extends TreeRules {
    * @returns whether it is released @throws Problem; FillAgain
    */
   fill: (file: TreeFile, leaf: Leaf, place: Place, isRetry: boolean) => Promise<boolean>;
-  progress(): void;
+  progress(leaf?: Leaf): void;
   /** Takes over a file that has to be written. @returns whether `createDeferred` will follow */
   deferFile?(level: ClosedLevel, leaf: Leaf, place: Place): Promise<boolean>;
   /** Takes over a directory above such a file, for `finishDeferred`. */
@@ -120,11 +124,11 @@ export interface LinkSource {
   isNewest: boolean;
 }
 
-export function rethrowIfFatal(e: unknown): void {
-  const { code, errno } = asScoutfsError(e);
-  if (code === 'ASSERT' || FATAL.has(errno)) {
+export function rethrowIfFatal(e: unknown, fatal = FATAL): void {
+  const { code, errno, data } = asScoutfsError(e);
+  if (code === 'ASSERT' || fatal.has(errno)) {
     throw new ScoutfsError(code, errno,
-      { message: `${reasonOf(e)}; run the same command again to continue`, cause: e });
+      { message: `${reasonOf(e)}; run the same command again to continue`, cause: e, data });
   }
 }
 
@@ -174,7 +178,8 @@ export class TreeWriter implements DirectoryCreator<Level> {
       const isUnfinished = role !== 'existing' && hasUnfinishedMode(Number(mode)) &&
         [directory.creatorUid, inode.uid].includes(Number(uid));
       const isWanted = role === undefined || role === 'named';
-      const isOurs = isUnfinished || (this.correctsAttributes && isWanted);
+      const isOurs = this.canChange(uid) && (isUnfinished || (this.correctsAttributes && isWanted));
+      if (isOurs) await this.makeWritable(directory.file, mode);
       if (isUnfinished && parent.existed) await removeAcls(directory.file);
       if (isOurs && this.isScoutfs) {
         await setProject(directory.file, inode, existed ? null : parent.project,
@@ -216,6 +221,12 @@ export class TreeWriter implements DirectoryCreator<Level> {
   async finishDirectory({ directory: { file }, existed, place }: Level, inode: InodeLine):
   Promise<void> {
     const [attempt, { isReplica = false }] = [this.attempt(place), this.o];
+    // Setting even the same mode or ACL clears the setgid bit if the user is not in the group.
+    if (existed && this.o.userUid !== undefined && await unless(hasAttributes(file,
+      { ...await file.inode(), mtimeNs: inode.mtime }, inode, false), 'EACCES') === true) {
+      await attempt('times', file.setTimes(inode.atime, inode.mtime));
+      return;
+    }
     if (existed) await (isReplica ? this.removeExtraXattrs(file, place, inode) : removeAcls(file));
     await setPosixAttributes(file, inode, this.isScoutfs, attempt);
     if (this.isScoutfs) await seal(file, inode, isReplica, attempt);
@@ -236,7 +247,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     await this.reopened(at, place, async (level) => {
       await this.create({ ...level, fill }, place, leaf, await this.o.sources.get(leaf.id));
     });
-    this.advance();
+    this.advance(leaf);
   }
 
   finishDeferred(at: ClosedLevel, inode: InodeLine): Promise<void> {
@@ -284,6 +295,20 @@ export class TreeWriter implements DirectoryCreator<Level> {
     return this.thawing.size > 0 && this.thawing.has(pathOf(place));
   }
 
+  private canChange(owner: bigint): boolean {
+    return this.o.userUid === undefined || this.o.userUid === Number(owner);
+  }
+
+  /** Unlike root, an owner needs that to change entries and xattrs. The archived mode follows. */
+  private async makeWritable(file: TreeFile, mode: bigint): Promise<void> {
+    if (this.o.userUid === undefined || (mode & 0o200n) !== 0n) return;
+    await file.chmod(Number(mode & 0o7777n) | 0o200);
+  }
+
+  private hasOwner({ uid }: TreeStat, inode: InodeLine): boolean {
+    return [inode.uid, this.o.userUid].includes(Number(uid));
+  }
+
   private get correctsAttributes(): boolean {
     return this.o.overwrite !== false || this.o.isReplica === true;
   }
@@ -313,17 +338,20 @@ export class TreeWriter implements DirectoryCreator<Level> {
     if (this.fatal !== null) throw this.fatal.error;
   }
 
-  private advance(): void {
+  private advance(leaf?: Leaf): void {
     this.o.report.done++;
-    this.o.progress();
+    this.o.progress(leaf);
   }
 
   private failed(place: Place | null, e: unknown): void {
     if (this.o.awaitsThaw === true && e instanceof Problem && e.kind === 'cold') {
       for (let at = place?.parent; at; at = at.parent) this.thawing.add(pathOf(at));
     }
-    rethrowIfFatal(e);
-    this.o.report.problem(place, e instanceof Problem ? e.kind : 'failed', reasonOf(e));
+    const { report, holdings: { recovery }, userUid } = this.o;
+    rethrowIfFatal(e, userUid === undefined ? FATAL : FATAL_FOR_USER);
+    const isPublic = e instanceof Problem || asScoutfsError(e).data['isPublic'] === true;
+    report.problem(place, e instanceof Problem ? e.kind : 'failed',
+      isPublic ? reasonOf(e) : recovery.redact(reasonOf(e)));
   }
 
   private attempt(place: Place | null): Attempt {
@@ -352,7 +380,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     } catch (e) {
       this.failed(place, e);
     } finally {
-      this.advance();
+      this.advance(leaf);
     }
   }
 
@@ -412,10 +440,13 @@ export class TreeWriter implements DirectoryCreator<Level> {
     // A symlink or special file has its name before its attributes, and a file before retention.
     // A user can make a directory look unfinished, so its entries must have the right owner.
     const owners = [inode.uid, ...typeOf(inode) === 'file' ? [] : [level.directory.creatorUid]];
-    const mayCorrect =
-      this.correctsAttributes || (level.isOurs && owners.includes(Number(stat.uid)));
+    const mayCorrect = this.canChange(stat.uid) &&
+      (this.correctsAttributes || (level.isOurs && owners.includes(Number(stat.uid))));
+    if (likeness === 'attributes' && this.correctsAttributes && !mayCorrect) {
+      throw new Problem('attribute', 'has other attributes, which only its owner can change');
+    }
     const isForeign = likeness === 'attributes' && !mayCorrect && typeOf(inode) === 'file' &&
-      (stat.mtimeNs !== inode.mtime || Number(stat.uid) !== inode.uid);
+      (stat.mtimeNs !== inode.mtime || !this.hasOwner(stat, inode));
     if (isForeign || (likeness === 'different' && this.o.overwrite === false)) {
       throw new Problem('exists', this.o.isReplica === true ? 'exists with other contents'
         : 'exists; use --overwrite to replace it, or --to for another destination');
@@ -441,7 +472,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     await using existing = await ExistingFile.open(old, stat, this.isScoutfs);
     if (existing === null || (overwrite && await existing.hasConflict())) return 'different';
     // Another user can have prepared a file with these bytes, and hold it open for writing.
-    const isPlanted = overwrite && Number(stat.uid) !== inode.uid &&
+    const isPlanted = overwrite && !this.hasOwner(stat, inode) &&
       !(existing.isOffline && existing.hasCrtimeOf(inode));
     if ((isShared || isPlanted) && !existing.isInodeOf(inode)) return 'different';
     if (await this.hasNewest(existing, leaf)) return 'newest';
@@ -468,6 +499,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     await using readable = this.isScoutfs && typeOf(inode) === 'file' ? await old.reopen() : null;
     const [file, attempt] = [readable ?? old, this.attempt(place)];
     if (await hasAttributes(file, stat, inode, this.isScoutfs)) return;
+    await this.makeWritable(file, stat.mode);
     await this.removeExtraXattrs(file, place, inode);
     if (readable !== null) await setProject(file, inode, null, attempt);
     await setPosixAttributes(file, inode, this.isScoutfs, attempt);

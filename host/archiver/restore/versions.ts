@@ -17,6 +17,7 @@ import type { Wanted } from '../catalogue/earlier.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { decodeLine, encodeLine } from '../catalogue/line.js';
+import type { ListedPart } from '../catalogue/part_store.js';
 import { currentRecord, hasData, recordsOf } from '../catalogue/records.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import { compileRules } from '../policy/policy.js';
@@ -33,6 +34,7 @@ import type { Place, Report } from './report.js';
 import { Problem } from './report.js';
 import { SpillMap } from './spill_map.js';
 import type { Item, Step, Steps } from './steps.js';
+import { fileBytes } from './sync_progress.js';
 
 /** Each batch reads the catalogue's history once. */
 const BATCH_FILES = 50_000;
@@ -155,14 +157,15 @@ export class Versions implements AsyncDisposable {
     this.accepted = ['reachable', 'suspect', ...mode === 'rebuild' ? ['down' as const] : []];
   }
 
-  /** @param total the number of names, if it is known */
-  async plan(steps: Steps | Iterable<Step>, total?: number): Promise<void> {
+  /** @param total the number of names, if it is known @returns the size of their files */
+  async plan(steps: Steps | Iterable<Step>, total?: number): Promise<number> {
     const { progress } = this.recovery;
-    let [batch, done]: [Item[], number] = [[], 0];
+    let [batch, done, bytes]: [Item[], number, number] = [[], 0, 0];
     for await (const { kind, item } of steps) {
       if (kind === 'leave') continue;
       if (total === undefined) progress.count('names checked', ++done);
       else progress.update('checking', ++done, total, 'names');
+      bytes += fileBytes(item.inode);
       if (kind !== 'leaf' || typeOf(item.inode) !== 'file' || !hasData(item.inode)) continue;
       const record = this.usableRecord(item.inode);
       if (record !== null && (await this.holdings.availability(record)).reach === 'reachable') {
@@ -174,6 +177,7 @@ export class Versions implements AsyncDisposable {
       batch = [];
     }
     await this.settle(batch);
+    return bytes;
   }
 
   /** Call `plan` first, with the same items. */
@@ -194,7 +198,8 @@ export class Versions implements AsyncDisposable {
     if (this.mode === 'restore' && !this.accepted.includes(reach)) {
       return { ...leaf, refusal: new Problem('failed', `no readable copy: ${reason}`) };
     }
-    const inode = inodeOf(newest, choice);
+    const line = inodeOf(newest, choice);
+    const inode = line === newest ? line : this.recovery.access?.visible(line) ?? line;
     return {
       ...leaf, inode, contents: contentsOf(choice),
       awaitsTarget: choice.isOlder && choice.missed?.reach === 'down',
@@ -232,7 +237,8 @@ export class Versions implements AsyncDisposable {
     }
     if ((conflictOf(newest) ?? conflictOf(line)) !== undefined) {
       report.problem(place, 'conflict', 'its bytes differed from an earlier copy of the same '
-        + `version and may be corrupt; ${this.mode === 'rebuild' ? "see 'scoutfs archive resolve'"
+        + `version and may be corrupt; ${this.mode === 'rebuild'
+          ? "see 'scoutfs archive resolve --keep SIDE PATH'"
           : 'restore that copy with --at'}`);
     }
     reportIncomplete(report, place, inode);
@@ -267,7 +273,7 @@ export class Versions implements AsyncDisposable {
     const lastNumber = wanted.reduce((max, each) => Math.max(max, each.lastNumber), 0);
     const { isCertain } = await findEarlier(store, wanted, { ...search, lastNumber },
       (each, { inode, part, isSameInode }) =>
-        part.number <= each.lastNumber && this.offer(each.doubt, inode, isSameInode));
+        part.number <= each.lastNumber && this.offer(each.doubt, inode, isSameInode, part));
     if (!isCertain && wanted.length > 0) {
       this.recovery.warn('some catalogue parts are unreachable; they may have later versions');
       this.recovery.mayBeStale = true;
@@ -275,8 +281,26 @@ export class Versions implements AsyncDisposable {
     for (const [id, doubt] of doubts) await this.store(id, doubt);
   }
 
-  /** Considers the records of a line. @returns whether the search has ended */
-  private async offer(doubt: Doubt, line: InodeLine, isSameInode: boolean): Promise<boolean> {
+  /**
+   * A line keeps the record of earlier contents, which may have had other permissions.
+   * @param part absent for the newest line, which the caller has checked
+   */
+  private async mayRead({ line, record, isOlder, isSameInode }: Candidate, part?: ListedPart):
+  Promise<boolean> {
+    const { access, store } = this.recovery;
+    if (access === undefined || !isOlder) return true;
+    const isOwn = access.history.wasAlwaysOwn(line);
+    if (part === undefined) return isOwn;
+    return (isOwn && isSameInode) || ((isOwn || isOfNewest(line, line, record, true)) &&
+      await access.mayRestoreLine(store, part, line));
+  }
+
+  /**
+   * Considers the records of a line.
+   * @returns whether a version is chosen; for the file's own line, only its own version counts
+   */
+  private async offer(doubt: Doubt, line: InodeLine, isSameInode: boolean, part?: ListedPart):
+  Promise<boolean> {
     // A version of the file itself goes before one of the file that had its name.
     const isWanted = doubt.choice === null || (isSameInode && !doubt.choice.isSameInode);
     for (const record of isWanted ? recordsOf(line) : []) {
@@ -285,6 +309,7 @@ export class Versions implements AsyncDisposable {
       if (record.version >= line.version && !isOfNewest(line, line, record, true)) continue;
       if (isOfNewest(doubt.newest, line, record, isSameInode)) doubt.reference ??= record;
       const isOlder = doubt.reference === null || !hasSameBytes(doubt.reference, record);
+      if (!await this.mayRead({ line, record, isOlder, isSameInode }, part)) continue;
       if (await this.holdings.isListed(record)) await this.holdings.examine([record]);
       const availability = await this.holdings.availability(record);
       const choice = { line, record, isOlder, isSameInode, missed: doubt.missed };
@@ -297,7 +322,7 @@ export class Versions implements AsyncDisposable {
       doubt.missed ??= availability;
       if (availability.reach !== 'unknown') doubt.spare ??= choice;
     }
-    return doubt.choice !== null;
+    return doubt.choice !== null && (doubt.choice.isSameInode || !isSameInode);
   }
 
   private async store(id: string, doubt: Doubt): Promise<void> {

@@ -23,7 +23,7 @@ import type { StageService } from './stage.js';
 import { clip, uncovered } from './stage_plan.js';
 
 export const DIFFERS = 'its contents differ from its archived copy; both are kept until '
-  + "'scoutfs archive resolve'";
+  + "'scoutfs archive resolve --keep SIDE PATH'";
 
 /** Called for each chunk that was read; it can slow the reader down. */
 export type Pace = (bytes: number, chunk: Uint8Array) => Promise<void> | void;

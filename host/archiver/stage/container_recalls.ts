@@ -4,15 +4,14 @@
  *
  * Invariants
  *   - it stops at the high watermark, and never asks for other files to be released
- *   - the waiters of one container share one read
+ *   - the waiters of one container share one read, which ends early only if all have abandoned it
  */
 import { inBatches } from '../../util/async.js';
 import { referenceName } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import type { FetchOptions } from '../store/fetch.js';
 import { MINUTE_MS } from '../tuning.js';
-import type { StageResult, StageService } from './stage.js';
+import type { StageOptions, StageResult, StageService } from './stage.js';
 import type { Need } from './stage_plan.js';
 
 /** The members that all recalls have planned, in units of `tuning.batchFiles`. Bounds memory. */
@@ -23,8 +22,14 @@ const REMEMBERED_MAX = 10_000;
 
 const keyOf = ({ ino, version, segment }: Need): string => `${ino} ${version} ${segment.offset}`;
 
+interface Recall {
+  results: Promise<Map<string, StageResult>>;
+  /** For each of its waiters: whether it has stopped waiting without its data. */
+  abandoned: (() => boolean)[];
+}
+
 export class ContainerRecalls {
-  private readonly running = new Map<bigint, Promise<Map<string, StageResult>>>();
+  private readonly running = new Map<bigint, Recall>();
   /** When a recall last left members offline. Planning them for each waiter would be quadratic. */
   private readonly incompleteMs = new Map<bigint, number>();
   private planned = 0;
@@ -32,16 +37,22 @@ export class ContainerRecalls {
   constructor(private readonly ctx: Context, private readonly stager: StageService) {}
 
   /** Stages a waiter's segment, and the rest of its container if that is on tape. */
-  async stage(need: Need, options: FetchOptions): Promise<StageResult | undefined> {
+  async stage(need: Need, options: StageOptions, isAbandoned: () => boolean):
+  Promise<StageResult | undefined> {
     const { ctx, running, stager } = this;
     const { container } = need.segment;
     // A copy that is blocked on this file may hold the slot that a recall is waiting for.
     const copy = ctx.reading.has(need.ino) ? null : await stager.fetcher.tapeCopies()(need.segment);
     if (copy !== null && !running.has(container) && !this.wasIncomplete(container)) {
+      const abandoned: Recall['abandoned'] = [];
+      const isWanted = (): boolean => abandoned.some((is) => !is());
+      const results = this.recall(need, copy.target, { ...options, isWanted });
       running.set(container,
-        this.recall(need, copy.target, options).finally(() => running.delete(container)));
+        { abandoned, results: results.finally(() => running.delete(container)) });
     }
-    const shared = copy === null ? undefined : (await running.get(container))?.get(keyOf(need));
+    const recall = copy === null ? undefined : running.get(container);
+    recall?.abandoned.push(isAbandoned);
+    const shared = (await recall?.results)?.get(keyOf(need));
     if (shared?.outcome === 'done' || shared?.waitsFor !== undefined) return shared;
     return (await stager.stage([need], options)).get(need);
   }
@@ -50,7 +61,7 @@ export class ContainerRecalls {
     return this.ctx.clock.monotonicMs() - (this.incompleteMs.get(id) ?? -Infinity) < MINUTE_MS;
   }
 
-  private async recall(own: Need, target: string, options: FetchOptions):
+  private async recall(own: Need, target: string, options: StageOptions):
   Promise<Map<string, StageResult>> {
     const { ctx, ctx: { tuning: { batchFiles } }, stager } = this;
     const { container, at } = own.segment;
@@ -74,7 +85,8 @@ export class ContainerRecalls {
       const results = (await Promise.all((isApart ? [[own], others] : [[own, ...others]])
         .map((needs) => stager.stage(needs, { ...options, speculative: true }))))
         .flatMap((some) => [...some]);
-      if (results.some(([, { outcome }]) => outcome !== 'done')) {
+      const isCancelled = options.isWanted?.(own.ino) === false;
+      if (!isCancelled && results.some(([, { outcome }]) => outcome !== 'done')) {
         if (this.incompleteMs.size >= REMEMBERED_MAX) this.incompleteMs.clear();
         this.incompleteMs.set(container, ctx.clock.monotonicMs());
       }

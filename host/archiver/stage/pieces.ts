@@ -61,7 +61,7 @@ export class Pieces {
   }
 
   private async readAnywhere(ino: bigint, segment: Segment): Promise<Segment[] | Unfetched> {
-    const [wanted, { container }] = [{ segment }, segment];
+    const [wanted, { container }] = [{ ino, segment }, segment];
     const result = (await this.remote.read<Wanted, Split>([wanted], {
       here: async () => {
         const pieces = await this.read(ino, segment);
@@ -80,7 +80,7 @@ export class Pieces {
     const pieceBytes = this.sizeFor((await ctx.volume.space()).totalBytes);
     if (segment.length <= pieceBytes) return [segment];
     let pieces: Segment[] = [];
-    const wanted: Wanted = { segment };
+    const wanted: Wanted = { ino, segment };
     const unfetched = await this.fetcher.fetch([wanted], {
       write: () => Promise.reject(new Error('a small segment is never split')),
       // The stream ends without an error only if the segment's SHA-256 has matched.

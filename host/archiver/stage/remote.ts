@@ -20,6 +20,7 @@ import type { Fetcher, Unfetched, Wanted } from '../store/fetch.js';
 import type { Heartbeat } from '../store/heartbeat.js';
 import { MISSED_BEATS_MAX } from '../store/heartbeat.js';
 import { LedgerCache } from '../store/inspect.js';
+import { Transfer } from '../store/transfers.js';
 
 interface Result {
   outcome: string;
@@ -109,7 +110,7 @@ export class Remote {
       .sort((a, b) => rank(a) - rank(b))[0];
   }
 
-  private async ask<W, R extends Result>(target: PooledTarget, items: readonly W[],
+  private async ask<W extends Wanted, R extends Result>(target: PooledTarget, items: readonly W[],
     read: Read<W, R>, results: Map<W, R | Unfetched>): Promise<void> {
     const postpone = (reason: string | null): void => {
       if (reason === null) return;
@@ -118,6 +119,8 @@ export class Remote {
         results.set(item, { outcome: 'retry', reason, waitsFor });
       }
     };
+    using transfer = new Transfer(this.fetcher.transfers, target, items);
+    transfer.phase = 'elsewhere';
     try {
       const answer = await this.caller.call(await read.request(items),
         (agents) => this.choose(agents, target), read.isWanted);

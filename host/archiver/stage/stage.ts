@@ -21,6 +21,7 @@ import { markBad } from '../store/objects.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode, Space } from '../volume/volume.js';
 import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
+import { FetchClaims } from './claims.js';
 import { KnownLines } from './known_lines.js';
 import { Pieces } from './pieces.js';
 import { ReleaseTurns } from './release_turns.js';
@@ -28,7 +29,7 @@ import { Remote } from './remote.js';
 import type { Need } from './stage_plan.js';
 import {
   fileOfflineBytesOf, isNoSpace, planStage, stageFromMemory, stageFromStream, stageZeros,
-  unlessNoSpace,
+  stillOffline, unlessNoSpace,
 } from './stage_plan.js';
 
 const SPACE_WANTED_MS = 30_000;
@@ -42,7 +43,7 @@ export const DATA_FULL = 'the data device is full';
 export const BEING_EXECUTED = 'it is being executed';
 
 /** The reasons that callers act on. */
-type Cause = 'executed' | 'metadata full' | 'data full' | 'unlinked';
+type Cause = 'executed' | 'metadata full' | 'data full' | 'unlinked' | 'thawing';
 
 export type StageResult =
   | { outcome: 'done' }
@@ -56,6 +57,8 @@ export interface StageOptions extends FetchOptions {
   speculative?: boolean;
   /** Stage only the segments in this container. */
   container?: bigint;
+  /** Polled until the stage ends. The result for a file that is no longer wanted is "retry". */
+  isWanted?: (ino: bigint) => boolean;
 }
 
 const DONE: StageResult = { outcome: 'done' };
@@ -73,6 +76,7 @@ export class StageService {
   /** Large segments in transfer, so that a waiter and a batch do not both fetch one. */
   private readonly inFlight = new Map<string, Promise<unknown>>();
   private readonly recalls = new Set<bigint>();
+  private readonly claims: FetchClaims;
   private reservedBytes = 0;
   /** The last measurement, and what had been staged by then. */
   private fill: { atMs: number; stagedBytes: number; space: Promise<Space> } | null = null;
@@ -85,6 +89,7 @@ export class StageService {
     this.fetcher = new Fetcher(ctx, (id) => ctx.mender.ledgerOf(id));
     this.remote = new Remote(ctx, this.fetcher);
     this.pieces = new Pieces(ctx, this.fetcher, this.remote);
+    this.claims = new FetchClaims(ctx, this.remote.caller, this.fetcher.transfers);
     this.lines = new KnownLines(ctx);
   }
 
@@ -179,7 +184,8 @@ export class StageService {
   stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
     const { isWanted, speculative, urgent, user } = options;
     return this.remote.read<Need, StageResult>(needs, {
-      isWanted, here: (some) => this.stageHere(some, options),
+      isWanted: isWanted && (() => needs.some(({ ino }) => isWanted(ino))),
+      here: (some) => this.stageHere(some, options),
       request: async (some) => {
         await this.rememberLines([...new Map(some.map((need) => [need.ino, need])).values()]);
         return { kind: 'stage', speculative, urgent, user, ranges: some.map((need) =>
@@ -209,8 +215,8 @@ export class StageService {
     if ([...unfetched.values()].some(({ outcome }) => outcome === 'lost')) {
       await this.ctx.checkPolicy();
     }
-    for (const [need, { outcome, reason, waitsFor }] of unfetched) {
-      results.set(need, { outcome, reason, ...waitsFor && { waitsFor } });
+    for (const [need, { isThawing, ...result }] of unfetched) {
+      results.set(need, { ...result, ...isThawing && { cause: 'thawing' } });
     }
     const starved = needs.filter((need) => need.ino === this.wanted.ino);
     const isServed = starved.length > 0 && starved.every((need) => results.get(need) === DONE);
@@ -372,8 +378,18 @@ export class StageService {
         results.set(need, await this.writeFailure(e, need.ino, need.offlineBytes));
       }
     };
+    const { isWanted } = options;
     return {
-      parallel: batch.parallel,
+      parallel: batch.parallel, wants: isWanted && (({ ino }) => isWanted(ino)),
+      claims: this.claims,
+      async present(needs) {
+        await forEachLimit(needs, batch.parallel, async (need) => {
+          // Staging meets the same error and reports it.
+          const left = await batch.use(need.ino, (f) => stillOffline(f, need)).catch(() => null);
+          if (left?.length === 0) results.set(need, DONE);
+        });
+        return needs.filter((need) => results.get(need) === DONE);
+      },
       write: (need, data) => settle(need, stageFromMemory(batch, need, data)),
       stream: (need, read) => settle(need, stageFromStream(ctx.volume, need, read)),
       admit: (run, transfer) => this.admit(run, transfer, options, results),

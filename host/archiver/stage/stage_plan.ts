@@ -189,7 +189,7 @@ export async function stageZeros(file: Inode, plan: Plan): Promise<void> {
 }
 
 /** What is still offline of a need. @throws ESTALE when the need is outdated */
-async function stillOffline(file: Inode, need: Need): Promise<Range[]> {
+export async function stillOffline(file: Inode, need: Need): Promise<Range[]> {
   const [stat, names] = await Promise.all([file.stat(), file.hiddenXattrNames()]);
   // A later generation can describe other bytes under the same version.
   const latest = recordIds(names).find((id) => id.version === need.record.version);

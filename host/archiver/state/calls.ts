@@ -19,7 +19,7 @@ const PAGE = /^scoutfs\.hide\.arc\.(?:call|reply)\.((\w+)\.\d+\.(\w+\.\w+))\.\d+
 const PAGE_BYTES = 65_535;
 
 type Direction = 'call' | 'reply';
-export type CallKind = 'stage' | 'split' | 'catalogue' | 'copy' | 'release';
+export type CallKind = 'stage' | 'split' | 'catalogue' | 'copy' | 'release' | 'queue';
 
 export interface Page {
   name: string;

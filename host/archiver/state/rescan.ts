@@ -28,7 +28,7 @@ export interface Rescan {
 export function placementIdOf({ rules, targets }: Policy): string {
   const places = targets.map((spec) =>
     ({ ...spec, parallel: 0, repack: false, verifyMs: 0, timeoutMs: 0, proxy: undefined,
-      limit: undefined, thaw: undefined,
+      limit: undefined, thaw: undefined, ca: undefined, dumps: undefined,
       profile: undefined, sse: undefined, lock: undefined,
       confirm: undefined, confirmSample: undefined, verifySample: undefined }));
   return createHash('sha256').update(JSON.stringify([rules, places])).digest('hex').slice(0, 16);

@@ -2,7 +2,7 @@
  * What a volume knows of its own right to the archive. `catalogue/ownership.ts` compares it with
  * the owner records on the targets.
  *
- *   state, spare: arc.tenure   {volume,epoch,inherited,seq,ino,formerKeep?,after?,drill?}
+ *   state, spare: arc.tenure   {volume,epoch,inherited,seq,ino,formerKeep?,after?,drill?,agent?}
  *
  * Invariant: a tenure is durable before a target gets an owner record with its epoch.
  */
@@ -30,6 +30,8 @@ export interface Tenure {
   after?: number | undefined;
   /** The volume never writes to a target. */
   isDrill?: boolean;
+  /** `setup` has rebuilt the volume, so its agent starts without a takeover. */
+  startsAgent?: boolean;
   /** When it was stored. */
   counters?: Counters | undefined;
 }
@@ -71,6 +73,7 @@ export async function readTenure(volume: Volume): Promise<Tenure | null> {
     return {
       volume: textOf(f['volume'], NAME), epoch: countOf(f['epoch'], NAME),
       inheritedMs: countOf(f['inherited'], NAME), isDrill: f['drill'] === true,
+      ...f['agent'] === true && { startsAgent: true },
       formerKeepMs: formerKeep == null ? formerKeep : countOf(formerKeep, NAME),
       after: after === undefined ? after : countOf(after, NAME),
       counters: seq === undefined ? seq : { seq: u64Of(seq, NAME), ino: u64Of(f['ino'], NAME) },
@@ -82,7 +85,7 @@ export async function readTenure(volume: Volume): Promise<Tenure | null> {
 export async function writeTenure(volume: Volume, t: Tenure, only?: 'create'): Promise<void> {
   const value = encodeJson({ volume: t.volume, epoch: t.epoch, inherited: t.inheritedMs,
     formerKeep: t.formerKeepMs, after: t.after, ...t.isDrill === true && { drill: true },
-    ...await readCounters(volume) });
+    ...t.startsAgent === true && { agent: true }, ...await readCounters(volume) });
   for (const path of [SPARE_DIR, STATE_FILE]) {
     await using file = await volume.openPath(path);
     await file?.setXattr(NAME, value, only);

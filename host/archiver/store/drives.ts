@@ -3,7 +3,7 @@
  * merely fails there, which the write probes show (`agent/reach.ts`).
  */
 import { nowMs } from '../../observe/archive/stored.js';
-import { errnoError } from '../../observe/errors.js';
+import { publicError } from '../../observe/errors.js';
 import { hex16 } from '../../util/text.js';
 import type { PooledTarget, TargetPool, TargetProblem } from '../pool/target_pool.js';
 import type { Context } from './context.js';
@@ -80,7 +80,7 @@ export function withDrives(targets: readonly PooledTarget[], all: readonly Missi
   warn: (message: string) => void): PooledTarget[] {
   const missing = all.filter(({ target }) => targets.includes(target));
   const left = targets.filter((t) => !missing.some((m) => m.isCertain && m.target === t));
-  if (left.length === 0) throw errnoError('EIO', missing.map((m) => m.message).join('; '));
+  if (left.length === 0) throw publicError('EIO', missing.map((m) => m.message).join('; '));
   for (const { message } of missing) warn(message);
   return left;
 }

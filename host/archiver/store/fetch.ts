@@ -34,6 +34,10 @@ import { checkKeyFor, isBadObject, mismatch, readRange } from './objects.js';
 import type { RangeReader } from './span_reader.js';
 import { SpanReader } from './span_reader.js';
 import { TapeOrder, asRecall } from './tape_order.js';
+import type { Wanted } from './transfers.js';
+import { Transfer, Transfers, UNWANTED_TEXT, isCancelled } from './transfers.js';
+
+export type { Wanted };
 
 /** Small segments that are at most this far apart are fetched with one request. */
 const JOIN_GAP_BYTES = 256 << 10;
@@ -45,6 +49,8 @@ const BATCH_FETCHES_MIN = 2;
 const THAW_POLL_FIRST_MS = 1000;
 const THAWS_MAX = 100_000;
 const CACHED_LEDGERS = 10_000;
+const CLAIMED = 'another process is reading it';
+const UNWANTED: Unfetched = { outcome: 'retry', reason: UNWANTED_TEXT };
 
 /** A `Context` is one. */
 export interface FetchDeps extends Pick<Context, 'clock' | 'log' | 'stop' | 'targets' | 'policy'> {
@@ -61,8 +67,13 @@ export type Copies = Pick<Ledger, 'wants' | 'copies'>;
 /** The copy that a segment would be read from, if that is on a sequential target. */
 export type TapeCopies = (segment: Segment) => Promise<Copy | null>;
 
-export interface Wanted {
-  segment: Segment;
+/** See `stage/claims.ts`. */
+export interface Claims {
+  isNeeded(transfer: Transfer): Promise<boolean>;
+  /** @returns null if another process has the claim */
+  take(transfer: Transfer): Promise<AsyncDisposable | null>;
+  /** Waits until that claim has ended or expired. @returns false if it has to be ignored */
+  wait(transfer: Transfer, isWanted: () => boolean): Promise<boolean>;
 }
 
 /**
@@ -81,6 +92,11 @@ export interface Sink<W extends Wanted> {
   stream(item: W, read: () => AsyncIterable<Uint8Array>): Promise<void>;
   /** Surrounds each request. If it does not call `transfer`, the items count as delivered. */
   admit?(items: readonly W[], transfer: () => Promise<void>): Promise<void>;
+  /** Items that are no longer wanted are not requested, and a transfer of only such ones ends. */
+  wants?: ((item: W) => boolean) | undefined;
+  claims?: Claims;
+  /** The items that another process has delivered meanwhile. Called under a claim. */
+  present?(items: readonly W[]): Promise<W[]>;
   /** Whether a task that holds a slot may be waiting for this item. */
   blocksSlot?(item: W): boolean;
   /** A copy is missing or corrupt. */
@@ -96,8 +112,8 @@ export interface FetchOptions {
   prefer?: readonly string[];
   /** Users take turns on each target. */
   user?: number;
-  /** Asked when the turn has come; false if the process has stopped waiting. */
-  isWanted?: () => boolean;
+  /** In place of `user`, for a batch of several users' files. */
+  userOf?: (ino: bigint) => number;
   /** Of the one container on its tape, from `TapeOrder`. */
   position?: string | undefined;
 }
@@ -118,11 +134,20 @@ interface Job<W extends Wanted> {
   options: FetchOptions;
   /** null for a delivered item */
   results: Map<W, Unfetched | null>;
+  transfer?: Transfer;
 }
 
-/** Whether an error comes from a target or an object, and not from a sink. */
+/** Gives the unwanted items their result. @returns the items without a result */
+function keepWanted<W extends Wanted>(items: readonly W[], { results, sink }: Job<W>): W[] {
+  for (const item of items) {
+    if (!results.has(item) && sink.wants?.(item) === false) results.set(item, UNWANTED);
+  }
+  return items.filter((item) => !results.has(item));
+}
+
+/** Whether an error comes from a target, an object or a cancellation, and not from a sink. */
 export function isReadError(e: unknown): boolean {
-  return failureOf(e) !== null || isBadObject(e);
+  return failureOf(e) !== null || isBadObject(e) || isCancelled(e);
 }
 
 /** Where a copy has a segment; null if it was left out. */
@@ -174,6 +199,7 @@ function failingOnStall(held: HeldTarget): HeldTarget {
 }
 
 export class Fetcher {
+  readonly transfers: Transfers;
   private readonly queues = new Map<string, { batches: Semaphore; lookups: Semaphore }>();
   /** The reads that have not started yet. */
   private readonly queuedLedgers = new Map<bigint, Promise<Copies | null>>();
@@ -188,7 +214,9 @@ export class Fetcher {
 
   /** @param copiesOf called again after each copy: repacking may have replaced the object */
   constructor(private readonly d: FetchDeps,
-    private readonly copiesOf: (container: bigint) => Promise<Copies | null>) {}
+    private readonly copiesOf: (container: bigint) => Promise<Copies | null>) {
+    this.transfers = new Transfers(d.clock);
+  }
 
   /**
    * Fetches segments, sorted by container and offset.
@@ -219,13 +247,16 @@ export class Fetcher {
         firsts.set(id, this.firstCopy(ledger, (members[0] as W).segment, options.prefer));
       });
     }
+    const userOf = ([first]: W[]): number =>
+      options.userOf?.(first?.ino ?? 0n) ?? options.user ?? -1;
     const fetchOne = ([id, members]: [bigint, W[]], position = options.position): Promise<void> =>
-      guarded(members, () =>
-        this.fetchContainer(id, members, { ...job, options: { ...options, position } }));
+      guarded(members, () => this.fetchContainer(id, members,
+        { ...job, options: { ...options, position, user: userOf(members) } }));
     const queues = [...groupBy(containers, ([id]) => firsts.get(id)?.target)];
     await forEachLimit(queues, queues.length, async ([name, queue]) => {
       if (name === undefined || targets.get(name).spec.sequential !== true) {
-        return forEachLimit(queue, parallel, fetchOne);
+        const users = [...groupBy(queue, ([, members]) => userOf(members)).values()];
+        return forEachLimit(users, users.length, (own) => forEachLimit(own, parallel, fetchOne));
       }
       await using order = new TapeOrder(this.d);
       for (const [i, [id]] of queue.entries()) await order.add(firsts.get(id) as Copy, String(i));
@@ -291,7 +322,10 @@ export class Fetcher {
     const postponed = new Map<W, Unfetched>();
     let lastError = `container ${id} has no copy on any target`;
     let mayThaw = true;
-    for (let open = items; open.length > 0; open = open.filter((item) => !results.has(item))) {
+    // A user's `stage` requests thaws with reads that end before their turn.
+    const pending = (some: readonly W[]): W[] => (job.options.urgent === true
+      ? some.filter((item) => !results.has(item)) : keepWanted(some, job));
+    for (let open = pending(items); open.length > 0; open = pending(open)) {
       const ledger = await this.readLedger(id);
       const [copy, ...others] = this.ordered(ledger, job.options.prefer)
         .filter((c) => !tried.has(`${c.target}:${c.key}`));
@@ -468,27 +502,54 @@ export class Fetcher {
    */
   private async fetchRun<W extends Wanted>(target: PooledTarget, copy: Copy, run: readonly W[],
     job: Job<W>, hasAlternative: boolean): Promise<string | null> {
-    const { sink, options: { urgent = false, user = -1, isWanted, position } } = job;
+    const { results, sink } = job;
     const { errors } = target;
+    using transfer = new Transfer(this.transfers, target, run, job.options);
+    transfer.wants = sink.wants as Transfer['wants'];
+    const isWanted = (): boolean => run.some((item) => sink.wants?.(item) !== false);
+    const isBorrowed = run.some((item) => sink.blocksSlot?.(item));
+    let claims = !isBorrowed && await sink.claims?.isNeeded(transfer) ? sink.claims : undefined;
     const task = async (slot: HeldTarget): Promise<string | null> => {
-      if (isWanted?.() === false) return 'no process is waiting any more';
+      if (keepWanted(run, job).length === 0) return null;
       // Otherwise each queued request would run into the same timeout.
       const problem = target.errors === errors ? null : target.problem('read');
       if (problem !== null && this.d.isWorthTrying === undefined) return problem.message;
-      await this.deliver(hasAlternative ? failingOnStall(slot) : slot, copy, run, job);
+      await using claim = await claims?.take(transfer);
+      if (claim === null) return CLAIMED;
+      for (const item of (claim && await sink.present?.(run)) ?? []) results.set(item, null);
+      const open = transfer.items = keepWanted(run, job);
+      if (open.length === 0) return null;
+      const held = transfer.start(slot);
+      await this.deliver(hasAlternative ? failingOnStall(held) : held, copy, open,
+        { ...job, transfer }).catch((e: unknown) => {
+        if (!isCancelled(e)) throw e;
+        for (const item of open) if (!results.has(item)) results.set(item, UNWANTED);
+      });
       return null;
     };
-    if (run.some((item) => sink.blocksSlot?.(item))) return target.withBorrowedSlot(task);
+    if (isBorrowed) return await target.withBorrowedSlot(task);
+    for (;; transfer.phase = 'queued') {
+      const reason = await this.inTurn(transfer, copy, job.options, hasAlternative, task);
+      if (reason !== CLAIMED) return reason;
+      transfer.phase = 'elsewhere';
+      if (await claims?.wait(transfer, isWanted) !== true) claims = undefined;
+    }
+  }
+
+  /** Runs a task in a slot of the target. */
+  private async inTurn({ items, target }: Transfer, copy: Copy,
+    { urgent = false, user = -1, position }: FetchOptions, hasAlternative: boolean,
+    task: (slot: HeldTarget) => Promise<string | null>): Promise<string | null> {
     const place =
-      await this.placeOf(target, copy, (run[0] as W).segment.at, { urgent, user }, position);
+      await this.placeOf(target, copy, (items[0] as Wanted).segment.at, { urgent, user }, position);
+    // Turns between users would change cartridges for every file.
+    const turn = { place, ...target.spec.sequential !== true && { user } };
     const inSlot = (): Promise<string | null> =>
-      target.withSlot(task, { urgent, place, hasAlternative, hasPriority: true,
-        // Turns between users would change cartridges for every file.
-        ...target.spec.sequential !== true && { user } });
+      target.withSlot(task, { ...turn, urgent, hasAlternative, hasPriority: true });
     if (target.spec.sequential && urgent) return asRecall(this.d.clock, target, inSlot);
     // `TapeOrder` limits the requests in a program's queue.
     return urgent || target.announced.queue > 0 ? inSlot()
-      : this.queuesOf(target).batches.run(inSlot, { place });
+      : this.queuesOf(target).batches.run(inSlot, turn);
   }
 
   /**
@@ -555,15 +616,15 @@ export class Fetcher {
   }
 
   private async transfer<W extends Wanted>(target: HeldTarget, copy: Copy, run: readonly W[],
-    { sink, results }: Job<W>, source: RangeReader = (range) => readRange(target, copy, range)):
-  Promise<void> {
+    { sink, results, transfer }: Job<W>,
+    source: RangeReader = (range) => readRange(target, copy, range)): Promise<void> {
     const { tuning, stats, targets: { pipeline } } = this.d;
     const rangeOf = ({ segment }: W): Range => rangeIn(copy, segment) as Range;
     const [first, last] = [run[0] as W, rangeOf(run.at(-1) as W)];
     const { offset } = rangeOf(first);
     async function* read(): AsyncGenerator<Uint8Array> {
       const range = { offset, length: last.offset + last.length - offset };
-      for await (const chunk of source(range)) {
+      for await (const chunk of transfer?.follow(source(range)) ?? source(range)) {
         if (stats !== undefined) stats.fetchedBytes += chunk.length;
         yield chunk;
       }

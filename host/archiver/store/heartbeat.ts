@@ -51,6 +51,8 @@ export interface Heartbeat {
   /** Blocks that processes on the agent's mount are waiting for, and the longest wait. */
   waiters: number;
   waitMs: number;
+  /** It may have entries for `archive queue`. Absent in agents that do not take that call. */
+  hasQueue?: boolean;
   /** Free space that staging is waiting for. */
   wantedBytes: number;
   /** With a sequential target: its shares, and former ones whose copies are still in a run. */

@@ -11,6 +11,8 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { storedRange } from '../format/container_repack.js';
 import type { Placement } from '../policy/policy.js';
 import { isBusy, markBusy } from '../state/busy.js';
+import type { FilePin } from '../state/file_pins.js';
+import { readPins } from '../state/file_pins.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isGood, readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
@@ -56,6 +58,8 @@ export interface FileView {
   /** the record of the file's contents, if any */
   record: FileRecord | null;
   failure: Failure | null;
+  /** including expired ones */
+  pins: FilePin[];
 }
 
 export async function readFailure(file: Inode): Promise<Failure | null> {
@@ -91,6 +95,7 @@ export async function inspect(ctx: Pick<Store, 'volume' | 'place'>, file: Inode,
       paths: eligible, size: stat.size, uid: posix.uid, gid: posix.gid, project: stat.projectId,
     }),
     failure: names.includes(FAILED) ? await readFailure(file) : null,
+    pins: await readPins(file, names),
   };
 }
 

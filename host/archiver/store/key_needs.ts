@@ -71,7 +71,8 @@ async function keyCounts(ctx: Context, mayBeOld: boolean): Promise<KeyCount[]> {
 }
 
 /** Encrypts for every recipient, and decrypts that with the identity. @throws EINVAL */
-export async function proveKeys({ codec, clock, random }: Effects, spec: TargetSpec):
+export async function proveKeys(
+  { codec, clock, random }: Pick<Effects, 'codec' | 'clock' | 'random'>, spec: TargetSpec):
 Promise<void> {
   if (spec.encrypt === undefined) return;
   assert(codec !== undefined, 'a target of format 2 has the effects of its codec');
@@ -91,8 +92,8 @@ function needOf({ needs }: TargetKeys, unsorted: readonly string[]): KeyNeed {
 }
 
 /** Visits at least one part of each run of parts with the same recipients and writer. */
-async function addCatalogue(keys: TargetKeys, sealed: SealedCatalogue, parts: readonly string[]):
-Promise<void> {
+export async function addCatalogue(keys: TargetKeys, sealed: SealedCatalogue,
+  parts: readonly string[]): Promise<void> {
   const read = async (i: number): Promise<string | null> => {
     const seal = await sealed.describe(parts[i] as string).catch(unlessMissing);
     if (seal === null) return null;

@@ -43,6 +43,12 @@ const FEATURES_TIMEOUT_MS = 10_000;
 /** A changer may reply only after its current move. */
 const HEALTH_TIMEOUT_MS = 300_000;
 
+interface ReadOptions {
+  input?: Uint8Array;
+  onProgress?: (() => void) | undefined;
+  signal?: AbortSignal | undefined;
+}
+
 /** One run of the program. */
 class Run {
   /** Set by a keep-alive. */
@@ -139,16 +145,17 @@ export class CommandTarget implements Target {
     await this.feed('put', key, data, options?.onProgress);
   }
 
-  async *get(key: string, range?: Range, onProgress?: () => void): AsyncGenerator<Uint8Array> {
+  async *get(key: string, range?: Range, onProgress?: () => void, signal?: AbortSignal):
+  AsyncGenerator<Uint8Array> {
     checkKey(this.name, key);
     if (range === undefined) {
-      yield* this.read(['get', key], { onProgress });
+      yield* this.read(['get', key], { onProgress, signal });
       return;
     }
     checkRange(range);
     let left = range.length;
     const args = ['get', key, String(range.offset), String(range.length)];
-    for await (const chunk of this.read(args, { onProgress })) {
+    for await (const chunk of this.read(args, { onProgress, signal })) {
       left -= chunk.length;
       if (left < 0) {
         throw new TargetError('refused', this.name,
@@ -299,13 +306,20 @@ export class CommandTarget implements Target {
     }
   }
 
-  private async *read(args: readonly string[], { input, onProgress }:
-  { input?: Uint8Array; onProgress?: (() => void) | undefined } = {}):
+  private async *read(args: readonly string[], { input, onProgress, signal }: ReadOptions = {}):
   AsyncGenerator<Uint8Array> {
+    signal?.throwIfAborted();
     const run = this.start(args, onProgress);
+    const cancel = (): void => { run.stop(); };
+    // A program without a queue may be moving a cartridge itself.
+    if (this.hasQueue) signal?.addEventListener('abort', cancel);
     try {
       yield* run.output(input);
+    } catch (e) {
+      if (this.hasQueue) signal?.throwIfAborted();
+      throw e;
     } finally {
+      signal?.removeEventListener('abort', cancel);
       this.end(run);
     }
   }

@@ -52,6 +52,7 @@ Do not change or remove anything here: for many files, this may be the only copy
   scoutfs-archive.json   identifies the archive; without it the target counts as down
   c/*.tar                containers: file data, as POSIX pax tar files
   n/*                    the catalogue: names and attributes, as gzipped JSON lines
+  d/*                    optional metadata dumps of the volume
 
 To recover the whole file system, mount an empty scoutfs volume and run
 "scoutfs archive rebuild POLICY" with a policy that names this target.

@@ -64,13 +64,14 @@ export function withRetries(target: Target, clock: Clock, budget: RetryBudget): 
     return results[0] as T;
   }
 
-  function get(key: string, range?: Range, onProgress?: () => void): AsyncIterable<Uint8Array> {
+  function get(key: string, range?: Range, onProgress?: () => void, signal?: AbortSignal):
+  AsyncIterable<Uint8Array> {
     let delivered = 0;
     return repeat(key === MARKER_KEY ? budget.probeMs : budget.transferMs, async function* () {
       // Without a range the size is unknown, so the object is read from its start again.
       let skip = range === undefined ? delivered : 0;
       const rest = range && { offset: range.offset + delivered, length: range.length - delivered };
-      for await (const chunk of target.get(key, rest, onProgress)) {
+      for await (const chunk of target.get(key, rest, onProgress, signal)) {
         const fresh = chunk.subarray(Math.min(skip, chunk.length));
         skip -= chunk.length - fresh.length;
         delivered += fresh.length;

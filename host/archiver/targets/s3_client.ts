@@ -16,6 +16,7 @@ import { archiveLibs } from '../../env/load_archive_libs.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { backoffMs } from '../../util/async.js';
 import type { S3Spec } from '../policy/policy.js';
+import { readCa } from './s3_ca.js';
 import { S3Credentials } from './s3_credentials.js';
 import { creationHeaders, isCreation, uploadAdvice } from './s3_headers.js';
 import type { S3Keys } from './s3_keys.js';
@@ -164,7 +165,9 @@ export class S3Client {
   private readonly credentials: S3Credentials;
   private readonly url: URL;
   private readonly bucketPath: string;
-  private readonly http: HttpClient;
+  /** By the contents of the `ca` file. Requests can still use an earlier client. */
+  private readonly clients = new Map<string | undefined, HttpClient>();
+  private ca: string | undefined;
   private cached: { keys: S3Keys; atMs: number } | null = null;
   /** The keys that were loaded last: a reply may arrive after a rotation. */
   private readonly secrets = new Set<string>();
@@ -175,7 +178,6 @@ export class S3Client {
     const parts = this.url.pathname.split('/').filter((part) => part !== '');
     this.bucketPath = spec.addressing === 'path' ? `/${parts.shift() ?? ''}` : '';
     this.prefix = parts.map((part) => `${part}/`).join('');
-    this.http = env.io.httpClient();
   }
 
   error(request: S3Request, kind: TargetFailure, detail: string, code = '', retryAfterMs = 0):
@@ -193,7 +195,7 @@ export class S3Client {
     if (code === PROXY_REFUSED) return this.error(request, 'refused', message, code);
     return CERTIFICATE_ERROR.test(code)
       ? this.error(request, 'refused', `TLS failed (${code}); check the URL's scheme and host, ` +
-        'and name a private CA in NODE_EXTRA_CA_CERTS', code)
+        "and name a private CA with 'ca: FILE' in the target", code)
       : this.error(request, 'down', message === '' ? code : message, code);
   }
 
@@ -211,7 +213,9 @@ export class S3Client {
     const routed = await this.route?.(request) ?? request;
     const keys = await this.keys();
     if (this.isClosed) throw new TargetError('down', this.spec.name, 'closed');
-    const response = await this.http.request({
+    const http = this.clients.get(this.ca) ?? this.env.io.httpClient(this.ca);
+    this.clients.set(this.ca, http);
+    const response = await http.request({
       origin: this.url.origin, method: request.method, body: request.body ?? [],
       timeoutMs: this.spec.timeoutMs, proxy: this.spec.proxy, signal: request.signal,
       onProgress: request.onProgress, responseBytes: request.responseBytes,
@@ -255,13 +259,15 @@ export class S3Client {
   close(): void {
     this.isClosed = true;
     this.credentials.close();
-    this.http.close();
+    for (const http of this.clients.values()) http.close();
   }
 
   private async keys(): Promise<S3Keys> {
     const atMs = this.env.clock.monotonicMs();
     if (this.cached !== null && atMs - this.cached.atMs < KEYS_CACHE_MS) return this.cached.keys;
     const keys = await this.credentials.load();
+    const { name, ca } = this.spec;
+    if (ca !== undefined) this.ca = await readCa(name, ca, this.env.io);
     for (const old of [...this.secrets].slice(0, -SECRETS_MAX)) this.secrets.delete(old);
     for (const secret of [keys.sessionToken, keys.secretAccessKey, keys.accessKeyId]) {
       if (secret !== undefined) this.secrets.add(secret).add(encodeURIComponent(secret));

@@ -111,7 +111,8 @@ export class S3Credentials {
     const source = await readKeys(spec.name, spec.keys, io, spec.profile);
     if (!('command' in source)) {
       const { warning, ...keys } = source;
-      this.advice = `check the keys in ${spec.keys}${warning === undefined ? '' : `: ${warning}`}`;
+      const place = io.givenFiles?.has(spec.keys) === true ? 'the recovery kit' : spec.keys;
+      this.advice = `check the keys in ${place}${warning === undefined ? '' : `: ${warning}`}`;
       return keys;
     }
     const command = source.command.join('\0');
@@ -137,6 +138,7 @@ export class S3Credentials {
         `failed (${(e as NodeJS.ErrnoException).code ?? ''})`);
     };
     for (const file of [spec.keys, pathOf(program) ?? []].flat()) {
+      if (file === spec.keys && io.givenFiles?.has(file) === true) continue;
       const path = await writableByOthers(file, io).catch(rethrow);
       if (path === null) continue;
       throw new TargetError('refused', spec.name, `keys file ${spec.keys}: credential_process is `

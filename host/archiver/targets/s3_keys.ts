@@ -83,6 +83,8 @@ function sectionsOf(text: string): Map<string, Line[]> {
   return sections;
 }
 
+export const profilesIn = (text: string): string[] => [...sectionsOf(text).keys()];
+
 type Assignment = [field: Field | undefined, value: string, lineNr: number];
 
 function assignments(lines: readonly Line[]): Assignment[] {
@@ -174,6 +176,13 @@ export async function readKeys(target: string, path: string, io: TargetIo, profi
 Promise<KeySource> {
   const refuse = (why: string): TargetError =>
     new TargetError('refused', target, `keys file ${path}: ${why}`);
+  const parse = (bytes: Uint8Array): KeySource => {
+    const keys = parseKeys(bytes, profile);
+    if (typeof keys === 'string') throw refuse(keys);
+    return keys;
+  };
+  const given = io.givenFiles?.get(path);
+  if (given !== undefined) return parse(Buffer.from(given));
   try {
     // Opening a FIFO would block.
     if (!(await io.files.stat(path)).isFile()) throw refuse('not a regular file');
@@ -181,15 +190,14 @@ Promise<KeySource> {
     try {
       const { mode, uid, size } = await file.stat();
       if ((mode & 0o077) !== 0) {
-        throw refuse(`mode 0${(mode & 0o777).toString(8)} gives other users access; run chmod 600`);
+        throw refuse(
+          `mode 0${(mode & 0o777).toString(8)} gives other users access; run chmod 600 on it`);
       }
       if (uid !== 0 && uid !== io.uid()) {
         throw refuse(`owned by uid ${uid}; it must belong to root or to the agent's user`);
       }
       if (size > FILE_BYTES_MAX) throw refuse(`too large; ${FORMAT}`);
-      const keys = parseKeys(await file.readFile(), profile);
-      if (typeof keys === 'string') throw refuse(keys);
-      return keys;
+      return parse(await file.readFile());
     } finally {
       await file.close();
     }

@@ -26,6 +26,7 @@ import { TargetError, checkKey, failureOf, unlessMissing } from './target.js';
 const CACHE_MS = 600_000;
 const CACHED_MAX = 20_000;
 const CATALOGUE = 'n/';
+const DUMPS = 'd/';
 const CONTAINERS = 'c/';
 
 export class LockedS3Target extends S3Target implements Locks {
@@ -122,7 +123,7 @@ export class LockedS3Target extends S3Target implements Locks {
   /** Containers need no such filter, because the catalogue names them and has their hashes. */
   private isIgnored(key: string, storedMs: number): boolean {
     const { ignored } = this.lock;
-    return ignored !== undefined && key.startsWith(CATALOGUE) &&
+    return ignored !== undefined && (key.startsWith(CATALOGUE) || key.startsWith(DUMPS)) &&
       storedMs >= ignored.fromMs && storedMs <= ignored.toMs;
   }
 

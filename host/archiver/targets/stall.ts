@@ -272,7 +272,7 @@ export function withWatch(target: Target, watch: StallWatch): Target {
   return {
     ...target,
     put: (key, data, options) => watch.put(target, key, data, options),
-    get: (key, range) => watch.stream(target.get(key, range, watch.onProgress)),
+    get: (key, range, _, signal) => watch.stream(target.get(key, range, watch.onProgress, signal)),
     stat: (key) => watch.call(target.stat(key)),
     delete: (key) => watch.call(target.delete(key)),
     unfinished: (prefix) => watch.stream(target.unfinished(prefix)),

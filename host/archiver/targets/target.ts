@@ -125,8 +125,10 @@ export interface Target {
   /**
    * The whole object, or a range of it. Errors are thrown by the iteration.
    * @param onProgress called while the request waits in a queue that advances
+   * @param signal lets a target drop the request from its queue; the read then throws its reason
    */
-  get(key: string, range?: Range, onProgress?: () => void): AsyncIterable<Uint8Array>;
+  get(key: string, range?: Range, onProgress?: () => void, signal?: AbortSignal):
+  AsyncIterable<Uint8Array>;
   /** Checks an encrypted catalogue part without a key. @throws missing if it is corrupt */
   checkStored?(key: string): Promise<void>;
   stat(key: string): Promise<ObjectStat>;

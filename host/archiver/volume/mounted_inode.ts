@@ -128,6 +128,8 @@ export class MountedInode implements Inode {
       if (file === undefined) this.files.set(mode, file = this.upgrade(mode));
       return await fn(await file);
     } catch (e) {
+      // An ioctl on the O_PATH descriptor.
+      if (this.isLeased && isErrno(e, 'EBADF')) throw errnoError('EAGAIN');
       return rethrow(e);
     }
   }

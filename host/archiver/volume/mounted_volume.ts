@@ -15,7 +15,8 @@ import { afterSeq } from '../../api/seq_index.js';
 import { unmapOffline } from '../../api/staging.js';
 import { realClock } from '../../env/clock.js';
 import type { MountRoot } from '../../env/os/mount_root.js';
-import { findMountRoot } from '../../env/os/mount_root.js';
+import { findMountAsUser, findMountRoot } from '../../env/os/mount_root.js';
+import { processOfThread } from '../../env/os/proc.js';
 import { watchWaiterSignal } from '../../env/os/waiter_signal.js';
 import { assert } from '../../observe/errors.js';
 import { mountIdent } from '../../observe/log.js';
@@ -30,7 +31,7 @@ import { StateDirectory } from './state_directory.js';
 import { ANCHOR_FILE, STATE_DIR, isStatePath } from './state_paths.js';
 import type {
   BatchCalls, IndexSample, Inode, InodeState, Link, Position, Space, TempFile, Volume, VolumeStat,
-  Waiter, WaiterErrno,
+  Waiter, WaiterErrno, WaitingThread,
 } from './volume.js';
 import { BLOCK_BYTES, INO_MAX, ROOT_INO } from './volume.js';
 
@@ -86,7 +87,7 @@ export class MountedVolume implements Volume, AsyncDisposable {
   private leaseWaits = { leftMs: 0, untilMs: 0 };
 
   constructor(readonly root: MountRoot, readonly fs: Filesystem, private readonly dir: ArchiveFile,
-    private readonly ident: string, private readonly byNumber: ByNumber | null) {
+    readonly ident: string, private readonly byNumber: ByNumber | null) {
     this.blocking = new BlockingCalls(Math.max(1, root.threads - THREADS_RESERVED), byNumber);
     this.stateDir = new StateDirectory(root, fs, byNumber);
     this.openFiles = new Coalescer(OPEN_QUERY_INODES_MAX,
@@ -272,6 +273,19 @@ export class MountedVolume implements Volume, AsyncDisposable {
       .map(([, ino = '', uid]) => [BigInt(ino), Number(uid)]));
   }
 
+  async waitingThreads(): Promise<WaitingThread[] | null> {
+    const text = await this.root.readControlFile(this.ident, 'waiting_threads');
+    if (text === '') return null;
+    return [...text.matchAll(/^(\d+) (read|write|space) (\d+) (\d+) (\d+) (\d+)$/gm)]
+      .map(([, ino = '', op, block, uid, tid, ms]) => ({ ino: BigInt(ino),
+        op: op as WaitingThread['op'], offset: Number(block) * BLOCK_BYTES, uid: Number(uid),
+        tid: Number(tid), waitedMs: Number(ms) }));
+  }
+
+  processOf({ tid, uid }: WaitingThread): { pid: number; command: string } | null {
+    return processOfThread(tid, uid);
+  }
+
   lockWaits(inos: ReadonlySet<bigint>): Promise<bigint[]> {
     return this.blocking.locks.among(inos, (ino) =>
       this.links(ino).then((links) => links.map(({ dirIno }) => dirIno), () => []));
@@ -400,7 +414,15 @@ export class MountedVolume implements Volume, AsyncDisposable {
 
 /** Opens the volume that a path is in. @throws when that is not a whole scoutfs mount */
 export async function openMountedVolume(path: string): Promise<MountedVolume> {
-  const root = await findMountRoot(path);
+  return openAt(await findMountRoot(path));
+}
+
+/** For the commands of users, which resolve no path from the root. See `findMountAsUser`. */
+export async function openVolumeAsUser(path: string): Promise<MountedVolume> {
+  return openAt(await findMountAsUser(path));
+}
+
+async function openAt(root: MountRoot): Promise<MountedVolume> {
   let fs: Filesystem | null = null;
   try {
     fs = await openFilesystem(root.self);

@@ -25,7 +25,7 @@ export const BLOCK_BYTES = 4096;
 export const BATCH_DATA_BYTES_MAX = 64 << 10;
 
 export const METADATA_FULL = 'the metadata device is full: delete files, or grow it with '
-  + "'scoutfs resize-devices'";
+  + "'scoutfs resize-devices -m SIZE'";
 
 /** A position in the meta index, which orders inodes by `seq` and then by `ino`. */
 export interface Position {
@@ -216,6 +216,17 @@ export interface Waiter {
   uid?: number;
 }
 
+/** A thread of this host that waits for offline data, or for space on the data device. */
+export interface WaitingThread {
+  ino: bigint;
+  op: 'read' | 'write' | 'space';
+  offset: number;
+  uid: number;
+  /** 0 if the daemon cannot see it */
+  tid: number;
+  waitedMs: number;
+}
+
 export type WaiterErrno = 'EIO' | 'ENODATA' | 'ENOSPC' | 'ETXTBSY';
 
 export interface VolumeStat {
@@ -282,6 +293,10 @@ export interface Volume {
   waiters(): Promise<Waiter[]>;
   /** The uid of a process that waits for each inode. Empty where the mount does not know. */
   waitingUsers?(): Promise<Map<bigint, number>>;
+  /** @returns null where the mount does not know */
+  waitingThreads?(): Promise<WaitingThread[] | null>;
+  /** The process of a waiting thread; null if it has exited. */
+  processOf?(thread: WaitingThread): { pid: number; command: string } | null;
   /** Calls `listener` for new waiters. @returns a function that cancels it; null if unsupported */
   watchWaiters?(listener: () => void): (() => void) | null;
   /** Those of the files whose kernel inode lock a call of this process may be waiting for. */

@@ -5,29 +5,38 @@
 import type { Effects, MountedVolume } from '../../archiver.js';
 import { Context, Directory, NOT_INITIALIZED, adoptArchive, restoreIdentity }
   from '../../archiver.js';
-import { asScoutfsError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo } from '../command.js';
 import { AdoptOutput } from './adopt_output.js';
-import { checkPolicyFile, readPolicyFile } from './policy_file.js';
+import { installKit, readPolicyOrKit } from './kit_file.js';
+import { normalized } from './kit_format.js';
+import { checkPolicyFile } from './policy_file.js';
 import { ADOPT_GAPS_OPTION, INTERIM_ADVICE, openRecovery } from './recovery.js';
 import { archiveCommand, effectsOf, openVolume } from './session.js';
 
 async function openArchive(args: Args, io: CommandIo, volume: MountedVolume, effects: Effects):
 Promise<Context> {
   const path = args.optional(0);
-  const file = path === undefined ? null : readPolicyFile(path);
-  try {
-    const ctx = await Context.open(effects);
-    if (file !== null && file.text !== ctx.policyText) {
-      ctx.log.warn("using the volume's own policy; change it with 'scoutfs archive policy FILE'");
-    }
-    return ctx;
-  } catch (e) {
-    if (file === null || asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
+  if (path === undefined) return Context.open(effects);
+  const { kit, ...file } = readPolicyOrKit(path, io);
+  const archiveId = kit?.archiveId ?? null;
+  await using own = await Context.open(effects).catch((e: unknown) => {
+    if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
+    return null;
+  });
+  if (own === null) {
+    await checkPolicyFile(file, volume, io);
+  } else if (archiveId !== null && archiveId !== own.archive.id) {
+    throw errnoError('EINVAL', 'the recovery kit belongs to another archive; use the kit of '
+      + `archive ${own.archive.id}`);
+  } else if (normalized(file.text) !== normalized(own.policyText)) {
+    own.log.warn("using the volume's own policy; change it with 'scoutfs archive policy FILE'");
   }
-  await checkPolicyFile(file, volume, io);
-  await using recovery = await openRecovery(args, io, file.policy, null);
-  await restoreIdentity(recovery, volume, file.text);
+  if (kit !== null) installKit(kit, io);
+  if (own === null) {
+    await using recovery = await openRecovery(args, io, file.policy, archiveId);
+    await restoreIdentity(recovery, volume, file.text);
+  }
   return await Context.open(effects);
 }
 
@@ -54,5 +63,6 @@ export const adoptCommand = archiveCommand({
     { long: 'roll-forward', description: 'Apply the changes that were archived after the dump' },
     ADOPT_GAPS_OPTION,
   ],
+  printsAdvice: true,
   run,
 });

@@ -2,9 +2,10 @@
  * `scoutfs archive copy PATH...`: gives files all the copies of their rule now, without waiting
  * for `after`, and writes a catalogue part with them. The steps and checks are the agent's.
  */
-import { FileCommands } from '../../archiver.js';
+import { FileCommands, pendingOnline } from '../../archiver.js';
 import { inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
+import { progressTotal } from './file_batches.js';
 import { FileArguments } from './files.js';
 import { amountText, archiveCommand, showBytes, withArchive, withProgress } from './session.js';
 
@@ -12,21 +13,24 @@ export const copyCommand = archiveCommand({
   name: 'copy',
   args: ['PATH...'],
   description: 'Copy files, and all files below directories, to their targets now',
+  examples: [
+    ['Archive a project now', 'scoutfs archive copy /mnt/archive/project'],
+  ],
   run: (args, io) => {
     const named = new FileArguments(args, io, 'copy');
     return withArchive(args, io, async (ctx, volume) => {
       const { stats } = ctx;
-      const totalBytes = await named.totalBytes(volume.root.dev);
-      let [exempt, doneBytes, readBefore] = [0, 0, 0];
+      const totalBytes = await progressTotal(io, named, volume, pendingOnline(ctx, 'uncopied'));
+      let exempt = 0;
       await ctx.checkOwner();
       await ctx.state.settle(ctx.clock);
       await withProgress(io, (progress) => {
-        showBytes(progress, 'copying', doneBytes + stats.readBytes - readBefore, totalBytes);
+        // Another host's agent reports only finished batches.
+        const doneBytes = Math.max(stats.readBytes, stats.counters.copiedBytes);
+        showBytes(progress, 'copying', doneBytes, totalBytes);
       }, () => FileCommands.run(ctx, async (commands) => {
         for await (const batch of inBatches(named.files(volume.root.dev), ctx.tuning.batchFiles)) {
           exempt += await commands.copy(batch, (file, why) => { named.fail(file.path, why); });
-          doneBytes += batch.reduce((sum, file) => sum + file.size, 0);
-          readBefore = stats.readBytes;
         }
       }));
       await ctx.volume.sync();

@@ -7,7 +7,7 @@
  */
 import { realpathSync } from 'node:fs';
 import {
-  BLOCK_BYTES, DEFAULT_TUNING, InodeBatch, isFatal, openMountedVolume,
+  BLOCK_BYTES, DEFAULT_TUNING, InodeBatch, isFatal, openVolumeAsUser,
 } from '../../archiver.js';
 import type { NamedFile } from '../../archiver.js';
 import { encodePath } from '../../env/os/path_bytes.js';
@@ -81,9 +81,12 @@ export const duCommand = archiveCommand({
   name: 'du',
   args: ['[PATH...]'],
   description: 'Sum the online, offline and uncopied bytes of the files below each path',
+  examples: [
+    ['See how much of a project is online', 'scoutfs archive du /mnt/archive/project'],
+  ],
   run: async (args, io) => {
     const named = new FileArguments(args, io, 'du');
-    await using volume = await openMountedVolume(named.volumePath);
+    await using volume = await openVolumeAsUser(named.volumePath);
     const rows = named.paths.map((path) => ({ path: encodePath(path), sum: new Sum() }));
     const overlaps = overlapping(rows.map(({ path }) => path));
     const total = new Sum();

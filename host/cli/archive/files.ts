@@ -28,8 +28,9 @@ export class FileArguments {
   private readonly failures: object[] = [];
   paths: string[];
 
+  /** @param withDirectories also yields each directory, before its entries */
   constructor(private readonly args: Args, private readonly io: CommandIo,
-    private readonly command: string) {
+    private readonly command: string, private readonly withDirectories = false) {
     // A relative path that does not exist here is tried in the mount that -p names.
     const base = args.value('path');
     this.paths = (args.rest().length === 0 ? [pathOf(args)] : args.rest()).map((path) =>
@@ -75,17 +76,10 @@ export class FileArguments {
     }
   }
 
-  /** Walks once, for a progress bar. @returns the files' total size, or 0 without a terminal */
-  async totalBytes(dev: bigint): Promise<number> {
-    let bytes = 0;
-    if (!process.stderr.isTTY) return bytes;
-    for await (const { size } of this.filesSilently(dev)) bytes += size;
-    return bytes;
-  }
-
   /** For an additional walk, whose failures do not count. */
   filesSilently(dev: bigint): AsyncIterable<NamedFile> {
-    const silent = new FileArguments(this.args, { ...this.io, err: () => undefined }, this.command);
+    const silent = new FileArguments(this.args, { ...this.io, err: () => undefined }, this.command,
+      this.withDirectories);
     silent.paths = this.paths;
     return silent.files(dev);
   }
@@ -106,6 +100,9 @@ export class FileArguments {
       yield { path, ino, size: Number(size), nlink: Number(nlink), argument };
     }
     if (!stats.isDirectory()) return;
+    if (this.withDirectories) {
+      yield { path, ino: stats.ino, size: 0, nlink: 1, argument, isDirectory: true };
+    }
     const names = await this.attempt(path, () => fs.promises.readdir(path, 'buffer')) ?? [];
     const prefix = path.at(-1) === 0x2f ? path : Buffer.concat([path, Buffer.from('/')]);
     const wanted = names.filter((name) => stats.ino !== ROOT_INO || name.toString() !== STATE_DIR)

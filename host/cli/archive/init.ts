@@ -3,6 +3,7 @@
  * policy in the volume.
  */
 import { checkUninitialized, checksumWarnings, initArchive } from '../../archiver.js';
+import { startAgentUnit } from './agent_unit.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { publishingTargets } from './release_guard.js';
 import { archiveCommand, effectsOf, openVolume } from './session.js';
@@ -11,6 +12,7 @@ export const initCommand = archiveCommand({
   name: 'init',
   args: ['POLICY-FILE'],
   description: 'Test the targets of a policy and store it in the volume',
+  printsAdvice: true,
   run: async (args, io) => {
     const file = readPolicyFile(args.positional(0));
     await using volume = await openVolume(args);
@@ -24,7 +26,7 @@ export const initCommand = archiveCommand({
     for (const note of notes) effects.log.warn(note);
     io.out(targets.length === 0 ? 'Stored the policy. It has no targets, so nothing is archived.'
       : `Created archive ${id} on ${targets.join(', ')}.`);
-    io.out(`Run 'scoutfs archive run' beside each mount to ${
+    io.out(await startAgentUnit(volume.ident) ?? `Run 'scoutfs archive run' beside each mount to ${
       targets.length === 0 ? 'count quota usage' : 'copy, release and stage files'}.`);
     io.result({ id, targets, warnings: [...warnings, ...notes] });
     return 0;

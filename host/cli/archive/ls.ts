@@ -8,19 +8,25 @@
 import { openFile } from '../../api/open.js';
 import type { Context, FileView, Inode, NamedFile } from '../../archiver.js';
 import {
-  BLOCK_BYTES, CONFLICT, FAILED, InodeBatch, LedgerCache, MountedInode, SAM_FLAGS, STAGE_REQUESTED,
-  inspect, isFatal, openMountedVolume, protectionOf, readFailure, readFlags, readRecords, recordFor,
+  BLOCK_BYTES, CONFLICT, FAILED, InodeBatch, LedgerCache, MountedInode, PIN_REVOKED, SAM_FLAGS,
+  STAGE_REQUESTED, inspect, isFatal, openVolumeAsUser, protectionOf, readFailure, readFlags,
+  readPins, readRecords, recordFor, unexpired,
 } from '../../archiver.js';
+import { nowMs } from '../../observe/archive/stored.js';
 import { mapAhead } from '../../util/async.js';
 import { bytesText, printable } from '../../util/text.js';
-import type { CommandIo } from '../command.js';
+import type { Args, CommandIo } from '../command.js';
+import { UsageError } from '../command.js';
 import { bytesJson, printAll } from '../mounted.js';
+import { HISTORY_OPTIONS, listHistory, wantsHistory } from './browse.js';
 import { FileArguments, pathText } from './files.js';
+import { untilText } from './pin.js';
 import { archiveCommand, isRoot, messageOf, withArchive } from './session.js';
 
 const FILES_PARALLEL = 8;
 
-type UserView = Pick<FileView, 'stat' | 'names' | 'record' | 'records' | 'flags' | 'failure'>;
+type UserView =
+  Pick<FileView, 'stat' | 'names' | 'record' | 'records' | 'flags' | 'failure' | 'pins'>;
 
 interface Row extends UserView {
   file: NamedFile;
@@ -45,6 +51,7 @@ export async function userView(file: Inode): Promise<UserView> {
     stat, names, records, record: recordFor(records, stat),
     flags: names.includes(SAM_FLAGS) ? await readFlags(file) : 0n,
     failure: names.includes(FAILED) ? await readFailure(file) : null,
+    pins: await readPins(file, names),
   };
 }
 
@@ -76,6 +83,8 @@ const isInconsistent = ({ records }: Row): boolean => records[0]?.inconsistentMs
 
 function line(row: Row): string {
   const notes = [
+    ...row.pins.map(({ uid, until }) => `pinned${uid === 0 ? ' by root' : ''}${untilText(until)}`),
+    ...row.names.includes(PIN_REVOKED) ? ['pin removed: over the limit'] : [],
     ...(row.flags & STAGE_REQUESTED) === 0n ? [] : ['stage requested'],
     ...row.names.includes(CONFLICT) ? ['conflict'] : [],
     ...isInconsistent(row) ? ['its last copy is possibly inconsistent'] : [],
@@ -96,11 +105,13 @@ function json(row: Row): object {
     data_version: stat.dataVersion, copies, missing, segments: row.record?.segments ?? [],
     conflict: row.names.includes(CONFLICT), inconsistent: isInconsistent(row),
     stage_requested: (row.flags & STAGE_REQUESTED) !== 0n,
+    pins: row.pins.map(({ uid, until }) => ({ uid, until_ms: until })),
+    pin_revoked: row.names.includes(PIN_REVOKED),
     failure: failure && { step: failure.step, reason: failure.reason, at: failure.at },
   };
 }
 
-async function list(io: CommandIo, named: FileArguments, dev: bigint, parallel: number,
+async function list(args: Args, io: CommandIo, named: FileArguments, dev: bigint, parallel: number,
   rowOf: (file: NamedFile) => Promise<Row>): Promise<number> {
   async function* rows(): AsyncGenerator<Row> {
     const found = mapAhead(named.files(dev), parallel, (file) =>
@@ -109,7 +120,11 @@ async function list(io: CommandIo, named: FileArguments, dev: bigint, parallel: 
         named.fail(file.path, messageOf(e));
         return null;
       }));
-    for await (const row of found) if (row !== null) yield row;
+    for await (const row of found) {
+      if (row === null || (args.flag('offline') && row.stat.offlineBlocks === 0)) continue;
+      const pins = unexpired(row.pins, nowMs(io.env.clock));
+      if (pins.length > 0 || !args.flag('pinned')) yield { ...row, pins };
+    }
   }
   await printAll(io, rows(), line, json);
   return named.status;
@@ -120,15 +135,31 @@ export const lsCommand = archiveCommand({
   args: ['[PATH...]'],
   description: 'Show whether files are online and which targets have their copies',
   json: 'lines',
+  options: [
+    { long: 'offline', description: 'List only the files that are wholly or partly offline' },
+    { long: 'pinned', description: 'List only pinned files' },
+    ...HISTORY_OPTIONS,
+  ],
+  abbreviations: { p: 'path' },
+  examples: [
+    ['See which files are online, and where their copies are',
+      'scoutfs archive ls /mnt/archive/project'],
+    ['Find deleted files', 'scoutfs archive ls --deleted /mnt/archive/project'],
+    ['List a directory as it was a week ago', 'scoutfs archive ls --at 7d /mnt/archive/project'],
+  ],
   run: async (args, io) => {
+    if (wantsHistory(args) && (args.flag('offline') || args.flag('pinned'))) {
+      throw new UsageError('--offline and --pinned cannot be combined with --at or --deleted');
+    }
+    if (wantsHistory(args)) return listHistory(args, io);
     const named = new FileArguments(args, io, 'ls');
     if (!isRoot()) {
-      await using volume = await openMountedVolume(named.volumePath);
-      return await list(io, named, volume.root.dev, FILES_PARALLEL, userRow);
+      await using volume = await openVolumeAsUser(named.volumePath);
+      return await list(args, io, named, volume.root.dev, FILES_PARALLEL, userRow);
     }
     return withArchive(args, io, (ctx, volume) => {
       const [batch, ledgers] = [new InodeBatch(ctx), new LedgerCache(ctx)];
-      return list(io, named, volume.root.dev, batch.parallel,
+      return list(args, io, named, volume.root.dev, batch.parallel,
         (file) => rootRow(ctx, batch, ledgers, file));
     }, { path: named.volumePath });
   },

@@ -12,6 +12,7 @@ import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
 import { holdText, keepChangeText } from './keep_text.js';
+import { outdatedKitText } from './kit_file.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { publishingTargets } from './release_guard.js';
 import {
@@ -67,6 +68,8 @@ async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, con
   if (shorterKeep !== null) notes.push(keepChangeText(shorterKeep, ctx.now()));
   if (hold !== null) notes.push(holdText(hold));
   notes.push(...await checksumWarnings(ctx.effects, file.policy));
+  const outdatedKit = await outdatedKitText(next, volume.root.path);
+  if (outdatedKit !== null) notes.push(outdatedKit);
   for (const note of notes) ctx.log.warn(note);
   io.out('Stored the policy. Running agents apply it within seconds.');
   io.result({ stored: true, new_targets: added.map((spec) => spec.name),
@@ -83,6 +86,9 @@ export const policyCommand = archiveCommand({
       description: 'Count files and bytes per rule and what would be released; change nothing' },
     { long: 'confirm',
       description: 'Apply a shorter keep now, and give up history that a target takes with it' },
+  ],
+  examples: [
+    ['Preview a new policy', 'scoutfs archive policy -p /mnt/archive --dry-run policy.yaml'],
   ],
   run: async (args, io) => {
     const [path, confirm] = [args.optional(0), args.flag('confirm')];

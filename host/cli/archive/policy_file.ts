@@ -10,10 +10,12 @@ import {
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
+import { decodeSavedText } from '../../env/os/saved_text.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { counted, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
+import { isKit } from './kit_format.js';
 import { targetPaths } from './target_paths.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
 
@@ -25,6 +27,10 @@ export function readPolicyFile(path: string): PolicyFile {
   } catch (e) {
     const { errno } = asScoutfsError(e);
     throw errnoError(errno, `cannot read the policy '${printable(path)}': ${strerrorNr(errno)}`);
+  }
+  if (isKit(decodeSavedText(bytes))) {
+    throw errnoError('EINVAL', `${printable(path)} is a recovery kit; give a policy file, or `
+      + "recover its archive with 'scoutfs archive rebuild -p MOUNT KIT'");
   }
   return readPolicy(bytes, printable(path));
 }

@@ -6,7 +6,8 @@ import { Context, Directory, catalogueText, checkVolume, rebuild } from '../../a
 import { silentLog } from '../../observe/log.js';
 import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
-import { checkPolicyFile, readPolicyFile } from './policy_file.js';
+import { installKit, readPolicyOrKit, recordKit } from './kit_file.js';
+import { checkPolicyFile } from './policy_file.js';
 import {
   AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, INTERIM_ADVICE, catalogueJson, countsText,
   openRecovery, printFindings,
@@ -14,13 +15,15 @@ import {
 import { archiveCommand, effectsOf, openVolume } from './session.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
-  const file = readPolicyFile(args.positional(0));
-  const { policy, text } = file;
+  const file = readPolicyOrKit(args.positional(0), io);
+  const { policy, text, kit } = file;
   await using volume = await openVolume(args);
   const warnings = await checkPolicyFile(file, volume, io);
   // Before any target is contacted, which can take long.
   await checkVolume(volume);
-  await using recovery = await openRecovery(args, io, policy, null);
+  // The rebuild uses the installed files, which shows that they also work for the agent.
+  if (kit !== null) installKit(kit, io);
+  await using recovery = await openRecovery(args, io, policy, kit?.archiveId ?? null);
   await using top = await Directory.open(volume.root.self);
   const result = await rebuild(recovery, volume, text, top, { drill: args.flag('drill') });
   recovery.progress.stop();
@@ -31,6 +34,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (missing > 0) io.out(`Missing on the targets: ${counted(missing, 'container object')}.`);
   printFindings(io, recovery, report);
   await using ctx = await Context.open(effectsOf(volume, io, silentLog), { mode: 'probe' });
+  if (kit !== null) await recordKit(ctx, kit);
   const owner = await ctx.catalogue.ownership();
   io.out("All data is offline. Start 'scoutfs archive run' to read it.");
   io.out(owner.owned ? 'The archive has no live owner, so that agent takes it; for a trial, '
@@ -43,8 +47,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 export const rebuildCommand = archiveCommand({
   name: 'rebuild',
   args: ['POLICY-FILE'],
-  description: 'Fill an empty volume from the catalogue on the targets of a policy',
+  description: 'Fill an empty volume from the targets of a policy or recovery kit',
   options: [AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION,
     { long: 'drill', description: 'Make a trial volume, which never writes to a target' }],
+  printsAdvice: true,
   run,
 });

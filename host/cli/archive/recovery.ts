@@ -2,7 +2,7 @@
  * What the commands `restore`, `rebuild` and `adopt` share: their options, the real effects of a
  * `Recovery`, and the parts of their output.
  */
-import type { Chain, Policy, Report, State } from '../../archiver.js';
+import type { Chain, Policy, RecoveryEffects, Report, State } from '../../archiver.js';
 import { Recovery, numberOfId, openTarget, parseDuration, parsePolicy } from '../../archiver.js';
 import { realPipeline } from '../../env/pipeline/real.js';
 import { nowMs } from '../../observe/archive/stored.js';
@@ -14,6 +14,8 @@ import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { startProgress } from '../progress.js';
+import { readPolicyOrKit } from './kit_file.js';
+import type { Kit } from './kit_format.js';
 
 export const AT_OPTION: OptionSpec = { long: 'at', value: 'TIME',
   description: 'Use the catalogue as of this time: 2026-01-31T12:00, @SECONDS, or an age like 2h' };
@@ -29,7 +31,7 @@ export const INTERIM_ADVICE = 'Nothing that this volume has inherited is deleted
   + "volume is gone for good, run 'scoutfs archive takeover'.";
 
 /** A time in whole seconds includes that second, so that the output of date(1) does not round. */
-export function parseAt(text: string, now: number): number {
+export function parseAt(text: string, now: number, name = '--at'): number {
   const [, seconds, fraction] = /^@(\d{1,12})(\.\d+)?$/.exec(text) ?? [];
   const time = seconds === undefined ? parseDate(text.trim()) : {
     ms: Math.floor(Number(seconds + (fraction ?? '')) * 1000), hasFraction: fraction !== undefined,
@@ -37,7 +39,7 @@ export function parseAt(text: string, now: number): number {
   if (time !== null) return time.ms + (time.hasFraction ? 0 : 999);
   const ageMs = /[a-z]/i.test(text) ? parseDuration(text.replace(/\s*ago$/, '')) : null;
   if (ageMs !== null) return now - ageMs;
-  throw new UsageError(`--at '${printable(text)}' must be a date (2026-01-31, `
+  throw new UsageError(`${name} '${printable(text)}' must be a date (2026-01-31, `
     + '2026-01-31T12:00:00Z), seconds since 1970 (@1769860800) or an age (2h, 3d)');
 }
 
@@ -45,20 +47,33 @@ export async function storedPolicy(state: State): Promise<Policy> {
   return parsePolicy(Buffer.from(await state.policyText()), 'the stored policy');
 }
 
+/** @param kit its keys are used in place of the host's, and stay in memory */
+export function recoveryEffects(io: CommandIo, kit: Kit | null = null): RecoveryEffects {
+  const givenFiles = new Map(kit?.files.map(({ name, text }) => [name, text]));
+  const readSecret = async (path: string): Promise<string> =>
+    givenFiles.get(path) ?? await realCodecIo.readSecret(path);
+  const { clock, random } = io.env;
+  return {
+    clock, random, scratch: realScratch, progress: startProgress(process.stderr.isTTY),
+    openTarget: (spec) => openTarget(spec, { clock, random, io: { ...realTargetIo, givenFiles } }),
+    codec: { ...realCodecIo, readSecret }, pipeline: realPipeline,
+    err: (line) => { io.err(printable(line)); },
+  };
+}
+
 /** @param archiveId null to take it from the targets */
 export async function openRecovery(args: Args, io: CommandIo, policy: Policy,
-  archiveId: string | null): Promise<Recovery> {
-  const { clock, random } = io.env;
+  archiveId: string | null, kit: Kit | null = null): Promise<Recovery> {
   const at = args.value('at');
-  const atMs = at === undefined ? undefined : parseAt(at, nowMs(clock));
-  return Recovery.open({
-    clock, random, scratch: realScratch, progress: await startProgress(process.stderr.isTTY),
-    openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
-    codec: realCodecIo, pipeline: realPipeline,
-    // The line replaces the progress bar.
-    err: (line) => { io.err(`${process.stderr.isTTY ? '\r\x1b[K' : ''}${printable(line)}`); },
-  }, policy, archiveId,
-  { atMs, allowGaps: args.flag('allow-gaps'), onlyConsistent: args.flag('consistent') });
+  const atMs = at === undefined ? undefined : parseAt(at, nowMs(io.env.clock));
+  return Recovery.open(recoveryEffects(io, kit), policy, archiveId,
+    { atMs, allowGaps: args.flag('allow-gaps'), onlyConsistent: args.flag('consistent') });
+}
+
+/** Opens the targets of a policy file or a recovery kit. It changes nothing on this host. */
+export function openRecoveryFrom(args: Args, io: CommandIo, path: string): Promise<Recovery> {
+  const { policy, kit } = readPolicyOrKit(path, io);
+  return openRecovery(args, io, policy, kit?.archiveId ?? null, kit);
 }
 
 export function catalogueJson({ store, mayBeStale }: Recovery, { chain }: { chain: Chain }):

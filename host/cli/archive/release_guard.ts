@@ -13,14 +13,14 @@ import { openFile } from '../../api/open.js';
 import type { Inode, MountedVolume } from '../../archiver.js';
 import {
   LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, inspect, protectionOf,
-  readConflict, readRecords, recordName,
+  readConflict, readPins, readRecords, recordName, whyPinned,
 } from '../../archiver.js';
 import type { MountEntry } from '../../env/os/mount_table.js';
 import { isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
-import { ARC } from '../../observe/archive/stored.js';
+import { ARC, nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { printable } from '../../util/text.js';
+import { printable, shellWord } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { userView } from './ls.js';
 import { isRoot, messageOf, withArchive } from './session.js';
@@ -103,7 +103,7 @@ Promise<string | null> {
 
 /**
  * A later write changes the data version, so the ioctl then fails.
- * @throws EPERM if the volume is managed and the file is not known to have a copy
+ * @throws EPERM if the volume is managed and the file is pinned, or not known to have a copy
  */
 export async function checkHasCopy(args: Args, io: CommandIo, path: string, file: ArchiveFile):
 Promise<void> {
@@ -111,10 +111,15 @@ Promise<void> {
   const mount = mountOf(await readlink(`/proc/self/fd/${file.fd}`), mountTable());
   // The ioctl reports these errors.
   if (!stats.isFile() || !isScoutfs(mount)) return;
-  const why = await whyNoCopy(args, io, await rootOf(mount, stats.dev), await inodeOf(file))
+  const inode = await inodeOf(file);
+  const pins = await readPins(inode, await inode.hiddenXattrNames());
+  const pinned = whyPinned(pins, nowMs(io.env.clock));
+  if (pinned !== null) throw errnoError('EPERM', `'${printable(path)}': not released: ${pinned}`);
+  const why = await whyNoCopy(args, io, await rootOf(mount, stats.dev), inode)
     .catch((e: unknown) => (asScoutfsError(e).code === NOT_INITIALIZED ? null
       : `its archive copies cannot be checked (${messageOf(e)})`));
   if (why === null) return;
   throw errnoError('EPERM', `'${printable(path)}': not released: ${printable(why)}; run `
-    + "'scoutfs archive copy' as root first, or use --force if the data is stored elsewhere");
+    + `'scoutfs archive copy ${shellWord(path)}' as root first, or use --force if the data is `
+    + 'stored elsewhere');
 }

@@ -97,5 +97,11 @@ export const resolveCommand = archiveCommand({
     { long: 'to', value: 'FILE',
       description: 'Decide nothing: write the earlier copy to a new file, to compare the two' },
   ],
+  examples: [
+    ['Save the archived copy, to compare it',
+      'scoutfs archive resolve --to /root/report.copy /mnt/archive/project/report.txt'],
+    ['Keep the contents on disk',
+      'scoutfs archive resolve --keep disk /mnt/archive/project/report.txt'],
+  ],
   run,
 });

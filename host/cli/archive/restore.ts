@@ -2,31 +2,26 @@
  * `scoutfs archive restore`: writes files and directory trees from the targets. This file has
  * the options and the output; the rest is in `archiver/restore/restore.ts`.
  */
-import * as fs from 'node:fs/promises';
-import { buffer } from 'node:stream/consumers';
-import type { ListedLoss, Recovery, RestoreOptions, Source } from '../../archiver.js';
+import type { ListedLoss, Recovery, RestoreOptions } from '../../archiver.js';
 import {
-  Context, DEFAULT_TUNING, State, cannot, catalogueText, missingDrives, restore, utcText,
+  Context, DEFAULT_TUNING, State, catalogueText, missingDrives, restore, utcText,
   withDrives,
 } from '../../archiver.js';
-import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
+import { escapePath } from '../../env/os/path_bytes.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
-import { parseLosses } from '../loss_lines.js';
+import { needsAgent, runThroughAgent } from './history_client.js';
 import {
   AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, catalogueJson, countsText, printFindings,
 } from './recovery.js';
+import { readLosses, readPaths } from './restore_input.js';
 import { archiveCommand, effectsOf } from './session.js';
 import type { Mount } from './sources.js';
-import { POLICY_OPTION, withSources } from './sources.js';
-
-const readInput = (path: string): Promise<Buffer> =>
-  (path === '-' ? buffer(process.stdin) : fs.readFile(encodePath(path)))
-    .catch(cannot('read', path));
+import { POLICY_OPTION, withSourceList, withSources } from './sources.js';
 
 /** The arguments, and then the NUL-separated paths of `--files-from`. */
-async function pathsOf(args: Args): Promise<string[]> {
+function pathsOf(args: Args): string[] | AsyncGenerator<string, void> {
   const [given, list] = [args.rest(), args.value('files-from')];
   if (given.includes('') || args.value('to') === '') {
     throw new UsageError('a path must not be empty');
@@ -38,21 +33,19 @@ async function pathsOf(args: Args): Promise<string[]> {
   if (list === '-' && args.value('policy') === '-') {
     throw new UsageError('--files-from and --policy cannot both read standard input');
   }
-  const bytes = await readInput(list);
-  if (!bytes.includes(0) && bytes.at(-1) === 0x0a) {
-    throw new UsageError('--files-from needs paths that end with NUL, as from find -print0; '
-      + "convert lines with tr '\\n' '\\0'");
-  }
-  return [...given, ...decodePath(bytes).split('\0').filter((path) => path !== '')];
+  return (async function* () {
+    yield* given;
+    yield* readPaths(list);
+  })();
 }
 
 type Restored = Awaited<ReturnType<typeof restore>>;
 
-async function checkDrives({ effects: { clock }, pool, warn }: Recovery, mount: Mount | null):
-Promise<void> {
+async function checkDrives({ effects: { clock }, pool, warnAnyUser }: Recovery,
+  mount: Mount | null): Promise<void> {
   await using state = mount && await State.open(mount.volume);
   const ctx = mount && state && { volume: mount.volume, state, clock, tuning: DEFAULT_TUNING };
-  withDrives(pool.all, await missingDrives(pool, ctx), warn);
+  withDrives(pool.all, await missingDrives(pool, ctx), warnAnyUser);
 }
 
 async function restoreWithFlags(args: Args, io: CommandIo, recovery: Recovery, mount: Mount | null,
@@ -60,8 +53,12 @@ async function restoreWithFlags(args: Args, io: CommandIo, recovery: Recovery, m
   if (!args.flag('released')) await checkDrives(recovery, mount);
   await using released = mount !== null && args.flag('released')
     ? await Context.open(effectsOf(mount.volume, io)) : undefined;
+  // A user's list is bounded, and merging batches would combine directories of different times.
+  const where = mount?.remote === undefined ? { mount } : { fileSystem: mount.remote.fileSystem,
+    mount: { ...mount, path: mount.remote.path }, subtree: mount.remote.subtree,
+    batchPaths: Infinity };
   const result = await restore(recovery,
-    { ...o, mount, released, to: args.value('to'), overwrite: args.flag('overwrite') });
+    { ...o, ...where, released, to: args.value('to'), overwrite: args.flag('overwrite') });
   recovery.progress.stop();
   return result;
 }
@@ -70,7 +67,8 @@ function printDetails(args: Args, io: CommandIo, { removed, report: { counts } }
   if (args.flag('released') && counts.files > 0) {
     io.out(`Created as released: ${counts.released} of ${counted(counts.files, 'file')}.`);
   }
-  for (const { path, before, leftOut: { deleted, moved } } of removed) {
+  for (const { path, before, leftOut } of removed) {
+    const { deleted = 0, moved = 0 } = leftOut ?? {};
     io.out(`${escapePath(path)} includes what was deleted after ${utcText(before.timeMs)}, `
       + 'when its removal began.');
     if (deleted + moved === 0) continue;
@@ -79,8 +77,8 @@ function printDetails(args: Args, io: CommandIo, { removed, report: { counts } }
   }
 }
 
-async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recovery,
-  sources: readonly Source[], mount: Mount | null): Promise<number> {
+export async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recovery,
+  sources: RestoreOptions['sources'], mount: Mount | null): Promise<number> {
   const isList = sources.length !== 1 || args.value('files-from') !== undefined;
   const result = await restoreWithFlags(args, io, recovery, mount, { sources, isList });
   const { destination, report } = result;
@@ -94,24 +92,22 @@ async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recovery,
   printFindings(io, recovery, report);
   io.result({ destination, catalogue: catalogueJson(recovery, result), ...report.toJson(),
     deleted_directories: result.removed.map(({ path, before, leftOut }) => ({ path,
-      part: before.number, time_ms: before.timeMs, deleted_earlier: leftOut.deleted,
-      moved: leftOut.moved })) });
+      part: before.number, time_ms: before.timeMs, deleted_earlier: leftOut?.deleted,
+      moved: leftOut?.moved })) });
   return result.status;
 }
 
-async function lossesOf(args: Args, path: string): Promise<ListedLoss[]> {
+function lossesOf(args: Args, path: string): AsyncIterable<ListedLoss> {
   if (args.rest().length > 0
     || ['files-from', 'to', 'policy'].some((option) => args.value(option) !== undefined)) {
     throw new UsageError('--from-report restores in place; omit PATH, --files-from, --to and '
       + '--policy');
   }
-  const losses = parseLosses(await readInput(path));
-  if (losses !== null) return losses;
-  throw new UsageError(`${escapePath(path)} is not a report; give the output of scoutfs repair`);
+  return readLosses(path);
 }
 
 async function restoreLosses(args: Args, io: CommandIo, recovery: Recovery,
-  losses: readonly ListedLoss[], mount: Mount | null): Promise<number> {
+  losses: AsyncIterable<ListedLoss>, mount: Mount | null): Promise<number> {
   const result =
     await restoreWithFlags(args, io, recovery, mount, { sources: [], losses, isList: true });
   const { destination, report, listed: { updated, left } = { updated: 0, left: [] } } = result;
@@ -130,9 +126,10 @@ async function restoreLosses(args: Args, io: CommandIo, recovery: Recovery,
 }
 
 async function run(args: Args, io: CommandIo): Promise<number> {
+  if (needsAgent(args)) return runThroughAgent('restore', args, io, pathsOf(args));
   const reportPath = args.value('from-report');
   if (reportPath !== undefined) {
-    const losses = await lossesOf(args, reportPath);
+    const losses = lossesOf(args, reportPath);
     return withSources(args, io, [],
       (recovery, _, mount) => restoreLosses(args, io, recovery, losses, mount));
   }
@@ -142,8 +139,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (args.value('policy') !== undefined && args.value('to') === undefined) {
     throw new UsageError('--policy needs --to DESTINATION');
   }
-  return withSources(args, io, await pathsOf(args),
-    (recovery, sources, mount) => restoreAndPrint(args, io, recovery, sources, mount));
+  const [paths, use] = [pathsOf(args), restoreAndPrint.bind(null, args, io)];
+  return Array.isArray(paths) ? withSources(args, io, paths, use)
+    : withSourceList(args, io, paths, use);
 }
 
 export const restoreCommand = archiveCommand({
@@ -164,6 +162,11 @@ export const restoreCommand = archiveCommand({
     POLICY_OPTION,
     CONSISTENT_OPTION,
     GAPS_OPTION,
+  ],
+  examples: [
+    ['Get a deleted file back', 'scoutfs archive restore /mnt/archive/project/report.txt'],
+    ['Put the version of two days ago beside it',
+      'scoutfs archive restore --at 2d --to report.old report.txt'],
   ],
   run,
 });

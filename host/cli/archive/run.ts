@@ -3,17 +3,22 @@
  * SIGTERM or SIGHUP, and with status 1 when its mount is gone. A second signal ends it at once,
  * which is safe at any step.
  */
-import { Context, Monitor, Stats, Stop, runAgent, runOnce } from '../../archiver.js';
+import {
+  Context, HistoryService, Monitor, Stats, Stop, UserServer, runAgent, runOnce, userHandlers,
+} from '../../archiver.js';
 import { REPORT_FILE } from '../../observe/archive/agent_report.js';
 import { openLog } from '../../env/open_log.js';
+import { listenAsAgent } from '../../env/os/agent_socket.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
+import { availableMemoryBytes, startHistoryWorker } from '../../env/os/history_worker.js';
 import { relayLogOnFuse } from '../../env/os/log_relay.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
+import { outdatedKitText } from './kit_file.js';
 import {
-  amountText, archiveCommand, deletionLog, effectsOf, openVolume, showBytes, withArchive,
-  withProgress,
+  amountText, archiveCommand, deletionLog, effectsOf, messageOf, openVolume, showBytes,
+  withArchive, withProgress,
 } from './session.js';
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
@@ -27,7 +32,8 @@ async function once(args: Args, io: CommandIo): Promise<number> {
       if (stats.readBytes < stats.plannedBytes) {
         showBytes(progress, 'copying', stats.readBytes, stats.plannedBytes);
       } else {
-        progress.print(`copied ${c.copiedFiles} files, released ${c.releasedFiles}`);
+        progress.print(`copied ${amountText({ files: c.copiedFiles, bytes: c.copiedBytes })
+        }; released ${amountText({ files: c.releasedFiles, bytes: c.releasedBytes })}`);
       }
     }, () => runOnce(ctx, { noStage: args.flag('no-stage') }));
     io.out(`copied ${amountText({ files: c.copiedFiles, bytes: c.copiedBytes })}; released ${
@@ -50,7 +56,8 @@ export const runCommand = archiveCommand({
     { long: 'no-stage',
       description: 'Fail reads of released files on this mount with ENODATA, as for backups' },
   ],
-  logsTo: () => ['err'],
+  // The log's thread would write into the progress line.
+  logsTo: (args) => (args.flag('once') && process.stderr.isTTY ? [] : ['err']),
   run: async (args, io) => {
     if (args.flag('once')) return once(args, io);
     nameThisProcessAgent();
@@ -66,12 +73,25 @@ export const runCommand = archiveCommand({
     const noStage = args.flag('no-stage');
     const [effects, stats] = [effectsOf(volume, io, log), new Stats()];
     const monitor =
-      new Monitor(effects, stats, !noStage, (text) => volume.writeControlFile(REPORT_FILE, text));
+      new Monitor(effects, stats, !noStage, (text) => volume.writeControlFile(REPORT_FILE, text),
+        async (ctx) => await outdatedKitText(ctx, volume.root.path) !== null);
     // A volume without an archive must not get a report.
     await (await Context.open(effects))[Symbol.asyncDispose]();
+    const users = new UserServer(io.env.clock, log);
+    const onError = (e: unknown): void => {
+      log.error(`cannot accept the requests of users: ${messageOf(e)}`);
+    };
+    // Readers need the agent even if it has no socket.
+    await listenAsAgent(volume.ident, (connection) => { users.accept(connection); }, onError)
+      .then((close) => stop.onStop(close), onError);
+    stop.onStop(() => { users.close(); });
+    const history = new HistoryService({ path: volume.root.path, ident: volume.ident },
+      startHistoryWorker, availableMemoryBytes);
     monitor.start();
     try {
-      await runAgent(effects, stop, { noStage, stats });
+      await runAgent(effects, stop, { noStage, stats, onStart(w) {
+        users.attach(w.ctx, { ...userHandlers(w), history: (call) => history.serve(w.ctx, call) });
+      } });
     } finally {
       end();
       await monitor.end();

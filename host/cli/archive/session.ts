@@ -24,7 +24,6 @@ import { targetFilesOn } from './target_paths.js';
 
 /** Up to four batches are copied at a time, and transfers need descriptors too. */
 const DESCRIPTOR_SHARE = 5;
-const MIB = 1 << 20;
 const PROGRESS_MS = 200;
 
 type Subcommand = Omit<CommandSpec, 'group' | 'usageStatus' | 'options'> &
@@ -44,7 +43,7 @@ export function isRoot(): boolean {
 
 /** Opens the volume of `-p PATH`, or of `path`. @throws unless the caller is root */
 export async function openVolume(args: Args, path = pathOf(args)): Promise<MountedVolume> {
-  if (!isRoot()) throw errnoError('EPERM', "this needs root; users can run 'ls', 'du' and 'stage'");
+  if (!isRoot()) throw errnoError('EPERM', 'this needs root: use sudo, or ask an administrator');
   return openMountedVolume(path);
 }
 
@@ -89,11 +88,12 @@ Promise<T> {
 /** Runs `work` with a progress line on a terminal; `show` is called a few times per second. */
 export async function withProgress<T>(io: CommandIo, show: (progress: Progress) => void,
   work: () => Promise<T>): Promise<T> {
-  const progress = await startProgress(process.stderr.isTTY, io.env.clock);
+  const progress = startProgress(process.stderr.isTTY, io.env.clock);
   const tick = (): void => {
     show(progress);
     timer = io.env.clock.after(PROGRESS_MS, tick);
   };
+  show(progress);
   let timer = io.env.clock.after(PROGRESS_MS, tick);
   try {
     return await work();
@@ -105,7 +105,8 @@ export async function withProgress<T>(io: CommandIo, show: (progress: Progress) 
 
 /** A bar with rate and ETA for an amount of data. */
 export function showBytes(progress: Progress, what: string, done: number, total: number): void {
-  progress.update(what, Math.floor(Math.min(done, total) / MIB), Math.ceil(total / MIB), 'MiB');
+  if (total === 0) progress.print(what);
+  else progress.update(what, Math.min(done, total), total, 'bytes');
 }
 
 export function amountText({ files, bytes }: { files: number; bytes: number }): string {

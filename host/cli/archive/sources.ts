@@ -4,29 +4,45 @@
  */
 import * as fs from 'node:fs/promises';
 import { basename, dirname, isAbsolute, relative } from 'node:path';
-import { State, StateFiles, isDirectory, numberOfId, unless } from '../../archiver.js';
-import type { MountedVolume, Recovery, RestoreOptions, Source } from '../../archiver.js';
+import {
+  DEFAULT_TUNING, SourceList, State, StateFiles, isDirectory, numberOfId, unless,
+} from '../../archiver.js';
+import type {
+  MountedVolume, Recovery, RestoreOptions, Source, TreeFileSystem,
+} from '../../archiver.js';
 import { encodePath, escapePath, realPath } from '../../env/os/path_bytes.js';
+import { realScratch } from '../../env/scratch.js';
 import { errnoError } from '../../observe/errors.js';
+import { mapAhead } from '../../util/async.js';
 import type { Args, CommandIo, OptionSpec } from '../command.js';
-import { readPolicyFile } from './policy_file.js';
-import { openRecovery, storedPolicy } from './recovery.js';
+import { pathOf } from '../mounted.js';
+import { openRecovery, openRecoveryFrom, storedPolicy } from './recovery.js';
 import { openVolume } from './session.js';
 
+const PATHS_PARALLEL = 16;
+
 export const POLICY_OPTION: OptionSpec = { long: 'policy', value: 'FILE',
-  description: 'Use no volume: take the targets from FILE; PATH starts at the archived root' };
+  description: 'Use no volume, but this policy or recovery kit; PATH starts at the archived root' };
 
-export type Mount = RestoreOptions['mount'] & { volume: MountedVolume };
+export type Mount = RestoreOptions['mount'] & {
+  volume: MountedVolume;
+  /** In the agent's worker: the file system of the user's process, and the mount point there. */
+  remote?: { fileSystem: TreeFileSystem; path: string; subtree: readonly Buffer[] };
+};
 
-const namesIn = (path: string): Buffer[] =>
+/** The mount point that resolved names start at. */
+type MountPoint = Pick<MountedVolume['root'], 'path' | 'dev'>;
+
+export const namesIn = (path: string): Buffer[] =>
   path.split('/').filter((name) => name !== '' && name !== '.').map(encodePath);
 
 /** Splits a path into its deepest existing directory and the rest. A last symlink is the rest. */
 async function splitExisting(path: string): Promise<{ directory: string; rest: Buffer[] }> {
-  const last = await unless(fs.lstat(encodePath(path)), 'ENOENT', 'ENOTDIR');
+  const last = await unless(fs.lstat(encodePath(path)), 'ENOENT', 'ENOTDIR', 'EACCES');
   const rest: Buffer[] = [];
   let directory = path;
-  while (rest.length === 0 ? last?.isDirectory() !== true : !await isDirectory(directory)) {
+  while (rest.length === 0 ? last?.isDirectory() !== true
+    : await unless(isDirectory(directory), 'EACCES') !== true) {
     if (dirname(directory) === directory) {
       throw errnoError('ENOENT', `${escapePath(path)}: no such directory`);
     }
@@ -37,41 +53,73 @@ async function splitExisting(path: string): Promise<{ directory: string; rest: B
 }
 
 /** @param isElsewhere relative paths start at the root of the mount */
-async function sourceOf(shown: string, { root }: MountedVolume, isElsewhere: boolean):
-Promise<Source> {
+async function sourceOf(shown: string, root: MountPoint, isElsewhere: boolean): Promise<Source> {
   const { directory, rest } =
     await splitExisting(isElsewhere && !isAbsolute(shown) ? `${root.path}/${shown}` : shown);
   const existing = namesIn(relative(root.path, directory));
   if (existing[0]?.toString() === '..' ||
     (await fs.stat(encodePath(directory), { bigint: true })).dev !== root.dev) {
-    throw errnoError('EXDEV', `${escapePath(shown)} is not in the mount ${escapePath(root.path)}`);
+    throw errnoError('EXDEV', `${escapePath(shown)} is not in the mount ${escapePath(root.path)}; `
+      + 'give its path below that mount point');
   }
   return { shown, names: [...existing, ...rest], existing: existing.length };
 }
 
 /** The number of the newest catalogue part that the volume has written. */
-async function writtenPart(volume: MountedVolume): Promise<number | null> {
+export async function writtenPart(volume: MountedVolume): Promise<number | null> {
   await using files = await unless(StateFiles.open(volume), 'ENOENT');
   const state = files && await unless(files.read(), 'EUCLEAN');
   return state?.head == null ? null : numberOfId(state.head);
 }
 
-export async function withSources<T>(args: Args, io: CommandIo, paths: readonly string[],
-  use: (recovery: Recovery, sources: Source[], mount: Mount | null) => Promise<T>):
-Promise<T> {
+/** @param first the path that selects the volume, without `-p` */
+export async function volumePathOf(args: Args, first: string | undefined): Promise<string> {
+  return args.flag('path') || first === undefined ? pathOf(args)
+    : (await splitExisting(first)).directory;
+}
+
+export async function resolverFor(args: Args, root: MountPoint):
+Promise<(path: string) => Promise<Source>> {
+  // With -p and a working directory outside that mount, a relative path starts at its root.
+  const isElsewhere = args.flag('path') &&
+    (await unless(fs.stat('.', { bigint: true }), 'EACCES'))?.dev !== root.dev;
+  return (path) => sourceOf(path, root, isElsewhere);
+}
+
+type Use<S, T> = (recovery: Recovery, sources: S, mount: Mount | null) => Promise<T>;
+
+export function withSources<T>(args: Args, io: CommandIo, paths: readonly string[],
+  use: Use<Source[], T>): Promise<T> {
+  return withResolved(args, io, paths[0], async (resolve) => {
+    const sources: Source[] = [];
+    for (const path of paths) sources.push(await resolve(path));
+    return sources;
+  }, use);
+}
+
+/** For any number of paths. All are read and checked before the targets are opened. */
+export async function withSourceList<T>(args: Args, io: CommandIo,
+  paths: AsyncGenerator<string, void>, use: Use<SourceList, T>): Promise<T> {
+  await using list = new SourceList({ scratch: realScratch, chars: DEFAULT_TUNING.spillChars });
+  const first = (await paths.next()).value ?? undefined;
+  return await withResolved(args, io, first, async (resolve) => {
+    if (first !== undefined) await list.add(await resolve(first));
+    for await (const source of mapAhead(paths, PATHS_PARALLEL, resolve)) await list.add(source);
+    return list;
+  }, use).finally(() => paths.return());
+}
+
+async function withResolved<S, T>(args: Args, io: CommandIo, first: string | undefined,
+  collect: (resolve: (path: string) => Promise<Source>) => Promise<S>, use: Use<S, T>): Promise<T> {
   const policyPath = args.value('policy');
   if (policyPath !== undefined) {
-    const sources = paths.map((shown) => ({ shown, names: namesIn(shown), existing: 0 }));
-    await using recovery = await openRecovery(args, io, readPolicyFile(policyPath).policy, null);
+    const sources =
+      await collect((shown) => Promise.resolve({ shown, names: namesIn(shown), existing: 0 }));
+    await using recovery = await openRecoveryFrom(args, io, policyPath);
     return await use(recovery, sources, null);
   }
-  const isGiven = args.value('path') !== undefined;
-  await using volume = await openVolume(args,
-    isGiven || paths[0] === undefined ? undefined : (await splitExisting(paths[0])).directory);
-  // With -p and a working directory outside that mount, a relative path starts at its root.
-  const isElsewhere = isGiven && (await fs.stat('.', { bigint: true })).dev !== volume.root.dev;
-  const sources: Source[] = [];
-  for (const path of paths) sources.push(await sourceOf(path, volume, isElsewhere));
+  await using volume = await openVolume(args, await volumePathOf(args, first));
+  const sources = await collect(await resolverFor(args, volume.root));
   await using state = await State.open(volume);
   const mount = { volume, path: volume.root.path, written: await writtenPart(volume) };
   await using recovery =

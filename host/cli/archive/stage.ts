@@ -6,22 +6,23 @@
  * agents, as the S3 gateway does.
  */
 import {
-  BLOCK_BYTES, STAGE_FILES_PARALLEL, StageJob, openMountedVolume, stageByReading, stageWindowBytes,
-  stagingAsRoot, thawByReading,
+  BLOCK_BYTES, STAGE_FILES_PARALLEL, StageJob, openVolumeAsUser, pendingOffline, stageByReading,
+  stageWindowBytes, stagingAsRoot, thawByReading,
 } from '../../archiver.js';
 import type { MountedVolume, NamedFile, OfflineFile, StageMethod } from '../../archiver.js';
 import { forEachLimit, withTimeout } from '../../util/async.js';
 import type { Args, CommandIo } from '../command.js';
+import { progressTotal, runInAgent } from './file_batches.js';
 import { FileArguments } from './files.js';
 import { readAsUser } from './ls.js';
 import {
-  amountText, archiveCommand, isRoot, messageOf, showBytes, warningLog, withArchive, withProgress,
+  amountText, archiveCommand, isRoot, messageOf, showBytes, withArchive, withProgress,
 } from './session.js';
+import { hintWhileWaiting, mayWaitForThaw } from './stage_hints.js';
 
 /** Blocked reads occupy the thread pool. */
 const READS_PARALLEL = 3;
-const HINT_MS = 30_000;
-/** A user cannot see that a copy is cold, only that no file has arrived for this long. */
+/** When no file has arrived for this long, a copy may be cold. */
 const WAITING_MS = 5000;
 /** Requests are lost while no agent runs, so they are repeated at doubling intervals. */
 const REPEAT_FIRST_MS = 60_000;
@@ -33,8 +34,11 @@ async function stageAll(args: Args, io: CommandIo, named: FileArguments, volume:
   const job = new StageJob(named, method,
     isRequest ? Infinity : Number((await volume.fs.stat()).totalDataBlocks) * BLOCK_BYTES);
   const walk = (): AsyncIterable<NamedFile> => named.files(volume.root.dev);
+  const totalBytes = isRequest ? 0 : await progressTotal(io, named, volume, pendingOffline(method));
   await withProgress<unknown>(io, (progress) => {
-    showBytes(progress, 'staging', method.fetchedBytes(), job.plannedBytes);
+    const plannedBytes = Math.max(totalBytes, job.plannedBytes);
+    if (isRequest) progress.print(`requested ${amountText(job.total)}`);
+    else showBytes(progress, 'staging', method.fetchedBytes(), plannedBytes);
   }, () => (isRequest ? job.pass(walk())
     : job.run(walk, () => named.filesSilently(volume.root.dev))));
   const { total } = job;
@@ -44,7 +48,7 @@ async function stageAll(args: Args, io: CommandIo, named: FileArguments, volume:
 }
 
 async function stageAsUser(args: Args, io: CommandIo, named: FileArguments): Promise<number> {
-  await using volume = await openMountedVolume(named.volumePath);
+  await using volume = await openVolumeAsUser(named.volumePath);
   const { clock } = io.env;
   let [doneFiles, doneBytes, waitedMs, repeatMs] = [0, 0, 0, REPEAT_FIRST_MS];
   const thawWhileWaiting = async (job: StageJob, reads: Promise<void>): Promise<void> => {
@@ -56,19 +60,23 @@ async function stageAsUser(args: Args, io: CommandIo, named: FileArguments): Pro
         repeatMs *= 2;
         job.rewindThaws();
       }
+      // On a warm copy each brief read starts a transfer or a tape load, and then abandons it.
+      if (doneFiles !== before || !await mayWaitForThaw(io, volume)) continue;
       await job.thawAhead(() => doneFiles === before);
     }
   };
   const stage = async (files: readonly OfflineFile[], job: StageJob): Promise<OfflineFile[]> => {
     const staged: OfflineFile[] = [];
-    const hint = clock.after(HINT_MS, () => {
-      if (doneBytes > 0) return;
-      warningLog(io).warn("still waiting; 'scoutfs archive run' must be running on this host");
-    });
+    const hint = hintWhileWaiting(io, volume, () => doneFiles);
     await thawWhileWaiting(job, forEachLimit(files, READS_PARALLEL, async (file) => {
-      await stageByReading(file).then(() => staged.push(file),
+      let leftBytes = file.offlineBytes;
+      const advance = (bytes: number): void => {
+        doneBytes += Math.min(bytes, leftBytes);
+        leftBytes -= Math.min(bytes, leftBytes);
+      };
+      await stageByReading(file, advance).then(() => staged.push(file),
         (e: unknown) => { named.fail(file.path, messageOf(e)); });
-      doneBytes += file.offlineBytes;
+      advance(leftBytes);
       doneFiles++;
     }));
     hint.cancel();
@@ -83,10 +91,16 @@ export const stageCommand = archiveCommand({
   name: 'stage',
   args: ['PATH...'],
   description: 'Bring released files back, in the order of their containers',
-  options: [{ long: 'no-wait', description: 'Queue a request for the agents and exit (root)' }],
+  options: [{ long: 'no-wait', description: 'Queue a request for the agents and exit' }],
+  examples: [
+    ['Bring a project back before a job reads it', 'scoutfs archive stage /mnt/archive/project'],
+    ['Queue the request and return at once',
+      'scoutfs archive stage --no-wait /mnt/archive/project'],
+  ],
   run: (args, io) => {
     const named = new FileArguments(args, io, 'stage');
     if (!isRoot() && !args.flag('no-wait')) return stageAsUser(args, io, named);
+    if (!isRoot()) return runInAgent(io, named, 'stage', 'requested');
     return withArchive(args, io, (ctx, volume) =>
       stageAll(args, io, named, volume, stagingAsRoot(ctx, args.flag('no-wait'))),
     { path: named.volumePath });

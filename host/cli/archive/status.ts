@@ -12,6 +12,7 @@ import { bytesJson } from '../mounted.js';
 import { snakeCase } from '../json_keys.js';
 import { pathText } from './files.js';
 import { holdText } from './keep_text.js';
+import { outdatedKitText } from './kit_file.js';
 import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
 
 const EXAMPLES_MAX = 100;
@@ -156,7 +157,11 @@ export const statusCommand = archiveCommand({
   options: [{ long: 'all',
     description: `Name every file with a problem, not only ${EXAMPLES_MAX}, and inspect all `
       + 'containers and a large backlog in place of a sample' }],
-  run: (args, io) => withArchive(args, io, async (ctx) => {
+  printsAdvice: true,
+  examples: [
+    ['See whether everything is archived', 'scoutfs archive status -p /mnt/archive'],
+  ],
+  run: (args, io) => withArchive(args, io, async (ctx, volume) => {
     let inodes = 0;
     // Only committed changes can be seen.
     await ctx.volume.sync();
@@ -164,6 +169,8 @@ export const statusCommand = archiveCommand({
       () => new StatusReader(ctx).read({ probe: true, onProgress: (n) => { inodes = n; },
         isThorough: args.flag('all'), examplesMax: args.flag('all') ? Infinity : EXAMPLES_MAX }));
     const problems = problemsOf(status);
+    const outdatedKit = await outdatedKitText(ctx, volume.root.path);
+    if (outdatedKit !== null) problems.push(outdatedKit);
     for (const [label, text] of lines(status)) io.out(`${label.padEnd(12)} ${text}`);
     if (ctx.policy.quotas === true) io.out(`${'quotas'.padEnd(12)} on; see 'scoutfs quota report'`);
     for (const problem of problems) io.out(`${io.style('red', 'problem'.padEnd(12))} ${problem}`);

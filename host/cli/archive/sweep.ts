@@ -19,6 +19,7 @@ export const sweepCommand = archiveCommand({
   description: "Delete the objects that nothing has needed for the policy's keep time, as the "
     + 'agent does daily',
   options: [{ long: 'dry-run', description: 'Print the verdicts; mark and delete nothing' }],
+  printsAdvice: true,
   run: (args, io) => withArchive(args, io, async (ctx) => {
     const isDryRun = args.flag('dry-run');
     const verdicts: SweepLine[] = [];

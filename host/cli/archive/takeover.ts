@@ -4,6 +4,7 @@
  */
 import { Directory, keepChange, keepInForce, takeOverArchive } from '../../archiver.js';
 import { AdoptOutput } from './adopt_output.js';
+import { startAgentUnit } from './agent_unit.js';
 import { holdText, keepChangeText } from './keep_text.js';
 import { ADOPT_GAPS_OPTION, openRecovery } from './recovery.js';
 import { archiveCommand, withArchive } from './session.js';
@@ -16,6 +17,7 @@ export const takeoverCommand = archiveCommand({
     { short: 'f', long: 'force', description: 'Take the archive although its owner has a lease' },
     ADOPT_GAPS_OPTION,
   ],
+  printsAdvice: true,
   run: (args, io) => withArchive(args, io, async (ctx, volume) => {
     await using recovery = await openRecovery(args, io, ctx.policy, ctx.archive.id);
     await using root = await Directory.open(volume.root.self);
@@ -29,6 +31,8 @@ export const takeoverCommand = archiveCommand({
     const [change, { hold }] = [await keepChange(ctx, ctx.policy.keepMs), await keepInForce(ctx)];
     if (change !== null) ctx.log.warn(keepChangeText(change, ctx.now()));
     if (hold !== null) ctx.log.warn(holdText(hold));
+    const agent = await startAgentUnit(volume.ident);
+    if (agent !== null) io.out(agent);
     io.result({ changed: isChanged, adoption });
     return adopted?.status ?? 0;
   }),

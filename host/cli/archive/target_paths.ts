@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { MountedVolume, Policy, TargetFile, TargetSpec } from '../../archiver.js';
 import { credentialProgram } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
-import { CONFIG_DIR } from '../../tape/config.js';
+import { CONFIG_DIR, configPath } from '../../tape/config.js';
 import { printable } from '../../util/text.js';
 import { fsidAt } from './volume_mounts.js';
 
@@ -20,10 +20,19 @@ function statOrNull(path: string): Promise<fs.BigIntStats | null> {
   return fs.promises.stat(path, { bigint: true }).catch(() => null);
 }
 
+function tapeConfigPlace(): string {
+  const { SCOUTFS_TAPE_CONFIG: given = '' } = process.env;
+  return given === '' ? CONFIG_DIR : given;
+}
+
+/** Where scoutfs-tape looks for the configuration of a target. */
+export function tapeConfigPath(target: string): string {
+  return configPath(tapeConfigPlace(), target);
+}
+
 /** Any program can be a wrapper of scoutfs-tape, so a configuration counts if it exists. */
 async function tapeConfigOf({ name }: TargetSpec): Promise<string | undefined> {
-  const { SCOUTFS_TAPE_CONFIG: given = '' } = process.env;
-  const place = given === '' ? CONFIG_DIR : given;
+  const place = tapeConfigPlace();
   for (const path of [place, join(place, `${name}.yaml`)]) {
     if ((await statOrNull(path))?.isFile() === true) return path;
   }
@@ -41,7 +50,7 @@ export async function targetPaths({ targets }: Policy): Promise<TargetPath[]> {
   for (const spec of targets) {
     const files = {
       identity: spec.encrypt?.identity,
-      ...spec.kind === 's3' && { 'keys file': spec.keys },
+      ...spec.kind === 's3' && { 'keys file': spec.keys, 'ca file': spec.ca },
       credential_process: await keysProgramOf(spec),
       ...spec.kind === 'command' &&
         { program: spec.command, 'tape configuration': await tapeConfigOf(spec) },

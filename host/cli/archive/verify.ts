@@ -96,5 +96,6 @@ export const verifyCommand = archiveCommand({
   options: [{ long: 'online',
     description: 'Compare the online data of the volume, or of each PATH, with its SHA-256' }],
   failureStatus: CANNOT_RUN_STATUS,
+  printsAdvice: true,
   run: (args, io) => (args.flag('online') ? runVerifyOnline : runVerifyCopies)(args, io),
 });

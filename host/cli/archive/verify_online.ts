@@ -2,11 +2,12 @@
  * `scoutfs archive verify --online [PATH...]`: reads online data from the data device and compares
  * it with the SHA-256 of its copy. A file that differs is marked as a conflict.
  */
-import { FileCommands } from '../../archiver.js';
+import { FileCommands, pendingOnline } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
 import { mapAhead } from '../../util/async.js';
 import { bytesText, counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
+import { progressTotal } from './file_batches.js';
 import { FileArguments } from './files.js';
 import { showBytes, withArchive, withProgress } from './session.js';
 
@@ -15,16 +16,15 @@ export function runVerifyOnline(args: Args, io: CommandIo): Promise<number> {
   return withArchive(args, io, async (ctx, volume) => {
     if (args.rest().length === 0) named.useRoot(volume.root.path);
     const counts = { good: 0, conflict: 0, failed: 0, unchecked: 0 };
-    const totalBytes = await named.totalBytes(volume.root.dev);
-    let [bytes, doneBytes] = [0, 0];
+    const totalBytes = await progressTotal(io, named, volume, pendingOnline(ctx, 'copied'));
+    let bytes = 0;
     await withProgress(io,
-      (progress) => { showBytes(progress, 'verifying', doneBytes, totalBytes); },
+      (progress) => { showBytes(progress, 'verifying', bytes, totalBytes); },
       () => FileCommands.run(ctx, async (commands) => {
         const verdicts = mapAhead(named.files(volume.root.dev), ctx.tuning.fileParallel,
           async (file) =>
             ({ file, verdict: await commands.verifyOnline(file.ino, (n) => { bytes += n; }) }));
         for await (const { file, verdict } of verdicts) {
-          doneBytes += file.size;
           counts[verdict.outcome]++;
           if ('reason' in verdict) named.fail(file.path, verdict.reason);
         }

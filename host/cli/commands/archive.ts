@@ -4,12 +4,18 @@
  */
 import { keepingAlive } from '../../env/keep_alive.js';
 import { adoptCommand } from '../archive/adopt.js';
+import { diffCommand } from '../archive/browse.js';
+import { cancelCommand } from '../archive/cancel.js';
 import { copyCommand } from '../archive/copy.js';
 import { duCommand } from '../archive/du.js';
+import { dumpsCommand } from '../archive/dumps.js';
 import { forgetCommand } from '../archive/forget.js';
 import { initCommand } from '../archive/init.js';
+import { kitCommand } from '../archive/kit.js';
 import { lsCommand } from '../archive/ls.js';
+import { pinCommand, pinsCommand, unpinCommand } from '../archive/pin.js';
 import { policyCommand } from '../archive/policy.js';
+import { queueCommand } from '../archive/queue.js';
 import { rebuildCommand } from '../archive/rebuild.js';
 import { releaseCommand } from '../archive/release.js';
 import { resolveCommand } from '../archive/resolve.js';
@@ -43,8 +49,10 @@ export const archiveCommand: CommandSpec = {
   usageStatus: 2,
   subcommands: [
     initCommand, policyCommand, runCommand, statusCommand, lsCommand, duCommand, copyCommand,
-    releaseCommand, stageCommand, verifyCommand, sweepCommand, resolveCommand, forgetCommand,
-    restoreCommand, versionsCommand, rebuildCommand, adoptCommand, takeoverCommand,
+    releaseCommand, stageCommand, queueCommand, cancelCommand, pinCommand, unpinCommand,
+    pinsCommand, verifyCommand, sweepCommand, resolveCommand, forgetCommand,
+    restoreCommand, versionsCommand, diffCommand, rebuildCommand, adoptCommand, takeoverCommand,
+    kitCommand, dumpsCommand,
   ].map(keptAlive),
   run: (args) => Promise.reject(new UsageError(`unrecognized command '${args.positional(0)}'`)),
 };

@@ -13,7 +13,7 @@ import type { Device } from '../../env/device.js';
 import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { withHold } from '../../admin/online.js';
-import { toolProgress } from '../tool_progress.js';
+import { toolProgress } from '../progress.js';
 import { RATE_OPTION, rateOf } from '../rate_limit.js';
 import { parseInRange } from '../values.js';
 import { forReading, withPair } from '../../tools/with_devices.js';
@@ -118,5 +118,9 @@ export const checkCommand: CommandSpec = {
   json: true,
   usageStatus: USAGE_STATUS,
   failureStatus: USAGE_STATUS,
+  printsAdvice: true,
+  examples: [
+    ['Check a mounted volume', 'scoutfs check --online /dev/meta /dev/data'],
+  ],
   run,
 };

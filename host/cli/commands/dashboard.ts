@@ -26,6 +26,7 @@ import { parseInRange } from '../values.js';
 const LOOPBACK = '127.0.0.1';
 const TOKEN_BYTES = 16;
 const PORT_MAX = 65535;
+const QUEUE_ENTRIES_MAX = 25;
 /** The longest that one slow mount may delay an update. */
 const REPLY_LIMIT_MS = 1500;
 /** Where scripts/bundle.js puts the page. */
@@ -83,6 +84,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const mounts = chosen(dir);
   const feed = new Feed({
     clock, mounts, query,
+    queue: async (mount) => (await import('../archive/queue.js'))
+      .askQueue(io, mount, { limit: QUEUE_ENTRIES_MAX, scope: 'busy' }),
     doctor: async () => {
       const facts = await gather(env, {});
       return examine(dir === undefined ? facts : restricted(facts, mounts()));

@@ -18,14 +18,15 @@ export const dataWaitingCommand: CommandSpec = {
   args: [],
   description: 'List the offline blocks that tasks of this mount wait for',
   options: [
-    { short: 'I', long: 'inode', value: 'NUMBER', description: 'List after this inode (0: all)' },
+    { short: 'I', long: 'inode', value: 'NUMBER',
+      description: 'List after this inode; needs -B' },
     { short: 'B', long: 'block', value: 'NUMBER', description: 'List after this block of it' },
     PATH_OPTION,
   ],
   json: 'lines',
   run: async (args, io) => {
-    const ino = parseU64(required(args, 'inode'));
-    const after = { ino, iblock: parseU64(required(args, 'block')) };
+    const after = !args.flag('inode') && !args.flag('block') ? { ino: 0n, iblock: 0n }
+      : { ino: parseU64(required(args, 'inode')), iblock: parseU64(required(args, 'block')) };
     await withFilesystem(args, (fs) => explain('data_waiting ioctl failed', () =>
       printAll(io, fs.waiters(after),
         (w) => `ino ${w.ino} iblock ${w.iblock} ops ${w.ops.join(',')}`, (w) => w)));

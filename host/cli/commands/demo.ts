@@ -15,6 +15,7 @@ import { addrText, configuredSlots } from '../../disk/quorum_slots.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { readOfflineSuper } from '../../disk/super.js';
 import { errnoError } from '../../observe/errors.js';
+import { shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { startDemoArchive } from '../demo_archive.js';
 import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
@@ -28,6 +29,8 @@ const DATA_BYTES = 16 * GIB;
 /** Each additional node raises the reserve and holds up to 4 GiB of data space. */
 const META_BYTES_PER_NODE = 3 * GIB;
 const DATA_BYTES_PER_NODE = 5 * GIB;
+/** With an archive, the data device is small enough to overflow within seconds. */
+const ARCHIVE_DATA_BYTES = GIB / 4;
 const DEFAULT_PORT = 19700;
 const PORT_MAX = 65535;
 
@@ -47,8 +50,9 @@ async function slotsIn(baseDir: string): Promise<SlotConfig[] | null> {
  * Creates the images and the volume unless they exist. @returns the quorum slots
  * @throws EINVAL if the existing volume has different slots
  */
-async function makeVolume(io: CommandIo, baseDir: string, nodes: number, portText?: string):
+async function makeVolume(io: CommandIo, baseDir: string, nodes: number, args: Args):
 Promise<SlotConfig[]> {
+  const portText = args.value('port');
   const port = parseInRange(portText ?? String(DEFAULT_PORT), 'port', 1, PORT_MAX);
   const there = await slotsIn(baseDir);
   if (there !== null) {
@@ -64,7 +68,8 @@ Promise<SlotConfig[]> {
   fs.mkdirSync(baseDir, { recursive: true });
   const more = slots.length - 1;
   const metaBytes = META_BYTES + more * META_BYTES_PER_NODE;
-  const dataBytes = DATA_BYTES + more * DATA_BYTES_PER_NODE;
+  const dataBytes = args.flag('archive') ? ARCHIVE_DATA_BYTES
+    : DATA_BYTES + more * DATA_BYTES_PER_NODE;
   for (const [path, bytes] of [[metaPath, metaBytes], [dataPath, dataBytes]] as const) {
     fs.closeSync(fs.openSync(path, 'w'));
     fs.truncateSync(path, bytes);
@@ -88,7 +93,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     const count = parseInRange(nodes, 'nodes', 1, NODES_MAX);
     checkHost();
     const baseDir = resolve(args.optional(0) ?? join('demo', `nodes-${count}`));
-    const slots = await makeVolume(io, baseDir, count, args.value('port'));
+    const slots = await makeVolume(io, baseDir, count, args);
     const advice = slotAdvice(count);
     if (advice !== null) io.err(WARNING + advice);
     await runDemoCluster(io, baseDir, slots, args.flag('archive'));
@@ -97,7 +102,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   checkHost();
   const baseDir = resolve(args.optional(0) ?? 'demo');
   const dir = join(baseDir, 'mnt');
-  await makeVolume(io, baseDir, 1, args.value('port'));
+  await makeVolume(io, baseDir, 1, args);
   fs.mkdirSync(dir, { recursive: true });
   if (mountAt(dir) === undefined) {
     await mountVolume(io.env.clock, {
@@ -108,17 +113,18 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   }
   const archive =
     await startDemoArchive(io, baseDir, [mountAt(dir) ?? []].flat(), args.flag('archive'));
+  const word = (name: string): string => shellWord(join(baseDir, name));
   io.out(`
 A scoutfs volume is mounted at
 
     ${dir}
 
-Try:    cp -a /usr/share/doc ${dir}/ && du -sh ${dir}/doc
-        df -h ${dir}
-        tail -f ${join(baseDir, 'scoutfs.log')}
+Try:    cp -a /usr/share/doc ${word('mnt/')} && du -sh ${word('mnt/doc')}
+        df -h ${word('mnt')}
+        tail -f ${word('scoutfs.log')}
 
-${archive}Stop:   npx scoutfs umount ${dir}
-Check:  npx scoutfs check ${join(baseDir, 'meta.img')} ${join(baseDir, 'data.img')}
+${archive}Stop:   npx scoutfs umount ${word('mnt')}
+Check:  npx scoutfs check ${word('meta.img')} ${word('data.img')}
 `);
   io.result({ dir, folder: baseDir });
   return 0;
@@ -132,7 +138,8 @@ export const demoCommand: CommandSpec = {
   options: [
     { short: 'n', long: 'nodes', value: 'N',
       description: `Mount it N times (1 to ${NODES_MAX}) as a cluster, until Ctrl-C` },
-    { long: 'archive', description: 'Also run the archive manager, with a target in DIR' },
+    { long: 'archive',
+      description: 'Also run the archive manager, with a target in DIR and a small data device' },
     { short: 'P', long: 'port', value: 'PORT', description: 'Quorum port (default 19700)' },
   ],
   json: true,

@@ -69,5 +69,8 @@ export const dfCommand: CommandSpec = {
     { short: 'h', long: 'human-readable', description: 'Show sizes with units, not in blocks' },
   ],
   json: true,
+  examples: [
+    ['Show the free space of both devices', 'scoutfs df -h -p /mnt/archive'],
+  ],
   run,
 };

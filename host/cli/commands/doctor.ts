@@ -69,5 +69,8 @@ export const doctorCommand: CommandSpec = {
   json: true,
   usageStatus: CANNOT_RUN_STATUS,
   failureStatus: CANNOT_RUN_STATUS,
+  examples: [
+    ['Look for problems, and get advice', 'scoutfs doctor /mnt/archive'],
+  ],
   run,
 };

@@ -11,7 +11,7 @@ import { checkNoLiveMount } from '../../tools/liveness.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { openDumpInput, withNewImages } from '../../tools/dump/file.js';
-import { toolProgress } from '../tool_progress.js';
+import { toolProgress } from '../progress.js';
 import { parseSlots } from '../values.js';
 import { formatLines, identityLines, pathLines, quorumLines, sizeLines, volumeJson } from
   '../../tools/volume_lines.js';
@@ -28,7 +28,8 @@ function adviceOn({ sb, hasData, lacksData, dropsFsyncs }: LoadedVolume, { head,
     ...(findingsNr > 0
       ? [`the volume was corrupt when it was dumped (${findingsNr} errors)`] : []),
     ...(head.checked ? []
-      : ['the dump was made with --no-check; run scoutfs check before mounting the volume']),
+      : ['the dump was made with --no-check; run scoutfs check META-DEVICE DATA-DEVICE ' +
+        'before mounting the volume']),
     ...(hasData ? [`${dataPath}: used unchanged; if the volume was written after the dump, files ` +
       'may now contain other files\' data; use --offline if the data is archived'] : []),
     // The copy must not overwrite the new volume's super block.
@@ -39,7 +40,8 @@ function adviceOn({ sb, hasData, lacksData, dropsFsyncs }: LoadedVolume, { head,
       ? ['the dump lacks any fsynced changes that were only in a sync log'] : []),
     ...(dropsFsyncs ? ['the sync log of the overwritten volume was discarded'] : []),
     ...(head.sync_log === true ? [`the sync log is now off; to turn it on again, ${
-      head.mountedClients > 0 ? 'mount and unmount once, and ' : ''}run scoutfs sync-log on`] : []),
+      head.mountedClients > 0 ? 'mount and unmount once, and ' : ''}run ` +
+      'scoutfs sync-log on META-DEVICE DATA-DEVICE'] : []),
     metaSizeAdvice(sb.totalMetaBlocks) ?? [],
   ].flat();
 }

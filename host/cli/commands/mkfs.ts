@@ -95,5 +95,8 @@ export const mkfsCommand: CommandSpec = {
       description: 'Turn on the log for fast fsync; the kernel module then refuses the volume' },
   ],
   json: true,
+  examples: [
+    ['Create a volume for one host', 'scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/meta /dev/data'],
+  ],
   run,
 };

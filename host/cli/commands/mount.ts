@@ -15,6 +15,7 @@ import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { mountVolume } from '../mounting/mount_volume.js';
 import { isRemount, remount } from '../mounting/remount.js';
+import { replaceDeadDaemon, startSupervision } from '../mounting/supervision.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const logLevel = args.value('log-level') ?? 'info';
@@ -22,10 +23,12 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     throw new UsageError(`log level '${logLevel}' is not one of ${LOG_LEVELS.join(', ')}`);
   }
   let options = args.values('options').join(',');
+  const print = (line: string): void => { io.err(line); };
   if (isRemount(options)) {
-    const ignored = await remount(io.env.clock, args.positional(0), args.positional(1), options,
-      args.flag('fake'));
-    for (const line of ignored) io.err(WARNING + line);
+    const [dir, fake] = [args.positional(1), args.flag('fake')];
+    const warnings = (fake ? null : await replaceDeadDaemon(io.env.clock, dir, print)) ??
+      await remount(io.env.clock, args.positional(0), dir, options, fake);
+    for (const line of warnings) io.err(WARNING + line);
     return 0;
   }
   if (args.flag('sloppy')) {
@@ -35,12 +38,14 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     parseOptions(options);
     return 0;
   }
-  const { ident, warnings } = await mountVolume(io.env.clock, {
+  const request = {
     dataDevice: args.positional(0), dir: args.positional(1), options,
     foreground: false,
-    logPath: args.value('log') ?? null, logLevel, print: (line) => { io.err(line); },
-  });
-  for (const line of warnings) io.err(WARNING + line);
+    logPath: args.value('log') ?? null, logLevel, print,
+  };
+  const { ident, warnings, wasMounted } = await mountVolume(io.env.clock, request);
+  const unsupervised = wasMounted === true ? [] : await startSupervision(request, ident);
+  for (const line of [...warnings, ...unsupervised]) io.err(WARNING + line);
   if (args.flag('verbose')) {
     io.out(`${args.positional(0)} mounted on ${args.positional(1)} (${ident})`);
   }
@@ -68,5 +73,9 @@ export const mountCommand: CommandSpec = {
   ],
   json: true,
   usageStatus: 2,
+  examples: [
+    ['Mount as the quorum member of slot 0',
+      'scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data /mnt/archive'],
+  ],
   run,
 };

@@ -26,7 +26,7 @@ import { parseSize64, parseU64 } from '../values.js';
 const BLOCK = 4096n;
 const VERSION: OptionSpec = {
   short: 'V', long: 'data-version', value: 'VERSION',
-  description: 'Data version that the file must have (scoutfs stat)',
+  description: 'Data version that the file must have (scoutfs stat FILE)',
 };
 const OFFSET: OptionSpec = {
   short: 'o', long: 'offset', value: 'SIZE', description: 'Start offset, a multiple of 4 KiB',

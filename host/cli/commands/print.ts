@@ -65,13 +65,13 @@ function resultJson({ problems, sb, logTrees, srchFiles }: PrintResult, quorum: 
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const path = args.positional(0);
-  const progress = await startProgress(process.stderr.isTTY && !process.stdout.isTTY);
+  const progress = startProgress(process.stderr.isTTY && !process.stdout.isTTY);
   return withDevice(io.env, forReading(path), async (meta) => {
     let written = 0;
     const text = buffered((t) => {
       io.write(t);
       written += t.length;
-      progress.count('MB printed', Math.round(written / 1e6));
+      progress.count('bytes printed', written);
     });
     let result: PrintResult;
     let logs: PrintedSyncLog[];

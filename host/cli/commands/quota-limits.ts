@@ -16,7 +16,7 @@ import {
 import { WARNING } from '../../disk/advice.js';
 import { lookUpIds } from '../../env/os/id_names.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { bytesText, counted, printable, tableLines } from '../../util/text.js';
+import { bytesText, counted, printable, shellWord, tableLines } from '../../util/text.js';
 import { effectsOf, isRoot } from '../archive/session.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
@@ -202,7 +202,8 @@ const reportCommand = quotaSubcommand({
       io.out('No limit applies to you here.');
     }
     if (otherRules > 0) {
-      io.out(`Not shown: ${counted(otherRules, 'other rule')}; see 'scoutfs quota-list'.`);
+      io.out(`Not shown: ${counted(otherRules, 'other rule')}; see ` +
+        `'scoutfs quota-list -p ${shellWord(pathOf(args))}'.`);
     }
     io.result({
       accounting, other_rules: otherRules,

@@ -18,7 +18,7 @@ import { UsageError } from '../command.js';
 import { flushOutput, setCrashExit } from '../crash.js';
 import { withNewImages } from '../../tools/dump/file.js';
 import { inodeText, lossLine } from '../loss_lines.js';
-import { toolProgress } from '../tool_progress.js';
+import { toolProgress } from '../progress.js';
 import { parseSize, parseSlots } from '../values.js';
 import { forChange, forReadingAlone, withDevice, withPair } from '../../tools/with_devices.js';
 import { findingLine } from './check.js';

@@ -13,6 +13,7 @@ import type { ScrubOptions } from '../../disk/scrub.js';
 import { badBlockText } from '../../disk/scrub.js';
 import { REPAIR_ADVICE } from '../../observe/corruption_log.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { completeSuggestions } from '../../util/suggestions.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
@@ -31,7 +32,8 @@ function show({ device, blocks, seconds, bad }: ScrubResult, io: CommandIo): voi
     if (b.hasMore) io.out('  and more files');
   }
   const verdict = bad.length === 0 ? 'no bad blocks'
-    : `${bad.length} bad block${bad.length === 1 ? '' : 's'}; ${REPAIR_ADVICE}`;
+    : `${bad.length} bad block${bad.length === 1 ? '' : 's'}; ${
+      completeSuggestions(REPAIR_ADVICE, { metaDevice: device })}`;
   io.out(`${printable(device)}: read ${blocks} blocks (${bytesText(blocks * BLOCK_LG_SIZE)}) in ${
     seconds.toFixed(1)} s: ${verdict}`);
 }
@@ -50,7 +52,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const volumes: ScrubResult[] = [];
   for (const target of targets) {
     try {
-      const progress = await startProgress(process.stderr.isTTY && !isQuiet);
+      const progress = startProgress(process.stderr.isTTY && !isQuiet);
       const result = await scrub(target, limits, bytesPerSec, progress, io);
       if (!isQuiet || result.bad.length > 0) show(result, io);
       volumes.push(result);

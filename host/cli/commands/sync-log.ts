@@ -60,5 +60,6 @@ export const syncLogCommand: CommandSpec = {
   options: [],
   json: true,
   usageStatus: 2,
+  printsAdvice: true,
   run,
 };

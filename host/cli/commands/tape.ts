@@ -25,6 +25,7 @@ import { features, get, list, locate, locator, put, remove } from '../../tape/st
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { snakeCase } from '../json_keys.js';
+import { DEFAULT_TAPE_TARGET } from '../suggestion_context.js';
 import type { PoolCall } from './tape_pool.js';
 import { runExport, runForget, runImport, runLabel, runReclaim, runScan, runStatus }
   from './tape_pool.js';
@@ -226,7 +227,7 @@ async function runVerb(verb: Verb, args: Args, io: CommandIo, host: TapeHost): P
   try {
     const configFile = configPath(
       args.value('config') ?? environment('SCOUTFS_TAPE_CONFIG') ?? CONFIG_DIR,
-      args.value('target') ?? environment('SCOUTFS_TARGET') ?? 'tape');
+      args.value('target') ?? environment('SCOUTFS_TARGET') ?? DEFAULT_TAPE_TARGET);
     const config = readConfig(configFile);
     const { clock, random } = io.env;
     const ctx: TapeContext = { config, clock, random, devices, locks, notify,
@@ -262,6 +263,7 @@ export function tapeCommandOn(host: TapeHost): CommandSpec {
       description: verb.description,
       options: [...OPTIONS, ...verb.options ?? []],
       json: verb.json ?? false,
+      printsAdvice: true,
       failureStatus: STATUS.down,
       run: (args, io) => runVerb(verb, args, io, host),
     })),

@@ -23,12 +23,12 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     throw new UsageError(`timeout '${timeout}' must be at most ${TIMEOUT_MAX_SEC} seconds`);
   }
   const dir = pathOf(args.positional(0));
-  const m = mountAt(dir);
-  if (m === undefined) {
-    if (!await unmountDead(dir)) throw errnoError('EINVAL', `${dir}: no volume is mounted here`);
+  if (await unmountDead(io.env.clock, dir)) {
     io.out(`${dir}: the daemon had already exited; the next mount of the volume recovers`);
     return 0;
   }
+  const m = mountAt(dir);
+  if (m === undefined) throw errnoError('EINVAL', `${dir}: no volume is mounted here`);
   if (args.flag('force')) {
     sendSignal(m.pid, 'SIGUSR1');
     await waitForExit(io.env.clock, m, timeoutMs);
@@ -56,5 +56,8 @@ export const umountCommand: CommandSpec = {
   ],
   json: true,
   usageStatus: 2,
+  examples: [
+    ['Stop the archive agent and unmount', 'scoutfs umount /mnt/archive'],
+  ],
   run,
 };

@@ -25,6 +25,8 @@ export interface DaemonConfig {
   /** where the daemon logs; null: standard error */
   logPath: string | null;
   logLevel: string;
+  /** The dead mount on `dir`. The start is cancelled if that is unmounted meanwhile. */
+  deadRid?: string | undefined;
 }
 
 /** File descriptor on which the daemon reports. */
@@ -40,6 +42,8 @@ export interface StartedMount {
   ident: string;
   /** one-line warnings for the user */
   warnings: readonly string[];
+  /** `mount -a` found it mounted already. */
+  wasMounted?: true;
 }
 
 interface Report {

@@ -36,6 +36,8 @@ export interface MountRequest {
   foreground: boolean;
   logPath: string | null;
   logLevel: string;
+  /** See `DaemonConfig`. */
+  deadRid?: string;
   /** Reports progress to the user. */
   print?: (line: string) => void;
 }
@@ -67,11 +69,11 @@ export function checkHost(): void {
 }
 
 /** The option list with absolute paths. A key file may be a symlink that rotation replaces. */
-function absoluteOptions(options: string): string {
+export function absoluteOptions(options: string, devicePath = absolute): string {
   return splitOptions(options).map((o) => {
     const { name, value } = splitElement(o);
     if (name === 'cluster_key' && value !== null) return joinElement(name, resolve(value));
-    return name === 'metadev_path' && value !== null ? joinElement(name, absolute(value)) : o;
+    return name === 'metadev_path' && value !== null ? joinElement(name, devicePath(value)) : o;
   }).join(',');
 }
 
@@ -146,7 +148,7 @@ export async function mountVolume(clock: Clock, r: MountRequest): Promise<Starte
   const there = mountAt(dir);
   if (there !== undefined && isSameDevice(there.dataDevice, dataDevice)) {
     // `mount -a` skips what is mounted, but does not recognize a nested root (nested_root.ts).
-    if (isUnderMountAll()) return { ident: there.ident, warnings: [] };
+    if (isUnderMountAll()) return { ident: there.ident, warnings: [], wasMounted: true };
     throw errnoError('EBUSY', `${r.dir}: a volume is already mounted here (process ${there.pid})`);
   }
   const parsed = parseOptions(options);
@@ -156,5 +158,6 @@ export async function mountVolume(clock: Clock, r: MountRequest): Promise<Starte
   if (kept !== null) return kept;
   const logPath = r.logPath ?? (r.foreground ? null : makeDefaultLog());
   if (logPath !== null) checkLogPath(logPath, dir);
-  return startDaemon(clock, { dataDevice, dir, options, logPath, logLevel: r.logLevel }, r.print);
+  const { logLevel, deadRid } = r;
+  return startDaemon(clock, { dataDevice, dir, options, logPath, logLevel, deadRid }, r.print);
 }

@@ -69,8 +69,9 @@ async function passOn(w: UmountWords, print: (line: string) => void): Promise<nu
 async function unmount(clock: Clock, w: UmountWords, print: (line: string) => void):
 Promise<number> {
   const dir = realMountPoint(w.dir);
+  if (!w.namespace && await unmountDead(clock, dir)) return 0;
   const m = w.namespace || !isVolume(mountOn(dir)) ? undefined : mountAt(dir);
-  if (m === undefined) return !w.namespace && await unmountDead(dir) ? 0 : passOn(w, print);
+  if (m === undefined) return passOn(w, print);
   const abort = w.flags.has('f');
   try {
     await unmountVolume(clock, m, {

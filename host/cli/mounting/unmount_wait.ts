@@ -25,7 +25,6 @@ const POLL_MS = 20;
 const REPORT_AFTER_MS = 3000;
 const QUERY_EVERY_MS = 500;
 const QUERY_LIMIT_MS = 1000;
-const MIB = 1024 * 1024;
 
 const LEAVES_LAST = 'the last quorum members leave together, after all other mounts: unmount ' +
   'those too';
@@ -110,7 +109,7 @@ export class UnmountWait {
     try {
       while (!isSo()) {
         await Promise.race([this.clock.sleep(POLL_MS), ...wakeup === undefined ? [] : [wakeup]]);
-        await this.report(doing);
+        this.report(doing);
       }
     } finally {
       this.progress?.stop();
@@ -118,7 +117,7 @@ export class UnmountWait {
     }
   }
 
-  private async report(doing: () => string): Promise<void> {
+  private report(doing: () => string): void {
     const { o: { dir, timeoutMs }, clock } = this;
     const waitedMs = clock.monotonicMs() - this.beganMs;
     const why = (): string => this.cause === '' ? doing() : this.cause;
@@ -130,10 +129,9 @@ export class UnmountWait {
     if (waitedMs < REPORT_AFTER_MS) return;
     this.queryDaemon();
     if (process.stderr.isTTY) {
-      this.progress ??= await startProgress(true);
+      this.progress ??= startProgress(true);
       if (this.leftBytes > 0) {
-        const done = Math.floor((this.mostBytes - this.leftBytes) / MIB);
-        this.progress.update(`${dir}: writing`, done, Math.ceil(this.mostBytes / MIB), 'MB');
+        this.progress.update('writing', this.mostBytes - this.leftBytes, this.mostBytes, 'bytes');
         return;
       }
       const written = writtenText(writtenBytes(this.m.pid) - this.writtenBefore, waitedMs);

@@ -10,20 +10,26 @@
  */
 import { spawn } from 'node:child_process';
 import type { Clock } from '../../env/clock.js';
-import { realMountPoint, unmountFuse } from '../../env/fuse/mount.js';
-import { areAgents, stopAgents } from '../../env/os/archive_agents.js';
+import { isDeadVolume, realMountPoint, unmountFuse } from '../../env/fuse/mount.js';
+import { areAgents, isAgent, stopAgents } from '../../env/os/archive_agents.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
 import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import type { MountInfo } from '../../env/os/rundir.js';
-import { controlDirOf, daemonRuns, detachControl, listMounts } from '../../env/os/rundir.js';
+import { controlDirOf, daemonRuns, detachControl, listMounts, mountAt }
+  from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
+import { waitForExit } from './daemon.js';
 import { UnmountWait } from './unmount_wait.js';
 
 /** A lazy or forced unmount is typically used on a mount that may be unresponsive. */
 const HURRIED_COMMIT_MS = 10_000;
+const CANCEL_WAIT_MS = 60_000;
+const RETRY_MS = 100;
+/** For a brief access, such as the supervisor's, and for the programs that an agent has killed. */
+const RETRIES = 10;
 const COMMITS = 'is committing changes';
 
 export interface Unmounting {
@@ -99,6 +105,28 @@ async function detach(m: MountInfo, u: Unmounting, wait: UnmountWait): Promise<v
   }
 }
 
+async function detachStoppingAgents(clock: Clock, m: MountInfo, u: Unmounting, wait: UnmountWait):
+Promise<void> {
+  for (let retries = 0; ; retries++) {
+    try {
+      await detach(m, u, wait);
+      return;
+    } catch (e) {
+      if (asScoutfsError(e).errno !== 'EBUSY' || m.connection === null || retries === RETRIES) throw e;
+      const pids = usersOf(m.connection).map((x) => x.pid);
+      if (areAgents(pids)) {
+        const hasAgent = pids.some(isAgent);
+        await stopAgents(clock, pids);
+        if (hasAgent) u.print(`${u.dir}: stopped the archive agent`);
+      } else if (retries === 0) {
+        // Other users may still need the agent, and would make the unmount fail anyway.
+        throw e;
+      }
+      if (retries > 0) await clock.sleep(RETRY_MS);
+    }
+  }
+}
+
 /**
  * Unmounts `m` from one directory.
  * @returns whether the daemon has exited; if not, everything is committed and the mount is still in
@@ -116,15 +144,7 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
     commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
   // A lazy unmount is the way to detach an unresponsive mount, so it succeeds anyway.
   if (hasFailed && u.lazy) u.print(`${u.dir}: not everything could be committed before unmounting`);
-  await detach(m, u, wait).catch(async (e: unknown) => {
-    const isBusy = asScoutfsError(e).errno === 'EBUSY' && connection !== null;
-    const pids = isBusy ? usersOf(connection).map((x) => x.pid) : [];
-    // Other users may still need the agent, and would make the unmount fail anyway.
-    if (pids.length === 0 || !areAgents(pids)) throw e;
-    await stopAgents(clock, pids);
-    u.print(`${u.dir}: stopped the archive agent`);
-    await detach(m, u, wait);
-  });
+  await detachStoppingAgents(clock, m, u, wait);
   if (hasFailed && !u.lazy) {
     throw errnoError('EIO', `${u.dir}: unmounted, but not everything could be committed: see the ` +
       `daemon's log, and unmount the rest; the volume is still ${listed(others)}`);
@@ -160,13 +180,26 @@ export function pathOf(dir: string): string {
   }
 }
 
-/** Detaches the mount of a daemon that died. @returns whether there was one */
-export async function unmountDead(dir: string): Promise<boolean> {
+/** Stops a daemon that is still starting on `dir`, and waits for its exit. */
+export async function cancelReplacement(clock: Clock, dir: string): Promise<void> {
+  const m = mountAt(dir);
+  if (m?.connection !== null) return;
+  sendSignal(m.pid, 'SIGTERM');
+  await waitForExit(clock, m, CANCEL_WAIT_MS);
+}
+
+/**
+ * Detaches the mount of a daemon that died or aborted, and cancels its replacement.
+ * @returns whether there was one
+ */
+export async function unmountDead(clock: Clock, dir: string): Promise<boolean> {
+  if (mountAt(dir)?.connection != null) return false;
   const there = mountOn(dir);
   const dead = listMounts().find((m) => !m.alive && m.mountPoint === dir &&
-    (m.connection === null || m.connection.minor === there?.minor));
-  if (dead === undefined) return false;
+    (m.connection === null ? mountAt(dir) === undefined : m.connection.minor === there?.minor));
+  if (dead === undefined && !await isDeadVolume(dir)) return false;
   await unmountFuse(dir, true);
-  await detachControl(controlDirOf(dead.ident));
+  await cancelReplacement(clock, dir);
+  if (dead !== undefined) await detachControl(controlDirOf(dead.ident));
   return true;
 }

@@ -22,7 +22,7 @@ import type { Clock, TimerHandle } from '../clock.js';
 import { takeDescriptor } from '../os/descriptors.js';
 import type { DeviceUse, ListedUse } from './locks.js';
 import { isSameVolume, listUses, shareDevice, takeDevice, usesIn } from './locks.js';
-import { descriptors, processText, userText } from './users.js';
+import { descriptors, loopUse, processText, userText } from './users.js';
 
 /** How long to wait for an unidentified claim: it may be one of ours being made or released. */
 const UNKNOWN_MAX_MS = 3000;
@@ -38,8 +38,8 @@ function majMinText(rdev: number): string {
 }
 
 /** @returns the error for a device that is in use */
-export function inUse(path: string, rdev: number): ScoutfsError {
-  const user = userText(path, rdev === 0 ? null : majMinText(rdev));
+export function inUse(path: string, rdev: number,
+  user = userText(path, rdev === 0 ? null : majMinText(rdev))): ScoutfsError {
   return new ScoutfsError('IN_USE', 'EBUSY', { message: `${path}: in use by ${user}` });
 }
 
@@ -71,6 +71,9 @@ function rdevOf(st: fs.Stats): number {
 export function lockExclusive(path: string, fd: number, writable: boolean): () => void {
   const rdev = rdevOf(fs.fstatSync(fd));
   if (!takeDevice(fd, writable)) throw inUse(path, rdev);
+  // The kernel takes no lock on the backing file of a loop device.
+  const user = rdev === 0 && writable ? loopUse(fd) : null;
+  if (user !== null) throw inUse(path, rdev, user);
   const below = fileBelow(rdev);
   if (below === null) return () => undefined;
   const file = fs.openSync(below, writable ? 'r+' : 'r');

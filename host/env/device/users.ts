@@ -1,15 +1,15 @@
 /**
  * Describes the user of a device, for "in use" messages.
  *
- * It runs only after a failure, so it may be slow. It searches procfs and sysfs: first descriptors
- * with our locks (locks.ts), then kernel users of a block device (file systems, swap, device
- * mapper), then any process that has it open. It opens no file of another file system and sends no
- * request to a daemon.
+ * `userText` runs only after a failure, so it may be slow. It searches procfs and sysfs: first
+ * descriptors with our locks (locks.ts), then kernel users of a block device (file systems, swap,
+ * device mapper), then any process that has it open. It opens no file of another file system and
+ * sends no request to a daemon.
  */
 import * as fs from 'node:fs';
 import { basename, join } from 'node:path';
 import { hasLock } from './locks.js';
-import { pidPath, processes } from '../os/proc.js';
+import { linkSafe, namesSafe, pidPath, processes, readSafe } from '../os/proc.js';
 
 /** An open file of a process. */
 export interface Descriptor {
@@ -77,6 +77,16 @@ function kernelUse(path: string, majMin: string): string | null {
     .find((f) => f[2] === majMin);
   if (mount !== undefined) return `the file system at ${mount[4] ?? ''}`;
   return read('/proc/swaps').split('\n').some((l) => l.startsWith(`${path} `)) ? 'swap' : null;
+}
+
+/** The kernel's use of an open image file through a loop device or its partitions, or null. */
+export function loopUse(fd: number): string | null {
+  const image = `${linkSafe(`/proc/self/fd/${fd}`)}\n`;
+  const names = namesSafe('/sys/class/block').filter((name) => name.startsWith('loop') &&
+    readSafe(`/sys/block/${name.replace(/(?<=\d)p\d+$/, '')}/loop/backing_file`) === image);
+  return names
+    .map((name) => kernelUse(`/dev/${name}`, readSafe(`/sys/class/block/${name}/dev`).trim()))
+    .find((use) => use !== null) ?? null;
 }
 
 /** The user of the device or image file at `path`. `majMin` is null unless it is a block device. */

@@ -7,8 +7,8 @@
  * only then does `umount /absolute/path` look for the helper of the whole type, which waits for the
  * last commit.
  *
- * A mount left behind by a dead daemon fails statfs with ENOTCONN; it is detached lazily before
- * mounting. Any other existing mount is covered by the new one, as with every file system.
+ * A mount left behind by a dead daemon fails statfs with ENOTCONN; the new mount replaces it.
+ * Any other existing mount is covered by the new one, as with every file system.
  *
  * Nothing here accesses the mounted tree synchronously, because the serving process would deadlock.
  * An automount point is not accessed either, which would trigger the mount already in progress.
@@ -33,6 +33,7 @@ import {
 } from '../os/mount_table.js';
 import { encodePath, realPath } from '../os/path_bytes.js';
 import { linkSafe } from '../os/proc.js';
+import { replaceMount } from '../os/replace_mount.js';
 import { runCommand } from '../os/run_command.js';
 import { IO_MAX_BYTES } from './slots.js';
 
@@ -100,6 +101,11 @@ async function isStale(dir: string): Promise<boolean> {
   return await withTimeout(realClock, PROBE_TIMEOUT_MS, probe) ?? false;
 }
 
+/** Whether the topmost mount on a real path is a volume whose daemon has died or aborted. */
+export async function isDeadVolume(dir: string): Promise<boolean> {
+  return isVolume(mountOn(dir)) && await isStale(dir);
+}
+
 /** Checks the mount point and detaches any mount that a dead daemon left on it. */
 async function prepare(dir: string): Promise<string> {
   const real = realMountPoint(dir);
@@ -134,7 +140,9 @@ function openDevFuse(): number {
  *         line
  */
 export async function mountFuse(opts: FuseMountOptions): Promise<FuseMount> {
-  const dir = await prepare(opts.dir);
+  const dir = realMountPoint(opts.dir);
+  // `bindNestedRoot` replaces a dead volume without uncovering the directory.
+  if (opts.staging === undefined || !await isDeadVolume(dir)) await prepare(opts.dir);
   const fd = openDevFuse();
   try {
     return await attach(opts, dir, fd);
@@ -215,18 +223,31 @@ async function attach(opts: FuseMountOptions, dir: string, fd: number): Promise<
     ...staging === undefined ? {} : { toBind: { source, root: `/${NESTED_ROOT}`, dir, noted } } };
 }
 
+async function noteMount(flags: readonly string[], m: NotedMount, from: string): Promise<void> {
+  if (!isNoteDue(m)) return;
+  await runCommand(['mount', '-f', '-i', ...flags, '-o', m.noted.join(','), from, m.dir]);
+}
+
 async function runMount(flags: readonly string[],
   m: NotedMount & { options?: readonly string[]; fd?: number }, from: string): Promise<void> {
-  const words = (options: readonly string[]): string[] =>
-    ['-i', ...flags, '-o', options.join(','), from, m.dir];
-  if (isNoteDue(m)) await runCommand(['mount', '-f', ...words(m.noted)]);
+  await noteMount(flags, m, from);
+  const options = [...m.options ?? [], ...m.noted].join(',');
   const { status, stderr } =
-    await runCommand(['mount', ...words([...m.options ?? [], ...m.noted])], m.fd);
+    await runCommand(['mount', '-i', ...flags, '-o', options, from, m.dir], m.fd);
   // if /run is not writable, mount(8) mounts and then fails to record its options
   if (status === 0 || /was mounted, but/.test(stderr)) return;
   const denied = /permission|must be superuser|not permitted/i.test(stderr);
   throw fail('MOUNT_FAILED', denied ? 'EPERM' : 'EINVAL',
     `cannot mount on ${m.dir}: ${stderr.split('\n')[0] ?? `status ${status}`}`);
+}
+
+async function bind(from: string, to: NotedMount): Promise<void> {
+  if (await isDeadVolume(to.dir)) {
+    await noteMount(['--bind'], to, from);
+    if (await replaceMount(from, to.dir)) return;
+    await prepare(to.dir);
+  }
+  await runMount(['--bind'], to, from);
 }
 
 /**
@@ -236,7 +257,7 @@ async function runMount(flags: readonly string[],
 export async function bindNestedRoot({ toBind, ...fuse }: FuseMount): Promise<FuseMount> {
   if (toBind === undefined) return fuse;
   try {
-    await runMount(['--bind'], toBind, fuse.dir + toBind.root);
+    await bind(fuse.dir + toBind.root, toBind);
   } finally {
     await removeStaging(dirname(fuse.dir));
   }

@@ -9,15 +9,13 @@
  * without a mount has no effect, and is not written twice. Source: mount(8), systemd.mount(5);
  * systemd's issue 34164.
  */
-import * as fs from 'node:fs';
 import { dirname, resolve } from 'node:path';
 import { unescapePath } from '../os/mount_table.js';
 import { linkSafe, readSafe } from '../os/proc.js';
+import { hasSystemd } from '../os/systemd.js';
 
 const NETWORK = '_netdev';
 const NOTES = '/run/mount/utab';
-/** Exists when systemd is process 1: sd_booted(3). */
-const SYSTEMD = '/run/systemd/system';
 
 /** An entry of the table. It applies to the mount with this source, root and mount point. */
 export interface NotedMount {
@@ -30,7 +28,7 @@ export interface NotedMount {
 
 /** Whether the entry has to be recorded before the mount is made. */
 export function isNoteDue({ source, root, dir, noted }: NotedMount): boolean {
-  if (!noted.includes(NETWORK) || !fs.existsSync(SYSTEMD)) return false;
+  if (!noted.includes(NETWORK) || !hasSystemd()) return false;
   return !readSafe(NOTES).split('\n').some((line) => {
     const words = line.split(' ').map(unescapePath);
     // mount(8) canonicalizes some device names

@@ -5,7 +5,7 @@
 import * as fs from 'node:fs';
 import type { Clock } from '../clock.js';
 import { ownerOfRelay } from './log_relay.js';
-import { namesSafe, pidPath, readSafe } from './proc.js';
+import { namesSafe, pidPath, readSafe, statFields } from './proc.js';
 import { sendSignal } from './signal.js';
 
 /** At most 15 bytes. */
@@ -23,11 +23,22 @@ export function isAgent(pid: number): boolean {
   return readSafe(pidPath(pid, 'comm')).trim() === AGENT_NAME;
 }
 
-/** Whether all are agents, or log relays that exit after one of those or by themselves. */
+/** The process and its ancestors; none if it has exited. */
+function lineageOf(pid: number): number[] {
+  const parent = statFields(pid)[1];
+  return parent === undefined ? [] : [pid, ...lineageOf(Number(parent))];
+}
+
+/**
+ * Whether stopping the agents among these processes ends them all. That includes their log relays
+ * and their targets' programs, and what has exited since the list was made.
+ */
 export function areAgents(pids: readonly number[]): boolean {
   return pids.every((pid) => {
     const owner = ownerOfRelay(pid);
-    return owner === null ? isAgent(pid) : pids.includes(owner) || !isAgent(owner);
+    if (owner !== null) return pids.includes(owner) || !isAgent(owner);
+    const lineage = lineageOf(pid);
+    return lineage.length === 0 || lineage.some((p) => pids.includes(p) && isAgent(p));
   });
 }
 

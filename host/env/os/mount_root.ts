@@ -10,6 +10,7 @@ import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import type { MountEntry } from './mount_table.js';
 import { isScoutfs, mountOf, mountTable } from './mount_table.js';
 import { encodePath, realPath } from './path_bytes.js';
 import { readSafe } from './proc.js';
@@ -89,8 +90,10 @@ export class MountRoot {
   }
 }
 
-/** @throws with the way out, when `path` is not in a scoutfs that is mounted with its root */
-export async function findMountRoot(path: string): Promise<MountRoot> {
+const stat = (path: string): Promise<fs.BigIntStats> =>
+  fs.promises.stat(encodePath(path), { bigint: true });
+
+function realPathInMount(path: string): string {
   let real: string;
   try {
     real = realPath(path);
@@ -102,8 +105,48 @@ export async function findMountRoot(path: string): Promise<MountRoot> {
     throw errnoError('EINVAL',
       `${JSON.stringify(real)} is not in a scoutfs mount: name one with -p PATH`);
   }
-  const stat = (p: string): Promise<fs.BigIntStats> =>
-    fs.promises.stat(encodePath(p), { bigint: true });
+  return real;
+}
+
+/**
+ * The mount that a path is in. Its `root` is not a path in the volume: with ACLs, even the volume's
+ * root is a subdirectory of the FUSE connection (docs/spec/fuse.md).
+ */
+export function mountEntryOf(path: string): MountEntry {
+  return mountOf(realPathInMount(path), mountTable()) as MountEntry;
+}
+
+/**
+ * For a user, who may see only a bind mount of a subdirectory, or be unable to list the root. The
+ * descriptor is of any readable directory, so `resolve` must not be used. The path is empty where
+ * the volume's root is not mounted.
+ */
+export async function findMountAsUser(path: string): Promise<MountRoot> {
+  const [real, table] = [realPathInMount(path), mountTable()];
+  const [own, { dev }] = [mountOf(real, table), await stat(real)];
+  let whole = '';
+  // The inode decides, because the table can show the whole volume as the subtree `/volume`.
+  for (const each of [own, ...table]) {
+    if (each === null || each.minor !== own?.minor || each.source !== own.source) continue;
+    const at = await stat(each.dir).catch(() => null);
+    if (at?.dev === dev && at.ino === ROOT_INO) whole ||= each.dir;
+  }
+  for (let dir = real; (await stat(dir)).dev === dev; dir = dirname(dir)) {
+    try {
+      return new MountRoot(whole, dev,
+        await fs.promises.open(encodePath(dir), fs.constants.O_DIRECTORY));
+    } catch (e) {
+      if (!['EACCES', 'ENOTDIR'].includes(asScoutfsError(e).errno)) throw e;
+    }
+    if (dir === dirname(dir)) break;
+  }
+  throw errnoError('EACCES', `you cannot list any directory of the mount on the path to ${
+    JSON.stringify(real)}: name one of yours with -p PATH`);
+}
+
+/** @throws with the way out, when `path` is not in a scoutfs that is mounted with its root */
+export async function findMountRoot(path: string): Promise<MountRoot> {
+  const real = realPathInMount(path);
   const { dev } = await stat(real);
   for (let dir = real; ; dir = dirname(dir)) {
     const at = await stat(dir);

@@ -96,6 +96,14 @@ export function statFields(pid: number): string[] {
   return stat === '' ? [] : stat.slice(stat.lastIndexOf(')') + 2).split(' ');
 }
 
+/** @returns null unless the thread has this file system uid: its number may have been reused */
+export function processOfThread(tid: number, uid: number): { pid: number; command: string } | null {
+  const [, pid, fsuid] =
+    /\nTgid:\t(\d+)\n.*\nUid:(?:\t\d+){3}\t(\d+)\n/s.exec(readSafe(pidPath(tid, 'status'))) ?? [];
+  if (Number(fsuid) !== uid) return null;
+  return { pid: Number(pid), command: readSafe(pidPath(Number(pid), 'comm')).slice(0, -1) };
+}
+
 /** The runnable threads of this process, without the main thread. */
 export function runningThreads(): number[] {
   return namesSafe(pidPath('self', 'task')).map(Number)

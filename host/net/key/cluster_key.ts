@@ -11,7 +11,7 @@
 import { hkdfSync } from 'node:crypto';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { ScoutfsError, errnoError } from '../../observe/errors.js';
-import { hex16 } from '../../util/text.js';
+import { hex16, shellWord } from '../../util/text.js';
 
 export const KEY_BYTES = 32;
 export const KEY_ID_BYTES = 8;
@@ -74,7 +74,8 @@ export function parseKeys(path: string, text: string): ClusterKey[] {
     }
   }
   if (keys.size === 0) {
-    throw errnoError('EINVAL', `${path}: contains no key: create the file with scoutfs keygen`);
+    throw errnoError('EINVAL',
+      `${path}: contains no key: remove it, and run scoutfs keygen ${shellWord(path)}`);
   }
   return [...keys.values()];
 }

@@ -69,6 +69,8 @@ export interface AgentReport {
   running: boolean;
   stages: boolean;
   failingLoops: number;
+  /** The policy, or a key file on this host, has changed since the latest recovery kit. */
+  kitOutdated?: true;
   /** Those that this agent runs. Empty for an agent of an earlier release. */
   tasks: TaskReport[];
   passes: PassReport[];
@@ -150,6 +152,7 @@ export function parseReport(text: string): AgentReport {
   return {
     ...numbersOf(f, ['startedMs', 'failingLoops']),
     running: f['running'] === true, stages: f['stages'] === true,
+    ...f['kitOutdated'] === true && { kitOutdated: true },
     counters: numbersOf(fieldsOf(f['counters'], 'counters'), COUNTERS),
     stageLatency: { counts, ...numbersOf(latency, ['sumMs']) },
     tasks: listOf(f['tasks'] ?? [], 'tasks').flatMap(taskOf),

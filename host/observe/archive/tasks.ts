@@ -6,7 +6,7 @@ export const TASK_NAMES = [
   'waiters', 'control', 'heartbeat', 'state', 'quota', 'limits', 'reads', 'clock', 'space',
   'survey', 'staged', 'copy', 'moves', 'online', 'verify', 'rescan', 'retry', 'busy', 'flags',
   'requests', 'release', 'ledgers', 'catalogue', 'index', 'heal', 'sweep', 'audit', 'lease',
-  'base', 'expiry', 'help', 'locks',
+  'base', 'expiry', 'help', 'locks', 'pins',
 ] as const;
 
 export type TaskName = (typeof TASK_NAMES)[number];

@@ -125,7 +125,8 @@ export class OwnQuorumBlock {
     if (found instanceof ScoutfsError) {
       throw new ScoutfsError(found.code, 'EIO', {
         message: `${found.message}, even after it was rewritten; move the ` +
-          'metadata to another device with scoutfs repair --output', cause: found,
+          'metadata to another device with scoutfs repair --output NEW-META ' +
+          'META-DEVICE DATA-DEVICE', cause: found,
       });
     }
     this.rewritten?.(cause);

@@ -46,7 +46,7 @@ interface Batch {
 }
 
 export const retireText = ({ name }: Cartridge): string =>
-  `retire the cartridge with scoutfs tape forget --force ${name} and export ${name}`;
+  `retire the cartridge with scoutfs tape forget --force ${name} and scoutfs tape export ${name}`;
 
 const lastFirst = (a: Entry, b: Entry): number => b.file - a.file;
 

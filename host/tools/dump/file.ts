@@ -95,7 +95,7 @@ async function writeAll(env: Env, fd: number, path: string, bytes: Uint8Array,
 }
 
 /** A new dump may replace only an empty file or an older dump, or if forced, any but an image. */
-async function checkReplaceable(env: Env, path: string, stat: fs.Stats, force: boolean):
+async function checkReplaceable(env: Env, path: string, stat: fs.Stats, force: boolean | null):
 Promise<void> {
   if (stat.isDirectory()) refuse(`${path}: is a directory; specify a file in it`);
   if (stat.isBlockDevice()) refuse(`${path}: is a device; a dump must be written to a file`);
@@ -107,8 +107,9 @@ Promise<void> {
   } finally {
     await file.close();
   }
-  if (force) return;
-  refuse(`${path}: exists and is not a dump; choose another name, or use -f to replace it`);
+  if (force === true) return;
+  refuse(`${path}: exists and is not a dump; choose another name${
+    force === null ? '' : ', or use -f to replace it'}`);
 }
 
 /** Removes `path` if a signal terminates the process. @returns a function that cancels this */
@@ -287,17 +288,18 @@ function writeFile<T>(env: Env, path: string, fn: (sink: DumpSink) => Promise<T>
 /**
  * Runs `fn` with the destination of a dump.
  * @param source the device being dumped, which must not be the destination
+ * @param force null if the command has no such option
  * @throws BAD_DUMP_FILE (EINVAL), DUMP_FILE_IO
  */
-export async function withDumpOutput<T>(env: Env, path: string, source: string, force: boolean,
-  fn: (sink: DumpSink) => Promise<T>): Promise<T> {
+export async function withDumpOutput<T>(env: Env, path: string, source: string | null,
+  force: boolean | null, fn: (sink: DumpSink) => Promise<T>): Promise<T> {
   if (path === PIPE) {
     return fn({ write: (bytes) => writeAll(env, STDOUT, 'standard output', bytes) });
   }
   const stat = fs.statSync(path, { throwIfNoEntry: false });
   if (stat === undefined) return writeFile(env, path, fn);
-  const from = fs.statSync(source);
-  if (stat.ino === from.ino && stat.dev === from.dev) {
+  const from = source === null ? null : fs.statSync(source);
+  if (stat.ino === from?.ino && stat.dev === from.dev) {
     refuse(`${path}: is the device being dumped; specify another file`);
   }
   await checkReplaceable(env, path, stat, force);

@@ -48,7 +48,7 @@ function notesOn(losses: readonly Loss[]): string[] {
       + 'restricted, because a lost change may have done that. Verify the last known owners and '
       + 'modes, and set them again.'],
     ...losses.some((l) => l.archive !== undefined) ? ['The archive manager has lost state. Run '
-      + 'scoutfs archive adopt after mounting, before you start the agents.'] : [],
+      + 'scoutfs archive adopt -p MOUNT after mounting, before you start the agents.'] : [],
   ];
 }
 

@@ -75,7 +75,8 @@ export function identify(meta: Device, metaSb: SuperBlock | undefined, data: Dev
   const sb = metaSb ?? dataSb;
   if (sb === undefined) {
     throw refusal('WRONG_DEVICE', `neither ${meta.path} nor ${data.path} has a valid scoutfs super `
-      + 'block; check the device names, or restore a dump with scoutfs load-metadata');
+      + 'block; check the device names, or restore a dump with '
+      + 'scoutfs load-metadata DUMP NEW-META NEW-DATA');
   }
   try {
     checkRoles(meta, metaSb ?? { ...sb, flags: FLAG_IS_META_BDEV }, data,
@@ -93,7 +94,8 @@ export function identify(meta: Device, metaSb: SuperBlock | undefined, data: Dev
   }
   if (dataSb !== undefined && sb.fmtVers !== dataSb.fmtVers) {
     throw refusal('BAD_SUPER', `the devices have format versions ${sb.fmtVers} and `
-      + `${dataSb.fmtVers}; repeat scoutfs change-format-version`);
+      + `${dataSb.fmtVers}; repeat `
+      + 'scoutfs change-format-version --offline META-DEVICE DATA-DEVICE');
   }
   if (dataSb !== undefined && sb.syncLog !== dataSb.syncLog) {
     throw refusal('BAD_SUPER', SYNC_LOG_MISMATCH);

@@ -32,11 +32,12 @@ export const idOf = (number: number): string => partId(number, number * 1000, ne
 export const keyOf = (number: number): string => partKey(idOf(number));
 
 export function part(number: number, lines: readonly string[],
-  { previous = number - 1, base = 1 }: { previous?: number; base?: number | null } = {}): Buffer {
+  { previous = number - 1, base = 1, deferred }:
+  { previous?: number; base?: number | null; deferred?: number[] } = {}): Buffer {
   const builder = new PartBuilder();
   for (const each of lines) builder.add(each);
-  return builder.finish(
-    { archive: ARCHIVE, id: idOf(number), previous: previous === 0 ? null : idOf(previous), base });
+  return builder.finish({ archive: ARCHIVE, id: idOf(number),
+    previous: previous === 0 ? null : idOf(previous), base, ...deferred && { deferred } });
 }
 
 function member(text: string): Buffer {

@@ -92,6 +92,7 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     refused(`${text}kep: 1d\n`, /policy\.yaml: line 8, column 1: .*did you mean 'keep'/);
     refused(text.replace(near, p('inside')), /target near: .* is inside the volume/);
     t.match(archive('status').err, /has no archive: run 'scoutfs archive init POLICY'/);
+    t.match(archive('copy', rig.mnt).err, `'scoutfs archive init POLICY -p ${rig.mnt}'`);
     t.match(archive('status', '-p', rig.dir).err, /is not in a scoutfs mount/);
     t.strictSame([p('.scoutfs-archive'), p('inside'), far].filter(fs.existsSync), []);
   });
@@ -131,7 +132,7 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     t.strictSame(rows(as(NOBODY, 'ls', '--json', 'd/small').out), ['d/small offline copied ?']);
     t.equal(as(NOBODY, 'stage', 'd/small').out, 'staged 1 file, 4.9 KiB\n');
     t.equal(await offlineBlocks('d/small'), 0n);
-    t.match(as(NOBODY, 'release', 'd/small').err, /needs root/);
+    t.match(as(NOBODY, 'release', 'd/small').err, /you do not own it/);
     t.equal(sh('./program hello; tail -c 4 huge; head -c 6 holes; cat d/\\$*', rig.mnt).trim(),
       'hello\nend\nstart\nodd');
     sh(`cp large ${rig.dir}/copy; echo more >>grows`, rig.mnt);

@@ -33,13 +33,13 @@ async function manifestOf(rig: SafetyRig): Promise<Manifest> {
 
 /** `reference` is the text that marks the sector with the victim's record. */
 async function fill(rig: SafetyRig): Promise<{ manifest: Manifest; reference: string }> {
-  rig.sh('mkdir odd; echo the first line of a rotten file >rotten; seq 50000 >>rotten');
-  // If the leaf is rewritten in key order, the victim's sector can reach into the next inode. That
-  // one must have no ACL, whose loss changes the mode too.
-  rig.sh(`seq 7000 >victim; touch neighbour
+  // If the leaf is rewritten in key order, the victim's sector can reach into the adjacent inodes.
+  // They must have no ACL, whose loss changes the mode too, and no checksum that the test needs.
+  rig.sh(`mkdir odd; seq 100 >predecessor; seq 7000 >victim; touch neighbour
     for i in 1 2; do setfattr -n user.pad$i -v ${'n'.repeat(700)} neighbour; done`);
   await makeTree(rig.file('odd'), 3 << 20);
   execFileSync('cp', ['-a', '--parents', 'host/archiver', 'host/cli', rig.mnt], { cwd: repoDir });
+  rig.sh('echo the first line of a rotten file >rotten; seq 50000 >>rotten');
   // By inode number, so that the leaf has only copied source files on any file system.
   rig.sh(`file=$(find host -type f -printf '%i %p\\n' | sort -n | sed -n '110s/[0-9]* //p')
     setfattr -n user.in-the-lost-leaf "$file"; ln "$file" linked`);
@@ -84,6 +84,7 @@ t.test('every file is intact or reported', { skip, timeout: TIMEOUT_MS }, async 
     losses.filter((loss) => loss.kind === kind).flatMap(({ paths }) => paths);
   t.ok(listed('removed').includes('/linked'), 'the repair lists the lost files');
   t.ok(listed('xattrs').includes('/victim'), 'a released file has lost its record');
+  t.notOk(listed('xattrs').includes('/rotten'), 'the corrupt file has kept its checksum');
   rig.mount();
   fs.writeFileSync(rig.path('removed'), listed('removed').map((p) => `${rig.mnt}${p}\0`).join(''));
   t.match(rig.archive('restore', '--files-from', rig.path('removed')).json, { problem_count: 0 });

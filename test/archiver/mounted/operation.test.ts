@@ -35,16 +35,16 @@ function agentsOf(rig: Rig): string[] {
   });
 }
 
-/** Runs the three commands that the demo has printed. @returns their outputs */
+/** Runs the archive commands that the demo has printed. @returns their outputs */
 function tryDemo(rig: Rig, printed: string): string[] {
   const npx = `npx() { shift; "${process.execPath}" "${programPath('scoutfs')}" "$@"; }`;
-  return printed.split('\n').filter((line) => line.includes('npx scoutfs archive')).map((line) =>
-    execFileSync('bash', ['-c', `${npx}; ${line}`],
+  return printed.split('\n').filter((line) => /npx scoutfs archive|for i/.test(line)).map((line) =>
+    execFileSync('bash', ['-ec', `${npx}; ${line}`],
       { encoding: 'utf8', env: { ...rig.env, NODE_OPTIONS: '' }, timeout: WAIT_MS }));
 }
 
 const ROUND_TRIP = [/^copied /, /^released 1 file, 6\.6 MiB\noffline +copied /,
-  /^1000000\nonline +copied /];
+  /^1000000\nonline +copied /, /^$/, /\n[\d.]+ \w+ +[\d.]+ MiB .* 21 +\//];
 
 void t.test('the demo', how, async (tt) => {
   const rig = new Rig('archive-demo');
@@ -56,6 +56,9 @@ void t.test('the demo', how, async (tt) => {
   });
   const printed = rig.must('demo', '--archive', '-P', String(await freePort()), folder);
   tt.match(tryDemo(rig, printed), ROUND_TRIP);
+  const sizeOf = (path: string): number => fs.statSync(path).size;
+  const written = fs.readdirSync(mnt).reduce((sum, name) => sum + sizeOf(join(mnt, name)), 0);
+  tt.ok(written > sizeOf(join(folder, 'data.img')) && written < 2 ** 30, 'a small overflow');
   rig.must('demo', '--archive', folder);
   tt.equal(agentsOf(rig).length, 1, 'a second run starts no second agent');
 
@@ -63,7 +66,8 @@ void t.test('the demo', how, async (tt) => {
   tt.match(rig.scoutfs('umount', mnt), { status: 1, err: /is in use: .*numbers/ });
   fs.closeSync(fd);
   tt.equal(agentsOf(rig).length, 1, 'a failed unmount leaves the agent running');
-  tt.match(rig.scoutfs('umount', mnt), { status: 0, err: /stopped the archive agent\n$/ });
+  tt.match(rig.scoutfs('umount', mnt),
+    { status: 0, err: /stopped the archive agent\n(.*: waiting: .*\n)*$/ });
   tt.strictSame(agentsOf(rig), []);
 });
 

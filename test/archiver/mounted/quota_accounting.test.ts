@@ -77,7 +77,7 @@ void t.test('quotas', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t
   fs.writeFileSync(join(cluster.dir, 'policy'), 'quotas: on\n');
   await a.must('archive', 'init', '-p', a.mnt, join(cluster.dir, 'policy'));
   t.match(await quota('set', '--group', '5001', '--files', '1000', '--bytes', '100Gi'),
-    { status: 0, out: /1000 files, 100\.0 GiB/, err: /nothing maintains .*: run 'scoutfs archive run'/ });
+    { status: 0, out: /1000 files, 100\.0 GiB/, err: /nothing maintains .*: run 'scoutfs archive run -p \// });
   agents.push(...cluster.nodes.map((n) => n.start(['archive', 'run', '-p', n.mnt])));
 
   for (const dir of ['ann', 'tmp']) c.ok(c.mkdir(a.p(dir)));

@@ -45,7 +45,7 @@ const SLOW = ['stage_many_blocks', 'calls_that_do_not_wait', 'data_wait_err', 'm
  */
 const WRITERS_WAIT = /^DIFF writers_wait: 22 of 26$/m;
 /** Ours waits at the step where upstream grows an offline file and changes its data version. */
-const FALLOCATE_WAITS = /^DIFF fallocate_offline: 7 of 22$/m;
+const FALLOCATE_WAITS = /^DIFF fallocate_offline: 6 of 20$/m;
 
 t.test('results match upstream', { skip: skipWithoutFuse(), timeout: 2 * LIMIT_MS }, async (t) => {
   const rig = new Rig('traces');

@@ -20,6 +20,7 @@ const META_BYTES = 5500 * MIB;
 function programFor(dir: string): string {
   return `#!/bin/sh
 mkdir -p ${dir}/c ${dir}/n; cd ${dir}
+[ "$1" != put ] || ! mv ../hang ../hangs 2>/dev/null || sleep 600
 case $1 in
 put) mkdir -p "$(dirname "$2")"; cat >../put.$$ && mv ../put.$$ "$2";;
 get) [ -f "$2" ] || exit 66; tail -c +$((\${3:-0} + 1)) "$2" | head -c "\${4:-1G}";;
@@ -104,10 +105,12 @@ void t.test('scarce resources', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }
     }), 0);
   });
 
-  await t.test('an unmount stops an agent whose log is on the volume', options, async (t) => {
+  await t.test('an unmount stops an agent with log and program on the volume', options, async (t) => {
+    rig.sh('touch ../hang; echo new >unarchived');
     t.equal(await withLog(rig, rig.file('log2'), async () => {
       await until(() => rig.read('log2').includes('targets far'), 'the agent has started', WAIT_MS);
-      t.match(rig.scoutfs('umount', rig.mnt), { status: 0 });
+      await until(() => fs.existsSync(rig.path('hangs')), "the target's program runs", WAIT_MS);
+      t.match(rig.scoutfs('umount', rig.mnt), { status: 0, err: /stopped the archive agent/ });
     }), 0);
     rig.mount();
   });

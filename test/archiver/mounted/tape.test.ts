@@ -26,7 +26,8 @@ t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
   await bundleProgram(tape);
   fs.writeFileSync(rig.path('identity'), KEYS[0].identity, { mode: 0o600 });
   rig.writePolicy({ tape: `{command: ${tape.program}, sequential: true, compress: gzip, identity: ${
-    rig.path('identity')}, encrypt: [${KEYS[0].recipient}, ${KEYS[1].recipient}]}` });
+    rig.path('identity')}, encrypt: [${KEYS[0].recipient}, ${KEYS[1].recipient}],
+    dumps: {keep: 2}}` });
   rig.mustArchive('init', rig.policy);
   await cacheMarker(tape);
   // Neighbours by name are in different containers.
@@ -63,10 +64,13 @@ t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
   });
 
   await t.test('the tapes and the second identity rebuild the volume', async (t) => {
+    rig.must('dump-metadata', '--online', '--upload', rig.meta, rig.path('dump'));
     await rig.wipe();
     tape.deleteIndex();
     fs.writeFileSync(rig.path('identity'), KEYS[1].identity);
     t.equal((await tape.run(['scan'])).status, 0);
+    rig.mustArchive('dumps', '--policy', rig.policy, '--fetch', 'latest', '--to', rig.path('back'));
+    t.ok(fs.readFileSync(rig.path('back')).equals(fs.readFileSync(rig.path('dump'))));
     rig.mustArchive('rebuild', rig.policy);
     rig.mustArchive('stage', rig.mnt);
     t.strictSame(wrong(names), []);

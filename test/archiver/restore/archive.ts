@@ -80,7 +80,7 @@ export function findings({ report }: { report: Report }): string[] {
     ...report.older.map(({ path, newer }) => `${path} older ${newer}`)].sort();
 }
 
-const sourceOf = (shown: string): Source =>
+export const sourceOf = (shown: string): Source =>
   ({ shown, existing: 0, names: shown.split('/').filter(Boolean).map(encodePath) });
 
 /** Every part is indexed at once, in trees of several levels. */
@@ -168,7 +168,7 @@ export class Archive {
 
   /** Writes the next part, with the root and the changed ledgers. */
   part(lines: string[],
-    o: { base?: number | null; previous?: number; targets?: MemoryTarget[] } = {}): void {
+    o: Parameters<typeof part>[2] & { targets?: MemoryTarget[] } = {}): void {
     const ledgers = [...this.unwritten].flatMap((id) => {
       const dir = STATE_INO + 2 + Number(id & 0xffn);
       return [line(dir, DIR, [[STATE_INO + 1, ledgerDir(id).slice(-2)]]),
@@ -267,7 +267,7 @@ export class Archive {
       + `rules: [{match: "**/*.tmp", copies: []}, {copies: [${targets.join(', ')}]}]\n`;
   }
 
-  private open(o: Options): Promise<Recovery> {
+  open(o: Options): Promise<Recovery> {
     this.err = '';
     for (const target of Object.values(this.counted)) target.reset();
     return Recovery.open({

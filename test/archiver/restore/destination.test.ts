@@ -26,6 +26,15 @@ t.test('a destination that cannot be opened is named', async (t) => {
   await t.rejects(a.restore('f', { args }), /cannot open .*absent: No such/);
 });
 
+t.test('a destination with a trailing slash never becomes a file', async (t) => {
+  const a = new Archive(t);
+  a.part([line(2, FILE, [[1, 'f']]), line(3, DIR, [[1, 'd']])]);
+  const args = { to: join(a.dir, 'new/') };
+  await t.rejects(a.restore('f', { args }), /new\/ is not a directory/);
+  for (const path of ['d', 'f']) await a.restore(path, { args });
+  t.strictSame(fs.readdirSync(args.to), ['f']);
+});
+
 t.test('a full destination leaves no partial file, and a second run continues', async (t) => {
   const a = new Archive(t);
   a.part([line(2, DIR, [[1, 'd']]), archived(3, [[2, 'f']], (await a.pack([a.near], 'data'))[0]),
@@ -141,7 +150,8 @@ t.test('a report: lost+found, a changed inode, and names that cannot be restored
     loss('xattrs', changed.ino, '/changed'), loss('removed', nameless),
     loss('removed', moved, '/absent/moved')];
   const mount = { volume: new SimCluster(a.clock).mount().volume(), path, written: 1 };
-  const result = await a.restore([], { keep: true, args: { to: undefined, losses, mount } });
+  const result = await a.restore([], { keep: true, args: { to: undefined, losses, mount },
+    effects: { tuning: { spillChars: 1 } } });
   t.strictSame(findings(result),
     [`inode ${nameless} not_found`, 'lost+found/1 attribute', 'moved attribute']);
   t.strictSame([a.stat('found').ino, a.stat('found').mode], [found.ino, FILE]);

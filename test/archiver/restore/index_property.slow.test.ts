@@ -1,16 +1,19 @@
 /**
- * For random histories: `restore` gives the same result with and without the index, and `versions`
- * lists exactly what `restore --at` returns. SCOUTFS_SEEDS=N runs more of them.
+ * For random histories: `restore` gives the same result with and without the index, and `versions`,
+ * `ls` and `diff` list exactly what it returns. SCOUTFS_SEEDS=N runs more of them.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import type { Test } from 'tap';
+import type { HistoryRow } from '../../../host/archiver/restore/browse.js';
 import { typeOf } from '../../../host/archiver/volume/file_type.js';
+import { decodePath, encodePath } from '../../../host/env/os/path_bytes.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { seeded } from '../../lib/core.js';
 import type { Options } from './archive.js';
 import { Archive } from './archive.js';
+import { diff, listAt, listDeleted, pathOf } from './browsing.js';
 import { History } from './history.js';
 
 const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? 4);
@@ -107,4 +110,71 @@ t.test('versions lists what restore --at returns, and nothing else', async (t) =
     }
   }
   t.ok(count > 3 * SEEDS, `${count} versions`);
+});
+
+/** Type, mtime and size of everything that the last `restore` has written, by path. */
+function written(a: Archive, below = ''): [path: string, version: string][] {
+  const pathIn = (path: string): Buffer => encodePath(join(a.dir, 'to', path));
+  return fs.readdirSync(pathIn(below), 'buffer').sort((x, y) => x.compare(y)).flatMap((name) => {
+    const path = join(below, decodePath(name));
+    const stat = fs.lstatSync(pathIn(path));
+    const type = stat.isFile() ? 'file' : stat.isDirectory() ? 'directory' : 'symlink';
+    return [[path, `${type} ${stat.mtimeMs} ${stat.isFile() ? stat.size : 0}`],
+      ...stat.isDirectory() ? written(a, path) : []];
+  });
+}
+
+const promised = ({ state, inode }: HistoryRow): string | undefined =>
+  (state !== 'restorable' && state !== 'older' ? undefined
+    : `${typeOf(inode) ?? ''} ${inode.mtime / 1_000_000n} ${inode.size}`);
+
+t.test('ls --at and diff agree with restore --at', async (t) => {
+  const o = { allowGaps: true };
+  for (let seed = 1; seed <= SEEDS; seed++) {
+    const { a, history, below } = await archiveOf(t, 200 + seed);
+    const times: [number, number] = [1000 * (history.parts - below(6)), 1000 * history.parts];
+    const names: string[][] = [];
+    for (const atMs of times) {
+      const isKept = await a.withoutIndex(() => a.restore('/', { ...o, atMs })).then(() => true,
+        (e: unknown) => !asScoutfsError(e).message.includes('begins at'));
+      if (!isKept) break;
+      const { rows } = await listAt(a, '/', atMs, { ...o, depth: 99 });
+      t.strictSame(rows.filter(promised).map((row) => [pathOf(row), promised(row)]), written(a),
+        `seed ${seed} at ${atMs}`);
+      names.push(rows.map((row) => `${pathOf(row)} ${row.inode.mode}`));
+    }
+    const [before, after] = names;
+    if (before === undefined || after === undefined) continue;
+    const { rows } = await diff(a, '/', times, { ...o, depth: 99 });
+    t.strictSame(['deleted', 'added'].map((kind) => rows.filter(({ change }) => change === kind)
+      .map((row) => `${pathOf(row)} ${(row.after ?? row.before)?.mode}`)),
+    [before.filter((each) => !after.includes(each)), after.filter((each) => !before.includes(each))]);
+  }
+});
+
+t.test('ls --deleted lists the absent paths that restore finds, in that version', async (t) => {
+  const o = { allowGaps: true };
+  let count = 0;
+  for (let seed = 1; seed <= SEEDS; seed++) {
+    const { a, history } = await archiveOf(t, 300 + seed);
+    const present = (await listAt(a, '/', Infinity, o)).rows.map(pathOf);
+    const { rows, lines } = await listDeleted(a, '/', o);
+    t.strictSame((await listDeleted(a, '/', { ...o, depth: 99 })).lines, lines, 'from the index');
+    t.strictSame(rows.map(pathOf).filter((path) => present.includes(path)), []);
+    for (const path of [...history.paths].filter((each) => !present.includes(each))) {
+      const { report } = await a.restore([path], o);
+      const version = new Map(written(a)).get(path);
+      const own = rows.find((each) => pathOf(each) === path);
+      const isInMoved =
+        rows.some((each) => each.removal?.isMoved === true && path.startsWith(`${pathOf(each)}/`));
+      const row = own ?? (isInMoved ? (await listDeleted(a, path, o)).rows[0] : undefined);
+      const title = `seed ${seed}: ${JSON.stringify(path)}`;
+      if (row === undefined) t.match(report.problems, [{ kind: 'not_found' }], title);
+      // In place of an empty directory, restore returns an earlier one.
+      else if (typeOf(row.inode) === 'directory') t.match(version, /^directory/, title);
+      else t.equal(promised(row), version, title);
+      if (own !== undefined) count++;
+    }
+  }
+  t.ok(count > 2 * SEEDS, `${count} paths`);
 });

@@ -7,6 +7,7 @@ import {
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import { QUARANTINE_DIR, STATE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { errnoError } from '../../../host/observe/errors.js';
+import { nightly } from '../../lib/mounted.js';
 import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimCluster, SimMount } from '../sim_cluster.js';
@@ -138,7 +139,7 @@ void t.test('what was written after the load stays', async (t) => {
 });
 
 void t.test('a roll-forward that is killed resumes', async (t) => {
-  await withKills(process.env['SCOUTFS_NIGHTLY'] === '1' ? 7 : 131, async (killAt, survive) => {
+  await withKills(nightly() ? 7 : 131, async (killAt, survive) => {
     const { s, mount, newest } = await outdated();
     await survive(adoptIn(s, mount, { ...FORWARD, killAt }));
     t.strictSame([(await adoptIn(s, mount, FORWARD)).status, await treeOf(s, mount)], [0, newest]);

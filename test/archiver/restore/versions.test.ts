@@ -61,6 +61,19 @@ t.test('a file that was saved by rename comes back older in a stray directory', 
   t.strictSame(findings(await a.rebuild()), ['lost+found/2-d/f older not_copied']);
 });
 
+t.test('a file gets its own earlier version, not the file that it has replaced', async (t) => {
+  const a = new Archive(t);
+  const [own, replaced] = await a.pack([a.near, a.far], 'own', 'replaced');
+  const [second, third] = await a.pack([a.far], 'second', 'third');
+  a.part([archived(2, [[1, 'new']], own)]);
+  a.part([file(2, [[1, 'new']], 2, 6, [recordOf(2, second)])]);
+  a.part([archived(3, [[1, 'f']], replaced)]);
+  a.part([deleted(3), file(2, [[1, 'f']], 3, 5, [recordOf(3, third)])]);
+  const restored = await a.restore('/', { targets: ['near'] });
+  t.strictSame([findings(restored), a.files()],
+    [['f newer_unreachable', 'f older unreachable'], { f: 'own' }]);
+});
+
 t.test('a file that never had a copy is named and not created', async (t) => {
   const a = new Archive(t);
   a.part([file(2, [[1, 'x.tmp']], 1, 5)]);

@@ -289,6 +289,9 @@ export class Administrator {
           stored.parts.soleWriters.add(name);
         }
       }
+      // --confirm gives up the parts that only the failed target has.
+      this.site.hasLostParts ||= confirms() && failed.some((other) =>
+        layout.targets.every((name) => stored.parts.hasMissedPartOf(name, other)));
       this.site.trace(`admin: policy ${JSON.stringify(layout)}`);
       this.site.count('policy changes');
     });

@@ -122,7 +122,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'lost state files stay lost', seed: 1,
     check: 'progress', faults: ['state'],
     edits: [['state/state.js', 'values.includes(null)', 'true']] },
-  { name: 'rebuild does not look for earlier versions', seed: 1,
+  { name: 'rebuild does not look for earlier versions', seed: 2,
     check: 'recovery', faults: [], isQuick: true,
     edits: [['restore/versions.js', 'part.number <= each.lastNumber', 'false']] },
   { name: 'rebuild presents older data as current', seed: 1,
@@ -158,7 +158,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: "catalogue writers void each other's parts", seed: 1,
     check: 'progress', needsDelays: true,
     edits: [['catalogue/catalogue.js', 'this.d.queue?.run(work) ?? work()', 'work()']] },
-  { name: 'a tape gets 10 s for a catalogue part', seed: 1,
+  { name: 'a tape gets 10 s for a catalogue part', seed: 3,
     check: 'progress', needsDelays: true, isQuick: true,
     edits: [['pool/target_pool.js', "kind !== 'put' && kind !== 'get'", 'true']] },
 

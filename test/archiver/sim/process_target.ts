@@ -34,13 +34,14 @@ export class ProcessTarget implements Target {
     await this.step('put done', key);
   }
 
-  async *get(key: string, range?: Range, onProgress?: () => void): AsyncGenerator<Uint8Array> {
+  async *get(key: string, range?: Range, onProgress?: () => void, signal?: AbortSignal):
+  AsyncGenerator<Uint8Array> {
     await this.step('get', key);
     if (this.oracles?.refusesRead(this.target, key, range === undefined, this.process) === true) {
       throw new TargetError('down', this.name, `${key}: internal error`);
     }
     const chunks: Uint8Array[] = [];
-    for await (const chunk of (this.target as Target).get(key, range, onProgress)) {
+    for await (const chunk of (this.target as Target).get(key, range, onProgress, signal)) {
       chunks.push(chunk);
       yield chunk;
       await this.step('get chunk', key);

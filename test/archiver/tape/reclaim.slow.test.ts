@@ -192,7 +192,7 @@ t.test('an index from before a reclaim', async (t) => {
   restore();
   t.match(await run(site, 'reclaim'), { status: 1, err: /labelled again/ });
   t.match(await run(site, 'put c/9'), { status: 75, err: /tape scan/ });
-  t.match(await run(site, 'scan'), { status: 1, err: /forget --force A00001 and scan again/ });
+  t.match(await run(site, 'scan'), { status: 1, err: /forget --force A00001 --config \S+ and scan again/ });
   await steps(site, 'forget A00001', 'scan');
   await holdsExactly(t, site, LIVE);
 });
@@ -214,7 +214,7 @@ t.test('an index from the moment of an erasure does not repeat it', async (t) =>
   site.onCommand = (op) => { if (op === 'space') throw new TapeError('device', 'Input/output error'); };
   t.match(await run(site, 'reclaim'), { status: 1, err: /may hold new records/ }, 'nor does a failure to space');
   site.onCommand = null;
-  t.match(await run(site, 'scan'), { status: 1, err: /forget --force A00001 and[^]*forget --force A00002 and/ });
+  t.match(await run(site, 'scan'), { status: 1, err: /forget --force A00001 .* and[^]*forget --force A00002 .* and/ });
   t.match(await run(site, 'forget A00002'), { status: 77, err: /live objects/ });
   await steps(site, 'forget --force A00001', 'forget --force A00002', 'scan');
   await holdsExactly(t, site, LIVE);

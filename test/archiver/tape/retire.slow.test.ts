@@ -55,7 +55,8 @@ t.test('a cartridge with read errors takes no writes', async (t) => {
   const site = await kept(t);
   await steps(site, 'scan');
   t.match(await run(site, 'status'), { out: /A00001 +read-only .*read errors/ });
-  t.match(await run(site, 'reclaim A00001'), { err: /forget --force A00001 and export A00001/ });
+  t.match(await run(site, 'reclaim A00001'),
+    { err: /forget --force A00001 --config \S+ and scoutfs tape export A00001 --config/ });
   await steps(site, 'forget --force A00001', 'scan');
   t.match(await run(site, 'status'), { out: /A00001 +read-only/ });
   await steps(site, 'forget --force A00001', 'export A00001');

@@ -1,7 +1,7 @@
 /**
  * The archive panel: what has a copy, what does not, and the state of targets and agents.
  */
-import type { PageArchive, PageVolume } from '../state.js';
+import type { PageArchive, PageQueue, PageVolume } from '../state.js';
 import { html, table } from './elements.js';
 import * as units from './units.js';
 
@@ -42,6 +42,17 @@ function region(name: string, head: readonly string[], rows: (Node | string)[][]
     table(name, head, rows));
 }
 
+function queueOf({ entries, omitted, warnings }: PageQueue): HTMLElement[] {
+  const notes = [...omitted > 0 ? [`and ${units.count(omitted)} more`] : [], ...warnings];
+  return [
+    ...entries.length === 0 ? [] : [region('Queue',
+      ['Path', 'Waited', 'UID', 'Host', 'Process', 'Kind', 'State'], entries.map((e) =>
+        [html('span', { class: 'path' }, e.path), e.secs === null ? '–' : units.seconds(e.secs),
+          e.uid, e.host, e.process, e.kind, e.state]))],
+    ...notes.map((note) => html('p', { class: 'more' }, note)),
+  ];
+}
+
 /** Problems for the page's status line. */
 export function archiveProblems({ archive }: PageVolume): string[] {
   if (archive === null) return [];
@@ -54,7 +65,7 @@ export function archiveProblems({ archive }: PageVolume): string[] {
 }
 
 /** @returns no element for a volume without an agent */
-export function archivePanel({ fsid, archive }: PageVolume): HTMLElement[] {
+export function archivePanel({ fsid, archive, queue }: PageVolume): HTMLElement[] {
   if (archive === null) return [];
   const { volume, targets, agents } = archive;
   const head = volume === null ? 'no agent on this host reports its status'
@@ -74,5 +85,6 @@ export function archivePanel({ fsid, archive }: PageVolume): HTMLElement[] {
         agents.map(({ mountPoint, state, counters: c }) =>
           [html('span', { class: 'path' }, mountPoint), stateOf(state, state.startsWith('running')),
             ...c === null ? ['–', '–', '–']
-              : [c.copiedBytes, c.releasedBytes, c.stagedBytes].map(units.bytes)]))))];
+              : [c.copiedBytes, c.releasedBytes, c.stagedBytes].map(units.bytes)]))),
+    ...queue ? queueOf(queue) : [])];
 }

@@ -13,9 +13,10 @@
  *     knows is read, and a part that could not be read fails in the same way in the excerpt.
  */
 import type { Scratch } from '../../../env/scratch.js';
-import { forEachLimit } from '../../../util/async.js';
+import { forEachLimit, inBatches } from '../../../util/async.js';
 import { Semaphore } from '../../../util/semaphore.js';
 import { ledgerPath } from '../../state/ledger.js';
+import { STATE_DIR } from '../../volume/state_paths.js';
 import { componentsOf } from '../adopt.js';
 import { decoded } from '../earlier.js';
 import { InoBitmap } from '../ino_set.js';
@@ -45,16 +46,21 @@ const FRACTION_MAX = 1 / 4;
 const LINES_PER_PART = 16;
 /** The keeper leaves about this much outside the index, however short the chain is. */
 const UNINDEXED_BYTES = 2 << 20;
-/** Bounds memory. */
-const INODES_MAX = 2_000_000;
+/** Paths or inodes that share one pass through the tables; bounds memory. */
+const BATCH_KEYS = 100_000;
 
 type Path = readonly Buffer[];
 
 export interface ExcerptOptions {
   scratch: Scratch;
-  paths: readonly Path[];
+  /** May be read more than once. */
+  paths: Iterable<Path> | AsyncIterable<Path>;
   /** Include everything below the paths. */
   withTrees: boolean;
+  /** Limits the trees to this many levels. */
+  depth?: number | undefined;
+  /** Without an excerpt the caller reads all parts, so no excerpt is too large. */
+  readsHistory?: boolean;
   /** Selects the chain that `ifFaster` compares with; by default the newest. */
   atMs?: number | undefined;
   progress?: (what: string, done: number, total: number, unit: string) => void;
@@ -67,7 +73,6 @@ interface Node {
 }
 
 const newNode = (): Node => ({ children: new Map(), hasTree: false });
-const TREE: Node = { children: new Map(), hasTree: true };
 
 function treeOf(paths: readonly Path[], withTrees: boolean): Node {
   const root = newNode();
@@ -81,6 +86,17 @@ function treeOf(paths: readonly Path[], withTrees: boolean): Node {
     node.hasTree = withTrees;
   }
   return root;
+}
+
+function prefixesOf(dir: number, nodes: readonly Node[]): string[] {
+  return [...new Set(nodes.flatMap((node) => [...node.children.keys()]))]
+    .map((name) => namesPrefix(dir, Buffer.from(name, 'latin1')));
+}
+
+async function isWholeVolume({ paths, withTrees, depth }: ExcerptOptions): Promise<boolean> {
+  if (!withTrees || depth !== undefined) return false;
+  for await (const path of paths) if (path.length === 0) return true;
+  return false;
 }
 
 class TooLarge extends Error {}
@@ -108,9 +124,10 @@ number | null {
 class Search {
   readonly containers = new Set<bigint>();
   private readonly selected = new InoBitmap();
-  private readonly expanded = new InoBitmap();
+  /** The directories whose trees are wanted. */
+  private readonly tops = new InoBitmap();
   /** Selected, but their lines are not yet read. */
-  private pending: number[] = [];
+  private pending = new InoBitmap();
   private lines = 0;
 
   /** @param linesMax with more lines, the methods throw TooLarge; Infinity disables all limits */
@@ -120,39 +137,47 @@ class Search {
 
   /** One level of directories at a time, so that each needs one pass through each table. */
   async follow(root: Node): Promise<void> {
+    if (root.hasTree) this.tops.add(ROOT_INO);
     for (let level = new Map([[ROOT_INO, new Set([root])]]); level.size > 0;) {
       const [current, next] = [level, new Map<number, Set<Node>>()];
-      const prefixes = [...current].flatMap(([dir, nodes]) => this.prefixesOf(dir, [...nodes]));
-      await forEachLimit(this.shares, PARALLEL_TABLES, async (share) => {
-        for await (const records of scanShare(share, prefixes.sort())) {
-          for (const { dir, name, ino, isDirectory } of records.map(parseNameRecord)) {
-            this.select(ino);
-            for (const node of isDirectory ? current.get(dir) ?? [] : []) {
-              const nodes = next.get(ino) ?? new Set();
-              const child = node.children.get(name.toString('latin1'));
-              if (child !== undefined) nodes.add(child);
-              if (node.hasTree && !this.expanded.has(ino)) nodes.add(TREE);
-              if (nodes.size > 0) next.set(ino, nodes);
-            }
-          }
+      const prefixes = [...current].flatMap(([dir, nodes]) => prefixesOf(dir, [...nodes]));
+      await this.selectNames(prefixes, (ino, dir, name) => {
+        for (const node of current.get(dir) ?? []) {
+          const child = node.children.get(name);
+          if (child?.hasTree === true) this.tops.add(ino);
+          if (child !== undefined) next.set(ino, (next.get(ino) ?? new Set<Node>()).add(child));
         }
       });
       level = next;
     }
   }
 
+  /** Selects the trees of the followed paths. Breadth first, so no directory is needed twice. */
+  async expand(depth: number): Promise<void> {
+    const expanded = new InoBitmap();
+    for (let [level, done] = [this.tops, 0]; level.size > 0 && done < depth; done++) {
+      const next = new InoBitmap();
+      for (const dir of level) expanded.add(dir);
+      for await (const dirs of inBatches(level, BATCH_KEYS)) {
+        await this.selectNames(dirs.map((dir) => namesPrefix(dir)), (ino, dir, name) => {
+          if (!expanded.has(ino) && (dir !== ROOT_INO || name !== STATE_DIR)) next.add(ino);
+        });
+      }
+      level = next;
+    }
+  }
+
   async readLines(byPart: Sorter): Promise<void> {
-    const prefixes = this.pending.map(linesPrefix).sort();
-    this.pending = [];
     // A sorter takes no line while it spills.
     const sorting = new Semaphore(1);
-    await forEachLimit(prefixes.length === 0 ? [] : this.shares, PARALLEL_TABLES, async (share) => {
-      for await (const records of scanShare(share, prefixes)) {
+    for await (const inos of inBatches(this.pending, BATCH_KEYS)) {
+      await this.scan(inos.map(linesPrefix), async (records) => {
         this.lines += records.length;
         if (this.lines > this.linesMax) throw new TooLarge();
         await sorting.run(() => this.addLines(records, byPart));
-      }
-    });
+      });
+    }
+    this.pending = new InoBitmap();
   }
 
   private async addLines(records: readonly string[], byPart: Sorter): Promise<void> {
@@ -163,22 +188,30 @@ class Search {
     }
   }
 
-  private prefixesOf(dir: number, nodes: readonly Node[]): string[] {
-    if (nodes.some((node) => node.hasTree)) {
-      this.expanded.add(dir);
-      return [namesPrefix(dir)];
-    }
-    return [...new Set(nodes.flatMap((node) => [...node.children.keys()]))]
-      .map((name) => namesPrefix(dir, Buffer.from(name, 'latin1')));
+  private async scan(prefixes: string[], use: (records: string[]) => Promise<void> | void):
+  Promise<void> {
+    prefixes.sort();
+    await forEachLimit(prefixes.length === 0 ? [] : this.shares, PARALLEL_TABLES, async (share) => {
+      for await (const records of scanShare(share, prefixes)) await use(records);
+    });
+  }
+
+  private selectNames(prefixes: string[],
+    onDirectory: (ino: number, parent: number, name: string) => void): Promise<void> {
+    return this.scan(prefixes, (records) => {
+      for (const { dir, name, ino, isDirectory } of records.map(parseNameRecord)) {
+        this.select(ino);
+        if (isDirectory) onDirectory(ino, dir, name.toString('latin1'));
+      }
+    });
   }
 
   private select(ino: number): void {
     if (this.selected.has(ino)) return;
     this.selected.add(ino);
-    this.pending.push(ino);
-    if (this.linesMax === Infinity) return;
+    this.pending.add(ino);
     // Each inode has at least one line.
-    if (this.selected.size > Math.min(this.linesMax, INODES_MAX)) throw new TooLarge();
+    if (this.selected.size > this.linesMax) throw new TooLarge();
   }
 }
 
@@ -209,10 +242,10 @@ export class Excerpt implements AsyncDisposable {
 
   /** Null if the index is unusable or saves no time, or if any part has invalid lines. */
   static async ifFaster(store: PartStore, o: ExcerptOptions): Promise<Excerpt | null> {
-    if (o.withTrees && o.paths.some((path) => path.length === 0)) return null;
+    if (await isWholeVolume(o)) return null;
     try {
-      const excerpt =
-        await Excerpt.fromIndex(store, o, (parts) => linesMaxOf(store, parts, o.atMs));
+      const excerpt = await Excerpt.fromIndex(store, o,
+        (parts) => (o.readsHistory === true ? Infinity : linesMaxOf(store, parts, o.atMs)));
       if (excerpt === null || ![...excerpt.indexed.values()].some((p) => p.flawed)) return excerpt;
       await excerpt[Symbol.asyncDispose]();
     } catch {
@@ -262,11 +295,15 @@ export class Excerpt implements AsyncDisposable {
       for (const { parts } of shares) for (const [id, part] of parts) excerpt.indexed.set(id, part);
       await using writer = new TableWriter(o.scratch);
       const search = new Search([...shares, await excerpt.indexOthers(writer)], linesMax);
-      await search.follow(treeOf(o.paths, o.withTrees));
+      for await (const paths of inBatches(o.paths, BATCH_KEYS)) {
+        await search.follow(treeOf(paths, o.withTrees));
+      }
+      await search.expand(o.depth ?? Infinity);
       await search.readLines(byPart);
       excerpt.containers = search.containers;
-      await search.follow(
-        treeOf([...search.containers].map((id) => componentsOf(ledgerPath(id))), false));
+      for await (const ids of inBatches(search.containers, BATCH_KEYS)) {
+        await search.follow(treeOf(ids.map((id) => componentsOf(ledgerPath(id))), false));
+      }
       await search.readLines(byPart);
       await excerpt.keep(byPart);
       return excerpt;

@@ -1,0 +1,207 @@
+/**
+ * The keeper's review of pins. It removes those that have expired or whose file has another owner,
+ * requests the stage of pinned files that are offline, and enforces the limits after files have
+ * grown or the policy has changed: files that have grown lose their pin first, then the newest.
+ * New files in pinned directories get the room that is left.
+ *
+ * Invariants
+ *   - enforcement takes no lock, so a user's requests cannot prevent it
+ *   - a user's pins are listed before any is read, so one that replaces another is not added to it
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { forEachLimit, hasMoreThan, inBatches } from '../../util/async.js';
+import { counted } from '../../util/text.js';
+import { USERS_VERSION } from '../policy/agent_version.js';
+import type { PinnedFile } from '../quota/user_counts.js';
+import { limitsOf, pinnedFiles } from '../quota/user_counts.js';
+import type { Usage } from '../quota/user_usage.js';
+import { LOCK_BEATS, loadUsage, saveUsage, usageUids, withUsageLock } from '../quota/user_usage.js';
+import { despiteLease } from '../state/busy.js';
+import { PIN_REVOKED, pinName, readPin } from '../state/file_pins.js';
+import { addRequest } from '../state/stage_requests.js';
+import { Stop, isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import type { Heartbeat } from '../store/heartbeat.js';
+import { agentVersionOf, liveAgents } from '../store/heartbeat.js';
+import { STAGE_FAILED, STAGE_REQUESTED, readFlags } from '../volume/gateway.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Inode } from '../volume/volume.js';
+import type { PinAmount } from './pin_inheritance.js';
+import { Inheritance } from './pin_inheritance.js';
+
+const hasGrown = ({ bytes, pin }: PinnedFile): boolean => bytes > pin.bytes;
+const bytesOf = (all: readonly { bytes: number }[]): number =>
+  all.reduce((sum, { bytes }) => sum + bytes, 0);
+
+/** A running agent that would release pinned files. */
+export async function agentWithoutPins(ctx: Context): Promise<Heartbeat | undefined> {
+  return (await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs))
+    .find((agent) => agentVersionOf(agent) < USERS_VERSION);
+}
+
+const directoriesOf = (files: readonly PinnedFile[]): bigint[] =>
+  files.filter(({ pin }) => pin.next !== undefined).map(({ ino }) => ino);
+
+class Review {
+  failed = 0;
+  /** What stays pinned, by uid. */
+  private readonly kept = new Map<number, PinAmount & { directories: bigint[] }>();
+
+  constructor(private readonly ctx: Context, private readonly mayStage: boolean) {}
+
+  /** Root can have any number of pins, so only the directories are kept in memory. */
+  async ofRoot(): Promise<void> {
+    const { ctx } = this;
+    const [before, amount] = [await loadUsage(ctx, 0), { files: 0, bytes: 0 }];
+    const directories: bigint[] = [];
+    for await (const batch of inBatches(pinnedFiles(ctx, 0, ctx.stop), ctx.tuning.batchFiles)) {
+      const kept = await this.removeEnded(batch);
+      await this.stage(kept);
+      amount.files += kept.length;
+      amount.bytes += bytesOf(kept);
+      directories.push(...directoriesOf(kept));
+    }
+    this.kept.set(0, { ...amount, directories });
+    await this.record(0, before, amount);
+  }
+
+  /** Call it last. The next review stages those of the new files that are offline. */
+  async inherit(): Promise<void> {
+    const { ctx } = this;
+    let usersBytes = bytesOf([...this.kept.values()]) - (this.kept.get(0)?.bytes ?? 0);
+    for (const [uid, { files, bytes, directories }] of this.kept) {
+      if (directories.length === 0) continue;
+      const [before, limits] = [await loadUsage(ctx, uid), await limitsOf(ctx, uid)];
+      // Users who write to a directory that root has pinned must not fill the device.
+      const totalBytes =
+        uid === 0 ? ctx.policy.release.high * limits.bytes - bytes : limits.totalBytes;
+      const inheritance = new Inheritance(ctx, uid, directories, { files: limits.files - files,
+        bytes: Math.min(limits.bytes - bytes, totalBytes - usersBytes) });
+      await inheritance.run();
+      const { added, failed, refused } = inheritance;
+      this.failed += failed;
+      usersBytes += added.bytes;
+      if (refused.size > 0) {
+        ctx.log.warn(`did not pin ${counted(refused.size, 'new file')} for uid ${uid}: over ${
+          uid === 0 ? 'release.high' : "a limit in the policy's users section"}`);
+      }
+      if (before === null || added.files === 0) continue;
+      await ctx.volume.sync();
+      await this.record(uid, before,
+        { files: before.files + added.files, bytes: before.bytes + added.bytes });
+    }
+  }
+
+  async ofUsers(uids: readonly number[]): Promise<void> {
+    if (uids[0] === undefined) return;
+    const { totalBytes } = await limitsOf(this.ctx, uids[0]);
+    const users = uids.map((uid) => ({ uid, bytes: 0 }));
+    // The sum over users is no snapshot, so an excess is confirmed by a second count.
+    for (let round = 0; round < 2; round++) {
+      for (const user of users) user.bytes = await this.ofUser(user.uid);
+      if (bytesOf(users) <= totalBytes) return;
+    }
+    for (const isGrownOnly of [true, false]) {
+      for (const user of users.sort((a, b) => b.bytes - a.bytes)) {
+        const excessBytes = bytesOf(users) - totalBytes;
+        if (excessBytes <= 0) return;
+        user.bytes = await this.ofUser(user.uid, user.bytes - excessBytes, isGrownOnly);
+      }
+    }
+  }
+
+  /** @returns the bytes that stay pinned */
+  private async ofUser(uid: number, bytesMax = Infinity, isGrownOnly = false): Promise<number> {
+    const { ctx } = this;
+    const [before, limits] = [await loadUsage(ctx, uid), await limitsOf(ctx, uid)];
+    const [inos, found]: [bigint[], PinnedFile[]] = [[], []];
+    for await (const ino of ctx.volume.search(pinName(uid))) inos.push(ino);
+    for await (const file of pinnedFiles(ctx, uid, ctx.stop, inos)) found.push(file);
+    const files = (await this.removeEnded(found))
+      .sort((a, b) => Number(hasGrown(a)) - Number(hasGrown(b)) || a.pin.since - b.pin.since);
+    const [kept, revoked]: [PinnedFile[], PinnedFile[]] = [[], []];
+    let bytes = 0;
+    for (const file of files) {
+      const fits = (isGrownOnly && !hasGrown(file)) ||
+        (kept.length < limits.files && bytes + file.bytes <= Math.min(limits.bytes, bytesMax));
+      (fits ? kept : revoked).push(file);
+      if (fits) bytes += file.bytes;
+    }
+    await this.change(revoked, async (file) => {
+      await despiteLease(() => file.setXattr(PIN_REVOKED, Buffer.from('{}')));
+      await file.removeXattr(pinName(uid));
+    });
+    if (revoked.length > 0) {
+      ctx.log.warn(`removed ${counted(revoked.length, 'pin')} of uid ${uid}: over a limit in the `
+        + "policy's users section");
+    }
+    await this.stage(kept);
+    this.kept.set(uid, { files: kept.length, bytes, directories: directoriesOf(kept) });
+    await this.record(uid, before, { files: kept.length, bytes });
+    return bytes;
+  }
+
+  /** @returns the other files */
+  private async removeEnded(files: readonly PinnedFile[]): Promise<PinnedFile[]> {
+    await this.change(files.filter(({ holds }) => !holds), async (file, { pin }) => {
+      const isRenewed = (await despiteLease(() => readPin(file, pin.uid)))?.since !== pin.since;
+      if (!isRenewed) await file.removeXattr(pinName(pin.uid));
+    });
+    return files.filter(({ holds }) => holds);
+  }
+
+  private stage(files: readonly PinnedFile[]): Promise<void> {
+    return this.change(files.filter((f) => f.isOffline && this.mayStage), async (file, { pin }) => {
+      if ((await readFlags(file) & (STAGE_REQUESTED | STAGE_FAILED)) === 0n &&
+        await readPin(file, pin.uid) !== null) await addRequest(file, pin.uid, this.ctx.now());
+    });
+  }
+
+  private async change(files: readonly PinnedFile[],
+    task: (file: Inode, pinned: PinnedFile) => Promise<void>): Promise<void> {
+    const inodes = new InodeBatch(this.ctx);
+    await forEachLimit(files, inodes.parallel, async (pinned) => {
+      this.ctx.stop.check();
+      await inodes.use(pinned.ino, (file) => task(file, pinned)).catch((e: unknown) => {
+        if (isFatal(e)) throw e;
+        if (asScoutfsError(e).errno !== 'ESTALE') this.failed++;
+      });
+    });
+  }
+
+  /** Corrects a user's entry, unless a request has changed it since `before`. */
+  private async record(uid: number, before: Usage & { serial: unknown } | null, now: PinAmount):
+  Promise<void> {
+    const { ctx } = this;
+    if (before === null) return;
+    // Without an entry, the user's next request counts the pending ones again.
+    const isUnused = now.files === 0;
+    if (!isUnused && before.files === now.files && before.bytes === now.bytes) return;
+    const isOutdated = async (): Promise<boolean> =>
+      (await loadUsage(ctx, uid))?.serial !== before.serial;
+    if (await isOutdated()) return;
+    const timeout = new Stop(ctx.clock);
+    const timer =
+      ctx.clock.after((LOCK_BEATS + 1) * ctx.tuning.heartbeatMs, () => { timeout.stop(); });
+    await withUsageLock(ctx, uid, timeout, async () => {
+      if (await isOutdated()) return;
+      // The entry leads to the pins, so it stays while an unreadable inode may have one.
+      const isLast = isUnused && !await hasMoreThan(ctx.volume.search(pinName(uid)), 0);
+      await saveUsage(ctx, uid, isLast ? null : { ...before, ...now });
+    }).catch((e: unknown) => {
+      if (!timeout.stopped) throw e;
+    }).finally(() => { timer.cancel(); });
+  }
+}
+
+/** @returns the number of files that could not be changed */
+export async function reviewPins(ctx: Context): Promise<number> {
+  const uids = await usageUids(ctx);
+  if (uids.length === 0) return 0;
+  // Such an agent would release each file again.
+  const review = new Review(ctx, await agentWithoutPins(ctx) === undefined);
+  await review.ofUsers(uids.filter((uid) => uid !== 0));
+  if (uids.includes(0)) await review.ofRoot();
+  await review.inherit();
+  return review.failed;
+}

@@ -1,0 +1,379 @@
+/**
+ * Every path that the retained parts have ever had, and in which of them.
+ *
+ *   parts --sort by inode--> the parts for which each line holds --sort by directory--> spans
+ *
+ * `history.ts` gives the same answers for a few known paths without scratch space. A timeline can
+ * also enumerate paths, and its memory depends only on the number of parts and the path depth.
+ *
+ * Invariants
+ *   - a line holds until its inode's next line, the next chain, or a base that begins after it
+ *   - the spans of a path are ascending and disjoint: the later of two lines gets a name
+ */
+import type { Scratch } from '../../env/scratch.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { groupBy } from '../../util/async.js';
+import { joinSorted } from '../../util/join.js';
+import { typeOf } from '../volume/file_type.js';
+import type { Chain } from './chain.js';
+import type { SearchOptions } from './earlier.js';
+import { decoded } from './earlier.js';
+import type { LastState } from './history.js';
+import type { InodeLine } from './line.js';
+import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
+import type { PartHeader } from './part.js';
+import { numberOfId } from './part.js';
+import type { ListedPart, PartStore } from './part_store.js';
+import type { Entry, SnapshotView } from './snapshot.js';
+import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from './sorter.js';
+import { SparseIndex } from './sparse_index.js';
+
+type Path = readonly Buffer[];
+
+/** Stored as `DIR NAME FROM POSITION TO ENDING DIRECTORY NLINK JSON`. */
+interface Span {
+  /** Hexadecimal. */
+  name: string;
+  /** Indexes in `parts`; `to` is exclusive. */
+  from: number;
+  to: number;
+  /** What happens to the name at `to`. `carried`: a directory above it is moved. */
+  ending: 'kept' | 'deleted' | 'moved' | 'carried';
+  /** The inode number of a directory; 0 for other types. */
+  directory: number;
+  nlink: number;
+  json: string;
+}
+
+/** A line of the inode that is being read. */
+interface Line {
+  ino: number;
+  part: number;
+  position: string;
+  inode: InodeLine | null;
+  places: Set<string>;
+}
+
+function parseSpan(line: string): Span {
+  const json = line.indexOf('{');
+  const [, name = '', from = '', , to, ending, directory, nlink] = line.slice(0, json).split(' ');
+  return { name, from: parseInt(from, 16), to: Number(to), ending: ending as Span['ending'],
+    directory: Number(directory), nlink: Number(nlink), json: line.slice(json) };
+}
+
+const entryOf = ({ name, nlink, json }: Span): Entry =>
+  ({ name: Buffer.from(name, 'hex'), nlink, inode: decoded(json) as InodeLine });
+
+/** The root has an empty name in directory 0. A directory has one name, so there is no cycle. */
+function placesOf(inode: InodeLine): string[] {
+  if (inode.ino === ROOT_INO) return [`${hex(0)} `];
+  return inode.links.slice(0, typeOf(inode) === 'directory' ? 1 : undefined)
+    .flatMap(({ dir, name }) => (isSafeName(name) ? `${hex(dir)} ${name.toString('hex')}` : []));
+}
+
+/** Joins the adjacent spans of each directory, which has a line in almost every part. */
+function directorySpans(spans: readonly Span[]): Span[] {
+  const joined: Span[] = [];
+  for (const span of spans.filter(({ directory }) => directory !== 0)) {
+    const last = joined.at(-1);
+    const isContinued = last?.directory === span.directory && last.to === span.from;
+    if (isContinued) joined[joined.length - 1] = { ...span, from: last.from };
+    else joined.push(span);
+  }
+  return joined;
+}
+
+/** Limits the spans of one name to those in which its directory was at the path. */
+function clipped(spans: readonly Span[], parents: readonly Span[]): Span[] {
+  return spans.flatMap((span, i) => parents.flatMap((parent) => {
+    const from = Math.max(span.from, parent.from);
+    const to = Math.min(span.to, spans[i + 1]?.from ?? Infinity, parent.to);
+    if (from >= to) return [];
+    let ending = to === span.to ? span.ending : 'kept';
+    if (ending === 'kept' && to === parent.to) {
+      ending = parent.ending === 'moved' ? 'carried' : parent.ending;
+    }
+    return { ...span, from, to, ending };
+  }));
+}
+
+/** The history of one path. */
+export class PathHistory {
+  readonly name: Buffer;
+  readonly last: Span;
+  /** The directories that have had the path, by inode number. */
+  readonly directories: [ino: number, spans: Span[]][];
+  private cached: { span: Span; entry: Entry } | null = null;
+
+  /** @param spans at least one */
+  constructor(readonly parent: PathHistory | null, readonly spans: readonly Span[]) {
+    this.last = spans.at(-1) as Span;
+    this.name = Buffer.from(this.last.name, 'hex');
+    this.directories = [...groupBy(directorySpans(spans), (span) => span.directory)];
+  }
+
+  /** @param part the index of one that has the path */
+  entryAt(part: number): Entry {
+    if (this.cached === null || part < this.cached.span.from || part >= this.cached.span.to) {
+      const span = this.spans.findLast(({ from }) => from <= part) as Span;
+      this.cached = { span, entry: entryOf(span) };
+    }
+    return this.cached.entry;
+  }
+
+  /** The root, and then one entry for each name of the path. */
+  entriesAt(part: number): Entry[] {
+    const entries = [this.entryAt(part)];
+    for (let at = this.parent; at !== null; at = at.parent) entries.push(at.entryAt(part));
+    return entries.reverse();
+  }
+
+  /** @param groups the spans of one name in each of `directories` */
+  child(groups: readonly Span[][]): PathHistory | null {
+    const spans = this.directories.flatMap(([, parents], i) => clipped(groups[i] ?? [], parents));
+    return spans.length === 0 ? null : new PathHistory(this, spans.sort((a, b) => a.from - b.from));
+  }
+}
+
+export class Timeline implements AsyncDisposable {
+  /** Those that could be read. */
+  readonly parts: ListedPart[] = [];
+  /** Whether every listed part and each of its lines was readable. */
+  isComplete = true;
+  private readonly headers: PartHeader[] = [];
+  /** For each part, the index of the first of its chain. A rebuild reuses inode numbers. */
+  private readonly chainStarts: number[] = [];
+  /** For each part, the index of the first one for which its lines no longer count. */
+  private readonly expiries: number[] = [];
+  /** From the root along the path of the last lookup. */
+  private readonly recent: PathHistory[] = [];
+  private readonly spans: LineFile;
+  private readonly index: SparseIndex;
+
+  private constructor(scratch: Scratch, private readonly o: SearchOptions) {
+    this.spans = new LineFile(scratch);
+    this.index = new SparseIndex(scratch);
+  }
+
+  static async load(store: PartStore, scratch: Scratch, o: SearchOptions): Promise<Timeline> {
+    const timeline = new Timeline(scratch, o);
+    const [byInode, byName] = [new Sorter(scratch), new Sorter(scratch)];
+    try {
+      await timeline.readParts(store, byInode);
+      timeline.findExpiries();
+      await timeline.findSpans(byInode, byName);
+      await byInode.close();
+      await timeline.keep(byName);
+      return timeline;
+    } catch (e) {
+      await timeline[Symbol.asyncDispose]();
+      throw e;
+    } finally {
+      await byInode.close();
+      await byName.close();
+    }
+  }
+
+  /** Null for a path that no part has. Calls must not overlap; sorted paths are the fastest. */
+  async lookup(path: Path): Promise<PathHistory | null> {
+    const { recent } = this;
+    for (const [i, name] of path.entries()) {
+      const parent = recent[i];
+      if (parent === undefined) return null;
+      if (recent[i + 1]?.name.equals(name) === true) continue;
+      recent.length = i + 1;
+      for await (const child of this.children(parent, name)) recent.push(child);
+    }
+    return recent[path.length] ?? null;
+  }
+
+  /** In the order of the names' bytes. */
+  async *children(parent: PathHistory, only?: Buffer):
+  AsyncGenerator<PathHistory, void, undefined> {
+    const suffix = only === undefined ? '' : `${only.toString('hex')} `;
+    const scans = parent.directories.map(([dir]) => this.scan(`${hex(dir)} ${suffix}`));
+    for await (const groups of joinSorted(scans, (span) => span.name)) {
+      const child = parent.child(groups);
+      if (child !== null) yield child;
+    }
+  }
+
+  /** What a snapshot of the part would have. Null if its chain has gaps or unconfirmed parts. */
+  viewAt(part: ListedPart): SnapshotView | null {
+    const i = this.parts.indexOf(part);
+    const chain = this.chainAt(i);
+    return chain && {
+      chain,
+      root: this.recent[0]?.entryAt(i).inode ?? null,
+      children: (dir) => this.entriesAt(i, `${hex(dir)} `),
+      lookup: async ([name], dir) =>
+        (await this.entriesAt(i, `${hex(dir)} ${name.toString('hex')} `).next()).value ?? null,
+    };
+  }
+
+  /** See `lastStates` in `history.ts`. */
+  async lastStates(paths: readonly Path[], isIgnored: (inode: InodeLine) => boolean):
+  Promise<Map<Path, LastState>> {
+    const states = new Map<Path, LastState>();
+    for (const path of paths) {
+      const history = await this.lookup(path);
+      if (history === null) continue;
+      const inodeOf = ({ to }: Span): InodeLine => history.entryAt(to - 1).inode;
+      const stateOf = ({ to }: Span): LastState => {
+        const [root, ...entries] = history.entriesAt(to - 1);
+        return { part: this.parts[to - 1] as ListedPart, root: root?.inode ?? null, entries };
+      };
+      const spans = history.spans.filter((span) => !isIgnored(inodeOf(span)));
+      const last = spans.at(-1);
+      if (last === undefined) continue;
+      const earlier = last.directory === 0 ? last : await this.lastPopulated(spans) ?? last;
+      const isRecreated = inodeOf(earlier).crtime !== inodeOf(last).crtime;
+      states.set(path, { ...stateOf(last), ...isRecreated && { populated: stateOf(earlier) } });
+    }
+    return states;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.spans.close();
+    await this.index.close();
+  }
+
+  private async lastPopulated(spans: readonly Span[]): Promise<Span | null> {
+    for (const span of directorySpans(spans).reverse()) {
+      for await (const { from } of this.scan(`${hex(span.directory)} `)) {
+        if (from < span.to && from >= (this.chainStarts[span.from] ?? 0)) return span;
+      }
+    }
+    return null;
+  }
+
+  private scan(prefix: string): AsyncGenerator<Span, void, undefined> {
+    return this.index.scan(this.spans, prefix, parseSpan);
+  }
+
+  /** Of several lines that claim a name, the latest gets it. */
+  private async *entriesAt(part: number, prefix: string): AsyncGenerator<Entry, void, undefined> {
+    let last: Span | undefined;
+    for await (const span of this.scan(prefix)) {
+      if (part < span.from || part >= span.to) continue;
+      if (last !== undefined && last.name !== span.name) yield entryOf(last);
+      last = span;
+    }
+    if (last !== undefined) yield entryOf(last);
+  }
+
+  /** Null unless the chain is complete and has exactly the parts whose lines hold at `last`. */
+  private chainAt(last: number): Chain | null {
+    const [head, { base, partial } = {}] = [this.parts[last], this.headers[last]];
+    if (head === undefined || base == null || partial === true || !this.isComplete) return null;
+    for (let i = last; (this.expiries[i] ?? 0) > last; i--) {
+      const previous = this.headers[i]?.previous ?? null;
+      if (previous === null || numberOfId(previous) < base) {
+        return (this.expiries[i - 1] ?? 0) > last ? null
+          : { head, parts: last - i + 1, complete: true, gaps: [], isFinal: false };
+      }
+      if (previous !== this.parts[i - 1]?.id) break;
+    }
+    return null;
+  }
+
+  private reportInvalid(part: number, e: unknown): void {
+    const { code, message } = asScoutfsError(e);
+    if (code !== 'BAD_CATALOGUE') throw e;
+    this.isComplete = false;
+    this.o.warn(`catalogue part ${this.parts[part]?.number}: ${message}`);
+  }
+
+  private async readParts(store: PartStore, byInode: Sorter): Promise<void> {
+    for (const listed of store.parts) {
+      const part = await store.read(listed, ({ message }) => { this.o.warn(message); });
+      this.isComplete &&= part !== null;
+      if (part === null) continue;
+      const i = this.parts.push(listed) - 1;
+      this.chainStarts.push(part.header.previous === null ? i : this.chainStarts.at(-1) ?? 0);
+      this.headers.push(part.header);
+      try {
+        for (const lines of part.batches()) {
+          for (const line of lines) {
+            const text = [hex(inoOfLine(line) ?? 0), hex(i), hex(byInode.count), line].join('');
+            if (byInode.add(text)) await byInode.spill();
+          }
+        }
+      } catch (e) {
+        this.reportInvalid(i, e);
+      }
+      this.o.progress?.(i + 1, store.parts.length);
+    }
+  }
+
+  private findExpiries(): void {
+    let end = this.parts.length;
+    for (const [i, { number }] of [...this.parts.entries()].reverse()) {
+      while (end > i + 1 && (this.headers[end - 1]?.base ?? 0) > number) end--;
+      this.expiries.push(end);
+      if (this.chainStarts[i] === i) end = i;
+    }
+    this.expiries.reverse();
+  }
+
+  private parseLine(text: string): Line {
+    const field = (n: number): string => text.slice(n * DIGITS, (n + 1) * DIGITS);
+    const part = parseInt(field(1), 16);
+    let inode: InodeLine | null = null;
+    try {
+      const line = decodeLine(text.slice(3 * DIGITS));
+      if (!('deleted' in line)) inode = line;
+    } catch (e) {
+      this.reportInvalid(part, e);
+    }
+    return { ino: parseInt(field(0), 16), part, position: field(2), inode,
+      places: new Set(inode && placesOf(inode)) };
+  }
+
+  private async findSpans(byInode: Sorter, byName: Sorter): Promise<void> {
+    let last: Line | null = null;
+    for await (const texts of byInode.sorted()) {
+      for (const line of texts.map((text) => this.parseLine(text))) {
+        if (last !== null) await this.addSpans(last, line.ino === last.ino ? line : null, byName);
+        last = line;
+      }
+    }
+    if (last !== null) await this.addSpans(last, null, byName);
+  }
+
+  /** @param next the next line with the same inode number */
+  private async addSpans({ part, position, inode, places }: Line, next: Line | null,
+    byName: Sorter): Promise<void> {
+    if (inode === null) return;
+    const to = Math.min(next?.part ?? Infinity, this.expiries[part] ?? 0);
+    const isContinued = next?.part === to && next.inode?.crtime === inode.crtime;
+    const later = isContinued ? next.places : new Set<string>();
+    const lost = [...later].some((place) => !places.has(place)) ? 'moved' : 'deleted';
+    const rest = `${typeOf(inode) === 'directory' ? inode.ino : 0} ${inode.links.length} ${
+      encodeLine({ ...inode, links: [] })}`;
+    for (const place of places) {
+      const ending = later.has(place) || to === this.parts.length ? 'kept' : lost;
+      // A template would keep each piece as a string of its own, at several times the memory.
+      const span = [place, hex(part), position, to, ending, rest].join(' ');
+      if (byName.add(span)) await byName.spill();
+    }
+  }
+
+  private async keep(byName: Sorter): Promise<void> {
+    const { spans, index } = this;
+    for await (const lines of byName.sorted()) {
+      for (const line of lines) {
+        if (index.add(line.slice(0, line.indexOf('{')), spans.size)) await index.flush();
+        if (spans.add(line)) await spans.flush();
+      }
+    }
+    await spans.flush();
+    await index.flush();
+    const roots: Span[] = [];
+    for await (const span of this.scan(`${hex(0)} `)) roots.push(span);
+    if (roots.length === 0) return;
+    // The root exists even in a part that lacks its line.
+    this.recent.push(new PathHistory(null, roots.map((span, i) => ({ ...span, ending: 'kept',
+      from: i === 0 ? 0 : span.from, to: roots[i + 1]?.from ?? this.parts.length }))));
+  }
+}

@@ -1,0 +1,62 @@
+/**
+ * `archive cancel`: withdraws stage requests. A file is still staged for its other requesters, and
+ * for processes that wait for it.
+ *
+ * Invariant: a user's call changes only files that have that user's request. It therefore needs no
+ * permission check, and its result is the same for any other file and for a missing one.
+ */
+import { forEachLimit, inBatches } from '../../util/async.js';
+import { counted } from '../../util/text.js';
+import { isBusy } from '../state/busy.js';
+import { CANCELLED, withdrawRequest } from '../state/stage_requests.js';
+import type { Context } from '../store/context.js';
+import type { UserCall } from '../users/call.js';
+import { MESSAGE_INODES_MAX, inosOf, userError } from '../users/call.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import { requestedFiles } from './queue.js';
+
+/**
+ * @param uid null for all users
+ * @param batches null for all files
+ * @returns the number of files that had a request
+ */
+export async function cancelRequests(ctx: Context, uid: number | null,
+  batches: AsyncIterable<readonly bigint[]> | null, stop = ctx.stop): Promise<number> {
+  const { random, state, volume } = ctx;
+  const [requested, inodes] = [new Set<bigint>(), new InodeBatch(ctx)];
+  for await (const ino of requestedFiles(ctx, uid)) requested.add(ino);
+  let [files, busy] = [0, 0];
+  try {
+    for await (const inos of batches ?? inBatches(requested, MESSAGE_INODES_MAX)) {
+      stop.check();
+      // A request of the gateway is searchable only once an agent has seen it.
+      const own = [...new Set(inos)].filter((ino) => (uid ?? 0) === 0 || requested.has(ino));
+      await forEachLimit(own, inodes.parallel, async (ino) => {
+        try {
+          if (await inodes.use(ino, (file) => withdrawRequest(file, uid)) === true) files++;
+        } catch (e) {
+          if (!isBusy(e)) throw e;
+          busy++;
+        }
+      });
+    }
+  } finally {
+    if (files > 0) {
+      await volume.sync();
+      await state.set(CANCELLED, { id: Buffer.from(random.bytes(8)).toString('hex') });
+    }
+  }
+  if (busy === 0) return files;
+  throw userError('EBUSY', `cancelled all requests but those for ${counted(busy, 'file')} with a `
+    + 'lease of another process: run the command again');
+}
+
+/** Without `all`, the client sends messages with `inos`. An empty one is the last. */
+export async function serveCancel(ctx: Context, call: UserCall): Promise<void> {
+  async function* batches(): AsyncGenerator<bigint[]> {
+    for (let inos; (inos = inosOf(await call.receive() ?? { inos: [] })).length > 0;) yield inos;
+  }
+  const { peer, request, stop } = call;
+  const named = request['all'] === true ? null : batches();
+  await call.send({ files: await cancelRequests(ctx, peer.uid, named, stop) });
+}

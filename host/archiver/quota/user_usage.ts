@@ -1,0 +1,94 @@
+/**
+ * What each user has pinned and queued, as xattrs of the state file, so that a request need not
+ * count all of that user's files. Totals would be simpler, but can be 10 s old.
+ *
+ *   arc.usage.UID        {files, bytes, requests, serial}
+ *   arc.usage_lock.UID   exists while a process changes that entry; its value is renewed
+ *
+ * Invariants
+ *   - an entry is raised before the files are changed, and they are committed before the unlock
+ *   - an entry can be too high, so a user's own files are counted again before a refusal
+ *   - it is too low only after growth or a broken lock, until the keeper's next review
+ */
+import { ARC, countOf } from '../../observe/archive/stored.js';
+import { backoffMs } from '../../util/async.js';
+import { Stop } from '../stop.js';
+import type { Context } from '../store/context.js';
+
+const USAGE = 'usage.';
+const POLL_FIRST_MS = 10;
+/** A lock that has not been renewed for so many heartbeats is broken. */
+export const LOCK_BEATS = 3;
+
+export interface Usage {
+  /** Pinned. */
+  files: number;
+  bytes: number;
+  /** Pending stage requests. */
+  requests: number;
+}
+
+export const NO_USAGE: Readonly<Usage> = { files: 0, bytes: 0, requests: 0 };
+
+export function sumOf(a: Usage, b: Usage): Usage {
+  return { files: a.files + b.files, bytes: a.bytes + b.bytes, requests: a.requests + b.requests };
+}
+
+const newSerial = ({ random }: Context): string => Buffer.from(random.bytes(8)).toString('hex');
+
+/** The users that have an entry, ascending. */
+export async function usageUids({ state }: Context): Promise<number[]> {
+  return (await state.file.hiddenXattrNames()).filter((name) => name.startsWith(ARC + USAGE))
+    .map((name) => Number(name.slice((ARC + USAGE).length))).sort((a, b) => a - b);
+}
+
+/** `serial` changes with every write. */
+export async function loadUsage({ state }: Context, uid: number):
+Promise<Usage & { serial: unknown } | null> {
+  const f = await state.get(`${USAGE}${uid}`);
+  const count = (key: keyof Usage): number => countOf(f?.[key], `arc.${USAGE}${uid}`);
+  return f && { files: count('files'), bytes: count('bytes'), requests: count('requests'),
+    serial: f['serial'] };
+}
+
+/** The caller holds the lock. @param usage null removes the entry */
+export async function saveUsage(ctx: Context, uid: number, usage: Usage | null): Promise<void> {
+  await (usage === null ? ctx.state.remove(`${USAGE}${uid}`)
+    : ctx.state.set(`${USAGE}${uid}`, { ...usage, serial: newSerial(ctx) }));
+}
+
+async function acquire(ctx: Context, name: string, holder: string, stop: Stop): Promise<void> {
+  const { clock, state, tuning } = ctx;
+  let seen = { text: '', sinceMs: 0 };
+  for (let polls = 0; !await state.set(name, { holder }, 'create'); polls++) {
+    const [text, nowMs] = [JSON.stringify(await state.get(name)), clock.monotonicMs()];
+    if (text !== seen.text || text === 'null') seen = { text, sinceMs: nowMs };
+    if (nowMs - seen.sinceMs >= LOCK_BEATS * tuning.heartbeatMs) await state.remove(name);
+    else await stop.sleep(backoffMs(POLL_FIRST_MS, polls, tuning.pollMs));
+    stop.check();
+  }
+}
+
+/** Excludes the same user's requests on all hosts. @param stop ends the wait for the lock */
+export async function withUsageLock<T>(ctx: Context, uid: number, stop: Stop,
+  work: () => Promise<T>): Promise<T> {
+  const [{ state }, name, holder] = [ctx, `usage_lock.${uid}`, newSerial(ctx)];
+  await acquire(ctx, name, holder, stop);
+  const done = new Stop(ctx.clock);
+  const held = (async () => {
+    for (let beat = 0; ; beat++) {
+      await done.sleep(ctx.tuning.heartbeatMs);
+      if ((await state.get(name))?.['holder'] !== holder) return;
+      if (done.stopped) break;
+      await state.set(name, { holder, beat }, 'replace');
+    }
+    await state.remove(name);
+    // After an error, the next request breaks the lock.
+  })().catch(() => undefined);
+  try {
+    return await work();
+  } finally {
+    done.stop();
+    await held;
+  }
+}

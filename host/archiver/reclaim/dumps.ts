@@ -1,0 +1,63 @@
+/**
+ * Deletes metadata dumps from a target.
+ *
+ * Invariants
+ *   - only the archive's owner deletes, and an interim owner only what it has written itself
+ *   - a dump displaces only older ones of its own volume and kind, on the same target
+ *   - the dumps of a former volume stay for the policy's `keep`, and until this one has a full set
+ */
+import type { PooledTarget } from '../pool/target_pool.js';
+import type { Context } from '../store/context.js';
+import type { DumpKey } from '../store/dumps.js';
+import { DUMP_PREFIX, dumpsOn, parseDumpKey } from '../store/dumps.js';
+import { keepInForce } from '../store/keep.js';
+import { TargetError } from '../targets/target.js';
+import { DAY_MS } from '../tuning.js';
+
+type Latest = Pick<DumpKey, 'fsid' | 'timeMs' | 'checked'>;
+
+/** Later dumps do not count, so that a clock that was ahead neither stops uploads nor expiry. */
+export function isInSeries(dump: DumpKey, { fsid, checked, timeMs }: Latest): boolean {
+  return dump.fsid === fsid && dump.checked === checked && dump.timeMs <= timeMs;
+}
+
+/**
+ * Keeps `count` dumps up to `latest`, and discards the uploads of killed commands.
+ * @returns the error if the target has refused a deletion @throws NOT_OWNER, TargetError
+ */
+export async function expireDumps(ctx: Context, target: PooledTarget, latest: Latest,
+  count: number): Promise<TargetError | null> {
+  const dumps = await dumpsOn(target);
+  const { inheritedMs } = (await ctx.catalogue.checkOwner()).tenure;
+  const { keepMs } = await keepInForce(ctx);
+  const own = dumps.filter((dump) => isInSeries(dump, latest) && dump.timeMs > inheritedMs);
+  const oldestKeptMs = inheritedMs > 0 ? undefined : own.at(-count)?.timeMs;
+  const former = dumps.filter(({ fsid, timeMs }) => fsid !== latest.fsid &&
+    timeMs + (keepMs ?? Infinity) < (oldestKeptMs ?? 0));
+  await abortStaleUploads(target, latest).catch((e: unknown) => {
+    if (!(e instanceof TargetError)) throw e;
+  });
+  // Oldest first, as locks end.
+  for (const { key, storedBytes } of [...former, ...own.slice(0, -count)]) {
+    try {
+      await target.io.delete(key);
+    } catch (e) {
+      if (e instanceof TargetError) return e;
+      throw e;
+    }
+    ctx.logDeletion(`target ${target.name}: deleted ${key} (${storedBytes} bytes): it has expired`);
+  }
+  return null;
+}
+
+async function abortStaleUploads(target: PooledTarget, { timeMs }: Latest): Promise<void> {
+  for await (const upload of target.io.unfinished(DUMP_PREFIX)) {
+    const startMs = parseDumpKey(target, upload.key)?.timeMs ?? Infinity;
+    if (startMs < timeMs - DAY_MS) await target.io.abort(upload);
+  }
+}
+
+/** For its writer. An unconfirmed dump must not count as one of those that are kept. */
+export async function discardDump({ io }: PooledTarget, key: string): Promise<void> {
+  await io.delete(key).catch((e: unknown) => { if (!(e instanceof TargetError)) throw e; });
+}

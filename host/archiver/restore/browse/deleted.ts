@@ -1,0 +1,137 @@
+/**
+ * Finds the paths that a retained part has and that no longer exist, each in its last state.
+ *
+ * Invariants
+ *   - with a mount, the volume decides what exists, because the catalogue is minutes behind it
+ *   - no symlink in the volume is followed, and no file is opened for reading
+ *   - the rules of `catalogue/access.ts` hold, as of the last part that has the path
+ */
+import { encodePath } from '../../../env/os/path_bytes.js';
+import { joinSorted } from '../../../util/join.js';
+import { ROOT_INO } from '../../catalogue/line.js';
+import type { ListedPart } from '../../catalogue/part_store.js';
+import type { Entry, Snapshot } from '../../catalogue/snapshot.js';
+import { PathHistory } from '../../catalogue/timeline.js';
+import type { Timeline } from '../../catalogue/timeline.js';
+import { Directory, unless } from '../directory.js';
+import type { RestoreOptions } from '../restore.js';
+import type { Path } from '../selection.js';
+import type { TreeDirectory } from '../tree.js';
+import { inParent } from '../tree.js';
+import type { Scope } from './snapshots.js';
+import { isStateDir, preorder } from './snapshots.js';
+
+export interface Removal {
+  /** Its inode got another name. */
+  isMoved: boolean;
+  /** Of the last part with the path. */
+  lastSeenMs: number;
+  /** Of the next part; null if only the volume shows the removal. */
+  noticedMs: number | null;
+}
+
+export interface Found {
+  path: Path;
+  entry: Entry & { dir: number };
+  part: ListedPart;
+  removal: Removal | null;
+}
+
+interface Node {
+  path: Path;
+  history: PathHistory;
+  /** In the newest snapshot. */
+  newest: Entry | null;
+  /** Its directory in the volume, if that exists. */
+  parent: TreeDirectory | null;
+  /** It or a directory above it is listed as moved, which stands for what was moved with it. */
+  isInMoved: boolean;
+}
+
+const ABSENT = ['ENOENT', 'ENOTDIR', 'ELOOP'] as const;
+
+export class DeletedPaths {
+  constructor(private readonly timeline: Timeline, private readonly snapshot: Snapshot,
+    private readonly mount: RestoreOptions['mount'], private readonly scope: Scope) {}
+
+  /** Null if no part has the path, or if it is denied. */
+  async below(path: Path): Promise<AsyncIterable<Found> | null> {
+    const history = await this.timeline.lookup(path);
+    return history !== null && await this.isVisible(history, path, path.length)
+      ? this.walk(path, history) : null;
+  }
+
+  private async *walk(path: Path, history: PathHistory): AsyncGenerator<Found> {
+    await using root = this.mount && await Directory.open(encodePath(this.mount.path));
+    await using parent = root === null || path.length < 2 ? null : await unless(
+      inParent(root, path.slice(0, -1), (dir, name) => dir.openDirectory(name)), ...ABSENT);
+    const top: Node = { path, history, newest: await this.snapshot.lookup(path),
+      parent: path.length < 2 ? root : parent, isInMoved: false };
+    for await (const node of preorder(top, this.scope.depth, (each) => this.children(each))) {
+      if (await this.exists(node)) continue;
+      if (!await this.isVisible(node.history, node.path, path.length)) continue;
+      const found = await this.describe(node);
+      if (found !== null) yield found;
+    }
+  }
+
+  private async *children({ path: above, history, newest, parent, isInMoved }: Node):
+  AsyncGenerator<Node, void, undefined> {
+    if (history.directories.length === 0) return;
+    const isRoot = above.length === 0;
+    await using opened = isRoot || parent === null ? null
+      : await unless(parent.openDirectory(history.name), ...ABSENT);
+    const dir = isRoot ? ROOT_INO : newest?.inode.ino;
+    const lists =
+      [this.timeline.children(history), dir === undefined ? null : this.snapshot.children(dir)];
+    const joined = joinSorted<PathHistory | Entry>(lists, ({ name }) => name.toString('latin1'));
+    for await (const [[child] = [], [entry = null] = []] of joined) {
+      if (!(child instanceof PathHistory)) continue;
+      const path = [...above, child.name];
+      if (isStateDir(path)) continue;
+      yield { path, history: child, newest: entry as Entry | null, isInMoved,
+        parent: isRoot ? parent : opened };
+    }
+  }
+
+  private async exists({ path, history, newest, parent }: Node): Promise<boolean> {
+    if (path.length === 0) return true;
+    if (this.mount === null) return newest !== null;
+    await using file = parent && await unless(parent.openEntry(history.name), 'ENOENT');
+    return file !== null;
+  }
+
+  /** @param given how many of the names the user has supplied */
+  private async isVisible(history: PathHistory, path: Path, given: number): Promise<boolean> {
+    const { access } = this.scope;
+    if (access === undefined) return true;
+    const { number } = this.timeline.parts[history.last.to - 1] as ListedPart;
+    for (const [i, { inode }] of (history.parent?.entriesAt(history.last.to - 1) ?? []).entries()) {
+      const permission = i < given ? 'search' : 'list';
+      if (!await access.allows(permission, inode, path.slice(0, i), number)) return false;
+    }
+    return true;
+  }
+
+  private async describe(node: Node): Promise<Found | null> {
+    const { path, history, history: { last: { to, ending } }, newest } = node;
+    const { parts } = this.timeline;
+    const entry = newest ?? history.entryAt(to - 1);
+    const dir = history.parent?.entryAt(to - 1).inode.ino ?? ROOT_INO;
+    const how = newest === null ? ending : await this.endingInVolume(newest, dir);
+    if (how === 'carried' && node.isInMoved) return null;
+    const isMoved = node.isInMoved = how === 'moved' || how === 'carried';
+    const part = newest === null ? parts[to - 1] as ListedPart : this.snapshot.chain.head;
+    const noticedMs = newest === null ? parts[to]?.timeMs ?? null : null;
+    return { path, entry: { dir, ...entry }, part,
+      removal: { isMoved, lastSeenMs: part.timeMs, noticedMs } };
+  }
+
+  private async endingInVolume({ name, inode, nlink }: Entry, dir: number):
+  Promise<'deleted' | 'moved' | 'carried'> {
+    const { mount } = this;
+    const links = (mount && await unless(mount.volume.links(BigInt(inode.ino)), 'ENOENT')) ?? [];
+    const isKept = links.some((link) => Number(link.dirIno) === dir && name.equals(link.name));
+    return isKept ? 'carried' : links.length >= nlink ? 'moved' : 'deleted';
+  }
+}

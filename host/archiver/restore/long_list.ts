@@ -1,0 +1,132 @@
+/**
+ * Lets `restore` take any number of paths in bounded memory.
+ *
+ *   paths --sort--> SourceList --batches--> selection.ts --sort by path--> MergedSteps
+ *
+ * All batches end in one walk, so hard links, the mtimes of directories and the order of reads
+ * from tape do not depend on where a batch ends.
+ *
+ * Invariants of the merge, as in a single selection
+ *   - each path occurs once, and a named path replaces what a named directory above it has there
+ *   - the order of the steps is the same, because it decides which names become hard links
+ */
+import { assert } from '../../observe/errors.js';
+import { sortable } from '../catalogue/sorter.js';
+import type { Spill } from '../catalogue/spill.js';
+import { SpillTable } from '../catalogue/spill.js';
+import { typeOf } from '../volume/file_type.js';
+import { decodeItem, decodeNames, encodeItem, encodeNames } from './item_text.js';
+import type { Recovery } from './recovery.js';
+import { namesOf } from './report.js';
+import type { Path, Source } from './selection.js';
+import type { Item, Steps } from './steps.js';
+
+/** Sorted by path. All are added before the first read. */
+export class SourceList implements AsyncIterable<Source>, AsyncDisposable {
+  private readonly table: SpillTable;
+
+  constructor(spill: Spill) {
+    this.table = new SpillTable(spill);
+  }
+
+  get length(): number {
+    return this.table.count;
+  }
+
+  add({ shown, names, existing }: Source): Promise<void> {
+    return this.table.add(`${encodeNames(names)} ${JSON.stringify([shown, existing])}`);
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<Source, void, undefined> {
+    for await (const line of this.table.scan('')) {
+      const space = line.indexOf(' ');
+      const [shown, existing] = JSON.parse(line.slice(space)) as [string, number];
+      yield { shown, existing, names: decodeNames(line.slice(0, space)) };
+    }
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.table[Symbol.asyncDispose]();
+  }
+}
+
+const isDirectory = ({ inode }: Item): boolean => typeOf(inode) === 'directory';
+
+const newestFirst = (item: Item): string => sortable(Number.MAX_SAFE_INTEGER - item.lastNumber);
+
+/** Of several items for one path, the lowest is used. */
+function rankOf(item: Item): string {
+  const rank = item.role === 'named' ? 0 : item.role === 'ancestor' ? 2 : isDirectory(item) ? 1 : 3;
+  return `${rank}${newestFirst(item)}`;
+}
+
+export class MergedSteps implements AsyncDisposable {
+  /** `PATH RANK ORIGIN ITEM`. ORIGIN is the depth of the nearest named path at or above it. */
+  private readonly candidates: SpillTable;
+  /** `ORDER ITEM`, which sorts in the order of `Selection.steps`. */
+  private readonly items: SpillTable;
+
+  constructor(recovery: Recovery) {
+    this.candidates = new SpillTable(recovery.spill);
+    this.items = new SpillTable(recovery.spill);
+  }
+
+  /** @param steps of one batch, from the root */
+  async add(steps: Steps): Promise<void> {
+    const origins = [0];
+    for await (const { kind, item } of steps) {
+      if (kind === 'leave') continue;
+      const names = namesOf(item.place);
+      const depth = names.length;
+      const origin = origins[depth] = item.role === 'named' ? depth : origins[depth - 1] ?? 0;
+      await this.candidates.add(
+        `${encodeNames(names)} ${rankOf(item)} ${origin} ${encodeItem(item)}`);
+    }
+  }
+
+  /** Call it after the last batch. */
+  async merge(): Promise<void> {
+    /** The directories above the current path. */
+    const open = [{ key: '', order: '', origin: 0 }];
+    let previous = '';
+    for await (const line of this.candidates.drain()) {
+      const [key = '', , from] = line.split(' ', 3);
+      if (key === previous) continue;
+      const text = line.slice(line.indexOf('['));
+      const [item, depth] = [decodeItem(text), key.split('/').length - 1];
+      const parent = open[depth - 1];
+      if (parent?.key !== key.slice(0, key.lastIndexOf('/'))) {
+        assert(item.role !== 'named', 'a named path has its ancestors');
+        continue;
+      }
+      if (item.role === undefined && Number(from) < parent.origin) continue;
+      previous = key;
+      const group = item.role === undefined ? '0' : `1${newestFirst(item)}`;
+      const order = `${parent.order}/${group}${item.name.toString('hex')}`;
+      if (isDirectory(item)) {
+        open[depth] = { key, order, origin: item.role === 'named' ? depth : parent.origin };
+      }
+      await this.items.add(`${order} ${text}`);
+    }
+  }
+
+  /** The steps below a directory that all paths lead through. */
+  async *steps(top: Path): Steps {
+    const open: Item[] = [];
+    for await (const line of this.items.scan('')) {
+      const item = decodeItem(line.slice(line.indexOf(' ') + 1));
+      const depth = namesOf(item.place).length - top.length;
+      if (depth <= 0) continue;
+      while (open.length >= depth) yield { kind: 'leave', item: open.pop() as Item };
+      item.place.parent = open.at(-1)?.place ?? null;
+      if (isDirectory(item)) open.push(item);
+      yield { kind: isDirectory(item) ? 'enter' : 'leaf', item };
+    }
+    for (const item of open.reverse()) yield { kind: 'leave', item };
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.candidates[Symbol.asyncDispose]();
+    await this.items[Symbol.asyncDispose]();
+  }
+}

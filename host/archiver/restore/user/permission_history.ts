@@ -1,0 +1,128 @@
+/**
+ * How the permissions of one user have changed in the retained catalogue parts. Memory is linear
+ * in the directories and in the files that the user has lost access to, so give it an excerpt.
+ *
+ * Invariant: a rebuild reuses inode numbers. Where only the number is compared, that can deny
+ * access, but never grants it.
+ */
+import type { Peer } from '../../../env/os/agent_socket.js';
+import { decoded } from '../../catalogue/earlier.js';
+import { InoBitmap } from '../../catalogue/ino_set.js';
+import type { InodeLine } from '../../catalogue/line.js';
+import { ROOT_INO } from '../../catalogue/line.js';
+import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
+import { DAY_MS } from '../../tuning.js';
+import { typeOf } from '../../volume/file_type.js';
+import { ALL, READ, rightsTo } from './rights.js';
+
+/** A busy directory stays deferred although it is listed. Both must pass; agents can be down. */
+const [SETTLE_MS, SETTLE_PARTS] = [DAY_MS, 100];
+
+/** The parts in which a directory can still have entries that were deleted while it was hidden. */
+interface Unsettled {
+  dir: number;
+  from: ListedPart;
+  /** Exclusive. */
+  to: number;
+}
+
+interface Last {
+  rights: number;
+  parent: number;
+  /** The last part in which a directory was moved, or gave the user more rights. */
+  openedIn: number;
+}
+
+const keyOf = ({ ino, crtime }: InodeLine): string => `${ino} ${crtime}`;
+
+export class PermissionHistory {
+  private readonly last = new Map<string, Last>();
+  /** The directories of `last`, by inode number. */
+  private readonly directories = new Map<number, Last>();
+  private readonly unsettled = new Map<number, Unsettled[]>();
+  private readonly ongoing = new Set<Unsettled>();
+  /** In the part that is being read. */
+  private readonly opened = new Set<number>();
+  private readonly readable = new InoBitmap();
+  private readonly foreign = new InoBitmap();
+
+  constructor(private readonly user: Peer) {}
+
+  async read(store: PartStore, warn: (message: string) => void): Promise<void> {
+    for (const listed of store.parts) {
+      const part = await store.read(listed, ({ message }) => { warn(message); });
+      for (const lines of part?.batches() ?? []) {
+        for (const inode of lines.map(decoded)) if (inode !== null) this.add(inode, listed.number);
+      }
+      if (part !== null) this.noteDeferred(listed, part.header.deferred ?? []);
+      this.opened.clear();
+    }
+  }
+
+  /** An upper bound, from the last line of the inode. */
+  lastRights(inode: InodeLine): number {
+    return this.last.get(keyOf(inode))?.rights ?? ALL;
+  }
+
+  /** Whether a directory may have hidden its entries in that part or a later one. */
+  wasOpenedAfter(directory: InodeLine, number: number): boolean {
+    return (this.last.get(keyOf(directory))?.openedIn ?? Infinity) > number;
+  }
+
+  /** After `rm d/secret; chmod 755 d`, a part can have the new mode and still lack the deletion. */
+  isUnsettled({ ino }: InodeLine, number: number): boolean {
+    return this.unsettled.get(ino)?.some(({ from, to }) => from.number <= number && number < to) ??
+      false;
+  }
+
+  wasAlwaysOwn({ ino, uid }: InodeLine): boolean {
+    return uid === this.user.uid && !this.foreign.has(ino);
+  }
+
+  /** @param deferred from the header, where the root stands for all directories */
+  private noteDeferred(part: ListedPart, deferred: readonly number[]): void {
+    const isAll = deferred.includes(ROOT_INO);
+    const chains = deferred.map((dir) => this.withAncestors(dir));
+    for (const each of this.ongoing) {
+      const { dir, from } = each;
+      (this.directories.get(dir) as Last).openedIn = part.number;
+      const isOld =
+        part.timeMs > from.timeMs + SETTLE_MS && part.number > from.number + SETTLE_PARTS;
+      if (!isOld && (isAll || chains.some((chain) => chain.includes(dir)))) continue;
+      each.to = part.number;
+      this.ongoing.delete(each);
+    }
+    const exposed = isAll ? this.opened
+      : deferred.filter((_, i) => chains[i]?.some((dir) => this.opened.has(dir)));
+    for (const dir of exposed) {
+      const each = { dir, from: part, to: Infinity };
+      this.unsettled.set(dir, [...this.unsettled.get(dir) ?? [], each]);
+      this.ongoing.add(each);
+    }
+  }
+
+  private withAncestors(dir: number): number[] {
+    // A set visits the members that are added during the loop, and ends a cycle.
+    const inos = new Set([dir]);
+    for (const ino of inos) inos.add(this.directories.get(ino)?.parent ?? ino);
+    return [...inos];
+  }
+
+  private add(inode: InodeLine, number: number): void {
+    const [key, rights] = [keyOf(inode), rightsTo(this.user, inode)];
+    const [before, parent] = [this.last.get(key), inode.links[0]?.dir ?? 0];
+    if (inode.uid !== this.user.uid) this.foreign.add(inode.ino);
+    if (typeOf(inode) === 'directory') {
+      const isOpened = before && (before.parent !== parent || (rights & ~before.rights) !== 0);
+      const last = { rights, parent, openedIn: isOpened ? number : before?.openedIn ?? 0 };
+      this.last.set(key, last);
+      this.directories.set(inode.ino, last);
+      if (isOpened) this.opened.add(inode.ino);
+    } else if ((rights & READ) !== 0) {
+      this.readable.add(inode.ino);
+      this.last.delete(key);
+    } else if (this.readable.has(inode.ino)) {
+      this.last.set(key, { rights, parent, openedIn: 0 });
+    }
+  }
+}

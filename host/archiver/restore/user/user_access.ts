@@ -1,0 +1,163 @@
+/**
+ * Decides what an unprivileged user may see and restore (docs/reference/user-restore.md).
+ *
+ * Invariants
+ *   - an inode of another user needs the permission in the line that is shown, in its last line,
+ *     and in the volume now. So a later change can revoke access, but never grants it.
+ *   - data is judged by a line that describes that data, not by one that only still has its record
+ *   - a user gets no attribute that only root can read or set
+ */
+import type { Peer } from '../../../env/os/agent_socket.js';
+import type { Access, Permission } from '../../catalogue/access.js';
+import { PartLines } from '../../catalogue/earlier.js';
+import { InoBitmap } from '../../catalogue/ino_set.js';
+import type { InodeLine, Link } from '../../catalogue/line.js';
+import { ROOT_INO } from '../../catalogue/line.js';
+import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
+import type { RemovedTree } from '../../catalogue/removal.js';
+import type { Entry, Namespace, SnapshotView } from '../../catalogue/snapshot.js';
+import { CONFLICT, parseRecordName } from '../../state/record.js';
+import { typeOf } from '../../volume/file_type.js';
+import type { Item, Step, Steps } from '../steps.js';
+import type { TreeFile } from '../tree.js';
+import { splitPath } from '../tree.js';
+import type { CurrentPermissions } from './current_permissions.js';
+import { PermissionHistory } from './permission_history.js';
+import { ALL, READ, SEARCH, WRITE, grants, protectionOf, rightsTo } from './rights.js';
+
+const NEEDED: Record<Permission, number> = { search: SEARCH, read: READ, list: ALL };
+
+type Named = Pick<Entry, 'name' | 'inode'>;
+
+const toRestore = (inode: InodeLine): Permission =>
+  (typeOf(inode) === 'directory' ? 'list' : 'read');
+
+export class UserAccess implements Access {
+  readonly history: PermissionHistory;
+  private lastPart: { part: ListedPart; lines: PartLines | null } | null = null;
+
+  constructor(readonly user: Peer,
+    readonly current: Pick<CurrentPermissions, 'rights' | 'at'>) {
+    this.history = new PermissionHistory(user);
+  }
+
+  async allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part?: number):
+  Promise<boolean> {
+    if (inode.uid === this.user.uid || typeOf(inode) === 'symlink') return true;
+    if (part !== undefined && this.history.isUnsettled(inode, part)) return false;
+    const needed = NEEDED[permission];
+    return (rightsTo(this.user, inode) & this.history.lastRights(inode) & needed) === needed &&
+      (await this.current.rights(inode, path) & needed) === needed;
+  }
+
+  /** @param entries one for each name of a path, all from the part with that number */
+  async mayRestore(root: InodeLine | null, entries: readonly Named[], part: number):
+  Promise<boolean> {
+    if (root === null) return false;
+    const path = entries.map(({ name }) => name);
+    for (const [i, inode] of [root, ...entries.map((entry) => entry.inode)].entries()) {
+      const permission = i < path.length ? 'search' : toRestore(inode);
+      if (!await this.allows(permission, inode, path.slice(0, i), part)) return false;
+    }
+    return true;
+  }
+
+  /** For a line of a part, under any of its names. The part has the directories above them. */
+  async mayRestoreLine(store: PartStore, part: ListedPart, inode: InodeLine): Promise<boolean> {
+    if (this.lastPart?.part !== part) {
+      const contents = await store.read(part, () => undefined);
+      this.lastPart = { part, lines: contents && new PartLines(contents) };
+    }
+    const { lines } = this.lastPart;
+    for (const link of inode.links) {
+      if (lines?.pathOf(link) == null) continue;
+      const entries = [{ name: link.name, inode }];
+      for (let at = link; at.dir !== ROOT_INO;) {
+        const directory = lines.directory(at.dir) as InodeLine;
+        at = directory.links[0] as Link;
+        entries.unshift({ name: at.name, inode: directory });
+      }
+      if (await this.mayRestore(lines.directory(ROOT_INO), entries, part.number)) return true;
+    }
+    return false;
+  }
+
+  /** rename(2) asks only the directory, but a file that the user cannot write should stay. */
+  async mayReplace(old: TreeFile): Promise<boolean> {
+    return grants(this.user, await protectionOf(old), WRITE);
+  }
+
+  /** A line without privileged attributes. Its records locate the data and are never restored. */
+  visible(inode: InodeLine, isReadable = true): InodeLine {
+    const named = (test: (name: string) => boolean): InodeLine['xattrs'] =>
+      inode.xattrs.filter(({ name }) => test(name.toString('latin1')));
+    return { ...inode, project: 0n, retention: false, xattrs: [
+      ...named((name) => name === CONFLICT || parseRecordName(name) !== null ||
+        (isReadable && name.startsWith('user.'))),
+      // An ACL can remove the write permission that setting the others needs.
+      ...named((name) => name.startsWith('system.posix_acl_')),
+    ] };
+  }
+
+  /**
+   * Leaves out what the user may not restore, with everything below it.
+   * @param steps of paths that have passed `mayRestore`
+   * @param onDenied gets only entries whose name the user may know
+   */
+  async *filter(steps: Steps | Iterable<Step>, onDenied: (item: Item) => void): Steps {
+    const open: Item[] = [];
+    let hiddenLevels = 0;
+    for await (const { kind, item } of steps) {
+      if (hiddenLevels > 0) {
+        hiddenLevels += kind === 'enter' ? 1 : kind === 'leave' ? -1 : 0;
+      } else if (kind === 'leave') {
+        yield { kind, item: open.pop() as Item };
+      } else {
+        const path = splitPath(Buffer.from(item.path ?? '', 'latin1'));
+        const isAllowed =
+          await this.allows(toRestore(item.inode), item.inode, path, item.lastNumber);
+        if (!isAllowed && item.role !== 'ancestor') {
+          onDenied(item);
+          hiddenLevels = Number(kind === 'enter');
+          continue;
+        }
+        const visible = { ...item, inode: this.visible(item.inode, isAllowed) };
+        if (kind === 'enter') open.push(visible);
+        yield { kind, item: visible };
+      }
+    }
+  }
+
+  /**
+   * A removed tree combines entries from many parts with the last line of their directory. Below a
+   * directory that was opened or moved meanwhile, only the snapshot shows what was visible.
+   * @param path the lines from the root to the top of the tree
+   * @param onRestricted in another user's directory, no hidden entry decides whether it is called
+   */
+  restrict(tree: RemovedTree, snapshot: SnapshotView, path: readonly InodeLine[],
+    onRestricted: () => void): Namespace {
+    if (tree.before.id === snapshot.chain.head.id) return tree;
+    const [{ history }, doubtful, own] = [this, new InoBitmap(), new InoBitmap()];
+    const wasOpened = (dir: InodeLine): boolean => history.wasOpenedAfter(dir, tree.before.number);
+    const note = (dir: InodeLine, isInherited: boolean): void => {
+      if (isInherited || wasOpened(dir)) doubtful.add(dir.ino);
+      if (history.wasAlwaysOwn(dir)) own.add(dir.ino);
+    };
+    note(path.at(-1) as InodeLine, path.some(wasOpened));
+    return {
+      chain: tree.chain,
+      async *children(dir) {
+        const isRestricted = doubtful.has(dir) && !own.has(dir);
+        if (isRestricted) onRestricted();
+        for await (const entry of (isRestricted ? snapshot : tree).children(dir)) {
+          const { inode } = entry;
+          if (typeOf(inode) === 'directory') note(inode, doubtful.has(dir));
+          const isVisible = !doubtful.has(dir) || history.wasAlwaysOwn(inode) ||
+            await snapshot.lookup([entry.name], dir) !== null;
+          if (isVisible) yield entry;
+          else onRestricted();
+        }
+      },
+    };
+  }
+}

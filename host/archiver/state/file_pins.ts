@@ -1,0 +1,77 @@
+/**
+ * Pins, which keep a file online: one searchable xattr `arc.pin.UID` for root, and one for the
+ * file's owner. Only root can set a hidden xattr, so a user cannot forge one. A directory can
+ * have a pin of any user, which its new entries inherit (`agent/pin_inheritance.ts`).
+ *
+ * Invariants
+ *   - a user's pin on a file holds only while that user owns the file
+ *   - removing a pin moves the file in the meta index, so the release cursor visits it again
+ */
+import { ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, textOf }
+  from '../../observe/archive/stored.js';
+import type { Inode } from '../volume/volume.js';
+
+const PIN = `${ARC_SEARCHABLE}pin.`;
+/** The keeper has removed a pin, or has not passed it on, because it exceeded a limit. */
+export const PIN_REVOKED = `${ARC}pin_revoked`;
+
+export interface FilePin {
+  uid: number;
+  since: number;
+  /** null for no expiry */
+  until: number | null;
+  /** The file's blocks when it was first pinned. */
+  bytes: number;
+  /** Of a directory: the `DirEntry.next` from which its entries are new. */
+  next?: bigint | undefined;
+}
+
+export const pinName = (uid: number): string => `${PIN}${uid}`;
+
+/** A malformed pin holds until it is removed. */
+export async function readPin(file: Inode, uid: number): Promise<FilePin | null> {
+  const value = await file.getXattr(pinName(uid));
+  if (value === null) return null;
+  try {
+    const { since, until, bytes, next } = decodeJson(value, PIN);
+    return { uid, since: countOf(since, PIN), until: until === null ? null : countOf(until, PIN),
+      bytes: countOf(bytes, PIN), ...next !== undefined && { next: BigInt(textOf(next, PIN)) } };
+  } catch {
+    return { uid, since: 0, until: null, bytes: 0 };
+  }
+}
+
+export function writePin(file: Inode, { uid, ...value }: FilePin, only?: 'replace'):
+Promise<boolean> {
+  return file.setXattr(pinName(uid), encodeJson(value), only);
+}
+
+/** @param uid 0 removes the pins of all users */
+export async function removePins(file: Inode, uid: number): Promise<void> {
+  for (const name of await file.hiddenXattrNames()) {
+    if (name === PIN_REVOKED || (uid === 0 ? name.startsWith(PIN) : name === pinName(uid))) {
+      await file.removeXattr(name);
+    }
+  }
+}
+
+/** Root's pin and the owner's, even if expired. @param names of the file's hidden xattrs */
+export async function readPins(file: Inode, names: readonly string[]): Promise<FilePin[]> {
+  const pins: FilePin[] = [];
+  for (const uid of new Set([0, file.posix.uid])) {
+    const pin = names.includes(pinName(uid)) ? await readPin(file, uid) : null;
+    if (pin !== null) pins.push(pin);
+  }
+  return pins;
+}
+
+export function unexpired(pins: readonly FilePin[], nowMs: number): FilePin[] {
+  return pins.filter(({ until }) => until === null || until > nowMs);
+}
+
+/** @returns null unless a pin holds */
+export function whyPinned(pins: readonly FilePin[], nowMs: number): string | null {
+  const [pin] = unexpired(pins, nowMs);
+  return pin === undefined ? null : `it is pinned by ${pin.uid === 0 ? 'root' : 'its owner'}, `
+    + "who can run 'scoutfs archive unpin PATH'";
+}

@@ -1,0 +1,74 @@
+/**
+ * `scoutfs archive kit`: writes a recovery kit, tests one against the targets, or installs its
+ * files on this host.
+ */
+import { checkAccess, utcText } from '../../archiver.js';
+import { printable } from '../../util/text.js';
+import type { Args, CommandIo } from '../command.js';
+import { UsageError } from '../command.js';
+import { snakeCase } from '../json_keys.js';
+import { installKit, readIdentities, readKit, saveKit, withSpareAdvice } from './kit_file.js';
+import type { Kit } from './kit_format.js';
+import { openRecovery } from './recovery.js';
+import { archiveCommand, withArchive } from './session.js';
+
+async function check(args: Args, io: CommandIo, kit: Kit): Promise<number> {
+  await using recovery = await openRecovery(args, io, kit.policy, kit.archiveId, kit);
+  const targets = await checkAccess(recovery);
+  recovery.progress.stop();
+  const { archive } = recovery.store;
+  io.out(`Recovery kit of archive ${printable(archive)}, written ${utcText(kit.createdMs)}.`);
+  for (const { target, partMs, problem } of targets) {
+    io.out(printable(problem !== null ? withSpareAdvice(kit, problem) : `target ${target}: ${
+      partMs === null ? 'reachable, but it has no catalogue yet'
+        : `the kit reads its catalogue of ${utcText(partMs)}`}`));
+  }
+  io.result(snakeCase({ archive, createdMs: kit.createdMs, targets }) as object);
+  return targets.every(({ partMs, problem }) => problem === null && partMs !== null) ? 0 : 1;
+}
+
+function install(io: CommandIo, kit: Kit): number {
+  const files = installKit(kit, io);
+  if (files.every(({ action }) => action === 'same')) io.out('This host has all files of the kit.');
+  io.result({ files });
+  return files.some(({ action }) => action === 'keep') ? 1 : 0;
+}
+
+async function run(args: Args, io: CommandIo): Promise<number> {
+  const [path, identities] = [args.positional(0), args.values('identity')];
+  if (path === '') throw new UsageError('FILE must not be empty');
+  const modes = [args.flag('check'), args.flag('install'), identities.length > 0];
+  if (modes.filter(Boolean).length > 1) {
+    throw new UsageError('give only one of --check, --install and --identity');
+  }
+  if (args.flag('check')) return check(args, io, readKit(path, io));
+  if (args.flag('install')) return install(io, readKit(path, io));
+  if (path === '-' && io.json) throw new UsageError('--json cannot be used with FILE -');
+  const spare = identities.flatMap((each) => readIdentities(each, io));
+  return withArchive(args, io, async (ctx) => {
+    const { changed, warnings } = await saveKit(ctx, path, io, spare);
+    if (path === '-') return 0;
+    io.out(changed ? `Wrote the recovery kit ${printable(path)}. It has the archive's secret keys: `
+      + 'keep it in a safe place away from this host.'
+      : `The recovery kit ${printable(path)} is up to date.`);
+    io.result({ file: path, archive: ctx.archive.id, changed, warnings });
+    return 0;
+  });
+}
+
+export const kitCommand = archiveCommand({
+  name: 'kit',
+  args: ['FILE'],
+  description: 'Write or update the recovery kit: the policy and keys that a rebuild needs',
+  options: [
+    { long: 'identity', value: 'FILE',
+      description: 'Also keep the identities of this identity file or earlier kit' },
+    { long: 'check', description: 'Test that the kit alone reads the catalogue on every target' },
+    { long: 'install', description: "Create the kit's key and configuration files on this host" },
+  ],
+  examples: [
+    ['Write the recovery kit', 'scoutfs archive kit -p /mnt/archive /root/archive.kit'],
+    ['Test it on any host', 'scoutfs archive kit --check /root/archive.kit'],
+  ],
+  run,
+});

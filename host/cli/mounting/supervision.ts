@@ -1,0 +1,90 @@
+/**
+ * Hands a new mount to its supervisor, and starts a new daemon when that asks for it.
+ *
+ *   mount -> saves its request, starts scoutfs-supervisor@.service (commands/supervise.ts)
+ *   crash -> the supervisor reloads the mount unit -> mount -o remount -> `replaceDeadDaemon`
+ *
+ * Invariant: the new daemon gets the devices and options of the one that died, not those of fstab.
+ * Another volume or a rescue mount on the same directory therefore comes back as it was.
+ * Decision: docs/decisions/0047-supervision-reloads-the-mount-unit.md.
+ */
+import * as fs from 'node:fs';
+import { dirname, join, resolve } from 'node:path';
+import type { Clock } from '../../env/clock.js';
+import { isDeadVolume, realMountPoint } from '../../env/fuse/mount.js';
+import { readControl } from '../../env/os/control_access.js';
+import { mountOn } from '../../env/os/mount_table.js';
+import { linkSafe, pidPath } from '../../env/os/proc.js';
+import { controlDirOf, listMounts, mountAt, runRoot } from '../../env/os/rundir.js';
+import { hasSystemd, systemctl, unitNameOf, unitProperty } from '../../env/os/systemd.js';
+import { replaceFile } from '../../env/os/whole_file.js';
+import { isOption } from '../../mount/options.js';
+import type { AgentReport } from '../../observe/archive/agent_report.js';
+import { REPORT_FILE, parseReport } from '../../observe/archive/agent_report.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { MountRequest } from './mount_volume.js';
+import { absoluteOptions, mountVolume } from './mount_volume.js';
+
+export const mountUnitOf = (dir: string): string => `${unitNameOf(dir)}.mount`;
+export const supervisorUnitOf = (dir: string): string =>
+  `scoutfs-supervisor@${unitNameOf(dir)}.service`;
+export const agentUnitOf = (dir: string): string => `scoutfs-archive@${unitNameOf(dir)}.service`;
+
+const requestPathOf = (dir: string): string => join(runRoot(), '.requests', unitNameOf(dir));
+
+/** Whether systemd's services see the mounts and the run directory of this process. */
+export function isUnderSystemd(): boolean {
+  return hasSystemd() && process.env['SCOUTFS_RUN_DIR'] === undefined &&
+    linkSafe(pidPath(1, 'ns/mnt')) === linkSafe('/proc/self/ns/mnt');
+}
+
+/** @returns null if no agent has reported to the mount's daemon, or that does not respond */
+export async function agentReportAt(dir: string): Promise<AgentReport | null> {
+  const m = mountAt(dir);
+  const files = m === undefined ? null : await readControl(controlDirOf(m.ident), [REPORT_FILE]);
+  const text = files?.get(REPORT_FILE) ?? '';
+  return text === '' ? null : parseReport(text);
+}
+
+/** An aborted daemon removes its record, so the rid is saved here. */
+function saveRequest(r: MountRequest, ident: string): void {
+  const [path, rid] = [requestPathOf(r.dir), listMounts().find((m) => m.ident === ident)?.rid];
+  fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+  replaceFile(path, JSON.stringify({ ...r, deadRid: String(rid ?? 0) }));
+}
+
+/** Does nothing for a mount that systemd has no definition of. @returns warnings */
+export async function startSupervision(r: MountRequest, ident: string): Promise<string[]> {
+  if (!isUnderSystemd()) return [];
+  try {
+    const dir = realMountPoint(r.dir);
+    const unit = supervisorUnitOf(dir);
+    // Symlinks stay: a device can return under another kernel name.
+    saveRequest({ ...r, dir, dataDevice: resolve(r.dataDevice),
+      options: absoluteOptions(r.options, resolve),
+      logPath: r.logPath === null ? null : resolve(r.logPath) }, ident);
+    if (await unitProperty(mountUnitOf(dir), 'FragmentPath') === '' ||
+      await unitProperty(unit, 'LoadState') === 'masked') return [];
+    // Only crashes count towards the start limit. This fails for a unit that is not loaded.
+    await systemctl('reset-failed', unit).catch(() => undefined);
+    // The unit is ordered after the mount, which may be waiting for this process.
+    await systemctl('restart', '--no-block', unit);
+    return [];
+  } catch (e) {
+    return [`${r.dir} will not be mounted again after a crash: ${asScoutfsError(e).message}`];
+  }
+}
+
+/** @returns warnings; null unless `path` is a dead mount that was made under systemd */
+export async function replaceDeadDaemon(clock: Clock, path: string,
+  print: (line: string) => void): Promise<readonly string[] | null> {
+  const dir = realMountPoint(path);
+  const dead = mountOn(dir);
+  if (dead === null || !fs.existsSync(requestPathOf(dir)) || !await isDeadVolume(dir)) return null;
+  const saved = JSON.parse(fs.readFileSync(requestPathOf(dir), 'utf8')) as MountRequest;
+  // A remount may have changed the flags since.
+  const options = [saved.options, ...dead.flags.filter(isOption)].join(',');
+  const { ident, warnings } = await mountVolume(clock, { ...saved, options, print });
+  saveRequest(saved, ident);
+  return warnings;
+}

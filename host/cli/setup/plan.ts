@@ -1,0 +1,105 @@
+/**
+ * What the parts of `scoutfs setup` share: the request, the steps, and the means to carry them out.
+ *
+ * Invariants
+ *   - planning changes nothing, and derives the steps from the host's present state
+ *   - a file gets its name only when it is complete and durable, and never replaces another
+ */
+import * as fs from 'node:fs';
+import { basename, dirname, join, resolve } from 'node:path';
+import { realPath } from '../../env/os/path_bytes.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { printable } from '../../util/text.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { withSubcommands } from '../command.js';
+
+export interface Setup {
+  args: Args;
+  io: CommandIo;
+  commands: readonly CommandSpec[];
+  /** The real path of the mount point. */
+  dir: string;
+  /** Has this volume's policy and keys. */
+  configDir: string;
+  hasSystemd: boolean;
+  warn(text: string): void;
+  /** What the administrator should know or do afterwards. */
+  notes: string[];
+  /** The volume is usable, but a rebuild has reported problems. */
+  hasProblems: boolean;
+}
+
+export interface Step {
+  /** For `--json`. */
+  name: string;
+  text: string;
+  isDone: boolean;
+  run(): unknown;
+}
+
+export function refuse(message: string): never {
+  throw errnoError('EINVAL', printable(message));
+}
+
+/** The real path of a file that may not exist yet. It does not access a mount on that path. */
+export function futurePath(path: string): string {
+  try {
+    return realPath(path);
+  } catch (e) {
+    if (asScoutfsError(e).errno !== 'ENOENT') throw e;
+    return join(futurePath(dirname(resolve(path))), basename(resolve(path)));
+  }
+}
+
+export function isInside(path: string, dir: string): boolean {
+  return `${futurePath(path)}/`.startsWith(`${futurePath(dir)}/`);
+}
+
+export function checkOutside({ dir }: Setup, what: string, path: string): void {
+  if (isInside(path, dir)) refuse(`${what} ${path} is inside ${dir}: choose other storage`);
+}
+
+export function nearestExisting(path: string): string {
+  return fs.existsSync(path) ? path : nearestExisting(dirname(path));
+}
+
+export function syncPath(path: string): void {
+  const fd = fs.openSync(path, 'r');
+  try {
+    fs.fsyncSync(fd);
+  } finally {
+    fs.closeSync(fd);
+  }
+}
+
+/** @param contents a number makes a sparse file of that size @throws EEXIST */
+export function createFile(path: string, contents: string | number, mode = 0o600): void {
+  const [partial, top] = [`${path}.setup-partial`, nearestExisting(dirname(path))];
+  fs.mkdirSync(dirname(path), { recursive: true });
+  fs.rmSync(partial, { force: true });
+  try {
+    fs.writeFileSync(partial, typeof contents === 'string' ? contents : '', { flag: 'wx', mode });
+    if (typeof contents === 'number') fs.truncateSync(partial, contents);
+    syncPath(partial);
+    fs.linkSync(partial, path);
+  } finally {
+    fs.rmSync(partial, { force: true });
+  }
+  for (let at = path; at !== top; at = dirname(at)) syncPath(dirname(at));
+}
+
+/** Runs another scoutfs command in this process. Only its warnings are printed. */
+export async function call(s: Setup, name: string, positional: readonly string[],
+  options: Readonly<Record<string, string | boolean>> = {}):
+Promise<{ status: number; result: unknown; lines: string[] }> {
+  const spec = withSubcommands(s.commands).find((c) => c.name === name) as CommandSpec;
+  const values = (long: string): string[] => [options[long]].filter((v) => typeof v === 'string');
+  const lines: string[] = [];
+  let result: unknown;
+  const status = await spec.run({
+    positional: (i) => positional[i] ?? '', optional: (i) => positional[i], rest: () => positional,
+    flag: (long) => (options[long] ?? false) !== false, value: (long) => values(long)[0], values,
+  }, { ...s.io, json: false, write: () => undefined,
+    out: (line) => { lines.push(line); }, result: (value) => { result = value; } });
+  return { status, result, lines };
+}

@@ -1,0 +1,146 @@
+/**
+ * The policy that `scoutfs setup` makes from `--target`, and the key files that it names.
+ *
+ * Invariants
+ *   - the same options give the same policy, because a second run reuses the recipients
+ *   - secrets stay in memory until their step runs, and are in no step's text
+ */
+import * as fs from 'node:fs';
+import { join, resolve } from 'node:path';
+import type { PolicyFile, TargetSpec } from '../../archiver.js';
+import { newIdentity, parseIdentities, readPolicy } from '../../archiver.js';
+import { decodeSavedText } from '../../env/os/saved_text.js';
+import { readSecretFile } from '../../env/os/secret_file.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { shellWord } from '../../util/text.js';
+import { readPolicyFile } from '../archive/policy_file.js';
+import { UsageError } from '../command.js';
+import type { Setup, Step } from './plan.js';
+import { createFile, refuse } from './plan.js';
+
+export interface WantedPolicy {
+  file: PolicyFile;
+  /** The targets as they can be reached before `steps` have run. */
+  testable: readonly TargetSpec[];
+  /** Create the files that the policy names. */
+  steps: Step[];
+  /** Identities for the recovery kit only. */
+  spare: string[];
+  /** For the plan, below the policy. */
+  remark?: string;
+}
+
+type Fields = Record<string, string | readonly string[] | undefined>;
+
+const S3_OPTIONS = ['s3-keys', 'region', 'ca', 'billed-egress'];
+export const TARGET_OPTIONS = [...S3_OPTIONS, 'encrypt', 'compress'];
+
+/** Stated in the policy, so that the choice is in the plan and not in a warning after it. */
+const FULL_READS = { confirm: 'read', verify_sample: '100%' };
+const SAMPLED_READS = { confirm: 'checksum', confirm_sample: '1%', verify_sample: '1%' };
+const FULL_READS_TEXT = 'Every S3 object is downloaded after its upload and every 90 days, to '
+  + 'verify it.\nIf the provider bills downloads, as AWS does, give --billed-egress.';
+
+export const policyPathOf = (s: Setup): string => join(s.configDir, 'policy.yaml');
+
+function targetsOf({ args }: Setup): { name: string; isS3: boolean; location: string }[] {
+  const counts = { near: 0, far: 0 };
+  return args.values('target').map((word) => {
+    const [, name, location = ''] = /^(?:([\w-]+)=)?(.*)$/s.exec(word) ?? [];
+    const isS3 = location.includes('://');
+    if (!isS3 && !location.startsWith('/')) {
+      throw new UsageError('a target is an absolute path, or https://HOST/BUCKET[/PREFIX]');
+    }
+    const stem = isS3 ? 'far' : 'near';
+    return { name: name ?? `${stem}${++counts[stem] === 1 ? '' : counts[stem]}`, isS3,
+      location: isS3 ? location.replace(/\/+$/, '') : resolve(location) };
+  });
+}
+
+/** The original may be deleted once it has been copied. @returns both paths */
+async function planCopy(s: Setup, option: string, name: string, steps: Step[],
+  read: (path: string) => Promise<string>): Promise<{ now: string; later: string } | undefined> {
+  const given = s.args.value(option);
+  if (given === undefined) return undefined;
+  const [from, to] = [resolve(given), join(s.configDir, name)];
+  const isDone = fs.existsSync(to);
+  const text = await read(isDone && !fs.existsSync(from) ? to : from);
+  if (isDone && await read(to) !== text) {
+    refuse(`${from} differs from ${to}, which is in use: to change that, copy the file over it`);
+  }
+  steps.push({ name: 'copy', text: `Copy ${from} to ${to}`, isDone,
+    run: () => { createFile(to, text); } });
+  return { now: isDone ? to : from, later: to };
+}
+
+async function planEncryption(s: Setup, { steps, spare }: Pick<WantedPolicy, 'steps' | 'spare'>):
+Promise<Fields> {
+  const identity = join(s.configDir, 'archive.age');
+  const isDone = fs.existsSync(identity);
+  const [own, recovery] = [newIdentity(s.io.env.random), newIdentity(s.io.env.random)];
+  steps.push({ name: 'identity', text: `Create the encryption key ${identity}`, isDone,
+    run: () => { createFile(identity, `# public key: ${own.recipient}\n${own.secret}\n`); } });
+  const earlier = fs.existsSync(policyPathOf(s))
+    ? readPolicyFile(policyPathOf(s)).policy.targets[0]?.encrypt?.recipients : undefined;
+  if (earlier !== undefined) {
+    return isDone ? { encrypt: earlier, identity }
+      : refuse(`${identity} is missing: restore it with 'scoutfs archive kit --install KIT'`);
+  }
+  const [first = own] = isDone ? parseIdentities(await readSecretFile(identity), identity) : [];
+  spare.push(recovery.secret);
+  return { encrypt: [first.recipient, recovery.recipient], identity };
+}
+
+function policyOf(s: Setup, s3: Fields, common: Fields): PolicyFile {
+  const lines = targetsOf(s).flatMap(({ name, isS3, location }) => {
+    const fields: Fields = { ...isS3 ? { s3: location, ...s3 } : { folder: location }, ...common };
+    return [`  ${name}:`, ...Object.entries(fields).filter(([, value]) => value !== undefined)
+      .map(([key, value]) => `    ${key}: ${JSON.stringify(value)}`)];
+  });
+  const text = ['# After a change, store this file in the volume:',
+    `#   scoutfs archive policy -p ${shellWord(s.dir)} ${policyPathOf(s)}`, 'targets:', ...lines,
+    'after: 5m', 'release: {high: 85%, low: 75%}', 'keep: 30d', ''].join('\n');
+  try {
+    return readPolicy(Buffer.from(text), '--target');
+  } catch (e) {
+    // Line and column refer to a text that the user has not seen.
+    throw new UsageError(asScoutfsError(e).message.replace(/(:\d+)+:/, ':'));
+  }
+}
+
+export async function generatePolicy(s: Setup): Promise<WantedPolicy> {
+  const { args } = s;
+  const hasS3 = targetsOf(s).some(({ isS3 }) => isS3);
+  const stray = S3_OPTIONS.find((name) => args.flag(name));
+  if (!hasS3 && stray !== undefined) throw new UsageError(`--${stray} needs an S3 target`);
+  if (hasS3 && !args.flag('s3-keys')) {
+    throw new UsageError('an S3 target needs --s3-keys FILE, with the lines '
+      + "'aws_access_key_id = ID' and 'aws_secret_access_key = SECRET'");
+  }
+  if (hasS3 && !args.flag('encrypt')) {
+    s.warn('without --encrypt the bucket gets plain text, and it cannot be encrypted later');
+  }
+  const made: Pick<WantedPolicy, 'steps' | 'spare'> = { steps: [], spare: [] };
+  const keys = await planCopy(s, 's3-keys', 's3.keys', made.steps, readSecretFile);
+  const ca = await planCopy(s, 'ca', 'ca.pem', made.steps,
+    async (path) => decodeSavedText(await fs.promises.readFile(path)));
+  const region = args.value('region');
+  const common = { ...args.flag('compress') && { compress: 'gzip' },
+    ...args.flag('encrypt') && await planEncryption(s, made) };
+  const reads = args.flag('billed-egress') ? SAMPLED_READS : FULL_READS;
+  return { ...made, ...hasS3 && reads === FULL_READS && { remark: FULL_READS_TEXT },
+    file: policyOf(s, { region, keys: keys?.later, ca: ca?.later, ...reads }, common),
+    testable: policyOf(s, { region, keys: keys?.now, ca: ca?.now }, {}).policy.targets };
+}
+
+/** The first difference outside comments; null if there is none. */
+export function policyDifference(present: string, wanted: string): string | null {
+  const [has = [], wants = []] = [present, wanted].map((text) =>
+    text.split('\n').map((line) => line.trim()).filter((line) => !/^(#|$)/.test(line)));
+  const at = [...has, null].findIndex((line, i) => line !== (wants[i] ?? null));
+  if (at < 0) return null;
+  const [own, other] = [has[at], wants[at]];
+  if (own === undefined || (other !== undefined && wants.includes(own))) return `lacks '${other}'`;
+  return other === undefined || has.includes(other) ? `also has '${own}'`
+    : `has '${own}', not '${other}'`;
+}

@@ -1,0 +1,248 @@
+/**
+ * The devices of `scoutfs setup`: chooses them, and plans the images and mkfs.
+ *
+ * Invariants
+ *   - a scoutfs volume, or one device of it, is never formatted, not even with --force. Running the
+ *     same command again is therefore always safe.
+ *   - the exception is an interrupted mkfs, which the file `mkfs.pending` identifies by devices and
+ *     fsid. That file is removed before the first mount.
+ */
+import * as fs from 'node:fs';
+import { join, resolve } from 'node:path';
+import type { SuperBlock } from '../../core/format.js';
+import { metaSizeAdvice } from '../../disk/advice.js';
+import { deviceBlocks } from '../../disk/block.js';
+import { configuredSlots } from '../../disk/quorum_slots.js';
+import { hasSuperMagic, isMetaSuper, readOfflineSuper } from '../../disk/super.js';
+import type { Device } from '../../env/device.js';
+import { alignedMemory } from '../../env/device.js';
+import { isSameDevice } from '../../env/device/writers.js';
+import { isLocalAddr } from '../../env/host_addr.js';
+import { mountOf, mountTable } from '../../env/os/mount_table.js';
+import { namesSafe, readSafe } from '../../env/os/proc.js';
+import type { FstabEntry } from '../../mount/fstab.js';
+import { metaDeviceOf } from '../../mount/fstab.js';
+import { mkfs, randomFsid } from '../../tools/mkfs.js';
+import { probeDevice } from '../../tools/probe.js';
+import { forChange, forReading, forReadingAlone, withDevice, withPair }
+  from '../../tools/with_devices.js';
+import { bytesText, shellWord } from '../../util/text.js';
+import { UsageError } from '../command.js';
+import { parseSize } from '../values.js';
+import type { Setup, Step } from './plan.js';
+import { checkOutside, createFile, futurePath, nearestExisting, refuse, syncPath }
+  from './plan.js';
+
+const MIB = 2 ** 20;
+const GIB = 2 ** 30;
+const META_IMAGE_BYTES = 64 * GIB;
+/** What the metadata image of one mount occupies before it has many files. */
+const META_IMAGE_USED_BYTES = 2 * GIB;
+const DEVICE_BYTES_MIN = 64 * MIB;
+const LOOPBACK = 0x7f000001;
+const FIRST_PORT = 12345;
+const PORTS_MAX = 100;
+/** Where udev keeps names that survive a reboot, best first. */
+const STABLE_DIRS =
+  ['/dev/mapper', '/dev/disk/by-id', '/dev/disk/by-partuuid', '/dev/disk/by-path'];
+/** These would need another escaping in each of mount options, fstab and generated units. */
+const UNSAFE = /[\s,"'\\%$\p{C}]/u;
+
+export interface Devices {
+  meta: string;
+  data: string;
+}
+
+export interface VolumePlan extends Devices {
+  isNew: boolean;
+  fsid: bigint;
+  slotNr: number;
+  steps: Step[];
+}
+
+export function isBlockDevice(path: string): boolean {
+  return fs.statSync(path, { throwIfNoEntry: false })?.isBlockDevice() === true;
+}
+
+function stableName(s: Setup, given: string): string {
+  const path = resolve(given);
+  if (!isBlockDevice(path)) return futurePath(path);
+  if (fs.realpathSync(path) !== path || path.startsWith('/dev/mapper/')) return path;
+  const stable = STABLE_DIRS.flatMap((dir) => namesSafe(dir).sort().map((name) => join(dir, name)))
+    .find((link) => !UNSAFE.test(link) && isSameDevice(link, path));
+  if (stable === undefined) s.warn(`${path} has no stable name, and may be missing after a reboot`);
+  return stable ?? path;
+}
+
+function givenDevices(s: Setup): Devices | null {
+  const [meta, data, images] = ['meta', 'data', 'images'].map((name) => s.args.value(name));
+  if (images !== undefined && (meta ?? data) === undefined) {
+    const dir = futurePath(images);
+    return { meta: join(dir, 'meta.img'), data: join(dir, 'data.img') };
+  }
+  if (s.args.flag('size')) throw new UsageError('--size can be used only with --images');
+  if ((meta ?? data) === undefined) return null;
+  if (meta === undefined || data === undefined || images !== undefined) {
+    throw new UsageError('give either --meta and --data, or --images');
+  }
+  return { meta: stableName(s, meta), data: stableName(s, data) };
+}
+
+/** Those of the options, which must agree with the mount point's entry in fstab. */
+export function chooseDevices(s: Setup, fstab: readonly FstabEntry[]): Devices {
+  const entry = fstab.find((e) => e.dir === s.dir);
+  if (entry?.isScoutfs === false) {
+    refuse(`/etc/fstab mounts ${entry.source} on ${s.dir}: choose another mount point`);
+  }
+  const listed = entry && { meta: metaDeviceOf(entry), data: entry.source };
+  const devices = givenDevices(s) ?? listed;
+  if (devices === undefined) throw new UsageError('give --meta and --data, or --images');
+  if (isSameDevice(devices.meta, devices.data)) {
+    refuse(`${devices.data} cannot be both the metadata and the data device: name two devices`);
+  }
+  for (const kind of ['meta', 'data'] as const) {
+    const path = devices[kind];
+    if (UNSAFE.test(path)) refuse(`${path}: use a path without spaces, quotes or any of , \\ % $`);
+    checkOutside(s, 'the device', path);
+    if (listed !== undefined && !isSameDevice(listed[kind], path)) {
+      refuse(`${s.dir} is set up with ${listed[kind]}, not ${path}: choose another mount point, or `
+        + 'remove its line from /etc/fstab');
+    }
+    const other = fstab.find((e) => e !== entry &&
+      [e.source, metaDeviceOf(e)].some((used) => used.startsWith('/') && isSameDevice(used, path)));
+    if (other !== undefined && listed === undefined) {
+      refuse(`/etc/fstab uses ${path} for ${other.dir}: use another device, or remove that line`);
+    }
+  }
+  return listed ?? devices;
+}
+
+/** Release starts at a fill level of the image, so its file system must have room for all of it. */
+function dataImageBytes(s: Setup, path: string): number {
+  const text = s.args.value('size');
+  const wanted = text === undefined ? null : parseSize(text);
+  const size = fs.statSync(path, { throwIfNoEntry: false })?.size;
+  if (size !== undefined) {
+    return wanted === null || wanted === size ? size
+      : refuse(`${path} has ${bytesText(size)}, not ${bytesText(wanted)}: omit --size`);
+  }
+  if (wanted !== null && wanted < DEVICE_BYTES_MIN) refuse('--size must be at least 64M');
+  const { bavail, bsize } = fs.statfsSync(nearestExisting(path));
+  const room = Math.max(0, bavail * bsize - META_IMAGE_USED_BYTES);
+  const bytes = wanted ?? Math.max(1, Math.floor(room / 2 / GIB)) * GIB;
+  return bytes <= room ? bytes : refuse(`${nearestExisting(path)} has room for a data image of ${
+    bytesText(room)}, not ${bytesText(bytes)}: free space, or give a smaller --size`);
+}
+
+function imageSteps(s: Setup, { meta, data }: Devices): Step[] {
+  if (!s.args.flag('images')) return [];
+  if (mountOf(data, mountTable())?.type === 'tmpfs') {
+    s.warn(`${data} is in memory (tmpfs), and will be lost at the next reboot`);
+  }
+  return ([[meta, META_IMAGE_BYTES], [data, dataImageBytes(s, data)]] as const).map(
+    ([path, bytes]) => ({ name: 'image', isDone: fs.existsSync(path),
+      text: `Create the sparse image ${path} (${bytesText(bytes)})`,
+      run: () => { createFile(path, bytes); } }));
+}
+
+const pendingPathOf = (s: Setup): string => join(s.configDir, 'mkfs.pending');
+
+function pendingFsid(s: Setup, { meta, data }: Devices): bigint | null {
+  const [fsid = '', ...paths] = readSafe(pendingPathOf(s)).split(' ');
+  return paths.join() === [meta, data].join() ? BigInt(fsid) : null;
+}
+
+export function endPendingMkfs(s: Setup): void {
+  if (!fs.existsSync(pendingPathOf(s))) return;
+  fs.unlinkSync(pendingPathOf(s));
+  syncPath(s.configDir);
+}
+
+async function superOf(dev: Device): Promise<SuperBlock | null> {
+  return await hasSuperMagic(dev) ? (await readOfflineSuper(dev)).sb : null;
+}
+
+/** @returns what formatting would destroy @throws unless the device may be formatted */
+async function checkFormattable(s: Setup, dev: Device, pending: bigint | null):
+Promise<string | null> {
+  const sb = await superOf(dev);
+  if (sb !== null && (isMetaSuper(sb) || sb.hdr.fsid !== pending)) {
+    refuse(`${dev.path} is the ${isMetaSuper(sb) ? 'metadata' : 'data'} device of a scoutfs `
+      + 'volume, which setup never overwrites: check both device names and their order, or erase '
+      + `it with: dd if=/dev/zero of=${shellWord(dev.path)} bs=1M count=1 conv=notrunc,fsync`);
+  }
+  if (dev.sizeBytes < DEVICE_BYTES_MIN) refuse(`${dev.path} is smaller than 64 MiB: use another`);
+  const head = alignedMemory(MIB);
+  await dev.read(0, head);
+  const found = await probeDevice(dev) ??
+    (pending === null && head.some((byte) => byte !== 0) ? 'unknown data' : null);
+  if (found === null || s.args.flag('force')) return found;
+  return refuse(`${dev.path} contains ${found}: check the name, or destroy that with --force`);
+}
+
+/** A port that neither a process nor an unmounted volume of this host uses. */
+async function freePort({ io: { env } }: Setup, fstab: readonly FstabEntry[]): Promise<number> {
+  const taken: number[] = [];
+  for (const entry of fstab.filter((e) => e.isScoutfs)) {
+    const sb = await withDevice(env, forReading(metaDeviceOf(entry)), superOf).catch(() => null);
+    taken.push(...configuredSlots(sb?.qconf.slots ?? []).map(({ port }) => port));
+  }
+  for (const table of ['tcp', 'tcp6', 'udp', 'udp6']) {
+    for (const [, hex = ''] of readSafe(`/proc/net/${table}`).matchAll(/^ *\d+: \w+:(\w+)/gm)) {
+      taken.push(parseInt(hex, 16));
+    }
+  }
+  return Array.from({ length: PORTS_MAX }, (_, i) => FIRST_PORT + i)
+    .find((port) => !taken.includes(port)) ??
+    refuse(`the ${PORTS_MAX} ports from ${FIRST_PORT} on are all in use: free one`);
+}
+
+async function format(s: Setup, d: Devices, fsid: bigint, port: number): Promise<void> {
+  const { env } = s.io;
+  await withPair(env, forChange(d.meta), forChange(d.data), async (meta, data) => {
+    // The plan may have waited long for its confirmation.
+    const pending = pendingFsid(s, d);
+    for (const dev of [meta, data]) await checkFormattable(s, dev, pending);
+    if (pending === null) {
+      endPendingMkfs(s);
+      createFile(pendingPathOf(s), `${fsid} ${d.meta} ${d.data}`);
+    }
+    await mkfs(meta, data,
+      { slots: [{ nr: 0, addr: LOOPBACK, port }], fsid, force: true, allowSmallSize: true },
+      { clock: env.clock, random: env.random, remark: () => undefined });
+  });
+}
+
+async function existingVolume({ io: { env } }: Setup, d: Devices):
+Promise<{ fsid: bigint; slotNr: number } | null> {
+  if (!fs.existsSync(d.meta) || !fs.existsSync(d.data)) return null;
+  const [meta, data] = await withPair(env, forReading(d.meta), forReading(d.data),
+    async (m, o) => [await superOf(m), await superOf(o)] as const);
+  if (meta === null || !isMetaSuper(meta) || meta.hdr.fsid !== data?.hdr.fsid) return null;
+  const [slot, ...more] = configuredSlots(meta.qconf.slots);
+  if (slot === undefined || more.length > 0 || !isLocalAddr(slot.addr)) {
+    refuse(`${d.meta} has the volume of a cluster or another host, and setup is for a single `
+      + 'host: check the device names, or follow deployment.md of the manual');
+  }
+  return { fsid: meta.hdr.fsid, slotNr: slot.nr };
+}
+
+export async function planVolume(s: Setup, d: Devices, fstab: readonly FstabEntry[]):
+Promise<VolumePlan> {
+  const steps = imageSteps(s, d);
+  const [existing, pending] = [await existingVolume(s, d), pendingFsid(s, d)];
+  let text = `Format ${d.meta} for metadata and ${d.data} for data`;
+  for (const path of existing === null ? [d.meta, d.data] : []) {
+    if (s.args.flag('images') && !fs.existsSync(path)) continue;
+    await withDevice(s.io.env, forReadingAlone(path), async (dev) => {
+      const found = await checkFormattable(s, dev, pending);
+      if (found !== null) text += `; this DESTROYS ${found} on ${path}`;
+      const advice = path === d.meta ? metaSizeAdvice(deviceBlocks(dev, 'large')) : null;
+      if (advice !== null) refuse(`${path}: ${advice}: use a larger device`);
+    });
+  }
+  const fsid = existing?.fsid ?? pending ?? randomFsid(s.io.env.random);
+  steps.push({ name: 'mkfs', text, isDone: existing !== null,
+    run: async () => format(s, d, fsid, await freePort(s, fstab)) });
+  return { ...d, isNew: existing === null, fsid, slotNr: existing?.slotNr ?? 0, steps };
+}

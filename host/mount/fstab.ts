@@ -1,0 +1,34 @@
+/**
+ * Reads and writes the lines of fstab(5).
+ */
+import { unescapePath } from '../env/os/mount_table.js';
+import { splitElement, splitOptions } from './options.js';
+
+export const FSTAB = '/etc/fstab';
+
+export interface FstabEntry {
+  source: string;
+  dir: string;
+  isScoutfs: boolean;
+  options: readonly string[];
+}
+
+export function parseFstab(text: string): FstabEntry[] {
+  return text.split('\n').flatMap((line) => {
+    const [source = '', dir = '', type = '', options = ''] =
+      line.trim().split(/[ \t]+/).map(unescapePath);
+    return source.startsWith('#') || dir === '' ? [] : [{ source,
+      dir: dir.replace(/(?<=.)\/+$/, ''), isScoutfs: /^(fuse\.)?scoutfs$/.test(type),
+      options: splitOptions(options) }];
+  });
+}
+
+/** Empty for another file system. */
+export function metaDeviceOf({ options }: FstabEntry): string {
+  return options.map(splitElement).findLast(({ name }) => name === 'metadev_path')?.value ?? '';
+}
+
+export function fstabLine(source: string, dir: string, options: readonly string[]): string {
+  return [source, dir, 'scoutfs', options.join(','), '0', '0'].map((field) => field.replace(
+    /[ \t\n\\]/g, (char) => `\\${char.charCodeAt(0).toString(8).padStart(3, '0')}`)).join(' ');
+}

@@ -1,0 +1,206 @@
+/** What a user gets from catalogues in which permissions change. No volume restricts it further. */
+import t from 'tap';
+import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
+import { Browser } from '../../../host/archiver/restore/browse.js';
+import { realFileSystem } from '../../../host/archiver/restore/directory.js';
+import type { TreeDirectory } from '../../../host/archiver/restore/tree.js';
+import type { Call } from '../../../host/archiver/restore/user/calls.js';
+import { CurrentPermissions } from '../../../host/archiver/restore/user/current_permissions.js';
+import { remoteFileSystem } from '../../../host/archiver/restore/user/remote_tree.js';
+import { ALL } from '../../../host/archiver/restore/user/rights.js';
+import { ServedTree } from '../../../host/archiver/restore/user/served_tree.js';
+import { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
+import { asScoutfsError, errnoError, publicError } from '../../../host/observe/errors.js';
+import { DIR, deleted, inode, line } from '../catalogue/crafted.js';
+import type { Options } from '../restore/archive.js';
+import { Archive, archived, file, recordOf, sourceOf, xattr } from '../restore/archive.js';
+import { SimCluster } from '../sim_cluster.js';
+import { ALICE, BOB } from './in_process.js';
+
+const PRIVATE_DIR = 0o40700;
+const PRIVATE = { mode: 0o100600 };
+const OWN = { uid: BOB.uid, mode: 0o100600 };
+const REFUSED = /not in catalogue part \d+ .*, or you may not read it/;
+
+function asBob(more: Options = {}, log: string[] = []): Options {
+  const access = new UserAccess(BOB,
+    { rights: () => Promise.resolve(ALL), at: () => Promise.resolve(null) });
+  return { ...more, forUser: { access, log: (message) => log.push(message) } };
+}
+
+/** Restores through the calls to a user's process. @param onWrite sees the data that it gets */
+function throughCalls(onWrite: (bytes: Uint8Array) => void, log?: string[]): Options {
+  const tree = new ServedTree(realFileSystem, () => undefined);
+  const call = async (method: keyof ServedTree, ...args: unknown[]): Promise<unknown> => {
+    if (method === 'write') onWrite(args[1] as Uint8Array);
+    return await (tree[method] as (...all: unknown[]) => Promise<unknown>)(...args);
+  };
+  return asBob({ args: { fileSystem: remoteFileSystem(call as Call<ServedTree>, BOB.uid) } }, log);
+}
+
+/** The paths of `ls --at`, or without a time of `ls --deleted`. */
+async function listed(a: Archive, atMs?: number): Promise<string[]> {
+  await using recovery = await a.open(asBob({ atMs }));
+  const [browser, paths] = [new Browser(recovery, [sourceOf('d')], null), [] as string[]];
+  for await (const { path } of atMs === undefined ? browser.listDeleted() : browser.listAt()) {
+    paths.push(path.join('/'));
+  }
+  return paths;
+}
+
+const dir = (mode: number, more: Partial<InodeLine> = {}): string =>
+  line(2, mode, [[1, 'd']], more);
+const sizes = async (a: Archive, path: string): Promise<number[]> =>
+  (await a.versions(path, asBob())).versions.map(({ inode }) => Number(inode.size));
+
+t.test('opening a file or directory reveals nothing from before', async (t) => {
+  const closed = { file: [[dir(DIR)], PRIVATE], directory: [[dir(PRIVATE_DIR)], {}],
+    root: [[line(1, PRIVATE_DIR, []), dir(DIR)], {}] } as const;
+  for (const [what, [lines, mode]] of Object.entries(closed)) {
+    const a = new Archive(t);
+    const [secret, open] = await a.pack([a.near], 'secret', 'open');
+    a.part([...lines, archived(3, [[2, 'f']], secret, mode),
+      archived(4, [[2, 'gone']], secret, mode), archived(5, [[2, 'saved']], secret, mode)]);
+    // `f` is rewritten in place and `saved` by rename. Neither has a new copy yet.
+    a.part([dir(DIR), file(3, [[2, 'f']], 2, 4, [recordOf(1, secret)]), deleted(4), deleted(5),
+      file(6, [[2, 'saved']], 1, 4)]);
+    await a.restore('d');
+    t.strictSame(a.files(), { 'd/f': 'secret', 'd/saved': 'secret' }, `${what}: root falls back`);
+    t.equal((await a.restore('d', asBob())).status, 1);
+    t.strictSame(a.files(), {}, `${what}: the user does not`);
+    await t.rejects(a.restore('d/gone', asBob()), REFUSED);
+    await t.rejects(a.restore('d/f', asBob({ atMs: 1000 })), REFUSED);
+    a.part([dir(DIR), file(3, [[2, 'f']], 2, 4, [recordOf(2, open)])]);
+    t.strictSame(await sizes(a, 'd/f'), [4]);
+  }
+});
+
+t.test('a user falls back to an earlier version that was readable', async (t) => {
+  const a = new Archive(t);
+  const [old] = await a.pack([a.near], 'old');
+  a.part([dir(DIR), archived(3, [[2, 'f']], old), archived(4, [[2, 'saved']], old),
+    archived(7, [[2, 'given']], old, { ...PRIVATE, uid: ALICE.uid })]);
+  a.part([dir(DIR), file(3, [[2, 'f']], 2, 9, [recordOf(1, old)]), deleted(4),
+    file(5, [[2, 'saved']], 1, 9), file(6, [[2, 'own']], 2, 9, [recordOf(1, old)], OWN),
+    file(7, [[2, 'given']], 2, 9, [recordOf(1, old)], OWN)]);
+  await a.restore('d', asBob());
+  t.strictSame(a.files(), { 'd/f': 'old', 'd/saved': 'old', 'd/own': 'old' },
+    'but not to the private contents from before a chown');
+});
+
+t.test('a chmod protects earlier versions, also after the deletion', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  a.part([dir(DIR), archived(3, [[2, 'f']], text), archived(4, [[1, 'g']], text),
+    archived(5, [[1, 'open']], text)]);
+  a.part([dir(PRIVATE_DIR), archived(4, [[1, 'g']], text, PRIVATE)]);
+  a.part([2, 3, 4, 5].map(deleted));
+  await a.index();
+  const { report } = await a.restore('/', asBob({ atMs: 1000 }));
+  t.strictSame(a.files(), { open: 'text' });
+  t.strictSame(report.problems.map(({ path, kind }) => `${path} ${kind}`), ['d denied', 'g denied']);
+  for (const path of ['d/f', 'g']) await t.rejects(sizes(a, path), /no version can be restored/);
+});
+
+t.test('a hidden path gives the same output as a missing one', async (t) => {
+  const outputs = [];
+  for (const name of ['guess', 'other']) {
+    const a = new Archive(t);
+    a.part([dir(PRIVATE_DIR), line(3, DIR, [[2, name]]), line(4, DIR, [[2, `${name}.old`]])]);
+    a.part([dir(PRIVATE_DIR), deleted(4)]);
+    const { report, chain, removed, omitsDeleted } =
+      await a.restore(['d/guess', 'd/guess.old'], asBob());
+    outputs.push([report.toJson(), chain.head.number, removed, omitsDeleted, a.err,
+      await sizes(a, 'd/guess').catch((e: unknown) => asScoutfsError(e).message)]);
+  }
+  t.strictSame(outputs[0], outputs[1]);
+});
+
+t.test('a directory that is opened during its removal hides what it had lost before', async (t) => {
+  for (const mode of [PRIVATE_DIR, DIR]) {
+    const a = new Archive(t);
+    const [text] = await a.pack([a.near], 'text');
+    const sub = line(3, DIR, [[2, 's']]);
+    a.part([dir(mode), sub, archived(4, [[3, 'first']], text), archived(5, [[3, 'last']], text)]);
+    a.part([dir(DIR), sub, deleted(4)]);
+    a.part([2, 3, 5].map(deleted));
+    for (const [path, prefix] of [['d', 'd/s'], ['d/s', 's']] as const) {
+      t.equal((await a.restore(path, asBob())).status, mode === DIR ? 0 : 1);
+      t.strictSame(Object.keys(a.files()).sort(),
+        [...mode === DIR ? [`${prefix}/first`] : [], `${prefix}/last`]);
+      t.notMatch(a.err, 'first');
+    }
+  }
+});
+
+t.test('a malformed ACL grants nothing', async (t) => {
+  const a = new Archive(t);
+  a.part([dir(DIR, { xattrs: [xattr('system.posix_acl_access', 'bad')] })]);
+  await t.rejects(a.restore('d', asBob()), REFUSED);
+});
+
+t.test("a target's error goes to the log only", async (t) => {
+  const [a, log] = [new Archive(t), [] as string[]];
+  const [text] = await a.pack([a.near], 'text');
+  a.part([archived(3, [[1, 'f']], text)]);
+  a.near.objects.get('c/1.00.tar')?.bytes.fill(0);
+  t.equal((await a.restore('f', asBob({}, log))).status, 1);
+  t.match(a.err, /f: no readable copy: ask root/);
+  t.notMatch(a.err, 'near');
+  t.match(log.join(), /target near: .*SHA-256/);
+});
+
+for (const deferred of [[3], [1]]) {
+  t.test(`rm and then chmod reveal nothing while inode ${deferred[0]} is deferred`, async (t) => {
+    const [a, sub] = [new Archive(t), line(3, DIR, [[2, 's']])];
+    const [secret, open] = await a.pack([a.near], 'secret', 'open');
+    a.part([dir(PRIVATE_DIR), sub, archived(4, [[3, 'secret']], secret),
+      archived(5, [[3, 'open']], open)]);
+    a.part([dir(DIR), sub], { deferred });
+    await t.rejects(a.restore('d/s/secret', asBob()), REFUSED);
+    a.part([], { deferred });
+    a.part([dir(DIR), sub, deleted(4)]);
+    await a.index();
+    await t.rejects(a.restore('d/s/secret', asBob()), REFUSED);
+    await t.rejects(sizes(a, 'd/s/secret'), /no version/);
+    t.notMatch([await listed(a), await listed(a, 3000)].join(), 'secret');
+    await a.restore('/', asBob({ atMs: 3000 }));
+    t.strictSame(a.files(), {});
+    t.strictSame(await listed(a, 4000), ['d/s', 'd/s/open'], 'afterwards the rest is visible');
+    a.part([], { deferred });
+    t.strictSame(await listed(a, 5000), ['d/s', 'd/s/open'], 'a deferral alone hides nothing');
+    a.part([2, 3, 5].map(deleted));
+    await a.restore('d', asBob());
+    t.strictSame(a.files(), { 'd/s/open': 'open' });
+  });
+}
+
+t.test('a user gets no bytes from a guessed offset in a repacked container', async (t) => {
+  const [a, large] = [new Archive(t), (text: string): Buffer => Buffer.alloc(9 << 20, text)];
+  const [, own, secret] = await a.pack([a.near], 'x'.repeat(1 << 20), large('own'), large('secret'));
+  a.part([archived(3, [[1, 'f']], own, OWN)]);
+  // No ledger names the new object yet, and the old one is corrupt.
+  await a.copy(1n, a.near, '01', [own, secret]);
+  a.near.objects.get('c/1.00.tar')?.bytes.fill(0);
+  const hasSecret: boolean[] = [];
+  await a.restore('f', throughCalls((b) => hasSecret.push(Buffer.from(b).includes('secret'))));
+  t.strictSame(new Set(hasSecret), new Set([false]));
+});
+
+t.test('an exceeded quota ends the restore, and an internal error goes to the log', async (t) => {
+  const [a, log] = [new Archive(t), [] as string[]];
+  const [text] = await a.pack([a.near], 'text');
+  a.part([archived(3, [[1, 'f']], text)]);
+  await t.rejects(a.restore('f', throughCalls(() => { throw publicError('EDQUOT', 'quota'); })),
+    { message: /^quota; run the same command again/, data: { isPublic: true } });
+  await a.restore('f', throughCalls(() => { throw errnoError('EIO', '/secret/path'); }, log));
+  t.match(a.err, /^f: ask root/m);
+  t.match(log.join(), '/secret/path');
+});
+
+t.test('a mount that denies root hides its path, and fails nothing else', async (t) => {
+  const root = { openEntry: () => Promise.reject(errnoError('EACCES')) };
+  const volume = new SimCluster(new Archive(t).clock).mount().volume();
+  const current = new CurrentPermissions(BOB, volume, root as unknown as TreeDirectory);
+  t.equal(await current.rights(inode(99, DIR, []), [Buffer.from('sshfs')]), 0);
+});

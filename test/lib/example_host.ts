@@ -1,0 +1,88 @@
+/**
+ * A disposable host for shell examples: private mount, network and PID namespaces, and a root
+ * directory in which /etc, /usr and /var are overlays and the example devices are sparse files.
+ * Nothing that an example installs, mounts or starts outlives its page.
+ */
+import { spawnSync } from 'node:child_process';
+import { mkdirSync, realpathSync, writeFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { parseExamples, scriptOf } from './doc_examples.js';
+import { skipWithoutFuse } from './mounted.js';
+import { programPath, repoDir, tempDir } from './shared.js';
+
+const PAGE_TIMEOUT_MS = 240_000;
+const OUTPUT_LINES = 25;
+
+/** Arguments: scratch directory, node, the scoutfs program, directories to expose read-only. */
+const HOST = `set -e
+scratch=$1 node=$2 program=$3 root=$1/root; shift 3
+mount -t tmpfs -o mode=755 none "$root"; cd "$root"
+mkdir -p .layers .old .bin dev proc sys run tmp root mnt/archive archive backup scratch
+chmod 1777 tmp
+for d in bin sbin lib lib32 lib64 etc usr var; do
+  if [ -L "/$d" ]; then cp -P "/$d" .
+  elif [ -d "/$d" ]; then
+    mkdir "$d" ".layers/$d" ".layers/$d.work"
+    mount -t overlay -o "lowerdir=/$d,upperdir=.layers/$d,workdir=.layers/$d.work" none "$d"
+  fi
+done
+for d; do mkdir -p ".$d"; mount --bind -o ro "$d" ".$d"; done
+mount --bind "$scratch/files" scratch
+mount --rbind /sys sys
+mount -t proc none proc
+cp -a /dev/{null,zero,random,urandom,fuse} dev
+! cp -a /dev/loop-control dev || for nr in {0..99}; do mknod dev/loop$nr b 7 $nr; done
+ln -s /proc/self/fd dev/fd
+ln -s fd/0 dev/stdin; ln -s fd/1 dev/stdout; ln -s fd/2 dev/stderr
+for d in meta data newmeta newdata; do
+  truncate -s 64G "scratch/$d"; ln -s "/scratch/$d" "dev/$d"
+done
+ln -s "$node" .bin/node
+printf '#!/bin/sh\\nexec node "%s" "$@"\\n' "$program" > .bin/scoutfs; chmod +x .bin/scoutfs
+ip link set lo up
+for n in 1 2 3; do ip address add "10.0.0.$n/32" dev lo; done
+pivot_root . .old; umount -i -l /.old
+rm -f /etc/fstab; touch /etc/fstab
+mkdir /scratch/cwd; cd /scratch/cwd
+PATH=/.bin:$PATH exec bash /scratch/page.sh`;
+
+/** What `<!-- setup: mounted -->` calls. */
+const PRELUDE = `mounted() {
+  scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/meta /dev/data &&
+  scoutfs mount -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data /mnt/archive
+}
+`;
+
+export function skipWithoutHost(): false | string {
+  const missing = ['unshare', 'pivot_root', 'ip', 'nft']
+    .find((tool) => spawnSync(tool, ['-V']).error !== undefined);
+  return skipWithoutFuse() || (missing === undefined ? false : `no ${missing}`);
+}
+
+/** Runs the examples of a page. The namespaces end with the script, and so do its daemons. */
+export function runPage(markdown: string, exposedDirs: readonly string[] = []):
+{ status: number | null; output: string } {
+  const { dir, remove } = tempDir('scoutfs-examples');
+  try {
+    for (const name of ['root', 'files']) mkdirSync(join(dir, name));
+    writeFileSync(join(dir, 'files', 'page.sh'), PRELUDE + scriptOf(parseExamples(markdown)));
+    const exposed = [repoDir, join(repoDir, 'node_modules'), dirname(process.execPath),
+      ...exposedDirs].map((path) => realpathSync(path))
+      // The overlay shows /usr already, and a package has to install into it.
+      .filter((path) => !/^\/usr\/(local\/)?bin$/.test(path));
+    const r = spawnSync('unshare', ['--mount', '--net', '--pid', '--fork', '--kill-child',
+      '--propagation', 'private', 'bash', '-c', `exec 2>&1; ${HOST}`, 'bash', dir,
+      process.execPath, realpathSync(programPath('scoutfs')), ...exposed], {
+      encoding: 'utf8', timeout: PAGE_TIMEOUT_MS, killSignal: 'SIGKILL',
+      stdio: ['ignore', 'pipe', 'pipe'],
+      env: { HOME: '/root', PATH: '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin' },
+    });
+    const lines = `${r.stdout}${r.stderr}`.split('\n');
+    const step = lines.filter((line) => line.startsWith('== line ')).pop() ?? 'before the examples';
+    return { status: r.status, output: [step, ...lines.slice(-OUTPUT_LINES)].join('\n') };
+  } finally {
+    remove();
+  }
+}
+
+export const block = (shell: string): string => `\`\`\`sh\n${shell}\n\`\`\`\n`;
