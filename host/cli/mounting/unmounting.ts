@@ -112,7 +112,8 @@ Promise<void> {
       await detach(m, u, wait);
       return;
     } catch (e) {
-      if (asScoutfsError(e).errno !== 'EBUSY' || m.connection === null || retries === RETRIES) throw e;
+      const isBusy = asScoutfsError(e).errno === 'EBUSY';
+      if (!isBusy || m.connection === null || retries === RETRIES) throw e;
       const pids = usersOf(m.connection).map((x) => x.pid);
       if (areAgents(pids)) {
         const hasAgent = pids.some(isAgent);
