@@ -50,6 +50,8 @@ export interface Device {
   adoptWrites?(mark: number): void;
   /** Rereads the device size. Absent for devices that cannot grow while in use. */
   refreshSize?(): void;
+  /** Names this open device even after `path` was renamed or replaced. Valid until `close`. */
+  readonly handlePath?: string | undefined;
   close(): Promise<void>;
 }
 
@@ -75,6 +77,8 @@ export interface OpenDeviceOptions {
   direct?: boolean;
   /** For many small reads by a thread that lives as long as its process (aio_reads.ts). */
   loopReads?: boolean;
+  /** The `handlePath` of an open device, which is then opened again. `path` is only its name. */
+  handlePath?: string | undefined;
 }
 
 /** A decimal number and a newline. */
@@ -158,6 +162,8 @@ class FileDevice implements Device {
     private readonly unlock: () => void,
     private readonly loop: LoopReads | null,
   ) {}
+
+  get handlePath(): string { return `/proc/self/fd/${this.handle.fd}`; }
 
   async read(offset: number, buf: Uint8Array): Promise<void> {
     if (this.loop !== null && buf.length <= LOOP_READ_MAX_BYTES && isAligned(buf) &&
@@ -347,11 +353,12 @@ function checkWritable(path: string, [maj, min]: readonly [number, number]): voi
 export async function openDevice(path: string, opts: OpenDeviceOptions = {}): Promise<Device> {
   const writable = opts.readOnly !== true;
   const flags = writable ? fsConstants.O_RDWR : fsConstants.O_RDONLY;
+  const source = opts.handlePath ?? path;
   let stat: fs.Stats;
   let handle: fsp.FileHandle;
   let direct: boolean;
   try {
-    stat = await fsp.stat(path);
+    stat = await fsp.stat(source);
     if (!stat.isBlockDevice() && !stat.isFile()) {
       throw new ScoutfsError('NOT_A_DEVICE', 'ENOTBLK', {
         message: `${path}: neither a block device nor a regular file`,
@@ -360,7 +367,7 @@ export async function openDevice(path: string, opts: OpenDeviceOptions = {}): Pr
     if (writable && stat.isBlockDevice()) checkWritable(path, majMinOf(stat.rdev));
     // O_EXCL without O_CREAT is defined for block devices only.
     const excl = opts.exclusive === true && stat.isBlockDevice() ? fsConstants.O_EXCL : 0;
-    ({ handle, direct } = await openHandle(path, flags | excl, opts.direct !== false));
+    ({ handle, direct } = await openHandle(source, flags | excl, opts.direct !== false));
   } catch (e) {
     const err = asScoutfsError(e);
     if (err.code === 'NOT_A_DEVICE' || err.code === 'WRITE_PROTECTED') throw err;

@@ -42,3 +42,22 @@ t.test('fsynced files survive a kill of a follower and of the leader', { skip },
   await cluster.umountAll();
   t.strictSame(await cluster.check(), []);
 });
+
+t.test('replay uses the mounted devices, whatever their paths name now', { skip }, async (t) => {
+  const cluster = await ClusterMounts.start('sync-log', { members: 1, clients: 1 });
+  t.teardown(() => cluster.end());
+  const [leader, client] = [cluster.node(0), cluster.node(1)];
+  fs.mkdirSync(client.p('dir'));
+  commit(client.mnt);
+  fs.writeFileSync(client.p('dir', 'file'), 'acknowledged', { flush: true });
+  fs.renameSync(cluster.data, `${cluster.data}.moved`);
+  fs.writeFileSync(cluster.data, '');
+  fs.truncateSync(cluster.data, fs.statSync(`${cluster.data}.moved`).size);
+  await client.kill();
+  t.equal(await fs.promises.readFile(leader.p('dir', 'file'), 'utf8'), 'acknowledged');
+  await until(() => REPLAYED.test(leader.logText()), 'records were replayed');
+  t.equal(fs.statSync(cluster.data).blocks, 0, 'the unrelated file is untouched');
+  fs.renameSync(`${cluster.data}.moved`, cluster.data);
+  await cluster.umountAll();
+  t.strictSame(await cluster.check(), []);
+});

@@ -109,6 +109,7 @@ class LedgerDevice implements Device {
     private readonly clock: Clock) {}
 
   get path(): string { return this.device.path; }
+  get handlePath(): string | undefined { return this.device.handlePath; }
   get sizeBytes(): number { return this.device.sizeBytes; }
   get isBlockDevice(): boolean { return this.device.isBlockDevice; }
   get majMin(): readonly [number, number] { return this.device.majMin; }

@@ -77,11 +77,17 @@ class MemberThread {
   private async begin(): Promise<Member> {
     const { env, self, log } = this;
     const config = self.data;
+    const handlePaths = new Map<string, string | undefined>();
     const open = async (path: string, readOnly = false): Promise<Device> => {
-      const device = new WatchedDevice(await env.openDevice(path, { readOnly }), env.clock);
+      const opened = await env.openDevice(path, { readOnly });
+      handlePaths.set(path, opened.handlePath);
+      const device = new WatchedDevice(opened, env.clock);
       this.devices.push(device);
       return device;
     };
+    // By the time of a replay, the paths can name other devices.
+    const replayEnv = { random: env.random,
+      openDevice: (path: string) => env.openDevice(path, { handlePath: handlePaths.get(path) }) };
     const metaDevice = new SharedBlockDevice(
       await env.openDevice(config.metaPath), env.clock, config.shown);
     this.devices.push(metaDevice);
@@ -105,7 +111,8 @@ class MemberThread {
       makeServer: (term, events) => makeServer({
         env: { clock: env.clock, random: env.random, net }, log,
         metaDevice: metaDevice.forTerm(term), dataDevice,
-        fsid: config.fsid, fmtVers: sb.fmtVers, replayEnv: sb.syncLog === true ? env : undefined,
+        fsid: config.fsid, fmtVers: sb.fmtVers,
+        replayEnv: sb.syncLog === true ? replayEnv : undefined,
         rid: config.rid, slotNr: config.slotNr, slots, options: config, counters: this.counters,
         silenceTimeoutMs: config.silenceTimeoutMs, coreMemoryBytes: config.coreMemoryBytes,
         triggers: this.triggers,
