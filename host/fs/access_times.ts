@@ -112,7 +112,10 @@ export class AccessTimes {
     return this.storing = this.storing.then(() => this.storeBatch());
   }
 
-  /** A forced unmount writes nothing more. */
+  /** The number of notes that are not stored yet. */
+  get count(): number { return this.notes.size; }
+
+  /** For an unmount that is forced, or that does not get its locks. */
   abandon(): void {
     this.timer?.cancel();
     this.notes.clear();

@@ -55,6 +55,7 @@ export class Deletes {
   private readonly deleting = new Map<number, number>();
   /** Total number of transactions used by deletions. */
   steps = 0;
+  private isAbandoned = false;
 
   constructor(
     private readonly d: DataContext, private readonly xattrs: Xattrs,
@@ -63,6 +64,9 @@ export class Deletes {
 
   /** Number of deletions in progress. */
   get count(): number { return this.deleting.size; }
+
+  /** No deletion changes anything from now on. Their orphan items leave them to other mounts. */
+  abandon(): void { this.isAbandoned = true; }
 
   /** Changes whenever the deletion of this inode advances or ends. */
   progressOf(ino: number): number { return this.deleting.get(ino) ?? -1; }
@@ -146,6 +150,7 @@ export class Deletes {
    * @throws Wait, EAGAIN, EINVAL, EIO
    */
   private step(op: Op, ino: number): Step {
+    if (this.isAbandoned) return { result: 'busy', stop: null };
     const { map, guard, cx, inodes } = this.d;
     const lock = op.lockInode(ino, MODE_WRITE);
     const may = this.check(lock, ino);

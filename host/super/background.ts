@@ -93,11 +93,12 @@ export class BackgroundLoops {
     await this.scanning;
   }
 
+  /** Does not wait for the scan, which can be blocked until the connection is closed. */
   async stop(): Promise<void> {
     this.stopped = true;
     this.wakeAll();
     await this.thread.stop();
-    await this.stopScan();
+    void this.stopScan();
     await Promise.all(this.running);
   }
 

@@ -82,6 +82,7 @@ import { MountedLookup, findServer } from './lookup.js';
 import { NoRecoveryClient } from './no_recovery.js';
 import { MountOpenMap } from './open_map.js';
 import { SpaceWaits } from './space_waits.js';
+import { UnmountCleanup } from './unmount_cleanup.js';
 
 /** Share of the core's memory for block slots; items get most of the rest. */
 const SLOT_SHARE = 0.6;
@@ -421,12 +422,13 @@ export class MountClient {
   async unmount(): Promise<void> {
     this.unmounting = true;
     await this.spaceWaits.stop();
-    await this.loops.stopScan();
-    await this.fs.atimes?.store();
+    const cleanup = new UnmountCleanup(this.fs, this.env.clock, this.log);
+    await cleanup.waitFor(this.loops.stopScan());
+    await cleanup.waitFor(this.fs.atimes?.store());
     this.counters.inc(C.trans_commit_sync_fs);
     await this.trans.syncAll();
     for (const ino of [...this.session?.inos() ?? []]) this.fs.evict(ino);
-    await this.fs.deletionsDone();
+    await cleanup.waitFor(this.fs.deletionsDone());
     await this.loops.stop();
     // After this, locks are released without committing the changes made under them.
     await this.trans.syncAll();
@@ -461,6 +463,7 @@ export class MountClient {
     this.feed.stop();
     await this.loops.stop();
     await this.client.force();
+    await this.loops.stopScan();
     await this.stopMember();
   }
 

@@ -26,6 +26,8 @@ import type { Put } from '../lib/sync_log.js';
 import { seededRandom } from '../lib/treespace.js';
 
 const [OLD, NEW] = [1, 3];
+/** The default of `scoutfs umount`. */
+const UMOUNT_TIMEOUT_MS = 120_000;
 const block = (fill: number): Uint8Array => new Uint8Array(4096).fill(fill);
 const firstByte = async (m: SimMount, ino: number): Promise<unknown> =>
   (await m.kernel.read(ino, 0, 1))[0];
@@ -145,6 +147,29 @@ t.test('a corrupt log is kept, and the other mounts can work and unmount', async
   log.invert(0, 100);
   t.equal((await (await TestLog.open(log.meta, victim.rid)).read()).records, 2);
 });
+
+for (const victimLeads of [false, true]) {
+  const victimName = victimLeads ? 'the leader' : 'a follower';
+  t.test(`deletions do not block an unmount after ${victimName} left a corrupt log`, async (t) => {
+    const { w, v, victim, other, rest, log } = await scene(3, victimLeads);
+    const { ino: dir } = await w.run(other.kernel.mkdir(ROOT_INO, 'own'));
+    const ino = await w.run(other.kernel.writeFile(dir, 'doomed', block(OLD)));
+    await w.run(other.kernel.open(ino));
+    await w.run(other.kernel.unlink(dir, 'doomed'));
+    await w.run(other.client.trans.commit());
+    log.invert(0, 100);
+    victim.crash();
+    other.kernel.release(ino);
+    await w.clock.advance(60_000);
+    const unmounted = Promise.all(rest.map((m) => m.unmount())).then(() => true);
+    t.ok(await w.run(Promise.race([unmounted, w.clock.sleep(UMOUNT_TIMEOUT_MS)])));
+    log.invert(0, 100);
+    const again = await w.run(Promise.all([1, 2, 3].map((nr) => SimMount.start(w.host(nr), v))));
+    for (const m of again) t.equal(await w.run(m.kernel.lookup(dir, 'doomed')), null);
+    await w.run(Promise.all(again.map((m) => m.unmount())));
+    t.strictSame(await findings(v), []);
+  });
+}
 
 t.test('a log that contradicts the allocators stops the mount, and writes no data', async (t) => {
   const { w, v, log } = await scene(1, true);
