@@ -17,6 +17,11 @@ import { secondsText } from './pending.js';
 export const CORRUPTION_FILE = 'debug/corruption';
 /** Limited so that a scrub's result fits in one write. */
 const CORRUPT_BLOCKS_MAX = 64;
+/** The error code and corruption id of a sync log that cannot be replayed. */
+export const SYNC_LOG_CORRUPT = 'SYNC_LOG_CORRUPT';
+/** The log's mount stays recorded, so a repair without the option refuses the volume. */
+export const SYNC_LOG_ADVICE =
+  'unmount on all hosts, then run scoutfs repair --crashed META-DEVICE DATA-DEVICE';
 export const REPAIR_ADVICE =
   'unmount on all hosts, then run scoutfs repair META-DEVICE DATA-DEVICE';
 /** How corruption and device errors appear. The protocol turns the server's ESTALE into EINVAL. */
@@ -103,7 +108,8 @@ export class CorruptionLog {
     } else if (this.known.size < CORRUPT_BLOCKS_MAX) {
       this.known.set(key, { ...c, firstMs: nowMs, lastMs: nowMs });
       this.total += 1;
-      this.log.error(`${c.id}: ${blockName(c)} is corrupt; ${REPAIR_ADVICE}`);
+      const advice = c.id === SYNC_LOG_CORRUPT ? SYNC_LOG_ADVICE : REPAIR_ADVICE;
+      this.log.error(`${c.id}: ${blockName(c)} is corrupt; ${advice}`);
     }
   }
 

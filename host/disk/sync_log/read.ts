@@ -9,6 +9,7 @@ import { BLOCK_LG_SIZE } from '../../core/format.js';
 import type { LogTrees, SuperBlock } from '../../core/format.js';
 import { alignedMemory } from '../../env/device.js';
 import type { Device } from '../../env/device.js';
+import { SYNC_LOG_ADVICE, SYNC_LOG_CORRUPT } from '../../observe/corruption_log.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { hex16 } from '../../util/text.js';
 import { checkBlock } from '../block.js';
@@ -20,11 +21,7 @@ import {
   PAGE_BODY_BYTES, PAGE_BYTES, PAGE_HEADER_BYTES, pageHeader, recordPages,
 } from './pages.js';
 
-/** The error code and corruption id of a log that cannot be replayed. */
-export const SYNC_LOG_CORRUPT = 'SYNC_LOG_CORRUPT';
-/** The log's mount stays recorded, so a repair without the option refuses the volume. */
-export const SYNC_LOG_ADVICE =
-  'unmount on all hosts, then run scoutfs repair --crashed META-DEVICE DATA-DEVICE';
+export { SYNC_LOG_ADVICE, SYNC_LOG_CORRUPT };
 const CHUNK_PAGES = 256;
 
 export interface SyncLog {
