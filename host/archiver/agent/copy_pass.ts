@@ -56,7 +56,7 @@ export class CopyPass {
   readonly queue: CopyQueue;
   readonly overdue: OverdueCopies;
   private readonly changes: CopyProgress;
-  private readonly rescans: RescanSchedule;
+  readonly rescans: RescanSchedule;
   private rescanning: CopyProgress | null = null;
   /** Walks the end of the index while the copy cursor is in a long run with little to copy. */
   private newest: CopyProgress | null = null;

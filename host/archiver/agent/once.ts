@@ -19,6 +19,8 @@ class Run {
   readonly undone = new Set<string>();
   /** A task has moved inodes since the last `settle`. */
   hasMoved = false;
+  /** The rescan for a change of the policy was not complete when the run began. */
+  hasNewPolicy = false;
   /** The tasks that have more to do. */
   readonly unfinished = new Set<TaskName>();
 
@@ -71,6 +73,7 @@ const when = (isDue: (run: Run) => boolean, ...steps: Step[]): Step =>
   (run) => (isDue(run) ? run.all(steps) : Promise.resolve());
 
 const ORDER: readonly Step[] = [
+  async (run) => { run.hasNewPolicy = await run.w.copy.rescans.isPendingForPolicy(); },
   ({ w }) => w.timeline.load(), 'reads', settle, 'quota', 'limits',
   when(({ w }) => w.ctx.policy.targets.length > 0,
     when((run) => run.hasMoved, settleFor('quota')),
@@ -79,7 +82,10 @@ const ORDER: readonly Step[] = [
     (run) => run.task('online', 1),
     'moves',
     when((run) => run.hasMoved || run.w.ctx.stats.counters.failedFiles > 0, settleFor('copy')),
-    'retry', 'rescan', 'copy', 'busy',
+    'retry', 'rescan',
+    // A rescan misses the inodes that an agent or a user has moved in the index meanwhile.
+    when((run) => run.hasNewPolicy, settleFor('rescan')),
+    'copy', 'busy',
     when((run) => run.hasMoved, settleFor('busy'), 'copy'),
     'flags', 'requests', 'verify', 'sweep',
     ({ w }) => w.ctx.volume.sync(), 'heal',

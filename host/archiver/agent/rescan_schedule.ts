@@ -28,8 +28,8 @@ export class RescanSchedule {
   async current(): Promise<Rescan> {
     const { ctx, ctx: { state } } = this;
     const [last, placement] = [await readRescan(ctx), placementIdOf(ctx.policy)];
-    if (last !== null && (!isOlder(last.started, ctx.now(), this.intervalMs) ||
-      isBefore(earliest(await readCursor(state, 'rescan', epochOf(last))), endOf(last.endSeq)))) {
+    if (last !== null &&
+      (!isOlder(last.started, ctx.now(), this.intervalMs) || await this.isUnfinished(last))) {
       if (last.placement === null) await state.set('rescan', { ...last, placement }, 'replace');
       return last;
     }
@@ -39,6 +39,19 @@ export class RescanSchedule {
       { policy: ctx.policyId, placement, started: ctx.now(), endSeq, periodic: last !== null };
     await state.set('rescan', next);
     return next;
+  }
+
+  /** Whether files may still lack copies that a change of rules or targets has made due. */
+  async isPendingForPolicy(): Promise<boolean> {
+    const { ctx, ctx: { state } } = this;
+    const last = await readRescan(ctx);
+    if (last === null) return (await readCursor(state, 'copy')).reduce(later).seq > 0n;
+    return !last.periodic && await this.isUnfinished(last);
+  }
+
+  private async isUnfinished(rescan: Rescan): Promise<boolean> {
+    const saved = await readCursor(this.ctx.state, 'rescan', epochOf(rescan));
+    return isBefore(earliest(saved), endOf(rescan.endSeq));
   }
 
   /** Call it after each full batch. @returns the pause before the next one */
