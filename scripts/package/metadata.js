@@ -33,7 +33,7 @@ fi`,
   beforeRemoval: `${REFUSE_IF_MOUNTED}
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
-  systemctl stop 'scoutfs-dump@*.timer' || true
+  systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*.service' || true
   systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true
 fi`,
   afterRemoval: '[ ! -d /run/systemd/system ] || systemctl daemon-reload || true',
