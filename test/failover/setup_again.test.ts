@@ -79,7 +79,8 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
       t.notMatch(output, 'scoutfs: setup:');
     }
     t.match(output, 'is ready');
-    t.match(await host.run('cat killed'), /Format[^]*Mount[^]*Create the archive[^]*agent[^]*Dump/);
+    // The supervisor can start the agent before setup gets to that step.
+    t.match(await host.run('cat killed'), /Format[^]*Mount[^]*Create the archive[^]*Dump/);
     t.equal(await host.run(`cd ${DIR}; echo text >file
       { scoutfs archive copy file; scoutfs archive release file; } >&2
       timeout 60 cat file`), 'text');

@@ -33,6 +33,7 @@ t.test('the leader waits for slow fence programs', { skip }, async (t) => {
   const victims = cluster.nodes.filter((n) => n.isLeader || n.nr >= 3);
   const survivors = cluster.nodes.filter((n) => !victims.includes(n));
   for (const n of victims) fs.writeFileSync(n.p(`file${n.nr}`), 'synced', { flush: true });
+  const killed = victims.map((n) => n.rid.slice(0, 6));
   await Promise.all(victims.map((n) => n.kill()));
 
   await until(() => fencing.calls.length >= 3, 'all programs have started', LIMIT_MS);
@@ -44,5 +45,8 @@ t.test('the leader waits for slow fence programs', { skip }, async (t) => {
     }
     t.notMatch(n.logText(), /our server failed/, `node ${n.nr} has not stepped down`);
   }
-  t.strictSame([fencing.calls.length, fencing.loggedErrors], [3, []]);
+  // A kill can interrupt the fence daemon's query of that mount.
+  const errors = fencing.loggedErrors
+    .filter((line) => !killed.some((rid) => line.includes(`.r.${rid} is not responding`)));
+  t.strictSame([fencing.calls.length, errors], [3, []]);
 });
