@@ -23,6 +23,15 @@ export function parseFstab(text: string): FstabEntry[] {
   });
 }
 
+/** A source such as `UUID=...`, and the link that udev creates for it. Null for other sources. */
+export function tagOf(source: string): { name: string; value: string; link: string } | null {
+  const [, name, , value = ''] = /^((?:PART)?(?:UUID|LABEL))=(["']?)(.+)\2$/s.exec(source) ?? [];
+  if (name === undefined) return null;
+  const encoded = value.replace(/[^\w#+.:=@\P{ASCII}-]/gu,
+    (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, '0')}`);
+  return { name, value, link: `/dev/disk/by-${name.toLowerCase()}/${encoded}` };
+}
+
 /** Empty for another file system. */
 export function metaDeviceOf({ options }: FstabEntry): string {
   return options.map(splitElement).findLast(({ name }) => name === 'metadev_path')?.value ?? '';

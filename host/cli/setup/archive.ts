@@ -24,12 +24,12 @@ import type { Kit } from '../archive/kit_format.js';
 import { createFolders, readPolicyFile } from '../archive/policy_file.js';
 import { warningLog } from '../archive/session.js';
 import { targetPaths } from '../archive/target_paths.js';
+import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
 import { call, checkOutside, createFile, isInside, nearestExisting, refuse } from './plan.js';
 import type { WantedPolicy } from './policy.js';
 import { generatePolicy, policyDifference, policyPathOf } from './policy.js';
 import type { VolumePlan } from './volume.js';
-import { isBlockDevice } from './volume.js';
 
 export interface ArchivePlan {
   beforeVolume: Step[];

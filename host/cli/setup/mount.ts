@@ -18,11 +18,12 @@ import { checkNoLiveMount } from '../../tools/liveness.js';
 import { withPair } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
 import { mountUnitOf, supervisorUnitOf } from '../mounting/supervision.js';
+import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
 import { call, refuse } from './plan.js';
 import { unitCommand } from './services.js';
 import type { Devices, VolumePlan } from './volume.js';
-import { endPendingMkfs, isBlockDevice } from './volume.js';
+import { endPendingMkfs } from './volume.js';
 
 const FIXED_OPTIONS = ['metadev_path', 'quorum_slot_nr', 'ro', 'norecovery'];
 

@@ -6,9 +6,11 @@
  *     same command again is therefore always safe.
  *   - the exception is an interrupted mkfs, which the file `mkfs.pending` identifies by devices and
  *     fsid. That file is removed before the first mount.
+ *   - old signatures are erased only with --force or to continue that mkfs, and only after both
+ *     devices have passed every check
  */
 import * as fs from 'node:fs';
-import { join, resolve } from 'node:path';
+import { join } from 'node:path';
 import type { SuperBlock } from '../../core/format.js';
 import { metaSizeAdvice } from '../../disk/advice.js';
 import { deviceBlocks } from '../../disk/block.js';
@@ -19,16 +21,17 @@ import { alignedMemory } from '../../env/device.js';
 import { isSameDevice } from '../../env/device/writers.js';
 import { isLocalAddr } from '../../env/host_addr.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
-import { namesSafe, readSafe } from '../../env/os/proc.js';
+import { readSafe } from '../../env/os/proc.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { metaDeviceOf } from '../../mount/fstab.js';
-import { mkfs, randomFsid } from '../../tools/mkfs.js';
+import { mkfs, randomFsid, retireVolume } from '../../tools/mkfs.js';
 import { probeDevice } from '../../tools/probe.js';
 import { forChange, forReading, forReadingAlone, withDevice, withPair }
   from '../../tools/with_devices.js';
 import { bytesText, shellWord } from '../../util/text.js';
 import { UsageError } from '../command.js';
 import { parseSize } from '../values.js';
+import { UNSAFE, stableName, usesDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
 import { checkOutside, createFile, futurePath, nearestExisting, refuse, syncPath }
   from './plan.js';
@@ -42,11 +45,6 @@ const DEVICE_BYTES_MIN = 64 * MIB;
 const LOOPBACK = 0x7f000001;
 const FIRST_PORT = 12345;
 const PORTS_MAX = 100;
-/** Where udev keeps names that survive a reboot, best first. */
-const STABLE_DIRS =
-  ['/dev/mapper', '/dev/disk/by-id', '/dev/disk/by-partuuid', '/dev/disk/by-path'];
-/** These would need another escaping in each of mount options, fstab and generated units. */
-const UNSAFE = /[\s,"'\\%$\p{C}]/u;
 
 export interface Devices {
   meta: string;
@@ -58,20 +56,6 @@ export interface VolumePlan extends Devices {
   fsid: bigint;
   slotNr: number;
   steps: Step[];
-}
-
-export function isBlockDevice(path: string): boolean {
-  return fs.statSync(path, { throwIfNoEntry: false })?.isBlockDevice() === true;
-}
-
-function stableName(s: Setup, given: string): string {
-  const path = resolve(given);
-  if (!isBlockDevice(path)) return futurePath(path);
-  if (fs.realpathSync(path) !== path || path.startsWith('/dev/mapper/')) return path;
-  const stable = STABLE_DIRS.flatMap((dir) => namesSafe(dir).sort().map((name) => join(dir, name)))
-    .find((link) => !UNSAFE.test(link) && isSameDevice(link, path));
-  if (stable === undefined) s.warn(`${path} has no stable name, and may be missing after a reboot`);
-  return stable ?? path;
 }
 
 function givenDevices(s: Setup): Devices | null {
@@ -109,7 +93,7 @@ export function chooseDevices(s: Setup, fstab: readonly FstabEntry[]): Devices {
         + 'remove its line from /etc/fstab');
     }
     const other = fstab.find((e) => e !== entry &&
-      [e.source, metaDeviceOf(e)].some((used) => used.startsWith('/') && isSameDevice(used, path)));
+      [e.source, metaDeviceOf(e)].some((used) => usesDevice(used, path)));
     if (other !== undefined && listed === undefined) {
       refuse(`/etc/fstab uses ${path} for ${other.dir}: use another device, or remove that line`);
     }
@@ -197,15 +181,31 @@ async function freePort({ io: { env } }: Setup, fstab: readonly FstabEntry[]): P
     refuse(`the ${PORTS_MAX} ports from ${FIRST_PORT} on are all in use: free one`);
 }
 
+/**
+ * mkfs writes neither the first 64 KiB nor the end of a device. blkid would still find the earlier
+ * contents there, and the next boot would activate a former LVM volume or RAID member.
+ */
+function eraseSignatures({ io: { env } }: Setup, { path, sizeBytes }: Device): Promise<void> {
+  // Direct I/O cannot reach the last sectors if the size is not a multiple of 4 KiB.
+  return withDevice(env, { path, opts: { direct: false } }, async (dev) => {
+    for (const offset of [0, sizeBytes - MIB]) await dev.write(offset, new Uint8Array(MIB));
+    await dev.flush();
+  });
+}
+
 async function format(s: Setup, d: Devices, fsid: bigint, port: number): Promise<void> {
   const { env } = s.io;
   await withPair(env, forChange(d.meta), forChange(d.data), async (meta, data) => {
     // The plan may have waited long for its confirmation.
     const pending = pendingFsid(s, d);
     for (const dev of [meta, data]) await checkFormattable(s, dev, pending);
+    await retireVolume(meta, data);
     if (pending === null) {
       endPendingMkfs(s);
       createFile(pendingPathOf(s), `${fsid} ${d.meta} ${d.data}`);
+    }
+    if (s.args.flag('force') || pending !== null) {
+      for (const dev of [meta, data]) await eraseSignatures(s, dev);
     }
     await mkfs(meta, data,
       { slots: [{ nr: 0, addr: LOOPBACK, port }], fsid, force: true, allowSmallSize: true },

@@ -1,0 +1,74 @@
+/**
+ * `scoutfs setup` with what earlier uses have left: signatures, lines in fstab, kits and policies.
+ * Each case has a disposable host without systemd; test/failover/setup*.test.ts have the services.
+ */
+import { spawnSync } from 'node:child_process';
+import type { Test } from 'tap';
+import t from 'tap';
+import { block, runPage, skipWithoutHost } from '../lib/example_host.js';
+import { skipWithout } from '../lib/mounted.js';
+
+const skip = skipWithoutHost();
+const skipDevices = skip || skipWithout('blkid') || skipWithout('mkswap');
+const skipLoop = skip || (spawnSync('losetup', ['-f']).status !== 0 && 'no loop devices');
+
+const PRELUDE = String.raw`
+DIR=/mnt/archive CONFIG=/etc/scoutfs/mnt-archive KIT=/root/scoutfs-mnt-archive.kit
+USUAL="--meta /dev/meta --data /dev/data --target /backup/near $DIR"
+# Arguments: the expected exit status, and those of setup.
+setup() {
+  local want=$1 status=0; shift
+  scoutfs setup "$@" >out 2>&1 || status=$?; cat out; [ $status = $want ]
+}
+says() { grep -qE -- "$1" out || { echo "missing: $1"; false; }; }
+omits() { ! grep -qE -- "$1" out || { echo "unexpected: $1"; false; }; }
+absent() { for path; do [ ! -e $path ] || { echo "exists: $path"; return 1; }; done; }
+`;
+
+function passes(t: Test, script: string): void {
+  const { status, output } = runPage(block(PRELUDE + script));
+  t.equal(status, 0, 'the script succeeds', { output });
+}
+
+t.test('--force erases old signatures, also when it is resumed', { skip: skipDevices }, async (t) => {
+  passes(t, String.raw`
+    mkswap /scratch/meta 1024
+    # The backup GPT header is in the last sector, also if that is not a whole 4 KiB block.
+    truncate -s 1G /scratch/data; printf 'EFI PART%504s' >>/scratch/data
+    setup 1 $USUAL; says 'contains a swap area'
+    blkid -p /scratch/meta
+    (ulimit -f 1024; setup 1 -f $USUAL); says 'step 3: .*run setup again'
+    setup 3 -f $USUAL
+    cmp -n 65536 /scratch/meta /dev/zero
+    cmp -n 512 -i 1G:0 /scratch/data /dev/zero`);
+});
+
+t.test('a device that fstab names by a tag', { skip: skipDevices }, async (t) => {
+  passes(t, String.raw`
+    uuid=0b5e1c1e-7d3a-4c58-9a41-3f2d6e8b7a10
+    mkswap -U $uuid /scratch/data 1024
+    mkdir -p /dev/disk/by-partlabel; ln -s /scratch/meta '/dev/disk/by-partlabel/old\x20disk'
+    for source in UUID=$uuid 'PARTLABEL="old\040disk"'; do
+      echo "$source /old ext4 defaults" >/etc/fstab
+      setup 1 -n -f $USUAL; says 'fstab uses .* for /old'
+    done
+    printf 'LABEL=other /old ext4 defaults\nUUID=%s none swap sw\n' $uuid >/etc/fstab
+    mkdir /dev/disk/by-uuid; ln -s /scratch/newdata /dev/disk/by-uuid/$uuid
+    setup 0 -n -f $USUAL`);
+});
+
+t.test('block devices', { skip: skipLoop }, async (t) => {
+  passes(t, String.raw`
+    m=$(losetup -f --show /scratch/meta); trap 'losetup -d $m $d' EXIT
+    d=$(losetup -f --show -P /scratch/data)
+    mkdir -p /dev/disk/by-{id,uuid}
+    ln -s $m /dev/disk/by-id/lvm-pv-uuid-m; ln -s $m /dev/disk/by-id/wwn-m
+    ln -s $d /dev/disk/by-uuid/d; ln -s $d /dev/disk/by-id/wwn-d
+    setup 0 -n $USUAL --meta $m --data /dev/disk/by-uuid/d
+    says 'Format /dev/disk/by-id/wwn-m for metadata and /dev/disk/by-id/wwn-d for data'
+
+    addpart $d 1 2048 2048
+    mknod /dev/part b $(tr : ' ' </sys/class/block/$(basename $d)p1/dev)
+    echo '/dev/part /old ext4 defaults' >/etc/fstab
+    setup 1 -n -f $USUAL --data $d; says 'fstab uses .* for /old'`);
+});
