@@ -9,6 +9,7 @@ import { writeMarker } from '../../host/archiver/targets/marker.js';
 import { installKit, outdatedKitText, readKit, recordKit, writeKit }
   from '../../host/cli/archive/kit_file.js';
 import { realEnv } from '../../host/env/env.js';
+import { MAGIC } from '../../host/tools/dump/records.js';
 import { scoutfs } from '../lib/cli.js';
 import { repoDir } from '../lib/shared.js';
 import { KEYS } from './codec_rig.js';
@@ -156,6 +157,23 @@ t.test('dumps: latest does not guess after a clock error, and --verify reads eve
   put(older, 'a dumb');
   t.match(await dumps('--verify'),
     { status: 1, stdout: /1 good copy, 1 unreadable/, stderr: /abc-2023.* is corrupt/ });
+});
+
+t.test('dumps: --fetch does not replace a local dump', async (t) => {
+  const host = new Host();
+  const [near, text] = [`${host.dir}/near`, 'an older dump'];
+  fs.mkdirSync(`${near}/d`, { recursive: true });
+  await writeMarker(open(t, `{folder: ${near}}`), 'one', 'readme');
+  put(`${near}/d/abc-20230101T000000Z.${hash('sha256', text)}.dump`, text);
+  const policy = put(`${host.dir}/policy`, `targets: {near: {folder: ${near}}}`);
+  const fetch = (to: string) =>
+    scoutfs(dir, 'archive', 'dumps', '--policy', policy, '--fetch', 'latest', '--to', to);
+  const local = put(`${host.dir}/local.dump`, `${MAGIC}, newer`);
+  const before = read(local);
+  t.match(await fetch(local), { status: 1, stderr: /local.dump already exists/ });
+  t.equal(read(local), before);
+  t.match(await fetch(put(local, '')), { status: 0 }, 'an empty file, as from mktemp');
+  t.equal(read(local), text);
 });
 
 t.test('an update loses no identity, and a former one is not installed', async (t) => {

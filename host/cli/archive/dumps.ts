@@ -35,6 +35,11 @@ async function save(io: CommandIo, recovery: Recovery, dump: ListedDump, to: str
 Promise<object> {
   const stats = to === '-' ? null : fs.statSync(to, { throwIfNoEntry: false });
   const path = stats?.isDirectory() === true ? `${to.replace(/\/$/, '')}/${dump.name}` : to;
+  const old = to === '-' ? undefined : fs.statSync(path, { throwIfNoEntry: false });
+  // A local dump can be newer than any on the targets.
+  if (old?.isFile() === true && old.size > 0) {
+    throw errnoError('EEXIST', `${printable(path)} already exists; give --to another name`);
+  }
   let doneBytes = 0;
   const target = await fetchDump(recovery, dump, (chunks) => {
     if (doneBytes > 0 && (stats === null || stats?.isFIFO() === true)) {
@@ -113,7 +118,7 @@ export const dumpsCommand = archiveCommand({
     { long: 'verify', description: 'Read every copy, and compare it with its SHA-256' },
     { long: 'fetch', value: 'NAME', description: `Download and verify this dump, or '${LATEST}'` },
     { long: 'to', value: 'FILE',
-      description: 'A file, a directory or - for the download; default: the working directory' },
+      description: 'A new file, a directory, or - for stdout; default: the working directory' },
   ],
   examples: [
     ['List the dumps', 'scoutfs archive dumps -p /mnt/archive'],

@@ -90,7 +90,7 @@ t.test('the kit alone brings the files back', { skip, timeout: TIMEOUT_MS }, asy
   rig.must('archive', 'dumps', '--policy', kit, '--fetch', 'latest', '--to', fetched);
   t.ok(fs.readFileSync(fetched).equals(fs.readFileSync(rig.path('local.dump'))));
   t.match(rig.archive('dumps', '--policy', kit, '--fetch', 'latest', '--to', kit),
-    { status: 1, err: /exists and is not a dump/ });
+    { status: 1, err: /already exists/ });
   t.notOk(fs.existsSync(etc), 'commands that only read leave no key on the host');
 
   const rebuilt = rig.scoutfs('archive', 'rebuild', '--drill', '-p', rig.mnt, kit);
