@@ -67,8 +67,52 @@ t.test('block devices', { skip: skipLoop }, async (t) => {
     setup 0 -n $USUAL --meta $m --data /dev/disk/by-uuid/d
     says 'Format /dev/disk/by-id/wwn-m for metadata and /dev/disk/by-id/wwn-d for data'
 
-    addpart $d 1 2048 2048
+    # An MBR with one partition of 1 MiB.
+    { printf '\x83\0\0\0\0\x08\0\0\0\x08'; head -c 50 /dev/zero; printf '\x55\xaa'; } |
+      dd of=$d bs=1 seek=450 conv=fsync
+    partx -u $d
     mknod /dev/part b $(tr : ' ' </sys/class/block/$(basename $d)p1/dev)
     echo '/dev/part /old ext4 defaults' >/etc/fstab
     setup 1 -n -f $USUAL --data $d; says 'fstab uses .* for /old'`);
+});
+
+t.test('a new system disk gets no kit or key that the archive lacks', { skip }, async (t) => {
+  passes(t, String.raw`
+    setup 3 $USUAL --encrypt; says "Move the recovery kit $KIT"
+    echo notes >notes
+    setup 1 --kit notes $DIR; says 'not a recovery kit'
+    sed 's/^archive: .*/archive: 1234/; s/^sha256: .*/sha256: edited/' $KIT >other
+    setup 1 --kit other $DIR; says 'kit of another archive'
+
+    scoutfs umount $DIR; mv $KIT good; mv /backup/near /backup/away; rm -r $CONFIG; : >/etc/fstab
+    setup 1 $USUAL --encrypt; says "the policy of $DIR has 'encrypt"
+    absent $KIT $CONFIG/{archive.age,policy.yaml} /backup/near
+    says --from-kit; omits 'run setup again'
+    mv /backup/away /backup/near
+    setup 3 --from-kit good $DIR
+    setup 3 $DIR; omits 'Move the recovery kit'`);
+});
+
+t.test('a new archive has its offline identity in the kit', { skip }, async (t) => {
+  passes(t, String.raw`
+    (ulimit -f 1024; setup 1 $USUAL --encrypt --kit first); says 'step 4: '
+    setup 1 $USUAL --encrypt; says "$KIT lacks the identity of age1.*move $CONFIG/policy.yaml away"
+
+    # The same, if the volume exists and turns out to have no archive.
+    scoutfs mkfs -f -Q 0,127.0.0.1,12345 /dev/meta /dev/data
+    setup 1 $USUAL --encrypt; says 'lacks the identity'
+
+    # The same, after an interruption between the archive and its final kit.
+    scoutfs archive init -p $DIR $CONFIG/policy.yaml
+    setup 1 $DIR; says 'lacks the identity'
+    absent $KIT
+    setup 3 $DIR --kit first; says 'Move the recovery kit .*/first'
+    [ $(grep -c AGE-SECRET-KEY-1 first) = 2 ]`);
+});
+
+t.test('an existing volume without an archive gets one', { skip }, async (t) => {
+  passes(t, String.raw`
+    scoutfs mkfs -Q 0,127.0.0.1,12345 /dev/meta /dev/data
+    setup 3 $USUAL --encrypt
+    [ $(grep -c AGE-SECRET-KEY-1 $KIT) = 2 ]; grep '^archive: ' $KIT`);
 });

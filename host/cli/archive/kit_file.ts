@@ -98,6 +98,9 @@ function identitiesIn({ files, spare }: Pick<Kit, 'files' | 'spare'>): string[] 
     ...spare];
 }
 
+/** The public keys of all identities in a kit, including the spare ones. */
+export const recipientsIn = (kit: Kit): string[] => identitiesIn(kit).map(recipientOf);
+
 /** The identities of an identity file or a kit. */
 export function readIdentities(path: string, io: Io): string[] {
   const text = readText(path, 'the identity file');
@@ -279,7 +282,7 @@ function digestOf({ targets }: Policy, files: readonly KitFile[]): string {
  * @returns the keys in the policy whose identities only an earlier kit has
  */
 export async function recordKit(ctx: Context, kit: Kit, files = kit.files): Promise<string[]> {
-  const own = identitiesIn(kit).map(recipientOf);
+  const own = recipientsIn(kit);
   const known = [own, (await ctx.state.get('kit'))?.['keys']].flat();
   const keys = [...new Set(ctx.policy.targets.flatMap(keysOf))].filter((k) => known.includes(k));
   await ctx.state.set('kit', { at: kit.createdMs, host: ctx.effects.process.host,

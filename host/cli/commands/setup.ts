@@ -23,7 +23,7 @@ import { isUnderSystemd } from '../mounting/supervision.js';
 import { planArchive } from '../setup/archive.js';
 import { checkMountPoint, planMount } from '../setup/mount.js';
 import type { Setup, Step } from '../setup/plan.js';
-import { checkOutside, futurePath, refuse } from '../setup/plan.js';
+import { CONFLICT, checkOutside, futurePath, refuse } from '../setup/plan.js';
 import { TARGET_OPTIONS } from '../setup/policy.js';
 import { DUMP_DIR, omittedServices, planServices } from '../setup/services.js';
 import { inspectArchive } from '../setup/summary.js';
@@ -130,8 +130,9 @@ async function apply(s: Setup, steps: readonly Step[]): Promise<void> {
     try {
       await step.run();
     } catch (e) {
-      const { errno, message } = asScoutfsError(e);
-      throw errnoError(errno, `step ${i + 1}: ${message}; then run setup again to continue`);
+      const { code, errno, message } = asScoutfsError(e);
+      const next = code === CONFLICT ? '' : '; then run setup again to continue';
+      throw errnoError(errno, `step ${i + 1}: ${message}${next}`);
     }
   }
 }

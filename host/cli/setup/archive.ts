@@ -2,9 +2,11 @@
  * The archive of `scoutfs setup`: a new one, one that is rebuilt from a kit, or the volume's own.
  *
  * Invariants
- *   - the targets are tested before any file or device is written, so a mistyped option leaves
+ *   - the targets are tested before a device, key or policy is written, so a mistyped option leaves
  *     nothing that the corrected command would conflict with
  *   - the kit has the recovery identity before a policy file names its recipient
+ *   - no key, policy or kit is written for an existing volume before its stored policy is known
+ *   - a kit is recommended to the administrator only if it has the id of the volume's archive
  *   - a stored policy is never changed, and an archive is never taken over
  */
 import * as fs from 'node:fs';
@@ -18,7 +20,7 @@ import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
-import { installKit, planInstall, readKit, withSpareAdvice, writeKit }
+import { installKit, planInstall, readKit, recipientsIn, withSpareAdvice, writeKit }
   from '../archive/kit_file.js';
 import type { Kit } from '../archive/kit_format.js';
 import { createFolders, readPolicyFile } from '../archive/policy_file.js';
@@ -26,9 +28,10 @@ import { warningLog } from '../archive/session.js';
 import { targetPaths } from '../archive/target_paths.js';
 import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
-import { call, checkOutside, createFile, isInside, nearestExisting, refuse } from './plan.js';
+import { call, checkOutside, conflict, createFile, isInside, nearestExisting, refuse }
+  from './plan.js';
 import type { WantedPolicy } from './policy.js';
-import { generatePolicy, policyDifference, policyPathOf } from './policy.js';
+import { generatePolicy, identityPathOf, policyDifference, policyPathOf } from './policy.js';
 import type { VolumePlan } from './volume.js';
 
 export interface ArchivePlan {
@@ -87,16 +90,51 @@ function kitPathOf(s: Setup): string {
   return resolve(s.args.value('kit') ?? `/root/scoutfs-${basename(s.configDir)}.kit`);
 }
 
+/** The file at the kit's path. @throws unless it is a kit that this archive may use */
+function presentKit(s: Setup, stored: Stored | null): Kit | null {
+  const path = kitPathOf(s);
+  const stats = fs.statSync(path, { throwIfNoEntry: false });
+  if (stats === undefined || (stats.isFile() && stats.size === 0)) return null;
+  if (!stats.isFile()) refuse(`${path} is not a regular file: change --kit`);
+  // The kit is read several times, and each would repeat the warning about its mode.
+  const kit = readKit(path, { ...s.io, err: () => undefined });
+  if (kit.archiveId === null || kit.archiveId === stored?.id) return kit;
+  return refuse(`${path} is the recovery kit of another archive: move it away, or change --kit`);
+}
+
+/**
+ * The offline identity is only in the kit that was written with the policy file. Until the volume
+ * has recorded a kit, nothing else would notice that a later kit lacks it.
+ */
+function checkOfflineIdentity(s: Setup, stored: Stored | null, kit: Kit | null): void {
+  const path = policyPathOf(s);
+  if (stored?.hasKit === true || s.args.flag('policy') || !fs.existsSync(path)) return;
+  const known = kit === null ? [] : recipientsIn(kit);
+  const lacking = readPolicyFile(path).policy.targets
+    .flatMap(({ encrypt }) => (encrypt?.identity === identityPathOf(s) ? encrypt.recipients : []))
+    .findLast((recipient) => !known.includes(recipient));
+  if (lacking === undefined) return;
+  refuse(`${kitPathOf(s)} lacks the identity of ${lacking}, which an earlier setup has created: `
+    + `give --kit the kit of that run, or ${stored === null ? `move ${path} away to get a new one`
+      : `do without it and run "scoutfs archive kit -p ${shellWord(s.dir)} FILE"`}`);
+}
+
 /** A kit that the administrator has moved away is written again only on request. */
 function kitStep(s: Setup, stored: Stored | null): Step {
   const path = kitPathOf(s);
   checkOutside(s, 'the recovery kit', path);
   if (!fs.existsSync(dirname(path))) refuse(`${dirname(path)} does not exist: change --kit`);
-  const isDone = (now: Stored | null): boolean =>
-    now?.hasKit === true && (fs.existsSync(path) || !s.args.flag('kit'));
   const note = `Move the recovery kit ${path} to a safe place away from this host. It has the `
     + 'policy and the secret keys that a rebuild needs.';
-  if (fs.existsSync(path)) s.notes.push(note);
+  const isDone = (now: Stored | null): boolean => {
+    if (now === null) return false;
+    const kit = presentKit(s, now);
+    checkOfflineIdentity(s, now, kit);
+    if (kit === null) return now.hasKit && !s.args.flag('kit');
+    if (!now.hasKit || kit.archiveId === null) return false;
+    s.notes.push(note);
+    return true;
+  };
   return { name: 'kit', text: `Record the archive in the recovery kit ${path}`,
     isDone: isDone(stored),
     run: async () => {
@@ -109,8 +147,12 @@ function kitStep(s: Setup, stored: Stored | null): Step {
 function checkStoredPolicy(s: Setup, stored: Stored, wanted: string): void {
   const difference = policyDifference(stored.policyText, wanted);
   if (difference === null) return;
-  refuse(`the policy of ${s.dir} ${difference}: keep it with "scoutfs setup ${shellWord(s.dir)}", `
-    + `or change it with "scoutfs archive policy -p ${shellWord(s.dir)} FILE"`);
+  const dir = shellWord(s.dir);
+  // A host without the policy file has probably lost the keys too.
+  const keep = fs.existsSync(policyPathOf(s)) ? `"scoutfs setup ${dir}"`
+    : `"scoutfs setup --from-kit KIT ${dir}", which also installs its keys`;
+  conflict(`the policy of ${s.dir} ${difference}: keep it with ${keep}, `
+    + `or change it with "scoutfs archive policy -p ${dir} FILE"`);
 }
 
 /** Reads only. */
@@ -133,12 +175,18 @@ async function checkUnclaimed(s: Setup, v: VolumePlan, { testable }: WantedPolic
   }
 }
 
-async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, wanted: WantedPolicy):
-Promise<ArchivePlan> {
+/** @param isKnown false for a volume that is not mounted, and so may have an archive */
+async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: boolean,
+  wanted: WantedPolicy): Promise<ArchivePlan> {
   const { file, testable, spare, remark = '' } = wanted;
   const [path, kit] = [policyPathOf(s), kitPathOf(s)];
   if (file.policy.targets.length === 0) refuse('the policy has no targets: add one');
-  if (stored !== null) checkStoredPolicy(s, stored, file.text);
+  let found = stored;
+  const check = (): void => {
+    if (found !== null) checkStoredPolicy(s, found, file.text);
+    else checkOfflineIdentity(s, null, presentKit(s, null));
+  };
+  if (stored !== null) check();
   const isWritten = fs.existsSync(path) || stored !== null;
   const difference = isWritten && stored === null
     ? policyDifference(readPolicyFile(path).text, file.text) : null;
@@ -146,46 +194,52 @@ Promise<ArchivePlan> {
     refuse(`${path} ${difference}: repeat the earlier options, or move that file away`);
   }
   await checkLocations(s, v, file.policy);
-  if (v.isNew || !isWritten) {
-    await checkUnclaimed(s, v, wanted);
-    if (fs.existsSync(kit) && readKit(kit, s.io).archiveId !== null) {
-      refuse(`${kit} is the recovery kit of another archive: move it away, or change --kit`);
-    }
-  }
-  return {
-    beforeVolume: [
-      { name: 'targets', text: `Test writing to ${namesOf(file.policy)}`,
-        isDone: isWritten && !v.isNew,
-        run: async () => {
-          createFolders(testable);
-          await testNewTargets(targetEffects(s), testable);
-        } },
-      ...wanted.steps,
-      { name: 'policy', isDone: isWritten,
-        text: `Write the recovery kit ${kit} and the policy ${path}\n${
-          file.text.replace(/^#.*\n/gm, '').replace(/age1\w{58}/g, 'age1...')}${remark}`.trimEnd(),
-        run: async () => {
-          await writeKit(kit, { policy: file, archiveId: null, spare }, s.io);
-          createFile(path, file.text);
-        } },
-    ],
-    afterMount: [
-      { name: 'init', text: `Create the archive on ${namesOf(file.policy)}`,
-        isDone: stored !== null,
-        run: async () => {
-          const now = await storedArchive(s);
-          if (now === null) await call(s, 'archive init', [path], { path: s.dir });
-          else checkStoredPolicy(s, now, file.text);
-        } },
-      kitStep(s, stored),
-    ],
-  };
+  if (v.isNew || !isWritten) await checkUnclaimed(s, v, wanted);
+  if (stored === null && isKnown) check();
+  const ifNew = isKnown ? '' : ', unless the volume has an archive';
+  const prepare: Step[] = [
+    { name: 'targets', text: `Test writing to ${namesOf(file.policy)}${ifNew}`,
+      isDone: isWritten && !v.isNew,
+      run: async () => {
+        if (found !== null) return;
+        createFolders(testable);
+        await testNewTargets(targetEffects(s), testable);
+      } },
+    ...wanted.steps,
+    { name: 'policy', isDone: isWritten,
+      text: `Write the recovery kit ${kit} and the policy ${path}${ifNew}\n${
+        file.text.replace(/^#.*\n/gm, '').replace(/age1\w{58}/g, 'age1...')}${remark}`.trimEnd(),
+      run: async () => {
+        if (found !== null) return;
+        await writeKit(kit, { policy: file, archiveId: null, spare }, s.io);
+        createFile(path, file.text);
+      } },
+  ];
+  const create: Step[] = [
+    { name: 'init', text: `Create the archive on ${namesOf(file.policy)}${ifNew}`,
+      isDone: stored !== null,
+      run: async () => {
+        const now = await storedArchive(s);
+        if (now === null) await call(s, 'archive init', [path], { path: s.dir });
+        else checkStoredPolicy(s, now, file.text);
+      } },
+    kitStep(s, stored),
+  ];
+  if (isKnown) return { beforeVolume: prepare, afterMount: create };
+  const compare: Step = { name: 'compare', isDone: false,
+    text: "Compare the options with the volume's policy, if it has one",
+    run: async () => {
+      found = await storedArchive(s);
+      check();
+    } };
+  return { beforeVolume: [], afterMount: [compare, ...prepare, ...create] };
 }
 
 function checkDrill(s: Setup, { isDrill }: Stored): void {
   if (isDrill === s.args.flag('drill')) return;
-  refuse(isDrill ? `${s.dir} was rebuilt as a drill, and never archives: for a real recovery, use `
-    + 'new devices' : `${s.dir} is not a drill, and can write to the targets: use new devices`);
+  conflict(isDrill
+    ? `${s.dir} was rebuilt as a drill, and never archives: for a real recovery, use new devices`
+    : `${s.dir} is not a drill, and can write to the targets: use new devices`);
 }
 
 async function rebuild(s: Setup, kit: Kit, kitPath: string): Promise<void> {
@@ -219,7 +273,7 @@ Promise<ArchivePlan> {
   const isRebuilt = (now: Stored | null): boolean => {
     if (now === null) return false;
     if ((kit.archiveId ?? now.id) !== now.id) {
-      refuse(`${s.dir} has another archive than ${kitPath}: use new devices`);
+      conflict(`${s.dir} has another archive than ${kitPath}: use new devices`);
     }
     checkDrill(s, now);
     return true;
@@ -261,12 +315,14 @@ Promise<ArchivePlan> {
   const [kitPath, policyPath] = [s.args.value('from-kit'), s.args.value('policy')];
   const stored = isMounted ? await storedArchive(s) : null;
   if (kitPath !== undefined) return planRebuild(s, v, stored, resolve(kitPath));
-  if (s.args.flag('target')) return planNew(s, v, stored, await generatePolicy(s));
+  const isKnown = isMounted || v.isNew;
+  if (s.args.flag('target')) return planNew(s, v, stored, isKnown, await generatePolicy(s));
   if (policyPath !== undefined) {
     const file = readPolicyFile(policyPath);
-    return planNew(s, v, stored, { file, testable: file.policy.targets, steps: [], spare: [] });
+    return planNew(s, v, stored, isKnown,
+      { file, testable: file.policy.targets, steps: [], spare: [] });
   }
-  if (v.isNew || (isMounted && stored === null)) {
+  if (isKnown && stored === null) {
     refuse('the volume has no archive yet: give --target, --policy or --from-kit');
   }
   return { beforeVolume: [], afterMount: [kitStep(s, stored)] };

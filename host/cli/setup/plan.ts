@@ -8,7 +8,7 @@
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import { realPath } from '../../env/os/path_bytes.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { withSubcommands } from '../command.js';
@@ -39,6 +39,13 @@ export interface Step {
 
 export function refuse(message: string): never {
   throw errnoError('EINVAL', printable(message));
+}
+
+/** The error code of a refusal that the same command would get again, whatever is repaired. */
+export const CONFLICT = 'SETUP_CONFLICT';
+
+export function conflict(message: string): never {
+  throw new ScoutfsError(CONFLICT, 'EINVAL', { message: printable(message) });
 }
 
 /** The real path of a file that may not exist yet. It does not access a mount on that path. */

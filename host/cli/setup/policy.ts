@@ -42,6 +42,7 @@ const FULL_READS_TEXT = 'Every S3 object is downloaded after its upload and ever
   + 'verify it.\nIf the provider bills downloads, as AWS does, give --billed-egress.';
 
 export const policyPathOf = (s: Setup): string => join(s.configDir, 'policy.yaml');
+export const identityPathOf = (s: Setup): string => join(s.configDir, 'archive.age');
 
 function targetsOf({ args }: Setup): { name: string; isS3: boolean; location: string }[] {
   const counts = { near: 0, far: 0 };
@@ -75,7 +76,7 @@ async function planCopy(s: Setup, option: string, name: string, steps: Step[],
 
 async function planEncryption(s: Setup, { steps, spare }: Pick<WantedPolicy, 'steps' | 'spare'>):
 Promise<Fields> {
-  const identity = join(s.configDir, 'archive.age');
+  const identity = identityPathOf(s);
   const isDone = fs.existsSync(identity);
   const [own, recovery] = [newIdentity(s.io.env.random), newIdentity(s.io.env.random)];
   steps.push({ name: 'identity', text: `Create the encryption key ${identity}`, isDone,
