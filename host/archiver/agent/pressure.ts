@@ -50,6 +50,8 @@ const FAILURES_MAX = 3;
 const CLOSE_POLLS = 30;
 const COUNTED_MAX = 100_000;
 
+type Outlook = 'enough' | 'after requests' | 'after close' | 'too little';
+
 /** The space that writers leave for staging. It stays above the high watermark. */
 function reserveBytesOf(totalBytes: number, high: number): number {
   return Math.floor(Math.min(RESERVE_BYTES_MAX,
@@ -85,6 +87,10 @@ export class Pressure {
   waitedFor: ReadonlySet<bigint> = new Set();
   /** Under pressure, the free space at which release stops. */
   goalBytes = 0;
+  /** The total time for which no release could meet a stager's demand. */
+  stageBlockedMs = 0;
+  /** What can be released once this agent's blocked stage requests have completed or failed. */
+  requestedBytes = 0;
   private readonly leases: Leases<SpaceDemand>;
   private readonly published = new Map<string, { text: string; atMs: number }>();
   private rid = '';
@@ -204,7 +210,7 @@ export class Pressure {
       const wasOff = !(this.isOn as boolean);
       this.isStageBlocked = !wasOff && this.stageBytes > 0 && outlook !== 'enough';
       const isPatient = startMs - this.progress.atMs <= CLOSE_POLLS * ctx.tuning.pollMs;
-      const isHopeful = outlook === 'enough' || (outlook === 'after close' && isPatient);
+      const isHopeful = outlook === 'after close' ? isPatient : outlook !== 'too little';
       if (isHopeful || isProgressing || wasOff) this.exhaustedSeq = 0n;
       // Only the writers that this survey knew of: their files were not counted.
       else this.exhaustedSeq = demands.map((d) => d.seq).filter((seq) => seq <= committedSeq)
@@ -245,6 +251,7 @@ export class Pressure {
     this.isOn = this.demands.length > 0 ||
       (this.hadWriters && freeBytes < this.goalBytes && !isExhausted);
     ctx.targets.isSpaceShort = this.isOn;
+    if (this.isStageBlocked) this.stageBlockedMs += nowMs - this.ailing.polledMs;
     const ailingMs = isAiling(ctx) ? nowMs - this.ailing.polledMs : 0;
     this.ailing = { ms: this.ailing.ms + ailingMs, polledMs: nowMs };
     const hasRested = nowMs - this.endedMs > MINUTE_MS;
@@ -329,7 +336,7 @@ export class Pressure {
    * Whether the files of all shares that the cursors have not settled could meet the demands. A
    * file that changes during the walk moves past `committedSeq`, where the second walk finds it.
    */
-  private async outlook(committedSeq: bigint): Promise<'enough' | 'after close' | 'too little'> {
+  private async outlook(committedSeq: bigint): Promise<Outlook> {
     const { volume, tuning } = this.ctx;
     const { freeBytes } = await volume.space();
     let missingBytes = Math.max(this.reserveBytes, this.stageBytes) - freeBytes;
@@ -353,6 +360,7 @@ export class Pressure {
     // Space that was freed meanwhile is no longer in any file, and is counted after a commit.
     await volume.sync();
     if ((await volume.space()).freeBytes > freeBytes) return 'enough';
+    if (this.requestedBytes > 0 && this.requestedBytes >= missingBytes) return 'after requests';
     return openBytes > 0 && openBytes >= missingBytes ? 'after close' : 'too little';
   }
 

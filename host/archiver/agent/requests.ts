@@ -5,25 +5,30 @@
  * Invariants
  *   - a request has the xattr `queued` before any cursor passes it, so a search finds it again
  *   - an agent clears bit 1 only after the last block is staged, or together with setting bit 2
+ *   - a request that cannot complete for lack of space fails, so that its blocks can be released
  *   - each user with requests gets an equal share of the files that are being staged
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { backoffMs, forEachLimit, groupBy, inBatches } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
+import { DATA_FULL } from '../stage/stage.js';
 import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
+import { unexpired } from '../state/file_pins.js';
 import { QUEUED } from '../state/record.js';
 import {
-  CANCELLED, isRequested, latestRequester, removeRequests,
+  CANCELLED, NO_ROOM, isRequested, latestRequester, removeRequests,
 } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { markFailed } from '../store/inspect.js';
+import { describeFile, inspect, markFailed } from '../store/inspect.js';
 import { STALL_MS } from '../targets/stall.js';
 import { MINUTE_MS } from '../tuning.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
-import { InodeBatch } from '../volume/inode_batch.js';
+import { InodeBatch, withOpen } from '../volume/inode_batch.js';
 import type { Inode, Position } from '../volume/volume.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
+import type { Pressure } from './pressure.js';
 import { TapeRequests } from './tape_requests.js';
 
 const ERRORS_MAX = 5;
@@ -34,6 +39,8 @@ const BATCHES_MAX = 4;
 const QUEUE_BATCHES_MAX = 50;
 /** Further room for users' new requests, because those of root and the gateway have no limit. */
 const USER_BATCHES_MAX = 10;
+/** In units of `tuning.pollMs`: for how long a partly staged file may block the data device. */
+const BLOCKED_POLLS = 60;
 
 interface Entry {
   attempts: number;
@@ -43,7 +50,12 @@ interface Entry {
   result?: StageResult;
   /** Not known yet for a request that a search has found. */
   user: number | undefined;
+  /** See `heldBytes`. Unchanged since that value of `Pressure.stageBlockedMs`. */
+  held?: { bytes: number; sinceMs: number };
 }
+
+const isDataFull = (result: StageResult | undefined): boolean =>
+  result?.outcome === 'retry' && result.cause === 'data full';
 
 export class Requests {
   private readonly cursor: Cursor;
@@ -54,10 +66,13 @@ export class Requests {
   private leftOut = 0;
   private searched = { shares: '', atMs: -Infinity };
   private cancelled = 'null';
+  /** `Pressure.stageBlockedMs` when a request last failed for lack of space. */
+  private gaveUpMs = 0;
   private readonly isWanted = (ino: bigint): boolean => this.queue.has(ino);
   private readonly userOf = (ino: bigint): number => this.queue.get(ino)?.user ?? 0;
 
-  constructor(private readonly ctx: Context, private readonly stager: StageService) {
+  constructor(private readonly ctx: Context, private readonly stager: StageService,
+    private readonly pressure: Pressure) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'flags');
     this.tape = new TapeRequests(ctx, stager, { finish: (results) => this.finishAll(results),
       stage: (inos) => this.stageWanted(inos), isWanted: this.isWanted });
@@ -112,6 +127,8 @@ export class Requests {
       this.searched = { shares: shares.join(), atMs: nowMs };
     }
     await this.findUsers();
+    this.pressure.requestedBytes = [...this.queue.values()].reduce((sum, { held, result }) =>
+      sum + (isDataFull(result) ? held?.bytes ?? 0 : 0), 0);
     let due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino)
       .filter((ino) => !this.staging.has(ino) && !this.tape.has(ino));
     if (this.tape.isWorthwhile(due.length + this.staging.size)) due = await this.tape.take(due);
@@ -215,6 +232,29 @@ export class Requests {
     }
   }
 
+  /** The online blocks of a file, if only its request keeps them from being released. */
+  private async heldBytes(file: Inode): Promise<number> {
+    const stat = await file.stat();
+    const view = stat.onlineBlocks === 0 ? null : await inspect(this.ctx, file, stat);
+    return view?.placement.release === true && unexpired(view.pins, this.ctx.now()).length === 0
+      ? stat.onlineBlocks * BLOCK_BYTES : 0;
+  }
+
+  /**
+   * Whether a request that has found the data device full must fail: it holds blocks, and has made
+   * no progress while nothing else could be released. Only one fails at a time, because its blocks
+   * may let the others complete.
+   */
+  private async isBlocking(ino: bigint, entry: Entry): Promise<boolean> {
+    const { ctx, pressure: { stageBlockedMs } } = this;
+    const bytes = await withOpen(ctx.volume, ino, (file) => this.heldBytes(file)) ?? 0;
+    if (entry.held?.bytes !== bytes) entry.held = { bytes, sinceMs: stageBlockedMs };
+    const blockedMs = stageBlockedMs - Math.max(entry.held.sinceMs, this.gaveUpMs);
+    if (bytes === 0 || blockedMs < BLOCKED_POLLS * ctx.tuning.pollMs) return false;
+    this.gaveUpMs = stageBlockedMs;
+    return true;
+  }
+
   private async finish(ino: bigint, result: StageResult): Promise<void> {
     const { ctx } = this;
     const entry = this.queue.get(ino);
@@ -222,7 +262,8 @@ export class Requests {
     entry.result = result;
     entry.dueMs = ctx.clock.monotonicMs() +
       backoffMs(ctx.tuning.pollMs, entry.attempts++, RETRY_MAX_MS);
-    if (result.outcome === 'retry') return;
+    const hasNoRoom = isDataFull(result) && await this.isBlocking(ino, entry);
+    if (result.outcome === 'retry' && !hasNoRoom) return;
     if (result.outcome === 'error' && ++entry.errors < ERRORS_MAX) return;
     await using file = await ctx.volume.open(ino);
     if (file !== null) {
@@ -231,11 +272,16 @@ export class Requests {
         await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
       } else if (result.outcome !== 'done') {
         await changeFlags(file, STAGE_FAILED, STAGE_REQUESTED);
-        await markFailed(ctx, ino, 'stage', errnoError('EIO', result.reason));
+        if (!hasNoRoom) await markFailed(ctx, ino, 'stage', errnoError('EIO', result.reason));
       } else if ((await readFlags(file) & STAGE_REQUESTED) !== 0n) {
         return;
       }
       await removeRequests(file);
+      if (!isOnline && hasNoRoom) {
+        await file.setXattr(NO_ROOM, encodeJson({}));
+        ctx.log.warn(`cannot stage ${await describeFile(ctx.volume, ino)}: ${DATA_FULL}, and `
+          + 'no other file can be released; free some space and request it again');
+      }
       // Removing it moves the file in the index, so a new request is seen again.
       await file.removeXattr(QUEUED);
     }

@@ -71,7 +71,7 @@ export class Workers {
     });
     this.timeline = new Timeline(ctx);
     this.pressure = new Pressure(ctx, this.timeline, this.stager);
-    this.requests = new Requests(ctx, this.stager);
+    this.requests = new Requests(ctx, this.stager, this.pressure);
     const board = this.board = new JobBoard(ctx, roster);
     this.copy = new CopyPass(ctx, this.timeline, this.stager, this.requests, this.pressure, board);
     this.moves = new MovesPass(ctx);

@@ -7,7 +7,7 @@
  *   - a request writes its xattr before the flag, and a withdrawal lists the xattrs again after it
  *     has cleared the flag, so that it does not lose another user's concurrent request
  */
-import { ARC_SEARCHABLE, encodeJson } from '../../observe/archive/stored.js';
+import { ARC, ARC_SEARCHABLE, encodeJson } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import { MINUTE_MS } from '../tuning.js';
 import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags }
@@ -21,6 +21,12 @@ const REQUEST = `${ARC_SEARCHABLE}request.`;
 /** In `State`. It changes after withdrawals, so that agents check the requests in their memory. */
 export const CANCELLED = 'cancelled';
 
+/**
+ * The last request has failed because the file did not fit on the data device. The mark `FAILED`
+ * would not do: its retry would stage the same blocks again every hour.
+ */
+export const NO_ROOM = `${ARC}no_room`;
+
 export interface StageRequest {
   uid: number;
   /** null until an agent has seen a request of the gateway */
@@ -33,9 +39,13 @@ export async function isRequested(file: Inode): Promise<boolean> {
   return (await readFlags(file) & STAGE_REQUESTED) !== 0n;
 }
 
-async function storedUids(file: Inode): Promise<number[]> {
-  return (await file.hiddenXattrNames()).filter((name) => name.startsWith(REQUEST))
+function uidsIn(names: readonly string[]): number[] {
+  return names.filter((name) => name.startsWith(REQUEST))
     .map((name) => Number(name.slice(REQUEST.length))).filter(Number.isSafeInteger);
+}
+
+async function storedUids(file: Inode): Promise<number[]> {
+  return uidsIn(await file.hiddenXattrNames());
 }
 
 async function sinceOf(file: Inode, name: string): Promise<number | null> {
@@ -80,7 +90,9 @@ export async function addRequest(file: Inode, uid: number, since: number): Promi
 
 /** For a file whose requests have been served, or have failed. */
 export async function removeRequests(file: Inode): Promise<void> {
-  for (const uid of await storedUids(file)) await file.removeXattr(requestName(uid));
+  const names = await file.hiddenXattrNames();
+  for (const uid of uidsIn(names)) await file.removeXattr(requestName(uid));
+  if (names.includes(NO_ROOM)) await file.removeXattr(NO_ROOM);
 }
 
 /**

@@ -8,9 +8,9 @@
 import { openFile } from '../../api/open.js';
 import type { Context, FileView, Inode, NamedFile } from '../../archiver.js';
 import {
-  BLOCK_BYTES, CONFLICT, FAILED, InodeBatch, LedgerCache, MountedInode, PIN_REVOKED, SAM_FLAGS,
-  STAGE_REQUESTED, inspect, isFatal, openVolumeAsUser, protectionOf, readFailure, readFlags,
-  readPins, readRecords, recordFor, unexpired,
+  BLOCK_BYTES, CONFLICT, FAILED, InodeBatch, LedgerCache, MountedInode, NO_ROOM, PIN_REVOKED,
+  SAM_FLAGS, STAGE_REQUESTED, inspect, isFatal, openVolumeAsUser, protectionOf, readFailure,
+  readFlags, readPins, readRecords, recordFor, unexpired,
 } from '../../archiver.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { mapAhead } from '../../util/async.js';
@@ -81,11 +81,15 @@ function stateOf({ stat }: Row): string {
 
 const isInconsistent = ({ records }: Row): boolean => records[0]?.inconsistentMs !== undefined;
 
+const hadNoRoom = ({ flags, names, stat }: Row): boolean =>
+  names.includes(NO_ROOM) && stat.offlineBlocks > 0 && (flags & STAGE_REQUESTED) === 0n;
+
 function line(row: Row): string {
   const notes = [
     ...row.pins.map(({ uid, until }) => `pinned${uid === 0 ? ' by root' : ''}${untilText(until)}`),
     ...row.names.includes(PIN_REVOKED) ? ['pin removed: over the limit'] : [],
     ...(row.flags & STAGE_REQUESTED) === 0n ? [] : ['stage requested'],
+    ...hadNoRoom(row) ? ['stage failed: no room on the data device'] : [],
     ...row.names.includes(CONFLICT) ? ['conflict'] : [],
     ...isInconsistent(row) ? ['its last copy is possibly inconsistent'] : [],
     ...row.failure === null ? [] : [`${row.failure.step} failed: ${printable(row.failure.reason)}`],
@@ -104,7 +108,7 @@ function json(row: Row): object {
     online_bytes: stat.onlineBlocks * BLOCK_BYTES, offline_bytes: stat.offlineBlocks * BLOCK_BYTES,
     data_version: stat.dataVersion, copies, missing, segments: row.record?.segments ?? [],
     conflict: row.names.includes(CONFLICT), inconsistent: isInconsistent(row),
-    stage_requested: (row.flags & STAGE_REQUESTED) !== 0n,
+    stage_requested: (row.flags & STAGE_REQUESTED) !== 0n, no_room: hadNoRoom(row),
     pins: row.pins.map(({ uid, until }) => ({ uid, until_ms: until })),
     pin_revoked: row.names.includes(PIN_REVOKED),
     failure: failure && { step: failure.step, reason: failure.reason, at: failure.at },

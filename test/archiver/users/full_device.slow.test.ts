@@ -1,0 +1,81 @@
+/** Neither stage requests nor root's directory pins let a user keep the data device full. */
+import t from 'tap';
+import { StageService } from '../../../host/archiver/stage/stage.js';
+import { FAILED } from '../../../host/archiver/state/record.js';
+import { MINUTE_MS } from '../../../host/archiver/tuning.js';
+import type { Peer } from '../../../host/env/os/agent_socket.js';
+import { SEGMENT, releaseAll } from '../recall_site.js';
+import { FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from '../scene.js';
+import { countBlocks } from '../sim_cluster.js';
+import { ALICE, ROOT, TestServer } from './in_process.js';
+
+const NO_ROOM = 'scoutfs.hide.arc.no_room';
+
+/** The device has room for 16 segments. @param released Alice's files, with sizes in segments */
+async function start(released: Record<string, number> = {}) {
+  const s = await Scene.start(ONE);
+  await releaseAll(s, ONE, ...Object.entries(released).map(([name, n]) => ({ [name]: n * SEGMENT })));
+  for (const name of Object.keys(released)) s.mount.find(name).uid = ALICE.uid;
+  await s.setPolicy(ONE + ON_DEMAND);
+  Object.assign(s.cluster, { capacityBytes: 16 * SEGMENT, writersWait: true });
+  const server = TestServer.withAgent(s.effects());
+  const ask = (peer: Peer, kind: string, ...names: string[]): Promise<unknown> => s.clock.until(
+    server.replies(peer, { kind, inos: names.map((name) => s.mount.find(name).ino) }), MINUTE_MS);
+  const write = (name: string, segments: number): Promise<void> => s.clock.until((async () => {
+    for (let at = 0; at < segments * SEGMENT; at += 4096) {
+      await s.mount.write(name, bytesOf(name, 4096), at);
+    }
+  })(), 5 * MINUTE_MS);
+  const marked = (xattr: string, ...names: string[]): string[] =>
+    names.filter((name) => s.mount.find(name).xattrs.has(xattr));
+  return { s, ask, write, marked };
+}
+
+for (const from of ['a user', 'the gateway']) {
+  void t.test(`a request of ${from} that cannot fit fails, and a writer waits for that`, async (t) => {
+    const { s, ask, write, marked } = await start({ large: 10, pinned: 7 });
+    await ask(ROOT, 'pin', 'pinned');
+    await s.clock.advance(10_000);
+    if (from === 'a user') await ask(ALICE, 'stage', 'large');
+    else s.mount.setXattr('large', FLAGS, '1');
+    await s.clock.advance(20_000);
+    await write('other', 4);
+    t.strictSame([s.flags('large'), marked(NO_ROOM, 'large')], ['2', ['large']]);
+    t.strictSame(marked(FAILED, 'large'), [], 'the hourly retry does not stage it again');
+
+    await ask(ROOT, 'unpin', 'pinned');
+    await ask(ALICE, 'stage', 'large');
+    await s.clock.advance(MINUTE_MS);
+    t.strictSame([s.flags('large'), marked(NO_ROOM, 'large')], ['0', []], 'a new request succeeds');
+  });
+}
+
+void t.test('the request of a pinned file, and one that has no blocks, keep waiting', async (t) => {
+  const { s, ask, write } = await start({ pinned: 8, empty: 2 });
+  await s.setPolicy(`${ONE.replace('[{', '[{match: kept, copies: []}, {')}${ON_DEMAND}`);
+  await write('kept', 12);
+  await ask(ROOT, 'pin', 'pinned');
+  await s.clock.advance(10_000);
+  await ask(ALICE, 'stage', 'empty');
+  await s.clock.advance(4 * MINUTE_MS);
+  t.ok(countBlocks(s.mount.find('pinned'), 'online') > 0);
+  t.strictSame([s.flags('pinned'), s.flags('empty')], ['1', '1']);
+  s.mount.unlink('kept');
+  await s.clock.advance(MINUTE_MS);
+  t.strictSame(s.offline('pinned', 'empty'), []);
+});
+
+void t.test('of two requests that block each other, only one fails', async (t) => {
+  const { s, ask, write } = await start({ a: 14, b: 14 });
+  await s.with(async (ctx) => {
+    const stager = new StageService(ctx);
+    for (const name of ['a', 'b']) {
+      const needs = await stager.plan(s.mount.find(name).ino);
+      if (Array.isArray(needs)) await stager.stage(needs.slice(0, 7), {});
+    }
+  });
+  await ask(ALICE, 'stage', 'a', 'b');
+  await s.clock.advance(5 * MINUTE_MS);
+  t.strictSame([s.flags('a'), s.flags('b')].sort(), ['0', '2']);
+  await write('other', 4);
+});
