@@ -89,7 +89,8 @@ export class Inheritance {
         return;
       }
       await file.removeXattr(PIN_REVOKED);
-      await writePin(file, { ...pin, bytes, next: isDirectory ? 0n : undefined });
+      const inherited = old === null || old.inherited;
+      await writePin(file, { ...pin, bytes, inherited, next: isDirectory ? 0n : undefined });
       pinned.push(file.ino);
       if (isDirectory) this.directories.push(file.ino);
     });

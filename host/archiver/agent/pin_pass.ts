@@ -2,7 +2,8 @@
  * The keeper's review of pins. It removes those that have expired or whose file has another owner,
  * requests the stage of pinned files that are offline, and enforces the limits after files have
  * grown or the policy has changed: files that have grown lose their pin first, then the newest.
- * New files in pinned directories get the room that is left.
+ * New files in pinned directories get the room that is left. The limit of root's pins on files that
+ * users can grow is `release.high`.
  *
  * Invariants
  *   - enforcement takes no lock, so a user's requests cannot prevent it
@@ -17,8 +18,8 @@ import { limitsOf, pinnedFiles } from '../quota/user_counts.js';
 import type { Usage } from '../quota/user_usage.js';
 import { LOCK_BEATS, loadUsage, saveUsage, usageUids, withUsageLock } from '../quota/user_usage.js';
 import { despiteLease } from '../state/busy.js';
-import { PIN_REVOKED, pinName, readPin } from '../state/file_pins.js';
-import { addRequest } from '../state/stage_requests.js';
+import { PIN_REVOKED, pinName, readPin, writePin } from '../state/file_pins.js';
+import { NO_ROOM, addRequest } from '../state/stage_requests.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
@@ -30,6 +31,10 @@ import type { PinAmount } from './pin_inheritance.js';
 import { Inheritance } from './pin_inheritance.js';
 
 const hasGrown = ({ bytes, pin }: PinnedFile): boolean => bytes > pin.bytes;
+const growthOf = ({ bytes, pin }: PinnedFile): number => bytes - pin.bytes;
+/** Of a pin of root. */
+const isRevocable = ({ isUserWritable, pin }: PinnedFile): boolean =>
+  isUserWritable || pin.inherited === true;
 const bytesOf = (all: readonly { bytes: number }[]): number =>
   all.reduce((sum, { bytes }) => sum + bytes, 0);
 
@@ -42,6 +47,9 @@ export async function agentWithoutPins(ctx: Context): Promise<Heartbeat | undefi
 const directoriesOf = (files: readonly PinnedFile[]): bigint[] =>
   files.filter(({ pin }) => pin.next !== undefined).map(({ ino }) => ino);
 
+const limitText = (uid: number): string =>
+  (uid === 0 ? 'release.high' : "a limit in the policy's users section");
+
 class Review {
   failed = 0;
   /** What stays pinned, by uid. */
@@ -49,18 +57,29 @@ class Review {
 
   constructor(private readonly ctx: Context, private readonly mayStage: boolean) {}
 
-  /** Root can have any number of pins, so only the directories are kept in memory. */
+  /**
+   * Call it after `ofUsers`. Root can have any number of pins, so only the directories and the
+   * files that have grown most are kept in memory.
+   */
   async ofRoot(): Promise<void> {
     const { ctx } = this;
     const [before, amount] = [await loadUsage(ctx, 0), { files: 0, bytes: 0 }];
     const directories: bigint[] = [];
+    let grown: PinnedFile[] = [];
     for await (const batch of inBatches(pinnedFiles(ctx, 0, ctx.stop), ctx.tuning.batchFiles)) {
       const kept = await this.removeEnded(batch);
       await this.stage(kept);
       amount.files += kept.length;
       amount.bytes += bytesOf(kept);
       directories.push(...directoriesOf(kept));
+      const revocable = kept.filter(isRevocable);
+      await this.noteShrunk(revocable.filter((file) => growthOf(file) < 0));
+      grown = [...grown, ...revocable.filter(hasGrown)]
+        .sort((a, b) => growthOf(b) - growthOf(a)).slice(0, ctx.tuning.batchFiles);
     }
+    const revoked = await this.revokeGrown(grown, amount.bytes + bytesOf([...this.kept.values()]));
+    amount.files -= revoked.length;
+    amount.bytes -= bytesOf(revoked);
     this.kept.set(0, { ...amount, directories });
     await this.record(0, before, amount);
   }
@@ -83,7 +102,7 @@ class Review {
       usersBytes += added.bytes;
       if (refused.size > 0) {
         ctx.log.warn(`did not pin ${counted(refused.size, 'new file')} for uid ${uid}: over ${
-          uid === 0 ? 'release.high' : "a limit in the policy's users section"}`);
+          limitText(uid)}`);
       }
       if (before === null || added.files === 0) continue;
       await ctx.volume.sync();
@@ -127,18 +146,45 @@ class Review {
       (fits ? kept : revoked).push(file);
       if (fits) bytes += file.bytes;
     }
-    await this.change(revoked, async (file) => {
-      await despiteLease(() => file.setXattr(PIN_REVOKED, Buffer.from('{}')));
-      await file.removeXattr(pinName(uid));
-    });
-    if (revoked.length > 0) {
-      ctx.log.warn(`removed ${counted(revoked.length, 'pin')} of uid ${uid}: over a limit in the `
-        + "policy's users section");
-    }
+    await this.revoke(uid, revoked);
     await this.stage(kept);
     this.kept.set(uid, { files: kept.length, bytes, directories: directoriesOf(kept) });
     await this.record(uid, before, { files: kept.length, bytes });
     return bytes;
+  }
+
+  /** Removes root's pin from the first files until all pins fit. @returns those files */
+  private async revokeGrown(grown: readonly PinnedFile[], pinnedBytes: number):
+  Promise<PinnedFile[]> {
+    const { ctx } = this;
+    if (grown.length === 0) return [];
+    let excessBytes = pinnedBytes - ctx.policy.release.high * (await limitsOf(ctx, 0)).bytes;
+    const revoked: PinnedFile[] = [];
+    for (const file of grown) {
+      if (excessBytes <= 0) break;
+      revoked.push(file);
+      excessBytes -= file.bytes;
+    }
+    await this.revoke(0, revoked);
+    return revoked;
+  }
+
+  /** New files can get the room that these have left, so growing back has to count as growth. */
+  private noteShrunk(files: readonly PinnedFile[]): Promise<void> {
+    return this.change(files, async (file, { bytes, pin: { since } }) => {
+      const pin = await despiteLease(() => readPin(file, 0));
+      if (pin?.since === since) await writePin(file, { ...pin, bytes }, 'replace');
+    });
+  }
+
+  private async revoke(uid: number, files: readonly PinnedFile[]): Promise<void> {
+    if (files.length === 0) return;
+    await this.change(files, async (file) => {
+      await despiteLease(() => file.setXattr(PIN_REVOKED, Buffer.from('{}')));
+      await file.removeXattr(pinName(uid));
+    });
+    this.ctx.log.warn(
+      `removed ${counted(files.length, 'pin')} of uid ${uid}: over ${limitText(uid)}`);
   }
 
   /** @returns the other files */
@@ -152,8 +198,10 @@ class Review {
 
   private stage(files: readonly PinnedFile[]): Promise<void> {
     return this.change(files.filter((f) => f.isOffline && this.mayStage), async (file, { pin }) => {
-      if ((await readFlags(file) & (STAGE_REQUESTED | STAGE_FAILED)) === 0n &&
-        await readPin(file, pin.uid) !== null) await addRequest(file, pin.uid, this.ctx.now());
+      const flags = await readFlags(file);
+      if ((flags & STAGE_REQUESTED) !== 0n ||
+        ((flags & STAGE_FAILED) !== 0n && await file.getXattr(NO_ROOM) === null)) return;
+      if (await readPin(file, pin.uid) !== null) await addRequest(file, pin.uid, this.ctx.now());
     });
   }
 

@@ -110,7 +110,7 @@ export class UserFiles {
         const [{ bytes, isOffline }, old] = [await spaceOf(file), await pinnedFile(ctx, file, uid)];
         const requests = Number(isOffline && !await hasRequest(file, uid));
         needs.set(file.ino, old?.holds === true
-          ? { files: 0, bytes: 0, requests, firstBytes: old.pin.bytes }
+          ? { files: 0, bytes: 0, requests, firstBytes: uid === 0 ? bytes : old.pin.bytes }
           : { files: 1, bytes, requests, firstBytes: bytes });
         return {};
       });

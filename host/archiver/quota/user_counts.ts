@@ -42,6 +42,8 @@ export interface PinnedFile {
   /** What the file needs now when it is online. */
   bytes: number;
   isOffline: boolean;
+  /** A user other than root owns it, or its mode or ACL may let one write to it. */
+  isUserWritable: boolean;
 }
 
 export async function spaceOf(file: Inode): Promise<Pick<PinnedFile, 'bytes' | 'isOffline'>> {
@@ -64,6 +66,7 @@ Promise<PinnedFile | null> {
   const longestMs = usersOf(ctx.policy)?.pinMs ?? Infinity;
   const applies = uid === posix.uid || posix.type === 'directory';
   return { ino, pin, ...await spaceOf(file),
+    isUserWritable: posix.uid !== 0 || (posix.mode & 0o022) !== 0,
     holds: posix.nlink > 0 && unexpired([pin], ctx.now()).length > 0 &&
       (uid === 0 || (applies && ctx.now() - pin.since < longestMs)) };
 }

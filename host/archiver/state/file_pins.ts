@@ -20,8 +20,10 @@ export interface FilePin {
   since: number;
   /** null for no expiry */
   until: number | null;
-  /** The file's blocks when it was first pinned. */
+  /** The file's blocks when it was first pinned. For root's pin, the fewest since then. */
   bytes: number;
+  /** It comes from the directory, and no command has named the file. */
+  inherited?: true | undefined;
   /** Of a directory: the `DirEntry.next` from which its entries are new. */
   next?: bigint | undefined;
 }
@@ -33,9 +35,10 @@ export async function readPin(file: Inode, uid: number): Promise<FilePin | null>
   const value = await file.getXattr(pinName(uid));
   if (value === null) return null;
   try {
-    const { since, until, bytes, next } = decodeJson(value, PIN);
+    const { since, until, bytes, next, inherited } = decodeJson(value, PIN);
     return { uid, since: countOf(since, PIN), until: until === null ? null : countOf(until, PIN),
-      bytes: countOf(bytes, PIN), ...next !== undefined && { next: BigInt(textOf(next, PIN)) } };
+      bytes: countOf(bytes, PIN), ...inherited === true && { inherited },
+      ...next !== undefined && { next: BigInt(textOf(next, PIN)) } };
   } catch {
     return { uid, since: 0, until: null, bytes: 0 };
   }

@@ -10,6 +10,7 @@ import { countBlocks } from '../sim_cluster.js';
 import { ALICE, ROOT, TestServer } from './in_process.js';
 
 const NO_ROOM = 'scoutfs.hide.arc.no_room';
+const ROOT_PIN = 'scoutfs.hide.srch.arc.pin.0';
 
 /** The device has room for 16 segments. @param released Alice's files, with sizes in segments */
 async function start(released: Record<string, number> = {}) {
@@ -78,4 +79,42 @@ void t.test('of two requests that block each other, only one fails', async (t) =
   await s.clock.advance(5 * MINUTE_MS);
   t.strictSame([s.flags('a'), s.flags('b')].sort(), ['0', '2']);
   await write('other', 4);
+});
+
+for (const isInherited of [true, false]) {
+  void t.test(`${isInherited ? 'a new' : "a user's"} file that outgrows root's pin loses it`, async (t) => {
+    const { s, ask, write, marked } = await start();
+    const names = ['r/large', 'r/log', 'r/root'];
+    s.mount.mkdir('r');
+    if (isInherited) await ask(ROOT, 'pin', 'r');
+    await s.write(...names);
+    if (!isInherited) s.mount.find('r/large').uid = ALICE.uid;
+    await ask(ROOT, 'pin', ...isInherited ? ['r/root'] : names);
+    await write('r/log', 1);
+    await s.clock.advance(MINUTE_MS);
+    await write('r/log', 2);
+    await write('r/root', 7);
+    await s.clock.advance(MINUTE_MS);
+    t.strictSame(marked(ROOT_PIN, ...names), names, 'growth below release.high is allowed');
+    await write('r/large', 5.75);
+    await s.clock.advance(MINUTE_MS);
+    t.strictSame(marked(ROOT_PIN, ...names), ['r/log', 'r/root']);
+    await write('other', 4);
+  });
+}
+
+void t.test("a file that shrinks keeps no claim to the room of root's pin", async (t) => {
+  const { s, ask, write, marked } = await start();
+  s.mount.mkdir('r');
+  await ask(ROOT, 'pin', 'r');
+  await write('a', 7.5);
+  s.mount.rename('a', 'r/a');
+  await s.clock.advance(MINUTE_MS);
+  await s.mount.truncate('r/a', 0);
+  await write('b', 7.25);
+  s.mount.rename('b', 'r/b');
+  await s.clock.advance(MINUTE_MS);
+  await write('r/a', 7.5);
+  await s.clock.advance(MINUTE_MS);
+  t.strictSame(marked(ROOT_PIN, 'r/a', 'r/b'), ['r/b']);
 });
