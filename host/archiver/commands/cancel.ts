@@ -7,6 +7,7 @@
  */
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
+import { InoBitmap } from '../catalogue/ino_set.js';
 import { isBusy } from '../state/busy.js';
 import { CANCELLED, withdrawRequest } from '../state/stage_requests.js';
 import type { Context } from '../store/context.js';
@@ -23,14 +24,17 @@ import { requestedFiles } from './queue.js';
 export async function cancelRequests(ctx: Context, uid: number | null,
   batches: AsyncIterable<readonly bigint[]> | null, stop = ctx.stop): Promise<number> {
   const { random, state, volume } = ctx;
-  const [requested, inodes] = [new Set<bigint>(), new InodeBatch(ctx)];
-  for await (const ino of requestedFiles(ctx, uid)) requested.add(ino);
+  const inodes = new InodeBatch(ctx);
+  // Not for root: a request of the gateway is searchable only once an agent has seen it.
+  const requested = batches === null || (uid ?? 0) === 0 ? null : new InoBitmap();
+  if (requested !== null) {
+    for await (const ino of requestedFiles(ctx, uid)) requested.add(Number(ino));
+  }
   let [files, busy] = [0, 0];
   try {
-    for await (const inos of batches ?? inBatches(requested, MESSAGE_INODES_MAX)) {
+    for await (const inos of batches ?? inBatches(requestedFiles(ctx, uid), MESSAGE_INODES_MAX)) {
       stop.check();
-      // A request of the gateway is searchable only once an agent has seen it.
-      const own = [...new Set(inos)].filter((ino) => (uid ?? 0) === 0 || requested.has(ino));
+      const own = [...new Set(inos)].filter((ino) => requested?.has(Number(ino)) ?? true);
       await forEachLimit(own, inodes.parallel, async (ino) => {
         try {
           if (await inodes.use(ino, (file) => withdrawRequest(file, uid)) === true) files++;

@@ -4,10 +4,12 @@ import { cancelRequests } from '../../../host/archiver/commands/cancel.js';
 import { listQueue } from '../../../host/archiver/commands/queue.js';
 import { withdrawRequest } from '../../../host/archiver/state/stage_requests.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
+import { MESSAGE_INODES_MAX } from '../../../host/archiver/users/call.js';
 import { withOpen } from '../../../host/archiver/volume/inode_batch.js';
 import type { QueueListing } from '../../../host/observe/archive/queue.js';
 import { reasonText } from '../../../host/observe/archive/queue.js';
 import { errnoError } from '../../../host/observe/errors.js';
+import { inBatches } from '../../../host/util/async.js';
 import { CHUNK, Host, SEGMENT, releaseAll, request, slowSite } from '../recall_site.js';
 import { FLAGS, Scene, TAPE, bytesOf } from '../scene.js';
 import { S_IFDIR } from '../sim_cluster.js';
@@ -245,4 +247,20 @@ void t.test('root lists and cancels without an agent', async (t) => {
     t.strictSame(lines(await s.with((ctx) => listQueue(ctx, null, { limit: 10 }))).sort(),
       left.map((name) => `request ${name}: no archive agent is running`));
   }
+});
+
+void t.test('cancel does not collect all requests first', async (t) => {
+  const { s } = await slowSite({ f: 5000, g: 5000 });
+  await request(s, ROOT, 'f', 'g');
+  await s.with(async (ctx) => {
+    let searches = 0;
+    ctx.volume.search = async function* () {
+      searches++;
+      for (let i = 0; i < 2 * MESSAGE_INODES_MAX; i++) yield s.mount.find('g').ino;
+      t.strictSame(marks(s, 'g'), [], '--all cancels while it searches');
+    };
+    const named = inBatches([s.mount.find('f').ino], 1);
+    t.strictSame([await cancelRequests(ctx, 0, named), searches], [1, 0], 'root needs no search');
+    t.equal(await cancelRequests(ctx, null, null), 1);
+  });
 });
