@@ -115,7 +115,14 @@ export class PathHistory {
   /** @param part the index of one that has the path */
   entryAt(part: number): Entry {
     if (this.cached === null || part < this.cached.span.from || part >= this.cached.span.to) {
-      const span = this.spans.findLast(({ from }) => from <= part) as Span;
+      // A directory has a span for almost every part, and is asked once for each path below it.
+      let [low, high] = [0, this.spans.length];
+      while (high - low > 1) {
+        const middle = (low + high) >>> 1;
+        if ((this.spans[middle] as Span).from <= part) low = middle;
+        else high = middle;
+      }
+      const span = this.spans[low] as Span;
       this.cached = { span, entry: entryOf(span) };
     }
     return this.cached.entry;

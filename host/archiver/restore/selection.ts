@@ -48,6 +48,8 @@ const TYPE_CONFLICT = 'another of the paths needs one of its names for another t
 
 /** For directories that were deleted in more parts, one timeline is cheaper than snapshots. */
 const SNAPSHOTS_MAX = 2;
+/** Without a timeline, each path is resolved once for each part. This many take about a second. */
+const RESOLUTIONS_MAX = 500_000;
 
 interface Node {
   /** Null for the root. */
@@ -200,8 +202,12 @@ export class Selection implements AsyncDisposable {
     const isIgnored = (inode: Entry['inode']): boolean =>
       isUnfinished(inode, this.recovery.access?.user.uid);
     const { store, search } = this.recovery;
-    if (!this.isBatched) return lastStates(store, paths, search, isIgnored);
-    return (await this.loadTimeline()).lastStates(paths, isIgnored);
+    if (!this.isBatched && paths.length * store.parts.length <= RESOLUTIONS_MAX) {
+      return lastStates(store, paths, search, isIgnored);
+    }
+    const sorted = paths.map((path) => ({ path, key: encodeNames(path) }))
+      .sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)).map(({ path }) => path);
+    return (await this.loadTimeline()).lastStates(sorted, isIgnored);
   }
 
   /** @param inherited the snapshot of a named directory above, if it has this one too */

@@ -196,3 +196,18 @@ t.test('a view of a timeline equals the snapshot of that part', async (t) => {
   }
   t.ok(views > 10 * SEEDS, `${views} views`);
 });
+
+t.test('one batch of many deleted paths is not resolved once for each part', async (t) => {
+  const a = new Archive(t);
+  const [f] = await a.pack([a.near], 'f');
+  const names = Array.from({ length: 2500 }, (_, i) => `never${i}`);
+  a.part([archived(3, [[1, 'f']], f)]);
+  a.part([deleted(3)]);
+  for (let i = 0; i < 200; i++) a.part([]);
+  const { prototype } = Timeline;
+  const calls = t.capture(prototype, 'lastStates', Reflect.get(prototype, 'lastStates'));
+  for (const paths of [['f'], [...names, 'f']]) {
+    await a.restore(paths, { args: { batchPaths: Infinity } });
+    t.strictSame([a.files(), calls().length], [{ f: 'f' }, Number(paths.length > 1)]);
+  }
+});
