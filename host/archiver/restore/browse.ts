@@ -125,7 +125,8 @@ export class Browser {
       if (top === null) this.missing.push(source);
       for await (const visit of top === null ? [] : walk([from, to], top, scope)) {
         const { path } = visit;
-        for (const each of await differencesOf(visit, scope)) yield { source, path, ...each };
+        const differences = await differencesOf([from, to], visit, scope);
+        for (const each of differences) yield { source, path, ...each };
       }
     }
   }

@@ -214,8 +214,8 @@ export async function listVersions(recovery: Recovery, source: Source,
   if (source.names.length === 0) {
     throw publicError('EINVAL', `${shown} is the root of the volume; give a path below it`);
   }
-  await using excerpt = await Excerpt.load(recovery.store,
-    { ...recovery.reading, paths: [source.names], withTrees: false });
+  await using excerpt = await Excerpt.load(recovery.store, { ...recovery.reading,
+    paths: [source.names], withTrees: false, withAncestors: recovery.access !== undefined });
   recovery.store = excerpt.store;
   await recovery.access?.history.read(excerpt.store, recovery.warn);
   const { found } = await findLedgers(excerpt.store, excerpt.containers, recovery.search);

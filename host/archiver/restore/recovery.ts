@@ -219,7 +219,8 @@ export class Recovery implements AsyncDisposable {
    */
   async narrow(what: Omit<ExcerptOptions, 'scratch'>): Promise<void> {
     const [{ store, access }, o] = [this, { ...this.reading, ...what }];
-    const excerpt = await (access ? Excerpt.load(store, o) : Excerpt.ifFaster(store, o));
+    const excerpt = await (access ? Excerpt.load(store, { ...o, withAncestors: true })
+      : Excerpt.ifFaster(store, o));
     this.excerpt = excerpt;
     // Only the parts themselves make a snapshot report their invalid lines.
     const isUsable = excerpt !== null && !store.parts.some((part) => excerpt.isFlawed(part));

@@ -102,6 +102,56 @@ t.test('a chmod protects earlier versions, also after the deletion', async (t) =
   for (const path of ['d/f', 'g']) await t.rejects(sizes(a, path), /no version can be restored/);
 });
 
+t.test('a chmod after a save by rename protects the replaced file', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  const at = (ino: number, name: string, more = {}): string => archived(ino, [[2, name]], text, more);
+  a.part([dir(DIR), at(3, 'closed'), at(4, 'reopened'), at(5, 'last')]);
+  a.part([dir(DIR), ...[3, 4, 5].map(deleted), at(6, 'closed', PRIVATE), at(7, 'reopened', PRIVATE),
+    at(8, 'last', PRIVATE)]);
+  // Anyone who can write to the directory could create the next `closed`.
+  a.part([dir(DIR), deleted(6), at(7, 'reopened'), at(9, 'closed')]);
+  await a.restore('d', asBob({ atMs: 1000 }));
+  t.strictSame(a.files(), { 'd/reopened': 'text' });
+  await a.restore('d/closed', asBob());
+  t.strictSame(a.files(), { closed: 'text' }, 'a later file is not affected');
+});
+
+t.test('a private file protects its path also in a directory that replaces another', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  a.part([line(4, DIR, [[1, 'new']]), archived(5, [[4, 'f']], text, PRIVATE), dir(DIR),
+    archived(3, [[2, 'f']], text)]);
+  a.part([deleted(2), deleted(3), line(4, DIR, [[1, 'd']])]);
+  a.part([deleted(5)]);
+  await t.rejects(a.restore('d/f', asBob({ atMs: 1000 })), REFUSED);
+});
+
+t.test('a move into a private directory protects a file, also after the deletion', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  const names = ['hidden', 'public', 'linked', 'back', 'closed-later'];
+  const to = (ino: number, ...dirs: number[]): string =>
+    archived(ino, dirs.map((parent) => [parent, `moved${ino}`]), text);
+  const others = (mode: number, laterMode: number): string[] => [line(10, mode, [[1, 'home']]),
+    line(11, DIR, [[10, 'sub']]), line(12, DIR, [[1, 'open']]), line(13, laterMode, [[1, 'later']])];
+  const own = (parent: number): string => line(8, DIR, [[parent, 'own']], { uid: BOB.uid });
+  a.part([dir(DIR), ...names.map((name, i) => archived(3 + i, [[2, name]], text)), own(2),
+    archived(9, [[8, 'carried']], text)]);
+  a.part([...others(PRIVATE_DIR, DIR), to(3, 11), to(4, 12), to(5, 11, 12), to(6, 11), to(7, 13),
+    own(11)]);
+  a.part([...others(PRIVATE_DIR, PRIVATE_DIR), to(6, 12)]);
+  const check = async (when: string): Promise<void> => {
+    await a.restore('d', asBob({ atMs: 1000 }));
+    t.strictSame(Object.keys(a.files()).sort(), ['d/back', 'd/linked', 'd/public'], when);
+    await t.rejects(sizes(a, 'd/hidden'), /no version can be restored/);
+  };
+  await check('before the catalogue has the deletion');
+  a.part([...others(DIR, DIR), ...[3, 4, 5, 6, 7, 8, 9].map(deleted)]);
+  await a.index();
+  await check('after the directories were opened');
+});
+
 t.test('a hidden path gives the same output as a missing one', async (t) => {
   const outputs = [];
   for (const name of ['guess', 'other']) {

@@ -57,6 +57,8 @@ export interface ExcerptOptions {
   paths: Iterable<Path> | AsyncIterable<Path>;
   /** Include everything below the paths. */
   withTrees: boolean;
+  /** Include the directories that were ever above an inode, also outside the paths. */
+  withAncestors?: boolean;
   /** Limits the trees to this many levels. */
   depth?: number | undefined;
   /** Without an excerpt the caller reads all parts, so no excerpt is too large. */
@@ -167,22 +169,27 @@ class Search {
     }
   }
 
-  async readLines(byPart: Sorter): Promise<void> {
+  async readLines(byPart: Sorter, withAncestors = false): Promise<void> {
     // A sorter takes no line while it spills.
     const sorting = new Semaphore(1);
-    for await (const inos of inBatches(this.pending, BATCH_KEYS)) {
-      await this.scan(inos.map(linesPrefix), async (records) => {
-        this.lines += records.length;
-        if (this.lines > this.linesMax) throw new TooLarge();
-        await sorting.run(() => this.addLines(records, byPart));
-      });
+    while (this.pending.size > 0) {
+      const { pending } = this;
+      this.pending = new InoBitmap();
+      for await (const inos of inBatches(pending, BATCH_KEYS)) {
+        await this.scan(inos.map(linesPrefix), async (records) => {
+          this.lines += records.length;
+          if (this.lines > this.linesMax) throw new TooLarge();
+          await sorting.run(() => this.addLines(records, byPart, withAncestors));
+        });
+      }
     }
-    this.pending = new InoBitmap();
   }
 
-  private async addLines(records: readonly string[], byPart: Sorter): Promise<void> {
+  private async addLines(records: readonly string[], byPart: Sorter, withAncestors: boolean):
+  Promise<void> {
     for (const { part, position, line } of records.map(parseLineRecord)) {
-      const inode = line.includes('"xattrs"') ? decoded(line) : null;
+      const inode = withAncestors || line.includes('"xattrs"') ? decoded(line) : null;
+      if (withAncestors) for (const { dir } of inode?.links ?? []) this.select(dir);
       for (const id of inode === null ? [] : containersOf(inode)) this.containers.add(id);
       if (byPart.add(`${part} ${position}\t${line}`)) await byPart.spill();
     }
@@ -299,7 +306,7 @@ export class Excerpt implements AsyncDisposable {
         await search.follow(treeOf(paths, o.withTrees));
       }
       await search.expand(o.depth ?? Infinity);
-      await search.readLines(byPart);
+      await search.readLines(byPart, o.withAncestors);
       excerpt.containers = search.containers;
       for await (const ids of inBatches(search.containers, BATCH_KEYS)) {
         await search.follow(treeOf(ids.map((id) => componentsOf(ledgerPath(id))), false));

@@ -45,10 +45,10 @@ const directoryOf = (entry: Entry | null | undefined): InodeLine | null =>
   (entry != null && typeOf(entry.inode) === 'directory' ? entry.inode : null);
 
 async function allowsAll(access: Access | undefined, permission: Permission,
-  inodes: readonly (InodeLine | null)[], path: Path, snapshots: readonly Snapshot[] = []):
+  inodes: readonly (InodeLine | null)[], path: Path, snapshots: readonly Snapshot[]):
 Promise<boolean> {
   for (const [i, inode] of inodes.entries()) {
-    const part = snapshots[i]?.chain.head.number;
+    const part = snapshots[i]?.chain.head.number ?? 0;
     if (inode && await access?.allows(permission, inode, path, part) === false) return false;
   }
   return true;
@@ -130,8 +130,8 @@ function hasSameXattrs(a: InodeLine, b: InodeLine, isShown: (name: string) => bo
 const isAcl = (name: string): boolean => name.startsWith('system.posix_acl_');
 
 /** A change of type is a deletion and an addition. */
-export async function differencesOf({ path, entries }: Visit, { access }: Scope):
-Promise<Difference[]> {
+export async function differencesOf(snapshots: readonly Snapshot[], { path, entries }: Visit,
+  { access }: Scope): Promise<Difference[]> {
   const [before = null, after = null] = entries.map((entry) => entry?.inode);
   if (before === null || after === null || typeOf(before) !== typeOf(after)) {
     const both: (Difference | null)[] = [
@@ -140,7 +140,7 @@ Promise<Difference[]> {
     ];
     return both.filter((each) => each !== null);
   }
-  const mayRead = await allowsAll(access, 'read', [before, after], path);
+  const mayRead = await allowsAll(access, 'read', [before, after], path, snapshots);
   const isSame = {
     contents: hasSameContents(before, after, mayRead),
     mode: before.mode === after.mode,

@@ -13,6 +13,7 @@ import { ROOT_INO } from '../../catalogue/line.js';
 import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
 import { DAY_MS } from '../../tuning.js';
 import { typeOf } from '../../volume/file_type.js';
+import { Revocations, inodeKey as keyOf } from './revocations.js';
 import { ALL, READ, rightsTo } from './rights.js';
 
 /** A busy directory stays deferred although it is listed. Both must pass; agents can be down. */
@@ -33,8 +34,6 @@ interface Last {
   openedIn: number;
 }
 
-const keyOf = ({ ino, crtime }: InodeLine): string => `${ino} ${crtime}`;
-
 export class PermissionHistory {
   private readonly last = new Map<string, Last>();
   /** The directories of `last`, by inode number. */
@@ -45,9 +44,13 @@ export class PermissionHistory {
   private readonly opened = new Set<number>();
   private readonly readable = new InoBitmap();
   private readonly foreign = new InoBitmap();
+  private readonly revocations: Revocations;
 
-  constructor(private readonly user: Peer) {}
+  constructor(private readonly user: Peer) {
+    this.revocations = new Revocations(user);
+  }
 
+  /** @param store an excerpt must be one `withAncestors` */
   async read(store: PartStore, warn: (message: string) => void): Promise<void> {
     for (const listed of store.parts) {
       const part = await store.read(listed, ({ message }) => { warn(message); });
@@ -57,11 +60,13 @@ export class PermissionHistory {
       if (part !== null) this.noteDeferred(listed, part.header.deferred ?? []);
       this.opened.clear();
     }
+    await this.revocations.read(store);
   }
 
-  /** An upper bound, from the last line of the inode. */
-  lastRights(inode: InodeLine): number {
-    return this.last.get(keyOf(inode))?.rights ?? ALL;
+  /** An upper bound, from the last line of the inode and the later inodes with its path. */
+  lastRights(inode: InodeLine, path: readonly Buffer[], part: number): number {
+    const rights = this.last.get(keyOf(inode))?.rights ?? ALL;
+    return rights & this.revocations.rights(inode, path, part);
   }
 
   /** Whether a directory may have hidden its entries in that part or a later one. */
@@ -111,6 +116,7 @@ export class PermissionHistory {
   private add(inode: InodeLine, number: number): void {
     const [key, rights] = [keyOf(inode), rightsTo(this.user, inode)];
     const [before, parent] = [this.last.get(key), inode.links[0]?.dir ?? 0];
+    this.revocations.survey(inode, rights);
     if (inode.uid !== this.user.uid) this.foreign.add(inode.ino);
     if (typeOf(inode) === 'directory') {
       const isOpened = before && (before.parent !== parent || (rights & ~before.rights) !== 0);

@@ -2,8 +2,9 @@
  * Decides what an unprivileged user may see and restore (docs/reference/user-restore.md).
  *
  * Invariants
- *   - an inode of another user needs the permission in the line that is shown, in its last line,
- *     and in the volume now. So a later change can revoke access, but never grants it.
+ *   - an inode of another user needs the permission in the line that is shown, in its last state
+ *     (`permission_history.ts`), and in the volume now. So a later change can revoke access, but
+ *     never grants more than that line.
  *   - data is judged by a line that describes that data, not by one that only still has its record
  *   - a user gets no attribute that only root can read or set
  */
@@ -41,12 +42,13 @@ export class UserAccess implements Access {
     this.history = new PermissionHistory(user);
   }
 
-  async allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part?: number):
+  async allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part: number):
   Promise<boolean> {
     if (inode.uid === this.user.uid || typeOf(inode) === 'symlink') return true;
-    if (part !== undefined && this.history.isUnsettled(inode, part)) return false;
+    if (this.history.isUnsettled(inode, part)) return false;
     const needed = NEEDED[permission];
-    return (rightsTo(this.user, inode) & this.history.lastRights(inode) & needed) === needed &&
+    const archived = rightsTo(this.user, inode) & this.history.lastRights(inode, path, part);
+    return (archived & needed) === needed &&
       (await this.current.rights(inode, path) & needed) === needed;
   }
 
