@@ -93,7 +93,7 @@ const GROUPS = {
       'archiver/mounted/safety_copies', 'archiver/mounted/disaster',
       'archiver/mounted/safety_policy', 'archiver/mounted/rebuild',
       'mounted/enospc', 'coherence/file_locks', 'coherence/data', 'mounted/mount8',
-      'mounted/drains', 'failover/sync_log', 'mounted/sync_log',
+      'mounted/drains', 'failover/sync_log', 'mounted/sync_log', 'mounted/setup',
       'failover/storage', 'archiver/mounted/example_agent_cluster',
       'archiver/mounted/example_agent', 'failover/no_carrier', 'coherence/locks',
       'archiver/mounted/release_stage', 'archiver/mounted/restore', 'mounted/bad_input',
