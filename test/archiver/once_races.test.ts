@@ -6,7 +6,7 @@ import { seeded } from '../lib/core.js';
 import { ONE, ON_DEMAND, Scene, TWO } from './scene.js';
 
 /** In these, the agent records a read, and so moves the file, after the run's first commit. */
-const SEEDS = process.env['SCOUTFS_SEEDS'] === undefined ? [83, 93, 162]
+const SEEDS = process.env['SCOUTFS_SEEDS'] === undefined ? [83, 162, 218]
   : Array.from({ length: Number(process.env['SCOUTFS_SEEDS']) }, (_, i) => i + 1);
 
 for (const seed of SEEDS) {
