@@ -17,7 +17,6 @@ import {
 import type { SuperBlock } from '../core/format.js';
 import { storedVersion } from '../core/format.js';
 import { readMetaSuper, readOfflineSuper } from '../disk/super.js';
-import { SYNC_LOG_CORRUPT } from '../disk/sync_log/read.js';
 import type { Env } from '../env/env.js';
 import { callerGroups, callerHasCapability } from '../env/env.js';
 import { DataBuffer } from '../disk/data_buffer.js';
@@ -67,11 +66,11 @@ import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
 import { Triggers } from '../observe/triggers.js';
 import { countStable } from '../server/alloc_counts.js';
-import { MemberFiles } from '../server/quorum/member_files.js';
-import { MemberHandle } from '../server/quorum/member_thread.js';
-import { checkSlotsInside, presentSlots } from '../server/quorum/quorum_block.js';
+import type { MemberHandle } from '../server/quorum/member_thread.js';
+import { presentSlots } from '../server/quorum/quorum_block.js';
 import { reservedMetaBlocks } from '../server/server.js';
-import { ScoutfsError, assert, asScoutfsError, errnoError } from '../observe/errors.js';
+import type { ScoutfsError } from '../observe/errors.js';
+import { assert, asScoutfsError, errnoError } from '../observe/errors.js';
 import { hex16 } from '../util/text.js';
 import type { Volume } from './volume.js';
 import { BackgroundLoops } from './background.js';
@@ -81,6 +80,7 @@ import { HoldFiles } from './hold_files.js';
 import { MountedLookup, findServer } from './lookup.js';
 import { NoRecoveryClient } from './no_recovery.js';
 import { MountOpenMap } from './open_map.js';
+import { OwnMember } from './own_member.js';
 import { SpaceWaits } from './space_waits.js';
 import { UnmountCleanup } from './unmount_cleanup.js';
 
@@ -91,8 +91,6 @@ const ITEM_SHARE = 0.3;
 /** An entry takes about 20 times its name in the item cache, which other items need too. */
 const LARGE_DIR_SHARE = ITEM_SHARE / 40;
 const MIB = 1024 * 1024;
-/** A starting mount fails after this many failures of its own server. */
-const SERVER_STARTS_MAX = 3;
 /** A starting mount fails after this many consecutive server lookup errors (ten per second). */
 const LOOKUP_FAILURES_MAX = 50;
 /** A starting mount fails after this many in a row; a leader that is stopping can mimic one. */
@@ -143,30 +141,26 @@ export class MountClient {
   readonly feed: FeedPoll;
   readonly weak: WeakItems;
   readonly spaceWaits: SpaceWaits;
-  member: MemberHandle | null = null;
+  private readonly ownMember: OwnMember;
   private readonly shown = new SharedBlocks();
-  private memberFiles: MemberFiles | null = null;
   /** The file system's device number in the kernel, as `major:minor`. */
   private fsNumber = '';
   private session: KernelSide | null = null;
   private readonly space: SpaceMaker;
   private drainWatch: DrainWatch | null = null;
-  private serverFailures = 0;
   /** of the metadata device, as the core knows it */
   private metaBlocks = 0;
-  /** Why the member no longer takes part in elections. */
-  private memberLost: Pending | null = null;
   private failStart: ((error: ScoutfsError) => void) | null = null;
   private unmounting = false;
   private forced = false;
 
   /** `broken` must abort the mount: an invariant is violated, or a commit cannot be completed. */
   constructor(private readonly env: Env, private readonly log: Log, readonly vol: Volume,
-    private readonly control: ControlTree, broken: (error: ScoutfsError) => void,
-    private readonly keys: KeyRing | null = null) {
+    control: ControlTree, broken: (error: ScoutfsError) => void, keys: KeyRing | null = null) {
     const { options, metaSuper: sb, metaDevice, dataDevice } = vol;
     const memoryBytes = options.coreMemoryMb * MIB;
     this.corruption = new CorruptionLog(env.clock, log);
+    this.ownMember = this.makeOwnMember(control, keys);
     this.core = new Core(env.random, {
       onCorrupt: (e) => { this.corruption.note(corruptionOf(e)); },
       memoryBytes, slotShare: SLOT_SHARE, onBroken: broken, countCrossings: vol.countCrossings,
@@ -242,6 +236,13 @@ export class MountClient {
     this.loops = this.makeLoops();
   }
 
+  private makeOwnMember(control: ControlTree, keys: KeyRing | null): OwnMember {
+    const { env, log, vol, corruption, shown } = this;
+    return new OwnMember({
+      env, log, vol, control, keys, corruption, shown, failStart: (e) => { this.failStart?.(e); },
+    });
+  }
+
   private makeLoops(): BackgroundLoops {
     const { env, log, vol } = this;
     return new BackgroundLoops({
@@ -296,7 +297,7 @@ export class MountClient {
         first === undefined ? '' : ` while waiting: ${first.text}`}`));
     };
     const start = async (): Promise<void> => {
-      await this.startOwnMember();
+      await this.ownMember.start();
       // Listen only now: a member that has begun to start must be stopped cleanly.
       givingUp?.addEventListener('abort', cancel);
       if (givingUp?.aborted === true) cancel();
@@ -307,17 +308,6 @@ export class MountClient {
     } finally {
       givingUp?.removeEventListener('abort', cancel);
       this.failStart = null;
-    }
-  }
-
-  private async startOwnMember(): Promise<void> {
-    const { vol } = this;
-    checkSlotsInside(presentSlots(vol.metaSuper.qconf), vol.options.peerNetworks);
-    if (vol.options.quorumSlotNr !== null) {
-      this.member = await this.startMember(vol.options.quorumSlotNr);
-      // They may have been changed while it started.
-      this.optionChanged('quorumHeartbeatTimeoutMs');
-      this.optionChanged('logMergeWaitTimeoutMs');
     }
   }
 
@@ -350,6 +340,11 @@ export class MountClient {
     this.drainWatch.start();
   }
 
+  /** The quorum member, while this mount runs one. */
+  get member(): MemberHandle | null {
+    return this.ownMember.handle;
+  }
+
   /** No option can be changed any more. */
   get isEnding(): boolean {
     return this.unmounting || this.forced;
@@ -362,14 +357,8 @@ export class MountClient {
 
   /** The mount's options have changed. */
   optionChanged(key: keyof MountOptions): void {
-    const { options } = this.vol;
     if (key === 'orphanScanDelayMs') this.loops.rescheduleScan();
-    if (key === 'quorumHeartbeatTimeoutMs') {
-      this.member?.setOption('heartbeatTimeoutMs', options.quorumHeartbeatTimeoutMs);
-    }
-    if (key === 'logMergeWaitTimeoutMs') {
-      this.member?.setOption('logMergeWaitTimeoutMs', options.logMergeWaitTimeoutMs);
-    }
+    this.ownMember.optionChanged(key);
   }
 
   /** Pending waits that may take long. */
@@ -380,7 +369,7 @@ export class MountClient {
     if (first?.kind === 'server') first.text += `; ${parked} operations are waiting`;
     return [
       ...server, ...this.locks.pending(), ...this.storagePending(),
-      ...this.drainWatch?.pending() ?? [], ...this.memberLost === null ? [] : [this.memberLost],
+      ...this.drainWatch?.pending() ?? [], ...this.ownMember.pending(),
     ];
   }
 
@@ -439,7 +428,7 @@ export class MountClient {
     await this.client.farewell();
     await this.client.stop();
     // Everything is durable and we have left, so failing to record the stop is not an error.
-    await this.stopMember();
+    await this.ownMember.stop();
   }
 
   /** Forced shutdown: nothing more is written, and the server is not notified. */
@@ -454,8 +443,7 @@ export class MountClient {
     this.fileLocks?.stop();
     void this.loops.stopScan();
     void this.client.force();
-    void this.member?.force();
-    this.memberFiles?.close();
+    this.ownMember.force();
   }
 
   async destroy(): Promise<void> {
@@ -464,65 +452,7 @@ export class MountClient {
     await this.loops.stop();
     await this.client.force();
     await this.loops.stopScan();
-    await this.stopMember();
-  }
-
-  private async stopMember(): Promise<void> {
-    try {
-      await this.member?.stop();
-    } catch (e) {
-      this.log.error(`quorum: ${asScoutfsError(e).message}`);
-    }
-    this.member = null;
-    this.memberFiles?.close();
-  }
-
-  private async startMember(slotNr: number): Promise<MemberHandle> {
-    const { vol, log } = this;
-    const files = new MemberFiles(this.control, this.env.clock);
-    this.memberFiles = files;
-    const member = await MemberHandle.start(this.env, {
-      metaPath: vol.metaDevice.path, dataPath: vol.dataDevice.path, fsid: vol.metaSuper.hdr.fsid,
-      rid: vol.rid, slotNr, silenceTimeoutMs: vol.options.tcpKeepaliveTimeoutMs,
-      coreMemoryBytes: vol.memory.serverBytes, logLevel: log.level, shown: this.shown.memory,
-      metaReuse: vol.options.metaReuse,
-      peerNetworks: vol.options.peerNetworks, clusterKeys: this.keys?.keys ?? null,
-      heartbeatTimeoutMs: vol.options.quorumHeartbeatTimeoutMs,
-      logMergeWaitTimeoutMs: vol.options.logMergeWaitTimeoutMs,
-    }, log, {
-      fences: (requests) => { files.fences(requests); },
-      corrupt: (c) => {
-        this.corruption.note(c);
-        if (c.id !== SYNC_LOG_CORRUPT) return;
-        this.failStart?.(errnoError('EIO', 'the sync log of a failed mount cannot be replayed'));
-      },
-      serverFailed: (e) => { this.serverFailed(e); },
-      failed: (e) => {
-        log.error(`quorum: ${e.message}`);
-        this.memberLost = {
-          kind: 'member', sinceMs: this.env.clock.monotonicMs(),
-          text: `this mount no longer takes part in elections: ${e.message}`,
-        };
-        this.failStart?.(e);
-      },
-    });
-    if (this.keys !== null) member.followKeys(this.keys);
-    files.show(member);
-    return member;
-  }
-
-  /**
-   * Our own server could not start, or stopped with an error. A running mount continues elections
-   * indefinitely, because a device may come back. A starting mount has nothing to lose, so it
-   * fails: on a corrupt volume every server would hit the same error, each after a full recovery.
-   */
-  private serverFailed(e: ScoutfsError): void {
-    this.serverFailures += 1;
-    const isCorrupt = this.corruption.blocks.some((b) => b.isVital);
-    if (this.serverFailures < SERVER_STARTS_MAX && !isCorrupt) return;
-    this.failStart?.(new ScoutfsError('NO_SERVER', e.errno, {
-      message: `no server can run: ${e.message}`, cause: e,
-    }));
+    await this.ownMember.stop();
   }
 
   private makeClient(deps: ClientDeps): Client {
