@@ -32,6 +32,7 @@ import { HOUR_MS, MINUTE_MS } from '../tuning.js';
 import { STAGE_REQUESTED } from '../volume/gateway.js';
 import type { Position, Space } from '../volume/volume.js';
 import { BLOCK_BYTES, getJson, isBefore } from '../volume/volume.js';
+import { heldBytes } from './held_bytes.js';
 import { Backlog } from './pressure_backlog.js';
 import type { Timeline } from './timeline.js';
 
@@ -89,8 +90,8 @@ export class Pressure {
   goalBytes = 0;
   /** The total time for which no release could meet a stager's demand. */
   stageBlockedMs = 0;
-  /** What can be released once this agent's blocked stage requests have completed or failed. */
-  requestedBytes = 0;
+  /** The files whose stage requests this agent has begun to serve. */
+  startedRequests = (): readonly bigint[] => [];
   private readonly leases: Leases<SpaceDemand>;
   private readonly published = new Map<string, { text: string; atMs: number }>();
   private rid = '';
@@ -341,9 +342,13 @@ export class Pressure {
     const { freeBytes } = await volume.space();
     let missingBytes = Math.max(this.reserveBytes, this.stageBytes) - freeBytes;
     let [openBytes, visited] = [0, 0];
+    // Before the walk, which skips the file of a request that may end during it.
+    const requested = this.startedRequests();
     const cursors = await this.readCursors();
     const older = (await ReleaseGaps.read(this.ctx)).inodes(cursors.first, committedSeq);
     for (const walk of [older, volume.recentInodes(committedSeq)]) {
+      // No walk sees this mount's open transaction, in which a request may have ended.
+      if (walk !== older) await volume.sync();
       for await (const at of walk) {
         this.ctx.stop.check();
         // The cursors are faster than this walk. The next survey starts where they are.
@@ -360,8 +365,23 @@ export class Pressure {
     // Space that was freed meanwhile is no longer in any file, and is counted after a commit.
     await volume.sync();
     if ((await volume.space()).freeBytes > freeBytes) return 'enough';
-    if (this.requestedBytes > 0 && this.requestedBytes >= missingBytes) return 'after requests';
+    if (await this.requestsHold(requested, missingBytes)) return 'after requests';
     return openBytes > 0 && openBytes >= missingBytes ? 'after close' : 'too little';
+  }
+
+  private async requestsHold(inos: readonly bigint[], missingBytes: number): Promise<boolean> {
+    let bytes = 0;
+    for (const ino of inos) {
+      this.ctx.stop.check();
+      if (this.waitedFor.has(ino)) continue;
+      bytes += await heldBytes(this.ctx, ino).catch((e: unknown) => {
+        // Staging meets the same error and reports it.
+        if (isFatal(e)) throw e;
+        return 0;
+      });
+      if (bytes > 0 && bytes >= missingBytes) return true;
+    }
+    return false;
   }
 
   private async readCursors(): Promise<{ copy: Position[]; release: Position[]; first: Position }> {

@@ -14,20 +14,19 @@ import { backoffMs, forEachLimit, groupBy, inBatches } from '../../util/async.js
 import type { StageResult, StageService } from '../stage/stage.js';
 import { DATA_FULL } from '../stage/stage.js';
 import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
-import { unexpired } from '../state/file_pins.js';
 import { QUEUED } from '../state/record.js';
 import {
   CANCELLED, NO_ROOM, isRequested, latestRequester, removeRequests,
 } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { describeFile, inspect, markFailed } from '../store/inspect.js';
+import { describeFile, markFailed } from '../store/inspect.js';
 import { STALL_MS } from '../targets/stall.js';
 import { MINUTE_MS } from '../tuning.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
-import { InodeBatch, withOpen } from '../volume/inode_batch.js';
+import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode, Position } from '../volume/volume.js';
-import { BLOCK_BYTES } from '../volume/volume.js';
+import { heldBytes } from './held_bytes.js';
 import type { Pressure } from './pressure.js';
 import { TapeRequests } from './tape_requests.js';
 
@@ -76,6 +75,7 @@ export class Requests {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'flags');
     this.tape = new TapeRequests(ctx, stager, { finish: (results) => this.finishAll(results),
       stage: (inos) => this.stageWanted(inos), isWanted: this.isWanted });
+    pressure.startedRequests = () => this.started();
   }
 
   get pending(): number {
@@ -127,8 +127,6 @@ export class Requests {
       this.searched = { shares: shares.join(), atMs: nowMs };
     }
     await this.findUsers();
-    this.pressure.requestedBytes = [...this.queue.values()].reduce((sum, { held, result }) =>
-      sum + (isDataFull(result) ? held?.bytes ?? 0 : 0), 0);
     let due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino)
       .filter((ino) => !this.staging.has(ino) && !this.tape.has(ino));
     if (this.tape.isWorthwhile(due.length + this.staging.size)) due = await this.tape.take(due);
@@ -139,6 +137,13 @@ export class Requests {
       const work = this.stage(inos);
       await (ctx.targets.skips.transfers ? ctx.stop.waitFor(work, STALL_MS) : work);
     }
+  }
+
+  /** The files that may have staged blocks which only their request keeps online. */
+  private started(): bigint[] {
+    return [...this.queue].filter(([ino, { held }]) =>
+      (held?.bytes ?? 0) > 0 || this.staging.has(ino) || this.tape.isStarted(ino))
+      .map(([ino]) => ino);
   }
 
   /** One batch per call, so that a long queue does not delay its first files. */
@@ -232,14 +237,6 @@ export class Requests {
     }
   }
 
-  /** The online blocks of a file, if only its request keeps them from being released. */
-  private async heldBytes(file: Inode): Promise<number> {
-    const stat = await file.stat();
-    const view = stat.onlineBlocks === 0 ? null : await inspect(this.ctx, file, stat);
-    return view?.placement.release === true && unexpired(view.pins, this.ctx.now()).length === 0
-      ? stat.onlineBlocks * BLOCK_BYTES : 0;
-  }
-
   /**
    * Whether a request that has found the data device full must fail: it holds blocks, and has made
    * no progress while nothing else could be released. Only one fails at a time, because its blocks
@@ -247,7 +244,7 @@ export class Requests {
    */
   private async isBlocking(ino: bigint, entry: Entry): Promise<boolean> {
     const { ctx, pressure: { stageBlockedMs } } = this;
-    const bytes = await withOpen(ctx.volume, ino, (file) => this.heldBytes(file)) ?? 0;
+    const bytes = await heldBytes(ctx, ino);
     if (entry.held?.bytes !== bytes) entry.held = { bytes, sinceMs: stageBlockedMs };
     const blockedMs = stageBlockedMs - Math.max(entry.held.sinceMs, this.gaveUpMs);
     if (bytes === 0 || blockedMs < BLOCKED_POLLS * ctx.tuning.pollMs) return false;

@@ -29,7 +29,8 @@ interface Owner {
 export class TapeRequests {
   private readonly gathered = new Set<bigint>();
   /** The files of the running pass, with the number of their segments that it has yet to read. */
-  private readonly inPass = new Map<bigint, { left: number; failure?: StageResult }>();
+  private readonly inPass =
+    new Map<bigint, { left: number; isStarted?: true; failure?: StageResult }>();
   private readonly turns = new Semaphore(1);
   /** The last result of `take`. Those that have to wait are not planned again. */
   private others = new Set<bigint>();
@@ -42,6 +43,11 @@ export class TapeRequests {
 
   has(ino: bigint): boolean {
     return this.gathered.has(ino) || this.inPass.has(ino);
+  }
+
+  /** Whether the running pass has begun to read the file. */
+  isStarted(ino: bigint): boolean {
+    return this.inPass.get(ino)?.isStarted === true;
   }
 
   /** @param count the requests that are due or in progress outside the passes */
@@ -115,6 +121,10 @@ export class TapeRequests {
   private async read({ items, key, position }: Located): Promise<void> {
     const { inPass, owner, stager } = this;
     const [inos, { isWanted }] = [items.map(BigInt), owner];
+    for (const ino of inos) {
+      const file = inPass.get(ino);
+      if (file !== undefined) file.isStarted = true;
+    }
     // One at a time, so that the requests start in tape order.
     const needs = await this.turns.run(() =>
       stager.needsIn(containerOfKey(key) ?? 0n, [...new Set(inos)].filter(isWanted)));

@@ -4,7 +4,7 @@ import { StageService } from '../../../host/archiver/stage/stage.js';
 import { FAILED } from '../../../host/archiver/state/record.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
-import { SEGMENT, releaseAll } from '../recall_site.js';
+import { CHUNK, PROGRAM, SEGMENT, releaseAll, request, slowSite } from '../recall_site.js';
 import { FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from '../scene.js';
 import { countBlocks } from '../sim_cluster.js';
 import { ALICE, ROOT, TestServer } from './in_process.js';
@@ -50,6 +50,25 @@ for (const from of ['a user', 'the gateway']) {
     t.strictSame([s.flags('large'), marked(NO_ROOM, 'large')], ['0', []], 'a new request succeeds');
   });
 }
+
+void t.test('a writer waits for the blocks of a request that is still being staged', async (t) => {
+  const { s } = await slowSite({ large: 11 * SEGMENT });
+  await s.setPolicy(PROGRAM + ON_DEMAND);
+  Object.assign(s.cluster, { capacityBytes: 16 * SEGMENT, writersWait: true });
+  await request(s, ROOT, 'large');
+  TestServer.withAgent(s.effects());
+  const large = s.mount.find('large');
+  for (let i = 0; i < 400 && countBlocks(large, 'offline') * CHUNK > SEGMENT; i++) {
+    await s.clock.advance(1000);
+  }
+  t.equal(s.flags('large'), '1');
+  await t.resolves(s.clock.until((async () => {
+    for (let at = 0; at < 8 * SEGMENT; at += CHUNK) {
+      await s.mount.write('other', bytesOf('other', CHUNK), at);
+    }
+  })(), 5 * MINUTE_MS));
+  t.not(s.flags('large'), '1', 'the request has ended');
+});
 
 void t.test('the request of a pinned file, and one that has no blocks, keep waiting', async (t) => {
   const { s, ask, write } = await start({ pinned: 8, empty: 2 });
