@@ -127,6 +127,22 @@ t.test('a private file protects its path also in a directory that replaces anoth
   await t.rejects(a.restore('d/f', asBob({ atMs: 1000 })), REFUSED);
 });
 
+t.test('a private file protects its path also after a directory above it is moved', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  const sub = line(3, DIR, [[2, 'sub']]);
+  const at = (ino: number, name: string, more = {}): string =>
+    archived(ino, [[3, name]], text, more);
+  a.part([dir(DIR), sub, at(4, 'closed'), at(5, 'reopened')]);
+  a.part([dir(DIR), sub, deleted(4), deleted(5), at(6, 'closed', PRIVATE),
+    at(7, 'reopened', PRIVATE)]);
+  a.part([dir(DIR), sub, at(7, 'reopened')]);
+  a.part([line(2, DIR, [[1, 'moved']])]);
+  await a.restore('d', asBob({ atMs: 1000 }));
+  t.strictSame(a.files(), { 'd/sub/reopened': 'text' });
+  await t.rejects(sizes(a, 'd/sub/closed'), /no version can be restored/);
+});
+
 t.test('a move into a private directory protects a file, also after the deletion', async (t) => {
   const a = new Archive(t);
   const [text] = await a.pack([a.near], 'text');

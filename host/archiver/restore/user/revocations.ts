@@ -97,6 +97,10 @@ export class Revocations {
   private readonly exposed = new InoBitmap();
   /** The inodes and names that the part being read has removed. */
   private ended: Watched[] = [];
+  /** The directories that it has moved. */
+  private moved: number[] = [];
+  /** The inodes that ever denied a right in a directory. */
+  private readonly denying = new Map<number, Set<number>>();
 
   constructor(private readonly user: Peer) {}
 
@@ -118,7 +122,6 @@ export class Revocations {
     const unknown = [...this.children.keys()].filter((ino) => !everOpen.has(ino));
     this.everClosed = this.withDescendants([...everClosed, ...unknown], () => true);
     this.everOpen = this.withDescendants([ROOT_INO], (ino) => everOpen.has(ino));
-    this.children.clear();
     for (const listed of store.parts) {
       const part = await store.read(listed, () => undefined);
       // A rebuild reuses inode numbers.
@@ -132,6 +135,7 @@ export class Revocations {
         this.settle(inode);
       }
       this.ended = [];
+      this.settleCarried(listed.number);
     }
     this.endChain();
   }
@@ -180,6 +184,9 @@ export class Revocations {
     const mayBeHidden = this.exposed.has(ino) && links.length > 0 &&
       links.every(({ dir }) => this.everClosed.has(dir) || !this.everOpen.has(dir));
     if (denied === 0 && !mayBeHidden) return;
+    for (const { dir } of denied === 0 ? [] : links) {
+      this.denying.set(dir, (this.denying.get(dir) ?? new Set<number>()).add(ino));
+    }
     this.watched.set(ino, { ino, crtime, mode, places: placesOf(inode), part, denied,
       mayBeHidden });
   }
@@ -189,6 +196,7 @@ export class Revocations {
     const last = this.directories.get(inode.ino);
     const hasStayed = last !== undefined && isSamePlace(last, place);
     if (hasStayed && last.isOpen === isOpen) return;
+    if (last !== undefined && !hasStayed) this.moved.push(inode.ino);
     this.directories.set(inode.ino, { ...place, isOpen, part,
       movedIn: hasStayed ? last.movedIn : part,
       earlier: last?.part === part ? last.earlier : last && { ...last, earlier: undefined } });
@@ -198,6 +206,22 @@ export class Revocations {
     for (const inode of this.watched.values()) this.settle(inode);
     this.watched.clear();
     this.directories.clear();
+    this.denying.clear();
+  }
+
+  /** The inodes below a moved directory have left their paths without a line of their own. */
+  private settleCarried(part: number): void {
+    for (const dir of this.withDescendants(this.moved, () => true)) {
+      const inos = this.denying.get(dir);
+      const above = inos && this.directoriesTo(dir, undefined);
+      if (above?.some(({ movedIn }) => movedIn === part) !== true) continue;
+      for (const ino of inos ?? []) {
+        const inode = this.watched.get(ino);
+        const places = inode?.places.filter((place) => place.dir === dir) ?? [];
+        if (inode !== undefined) this.settle({ ...inode, places, mayBeHidden: false }, part);
+      }
+    }
+    this.moved = [];
   }
 
   /** @param before the number of a part whose changes to directories do not count */
