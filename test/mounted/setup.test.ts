@@ -57,6 +57,14 @@ t.test('a device that fstab names by a tag', { skip: skipDevices }, async (t) =>
     setup 0 -n -f $USUAL`);
 });
 
+t.test('a line for the mount point does not override another use', { skip }, async (t) => {
+  passes(t, String.raw`
+    echo "/dev/data $DIR scoutfs metadev_path=/dev/meta,quorum_slot_nr=0" >/etc/fstab
+    setup 0 -n -f $USUAL
+    echo '/dev/data /old ext4 noauto' >>/etc/fstab
+    setup 1 -n -f $USUAL; says 'fstab uses .* for /old'`);
+});
+
 t.test('block devices', { skip: skipLoop }, async (t) => {
   passes(t, String.raw`
     m=$(losetup -f --show /scratch/meta); trap 'losetup -d $m $d' EXIT

@@ -72,6 +72,14 @@ function givenDevices(s: Setup): Devices | null {
   return { meta: stableName(s, meta), data: stableName(s, data) };
 }
 
+function checkNoOtherUse(s: Setup, path: string, fstab: readonly FstabEntry[]): void {
+  const entry = fstab.find((e) => e.dir === s.dir);
+  const other = fstab.find((e) => e !== entry &&
+    [e.source, metaDeviceOf(e)].some((used) => usesDevice(used, path)));
+  if (other === undefined) return;
+  refuse(`/etc/fstab uses ${path} for ${other.dir}: use another device, or remove that line`);
+}
+
 /** Those of the options, which must agree with the mount point's entry in fstab. */
 export function chooseDevices(s: Setup, fstab: readonly FstabEntry[]): Devices {
   const entry = fstab.find((e) => e.dir === s.dir);
@@ -92,11 +100,7 @@ export function chooseDevices(s: Setup, fstab: readonly FstabEntry[]): Devices {
       refuse(`${s.dir} is set up with ${listed[kind]}, not ${path}: choose another mount point, or `
         + 'remove its line from /etc/fstab');
     }
-    const other = fstab.find((e) => e !== entry &&
-      [e.source, metaDeviceOf(e)].some((used) => usesDevice(used, path)));
-    if (other !== undefined && listed === undefined) {
-      refuse(`/etc/fstab uses ${path} for ${other.dir}: use another device, or remove that line`);
-    }
+    if (listed === undefined) checkNoOtherUse(s, path, fstab);
   }
   return listed ?? devices;
 }
@@ -233,6 +237,8 @@ Promise<VolumePlan> {
   const [existing, pending] = [await existingVolume(s, d), pendingFsid(s, d)];
   let text = `Format ${d.meta} for metadata and ${d.data} for data`;
   for (const path of existing === null ? [d.meta, d.data] : []) {
+    // A name in the mount point's own line can lead to another disk after a reboot.
+    checkNoOtherUse(s, path, fstab);
     if (s.args.flag('images') && !fs.existsSync(path)) continue;
     await withDevice(s.io.env, forReadingAlone(path), async (dev) => {
       const found = await checkFormattable(s, dev, pending);
