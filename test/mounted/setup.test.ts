@@ -65,6 +65,18 @@ t.test('a line for the mount point does not override another use', { skip }, asy
     setup 1 -n -f $USUAL; says 'fstab uses .* for /old'`);
 });
 
+t.test('a bind mount in fstab whose source is inaccessible', { skip }, async (t) => {
+  passes(t, String.raw`
+    ln -s loop /scratch/loop; echo '/scratch/loop/home /home none bind' >/etc/fstab
+    setup 0 -n $USUAL
+
+    echo "$DIR/home /home none bind" >/etc/fstab
+    setup 3 $USUAL
+    read -r pid _ </run/scoutfs/.mounts/*/pid; kill -9 $pid
+    while stat $DIR/home 2>&1 | grep -q 'No such file'; do sleep 0.1; done
+    setup 3 $DIR; ls $DIR`);
+});
+
 t.test('block devices', { skip: skipLoop }, async (t) => {
   passes(t, String.raw`
     m=$(losetup -f --show /scratch/meta); trap 'losetup -d $m $d' EXIT

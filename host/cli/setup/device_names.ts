@@ -50,6 +50,12 @@ function sysfsDirOf(path: string): string | null {
 }
 
 function isPartOf(part: string, device: string): boolean {
+  try {
+    fs.statSync(part);
+  } catch {
+    // The source of a bind mount can be in the mount of a crashed daemon.
+    return part === device;
+  }
   const dir = sysfsDirOf(part);
   return isSameDevice(part, device) || (dir !== null && dirname(dir) === sysfsDirOf(device));
 }
