@@ -25,7 +25,8 @@ export function parseFstab(text: string): FstabEntry[] {
 
 /** A source such as `UUID=...`, and the link that udev creates for it. Null for other sources. */
 export function tagOf(source: string): { name: string; value: string; link: string } | null {
-  const [, name, , value = ''] = /^((?:PART)?(?:UUID|LABEL))=(["']?)(.+)\2$/s.exec(source) ?? [];
+  const [, name, , value = ''] =
+    /^((?:PART)?(?:UUID|LABEL)|ID)=(["']?)(.+)\2$/s.exec(source) ?? [];
   if (name === undefined) return null;
   const encoded = value.replace(/[^\w#+.:=@\P{ASCII}-]/gu,
     (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, '0')}`);

@@ -48,7 +48,8 @@ t.test('a device that fstab names by a tag', { skip: skipDevices }, async (t) =>
     uuid=0b5e1c1e-7d3a-4c58-9a41-3f2d6e8b7a10
     mkswap -U $uuid /scratch/data 1024
     mkdir -p /dev/disk/by-partlabel; ln -s /scratch/meta '/dev/disk/by-partlabel/old\x20disk'
-    for source in UUID=$uuid 'PARTLABEL="old\040disk"'; do
+    mkdir /dev/disk/by-id; ln -s /scratch/meta /dev/disk/by-id/wwn-old
+    for source in UUID=$uuid 'PARTLABEL="old\040disk"' ID=wwn-old; do
       echo "$source /old ext4 defaults" >/etc/fstab
       setup 1 -n -f $USUAL; says 'fstab uses .* for /old'
     done
@@ -93,6 +94,11 @@ t.test('block devices', { skip: skipLoop }, async (t) => {
     partx -u $d
     mknod /dev/part b $(tr : ' ' </sys/class/block/$(basename $d)p1/dev)
     echo '/dev/part /old ext4 defaults' >/etc/fstab
+    setup 1 -n -f $USUAL --data $d; says 'fstab uses .* for /old'
+
+    # Without udev, a tag has no link.
+    mv /dev/part "$d"p1; mkswap -L old "$d"p1
+    echo 'LABEL=old /old ext4 defaults' >/etc/fstab
     setup 1 -n -f $USUAL --data $d; says 'fstab uses .* for /old'`);
 });
 

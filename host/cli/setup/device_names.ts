@@ -60,10 +60,17 @@ function isPartOf(part: string, device: string): boolean {
   return isSameDevice(part, device) || (dir !== null && dirname(dir) === sysfsDirOf(device));
 }
 
+function partitionsOf(device: string): string[] {
+  const dir = sysfsDirOf(device);
+  return dir === null ? [] : namesSafe(dir)
+    .filter((name) => fs.existsSync(join(dir, name, 'partition'))).map((name) => `/dev/${name}`);
+}
+
 /** Whether a source in fstab is the device or one of its partitions. */
 export function usesDevice(source: string, device: string): boolean {
   const tag = tagOf(source);
   if (tag === null) return source.startsWith('/') && isPartOf(source, device);
   // As in mount(8), udev's link comes first: a clone of a disk has the same tags.
-  return fs.existsSync(tag.link) ? isPartOf(tag.link, device) : hasTag(device, tag.name, tag.value);
+  return fs.existsSync(tag.link) ? isPartOf(tag.link, device)
+    : [device, ...partitionsOf(device)].some((path) => hasTag(path, tag.name, tag.value));
 }

@@ -189,9 +189,10 @@ async function freePort({ io: { env } }: Setup, fstab: readonly FstabEntry[]): P
  * mkfs writes neither the first 64 KiB nor the end of a device. blkid would still find the earlier
  * contents there, and the next boot would activate a former LVM volume or RAID member.
  */
-function eraseSignatures({ io: { env } }: Setup, { path, sizeBytes }: Device): Promise<void> {
+function eraseSignatures({ io: { env } }: Setup, device: Device): Promise<void> {
+  const { path, handlePath, sizeBytes } = device;
   // Direct I/O cannot reach the last sectors if the size is not a multiple of 4 KiB.
-  return withDevice(env, { path, opts: { direct: false } }, async (dev) => {
+  return withDevice(env, { path, opts: { direct: false, handlePath } }, async (dev) => {
     for (const offset of [0, sizeBytes - MIB]) await dev.write(offset, new Uint8Array(MIB));
     await dev.flush();
   });
