@@ -73,7 +73,9 @@ const when = (isDue: (run: Run) => boolean, ...steps: Step[]): Step =>
   (run) => (isDue(run) ? run.all(steps) : Promise.resolve());
 
 const ORDER: readonly Step[] = [
-  async (run) => { run.hasNewPolicy = await run.w.copy.rescans.isPendingForPolicy(); },
+  (run) => run.attempt('rescan', async () => {
+    run.hasNewPolicy = await run.w.copy.rescans.isPendingForPolicy();
+  }),
   ({ w }) => w.timeline.load(), 'reads', settle, 'quota', 'limits',
   when(({ w }) => w.ctx.policy.targets.length > 0,
     when((run) => run.hasMoved, settleFor('quota')),
