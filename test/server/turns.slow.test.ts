@@ -6,6 +6,8 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { LOCK_NULL, LOCK_WRITE } from '../../host/core/constants.js';
 import { Core } from '../../host/core/core.js';
+import type { Clock } from '../../host/env/clock.js';
+import { realClock } from '../../host/env/clock.js';
 import type { FileLock } from '../../host/net/file_lock_messages.js';
 import {
   FileLockMode, FileLockOp, FileLockStatus, REPORT_LOCKS_MAX,
@@ -143,13 +145,21 @@ const WAITERS = nightly() ? FILE_LOCKS / 2 : REQUESTS;
 const CLUSTER_LOCKS = nightly() ? LOCKS_MAX : REQUESTS;
 /** Below each of these, so that a turn cannot handle all of any. */
 const TURN_CALLS_MAX = nightly() ? 12_000 : 8000;
+const TIMEOUT_MIN_MS = 20_000;
+
+/** The test keeps a recovery open, which on a slow host would time out and fence a mount. */
+const withoutTimeouts: Clock = {
+  ...realClock,
+  after: (delayMs, fn) =>
+    (delayMs < TIMEOUT_MIN_MS ? realClock.after(delayMs, fn) : { cancel: () => undefined }),
+};
 
 t.test('no event loop turn of the server is long, at the lock limits of a mount', async (t) => {
   const volume = await makeVolume();
   const first = await startServer(volume);
   for (const rid of [2n, 3n]) await mount(first, rid);
   await first.server.stop();
-  const leader = await startServer(volume);
+  const leader = await startServer(volume, { clock: withoutTimeouts });
   t.teardown(() => leader.server.stop());
 
   const work = { calls: 0 };
