@@ -137,11 +137,13 @@ class Comparison {
     }
   }
 
-  /** Limit 2: a copy is corrupt, and the targets have no other. */
+  /** Limit 2: a copy is corrupt, and the catalogue has no other. */
   private mayBeCorrupt({ versions }: Entry, { size }: SimNode): boolean {
+    const { site: { stored }, targets, result } = this;
     return versions.filter(({ data }) => data.sizes.has(size))
       .flatMap(({ data }) => [...data.good, ...data.rotten])
-      .some((blocks) => this.site.stored.isLost(this.targets, blocks, this.targets, 'corrupt'));
+      .some((blocks) => stored.isLost(targets, blocks, targets, 'corrupt') ||
+        stored.isReplacedLater(targets, blocks, result.part));
   }
 
   private isIn(paths: readonly string[], node: SimNode): boolean {
