@@ -33,15 +33,17 @@ export class SourceList implements AsyncIterable<Source>, AsyncDisposable {
     return this.table.count;
   }
 
-  add({ shown, names, existing }: Source): Promise<void> {
-    return this.table.add(`${encodeNames(names)} ${JSON.stringify([shown, existing])}`);
+  add({ shown, names, existing, literal }: Source): Promise<void> {
+    const fields = [shown, existing, ...literal ? [encodeNames(literal)] : []];
+    return this.table.add(`${encodeNames(names)} ${JSON.stringify(fields)}`);
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<Source, void, undefined> {
     for await (const line of this.table.scan('')) {
       const space = line.indexOf(' ');
-      const [shown, existing] = JSON.parse(line.slice(space)) as [string, number];
-      yield { shown, existing, names: decodeNames(line.slice(0, space)) };
+      const [shown, existing, literal] = JSON.parse(line.slice(space)) as [string, number, string?];
+      yield { shown, existing, names: decodeNames(line.slice(0, space)),
+        ...literal === undefined ? {} : { literal: decodeNames(literal) } };
     }
   }
 

@@ -234,5 +234,6 @@ export async function listVersions(recovery: Recovery, source: Source,
     ? 'check the path, that you may read the file, and that it was copied'
     : isComplete ? 'check the path, and that the file was copied'
     : `make all targets available${hasGap ? ", or try 'restore --allow-gaps'" : ''}`;
-  throw publicError('ENOENT', `${shown}: no version can be restored; ${advice}`);
+  throw publicError('ENOENT', `${shown}: no version can be restored; ${advice}${
+    source.literal ? ', or add --no-dereference to leave its symlinks unresolved' : ''}`);
 }

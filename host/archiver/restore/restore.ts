@@ -83,8 +83,8 @@ interface Destination {
   rename?: Buffer;
 }
 
-const isRestorable = ({ names }: Source): boolean =>
-  names[0]?.toString() !== STATE_DIR && names.every(isSafeName);
+const isRestorable = ({ names, literal }: Source): boolean =>
+  names[0]?.toString() !== STATE_DIR && [...names, ...literal ?? []].every(isSafeName);
 
 export function checkRestorable(source: Source): void {
   if (isRestorable(source)) return;
@@ -191,9 +191,6 @@ function withoutFailures(o: RestoreOptions, sources: readonly Source[], selectio
   });
 }
 
-const pathsIn = (sources: readonly Source[]): Path[] =>
-  sources.filter(isRestorable).map(({ names }) => names);
-
 /** @param merged gets the steps, if there are several batches */
 async function selectAll(recovery: Recovery, o: RestoreOptions, selection: Selection,
   merged: MergedSteps | null, report: Report):
@@ -205,7 +202,8 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
   if (sorted !== null) for await (const source of o.sources) await sorted.add(source);
   for await (const batch of inBatches(sorted ?? o.sources, o.batchPaths ?? BATCH_PATHS)) {
     if (merged !== null) selection.startBatch();
-    await selection.select(pathsIn(batch), (path) => isDeleted(recovery, o, path));
+    const wanted = await selection.withoutAmbiguous(batch.filter(isRestorable));
+    await selection.select(wanted.map(({ names }) => names), (p) => isDeleted(recovery, o, p));
     const sources = withoutFailures(o, batch, selection, report);
     if (sources.length > 0) common = commonAncestor(sources, common);
     for (const { shown, names } of sources) {
@@ -244,7 +242,9 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   if (only !== undefined) checkRestorable(only);
   const losses = o.losses && await sortLosses(recovery, o.losses);
   const paths = { async *[Symbol.asyncIterator]() {
-    for await (const source of o.sources) if (isRestorable(source)) yield source.names;
+    for await (const source of o.sources) {
+      if (isRestorable(source)) yield* [source.names, ...source.literal ? [source.literal] : []];
+    }
   } };
   // An excerpt has only some paths, and losses are looked up by inode number.
   if (losses === undefined) await recovery.narrow({ paths, withTrees: true, atMs: recovery.atMs });

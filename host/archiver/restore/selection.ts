@@ -42,6 +42,8 @@ export interface Source {
   names: Path;
   /** How many of the names lead to a directory that exists in the volume. */
   existing: number;
+  /** The path as it was written, if `names` follows a symlink of the volume. */
+  literal?: Path | null;
 }
 
 const TYPE_CONFLICT = 'another of the paths needs one of its names for another type of file';
@@ -166,6 +168,24 @@ export class Selection implements AsyncDisposable {
     this.chain = this.views.get(latest)?.chain ?? { ...newest.chain, head: latest };
   }
 
+  /**
+   * Fails the sources whose literal path the archive has in another directory than the one that
+   * the symlink leads to: they could mean either file. Call it before `select`.
+   * @returns the others
+   */
+  async withoutAmbiguous(sources: readonly Source[]): Promise<Source[]> {
+    const literals =
+      await this.parentsOf(sources.flatMap(({ literal }) => (literal ? [literal] : [])));
+    const known = sources.filter(({ literal }) => literal && literals.has(literal));
+    const resolved = await this.parentsOf(known.map(({ names }) => names));
+    for (const { names, literal } of known) {
+      if (resolved.get(names) === literals.get(literal as Path)) continue;
+      this.failures.set(names, new Problem('failed', 'a symlink has replaced a directory of this '
+        + 'path; add --no-dereference for the earlier file, or give the path without the symlink'));
+    }
+    return sources.filter(({ names }) => !this.failures.has(names));
+  }
+
   /** False for a named file or deleted directory, which needs a step of its own. */
   canStartAt(top: Path): boolean {
     let node: Node | undefined = this.root;
@@ -195,6 +215,24 @@ export class Selection implements AsyncDisposable {
     await this.links[Symbol.asyncDispose]();
     await this.history?.[Symbol.asyncDispose]();
     await this.timeline?.[Symbol.asyncDispose]();
+  }
+
+  /** The directory that last had each path, if the user may restore it from there. */
+  private async parentsOf(paths: readonly Path[]): Promise<Map<Path, number>> {
+    const { root, chain: { head } } = this.newest;
+    const states = new Map<Path, LastState>();
+    for (const path of paths) {
+      const entries = await this.entriesAlong(path);
+      if (entries !== null) states.set(path, { part: head, root, entries });
+    }
+    const missing = this.recovery.atMs === undefined ? paths.filter((p) => !states.has(p)) : [];
+    const parents = new Map<Path, number>();
+    const earlier = missing.length > 0 ? await this.lastStates(missing) : [];
+    for (const [path, state] of [...states, ...earlier]) {
+      if (!await this.isAllowed(state)) continue;
+      parents.set(path, state.entries.at(-2)?.inode.ino ?? ROOT_INO);
+    }
+    return parents;
   }
 
   /** Batches share a timeline, so that the history is not read again for each. */

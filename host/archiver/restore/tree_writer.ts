@@ -447,6 +447,9 @@ export class TreeWriter implements DirectoryCreator<Level> {
     }
     const isForeign = likeness === 'attributes' && !mayCorrect && typeOf(inode) === 'file' &&
       (stat.mtimeNs !== inode.mtime || !this.hasOwner(stat, inode));
+    if (typeOf({ mode: Number(stat.mode) }) === 'directory') {
+      throw new Problem('exists', 'exists and is a directory; move it away, or use --to');
+    }
     if (isForeign || (likeness === 'different' && this.o.overwrite === false)) {
       throw new Problem('exists', this.o.isReplica === true ? 'exists with other contents'
         : 'exists; use --overwrite to replace it, or --to for another destination');

@@ -27,7 +27,7 @@ export const USER_OPTIONS =
 const ROOT_OPTIONS = ['released', 'from-report', 'allow-gaps'];
 export const USER_PATHS_MAX = 100_000;
 /** With paths of PATH_MAX, a reply still fits into a frame. */
-const PATHS_PER_CALL = 25;
+const PATHS_PER_CALL = 12;
 
 export type HistoryCommand = 'restore' | 'versions' | 'ls' | 'diff';
 

@@ -50,8 +50,10 @@ const REQUEST = expect.object<HistoryRequest>({
   words: expect.list(expect.string), atMs: expect.orNull(expect.number), json: expect.boolean,
   mountPath: expect.string, mountRoot: expect.string, mountIno: expect.bigint,
 });
-const SOURCES = expect.list(expect.object<Source>({ shown: expect.string, existing: expect.number,
-  names: expect.list(expect.bytes(NAME_BYTES_MAX)) }));
+const NAMES = expect.list(expect.bytes(NAME_BYTES_MAX));
+const SOURCES = expect.list(expect.object<Required<Source>>({ shown: expect.string,
+  existing: expect.number, names: NAMES,
+  literal: (value) => (value == null ? null : NAMES(value)) }));
 
 interface Job {
   peer: Peer;
@@ -99,9 +101,11 @@ async function sourcesOf(client: Client, subtree: readonly Buffer[]): Promise<So
   const sources: Source[] = [];
   let bytes = 0;
   for (let some; (some = SOURCES(await client('sources', sources.length))).length > 0;) {
-    for (const { shown, names, existing } of some) {
-      const source = { shown, names: [...subtree, ...names], existing: subtree.length + existing };
-      bytes += source.names.reduce((sum, name) => sum + name.length + 1, source.shown.length);
+    for (const { shown, names, existing, literal } of some) {
+      const source = { shown, names: [...subtree, ...names], existing: subtree.length + existing,
+        literal: literal && [...subtree, ...literal] };
+      bytes += [...source.names, ...source.literal ?? []]
+        .reduce((sum, name) => sum + name.length + 1, shown.length);
       if (sources.length >= USER_PATHS_MAX || bytes > PATH_BYTES_MAX) {
         throw publicError('E2BIG', 'the list of paths is too large; split it');
       }

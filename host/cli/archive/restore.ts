@@ -18,7 +18,7 @@ import {
 import { readLosses, readPaths } from './restore_input.js';
 import { archiveCommand, effectsOf } from './session.js';
 import type { Mount } from './sources.js';
-import { POLICY_OPTION, withSourceList, withSources } from './sources.js';
+import { LITERAL_OPTION, POLICY_OPTION, withSourceList, withSources } from './sources.js';
 
 /** The arguments, and then the NUL-separated paths of `--files-from`. */
 function pathsOf(args: Args): string[] | AsyncGenerator<string, void> {
@@ -159,6 +159,7 @@ export const restoreCommand = archiveCommand({
         + 'a list of paths keeps its directories from the root of the volume' },
     { long: 'overwrite', description: 'Replace existing files that differ' },
     { long: 'released', description: 'Create files as released, without moving their data' },
+    LITERAL_OPTION,
     POLICY_OPTION,
     CONSISTENT_OPTION,
     GAPS_OPTION,

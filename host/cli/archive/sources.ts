@@ -3,14 +3,14 @@
  * exist any more, and opens the targets of that volume or of `--policy`.
  */
 import * as fs from 'node:fs/promises';
-import { basename, dirname, isAbsolute, relative } from 'node:path';
+import { basename, dirname, isAbsolute, join, relative, resolve as absolute } from 'node:path';
 import {
   DEFAULT_TUNING, SourceList, State, StateFiles, isDirectory, numberOfId, unless,
 } from '../../archiver.js';
 import type {
   MountedVolume, Recovery, RestoreOptions, Source, TreeFileSystem,
 } from '../../archiver.js';
-import { encodePath, escapePath, realPath } from '../../env/os/path_bytes.js';
+import { decodePath, encodePath, escapePath, realPath } from '../../env/os/path_bytes.js';
 import { realScratch } from '../../env/scratch.js';
 import { errnoError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
@@ -23,6 +23,9 @@ const PATHS_PARALLEL = 16;
 
 export const POLICY_OPTION: OptionSpec = { long: 'policy', value: 'FILE',
   description: 'Use no volume, but this policy or recovery kit; PATH starts at the archived root' };
+
+export const LITERAL_OPTION: OptionSpec = { long: 'no-dereference',
+  description: 'Follow no symlink of the volume in PATH, because a directory had its name' };
 
 export type Mount = RestoreOptions['mount'] & {
   volume: MountedVolume;
@@ -52,17 +55,47 @@ async function splitExisting(path: string): Promise<{ directory: string; rest: B
   return { directory: realPath(directory), rest };
 }
 
-/** @param isElsewhere relative paths start at the root of the mount */
-async function sourceOf(shown: string, root: MountPoint, isElsewhere: boolean): Promise<Source> {
-  const { directory, rest } =
-    await splitExisting(isElsewhere && !isAbsolute(shown) ? `${root.path}/${shown}` : shown);
-  const existing = namesIn(relative(root.path, directory));
-  if (existing[0]?.toString() === '..' ||
-    (await fs.stat(encodePath(directory), { bigint: true })).dev !== root.dev) {
-    throw errnoError('EXDEV', `${escapePath(shown)} is not in the mount ${escapePath(root.path)}; `
-      + 'give its path below that mount point');
+/** @returns null outside the mount */
+async function namesBelow(root: MountPoint, directory: string): Promise<Buffer[] | null> {
+  const names = namesIn(relative(root.path, directory));
+  return names[0]?.toString() === '..' ||
+    (await fs.stat(encodePath(directory), { bigint: true })).dev !== root.dev ? null : names;
+}
+
+/** Splits a path before its first symlink in the mount that more names, and no `..`, follow. */
+async function splitAtSymlink(path: string, root: MountPoint):
+Promise<{ directory: string; rest: Buffer[] } | null> {
+  const names = path.split('/').filter((name) => name !== '' && name !== '.');
+  const prefix = (count: number): string =>
+    [isAbsolute(path) ? '/.' : '.', ...names.slice(0, count)].join('/');
+  for (let i = names.lastIndexOf('..') + 1; i < names.length - 1; i++) {
+    const stat = await unless(fs.lstat(encodePath(prefix(i + 1))), 'ENOENT', 'ENOTDIR', 'EACCES');
+    if (stat === null) return null;
+    if (!stat.isSymbolicLink()) continue;
+    const directory = realPath(prefix(i));
+    if (await namesBelow(root, directory) === null) continue;
+    return { directory, rest: names.slice(i).map(encodePath) };
   }
-  return { shown, names: [...existing, ...rest], existing: existing.length };
+  return null;
+}
+
+async function sourceOf(shown: string, path: string, root: MountPoint, isLiteral: boolean):
+Promise<Source> {
+  const placed = async (at: { directory: string; rest: Buffer[] }): Promise<Source> => {
+    const existing = await namesBelow(root, at.directory);
+    if (existing === null) {
+      throw errnoError('EXDEV', `${escapePath(shown)} is not in the mount ${
+        escapePath(root.path)}; give its path below that mount point`);
+    }
+    return { shown, names: [...existing, ...at.rest], existing: existing.length };
+  };
+  if (isLiteral) return placed(await splitAtSymlink(path, root) ?? await splitExisting(path));
+  const resolved = await splitExisting(path);
+  const source = await placed(resolved);
+  // A long list would pay for a call per name, although few paths have a symlink.
+  const isPlain = join(resolved.directory, ...resolved.rest.map(decodePath)) === absolute(path);
+  const link = isPlain ? null : await splitAtSymlink(path, root);
+  return link === null ? source : { ...source, literal: (await placed(link)).names };
 }
 
 /** The number of the newest catalogue part that the volume has written. */
@@ -83,7 +116,8 @@ Promise<(path: string) => Promise<Source>> {
   // With -p and a working directory outside that mount, a relative path starts at its root.
   const isElsewhere = args.flag('path') &&
     (await unless(fs.stat('.', { bigint: true }), 'EACCES'))?.dev !== root.dev;
-  return (path) => sourceOf(path, root, isElsewhere);
+  return (path) => sourceOf(path, isElsewhere && !isAbsolute(path) ? `${root.path}/${path}` : path,
+    root, args.flag(LITERAL_OPTION.long));
 }
 
 type Use<S, T> = (recovery: Recovery, sources: S, mount: Mount | null) => Promise<T>;

@@ -11,7 +11,7 @@ import { UsageError } from '../command.js';
 import { needsAgent, runThroughAgent } from './history_client.js';
 import { archiveCommand } from './session.js';
 import type { Mount } from './sources.js';
-import { POLICY_OPTION, withSources } from './sources.js';
+import { LITERAL_OPTION, POLICY_OPTION, withSources } from './sources.js';
 
 const PERMISSION_BITS = 0o7777;
 
@@ -60,7 +60,7 @@ export const versionsCommand = archiveCommand({
   name: 'versions',
   args: ['PATH'],
   description: "List the versions of a path that 'archive restore --at' can return",
-  options: [POLICY_OPTION],
+  options: [LITERAL_OPTION, POLICY_OPTION],
   examples: [
     ['List the versions of a file', 'scoutfs archive versions /mnt/archive/project/report.txt'],
   ],

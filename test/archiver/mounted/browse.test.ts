@@ -42,6 +42,29 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
   t.equal(sh('cat p/link p/sub/*', rig.mnt).trim(), 'kept\nodd');
   t.strictSame(rows(['path'], 'ls', '--deleted', 'p'), ['p/dir'], 'restored files exist again');
 
+  await t.test('a symlink in the place of a deleted directory', async (t) => {
+    sh('mkdir cur new old; for d in cur new old; do echo $d >$d/x; done', rig.mnt);
+    rig.mustArchive('run', '--once');
+    sh('rm -r cur; ln -s new cur; mv old now; ln -s now old; ln -s new alias', rig.mnt);
+    rig.mustArchive('run', '--once');
+    sh('echo unarchived >new/x; rm now/x', rig.mnt);
+    fs.writeFileSync(list, text('ls', '--deleted', '--print0', '.').split('\0')
+      .filter((path) => path.startsWith('cur/')).join('\0'));
+    const to = join(rig.dir, 'x');
+    for (const args of [['--files-from', list, '--overwrite'], ['cur/x', '--to', to]]) {
+      t.match(rig.archive('restore', ...args), { status: 1, err: /cur\/x.*--no-dereference/ });
+    }
+    t.equal(rig.archive('restore', '--no-dereference', '--overwrite', 'cur/x').status, 1);
+    t.equal(sh('cat new/x', rig.mnt).trim(), 'unarchived');
+    rig.mustArchive('restore', '--no-dereference', 'cur/x', '--to', to);
+    t.equal(fs.readFileSync(to, 'utf8'), 'cur\n');
+    t.strictSame(rows(['path'], 'versions', '--no-dereference', 'cur/x'), ['cur/x']);
+    rig.mustArchive('restore', '--overwrite', 'old/x', 'alias/x');
+    t.equal(sh('cat now/x new/x', rig.mnt).trim(), 'old\nnew', 'other symlinks are followed');
+    sh('rm new/x; mkdir new/x', rig.mnt);
+    t.match(rig.archive('restore', 'new/x'), { status: 1, err: /is a directory; move it/ });
+  });
+
   fs.rmSync(join(rig.dir, 'near/c'), { recursive: true });
   fs.rmSync(join(rig.mnt, 'p/edited'));
   t.match(rig.scoutfs('archive', 'ls', '--deleted', '--print0', '--p', rig.mnt, 'p/edited'),

@@ -49,6 +49,7 @@ t.test('users restore their files', { ...options }, async (t) => {
     cd ../later; for f in open chmod moved saved dir/f; do echo $f >$f; done; chmod 6755 open
     echo secret >../private; chmod 600 ../private; echo first >../notes`);
   rig.shAs(BOB, 'echo bob >bob/f; echo group >bob/group; chmod 640 bob/group');
+  rig.shAs(BOB, 'mkdir bob/cur; echo cur >bob/cur/x');
   rig.sh(`setfattr -n trusted.secret -v root alice/p/text; chgrp 0 bob/group
     install -d -m 2770 -o ${BOB.uid} -g 0 bob/www bob/www/sub; setfacl -m u:1:rx,d:u:1:rx bob/www
     install -d -m 777 ../out; install -d -m 755 ../closed`);
@@ -133,6 +134,14 @@ t.test('users restore their files', { ...options }, async (t) => {
     t.match(rig.archiveAs(BOB, 'restore', '--files-from', '../list'),
       { status: 0, err: /not in group 0/ });
     t.equal(rig.shAs(BOB, 'stat -c %a bob/group'), '600\n');
+  });
+
+  await t.test('a symlink in the place of a deleted directory', async (t) => {
+    rig.shAs(BOB, 'cd bob; mkdir new; echo new >new/x; rm -r cur; ln -s new cur');
+    t.match(rig.archiveAs(BOB, 'restore', '--overwrite', 'bob/cur/x'),
+      { status: 1, err: /--no-dereference/ });
+    must(BOB, 'restore', '--no-dereference', 'bob/cur/x', '--to', 'bob/x');
+    t.equal(rig.shAs(BOB, 'cat bob/x bob/new/x'), 'cur\nnew\n');
   });
 
   await t.test('setgid directories of a group that the user is not in', async (t) => {
