@@ -8,6 +8,8 @@ import { forgetTarget, initArchive, readPolicy } from '../../host/archiver/comma
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { STATE_DIR } from '../../host/archiver/volume/state_paths.js';
 import { StatusReader } from '../../host/archiver/commands/status.js';
+import { MARKER_KEY, README_KEY } from '../../host/archiver/targets/marker.js';
+import { TARGET_README } from '../../host/archiver/targets/readme.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { errnoOf } from '../lib/server.js';
 import { KEYS } from './codec_rig.js';
@@ -35,6 +37,21 @@ void t.test('init can be repeated after a failure, and never replaces an archive
   await t.rejects(init(s, other.volume()), /holds another archive/);
   t.equal(other.lookup(STATE_DIR), undefined);
   t.match(await s.status(), { id, targets: [{ reachable: true }, { reachable: true }] });
+});
+
+void t.test('init claims no target that has foreign objects under its keys', async (t) => {
+  const [s, old] = [new Scene(false), await archived(TWO)];
+  const readme = (text: string) => s.far.put(README_KEY, [Buffer.from(text)]);
+  await s.clock.until(readme('x'.repeat(1 << 20)));
+  await t.rejects(init(s), /far: README.txt exists/);
+  t.equal(s.near.objects.size, 0, 'all targets are checked first');
+  await s.clock.until(readme(`${TARGET_README.split('\n')[0]}\nof an earlier release\n`));
+  await init(s);
+  t.equal(s.far.objects.get(README_KEY)?.bytes.toString(), TARGET_README);
+
+  old.near.objects.delete(MARKER_KEY);
+  await t.rejects(init(old, new SimCluster(old.clock, 2n).mount().volume()),
+    /near: it has the catalogue of an archive/);
 });
 
 void t.test('a state directory that is not private to root is refused', async (t) => {

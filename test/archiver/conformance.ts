@@ -5,7 +5,7 @@ import { createCipheriv } from 'node:crypto';
 import type { Test } from 'tap';
 import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import {
-  MARKER_KEY, readMarker, withMarker, writeMarker,
+  MARKER_KEY, README_KEY, readMarker, withMarker, writeMarker,
 } from '../../host/archiver/targets/marker.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import type { Target, TargetEnv } from '../../host/archiver/targets/target.js';
@@ -137,6 +137,10 @@ async function marker(t: Test, target: Target): Promise<void> {
   }
   t.strictSame(await listed(target, 'top'), ['top 3'], 'nothing was deleted');
   t.strictSame(await listed(target, 'c/'), [], 'nothing was written');
+  await target.put(README_KEY, [Buffer.from('precious')]);
+  t.match(await outcome(writeMarker(target, 'one', 'read me')), /^refused: .*README.*move it away/);
+  t.equal(String(await collect(target.get(README_KEY))), 'precious');
+  await target.delete(README_KEY);
   await writeMarker(target, 'one', 'read me');
   await writeMarker(target, 'one', 'read me');
   t.match(await outcome(writeMarker(target, 'two', '')), /^refused: .*another archive \(one\)/);

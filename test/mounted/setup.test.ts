@@ -139,6 +139,12 @@ t.test('a new archive has its offline identity in the kit', { skip }, async (t) 
 t.test('an existing volume without an archive gets one', { skip }, async (t) => {
   passes(t, String.raw`
     scoutfs mkfs -Q 0,127.0.0.1,12345 /dev/meta /dev/data
+    mkdir /backup/near; echo precious >/backup/near/README.txt
+    setup 1 -n $USUAL; says 'README.txt exists'; rm /backup/near/README.txt
     setup 3 $USUAL --encrypt
-    [ $(grep -c AGE-SECRET-KEY-1 $KIT) = 2 ]; grep '^archive: ' $KIT`);
+    [ $(grep -c AGE-SECRET-KEY-1 $KIT) = 2 ]; grep '^archive: ' $KIT
+
+    ln -s /backup/near/d link
+    setup 1 -n --meta /dev/newmeta --data /dev/newdata --target $PWD/link/new /mnt/other
+    says 'inside the archive in /backup/near'`);
 });

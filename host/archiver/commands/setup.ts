@@ -4,6 +4,7 @@
  * Invariants
  *   - only a target that is new to the archive gets a marker. A known one without its marker is
  *     unmounted or wiped, and a new marker would make its copies look lost.
+ *   - a claim overwrites no foreign object, and takes no target with the remains of an archive
  *   - all targets are checked before anything is written
  *   - a policy is stored only if its identities decrypt new and stored objects
  *   - a change that gives up a version within `keep` needs a confirmation
@@ -12,6 +13,7 @@ import { decodeSavedText } from '../../env/os/saved_text.js';
 import { encodeJson, nowMs, textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { DRILL_TEXT } from '../catalogue/ownership.js';
+import { PART_PREFIX } from '../catalogue/part.js';
 import { startAtPresent } from '../catalogue/scan.js';
 import { hasIdentity } from '../policy/age_keys.js';
 import { parsePolicy } from '../policy/parser.js';
@@ -26,7 +28,8 @@ import { firstTenure, readTenure, volumeName, writeTenure } from '../state/tenur
 import type { Context, Effects } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
 import { keyNeeds, proveKeys } from '../store/key_needs.js';
-import { MARKER_KEY, checkMarker, formOf, readMarker, writeMarker } from '../targets/marker.js';
+import { MARKER_KEY, checkMarker, checkReadme, formOf, readMarker, writeMarker }
+  from '../targets/marker.js';
 import { locksOf } from '../targets/object_lock.js';
 import { readmeOf } from '../targets/readme.js';
 import type { Target } from '../targets/target.js';
@@ -39,6 +42,8 @@ import { checkMovedTargets } from './moved_targets.js';
 import { checkAgentsFollow } from './older_agents.js';
 
 const STORED_TEXT_BYTES_MAX = 65_000;
+/** Catalogue parts and owner records, in all forms. */
+const CATALOGUE_KEY = /^n\/(\d{12}\.\d+-[0-9a-f]{16}|owner\.\d+)\./;
 
 export interface PolicyFile {
   policy: Policy;
@@ -125,9 +130,27 @@ function changedTargets(ctx: Context, next: Policy): TargetSpec[] {
     JSON.stringify(spec) !== JSON.stringify(ctx.targets.find(spec.name)?.spec));
 }
 
-/** @returns the id of the archive on a target, or null @throws if it is unreachable */
+/** A new owner would expire the owner records and dumps of an archive that has lost its marker. */
+async function checkNoRemains(target: Target): Promise<void> {
+  for await (const { key } of target.list(PART_PREFIX)) {
+    if (!CATALOGUE_KEY.test(key)) continue;
+    throw errnoError('EEXIST', `target ${target.name}: it has the catalogue of an archive, but no `
+      + `${MARKER_KEY}; restore that file, or use another directory or prefix`);
+  }
+}
+
+/**
+ * @returns the id of the archive on a target, or null if the target can be claimed
+ * @throws if it is unreachable, or has objects that a claim would endanger
+ */
 export function archiveOn(effects: TargetEffects, spec: TargetSpec): Promise<string | null> {
-  return withTarget(effects, spec, readMarker);
+  return withTarget(effects, spec, async (target) => {
+    const id = await readMarker(target);
+    if (id !== null) return id;
+    await checkReadme(target);
+    await checkNoRemains(target);
+    return null;
+  });
 }
 
 /** Tests keys and write access, without claiming the targets. Nothing is written to a tape. */

@@ -14,7 +14,11 @@ import { TargetError, collect, failureOf } from './target.js';
 
 export const MARKER_KEY = 'scoutfs-archive.json';
 export const README_KEY = 'README.txt';
+/** Identifies the README of every release, so it must not change. */
+export const README_TITLE =
+  'This is an archive of a scoutfs file system, written by "scoutfs archive".';
 const MARKER_BYTES_MAX = 4096;
+const README_BYTES_MAX = 65_536;
 
 /** A plain target has format 1, and the others format 2. */
 export type Form = 'plain' | 'compressed' | 'encrypted';
@@ -62,6 +66,20 @@ function foreign(target: Target, owner: string): TargetError {
     `belongs to another archive (${owner}); give each archive its own directory or prefix`);
 }
 
+/** An interrupted claim leaves a README of scoutfs. @throws TargetError if there is another one */
+export async function checkReadme(target: Target): Promise<void> {
+  try {
+    const text = await collect(target.get(README_KEY), README_BYTES_MAX);
+    if (text.toString().startsWith(README_TITLE)) return;
+  } catch (e) {
+    if (failureOf(e) === 'missing') return;
+    // That of scoutfs is neither large nor cold.
+    if (failureOf(e) !== null && failureOf(e) !== 'cold') throw e;
+  }
+  throw new TargetError('refused', target.name, `${README_KEY} exists, and the archive would `
+    + 'overwrite it; move it away, or give the archive its own directory or prefix');
+}
+
 /**
  * Claims a target for an archive. Does nothing if it has this archive's marker already.
  * @returns a warning about the target
@@ -72,6 +90,7 @@ export async function writeMarker(target: Target, archiveId: string, readme: str
     await checkMarker(target, archiveId, form);
     return null;
   }
+  await checkReadme(target);
   const marker = `${JSON.stringify(form === 'plain' ? { format: 1, archive: archiveId }
     : { format: 2, archive: archiveId, encrypted: form === 'encrypted' })}\n`;
   // A target that cannot take large objects is refused now, not at the first large file.

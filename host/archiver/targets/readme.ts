@@ -6,6 +6,7 @@
  * header. The comment without its offset is the same for all segments of one version.
  */
 import type { Form } from './marker.js';
+import { README_TITLE } from './marker.js';
 
 /** For bash. */
 export const TAR_RECIPE = `\
@@ -46,7 +47,7 @@ find . -path '*.segment/ino*' -prune -printf 'not joined: %p\\n'
 `;
 
 export const TARGET_README = `\
-This is an archive of a scoutfs file system, written by "scoutfs archive".
+${README_TITLE}
 Do not change or remove anything here: for many files, this may be the only copy.
 
   scoutfs-archive.json   identifies the archive; without it the target counts as down

@@ -60,7 +60,7 @@ async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, con
   const added = await newTargets(ctx, file.policy);
   const notes = await checkPolicyChange(ctx, file.policy, added, { confirm });
   const shorterKeep = await keepChange(ctx, file.policy.keepMs);
-  createFolders(added);
+  createFolders(added, file.policy.targets);
   await publishingTargets(volume, file.policy.targets,
     () => storePolicy(ctx, file.text, added, { confirm }));
   await using next = await Context.open(ctx.effects);

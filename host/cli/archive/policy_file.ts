@@ -2,9 +2,10 @@
  * Reads a policy file, checks it against the volume, and prepares its directory targets.
  */
 import * as fs from 'node:fs';
+import { dirname, join } from 'node:path';
 import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
 import {
-  POLICY_BYTES_MAX, State, keyFileWarnings, parsePolicy, policyWarnings, readPolicy,
+  MARKER_KEY, POLICY_BYTES_MAX, State, keyFileWarnings, parsePolicy, policyWarnings, readPolicy,
   unmaintainedLimits,
 } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
@@ -97,8 +98,28 @@ Promise<string[]> {
   return warnings;
 }
 
+/**
+ * Whoever removes or moves the outer archive would take the inner one with it.
+ * @param all the targets of the same archive
+ * @throws if a directory target without a marker is inside another archive
+ */
+export function checkNotNested(spec: TargetSpec, all: readonly TargetSpec[]): void {
+  const hasMarker = (dir: string): boolean => fs.existsSync(join(dir, MARKER_KEY));
+  if (spec.kind !== 'folder' || hasMarker(spec.folder)) return;
+  const realOf = (path: string): string =>
+    (fs.existsSync(path) ? fs.realpathSync(path) : realOf(dirname(path)));
+  const isOwn = (dir: string): boolean => all.some((each) =>
+    each.kind === 'folder' && hasMarker(each.folder) && realOf(each.folder) === dir);
+  for (let dir = realOf(spec.folder); dir !== '/'; dir = dirname(dir)) {
+    if (!hasMarker(dir) || isOwn(dir)) continue;
+    throw errnoError('EINVAL', `target ${spec.name}: ${printable(spec.folder)} is inside the `
+      + `archive in ${printable(dir)}: choose a directory outside it`);
+  }
+}
+
 /** Creates the directories of new targets. A missing parent is more likely a typo or unmounted. */
-export function createFolders(specs: readonly TargetSpec[]): void {
+export function createFolders(specs: readonly TargetSpec[], all = specs): void {
+  for (const spec of specs) checkNotNested(spec, all);
   for (const spec of specs) {
     if (spec.kind !== 'folder' || fs.existsSync(spec.folder)) continue;
     try {

@@ -23,7 +23,7 @@ import { shellWord } from '../../util/text.js';
 import { installKit, planInstall, readKit, recipientsIn, withSpareAdvice, writeKit }
   from '../archive/kit_file.js';
 import type { Kit } from '../archive/kit_format.js';
-import { createFolders, readPolicyFile } from '../archive/policy_file.js';
+import { checkNotNested, createFolders, readPolicyFile } from '../archive/policy_file.js';
 import { warningLog } from '../archive/session.js';
 import { targetPaths } from '../archive/target_paths.js';
 import { isBlockDevice } from './device_names.js';
@@ -158,6 +158,7 @@ function checkStoredPolicy(s: Setup, stored: Stored, wanted: string): void {
 /** Reads only. */
 async function checkUnclaimed(s: Setup, v: VolumePlan, { testable }: WantedPolicy): Promise<void> {
   for (const spec of testable) {
+    checkNotNested(spec, testable);
     if (spec.kind === 'folder' && !fs.existsSync(spec.folder)) {
       if (fs.existsSync(dirname(spec.folder))) continue;
       refuse(`target ${spec.name}: ${dirname(spec.folder)} does not exist: mount its storage`);
