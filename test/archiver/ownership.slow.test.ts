@@ -1,11 +1,15 @@
 /** Two volumes and one archive: drills, clones, leases, takeovers, and agents of other releases. */
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
+import { awaitsTakeover } from '../../host/archiver/catalogue/ownership.js';
+import { StateFiles } from '../../host/archiver/catalogue/state.js';
 import { readPolicy } from '../../host/archiver/commands/setup.js';
 import { rebuild } from '../../host/archiver/restore/rebuild.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { SPARE_DIR, STATE_FILE } from '../../host/archiver/volume/state_paths.js';
+import { ARC } from '../../host/observe/archive/stored.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { adoptIn, takeover, treeOf } from './restore/site.js';
 import type { Scene } from './scene.js';
@@ -235,3 +239,36 @@ void t.test('a repair advances only the seq, and the volume stays the owner', as
   repaired.unlink('a');
   t.strictSame([await outlastKeep(s, repaired), s.containers()], ['', []]);
 });
+
+void t.test('a repaired or loaded volume awaits a takeover, or an agent that is started by hand',
+  async (t) => {
+    for (const how of ['takeover', 'agent', 'lost state', 'adopted dump']) {
+      const s = await archived(POLICY);
+      const mount = loadDump(s.cluster.clone()).mount();
+      const isAwaited = (): Promise<boolean> => s.with(async ({ volume }) => {
+        await using files = await StateFiles.open(volume);
+        return await awaitsTakeover(volume, files);
+      }, mount.volume());
+      if (how === 'adopted dump') {
+        await s.write('b');
+        await s.once();
+        await adoptIn(s, mount);
+      } else {
+        mount.cluster['inodesMade'] = s.cluster['inodesMade'];
+      }
+      if (how === 'lost state') {
+        await s.with(async ({ volume }) => {
+          for (const path of [STATE_FILE, SPARE_DIR]) {
+            await using file = await volume.openPath(path);
+            await file?.removeXattr(`${ARC}tenure`);
+          }
+        }, mount.volume());
+      }
+      await s.with((ctx) => ctx.catalogue.ownership(), mount.volume());
+      t.ok(await isAwaited(), `${how}: also after a command such as status`);
+      const agent = how === 'agent' ? s.agent(mount) : null;
+      await (agent === null ? takeover(s, mount.volume()) : s.clock.advance(MINUTE_MS));
+      agent?.kill();
+      t.notOk(await isAwaited(), how);
+    }
+  });

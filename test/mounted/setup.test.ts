@@ -136,6 +136,17 @@ t.test('a new archive has its offline identity in the kit', { skip }, async (t) 
     [ $(grep -c AGE-SECRET-KEY-1 first) = 2 ]`);
 });
 
+t.test('a repaired volume', { skip }, async (t) => {
+  passes(t, String.raw`
+    setup 3 $USUAL; scoutfs umount $DIR
+    dd if=/dev/zero of=/dev/meta bs=4096 seek=16 count=1 conv=notrunc
+    scoutfs repair /dev/meta /dev/data || :
+    setup 1 $DIR; says "archive takeover -p $DIR"; omits 'archive run'
+    scoutfs archive status -p $DIR || :
+    setup 1 $DIR
+    scoutfs archive takeover -p $DIR; setup 3 $DIR`);
+});
+
 t.test('an existing volume without an archive gets one', { skip }, async (t) => {
   passes(t, String.raw`
     scoutfs mkfs -Q 0,127.0.0.1,12345 /dev/meta /dev/data

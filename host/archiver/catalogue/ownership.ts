@@ -23,8 +23,10 @@ import { AGENT_VERSION } from '../policy/agent_version.js';
 import type { Counters } from '../state/counters.js';
 import { hasJumped, readCounters } from '../state/counters.js';
 import type { Tenure } from '../state/tenure.js';
-import { firstTenure, inheritAll, isCloneName, readTenure, volumeName, writeTenure }
-  from '../state/tenure.js';
+import {
+  firstTenure, inheritAll, isCloneName, isRecovering, readTenure, setRecovering, volumeName,
+  writeTenure,
+} from '../state/tenure.js';
 import type { Volume } from '../volume/volume.js';
 import type { OwnerRecord, Processes } from './owner_record.js';
 import { compareTenures, hasLease, ownerRecords } from './owner_record.js';
@@ -138,17 +140,28 @@ Promise<Pick<Judgement, 'refusal' | 'hasLostState'>> {
   return { refusal: null, hasLostState };
 }
 
-/** @returns the counters before a load or repair that the tenure does not reflect yet, or null */
+/**
+ * @returns the counters before a load or repair that the tenure does not reflect yet, or null. The
+ *   seq is 0 if the volume has no record of them.
+ */
 async function countersBeforeJump(volume: Volume, files: StateFiles, known?: Counters):
 Promise<Counters | null> {
   const last = known ?? { seq: (await files.read()).cursor.seq, ino: 0n };
-  const isUnknown = known === undefined && last.seq === 0n;
-  return isUnknown || !hasJumped(last.seq, (await volume.stat()).committedSeq) ? null : last;
+  return hasJumped(last.seq, (await volume.stat()).committedSeq) ? last : null;
+}
+
+/** A new tenure has the present counters, so a load or repair has to be noted before that. */
+export async function noteRecovery(volume: Volume, files: StateFiles, known?: Counters):
+Promise<Counters | null> {
+  const last = await countersBeforeJump(volume, files, known);
+  if (last !== null) await setRecovering(volume, true);
+  return last;
 }
 
 /**
  * Whether the volume was rebuilt, loaded or repaired, and the administrator has not yet confirmed
- * that it continues the archive. An agent could make it the owner. No target is contacted.
+ * that it continues the archive. An agent could make it the owner, or record the files that a
+ * repair has lost as deleted. No target is contacted.
  */
 export async function awaitsTakeover(volume: Volume, files: StateFiles): Promise<boolean> {
   const tenure = await readTenure(volume);
@@ -159,6 +172,7 @@ export async function awaitsTakeover(volume: Volume, files: StateFiles): Promise
     return false;
   }
   return (tenure?.after !== undefined && tenure.startsAgent !== true) ||
+    await isRecovering(volume) ||
     await countersBeforeJump(volume, files, tenure?.counters) !== null;
 }
 
@@ -166,8 +180,10 @@ export async function awaitsTakeover(volume: Volume, files: StateFiles): Promise
 async function judgeLoad(d: OwnerDeps, files: StateFiles, store: PartStore, tenure: Tenure):
 Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   const { volume } = d;
-  const last = await countersBeforeJump(volume, files, tenure.counters);
-  if (last === null) return { refusal: null, tenure };
+  const last = await noteRecovery(volume, files, tenure.counters);
+  if (last === null || (tenure.counters === undefined && last.seq === 0n)) {
+    return { refusal: null, tenure };
+  }
   if (store.reachable.length === 0) return { refusal: whyNotHeir(d, tenure, store), tenure };
   const [newest] = ownerRecords(store);
   const next = !hasJumped(last.ino, (await readCounters(volume)).ino) ? tenure : {

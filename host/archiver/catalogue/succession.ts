@@ -17,7 +17,8 @@ import type { AdoptDeps } from './adopt.js';
 import { componentsOf, takeOver } from './adopt.js';
 import { hasLease, ownerRecords } from './owner_record.js';
 import type { OwnerDeps } from './ownership.js';
-import { DRILL_TEXT, judgeParts, leaseText, upgradeText, whyMountedHere } from './ownership.js';
+import { DRILL_TEXT, judgeParts, leaseText, noteRecovery, upgradeText, whyMountedHere }
+  from './ownership.js';
 import type { PartStore } from './part_store.js';
 import type { Snapshot } from './snapshot.js';
 import { StateFiles } from './state.js';
@@ -114,6 +115,8 @@ Promise<Tenure | null> {
  * @returns as `takeOver`
  */
 export async function succeedAsAdopted(d: AdoptDeps, store: PartStore): Promise<number> {
+  await using files = await StateFiles.open(d.volume);
+  await noteRecovery(d.volume, files, (await readTenure(d.volume))?.counters);
   await writeTenure(d.volume, await interimTenure(d, store));
-  return takeOver(d, store);
+  return await takeOver(d, store);
 }

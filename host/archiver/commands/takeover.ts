@@ -14,7 +14,7 @@ import { checkSuccession, nextTenure, tenureWithoutOriginal } from '../catalogue
 import { recordOwner } from '../keeper/lease.js';
 import { findFork } from '../restore/fork.js';
 import type { Recovery } from '../restore/recovery.js';
-import { readTenure, writeTenure } from '../state/tenure.js';
+import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { isShorter, keepInForce, longerOf, newHold } from '../store/keep.js';
 import type { AdoptOptions, Adopted } from './adopt.js';
@@ -59,6 +59,7 @@ Promise<TakenOver> {
     await writeTenure(volume, await nextTenure(volume, recovery.store));
   }
   const why = await recordOwner(ctx, 'leave');
+  await setRecovering(volume, false);
   if (why !== null) throw errnoError('EAGAIN', `${why}; the agent tries again`);
   return { isChanged, adopted };
 }

@@ -15,7 +15,8 @@ import { NO_PROCESS, ownerKey, ownerRecords } from '../catalogue/owner_record.js
 import type { Replica } from '../catalogue/part_store.js';
 import { storedKey } from '../codec/sealed_catalogue.js';
 import { GUARDED_VERSION, featuresOf } from '../policy/agent_version.js';
-import { readTenure, writeTenure } from '../state/tenure.js';
+import { hasJumped } from '../state/counters.js';
+import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { keepInForce, longerOf } from '../store/keep.js';
 import { unlessLocked } from '../targets/object_lock.js';
@@ -84,6 +85,10 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
   await ctx.checkPolicy();
   if (store.reachable.length > 0 && await readTenure(ctx.volume) === null) {
     await writeTenure(ctx.volume, tenure, 'create');
+  }
+  // An agent that was started by hand ends a recovery. The next mount must not be left without one.
+  if ((action === 'sole' || action === 'shared') && hasJumped(0n, tenure.counters?.seq ?? 0n)) {
+    await setRecovering(ctx.volume, false);
   }
   const { volume, epoch, inheritedMs } = tenure;
   const terms: Terms = {

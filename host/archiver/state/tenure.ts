@@ -3,6 +3,7 @@
  * the owner records on the targets.
  *
  *   state, spare: arc.tenure   {volume,epoch,inherited,seq,ino,formerKeep?,after?,drill?,agent?}
+ *   state, spare: arc.recovering   {}, from a load or repair until a takeover or an agent's lease
  *
  * Invariant: a tenure is durable before a target gets an owner record with its epoch.
  */
@@ -16,6 +17,8 @@ import { readCounters } from './counters.js';
 import { containerTimeMs, ledgerIds } from './ledger.js';
 
 const NAME = `${ARC}tenure`;
+/** Not a field of the tenure, so that an agent which removes it cannot undo a takeover. */
+const RECOVERING = `${ARC}recovering`;
 
 export interface Tenure {
   /** See `volumeName`. A clone has the tenure of its original, and another name. */
@@ -89,6 +92,23 @@ export async function writeTenure(volume: Volume, t: Tenure, only?: 'create'): P
   for (const path of [SPARE_DIR, STATE_FILE]) {
     await using file = await volume.openPath(path);
     await file?.setXattr(NAME, value, only);
+  }
+  await volume.sync();
+}
+
+export async function isRecovering(volume: Volume): Promise<boolean> {
+  for (const path of [STATE_FILE, SPARE_DIR]) {
+    await using file = await volume.openPath(path);
+    if (await file?.getXattr(RECOVERING) != null) return true;
+  }
+  return false;
+}
+
+export async function setRecovering(volume: Volume, isOn: boolean): Promise<void> {
+  if (await isRecovering(volume) === isOn) return;
+  for (const path of [SPARE_DIR, STATE_FILE]) {
+    await using file = await volume.openPath(path);
+    await (isOn ? file?.setXattr(RECOVERING, encodeJson({})) : file?.removeXattr(RECOVERING));
   }
   await volume.sync();
 }

@@ -45,11 +45,12 @@ async function enable(unit: string): Promise<void> {
 }
 
 async function checkRecovered(dir: string): Promise<void> {
+  if ((await agentReportAt(dir))?.running === true) return;
   await using volume = await openMountedVolume(dir);
   await using files = await StateFiles.open(volume);
   if (!await awaitsTakeover(volume, files)) return;
-  refuse(`${dir} was rebuilt, loaded or repaired: complete its recovery, and run `
-    + `"scoutfs archive takeover -p ${shellWord(dir)}"`);
+  refuse(`${dir} was rebuilt, loaded or repaired: complete its recovery, such as the restore of `
+    + `lost files, and run "scoutfs archive takeover -p ${shellWord(dir)}"`);
 }
 
 /** The supervisor starts the agent at boot. An enabled unit would also start during a recovery. */
@@ -99,6 +100,8 @@ async function dumpSteps({ dir }: Setup, v: VolumePlan): Promise<Step[]> {
 }
 
 async function dumpOnce(s: Setup, v: VolumePlan): Promise<void> {
+  // There is no step for the agent, but the summary tells the administrator to start one.
+  await checkRecovered(s.dir);
   fs.mkdirSync(DUMP_DIR, { recursive: true, mode: 0o700 });
   const { status } = await call(s, 'dump-metadata', [v.meta, DUMP_DIR],
     { online: true, keep: DUMPS_KEPT, upload: true });
