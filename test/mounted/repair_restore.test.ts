@@ -132,5 +132,5 @@ void t.test('lost state of the archive manager is reported', { skip }, async (t)
   const { out } = rig.scoutfs('repair', '-n', rig.meta, rig.data);
   t.match(out, /^\S+: inode \d+ '\/\.scoutfs-archive\/containers\/.*\(archive ledger\)/m);
   t.match(out, /^xattrs: inode \d+ '\/file' \(its archive record may be lost\)/m);
-  t.match(out, /Run scoutfs archive adopt/);
+  t.match(out, /--from-report .* then scoutfs archive adopt/);
 });

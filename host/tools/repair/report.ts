@@ -47,8 +47,9 @@ function notesOn(losses: readonly Loss[]): string[] {
     ...restricted.size === 0 ? [] : [`Access to ${counted(restricted.size, 'inode')} is `
       + 'restricted, because a lost change may have done that. Verify the last known owners and '
       + 'modes, and set them again.'],
-    ...losses.some((l) => l.archive !== undefined) ? ['The archive manager has lost state. Run '
-      + 'scoutfs archive adopt -p MOUNT after mounting, before you start the agents.'] : [],
+    ...losses.some((l) => l.archive !== undefined) ? ['The archive manager has lost state. '
+      + 'Before you start the agents, run scoutfs archive restore -p MOUNT --from-report FILE with '
+      + 'this report, and then scoutfs archive adopt -p MOUNT.'] : [],
   ];
 }
 
