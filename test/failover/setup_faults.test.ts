@@ -53,7 +53,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
 
   await t.test('a lost target does not prevent the hourly dumps', async (t) => {
     t.match(await outcome(`systemctl disable --now ${DUMP_UNIT}.timer; mv /backup/{near,away}
-      scoutfs setup /mnt/a`), /status 1$/);
+      scoutfs setup /mnt/a`), /if target near is lost[^]*status 0$/);
     t.match(await outcome(`mv /backup/{away,near}; systemctl is-active ${DUMP_UNIT}.timer`), /^active/);
   });
 

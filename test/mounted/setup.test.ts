@@ -119,6 +119,23 @@ t.test('a new system disk gets no kit or key that the archive lacks', { skip }, 
     setup 3 $DIR; omits 'Move the recovery kit'`);
 });
 
+t.test('a recovery with a lost target', { skip }, async (t) => {
+  passes(t, String.raw`
+    setup 3 $USUAL --target /backup/lost; echo text >$DIR/f; scoutfs archive copy $DIR/f
+    scoutfs umount $DIR; rm -r /backup/lost $CONFIG; : >/etc/fstab
+    DIR=/mnt/other POLICY=/etc/scoutfs/mnt-other/policy.yaml
+    setup 4 --from-kit $KIT --meta /dev/newmeta --data /dev/newdata $DIR
+    says "archive takeover -p $DIR"; says "near2 is lost.* $POLICY"
+    sed '/^|   near2:/,+1d; s/^sha256:.*/sha256: edited/' $KIT >edited
+    setup 4 --from-kit edited $DIR; says "keeps its policy, which also has 'near2:'"
+
+    sed -i '/near2:/,+1d' $POLICY
+    grep 'near2 is lost' out | grep -o '"scoutfs [^"]*"' | tr -d '"' | bash -ex
+    log=$(grep -o '/etc/scoutfs/[^ ]*[.]log' out); grep 'newer catalogue parts' $log; rm $log
+    scoutfs archive takeover -p $DIR
+    setup 3 $DIR; omits near2`);
+});
+
 t.test('a new archive has its offline identity in the kit', { skip }, async (t) => {
   passes(t, String.raw`
     (ulimit -f 1024; setup 1 $USUAL --encrypt --kit first); says 'step 4: '

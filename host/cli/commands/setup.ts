@@ -23,7 +23,7 @@ import { isUnderSystemd } from '../mounting/supervision.js';
 import { planArchive } from '../setup/archive.js';
 import { checkMountPoint, planMount } from '../setup/mount.js';
 import type { Setup, Step } from '../setup/plan.js';
-import { CONFLICT, checkOutside, futurePath, refuse } from '../setup/plan.js';
+import { CONFLICT, checkOutside, futurePath, rebuildLogOf, refuse } from '../setup/plan.js';
 import { TARGET_OPTIONS } from '../setup/policy.js';
 import { DUMP_DIR, omittedServices, planServices } from '../setup/services.js';
 import { inspectArchive } from '../setup/summary.js';
@@ -88,7 +88,7 @@ function lockHost(): void {
   throw errnoError('EBUSY', 'another setup is running on this host: wait until it has ended');
 }
 
-async function plan(s: Setup): Promise<{ steps: Step[]; omitted: string[] }> {
+async function plan(s: Setup): Promise<{ steps: Step[]; omitted: string[]; fsid: bigint }> {
   const fstab = parseFstab(readSafe(FSTAB));
   const entry = fstab.find((e) => e.dir === s.dir);
   const devices = chooseDevices(s, fstab);
@@ -97,7 +97,7 @@ async function plan(s: Setup): Promise<{ steps: Step[]; omitted: string[] }> {
   const volume = await planVolume(s, devices, fstab);
   const mount = await planMount(s, volume, entry, isMounted);
   const { beforeVolume, afterMount } = await planArchive(s, volume, isMounted);
-  return { omitted: omittedServices(s, volume), steps:
+  return { omitted: omittedServices(s, volume), fsid: volume.fsid, steps:
     [...beforeVolume, ...volume.steps, ...mount, ...afterMount, ...await planServices(s, volume)] };
 }
 
@@ -143,13 +143,13 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
   const [dir, isDry] = [futurePath(args.positional(0)), args.flag('dry-run')];
   const warnings: string[] = [];
   const s: Setup = { args, io, commands, dir, configDir: configDirOf(dir), notes: [],
-    hasSystemd: isUnderSystemd(), hasProblems: false, warn: (text) => { warnings.push(text); } };
+    hasSystemd: isUnderSystemd(), warn: (text) => { warnings.push(text); } };
   if (!isDry) {
     // Users must be able to reach the mount point. Secrets get explicit modes.
     process.umask(0o022);
     lockHost();
   }
-  const { steps, omitted } = await plan(s);
+  const { steps, omitted, fsid } = await plan(s);
   const due = steps.filter(({ isDone }) => !isDone);
   printPlan(s, steps);
   for (const text of warnings) io.err(WARNING + printable(text));
@@ -170,10 +170,17 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
     io.err([`${WARNING}systemd is not running, so setup does not do the following:`, ...omitted]
       .join('\n  '));
   }
-  if (s.hasProblems) io.err(`${WARNING}the rebuild has reported problems; files may be missing`);
+  const log = rebuildLogOf(s, fsid);
+  const hasProblems = !isDry && fs.existsSync(log);
+  if (hasProblems) {
+    const text = `the rebuild has reported problems, so files may be missing: read ${log}, and `
+      + 'delete it to end this warning';
+    warnings.push(text);
+    io.err(WARNING + text);
+  }
   io.result({ mount_point: dir, config_dir: s.configDir, dry_run: isDry, omitted, warnings, notes,
     steps: steps.map(({ name, text, isDone }) => ({ name, text, was_done: isDone })) });
-  return s.hasProblems ? PROBLEMS_STATUS : isDry || s.hasSystemd ? 0 : NO_SYSTEMD_STATUS;
+  return hasProblems ? PROBLEMS_STATUS : isDry || s.hasSystemd ? 0 : NO_SYSTEMD_STATUS;
 }
 
 /** @param commands returns all commands, some of which this one runs */

@@ -28,11 +28,15 @@ import { warningLog } from '../archive/session.js';
 import { targetPaths } from '../archive/target_paths.js';
 import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
-import { call, checkOutside, conflict, createFile, isInside, nearestExisting, refuse }
-  from './plan.js';
+import {
+  call, checkOutside, conflict, createFile, isInside, nearestExisting, rebuildLogOf, refuse,
+} from './plan.js';
 import type { WantedPolicy } from './policy.js';
 import { generatePolicy, identityPathOf, policyDifference, policyPathOf } from './policy.js';
 import type { VolumePlan } from './volume.js';
+
+/** A rebuild can report every file. */
+const LOG_LINES_MAX = 10_000;
 
 export interface ArchivePlan {
   beforeVolume: Step[];
@@ -243,9 +247,15 @@ function checkDrill(s: Setup, { isDrill }: Stored): void {
     : `${s.dir} is not a drill, and can write to the targets: use new devices`);
 }
 
-async function rebuild(s: Setup, kit: Kit, kitPath: string): Promise<void> {
+async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Promise<void> {
   const drill = s.args.flag('drill');
-  const { status, lines } = await call(s, 'archive rebuild', [kitPath], { path: s.dir, drill })
+  const log: string[] = [];
+  const err = (line: string): void => {
+    if (log.length < LOG_LINES_MAX) log.push(line);
+    s.io.err(line);
+  };
+  const { status, lines } = await call({ ...s, io: { ...s.io, err } }, 'archive rebuild', [kitPath],
+    { path: s.dir, drill })
     .catch((e: unknown) => {
       const { errno, message } = asScoutfsError(e);
       // This is not an option of setup.
@@ -254,8 +264,9 @@ async function rebuild(s: Setup, kit: Kit, kitPath: string): Promise<void> {
       throw errnoError(errno, withSpareAdvice(kit, message.replace('--allow-gaps', () => command)));
     });
   // A later step starts the agent, and the summary names the owner.
-  for (const line of lines) if (!/scoutfs archive (run|takeover)/.test(line)) s.io.out(line);
-  s.hasProblems = status !== 0;
+  const findings = lines.filter((line) => !/scoutfs archive (run|takeover)/.test(line));
+  for (const line of findings) s.io.out(line);
+  if (status !== 0) createFile(rebuildLogOf(s, v.fsid), [...log, ...findings, ''].join('\n'));
   // An interrupted drill stays one if it is continued without the option.
   const rebuilt = await storedArchive(s);
   if (rebuilt !== null) checkDrill(s, rebuilt);
@@ -277,6 +288,11 @@ Promise<ArchivePlan> {
       conflict(`${s.dir} has another archive than ${kitPath}: use new devices`);
     }
     checkDrill(s, now);
+    const difference = policyDifference(now.policyText, kit.text);
+    if (difference !== null) {
+      s.warn(`${s.dir} is not rebuilt again and keeps its policy, which ${difference}, unlike ${
+        kitPath}: to change it, run "scoutfs archive policy -p ${shellWord(s.dir)} POLICY-FILE"`);
+    }
     return true;
   };
   await checkLocations(s, v, kit.policy);
@@ -306,7 +322,7 @@ Promise<ArchivePlan> {
         + (s.args.flag('drill') ? ' as a drill' : '')
         + (v.isNew ? '' : ', unless the volume has them'),
       run: async () => {
-        if (!isRebuilt(await storedArchive(s))) await rebuild(s, kit, kitPath);
+        if (!isRebuilt(await storedArchive(s))) await rebuild(s, v, kit, kitPath);
       } }],
   };
 }

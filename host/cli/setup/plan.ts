@@ -25,8 +25,6 @@ export interface Setup {
   warn(text: string): void;
   /** What the administrator should know or do afterwards. */
   notes: string[];
-  /** The volume is usable, but a rebuild has reported problems. */
-  hasProblems: boolean;
 }
 
 export interface Step {
@@ -36,6 +34,10 @@ export interface Step {
   isDone: boolean;
   run(): unknown;
 }
+
+/** The problems of a volume's rebuild. Every run reports them while this file exists. */
+export const rebuildLogOf = ({ configDir }: Setup, fsid: bigint): string =>
+  join(configDir, `rebuild-${fsid.toString(16)}.log`);
 
 export function refuse(message: string): never {
   throw errnoError('EINVAL', printable(message));

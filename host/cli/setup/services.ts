@@ -14,6 +14,7 @@ import { agentReportAt, agentUnitOf, mountUnitOf, supervisorUnitOf }
   from '../mounting/supervision.js';
 import type { Setup, Step } from './plan.js';
 import { call, createFile, refuse } from './plan.js';
+import { isDegraded } from './summary.js';
 import type { VolumePlan } from './volume.js';
 
 /** As in scoutfs-dump@.service. */
@@ -21,6 +22,8 @@ export const DUMP_DIR = '/var/lib/scoutfs/dumps';
 const DUMPS_KEPT = '24';
 const DUMP_OPTIONS = `--keep=${DUMPS_KEPT} --upload`;
 const DUMP_TEXT = `Dump the metadata to ${DUMP_DIR} and the targets`;
+/** The exit status of `dump-metadata` if only an upload has failed. */
+const NOT_UPLOADED_STATUS = 3;
 const AGENT_WAIT_MS = 60_000;
 const POLL_MS = 200;
 
@@ -70,7 +73,12 @@ Promise<Step> {
     } };
 }
 
-async function dumpSteps({ dir }: Setup, v: VolumePlan): Promise<Step[]> {
+/** One surviving target is enough to complete a setup. The summary names the others. */
+async function isDumpUsable(s: Setup, status: number): Promise<boolean> {
+  return status === 0 || (status === NOT_UPLOADED_STATUS && await isDegraded(s));
+}
+
+async function dumpSteps(s: Setup, v: VolumePlan): Promise<Step[]> {
   const stem = `scoutfs-dump@${unitNameOf(v.meta)}`;
   const [service, timer] = [`${stem}.service`, `${stem}.timer`];
   // `systemctl edit` writes override.conf, which sorts later and so takes precedence.
@@ -84,14 +92,16 @@ async function dumpSteps({ dir }: Setup, v: VolumePlan): Promise<Step[]> {
     { name: 'dump', text: `${DUMP_TEXT}\nThe options go to ${dropIn}`, isDone,
       run: async () => {
         // A `nofail` mount is not ordered before remote-fs.target.
-        const text = `[Unit]\nAfter=${mountUnitOf(dir)}\n\n`
+        const text = `[Unit]\nAfter=${mountUnitOf(s.dir)}\n\n`
           + `[Service]\nEnvironment="SCOUTFS_DUMP_OPTIONS=${DUMP_OPTIONS}"\n`;
         if (!fs.existsSync(dropIn)) createFile(dropIn, text, 0o644);
         await systemctl('daemon-reload');
         await unitCommand('start', service).catch(async (e: unknown) => {
-          // A lost target must not prevent the local dumps, or those on other targets.
+          // A failing target must not prevent the local dumps, or those on other targets.
           await enable(timer);
-          throw e;
+          const status = Number(await unitProperty(service, 'ExecMainStatus'));
+          if (status === 0 || !await isDumpUsable(s, status)) throw e;
+          s.warn(`the dump is not on all targets; see "journalctl -e -u ${shellWord(service)}"`);
         });
       } },
     { name: 'timer', text: `Repeat the dump hourly (${timer})`, isDone: isTimed,
@@ -105,7 +115,7 @@ async function dumpOnce(s: Setup, v: VolumePlan): Promise<void> {
   fs.mkdirSync(DUMP_DIR, { recursive: true, mode: 0o700 });
   const { status } = await call(s, 'dump-metadata', [v.meta, DUMP_DIR],
     { online: true, keep: DUMPS_KEPT, upload: true });
-  if (status !== 0) refuse('the dump has the problem that is reported above');
+  if (!await isDumpUsable(s, status)) refuse('the dump has the problem that is reported above');
 }
 
 export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {

@@ -6,21 +6,51 @@
  */
 import { Context, openMountedVolume } from '../../archiver.js';
 import { keepingAlive } from '../../env/keep_alive.js';
+import { readSafe } from '../../env/os/proc.js';
 import { silentLog } from '../../observe/log.js';
 import { completeSuggestions } from '../../util/suggestions.js';
 import { printable, shellWord } from '../../util/text.js';
 import { outdatedKitText } from '../archive/kit_file.js';
 import { effectsOf } from '../archive/session.js';
 import type { Setup } from './plan.js';
+import { policyDifference, policyPathOf } from './policy.js';
 
-/** Adds warnings and notes. @returns a sentence if the volume may not write to its targets */
-export function inspectArchive(s: Setup): Promise<string | null> {
+function withContext<T>(s: Setup, use: (ctx: Context) => Promise<T>): Promise<T> {
   return keepingAlive(async () => {
     await using volume = await openMountedVolume(s.dir);
     await using ctx = await Context.open(effectsOf(volume, s.io, silentLog), { mode: 'probe' });
+    return await use(ctx);
+  });
+}
+
+/** Whether some targets are unreachable, but not all. */
+export function isDegraded(s: Setup): Promise<boolean> {
+  return withContext(s, async (ctx) => {
+    const { reachable, unreachable } = await ctx.catalogue.list();
+    return reachable.length > 0 && unreachable.length > 0;
+  });
+}
+
+function removalAdvice(s: Setup, { policyText }: Context, name: string): string {
+  const [dir, path] = [shellWord(s.dir), policyPathOf(s)];
+  // An outdated file would undo later changes of the policy.
+  const isCurrent = policyDifference(policyText, readSafe(path)) === null;
+  const file = isCurrent ? path : 'FILE';
+  return `if target ${name} is lost for good, ${
+    isCurrent ? '' : `run "scoutfs archive policy -p ${dir} > FILE", `}remove it from ${file}, and `
+    + `run "scoutfs archive policy -p ${dir} ${file}" and `
+    + `"scoutfs archive forget -p ${dir} ${name}"`;
+}
+
+/** Adds warnings and notes. @returns a sentence if the volume may not write to its targets */
+export function inspectArchive(s: Setup): Promise<string | null> {
+  return withContext(s, async (ctx) => {
     const { owned, reason, interim } = await ctx.catalogue.ownership();
-    const { unreachable } = await ctx.catalogue.list();
-    for (const text of [...unreachable, await outdatedKitText(ctx, s.dir)]) {
+    const { reachable, unreachable } = await ctx.catalogue.list();
+    const advice = reachable.length === 0 ? [] : ctx.policy.targets
+      .filter(({ name }) => !reachable.some((target) => target.name === name))
+      .map(({ name }) => removalAdvice(s, ctx, name));
+    for (const text of [...unreachable, ...advice, await outdatedKitText(ctx, s.dir)]) {
       if (text !== null) s.warn(text);
     }
     if (interim) {
