@@ -32,7 +32,8 @@ import {
   call, checkOutside, conflict, createFile, isInside, nearestExisting, rebuildLogOf, refuse,
 } from './plan.js';
 import type { WantedPolicy } from './policy.js';
-import { generatePolicy, identityPathOf, policyDifference, policyPathOf } from './policy.js';
+import { generatePolicy, identityPathOf, policyDifference, policyPathOf, withOwnComment }
+  from './policy.js';
 import type { VolumePlan } from './volume.js';
 
 /** A rebuild can report every file. */
@@ -315,7 +316,7 @@ Promise<ArchivePlan> {
       text: ['Install the keys and the policy of the recovery kit', ...missing].join('\n'),
       run: () => {
         installKit(kit, { ...s.io, out: () => undefined });
-        if (!fs.existsSync(path)) createFile(path, kit.text);
+        if (!fs.existsSync(path)) createFile(path, withOwnComment(s, kit.text));
       } }],
     afterMount: [{ name: 'rebuild', isDone: isRebuilt(stored),
       text: `Rebuild the files from ${namesOf(kit.policy)}`

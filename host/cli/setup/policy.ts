@@ -92,6 +92,13 @@ Promise<Fields> {
   return { encrypt: [first.recipient, recovery.recipient], identity };
 }
 
+const storeComment = (s: Setup): string =>
+  `#   scoutfs archive policy -p ${shellWord(s.dir)} ${policyPathOf(s)}`;
+
+/** The comment in a kit's policy names the mount point and the file of the original volume. */
+export const withOwnComment = (s: Setup, text: string): string =>
+  text.replace(/^# {3}scoutfs archive policy -p .*$/m, () => storeComment(s));
+
 function policyOf(s: Setup, s3: Fields, common: Fields): PolicyFile {
   const lines = targetsOf(s).flatMap(({ name, isS3, location }) => {
     const fields: Fields = { ...isS3 ? { s3: location, ...s3 } : { folder: location }, ...common };
@@ -99,7 +106,7 @@ function policyOf(s: Setup, s3: Fields, common: Fields): PolicyFile {
       .map(([key, value]) => `    ${key}: ${JSON.stringify(value)}`)];
   });
   const text = ['# After a change, store this file in the volume:',
-    `#   scoutfs archive policy -p ${shellWord(s.dir)} ${policyPathOf(s)}`, 'targets:', ...lines,
+    storeComment(s), 'targets:', ...lines,
     'after: 5m', 'release: {high: 85%, low: 75%}', 'keep: 30d', ''].join('\n');
   try {
     return readPolicy(Buffer.from(text), '--target');
