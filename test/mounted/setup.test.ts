@@ -165,6 +165,15 @@ t.test('a repaired volume', { skip }, async (t) => {
     scoutfs archive takeover -p $DIR; setup 3 $DIR`);
 });
 
+t.test('the quorum port of an existing volume is in use', { skip }, async (t) => {
+  passes(t, String.raw`
+    mounted; scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/newmeta /dev/newdata
+    OTHER='--meta /dev/newmeta --data /dev/newdata --target /backup/near /mnt/other'
+    setup 1 $OTHER; says change-quorum-config
+    grep -o '"scoutfs [^"]*"' out | tr -d '"' | bash -ex
+    setup 3 $OTHER`);
+});
+
 t.test('an existing volume without an archive gets one', { skip }, async (t) => {
   passes(t, String.raw`
     scoutfs mkfs -Q 0,127.0.0.1,12345 /dev/meta /dev/data

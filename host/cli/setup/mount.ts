@@ -14,6 +14,7 @@ import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, fstabLine } from '../../mount/fstab.js';
 import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { checkNoLiveMount } from '../../tools/liveness.js';
 import { withPair } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
@@ -23,7 +24,7 @@ import type { Setup, Step } from './plan.js';
 import { call, refuse } from './plan.js';
 import { unitCommand } from './services.js';
 import type { Devices, VolumePlan } from './volume.js';
-import { endPendingMkfs } from './volume.js';
+import { endPendingMkfs, takenPortAdvice } from './volume.js';
 
 const FIXED_OPTIONS = ['metadev_path', 'quorum_slot_nr', 'ro', 'norecovery'];
 
@@ -101,6 +102,13 @@ async function mount(s: Setup, v: VolumePlan, options: readonly string[]): Promi
     + `systemctl cat ${shellWord(mountUnitOf(dir))}`);
 }
 
+/** Under systemd, the error of the mount is only in the journal. */
+async function explainFailure(s: Setup, v: VolumePlan, e: unknown): Promise<never> {
+  const advice = await takenPortAdvice(s, v).catch(() => null);
+  const { errno, message } = asScoutfsError(e);
+  throw advice === null ? e : errnoError(errno, `${message}; ${advice}`);
+}
+
 export async function planMount(s: Setup, v: VolumePlan, entry: FstabEntry | undefined,
   isMounted: boolean): Promise<Step[]> {
   const [options, key] = [optionsOf(s, v, entry), keyPathOf(s)];
@@ -118,6 +126,7 @@ export async function planMount(s: Setup, v: VolumePlan, entry: FstabEntry | und
       text: `Create the cluster key ${key}`, run: () => call(s, 'keygen', [key]) }] : [],
     { name: 'fstab', text: `Add a line to ${FSTAB}\n${line}`, isDone: entry !== undefined,
       run: () => addToFstab(s, v, line) },
-    { name: 'mount', text: `Mount ${s.dir}`, isDone: isMounted, run: () => mount(s, v, options) },
+    { name: 'mount', text: `Mount ${s.dir}`, isDone: isMounted,
+      run: () => mount(s, v, options).catch((e: unknown) => explainFailure(s, v, e)) },
   ];
 }

@@ -20,10 +20,11 @@ import type { Device } from '../../env/device.js';
 import { alignedMemory } from '../../env/device.js';
 import { isSameDevice } from '../../env/device/writers.js';
 import { isLocalAddr } from '../../env/host_addr.js';
+import { ipv4String } from '../../env/net.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
 import { readSafe } from '../../env/os/proc.js';
 import type { FstabEntry } from '../../mount/fstab.js';
-import { metaDeviceOf } from '../../mount/fstab.js';
+import { FSTAB, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
 import { mkfs, randomFsid, retireVolume } from '../../tools/mkfs.js';
 import { probeDevice } from '../../tools/probe.js';
 import { forChange, forReading, forReadingAlone, withDevice, withPair }
@@ -45,6 +46,7 @@ const DEVICE_BYTES_MIN = 64 * MIB;
 const LOOPBACK = 0x7f000001;
 const FIRST_PORT = 12345;
 const PORTS_MAX = 100;
+const TCP_LISTEN = '0A';
 
 export interface Devices {
   meta: string;
@@ -168,21 +170,35 @@ Promise<string | null> {
   return refuse(`${dev.path} contains ${found}: check the name, or destroy that with --force`);
 }
 
+/** @param isBoundOnly leaves out TCP connections, which linger after their process has exited */
+function portsInUse(isBoundOnly = false): number[] {
+  return ['tcp', 'tcp6', 'udp', 'udp6'].flatMap((table) =>
+    [...readSafe(`/proc/net/${table}`).matchAll(/^ *\d+: \w+:(\w+) \S+ (\w+)/gm)]
+      .filter(([, , state]) => !isBoundOnly || table.startsWith('udp') || state === TCP_LISTEN)
+      .map(([, hex = '']) => parseInt(hex, 16)));
+}
+
 /** A port that neither a process nor an unmounted volume of this host uses. */
 async function freePort({ io: { env } }: Setup, fstab: readonly FstabEntry[]): Promise<number> {
-  const taken: number[] = [];
+  const taken = portsInUse();
   for (const entry of fstab.filter((e) => e.isScoutfs)) {
     const sb = await withDevice(env, forReading(metaDeviceOf(entry)), superOf).catch(() => null);
     taken.push(...configuredSlots(sb?.qconf.slots ?? []).map(({ port }) => port));
   }
-  for (const table of ['tcp', 'tcp6', 'udp', 'udp6']) {
-    for (const [, hex = ''] of readSafe(`/proc/net/${table}`).matchAll(/^ *\d+: \w+:(\w+)/gm)) {
-      taken.push(parseInt(hex, 16));
-    }
-  }
   return Array.from({ length: PORTS_MAX }, (_, i) => FIRST_PORT + i)
     .find((port) => !taken.includes(port)) ??
     refuse(`the ${PORTS_MAX} ports from ${FIRST_PORT} on are all in use: free one`);
+}
+
+/** For a mount that has failed. @returns null unless a process has the volume's quorum port */
+export async function takenPortAdvice(s: Setup, { meta }: Devices): Promise<string | null> {
+  const sb = await withDevice(s.io.env, forReading(meta), superOf);
+  const [slot] = configuredSlots(sb?.qconf.slots ?? []);
+  if (slot === undefined || !portsInUse(true).includes(slot.port)) return null;
+  const port = await freePort(s, parseFstab(readSafe(FSTAB)));
+  return `port ${slot.port} is in use: free it, or move the volume to another port with "scoutfs `
+    + `change-quorum-config --offline -Q ${slot.nr},${ipv4String(slot.addr)},${port} ${
+      shellWord(meta)}"`;
 }
 
 /**
