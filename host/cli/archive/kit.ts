@@ -20,7 +20,8 @@ async function check(args: Args, io: CommandIo, kit: Kit): Promise<number> {
   io.out(`Recovery kit of archive ${printable(archive)}, written ${utcText(kit.createdMs)}.`);
   for (const { target, partMs, problem } of targets) {
     io.out(printable(problem !== null ? withSpareAdvice(kit, problem) : `target ${target}: ${
-      partMs === null ? 'reachable, but it has no catalogue yet'
+      partMs === null ? 'reachable, but it has no catalogue yet; check again once the agent has '
+        + 'written its first part'
         : `the kit reads its catalogue of ${utcText(partMs)}`}`));
   }
   io.result(snakeCase({ archive, createdMs: kit.createdMs, targets }) as object);
