@@ -1,4 +1,6 @@
-/** The space that a file takes only because of its stage request. It can be released afterwards. */
+/**
+ * The space that a file takes only because of its stage request. It can be released afterwards.
+ */
 import { unexpired } from '../state/file_pins.js';
 import type { Context } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
