@@ -21,7 +21,7 @@ export const pathOf = ({ path }: HistoryRow | DiffRow): string => path.map(decod
 async function run<R>(a: Archive, path: string, o: BrowseOptions,
   query: (browser: Browser) => AsyncIterable<R>, lineOf: (row: R) => string): Promise<Result<R>> {
   // The filter of these tests judges each line by itself, and needs no history.
-  const access = o.access && { ...o.access, history: { read: () => Promise.resolve() } };
+  const access = o.access && { ...o.access, read: () => Promise.resolve() };
   await using recovery = Object.assign(await a.open(o), { access });
   const browser = new Browser(recovery, [sourceOf(path)], null, o.depth);
   const rows: R[] = [];

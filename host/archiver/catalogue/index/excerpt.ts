@@ -57,7 +57,10 @@ export interface ExcerptOptions {
   paths: Iterable<Path> | AsyncIterable<Path>;
   /** Include everything below the paths. */
   withTrees: boolean;
-  /** Include the directories that were ever above an inode, also outside the paths. */
+  /**
+   * Include the directories that were ever above an inode, also outside the paths, and the state
+   * directory, which identifies the volume.
+   */
   withAncestors?: boolean;
   /** Limits the trees to this many levels. */
   depth?: number | undefined;
@@ -311,6 +314,7 @@ export class Excerpt implements AsyncDisposable {
       for await (const ids of inBatches(search.containers, BATCH_KEYS)) {
         await search.follow(treeOf(ids.map((id) => componentsOf(ledgerPath(id))), false));
       }
+      if (o.withAncestors === true) await search.follow(treeOf([componentsOf(STATE_DIR)], false));
       await search.readLines(byPart);
       await excerpt.keep(byPart);
       return excerpt;

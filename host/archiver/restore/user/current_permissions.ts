@@ -37,14 +37,14 @@ export class CurrentPermissions {
 
   /**
    * An upper bound for an archived file or directory: from the same inode, wherever it is now, and
-   * from the inode that has its path, as after a save by rename or a rebuild.
+   * from the inode that has its path, as after a save by rename.
    */
   rights(inode: InodeLine, path: readonly Buffer[]): Promise<number> {
     const key = [inode.ino, inode.crtime, ...path.map((name) => name.toString('latin1'))].join('/');
     if (this.verdicts.size >= CACHED_INODES) this.verdicts.clear();
     const verdict = this.verdicts.get(key) ?? Promise.all([this.ofInode(inode), this.at(path)])
-      .then(([rights, heir]) => (heir === null || typeOf(heir) !== typeOf(inode) ? rights
-        : rights & rightsUnder(this.user, heir)));
+      .then(([rights, heir]) => (rights ?? ALL) &
+        (heir === null || typeOf(heir) !== typeOf(inode) ? ALL : rightsUnder(this.user, heir)));
     this.verdicts.set(key, verdict);
     return verdict;
   }
@@ -65,20 +65,31 @@ export class CurrentPermissions {
 
   /** Whether a path leads to this directory. A hidden path gives false, like a missing one. */
   async leadsTo(path: readonly Buffer[], ino: bigint): Promise<boolean> {
-    await using file =
-      await inParent(this.root, path, (dir, name) => dir.openEntry(name)).catch(() => null);
-    return (await file?.inode())?.ino === ino && await this.directories.mayEnter(ino);
+    return await this.inoAt(path) === ino && await this.directories.mayEnter(ino);
   }
 
-  private async ofInode({ ino, crtime }: InodeLine): Promise<number> {
+  /** @returns null unless the path leads to an inode with that crtime */
+  async ofSuccessor(crtime: bigint, path: readonly Buffer[]): Promise<number | null> {
+    const ino = await this.inoAt(path);
+    return ino === undefined ? null : await this.ofInode({ ino: Number(ino), crtime });
+  }
+
+  /** Includes the directories above it. @returns null if the volume lacks the inode */
+  async ofInode({ ino, crtime }: Pick<InodeLine, 'ino' | 'crtime'>): Promise<number | null> {
     return await this.batch.use(BigInt(ino), async (file) => {
       const hasCrtime = file.posix.type === 'file' || file.posix.type === 'directory';
-      if (!hasCrtime || (await file.stat()).crtimeNs !== crtime) return ALL;
+      if (!hasCrtime || (await file.stat()).crtimeNs !== crtime) return null;
       const acl = await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP');
       const rights = rightsUnder(this.user, { ...file.posix, acl });
       const links = await linksOf(this.batch.volume, file);
       for (const { dirIno } of links) if (await this.directories.mayEnter(dirIno)) return rights;
       return links.length === 0 ? rights : 0;
-    }) ?? ALL;
+    });
+  }
+
+  private async inoAt(path: readonly Buffer[]): Promise<bigint | undefined> {
+    await using file =
+      await inParent(this.root, path, (dir, name) => dir.openEntry(name)).catch(() => null);
+    return (await file?.inode())?.ino;
   }
 }

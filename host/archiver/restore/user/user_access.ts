@@ -3,8 +3,8 @@
  *
  * Invariants
  *   - an inode of another user needs the permission in the line that is shown, in its last state
- *     (`permission_history.ts`), and in the volume now. So a later change can revoke access, but
- *     never grants more than that line.
+ *     (`permission_history.ts`), after each rebuild (`successors.ts`), and in the volume now. So a
+ *     later change can revoke access, but never grants more than that line.
  *   - data is judged by a line that describes that data, not by one that only still has its record
  *   - a user gets no attribute that only root can read or set
  */
@@ -17,6 +17,7 @@ import { ROOT_INO } from '../../catalogue/line.js';
 import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
 import type { RemovedTree } from '../../catalogue/removal.js';
 import type { Entry, Namespace, SnapshotView } from '../../catalogue/snapshot.js';
+import type { SpillTable } from '../../catalogue/spill.js';
 import { CONFLICT, parseRecordName } from '../../state/record.js';
 import { typeOf } from '../../volume/file_type.js';
 import type { Item, Step, Steps } from '../steps.js';
@@ -25,6 +26,7 @@ import { splitPath } from '../tree.js';
 import type { CurrentPermissions } from './current_permissions.js';
 import { PermissionHistory } from './permission_history.js';
 import { ALL, READ, SEARCH, WRITE, grants, protectionOf, rightsTo } from './rights.js';
+import { Successors } from './successors.js';
 
 const NEEDED: Record<Permission, number> = { search: SEARCH, read: READ, list: ALL };
 
@@ -35,11 +37,20 @@ const toRestore = (inode: InodeLine): Permission =>
 
 export class UserAccess implements Access {
   readonly history: PermissionHistory;
+  private readonly successors: Successors;
   private lastPart: { part: ListedPart; lines: PartLines | null } | null = null;
 
   constructor(readonly user: Peer,
-    readonly current: Pick<CurrentPermissions, 'rights' | 'at'>) {
+    readonly current: Pick<CurrentPermissions, 'rights' | 'at' | 'ofInode' | 'ofSuccessor'>) {
     this.history = new PermissionHistory(user);
+    this.successors = new Successors(user, current);
+  }
+
+  /** Call it once, before the other methods. @param store an excerpt `withAncestors` */
+  async read(store: PartStore, o: { warn: (message: string) => void; newTable(): SpillTable }):
+  Promise<void> {
+    await this.history.read(store, o.warn);
+    await this.successors.read(store, () => o.newTable());
   }
 
   async allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part: number):
@@ -49,7 +60,8 @@ export class UserAccess implements Access {
     const needed = NEEDED[permission];
     const archived = rightsTo(this.user, inode) & this.history.lastRights(inode, path, part);
     return (archived & needed) === needed &&
-      (await this.current.rights(inode, path) & needed) === needed;
+      (await this.current.rights(inode, path) & needed) === needed &&
+      (await this.successors.rights(inode, part) & needed) === needed;
   }
 
   /** @param entries one for each name of a path, all from the part with that number */
