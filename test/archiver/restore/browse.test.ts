@@ -103,6 +103,7 @@ t.test('a user sees only the names that their directories allowed at the time', 
   t.strictSame(await all('/'),
     [['opened denied', 'private denied', 'x denied'], [], ['opened attributes mode']]);
   t.strictSame(await all('opened/sub/secret'), await all('opened/sub/never'));
+  t.strictSame(await all('x'), await all('never'), 'a directory that cannot be listed');
   t.strictSame(await all('x/known'),
     [['x/known restorable'], ['x/known restorable deleted 2000'], ['x/known deleted']]);
 });

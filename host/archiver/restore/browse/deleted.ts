@@ -54,11 +54,22 @@ export class DeletedPaths {
   constructor(private readonly timeline: Timeline, private readonly snapshot: Snapshot,
     private readonly mount: RestoreOptions['mount'], private readonly scope: Scope) {}
 
-  /** Null if no part has the path, or if it is denied. */
+  /** Null if no part has the path, if it is denied, or a directory that cannot be listed. */
   async below(path: Path): Promise<AsyncIterable<Found> | null> {
     const history = await this.timeline.lookup(path);
-    return history !== null && await this.isVisible(history, path, path.length)
-      ? this.walk(path, history) : null;
+    return history !== null && await this.isVisible(history, path, path.length) &&
+      await this.wasEverListable(history, path) ? this.walk(path, history) : null;
+  }
+
+  /** An earlier directory with the path can have entries that the user may see. */
+  private async wasEverListable(history: PathHistory, path: Path): Promise<boolean> {
+    const { access } = this.scope;
+    if (access === undefined || history.last.directory === 0) return true;
+    for (const { to } of history.spans.filter(({ directory }) => directory !== 0).reverse()) {
+      const { number } = this.timeline.parts[to - 1] as ListedPart;
+      if (await access.allows('list', history.entryAt(to - 1).inode, path, number)) return true;
+    }
+    return false;
   }
 
   private async *walk(path: Path, history: PathHistory): AsyncGenerator<Found> {

@@ -54,7 +54,7 @@ Promise<boolean> {
   return true;
 }
 
-/** Null if no snapshot has the path, or if it is denied. */
+/** Null if no snapshot has the path, if it is denied, or a directory that cannot be listed. */
 export async function lookUp(snapshots: readonly Snapshot[], path: Path, { access }: Scope):
 Promise<Visit | null> {
   let entries = snapshots.map(({ root }): Visit['entries'][number] =>
@@ -69,6 +69,7 @@ Promise<Visit | null> {
       return entry && { dir, ...entry };
     }));
   }
+  if (!await allowsAll(access, 'list', entries.map(directoryOf), path, snapshots)) return null;
   return entries.some((entry) => entry !== null) ? { path, entries } : null;
 }
 
