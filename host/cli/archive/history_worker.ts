@@ -203,7 +203,7 @@ export async function runHistoryWorker(env: Env): Promise<never> {
     logged.clear();
     if (error.data['isPublic'] !== true) log(error.message);
     await fail(error.data['isPublic'] === true ? error : { errno: 'EIO', message: `${
-      error.code === 'NO_CATALOGUE' ? 'no catalogue is available for that time'
+      error.code === 'NO_CATALOGUE' ? 'the catalogue is not available'
         : 'the request failed'}; ask root to check the archive agent's log` });
   }
   return process.exit(0);

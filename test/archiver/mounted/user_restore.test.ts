@@ -144,6 +144,11 @@ t.test('users restore their files', { ...options }, async (t) => {
     t.equal(rig.shAs(BOB, 'cat bob/x bob/new/x'), 'cur\nnew\n');
   });
 
+  await t.test('with the target down, a listing does not blame the time', async (t) => {
+    t.match(rig.without('near', () => rig.archiveAs(ALICE, 'ls', '--deleted', 'alice')),
+      { status: 1, err: /the catalogue is not available; ask root/ });
+  });
+
   await t.test('setgid directories of a group that the user is not in', async (t) => {
     const describe = (): string => rig.sh('stat -c "%a %y" bob/www; getfacl -n bob/www');
     const before = describe();
