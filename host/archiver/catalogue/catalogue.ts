@@ -18,7 +18,7 @@
  *   - all state is in the volume, so any number of agents may call any method at any time
  */
 import { isOlder, nowMs } from '../../observe/archive/stored.js';
-import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError, errnoError, publicError } from '../../observe/errors.js';
 import type { Elapsed } from '../state/elapsed.js';
 import type { Tenure } from '../state/tenure.js';
 import { isFatal } from '../stop.js';
@@ -39,7 +39,7 @@ import { Maintenance, isUploading } from './maintain.js';
 import type { Needs, NeedsOptions } from './needs.js';
 import { needsOf } from './needs.js';
 import type { OwnerDeps } from './ownership.js';
-import { OWNERSHIP_PARTS, judgeOwnership } from './ownership.js';
+import { DRILL_TEXT, OWNERSHIP_PARTS, judgeOwnership } from './ownership.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
 import type { ListedPart, ReadFailure } from './part_store.js';
 import { PartStore } from './part_store.js';
@@ -489,6 +489,8 @@ export class Catalogue {
     const store = await PartStore.list(this.d.targets, this.d.archiveId, isWhole ? 0 : first);
     if (!isWhole && store.parts.length < OWNERSHIP_PARTS) return this.listAsOwner(files);
     const { refusal, tenure, hasLostState } = await judgeOwnership(this.d, files, store);
+    // The other refusals can name the address of a target.
+    if (refusal === DRILL_TEXT) throw publicError('EPERM', refusal, NOT_OWNER);
     if (refusal !== null) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: refusal });
     if (!hasLostState) {
       await confirmHead(this.d, files, state);

@@ -1,7 +1,7 @@
 /**
  * A user's request as its handler sees it.
  *
- * Invariant: a user other than root sees the message of a `userError` only. Any other error can
+ * Invariant: a user other than root sees only a `userError` or a `publicError`. Other errors can
  * name a target or another user's file, so it goes to the agent's log.
  */
 import type { Peer } from '../../env/os/agent_socket.js';

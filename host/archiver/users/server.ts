@@ -158,6 +158,7 @@ export class UserServer {
         + 'change or a timeout: run the command again');
     }
     if (error.code === USER_ERROR || uid === 0) return error;
+    if (error.data['isPublic'] === true) return userError(error.errno, error.message);
     if (error.errno === 'EROFS') return userError('EROFS', 'this needs a read-write mount');
     if (!this.logged.has(uid)) {
       this.logged.add(uid);

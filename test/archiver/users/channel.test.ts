@@ -13,6 +13,7 @@ import { AgentCall, NO_AGENT } from '../../../host/archiver/users/client.js';
 import { realClock } from '../../../host/env/clock.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
 import { connectToAgent, listenAsAgent } from '../../../host/env/os/agent_socket.js';
+import { publicError } from '../../../host/observe/errors.js';
 import { makeLog } from '../../../host/observe/log.js';
 import { tempDir } from '../../lib/shared.js';
 import { SimClock } from '../../lib/simclock.js';
@@ -65,7 +66,9 @@ void t.test('a client that does not read holds back its handler, until a timeout
 
 void t.test('errors', async (t) => {
   const b = new Bench();
-  b.attach({ fail: () => Promise.reject(new Error('bob/secret')) });
+  b.attach({ fail: () => Promise.reject(new Error('bob/secret')),
+    refuse: () => Promise.reject(publicError('EPERM', 'a drill')) });
+  await t.rejects(b.ask(ALICE, { kind: 'refuse' }), { code: 'EPERM', message: 'a drill' });
   await t.rejects(b.ask(ALICE, { kind: 'fail' }), /^the request failed: ask root[^/]*$/);
   t.match(b.logged, [/uid 61001 failed: bob\/secret/]);
   await t.rejects(b.ask(ROOT, { kind: 'fail' }), /bob\/secret/);
