@@ -74,8 +74,15 @@ export function checkForgotten(site: Site, name: string): void {
 export class Records {
   private uncommitted: { node: SimNode; name: string; value: Buffer }[] = [];
   private committed: { entry: Entry; checksum: string; atMs: number }[] = [];
+  /** By the id of its first container: when a batch was stored. A stall can delay its records. */
+  private readonly journalledMs = new Map<string, number>();
 
   constructor(private readonly site: Site) {}
+
+  noteJournal(name: string): void {
+    const id = /\.arc\.copied\.\d+\.\d+\.(\d+)\./.exec(name)?.[1];
+    if (id !== undefined) this.journalledMs.set(id, this.site.nowMs);
+  }
 
   noteSet(node: SimNode, name: string, value: Buffer): void {
     this.uncommitted.push({ node, name, value });
@@ -83,11 +90,13 @@ export class Records {
 
   noteCommit(): void {
     if (this.uncommitted.length === 0) return;
-    const { cluster, history, nowMs: atMs } = this.site;
+    const { cluster, history, nowMs } = this.site;
     const nodes = cluster.committedNodes();
     this.uncommitted = this.uncommitted.filter(({ node, name, value }) => {
       const isIn = (each?: SimNode): boolean => each?.xattrs.get(name)?.equals(value) === true;
       if (!isIn(nodes.get(node.ino))) return isIn(cluster.nodes.get(node.ino));
+      const container = /"segments":\[\[\d+,\d+,"(\d+)"/.exec(String(value))?.[1];
+      const atMs = this.journalledMs.get(container ?? '') ?? nowMs;
       for (const checksum of String(value).match(SHA256) ?? []) {
         this.committed.push({ entry: history.of(node), checksum, atMs });
       }

@@ -227,6 +227,7 @@ export class Oracles implements Observer {
       if (/\.arc\.(dead|bad\.)/.test(name)) this.troubled.add(ledger);
       if (name.startsWith(COPY) && value !== null) this.noteLocated(`c/${ledger}`);
       if (name.startsWith(UPLOAD) && value !== null) this.pendingUploads.set(name, node.ino);
+      if (value !== null) this.records.noteJournal(name);
       return;
     }
     const record = RECORD.exec(name);
