@@ -21,7 +21,7 @@ import { repoDir, tempDir } from '../lib/shared.js';
 const VALUE = 'VALUE';
 const SAMPLES: Partial<Record<string, string>> = {
   'SIZE': '1G', 'NR,ADDR,PORT': '0,127.0.0.1,1', 'INODE': '1', 'SIDE': 'disk', '-': 'FILE',
-  'TIME': '1h', '--keep=VALUE': '--keep=2',
+  'TIME': '1h', '--keep=VALUE': '--keep=2', 'VALUE,VALUE,VALUE': '0,127.0.0.1,1',
 };
 /** Phrases that name a command without suggesting it. */
 const MENTIONS = [
