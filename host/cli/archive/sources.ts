@@ -39,13 +39,13 @@ type MountPoint = Pick<MountedVolume['root'], 'path' | 'dev'>;
 export const namesIn = (path: string): Buffer[] =>
   path.split('/').filter((name) => name !== '' && name !== '.').map(encodePath);
 
-/** Splits a path into its deepest existing directory and the rest. A last symlink is the rest. */
+/** Splits a path into its deepest searchable directory and the rest, which has a last symlink. */
 async function splitExisting(path: string): Promise<{ directory: string; rest: Buffer[] }> {
   const last = await unless(fs.lstat(encodePath(path)), 'ENOENT', 'ENOTDIR', 'EACCES');
   const rest: Buffer[] = [];
   let directory = path;
-  while (rest.length === 0 ? last?.isDirectory() !== true
-    : await unless(isDirectory(directory), 'EACCES') !== true) {
+  while ((rest.length === 0 && last?.isDirectory() !== true) ||
+    await unless(isDirectory(`${directory}/.`), 'EACCES') !== true) {
     if (dirname(directory) === directory) {
       throw errnoError('ENOENT', `${escapePath(path)}: no such directory`);
     }

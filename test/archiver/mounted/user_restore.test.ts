@@ -116,6 +116,8 @@ t.test('users restore their files', { ...options }, async (t) => {
       t.match(rig.archiveAs(user, 'versions', path), { status: 1, out: /^$/ });
     }
     t.notOk(fs.existsSync(rig.path('out/no')));
+    rig.shAs(ALICE, 'mkdir -m 744 shared/unsearchable');
+    t.match(rig.archiveAs(BOB, 'versions', 'shared/unsearchable/f').err, /f: no version can be/);
     rig.shAs(BOB, 'ln -s ../../closed bob/link');
     for (const to of ['shared/private', 'alice/p/text', 'bob/link']) {
       t.match(rig.archiveAs(BOB, 'restore', 'bob/f', '--overwrite', '--to', to),
