@@ -99,7 +99,7 @@ Promise<string[]> {
 }
 
 /**
- * Whoever removes or moves the outer archive would take the inner one with it.
+ * Removing or moving the outer archive would also remove or move the inner one.
  * @param all the targets of the same archive
  * @throws if a directory target without a marker is inside another archive
  */

@@ -39,7 +39,7 @@ type MountPoint = Pick<MountedVolume['root'], 'path' | 'dev'>;
 export const namesIn = (path: string): Buffer[] =>
   path.split('/').filter((name) => name !== '' && name !== '.').map(encodePath);
 
-/** Splits a path into its deepest searchable directory and the rest, which has a last symlink. */
+/** Splits a path after its deepest searchable directory. A final symlink is not followed. */
 async function splitExisting(path: string): Promise<{ directory: string; rest: Buffer[] }> {
   const last = await unless(fs.lstat(encodePath(path)), 'ENOENT', 'ENOTDIR', 'EACCES');
   const rest: Buffer[] = [];

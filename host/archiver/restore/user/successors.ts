@@ -250,7 +250,7 @@ export class Successors {
     return lives;
   }
 
-  /** Those in the next chain that has any, and in its own: a roll-forward replaces files. */
+  /** From the first later chain with a match, and its own chain: a roll-forward replaces files. */
   private async successorsOf(life: Life): Promise<Life[]> {
     const found = new Map<string, Life>();
     for (const path of life.paths) {
