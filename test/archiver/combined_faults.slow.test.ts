@@ -362,6 +362,24 @@ void t.test('a target cannot leave while the others lack its catalogue', async (
   t.ok([...namespace.values()].some(({ paths }) => paths.includes('a')));
 });
 
+void t.test('a target cannot leave with a needed part, although it lacks another', async (t) => {
+  const s = await Scene.start(TWO + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  for (const [name, down] of [['b', s.far], ['c', s.near]] as const) {
+    down.failing = 'down';
+    s.mount.mkdir(name);
+    await writeCatalogue(s);
+    down.failing = null;
+  }
+  await t.rejects(s.setPolicy(ONE, true), /target far has catalogue parts that near lacks/);
+  await s.once();
+  await s.setPolicy(ONE, true);
+  const namespace = await namespaceOf(await snapshotOf([s.near], (await s.status()).id));
+  const names = [...namespace.values()].flatMap((found) => found.paths);
+  t.strictSame(['a', 'b', 'c'].filter((name) => names.includes(name)), ['a', 'b', 'c']);
+});
+
 void t.test("rescans continue after another agent's save has moved the cursor back", async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);
   await s.write('a');

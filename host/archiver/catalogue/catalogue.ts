@@ -89,6 +89,8 @@ export interface Ownership {
 export interface RetainedParts {
   store: PartStore;
   parts: ListedPart[];
+  /** Those of `parts` that belong to the current chain. */
+  needed: ListedPart[];
   /** False if an unreachable target may have others. */
   isComplete: boolean;
 }
@@ -289,10 +291,13 @@ export class Catalogue {
   async retainedParts(): Promise<RetainedParts> {
     const store = await this.list();
     await using files = await StateFiles.open(this.d.volume);
-    const [{ floor, next }, parts] = [await files.read(), [] as ListedPart[]];
+    const [state, parts, needed] = [await files.read(), [] as ListedPart[], [] as ListedPart[]];
+    const { floor, next } = state;
     for (const part of store.parts) {
       const entry = await files.part(part.number);
       if (entry === null ? part.number >= floor : entry.expired !== true) parts.push(part);
+      if (part.number >= (firstNeeded(state) ?? next) && entry?.confirmed === true &&
+        entry.ids[0] === part.id) needed.push(part);
     }
     let isComplete = store.reachable.length > 0;
     for (let n = floor; isComplete && store.unreachable.length > 0 && n < next; n++) {
@@ -301,7 +306,7 @@ export class Catalogue {
       const wasStored = entry !== null && (entry.confirmed || entry.size === undefined);
       isComplete = !wasStored || entry.expired === true || entry.ids.some((id) => store.find(id));
     }
-    return { store, parts, isComplete };
+    return { store, parts, needed, isComplete };
   }
 
   /** Whether this volume may write to the targets and delete from them. Lists each target once. */

@@ -7,6 +7,7 @@
  */
 import { errnoError } from '../../observe/errors.js';
 import { U64Set } from '../../util/u64_set.js';
+import type { ListedPart, PartStore } from '../catalogue/part_store.js';
 import type { Copy } from '../state/ledger.js';
 import { isGood, ledgerIds, readLedger } from '../state/ledger.js';
 import { membersOf, referencedContainers } from '../state/members.js';
@@ -99,9 +100,20 @@ export async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     + ctx.targets.reports().map((problem) => `; ${problem.message}`).join(''));
 }
 
+/** The first readable one of `parts` that none of the `remaining` targets shows. */
+export async function leavingPart(store: PartStore, parts: readonly ListedPart[],
+  remaining: readonly string[]): Promise<ListedPart | undefined> {
+  for (const part of parts) {
+    if (part.replicas.some(({ target }) => remaining.includes(target.name))) continue;
+    if (await store.read(part, () => undefined) !== null) return part;
+  }
+  return undefined;
+}
+
 /**
  * Without copies on the remaining targets no file is released, so nothing depends on the catalogue.
- * @throws EBUSY if a working target leaves with a newer catalogue than all that stay with copies
+ * @throws EBUSY if a working target leaves with a newer catalogue than all that stay with copies,
+ *   or with a part that a recovery needs
  */
 export async function checkNoLastCatalogue(ctx: Context, leaving: readonly string[],
   remaining: readonly string[]): Promise<void> {
@@ -111,8 +123,12 @@ export async function checkNoLastCatalogue(ctx: Context, leaving: readonly strin
   const seqOf = (name: string): bigint => targets.get(name)?.seq ?? 0n;
   // The parts of a target that is down cannot be copied. A new base starts once it has left.
   const isListed = (name: string): boolean => targets.get(name)?.base !== 0;
+  const { store, needed } = await ctx.catalogue.retainedParts();
+  // After outages in turn, only the targets together have the chain, and none of them is ahead.
+  const part = await leavingPart(store, needed, remaining);
   const ahead = leaving.filter((name) =>
-    isListed(name) && used.every((other) => seqOf(other) < seqOf(name)));
+    part?.replicas.some(({ target }) => target.name === name) === true ||
+    (isListed(name) && used.every((other) => seqOf(other) < seqOf(name))));
   if (ahead.length === 0) return;
   throw errnoError('EBUSY', `target ${ahead.join(', ')} has catalogue parts that `
     + `${used.join(', ')} lacks: let the agent copy them, or run 'scoutfs archive run --once'`);

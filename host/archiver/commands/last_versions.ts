@@ -28,7 +28,7 @@ import { LEDGERS_PER_SEARCH } from '../store/mender.js';
 import { probeCopy, requestRepair } from '../store/objects.js';
 import { unknownObjects } from '../store/verify.js';
 import { failureOf } from '../targets/target.js';
-import { targetsWithCopies } from './last_copies.js';
+import { leavingPart, targetsWithCopies } from './last_copies.js';
 
 const WAY_OUT = "run 'scoutfs archive run --once' or wait for the agent; or give them up with "
   + '--confirm';
@@ -191,10 +191,8 @@ export async function checkNoLastParts(ctx: Context, leaving: readonly string[],
   remaining: readonly string[]): Promise<void> {
   if ((await targetsWithCopies(ctx, remaining)).size === 0) return;
   const { store, parts } = await ctx.catalogue.retainedParts();
-  for (const part of parts) {
-    if (part.replicas.some(({ target }) => remaining.includes(target.name))) continue;
-    if (await store.read(part, () => undefined) === null) continue;
-    throw errnoError('EBUSY', `target ${leaving.join(', ')} has catalogue parts within 'keep' that `
-      + `no other target shows, such as part ${part.number}: ${WAY_OUT}`);
-  }
+  const part = await leavingPart(store, parts, remaining);
+  if (part === undefined) return;
+  throw errnoError('EBUSY', `target ${leaving.join(', ')} has catalogue parts within 'keep' that `
+    + `no other target shows, such as part ${part.number}: ${WAY_OUT}`);
 }
