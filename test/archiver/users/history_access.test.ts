@@ -265,6 +265,33 @@ t.test('a file that a roll-forward has replaced protects its earlier versions', 
   }
 });
 
+t.test('the state of a dump does not reveal what its roll-forward has removed', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  const dump = [dir(DIR), ...['renamed', 'closed', 'deleted', 'open']
+    .map((name, i) => archived(3 + i, [[2, name]], text))];
+  const renamed = (ino: number, name: string, crtime: bigint, more = {}): string =>
+    archived(ino, [[1, name]], text, { crtime, ...more });
+  a.part(dump);
+  a.part([renamed(3, 'new', 3n), archived(4, [[2, 'closed']], text, PRIVATE),
+    renamed(6, 'public', 6n)]);
+  a.part([4, 5].map(deleted));
+  // `adopt` catalogues the dump before it rolls forward.
+  a.part(dump, newChain(4));
+  a.part([...[3, 4, 5, 6].map(deleted), renamed(7, 'new', 3n), renamed(8, 'public', 6n)],
+    { base: 4 });
+  a.part([renamed(7, 'new', 3n, PRIVATE)], { base: 4 });
+  const ofSuccessor = (_: bigint, path: readonly Buffer[]): Promise<number> =>
+    Promise.resolve(path.join('/') === 'public' ? ALL : 0);
+  for (const atMs of [1000, 4000]) {
+    await a.restore('d', asBob({ atMs }, [], { ofSuccessor }));
+    t.strictSame(Object.keys(a.files()).sort(), ['d/deleted', 'd/open'], `at ${atMs}`);
+  }
+  for (const path of ['d/renamed', 'd/closed']) {
+    await t.rejects(a.restore(path, asBob({}, [], { ofSuccessor })), REFUSED, path);
+  }
+});
+
 t.test('a hidden path gives the same output as a missing one', async (t) => {
   const outputs = [];
   for (const name of ['guess', 'other']) {

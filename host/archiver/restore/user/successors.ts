@@ -153,9 +153,14 @@ export class Successors {
     if (this.table === null || ino === ROOT_INO || !isFollowed(inode)) return ALL;
     if (part >= (this.own?.from ?? Infinity) && this.existing.has(ino)) return ALL;
     return await this.cached(`${ino} ${crtime} ${part}`, async () => {
-      const life = (await this.livesOf(ino))
-        .findLast((each) => each.crtime === String(crtime) && each.first <= part);
-      return life === undefined ? 0 : await this.rightsOf(life);
+      const lives = (await this.livesOf(ino))
+        .filter((each) => each.crtime === String(crtime) && each.first <= part);
+      // `adopt` catalogues a dump before the roll-forward deletes or replaces its outdated inodes.
+      // The same inode in the earlier chain has the later name and permissions.
+      const deciding = lives.at(-1)?.isDeleted === true ? lives : lives.slice(-1);
+      let rights = lives.length === 0 ? 0 : ALL;
+      for (const life of deciding) rights &= await this.rightsOf(life);
+      return rights;
     });
   }
 
