@@ -94,6 +94,8 @@ export class Selection implements AsyncDisposable {
   private readonly views = new Map<ListedPart, SnapshotView>();
   private history: NameHistory | null = null;
   private timeline: Timeline | null = null;
+  /** The numbers of the parts without a predecessor. */
+  private chainStarts: number[] | null = null;
   private isBatched = false;
   /** The newest part that a path was found in. */
   private latest: ListedPart | null = null;
@@ -175,11 +177,12 @@ export class Selection implements AsyncDisposable {
    */
   async withoutAmbiguous(sources: readonly Source[]): Promise<Source[]> {
     const literals =
-      await this.parentsOf(sources.flatMap(({ literal }) => (literal ? [literal] : [])));
+      await this.statesOf(sources.flatMap(({ literal }) => (literal ? [literal] : [])));
     const known = sources.filter(({ literal }) => literal && literals.has(literal));
-    const resolved = await this.parentsOf(known.map(({ names }) => names));
+    const resolved = await this.statesOf(known.map(({ names }) => names));
     for (const { names, literal } of known) {
-      if (resolved.get(names) === literals.get(literal as Path)) continue;
+      const [written, followed] = [literals.get(literal as Path) as LastState, resolved.get(names)];
+      if (followed !== undefined && await this.isSameEntry(written, followed)) continue;
       this.failures.set(names, new Problem('failed', 'a symlink has replaced a directory of this '
         + 'path; add --no-dereference for the earlier file, or give the path without the symlink'));
     }
@@ -217,8 +220,8 @@ export class Selection implements AsyncDisposable {
     await this.timeline?.[Symbol.asyncDispose]();
   }
 
-  /** The directory that last had each path, if the user may restore it from there. */
-  private async parentsOf(paths: readonly Path[]): Promise<Map<Path, number>> {
+  /** The last state of each path, if the user may restore it. */
+  private async statesOf(paths: readonly Path[]): Promise<Map<Path, LastState>> {
     const { root, chain: { head } } = this.newest;
     const states = new Map<Path, LastState>();
     for (const path of paths) {
@@ -226,13 +229,30 @@ export class Selection implements AsyncDisposable {
       if (entries !== null) states.set(path, { part: head, root, entries });
     }
     const missing = this.recovery.atMs === undefined ? paths.filter((p) => !states.has(p)) : [];
-    const parents = new Map<Path, number>();
+    const allowed = new Map<Path, LastState>();
     const earlier = missing.length > 0 ? await this.lastStates(missing) : [];
     for (const [path, state] of [...states, ...earlier]) {
-      if (!await this.isAllowed(state)) continue;
-      parents.set(path, state.entries.at(-2)?.inode.ino ?? ROOT_INO);
+      if (await this.isAllowed(state)) allowed.set(path, state);
     }
-    return parents;
+    return allowed;
+  }
+
+  /** A rebuild reuses inode numbers, and directories that were created together share a crtime. */
+  private async isSameEntry(a: LastState, b: LastState): Promise<boolean> {
+    const [first, second] = [a.entries.at(-2)?.inode, b.entries.at(-2)?.inode];
+    if (first?.ino !== second?.ino || first?.crtime !== second?.crtime) return false;
+    return a.part.number === b.part.number ||
+      !(await this.loadChainStarts()).some((n) => (n <= a.part.number) !== (n <= b.part.number));
+  }
+
+  private async loadChainStarts(): Promise<number[]> {
+    if (this.chainStarts !== null) return this.chainStarts;
+    const [{ store }, starts] = [this.recovery, [] as number[]];
+    for (const listed of store.parts) {
+      const part = await store.read(listed, () => undefined);
+      if (part?.header.previous === null) starts.push(listed.number);
+    }
+    return this.chainStarts = starts;
   }
 
   /** Batches share a timeline, so that the history is not read again for each. */

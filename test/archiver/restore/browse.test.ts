@@ -4,7 +4,7 @@
 import t from 'tap';
 import type { Access } from '../../../host/archiver/catalogue/access.js';
 import { DIR, FILE, SYMLINK, deleted, keyOf, line } from '../catalogue/crafted.js';
-import { Archive, archived, file, recordOf, xattr } from './archive.js';
+import { Archive, archived, file, recordOf, sourceOf, xattr } from './archive.js';
 import { diff, listAt, listDeleted } from './browsing.js';
 
 t.test('ls --at shows what restore can return, and reads no container', async (t) => {
@@ -158,3 +158,15 @@ t.test('ls lists no containers while the ledgers name intact copies', async (t) 
   a.far.objects.delete('c/1.00.tar');
   t.strictSame([await lost(), prefixes], [['f0 unavailable'], ['c/1.']]);
 });
+
+t.test('a rebuild can give the target of a symlink the number of the replaced directory',
+  async (t) => {
+    const a = new Archive(t);
+    const [earlier, other] = await a.pack([a.near], 'earlier', 'other');
+    a.part([line(2, DIR, [[1, 'cur']]), archived(4, [[2, 'x']], earlier),
+      line(3, DIR, [[1, 'new']]), archived(5, [[3, 'x']], other)]);
+    a.part([line(2, DIR, [[1, 'new']]), archived(4, [[2, 'x']], other),
+      line(3, SYMLINK, [[1, 'cur']], { target: Buffer.from('new') })], { previous: 0, base: 2 });
+    const source = { ...sourceOf('new/x'), shown: 'cur/x', literal: sourceOf('cur/x').names };
+    await t.rejects(a.restore('new/x', { args: { sources: [source] } }), /--no-dereference/);
+  });
