@@ -8,6 +8,8 @@
  *   - rows are streamed; memory does not grow with their number
  *   - whatever can make a result incomplete shows in `Recovery.status`
  */
+import { escapePath } from '../../env/os/path_bytes.js';
+import { publicError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { ledgerIn } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
@@ -29,6 +31,7 @@ import { namesOf } from './report.js';
 import type { RestoreOptions, Source } from './restore.js';
 import { checkRestorable, volumeLedgers } from './restore.js';
 import type { Path } from './selection.js';
+import { Selection } from './selection.js';
 import type { Item, Steps } from './steps.js';
 import { childItem } from './steps.js';
 import type { Leaf } from './versions.js';
@@ -89,6 +92,7 @@ export class Browser {
     const { recovery: { atMs }, scope } = this;
     await this.narrow({ atMs });
     await using snapshot = await this.load(atMs);
+    await this.checkSymlinks(snapshot, false);
     async function* below(top: Visit): AsyncGenerator<Found> {
       for await (const { path, entries: [entry] } of walk([snapshot], top, scope)) {
         if (entry == null || (path === top.path && typeOf(entry.inode) === 'directory')) continue;
@@ -106,6 +110,7 @@ export class Browser {
     await this.narrow({ readsHistory: true });
     const { store } = recovery;
     await using snapshot = await this.load(undefined);
+    await this.checkSymlinks(snapshot, true);
     await using timeline = await Timeline.load(store, recovery.effects.scratch, recovery.search);
     // A target that is down can have old parts that the others lack.
     recovery.hasGaps ||= !timeline.isComplete || store.unreachable.length > 0;
@@ -119,6 +124,7 @@ export class Browser {
     await this.narrow({ atMs: Math.max(fromMs, toMs ?? Infinity) });
     await using from = await this.load(fromMs);
     await using to = await this.load(toMs);
+    for (const snapshot of [from, to]) await this.checkSymlinks(snapshot, false);
     recovery.progress.stop();
     for (const source of this.sources) {
       const top = await lookUp([from, to], source.names, scope);
@@ -133,8 +139,18 @@ export class Browser {
 
   private async narrow(o: Pick<ExcerptOptions, 'atMs' | 'readsHistory'>): Promise<void> {
     const { recovery, sources, depth } = this;
-    await recovery.narrow(
-      { ...o, paths: sources.map(({ names }) => names), withTrees: true, depth });
+    const paths = sources.flatMap(({ names, literal }) => (literal ? [names, literal] : [names]));
+    await recovery.narrow({ ...o, paths, withTrees: true, depth });
+  }
+
+  /** Rows begin with their argument, so they must not show the history of another directory. */
+  private async checkSymlinks(snapshot: Snapshot, readsHistory: boolean): Promise<void> {
+    await using selection = new Selection(this.recovery, snapshot);
+    await selection.withoutAmbiguous(this.sources, readsHistory);
+    for (const { shown, names } of this.sources) {
+      const problem = selection.failures.get(names);
+      if (problem) throw publicError('ENOENT', `${escapePath(shown)}: ${problem.message}`);
+    }
   }
 
   private async load(atMs: number | undefined): Promise<Snapshot> {

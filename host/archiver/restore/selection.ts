@@ -173,13 +173,15 @@ export class Selection implements AsyncDisposable {
   /**
    * Fails the sources whose literal path the archive has in another directory than the one that
    * the symlink leads to: they could mean either file. Call it before `select`.
+   * @param readsHistory also looks up the paths that the snapshot lacks
    * @returns the others
    */
-  async withoutAmbiguous(sources: readonly Source[]): Promise<Source[]> {
-    const literals =
-      await this.statesOf(sources.flatMap(({ literal }) => (literal ? [literal] : [])));
+  async withoutAmbiguous(sources: readonly Source[],
+    readsHistory = this.recovery.atMs === undefined): Promise<Source[]> {
+    const literals = await this.statesOf(
+      sources.flatMap(({ literal }) => (literal ? [literal] : [])), readsHistory);
     const known = sources.filter(({ literal }) => literal && literals.has(literal));
-    const resolved = await this.statesOf(known.map(({ names }) => names));
+    const resolved = await this.statesOf(known.map(({ names }) => names), readsHistory);
     for (const { names, literal } of known) {
       const [written, followed] = [literals.get(literal as Path) as LastState, resolved.get(names)];
       if (followed !== undefined && await this.isSameEntry(written, followed)) continue;
@@ -221,14 +223,15 @@ export class Selection implements AsyncDisposable {
   }
 
   /** The last state of each path, if the user may restore it. */
-  private async statesOf(paths: readonly Path[]): Promise<Map<Path, LastState>> {
+  private async statesOf(paths: readonly Path[], readsHistory: boolean):
+  Promise<Map<Path, LastState>> {
     const { root, chain: { head } } = this.newest;
     const states = new Map<Path, LastState>();
     for (const path of paths) {
       const entries = await this.entriesAlong(path);
       if (entries !== null) states.set(path, { part: head, root, entries });
     }
-    const missing = this.recovery.atMs === undefined ? paths.filter((p) => !states.has(p)) : [];
+    const missing = readsHistory ? paths.filter((p) => !states.has(p)) : [];
     const allowed = new Map<Path, LastState>();
     const earlier = missing.length > 0 ? await this.lastStates(missing) : [];
     for (const [path, state] of [...states, ...earlier]) {

@@ -21,7 +21,7 @@ import { needsAgent, runThroughAgent } from './history_client.js';
 import { AT_OPTION, GAPS_OPTION, parseAt } from './recovery.js';
 import { archiveCommand } from './session.js';
 import type { Mount } from './sources.js';
-import { POLICY_OPTION, withSources } from './sources.js';
+import { LITERAL_OPTION, POLICY_OPTION, withSources } from './sources.js';
 
 const PERMISSION_BITS = 0o7777;
 const BATCH_ROWS = 1000;
@@ -30,6 +30,7 @@ const TIME_COLUMNS = utcText(0).length;
 const SHARED_OPTIONS: OptionSpec[] = [
   { long: 'depth', value: 'N',
     description: 'Show only N levels of the history below a directory; 1 is its own entries' },
+  LITERAL_OPTION,
   POLICY_OPTION,
   GAPS_OPTION,
 ];

@@ -65,6 +65,24 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
     t.match(rig.archive('restore', 'new/x'), { status: 1, err: /is a directory; move it/ });
   });
 
+  const REFUSED = { status: 1, out: /^$/, err: /a symlink has replaced.*--no-dereference/ };
+  sh('mkdir -p q/cur q/new q/far; cd q; for d in *; do echo $d >$d/x; echo $d >$d/$d; done',
+    rig.mnt);
+  rig.mustArchive('run', '--once');
+  const then = new Date().toISOString();
+  sh(`cd q; rm -r cur far new/new; ln -s new cur; ln -s new alias; ln -s ${rig.dir} far`, rig.mnt);
+  rig.mustArchive('run', '--once');
+
+  await t.test('the history behind a symlink is not shown as that of a directory', async (t) => {
+    for (const args of [['ls', '--at', then], ['diff', then], ['ls', '--deleted']]) {
+      t.match(rig.scoutfs('archive', ...args, 'q/cur/x', '-p', rig.mnt), REFUSED, args[0]);
+    }
+    t.strictSame(rows(['change', 'path'], 'diff', then, '--no-dereference', 'q/cur/x'),
+      ['deleted q/cur/x']);
+    t.strictSame(rows(['path'], 'ls', '--deleted', '--no-dereference', 'q/cur/x'), ['q/cur/x']);
+    t.strictSame(rows(['path'], 'ls', '--at', then, 'q/alias/x'), ['q/alias/x']);
+  });
+
   fs.rmSync(join(rig.dir, 'near/c'), { recursive: true });
   fs.rmSync(join(rig.mnt, 'p/edited'));
   t.match(rig.scoutfs('archive', 'ls', '--deleted', '--print0', '--p', rig.mnt, 'p/edited'),
