@@ -29,6 +29,7 @@ export {
   checkPolicyChange, checkUninitialized, forgetTarget, initArchive, newTargets, readPolicy,
   storePolicy, archiveOn, testNewTargets,
 } from './archiver/commands/setup.js';
+export { endsInSlash } from './archiver/restore/selection.js';
 export { MARKER_KEY } from './archiver/targets/marker.js';
 export { stageWindowBytes, thawByReading } from './archiver/commands/stage_ahead.js';
 export type { NamedFile, OfflineFile, StageMethod } from './archiver/commands/stage_named.js';

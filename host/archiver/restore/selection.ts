@@ -46,6 +46,9 @@ export interface Source {
   literal?: Path | null;
 }
 
+/** Whether the kernel follows a symlink in the last name of a path. */
+export const endsInSlash = (path: string): boolean => /\/\.?$/.test(path);
+
 const TYPE_CONFLICT = 'another of the paths needs one of its names for another type of file';
 
 /** For directories that were deleted in more parts, one timeline is cheaper than snapshots. */
@@ -182,8 +185,10 @@ export class Selection implements AsyncDisposable {
       sources.flatMap(({ literal }) => (literal ? [literal] : [])), readsHistory);
     const known = sources.filter(({ literal }) => literal && literals.has(literal));
     const resolved = await this.statesOf(known.map(({ names }) => names), readsHistory);
-    for (const { names, literal } of known) {
+    for (const { shown, names, literal } of known) {
       const [written, followed] = [literals.get(literal as Path) as LastState, resolved.get(names)];
+      const last = written.entries.at(-1)?.inode;
+      if (endsInSlash(shown) && last !== undefined && typeOf(last) === 'symlink') continue;
       if (followed !== undefined && await this.isSameEntry(written, followed)) continue;
       this.failures.set(names, new Problem('failed', 'a symlink has replaced a directory of this '
         + 'path; add --no-dereference for the earlier file, or give the path without the symlink'));
@@ -244,6 +249,8 @@ export class Selection implements AsyncDisposable {
   private async isSameEntry(a: LastState, b: LastState): Promise<boolean> {
     const [first, second] = [a.entries.at(-2)?.inode, b.entries.at(-2)?.inode];
     if (first?.ino !== second?.ino || first?.crtime !== second?.crtime) return false;
+    const [name, other] = [a, b].map(({ entries }) => entries.at(-1)?.name.toString('latin1'));
+    if (name !== other) return false;
     return a.part.number === b.part.number ||
       !(await this.loadChainStarts()).some((n) => (n <= a.part.number) !== (n <= b.part.number));
   }

@@ -5,7 +5,7 @@
 import * as fs from 'node:fs/promises';
 import { basename, dirname, isAbsolute, join, relative, resolve as absolute } from 'node:path';
 import {
-  DEFAULT_TUNING, SourceList, State, StateFiles, isDirectory, numberOfId, unless,
+  DEFAULT_TUNING, SourceList, State, StateFiles, endsInSlash, isDirectory, numberOfId, unless,
 } from '../../archiver.js';
 import type {
   MountedVolume, Recovery, RestoreOptions, Source, TreeFileSystem,
@@ -62,13 +62,14 @@ async function namesBelow(root: MountPoint, directory: string): Promise<Buffer[]
     (await fs.stat(encodePath(directory), { bigint: true })).dev !== root.dev ? null : names;
 }
 
-/** Splits a path before its first symlink in the mount that more names, and no `..`, follow. */
+/** Splits a path before its first symlink in the mount that a slash, and no `..`, follows. */
 async function splitAtSymlink(path: string, root: MountPoint):
 Promise<{ directory: string; rest: Buffer[] } | null> {
   const names = path.split('/').filter((name) => name !== '' && name !== '.');
   const prefix = (count: number): string =>
     [isAbsolute(path) ? '/.' : '.', ...names.slice(0, count)].join('/');
-  for (let i = names.lastIndexOf('..') + 1; i < names.length - 1; i++) {
+  const followed = names.length - (endsInSlash(path) ? 0 : 1);
+  for (let i = names.lastIndexOf('..') + 1; i < followed; i++) {
     const stat = await unless(fs.lstat(encodePath(prefix(i + 1))), 'ENOENT', 'ENOTDIR', 'EACCES');
     if (stat === null) return null;
     if (!stat.isSymbolicLink()) continue;

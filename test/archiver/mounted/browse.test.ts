@@ -83,6 +83,19 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
     t.strictSame(rows(['path'], 'ls', '--at', then, 'q/alias/x'), ['q/alias/x']);
   });
 
+  await t.test('a slash after a symlink that has replaced a directory', async (t) => {
+    for (const path of ['q/cur/', 'q/cur/.']) {
+      for (const args of [['restore', '--overwrite', '--at'], ['ls', '--at'], ['diff']]) {
+        t.match(rig.scoutfs('archive', ...args, then, path, '-p', rig.mnt), REFUSED, args[0]);
+      }
+    }
+    t.strictSame(rows(['path'], 'ls', '--at', then, '--no-dereference', 'q/cur/'),
+      ['q/cur/cur', 'q/cur/x']);
+    for (const path of ['q/alias/', 'q/cur/']) {
+      t.strictSame(rows(['path'], 'ls', '--at', '0s', path), [`${path}x`], 'it was a symlink then');
+    }
+  });
+
   fs.rmSync(join(rig.dir, 'near/c'), { recursive: true });
   fs.rmSync(join(rig.mnt, 'p/edited'));
   t.match(rig.scoutfs('archive', 'ls', '--deleted', '--print0', '--p', rig.mnt, 'p/edited'),
