@@ -10,6 +10,8 @@ import {
 import type {
   MountedVolume, Recovery, RestoreOptions, Source, TreeFileSystem,
 } from '../../archiver.js';
+import { mountEntryOf } from '../../env/os/mount_root.js';
+import { isScoutfs } from '../../env/os/mount_table.js';
 import { decodePath, encodePath, escapePath, realPath } from '../../env/os/path_bytes.js';
 import { realScratch } from '../../env/scratch.js';
 import { errnoError } from '../../observe/errors.js';
@@ -62,8 +64,8 @@ async function namesBelow(root: MountPoint, directory: string): Promise<Buffer[]
     (await fs.stat(encodePath(directory), { bigint: true })).dev !== root.dev ? null : names;
 }
 
-/** Splits a path before its first symlink in the mount that a slash, and no `..`, follows. */
-async function splitAtSymlink(path: string, root: MountPoint):
+/** Splits a path before its first symlink in a mount that a slash, and no `..`, follows. */
+async function splitAtSymlink(path: string, root: MountPoint | 'any volume'):
 Promise<{ directory: string; rest: Buffer[] } | null> {
   const names = path.split('/').filter((name) => name !== '' && name !== '.');
   const prefix = (count: number): string =>
@@ -74,8 +76,9 @@ Promise<{ directory: string; rest: Buffer[] } | null> {
     if (stat === null) return null;
     if (!stat.isSymbolicLink()) continue;
     const directory = realPath(prefix(i));
-    if (await namesBelow(root, directory) === null) continue;
-    return { directory, rest: names.slice(i).map(encodePath) };
+    const isInside = root === 'any volume' ? isScoutfs(mountEntryOf(directory))
+      : await namesBelow(root, directory) !== null;
+    if (isInside) return { directory, rest: names.slice(i).map(encodePath) };
   }
   return null;
 }
@@ -108,8 +111,9 @@ export async function writtenPart(volume: MountedVolume): Promise<number | null>
 
 /** @param first the path that selects the volume, without `-p` */
 export async function volumePathOf(args: Args, first: string | undefined): Promise<string> {
-  return args.flag('path') || first === undefined ? pathOf(args)
-    : (await splitExisting(first)).directory;
+  if (args.flag('path') || first === undefined) return pathOf(args);
+  const link = args.flag(LITERAL_OPTION.long) ? await splitAtSymlink(first, 'any volume') : null;
+  return (link ?? await splitExisting(first)).directory;
 }
 
 export async function resolverFor(args: Args, root: MountPoint):

@@ -96,6 +96,12 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
     }
   });
 
+  await t.test('--no-dereference selects the volume that has the symlink', async (t) => {
+    const [path, to] = [join(rig.mnt, 'q/far/x'), join(rig.dir, 'far')];
+    t.match(rig.scoutfs('archive', 'restore', '--no-dereference', path, '--to', to), { status: 0 });
+    t.equal(sh(`cat ${to} || :`, rig.mnt).trim(), 'far');
+  });
+
   fs.rmSync(join(rig.dir, 'near/c'), { recursive: true });
   fs.rmSync(join(rig.mnt, 'p/edited'));
   t.match(rig.scoutfs('archive', 'ls', '--deleted', '--print0', '--p', rig.mnt, 'p/edited'),
