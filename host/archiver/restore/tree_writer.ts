@@ -447,7 +447,8 @@ export class TreeWriter implements DirectoryCreator<Level> {
     }
     const isForeign = likeness === 'attributes' && !mayCorrect && typeOf(inode) === 'file' &&
       (stat.mtimeNs !== inode.mtime || !this.hasOwner(stat, inode));
-    if (typeOf({ mode: Number(stat.mode) }) === 'directory') {
+    // Only `restore` has the option --to.
+    if (this.o.isReplica !== true && typeOf({ mode: Number(stat.mode) }) === 'directory') {
       throw new Problem('exists', 'exists and is a directory; move it away, or use --to');
     }
     if (isForeign || (likeness === 'different' && this.o.overwrite === false)) {

@@ -62,6 +62,18 @@ for (const rollForward of [false, true]) {
   });
 }
 
+void t.test('a roll-forward keeps a new directory, and says how to get the file', async (t) => {
+  const { s, clone } = await start({ other: 'v1' });
+  await put(s.mount, { name: 'file' });
+  await archive(s);
+  const mount = clone.mount();
+  await put(mount, { 'name/f': 'local' });
+  const { rolledForward } = await adoptIn(s, mount, { rollForward: true });
+  t.match(rolledForward?.report.problems,
+    [{ path: 'name', kind: 'exists', reason: /'scoutfs archive restore PATH --at / }]);
+  t.equal(textsOf(await treeOf(s, mount))['name/f'], 'local');
+});
+
 void t.test('a killed restore of a directory under a new name resumes', async (t) => {
   let resumed = 0;
   await withKills(7, async (killAt, survive) => {
