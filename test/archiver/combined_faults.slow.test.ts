@@ -12,7 +12,7 @@ import { Stop } from '../../host/archiver/stop.js';
 import { namespaceOf, snapshotOf } from './catalogue/oracle.js';
 import type { MemoryTarget } from './memory_target.js';
 import { flipped } from './memory_target.js';
-import { S_IFLNK } from './sim_cluster.js';
+import { S_IFLNK, countBlocks } from './sim_cluster.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 
 function has(s: Scene, target: MemoryTarget, name: string): boolean {
@@ -378,6 +378,26 @@ void t.test('a target cannot leave with a needed part, although it lacks another
   const namespace = await namespaceOf(await snapshotOf([s.near], (await s.status()).id));
   const names = [...namespace.values()].flatMap((found) => found.paths);
   t.strictSame(['a', 'b', 'c'].filter((name) => names.includes(name)), ['a', 'b', 'c']);
+});
+
+void t.test('a partly staged file is released, although its containers were dead', async (t) => {
+  const s = await Scene.start(`${ONE}after: 0s\nrelease: {idle: 0s, stay: 0s}\n`);
+  const bytes = bytesOf('a', 200_000);
+  await s.mount.write('a', bytes);
+  await s.once();
+  // As in a dump from the time between the loss of the references and their return.
+  for (const node of s.cluster.nodes.values()) {
+    if (!node.xattrs.has('scoutfs.hide.arc.done')) continue;
+    node.xattrs.set('scoutfs.hide.arc.dead', Buffer.from(`{"since":${s.clock.now().sec * 1000}}`));
+  }
+  await runDaily(s, 1);
+  const online = (): number => countBlocks(s.mount.find('a'), 'online');
+  s.agent();
+  await s.clock.until(s.mount.read('a', 199_000), 10 * MINUTE_MS);
+  t.ok(online() > 0 && s.offline('a').length === 1, 'the read has staged a part');
+  await s.clock.advance(5 * MINUTE_MS);
+  t.equal(online(), 0);
+  t.ok((await s.read('a')).equals(bytes));
 });
 
 void t.test("rescans continue after another agent's save has moved the cursor back", async (t) => {

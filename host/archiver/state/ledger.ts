@@ -25,7 +25,7 @@
  *   - `put` is durable before the upload starts. The agent that removes it decides the outcome:
  *     it sets either `copy` or `old`.
  *   - `old` and `dead` are final: such objects are still read, but permit no release unless
- *     the mark is `revived`
+ *     the mark is `revived`, or is `needed` and the file is partly offline
  */
 import type { Random } from '../../env/random.js';
 import type { Fields } from '../../observe/archive/stored.js';

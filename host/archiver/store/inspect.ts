@@ -140,6 +140,16 @@ export interface Protection {
   lacking: { ledger: Ledger; targets: string[] }[];
 }
 
+/**
+ * A `dead` mark is final, so an online file is copied again. References protect what is offline.
+ * A partly offline file cannot be copied, so it relies on a container that a sweep has found to be
+ * needed: a deletion then takes a new mark and a new search, which finds the file.
+ */
+function isRemoved({ dead }: Ledger, { onlineBlocks, offlineBlocks }: InodeStat): boolean {
+  if (dead === null || dead.revived === true || onlineBlocks === 0) return false;
+  return offlineBlocks === 0 || dead.needed !== true;
+}
+
 /** Compares the ledgers of a file's record with the file's rule. */
 export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
   ledgers: LedgerCache): Promise<Protection> {
@@ -154,10 +164,7 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
     if (!view.names.includes(referenceName(id))) return unusable(`no reference to container ${id}`);
     const ledger = await ledgers.get(id);
     if (ledger === null) return unusable(`container ${id} has no ledger`);
-    // The mark is final, so online data is copied again. References protect what is offline.
-    if (ledger.dead !== null && ledger.dead.revived !== true && view.stat.onlineBlocks > 0) {
-      return unusable(`container ${id} was removed`);
-    }
+    if (isRemoved(ledger, view.stat)) return unusable(`container ${id} was removed`);
     const good = ledger.copies.filter((c) => isGood(c) && configured.includes(c.target));
     const present = good.filter((c) => holds(c, segment)).map((c) => c.target);
     const targets = view.placement.copies.filter((name) => !present.includes(name));
