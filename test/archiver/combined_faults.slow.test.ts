@@ -380,6 +380,26 @@ void t.test('a target cannot leave with a needed part, although it lacks another
   t.strictSame(['a', 'b', 'c'].filter((name) => names.includes(name)), ['a', 'b', 'c']);
 });
 
+void t.test('a target cannot leave with a part that a stalled agent will confirm', async (t) => {
+  const s = await Scene.start(TWO + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  const before = s.far.objects.size;
+  s.near.failing = 'down';
+  s.mount.mkdir('b');
+  s.cluster.commitAll();
+  const stalled = s.mount.volume();
+  stalled.onStep = (op) => (op.startsWith('setxattr') && s.far.objects.size > before
+    ? new Promise(() => undefined) : undefined);
+  void s.with((ctx) => ctx.catalogue.write({ drain: true }), stalled).catch(() => undefined);
+  await s.clock.advance(1000);
+  t.equal(s.far.objects.size, before + 1);
+  s.near.failing = null;
+  await t.rejects(s.setPolicy(ONE, true), /target far has catalogue parts that near lacks/);
+  await s.once();
+  await t.resolves(s.setPolicy(ONE, true));
+});
+
 void t.test('a partly staged file is released, although its containers were dead', async (t) => {
   const s = await Scene.start(`${ONE}after: 0s\nrelease: {idle: 0s, stay: 0s}\n`);
   const bytes = bytesOf('a', 200_000);

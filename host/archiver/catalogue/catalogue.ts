@@ -89,7 +89,7 @@ export interface Ownership {
 export interface RetainedParts {
   store: PartStore;
   parts: ListedPart[];
-  /** Those of `parts` that belong to the current chain. */
+  /** Those of `parts` that are in the current chain, or that their writer can still add to it. */
   needed: ListedPart[];
   /** False if an unreachable target may have others. */
   isComplete: boolean;
@@ -296,8 +296,8 @@ export class Catalogue {
     for (const part of store.parts) {
       const entry = await files.part(part.number);
       if (entry === null ? part.number >= floor : entry.expired !== true) parts.push(part);
-      if (part.number >= (firstNeeded(state) ?? next) && entry?.confirmed === true &&
-        entry.ids[0] === part.id) needed.push(part);
+      const isKnown = entry?.ids.includes(part.id) === true;
+      if (isKnown && part.number >= (firstNeeded(state) ?? next)) needed.push(part);
     }
     let isComplete = store.reachable.length > 0;
     for (let n = floor; isComplete && store.unreachable.length > 0 && n < next; n++) {
