@@ -5,14 +5,14 @@
  * A task is a list of commands. One that fails is tried again later, and the next one waits for it.
  */
 import { asScoutfsError } from '../../../host/observe/errors.js';
-import type { SimCluster, SimMount } from '../sim_cluster.js';
+import type { SimCluster, SimMount, SimNode } from '../sim_cluster.js';
 import { countBlocks } from '../sim_cluster.js';
 import type { Commands, Recovered } from './commands.js';
 import type { Data, Entry, Layout } from './history.js';
-import { blocksOf, dataOf, includes, nameOf, since, userNodes } from './history.js';
+import { blocksOf, dataOf, includes, nameOf, since, userFiles, userNodes } from './history.js';
 import type { Hosts } from './hosts.js';
 import { checkForgotten, checkReleasedFiles } from './kept.js';
-import { mayBeUnlocated, mayBeUnreadable } from './limits.js';
+import { RECORD, mayBeUnlocated, mayBeUnreadable } from './limits.js';
 import type { Recovery } from './recovery.js';
 import type { Site } from './site.js';
 import { restricted } from './site.js';
@@ -30,6 +30,8 @@ interface Dump {
   archived: { entry: Entry; data: Data }[];
 }
 
+const hasRecord = ({ xattrs }: SimNode): boolean => [...xattrs.keys()].some((n) => RECORD.test(n));
+
 export class Administrator {
   /** Why the first pending command has failed. */
   lastError = '';
@@ -39,6 +41,8 @@ export class Administrator {
   private readonly reverted = new WeakSet<Data>();
   private readonly lostCopies = new WeakSet<Data>();
   private dump: Dump | null = null;
+  /** The files that a roll-forward has restored online. Like new files, they need a new copy. */
+  private restored = new Set<bigint>();
 
   constructor(private readonly site: Site, private readonly commands: Commands,
     private readonly recovery: Recovery, private readonly hosts: Hosts,
@@ -129,7 +133,8 @@ export class Administrator {
       site.cluster.commitAll();
       site.trace('admin: dumps the metadata');
       const archived = history.files.filter((entry) => history.placement(entry).copies
-        .some((name) => dataOf(entry).archivedOn.has(name)))
+        .some((name) => dataOf(entry).archivedOn.has(name)) &&
+        (hasRecord(entry.node) || !this.restored.has(entry.node.ino)))
         .map((entry) => ({ entry, data: dataOf(entry) }));
       this.dump = { cluster: site.cluster.clone(), layout: history.layout, archived };
       return;
@@ -147,6 +152,8 @@ export class Administrator {
       : this.recovery.checkAdopted(result, this.unexpired(dump));
     for (const { check, text } of problems) site.violate(check, text);
     this.continueOn(result, false);
+    this.restored = new Set(userFiles(result.cluster).flatMap(({ node }) =>
+      (hasRecord(node) || dump.cluster.nodes.has(node.ino) ? [] : node.ino)));
     // The adopted volume must be recoverable before an agent has run.
     for (const { check, text } of (await this.recovery.drill(site.survivors)).problems) {
       site.violate(check, text);
