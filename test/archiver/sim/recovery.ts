@@ -217,7 +217,7 @@ export class Recovery {
     noteUncheckedParts(site);
     const part = await this.commands.catalogue().then((status) => status.part, () => null);
     const result = await this.commands.rebuild(restricted(history.layout, targets));
-    const claims = this.claimsOn(targets);
+    const claims = this.claimsOn(targets, typeof result === 'string' ? Infinity : result.part);
     const command = `rebuild from ${targets.join()}`;
     site.trace(`${command}: ${typeof result === 'string' ? result
       : JSON.stringify({ ...result, cluster: undefined, staged: undefined, targets: undefined })}`);
@@ -242,7 +242,7 @@ export class Recovery {
     noteUncheckedParts(site);
     const comparison = new Comparison(site, survivors, result, 'adopt --roll-forward');
     comparison.checkContents();
-    this.checkClaims(comparison, this.claimsOn(survivors), survivors, result.hasGaps);
+    this.checkClaims(comparison, this.claimsOn(survivors, result.part), survivors, result.hasGaps);
     return comparison.problems;
   }
 
@@ -269,12 +269,13 @@ export class Recovery {
     }
   }
 
-  private claimsOn(targets: readonly string[]): Claim[] {
+  /** @param part the number of the last part that the recovery has used */
+  private claimsOn(targets: readonly string[], part: number): Claim[] {
     const { history, survivors } = this.site;
     const sources = targets.length === survivors.length ? [...targets, ALL] : targets;
     for (const source of sources) this.untested.delete(source);
     return sources.flatMap((source) => [...history.entries.values()]
-      .flatMap((entry) => this.claim(entry, source, targets) ?? []));
+      .flatMap((entry) => this.claim(entry, source, targets, part) ?? []));
   }
 
   private checkClaims(comparison: Comparison, claims: readonly Claim[], targets: readonly string[],
@@ -309,7 +310,8 @@ export class Recovery {
   }
 
   /** What is left of a promise after the later changes and faults. */
-  private claim(entry: Entry, source: string, targets: readonly string[]): Claim | null {
+  private claim(entry: Entry, source: string, targets: readonly string[], part: number):
+  Claim | null {
     const { site, site: { history, stored } } = this;
     const fromMs = this.promises.get(source)?.get(entry);
     const lineage = fromMs === undefined ? null : lineageOf(entry, fromMs);
@@ -334,7 +336,8 @@ export class Recovery {
       !paths[0]?.some((path) => paths.every((later) => later.includes(path)));
     // A corrupt copy of a newer version, on any target, can hide an intact older one.
     const isLost = (blocks: Blocks): boolean => stored.isLost(from, blocks, targets) ||
-      stored.isLost(targets, blocks, targets, 'corrupt') || mayBeUnlocated(site, blocks);
+      stored.isLost(targets, blocks, targets, 'corrupt') ||
+      stored.isReplacedLater(targets, blocks, part) || mayBeUnlocated(site, blocks);
     // An empty file needs no copy, so its earlier version expires like any other.
     const isFirm = isRuled && !isDisconnected && !isRenamedAndSaved(lineage, fromMs) &&
       contents.every((blocks) => (blocks.length > 0 || isWithinKeep) && !isLost(blocks));
