@@ -55,6 +55,23 @@ await t.test('--keep disk clears the failure of a file that was truncated to 0',
   t.strictSame([conflicts.files, failed.files], [0, 0]);
 });
 
+await t.test('a conflict in the quarantine is resolved after the file is moved out', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  corruptOnDisk(s, 'a');
+  const { ino } = s.mount.find('a');
+  await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), ino));
+  const resolve = (): Promise<boolean> =>
+    s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, 'copy'));
+  s.mount.mkdir('.scoutfs-archive/quarantine');
+  s.mount.rename('a', '.scoutfs-archive/quarantine/1');
+  await t.rejects(resolve(), /in the quarantine.*move it out/);
+  s.mount.rename('.scoutfs-archive/quarantine/1', 'b');
+  t.equal(await resolve(), true);
+  t.ok((await s.read('b')).equals(bytesOf('a')));
+});
+
 await t.test('the periodic pass waits until the catalogue lists the inodes', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);
   await s.write('a');

@@ -18,6 +18,7 @@ import { CONFLICT, FAILED, readConflict, readRecords, recordName, removeRecordsB
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
+import { isQuarantined } from '../volume/state_paths.js';
 import type { Inode } from '../volume/volume.js';
 
 export type Side = 'disk' | 'copy';
@@ -119,6 +120,11 @@ Promise<boolean> {
   await using file = await ctx.volume.open(ino);
   if (file === null || await readConflict(file) === null) {
     throw errnoError('ENOENT', 'it has no conflict');
+  }
+  const paths = await ctx.volume.paths(ino);
+  if (paths.length > 0 && paths.every(isQuarantined)) {
+    throw errnoError('EINVAL', 'it is in the quarantine, where nothing is archived; move it out '
+      + 'of that directory first, or delete it');
   }
   const kept = side === 'copy' ? await keptRecord(ctx, file) : null;
   const checkUnwritten = async (): Promise<void> => {

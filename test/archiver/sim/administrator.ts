@@ -181,6 +181,7 @@ export class Administrator {
       }, (e: unknown) => {
         this.lastError = `${nameOf(entry)}: ${asScoutfsError(e).message}`;
         site.trace(`admin: ${this.lastError}`);
+        if (this.lastError.endsWith('first, or delete it')) this.remove(ino);
         // Likewise after fallocate, which counts as a write.
         const isGrown = asScoutfsError(e).errno === 'EINVAL' && data.dataVersions.size > 1;
         if (isGrown || mayBeUnreadable(site, data) || site.corruptedWithoutCopy.has(data)) {
