@@ -117,6 +117,8 @@ class ServerCase {
   /** Whether every message was as long as it said: else others begin, or end, inside of it. */
   private framed = true;
   private readonly sockets: RawSocket[] = [];
+  /** Time can pass in `state`. A mount that is fenced meanwhile is reclaimed, with a commit. */
+  private fences = 0;
 
   constructor(private readonly v: Volume, private readonly seed: number,
     private readonly print: (line: string) => void) {
@@ -154,7 +156,10 @@ class ServerCase {
     this.ts = await startServer(this.v, {
       clock: this.clock, env: { clock: this.clock, net: this.net }, term,
       core: newCore(this.seed + term), log: this.log, counters: this.counters,
-      fenceAgent: { fence: () => Promise.resolve('fenced'), reclaimed: () => undefined },
+      fenceAgent: {
+        fence: () => { this.fences++; return Promise.resolve('fenced'); },
+        reclaimed: () => undefined,
+      },
     });
   }
 
@@ -248,17 +253,17 @@ class ServerCase {
   }
 
   private async replay(): Promise<void> {
-    const before = await this.state();
+    const [fences, before] = [this.fences, await this.state()];
     this.last = 'a message again';
     this.print(`${this.rid.toString(16)}: ${this.last}`);
     this.write(pick(this.below, this.sent));
     await settle();
     const after = await this.state();
-    if (this.framed) this.expectNothing(changedByRefused(before, after));
+    if (this.framed && this.fences === fences) this.expectNothing(changedByRefused(before, after));
   }
 
   private async sendAndCheck(d: Draft, valid: boolean): Promise<void> {
-    const before = await this.state();
+    const [fences, before] = [this.fences, await this.state()];
     this.last = describeDraft(d);
     const bytes = encodeDraft(d);
     this.sent.push(bytes);
@@ -272,7 +277,7 @@ class ServerCase {
     if (outcome === 'closed') this.result.closed += 1;
     if (outcome === 'error') this.result.refused += 1;
     const refused = outcome === 'closed' || outcome === 'error';
-    if (refused && !PARTLY_DONE.has(d.cmd) && this.framed) {
+    if (refused && !PARTLY_DONE.has(d.cmd) && this.framed && this.fences === fences) {
       this.expectNothing(changedByRefused(before, after));
     }
     this.expectNothing(changedOfOthers(before, after, this.v, this.honest));
