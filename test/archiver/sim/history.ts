@@ -261,8 +261,9 @@ export class History {
   }
 
   private observeRollback(entry: Entry, node: SimNode): void {
-    const alike = entry.versions.filter(({ data }) =>
-      data.mtimeNs === node.mtimeNs && data.dataVersions.has(node.dataVersion));
+    // Two writes can have one mtime, and a restored file can get the data version of the other.
+    const alike = entry.versions.filter(({ data }) => data.mtimeNs === node.mtimeNs &&
+      data.dataVersions.has(node.dataVersion) && data.sizes.has(node.size));
     // The two sides of a resolved conflict differ only in their bytes.
     const earlier = alike.findLast(({ data }) => includes(data.good, blocksOf(node)))
       ?? alike.at(-1);
