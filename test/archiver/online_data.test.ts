@@ -55,6 +55,24 @@ await t.test('--keep disk clears the failure of a file that was truncated to 0',
   t.strictSame([conflicts.files, failed.files], [0, 0]);
 });
 
+await t.test('--keep disk does not accept corruption that it has only just found', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  corruptOnDisk(s, 'a');
+  const { ino } = s.mount.find('a');
+  await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), ino));
+  await s.mount.write('a', bytesOf('second'));
+  await s.once();
+  corruptOnDisk(s, 'a');
+  const resolve = (side: 'disk' | 'copy'): Promise<boolean> =>
+    s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, side));
+  await t.rejects(resolve('disk'), /has a new conflict/);
+  t.equal(await resolve('copy'), false, 'the first conflict remains');
+  t.equal(await resolve('disk'), true);
+  t.ok((await s.read('a')).equals(bytesOf('second')));
+});
+
 await t.test('a conflict in the quarantine is resolved after the file is moved out', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);
   await s.write('a');

@@ -12,7 +12,7 @@ import { copyNow } from '../copy/copy_now.js';
 import { releaseForKept } from '../reclaim/release.js';
 import { differsFrom, verifyOnline } from '../stage/conflict.js';
 import type { StageService } from '../stage/stage.js';
-import type { FileRecord } from '../state/record.js';
+import type { Conflict, FileRecord } from '../state/record.js';
 import { CONFLICT, FAILED, readConflict, readRecords, recordName, removeRecordsBefore }
   from '../state/record.js';
 import type { Context } from '../store/context.js';
@@ -58,6 +58,14 @@ async function archiveDisk(ctx: Context, stager: StageService, file: Inode): Pro
   if (unusable === null || view.stat.onlineBlocks === 0) return view;
   throw errnoError('EAGAIN', 'the contents on disk must be archived first, which has failed: '
     + (ctx.targets.problems()[0]?.message ?? unusable));
+}
+
+/** The administrator has not decided about corruption that `archiveDisk` has only just found. */
+async function checkNoNewConflict(file: Inode, known: Conflict): Promise<void> {
+  const kept = (await readConflict(file))?.kept ?? [];
+  if (kept.every((name) => known.kept.includes(name))) return;
+  throw errnoError('EAGAIN', 'it has a new conflict, because its present contents do not match '
+    + "their copy; save that copy with '--to FILE', compare, and resolve it again");
 }
 
 async function replaceWithKept(ctx: Context, stager: StageService, file: Inode, view: FileView,
@@ -118,9 +126,8 @@ async function unmark(file: Inode, winner: FileRecord | null): Promise<boolean> 
 export async function resolveConflict(ctx: Context, stager: StageService, ino: bigint, side: Side):
 Promise<boolean> {
   await using file = await ctx.volume.open(ino);
-  if (file === null || await readConflict(file) === null) {
-    throw errnoError('ENOENT', 'it has no conflict');
-  }
+  const known = file && await readConflict(file);
+  if (file === null || known === null) throw errnoError('ENOENT', 'it has no conflict');
   const paths = await ctx.volume.paths(ino);
   if (paths.length > 0 && paths.every(isQuarantined)) {
     throw errnoError('EINVAL', 'it is in the quarantine, where nothing is archived; move it out '
@@ -135,6 +142,7 @@ Promise<boolean> {
   await checkUnwritten();
   const view = await archiveDisk(ctx, stager, file);
   await checkUnwritten();
+  if (kept === null) await checkNoNewConflict(file, known);
   if (kept !== null) await replaceWithKept(ctx, stager, file, view, kept);
   const isEnded = await unmark(file, kept);
   await removeLoser(ctx, file);

@@ -178,7 +178,7 @@ export class Administrator {
         site.count(`kept ${side}`);
         // The copy of an earlier conflict can only be saved elsewhere.
         if (!isEnded) this.lostCopies.add(data);
-      }, (e: unknown) => {
+      }, async (e: unknown) => {
         this.lastError = `${nameOf(entry)}: ${asScoutfsError(e).message}`;
         site.trace(`admin: ${this.lastError}`);
         if (this.lastError.endsWith('first, or delete it')) this.remove(ino);
@@ -186,6 +186,9 @@ export class Administrator {
         const isGrown = asScoutfsError(e).errno === 'EINVAL' && data.dataVersions.size > 1;
         if (isGrown || mayBeUnreadable(site, data) || site.corruptedWithoutCopy.has(data)) {
           this.lostCopies.add(data);
+        } else if (asScoutfsError(e).errno === 'EINVAL') {
+          // The conflict is an earlier one, and no agent has found the present corruption yet.
+          await this.commands.verifyOnline([ino]).catch(() => undefined);
         }
       });
     }
