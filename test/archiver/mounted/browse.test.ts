@@ -75,7 +75,7 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
 
   await t.test('the history behind a symlink is not shown as that of a directory', async (t) => {
     for (const args of [['ls', '--at', then], ['diff', then], ['ls', '--deleted']]) {
-      t.match(rig.scoutfs('archive', ...args, 'q/cur/x', '-p', rig.mnt), REFUSED, args[0]);
+      t.match(rig.scoutfs('archive', ...args, 'q/cur/x', '-p', rig.mnt), REFUSED, args.join(' '));
     }
     t.strictSame(rows(['change', 'path'], 'diff', then, '--no-dereference', 'q/cur/x'),
       ['deleted q/cur/x']);

@@ -345,7 +345,10 @@ export class Oracles implements Observer {
       if (!data.archivedOn.has(name) || blocks === undefined ||
         data.good.some((each) => stored.has(name, each, (o) => o !== object))) continue;
       const isRuled = history.placements(entry, fromMs).every((r) => r.copies.includes(name));
-      const keptFromMs = untilMs === Infinity ? untilMs : data.unreferencedMs ?? untilMs;
+      // Limit 6.
+      const isCopyNeeded = untilMs === Infinity && (history.placement(entry).copies.length > 0 ||
+        countBlocks(entry.node as SimNode, 'offline') > 0);
+      const keptFromMs = isCopyNeeded ? untilMs : data.unreferencedMs ?? untilMs;
       const isElsewhere =
         site.survivors.some((other) => other !== name && stored.has(other, blocks));
       const wasMoved = site.allTargets.some((other) => other !== name && data.good.some((each) =>
