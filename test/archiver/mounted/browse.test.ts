@@ -86,7 +86,7 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
   await t.test('a slash after a symlink that has replaced a directory', async (t) => {
     for (const path of ['q/cur/', 'q/cur/.']) {
       for (const args of [['restore', '--overwrite', '--at'], ['ls', '--at'], ['diff']]) {
-        t.match(rig.scoutfs('archive', ...args, then, path, '-p', rig.mnt), REFUSED, args[0]);
+        t.match(rig.scoutfs('archive', ...args, then, path, '-p', rig.mnt), REFUSED, args.join(' '));
       }
     }
     t.strictSame(rows(['path'], 'ls', '--at', then, '--no-dereference', 'q/cur/'),
