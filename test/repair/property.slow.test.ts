@@ -12,8 +12,11 @@ import { runSeed, volumeOfSeed } from './property.js';
 import { agedVolume, volumeMaker } from './volumes.js';
 
 const SEEDS = nightly() ? 500 : 11;
-/** Files from bad leaves on a corrupt data device; a leaf without its header and hash table. */
-const RARE_SEEDS = nightly() ? [] : [47, 107, 171];
+/**
+ * Files from bad leaves on a corrupt data device; a leaf without its header and hash table; a lost
+ * commit that is older than that of another mount.
+ */
+const RARE_SEEDS = nightly() ? [] : [47, 107, 171, 421];
 
 void t.test('random corruption', { skip: nightly() && skipWithoutZstd() }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-repair');

@@ -133,7 +133,9 @@ export function reportLate(plan: Plan, evidence: Evidence, bounds: Bounds): Clai
   for (const [ino, { seq, exists, isSkipped }] of late) {
     // In a gap, the copy of a committed item is evidence for recover.ts.
     const isInGap = evidence.histories.has(ino) || evidence.gapsAt(inodeId(ino)).length > 0;
-    if (seq <= committedSeq && isInGap && !isSkipped) {
+    // The gap can be in another mount's log tree, so that an older live version has won.
+    const isStale = existing.has(ino) && !plan.losses.recovered.has(ino);
+    if (seq <= committedSeq && isInGap && !isSkipped && !isStale) {
       late.delete(ino);
     } else if (existing.has(ino) || isInGap) {
       if (exists && !existing.has(ino) && !plan.losses.recovered.has(ino)) {
