@@ -97,8 +97,8 @@ export class Selection implements AsyncDisposable {
   private readonly views = new Map<ListedPart, SnapshotView>();
   private history: NameHistory | null = null;
   private timeline: Timeline | null = null;
-  /** The numbers of the parts without a predecessor. */
-  private chainStarts: number[] | null = null;
+  /** Whether a part has no predecessor, for those that were read to find out. */
+  private readonly startsChain = new Map<ListedPart, boolean>();
   private isBatched = false;
   /** The newest part that a path was found in. */
   private latest: ListedPart | null = null;
@@ -251,18 +251,21 @@ export class Selection implements AsyncDisposable {
     if (first?.ino !== second?.ino || first?.crtime !== second?.crtime) return false;
     const [name, other] = [a, b].map(({ entries }) => entries.at(-1)?.name.toString('latin1'));
     if (name !== other) return false;
-    return a.part.number === b.part.number ||
-      !(await this.loadChainStarts()).some((n) => (n <= a.part.number) !== (n <= b.part.number));
+    const numbers = [a.part.number, b.part.number];
+    return await this.isOneChain(Math.min(...numbers), Math.max(...numbers));
   }
 
-  private async loadChainStarts(): Promise<number[]> {
-    if (this.chainStarts !== null) return this.chainStarts;
-    const [{ store }, starts] = [this.recovery, [] as number[]];
-    for (const listed of store.parts) {
-      const part = await store.read(listed, () => undefined);
-      if (part?.header.previous === null) starts.push(listed.number);
+  /** Whether no chain starts after part `first`, up to part `last`. */
+  private async isOneChain(first: number, last: number): Promise<boolean> {
+    if (first === last) return true;
+    const { store } = this.recovery;
+    for (const listed of store.parts.filter(({ number }) => number > first && number <= last)) {
+      const isStart = this.startsChain.get(listed) ??
+        (await store.read(listed, () => undefined))?.header.previous === null;
+      this.startsChain.set(listed, isStart);
+      if (isStart) return false;
     }
-    return this.chainStarts = starts;
+    return true;
   }
 
   /** Batches share a timeline, so that the history is not read again for each. */

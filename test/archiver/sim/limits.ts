@@ -34,7 +34,8 @@
  *      Double fault: the volume is lost with all targets of a file's rule. A target of its former
  *      rule owes its earlier version to a rebuild only within `keep`, and only to the first one.
  *      Race: a file loses its references, and changes before they are restored. `keep` then counts
- *      from their loss, as it does for an online file whose rule asks for no copy.
+ *      from their loss. It does so even without a change if the file is online and its rule asks
+ *      for no copy.
  *   7  A part is not an atomic snapshot: a file that was renamed or deleted just before the loss
  *      can come back under an earlier name or in lost+found.
  *   8  (Unused.)
