@@ -23,6 +23,7 @@ import { failureOf, unlessMissing } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Created, Inode, NewFile, Volume } from '../volume/volume.js';
+import { ledgersAfter } from './earlier.js';
 import { Inventory } from './inventory.js';
 import type { InodeLine } from './line.js';
 import { numberOfId } from './part.js';
@@ -145,12 +146,14 @@ class LedgerImporter {
   }
 }
 
-/** Adds the facts of a snapshot's ledgers to the volume. @returns how many ledgers are new */
-export async function importLedgers(d: AdoptDeps, snapshot: Snapshot,
-  progress: (done: number) => void = () => undefined): Promise<number> {
+type Progress = (done: number) => void;
+
+async function importLines(d: AdoptDeps,
+  lines: AsyncIterable<[bigint, InodeLine]> | Map<bigint, InodeLine>, progress?: Progress):
+Promise<number> {
   let [done, added] = [0, 0];
   const importer = new LedgerImporter(d);
-  const imports = mapAhead(ledgerLines(snapshot), importer.batch.parallel, ([id, line]) =>
+  const imports = mapAhead(lines, importer.batch.parallel, ([id, line]) =>
     importer.import(id, line).catch((e: unknown) => {
       if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
       d.log.warn(asScoutfsError(e).message);
@@ -158,8 +161,26 @@ export async function importLedgers(d: AdoptDeps, snapshot: Snapshot,
     }));
   for await (const isNew of imports) {
     if (isNew) added++;
-    progress(++done);
+    progress?.(++done);
   }
+  return added;
+}
+
+/** Adds the facts of a snapshot's ledgers to the volume. @returns how many ledgers are new */
+export function importLedgers(d: AdoptDeps, snapshot: Snapshot, progress?: Progress):
+Promise<number> {
+  return importLines(d, ledgerLines(snapshot), progress);
+}
+
+/**
+ * `importLedgers` for the newest snapshot and for an unfinished base after it. Such a base can take
+ * days, and is the only record of the copies that have replaced corrupt ones meanwhile.
+ */
+export async function importNewestLedgers(d: AdoptDeps, store: PartStore, newest: Snapshot,
+  progress: Progress): Promise<number> {
+  const later = ledgersAfter(store, newest.chain.head, (message) => { d.log.warn(message); });
+  let added = await importLedgers(d, newest, progress);
+  for await (const ledgers of later) added += await importLines(d, ledgers);
   return added;
 }
 

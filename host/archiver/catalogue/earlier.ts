@@ -114,6 +114,17 @@ export function decoded(text: string): InodeLine | null {
   }
 }
 
+function linesOf(part: PartContents, { number }: ListedPart, warn: SearchOptions['warn']):
+PartLines | null {
+  try {
+    return new PartLines(part);
+  } catch (e) {
+    if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
+    warn(`catalogue part ${number}: ${asScoutfsError(e).message}`);
+    return null;
+  }
+}
+
 const entryKey = ({ dir, name }: Link): string => `entry ${dir}/${name.toString('latin1')}`;
 
 class Search<W extends Wanted> {
@@ -207,13 +218,7 @@ Promise<Searched> {
       o.warn(message);
     });
     if (part === null && mayExist) isAllRead = false;
-    let lines: PartLines | null = null;
-    try {
-      lines = part && new PartLines(part);
-    } catch (e) {
-      if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
-      o.warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);
-    }
+    const lines = part && linesOf(part, listed, o.warn);
     if (lines !== null && o.onFormerName !== undefined) {
       for (const each of state.learnNames(lines)) o.onFormerName(each, listed);
     }
@@ -277,4 +282,23 @@ Promise<Searched & { found: Map<bigint, FoundLedger> }> {
     return found.has(id);
   });
   return { ...searched, found };
+}
+
+/** The ledgers of each part after `head`, newest part first. */
+export async function* ledgersAfter(store: PartStore, head: ListedPart,
+  warn: SearchOptions['warn']): AsyncGenerator<Map<bigint, InodeLine>> {
+  for (const listed of store.parts.filter(({ number }) => number > head.number).reverse()) {
+    // The selection of `head` has reported the parts that cannot be read.
+    const part = await store.read(listed, () => undefined);
+    const lines = part && linesOf(part, listed, warn);
+    if (lines === null) continue;
+    const ledgers = new Map<bigint, InodeLine>();
+    for (const { name, text } of lines.files) {
+      if (name === null || !/^"\d{1,20}"$/.test(name)) continue;
+      const [id, inode] = [BigInt(name.slice(1, -1)), decoded(text)];
+      if (inode === null || ledgers.has(id)) continue;
+      if (inode.links.some((link) => lines.pathOf(link) === ledgerPath(id))) ledgers.set(id, inode);
+    }
+    yield ledgers;
+  }
 }

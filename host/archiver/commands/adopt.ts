@@ -14,7 +14,7 @@
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
-import { importLedgers, markMissingCopies } from '../catalogue/adopt.js';
+import { importNewestLedgers, markMissingCopies } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
@@ -331,7 +331,7 @@ Promise<Adopted> {
   const owned = before.owned || waiting !== null;
   await using snapshot = owned ? null : await recovery.load();
   let containers = snapshot === null ? 0
-    : await importLedgers(deps, snapshot, (n) => { progress.count('containers', n); });
+    : await importNewestLedgers(deps, store, snapshot, (n) => { progress.count('containers', n); });
   progress.print('checking the containers');
   const { ids, listed } = await knownContainers(ctx, recovery);
   const lost = await ctx.mender.restoreLedgers(ids);

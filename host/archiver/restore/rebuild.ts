@@ -11,7 +11,8 @@
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
-import { importLedgers, mapLedgers, markMissingCopies } from '../catalogue/adopt.js';
+import { importLedgers, importNewestLedgers, mapLedgers, markMissingCopies }
+  from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { Snapshot } from '../catalogue/snapshot.js';
@@ -71,7 +72,7 @@ Promise<void> {
   await importLedgers(recovery.deps(volume), snapshot, count);
   if (snapshot.chain.head === store.parts.at(-1)) return;
   await using newest = await Snapshot.load(store, { scratch, warn });
-  await importLedgers(recovery.deps(volume), newest, count);
+  await importNewestLedgers(recovery.deps(volume), store, newest, count);
 }
 
 /**

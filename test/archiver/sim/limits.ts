@@ -16,7 +16,6 @@
  *   2  Race: release, `forget`, `rebuild` and `adopt` trust a copy between its corruption and its
  *      next read, which for a cold copy is the next stage. A failed read is forgotten if its
  *      process is interrupted before the commit, or its ledger is lost.
- *      A recovery also trusts it while only an unfinished base names its replacement.
  *      Race: a part that is being copied to a target counts before it has been read back.
  *   3  Double fault: a target loses or misses a part, and before it is filled again, the volume is
  *      lost with every target that has the part. A part that all targets have lost takes its

@@ -137,13 +137,11 @@ class Comparison {
     }
   }
 
-  /** Limit 2: a copy is corrupt, and the catalogue has no other. */
+  /** Limit 2: a copy is corrupt, and the targets have no other. */
   private mayBeCorrupt({ versions }: Entry, { size }: SimNode): boolean {
-    const { site: { stored }, targets, result } = this;
     return versions.filter(({ data }) => data.sizes.has(size))
       .flatMap(({ data }) => [...data.good, ...data.rotten])
-      .some((blocks) => stored.isLost(targets, blocks, targets, 'corrupt') ||
-        stored.isReplacedLater(targets, blocks, result.part));
+      .some((blocks) => this.site.stored.isLost(this.targets, blocks, this.targets, 'corrupt'));
   }
 
   private isIn(paths: readonly string[], node: SimNode): boolean {
@@ -217,7 +215,7 @@ export class Recovery {
     noteUncheckedParts(site);
     const part = await this.commands.catalogue().then((status) => status.part, () => null);
     const result = await this.commands.rebuild(restricted(history.layout, targets));
-    const claims = this.claimsOn(targets, typeof result === 'string' ? Infinity : result.part);
+    const claims = this.claimsOn(targets);
     const command = `rebuild from ${targets.join()}`;
     site.trace(`${command}: ${typeof result === 'string' ? result
       : JSON.stringify({ ...result, cluster: undefined, staged: undefined, targets: undefined })}`);
@@ -242,7 +240,7 @@ export class Recovery {
     noteUncheckedParts(site);
     const comparison = new Comparison(site, survivors, result, 'adopt --roll-forward');
     comparison.checkContents();
-    this.checkClaims(comparison, this.claimsOn(survivors, result.part), survivors, result.hasGaps);
+    this.checkClaims(comparison, this.claimsOn(survivors), survivors, result.hasGaps);
     return comparison.problems;
   }
 
@@ -269,13 +267,12 @@ export class Recovery {
     }
   }
 
-  /** @param part the number of the last part that the recovery has used */
-  private claimsOn(targets: readonly string[], part: number): Claim[] {
+  private claimsOn(targets: readonly string[]): Claim[] {
     const { history, survivors } = this.site;
     const sources = targets.length === survivors.length ? [...targets, ALL] : targets;
     for (const source of sources) this.untested.delete(source);
     return sources.flatMap((source) => [...history.entries.values()]
-      .flatMap((entry) => this.claim(entry, source, targets, part) ?? []));
+      .flatMap((entry) => this.claim(entry, source, targets) ?? []));
   }
 
   private checkClaims(comparison: Comparison, claims: readonly Claim[], targets: readonly string[],
@@ -310,8 +307,7 @@ export class Recovery {
   }
 
   /** What is left of a promise after the later changes and faults. */
-  private claim(entry: Entry, source: string, targets: readonly string[], part: number):
-  Claim | null {
+  private claim(entry: Entry, source: string, targets: readonly string[]): Claim | null {
     const { site, site: { history, stored } } = this;
     const fromMs = this.promises.get(source)?.get(entry);
     const lineage = fromMs === undefined ? null : lineageOf(entry, fromMs);
@@ -336,8 +332,7 @@ export class Recovery {
       !paths[0]?.some((path) => paths.every((later) => later.includes(path)));
     // A corrupt copy of a newer version, on any target, can hide an intact older one.
     const isLost = (blocks: Blocks): boolean => stored.isLost(from, blocks, targets) ||
-      stored.isLost(targets, blocks, targets, 'corrupt') ||
-      stored.isReplacedLater(targets, blocks, part) || mayBeUnlocated(site, blocks);
+      stored.isLost(targets, blocks, targets, 'corrupt') || mayBeUnlocated(site, blocks);
     // An empty file needs no copy, so its earlier version expires like any other.
     const isFirm = isRuled && !isDisconnected && !isRenamedAndSaved(lineage, fromMs) &&
       contents.every((blocks) => (blocks.length > 0 || isWithinKeep) && !isLost(blocks));

@@ -155,21 +155,6 @@ export class StoredData {
       .some((object) => !this.alternatives(object, id, readable).some(isKnown)));
   }
 
-  /**
-   * Whether a block is corrupt on these targets, and only parts after `lastNumber` name its
-   * replacement. Those of an unfinished base end the fault, but no recovery can use them yet.
-   */
-  isReplacedLater(targets: readonly string[], blocks: Blocks, lastNumber: number): boolean {
-    const knows = (o: SentObject, options = {}): boolean =>
-      this.parts.knows(targets, nameOfObject(o), options);
-    return blocks.some((id) => this.places.get(id)?.some(({ object, member }) => {
-      const others = this.alternatives(object, id, targets).filter((o) => knows(o));
-      return targets.includes(object.target.name) && object.target.objects.has(object.key) &&
-        !isIntact(object, member) && others.length > 0 &&
-        !others.some((o) => knows(o, { lastNumber }));
-    }));
-  }
-
   /** The objects with which a target has lost blocks that a whole object on `sources` still has. */
   repairable(target: string, blocks: Blocks, sources: readonly string[]): SentObject[] {
     return blocks.filter((id) => !this.has(target, [id])).flatMap((id) =>

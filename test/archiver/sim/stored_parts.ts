@@ -93,9 +93,8 @@ export class StoredParts {
   }
 
   /** Whether an intact part on one of these targets names the copy `TARGET:KEY`. */
-  knows(names: readonly string[], copy: string,
-    { withInterim = false, lastNumber = Infinity } = {}): boolean {
-    return [...this.parts].some(([id, part]) => parseInt(id.slice('n/'.length), 10) <= lastNumber &&
+  knows(names: readonly string[], copy: string, { withInterim = false } = {}): boolean {
+    return [...this.parts.values()].some((part) =>
       (withInterim || !part.isInterim) && part.copies.has(copy) && isIntactOn(part, names));
   }
 
