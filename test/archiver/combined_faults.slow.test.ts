@@ -9,6 +9,7 @@ import { catalogueNeeds } from '../../host/archiver/reclaim/witness.js';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { Stop } from '../../host/archiver/stop.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
 import { namespaceOf, snapshotOf } from './catalogue/oracle.js';
 import type { MemoryTarget } from './memory_target.js';
 import { flipped } from './memory_target.js';
@@ -362,7 +363,8 @@ void t.test('a target cannot leave while the others lack its catalogue', async (
   t.ok([...namespace.values()].some(({ paths }) => paths.includes('a')));
 });
 
-void t.test('a target cannot leave with a needed part, although it lacks another', async (t) => {
+/** Only `near` has the part with `b`, and only `far` the one with `c`. */
+async function afterOutagesInTurn(): Promise<Scene> {
   const s = await Scene.start(TWO + ON_DEMAND);
   await s.write('a');
   await s.once();
@@ -372,6 +374,21 @@ void t.test('a target cannot leave with a needed part, although it lacks another
     await writeCatalogue(s);
     down.failing = null;
   }
+  return s;
+}
+
+function partsOnlyOnFar(s: Scene): string[] {
+  return [...s.far.objects.keys()].filter((key) => /^n\/\d/.test(key) && !s.near.objects.has(key));
+}
+
+function failReads(target: MemoryTarget, keys: readonly string[]): void {
+  target.onStep = ({ op, key }) => {
+    if (op === 'get' && keys.includes(key)) throw new TargetError('down', target.name, 'I/O error');
+  };
+}
+
+void t.test('a target cannot leave with a needed part, although it lacks another', async (t) => {
+  const s = await afterOutagesInTurn();
   await t.rejects(s.setPolicy(ONE, true), /target far has catalogue parts that near lacks/);
   await s.once();
   await s.setPolicy(ONE, true);
@@ -379,6 +396,40 @@ void t.test('a target cannot leave with a needed part, although it lacks another
   const names = [...namespace.values()].flatMap((found) => found.paths);
   t.strictSame(['a', 'b', 'c'].filter((name) => names.includes(name)), ['a', 'b', 'c']);
 });
+
+void t.test('a target cannot leave because one read of a needed part fails', async (t) => {
+  const s = await afterOutagesInTurn();
+  failReads(s.far, partsOnlyOnFar(s));
+  await t.rejects(s.setPolicy(ONE, true), /parts that near lacks.*I\/O error.*make it unreachable/);
+});
+
+void t.test('a target cannot leave with a needed part that is truncated elsewhere', async (t) => {
+  const s = await afterOutagesInTurn();
+  for (const key of partsOnlyOnFar(s)) {
+    s.near.objects.set(key, { bytes: Buffer.alloc(0), state: 'warm' });
+  }
+  await t.rejects(s.setPolicy(ONE, true), /target far has catalogue parts that near lacks/);
+  await s.once();
+  await t.resolves(s.setPolicy(ONE, true));
+});
+
+for (const loss of ['unreachable', 'corrupt', 'unreadable in an audit']) {
+  void t.test(`a target can leave with a needed part that is ${loss}`, async (t) => {
+    const s = await afterOutagesInTurn();
+    if (loss === 'unreachable') {
+      s.far.failing = 'down';
+    } else if (loss === 'corrupt') {
+      for (const key of partsOnlyOnFar(s)) s.far.corrupt(key, 40);
+    } else {
+      failReads(s.far, partsOnlyOnFar(s));
+      await s.with((ctx) => ctx.catalogue.maintain({ keepMs: null, verify: true }));
+    }
+    await s.setPolicy(ONE, true);
+    await s.once();
+    const namespace = await namespaceOf(await snapshotOf([s.near], (await s.status()).id));
+    t.ok([...namespace.values()].some(({ paths }) => paths.includes('c')), 'a new base has it');
+  });
+}
 
 void t.test('a target cannot leave with a part that a stalled agent will confirm', async (t) => {
   const s = await Scene.start(TWO + ON_DEMAND);

@@ -7,7 +7,7 @@
  */
 import { errnoError } from '../../observe/errors.js';
 import { U64Set } from '../../util/u64_set.js';
-import type { ListedPart, PartStore } from '../catalogue/part_store.js';
+import type { ListedPart, PartStore, ReadFailure } from '../catalogue/part_store.js';
 import type { Copy } from '../state/ledger.js';
 import { isGood, ledgerIds, readLedger } from '../state/ledger.js';
 import { membersOf, referencedContainers } from '../state/members.js';
@@ -100,12 +100,23 @@ export async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     + ctx.targets.reports().map((problem) => `; ${problem.message}`).join(''));
 }
 
-/** The first readable one of `parts` that none of the `remaining` targets shows. */
-export async function leavingPart(store: PartStore, parts: readonly ListedPart[],
-  remaining: readonly string[]): Promise<ListedPart | undefined> {
-  for (const part of parts) {
-    if (part.replicas.some(({ target }) => remaining.includes(target.name))) continue;
-    if (await store.read(part, () => undefined) !== null) return part;
+/**
+ * The first of `parts` that the `remaining` targets lack, unless it is known to be corrupt.
+ * @returns also the error of its read, if that failed
+ */
+export async function leavingPart(ctx: Context, store: PartStore, parts: readonly ListedPart[],
+  remaining: readonly string[]): Promise<{ part: ListedPart; error?: string } | undefined> {
+  const reader = ctx.catalogue.skippingUnreadable(store);
+  for (const listed of parts) {
+    const staying = listed.replicas.filter(({ target }) => remaining.includes(target.name));
+    const part = { ...listed, replicas: listed.replicas.filter((each) => !staying.includes(each)) };
+    // An interrupted upload can leave a truncated object on either side.
+    if (part.replicas.every(({ size }) => staying.some((each) => each.size === size)) ||
+      await store.read({ ...listed, replicas: staying }, () => undefined) !== null) continue;
+    const failures: ReadFailure[] = [];
+    if (await reader.read(part, (failure) => failures.push(failure)) !== null) return { part };
+    const error = failures.find(({ corrupt }) => !corrupt)?.message;
+    if (error !== undefined) return { part, error };
   }
   return undefined;
 }
@@ -125,13 +136,15 @@ export async function checkNoLastCatalogue(ctx: Context, leaving: readonly strin
   const isListed = (name: string): boolean => targets.get(name)?.base !== 0;
   const { store, needed } = await ctx.catalogue.retainedParts();
   // After outages in turn, only the targets together have the chain, and none of them is ahead.
-  const part = await leavingPart(store, needed, remaining);
+  const { part, error } = await leavingPart(ctx, store, needed, remaining) ?? {};
   const ahead = leaving.filter((name) =>
     part?.replicas.some(({ target }) => target.name === name) === true ||
     (isListed(name) && used.every((other) => seqOf(other) < seqOf(name))));
   if (ahead.length === 0) return;
   throw errnoError('EBUSY', `target ${ahead.join(', ')} has catalogue parts that `
-    + `${used.join(', ')} lacks: let the agent copy them, or run 'scoutfs archive run --once'`);
+    + `${used.join(', ')} lacks: let the agent copy them, or run 'scoutfs archive run --once'`
+    + (error === undefined ? ''
+      : `; ${error}; if that target is permanently unreadable, make it unreachable first`));
 }
 
 /** The names among `names` that some ledger has a copy on. */

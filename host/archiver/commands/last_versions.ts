@@ -191,8 +191,9 @@ export async function checkNoLastParts(ctx: Context, leaving: readonly string[],
   remaining: readonly string[]): Promise<void> {
   if ((await targetsWithCopies(ctx, remaining)).size === 0) return;
   const { store, parts } = await ctx.catalogue.retainedParts();
-  const part = await leavingPart(store, parts, remaining);
+  const { part, error } = await leavingPart(ctx, store, parts, remaining) ?? {};
   if (part === undefined) return;
   throw errnoError('EBUSY', `target ${leaving.join(', ')} has catalogue parts within 'keep' that `
-    + `no other target shows, such as part ${part.number}: ${WAY_OUT}`);
+    + `no other target shows, such as part ${part.number}: ${WAY_OUT}`
+    + (error === undefined ? '' : `; ${error}`));
 }
