@@ -10,8 +10,7 @@ import {
 import type {
   MountedVolume, Recovery, RestoreOptions, Source, TreeFileSystem,
 } from '../../archiver.js';
-import { mountEntryOf } from '../../env/os/mount_root.js';
-import { isScoutfs } from '../../env/os/mount_table.js';
+import { isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
 import { decodePath, encodePath, escapePath, realPath } from '../../env/os/path_bytes.js';
 import { realScratch } from '../../env/scratch.js';
 import { errnoError } from '../../observe/errors.js';
@@ -76,7 +75,7 @@ Promise<{ directory: string; rest: Buffer[] } | null> {
     if (stat === null) return null;
     if (!stat.isSymbolicLink()) continue;
     const directory = realPath(prefix(i));
-    const isInside = root === 'any volume' ? isScoutfs(mountEntryOf(directory))
+    const isInside = root === 'any volume' ? isScoutfs(mountOf(directory, mountTable()))
       : await namesBelow(root, directory) !== null;
     if (isInside) return { directory, rest: names.slice(i).map(encodePath) };
   }

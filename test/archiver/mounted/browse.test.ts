@@ -102,6 +102,13 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
     t.equal(sh(`cat ${to} || :`, rig.mnt).trim(), 'far');
   });
 
+  await t.test('--no-dereference follows a symlink that leads to the volume', async (t) => {
+    fs.symlinkSync(rig.mnt, join(rig.dir, 'shortcut'));
+    const path = join(rig.dir, 'shortcut/q/far/x');
+    t.match(rig.scoutfs('archive', 'ls', '--at', then, '--no-dereference', path),
+      { status: 0, out: /^restorable .*shortcut\/q\/far\/x/, err: /^$/ });
+  });
+
   fs.rmSync(join(rig.dir, 'near/c'), { recursive: true });
   fs.rmSync(join(rig.mnt, 'p/edited'));
   t.match(rig.scoutfs('archive', 'ls', '--deleted', '--print0', '--p', rig.mnt, 'p/edited'),
