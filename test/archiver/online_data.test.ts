@@ -73,6 +73,21 @@ await t.test('--keep disk does not accept corruption that it has only just found
   t.ok((await s.read('a')).equals(bytesOf('second')));
 });
 
+await t.test('--keep disk reports a new conflict also while the target is down', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+  corruptOnDisk(s, 'a');
+  const { ino } = s.mount.find('a');
+  await s.with((ctx) => verifyOnline(ctx, new StageService(ctx), ino));
+  await s.mount.write('a', bytesOf('second'));
+  await s.once();
+  corruptOnDisk(s, 'a');
+  s.near.failing = 'down';
+  await t.rejects(s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, 'disk')),
+    /has a new conflict/);
+});
+
 await t.test('a conflict in the quarantine is resolved after the file is moved out', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);
   await s.write('a');

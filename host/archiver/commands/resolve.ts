@@ -44,9 +44,7 @@ function isNeverCopied({ placement, stat }: FileView): boolean {
 }
 
 /** Archives the bytes on disk, unless their rule asks for no copy. */
-async function archiveDisk(ctx: Context, stager: StageService, file: Inode): Promise<FileView> {
-  const verdict = await verifyOnline(ctx, stager, file.ino);
-  if (verdict.outcome === 'failed') throw errnoError('EIO', verdict.reason);
+async function archiveDisk(ctx: Context, file: Inode): Promise<FileView> {
   await ctx.state.settle(ctx.clock);
   await copyNow(ctx, [file.ino]);
   await ctx.state.settle(ctx.clock);
@@ -60,7 +58,7 @@ async function archiveDisk(ctx: Context, stager: StageService, file: Inode): Pro
     + (ctx.targets.problems()[0]?.message ?? unusable));
 }
 
-/** The administrator has not decided about corruption that `archiveDisk` has only just found. */
+/** The administrator has not decided about corruption that this command has only just found. */
 async function checkNoNewConflict(file: Inode, known: Conflict): Promise<void> {
   const kept = (await readConflict(file))?.kept ?? [];
   if (kept.every((name) => known.kept.includes(name))) return;
@@ -140,7 +138,11 @@ Promise<boolean> {
       + "'--to FILE', merge the two, then use '--keep disk'");
   };
   await checkUnwritten();
-  const view = await archiveDisk(ctx, stager, file);
+  const verdict = await verifyOnline(ctx, stager, ino);
+  if (verdict.outcome === 'failed') throw errnoError('EIO', verdict.reason);
+  // Also before the copy: if that fails, the next run treats the new conflict as known.
+  if (kept === null) await checkNoNewConflict(file, known);
+  const view = await archiveDisk(ctx, file);
   await checkUnwritten();
   if (kept === null) await checkNoNewConflict(file, known);
   if (kept !== null) await replaceWithKept(ctx, stager, file, view, kept);
