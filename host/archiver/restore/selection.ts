@@ -18,6 +18,7 @@ import type { LastState } from '../catalogue/history.js';
 import { lastStates } from '../catalogue/history.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import { ROOT_INO } from '../catalogue/line.js';
+import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { NameHistory, RemovedTree } from '../catalogue/removal.js';
 import type { Entry, Namespace, Snapshot, SnapshotView } from '../catalogue/snapshot.js';
@@ -97,8 +98,8 @@ export class Selection implements AsyncDisposable {
   private readonly views = new Map<ListedPart, SnapshotView>();
   private history: NameHistory | null = null;
   private timeline: Timeline | null = null;
-  /** Whether a part has no predecessor, for those that were read to find out. */
-  private readonly startsChain = new Map<ListedPart, boolean>();
+  /** By part id: the oldest predecessor that `isOneChain` has reached; null if none is known. */
+  private readonly ancestors = new Map<string, string | null>();
   private isBatched = false;
   /** The newest part that a path was found in. */
   private latest: ListedPart | null = null;
@@ -251,21 +252,28 @@ export class Selection implements AsyncDisposable {
     if (first?.ino !== second?.ino || first?.crtime !== second?.crtime) return false;
     const [name, other] = [a, b].map(({ entries }) => entries.at(-1)?.name.toString('latin1'));
     if (name !== other) return false;
-    const numbers = [a.part.number, b.part.number];
-    return await this.isOneChain(Math.min(...numbers), Math.max(...numbers));
+    const [earlier, later] = a.part.number < b.part.number ? [a, b] : [b, a];
+    return await this.isOneChain(earlier.part, later.part);
   }
 
-  /** Whether no chain starts after part `first`, up to part `last`. */
-  private async isOneChain(first: number, last: number): Promise<boolean> {
-    if (first === last) return true;
-    const { store } = this.recovery;
-    for (const listed of store.parts.filter(({ number }) => number > first && number <= last)) {
-      const isStart = this.startsChain.get(listed) ??
-        (await store.read(listed, () => undefined))?.header.previous === null;
-      this.startsChain.set(listed, isStart);
-      if (isStart) return false;
+  /** False also if a part between the two is missing or unreadable: it may have started a chain. */
+  private async isOneChain(first: ListedPart, last: ListedPart): Promise<boolean> {
+    const { ancestors, recovery: { store } } = this;
+    const visited: string[] = [];
+    let { id } = last;
+    while (numberOfId(id) > first.number) {
+      const listed = store.find(id);
+      if (listed !== undefined && !ancestors.has(id)) {
+        ancestors.set(id, (await store.read(listed, () => undefined))?.header.previous ?? null);
+      }
+      const ancestor = ancestors.get(id);
+      if (ancestor == null) break;
+      visited.push(id);
+      id = ancestor;
     }
-    return true;
+    // Otherwise each path of a long list would visit all parts again.
+    for (const each of visited) ancestors.set(each, id);
+    return numberOfId(id) <= first.number;
   }
 
   /** Batches share a timeline, so that the history is not read again for each. */

@@ -170,3 +170,37 @@ t.test('a rebuild can give the target of a symlink the number of the replaced di
     const source = { ...sourceOf('new/x'), shown: 'cur/x', literal: sourceOf('cur/x').names };
     await t.rejects(a.restore('new/x', { args: { sources: [source] } }), /--no-dereference/);
   });
+
+for (const loss of ['missing', 'corrupt']) {
+  t.test(`a symlink is refused although the first part of the rebuild is ${loss}`, async (t) => {
+    const a = new Archive(t);
+    const [earlier, other] = await a.pack([a.near], 'earlier', 'other');
+    a.part([line(2, DIR, [[1, 'cur']]), archived(4, [[2, 'x']], earlier)]);
+    const rebuilt = [line(2, DIR, [[1, 'new']]), archived(4, [[2, 'x']], other),
+      line(3, SYMLINK, [[1, 'cur']], { target: Buffer.from('new') })];
+    a.part(rebuilt, { previous: 0, base: 2 });
+    a.unwritten.add(1n);
+    a.part(rebuilt, { base: 3 });
+    for (const target of [a.near, a.far]) {
+      if (loss === 'missing') target.objects.delete(keyOf(2));
+      else target.corrupt(keyOf(2), 40);
+    }
+    const source = { ...sourceOf('new/x'), shown: 'cur/x', literal: sourceOf('cur/x').names };
+    await t.rejects(a.restore('new/x', { args: { sources: [source] } }), /--no-dereference/);
+  });
+}
+
+t.test('a symlink to a renamed directory is followed across several parts', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  const names = ['x', 'y', 'z'];
+  a.part([line(2, DIR, [[1, 'cur']]), ...names.map((n, i) => archived(4 + i, [[2, n]], text))]);
+  a.part([line(2, DIR, [[1, 'new']]),
+    line(3, SYMLINK, [[1, 'cur']], { target: Buffer.from('new') })]);
+  a.part([]);
+  a.part([deleted(5)]);
+  const sources = names.map((name) =>
+    ({ ...sourceOf(`new/${name}`), shown: `cur/${name}`, literal: sourceOf(`cur/${name}`).names }));
+  await a.restore([], { args: { sources, isList: true } });
+  t.strictSame(Object.keys(a.files()).sort(), ['new/x', 'new/y', 'new/z']);
+});
