@@ -133,11 +133,11 @@ class ProgressRun {
     const { site } = this;
     const startMs = site.nowMs;
     for (const name of this.names) {
-      let [objects, lacking] = [0, '' as string | undefined];
+      let [objects, lacking] = ['', '' as string | undefined];
       for (;;) {
         const parts = [...site.target(name).objects.keys()].filter((key) => !key.startsWith('c/'));
-        if (parts.length !== objects) lacking = await this.unrecoverable(name);
-        objects = parts.length;
+        if (parts.join() !== objects) lacking = await this.unrecoverable(name);
+        objects = parts.join();
         if (lacking === undefined) break;
         const limitMs = AFTER_MS + this.gatherMs + PERIOD_MS + this.limitMs;
         if (site.nowMs > startMs + limitMs) {
