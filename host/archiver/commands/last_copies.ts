@@ -17,6 +17,7 @@ import type { Context } from '../store/context.js';
 import { describeFile, holds } from '../store/inspect.js';
 import { probeCopy } from '../store/objects.js';
 import { FileCommands } from './file_commands.js';
+import { restoreReferences } from './unreferenced.js';
 
 /** Online files that are collected before they are compared; bounds memory. */
 const UNVERIFIED_MAX = 100_000;
@@ -41,6 +42,7 @@ async function corruptAmong(ctx: Context, inos: ReadonlySet<bigint>): Promise<bi
 /** @throws EBUSY unless the remaining targets show now a good copy of every released file */
 export async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
   remaining: readonly string[]): Promise<void> {
+  await restoreReferences(ctx, leaving);
   await ctx.state.settle(ctx.clock);
   const outcomes = await ctx.mender.restoreLedgers(referencedContainers(ctx.volume));
   for (const [id, outcome] of outcomes) {

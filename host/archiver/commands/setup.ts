@@ -19,6 +19,8 @@ import { hasIdentity } from '../policy/age_keys.js';
 import { parsePolicy } from '../policy/parser.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
 import { probeNewTarget, probeWrite } from '../reclaim/write_probe.js';
+import { verifyOnline } from '../stage/conflict.js';
+import { StageService } from '../stage/stage.js';
 import { ledgerIds, moreName, objectName, openForChange, readLedgerOf, wantName }
   from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
@@ -317,11 +319,14 @@ export async function storePolicy(ctx: Context, text: string, added: readonly Ta
 
 /** No new copy would replace these records, and they would go on claiming one. */
 async function dropExemptRecords(ctx: Context, id: bigint): Promise<void> {
+  const stager = new StageService(ctx);
   for (const { ino } of (await membersOf(ctx.volume, id)).files.filter((m) => m.isCurrent)) {
     await using file = await ctx.volume.open(ino);
     const view = file && await inspect(ctx, file);
     if (file === null || view?.record == null || view.stat.offlineBlocks > 0 ||
       view.placement.copies.length > 0) continue;
+    // The record has the only checksum that can show corruption of the online data.
+    if ((await verifyOnline(ctx, stager, ino)).outcome !== 'good') continue;
     const { version, generation } = view.record;
     await removeRecordsBefore(file, { version, generation: generation + 1 });
   }

@@ -8,7 +8,7 @@
  *   - an object is stored only if each member has the SHA-256 of its record
  *   - `more` is set before an object with gaps is written, so that a crash cannot end the repair
  */
-import { assert } from '../../observe/errors.js';
+import { assert, errnoError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { ContainerWriter, checksumLine, namesHash } from '../format/container.js';
 import { storedRange } from '../format/container_repack.js';
@@ -20,7 +20,7 @@ import { moreName, readLedgerOf } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { describeFile, readRange } from '../store/inspect.js';
+import { describeFile, inspect, markFailed, readRange } from '../store/inspect.js';
 import type { Written } from '../store/objects.js';
 import { readRange as readStored, setFact, upload } from '../store/objects.js';
 import { isOnline } from '../store/thaw_ahead.js';
@@ -79,6 +79,9 @@ export class OnlineSource {
         if (e instanceof StallError) return false;
         if (e !== DIFFERS) throw e;
         discards++;
+        for (const entry of entries) {
+          if (this.rejected.has(keyOf(entry.segment))) await this.requestVerification(entry);
+        }
       }
     }
     return true;
@@ -165,6 +168,23 @@ export class OnlineSource {
     for await (const chunk of readRange(this.ctx, file, segment.offset, segment.length)) {
       this.ctx.stats.readBytes += chunk.length;
       yield chunk;
+    }
+  }
+
+  /** The retry of a failed verification compares the file with its record, and keeps both. */
+  private async requestVerification({ ino, segment }: Entry): Promise<void> {
+    const { ctx } = this;
+    try {
+      await using file = await ctx.volume.open(ino);
+      const view = file && await inspect(ctx, file);
+      // A write or a release explains the difference.
+      if (file === null || view?.failure !== null || !await isOnline(file, segment) ||
+        view.record?.segments.some((each) => keyOf(each) === keyOf(segment)) !== true) return;
+      await markFailed(ctx, ino, 'verify', errnoError('EUCLEAN', DIFFERS.message),
+        { isLogged: true });
+    } catch (e) {
+      // The repair of the container must go on, and `reject` has logged the file.
+      if (isFatal(e)) throw e;
     }
   }
 

@@ -1,0 +1,74 @@
+/**
+ * Restores the lost records and references of released files before a target leaves. The check for
+ * last copies finds files by their references, so it would miss them.
+ *
+ * Invariant: losing an xattr changes the inode, so such a file is ahead of the copy cursor, or the
+ * copy pass has repaired it or marked it as failed.
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { inBatches, mapAhead } from '../../util/async.js';
+import { isBusy } from '../state/busy.js';
+import { ALL_SHARES, Cursor } from '../state/cursor.js';
+import { FAILED, readRecords, recordFor, setReferences } from '../state/record.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { describeFile } from '../store/inspect.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Inode } from '../volume/volume.js';
+
+/** Files whose records are searched in one pass over the catalogue. */
+const SEARCH_FILES = 100_000;
+
+async function* unchecked({ volume, state, clock }: Context): AsyncGenerator<bigint> {
+  const cursor = new Cursor(volume, state, 'copy');
+  await cursor.assign(ALL_SHARES);
+  for await (const { ino } of cursor.ahead(await state.settle(clock))) yield ino;
+  yield* volume.search(FAILED);
+}
+
+/** Also restores the references of a record that exists. */
+async function lacksRecord(file: Inode): Promise<boolean> {
+  if (file.posix.type !== 'file') return false;
+  const stat = await file.stat();
+  if (stat.offlineBlocks === 0) return false;
+  const names = await file.hiddenXattrNames();
+  const record = recordFor(await readRecords(file, names), stat);
+  if (record !== null) await setReferences(file, [record], names);
+  return record === null;
+}
+
+async function* unrecorded(ctx: Context): AsyncGenerator<bigint> {
+  const batch = new InodeBatch(ctx);
+  const checks = mapAhead(unchecked(ctx), batch.parallel, async (ino) => {
+    try {
+      return await batch.use(ino, lacksRecord) === true ? ino : null;
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      const { errno, message } = asScoutfsError(e);
+      // A file server always has leases, so waiting for them would never end.
+      if (isBusy(e) || errno === 'ESTALE') return null;
+      throw errnoError('EBUSY', `cannot tell which copies ${await describeFile(ctx.volume, ino)} `
+        + `needs: ${message}; repair or delete that file`);
+    }
+  });
+  for await (const ino of checks) if (ino !== null) yield ino;
+}
+
+/** Then no search of the catalogue can ever be complete, and waiting does not help. */
+async function isOnlyLeavingDown(ctx: Context, leaving: readonly string[]): Promise<boolean> {
+  const up = (await ctx.catalogue.list()).reachable.map(({ name }) => name);
+  const down = ctx.policy.targets.filter(({ name }) => !up.includes(name));
+  return down.length > 0 && down.every(({ name }) => leaving.includes(name));
+}
+
+/** @throws EBUSY if a lost record may be in a part that cannot be read now */
+export async function restoreReferences(ctx: Context, leaving: readonly string[]): Promise<void> {
+  for await (const inos of inBatches(unrecorded(ctx), SEARCH_FILES)) {
+    const left = await ctx.mender.restoreRecords([...new Set(inos)]);
+    const ino = inos.find((each) => left.get(each) === 'unknown');
+    if (ino === undefined || await isOnlyLeavingDown(ctx, leaving)) continue;
+    throw errnoError('EBUSY', `${await describeFile(ctx.volume, ino)} is offline and has no `
+      + `record, so target ${leaving.join(', ')} may have its last copy: try again when the whole `
+      + 'catalogue is readable, or delete that file');
+  }
+}

@@ -1,0 +1,81 @@
+/** Replacing a target hides no corruption, and strands no file that has lost its xattrs. */
+import t from 'tap';
+import { forgetTarget } from '../../host/archiver/commands/setup.js';
+import { AT_ONCE, ONE, ON_DEMAND, TWO, bytesOf } from './scene.js';
+import type { Scene } from './scene.js';
+import { archived, corruptBlock, failing, leased, stage, verifyFile } from './scene_steps.js';
+
+const rule = (copies: string): string => TWO.replace('[near, far]', `[${copies}]`);
+const forget = (s: Scene, volume = s.mount.volume()): Promise<number> =>
+  s.with((ctx) => forgetTarget(ctx, 'far', { confirm: true }), volume);
+
+function loseXattrs(s: Scene, pattern: RegExp): Promise<void> {
+  return s.with(async ({ volume }) => {
+    await using file = await volume.openPath('a');
+    for (const name of await file?.hiddenXattrNames() ?? []) {
+      if (pattern.test(name)) await file?.removeXattr(name);
+    }
+  });
+}
+
+async function releasedOn(copies: string): Promise<Scene> {
+  const s = await archived(rule(copies) + AT_ONCE);
+  await s.setPolicy(rule('near') + ON_DEMAND);
+  return s;
+}
+
+for (const [what, pattern] of Object.entries({ xattrs: /\.arc\./, references: /\.totl\./ })) {
+  void t.test(`the last copy of a released file without ${what} stays`, async (t) => {
+    const s = await releasedOn('far');
+    await loseXattrs(s, pattern);
+    await t.rejects(forget(s), /last copy of 1 released/);
+    t.equal(await stage(s, 'a'), 'done');
+    t.ok((await s.read('a')).equals(bytesOf('a')));
+  });
+}
+
+void t.test('a lost record may be in a part that is out of reach', async (t) => {
+  const s = await releasedOn('far');
+  await loseXattrs(s, /\.arc\./);
+  for (const key of s.far.objects.keys()) if (key.startsWith('n/')) s.far.objects.delete(key);
+  s.near.failing = 'down';
+  await t.rejects(forget(s), /"a" is offline and has no record/);
+  await s.once();
+  await t.rejects(forget(s), /"a" is offline and has no record/, 'after the copy pass too');
+  s.near.failing = null;
+  await t.rejects(forget(s), /last copy of 1 released/);
+});
+
+void t.test('an offline file that never had a record does not keep a lost target', async (t) => {
+  const s = await releasedOn('near, far');
+  await s.write('foreign');
+  const { blocks } = s.mount.find('foreign');
+  for (const [nr, { bytes }] of blocks) blocks.set(nr, { bytes, state: 'offline' });
+  s.far.failing = 'down';
+  t.equal(await forget(s), 1);
+});
+
+void t.test('a new file that cannot be examined is named, unless it has a lease', async (t) => {
+  const s = await releasedOn('near, far');
+  await s.write('b');
+  await t.rejects(forget(s, failing(s, 'b', 'stat', 'EIO')), /which copies "b" needs: injected/);
+  t.equal(await forget(s, leased(s, 'b')), 1);
+});
+
+void t.test('a corrupt scratch file keeps its checksum after its target is lost', async (t) => {
+  const s = await archived(rule('far') + ON_DEMAND);
+  await s.setPolicy(rule('') + ON_DEMAND);
+  corruptBlock(s, 'a');
+  s.far.failing = 'down';
+  t.equal(await forget(s), 1);
+  t.match(await verifyFile(s, 'a'), { outcome: 'conflict' });
+});
+
+void t.test('corruption that the filling of a new target finds is reported', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  corruptBlock(s, 'a');
+  await s.setPolicy(TWO + ON_DEMAND);
+  await s.once();
+  await s.once();
+  t.match(await s.status(), { conflicts: { files: 1 } });
+});
