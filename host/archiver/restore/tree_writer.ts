@@ -488,8 +488,12 @@ export class TreeWriter implements DirectoryCreator<Level> {
   private async hasNewest(existing: ExistingFile, { inode, newest, refusal }: Leaf):
   Promise<boolean> {
     const { holdings, overwrite, revertsUncopied = false } = this.o;
-    if ((inode === newest && refusal === null) || revertsUncopied) return false;
+    if (inode === newest && refusal === null) return false;
     const record = currentRecord(newest);
+    // A version whose copy is lost is still the wanted one, and the file has its only data.
+    const isUnwanted = record === null ||
+      (record.inconsistentMs !== undefined && holdings.recovery.onlyConsistent);
+    if (revertsUncopied && isUnwanted) return false;
     const isNewest = record === null ? existing.isVersionOf(newest)
       : await existing.hasContents(newest, record, holdings);
     if (!isNewest || !existing.isOffline) return isNewest;

@@ -151,3 +151,15 @@ void t.test('a restore that is killed at any call resumes without leftovers', as
   });
   t.strictSame([kills > 50, ...results], [true, `0 ${textOf(good)}`]);
 });
+
+void t.test('--overwrite keeps the newest version if only the volume still has it', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await put(s.mount, { f: 'v1' });
+  await archive(s);
+  const older = s.containers();
+  await put(s.mount, { f: 'v2' });
+  await archive(s);
+  for (const key of s.containers()) if (!older.includes(key)) s.near.objects.delete(key);
+  await restoreIn(s, 'f', { overwrite: true });
+  t.equal(String(await s.read('f')), 'v2');
+});
