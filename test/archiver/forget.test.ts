@@ -1,9 +1,11 @@
 /** Replacing a target hides no corruption, and strands no file that has lost its xattrs. */
 import t from 'tap';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';
+import { restoreIn } from './restore/site.js';
 import { AT_ONCE, ONE, ON_DEMAND, TWO, bytesOf } from './scene.js';
 import type { Scene } from './scene.js';
-import { archived, corruptBlock, failing, leased, stage, verifyFile } from './scene_steps.js';
+import { adopt, archived, corruptBlock, failing, leased, stage, verifyFile }
+  from './scene_steps.js';
 
 const rule = (copies: string): string => TWO.replace('[near, far]', `[${copies}]`);
 const forget = (s: Scene, volume = s.mount.volume()): Promise<number> =>
@@ -66,7 +68,7 @@ void t.test('a corrupt scratch file keeps its checksum after its target is lost'
   const s = await archived(rule('far') + ON_DEMAND);
   await s.setPolicy(rule('') + ON_DEMAND);
   corruptBlock(s, 'a');
-  s.far.failing = 'down';
+  for (const key of s.containers(s.far)) s.far.objects.delete(key);
   t.equal(await forget(s), 1);
   t.match(await verifyFile(s, 'a'), { outcome: 'conflict' });
 });
@@ -79,3 +81,30 @@ void t.test('corruption that the filling of a new target finds is reported', asy
   await s.once();
   t.match(await s.status(), { conflicts: { files: 1 } });
 });
+
+void t.test('a target that is down keeps the last copy of a corrupt online file', async (t) => {
+  const s = await archived(rule('far') + ON_DEMAND);
+  await s.setPolicy(rule('near') + ON_DEMAND);
+  corruptBlock(s, 'a');
+  s.far.failing = 'down';
+  await t.rejects(forget(s), /last copy of 1 released or corrupt/);
+});
+
+for (const how of ['adopt', 'restore']) {
+  for (const isSameKey of [true, false]) {
+    void t.test(`${how} uses a forgotten copy, same key: ${isSameKey}`, async (t) => {
+      const s = await archived(rule(isSameKey ? 'near, far' : 'far') + AT_ONCE);
+      await s.setPolicy(rule('near') + ON_DEMAND);
+      await s.once();
+      t.equal(s.containers()[0] === s.containers(s.far)[0], isSameKey);
+      s.corrupt(s.near, 'a');
+      await forget(s);
+      t.not(await stage(s, 'a'), 'done');
+      await s.once();
+      t.match(await (how === 'adopt' ? adopt(s) : restoreIn(s, 'a', { overwrite: true })),
+        { status: 0 });
+      t.equal(await stage(s, 'a'), 'done');
+      t.ok((await s.read('a')).equals(bytesOf('a')));
+    });
+  }
+}

@@ -22,7 +22,7 @@ import { checkSuccession, succeedAsAdopted, tenureWithoutOriginal }
   from '../catalogue/succession.js';
 import { UNRECORDED } from '../copy/copy_now.js';
 import { recordOwner } from '../keeper/lease.js';
-import { recreateLedgers } from '../restore/discovered.js';
+import { recordForgottenCopies, recreateLedgers } from '../restore/discovered.js';
 import type { Fork } from '../restore/fork.js';
 import { findFork, readAdopted, writeAdopted } from '../restore/fork.js';
 import { Holdings } from '../restore/holdings.js';
@@ -338,6 +338,7 @@ Promise<Adopted> {
   const left = [...lost.keys()].filter((id) => lost.get(id) !== 'restored');
   containers += lost.size - left.length + await recreateLedgers(recovery, ctx.volume, left);
   const missingCopies = await markMissingCopies(deps, store.reachable);
+  containers += await recordForgottenCopies(recovery, ctx.volume);
   const counts = await checkFiles(ctx, recovery, listed, o.rollForward === true ? null : o);
   const steps = o.root && new TreeSteps(ctx, recovery, o.root, o);
   await steps?.beforeTakeOver(snapshot);

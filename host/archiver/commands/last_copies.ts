@@ -78,7 +78,8 @@ export async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     }
     const online = exposed.filter((m) => m.isCurrent && !m.isOnlyArchived).map((m) => m.ino);
     for (const copy of copies.filter((c) => leaving.includes(c.target) && isGood(c))) {
-      if (online.length > 0 && await probeCopy(ctx, id, copy) === 'good') {
+      // A target that is down may still have its copy.
+      if (online.length > 0 && await probeCopy(ctx, id, copy) !== 'bad') {
         for (const ino of online) unverified.add(ino);
       }
     }

@@ -134,6 +134,7 @@ export class ExistingFile implements AsyncDisposable {
     }
     const own = this.more && recordFor(records, this.more);
     if (own === null || wanted === null || !hasSameBytes(own, wanted)) return false;
+    if (await holdings.needsUnknownCopy(own)) return false;
     return own.segments.every(({ container }, i) => container === wanted.segments[i]?.container) ||
       (await holdings.availability(own)).reach === 'reachable';
   }

@@ -4,14 +4,22 @@
  * Invariant: no fact of a ledger is replaced.
  */
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
+import { inBatches } from '../../util/async.js';
+import { U64Set } from '../../util/u64_set.js';
 import {
-  DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, wantName,
+  DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, readLedger, wantName,
 } from '../state/ledger.js';
-import { membersOf } from '../state/members.js';
+import { markedContainers, membersOf } from '../state/members.js';
+import type { Segment } from '../state/record.js';
 import type { Copies } from '../store/fetch.js';
+import { holds } from '../store/inspect.js';
+import { containersWithoutData } from '../store/no_data.js';
 import type { Volume } from '../volume/volume.js';
 import { Holdings } from './holdings.js';
 import type { Recovery } from './recovery.js';
+
+/** Each batch can read the catalogue's history once. */
+const EXAMINED_CONTAINERS = 100;
 
 /** Enters the copies that the ledgers lack, so that the agent can stage from them. */
 export async function recordDiscovered(volume: Volume, found: Iterable<Copies & { id: bigint }>,
@@ -54,4 +62,39 @@ Promise<number> {
     count++;
   }
   return count;
+}
+
+/** The segments of each container that lacks a good copy of some released file. */
+async function* withoutGoodCopy(recovery: Recovery, volume: Volume):
+AsyncGenerator<{ segments: Segment[] }> {
+  const ids = new U64Set();
+  for await (const id of containersWithoutData(volume)) ids.add(id);
+  for await (const id of markedContainers(volume)) ids.add(id);
+  for (const id of ids) {
+    const good = (await readLedger(volume, id))?.copies
+      .filter((copy) => copy.bad === null && recovery.pool.find(copy.target) !== undefined);
+    if (good === undefined || good.some(({ gaps }) => gaps.length === 0)) continue;
+    const { files } = await membersOf(volume, id);
+    if (files.some((m) => m.isOnlyArchived && !good.some((copy) => holds(copy, m.segment)))) {
+      yield { segments: files.map(({ segment }) => segment) };
+    }
+  }
+}
+
+/**
+ * Records the objects that released files need and no ledger names, as after `forget`.
+ * @returns how many ledgers have changed
+ */
+export async function recordForgottenCopies(recovery: Recovery, volume: Volume): Promise<number> {
+  const changed = new U64Set();
+  const record = async (found: Copies & { id: bigint }): Promise<void> => {
+    await recordDiscovered(volume, [found], nowMs(recovery.effects.clock));
+    changed.add(found.id);
+  };
+  const holdings = new Holdings(recovery, [(id) => readLedger(volume, id)], record);
+  for await (const batch of inBatches(withoutGoodCopy(recovery, volume), EXAMINED_CONTAINERS)) {
+    await holdings.examine(batch);
+  }
+  for (const found of holdings.discovered()) await record(found);
+  return changed.size;
 }

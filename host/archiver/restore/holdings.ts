@@ -131,7 +131,7 @@ export class Holdings {
   }
 
   /** Looks harder for the segments that are not `reachable`. It may read parts and objects. */
-  async examine(records: readonly FileRecord[]): Promise<void> {
+  async examine(records: readonly Pick<FileRecord, 'segments'>[]): Promise<void> {
     const open = new Map<Container, Segment[]>();
     const all = groupBy(records.flatMap((record) => record.segments), (s) => s.container);
     for (const [id, segments] of all) {
@@ -177,6 +177,17 @@ export class Holdings {
       if ((await this.container(container)).listed.length === 0) return false;
     }
     return true;
+  }
+
+  /** Whether the agent knows only bad copies of a segment, although a target has another one. */
+  async needsUnknownCopy({ segments }: FileRecord): Promise<boolean> {
+    for (const segment of this.isRecorded ? [] : segments) {
+      const c = await this.container(segment.container);
+      const known = c.copies.filter((o) => !c.learned.includes(o) && rangeIn(o, segment) !== null);
+      if (known.length > 0 && known.every(({ bad }) => bad !== null) &&
+        this.ofSegment(c, segment) === REACHABLE) return true;
+    }
+    return false;
   }
 
   /** Every object that is worth reading. One that was not examined comes with guessed gaps. */

@@ -64,8 +64,9 @@ export function problemsOf(s: ArchiveStatus): string[] {
     ...s.lost.containers === 0 ? [] : [`${counted(s.lost.containers, 'container')} (${
       bytesText(s.lost.bytes)}) without any good copy: find the files with 'scoutfs archive ls'`],
     ...fileProblems(s.noData.files, s.noData.examples, (path) => `${path} has no data: it is `
-      + 'offline, and no target of the policy has a good copy; add the target that has one, or '
-      + 'restore an earlier version', 'have no data'),
+      + 'offline, and no target of the policy has a good copy; add the target that has one (after '
+      + "'forget', also run 'scoutfs archive adopt'), or restore an earlier version",
+    'have no data'),
     ...s.targets.flatMap(targetProblems),
     ...s.uninspectedContainers === 0 ? [] : [`${counted(s.uninspectedContainers, 'more container')
     } may lack a good copy on some or all targets; --all inspects them`],
