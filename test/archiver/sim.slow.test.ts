@@ -1,6 +1,6 @@
 /**
  * The archive manager in simulation (`sim/world.ts`): random faults, and one kill at each step.
- * The nightly run has 500 seeds and omits no step.
+ * The nightly run has 500 seeds, and covers all steps in two weeks.
  * `sim/progress.ts` adds targets with real delays.
  */
 import t from 'tap';
@@ -19,7 +19,10 @@ const SEEDS = nightly() ? Array.from({ length: 500 }, (_, i) => i + 1) : [1, 2, 
 const PROGRESS_SEEDS = nightly() ? 300 : 5;
 const HELPING_SEEDS = nightly() ? 300 : 1;
 const REMOTE_SEEDS = nightly() ? 100 : 1;
-const STRIDE = nightly() ? 1 : 600;
+/** All steps take about 7,000 runs, which would exceed the six hours of a nightly job. */
+const STEPS = nightly() ? { stride: 14, offset: Math.floor(Date.now() / 86_400_000) % 14 }
+  : { stride: 600, offset: 0 };
+const STEPS_TEXT = `--every-step --stride ${STEPS.stride} --offset ${STEPS.offset}`;
 
 const manager = await loadManager();
 
@@ -60,14 +63,14 @@ void t.test('a host without the tape drive is served in time', async (t) => {
 
 void t.test('a kill at any step keeps all invariants', async (t) => {
   const tally = new Tally();
-  await everyStep(manager, 1, STRIDE, tally);
-  t.strictSame(tally.failures, []);
+  await everyStep(manager, 1, STEPS, tally);
+  t.strictSame(tally.failures, [], STEPS_TEXT);
   t.ok(tally.killedAt.size >= 3, 'agent, daemon and target were killed');
 });
 
 void t.test('a kill of a helping agent at any step keeps all invariants', async (t) => {
   const tally = new Tally();
-  if (nightly()) await everyStep(manager, 1, STRIDE, tally, true);
+  if (nightly()) await everyStep(manager, 1, STEPS, tally, true);
   for (let seed = 3; seed < 3 + HELPING_SEEDS; seed++) {
     tally.add(`seed ${seed}`, await simulate(manager, { seed, helping: true }));
   }

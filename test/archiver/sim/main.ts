@@ -11,6 +11,7 @@
  * `--faults rot,clock` replaces the classes of faults that each seed chooses (see `faults.ts`).
  * `--targets mixed` runs only the seeds whose targets have mixed settings, `plain` only the others.
  * `--helping` causes a backlog, and kills the agent that helps with it; also with `--every-step`.
+ * `--stride N --offset I` limits `--every-step` to one of N shares of the steps.
  * `--remote` is `--progress` with a tape library that queues, and a host without a drive.
  * `--update` stores the detecting seeds in `mutations.ts`.
  * `--ignore REGEXP` continues after the violations that match.
@@ -34,7 +35,7 @@ const { values } = parseArgs({ options: {
   mutations: { type: 'boolean' }, match: { type: 'string', default: '' },
   faults: { type: 'string' }, ignore: { type: 'string' }, targets: { type: 'string' },
   progress: { type: 'boolean' }, update: { type: 'boolean' }, helping: { type: 'boolean' },
-  remote: { type: 'boolean' },
+  remote: { type: 'boolean' }, offset: { type: 'string', default: '0' },
 } });
 const first = Number(values.first);
 const faults = values.faults?.split(',').filter((name) => name !== '').map((name) => {
@@ -67,7 +68,8 @@ if (values.mutations === true) {
   const manager = await loadManager();
   const tally = new Tally(print);
   if (values['every-step'] === true) {
-    await everyStep(manager, first, Number(values.stride), tally, values.helping);
+    const steps = { stride: Number(values.stride), offset: Number(values.offset) };
+    await everyStep(manager, first, steps, tally, values.helping);
   } else {
     const run = values.progress === true || values.remote === true ? simulateProgress : simulate;
     for (let seed = first; seed < first + Number(values.seeds ?? 1); seed++) {

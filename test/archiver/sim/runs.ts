@@ -33,14 +33,19 @@ export class Tally {
   }
 }
 
-/** Repeats one short run, and kills each victim at every `stride`th step that changes something. */
-export async function everyStep(manager: Manager, seed: number, stride: number, tally: Tally,
-  helping = false): Promise<void> {
+/**
+ * Repeats one short run, and kills each victim at every `stride`th step that changes something.
+ * Any `stride` consecutive offsets together cover all steps.
+ */
+export async function everyStep(manager: Manager, seed: number,
+  { stride, offset }: { stride: number; offset: number }, tally: Tally, helping = false):
+Promise<void> {
   const undisturbed =
     await simulate(manager, { seed, helping, only: { step: 0, victim: 'agent' } });
   tally.add(`seed ${seed} without a kill`, undisturbed);
   for (const [i, victim] of VICTIMS.entries()) {
-    for (let step = 1 + Math.floor(i * stride / 3); step <= undisturbed.steps; step += stride) {
+    const first = 1 + (offset + Math.floor(i * stride / 3)) % stride;
+    for (let step = first; step <= undisturbed.steps; step += stride) {
       tally.add(`seed ${seed}, ${victim} killed at step ${step}`,
         await simulate(manager, { seed, helping, only: { step, victim } }));
     }
