@@ -8,6 +8,7 @@
  *   - the volume becomes the owner only after its online data was checked
  *   - every step can be repeated
  *   - the volume remembers the adopted catalogue until it is rolled forward to it
+ *   - a diverged history is listed and never applied, and the status is then 1
  *   - the status is 0 only if every offline file has a good copy on a reachable target, and no
  *     unreachable target can have newer parts
  */
@@ -15,6 +16,8 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
 import { importNewestLedgers, markMissingCopies } from '../catalogue/adopt.js';
+import type { Branch, Divergence } from '../catalogue/branches.js';
+import { findDivergence } from '../catalogue/branches.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
@@ -24,7 +27,7 @@ import { UNRECORDED } from '../copy/copy_now.js';
 import { recordOwner } from '../keeper/lease.js';
 import { recordForgottenCopies, recreateLedgers } from '../restore/discovered.js';
 import type { Fork } from '../restore/fork.js';
-import { findFork, readAdopted, writeAdopted } from '../restore/fork.js';
+import { findFork, forkOfBranch, readAdopted, writeAdopted } from '../restore/fork.js';
 import { Holdings } from '../restore/holdings.js';
 import type { Newer } from '../restore/newer.js';
 import { Difference } from '../restore/newer.js';
@@ -72,6 +75,10 @@ export interface Adopted {
   quarantined: number;
   /** Null if that was not asked for, or there was nothing to roll forward to. */
   rolledForward: { chain: Chain; report: Report } | null;
+  /** The histories that other volumes wrote beside this volume's own. */
+  diverged: Branch[];
+  /** Whether `chain` has changes that a roll-forward applies. */
+  isBehind: boolean;
 }
 
 export interface AdoptOptions {
@@ -211,6 +218,7 @@ async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet
 /** The steps that concern the users' files. */
 class TreeSteps {
   problems = 0;
+  isBehind = false;
   readonly tree: AdoptedTree;
   private isListed = false;
   private isLoaded = false;
@@ -221,15 +229,21 @@ class TreeSteps {
       holdings: new Holdings(recovery, [(id) => readLedger(ctx.volume, id)]) };
   }
 
-  /** @param snapshot null if the volume owns the archive */
-  async beforeTakeOver(snapshot: Snapshot | null): Promise<void> {
+  /** @param newest null if the volume owns the archive */
+  async beforeTakeOver(newest: Snapshot | null, { branches, successors }: Divergence):
+  Promise<void> {
     const { ctx, o } = this;
+    for (const branch of branches) await this.list(branch);
+    // Any other catalogue lacks changes of this volume, which a roll-forward would undo.
+    const isSuccessor = branches.length === 0 || successors.has(newest?.chain.head.id ?? '');
+    const snapshot = isSuccessor ? newest : null;
     const { fork, isRolledBack } = await findFork(ctx, this.tree.recovery.store, snapshot);
     this.isLoaded = fork.isLoaded;
     // A run that was killed in `takeOver` or before its base has reset the volume's coverage.
     const stored = fork.coveredSeq === 0n ? await readAdopted(ctx) : null;
     if (stored !== null && stored.part === (snapshot?.chain.head.id ?? stored.part)) return;
     const { count } = snapshot === null ? { count: 0 } : await this.compare(snapshot, fork);
+    this.isBehind = count > 0;
     if (isRolledBack) {
       const errors = await new BlockCheck(this.tree, snapshot, fork, (suspect) => {
         const isPruned = o.rollForward === true && snapshot !== null;
@@ -246,7 +260,7 @@ class TreeSteps {
       this.problems += errors;
     }
     // A dump can remember a catalogue that its original chose not to roll forward to.
-    if (snapshot === null && !fork.isLoaded) return;
+    if (newest === null && !fork.isLoaded) return;
     await writeAdopted(ctx,
       snapshot === null || count === 0 ? null : { ...fork, part: snapshot.chain.head.id });
   }
@@ -276,6 +290,22 @@ class TreeSteps {
       this.o.onSuspect?.(suspect);
     });
     if (replaced > 0) await this.writeCatalogue();
+  }
+
+  private async list(branch: Branch): Promise<void> {
+    const { ctx, o, tree: { recovery } } = this;
+    await using snapshot = await recovery.load(branch.head.id).catch((e: unknown) => {
+      const { code, message } = asScoutfsError(e);
+      if (code !== 'NO_CATALOGUE') throw e;
+      const text = `cannot list the files of another volume: ${message}`;
+      if (o.allowGaps !== true) throw errnoError('EIO', `${text}; continue with --allow-gaps`);
+      recovery.warn(text);
+      return null;
+    });
+    if (snapshot === null) return;
+    for await (const newer of new Difference(ctx, snapshot, forkOfBranch(branch)).find()) {
+      o.onNewer?.(newer);
+    }
   }
 
   private async compare(snapshot: Snapshot, fork: Fork):
@@ -341,7 +371,8 @@ Promise<Adopted> {
   containers += await recordForgottenCopies(recovery, ctx.volume);
   const counts = await checkFiles(ctx, recovery, listed, o.rollForward === true ? null : o);
   const steps = o.root && new TreeSteps(ctx, recovery, o.root, o);
-  await steps?.beforeTakeOver(snapshot);
+  const divergence = await findDivergence(ctx.volume, store, recovery.warn);
+  await steps?.beforeTakeOver(snapshot, divergence);
   if (waiting !== null) await writeTenure(ctx.volume, waiting);
   const parts = owned ? 0 : await succeedAsAdopted(deps, store);
   const rolledForward = await steps?.afterTakeOver(snapshot) ?? null;
@@ -352,7 +383,9 @@ Promise<Adopted> {
   }
   await ctx.volume.sync();
   if (store.unreachable.length > 0) recovery.mayBeStale = true;
-  return { status: recovery.status(counts.withoutData + (steps?.problems ?? 0)), parts, containers,
+  const problems = counts.withoutData + divergence.branches.length + (steps?.problems ?? 0);
+  return { status: recovery.status(problems), parts, containers,
+    diverged: divergence.branches, isBehind: steps?.isBehind ?? false,
     chain: snapshot?.chain ?? null, missingCopies, ...counts, rolledForward,
     quarantined: steps?.tree.quarantine.count ?? 0 };
 }

@@ -7,6 +7,7 @@
  *   - a `keep` that is shorter than the former owner's is held before anything may be deleted
  */
 import { errnoError } from '../../observe/errors.js';
+import { findDivergence } from '../catalogue/branches.js';
 import { ownerRecords } from '../catalogue/owner_record.js';
 import { OWNERSHIP_PARTS } from '../catalogue/ownership.js';
 import { StateFiles } from '../catalogue/state.js';
@@ -45,9 +46,10 @@ Promise<TakenOver> {
   // A dump that knows the newest parts can still have reused blocks.
   const isUnchecked = (interim || await tenureWithoutOriginal(volume, recovery.store) !== null) &&
     (await findFork(ctx, recovery.store, null)).fork.isLoaded;
-  const adopted = !isUnchecked && (owned || await isCurrent(ctx, recovery)) ? null
-    : await adoptArchive(ctx, recovery, { ...o, force: true });
   const isChanged = !owned || interim;
+  const needsAdoption = isUnchecked || (!owned && !await isCurrent(ctx, recovery)) || (isChanged &&
+    (await findDivergence(volume, recovery.store, recovery.warn)).branches.length > 0);
+  const adopted = needsAdoption ? await adoptArchive(ctx, recovery, { ...o, force: true }) : null;
   if (isChanged) {
     const formerMs = longerOf(longerOf(0, ownerRecords(recovery.store)[0]?.keepMs),
       (await readTenure(volume))?.formerKeepMs);

@@ -8,6 +8,7 @@
  */
 import { LOAD_GAP } from '../../core/load_gap.js';
 import { countOf, textOf, u64Of } from '../../observe/archive/stored.js';
+import type { Branch } from '../catalogue/branches.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { hasSameOrigin, isOwnHistory } from '../catalogue/succession.js';
@@ -57,6 +58,15 @@ Promise<{ fork: Fork; isRolledBack: boolean }> {
     lastSharedSeq: isLoaded ? limit : isFormerOwner ? coveredSeq : seq,
     isUnscanned: isRenumbered && (unscannedSeq > 0n || (isLoaded && partMs === null)),
   } };
+}
+
+/**
+ * For listing a diverged history. Both volumes have assigned the same inode and sequence numbers
+ * since, and a file that the other one lacks need not have been deleted.
+ */
+export function forkOfBranch({ sharedMs }: Branch): Fork {
+  return { coveredSeq: 0n, coveredMs: sharedMs, lastSharedSeq: 0n, isLoaded: false,
+    isRenumbered: true, isUnscanned: true };
 }
 
 export async function readAdopted({ state }: Context): Promise<AdoptedFork | null> {

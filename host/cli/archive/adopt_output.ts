@@ -86,15 +86,22 @@ export class AdoptOutput {
       if (recovery.mayBeStale) io.out('Possibly outdated: newer catalogue parts may exist.');
       if (rollForward) io.out('Nothing was rolled forward.');
     }
-    if (chain !== null && rolledForward === null && newer.first.length > 0) {
+    if (chain !== null && rolledForward === null && result.isBehind) {
       io.out("Files that are newer than this volume stay available for the time 'keep':\n"
         + '  scoutfs archive adopt --roll-forward    # also applies deletions; not after a trial\n'
         + `  scoutfs archive restore PATH --at ${isoText(chain.head.timeMs)}`);
+    }
+    for (const { head } of result.diverged) {
+      recovery.warn(`the histories have diverged: another volume wrote up to catalogue part ${
+        head.number} without this volume's changes. Its files are listed, but not rolled forward; `
+        + "restore those that you need before 'keep' ends, with "
+        + `'scoutfs archive restore PATH --at @${(head.timeMs / 1000).toFixed(3)} --to NEW_PATH'`);
     }
     return {
       adopted: chain !== null, ...chain && { catalogue: catalogueJson(recovery, { chain }) }, parts,
       containers, records, missing_copies: missingCopies, problem_count: withoutData, problems,
       newer_counts: newer.counts, newer: newer.first, suspect_count: suspectCount, suspects,
+      diverged: result.diverged.map(({ head }) => ({ part: head.number, time_ms: head.timeMs })),
       quarantined: result.quarantined, ...rolledForward && { rolled_forward: {
         catalogue: catalogueJson(recovery, rolledForward), ...rolledForward.report.toJson() } },
     };

@@ -1,0 +1,67 @@
+/**
+ * Finds the history that another volume wrote beside this volume's own, and not after it: in a
+ * split brain, or on a target that was unreachable during a rebuild.
+ *
+ * Invariants
+ *   - it changes nothing, and decides by part numbers and links, never by timestamps
+ *   - it reads at most one part if the histories have not diverged, and otherwise each part once
+ */
+import type { Volume } from '../volume/volume.js';
+import { numberOfId } from './part.js';
+import type { ListedPart, PartStore } from './part_store.js';
+import { StateFiles } from './state.js';
+
+export interface Branch {
+  /** Its newest part. */
+  head: ListedPart;
+  /** The time of the last part that both histories have; 0 if that is unknown. */
+  sharedMs: number;
+}
+
+export interface Divergence {
+  branches: Branch[];
+  /** With `branches`: the ids of the foreign parts that do continue this volume's history. */
+  successors: Set<string>;
+}
+
+/** The listed parts that the volume has neither written nor adopted, in ascending order. */
+export async function foreignParts(volume: Volume, store: PartStore): Promise<ListedPart[]> {
+  await using files = await StateFiles.open(volume);
+  const last = Math.max((await files.read()).next - 1,
+    numberOfId(await files.lastEntered() ?? '0'));
+  const found: ListedPart[] = [];
+  for (const part of store.parts) {
+    const entry = await files.part(part.number);
+    // The entry of an earlier number has expired or is lost.
+    if (entry === null ? part.number > last : !entry.ids.includes(part.id)) found.push(part);
+  }
+  return found;
+}
+
+export async function findDivergence(volume: Volume, store: PartStore,
+  warn: (message: string) => void): Promise<Divergence> {
+  await using files = await StateFiles.open(volume);
+  const [{ head: own }, successors] = [await files.read(), new Set<string>()];
+  if (own === null) return { branches: [], successors };
+  const [branches, branchOf] = [[] as Branch[], new Map<string, Branch>()];
+  for (const part of await foreignParts(volume, store)) {
+    const previous = (await store.read(part, ({ message }) => { warn(message); }))?.header.previous;
+    const before = previous == null ? undefined : store.find(previous);
+    const isLinkLost = previous !== null && previous !== own && before === undefined;
+    let branch = isLinkLost ? branches.at(-1) : branchOf.get(previous ?? '');
+    const isBeside = part.number <= numberOfId(own) ||
+      (previous != null && previous !== own && numberOfId(previous) <= numberOfId(own));
+    if (branch === undefined && isBeside) {
+      branch = { head: part, sharedMs: before?.timeMs ?? 0 };
+      branches.push(branch);
+    }
+    if (branches.length === 0) break;
+    if (branch === undefined) {
+      successors.add(part.id);
+    } else {
+      if (previous !== undefined) branch.head = part;
+      branchOf.set(part.id, branch);
+    }
+  }
+  return { branches, successors };
+}
