@@ -10,6 +10,7 @@ export { awaitsTakeover } from './archiver/catalogue/ownership.js';
 export { StateFiles } from './archiver/catalogue/state.js';
 export type { AdoptOptions, Adopted } from './archiver/commands/adopt.js';
 export { adoptArchive, restoreIdentity } from './archiver/commands/adopt.js';
+export { needsGivenPolicy, targetsOnlyIn } from './archiver/commands/adopt_policy.js';
 export { dryRun } from './archiver/commands/dry_run.js';
 export { cancelRequests } from './archiver/commands/cancel.js';
 export { FileCommands } from './archiver/commands/file_commands.js';

@@ -26,7 +26,7 @@ interface Lack {
   isElsewhere: boolean;
 }
 
-function locationOf(spec: TargetSpec): string {
+export function locationOf(spec: TargetSpec): string {
   return spec.kind === 'folder' ? spec.folder : spec.kind === 's3' ? spec.url : spec.command;
 }
 
