@@ -237,7 +237,7 @@ class TreeSteps {
     // Any other catalogue lacks changes of this volume, which a roll-forward would undo.
     const isSuccessor = branches.length === 0 || successors.has(newest?.chain.head.id ?? '');
     const snapshot = isSuccessor ? newest : null;
-    const { fork, isRolledBack } = await findFork(ctx, this.tree.recovery.store, snapshot);
+    const { fork, isRolledBack } = await findFork(ctx, this.tree.recovery.store, newest);
     this.isLoaded = fork.isLoaded;
     // A run that was killed in `takeOver` or before its base has reset the volume's coverage.
     const stored = fork.coveredSeq === 0n ? await readAdopted(ctx) : null;
@@ -245,7 +245,9 @@ class TreeSteps {
     const { count } = snapshot === null ? { count: 0 } : await this.compare(snapshot, fork);
     this.isBehind = count > 0;
     if (isRolledBack) {
-      const errors = await new BlockCheck(this.tree, snapshot, fork, (suspect) => {
+      // A diverged history can have reused these blocks too, unless a rebuild separates the two.
+      const later = fork.isRenumbered ? snapshot : newest;
+      const errors = await new BlockCheck(this.tree, later, fork, (suspect) => {
         const isPruned = o.rollForward === true && snapshot !== null;
         // Without a later part nothing shows that the volume has run on, as after any repair.
         if (suspect.outcome === 'unverified' && snapshot !== null) this.problems++;

@@ -8,26 +8,35 @@ import { adoptIn, archive, put, rebuildIn, restoreIn, takeover, textsOf, treeOf 
 const FORWARD = { rollForward: true };
 const LISTED = ['changed both', 'changed theirs', 'created new'];
 
+const keysOf = ({ near, far }: Scene): Set<string> =>
+  new Set([...near.objects.keys(), ...far.objects.keys()]);
+
+/** Removes all other objects. @returns a function that puts those of `near` back */
+function keepOnly(s: Scene, shared: ReadonlySet<string>): () => void {
+  const hidden = [...s.near.objects].filter(([key]) => !shared.has(key));
+  for (const { objects } of [s.near, s.far]) {
+    for (const key of objects.keys()) if (!shared.has(key)) objects.delete(key);
+  }
+  return () => { for (const [key, object] of hidden) s.near.objects.set(key, object); };
+}
+
 async function diverge(theirParts: number, ourParts: number):
 Promise<{ s: Scene; heir: SimMount }> {
   const s = await Scene.start(TWO + ON_DEMAND);
   await put(s.mount, { ours: 'old', theirs: 'old', both: 'old', same: 'old' });
   await archive(s);
-  const shared = new Set([...s.near.objects.keys(), ...s.far.objects.keys()]);
+  const shared = keysOf(s);
   for (let i = 1; i <= theirParts; i++) {
     await put(s.mount, { theirs: 'their', both: 'their', new: `v${i}` });
     await archive(s);
   }
-  const hidden = [...s.near.objects].filter(([key]) => !shared.has(key));
-  for (const { objects } of [s.near, s.far]) {
-    for (const key of objects.keys()) if (!shared.has(key)) objects.delete(key);
-  }
+  const putBack = keepOnly(s, shared);
   const { mount: heir } = await rebuildIn(s);
   for (let i = 0; i < ourParts; i++) {
     await put(heir, { ours: 'our', both: 'our', local: 'our' });
     await archive(s, heir);
   }
-  for (const [key, object] of hidden) s.near.objects.set(key, object);
+  putBack();
   return { s, heir };
 }
 
@@ -64,3 +73,24 @@ void t.test('a dump of the rebuilt volume still rolls forward to its own history
   t.strictSame((await adoptIn(s, mount, FORWARD)).named, [...LISTED, 'created later'].sort());
   t.equal(textsOf(await treeOf(s, mount))['later'], 'our');
 });
+
+for (const ourParts of [1, 4]) {
+  void t.test(`reused blocks are found ${ourParts} parts after a snapshot rollback`, async (t) => {
+    const s = await Scene.start(TWO + ON_DEMAND);
+    await put(s.mount, { reused: 'good' });
+    await archive(s);
+    s.cluster.commitAll();
+    const [mount, shared] = [s.cluster.clone().mount(), keysOf(s)];
+    for (const theirs of ['1', '2', '3']) await put(s.mount, { theirs }).then(() => archive(s));
+    const putBack = keepOnly(s, shared);
+    mount.find('reused').blocks.set(0, { state: 'online', bytes: Buffer.alloc(4096, '!') });
+    for (let i = 0; i < ourParts; i++) {
+      await put(mount, { ours: 'our' });
+      await archive(s, mount);
+    }
+    putBack();
+    t.match(await adoptIn(s, mount, FORWARD),
+      { status: 1, diverged: { length: 1 }, named: ['created theirs', 'released reused'] });
+    t.strictSame(textsOf(await treeOf(s, mount)), { reused: 'good', ours: 'our' });
+  });
+}
