@@ -48,9 +48,11 @@ export async function findDivergence(volume: Volume, store: PartStore,
     const previous = (await store.read(part, ({ message }) => { warn(message); }))?.header.previous;
     const before = previous == null ? undefined : store.find(previous);
     const isLinkLost = previous !== null && previous !== own && before === undefined;
-    let branch = isLinkLost ? branches.at(-1) : branchOf.get(previous ?? '');
     const isBeside = part.number <= numberOfId(own) ||
       (previous != null && previous !== own && numberOfId(previous) <= numberOfId(own));
+    // After a branch that ended before this volume's head, the gap is in the volume's own history.
+    const mayContinue = isBeside || (branches.at(-1)?.head.number ?? 0) >= numberOfId(own);
+    let branch = isLinkLost && mayContinue ? branches.at(-1) : branchOf.get(previous ?? '');
     if (branch === undefined && isBeside) {
       branch = { head: part, sharedMs: before?.timeMs ?? 0 };
       branches.push(branch);

@@ -1,5 +1,7 @@
 /** A volume is rebuilt from an outdated target, and then the target with later changes returns. */
 import t from 'tap';
+import { parsePartKey } from '../../../host/archiver/catalogue/part.js';
+import { StateFiles } from '../../../host/archiver/catalogue/state.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { loadDump } from '../sim_tree.js';
@@ -94,3 +96,21 @@ for (const ourParts of [1, 4]) {
     t.strictSame(textsOf(await treeOf(s, mount)), { reused: 'good', ours: 'our' });
   });
 }
+
+void t.test('a missing part does not join later parts to an old divergence', async (t) => {
+  const { s, heir } = await diverge(1, 12);
+  heir.cluster.commitAll();
+  const [mount, before] = [loadDump(heir.cluster.clone()).mount(), keysOf(s)];
+  await put(heir, { later: 'v1' });
+  await archive(s, heir);
+  const expired = [...keysOf(s)].filter((key) => !before.has(key) && parsePartKey(key) !== null);
+  await s.with(async ({ volume }) => {
+    await using files = await StateFiles.open(volume);
+    await files.update(({ next }) => ({ tally: null, scan: { from: next, ino: 1 } }));
+  }, heir.volume());
+  await put(heir, { later: 'v2' });
+  await archive(s, heir);
+  for (const key of expired) for (const { objects } of [s.near, s.far]) objects.delete(key);
+  t.strictSame((await adoptIn(s, mount, FORWARD)).named, [...LISTED, 'created later'].sort());
+  t.equal(textsOf(await treeOf(s, mount))['later'], 'v2');
+});
