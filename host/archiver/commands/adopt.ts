@@ -261,8 +261,9 @@ class TreeSteps {
       }
       this.problems += errors;
     }
+    const isPostponed = !isSuccessor && (await readAdopted(ctx))?.isLoaded === true;
     // A dump can remember a catalogue that its original chose not to roll forward to.
-    if (newest === null && !fork.isLoaded) return;
+    if ((newest === null || isPostponed) && !fork.isLoaded) return;
     await writeAdopted(ctx,
       snapshot === null || count === 0 ? null : { ...fork, part: snapshot.chain.head.id });
   }
@@ -275,8 +276,9 @@ class TreeSteps {
     const isUnchanged = adopted === null && stored === null && !this.isLoaded;
     if (isUnchanged || !await this.writeCatalogue()) return null;
     if (stored === null || o.rollForward !== true) return null;
-    await using loaded = adopted === null ? await recovery.load(stored.part) : null;
-    const [snapshot, report] = [(adopted ?? loaded) as Snapshot, new Report(recovery.err)];
+    await using loaded =
+      adopted?.chain.head.id === stored.part ? null : await recovery.load(stored.part);
+    const [snapshot, report] = [(loaded ?? adopted) as Snapshot, new Report(recovery.err)];
     await rollForward(this.tree, (await this.compare(snapshot, stored)).difference, report);
     this.problems += report.problemCount;
     if (await this.writeCatalogue() && recovery.status(report.problemCount) === 0) {

@@ -114,3 +114,22 @@ void t.test('a missing part does not join later parts to an old divergence', asy
   t.strictSame((await adoptIn(s, mount, FORWARD)).named, [...LISTED, 'created later'].sort());
   t.equal(textsOf(await treeOf(s, mount))['later'], 'v2');
 });
+
+void t.test('a returned target does not cancel the postponed roll-forward of a dump', async (t) => {
+  const s = await Scene.start(TWO + ON_DEMAND);
+  await put(s.mount, { f: 'v1' });
+  await archive(s);
+  s.cluster.commitAll();
+  const mount = loadDump(s.cluster.clone()).mount();
+  await put(s.mount, { f: 'v2' });
+  await archive(s);
+  const shared = keysOf(s);
+  for (const theirs of ['1', '2', '3']) await put(s.mount, { theirs }).then(() => archive(s));
+  const putBack = keepOnly(s, shared);
+  await adoptIn(s, mount);
+  await put(mount, { ours: 'our' });
+  await archive(s, mount);
+  putBack();
+  t.match(await adoptIn(s, mount, FORWARD), { status: 1, diverged: { length: 1 } });
+  t.strictSame(textsOf(await treeOf(s, mount)), { f: 'v2', ours: 'our' });
+});
