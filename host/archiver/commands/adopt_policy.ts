@@ -8,7 +8,7 @@
  *   - only a dump that has archived nothing since its load gives up a target
  */
 import { errnoError } from '../../observe/errors.js';
-import { foreignParts } from '../catalogue/branches.js';
+import { findDivergence, foreignParts } from '../catalogue/branches.js';
 import { PartStore } from '../catalogue/part_store.js';
 import { checkSuccession } from '../catalogue/succession.js';
 import type { Policy } from '../policy/policy.js';
@@ -46,7 +46,9 @@ Promise<boolean> {
   // A retired target can end with a part that has expired on the others.
   const isCovered = ownNewest === undefined || store.find(ownNewest.id) !== undefined ||
     (ownNewest.number < newest.number && !store.parts.some((p) => p.number === ownNewest.number));
-  if (isCovered && (await findFork(ctx, store, null)).fork.isLoaded) {
+  const { branches, successors } = await findDivergence(volume, store, given.warn);
+  const isContinued = branches.length === 0 || successors.has(newest.id);
+  if (isCovered && isContinued && (await findFork(ctx, store, null)).fork.isLoaded) {
     await checkSuccession(ctx.effects, store, 'original');
     await checkAgentsFollow(ctx, policy, false);
     return true;

@@ -2,10 +2,13 @@
 import t from 'tap';
 import { parsePartKey } from '../../../host/archiver/catalogue/part.js';
 import { StateFiles } from '../../../host/archiver/catalogue/state.js';
+import { needsGivenPolicy } from '../../../host/archiver/commands/adopt_policy.js';
+import { Context } from '../../../host/archiver/store/context.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { loadDump } from '../sim_tree.js';
-import { adoptIn, archive, put, rebuildIn, restoreIn, takeover, textsOf, treeOf } from './site.js';
+import { adoptIn, archive, command, put, rebuildIn, restoreIn, takeover, textsOf, treeOf }
+  from './site.js';
 
 const FORWARD = { rollForward: true };
 const LISTED = ['changed both', 'changed theirs', 'created new'];
@@ -132,4 +135,16 @@ void t.test('a returned target does not cancel the postponed roll-forward of a d
   putBack();
   t.match(await adoptIn(s, mount, FORWARD), { status: 1, diverged: { length: 1 } });
   t.strictSame(textsOf(await treeOf(s, mount)), { f: 'v2', ours: 'our' });
+});
+
+void t.test("an old kit with the returned target does not replace a dump's policy", async (t) => {
+  const { s, heir } = await diverge(1, 2);
+  const policy = 'targets: {far: {folder: /f}}\nrules: [{copies: [far]}]\n';
+  await s.with(({ state }) => state.setPolicy(policy, null), heir.volume());
+  heir.cluster.commitAll();
+  const volume = loadDump(heir.cluster.clone()).mount().volume();
+  await t.rejects(command(s, {}, async (given) => {
+    await using ctx = await Context.open(s.effects(volume));
+    return await needsGivenPolicy(ctx, given, false);
+  }), /target near of the given policy has catalogue parts/);
 });
