@@ -45,6 +45,6 @@ for (const how of ['rebuild', 'adopt']) {
     const { mount, status } =
       how === 'rebuild' ? await rebuildIn(s) : { ...await adoptIn(s, dump), mount: dump };
     t.equal(status, 0);
-    t.ok(textsOf(await treeOf(s, mount)).a === bytesOf('a').toString(), 'the file is readable');
+    t.ok(textsOf(await treeOf(s, mount))['a'] === bytesOf('a').toString(), 'the file is readable');
   });
 }

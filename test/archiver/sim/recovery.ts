@@ -203,7 +203,7 @@ export class Recovery {
 
   /** The version that a target has promised for a file that still exists. */
   lastArchived(entry: Entry, target: string): Version | undefined {
-    const claim = this.claim(entry, target, [target], Infinity);
+    const claim = this.claim(entry, target, [target]);
     return claim?.isFirm === true && claim.lineage.length === 1
       ? since(entry.versions, claim.fromMs)[0] : undefined;
   }
