@@ -1,13 +1,15 @@
 /**
  * Compares a volume with a catalogue that was written after their fork (`fork.ts`). A dump keeps
  * inode numbers, so a rename is recognized as such. Across a rebuild, files are matched by path.
- * Memory is a few bits per inode.
+ * Memory is a few bits per inode, and 8 bytes for each file that a loaded dump lacks.
  *
  * Invariants
  *   - it changes nothing and reads no data: contents are compared by their data version
  *   - what was created or written here since the fork is never taken for outdated or deleted
  */
+import { hash } from 'node:crypto';
 import { mapAhead } from '../../util/async.js';
+import { U64Set } from '../../util/u64_set.js';
 import { ledgerIn } from '../catalogue/adopt.js';
 import { describe } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
@@ -41,6 +43,10 @@ export interface Newer {
 export const isSameInode = (a: InodeLine, b: InodeLine): boolean =>
   hasType(a.mode, b) && a.crtime === b.crtime && a.target.equals(b.target) && a.rdev === b.rdev;
 
+/** A file that `adopt` has created from a line shares this with it. Only root can set crtime. */
+const fingerprintOf = ({ crtime, mtime, size }: InodeLine): bigint =>
+  hash('sha256', `${crtime} ${mtime} ${size}`, 'buffer').readBigUInt64LE();
+
 function wasCopiedBy(line: InodeLine, timeMs: number): boolean {
   const id = currentRecord(line)?.segments[0]?.container;
   return id !== undefined && containerTimeMs(id) <= timeMs;
@@ -63,6 +69,8 @@ export class Difference {
   readonly moved = new InoBitmap();
   /** The volume's inodes at a path for which the catalogue has another inode. */
   private readonly superseded = new InoBitmap();
+  /** The fingerprints of the catalogue's files whose inodes a loaded dump lacks. */
+  private lacking = new U64Set();
   private readonly batch: InodeBatch;
 
   constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork) {
@@ -97,6 +105,8 @@ export class Difference {
       const isAfterRollback = !fork.isLoaded && own.dataSeq > fork.coveredSeq &&
         own.mtime <= own.ctime && own.mtime / 1_000_000n > snapshot.chain.head.timeMs;
       if (own.dataSeq <= fork.lastSharedSeq && !isAfterRollback) return false;
+      // The check for reused blocks leaves a renamed file's later version under its former name.
+      if (!this.shared.has(own.ino) && this.lacking.has(fingerprintOf(own))) return false;
       // A file that `adopt` has created as released has a container that the catalogue knows.
       const record = currentRecord(own);
       const id = record?.version === own.version ? record.segments[0]?.container : undefined;
@@ -117,9 +127,12 @@ export class Difference {
   /** The bitmaps are complete when it ends. */
   async *find(): AsyncGenerator<Newer, void, undefined> {
     const { batch: { parallel }, ctx: { clock, state, volume } } = this;
+    // A lookup sorts the set, so none may happen while it grows.
+    const lacking = new U64Set();
     const ofCatalogue = mapAhead(this.steps(), parallel, async ({ kind, item }) =>
-      (kind === 'leave' ? [] : await this.ofItem(item)));
+      (kind === 'leave' ? [] : await this.ofItem(item, lacking)));
     for await (const found of ofCatalogue) yield* found;
+    this.lacking = lacking;
     if (!provesDeletions(this.snapshot, this.fork)) return;
     const positions = volume.inodes(START, await state.settle(clock));
     for await (const found of mapAhead(positions, parallel, ({ ino }) => this.ofInode(ino))) {
@@ -127,7 +140,7 @@ export class Difference {
     }
   }
 
-  private async ofItem(item: Item): Promise<Newer[]> {
+  private async ofItem(item: Item, lacking: U64Set): Promise<Newer[]> {
     const [{ inode, dir, name }, found] = [item, [] as Newer[]];
     const path = joinPath(namesOf(item.place)).subarray(1);
     let own = this.fork.isRenumbered ? null : await this.lineOf(inode.ino);
@@ -145,6 +158,8 @@ export class Difference {
       if (own !== null) this.superseded.add(own.ino);
       // Only the hashes can show whether another inode is equal.
       this.outdated.add(inode.ino);
+      const { isLoaded, isRenumbered } = this.fork;
+      if (isLoaded && !isRenumbered && typeOf(inode) === 'file') lacking.add(fingerprintOf(inode));
     }
     if (own === null) return [{ kind: 'created', path }];
     const isChanged = !isSameInode(own, inode) || hasChanged(own, item);

@@ -253,3 +253,21 @@ for (const corrupt of [[], ['near'], ['near', 'far']] as const) {
       { f: isLost ? 'EIO' : 'first-data', g: 'second-data' });
   });
 }
+
+void t.test('a replaced file that cannot be released loses its former name too', async (t) => {
+  const s = await Scene.start(
+    POLICY.replace('[{', '[{match: "*.db", copies: [near], release: never}, {'));
+  await archive(s);
+  await put(s.mount, { log: 'old', 'a.db': 'old' });
+  const dump = dumpOf(s);
+  await s.mount.truncate('log', 0);
+  await put(s.mount, { 'a.db': 'newer' });
+  s.mount.rename('log', 'log.1');
+  s.mount.rename('a.db', 'b.db');
+  await archive(s);
+  const mount = loadDump(dump).mount();
+  reuseBlocks(mount, 'log', 'a.db');
+  await put(mount, { local: '' });
+  t.match(await adoptIn(s, mount, FORWARD), { status: 0 });
+  t.strictSame(textsOf(await treeOf(s, mount)), { 'log.1': '', 'b.db': 'newer', local: '' });
+});
