@@ -296,8 +296,9 @@ export class Catalogue {
     for (const part of store.parts) {
       const entry = await files.part(part.number);
       if (entry === null ? part.number >= floor : entry.expired !== true) parts.push(part);
-      const isKnown = entry?.ids.includes(part.id) === true;
-      if (isKnown && part.number >= (firstNeeded(state) ?? next)) needed.push(part);
+      const isKnown = entry?.ids.includes(part.id) === true && entry.expired !== true;
+      // Until a chain has its first base, a recovery uses an earlier chain.
+      if (isKnown && part.number >= (firstNeeded(state) ?? floor)) needed.push(part);
     }
     let isComplete = store.reachable.length > 0;
     for (let n = floor; isComplete && store.unreachable.length > 0 && n < next; n++) {

@@ -1,6 +1,7 @@
-/** A volume is lost again during its first base. The copies that it has repaired stay usable. */
+/** During its first base, a rebuilt volume stays recoverable, with the copies that it repairs. */
 import t from 'tap';
 import { selectHead } from '../../../host/archiver/catalogue/chain.js';
+import { checkNoLastCatalogue } from '../../../host/archiver/commands/last_copies.js';
 import { Healer } from '../../../host/archiver/keeper/heal.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
 import { Context } from '../../../host/archiver/store/context.js';
@@ -48,3 +49,17 @@ for (const how of ['rebuild', 'adopt']) {
     t.ok(textsOf(await treeOf(s, mount))['a'] === bytesOf('a').toString(), 'the file is readable');
   });
 }
+
+void t.test('the only target with the earlier catalogue cannot leave', async (t) => {
+  const s = await Scene.start(TWO + AT_ONCE);
+  await s.write('a');
+  await archive(s);
+  const { mount } = await rebuildIn(s);
+  await s.clock.until(healAndBeginBase(s, mount));
+  for (const key of s.near.objects.keys()) if (key.startsWith('n/0')) s.near.objects.delete(key);
+  const remove = (): Promise<void> =>
+    s.with((ctx) => checkNoLastCatalogue(ctx, ['far'], ['near']), mount.volume());
+  await t.rejects(remove(), /far has catalogue parts that near lacks/);
+  await archive(s, mount);
+  await t.resolves(remove());
+});
