@@ -20,6 +20,8 @@ import type { SimVolume } from './sim_volume.js';
 const KIB = 1024;
 const DEVICE_BYTES = 512 * KIB;
 const PIECE_BYTES = 16 * KIB;
+/** A read needs all its blocks online at once. The kernel's are at most `tuning.smallBytes`. */
+const READ_BYTES = 8 * KIB;
 const FIRST_SEED = Number(process.env['SCOUTFS_SEED'] ?? 1);
 const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 300 : 4));
 t.setTimeout(600_000 + SEEDS * 30_000);
@@ -376,8 +378,11 @@ async function run(seed: number): Promise<{ problems: string[]; summary: string 
     }
   })).finally(() => { isWriting = false; });
   const check = async ([name, bytes]: [string, number]): Promise<void> => {
-    const found = await mounts[below(2)]?.read(name);
-    if (found?.equals(bytesOf(name, bytes)) !== true) problems.push(`${name} differs`);
+    const [mount, found] = [mounts[below(2)] as SimMount, [] as Buffer[]];
+    for (let at = 0; at < mount.find(name).size; at += READ_BYTES) {
+      found.push(await mount.read(name, at, READ_BYTES));
+    }
+    if (!Buffer.concat(found).equals(bytesOf(name, bytes))) problems.push(`${name} differs`);
   };
   const reader = (async () => {
     while (isWriting) {
