@@ -16,9 +16,12 @@ const skip = skipWithoutFuse() || skipWithout('cc');
 const FILES = 100;
 /** Other load on the host can cause a miss. A cost in proportion to the size exceeds this too. */
 const TOLERANCE = 2;
-/** The rows that must have a ratio. At 10^6 files, a pass can end before the write begins. */
+/**
+ * The rows that must have a ratio; the others are checked if they have one. A pass can end before
+ * the write begins: at 10^6 files, and on a fast host also the audit of 10^7 files.
+ */
 const RATIOS = ['check', 'dump', 'load', 'status: elapsed', 'status: relative', 'first release',
-  "writer's wait, audit, 10000000 ", "writer's wait, base, 10000000 ", "agent's peak",
+  "writer's wait, base, 10000000 ", "agent's peak",
   "daemon's peak", 'first free space', 'first byte'];
 
 t.test('a generated archive is complete, and can be staged and rebuilt', { skip }, async (t) => {
