@@ -175,15 +175,18 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
     apply: () => together(patch(PreVote, 'hasObjection', () => () => false),
       patch(PreVote, 'steadyForMs', () => () => Infinity)),
   },
-  {
-    name: 'fences-stopped-leader',
-    rule: 'an earlier leader that stops cleanly is not fenced (quorum.md 6)',
-    // A leader that records its stop while the request waits would still be spared.
-    apply: () => together(
-      patch(Server, 'leadersThatStay', () => function f(this: Open) {
-        return readOldLeaders(this['deps'] as NewLeader);
-      }),
-      patch(FenceRequests, 'withdraw', () => nothing),
-    ),
-  },
 ];
+
+/**
+ * Fences an earlier leader that stops cleanly (quorum.md 6). The simulator accepts any fence while
+ * it injects faults, so `server/server.test.ts` detects this one.
+ */
+export function fenceStoppedLeader(): () => void {
+  // A leader that records its stop while the request waits would still be spared.
+  return together(
+    patch(Server, 'leadersThatStay', () => function f(this: Open) {
+      return readOldLeaders(this['deps'] as NewLeader);
+    }),
+    patch(FenceRequests, 'withdraw', () => nothing),
+  );
+}

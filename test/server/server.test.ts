@@ -13,6 +13,7 @@ import { inodeLockRange, keyToString } from '../../host/core/keys.js';
 import { FenceRequests } from '../../host/server/fence.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import { Server } from '../../host/server/server.js';
+import { fenceStoppedLeader } from '../cluster/mutations_server.js';
 import { connect, copyVolume, damage, errnoOf, isMounted, makeVolume, mount, partsOf, startServer }
   from '../lib/server.js';
 import { SimClock } from '../lib/simclock.js';
@@ -182,7 +183,7 @@ t.test('an earlier leader is fenced unless it stops cleanly', async (t) => {
     { what: 'it was just elected, and died', agoSec: 1, knows: false, stopsMs: null, asked: true },
     { what: 'its clock is far ahead', agoSec: -3600, knows: false, stopsMs: 4000, asked: true },
   ];
-  for (const { what, agoSec = 11, knows, stopsMs, asked } of cases) {
+  const run = async ({ agoSec = 11, knows, stopsMs }: (typeof cases)[number]) => {
     const copy = copyVolume(v);
     const clock = new SimClock();
     const block = new OwnQuorumBlock(copy.meta, copy.fsid, 9n, 1);
@@ -196,8 +197,15 @@ t.test('an earlier leader is fenced unless it stops cleanly', async (t) => {
     const fences = new FenceRequests(clock, null, (rid) => { rids.add(rid); });
     const ended = errnoOf(startServer(copy, { clock, fences, heartbeatTimeoutMs: 10_000 })
       .then((two) => two.server.stop()));
-    t.equal(await clock.until(ended, 30_000), stopsMs === null ? 'ETIMEDOUT' : null, what);
-    t.strictSame([...rids], asked ? [9n] : [], what);
+    return { errno: await clock.until(ended, 30_000), rids: [...rids] };
+  };
+  for (const each of cases) {
+    const errno = each.stopsMs === null ? 'ETIMEDOUT' : null;
+    t.strictSame(await run(each), { errno, rids: each.asked ? [9n] : [] }, each.what);
+  }
+  t.teardown(fenceStoppedLeader());
+  for (const each of cases.filter(({ asked }) => !asked)) {
+    t.strictSame((await run(each)).rids, [9n], `the mutation is detected: ${each.what}`);
   }
 });
 
