@@ -120,7 +120,9 @@ const GROUPS = {
 GROUPS['sync-log'] = {
   ...GROUPS.mounted,
   // Many tests in mounted/ examine commits or the stored format, and earlier releases have no log.
-  has: (path) => groupOf(path) === 'mounted' && !/^(mounted\/|failover\/upgrade)/.test(path),
+  // Neither has the generator of large volumes.
+  has: (path) => groupOf(path) === 'mounted' &&
+    !/^(mounted\/|failover\/upgrade|archiver\/mounted\/large\.)/.test(path),
   env: { SCOUTFS_TEST_SYNC_LOG: '1' },
 };
 
