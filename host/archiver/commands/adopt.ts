@@ -21,7 +21,7 @@ import { findDivergence } from '../catalogue/branches.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { checkSuccession, succeedAsAdopted, tenureWithoutOriginal }
+import { checkSuccession, hasSameOrigin, succeedAsAdopted, tenureWithoutOriginal }
   from '../catalogue/succession.js';
 import { UNRECORDED } from '../copy/copy_now.js';
 import { recordOwner } from '../keeper/lease.js';
@@ -233,7 +233,8 @@ class TreeSteps {
   async beforeTakeOver(newest: Snapshot | null, { branches, successors }: Divergence):
   Promise<void> {
     const { ctx, o } = this;
-    for (const branch of branches) await this.list(branch);
+    let mayShareBlocks = false;
+    for (const branch of branches) if (await this.list(branch)) mayShareBlocks = true;
     // Any other catalogue lacks changes of this volume, which a roll-forward would undo.
     const isSuccessor = branches.length === 0 || successors.has(newest?.chain.head.id ?? '');
     const snapshot = isSuccessor ? newest : null;
@@ -244,10 +245,8 @@ class TreeSteps {
     if (stored !== null && stored.part === (snapshot?.chain.head.id ?? stored.part)) return;
     const { count } = snapshot === null ? { count: 0 } : await this.compare(snapshot, fork);
     this.isBehind = count > 0;
-    if (isRolledBack) {
-      // A diverged history can have reused these blocks too, unless a rebuild separates the two.
-      const later = fork.isRenumbered ? snapshot : newest;
-      const errors = await new BlockCheck(this.tree, later, fork, (suspect) => {
+    if (isRolledBack && (isSuccessor || fork.isLoaded || mayShareBlocks)) {
+      const errors = await new BlockCheck(this.tree, snapshot, fork, (suspect) => {
         const isPruned = o.rollForward === true && snapshot !== null;
         // Without a later part nothing shows that the volume has run on, as after any repair.
         if (suspect.outcome === 'unverified' && snapshot !== null) this.problems++;
@@ -261,7 +260,9 @@ class TreeSteps {
       }
       this.problems += errors;
     }
-    const isPostponed = !isSuccessor && (await readAdopted(ctx))?.isLoaded === true;
+    const earlier = isSuccessor ? null : await readAdopted(ctx);
+    const isPostponed =
+      earlier?.isLoaded === true && this.tree.recovery.store.find(earlier.part) !== undefined;
     // A dump can remember a catalogue that its original chose not to roll forward to.
     if ((newest === null || isPostponed) && !fork.isLoaded) return;
     await writeAdopted(ctx,
@@ -296,7 +297,8 @@ class TreeSteps {
     if (replaced > 0) await this.writeCatalogue();
   }
 
-  private async list(branch: Branch): Promise<void> {
+  /** @returns false if a rebuild separates it from this volume, so that it had other blocks */
+  private async list(branch: Branch): Promise<boolean> {
     const { ctx, o, tree: { recovery } } = this;
     await using snapshot = await recovery.load(branch.head.id).catch((e: unknown) => {
       const { code, message } = asScoutfsError(e);
@@ -306,10 +308,11 @@ class TreeSteps {
       recovery.warn(text);
       return null;
     });
-    if (snapshot === null) return;
+    if (snapshot === null) return true;
     for await (const newer of new Difference(ctx, snapshot, forkOfBranch(branch)).find()) {
       o.onNewer?.(newer);
     }
+    return await hasSameOrigin(ctx.volume, snapshot);
   }
 
   private async compare(snapshot: Snapshot, fork: Fork):

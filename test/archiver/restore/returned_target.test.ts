@@ -148,3 +148,20 @@ void t.test("an old kit with the returned target does not replace a dump's polic
     return await needsGivenPolicy(ctx, given, false);
   }), /target near of the given policy has catalogue parts/);
 });
+
+void t.test("a diverged history does not remove a dump's uncopied file", async (t) => {
+  const s = await Scene.start(TWO + ON_DEMAND);
+  await put(s.mount, { f: 'v1' });
+  await archive(s);
+  s.cluster.commitAll();
+  const [other, shared] = [s.cluster.clone().mount(), keysOf(s)];
+  await put(s.mount, { f: 'v2' });
+  await archive(s);
+  await put(s.mount, { uncopied: 'our' });
+  s.cluster.commitAll();
+  const [mount, putBack] = [loadDump(s.cluster.clone()).mount(), keepOnly(s, shared)];
+  for (const theirs of ['1', '2', '3']) await put(other, { theirs }).then(() => archive(s, other));
+  putBack();
+  t.match(await adoptIn(s, mount), { diverged: { length: 1 }, quarantined: 0 });
+  t.strictSame(textsOf(await treeOf(s, mount)), { f: 'v2', uncopied: 'our' });
+});
