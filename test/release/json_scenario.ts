@@ -96,6 +96,7 @@ async function createVolume(r: Recorder): Promise<void> {
   r.json('change-quorum-config', '--offline', ...await slot(), r.meta);
   r.json('prepare-empty-data-device', '--check', r.meta);
   r.json('prepare-empty-data-device', r.meta, r.data);
+  for (const action of ['on', 'status', 'off']) r.json('sync-log', action, r.meta, r.data);
   r.json('mount', ...r.mountArgs().slice(1));
 }
 
@@ -166,6 +167,9 @@ async function hostCommands(r: Recorder): Promise<void> {
   for (const options of [[], ['--remove']]) {
     r.json('install-helpers', '--prefix', r.path('prefix'), ...options);
   }
+  // A real run would change the host.
+  r.json('setup', '--dry-run', '--images', r.path('images'), '--size', '1G', '--kit',
+    r.path('setup.kit'), '--target', r.path('setup-target'), r.path('setup-mnt'));
 }
 
 /** @returns the path of the policy */
@@ -237,8 +241,10 @@ function kitCommands(r: Recorder): void {
 }
 
 function conflictCommands(r: Recorder): void {
+  const before = `@${(Date.now() / 1000).toFixed(3)}`;
   sh('echo in-conflict >conflict', r.mnt);
   r.json('archive run', '--once');
+  r.json('archive diff', before, r.mnt);
   flipBit(r.data, 'in-conflict');
   r.json('archive verify', '--online');
   r.json('archive status');
@@ -248,7 +254,7 @@ function conflictCommands(r: Recorder): void {
 
 /** With a blank cartridge, and an absent one that a reader needs. */
 async function tapeCommands(r: Recorder): Promise<void> {
-  const tape = new TapeRig(r.path('tape'));
+  const tape = new TapeRig(r.path('tape'), { mailSlots: 1 });
   const json = async (verb: string, ...args: string[]): Promise<void> => {
     r.record(`tape ${verb}`, (await tape.run([verb, ...args, '--json'])).stdout.toString());
   };
@@ -259,6 +265,11 @@ async function tapeCommands(r: Recorder): Promise<void> {
   await json('status');
   await json('scan');
   await json('forget', '--force', 'A00001');
+  await json('export', 'A00002');
+  await json('import');
+  await tape.run(['put', 'c/2'], Buffer.from('data'));
+  await tape.run(['delete', 'c/2']);
+  await json('reclaim', 'A00002');
 }
 
 /** A target that is down, and a released file whose copies are all corrupt. */
@@ -299,6 +310,7 @@ async function recoveryCommands(r: Recorder): Promise<void> {
   r.json('load-metadata', '--force', '--offline', dump, r.meta, r.data);
   r.mount();
   r.json('archive adopt');
+  r.json('archive takeover');
   r.umount();
   await r.mkfs();
   r.mount();
