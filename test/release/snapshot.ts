@@ -12,6 +12,9 @@ import { recordJsonKeys } from './json_scenario.js';
 import { SNAPSHOT_DIR } from './snapshots.js';
 import { describeRelease } from './surface.js';
 
+/** Whether these lists have entries depends on the host or on timing. */
+const UNSTABLE = /^setup --json \.(omitted|warnings|notes)\[\]|\.passes\[\]/;
+
 const [dir, name] = process.argv.slice(2);
 if (dir === undefined || name === undefined) {
   console.error('usage: snapshot.js BUILT-CHECKOUT NAME');
@@ -25,7 +28,8 @@ function section(value: object): string {
 }
 
 const surface = await describeRelease(resolve(dir));
-const json = await recordJsonKeys(resolve(dir, 'dist/program/lib/scoutfs.js'));
+const keys = await recordJsonKeys(resolve(dir, 'dist/program/lib/scoutfs.js'));
+const json = Object.fromEntries(Object.entries(keys).filter(([key]) => !UNSTABLE.test(key)));
 const commands = surface.facts.flatMap((f) => /^command (.*): option --json/.exec(f)?.[1] ?? []);
 const unrecorded = commands.filter((command) => !(`${command} --json` in json) &&
   !commands.some((other) => other.startsWith(`${command} `)));
