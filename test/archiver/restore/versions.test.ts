@@ -1,6 +1,8 @@
 /**
  * Which version of each file `restore` and `rebuild` choose, what they report, and their status.
  */
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import t from 'tap';
 import { rangeIn } from '../../../host/archiver/store/fetch.js';
 import { objectName, readLedger } from '../../../host/archiver/state/ledger.js';
@@ -110,8 +112,11 @@ t.test('the newest copy is out of reach', async (t) => {
   t.strictSame([down.status, findings(down)], [1, ['f no_data', 'only no_data']]);
   t.match(down.leaves.get('f')?.contents, { record: { version: 2n }, kept: [{ version: 1n }] },
     'a target that is only down may come back');
+  t.strictSame(findings(await a.restore('f', { keep: true, overwrite: true })), []);
+  t.strictSame(a.files(), { f: 'second' }, 'a file with the newest contents is already there');
+  writeFileSync(join(a.dir, 'to/f'), 'edited');
   t.strictSame(findings(await a.restore('f', { keep: true, overwrite: true })), ['f exists']);
-  t.strictSame(a.files(), { f: 'second' }, 'an outage does not downgrade an existing file');
+  t.strictSame(a.files(), { f: 'edited' }, 'an outage does not downgrade an existing file');
   t.strictSame(findings(await a.restore('/')), [...downgraded, 'only failed']);
   t.strictSame(a.files(), { f: 'first' });
 
