@@ -6,6 +6,7 @@
  *
  *   - a grant must not conflict with a mode that another process certainly has
  *   - a refusal needs a conflicting mode that another process may have had during the call
+ *   - a call that was interrupted without the leader's response may hold its lock until the undo
  *   - the processes of a dead mount certainly keep their locks until it has been fenced
  *   - every wait ends, because the run does not settle otherwise
  *
@@ -62,11 +63,19 @@ class Process {
   /** Its call in progress, and whether a conflict was possible at any time during that call. */
   wants: Wanted | null = null;
   mayBeRefused = false;
+  /** The modes that its interrupted calls have asked for; see `hasAbandonedCall`. */
+  readonly abandoned = new Array<number>(FILES * BYTES).fill(none);
 
   constructor(readonly mount: SimMount, readonly locks: FileLockClient, readonly nr: number) {}
 
   get name(): string {
     return `${this.mount.process.name} process ${this.nr}`;
+  }
+
+  /** Whether the leader has yet to respond to an interrupted call, or to the undo of its grant. */
+  get hasAbandonedCall(): boolean {
+    return [...this.locks['calls']].some(({ lock, abandoned, owner }) =>
+      lock.owner === BigInt(this.nr) && (abandoned || (owner?.undos ?? 0) > 0));
   }
 }
 
@@ -189,6 +198,7 @@ export class Lockers {
     else if (outcome === (waits ? 'EDEADLK' : 'EAGAIN')) this.refused(p, outcome);
     else if (outcome !== 'EINTR' || !caller.signalled) this.d.violated(`${p.name} got ${outcome}`);
     p.wants = null;
+    if (outcome === 'EINTR' && p.hasAbandonedCall) change(p.abandoned, wanted, Math.max);
     if (outcome === 'ok') p.possible.splice(0, Infinity, ...p.certain);
     else if (mayDrop) await this.close(p, FLOCK_FILE);
     else for (const modes of [p.certain, p.possible]) modes.splice(0, Infinity, ...before);
@@ -200,7 +210,8 @@ export class Lockers {
     p.mayBeRefused = false;
     for (const other of this.processes) {
       if (other === p) continue;
-      p.mayBeRefused ||= conflicts(other.possible, wanted);
+      if (!other.hasAbandonedCall) other.abandoned.fill(none);
+      p.mayBeRefused ||= conflicts(other.possible, wanted) || conflicts(other.abandoned, wanted);
       other.mayBeRefused ||= other.wants !== null && conflicts(p.possible, other.wants);
     }
   }

@@ -69,7 +69,8 @@ function report(r: Run, args: Args): void {
   if (args.trace) for (const line of r.trace) console.log(line);
   for (const v of r.violations) console.log(`seed ${r.seed}: ${v}`);
   if (r.violations.length > 0 && !args.trace) {
-    console.log(`seed ${r.seed}: the whole story: npm run sim -- --seed ${r.seed} --trace`);
+    console.log(`seed ${r.seed}: to see its events, use the same options with --seed ${
+      r.seed} --trace`);
   }
   if (args.verbose) {
     console.log(`seed ${r.seed}: ${r.mounts} mounts, ${r.messages} messages, ${r.faults} faults, ${
