@@ -325,6 +325,8 @@ async function dropExemptRecords(ctx: Context, id: bigint): Promise<void> {
     const view = file && await inspect(ctx, file);
     if (file === null || view?.record == null || view.stat.offlineBlocks > 0 ||
       view.placement.copies.length > 0) continue;
+    // A large file is in many containers, and must not be read again for each.
+    if (view.failure?.step === 'verify') continue;
     // The record has the only checksum that can show corruption of the online data.
     if ((await verifyOnline(ctx, stager, ino)).outcome !== 'good') continue;
     const { version, generation } = view.record;
