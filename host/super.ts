@@ -2,7 +2,7 @@
  * A mount: assembles the layers, starts them in order, and tears them down.
  *
  *   open devices, check supers -> record in the run directory -> core and caches -> lock
- *   client, transaction, client -> control tree
+ *   client, transaction, client -> control tree -> probe for mounts on hosts with our address
  *   -> quorum and server thread (members) -> connect -> root inode, first transaction
  *   -> FUSE -> background work
  *
@@ -39,7 +39,6 @@ import {
 } from './env/os/rundir.js';
 import { createWaiterSignal } from './env/os/waiter_signal.js';
 import { slotAdvice } from './disk/advice.js';
-import { replyToProbes } from './disk/probe_block.js';
 import { readMetaSuper, readOfflineSuper } from './disk/super.js';
 import { FuseSession } from './fuse/session.js';
 import { parseOptions } from './mount/options.js';
@@ -161,9 +160,6 @@ export class Mount {
     const ident = mountIdent(vol.metaSuper.hdr.fsid, vol.rid);
     const mount = new Mount(env, log.withPrefix(ident), vol);
     mount.undo.push(() => vol.metaDevice.close(), () => vol.dataDevice.close());
-    for (const dev of parsed.noRecovery ? [] : [vol.metaDevice, vol.dataDevice]) {
-      mount.undo.push(replyToProbes(env.clock, dev, () => !mount.forced));
-    }
     try {
       await mount.bringUp(dir, start);
       return mount;

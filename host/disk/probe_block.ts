@@ -1,12 +1,14 @@
 /**
- * The liveness probe: how a command asks through a device whether any host has it mounted.
+ * The liveness probe: how one host asks through a device whether another has it mounted.
  *
  *   small block 15 of either device, which the format does not use
- *  ╒══════════╤═════════╤═══════╕
- *  │ magic 24 │ nonce 8 │ zeros │
- *  ╘══════════╧═════════╧═══════╛
+ *  ╒══════════╤═════════╤═══════════════════════════════════════════╤═══════╕
+ *  │ magic 24 │ nonce 8 │ questions: rid 8, nonce 4, answered 4 ... │ zeros │
+ *  ╘══════════╧═════════╧═══════════════════════════════════════════╧═══════╛
  *
- * The command writes a probe (tools/liveness.ts), and a mount replies by zeroing the block.
+ * A probe without questions is for every mount (tools/liveness.ts), which replies by zeroing the
+ * block. A question is for one mount (mount_probe.ts), which marks it as answered. Mounts of 0.4.0
+ * zero both kinds.
  *
  * Invariant: a mount writes the block only after it has read a probe there, so an idle volume is
  * not written to.
@@ -21,11 +23,31 @@ export const PROBE_OFFSET = (SUPER_BLKNO - 1) * BLOCK_SM_SIZE;
 /** A mount reads the block at this interval. */
 export const PROBE_POLL_MS = 1000;
 const MAGIC = Buffer.from('scoutfs liveness probe 1');
+const QUESTIONS_OFFSET = 32;
+const QUESTION = { rid: 0, nonce: 8, answered: 12, bytes: 16 };
+export const QUESTIONS_MAX = (BLOCK_SM_SIZE - QUESTIONS_OFFSET) / QUESTION.bytes;
 
-export function probeBlock(nonce: bigint): Uint8Array {
+export interface Question {
+  rid: bigint;
+  /** Identifies the asker, so that an old answer does not count. */
+  nonce: number;
+  isAnswered: boolean;
+}
+
+/** Of too many questions, the first are dropped. */
+export function probeBlock(nonce: bigint, questions: readonly Question[] = []): Uint8Array {
   const block = newBlock('small');
+  const view = viewOf(block);
   block.set(MAGIC);
-  viewOf(block).setBigUint64(MAGIC.length, nonce, true);
+  view.setBigUint64(MAGIC.length, nonce, true);
+
+  let at = QUESTIONS_OFFSET;
+  for (const question of questions.slice(-QUESTIONS_MAX)) {
+    view.setBigUint64(at + QUESTION.rid, question.rid, true);
+    view.setUint32(at + QUESTION.nonce, question.nonce, true);
+    view.setUint32(at + QUESTION.answered, Number(question.isAnswered), true);
+    at += QUESTION.bytes;
+  }
   return block;
 }
 
@@ -33,14 +55,45 @@ export function isProbe(block: Uint8Array): boolean {
   return MAGIC.equals(block.subarray(0, MAGIC.length));
 }
 
+export function questionsIn(block: Uint8Array): Question[] {
+  if (!isProbe(block)) return [];
+
+  const view = viewOf(block);
+  const questions: Question[] = [];
+  for (let at = QUESTIONS_OFFSET; at < BLOCK_SM_SIZE; at += QUESTION.bytes) {
+    const rid = view.getBigUint64(at + QUESTION.rid, true);
+    if (rid === 0n) break;
+    questions.push({
+      rid, nonce: view.getUint32(at + QUESTION.nonce, true),
+      isAnswered: view.getUint32(at + QUESTION.answered, true) !== 0,
+    });
+  }
+  return questions;
+}
+
+/** What the mount `rid` writes after it has read `block`; null for nothing. */
+function replyTo(block: Uint8Array, rid: bigint | undefined): Uint8Array | null {
+  if (!isProbe(block)) return null;
+
+  const questions = questionsIn(block);
+  if (questions.length === 0) return newBlock('small');
+
+  const open = questions.filter((q) => q.rid === rid && !q.isAnswered);
+  if (open.length === 0) return null;
+  for (const question of open) question.isAnswered = true;
+  return probeBlock(0n, questions);
+}
+
 /** Replies to probes on a mount's device while `mayWrite`. @returns a function that stops it */
-export function replyToProbes(clock: Clock, dev: Device, mayWrite: () => boolean): () => void {
+export function replyToProbes(clock: Clock, dev: Device, mayWrite: () => boolean, rid?: bigint):
+() => void {
   const block = newBlock('small');
   let isStopped = false;
   const isActive = (): boolean => !isStopped && mayWrite();
   const reply = async (): Promise<void> => {
     await dev.read(PROBE_OFFSET, block);
-    if (isProbe(block) && isActive()) await dev.write(PROBE_OFFSET, block.fill(0));
+    const bytes = replyTo(block, rid);
+    if (bytes !== null && isActive()) await dev.write(PROBE_OFFSET, bytes);
   };
   const poll = (): void => {
     if (!isActive()) return;

@@ -2,8 +2,9 @@
  * This mount as a client of the cluster's server.
  *
  * One loop finds the server on the device, connects, sends the greeting, and serves the connection
- * until the socket closes. It repeats indefinitely. Requests made meanwhile wait, and resolve when
- * some server has responded. They have no timeout and are cancelled only by a forced unmount.
+ * until the socket closes or a later term has a leader. It repeats indefinitely. Requests made
+ * meanwhile wait, and resolve when some server has responded. They have no timeout and are
+ * cancelled only by a forced unmount.
  *
  *   find --none--> wait 100 ms          farewell outstanding: is our mounted client
  *    |connect --failed--> wait 100 ms   item still there? no: we have left
@@ -68,6 +69,8 @@ export interface ServerRequests {
 export interface FoundServer extends Endpoint {
   /** It runs upstream's module or an older release, so it gets none of our extensions. */
   isForeign?: boolean;
+  /** The term in which it was elected. */
+  term?: number;
 }
 
 export interface ClientDeps {
@@ -119,7 +122,7 @@ export class Client {
   /** Since when connection attempts to the server's host have timed out. */
   private unanswered: { at: Endpoint; sinceMs: number } | null = null;
   /** The server address of the last socket. */
-  private servedBy: Endpoint | null = null;
+  private servedBy: FoundServer | null = null;
   private readonly outstanding = new Set<{ cmd: number; sinceMs: number }>();
 
   private readonly counters: Counters;
@@ -147,6 +150,23 @@ export class Client {
   /** A server has accepted us at least once, so it may hold state for us. */
   get wasGreeted(): boolean {
     return this.conn.serverTerm !== 0;
+  }
+
+  /** The term of the last server that accepted us; 0 before the first. */
+  get serverTerm(): number {
+    return this.conn.serverTerm;
+  }
+
+  /** Whether the volume must have our mounted client item. */
+  isJoined(): boolean {
+    return this.wasGreeted && !this.conn.farewell;
+  }
+
+  /** Leaves the server of an earlier term. A host that has lost power closes no connection. */
+  follow(term: number): void {
+    const socketTerm = Math.max(this.servedBy?.term ?? 0, this.conn.serverTerm);
+    if (term <= socketTerm) return;
+    this.conn.breakSocket(errnoError('ESTALE', `term ${term} has another leader`));
   }
 
   /** Whether the last server that accepted us has file locks. Always false with `locks=local`. */

@@ -34,6 +34,7 @@ import { BLOCK_SM_SIZE } from '../core/format.js';
 import type { DataBuffer } from '../disk/data_buffer.js';
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { Device } from '../env/device.js';
+import type { DeviceLease } from '../env/device/leased_device.js';
 import type { ScoutfsError } from '../observe/errors.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { C, Counters } from '../observe/counters.js';
@@ -77,6 +78,8 @@ export interface TransDeps {
   clock: Clock;
   log: Log;
   counters?: Counters;
+  /** The mount's write lease, without which no change is acknowledged. */
+  lease: DeviceLease;
   /** A step of a commit has failed, and will be retried. */
   failed?(error: ScoutfsError): void;
   /** A commit has failed in a step that cannot be retried. The mount must be aborted. */
@@ -156,10 +159,14 @@ export class Trans {
 
   /**
    * Enters the transaction for the rest of this tick. @throws Wait when a commit is
-   * running or has to come first; ENOSPC for allocating holds when metadata is low
+   * running or has to come first, or without a valid write lease; ENOSPC for allocating holds
+   * when metadata is low
    */
   hold(allocating: boolean): void {
     this.currentSeq();
+    const renewal = this.deps.lease.renewal();
+    if (renewal !== null) throw new Wait(renewal);
+
     if (allocating && this.tree.metaLow) {
       if (this.isFresh) throw errnoError('ENOSPC');
       throw new Wait(this.settled(this.commit()));

@@ -93,8 +93,9 @@ export class FramedSocket {
   }
 
   /** Closes at once. `closed` follows. */
-  destroy(): void {
-    this.fault ??= new ScoutfsError('NET_CLOSED', 'ECONNABORTED', { message: 'closed locally' });
+  destroy(reason?: ScoutfsError): void {
+    this.fault ??= reason ??
+      new ScoutfsError('NET_CLOSED', 'ECONNABORTED', { message: 'closed locally' });
     this.socket.destroy();
   }
 

@@ -99,8 +99,8 @@ export class NetClient {
   }
 
   /** Closes the current socket, if any. Pending messages are resent on the next one. */
-  breakSocket(): void {
-    this.framed?.destroy();
+  breakSocket(reason?: ScoutfsError): void {
+    this.framed?.destroy(reason);
   }
 
   /** Ends the connection: outstanding requests complete with `errno`, others throw `later`. */

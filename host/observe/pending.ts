@@ -12,6 +12,7 @@
  *   device    read, write or flush in flight    replay        why a sync log cannot be replayed
  *   drain     revoked lock that is not yet returned: key, mode, step
  *   member    why the quorum member cannot take part in elections
+ *   takeover  a starting mount makes sure that another is not running on another host
  *   offline   inode whose data has to be staged
  *   space     writers that wait for the archive agents to free data blocks
  *
@@ -22,7 +23,7 @@
 /** Waits for the cluster or a device: all kinds except `offline` and `space`. */
 export const PENDING_KINDS = [
   'server', 'request', 'lock', 'commit', 'device', 'member', 'fence', 'recovery', 'farewell',
-  'lock_request', 'drain', 'replay',
+  'lock_request', 'drain', 'replay', 'takeover',
 ] as const;
 export type PendingKind = (typeof PENDING_KINDS)[number];
 

@@ -13,9 +13,10 @@
  * on the device.
  *
  * The local agent fences mounts of this host itself. A daemon of ours can no longer write if it has
- * died and left its record behind, or if it has been killed and has exited. The same holds for an
- * unknown mount once no unknown process has the device open for writing. All other requests are
- * left to the administrator's agent. Source: recovery.md 3.
+ * died and left its record behind, or if it has been killed and has exited. A mount without a
+ * record may run on another host with the same address. It is fenced once no unknown process has
+ * the device open for writing, and it has ignored a probe for longer than a write lease lasts. All
+ * other requests are left to the administrator's agent. Source: recovery.md 3.
  */
 import type { Clock, TimerHandle } from '../env/clock.js';
 import type { LocalMounts } from '../env/os/local_mounts.js';
@@ -30,8 +31,11 @@ const FENCE_TIMEOUT_MS = 30_000;
 const RECHECK_POLLS = 10;
 /** How many times the local agent rechecks an unclear state; this lasts as long as that timeout. */
 const UNCLEAR_PAUSES = 120;
+/** How many times it probes a mount that answers, or through a device that fails. */
+const PROBES_MAX = 20;
 const UNCLEAR = ': it may be served by a process that cannot be seen from here (another ' +
-  'container?): stop that process, or write 1 to the request\'s fenced file once it is gone';
+  'container, or a host with the same address?): stop that process, or write 1 to the ' +
+  'request\'s fenced file once it is gone';
 
 /** Plus a slot number: the rid of a request to fence whichever mount uses that slot. */
 const SLOT_RID_BASE = 0xffffffffffffff00n;
@@ -228,8 +232,20 @@ export class FenceRequests {
   }
 }
 
-/** The local agent: a mount at a local address that no local process serves is gone. */
-export function localFenceAgent(host: LocalMounts): LocalFenceAgent {
+/**
+ * The local agent.
+ * @param staysSilent whether a mount ignores a probe until its write lease has expired
+ */
+export function localFenceAgent(host: LocalMounts,
+  staysSilent: (rid: bigint) => Promise<boolean>): LocalFenceAgent {
+  const isGoneElsewhere = async (rid: bigint, unclear?: () => void): Promise<boolean> => {
+    for (let n = 0; n < PROBES_MAX; n++) {
+      if (await staysSilent(rid).catch(() => false)) return true;
+      unclear?.();
+      await host.pause();
+    }
+    return false;
+  };
   const isStopped = async (rid: bigint, unclear?: () => void): Promise<boolean> => {
     let state = host.stateOf(rid);
     if (state === 'unclear') unclear?.();
@@ -237,7 +253,8 @@ export function localFenceAgent(host: LocalMounts): LocalFenceAgent {
       await host.pause();
       state = host.stateOf(rid);
     }
-    return state === 'gone' || (state === 'running' && await host.kill(rid));
+    if (state !== 'gone') return state === 'running' && host.kill(rid);
+    return host.hasRecord?.(rid) !== false || isGoneElsewhere(rid, unclear);
   };
   return {
     async fence(rid, ipv4Addr, unclear) {

@@ -1,16 +1,18 @@
 /**
  * One incarnation of the server, built from the resources of a thread or a simulation.
  *
- * Each election creates a new incarnation, which is never restarted. It has its own core and fence
- * requests, so no state of an earlier one remains. Source: server.md 1, 9; recovery.md 3.
+ * Each election creates a new incarnation, which is never restarted. It has its own core, fence
+ * requests and write lease, so no state of an earlier one remains.
+ * Source: server.md 1, 9; recovery.md 3.
  */
 import type { Device } from '../env/device.js';
+import { LeasedDevice } from '../env/device/leased_device.js';
 import type { Env } from '../env/env.js';
 import { Core } from '../core/core.js';
 import type { Corruption } from '../observe/corruption_log.js';
 import type { Counters } from '../observe/counters.js';
 import type { Log } from '../observe/log.js';
-import type { ScoutfsError } from '../observe/errors.js';
+import { errnoError, type ScoutfsError } from '../observe/errors.js';
 import type { Pending } from '../observe/pending.js';
 import type { Triggers } from '../observe/triggers.js';
 import type { ServerOptions } from './context.js';
@@ -18,6 +20,7 @@ import type { FenceView, LocalFenceAgent } from './fence.js';
 import { FenceRequests } from './fence.js';
 import type { ServerView } from './quorum/member_protocol.js';
 import type { Slot } from './quorum/quorum_block.js';
+import { LEASE_MS, WriteLease } from './quorum/write_lease.js';
 import { Server, type ServerDeps } from './server.js';
 
 export interface ServerRun {
@@ -72,6 +75,22 @@ export interface ServerParts {
   corrupt?: (corruption: Corruption) => void;
 }
 
+function serverLease(p: ServerParts, term: number, events: ServerEvents): WriteLease {
+  const lease: WriteLease = new WriteLease({
+    clock: p.env.clock, metaDevice: p.metaDevice, fsid: p.fsid, slots: p.slots, slotNr: p.slotNr,
+    rid: p.rid, pollMs: LEASE_MS / 2,
+    term: () => term,
+    // While its successor is only starting, the server just waits. A stop would cancel the fencing
+    // of this host, and the successor would wait for a partitioned mount until recovery times out.
+    read: ({ established }) => {
+      if (established <= term) return;
+      lease.lose(errnoError('ESTALE', `the server of term ${established} has replaced this one`));
+    },
+    lost: (error) => { events.failed(error); },
+  });
+  return lease;
+}
+
 /** A server for the election of `term`. */
 export function makeServer(p: ServerParts, term: number, events: ServerEvents): ServerRun {
   const fences = new FenceRequests(p.env.clock, p.fenceAgent, () => {
@@ -82,18 +101,34 @@ export function makeServer(p: ServerParts, term: number, events: ServerEvents): 
     memoryBytes: p.coreMemoryBytes,
     staleNext: () => p.triggers.fires('block_remove_stale'),
   });
+  const lease = serverLease(p, term, events);
+  const { replayEnv } = p;
   const server: Server = new Server({
-    env: p.env, core, replayEnv: p.replayEnv,
-    metaDevice: p.metaDevice, dataDevice: p.dataDevice, fsid: p.fsid, fmtVers: p.fmtVers,
+    env: p.env, core,
+    replayEnv: replayEnv && {
+      ...replayEnv,
+      openDevice: async (...args) => new LeasedDevice(await replayEnv.openDevice(...args), lease),
+    },
+    metaDevice: new LeasedDevice(p.metaDevice, lease),
+    dataDevice: p.dataDevice, fsid: p.fsid, fmtVers: p.fmtVers,
     slots: p.slots, slotNr: p.slotNr, term, rid: p.rid, fences, options: p.options,
     silenceTimeoutMs: p.silenceTimeoutMs, log: p.log, counters: p.counters, triggers: p.triggers,
     heartbeatTimeoutMs: p.options.heartbeatTimeoutMs, corrupt: p.corrupt,
     failed: (error) => { events.failed(error); },
   });
   return {
-    start: () => server.start(),
+    async start() {
+      try {
+        await server.start();
+      } catch (e) {
+        lease.end();
+        throw e;
+      }
+      lease.start();
+    },
     async stop() {
-      await server.stop();
+      lease.stopWaitingForLeader();
+      await server.stop().finally(() => { lease.end(); });
       core.addCounts(p.counters);
     },
     takeCounts: () => { core.addCounts(p.counters); },

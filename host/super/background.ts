@@ -17,6 +17,7 @@ import type { CorruptionLog } from '../observe/corruption_log.js';
 import type { Counters } from '../observe/counters.js';
 import type { Triggers } from '../observe/triggers.js';
 import { asScoutfsError } from '../observe/errors.js';
+import type { WriteLease } from '../server/quorum/write_lease.js';
 import type { Volume } from './volume.js';
 
 const MERGE_IDLE_MS = 5000;
@@ -30,6 +31,7 @@ export interface BackgroundDeps {
   log: Log;
   client: Client;
   vol: Volume;
+  lease: WriteLease;
   scan: OrphanScan;
   counters: Counters;
   triggers: Triggers;
@@ -62,7 +64,7 @@ export class BackgroundLoops {
       merge: new JobBackoff('log merge', d.log, d.corruption),
       compact: new JobBackoff('srch compaction', d.log, d.corruption),
     };
-    this.thread = new MergeThread(d.env, d.vol, d.counters, d.triggers, (what, error) => {
+    this.thread = new MergeThread(d.env, d.vol, d.lease, d.counters, d.triggers, (what, error) => {
       this.backoff[what].failed(error);
     });
   }

@@ -5,15 +5,13 @@
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { Core } from '../core/core.js';
-import { MOUNTED_CLIENT_ZONE } from '../core/constants.js';
-import { BtreeRoot } from '../core/format.js';
 import type { SuperBlock } from '../core/format.js';
-import { keyBytes } from '../core/keys.js';
-import { Rec, TreeReader } from '../core/trees.js';
 import { readMetaSuper } from '../disk/super.js';
 import type { FoundServer } from '../mount/client.js';
 import { isMarkedRid } from '../net/rid_mark.js';
 import { errnoError } from '../observe/errors.js';
+import type { MountedClient } from '../server/mounted_clients.js';
+import { readMountedClients } from '../server/mounted_clients.js';
 import { findLeader, presentSlots } from '../server/quorum/quorum_block.js';
 import { hex16 } from '../util/text.js';
 import type { Volume } from './volume.js';
@@ -30,7 +28,8 @@ export async function findServer(meta: Device, data: Device, known: SuperBlock):
 Promise<FoundServer | null> {
   const sb = await readMetaSuper(meta, data, known);
   const leader = await findLeader(meta, presentSlots(sb.qconf), sb.hdr.fsid);
-  return leader === null ? null : { ...leader.at, isForeign: !isMarkedRid(leader.rid) };
+  if (leader === null) return null;
+  return { ...leader.at, term: leader.term, isForeign: !isMarkedRid(leader.rid) };
 }
 
 /**
@@ -38,29 +37,25 @@ Promise<FoundServer | null> {
  * server, so the core that reads the tree is created once.
  */
 export class MountedLookup {
-  private reader: TreeReader | null = null;
-  private root: Rec | null = null;
+  private core: Core | null = null;
 
   constructor(private readonly env: Env, private readonly vol: Volume) {}
 
   /** @throws when it cannot be read */
   async isMounted(rid = this.vol.rid): Promise<boolean> {
-    const { vol } = this;
-    const sb = await readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper);
-    if (sb.mountedClients.height === 0) return false;
-    this.reader ??= this.makeReader(sb);
-    this.root ??= new Rec(this.reader.core, BtreeRoot.size);
-    BtreeRoot.write(this.reader.core.view, this.root.ptr, sb.mountedClients);
-    const key = keyBytes({
-      zone: MOUNTED_CLIENT_ZONE, first: rid, type: 0, second: 0n, third: 0n, fourth: 0,
-    });
-    return await this.reader.lookup(this.root.ptr, key) !== null;
+    return (await this.list()).some((m) => m.rid === rid);
   }
 
-  private makeReader(sb: SuperBlock): TreeReader {
-    const core = new Core(this.env.random, { memoryBytes: LOOKUP_MEMORY_BYTES });
-    core.setVolume(this.vol.metaDevice, sb.hdr.fsid, sb.totalMetaBlocks);
-    return new TreeReader(core);
+  /** The mounts in the last commit. @throws when they cannot be read */
+  async list(): Promise<MountedClient[]> {
+    const { vol } = this;
+    const sb = await readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper);
+    if (sb.mountedClients.height === 0) return [];
+
+    this.core ??= new Core(this.env.random, { memoryBytes: LOOKUP_MEMORY_BYTES });
+    // The volume can grow.
+    this.core.setVolume(vol.metaDevice, sb.hdr.fsid, sb.totalMetaBlocks);
+    return readMountedClients(this.core, sb.mountedClients);
   }
 }
 

@@ -16,11 +16,13 @@ import {
 } from '../core/constants.js';
 import type { SuperBlock } from '../core/format.js';
 import { storedVersion } from '../core/format.js';
+import { replyToProbes } from '../disk/probe_block.js';
 import { readMetaSuper, readOfflineSuper } from '../disk/super.js';
 import type { Env } from '../env/env.js';
 import { callerGroups, callerHasCapability } from '../env/env.js';
 import { DataBuffer } from '../disk/data_buffer.js';
 import { SharedBlocks } from '../core/shared_blocks.js';
+import { LeasedDevice, untilValid } from '../env/device/leased_device.js';
 import { devicePending } from '../env/device/watched_device.js';
 import { CallerMemory } from '../env/os/caller_mem.js';
 import { isMountedReadOnly } from '../env/os/mount_table.js';
@@ -68,6 +70,7 @@ import { Triggers } from '../observe/triggers.js';
 import { countStable } from '../server/alloc_counts.js';
 import type { MemberHandle } from '../server/quorum/member_thread.js';
 import { presentSlots } from '../server/quorum/quorum_block.js';
+import type { WriteLease } from '../server/quorum/write_lease.js';
 import { reservedMetaBlocks } from '../server/server.js';
 import type { ScoutfsError } from '../observe/errors.js';
 import { assert, asScoutfsError, errnoError } from '../observe/errors.js';
@@ -78,10 +81,12 @@ import { DataSpace, SpaceMaker } from './data_space.js';
 import { FeedPoll } from './feed_poll.js';
 import { HoldFiles } from './hold_files.js';
 import { MountedLookup, findServer } from './lookup.js';
+import { mountLease } from './mount_lease.js';
 import { NoRecoveryClient } from './no_recovery.js';
 import { MountOpenMap } from './open_map.js';
 import { OwnMember } from './own_member.js';
 import { SpaceWaits } from './space_waits.js';
+import { prepareTakeover } from './takeover.js';
 import { UnmountCleanup } from './unmount_cleanup.js';
 
 /** Share of the core's memory for block slots; items get most of the rest. */
@@ -135,6 +140,12 @@ export class MountClient {
   readonly corruption: CorruptionLog;
   /** The data device, with a buffer that rewrites data after a failed flush. */
   private readonly dataDevice: DataBuffer;
+  /** The metadata device for everything that writes. */
+  private readonly metaDevice: LeasedDevice;
+  private readonly lease: WriteLease;
+  private readonly lookup: MountedLookup;
+  private stopReplies: (() => void)[] = [];
+  private takeoverWait: Pending | null = null;
   private readonly coreLocks: MountLocks;
   private readonly openMap: MountOpenMap;
   readonly loops: BackgroundLoops;
@@ -157,7 +168,7 @@ export class MountClient {
   /** `broken` must abort the mount: an invariant is violated, or a commit cannot be completed. */
   constructor(private readonly env: Env, private readonly log: Log, readonly vol: Volume,
     control: ControlTree, broken: (error: ScoutfsError) => void, keys: KeyRing | null = null) {
-    const { options, metaSuper: sb, metaDevice, dataDevice } = vol;
+    const { options, metaSuper: sb } = vol;
     const memoryBytes = options.coreMemoryMb * MIB;
     this.corruption = new CorruptionLog(env.clock, log);
     this.ownMember = this.makeOwnMember(control, keys);
@@ -166,35 +177,25 @@ export class MountClient {
       memoryBytes, slotShare: SLOT_SHARE, onBroken: broken, countCrossings: vol.countCrossings,
       staleNext: () => this.triggers.fires('block_remove_stale'),
     });
-    this.refreshSizes();
     assert(this.core.x.itemInit(memoryBytes * ITEM_SHARE) !== 0, 'memory for items');
-    const lookup = new MountedLookup(env, vol);
+    this.lookup = new MountedLookup(env, vol);
     this.fileLocks = options.locks === 'local' || options.noRecovery ? null : new FileLockClient({
       rid: vol.rid, log, clock: env.clock, sync: () => this.trans.fsync(),
       send: (request, respond) => { this.client.fileLock(request, respond); },
     });
-    this.client = this.makeClient({
-      clock: env.clock, log, counters: this.counters,
-      net: this.guardedNet(keys),
-      keyMismatch: (e, times) => { if (times >= KEY_MISMATCHES_MAX) this.failStart?.(e); },
-      identity: { fsid: sb.hdr.fsid, fmtVers: storedVersion(sb), rid: vol.rid, members: true,
-        quorum: options.quorumSlotNr !== null, fileLocks: this.fileLocks !== null },
-      silenceTimeoutMs: options.tcpKeepaliveTimeoutMs,
-      ownServer: presentSlots(sb.qconf).find((s) => s.nr === options.quorumSlotNr)?.at ?? null,
-      findServer: () => findServer(metaDevice, dataDevice, sb),
-      lookupFailed: (e, times) => { if (times >= LOOKUP_FAILURES_MAX) this.failStart?.(e); },
-      beforeBlockRefs: () => { this.refreshSizes(); },
-      shared: this.shown,
-      unreachable: (at) => { this.member?.leaderUnreachable(at); },
-      isMounted: () => lookup.isMounted(),
-      newServer: (hasFileLocks) => { this.fileLocks?.newLeader(hasFileLocks); },
-      handlers: this.serverRequests(),
+    this.client = this.makeClient(this.clientDeps(keys));
+    this.lease = mountLease({
+      clock: env.clock, vol, client: this.client, lookup: this.lookup,
+      lost: (error) => { (this.failStart ?? broken)(error); },
     });
+    this.metaDevice = new LeasedDevice(vol.metaDevice, this.lease);
+    this.refreshSizes();
     this.holds = new HoldClient(this.client, env.clock, sb);
     this.holdFiles = new HoldFiles(env.clock, this.holds);
     this.dataDevice = this.dataBuffer();
     this.trans = new Trans({
-      core: this.core, client: this.client, metaDevice, dataDevice: this.dataDevice,
+      core: this.core, client: this.client, metaDevice: this.metaDevice,
+      dataDevice: this.dataDevice, lease: this.lease.patient,
       clock: env.clock, log, counters: this.counters, broken, sb,
       // No other mount frees the blocks of our transaction, so a stale one is corrupt.
       failed: (e) => { this.corruption.note(corruptionOf(e)); },
@@ -236,6 +237,31 @@ export class MountClient {
     this.loops = this.makeLoops();
   }
 
+  private clientDeps(keys: KeyRing | null): ClientDeps {
+    const { env, log, vol } = this;
+    const { options, metaSuper: sb, metaDevice, dataDevice } = vol;
+    return {
+      clock: env.clock, log, counters: this.counters,
+      net: this.guardedNet(keys),
+      keyMismatch: (e, times) => { if (times >= KEY_MISMATCHES_MAX) this.failStart?.(e); },
+      identity: { fsid: sb.hdr.fsid, fmtVers: storedVersion(sb), rid: vol.rid, members: true,
+        quorum: options.quorumSlotNr !== null, fileLocks: this.fileLocks !== null },
+      silenceTimeoutMs: options.tcpKeepaliveTimeoutMs,
+      ownServer: presentSlots(sb.qconf).find((s) => s.nr === options.quorumSlotNr)?.at ?? null,
+      findServer: () => findServer(metaDevice, dataDevice, sb),
+      lookupFailed: (e, times) => { if (times >= LOOKUP_FAILURES_MAX) this.failStart?.(e); },
+      beforeBlockRefs: () => { this.refreshSizes(); },
+      shared: this.shown,
+      unreachable: (at) => { this.member?.leaderUnreachable(at); },
+      isMounted: () => this.lookup.isMounted(),
+      newServer: (hasFileLocks) => {
+        this.fileLocks?.newLeader(hasFileLocks);
+        this.lease.wake();
+      },
+      handlers: this.serverRequests(),
+    };
+  }
+
   private makeOwnMember(control: ControlTree, keys: KeyRing | null): OwnMember {
     const { env, log, vol, corruption, shown } = this;
     return new OwnMember({
@@ -247,6 +273,7 @@ export class MountClient {
     const { env, log, vol } = this;
     return new BackgroundLoops({
       env, log, client: this.client, vol, counters: this.counters, triggers: this.triggers,
+      lease: this.lease,
       scan: new OrphanScan({
         ...this.openMap.source(this.core),
         evictIfCached: (ino) => { this.session?.drain.pruneIdle(ino); },
@@ -297,7 +324,7 @@ export class MountClient {
         first === undefined ? '' : ` while waiting: ${first.text}`}`));
     };
     const start = async (): Promise<void> => {
-      await this.ownMember.start();
+      if (!this.vol.options.noRecovery) await this.takePlace(givingUp);
       // Listen only now: a member that has begun to start must be stopped cleanly.
       givingUp?.addEventListener('abort', cancel);
       if (givingUp?.aborted === true) cancel();
@@ -309,6 +336,25 @@ export class MountClient {
       givingUp?.removeEventListener('abort', cancel);
       this.failStart = null;
     }
+  }
+
+  /** Takes the mount's slot, if it has one, unless that would displace another host's mount. */
+  private async takePlace(givingUp: AbortSignal | undefined): Promise<void> {
+    const { env, vol, lookup } = this;
+    const claim = await prepareTakeover({
+      env, vol, lookup, givingUp,
+      waiting: (text) => {
+        this.log.info(`${text}: probing the metadata device`);
+        this.takeoverWait = { kind: 'takeover', sinceMs: env.clock.monotonicMs(), text };
+      },
+    });
+    if (this.forced) throw errnoError('ENOLINK', 'the mount was aborted');
+
+    this.stopReplies = [vol.metaDevice, vol.dataDevice]
+      .map((device) => replyToProbes(env.clock, device, () => !this.forced, vol.rid));
+    await this.ownMember.start(claim);
+    this.takeoverWait = null;
+    this.lease.start();
   }
 
   private async bringUp(): Promise<void> {
@@ -363,6 +409,8 @@ export class MountClient {
 
   /** Pending waits that may take long. */
   pending(): Pending[] {
+    if (this.takeoverWait !== null) return [this.takeoverWait, ...this.storagePending()];
+
     const parked = this.session?.parkedCount ?? 0;
     const server = this.client.pending();
     const [first] = server;
@@ -376,7 +424,7 @@ export class MountClient {
   private storagePending(): Pending[] {
     const { metaDevice, dataDevice } = this.vol;
     return [...this.trans.pending(), ...devicePending([metaDevice, dataDevice]),
-      ...this.dataDevice.pending()];
+      ...this.dataDevice.pending(), ...this.lease.pending()];
   }
 
   startBackground(): void {
@@ -427,6 +475,7 @@ export class MountClient {
     await this.trans.stop();
     await this.client.farewell();
     await this.client.stop();
+    this.lease.end();
     // Everything is durable and we have left, so failing to record the stop is not an error.
     await this.ownMember.stop();
   }
@@ -434,6 +483,7 @@ export class MountClient {
   /** Forced shutdown: nothing more is written, and the server is not notified. */
   force(): void {
     this.forced = true;
+    this.lease.end();
     this.feed.stop();
     void this.spaceWaits.stop();
     this.trans.force();
@@ -447,12 +497,14 @@ export class MountClient {
   }
 
   async destroy(): Promise<void> {
+    this.lease.end();
     this.drainWatch?.stop();
     this.feed.stop();
     await this.loops.stop();
     await this.client.force();
     await this.loops.stopScan();
     await this.ownMember.stop();
+    for (const stop of this.stopReplies) stop();
   }
 
   private makeClient(deps: ClientDeps): Client {
@@ -462,7 +514,8 @@ export class MountClient {
 
   private dataBuffer(): DataBuffer {
     const { client, vol } = this;
-    const device = client instanceof NoRecoveryClient ? client.dataDevice() : vol.dataDevice;
+    const device = client instanceof NoRecoveryClient ? client.dataDevice()
+      : new LeasedDevice(vol.dataDevice, this.lease.patient);
     return new DataBuffer(device, {
       clock: this.env.clock, isAborted: () => this.forced,
       failed: (what, e) => { this.log.error(`${what}: ${asScoutfsError(e).message}`); },
@@ -531,7 +584,7 @@ export class MountClient {
         return this.client.statfs();
       },
       counters: this.counters,
-      sync, fsync: () => this.trans.fsync(sync),
+      sync: () => this.underLease(sync()), fsync: () => this.underLease(this.trans.fsync(sync)),
       evictUnused: async (inos) => this.session?.drain.evictUnused(inos),
       totals: new Totals(this.weak),
       requestCommit: () => space.run(),
@@ -563,9 +616,15 @@ export class MountClient {
     });
   }
 
+  /** A mount that has been replaced must not report success, even if it had nothing to write. */
+  private async underLease(synced: Promise<void>): Promise<void> {
+    await synced;
+    if (!this.vol.options.noRecovery) await untilValid(this.lease.patient);
+  }
+
   /** Lets the core address the devices' full current size, because a resize is not announced. */
   private refreshSizes(): void {
-    const { metaDevice, dataDevice, metaSuper } = this.vol;
+    const { metaDevice, vol: { dataDevice, metaSuper } } = this;
     metaDevice.refreshSize?.();
     dataDevice.refreshSize?.();
     const blocks = Math.floor(metaDevice.sizeBytes / BLOCK_LG_SIZE);

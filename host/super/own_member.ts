@@ -16,6 +16,7 @@ import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
 import { MemberFiles } from '../server/quorum/member_files.js';
 import { MemberHandle } from '../server/quorum/member_thread.js';
+import type { SlotClaim } from '../server/quorum/own_block.js';
 import { checkSlotsInside, presentSlots } from '../server/quorum/quorum_block.js';
 import type { Volume } from './volume.js';
 
@@ -43,11 +44,11 @@ export class OwnMember {
 
   constructor(private readonly d: OwnMemberDeps) {}
 
-  async start(): Promise<void> {
+  async start(claim: SlotClaim): Promise<void> {
     const { vol } = this.d;
     checkSlotsInside(presentSlots(vol.metaSuper.qconf), vol.options.peerNetworks);
     if (vol.options.quorumSlotNr === null) return;
-    this.handle = await this.startThread(vol.options.quorumSlotNr);
+    this.handle = await this.startThread(vol.options.quorumSlotNr, claim);
     // They may have been changed while it started.
     this.optionChanged('quorumHeartbeatTimeoutMs');
     this.optionChanged('logMergeWaitTimeoutMs');
@@ -83,14 +84,14 @@ export class OwnMember {
     this.files?.close();
   }
 
-  private async startThread(slotNr: number): Promise<MemberHandle> {
+  private async startThread(slotNr: number, claim: SlotClaim): Promise<MemberHandle> {
     const { d } = this;
     const { env, vol, log, keys } = d;
     const files = new MemberFiles(d.control, env.clock);
     this.files = files;
     const member = await MemberHandle.start(env, {
       metaPath: vol.metaDevice.path, dataPath: vol.dataDevice.path, fsid: vol.metaSuper.hdr.fsid,
-      rid: vol.rid, slotNr, silenceTimeoutMs: vol.options.tcpKeepaliveTimeoutMs,
+      rid: vol.rid, slotNr, claim, silenceTimeoutMs: vol.options.tcpKeepaliveTimeoutMs,
       coreMemoryBytes: vol.memory.serverBytes, logLevel: log.level, shown: d.shown.memory,
       metaReuse: vol.options.metaReuse,
       peerNetworks: vol.options.peerNetworks, clusterKeys: keys?.keys ?? null,

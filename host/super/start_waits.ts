@@ -18,6 +18,7 @@ const POLL_MS = 1000;
 /** By precedence. */
 const REASONS: Readonly<Record<string, string>> = {
   device: 'a device to respond',
+  takeover: 'an earlier mount to stay silent',
   replay: 'the sync log of a failed mount to be replayed',
   fence: 'a failed mount to be fenced; scoutfs-fenced must run on this host',
   recovery: 'the mounts of the previous leader to reconnect, for up to 30 s',

@@ -11,7 +11,8 @@ import type {
 } from '../../host/server/quorum/member_protocol.js';
 import { runMember } from '../../host/server/quorum/worker.js';
 import { runMerges } from '../../host/super/merge_main.js';
-import type { MergeThreadData, WorkReply, WorkRequest } from '../../host/super/merge_thread.js';
+import type { FromMergeThread, MergeThreadData, ToMergeThread } from
+  '../../host/super/merge_thread.js';
 
 type Main = (env: Env, self: ThreadSelf<unknown, unknown, unknown>) => Promise<void>;
 
@@ -20,7 +21,7 @@ const MAINS: Readonly<Record<string, Main>> = {
   'worker.js': (env, self) =>
     runMember(env, self as ThreadSelf<ToMember, FromMember, MemberConfig>),
   'merge_main.js': (env, self) =>
-    runMerges(env, self as ThreadSelf<WorkRequest, WorkReply, MergeThreadData>),
+    runMerges(env, self as ThreadSelf<ToMergeThread, FromMergeThread, MergeThreadData>),
 };
 
 /** The effects of one thread, and their end. */

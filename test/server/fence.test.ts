@@ -14,6 +14,8 @@ import { FenceRequests, localFenceAgent } from '../../host/server/fence.js';
 import { RECOV_GREETING, RECOV_LOCKS, Recovery } from '../../host/server/recov.js';
 import { SimClock, settle } from '../lib/simclock.js';
 
+const neverProbed = (): never => { throw new Error('a recorded mount needs no probe'); };
+
 t.test('each mount has one fence request until it is reclaimed', async (t) => {
   const clock = new SimClock();
   const changed: bigint[] = [];
@@ -85,7 +87,7 @@ t.test('mounts of this host are fenced at once', async (t) => {
     forget: (rid) => { forgotten.push(rid); },
   };
   const clock = new SimClock();
-  const f = new FenceRequests(clock, localFenceAgent(host), () => undefined);
+  const f = new FenceRequests(clock, localFenceAgent(host, neverProbed), () => undefined);
   f.create(7n, 0x7f000001, 'quorum_block_leader');
   f.create(8n, 0x7f000001, 'client_recovery');
   f.create(9n, 0x0a000001, 'client_recovery');
@@ -166,7 +168,7 @@ t.test('the local agent confirms fencing only once the mount state is certain', 
     kill: () => Promise.resolve(false),
     forget: () => undefined,
   };
-  t.equal(await localFenceAgent(host).fence(1n, 1), 'fenced');
+  t.equal(await localFenceAgent(host, neverProbed).fence(1n, 1), 'fenced');
   unclear = Infinity;
-  t.equal(await localFenceAgent(host).fence(1n, 1), 'not-local');
+  t.equal(await localFenceAgent(host, neverProbed).fence(1n, 1), 'not-local');
 });

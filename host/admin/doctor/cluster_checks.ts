@@ -200,6 +200,7 @@ const WAIT_ADVICE: Readonly<Record<string, string>> = {
   device: 'repair the path to the device, or free space in its backing store',
   member: 'check that the other members are running and reachable',
   replay: `check the devices; for a corrupt sync log, ${SYNC_LOG_ADVICE}`,
+  takeover: 'no action needed: the mount continues unless another host is using the volume',
   recovery: 'no action needed: mounts that do not reconnect are fenced',
   farewell: 'unmount the other members too, or leave them mounted',
 };

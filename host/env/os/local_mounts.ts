@@ -10,7 +10,7 @@ import { isLocalAddr } from '../host_addr.js';
 import type { MountInfo } from './rundir.js';
 import { hiddenMounts, innermostPid } from './pid_view.js';
 import {
-  daemonRuns, holdsLife, isKernelMount, killMount, listMounts, removeMount,
+  daemonRuns, holdsLife, isCopiedRecord, isKernelMount, killMount, listMounts, removeMount,
 } from './rundir.js';
 
 /** Polling interval while the state is unclear. */
@@ -21,12 +21,17 @@ export interface LocalMounts {
   /** Is this an IPv4 address of this host? */
   isLocal(ipv4Addr: number): boolean;
   /**
-   * The state of mount `rid` on this host. `running`: a daemon serves it. `gone`: it died, or the
-   * host has rebooted. `foreign`: we must not kill what serves it. `unclear`: an unknown process
+   * The state of mount `rid` on this host. `running`: a daemon serves it. `gone`: no process of
+   * this host does. `foreign`: we must not kill what serves it. `unclear`: an unknown process
    * has the device open for writing, or a live daemon is not visible, as in another container;
    * either may be that mount.
    */
   stateOf(rid: bigint): 'running' | 'gone' | 'foreign' | 'unclear';
+  /**
+   * Whether the mount was started on this host since it booted. Only then does `gone` prove that it
+   * is dead. Without this method, `stateOf` must answer for all hosts.
+   */
+  hasRecord?(rid: bigint): boolean;
   /**
    * The rids of the recorded mounts that use a quorum slot. Null, like the absence of this method,
    * means that they cannot be determined.
@@ -54,6 +59,10 @@ export function hostMounts(clock: Clock, metaPath: string): LocalMounts {
       if ((mount !== undefined && isOwn(mount)) || isKernelMount(rid)) return 'foreign';
       return mount === undefined ? stateOfUnknown(list(), metaPath)
         : stateOfRecorded(mount, list(), metaPath);
+    },
+    hasRecord(rid) {
+      const mount = find(rid);
+      return mount !== undefined && !isCopiedRecord(mount);
     },
     inSlot: (slotNr) => isKernelMount() ? null
       : list().filter((m) => m.quorumSlotNr === slotNr).map((m) => m.rid),

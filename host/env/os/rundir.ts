@@ -6,6 +6,7 @@
  *   <root>/.mounts/f.<fsid>.r.<rid>/    its record, plain files that outlive the daemon
  *       pid            "<pid> <start time>": the daemon; the start time detects a reused pid
  *       life           locked by the daemon as long as it lives, for other PID namespaces
+ *       origin         "<boot id> <inode of the record>": a copy on a cloned host has others
  *       fsid, rid      16 hex digits
  *       mount_point, data_device, meta_device, quorum_slot_nr
  *       waiters        see waiter_signal.ts
@@ -108,12 +109,26 @@ export function recordOf(ident: string): string {
   return join(runRoot(), RECORDS, ident);
 }
 
+function originOf(recordDir: string): string {
+  const bootId = readSafe('/proc/sys/kernel/random/boot_id').trim();
+  const ino = fs.statSync(recordDir, { bigint: true, throwIfNoEntry: false })?.ino ?? 0n;
+  return `${bootId} ${ino}\n`;
+}
+
+/** Whether a record may come from another host. A run directory on a disk is cloned with it. */
+export function isCopiedRecord(m: MountInfo): boolean {
+  const origin = readSafe(join(m.dir, 'origin'));
+  // The daemons of earlier releases record none.
+  return origin !== '' && origin !== originOf(m.dir);
+}
+
 /** Announces this process as the daemon of a mount. @returns the record's directory */
 export function createRunDir(d: MountDescription): string {
   const dir = recordOf(mountIdent(d.fsid, d.rid));
   fs.mkdirSync(dir, { recursive: true, mode: 0o755 });
   const files: Record<string, string> = {
     pid: `${process.pid} ${startTime(process.pid) ?? ''}\n`,
+    origin: originOf(dir),
     fsid: `${hex16(d.fsid)}\n`,
     rid: `${hex16(d.rid)}\n`,
     mount_point: `${d.mountPoint}\n`,

@@ -7,10 +7,11 @@
  * waits for it to expire. Spec: sync-log.md 8.
  */
 import type { Clock } from '../../env/clock.js';
+import { Stopwatch } from '../../env/stopwatch.js';
 import { SYNC_LOG_LEASE_MS } from '../../net/messages.js';
 
 export class Lease {
-  private requested = { monotonicMs: -Infinity, wallMs: -Infinity };
+  private requested: Stopwatch | null = null;
   private renewal: Promise<unknown> | null = null;
 
   /** @param request resolves to whether the leader has granted a lease */
@@ -33,19 +34,12 @@ export class Lease {
     return this.ageMs < SYNC_LOG_LEASE_MS || this.renew();
   }
 
-  /** The monotonic clock stops while a host is suspended, and the wall clock can be set back. */
   private get ageMs(): number {
-    const { monotonicMs, wallMs } = this.requested;
-    return Math.max(this.clock.monotonicMs() - monotonicMs, this.wallMs() - wallMs);
-  }
-
-  private wallMs(): number {
-    const { sec, nsec } = this.clock.now();
-    return sec * 1000 + nsec / 1e6;
+    return this.requested?.elapsedMs ?? Infinity;
   }
 
   private async renew(): Promise<boolean> {
-    const requested = { monotonicMs: this.clock.monotonicMs(), wallMs: this.wallMs() };
+    const requested = new Stopwatch(this.clock);
     const isGranted = await this.request();
     if (isGranted) this.requested = requested;
     return isGranted;

@@ -31,6 +31,7 @@ import type { Pending } from '../../observe/pending.js';
 import type { ScoutfsError } from '../../observe/errors.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { StandBackoff } from './backoff.js';
+import type { SlotClaim } from './own_block.js';
 import { OwnQuorumBlock, isSlotLost } from './own_block.js';
 import type { FenceView } from '../fence.js';
 import type { ServerView } from './member_protocol.js';
@@ -51,6 +52,7 @@ export interface MemberDeps {
   rid: bigint;
   slotNr: number;
   slots: readonly Slot[];
+  claim?: SlotClaim | undefined;
   heartbeatTimeoutMs(): number;
   makeServer(term: number, events: ServerEvents): ServerRun;
   /** called before our server starts */
@@ -182,9 +184,12 @@ export class Member {
 
   private constructor(private readonly d: MemberDeps) {
     this.runner = new ServerRunner(d);
-    this.block = new OwnQuorumBlock(d.metaDevice, d.fsid, d.rid, d.slotNr, (cause) => {
-      d.counters?.inc(C.quorum_read_invalid_block);
-      d.log.error(`quorum: rewrote our corrupt quorum block: ${cause.message}`);
+    this.block = new OwnQuorumBlock(d.metaDevice, d.fsid, d.rid, d.slotNr, {
+      clock: d.clock, claim: d.claim,
+      rewritten: (cause) => {
+        d.counters?.inc(C.quorum_read_invalid_block);
+        d.log.error(`quorum: rewrote our corrupt quorum block: ${cause.message}`);
+      },
     });
   }
 

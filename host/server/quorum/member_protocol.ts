@@ -19,6 +19,7 @@ import type { LogLevel } from '../../observe/log.js';
 import type { ErrnoName, ScoutfsError } from '../../observe/errors.js';
 import type { TriggerName } from '../../observe/triggers.js';
 import type { FenceView } from '../fence.js';
+import type { SlotClaim } from './own_block.js';
 import type { ServerStatus } from './quorum_agent.js';
 
 /** Options that can change while the member runs. */
@@ -45,6 +46,7 @@ export interface MemberConfig extends MemberOptions {
   fsid: bigint;
   rid: bigint;
   slotNr: number;
+  claim?: SlotClaim;
   /** `tcp_keepalive_timeout_ms` */
   silenceTimeoutMs: number;
   /** `peer_networks` */

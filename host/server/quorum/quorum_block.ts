@@ -152,8 +152,8 @@ export interface StartState {
 
 /**
  * Reads the other slots, skipping unreadable blocks. `own` is our block, or null if it is lost. A
- * leader recorded in our own slot is a mount that died, because a slot is used by one mount at a
- * time, so its heartbeats are not awaited.
+ * leader recorded in our own slot has died or is being replaced (super/takeover.ts),
+ * so its heartbeats are not awaited.
  */
 export async function readStartState(device: Device, others: readonly Slot[], fsid: bigint,
   own: F.QuorumBlock | null, now: WallTime): Promise<StartState> {
@@ -198,15 +198,18 @@ Promise<Endpoint | null> {
  * @returns null when there is none  @throws EIO when no slot's block can be read
  */
 export async function findLeader(device: Device, slots: readonly Slot[], fsid: bigint):
-Promise<{ at: Endpoint; rid: bigint } | null> {
+Promise<{ at: Endpoint; rid: bigint; term: number } | null> {
   const reads = await Promise.allSettled(slots.map(async (s) =>
     ({ slot: s.nr, block: await readQuorumBlock(device, s.nr, fsid) })));
   const blocks = reads.flatMap((r) => r.status === 'fulfilled' ? [r.value] : []);
   if (blocks.length === 0 && reads[0]?.status === 'rejected') throw asScoutfsError(reads[0].reason);
   const nr = serverSlot(blocks);
-  const [slot, found] = [slots.find((s) => s.nr === nr), blocks.find((b) => b.slot === nr)];
-  return slot === undefined || found === undefined ? null
-    : { at: slot.at, rid: quorumEvent(found.block, F.QUORUM_EVENT_ELECT).rid };
+  const slot = slots.find((s) => s.nr === nr);
+  const found = blocks.find((b) => b.slot === nr);
+  if (slot === undefined || found === undefined) return null;
+
+  const { rid, term } = quorumEvent(found.block, F.QUORUM_EVENT_ELECT);
+  return { at: slot.at, rid, term };
 }
 
 /**
@@ -217,13 +220,14 @@ Promise<{ at: Endpoint; rid: bigint } | null> {
  */
 export async function latestElection(device: Device, slots: readonly Slot[], fsid: bigint,
   ownSlot: number | null, event: number = F.QUORUM_EVENT_ELECT):
-Promise<{ slot: number; term: number } | null> {
-  let latest: { slot: number; term: number } | null = null;
+Promise<{ slot: number; term: number; rid: bigint } | null> {
+  let latest: { slot: number; term: number; rid: bigint } | null = null;
   for (const { nr } of slots) {
     if (nr === ownSlot) continue;
     const block = await readQuorumBlock(device, nr, fsid).catch(() => null);
-    const term = block === null ? 0 : quorumEvent(block, event).term;
-    if (term > (latest?.term ?? 0)) latest = { slot: nr, term };
+    if (block === null) continue;
+    const { term, rid } = quorumEvent(block, event);
+    if (term > (latest?.term ?? 0)) latest = { slot: nr, term, rid };
   }
   return latest;
 }

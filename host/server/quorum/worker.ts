@@ -18,6 +18,7 @@ import type { ThreadSelf } from '../../env/thread.js';
 import { threadSelf } from '../../env/thread.js';
 import type { Steps } from '../../env/turns.js';
 import { StepQueue, TurnBudget } from '../../env/turns.js';
+import { MountProbe } from '../../disk/mount_probe.js';
 import { readSupers } from '../../disk/super.js';
 import { C, Counters } from '../../observe/counters.js';
 import type { Log } from '../../observe/log.js';
@@ -33,6 +34,7 @@ import { Member } from './member.js';
 import type { FromMember, MemberConfig, MemberView, ToMember } from './member_protocol.js';
 import { plainError } from './member_protocol.js';
 import { checkQuorumConfig } from './quorum_block.js';
+import { TAKEOVER_WAIT_MS } from './write_lease.js';
 import { makeServer } from '../server_run.js';
 
 type Self = ThreadSelf<ToMember, FromMember, MemberConfig>;
@@ -103,10 +105,14 @@ class MemberThread {
     }
     const slots = checkQuorumConfig(sb.qconf, config.slotNr);
     const net = this.guardedNet(slots.map((s) => s.at));
+    // The election has superseded the mount's write lease, which expires during the probe.
+    const staysSilent = async (rid: bigint): Promise<boolean> =>
+      config.claim?.replaced.includes(rid) === true ||
+      new MountProbe(env, quorumDevice, [rid]).staysSilent(TAKEOVER_WAIT_MS);
     return Member.start({
       clock: env.clock, random: env.random, net, metaDevice: quorumDevice, log,
       counters: this.counters,
-      fsid: config.fsid, rid: config.rid, slotNr: config.slotNr, slots,
+      fsid: config.fsid, rid: config.rid, slotNr: config.slotNr, slots, claim: config.claim,
       heartbeatTimeoutMs: () => config.heartbeatTimeoutMs,
       makeServer: (term, events) => makeServer({
         env: { clock: env.clock, random: env.random, net }, log,
@@ -117,7 +123,7 @@ class MemberThread {
         silenceTimeoutMs: config.silenceTimeoutMs, coreMemoryBytes: config.coreMemoryBytes,
         triggers: this.triggers,
         corrupt: (corruption) => { self.post({ type: 'corrupt', corruption }); },
-        fenceAgent: localFenceAgent(env.localMounts(config.metaPath)),
+        fenceAgent: localFenceAgent(env.localMounts(config.metaPath), staysSilent),
       }, term, events),
       roleChanged: (isLeader) => { self.post({ type: 'role', isLeader }); },
       serverChanged: (status) => { self.post({ type: 'server', status }); },

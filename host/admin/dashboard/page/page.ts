@@ -30,7 +30,7 @@ const KINDS: Readonly<Record<string, string>> = {
   server: 'a server', request: 'a server reply', lock: 'a lock', commit: 'a commit',
   device: 'a device', member: 'the quorum', fence: 'a fence agent', recovery: 'recovery',
   farewell: 'a farewell reply', lock_request: 'a lock held elsewhere', daemon: 'its daemon',
-  replay: 'the replay of a sync log',
+  replay: 'the replay of a sync log', takeover: 'an earlier mount to stay silent',
   offline: 'offline data', space: 'space on the data device', drain: 'a lock drain',
 };
 

@@ -1,0 +1,52 @@
+/**
+ * The write lease of a mount's client side (server/quorum/write_lease.ts). Its readings also make
+ * the client follow a later leader.
+ *
+ * Invariant: a mount that finds itself replaced is aborted before its lease is valid again.
+ */
+import type { Clock } from '../env/clock.js';
+import type { Client } from '../mount/client.js';
+import { ScoutfsError } from '../observe/errors.js';
+import { presentSlots } from '../server/quorum/quorum_block.js';
+import { WriteLease } from '../server/quorum/write_lease.js';
+import type { MountedLookup } from './lookup.js';
+import type { Volume } from './volume.js';
+
+const POLL_MS = 1000;
+
+export interface MountLeaseDeps {
+  clock: Clock;
+  vol: Volume;
+  client: Client;
+  lookup: MountedLookup;
+  /** Must abort the mount. */
+  lost(error: ScoutfsError): void;
+}
+
+export function mountLease(d: MountLeaseDeps): WriteLease {
+  const { client, vol } = d;
+
+  // A mount that was fenced while it could not run has no trace of that in its slot.
+  const checkMounted = async (): Promise<void> => {
+    const isInDoubt = lease.remainingMs <= 0 || !client.isConnected;
+    if (!isInDoubt || !client.isJoined()) return;
+
+    // A read can fail because a commit has replaced the blocks.
+    const isMounted = await d.lookup.isMounted().catch(() => true);
+    if (isMounted || !client.isJoined()) return;
+    lease.lose(new ScoutfsError('FENCED', 'EIO', {
+      message: `${vol.metaDevice.path}: this mount has been fenced or replaced by another host`,
+    }));
+  };
+
+  const lease = new WriteLease({
+    clock: d.clock, metaDevice: vol.metaDevice, fsid: vol.metaSuper.hdr.fsid,
+    slots: presentSlots(vol.metaSuper.qconf), slotNr: vol.options.quorumSlotNr, rid: vol.rid,
+    pollMs: POLL_MS,
+    term: () => client.serverTerm,
+    beforeReading: checkMounted,
+    read: ({ latest }) => { client.follow(latest); },
+    lost: (error) => { d.lost(error); },
+  });
+  return lease;
+}

@@ -1,0 +1,187 @@
+/**
+ * Decides whether a starting mount may take the place of the mounts that the volume records.
+ *
+ * An address does not identify a host: every host has 127.0.0.1, and a clone has all addresses of
+ * its original. A *stranger* is a mount in our slot, or at an address of this host, of which this
+ * host has no record. Either it died in a reboot, or it is running on another host.
+ *
+ * Invariants
+ *   - nothing but the probe block is written before all strangers have stayed silent
+ *   - without strangers nothing is written, and there is no wait
+ *
+ * Design: decisions/0048-writes-need-a-lease.md.
+ */
+import * as F from '../core/format.js';
+import { MountProbe } from '../disk/mount_probe.js';
+import { readOfflineSuper } from '../disk/super.js';
+import type { Env } from '../env/env.js';
+import { isMarkedRid } from '../net/rid_mark.js';
+import { ScoutfsError, errnoError } from '../observe/errors.js';
+import type { MountedClient } from '../server/mounted_clients.js';
+import type { SlotClaim } from '../server/quorum/own_block.js';
+import type { Slot, SlotBlock } from '../server/quorum/quorum_block.js';
+import { latestElection, leadersToFence, presentSlots, quorumEvent, serverSlot } from
+  '../server/quorum/quorum_block.js';
+import { SlotPoller } from '../server/quorum/slot_poller.js';
+import { hex16 } from '../util/text.js';
+import type { MountedLookup } from './lookup.js';
+import type { Volume } from './volume.js';
+
+/** Our mounts look for a probe once per second. */
+const REPLY_WAIT_MS = 5000;
+/** Upstream's module does not reply, but commits every 10 s. */
+const COMMIT_WAIT_MS = 12_000;
+/** One erasure can come from a mount that had read the block before our question was in it. */
+const ERASURES_MIN = 2;
+
+export interface TakeoverDeps {
+  env: Env;
+  vol: Volume;
+  lookup: MountedLookup;
+  givingUp: AbortSignal | undefined;
+  /** Called before the wait, with its reason. */
+  waiting(reason: string): void;
+}
+
+/** The mounts that a volume records, as this host sees them. */
+class Survey {
+  readonly own: F.QuorumBlock | undefined;
+  /** The block of the latest leader that has not stopped. */
+  readonly leader: SlotBlock | undefined;
+  private readonly slotNr: number | null;
+  private readonly host: ReturnType<Env['localMounts']>;
+  private mounted: Promise<MountedClient[] | null> | null = null;
+
+  constructor(private readonly d: TakeoverDeps, private readonly slots: readonly Slot[],
+    private readonly blocks: readonly SlotBlock[]) {
+    this.slotNr = d.vol.options.quorumSlotNr;
+    this.host = d.env.localMounts(d.vol.metaDevice.path);
+    this.own = blocks.find((b) => b.slot === this.slotNr)?.block;
+    this.leader = blocks.find((b) => b.slot === serverSlot(blocks));
+  }
+
+  get leaderRid(): bigint {
+    const { leader } = this;
+    return leader === undefined ? 0n : quorumEvent(leader.block, F.QUORUM_EVENT_ELECT).rid;
+  }
+
+  /** Null if the list is unreadable. A starting server reports that. */
+  mounts(): Promise<MountedClient[] | null> {
+    this.mounted ??= this.d.lookup.list().catch(() => null);
+    return this.mounted;
+  }
+
+  /** The last mount of our slot, and the slot's earlier leaders that were never fenced. */
+  async strangersInSlot(): Promise<bigint[]> {
+    const { own } = this;
+    if (own === undefined) return [];
+
+    const leaders = leadersToFence(this.blocks, Infinity, this.d.vol.rid);
+    const rids = leaders.filter((old) => old.slot === this.slotNr).map((old) => old.rid);
+    const strangers = rids.filter((rid) => this.isUnrecorded(rid));
+
+    const begin = quorumEvent(own, F.QUORUM_EVENT_BEGIN);
+    const hasEnded = quorumEvent(own, F.QUORUM_EVENT_END).writeNr >= begin.writeNr;
+    if (hasEnded || !this.isUnrecorded(begin.rid) || await this.wasFenced(begin)) return strangers;
+    return [begin.rid, ...strangers];
+  }
+
+  /** The mounts that a leader on this host would take for dead because of their address. */
+  async strangersAtOurAddresses(): Promise<bigint[]> {
+    const { leader, leaderRid } = this;
+    const strangers: bigint[] = [];
+    if (leader !== undefined && leader.slot !== this.slotNr) {
+      const addr = this.slots.find((s) => s.nr === leader.slot)?.at.addr ?? 0;
+      // A mount that joins a leader replaces no other.
+      if (!this.isStrangerAt(addr, leaderRid)) return [];
+      strangers.push(leaderRid);
+    }
+
+    for (const { rid, addr } of await this.mounts() ?? []) {
+      if (this.isStrangerAt(addr.addr, rid)) strangers.push(rid);
+    }
+    return strangers;
+  }
+
+  private isUnrecorded(rid: bigint): boolean {
+    return this.host.hasRecord?.(rid) === false;
+  }
+
+  /** Any other state than `gone` is that of a kernel module or a container of this host. */
+  private isStrangerAt(addr: number, rid: bigint): boolean {
+    return this.isUnrecorded(rid) && this.host.isLocal(addr) && this.host.stateOf(rid) === 'gone';
+  }
+
+  /** Whether another slot has a running server that does not list the mount of our slot. */
+  private async wasFenced({ rid }: F.QuorumBlockEvent): Promise<boolean> {
+    const { leader, own } = this;
+    if (leader === undefined || own === undefined || leader.slot === this.slotNr) return false;
+
+    const { term } = quorumEvent(leader.block, F.QUORUM_EVENT_FENCE);
+    if (own.events.some((e) => e.term > term)) return false;
+
+    const mounts = await this.mounts();
+    return mounts !== null && !mounts.some((m) => m.rid === rid);
+  }
+}
+
+/**
+ * @returns what the member has to know to record its BEGIN
+ * @throws SLOT_IN_USE (EBUSY) if a stranger is alive; EINTR; EIO
+ */
+export async function prepareTakeover(d: TakeoverDeps): Promise<SlotClaim> {
+  const { metaDevice, metaSuper } = d.vol;
+  const slots = presentSlots(metaSuper.qconf);
+  const poller = new SlotPoller({ clock: d.env.clock, metaDevice, fsid: metaSuper.hdr.fsid, slots });
+  const survey = new Survey(d, slots, await poller.read());
+
+  const inSlot = await survey.strangersInSlot();
+  const strangers = [...new Set([...inSlot, ...await survey.strangersAtOurAddresses()])];
+  if (strangers.length > 0) await requireSilence(d, survey, strangers);
+
+  const { own } = survey;
+  if (own !== undefined) {
+    return { lastRid: quorumEvent(own, F.QUORUM_EVENT_BEGIN).rid, replaced: inSlot };
+  }
+  // Any of them may have had the slot.
+  return { lastRid: null, replaced: strangers };
+}
+
+async function requireSilence(d: TakeoverDeps, survey: Survey, strangers: readonly bigint[]):
+Promise<void> {
+  const { metaDevice, metaSuper } = d.vol;
+  const probe = new MountProbe(d.env, metaDevice, strangers);
+  const names = strangers.slice(0, 3).map(hex16).join(', ');
+  d.waiting(`mount ${names} was not unmounted, and may be running on another host`);
+
+  // Upstream's module and our earlier releases answer no questions. What they write instead counts
+  // only if no other mount can have written it.
+  const mounts = await survey.mounts() ?? [];
+  const areAlone = mounts.every((m) => strangers.includes(m.rid));
+  const isLeading = strangers.includes(survey.leaderRid);
+  const hasOtherSign = async (): Promise<boolean> => {
+    if (d.givingUp?.aborted === true) {
+      throw errnoError('EINTR', `cancelled ${String(d.givingUp.reason)}`);
+    }
+    if (!isLeading) return false;
+
+    const found = await readOfflineSuper(metaDevice).catch(() => null);
+    const hasCommitted = found !== null && found.sb.seq !== metaSuper.seq;
+    const hasErased = areAlone && probe.erasures >= ERASURES_MIN;
+    return (hasCommitted || hasErased) && await isStillLeader(d.vol, survey.leaderRid);
+  };
+
+  const waitMs = isLeading && !isMarkedRid(survey.leaderRid) ? COMMIT_WAIT_MS : REPLY_WAIT_MS;
+  if (await probe.staysSilent(waitMs, hasOtherSign)) return;
+  throw new ScoutfsError('SLOT_IN_USE', 'EBUSY', {
+    message: `${metaDevice.path}: the volume is in use by another host or container with the same ` +
+      'quorum slot or address; unmount it there first, or give each host its own slot and address',
+  });
+}
+
+/** Whether no other member has been elected since. */
+async function isStillLeader({ metaDevice, metaSuper }: Volume, rid: bigint): Promise<boolean> {
+  const slots = presentSlots(metaSuper.qconf);
+  const latest = await latestElection(metaDevice, slots, metaSuper.hdr.fsid, null);
+  return latest?.rid === rid;
+}
