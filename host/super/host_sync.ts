@@ -6,10 +6,11 @@
  * do not wait at all. The commit itself continues. sync(2) cannot report the failure, so it is
  * logged; syncfs(2) gets EIO.
  *
+ * The connection for sync(2) is opened again until that succeeds, however it has failed.
  * The control file `debug/sync` shows which calls commit, and why one does not.
  * Decision: docs/decisions/0028-sync-through-a-second-connection.md.
  */
-import type { Clock } from '../env/clock.js';
+import type { Clock, TimerHandle } from '../env/clock.js';
 import type { SyncConnection, SyncHandlers } from '../env/fuse/sync_connection.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
@@ -18,8 +19,8 @@ import type { Log } from '../observe/log.js';
 export const SYNC_WAIT_MAX_MS = 60_000;
 /** The limit for a daemon that does not run. Above the other, so that it never applies first. */
 const UNRESPONSIVE_SEC = 75;
-/** Minimum time between two attempts to open the connection. */
-const REOPEN_MS = 1000;
+/** The delay before another attempt to open the connection. It doubles with each failure. */
+const RETRY_MS = { min: 1000, max: 30_000 };
 /** Reasons in `debug/sync` that are not faults. */
 export const STARTING = 'not set up yet';
 export const NOT_REQUESTED = 'the mount option syncfs is not set';
@@ -41,16 +42,19 @@ export class HostSync {
   private noSyncfs: string | null = STARTING;
   private overdue = 0;
   private openedMs = 0;
+  private failures = 0;
+  private retry: TimerHandle | null = null;
+  private isMounted = false;
   private isStopped = false;
 
   constructor(private readonly deps: HostSyncDeps) {}
 
   /** Opens the second connection in the background. */
   start(): void {
-    this.connection = this.open();
+    this.connection = this.open(this.connection);
   }
 
-  /** Call when the volume is mounted. Resolves when sync(2) commits, or is known not to. */
+  /** Call once the volume is mounted. Resolves when sync(2) commits, or an attempt has failed. */
   async mounted(noSyncfs: string | null): Promise<void> {
     const { log } = this.deps;
     this.noSyncfs = noSyncfs;
@@ -60,11 +64,13 @@ export class HostSync {
       log.warn(`syncfs(2) does not commit; the option syncfs has no effect: ${noSyncfs}`);
     }
     await this.connection;
+    this.isMounted = true;
     this.logMissing();
   }
 
   async stop(): Promise<void> {
     this.isStopped = true;
+    this.retry?.cancel();
     await (await this.connection)?.close();
   }
 
@@ -83,25 +89,38 @@ export class HostSync {
 
   private logMissing(): void {
     if (this.noSync === null || this.noSyncfs === null) return;
-    this.deps.log.info(`sync(2) does not commit this mount, only fsync(2) does: ${this.noSync}`);
+    this.deps.log.warn('sync(2) does not commit this mount, only fsync(2) does; retrying: ' +
+      this.noSync);
   }
 
-  private async open(): Promise<SyncConnection | null> {
+  /** @param closed resolves when the previous connection is gone */
+  private async open(closed: Promise<unknown>): Promise<SyncConnection | null> {
     const { deps } = this;
+    await closed;
     this.openedMs = deps.clock.monotonicMs();
     try {
       const connection = await deps.open(UNRESPONSIVE_SEC, {
         // It fails at the time limit or on an aborted mount, and both are in the log.
         sync: () => this.limited(() => this.sync()).catch(() => undefined),
-        ended: () => { this.connection = this.reopen(this.connection); },
+        ended: () => { this.aborted(); },
       });
       this.via = connection.via;
       this.noSync = null;
+      if (this.failures > 0) deps.log.info('sync(2) commits this mount now');
+      this.failures = 0;
       return connection;
     } catch (e) {
       this.noSync = asScoutfsError(e).message;
+      // `mounted` reports a failure that precedes it.
+      if (this.failures === 0 && this.isMounted) this.logMissing();
+      this.startAfter(Math.min(RETRY_MS.max, RETRY_MS.min * 2 ** this.failures));
+      this.failures += 1;
       return null;
     }
+  }
+
+  private startAfter(delayMs: number): void {
+    if (!this.isStopped) this.retry = this.deps.clock.after(delayMs, () => { this.start(); });
   }
 
   private async sync(): Promise<void> {
@@ -113,17 +132,13 @@ export class HostSync {
     await deps.commit();
   }
 
-  private async reopen(old: Promise<SyncConnection | null>): Promise<SyncConnection | null> {
+  private aborted(): void {
     const { clock, log } = this.deps;
     log.warn('the connection for sync(2) was aborted, as happens when the daemon is stopped for ' +
       `${UNRESPONSIVE_SEC} s: sync(2) may have returned without a commit`);
     this.noSync = STARTING;
-    await (await old)?.close();
-    await clock.sleep(Math.max(0, this.openedMs + REOPEN_MS - clock.monotonicMs()));
-    if (this.isStopped) return null;
-    const connection = await this.open();
-    this.logMissing();
-    return connection;
+    this.connection = this.connection.then((old) => old?.close()).then(() => null);
+    this.startAfter(Math.max(0, this.openedMs + RETRY_MS.min - clock.monotonicMs()));
   }
 
   private limited(work: () => Promise<void>): Promise<void> {

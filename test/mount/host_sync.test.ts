@@ -87,10 +87,29 @@ t.test('an aborted connection is replaced', async (tt) => {
   tt.equal(rig.closed, 2);
 });
 
+for (const when of ['at the start', 'after an abort']) {
+  t.test(`a connection that fails ${when} is retried until it works`, async (tt) => {
+    const rig = new Rig();
+    rig.hasLoop = when !== 'at the start';
+    await rig.start();
+    rig.hasLoop = false;
+    rig.opened[0]?.ended();
+    await rig.clock.advance(3_600_000);
+    tt.equal(rig.logged.filter((line) => line.startsWith('warn sync(2) does not')).length, 1);
+
+    rig.hasLoop = true;
+    await rig.clock.advance(30_000);
+    tt.match(rig.hostSync.text(), /^sync yes/);
+    await rig.syncMs();
+    tt.equal(rig.commits.length, 1);
+  });
+}
+
 t.test('nothing is opened after the stop', async (tt) => {
   const rig = await new Rig().start();
   rig.opened[0]?.ended();
   await rig.clock.until(rig.hostSync.stop());
+  await rig.clock.advance(60_000);
   tt.strictSame([rig.opened.length, rig.closed], [1, 1]);
 });
 

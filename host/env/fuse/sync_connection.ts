@@ -265,7 +265,10 @@ async function openWriteback(timeoutSec: number, handlers: SyncHandlers): Promis
       fs.closeSync(mountFd);
     }
     isOpen = await helper.redirty();
-    if (!isOpen) throw errnoError('EIO', 'its helper process did not start (see the log)');
+    if (!isOpen) {
+      throw errnoError('EIO',
+        `its helper process did not start within ${HELPER_TIMEOUT_MS / 1000} s`);
+    }
     return { via: `process ${helper.pid ?? 0}`, close };
   } catch (e) {
     await close();
