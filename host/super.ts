@@ -50,6 +50,7 @@ import { MetricsThread, MountMetrics } from './super/metrics/serve.js';
 import { summaryText } from './super/metrics/summary.js';
 import { MountClient } from './super/mount_client.js';
 import { addMountFiles } from './super/mount_files.js';
+import { replayedVolume } from './super/no_recovery.js';
 import {
   VOLUME_CORRUPT, corruptionRefusal, refuseCorruptSyncLog, refuseIfCorrupt,
 } from './super/refusal.js';
@@ -57,7 +58,7 @@ import { startOnSameVolume } from './super/same_volume.js';
 import { shownMount } from './super/shown_mount.js';
 import { waitUntilFenced } from './super/lookup.js';
 import { reportingWaits } from './super/start_waits.js';
-import { missingFsyncs } from './super/sync_log_probe.js';
+import { SYNC_LOG_OUTDATED, refuseOutdatedSyncLog } from './super/sync_log_guard.js';
 import type { HelperMemory, Volume } from './super/volume.js';
 import { openVolume } from './super/volume.js';
 import { VolumeView } from './super/volume_view.js';
@@ -137,7 +138,7 @@ export class Mount {
   private forced = false;
 
   private constructor(
-    private readonly env: Env, private readonly log: Log, private readonly vol: Volume,
+    private readonly env: Env, private readonly log: Log, private vol: Volume,
   ) {
     this.ident = mountIdent(vol.metaSuper.hdr.fsid, vol.rid);
     this.ended = new Promise((resolve) => { this.resolveEnded = resolve; });
@@ -161,16 +162,19 @@ export class Mount {
     const mount = new Mount(env, log.withPrefix(ident), vol);
     mount.undo.push(() => vol.metaDevice.close(), () => vol.dataDevice.close());
     try {
+      if (parsed.noRecovery) {
+        mount.vol = await replayedVolume(vol, env.random, (text) => { mount.warn(text); });
+      }
       await mount.bringUp(dir, start);
       return mount;
     } catch (e) {
       await mount.undoStart();
       const { code, message } = asScoutfsError(e);
-      if (code !== VOLUME_CORRUPT || !parsed.readOnly || parsed.noRecovery) throw e;
+      const isReadable = code === VOLUME_CORRUPT || code === SYNC_LOG_OUTDATED;
+      if (!isReadable || !parsed.readOnly || parsed.noRecovery) throw e;
       const rescue = await Mount.start(env, log, `${options},norecovery`, dataDevice, dir, start);
-      rescue.log.warn(`mounted with norecovery: ${message}`);
+      rescue.warn(`mounted with norecovery: ${message}`);
       rescue.client?.corruption.note(corruptionOf(e, true));
-      rescue.warnings.push(`mounted with norecovery: ${message}`);
       return rescue;
     }
   }
@@ -223,16 +227,17 @@ export class Mount {
         'mount when a request waits for a lock that long');
     }
     const advice = slotAdvice(presentSlots(vol.metaSuper.qconf).length);
-    const missing = vol.options.noRecovery
-      ? await missingFsyncs(env.random, vol.metaDevice, vol.metaSuper) : null;
-    for (const warning of [advice, missing].filter((text) => text !== null)) {
-      log.warn(warning);
-      this.warnings.push(warning);
-    }
+    if (advice !== null) this.warn(advice);
     if (!vol.options.noRecovery) {
       await refuseIfCorrupt(vol);
       await refuseCorruptSyncLog(vol, env.random);
+      await refuseOutdatedSyncLog(env, vol);
     }
+  }
+
+  private warn(text: string): void {
+    this.log.warn(text);
+    this.warnings.push(text);
   }
 
   private async bringUp(dir: string, start: StartOptions): Promise<void> {

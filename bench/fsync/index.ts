@@ -1,6 +1,6 @@
 /**
- * Compares fsync on ext4, and on scoutfs with the sync log off and on. All are on loop devices
- * in TMPDIR. Each figure is the median of interleaved rounds, after a warm-up.
+ * Compares fsync on ext4, and on scoutfs with the sync log off, on, and with file data. All are on
+ * loop devices in TMPDIR. Each figure is the median of interleaved rounds, after a warm-up.
  *
  * Invariant: an SMB round counts only if all files are intact and, on scoutfs, the mount has
  * counted at least one fsync per file.
@@ -93,8 +93,8 @@ function measure(scratch: string, subjects: Subject[], workloads: Workload[]): v
     sh('sync', root);
     return rate;
   });
-  process.stdout.write('| Per second | ext4 | Log off | Log on | Off / ext4 | On / ext4 |\n' +
-    '|---|---|---|---|---|---|\n');
+  process.stdout.write('| Per second | ext4 | Log off | Log on | With data | Off / ext4 | ' +
+    'On / ext4 | With data / ext4 |\n|---|---|---|---|---|---|---|---|\n');
   for (const workload of workloads) {
     round(workload);
     const rounds = Array.from({ length: Number(opts.rounds) }, () => round(workload));
@@ -111,8 +111,11 @@ async function main(): Promise<void> {
   const scratch = fs.mkdtempSync(join(tmpdir(), 'scoutfs-bench-'));
   process.env['SCOUTFS_RUN_DIR'] = join(scratch, RUN_DIR);
   const commands = commandsOf();
+  const mkfs = [...commands.mkfs, '--sync-log'];
+  const mount = commands.mount.map((word) => word.replace('metadev_path', 'sync_log_data=1,$&'));
   const subjects = [new Ext4Subject(), new ScoutfsSubject(commands, 'off'),
-    new ScoutfsSubject({ ...commands, mkfs: [...commands.mkfs, '--sync-log'] }, 'on')];
+    new ScoutfsSubject({ ...commands, mkfs }, 'on'),
+    new ScoutfsSubject({ ...commands, mkfs, mount }, 'data')];
   const started: { stop(): Promise<void> }[] = [];
   try {
     const workloads = localWorkloads(scratch);

@@ -101,6 +101,8 @@ export class DataBuffer implements Device {
   late: (owner: number, e: unknown) => void = () => undefined;
   /** Called with all blocks that enter the buffer, for the sync log. */
   onWrite: ((nr: number, bytes: Uint8Array) => void) | null = null;
+  /** Called after a write that a caller waits for. The caller also waits for its result. */
+  afterDirectWrite: ((nr: number, count: number) => Promise<void> | undefined) | null = null;
   private readonly spare: Uint8Array[] = [];
   /** Blocks buffered since the last flush began. */
   private held = this.newBlocks();
@@ -123,7 +125,7 @@ export class DataBuffer implements Device {
   private releaseCount = 0;
   private readonly backlog: Backlog;
 
-  constructor(private readonly device: Device, private readonly deps: DataBufferDeps) {
+  constructor(readonly device: Device, private readonly deps: DataBufferDeps) {
     this.backlog = new Backlog(deps.clock, FLUSH_AT_BYTES);
   }
 
@@ -193,7 +195,7 @@ export class DataBuffer implements Device {
     }
     if (wait || this.queuedBytes >= WRITE_AT_BYTES) this.writeOut();
     this.flushIfFull();
-    return waiter?.done ?? null;
+    return waiter && this.completion(waiter, nr, count);
   }
 
   /**
@@ -211,7 +213,7 @@ export class DataBuffer implements Device {
     this.writing.set(write, this.send(write));
     this.hold(nr, bytes);
     this.flushIfFull();
-    return waiter.done;
+    return this.completion(waiter, nr, count);
   }
 
   /** Fills `buf` if all of it is in memory. */
@@ -272,6 +274,16 @@ export class DataBuffer implements Device {
   private hold(nr: number, bytes: Uint8Array): number {
     this.onWrite?.(nr, bytes);
     return this.held.put(nr, bytes);
+  }
+
+  private completion({ done }: WriteWaiter, nr: number, count: number): Promise<void> {
+    const { afterDirectWrite } = this;
+    if (afterDirectWrite === null) return done;
+
+    const completed = done.then(() => afterDirectWrite(nr, count));
+    // A caller that fails meanwhile does not wait for it.
+    completed.catch(() => undefined);
+    return completed;
   }
 
   private newBlocks(): HeldBlocks {

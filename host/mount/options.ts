@@ -46,6 +46,8 @@ export interface MountOptions {
   metaReuse: number | null;
   /** Whether statfs(2) adds the blocks of both devices, as upstream does. */
   statfsSum: number;
+  /** Whether the sync log also takes file data. */
+  syncLogData?: number;
   readOnly: boolean;
   /** Read-only, outside the cluster, and without writing to the devices. */
   noRecovery: boolean;
@@ -69,7 +71,7 @@ export interface MountOptions {
 
 /** The options whose value is a number, or null for none. */
 type NumberKey = {
-  [K in keyof MountOptions]-?: MountOptions[K] extends number | null ? K : never;
+  [K in keyof MountOptions]-?: Required<MountOptions>[K] extends number | null ? K : never;
 }[keyof MountOptions];
 
 interface NumberSpec {
@@ -123,6 +125,8 @@ const NUMBER_TABLE = [
     help: 'as the leader, reuse freed metadata blocks first; the default is 1 for an image file' },
   { name: 'statfs_sum', key: 'statfsSum', min: 0, max: 1, def: 0, live: false, own: true,
     help: 'let statfs(2) and df add the metadata device to the data device, as upstream does' },
+  { name: 'sync_log_data', key: 'syncLogData', min: 0, max: 1, def: 0, live: false, own: true,
+    help: 'write small amounts of file data to the sync log, which saves fsync one flush' },
 ] as const satisfies readonly NumberSpec[];
 
 /** Compile-time check: a numeric option missing from the table would have no default. */
@@ -378,6 +382,7 @@ export function shownOptions(o: Readonly<MountOptions>): string {
     `orphan_scan_delay_ms=${o.orphanScanDelayMs}`,
     ...(o.peerNetworks.length === 0 ? [] : [`peer_networks=${networksString(o.peerNetworks)}`]),
     ...(o.quorumSlotNr === null ? [] : [`quorum_slot_nr=${o.quorumSlotNr}`]),
+    ...(o.syncLogData === 1 ? ['sync_log_data=1'] : []),
     ...(o.syncfs ? ['syncfs'] : []),
     `tcp_keepalive_timeout_ms=${o.tcpKeepaliveTimeoutMs}`,
   ].join(',');

@@ -72,7 +72,8 @@ const DIRTY_SLOT_SHARE = 0.5;
 export interface TransDeps {
   core: Core;
   client: TransClient & SyncLogDeps['client'];
-  sb: Pick<SuperBlock, 'hdr' | 'syncLog'>;
+  sb: SuperBlock;
+  options: SyncLogDeps['options'];
   metaDevice: Device;
   dataDevice: DataBuffer;
   clock: Clock;
@@ -124,18 +125,25 @@ export class Trans {
     this.tree = new OpenLogTree(deps.core, deps.clock, this.stats,
       () => this.running !== null || this.forced);
     this.syncLog = deps.sb.syncLog !== true ? null : new SyncLogWriter({
-      ...deps, fsid: deps.sb.hdr.fsid, tree: this.tree, counters: this.counters,
+      ...deps, tree: this.tree, counters: this.counters,
       isForced: () => this.forced,
       evicted: (e) => {
         this.force();
         deps.broken(e);
       },
     });
+    if (deps.options.syncLogData === 1) {
+      // Replay would undo a direct write to a logged block, unless the log or a commit has it too.
+      deps.dataDevice.afterDirectWrite = (blkno, count) =>
+        (this.syncLog?.capture.hasLogged(blkno, count) === true ? this.fsync() : undefined);
+    }
   }
 
   /** Opens the first transaction. @throws what GET_LOG_TREES failed with */
   async start(): Promise<void> {
-    this.open(await this.deps.client.getLogTrees());
+    const lt = await this.deps.client.getLogTrees();
+    if (this.syncLog !== null) await this.syncLog.stamper.mounted(lt.getTransSeq);
+    this.open(lt);
     this.volumeActive();
     this.armDeadline();
   }
@@ -361,8 +369,11 @@ export class Trans {
     const next = await this.untilDone('commit', () => this.writeAndCommit());
     this.stats.commits += 1;
     this.counters.inc(C.trans_commit_written);
-    this.open(next ??
-      await this.untilDone('open transaction', () => this.deps.client.getLogTrees()));
+    const lt = next ??
+      await this.untilDone('open transaction', () => this.deps.client.getLogTrees());
+    const { syncLog } = this;
+    if (syncLog !== null) await syncLog.stamper.committed(lt.getTransSeq, syncLog.capture);
+    this.open(lt);
     this.stages.ended('next');
     // The server has not yet counted the blocks that its own commit frees, so check again.
     if (next !== null && this.tree.metaLow) this.openedMs = -Infinity;

@@ -8,6 +8,7 @@
  * another leader would fence again and meet the same log. Spec: sync-log.md 7, 8.
  */
 import { LogTrees } from '../core/format.js';
+import { writeDataStamp } from '../disk/sync_log/data_stamp.js';
 import { syncLogBlocks } from '../disk/sync_log/location.js';
 import { SYNC_LOG_ADVICE, SYNC_LOG_CORRUPT, readSyncLog } from '../disk/sync_log/read.js';
 import type { Device } from '../env/device.js';
@@ -26,6 +27,8 @@ import { replaySyncLog } from './sync_log_replay.js';
 const RETRY_MS = { min: 1000, max: 60_000 };
 /** With a margin for clock drift. */
 const LEASE_WAIT_MS = 1.2 * SYNC_LOG_LEASE_MS;
+const DISCARD_ADVICE = 'unmount on all hosts, then give up the affected fsyncs with ' +
+  'scoutfs repair --crashed --discard-sync-log META-DEVICE DATA-DEVICE';
 const CANNOT_OPEN = 'SYNC_LOG_DEVICE';
 
 export class SyncLogRecovery {
@@ -74,7 +77,7 @@ export class SyncLogRecovery {
       if (code === CANNOT_OPEN || errno === 'ESHUTDOWN' || commits.failure !== null) throw e;
       const text = code === SYNC_LOG_CORRUPT ? `${message}; ${SYNC_LOG_ADVICE}`
         : `cannot replay the sync log of mount ${hex16(rid)}, retrying: ${message}; if this ` +
-          `persists, ${SYNC_LOG_ADVICE}`;
+          `persists, ${DISCARD_ADVICE}`;
       const last = this.failures.get(rid);
       if (text !== last?.text) log.error(`server: ${text}`);
       const sinceMs = last?.sinceMs ?? clock.monotonicMs();
@@ -128,13 +131,28 @@ export class SyncLogRecovery {
       }, commits.stable, lt, found);
       // The seq of a lock that an earlier server granted may never have been stored.
       commits.raiseSeq(replayed.maxItemSeq);
+      // The data stamp has to exceed the seq of a copy that still has this log.
+      commits.nextSeq();
       await this.trees.commit(rid, encode(LogTrees, replayed), true);
+
+      const [, data] = opened;
+      if (data !== undefined) await this.stamp(data);
     } finally {
       await Promise.allSettled(opened.map((device) => device.close()));
     }
     counters.inc(C.sync_log_replays);
     counters.add(C.sync_log_replayed_records, found.records);
     log.info(`server: replayed ${found.records} records of ${name}`);
+  }
+
+  /** Outdates the replayed log in copies of the metadata device. */
+  private async stamp(data: Device): Promise<void> {
+    try {
+      await writeDataStamp(data, this.s.commits.stable);
+      await data.flush();
+    } catch (e) {
+      this.s.log.warn(`server: cannot write the data stamp: ${asScoutfsError(e).message}`);
+    }
   }
 
   private async leaseExpired(rid: bigint): Promise<void> {

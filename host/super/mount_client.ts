@@ -196,7 +196,7 @@ export class MountClient {
     this.trans = new Trans({
       core: this.core, client: this.client, metaDevice: this.metaDevice,
       dataDevice: this.dataDevice, lease: this.lease.patient,
-      clock: env.clock, log, counters: this.counters, broken, sb,
+      clock: env.clock, log, counters: this.counters, broken, sb, options,
       // No other mount frees the blocks of our transaction, so a stale one is corrupt.
       failed: (e) => { this.corruption.note(corruptionOf(e)); },
     });

@@ -1,8 +1,9 @@
 /**
  * The option `norecovery`: a read-only mount outside the cluster that writes to neither device.
  *
- * It shows the commit that was the latest when it began, and reads only trees of items: no
- * allocator, no quorum block and no list of mounts. This client stands in for the server.
+ * It shows the commit that was the latest when it began, with the sync logs replayed in memory.
+ * Only that replay needs an allocator, and nothing needs a quorum block or the list of mounts. This
+ * client stands in for the server.
  *
  * Nothing keeps other hosts from changing the volume. Metadata blocks are verified against their
  * references, but a data block may then belong to another file. So the super block is read after
@@ -13,13 +14,26 @@ import type * as F from '../core/format.js';
 import { readOnlyDevice } from '../disk/read_only.js';
 import { readOfflineSuper } from '../disk/super.js';
 import type { Device } from '../env/device.js';
+import type { Random } from '../env/random.js';
 import type { ClientDeps } from '../mount/client.js';
 import { Client } from '../mount/client.js';
 import type { Lock } from '../net/messages.js';
 import { ScoutfsError, errnoError } from '../observe/errors.js';
 import type { Pending } from '../observe/pending.js';
 import { statfsOf } from '../server/statfs.js';
+import { ReplayedView } from '../server/sync_log_view.js';
 import type { OpenVolume } from './volume.js';
+
+/** The volume with its fsynced changes. @param warn is called if some cannot be shown */
+export async function replayedVolume<V extends OpenVolume>(vol: V, random: Random,
+  warn: (text: string) => void): Promise<V> {
+  const view = await ReplayedView.of(vol.metaDevice, vol.metaSuper, random);
+  if (view.missing !== null) warn(`fsynced changes may be missing: ${view.missing}`);
+
+  return {
+    ...vol, metaDevice: view.meta, dataDevice: view.data(vol.dataDevice), metaSuper: view.sb,
+  };
+}
 
 export class NoRecoveryClient extends Client {
   constructor(private readonly deps: ClientDeps, private readonly core: Core,

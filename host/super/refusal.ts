@@ -26,9 +26,8 @@ const AFTER_BLOCKS = 4096;
 /** Free blocks of each server list that are searched for later commits. */
 const PROBED_BLOCKS = 32;
 
-function readOnlyAdvice({ options, metaSuper }: OpenVolume): string {
-  return options.readOnly ? '' : `, or try -o ro to copy files first${
-    metaSuper.syncLog === true ? ' (without the changes fsynced since the last commit)' : ''}`;
+function readOnlyAdvice({ options }: OpenVolume): string {
+  return options.readOnly ? '' : ', or try -o ro to copy files first';
 }
 
 function refusal(vol: OpenVolume, reason: string, { id, blkno }: Pick<Corruption, 'id' | 'blkno'>,

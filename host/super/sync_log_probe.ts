@@ -16,7 +16,6 @@ import type { Device } from '../env/device.js';
 import type { Random } from '../env/random.js';
 import type { ScoutfsError } from '../observe/errors.js';
 import { lastLogTreesOfAll } from '../server/log_trees_items.js';
-import { counted } from '../util/text.js';
 
 const CORE_MEMORY_BYTES = 16 * 1024 * 1024;
 
@@ -66,12 +65,9 @@ Promise<{ records: number; torn: number } | null> {
   return live;
 }
 
-/** What the last commit of the volume `sb` lacks, for a warning; null if it has all fsyncs. */
-export async function missingFsyncs(random: Random, meta: Device, sb: SuperBlock):
-Promise<string | null> {
-  if (sb.syncLog !== true || sb.mountedClients.ref.blkno === 0) return null;
-  const records = (await liveRecords(random, meta))?.records ?? null;
-  if (records === 0) return null;
-  return records === null ? 'fsynced changes may be missing: a sync log is corrupt or unreadable'
-    : `fsynced changes are missing: ${counted(records, 'sync log record')} not replayed`;
+/** Whether the volume `sb` may have fsynced changes that its last commit lacks. */
+export async function hasLoggedFsyncs(random: Random, meta: Device, sb: SuperBlock):
+Promise<boolean> {
+  if (sb.syncLog !== true || sb.mountedClients.ref.blkno === 0) return false;
+  return (await liveRecords(random, meta))?.records !== 0;
 }

@@ -16,6 +16,7 @@ import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
 import { checkNotInUse } from './in_use.js';
 import { checkRoles, readOfflineSuper, rewriteSuper } from '../disk/super.js';
 import type { RawSuper } from '../disk/super.js';
+import { eraseDataStamp, writeDataStamp } from '../disk/sync_log/data_stamp.js';
 
 const FMT_VERS_OFFSET = 40;
 
@@ -97,15 +98,28 @@ Promise<VersionChange> {
   await checkNotInUse(meta, metaSuper.sb).catch((e: unknown) => {
     const error = asScoutfsError(e);
     if (error.code === 'IN_USE') {
-      // A load can leave only the data device's bit wrong. Correcting it affects no log.
+      // A load can leave only the data device's bit wrong. Correcting it loses no log.
       if ((metaSuper.sb.syncLog === true) === syncLog) return;
       error.message += '; unmount it on all hosts, or after a crash, mount and unmount it once';
     }
     throw error;
   });
   await exclusion.locked(data, async () => {
+    if (syncLog) {
+      // With the bit off, the data device may have been used with restored metadata. So every log
+      // that exists now is outdated, including those of this device's recorded mounts.
+      const hasMounts = sb.mountedClients.ref.blkno !== 0;
+      await writeDataStamp(exclusion.guard(data), sb, hasMounts ? sb.seq + 1 : sb.seq);
+      await data.flush();
+    }
+
     await setVersion(exclusion.guard(meta), metaSuper, { syncLog });
     await setVersion(exclusion.guard(data), dataSuper, { syncLog });
+
+    if (!syncLog) {
+      await eraseDataStamp(data);
+      await data.flush();
+    }
   });
   return { sb, changed: true };
 }

@@ -19,6 +19,8 @@
  */
 import type { SuperBlock } from '../core/format.js';
 import type { Device } from '../env/device.js';
+import { realRandom } from '../env/random.js';
+import { ReplayedView } from '../server/sync_log_view.js';
 import { DataMap } from './check/data_map.js';
 import type { Block } from './check/blocks.js';
 import { emptySummary } from './check/context.js';
@@ -29,7 +31,7 @@ import { reportMismatches } from './check/mismatch.js';
 import { namePaths } from './check/paths.js';
 import { Reporter } from './check/report.js';
 import { checkQuorumBlocks, checkSupers } from './check/super.js';
-import { checkSyncLogs } from './check/sync_log.js';
+import { reportSyncLogs } from './check/sync_log.js';
 import { checkAccounting, part, usedBlocksOf, walkContext, walkVolume } from './check/walk.js';
 import type { WalkOptions } from './check/walk.js';
 import { probeOutdated } from './repair/newer.js';
@@ -53,7 +55,7 @@ export interface CheckOptions {
   memoryLimitBytes?: number;
   /** How many findings and how many notes are kept; counts stay complete. Default 1000. */
   maxFindings?: number;
-  /** Also reads some free blocks, to notice an outdated super block and to verify sync logs. */
+  /** Also reads some free blocks, to notice an outdated super block and to include sync logs. */
   readsFreeBlocks?: boolean;
 }
 
@@ -68,10 +70,13 @@ Promise<CheckReport> {
   const outdated = sb !== null && opts.readsFreeBlocks === true
     ? await probeOutdated(meta, sb, PROBED_BLOCKS) : null;
   if (outdated !== null) report.finding(outdated.id, outdated.message, outdated);
-  const summary = sb === null ? emptySummary() : checkTrees(meta, sb, report, opts);
-  if (sb?.syncLog === true && opts.readsFreeBlocks === true) {
-    summary.sync_log_records = await checkSyncLogs(meta, sb, report);
-  }
+
+  const view = sb?.syncLog === true && opts.readsFreeBlocks === true
+    ? await ReplayedView.of(meta, sb, realRandom) : null;
+  const summary = sb === null ? emptySummary()
+    : checkTrees(view?.meta ?? meta, view?.sb ?? sb, report, opts);
+  if (view !== null) summary.sync_log_records = reportSyncLogs(view.logs, report);
+
   for (const [id, n] of report.counts) summary.counts[id] = n;
   return { findings: report.findings, notes: report.notes, summary };
 }

@@ -11,10 +11,9 @@
  *   sync_logs.ts     fsyncs since the last commit
  *
  * Invariants
- *   - a consistent volume is not written
  *   - a file is unchanged or named in the report; it never gets a hole or another file's blocks
- *   - the report is complete before the first write, and an interrupted repair changes no file,
- *     except that it may have written the file data of a sync log
+ *   - apart from the file data of a sync log: a consistent volume is not written, the report is
+ *     complete before the first write, and an interrupted repair changes no file
  *   - nothing is written once another host has mounted the volume (exclusion.ts)
  *
  * Design: decisions/0031-repair-by-rebuilding.md.
@@ -27,6 +26,8 @@ import type { Device } from '../env/device.js';
 import type { Random } from '../env/random.js';
 import { asScoutfsError, assert } from '../observe/errors.js';
 import { deviceBlocks, newBlock } from '../disk/block.js';
+import { overlayDevice } from '../disk/overlay.js';
+import { writeDataStamp } from '../disk/sync_log/data_stamp.js';
 import type { Mismatch } from './check/ledger.js';
 import { MemoryBudget } from './check/memory.js';
 import { Reporter } from './check/report.js';
@@ -57,6 +58,7 @@ import { badQuorumBlocks, correctedSuper, identify, quorumFor, readSuperOrNull, 
   refuseForeign, refuseMounted, scannedSuper, tagOfSuper, withoutTrees } from './repair/supers.js';
 import { Survey } from './repair/survey.js';
 import type { BlockRange } from './repair/survey.js';
+import { FileData } from './repair/sync_log/file_data.js';
 import { SyncLogs } from './repair/sync_logs.js';
 import { Trees } from './repair/trees.js';
 import type { RawSuper } from '../disk/super.js';
@@ -89,6 +91,8 @@ export interface RepairOptions extends DataOptions {
   keepsPermissions?: boolean;
   /** Continue without the sync log records that cannot be replayed. */
   discardsSyncLog?: boolean;
+  /** Write the file data of sync logs, although the metadata device is a copy or outdated. */
+  replaysSyncLog?: boolean;
   /** Replaces the quorum's slots. */
   slots?: readonly SlotConfig[] | undefined;
   /** Lets scans skip the holes of an image file. */
@@ -185,6 +189,7 @@ class Repair {
   private readonly known: SuperBlock;
   private readonly memory: MemoryBudget;
   private readonly scanner: Scanner;
+  private readonly fileData: FileData;
   private lastBlkno = 0;
   /** The blocks of an outdated super block's trees, which --keep-super may still need. */
   private isOutdatedBlock: (blkno: number) => boolean = () => false;
@@ -195,6 +200,7 @@ class Repair {
     this.metaSuper = supers.meta;
     this.known = supers.known;
     this.memory = new MemoryBudget(opts.memoryLimitBytes);
+    this.fileData = new FileData(exclusion.guard(data), opts);
     this.scanner = new Scanner(withReadahead(meta), this.known.hdr.fsid, opts.nextData,
       this.progress('scanning'));
   }
@@ -326,11 +332,11 @@ class Repair {
   }
 
   private async replaySyncLogs(trees: Trees, isOutdated: boolean): Promise<SyncLogs> {
-    const { data, supers, opts } = this;
+    const { supers, opts } = this;
     const logs = new SyncLogs(trees, {
       valid: this.metaSuper?.sb ?? null, isRolledBack: isOutdated && opts.keepsSuper === true,
-      mayDiscard: opts.discardsSyncLog === true, data, dataSeq: supers.data?.seq ?? 0,
-      random: opts.random,
+      mayDiscard: opts.discardsSyncLog === true, forcesReplay: opts.replaysSyncLog === true,
+      isDryRun: opts.dryRun === true, data: this.fileData, random: opts.random,
     });
     // After a mkfs of both devices, nothing shows whether the former volume had the log on.
     const isUnknown = supers.isReformatted && supers.data === undefined;
@@ -383,11 +389,12 @@ class Repair {
     edits.seq = counterAfterLoad(lastSeq, now);
     const aboveAll = Math.ceil((survey.most.ino + 1) / LOCK_INODE_GROUP_NR) * LOCK_INODE_GROUP_NR;
     const nextIno = Math.max(known.nextIno, aboveAll);
+    const loggedData = trees.replayed?.data ?? new Map<number, Uint8Array>();
     const outcome = makePlan(plan, survey, evidence, mismatches, {
       now: { sec: BigInt(now.sec), nsec: now.nsec }, isAllArchived: opts.isAllArchived === true,
       keepsUnverified: opts.keepsUnverified === true, overwritten,
       keepsPermissions: opts.keepsPermissions === true, isSuperLost: this.metaSuper === null,
-      data: trees.replayed?.dataView() ?? this.data, discarded,
+      data: overlayDevice(this.data, loggedData), discarded,
       nextIno: this.metaSuper === null ? counterAfterLoad(nextIno, now) : nextIno,
     });
     Object.assign(this.report, { losses: outcome.losses, recovered: outcome.recovered });
@@ -403,7 +410,7 @@ class Repair {
       : deviceBlocks(output, 'large');
     const hasBadOptions = this.report.damage.some((f) => f.id === 'CHK_SUPER_VOLOPT');
     const build: Build = {
-      edits, target: output ?? this.meta, replayed: trees.replayed,
+      edits, target: output ?? this.meta, loggedData,
       sb: {
         ...trees.sb, id: 0, flags: FLAG_IS_META_BDEV, seq: edits.seq + 1, nextIno: outcome.nextIno,
         qconf, ...hasBadOptions ? { volopt: NO_VOLOPT } : {},
@@ -429,14 +436,16 @@ class Repair {
     const { meta, data, known, supers, exclusion, opts } = this;
     assert(opts.dryRun !== true, 'a dry run writes nothing');
     assert(build !== null || this.report.losses.length === 0, 'losses come with new trees');
+    const writesFileData = build !== null && build.loggedData.size > 0;
+    if (writesFileData) await this.fileData.refuseMounted();
+
     this.isWriting = true;
     opts.onWrite?.();
     let sb = known;
     if (build !== null) {
-      // Without a data super block nothing can mount, and the lock only excludes another repair.
-      const lockable = supers.data !== undefined ? data : isMetaValid ? meta : null;
-      sb = await exclusion.locked(opts.output === undefined ? lockable : null, () => {
-        assert(exclusion.isLocked || opts.output !== undefined || lockable === null,
+      const lockable = opts.output === undefined ? await this.deviceToLock(isMetaValid) : null;
+      sb = await exclusion.locked(lockable, () => {
+        assert(exclusion.isLocked || lockable === null,
           'a volume that can be mounted is locked while its free space is written');
         return this.commit(build);
       });
@@ -444,16 +453,30 @@ class Repair {
       await writeSmall(exclusion.guard(meta),
         [...quorumBlocks(sb.hdr.fsid)].filter(([blkno]) => badQuorum.includes(blkno)));
     }
+
+    // The old device and any copies keep their logs, which are outdated now.
+    if (writesFileData) {
+      await writeDataStamp(data, sb);
+      await data.flush();
+    }
+
     const copy = new Reporter(1);
     readSuper(data, false, copy);
-    // The old device keeps its logs. The new seq shows a later repair of it that they are obsolete.
-    const leavesLogs = opts.output !== undefined && build?.replayed !== undefined;
     // A mount also compares the sizes in the data device's copy with the devices.
-    if (supers.data === undefined || copy.findings.length > 0 || leavesLogs
+    if (supers.data === undefined || copy.findings.length > 0
         || supers.data.totalMetaBlocks > sb.totalMetaBlocks
         || supers.data.totalDataBlocks > sb.totalDataBlocks) {
       await writeDataSuper(data, sb);
     }
+  }
+
+  private async deviceToLock(isMetaValid: boolean): Promise<Device | null> {
+    const fallback = isMetaValid ? this.meta : null;
+    // Without a data super block nothing can mount, and the lock only excludes another repair.
+    if (this.supers.data === undefined) return fallback;
+
+    const mayBeUnwritable = this.opts.discardsSyncLog === true;
+    return mayBeUnwritable && !await this.fileData.isLockable() ? fallback : this.data;
   }
 
   private async commit(build: Build): Promise<SuperBlock> {
@@ -470,7 +493,7 @@ class Repair {
     assert(sb.seq > this.known.seq && sb.hdr.fsid === this.known.hdr.fsid,
       'the new super block is a later one of the same volume');
     exclusion.verify();
-    await build.replayed?.writeData(exclusion.guard(this.data));
+    await this.fileData.write(build.loggedData);
     await writeSmall(target, quorumBlocks(sb.hdr.fsid));
     await writeSmall(target, [[SUPER_BLKNO, superBlockOf(sb)]]);
     return sb;

@@ -5,12 +5,12 @@
  * The super block and the quorum blocks are overwritten in place there, so the snapshot has copies.
  * Writes stay in memory.
  */
-import { BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO } from '../core/format.js';
+import { QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO } from '../core/format.js';
 import type { SuperBlock } from '../core/format.js';
 import type { Clock } from '../env/clock.js';
 import type { Device } from '../env/device.js';
 import { checkBlock, readBlock } from '../disk/block.js';
-import { readOnlyDevice } from '../disk/read_only.js';
+import { overlayDevice } from '../disk/overlay.js';
 import { superBlockOf } from './rewrite/rewrite.js';
 
 /** A read can overlap the owner's write, so a quorum block is bad only after this many reads. */
@@ -20,26 +20,7 @@ const REREAD_MS = 20;
 /** @param quorum quorum blocks by block number; others are read from `meta` */
 export function snapshotDevice(meta: Device, sb: SuperBlock,
   quorum: ReadonlyMap<number, Uint8Array>): Device {
-  const units = new Map([...quorum, [SUPER_BLKNO, superBlockOf(sb)]]);
-  const eachUnit = (offset: number, buf: Uint8Array): [nr: number, part: Uint8Array][] =>
-    Array.from({ length: buf.length / BLOCK_SM_SIZE }, (_, i) =>
-      [offset / BLOCK_SM_SIZE + i, buf.subarray(i * BLOCK_SM_SIZE, (i + 1) * BLOCK_SM_SIZE)]);
-  /** Blocks are written whole, so the first unit decides. */
-  const readOwn = (offset: number, buf: Uint8Array): boolean => {
-    if (!units.has(offset / BLOCK_SM_SIZE)) return false;
-    for (const [nr, part] of eachUnit(offset, buf)) part.set(units.get(nr) ?? []);
-    return true;
-  };
-  const writeSync = (offset: number, buf: Uint8Array): void => {
-    for (const [nr, part] of eachUnit(offset, buf)) units.set(nr, Uint8Array.from(part));
-  };
-  return {
-    ...readOnlyDevice(meta.path, meta.sizeBytes, (offset, buf) => {
-      if (!readOwn(offset, buf)) meta.readSync(offset, buf);
-    }),
-    read: async (offset, buf) => { if (!readOwn(offset, buf)) await meta.read(offset, buf); },
-    writeSync, write: (offset, buf) => Promise.resolve().then(() => { writeSync(offset, buf); }),
-  };
+  return overlayDevice(meta, new Map([...quorum, [SUPER_BLKNO, superBlockOf(sb)]]));
 }
 
 /** The quorum blocks of a running volume, without those that cannot be read. */

@@ -48,14 +48,15 @@ t.test('a run is determined by its seed', { timeout: LIMIT_MS }, async (t) => {
 t.test('no fault violates an invariant', { timeout: LIMIT_MS }, async (t) => {
   const checks = new Map<string, number>();
   const kinds = new Set<string>();
-  for (let nr = 1; nr <= SEEDS + 2 * FSYNC_SEEDS; nr++) {
+  for (let nr = 1; nr <= SEEDS + 3 * FSYNC_SEEDS; nr++) {
     const fsyncs = nr > SEEDS;
     const syncLog = nr > SEEDS + FSYNC_SEEDS;
+    const volume = { syncLog, logsData: nr > SEEDS + 2 * FSYNC_SEEDS };
     const seed = fsyncs ? (nr - SEEDS - 1) % FSYNC_SEEDS + 1 : nr;
-    const r = await (fsyncs ? Cluster.run(seed, { fsyncs, volume: { syncLog } }) : firstRun(seed));
+    const r = await (fsyncs ? Cluster.run(seed, { fsyncs, volume }) : firstRun(seed));
     runs.delete(seed);
     t.strictSame(r.violations, [], `npm run sim -- --seed ${seed} --trace${
-      fsyncs ? ' --fsyncs' : ''}${syncLog ? ' --sync-log' : ''}`);
+      fsyncs ? ' --fsyncs' : ''}${syncLog ? ' --sync-log' : ''}${volume.logsData ? '-data' : ''}`);
     for (const [rule, n] of Object.entries(r.checks) as [string, number][]) {
       checks.set(rule, (checks.get(rule) ?? 0) + n);
     }

@@ -17,7 +17,7 @@ const CHUNK_SEEDS = 20;
 const REPLAY_SEEDS = 3;
 const HOW_SHOWN = 100;
 const USAGE = `usage: sim [--seed N] [--seeds N] [--processes N] [--trace] [--verbose]
-           [--operations N] [--fault-ms N] [--calm] [--fsyncs] [--sync-log]
+           [--operations N] [--fault-ms N] [--calm] [--fsyncs] [--sync-log | --sync-log-data]
        sim --mutations | --mutation NAME [--seed N] [--seeds N] [--processes N]`;
 
 interface Args {
@@ -53,6 +53,7 @@ function parse(argv: string[]): Args {
       case '--fault-ms': a.opts.faultMs = value(); break;
       case '--calm': a.opts.calm = true; break;
       case '--fsyncs': a.opts.fsyncs = true; break;
+      case '--sync-log-data': a.opts.volume = { syncLog: true, logsData: true }; break;
       case '--sync-log': a.opts.volume = { syncLog: true }; break;
       case '--mutation': a.mutation = mutationNamed(argv[++i] ?? '').name; break;
       case '--mutations': a.mutation = 'all'; break;

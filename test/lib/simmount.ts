@@ -12,6 +12,8 @@ import { silentLog } from '../../host/observe/log.js';
 import { ControlTree } from '../../host/observe/control.js';
 import type { ScoutfsError } from '../../host/observe/errors.js';
 import { MountClient } from '../../host/super/mount_client.js';
+import { replayedVolume } from '../../host/super/no_recovery.js';
+import { refuseOutdatedSyncLog } from '../../host/super/sync_log_guard.js';
 import { SimKernel } from './simkernel.js';
 import type { SimDevice } from './sim_device.js';
 import type { SimHost, SimProcess, SimWorld } from './simworld.js';
@@ -26,6 +28,8 @@ export const SIM_CHECK = { memoryLimitBytes: 8 * MIB };
 export interface SimVolume {
   readonly meta: SimDevice;
   readonly data: SimDevice;
+  /** Its mounts get `sync_log_data=1`. */
+  readonly logsData?: boolean;
 }
 
 export interface SimVolumeOptions {
@@ -36,6 +40,7 @@ export interface SimVolumeOptions {
   zoneBlocks?: number;
   fmtVers?: number;
   syncLog?: boolean;
+  logsData?: boolean;
 }
 
 /** Makes a volume on two devices of the world, named `meta` and `data`. */
@@ -51,7 +56,7 @@ export async function simVolume(world: SimWorld, o: SimVolumeOptions = {}): Prom
   }, { clock: world.clock, random: seededRandom(world.seed), remark: () => undefined }));
   meta.flushSync();
   data.flushSync();
-  return { meta, data };
+  return { meta, data, ...o.logsData === true && { logsData: true } };
 }
 
 export interface SimMountOptions {
@@ -97,14 +102,18 @@ export class SimMount {
     const slotNr = o.slotNr === undefined ? host.nr - 1 : o.slotNr;
     const options = parseOptions(`metadev_path=meta${
       slotNr === null ? '' : `,quorum_slot_nr=${slotNr}`},${o.options ?? ''}`);
+    if (volume.logsData === true) options.syncLogData = 1;
     options.coreMemoryMb = o.coreMemoryMb ?? 16;
     process.rid = markRid(env.random.u64()) ^ (o.isOld === true ? 1n : 0n);
     const broken = (error: ScoutfsError): void => {
       mount.broken ??= error;
       client.force();
     };
+    let opened = { options, metaDevice, dataDevice, metaSuper, rid: process.rid };
+    if (options.noRecovery) opened = await replayedVolume(opened, env.random, () => undefined);
+    else if (metaSuper.syncLog === true) await refuseOutdatedSyncLog(env, opened);
     const client = new MountClient(env, o.log ?? silentLog, {
-      options, metaDevice, dataDevice, metaSuper, rid: process.rid, countCrossings: false,
+      ...opened, countCrossings: false,
       memory: {
         serverBytes: (o.serverMemoryMb ?? 16) * MIB, mergeBytes: (o.mergeMemoryMb ?? 16) * MIB,
       },

@@ -82,14 +82,24 @@ t.test('a log in the released format is replayed', { skip: skip || skipWithoutZs
   const contents = () => Object.fromEntries(sh('find * -type f', rig.mnt).trim().split('\n')
     .map((name) => [name, fs.readFileSync(join(rig.mnt, name), 'utf8')]));
   const old = numbers(3000);
-  rig.mount('ro,norecovery');
-  t.strictSame(contents(), { 'old-name': old, 'overwritten': old }, 'the last commit');
-  rig.umount();
-  rig.mount();
-  t.strictSame(contents(), { 'dir/renamed': old, 'dir/small': numbers(10),
-    'large': numbers(300_000), 'overwritten': `X${old.slice(1)}` });
-  t.equal(sh('getfattr --only-values -n user.note dir/small', rig.mnt), 'logged');
-  rig.umount();
+  const showsFsyncs = (): void => {
+    t.strictSame(contents(), { 'dir/renamed': old, 'dir/small': numbers(10),
+      'large': numbers(300_000), 'overwritten': `X${old.slice(1)}` });
+    t.equal(sh('getfattr --only-values -n user.note dir/small', rig.mnt), 'logged');
+    rig.umount();
+  };
+  sh(`cp --sparse=always ${rig.meta} snapshot`, rig.dir);
+
+  for (const options of ['ro,norecovery', '']) {
+    rig.mount(options);
+    showsFsyncs();
+  }
+
+  const mountSnapshot = (mode: string) =>
+    rig.scoutfs(...rig.mountArgs(`${mode},metadev_path=${join(rig.dir, 'snapshot')}`));
+  t.match(mountSnapshot('rw').err, /could overwrite newer file data/);
+  t.match(mountSnapshot('ro'), { status: 0, err: /mounted with norecovery/ });
+  showsFsyncs();
   t.strictSame(rig.check(), []);
 });
 

@@ -17,8 +17,10 @@ import { figuresText } from './suites.js';
 import { sweep } from './sweep.js';
 
 /** Options for mkfs. Every test runs on each kind of volume. */
-const VOLUMES: Record<string, SimVolumeOptions> =
-  { 'default volume': {}, 'sync log': { syncLog: true } };
+const VOLUMES: Record<string, SimVolumeOptions> = {
+  'default volume': {}, 'sync log': { syncLog: true },
+  'sync log with data': { syncLog: true, logsData: true },
+};
 const LONG = nightly();
 const WORKLOADS = LONG ? 4 : 1;
 const SAMPLE = 8;

@@ -237,6 +237,7 @@ export class PowerRun {
     const v: SimVolume = {
       meta: w.addDevice('meta', i.volume.meta.sizeBytes, i.volume.meta),
       data: w.addDevice('data', i.volume.data.sizeBytes, i.volume.data),
+      logsData: o.volume?.logsData === true,
     };
     await this.cycle(w, v, { model, moment: i.moment }, i.at, i.depth);
   }

@@ -7,7 +7,8 @@
  *     node dist/test/power/run.js --failing 500              devices that return EIO
  *     node dist/test/power/run.js --mutation 'no flush before the commit' --seeds 20
  *
- * `--fsyncs` gives the other forms the workload of the sweep. `--sync-log` turns the sync log on.
+ * `--fsyncs` gives the other forms the workload of the sweep. `--sync-log` turns the sync log on,
+ * and `--sync-log-data` also logs file data.
  *
  * Prints statistics, and exits with 1 when there was a violation, or when too many cuts put nothing
  * at risk. Same seed, same run.
@@ -27,11 +28,12 @@ const { values } = parseArgs({ options: {
   sweep: { type: 'string', default: '0' }, sample: { type: 'string', default: 'Infinity' },
   from: { type: 'string', default: '1' }, mutation: { type: 'string', default: 'none' },
   'sync-log': { type: 'boolean', default: false },
+  'sync-log-data': { type: 'boolean', default: false },
 } });
 const from = Number(values.from);
 const { fsyncs } = values;
-/** Options for mkfs. */
-const volume: SimVolumeOptions = { syncLog: values['sync-log'] };
+const logsData = values['sync-log-data'];
+const volume: SimVolumeOptions = { syncLog: values['sync-log'] || logsData, logsData };
 const figures = newFigures();
 countRecords(figures);
 const started = performance.now();

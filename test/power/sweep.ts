@@ -8,14 +8,16 @@
  *
  * Every image must pass `check`, mount, show a prefix of the operations that includes all
  * acknowledged fsyncs, and pass `check` after the unmount. What a recovered mount has shown must
- * survive the second cut. With the sync log, some images also go through `repair`'s own replay.
+ * survive the second cut. With the sync log, some images also go through `repair`, and through
+ * the in-memory replay of `check` and `norecovery`.
  */
+import { checkVolume } from '../../host/tools/check.js';
 import { installMemoryPool, releaseMemories } from '../cluster/memory.js';
 import { seeded } from '../lib/core.js';
 import type { DeviceIo, Unflushed } from '../lib/sim_device.js';
 import { SimDevice } from '../lib/sim_device.js';
 import type { SimVolume } from '../lib/simmount.js';
-import { SimMount, simVolume } from '../lib/simmount.js';
+import { SIM_CHECK, SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 import { compareReplays } from '../lib/sync_log_oracle.js';
 import { copyOf, repair } from '../repair/sync_log_scene.js';
@@ -64,12 +66,30 @@ export async function sweep(o: SweepOptions): Promise<void> {
     (b.fsyncs - a.fsyncs || b.moment.floorStep - a.moment.floorStep) > 0 ? b : a);
   if (o.volume?.syncLog === true) {
     const some = sampleOf(images, { ...o, sample: Math.min(o.sample ?? Infinity, 100) / 4 });
-    for (const image of [hardest, ...some]) await recover(await repaired(image), o, false);
+    for (const image of [hardest, ...some]) {
+      await verifyView(image);
+      await recover(await repaired(image), o, false);
+    }
   }
   for (const image of sampleOf(await recover(hardest, o, true), o)) {
     o.figures.nested += 1;
     await recover(image, o, false);
   }
+}
+
+/** The volume must be consistent and have all fsyncs without being recovered. */
+async function verifyView(image: Image): Promise<void> {
+  const at = `${image.at}, replayed in memory`;
+  const { meta, data } = image.volume;
+  const w = new SimWorld(image.seed);
+  const v = { meta: w.addDevice('meta', 0, meta), data: w.addDevice('data', 0, data) };
+  const { findings } =
+    await w.run(checkVolume(v.meta, v.data, { ...SIM_CHECK, readsFreeBlocks: true }));
+  if (findings.length > 0) throw new Violation(`${at}: ${JSON.stringify(findings)}`);
+
+  const m = await w.run(SimMount.start(w.host(1), v, { options: 'norecovery' }));
+  compare(await must(at, 'reading', readMount(w, m, HIDDEN_XATTRS)), image, at);
+  m.crash();
 }
 
 /** A copy whose sync log `repair` has verified and replayed. A crash alone is no damage. */

@@ -4,7 +4,7 @@ import t from 'tap';
 import { ROOT_INO } from '../../host/core/format.js';
 import { readOfflineSuper, readSupers } from '../../host/disk/super.js';
 import { pageOffset } from '../../host/disk/sync_log/location.js';
-import { missingFsyncs } from '../../host/super/sync_log_probe.js';
+import { hasLoggedFsyncs } from '../../host/super/sync_log_probe.js';
 import { unmountedSnapshot } from '../../host/admin/online.js';
 import { realClock } from '../../host/env/clock.js';
 import { changeSyncLog } from '../../host/tools/change_format_version.js';
@@ -52,8 +52,8 @@ t.test('live records are reported, and left for the next mount', async (t) => {
   const { findings, summary } = await checkVolume(v.meta, v.data, { readsFreeBlocks: true });
   t.strictSame([findings, summary.sync_log_records], [[], 3]);
   t.match(await repair(v), { status: 'consistent', notes: [/next mount replays 3/] });
-  t.match(await missingFsyncs(ENV.random, v.meta, sb), /are missing: 3 sync log records/);
-  t.equal(await missingFsyncs(ENV.random, committed.meta, sb), null);
+  t.ok(await hasLoggedFsyncs(ENV.random, v.meta, sb));
+  t.notOk(await hasLoggedFsyncs(ENV.random, committed.meta, sb));
   let text = '';
   const opts = { write: (piece: string): void => { text += piece; } };
   await printSyncLogs(v.meta, printVolume(v.meta, opts), opts);
@@ -86,6 +86,7 @@ t.test('--output replays, but not over data that has changed since', async (t) =
   t.strictSame([await mountAndRead({ ...v, meta: output }), v.meta.stats.writes], [ALL, 0]);
   v.data.writeSync(Math.max(...v.data.writtenUnits) * 4096, new Uint8Array(4096));
   await t.rejects(repair(v, { output: newMeta() }), /not safe to replay/);
+  await t.rejects(mountAndRead(v), { code: 'SYNC_LOG_OUTDATED' });
 });
 
 t.test('a mistaken mkfs without the log', async (t) => {
@@ -198,7 +199,7 @@ t.test('a log that depends on a lost commit needs the option', async (t) => {
   t.equal(await mountAndRead(v), '');
 });
 
-t.test('dumps lack the log, and a load onto the same device does not revive it', async (t) => {
+t.test('dumps lack logged data, and a load onto the same device does not revive it', async (t) => {
   const path = `${t.testdir()}/dump`;
   for (const rebuild of [false, true]) {
     const v = copyOf(crashed);
@@ -216,7 +217,10 @@ t.test('dumps lack the log, and a load onto the same device does not revive it',
   const [v, meta] = [copyOf(crashed), newMeta()];
   await loadFrom(path, meta, v.data);
   t.equal(await mountAndRead({ ...v, meta }), LAST_COMMIT);
+  await t.rejects(repair(v), /only one of the two devices/);
   await changeSyncLog(v.meta, v.data, true, ENV);
+  await t.rejects(mountAndRead(v), { code: 'SYNC_LOG_OUTDATED' });
+  await repair(v, { replaysSyncLog: true });
   t.equal(await mountAndRead(v), ALL, 'the old metadata device is still usable');
 });
 

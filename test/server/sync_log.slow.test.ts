@@ -9,6 +9,7 @@ import { LockKind } from '../../host/mount/lock_kinds.js';
 import { MODE_WRITE } from '../../host/mount/op.js';
 import { encode } from '../../host/net/messages.js';
 import { makeLog } from '../../host/observe/log.js';
+import { PROBE_OFFSET } from '../../host/disk/probe_block.js';
 import { replaySyncLog } from '../../host/server/sync_log_replay.js';
 import { refuseCorruptSyncLog } from '../../host/super/refusal.js';
 import { checkVolume } from '../../host/tools/check.js';
@@ -142,7 +143,7 @@ t.test('a corrupt log is kept, and the other mounts can work and unmount', async
   t.strictSame([/^server: the sync log.*scoutfs repair/, /fencing/, /stopping/]
     .map((re) => lines.filter((line) => re.test(line)).length), [1, 1, 0]);
   await t.rejects(refuseCorruptSyncLog(other.client.vol, seededRandom(1)),
-    /scoutfs repair --crashed meta data, or try -o ro .*without the changes fsynced/);
+    /scoutfs repair --crashed meta data, or try -o ro/);
   await w.run(Promise.all(rest.map((m) => m.unmount())));
   log.invert(0, 100);
   t.equal((await (await TestLog.open(log.meta, victim.rid)).read()).records, 2);
@@ -176,9 +177,10 @@ t.test('a log that contradicts the allocators stops the mount, and writes no dat
   log.invert(log.nextPage - 1, 512, 512);
   log.append([(e, at) => e.putExtent(at, 'alloc', log.sb.totalDataBlocks - 1, 1)]);
   w.powerCut();
-  const { writes } = v.data.stats;
+  let writes = 0;
+  v.data.begun = (io) => { if (io.kind === 'write' && io.offset !== PROBE_OFFSET) writes += 1; };
   await t.rejects(w.run(SimMount.start(w.host(1), v)), /sync log .* cannot be replayed/);
-  t.equal(v.data.stats.writes, writes);
+  t.equal(writes, 0);
 });
 
 async function bareServer(): Promise<[Volume, TestServer, FakeClient, TestLog]> {

@@ -79,6 +79,11 @@ function withOutput(io: CommandIo, path: string, sizeBytes: number, isDryRun: bo
   });
 }
 
+function isWriteProtected(io: CommandIo, path: string): Promise<boolean> {
+  return withDevice(io.env, forChange(path), () => Promise.resolve(false))
+    .catch((e: unknown) => ['EROFS', 'EACCES', 'EPERM'].includes(asScoutfsError(e).errno));
+}
+
 async function run(args: Args, io: CommandIo): Promise<number> {
   const [metaPath, dataPath] = [args.positional(0), args.positional(1)];
   const output = args.value('output');
@@ -95,6 +100,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     isAllArchived: args.flag('assume-archived'), keepsUnverified: args.flag('keep-unverified'),
     dataOverwrittenBytes, dataTruncatedBytes, keepsSuper: args.flag('keep-super'),
     acceptsData: args.flag('accept-data'), discardsSyncLog: args.flag('discard-sync-log'),
+    replaysSyncLog: args.flag('replay-sync-log'),
     nextFileData: (offset) => nextData(dataPath, offset),
     onWrite: () => {
       state.isWriting = true;
@@ -117,9 +123,11 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     },
   };
   try {
+    const onlyReadsData =
+      dryRun || (args.flag('discard-sync-log') && await isWriteProtected(io, dataPath));
     const report = await withPair(io.env,
       (dryRun || output !== undefined ? forReadingAlone : forChange)(metaPath),
-      (dryRun ? forReadingAlone : forChange)(dataPath), (meta, data) =>
+      (onlyReadsData ? forReadingAlone : forChange)(dataPath), (meta, data) =>
         (output === undefined ? repairVolume(meta, data, opts)
           : withOutput(io, output, meta.sizeBytes, dryRun,
             (dev) => repairVolume(meta, data, { ...opts, output: dev }))));
@@ -167,6 +175,8 @@ export const repairCommand: CommandSpec = {
       'the device has a newer or a former one' },
     { long: 'discard-sync-log', description: 'Discard the sync log records that cannot be ' +
       'replayed, and lose their fsynced changes' },
+    { long: 'replay-sync-log', description: 'Write the file data in the sync log of a copied or ' +
+      'outdated META-DEVICE, although it may overwrite newer data' },
     { short: 'Q', long: 'quorum-slot', value: 'NR,ADDR,PORT',
       description: 'Configure a quorum slot; replaces all slots, if they are lost or outdated' },
   ],

@@ -7,8 +7,8 @@
 import { BLOCK_SM_SIZE } from '../../core/format.js';
 import { compareKeyBytes } from '../../core/keys.js';
 import type { Steps } from '../../env/turns.js';
-import { EntryKind } from './entries.js';
-import type { Entries } from './entries.js';
+import { Entries, EntryKind } from './entries.js';
+import type { SyncLog } from './read.js';
 
 const STEP_ENTRIES = 64;
 
@@ -76,4 +76,31 @@ export function* netChanges(e: Entries): Steps<SyncLogChanges> {
     ...c, items: yield* lastOfEachKey(e, c.items),
     allocs: yield* sorted(c.allocs, byBlkno), frees: yield* sorted(c.frees, byBlkno),
   };
+}
+
+/**
+ * The number of records before the first one with file data that replay would write.
+ * @param blknos if given, only these blocks count
+ */
+export function recordsBeforeData(log: SyncLog, blknos?: ReadonlySet<number>): number {
+  const e = log.entries;
+  const counts = (at: number): boolean => {
+    const end = e.blkno(at) + e.data(at).length / BLOCK_SM_SIZE;
+    for (let blkno = e.blkno(at); blkno < end; blkno++) if (blknos?.has(blkno) ?? true) return true;
+    return false;
+  };
+
+  let first = Infinity;
+  for (let at = 0; at < e.bytes.length; at = e.next(at)) {
+    if (e.kind(at) === EntryKind.dataFlushed) first = Infinity;
+    else if (e.kind(at) === EntryKind.data && at < first && counts(at)) first = at;
+  }
+  return log.recordEnds.filter((end) => end <= first).length;
+}
+
+/** The log, cut after so many records. */
+export function firstRecords(log: SyncLog, records: number): SyncLog {
+  const recordEnds = log.recordEnds.slice(0, records);
+  const entries = new Entries(log.entries.bytes.subarray(0, recordEnds.at(-1) ?? 0));
+  return { ...log, records, recordEnds, entries };
 }

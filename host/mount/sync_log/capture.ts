@@ -5,7 +5,7 @@
  *
  *   items         `itemSetDirty` and `removeFound` in the core (assembly/capture.ts)
  *   data extents  `DataExtents.alloc` and `free`
- *   file data     `DataBuffer.hold`
+ *   file data     `DataBuffer.hold`; copied only with `sync_log_data=1`
  *   inode count   compared at each cut
  *   anything else `OpenLogTree.hasOtherChanges`, which closes the log
  *
@@ -44,11 +44,17 @@ export class Capture {
   readonly limits: { itemBytes: number; dataBytes: number; extents: number };
   /** Of all cuts in this transaction. */
   usage: SyncLogUsage = { items: 0, itemBytes: 0, allocs: 0, frees: 0 };
+  /** Whether this transaction has written any file data. */
+  hasWrittenData = false;
   private readonly items: Ptr;
   /** Starts with the DATA entries. A cut appends the others. */
   private readonly record: Entries;
   private dataEnd = 0;
   private dataBytes = 0;
+  private logsData = false;
+  /** The data blocks in all cuts of this transaction. */
+  private readonly logged = new Set<number>();
+  private hasOverwrittenLogged = false;
   private extents = { alloc: [] as DataRun[], free: [] as DataRun[] };
   /** Where the last extent of each kind ends, also across records. */
   private extentEnds = { alloc: 0, free: 0 };
@@ -74,6 +80,8 @@ export class Capture {
   get gap(): 'buffer_full' | 'unsupported' | null {
     const used = this.core.x.captureUsed();
     if (used === FULL || this.extentCount > this.limits.extents) return 'buffer_full';
+    // DATA_FLUSHED would not reach an earlier snapshot of the log. A commit outdates that too.
+    if (this.hasOverwrittenLogged && this.omitsData) return 'buffer_full';
     return used < 0 || this.tree.hasOtherChanges ? 'unsupported' : null;
   }
 
@@ -82,8 +90,21 @@ export class Capture {
       this.inodeCountDelta === this.tree.inodeCountDelta;
   }
 
+  get hasLoggedData(): boolean { return this.logged.size > 0; }
+
+  /** Whether a record of this transaction has one of these data blocks. */
+  hasLogged(blkno: number, count: number): boolean {
+    if (!this.hasLoggedData) return false;
+
+    for (let i = 0; i < count; i++) if (this.logged.has(blkno + i)) return true;
+    return false;
+  }
+
   /** A transaction has been opened. */
-  begin(): void {
+  begin(logsData: boolean): void {
+    this.logsData = logsData;
+    this.logged.clear();
+    this.hasWrittenData = this.hasOverwrittenLogged = false;
     this.usage = { items: 0, itemBytes: 0, allocs: 0, frees: 0 };
     this.extentEnds = { alloc: 0, free: 0 };
     this.clear();
@@ -94,7 +115,8 @@ export class Capture {
   cut(): Cut {
     assert(this.gap === null, 'a record has all changes since the last one');
     const { core, record, usage, tree: { inodeCountDelta } } = this;
-    const needsDataFlush = this.dataBytes > this.limits.dataBytes;
+    const needsDataFlush = this.omitsData;
+    if (!needsDataFlush) this.noteLogged();
     const itemBytes = core.x.captureUsed();
     let at = needsDataFlush ? record.putDataFlushed(0) : this.dataEnd;
     record.bytes.set(core.at(this.items, itemBytes), at);
@@ -111,6 +133,18 @@ export class Capture {
     return { entries: new Entries(record.bytes.subarray(0, at)), needsDataFlush };
   }
 
+  private get omitsData(): boolean {
+    return this.dataBytes > (this.logsData ? this.limits.dataBytes : 0);
+  }
+
+  private noteLogged(): void {
+    const { record } = this;
+    for (let at = 0; at < this.dataEnd; at = record.next(at)) {
+      const count = record.data(at).length / BLOCK_SM_SIZE;
+      for (let i = 0; i < count; i++) this.logged.add(record.blkno(at) + i);
+    }
+  }
+
   private get extentCount(): number {
     return this.extents.alloc.length + this.extents.free.length;
   }
@@ -123,8 +157,10 @@ export class Capture {
   }
 
   private addData(blkno: number, blocks: Uint8Array): void {
+    this.hasWrittenData = true;
+    this.hasOverwrittenLogged ||= this.hasLogged(blkno, blocks.length / BLOCK_SM_SIZE);
     this.dataBytes += blocks.length;
-    if (this.dataBytes > this.limits.dataBytes) return;
+    if (this.omitsData) return;
     this.dataEnd = this.record.putData(this.dataEnd, blkno, blocks);
   }
 

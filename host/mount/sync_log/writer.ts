@@ -20,24 +20,23 @@
 import type { Core } from '../../core/core.js';
 import type { LogTrees } from '../../core/format.js';
 import { BLOCK_SM_SIZE } from '../../core/format.js';
-import type { DataBuffer } from '../../disk/data_buffer.js';
 import type { Entries } from '../../disk/sync_log/entries.js';
 import { fitsReplay } from '../../disk/sync_log/limits.js';
 import type { SyncLogLocation } from '../../disk/sync_log/location.js';
 import { locateSyncLog, pageRuns, syncLogBlocks } from '../../disk/sync_log/location.js';
 import { PAGE_BYTES, encodeRecord, recordPages } from '../../disk/sync_log/pages.js';
 import type { Clock } from '../../env/clock.js';
-import type { Device } from '../../env/device.js';
 import { alignedMemory } from '../../env/device.js';
 import type { Counters } from '../../observe/counters.js';
 import { C } from '../../observe/counters.js';
 import type { ScoutfsError } from '../../observe/errors.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import type { Log } from '../../observe/log.js';
 import type { OpenLogTree } from '../open_log_tree.js';
 import { Capture } from './capture.js';
 import { RecordGroup } from './group.js';
 import { Lease } from './lease.js';
+import { Stamper } from './stamper.js';
+import type { StamperDeps } from './stamper.js';
 
 /** Why an fsync commits on a volume with the log. Each has a counter. */
 export const FALLBACKS = [
@@ -45,15 +44,11 @@ export const FALLBACKS = [
 ] as const;
 export type Fallback = (typeof FALLBACKS)[number];
 
-export interface SyncLogDeps {
-  fsid: bigint;
+export interface SyncLogDeps extends StamperDeps {
   core: Core;
   tree: OpenLogTree;
   client: { readonly isConnected: boolean; syncLogLease(): Promise<boolean> };
-  metaDevice: Device;
-  dataDevice: DataBuffer;
   clock: Clock;
-  log: Log;
   counters: Counters;
   isForced(): boolean;
   /** The leader has taken over the transaction. No fsync or commit may succeed any more. */
@@ -62,6 +57,7 @@ export interface SyncLogDeps {
 
 export class SyncLogWriter {
   readonly capture: Capture;
+  readonly stamper: Stamper;
   /** Tests lower it. */
   pagesMax = Infinity;
   private readonly lease: Lease;
@@ -79,6 +75,7 @@ export class SyncLogWriter {
 
   constructor(private readonly d: SyncLogDeps) {
     this.capture = new Capture(d.core, d.tree, d.dataDevice);
+    this.stamper = new Stamper(d);
     this.group = new RecordGroup(d.clock);
     this.lease = new Lease(d.clock, () => d.client.syncLogLease());
   }
@@ -96,7 +93,7 @@ export class SyncLogWriter {
   begin(lt: LogTrees): void {
     const { tree } = this.d;
     tree.space.reserve(syncLogBlocks(lt));
-    this.capture.begin();
+    this.capture.begin(this.stamper.mayLogData);
     this.lt = lt;
     this.fallback = this.location = null;
     this.nextPage = 0;
@@ -152,7 +149,7 @@ export class SyncLogWriter {
   }
 
   private async writeNext(): Promise<boolean> {
-    const { metaDevice, fsid } = this.d;
+    const { metaDevice, sb: { hdr: { fsid } } } = this.d;
     await this.gather();
     try {
       if (this.lt !== null) this.location ??= await locateSyncLog(metaDevice, fsid, this.lt);

@@ -124,7 +124,7 @@ const COMMITS: readonly Metric[] = [
   counted('Commits', 'scoutfs_sync_log_written_bytes_total', 'sync_log_bytes',
     'Pages written to the sync log, including file data'),
   counted('Commits', 'scoutfs_sync_log_data_flushes_total', 'sync_log_data_flushes',
-    'Records that flushed the data device first, because they covered over 256 KiB of file data'),
+    'Records that flushed the data device first, instead of logging file data'),
   countedBy('Commits', 'scoutfs_sync_log_fallbacks_total', 'reason',
     Object.fromEntries(FALLBACKS.map((why) => [why, `sync_log_fallback_${why}` as const])),
     'Calls of fsync that committed because the sync log was closed'),

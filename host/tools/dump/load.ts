@@ -25,7 +25,7 @@ import { ScoutfsError } from '../../observe/errors.js';
 import type { Random } from '../../env/random.js';
 import { blockCrc, checkBlock, deviceBlocks, writeBlock } from '../../disk/block.js';
 import { cloneConfigVersion } from '../../disk/clone_id.js';
-import { missingFsyncs } from '../../super/sync_log_probe.js';
+import { hasLoggedFsyncs } from '../../super/sync_log_probe.js';
 import { viewOf } from '../../util/bytes.js';
 import { bytesText } from '../../util/text.js';
 import { checkVolume } from '../check.js';
@@ -221,7 +221,7 @@ Promise<LoadedVolume> {
     : exact(dump, meta, planned, opts);
   const replaced = await countersOn(meta, SuperBlock.read(viewOf(planned), 0).hdr.fsid);
   const old = await readOfflineSuper(meta).catch(() => null);
-  const dropsFsyncs = old !== null && await missingFsyncs(opts.random, meta, old.sb) !== null;
+  const dropsFsyncs = old !== null && await hasLoggedFsyncs(opts.random, meta, old.sb);
   beforeLoad.verify();
   await retireVolume(meta, data, opts.checkUnused);
   const exclusion = new Exclusion(meta, data, REAL_ENV);

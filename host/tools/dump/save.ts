@@ -9,7 +9,7 @@
  *   super 16 ─ check ─▶ which blocks ─▶ head │ small 17..31 │ large, ascending │ small 16 │ end
  *
  * Free blocks are omitted. So is the data device, whose super block only repeats fields of the
- * metadata device's. Sync logs are in free blocks, so the dumped volume has the log off: a load
+ * metadata device's. The dump has the replayed sync logs as commits, and has the log off: a load
  * onto the same device would otherwise revive them. Spec: dump.md 2 and 3.
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_BLOCKS, SUPER_BLKNO } from
@@ -20,7 +20,7 @@ import { alignedMemory } from '../../env/device.js';
 import type { Random } from '../../env/random.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { newBlock } from '../../disk/block.js';
-import { missingFsyncs } from '../../super/sync_log_probe.js';
+import { ReplayedView } from '../../server/sync_log_view.js';
 import { checkVolume } from '../check.js';
 import type { CheckReport, Finding } from '../check.js';
 import { MemoryBudget } from '../check/memory.js';
@@ -34,7 +34,7 @@ import { readOnlyDevice } from '../../disk/read_only.js';
 import { anonymousStage } from '../rewrite/anonymous.js';
 import { quorumBlocks, rebuild, superBlockOf } from '../rewrite/rewrite.js';
 import { checkIsMeta, readOfflineSuper, uuidText } from '../../disk/super.js';
-import type { RawSuper } from '../../disk/super.js';
+import { snapshotDevice } from '../snapshot.js';
 import type { DumpHead } from './head.js';
 import { encodeHead } from './head.js';
 import { DUMP_VERSION, RECORD } from './records.js';
@@ -182,7 +182,7 @@ function loopbackSlots(sb: SuperBlock): SuperBlock['qconf'] {
  * Rebuilds the trees while writing the dump. The resulting volume has a new identity. Only the ids
  * of findings are recorded, because their messages contain names.
  */
-async function dumpAnonymous(meta: Device, { sb }: RawSuper, report: CheckReport,
+async function dumpAnonymous(meta: Device, sb: SuperBlock, report: CheckReport,
   writer: DumpWriter, opts: DumpOptions, plain: DumpHead): Promise<DumpHead> {
   const [{ random }, { blocks }] = [opts, plain];
   const identity = {
@@ -224,6 +224,18 @@ async function check(meta: Device, data: Device, opts: DumpOptions): Promise<Che
   }
 }
 
+/** The volume with the fsynced changes that a dump can hold. */
+async function withSyncLogs(meta: Device, sb: SuperBlock, opts: DumpOptions):
+Promise<{ source: Device; sb: SuperBlock; lacksFsyncs: boolean }> {
+  if (sb.syncLog !== true) return { source: meta, sb, lacksFsyncs: false };
+  if (opts.held !== undefined) return { source: meta, sb, lacksFsyncs: opts.held.hasLateMounts };
+
+  // Without its logged data, a new file would show the former contents of its blocks.
+  const view = await ReplayedView.of(meta, sb, opts.random, true);
+  const source = view.sb === sb ? meta : snapshotDevice(view.meta, view.sb, new Map());
+  return { source, sb: view.sb, lacksFsyncs: view.missing !== null };
+}
+
 /**
  * @throws BAD_SUPER (EIO, EINVAL for a data device), IN_USE (EBUSY), CHANGED (EBUSY) if the volume
  *   was written during the dump; CHECK_MEMORY (ENOMEM); the sink's errors
@@ -233,28 +245,25 @@ Promise<Dumped> {
   const raw = await readOfflineSuper(meta);
   checkIsMeta(meta, raw.sb);
   if (opts.isCrashed !== true) await checkUnmounted(meta, raw.sb);
+  const { source, sb, lacksFsyncs } = await withSyncLogs(meta, raw.sb, opts);
   const blocks = new BlockSet(new MemoryBudget());
   const spool = opts.anonymous === true ? undefined : sink.spool;
-  const [device, data] = [watched(meta, blocks, spool), dataStandIn(meta, raw.sb)];
+  const [device, data] = [watched(source, blocks, spool), dataStandIn(meta, sb)];
   const walk = opts.skipsCheck !== true ? null : new ReferenceWalk(device, data, blocks, () =>
-    opts.onProgress?.('listing', blocks.size, Math.max(blocks.size, usedBlocksOf(raw.sb))));
+    opts.onProgress?.('listing', blocks.size, Math.max(blocks.size, usedBlocksOf(sb))));
   const report = walk?.report ?? await check(device, data, opts);
   const writer = new DumpWriter(sink);
   const dumped: Dumped = {
-    head: { ...headOf(raw.sb, report, opts.program, blocks.size), checked: walk === null },
+    head: { ...headOf(sb, report, opts.program, blocks.size), checked: walk === null },
     bytes: 0, unreadable: [],
   };
-  if (raw.sb.syncLog === true) {
-    dumped.head.sync_log = true;
-    if (opts.held?.hasLateMounts ?? await missingFsyncs(opts.random, meta, raw.sb) !== null) {
-      dumped.head.lacks_fsyncs = true;
-    }
-  }
+  if (sb.syncLog === true) dumped.head.sync_log = true;
+  if (lacksFsyncs) dumped.head.lacks_fsyncs = true;
   opts.onStart?.(dumped);
   if (opts.anonymous === true) {
-    dumped.head = await dumpAnonymous(meta, raw, report, writer, opts, dumped.head);
+    dumped.head = await dumpAnonymous(source, sb, report, writer, opts, dumped.head);
   } else {
-    await new BlockDump(meta, writer, dumped, spool, walk).run(blocks, raw.sb, opts);
+    await new BlockDump(source, writer, dumped, spool, walk).run(blocks, sb, opts);
   }
   if (Buffer.compare((await readOfflineSuper(meta)).block, raw.block) !== 0) {
     throw new ScoutfsError('CHANGED', 'EBUSY', {

@@ -32,7 +32,6 @@ import { OFFLINE_SEQ } from '../../disk/super.js';
 import type { Edits } from './edits.js';
 import { tagOf } from './scan.js';
 import { withSmallBlocks, withoutTrees } from './supers.js';
-import type { Replayed } from './sync_log/replayed.js';
 
 /** Maximum concurrent writes. */
 const WRITES_MAX = 4;
@@ -49,8 +48,8 @@ export interface Build {
   /** Identity, counters and options of the new volume. */
   sb: SuperBlock;
   target: Device;
-  /** Has file data to write between the check and the quorum blocks. */
-  replayed?: Replayed | undefined;
+  /** The file data of sync logs, to write between the check and the quorum blocks. */
+  loggedData: ReadonlyMap<number, Uint8Array>;
   options: RebuildOptions;
 }
 

@@ -5,30 +5,31 @@
  *   valid                                           all records
  *   corrupt, unreadable or contradictory            the records before the first bad one
  *   possibly obsolete, or based on a lost commit    none: its data could overwrite newer data
+ *   outdated, or its data cannot be written         those before the first with data to write
  *
  * Invariant: a record that may be live is discarded only on request, and as a reported loss.
  * Spec: sync-log.md 9.
  */
-import { BLOCK_SM_SIZE, FS_ZONE } from '../../core/format.js';
+import { FS_ZONE } from '../../core/format.js';
 import type { LogTrees, SuperBlock } from '../../core/format.js';
-import { LOAD_GAP } from '../../core/load_gap.js';
-import { newBlock } from '../../disk/block.js';
-import { netChanges } from '../../disk/sync_log/changes.js';
+import { firstRecords, netChanges, recordsBeforeData } from '../../disk/sync_log/changes.js';
 import type { SyncLogChanges } from '../../disk/sync_log/changes.js';
-import { Entries, EntryKind } from '../../disk/sync_log/entries.js';
+import { dataMismatch } from '../../disk/sync_log/data_stamp.js';
+import { EntryKind } from '../../disk/sync_log/entries.js';
+import type { Entries } from '../../disk/sync_log/entries.js';
 import { recordPages } from '../../disk/sync_log/pages.js';
 import { readSyncLogAt } from '../../disk/sync_log/read.js';
 import type { SyncLog } from '../../disk/sync_log/read.js';
-import type { Device } from '../../env/device.js';
 import type { Random } from '../../env/random.js';
 import { runSteps } from '../../env/turns.js';
+import { ReplayedView, logErrorText, logName } from '../../server/sync_log_view.js';
 import { checkAllocRoot } from '../check/alloc.js';
 import { DataMap } from '../check/data_map.js';
 import { Reporter } from '../check/report.js';
 import type { Finding } from '../check/report.js';
-import { logErrorText, logName, replayProblem } from '../check/sync_log.js';
 import { refusal } from './supers.js';
 import { readDiscarded } from './sync_log/discarded.js';
+import type { FileData } from './sync_log/file_data.js';
 import { findSyncLogs } from './sync_log/find.js';
 import type { FoundLog } from './sync_log/find.js';
 import { Replayed } from './sync_log/replayed.js';
@@ -41,9 +42,10 @@ export interface SyncLogOptions {
   /** An outdated super block is kept, which drops everything after its commit. */
   isRolledBack: boolean;
   mayDiscard: boolean;
-  data: Device;
-  /** The seq in the data device's super block. */
-  dataSeq: number;
+  /** Write the logged file data even if the data device may have newer data. */
+  forcesReplay: boolean;
+  isDryRun: boolean;
+  data: FileData;
   random: Random;
 }
 
@@ -68,13 +70,16 @@ function consistentRecords(trees: Trees, lt: LogTrees | undefined, log: SyncLog)
   return log.records;
 }
 
-async function hasData(dev: Device, { data }: SyncLogChanges): Promise<boolean> {
-  const block = newBlock('small');
-  for (const [blkno, logged] of data) {
-    const isRead = await dev.read(blkno * BLOCK_SM_SIZE, block).then(() => true, () => false);
-    if (!isRead || Buffer.compare(block, logged) !== 0) return false;
-  }
-  return true;
+/** The records of a log that the repair keeps, and why it cannot keep more. */
+interface Verdict {
+  kept: SyncLog;
+  changes: SyncLogChanges;
+  problem: string | null;
+}
+
+function keep(log: SyncLog, records: number, problem: string | null): Verdict {
+  const kept = firstRecords(log, records);
+  return { kept, changes: runSteps(netChanges(kept.entries)), problem };
 }
 
 export class SyncLogs {
@@ -85,6 +90,9 @@ export class SyncLogs {
   discarded: Map<Id, Version> | null = null;
   replayedRecords = 0;
   private lateInos = new Set<number>();
+  /** Why the data device may be newer than the logs. */
+  private mismatch: string | null = null;
+  private view: ReplayedView | null = null;
 
   constructor(private readonly trees: Trees, private readonly o: SyncLogOptions) {}
 
@@ -98,9 +106,19 @@ export class SyncLogs {
     if (unreadBlocks > 0) {
       this.discard(`${unreadBlocks} unreadable metadata blocks may be part of a sync log`);
     }
-    const replayed = new Replayed(trees.meta, o.data, trees.sb, trees.memory, o.random);
+    this.mismatch = await this.findMismatch(logs);
+    const replayed = new Replayed(trees.meta, o.data.device, trees.sb, trees.memory, o.random);
     for (const found of logs) await this.replayOne(found, replayed);
     if (replayed.logs.length > 0) trees.addReplayed(replayed);
+  }
+
+  private findMismatch(logs: readonly FoundLog[]): Promise<string | null> {
+    const { trees, o } = this;
+    // Without the super block, the last transaction gives the volume's seq.
+    const seq = Math.max(trees.sb.seq, ...trees.logs.map(({ lt }) => lt.getTransSeq),
+      ...logs.map(({ location }) => location.id.transSeq));
+    const sb = o.valid ?? { ...trees.sb, seq };
+    return dataMismatch(o.data.device, sb.hdr.fsid, () => Promise.resolve(sb));
   }
 
   private async replayOne({ location, lt, isUnproven }: FoundLog, into: Replayed): Promise<void> {
@@ -113,38 +131,76 @@ export class SyncLogs {
     if (log.state === 'torn') this.notes.push(`The incomplete last record of ${name} is ignored.`);
     const own = trees.logs.find((l) => l.lt.getTransSeq === transSeq)?.lt;
     const consistent = consistentRecords(trees, trees.scannedAtSeq === null ? own : undefined, log);
-    const entries = new Entries(log.entries.bytes.subarray(0, log.recordEnds[consistent - 1] ?? 0));
-    const changes = runSteps(netChanges(entries));
-    const doubt = consistent === 0 ? null : await this.doubt(transSeq, entries, changes);
-    const kept = log.recordEnds.slice(0, doubt === null ? consistent : 0);
-    const problem = doubt !== null ? `${name} is not safe to replay: ${doubt}`
-      : consistent < log.records
-        ? `${name} is corrupt: record ${consistent + 1} contradicts the free data extents`
-        : log.error && logErrorText(rid, log.error);
+    const { kept, changes, problem } = await this.judge(rid, log, consistent);
     if (problem !== null) {
       const items = this.discard(problem);
-      const pages = kept.reduce((n, end, i) => n + recordPages(end - (kept[i - 1] ?? 0)), 0);
+      const ends = kept.recordEnds;
+      const pages = ends.reduce((n, end, i) => n + recordPages(end - (ends[i - 1] ?? 0)), 0);
       if (isUnproven !== true) readDiscarded(trees, location, pages, items);
-      this.notes.push(`The repair discards ${name} from record ${kept.length + 1} on. Files that `
-        + 'those records changed can have a mix of older and newer data blocks.');
+      this.notes.push(`The repair discards ${name} from record ${kept.records + 1} on. Files `
+        + 'that those records changed can have a mix of older and newer data blocks.');
     } else if (lt !== undefined) {
-      const message = await replayProblem(meta, sb, lt, log);
+      this.view ??= await ReplayedView.of(meta, sb, this.o.random);
+      const message = this.view.logs.find((viewed) => viewed.rid === rid)?.problem ?? null;
       if (message !== null) this.damage.push({ id: 'CHK_SYNC_LOG', message });
     } else if (trees.scannedAtSeq === null) {
       this.damage.push({ id: 'CHK_SYNC_LOG', message: `the block list of ${name} is corrupt` });
     }
-    if (kept.length > 0) await into.add(name, entries, changes, own?.inodeCountDelta ?? 0n);
-    this.replayedRecords += kept.length;
+    if (kept.records > 0) await into.add(name, kept.entries, changes, own?.inodeCountDelta ?? 0n);
+    this.replayedRecords += kept.records;
+  }
+
+  private async judge(rid: bigint, log: SyncLog, consistent: number): Promise<Verdict> {
+    const name = logName(rid);
+    const valid = keep(log, consistent, consistent < log.records
+      ? `${name} is corrupt: record ${consistent + 1} contradicts the free data extents`
+      : log.error && logErrorText(rid, log.error));
+    if (consistent === 0) return valid;
+
+    const doubt = this.doubt(valid.kept.entries, valid.changes);
+    if (doubt !== null) return keep(log, 0, `${name} is not safe to replay: ${doubt}`);
+    return valid.changes.data.size === 0 ? valid : this.judgeFileData(name, valid);
+  }
+
+  /** If the file data must not or cannot be written, keeps the records that need no write. */
+  private async judgeFileData(name: string, valid: Verdict): Promise<Verdict> {
+    // After a failed write, reads could return data that is only in a cache.
+    const differing = await this.o.data.differing(valid.changes.data);
+    const obstacle = await this.obstacleTo(name, valid.changes);
+    if (obstacle === null) return valid;
+
+    // Nothing is lost, but a mount would stop at this log.
+    if (differing.size === 0) this.damage.push({ id: 'CHK_SYNC_LOG', message: obstacle });
+    const verdict = differing.size === 0 ? valid
+      : keep(valid.kept, recordsBeforeData(valid.kept, differing), obstacle);
+    verdict.changes.data.clear();
+    return verdict;
+  }
+
+  /** What keeps the repair from writing a log's file data; null if nothing does. */
+  private async obstacleTo(name: string, { data }: SyncLogChanges): Promise<string | null> {
+    const { o, mismatch } = this;
+    if (mismatch !== null) {
+      if (!o.forcesReplay) return `${name} is not safe to replay: ${mismatch}`;
+      this.damage.push({ id: 'CHK_SYNC_LOG', message: `${name} is replayed although ${mismatch}` });
+    }
+    if (!o.mayDiscard) return null;
+
+    if (o.isDryRun) {
+      this.notes.push(`A dry run cannot tell whether the file data in ${name} can be written. If `
+        + 'it cannot, the repair discards the records that need it.');
+      return null;
+    }
+
+    // Only a write shows whether thin storage has room for these blocks.
+    const error = await o.data.tryWrite(data);
+    return error && `the file data in ${name} cannot be written: ${error}`;
   }
 
   /** Why valid records are not safe to replay; null if they are. */
-  private async doubt(transSeq: number, e: Entries, changes: SyncLogChanges):
-      Promise<string | null> {
+  private doubt(e: Entries, changes: SyncLogChanges): string | null {
     const { o, lateInos } = this;
     if (o.isRolledBack) return 'the super block is outdated';
-    if (o.dataSeq - transSeq >= LOAD_GAP && !await hasData(o.data, changes)) {
-      return `${o.data.path} has since been used with repaired or restored metadata`;
-    }
     const isLate = (at: number): boolean =>
       e.key(at).zone === FS_ZONE && lateInos.has(Number(e.key(at).first));
     return lateInos.size > 0 && changes.items.some(isLate)
@@ -153,8 +209,10 @@ export class SyncLogs {
 
   private discard(message: string): Map<Id, Version> {
     if (!this.o.mayDiscard) {
+      const alternative = this.mismatch === null || !message.endsWith(this.mismatch) ? ''
+        : '; if both devices were copied at the same moment, use --replay-sync-log';
       throw refusal('SYNC_LOG_LOSS', `${this.trees.meta.path}: ${message}; to continue without the `
-        + 'affected fsyncs, use --discard-sync-log, first with -n to list the files');
+        + `affected fsyncs, use --discard-sync-log, first with -n to list the files${alternative}`);
     }
     this.damage.push({ id: 'CHK_SYNC_LOG', message });
     return this.discarded ??= new Map<Id, Version>();

@@ -71,7 +71,30 @@ async function replayAndForget(s: Scene, server: SyncLogRecovery): Promise<void>
   (server as unknown as { trees: { evicted: Set<bigint> } }).trees.evicted.clear();
 }
 
+async function overwriteDirectly(s: Scene, lenBytes: number): Promise<void> {
+  await s.logged('a', lenBytes);
+  await s.write('a', lenBytes, true);
+  s.keepDeviceWrites();
+}
+
 export const CASES = {
+  'no file data by default': () => Scene.run(false, async (s) => {
+    await s.logged('a');
+    const log = await (await TestLog.open(s.v.meta, s.m.rid)).read();
+    assert.ok(log.entries.bytes.length < BLOCK_SM_SIZE, 'the log has file data');
+  }, false),
+  'direct overwrite by default': () => Scene.run(false, (s) => overwriteDirectly(s, 4096), false),
+  'direct overwrite of logged data': onLeader((s) => overwriteDirectly(s, 4096)),
+  'direct overwrite of a partial block': onFollower((s) => overwriteDirectly(s, 512)),
+  'direct overwrite with a full log': onLeader(async (s) => {
+    s.log.pagesMax = 2;
+    await overwriteDirectly(s, 4096);
+  }),
+  'direct overwrite of a record in flight': onLeader(async (s) => {
+    const resume = await s.stalledRecord();
+    await Promise.all([s.write('stalled', 4096, true), s.w.clock.sleep(100).then(resume)]);
+    s.keepDeviceWrites();
+  }),
   'one write and one flush': onLeader(async (s) => {
     const counts = (): number[] => [s.v.meta, s.v.data].flatMap(({ stats }) =>
       [stats.writes, stats.flushes]).concat(s.count('net_send_messages'));
@@ -98,10 +121,12 @@ export const CASES = {
     assert.ok(await s.fsync(ROOT_INO), 'no commit for the root');
     assert.equal(s.checks.replaysCompared, 1);
   }),
-  'large overwrite of logged data': onLeader(async (s) => {
+  'large write': onLeader(async (s) => {
     await s.logged('a');
-    await s.logged('a', LARGE_BYTES);
+    await s.logged('b', LARGE_BYTES);
   }),
+  'large overwrite of logged data': onLeader((s) =>
+    fallsBack(s, 'buffer_full', () => s.write('before', LARGE_BYTES))),
   'group commit': onLeader(async (s) => {
     const resume = await s.stalledRecord();
     const fsyncs = [];

@@ -1,5 +1,4 @@
 /** Breaks each rule of the sync log, and names the case that has to detect it. */
-import { Entries } from '../../../host/disk/sync_log/entries.js';
 import { FileSystem } from '../../../host/fs/fs.js';
 import { Capture } from '../../../host/mount/sync_log/capture.js';
 import { RecordGroup } from '../../../host/mount/sync_log/group.js';
@@ -24,7 +23,7 @@ const dropFrees = (): (() => void) => patch(Capture, 'addExtent', (real) =>
 
 const skipGaps = (): (() => void) => patch(SyncLogWriter, 'checkOpen', (real) => function f() {
   const { capture } = this as SyncLogWriter;
-  if (capture.gap !== null) capture.begin();
+  if (capture.gap !== null) capture.begin(true);
   return real.call(this);
 });
 
@@ -33,11 +32,11 @@ export const MUTATIONS: readonly Mutation[] = [
   ['frees are not logged', 'replay equals commit, with early writes', /replay differs/, dropFrees],
   ['file data is not logged', 'whole transaction', LOST,
     () => patch(Capture, 'addData', () => nothing)],
-  ['omitted data is not flushed', 'large overwrite of logged data', LOST,
+  ['omitted data is not flushed', 'large write', LOST,
     () => patch(Capture, 'cut', (real) =>
       function f() { return { ...real.call(this) as object, needsDataFlush: false }; })],
-  ['older data is not cancelled', 'large overwrite of logged data', LOST,
-    () => patch(Entries, 'putDataFlushed', () => (at: number) => at)],
+  ['direct writes ignore the log', 'direct overwrite of logged data', LOST,
+    () => patch(Capture, 'hasLogged', () => () => false)],
   ['two records are in flight', 'fsyncs behind a stalled record', /cannot be replayed/,
     () => patch(SyncLogWriter, 'gather', () => nothing)],
   ['records do not wait for other callers', 'threads in an fsync loop', /take turns/,

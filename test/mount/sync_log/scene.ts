@@ -26,9 +26,10 @@ export class Scene {
   }
 
   /** Runs a case, cuts the power, and verifies the volume. @throws what went wrong */
-  static async run(isFollower: boolean, work: (s: Scene) => Promise<void>): Promise<void> {
+  static async run(isFollower: boolean, work: (s: Scene) => Promise<void>, logsData = true):
+  Promise<void> {
     const w = new SimWorld(1, { latencyMaxMs: 1 });
-    const v = await simVolume(w, { syncLog: true });
+    const v = await simVolume(w, { syncLog: true, logsData });
     const leader = await w.run(SimMount.start(w.host(1), v, OPTIONS));
     const m = !isFollower ? leader
       : await w.run(SimMount.start(w.host(2), v, { ...OPTIONS, slotNr: null }));
@@ -74,6 +75,12 @@ export class Scene {
     await this.m.kernel.fsync(ino);
     this.promised = covered;
     return this.commits > commits;
+  }
+
+  /** The last writes must survive without an fsync, as on a device with a protected cache. */
+  keepDeviceWrites(): void {
+    this.v.data.flushSync();
+    this.promised = new Map(this.written);
   }
 
   /** Writes a file, whose fsync must use the log. */

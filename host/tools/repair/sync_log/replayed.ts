@@ -1,12 +1,11 @@
 /**
- * The net effect of the sync logs that a repair replays, held in memory.
+ * The net effect of the sync logs that a repair replays, as input for its rebuild.
  *
- * The leader's replay needs the mount's list and trees, which may be the damaged ones. Here the
+ * `ReplayedView` needs the mount's list and trees, which may be the damaged ones. Here the
  * items of each log become one more log tree, in blocks past the end of the device. Their seqs are
  * the greatest, so every walk sees the replayed state, and the rebuild stores it.
  */
-import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, ITEM_FLAG_DELETION, Key, LogTrees } from
-  '../../../core/format.js';
+import { BLOCK_LG_SIZE, ITEM_FLAG_DELETION, Key, LogTrees } from '../../../core/format.js';
 import type { SuperBlock } from '../../../core/format.js';
 import { deviceBlocks } from '../../../disk/block.js';
 import { readOnlyDevice } from '../../../disk/read_only.js';
@@ -88,24 +87,5 @@ export class Replayed {
     for (const run of before.marked(0, Infinity)) free.markExcept(...run, this.allocated);
     for (const run of this.freed.marked(0, Infinity)) free.mark(...run);
     return free;
-  }
-
-  /** The data device as it will be after `writeData`. */
-  dataView(): Device {
-    const { dataDevice: dev } = this;
-    return readOnlyDevice(dev.path, dev.sizeBytes, (offset, buf) => {
-      dev.readSync(offset, buf);
-      for (let o = 0; o < buf.length; o += BLOCK_SM_SIZE) {
-        buf.set(this.data.get((offset + o) / BLOCK_SM_SIZE) ?? [], o);
-      }
-    });
-  }
-
-  /** Can be repeated, and must precede the super block that makes the logs obsolete. */
-  async writeData(dev: Device): Promise<void> {
-    for (const [blkno, block] of [...this.data].sort(([a], [b]) => a - b)) {
-      await dev.write(blkno * BLOCK_SM_SIZE, block);
-    }
-    await dev.flush();
   }
 }

@@ -1,0 +1,189 @@
+/**
+ * Sync logs on copied and outdated metadata devices, on a data device that refuses writes, and in
+ * the commands that replay them in memory. Spec: sync-log.md 9, 10.
+ */
+import t from 'tap';
+import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, ROOT_INO } from '../../host/core/format.js';
+import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
+import { checkVolume } from '../../host/tools/check.js';
+import { dumpTo, loadFrom } from '../lib/dumps.js';
+import { SimDevice } from '../lib/sim_device.js';
+import { SIM_CHECK, SimMount, simVolume } from '../lib/simmount.js';
+import type { SimVolume } from '../lib/simmount.js';
+import { SimWorld } from '../lib/simworld.js';
+import { ENV, copyOf, mountAndRead, repair } from './sync_log_scene.js';
+
+const OUTDATED = { code: 'SYNC_LOG_OUTDATED' };
+const STAMP_OFFSET = 17 * BLOCK_SM_SIZE;
+
+/** A running mount. Its files are those that `mountAndRead` shows. */
+class Site {
+  private constructor(readonly w: SimWorld, readonly v: SimVolume, readonly m: SimMount) {}
+
+  /** Mounts a copy of both devices. */
+  static async of(image: SimVolume, options = ''): Promise<Site> {
+    const w = new SimWorld(7);
+    const v = { meta: w.addDevice('meta', 0, image.meta), data: w.addDevice('data', 0, image.data) };
+    return new Site(w, v, await w.run(SimMount.start(w.host(1), v, { background: false, options })));
+  }
+
+  /** File k is committed, and file a is only in the log. */
+  static async logged(logsData = true): Promise<Site> {
+    const w = new SimWorld(1);
+    const v = await simVolume(w, { syncLog: true, logsData });
+    const site = new Site(w, v, await w.run(SimMount.start(w.host(1), v, { background: false })));
+    await site.fsync('k', 'k');
+    await site.commit();
+    await site.fsync('a', 'a');
+    return site;
+  }
+
+  async fsync(name: string, fill: string, lenBytes = 1000): Promise<void> {
+    const { w, m: { kernel } } = this;
+    const { ino } = await w.run(kernel.lookup(ROOT_INO, name)) ??
+      await w.run(kernel.mknod(ROOT_INO, name, 0o100644));
+    await w.run(kernel.write(ino, 0, Buffer.alloc(lenBytes, fill)).then(() => kernel.fsync(ino)));
+  }
+
+  commit(): Promise<void> { return this.w.run(this.m.client.trans.commit()); }
+
+  /** Like `change-quorum-config --copy`. */
+  async clone(meta: SimDevice): Promise<void> {
+    const slots = [{ nr: 0, addr: this.w.host(1).addr, port: 5000 }];
+    await changeQuorumConfig(meta, slots, true, false, ENV);
+  }
+}
+
+/** How the original continues after a snapshot. Each returns its devices. */
+const LATER: Record<string, (s: Site) => Promise<SimVolume>> = {
+  'a commit': (s) => s.commit().then(() => s.v),
+  'an unmount': (s) => s.w.run(s.m.unmount()).then(() => s.v),
+  'a large fsync': (s) => s.fsync('x', 'x', 300 << 10).then(() => s.v),
+  'a crash and a read-only mount': async (s) => (await Site.of(s.v, 'ro')).v,
+};
+
+for (const [what, proceed] of Object.entries(LATER)) {
+  t.test(`a snapshot replays no file data after ${what}`, async (t) => {
+    const s = await Site.logged();
+    const meta = s.v.meta.copy({});
+    await s.fsync('a', 'N');
+    const original = copyOf(await proceed(s));
+    const snapshot = { meta, data: original.data };
+
+    for (const options of ['ro', 'rw']) await t.rejects(Site.of(snapshot, options), OUTDATED);
+    await t.rejects(repair(snapshot), /newer metadata.*--discard-sync-log.*--replay-sync-log/);
+    t.equal((await repair(snapshot, { discardsSyncLog: true })).status, 'repaired-with-loss');
+    t.equal(await mountAndRead(snapshot), 'k');
+    t.match(await mountAndRead(original), /^kx*N$/);
+  });
+}
+
+t.test('a snapshot replays no file data while its transaction is open on another host', async (t) => {
+  const { w, v } = await Site.logged();
+  const snapshot = { meta: w.addDevice('snapshot', v.meta.sizeBytes), data: v.data };
+  snapshot.meta.load(v.meta);
+  await t.rejects(w.run(SimMount.start(w.host(2), snapshot, { slotNr: 0 })),
+    /is mounted with another copy/);
+});
+
+t.test('a repair writes no file data to a mounted data device', async (t) => {
+  const { w, v } = await Site.logged();
+  const snapshot = { meta: v.meta.copy({}), data: v.data };
+  await t.rejects(w.run(repair(snapshot, { discardsSyncLog: true, clock: w.clock })),
+    /in use by another host/);
+});
+
+t.test('a mount joins a volume whose logs have file data', async (t) => {
+  const { w, v } = await Site.logged();
+  await t.resolves(w.run(SimMount.start(w.host(2), v, { slotNr: null })));
+});
+
+for (const hasStamp of [true, false]) {
+  t.test(`a crash needs no option, and a clone does (data stamp: ${hasStamp})`, async (t) => {
+    const s = await Site.logged();
+    const v = copyOf(s.v);
+    if (!hasStamp) v.data.writeSync(STAMP_OFFSET, new Uint8Array(BLOCK_SM_SIZE));
+    t.equal(await mountAndRead(v), 'ka');
+
+    await s.clone(v.meta);
+    await t.rejects(mountAndRead(v), OUTDATED);
+    await t.rejects(repair(v), /--replay-sync-log/);
+    t.equal((await repair(v, { replaysSyncLog: true })).status, 'repaired');
+    t.equal(await mountAndRead(v), 'ka');
+  });
+}
+
+t.test('a clone recovers from its own crashes', async (t) => {
+  const s = await Site.logged(false);
+  const v = copyOf(s.v);
+  await s.clone(v.meta);
+  const clone = await Site.of(v, 'sync_log_data=1');
+  await clone.fsync('b', 'b');
+  t.equal(await mountAndRead(clone.v), 'kab');
+
+  await clone.commit();
+  await clone.fsync('c', 'c');
+  t.ok(clone.m.client.trans.syncLog?.capture.hasLoggedData);
+  t.equal(await mountAndRead(clone.v), 'kabc');
+});
+
+t.test('by default, a snapshot mounts without a write to the data device', async (t) => {
+  const s = await Site.logged(false);
+  const meta = s.v.meta.copy({});
+  await s.fsync('a', 'N');
+  await s.commit();
+  t.equal((await Site.of({ meta, data: s.v.data }, 'ro')).v.data.stats.writes, 0);
+});
+
+t.test('by default, a volume recovers while its data device refuses writes', async (t) => {
+  const { w, v, m } = await Site.logged(false);
+  m.crash();
+  v.data.faults = (io) => (io.kind === 'read' ? 'do' : 'fail');
+  const { kernel } = await w.run(SimMount.start(w.host(1), v));
+  t.ok(await w.run(kernel.lookup(ROOT_INO, 'a')));
+});
+
+for (const [what, firstBadBlkno, status, left] of [
+  ['has failed', 0, 'repaired-with-loss', 'kax'],
+  ['is full', DATA_DEV_START_BLKNO, 'repaired-with-loss', 'kax'],
+  ['works', Infinity, 'consistent', 'kaxc'],
+] as const) {
+  t.test(`--discard-sync-log with a data device that ${what}`, async (t) => {
+    const s = await Site.logged();
+    await s.fsync('b', 'x', 300 << 10);
+    await s.fsync('c', 'c');
+    const v = copyOf(s.v);
+    v.data.faults = (io) =>
+      (io.kind === 'write' && io.offset >= firstBadBlkno * BLOCK_SM_SIZE ? 'fail' : 'do');
+
+    t.equal((await repair(v, { discardsSyncLog: true })).status, status);
+    t.equal((await mountAndRead(v)).replace(/x+/, 'x'), left);
+  });
+}
+
+for (const logsData of [false, true]) {
+  t.test(`check and norecovery show fsynced changes (logged data: ${logsData})`, async (t) => {
+    const { w, v, m: { kernel } } = await Site.of((await Site.logged(logsData)).v, 'norecovery');
+    const file = await w.run(kernel.lookup(ROOT_INO, 'a'));
+    t.equal(Buffer.from(await w.run(kernel.read(file?.ino ?? 0, 0, 3))).toString(), 'aaa');
+
+    const { findings, summary } =
+      await w.run(checkVolume(v.meta, v.data, { ...SIM_CHECK, readsFreeBlocks: true }));
+    t.strictSame([findings, summary.mappedDataBlocks], [[], 2]);
+    t.equal(v.meta.stats.writes + v.data.stats.writes, 0);
+  });
+}
+
+t.test('a dump has the fsynced changes', async (t) => {
+  const path = `${t.testdir()}/dump`;
+  const s = await Site.logged(false);
+  for (const rebuild of [false, true]) {
+    const v = copyOf(s.v);
+    const { head } = await dumpTo(path, v.meta, { skipsCheck: rebuild });
+    t.strictSame([head.findingsNr, head.lacks_fsyncs], [0, undefined]);
+
+    const meta = new SimDevice('meta', v.meta.sizeBytes);
+    await loadFrom(path, meta, v.data, { rebuild });
+    t.equal(await mountAndRead({ ...v, meta }), 'ka');
+  }
+});
