@@ -19,6 +19,7 @@ import { isMarkedRid } from '../net/rid_mark.js';
 import { ScoutfsError, errnoError } from '../observe/errors.js';
 import type { MountedClient } from '../server/mounted_clients.js';
 import type { SlotClaim } from '../server/quorum/own_block.js';
+import { votesNeeded } from '../server/quorum/quorum_agent.js';
 import type { Slot, SlotBlock } from '../server/quorum/quorum_block.js';
 import { latestElection, leadersToFence, presentSlots, quorumEvent, serverSlot } from
   '../server/quorum/quorum_block.js';
@@ -112,9 +113,13 @@ class Survey {
     return this.isUnrecorded(rid) && this.host.isLocal(addr) && this.host.stateOf(rid) === 'gone';
   }
 
-  /** Whether another slot has a running server that does not list the mount of our slot. */
+  /**
+   * Whether the leader in another slot does not list the mount of our slot. That mount may also be
+   * starting, which is harmless unless it can elect itself.
+   */
   private async wasFenced({ rid }: F.QuorumBlockEvent): Promise<boolean> {
     const { leader, own } = this;
+    if (votesNeeded(this.slots.length) === 1) return false;
     if (leader === undefined || own === undefined || leader.slot === this.slotNr) return false;
 
     const { term } = quorumEvent(leader.block, F.QUORUM_EVENT_FENCE);
@@ -132,7 +137,8 @@ class Survey {
 export async function prepareTakeover(d: TakeoverDeps): Promise<SlotClaim> {
   const { metaDevice, metaSuper } = d.vol;
   const slots = presentSlots(metaSuper.qconf);
-  const poller = new SlotPoller({ clock: d.env.clock, metaDevice, fsid: metaSuper.hdr.fsid, slots });
+  const { fsid } = metaSuper.hdr;
+  const poller = new SlotPoller({ clock: d.env.clock, metaDevice, fsid, slots });
   const survey = new Survey(d, slots, await poller.read());
 
   const inSlot = await survey.strangersInSlot();
@@ -174,8 +180,9 @@ Promise<void> {
   const waitMs = isLeading && !isMarkedRid(survey.leaderRid) ? COMMIT_WAIT_MS : REPLY_WAIT_MS;
   if (await probe.staysSilent(waitMs, hasOtherSign)) return;
   throw new ScoutfsError('SLOT_IN_USE', 'EBUSY', {
-    message: `${metaDevice.path}: the volume is in use by another host or container with the same ` +
-      'quorum slot or address; unmount it there first, or give each host its own slot and address',
+    message: `${metaDevice.path}: the volume is in use by another host or container with the ` +
+      'same quorum slot or address; unmount it there first, or give each host its own slot and ' +
+      'address',
   });
 }
 

@@ -3,7 +3,7 @@
  * the devices, so two mechanisms work through those:
  *
  *   watch   The super blocks and quorum blocks must stay as the command first read them. A member
- *           records its start, and then waits for an election timeout before any server writes.
+ *           records its start, and then waits before any server writes.
  *   lock    A mark in a super block makes every new mount fail (lock_mark.ts). Its heartbeat shows
  *           other commands that the holder is alive. Mounts never remove it.
  *
@@ -25,7 +25,7 @@ import { ScoutfsError, assert } from '../observe/errors.js';
 import { newBlock } from '../disk/block.js';
 import { lockOf, removeLock, setLock } from '../disk/lock_mark.js';
 
-/** Well below the shortest election timeout, 250 ms (quorum.md 3). */
+/** Well below the wait of a member after its BEGIN, 120 ms (server/quorum/own_block.ts). */
 const VERIFY_MS = 50;
 /** Of two commands that lock at once, the one whose mark was overwritten notices after this. */
 const SETTLE_MS = 100;

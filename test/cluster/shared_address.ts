@@ -10,7 +10,7 @@
  *   - a mount succeeds if the other host runs none
  *   - every fsynced file survives, and `check` finds nothing
  */
-import { BLOCK_SM_SIZE, ROOT_INO } from '../../host/core/constants.js';
+import { BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_BLOCKS, ROOT_INO } from '../../host/core/constants.js';
 import { PROBE_OFFSET } from '../../host/disk/probe_block.js';
 import type { LocalMounts } from '../../host/env/os/local_mounts.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
@@ -60,10 +60,11 @@ export class TwinHosts {
   private files = 0;
 
   private constructor(readonly world: SharedAddressWorld, readonly volume: SimVolume) {
-    world.onWrite = (p, device, { offset, bytes }, isDone) => {
+    world.onWrite = (p, device, { offset }, isDone) => {
       // Neither a reply to a probe nor an event in its own quorum block changes the file system.
       const blkno = offset / BLOCK_SM_SIZE;
-      const isEvent = device === 'meta' && bytes.length === BLOCK_SM_SIZE && blkno > 16 && blkno < 32;
+      const isEvent = device === 'meta' && blkno >= QUORUM_BLKNO &&
+        blkno < QUORUM_BLKNO + QUORUM_BLOCKS;
       if (isDone || isEvent || offset === PROBE_OFFSET) return;
       if (this.replaced.has(p.parent ?? p)) this.violated(`${p.name} writes after its replacement`);
     };
@@ -98,6 +99,11 @@ export class TwinHosts {
       this.counts.fsyncs += 1;
     }
     kernel.release(ino);
+  }
+
+  isServing(nr: number): boolean {
+    return [...this.mounts].some((m) =>
+      m.process.host.nr === nr && m.process.alive() && m.broken === null);
   }
 
   pause(nr: number): void {

@@ -4,11 +4,11 @@
  * A mount whose server is a thread of its own process creates a file, writes a block to it and
  * syncs it. The file's data is flushed while the mount writes its blocks. One flush covers those and
  * the server's blocks, and another the super block. The server gets the blocks it needs from the
- * mount's memory.
+ * mount's memory. With one slot, the quorum block is read during each metadata flush.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
-import { BLOCK_SM_SIZE } from '../../host/core/format.js';
+import { BLOCK_SM_SIZE, QUORUM_BLKNO } from '../../host/core/format.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
@@ -34,9 +34,10 @@ async function file({ kernel }: SimMount, name: string): Promise<void> {
 function counted(volume: SimVolume): Record<string, number> {
   const counts: Record<string, number> = {};
   for (const device of [volume.meta, volume.data]) {
-    device.begun = ({ kind, user }) => {
+    device.begun = ({ kind, user, offset }) => {
       const who = user.endsWith('server') ? 'server' : 'mount';
-      const what = `${who} ${device.path} ${kind}`;
+      const place = offset === QUORUM_BLKNO * BLOCK_SM_SIZE ? 'slot' : device.path;
+      const what = `${who} ${place} ${kind}`;
       counts[what] = (counts[what] ?? 0) + 1;
     };
   }
@@ -53,7 +54,7 @@ t.test('device I/O for one fsync', async (t) => {
   t.strictSame(counts, {
     'mount data write': 1, 'mount data flush': 1,
     'mount meta write': 1,
-    'server meta write': 3, 'server meta flush': 2,
+    'server meta write': 3, 'server meta flush': 2, 'server slot read': 2,
   });
 });
 
@@ -70,6 +71,7 @@ t.test('device I/O for one fsync on a follower', async (t) => {
     'mount data write': 1, 'mount data flush': 1,
     'mount meta write': 1, 'mount meta flush': 1,
     'server meta read': 4, 'server meta write': 3, 'server meta flush': 2,
+    'mount slot read': 1, 'server slot read': 2,
   }, 'one commit of the server ends the transaction and opens the next');
 });
 
@@ -94,7 +96,8 @@ t.test('concurrent fsync calls share commits', async (t) => {
   const { 'mount meta write': blocks = 0, 'server meta write': ofServer = 0, ...rest } = counts;
   t.strictSame(rest, {
     'mount data write': commits, 'mount data flush': commits, 'server meta flush': 2 * commits,
-  }, 'nothing is read, and what one commit flushes is flushed for all');
+    'server slot read': 2 * commits,
+  }, 'no tree is read, and what one commit flushes is flushed for all');
   t.ok(blocks <= 3 * commits && ofServer <= 4 * commits, `${blocks} and ${ofServer} writes`);
 });
 

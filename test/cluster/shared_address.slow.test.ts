@@ -1,0 +1,226 @@
+/**
+ * Two hosts with the same addresses (shared_address.ts): scripted cases, random seeds, and
+ * mutations that the cases must detect.
+ */
+import t from 'tap';
+import { BLOCK_SM_SIZE, QUORUM_BLKNO, ROOT_INO } from '../../host/core/constants.js';
+import { MountProbe } from '../../host/disk/mount_probe.js';
+import { PROBE_OFFSET } from '../../host/disk/probe_block.js';
+import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
+import { WriteLease } from '../../host/server/quorum/write_lease.js';
+import { nightly } from '../lib/mounted.js';
+import type { SimMount, SimVolumeOptions } from '../lib/simmount.js';
+import { installMemoryPool, releaseMemories } from './memory.js';
+import { nothing, patch } from './mutation_kit.js';
+import { TwinHosts, runSeed } from './shared_address.js';
+
+const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 500 : 10));
+const FIRST_SEED = Number(process.env['SCOUTFS_SEED'] ?? 1);
+const IN_USE = { errno: 'EBUSY', message: /in use by another host/ };
+const SLOT_OFFSET = QUORUM_BLKNO * BLOCK_SM_SIZE;
+
+installMemoryPool();
+t.afterEach(releaseMemories);
+
+/** Host 1 has the volume mounted, with one file. */
+async function mounted(options: SimVolumeOptions = {}) {
+  const hosts = await TwinHosts.make(1, options);
+  const { world } = hosts;
+  const first = await world.run(hosts.mount(1));
+  await world.run(hosts.writeFile(first));
+  return { hosts, world, first };
+}
+
+async function takeOver(hosts: TwinHosts, slotNr = 0): Promise<SimMount> {
+  hosts.pause(1);
+  const second = await hosts.world.run(hosts.mount(2, { slotNr }));
+  await hosts.world.run(hosts.writeFile(second));
+  return second;
+}
+
+/** Host 1 is replaced while it has uncommitted changes, and then tries to write. */
+async function resumeAfterTakeover(options: SimVolumeOptions, slotNr = 0): Promise<string[]> {
+  const { hosts, world, first } = await mounted(options);
+  const slotless = await world.run(hosts.mount(1, { slotNr: null }));
+  await world.run(hosts.writeFile(slotless, false));
+  const second = await takeOver(hosts, slotNr);
+
+  hosts.resume(1);
+  for (const mount of [slotless, first]) hosts.writeFile(mount).catch(nothing);
+  await world.clock.advance(3000);
+  if (first.broken === null || slotless.broken === null) hosts.violated('a mount was not aborted');
+
+  await world.run(hosts.writeFile(second));
+  return hosts.finish();
+}
+
+/** Both hosts find the slot free, but the BEGIN of host 2 takes `delayMs` to arrive. */
+async function startWithLateBegin(delayMs: number): Promise<string[]> {
+  const hosts = await TwinHosts.make(1);
+  const { world, volume: { meta } } = hosts;
+  const writeFor = meta.writeFor.bind(meta);
+  const serve = async (nr: number): Promise<void> => {
+    const mount = await hosts.mount(nr);
+    for (;;) {
+      await hosts.writeFile(mount, false);
+      await mount.process.env.clock.sleep(50);
+    }
+  };
+  meta.writeFor = async (user, offset, ...parts) => {
+    if (offset === SLOT_OFFSET) {
+      meta.writeFor = writeFor;
+      serve(1).catch(nothing);
+      await world.clock.sleep(delayMs);
+    }
+    return writeFor(user, offset, ...parts);
+  };
+
+  // The server of host 2 writes long before its mount does.
+  let secondWrites = 0;
+  meta.begun = ({ kind, user, bytes }) => {
+    if (kind === 'write' && bytes.length > BLOCK_SM_SIZE && user.includes('@2')) {
+      secondWrites += 1;
+      if (hosts.isServing(1)) hosts.violated('two servers write');
+    }
+  };
+  serve(2).catch(nothing);
+  await world.clock.advance(10_000);
+  meta.begun = null;
+  if (secondWrites === 0) hosts.violated('the last writer has not got the slot');
+
+  const violations = await hosts.finish();
+  return violations.filter((text) => !text.includes('has taken it over'));
+}
+
+t.test('a second host is refused, and writes only its probe', async (t) => {
+  for (const [slots, options] of [
+    [1, {}], [1, { options: 'ro' }], [1, { slotNr: null }], [2, { slotNr: 1 }],
+  ] as const) {
+    const { hosts, world, first } = await mounted({ slots });
+    // An idle volume stops committing.
+    await world.clock.advance(400_000);
+    const offsets = new Set<number>();
+    hosts.volume.meta.begun = ({ kind, offset }) => { if (kind === 'write') offsets.add(offset); };
+
+    await t.rejects(world.run(hosts.mount(2, options)), IN_USE, JSON.stringify(options));
+    t.strictSame([...offsets], [PROBE_OFFSET]);
+    await world.run(hosts.writeFile(first));
+    t.strictSame(await hosts.finish(), []);
+  }
+});
+
+t.test('a mount without a slot keeps the volume after its leader has died', async (t) => {
+  const { hosts, world, first } = await mounted();
+  const slotless = await world.run(hosts.mount(1, { slotNr: null }));
+  first.crash();
+  await t.rejects(world.run(hosts.mount(2)), IN_USE);
+
+  await world.run(hosts.mount(1));
+  await world.run(hosts.writeFile(slotless));
+  t.strictSame(await hosts.finish(), []);
+});
+
+t.test('a mount that answers no question is recognized by what it writes', async (t) => {
+  const old = await mounted();
+  old.hosts.pause(1);
+  const erase = (): void => {
+    old.hosts.volume.meta.writeSync(PROBE_OFFSET, new Uint8Array(BLOCK_SM_SIZE));
+    old.world.clock.after(1000, erase);
+  };
+  erase();
+  await t.rejects(old.world.run(old.hosts.mount(2)), IN_USE, '0.4.0 zeroes the probe');
+
+  const hosts = await TwinHosts.make(1);
+  await hosts.world.run(hosts.mount(1, { isOld: true }));
+  hosts.volume.meta.faults = ({ kind, user, offset }) =>
+    kind === 'write' && offset === PROBE_OFFSET && user.includes('@1') ? 'ignore' : 'do';
+  await t.rejects(hosts.world.run(hosts.mount(2)), IN_USE, 'upstream commits every 10 s');
+});
+
+t.test('only a mount after a reboot waits', async (t) => {
+  const { hosts, world, first } = await mounted();
+  await world.run(first.unmount());
+  await t.resolves(world.clock.until(hosts.mount(2), 500), 'after a clean unmount, on any host');
+  await hosts.kill(2);
+  await t.resolves(world.clock.until(hosts.mount(2), 500), 'after a crash of the daemon');
+  await hosts.reboot(2);
+  await t.resolves(world.clock.until(hosts.mount(2), 11_000), 'after a reboot');
+  t.strictSame(await hosts.finish(), []);
+});
+
+t.test('a paused host continues if it was not replaced', async (t) => {
+  const { hosts, world, first } = await mounted();
+  hosts.pause(1);
+  await world.clock.advance(600_000);
+  hosts.resume(1);
+  await world.run(hosts.writeFile(first));
+  t.equal(first.broken, null);
+  t.strictSame(await hosts.finish(), []);
+});
+
+t.test('a replaced host stops when it resumes', async (t) => {
+  t.strictSame(await resumeAfterTakeover({}), []);
+  t.strictSame(await resumeAfterTakeover({ syncLog: true }), [], 'with the sync log');
+  t.strictSame(await resumeAfterTakeover({ slots: 2 }, 1), [], 'by the leader of another slot');
+});
+
+t.test('a replaced host whose clocks stood still completes no fsync', async (t) => {
+  for (const syncLog of [false, true]) {
+    const { hosts, world, first } = await mounted({ syncLog });
+    const { ino } = await world.run(first.kernel.create(ROOT_INO, 'late'));
+    const pausedMs = world.nowMs;
+    await takeOver(hosts);
+
+    // Its timers have stood still too.
+    const restore = patch(WriteLease, 'start', (real) => function late() {
+      world.clock.after(900, () => { real.call(this); });
+    });
+    const drift = world.drift(world.host(1).addr);
+    drift.monoMs -= world.nowMs - pausedMs;
+    drift.wallMs -= world.nowMs - pausedMs;
+    hosts.resume(1);
+    const outcome = first.kernel.fsync(ino).then(() => 'succeeded', () => 'failed');
+    t.equal(await world.run(outcome), 'failed');
+    restore();
+  }
+});
+
+t.test('of two hosts that start together, one mounts', async (t) => {
+  for (let seed = 1; seed <= 10; seed++) {
+    const hosts = await TwinHosts.make(seed);
+    const starts = await hosts.world.run(Promise.allSettled([hosts.mount(1), hosts.mount(2)]));
+    t.match(starts.filter((s) => s.status === 'rejected'), { length: 1, 0: { reason: IN_USE } });
+  }
+  for (const delayMs of [50, 110, 400]) {
+    t.strictSame(await startWithLateBegin(delayMs), [], `with a write that takes ${delayMs} ms`);
+  }
+});
+
+t.test('mutations are detected', async (t) => {
+  let restore = patch(WriteLease, 'patientRenewal', () => () => null);
+  t.ok((await resumeAfterTakeover({})).includes('two hosts acknowledge writes'), 'no lease');
+  restore();
+
+  restore = patch(OwnQuorumBlock, 'settleClaim', (real) => function fast() {
+    return real.call(this, false);
+  });
+  t.ok((await startWithLateBegin(400)).includes('two servers write'), 'a slow BEGIN is trusted');
+  restore();
+
+  restore = patch(MountProbe, 'staysSilent', () => () => true);
+  const { hosts, world } = await mounted();
+  await world.run(hosts.mount(2));
+  restore();
+  t.match(await hosts.finish(), [/has taken it over/], 'no probe');
+});
+
+t.test('random starts, pauses and crashes', { timeout: 3_600_000 }, async (t) => {
+  const totals = new Map<string, number>();
+  for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
+    const { violations, counts, world } = await runSeed(seed);
+    t.strictSame(violations, [], `seed ${seed}`, { trace: world.notes });
+    for (const [name, n] of Object.entries(counts)) totals.set(name, (totals.get(name) ?? 0) + n);
+    releaseMemories();
+  }
+  if (SEEDS >= 10) for (const [name, n] of totals) t.ok(n > 0, `${n} ${name}`);
+});
