@@ -79,6 +79,8 @@ const WRITE_POLL_MS = 5;
 const LEAVE_MAX_MS = 30_000;
 /** The same on a corrupt volume, where leaving may be impossible. */
 const LEAVE_CORRUPT_MAX_MS = 5000;
+/** How long a failed mount tries to record that it has left its slot. */
+const RESIGN_MAX_MS = 2000;
 const HELPER_MEMORY: HelperMemory = { serverBytes: 192 * MIB, mergeBytes: 192 * MIB };
 
 /** Totals since the mount began. `requests` is keyed by the kernel's opcode name. */
@@ -327,6 +329,8 @@ export class Mount {
     if (this.leaveMaxMs > 0) {
       const leaving = wasEnding ? this.ended : this.client?.unmount().catch(() => undefined);
       await withTimeout(this.env.clock, this.leaveMaxMs, Promise.resolve(leaving));
+    } else if (this.client !== null) {
+      await withTimeout(this.env.clock, RESIGN_MAX_MS, this.client.leaveSlot());
     }
     this.forced = true;
     this.client?.force();

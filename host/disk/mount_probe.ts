@@ -11,11 +11,16 @@
  */
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
+import { asScoutfsError } from '../observe/errors.js';
 import { newBlock } from './block.js';
 import type { Question } from './probe_block.js';
 import { PROBE_OFFSET, QUESTIONS_MAX, isProbe, probeBlock, questionsIn } from './probe_block.js';
 
 const CHECK_MS = 250;
+/** The same once a mount of 0.4.0 is known to erase questions and answers. */
+const QUICK_CHECK_MS = 25;
+/** An I/O error starts the wait again, this often. */
+const RETRIES_MAX = 2;
 
 export class MountProbe {
   /** How often the questions were zeroed. */
@@ -36,26 +41,37 @@ export class MountProbe {
    * @throws EIO
    */
   async staysSilent(waitMs: number, hasOtherSign?: () => Promise<boolean>): Promise<boolean> {
+    try {
+      for (let retries = 0; ; retries++) {
+        try {
+          return await this.listen(waitMs, hasOtherSign);
+        } catch (e) {
+          if (retries === RETRIES_MAX || asScoutfsError(e).errno !== 'EIO') throw e;
+          await this.env.clock.sleep(CHECK_MS);
+        }
+      }
+    } finally {
+      // Questions that stay are harmless.
+      await this.withdraw().catch(() => undefined);
+    }
+  }
+
+  private async listen(waitMs: number, hasOtherSign?: () => Promise<boolean>): Promise<boolean> {
     const { clock } = this.env;
     // Writing a bad sector makes it readable again.
     await this.askMissing(await this.read().catch(() => []));
     const endMs = clock.monotonicMs() + waitMs;
 
-    try {
-      for (;;) {
-        await clock.sleep(CHECK_MS);
-        const isLast = clock.monotonicMs() >= endMs;
-        const questions = await this.read();
-        if (questions.some((q) => q.nonce === this.nonce && q.isAnswered)) return false;
-        if (!isProbe(this.block)) this.erasures += 1;
-        await this.askMissing(questions);
+    for (;;) {
+      await clock.sleep(this.erasures === 0 ? CHECK_MS : QUICK_CHECK_MS);
+      const isLast = clock.monotonicMs() >= endMs;
+      const questions = await this.read();
+      if (questions.some((q) => q.nonce === this.nonce && q.isAnswered)) return false;
+      if (!isProbe(this.block)) this.erasures += 1;
+      await this.askMissing(questions);
 
-        if (await hasOtherSign?.() === true) return false;
-        if (isLast) return true;
-      }
-    } finally {
-      // Questions that stay are harmless.
-      await this.withdraw().catch(() => undefined);
+      if (await hasOtherSign?.() === true) return false;
+      if (isLast) return true;
     }
   }
 

@@ -20,8 +20,10 @@ import { viewOf } from '../util/bytes.js';
 import { newBlock } from './block.js';
 
 export const PROBE_OFFSET = (SUPER_BLKNO - 1) * BLOCK_SM_SIZE;
-/** A mount reads the block at this interval. */
+/** A mount reads the block at least this often. */
 export const PROBE_POLL_MS = 1000;
+/** Out of step with a mount of 0.4.0, which could otherwise erase every question just before. */
+const REPLY_POLL_MS = 870;
 const MAGIC = Buffer.from('scoutfs liveness probe 1');
 const QUESTIONS_OFFSET = 32;
 const QUESTION = { rid: 0, nonce: 8, answered: 12, bytes: 16 };
@@ -72,7 +74,7 @@ export function questionsIn(block: Uint8Array): Question[] {
 }
 
 /** What the mount `rid` writes after it has read `block`; null for nothing. */
-function replyTo(block: Uint8Array, rid: bigint | undefined): Uint8Array | null {
+function replyTo(block: Uint8Array, rid: bigint | null): Uint8Array | null {
   if (!isProbe(block)) return null;
 
   const questions = questionsIn(block);
@@ -84,22 +86,26 @@ function replyTo(block: Uint8Array, rid: bigint | undefined): Uint8Array | null 
   return probeBlock(0n, questions);
 }
 
-/** Replies to probes on a mount's device while `mayWrite`. @returns a function that stops it */
-export function replyToProbes(clock: Clock, dev: Device, mayWrite: () => boolean, rid?: bigint):
-() => void {
+/**
+ * Replies to probes on a mount's device while `mayWrite`.
+ * @param rid returns the mount whose questions are answered
+ * @returns a function that stops it
+ */
+export function replyToProbes(clock: Clock, dev: Device, mayWrite: () => boolean,
+  rid: () => bigint | null = () => null): () => void {
   const block = newBlock('small');
   let isStopped = false;
   const isActive = (): boolean => !isStopped && mayWrite();
   const reply = async (): Promise<void> => {
     await dev.read(PROBE_OFFSET, block);
-    const bytes = replyTo(block, rid);
+    const bytes = replyTo(block, rid());
     if (bytes !== null && isActive()) await dev.write(PROBE_OFFSET, bytes);
   };
   const poll = (): void => {
     if (!isActive()) return;
     // The mount's own I/O reports a failed device.
-    void reply().catch(() => undefined).then(() => { clock.after(PROBE_POLL_MS, poll); });
+    void reply().catch(() => undefined).then(() => { clock.after(REPLY_POLL_MS, poll); });
   };
-  clock.after(PROBE_POLL_MS, poll);
+  clock.after(REPLY_POLL_MS, poll);
   return () => { isStopped = true; };
 }

@@ -350,8 +350,11 @@ export class MountClient {
     });
     if (this.forced) throw errnoError('ENOLINK', 'the mount was aborted');
 
+    // A mount that cannot reach its new leader cannot write, and must not block its own fencing.
+    const rid = (): bigint | null =>
+      this.client.wasGreeted && this.lease.isOutdated ? null : vol.rid;
     this.stopReplies = [vol.metaDevice, vol.dataDevice]
-      .map((device) => replyToProbes(env.clock, device, () => !this.forced, vol.rid));
+      .map((device) => replyToProbes(env.clock, device, () => !this.forced, rid));
     await this.ownMember.start(claim);
     this.takeoverWait = null;
     this.lease.start();
@@ -478,6 +481,14 @@ export class MountClient {
     this.lease.end();
     // Everything is durable and we have left, so failing to record the stop is not an error.
     await this.ownMember.stop();
+  }
+
+  /**
+   * Records the end of a start that failed before it joined a leader. Otherwise the next mount in
+   * the slot would have to probe, and an election would suspend an earlier leader's lease.
+   */
+  async leaveSlot(): Promise<void> {
+    if (!this.client.wasGreeted && this.member?.serverStatus !== 'up') await this.ownMember.stop();
   }
 
   /** Forced shutdown: nothing more is written, and the server is not notified. */
@@ -625,7 +636,7 @@ export class MountClient {
   /** Lets the core address the devices' full current size, because a resize is not announced. */
   private refreshSizes(): void {
     const { metaDevice, vol: { dataDevice, metaSuper } } = this;
-    metaDevice.refreshSize?.();
+    metaDevice.refreshSize();
     dataDevice.refreshSize?.();
     const blocks = Math.floor(metaDevice.sizeBytes / BLOCK_LG_SIZE);
     if (blocks !== this.metaBlocks) this.core.setVolume(metaDevice, metaSuper.hdr.fsid, blocks);

@@ -27,12 +27,15 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
   const { client, vol } = d;
 
   // A mount that was fenced while it could not run has no trace of that in its slot.
-  const checkMounted = async (): Promise<void> => {
+  const checkMounted = async (isExpired: boolean): Promise<void> => {
     const isInDoubt = lease.remainingMs <= 0 || !client.isConnected;
     if (!isInDoubt || !client.isJoined()) return;
 
-    // A read can fail because a commit has replaced the blocks.
-    const isMounted = await d.lookup.isMounted().catch(() => true);
+    const isMounted = await d.lookup.isMounted().catch((e: unknown) => {
+      // A mount that has run without a break needs no proof.
+      if (isExpired) throw e;
+      return true;
+    });
     if (isMounted || !client.isJoined()) return;
     lease.lose(new ScoutfsError('FENCED', 'EIO', {
       message: `${vol.metaDevice.path}: this mount has been fenced or replaced by another host`,
@@ -44,7 +47,7 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
     slots: presentSlots(vol.metaSuper.qconf), slotNr: vol.options.quorumSlotNr, rid: vol.rid,
     pollMs: POLL_MS,
     term: () => client.serverTerm,
-    beforeReading: checkMounted,
+    check: checkMounted,
     read: ({ latest }) => { client.follow(latest); },
     lost: (error) => { d.lost(error); },
   });

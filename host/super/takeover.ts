@@ -138,7 +138,8 @@ export async function prepareTakeover(d: TakeoverDeps): Promise<SlotClaim> {
   const { metaDevice, metaSuper } = d.vol;
   const slots = presentSlots(metaSuper.qconf);
   const { fsid } = metaSuper.hdr;
-  const poller = new SlotPoller({ clock: d.env.clock, metaDevice, fsid, slots });
+  const slotNr = d.vol.options.quorumSlotNr;
+  const poller = new SlotPoller({ clock: d.env.clock, metaDevice, fsid, slots, slotNr });
   const survey = new Survey(d, slots, await poller.read());
 
   const inSlot = await survey.strangersInSlot();
@@ -147,10 +148,11 @@ export async function prepareTakeover(d: TakeoverDeps): Promise<SlotClaim> {
 
   const { own } = survey;
   if (own !== undefined) {
-    return { lastRid: quorumEvent(own, F.QUORUM_EVENT_BEGIN).rid, replaced: inSlot };
+    const lastRid = quorumEvent(own, F.QUORUM_EVENT_BEGIN).rid;
+    return { lastRid, replaced: inSlot, isTakeover: inSlot.length > 0 };
   }
-  // Any of them may have had the slot.
-  return { lastRid: null, replaced: strangers };
+  // Any of them may have had the slot, but none is known to.
+  return { lastRid: null, replaced: [], isTakeover: strangers.length > 0 };
 }
 
 async function requireSilence(d: TakeoverDeps, survey: Survey, strangers: readonly bigint[]):

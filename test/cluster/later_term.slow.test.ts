@@ -3,10 +3,11 @@
  * The times are simulated. Source: docs/host-failure.md.
  */
 import t from 'tap';
-import { ROOT_INO } from '../../host/core/constants.js';
+import { BLOCK_SM_SIZE, ROOT_INO, SUPER_BLKNO } from '../../host/core/constants.js';
 import type { LocalMounts } from '../../host/env/os/local_mounts.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimProcess } from '../lib/simworld.js';
+import { isStored } from './shared_address.js';
 import { ClusterWorld } from './world.js';
 
 /** Its administrator confirms every fence request, without stopping the mount. */
@@ -60,10 +61,13 @@ for (const role of ['leader', 'follower']) {
     await world.run(write(survivor));
 
     let writes = 0;
-    world.onWrite = (p, device, { bytes }, isDone) => {
-      const isQuorumEvent = device === 'meta' && bytes.length === 4096;
-      if (p.host === victim.process.host && !isDone && !isQuorumEvent) writes += 1;
+    world.onWrite = (p, device, { offset }, isDone) => {
+      if (p.host === victim.process.host && !isDone && isStored(device, offset)) writes += 1;
     };
+    // Its first search for its mounted client item fails.
+    const failsUntilMs = world.nowMs + 100;
+    world.outage = (_, { user, offset }) => user === victim.process.name &&
+      offset === SUPER_BLKNO * BLOCK_SM_SIZE && world.nowMs < failsUntilMs ? 'fail' : 'do';
     gate.open();
     await t.rejects(world.run(victim.kernel.write(ino, 0, Buffer.from('late'))));
     await world.clock.advance(20_000);

@@ -185,6 +185,76 @@ t.test('a replaced host whose clocks stood still completes no fsync', async (t) 
   }
 });
 
+t.test('a replaced server that cannot read its quorum block does not commit', async (t) => {
+  const { hosts, world, first } = await mounted();
+  const { meta } = hosts.volume;
+  meta.begun = ({ kind }) => {
+    if (kind !== 'flush') return;
+    meta.begun = null;
+    hosts.pause(1);
+  };
+  hosts.writeFile(first).catch(nothing);
+  await world.clock.advance(100);
+  await takeOver(hosts);
+
+  meta.faults = ({ kind, user, offset }) =>
+    kind === 'read' && offset === SLOT_OFFSET && user.includes('@1') ? 'fail' : 'do';
+  const readFor = meta.readFor.bind(meta);
+  // The server's thread is ahead of the mount's.
+  meta.readFor = async (user, offset, buf) => {
+    if (user === first.process) await world.clock.sleep(200);
+    return readFor(user, offset, buf);
+  };
+  hosts.resume(1);
+  await world.clock.advance(20_000);
+  meta.faults = null;
+  t.strictSame(await hosts.finish(), []);
+});
+
+t.test('a corrupt block in the new slot does not shorten the wait for a leader', async (t) => {
+  const { hosts, world, first } = await mounted({ slots: 2 });
+  await world.clock.advance(30_000);
+  hosts.volume.meta.writeSync(SLOT_OFFSET + BLOCK_SM_SIZE, new Uint8Array(BLOCK_SM_SIZE));
+  hosts.pause(1);
+  const second = hosts.mount(2, { slotNr: 1 });
+  await world.clock.advance(6500);
+  hosts.resume(1);
+
+  await t.rejects(world.run(second), /not fenced/);
+  t.equal(first.broken, null);
+});
+
+t.test('a mount without a slot that resumes during a takeover does not block it', async (t) => {
+  const { hosts, world } = await mounted();
+  const slotless = await world.run(hosts.mount(1, { slotNr: null }));
+  hosts.pause(1);
+  const second = hosts.mount(2);
+  await world.clock.advance(20_000);
+  hosts.resume(1);
+
+  await world.run(hosts.writeFile(await world.run(second)));
+  await t.rejects(world.run(hosts.writeFile(slotless)));
+  t.strictSame(await hosts.finish(), []);
+});
+
+t.test('bad sectors stop neither writes nor a takeover', async (t) => {
+  const { hosts, world, first } = await mounted({ slots: 2 });
+  const { meta } = hosts.volume;
+  const readFor = meta.readFor.bind(meta);
+  meta.readFor = async (user, offset, buf) => {
+    if (offset !== SLOT_OFFSET + BLOCK_SM_SIZE) return readFor(user, offset, buf);
+    await world.clock.sleep(30_000);
+    throw new Error('medium error');
+  };
+  await world.clock.advance(5000);
+  await t.resolves(world.clock.until(hosts.writeFile(first), 2000), 'one that fails slowly');
+  meta.readFor = readFor;
+
+  let reads = 0;
+  meta.faults = ({ offset }) => offset === PROBE_OFFSET && ++reads === 5 ? 'fail' : 'do';
+  t.strictSame(await hosts.finish(), [], 'an error during the probe');
+});
+
 t.test('of two hosts that start together, one mounts', async (t) => {
   for (let seed = 1; seed <= 10; seed++) {
     const hosts = await TwinHosts.make(seed);

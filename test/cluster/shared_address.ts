@@ -7,7 +7,7 @@
  *   - once the other host has acknowledged a write, an earlier mount neither acknowledges nor
  *     begins one
  *   - a mount whose host was never paused is never aborted
- *   - a mount succeeds if the other host runs none
+ *   - a mount succeeds after both hosts have rebooted
  *   - every fsynced file survives, and `check` finds nothing
  */
 import { BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_BLOCKS, ROOT_INO } from '../../host/core/constants.js';
@@ -27,6 +27,13 @@ const MOUNT_LIMIT_MS = 120_000;
 /** The devices finish the writes of a killed process within this time. */
 const IO_MAX_MS = 2;
 const STEPS = 14;
+
+/** Whether a write changes the file system, unlike a reply to a probe or a quorum event. */
+export function isStored(device: string, offset: number): boolean {
+  const slot = offset / BLOCK_SM_SIZE - QUORUM_BLKNO;
+  const isEvent = device === 'meta' && slot >= 0 && slot < QUORUM_BLOCKS;
+  return !isEvent && offset !== PROBE_OFFSET;
+}
 
 class SharedAddressWorld extends ClusterWorld {
   private readonly wires = new Map<SimHost, Wire>();
@@ -61,11 +68,7 @@ export class TwinHosts {
 
   private constructor(readonly world: SharedAddressWorld, readonly volume: SimVolume) {
     world.onWrite = (p, device, { offset }, isDone) => {
-      // Neither a reply to a probe nor an event in its own quorum block changes the file system.
-      const blkno = offset / BLOCK_SM_SIZE;
-      const isEvent = device === 'meta' && blkno >= QUORUM_BLKNO &&
-        blkno < QUORUM_BLKNO + QUORUM_BLOCKS;
-      if (isDone || isEvent || offset === PROBE_OFFSET) return;
+      if (isDone || !isStored(device, offset)) return;
       if (this.replaced.has(p.parent ?? p)) this.violated(`${p.name} writes after its replacement`);
     };
   }
@@ -234,7 +237,7 @@ class RandomRun {
     world.note(`host ${nr} mounts with slot ${slotNr ?? '-'}`);
     const mount = await hosts.mount(nr, { slotNr }).catch((e: unknown) => {
       world.note(`host ${nr} is refused: ${asScoutfsError(e).message}`);
-      hosts.counts.refusals += 1;
+      if (asScoutfsError(e).errno === 'EBUSY') hosts.counts.refusals += 1;
     });
     if (mount === undefined) return;
     if (slotNr !== null && world.below(4) === 0) void this.serve(nr, null);

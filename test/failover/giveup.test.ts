@@ -57,6 +57,7 @@ void t.test('aborting a mount that waits for a server', how, async (tt) => {
     }
   }
   await cluster.mountAll();
+  tt.notMatch(member.logText(), /probing/, 'a cancelled member has left its slot');
   for (const n of cluster.nodes) fs.writeFileSync(n.p(`f${n.nr}`), 'there');
   tt.equal(fs.readdirSync(client.mnt).length, cluster.nodes.length, 'all mount');
   let late = 0;

@@ -26,7 +26,7 @@ import { ScoutfsError } from '../../observe/errors.js';
 import { viewOf } from '../../util/bytes.js';
 import { BAD_QUORUM_BLOCK, encodeQuorumBlock, quorumEvent, readQuorumBlockOrError } from
   './quorum_block.js';
-import { LEASE_MS, TAKEOVER_WAIT_MS } from './write_lease.js';
+import { DOUBT_MS, LEASE_MS, TAKEOVER_WAIT_MS } from './write_lease.js';
 
 /** A running member verifies its block at this interval. */
 export const VERIFY_MS = 5000;
@@ -44,6 +44,8 @@ export interface SlotClaim {
   lastRid: bigint | null;
   /** Silent mounts that may be paused on another host, with a lease on this slot. */
   replaced: readonly bigint[];
+  /** There are such mounts, or the block is unreadable and there may be. */
+  isTakeover: boolean;
 }
 
 export interface OwnBlockOptions {
@@ -63,6 +65,8 @@ export class OwnQuorumBlock {
   private last: Promise<unknown> = Promise.resolve();
   /** What we wrote last, or tried to write; null before our first BEGIN. */
   private copy: F.QuorumBlock | null = null;
+  /** Started before the last read of the block that was accepted. */
+  private confirmed: Stopwatch | null = null;
 
   constructor(private readonly device: Device, private readonly fsid: bigint,
     private readonly rid: bigint, private readonly slot: number,
@@ -132,7 +136,7 @@ export class OwnQuorumBlock {
   private async settleClaim(wasSlow: boolean): Promise<void> {
     if (this.options?.claim === undefined) return;
     const { clock, claim } = this.options;
-    await clock.sleep(wasSlow || claim.replaced.length > 0 ? TAKEOVER_WAIT_MS : SETTLE_MS);
+    await clock.sleep(wasSlow || claim.isTakeover ? TAKEOVER_WAIT_MS : SETTLE_MS);
 
     const found = await this.load();
     if (found instanceof ScoutfsError) throw found;
@@ -149,10 +153,23 @@ export class OwnQuorumBlock {
   /** Like `load`, for a write that depends on the result. `age` counts from the last read. */
   private async loadRecent(ageMaxMs: number):
   Promise<{ found: F.QuorumBlock | ScoutfsError; age: Stopwatch | null }> {
+    if (this.options === undefined) return { found: await this.load(), age: null };
+
+    const { clock } = this.options;
+    let hasWaited = false;
     for (let rereads = 0; ; rereads++) {
-      const age = this.options === undefined ? null : new Stopwatch(this.options.clock);
+      const age = new Stopwatch(clock);
       const found = await this.load();
-      if ((age?.elapsedMs ?? 0) <= ageMaxMs || rereads === REREADS_MAX) return { found, age };
+
+      // After a pause, an unreadable block may be a successor's. If so, our mount will abort.
+      const wasAway = (this.confirmed?.elapsedMs ?? 0) > VERIFY_MS + LEASE_MS;
+      if (found instanceof ScoutfsError && wasAway && !hasWaited) {
+        hasWaited = true;
+        await clock.sleep(DOUBT_MS);
+      } else if (age.elapsedMs <= ageMaxMs || rereads >= REREADS_MAX) {
+        this.confirmed = age;
+        return { found, age };
+      }
     }
   }
 

@@ -6,7 +6,7 @@
  *
  * Invariants
  *   - every returned block comes from a read that began during the call
- *   - a slot is left out only if it failed again after the device had served another read
+ *   - a slot is left out only if it failed or stalled after the device had served another read
  *   - a slot has one read in flight at most
  */
 import { BLOCK_SM_SIZE, QUORUM_BLKNO } from '../../core/format.js';
@@ -24,12 +24,16 @@ import { decodeQuorumBlock } from './quorum_block.js';
 export const REFORMATTED = 'REFORMATTED';
 /** A bad sector can take longer to fail than a lease lasts. */
 const BAD_BLOCK_WAIT_MS = 500;
+/** How long another slot's block may take after the first block has arrived. */
+const LATE_BLOCK_WAIT_MS = 1500;
 
 export interface PolledVolume {
   clock: Clock;
   metaDevice: Device;
   fsid: bigint;
   slots: readonly Slot[];
+  /** The reader's own slot, if it has one. */
+  slotNr: number | null;
 }
 
 class PolledSlot {
@@ -40,7 +44,7 @@ class PolledSlot {
   /** The blocks rarely change, and comparing one is much faster than decoding it. */
   private last: { bytes: Uint8Array; block: QuorumBlock } | null = null;
 
-  constructor(private readonly vol: PolledVolume, private readonly slot: number) {}
+  constructor(private readonly vol: PolledVolume, readonly slot: number) {}
 
   /** @returns null if the block is unreadable */
   read(): Promise<SlotBlock | null> {
@@ -76,7 +80,7 @@ export class SlotPoller {
 
   /** The readable blocks. Calls must not overlap. @throws EIO if the device fails; REFORMATTED */
   async read(): Promise<SlotBlock[]> {
-    const found = await Promise.all(this.slots.map((slot) => slot.read()));
+    const found = await this.readAll();
     const blocks = found.filter((block) => block !== null);
     const failed = this.slots.filter((_, i) => found[i] === null);
     if (failed.length === 0) return blocks;
@@ -89,6 +93,18 @@ export class SlotPoller {
       else blocks.push(block);
     }));
     return blocks;
+  }
+
+  private async readAll(): Promise<(SlotBlock | null)[]> {
+    const { clock, slotNr } = this.vol;
+    const reads = this.slots.map((polled) => ({ slot: polled.slot, read: polled.read() }));
+    const all = Promise.all(reads.map(({ read }) => read));
+    if (reads.length === 1) return all;
+
+    // Until one block has arrived, the whole device may be slow.
+    await Promise.race(reads.map(async ({ read }) => await read ?? all));
+    return await withTimeout(clock, LATE_BLOCK_WAIT_MS, all) ?? Promise.all(
+      reads.map(({ slot, read }) => slot === slotNr ? read : withTimeout(clock, 0, read)));
   }
 
   private async checkVolume(): Promise<void> {

@@ -105,7 +105,7 @@ class MemberThread {
     }
     const slots = checkQuorumConfig(sb.qconf, config.slotNr);
     const net = this.guardedNet(slots.map((s) => s.at));
-    // The election has superseded the mount's write lease, which expires during the probe.
+    // A mount that cannot reach this server cannot renew its write lease after the election.
     const staysSilent = async (rid: bigint): Promise<boolean> =>
       config.claim?.replaced.includes(rid) === true ||
       new MountProbe(env, quorumDevice, [rid]).staysSilent(TAKEOVER_WAIT_MS);

@@ -12,6 +12,7 @@
  *
  * Invariants
  *   - a lease counts from the start of its reading, so a pause during the reading cannot extend it
+ *   - a block that became unreadable while the lease was expired is awaited for DOUBT_MS
  *   - an ended lease never becomes valid
  *
  * Design: decisions/0048-writes-need-a-lease.md.
@@ -32,6 +33,12 @@ import { REFORMATTED, SlotPoller } from './slot_poller.js';
 export const LEASE_MS = 4000;
 /** The margin is for clock drift, and for the writes that began just before a lease expired. */
 export const TAKEOVER_WAIT_MS = LEASE_MS + 1000;
+/**
+ * An unreadable block may hide a successor. After this time, that one has reclaimed our mount, and
+ * our mount has noticed (super/mount_lease.ts).
+ */
+export const DOUBT_MS = TAKEOVER_WAIT_MS + 3000;
+const DOUBT_POLL_MS = 250;
 
 /** What the quorum blocks say about leaders. */
 export interface LeaderTerms {
@@ -43,13 +50,11 @@ export interface LeaderTerms {
 
 export interface WriteLeaseDeps extends PolledVolume {
   rid: bigint;
-  /** The slot in which the holder has recorded its BEGIN; null for a mount without a slot. */
-  slotNr: number | null;
   pollMs: number;
   /** The term of the holder's server. */
   term(): number;
-  /** Runs before each reading. It may call `lose`. */
-  beforeReading?(): Promise<void>;
+  /** A further check, as part of each reading. It may call `lose`, or fail the reading. */
+  check?(isExpired: boolean): Promise<void>;
   /** Called after each reading. It may call `lose`. */
   read(terms: LeaderTerms): void;
   /** The holder has been replaced, and must stop. Called once at most. */
@@ -62,7 +67,14 @@ export class WriteLease implements DeviceLease {
   private readonly poller: SlotPoller;
   /** Started with the last successful reading. */
   private age: Stopwatch | null = null;
-  private latestTerm = 0;
+  /** A reading has failed, so `age` alone is not trusted. */
+  private isRevoked = false;
+  private terms: LeaderTerms = { established: 0, latest: 0 };
+  private readonly servedTerms = new Map<number, number>();
+  /** The slots whose blocks the last successful reading had. */
+  private readable: number[];
+  /** How long readings have lacked one of those while the lease was expired. */
+  private doubtMs = 0;
   private reading: Promise<void> | null = null;
   private readError: ScoutfsError | null = null;
   private endedBy: ScoutfsError | null = null;
@@ -72,6 +84,7 @@ export class WriteLease implements DeviceLease {
 
   constructor(private readonly d: WriteLeaseDeps) {
     this.poller = new SlotPoller(d);
+    this.readable = d.slotNr === null ? [] : [d.slotNr];
   }
 
   /** Renews the lease now and periodically, so that writes rarely wait for it. */
@@ -85,8 +98,12 @@ export class WriteLease implements DeviceLease {
 
   /** How much longer the holder may write; not positive unless the lease is valid. */
   get remainingMs(): number {
-    if (this.age === null || this.endedBy !== null || this.isSuperseded) return 0;
-    return LEASE_MS - this.age.elapsedMs;
+    return this.endedBy !== null || this.isSuperseded ? 0 : this.unexpiredMs;
+  }
+
+  /** Whether only joining a later leader can make the lease valid again. */
+  get isOutdated(): boolean {
+    return this.terms.established > this.d.term();
   }
 
   /** The promise rejects if the lease has ended, or if the metadata device fails. */
@@ -95,7 +112,7 @@ export class WriteLease implements DeviceLease {
     if (this.endedBy !== null) return Promise.reject(this.endedBy);
     if (!this.isSuperseded) return this.renew();
     if (this.mayWaitForLeader) return this.nextChange();
-    return Promise.reject(errnoError('ESTALE', `term ${this.latestTerm} has another leader`));
+    return Promise.reject(errnoError('ESTALE', `term ${this.terms.latest} has another leader`));
   }
 
   private patientRenewal(): Promise<void> | null {
@@ -111,7 +128,7 @@ export class WriteLease implements DeviceLease {
    */
   duringFlush(): Promise<void> | null {
     if (this.d.slots.length > 1) return null;
-    const renew = (): Promise<void> => this.renew().catch(() => undefined);
+    const renew = (): Promise<void> => this.renew().catch(() => { this.isRevoked = true; });
     // A reading in progress may predate the pause.
     return this.reading?.then(renew, renew) ?? renew();
   }
@@ -144,15 +161,19 @@ export class WriteLease implements DeviceLease {
   pending(): Pending[] {
     const expiredMs = (this.age?.elapsedMs ?? 0) - LEASE_MS;
     if (expiredMs < 0 || this.endedBy !== null) return [];
-    const cause = this.readError?.message ?? `${this.d.metaDevice.path} is too slow`;
+    const cause = this.readError?.message ?? `${this.d.metaDevice.path} is slow or has a bad block`;
     return [{
       kind: 'device', sinceMs: this.d.clock.monotonicMs() - expiredMs,
       text: `read of the quorum blocks, which renews the write lease: ${cause}`,
     }];
   }
 
+  private get unexpiredMs(): number {
+    return this.age === null || this.isRevoked ? 0 : LEASE_MS - this.age.elapsedMs;
+  }
+
   private get isSuperseded(): boolean {
-    return this.latestTerm > this.d.term();
+    return this.terms.latest > this.d.term();
   }
 
   private nextChange(): Promise<void> {
@@ -168,24 +189,48 @@ export class WriteLease implements DeviceLease {
   }
 
   private async read(): Promise<void> {
-    await this.d.beforeReading?.();
+    const { d } = this;
+    const age = new Stopwatch(d.clock);
+    const isExpired = this.unexpiredMs <= 0;
+    const [polled, checked] = await Promise.allSettled([this.poller.read(), d.check?.(isExpired)]);
+    if (polled.status === 'rejected') throw this.failed(polled.reason);
 
-    const age = new Stopwatch(this.d.clock);
-    let blocks: SlotBlock[];
-    try {
-      blocks = await this.poller.read();
-    } catch (e) {
-      this.readError = asScoutfsError(e);
-      if (this.readError.code === REFORMATTED) this.lose(this.readError);
-      throw e;
+    const blocks = polled.value;
+    this.checkSlot(blocks);
+    this.noteTerms(blocks);
+    if (checked.status === 'rejected') throw this.failed(checked.reason);
+
+    const readable = blocks.map((b) => b.slot);
+    const hasVanished = this.readable.some((slot) => !readable.includes(slot));
+    if (hasVanished && this.unexpiredMs <= 0 && this.doubtMs < DOUBT_MS) {
+      await d.clock.sleep(DOUBT_POLL_MS);
+      // A pause must not use up the wait.
+      this.doubtMs += Math.min(age.elapsedMs, LEASE_MS / 2);
+      return;
     }
 
-    this.checkSlot(blocks);
-    const terms = leaderTerms(blocks);
-    this.readError = null;
     this.age = age;
-    this.latestTerm = terms.latest;
-    if (this.endedBy === null) this.d.read(terms);
+    this.readable = readable;
+    this.doubtMs = 0;
+    this.isRevoked = false;
+    this.readError = null;
+  }
+
+  private failed(e: unknown): ScoutfsError {
+    const error = asScoutfsError(e);
+    this.readError = error;
+    if (error.code === REFORMATTED) this.lose(error);
+    return error;
+  }
+
+  private noteTerms(blocks: readonly SlotBlock[]): void {
+    const fenceTerms = blocks.map(({ block }) => quorumEvent(block, QUORUM_EVENT_FENCE).term);
+    const established = Math.max(this.terms.established, ...fenceTerms);
+    // An election ends with a STOP in its block, and not because that block is unreadable.
+    for (const { slot, block } of blocks) this.servedTerms.set(slot, servedTerm(block));
+
+    this.terms = { established, latest: Math.max(established, ...this.servedTerms.values()) };
+    if (this.endedBy === null) this.d.read(this.terms);
   }
 
   private checkSlot(blocks: readonly SlotBlock[]): void {
@@ -200,11 +245,4 @@ export class WriteLease implements DeviceLease {
         `taken it over (mount ${hex16(holder)})`,
     }));
   }
-}
-
-function leaderTerms(blocks: readonly SlotBlock[]): LeaderTerms {
-  const fenceTerms = blocks.map(({ block }) => quorumEvent(block, QUORUM_EVENT_FENCE).term);
-  const established = Math.max(0, ...fenceTerms);
-  const latest = Math.max(established, ...blocks.map(({ block }) => servedTerm(block)));
-  return { established, latest };
 }

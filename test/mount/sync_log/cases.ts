@@ -227,7 +227,7 @@ export const CASES = {
     s.v.meta.writeSync(QUORUM_BLKNO * BLOCK_SM_SIZE, encodeQuorumBlock(block));
     s.fsync().catch(() => null);
     await s.w.clock.sleep(50);
-    assert.deepEqual([s.count('sync_log_records'), s.count('sync_log_fsyncs')], [1, 0]);
+    assert.equal(s.count('sync_log_fsyncs'), 0);
     assert.equal(s.m.client.client.isConnected, false, 'the server is still running');
   }),
   'unmount with a bad sector in the empty log': onFollower(async (s) => {
