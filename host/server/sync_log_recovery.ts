@@ -169,8 +169,11 @@ export class SyncLogRecovery {
       return device;
     } catch (e) {
       const { errno, message } = asScoutfsError(e);
-      throw new ScoutfsError(CANNOT_OPEN, errno,
-        { message: `replaying a sync log needs write access to ${path}: ${message}`, cause: e });
+      throw new ScoutfsError(CANNOT_OPEN, errno, {
+        message: `replaying a sync log needs write access to ${path}: ${message}; if no host has ` +
+          `that, ${DISCARD_ADVICE}`,
+        cause: e,
+      });
     }
   }
 }

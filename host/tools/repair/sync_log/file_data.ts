@@ -16,7 +16,8 @@ type Blocks = ReadonlyMap<number, Uint8Array>;
 function unlessInUse(e: unknown): string {
   const { code, message } = asScoutfsError(e);
   if (code === 'IN_USE') throw e;
-  return message;
+  // A write-protected device is opened read-only.
+  return message.replace(/EBADF.*/, 'the device is write-protected');
 }
 
 export class FileData {
