@@ -20,6 +20,7 @@ import { Parent } from '../env/os/parent.js';
 import { redirectOutput } from '../env/os/descriptors.js';
 import { writeLog } from '../env/os/log_thread.js';
 import { isVolume, mountOn } from '../env/os/mount_table.js';
+import { protectFromOomKill } from '../env/os/priority.js';
 import { listMounts } from '../env/os/rundir.js';
 import type { LogLevel } from '../observe/log.js';
 import { openLog } from '../env/open_log.js';
@@ -48,6 +49,7 @@ function dump(mount: Mount | null): void {
 }
 
 async function main(): Promise<number> {
+  protectFromOomKill();
   const cfg = JSON.parse(process.argv[2] ?? '{}') as DaemonConfig;
   // A pipe or a terminal can stall, and is not rotated.
   const file = cfg.logPath !== null && fs.fstatSync(STDERR).isFile()

@@ -3,6 +3,7 @@
  *
  * A file has mode 0600 and loses its name as soon as it is open, so a kill leaves nothing behind.
  */
+import { accessSync, constants, statfsSync } from 'node:fs';
 import { open, statfs, unlink } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -21,16 +22,34 @@ export interface Scratch {
   create(): Promise<ScratchFile>;
 }
 
+/** The statfs types of tmpfs and ramfs. */
+const MEMORY_TYPES = [0x01021994, 0x858458f6];
+
+function isWritableDisk(dir: string): boolean {
+  try {
+    accessSync(dir, constants.W_OK);
+    return !MEMORY_TYPES.includes(statfsSync(dir).type);
+  } catch {
+    return false;
+  }
+}
+
+/** The directory for large temporary files. Many distributions keep /tmp in memory. */
+export function scratchDir(): string {
+  const isChosen = ['TMPDIR', 'TMP', 'TEMP'].some((name) => (process.env[name] ?? '') !== '');
+  return !isChosen && isWritableDisk('/var/tmp') ? '/var/tmp' : tmpdir();
+}
+
 function failed(e: unknown): never {
   const { errno } = asScoutfsError(e);
   throw new ScoutfsError(errno, errno, { cause: e, message:
-    `temporary file in ${tmpdir()}: ${strerrorNr(errno)}; set TMPDIR to another directory` });
+    `temporary file in ${scratchDir()}: ${strerrorNr(errno)}; set TMPDIR to another directory` });
 }
 
-/** Files in $TMPDIR. */
+/** Files in `scratchDir()`. */
 export const realScratch: Scratch = {
   async create() {
-    const path = join(tmpdir(), `scoutfs-${realRandom.u64().toString(16)}`);
+    const path = join(scratchDir(), `scoutfs-${realRandom.u64().toString(16)}`);
     const file = await open(path, 'ax+', 0o600).catch(failed);
     await unlink(path);
     return {
@@ -47,7 +66,7 @@ export const realScratch: Scratch = {
 };
 
 export async function freeScratchBytes(): Promise<number> {
-  const { bavail, bsize } = await statfs(tmpdir()).catch(failed);
+  const { bavail, bsize } = await statfs(scratchDir()).catch(failed);
   return bavail * bsize;
 }
 
