@@ -33,8 +33,8 @@ fi`,
   beforeRemoval: `${REFUSE_IF_MOUNTED}
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
-  systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*.service' || true
-  systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true
+  systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*' 'scoutfs-mount-retry@*' || true
+  systemctl disable scoutfs-dump@.timer scoutfs-archive@.service scoutfs-mount-retry@.service || true
 fi`,
   afterRemoval: '[ ! -d /run/systemd/system ] || systemctl daemon-reload || true',
 };

@@ -4,7 +4,7 @@
  *   /usr/lib/scoutfs/        the npm package and its dependencies
  *   /usr/libexec/scoutfs/    `node`, and its shared libraries if it has any
  *   /usr/bin, /usr/sbin      scripts that start its programs
- *   /usr/lib/systemd, /usr/share, /etc/logrotate.d      the files of `scoutfs install-helpers`
+ *   /usr/lib/{systemd,udev}, /usr/share, /etc/logrotate.d   the files of `scoutfs install-helpers`
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
@@ -72,7 +72,7 @@ export function stage(root, hasNode) {
   const runtime = { node: hasNode ? NODE_PATH : '/usr/bin/node',
     programDir: join(PACKAGED_ROOT, dirname(pkg.bin.scoutfs)), mark: 'Part of the scoutfs package' };
   const helpers = helperFiles({ sbin: '/usr/sbin', units: '/usr/lib/systemd/system',
-    share: '/usr/share', etc: '/etc' }, runtime, COMMANDS);
+    share: '/usr/share', etc: '/etc', lib: '/usr/lib' }, runtime, COMMANDS);
   const commands = Object.entries(pkg.bin)
     .filter(([name]) => !helpers.some(({ path }) => path === `/usr/sbin/${name}`))
     .map(([name, path]) =>

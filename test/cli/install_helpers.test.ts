@@ -38,6 +38,9 @@ t.test('installing, using, removing', async (t) => {
   t.match(unit, new RegExp(`^ExecStart="${process.execPath}" "/.*/scoutfs-fenced.js"$`, 'm'));
   t.match(fs.readFileSync(join(prefix, 'lib/systemd/system/scoutfs-archive@.service'), 'utf8'),
     new RegExp(`^ExecStart="${process.execPath}" "/.*/scoutfs.js" archive run -p %f `, 'm'));
+  const rules = fs.readFileSync(join(prefix, 'etc/udev/rules.d/69-scoutfs.rules'), 'utf8');
+  t.match(rules, 'ENV{ID_FS_USAGE}="filesystem"');
+  t.notMatch(rules, /SYMLINK|ID_FS_UUID/, 'there is no name that a snapshot could win');
 
   const rotation = join(prefix, 'etc/logrotate.d/scoutfs');
   fs.appendFileSync(rotation, '# edited\n');

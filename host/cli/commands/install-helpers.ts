@@ -5,6 +5,7 @@
  *   /usr/local/lib/systemd/system    the units in packaging/
  *   /usr/local/share/man/man8        manual pages
  *   /usr/local/share/...             completion for bash, zsh and fish
+ *   /etc/udev/rules.d                the udev rules; /usr/local may be mounted too late for them
  *   /etc/logrotate.d                 rotation of the log
  *   <prefix>/{sbin,lib/systemd/system,share,etc}     the same with --prefix
  *   /var/log/scoutfs                 the log directory; not with --prefix, and never removed
@@ -37,6 +38,7 @@ const COMPLETIONS: Readonly<Record<Shell, string>> = {
 
 /** Where the .deb and the .rpm install the package. They own their helpers. */
 export const PACKAGED_ROOT = '/usr/lib/scoutfs';
+export const UDEV_RULES = 'udev/rules.d/69-scoutfs.rules';
 const UNIT_FILE = /\.(service|timer)$/;
 /** A unit's command line that starts one of our programs; the group is its name. */
 const UNIT_PROGRAM = /(?<=^Exec\w+=)\/\S*\/(scoutfs[\w-]*)(?= |$)/gm;
@@ -46,6 +48,8 @@ interface Places {
   units: string;
   share: string;
   etc: string;
+  /** The parent of udev/rules.d, if that is not `etc`. */
+  lib?: string;
 }
 
 /** The installation that the helpers start. `mark` is the comment that identifies them. */
@@ -111,6 +115,8 @@ export function helperFiles(p: Places, r: Runtime, commands: readonly CommandSpe
         starter(r, 'umount.fuse.scoutfs', withoutMounts(type) + WITHOUT_NODE)),
     ]),
     ...names('packaging').filter((name) => UNIT_FILE.test(name)).map(unit),
+    { path: join(p.lib ?? p.etc, UDEV_RULES), mode: 0o644,
+      text: `# ${r.mark}\n${read(`packaging/${basename(UDEV_RULES)}`)}` },
     { path: join(p.etc, 'logrotate.d/scoutfs'), mode: 0o644, isConfig: true,
       text: `# ${r.mark}\n${read('packaging/scoutfs.logrotate')}` },
     ...names('docs/man').filter((name) => name.endsWith('.8')).map((name) =>
@@ -210,7 +216,7 @@ export function installHelpersCommand(commands: () => readonly CommandSpec[]): C
     name: 'install-helpers',
     group: 'Setup',
     args: [],
-    description: 'Install mount helpers, systemd units, log rotation, man pages and ' +
+    description: 'Install mount helpers, systemd units, udev rules, log rotation, man pages and ' +
       'shell completion',
     options: [
       { long: 'prefix', value: 'DIR',

@@ -13,9 +13,10 @@ import { LOG_LEVELS, isLogLevel } from '../../observe/log.js';
 import { isOption, parseOptions, splitElement, splitOptions } from '../../mount/options.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { mountVolume } from '../mounting/mount_volume.js';
+import { waitForMetaDevice } from '../mounting/device_wait.js';
 import { isRemount, remount } from '../mounting/remount.js';
-import { replaceDeadDaemon, startSupervision } from '../mounting/supervision.js';
+import { mountRecordingRefusal, replaceDeadDaemon, startSupervision }
+  from '../mounting/supervision.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const logLevel = args.value('log-level') ?? 'info';
@@ -43,7 +44,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     foreground: false,
     logPath: args.value('log') ?? null, logLevel, print,
   };
-  const { ident, warnings, wasMounted } = await mountVolume(io.env.clock, request);
+  await waitForMetaDevice(io.env.clock, options, print);
+  const { ident, warnings, wasMounted } = await mountRecordingRefusal(io.env.clock, request);
   const unsupervised = wasMounted === true ? [] : await startSupervision(request, ident);
   for (const line of [...warnings, ...unsupervised]) io.err(WARNING + line);
   if (args.flag('verbose')) {

@@ -5,6 +5,7 @@
  * It fails when the daemon dies, so that systemd records and limits the crashes. Started on a dead
  * mount, it has the daemon replaced (mounting/supervision.ts) and restarts the mount's dependents.
  * It also starts the archive agent of a volume that needs one (archive/agent_unit.ts).
+ * With --retry-mount it is another service instead (mounting/boot_retry.ts).
  *
  * Invariants
  *   - it acts only on a mount that is in the mount table, so an unmounted volume stays unmounted
@@ -24,7 +25,8 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs } from '../../util/async.js';
 import { ageText, shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { agentReportAt, isUnderSystemd, mountUnitOf, supervisorUnitOf }
+import { retryBootMount } from '../mounting/boot_retry.js';
+import { agentReportAt, isUnderSystemd, mountUnitOf, supervisorUnitOf, wasRefused }
   from '../mounting/supervision.js';
 import { cancelReplacement, pathOf } from '../mounting/unmounting.js';
 
@@ -112,7 +114,8 @@ class Supervisor {
       io.err(`${dir}: starting a new daemon, attempt ${attempt} of ${ATTEMPTS_MAX}`);
       await this.reload();
       if (!await this.isDead()) break;
-      if (attempt === ATTEMPTS_MAX) {
+      // A later attempt could take the volume from another host during that host's reboot.
+      if (attempt === ATTEMPTS_MAX || wasRefused(dir)) {
         io.err(`${dir}: giving up; remove the cause, then run: systemctl restart ${unit}`);
         return false;
       }
@@ -168,6 +171,10 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (!isUnderSystemd()) throw errnoError('ENOSYS', 'this needs root, and systemd as process 1');
   const dir = pathOf(args.positional(0));
   if (args.flag('start-agent')) return startAgent(io, dir);
+  if (args.flag('retry-mount')) {
+    await retryBootMount(io, dir);
+    return 0;
+  }
   const supervisor = new Supervisor(io, dir);
   process.once('SIGTERM', () => { supervisor.isStopping = true; });
   return supervisor.run();
@@ -180,6 +187,7 @@ export const superviseCommand: CommandSpec = {
   description: 'Replace the daemon of a mount after a crash; systemd runs this',
   options: [
     { long: 'start-agent', description: 'Only start the archive agent, if the volume needs one' },
+    { long: 'retry-mount', description: 'Only retry a mount that has failed at boot' },
   ],
   examples: [['What scoutfs-supervisor@.service runs', 'scoutfs supervise /mnt/archive']],
   usageStatus: 2,

@@ -17,11 +17,12 @@ import { mountOn } from '../../env/os/mount_table.js';
 import { linkSafe, pidPath } from '../../env/os/proc.js';
 import { controlDirOf, listMounts, mountAt, runRoot } from '../../env/os/rundir.js';
 import { hasSystemd, systemctl, unitNameOf, unitProperty } from '../../env/os/systemd.js';
-import { replaceFile } from '../../env/os/whole_file.js';
+import { removeFile, replaceFile } from '../../env/os/whole_file.js';
 import { isOption } from '../../mount/options.js';
 import type { AgentReport } from '../../observe/archive/agent_report.js';
 import { REPORT_FILE, parseReport } from '../../observe/archive/agent_report.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import type { StartedMount } from './daemon.js';
 import type { MountRequest } from './mount_volume.js';
 import { absoluteOptions, mountVolume } from './mount_volume.js';
 
@@ -29,8 +30,16 @@ export const mountUnitOf = (dir: string): string => `${unitNameOf(dir)}.mount`;
 export const supervisorUnitOf = (dir: string): string =>
   `scoutfs-supervisor@${unitNameOf(dir)}.service`;
 export const agentUnitOf = (dir: string): string => `scoutfs-archive@${unitNameOf(dir)}.service`;
+export const retryUnitOf = (dir: string): string =>
+  `scoutfs-mount-retry@${unitNameOf(dir)}.service`;
 
 const requestPathOf = (dir: string): string => join(runRoot(), '.requests', unitNameOf(dir));
+const refusalPathOf = (dir: string): string => join(runRoot(), '.refused', unitNameOf(dir));
+
+/** Whether a mount on this directory has succeeded since the boot. */
+export const wasMounted = (dir: string): boolean => fs.existsSync(requestPathOf(dir));
+/** Whether a mount has found the volume in use by another host, and none has succeeded since. */
+export const wasRefused = (dir: string): boolean => fs.existsSync(refusalPathOf(dir));
 
 /** Whether systemd's services see the mounts and the run directory of this process. */
 export function isUnderSystemd(): boolean {
@@ -51,6 +60,21 @@ function saveRequest(r: MountRequest, ident: string): void {
   const [path, rid] = [requestPathOf(r.dir), listMounts().find((m) => m.ident === ident)?.rid];
   fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
   replaceFile(path, JSON.stringify({ ...r, deadRid: String(rid ?? 0) }));
+  removeFile(refusalPathOf(r.dir));
+}
+
+/** As `mountVolume`. systemd does not tell the services that retry a mount why it has failed. */
+export async function mountRecordingRefusal(clock: Clock, r: MountRequest): Promise<StartedMount> {
+  try {
+    return await mountVolume(clock, r);
+  } catch (e) {
+    if (isUnderSystemd() && asScoutfsError(e).message.includes('in use by another host')) {
+      const path = refusalPathOf(realMountPoint(r.dir));
+      fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+      fs.writeFileSync(path, '');
+    }
+    throw e;
+  }
 }
 
 /** Does nothing for a mount that systemd has no definition of. @returns warnings */
@@ -80,11 +104,11 @@ export async function replaceDeadDaemon(clock: Clock, path: string,
   print: (line: string) => void): Promise<readonly string[] | null> {
   const dir = realMountPoint(path);
   const dead = mountOn(dir);
-  if (dead === null || !fs.existsSync(requestPathOf(dir)) || !await isDeadVolume(dir)) return null;
+  if (dead === null || !wasMounted(dir) || !await isDeadVolume(dir)) return null;
   const saved = JSON.parse(fs.readFileSync(requestPathOf(dir), 'utf8')) as MountRequest;
   // A remount may have changed the flags since.
   const options = [saved.options, ...dead.flags.filter(isOption)].join(',');
-  const { ident, warnings } = await mountVolume(clock, { ...saved, options, print });
+  const { ident, warnings } = await mountRecordingRefusal(clock, { ...saved, options, print });
   saveRequest(saved, ident);
   return warnings;
 }

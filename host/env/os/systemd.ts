@@ -33,8 +33,13 @@ export async function unitProperty(unit: string, name: string): Promise<string> 
 }
 
 /** The units that systemd restarts together with this one. */
-export async function dependentsOf(unit: string): Promise<string[]> {
-  const words = (await unitProperty(unit, 'RequiredBy,BoundBy,ConsistsOf')).match(/\S+/g) ?? [];
+export function dependentsOf(unit: string): Promise<string[]> {
+  return unitsIn(unit, 'RequiredBy,BoundBy,ConsistsOf');
+}
+
+/** The units that the comma-separated properties of a unit list. */
+export async function unitsIn(unit: string, properties: string): Promise<string[]> {
+  const words = (await unitProperty(unit, properties)).match(/\S+/g) ?? [];
   // systemctl quotes a name that has a backslash.
   return [...new Set(words.map((word) =>
     (word.startsWith('"') ? word.slice(1, -1).replaceAll('\\\\', '\\') : word)))];
