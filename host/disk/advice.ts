@@ -11,7 +11,7 @@ import { UNITS } from './block.js';
 export const WARNING = 'scoutfs: warning: ';
 
 /** Below this the reserves of both pools are a large part of the metadata device. */
-const META_ADVISED_BYTES = 8 * 1024 ** 3;
+export const META_ADVISED_BYTES = 8 * 1024 ** 3;
 
 /** A warning about the number of configured quorum slots, or null. */
 export function slotAdvice(slots: number): string | null {

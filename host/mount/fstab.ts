@@ -38,7 +38,17 @@ export function metaDeviceOf({ options }: FstabEntry): string {
   return options.map(splitElement).findLast(({ name }) => name === 'metadev_path')?.value ?? '';
 }
 
+function escapeField(field: string): string {
+  return field.replace(/[ \t\n\\]/g,
+    (char) => `\\${char.charCodeAt(0).toString(8).padStart(3, '0')}`);
+}
+
 export function fstabLine(source: string, dir: string, options: readonly string[]): string {
-  return [source, dir, 'scoutfs', options.join(','), '0', '0'].map((field) => field.replace(
-    /[ \t\n\\]/g, (char) => `\\${char.charCodeAt(0).toString(8).padStart(3, '0')}`)).join(' ');
+  return [source, dir, 'scoutfs', options.join(','), '0', '0'].map(escapeField).join(' ');
+}
+
+/** Replaces the source and the options of a line, and keeps the rest of it. */
+export function changedLine(line: string, source: string, options: readonly string[]): string {
+  return line.replace(/[^ \t]+((?:[ \t]+[^ \t]+){2}[ \t]+)[^ \t]+/,
+    (_, between: string) => escapeField(source) + between + escapeField(options.join(',')));
 }

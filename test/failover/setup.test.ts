@@ -1,6 +1,7 @@
 /**
  * Follows docs/setup.md on a host that boots systemd, with the installed .deb and an encrypted
- * Garage bucket: one `setup`, a killed daemon, a reboot, and a blank host that has only the kit.
+ * Garage bucket: one `setup`, a killed daemon, a reboot whose first mount fails, and a blank host
+ * that has only the kit.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -16,6 +17,12 @@ const SECRETS = `AGE-SECRET-KEY-1|${GARAGE_SECRET}`;
 const READ = 'cd /mnt/archive; timeout 90 sha256sum dir/*';
 const RELEASE = `cd /mnt/archive; scoutfs archive copy dir; scoutfs archive release dir; sync .
   [ $(scoutfs stat -s online_blocks dir/numbers) = 0 ]`;
+const APP = `[Unit]
+RequiresMountsFor=/mnt/archive
+[Service]
+ExecStart=sleep infinity
+[Install]
+WantedBy=multi-user.target`;
 
 const blankDevices = (names: string): string =>
   `for d in ${names}; do truncate -s 64G /dev/mapper/$d; ln -s mapper/$d /dev/$d; done`;
@@ -55,9 +62,13 @@ t.test('setup.md', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, asy
   t.equal(await host.run(READ), sums, 'released files are readable after a crash');
 
   await host.run(`${RELEASE}; echo unsynced >last; : >/var/log/scoutfs/scoutfs.log`);
+  await host.run(`echo '${APP}' >/etc/systemd/system/app.service; systemctl enable app
+    mv /dev/mapper/{data,late}`);
   await host.shutDown();
   await host.boot();
-  await host.until('mountpoint /mnt/archive');
+  await host.until('systemctl is-failed mnt-archive.mount');
+  await host.run('mv /dev/mapper/{late,data}');
+  await host.until('mountpoint /mnt/archive && systemctl is-active app');
   t.equal(await host.run(READ), sums, 'and after a reboot');
   t.equal(await host.run('cd /mnt/archive; scoutfs archive copy last >&2; cat last'), 'unsynced');
   t.notMatch(await host.run('cat /var/log/scoutfs/*'), /fenc|recover/i, 'the shutdown was clean');
@@ -66,6 +77,8 @@ t.test('setup.md', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, asy
   await host.run(`mkdir -p /backup /{srv,dev/mapper}/scoutfs; mount --bind /{dev/mapper,srv}/scoutfs
     ${images}\necho kept >/mnt/projects/file; umount /mnt/projects; ${again}`);
   t.equal(await host.run('cat /mnt/projects/file'), 'kept', 'a second volume, on images');
+  t.equal(await host.run(`umount /mnt/projects; scoutfs supervise --retry-mount /mnt/projects
+    ls /mnt/projects; ${again.trim()} >&2`), '', 'the retry does not undo an unmount');
   t.notMatch(await host.run(`${undo}\ncat /etc/fstab /proc/mounts; systemctl list-timers`),
     /projects|meta\.img/, 'undone');
   t.equal(await host.run('systemctl --failed --no-legend --plain list-units "scoutfs*" "mnt*"'),

@@ -135,7 +135,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
       ['--from-kit tls.kit /mnt/t', 'was rebuilt as a drill'],
       ['--from-kit tls.kit --drill /mnt/tls', 'is not a drill'],
     ]);
-    await host.run('umount /mnt/t /mnt/tls');
+    await host.run('umount /mnt/t /mnt/tls; rm -r /dev/mapper/{t,tls}');
   });
 
   await t.test('a target without dumps', async (t) => {

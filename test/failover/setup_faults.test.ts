@@ -42,6 +42,27 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
     await host.run('scoutfs setup /mnt/a');
   });
 
+  await t.test('a dependency on the metadata device is dropped while mounted', async (t) => {
+    t.match(await outcome(`cp /etc/fstab .; systemctl disable scoutfs-mount-retry@mnt-a
+      sed -i 's|,nofail|&,x-systemd.requires=${META}|' /etc/fstab
+      scoutfs setup /mnt/a; cmp fstab /etc/fstab`), /2] Update the line[^]*2] Retry[^]*status 0$/);
+  });
+
+  await t.test('a mount that another host has prevented is not retried', async (t) => {
+    // Without the saved request, the host is as after a boot.
+    await host.run(`umount /mnt/a; rm /run/scoutfs/.requests/mnt-a; mkdir /mnt/other
+      unshare -mnpf --mount-proc bash -ec 'mount -t tmpfs none /run; ip link set lo up
+        scoutfs mount -o metadev_path=${META},quorum_slot_nr=0 ${DATA} /mnt/other; touch up
+        while [ -e up ]; do sleep 0.2; done; scoutfs umount /mnt/other; touch down' &>other.log &`);
+    await host.until('test -e up');
+    await t.rejects(host.run('systemctl start mnt-a.mount'));
+    await host.until('systemctl is-failed scoutfs-mount-retry@mnt-a');
+
+    await host.until('rm -f up; test -e down');
+    t.match(await outcome('scoutfs supervise --retry-mount /mnt/a'), /another host.*\nstatus 1$/);
+    await host.run('scoutfs setup /mnt/a');
+  });
+
   await t.test('a target that hangs', async (t) => {
     t.match(await outcome(`${HANG}; timeout 60 scoutfs setup /mnt/a`),
       /warning: target near: .*does not respond[^]*status 0$/);

@@ -11,6 +11,7 @@ import { skipWithout } from '../lib/mounted.js';
 const skip = skipWithoutHost();
 const skipDevices = skip || skipWithout('blkid') || skipWithout('mkswap');
 const skipLoop = skip || (spawnSync('losetup', ['-f']).status !== 0 && 'no loop devices');
+const skipDisk = skipLoop || skipWithout('mkfs.ext4');
 
 const PRELUDE = String.raw`
 DIR=/mnt/archive CONFIG=/etc/scoutfs/mnt-archive KIT=/root/scoutfs-mnt-archive.kit
@@ -22,7 +23,24 @@ setup() {
 }
 says() { grep -qE -- "$1" out || { echo "missing: $1"; false; }; }
 omits() { ! grep -qE -- "$1" out || { echo "unexpected: $1"; false; }; }
+fails() { ! "$@" || { echo "succeeded: $*"; false; }; }
 absent() { for path; do [ ! -e $path ] || { echo "exists: $path"; return 1; }; done; }
+`;
+
+/** Three namespaces of one NVMe drive, with udev's links. The last has a swap area. */
+const NVME = String.raw`
+ID=/dev/disk/by-id; SHARED=$ID/nvme-ARRAY_123; mkdir -p $ID; trap 'losetup -d $m $d $other' EXIT
+m=$(losetup -f --show /scratch/meta); d=$(losetup -f --show /scratch/data)
+other=$(losetup -f --show /scratch/newdata); mkswap $other 1024
+ln -s $m $ID/nvme-eui.1; ln -s $d $ID/nvme-eui.2; ln -s $other $ID/nvme-eui.3; ln -s $d $SHARED
+`;
+
+/** A file system of 12 GiB on /disk. Its reservations take no space from this machine. */
+const DISK = String.raw`
+truncate -s 12G /scratch/disk; mkfs.ext4 -q -m 0 -N 1000 -J size=8 /scratch/disk
+mkdir /disk; mount -o loop /scratch/disk /disk
+IMAGES="--images /disk --target /backup/near $DIR"
+reserved() { (($(stat -c %b $1) * 512 >= $(numfmt --from=iec $2))); }
 `;
 
 function passes(t: Test, script: string): void {
@@ -185,4 +203,120 @@ t.test('an existing volume without an archive gets one', { skip }, async (t) => 
     ln -s /backup/near/d link
     setup 1 -n --meta /dev/newmeta --data /dev/newdata --target $PWD/link/new /mnt/other
     says 'inside the archive in /backup/near'`);
+});
+
+t.test('only the devices of the plan are formatted', { skip: skipLoop }, async (t) => {
+  passes(t, NVME + String.raw`
+    mkdir /dev/pts; mount -t devpts none /dev/pts; ln -s pts/ptmx /dev/ptmx
+    # Runs a command while setup waits for the confirmation.
+    meanwhile() {
+      : >out
+      { until grep -qE 'y/N|setup:' out; do sleep 0.1; done; "$@" >&2; echo y; } |
+        script -qc "scoutfs setup -f $USUAL --meta $m --data $d" /dev/null >out; cat out
+    }
+    meanwhile ln -sfn $other $ID/nvme-eui.2; says 'eui.2 has changed since the plan'
+    ln -sfn $d $ID/nvme-eui.2
+    meanwhile mkswap $d 1024; says 'eui.2 has changed since the plan'
+    blkid -p $d; cmp -n 1M $m /dev/zero
+
+    meanwhile ln -sfn $other $SHARED; says 'is mounted'
+    blkid -p $other | grep swap
+    grep "^$ID/nvme-eui.2 .*metadev_path=$ID/nvme-eui.1," /etc/fstab`);
+});
+
+t.test('a given name that can move is replaced', { skip: skipLoop }, async (t) => {
+  passes(t, NVME + String.raw`
+    mkdir /dev/disk/by-partuuid; ln -s $m /dev/disk/by-partuuid/1; ln -s $SHARED /dev/mine
+    setup 0 -n $USUAL --meta /dev/disk/by-partuuid/1 --data /dev/mine
+    says "Format $ID/nvme-eui.1 for metadata and $ID/nvme-eui.2 for data"
+
+    rm $ID/nvme-eui.2; setup 0 -n $USUAL --data $SHARED; says "$d has no stable name"
+    ln -s $d "$SHARED"_2; setup 0 -n $USUAL --data $d; says '_123_2 for data'`);
+});
+
+t.test('a name in fstab that can move is replaced', { skip: skipLoop }, async (t) => {
+  passes(t, NVME + String.raw`
+    setup 3 $USUAL --meta $m --data $d
+    sed -i 's/ 0 0$/,nosuid\t0 0/; 1i # caf\xe9' /etc/fstab; cp /etc/fstab good
+    sed "s|^$ID/nvme-eui.2|$SHARED|; s|,nosuid|,x-systemd.requires=$ID/nvme-eui.1&|" good >old
+    ln -sfn $other $SHARED
+    cp old /etc/fstab; setup 3 $DIR; cmp good /etc/fstab
+
+    umount $DIR
+    cp old /etc/fstab; setup 1 -f $DIR; says 'may have moved'
+    setup 3 --meta $m --data $d $DIR; cmp good /etc/fstab`);
+});
+
+t.test('a full disk under the images blocks nothing', { skip: skipDisk }, async (t) => {
+  passes(t, DISK + String.raw`
+    setup 1 $IMAGES --size 4G; says 'has room for .* smaller --size'; absent /disk/meta.img
+    setup 3 $IMAGES; reserved /disk/meta.img 8G; reserved /disk/data.img 1G
+    setup 1 --images /disk/more --target /backup/more /mnt/more; says 'another file system'
+    seq 100000 | tee old >$DIR/old; scoutfs archive copy $DIR/old; scoutfs archive release $DIR/old
+
+    fails fallocate -l 12G /disk/other; fails cp /dev/zero /disk/rest
+    dd if=/dev/urandom of=$DIR/new bs=1M count=16 conv=fsync; sync $DIR
+    scoutfs archive stage $DIR/old; cmp old $DIR/old; umount $DIR`);
+});
+
+t.test('sparse images are reserved as far as they fit', { skip: skipDisk }, async (t) => {
+  passes(t, DISK + String.raw`
+    truncate -s 64G /disk/meta.img; truncate -s 1G /disk/data.img
+    setup 3 $USUAL --meta /disk/meta.img --data /disk/data.img; fails reserved /disk/data.img 1G
+    echo text >$DIR/file; sync $DIR
+
+    setup 3 $DIR; says 'meta.img is not fully reserved'
+    reserved /disk/meta.img 8G; reserved /disk/data.img 1G
+    umount $DIR; setup 3 $DIR; omits '] Reserve'; grep text $DIR/file`);
+});
+
+t.test('the bare mount point takes no files', { skip: skipDisk }, async (t) => {
+  passes(t, DISK + String.raw`
+    mount --bind /disk /mnt
+    setup 3 $USUAL; omits 'hides files'; touch $DIR/file
+    umount $DIR; fails touch $DIR/file
+
+    chattr -i $DIR; mkdir $DIR/incoming; echo text >$DIR/incoming/file; mount $DIR
+    setup 3 $DIR; says 'warning: the mount hides files.* incoming'
+    umount $DIR; fails touch $DIR/file; fails touch $DIR/incoming/next
+    setup 0 -n $DIR; grep -o 'chattr [^"]*' out | bash -ex
+    mv $DIR/incoming .; grep text incoming/file
+
+    mount -t ramfs none /mnt; setup 3 $DIR; says 'warning: cannot make .* immutable'`);
+});
+
+t.test('the sync log is on for new volumes', { skip }, async (t) => {
+  passes(t, String.raw`
+    setup 3 $USUAL; says 'kernel module.*sync-log off'; grep -o 'scoutfs sync-log off.*' out >off
+    setup 1 --no-sync-log $DIR; says 'has a volume with the sync log'
+    umount $DIR; bash -e off; setup 3 $DIR; setup 0 -n --no-sync-log $DIR
+
+    setup 3 --no-sync-log --meta /dev/newmeta --data /dev/newdata --target /backup/b /mnt/b
+    omits 'sync-log off'; setup 0 -n --no-sync-log /mnt/b`);
+});
+
+t.test('a late metadata device, and the OOM score of the daemon', { skip }, async (t) => {
+  passes(t, String.raw`
+    setup 3 $USUAL; umount $DIR; mv /scratch/{meta,late}
+    fails mount -t scoutfs -o metadev_path=/dev/typo /dev/data $DIR 2>out; omits waiting
+
+    : >out; choom -n 1000 mount $DIR 2>out &
+    until [ -s out ]; do sleep 0.1; done; says 'waiting for the metadata device'
+    mv /scratch/{late,meta}; wait $!; mountpoint $DIR
+
+    # A container may not allow negative scores.
+    lowest=$(choom -n -999 echo -- -999 || choom -n 0 echo 0 || echo 1000)
+    read -r pid _ </run/scoutfs/.mounts/*/pid; [ $(</proc/$pid/oom_score_adj) = $lowest ]`);
+});
+
+t.test('spills go to a disk', { skip }, async (t) => {
+  passes(t, String.raw`
+    spill() {
+      node -e 'import("${new URL('../../host/env/scratch.js', import.meta.url).href}").then(
+        async ({ realScratch }) => { global.file = await realScratch.create();
+          child_process.execSync("ls -l /proc/$PPID/fd >out"); })'
+    }
+    spill; says ' /var/tmp/scoutfs-'
+    TMPDIR=/backup spill; says ' /backup/scoutfs-'
+    mount --bind -o ro /var/tmp /var/tmp; spill; says ' /tmp/scoutfs-'`);
 });

@@ -35,9 +35,11 @@ const PROBLEMS_STATUS = 4;
 const OPTIONS: readonly OptionSpec[] = [
   { long: 'meta', value: 'DEVICE', description: 'The metadata device' },
   { long: 'data', value: 'DEVICE', description: 'The data device' },
-  { long: 'images', value: 'DIR', description: 'Use image files in DIR instead of devices' },
+  { long: 'images', value: 'DIR', description: 'Reserve image files in DIR instead of devices' },
   { long: 'size', value: 'SIZE',
-    description: 'Size of the data image (default: half of the free space)' },
+    description: 'Size of the data image (default: half of the space that the metadata leaves)' },
+  { long: 'no-sync-log',
+    description: 'Create the volume without the sync log, as upstream\'s kernel module requires' },
   { short: 't', long: 'target', value: 'LOCATION', description: 'Archive to a directory or to ' +
     'https://HOST/BUCKET[/PREFIX]; can be repeated, and can start with NAME=' },
   { long: 's3-keys', value: 'FILE', description: 'The access keys of the S3 targets' },
@@ -143,7 +145,8 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
   const [dir, isDry] = [futurePath(args.positional(0)), args.flag('dry-run')];
   const warnings: string[] = [];
   const s: Setup = { args, io, commands, dir, configDir: configDirOf(dir), notes: [],
-    hasSystemd: isUnderSystemd(), warn: (text) => { warnings.push(text); } };
+    hasSystemd: isUnderSystemd(),
+    warn: (text) => { if (!warnings.includes(text)) warnings.push(text); } };
   if (!isDry) {
     // Users must be able to reach the mount point. Secrets get explicit modes.
     process.umask(0o022);
@@ -153,11 +156,11 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
   const due = steps.filter(({ isDone }) => !isDone);
   printPlan(s, steps);
   for (const text of warnings) io.err(WARNING + printable(text));
+  const printedNr = warnings.length;
   if (!isDry && due.length > 0) {
     await confirm(s);
     await apply(s, due);
   }
-  const printedNr = warnings.length;
   const notArchived = isDry ? null : await inspectArchive(s);
   for (const text of warnings.slice(printedNr)) io.err(WARNING + printable(text));
   if (notArchived !== null) warnings.push(notArchived);

@@ -218,7 +218,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
       run: async () => {
         if (found !== null) return;
         await writeKit(kit, { policy: file, archiveId: null, spare }, s.io);
-        createFile(path, file.text);
+        await createFile(path, file.text);
       } },
   ];
   const create: Step[] = [
@@ -267,7 +267,9 @@ async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Prom
   // A later step starts the agent, and the summary names the owner.
   const findings = lines.filter((line) => !/scoutfs archive (run|takeover)/.test(line));
   for (const line of findings) s.io.out(line);
-  if (status !== 0) createFile(rebuildLogOf(s, v.fsid), [...log, ...findings, ''].join('\n'));
+  if (status !== 0) {
+    await createFile(rebuildLogOf(s, v.fsid), [...log, ...findings, ''].join('\n'));
+  }
   // An interrupted drill stays one if it is continued without the option.
   const rebuilt = await storedArchive(s);
   if (rebuilt !== null) checkDrill(s, rebuilt);
@@ -314,9 +316,9 @@ Promise<ArchivePlan> {
   return {
     beforeVolume: [{ name: 'install_kit', isDone: missing.length === 0,
       text: ['Install the keys and the policy of the recovery kit', ...missing].join('\n'),
-      run: () => {
+      run: async () => {
         installKit(kit, { ...s.io, out: () => undefined });
-        if (!fs.existsSync(path)) createFile(path, withOwnComment(s, kit.text));
+        if (!fs.existsSync(path)) await createFile(path, withOwnComment(s, kit.text));
       } }],
     afterMount: [{ name: 'rebuild', isDone: isRebuilt(stored),
       text: `Rebuild the files from ${namesOf(kit.policy)}`

@@ -1,20 +1,30 @@
 /**
  * The names of the devices of `scoutfs setup`: the one to put into fstab, and those that are there.
  *
- * Invariant: a chosen name does not depend on the device's contents, which setup replaces.
+ * Invariant: a chosen name identifies the device, not its contents. setup replaces the contents,
+ * and a snapshot shares them. Decision: docs/decisions/0050-names-identify-devices.md.
  */
 import * as fs from 'node:fs';
-import { dirname, join, resolve } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
 import { hasTag } from '../../env/device/blkid.js';
+import { isMultipathPath } from '../../env/device/udev.js';
 import { isSameDevice } from '../../env/device/writers.js';
-import { namesSafe } from '../../env/os/proc.js';
+import { namesSafe, readSafe } from '../../env/os/proc.js';
 import { tagOf } from '../../mount/fstab.js';
 import type { Setup } from './plan.js';
-import { futurePath } from './plan.js';
+import { futurePath, refuse } from './plan.js';
 
-/** Where udev keeps names that survive a reboot, best first. */
-const STABLE_DIRS =
-  ['/dev/mapper', '/dev/disk/by-id', '/dev/disk/by-partuuid', '/dev/disk/by-path'];
+const LINK_DIRS = ['/dev/mapper', '/dev/disk/by-id', '/dev/disk/by-path', '/dev/disk/by-partuuid'];
+/** Names that survive a reboot, best first. */
+const PREFERENCE = [/\/mapper\//, /\/by-id\/(wwn-|nvme-(eui|uuid)\.|(dm|md)-uuid-)/,
+  /\/by-id\/(?!scsi-[01S])/, /\/by-id\//, /\/by-path\//, /\/by-partuuid\//];
+/**
+ * Links that can lead to another device: a clone has the same partition table, the LUNs of an array
+ * can share a vendor's serial number, and the kernel's numbers change with the order of discovery.
+ */
+const AMBIGUOUS_LINK = /^\/dev\/(block\/|disk\/by-(partuuid\/|partlabel\/|diskseq\/|id\/scsi-[01S]))/;
+/** A multipath device shares its hardware links with each of its paths. */
+const HARDWARE_LINK = /^\/dev\/disk\/by-id\/(?!dm-)/;
 /** udev derives these links from a signature, and removes them with it. */
 const SIGNATURE_LINK = /^\/dev\/disk\/(by-uuid\/|by-label\/|by-id\/lvm-pv-uuid-)/;
 /** These would need another escaping in each of mount options, fstab and generated units. */
@@ -24,21 +34,65 @@ export function isBlockDevice(path: string): boolean {
   return fs.statSync(path, { throwIfNoEntry: false })?.isBlockDevice() === true;
 }
 
-function needsSignature(path: string): boolean {
-  return SIGNATURE_LINK.test(path) || (fs.lstatSync(path).isSymbolicLink() &&
-    needsSignature(resolve(fs.realpathSync(dirname(path)), fs.readlinkSync(path))));
+/** The path, and each path that its symlinks lead through. */
+function linkChain(path: string): string[] {
+  if (!fs.existsSync(path) || !fs.lstatSync(path).isSymbolicLink()) return [path];
+  return [path, ...linkChain(resolve(fs.realpathSync(dirname(path)), fs.readlinkSync(path)))];
+}
+
+/**
+ * All namespaces of an NVMe subsystem claim nvme-MODEL_SERIAL, and the latest event wins it. A serial
+ * number can end like nvme-MODEL_SERIAL_NSID, which is therefore recognized by the shorter link.
+ */
+function isSharedNvmeLink(path: string): boolean {
+  if (!/^\/dev\/disk\/by-id\/nvme-(?!(eui|uuid|nvme)\.)/.test(path)) return false;
+  const shared = path.replace(/_\d+(-part\d+)?$/, '');
+  return shared === path || !fs.existsSync(shared);
+}
+
+const isUnusable = (link: string): boolean => SIGNATURE_LINK.test(link) || isSharedNvmeLink(link);
+
+/** Whether the name can lead to another device after a udev event or a reboot. */
+export function canMove(path: string): boolean {
+  const chain = linkChain(path);
+  if (chain.some((link) => isUnusable(link) || AMBIGUOUS_LINK.test(link))) return true;
+  if (!isBlockDevice(path)) return false;
+  if (chain.length === 1) return !path.startsWith('/dev/mapper/');
+
+  const isMapped = basename(sysfsDirOf(path) ?? '').startsWith('dm-');
+  return isMapped && chain.some((link) => HARDWARE_LINK.test(link));
+}
+
+/** The best link to a block device, if it has a usable one. */
+export function bestLink(device: string): string | undefined {
+  const links = LINK_DIRS.flatMap((dir) => namesSafe(dir).sort().map((name) => join(dir, name)))
+    .filter((link) => !UNSAFE.test(link) && !isUnusable(link) && isSameDevice(link, device));
+  return PREFERENCE.flatMap((kind) => links.filter((link) => kind.test(link)))[0];
+}
+
+function checkNotOnePath(path: string): void {
+  const holders = `${sysfsDirOf(path)}/holders`;
+  const isHeld = namesSafe(holders)
+    .some((name) => readSafe(join(holders, name, 'dm/uuid')).startsWith('mpath-'));
+  if (!isHeld && !isMultipathPath(path)) return;
+  refuse(`${path} is a single path of a multipath device: name that device in /dev/mapper`);
 }
 
 export function stableName(s: Setup, given: string): string {
   const path = resolve(given);
   if (!isBlockDevice(path)) return futurePath(path);
-  const [node, isLost] = [fs.realpathSync(path), needsSignature(path)];
-  if (!isLost && (node !== path || path.startsWith('/dev/mapper/'))) return path;
-  const stable = STABLE_DIRS.flatMap((dir) => namesSafe(dir).sort().map((name) => join(dir, name)))
-    .find((link) => !UNSAFE.test(link) && !SIGNATURE_LINK.test(link) && isSameDevice(link, node));
-  if (stable === undefined) s.warn(`${node} has no stable name, and may be missing after a reboot`);
-  if (isLost) s.warn(`formatting removes the name ${path}: from then on, use ${stable ?? node}`);
-  return stable ?? node;
+  checkNotOnePath(path);
+  if (!canMove(path)) return path;
+
+  const node = fs.realpathSync(path);
+  const name = bestLink(node) ?? node;
+  if (name === node || name.includes('/by-partuuid/')) {
+    s.warn(`${node} has no stable name, and may be missing after a reboot`);
+  }
+  if (linkChain(path).some((link) => SIGNATURE_LINK.test(link))) {
+    s.warn(`formatting removes the name ${path}: from then on, use ${name}`);
+  }
+  return name;
 }
 
 /** Its directory in sysfs; null unless it is a block device. */

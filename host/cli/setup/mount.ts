@@ -1,29 +1,35 @@
 /**
  * The mount of `scoutfs setup`: helpers, cluster key, the line in fstab, and mounting.
  *
- * Invariant: fstab is only appended to. An existing line stays as the administrator has left it.
+ * Invariant: an existing line in fstab keeps the administrator's options. Only device names that
+ * can move, and the dependency on the metadata device, are changed.
  */
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
 import { isDeadVolume } from '../../env/fuse/mount.js';
+import { identifyAgain } from '../../env/device/udev.js';
 import { isSameDevice } from '../../env/device/writers.js';
 import { mountOn } from '../../env/os/mount_table.js';
+import { decodePath, encodePath } from '../../env/os/path_bytes.js';
 import { readSafe } from '../../env/os/proc.js';
 import { listMounts, mountAt } from '../../env/os/rundir.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import type { FstabEntry } from '../../mount/fstab.js';
-import { FSTAB, fstabLine } from '../../mount/fstab.js';
+import { FSTAB, changedLine, fstabLine, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
 import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { checkNoLiveMount } from '../../tools/liveness.js';
 import { withPair } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
-import { mountUnitOf, supervisorUnitOf } from '../mounting/supervision.js';
+import { UDEV_RULES } from '../commands/install-helpers.js';
+import { mountUnitOf, retryUnitOf, supervisorUnitOf } from '../mounting/supervision.js';
 import { isBlockDevice } from './device_names.js';
-import type { Setup, Step } from './plan.js';
-import { call, refuse } from './plan.js';
-import { unitCommand } from './services.js';
-import type { Devices, VolumePlan } from './volume.js';
+import { planMountPoint } from './mount_point.js';
+import type { Devices, Setup, Step } from './plan.js';
+import { call, partialPathOf, refuse, syncPath } from './plan.js';
+import { renameDumpUnits, unitCommand } from './services.js';
+import type { VolumePlan } from './volume.js';
 import { endPendingMkfs, takenPortAdvice } from './volume.js';
 
 const FIXED_OPTIONS = ['metadev_path', 'quorum_slot_nr', 'ro', 'norecovery'];
@@ -62,15 +68,16 @@ function optionsOf(s: Setup, v: VolumePlan, entry: FstabEntry | undefined): read
     if (!entry.options.map(nameOf).includes('data_wait')) {
       s.warn(`${s.dir} has no data_wait=hard in ${FSTAB}, so signals fail reads of offline files`);
     }
-    return entry.options;
+    // That dependency expires 90 s into the boot. The mount helper waits for the device instead.
+    const oldMeta = metaDeviceOf(entry);
+    return entry.options.filter((o) => o !== `x-systemd.requires=${oldMeta}` || given.includes(o))
+      .map((o) => (nameOf(o) === 'metadev_path' ? `metadev_path=${v.meta}` : o));
   }
   // Without a key, every local user could connect to the server's port.
   const defaults = [`cluster_key=${keyPathOf(s)}`, 'data_wait=hard', 'syncfs', '_netdev', 'nofail',
     'x-systemd.mount-timeout=10min'].filter((o) => !given.map(nameOf).includes(nameOf(o)));
-  // By itself, systemd waits only for a source that is a block device.
-  const needs = [...isBlockDevice(v.meta) ? [`x-systemd.requires=${v.meta}`] : [],
-    ...[v.meta, v.data].filter((path) => !isBlockDevice(path))
-      .map((path) => `x-systemd.requires-mounts-for=${dirname(path)}`)];
+  const needs = [v.meta, v.data].filter((path) => !isBlockDevice(path))
+    .map((path) => `x-systemd.requires-mounts-for=${dirname(path)}`);
   const options = [`metadev_path=${v.meta}`, `quorum_slot_nr=${v.slotNr}`, ...defaults,
     ...new Set(needs), ...given];
   parseOptions(options.join());
@@ -87,11 +94,61 @@ async function addToFstab(s: Setup, v: VolumePlan, line: string): Promise<void> 
   fs.appendFileSync(FSTAB, `${separator}${line}\n`, { flush: true });
 }
 
+/** Atomically, because a host with half an fstab does not boot. */
+function replaceFstab(text: string): void {
+  const path = fs.realpathSync(FSTAB);
+  const partial = partialPathOf(path);
+  try {
+    fs.writeFileSync(partial, encodePath(text), { mode: fs.statSync(path).mode, flush: true });
+    fs.renameSync(partial, path);
+  } finally {
+    fs.rmSync(partial, { force: true });
+  }
+  syncPath(dirname(path));
+}
+
+async function updateFstab(s: Setup, v: VolumePlan, entry: FstabEntry, options: readonly string[]):
+Promise<void> {
+  // First, because only fstab has the old name.
+  const oldMeta = metaDeviceOf(entry);
+  if (s.hasSystemd && oldMeta !== v.meta) await renameDumpUnits(oldMeta, v.meta);
+
+  const lines = decodePath(fs.readFileSync(FSTAB)).split('\n');
+  const at = lines.findIndex((line) => isDeepStrictEqual(parseFstab(line), [entry]));
+  const line = lines[at] ?? refuse(`the line of ${s.dir} in ${FSTAB} has just changed: check it`);
+  lines[at] = changedLine(line, v.data, options);
+  replaceFstab(lines.join('\n'));
+
+  if (s.hasSystemd) await systemctl('daemon-reload');
+}
+
+function fstabStep(s: Setup, v: VolumePlan, entry: FstabEntry | undefined,
+  options: readonly string[]): Step {
+  const line = fstabLine(v.data, s.dir, options);
+  if (entry !== undefined && line !== fstabLine(entry.source, s.dir, entry.options)) {
+    return { name: 'fstab', text: `Update the line in ${FSTAB}\n${line}`, isDone: false,
+      run: () => updateFstab(s, v, entry, options) };
+  }
+  return { name: 'fstab', text: `Add a line to ${FSTAB}\n${line}`, isDone: entry !== undefined,
+    run: () => addToFstab(s, v, line) };
+}
+
+async function hasHelpers({ dir, hasSystemd }: Setup): Promise<boolean> {
+  if (!fs.existsSync('/sbin/mount.scoutfs')) return false;
+  if (!hasSystemd) return true;
+
+  for (const unit of [supervisorUnitOf(dir), retryUnitOf(dir)]) {
+    if (await unitProperty(unit, 'LoadState') === 'not-found') return false;
+  }
+  return ['/etc', '/usr/lib'].some((top) => fs.existsSync(join(top, UDEV_RULES)));
+}
+
 async function mount(s: Setup, v: VolumePlan, options: readonly string[]): Promise<void> {
   const { dir } = s;
   endPendingMkfs(s);
-  if (mountOn(dir) === null) fs.mkdirSync(dir, { recursive: true });
   if (s.hasSystemd) {
+    // udev may have seen the devices before its rules were installed.
+    identifyAgain([v.meta, v.data].filter(isBlockDevice));
     await systemctl('daemon-reload');
     await unitCommand(await isDeadVolume(dir) ? 'restart' : 'start', mountUnitOf(dir));
   } else {
@@ -112,20 +169,18 @@ async function explainFailure(s: Setup, v: VolumePlan, e: unknown): Promise<neve
 export async function planMount(s: Setup, v: VolumePlan, entry: FstabEntry | undefined,
   isMounted: boolean): Promise<Step[]> {
   const [options, key] = [optionsOf(s, v, entry), keyPathOf(s)];
-  const line = fstabLine(v.data, s.dir, options);
   const unitFile = s.hasSystemd ? await unitProperty(mountUnitOf(s.dir), 'FragmentPath') : '';
   if (unitFile !== '' && !unitFile.startsWith('/run/systemd/generator')) {
     refuse(`${unitFile} already defines a mount on ${s.dir}: choose another mount point`);
   }
-  const hasHelpers = fs.existsSync('/sbin/mount.scoutfs') &&
-    (!s.hasSystemd || await unitProperty(supervisorUnitOf(s.dir), 'LoadState') !== 'not-found');
   return [
-    ...hasHelpers ? [] : [{ name: 'helpers', text: 'Install the mount helpers and systemd units',
-      isDone: false, run: () => call(s, 'install-helpers', []) }],
+    ...await hasHelpers(s) ? [] : [{ name: 'helpers', isDone: false,
+      text: 'Install the mount helpers, systemd units and udev rules',
+      run: () => call(s, 'install-helpers', []) }],
     ...options.includes(`cluster_key=${key}`) ? [{ name: 'cluster_key', isDone: fs.existsSync(key),
       text: `Create the cluster key ${key}`, run: () => call(s, 'keygen', [key]) }] : [],
-    { name: 'fstab', text: `Add a line to ${FSTAB}\n${line}`, isDone: entry !== undefined,
-      run: () => addToFstab(s, v, line) },
+    fstabStep(s, v, entry, options),
+    await planMountPoint(s),
     { name: 'mount', text: `Mount ${s.dir}`, isDone: isMounted,
       run: () => mount(s, v, options).catch((e: unknown) => explainFailure(s, v, e)) },
   ];

@@ -27,6 +27,11 @@ export interface Setup {
   notes: string[];
 }
 
+export interface Devices {
+  meta: string;
+  data: string;
+}
+
 export interface Step {
   /** For `--json`. */
   name: string;
@@ -81,20 +86,28 @@ export function syncPath(path: string): void {
   }
 }
 
-/** @param contents a number makes a sparse file of that size @throws EEXIST */
-export function createFile(path: string, contents: string | number, mode = 0o600): void {
-  const [partial, top] = [`${path}.setup-partial`, nearestExisting(dirname(path))];
+export const partialPathOf = (path: string): string => `${path}.setup-partial`;
+
+/** @param fill gets the path of the empty file @throws EEXIST */
+export async function createFileWith(path: string, fill: (partial: string) => Promise<void>,
+  mode = 0o600): Promise<void> {
+  const [partial, top] = [partialPathOf(path), nearestExisting(dirname(path))];
   fs.mkdirSync(dirname(path), { recursive: true });
   fs.rmSync(partial, { force: true });
   try {
-    fs.writeFileSync(partial, typeof contents === 'string' ? contents : '', { flag: 'wx', mode });
-    if (typeof contents === 'number') fs.truncateSync(partial, contents);
+    fs.writeFileSync(partial, '', { flag: 'wx', mode });
+    await fill(partial);
     syncPath(partial);
     fs.linkSync(partial, path);
   } finally {
     fs.rmSync(partial, { force: true });
   }
   for (let at = path; at !== top; at = dirname(at)) syncPath(dirname(at));
+}
+
+/** @throws EEXIST */
+export function createFile(path: string, text: string, mode?: number): Promise<void> {
+  return createFileWith(path, (partial) => fs.promises.writeFile(partial, text), mode);
 }
 
 /** Runs another scoutfs command in this process. Only its warnings are printed. */

@@ -70,7 +70,7 @@ async function planCopy(s: Setup, option: string, name: string, steps: Step[],
     refuse(`${from} differs from ${to}, which is in use: to change that, copy the file over it`);
   }
   steps.push({ name: 'copy', text: `Copy ${from} to ${to}`, isDone,
-    run: () => { createFile(to, text); } });
+    run: () => createFile(to, text) });
   return { now: isDone ? to : from, later: to };
 }
 
@@ -80,7 +80,7 @@ Promise<Fields> {
   const isDone = fs.existsSync(identity);
   const [own, recovery] = [newIdentity(s.io.env.random), newIdentity(s.io.env.random)];
   steps.push({ name: 'identity', text: `Create the encryption key ${identity}`, isDone,
-    run: () => { createFile(identity, `# public key: ${own.recipient}\n${own.secret}\n`); } });
+    run: () => createFile(identity, `# public key: ${own.recipient}\n${own.secret}\n`) });
   const earlier = fs.existsSync(policyPathOf(s))
     ? readPolicyFile(policyPathOf(s)).policy.targets[0]?.encrypt?.recipients : undefined;
   if (earlier !== undefined) {

@@ -1,5 +1,5 @@
 /**
- * The services of `scoutfs setup`: supervisor, archive agent and metadata dumps.
+ * The services of `scoutfs setup`: mount retry, supervisor, archive agent and metadata dumps.
  *
  * Invariant: a step is done only on evidence. The agent has reported to its mount, and the first
  * dump is made by the unit that the timer starts, with that unit's environment.
@@ -10,7 +10,7 @@ import { namesSafe } from '../../env/os/proc.js';
 import { systemctl, unitNameOf, unitProperty } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
-import { agentReportAt, agentUnitOf, mountUnitOf, supervisorUnitOf }
+import { agentReportAt, agentUnitOf, mountUnitOf, retryUnitOf, supervisorUnitOf }
   from '../mounting/supervision.js';
 import type { Setup, Step } from './plan.js';
 import { call, createFile, refuse } from './plan.js';
@@ -78,8 +78,20 @@ async function isDumpUsable(s: Setup, status: number): Promise<boolean> {
   return status === 0 || (status === NOT_UPLOADED_STATUS && await isDegraded(s));
 }
 
+const dumpStemOf = (meta: string): string => `scoutfs-dump@${unitNameOf(meta)}`;
+
+/** The dump units are named after the metadata device. The administrator's drop-ins follow it. */
+export async function renameDumpUnits(oldMeta: string, meta: string): Promise<void> {
+  for (const type of ['service', 'timer']) {
+    const dirOf = (device: string): string => `/etc/systemd/system/${dumpStemOf(device)}.${type}.d`;
+    if (!fs.existsSync(dirOf(oldMeta))) continue;
+    fs.cpSync(dirOf(oldMeta), dirOf(meta), { recursive: true, force: false });
+  }
+  await systemctl('disable', '--now', `${dumpStemOf(oldMeta)}.timer`);
+}
+
 async function dumpSteps(s: Setup, v: VolumePlan): Promise<Step[]> {
-  const stem = `scoutfs-dump@${unitNameOf(v.meta)}`;
+  const stem = dumpStemOf(v.meta);
   const [service, timer] = [`${stem}.service`, `${stem}.timer`];
   // `systemctl edit` writes override.conf, which sorts later and so takes precedence.
   const dropIn = `/etc/systemd/system/${service}.d/10-setup.conf`;
@@ -94,7 +106,7 @@ async function dumpSteps(s: Setup, v: VolumePlan): Promise<Step[]> {
         // A `nofail` mount is not ordered before remote-fs.target.
         const text = `[Unit]\nAfter=${mountUnitOf(s.dir)}\n\n`
           + `[Service]\nEnvironment="SCOUTFS_DUMP_OPTIONS=${DUMP_OPTIONS}"\n`;
-        if (!fs.existsSync(dropIn)) createFile(dropIn, text, 0o644);
+        if (!fs.existsSync(dropIn)) await createFile(dropIn, text, 0o644);
         await systemctl('daemon-reload');
         await unitCommand('start', service).catch(async (e: unknown) => {
           // A failing target must not prevent the local dumps, or those on other targets.
@@ -118,13 +130,21 @@ async function dumpOnce(s: Setup, v: VolumePlan): Promise<void> {
   if (!await isDumpUsable(s, status)) refuse('the dump has the problem that is reported above');
 }
 
+async function retrySteps({ dir }: Setup): Promise<Step[]> {
+  const unit = retryUnitOf(dir);
+  if (await unitProperty(unit, 'LoadState') === 'masked') return [];
+  return [{ name: 'mount_retry', text: `Retry the mount if it fails at boot (${unit})`,
+    isDone: await unitProperty(unit, 'UnitFileState') === 'enabled',
+    run: () => unitCommand('enable', unit) }];
+}
+
 export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
   if (!s.hasSystemd) {
     return [{ name: 'dump', text: DUMP_TEXT, isDone: false, run: () => dumpOnce(s, v) }];
   }
   const supervisor = supervisorUnitOf(s.dir);
   const isSupervised = await unitProperty(supervisor, 'LoadState') !== 'masked';
-  const steps = [await agentStep(s, isSupervised), ...await dumpSteps(s, v)];
+  const steps = [...await retrySteps(s), await agentStep(s, isSupervised), ...await dumpSteps(s, v)];
   if (!isSupervised) {
     s.warn(`${supervisor} is masked, so the volume will not be mounted again after a crash`);
     return steps;

@@ -8,7 +8,10 @@
  *     fsid. That file is removed before the first mount.
  *   - old signatures are erased only with --force or to continue that mkfs, and only after both
  *     devices have passed every check
+ *   - mkfs writes through the descriptors that the plan has examined, and only while their names and
+ *     their first MiB are unchanged
  */
+import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { SuperBlock } from '../../core/format.js';
@@ -21,36 +24,32 @@ import { alignedMemory } from '../../env/device.js';
 import { isSameDevice } from '../../env/device/writers.js';
 import { isLocalAddr } from '../../env/host_addr.js';
 import { ipv4String } from '../../env/net.js';
-import { mountOf, mountTable } from '../../env/os/mount_table.js';
+import { mountOn } from '../../env/os/mount_table.js';
 import { readSafe } from '../../env/os/proc.js';
+import { mountAt } from '../../env/os/rundir.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
 import { mkfs, randomFsid, retireVolume } from '../../tools/mkfs.js';
 import { probeDevice } from '../../tools/probe.js';
-import { forChange, forReading, forReadingAlone, withDevice, withPair }
-  from '../../tools/with_devices.js';
-import { bytesText, shellWord } from '../../util/text.js';
+import type { DeviceToOpen } from '../../tools/with_devices.js';
+import { forReading, forReadingAlone, withDevice, withPair } from '../../tools/with_devices.js';
+import { shellWord } from '../../util/text.js';
 import { UsageError } from '../command.js';
-import { parseSize } from '../values.js';
-import { UNSAFE, stableName, usesDevice } from './device_names.js';
-import type { Setup, Step } from './plan.js';
-import { checkOutside, createFile, futurePath, nearestExisting, refuse, syncPath }
-  from './plan.js';
+import { UNSAFE, bestLink, canMove, stableName, usesDevice } from './device_names.js';
+import { DEVICE_BYTES_MIN, imagesIn, planImages } from './images.js';
+import type { Devices, Setup, Step } from './plan.js';
+import { checkOutside, createFile, futurePath, refuse, syncPath } from './plan.js';
 
 const MIB = 2 ** 20;
-const GIB = 2 ** 30;
-const META_IMAGE_BYTES = 64 * GIB;
-/** What the metadata image of one mount occupies before it has many files. */
-const META_IMAGE_USED_BYTES = 2 * GIB;
-const DEVICE_BYTES_MIN = 64 * MIB;
 const LOOPBACK = 0x7f000001;
 const FIRST_PORT = 12345;
 const PORTS_MAX = 100;
 const TCP_LISTEN = '0A';
 
-export interface Devices {
-  meta: string;
-  data: string;
+/** A device as the plan has seen it. It stays open until it is formatted. */
+interface Examined {
+  fd: number;
+  headHash: string;
 }
 
 export interface VolumePlan extends Devices {
@@ -62,10 +61,7 @@ export interface VolumePlan extends Devices {
 
 function givenDevices(s: Setup): Devices | null {
   const [meta, data, images] = ['meta', 'data', 'images'].map((name) => s.args.value(name));
-  if (images !== undefined && (meta ?? data) === undefined) {
-    const dir = futurePath(images);
-    return { meta: join(dir, 'meta.img'), data: join(dir, 'data.img') };
-  }
+  if (images !== undefined && (meta ?? data) === undefined) return imagesIn(futurePath(images));
   if (s.args.flag('size')) throw new UsageError('--size can be used only with --images');
   if ((meta ?? data) === undefined) return null;
   if (meta === undefined || data === undefined || images !== undefined) {
@@ -82,14 +78,33 @@ function checkNoOtherUse(s: Setup, path: string, fstab: readonly FstabEntry[]): 
   refuse(`/etc/fstab uses ${path} for ${other.dir}: use another device, or remove that line`);
 }
 
+/**
+ * The devices of a line in fstab, with better names for those that can move. Such a name may have
+ * moved already, so a running mount, or options that agree on the other device, take precedence.
+ */
+function listedDevices(s: Setup, entry: FstabEntry, given: Devices | null): Devices {
+  const listed = { meta: metaDeviceOf(entry), data: entry.source };
+  // A read-only mount may be that of a snapshot.
+  const m = mountOn(s.dir)?.flags.includes('rw') === true ? mountAt(s.dir) : undefined;
+  const known = m === undefined ? given : { meta: m.metaDevice, data: m.dataDevice };
+  const agrees = known !== null &&
+    (isSameDevice(known.meta, listed.meta) || isSameDevice(known.data, listed.data));
+
+  const actual = agrees ? known : listed;
+  const nameOf = (kind: keyof Devices): string =>
+    (canMove(listed[kind]) ? bestLink(actual[kind]) : undefined) ?? listed[kind];
+  return { meta: nameOf('meta'), data: nameOf('data') };
+}
+
 /** Those of the options, which must agree with the mount point's entry in fstab. */
 export function chooseDevices(s: Setup, fstab: readonly FstabEntry[]): Devices {
   const entry = fstab.find((e) => e.dir === s.dir);
   if (entry?.isScoutfs === false) {
     refuse(`/etc/fstab mounts ${entry.source} on ${s.dir}: choose another mount point`);
   }
-  const listed = entry && { meta: metaDeviceOf(entry), data: entry.source };
-  const devices = givenDevices(s) ?? listed;
+  const given = givenDevices(s);
+  const listed = entry && listedDevices(s, entry, given);
+  const devices = given ?? listed;
   if (devices === undefined) throw new UsageError('give --meta and --data, or --images');
   if (isSameDevice(devices.meta, devices.data)) {
     refuse(`${devices.data} cannot be both the metadata and the data device: name two devices`);
@@ -105,34 +120,6 @@ export function chooseDevices(s: Setup, fstab: readonly FstabEntry[]): Devices {
     if (listed === undefined) checkNoOtherUse(s, path, fstab);
   }
   return listed ?? devices;
-}
-
-/** Release starts at a fill level of the image, so its file system must have room for all of it. */
-function dataImageBytes(s: Setup, path: string): number {
-  const text = s.args.value('size');
-  const wanted = text === undefined ? null : parseSize(text);
-  const size = fs.statSync(path, { throwIfNoEntry: false })?.size;
-  if (size !== undefined) {
-    return wanted === null || wanted === size ? size
-      : refuse(`${path} has ${bytesText(size)}, not ${bytesText(wanted)}: omit --size`);
-  }
-  if (wanted !== null && wanted < DEVICE_BYTES_MIN) refuse('--size must be at least 64M');
-  const { bavail, bsize } = fs.statfsSync(nearestExisting(path));
-  const room = Math.max(0, bavail * bsize - META_IMAGE_USED_BYTES);
-  const bytes = wanted ?? Math.max(1, Math.floor(room / 2 / GIB)) * GIB;
-  return bytes <= room ? bytes : refuse(`${nearestExisting(path)} has room for a data image of ${
-    bytesText(room)}, not ${bytesText(bytes)}: free space, or give a smaller --size`);
-}
-
-function imageSteps(s: Setup, { meta, data }: Devices): Step[] {
-  if (!s.args.flag('images')) return [];
-  if (mountOf(data, mountTable())?.type === 'tmpfs') {
-    s.warn(`${data} is in memory (tmpfs), and will be lost at the next reboot`);
-  }
-  return ([[meta, META_IMAGE_BYTES], [data, dataImageBytes(s, data)]] as const).map(
-    ([path, bytes]) => ({ name: 'image', isDone: fs.existsSync(path),
-      text: `Create the sparse image ${path} (${bytesText(bytes)})`,
-      run: () => { createFile(path, bytes); } }));
 }
 
 const pendingPathOf = (s: Setup): string => join(s.configDir, 'mkfs.pending');
@@ -152,6 +139,12 @@ async function superOf(dev: Device): Promise<SuperBlock | null> {
   return await hasSuperMagic(dev) ? (await readOfflineSuper(dev)).sb : null;
 }
 
+async function headOf(dev: Device): Promise<Uint8Array> {
+  const head = alignedMemory(MIB);
+  await dev.read(0, head);
+  return head;
+}
+
 /** @returns what formatting would destroy @throws unless the device may be formatted */
 async function checkFormattable(s: Setup, dev: Device, pending: bigint | null):
 Promise<string | null> {
@@ -162,8 +155,7 @@ Promise<string | null> {
       + `it with: dd if=/dev/zero of=${shellWord(dev.path)} bs=1M count=1 conv=notrunc,fsync`);
   }
   if (dev.sizeBytes < DEVICE_BYTES_MIN) refuse(`${dev.path} is smaller than 64 MiB: use another`);
-  const head = alignedMemory(MIB);
-  await dev.read(0, head);
+  const head = await headOf(dev);
   const found = await probeDevice(dev) ??
     (pending === null && head.some((byte) => byte !== 0) ? 'unknown data' : null);
   if (found === null || s.args.flag('force')) return found;
@@ -214,27 +206,52 @@ function eraseSignatures({ io: { env } }: Setup, device: Device): Promise<void> 
   });
 }
 
-async function format(s: Setup, d: Devices, fsid: bigint, port: number): Promise<void> {
+/** @param seen absent for an image that this run has created */
+async function checkUnchanged(dev: Device, seen: Examined | undefined): Promise<void> {
+  const expected = seen?.headHash ?? hash('sha256', new Uint8Array(MIB));
+  if (isSameDevice(dev.path, dev.handlePath ?? dev.path) &&
+    hash('sha256', await headOf(dev)) === expected) return;
+  refuse(`${dev.path} has changed since the plan was made, so nothing was formatted: check which `
+    + 'device it is');
+}
+
+async function format(s: Setup, d: Devices, examined: ReadonlyMap<string, Examined>, fsid: bigint,
+  port: number): Promise<void> {
   const { env } = s.io;
-  await withPair(env, forChange(d.meta), forChange(d.data), async (meta, data) => {
+  const reopened = (path: string): DeviceToOpen => {
+    const seen = examined.get(path);
+    return { path, opts: { exclusive: true, handlePath: seen && `/proc/self/fd/${seen.fd}` } };
+  };
+
+  await withPair(env, reopened(d.meta), reopened(d.data), async (meta, data) => {
+    for (const { fd } of examined.values()) fs.closeSync(fd);
+
     // The plan may have waited long for its confirmation.
     const pending = pendingFsid(s, d);
-    for (const dev of [meta, data]) await checkFormattable(s, dev, pending);
+    for (const dev of [meta, data]) {
+      await checkUnchanged(dev, examined.get(dev.path));
+      await checkFormattable(s, dev, pending);
+    }
+
     await retireVolume(meta, data);
     if (pending === null) {
       endPendingMkfs(s);
-      createFile(pendingPathOf(s), `${fsid} ${d.meta} ${d.data}`);
+      await createFile(pendingPathOf(s), `${fsid} ${d.meta} ${d.data}`);
     }
     if (s.args.flag('force') || pending !== null) {
       for (const dev of [meta, data]) await eraseSignatures(s, dev);
     }
     await mkfs(meta, data,
-      { slots: [{ nr: 0, addr: LOOPBACK, port }], fsid, force: true, allowSmallSize: true },
+      { slots: [{ nr: 0, addr: LOOPBACK, port }], fsid, force: true, allowSmallSize: true,
+        syncLog: !s.args.flag('no-sync-log') },
       { clock: env.clock, random: env.random, remark: () => undefined });
   });
 }
 
-async function existingVolume({ io: { env } }: Setup, d: Devices):
+const syncLogOffCommand = (d: Devices): string =>
+  `scoutfs sync-log off ${shellWord(d.meta)} ${shellWord(d.data)}`;
+
+async function existingVolume({ args, io: { env } }: Setup, d: Devices):
 Promise<{ fsid: bigint; slotNr: number } | null> {
   if (!fs.existsSync(d.meta) || !fs.existsSync(d.data)) return null;
   const [meta, data] = await withPair(env, forReading(d.meta), forReading(d.data),
@@ -245,13 +262,31 @@ Promise<{ fsid: bigint; slotNr: number } | null> {
     refuse(`${d.meta} has the volume of a cluster or another host, and setup is for a single `
       + 'host: check the device names, or follow deployment.md of the manual');
   }
+  if (args.flag('no-sync-log') && meta.syncLog === true) {
+    refuse(`${d.meta} has a volume with the sync log: omit --no-sync-log, or unmount it and run `
+      + `"${syncLogOffCommand(d)}"`);
+  }
   return { fsid: meta.hdr.fsid, slotNr: slot.nr };
+}
+
+/** For devices without a volume: only the administrator can tell whether they are the right ones. */
+function checkNotMoved(s: Setup, fstab: readonly FstabEntry[]): void {
+  const entry = fstab.find((e) => e.dir === s.dir);
+  if (entry === undefined || s.args.flag('meta')) return;
+
+  const name = [metaDeviceOf(entry), entry.source].find(canMove);
+  if (name === undefined) return;
+  refuse(`the devices of ${s.dir} in ${FSTAB} are not one volume, and ${name} may have moved to `
+    + 'another device: name the right ones with --meta and --data');
 }
 
 export async function planVolume(s: Setup, d: Devices, fstab: readonly FstabEntry[]):
 Promise<VolumePlan> {
-  const steps = imageSteps(s, d);
+  const steps = planImages(s, d);
   const [existing, pending] = [await existingVolume(s, d), pendingFsid(s, d)];
+  if (existing === null) checkNotMoved(s, fstab);
+
+  const examined = new Map<string, Examined>();
   let text = `Format ${d.meta} for metadata and ${d.data} for data`;
   for (const path of existing === null ? [d.meta, d.data] : []) {
     // A name in the mount point's own line can lead to another disk after a reboot.
@@ -262,10 +297,18 @@ Promise<VolumePlan> {
       if (found !== null) text += `; this DESTROYS ${found} on ${path}`;
       const advice = path === d.meta ? metaSizeAdvice(deviceBlocks(dev, 'large')) : null;
       if (advice !== null) refuse(`${path}: ${advice}: use a larger device`);
+
+      const headHash = hash('sha256', await headOf(dev));
+      examined.set(path, { fd: fs.openSync(dev.handlePath ?? path, 'r'), headHash });
     });
   }
+  if (existing === null && !s.args.flag('no-sync-log')) {
+    text += '\nThe sync log will be on, unless you give --no-sync-log.'
+      + `\nUpstream's kernel module can then mount the volume only after: ${syncLogOffCommand(d)}`;
+  }
+
   const fsid = existing?.fsid ?? pending ?? randomFsid(s.io.env.random);
   steps.push({ name: 'mkfs', text, isDone: existing !== null,
-    run: async () => format(s, d, fsid, await freePort(s, fstab)) });
+    run: async () => format(s, d, examined, fsid, await freePort(s, fstab)) });
   return { ...d, isNew: existing === null, fsid, slotNr: existing?.slotNr ?? 0, steps };
 }

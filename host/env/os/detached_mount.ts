@@ -1,5 +1,5 @@
 /**
- * Mounts that are attached nowhere (fsmount(2)).
+ * Mounts that are attached nowhere (fsmount(2), open_tree(2)).
  *
  * Such a mount is in no mount table, so df does not list it and new mount namespaces do not copy
  * it. It exists while a descriptor refers to it.
@@ -7,11 +7,13 @@
 import * as fs from 'node:fs';
 import { errnoError, errnoName } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
-import { HOST_ARCH } from '../arch.js';
+import { HOST_ARCH, O_CLOEXEC } from '../arch.js';
 import { lazyBindings } from '../ffi.js';
 
 /** FSOPEN_CLOEXEC and FSMOUNT_CLOEXEC. */
 const CLOEXEC = 1;
+const AT_FDCWD = -100;
+const OPEN_TREE_CLONE = 1;
 const FSCONFIG_SET_STRING = 1;
 const FSCONFIG_CMD_CREATE = 6;
 /** MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC */
@@ -22,6 +24,7 @@ const load = lazyBindings((ffi) => ({
   fsconfig: ffi.func(
     'long syscall(long nr, long fd, long cmd, const char *key, const char *value, long aux)'),
   fsmount: ffi.func('long syscall(long nr, long fd, long flags, long attributes)'),
+  openTree: ffi.func('long syscall(long nr, long dir, const char *path, long flags)'),
   errno: () => ffi.errno(),
 }));
 
@@ -46,4 +49,14 @@ number {
   } finally {
     fs.closeSync(context);
   }
+}
+
+/** @returns an O_PATH descriptor of a bind mount of `dir`, without the mounts below it */
+export function cloneDetached(dir: string): number {
+  const c = load();
+  if (c === null || HOST_ARCH === null) throw errnoError('ENOSYS', 'koffi cannot be loaded');
+
+  const fd = c.openTree(HOST_ARCH.syscall.openTree, AT_FDCWD, dir, OPEN_TREE_CLONE | O_CLOEXEC);
+  if (fd < 0) throw errnoError(errnoName(c.errno()));
+  return fd;
 }
