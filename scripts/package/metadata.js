@@ -34,7 +34,8 @@ fi`,
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
   systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*' 'scoutfs-mount-retry@*' || true
-  systemctl disable scoutfs-dump@.timer scoutfs-archive@.service scoutfs-mount-retry@.service || true
+  systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true
+  systemctl disable scoutfs-mount-retry@.service || true
 fi`,
   afterRemoval: '[ ! -d /run/systemd/system ] || systemctl daemon-reload || true',
 };

@@ -111,6 +111,17 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
     'text\n/dev/disk/by-id/d');
   });
 
+  await t.test('the dump units follow a better device name', async (t) => {
+    const output = await host.run(`cd /dev/mapper; truncate -s 64G m4 d4
+      m=$(losetup -f --show m4); d=$(losetup -f --show d4); trap 'losetup -d $m $d' EXIT
+      rm -f /dev/disk/by-id/*; scoutfs setup --meta $m --data $d --target /backup/r /mnt/r >&2
+      cd /etc/systemd/system; touch scoutfs-dump@$(systemd-escape -p $m).service.d/own.conf
+      ln -s $m /dev/disk/by-id/better; scoutfs setup /mnt/r >&2; umount /mnt/r >&2
+      ls *better.service.d timers.target.wants`);
+    t.match(output, /own\.conf[^]*better\.timer/);
+    t.notMatch(output, 'loop');
+  });
+
   await t.test('a bucket with a private CA', { skip: noOpenssl }, async (t) => {
     const { s3, cert } = await tlsServer(t, 'localhost');
     await host.forward(s3.port);

@@ -18,6 +18,7 @@
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { UDEV_RULES } from '../../env/device/udev.js';
 import { LOG_DIR } from '../../env/os/log_dir.js';
 import { packageUrl, programUrl } from '../../env/paths.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -38,7 +39,6 @@ const COMPLETIONS: Readonly<Record<Shell, string>> = {
 
 /** Where the .deb and the .rpm install the package. They own their helpers. */
 export const PACKAGED_ROOT = '/usr/lib/scoutfs';
-export const UDEV_RULES = 'udev/rules.d/69-scoutfs.rules';
 const UNIT_FILE = /\.(service|timer)$/;
 /** A unit's command line that starts one of our programs; the group is its name. */
 const UNIT_PROGRAM = /(?<=^Exec\w+=)\/\S*\/(scoutfs[\w-]*)(?= |$)/gm;

@@ -46,7 +46,8 @@ async function startDependents(io: CommandIo, mountUnit: string): Promise<void> 
 export async function retryBootMount(io: CommandIo, dir: string): Promise<void> {
   const unit = mountUnitOf(dir);
   const isDue = (): boolean => !wasMounted(dir) && !wasRefused(dir) && mountOn(dir) === null;
-  const isDefined = async (): Promise<boolean> => await unitProperty(unit, 'LoadState') === 'loaded';
+  const isDefined = async (): Promise<boolean> =>
+    await unitProperty(unit, 'LoadState') === 'loaded';
 
   for (let attempt = 0; isDue() && await isDefined(); attempt++) {
     const delayMs = backoffMs(RETRY_FIRST_MS, attempt, RETRY_MAX_MS);

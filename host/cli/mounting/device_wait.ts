@@ -1,5 +1,5 @@
 /**
- * Waits for a metadata device that appears late at boot. The init system knows only the data device.
+ * Waits for a metadata device that appears late at boot. systemd knows only the data device.
  *
  * Invariant: a mount that is typed with a wrong path still fails at once.
  */

@@ -22,7 +22,8 @@ const PREFERENCE = [/\/mapper\//, /\/by-id\/(wwn-|nvme-(eui|uuid)\.|(dm|md)-uuid
  * Links that can lead to another device: a clone has the same partition table, the LUNs of an array
  * can share a vendor's serial number, and the kernel's numbers change with the order of discovery.
  */
-const AMBIGUOUS_LINK = /^\/dev\/(block\/|disk\/by-(partuuid\/|partlabel\/|diskseq\/|id\/scsi-[01S]))/;
+const AMBIGUOUS_LINK =
+  /^\/dev\/(block\/|disk\/by-(partuuid\/|partlabel\/|diskseq\/|id\/scsi-[01S]))/;
 /** A multipath device shares its hardware links with each of its paths. */
 const HARDWARE_LINK = /^\/dev\/disk\/by-id\/(?!dm-)/;
 /** udev derives these links from a signature, and removes them with it. */
@@ -41,8 +42,8 @@ function linkChain(path: string): string[] {
 }
 
 /**
- * All namespaces of an NVMe subsystem claim nvme-MODEL_SERIAL, and the latest event wins it. A serial
- * number can end like nvme-MODEL_SERIAL_NSID, which is therefore recognized by the shorter link.
+ * All namespaces of an NVMe subsystem claim nvme-MODEL_SERIAL, and the latest event wins it. A
+ * serial number can end like nvme-MODEL_SERIAL_NSID, so that form is known by its shorter link.
  */
 function isSharedNvmeLink(path: string): boolean {
   if (!/^\/dev\/disk\/by-id\/nvme-(?!(eui|uuid|nvme)\.)/.test(path)) return false;

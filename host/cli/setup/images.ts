@@ -1,6 +1,6 @@
 /**
  * The image files of `scoutfs setup --images`: their sizes, and the reservation of their space.
- * A volume cannot commit while a write to a hole fails, so a full disk would block even its readers.
+ * A volume cannot commit while a write to a hole fails, so a full disk would block even readers.
  *
  * Invariants
  *   - a new image gets its name only with all of its space
@@ -65,9 +65,10 @@ function newSizes(s: Setup, d: Devices): { meta: number; data: number } {
     Math.max(DEVICE_BYTES_MIN, roundDown(rest / 2, rest < 2 * GIB ? DEVICE_BYTES_MIN : GIB));
   if (missingBytes(d.data, data) <= rest) return { meta, data };
 
+  const remedy = rest < DEVICE_BYTES_MIN ? 'use another file system' : 'give a smaller --size';
   return refuse(`${nearestExisting(dirname(d.data))} has room for ${bytesText(room)}, but the `
-    + `images need ${bytesText(meta)} for metadata and ${bytesText(data)} for data: free space, or ${
-      rest < DEVICE_BYTES_MIN ? 'use another file system' : 'give a smaller --size'}`);
+    + `images need ${bytesText(meta)} for metadata and ${bytesText(data)} for data: `
+    + `free space, or ${remedy}`);
 }
 
 /** How much to reserve from the start of two existing images. */

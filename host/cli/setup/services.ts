@@ -144,7 +144,8 @@ export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
   }
   const supervisor = supervisorUnitOf(s.dir);
   const isSupervised = await unitProperty(supervisor, 'LoadState') !== 'masked';
-  const steps = [...await retrySteps(s), await agentStep(s, isSupervised), ...await dumpSteps(s, v)];
+  const steps =
+    [...await retrySteps(s), await agentStep(s, isSupervised), ...await dumpSteps(s, v)];
   if (!isSupervised) {
     s.warn(`${supervisor} is masked, so the volume will not be mounted again after a crash`);
     return steps;

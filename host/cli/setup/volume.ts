@@ -8,8 +8,8 @@
  *     fsid. That file is removed before the first mount.
  *   - old signatures are erased only with --force or to continue that mkfs, and only after both
  *     devices have passed every check
- *   - mkfs writes through the descriptors that the plan has examined, and only while their names and
- *     their first MiB are unchanged
+ *   - mkfs writes through the descriptors that the plan has examined, and only while their names
+ *     and their first MiB are unchanged
  */
 import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
@@ -269,7 +269,7 @@ Promise<{ fsid: bigint; slotNr: number } | null> {
   return { fsid: meta.hdr.fsid, slotNr: slot.nr };
 }
 
-/** For devices without a volume: only the administrator can tell whether they are the right ones. */
+/** For devices without a volume: only the administrator can tell if they are the right ones. */
 function checkNotMoved(s: Setup, fstab: readonly FstabEntry[]): void {
   const entry = fstab.find((e) => e.dir === s.dir);
   if (entry === undefined || s.args.flag('meta')) return;

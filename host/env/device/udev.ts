@@ -4,6 +4,8 @@
 import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 
+/** Our rules, below /etc or /usr/lib. */
+export const UDEV_RULES = 'udev/rules.d/69-scoutfs.rules';
 const TIMEOUT_MS = 30_000;
 
 const hasUdev = (): boolean => fs.existsSync('/run/udev/control');
