@@ -5,6 +5,7 @@
  *   /usr/local/lib/systemd/system    the units in packaging/
  *   /usr/local/share/man/man8        manual pages
  *   /usr/local/share/...             completion for bash, zsh and fish
+ *   /etc/udev/rules.d                the udev rules; /usr/local may be mounted too late for them
  *   /etc/logrotate.d                 rotation of the log
  *   <prefix>/{sbin,lib/systemd/system,share,etc}     the same with --prefix
  *   /var/log/scoutfs                 the log directory; not with --prefix, and never removed
@@ -17,6 +18,7 @@
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { UDEV_RULES } from '../../env/device/udev.js';
 import { LOG_DIR } from '../../env/os/log_dir.js';
 import { packageUrl, programUrl } from '../../env/paths.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -46,6 +48,8 @@ interface Places {
   units: string;
   share: string;
   etc: string;
+  /** The parent of udev/rules.d, if that is not `etc`. */
+  lib?: string;
 }
 
 /** The installation that the helpers start. `mark` is the comment that identifies them. */
@@ -111,6 +115,8 @@ export function helperFiles(p: Places, r: Runtime, commands: readonly CommandSpe
         starter(r, 'umount.fuse.scoutfs', withoutMounts(type) + WITHOUT_NODE)),
     ]),
     ...names('packaging').filter((name) => UNIT_FILE.test(name)).map(unit),
+    { path: join(p.lib ?? p.etc, UDEV_RULES), mode: 0o644,
+      text: `# ${r.mark}\n${read(`packaging/${basename(UDEV_RULES)}`)}` },
     { path: join(p.etc, 'logrotate.d/scoutfs'), mode: 0o644, isConfig: true,
       text: `# ${r.mark}\n${read('packaging/scoutfs.logrotate')}` },
     ...names('docs/man').filter((name) => name.endsWith('.8')).map((name) =>
@@ -210,7 +216,7 @@ export function installHelpersCommand(commands: () => readonly CommandSpec[]): C
     name: 'install-helpers',
     group: 'Setup',
     args: [],
-    description: 'Install mount helpers, systemd units, log rotation, man pages and ' +
+    description: 'Install mount helpers, systemd units, udev rules, log rotation, man pages and ' +
       'shell completion',
     options: [
       { long: 'prefix', value: 'DIR',
