@@ -35,7 +35,7 @@ function isWritableDisk(dir: string): boolean {
 }
 
 /** The directory for large temporary files. Many distributions keep /tmp in memory. */
-function scratchDir(): string {
+export function scratchDir(): string {
   const isChosen = ['TMPDIR', 'TMP', 'TEMP'].some((name) => (process.env[name] ?? '') !== '');
   return !isChosen && isWritableDisk('/var/tmp') ? '/var/tmp' : tmpdir();
 }

@@ -187,10 +187,10 @@ void t.test('an unusable mount point or address', { skip }, async (tt) => {
   fs.mkdirSync(join(rig.dir, 'mnt2'));
   refused(tt, 'a slot that is in use', mount(rig, { dir: join(rig.dir, 'mnt2') }),
     new RegExp(`quorum slot 0 is in use by the mount at .*mnt \\(process ${pid}\\)`));
-  // the other run directory knows nothing of the live mount: its socket is in the way
+  // the other run directory knows nothing of the live mount: it answers the probe
   refused(tt, 'the same, from elsewhere', other.scoutfs('mount', '--log', other.log, '-o',
     `metadev_path=${rig.meta},quorum_slot_nr=0`, rig.data, other.mnt),
-  new RegExp(`127\\.0\\.0\\.1:${port}.*in use`));
+  /meta\.img: the volume is in use by another host or container/);
   sh('echo text > file && cat file', rig.mnt);
   rig.umount();
   tt.strictSame([...traces(rig), ...traces(other)], [], 'nothing is left');

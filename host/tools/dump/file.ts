@@ -7,7 +7,6 @@
  * it is used, so input from a pipe is first copied to a temporary file.
  */
 import * as fs from 'node:fs';
-import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { isDump } from './reader.js';
@@ -17,6 +16,7 @@ import { hasSuperMagic } from '../../disk/super.js';
 import type { Device } from '../../env/device.js';
 import type { Env } from '../../env/env.js';
 import { O_TMPFILE, canLinkOpenFiles, linkOpenFile } from '../../env/os/tree_calls.js';
+import { scratchDir } from '../../env/scratch.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { bytesText, hex16 } from '../../util/text.js';
@@ -315,7 +315,7 @@ export async function withDumpOutput<T>(env: Env, path: string, source: string |
 
 /** Copies a pipe into an unlinked temporary file, and opens that. */
 async function openPipe(env: Env, fd: number, name: string): Promise<Device> {
-  const dir = fs.mkdtempSync(join(tmpdir(), 'scoutfs-dump-'));
+  const dir = fs.mkdtempSync(join(scratchDir(), 'scoutfs-dump-'));
   const copy = join(dir, 'dump');
   const forget = removeOnSignal(copy);
   try {
