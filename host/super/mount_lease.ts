@@ -13,6 +13,8 @@ import type { MountedLookup } from './lookup.js';
 import type { Volume } from './volume.js';
 
 const POLL_MS = 1000;
+/** A reading for every record of the sync log would slow fsync down by up to a tenth. */
+const FLUSH_TRUST_MS = 100;
 
 export interface MountLeaseDeps {
   clock: Clock;
@@ -45,7 +47,7 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
   const lease = new WriteLease({
     clock: d.clock, metaDevice: vol.metaDevice, fsid: vol.metaSuper.hdr.fsid,
     slots: presentSlots(vol.metaSuper.qconf), slotNr: vol.options.quorumSlotNr, rid: vol.rid,
-    pollMs: POLL_MS,
+    pollMs: POLL_MS, flushTrustMs: FLUSH_TRUST_MS,
     term: () => client.serverTerm,
     check: checkMounted,
     read: ({ latest }) => { client.follow(latest); },

@@ -168,6 +168,7 @@ t.test('a replaced host whose clocks stood still completes no fsync', async (t) 
   for (const syncLog of [false, true]) {
     const { hosts, world, first } = await mounted({ syncLog });
     const { ino } = await world.run(first.kernel.create(ROOT_INO, 'late'));
+    await world.clock.advance(200);
     const pausedMs = world.nowMs;
     await takeOver(hosts);
 

@@ -4,7 +4,7 @@
  * A mount whose server is a thread of its own process creates a file, writes a block to it and
  * syncs it. The file's data is flushed while the mount writes its blocks. One flush covers those and
  * the server's blocks, and another the super block. The server gets the blocks it needs from the
- * mount's memory. With one slot, the quorum block is read during each metadata flush.
+ * mount's memory. With one slot, it reads the quorum block during each flush.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
@@ -71,7 +71,7 @@ t.test('device I/O for one fsync on a follower', async (t) => {
     'mount data write': 1, 'mount data flush': 1,
     'mount meta write': 1, 'mount meta flush': 1,
     'server meta read': 4, 'server meta write': 3, 'server meta flush': 2,
-    'mount slot read': 1, 'server slot read': 2,
+    'server slot read': 2,
   }, 'one commit of the server ends the transaction and opens the next');
 });
 
