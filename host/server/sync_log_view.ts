@@ -11,7 +11,7 @@
  *
  * Spec: sync-log.md 9.
  */
-import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, LogTrees } from '../core/format.js';
+import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BlockRef, LogTrees } from '../core/format.js';
 import type { SuperBlock } from '../core/format.js';
 import { blockCrc, checkBlock } from '../disk/block.js';
 import { overlayDevice } from '../disk/overlay.js';
@@ -20,7 +20,7 @@ import { firstRecords, recordsBeforeData } from '../disk/sync_log/changes.js';
 import { syncLogBlocks } from '../disk/sync_log/location.js';
 import { SYNC_LOG_CORRUPT, readSyncLog } from '../disk/sync_log/read.js';
 import type { SyncLog } from '../disk/sync_log/read.js';
-import { makeWalker } from '../disk/tree.js';
+import { makeWalker, rawRef } from '../disk/tree.js';
 import type { LargeBlock } from '../disk/tree.js';
 import type { Device } from '../env/device.js';
 import type { Random } from '../env/random.js';
@@ -83,16 +83,30 @@ export class ReplayedView {
     return this.dataBlocks.size === 0 ? device : overlayDevice(device, this.dataBlocks);
   }
 
-  /** Those in the intact leaves. */
+  /** Those in the intact leaves. A stale leaf would list blocks as free that are now in use. */
   private openTransactions(): OpenTransaction[] {
     const { logsRoot, hdr: { fsid } } = this.sb;
     const found: OpenTransaction[] = [];
+    const refSeqs = new Map([[logsRoot.ref.blkno, logsRoot.ref.seq]]);
     const problem = (text: string): void => { this.missing ??= `logs_root is corrupt: ${text}`; };
 
     makeWalker(this.base).btree(logsRoot.ref, logsRoot.height, { problem, block: (leaf, items) => {
-      const bad = checkBlock(leaf.bytes, { magic: BLOCK_MAGIC_BTREE, fsid, blkno: leaf.blkno });
-      if (bad !== null) problem(bad);
-      if (bad !== null || leaf.view.getUint8(LEVEL_OFFSET) !== 0) return;
+      const { blkno } = leaf;
+      const seq = refSeqs.get(blkno);
+      const bad = seq === undefined ? `block ${blkno} has no valid parent`
+        : checkBlock(leaf.bytes, { magic: BLOCK_MAGIC_BTREE, fsid, blkno, seq });
+      if (bad !== null) {
+        problem(bad);
+        return;
+      }
+
+      if (leaf.view.getUint8(LEVEL_OFFSET) !== 0) {
+        for (const { val } of items.filter((item) => item.val.byteLength >= BlockRef.size)) {
+          const child = rawRef(val, 0);
+          refSeqs.set(child.blkno, child.seq);
+        }
+        return;
+      }
 
       for (const { val: value } of items) {
         try {

@@ -336,7 +336,8 @@ class Repair {
     const logs = new SyncLogs(trees, {
       valid: this.metaSuper?.sb ?? null, isRolledBack: isOutdated && opts.keepsSuper === true,
       mayDiscard: opts.discardsSyncLog === true, forcesReplay: opts.replaysSyncLog === true,
-      isDryRun: opts.dryRun === true, data: this.fileData, random: opts.random,
+      isDryRun: opts.dryRun === true, hasDataSuper: supers.data !== undefined,
+      data: this.fileData, random: opts.random,
     });
     // After a mkfs of both devices, nothing shows whether the former volume had the log on.
     const isUnknown = supers.isReformatted && supers.data === undefined;

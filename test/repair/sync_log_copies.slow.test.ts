@@ -4,6 +4,8 @@
  */
 import t from 'tap';
 import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, ROOT_INO } from '../../host/core/format.js';
+import { readOfflineSuper } from '../../host/disk/super.js';
+import { ReplayedView } from '../../host/server/sync_log_view.js';
 import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
 import { checkVolume } from '../../host/tools/check.js';
 import { dumpTo, loadFrom } from '../lib/dumps.js';
@@ -125,6 +127,57 @@ t.test('a clone recovers from its own crashes', async (t) => {
   await clone.fsync('c', 'c');
   t.ok(clone.m.client.trans.syncLog?.capture.hasLoggedData);
   t.equal(await mountAndRead(clone.v), 'kabc');
+});
+
+t.test('file data that a clone writes outdates the log of the original', async (t) => {
+  const s = await Site.logged();
+  const v = copyOf(s.v);
+  await s.clone(v.meta);
+  await repair(v, { discardsSyncLog: true });
+  const clone = await Site.of(v);
+  await clone.fsync('b', 'b');
+  await clone.commit();
+  await t.rejects(mountAndRead({ meta: s.v.meta, data: clone.v.data }), OUTDATED);
+});
+
+t.test('a copy that has reached the server of the original is not outdated by it', async (t) => {
+  const { w, v } = await Site.logged();
+  const [meta, data] = [w.addDevice('m2', v.meta.sizeBytes), w.addDevice('d2', v.data.sizeBytes)];
+  meta.load(v.meta);
+  data.load(v.data);
+  await w.run(SimMount.start(w.host(2), { meta, data }, { slotNr: null }).catch(() => null));
+  const copy =
+    { meta: new SimDevice('meta', meta.sizeBytes), data: new SimDevice('data', data.sizeBytes) };
+  copy.meta.load(meta);
+  copy.data.load(data);
+  t.equal(await mountAndRead(copy), 'ka');
+});
+
+t.test('the original restores its data after the replay of an undetected copy', async (t) => {
+  const s = await Site.logged();
+  const meta = s.v.meta.copy({});
+  await s.fsync('a', 'N');
+  const snapshot = await Site.of({ meta, data: s.v.data }, 'ro');
+  const original = copyOf({ meta: s.v.meta, data: snapshot.v.data });
+  await t.rejects(mountAndRead(original), OUTDATED);
+  await repair(original, { replaysSyncLog: true });
+  t.equal(await mountAndRead(original), 'kN');
+});
+
+t.test('--discard-sync-log writes nothing to a wrong data device', async (t) => {
+  const { meta, data: { sizeBytes } } = copyOf((await Site.logged()).v);
+  const data = new SimDevice('other', sizeBytes);
+  await t.rejects(repair({ meta, data }, { discardsSyncLog: true }), { code: 'WRONG_DEVICE' });
+  t.equal(data.stats.writes, 0);
+});
+
+t.test('the logs in a stale block of logs_root are not replayed in memory', async (t) => {
+  const { meta } = copyOf((await Site.logged(false)).v);
+  const { sb } = await readOfflineSuper(meta);
+  sb.logsRoot.ref.seq ^= 1n;
+  const view = await ReplayedView.of(meta, sb, ENV.random);
+  t.strictSame(view.logs, []);
+  t.match(view.missing, /logs_root is corrupt/);
 });
 
 t.test('by default, a snapshot mounts without a write to the data device', async (t) => {

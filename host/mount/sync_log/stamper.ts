@@ -10,6 +10,7 @@
  * Spec: sync-log.md 10.
  */
 import type { SuperBlock } from '../../core/format.js';
+import { cloneIdOf } from '../../disk/clone_id.js';
 import { readOfflineSuper } from '../../disk/super.js';
 import { dataMismatch, writeDataStamp } from '../../disk/sync_log/data_stamp.js';
 import type { DataBuffer } from '../../disk/data_buffer.js';
@@ -42,12 +43,17 @@ export class Stamper {
 
     const readSuper = async (): Promise<SuperBlock> => (await readOfflineSuper(metaDevice)).sb;
     const mismatch = await dataMismatch(dataDevice, sb.hdr.fsid, readSuper).catch(asScoutfsError);
-    if (mismatch === null) await this.stamp(seq);
+    if (mismatch !== null) return;
+
+    // A copy can reach the original's server (super/same_volume.ts), whose seq would outdate it.
+    const isOwnSeq = await readSuper().then((stored) => stored.seq >= seq, () => false);
+    if (isOwnSeq) await this.stamp(seq);
   }
 
   /** Outdates the log of the transaction that has ended. @param seq of the next transaction */
   async committed(seq: number, ended: Capture): Promise<void> {
-    if (this.d.options.syncLogData !== 1) return;
+    // Even without logged data, a clone's writes outdate the logs of its original.
+    if (this.d.options.syncLogData !== 1 && cloneIdOf(this.d.sb) === 0) return;
 
     const isDue = this.isStamped ? ended.hasLoggedData : ended.hasWrittenData;
     if (isDue) await this.stamp(seq);

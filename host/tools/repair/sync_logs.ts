@@ -45,6 +45,8 @@ export interface SyncLogOptions {
   /** Write the logged file data even if the data device may have newer data. */
   forcesReplay: boolean;
   isDryRun: boolean;
+  /** Without its super block, the data device may still be refused as the wrong one. */
+  hasDataSuper: boolean;
   data: FileData;
   random: Random;
 }
@@ -184,7 +186,7 @@ export class SyncLogs {
       if (!o.forcesReplay) return `${name} is not safe to replay: ${mismatch}`;
       this.damage.push({ id: 'CHK_SYNC_LOG', message: `${name} is replayed although ${mismatch}` });
     }
-    if (!o.mayDiscard) return null;
+    if (!o.mayDiscard || !o.hasDataSuper) return null;
 
     if (o.isDryRun) {
       this.notes.push(`A dry run cannot tell whether the file data in ${name} can be written. If `
