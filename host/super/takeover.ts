@@ -6,7 +6,7 @@
  * host has no record. Either it died in a reboot, or it is running on another host.
  *
  * Invariants
- *   - nothing but the probe block is written before all strangers have stayed silent
+ *   - nothing but the probe blocks is written before all strangers have stayed silent
  *   - without strangers nothing is written, and there is no wait
  *
  * Design: decisions/0048-writes-need-a-lease.md.
@@ -25,6 +25,7 @@ import { latestElection, leadersToFence, presentSlots, quorumEvent, serverSlot }
   '../server/quorum/quorum_block.js';
 import { SlotPoller } from '../server/quorum/slot_poller.js';
 import { hex16 } from '../util/text.js';
+import { probeDataOwner } from './data_owner.js';
 import type { MountedLookup } from './lookup.js';
 import type { Volume } from './volume.js';
 
@@ -144,7 +145,11 @@ export async function prepareTakeover(d: TakeoverDeps): Promise<SlotClaim> {
 
   const inSlot = await survey.strangersInSlot();
   const strangers = [...new Set([...inSlot, ...await survey.strangersAtOurAddresses()])];
-  if (strangers.length > 0) await requireSilence(d, survey, strangers);
+  if (strangers.length > 0) {
+    const silence = requireSilence(d, survey, strangers);
+    // The mounts that a snapshot records are silent too.
+    await (d.vol.options.readOnly ? silence : probeDataOwner(d.env, d.vol, silence));
+  }
 
   const { own } = survey;
   if (own !== undefined) {

@@ -8,8 +8,9 @@ import { MountProbe } from '../../host/disk/mount_probe.js';
 import { PROBE_OFFSET } from '../../host/disk/probe_block.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import { WriteLease } from '../../host/server/quorum/write_lease.js';
+import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
 import { nightly } from '../lib/mounted.js';
-import type { SimMount, SimVolumeOptions } from '../lib/simmount.js';
+import { SimMount, type SimVolumeOptions } from '../lib/simmount.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { nothing, patch } from './mutation_kit.js';
 import { TwinHosts, runSeed } from './shared_address.js';
@@ -254,6 +255,30 @@ t.test('bad sectors stop neither writes nor a takeover', async (t) => {
   let reads = 0;
   meta.faults = ({ offset }) => offset === PROBE_OFFSET && ++reads === 5 ? 'fail' : 'do';
   t.strictSame(await hosts.finish(), [], 'an error during the probe');
+});
+
+t.test('a paused host stops if its slot was removed', async (t) => {
+  const { hosts, world, first } = await mounted();
+  hosts.pause(1);
+  await world.clock.advance(5000);
+  const slots = [{ nr: 1, addr: world.host(1).addr, port: 4001 }];
+  await world.run(changeQuorumConfig(hosts.volume.meta, slots, false, true));
+
+  hosts.resume(1);
+  await t.rejects(world.run(hosts.writeFile(first)), /changed the quorum slots/);
+});
+
+t.test('a snapshot is not mounted on the data device of its running original', async (t) => {
+  const { hosts, world, first } = await mounted();
+  const { meta, data } = hosts.volume;
+  const snapshot = world.addDevice('snapshot', meta.sizeBytes);
+  snapshot.load(meta);
+  await world.run(first.unmount());
+  await world.run(hosts.mount(1));
+
+  const start = SimMount.start(world.host(2), { meta: snapshot, data }, { slotNr: 0 });
+  await t.rejects(world.run(start), { errno: 'EBUSY', message: /with another metadata device/ });
+  t.strictSame(await hosts.finish(), []);
 });
 
 t.test('of two hosts that start together, one mounts', async (t) => {

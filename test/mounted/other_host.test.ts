@@ -6,7 +6,7 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { Rig, skipWithoutFuse } from '../lib/mounted.js';
+import { Rig, freePort, skipWithoutFuse } from '../lib/mounted.js';
 
 const skip = skipWithoutFuse() || (spawnSync('losetup', ['-f']).status !== 0 && 'no loop devices');
 
@@ -21,6 +21,8 @@ void t.test('a volume that another host has mounted is not overwritten', { skip 
   spare.makeImages();
   const [dump, file] = [join(rig.dir, 'dump'), join(rig.mnt, 'file')];
   rig.must('dump-metadata', rig.meta, dump);
+  const snapshot = join(rig.dir, 'snapshot');
+  execFileSync('cp', ['--sparse=always', rig.meta, snapshot]);
   for (const image of [rig.meta, rig.data]) {
     loops.push(execFileSync('losetup', ['-f', '--show', '--direct-io=on', '--sizelimit',
       `${fs.statSync(image).size}`, image], { encoding: 'utf8' }).trim());
@@ -34,6 +36,15 @@ void t.test('a volume that another host has mounted is not overwritten', { skip 
       t.match(spare.scoutfs(...command, ...devices), { status: 1, err: /in use by another host/ });
     }
   }
+  const reconfigure = ['change-quorum-config', '-F', '-Q', `0,127.0.0.1,${await freePort()}`];
+  t.match(spare.scoutfs(...reconfigure, '--crashed', rig.meta),
+    { status: 1, err: /in use by another host/ });
+
+  spare.must(...reconfigure, '--copy', snapshot);
+  t.match(rig.scoutfs('mount', '--log', rig.log, '-o',
+    `metadev_path=${snapshot},quorum_slot_nr=0`, data, spare.mnt),
+  { status: 1, err: /uses it with another metadata device/ }, 'a snapshot on the same data device');
+
   t.doesNotThrow(() => { fs.writeFileSync(file, 'text', { flush: true }); });
   rig.kill();
   t.match(spare.scoutfs(...mkfs, rig.meta, rig.data), { status: 0 }, 'after a crash');

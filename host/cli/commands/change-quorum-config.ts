@@ -5,6 +5,7 @@
  */
 import { WARNING, slotAdvice } from '../../disk/advice.js';
 import { changeQuorumConfig } from '../../tools/change_quorum_config.js';
+import { checkNoLiveMount } from '../../tools/liveness.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { parseSlots } from '../values.js';
@@ -18,8 +19,13 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const slots = parseSlots(args.values('quorum-slot'));
   if (!args.flag('offline')) throw new UsageError('must specify offline with -F');
   const metaPath = args.positional(0);
-  const sb = await withDevice(io.env, forChange(metaPath), (meta) =>
-    changeQuorumConfig(meta, slots, args.flag('copy'), args.flag('crashed')));
+  const sb = await withDevice(io.env, forChange(metaPath), async (meta) => {
+    const isCopy = args.flag('copy');
+    const isCrashed = args.flag('crashed');
+    // Both options override the record of mounts, but not a mount that answers.
+    if (isCopy || isCrashed) await checkNoLiveMount([meta], io.env, (line) => { io.err(line); });
+    return changeQuorumConfig(meta, slots, isCopy, isCrashed);
+  });
   io.out(formatLines('Successfully changed quorum config for scoutfs filesystem:', [
     ...pathLines(metaPath), ...identityLines(sb), ...quorumLines(sb),
   ], VALUE_COLUMN));

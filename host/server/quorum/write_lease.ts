@@ -18,6 +18,7 @@
  * Design: decisions/0048-writes-need-a-lease.md.
  */
 import { QUORUM_EVENT_BEGIN, QUORUM_EVENT_FENCE } from '../../core/format.js';
+import { readOfflineSuper } from '../../disk/super.js';
 import type { TimerHandle } from '../../env/clock.js';
 import type { DeviceLease } from '../../env/device/leased_device.js';
 import { Stopwatch } from '../../env/stopwatch.js';
@@ -25,7 +26,7 @@ import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.j
 import type { Pending } from '../../observe/pending.js';
 import { hex16 } from '../../util/text.js';
 import type { SlotBlock } from './quorum_block.js';
-import { quorumEvent, servedTerm } from './quorum_block.js';
+import { presentSlots, quorumEvent, servedTerm } from './quorum_block.js';
 import type { PolledVolume } from './slot_poller.js';
 import { REFORMATTED, SlotPoller } from './slot_poller.js';
 
@@ -196,7 +197,8 @@ export class WriteLease implements DeviceLease {
     const { d } = this;
     const age = new Stopwatch(d.clock);
     const isExpired = this.unexpiredMs <= 0;
-    const [polled, checked] = await Promise.allSettled([this.poller.read(), d.check?.(isExpired)]);
+    const [polled, checked] = await Promise.allSettled(
+      [this.poller.read(), d.check?.(isExpired), isExpired ? this.checkConfig() : null]);
     if (polled.status === 'rejected') throw this.failed(polled.reason);
 
     const blocks = polled.value;
@@ -218,6 +220,16 @@ export class WriteLease implements DeviceLease {
     this.doubtMs = 0;
     this.isRevoked = false;
     this.readError = null;
+  }
+
+  /** After `change-quorum-config --crashed`, a successor can use a slot that is not polled. */
+  private async checkConfig(): Promise<void> {
+    const { metaDevice, slots } = this.d;
+    if (this.age === null) return;
+
+    const { sb } = await readOfflineSuper(metaDevice);
+    if (JSON.stringify(presentSlots(sb.qconf)) === JSON.stringify(slots)) return;
+    this.lose(errnoError('EIO', `${metaDevice.path}: another host has changed the quorum slots`));
   }
 
   private failed(e: unknown): ScoutfsError {
