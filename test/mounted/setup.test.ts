@@ -244,7 +244,9 @@ t.test('a name in fstab that can move is replaced', { skip: skipLoop }, async (t
 
     umount $DIR
     cp old /etc/fstab; setup 1 -f $DIR; says 'may have moved'
-    setup 3 --meta $m --data $d $DIR; cmp good /etc/fstab`);
+    dd if=$d of=$other bs=1M count=1 conv=fsync
+    setup 0 -n $DIR; says 'can move to a snapshot.*eui.3'
+    setup 3 --meta $m --data $d $DIR; omits snapshot; cmp good /etc/fstab`);
 });
 
 t.test('a full disk under the images blocks nothing', { skip: skipDisk }, async (t) => {
@@ -268,6 +270,13 @@ t.test('sparse images are reserved as far as they fit', { skip: skipDisk }, asyn
     setup 3 $DIR; says 'meta.img is not fully reserved'
     reserved /disk/meta.img 8G; reserved /disk/data.img 1G
     umount $DIR; setup 3 $DIR; omits '] Reserve'; grep text $DIR/file`);
+});
+
+t.test('an image that is a symlink does not fill its disk', { skip: skipDisk }, async (t) => {
+  passes(t, DISK + String.raw`
+    mkdir /small; mount -t tmpfs -o size=2G none /small; ln -s /small/meta.img /disk
+    truncate -s 64G /small/meta.img; truncate -s 64M /disk/data.img
+    setup 0 -n $IMAGES; says 'Reserve.*data.img'; omits 'Reserve.*meta.img'`);
 });
 
 t.test('the bare mount point takes no files', { skip: skipDisk }, async (t) => {

@@ -35,11 +35,16 @@ const missingBytes = (path: string, bytes: number): number =>
   Math.max(0, bytes - allocatedBytes(path));
 const roundDown = (bytes: number, unit: number): number => Math.floor(bytes / unit) * unit;
 
+function freeBytes(path: string): number {
+  const { bavail, bsize } = fs.statfsSync(nearestExisting(path));
+  return bavail * bsize;
+}
+
+/** An image can be a symlink to another file system, so the fuller one counts. */
 function roomBytes({ meta, data }: Devices): number {
-  const { bavail, bsize } = fs.statfsSync(nearestExisting(data));
   // The next attempt replaces what an interrupted one has left.
   const leftover = allocatedBytes(partialPathOf(meta)) + allocatedBytes(partialPathOf(data));
-  return Math.max(0, bavail * bsize + leftover - SPARE_BYTES);
+  return Math.max(0, Math.min(freeBytes(meta), freeBytes(data)) + leftover - SPARE_BYTES);
 }
 
 function givenDataBytes(s: Setup, path: string): number | undefined {

@@ -91,8 +91,14 @@ function listedDevices(s: Setup, entry: FstabEntry, given: Devices | null): Devi
     (isSameDevice(known.meta, listed.meta) || isSameDevice(known.data, listed.data));
 
   const actual = agrees ? known : listed;
-  const nameOf = (kind: keyof Devices): string =>
-    (canMove(listed[kind]) ? bestLink(actual[kind]) : undefined) ?? listed[kind];
+  const nameOf = (kind: keyof Devices): string => {
+    const name = (canMove(listed[kind]) ? bestLink(actual[kind]) : undefined) ?? listed[kind];
+    if (!agrees && name !== listed[kind]) {
+      s.warn(`${listed[kind]} can move to a snapshot or a clone, and now leads to ${name}: check `
+        + 'that device, or name the right ones with --meta and --data');
+    }
+    return name;
+  };
   return { meta: nameOf('meta'), data: nameOf('data') };
 }
 
