@@ -5,7 +5,7 @@ import type { Test } from 'tap';
 import t from 'tap';
 import { KEYS_TEXT, noOpenssl, tlsServer } from '../archiver/s3_rig.js';
 import { skipUnlessNightly } from '../lib/mounted.js';
-import { SingleHost, skipWithoutSingleHost } from '../lib/single_host.js';
+import { SingleHost, skipWithoutSingleHost, sparseDevices } from '../lib/single_host.js';
 
 const DIR = "'/mnt/my data'";
 const DEVICES = '--meta /dev/mapper/meta --data /dev/mapper/data';
@@ -127,7 +127,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
     await host.forward(s3.port);
     await host.run(`umask 77; echo '${KEYS_TEXT}' >s3.keys; echo '${cert}' >ca.pem
       echo 127.0.0.1 localhost >/etc/hosts`);
-    const setup = `scoutfs setup --images /dev/mapper/tls --size 64M --encrypt --s3-keys s3.keys \
+    const setup = `scoutfs setup ${sparseDevices('tls')} --encrypt --s3-keys s3.keys \
       --target https://localhost:${s3.port}/bucket --kit tls.kit /mnt/tls`;
     await t.rejects(host.run(setup), /private CA with --ca FILE/);
     t.match(await host.run(`${setup} --ca ca.pem -n`), 'give --billed-egress');
@@ -141,12 +141,12 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
     t.match(await host.run(`systemctl mask --now scoutfs-supervisor@mnt-tls
       scoutfs setup /mnt/tls 2>&1 || :`), /is masked[^]*is ready/);
 
-    await host.run('scoutfs setup --from-kit tls.kit --drill --images /dev/mapper/t --size 64M /mnt/t');
+    await host.run(`scoutfs setup --from-kit tls.kit --drill ${sparseDevices('t')} /mnt/t`);
     await refusals(t, host, CONFIG, [
       ['--from-kit tls.kit /mnt/t', 'was rebuilt as a drill'],
       ['--from-kit tls.kit --drill /mnt/tls', 'is not a drill'],
     ]);
-    await host.run('umount /mnt/t /mnt/tls; rm -r /dev/mapper/{t,tls}');
+    await host.run('umount /mnt/t /mnt/tls');
   });
 
   await t.test('a target without dumps', async (t) => {
@@ -158,7 +158,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
   await t.test('a policy file, without systemd', async (t) => {
     t.match(await host.run(`echo 'targets: {own: {folder: /backup/own}}' >policy
       unshare -m bash -c 'mount -t tmpfs none /run/systemd
-        scoutfs setup --images /dev/mapper/new --size 64M --policy policy /mnt/plain 2>&1
+        scoutfs setup ${sparseDevices('new')} --policy policy /mnt/plain 2>&1
         echo "status $?"; scoutfs archive dumps -p /mnt/plain; umount /mnt/plain'`),
     /systemd is not running[^]*scoutfs archive run -p \/mnt\/plain[^]*status 3[^]*\bown\b/);
   });

@@ -7,7 +7,7 @@ import t from 'tap';
 import { KEYS } from '../archiver/codec_rig.js';
 import { skipUnlessNightly } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
-import { SingleHost, skipWithoutSingleHost } from '../lib/single_host.js';
+import { SingleHost, skipWithoutSingleHost, sparseDevices } from '../lib/single_host.js';
 
 const [META, DATA] = ['/dev/mapper/meta', '/dev/mapper/data'];
 const DUMP_UNIT = 'scoutfs-dump@dev-mapper-meta';
@@ -63,6 +63,24 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
     await host.run('scoutfs setup /mnt/a');
   });
 
+  await t.test('a mount starts the unit that opens its metadata device', async (t) => {
+    // systemd-cryptsetup-generator makes such a link.
+    t.match(await outcome(String.raw`umount /mnt/a; mv ${META}{,.closed}; cd /run/systemd/system
+      printf '[Service]\nExecStart=mv ${META}.closed ${META}\n' >open.service
+      mkdir dev-mapper-meta.device.requires; ln -s ../open.service dev-mapper-meta.device.requires
+      systemctl daemon-reload; timeout 60 systemctl start mnt-a.mount`), /status 0$/);
+  });
+
+  await t.test('stopping a failed mount ends its retries', async (t) => {
+    await host.run(`umount /mnt/a; rm /run/scoutfs/.requests/mnt-a; mv ${DATA}{,.late}`);
+    await t.rejects(host.run('systemctl start mnt-a.mount'));
+    const isActive = 'systemctl is-active scoutfs-mount-retry@mnt-a';
+    await host.until(isActive);
+    await host.run('systemctl stop mnt-a.mount');
+    await host.until(`! ${isActive}`);
+    await host.run(`mv ${DATA}{.late,}; scoutfs setup /mnt/a`);
+  });
+
   await t.test('a target that hangs', async (t) => {
     t.match(await outcome(`${HANG}; timeout 60 scoutfs setup /mnt/a`),
       /warning: target near: .*does not respond[^]*status 0$/);
@@ -86,7 +104,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
     await host.run('echo text >/mnt/a/file; scoutfs archive copy /mnt/a/file');
     // The other directory stands for a host that lacks the new identity.
     t.match(await outcome(`sed 's/mnt-a/mnt-b/; s/^sha256:.*/sha256: edited/' *.kit >old
-      scoutfs setup --from-kit old --drill --images /dev/mapper/b --size 64M /mnt/b`),
+      scoutfs setup --from-kit old --drill ${sparseDevices('b')} /mnt/b`),
     /setup: .*scoutfs archive rebuild --allow-gaps -p \/mnt\/b \/root\/old --drill.*\[spare]/);
     t.match(await outcome('scoutfs archive kit --check old'), '[spare]');
   });
@@ -103,7 +121,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
   });
 
   await t.test('tapes', async (t) => {
-    const recover = `scoutfs setup --from-kit ${KIT} --images /dev/mapper/new --size 64M /mnt/t`;
+    const recover = `scoutfs setup --from-kit ${KIT} ${sparseDevices('new')} /mnt/t`;
     const createLibrary = node(`await ${moduleAt('../archiver/tape/bundle.js')}.bundleProgram(
       new ${moduleAt('../archiver/tape/rig.js')}.TapeRig("${TAPE}"))`);
     // The configuration and the index are on the system disk.
@@ -112,7 +130,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
       sed 's/^index.*/linger: 1s/' ${TAPE}/tape.yaml >/etc/scoutfs/tape/tape.yaml
       ${TAPE}/scoutfs-tape label A00001
       echo 'targets: {tape: {command: ${TAPE}/scoutfs-tape, sequential: true}}' >policy
-      scoutfs setup --images /dev/mapper/old --size 64M --policy policy --kit ${KIT} /mnt/t`),
+      scoutfs setup ${sparseDevices('old')} --policy policy --kit ${KIT} /mnt/t`),
     'not archived');
     await host.run('echo old >/mnt/t/old; scoutfs archive copy /mnt/t/old');
     execSync(host.machine.powerOffCommand);

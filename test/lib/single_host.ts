@@ -28,6 +28,12 @@ export function skipWithoutSingleHost(): false | string {
     (havePacketFilter() ? false : 'no nftables in this kernel');
 }
 
+/** Shell words that give `setup` two sparse files. `--images` would reserve 8 GiB or more. */
+export function sparseDevices(name: string): string {
+  const stem = `/dev/mapper/${name}`;
+  return `$(truncate -s 64G ${stem}.{meta,data}) --meta ${stem}.meta --data ${stem}.data`;
+}
+
 export class SingleHost {
   readonly machine: Machine;
   private readonly dir: string;

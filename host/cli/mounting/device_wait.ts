@@ -7,6 +7,7 @@ import * as fs from 'node:fs';
 import type { Clock } from '../../env/clock.js';
 import { isMultipathPath } from '../../env/device/udev.js';
 import { readSafe } from '../../env/os/proc.js';
+import { systemctl, unitNameOf } from '../../env/os/systemd.js';
 import { FSTAB, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
 import { parseOptions, splitOptions } from '../../mount/options.js';
 import { errnoError } from '../../observe/errors.js';
@@ -31,6 +32,16 @@ function obstacleOf(path: string): string | null {
   return isMultipathPath(path) ? 'is a single path of a multipath device' : null;
 }
 
+/**
+ * The device's unit pulls in what creates it. Nothing else would open a LUKS device that has
+ * `noauto` in crypttab, or whose disk has appeared after systemd gave up on it.
+ */
+async function requestDevice(path: string): Promise<void> {
+  if (!isInMountUnit() || !path.startsWith('/dev/')) return;
+  await systemctl('start', '--no-block', '--job-mode=fail', `${unitNameOf(path)}.device`)
+    .catch(() => undefined);
+}
+
 /** @throws ENOENT if the device is not ready in time */
 export async function waitForMetaDevice(clock: Clock, options: string,
   print: (line: string) => void): Promise<void> {
@@ -39,7 +50,9 @@ export async function waitForMetaDevice(clock: Clock, options: string,
   checkHost();
 
   let obstacle = obstacleOf(path);
-  if (obstacle !== null) print(`waiting for the metadata device: ${path} ${obstacle}`);
+  if (obstacle === null) return;
+  print(`waiting for the metadata device: ${path} ${obstacle}`);
+  await requestDevice(path);
 
   // A mount unit has its own timeout.
   const endMs = isInMountUnit() ? Infinity : clock.monotonicMs() + WAIT_MS;
