@@ -44,6 +44,7 @@ import { FuseSession } from './fuse/session.js';
 import { parseOptions } from './mount/options.js';
 import { KeyRing } from './net/key/key_ring.js';
 import { serveControl } from './super/control.js';
+import { DATA_IN_USE, checkLocalDataOwner } from './super/data_owner.js';
 import { HostSync } from './super/host_sync.js';
 import { mountInKernel } from './super/kernel_mount.js';
 import { MetricsThread, MountMetrics } from './super/metrics/serve.js';
@@ -172,7 +173,7 @@ export class Mount {
     } catch (e) {
       await mount.undoStart();
       const { code, message } = asScoutfsError(e);
-      const isReadable = code === VOLUME_CORRUPT || code === SYNC_LOG_OUTDATED;
+      const isReadable = [VOLUME_CORRUPT, SYNC_LOG_OUTDATED, DATA_IN_USE].includes(code);
       if (!isReadable || !parsed.readOnly || parsed.noRecovery) throw e;
       const rescue = await Mount.start(env, log, `${options},norecovery`, dataDevice, dir, start);
       rescue.warn(`mounted with norecovery: ${message}`);
@@ -234,6 +235,7 @@ export class Mount {
       await refuseIfCorrupt(vol);
       await refuseCorruptSyncLog(vol, env.random);
       await refuseOutdatedSyncLog(env, vol);
+      checkLocalDataOwner(vol);
     }
   }
 

@@ -1,6 +1,6 @@
 /**
- * Keeps a copy of a metadata device from being mounted read-write on a data device that its
- * original is using. Both would allocate the same data blocks.
+ * Keeps a copy of a metadata device from being mounted on a data device that its original is
+ * using. Both would allocate the same data blocks. That includes `ro`, which a remount can end.
  *
  * Invariant: a mount is refused only on present evidence of another mount that has the same data
  * device and another metadata device.
@@ -8,11 +8,12 @@
 import { newBlock } from '../disk/block.js';
 import { PROBE_OFFSET, PROBE_POLL_MS, isProbe, probeBlock } from '../disk/probe_block.js';
 import type { Device } from '../env/device.js';
-import { isSameDevice, mayBeSameDevice } from '../env/device/writers.js';
+import { isSameDevice, mayBeSameDevice, onlyReads } from '../env/device/writers.js';
 import type { Env } from '../env/env.js';
 import { listMounts } from '../env/os/rundir.js';
 import { ScoutfsError } from '../observe/errors.js';
 
+export const DATA_IN_USE = 'DATA_IN_USE';
 const REPLY_WAIT_MS = 4 * PROBE_POLL_MS;
 const CHECK_MS = 250;
 
@@ -21,18 +22,18 @@ interface Devices {
   dataDevice: Device;
 }
 
-/** @throws COPY_MOUNTED (EBUSY) */
+/** @throws DATA_IN_USE (EBUSY) */
 export function checkLocalDataOwner(vol: Devices): void {
   const other = listMounts().find((m) => m.alive &&
     isSameDevice(m.dataDevice, vol.dataDevice.path) &&
-    !mayBeSameDevice(m.metaDevice, vol.metaDevice.path));
+    !mayBeSameDevice(m.metaDevice, vol.metaDevice.path) && !onlyReads(m.pid, m.dataDevice));
   if (other !== undefined) throw refusal(vol, `the mount at ${other.mountPoint}`);
 }
 
 /**
  * Looks for such a mount on all hosts, which takes seconds.
  * @param metaProbe another probe of the metadata device, which has to end before ours
- * @throws COPY_MOUNTED (EBUSY), or what `metaProbe` rejects with
+ * @throws DATA_IN_USE (EBUSY), or what `metaProbe` rejects with
  */
 export async function probeDataOwner(env: Env, vol: Devices, metaProbe: Promise<void>):
 Promise<void> {
@@ -62,9 +63,9 @@ async function probe(env: Env, device: Device): Promise<'answered' | 'silent' | 
 }
 
 function refusal({ metaDevice, dataDevice }: Devices, user: string): ScoutfsError {
-  return new ScoutfsError('COPY_MOUNTED', 'EBUSY', {
+  return new ScoutfsError(DATA_IN_USE, 'EBUSY', {
     message: `${dataDevice.path}: ${user} uses it with another metadata device than ${
-      metaDevice.path}, so one is a copy (a snapshot?); read a copy with the option norecovery, ` +
+      metaDevice.path}, so one is a copy (a snapshot?); mount the copy only with norecovery, ` +
       'or copy the data device too',
   });
 }

@@ -33,7 +33,9 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
     const isInDoubt = lease.remainingMs <= 0 || !client.isConnected;
     if (!isInDoubt || !client.isJoined()) return;
 
-    const isMounted = await d.lookup.isMounted().catch((e: unknown) => {
+    // A read can fail because a commit has replaced the blocks.
+    const lookUp = (): Promise<boolean> => d.lookup.isMounted();
+    const isMounted = await lookUp().catch(lookUp).catch(lookUp).catch((e: unknown) => {
       // A mount that has run without a break needs no proof.
       if (isExpired) throw e;
       return true;

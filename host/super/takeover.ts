@@ -148,7 +148,7 @@ export async function prepareTakeover(d: TakeoverDeps): Promise<SlotClaim> {
   if (strangers.length > 0) {
     const silence = requireSilence(d, survey, strangers);
     // The mounts that a snapshot records are silent too.
-    await (d.vol.options.readOnly ? silence : probeDataOwner(d.env, d.vol, silence));
+    await probeDataOwner(d.env, d.vol, silence);
   }
 
   const { own } = survey;

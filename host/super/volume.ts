@@ -26,7 +26,6 @@ import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
 import { presentSlots } from '../server/quorum/quorum_block.js';
 import { U64_MAX } from '../util/bytes.js';
 import { shellWord } from '../util/text.js';
-import { checkLocalDataOwner } from './data_owner.js';
 import { explainBadSuper } from './refusal.js';
 
 const RID_DRAWS_MAX = 99;
@@ -89,7 +88,6 @@ Promise<OpenVolume> {
       throw errnoError('EBUSY', `${metaDevice.path}: was changed while it was being mounted`);
     }
     checkSlot(options, meta, metaDevice.path);
-    if (!options.readOnly) checkLocalDataOwner({ metaDevice, dataDevice });
     return { options, metaDevice, dataDevice, metaSuper: meta, rid: drawRid(env) };
   } catch (e) {
     await dataDevice?.close();

@@ -197,14 +197,14 @@ export class WriteLease implements DeviceLease {
     const { d } = this;
     const age = new Stopwatch(d.clock);
     const isExpired = this.unexpiredMs <= 0;
-    const [polled, checked] = await Promise.allSettled(
+    const [polled, ...checks] = await Promise.allSettled(
       [this.poller.read(), d.check?.(isExpired), isExpired ? this.checkConfig() : null]);
     if (polled.status === 'rejected') throw this.failed(polled.reason);
 
     const blocks = polled.value;
     this.checkSlot(blocks);
     this.noteTerms(blocks);
-    if (checked.status === 'rejected') throw this.failed(checked.reason);
+    for (const check of checks) if (check.status === 'rejected') throw this.failed(check.reason);
 
     const readable = blocks.map((b) => b.slot);
     const hasVanished = this.readable.some((slot) => !readable.includes(slot));
