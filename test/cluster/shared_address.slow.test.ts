@@ -265,7 +265,8 @@ t.test('a paused host stops if its slot was removed', async (t) => {
   await world.run(changeQuorumConfig(hosts.volume.meta, slots, false, true));
 
   hosts.resume(1);
-  await t.rejects(world.run(hosts.writeFile(first)), /changed the quorum slots/);
+  await t.rejects(world.run(hosts.writeFile(first)));
+  t.match(first.broken, { message: /changed the quorum slots/ });
 });
 
 t.test('a snapshot is not mounted on the data device of its running original', async (t) => {
