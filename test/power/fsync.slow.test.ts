@@ -23,6 +23,7 @@ const VOLUMES: Record<string, SimVolumeOptions> = {
 };
 const LONG = nightly();
 const WORKLOADS = LONG ? 4 : 1;
+const WORKLOADS_MAX = 6;
 const SAMPLE = 8;
 const INDEXES: readonly Index[] = ['meta_seq', 'data_seq', 'unstable', ...TAGS];
 
@@ -55,7 +56,9 @@ for (const [kind, volume] of Object.entries(VOLUMES)) {
   t.test(`${kind}: no power cut loses an acknowledged fsync`, async (t) => {
     const figures = newFigures();
     t.teardown(countRecords(figures));
-    for (let seed = 1; seed <= WORKLOADS; seed++) {
+    // Not every workload has a commit that follows a record.
+    const lacksComparison = (): boolean => volume.syncLog === true && figures.replaysCompared === 0;
+    for (let seed = 1; seed <= (lacksComparison() ? WORKLOADS_MAX : WORKLOADS); seed++) {
       await t.resolves(sweep({ seed, figures, volume, sample: LONG ? Infinity : SAMPLE }));
     }
     t.comment(figuresText(figures));
