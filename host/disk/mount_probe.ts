@@ -1,5 +1,5 @@
 /**
- * Asks through the metadata device whether particular mounts are alive (probe_block.ts).
+ * Asks through a device whether particular mounts are alive (probe_block.ts).
  *
  * Several askers and the mounts share one block without a lock, so a write can undo another. A lost
  * question is asked again, and a lost answer is given again. The probe only spares a live mount
@@ -21,10 +21,12 @@ const CHECK_MS = 250;
 const QUICK_CHECK_MS = 25;
 /** An I/O error starts the wait again, this often. */
 const RETRIES_MAX = 2;
+/** One erasure can come from a mount that had read the block before our question was in it. */
+const ERASURES_MIN = 2;
 
 export class MountProbe {
   /** How often the questions were zeroed. */
-  erasures = 0;
+  private erasures = 0;
   private readonly block = newBlock('small');
   private readonly nonce: number;
   private readonly rids: readonly bigint[];
@@ -33,6 +35,11 @@ export class MountProbe {
     rids: readonly bigint[]) {
     this.nonce = Number(env.random.u64() >> 32n);
     this.rids = rids.slice(0, QUESTIONS_MAX);
+  }
+
+  /** Whether a mount of 0.4.0 has replied. */
+  get wasErased(): boolean {
+    return this.erasures >= ERASURES_MIN;
   }
 
   /**

@@ -24,8 +24,6 @@ import type { OpenVolume } from './volume.js';
 
 export const SYNC_LOG_OUTDATED = 'SYNC_LOG_OUTDATED';
 const REPLY_WAIT_MS = 3 * PROBE_POLL_MS;
-/** A mount of 0.4.0 replies by erasing the probe. One erasure can be meant for an earlier probe. */
-const ERASURES_MIN = 2;
 
 /** The mounts whose replay would write file data. @throws ESTALE, EIO */
 async function mountsWithLoggedData(env: Env, meta: Device): Promise<bigint[]> {
@@ -41,7 +39,7 @@ async function mountsWithLoggedData(env: Env, meta: Device): Promise<bigint[]> {
 /** Whether one of the mounts replies through the device. False if it cannot be probed. */
 async function repliesOn(env: Env, device: Device, rids: readonly bigint[]): Promise<boolean> {
   const probe = new MountProbe(env, device, rids);
-  const hasErased = (): Promise<boolean> => Promise.resolve(probe.erasures >= ERASURES_MIN);
+  const hasErased = (): Promise<boolean> => Promise.resolve(probe.wasErased);
   return !await probe.staysSilent(REPLY_WAIT_MS, hasErased).catch(() => true);
 }
 
@@ -80,7 +78,8 @@ export async function refuseOutdatedSyncLog(env: Env, vol: OpenVolume): Promise<
   const reason = vol.metaSuper.syncLog === true ? await reasonToRefuse(env, vol) : null;
   if (reason === null) return;
 
-  const [meta, data] = [vol.metaDevice.path, vol.dataDevice.path];
+  const meta = vol.metaDevice.path;
+  const data = vol.dataDevice.path;
   throw new ScoutfsError(SYNC_LOG_OUTDATED, 'EINVAL', {
     message: `${meta}: its sync log could overwrite newer file data, because ${reason}; use the ` +
       'current metadata device, read this one with -o norecovery, or to continue from it, run ' +

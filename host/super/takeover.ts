@@ -33,8 +33,6 @@ import type { Volume } from './volume.js';
 const REPLY_WAIT_MS = 5000;
 /** Upstream's module does not reply, but commits every 10 s. */
 const COMMIT_WAIT_MS = 12_000;
-/** One erasure can come from a mount that had read the block before our question was in it. */
-const ERASURES_MIN = 2;
 
 export interface TakeoverDeps {
   env: Env;
@@ -180,7 +178,7 @@ Promise<void> {
 
     const found = await readOfflineSuper(metaDevice).catch(() => null);
     const hasCommitted = found !== null && found.sb.seq !== metaSuper.seq;
-    const hasErased = areAlone && probe.erasures >= ERASURES_MIN;
+    const hasErased = areAlone && probe.wasErased;
     return (hasCommitted || hasErased) && await isStillLeader(d.vol, survey.leaderRid);
   };
 

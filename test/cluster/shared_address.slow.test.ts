@@ -165,7 +165,7 @@ t.test('a replaced host stops when it resumes', async (t) => {
   t.strictSame(await resumeAfterTakeover({ slots: 2 }, 1), [], 'by the leader of another slot');
 });
 
-t.test('a replaced host whose clocks stood still completes no fsync', async (t) => {
+t.test('a replaced host with stopped clocks completes no fsync after 0.1 s', async (t) => {
   for (const syncLog of [false, true]) {
     const { hosts, world, first } = await mounted({ syncLog });
     const { ino } = await world.run(first.kernel.create(ROOT_INO, 'late'));

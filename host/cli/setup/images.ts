@@ -48,7 +48,8 @@ function roomBytes({ meta, data }: Devices): number {
 }
 
 function givenDataBytes(s: Setup, path: string): number | undefined {
-  const [text, size] = [s.args.value('size'), sizeOf(path)];
+  const text = s.args.value('size');
+  const size = sizeOf(path);
   if (text === undefined) return size;
 
   const wanted = parseSize(text);
@@ -78,7 +79,8 @@ function newSizes(s: Setup, d: Devices): { meta: number; data: number } {
 
 /** How much to reserve from the start of two existing images. */
 function affordableSizes(s: Setup, d: Devices): { meta: number; data: number } {
-  const [metaSize, dataSize] = [sizeOf(d.meta) ?? 0, givenDataBytes(s, d.data) ?? 0];
+  const metaSize = sizeOf(d.meta) ?? 0;
+  const dataSize = givenDataBytes(s, d.data) ?? 0;
   const room = roomBytes(d);
   const data = missingBytes(d.data, dataSize) <= room ? dataSize : 0;
 
@@ -126,7 +128,8 @@ export function planImages(s: Setup, d: Devices): Step[] {
   const bothExist = fs.existsSync(d.meta) && fs.existsSync(d.data);
   const sizes = bothExist ? affordableSizes(s, d) : newSizes(s, d);
   return (['meta', 'data'] as const).flatMap((kind) => {
-    const [path, bytes] = [d[kind], sizes[kind]];
+    const path = d[kind];
+    const bytes = sizes[kind];
     if (bytes < (sizeOf(path) ?? 0)) warnSparse(s, path, 'too little free space');
     if (bytes === 0) return [];
 

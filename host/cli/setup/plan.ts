@@ -91,7 +91,8 @@ export const partialPathOf = (path: string): string => `${path}.setup-partial`;
 /** @param fill gets the path of the empty file @throws EEXIST */
 export async function createFileWith(path: string, fill: (partial: string) => Promise<void>,
   mode = 0o600): Promise<void> {
-  const [partial, top] = [partialPathOf(path), nearestExisting(dirname(path))];
+  const partial = partialPathOf(path);
+  const top = nearestExisting(dirname(path));
   fs.mkdirSync(dirname(path), { recursive: true });
   fs.rmSync(partial, { force: true });
   try {

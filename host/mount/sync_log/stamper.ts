@@ -60,7 +60,7 @@ export class Stamper {
   }
 
   private async stamp(seq: number): Promise<void> {
-    // The write buffer would retry a failed write for ever.
+    // The write buffer would retry a failed write indefinitely.
     const { sb, log, dataDevice: { device } } = this.d;
     try {
       await writeDataStamp(device, sb, seq);

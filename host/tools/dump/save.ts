@@ -248,7 +248,8 @@ Promise<Dumped> {
   const { source, sb, lacksFsyncs } = await withSyncLogs(meta, raw.sb, opts);
   const blocks = new BlockSet(new MemoryBudget());
   const spool = opts.anonymous === true ? undefined : sink.spool;
-  const [device, data] = [watched(source, blocks, spool), dataStandIn(meta, sb)];
+  const device = watched(source, blocks, spool);
+  const data = dataStandIn(meta, sb);
   const walk = opts.skipsCheck !== true ? null : new ReferenceWalk(device, data, blocks, () =>
     opts.onProgress?.('listing', blocks.size, Math.max(blocks.size, usedBlocksOf(sb))));
   const report = walk?.report ?? await check(device, data, opts);
