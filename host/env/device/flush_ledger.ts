@@ -20,6 +20,7 @@ import { isMainThread, workerData } from 'node:worker_threads';
 import type { Clock } from '../clock.js';
 import type { Device } from '../device.js';
 import { writeParts } from '../device.js';
+import { DeviceWrapper } from './device_wrapper.js';
 import { errnoError } from '../../observe/errors.js';
 
 const DEVICES = 64;
@@ -100,22 +101,16 @@ function hash(path: string): number {
   return h;
 }
 
-class LedgerDevice implements Device {
+class LedgerDevice extends DeviceWrapper implements Device {
   /** The failure count when the oldest non-durable write began; null if all writes are durable. */
   private known: number | null = null;
   private writing = 0;
 
-  constructor(private readonly device: Device, private readonly line: LedgerLine,
-    private readonly clock: Clock) {}
+  constructor(device: Device, private readonly line: LedgerLine, private readonly clock: Clock) {
+    super(device);
+  }
 
-  get path(): string { return this.device.path; }
   get handlePath(): string | undefined { return this.device.handlePath; }
-  get sizeBytes(): number { return this.device.sizeBytes; }
-  get isBlockDevice(): boolean { return this.device.isBlockDevice; }
-  get majMin(): readonly [number, number] { return this.device.majMin; }
-
-  read(offset: number, buf: Uint8Array): Promise<void> { return this.device.read(offset, buf); }
-  readSync(offset: number, buf: Uint8Array): void { this.device.readSync(offset, buf); }
 
   write(offset: number, buf: Uint8Array): Promise<void> {
     return this.during(() => this.device.write(offset, buf));
@@ -152,19 +147,16 @@ class LedgerDevice implements Device {
     this.check(known);
   }
 
-  handOverWrites(): number | null {
+  override handOverWrites(): number | null {
     const { known } = this;
     if (this.writing > 0) return null;
     this.known = null;
     return known ?? this.line.failures();
   }
 
-  adoptWrites(mark: number): void {
+  override adoptWrites(mark: number): void {
     this.known = Math.min(this.known ?? mark, mark);
   }
-
-  refreshSize(): void { this.device.refreshSize?.(); }
-  close(): Promise<void> { return this.device.close(); }
 
   private async during(write: () => Promise<void>): Promise<void> {
     this.known ??= this.line.failures();

@@ -9,6 +9,7 @@
 import { errnoError } from '../../observe/errors.js';
 import type { Device } from '../device.js';
 import { writeParts } from '../device.js';
+import { DeviceWrapper } from './device_wrapper.js';
 
 export interface DeviceLease {
   /** Null if the lease is valid now. Otherwise, what to wait for before asking again. */
@@ -22,16 +23,10 @@ export async function untilValid(lease: DeviceLease): Promise<void> {
   for (let wait = lease.renewal(); wait !== null; wait = lease.renewal()) await wait;
 }
 
-export class LeasedDevice implements Device {
-  constructor(private readonly device: Device, private readonly lease: DeviceLease) {}
-
-  get path(): string { return this.device.path; }
-  get sizeBytes(): number { return this.device.sizeBytes; }
-  get isBlockDevice(): boolean { return this.device.isBlockDevice; }
-  get majMin(): readonly [number, number] { return this.device.majMin; }
-
-  read(offset: number, buf: Uint8Array): Promise<void> { return this.device.read(offset, buf); }
-  readSync(offset: number, buf: Uint8Array): void { this.device.readSync(offset, buf); }
+export class LeasedDevice extends DeviceWrapper implements Device {
+  constructor(device: Device, private readonly lease: DeviceLease) {
+    super(device);
+  }
 
   write(offset: number, buf: Uint8Array): Promise<void> {
     return this.leased(() => this.device.write(offset, buf));
@@ -47,10 +42,6 @@ export class LeasedDevice implements Device {
 
   writeSync(): never { throw errnoError('EINVAL', 'a synchronous write cannot wait for a lease'); }
   flushSync(): never { return this.writeSync(); }
-  handOverWrites(): number | null { return this.device.handOverWrites?.() ?? null; }
-  adoptWrites(mark: number): void { this.device.adoptWrites?.(mark); }
-  refreshSize(): void { this.device.refreshSize?.(); }
-  close(): Promise<void> { return this.device.close(); }
 
   private async leased(submit: () => Promise<unknown>): Promise<void> {
     const { lease } = this;

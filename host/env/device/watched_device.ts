@@ -6,6 +6,7 @@ import type { Clock } from '../clock.js';
 import type { Pending } from '../../observe/pending.js';
 import type { Device } from '../device.js';
 import { writeParts } from '../device.js';
+import { DeviceWrapper } from './device_wrapper.js';
 
 /** The in-flight accesses as pending waits; unwatched devices have none. */
 export function devicePending(devices: readonly Device[]): Pending[] {
@@ -23,23 +24,20 @@ export interface DeviceAccess {
   sinceMs: number;
 }
 
-export class WatchedDevice implements Device {
+export class WatchedDevice extends DeviceWrapper implements Device {
   private readonly inFlight = new Set<DeviceAccess>();
   private claim: { release(): void } | null = null;
 
-  constructor(private readonly device: Device, private readonly clock: Clock) {}
-
-  get path(): string { return this.device.path; }
-  get sizeBytes(): number { return this.device.sizeBytes; }
-  get isBlockDevice(): boolean { return this.device.isBlockDevice; }
-  get majMin(): readonly [number, number] { return this.device.majMin; }
+  constructor(device: Device, private readonly clock: Clock) {
+    super(device);
+  }
 
   /** The in-flight accesses, oldest first. */
   accesses(): DeviceAccess[] {
     return [...this.inFlight];
   }
 
-  read(offset: number, buf: Uint8Array): Promise<void> {
+  override read(offset: number, buf: Uint8Array): Promise<void> {
     return this.during('read', offset, this.device.read(offset, buf));
   }
 
@@ -55,19 +53,15 @@ export class WatchedDevice implements Device {
     return this.during('flush', 0, this.device.flush());
   }
 
-  readSync(offset: number, buf: Uint8Array): void { this.device.readSync(offset, buf); }
   writeSync(offset: number, buf: Uint8Array): void { this.device.writeSync(offset, buf); }
   flushSync(): void { this.device.flushSync(); }
-  handOverWrites(): number | null { return this.device.handOverWrites?.() ?? null; }
-  adoptWrites(mark: number): void { this.device.adoptWrites?.(mark); }
-  refreshSize(): void { this.device.refreshSize?.(); }
 
   /** Takes ownership of a claim on the device and releases it after closing. */
   keep(claim: { release(): void }): void {
     this.claim = claim;
   }
 
-  async close(): Promise<void> {
+  override async close(): Promise<void> {
     await this.device.close();
     this.claim?.release();
   }
