@@ -59,7 +59,9 @@ import { startOnSameVolume } from './super/same_volume.js';
 import { shownMount } from './super/shown_mount.js';
 import { waitUntilFenced } from './super/lookup.js';
 import { reportingWaits } from './super/start_waits.js';
-import { SYNC_LOG_OUTDATED, refuseOutdatedSyncLog } from './super/sync_log_guard.js';
+import {
+  REPLAY_NEEDS_WRITES, SYNC_LOG_OUTDATED, refuseOutdatedSyncLog,
+} from './super/sync_log_guard.js';
 import type { HelperMemory, Volume } from './super/volume.js';
 import { openVolume } from './super/volume.js';
 import { VolumeView } from './super/volume_view.js';
@@ -83,6 +85,8 @@ const LEAVE_MAX_MS = 30_000;
 const LEAVE_CORRUPT_MAX_MS = 5000;
 /** How long a failed mount tries to record that it has left its slot. */
 const RESIGN_MAX_MS = 2000;
+/** After these, a read-only mount continues with `norecovery`. */
+const READABLE_REFUSALS = [VOLUME_CORRUPT, SYNC_LOG_OUTDATED, REPLAY_NEEDS_WRITES, DATA_IN_USE];
 const HELPER_MEMORY: HelperMemory = { serverBytes: 192 * MIB, mergeBytes: 192 * MIB };
 
 /** Totals since the mount began. `requests` is keyed by the kernel's opcode name. */
@@ -173,8 +177,7 @@ export class Mount {
     } catch (e) {
       await mount.undoStart();
       const { code, message } = asScoutfsError(e);
-      const isReadable = [VOLUME_CORRUPT, SYNC_LOG_OUTDATED, DATA_IN_USE].includes(code);
-      if (!isReadable || !parsed.readOnly || parsed.noRecovery) throw e;
+      if (!READABLE_REFUSALS.includes(code) || !parsed.readOnly || parsed.noRecovery) throw e;
       const rescue = await Mount.start(env, log, `${options},norecovery`, dataDevice, dir, start);
       rescue.warn(`mounted with norecovery: ${message}`);
       rescue.client?.corruption.note(corruptionOf(e, true));
@@ -234,8 +237,8 @@ export class Mount {
     if (!vol.options.noRecovery) {
       await refuseIfCorrupt(vol);
       await refuseCorruptSyncLog(vol, env.random);
-      await refuseOutdatedSyncLog(env, vol);
       checkLocalDataOwner(vol);
+      await refuseOutdatedSyncLog(env, vol);
     }
   }
 
@@ -337,7 +340,7 @@ export class Mount {
       const leaving = wasEnding ? this.ended : this.client?.unmount().catch(() => undefined);
       await withTimeout(this.env.clock, this.leaveMaxMs, Promise.resolve(leaving));
     } else if (this.client !== null) {
-      await withTimeout(this.env.clock, RESIGN_MAX_MS, this.client.leaveSlot());
+      await withTimeout(this.env.clock, RESIGN_MAX_MS, this.client.presence.leaveSlot());
     }
     this.forced = true;
     this.client?.force();

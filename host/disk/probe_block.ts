@@ -6,7 +6,7 @@
  *  │ magic 24 │ nonce 8 │ questions: rid 8, nonce 4, answered 4 ... │ zeros │
  *  ╘══════════╧═════════╧═══════════════════════════════════════════╧═══════╛
  *
- * A probe without questions is for every mount (tools/liveness.ts), which replies by zeroing the
+ * A probe without questions is for every mount (broadcast_probe.ts), which replies by zeroing the
  * block. A question is for one mount (mount_probe.ts), which marks it as answered. Mounts of 0.4.0
  * zero both kinds.
  *

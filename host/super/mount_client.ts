@@ -16,7 +16,6 @@ import {
 } from '../core/constants.js';
 import type { SuperBlock } from '../core/format.js';
 import { storedVersion } from '../core/format.js';
-import { replyToProbes } from '../disk/probe_block.js';
 import { readMetaSuper, readOfflineSuper } from '../disk/super.js';
 import type { Env } from '../env/env.js';
 import { callerGroups, callerHasCapability } from '../env/env.js';
@@ -82,11 +81,11 @@ import { FeedPoll } from './feed_poll.js';
 import { HoldFiles } from './hold_files.js';
 import { MountedLookup, findServer } from './lookup.js';
 import { mountLease } from './mount_lease.js';
+import { MountPresence } from './mount_presence.js';
 import { NoRecoveryClient } from './no_recovery.js';
 import { MountOpenMap } from './open_map.js';
 import { OwnMember } from './own_member.js';
 import { SpaceWaits } from './space_waits.js';
-import { prepareTakeover } from './takeover.js';
 import { UnmountCleanup } from './unmount_cleanup.js';
 
 /** Share of the core's memory for block slots; items get most of the rest. */
@@ -144,8 +143,7 @@ export class MountClient {
   private readonly metaDevice: LeasedDevice;
   private readonly lease: WriteLease;
   private readonly lookup: MountedLookup;
-  private stopReplies: (() => void)[] = [];
-  private takeoverWait: Pending | null = null;
+  readonly presence: MountPresence;
   private readonly coreLocks: MountLocks;
   private readonly openMap: MountOpenMap;
   readonly loops: BackgroundLoops;
@@ -187,6 +185,10 @@ export class MountClient {
     this.lease = mountLease({
       clock: env.clock, vol, client: this.client, lookup: this.lookup,
       lost: (error) => { (this.failStart ?? broken)(error); },
+    });
+    this.presence = new MountPresence({
+      env, log, vol, lookup: this.lookup, client: this.client, lease: this.lease,
+      member: this.ownMember, isForced: () => this.forced,
     });
     this.metaDevice = new LeasedDevice(vol.metaDevice, this.lease);
     this.refreshSizes();
@@ -324,7 +326,7 @@ export class MountClient {
         first === undefined ? '' : ` while waiting: ${first.text}`}`));
     };
     const start = async (): Promise<void> => {
-      if (!this.vol.options.noRecovery) await this.takePlace(givingUp);
+      if (!this.vol.options.noRecovery) await this.presence.start(givingUp);
       // Listen only now: a member that has begun to start must be stopped cleanly.
       givingUp?.addEventListener('abort', cancel);
       if (givingUp?.aborted === true) cancel();
@@ -336,28 +338,6 @@ export class MountClient {
       givingUp?.removeEventListener('abort', cancel);
       this.failStart = null;
     }
-  }
-
-  /** Takes the mount's slot, if it has one, unless that would displace another host's mount. */
-  private async takePlace(givingUp: AbortSignal | undefined): Promise<void> {
-    const { env, vol, lookup } = this;
-    const claim = await prepareTakeover({
-      env, vol, lookup, givingUp,
-      waiting: (text) => {
-        this.log.info(`${text}: probing the metadata device`);
-        this.takeoverWait = { kind: 'takeover', sinceMs: env.clock.monotonicMs(), text };
-      },
-    });
-    if (this.forced) throw errnoError('ENOLINK', 'the mount was aborted');
-
-    // A mount that cannot reach its new leader cannot write, and must not block its own fencing.
-    const rid = (): bigint | null =>
-      this.client.wasGreeted && this.lease.isOutdated ? null : vol.rid;
-    this.stopReplies = [vol.metaDevice, vol.dataDevice]
-      .map((device) => replyToProbes(env.clock, device, () => !this.forced, rid));
-    await this.ownMember.start(claim);
-    this.takeoverWait = null;
-    this.lease.start();
   }
 
   private async bringUp(): Promise<void> {
@@ -412,7 +392,8 @@ export class MountClient {
 
   /** Pending waits that may take long. */
   pending(): Pending[] {
-    if (this.takeoverWait !== null) return [this.takeoverWait, ...this.storagePending()];
+    const { takeoverWait } = this.presence;
+    if (takeoverWait !== null) return [takeoverWait, ...this.storagePending()];
 
     const parked = this.session?.parkedCount ?? 0;
     const server = this.client.pending();
@@ -483,14 +464,6 @@ export class MountClient {
     await this.ownMember.stop();
   }
 
-  /**
-   * Records the end of a start that failed before it joined a leader. Otherwise the next mount in
-   * the slot would have to probe, and an election would suspend an earlier leader's lease.
-   */
-  async leaveSlot(): Promise<void> {
-    if (!this.client.wasGreeted && this.member?.serverStatus !== 'up') await this.ownMember.stop();
-  }
-
   /** Forced shutdown: nothing more is written, and the server is not notified. */
   force(): void {
     this.forced = true;
@@ -514,8 +487,7 @@ export class MountClient {
     await this.loops.stop();
     await this.client.force();
     await this.loops.stopScan();
-    await this.ownMember.stop();
-    for (const stop of this.stopReplies) stop();
+    await this.presence.stop();
   }
 
   private makeClient(deps: ClientDeps): Client {

@@ -10,11 +10,10 @@ import { ScoutfsError } from '../observe/errors.js';
 import { presentSlots } from '../server/quorum/quorum_block.js';
 import { WriteLease } from '../server/quorum/write_lease.js';
 import type { MountedLookup } from './lookup.js';
+import { SYNC_LOG_OUTDATED, whyOutdated } from './sync_log_guard.js';
 import type { Volume } from './volume.js';
 
 const POLL_MS = 1000;
-/** A reading for every record of the sync log would slow fsync down by up to a tenth. */
-const FLUSH_TRUST_MS = 100;
 
 export interface MountLeaseDeps {
   clock: Clock;
@@ -46,12 +45,24 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
     }));
   };
 
+  // A paused mount answers no probe, so a copy of its metadata device may have been mounted.
+  const checkDataDevice = async (): Promise<void> => {
+    const reason = await whyOutdated(vol);
+    if (reason === null) return;
+    lease.lose(new ScoutfsError(SYNC_LOG_OUTDATED, 'EIO', {
+      message: `${vol.metaDevice.path}: a copy was mounted while this mount was paused: ${reason}`,
+    }));
+  };
+
   const lease = new WriteLease({
     clock: d.clock, metaDevice: vol.metaDevice, fsid: vol.metaSuper.hdr.fsid,
     slots: presentSlots(vol.metaSuper.qconf), slotNr: vol.options.quorumSlotNr, rid: vol.rid,
-    pollMs: POLL_MS, flushTrustMs: FLUSH_TRUST_MS,
+    pollMs: POLL_MS,
     term: () => client.serverTerm,
-    check: checkMounted,
+    check: async (isExpired) => {
+      await checkMounted(isExpired);
+      if (isExpired && client.isJoined()) await checkDataDevice();
+    },
     read: ({ latest }) => { client.follow(latest); },
     lost: (error) => { d.lost(error); },
   });

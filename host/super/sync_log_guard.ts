@@ -1,88 +1,115 @@
 /**
- * Keeps a copy or an outdated metadata device from replaying logged file data over newer data.
+ * Keeps a copy or an outdated metadata device from overwriting newer file data, by a replay or by
+ * new writes. Only volumes with the sync log have the evidence for that.
  *
  * Invariants
  *   - the check precedes the mount's server, whose commits advance the seq that it compares
- *   - logs without file data pass at once, because their replay leaves the data device alone
+ *   - there is no wait unless a log has file data
  *   - only the probe blocks are written
  *
  * Spec: sync-log.md 10.
  */
 import type { SuperBlock } from '../core/format.js';
-import { MountProbe } from '../disk/mount_probe.js';
-import { PROBE_POLL_MS } from '../disk/probe_block.js';
 import { readOfflineSuper } from '../disk/super.js';
 import { recordsBeforeData } from '../disk/sync_log/changes.js';
-import { dataMismatch } from '../disk/sync_log/data_stamp.js';
+import { dataMismatch, newerStamp } from '../disk/sync_log/data_stamp.js';
+import { markMismatch, markedRecords } from '../disk/sync_log/overwrite_mark.js';
 import { readSyncLog } from '../disk/sync_log/read.js';
-import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { ScoutfsError } from '../observe/errors.js';
+import { votesNeeded } from '../server/quorum/quorum_agent.js';
+import { presentSlots } from '../server/quorum/quorum_block.js';
 import { shellWord } from '../util/text.js';
+import { probeDataOwner } from './data_owner.js';
 import { openTransactions } from './sync_log_probe.js';
 import type { OpenVolume } from './volume.js';
 
 export const SYNC_LOG_OUTDATED = 'SYNC_LOG_OUTDATED';
-const REPLY_WAIT_MS = 3 * PROBE_POLL_MS;
+export const REPLAY_NEEDS_WRITES = 'REPLAY_NEEDS_WRITES';
 
-/** The mounts whose replay would write file data. @throws ESTALE, EIO */
-async function mountsWithLoggedData(env: Env, meta: Device): Promise<bigint[]> {
-  const { sb, open } = await openTransactions(env.random, meta);
-  const rids: bigint[] = [];
+/** Whether a replay would write file data. @throws SYNC_LOG_OUTDATED, ESTALE, EIO */
+async function hasLoggedData(env: Env, vol: OpenVolume): Promise<boolean> {
+  const { metaDevice, dataDevice } = vol;
+  const { sb, open } = await openTransactions(env.random, metaDevice);
+
+  let hasData = false;
   for (const lt of open) {
-    const log = await readSyncLog(meta, sb, lt, true);
-    if (log.state === 'unreadable' || recordsBeforeData(log) < log.records) rids.push(lt.rid);
+    const id = { fsid: sb.hdr.fsid, transSeq: lt.getTransSeq, rid: lt.rid };
+    const marked = await markedRecords(dataDevice, id);
+    const log = await readSyncLog(metaDevice, sb, lt, true);
+    if (log.state !== 'unreadable' && recordsBeforeData(log) === log.records) continue;
+    hasData = true;
+
+    // After a commit of a running mount, the blocks of its log can have other contents.
+    const reason = markMismatch(dataDevice, log, marked);
+    if (reason !== null && (await currentSuper(vol)).seq === sb.seq) throw outdatedLog(vol, reason);
   }
-  return rids;
+  return hasData;
 }
 
-/** Whether one of the mounts replies through the device. False if it cannot be probed. */
-async function repliesOn(env: Env, device: Device, rids: readonly bigint[]): Promise<boolean> {
-  const probe = new MountProbe(env, device, rids);
-  const hasErased = (): Promise<boolean> => Promise.resolve(probe.wasErased);
-  return !await probe.staysSilent(REPLY_WAIT_MS, hasErased).catch(() => true);
+async function currentSuper({ metaDevice }: OpenVolume): Promise<SuperBlock> {
+  return (await readOfflineSuper(metaDevice)).sb;
 }
 
-/** Whether one of the mounts is running on our data device, but on another metadata device. */
-async function runsOnOriginal(env: Env, vol: OpenVolume, rids: readonly bigint[]):
-Promise<boolean> {
-  const { metaDevice, dataDevice, metaSuper } = vol;
-  if (!await repliesOn(env, dataDevice, rids)) return false;
-  if (await repliesOn(env, metaDevice, rids)) return false;
-
-  // The mount may have unmounted or crashed between the two probes.
-  const { sb } = await readOfflineSuper(metaDevice);
-  return sb.hdr.seq === metaSuper.hdr.seq && repliesOn(env, dataDevice, rids);
+function canLeadAlone({ options, metaSuper }: OpenVolume): boolean {
+  return options.quorumSlotNr !== null && votesNeeded(presentSlots(metaSuper.qconf).length) === 1;
 }
 
-async function reasonToRefuse(env: Env, vol: OpenVolume): Promise<string | null> {
-  const { metaDevice, dataDevice, metaSuper } = vol;
-  const readSuper = async (): Promise<SuperBlock> => (await readOfflineSuper(metaDevice)).sb;
-  const mismatch = (): Promise<string | null> =>
-    dataMismatch(dataDevice, metaSuper.hdr.fsid, readSuper);
+async function checkLoggedData(env: Env, vol: OpenVolume): Promise<void> {
+  const checkStamp = async (): Promise<void> => {
+    const { dataDevice, metaSuper } = vol;
+    const reason = await dataMismatch(dataDevice, metaSuper.hdr.fsid, () => currentSuper(vol));
+    if (reason !== null) throw outdatedLog(vol, reason);
+  };
 
   // A running server can replace the tree during the walk. The stamp alone decides then.
-  const rids = await mountsWithLoggedData(env, metaDevice).catch(() => null);
-  if (rids?.length === 0) return null;
+  const hasData = await hasLoggedData(env, vol).catch((e: unknown) => {
+    if (e instanceof ScoutfsError && e.code === SYNC_LOG_OUTDATED) throw e;
+    return null;
+  });
+  if (hasData === false) return;
+  await checkStamp();
+  if (hasData === null) return;
 
-  const known = await mismatch();
-  if (known !== null || rids === null) return known;
+  // The original of a copy may commit and unmount during the probe.
+  const isMounted = await probeDataOwner(env, vol);
+  await checkStamp();
 
-  // The original stamps the data device only at its next commit, which may come during the probe.
-  return await runsOnOriginal(env, vol, rids)
-    ? `${dataDevice.path} is mounted with another copy of this metadata` : mismatch();
+  // Nothing distinguishes an exact copy from its crashed original.
+  if (isMounted || !vol.options.readOnly || !canLeadAlone(vol)) return;
+  throw new ScoutfsError(REPLAY_NEEDS_WRITES, 'EROFS', {
+    message: `${vol.metaDevice.path}: its sync log has file data, which a read-only mount does ` +
+      'not write; unless this device is a copy, mount it read-write to recover the volume',
+  });
 }
 
-/** @throws SYNC_LOG_OUTDATED (EINVAL) */
-export async function refuseOutdatedSyncLog(env: Env, vol: OpenVolume): Promise<void> {
-  const reason = vol.metaSuper.syncLog === true ? await reasonToRefuse(env, vol) : null;
-  if (reason === null) return;
+function outdatedLog(vol: OpenVolume, reason: string): ScoutfsError {
+  return refusal(vol, `its sync log could overwrite newer file data, because ${reason}`,
+    '--crashed');
+}
 
+function refusal(vol: OpenVolume, cause: string, repairOptions: string): ScoutfsError {
   const meta = vol.metaDevice.path;
   const data = vol.dataDevice.path;
-  throw new ScoutfsError(SYNC_LOG_OUTDATED, 'EINVAL', {
-    message: `${meta}: its sync log could overwrite newer file data, because ${reason}; use the ` +
-      'current metadata device, read this one with -o norecovery, or to continue from it, run ' +
-      `scoutfs repair --crashed ${shellWord(meta)} ${shellWord(data)}`,
+  return new ScoutfsError(SYNC_LOG_OUTDATED, 'EINVAL', {
+    message: `${meta}: ${cause}; use the current metadata device, read this one with ` +
+      '-o norecovery, or to continue from it, run ' +
+      `scoutfs repair ${repairOptions} ${shellWord(meta)} ${shellWord(data)}`,
   });
+}
+
+/** Why the metadata device is outdated; null if nothing shows that. @throws EIO */
+export async function whyOutdated(vol: OpenVolume): Promise<string | null> {
+  if (vol.metaSuper.syncLog !== true) return null;
+  return newerStamp(vol.dataDevice, vol.metaSuper.hdr.fsid, () => currentSuper(vol));
+}
+
+/** @throws SYNC_LOG_OUTDATED (EINVAL), REPLAY_NEEDS_WRITES (EROFS), DATA_IN_USE (EBUSY) */
+export async function refuseOutdatedSyncLog(env: Env, vol: OpenVolume): Promise<void> {
+  if (vol.metaSuper.syncLog !== true) return;
+  await checkLoggedData(env, vol);
+
+  const reason = await whyOutdated(vol);
+  if (reason === null) return;
+  throw refusal(vol, `it is outdated (a snapshot?), because ${reason}`, '--crashed --keep-super');
 }

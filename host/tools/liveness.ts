@@ -13,7 +13,8 @@
  */
 import type { SuperBlock } from '../core/format.js';
 import { newBlock } from '../disk/block.js';
-import { PROBE_OFFSET, PROBE_POLL_MS, isProbe, probeBlock } from '../disk/probe_block.js';
+import { BroadcastProbe } from '../disk/broadcast_probe.js';
+import { PROBE_OFFSET, PROBE_POLL_MS, isProbe } from '../disk/probe_block.js';
 import { isMetaSuper, readOfflineSuper } from '../disk/super.js';
 import type { Device } from '../env/device.js';
 import { isMarkedRid } from '../net/rid_mark.js';
@@ -53,12 +54,11 @@ Promise<{ dev: Device; waitMs: number }[]> {
 
 class Probe {
   private readonly previous = newBlock('small');
-  private readonly current = newBlock('small');
-  private readonly sent: Uint8Array;
+  private readonly broadcast: BroadcastProbe;
   private readonly watch: Exclusion;
 
   constructor(readonly dev: Device, env: ExclusionEnv) {
-    this.sent = probeBlock(env.random.u64());
+    this.broadcast = new BroadcastProbe(env, dev);
     this.watch = new Exclusion(dev, null, env);
   }
 
@@ -67,7 +67,7 @@ class Probe {
     // Writing a bad sector makes it readable again.
     await dev.read(PROBE_OFFSET, previous).catch(() => previous.fill(0));
     if (isProbe(previous)) previous.fill(0);
-    await dev.write(PROBE_OFFSET, this.sent);
+    await this.broadcast.send();
     await dev.flush();
   }
 
@@ -78,19 +78,17 @@ class Probe {
       if (asScoutfsError(e).code === 'IN_USE') return true;
       throw e;
     }
-    return !await this.isUnanswered();
+    // A host that probes the device is about to use it.
+    return await this.broadcast.state() !== 'waiting';
   }
 
   /** Restores the block, unless another command's probe has replaced this one. */
   async remove(): Promise<void> {
-    if (!await this.isUnanswered() && isProbe(this.current)) return;
+    const state = await this.broadcast.state();
+    if (state === 'shared' || state === 'displaced') return;
+
     await this.dev.write(PROBE_OFFSET, this.previous);
     await this.dev.flush();
-  }
-
-  private async isUnanswered(): Promise<boolean> {
-    await this.dev.read(PROBE_OFFSET, this.current);
-    return Buffer.compare(this.current, this.sent) === 0;
   }
 }
 

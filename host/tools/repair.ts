@@ -27,7 +27,7 @@ import type { Random } from '../env/random.js';
 import { asScoutfsError, assert } from '../observe/errors.js';
 import { deviceBlocks, newBlock } from '../disk/block.js';
 import { overlayDevice } from '../disk/overlay.js';
-import { writeDataStamp } from '../disk/sync_log/data_stamp.js';
+import { newerStamp, writeDataStamp } from '../disk/sync_log/data_stamp.js';
 import type { Mismatch } from './check/ledger.js';
 import { MemoryBudget } from './check/memory.js';
 import { Reporter } from './check/report.js';
@@ -336,6 +336,7 @@ class Repair {
     const logs = new SyncLogs(trees, {
       valid: this.metaSuper?.sb ?? null, isRolledBack: isOutdated && opts.keepsSuper === true,
       mayDiscard: opts.discardsSyncLog === true, forcesReplay: opts.replaysSyncLog === true,
+      acceptsOutdated: [opts.keepsSuper, opts.discardsSyncLog, opts.replaysSyncLog].includes(true),
       isDryRun: opts.dryRun === true, hasDataSuper: supers.data !== undefined,
       data: this.fileData, random: opts.random,
     });
@@ -455,8 +456,11 @@ class Repair {
         [...quorumBlocks(sb.hdr.fsid)].filter(([blkno]) => badQuorum.includes(blkno)));
     }
 
-    // The old device and any copies keep their logs, which are outdated now.
-    if (writesFileData) {
+    // The old device and any copies keep their logs, which are outdated now. With a wrong clock,
+    // the new seq can be below the stamp of an earlier repair.
+    const isBelowStamp = build !== null &&
+      await newerStamp(data, sb.hdr.fsid, () => Promise.resolve(sb)) !== null;
+    if (writesFileData || isBelowStamp) {
       await writeDataStamp(data, sb);
       await data.flush();
     }

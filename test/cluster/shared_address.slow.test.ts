@@ -5,9 +5,11 @@
 import t from 'tap';
 import { BLOCK_SM_SIZE, QUORUM_BLKNO, ROOT_INO } from '../../host/core/constants.js';
 import { MountProbe } from '../../host/disk/mount_probe.js';
-import { PROBE_OFFSET } from '../../host/disk/probe_block.js';
+import { PROBE_OFFSET, probeBlock } from '../../host/disk/probe_block.js';
+import { LogMergeWorker } from '../../host/mount/log_merge.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import { WriteLease } from '../../host/server/quorum/write_lease.js';
+import { MergeThread } from '../../host/super/merge_thread.js';
 import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
 import { nightly } from '../lib/mounted.js';
 import { SimMount, type SimVolumeOptions } from '../lib/simmount.js';
@@ -18,6 +20,7 @@ import { TwinHosts, runSeed } from './shared_address.js';
 const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 500 : 10));
 const FIRST_SEED = Number(process.env['SCOUTFS_SEED'] ?? 1);
 const IN_USE = { errno: 'EBUSY', message: /in use by another host/ };
+const CLAIM_MS = 120;
 const SLOT_OFFSET = QUORUM_BLKNO * BLOCK_SM_SIZE;
 
 installMemoryPool();
@@ -55,6 +58,35 @@ async function resumeAfterTakeover(options: SimVolumeOptions, slotNr = 0): Promi
   return hosts.finish();
 }
 
+/** Host 1 is replaced during a merge, with a lease that an earlier merge has obtained. */
+async function resumeMergeAfterTakeover(): Promise<string[]> {
+  const { hosts, world, first } = await mounted();
+  let merges = 0;
+  const restore = patch(LogMergeWorker, 'run', (real) => function paused(...args: unknown[]) {
+    if (++merges === 2) hosts.pause(1);
+    return real.apply(this, args);
+  });
+  for (let n = 0; n < 100 && merges < 2; n++) {
+    first.client.member?.armTrigger('log_merge_force_finalize_ours', true);
+    hosts.writeFile(first).catch(nothing);
+    await world.clock.advance(1000);
+  }
+  restore();
+  if (merges < 2) hosts.violated('no merge was interrupted');
+  await takeOver(hosts);
+
+  // The thread is ahead of the mount, which would otherwise stop it first.
+  const { meta } = hosts.volume;
+  const readFor = meta.readFor.bind(meta);
+  meta.readFor = async (user, offset, buf) => {
+    if (user === first.process) await world.clock.sleep(200);
+    return readFor(user, offset, buf);
+  };
+  hosts.resume(1);
+  await world.clock.advance(3000);
+  return hosts.finish();
+}
+
 /** Both hosts find the slot free, but the BEGIN of host 2 takes `delayMs` to arrive. */
 async function startWithLateBegin(delayMs: number): Promise<string[]> {
   const hosts = await TwinHosts.make(1);
@@ -89,8 +121,10 @@ async function startWithLateBegin(delayMs: number): Promise<string[]> {
   meta.begun = null;
   if (secondWrites === 0) hosts.violated('the last writer has not got the slot');
 
-  const violations = await hosts.finish();
-  return violations.filter((text) => !text.includes('has taken it over'));
+  if (hosts.isServing(1)) hosts.violated('both hosts are mounted');
+  // Only a BEGIN that outlasts the claim of host 1 can displace its running mount.
+  if (delayMs > CLAIM_MS) hosts.mayBeReplaced(1);
+  return hosts.finish();
 }
 
 t.test('a second host is refused, and writes only its probe', async (t) => {
@@ -165,11 +199,10 @@ t.test('a replaced host stops when it resumes', async (t) => {
   t.strictSame(await resumeAfterTakeover({ slots: 2 }, 1), [], 'by the leader of another slot');
 });
 
-t.test('a replaced host with stopped clocks completes no fsync after 0.1 s', async (t) => {
+t.test('a replaced host with stopped clocks completes no fsync', async (t) => {
   for (const syncLog of [false, true]) {
     const { hosts, world, first } = await mounted({ syncLog });
     const { ino } = await world.run(first.kernel.create(ROOT_INO, 'late'));
-    await world.clock.advance(200);
     const pausedMs = world.nowMs;
     await takeOver(hosts);
 
@@ -226,6 +259,44 @@ t.test('a corrupt block in the new slot does not shorten the wait for a leader',
   t.equal(first.broken, null);
 });
 
+t.test('a leader continues after its successor has died while starting', async (t) => {
+  const { hosts, world, first } = await mounted({ slots: 2 });
+  await world.clock.advance(30_000);
+  hosts.pause(1);
+  hosts.mount(2, { slotNr: 1 }).catch(nothing);
+  while (!world.notes.some((note) => note.includes('host 2: server: starting'))) {
+    await world.clock.advance(100);
+  }
+  await hosts.kill(2);
+
+  hosts.resume(1);
+  await t.resolves(world.clock.until(hosts.writeFile(first), 30_000));
+  t.strictSame(await hosts.finish(), []);
+});
+
+t.test('of two unconnected hosts in two slots, one mounts when the other gives up', async (t) => {
+  const hosts = await TwinHosts.make(1, { slots: 2 });
+  const { world } = hosts;
+  const first = hosts.mount(1);
+  hosts.mount(2, { slotNr: 1 }).catch(nothing);
+  await world.clock.advance(60_000);
+  t.notOk(hosts.isServing(1) && hosts.isServing(2));
+
+  await hosts.kill(2);
+  await t.resolves(world.clock.until(first, 15_000));
+  t.strictSame(await hosts.finish(), []);
+});
+
+t.test('the merge thread of a replaced host writes nothing', async (t) => {
+  t.strictSame(await resumeMergeAfterTakeover(), []);
+
+  const restore = patch(MergeThread, 'shareLease', () => (thread: { post(m: unknown): void }) => {
+    thread.post({ what: 'lease', remainingMs: Infinity });
+  });
+  t.match(await resumeMergeAfterTakeover(), [/writes after its replacement/], 'unless unleased');
+  restore();
+});
+
 t.test('a mount without a slot that resumes during a takeover does not block it', async (t) => {
   const { hosts, world } = await mounted();
   const slotless = await world.run(hosts.mount(1, { slotNr: null }));
@@ -277,9 +348,25 @@ t.test('a snapshot is not mounted on the data device of its running original', a
   await world.run(first.unmount());
   await world.run(hosts.mount(1));
 
+  // Another host's questions replace the first probe of the snapshot.
+  const questions = probeBlock(0n, [{ rid: 1n, nonce: 1, isAnswered: false }]);
+  world.clock.after(7000, () => { snapshot.writeSync(PROBE_OFFSET, questions); });
   const start = SimMount.start(world.host(2), { meta: snapshot, data }, { slotNr: 0 });
   await t.rejects(world.run(start), { errno: 'EBUSY', message: /with another metadata device/ });
   t.strictSame(await hosts.finish(), []);
+});
+
+t.test('a paused host stops if a snapshot has taken its data device', async (t) => {
+  const { hosts, world, first } = await mounted({ syncLog: true });
+  const { meta, data } = hosts.volume;
+  hosts.pause(1);
+  const snapshot = world.addDevice('snapshot', meta.sizeBytes);
+  snapshot.load(meta);
+  await world.run(SimMount.start(world.host(2), { meta: snapshot, data }, { slotNr: 0 }));
+
+  hosts.resume(1);
+  await t.rejects(world.run(hosts.writeFile(first)));
+  t.match(first.broken, { message: /a copy was mounted/ });
 });
 
 t.test('of two hosts that start together, one mounts', async (t) => {

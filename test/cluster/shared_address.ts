@@ -6,14 +6,14 @@
  * The oracles are the promises of docs/fencing.md:
  *   - once the other host has acknowledged a write, an earlier mount neither acknowledges nor
  *     begins one
- *   - a mount whose host was never paused is never aborted
+ *   - a mount is aborted only if its host was paused, or lost a race for the slot
  *   - a mount succeeds after both hosts have rebooted
  *   - every fsynced file survives, and `check` finds nothing
  */
 import { BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_BLOCKS, ROOT_INO } from '../../host/core/constants.js';
 import { PROBE_OFFSET } from '../../host/disk/probe_block.js';
 import type { LocalMounts } from '../../host/env/os/local_mounts.js';
-import { asScoutfsError } from '../../host/observe/errors.js';
+import { asScoutfsError, errnoError } from '../../host/observe/errors.js';
 import { makeLog } from '../../host/observe/log.js';
 import { checkVolume } from '../../host/tools/check.js';
 import { SIM_CHECK, SimMount, simVolume } from '../lib/simmount.js';
@@ -63,7 +63,7 @@ export class TwinHosts {
   private readonly synced: string[] = [];
   private readonly acknowledging = new Set<SimProcess>();
   private readonly replaced = new Set<SimProcess>();
-  private readonly everPaused = new Set<SimProcess>();
+  private readonly replaceable = new Set<SimProcess>();
   private files = 0;
 
   private constructor(readonly world: SharedAddressWorld, readonly volume: SimVolume) {
@@ -111,10 +111,12 @@ export class TwinHosts {
 
   pause(nr: number): void {
     this.world.note(`host ${nr} is paused`);
-    for (const p of this.world.host(nr).processes) {
-      this.everPaused.add(p);
-      this.world.gateOf(p).close();
-    }
+    this.mayBeReplaced(nr);
+    for (const p of this.world.host(nr).processes) this.world.gateOf(p).close();
+  }
+
+  mayBeReplaced(nr: number): void {
+    for (const p of this.world.host(nr).processes) this.replaceable.add(p);
   }
 
   resume(nr: number): void {
@@ -140,7 +142,7 @@ export class TwinHosts {
     for (const { broken, process } of this.mounts) {
       if (broken === null) continue;
       this.counts.aborts += 1;
-      if (!this.everPaused.has(process)) this.violated(`${process.name}: ${broken.message}`);
+      if (!this.replaceable.has(process)) this.violated(`${process.name}: ${broken.message}`);
     }
 
     await this.reboot(1);
@@ -202,6 +204,7 @@ class RandomRun {
     const { hosts, hosts: { world } } = this;
     const other = 3 - nr;
     if (this.paused.delete(nr)) {
+      if (world.below(2) === 0) this.disturbReads(nr);
       hosts.resume(nr);
       return;
     }
@@ -217,6 +220,22 @@ class RandomRun {
     else if (fault === 1) await hosts.reboot(nr);
     else if (fault > 2) this.pause(nr);
     this.start(other);
+  }
+
+  /** The reads that show a resuming host its replacement are slow, and some fail. */
+  private disturbReads(nr: number): void {
+    const { world, volume: { meta } } = this.hosts;
+    const endMs = world.nowMs + world.below(6000);
+    const resuming = new Set<unknown>(world.host(nr).processes);
+    const readFor = meta.readFor.bind(meta);
+
+    meta.readFor = async (user, offset, buf) => {
+      if (world.nowMs < endMs && resuming.has(user) && !isStored('meta', offset)) {
+        await world.clock.sleep(world.below(2000));
+        if (world.below(2) === 0) throw errnoError('EIO', 'the path is down');
+      }
+      return readFor(user, offset, buf);
+    };
   }
 
   private pause(nr: number): void {

@@ -14,6 +14,7 @@ import type { ScoutfsError } from '../../host/observe/errors.js';
 import { MountClient } from '../../host/super/mount_client.js';
 import { replayedVolume } from '../../host/super/no_recovery.js';
 import { refuseOutdatedSyncLog } from '../../host/super/sync_log_guard.js';
+import { withTimeout } from '../../host/util/async.js';
 import { SimKernel } from './simkernel.js';
 import type { SimDevice } from './sim_device.js';
 import type { SimHost, SimProcess, SimWorld } from './simworld.js';
@@ -120,7 +121,10 @@ export class SimMount {
     }, new ControlTree(), broken);
     const kernel = new SimKernel(client);
     const mount = new SimMount(process, client, kernel, process.rid);
-    await client.start();
+    await client.start().catch(async (e: unknown) => {
+      await withTimeout(env.clock, 2000, client.presence.leaveSlot());
+      throw e;
+    });
     client.attach(kernel);
     if (o.background !== false) client.startBackground();
     return mount;

@@ -61,7 +61,8 @@ const LATER: Record<string, (s: Site) => Promise<SimVolume>> = {
   'a commit': (s) => s.commit().then(() => s.v),
   'an unmount': (s) => s.w.run(s.m.unmount()).then(() => s.v),
   'a large fsync': (s) => s.fsync('x', 'x', 300 << 10).then(() => s.v),
-  'a crash and a read-only mount': async (s) => (await Site.of(s.v, 'ro')).v,
+  'a crash and a mount': async (s) => (await Site.of(s.v)).v,
+  'a crash': (s) => s.w.clock.advance(20).then(() => s.v.data.flushSync()).then(() => s.v),
 };
 
 for (const [what, proceed] of Object.entries(LATER)) {
@@ -73,7 +74,7 @@ for (const [what, proceed] of Object.entries(LATER)) {
     const snapshot = { meta, data: original.data };
 
     for (const options of ['ro', 'rw']) await t.rejects(Site.of(snapshot, options), OUTDATED);
-    await t.rejects(repair(snapshot), /newer metadata.*--discard-sync-log.*--replay-sync-log/);
+    await t.rejects(repair(snapshot), /has since been used.*--discard-sync-log.*--replay-sync-log/);
     t.equal((await repair(snapshot, { discardsSyncLog: true })).status, 'repaired-with-loss');
     t.equal(await mountAndRead(snapshot), 'k');
     t.match(await mountAndRead(original), /^kx*N$/);
@@ -85,7 +86,7 @@ t.test('a snapshot replays no file data while its transaction is open on another
   const snapshot = { meta: w.addDevice('snapshot', v.meta.sizeBytes), data: v.data };
   snapshot.meta.load(v.meta);
   await t.rejects(w.run(SimMount.start(w.host(2), snapshot, { slotNr: 0 })),
-    /is mounted with another copy/);
+    /with another metadata device/);
 });
 
 t.test('a repair writes no file data to a mounted data device', async (t) => {
@@ -153,15 +154,20 @@ t.test('a copy that has reached the server of the original is not outdated by it
   t.equal(await mountAndRead(copy), 'ka');
 });
 
-t.test('the original restores its data after the replay of an undetected copy', async (t) => {
+t.test('a read-only mount of an exact copy leaves the replay to the original', async (t) => {
+  const { w, v, m } = await Site.logged();
+  m.crash();
+  const copy = { meta: w.addDevice('copy', v.meta.sizeBytes), data: v.data };
+  copy.meta.load(v.meta);
+
+  await t.rejects(w.run(SimMount.start(w.host(1), copy, { options: 'ro' })), { errno: 'EROFS' });
+  t.equal(await mountAndRead(v), 'ka');
+});
+
+t.test('after a read-write mount of an exact copy, the original is outdated', async (t) => {
   const s = await Site.logged();
-  const meta = s.v.meta.copy({});
-  await s.fsync('a', 'N');
-  const snapshot = await Site.of({ meta, data: s.v.data }, 'ro');
-  const original = copyOf({ meta: s.v.meta, data: snapshot.v.data });
-  await t.rejects(mountAndRead(original), OUTDATED);
-  await repair(original, { replaysSyncLog: true });
-  t.equal(await mountAndRead(original), 'kN');
+  const copy = await Site.of(s.v);
+  await t.rejects(mountAndRead({ meta: s.v.meta, data: copy.v.data }), OUTDATED);
 });
 
 t.test('--discard-sync-log writes nothing to a wrong data device', async (t) => {
@@ -180,12 +186,22 @@ t.test('the logs in a stale block of logs_root are not replayed in memory', asyn
   t.match(view.missing, /logs_root is corrupt/);
 });
 
-t.test('by default, a snapshot mounts without a write to the data device', async (t) => {
+t.test('by default, an outdated snapshot is mounted only after a repair', async (t) => {
   const s = await Site.logged(false);
   const meta = s.v.meta.copy({});
-  await s.fsync('a', 'N');
+  await s.fsync('b', 'b');
   await s.commit();
-  t.equal((await Site.of({ meta, data: s.v.data }, 'ro')).v.data.stats.writes, 0);
+  const snapshot = copyOf({ meta, data: s.v.data });
+
+  for (const options of ['ro', 'rw']) await t.rejects(Site.of(snapshot, options), OUTDATED);
+  await t.rejects(repair(snapshot), /newer metadata.*--keep-super/);
+  t.match(await repair(snapshot, { keepsSuper: true }), { status: 'repaired' });
+  t.equal(await mountAndRead(snapshot), 'ka');
+});
+
+t.test('by default, a read-only mount does not write to the data device', async (t) => {
+  const s = await Site.logged(false);
+  t.equal((await Site.of(s.v, 'ro')).v.data.stats.writes, 0);
 });
 
 t.test('by default, a volume recovers while its data device refuses writes', async (t) => {

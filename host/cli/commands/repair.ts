@@ -172,7 +172,7 @@ export const repairCommand: CommandSpec = {
     { long: 'accept-data', description: 'Continue although samples of file data look erased or ' +
       'foreign' },
     { long: 'keep-super', description: 'Keep the state that the super block describes, although ' +
-      'the device has a newer or a former one' },
+      'the devices show a newer or a former one' },
     { long: 'discard-sync-log', description: 'Discard the sync log records that cannot be ' +
       'replayed, and lose their fsynced changes' },
     { long: 'replay-sync-log', description: 'Write the file data in the sync log of a copied or ' +

@@ -2,7 +2,7 @@
  * The data stamp: the data device's record of the metadata that it was last used with.
  *
  * A snapshot of a metadata device looks exactly like that device after a crash. Only the data
- * device can show that the file data in its sync logs is outdated.
+ * device can show that its extents, and the file data in its sync logs, are outdated.
  *
  *   small block 17 of the data device, which the format does not use
  *  ╒═════════════════════════════════╤════════════╤═══════╕
@@ -79,5 +79,16 @@ export async function dataMismatch(data: Device, fsid: bigint,
   if (stamp.cloneId !== cloneIdOf(sb)) {
     return `${data.path} was last used with another copy of this metadata`;
   }
+  return newerUse(data, stamp, sb);
+}
+
+/** As `dataMismatch`, for any use of the metadata. Only a stored, later seq counts. */
+export async function newerStamp(data: Device, fsid: bigint,
+  readSuper: () => Promise<SuperBlock>): Promise<string | null> {
+  const stamp = await readDataStamp(data, fsid).catch(() => null);
+  return stamp === null ? null : newerUse(data, stamp, await readSuper());
+}
+
+function newerUse(data: Device, stamp: DataStamp, sb: SuperBlock): string | null {
   return stamp.seq > sb.seq ? `${data.path} has since been used with newer metadata` : null;
 }

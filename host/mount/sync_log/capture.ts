@@ -46,6 +46,8 @@ export class Capture {
   usage: SyncLogUsage = { items: 0, itemBytes: 0, allocs: 0, frees: 0 };
   /** Whether this transaction has written any file data. */
   hasWrittenData = false;
+  /** Whether it has written to a block that one of its records has. */
+  hasOverwrittenLogged = false;
   private readonly items: Ptr;
   /** Starts with the DATA entries. A cut appends the others. */
   private readonly record: Entries;
@@ -54,7 +56,6 @@ export class Capture {
   private logsData = false;
   /** The data blocks in all cuts of this transaction. */
   private readonly logged = new Set<number>();
-  private hasOverwrittenLogged = false;
   private extents = { alloc: [] as DataRun[], free: [] as DataRun[] };
   /** Where the last extent of each kind ends, also across records. */
   private extentEnds = { alloc: 0, free: 0 };

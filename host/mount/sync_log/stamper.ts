@@ -1,6 +1,6 @@
 /**
- * Keeps the data stamp (disk/sync_log/data_stamp.ts) current, and decides whether a transaction
- * may log file data. It runs between transactions, when the write buffer has nothing to flush.
+ * Keeps the data stamp and the overwrite mark (disk/sync_log/) current, and decides whether a
+ * transaction may log file data. It stamps between transactions, when the write buffer is empty.
  *
  * Invariants
  *   - file data is logged only under a durable stamp that matches this metadata device
@@ -10,17 +10,23 @@
  * Spec: sync-log.md 10.
  */
 import type { SuperBlock } from '../../core/format.js';
-import { cloneIdOf } from '../../disk/clone_id.js';
 import { readOfflineSuper } from '../../disk/super.js';
 import { dataMismatch, writeDataStamp } from '../../disk/sync_log/data_stamp.js';
 import type { DataBuffer } from '../../disk/data_buffer.js';
+import { writeOverwriteMark } from '../../disk/sync_log/overwrite_mark.js';
+import type { MarkedLog } from '../../disk/sync_log/overwrite_mark.js';
+import type { Clock } from '../../env/clock.js';
 import type { Device } from '../../env/device.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import type { MountOptions } from '../options.js';
 import type { Capture } from './capture.js';
 
+/** A loop of small appends overwrites a block with every record. */
+const MARK_PAUSE_MS = 10;
+
 export interface StamperDeps {
+  clock: Clock;
   sb: SuperBlock;
   options: Pick<MountOptions, 'readOnly' | 'syncLogData'>;
   metaDevice: Device;
@@ -31,12 +37,14 @@ export interface StamperDeps {
 export class Stamper {
   private isStamped = false;
   private hasWarned = false;
+  private dueMark: { log: MarkedLog; records: number } | null = null;
+  private isMarking = false;
 
   constructor(private readonly d: StamperDeps) {}
 
   get mayLogData(): boolean { return this.isStamped && this.d.options.syncLogData === 1; }
 
-  /** Outdates the logs in earlier copies of the metadata device, whichever mount wrote them. */
+  /** Outdates earlier copies of the metadata device, whichever mount wrote their logs. */
   async mounted(seq: number): Promise<void> {
     const { sb, options, metaDevice, dataDevice } = this.d;
     if (options.readOnly) return;
@@ -50,13 +58,29 @@ export class Stamper {
     if (isOwnSeq) await this.stamp(seq);
   }
 
-  /** Outdates the log of the transaction that has ended. @param seq of the next transaction */
+  /** Outdates the copies that lack the ended transaction. @param seq of the next transaction */
   async committed(seq: number, ended: Capture): Promise<void> {
-    // Even without logged data, a clone's writes outdate the logs of its original.
-    if (this.d.options.syncLogData !== 1 && cloneIdOf(this.d.sb) === 0) return;
+    this.dueMark = null;
+    if (ended.hasWrittenData) await this.stamp(seq);
+  }
 
-    const isDue = this.isStamped ? ended.hasLoggedData : ended.hasWrittenData;
-    if (isDue) await this.stamp(seq);
+  /** Outdates the copies of a log that have fewer records. No fsync waits for that. */
+  overwritten(log: MarkedLog, records: number): void {
+    this.dueMark = { log, records };
+    if (!this.isMarking) void this.writeMarks();
+  }
+
+  private async writeMarks(): Promise<void> {
+    const { clock, dataDevice: { device } } = this.d;
+    this.isMarking = true;
+    while (this.dueMark !== null) {
+      const { log, records } = this.dueMark;
+      this.dueMark = null;
+      // The next stamp reports a device that fails.
+      await writeOverwriteMark(device, log, records).catch(() => undefined);
+      await clock.sleep(MARK_PAUSE_MS);
+    }
+    this.isMarking = false;
   }
 
   private async stamp(seq: number): Promise<void> {

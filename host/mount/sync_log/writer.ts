@@ -25,7 +25,6 @@ import { fitsReplay } from '../../disk/sync_log/limits.js';
 import type { SyncLogLocation } from '../../disk/sync_log/location.js';
 import { locateSyncLog, pageRuns, syncLogBlocks } from '../../disk/sync_log/location.js';
 import { PAGE_BYTES, encodeRecord, recordPages } from '../../disk/sync_log/pages.js';
-import type { Clock } from '../../env/clock.js';
 import { alignedMemory } from '../../env/device.js';
 import type { Counters } from '../../observe/counters.js';
 import { C } from '../../observe/counters.js';
@@ -48,7 +47,6 @@ export interface SyncLogDeps extends StamperDeps {
   core: Core;
   tree: OpenLogTree;
   client: { readonly isConnected: boolean; syncLogLease(): Promise<boolean> };
-  clock: Clock;
   counters: Counters;
   isForced(): boolean;
   /** The leader has taken over the transaction. No fsync or commit may succeed any more. */
@@ -67,6 +65,7 @@ export class SyncLogWriter {
   private fallback: Fallback | null = null;
   private location: SyncLogLocation | null = null;
   private nextPage = 0;
+  private durableRecords = 0;
   private refusedFrees = 0;
   private pages: Uint8Array | null = null;
   /** Both resolve to whether their record may be acknowledged. The second is not cut yet. */
@@ -97,6 +96,7 @@ export class SyncLogWriter {
     this.lt = lt;
     this.fallback = this.location = null;
     this.nextPage = 0;
+    this.durableRecords = 0;
     this.refusedFrees = tree.dataExtents.refused.length;
     if (tree.metaLow || syncLogBlocks(lt) === 0) this.close('space_low');
   }
@@ -195,6 +195,8 @@ export class SyncLogWriter {
       await dataDevice.flush();
     }
     await this.writePages(location, firstPage, pages);
+    this.durableRecords += 1;
+    if (capture.hasOverwrittenLogged) this.stamper.overwritten(location.id, this.durableRecords);
     counters.inc(C.sync_log_records);
     counters.add(C.sync_log_bytes, pages.length);
     if (await this.lease.confirm()) return true;

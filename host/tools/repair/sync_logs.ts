@@ -14,7 +14,8 @@ import { FS_ZONE } from '../../core/format.js';
 import type { LogTrees, SuperBlock } from '../../core/format.js';
 import { firstRecords, netChanges, recordsBeforeData } from '../../disk/sync_log/changes.js';
 import type { SyncLogChanges } from '../../disk/sync_log/changes.js';
-import { dataMismatch } from '../../disk/sync_log/data_stamp.js';
+import { dataMismatch, newerStamp } from '../../disk/sync_log/data_stamp.js';
+import { markMismatch, markedRecords } from '../../disk/sync_log/overwrite_mark.js';
 import { EntryKind } from '../../disk/sync_log/entries.js';
 import type { Entries } from '../../disk/sync_log/entries.js';
 import { recordPages } from '../../disk/sync_log/pages.js';
@@ -41,6 +42,8 @@ export interface SyncLogOptions {
   valid: SuperBlock | null;
   /** An outdated super block is kept, which drops everything after its commit. */
   isRolledBack: boolean;
+  /** Continue from this metadata even if the data device was used with newer metadata. */
+  acceptsOutdated: boolean;
   mayDiscard: boolean;
   /** Write the logged file data even if the data device may have newer data. */
   forcesReplay: boolean;
@@ -112,6 +115,25 @@ export class SyncLogs {
     const replayed = new Replayed(trees.meta, o.data.device, trees.sb, trees.memory, o.random);
     for (const found of logs) await this.replayOne(found, replayed);
     if (replayed.logs.length > 0) trees.addReplayed(replayed);
+    await this.checkOutdated();
+  }
+
+  /** Mounts refuse an outdated metadata device until a repair has raised its seq. */
+  private async checkOutdated(): Promise<void> {
+    const { valid, data, acceptsOutdated } = this.o;
+    if (valid?.syncLog !== true) return;
+    const reason = await newerStamp(data.device, valid.hdr.fsid, () => Promise.resolve(valid));
+    if (reason === null) return;
+
+    const message = `the metadata is outdated: ${reason}`;
+    if (!acceptsOutdated) {
+      throw refusal('WRONG_DEVICE', `${this.trees.meta.path}: ${message}; use the current `
+        + 'metadata device, or add --keep-super if the older state was restored on purpose');
+    }
+    if (!this.o.isDryRun) await data.refuseMounted();
+    this.damage.push({ id: 'CHK_SYNC_LOG', message });
+    this.notes.push('Files that were changed, released or deleted after this metadata was copied '
+      + 'can have newer data, or that of other files. The repair cannot list them.');
   }
 
   private findMismatch(logs: readonly FoundLog[]): Promise<string | null> {
@@ -129,6 +151,8 @@ export class SyncLogs {
     const name = logName(rid);
     const log = await readSyncLogAt(meta, sb, location);
     if (log.state === 'empty') return;
+    const { device } = this.o.data;
+    this.mismatch ??= markMismatch(device, log, await markedRecords(device, location.id));
     for (const blkno of location.blknos) trees.scanner.pinned.add(blkno);
     if (log.state === 'torn') this.notes.push(`The incomplete last record of ${name} is ignored.`);
     const own = trees.logs.find((l) => l.lt.getTransSeq === transSeq)?.lt;

@@ -127,6 +127,12 @@ export const CASES = {
   }),
   'large overwrite of logged data': onLeader((s) =>
     fallsBack(s, 'buffer_full', () => s.write('before', LARGE_BYTES))),
+  'large overwrite in a log of 0.4.0': onLeader(async (s) => {
+    // That release does not track the logged blocks.
+    s.log.capture.hasLogged = () => false;
+    await s.logged('a');
+    await s.logged('a', LARGE_BYTES);
+  }),
   'group commit': onLeader(async (s) => {
     const resume = await s.stalledRecord();
     const fsyncs = [];

@@ -1,4 +1,5 @@
 /** Breaks each rule of the sync log, and names the case that has to detect it. */
+import { Entries } from '../../../host/disk/sync_log/entries.js';
 import { FileSystem } from '../../../host/fs/fs.js';
 import { Capture } from '../../../host/mount/sync_log/capture.js';
 import { RecordGroup } from '../../../host/mount/sync_log/group.js';
@@ -35,6 +36,8 @@ export const MUTATIONS: readonly Mutation[] = [
   ['omitted data is not flushed', 'large write', LOST,
     () => patch(Capture, 'cut', (real) =>
       function f() { return { ...real.call(this) as object, needsDataFlush: false }; })],
+  ['older data is not cancelled', 'large overwrite in a log of 0.4.0', LOST,
+    () => patch(Entries, 'putDataFlushed', () => (at: number) => at)],
   ['direct writes ignore the log', 'direct overwrite of logged data', LOST,
     () => patch(Capture, 'hasLogged', () => () => false)],
   ['two records are in flight', 'fsyncs behind a stalled record', /cannot be replayed/,
