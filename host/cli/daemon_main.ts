@@ -27,6 +27,7 @@ import { openLog } from '../env/open_log.js';
 import { LogFile } from '../observe/log_file.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { Mount } from '../super.js';
+import { needsAdministrator } from '../super/refusal.js';
 import type { DaemonConfig } from './mounting/daemon.js';
 import { REPORT_FD } from './mounting/daemon.js';
 import { SignalUnmount } from './mounting/signal_unmount.js';
@@ -91,7 +92,7 @@ async function main(): Promise<number> {
   } catch (e) {
     const err = asScoutfsError(e);
     log.error(`mount failed: ${err.stack ?? err.message}`);
-    parent.report({ error: err.message, errno: err.errno });
+    parent.report({ error: err.message, errno: err.errno, isFinal: needsAdministrator(err) });
     return 1;
   }
   if (givingUp.signal.aborted) {

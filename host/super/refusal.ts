@@ -16,6 +16,8 @@ import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { findServer, presentSlots } from '../server/quorum/quorum_block.js';
 import { SYNC_LOG_CORRUPT } from '../disk/sync_log/read.js';
 import { shellWord } from '../util/text.js';
+import { DATA_IN_USE } from './data_owner.js';
+import { SYNC_LOG_OUTDATED } from './sync_log_guard.js';
 import { probeSyncLogs } from './sync_log_probe.js';
 import type { OpenVolume } from './volume.js';
 
@@ -25,6 +27,16 @@ const BEFORE_BLOCKS = 4;
 const AFTER_BLOCKS = 4096;
 /** Free blocks of each server list that are searched for later commits. */
 const PROBED_BLOCKS = 32;
+
+/**
+ * Whether a mount that has failed with this error must not be retried automatically. It would
+ * disturb a repair, or take the volume as soon as the host that uses it reboots.
+ */
+export function needsAdministrator(error: ScoutfsError): boolean {
+  // A read error can come from a storage path that is still down.
+  if (error.code === VOLUME_CORRUPT) return corruptionOf(error)?.id !== 'BLOCK_READ';
+  return ['SLOT_IN_USE', DATA_IN_USE, SYNC_LOG_OUTDATED].includes(error.code);
+}
 
 function readOnlyAdvice({ options }: OpenVolume): string {
   return options.readOnly ? '' : ', or try -o ro to copy files first';

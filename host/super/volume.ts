@@ -163,7 +163,7 @@ function checkSlot(options: MountOptions, sb: SuperBlock, metaPath: string): voi
   const other = listMounts().find((m) => m.alive && m.fsid === sb.hdr.fsid &&
     m.quorumSlotNr === slotNr && mayBeSameDevice(m.metaDevice, metaPath));
   if (other !== undefined) {
-    throw new ScoutfsError('SLOT_IN_USE', 'EBUSY', {
+    throw new ScoutfsError('SLOT_MOUNTED', 'EBUSY', {
       message: `${metaPath}: quorum slot ${slotNr} is in use by the mount at ${
         other.mountPoint} (process ${other.pid})`,
     });

@@ -63,6 +63,17 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
     await host.run('scoutfs setup /mnt/a');
   });
 
+  await t.test('a mount of an outdated metadata device is not retried', async (t) => {
+    await host.run(`umount /mnt/a; dd if=${META} of=old bs=4k skip=16 count=1
+      systemctl start mnt-a.mount; umount /mnt/a; rm /run/scoutfs/.requests/mnt-a
+      dd if=${META} of=new bs=4k skip=16 count=1 iflag=direct
+      dd if=old of=${META} bs=4k seek=16 conv=notrunc,fsync`);
+    await t.rejects(host.run('systemctl start mnt-a.mount'));
+    t.match(await outcome('timeout 60 scoutfs supervise --retry-mount /mnt/a'),
+      /not retried.*scoutfs repair.*\nstatus 1$/);
+    await host.run(`dd if=new of=${META} bs=4k seek=16 conv=notrunc,fsync; scoutfs setup /mnt/a`);
+  });
+
   await t.test('a mount starts the unit that opens its metadata device', async (t) => {
     // systemd-cryptsetup-generator makes such a link.
     t.match(await outcome(String.raw`umount /mnt/a; mv ${META}{,.closed}; cd /run/systemd/system

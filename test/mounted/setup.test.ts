@@ -258,7 +258,9 @@ t.test('a full disk under the images blocks nothing', { skip: skipDisk }, async 
 
     fails fallocate -l 12G /disk/other; fails cp /dev/zero /disk/rest
     dd if=/dev/urandom of=$DIR/new bs=1M count=16 conv=fsync; sync $DIR
-    scoutfs archive stage $DIR/old; cmp old $DIR/old; umount $DIR`);
+    scoutfs archive stage $DIR/old; cmp old $DIR/old; umount $DIR
+
+    mv /disk/data.img /disk/away; setup 1 $IMAGES; says 'data.img is missing'; omits erase`);
 });
 
 t.test('sparse images are reserved as far as they fit', { skip: skipDisk }, async (t) => {

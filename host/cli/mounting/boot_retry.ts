@@ -4,8 +4,7 @@
  *
  * Invariants
  *   - it never mounts a volume that has been mounted since the boot, so an unmount is final
- *   - it never mounts after a refusal because of another host. A standby or a clone would otherwise
- *     take the volume as soon as that host reboots.
+ *   - it never mounts after a refusal that needs an administrator (super/refusal.ts)
  */
 import { mountOn } from '../../env/os/mount_table.js';
 import { dependentsOf, systemctl, unitProperty, unitsIn } from '../../env/os/systemd.js';
@@ -13,7 +12,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs } from '../../util/async.js';
 import { ageText, shellWord } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
-import { mountUnitOf, wasMounted, wasRefused } from './supervision.js';
+import { mountUnitOf, refusalOf, wasMounted, wasRefused } from './supervision.js';
 
 const RETRY_FIRST_MS = 5000;
 const RETRY_MAX_MS = 60_000;
@@ -42,7 +41,7 @@ async function startDependents(io: CommandIo, mountUnit: string): Promise<void> 
   }
 }
 
-/** @throws EBUSY if another host has the volume */
+/** @throws EBUSY after such a refusal */
 export async function retryBootMount(io: CommandIo, dir: string): Promise<void> {
   const unit = mountUnitOf(dir);
   const isDue = (): boolean => !wasMounted(dir) && !wasRefused(dir) && mountOn(dir) === null;
@@ -63,6 +62,6 @@ export async function retryBootMount(io: CommandIo, dir: string): Promise<void> 
   }
 
   if (!wasRefused(dir)) return;
-  throw errnoError('EBUSY', `${dir}: the volume is in use by another host, so the mount is not `
-    + `retried; once that host has stopped, run: systemctl start ${shellWord(unit)}`);
+  throw errnoError('EBUSY', `${dir}: the mount is not retried: ${refusalOf(dir)}; then run: `
+    + `systemctl start ${shellWord(unit)}`);
 }

@@ -3,7 +3,7 @@
  *
  * `startDaemon` runs the daemon in its own session and returns when it serves requests or has
  * failed. The daemon reports on file descriptor 3, one line of JSON:
- * {"ready":true,"ident":"f.…","warnings":[]} or {"error":"…","errno":"…"}. Lines of
+ * {"ready":true,"ident":"f.…","warnings":[]} or {"error":"…","errno":"…","isFinal":…}. Lines of
  * {"waiting":"…"} may come first. If the parent is killed while it waits, the daemon notices the
  * closed pipe and undoes everything.
  */
@@ -53,7 +53,11 @@ interface Report {
   warnings?: string[];
   error?: string;
   errno?: string;
+  isFinal?: boolean;
 }
+
+/** A failure of a mount that must not be retried automatically. */
+export class FinalRefusal extends ScoutfsError {}
 
 /** @returns the mount once it serves requests. @throws the daemon's error */
 export async function startDaemon(clock: Clock, cfg: DaemonConfig,
@@ -81,7 +85,8 @@ export async function startDaemon(clock: Clock, cfg: DaemonConfig,
     await exitOf(clock, child);
     const errno = report.errno !== undefined && report.errno in ERRNO
       ? report.errno as ErrnoName : 'EIO';
-    throw new ScoutfsError(errno, errno, { message: report.error ?? 'the daemon failed' });
+    const Failure = report.isFinal === true ? FinalRefusal : ScoutfsError;
+    throw new Failure(errno, errno, { message: report.error ?? 'the daemon failed' });
   } finally {
     process.off('SIGINT', stop);
     process.off('SIGTERM', stop);

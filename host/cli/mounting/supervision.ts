@@ -22,6 +22,7 @@ import { isOption } from '../../mount/options.js';
 import type { AgentReport } from '../../observe/archive/agent_report.js';
 import { REPORT_FILE, parseReport } from '../../observe/archive/agent_report.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { FinalRefusal } from './daemon.js';
 import type { StartedMount } from './daemon.js';
 import type { MountRequest } from './mount_volume.js';
 import { absoluteOptions, mountVolume } from './mount_volume.js';
@@ -38,8 +39,9 @@ const refusalPathOf = (dir: string): string => join(runRoot(), '.refused', unitN
 
 /** Whether a mount on this directory has succeeded since the boot. */
 export const wasMounted = (dir: string): boolean => fs.existsSync(requestPathOf(dir));
-/** Whether a mount has found the volume in use by another host, and none has succeeded since. */
+/** Whether a mount has failed with a `FinalRefusal`, and none has succeeded since. */
 export const wasRefused = (dir: string): boolean => fs.existsSync(refusalPathOf(dir));
+export const refusalOf = (dir: string): string => fs.readFileSync(refusalPathOf(dir), 'utf8');
 
 /** Whether systemd's services see the mounts and the run directory of this process. */
 export function isUnderSystemd(): boolean {
@@ -68,10 +70,10 @@ export async function mountRecordingRefusal(clock: Clock, r: MountRequest): Prom
   try {
     return await mountVolume(clock, r);
   } catch (e) {
-    if (isUnderSystemd() && asScoutfsError(e).message.includes('in use by another host')) {
+    if (isUnderSystemd() && e instanceof FinalRefusal) {
       const path = refusalPathOf(realMountPoint(r.dir));
       fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
-      fs.writeFileSync(path, '');
+      fs.writeFileSync(path, e.message);
     }
     throw e;
   }

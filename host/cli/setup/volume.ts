@@ -286,10 +286,24 @@ function checkNotMoved(s: Setup, fstab: readonly FstabEntry[]): void {
     + 'another device: name the right ones with --meta and --data');
 }
 
+/** The remaining device of a volume may be needed, so its user is not advised to erase it. */
+async function checkNoLostDevice({ io: { env } }: Setup, d: Devices): Promise<void> {
+  const missing = [d.meta, d.data].find((path) => !fs.existsSync(path));
+  const present = [d.meta, d.data].find((path) => fs.existsSync(path));
+  if (missing === undefined || present === undefined) return;
+  if (!await withDevice(env, forReading(present), hasSuperMagic)) return;
+
+  refuse(`${missing} is missing, and ${present} belongs to a scoutfs volume: check the name, put `
+    + 'it back, or follow recovery.md of the manual');
+}
+
 export async function planVolume(s: Setup, d: Devices, fstab: readonly FstabEntry[]):
 Promise<VolumePlan> {
+  const pending = pendingFsid(s, d);
+  if (pending === null) await checkNoLostDevice(s, d);
+
   const steps = planImages(s, d);
-  const [existing, pending] = [await existingVolume(s, d), pendingFsid(s, d)];
+  const existing = await existingVolume(s, d);
   if (existing === null) checkNotMoved(s, fstab);
 
   const examined = new Map<string, Examined>();
