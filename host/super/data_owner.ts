@@ -30,22 +30,21 @@ export function checkLocalDataOwner(vol: Devices): void {
 /**
  * Looks for such a mount on all hosts, which takes seconds.
  * @param metaProbe another probe of the metadata device, which has to end before ours
- * @returns whether a mount of this volume has answered
  * @throws DATA_IN_USE (EBUSY), EIO, or what `metaProbe` rejects with
  */
 export async function probeDataOwner(env: Env, vol: Devices, metaProbe?: Promise<void>):
-Promise<boolean> {
+Promise<void> {
   // A volume must mount while its data device refuses writes.
   const isDataMounted = (): Promise<boolean> =>
     new BroadcastProbe(env, vol.dataDevice).findsMount().catch(() => false);
+  const isMetaMounted = (): Promise<boolean> =>
+    new BroadcastProbe(env, vol.metaDevice).findsMount();
 
   const [hasAnswered] = await Promise.all([isDataMounted(), metaProbe]);
-  if (!hasAnswered) return false;
-  if (await new BroadcastProbe(env, vol.metaDevice).findsMount()) return true;
+  if (!hasAnswered || await isMetaMounted()) return;
 
   // The mount that answered may have ended since, and another may have started.
-  if (!await isDataMounted()) return false;
-  if (await new BroadcastProbe(env, vol.metaDevice).findsMount()) return true;
+  if (!await isDataMounted() || await isMetaMounted()) return;
   throw refusal(vol, 'a mount elsewhere');
 }
 

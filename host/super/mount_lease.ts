@@ -9,11 +9,14 @@ import type { Client } from '../mount/client.js';
 import { ScoutfsError } from '../observe/errors.js';
 import { presentSlots } from '../server/quorum/quorum_block.js';
 import { WriteLease } from '../server/quorum/write_lease.js';
+import { withTimeout } from '../util/async.js';
 import type { MountedLookup } from './lookup.js';
 import { SYNC_LOG_OUTDATED, whyOutdated } from './sync_log_guard.js';
 import type { Volume } from './volume.js';
 
 const POLL_MS = 1000;
+/** A data device that hangs must not keep the lease expired. */
+const STAMP_WAIT_MS = 1000;
 
 export interface MountLeaseDeps {
   clock: Clock;
@@ -47,7 +50,7 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
 
   // A paused mount answers no probe, so a copy of its metadata device may have been mounted.
   const checkDataDevice = async (): Promise<void> => {
-    const reason = await whyOutdated(vol);
+    const reason = await withTimeout(d.clock, STAMP_WAIT_MS, whyOutdated(vol));
     if (reason === null) return;
     lease.lose(new ScoutfsError(SYNC_LOG_OUTDATED, 'EIO', {
       message: `${vol.metaDevice.path}: a copy was mounted while this mount was paused: ${reason}`,

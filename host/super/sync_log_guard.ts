@@ -10,6 +10,7 @@
  * Spec: sync-log.md 10.
  */
 import type { SuperBlock } from '../core/format.js';
+import { BroadcastProbe } from '../disk/broadcast_probe.js';
 import { readOfflineSuper } from '../disk/super.js';
 import { recordsBeforeData } from '../disk/sync_log/changes.js';
 import { dataMismatch, newerStamp } from '../disk/sync_log/data_stamp.js';
@@ -17,7 +18,6 @@ import { markMismatch, markedRecords } from '../disk/sync_log/overwrite_mark.js'
 import { readSyncLog } from '../disk/sync_log/read.js';
 import type { Env } from '../env/env.js';
 import { ScoutfsError } from '../observe/errors.js';
-import { votesNeeded } from '../server/quorum/quorum_agent.js';
 import { presentSlots } from '../server/quorum/quorum_block.js';
 import { shellWord } from '../util/text.js';
 import { probeDataOwner } from './data_owner.js';
@@ -51,8 +51,8 @@ async function currentSuper({ metaDevice }: OpenVolume): Promise<SuperBlock> {
   return (await readOfflineSuper(metaDevice)).sb;
 }
 
-function canLeadAlone({ options, metaSuper }: OpenVolume): boolean {
-  return options.quorumSlotNr !== null && votesNeeded(presentSlots(metaSuper.qconf).length) === 1;
+function isOnlyMember({ options, metaSuper }: OpenVolume): boolean {
+  return options.quorumSlotNr !== null && presentSlots(metaSuper.qconf).length === 1;
 }
 
 async function checkLoggedData(env: Env, vol: OpenVolume): Promise<void> {
@@ -72,29 +72,30 @@ async function checkLoggedData(env: Env, vol: OpenVolume): Promise<void> {
   if (hasData === null) return;
 
   // The original of a copy may commit and unmount during the probe.
-  const isMounted = await probeDataOwner(env, vol);
+  await probeDataOwner(env, vol);
   await checkStamp();
 
   // Nothing distinguishes an exact copy from its crashed original.
-  if (isMounted || !vol.options.readOnly || !canLeadAlone(vol)) return;
+  if (!vol.options.readOnly || !isOnlyMember(vol)) return;
+  if (await new BroadcastProbe(env, vol.metaDevice).findsMount()) return;
   throw new ScoutfsError(REPLAY_NEEDS_WRITES, 'EROFS', {
-    message: `${vol.metaDevice.path}: its sync log has file data, which a read-only mount does ` +
-      'not write; unless this device is a copy, mount it read-write to recover the volume',
+    message: `${vol.metaDevice.path}: replaying its sync log can change file data, which a ` +
+      'read-only mount does not do; unless this device is a copy, mount it read-write',
   });
 }
 
 function outdatedLog(vol: OpenVolume, reason: string): ScoutfsError {
-  return refusal(vol, `its sync log could overwrite newer file data, because ${reason}`,
-    '--crashed');
+  return refusal(vol, `its sync log could overwrite newer file data, because ${reason}`);
 }
 
-function refusal(vol: OpenVolume, cause: string, repairOptions: string): ScoutfsError {
+/** Names no option that loses data: if only the super block is old, a repair finds the rest. */
+function refusal(vol: OpenVolume, cause: string): ScoutfsError {
   const meta = vol.metaDevice.path;
   const data = vol.dataDevice.path;
   return new ScoutfsError(SYNC_LOG_OUTDATED, 'EINVAL', {
     message: `${meta}: ${cause}; use the current metadata device, read this one with ` +
       '-o norecovery, or to continue from it, run ' +
-      `scoutfs repair ${repairOptions} ${shellWord(meta)} ${shellWord(data)}`,
+      `scoutfs repair --crashed ${shellWord(meta)} ${shellWord(data)}`,
   });
 }
 
@@ -111,5 +112,5 @@ export async function refuseOutdatedSyncLog(env: Env, vol: OpenVolume): Promise<
 
   const reason = await whyOutdated(vol);
   if (reason === null) return;
-  throw refusal(vol, `it is outdated (a snapshot?), because ${reason}`, '--crashed --keep-super');
+  throw refusal(vol, `it is outdated (a snapshot?), because ${reason}`);
 }

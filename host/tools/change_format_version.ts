@@ -16,7 +16,9 @@ import { Exclusion, REAL_ENV, breakStaleLock } from './exclusion.js';
 import { checkNotInUse } from './in_use.js';
 import { checkRoles, readOfflineSuper, rewriteSuper } from '../disk/super.js';
 import type { RawSuper } from '../disk/super.js';
-import { eraseDataStamp, writeDataStamp } from '../disk/sync_log/data_stamp.js';
+import {
+  eraseDataStamp, newerStamp, wasReplaced, writeDataStamp,
+} from '../disk/sync_log/data_stamp.js';
 
 const FMT_VERS_OFFSET = 40;
 
@@ -104,12 +106,23 @@ Promise<VersionChange> {
     }
     throw error;
   });
+
+  // Both directions would remove the stamp that keeps an outdated device from being mounted.
+  const outdated = await newerStamp(data, sb.hdr.fsid, () => Promise.resolve(sb));
+  if (outdated !== null && metaSuper.sb.syncLog === true && !syncLog) {
+    throw new ScoutfsError('WRONG_DEVICE', 'EINVAL', {
+      message: `${meta.path}: the metadata is outdated: ${outdated}; use the current metadata ` +
+        'device, or run scoutfs repair first',
+    });
+  }
+
   await exclusion.locked(data, async () => {
-    if (syncLog) {
+    if (syncLog && outdated === null) {
       // With the bit off, the data device may have been used with restored metadata. So every log
       // that exists now is outdated, including those of this device's recorded mounts.
       const hasMounts = sb.mountedClients.ref.blkno !== 0;
-      await writeDataStamp(exclusion.guard(data), sb, hasMounts ? sb.seq + 1 : sb.seq);
+      const isOutdated = hasMounts || wasReplaced(sb, dataSuper.sb.seq);
+      await writeDataStamp(exclusion.guard(data), sb, isOutdated ? sb.seq + 1 : sb.seq);
       await data.flush();
     }
 

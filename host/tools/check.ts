@@ -31,7 +31,7 @@ import { reportMismatches } from './check/mismatch.js';
 import { namePaths } from './check/paths.js';
 import { Reporter } from './check/report.js';
 import { checkQuorumBlocks, checkSupers } from './check/super.js';
-import { reportSyncLogs } from './check/sync_log.js';
+import { checkDataStamp, reportSyncLogs } from './check/sync_log.js';
 import { checkAccounting, part, usedBlocksOf, walkContext, walkVolume } from './check/walk.js';
 import type { WalkOptions } from './check/walk.js';
 import { probeOutdated } from './repair/newer.js';
@@ -76,6 +76,7 @@ Promise<CheckReport> {
   const summary = sb === null ? emptySummary()
     : checkTrees(view?.meta ?? meta, view?.sb ?? sb, report, opts);
   if (view !== null) summary.sync_log_records = reportSyncLogs(view.logs, report);
+  if (view !== null && sb !== null) await checkDataStamp(data, sb, report);
 
   for (const [id, n] of report.counts) summary.counts[id] = n;
   return { findings: report.findings, notes: report.notes, summary };

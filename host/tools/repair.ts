@@ -336,7 +336,9 @@ class Repair {
     const logs = new SyncLogs(trees, {
       valid: this.metaSuper?.sb ?? null, isRolledBack: isOutdated && opts.keepsSuper === true,
       mayDiscard: opts.discardsSyncLog === true, forcesReplay: opts.replaysSyncLog === true,
-      acceptsOutdated: [opts.keepsSuper, opts.discardsSyncLog, opts.replaysSyncLog].includes(true),
+      // A repair with an output can be repeated, although the first one has outdated its input.
+      acceptsOutdated: opts.output !== undefined ||
+        [opts.keepsSuper, opts.discardsSyncLog, opts.replaysSyncLog].includes(true),
       isDryRun: opts.dryRun === true, hasDataSuper: supers.data !== undefined,
       data: this.fileData, random: opts.random,
     });

@@ -6,6 +6,7 @@ import t from 'tap';
 import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, ROOT_INO } from '../../host/core/format.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { ReplayedView } from '../../host/server/sync_log_view.js';
+import { changeSyncLog } from '../../host/tools/change_format_version.js';
 import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
 import { checkVolume } from '../../host/tools/check.js';
 import { dumpTo, loadFrom } from '../lib/dumps.js';
@@ -194,6 +195,8 @@ t.test('by default, an outdated snapshot is mounted only after a repair', async 
   const snapshot = copyOf({ meta, data: s.v.data });
 
   for (const options of ['ro', 'rw']) await t.rejects(Site.of(snapshot, options), OUTDATED);
+  const checked = await checkVolume(meta, snapshot.data, { ...SIM_CHECK, readsFreeBlocks: true });
+  t.ok(checked.notes.some(({ id }) => id === 'CHK_SYNC_LOG_STAMP'));
   await t.rejects(repair(snapshot), /newer metadata.*--keep-super/);
   t.match(await repair(snapshot, { keepsSuper: true }), { status: 'repaired' });
   t.equal(await mountAndRead(snapshot), 'ka');
@@ -255,4 +258,21 @@ t.test('a dump has the fsynced changes', async (t) => {
     await loadFrom(path, meta, v.data, { rebuild });
     t.equal(await mountAndRead({ ...v, meta }), 'ka');
   }
+});
+
+t.test('sync-log does not revive the device that a restore has replaced', async (t) => {
+  const path = `${t.testdir()}/dump`;
+  const s = await Site.logged(false);
+  await s.w.run(s.m.unmount());
+  const old = copyOf(s.v);
+  await dumpTo(path, old.meta, {});
+  const meta = new SimDevice('meta', old.meta.sizeBytes);
+  await loadFrom(path, meta, old.data, {});
+
+  await changeSyncLog(old.meta, old.data, true, ENV);
+  await t.rejects(mountAndRead(old), { ...OUTDATED, message: /repair --crashed meta data$/ });
+  await t.rejects(changeSyncLog(old.meta, old.data, false, ENV), /outdated/);
+
+  await changeSyncLog(meta, old.data, true, ENV);
+  t.equal(await mountAndRead({ meta, data: old.data }), 'ka');
 });

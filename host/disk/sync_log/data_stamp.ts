@@ -56,13 +56,17 @@ async function readDataStamp(data: Device, fsid: bigint): Promise<DataStamp | nu
   };
 }
 
+/** A repair or a restore raises the seq in the data device's super block by about LOAD_GAP. */
+export function wasReplaced(sb: SuperBlock, dataSuperSeq: number): boolean {
+  return dataSuperSeq - sb.seq >= LOAD_GAP / 2;
+}
+
 /** What the super blocks imply for a data device without a stamp. */
 async function impliedStamp(data: Device, sb: SuperBlock): Promise<DataStamp> {
-  // A repair or a restore raises the seq in the data device's super block by about LOAD_GAP.
   const seq = await readOfflineSuper(data, sb.hdr.fsid).then((raw) => raw.sb.seq, () => 0);
   // No server has committed since an offline command, so the logs may precede the clone id.
   const cloneId = sb.hdr.seq === OFFLINE_SEQ ? 0 : cloneIdOf(sb);
-  return { seq: seq - sb.seq >= LOAD_GAP / 2 ? seq : 0, cloneId };
+  return { seq: wasReplaced(sb, seq) ? seq : 0, cloneId };
 }
 
 /**

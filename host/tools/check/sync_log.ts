@@ -5,6 +5,7 @@
  * log. Spec: sync-log.md 9.
  */
 import type { LogTrees, SuperBlock } from '../../core/format.js';
+import { newerStamp } from '../../disk/sync_log/data_stamp.js';
 import { SYNC_LOG_ADVICE } from '../../disk/sync_log/read.js';
 import type { Device } from '../../env/device.js';
 import { logName } from '../../server/sync_log_view.js';
@@ -34,4 +35,11 @@ export function reportSyncLogs(logs: readonly ViewedLog[], report: Reporter): nu
     }
   }
   return logs.reduce((sum, log) => sum + log.records, 0);
+}
+
+export async function checkDataStamp(data: Device, sb: SuperBlock, report: Reporter):
+Promise<void> {
+  const reason = await newerStamp(data, sb.hdr.fsid, () => Promise.resolve(sb));
+  // A snapshot is consistent in itself, and can be dumped.
+  if (reason !== null) report.note('CHK_SYNC_LOG_STAMP', `the metadata is outdated: ${reason}`);
 }
