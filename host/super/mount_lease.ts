@@ -50,7 +50,7 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
 
   // A paused mount answers no probe, so a copy of its metadata device may have been mounted.
   const checkDataDevice = async (): Promise<void> => {
-    const reason = await withTimeout(d.clock, STAMP_WAIT_MS, whyOutdated(vol));
+    const reason = await whyOutdated(vol);
     if (reason === null) return;
     lease.lose(new ScoutfsError(SYNC_LOG_OUTDATED, 'EIO', {
       message: `${vol.metaDevice.path}: a copy was mounted while this mount was paused: ${reason}`,
@@ -64,7 +64,8 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
     term: () => client.serverTerm,
     check: async (isExpired) => {
       await checkMounted(isExpired);
-      if (isExpired && client.isJoined()) await checkDataDevice();
+      if (!isExpired || !client.isJoined() || vol.metaSuper.syncLog !== true) return;
+      await withTimeout(d.clock, STAMP_WAIT_MS, checkDataDevice());
     },
     read: ({ latest }) => { client.follow(latest); },
     lost: (error) => { d.lost(error); },

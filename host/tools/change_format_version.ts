@@ -107,21 +107,23 @@ Promise<VersionChange> {
     throw error;
   });
 
-  // Both directions would remove the stamp that keeps an outdated device from being mounted.
-  const outdated = await newerStamp(data, sb.hdr.fsid, () => Promise.resolve(sb));
-  if (outdated !== null && metaSuper.sb.syncLog === true && !syncLog) {
+  // Turning the log off removes all that keeps an outdated device from being mounted.
+  const hasNewerStamp = await newerStamp(data, sb.hdr.fsid, () => Promise.resolve(sb)) !== null;
+  const isReplaced = dataSuper.sb.syncLog !== true && wasReplaced(sb, dataSuper.sb.seq);
+  if (!syncLog && (hasNewerStamp || isReplaced)) {
     throw new ScoutfsError('WRONG_DEVICE', 'EINVAL', {
-      message: `${meta.path}: the metadata is outdated: ${outdated}; use the current metadata ` +
-        'device, or run scoutfs repair first',
+      message: `${meta.path}: it is outdated, because ${data.path} has since been used with ` +
+        'newer metadata; use the current metadata device, or to continue from this one, turn ' +
+        'the sync log on and run scoutfs repair',
     });
   }
 
   await exclusion.locked(data, async () => {
-    if (syncLog && outdated === null) {
+    if (syncLog && !hasNewerStamp) {
       // With the bit off, the data device may have been used with restored metadata. So every log
       // that exists now is outdated, including those of this device's recorded mounts.
       const hasMounts = sb.mountedClients.ref.blkno !== 0;
-      const isOutdated = hasMounts || wasReplaced(sb, dataSuper.sb.seq);
+      const isOutdated = hasMounts || isReplaced;
       await writeDataStamp(exclusion.guard(data), sb, isOutdated ? sb.seq + 1 : sb.seq);
       await data.flush();
     }

@@ -336,9 +336,8 @@ class Repair {
     const logs = new SyncLogs(trees, {
       valid: this.metaSuper?.sb ?? null, isRolledBack: isOutdated && opts.keepsSuper === true,
       mayDiscard: opts.discardsSyncLog === true, forcesReplay: opts.replaysSyncLog === true,
-      // A repair with an output can be repeated, although the first one has outdated its input.
-      acceptsOutdated: opts.output !== undefined ||
-        [opts.keepsSuper, opts.discardsSyncLog, opts.replaysSyncLog].includes(true),
+      hasOutput: opts.output !== undefined,
+      acceptsOutdated: [opts.keepsSuper, opts.discardsSyncLog, opts.replaysSyncLog].includes(true),
       isDryRun: opts.dryRun === true, hasDataSuper: supers.data !== undefined,
       data: this.fileData, random: opts.random,
     });
@@ -441,7 +440,8 @@ class Repair {
     assert(opts.dryRun !== true, 'a dry run writes nothing');
     assert(build !== null || this.report.losses.length === 0, 'losses come with new trees');
     const writesFileData = build !== null && build.loggedData.size > 0;
-    if (writesFileData) await this.fileData.refuseMounted();
+    const outdatesInput = opts.output !== undefined && known.syncLog === true;
+    if (writesFileData || outdatesInput) await this.fileData.refuseMounted();
 
     this.isWriting = true;
     opts.onWrite?.();
@@ -458,14 +458,14 @@ class Repair {
         [...quorumBlocks(sb.hdr.fsid)].filter(([blkno]) => badQuorum.includes(blkno)));
     }
 
-    // The old device and any copies keep their logs, which are outdated now. With a wrong clock,
-    // the new seq can be below the stamp of an earlier repair.
+    // The old device and any copies are outdated now. With a wrong clock, the new seq can be below
+    // the stamp of an earlier repair.
+    const stamp = (): Promise<void> => writeDataStamp(data, sb).then(() => data.flush());
     const isBelowStamp = build !== null &&
       await newerStamp(data, sb.hdr.fsid, () => Promise.resolve(sb)) !== null;
-    if (writesFileData || isBelowStamp) {
-      await writeDataStamp(data, sb);
-      await data.flush();
-    }
+    if (writesFileData || isBelowStamp) await stamp();
+    // The output is usable even if the data device refuses writes.
+    else if (outdatesInput) await stamp().catch(() => undefined);
 
     const copy = new Reporter(1);
     readSuper(data, false, copy);

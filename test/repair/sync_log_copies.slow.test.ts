@@ -198,7 +198,7 @@ t.test('by default, an outdated snapshot is mounted only after a repair', async 
   const checked = await checkVolume(meta, snapshot.data, { ...SIM_CHECK, readsFreeBlocks: true });
   t.ok(checked.notes.some(({ id }) => id === 'CHK_SYNC_LOG_STAMP'));
   await t.rejects(repair(snapshot), /newer metadata.*--keep-super/);
-  t.match(await repair(snapshot, { keepsSuper: true }), { status: 'repaired' });
+  t.match(await repair(snapshot, { keepsSuper: true }), { status: 'repaired-with-loss' });
   t.equal(await mountAndRead(snapshot), 'ka');
 });
 
@@ -269,10 +269,38 @@ t.test('sync-log does not revive the device that a restore has replaced', async 
   const meta = new SimDevice('meta', old.meta.sizeBytes);
   await loadFrom(path, meta, old.data, {});
 
+  await t.rejects(changeSyncLog(old.meta, old.data, false, ENV), /outdated/);
   await changeSyncLog(old.meta, old.data, true, ENV);
   await t.rejects(mountAndRead(old), { ...OUTDATED, message: /repair --crashed meta data$/ });
   await t.rejects(changeSyncLog(old.meta, old.data, false, ENV), /outdated/);
 
   await changeSyncLog(meta, old.data, true, ENV);
   t.equal(await mountAndRead({ meta, data: old.data }), 'ka');
+});
+
+t.test('a snapshot from before the sync log needs a repair', async (t) => {
+  const s = await Site.logged(false);
+  await s.w.run(s.m.unmount());
+  const v = copyOf(s.v);
+  await changeSyncLog(v.meta, v.data, false, ENV);
+  const meta = v.meta.copy({});
+  await changeSyncLog(v.meta, v.data, true, ENV);
+  const old = copyOf({ meta, data: (await Site.of(v)).v.data });
+
+  await t.rejects(changeSyncLog(old.meta, old.data, false, ENV), /outdated/);
+  await changeSyncLog(old.meta, old.data, true, ENV);
+  await t.rejects(mountAndRead(old), OUTDATED);
+  const output = new SimDevice('meta', meta.sizeBytes);
+  await t.rejects(repair(old, { output }), /--keep-super/);
+
+  await repair(old, { keepsSuper: true });
+  t.equal(await mountAndRead(old), 'ka');
+});
+
+t.test('a repair with an output outdates its input', async (t) => {
+  const v = copyOf((await Site.logged(false)).v);
+  const output = new SimDevice('meta', v.meta.sizeBytes);
+  await repair(v, { output });
+  await t.rejects(mountAndRead(v), OUTDATED);
+  t.equal(await mountAndRead({ ...v, meta: output }), 'ka');
 });

@@ -45,7 +45,7 @@ export function eraseDataStamp(data: Device): Promise<void> {
 }
 
 /** @returns null if the device has no stamp of this volume @throws EIO */
-async function readDataStamp(data: Device, fsid: bigint): Promise<DataStamp | null> {
+export async function readDataStamp(data: Device, fsid: bigint): Promise<DataStamp | null> {
   const block = await readBlock(data, 'small', BLKNO);
   if (checkBlock(block, { magic: MAGIC, fsid, blkno: BLKNO }) !== null) return null;
 
@@ -56,9 +56,9 @@ async function readDataStamp(data: Device, fsid: bigint): Promise<DataStamp | nu
   };
 }
 
-/** A repair or a restore raises the seq in the data device's super block by about LOAD_GAP. */
-export function wasReplaced(sb: SuperBlock, dataSuperSeq: number): boolean {
-  return dataSuperSeq - sb.seq >= LOAD_GAP / 2;
+/** A repair or a restore raises the seq that the data device records by about LOAD_GAP. */
+export function wasReplaced(sb: SuperBlock, dataSeq: number): boolean {
+  return dataSeq - sb.seq >= LOAD_GAP / 2;
 }
 
 /** What the super blocks imply for a data device without a stamp. */

@@ -41,5 +41,6 @@ export async function checkDataStamp(data: Device, sb: SuperBlock, report: Repor
 Promise<void> {
   const reason = await newerStamp(data, sb.hdr.fsid, () => Promise.resolve(sb));
   // A snapshot is consistent in itself, and can be dumped.
-  if (reason !== null) report.note('CHK_SYNC_LOG_STAMP', `the metadata is outdated: ${reason}`);
+  if (reason === null) return;
+  report.note('CHK_SYNC_LOG_STAMP', `${reason}; mount the current metadata device instead`);
 }

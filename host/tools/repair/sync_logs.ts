@@ -14,7 +14,7 @@ import { FS_ZONE } from '../../core/format.js';
 import type { LogTrees, SuperBlock } from '../../core/format.js';
 import { firstRecords, netChanges, recordsBeforeData } from '../../disk/sync_log/changes.js';
 import type { SyncLogChanges } from '../../disk/sync_log/changes.js';
-import { dataMismatch, newerStamp } from '../../disk/sync_log/data_stamp.js';
+import { dataMismatch, readDataStamp, wasReplaced } from '../../disk/sync_log/data_stamp.js';
 import { markMismatch, markedRecords } from '../../disk/sync_log/overwrite_mark.js';
 import { EntryKind } from '../../disk/sync_log/entries.js';
 import type { Entries } from '../../disk/sync_log/entries.js';
@@ -44,6 +44,7 @@ export interface SyncLogOptions {
   isRolledBack: boolean;
   /** Continue from this metadata even if the data device was used with newer metadata. */
   acceptsOutdated: boolean;
+  hasOutput: boolean;
   mayDiscard: boolean;
   /** Write the logged file data even if the data device may have newer data. */
   forcesReplay: boolean;
@@ -120,18 +121,22 @@ export class SyncLogs {
 
   /** Mounts refuse an outdated metadata device until a repair has raised its seq. */
   private async checkOutdated(): Promise<void> {
-    const { valid, data, acceptsOutdated } = this.o;
+    const { valid, data, acceptsOutdated, hasOutput } = this.o;
     if (valid?.syncLog !== true) return;
-    const reason = await newerStamp(data.device, valid.hdr.fsid, () => Promise.resolve(valid));
-    if (reason === null) return;
+    const stamp = await readDataStamp(data.device, valid.hdr.fsid).catch(() => null);
+    if (stamp === null || stamp.seq <= valid.seq) return;
 
-    const message = `the metadata is outdated: ${reason}`;
-    if (!acceptsOutdated) {
+    // A repair with an output can be repeated, although the first one has outdated its input.
+    const isRepeated = hasOutput && wasReplaced(valid, stamp.seq);
+    const message =
+      `the metadata is outdated: ${data.device.path} has since been used with newer metadata`;
+    if (!acceptsOutdated && !isRepeated) {
       throw refusal('WRONG_DEVICE', `${this.trees.meta.path}: ${message}; use the current `
         + 'metadata device, or add --keep-super if the older state was restored on purpose');
     }
     if (!this.o.isDryRun) await data.refuseMounted();
     this.damage.push({ id: 'CHK_SYNC_LOG', message });
+    if (!isRepeated) this.discarded ??= new Map<Id, Version>();
     this.notes.push('Files that were changed, released or deleted after this metadata was copied '
       + 'can have newer data, or that of other files. The repair cannot list them.');
   }
