@@ -106,6 +106,7 @@ export interface RepairOptions extends DataOptions {
   onPlan?: (report: RepairReport) => void | Promise<void>;
   /** Called before the first write. */
   onWrite?: () => void;
+  onWarning?: (text: string) => void;
 }
 
 export interface RepairReport {
@@ -460,12 +461,19 @@ class Repair {
 
     // The old device and any copies are outdated now. With a wrong clock, the new seq can be below
     // the stamp of an earlier repair.
-    const stamp = (): Promise<void> => writeDataStamp(data, sb).then(() => data.flush());
     const isBelowStamp = build !== null &&
       await newerStamp(data, sb.hdr.fsid, () => Promise.resolve(sb)) !== null;
-    if (writesFileData || isBelowStamp) await stamp();
-    // The output is usable even if the data device refuses writes.
-    else if (outdatesInput) await stamp().catch(() => undefined);
+    const needsStamp = writesFileData || isBelowStamp;
+    if (needsStamp || outdatesInput) {
+      try {
+        await writeDataStamp(data, sb, sb.seq, known.seq);
+        await data.flush();
+      } catch (e) {
+        if (needsStamp) throw e;
+        opts.onWarning?.(`${meta.path} can still be mounted by mistake, so remove or erase it: ` +
+          asScoutfsError(e).message);
+      }
+    }
 
     const copy = new Reporter(1);
     readSuper(data, false, copy);

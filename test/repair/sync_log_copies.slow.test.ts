@@ -303,4 +303,8 @@ t.test('a repair with an output outdates its input', async (t) => {
   await repair(v, { output });
   await t.rejects(mountAndRead(v), OUTDATED);
   t.equal(await mountAndRead({ ...v, meta: output }), 'ka');
+
+  const used = await Site.of({ ...v, meta: output });
+  const old = copyOf({ meta: v.meta, data: used.v.data });
+  await t.rejects(repair(old, { output: new SimDevice('meta', v.meta.sizeBytes) }), /--keep-super/);
 });

@@ -110,6 +110,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     slots: slots.length > 0 ? parseSlots(slots) : undefined,
     nextData: (offset) => nextData(metaPath, offset), random: io.env.random, clock: io.env.clock,
     onProgress: (step, done, total) => { progress.update(step, done, total); },
+    onWarning: (text) => { io.err(`warning: ${text}`); },
     onPlan: async (report) => {
       progress.stop();
       state.shown = report;

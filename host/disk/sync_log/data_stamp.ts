@@ -5,9 +5,9 @@
  * device can show that its extents, and the file data in its sync logs, are outdated.
  *
  *   small block 17 of the data device, which the format does not use
- *  ╒═════════════════════════════════╤════════════╤═══════╕
- *  │ block header 32, with the seq   │ clone id 4 │ zeros │
- *  ╘═════════════════════════════════╧════════════╧═══════╛
+ *  ╒═══════════════════════════════╤════════════╤═════════╤════════════════╤═══════╕
+ *  │ block header 32, with the seq │ clone id 4 │ zeros 4 │ repaired seq 8 │ zeros │
+ *  ╘═══════════════════════════════╧════════════╧═════════╧════════════════╧═══════╛
  *
  * Invariant: a seq is stamped only once it is stable, so no crash makes metadata look outdated.
  * Spec: sync-log.md 10.
@@ -26,16 +26,21 @@ const BLKNO = SUPER_BLKNO + 1;
 const MAGIC = 0x706d7473;
 const SEQ_OFFSET = 16;
 const CLONE_ID_OFFSET = 32;
+const REPAIRED_SEQ_OFFSET = 40;
 
 interface DataStamp {
   seq: number;
   cloneId: number;
+  /** In the stamp of a repair, the seq of its input. Otherwise 0. */
+  repairedSeq: number;
 }
 
 /** Does not flush: any flush that makes newer file data durable also covers the stamp. */
-export function writeDataStamp(data: Device, sb: SuperBlock, seq = sb.seq): Promise<void> {
+export function writeDataStamp(data: Device, sb: SuperBlock, seq = sb.seq, repairedSeq = 0):
+Promise<void> {
   const block = newBlock('small');
   viewOf(block).setUint32(CLONE_ID_OFFSET, cloneIdOf(sb), true);
+  viewOf(block).setBigUint64(REPAIRED_SEQ_OFFSET, BigInt(repairedSeq), true);
   sealBlock(block, { magic: MAGIC, fsid: sb.hdr.fsid, seq: BigInt(seq), blkno: BLKNO });
   return writeBlock(data, 'small', BLKNO, block);
 }
@@ -53,6 +58,7 @@ export async function readDataStamp(data: Device, fsid: bigint): Promise<DataSta
   return {
     seq: Number(view.getBigUint64(SEQ_OFFSET, true)),
     cloneId: view.getUint32(CLONE_ID_OFFSET, true),
+    repairedSeq: Number(view.getBigUint64(REPAIRED_SEQ_OFFSET, true)),
   };
 }
 
@@ -66,7 +72,7 @@ async function impliedStamp(data: Device, sb: SuperBlock): Promise<DataStamp> {
   const seq = await readOfflineSuper(data, sb.hdr.fsid).then((raw) => raw.sb.seq, () => 0);
   // No server has committed since an offline command, so the logs may precede the clone id.
   const cloneId = sb.hdr.seq === OFFLINE_SEQ ? 0 : cloneIdOf(sb);
-  return { seq: wasReplaced(sb, seq) ? seq : 0, cloneId };
+  return { seq: wasReplaced(sb, seq) ? seq : 0, cloneId, repairedSeq: 0 };
 }
 
 /**

@@ -15,7 +15,8 @@ export const LOSSES = {
   'names': 'names of the file, or entries of the directory, may be missing or outdated',
   'lost+found': 'the name is lost; it is now in lost+found',
   'quota': 'quota rules may be missing or outdated; see scoutfs quota-list -p MOUNT',
-  'fsync': 'sync log records are discarded; unlisted files may also lack their last fsyncs',
+  'fsync': 'commits or sync log records are discarded; unlisted files may also lack their last ' +
+    'fsyncs',
   'unknown': 'the directory may have lost entries of which nothing is left',
 } as const;
 export type LossKind = keyof typeof LOSSES;

@@ -14,7 +14,7 @@ import { FS_ZONE } from '../../core/format.js';
 import type { LogTrees, SuperBlock } from '../../core/format.js';
 import { firstRecords, netChanges, recordsBeforeData } from '../../disk/sync_log/changes.js';
 import type { SyncLogChanges } from '../../disk/sync_log/changes.js';
-import { dataMismatch, readDataStamp, wasReplaced } from '../../disk/sync_log/data_stamp.js';
+import { dataMismatch, readDataStamp } from '../../disk/sync_log/data_stamp.js';
 import { markMismatch, markedRecords } from '../../disk/sync_log/overwrite_mark.js';
 import { EntryKind } from '../../disk/sync_log/entries.js';
 import type { Entries } from '../../disk/sync_log/entries.js';
@@ -126,8 +126,8 @@ export class SyncLogs {
     const stamp = await readDataStamp(data.device, valid.hdr.fsid).catch(() => null);
     if (stamp === null || stamp.seq <= valid.seq) return;
 
-    // A repair with an output can be repeated, although the first one has outdated its input.
-    const isRepeated = hasOutput && wasReplaced(valid, stamp.seq);
+    // A repair with an output can be repeated until a mount has used that output.
+    const isRepeated = hasOutput && stamp.repairedSeq === valid.seq;
     const message =
       `the metadata is outdated: ${data.device.path} has since been used with newer metadata`;
     if (!acceptsOutdated && !isRepeated) {
