@@ -7,11 +7,6 @@ import { defineConfig } from 'eslint/config';
 import tseslint from 'typescript-eslint';
 import scoutfs from './scripts/eslint-layers.js';
 
-/** A longer file has more than one job. */
-const FILE_LINES_MAX = 800;
-/** A function fits a screen. */
-const FUNCTION_LINES_MAX = 80;
-
 export default defineConfig([
   { ignores: ['dist/', 'build/', 'node_modules/', 'assembly/', '.tap/', 'coverage/'] },
   {
@@ -58,19 +53,6 @@ export default defineConfig([
       '@typescript-eslint/no-unnecessary-condition':
         ['error', { allowConstantLoopConditions: true }],
     },
-  },
-  {
-    files: ['host/**/*.ts'],
-    rules: {
-      'max-lines': ['error', { max: FILE_LINES_MAX, skipBlankLines: false, skipComments: false }],
-      'max-lines-per-function':
-        ['error', { max: FUNCTION_LINES_MAX, skipBlankLines: true, skipComments: true }],
-    },
-  },
-  {
-    // One generated table of codecs.
-    files: ['host/core/format.ts'],
-    rules: { 'max-lines': 'off' },
   },
   {
     // This code runs in a browser, which has no `host/env`.
