@@ -20,8 +20,9 @@ import { dirname, join, relative, resolve, sep } from 'node:path';
 const DAEMON = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'super'];
 const LAYERS = [...DAEMON, 'tools', 'api', 'archiver', 'tape', 'admin', 'index', 'cli'];
 /** The folders of host/archiver from the bottom up. Its top level is below all of them. */
-const ARCHIVER = ['volume', 'policy', 'users', 'targets', 'format', 'state', 'catalogue', 'codec',
-  'pool', 'store', 'stage', 'restore', 'quota', 'copy', 'keeper', 'reclaim', 'agent', 'commands'];
+const ARCHIVER = ['spill', 'volume', 'policy', 'users', 'targets', 'format', 'state', 'catalogue',
+  'codec', 'pool', 'store', 'stage', 'restore', 'quota', 'copy', 'keeper', 'reclaim', 'agent',
+  'commands'];
 const ARCHIVER_TOP = ['passes', 'stats', 'stop', 'tuning'];
 const SHARED = new Set(['util', 'env', 'observe']);
 
@@ -55,7 +56,7 @@ const MAY_DESTROY = ['reclaim/',
   // Expired parts of the catalogue, and replaced tables of its index.
   'catalogue/maintain.ts', 'catalogue/index/index_replicas.ts',
   // Superseded owner records.
-  'keeper/lease.ts'];
+  'keeper/owner_renewal.ts'];
 const RANDOM_NAMES = new Set(['randomBytes', 'randomUUID', 'randomInt', 'randomFillSync']);
 
 /** Path of a linted file relative to the repository, with forward slashes. */

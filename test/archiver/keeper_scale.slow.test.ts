@@ -3,7 +3,7 @@ import t from 'tap';
 import { Keeper } from '../../host/archiver/agent/keeper.js';
 import { Roster } from '../../host/archiver/agent/roster.js';
 import { verifyDueCopies } from '../../host/archiver/agent/verify_pass.js';
-import { SpillTable } from '../../host/archiver/catalogue/spill.js';
+import { SpillTable } from '../../host/archiver/spill/spill_table.js';
 import type { ArchiveStatus, StatusOptions } from '../../host/archiver/commands/status.js';
 import { StatusReader } from '../../host/archiver/commands/status.js';
 import { Audit } from '../../host/archiver/keeper/audit.js';

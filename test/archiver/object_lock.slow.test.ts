@@ -1,9 +1,9 @@
 /** The promises of docs/object-lock.md, over months of simulated time. */
 import t from 'tap';
 import { initArchive, readPolicy } from '../../host/archiver/commands/setup.js';
-import { recordOwner } from '../../host/archiver/keeper/lease.js';
+import { recordOwner } from '../../host/archiver/keeper/owner_renewal.js';
 import { policyWarnings } from '../../host/archiver/policy/warnings.js';
-import { extendDueLocks } from '../../host/archiver/reclaim/locks.js';
+import { extendDueLocks } from '../../host/archiver/reclaim/object_lock.js';
 import type { Effects } from '../../host/archiver/store/context.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';

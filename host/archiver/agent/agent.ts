@@ -12,7 +12,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs, withTimeout } from '../../util/async.js';
 import { isNotOwner } from '../catalogue/catalogue.js';
 import { catalogueNow } from '../copy/catalogue_now.js';
-import { recordOwner } from '../keeper/lease.js';
+import { recordOwner } from '../keeper/owner_renewal.js';
 import { Stats } from '../stats.js';
 import { Stop, isFatal, isMountGone } from '../stop.js';
 import type { Effects } from '../store/context.js';

@@ -30,7 +30,7 @@ import { InodeBatch } from '../volume/inode_batch.js';
 import { OpenFiles } from '../volume/open_files.js';
 import type { Position } from '../volume/volume.js';
 import type { Pressure } from './pressure.js';
-import type { Timeline } from './timeline.js';
+import type { Timeline } from './seq_times.js';
 
 /** A copy starts late by at most this fraction of `max_delay`. */
 const REVIEW_SHARE = 1 / 16;

@@ -42,7 +42,7 @@ import type { Pressure } from './pressure.js';
 import { BARREN_SHARE, batchBefore, stepBack } from './release_search.js';
 import type { Requests } from './requests.js';
 import { RescanSchedule } from './rescan_schedule.js';
-import type { Timeline } from './timeline.js';
+import type { Timeline } from './seq_times.js';
 
 /** In units of `tuning.pollMs`: how long an agent waits for each of its first, small batches. */
 const SMALL_BATCH_POLLS = 10;

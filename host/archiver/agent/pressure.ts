@@ -34,7 +34,7 @@ import type { Position, Space } from '../volume/volume.js';
 import { BLOCK_BYTES, getJson, isBefore } from '../volume/volume.js';
 import { heldBytes } from './held_bytes.js';
 import { Backlog } from './pressure_backlog.js';
-import type { Timeline } from './timeline.js';
+import type { Timeline } from './seq_times.js';
 
 const RESERVE_SHARE = 1 / 16;
 const RESERVE_BYTES_MAX = 16 * 2 ** 30;

@@ -31,7 +31,7 @@ import type { Chosen, ReleaseJobs } from './release_jobs.js';
 import type { Walk } from './release_search.js';
 import { BARREN_SHARE, GapSearch, NewestFiles, candidateBytes } from './release_search.js';
 import type { Roster } from './roster.js';
-import type { Timeline } from './timeline.js';
+import type { Timeline } from './seq_times.js';
 
 /** Ownership and policy are checked again after this many files. */
 const BATCH_FILES = 1000;

@@ -8,10 +8,10 @@
 import type { TaskName } from '../../observe/archive/tasks.js';
 import { inBatches } from '../../util/async.js';
 import { healMarked } from '../keeper/heal_pass.js';
-import { recordOwner } from '../keeper/lease.js';
+import { recordOwner } from '../keeper/owner_renewal.js';
 import { verifyOnlineOf } from '../policy/policy.js';
 import { updateExceededRules } from '../quota/exceeded.js';
-import { extendDueLocks } from '../reclaim/locks.js';
+import { extendDueLocks } from '../reclaim/object_lock.js';
 import { BUSY } from '../state/record.js';
 import { State } from '../state/state.js';
 import type { Context } from '../store/context.js';

@@ -23,7 +23,7 @@ import { serveSplit, serveStage } from './remote_reads.js';
 import { callBetterHost, serveBatch } from './remote_writes.js';
 import { Requests } from './requests.js';
 import type { Activity, Roster } from './roster.js';
-import { Timeline } from './timeline.js';
+import { Timeline } from './seq_times.js';
 import { WaiterService } from './waiters.js';
 
 export class Workers {

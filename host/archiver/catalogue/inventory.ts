@@ -6,8 +6,8 @@ import type { Copy } from '../state/ledger.js';
 import { containerOfKey, storedOf } from '../state/ledger.js';
 import type { Stop } from '../stop.js';
 import type { Target } from '../targets/target.js';
-import type { Spill } from './spill.js';
-import { SpillTable, directoryPrefix } from './spill.js';
+import type { Spill } from '../spill/spill_table.js';
+import { SpillTable, directoryPrefix } from '../spill/spill_table.js';
 
 /** The objects that are no containers count as those of the first directory. */
 const directoryOf = (key: string): number => Number((containerOfKey(key) ?? 0n) & 0xffn);

@@ -21,8 +21,8 @@ import { decodeLine, encodeLine, inoOfLine } from './line.js';
 import type { PartContents } from './part.js';
 import type { PartStore } from './part_store.js';
 import { hasData, recordsOf } from './records.js';
-import { SORTABLE_DIGITS, sortable } from './sorter.js';
-import { SpillTable, containerPrefix } from './spill.js';
+import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
+import { SpillTable, containerPrefix } from '../spill/spill_table.js';
 import type { Name, PackedName, WantedFile, WantedOptions } from './wanted.js';
 import { WantedFiles, namesOf, packName, unpackName, unreadable } from './wanted.js';
 

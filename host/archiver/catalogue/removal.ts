@@ -24,8 +24,8 @@ import type { InodeLine } from './line.js';
 import { ROOT_INO, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import type { Entry, Namespace } from './snapshot.js';
-import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from './sorter.js';
-import { SparseIndex } from './sparse_index.js';
+import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from '../spill/sorter.js';
+import { SparseIndex } from '../spill/sparse_index.js';
 
 /** A removal has ended if a part this much later shows no further deletion. */
 const PAUSE_MS = 60 * MINUTE_MS;

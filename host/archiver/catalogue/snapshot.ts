@@ -20,8 +20,10 @@ import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { PartStore } from './part_store.js';
-import { LineFile, SORTABLE_DIGITS as HEX_DIGITS, Sorter, sortable as hex } from './sorter.js';
-import { SparseIndex } from './sparse_index.js';
+import {
+  LineFile, SORTABLE_DIGITS as HEX_DIGITS, Sorter, sortable as hex,
+} from '../spill/sorter.js';
+import { SparseIndex } from '../spill/sparse_index.js';
 
 const STRAY_NAME_BYTES = 200;
 

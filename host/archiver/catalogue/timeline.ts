@@ -25,8 +25,8 @@ import type { PartHeader } from './part.js';
 import { numberOfId } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import type { Entry, SnapshotView } from './snapshot.js';
-import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from './sorter.js';
-import { SparseIndex } from './sparse_index.js';
+import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from '../spill/sorter.js';
+import { SparseIndex } from '../spill/sparse_index.js';
 
 type Path = readonly Buffer[];
 

@@ -21,9 +21,9 @@ import type { InodeLine, Link } from './line.js';
 import { encodeLine } from './line.js';
 import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
-import { SORTABLE_DIGITS as DIGITS, sortable } from './sorter.js';
-import type { Spill } from './spill.js';
-import { SpillTable } from './spill.js';
+import { SORTABLE_DIGITS as DIGITS, sortable } from '../spill/sorter.js';
+import type { Spill } from '../spill/spill_table.js';
+import { SpillTable } from '../spill/spill_table.js';
 
 /** The Bloom filter then passes about 1% of the other names. */
 const FILTER_BYTES_PER_FILE = 8;

@@ -24,14 +24,14 @@ import type { Snapshot } from '../catalogue/snapshot.js';
 import { checkSuccession, hasSameOrigin, succeedAsAdopted, tenureWithoutOriginal }
   from '../catalogue/succession.js';
 import { UNRECORDED } from '../copy/copy_now.js';
-import { recordOwner } from '../keeper/lease.js';
+import { recordOwner } from '../keeper/owner_renewal.js';
 import { recordForgottenCopies, recreateLedgers } from '../restore/discovered.js';
 import type { Fork } from '../restore/fork.js';
 import { findFork, forkOfBranch, readAdopted, writeAdopted } from '../restore/fork.js';
 import { Holdings } from '../restore/holdings.js';
 import type { Newer } from '../restore/newer.js';
 import { Difference } from '../restore/newer.js';
-import { Pins } from '../restore/pins.js';
+import { Pins } from '../restore/copy_references.js';
 import { Quarantine } from '../restore/quarantine.js';
 import type { Recovery } from '../restore/recovery.js';
 import { Report } from '../restore/report.js';

@@ -1,6 +1,6 @@
 /**
  * Checks that the targets that leave an archive take no version within `keep` with them
- * (`keeper/history.ts`).
+ * (`keeper/needed_versions.ts`).
  *
  *   state: arc.forgotten.TARGET   {}   `forget` has ended, and no rule has named the target since
  *
@@ -15,9 +15,9 @@ import { U64Set } from '../../util/u64_set.js';
 import type { RetainedParts } from '../catalogue/catalogue.js';
 import { isNotOwner } from '../catalogue/catalogue.js';
 import { findLedgers } from '../catalogue/earlier.js';
-import type { Version } from '../keeper/history.js';
+import type { Version } from '../keeper/needed_versions.js';
 import { containersWithoutLedger, readVersions, targetsWithout, usableCopies, versionsIn }
-  from '../keeper/history.js';
+  from '../keeper/needed_versions.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { containerOfKey, isRetained, isUnused, readLedger } from '../state/ledger.js';
 import type { Context } from '../store/context.js';

@@ -9,7 +9,7 @@ import { errnoError } from '../../observe/errors.js';
 import { counted } from '../../util/text.js';
 import { Inventory } from '../catalogue/inventory.js';
 import { PartStore } from '../catalogue/part_store.js';
-import { usableCopies } from '../keeper/history.js';
+import { usableCopies } from '../keeper/needed_versions.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
 import type { TargetPool } from '../pool/target_pool.js';
 import type { Copy } from '../state/ledger.js';

@@ -6,8 +6,8 @@
  * does all others, which reads only what is still offline.
  */
 import { Semaphore } from '../../util/semaphore.js';
-import { sortable } from '../catalogue/sorter.js';
-import { SpillTable } from '../catalogue/spill.js';
+import { sortable } from '../spill/sorter.js';
+import { SpillTable } from '../spill/spill_table.js';
 import type { StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { offlineBytesOf } from '../stage/stage_plan.js';

@@ -5,7 +5,7 @@
  * Each sampled inode costs a random read, so the sample grows only until the count is precise.
  */
 import { mapAhead } from '../../util/async.js';
-import { Timeline } from '../agent/timeline.js';
+import { Timeline } from '../agent/seq_times.js';
 import type { Context } from '../store/context.js';
 import type { IndexSample, Position } from '../volume/volume.js';
 import { ctimeMsOf, stateCreatedMs } from './status_catalogue.js';

@@ -12,7 +12,7 @@ import { ownerRecords } from '../catalogue/owner_record.js';
 import { OWNERSHIP_PARTS } from '../catalogue/ownership.js';
 import { StateFiles } from '../catalogue/state.js';
 import { checkSuccession, nextTenure, tenureWithoutOriginal } from '../catalogue/succession.js';
-import { recordOwner } from '../keeper/lease.js';
+import { recordOwner } from '../keeper/owner_renewal.js';
 import { findFork } from '../restore/fork.js';
 import type { Recovery } from '../restore/recovery.js';
 import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';

@@ -4,7 +4,8 @@
  *
  * Invariant: a target is sent a member only if the member's own rule names the target, or if it
  * was sent that member before. The members that no file refers to all go to an added target if
- * every rule with copies names it. Otherwise their lines in the catalogue decide (`history.ts`).
+ * every rule with copies names it. Otherwise their lines in the catalogue decide
+ * (`needed_versions.ts`).
  */
 import { mapAhead } from '../../util/async.js';
 import { GAPS_MAX } from '../format/container_repack.js';
@@ -17,7 +18,7 @@ import { membersOf } from '../state/members.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { holds, inspect } from '../store/inspect.js';
-import type { Version } from './history.js';
+import type { Version } from './needed_versions.js';
 
 /** Two headers and a block of data: members that are closer have no other one between them. */
 const MEMBER_DISTANCE_MIN = 7 * BLOCK;

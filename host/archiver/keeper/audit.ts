@@ -1,6 +1,6 @@
 /**
  * Compares the ledgers with the targets' listings in both directions, and with the versions that
- * the catalogue has (`history.ts`). It only marks: the healer makes the copies.
+ * the catalogue has (`needed_versions.ts`). It only marks: the healer makes the copies.
  *
  *   state: arc.history    {rules}          the rules for which all earlier versions were requested
  *          arc.auditing   `Progress`       of a long comparison, for a restart
@@ -32,7 +32,7 @@ import { probeCopy, requestRepair } from '../store/objects.js';
 import { isUnknown, unknownObjects, verifyCopy } from '../store/verify.js';
 import { failureOf } from '../targets/target.js';
 import { POLLS } from '../tuning.js';
-import { requestHistory, usableCopies } from './history.js';
+import { requestHistory, usableCopies } from './needed_versions.js';
 
 const UNKNOWN_LOGGED_MAX = 10;
 

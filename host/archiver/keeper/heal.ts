@@ -46,7 +46,7 @@ import type { Inode } from '../volume/volume.js';
 import type { Placed } from './allotment.js';
 import { allotmentOf, placedMembers, withinGapLimit } from './allotment.js';
 import { OnlineSource } from './heal_online.js';
-import { HistoryCache, usableCopies } from './history.js';
+import { HistoryCache, usableCopies } from './needed_versions.js';
 import { MemberBudget } from './member_budget.js';
 import { ThawWindow } from './thaw_window.js';
 

@@ -2,7 +2,7 @@
  * One agent's pass over the containers with a `repair` mark. The marks are its only state, so a
  * restart repeats no copy, and the cost is linear in their number.
  *
- * Containers that need the catalogue are put off and share one reading of it (`history.ts`).
+ * Containers that need the catalogue wait and share one reading of it (`needed_versions.ts`).
  * Those in the thaw window take turns with the others, so that they are copied before they expire
  * and the window is refilled as it drains. Those whose source is on tape come last, in tape order,
  * and all go to the agent with the first share.

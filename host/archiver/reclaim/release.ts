@@ -19,7 +19,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { totalLength } from '../format/segments.js';
-import type { Pins } from '../restore/pins.js';
+import type { Pins } from '../restore/copy_references.js';
 import { DIFFERS, hasDataOutside, matches, reportConflict } from '../stage/conflict.js';
 import { readArchived } from '../stage/read_archived.js';
 import type { StageService } from '../stage/stage.js';

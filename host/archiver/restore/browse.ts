@@ -17,7 +17,7 @@ import type { ExcerptOptions } from '../catalogue/index/excerpt.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { LineFile } from '../catalogue/sorter.js';
+import { LineFile } from '../spill/sorter.js';
 import { Timeline } from '../catalogue/timeline.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Found, Removal } from './browse/deleted.js';

@@ -11,9 +11,9 @@
  *   - the order of the steps is the same, because it decides which names become hard links
  */
 import { assert } from '../../observe/errors.js';
-import { sortable } from '../catalogue/sorter.js';
-import type { Spill } from '../catalogue/spill.js';
-import { SpillTable } from '../catalogue/spill.js';
+import { sortable } from '../spill/sorter.js';
+import type { Spill } from '../spill/spill_table.js';
+import { SpillTable } from '../spill/spill_table.js';
 import { typeOf } from '../volume/file_type.js';
 import { decodeItem, decodeNames, encodeItem, encodeNames } from './item_text.js';
 import type { Recovery } from './recovery.js';

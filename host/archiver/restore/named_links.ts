@@ -7,9 +7,9 @@
  */
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { Entry } from '../catalogue/snapshot.js';
-import type { Spill } from '../catalogue/spill.js';
-import { SpillTable } from '../catalogue/spill.js';
-import { SpillMap } from './spill_map.js';
+import type { Spill } from '../spill/spill_table.js';
+import { SpillTable } from '../spill/spill_table.js';
+import { SpillMap } from '../spill/spill_map.js';
 import type { Steps } from './steps.js';
 
 export class NamedLinks implements AsyncDisposable {

@@ -16,7 +16,7 @@ import { importLedgers, importNewestLedgers, mapLedgers, markMissingCopies }
 import type { Chain } from '../catalogue/chain.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { Snapshot } from '../catalogue/snapshot.js';
-import { containerPrefix } from '../catalogue/spill.js';
+import { containerPrefix } from '../spill/spill_table.js';
 import { StateFiles } from '../catalogue/state.js';
 import { beginDrill, succeedAsRebuilt } from '../catalogue/succession.js';
 import { decodeLedger } from '../state/ledger.js';

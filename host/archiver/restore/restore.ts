@@ -27,7 +27,7 @@ import { moveRestored, restoreInPlace } from './in_place.js';
 import type { Listed, ListedLoss } from './listed.js';
 import { joinPath, selectListed, sortLosses } from './listed.js';
 import { MergedSteps, SourceList } from './long_list.js';
-import { Pins } from './pins.js';
+import { Pins } from './copy_references.js';
 import type { Recovery } from './recovery.js';
 import { Problem, Report, cannot } from './report.js';
 import type { Path, Source } from './selection.js';

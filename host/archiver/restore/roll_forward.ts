@@ -25,7 +25,7 @@ import { provesDeletions } from './fork.js';
 import type { Holdings } from './holdings.js';
 import type { Difference } from './newer.js';
 import { isSameInode } from './newer.js';
-import type { Pins } from './pins.js';
+import type { Pins } from './copy_references.js';
 import type { Quarantine } from './quarantine.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';

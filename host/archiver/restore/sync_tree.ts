@@ -2,7 +2,7 @@
  * The one operation of `restore`, `adopt` and `rebuild`: makes the entries below a directory equal
  * to those of the catalogue at one time. It removes no other entry.
  *
- *   steps.ts --> versions.ts --> tree_writer.ts, compare.ts --> reader.ts, or contents.ts, pins.ts
+ *   steps.ts --> versions.ts --> tree_writer.ts, compare.ts --> reader.ts, or contents.ts
  *   the names    the version     keep, correct or create        online data, or a released file
  *
  * Files whose data is on tape are created after the walk (`tape_files.ts`).
@@ -19,13 +19,13 @@ import type { BatchFiles } from './batch_files.js';
 import type { Contents } from './contents.js';
 import { fillOffline } from './contents.js';
 import type { Holdings } from './holdings.js';
-import type { Pins } from './pins.js';
+import type { Pins } from './copy_references.js';
 import type { Fetched } from './reader.js';
 import { Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
 import { Problem, namesOf } from './report.js';
-import { SpillMap } from './spill_map.js';
+import { SpillMap } from '../spill/spill_map.js';
 import type { Step, Steps } from './steps.js';
 import { Levels } from './steps.js';
 import { SyncProgress } from './sync_progress.js';

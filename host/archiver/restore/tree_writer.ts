@@ -25,7 +25,7 @@ import { unless } from './directory.js';
 import type { Holdings } from './holdings.js';
 import type { Place, Report } from './report.js';
 import { Problem, namesOf, pathOf, placeOf, reasonOf } from './report.js';
-import type { SpillMap } from './spill_map.js';
+import type { SpillMap } from '../spill/spill_map.js';
 import type { DirectoryCreator, Item } from './steps.js';
 import type { TreeDirectory, TreeFile, TreeStat } from './tree.js';
 import { hasUnfinishedMode, inParent, temporaryName } from './tree.js';

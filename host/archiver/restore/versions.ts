@@ -32,7 +32,7 @@ import { Recopies } from './recopies.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
 import { Problem } from './report.js';
-import { SpillMap } from './spill_map.js';
+import { SpillMap } from '../spill/spill_map.js';
 import type { Item, Step, Steps } from './steps.js';
 import { fileBytes } from './sync_progress.js';
 

@@ -64,7 +64,7 @@ export interface Retired {
   seq?: bigint;
   /** A file was found that still refers to it. */
   needed?: boolean;
-  /** Files got references before the mark could expire (`restore/pins.ts`). Permits a release. */
+  /** Referenced before the mark could expire (`restore/copy_references.ts`). Permits a release. */
   revived?: boolean;
   /** Its deletion has begun. */
   expired?: boolean;

@@ -15,7 +15,7 @@ import type { CatalogueDeps } from '../catalogue/catalogue.js';
 import { Catalogue } from '../catalogue/catalogue.js';
 import type { IndexLimits } from '../catalogue/index/indexer.js';
 import type { Processes } from '../catalogue/owner_record.js';
-import type { Spill } from '../catalogue/spill.js';
+import type { Spill } from '../spill/spill_table.js';
 import { WriterQueue } from '../catalogue/writer_queue.js';
 import { parsePolicy } from '../policy/parser.js';
 import type { FileFacts, Placement, Policy, TargetSpec } from '../policy/policy.js';

@@ -6,7 +6,7 @@
  */
 import { countOf, isOlder, listOf } from '../../observe/archive/stored.js';
 import { U64Set } from '../../util/u64_set.js';
-import { SpillTable, directoryPrefix } from '../catalogue/spill.js';
+import { SpillTable, directoryPrefix } from '../spill/spill_table.js';
 import { ledgerDir, ledgerPath } from '../state/ledger.js';
 import { LEDGER_DIRS, dirNrOf, ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
 import { referencedContainers } from '../state/members.js';

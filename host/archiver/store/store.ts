@@ -6,7 +6,7 @@ import type { Pipeline } from '../../env/pipeline.js';
 import type { Random } from '../../env/random.js';
 import type { Log } from '../../observe/log.js';
 import type { Catalogue } from '../catalogue/catalogue.js';
-import type { Spill } from '../catalogue/spill.js';
+import type { Spill } from '../spill/spill_table.js';
 import type { FileFacts, Placement, Policy } from '../policy/policy.js';
 import type { TargetPool } from '../pool/target_pool.js';
 import type { State } from '../state/state.js';

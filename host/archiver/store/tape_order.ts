@@ -13,8 +13,8 @@
 import { hash } from 'node:crypto';
 import type { Clock } from '../../env/clock.js';
 import { forEachLimit, groupBy, inBatches, mapAhead } from '../../util/async.js';
-import type { Spill } from '../catalogue/spill.js';
-import { SpillTable } from '../catalogue/spill.js';
+import type { Spill } from '../spill/spill_table.js';
+import { SpillTable } from '../spill/spill_table.js';
 import { locateAll } from '../pool/locate.js';
 import type { PooledTarget, TargetPool } from '../pool/target_pool.js';
 import type { ObjectId } from '../state/ledger.js';

@@ -10,7 +10,7 @@ import type { ObjectLock, S3Spec } from '../policy/policy.js';
 const LOCK_PERIODS = 2;
 /**
  * Index tables and owner records are replaced all the time, and every listing would show the locked
- * ones. The index is derived from the parts, and `keeper/lease.ts` locks one owner record.
+ * ones. The index is derived from the parts, and `keeper/owner_renewal.ts` locks one owner record.
  * An agent's write probe is deleted at once.
  */
 const UNLOCKED = /^(?:n\/index|n\/owner|probe\.)/;

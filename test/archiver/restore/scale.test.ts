@@ -1,7 +1,7 @@
 /** `rebuild` and `adopt` of many files: calls to the daemon are counted, and limits are shrunk. */
 import t from 'tap';
 import { adoptArchive } from '../../../host/archiver/commands/adopt.js';
-import { SpillMap } from '../../../host/archiver/restore/spill_map.js';
+import { SpillMap } from '../../../host/archiver/spill/spill_map.js';
 import { ledgerPath } from '../../../host/archiver/state/ledger.js';
 import type { Scratch } from '../../../host/env/scratch.js';
 import { DIR, line } from '../catalogue/crafted.js';

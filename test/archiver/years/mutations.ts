@@ -30,7 +30,7 @@ export const MUTATIONS: readonly Mutation[] = [
     edits: [['store/keep.js', 'hold !== null && leftMs > 0', 'false']] },
   { name: 'a new target gets no earlier versions',
     event: 'two-rules', check: 'version lost', seed: 1,
-    edits: [['keeper/history.js', 'parts.toReversed()', '[]']] },
+    edits: [['keeper/needed_versions.js', 'parts.toReversed()', '[]']] },
   { name: 'the audit misses what a rolled-back target has lost',
     event: 'rollback', check: 'version lost', seed: 1,
     edits: [['keeper/audit.js', 'await inventory.has(copy) !== false', 'true']] },

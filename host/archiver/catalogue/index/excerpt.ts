@@ -26,7 +26,7 @@ import { decodeBase } from '../part.js';
 import type { ListedPart, ReadFailure } from '../part_store.js';
 import { PartStore } from '../part_store.js';
 import { containersOf } from '../records.js';
-import { LineFile, Sorter } from '../sorter.js';
+import { LineFile, Sorter } from '../../spill/sorter.js';
 import { bytesOf, isUnreadable, listedTables, openTable, sharesOf } from './listing.js';
 import type { Share } from './records.js';
 import {

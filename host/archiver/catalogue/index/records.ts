@@ -16,7 +16,7 @@ import { typeOf } from '../../volume/file_type.js';
 import { decodeLine, isSafeName } from '../line.js';
 import type { PartContents } from '../part.js';
 import { encodeBase } from '../part.js';
-import { Sorter, merged, sortable } from '../sorter.js';
+import { Sorter, merged, sortable } from '../../spill/sorter.js';
 import type { IndexedPart, Table, TableWriter } from './table.js';
 
 /** The agent serves no waiter while it sorts this much. */

@@ -17,7 +17,7 @@ import { ROOT_INO } from '../../catalogue/line.js';
 import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
 import type { RemovedTree } from '../../catalogue/removal.js';
 import type { Entry, Namespace, SnapshotView } from '../../catalogue/snapshot.js';
-import type { SpillTable } from '../../catalogue/spill.js';
+import type { SpillTable } from '../../spill/spill_table.js';
 import { CONFLICT, parseRecordName } from '../../state/record.js';
 import { typeOf } from '../../volume/file_type.js';
 import type { Item, Step, Steps } from '../steps.js';

@@ -9,8 +9,8 @@
  */
 import { createHash } from 'node:crypto';
 import { Semaphore } from '../../util/semaphore.js';
-import type { Spill } from '../catalogue/spill.js';
-import { SpillTable } from '../catalogue/spill.js';
+import type { Spill } from './spill_table.js';
+import { SpillTable } from './spill_table.js';
 
 const FAN_IN = 4;
 const HASH_CHARS = 32;
