@@ -1,6 +1,6 @@
 /** What `init`, `policy`, `forget`, `adopt`, `resolve` and `status` refuse and report. */
 import t from 'tap';
-import { restoreIdentity } from '../../host/archiver/commands/adopt.js';
+import { restoreIdentity } from '../../host/archiver/recovery/adopt.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { dryRun } from '../../host/archiver/commands/dry_run.js';
 import { resolveConflict } from '../../host/archiver/commands/resolve.js';

@@ -1,6 +1,6 @@
 /** Small containers are merged, and the agents divide and resume the verification of copies. */
 import t from 'tap';
-import { adoptArchive } from '../../host/archiver/commands/adopt.js';
+import { adoptArchive } from '../../host/archiver/recovery/adopt.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { verifyDueCopies } from '../../host/archiver/agent/verify_pass.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';

@@ -1,6 +1,6 @@
 /** When online data is compared with its checksums, and conflicts of files that get no copy. */
 import t from 'tap';
-import { adoptArchive } from '../../host/archiver/commands/adopt.js';
+import { adoptArchive } from '../../host/archiver/recovery/adopt.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
 import { OnlinePass } from '../../host/archiver/agent/online_pass.js';
 import { verifyOnline } from '../../host/archiver/stage/conflict.js';

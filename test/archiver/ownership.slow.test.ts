@@ -4,7 +4,7 @@ import { runAgent } from '../../host/archiver/agent/agent.js';
 import { awaitsTakeover } from '../../host/archiver/catalogue/ownership.js';
 import { StateFiles } from '../../host/archiver/catalogue/state.js';
 import { readPolicy } from '../../host/archiver/commands/setup.js';
-import { rebuild } from '../../host/archiver/restore/rebuild.js';
+import { rebuild } from '../../host/archiver/recovery/rebuild.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';

@@ -1,6 +1,6 @@
 /** Commands and per-file fault injection for tests on a `Scene`. */
-import type { Adopted } from '../../host/archiver/commands/adopt.js';
-import { adoptArchive } from '../../host/archiver/commands/adopt.js';
+import type { Adopted } from '../../host/archiver/recovery/adopt.js';
+import { adoptArchive } from '../../host/archiver/recovery/adopt.js';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import type { OnlineVerdict } from '../../host/archiver/stage/conflict.js';
 import { verifyOnline } from '../../host/archiver/stage/conflict.js';

@@ -29,6 +29,6 @@ export async function hasSuccessors(ctx: Context, old: Ledger,
       }
     }
   }
-  // A successor is also unused once its files have returned here (`commands/relocate.ts`).
+  // A successor is also unused once its files have returned here (`recovery/relocate.ts`).
   return ids.size > 0 && isNeeded(await membersOf(ctx.volume, old.id)) ? 'bad' : 'good';
 }

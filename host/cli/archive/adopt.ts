@@ -1,6 +1,6 @@
 /**
  * `scoutfs archive adopt [POLICY]`: restores the manager's state from the targets, after an older
- * dump was loaded or the state was lost. The steps are in `archiver/commands/adopt.ts`.
+ * dump was loaded or the state was lost. The steps are in `archiver/recovery/adopt.ts`.
  */
 import type { Effects, MountedVolume, PolicyFile } from '../../archiver.js';
 import {

@@ -1,6 +1,6 @@
 /**
  * `scoutfs archive rebuild`: fills an empty volume from the targets alone. The steps and their
- * invariants are in `archiver/restore/rebuild.ts`.
+ * invariants are in `archiver/recovery/rebuild.ts`.
  */
 import { Context, Directory, catalogueText, checkVolume, rebuild } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';

@@ -1,6 +1,6 @@
 /**
  * `scoutfs archive takeover`: makes this volume the owner of its archive, with the right to delete.
- * The steps are in `archiver/commands/takeover.ts`.
+ * The steps are in `archiver/recovery/takeover.ts`.
  */
 import { Directory, keepChange, keepInForce, takeOverArchive } from '../../archiver.js';
 import { AdoptOutput } from './adopt_output.js';

@@ -1,7 +1,7 @@
 /** Histories that have diverged: a split brain, a snapshot rollback, and reused directory names. */
 import t from 'tap';
 import { selectHead } from '../../../host/archiver/catalogue/chain.js';
-import { adoptArchive } from '../../../host/archiver/commands/adopt.js';
+import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
 import { copyNow } from '../../../host/archiver/copy/copy_now.js';
 import { listVersions } from '../../../host/archiver/restore/path_versions.js';
 import type { Source } from '../../../host/archiver/restore/restore.js';

@@ -2,7 +2,7 @@
 import t from 'tap';
 import { parsePartKey } from '../../../host/archiver/catalogue/part.js';
 import { StateFiles } from '../../../host/archiver/catalogue/state.js';
-import { needsGivenPolicy } from '../../../host/archiver/commands/adopt_policy.js';
+import { needsGivenPolicy } from '../../../host/archiver/recovery/adopt_policy.js';
 import { Context } from '../../../host/archiver/store/context.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';

@@ -1,6 +1,6 @@
 /** `adopt` of an older dump: what it lists, `--roll-forward`, and blocks that were reused. */
 import t from 'tap';
-import { adoptArchive, restoreIdentity } from '../../../host/archiver/commands/adopt.js';
+import { adoptArchive, restoreIdentity } from '../../../host/archiver/recovery/adopt.js';
 import {
   containerOfKey, isGood, ledgerPath, readLedger,
 } from '../../../host/archiver/state/ledger.js';

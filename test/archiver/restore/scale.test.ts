@@ -1,6 +1,6 @@
 /** `rebuild` and `adopt` of many files: calls to the daemon are counted, and limits are shrunk. */
 import t from 'tap';
-import { adoptArchive } from '../../../host/archiver/commands/adopt.js';
+import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
 import { SpillMap } from '../../../host/archiver/spill/spill_map.js';
 import { ledgerPath } from '../../../host/archiver/state/ledger.js';
 import type { Scratch } from '../../../host/env/scratch.js';

@@ -1,8 +1,8 @@
 /** `restore` and `adopt` as whole commands, on the mounts of a `Scene`. */
-import type { Adopted } from '../../../host/archiver/commands/adopt.js';
-import { adoptArchive } from '../../../host/archiver/commands/adopt.js';
-import { rebuild } from '../../../host/archiver/restore/rebuild.js';
-import { takeOverArchive } from '../../../host/archiver/commands/takeover.js';
+import type { Adopted } from '../../../host/archiver/recovery/adopt.js';
+import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
+import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
+import { takeOverArchive } from '../../../host/archiver/recovery/takeover.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { Restored } from '../../../host/archiver/restore/restore.js';
 import { restore } from '../../../host/archiver/restore/restore.js';

@@ -7,17 +7,17 @@ import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
 import type * as Agent from '../../../host/archiver/agent/agent.js';
 import type * as Once from '../../../host/archiver/agent/once.js';
-import type * as Adopt from '../../../host/archiver/commands/adopt.js';
+import type * as Adopt from '../../../host/archiver/recovery/adopt.js';
 import type * as Contexts from '../../../host/archiver/store/context.js';
 import type * as Inspect from '../../../host/archiver/store/inspect.js';
 import type * as Verify from '../../../host/archiver/store/verify.js';
 import type * as Files from '../../../host/archiver/commands/file_commands.js';
-import type * as Rebuild from '../../../host/archiver/restore/rebuild.js';
+import type * as Rebuild from '../../../host/archiver/recovery/rebuild.js';
 import type * as Recovery from '../../../host/archiver/restore/recovery.js';
 import type * as Setup from '../../../host/archiver/commands/setup.js';
 import type * as Stage from '../../../host/archiver/stage/stage.js';
 import type * as Status from '../../../host/archiver/commands/status.js';
-import type * as Takeover from '../../../host/archiver/commands/takeover.js';
+import type * as Takeover from '../../../host/archiver/recovery/takeover.js';
 import type * as Stop from '../../../host/archiver/stop.js';
 import { tempDir } from '../../lib/shared.js';
 
@@ -27,9 +27,9 @@ export type Manager = typeof Agent & typeof Contexts & typeof Setup & typeof Sto
 
 export type Edit = readonly [file: string, from: string, to: string];
 
-const ENTRY_POINTS = ['agent/agent.js', 'agent/once.js', 'commands/adopt.js',
-  'commands/file_commands.js', 'commands/setup.js', 'commands/status.js', 'commands/takeover.js',
-  'restore/rebuild.js', 'restore/recovery.js', 'stage/stage.js', 'stop.js', 'store/context.js',
+const ENTRY_POINTS = ['agent/agent.js', 'agent/once.js', 'recovery/adopt.js',
+  'commands/file_commands.js', 'commands/setup.js', 'commands/status.js', 'recovery/takeover.js',
+  'recovery/rebuild.js', 'restore/recovery.js', 'stage/stage.js', 'stop.js', 'store/context.js',
   'store/inspect.js', 'store/verify.js'];
 const ORIGINAL = fileURLToPath(new URL('../../../host/archiver', import.meta.url));
 

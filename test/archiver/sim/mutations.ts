@@ -138,7 +138,7 @@ export const MUTATIONS: readonly Mutation[] = [
     edits: [['restore/versions.js', "reach === 'unknown')", 'true)']] },
   { name: 'adopt is silent about files without data', seed: 1,
     check: 'report', faults: ['adopt'],
-    edits: [['commands/adopt.js', 'await o.onLoss(ino, reason);', '']] },
+    edits: [['recovery/adopt.js', 'await o.onLoss(ino, reason);', '']] },
   { name: 'forget drops the last copy', seed: 4,
     check: 'read', faults: ['forget'],
     edits: [['commands/last_copies.js', 'files.add(member.ino);', ''], NO_VERSION_CHECK] },

@@ -8,15 +8,15 @@
  *   - only a dump that has archived nothing since its load gives up a target
  */
 import { errnoError } from '../../observe/errors.js';
-import { findDivergence, foreignParts } from '../catalogue/branches.js';
 import { PartStore } from '../catalogue/part_store.js';
-import { checkSuccession } from '../catalogue/succession.js';
+import { locationOf } from '../commands/moved_targets.js';
+import { checkAgentsFollow } from '../commands/older_agents.js';
 import type { Policy } from '../policy/policy.js';
-import { findFork } from '../restore/fork.js';
 import type { Recovery } from '../restore/recovery.js';
 import type { Context } from '../store/context.js';
-import { locationOf } from './moved_targets.js';
-import { checkAgentsFollow } from './older_agents.js';
+import { findDivergence, foreignParts } from './branches.js';
+import { findFork } from './fork.js';
+import { checkSuccession } from './succession.js';
 
 /** The names of the targets of `policy` whose locations `other` lacks. */
 export function targetsOnlyIn(policy: Policy, other: Policy): string[] {

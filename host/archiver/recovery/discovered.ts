@@ -6,6 +6,8 @@
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import { inBatches } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
+import { Holdings } from '../restore/holdings.js';
+import type { Recovery } from '../restore/recovery.js';
 import {
   DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, readLedger, wantName,
 } from '../state/ledger.js';
@@ -15,8 +17,6 @@ import type { Copies } from '../store/fetch.js';
 import { holds } from '../store/inspect.js';
 import { containersWithoutData } from '../store/no_data.js';
 import type { Volume } from '../volume/volume.js';
-import { Holdings } from './holdings.js';
-import type { Recovery } from './recovery.js';
 
 /** Each batch can read the catalogue's history once. */
 const EXAMINED_CONTAINERS = 100;

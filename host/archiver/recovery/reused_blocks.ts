@@ -22,11 +22,7 @@ import { currentRecord } from '../catalogue/records.js';
 import type { Entry, Snapshot } from '../catalogue/snapshot.js';
 import { releaseReused } from '../reclaim/release.js';
 import { unless } from '../restore/directory.js';
-import type { Fork } from '../restore/fork.js';
-import { provesDeletions } from '../restore/fork.js';
-import { isSameInode } from '../restore/newer.js';
 import { Report, reasonOf } from '../restore/report.js';
-import type { AdoptedTree } from '../restore/roll_forward.js';
 import type { Item, Step } from '../restore/steps.js';
 import { childItem } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
@@ -39,6 +35,10 @@ import { typeOf } from '../volume/file_type.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import { isStatePath } from '../volume/state_paths.js';
 import type { InodeStat } from '../volume/volume.js';
+import type { Fork } from './fork.js';
+import { provesDeletions } from './fork.js';
+import { isSameInode } from './newer.js';
+import type { AdoptedTree } from './roll_forward.js';
 
 /** Files that share one pass over the snapshot. */
 const BATCH_FILES = 50_000;

@@ -6,10 +6,10 @@
  *   - it changes nothing, and decides by part numbers and links, never by timestamps
  *   - it reads at most one part if the histories have not diverged, and otherwise each part once
  */
+import { numberOfId } from '../catalogue/part.js';
+import type { ListedPart, PartStore } from '../catalogue/part_store.js';
+import { StateFiles } from '../catalogue/state.js';
 import type { Volume } from '../volume/volume.js';
-import { numberOfId } from './part.js';
-import type { ListedPart, PartStore } from './part_store.js';
-import { StateFiles } from './state.js';
 
 export interface Branch {
   /** Its newest part. */

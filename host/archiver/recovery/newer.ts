@@ -16,21 +16,21 @@ import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord, hasData } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
+import { restoredXattrs } from '../restore/attributes.js';
+import { hasType } from '../restore/compare.js';
+import { unless } from '../restore/directory.js';
+import { joinPath } from '../restore/listed.js';
+import { namesOf } from '../restore/report.js';
+import type { Item, Steps } from '../restore/steps.js';
+import { allSteps } from '../restore/steps.js';
 import { START } from '../state/cursor.js';
 import { containerTimeMs } from '../state/ledger.js';
 import type { Context } from '../store/context.js';
 import { typeOf } from '../volume/file_type.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import { isStatePath } from '../volume/state_paths.js';
-import { restoredXattrs } from './attributes.js';
-import { hasType } from './compare.js';
-import { unless } from './directory.js';
 import type { Fork } from './fork.js';
 import { provesDeletions } from './fork.js';
-import { joinPath } from './listed.js';
-import { namesOf } from './report.js';
-import type { Item, Steps } from './steps.js';
-import { allSteps } from './steps.js';
 
 export interface Newer {
   kind: 'created' | 'changed' | 'renamed' | 'deleted';

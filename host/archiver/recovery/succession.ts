@@ -1,5 +1,5 @@
 /**
- * How `rebuild`, `adopt` and `takeover` change the owner of an archive (`ownership.ts`).
+ * How `rebuild`, `adopt` and `takeover` change the owner of an archive (`catalogue/ownership.ts`).
  *
  * Invariants
  *   - nothing here writes to a target
@@ -8,20 +8,20 @@
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
+import type { AdoptDeps } from '../catalogue/adopt.js';
+import { componentsOf, takeOver } from '../catalogue/adopt.js';
+import { hasLease, ownerRecords } from '../catalogue/owner_record.js';
+import type { OwnerDeps } from '../catalogue/ownership.js';
+import { DRILL_TEXT, judgeParts, leaseText, noteRecovery, upgradeText, whyMountedHere }
+  from '../catalogue/ownership.js';
+import type { PartStore } from '../catalogue/part_store.js';
+import type { Snapshot } from '../catalogue/snapshot.js';
+import { StateFiles } from '../catalogue/state.js';
 import { AGENT_VERSION } from '../policy/agent_version.js';
 import type { Tenure } from '../state/tenure.js';
 import { firstTenure, inheritAll, readTenure, volumeName, writeTenure } from '../state/tenure.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
-import type { AdoptDeps } from './adopt.js';
-import { componentsOf, takeOver } from './adopt.js';
-import { hasLease, ownerRecords } from './owner_record.js';
-import type { OwnerDeps } from './ownership.js';
-import { DRILL_TEXT, judgeParts, leaseText, noteRecovery, upgradeText, whyMountedHere }
-  from './ownership.js';
-import type { PartStore } from './part_store.js';
-import type { Snapshot } from './snapshot.js';
-import { StateFiles } from './state.js';
 
 /** A tenure that outranks the listed records. */
 export async function nextTenure(volume: Volume, store: PartStore): Promise<Tenure> {

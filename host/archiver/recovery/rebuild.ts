@@ -16,25 +16,25 @@ import { importLedgers, importNewestLedgers, mapLedgers, markMissingCopies }
 import type { Chain } from '../catalogue/chain.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { Snapshot } from '../catalogue/snapshot.js';
-import { containerPrefix } from '../spill/spill_table.js';
 import { StateFiles } from '../catalogue/state.js';
-import { beginDrill, succeedAsRebuilt } from '../catalogue/succession.js';
+import { BatchFiles } from '../restore/batch_files.js';
+import { unless } from '../restore/directory.js';
+import type { LedgerSource } from '../restore/holdings.js';
+import { Holdings } from '../restore/holdings.js';
+import type { Recovery } from '../restore/recovery.js';
+import { catalogueText } from '../restore/recovery.js';
+import { Report } from '../restore/report.js';
+import { allSteps } from '../restore/steps.js';
+import { syncTree } from '../restore/sync_tree.js';
+import type { TreeDirectory } from '../restore/tree.js';
+import { UNFINISHED_MODE } from '../restore/tree.js';
+import { containerPrefix } from '../spill/spill_table.js';
 import { decodeLedger } from '../state/ledger.js';
 import { State } from '../state/state.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
-import { BatchFiles } from './batch_files.js';
-import { unless } from './directory.js';
 import { recordDiscovered } from './discovered.js';
-import type { LedgerSource } from './holdings.js';
-import { Holdings } from './holdings.js';
-import type { Recovery } from './recovery.js';
-import { catalogueText } from './recovery.js';
-import { Report } from './report.js';
-import { allSteps } from './steps.js';
-import { syncTree } from './sync_tree.js';
-import type { TreeDirectory } from './tree.js';
-import { UNFINISHED_MODE } from './tree.js';
+import { beginDrill, succeedAsRebuilt } from './succession.js';
 
 export interface Rebuilt {
   status: 0 | 1;

@@ -3,7 +3,7 @@
  *
  *   1. rename   the inodes that both sides have get the catalogue's names, and keep their numbers
  *   2. prune    the names that the catalogue lacks are removed
- *   3. sync     `sync_tree.ts` creates and replaces the rest, as released files
+ *   3. sync     `restore/sync_tree.ts` creates and replaces the rest, as released files
  *
  * Invariants
  *   - what was created or written here since the fork is neither replaced nor removed
@@ -17,26 +17,26 @@ import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { currentRecord, hasData, xattrMap } from '../catalogue/records.js';
+import type { Pins } from '../restore/copy_references.js';
+import { unless } from '../restore/directory.js';
+import type { Holdings } from '../restore/holdings.js';
+import type { Recovery } from '../restore/recovery.js';
+import type { Place, Report } from '../restore/report.js';
+import { Problem, pathOf, reasonOf } from '../restore/report.js';
+import type { Item, Steps } from '../restore/steps.js';
+import { Levels } from '../restore/steps.js';
+import { syncTree } from '../restore/sync_tree.js';
+import type { TreeDirectory, TreeFile } from '../restore/tree.js';
+import { inParent, splitPath } from '../restore/tree.js';
+import { rethrowIfFatal } from '../restore/tree_writer.js';
+import type { Leaf } from '../restore/versions.js';
 import { CONFLICT } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
-import { unless } from './directory.js';
 import { provesDeletions } from './fork.js';
-import type { Holdings } from './holdings.js';
 import type { Difference } from './newer.js';
 import { isSameInode } from './newer.js';
-import type { Pins } from './copy_references.js';
 import type { Quarantine } from './quarantine.js';
-import type { Recovery } from './recovery.js';
-import type { Place, Report } from './report.js';
-import { Problem, pathOf, reasonOf } from './report.js';
-import type { Item, Steps } from './steps.js';
-import { Levels } from './steps.js';
-import { syncTree } from './sync_tree.js';
-import type { TreeDirectory, TreeFile } from './tree.js';
-import { inParent, splitPath } from './tree.js';
-import { rethrowIfFatal } from './tree_writer.js';
-import type { Leaf } from './versions.js';
 
 /** Leaves room for the suffix of a name that is moved aside. */
 const ASIDE_NAME_BYTES = 200;

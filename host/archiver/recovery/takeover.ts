@@ -7,19 +7,19 @@
  *   - a `keep` that is shorter than the former owner's is held before anything may be deleted
  */
 import { errnoError } from '../../observe/errors.js';
-import { findDivergence } from '../catalogue/branches.js';
 import { ownerRecords } from '../catalogue/owner_record.js';
 import { OWNERSHIP_PARTS } from '../catalogue/ownership.js';
 import { StateFiles } from '../catalogue/state.js';
-import { checkSuccession, nextTenure, tenureWithoutOriginal } from '../catalogue/succession.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
-import { findFork } from '../restore/fork.js';
 import type { Recovery } from '../restore/recovery.js';
 import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { isShorter, keepInForce, longerOf, newHold } from '../store/keep.js';
 import type { AdoptOptions, Adopted } from './adopt.js';
 import { adoptArchive } from './adopt.js';
+import { findDivergence } from './branches.js';
+import { findFork } from './fork.js';
+import { checkSuccession, nextTenure, tenureWithoutOriginal } from './succession.js';
 
 export interface TakenOver {
   /** False if the volume had all rights already. */

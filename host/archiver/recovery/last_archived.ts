@@ -8,7 +8,6 @@ import { inBatches, mapAhead } from '../../util/async.js';
 import { describeOpen } from '../catalogue/describe.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { Report } from '../restore/report.js';
-import type { AdoptedTree } from '../restore/roll_forward.js';
 import { syncTree } from '../restore/sync_tree.js';
 import { START } from '../state/cursor.js';
 import { readRecords, recordFor } from '../state/record.js';
@@ -17,6 +16,7 @@ import { isStatePath } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import type { Suspect } from './reused_blocks.js';
 import { stepsFor } from './reused_blocks.js';
+import type { AdoptedTree } from './roll_forward.js';
 
 /** Files that share one search of the catalogue. */
 const BATCH_FILES = 50_000;

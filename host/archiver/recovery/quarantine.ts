@@ -4,11 +4,11 @@
  *
  * Invariant: nothing here is replaced or removed; the administrator deletes the directory.
  */
+import { unless } from '../restore/directory.js';
+import type { TreeDirectory, TreeFile } from '../restore/tree.js';
 import { clip } from '../stage/stage_plan.js';
 import { QUARANTINE_DIR, QUARANTINE_NAME, STATE_DIR } from '../volume/state_paths.js';
 import type { Inode } from '../volume/volume.js';
-import { unless } from './directory.js';
-import type { TreeDirectory, TreeFile } from './tree.js';
 
 const CHUNK_BYTES = 1 << 20;
 

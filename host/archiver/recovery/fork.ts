@@ -8,11 +8,11 @@
  */
 import { LOAD_GAP } from '../../core/load_gap.js';
 import { countOf, textOf, u64Of } from '../../observe/archive/stored.js';
-import type { Branch } from '../catalogue/branches.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
-import { hasSameOrigin, isOwnHistory } from '../catalogue/succession.js';
 import type { Context } from '../store/context.js';
+import type { Branch } from './branches.js';
+import { hasSameOrigin, isOwnHistory } from './succession.js';
 
 const ADOPTED = 'adopted';
 
