@@ -22,8 +22,7 @@ const LAYERS = [...DAEMON, 'tools', 'api', 'archiver', 'tape', 'admin', 'index',
 /** The folders of host/archiver from the bottom up. Its top level is below all of them. */
 const ARCHIVER = ['spill', 'volume', 'policy', 'users', 'targets', 'format', 'state', 'catalogue',
   'codec', 'pool', 'store', 'stage', 'restore', 'quota', 'copy', 'keeper', 'reclaim', 'agent',
-  'commands',
-  'recovery'];
+  'commands', 'recovery'];
 const ARCHIVER_TOP = ['passes', 'stats', 'stop', 'tuning'];
 const SHARED = new Set(['util', 'env', 'observe']);
 

@@ -10,7 +10,7 @@ import { copyNow } from '../copy/copy_now.js';
 import type { Healer } from '../keeper/heal.js';
 import { healNow } from '../keeper/heal_now.js';
 import { BUSY_TEXT, isBusy, markBusy, unmarkBusy } from '../state/busy.js';
-import { isGood } from '../state/ledger.js';
+import { countsForPolicy } from '../state/ledger.js';
 import type { FileRecord } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -48,7 +48,7 @@ class EarlierCopies {
   }
 
   private async probeContainer(id: bigint, ledgers: LedgerCache): Promise<void> {
-    for (const copy of (await ledgers.get(id))?.copies.filter(isGood) ?? []) {
+    for (const copy of (await ledgers.get(id))?.copies.filter(countsForPolicy) ?? []) {
       if (copy.written > this.startMs || await probeCopy(this.ctx, id, copy) !== 'bad') continue;
       this.hasBad = true;
       ledgers.forget(id);

@@ -17,7 +17,7 @@ import { endPass, reportPass } from '../passes.js';
 import type { TargetSpec } from '../policy/policy.js';
 import { ALL_SHARES, SHARES } from '../state/cursor.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isRetained, readLedger } from '../state/ledger.js';
+import { isReadable, isRetained, readLedger } from '../state/ledger.js';
 import { ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -42,7 +42,7 @@ async function readTimes(ctx: Context): Promise<number[]> {
 function dueCopies(ctx: Context, ledger: Ledger | null): Copy[] {
   return ledger === null || !isRetained(ledger) ? [] : ledger.copies.filter((copy) => {
     const verifyMs = periodOf(ctx.targets.find(copy.target)?.spec);
-    return copy.bad === null && verifyMs !== null && isOlder(copy.verified, ctx.now(), verifyMs);
+    return isReadable(copy) && verifyMs !== null && isOlder(copy.verified, ctx.now(), verifyMs);
   });
 }
 

@@ -14,7 +14,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { endPass, reportPass } from '../passes.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isRetained, readLedger } from '../state/ledger.js';
+import { isReadable, isRetained, readLedger } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { liveAgents } from '../store/heartbeat.js';
@@ -88,7 +88,7 @@ class TapePass {
 
   private candidatesOf(ledger: Ledger | null): Copy[] {
     return ledger === null || !isRetained(ledger) ? [] : ledger.copies.filter((copy) =>
-      copy.target === this.target.name && copy.bad === null &&
+      copy.target === this.target.name && isReadable(copy) &&
       isOlder(copy.verified, this.ctx.now(), RECENT_SHARE * this.verifyMs));
   }
 

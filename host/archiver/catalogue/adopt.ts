@@ -15,8 +15,8 @@ import { mapAhead } from '../../util/async.js';
 import { Coalescer } from '../../util/coalescer.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
-  CONTAINERS_DIR, DEAD, REPAIR, createLedgerFile, decodeLedger, ledgerDir, ledgerEntries,
-  ledgerPath, objectName, readLedgerOf, storedOf,
+  CONTAINERS_DIR, DEAD, REPAIR, createLedgerFile, decodeLedger, isReadable, ledgerDir,
+  ledgerEntries, ledgerPath, objectName, readLedgerOf, storedOf,
 } from '../state/ledger.js';
 import type { Target } from '../targets/target.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
@@ -198,7 +198,7 @@ Promise<number> {
     if (inventory.targets.length === 0) continue;
     const unlisted = async ({ copies }: Ledger): Promise<Copy[]> => {
       const found: Copy[] = [];
-      for (const copy of copies.filter((c) => c.target === target.name && c.bad === null)) {
+      for (const copy of copies.filter((c) => c.target === target.name && isReadable(c))) {
         if (await inventory.has(copy) !== true) found.push(copy);
       }
       return found;

@@ -9,7 +9,7 @@ import { errnoError } from '../../observe/errors.js';
 import { U64Set } from '../../util/u64_set.js';
 import type { ListedPart, PartStore, ReadFailure } from '../catalogue/part_store.js';
 import type { Copy } from '../state/ledger.js';
-import { isGood, ledgerIds, readLedger } from '../state/ledger.js';
+import { countsForPolicy, ledgerIds, readLedger } from '../state/ledger.js';
 import { membersOf, referencedContainers } from '../state/members.js';
 import { readConflict, readRecords, recordFor, recordName, referenceName }
   from '../state/record.js';
@@ -66,7 +66,7 @@ export async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
     const copies = (await readLedger(ctx.volume, id))?.copies ?? [];
     if (!copies.some((c) => leaving.includes(c.target))) continue;
     const others: Copy[] = [];
-    for (const copy of copies.filter((c) => remaining.includes(c.target) && isGood(c))) {
+    for (const copy of copies.filter((c) => remaining.includes(c.target) && countsForPolicy(c))) {
       if (await probeCopy(ctx, id, copy) === 'good') others.push(copy);
     }
     if (others.some((c) => c.gaps.length === 0)) continue;
@@ -77,7 +77,7 @@ export async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
       hasKept ||= !member.isCurrent;
     }
     const online = exposed.filter((m) => m.isCurrent && !m.isOnlyArchived).map((m) => m.ino);
-    for (const copy of copies.filter((c) => leaving.includes(c.target) && isGood(c))) {
+    for (const copy of copies.filter((c) => leaving.includes(c.target) && countsForPolicy(c))) {
       // A target that is down may still have its copy.
       if (online.length > 0 && await probeCopy(ctx, id, copy) !== 'bad') {
         for (const ino of online) unverified.add(ino);

@@ -19,7 +19,7 @@ import type { Version } from '../keeper/needed_versions.js';
 import { containersWithoutLedger, readVersions, targetsWithout, usableCopies, versionsIn }
   from '../keeper/needed_versions.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { containerOfKey, isRetained, isUnused, readLedger } from '../state/ledger.js';
+import { containerOfKey, isReadable, isRetained, isUnused, readLedger } from '../state/ledger.js';
 import type { Context } from '../store/context.js';
 import { holds } from '../store/inspect.js';
 import { keepInForce } from '../store/keep.js';
@@ -144,8 +144,8 @@ class Check {
     const [staying, going, sources] = [await this.staying(ledger), [] as Copy[], [] as Copy[]];
     for (const copy of this.going(ledger)) {
       const health = await probeCopy(ctx, ledger.id, copy);
-      if (health === 'good' || (health === 'unreachable' && copy.bad === null)) going.push(copy);
-      if (health === 'good' && copy.bad === null) sources.push(copy);
+      if (health === 'good' || (health === 'unreachable' && isReadable(copy))) going.push(copy);
+      if (health === 'good' && isReadable(copy)) sources.push(copy);
     }
     const wanted = new Set<string>();
     for (const version of versions) {

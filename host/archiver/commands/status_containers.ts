@@ -9,8 +9,9 @@
 import { mapAhead } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
 import type { Ledger } from '../state/ledger.js';
-import { REPAIR, containerOfPath, isGood, lackingTargets, readLedger, readLedgerOf }
-  from '../state/ledger.js';
+import {
+  REPAIR, containerOfPath, countsForPolicy, isReadable, lackingTargets, readLedger, readLedgerOf,
+} from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
 import type { Context } from '../store/context.js';
 import { knownMissingLedgers, missingLedgers } from '../store/live_totals.js';
@@ -63,9 +64,10 @@ export class DegradedContainers {
 
   private describe(ledger: Ledger): Degraded {
     const [{ policy, targets }, { id, copies }] = [this.ctx, ledger];
-    const good = copies.filter((copy) => isGood(copy) && targets.find(copy.target) !== undefined);
+    const good =
+      copies.filter((copy) => countsForPolicy(copy) && targets.find(copy.target) !== undefined);
     return { id, lacking: lackingTargets(policy, ledger),
-      bad: copies.flatMap(({ bad, target }) => (bad === null ? [] : target)),
+      bad: copies.flatMap((copy) => (isReadable(copy) ? [] : copy.target)),
       hasCopy: good.length > 0, hasWholeCopy: good.some(({ gaps }) => gaps.length === 0) };
   }
 }

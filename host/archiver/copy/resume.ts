@@ -16,7 +16,7 @@ import { createHash } from 'node:crypto';
 import { ARC_SEARCHABLE, countOf, encodeJson, isOlder, sha256Of }
   from '../../observe/archive/stored.js';
 import type { Copy } from '../state/ledger.js';
-import { containerOfInode, containerTimeMs, isGood, ledgerPath, readLedgerOf }
+import { containerOfInode, containerTimeMs, countsForPolicy, ledgerPath, readLedgerOf }
   from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import { isFatal } from '../stop.js';
@@ -57,7 +57,7 @@ export async function notedSegment(ctx: Context, container: bigint, name: string
   const { done, dead, copies } = await readLedgerOf(file, container);
   if (done || dead !== null) return null;
   const present = new Set<string>();
-  for (const copy of copies.filter((each) => isGood(each) && each.gaps.length === 0)) {
+  for (const copy of copies.filter((each) => countsForPolicy(each) && each.gaps.length === 0)) {
     if (await isPresent?.(copy) ?? true) present.add(copy.target);
   }
   if (present.size === 0) return null;

@@ -12,7 +12,7 @@ import { GAPS_MAX } from '../format/container_repack.js';
 import { BLOCK, padded } from '../format/tar.js';
 import type { Policy } from '../policy/policy.js';
 import type { Ledger } from '../state/ledger.js';
-import { isGood } from '../state/ledger.js';
+import { countsForPolicy, isReadable } from '../state/ledger.js';
 import type { Member, Members } from '../state/members.js';
 import { membersOf } from '../state/members.js';
 import type { Segment } from '../state/record.js';
@@ -59,12 +59,12 @@ Allotment {
     policy.rules.every((rule) => rule.copies.length === 0 || rule.copies.includes(target));
   // A replaced copy stays for `keep`, which is as long as its earlier versions are needed.
   const earlier = members.history.filter((version) => (mayHaveDeleted || isAllowed(version)) &&
-    !copies.some((copy) => copy.bad === null && holds(copy, version.segment)));
+    !copies.some((copy) => isReadable(copy) && holds(copy, version.segment)));
   return {
     isWhole: copies.some((copy) => copy.gaps.length === 0) ||
       (mayHaveDeleted && allowed.length === members.files.length),
     missing: distinct([...allowed, ...earlier].map(({ segment }) => segment))
-      .filter((segment) => !copies.some((copy) => isGood(copy) && holds(copy, segment))),
+      .filter((segment) => !copies.some((copy) => countsForPolicy(copy) && holds(copy, segment))),
   };
 }
 

@@ -25,8 +25,8 @@ import { withSlots } from '../pool/target_pool.js';
 import type { StageService } from '../stage/stage.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
-  DEAD, REPAIR, isGood, isRetained, isUnused, lackingTargets, moreName, openForChange, readLedgerOf,
-  wantName,
+  DEAD, REPAIR, countsForPolicy, isReadable, isRetained, isUnused, lackingTargets, moreName,
+  openForChange, readLedgerOf, wantName,
 } from '../state/ledger.js';
 import { isNeeded, membersOf } from '../state/members.js';
 import type { Segment } from '../state/record.js';
@@ -119,13 +119,13 @@ export class Healer {
     await this.window.leave(file, id);
     for (const name of ledger.more) await file.removeXattr(moreName(name));
     const isReplaced = (copy: Copy): boolean =>
-      ledger.copies.some((other) => other.target === copy.target && isGood(other));
+      ledger.copies.some((other) => other.target === copy.target && countsForPolicy(other));
     await retire(ctx, file,
-      ledger.copies.filter((copy) => copy.bad !== null && (isUnused(ledger) || isReplaced(copy))));
+      ledger.copies.filter((copy) => !isReadable(copy) && (isUnused(ledger) || isReplaced(copy))));
     if (!isUnused(ledger)) await this.offerMembers(id);
     await file.removeXattr(REPAIR);
     const isSplit = ledger.wants.length < before.wants.length ||
-      ledger.copies.some((copy) => isGood(copy) && copy.gaps.length > 0);
+      ledger.copies.some((copy) => countsForPolicy(copy) && copy.gaps.length > 0);
     if (isSplit && !isUnused(ledger)) await this.requestMissing(ledger);
     const after = await readLedgerOf(file, id);
     if ([...lackingTargets(ctx.policy, after), ...failingCopies(ctx, after)].length === 0) {
@@ -176,7 +176,7 @@ export class Healer {
   /** The copy pass leaves a file to a repair that is under way, which may not have seen it. */
   private async requestMissing(ledger: Ledger): Promise<void> {
     const { files } = await placedMembers(this.ctx, ledger.id);
-    const good = sourcesOf(this.ctx, ledger).filter(isGood);
+    const good = sourcesOf(this.ctx, ledger).filter(countsForPolicy);
     const names = new Set(files.filter((member) => member.isCurrent).flatMap((member) =>
       member.targets.filter((name) =>
         !good.some((copy) => copy.target === name && holds(copy, member.segment)))));
@@ -187,7 +187,7 @@ export class Healer {
   private async fill(file: Inode, ledger: Ledger, group?: U64Set | null): Promise<boolean> {
     const { ctx } = this;
     const { id } = ledger;
-    const sources = sourcesOf(ctx, ledger).filter((c) => c.bad === null);
+    const sources = sourcesOf(ctx, ledger).filter(isReadable);
     const lacking = lackingTargets(ctx.policy, ledger);
     const writable = sources.length === 0 ? []
       : (await ctx.targets.writable(lacking)).filter((target) => !target.isJammed);
@@ -217,7 +217,7 @@ export class Healer {
       if (outcome === 'unreadable' && source.cold) break;
     }
     const after = await readLedgerOf(file, id);
-    const left = sourcesOf(ctx, after).filter((c) => c.bad === null);
+    const left = sourcesOf(ctx, after).filter(isReadable);
     const stranded = members.files.filter((m) => !left.some((copy) => holds(copy, m.segment)));
     for (const name of lacking) {
       if (hasHistory) await this.settleTarget(file, after, members, name);
@@ -225,12 +225,12 @@ export class Healer {
     }
     // A target that is down must not keep the window closed for the others.
     const isServed = ({ name }: PooledTarget): boolean =>
-      after.copies.some((copy) => copy.target === name && isGood(copy)) &&
+      after.copies.some((copy) => copy.target === name && countsForPolicy(copy)) &&
       allotmentOf(ctx.policy, after, members, name).missing.length === 0;
     if (writable.length > 0 && writable.every(isServed)) await this.window.leave(file, id);
     if (isUnused(after) || (left.length > 0 && stranded.length === 0)) return true;
     await this.rescue(file, id, stranded.filter((m) => m.isCurrent).map((m) => m.ino),
-      sourcesOf(ctx, ledger).filter((c) => c.bad !== null));
+      sourcesOf(ctx, ledger).filter((c) => !isReadable(c)));
     return true;
   }
 
@@ -255,7 +255,7 @@ export class Healer {
   private async blocksRelease({ copies }: Ledger, { files }: Placed): Promise<boolean> {
     for (const { ino, segment, isCurrent, targets } of files) {
       const isOn = (name: string): boolean =>
-        copies.some((copy) => copy.target === name && isGood(copy) && holds(copy, segment));
+        copies.some((c) => c.target === name && countsForPolicy(c) && holds(c, segment));
       if (!isCurrent || targets.every(isOn)) continue;
       await using file = await this.ctx.volume.open(ino);
       if (file !== null && (await file.stat()).onlineBlocks > 0) return true;
@@ -288,7 +288,7 @@ export class Healer {
     for (const target of targets.filter((each) => each.isWorthTrying('write'))) {
       const { isWhole, missing } = allotmentOf(this.ctx.policy, ledger, members, target.name);
       const held = missing.filter((segment) => holds(source, segment));
-      const hasNone = !ledger.copies.some((c) => c.target === target.name && isGood(c));
+      const hasNone = !ledger.copies.some((c) => c.target === target.name && countsForPolicy(c));
       // The target may have received the online members during the thaw.
       const getsAll = isWhole && (hasNone || !source.cold);
       if (getsAll && (held.length > 0 || (hasNone && missing.length === 0))) whole.push(target);
@@ -313,13 +313,14 @@ export class Healer {
     const { isWhole, missing } = allotmentOf(ctx.policy, ledger, members, name);
     const copies = ledger.copies.filter((copy) => copy.target === name);
     if (missing.length > 0) {
-      if (copies.some(isGood)) await setFact(ctx, file, moreName(name));
+      if (copies.some(countsForPolicy)) await setFact(ctx, file, moreName(name));
       return;
     }
-    if (!copies.some(isGood) && (isWhole || (!ledger.done && ledger.dead === null))) return;
-    if (!copies.some(isGood)) await file.removeXattr(wantName(name));
+    const hasCopy = copies.some(countsForPolicy);
+    if (!hasCopy && (isWhole || (!ledger.done && ledger.dead === null))) return;
+    if (!hasCopy) await file.removeXattr(wantName(name));
     await file.removeXattr(moreName(name));
-    await retire(ctx, file, copies.filter((copy) => copy.bad !== null));
+    await retire(ctx, file, copies.filter((copy) => !isReadable(copy)));
   }
 
   /** @param only the members to send; null for all that the source has */

@@ -3,7 +3,7 @@
  * go from a disk or bucket to a program that queues.
  */
 import { forEachLimit } from '../../util/async.js';
-import { lackingTargets, readLedger } from '../state/ledger.js';
+import { isReadable, lackingTargets, readLedger } from '../state/ledger.js';
 import type { Context } from '../store/context.js';
 import type { Healer } from './heal.js';
 import { sourcesOf } from './heal.js';
@@ -23,7 +23,7 @@ export async function healNow(ctx: Context, healer: Healer, ids: readonly bigint
 
 async function windowFor(ctx: Context, id: bigint): Promise<number> {
   const ledger = await readLedger(ctx.volume, id);
-  const source = ledger && sourcesOf(ctx, ledger).find((copy) => copy.bad === null);
+  const source = ledger && sourcesOf(ctx, ledger).find(isReadable);
   if (!ledger || !source || ctx.targets.get(source.target).spec.sequential) return 0;
   const targets = lackingTargets(ctx.policy, ledger).map((name) => ctx.targets.get(name));
   await Promise.all(targets.map((target) => target.features()));

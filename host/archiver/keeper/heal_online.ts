@@ -16,7 +16,7 @@ import { BLOCK, latin1 } from '../format/tar.js';
 import { announcing } from '../pool/read_backs.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { moreName, readLedgerOf } from '../state/ledger.js';
+import { isReadable, moreName, readLedgerOf } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -93,9 +93,9 @@ export class OnlineSource {
    */
   private async isRenamed({ copies }: Ledger, entries: readonly Entry[]): Promise<boolean> {
     const { targets } = this.ctx;
-    const isWarm = ({ target, cold, bad }: Copy): boolean =>
-      !cold && bad === null && targets.find(target)?.isWorthTrying('read') === true;
-    if (!copies.some(isWarm)) return false;
+    const isWarm = ({ target, cold }: Copy): boolean =>
+      !cold && targets.find(target)?.isWorthTrying('read') === true;
+    if (!copies.filter(isReadable).some(isWarm)) return false;
     const lines = entries.map((e) => checksumLine(e.segment.sha256, latin1(e.header.path)));
     const known = copies.find((c) => c.names !== undefined && c.members === entries.length);
     if (known !== undefined) return known.names !== namesHash(lines);

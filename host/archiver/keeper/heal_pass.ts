@@ -18,8 +18,9 @@ import { BATCH_CONTAINERS } from '../pool/read_backs.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { ALL_SHARES, SHARES } from '../state/cursor.js';
 import type { Ledger } from '../state/ledger.js';
-import { REPAIR, containerOfInode, containerTimeMs, lackingTargets, ledgerPath, readLedger }
-  from '../state/ledger.js';
+import {
+  REPAIR, containerOfInode, containerTimeMs, isReadable, lackingTargets, ledgerPath, readLedger,
+} from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { liveAgents } from '../store/heartbeat.js';
@@ -37,7 +38,7 @@ const shareOfLedger = (ino: bigint): number =>
 
 /** How many containers may be in work together with this one. */
 function widthFor(ctx: Context, ledger: Ledger | null): number {
-  const source = ledger && sourcesOf(ctx, ledger).find((copy) => copy.bad === null);
+  const source = ledger && sourcesOf(ctx, ledger).find(isReadable);
   if (!ledger || !source) return 1;
   const specs = [source.target, ...lackingTargets(ctx.policy, ledger)]
     .map((name) => ctx.targets.get(name).spec);
@@ -128,7 +129,7 @@ class HealPass {
     const { ctx } = this;
     const id = await containerOfInode(ctx.volume, ino);
     const ledger = id === null ? null : await this.ledgerOf(id);
-    const source = ledger && sourcesOf(ctx, ledger).find((copy) => copy.bad === null);
+    const source = ledger && sourcesOf(ctx, ledger).find(isReadable);
     return source ? ctx.targets.get(source.target).spec.sequential === true : false;
   }
 
@@ -227,7 +228,7 @@ class HealPass {
       await this.loadThawed();
     }
     const ledger = await this.ledgerOf(id);
-    const source = ledger && sourcesOf(ctx, ledger).find((copy) => copy.bad === null);
+    const source = ledger && sourcesOf(ctx, ledger).find(isReadable);
     // While its destinations are down, a container is not worth locating.
     if (order && source && ctx.targets.get(source.target).spec.sequential &&
       await this.hasDestination(ledger)) {

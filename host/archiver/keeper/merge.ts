@@ -27,7 +27,7 @@ import { ContainerWriter } from '../format/container.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { withSlots } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { DONE, intoName, isGood, ledgerPath, readLedger, readLedgerOf, wantName }
+import { DONE, countsForPolicy, intoName, ledgerPath, readLedger, readLedgerOf, wantName }
   from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { CONFLICT, recordName, referenceName, xattrsOfRecord } from '../state/record.js';
@@ -128,7 +128,7 @@ export class Merger {
     const { ctx, ctx: { policy: { keepMs } } } = this;
     return keepMs !== null && done && dead === null && !repair &&
       placeOf(wants) === placeOf(copies.map((copy) => copy.target)) && copies.every((copy) =>
-      isGood(copy) && !copy.cold && copy.size <= ctx.tuning.mergeBytes &&
+      countsForPolicy(copy) && !copy.cold && copy.size <= ctx.tuning.mergeBytes &&
       ctx.targets.find(copy.target)?.spec.repack === true &&
       !ctx.targets.get(copy.target).io.cold &&
       isOlder(copy.written, nowMs, Math.min(DAY_MS, keepMs)));
@@ -271,7 +271,7 @@ export class Merger {
     const survey = await ctx.catalogue.survey();
     const { copies, dead } = await readLedgerOf(ledger, id);
     const isThere = (name: string): boolean => (survey.targets.get(name)?.seq ?? 0n) >= metaSeq &&
-      copies.some((copy) => copy.target === name && isGood(copy));
+      copies.some((copy) => copy.target === name && countsForPolicy(copy));
     if (dead !== null || survey.isFlawed(ledger.ino) || !names.every(isThere)) {
       throw errnoError('EAGAIN', `container ${id} is not in the catalogue of all its targets`);
     }

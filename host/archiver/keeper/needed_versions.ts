@@ -19,7 +19,7 @@ import { recordsOf } from '../catalogue/records.js';
 import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
 import { SpillTable, containerPrefix } from '../spill/spill_table.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isRetained, ledgerIds } from '../state/ledger.js';
+import { isReadable, isRetained, ledgerIds } from '../state/ledger.js';
 import { markedContainers } from '../state/members.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
@@ -118,7 +118,7 @@ export async function versionsIn(table: SpillTable, id: bigint): Promise<Version
 
 /** The copies that `restore --at` can use. A replaced one stays for `keep`, so it counts. */
 export function usableCopies({ targets }: Context, { copies }: Ledger): Copy[] {
-  return copies.filter((copy) => copy.bad === null && targets.find(copy.target) !== undefined);
+  return copies.filter((copy) => isReadable(copy) && targets.find(copy.target) !== undefined);
 }
 
 /** The targets that should have a version, lack it, and can get it from another. */

@@ -11,7 +11,7 @@ import { countOf } from '../../observe/archive/stored.js';
 import type { U64Set } from '../../util/u64_set.js';
 import type { Needs } from '../catalogue/needs.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isGood, ledgerPath } from '../state/ledger.js';
+import { countsForPolicy, ledgerPath } from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
 import type { Tenure } from '../state/tenure.js';
 import { isInherited } from '../state/tenure.js';
@@ -180,7 +180,7 @@ export class Gatherer implements AsyncDisposable {
   private async replacements({ id, copies }: Ledger, target: string):
   Promise<{ copies: Copy[]; isComplete: boolean }> {
     const shown = { copies: [] as Copy[], isComplete: true };
-    for (const copy of copies.filter((each) => each.target === target && isGood(each))) {
+    for (const copy of copies.filter((each) => each.target === target && countsForPolicy(each))) {
       // Nothing is deleted on a target that has left the policy.
       const health = this.ctx.targets.find(target) === undefined ? 'good'
         : await this.probe(id, copy);

@@ -24,7 +24,7 @@ import { isOlder } from '../../observe/archive/stored.js';
 import type { Need } from '../catalogue/needs.js';
 import { distinct } from '../keeper/allotment.js';
 import type { Copy, Ledger, ObjectId, Retired } from '../state/ledger.js';
-import { containerTimeMs, isGood, isUnused, lackingTargets, lockOn, objectName }
+import { containerTimeMs, countsForPolicy, isUnused, lackingTargets, lockOn, objectName }
   from '../state/ledger.js';
 import type { Members } from '../state/members.js';
 import { isNeeded } from '../state/members.js';
@@ -298,7 +298,7 @@ function* verdictsOn(ledger: Ledger, f: Facts): Verdicts {
   if (!ledger.repair && (ledger.done || isWriterGone) &&
     lackingTargets(f.policy, ledger).length > 0) yield mark({ mark: 'repair' }, 'it lacks a copy');
   for (const old of ledger.old) yield* replacedRule(ledger, old, f);
-  for (const copy of ledger.copies.filter(isGood)) {
+  for (const copy of ledger.copies.filter(countsForPolicy)) {
     if (isRepackDue(ledger, copy, f)) yield* repacking(copy, f);
   }
 }

@@ -19,7 +19,8 @@ import { StateFiles } from '../catalogue/state.js';
 import { plainKey } from '../codec/sealed_catalogue.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { ObjectId } from '../state/ledger.js';
-import { containerOfKey, isGood, isRetained, lockOn, readLedger } from '../state/ledger.js';
+import { containerOfKey, countsForPolicy, isRetained, lockOn, readLedger }
+  from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { MARKER_KEY, README_KEY, checkMarker, formOf } from '../targets/marker.js';
@@ -126,7 +127,7 @@ class LockPass {
     if (attemptMs === undefined) return true;
     // `rebuild` renews the `old` mark, and can bring back files that need the replaced object.
     return isRetained(ledger) && (copy.old === null || attemptMs < copy.old.since ||
-      !ledger.copies.some((other) => other.target === name && isGood(other)));
+      !ledger.copies.some((other) => other.target === name && countsForPolicy(other)));
   }
 
   /** Expiry has left them, and would return to them only after the next base. */

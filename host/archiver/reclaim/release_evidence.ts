@@ -9,7 +9,7 @@
  */
 import type { Survey } from '../catalogue/catalogue.js';
 import type { Copy } from '../state/ledger.js';
-import { isGood, ledgerPath, readLedgerOf } from '../state/ledger.js';
+import { countsForPolicy, ledgerPath, readLedgerOf } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
@@ -88,7 +88,8 @@ export class Evidence {
     if (known !== undefined && atMs - known.atMs < FRESH_MS) return known.seen;
     const seen = (async (): Promise<Container> => {
       await using file = await this.ctx.volume.openPath(ledgerPath(id));
-      const copies = file === null ? [] : (await readLedgerOf(file, id)).copies.filter(isGood);
+      const copies =
+        file === null ? [] : (await readLedgerOf(file, id)).copies.filter(countsForPolicy);
       return { metaSeq: (await file?.stat())?.metaSeq ?? 0n, copies, verdicts: new Map() };
     })();
     this.containers.set(id, { atMs, seen });

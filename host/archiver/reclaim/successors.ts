@@ -2,7 +2,7 @@
  * Follows the `into` marks of a container whose files were merged (`keeper/merge.ts`).
  */
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isGood, isUnused, lackingTargets, readLedger } from '../state/ledger.js';
+import { countsForPolicy, isUnused, lackingTargets, readLedger } from '../state/ledger.js';
 import { isNeeded, membersOf } from '../state/members.js';
 import type { Context } from '../store/context.js';
 import type { Health } from '../store/objects.js';
@@ -18,7 +18,7 @@ export async function hasSuccessors(ctx: Context, old: Ledger,
     if (ledger === null || ledger.copies.length === 0) {
       if (isNeeded(await membersOf(ctx.volume, id))) return 'bad';
     } else if (!isUnused(ledger)) {
-      const good = ledger.copies.filter((copy) => isGood(copy) && ctx.targets.find(copy.target));
+      const good = ledger.copies.filter((c) => countsForPolicy(c) && ctx.targets.find(c.target));
       const lacking = lackingTargets(ctx.policy, ledger);
       if (good.length === 0 || lacking.some((name) => names.includes(name))) return 'bad';
       const shared = good.filter(({ target }) => names.includes(target));

@@ -27,7 +27,7 @@ import type { Recovery } from '../restore/recovery.js';
 import { Report } from '../restore/report.js';
 import type { TreeDirectory } from '../restore/tree.js';
 import { START } from '../state/cursor.js';
-import { containerOfKey, isGood, readLedger } from '../state/ledger.js';
+import { containerOfKey, countsForPolicy, isReadable, readLedger } from '../state/ledger.js';
 import { referencedContainers } from '../state/members.js';
 import { readRecords, recordFor, setReferences } from '../state/record.js';
 import { State } from '../state/state.js';
@@ -153,8 +153,8 @@ async function whyNoData(ctx: Context, file: Inode, targets: ReadonlySet<string>
   for (const segment of record.segments) {
     const copies = (await ledgers.get(segment.container))?.copies ?? [];
     // A repack since the dump has dropped the file, and only the replaced objects still have it.
-    const holding = copies.filter((c) => c.bad === null && holds(c, segment));
-    if (holding.length > 0 && !holding.some(isGood)) {
+    const holding = copies.filter((c) => isReadable(c) && holds(c, segment));
+    if (holding.length > 0 && !holding.some(countsForPolicy)) {
       await requestRepair(ctx, segment.container, holding.map((c) => c.target));
     }
     const whyLocked = await Promise.all(holding.filter((c) => targets.has(c.target))

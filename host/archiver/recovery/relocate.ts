@@ -10,7 +10,7 @@ import { forEachLimit } from '../../util/async.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import { recordsOf } from '../catalogue/records.js';
 import type { Copy } from '../state/ledger.js';
-import { readLedger } from '../state/ledger.js';
+import { isReadable, readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import {
   FAILED, createRecord, hasSameBytes, readRecords, recordFor, recordName,
@@ -45,7 +45,7 @@ class Shown {
   private async probe(id: bigint): Promise<Copy[]> {
     const shown: Copy[] = [];
     for (const copy of (await readLedger(this.ctx.volume, id))?.copies ?? []) {
-      if (copy.bad === null && await probeCopy(this.ctx, id, copy) === 'good') shown.push(copy);
+      if (isReadable(copy) && await probeCopy(this.ctx, id, copy) === 'good') shown.push(copy);
     }
     return shown;
   }

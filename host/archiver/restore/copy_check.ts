@@ -5,7 +5,7 @@
  * Invariant: only a confirmation is a result. After any other outcome `Holdings` lists the targets.
  */
 import type { Copy } from '../state/ledger.js';
-import { storedOf } from '../state/ledger.js';
+import { isReadable, storedOf } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import { rangeIn } from '../store/fetch.js';
 import { checkKeyFor } from '../store/objects.js';
@@ -40,7 +40,7 @@ export class CopyCheck {
   private async find(id: bigint): Promise<Copy | null> {
     const left = ({ target }: Copy): number => this.requestsLeft.get(target) ?? 0;
     for (const copy of (await this.copiesOf(id)).sort((a, b) => left(b) - left(a))) {
-      if (copy.bad !== null || left(copy) === 0) continue;
+      if (!isReadable(copy) || left(copy) === 0) continue;
       this.requestsLeft.set(copy.target, left(copy) - 1);
       const target = this.recovery.pool.get(copy.target);
       if (!await checkKeyFor(target, copy).then(() => true, () => false)) continue;

@@ -13,7 +13,8 @@
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { DEAD, isGood, isRetained, isUnused, ledgerPath, readLedger } from '../state/ledger.js';
+import { DEAD, countsForPolicy, isRetained, isUnused, ledgerPath, readLedger }
+  from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { holds } from '../store/inspect.js';
@@ -87,7 +88,7 @@ export class Pins {
     if (!isRetained(ledger) || (isUnused(ledger) && ageMs >= this.keepMs - this.marginMs)) {
       return null;
     }
-    for (const copy of ledger.copies.filter((each) => isGood(each) && holds(each, segment))) {
+    for (const copy of ledger.copies.filter((c) => countsForPolicy(c) && holds(c, segment))) {
       const probe = probes.get(copy) ??
         probeCopy(this.ctx, ledger.id, copy).then((health) => health === 'good');
       probes.set(copy, probe);

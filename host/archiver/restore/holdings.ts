@@ -20,7 +20,7 @@ import { containerPrefix } from '../spill/spill_table.js';
 import type { Scan } from '../format/container_repack.js';
 import { gapsOfScan, scanContainer } from '../format/container_repack.js';
 import type { Copy, CopyInfo, ObjectId } from '../state/ledger.js';
-import { containerOfKey, containerTimeMs, storedOf } from '../state/ledger.js';
+import { containerOfKey, containerTimeMs, isReadable, storedOf } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import type { Copies } from '../store/fetch.js';
 import { Fetcher, rangeIn } from '../store/fetch.js';
@@ -184,7 +184,7 @@ export class Holdings {
     for (const segment of this.isRecorded ? [] : segments) {
       const c = await this.container(segment.container);
       const known = c.copies.filter((o) => !c.learned.includes(o) && rangeIn(o, segment) !== null);
-      if (known.length > 0 && known.every(({ bad }) => bad !== null) &&
+      if (known.length > 0 && !known.some(isReadable) &&
         this.ofSegment(c, segment) === REACHABLE) return true;
     }
     return false;
@@ -270,10 +270,10 @@ export class Holdings {
   }
 
   private ofCopy(c: Container, copy: Copy, segment: Segment): Availability {
-    const { target, key, bad } = copy;
+    const { target, key } = copy;
     const where = `target ${target}: ${key}`;
     if (!this.up.has(target)) {
-      if (bad !== null) return { reach: 'gone', reason: `${where} is marked bad` };
+      if (!isReadable(copy)) return { reach: 'gone', reason: `${where} is marked bad` };
       return this.recovery.pool.find(target) === undefined
         ? { reach: 'dropped', reason: `the policy lacks target ${target}` }
         : { reach: 'down', reason: `target ${target} is unreachable` };
@@ -282,10 +282,10 @@ export class Holdings {
     if (listed === undefined) return { reach: 'gone', reason: `${where} is missing` };
     const locked = c.locked.get(copy);
     if (locked !== undefined) return { reach: 'down', reason: this.recovery.redact(locked) };
-    if (bad === null && listed.size === storedOf(copy).size) return REACHABLE;
+    if (isReadable(copy) && listed.size === storedOf(copy).size) return REACHABLE;
     if (c.tested.get(segment.at) === false) return { reach: 'gone', reason: `${where} is corrupt` };
     return { reach: 'suspect',
-      reason: `${where} ${bad === null ? 'has the wrong size' : 'is marked bad'}` };
+      reason: `${where} ${isReadable(copy) ? 'has the wrong size' : 'is marked bad'}` };
   }
 
   private container(id: bigint): Promise<Container> {

@@ -356,9 +356,17 @@ export function lockOn({ locked }: Ledger, o: ObjectId): Lock | undefined {
   return locked?.find(({ target, key }) => target === o.target && key === o.key);
 }
 
-/** Whether a copy counts towards the policy. */
-export function isGood(copy: Copy): boolean {
-  return copy.bad === null && copy.old === null;
+/**
+ * Whether a copy is not known to be missing or corrupt. That includes replaced copies. Only a probe
+ * shows that the object exists now (`store/objects.ts`).
+ */
+export function isReadable(copy: Copy): boolean {
+  return copy.bad === null;
+}
+
+/** Whether a copy is readable and has not been replaced. */
+export function countsForPolicy(copy: Copy): boolean {
+  return isReadable(copy) && copy.old === null;
 }
 
 /** Whether the container has a file's present contents, or a version within `keep`. */
@@ -376,14 +384,13 @@ export function lackingTargets(policy: { targets: readonly { name: string }[] },
 string[] {
   const names = policy.targets.map((target) => target.name);
   // Only the files that exist can be rescued without a source.
-  const hasSource = ledger.copies.some((c) => c.bad === null && names.includes(c.target));
+  const hasSource = ledger.copies.some((c) => isReadable(c) && names.includes(c.target));
   if (!isRetained(ledger) || (isUnused(ledger) && !hasSource)) return [];
   return names.filter((name) => {
     const copies = ledger.copies.filter((c) => c.target === name && c.old === null);
-    if (!ledger.wants.includes(name) || copies.some((c) => isGood(c) && c.gaps.length === 0)) {
-      return false;
-    }
+    if (!ledger.wants.includes(name)) return false;
+    if (copies.some((c) => countsForPolicy(c) && c.gaps.length === 0)) return false;
     // Copies with gaps can hold different members.
-    return copies.length === 0 || !copies.every(isGood) || ledger.more.includes(name);
+    return copies.length === 0 || !copies.every(countsForPolicy) || ledger.more.includes(name);
   });
 }

@@ -24,6 +24,7 @@ import { storedRange } from '../format/container_repack.js';
 import { HASH_MEMBERS } from '../format/tasks.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
+import { isReadable } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import { StallError } from '../targets/stall.js';
 import type { Range, ThawPurpose } from '../targets/target.js';
@@ -307,7 +308,7 @@ export class Fetcher {
       copies.every((name) => ledger.wants.includes(name)));
     const names = [...prefer, ...rule?.copies ?? [], ...targets.map((target) => target.name)];
     const rank = (c: Copy): number =>
-      (c.bad !== null ? 8 : c.old !== null ? 4 : 0) + (c.cold ? 2 : 0) +
+      (!isReadable(c) ? 8 : c.old !== null ? 4 : 0) + (c.cold ? 2 : 0) +
       Number(this.d.targets.get(c.target).hasStalledTransfer);
     return (ledger?.copies ?? []).filter((c) => this.d.targets.find(c.target) !== undefined)
       .map((c) => (this.turnedCold.has(`${c.target}:${c.key}`) ? { ...c, cold: true } : c))
@@ -404,7 +405,7 @@ export class Fetcher {
   /** Whether a copy can probably deliver the items without delay. */
   private isAtHand(copy: Copy, run: readonly Wanted[]): boolean {
     const target = this.d.targets.get(copy.target);
-    return !copy.cold && copy.bad === null && target.problem('read') === null && !target.isJammed &&
+    return !copy.cold && isReadable(copy) && target.problem('read') === null && !target.isJammed &&
       run.every((item) => rangeIn(copy, item.segment) !== null);
   }
 

@@ -14,7 +14,7 @@ import { isBusy, markBusy } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
 import { readPins } from '../state/file_pins.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isGood, readLedger } from '../state/ledger.js';
+import { countsForPolicy, readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { FAILED, readRecords, recordFor, recordName, referenceName } from '../state/record.js';
 import { isFatal } from '../stop.js';
@@ -165,7 +165,7 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
     const ledger = await ledgers.get(id);
     if (ledger === null) return unusable(`container ${id} has no ledger`);
     if (isRemoved(ledger, view.stat)) return unusable(`container ${id} was removed`);
-    const good = ledger.copies.filter((c) => isGood(c) && configured.includes(c.target));
+    const good = ledger.copies.filter((c) => countsForPolicy(c) && configured.includes(c.target));
     const present = good.filter((c) => holds(c, segment)).map((c) => c.target);
     const targets = view.placement.copies.filter((name) => !present.includes(name));
     if (present.length === 0) {

@@ -13,7 +13,7 @@ import type { SealedCatalogue } from '../codec/sealed_catalogue.js';
 import type { TargetSpec } from '../policy/policy.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Encoding, Ledger } from '../state/ledger.js';
-import { containerTimeMs } from '../state/ledger.js';
+import { containerTimeMs, isReadable } from '../state/ledger.js';
 import { ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
 import { collect, failureOf, unlessMissing } from '../targets/target.js';
 import type { Context, Effects } from './context.js';
@@ -41,8 +41,8 @@ export interface KeyCount {
 }
 
 export function countKeys(counts: KeyCount[], { copies }: Ledger): void {
-  for (const { target, encoding, bad } of copies) {
-    if (encoding?.age === undefined || bad !== null) continue;
+  for (const { target, encoding } of copies.filter(isReadable)) {
+    if (encoding?.age === undefined) continue;
     const recipients = encoding.age.recipients.join();
     const known = counts.find((count) =>
       count.target === target && count.encoding.age?.recipients.join() === recipients);

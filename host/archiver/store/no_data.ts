@@ -7,7 +7,7 @@
  * Invariant: the mark is only a hint. Every report checks the ledger and the files again.
  */
 import { ARC_SEARCHABLE, encodeJson } from '../../observe/archive/stored.js';
-import { containerOfInode, isGood, ledgerPath, readLedger } from '../state/ledger.js';
+import { containerOfInode, countsForPolicy, ledgerPath, readLedger } from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
 import { isFatal } from '../stop.js';
 import type { Volume } from '../volume/volume.js';
@@ -35,7 +35,7 @@ export async function filesWithoutData({ volume, targets }: Store, ids: Iterable
   for (const id of ids) {
     if (inos.size >= filesMax) break;
     const good = (await readLedger(volume, id))?.copies
-      .filter((copy) => isGood(copy) && targets.find(copy.target) !== undefined);
+      .filter((copy) => countsForPolicy(copy) && targets.find(copy.target) !== undefined);
     if (good === undefined || good.some((copy) => copy.gaps.length === 0)) continue;
     // A leased or unreadable file has a report of its own.
     const members = await membersOf(volume, id).catch((e: unknown) => { if (isFatal(e)) throw e; });

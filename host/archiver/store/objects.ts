@@ -21,8 +21,8 @@ import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import { requestAudit } from '../state/audit_requests.js';
 import type { Copy, CopyInfo, Encoding, ObjectId } from '../state/ledger.js';
 import {
-  REPAIR, createLedgerFile, encodeCopy, ledgerPath, moreName, newContainerId, newContainerKey,
-  objectName, openForChange, storedOf, wantName,
+  REPAIR, createLedgerFile, encodeCopy, isReadable, ledgerPath, moreName, newContainerId,
+  newContainerKey, objectName, openForChange, storedOf, wantName,
 } from '../state/ledger.js';
 import { startPuts } from '../targets/fan_out.js';
 import type { Range, Receipt, Target } from '../targets/target.js';
@@ -317,7 +317,7 @@ export async function markBad(ctx: Store, id: bigint, copy: Copy, why: unknown):
   }
   await setFact(ctx, ledger, REPAIR);
   // The probe before a release finds a missing object again after a crash, but no wrong bytes.
-  if (copy.bad === null && failureOf(why) !== 'missing') await ctx.volume.sync();
+  if (isReadable(copy) && failureOf(why) !== 'missing') await ctx.volume.sync();
 }
 
 /**

@@ -7,7 +7,7 @@ import { forEachLimit } from '../../util/async.js';
 import type { TargetSpec } from '../policy/policy.js';
 import { DEFAULT_THAW } from '../policy/thaw.js';
 import type { Copy } from '../state/ledger.js';
-import { readLedger } from '../state/ledger.js';
+import { isReadable, readLedger } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import { unlessMissing } from '../targets/target.js';
@@ -42,7 +42,7 @@ Promise<void> {
   for (const copy of fetcher.ordered(await readLedger(ctx.volume, segment.container))) {
     const target = ctx.targets.get(copy.target);
     const downMs = ctx.now() - (target.problem('read')?.since ?? Infinity);
-    if (copy.bad !== null || !holds(copy, segment) || downMs >= ctx.tuning.thawPollMs) continue;
+    if (!isReadable(copy) || !holds(copy, segment) || downMs >= ctx.tuning.thawPollMs) continue;
     // The ledger does not show yet that an object is missing, or cold by a lifecycle rule.
     const stat = await target.io.stat(copy.key).catch(unlessMissing);
     if (stat?.state === 'cold') cold ??= { ...copy, cold: true };

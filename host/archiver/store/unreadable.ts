@@ -11,6 +11,7 @@
 import { isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Copy } from '../state/ledger.js';
+import { isReadable } from '../state/ledger.js';
 import { StallError } from '../targets/stall.js';
 import { UnavailableError } from '../targets/target.js';
 import type { Health } from './objects.js';
@@ -34,7 +35,7 @@ export class Unreadable {
     if (error instanceof StallError) return 'unreachable';
     if (error instanceof UnavailableError) target.failed('read', error);
     if (error instanceof UnavailableError || !await target.probe('read')) return 'unreachable';
-    if (copy.bad !== null) return 'bad';
+    if (!isReadable(copy)) return 'bad';
     // Every read fails on a host without the drive.
     if (target.cutOffMs > target.transferredMs) return 'unreachable';
     const { message } = asScoutfsError(error);

@@ -11,7 +11,7 @@ import { mapAhead } from '../../util/async.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
-  containerOfKey, isRetained, ledgerIds, ledgerPath, objectName, readLedger, storedOf,
+  containerOfKey, isReadable, isRetained, ledgerIds, ledgerPath, objectName, readLedger, storedOf,
 } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { ObjectEntry } from '../targets/target.js';
@@ -52,7 +52,7 @@ async function copiesOf(ctx: Context, id: bigint, errors: string[]): Promise<Cop
     return null;
   });
   return (ledger !== null && isRetained(ledger) ? ledger.copies : [])
-    .filter((copy) => copy.old === null || copy.bad === null);
+    .filter((copy) => copy.old === null || isReadable(copy));
 }
 
 /** Verifies what `copiesOn` yields: those on sequential targets last, and in tape order. */
@@ -95,7 +95,7 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
   const target = ctx.targets.get(copy.target);
   if (!target.isWorthTrying('read')) return 'unreachable';
   const startMs = ctx.now();
-  const skipsRead = isRoutine && copy.bad === null && copy.failing === undefined &&
+  const skipsRead = isRoutine && isReadable(copy) && copy.failing === undefined &&
     !isInVerifySample(target.spec, copy, startMs);
   let wasRead: boolean;
   try {
@@ -123,12 +123,12 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
     return ctx.unreadable.note(id, copy, e);
   }
   // The size of a cold object does not refute the wrong bytes that a reader has seen.
-  if (!wasRead && copy.bad !== null) return 'bad';
+  if (!wasRead && !isReadable(copy)) return 'bad';
   if (wasRead) ctx.stats.counters.verifiedBytes += storedOf(copy).size;
   // A lifecycle rule can move an object to a cold class, and back.
   await updateCopy(ctx, id, copy, skipsRead ? { verified: startMs }
     : { verified: ctx.now(), cold: !wasRead, failing: undefined });
-  if (copy.bad === null) return 'good';
+  if (isReadable(copy)) return 'good';
   await using ledger = await ctx.volume.openPath(ledgerPath(id));
   await ledger?.removeXattr(objectName('bad', copy));
   return 'good';

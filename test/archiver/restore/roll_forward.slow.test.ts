@@ -1,9 +1,8 @@
 /** `adopt` of an older dump: what it lists, `--roll-forward`, and blocks that were reused. */
 import t from 'tap';
 import { adoptArchive, restoreIdentity } from '../../../host/archiver/recovery/adopt.js';
-import {
-  containerOfKey, isGood, ledgerPath, readLedger,
-} from '../../../host/archiver/state/ledger.js';
+import { containerOfKey, countsForPolicy, ledgerPath, readLedger }
+  from '../../../host/archiver/state/ledger.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import { QUARANTINE_DIR, STATE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { errnoError } from '../../../host/observe/errors.js';
@@ -248,7 +247,7 @@ for (const corrupt of [[], ['near'], ['near', 'far']] as const) {
     }
     t.equal((await adoptIn(s, mount, FORWARD)).status, isLost ? 1 : 0);
     const copies = (await readLedger(mount.volume(), id))?.copies ?? [];
-    t.equal(copies.filter(isGood).length, 2 - corrupt.length);
+    t.equal(copies.filter(countsForPolicy).length, 2 - corrupt.length);
     t.strictSame(textsOf(await treeOf(s, mount)),
       { f: isLost ? 'EIO' : 'first-data', g: 'second-data' });
   });
