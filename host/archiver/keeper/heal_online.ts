@@ -93,9 +93,9 @@ export class OnlineSource {
    */
   private async isRenamed({ copies }: Ledger, entries: readonly Entry[]): Promise<boolean> {
     const { targets } = this.ctx;
-    const isWarm = ({ target, cold }: Copy): boolean =>
-      !cold && targets.find(target)?.isWorthTrying('read') === true;
-    if (!copies.filter(isReadable).some(isWarm)) return false;
+    const isWarm = (copy: Copy): boolean =>
+      !copy.cold && isReadable(copy) && targets.find(copy.target)?.isWorthTrying('read') === true;
+    if (!copies.some(isWarm)) return false;
     const lines = entries.map((e) => checksumLine(e.segment.sha256, latin1(e.header.path)));
     const known = copies.find((c) => c.names !== undefined && c.members === entries.length);
     if (known !== undefined) return known.names !== namesHash(lines);

@@ -9,7 +9,8 @@ import { U64Set } from '../../util/u64_set.js';
 import { Holdings } from '../restore/holdings.js';
 import type { Recovery } from '../restore/recovery.js';
 import {
-  DONE, REPAIR, createLedgerFile, encodeCopy, ledgerPath, objectName, readLedger, wantName,
+  DONE, REPAIR, createLedgerFile, encodeCopy, isReadable, ledgerPath, objectName, readLedger,
+  wantName,
 } from '../state/ledger.js';
 import { markedContainers, membersOf } from '../state/members.js';
 import type { Segment } from '../state/record.js';
@@ -72,7 +73,7 @@ AsyncGenerator<{ segments: Segment[] }> {
   for await (const id of markedContainers(volume)) ids.add(id);
   for (const id of ids) {
     const good = (await readLedger(volume, id))?.copies
-      .filter((copy) => copy.bad === null && recovery.pool.find(copy.target) !== undefined);
+      .filter((copy) => isReadable(copy) && recovery.pool.find(copy.target) !== undefined);
     if (good === undefined || good.some(({ gaps }) => gaps.length === 0)) continue;
     const { files } = await membersOf(volume, id);
     if (files.some((m) => m.isOnlyArchived && !good.some((copy) => holds(copy, m.segment)))) {
