@@ -12,3 +12,9 @@ export interface ToolIo {
   /** A line on standard error. */
   err(line: string): void;
 }
+
+/** For tools whose output is not only lines. */
+export interface OutputIo extends ToolIo {
+  /** Text on standard output without a newline added; dropped with `--json`. */
+  write(text: string | Uint8Array): void;
+}

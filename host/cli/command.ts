@@ -7,8 +7,12 @@
  *     name: 'mkfs', group: 'Core admin', ... , run: async (args, io) => { ...; return 0; },
  *   };
  */
-import type { ToolIo } from '../admin/io.js';
+import type { Args } from '../admin/args.js';
+import type { OutputIo } from '../admin/io.js';
 import type { ErrnoName } from '../observe/errors.js';
+
+export type { Args } from '../admin/args.js';
+export { UsageError } from '../admin/args.js';
 
 /** The groups of upstream's commands, which keep upstream's titles and error format. */
 const UPSTREAM_GROUPS = [
@@ -39,27 +43,12 @@ export interface OptionSpec {
 /** What an example does, and its whole command line, starting with `scoutfs`. */
 export type Example = readonly [purpose: string, command: string];
 
-/** The arguments of one invocation; options by their long names. */
-export interface Args {
-  /** Positional argument `i`; a required one is always there. */
-  positional(i: number): string;
-  optional(i: number): string | undefined;
-  rest(): readonly string[];
-  flag(long: string): boolean;
-  /** The value given last, or undefined. */
-  value(long: string): string | undefined;
-  /** All values in the order given. */
-  values(long: string): readonly string[];
-}
-
 /** A command's output functions and effects. */
-export interface CommandIo extends ToolIo {
+export interface CommandIo extends OutputIo {
   /** `--json` was given: standard output is one JSON object, or one on each line. */
   json: boolean;
   /** Width of the terminal; 0 when standard output is not a terminal. */
   columns: number;
-  /** Text on standard output without a newline added; dropped with `--json`. */
-  write(text: string | Uint8Array): void;
   /** The result as an object: printed with `--json`, else dropped. */
   result(value: object): void;
   /** Several results, one per line. */
@@ -104,12 +93,4 @@ export function lastWord(spec: CommandSpec): string {
 /** Commands, each followed by its subcommands. */
 export function withSubcommands(commands: readonly CommandSpec[]): CommandSpec[] {
   return commands.flatMap((c) => [c, ...c.subcommands ?? []]);
-}
-
-/** Wrong options or arguments: reported with a hint at the help. */
-export class UsageError extends Error {
-  constructor(message: string) {
-    super(message);
-    this.name = 'UsageError';
-  }
 }

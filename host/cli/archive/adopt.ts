@@ -2,6 +2,7 @@
  * `scoutfs archive adopt [POLICY]`: restores the manager's state from the targets, after an older
  * dump was loaded or the state was lost. The steps are in `archiver/recovery/adopt.ts`.
  */
+import { effectsOf } from '../../admin/archive/effects.js';
 import type { Effects, MountedVolume, PolicyFile } from '../../archiver.js';
 import {
   Context, Directory, NOT_INITIALIZED, adoptArchive, needsGivenPolicy, restoreIdentity, storePolicy,
@@ -15,7 +16,7 @@ import { normalized } from './kit_format.js';
 import { checkPolicyFile } from './policy_file.js';
 import { ADOPT_GAPS_OPTION, INTERIM_ADVICE, openRecovery } from './recovery.js';
 import { publishingTargets } from './release_guard.js';
-import { archiveCommand, effectsOf, openVolume } from './session.js';
+import { archiveCommand, openVolume } from './session.js';
 
 /** @returns whether a target of the given policy is unreachable */
 async function choosePolicy(args: Args, io: CommandIo, volume: MountedVolume, own: Context,

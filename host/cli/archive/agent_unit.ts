@@ -6,14 +6,14 @@
  *   - mounting a rebuilt volume or a loaded dump never makes it the owner of the archive, unless
  *     `setup` has rebuilt it
  */
+import { agentReportAt, agentUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import { State, StateFiles, awaitsTakeover, openMountedVolume, unless } from '../../archiver.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { listMounts } from '../../env/os/rundir.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { printable, shellWord } from '../../util/text.js';
-import { agentReportAt, agentUnitOf, isUnderSystemd, supervisorUnitOf }
-  from '../mounting/supervision.js';
+import { isUnderSystemd } from '../mounting/supervision.js';
 
 async function start(dir: string): Promise<string | null> {
   const unit = agentUnitOf(dir);

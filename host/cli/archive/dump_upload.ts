@@ -2,6 +2,7 @@
  * `dump-metadata --upload`: copies the new dump file to the targets of the volume's archive.
  */
 import * as fs from 'node:fs/promises';
+import { effectsOf } from '../../admin/archive/effects.js';
 import type { DumpUpload, LocalDump } from '../../archiver.js';
 import { Context, openMountedVolume, uploadDump } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
@@ -11,7 +12,6 @@ import { errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { toolProgress } from '../progress.js';
-import { effectsOf } from './session.js';
 
 const CHUNK_BYTES = 1 << 20;
 

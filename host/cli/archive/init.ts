@@ -2,11 +2,12 @@
  * `scoutfs archive init POLICY`: tests the targets, marks them as this archive's, and stores the
  * policy in the volume.
  */
+import { effectsOf } from '../../admin/archive/effects.js';
 import { checkUninitialized, checksumWarnings, initArchive } from '../../archiver.js';
 import { startAgentUnit } from './agent_unit.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { publishingTargets } from './release_guard.js';
-import { archiveCommand, effectsOf, openVolume } from './session.js';
+import { archiveCommand, openVolume } from './session.js';
 
 export const initCommand = archiveCommand({
   name: 'init',

@@ -12,6 +12,7 @@
 import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
+import type { OutputIo } from '../../admin/io.js';
 import type { Context, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
 import { parseIdentities, parseKeys, profilesIn, readCa, readPolicy } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
@@ -22,7 +23,6 @@ import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { hex16, printable, shellWord } from '../../util/text.js';
-import type { CommandIo } from '../command.js';
 import type { Kit, KitFile } from './kit_format.js';
 import { decodeKit, encodeKit, filesOf, identityLines, isKit, normalized, recipientOf }
   from './kit_format.js';
@@ -32,7 +32,7 @@ import { fsidAt } from './volume_mounts.js';
 const KIT_BYTES_MAX = 16 << 20;
 const PIPE = '-';
 
-type Io = Pick<CommandIo, 'env' | 'err'>;
+type Io = Pick<OutputIo, 'env' | 'err'>;
 
 export interface KitSource {
   policy: PolicyFile;
@@ -243,7 +243,7 @@ function checkOutsideTargets(path: string, { targets }: Policy): void {
 
 /** Needs no volume and contacts no target. `-` is standard output. */
 export async function writeKit(path: string, source: KitSource,
-  io: Io & Pick<CommandIo, 'write'>): Promise<WrittenKit> {
+  io: Io & Pick<OutputIo, 'write'>): Promise<WrittenKit> {
   const { policy, text } = source.policy;
   if (path !== PIPE) checkOutsideTargets(path, policy);
   const old = path === PIPE ? null : replacedKit(path, source);
@@ -293,7 +293,7 @@ export async function recordKit(ctx: Context, kit: Kit, files = kit.files): Prom
 }
 
 /** Writes the kit of a volume's archive, and records that in the volume. */
-export async function saveKit(ctx: Context, path: string, io: CommandIo,
+export async function saveKit(ctx: Context, path: string, io: OutputIo,
   spare: readonly string[] = []): Promise<WrittenKit> {
   const { policy, policyText: text } = ctx;
   if (policy.targets.length === 0) {
@@ -355,7 +355,7 @@ export function planInstall(kit: Kit): InstallStep[] {
 }
 
 /** Creates the files of a kit that the host lacks. */
-export function installKit(kit: Kit, io: Io & Pick<CommandIo, 'out'>): InstallStep[] {
+export function installKit(kit: Kit, io: Io & Pick<OutputIo, 'out'>): InstallStep[] {
   planInstall(kit);
   return kit.files.map((file) => {
     // Tape targets can share a file.

@@ -2,6 +2,7 @@
  * `scoutfs archive policy [FILE] [--dry-run]`: shows, changes or tries out the policy. A dry run
  * of a file needs no archive, so a policy can be tried before `init`.
  */
+import { effectsOf } from '../../admin/archive/effects.js';
 import {
   Context, NOT_INITIALIZED, checkPolicyChange, checksumWarnings, dryRun, keepChange, keepInForce,
   newTargets, storePolicy,
@@ -15,9 +16,7 @@ import { holdText, keepChangeText } from './keep_text.js';
 import { outdatedKitText } from './kit_file.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { publishingTargets } from './release_guard.js';
-import {
-  amountText, archiveCommand, effectsOf, openVolume, withArchive, withProgress,
-} from './session.js';
+import { amountText, archiveCommand, openVolume, withArchive, withProgress } from './session.js';
 
 function ruleText({ copies, release, ...conditions }: Rule): string {
   const when = Object.entries(conditions).map(([key, value]) =>

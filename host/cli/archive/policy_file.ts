@@ -3,6 +3,7 @@
  */
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
+import type { ToolIo } from '../../admin/io.js';
 import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
 import {
   MARKER_KEY, POLICY_BYTES_MAX, State, keyFileWarnings, parsePolicy, policyWarnings, readPolicy,
@@ -15,7 +16,6 @@ import { decodeSavedText } from '../../env/os/saved_text.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { counted, printable } from '../../util/text.js';
-import type { CommandIo } from '../command.js';
 import { isKit } from './kit_format.js';
 import { targetPaths } from './target_paths.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
@@ -82,7 +82,7 @@ async function checkFolders(policy: Policy, fsid: bigint): Promise<void> {
  * mistakes. It changes nothing.
  * @returns the warnings, for `--json`
  */
-export async function checkPolicyFile(file: PolicyFile, volume: MountedVolume, io: CommandIo):
+export async function checkPolicyFile(file: PolicyFile, volume: MountedVolume, io: ToolIo):
 Promise<string[]> {
   const { fsid } = await volume.stat();
   await checkFolders(file.policy, fsid);

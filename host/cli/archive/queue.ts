@@ -2,6 +2,7 @@
  * `scoutfs archive queue`: the processes and requests that wait for the archive, on all hosts. The
  * agent of this mount collects them. Without one, root's command does that itself.
  */
+import { warningLog } from '../../admin/archive/effects.js';
 import type { MountedVolume } from '../../archiver.js';
 import { NO_AGENT, listQueue, openVolumeAsUser } from '../../archiver.js';
 import { lookUpIds } from '../../env/os/id_names.js';
@@ -17,7 +18,7 @@ import { UsageError } from '../command.js';
 import { bytesJson, pathOf } from '../mounted.js';
 import { parseInRange } from '../values.js';
 import { callAgent } from './agent_call.js';
-import { archiveCommand, isRoot, warningLog, withArchive } from './session.js';
+import { archiveCommand, isRoot, withArchive } from './session.js';
 
 const LIMIT_DEFAULT = 100;
 const UID_MAX = 2 ** 32 - 2;

@@ -2,6 +2,7 @@
  * `scoutfs archive rebuild`: fills an empty volume from the targets alone. The steps and their
  * invariants are in `archiver/recovery/rebuild.ts`.
  */
+import { effectsOf } from '../../admin/archive/effects.js';
 import { Context, Directory, catalogueText, checkVolume, rebuild } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
 import { counted, printable } from '../../util/text.js';
@@ -12,7 +13,7 @@ import {
   AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, INTERIM_ADVICE, catalogueJson, countsText,
   openRecovery, printFindings,
 } from './recovery.js';
-import { archiveCommand, effectsOf, openVolume } from './session.js';
+import { archiveCommand, openVolume } from './session.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const file = readPolicyOrKit(args.positional(0), io);

@@ -2,6 +2,7 @@
  * `scoutfs archive restore`: writes files and directory trees from the targets. This file has
  * the options and the output; the rest is in `archiver/restore/restore.ts`.
  */
+import { effectsOf } from '../../admin/archive/effects.js';
 import type { ListedLoss, Recovery, RestoreOptions } from '../../archiver.js';
 import {
   Context, DEFAULT_TUNING, State, catalogueText, missingDrives, restore, utcText,
@@ -16,7 +17,7 @@ import {
   AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, catalogueJson, countsText, printFindings,
 } from './recovery.js';
 import { readLosses, readPaths } from './restore_input.js';
-import { archiveCommand, effectsOf } from './session.js';
+import { archiveCommand } from './session.js';
 import type { Mount } from './sources.js';
 import { LITERAL_OPTION, POLICY_OPTION, withSourceList, withSources } from './sources.js';
 

@@ -3,6 +3,7 @@
  * SIGTERM or SIGHUP, and with status 1 when its mount is gone. A second signal ends it at once,
  * which is safe at any step.
  */
+import { effectsOf } from '../../admin/archive/effects.js';
 import {
   Context, HistoryService, Monitor, Stats, Stop, UserServer, runAgent, runOnce, userHandlers,
 } from '../../archiver.js';
@@ -17,8 +18,8 @@ import type { Args, CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
 import { outdatedKitText } from './kit_file.js';
 import {
-  amountText, archiveCommand, deletionLog, effectsOf, messageOf, openVolume, showBytes,
-  withArchive, withProgress,
+  amountText, archiveCommand, deletionLog, messageOf, openVolume, showBytes, withArchive,
+  withProgress,
 } from './session.js';
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;

@@ -1,29 +1,17 @@
 /**
- * What the subcommands of `scoutfs archive` have in common: their registration, the real effects,
- * and the formatting of amounts.
+ * What the subcommands of `scoutfs archive` have in common: their registration, opening the
+ * archive, and the formatting of amounts.
  */
-import { hostname } from 'node:os';
+import { effectsOf } from '../../admin/archive/effects.js';
 import type { Effects, Mode, MountedVolume } from '../../archiver.js';
-import { Context, openMountedVolume, openTarget } from '../../archiver.js';
-import { realTargetIo } from '../../env/archive_io.js';
-import { realCodecIo } from '../../env/codec_io.js';
-import { descriptorLimit } from '../../env/os/mount_root.js';
-import { hostProcesses } from '../../env/os/process_id.js';
-import { hostUptime } from '../../env/os/uptime.js';
-import { realPipeline, realWorkers } from '../../env/pipeline/real.js';
-import { realScratch } from '../../env/scratch.js';
+import { Context, openMountedVolume } from '../../archiver.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import type { Log } from '../../observe/log.js';
-import { makeLog } from '../../observe/log.js';
 import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { PATH_OPTION, pathOf } from '../mounted.js';
 import type { Progress } from '../progress.js';
 import { startProgress } from '../progress.js';
-import { targetFilesOn } from './target_paths.js';
 
-/** Up to four batches are copied at a time, and transfers need descriptors too. */
-const DESCRIPTOR_SHARE = 5;
 const PROGRESS_MS = 200;
 
 type Subcommand = Omit<CommandSpec, 'group' | 'usageStatus' | 'options'> &
@@ -47,27 +35,9 @@ export async function openVolume(args: Args, path = pathOf(args)): Promise<Mount
   return openMountedVolume(path);
 }
 
-/** Writes warnings and errors to standard error. */
-export function warningLog(io: CommandIo): Log {
-  return makeLog('warn', (_, text) => { io.err(`scoutfs: archive: ${printable(text)}`); });
-}
-
 /** Deletions go to standard error too, although they are no warnings. */
 export function deletionLog(io: CommandIo): (line: string) => void {
   return (line) => { io.err(`scoutfs: archive: ${printable(line)}`); };
-}
-
-export function effectsOf(volume: MountedVolume, io: CommandIo, log = warningLog(io)): Effects {
-  const { clock, random } = io.env;
-  realWorkers.warn = (message) => { log.warn(message); };
-  return {
-    volume, clock, random, log, process: { host: hostname(), pid: process.pid }, uptime: hostUptime,
-    tuning: { openFiles: Math.floor(descriptorLimit() / DESCRIPTOR_SHARE) },
-    scratch: realScratch, index: { scratch: realScratch }, processes: hostProcesses,
-    openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
-    codec: realCodecIo, pipeline: realPipeline,
-    targetFiles: (policy) => targetFilesOn(volume, policy),
-  };
 }
 
 /** Opens volume and archive, runs `fn`, and closes them. */

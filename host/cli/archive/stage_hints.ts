@@ -1,6 +1,7 @@
 /**
  * Finds out why a user's `archive stage` is waiting, and reports it whenever the reason changes.
  */
+import { warningLog } from '../../admin/archive/effects.js';
 import type { MountedVolume } from '../../archiver.js';
 import { NO_AGENT } from '../../archiver.js';
 import type { AgentReport } from '../../observe/archive/agent_report.js';
@@ -10,7 +11,6 @@ import { reasonText } from '../../observe/archive/queue.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { CommandIo } from '../command.js';
 import { askQueue } from './queue.js';
-import { warningLog } from './session.js';
 
 const HINT_MS = 10_000;
 const ENTRIES_MAX = 200;

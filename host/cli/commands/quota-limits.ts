@@ -5,6 +5,7 @@
  * (archiver/quota/accounts.ts). Other rules are never changed. Each command warns if nothing
  * maintains the totals, because a limit then has no effect.
  */
+import { effectsOf } from '../../admin/archive/effects.js';
 import { openFilesystem } from '../../api/filesystem.js';
 import type {
   Account, AccountKind, Accounting, Maxima, MountedVolume, QuotaFigures, Resource, SortKey,
@@ -17,7 +18,7 @@ import { WARNING } from '../../disk/advice.js';
 import { lookUpIds } from '../../env/os/id_names.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { bytesText, counted, printable, shellWord, tableLines } from '../../util/text.js';
-import { effectsOf, isRoot } from '../archive/session.js';
+import { isRoot } from '../archive/session.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { PATH_OPTION, pathOf } from '../mounted.js';

@@ -1,6 +1,6 @@
 /**
- * `scoutfs setup`: from blank devices to a supervised single host. It plans all steps (cli/setup/),
- * prints them, and runs those that are not done.
+ * `scoutfs setup`: from blank devices to a supervised single host. It plans all steps
+ * (admin/setup/), prints them, and runs those that are not done.
  *
  * Exit status: 0 complete, 1 refused or failed, 3 no systemd, 4 a rebuild has reported problems.
  */
@@ -17,17 +17,18 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable, shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
-import { UsageError } from '../command.js';
+import { UsageError, withSubcommands } from '../command.js';
 import { checkHost } from '../mounting/mount_volume.js';
 import { isUnderSystemd } from '../mounting/supervision.js';
 import { planArchive } from '../setup/archive.js';
 import { checkMountPoint, planMount } from '../setup/mount.js';
-import type { Setup, Step } from '../setup/plan.js';
+import type { CommandCall, CommandOutput, Setup, Step } from '../setup/plan.js';
 import { CONFLICT, checkOutside, futurePath, rebuildLogOf, refuse } from '../setup/plan.js';
 import { TARGET_OPTIONS } from '../setup/policy.js';
 import { DUMP_DIR, omittedServices, planServices } from '../setup/services.js';
 import { inspectArchive } from '../setup/summary.js';
 import { chooseDevices, planVolume } from '../setup/volume.js';
+import { parseSize } from '../values.js';
 
 const NO_SYSTEMD_STATUS = 3;
 const PROBLEMS_STATUS = 4;
@@ -115,7 +116,7 @@ function printPlan({ io, dir }: Setup, steps: readonly Step[]): void {
   }
 }
 
-async function confirm({ args, io }: Setup): Promise<void> {
+async function confirm(args: Args, io: CommandIo): Promise<void> {
   if (args.flag('yes') || io.json || !isatty(0) || !isatty(1)) return;
   io.write('Continue? [y/N] ');
   const input = createInterface({ input: process.stdin });
@@ -139,13 +140,29 @@ async function apply(s: Setup, steps: readonly Step[]): Promise<void> {
   }
 }
 
+/** Collects the command's standard output instead of printing it. */
+async function runCommand(commands: readonly CommandSpec[],
+  { name, positional, options }: CommandCall, io: CommandIo): Promise<CommandOutput> {
+  const spec = withSubcommands(commands).find((c) => c.name === name) as CommandSpec;
+  const values = (long: string): string[] => [options[long]].filter((v) => typeof v === 'string');
+  const lines: string[] = [];
+  let result: unknown;
+  const status = await spec.run({
+    positional: (i) => positional[i] ?? '', optional: (i) => positional[i], rest: () => positional,
+    flag: (long) => (options[long] ?? false) !== false, value: (long) => values(long)[0], values,
+  }, { ...io, json: false, write: () => undefined,
+    out: (line) => { lines.push(line); }, result: (value) => { result = value; } });
+  return { status, result, lines };
+}
+
 async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]): Promise<number> {
   checkUsage(args);
   checkHost();
   const [dir, isDry] = [futurePath(args.positional(0)), args.flag('dry-run')];
   const warnings: string[] = [];
-  const s: Setup = { args, io, commands, dir, configDir: configDirOf(dir), notes: [],
-    hasSystemd: isUnderSystemd(),
+  const s: Setup = { args, io, dir, configDir: configDirOf(dir), notes: [],
+    hasSystemd: isUnderSystemd(), parseSize,
+    runCommand: (command, stepIo) => runCommand(commands, command, { ...io, ...stepIo }),
     warn: (text) => { if (!warnings.includes(text)) warnings.push(text); } };
   if (!isDry) {
     // Users must be able to reach the mount point. Secrets get explicit modes.
@@ -158,7 +175,7 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
   for (const text of warnings) io.err(WARNING + printable(text));
   const printedNr = warnings.length;
   if (!isDry && due.length > 0) {
-    await confirm(s);
+    await confirm(args, io);
     await apply(s, due);
   }
   const notArchived = isDry ? null : await inspectArchive(s);

@@ -12,6 +12,7 @@
  *   - it holds no file of the mount, and never signals a daemon that serves it
  */
 import { fileURLToPath } from 'node:url';
+import { agentReportAt, mountUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
 import { isVolume, mountTable } from '../../env/os/mount_table.js';
@@ -26,8 +27,7 @@ import { backoffMs } from '../../util/async.js';
 import { ageText, shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { retryBootMount } from '../mounting/boot_retry.js';
-import { agentReportAt, isUnderSystemd, mountUnitOf, supervisorUnitOf, wasRefused }
-  from '../mounting/supervision.js';
+import { isUnderSystemd, wasRefused } from '../mounting/supervision.js';
 import { cancelReplacement, pathOf } from '../mounting/unmounting.js';
 
 const POLL_MS = 500;

@@ -7,13 +7,14 @@
  *   - it never mounts after a refusal because of another host. A standby or a clone would otherwise
  *     take the volume as soon as that host reboots.
  */
+import { mountUnitOf } from '../../admin/units.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { dependentsOf, systemctl, unitProperty, unitsIn } from '../../env/os/systemd.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs } from '../../util/async.js';
 import { ageText, shellWord } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
-import { mountUnitOf, wasMounted, wasRefused } from './supervision.js';
+import { wasMounted, wasRefused } from './supervision.js';
 
 const RETRY_FIRST_MS = 5000;
 const RETRY_MAX_MS = 60_000;

@@ -10,28 +10,19 @@
  */
 import * as fs from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
+import { mountUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import type { Clock } from '../../env/clock.js';
 import { isDeadVolume, realMountPoint } from '../../env/fuse/mount.js';
-import { readControl } from '../../env/os/control_access.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { linkSafe, pidPath } from '../../env/os/proc.js';
-import { controlDirOf, listMounts, mountAt, runRoot } from '../../env/os/rundir.js';
+import { listMounts, runRoot } from '../../env/os/rundir.js';
 import { hasSystemd, systemctl, unitNameOf, unitProperty } from '../../env/os/systemd.js';
 import { removeFile, replaceFile } from '../../env/os/whole_file.js';
 import { isOption } from '../../mount/options.js';
-import type { AgentReport } from '../../observe/archive/agent_report.js';
-import { REPORT_FILE, parseReport } from '../../observe/archive/agent_report.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { StartedMount } from './daemon.js';
 import type { MountRequest } from './mount_volume.js';
 import { absoluteOptions, mountVolume } from './mount_volume.js';
-
-export const mountUnitOf = (dir: string): string => `${unitNameOf(dir)}.mount`;
-export const supervisorUnitOf = (dir: string): string =>
-  `scoutfs-supervisor@${unitNameOf(dir)}.service`;
-export const agentUnitOf = (dir: string): string => `scoutfs-archive@${unitNameOf(dir)}.service`;
-export const retryUnitOf = (dir: string): string =>
-  `scoutfs-mount-retry@${unitNameOf(dir)}.service`;
 
 const requestPathOf = (dir: string): string => join(runRoot(), '.requests', unitNameOf(dir));
 const refusalPathOf = (dir: string): string => join(runRoot(), '.refused', unitNameOf(dir));
@@ -45,14 +36,6 @@ export const wasRefused = (dir: string): boolean => fs.existsSync(refusalPathOf(
 export function isUnderSystemd(): boolean {
   return hasSystemd() && process.env['SCOUTFS_RUN_DIR'] === undefined &&
     linkSafe(pidPath(1, 'ns/mnt')) === linkSafe('/proc/self/ns/mnt');
-}
-
-/** @returns null if no agent has reported to the mount's daemon, or that does not respond */
-export async function agentReportAt(dir: string): Promise<AgentReport | null> {
-  const m = mountAt(dir);
-  const files = m === undefined ? null : await readControl(controlDirOf(m.ident), [REPORT_FILE]);
-  const text = files?.get(REPORT_FILE) ?? '';
-  return text === '' ? null : parseReport(text);
 }
 
 /** An aborted daemon removes its record, so the rid is saved here. */

@@ -11,6 +11,7 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, resolve } from 'node:path';
+import { warningLog } from '../../admin/archive/effects.js';
 import type { Policy, TargetEffects } from '../../archiver.js';
 import {
   State, StateFiles, archiveOn, dumpSettingsOf, openMountedVolume, openTarget, readTenure,
@@ -24,7 +25,6 @@ import { installKit, planInstall, readKit, recipientsIn, withSpareAdvice, writeK
   from '../archive/kit_file.js';
 import type { Kit } from '../archive/kit_format.js';
 import { checkNotNested, createFolders, readPolicyFile } from '../archive/policy_file.js';
-import { warningLog } from '../archive/session.js';
 import { targetPaths } from '../archive/target_paths.js';
 import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';

@@ -14,7 +14,6 @@ import { mountOf, mountTable } from '../../env/os/mount_table.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
 import { bytesText } from '../../util/text.js';
-import { parseSize } from '../values.js';
 import type { Devices, Setup, Step } from './plan.js';
 import { createFileWith, nearestExisting, partialPathOf, refuse } from './plan.js';
 
@@ -52,7 +51,7 @@ function givenDataBytes(s: Setup, path: string): number | undefined {
   const size = sizeOf(path);
   if (text === undefined) return size;
 
-  const wanted = parseSize(text);
+  const wanted = s.parseSize(text);
   if (size !== undefined && size !== wanted) {
     refuse(`${path} has ${bytesText(size)}, not ${bytesText(wanted)}: omit --size`);
   }

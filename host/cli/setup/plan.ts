@@ -7,16 +7,32 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
+import type { Args } from '../../admin/args.js';
+import type { OutputIo } from '../../admin/io.js';
 import { realPath } from '../../env/os/path_bytes.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
-import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { withSubcommands } from '../command.js';
+
+export interface CommandCall {
+  name: string;
+  positional: readonly string[];
+  /** By their long names. */
+  options: Readonly<Record<string, string | boolean>>;
+}
+
+export interface CommandOutput {
+  status: number;
+  /** What `--json` would print. */
+  result: unknown;
+  lines: string[];
+}
 
 export interface Setup {
   args: Args;
-  io: CommandIo;
-  commands: readonly CommandSpec[];
+  io: OutputIo;
+  /** Commands and their syntax belong to the command line, which provides these two functions. */
+  runCommand(command: CommandCall, io: OutputIo): Promise<CommandOutput>;
+  parseSize(text: string): number;
   /** The real path of the mount point. */
   dir: string;
   /** Has this volume's policy and keys. */
@@ -112,17 +128,7 @@ export function createFile(path: string, text: string, mode?: number): Promise<v
 }
 
 /** Runs another scoutfs command in this process. Only its warnings are printed. */
-export async function call(s: Setup, name: string, positional: readonly string[],
-  options: Readonly<Record<string, string | boolean>> = {}):
-Promise<{ status: number; result: unknown; lines: string[] }> {
-  const spec = withSubcommands(s.commands).find((c) => c.name === name) as CommandSpec;
-  const values = (long: string): string[] => [options[long]].filter((v) => typeof v === 'string');
-  const lines: string[] = [];
-  let result: unknown;
-  const status = await spec.run({
-    positional: (i) => positional[i] ?? '', optional: (i) => positional[i], rest: () => positional,
-    flag: (long) => (options[long] ?? false) !== false, value: (long) => values(long)[0], values,
-  }, { ...s.io, json: false, write: () => undefined,
-    out: (line) => { lines.push(line); }, result: (value) => { result = value; } });
-  return { status, result, lines };
+export function call(s: Setup, name: string, positional: readonly string[],
+  options: CommandCall['options'] = {}): Promise<CommandOutput> {
+  return s.runCommand({ name, positional, options }, s.io);
 }

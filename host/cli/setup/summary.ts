@@ -4,6 +4,7 @@
  * Invariant: they describe the archive's present state, also if no step had to run. Running
  * services do not show that files are archived.
  */
+import { effectsOf } from '../../admin/archive/effects.js';
 import { Context, openMountedVolume } from '../../archiver.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { readSafe } from '../../env/os/proc.js';
@@ -11,7 +12,6 @@ import { silentLog } from '../../observe/log.js';
 import { completeSuggestions } from '../../util/suggestions.js';
 import { printable, shellWord } from '../../util/text.js';
 import { outdatedKitText } from '../archive/kit_file.js';
-import { effectsOf } from '../archive/session.js';
 import type { Setup } from './plan.js';
 import { policyDifference, policyPathOf } from './policy.js';
 
