@@ -3,11 +3,11 @@ import { execFileSync } from 'node:child_process';
 import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import t from 'tap';
+import { installKit, outdatedKitText, readKit, recordKit, writeKit }
+  from '../../host/admin/kit/kit_file.js';
 import type { Context } from '../../host/archiver.js';
 import { newIdentity, readPolicy } from '../../host/archiver.js';
 import { writeMarker } from '../../host/archiver/targets/marker.js';
-import { installKit, outdatedKitText, readKit, recordKit, writeKit }
-  from '../../host/cli/archive/kit_file.js';
 import { realEnv } from '../../host/env/env.js';
 import { MAGIC } from '../../host/tools/dump/records.js';
 import { scoutfs } from '../lib/cli.js';

@@ -14,8 +14,8 @@ import { realScratch } from '../../env/scratch.js';
 import type { Log } from '../../observe/log.js';
 import { makeLog } from '../../observe/log.js';
 import { printable } from '../../util/text.js';
-import { targetFilesOn } from '../../cli/archive/target_paths.js';
 import type { ToolIo } from '../io.js';
+import { targetFilesOn } from './target_paths.js';
 
 /** Up to four batches are copied at a time, and transfers need descriptors too. */
 const DESCRIPTOR_SHARE = 5;

@@ -3,6 +3,9 @@
  * dump was loaded or the state was lost. The steps are in `archiver/recovery/adopt.ts`.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
+import { checkPolicyFile } from '../../admin/archive/policy_file.js';
+import { installKit, readPolicyOrKit } from '../../admin/kit/kit_file.js';
+import { normalized } from '../../admin/kit/kit_format.js';
 import type { Effects, MountedVolume, PolicyFile } from '../../archiver.js';
 import {
   Context, Directory, NOT_INITIALIZED, adoptArchive, needsGivenPolicy, restoreIdentity, storePolicy,
@@ -11,9 +14,6 @@ import {
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo } from '../command.js';
 import { AdoptOutput } from './adopt_output.js';
-import { installKit, readPolicyOrKit } from './kit_file.js';
-import { normalized } from './kit_format.js';
-import { checkPolicyFile } from './policy_file.js';
 import { ADOPT_GAPS_OPTION, INTERIM_ADVICE, openRecovery } from './recovery.js';
 import { publishingTargets } from './release_guard.js';
 import { archiveCommand, openVolume } from './session.js';

@@ -3,9 +3,9 @@
  * policy in the volume.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
+import { checkPolicyFile, createFolders, readPolicyFile } from '../../admin/archive/policy_file.js';
 import { checkUninitialized, checksumWarnings, initArchive } from '../../archiver.js';
 import { startAgentUnit } from './agent_unit.js';
-import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { publishingTargets } from './release_guard.js';
 import { archiveCommand, openVolume } from './session.js';
 

@@ -2,13 +2,14 @@
  * `scoutfs archive kit`: writes a recovery kit, tests one against the targets, or installs its
  * files on this host.
  */
+import { installKit, readIdentities, readKit, saveKit, withSpareAdvice }
+  from '../../admin/kit/kit_file.js';
+import type { Kit } from '../../admin/kit/kit_format.js';
 import { checkAccess, utcText } from '../../archiver.js';
 import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { snakeCase } from '../json_keys.js';
-import { installKit, readIdentities, readKit, saveKit, withSpareAdvice } from './kit_file.js';
-import type { Kit } from './kit_format.js';
 import { openRecovery } from './recovery.js';
 import { archiveCommand, withArchive } from './session.js';
 

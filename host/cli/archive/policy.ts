@@ -3,6 +3,8 @@
  * of a file needs no archive, so a policy can be tried before `init`.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
+import { checkPolicyFile, createFolders, readPolicyFile } from '../../admin/archive/policy_file.js';
+import { outdatedKitText } from '../../admin/kit/kit_file.js';
 import {
   Context, NOT_INITIALIZED, checkPolicyChange, checksumWarnings, dryRun, keepChange, keepInForce,
   newTargets, storePolicy,
@@ -13,8 +15,6 @@ import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
 import { holdText, keepChangeText } from './keep_text.js';
-import { outdatedKitText } from './kit_file.js';
-import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { publishingTargets } from './release_guard.js';
 import { amountText, archiveCommand, openVolume, withArchive, withProgress } from './session.js';
 

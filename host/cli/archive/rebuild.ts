@@ -3,12 +3,12 @@
  * invariants are in `archiver/recovery/rebuild.ts`.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
+import { checkPolicyFile } from '../../admin/archive/policy_file.js';
+import { installKit, readPolicyOrKit, recordKit } from '../../admin/kit/kit_file.js';
 import { Context, Directory, catalogueText, checkVolume, rebuild } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
 import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
-import { installKit, readPolicyOrKit, recordKit } from './kit_file.js';
-import { checkPolicyFile } from './policy_file.js';
 import {
   AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, INTERIM_ADVICE, catalogueJson, countsText,
   openRecovery, printFindings,

@@ -2,6 +2,8 @@
  * What the commands `restore`, `rebuild` and `adopt` share: their options, the real effects of a
  * `Recovery`, and the parts of their output.
  */
+import { readPolicyOrKit } from '../../admin/kit/kit_file.js';
+import type { Kit } from '../../admin/kit/kit_format.js';
 import type { Chain, Policy, RecoveryEffects, Report, State } from '../../archiver.js';
 import { Recovery, numberOfId, openTarget, parseDuration, parsePolicy } from '../../archiver.js';
 import { realPipeline } from '../../env/pipeline/real.js';
@@ -14,8 +16,6 @@ import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { startProgress } from '../progress.js';
-import { readPolicyOrKit } from './kit_file.js';
-import type { Kit } from './kit_format.js';
 
 export const AT_OPTION: OptionSpec = { long: 'at', value: 'TIME',
   description: 'Use the catalogue as of this time: 2026-01-31T12:00, @SECONDS, or an age like 2h' };

@@ -4,6 +4,7 @@
  * which is safe at any step.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
+import { outdatedKitText } from '../../admin/kit/kit_file.js';
 import {
   Context, HistoryService, Monitor, Stats, Stop, UserServer, runAgent, runOnce, userHandlers,
 } from '../../archiver.js';
@@ -16,7 +17,6 @@ import { relayLogOnFuse } from '../../env/os/log_relay.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
-import { outdatedKitText } from './kit_file.js';
 import {
   amountText, archiveCommand, deletionLog, messageOf, openVolume, showBytes, withArchive,
   withProgress,

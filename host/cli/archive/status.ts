@@ -2,6 +2,7 @@
  * `scoutfs archive status`: what has no copy, what is corrupt, and the state of targets and
  * agents. The exit status is 0 whenever the status could be read; `problems` lists what is wrong.
  */
+import { outdatedKitText } from '../../admin/kit/kit_file.js';
 import { DIFFERS, StatusReader, jumpText } from '../../archiver.js';
 import type { ArchiveStatus, Heartbeat, TargetStatus } from '../../archiver.js';
 import { precisionText, recoveryText } from '../../observe/archive/agent_report.js';
@@ -12,7 +13,6 @@ import { bytesJson } from '../mounted.js';
 import { snakeCase } from '../json_keys.js';
 import { pathText } from './files.js';
 import { holdText } from './keep_text.js';
-import { outdatedKitText } from './kit_file.js';
 import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
 
 const EXAMPLES_MAX = 100;

@@ -4,14 +4,14 @@
  * Invariant: they describe the archive's present state, also if no step had to run. Running
  * services do not show that files are archived.
  */
-import { effectsOf } from '../../admin/archive/effects.js';
 import { Context, openMountedVolume } from '../../archiver.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { readSafe } from '../../env/os/proc.js';
 import { silentLog } from '../../observe/log.js';
 import { completeSuggestions } from '../../util/suggestions.js';
 import { printable, shellWord } from '../../util/text.js';
-import { outdatedKitText } from '../archive/kit_file.js';
+import { effectsOf } from '../archive/effects.js';
+import { outdatedKitText } from '../kit/kit_file.js';
 import type { Setup } from './plan.js';
 import { policyDifference, policyPathOf } from './policy.js';
 

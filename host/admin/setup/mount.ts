@@ -7,7 +7,6 @@
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
-import { mountUnitOf, retryUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { UDEV_RULES, identifyAgain } from '../../env/device/udev.js';
 import { isSameDevice } from '../../env/device/writers.js';
@@ -23,6 +22,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { checkNoLiveMount } from '../../tools/liveness.js';
 import { withPair } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
+import { mountUnitOf, retryUnitOf, supervisorUnitOf } from '../units.js';
 import { isBlockDevice } from './device_names.js';
 import { planMountPoint } from './mount_point.js';
 import type { Devices, Setup, Step } from './plan.js';

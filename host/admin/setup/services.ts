@@ -5,13 +5,13 @@
  * dump is made by the unit that the timer starts, with that unit's environment.
  */
 import * as fs from 'node:fs';
-import { agentReportAt, agentUnitOf, mountUnitOf, retryUnitOf, supervisorUnitOf }
-  from '../../admin/units.js';
 import { StateFiles, awaitsTakeover, openMountedVolume } from '../../archiver.js';
 import { namesSafe } from '../../env/os/proc.js';
 import { systemctl, unitNameOf, unitProperty } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
+import { agentReportAt, agentUnitOf, mountUnitOf, retryUnitOf, supervisorUnitOf }
+  from '../units.js';
 import type { Setup, Step } from './plan.js';
 import { call, createFile, refuse } from './plan.js';
 import { isDegraded } from './summary.js';

@@ -7,11 +7,11 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
-import type { Args } from '../../admin/args.js';
-import type { OutputIo } from '../../admin/io.js';
 import { realPath } from '../../env/os/path_bytes.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
+import type { Args } from '../args.js';
+import type { OutputIo } from '../io.js';
 
 export interface CommandCall {
   name: string;

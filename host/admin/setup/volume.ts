@@ -14,7 +14,6 @@
 import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { UsageError } from '../../admin/args.js';
 import type { SuperBlock } from '../../core/format.js';
 import { metaSizeAdvice } from '../../disk/advice.js';
 import { deviceBlocks } from '../../disk/block.js';
@@ -35,6 +34,7 @@ import { probeDevice } from '../../tools/probe.js';
 import type { DeviceToOpen } from '../../tools/with_devices.js';
 import { forReading, forReadingAlone, withDevice, withPair } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
+import { UsageError } from '../args.js';
 import { UNSAFE, bestLink, canMove, stableName, usesDevice } from './device_names.js';
 import { DEVICE_BYTES_MIN, imagesIn, planImages } from './images.js';
 import type { Devices, Setup, Step } from './plan.js';

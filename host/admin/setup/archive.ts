@@ -11,7 +11,6 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, resolve } from 'node:path';
-import { warningLog } from '../../admin/archive/effects.js';
 import type { Policy, TargetEffects } from '../../archiver.js';
 import {
   State, StateFiles, archiveOn, dumpSettingsOf, openMountedVolume, openTarget, readTenure,
@@ -21,11 +20,12 @@ import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
-import { installKit, planInstall, readKit, recipientsIn, withSpareAdvice, writeKit }
-  from '../archive/kit_file.js';
-import type { Kit } from '../archive/kit_format.js';
+import { warningLog } from '../archive/effects.js';
 import { checkNotNested, createFolders, readPolicyFile } from '../archive/policy_file.js';
 import { targetPaths } from '../archive/target_paths.js';
+import { installKit, planInstall, readKit, recipientsIn, withSpareAdvice, writeKit }
+  from '../kit/kit_file.js';
+import type { Kit } from '../kit/kit_format.js';
 import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
 import {

@@ -7,7 +7,6 @@
  */
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
-import { UsageError } from '../../admin/args.js';
 import type { PolicyFile, TargetSpec } from '../../archiver.js';
 import { newIdentity, parseIdentities, readPolicy } from '../../archiver.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
@@ -15,6 +14,7 @@ import { readSecretFile } from '../../env/os/secret_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { readPolicyFile } from '../archive/policy_file.js';
+import { UsageError } from '../args.js';
 import type { Setup, Step } from './plan.js';
 import { createFile, refuse } from './plan.js';
 

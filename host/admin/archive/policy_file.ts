@@ -3,7 +3,6 @@
  */
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
-import type { ToolIo } from '../../admin/io.js';
 import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
 import {
   MARKER_KEY, POLICY_BYTES_MAX, State, keyFileWarnings, parsePolicy, policyWarnings, readPolicy,
@@ -16,7 +15,8 @@ import { decodeSavedText } from '../../env/os/saved_text.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { counted, printable } from '../../util/text.js';
-import { isKit } from './kit_format.js';
+import type { ToolIo } from '../io.js';
+import { isKit } from '../kit/kit_format.js';
 import { targetPaths } from './target_paths.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
 

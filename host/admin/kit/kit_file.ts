@@ -12,7 +12,6 @@
 import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
-import type { OutputIo } from '../../admin/io.js';
 import type { Context, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
 import { parseIdentities, parseKeys, profilesIn, readCa, readPolicy } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
@@ -23,11 +22,12 @@ import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { hex16, printable, shellWord } from '../../util/text.js';
+import { tapeConfigPath } from '../archive/target_paths.js';
+import { fsidAt } from '../archive/volume_mounts.js';
+import type { OutputIo } from '../io.js';
 import type { Kit, KitFile } from './kit_format.js';
 import { decodeKit, encodeKit, filesOf, identityLines, isKit, normalized, recipientOf }
   from './kit_format.js';
-import { tapeConfigPath } from './target_paths.js';
-import { fsidAt } from './volume_mounts.js';
 
 const KIT_BYTES_MAX = 16 << 20;
 const PIPE = '-';
