@@ -1,23 +1,41 @@
 /**
- * Each known bug (`sim/mutations.ts`) is detected, by a run that passes without it. The default run
- * has those of release and deletion, and a few for each other check; the nightly run has all.
+ * Each mutation with a scripted case (`mutations/table.ts`) fails an assertion of that case. The
+ * control is the same case without the mutation: it runs once, and must pass.
  */
 import t from 'tap';
-import { nightly } from '../lib/mounted.js';
-import { mutatedFiles } from './sim/manager.js';
-import { MUTATIONS } from './sim/mutations.js';
-import { detect } from './sim/runs.js';
+import type { Outcome } from './mutations/cases.js';
+import { findCases, runCase } from './mutations/cases.js';
+import { installSwitches, withMutation } from './mutations/switches.js';
+import { MUTATIONS } from './mutations/table.js';
 
-const SEEDS_MAX = 100;
+installSwitches();
 
-void t.test('every mutation still applies to the code', async (t) => {
-  for (const { name, edits } of MUTATIONS) t.doesNotThrow(() => mutatedFiles(edits), name);
+const controls = new Map<unknown, Outcome>();
+
+await t.test('an exception is not a failed assertion', async (t) => {
+  const throwing = (): Promise<never> => Promise.reject(new Error('typo'));
+  t.match(await runCase(throwing), { failed: { length: 0 }, errors: [/typo/] });
+  t.match(await runCase((t) => t.test('subtest', throwing)),
+    { failed: { length: 0 }, errors: [/typo/] });
+  t.strictSame(await runCase((t) => t.fail('wrong')), { failed: ['wrong'], errors: [] });
 });
 
-for (const mutation of MUTATIONS) {
-  const isDestructive = 'test' in mutation || ['release', 'retention'].includes(mutation.check);
-  if (!nightly() && !isDestructive && !('isQuick' in mutation)) continue;
-  void t.test(`detected: ${mutation.name}`, async (t) => {
-    t.not(await detect(mutation, SEEDS_MAX), null);
+for (const { name, test } of MUTATIONS) {
+  if (test === undefined) continue;
+
+  await t.test(`detected: ${name}`, async (t) => {
+    const cases = await findCases(test);
+    const errors = [];
+    for (const body of cases) {
+      const mutant = await withMutation(name, () => runCase(body));
+      errors.push(...mutant.errors);
+      if (mutant.failed.length === 0) continue;
+
+      const control = controls.get(body) ?? await runCase(body);
+      controls.set(body, control);
+      t.strictSame(control, { failed: [], errors: [] }, `only the mutant fails: ${mutant.failed[0]}`);
+      return;
+    }
+    t.fail(`no assertion fails in the ${cases.length} cases of ${test.join(': ')}`, { errors });
   });
 }

@@ -12,12 +12,14 @@ import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import { maxDelayMsOf } from '../../host/archiver/policy/policy.js';
 import type { PathVersion } from '../../host/archiver/restore/path_versions.js';
 import { listVersions } from '../../host/archiver/restore/path_versions.js';
+import { rebuild } from '../../host/archiver/recovery/rebuild.js';
 import type { Report } from '../../host/archiver/restore/report.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import type { FileRecord } from '../../host/archiver/state/record.js';
 import { decodeRecord, parseRecordName } from '../../host/archiver/state/record.js';
 import { Stop } from '../../host/archiver/stop.js';
+import { Context } from '../../host/archiver/store/context.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import { nowMs } from '../../host/observe/archive/stored.js';
@@ -26,11 +28,9 @@ import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { archived, failing, recover, release, runDays, verifyFile } from './scene_steps.js';
 import { simRoot } from './sim_tree.js';
 import { userFiles } from './sim/history.js';
-import { loadManager } from './sim/manager.js';
 import type { SimMount } from './sim_cluster.js';
 import { SimCluster, contentsOf } from './sim_cluster.js';
 
-const manager = await loadManager([]);
 const policyOf = (text: string): Recovery['policy'] => parsePolicy(Buffer.from(text), 'policy');
 
 /** Rebuilds a new volume from the target `near`, and reads its files. */
@@ -43,8 +43,8 @@ Promise<{ files: Record<string, string>; report: Report; mount: SimMount }> {
     await using recovery = await Recovery.open(
       { ...effects, scratch: memoryScratch, err: () => undefined }, policyOf(ONE), null, options);
     const { report } =
-      await manager.rebuild(recovery, effects.volume, ONE, simRoot(mount.volume()));
-    await using ctx = await manager.Context.open(effects);
+      await rebuild(recovery, effects.volume, ONE, simRoot(mount.volume()));
+    await using ctx = await Context.open(effects);
     const all = userFiles(mount.cluster);
     if (report.problemCount === 0) {
       await new StageService(ctx).stageFiles(all.map(({ node }) => node.ino));
@@ -283,9 +283,23 @@ await t.test('that age does not count from before a rebuild', async (t) => {
   t.equal(Math.round(status.unrecoverableAgeMs / MINUTE_MS), 60);
 });
 
+await t.test('rebuild falls back to the last copied version of a replaced file', async (t) => {
+  const s = await started(`${ONE}after: 1h\n`);
+  await copied(s, 'f', 'one');
+  await s.once();
+  await s.mount.write('f.new', Buffer.from('two'));
+  s.mount.rename('f.new', 'f');
+  await s.once();
+
+  const { files, report } = await rebuilt(s);
+  t.strictSame(files, { f: 'one' });
+  t.equal(report.older.length, 1, 'and reports it as older');
+});
+
 await t.test('a file without data after a partial rebuild is a problem', async (t) => {
   const s = await archived(TWO.replace('[near, far]', '[far]') + ON_DEMAND);
-  const { mount } = await rebuilt(s);
+  const { mount, report } = await rebuilt(s);
+  t.match(report.problems, { length: 1, 0: { kind: 'no_data' } }, 'rebuild reports it');
   for (const when of ['at once', 'after a run']) {
     mount.commit();
     const status =

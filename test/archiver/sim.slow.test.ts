@@ -7,7 +7,6 @@ import t from 'tap';
 import { nightly } from '../lib/mounted.js';
 import { leakOf } from './sim/forms.js';
 import { HELPER_KILLED } from './sim/hosts.js';
-import { loadManager } from './sim/manager.js';
 import { PROFILES } from './sim/profiles.js';
 import { simulateProgress } from './sim/progress.js';
 import { Tally, everyStep } from './sim/runs.js';
@@ -24,12 +23,10 @@ const STEPS = nightly() ? { stride: 14, offset: Math.floor(Date.now() / 86_400_0
   : { stride: 600, offset: 0 };
 const STEPS_TEXT = `--every-step --stride ${STEPS.stride} --offset ${STEPS.offset}`;
 
-const manager = await loadManager();
-
 void t.test('random faults keep all invariants', async (t) => {
   const tally = new Tally();
   for (const seed of SEEDS) {
-    tally.add(`seed ${seed}`, await simulate(manager, { seed }));
+    tally.add(`seed ${seed}`, await simulate({ seed }));
   }
   t.strictSame(tally.failures, []);
   for (const what of ['releases', 'stages', 'deletes', 'promises checked', 'new copy', 'stalls',
@@ -43,7 +40,7 @@ void t.test('random faults keep all invariants', async (t) => {
 void t.test('with real delays, all work ends in time', async (t) => {
   const tally = new Tally();
   for (let seed = 1; seed <= PROGRESS_SEEDS; seed++) {
-    tally.add(`seed ${seed}`, await simulateProgress(manager, { seed }));
+    tally.add(`seed ${seed}`, await simulateProgress({ seed }));
   }
   t.strictSame(tally.failures, []);
   for (const what of ['space waits', 'reads', 'thaws',
@@ -55,7 +52,7 @@ void t.test('with real delays, all work ends in time', async (t) => {
 void t.test('a host without the tape drive is served in time', async (t) => {
   const tally = new Tally();
   for (let seed = 4; seed < 4 + REMOTE_SEEDS; seed++) {
-    tally.add(`seed ${seed}`, await simulateProgress(manager, { seed, remote: true }));
+    tally.add(`seed ${seed}`, await simulateProgress({ seed, remote: true }));
   }
   t.strictSame(tally.failures, []);
   t.ok((tally.counts['served calls'] ?? 0) > 0);
@@ -63,16 +60,16 @@ void t.test('a host without the tape drive is served in time', async (t) => {
 
 void t.test('a kill at any step keeps all invariants', async (t) => {
   const tally = new Tally();
-  await everyStep(manager, 1, STEPS, tally);
+  await everyStep(1, STEPS, tally);
   t.strictSame(tally.failures, [], STEPS_TEXT);
   t.ok(tally.killedAt.size >= 3, 'agent, daemon and target were killed');
 });
 
 void t.test('a kill of a helping agent at any step keeps all invariants', async (t) => {
   const tally = new Tally();
-  if (nightly()) await everyStep(manager, 1, STEPS, tally, true);
+  if (nightly()) await everyStep(1, STEPS, tally, true);
   for (let seed = 3; seed < 3 + HELPING_SEEDS; seed++) {
-    tally.add(`seed ${seed}`, await simulate(manager, { seed, helping: true }));
+    tally.add(`seed ${seed}`, await simulate({ seed, helping: true }));
   }
   t.strictSame(tally.failures, []);
   t.ok((tally.counts[HELPER_KILLED] ?? 0) > tally.runs / 2);

@@ -4,13 +4,9 @@
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
-import { MUTATIONS, installMutations, withMutation } from './years/mutations.js';
-import type { Options, Summary } from './years/years.js';
+import type { Options } from './years/years.js';
+import { EVENT_NAMES, simulateYears } from './years/years.js';
 
-installMutations();
-const { EVENT_NAMES, simulateYears } = await import('./years/years.js');
-
-const MUTATION_SEEDS_MAX = 30;
 const SEEDS = Array.from({ length: nightly() ? 500 : 4 }, (_, i) => i + 1);
 /** The default run divides all classes of events among its seeds. */
 const OPTIONS: Options = nightly() ? { length: 8 }
@@ -26,18 +22,6 @@ void t.test('routine administration loses no version', async (t) => {
     t.ok((counts[what] ?? 0) > 0, `the runs had ${what}`);
   }
 });
-
-for (const { name, event, check, seed: first } of MUTATIONS) {
-  void t.test(`detected: ${name}`, async (t) => {
-    for (let seed = first; seed < first + MUTATION_SEEDS_MAX; seed++) {
-      const run = (): Promise<Summary> => simulateYears([seed], { events: [event], length: 1 });
-      if (!(`FAILED ${check}` in (await withMutation(name, run)).counts)) continue;
-      t.strictSame((await run()).failures, [], `seed ${seed} passes without the mutation`);
-      return;
-    }
-    t.fail('no seed detects it');
-  });
-}
 
 void t.test('a seed repeats exactly, also with additional audits', async (t) => {
   const traceOf = async (auditAll: boolean): Promise<string[]> => {

@@ -3,12 +3,23 @@
  * The manager's own code makes every decision. Paths have one character per byte.
  */
 import assert from 'node:assert';
-import type { FileCommands } from '../../../host/archiver/commands/file_commands.js';
-import type { Context, Effects, Mode } from '../../../host/archiver/store/context.js';
+import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
+import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
+import {
+  checkPolicyChange, forgetTarget, newTargets, storePolicy,
+} from '../../../host/archiver/commands/setup.js';
+import { StatusReader } from '../../../host/archiver/commands/status.js';
+import { takeOverArchive } from '../../../host/archiver/recovery/takeover.js';
+import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
+import { Recovery } from '../../../host/archiver/restore/recovery.js';
+import { StageService } from '../../../host/archiver/stage/stage.js';
+import type { Effects, Mode } from '../../../host/archiver/store/context.js';
 import type { Policy } from '../../../host/archiver/policy/policy.js';
 import type { Side } from '../../../host/archiver/commands/resolve.js';
-import type { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { ArchiveStatus } from '../../../host/archiver/commands/status.js';
+import { Context } from '../../../host/archiver/store/context.js';
+import { LedgerCache, inspect, protectionOf } from '../../../host/archiver/store/inspect.js';
+import { copiesOn, verifyCopy } from '../../../host/archiver/store/verify.js';
 import { encodePath } from '../../../host/env/os/path_bytes.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { SimClock } from '../../lib/simclock.js';
@@ -61,14 +72,13 @@ export class Commands {
 
   /** The targets that `ls` shows for each file. */
   ls(inos: readonly bigint[]): Promise<string[][]> {
-    const { manager } = this.site;
     return this.run(async (ctx) => {
-      const ledgers = new manager.LedgerCache(ctx);
+      const ledgers = new LedgerCache(ctx);
       const rows = [];
       for (const ino of inos) {
         await using file = await ctx.volume.open(ino);
-        const view = file === null ? null : await manager.inspect(ctx, file);
-        rows.push(view === null ? [] : (await manager.protectionOf(ctx, view, ledgers)).present);
+        const view = file === null ? null : await inspect(ctx, file);
+        rows.push(view === null ? [] : (await protectionOf(ctx, view, ledgers)).present);
       }
       return rows;
     });
@@ -77,7 +87,7 @@ export class Commands {
   status(): Promise<ArchiveStatus> {
     return this.run(async (ctx) => {
       await ctx.volume.sync();
-      return new this.site.manager.StatusReader(ctx).read({ probe: true, examplesMax: 1000 });
+      return new StatusReader(ctx).read({ probe: true, examplesMax: 1000 });
     }, 'probe');
   }
 
@@ -89,11 +99,10 @@ export class Commands {
 
   /** @returns whether everything could be read */
   verify(): Promise<boolean> {
-    const { manager } = this.site;
     return this.run(async (ctx) => {
       let isComplete = true;
-      for await (const { id, copy } of manager.copiesOn(ctx, ctx.targets.all, [])) {
-        if (await manager.verifyCopy(ctx, id, copy) === 'unreachable') isComplete = false;
+      for await (const { id, copy } of copiesOn(ctx, ctx.targets.all, [])) {
+        if (await verifyCopy(ctx, id, copy) === 'unreachable') isComplete = false;
       }
       await ctx.catalogue.maintain({ keepMs: null, verify: true });
       return isComplete;
@@ -117,25 +126,25 @@ export class Commands {
   }
 
   policy(layout: Layout, confirm: boolean): Promise<void> {
-    const { site, site: { manager } } = this;
+    const { site } = this;
     const { policy, text } = site.policy(layout);
     return this.run(async (ctx) => {
-      const added = await manager.newTargets(ctx, policy);
-      await manager.checkPolicyChange(ctx, policy, added, { confirm });
-      await manager.storePolicy(ctx, text, added);
+      const added = await newTargets(ctx, policy);
+      await checkPolicyChange(ctx, policy, added, { confirm });
+      await storePolicy(ctx, text, added);
       site.history.layout = layout;
     });
   }
 
   forget(target: string, confirm: boolean): Promise<number> {
-    return this.run((ctx) => this.site.manager.forgetTarget(ctx, target, { confirm }));
+    return this.run((ctx) => forgetTarget(ctx, target, { confirm }));
   }
 
   /** `adopt` on the owner, which restores lost ledgers at once. */
   async restoreLedgers(): Promise<void> {
     await this.run(async (ctx) => {
       await using recovery = await this.openRecovery(ctx.effects, ctx.policy, ctx.archive.id);
-      return await this.site.manager.adoptArchive(ctx, recovery, { onLoss: () => undefined });
+      return await adoptArchive(ctx, recovery, { onLoss: () => undefined });
     });
   }
 
@@ -145,7 +154,7 @@ export class Commands {
     return this.run(async (ctx) => {
       await using recovery = await this.openRecovery(ctx.effects, ctx.policy, ctx.archive.id);
       assert(ctx.effects.volume instanceof SimVolume);
-      await site.manager.takeOverArchive(ctx, recovery, {
+      await takeOverArchive(ctx, recovery, {
         force: true, root: simRoot(ctx.effects.volume), onLoss: () => undefined,
         allowGaps: site.survivors.length < ctx.policy.targets.length,
       });
@@ -158,12 +167,11 @@ export class Commands {
    * @returns the message if it refuses
    */
   rebuild(layout: Layout): Promise<Recovered | string> {
-    const { manager } = this.site;
     const { policy, text } = this.site.policy(layout);
     const fsid = this.site.cluster.fsid + 1n;
     return this.recover((clock) => new SimCluster(clock, fsid), async (effects, mount) => {
       await using recovery = await this.openRecovery(effects, policy, null);
-      const { status, report, chain } = await manager.rebuild(recovery, effects.volume, text,
+      const { status, report, chain } = await rebuild(recovery, effects.volume, text,
         simRoot(mount.volume()));
       return { status, named: pathsOf(report.problems), older: pathsOf(report.older),
         part: chain.head.number, hasGaps: recovery.hasGaps };
@@ -196,11 +204,11 @@ export class Commands {
 
   private async adoptOnce(effects: Effects & { volume: SimVolume }, rollForward: boolean):
   Promise<Outcome> {
-    const [{ manager }, { volume }] = [this.site, effects];
-    await using ctx = await manager.Context.open(effects);
+    const { volume } = effects;
+    await using ctx = await Context.open(effects);
     await using recovery = await this.openRecovery(effects, ctx.policy, ctx.archive.id);
     const [named, replaced]: [string[], string[]] = [[], []];
-    const { status, chain, rolledForward } = await manager.adoptArchive(ctx, recovery, {
+    const { status, chain, rolledForward } = await adoptArchive(ctx, recovery, {
       allowGaps: true, root: simRoot(volume), rollForward,
       onSuspect: ({ outcome, path }) => {
         (outcome === 'replaced' ? replaced : named).push(path.toString('latin1'));
@@ -209,7 +217,7 @@ export class Commands {
     });
     volume.onStep = null;
     const { problems = [], older = [] } = rolledForward?.report ?? {};
-    const { conflicts } = await new manager.StatusReader(ctx).read({ examplesMax: 1000 });
+    const { conflicts } = await new StatusReader(ctx).read({ examplesMax: 1000 });
     return { status, named: [...named, ...pathsOf(problems)],
       older: [...replaced, ...pathsOf(older)],
       part: chain?.head.number ?? 0, hasGaps: recovery.hasGaps,
@@ -218,14 +226,14 @@ export class Commands {
 
   private openRecovery(effects: Effects, policy: Policy, id: string | null): Promise<Recovery> {
     const err = (line: string): void => { this.site.trace(`  ${JSON.stringify(line)}`); };
-    return this.site.manager.Recovery.open({ ...effects, scratch: memoryScratch, err }, policy, id,
+    return Recovery.open({ ...effects, scratch: memoryScratch, err }, policy, id,
       { allowGaps: true, onlyConsistent: true });
   }
 
   private async recover(makeVolume: (clock: SimClock) => SimCluster,
     command: (effects: Effects, mount: SimMount) => Promise<Outcome>):
   Promise<Recovered | string> {
-    const { site, site: { manager } } = this;
+    const { site } = this;
     const clock = new SimClock(site.hostClocks[0].now().sec + 1);
     const targets = new Map([...site.targets].map(([name, target]) => [name, target.frozen()]));
     const staged = makeVolume(clock);
@@ -241,15 +249,15 @@ export class Commands {
     mount.commit();
     const cluster = staged.clone(site.hostClocks[0]);
     await clock.until((async () => {
-      await using ctx = await manager.Context.open(effects);
-      await new manager.StageService(ctx).stageFiles(userFiles(staged)
+      await using ctx = await Context.open(effects);
+      await new StageService(ctx).stageFiles(userFiles(staged)
         .filter(({ node }) => countBlocks(node, 'offline') > 0).map(({ node }) => node.ino));
     })());
     return { ...outcome, cluster, staged, targets };
   }
 
   private onFiles<T>(work: (commands: FileCommands) => Promise<T>): Promise<T> {
-    return this.run((ctx) => this.site.manager.FileCommands.run(ctx, work));
+    return this.run((ctx) => FileCommands.run(ctx, work));
   }
 
   /** Runs a command while the site's time passes. */
@@ -257,7 +265,7 @@ export class Commands {
     const { site } = this;
     const effects = this.effects();
     return site.clock.until((async () => {
-      await using ctx = await site.manager.Context.open(effects, { mode });
+      await using ctx = await Context.open(effects, { mode });
       return await command(ctx);
     })(), 600_000);
   }

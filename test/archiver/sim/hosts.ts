@@ -2,7 +2,11 @@
  * The manager's processes on the two hosts, and the faults that hit them at a step: kills of an
  * agent, a daemon or a host, stalls, and outages of a target.
  */
+import { runAgent } from '../../../host/archiver/agent/agent.js';
+import { runOnce } from '../../../host/archiver/agent/once.js';
+import { Stop } from '../../../host/archiver/stop.js';
 import type { Effects } from '../../../host/archiver/store/context.js';
+import { Context } from '../../../host/archiver/store/context.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { makeLog } from '../../../host/observe/log.js';
@@ -64,10 +68,10 @@ export class Hosts {
 
   /** Runs an agent, and starts another one after it is killed, as a service manager does. */
   startAgent(host: number): void {
-    const { site, site: { clock, manager } } = this;
+    const { site, site: { clock } } = this;
     const process = this.spawn(host);
     let hasEnded = false;
-    manager.runAgent(this.effects(process), new manager.Stop(clock)).catch((e: unknown) => {
+    runAgent(this.effects(process), new Stop(clock)).catch((e: unknown) => {
       if (process.volume.mount.isUp) site.violate('progress', `an agent ended: ${String(e)}`);
     }).finally(() => { hasEnded = true; });
     const watch = (): void => {
@@ -86,12 +90,12 @@ export class Hosts {
 
   /** A third agent for all shares, as from cron. */
   async runOnce(): Promise<void> {
-    const { site, site: { manager } } = this;
+    const { site } = this;
     const process = this.spawn(site.below(2));
     site.count('once');
     try {
-      await using ctx = await manager.Context.open(this.effects(process));
-      await manager.runOnce(ctx);
+      await using ctx = await Context.open(this.effects(process));
+      await runOnce(ctx);
     } catch (e) {
       site.trace(`once: ${asScoutfsError(e).message}`);
     }

@@ -1,40 +1,31 @@
 /**
- * Runs the archive manager's simulation by hand. The exit status is 1 after a violation, or when a
- * mutation goes undetected.
+ * Runs the archive manager's simulation by hand. The exit status is 1 after a violation.
  *
  *   node dist/test/archiver/sim/main.js --seeds 500 [--first N]     random faults
  *   node dist/test/archiver/sim/main.js --progress --seeds 300      targets with real delays
  *   node dist/test/archiver/sim/main.js --first N --trace           every step of one seed
  *   node dist/test/archiver/sim/main.js --every-step [--first N]    one kill at each step in turn
- *   node dist/test/archiver/sim/main.js --mutations [--seeds N] [--match TEXT] [--update]
  *
  * `--faults rot,clock` replaces the classes of faults that each seed chooses (see `faults.ts`).
  * `--targets mixed` runs only the seeds whose targets have mixed settings, `plain` only the others.
  * `--helping` causes a backlog, and kills the agent that helps with it; also with `--every-step`.
  * `--stride N --offset I` limits `--every-step` to one of N shares of the steps.
  * `--remote` is `--progress` with a tape library that queues, and a host without a drive.
- * `--update` stores the detecting seeds in `mutations.ts`.
  * `--ignore REGEXP` continues after the violations that match.
  */
-import { readFileSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { parseArgs } from 'node:util';
-import { repoDir } from '../../lib/shared.js';
 import { FAULTS } from './faults.js';
 import { isMixed } from './forms.js';
 import { HELPER_KILLED } from './hosts.js';
-import { loadManager } from './manager.js';
-import { MUTATIONS } from './mutations.js';
 import { simulateProgress } from './progress.js';
-import { Tally, detect, everyStep } from './runs.js';
+import { Tally, everyStep } from './runs.js';
 import { simulate } from './world.js';
 
 const { values } = parseArgs({ options: {
   seeds: { type: 'string' }, first: { type: 'string', default: '1' }, trace: { type: 'boolean' },
   'every-step': { type: 'boolean' }, stride: { type: 'string', default: '1' },
-  mutations: { type: 'boolean' }, match: { type: 'string', default: '' },
   faults: { type: 'string' }, ignore: { type: 'string' }, targets: { type: 'string' },
-  progress: { type: 'boolean' }, update: { type: 'boolean' }, helping: { type: 'boolean' },
+  progress: { type: 'boolean' }, helping: { type: 'boolean' },
   remote: { type: 'boolean' }, offset: { type: 'string', default: '0' },
 } });
 const first = Number(values.first);
@@ -49,38 +40,20 @@ if (![undefined, 'mixed', 'plain'].includes(values.targets)) {
 const ignore = values.ignore === undefined ? undefined : new RegExp(values.ignore);
 const print = (line: string): void => { process.stdout.write(`${line}\n`); };
 
-function storeSeed(name: string, seed: number): void {
-  const path = join(repoDir, 'test/archiver/sim/mutations.ts');
-  writeFileSync(path, readFileSync(path, 'utf8').replace(/(name: ['"](.*)['"], seed: )\d+/g,
-    (all, start: string, found: string) => (found === name ? `${start}${seed}` : all)));
-}
-
-if (values.mutations === true) {
-  for (const mutation of MUTATIONS.filter(({ name }) => name.includes(values.match))) {
-    const { name } = mutation;
-    const found = await detect(mutation, Number(values.seeds ?? 100));
-    print(`${name}: ${found === null ? 'NOT DETECTED'
-      : `${found.seed === null ? 'scripted' : `seed ${found.seed}`}: ${found.text}`}`);
-    if (found === null) process.exitCode = 1;
-    if (values.update === true && found?.seed != null) storeSeed(name, found.seed);
-  }
+const tally = new Tally(print);
+if (values['every-step'] === true) {
+  const steps = { stride: Number(values.stride), offset: Number(values.offset) };
+  await everyStep(first, steps, tally, values.helping);
 } else {
-  const manager = await loadManager();
-  const tally = new Tally(print);
-  if (values['every-step'] === true) {
-    const steps = { stride: Number(values.stride), offset: Number(values.offset) };
-    await everyStep(manager, first, steps, tally, values.helping);
-  } else {
-    const run = values.progress === true || values.remote === true ? simulateProgress : simulate;
-    for (let seed = first; seed < first + Number(values.seeds ?? 1); seed++) {
-      if (values.targets === (isMixed(seed) ? 'plain' : 'mixed')) continue;
-      const trace = values.trace === true ? print : undefined;
-      const { helping, remote } = values;
-      tally.add(`seed ${seed}`, await run(manager, { seed, faults, trace, ignore, helping, remote }));
-    }
+  const run = values.progress === true || values.remote === true ? simulateProgress : simulate;
+  for (let seed = first; seed < first + Number(values.seeds ?? 1); seed++) {
+    if (values.targets === (isMixed(seed) ? 'plain' : 'mixed')) continue;
+    const trace = values.trace === true ? print : undefined;
+    const { helping, remote } = values;
+    tally.add(`seed ${seed}`, await run({ seed, faults, trace, ignore, helping, remote }));
   }
-  print(`${tally.runs} runs, ${tally.failures.length} failed, kills at ${tally.killedAt.size} `
-    + `kinds of steps; ${JSON.stringify(tally.counts)}`);
-  if (values.helping === true) print(`${HELPER_KILLED}: ${tally.counts[HELPER_KILLED] ?? 0}`);
-  if (tally.failures.length > 0) process.exitCode = 1;
 }
+print(`${tally.runs} runs, ${tally.failures.length} failed, kills at ${tally.killedAt.size} `
+  + `kinds of steps; ${JSON.stringify(tally.counts)}`);
+if (values.helping === true) print(`${HELPER_KILLED}: ${tally.counts[HELPER_KILLED] ?? 0}`);
+if (tally.failures.length > 0) process.exitCode = 1;

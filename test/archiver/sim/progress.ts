@@ -11,6 +11,8 @@
  * After each of the first two, a rebuild from any one target must soon return all of its files,
  * which shows that they are copied and catalogued.
  */
+import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
+import { initArchive, readPolicy } from '../../../host/archiver/commands/setup.js';
 import { MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { QueueingTarget } from '../queueing_target.js';
@@ -19,7 +21,6 @@ import { SimCluster, contentsOf, countBlocks } from '../sim_cluster.js';
 import { Commands } from './commands.js';
 import { policyKeys } from './forms.js';
 import { userFiles } from './history.js';
-import type { Manager } from './manager.js';
 import type { Profile, ProfileName } from './profiles.js';
 import { PROFILES, TargetTiming } from './profiles.js';
 import { Site } from './site.js';
@@ -60,8 +61,8 @@ class ProgressRun {
   private isChaos = true;
   private serial = 0;
 
-  constructor(manager: Manager, { seed, trace, ignore, remote = false }: RunOptions) {
-    const site = this.site = new Site(manager, seed, trace, ignore);
+  constructor({ seed, trace, ignore, remote = false }: RunOptions) {
+    const site = this.site = new Site(seed, trace, ignore);
     const setups = SETUPS.filter((names) => !remote || names.includes('tape'));
     this.names = setups[seed % setups.length] ?? [];
     const profiles = this.names.map((name): Profile => PROFILES[name]);
@@ -88,11 +89,11 @@ class ProgressRun {
   }
 
   async run(): Promise<RunResult> {
-    const { site, site: { manager, violations, counts }, hosts, names } = this;
+    const { site, site: { violations, counts }, hosts, names } = this;
     site.trace(`${site.mounts.length} agents, ${names.join()}; a round is ${this.roundMs} ms`);
     const targets = names.map((name) =>
       `${name}: {${policyKeys(name, site.formOf(name), PROFILES[name].location)}}`);
-    await site.clock.until(manager.initArchive(hosts.effects(), manager.readPolicy(
+    await site.clock.until(initArchive(hosts.effects(), readPolicy(
       Buffer.from(`targets: {${targets.join(', ')}}\nafter: ${AFTER_MS / 1000}s\n`), 'policy')));
     for (const host of site.mounts.keys()) hosts.startAgent(host);
     await site.clock.advance(MINUTE_MS);
@@ -164,12 +165,12 @@ class ProgressRun {
   }
 
   private async release(): Promise<void> {
-    const { site, site: { manager } } = this;
+    const { site } = this;
     // The command then needs a catalogue part.
     for (const path of [...this.files.keys()]) this.rename(site.pick(site.mounts), path);
     await this.watch(this.call('archive release', 0, () => this.hosts.command(async (ctx) => {
       const files = userFiles(site.cluster).map(({ path, node }) => ({ path, ino: node.ino }));
-      await manager.FileCommands.run(ctx, (commands) =>
+      await FileCommands.run(ctx, (commands) =>
         commands.release(files, ({ path }, result) => {
           if ('reason' in result) throw new Error(`${path}: ${result.reason}`);
         }));
@@ -262,6 +263,6 @@ class ProgressRun {
   }
 }
 
-export function simulateProgress(manager: Manager, options: RunOptions): Promise<RunResult> {
-  return new ProgressRun(manager, options).run();
+export function simulateProgress(options: RunOptions): Promise<RunResult> {
+  return new ProgressRun(options).run();
 }

@@ -2,6 +2,7 @@
  * The installation that one run simulates: a volume with two hosts, its targets, and the history.
  * The workload, the faults and the oracles share it.
  */
+import { readPolicy } from '../../../host/archiver/commands/setup.js';
 import type { Effects } from '../../../host/archiver/store/context.js';
 import type { PolicyFile } from '../../../host/archiver/commands/setup.js';
 import type { Clock } from '../../../host/env/clock.js';
@@ -20,7 +21,6 @@ import type { Form } from './forms.js';
 import { NODE_CODEC, PLAIN, formName, isMixed, policyKeys } from './forms.js';
 import type { Blocks, Layout } from './history.js';
 import { History } from './history.js';
-import type { Manager } from './manager.js';
 import { StoredData } from './stored.js';
 
 export const TUNING = {
@@ -149,7 +149,7 @@ export class Site {
   /** Separate from `below`, so that the choice of settings does not shift the other choices. */
   private readonly formBelow: (n: number) => number;
 
-  constructor(readonly manager: Manager, private readonly seed: number,
+  constructor(private readonly seed: number,
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {
     this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
     this.formBelow = seeded(Math.imul(seed + 1, 0x85ebca6b));
@@ -221,7 +221,7 @@ export class Site {
 
   policy({ targets, one, pin, rest }: Layout): PolicyFile {
     const { after, stay, idle, keep, parallel, verifyOnline, maxDelay } = this.settings;
-    return this.manager.readPolicy(Buffer.from(`targets:
+    return readPolicy(Buffer.from(`targets:
 ${targets.map((name) =>
     `  ${name}: {${policyKeys(name, this.formOf(name))}, verify: 80s, parallel: ${parallel}}`)
     .join('\n')}

@@ -4,7 +4,11 @@
  * Invariant: timeouts, leases and the intervals of catalogue parts and gathering are the product's
  * defaults. Only sizes are scaled down, and with slow targets the rate of polls and heartbeats.
  */
-import type { Context, Effects } from '../../../host/archiver/store/context.js';
+import { runAgent } from '../../../host/archiver/agent/agent.js';
+import { runOnce } from '../../../host/archiver/agent/once.js';
+import { Stop } from '../../../host/archiver/stop.js';
+import type { Effects } from '../../../host/archiver/store/context.js';
+import { Context } from '../../../host/archiver/store/context.js';
 import { DEFAULT_TUNING } from '../../../host/archiver/tuning.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { makeLog } from '../../../host/observe/log.js';
@@ -32,22 +36,22 @@ export class TimedHosts {
   }
 
   startAgent(host: number): void {
-    const { site, site: { clock, manager } } = this;
+    const { site, site: { clock } } = this;
     const process = this.agents[host] = this.spawn(host);
-    manager.runAgent(this.effects(process), new manager.Stop(clock)).catch((e: unknown) => {
+    runAgent(this.effects(process), new Stop(clock)).catch((e: unknown) => {
       site.violate('progress', `an agent ended: ${String(e)}`);
     });
   }
 
   /** Runs an administrator's command in its own process. */
   async command<T>(work: (ctx: Context) => Promise<T>, process = this.spawn(0)): Promise<T> {
-    await using ctx = await this.site.manager.Context.open(this.effects(process));
+    await using ctx = await Context.open(this.effects(process));
     return await work(ctx);
   }
 
   /** Starts a random fault that lasts for `ms`. */
   injectFault(ms: number): void {
-    const { site, site: { clock, nowMs, manager } } = this;
+    const { site, site: { clock, nowMs } } = this;
     const [agent, timing] = [site.pick(this.agents), site.pick(this.timings)];
     const [name, inject] = site.pick(Object.entries({
       'killed agent': () => {
@@ -57,7 +61,7 @@ export class TimedHosts {
       },
       'killed command': () => {
         const process = this.spawn(agent.host);
-        this.command((ctx) => manager.runOnce(ctx), process)
+        this.command((ctx) => runOnce(ctx), process)
           .catch((e: unknown) => { site.trace(`once: ${asScoutfsError(e).message}`); });
         clock.after(ms, () => { process.volume.kill(); });
       },

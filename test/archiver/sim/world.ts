@@ -15,6 +15,7 @@
  *
  * Faults can destroy every copy of a file. `limits.ts` lists what the oracles accept.
  */
+import { initArchive } from '../../../host/archiver/commands/setup.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import type { SimMount, SimNode } from '../sim_cluster.js';
 import { countBlocks } from '../sim_cluster.js';
@@ -28,7 +29,6 @@ import type { OnlyFault } from './hosts.js';
 import { Hosts } from './hosts.js';
 import { unhealed } from './kept.js';
 import { mayBeUnreadable } from './limits.js';
-import type { Manager } from './manager.js';
 import { Oracles } from './oracles.js';
 import { Recovery } from './recovery.js';
 import type { Violation } from './site.js';
@@ -88,8 +88,8 @@ class World {
   private readonly admin: Administrator;
   private readonly enabled: readonly Fault[];
 
-  constructor(manager: Manager, private readonly options: RunOptions) {
-    const site = this.site = new Site(manager, options.seed, options.trace, options.ignore);
+  constructor(private readonly options: RunOptions) {
+    const site = this.site = new Site(options.seed, options.trace, options.ignore);
     const isShort = options.only !== undefined;
     site.hasSlowLinks = options.helping === true;
     const parallel = 1 + options.seed % 3;
@@ -124,7 +124,7 @@ class World {
     // Files that are older than the archive: copies and releases begin on a partial catalogue.
     if (this.options.seed % 7 === 5) await site.clock.until(this.workload.writeFiles(10));
     await site.clock.until(
-      site.manager.initArchive(hosts.commandEffects(), site.policy(site.history.layout)));
+      initArchive(hosts.commandEffects(), site.policy(site.history.layout)));
     site.cluster.commitAll();
     site.target('near').objects.set(FOREIGN_KEY, { bytes: Buffer.from('foreign'), state: 'warm' });
     for (const host of [0, 1]) hosts.startAgent(host);
@@ -470,6 +470,6 @@ class World {
   }
 }
 
-export function simulate(manager: Manager, options: RunOptions): Promise<RunResult> {
-  return new World(manager, options).run();
+export function simulate(options: RunOptions): Promise<RunResult> {
+  return new World(options).run();
 }
