@@ -56,6 +56,34 @@ export class History {
     this.changed.clear();
   }
 
+  /** Writes two interim parts: the second continues the first, and the next step neither. */
+  async interim(): Promise<void> {
+    const { head } = this;
+    const ledgers: bigint[] = [];
+    for (let i = 0; i < 2; i++) {
+      await this.change();
+      ledgers.push(...this.a.unwritten);
+      this.head = this.write(this.base);
+    }
+
+    this.head = head;
+    for (const id of ledgers) this.a.unwritten.add(id);
+  }
+
+  /** A clone writes two parts. The volume never has their changes, and reuses their inodes. */
+  async diverge(): Promise<void> {
+    const { nextIno } = this;
+    const changed = [...this.changed];
+    const inodes = [...this.inodes.values()].map((each) => ({ ...each, links: [...each.links] }));
+    await this.interim();
+
+    this.nextIno = nextIno;
+    this.changed.clear();
+    for (const ino of changed) this.changed.add(ino);
+    this.inodes.clear();
+    for (const each of inodes) this.inodes.set(each.ino, each);
+  }
+
   /** Removes most parts before the current base, as `keep` does. */
   expire(): void {
     for (let number = 1; number < this.base; number++) if (this.below(4) > 0) this.lose(number);

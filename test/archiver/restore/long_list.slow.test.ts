@@ -2,19 +2,13 @@
  * `restore` with a list that needs several batches and scratch space. SCOUTFS_SEEDS=N runs more
  * random histories.
  */
-import assert from 'node:assert/strict';
 import * as fs from 'node:fs';
 import t from 'tap';
-import { lastStates } from '../../../host/archiver/catalogue/history.js';
-import { encodeLine } from '../../../host/archiver/catalogue/line.js';
-import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
-import type { Namespace } from '../../../host/archiver/catalogue/snapshot.js';
-import { Snapshot } from '../../../host/archiver/catalogue/snapshot.js';
 import { Timeline } from '../../../host/archiver/catalogue/timeline.js';
 import { SourceList } from '../../../host/archiver/restore/long_list.js';
 import type { Restored } from '../../../host/archiver/restore/restore.js';
 import { seeded } from '../../lib/core.js';
-import { ARCHIVE, DIR, deleted, line } from '../catalogue/crafted.js';
+import { DIR, deleted, line } from '../catalogue/crafted.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import { Archive, archived, file, findings, sourceOf, xattr } from './archive.js';
 import { History } from './history.js';
@@ -103,7 +97,11 @@ t.test('random histories give the same result with every batch size', async (t) 
   for (let seed = 1; seed <= SEEDS; seed++) {
     const [a, below] = [new Archive(t), seeded(seed)];
     const history = new History(a, below);
-    while (history.parts < 25) await history.step();
+    while (history.parts < 25) {
+      if (seed % 2 === 1 && history.parts % 7 === 3) await history.interim();
+      if (seed % 3 === 0 && history.parts % 7 === 6) await history.diverge();
+      await history.step();
+    }
     if (seed % 4 === 0) history.expire();
     const paths = [...history.paths].filter(() => below(3) <= seed % 3);
     const results = [];
@@ -116,25 +114,6 @@ t.test('random histories give the same result with every batch size', async (t) 
         status: result.status, part: result.chain.head.number });
     }
     for (const result of results.slice(1)) t.strictSame(result, results[0], `seed ${seed}`);
-  }
-});
-
-t.test('a timeline finds the same last states as a pass over the parts', async (t) => {
-  for (let seed = 1; seed <= SEEDS; seed++) {
-    const a = new Archive(t);
-    const history = new History(a, seeded(seed));
-    while (history.parts < 25) await history.step();
-    if (seed % 2 === 0) history.expire();
-    const [store, o] = [await PartStore.list([a.near], ARCHIVE), { warn: () => undefined }];
-    const paths = [...history.paths].map((path) => sourceOf(path).names);
-    await using timeline = await Timeline.load(store, memoryScratch, o);
-    const [found, wanted] = [await timeline.lastStates(paths, () => false),
-      await lastStates(store, paths, o)].map((states) => paths.map((path) => {
-      const state = states.get(path);
-      return [path.join('/'), state?.part.number, state?.populated?.part.number,
-        state?.entries.map(({ nlink, inode }) => [inode.ino, inode.version, nlink])].join(' ');
-    }));
-    t.strictSame(found, wanted, `seed ${seed}`);
   }
 });
 
@@ -164,37 +143,6 @@ t.test('the cost of deleted directories is linear, whenever they were deleted', 
   t.strictSame([few.directories, many.directories], [60, 240]);
   t.equal(many.files, few.files, 'scratch files');
   t.ok(many.bytesRead < 6 * few.bytesRead, `${few.bytesRead} and ${many.bytesRead} bytes read`);
-});
-
-async function walkOf(namespace: Namespace, dir = 1): Promise<string[]> {
-  const lines: string[] = [];
-  for await (const { name, nlink, inode } of namespace.children(dir)) {
-    lines.push(`${dir} ${name.toString('hex')} ${nlink} ${encodeLine(inode)}`);
-    if (inode.mode === DIR) lines.push(...await walkOf(namespace, inode.ino));
-  }
-  return lines;
-}
-
-t.test('a view of a timeline equals the snapshot of that part', async (t) => {
-  let views = 0;
-  for (let seed = 1; seed <= SEEDS; seed++) {
-    const a = new Archive(t);
-    const history = new History(a, seeded(seed));
-    while (history.parts < 25) await history.step();
-    if (seed % 2 === 0) history.lose(seed % 25);
-    const [store, o] = [await PartStore.list([a.near], ARCHIVE), { warn: () => undefined }];
-    await using timeline = await Timeline.load(store, memoryScratch, o);
-    for (const part of store.parts) {
-      const view = timeline.viewAt(part);
-      if (view === null) continue;
-      views++;
-      await using snapshot =
-        await Snapshot.load(store, { ...o, scratch: memoryScratch, headId: part.id });
-      assert.deepEqual([view.chain, view.root, await walkOf(view)],
-        [snapshot.chain, snapshot.root, await walkOf(snapshot)]);
-    }
-  }
-  t.ok(views > 10 * SEEDS, `${views} views`);
 });
 
 t.test('one batch of many deleted paths is not resolved once for each part', async (t) => {

@@ -1,0 +1,216 @@
+/**
+ * Compares the views of the catalogue's history with each other, on random histories with interim
+ * parts, diverged branches, and expired, lost and corrupt parts. SCOUTFS_SEEDS=N runs more.
+ */
+import assert from 'node:assert/strict';
+import t from 'tap';
+import { firstCompleteAfter } from '../../../host/archiver/catalogue/chain.js';
+import { decoded, findEarlier } from '../../../host/archiver/catalogue/earlier.js';
+import { lastStates } from '../../../host/archiver/catalogue/history.js';
+import { Excerpt } from '../../../host/archiver/catalogue/index/excerpt.js';
+import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
+import { encodeLine, inoOfLine } from '../../../host/archiver/catalogue/line.js';
+import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
+import { NameHistory } from '../../../host/archiver/catalogue/removal.js';
+import type { Entry, Namespace } from '../../../host/archiver/catalogue/snapshot.js';
+import { Snapshot } from '../../../host/archiver/catalogue/snapshot.js';
+import { Timeline } from '../../../host/archiver/catalogue/timeline.js';
+import { ALL } from '../../../host/archiver/restore/user/rights.js';
+import { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
+import { decodePath } from '../../../host/env/os/path_bytes.js';
+import { seeded } from '../../lib/core.js';
+import { ARCHIVE, DIR, FILE, SYMLINK, keyOf } from '../catalogue/crafted.js';
+import { memoryScratch } from '../catalogue/oracle.js';
+import { BOB } from '../users/in_process.js';
+import { Archive, sourceOf } from './archive.js';
+import { History } from './history.js';
+
+const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? 12);
+const OPTIONS = { scratch: memoryScratch, warn: () => undefined };
+
+interface Sample {
+  seed: number;
+  a: Archive;
+  store: PartStore;
+  paths: (readonly Buffer[])[];
+  timeline: Timeline;
+  /** One for each readable part. */
+  snapshots: Snapshot[];
+  hasAllParts: boolean;
+}
+
+/** Twelve seeds combine three shapes of history with four kinds of loss. */
+async function sampleOf(seed: number): Promise<Sample> {
+  const a = new Archive(t);
+  const history = new History(a, seeded(seed));
+  while (history.parts < 25) {
+    if (seed % 3 >= 1 && history.parts % 9 === 4) await history.interim();
+    if (seed % 3 === 2 && history.parts % 9 === 8) await history.diverge();
+    await history.step();
+  }
+
+  const victim = 1 + seed % 23;
+  if (seed % 4 === 1) history.expire();
+  if (seed % 4 === 2) history.lose(victim);
+  if (seed % 4 === 3) for (const each of [a.near, a.far]) each.objects.get(keyOf(victim))?.bytes.fill(0);
+
+  const store = await PartStore.list([a.near], ARCHIVE);
+  const timeline = await Timeline.load(store, memoryScratch, OPTIONS);
+  const snapshots = await Promise.all(
+    timeline.parts.map(({ id }) => Snapshot.load(store, { ...OPTIONS, headId: id })));
+  const paths = [...history.paths].map((path) => sourceOf(path).names);
+  return { seed, a, store, paths, timeline, snapshots, hasAllParts: seed % 4 === 0 };
+}
+
+const samples: Sample[] = [];
+for (let seed = 1; seed <= SEEDS; seed++) samples.push(await sampleOf(seed));
+
+/** @param compare returns the number of its comparisons, so that it cannot pass without any */
+function onEachSample(title: string, compare: (sample: Sample) => Promise<number>): void {
+  void t.test(title, async (t) => {
+    let count = 0;
+    for (const sample of samples) {
+      await t.resolves(async () => { count += await compare(sample); }, `seed ${sample.seed}`);
+    }
+    t.ok(count > SEEDS, `${count} comparisons`);
+  });
+}
+
+async function walkOf(namespace: Namespace, dir = 1, above: Buffer[] = []):
+Promise<(Entry & { path: Buffer[] })[]> {
+  const entries = [];
+  for await (const entry of namespace.children(dir)) {
+    const path = [...above, entry.name];
+    if (String(path[0]) === '.scoutfs-archive') continue;
+    entries.push({ ...entry, path });
+    if (entry.inode.mode === DIR) entries.push(...await walkOf(namespace, entry.inode.ino, path));
+  }
+  return entries;
+}
+
+const isWhole = ({ chain }: Snapshot): boolean => chain.complete && chain.gaps.length === 0;
+
+onEachSample('a timeline finds the same last states as a pass over the parts', async (s) => {
+  const results =
+    [await s.timeline.lastStates(s.paths, () => false), await lastStates(s.store, s.paths, OPTIONS)];
+  const [found, wanted] = results.map((states) => s.paths.map((path) => {
+    const state = states.get(path);
+    return [path.join('/'), state?.part.number, state?.populated?.part.number,
+      state?.entries.map(({ nlink, inode }) => [inode.ino, inode.version, nlink])].join(' ');
+  }));
+  assert.deepEqual(found, wanted);
+  return s.paths.length;
+});
+
+onEachSample('a view of a timeline equals the snapshot of that part', async (s) => {
+  let count = 0;
+  for (const snapshot of s.snapshots) {
+    const view = s.timeline.viewAt(snapshot.chain.head);
+    if (view === null) continue;
+    assert.deepEqual([view.chain, view.root, await walkOf(view)],
+      [snapshot.chain, snapshot.root, await walkOf(snapshot)]);
+    count++;
+  }
+  return count;
+});
+
+onEachSample('an excerpt gives the same snapshots', async ({ store, paths, snapshots }) => {
+  await using excerpt = await Excerpt.load(store, { ...OPTIONS, paths, withTrees: true });
+  for (const whole of snapshots) {
+    const narrow = await Snapshot.load(excerpt.store, { ...OPTIONS, headId: whole.chain.head.id });
+    assert.deepEqual([narrow.chain, await walkOf(narrow)], [whole.chain, await walkOf(whole)]);
+  }
+  return snapshots.length;
+});
+
+onEachSample('the catalogue begins at a snapshot without gaps', async (s) => {
+  const numbers = [0, 5, 10, 15];
+  for (const number of numbers) {
+    const first = await firstCompleteAfter(s.store, number, OPTIONS.warn);
+    const heads = s.snapshots.filter(isWhole).map(({ chain }) => chain.head)
+      .filter((head) => head.number > number);
+    if (s.hasAllParts) assert.equal(first, heads[0]);
+    else assert.ok(first === null || heads.includes(first));
+  }
+  return numbers.length;
+});
+
+onEachSample('the search for earlier versions offers each copy that a snapshot has', async (s) => {
+  const entries = (await Promise.all(s.snapshots.map((snapshot) => walkOf(snapshot)))).flat();
+  const files = entries.filter(({ inode }) => inode.mode === FILE && inode.xattrs.length > 0);
+  const missed = new Set(files.map(({ inode }) => ({ inode, path: null })));
+  await findEarlier(s.store, [...missed], OPTIONS, (wanted, { inode }) =>
+    encodeLine({ ...inode, links: [] }) === encodeLine(wanted.inode) && missed.delete(wanted));
+  assert.deepEqual([...missed], []);
+  return files.length;
+});
+
+// A symlink needs no copy, so the snapshots alone decide which of its versions can be restored.
+onEachSample('versions lists the symlinks of the snapshots without gaps', async (s) => {
+  const mtimes = new Map<string, Set<bigint>>();
+  for (const snapshot of s.snapshots.filter(isWhole)) {
+    for (const { path, inode } of await walkOf(snapshot)) {
+      if (inode.mode !== SYMLINK) continue;
+      const text = path.map(decodePath).join('/');
+      mtimes.set(text, (mtimes.get(text) ?? new Set<bigint>()).add(inode.mtime));
+    }
+  }
+
+  for (const [path, wanted] of mtimes) {
+    const { versions } = await s.a.versions(path);
+    const symlinks = versions.filter(({ inode }) => inode.mode === SYMLINK);
+    assert.deepEqual(new Set(symlinks.map(({ inode }) => inode.mtime)), wanted, path);
+  }
+  return mtimes.size;
+});
+
+onEachSample('a user may restore all of the newest snapshot, which is public', async (s) => {
+  if (!s.hasAllParts) return 0;
+  const all = (): Promise<number> => Promise.resolve(ALL);
+  const access = new UserAccess(BOB, { rights: all, ofInode: all, ofSuccessor: all, at: async () => null });
+  await using recovery = await s.a.open({ forUser: { access, log: OPTIONS.warn } });
+  await recovery.narrow({ paths: s.paths, withTrees: true });
+
+  const newest = s.snapshots.at(-1) as Snapshot;
+  const entries = await walkOf(newest);
+  for (const { inode, path } of entries) {
+    assert.ok(await access.allows('read', inode, path, newest.chain.head.number), path.join('/'));
+  }
+  return entries.length;
+});
+
+/** `DIR/NAME PART KIND INO` for each name that a line has and the next line of its inode lacks. */
+async function droppedNames(store: PartStore): Promise<string[]> {
+  const namesOf = (inode: InodeLine | null): string[] =>
+    inode?.links.map(({ dir, name }) => `${dir}/${name.toString('hex')}`) ?? [];
+  const names = new Map<number | null, string[]>();
+  const dropped: string[] = [];
+  for (const listed of store.parts) {
+    const part = await store.read(listed, () => undefined);
+    if (part?.header.previous === null) names.clear();
+    for (const text of [...part?.batches() ?? []].flat()) {
+      const ino = inoOfLine(text);
+      const before = names.get(ino) ?? [];
+      const after = namesOf(decoded(text));
+      const kind = after.every((name) => before.includes(name)) ? 'deleted' : 'moved';
+      for (const name of before) {
+        if (!after.includes(name)) dropped.push(`${name} ${listed.number} ${kind} ${ino}`);
+      }
+      names.set(ino, after);
+    }
+  }
+  return dropped;
+}
+
+onEachSample('the events of names are the differences between successive lines', async (s) => {
+  const history = await NameHistory.load(s.store, memoryScratch, OPTIONS);
+  const found: string[] = [];
+  for (let dir = 1; dir < 100; dir++) {
+    for await (const { name, part, kind, ino } of history.eventsIn(dir, 0, Infinity)) {
+      if (kind !== 'deleted' && kind !== 'moved') continue;
+      found.push(`${dir}/${name} ${history.parts[part]?.number} ${kind} ${ino}`);
+    }
+  }
+  assert.deepEqual(found.sort(), (await droppedNames(s.store)).sort());
+  return found.length;
+});
