@@ -16,6 +16,7 @@ import type { PartContents } from './part.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { hasOrderedTimes, partsUpTo } from './part_times.js';
+import { replay } from './replay.js';
 
 const CLOCK_SKEW_MS = 600_000;
 
@@ -100,15 +101,18 @@ async function findHead(store: PartStore, o: ChainOptions, candidates: readonly 
   gaps: string[]): Promise<[ListedPart, PartContents]> {
   let incomplete: [ListedPart, PartContents] | undefined;
   let firstFailure = '';
-  for (const listed of candidates.toReversed()) {
-    const part = await store.read(listed, ({ message }) => {
-      firstFailure ||= `: ${message}`;
-      o.warn(message);
-    });
-    if (part === null) gaps.push(listed.id);
-    else if (part.header.base !== null) return [listed, part];
-    else incomplete ??= [listed, part];
+  const parts = replay(store, {
+    order: 'newestFirst', parts: candidates, warn: o.warn,
+    onUnreadable({ listed, failures: [failure] }) {
+      gaps.push(listed.id);
+      if (failure !== undefined) firstFailure ||= `: ${failure.message}`;
+    },
+  });
+  for await (const { listed, contents } of parts) {
+    if (contents.header.base !== null) return [listed, contents];
+    incomplete ??= [listed, contents];
   }
+
   if (incomplete !== undefined) return incomplete;
   const unreachable = store.unreachable.map((message) => `; ${message}`).join('');
   if (gaps.length > 0) {
@@ -170,17 +174,13 @@ export async function readChain(store: PartStore, o: ChainOptions,
 /** The first part after `number` whose whole chain is listed, and which is not left over alone. */
 export async function firstCompleteAfter(store: PartStore, number: number,
   warn: (message: string) => void): Promise<ListedPart | null> {
-  // For each part, the number of the first predecessor that is missing.
-  const missing = new Map<string, number>();
   let found: ListedPart | null = null;
-  for (const listed of store.parts) {
-    const header = (await store.read(listed, ({ message }) => { warn(message); }))?.header;
-    if (header === undefined) continue;
-    const { previous, base } = header;
-    if (found !== null && (previous === null || missing.has(previous))) return found;
-    const lost = previous === null ? -1 : missing.get(previous) ?? numberOfId(previous);
-    missing.set(listed.id, lost);
-    found = listed.number > number && base !== null && lost < base ? listed : null;
+  const parts = replay(store, { order: 'oldestFirst', onUnreadable: 'skip', warn });
+  for await (const { listed, contents, gap } of parts) {
+    const { previous, base } = contents.header;
+    const followsGap = previous !== null && gap === numberOfId(previous);
+    if (found !== null && !followsGap) return found;
+    found = listed.number > number && base !== null && gap < base ? listed : null;
   }
   return found;
 }

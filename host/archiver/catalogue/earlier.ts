@@ -22,6 +22,7 @@ import { ROOT_INO, decodeLine } from './line.js';
 import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { recordsOf, xattrMap } from './records.js';
+import { replay } from './replay.js';
 
 /** Number, mode and, if it has exactly one that is text, the name of a line as JSON. */
 const HEAD = /^\{"ino":(\d+),"mode":(\d+),(?:"uid":\d+,"gid":\d+,"links":\[\[\d+,("[^"\\]*")\]\])?/;
@@ -207,22 +208,22 @@ async function search<W extends Wanted>(store: PartStore, wanted: readonly W[], 
   accept: (wanted: W, inode: InodeLine, part: ListedPart) => Promise<boolean> | boolean):
 Promise<Searched> {
   const state = new Search(wanted);
-  const parts = store.parts.filter(({ number }) => number <= (o.lastNumber ?? Infinity)).reverse();
   const deferred = new Map<W, [InodeLine, ListedPart][]>();
-  let isAllRead = true;
-  for (const [i, listed] of parts.entries()) {
-    if (state.open.size === 0) break;
-    let mayExist = false as boolean;
-    const part = await store.read(listed, ({ corrupt, message }) => {
-      mayExist ||= !corrupt;
-      o.warn(message);
-    });
-    if (part === null && mayExist) isAllRead = false;
-    const lines = part && linesOf(part, listed, o.warn);
-    if (lines !== null && o.onFormerName !== undefined) {
+  let isAllRead = true as boolean;
+  const { lastNumber = Infinity } = o;
+  const parts = replay(store, {
+    ...o, order: 'newestFirst',
+    parts: wanted.length === 0 ? [] : store.parts.filter(({ number }) => number <= lastNumber),
+    onUnreadable({ mayBeIntact }) { isAllRead &&= !mayBeIntact; },
+  });
+
+  for await (const { listed, contents } of parts) {
+    const lines = linesOf(contents, listed, o.warn);
+    if (lines === null) continue;
+    if (o.onFormerName !== undefined) {
       for (const each of state.learnNames(lines)) o.onFormerName(each, listed);
     }
-    for (const [each, inode, isByPath] of lines === null ? [] : state.matches(lines)) {
+    for (const [each, inode, isByPath] of state.matches(lines)) {
       if (!isByPath || each.inode.links.length === 0) {
         if (await accept(each, inode, listed)) state.open.delete(each);
         continue;
@@ -232,8 +233,9 @@ Promise<Searched> {
         !list.some(([{ ino, ctime }]) => ino === inode.ino && ctime === inode.ctime);
       if (isNew && list.length < DEFERRED_MAX) deferred.set(each, [...list, [inode, listed]]);
     }
-    o.progress?.(i + 1, parts.length);
+    if (state.open.size === 0) break;
   }
+
   for (const each of state.open) {
     for (const [inode, part] of deferred.get(each) ?? []) {
       if (await accept(each, inode, part)) break;
@@ -287,10 +289,11 @@ Promise<Searched & { found: Map<bigint, FoundLedger> }> {
 /** The ledgers of each part after `head`, newest part first. */
 export async function* ledgersAfter(store: PartStore, head: ListedPart,
   warn: SearchOptions['warn']): AsyncGenerator<Map<bigint, InodeLine>> {
-  for (const listed of store.parts.filter(({ number }) => number > head.number).reverse()) {
-    // The selection of `head` has reported the parts that cannot be read.
-    const part = await store.read(listed, () => undefined);
-    const lines = part && linesOf(part, listed, warn);
+  const later = store.parts.filter(({ number }) => number > head.number);
+  // The selection of `head` has reported the parts that cannot be read.
+  const parts = replay(store, { order: 'newestFirst', parts: later, onUnreadable: 'skip' });
+  for await (const { listed, contents } of parts) {
+    const lines = linesOf(contents, listed, warn);
     if (lines === null) continue;
     const ledgers = new Map<bigint, InodeLine>();
     for (const { name, text } of lines.files) {

@@ -8,15 +8,14 @@
  * Invariant: as in a snapshot, a line counts only for the parts whose base includes it. The line
  * that deleted it may be in a part that has expired.
  */
-import { asScoutfsError } from '../../observe/errors.js';
 import { typeOf } from '../volume/file_type.js';
 import type { SearchOptions } from './earlier.js';
 import { decoded } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, inoOfLine } from './line.js';
-import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
+import { replay, validLines } from './replay.js';
 import type { Entry } from './snapshot.js';
 
 type Path = readonly Buffer[];
@@ -67,17 +66,13 @@ class Tracker {
     return inodes;
   }
 
-  /** @throws BAD_CATALOGUE */
-  apply(part: PartContents, number: number): void {
-    if (part.header.previous === null) {
-      this.byPlace.clear();
-      this.byIno.clear();
-      this.parents = new InoBitmap();
-    }
-    for (const lines of part.batches()) for (const text of lines) this.applyLine(text, number);
+  startChain(): void {
+    this.byPlace.clear();
+    this.byIno.clear();
+    this.parents = new InoBitmap();
   }
 
-  private applyLine(text: string, number: number): void {
+  apply(text: string, number: number): void {
     const ino = inoOfLine(text) ?? 0;
     const before = this.byIno.get(ino);
     for (const place of before?.places ?? []) {
@@ -105,24 +100,22 @@ export async function lastStates(store: PartStore, paths: readonly Path[], o: Se
   const texts = new Map(paths.map((path) => [path, path.map((name) => name.toString('latin1'))]));
   const tracker = new Tracker(new Set([...texts.values()].flat()));
   const [found, populated] = [new Map<Path, Found>(), new Map<Path, Found>()];
-  for (const [i, listed] of store.parts.entries()) {
-    const part = await store.read(listed, ({ message }) => { o.warn(message); });
-    if (part === null) continue;
-    try {
-      tracker.apply(part, listed.number);
-    } catch (e) {
-      if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
-      o.warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);
-    }
+
+  const parts = replay(store, { ...o, order: 'oldestFirst', onUnreadable: 'skip' });
+  for await (const { listed, contents, startsChain } of parts) {
+    if (startsChain) tracker.startChain();
+    const warn = (why: string): void => { o.warn(`catalogue part ${listed.number}: ${why}`); };
+    for (const text of validLines(contents, warn)) tracker.apply(text, listed.number);
+
     for (const [path, text] of texts) {
-      const inodes = tracker.resolve(text, part.header.base ?? 0);
+      const inodes = tracker.resolve(text, contents.header.base ?? 0);
       if (inodes === null || inodes.slice(-1).some(isIgnored)) continue;
       const state = { part: listed, root: tracker.root, inodes };
       found.set(path, state);
       if (tracker.parents.has(inodes.at(-1)?.ino ?? ROOT_INO)) populated.set(path, state);
     }
-    o.progress?.(i + 1, store.parts.length);
   }
+
   const stateOf = (path: Path, { part, root, inodes }: Found): LastState => ({ part, root,
     entries: inodes.map((inode, i) =>
       ({ name: path[i] as Buffer, nlink: inode.links.length, inode: { ...inode, links: [] } })),

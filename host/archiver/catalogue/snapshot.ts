@@ -24,6 +24,7 @@ import {
   LineFile, SORTABLE_DIGITS as HEX_DIGITS, Sorter, sortable as hex,
 } from '../spill/sorter.js';
 import { SparseIndex } from '../spill/sparse_index.js';
+import { validLines } from './replay.js';
 
 const STRAY_NAME_BYTES = 200;
 
@@ -179,20 +180,14 @@ export class Snapshot {
     this.chain = await readChain(store, this.o, async (part, done, total) => {
       partAge++;
       let lineAge = 2 ** 40;
-      try {
-        for (const lines of part.batches()) {
-          for (const line of lines) {
-            const ino = inoOfLine(line);
-            if (ino === null) {
-              this.invalid(`part ${part.header.id}`, 'line without an inode number');
-            } else if (byInode.add(hex(ino) + hex(partAge) + hex(lineAge--) + line)) {
-              await byInode.spill();
-            }
-          }
+      const onInvalid = (why: string): void => { this.invalid(`part ${part.header.id}`, why); };
+      for (const line of validLines(part, onInvalid)) {
+        const ino = inoOfLine(line);
+        if (ino === null) {
+          onInvalid('line without an inode number');
+        } else if (byInode.add(hex(ino) + hex(partAge) + hex(lineAge--) + line)) {
+          await byInode.spill();
         }
-      } catch (e) {
-        if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
-        this.invalid(`part ${part.header.id}`, asScoutfsError(e).message);
       }
       this.o.progress?.('reading the catalogue', done, total, 'parts');
     });

@@ -24,6 +24,7 @@ import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.
 import type { PartHeader } from './part.js';
 import { numberOfId } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
+import { replay, validLines } from './replay.js';
 import type { Entry, SnapshotView } from './snapshot.js';
 import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from '../spill/sorter.js';
 import { SparseIndex } from '../spill/sparse_index.js';
@@ -284,32 +285,23 @@ export class Timeline implements AsyncDisposable {
     return null;
   }
 
-  private reportInvalid(part: number, e: unknown): void {
-    const { code, message } = asScoutfsError(e);
-    if (code !== 'BAD_CATALOGUE') throw e;
+  private reportInvalid(part: number, message: string): void {
     this.isComplete = false;
     this.o.warn(`catalogue part ${this.parts[part]?.number}: ${message}`);
   }
 
   private async readParts(store: PartStore, byInode: Sorter): Promise<void> {
-    for (const listed of store.parts) {
-      const part = await store.read(listed, ({ message }) => { this.o.warn(message); });
-      this.isComplete &&= part !== null;
-      if (part === null) continue;
+    const parts = replay(store,
+      { ...this.o, order: 'oldestFirst', onUnreadable: () => { this.isComplete = false; } });
+    for await (const { listed, contents, startsChain } of parts) {
       const i = this.parts.push(listed) - 1;
-      this.chainStarts.push(part.header.previous === null ? i : this.chainStarts.at(-1) ?? 0);
-      this.headers.push(part.header);
-      try {
-        for (const lines of part.batches()) {
-          for (const line of lines) {
-            const text = [hex(inoOfLine(line) ?? 0), hex(i), hex(byInode.count), line].join('');
-            if (byInode.add(text)) await byInode.spill();
-          }
-        }
-      } catch (e) {
-        this.reportInvalid(i, e);
+      this.chainStarts.push(startsChain ? i : this.chainStarts.at(-1) ?? 0);
+      this.headers.push(contents.header);
+
+      for (const line of validLines(contents, (why) => { this.reportInvalid(i, why); })) {
+        const text = [hex(inoOfLine(line) ?? 0), hex(i), hex(byInode.count), line].join('');
+        if (byInode.add(text)) await byInode.spill();
       }
-      this.o.progress?.(i + 1, store.parts.length);
     }
   }
 
@@ -331,7 +323,9 @@ export class Timeline implements AsyncDisposable {
       const line = decodeLine(text.slice(3 * DIGITS));
       if (!('deleted' in line)) inode = line;
     } catch (e) {
-      this.reportInvalid(part, e);
+      const { code, message } = asScoutfsError(e);
+      if (code !== 'BAD_CATALOGUE') throw e;
+      this.reportInvalid(part, message);
     }
     return { ino: parseInt(field(0), 16), part, position: field(2), inode,
       places: new Set(inode && placesOf(inode)) };

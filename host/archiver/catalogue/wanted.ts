@@ -24,6 +24,7 @@ import type { ListedPart, PartStore } from './part_store.js';
 import { SORTABLE_DIGITS as DIGITS, sortable } from '../spill/sorter.js';
 import type { Spill } from '../spill/spill_table.js';
 import { SpillTable } from '../spill/spill_table.js';
+import { replay } from './replay.js';
 
 /** The Bloom filter then passes about 1% of the other names. */
 const FILTER_BYTES_PER_FILE = 8;
@@ -151,15 +152,13 @@ class Excerpts implements AsyncDisposable {
   /** Newest first, because a former name matches only in its own part and in older ones. */
   async read(): Promise<void> {
     const { store, o: { warn } } = this;
-    for (const listed of store.parts.toReversed()) {
-      let mayExist = false as boolean;
-      const part = await store.read(listed, ({ corrupt, message }) => {
-        mayExist ||= !corrupt;
-        warn(message);
-      });
-      if (part === null && mayExist) throw unreadable();
+    const parts = replay(store, {
+      order: 'newestFirst', warn,
+      onUnreadable({ mayBeIntact }) { if (mayBeIntact) throw unreadable(); },
+    });
+    for await (const { listed, contents } of parts) {
       try {
-        if (part !== null) await this.readPart(listed, part);
+        await this.readPart(listed, contents);
       } catch (e) {
         if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
         warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);

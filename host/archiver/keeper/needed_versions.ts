@@ -16,6 +16,7 @@ import { U64Set } from '../../util/u64_set.js';
 import type { RetainedParts } from '../catalogue/catalogue.js';
 import { PartLines, decoded } from '../catalogue/earlier.js';
 import { recordsOf } from '../catalogue/records.js';
+import { replay } from '../catalogue/replay.js';
 import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
 import { SpillTable, containerPrefix } from '../spill/spill_table.js';
 import type { Copy, Ledger } from '../state/ledger.js';
@@ -56,13 +57,18 @@ async function partsForRepair({ catalogue }: Context): Promise<RetainedParts> {
 /** Each segment of each line, newest first. @throws EAGAIN */
 async function* retainedVersions(ctx: Context, { store, parts }: RetainedParts,
   isWanted: (id: bigint) => boolean): AsyncGenerator<Version, void, undefined> {
-  for (const listed of parts.toReversed()) {
-    ctx.stop.check();
-    const outages: string[] = [];
-    const part = await store.read(listed, (f) => { if (!f.corrupt) outages.push(f.message); });
-    if (part === null && outages.length > 0) throw errnoError('EAGAIN', outages.join('; '));
-    if (part === null) continue;
-    const lines = new PartLines(part);
+  ctx.stop.check();
+  const retained = replay(store, {
+    order: 'newestFirst', parts,
+    progress() { ctx.stop.check(); },
+    onUnreadable({ failures }) {
+      const outages = failures.filter(({ corrupt }) => !corrupt).map(({ message }) => message);
+      if (outages.length > 0) throw errnoError('EAGAIN', outages.join('; '));
+    },
+  });
+
+  for await (const { contents } of retained) {
+    const lines = new PartLines(contents);
     for (const { text } of lines.files) {
       const mayMatter = [...text.matchAll(QUOTED_ID)].some(([, id = '']) => isWanted(BigInt(id)));
       const inode = mayMatter ? decoded(text) : null;

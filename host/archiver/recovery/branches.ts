@@ -8,6 +8,7 @@
  */
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart, PartStore } from '../catalogue/part_store.js';
+import { replay } from '../catalogue/replay.js';
 import { StateFiles } from '../catalogue/state.js';
 import type { Volume } from '../volume/volume.js';
 
@@ -43,9 +44,11 @@ export async function findDivergence(volume: Volume, store: PartStore,
   await using files = await StateFiles.open(volume);
   const [{ head: own }, successors] = [await files.read(), new Set<string>()];
   if (own === null) return { branches: [], successors };
-  const [branches, branchOf] = [[] as Branch[], new Map<string, Branch>()];
-  for (const part of await foreignParts(volume, store)) {
-    const previous = (await store.read(part, ({ message }) => { warn(message); }))?.header.previous;
+
+  const branches: Branch[] = [];
+  const branchOf = new Map<string, Branch>();
+  /** @param previous undefined if the part is unreadable */
+  const assign = (part: ListedPart, previous: string | null | undefined): void => {
     const before = previous == null ? undefined : store.find(previous);
     const isLinkLost = previous !== null && previous !== own && before === undefined;
     const isBeside = part.number <= numberOfId(own) ||
@@ -57,13 +60,23 @@ export async function findDivergence(volume: Volume, store: PartStore,
       branch = { head: part, sharedMs: before?.timeMs ?? 0 };
       branches.push(branch);
     }
-    if (branches.length === 0) break;
+    if (branches.length === 0) return;
     if (branch === undefined) {
       successors.add(part.id);
     } else {
       if (previous !== undefined) branch.head = part;
       branchOf.set(part.id, branch);
     }
-  }
+  };
+  const assignAll = async (parts: readonly ListedPart[]): Promise<void> => {
+    const readable = replay(store, { order: 'oldestFirst', parts, warn,
+      onUnreadable({ listed }) { assign(listed, undefined); } });
+    for await (const { listed, contents } of readable) assign(listed, contents.header.previous);
+  };
+
+  // The first foreign part shows whether the histories have diverged.
+  const foreign = await foreignParts(volume, store);
+  await assignAll(foreign.slice(0, 1));
+  if (branches.length > 0) await assignAll(foreign.slice(1));
   return { branches, successors };
 }

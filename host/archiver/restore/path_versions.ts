@@ -23,6 +23,7 @@ import type { PartContents } from '../catalogue/part.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { hasOrderedTimes } from '../catalogue/part_times.js';
+import { replay } from '../catalogue/replay.js';
 import { typeOf } from '../volume/file_type.js';
 import { Holdings } from './holdings.js';
 import type { Recovery } from './recovery.js';
@@ -56,8 +57,6 @@ interface State {
   /** The latest lines that have a name of the path, by inode number; the latest of them last. */
   lines: ReadonlyMap<number, Line>;
   root: InodeLine | null;
-  /** The number of the newest part on the chain that is missing or flawed; -1 if there is none. */
-  lost: number;
 }
 
 /** What `restore` finds if it selects a part. */
@@ -80,7 +79,7 @@ function stateAfter(before: State, part: PartContents, path: Path): State {
       lines.set(inode.ino, { inode, text, number });
     }
   }
-  return { lines, root, lost: before.lost };
+  return { lines, root };
 }
 
 /** As in a snapshot, the latest line gets a name, and a directory has only its first. */
@@ -122,21 +121,25 @@ class Lister {
 
   async resolveAll(path: Path): Promise<void> {
     const { recovery: { access, store, warn }, excerpt } = this;
-    const states = new Map<string, State>();
-    let [epoch, lastText] = [0, ''];
-    for (const listed of store.parts) {
-      const part = await store.read(listed, ({ message }) => { warn(message); });
-      if (excerpt.isFlawed(listed)) warn(`catalogue part ${listed.number} has invalid lines`);
-      if (part === null || excerpt.isFlawed(listed)) {
-        this.isComplete = false;
-        continue;
-      }
+    for (const { number } of store.parts.filter((part) => excerpt.isFlawed(part))) {
+      warn(`catalogue part ${number} has invalid lines`);
+      this.isComplete = false;
+    }
+    const parts = replay(store, {
+      order: 'oldestFirst', parts: store.parts.filter((part) => !excerpt.isFlawed(part)), warn,
+      onUnreadable: () => { this.isComplete = false; },
+    });
+
+    const states = new Map<string | null, State>();
+    let epoch = 0;
+    let lastText = '';
+    for await (const { listed, contents: part, gap } of parts) {
       const { previous, base } = part.header;
-      const state = stateAfter(states.get(previous ?? '') ?? { lines: new Map(), root: null,
-        lost: previous === null ? -1 : numberOfId(previous) }, part, path);
+      const before = states.get(previous) ?? { lines: new Map(), root: null };
+      const state = stateAfter(before, part, path);
       states.set(listed.id, state);
-      let found = base === null || state.lost >= base ? null
-        : resolve(state, path, listed.number);
+
+      let found = base === null || gap >= base ? null : resolve(state, path, listed.number);
       if (found && await access?.mayRestore(state.root, found.entries, listed.number) === false) {
         found = null;
       }

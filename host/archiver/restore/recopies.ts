@@ -9,6 +9,7 @@
 import { PartLines, decoded } from '../catalogue/earlier.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
+import { replay } from '../catalogue/replay.js';
 import type { FileRecord } from '../state/record.js';
 import { CONFLICT, hasSameBytes } from '../state/record.js';
 import type { Holdings } from './holdings.js';
@@ -42,9 +43,10 @@ export class Recopies {
   private async read(): Promise<Map<string, string>> {
     const { atMs = Infinity, store, warn } = this.recovery;
     const lines = new Map<string, string>();
-    for (const listed of store.parts.filter(({ timeMs }) => timeMs > atMs)) {
-      const part = await store.read(listed, ({ message }) => { warn(message); });
-      for (const { text } of part === null ? [] : new PartLines(part).files) {
+    const later = store.parts.filter(({ timeMs }) => timeMs > atMs);
+    const parts = replay(store, { order: 'oldestFirst', parts: later, onUnreadable: 'skip', warn });
+    for await (const { contents } of parts) {
+      for (const { text } of new PartLines(contents).files) {
         const line = RECOPY.test(text) && !text.includes(CONFLICT) ? decoded(text) : null;
         const record = line && currentRecord(line);
         if (line === null || record === null) continue;

@@ -264,7 +264,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'a new target gets no earlier versions',
     test: ['needed.slow', 'only to the targets of their rules'],
     years: { event: 'two-rules', check: 'version lost' },
-    edits: [['keeper/needed_versions.js', 'parts.toReversed()', '[]']] },
+    edits: [['keeper/needed_versions.js', 'new PartLines(contents)', '({ files: [] })']] },
   { name: 'the audit misses what a rolled-back target has lost',
     test: ['needed.slow', 'rolled back is compared'],
     years: { event: 'rollback', check: 'version lost' },

@@ -27,6 +27,7 @@ import type { ListedPart, ReadFailure } from '../part_store.js';
 import { PartStore } from '../part_store.js';
 import { containersOf } from '../records.js';
 import { LineFile, Sorter } from '../../spill/sorter.js';
+import { replay } from '../replay.js';
 import { bytesOf, isUnreadable, listedTables, openTable, sharesOf } from './listing.js';
 import type { Share } from './records.js';
 import {
@@ -330,14 +331,16 @@ export class Excerpt implements AsyncDisposable {
   private async indexOthers(writer: TableWriter): Promise<Share> {
     const { whole, o } = this;
     await using builder = new TableBuilder(o.scratch, SORT_CHARS);
-    const others = whole.parts.filter(({ id }) => !this.indexed.has(id));
-    for (const [i, listed] of others.entries()) {
-      const failures: ReadFailure[] = [];
+    const others = replay(whole, {
+      order: 'oldestFirst', parts: whole.parts.filter(({ id }) => !this.indexed.has(id)),
+      onUnreadable: ({ listed, failures }) => { this.failures.set(listed.id, failures); },
+      progress: (done, total) => o.progress?.('reading the catalogue', done, total, 'parts'),
+    });
+    for await (const { listed, failures, contents } of others) {
       this.failures.set(listed.id, failures);
-      const part = await whole.read(listed, (failure) => failures.push(failure));
-      if (part !== null) await builder.add(part);
-      o.progress?.('reading the catalogue', i + 1, others.length, 'parts');
+      await builder.add(contents);
     }
+
     const table = await builder.finish(whole.archive, writer);
     for (const part of table.parts) this.indexed.set(part.id, part);
     return { table, parts: new Map(table.parts.map((part) => [part.id, part])) };

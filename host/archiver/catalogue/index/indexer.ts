@@ -21,6 +21,7 @@ import { isFatal } from '../../stop.js';
 import type { Catalogue } from '../catalogue.js';
 import { numberOfId } from '../part.js';
 import type { ListedPart, PartStore } from '../part_store.js';
+import { replay } from '../replay.js';
 import type { ReplicaDeps } from './index_replicas.js';
 import { IndexReplicas, isCorrupt } from './index_replicas.js';
 import { bytesOf, listedTables, sharesOf } from './listing.js';
@@ -120,16 +121,19 @@ class Pass {
     const pending = store.parts.filter(({ id, timeMs }) =>
       !indexed.has(id) && !this.skipped.has(id) && isOlder(timeMs, d.now(), limits.ageMs));
     if (!isEnough(pending.map(sizeOf))) return false;
+
+    // The maintenance of the catalogue reports unknown parts, and repairs corrupt ones.
+    const known = store.withReader(async (listed, onFailure) => {
+      d.stop.check();
+      return await d.knows?.(listed) === false ? null : await store.read(listed, onFailure);
+    });
     return this.write('index new parts', async (writer) => {
       await using builder = new TableBuilder(this.scratch);
-      for (const listed of pending) {
+      const parts = replay(known, { order: 'oldestFirst', parts: pending,
+        onUnreadable: ({ listed }) => { this.skipped.add(listed.id); } });
+      for await (const { contents } of parts) {
+        await builder.add(contents);
         if (builder.chars >= limits.sortChars && isEnough(builder.parts)) break;
-        d.stop.check();
-        // The maintenance of the catalogue reports unknown parts, and repairs corrupt ones.
-        const part = await d.knows?.(listed) === false ? null
-          : await store.read(listed, () => undefined);
-        if (part === null) this.skipped.add(listed.id);
-        else await builder.add(part);
       }
       return isEnough(builder.parts)
         ? await builder.finish(store.archive, writer, this.checkStop) : null;

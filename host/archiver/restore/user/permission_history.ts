@@ -11,6 +11,7 @@ import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO } from '../../catalogue/line.js';
 import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
+import { replay } from '../../catalogue/replay.js';
 import { DAY_MS } from '../../tuning.js';
 import { typeOf } from '../../volume/file_type.js';
 import { Revocations, inodeKey as keyOf } from './revocations.js';
@@ -52,12 +53,12 @@ export class PermissionHistory {
 
   /** @param store an excerpt must be one `withAncestors` */
   async read(store: PartStore, warn: (message: string) => void): Promise<void> {
-    for (const listed of store.parts) {
-      const part = await store.read(listed, ({ message }) => { warn(message); });
-      for (const lines of part?.batches() ?? []) {
+    const parts = replay(store, { order: 'oldestFirst', onUnreadable: 'skip', warn });
+    for await (const { listed, contents } of parts) {
+      for (const lines of contents.batches()) {
         for (const inode of lines.map(decoded)) if (inode !== null) this.add(inode, listed.number);
       }
-      if (part !== null) this.noteDeferred(listed, part.header.deferred ?? []);
+      this.noteDeferred(listed, contents.header.deferred ?? []);
       this.opened.clear();
     }
     await this.revocations.read(store);

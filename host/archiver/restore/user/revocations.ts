@@ -14,6 +14,7 @@ import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
 import type { PartStore } from '../../catalogue/part_store.js';
+import { replay } from '../../catalogue/replay.js';
 import { typeOf } from '../../volume/file_type.js';
 import { ALL, READ, SEARCH, rightsTo } from './rights.js';
 
@@ -122,11 +123,12 @@ export class Revocations {
     const unknown = [...this.children.keys()].filter((ino) => !everOpen.has(ino));
     this.everClosed = this.withDescendants([...everClosed, ...unknown], () => true);
     this.everOpen = this.withDescendants([ROOT_INO], (ino) => everOpen.has(ino));
-    for (const listed of store.parts) {
-      const part = await store.read(listed, () => undefined);
+
+    const parts = replay(store, { order: 'oldestFirst', onUnreadable: 'skip' });
+    for await (const { listed, contents, startsChain } of parts) {
       // A rebuild reuses inode numbers.
-      if (part?.header.previous === null) this.endChain();
-      for (const lines of part?.batches() ?? []) {
+      if (startsChain) this.endChain();
+      for (const lines of contents.batches()) {
         for (const text of lines) this.add(inoOfLine(text) ?? 0, decoded(text), listed.number);
       }
       // The order of the changes within a part is unknown.

@@ -21,6 +21,7 @@ import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
 import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
+import { replay } from '../../catalogue/replay.js';
 import { SORTABLE_DIGITS, sortable } from '../../spill/sorter.js';
 import type { SpillTable } from '../../spill/spill_table.js';
 import { typeOf } from '../../volume/file_type.js';
@@ -168,20 +169,18 @@ export class Successors {
   private async survey(store: PartStore):
   Promise<{ chains: ListedPart[][]; stateDir: InodeLine | null; hasRestarted: boolean }> {
     const chains: ListedPart[][] = [];
-    let [ids, stateDir, hasRestarted] = [new Set<string | null>(), null as InodeLine | null, false];
-    for (const listed of store.parts) {
-      const part = await store.read(listed, () => undefined);
-      if (part === null) continue;
-      const { previous } = part.header;
-      if (previous === null || !ids.has(previous)) {
+    let stateDir: InodeLine | null = null;
+    let hasRestarted = false;
+    const parts = replay(store, { order: 'oldestFirst', onUnreadable: 'skip' });
+    for await (const { listed, contents, branch, startsChain } of parts) {
+      if (branch === chains.length) {
         chains.push([]);
-        // Interim parts share the predecessor of their regular part, which may have expired.
-        [ids, stateDir] = [new Set([previous]), null];
+        stateDir = null;
       }
-      hasRestarted ||= previous === null && listed.number > 1;
-      ids.add(listed.id);
-      chains.at(-1)?.push(listed);
-      for (const lines of part.batches()) {
+      chains[branch]?.push(listed);
+      hasRestarted ||= startsChain && listed.number > 1;
+
+      for (const lines of contents.batches()) {
         for (const inode of lines.filter((text) => text.includes(STATE_DIR)).map(decoded)) {
           const link = inode?.links[0];
           if (link?.dir === ROOT_INO && link.name.toString() === STATE_DIR) stateDir = inode;
@@ -194,8 +193,9 @@ export class Successors {
   private async readChain(store: PartStore, parts: readonly ListedPart[], lines: SpillTable):
   Promise<Directories> {
     const directories = new Directories();
-    for (const listed of parts) {
-      for (const batch of (await store.read(listed, () => undefined))?.batches() ?? []) {
+    const chain = replay(store, { order: 'oldestFirst', parts, onUnreadable: 'skip' });
+    for await (const { listed, contents } of chain) {
+      for (const batch of contents.batches()) {
         for (const text of batch) {
           const [ino, inode] = [inoOfLine(text) ?? 0, decoded(text)];
           if (inode !== null && !isFollowed(inode)) continue;
