@@ -1,25 +1,44 @@
 /**
- * Chooses between the volume's policy and the one that was given to `adopt`. Either can be the
+ * Decides which policy `adopt` uses: the volume's, or the one that it was given. Either can be the
  * older one, so the catalogue parts on their targets decide.
  *
  * Invariants
- *   - it changes neither the policy nor a target
  *   - a given target is left out only if it has no foreign part that the volume's targets lack
  *   - only a dump that has archived nothing since its load gives up a target
  */
-import { errnoError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { PartStore } from '../catalogue/part_store.js';
 import { locationOf } from '../commands/moved_targets.js';
 import { checkAgentsFollow } from '../commands/older_agents.js';
+import type { PolicyFile } from '../commands/setup.js';
+import { storePolicy } from '../commands/setup.js';
 import type { Policy } from '../policy/policy.js';
 import type { Recovery } from '../restore/recovery.js';
-import type { Context } from '../store/context.js';
+import { NOT_INITIALIZED } from '../state/state.js';
+import type { Effects } from '../store/context.js';
+import { Context } from '../store/context.js';
+import { restoreIdentity } from './adopt.js';
 import { findDivergence, foreignParts } from './branches.js';
 import { findFork } from './fork.js';
 import { checkSuccession } from './succession.js';
 
+/** A policy file or a recovery kit, with the steps that concern this host. */
+export interface GivenPolicy extends PolicyFile {
+  /** Only a kit has one. */
+  archiveId: string | null;
+  /** Whether a policy differs from it only in white space. */
+  matches(text: string): boolean;
+  /** @throws if this host cannot use the policy safely */
+  checkHost(): Promise<unknown>;
+  installKeys(): void;
+  /** @param archiveId null to take it from the targets */
+  openTargets(archiveId: string | null): Promise<Recovery>;
+  /** Runs `store`, and lets unprivileged programs see whether the volume has targets. */
+  publishing(store: () => Promise<void>): Promise<void>;
+}
+
 /** The names of the targets of `policy` whose locations `other` lacks. */
-export function targetsOnlyIn(policy: Policy, other: Policy): string[] {
+function targetsOnlyIn(policy: Policy, other: Policy): string[] {
   const known = new Set(other.targets.map(locationOf));
   return policy.targets.filter((spec) => !known.has(locationOf(spec))).map(({ name }) => name);
 }
@@ -57,4 +76,52 @@ Promise<boolean> {
   throw errnoError('EINVAL', `target ${added.join(', ')} of the given policy has catalogue parts `
     + "that the volume's targets lack: add it to the policy that 'scoutfs archive policy' prints, "
     + "store that with 'scoutfs archive policy FILE', and run this command again");
+}
+
+/** @returns whether a target of the given policy is unreachable */
+async function choosePolicy(ctx: Context, given: GivenPolicy, allowGaps: boolean):
+Promise<boolean> {
+  const added = targetsOnlyIn(given.policy, ctx.policy);
+  await using recovery = added.length === 0 ? null : await given.openTargets(ctx.archive.id);
+  const mayBeStale = recovery !== null && recovery.store.unreachable.length > 0;
+  if (recovery === null || !await needsGivenPolicy(ctx, recovery, allowGaps)) {
+    ctx.log.warn("using the volume's own policy; change it with 'scoutfs archive policy FILE'");
+    return mayBeStale;
+  }
+
+  await given.checkHost();
+  const leaving = targetsOnlyIn(ctx.policy, given.policy);
+  await given.publishing(() => storePolicy(ctx, given.text, []));
+
+  const unused = `; the dump's target ${leaving.join(', ')} is no longer used`;
+  ctx.log.warn('stored the given policy, because the archive was continued on target '
+    + added.join(', ') + (leaving.length > 0 ? unused : ''));
+  return mayBeStale;
+}
+
+/**
+ * Stores the given policy if the volume has none, or an outdated one.
+ * @returns whether a target of the given policy is unreachable
+ */
+export async function applyGivenPolicy(effects: Effects, given: GivenPolicy, allowGaps: boolean):
+Promise<boolean> {
+  await using ctx = await Context.open(effects).catch((e: unknown) => {
+    if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
+    return null;
+  });
+  if (ctx === null) {
+    await given.checkHost();
+    given.installKeys();
+    await using recovery = await given.openTargets(given.archiveId);
+    await restoreIdentity(recovery, effects.volume, given.text);
+    return false;
+  }
+
+  if (given.archiveId !== null && given.archiveId !== ctx.archive.id) {
+    throw errnoError('EINVAL', 'the recovery kit belongs to another archive; use the kit of '
+      + `archive ${ctx.archive.id}`);
+  }
+  given.installKeys();
+  if (given.matches(ctx.policyText)) return false;
+  return await choosePolicy(ctx, given, allowGaps);
 }
