@@ -38,9 +38,9 @@ import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { holdFor } from './keep_change.js';
 import { keyChangeWarnings } from './key_warnings.js';
-import { checkNoLastCatalogue, checkNoLastCopy, targetsWithCopies } from './last_copies.js';
-import { checkNoLastParts, checkNoLastVersion, forgottenName } from './last_versions.js';
-import { checkMovedTargets } from './moved_targets.js';
+import { checkNoLastCatalogue, checkNoLastCopy, targetsWithCopies } from './losses/files.js';
+import { checkNoLastParts, checkNoLastVersion, forgottenName } from './losses/versions.js';
+import { checkMovedTargets } from './losses/moved.js';
 import { checkAgentsFollow } from './older_agents.js';
 
 const STORED_TEXT_BYTES_MAX = 65_000;

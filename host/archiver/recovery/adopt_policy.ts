@@ -8,7 +8,7 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { PartStore } from '../catalogue/part_store.js';
-import { locationOf } from '../commands/moved_targets.js';
+import { locationOf } from '../commands/losses/moved.js';
 import { checkAgentsFollow } from '../commands/older_agents.js';
 import type { PolicyFile } from '../commands/setup.js';
 import { storePolicy } from '../commands/setup.js';

@@ -1,7 +1,7 @@
 /** During its first base, a rebuilt volume stays recoverable, with the copies that it repairs. */
 import t from 'tap';
 import { selectHead } from '../../../host/archiver/catalogue/chain.js';
-import { checkNoLastCatalogue } from '../../../host/archiver/commands/last_copies.js';
+import { checkNoLastCatalogue } from '../../../host/archiver/commands/losses/files.js';
 import { Healer } from '../../../host/archiver/keeper/heal.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
 import { Context } from '../../../host/archiver/store/context.js';

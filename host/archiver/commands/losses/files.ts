@@ -5,19 +5,19 @@
  * Invariant: a target cannot leave while it has the last copy of a released file, or of an online
  * one that does not match that copy now. No option overrides that.
  */
-import { errnoError } from '../../observe/errors.js';
-import { U64Set } from '../../util/u64_set.js';
-import type { ListedPart, PartStore, ReadFailure } from '../catalogue/part_store.js';
-import type { Copy } from '../state/ledger.js';
-import { countsForPolicy, ledgerIds, readLedger } from '../state/ledger.js';
-import { membersOf, referencedContainers } from '../state/members.js';
+import { errnoError } from '../../../observe/errors.js';
+import { U64Set } from '../../../util/u64_set.js';
+import type { ListedPart, PartStore, ReadFailure } from '../../catalogue/part_store.js';
+import type { Copy } from '../../state/ledger.js';
+import { countsForPolicy, ledgerIds, readLedger } from '../../state/ledger.js';
+import { membersOf, referencedContainers } from '../../state/members.js';
 import { readConflict, readRecords, recordFor, recordName, referenceName }
-  from '../state/record.js';
-import type { Context } from '../store/context.js';
-import { describeFile, holds } from '../store/inspect.js';
-import { probeCopy } from '../store/objects.js';
-import { FileCommands } from './file_commands.js';
-import { restoreReferences } from './unreferenced.js';
+  from '../../state/record.js';
+import type { Context } from '../../store/context.js';
+import { describeFile, holds } from '../../store/inspect.js';
+import { probeCopy } from '../../store/objects.js';
+import { FileCommands } from '../file_commands.js';
+import { restoreReferences } from './unrecorded.js';
 
 /** Online files that are collected before they are compared; bounds memory. */
 const UNVERIFIED_MAX = 100_000;

@@ -5,16 +5,16 @@
  * Invariant: losing an xattr changes the inode, so such a file is ahead of the copy cursor, or the
  * copy pass has repaired it or marked it as failed.
  */
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { inBatches, mapAhead } from '../../util/async.js';
-import { isBusy } from '../state/busy.js';
-import { ALL_SHARES, Cursor } from '../state/cursor.js';
-import { FAILED, readRecords, recordFor, setReferences } from '../state/record.js';
-import { isFatal } from '../stop.js';
-import type { Context } from '../store/context.js';
-import { describeFile } from '../store/inspect.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
+import { asScoutfsError, errnoError } from '../../../observe/errors.js';
+import { inBatches, mapAhead } from '../../../util/async.js';
+import { isBusy } from '../../state/busy.js';
+import { ALL_SHARES, Cursor } from '../../state/cursor.js';
+import { FAILED, readRecords, recordFor, setReferences } from '../../state/record.js';
+import { isFatal } from '../../stop.js';
+import type { Context } from '../../store/context.js';
+import { describeFile } from '../../store/inspect.js';
+import { InodeBatch } from '../../volume/inode_batch.js';
+import type { Inode } from '../../volume/volume.js';
 
 /** Files whose records are searched in one pass over the catalogue. */
 const SEARCH_FILES = 100_000;

@@ -5,19 +5,19 @@
  * Invariant: nothing is marked here, because the ledgers still describe the old location. The
  * audit that follows every change of the policy does that.
  */
-import { errnoError } from '../../observe/errors.js';
-import { counted } from '../../util/text.js';
-import { Inventory } from '../catalogue/inventory.js';
-import { PartStore } from '../catalogue/part_store.js';
-import { usableCopies } from '../keeper/needed_versions.js';
-import type { Policy, TargetSpec } from '../policy/policy.js';
-import type { TargetPool } from '../pool/target_pool.js';
-import type { Copy } from '../state/ledger.js';
-import { isRetained, storedOf } from '../state/ledger.js';
-import type { Context } from '../store/context.js';
-import { walkLedgers } from '../store/ledger_walk.js';
-import { probeCopy } from '../store/objects.js';
-import { unlessMissing } from '../targets/target.js';
+import { errnoError } from '../../../observe/errors.js';
+import { counted } from '../../../util/text.js';
+import { Inventory } from '../../catalogue/inventory.js';
+import { PartStore } from '../../catalogue/part_store.js';
+import { usableCopies } from '../../keeper/needed_versions.js';
+import type { Policy, TargetSpec } from '../../policy/policy.js';
+import type { TargetPool } from '../../pool/target_pool.js';
+import type { Copy } from '../../state/ledger.js';
+import { isRetained, storedOf } from '../../state/ledger.js';
+import type { Context } from '../../store/context.js';
+import { walkLedgers } from '../../store/ledger_walk.js';
+import { probeCopy } from '../../store/objects.js';
+import { unlessMissing } from '../../targets/target.js';
 
 interface Lack {
   target: string;

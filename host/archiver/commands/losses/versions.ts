@@ -8,27 +8,27 @@
  *   - a version is safe only if a remaining target shows an object with it now
  *   - a leaving target that is silent counts as having what its ledgers say
  */
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { inBatches } from '../../util/async.js';
-import { counted, printable } from '../../util/text.js';
-import { U64Set } from '../../util/u64_set.js';
-import type { RetainedParts } from '../catalogue/catalogue.js';
-import { isNotOwner } from '../catalogue/catalogue.js';
-import { findLedgers } from '../catalogue/earlier.js';
-import type { Version } from '../keeper/needed_versions.js';
+import { asScoutfsError, errnoError } from '../../../observe/errors.js';
+import { inBatches } from '../../../util/async.js';
+import { counted, printable } from '../../../util/text.js';
+import { U64Set } from '../../../util/u64_set.js';
+import type { RetainedParts } from '../../catalogue/catalogue.js';
+import { isNotOwner } from '../../catalogue/catalogue.js';
+import { findLedgers } from '../../catalogue/earlier.js';
+import type { Version } from '../../keeper/needed_versions.js';
 import { containersWithoutLedger, readVersions, targetsWithout, usableCopies, versionsIn }
-  from '../keeper/needed_versions.js';
-import type { Copy, Ledger } from '../state/ledger.js';
-import { containerOfKey, isReadable, isRetained, isUnused, readLedger } from '../state/ledger.js';
-import type { Context } from '../store/context.js';
-import { holds } from '../store/inspect.js';
-import { keepInForce } from '../store/keep.js';
-import { walkLedgers } from '../store/ledger_walk.js';
-import { LEDGERS_PER_SEARCH } from '../store/mender.js';
-import { probeCopy, requestRepair } from '../store/objects.js';
-import { unknownObjects } from '../store/verify.js';
-import { failureOf } from '../targets/target.js';
-import { leavingPart, targetsWithCopies } from './last_copies.js';
+  from '../../keeper/needed_versions.js';
+import type { Copy, Ledger } from '../../state/ledger.js';
+import { containerOfKey, isReadable, isRetained, isUnused, readLedger } from '../../state/ledger.js';
+import type { Context } from '../../store/context.js';
+import { holds } from '../../store/inspect.js';
+import { keepInForce } from '../../store/keep.js';
+import { walkLedgers } from '../../store/ledger_walk.js';
+import { LEDGERS_PER_SEARCH } from '../../store/mender.js';
+import { probeCopy, requestRepair } from '../../store/objects.js';
+import { unknownObjects } from '../../store/verify.js';
+import { failureOf } from '../../targets/target.js';
+import { leavingPart, targetsWithCopies } from './files.js';
 
 const WAY_OUT = "run 'scoutfs archive run --once' or wait for the agent; or give them up with "
   + '--confirm';
