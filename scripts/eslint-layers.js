@@ -12,7 +12,7 @@
  * clock. The exceptions for files and child processes are listed below.
  *
  * `destruction`: in the archive manager, only reclaim/ frees a file's blocks or deletes an object.
- * The exceptions are listed below.
+ * The exceptions are listed below. Only the survey of losses obtains a permit to change the policy.
  */
 import { dirname, join, relative, resolve, sep } from 'node:path';
 
@@ -57,6 +57,7 @@ const MAY_DESTROY = ['reclaim/',
   'catalogue/maintain.ts', 'catalogue/index/index_replicas.ts',
   // Superseded owner records.
   'keeper/owner_renewal.ts'];
+const SURVEY = 'host/archiver/commands/losses/survey.ts';
 const RANDOM_NAMES = new Set(['randomBytes', 'randomUUID', 'randomInt', 'randomFillSync']);
 
 /** Path of a linted file relative to the repository, with forward slashes. */
@@ -200,11 +201,18 @@ const destruction = {
     const from = repoPath(context);
     const { program, getTypeAtLocation } = context.sourceCode.parserServices;
     const isIn = (path, prefix) => path.includes(`host/archiver/${prefix}`);
-    if (!from.startsWith('host/') || MAY_DESTROY.some((prefix) => isIn(from, prefix))) return {};
+    if (!from.startsWith('host/')) return {};
+    const permits = {
+      'ImportSpecifier[imported.name="judgeChange"]'(node) {
+        if (from !== SURVEY) context.report({ node, message: `take a permit from ${SURVEY}` });
+      },
+    };
+    if (MAY_DESTROY.some((prefix) => isIn(from, prefix))) return permits;
     const report = (node, name) => {
       context.report({ node, message: `${name} destroys data: only host/archiver/reclaim may` });
     };
     return {
+      ...permits,
       ImportSpecifier(node) {
         if (node.imported.name === 'deleteObject') report(node, 'deleteObject');
       },

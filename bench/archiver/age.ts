@@ -30,6 +30,7 @@ import { ContainerWriter } from '../../host/archiver/format/container.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { Keeper } from '../../host/archiver/agent/keeper.js';
+import { permitChange } from '../../host/archiver/commands/losses/survey.js';
 import { Merger } from '../../host/archiver/keeper/merge.js';
 import { sweep } from '../../host/archiver/reclaim/sweep.js';
 import {
@@ -200,7 +201,8 @@ class Archive {
       index: { scratch: realScratch } };
     await using setup = await Context.open({ ...effects,
       openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }) });
-    await setup.state.setPolicy(`${setup.policyText}keep: 3650d\n`);
+    await setup.state.setPolicy(await permitChange(setup,
+      { command: 'policy', text: `${setup.policyText}keep: 3650d\n`, acceptsLoss: false }));
     for (const dir of ['c', 'n']) fs.mkdirSync(join(folder, dir), { recursive: true });
     await addOldParts(setup, folder, this.size);
     await addOldContainers(setup, folder, this.size);

@@ -8,6 +8,7 @@
  */
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { runOnce } from '../../host/archiver/agent/once.js';
+import { permitChange } from '../../host/archiver/commands/losses/survey.js';
 import { initArchive, readPolicy, storePolicy } from '../../host/archiver/commands/setup.js';
 import { Stop } from '../../host/archiver/stop.js';
 import type { Effects } from '../../host/archiver/store/context.js';
@@ -100,7 +101,10 @@ export class Model implements Disposable {
   async fillCartridge(names: readonly string[], gib: number): Promise<void> {
     const { site, site: { rig } } = this;
     const setPolicy = (text: string): Promise<void> =>
-      site.until(this.command((ctx) => storePolicy(ctx, text, [], { confirm: false })));
+      site.until(this.command(async (ctx) => {
+        const permit = await permitChange(ctx, { command: 'policy', text, acceptsLoss: false });
+        await storePolicy(ctx, permit, []);
+      }));
     await this.write(names, gib);
     await setPolicy(`${this.policy}release: {idle: 0s}\n`);
     await site.until(this.command((ctx) => runOnce(ctx)));

@@ -68,10 +68,11 @@ t.test('identities of other types are skipped, with a warning', async (t) => {
 
 t.test('a replaced recovery key gets warnings', async (t) => {
   const s = await Scene.start(SECRET);
-  const { policy } = readPolicy(Buffer.from(only(keysOf(A, C))), 'p');
-  t.match(await s.with((ctx) => checkPolicyChange(ctx, policy, [])),
+  const warningsFor = (text: string): Promise<string[]> =>
+    s.with(async (ctx) => (await checkPolicyChange(ctx, text, [])).warnings);
+  t.match(await warningsFor(only(keysOf(A, C))),
     [`${C.recipient} cannot decrypt the objects`, `${B.recipient} does not revoke it`]);
-  t.strictSame(await s.with((ctx) => checkPolicyChange(ctx, ctx.policy, [])), []);
+  t.strictSame(await warningsFor(SECRET), []);
 });
 
 t.test('a target keeps its form', async (t) => {

@@ -5,7 +5,7 @@
 import { createHash } from 'node:crypto';
 import t from 'tap';
 import { rebuild } from '../../host/archiver.js';
-import { readPolicy } from '../../host/archiver/commands/setup.js';
+import { checkPolicyChange, readPolicy } from '../../host/archiver/commands/setup.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { DIFFERS } from '../../host/archiver/stage/conflict.js';
 import { PIECES } from '../../host/archiver/state/ledger.js';
@@ -199,7 +199,8 @@ void t.test('a long release notices a new policy', async (t) => {
     await s.clock.sleep(MINUTE_MS);
     if (offset !== 2 * PIECE) return;
     await using ctx = await Context.open(s.effects());
-    await ctx.state.setPolicy(ONE.replace('[near]', '[near], release: never'));
+    const text = ONE.replace('[near]', '[near], release: never');
+    await ctx.state.setPolicy((await checkPolicyChange(ctx, text, [])).permit);
   });
   await t.rejects(release(s, 'a', volume));
   t.equal(offlinePieces(s), 2);

@@ -103,8 +103,8 @@ export class Scene {
     const { policy } = readPolicy(Buffer.from(text), 'policy');
     return this.with(async (ctx) => {
       const added = await newTargets(ctx, policy);
-      await checkPolicyChange(ctx, policy, added, { confirm });
-      await storePolicy(ctx, text, added, { confirm });
+      const { permit } = await checkPolicyChange(ctx, text, added, { confirm });
+      await storePolicy(ctx, permit, added, { confirm });
     });
   }
 

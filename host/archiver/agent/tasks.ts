@@ -9,6 +9,7 @@ import type { TaskName } from '../../observe/archive/tasks.js';
 import { inBatches } from '../../util/async.js';
 import { healMarked } from '../keeper/heal_pass.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
+import { permitWithoutChange } from '../policy/permit.js';
 import { verifyOnlineOf } from '../policy/policy.js';
 import { updateExceededRules } from '../quota/exceeded.js';
 import { extendDueLocks } from '../reclaim/object_lock.js';
@@ -105,7 +106,7 @@ async function checkState(ctx: Context): Promise<void> {
   if (await ctx.state.isIntact()) return;
   await using state = await State.create(ctx.volume);
   if (await state.get('id') === null) {
-    await state.initialize(ctx.archive, ctx.policyText, ctx.keepHold);
+    await state.initialize(ctx.archive, permitWithoutChange(ctx.policyText), ctx.keepHold);
   }
   ctx.log.warn("the manager's state in the volume was removed; restored it");
   ctx.stop.stop();

@@ -17,6 +17,8 @@ import { PART_PREFIX } from '../catalogue/part.js';
 import { startAtPresent } from '../catalogue/scan.js';
 import { hasIdentity } from '../policy/age_keys.js';
 import { parsePolicy } from '../policy/parser.js';
+import type { Permit } from '../policy/permit.js';
+import { permitWithoutChange } from '../policy/permit.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
 import { probeNewTarget, probeWrite } from '../reclaim/write_probe.js';
 import { verifyOnline } from '../stage/conflict.js';
@@ -38,9 +40,9 @@ import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { holdFor } from './keep_change.js';
 import { keyChangeWarnings } from './key_warnings.js';
-import { checkNoLastCatalogue, checkNoLastCopy, targetsWithCopies } from './losses/files.js';
-import { checkNoLastParts, checkNoLastVersion, forgottenName } from './losses/versions.js';
-import { checkMovedTargets } from './losses/moved.js';
+import { targetsWithCopies } from './losses/evidence.js';
+import { forgottenName } from './losses/versions.js';
+import { permitChange } from './losses/survey.js';
 import { checkAgentsFollow } from './older_agents.js';
 
 const STORED_TEXT_BYTES_MAX = 65_000;
@@ -222,7 +224,7 @@ export async function initArchive(effects: Effects, { policy, text }: PolicyFile
   await proveLocks(effects, policy.targets);
   await writeTenure(effects.volume, firstTenure(await volumeName(effects.volume)));
   await startAtPresent(effects.volume, state, effects.catalogue?.limits?.sliceInodes);
-  await state.initialize({ id, created: nowMs(effects.clock) }, text);
+  await state.initialize({ id, created: nowMs(effects.clock) }, permitWithoutChange(text));
   await state.remove('init');
   return id;
 }
@@ -252,10 +254,10 @@ async function checkNewKeys(ctx: Context, next: Policy): Promise<void> {
 /**
  * Checks a new policy against the archive and the targets, and stores nothing. It marks the bad
  * copies and conflicts that it finds.
- * @returns warnings
  */
-export async function checkPolicyChange(ctx: Context, next: Policy, added: readonly TargetSpec[],
-  { confirm = false }: ChangeOptions = {}): Promise<string[]> {
+export async function checkPolicyChange(ctx: Context, text: string, added: readonly TargetSpec[],
+  { confirm = false }: ChangeOptions = {}): Promise<{ permit: Permit; warnings: string[] }> {
+  const next = parsePolicy(Buffer.from(text), 'the policy');
   if (added.length > 0 && (await readTenure(ctx.volume))?.isDrill === true) {
     throw errnoError('EPERM', `${DRILL_TEXT}, and cannot add a target`);
   }
@@ -263,7 +265,7 @@ export async function checkPolicyChange(ctx: Context, next: Policy, added: reado
   const changed = changedTargets(ctx, next);
   await checkLockable(ctx.effects, changed);
   const warnings = keyChangeWarnings(ctx.policy, next);
-  for (const spec of next.targets.filter((s) => !added.includes(s))) {
+  for (const spec of next.targets.filter((s) => !added.some(({ name }) => name === s.name))) {
     // The marker alone must not decide: a hostile bucket could ask for plain data.
     const form = formOf(ctx.targets.find(spec.name)?.spec ?? spec);
     if (form !== formOf(spec)) {
@@ -284,24 +286,15 @@ export async function checkPolicyChange(ctx: Context, next: Policy, added: reado
       });
   }
   await checkNewKeys(ctx, next);
-  warnings.push(...await checkMovedTargets(ctx, next, confirm));
-  const remaining = next.targets.map((spec) => spec.name);
-  const leaving = ctx.policy.targets.map((spec) => spec.name).filter((n) => !remaining.includes(n));
-  if (leaving.length > 0) {
-    await checkNoLastCopy(ctx, leaving, remaining);
-    await checkNoLastCatalogue(ctx, leaving, remaining);
-  }
-  if (leaving.length > 0 && !confirm) {
-    await checkNoLastVersion(ctx, leaving);
-    await checkNoLastParts(ctx, leaving, remaining);
-  }
-  return warnings;
+
+  const permit = await permitChange(ctx, { command: 'policy', text, acceptsLoss: confirm });
+  return { permit, warnings: [...warnings, ...permit.warnings] };
 }
 
-/** Claims the `added` targets and stores a policy that has passed `checkPolicyChange`. */
-export async function storePolicy(ctx: Context, text: string, added: readonly TargetSpec[],
+/** Claims the `added` targets and stores the policy of a permit. */
+export async function storePolicy(ctx: Context, permit: Permit, added: readonly TargetSpec[],
   { confirm = false }: ChangeOptions = {}): Promise<void> {
-  const next = parsePolicy(Buffer.from(text), 'the policy');
+  const next = parsePolicy(Buffer.from(permit.text), 'the policy');
   await checkUnclaimed(ctx.effects, added, ctx.archive.id);
   await proveSse(ctx, next);
   await claim(ctx.effects, added, ctx.archive.id);
@@ -312,7 +305,7 @@ export async function storePolicy(ctx: Context, text: string, added: readonly Ta
   for (const name of new Set(next.rules.flatMap((rule) => rule.copies))) {
     await ctx.state.remove(forgottenName(name));
   }
-  await ctx.state.setPolicy(text, confirm ? null : await holdFor(ctx, next.keepMs));
+  await ctx.state.setPolicy(permit, confirm ? null : await holdFor(ctx, next.keepMs));
   // The same policy can be stored again, to confirm its `keep`.
   if (confirm) await ctx.state.remove('swept');
 }
@@ -341,12 +334,15 @@ async function dropExemptRecords(ctx: Context, id: bigint): Promise<void> {
 export async function forgetTarget(ctx: Context, name: string,
   { confirm = false }: ChangeOptions = {}): Promise<number> {
   const remaining = ctx.policy.targets.map((spec) => spec.name).filter((n) => n !== name);
-  await checkNoLastCopy(ctx, [name], remaining);
-  if (ctx.policy.rules.some((rule) => rule.copies.includes(name))) {
+  const isRequired = ctx.policy.rules.some((rule) => rule.copies.includes(name));
+  // While a rule requires the target, only a loss that no option accepts is worth reporting first.
+  await permitChange(ctx, { command: 'forget', text: ctx.policyText, forgotten: name,
+    acceptsLoss: confirm || isRequired });
+  if (isRequired) {
     throw errnoError('EBUSY', `a rule still requires copies on ${name}: change it with `
       + "'scoutfs archive policy FILE' first");
   }
-  if (!confirm) await checkNoLastVersion(ctx, [name]);
+
   // The same rules can return with an empty target of this name before any agent has run.
   await ctx.state.remove('history');
   let forgotten = 0;

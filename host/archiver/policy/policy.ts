@@ -222,3 +222,8 @@ export function compileRules(policy: Policy): (file: FileFacts) => Placement {
       release: copies.length > 0 && rules.every((rule) => rule.release) };
   };
 }
+
+export function locationOf(spec: TargetSpec): string {
+  if (spec.kind === 'folder') return spec.folder;
+  return spec.kind === 's3' ? spec.url : spec.command;
+}

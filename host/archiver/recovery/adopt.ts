@@ -21,6 +21,7 @@ import { findLedgers } from '../catalogue/earlier.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { UNRECORDED } from '../copy/copy_now.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
+import { permitWithoutChange } from '../policy/permit.js';
 import { Pins } from '../restore/copy_references.js';
 import { Holdings } from '../restore/holdings.js';
 import type { Recovery } from '../restore/recovery.js';
@@ -118,7 +119,8 @@ Promise<void> {
     }
   }
   await using state = await State.create(volume);
-  await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 }, policyText);
+  await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 },
+    permitWithoutChange(policyText));
 }
 
 /** The containers that files refer to or that a target has, and the targets that were listed. */

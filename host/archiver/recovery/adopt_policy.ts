@@ -8,11 +8,12 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { PartStore } from '../catalogue/part_store.js';
-import { locationOf } from '../commands/losses/moved.js';
+import { permitChange } from '../commands/losses/survey.js';
 import { checkAgentsFollow } from '../commands/older_agents.js';
 import type { PolicyFile } from '../commands/setup.js';
 import { storePolicy } from '../commands/setup.js';
 import type { Policy } from '../policy/policy.js';
+import { locationOf } from '../policy/policy.js';
 import type { Recovery } from '../restore/recovery.js';
 import { NOT_INITIALIZED } from '../state/state.js';
 import type { Effects } from '../store/context.js';
@@ -91,7 +92,9 @@ Promise<boolean> {
 
   await given.checkHost();
   const leaving = targetsOnlyIn(ctx.policy, given.policy);
-  await given.publishing(() => storePolicy(ctx, given.text, []));
+  const permit =
+    await permitChange(ctx, { command: 'adopt', text: given.text, acceptsLoss: false });
+  await given.publishing(() => storePolicy(ctx, permit, []));
 
   const unused = `; the dump's target ${leaving.join(', ')} is no longer used`;
   ctx.log.warn('stored the given policy, because the archive was continued on target '

@@ -17,6 +17,7 @@ import type { Chain } from '../catalogue/chain.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
+import { permitWithoutChange } from '../policy/permit.js';
 import { BatchFiles } from '../restore/batch_files.js';
 import { unless } from '../restore/directory.js';
 import type { LedgerSource } from '../restore/holdings.js';
@@ -136,7 +137,8 @@ export async function rebuild(recovery: Recovery, volume: Volume, policyText: st
   });
   progress.print('checking the containers');
   const missingCopies = await markMissingCopies(recovery.deps(volume), store.reachable);
-  await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 }, policyText);
+  await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 },
+    permitWithoutChange(policyText));
   await succeedAsRebuilt(recovery.deps(volume), store);
   return { status: recovery.status(report.problemCount), report, chain, strays, missingCopies };
 }

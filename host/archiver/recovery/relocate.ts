@@ -10,7 +10,7 @@ import { forEachLimit } from '../../util/async.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import { recordsOf } from '../catalogue/records.js';
 import type { Copy } from '../state/ledger.js';
-import { isReadable, readLedger } from '../state/ledger.js';
+import { readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import {
   FAILED, createRecord, hasSameBytes, readRecords, recordFor, recordName,
@@ -18,7 +18,7 @@ import {
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { describeFile, holds } from '../store/inspect.js';
-import { probeCopy } from '../store/objects.js';
+import { confirmedCopies } from '../store/objects.js';
 
 interface Stranded {
   inode: { ino: number; crtime: bigint; links: [] };
@@ -43,11 +43,8 @@ class Shown {
   }
 
   private async probe(id: bigint): Promise<Copy[]> {
-    const shown: Copy[] = [];
-    for (const copy of (await readLedger(this.ctx.volume, id))?.copies ?? []) {
-      if (isReadable(copy) && await probeCopy(this.ctx, id, copy) === 'good') shown.push(copy);
-    }
-    return shown;
+    const ledger = await readLedger(this.ctx.volume, id);
+    return confirmedCopies(this.ctx, id, ledger?.copies ?? []);
   }
 }
 

@@ -11,6 +11,7 @@ import { ownerRecords } from '../catalogue/owner_record.js';
 import { OWNERSHIP_PARTS } from '../catalogue/ownership.js';
 import { StateFiles } from '../catalogue/state.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
+import { permitWithoutChange } from '../policy/permit.js';
 import type { Recovery } from '../restore/recovery.js';
 import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
@@ -55,7 +56,7 @@ Promise<TakenOver> {
       (await readTenure(volume))?.formerKeepMs);
     await ctx.checkPolicy();
     if (isShorter((await keepInForce(ctx)).keepMs, formerMs)) {
-      await ctx.state.setPolicy(ctx.policyText, await newHold(ctx, formerMs));
+      await ctx.state.setPolicy(permitWithoutChange(ctx.policyText), await newHold(ctx, formerMs));
     }
     await ctx.state.remove('swept');
     await writeTenure(volume, await nextTenure(volume, recovery.store));

@@ -358,7 +358,7 @@ export function lockOn({ locked }: Ledger, o: ObjectId): Lock | undefined {
 
 /**
  * Whether a copy is not known to be missing or corrupt. That includes replaced copies. Only a probe
- * shows that the object exists now (`store/objects.ts`).
+ * shows that the object exists now (`confirmedCopies` in `store/objects.ts`).
  */
 export function isReadable(copy: Copy): boolean {
   return copy.bad === null;

@@ -13,13 +13,15 @@
  *   - the directory belongs to root and has mode 0700: its contents decide which programs run as
  *     root and which data is released
  *   - only id and policy cannot be derived again, so the next open creates any other lost file
+ *   - a policy is stored only with a permit (`policy/permit.ts`)
  */
 import type { Clock } from '../../env/clock.js';
 import { AGENTS_FILE } from '../../observe/archive/space_protocol.js';
 import type { Fields } from '../../observe/archive/stored.js';
 import { ARC, countOf, encodeJson, fieldsOf, textOf } from '../../observe/archive/stored.js';
-import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError, assert, errnoError } from '../../observe/errors.js';
 import { backoffMs } from '../../util/async.js';
+import type { Permit } from '../policy/permit.js';
 import { PLACES_FILE, SPARE_DIR, STATE_DIR, STATE_FILE } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
@@ -158,6 +160,7 @@ export class State implements AsyncDisposable {
 
   /** BigInts become strings. @returns false when the condition `only` does not hold */
   set(name: string, value: object, only?: 'create' | 'replace'): Promise<boolean> {
+    assert(name !== 'policy', 'a policy needs a permit');
     return this.file.setXattr(ARC + name, encodeJson(value), only);
   }
 
@@ -197,18 +200,28 @@ export class State implements AsyncDisposable {
     return await this.get('id') !== null && await this.get('policy') !== null;
   }
 
-  async setPolicy(text: string, hold?: KeepHold | null): Promise<void> {
-    await this.set('policy', { text, ...hold && { hold } });
+  async setPolicy(permit: Permit, hold?: KeepHold | null): Promise<void> {
+    await this.writePolicy(permit, hold);
     await restoreFiles(this.volume);
     await this.volume.sync();
   }
 
   /** Stores the policy and, last, the id, which marks the volume as initialized. */
-  async initialize(id: ArchiveId, policyText: string, hold?: KeepHold | null): Promise<void> {
-    await this.set('policy', { text: policyText, ...hold && { hold } });
+  async initialize(id: ArchiveId, permit: Permit, hold?: KeepHold | null): Promise<void> {
+    await this.writePolicy(permit, hold);
     await this.set('id', id);
     await restoreFiles(this.volume);
     await this.volume.sync();
+  }
+
+  private async writePolicy({ text, replaces }: Permit, hold?: KeepHold | null): Promise<void> {
+    // A policy without an id is left from an interrupted `initialize`, and was never in force.
+    const stored = await this.get('id') === null ? null : await this.get('policy');
+    if (stored !== null && stored['text'] !== replaces && stored['text'] !== text) {
+      throw errnoError('EBUSY', 'another command has stored a different policy: compare yours '
+        + "with the one that 'scoutfs archive policy' prints, and try again");
+    }
+    await this.file.setXattr(`${ARC}policy`, encodeJson({ text, ...hold && { hold } }));
   }
 
   /**

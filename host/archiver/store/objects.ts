@@ -345,6 +345,16 @@ Promise<Health> {
   }
 }
 
+/** Those of `copies` that are readable, and that their targets show now. */
+export async function confirmedCopies(ctx: Store, id: bigint, copies: readonly Copy[]):
+Promise<Copy[]> {
+  const confirmed: Copy[] = [];
+  for (const copy of copies.filter(isReadable)) {
+    if (await probeCopy(ctx, id, copy) === 'good') confirmed.push(copy);
+  }
+  return confirmed;
+}
+
 /** Changes what a ledger states about a copy, unless the copy was removed meanwhile. */
 export async function updateCopy(ctx: Store, id: bigint, copy: Copy, changes: Partial<CopyInfo>):
 Promise<void> {

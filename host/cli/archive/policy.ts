@@ -57,11 +57,11 @@ async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, con
   io: CommandIo): Promise<number> {
   const warnings = await checkPolicyFile(file, volume, io);
   const added = await newTargets(ctx, file.policy);
-  const notes = await checkPolicyChange(ctx, file.policy, added, { confirm });
+  const { permit, warnings: notes } = await checkPolicyChange(ctx, file.text, added, { confirm });
   const shorterKeep = await keepChange(ctx, file.policy.keepMs);
   createFolders(added, file.policy.targets);
   await publishingTargets(volume, file.policy.targets,
-    () => storePolicy(ctx, file.text, added, { confirm }));
+    () => storePolicy(ctx, permit, added, { confirm }));
   await using next = await Context.open(ctx.effects);
   const { hold } = await keepInForce(next);
   if (shorterKeep !== null) notes.push(keepChangeText(shorterKeep, ctx.now()));

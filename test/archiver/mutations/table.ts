@@ -38,7 +38,7 @@ const SKIP = 'undefined';
 /** The executor would refuse the wrong verdict, and no oracle would see it. */
 const NO_ASSERTIONS: Edit = ['reclaim/execute.js', 'assertGrounds(verdict, ledger, facts)', SKIP];
 /** It also protects most released files. */
-const NO_VERSION_CHECK: Edit = ['commands/losses/versions.js', 'check.example === null', 'true'];
+const NO_VERSION_CHECK: Edit = ['commands/losses/versions.js', 'lost.example === null', 'true'];
 
 export const MUTATIONS: readonly Mutation[] = [
   { name: 'release trusts the version',
@@ -160,7 +160,7 @@ export const MUTATIONS: readonly Mutation[] = [
     edits: [['recovery/adopt.js', 'await o.onLoss(ino, reason)', SKIP]] },
   { name: 'forget drops the last copy',
     sim: { check: 'read', faults: ['forget'] },
-    edits: [['commands/losses/files.js', 'files.add(member.ino)', SKIP], NO_VERSION_CHECK] },
+    edits: [['commands/losses/files.js', 'this.inos.add(member.ino)', SKIP], NO_VERSION_CHECK] },
   { name: 'forget drops the last copy of an earlier version',
     test: ['needed.slow', 'leaves its history behind'],
     edits: [NO_VERSION_CHECK] },

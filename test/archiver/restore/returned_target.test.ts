@@ -2,6 +2,7 @@
 import t from 'tap';
 import { parsePartKey } from '../../../host/archiver/catalogue/part.js';
 import { StateFiles } from '../../../host/archiver/catalogue/state.js';
+import { judgeChange } from '../../../host/archiver/policy/permit.js';
 import { needsGivenPolicy } from '../../../host/archiver/recovery/adopt_policy.js';
 import { Context } from '../../../host/archiver/store/context.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
@@ -140,7 +141,9 @@ void t.test('a returned target does not cancel the postponed roll-forward of a d
 void t.test("an old kit with the returned target does not replace a dump's policy", async (t) => {
   const { s, heir } = await diverge(1, 2);
   const policy = 'targets: {far: {folder: /f}}\nrules: [{copies: [far]}]\n';
-  await s.with(({ state }) => state.setPolicy(policy, null), heir.volume());
+  const permit = judgeChange({ from: TWO + ON_DEMAND, to: policy }, [],
+    { command: 'policy', acceptsLoss: false });
+  await s.with(({ state }) => state.setPolicy(permit), heir.volume());
   heir.cluster.commitAll();
   const volume = loadDump(heir.cluster.clone()).mount().volume();
   await t.rejects(command(s, {}, async (given) => {

@@ -1,12 +1,12 @@
 /** During its first base, a rebuilt volume stays recoverable, with the copies that it repairs. */
 import t from 'tap';
 import { selectHead } from '../../../host/archiver/catalogue/chain.js';
-import { checkNoLastCatalogue } from '../../../host/archiver/commands/losses/files.js';
+import { checkPolicyChange } from '../../../host/archiver/commands/setup.js';
 import { Healer } from '../../../host/archiver/keeper/heal.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
 import { Context } from '../../../host/archiver/store/context.js';
 import { copiesOn, verifyCopy } from '../../../host/archiver/store/verify.js';
-import { AT_ONCE, Scene, TWO, bytesOf } from '../scene.js';
+import { AT_ONCE, ONE, Scene, TWO, bytesOf } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { adoptIn, archive, command, rebuildIn, textsOf, treeOf } from './site.js';
 
@@ -57,8 +57,8 @@ void t.test('the only target with the earlier catalogue cannot leave', async (t)
   const { mount } = await rebuildIn(s);
   await s.clock.until(healAndBeginBase(s, mount));
   for (const key of s.near.objects.keys()) if (key.startsWith('n/0')) s.near.objects.delete(key);
-  const remove = (): Promise<void> =>
-    s.with((ctx) => checkNoLastCatalogue(ctx, ['far'], ['near']), mount.volume());
+  const remove = (): Promise<unknown> =>
+    s.with((ctx) => checkPolicyChange(ctx, ONE, [], { confirm: true }), mount.volume());
   await t.rejects(remove(), /far has catalogue parts that near lacks/);
   await archive(s, mount);
   await t.resolves(remove());

@@ -130,8 +130,8 @@ export class Commands {
     const { policy, text } = site.policy(layout);
     return this.run(async (ctx) => {
       const added = await newTargets(ctx, policy);
-      await checkPolicyChange(ctx, policy, added, { confirm });
-      await storePolicy(ctx, text, added);
+      const { permit } = await checkPolicyChange(ctx, text, added, { confirm });
+      await storePolicy(ctx, permit, added);
       site.history.layout = layout;
     });
   }

@@ -84,8 +84,8 @@ export class Product {
     return this.command(`policy ${confirm ? '--confirm ' : ''}${JSON.stringify(text)}`,
       async (ctx) => {
         const added = await archiver.newTargets(ctx, policy);
-        await archiver.checkPolicyChange(ctx, policy, added, { confirm });
-        await archiver.storePolicy(ctx, text, added, { confirm });
+        const { permit } = await archiver.checkPolicyChange(ctx, text, added, { confirm });
+        await archiver.storePolicy(ctx, permit, added, { confirm });
       });
   }
 

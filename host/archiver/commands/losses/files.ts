@@ -1,23 +1,19 @@
 /**
- * Checks what the archive would lose with the targets that leave it. `last_versions.ts` does the
- * same for the history.
- *
- * Invariant: a target cannot leave while it has the last copy of a released file, or of an online
- * one that does not match that copy now. No option overrides that.
+ * Finds the existing files whose last copy is on the leaving targets: released files, and online
+ * ones that do not match that copy now.
  */
-import { errnoError } from '../../../observe/errors.js';
 import { U64Set } from '../../../util/u64_set.js';
-import type { ListedPart, PartStore, ReadFailure } from '../../catalogue/part_store.js';
-import type { Copy } from '../../state/ledger.js';
-import { countsForPolicy, ledgerIds, readLedger } from '../../state/ledger.js';
+import type { Loss } from '../../policy/permit.js';
+import type { Copy, Ledger } from '../../state/ledger.js';
+import { countsForPolicy } from '../../state/ledger.js';
+import type { Member } from '../../state/members.js';
 import { membersOf, referencedContainers } from '../../state/members.js';
 import { readConflict, readRecords, recordFor, recordName, referenceName }
   from '../../state/record.js';
 import type { Context } from '../../store/context.js';
 import { describeFile, holds } from '../../store/inspect.js';
-import { probeCopy } from '../../store/objects.js';
 import { FileCommands } from '../file_commands.js';
-import { restoreReferences } from './unrecorded.js';
+import type { Evidence } from './evidence.js';
 
 /** Online files that are collected before they are compared; bounds memory. */
 const UNVERIFIED_MAX = 100_000;
@@ -39,127 +35,95 @@ async function corruptAmong(ctx: Context, inos: ReadonlySet<bigint>): Promise<bi
   return corrupt;
 }
 
-/** @throws EBUSY unless the remaining targets show now a good copy of every released file */
-export async function checkNoLastCopy(ctx: Context, leaving: readonly string[],
-  remaining: readonly string[]): Promise<void> {
-  await restoreReferences(ctx, leaving);
-  await ctx.state.settle(ctx.clock);
-  const outcomes = await ctx.mender.restoreLedgers(referencedContainers(ctx.volume));
-  for (const [id, outcome] of outcomes) {
-    const { files } = outcome === 'unknown' ? await membersOf(ctx.volume, id) : { files: [] };
-    const member = files.find((each) => each.isOnlyArchived);
-    if (member === undefined) continue;
-    throw errnoError('EBUSY', `container ${id} has lost its ledger, so target `
-      + `${leaving.join(', ')} may have the last copy of ${await describeFile(ctx.volume,
-        member.ino)}: try again when all targets are reachable, or delete that file`);
-  }
-  const [files, unverified] = [new U64Set(), new Set<bigint>()];
-  let hasKept = false as boolean;
-  const compareOnline = async (): Promise<void> => {
-    for (const ino of await corruptAmong(ctx, unverified)) {
-      files.add(ino);
-      hasKept = true;
-    }
-    unverified.clear();
-  };
-  for await (const id of ledgerIds(ctx.volume)) {
-    const copies = (await readLedger(ctx.volume, id))?.copies ?? [];
-    if (!copies.some((c) => leaving.includes(c.target))) continue;
-    const others: Copy[] = [];
-    for (const copy of copies.filter((c) => remaining.includes(c.target) && countsForPolicy(c))) {
-      if (await probeCopy(ctx, id, copy) === 'good') others.push(copy);
-    }
-    if (others.some((c) => c.gaps.length === 0)) continue;
-    const members = await membersOf(ctx.volume, id);
-    const exposed = members.files.filter(({ segment }) => !others.some((c) => holds(c, segment)));
+class LostFiles {
+  readonly inos = new U64Set();
+  hasCorrupt = false;
+  private readonly unverified = new Set<bigint>();
+
+  constructor(private readonly evidence: Evidence) {}
+
+  async examine(ledger: Ledger, staying: readonly Copy[]): Promise<void> {
+    const { volume } = this.evidence.ctx;
+    const { files, isUncertain } = await membersOf(volume, ledger.id);
+    const exposed = files.filter(({ segment }) => !staying.some((copy) => holds(copy, segment)));
     for (const member of exposed.filter(({ isOnlyArchived }) => isOnlyArchived)) {
-      files.add(member.ino);
-      hasKept ||= !member.isCurrent;
+      this.inos.add(member.ino);
+      this.hasCorrupt ||= !member.isCurrent;
     }
-    const online = exposed.filter((m) => m.isCurrent && !m.isOnlyArchived).map((m) => m.ino);
-    for (const copy of copies.filter((c) => leaving.includes(c.target) && countsForPolicy(c))) {
-      // A target that is down may still have its copy.
-      if (online.length > 0 && await probeCopy(ctx, id, copy) !== 'bad') {
-        for (const ino of online) unverified.add(ino);
-      }
-    }
-    if (unverified.size >= UNVERIFIED_MAX) await compareOnline();
-    if (!members.isUncertain) continue;
+
+    const online = exposed.filter((member) => member.isCurrent && !member.isOnlyArchived);
+    if (online.length > 0 && await this.mayHaveLeavingCopy(ledger)) await this.verifyLater(online);
+
+    if (!isUncertain) return;
     // A file that has lost its record can need any part of the container.
-    const recorded = new Set(members.files.filter((m) => m.isCurrent).map((m) => m.ino));
-    for await (const ino of ctx.volume.search(referenceName(id))) {
-      if (!recorded.has(ino)) files.add(ino);
+    const recorded = new Set(files.filter((m) => m.isCurrent).map((m) => m.ino));
+    for await (const ino of volume.search(referenceName(ledger.id))) {
+      if (!recorded.has(ino)) this.inos.add(ino);
     }
   }
-  await compareOnline();
-  const [first] = files;
-  if (first === undefined) return;
-  throw errnoError('EBUSY', `target ${leaving.join(', ')} has the last copy of ${files.size} `
-    + `released ${hasKept ? 'or corrupt ' : ''}files, such as ${
-      await describeFile(ctx.volume, first)}: add another target to their rule and let the agent `
-    + 'copy them, or stage or delete them'
-    + (hasKept ? '; for the kept copy of a conflict, '
-      + "run 'scoutfs archive resolve --keep SIDE PATH'" : '')
-    + ctx.targets.reports().map((problem) => `; ${problem.message}`).join(''));
-}
 
-/**
- * The first of `parts` that the `remaining` targets lack, unless it is known to be corrupt.
- * @returns also the error of its read, if that failed
- */
-export async function leavingPart(ctx: Context, store: PartStore, parts: readonly ListedPart[],
-  remaining: readonly string[]): Promise<{ part: ListedPart; error?: string } | undefined> {
-  const reader = ctx.catalogue.skippingUnreadable(store);
-  for (const listed of parts) {
-    const staying = listed.replicas.filter(({ target }) => remaining.includes(target.name));
-    const part = { ...listed, replicas: listed.replicas.filter((each) => !staying.includes(each)) };
-    // An interrupted upload can leave a truncated object on either side.
-    if (part.replicas.every(({ size }) => staying.some((each) => each.size === size)) ||
-      await store.read({ ...listed, replicas: staying }, () => undefined) !== null) continue;
-    const failures: ReadFailure[] = [];
-    if (await reader.read(part, (failure) => failures.push(failure)) !== null) return { part };
-    const error = failures.find(({ corrupt }) => !corrupt)?.message;
-    if (error !== undefined) return { part, error };
+  async verifyLater(online: readonly Member[]): Promise<void> {
+    for (const { ino } of online) this.unverified.add(ino);
+    if (this.unverified.size >= UNVERIFIED_MAX) await this.verify();
   }
-  return undefined;
-}
 
-/**
- * Without copies on the remaining targets no file is released, so nothing depends on the catalogue.
- * @throws EBUSY if a working target leaves with a newer catalogue than all that stay with copies,
- *   or with a part that a recovery needs
- */
-export async function checkNoLastCatalogue(ctx: Context, leaving: readonly string[],
-  remaining: readonly string[]): Promise<void> {
-  const used = [...await targetsWithCopies(ctx, remaining)];
-  if (used.length === 0 || !(await ctx.catalogue.ownership()).owned) return;
-  const { targets } = await ctx.catalogue.survey();
-  const seqOf = (name: string): bigint => targets.get(name)?.seq ?? 0n;
-  // The parts of a target that is down cannot be copied. A new base starts once it has left.
-  const isListed = (name: string): boolean => targets.get(name)?.base !== 0;
-  const { store, needed } = await ctx.catalogue.retainedParts();
-  // After outages in turn, only the targets together have the chain, and none of them is ahead.
-  const { part, error } = await leavingPart(ctx, store, needed, remaining) ?? {};
-  const ahead = leaving.filter((name) =>
-    part?.replicas.some(({ target }) => target.name === name) === true ||
-    (isListed(name) && used.every((other) => seqOf(other) < seqOf(name))));
-  if (ahead.length === 0) return;
-  throw errnoError('EBUSY', `target ${ahead.join(', ')} has catalogue parts that `
-    + `${used.join(', ')} lacks: let the agent copy them, or run 'scoutfs archive run --once'`
-    + (error === undefined ? ''
-      : `; ${error}; if that target is permanently unreadable, make it unreachable first`));
-}
-
-/** The names among `names` that some ledger has a copy on. */
-export async function targetsWithCopies(ctx: Context, names: readonly string[]):
-Promise<Set<string>> {
-  const found = new Set<string>();
-  if (names.length === 0) return found;
-  for await (const id of ledgerIds(ctx.volume)) {
-    for (const { target } of (await readLedger(ctx.volume, id))?.copies ?? []) {
-      if (names.includes(target)) found.add(target);
+  async verify(): Promise<void> {
+    for (const ino of await corruptAmong(this.evidence.ctx, this.unverified)) {
+      this.inos.add(ino);
+      this.hasCorrupt = true;
     }
-    if (found.size === names.length) break;
+    this.unverified.clear();
   }
-  return found;
+
+  private async mayHaveLeavingCopy(ledger: Ledger): Promise<boolean> {
+    for (const copy of this.evidence.leavingCopies(ledger).filter(countsForPolicy)) {
+      if (await this.evidence.probeLeaving(ledger.id, copy) !== 'bad') return true;
+    }
+    return false;
+  }
+}
+
+/** Restores the lost ledgers of existing files. @returns the containers that remain unknown */
+async function unknownContainers({ ctx }: Evidence): Promise<bigint[]> {
+  const outcomes = await ctx.mender.restoreLedgers(referencedContainers(ctx.volume));
+  return [...outcomes.keys()].filter((id) => outcomes.get(id) === 'unknown');
+}
+
+export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
+  const { ctx, subject } = evidence;
+  const lost = new LostFiles(evidence);
+  await ctx.state.settle(ctx.clock);
+
+  for (const id of await unknownContainers(evidence)) {
+    const { files } = await membersOf(ctx.volume, id);
+    const released = files.find((member) => member.isOnlyArchived);
+    if (released === undefined) continue;
+    yield {
+      kind: 'file',
+      what: `container ${id} has lost its ledger, so ${subject} may have the last copy of `
+        + await describeFile(ctx.volume, released.ino),
+      advice: 'try again when all targets are reachable, or delete that file',
+    };
+    break;
+  }
+
+  for await (const { ledger, staying } of evidence.exposed(countsForPolicy)) {
+    await lost.examine(ledger, staying);
+  }
+  await lost.verify();
+
+  const [example] = lost.inos;
+  if (example === undefined) return;
+  const state = lost.hasCorrupt ? 'released or corrupt' : 'released';
+  const advice =
+    ['add another target to their rule and let the agent copy them, or stage or delete them'];
+  if (lost.hasCorrupt) {
+    advice.push("for the kept copy of a conflict, run 'scoutfs archive resolve --keep SIDE PATH'");
+  }
+  yield {
+    kind: 'file',
+    what: `${subject} has the last copy of ${lost.inos.size} ${state} files, such as `
+      + await describeFile(ctx.volume, example),
+    advice: [...advice, ...ctx.targets.reports().map(({ message }) => message)].join('; '),
+  };
 }

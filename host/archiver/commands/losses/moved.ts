@@ -5,12 +5,12 @@
  * Invariant: nothing is marked here, because the ledgers still describe the old location. The
  * audit that follows every change of the policy does that.
  */
-import { errnoError } from '../../../observe/errors.js';
 import { counted } from '../../../util/text.js';
 import { Inventory } from '../../catalogue/inventory.js';
 import { PartStore } from '../../catalogue/part_store.js';
 import { usableCopies } from '../../keeper/needed_versions.js';
-import type { Policy, TargetSpec } from '../../policy/policy.js';
+import type { Loss } from '../../policy/permit.js';
+import { locationOf } from '../../policy/policy.js';
 import type { TargetPool } from '../../pool/target_pool.js';
 import type { Copy } from '../../state/ledger.js';
 import { isRetained, storedOf } from '../../state/ledger.js';
@@ -18,16 +18,16 @@ import type { Context } from '../../store/context.js';
 import { walkLedgers } from '../../store/ledger_walk.js';
 import { probeCopy } from '../../store/objects.js';
 import { unlessMissing } from '../../targets/target.js';
+import type { Evidence } from './evidence.js';
+
+const COPY_THE_REST =
+  'stop the agents and copy the rest of the old location, or accept the loss with --confirm';
 
 interface Lack {
   target: string;
   key: string;
   /** Another target of the new policy shows the same data. */
   isElsewhere: boolean;
-}
-
-export function locationOf(spec: TargetSpec): string {
-  return spec.kind === 'folder' ? spec.folder : spec.kind === 's3' ? spec.url : spec.command;
 }
 
 /** @param staying the other targets of the new policy */
@@ -70,12 +70,11 @@ AsyncGenerator<Lack> {
   }
 }
 
-/** @returns warnings @throws EBUSY if a new location lacks an object that no other target has */
-export async function checkMovedTargets(ctx: Context, next: Policy, confirm: boolean):
-Promise<string[]> {
+export async function* lostInMove({ ctx, next }: Evidence): AsyncGenerator<Loss> {
   const specs = next.targets.filter((spec) =>
     locationOf(spec) !== locationOf(ctx.targets.find(spec.name)?.spec ?? spec));
-  if (specs.length === 0) return [];
+  if (specs.length === 0) return;
+
   const staying = next.targets.filter((spec) => !specs.includes(spec)).map(({ name }) => name);
   const moved = ctx.openTargets(specs);
   const counts = new Map<string, number>();
@@ -83,15 +82,23 @@ Promise<string[]> {
     for (const find of [lackingContainers, lackingParts]) {
       for await (const { target, key, isElsewhere } of find(ctx, moved, staying)) {
         counts.set(target, (counts.get(target) ?? 0) + 1);
-        if (isElsewhere || confirm) continue;
-        throw errnoError('EBUSY', `the new location of target ${target} lacks ${key}, which no `
-          + 'other target has: stop the agents and copy the rest of the old location, or accept '
-          + 'the loss with --confirm');
+        if (isElsewhere) continue;
+        yield {
+          kind: 'movedObject',
+          what: `the new location of target ${target} lacks ${key}, which no other target has`,
+          advice: COPY_THE_REST,
+        };
       }
     }
   } finally {
     moved.close();
   }
-  return [...counts].map(([name, count]) => `the new location of target ${name} lacks ${
-    counted(count, 'object')}: keep the old one until 'scoutfs archive run --once' succeeds`);
+
+  for (const [name, count] of counts) {
+    yield {
+      kind: 'movedReplica',
+      what: `the new location of target ${name} lacks ${counted(count, 'object')}`,
+      advice: "keep the old one until 'scoutfs archive run --once' succeeds",
+    };
+  }
 }

@@ -7,6 +7,7 @@
  */
 import { asScoutfsError, errnoError } from '../../../observe/errors.js';
 import { inBatches, mapAhead } from '../../../util/async.js';
+import type { Loss } from '../../policy/permit.js';
 import { isBusy } from '../../state/busy.js';
 import { ALL_SHARES, Cursor } from '../../state/cursor.js';
 import { FAILED, readRecords, recordFor, setReferences } from '../../state/record.js';
@@ -15,6 +16,7 @@ import type { Context } from '../../store/context.js';
 import { describeFile } from '../../store/inspect.js';
 import { InodeBatch } from '../../volume/inode_batch.js';
 import type { Inode } from '../../volume/volume.js';
+import type { Evidence } from './evidence.js';
 
 /** Files whose records are searched in one pass over the catalogue. */
 const SEARCH_FILES = 100_000;
@@ -54,21 +56,27 @@ async function* unrecorded(ctx: Context): AsyncGenerator<bigint> {
   for await (const ino of checks) if (ino !== null) yield ino;
 }
 
-/** Then no search of the catalogue can ever be complete, and waiting does not help. */
+/**
+ * Then no search of the catalogue can ever be complete, and waiting does not help. `versions.ts`
+ * reports the parts that are out of reach.
+ */
 async function isOnlyLeavingDown(ctx: Context, leaving: readonly string[]): Promise<boolean> {
   const up = (await ctx.catalogue.list()).reachable.map(({ name }) => name);
   const down = ctx.policy.targets.filter(({ name }) => !up.includes(name));
   return down.length > 0 && down.every(({ name }) => leaving.includes(name));
 }
 
-/** @throws EBUSY if a lost record may be in a part that cannot be read now */
-export async function restoreReferences(ctx: Context, leaving: readonly string[]): Promise<void> {
+/** Reports a file whose lost record may be in a part that cannot be read now. */
+export async function* unrecordedFiles({ ctx, leaving, subject }: Evidence): AsyncGenerator<Loss> {
   for await (const inos of inBatches(unrecorded(ctx), SEARCH_FILES)) {
     const left = await ctx.mender.restoreRecords([...new Set(inos)]);
     const ino = inos.find((each) => left.get(each) === 'unknown');
     if (ino === undefined || await isOnlyLeavingDown(ctx, leaving)) continue;
-    throw errnoError('EBUSY', `${await describeFile(ctx.volume, ino)} is offline and has no `
-      + `record, so target ${leaving.join(', ')} may have its last copy: try again when the whole `
-      + 'catalogue is readable, or delete that file');
+    yield {
+      kind: 'file',
+      what: `${await describeFile(ctx.volume, ino)} is offline and has no record, so ${subject} `
+        + 'may have its last copy',
+      advice: 'try again when the whole catalogue is readable, or delete that file',
+    };
   }
 }

@@ -1,12 +1,8 @@
 /**
- * Checks that the targets that leave an archive take no version within `keep` with them
- * (`keeper/needed_versions.ts`).
+ * Finds the versions within `keep` (`keeper/needed_versions.ts`) that only the leaving targets
+ * have, and asks the agent to copy them.
  *
  *   state: arc.forgotten.TARGET   {}   `forget` has ended, and no rule has named the target since
- *
- * Invariants
- *   - a version is safe only if a remaining target shows an object with it now
- *   - a leaving target that is silent counts as having what its ledgers say
  */
 import { asScoutfsError, errnoError } from '../../../observe/errors.js';
 import { inBatches } from '../../../util/async.js';
@@ -16,22 +12,23 @@ import type { RetainedParts } from '../../catalogue/catalogue.js';
 import { isNotOwner } from '../../catalogue/catalogue.js';
 import { findLedgers } from '../../catalogue/earlier.js';
 import type { Version } from '../../keeper/needed_versions.js';
-import { containersWithoutLedger, readVersions, targetsWithout, usableCopies, versionsIn }
+import { containersWithoutLedger, readVersions, targetsWithout, versionsIn }
   from '../../keeper/needed_versions.js';
+import type { Loss } from '../../policy/permit.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
-import { containerOfKey, isReadable, isRetained, isUnused, readLedger } from '../../state/ledger.js';
+import { containerOfKey, isReadable, isRetained, isUnused } from '../../state/ledger.js';
 import type { Context } from '../../store/context.js';
 import { holds } from '../../store/inspect.js';
 import { keepInForce } from '../../store/keep.js';
-import { walkLedgers } from '../../store/ledger_walk.js';
 import { LEDGERS_PER_SEARCH } from '../../store/mender.js';
-import { probeCopy, requestRepair } from '../../store/objects.js';
+import { requestRepair } from '../../store/objects.js';
 import { unknownObjects } from '../../store/verify.js';
 import { failureOf } from '../../targets/target.js';
-import { leavingPart, targetsWithCopies } from './files.js';
+import type { Evidence } from './evidence.js';
+import { targetsWithCopies } from './evidence.js';
 
-const WAY_OUT = "run 'scoutfs archive run --once' or wait for the agent; or give them up with "
-  + '--confirm';
+export const COPY_OR_CONFIRM =
+  "run 'scoutfs archive run --once' or wait for the agent; or give them up with --confirm";
 
 export const forgottenName = (target: string): string => `forgotten.${target}`;
 
@@ -43,34 +40,43 @@ Promise<Map<bigint, { ledger: Ledger }>> {
   return found;
 }
 
-class Check {
+class LostVersions {
   count = 0;
   example: Version | null = null;
+  private readonly ctx: Context;
+  /** The containers whose versions are read from the catalogue. */
+  private readonly ids = new U64Set();
 
-  constructor(private readonly ctx: Context, private readonly leaving: readonly string[]) {}
+  constructor(private readonly evidence: Evidence) {
+    this.ctx = evidence.ctx;
+  }
 
-  async run(): Promise<void> {
-    const { ctx } = this;
+  /** @throws EAGAIN */
+  async find(): Promise<void> {
+    const { ctx, evidence, ids } = this;
     await this.restoreLedgers();
-    const ids = new U64Set();
-    for await (const id of this.doubtful()) ids.add(id);
+    // A replaced copy stays for `keep`, so it is good enough here.
+    for await (const { ledger } of evidence.exposed(isReadable)) {
+      if (isRetained(ledger)) ids.add(ledger.id);
+    }
     if (ids.size === 0) return;
+
     await ctx.catalogue.write({ drain: true }).catch((e: unknown) => {
       if (!isNotOwner(e) && asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
     });
     await using versions = await readVersions(ctx, await this.retainedParts(), ids);
     for (const id of ids) {
-      const ledger = await readLedger(ctx.volume, id);
-      if (ledger !== null) await this.judge(ledger, await versionsIn(versions, id));
+      const ledger = await evidence.ledger(id);
+      if (ledger !== null) await this.examine(ledger, await versionsIn(versions, id));
     }
   }
 
   /** The lost ledger of a container that has only earlier versions would wait for the audit. */
   private async restoreLedgers(): Promise<void> {
-    const { ctx } = this;
+    const { ctx, leaving } = this.evidence;
     // All objects of a target that was forgotten are unknown.
-    const named = await targetsWithCopies(ctx, this.leaving);
-    for (const name of this.leaving.filter((each) => !named.has(each))) {
+    const named = await targetsWithCopies(ctx, leaving);
+    for (const name of leaving.filter((each) => !named.has(each))) {
       if (await ctx.state.get(forgottenName(name)) === null) await this.restoreUnlisted(name);
     }
     for (const name of named) {
@@ -117,36 +123,17 @@ class Check {
     return retained;
   }
 
-  /** The containers that no remaining target has whole. */
-  private async *doubtful(): AsyncGenerator<bigint, void, undefined> {
-    for await (const { id, ledger } of walkLedgers(this.ctx)) {
-      if (ledger === null || !isRetained(ledger) || this.going(ledger).length === 0) continue;
-      if (!(await this.staying(ledger)).some(({ gaps }) => gaps.length === 0)) yield id;
-    }
-  }
-
-  /** Bad ones too: most members of a corrupt container are intact. */
-  private going({ copies }: Ledger): Copy[] {
-    return copies.filter(({ target }) => this.leaving.includes(target));
-  }
-
-  private async staying(ledger: Ledger): Promise<Copy[]> {
-    const shown: Copy[] = [];
-    for (const copy of usableCopies(this.ctx, ledger)) {
-      if (this.leaving.includes(copy.target)) continue;
-      if (await probeCopy(this.ctx, ledger.id, copy) === 'good') shown.push(copy);
-    }
-    return shown;
-  }
-
-  private async judge(ledger: Ledger, versions: readonly Version[]): Promise<void> {
-    const { ctx } = this;
-    const [staying, going, sources] = [await this.staying(ledger), [] as Copy[], [] as Copy[]];
-    for (const copy of this.going(ledger)) {
-      const health = await probeCopy(ctx, ledger.id, copy);
+  private async examine(ledger: Ledger, versions: readonly Version[]): Promise<void> {
+    const { ctx, evidence } = this;
+    const staying = await evidence.stayingCopies(ledger);
+    const going: Copy[] = [];
+    const sources: Copy[] = [];
+    for (const copy of evidence.leavingCopies(ledger)) {
+      const health = await evidence.probeLeaving(ledger.id, copy);
       if (health === 'good' || (health === 'unreachable' && isReadable(copy))) going.push(copy);
       if (health === 'good' && isReadable(copy)) sources.push(copy);
     }
+
     const wanted = new Set<string>();
     for (const version of versions) {
       const has = (copy: Copy): boolean => holds(copy, version.segment);
@@ -161,7 +148,7 @@ class Check {
     if (wanted.size > 0) await requestRepair(ctx, ledger.id, [...wanted]);
   }
 
-  /** `last_copies.ts` has judged the present contents of the files. */
+  /** `files.ts` has examined the present contents of the files. */
   private async isCurrent({ ino, crtimeNs, dataVersion }: Version): Promise<boolean> {
     await using file = await this.ctx.volume.open(ino);
     const stat = file?.posix.type === 'file' ? await file.stat() : null;
@@ -169,31 +156,32 @@ class Check {
   }
 }
 
-/** Also requests the copies that are missing. @throws EBUSY */
-export async function checkNoLastVersion(ctx: Context, leaving: readonly string[]): Promise<void> {
-  const check = new Check(ctx, leaving);
-  await check.run().catch((e: unknown) => {
-    const { errno, message } = asScoutfsError(e);
-    throw errno !== 'EAGAIN' ? e : errnoError('EBUSY', `cannot tell which earlier versions only `
-      + `target ${leaving.join(', ')} has: ${message}; try again, or give them up with --confirm`);
-  });
-  if (check.example === null) return;
-  const { path, ino } = check.example;
-  await ctx.volume.sync();
-  throw errnoError('EBUSY', `target ${leaving.join(', ')} has the only copy of ${
-    counted(check.count, 'version')} within 'keep', such as one of ${path === null ? `inode ${ino}`
-    : printable(JSON.stringify(Buffer.from(path, 'latin1').toString()))}: name another target in `
-    + `their rule, and ${WAY_OUT}`);
+function fileOf({ path, ino }: Version): string {
+  if (path === null) return `inode ${ino}`;
+  return printable(JSON.stringify(Buffer.from(path, 'latin1').toString()));
 }
 
-/** @throws EBUSY if a part that `restore --at` needs is only on the leaving targets */
-export async function checkNoLastParts(ctx: Context, leaving: readonly string[],
-  remaining: readonly string[]): Promise<void> {
-  if ((await targetsWithCopies(ctx, remaining)).size === 0) return;
-  const { store, parts } = await ctx.catalogue.retainedParts();
-  const { part, error } = await leavingPart(ctx, store, parts, remaining) ?? {};
-  if (part === undefined) return;
-  throw errnoError('EBUSY', `target ${leaving.join(', ')} has catalogue parts within 'keep' that `
-    + `no other target shows, such as part ${part.number}: ${WAY_OUT}`
-    + (error === undefined ? '' : `; ${error}`));
+export async function* lostVersions(evidence: Evidence): AsyncGenerator<Loss> {
+  const { ctx, subject } = evidence;
+  const lost = new LostVersions(evidence);
+  try {
+    await lost.find();
+  } catch (e) {
+    const { errno, message } = asScoutfsError(e);
+    if (errno !== 'EAGAIN') throw e;
+    yield {
+      kind: 'version',
+      what: `cannot tell which earlier versions only ${subject} has`,
+      advice: `${message}; try again, or give them up with --confirm`,
+    };
+  }
+  if (lost.example === null) return;
+
+  await ctx.volume.sync();
+  yield {
+    kind: 'version',
+    what: `${subject} has the only copy of ${counted(lost.count, 'version')} within 'keep', such `
+      + `as one of ${fileOf(lost.example)}`,
+    advice: `name another target in their rule, and ${COPY_OR_CONFIRM}`,
+  };
 }

@@ -1,0 +1,87 @@
+/**
+ * What the steps of a survey share: which targets leave, and what the ledgers and the targets say
+ * about a container.
+ *
+ * Invariants
+ *   - a copy stays only if a remaining target shows it now
+ *   - a leaving target that is unreachable counts as having what the ledgers say
+ */
+import type { Policy } from '../../policy/policy.js';
+import type { Copy, Ledger } from '../../state/ledger.js';
+import { ledgerIds, readLedger } from '../../state/ledger.js';
+import type { Context } from '../../store/context.js';
+import { walkLedgers } from '../../store/ledger_walk.js';
+import type { Health } from '../../store/objects.js';
+import { confirmedCopies, probeCopy } from '../../store/objects.js';
+
+export class Evidence {
+  readonly leaving: readonly string[];
+  readonly remaining: readonly string[];
+  /** The leaving targets, for messages. */
+  readonly subject: string;
+
+  constructor(readonly ctx: Context, readonly next: Policy, forgotten: string | undefined) {
+    this.remaining = namesOf(next).filter((name) => name !== forgotten);
+    this.leaving = forgotten === undefined
+      ? namesOf(ctx.policy).filter((name) => !this.remaining.includes(name)) : [forgotten];
+    this.subject = `target ${this.leaving.join(', ')}`;
+  }
+
+  ledger(id: bigint): Promise<Ledger | null> {
+    return readLedger(this.ctx.volume, id);
+  }
+
+  /** Bad ones too: most members of a corrupt container are intact. */
+  leavingCopies({ copies }: Ledger): Copy[] {
+    return copies.filter(({ target }) => this.leaving.includes(target));
+  }
+
+  probeLeaving(id: bigint, copy: Copy): Promise<Health> {
+    return probeCopy(this.ctx, id, copy);
+  }
+
+  stayingCopies({ id, copies }: Ledger): Promise<Copy[]> {
+    const staying = copies.filter(({ target }) => this.remaining.includes(target));
+    return confirmedCopies(this.ctx, id, staying);
+  }
+
+  /**
+   * The containers with a leaving copy and without a whole one that stays. Each step walks the
+   * ledgers again, because the agents keep writing while an earlier step verifies files.
+   * @param counts whether a remaining copy is good enough
+   */
+  async *exposed(counts: (copy: Copy) => boolean):
+  AsyncGenerator<{ ledger: Ledger; staying: Copy[] }> {
+    for await (const ledger of this.ledgers()) {
+      if (this.leavingCopies(ledger).length === 0) continue;
+      const staying = await this.stayingCopies({ ...ledger, copies: ledger.copies.filter(counts) });
+      if (!staying.some(({ gaps }) => gaps.length === 0)) yield { ledger, staying };
+    }
+  }
+
+  protected async *ledgers(): AsyncGenerator<Ledger> {
+    for await (const walked of walkLedgers(this.ctx)) {
+      // The walk hides read errors, and the second read throws them.
+      const ledger = walked.ledger ?? await this.ledger(walked.id);
+      if (ledger !== null) yield ledger;
+    }
+  }
+}
+
+function namesOf({ targets }: Policy): string[] {
+  return targets.map(({ name }) => name);
+}
+
+/** The names among `names` that some ledger has a copy on. */
+export async function targetsWithCopies(ctx: Context, names: readonly string[]):
+Promise<Set<string>> {
+  const found = new Set<string>();
+  if (names.length === 0) return found;
+  for await (const id of ledgerIds(ctx.volume)) {
+    for (const { target } of (await readLedger(ctx.volume, id))?.copies ?? []) {
+      if (names.includes(target)) found.add(target);
+    }
+    if (found.size === names.length) break;
+  }
+  return found;
+}

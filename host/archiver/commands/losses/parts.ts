@@ -1,0 +1,78 @@
+/**
+ * Finds the catalogue parts that only the leaving targets have.
+ *
+ * Without copies on the remaining targets, no file or version is left that depends on a part.
+ */
+import type { ListedPart, PartStore, ReadFailure } from '../../catalogue/part_store.js';
+import type { Loss } from '../../policy/permit.js';
+import type { Context } from '../../store/context.js';
+import type { Evidence } from './evidence.js';
+import { targetsWithCopies } from './evidence.js';
+import { COPY_OR_CONFIRM } from './versions.js';
+
+/**
+ * The first of `parts` that the `remaining` targets lack, unless it is known to be corrupt.
+ * @returns also the error of its read, if that failed
+ */
+async function leavingPart(ctx: Context, store: PartStore, parts: readonly ListedPart[],
+  remaining: readonly string[]): Promise<{ part: ListedPart; error?: string } | undefined> {
+  const reader = ctx.catalogue.skippingUnreadable(store);
+  for (const listed of parts) {
+    const staying = listed.replicas.filter(({ target }) => remaining.includes(target.name));
+    const part = { ...listed, replicas: listed.replicas.filter((each) => !staying.includes(each)) };
+    // An interrupted upload can leave a truncated object on either side.
+    if (part.replicas.every(({ size }) => staying.some((each) => each.size === size)) ||
+      await store.read({ ...listed, replicas: staying }, () => undefined) !== null) continue;
+    const failures: ReadFailure[] = [];
+    if (await reader.read(part, (failure) => failures.push(failure)) !== null) return { part };
+    const error = failures.find(({ corrupt }) => !corrupt)?.message;
+    if (error !== undefined) return { part, error };
+  }
+  return undefined;
+}
+
+/**
+ * Reports a working target that leaves with a newer catalogue than all that stay with copies, or
+ * with a part that a rebuild needs.
+ */
+export async function* lostNeededParts({ ctx, leaving, remaining }: Evidence):
+AsyncGenerator<Loss> {
+  const used = [...await targetsWithCopies(ctx, remaining)];
+  if (used.length === 0 || !(await ctx.catalogue.ownership()).owned) return;
+
+  const { targets } = await ctx.catalogue.survey();
+  const seqOf = (name: string): bigint => targets.get(name)?.seq ?? 0n;
+  // The parts of a target that is down cannot be copied. A new base starts once it has left.
+  const isListed = (name: string): boolean => targets.get(name)?.base !== 0;
+  const { store, needed } = await ctx.catalogue.retainedParts();
+  // After outages in turn, only the targets together have the chain, and none of them is ahead.
+  const { part, error } = await leavingPart(ctx, store, needed, remaining) ?? {};
+  const ahead = leaving.filter((name) =>
+    part?.replicas.some(({ target }) => target.name === name) === true ||
+    (isListed(name) && used.every((other) => seqOf(other) < seqOf(name))));
+  if (ahead.length === 0) return;
+
+  yield {
+    kind: 'neededPart',
+    what: `target ${ahead.join(', ')} has catalogue parts that ${used.join(', ')} lacks`,
+    advice: "let the agent copy them, or run 'scoutfs archive run --once'" + (error === undefined
+      ? '' : `; ${error}; if that target is permanently unreadable, make it unreachable first`),
+  };
+}
+
+/** Reports a part that `restore --at` needs. */
+export async function* lostRetainedParts(evidence: Evidence): AsyncGenerator<Loss> {
+  const { ctx, remaining, subject } = evidence;
+  if ((await targetsWithCopies(ctx, remaining)).size === 0) return;
+
+  const { store, parts } = await ctx.catalogue.retainedParts();
+  const { part, error } = await leavingPart(ctx, store, parts, remaining) ?? {};
+  if (part !== undefined) {
+    yield {
+      kind: 'retainedPart',
+      what: `${subject} has catalogue parts within 'keep' that no other target shows, such as `
+        + `part ${part.number}`,
+      advice: COPY_OR_CONFIRM + (error === undefined ? '' : `; ${error}`),
+    };
+  }
+}
