@@ -44,7 +44,8 @@ import type { ListedPart, ReadFailure } from './part_store.js';
 import { PartStore } from './part_store.js';
 import type { Background } from './scan.js';
 import type { CatalogueState, PartEntry } from './state.js';
-import { StateFiles, changesCursor, coveredSeq, firstNeeded, openStateFile } from './state.js';
+import { StateFiles, changesCursor, coveredSeq, firstNeeded, isExpected, openStateFile }
+  from './state.js';
 import type { CatalogueDeps } from './writer.js';
 import { confirmHead, tick, writePart } from './writer.js';
 
@@ -302,9 +303,7 @@ export class Catalogue {
     let isComplete = store.reachable.length > 0;
     for (let n = floor; isComplete && store.unreachable.length > 0 && n < next; n++) {
       const entry = await files.part(n);
-      // An adopted part is never confirmed, and has no size.
-      const wasStored = entry !== null && (entry.confirmed || entry.size === undefined);
-      isComplete = !wasStored || entry.expired === true || entry.ids.some((id) => store.find(id));
+      isComplete = entry === null || !isExpected(entry) || entry.ids.some((id) => store.find(id));
     }
     return { store, parts, needed, isComplete };
   }

@@ -92,6 +92,11 @@ export interface PartEntry {
   covers?: { seq: bigint; base: number; failed?: number[] };
 }
 
+/** Whether some target should have a part. An adopted one is never confirmed, and has no size. */
+export function isExpected({ confirmed, size, expired }: PartEntry): boolean {
+  return (confirmed || size === undefined) && expired !== true;
+}
+
 /** Forgets the chain, so that the next part starts a scan of the whole volume. */
 export const NO_CHAIN = {
   head: null, base: null, baseMs: 0, scan: null, cursor: { seq: 0n, ino: 0n }, failed: [],

@@ -19,6 +19,7 @@ import { walkLedgers } from '../../store/ledger_walk.js';
 import { probeCopy } from '../../store/objects.js';
 import { unlessMissing } from '../../targets/target.js';
 import type { Evidence } from './evidence.js';
+import { unlistedPart, unlistedTargets, unlistedText } from './parts.js';
 
 const COPY_THE_REST =
   'stop the agents and copy the rest of the old location, or accept the loss with --confirm';
@@ -70,6 +71,22 @@ AsyncGenerator<Lack> {
   }
 }
 
+/** Without a listing of an old location, the volume's list of parts shows what must exist. */
+async function* unknownParts(ctx: Context, moved: TargetPool): AsyncGenerator<Loss> {
+  const before = await ctx.catalogue.list();
+  const unlisted = unlistedTargets(before, moved.all.map(({ name }) => name));
+  if (unlisted.length === 0) return;
+
+  const after = await PartStore.list(moved.all.map(({ io }) => io), ctx.archive.id);
+  const missing = await unlistedPart(ctx, [before, after]);
+  if (missing === undefined) return;
+  yield {
+    kind: 'movedObject',
+    what: `the old location of ${unlistedText(unlisted, missing)}`,
+    advice: COPY_THE_REST,
+  };
+}
+
 export async function* lostInMove({ ctx, next }: Evidence): AsyncGenerator<Loss> {
   const specs = next.targets.filter((spec) =>
     locationOf(spec) !== locationOf(ctx.targets.find(spec.name)?.spec ?? spec));
@@ -90,6 +107,7 @@ export async function* lostInMove({ ctx, next }: Evidence): AsyncGenerator<Loss>
         };
       }
     }
+    yield* unknownParts(ctx, moved);
   } finally {
     moved.close();
   }

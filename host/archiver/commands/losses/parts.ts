@@ -4,6 +4,7 @@
  * Without copies on the remaining targets, no file or version is left that depends on a part.
  */
 import type { ListedPart, PartStore, ReadFailure } from '../../catalogue/part_store.js';
+import { StateFiles, isExpected } from '../../catalogue/state.js';
 import type { Loss } from '../../policy/permit.js';
 import type { Context } from '../../store/context.js';
 import type { Evidence } from './evidence.js';
@@ -29,6 +30,29 @@ async function leavingPart(ctx: Context, store: PartStore, parts: readonly Liste
     if (error !== undefined) return { part, error };
   }
   return undefined;
+}
+
+/** The number of the first unexpired part that the volume knows and none of `stores` lists. */
+export async function unlistedPart(ctx: Context, stores: readonly PartStore[]):
+Promise<number | undefined> {
+  await using files = await StateFiles.open(ctx.volume);
+  const { floor, next } = await files.read();
+  for (let number = floor; number < next; number++) {
+    const entry = await files.part(number);
+    if (entry === null || !isExpected(entry)) continue;
+    if (!entry.ids.some((id) => stores.some((store) => store.find(id)))) return number;
+  }
+  return undefined;
+}
+
+/** Those of `names` whose listing has failed. */
+export function unlistedTargets({ reachable }: PartStore, names: readonly string[]): string[] {
+  return names.filter((name) => !reachable.some((target) => target.name === name));
+}
+
+export function unlistedText(names: readonly string[], part: number): string {
+  return `target ${names.join(', ')} cannot be listed, and may have the only copy of catalogue `
+    + `part ${part}`;
 }
 
 /**
@@ -62,7 +86,7 @@ AsyncGenerator<Loss> {
 
 /** Reports a part that `restore --at` needs. */
 export async function* lostRetainedParts(evidence: Evidence): AsyncGenerator<Loss> {
-  const { ctx, remaining, subject } = evidence;
+  const { ctx, leaving, remaining, subject } = evidence;
   if ((await targetsWithCopies(ctx, remaining)).size === 0) return;
 
   const { store, parts } = await ctx.catalogue.retainedParts();
@@ -75,4 +99,13 @@ export async function* lostRetainedParts(evidence: Evidence): AsyncGenerator<Los
       advice: COPY_OR_CONFIRM + (error === undefined ? '' : `; ${error}`),
     };
   }
+
+  const unlisted = unlistedTargets(store, leaving);
+  const missing = unlisted.length === 0 ? undefined : await unlistedPart(ctx, [store]);
+  if (missing === undefined) return;
+  yield {
+    kind: 'retainedPart',
+    what: unlistedText(unlisted, missing),
+    advice: 'try again when all targets are reachable, or accept the loss with --confirm',
+  };
 }
