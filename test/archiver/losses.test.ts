@@ -2,9 +2,11 @@
 import t from 'tap';
 import { checkPolicyChange, forgetTarget, storePolicy } from '../../host/archiver/commands/setup.js';
 import { permitWithoutChange } from '../../host/archiver/policy/permit.js';
+import { DEAD } from '../../host/archiver/state/ledger.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
 import type { MemoryTarget } from './memory_target.js';
-import { AT_ONCE, ONE, Scene, TWO } from './scene.js';
-import { archived } from './scene_steps.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
+import { adopt, archived, corruptBlock, firstLedger, stage } from './scene_steps.js';
 
 const ONLY_FAR = 'targets: {far: {folder: /f}}\n';
 
@@ -80,3 +82,72 @@ void t.test('a lost record may be on the leaving target that cannot be listed', 
   s.far.failing = 'down';
   await t.rejects(s.with((ctx) => forgetTarget(ctx, 'far')), /cannot tell.*--confirm/);
 });
+
+/** Neither the volume nor the catalogue has the ledger of the first container afterwards. */
+function loseLedgerAndParts(s: Scene): void {
+  s.mount.unlink(firstLedger(s));
+  for (const target of [s.near, s.far]) deleteParts(target);
+}
+
+void t.test('a released file keeps its target, although no ledger is left', async (t) => {
+  const s = await archived(ON_NEAR + AT_ONCE);
+  loseLedgerAndParts(s);
+  await t.rejects(s.setPolicy(ONLY_FAR, true), /lost its ledger.*last copy of "a".*archive adopt/);
+
+  s.near.onStep = ({ op, key }) => {
+    if (op === 'list' && key === 'c/') throw new TargetError('down', 'near', 'injected');
+  };
+  await t.rejects(s.setPolicy(ONLY_FAR, true), /lost its ledger/, 'without a listing');
+  s.near.onStep = null;
+
+  await t.resolves(s.setPolicy(ONE, true), 'a target without that container can leave');
+  await adopt(s);
+  t.equal(await stage(s, 'a'), 'done');
+  t.ok((await s.read('a')).equals(bytesOf('a')));
+});
+
+void t.test('a corrupt online file keeps its target, although no ledger is left', async (t) => {
+  const s = await archived(ON_NEAR + ON_DEMAND);
+  loseLedgerAndParts(s);
+  corruptBlock(s, 'a');
+  await t.rejects(s.setPolicy(ONLY_FAR, true), /last copy of 1 released or corrupt/);
+});
+
+void t.test('a deleted file keeps its target, although no part has its ledger', async (t) => {
+  const s = await archived(ON_NEAR + ON_DEMAND);
+  loseLedgerAndParts(s);
+  s.mount.rename('a', 'b');
+  s.cluster.commitAll();
+  await s.with((ctx) => ctx.catalogue.write({ drain: true }));
+  s.mount.unlink('b');
+  await t.rejects(s.setPolicy(ONLY_FAR), /cannot tell.*lost its ledger.*--confirm/);
+  await t.resolves(s.setPolicy(ONLY_FAR, true));
+});
+
+void t.test('parts stay for a remaining target whose ledgers are lost', async (t) => {
+  const s = await archived(ON_NEAR + ON_DEMAND);
+  s.mount.unlink('a');
+  s.mount.unlink(firstLedger(s));
+  deleteParts(s.near);
+  await t.rejects(s.setPolicy(ONE), /far has catalogue parts within 'keep'/);
+});
+
+for (const fault of ['lost', 'lost with its file', 'corrupt']) {
+  for (const old of ['up', 'down']) {
+    void t.test(`a new location lacks a container: ledger ${fault}, old one ${old}`, async (t) => {
+      const s = await archived(ONE + AT_ONCE);
+      const moved = copyNear(s);
+      const [key = ''] = s.containers();
+      if (old === 'down') s.near.failing = 'down';
+      if (fault === 'lost with its file') s.mount.unlink('a');
+      if (fault !== 'corrupt') s.mount.unlink(firstLedger(s));
+      else s.mount.find(firstLedger(s)).xattrs.set(DEAD, Buffer.from('{'));
+      s.cluster.commitAll();
+      await t.resolves(s.with((ctx) => checkPolicyChange(ctx, MOVED, [])), 'while it has it');
+
+      moved.objects.delete(key);
+      await t.rejects(s.setPolicy(MOVED), /no readable ledger.*--confirm/);
+      await t.resolves(s.setPolicy(MOVED, true));
+    });
+  }
+}

@@ -79,7 +79,7 @@ async function restoreFromLine(file: Inode, line: InodeLine): Promise<boolean> {
   return await createRecord(file, { ...record, dataSeq: stat.dataSeq });
 }
 
-function isLost(ledger: Ledger | null): boolean {
+export function isLost(ledger: Ledger | null): boolean {
   return ledger === null || ledger.copies.length + ledger.uploads.length === 0;
 }
 

@@ -6,13 +6,16 @@
  *   - a copy stays only if a remaining target shows it now
  *   - a leaving target that is unreachable counts as having what the ledgers say
  */
+import { U64Set } from '../../../util/u64_set.js';
 import type { Policy } from '../../policy/policy.js';
+import type { PooledTarget } from '../../pool/target_pool.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
-import { ledgerIds, readLedger } from '../../state/ledger.js';
+import { containerOfKey, ledgerIds, readLedger } from '../../state/ledger.js';
 import type { Context } from '../../store/context.js';
 import { walkLedgers } from '../../store/ledger_walk.js';
 import type { Health } from '../../store/objects.js';
 import { confirmedCopies, probeCopy } from '../../store/objects.js';
+import { failureOf } from '../../targets/target.js';
 
 export class Evidence {
   readonly leaving: readonly string[];
@@ -70,6 +73,22 @@ export class Evidence {
 
 function namesOf({ targets }: Policy): string[] {
   return targets.map(({ name }) => name);
+}
+
+/** The containers that a target lists. @returns null, meaning any, if it cannot be listed */
+export async function containersOn(target: PooledTarget | undefined): Promise<U64Set | null> {
+  if (target === undefined) return null;
+  const ids = new U64Set();
+  try {
+    for await (const { key } of target.io.list('c/')) {
+      const id = containerOfKey(key);
+      if (id !== null) ids.add(id);
+    }
+  } catch (e) {
+    if (failureOf(e) === null) throw e;
+    return null;
+  }
+  return ids;
 }
 
 /** The names among `names` that some ledger has a copy on. */

@@ -14,6 +14,7 @@ import type { Context } from '../../store/context.js';
 import { describeFile, holds } from '../../store/inspect.js';
 import { FileCommands } from '../file_commands.js';
 import type { Evidence } from './evidence.js';
+import { containersOn } from './evidence.js';
 
 /** Online files that are collected before they are compared; bounds memory. */
 const UNVERIFIED_MAX = 100_000;
@@ -83,10 +84,15 @@ class LostFiles {
   }
 }
 
-/** Restores the lost ledgers of existing files. @returns the containers that remain unknown */
-async function unknownContainers({ ctx }: Evidence): Promise<bigint[]> {
+/** Restores the lost ledgers of existing files. @returns the rest, if it may be leaving */
+async function unknownContainers({ ctx, leaving }: Evidence): Promise<bigint[]> {
   const outcomes = await ctx.mender.restoreLedgers(referencedContainers(ctx.volume));
-  return [...outcomes.keys()].filter((id) => outcomes.get(id) === 'unknown');
+  const lost = [...outcomes.keys()].filter((id) => outcomes.get(id) !== 'restored');
+  if (lost.length === 0) return [];
+
+  const listings = await Promise.all(leaving.map((name) => containersOn(ctx.targets.find(name))));
+  return lost.filter((id) =>
+    outcomes.get(id) === 'unknown' || listings.some((ids) => ids === null || ids.has(id)));
 }
 
 export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
@@ -97,12 +103,15 @@ export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
   for (const id of await unknownContainers(evidence)) {
     const { files } = await membersOf(ctx.volume, id);
     const released = files.find((member) => member.isOnlyArchived);
-    if (released === undefined) continue;
+    if (released === undefined) {
+      await lost.verifyLater(files.filter((member) => member.isCurrent));
+      continue;
+    }
     yield {
       kind: 'file',
       what: `container ${id} has lost its ledger, so ${subject} may have the last copy of `
         + await describeFile(ctx.volume, released.ino),
-      advice: 'try again when all targets are reachable, or delete that file',
+      advice: "run 'scoutfs archive adopt' when all targets are reachable, or delete that file",
     };
     break;
   }

@@ -5,21 +5,28 @@
  * Invariant: nothing is marked here, because the ledgers still describe the old location. The
  * audit that follows every change of the policy does that.
  */
+import { asScoutfsError } from '../../../observe/errors.js';
 import { counted } from '../../../util/text.js';
 import { Inventory } from '../../catalogue/inventory.js';
 import { PartStore } from '../../catalogue/part_store.js';
 import { usableCopies } from '../../keeper/needed_versions.js';
 import type { Loss } from '../../policy/permit.js';
+import type { TargetSpec } from '../../policy/policy.js';
 import { locationOf } from '../../policy/policy.js';
-import type { TargetPool } from '../../pool/target_pool.js';
+import type { PooledTarget, TargetPool } from '../../pool/target_pool.js';
 import type { Copy } from '../../state/ledger.js';
-import { isRetained, storedOf } from '../../state/ledger.js';
+import { isRetained, readLedger, storedOf } from '../../state/ledger.js';
+import { referencedContainers } from '../../state/members.js';
+import { isFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
 import { walkLedgers } from '../../store/ledger_walk.js';
+import { isLost } from '../../store/mender.js';
 import { probeCopy } from '../../store/objects.js';
 import { unlessMissing } from '../../targets/target.js';
 import type { Evidence } from './evidence.js';
+import { containersOn } from './evidence.js';
 import { unlistedPart, unlistedTargets, unlistedText } from './parts.js';
+import { lostLedgersOn } from './versions.js';
 
 const COPY_THE_REST =
   'stop the agents and copy the rest of the old location, or accept the loss with --confirm';
@@ -71,13 +78,48 @@ AsyncGenerator<Lack> {
   }
 }
 
+/** The containers that the old location of a target has, or may have without a readable ledger. */
+async function* possibleContainers(ctx: Context, name: string, after: PartStore):
+AsyncGenerator<bigint> {
+  const listed = await containersOn(ctx.targets.find(name));
+  if (listed !== null) {
+    yield* listed;
+    return;
+  }
+
+  yield* referencedContainers(ctx.volume);
+  for await (const { id, ledger } of walkLedgers(ctx)) if (ledger === null) yield id;
+  const retained = { store: after, parts: after.parts, needed: [], isComplete: false };
+  for await (const ids of lostLedgersOn(ctx, retained, name)) yield* ids;
+}
+
+/** `lackingContainers` sees only what the ledgers name. */
+async function* unknownContainers(ctx: Context, target: PooledTarget, after: PartStore):
+AsyncGenerator<Loss> {
+  const present = await containersOn(target);
+  for await (const id of possibleContainers(ctx, target.name, after)) {
+    if (present?.has(id) === true) continue;
+    const ledger = await readLedger(ctx.volume, id).catch((e: unknown) => {
+      if (isFatal(e)) throw e;
+      return null;
+    });
+    if (!isLost(ledger)) continue;
+    yield {
+      kind: 'movedObject',
+      what: `the new location of target ${target.name} does not show container ${id}, which has `
+        + 'no readable ledger, so the old one may have its last copy',
+      advice: COPY_THE_REST,
+    };
+  }
+}
+
 /** Without a listing of an old location, the volume's list of parts shows what must exist. */
-async function* unknownParts(ctx: Context, moved: TargetPool): AsyncGenerator<Loss> {
+async function* unknownParts(ctx: Context, moved: TargetPool, after: PartStore):
+AsyncGenerator<Loss> {
   const before = await ctx.catalogue.list();
   const unlisted = unlistedTargets(before, moved.all.map(({ name }) => name));
   if (unlisted.length === 0) return;
 
-  const after = await PartStore.list(moved.all.map(({ io }) => io), ctx.archive.id);
   const missing = await unlistedPart(ctx, [before, after]);
   if (missing === undefined) return;
   yield {
@@ -87,9 +129,39 @@ async function* unknownParts(ctx: Context, moved: TargetPool): AsyncGenerator<Lo
   };
 }
 
-export async function* lostInMove({ ctx, next }: Evidence): AsyncGenerator<Loss> {
-  const specs = next.targets.filter((spec) =>
+function movedSpecs({ ctx, next }: Evidence): TargetSpec[] {
+  return next.targets.filter((spec) =>
     locationOf(spec) !== locationOf(ctx.targets.find(spec.name)?.spec ?? spec));
+}
+
+/** Reports what a lost ledger or a failed listing hides from `lostInMove`. */
+export async function* unknownInMove(evidence: Evidence): AsyncGenerator<Loss> {
+  const { ctx } = evidence;
+  const specs = movedSpecs(evidence);
+  if (specs.length === 0) return;
+
+  const moved = ctx.openTargets(specs);
+  try {
+    const targets = ctx.targets.all.map((target) => (moved.find(target.name) ?? target).io);
+    const after = await PartStore.list(targets, ctx.archive.id);
+    yield* unknownParts(ctx, moved, after);
+    for (const target of moved.all) yield* unknownContainers(ctx, target, after);
+  } catch (e) {
+    const { errno, message } = asScoutfsError(e);
+    if (errno !== 'EAGAIN') throw e;
+    yield {
+      kind: 'movedObject',
+      what: `cannot tell what a new location lacks: ${message}`,
+      advice: 'try again, or accept a loss with --confirm',
+    };
+  } finally {
+    moved.close();
+  }
+}
+
+export async function* lostInMove(evidence: Evidence): AsyncGenerator<Loss> {
+  const { ctx, next } = evidence;
+  const specs = movedSpecs(evidence);
   if (specs.length === 0) return;
 
   const staying = next.targets.filter((spec) => !specs.includes(spec)).map(({ name }) => name);
@@ -107,7 +179,6 @@ export async function* lostInMove({ ctx, next }: Evidence): AsyncGenerator<Loss>
         };
       }
     }
-    yield* unknownParts(ctx, moved);
   } finally {
     moved.close();
   }

@@ -8,7 +8,7 @@ import { StateFiles, isExpected } from '../../catalogue/state.js';
 import type { Loss } from '../../policy/permit.js';
 import type { Context } from '../../store/context.js';
 import type { Evidence } from './evidence.js';
-import { targetsWithCopies } from './evidence.js';
+import { containersOn, targetsWithCopies } from './evidence.js';
 import { COPY_OR_CONFIRM } from './versions.js';
 
 /**
@@ -84,10 +84,19 @@ AsyncGenerator<Loss> {
   };
 }
 
+/** The ledgers alone cannot deny it, because they may be lost. */
+async function mayKeepCopies({ ctx, remaining }: Evidence): Promise<boolean> {
+  if ((await targetsWithCopies(ctx, remaining)).size > 0) return true;
+  for (const target of ctx.targets.all.filter(({ name }) => remaining.includes(name))) {
+    if ((await containersOn(target))?.size !== 0) return true;
+  }
+  return false;
+}
+
 /** Reports a part that `restore --at` needs. */
 export async function* lostRetainedParts(evidence: Evidence): AsyncGenerator<Loss> {
   const { ctx, leaving, remaining, subject } = evidence;
-  if ((await targetsWithCopies(ctx, remaining)).size === 0) return;
+  if (!await mayKeepCopies(evidence)) return;
 
   const { store, parts } = await ctx.catalogue.retainedParts();
   const { part, error } = await leavingPart(ctx, store, parts, remaining) ?? {};

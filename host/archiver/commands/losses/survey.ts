@@ -4,6 +4,7 @@
  *
  * Invariants
  *   - a step is skipped only if its result cannot matter, or the change is refused already
+ *   - what a failed listing or a lost ledger hides counts as lost
  *   - an error of a step yields no permit
  *   - a survey deletes nothing. It can restore lost records and ledgers, mark bad copies and
  *     conflicts, write a catalogue part, and request missing copies.
@@ -14,7 +15,7 @@ import { judgeChange, verdictOn } from '../../policy/permit.js';
 import type { Context } from '../../store/context.js';
 import { Evidence } from './evidence.js';
 import { lostFiles } from './files.js';
-import { lostInMove } from './moved.js';
+import { lostInMove, unknownInMove } from './moved.js';
 import { lostNeededParts, lostRetainedParts } from './parts.js';
 import { unrecordedFiles } from './unrecorded.js';
 import { lostVersions } from './versions.js';
@@ -31,7 +32,10 @@ interface Step {
   find: (evidence: Evidence) => AsyncIterable<Loss>;
 }
 
-const MOVE_STEP: Step = { kinds: ['movedObject', 'movedReplica'], find: lostInMove };
+const MOVE_STEPS: readonly Step[] = [
+  { kinds: ['movedObject', 'movedReplica'], find: lostInMove },
+  { kinds: ['movedObject'], find: unknownInMove },
+];
 /** Each step relies on the records and ledgers that those before it have restored. */
 const LEAVE_STEPS: readonly Step[] = [
   { kinds: ['file'], find: unrecordedFiles },
@@ -42,7 +46,7 @@ const LEAVE_STEPS: readonly Step[] = [
 ];
 
 async function lossesOf(evidence: Evidence, request: ChangeRequest): Promise<Loss[]> {
-  const steps = evidence.leaving.length === 0 ? [MOVE_STEP] : [MOVE_STEP, ...LEAVE_STEPS];
+  const steps = evidence.leaving.length === 0 ? MOVE_STEPS : [...MOVE_STEPS, ...LEAVE_STEPS];
   const losses: Loss[] = [];
   for (const step of steps) {
     if (step.kinds.every((kind) => verdictOn(kind, request) === 'ignore')) continue;

@@ -20,7 +20,7 @@ import { containerOfKey, isReadable, isRetained, isUnused } from '../../state/le
 import type { Context } from '../../store/context.js';
 import { holds } from '../../store/inspect.js';
 import { keepInForce } from '../../store/keep.js';
-import { LEDGERS_PER_SEARCH } from '../../store/mender.js';
+import { LEDGERS_PER_SEARCH, isLost } from '../../store/mender.js';
 import { requestRepair } from '../../store/objects.js';
 import { unknownObjects } from '../../store/verify.js';
 import { failureOf } from '../../targets/target.js';
@@ -38,6 +38,27 @@ Promise<Map<bigint, { ledger: Ledger }>> {
   const { found, isAllRead } = await findLedgers(store, ids, { warn: () => undefined });
   if (!isAllRead) throw errnoError('EAGAIN', 'a catalogue part cannot be read');
   return found;
+}
+
+/**
+ * The unexpired containers without a ledger that a target may have, in batches. Without a listing
+ * of the target, only the catalogue shows them.
+ * @throws EAGAIN
+ */
+export async function* lostLedgersOn(ctx: Context, retained: RetainedParts, name: string):
+AsyncGenerator<bigint[]> {
+  const { keepMs } = await keepInForce(ctx);
+  const hasExpired = (ledger: Ledger): boolean => !isRetained(ledger) ||
+    (isUnused(ledger) && ctx.now() - (ledger.dead?.since ?? 0) >= (keepMs ?? Infinity));
+
+  for await (const ids of inBatches(containersWithoutLedger(ctx, retained), LEDGERS_PER_SEARCH)) {
+    const found = await ledgersIn(retained, ids);
+    yield ids.filter((id) => {
+      const ledger = found.get(id)?.ledger;
+      if (ledger === undefined) return true;
+      return ledger.copies.some(({ target }) => target === name) && !hasExpired(ledger);
+    });
+  }
 }
 
 class LostVersions {
@@ -67,7 +88,17 @@ class LostVersions {
     await using versions = await readVersions(ctx, await this.retainedParts(), ids);
     for (const id of ids) {
       const ledger = await evidence.ledger(id);
-      if (ledger !== null) await this.examine(ledger, await versionsIn(versions, id));
+      const members = await versionsIn(versions, id);
+      if (ledger === null || isLost(ledger)) await this.checkAllCurrent(id, members);
+      else await this.examine(ledger, members);
+    }
+  }
+
+  /** Without a ledger, nothing shows which targets have a version. @throws EAGAIN */
+  private async checkAllCurrent(id: bigint, versions: readonly Version[]): Promise<void> {
+    for (const version of versions) {
+      if (await this.isCurrent(version)) continue;
+      throw errnoError('EAGAIN', `container ${id} has lost its ledger`);
     }
   }
 
@@ -93,17 +124,9 @@ class LostVersions {
     }
   }
 
-  /** Without a listing of the target, only the catalogue shows which ledgers are lost. */
   private async restoreUnlisted(name: string): Promise<void> {
-    const { ctx } = this;
-    const [retained, { keepMs }] = [await this.retainedParts(), await keepInForce(ctx)];
-    const hasExpired = (ledger: Ledger): boolean => !isRetained(ledger) ||
-      (isUnused(ledger) && ctx.now() - (ledger.dead?.since ?? 0) >= (keepMs ?? Infinity));
-    for await (const ids of inBatches(containersWithoutLedger(ctx, retained), LEDGERS_PER_SEARCH)) {
-      const found = await ledgersIn(retained, ids);
-      await this.restore([...found].flatMap(([id, { ledger }]) =>
-        (ledger.copies.some(({ target }) => target === name) && !hasExpired(ledger) ? id : [])));
-    }
+    const retained = await this.retainedParts();
+    for await (const ids of lostLedgersOn(this.ctx, retained, name)) await this.restore(ids);
   }
 
   /** @throws EAGAIN */
@@ -114,6 +137,7 @@ class LostVersions {
     if (unknown.length > 0 && (await ledgersIn(await this.retainedParts(), unknown)).size > 0) {
       throw errnoError('EAGAIN', 'a lost ledger is not restored yet');
     }
+    for (const [id, outcome] of outcomes) if (outcome !== 'restored') this.ids.add(id);
   }
 
   /** @throws EAGAIN */
