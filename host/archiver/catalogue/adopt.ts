@@ -43,7 +43,7 @@ export async function ledgerIn(snapshot: Snapshot, id: bigint): Promise<Ledger |
   return entry === null ? null : decodeLedger(id, xattrMap(entry.inode));
 }
 
-async function* ledgerLines(snapshot: Snapshot): AsyncGenerator<[bigint, InodeLine]> {
+export async function* ledgerLines(snapshot: Snapshot): AsyncGenerator<[bigint, InodeLine]> {
   const top = await snapshot.lookup(componentsOf(CONTAINERS_DIR));
   if (top === null) return;
   for await (const dir of snapshot.children(top.inode.ino)) {

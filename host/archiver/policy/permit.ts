@@ -10,23 +10,27 @@ import { errnoError } from '../../observe/errors.js';
 
 export interface ChangeRequest {
   command: 'policy' | 'forget' | 'adopt';
-  /** The administrator gave `--confirm`. */
+  /** The administrator gave the command's option: `--confirm`, or `--allow-gaps` for `adopt`. */
   acceptsLoss: boolean;
 }
 
 /** The name of an option refuses the change unless that option is given. */
-type Verdict = 'refuse' | '--confirm' | 'warn' | 'ignore';
+type Verdict = 'refuse' | '--confirm' | '--allow-gaps' | 'warn' | 'ignore';
 
-/** `forget` moves no target, and its target keeps the catalogue. */
+/**
+ * `forget` moves no target, and its target keeps the catalogue. `adopt` must succeed with whatever
+ * a disaster has left, so its option accepts every loss, with a warning. For `adopt`, an old
+ * location is a leaving target, and loading the catalogue shows whether a needed part is missing.
+ */
 const VERDICTS = {
   /** A released file, or an online one that differs from its copy. */
-  file: { policy: 'refuse', forget: 'refuse', adopt: 'ignore' },
+  file: { policy: 'refuse', forget: 'refuse', adopt: '--allow-gaps' },
   /** A catalogue part that a rebuild needs, and that the agent can still copy. */
   neededPart: { policy: 'refuse', forget: 'ignore', adopt: 'ignore' },
   /** A version within `keep`. */
-  version: { policy: '--confirm', forget: '--confirm', adopt: 'ignore' },
+  version: { policy: '--confirm', forget: '--confirm', adopt: '--allow-gaps' },
   /** Any catalogue part within `keep`. */
-  retainedPart: { policy: '--confirm', forget: 'ignore', adopt: 'ignore' },
+  retainedPart: { policy: '--confirm', forget: 'ignore', adopt: '--allow-gaps' },
   /** An object that a target's new location lacks, and all other targets too. */
   movedObject: { policy: '--confirm', forget: 'ignore', adopt: 'ignore' },
   /** Any object that a target's new location lacks. */
@@ -39,7 +43,8 @@ export type LossKind = keyof typeof VERDICTS;
 export interface Loss {
   kind: LossKind;
   what: string;
-  advice: string;
+  /** The way out on a volume that owns its archive. */
+  advice?: string;
 }
 
 class Permit {
@@ -57,7 +62,16 @@ export function verdictOn(kind: LossKind, { command, acceptsLoss }: ChangeReques
 'refuse' | 'warn' | 'ignore' {
   const verdict = VERDICTS[kind][command];
   if (verdict === '--confirm') return acceptsLoss ? 'ignore' : 'refuse';
+  if (verdict === '--allow-gaps') return acceptsLoss ? 'warn' : 'refuse';
   return verdict;
+}
+
+function messageOf({ what, advice }: Loss, { command, acceptsLoss }: ChangeRequest): string {
+  if (command !== 'adopt') return advice === undefined ? what : `${what}: ${advice}`;
+  // A loaded dump has no agent that could copy anything.
+  if (acceptsLoss) return what;
+  return `${what}: give adopt a policy file that also has that target, or continue without it `
+    + 'with --allow-gaps';
 }
 
 /**
@@ -67,9 +81,9 @@ export function verdictOn(kind: LossKind, { command, acceptsLoss }: ChangeReques
 export function judgeChange(policies: { from: string; to: string }, losses: readonly Loss[],
   request: ChangeRequest): Permit {
   const warnings: string[] = [];
-  for (const { kind, what, advice } of losses) {
-    const verdict = verdictOn(kind, request);
-    const message = `${what}: ${advice}`;
+  for (const loss of losses) {
+    const verdict = verdictOn(loss.kind, request);
+    const message = messageOf(loss, request);
     if (verdict === 'refuse') throw errnoError('EBUSY', message);
     if (verdict === 'warn') warnings.push(message);
   }

@@ -227,3 +227,9 @@ export function locationOf(spec: TargetSpec): string {
   if (spec.kind === 'folder') return spec.folder;
   return spec.kind === 's3' ? spec.url : spec.command;
 }
+
+/** The names of the targets of `policy` whose locations `other` lacks. */
+export function targetsOnlyIn(policy: Policy, other: Policy): string[] {
+  const known = new Set(other.targets.map(locationOf));
+  return policy.targets.filter((spec) => !known.has(locationOf(spec))).map(({ name }) => name);
+}

@@ -8,12 +8,11 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { PartStore } from '../catalogue/part_store.js';
-import { permitChange } from '../commands/losses/survey.js';
+import { permitAdoption } from '../commands/losses/survey.js';
 import { checkAgentsFollow } from '../commands/older_agents.js';
 import type { PolicyFile } from '../commands/setup.js';
 import { storePolicy } from '../commands/setup.js';
-import type { Policy } from '../policy/policy.js';
-import { locationOf } from '../policy/policy.js';
+import { targetsOnlyIn } from '../policy/policy.js';
 import type { Recovery } from '../restore/recovery.js';
 import { NOT_INITIALIZED } from '../state/state.js';
 import type { Effects } from '../store/context.js';
@@ -38,11 +37,14 @@ export interface GivenPolicy extends PolicyFile {
   publishing(store: () => Promise<void>): Promise<void>;
 }
 
-/** The names of the targets of `policy` whose locations `other` lacks. */
-function targetsOnlyIn(policy: Policy, other: Policy): string[] {
-  const known = new Set(other.targets.map(locationOf));
-  return policy.targets.filter((spec) => !known.has(locationOf(spec))).map(({ name }) => name);
+export interface PolicyChoice {
+  /** A target of the given policy is unreachable. */
+  mayBeStale: boolean;
+  /** A target has left that has, or may have, the last copy of something. */
+  hasLosses: boolean;
 }
+
+const NO_FINDINGS: PolicyChoice = { mayBeStale: false, hasLosses: false };
 
 /**
  * Whether the archive was continued on a target that only the given policy has.
@@ -79,35 +81,32 @@ Promise<boolean> {
     + "store that with 'scoutfs archive policy FILE', and run this command again");
 }
 
-/** @returns whether a target of the given policy is unreachable */
 async function choosePolicy(ctx: Context, given: GivenPolicy, allowGaps: boolean):
-Promise<boolean> {
+Promise<PolicyChoice> {
   const added = targetsOnlyIn(given.policy, ctx.policy);
   await using recovery = added.length === 0 ? null : await given.openTargets(ctx.archive.id);
   const mayBeStale = recovery !== null && recovery.store.unreachable.length > 0;
   if (recovery === null || !await needsGivenPolicy(ctx, recovery, allowGaps)) {
     ctx.log.warn("using the volume's own policy; change it with 'scoutfs archive policy FILE'");
-    return mayBeStale;
+    return { mayBeStale, hasLosses: false };
   }
 
   await given.checkHost();
   const leaving = targetsOnlyIn(ctx.policy, given.policy);
-  const permit =
-    await permitChange(ctx, { command: 'adopt', text: given.text, acceptsLoss: false });
+  const permit = await permitAdoption(ctx, given.text, recovery, allowGaps);
+  recovery.progress.stop();
+  for (const warning of permit.warnings) ctx.log.warn(warning);
   await given.publishing(() => storePolicy(ctx, permit, []));
 
   const unused = `; the dump's target ${leaving.join(', ')} is no longer used`;
   ctx.log.warn('stored the given policy, because the archive was continued on target '
     + added.join(', ') + (leaving.length > 0 ? unused : ''));
-  return mayBeStale;
+  return { mayBeStale, hasLosses: permit.warnings.length > 0 };
 }
 
-/**
- * Stores the given policy if the volume has none, or an outdated one.
- * @returns whether a target of the given policy is unreachable
- */
+/** Stores the given policy if the volume has none, or an outdated one. */
 export async function applyGivenPolicy(effects: Effects, given: GivenPolicy, allowGaps: boolean):
-Promise<boolean> {
+Promise<PolicyChoice> {
   await using ctx = await Context.open(effects).catch((e: unknown) => {
     if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
     return null;
@@ -117,7 +116,7 @@ Promise<boolean> {
     given.installKeys();
     await using recovery = await given.openTargets(given.archiveId);
     await restoreIdentity(recovery, effects.volume, given.text);
-    return false;
+    return NO_FINDINGS;
   }
 
   if (given.archiveId !== null && given.archiveId !== ctx.archive.id) {
@@ -125,6 +124,6 @@ Promise<boolean> {
       + `archive ${ctx.archive.id}`);
   }
   given.installKeys();
-  if (given.matches(ctx.policyText)) return false;
+  if (given.matches(ctx.policyText)) return NO_FINDINGS;
   return await choosePolicy(ctx, given, allowGaps);
 }

@@ -320,13 +320,19 @@ export async function markBad(ctx: Store, id: bigint, copy: Copy, why: unknown):
   if (isReadable(copy) && failureOf(why) !== 'missing') await ctx.volume.sync();
 }
 
+interface ProbeOptions {
+  marksBad?: boolean;
+  /** By default, those of the stored policy. */
+  targets?: Store['targets'];
+}
+
 /**
  * Asks a target whether it has a copy with its size, and marks the copy if it has not. A copy that
  * this node cannot decrypt is unreachable, and so is one whose last read has failed.
  */
-export async function probeCopy(ctx: Store, id: bigint, copy: Copy, { marksBad = true } = {}):
-Promise<Health> {
-  const target = ctx.targets.find(copy.target);
+export async function probeCopy(ctx: Store, id: bigint, copy: Copy,
+  { marksBad = true, targets = ctx.targets }: ProbeOptions = {}): Promise<Health> {
+  const target = targets.find(copy.target);
   if (target?.isWorthTrying('read') !== true) return 'unreachable';
   try {
     const { size } = await target.io.stat(copy.key);
@@ -346,11 +352,11 @@ Promise<Health> {
 }
 
 /** Those of `copies` that are readable, and that their targets show now. */
-export async function confirmedCopies(ctx: Store, id: bigint, copies: readonly Copy[]):
-Promise<Copy[]> {
+export async function confirmedCopies(ctx: Store, id: bigint, copies: readonly Copy[],
+  options?: ProbeOptions): Promise<Copy[]> {
   const confirmed: Copy[] = [];
   for (const copy of copies.filter(isReadable)) {
-    if (await probeCopy(ctx, id, copy) === 'good') confirmed.push(copy);
+    if (await probeCopy(ctx, id, copy, options) === 'good') confirmed.push(copy);
   }
   return confirmed;
 }

@@ -32,12 +32,12 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const effects = effectsOf(volume, io);
   const path = args.optional(0);
   const allowGaps = args.flag('allow-gaps');
-  const mayBeStale = path !== undefined &&
-    await applyGivenPolicy(effects, readGiven(path, args, io, volume), allowGaps);
+  const choice = path === undefined ? null
+    : await applyGivenPolicy(effects, readGiven(path, args, io, volume), allowGaps);
 
   await using ctx = await Context.open(effects);
   await using recovery = await openRecovery(args, io, ctx.policy, ctx.archive.id);
-  recovery.mayBeStale = mayBeStale;
+  recovery.mayBeStale = choice?.mayBeStale === true;
   await using root = await Directory.open(volume.root.self);
   const [output, rollForward] = [new AdoptOutput(io, volume, recovery), args.flag('roll-forward')];
   const result = await adoptArchive(ctx, recovery,
@@ -46,7 +46,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const [json, owner] = [output.finish(result, rollForward), await ctx.catalogue.ownership()];
   if (owner.interim) io.out(INTERIM_ADVICE);
   io.result({ ...json, owner });
-  return result.status;
+  return choice?.hasLosses === true ? 1 : result.status;
 }
 
 export const adoptCommand = archiveCommand({

@@ -7,27 +7,48 @@
  *   - a leaving target that is unreachable counts as having what the ledgers say
  */
 import { U64Set } from '../../../util/u64_set.js';
+import type { RetainedParts } from '../../catalogue/catalogue.js';
 import type { Policy } from '../../policy/policy.js';
 import type { PooledTarget } from '../../pool/target_pool.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
-import { containerOfKey, ledgerIds, readLedger } from '../../state/ledger.js';
+import { containerOfKey, isRetained, ledgerIds, readLedger } from '../../state/ledger.js';
+import { referencedContainers } from '../../state/members.js';
 import type { Context } from '../../store/context.js';
 import { walkLedgers } from '../../store/ledger_walk.js';
+import type { Search } from '../../store/mender.js';
 import type { Health } from '../../store/objects.js';
 import { confirmedCopies, probeCopy } from '../../store/objects.js';
 import { failureOf } from '../../targets/target.js';
 
 export class Evidence {
-  readonly leaving: readonly string[];
   readonly remaining: readonly string[];
   /** The leaving targets, for messages. */
   readonly subject: string;
+  /** Whether the survey may trust the online data, and repair the manager's state. */
+  readonly isLive: boolean = true;
 
-  constructor(readonly ctx: Context, readonly next: Policy, forgotten: string | undefined) {
-    this.remaining = namesOf(next).filter((name) => name !== forgotten);
-    this.leaving = forgotten === undefined
-      ? namesOf(ctx.policy).filter((name) => !this.remaining.includes(name)) : [forgotten];
-    this.subject = `target ${this.leaving.join(', ')}`;
+  constructor(readonly ctx: Context, readonly next: Policy, readonly leaving: readonly string[]) {
+    this.remaining = next.targets.map(({ name }) => name).filter((name) => !leaving.includes(name));
+    this.subject = `target ${leaving.join(', ')}`;
+  }
+
+  retainedParts(): Promise<RetainedParts> {
+    return this.ctx.catalogue.retainedParts();
+  }
+
+  /** Whether the catalogue's versions in this container have not expired. */
+  hasVersions(ledger: Ledger): Promise<boolean> {
+    return Promise.resolve(isRetained(ledger));
+  }
+
+  /** Restores the lost ledgers of existing files. @returns those that are still lost */
+  async lostLedgers(): Promise<Map<bigint, Search<never>>> {
+    const { mender, volume } = this.ctx;
+    const lost = new Map<bigint, Search<never>>();
+    for (const [id, outcome] of await mender.restoreLedgers(referencedContainers(volume))) {
+      if (outcome !== 'restored') lost.set(id, outcome);
+    }
+    return lost;
   }
 
   ledger(id: bigint): Promise<Ledger | null> {
@@ -69,10 +90,6 @@ export class Evidence {
       if (ledger !== null) yield ledger;
     }
   }
-}
-
-function namesOf({ targets }: Policy): string[] {
-  return targets.map(({ name }) => name);
 }
 
 /** The containers that a target lists. @returns null, meaning any, if it cannot be listed */

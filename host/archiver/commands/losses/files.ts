@@ -7,7 +7,7 @@ import type { Loss } from '../../policy/permit.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
 import { countsForPolicy } from '../../state/ledger.js';
 import type { Member } from '../../state/members.js';
-import { membersOf, referencedContainers } from '../../state/members.js';
+import { membersOf } from '../../state/members.js';
 import { readConflict, readRecords, recordFor, recordName, referenceName }
   from '../../state/record.js';
 import type { Context } from '../../store/context.js';
@@ -64,6 +64,8 @@ class LostFiles {
   }
 
   async verifyLater(online: readonly Member[]): Promise<void> {
+    // In a dump, `versions.ts` counts these files whatever their blocks contain.
+    if (!this.evidence.isLive) return;
     for (const { ino } of online) this.unverified.add(ino);
     if (this.unverified.size >= UNVERIFIED_MAX) await this.verify();
   }
@@ -84,15 +86,15 @@ class LostFiles {
   }
 }
 
-/** Restores the lost ledgers of existing files. @returns the rest, if it may be leaving */
-async function unknownContainers({ ctx, leaving }: Evidence): Promise<bigint[]> {
-  const outcomes = await ctx.mender.restoreLedgers(referencedContainers(ctx.volume));
-  const lost = [...outcomes.keys()].filter((id) => outcomes.get(id) !== 'restored');
-  if (lost.length === 0) return [];
+/** The containers of existing files that have no ledger, and may be on a leaving target. */
+async function unknownContainers(evidence: Evidence): Promise<bigint[]> {
+  const { ctx, leaving } = evidence;
+  const lost = await evidence.lostLedgers();
+  if (lost.size === 0) return [];
 
   const listings = await Promise.all(leaving.map((name) => containersOn(ctx.targets.find(name))));
-  return lost.filter((id) =>
-    outcomes.get(id) === 'unknown' || listings.some((ids) => ids === null || ids.has(id)));
+  return [...lost.keys()].filter((id) =>
+    lost.get(id) === 'unknown' || listings.some((ids) => ids === null || ids.has(id)));
 }
 
 export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {

@@ -7,6 +7,7 @@ import type { ListedPart, PartStore, ReadFailure } from '../../catalogue/part_st
 import { StateFiles, isExpected } from '../../catalogue/state.js';
 import type { Loss } from '../../policy/permit.js';
 import type { Context } from '../../store/context.js';
+import type { DumpEvidence } from './dump_evidence.js';
 import type { Evidence } from './evidence.js';
 import { containersOn, targetsWithCopies } from './evidence.js';
 import { COPY_OR_CONFIRM } from './versions.js';
@@ -33,13 +34,13 @@ async function leavingPart(ctx: Context, store: PartStore, parts: readonly Liste
 }
 
 /** The number of the first unexpired part that the volume knows and none of `stores` lists. */
-export async function unlistedPart(ctx: Context, stores: readonly PartStore[]):
+export async function unlistedPart(ctx: Context, stores: readonly PartStore[], sinceMs = 0):
 Promise<number | undefined> {
   await using files = await StateFiles.open(ctx.volume);
   const { floor, next } = await files.read();
   for (let number = floor; number < next; number++) {
     const entry = await files.part(number);
-    if (entry === null || !isExpected(entry)) continue;
+    if (entry === null || !isExpected(entry) || entry.timeMs < sinceMs) continue;
     if (!entry.ids.some((id) => stores.some((store) => store.find(id)))) return number;
   }
   return undefined;
@@ -95,10 +96,24 @@ async function mayKeepCopies({ ctx, remaining }: Evidence): Promise<boolean> {
 
 /** Reports a part that `restore --at` needs. */
 export async function* lostRetainedParts(evidence: Evidence): AsyncGenerator<Loss> {
-  const { ctx, leaving, remaining, subject } = evidence;
   if (!await mayKeepCopies(evidence)) return;
+  const { store, parts } = await evidence.retainedParts();
+  yield* lostAmong(evidence, store, parts, () => unlistedPart(evidence.ctx, [store]));
+}
 
-  const { store, parts } = await ctx.catalogue.retainedParts();
+/** A dump does not know which parts have expired since, so it counts those younger than `keep`. */
+export async function* lostPartsOfDump(evidence: DumpEvidence): AsyncGenerator<Loss> {
+  const { ctx, given, next } = evidence;
+  const sinceMs = ctx.now() - (next.keepMs ?? Infinity);
+  const store = await ctx.catalogue.list();
+  const parts = store.parts.filter(({ id, timeMs }) => timeMs >= sinceMs && !given.store.find(id));
+  yield* lostAmong(evidence, store, parts, () => unlistedPart(ctx, [store, given.store], sinceMs));
+}
+
+/** @param findUnlisted is called if a leaving target cannot be listed */
+async function* lostAmong({ ctx, leaving, remaining, subject }: Evidence, store: PartStore,
+  parts: readonly ListedPart[], findUnlisted: () => Promise<number | undefined>):
+AsyncGenerator<Loss> {
   const { part, error } = await leavingPart(ctx, store, parts, remaining) ?? {};
   if (part !== undefined) {
     yield {
@@ -110,7 +125,7 @@ export async function* lostRetainedParts(evidence: Evidence): AsyncGenerator<Los
   }
 
   const unlisted = unlistedTargets(store, leaving);
-  const missing = unlisted.length === 0 ? undefined : await unlistedPart(ctx, [store]);
+  const missing = unlisted.length === 0 ? undefined : await findUnlisted();
   if (missing === undefined) return;
   yield {
     kind: 'retainedPart',

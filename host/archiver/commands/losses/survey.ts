@@ -5,31 +5,37 @@
  * Invariants
  *   - a step is skipped only if its result cannot matter, or the change is refused already
  *   - what a failed listing or a lost ledger hides counts as lost
- *   - an error of a step yields no permit
+ *   - an error of a step refuses the change. For `adopt` it is a loss, which can be accepted.
  *   - a survey deletes nothing. It can restore lost records and ledgers, mark bad copies and
  *     conflicts, write a catalogue part, and request missing copies.
  */
+import { asScoutfsError } from '../../../observe/errors.js';
 import { parsePolicy } from '../../policy/parser.js';
 import type { ChangeRequest, Loss, LossKind, Permit } from '../../policy/permit.js';
 import { judgeChange, verdictOn } from '../../policy/permit.js';
+import { targetsOnlyIn } from '../../policy/policy.js';
+import type { Recovery } from '../../restore/recovery.js';
+import { isFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
+import { DumpEvidence } from './dump_evidence.js';
 import { Evidence } from './evidence.js';
 import { lostFiles } from './files.js';
 import { lostInMove, unknownInMove } from './moved.js';
-import { lostNeededParts, lostRetainedParts } from './parts.js';
+import { lostNeededParts, lostPartsOfDump, lostRetainedParts } from './parts.js';
 import { unrecordedFiles } from './unrecorded.js';
 import { lostVersions } from './versions.js';
 
 export interface Change extends ChangeRequest {
+  command: 'policy' | 'forget';
   /** The policy after the change. */
   text: string;
   /** For `forget`: the target whose copies leave, although the policy stays. */
   forgotten?: string;
 }
 
-interface Step {
+interface Step<E = Evidence> {
   kinds: readonly [LossKind, ...LossKind[]];
-  find: (evidence: Evidence) => AsyncIterable<Loss>;
+  find: (evidence: E) => AsyncIterable<Loss>;
 }
 
 const MOVE_STEPS: readonly Step[] = [
@@ -44,13 +50,28 @@ const LEAVE_STEPS: readonly Step[] = [
   { kinds: ['version'], find: lostVersions },
   { kinds: ['retainedPart'], find: lostRetainedParts },
 ];
+const DUMP_STEPS: readonly Step<DumpEvidence>[] = [
+  { kinds: ['file'], find: lostFiles },
+  { kinds: ['version'], find: lostVersions },
+  { kinds: ['retainedPart'], find: lostPartsOfDump },
+];
 
-async function lossesOf(evidence: Evidence, request: ChangeRequest): Promise<Loss[]> {
-  const steps = evidence.leaving.length === 0 ? MOVE_STEPS : [...MOVE_STEPS, ...LEAVE_STEPS];
+async function* findings<E extends Evidence>(step: Step<E>, evidence: E): AsyncGenerator<Loss> {
+  try {
+    yield* step.find(evidence);
+  } catch (e) {
+    if (evidence.isLive || isFatal(e)) throw e;
+    const what = `cannot tell what only ${evidence.subject} has (${asScoutfsError(e).message})`;
+    yield { kind: step.kinds[0], what };
+  }
+}
+
+async function lossesOf<E extends Evidence>(steps: readonly Step<E>[], evidence: E,
+  request: ChangeRequest): Promise<Loss[]> {
   const losses: Loss[] = [];
   for (const step of steps) {
     if (step.kinds.every((kind) => verdictOn(kind, request) === 'ignore')) continue;
-    for await (const loss of step.find(evidence)) {
+    for await (const loss of findings(step, evidence)) {
       const verdict = verdictOn(loss.kind, request);
       if (verdict !== 'ignore') losses.push(loss);
       if (verdict === 'refuse') return losses;
@@ -62,6 +83,26 @@ async function lossesOf(evidence: Evidence, request: ChangeRequest): Promise<Los
 /** @throws EBUSY if the change would or might lose something that the command does not accept */
 export async function permitChange(ctx: Context, change: Change): Promise<Permit> {
   const next = parsePolicy(Buffer.from(change.text), 'the policy');
-  const losses = await lossesOf(new Evidence(ctx, next, change.forgotten), change);
+  const leaving = ctx.policy.targets.map(({ name }) => name)
+    .filter((name) => !next.targets.some((spec) => spec.name === name));
+  if (change.forgotten !== undefined) leaving.push(change.forgotten);
+
+  const steps = leaving.length === 0 ? MOVE_STEPS : [...MOVE_STEPS, ...LEAVE_STEPS];
+  const losses = await lossesOf(steps, new Evidence(ctx, next, leaving), change);
   return judgeChange({ from: ctx.policyText, to: change.text }, losses, change);
+}
+
+/**
+ * `permitChange` for a loaded dump and the later policy that `adopt` was given.
+ * @param given on the policy `text`
+ */
+export async function permitAdoption(ctx: Context, text: string, given: Recovery,
+  allowGaps: boolean): Promise<Permit> {
+  const request: ChangeRequest = { command: 'adopt', acceptsLoss: allowGaps };
+  let losses: Loss[] = [];
+  if (targetsOnlyIn(ctx.policy, given.policy).length > 0) {
+    await using newest = await given.load();
+    losses = await lossesOf(DUMP_STEPS, new DumpEvidence(ctx, given, newest), request);
+  }
+  return judgeChange({ from: ctx.policyText, to: text }, losses, request);
 }

@@ -75,16 +75,14 @@ class LostVersions {
   /** @throws EAGAIN */
   async find(): Promise<void> {
     const { ctx, evidence, ids } = this;
-    await this.restoreLedgers();
+    if (evidence.isLive) await this.restoreLedgers();
     // A replaced copy stays for `keep`, so it is good enough here.
     for await (const { ledger } of evidence.exposed(isReadable)) {
-      if (isRetained(ledger)) ids.add(ledger.id);
+      if (await evidence.hasVersions(ledger)) ids.add(ledger.id);
     }
     if (ids.size === 0) return;
 
-    await ctx.catalogue.write({ drain: true }).catch((e: unknown) => {
-      if (!isNotOwner(e) && asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
-    });
+    if (evidence.isLive) await this.writeCatalogue();
     await using versions = await readVersions(ctx, await this.retainedParts(), ids);
     for (const id of ids) {
       const ledger = await evidence.ledger(id);
@@ -92,6 +90,12 @@ class LostVersions {
       if (ledger === null || isLost(ledger)) await this.checkAllCurrent(id, members);
       else await this.examine(ledger, members);
     }
+  }
+
+  private async writeCatalogue(): Promise<void> {
+    await this.ctx.catalogue.write({ drain: true }).catch((e: unknown) => {
+      if (!isNotOwner(e) && asScoutfsError(e).code !== 'CATALOGUE_NOT_WRITTEN') throw e;
+    });
   }
 
   /** Without a ledger, nothing shows which targets have a version. @throws EAGAIN */
@@ -142,7 +146,7 @@ class LostVersions {
 
   /** @throws EAGAIN */
   private async retainedParts(): Promise<RetainedParts> {
-    const retained = await this.ctx.catalogue.retainedParts();
+    const retained = await this.evidence.retainedParts();
     if (!retained.isComplete) throw errnoError('EAGAIN', retained.store.unreachable.join('; '));
     return retained;
   }
@@ -169,11 +173,12 @@ class LostVersions {
       this.count++;
       this.example ??= version;
     }
-    if (wanted.size > 0) await requestRepair(ctx, ledger.id, [...wanted]);
+    if (wanted.size > 0 && evidence.isLive) await requestRepair(ctx, ledger.id, [...wanted]);
   }
 
   /** `files.ts` has examined the present contents of the files. */
   private async isCurrent({ ino, crtimeNs, dataVersion }: Version): Promise<boolean> {
+    if (!this.evidence.isLive) return false;
     await using file = await this.ctx.volume.open(ino);
     const stat = file?.posix.type === 'file' ? await file.stat() : null;
     return stat?.crtimeNs === crtimeNs && stat.dataVersion === dataVersion;

@@ -1,0 +1,84 @@
+/**
+ * The evidence for a loaded dump whose archive was continued under a later policy. The dump's
+ * ledgers lack the copies on later targets, so those of the newest catalogue are added.
+ *
+ * Invariants
+ *   - no ledger, record or object changes: the volume has not adopted the archive yet
+ *   - online data proves nothing, because its blocks may have been reused
+ */
+import { U64Set } from '../../../util/u64_set.js';
+import { ledgerIn, ledgerLines } from '../../catalogue/adopt.js';
+import type { RetainedParts } from '../../catalogue/catalogue.js';
+import type { Snapshot } from '../../catalogue/snapshot.js';
+import { targetsOnlyIn } from '../../policy/policy.js';
+import type { Recovery } from '../../restore/recovery.js';
+import type { Copy, Ledger } from '../../state/ledger.js';
+import { isRetained, ledgerIds } from '../../state/ledger.js';
+import { referencedContainers } from '../../state/members.js';
+import type { Context } from '../../store/context.js';
+import type { Search } from '../../store/mender.js';
+import { isLost } from '../../store/mender.js';
+import type { Health } from '../../store/objects.js';
+import { confirmedCopies, probeCopy } from '../../store/objects.js';
+import { Evidence } from './evidence.js';
+
+export class DumpEvidence extends Evidence {
+  override readonly isLive = false;
+
+  /** @param given on the later policy @param newest its newest catalogue */
+  constructor(ctx: Context, readonly given: Recovery, private readonly newest: Snapshot) {
+    super(ctx, given.policy, targetsOnlyIn(ctx.policy, given.policy));
+  }
+
+  override retainedParts(): Promise<RetainedParts> {
+    const { store } = this.given;
+    const isComplete = store.unreachable.length === 0;
+    return Promise.resolve({ store, parts: store.parts, needed: [], isComplete });
+  }
+
+  /** What has expired or was forgotten since the dump is no loss of this change. */
+  override async hasVersions({ id }: Ledger): Promise<boolean> {
+    const ledger = await ledgerIn(this.newest, id);
+    return ledger !== null && isRetained(ledger) && this.leavingCopies(ledger).length > 0;
+  }
+
+  override async lostLedgers(): Promise<Map<bigint, Search<never>>> {
+    const lost = new Map<bigint, Search<never>>();
+    for await (const id of referencedContainers(this.ctx.volume)) {
+      if (isLost(await this.ledger(id))) lost.set(id, 'absent');
+    }
+    return lost;
+  }
+
+  override async ledger(id: bigint): Promise<Ledger | null> {
+    const own = await super.ledger(id);
+    const later = await ledgerIn(this.newest, id);
+    if (own === null || later === null) return own ?? later;
+
+    const onlyOwn = own.copies.filter(({ target, key }) =>
+      !later.copies.some((copy) => copy.target === target && copy.key === key));
+    return { ...later, copies: [...later.copies, ...onlyOwn] };
+  }
+
+  override probeLeaving(id: bigint, copy: Copy): Promise<Health> {
+    return probeCopy(this.ctx, id, copy, { marksBad: false });
+  }
+
+  /** A moved target keeps its name, so the same copy can both leave and stay. */
+  override stayingCopies({ id, copies }: Ledger): Promise<Copy[]> {
+    return confirmedCopies(this.ctx, id, copies, { marksBad: false, targets: this.given.pool });
+  }
+
+  protected override async *ledgers(): AsyncGenerator<Ledger> {
+    const ids = new U64Set();
+    for await (const id of ledgerIds(this.ctx.volume)) ids.add(id);
+    for await (const [id] of ledgerLines(this.newest)) ids.add(id);
+
+    let done = 0;
+    for (const id of ids) {
+      this.given.progress.count('containers', ++done);
+      const ledger = await this.ledger(id);
+      if (ledger !== null) yield ledger;
+    }
+  }
+}
