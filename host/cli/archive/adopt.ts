@@ -55,7 +55,8 @@ export const adoptCommand = archiveCommand({
   description: "Restore the manager's state from the targets, after a loss or an older dump",
   options: [
     { long: 'roll-forward', description: 'Apply the changes that were archived after the dump' },
-    ADOPT_GAPS_OPTION,
+    { ...ADOPT_GAPS_OPTION, description:
+      `${ADOPT_GAPS_OPTION.description}; let the given policy drop a target with a last copy` },
   ],
   printsAdvice: true,
   run,

@@ -39,4 +39,21 @@ t.test('adopt uses the target with the newest parts', { skip, timeout: TIMEOUT_M
   t.match(rig.archive('adopt', oldKit), { status: 0, err: /using the volume's own policy/ });
   t.strictSame(['same', 'changed', 'created'].map((name) => rig.read(name)),
     [numbers(2), numbers(3), numbers(4)]);
+
+  // A later file has its only copy on the target that the kit lacks.
+  rig.mustArchive('takeover');
+  rig.mustArchive('policy', policy('old', 'new'));
+  rig.sh('seq 5 >deleted');
+  rig.mustArchive('run', '--once');
+  rig.sh('rm deleted');
+  rig.mustArchive('run', '--once');
+  rig.umount();
+  rig.must('load-metadata', '--offline', '--force', dump, rig.meta, rig.data);
+  rig.mount();
+
+  t.match(rig.archive('adopt', kit),
+    { status: 1, err: /old has the only copy of 1 version.*"deleted".*--allow-gaps/ });
+  t.match(rig.without('old', () => rig.archive('adopt', '--roll-forward', '--allow-gaps', kit)),
+    { status: 1, err: /"deleted".*stored the given policy/s });
+  t.equal(rig.read('created'), numbers(4));
 });
