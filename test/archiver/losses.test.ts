@@ -1,6 +1,7 @@
 /** A policy needs a permit, and a change whose losses cannot be determined gets none. */
 import t from 'tap';
-import { checkPolicyChange, forgetTarget, storePolicy } from '../../host/archiver/commands/setup.js';
+import { checkPolicyChange, forgetTarget, storePolicy }
+  from '../../host/archiver/commands/setup.js';
 import { permitWithoutChange } from '../../host/archiver/policy/permit.js';
 import { DEAD } from '../../host/archiver/state/ledger.js';
 import { TargetError } from '../../host/archiver/targets/target.js';

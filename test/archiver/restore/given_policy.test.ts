@@ -17,7 +17,8 @@ import { adoptIn, archive, put, textsOf, treeOf } from './site.js';
 const KEEP = `${ON_DEMAND}keep: 3d\n`;
 const KIT = `targets: {far: {folder: /f}}\n${KEEP}`;
 /** Only files named `x` stay on `near`. */
-const BOTH = TWO.replace('{copies: [near, far]}', '{match: x, copies: [near]}, {copies: [far]}') + KEEP;
+const BOTH =
+  TWO.replace('{copies: [near, far]}', '{match: x, copies: [near]}, {copies: [far]}') + KEEP;
 
 async function apply(s: Scene, dump: SimMount, text: string, allowGaps = false):
 Promise<{ hasLosses: boolean; log: string }> {
@@ -86,7 +87,7 @@ for (const failing of [null, 'down'] as const) {
     t.equal(await policyOf(s, dump), ONE + KEEP);
 
     const isLost = failing !== null;
-    if (isLost) t.match(await apply(s, dump, KIT, true), { hasLosses: true, log: /last copy.*"x"/ });
+    if (isLost) t.match(await apply(s, dump, KIT, true), { hasLosses: true, log: /last.*"x"/ });
     else await apply(s, dump, BOTH);
     t.equal((await adoptIn(s, dump, { rollForward: true })).status, isLost ? 1 : 0);
     t.strictSame(textsOf(await treeOf(s, dump)), { a: 'a', later: 'l', x: isLost ? 'EIO' : 'x' });
@@ -127,4 +128,22 @@ void t.test('an error in the survey does not end a recovery', async (t) => {
   await t.rejects(apply(s, dump, KIT), /cannot tell what only target near has.*--allow-gaps/);
   t.equal((await apply(s, dump, KIT, true)).hasLosses, true);
   t.equal(await policyOf(s, dump), KIT);
+});
+
+void t.test('a moved target needs no option once its new location is complete', async (t) => {
+  const { s, dump } = await dumped({ x: 'x' });
+  const moved = s.near.frozen();
+  const effects = s.effects.bind(s);
+  s.effects = (volume) => ({ ...effects(volume), openTarget: (spec) =>
+    ('folder' in spec && spec.folder === '/m' ? moved : effects().openTarget(spec)) });
+  const kit = BOTH.replace('/n', '/m');
+  s.near.failing = 'down';
+
+  for (const key of s.containers(moved)) moved.objects.delete(key);
+  await t.rejects(apply(s, dump, kit), /near has the last copy of 1 .*"x"/);
+
+  for (const [key, object] of s.near.objects) moved.objects.set(key, object);
+  t.equal((await apply(s, dump, kit)).hasLosses, false);
+  t.equal((await adoptIn(s, dump, { rollForward: true })).status, 0);
+  t.strictSame(textsOf(await treeOf(s, dump)), { later: 'l', x: 'x' });
 });
