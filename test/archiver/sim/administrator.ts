@@ -16,6 +16,7 @@ import { RECORD, mayBeUnlocated, mayBeUnreadable } from './limits.js';
 import type { Recovery } from './recovery.js';
 import type { Site } from './site.js';
 import { restricted } from './site.js';
+import type { Stream } from './streams.js';
 import type { Workload } from './workload.js';
 
 const RETRY_MS = 5000;
@@ -48,6 +49,10 @@ export class Administrator {
     private readonly recovery: Recovery, private readonly hosts: Hosts,
     private readonly workload: Workload) {}
 
+  private get random(): Stream {
+    return this.site.random.faults;
+  }
+
   get isBusy(): boolean {
     return this.pending.length > 0;
   }
@@ -71,12 +76,12 @@ export class Administrator {
     const { site } = this;
     if (this.isBusy) return;
     const { layout, layout: { targets } } = site.history;
-    if (targets.length < TARGETS_MAX && site.below(2) === 0) {
+    if (targets.length < TARGETS_MAX && this.random.below(2) === 0) {
       const name = this.newTarget();
       this.setPolicy({ ...layout, targets: [...targets, name], rest: [...layout.rest, name] });
     } else {
-      const copies = [...new Set([site.pick(targets), site.pick(targets)])];
-      this.setPolicy({ ...layout, [site.pick(['one', 'pin', 'rest'])]: copies });
+      const copies = [...new Set([this.random.pick(targets), this.random.pick(targets)])];
+      this.setPolicy({ ...layout, [this.random.pick(['one', 'pin', 'rest'])]: copies });
     }
   }
 
@@ -90,7 +95,7 @@ export class Administrator {
     this.setPolicy({ ...next, targets: [...layout.targets, name] });
     let refusals = 0;
     // Even with --confirm, the last copy of a released file must not go.
-    const isHasty = site.isWiped(old) || site.below(2) === 0;
+    const isHasty = site.isWiped(old) || this.random.below(2) === 0;
     const confirms = (): boolean => isHasty || refusals >= REFUSALS_MAX;
     const refused = async (e: unknown): Promise<never> => {
       // As the message advises.
@@ -115,7 +120,7 @@ export class Administrator {
     const { site, site: { history, stored } } = this;
     const intact = site.survivors.filter((name) => !stored.parts.isLost([name]));
     if (intact.length === 0) return;
-    const targets = site.below(2) === 0 ? site.survivors : [site.pick(intact)];
+    const targets = this.random.below(2) === 0 ? site.survivors : [this.random.pick(intact)];
     const { result, problems } = await this.recovery.drill(targets);
     for (const { check, text } of problems) site.violate(check, text);
     if (result === null) return;
@@ -139,7 +144,7 @@ export class Administrator {
       this.dump = { cluster: site.cluster.clone(), layout: history.layout, archived };
       return;
     }
-    const rollForward = site.below(3) > 0;
+    const rollForward = this.random.below(3) > 0;
     const result = await this.commands.adopt(dump.cluster, rollForward);
     if (typeof result === 'string') {
       if (stored.parts.isLost(site.allTargets, site.survivors)) return;
@@ -170,7 +175,7 @@ export class Administrator {
       const entry = history.of(node);
       const data = dataOf(entry);
       const canRevert = data.rotten.length > 0 && !this.lostCopies.has(data);
-      const side = canRevert && (this.reverted.has(data) || site.below(3) > 0) ? 'copy' : 'disk';
+      const side = canRevert && (this.reverted.has(data) || this.random.below(3) > 0) ? 'copy' : 'disk';
       site.trace(`admin: resolves ${nameOf(entry)}, keeping the ${side}`);
       if (side === 'copy') this.reverted.add(data);
       else if (!includes(data.good, blocksOf(node))) history.noteResolved(node);
@@ -219,7 +224,7 @@ export class Administrator {
       [...objects.keys()].map((key) => `${name}:${key}`)));
     // Sometimes after the lease of the lost volume has ended.
     this.retryAtMs =
-      site.nowMs + site.pick([0, 0, 0, 10_000, 10_000, isRebuilt ? 140_000 : 30_000]);
+      site.nowMs + this.random.pick([0, 0, 0, 10_000, 10_000, isRebuilt ? 140_000 : 30_000]);
     this.pending.push(async () => {
       site.inherited.clear();
       await this.commands.takeover();

@@ -190,7 +190,7 @@ export class Commands {
         this.adoptOnce({ ...effects, volume }, rollForward).then(resolve, reject);
       };
       const first = mount.volume();
-      let changesLeft = 1 + site.below(2 * ADOPT_CHANGES);
+      let changesLeft = 1 + site.random.faults.below(2 * ADOPT_CHANGES);
       first.onStep = (op) => {
         if (!CHANGE.test(op) || --changesLeft !== 0) return;
         site.trace(`fault: kill adopt at ${op}`);

@@ -12,6 +12,7 @@ import type { Blocks } from './history.js';
 import { BLOCK, blocksOf, dataOf, nameOf, userFiles } from './history.js';
 import type { Site } from './site.js';
 import { containerOf, isWhole, nameOfObject } from './stored.js';
+import type { Stream } from './streams.js';
 import type { Workload } from './workload.js';
 
 /** A run has kills, stalls, outages and corruption on one target, and a random subset of these. */
@@ -32,6 +33,10 @@ export class Faults {
   constructor(private readonly site: Site, private readonly commands: Commands,
     private readonly workload: Workload) {}
 
+  private get random(): Stream {
+    return this.site.random.faults;
+  }
+
   /**
    * Makes a target fail for some time: down, unmounted, full or unwritable for one host, or with
    * wrong bytes in or out.
@@ -41,13 +46,13 @@ export class Faults {
     if (site.isWiped(target.name) || (site.outages.get(target.name)?.untilMs ?? -1) >= site.nowMs) {
       return;
     }
-    const ms = 1000 + site.below(site.below(4) === 0 ? 45_000 : 20_000);
+    const ms = 1000 + this.random.below(this.random.below(4) === 0 ? 45_000 : 20_000);
     site.trace(`fault: disturb ${target.name} ${how} for ${ms} ms`);
     site.outages.set(target.name,
       { fromMs: how < 2 ? site.nowMs : Infinity, untilMs: site.nowMs + ms });
     if (how === 0) target.failing = 'down';
     else if (how === 1) target.unmounted = true;
-    else if (how === 2 && ms % 2 === 0) site.cutOff.set(target.name, site.below(2));
+    else if (how === 2 && ms % 2 === 0) site.cutOff.set(target.name, this.random.below(2));
     else if (how === 2) target.capacityBytes = 0;
     else if (how === 3) target.corruptPuts = true;
     else target.corruptGets = true;
@@ -61,14 +66,14 @@ export class Faults {
 
   /** Corrupts or removes a container, preferably one with a file's data, and may read that file. */
   spoilObject(name: string, mustRemove: boolean): void {
-    const { site, site: { stored, below } } = this;
+    const { site, site: { stored }, random: { below } } = this;
     // Limit 2: nothing would find the corruption of a cold object.
     const isRemoved = mustRemove || site.target(name).cold;
     const present = [...stored.objects.values()].filter((o) =>
       o.target.name === name && o.isConfirmed && o.target.objects.has(o.key));
     const files = userFiles(site.cluster);
     const file = files[below(files.length + 2)];
-    const id = file && site.pick(blocksOf(file.node));
+    const id = file && this.random.pick(blocksOf(file.node));
     const victim = id === undefined ? present[below(present.length)]
       : present.findLast((o) => o.members.some((member) => member.blocks.includes(id)));
     if (victim === undefined || victim.target.unmounted) return;
@@ -100,12 +105,12 @@ export class Faults {
     const { site } = this;
     const target = site.target(name);
     const keys = [...target.objects.keys()].filter((key) => key.startsWith('n/0'));
-    const key = keys.at(-1 - site.below(6));
+    const key = keys.at(-1 - this.random.below(6));
     if (key === undefined || target.unmounted) return;
     site.trace(`fault: spoil ${name}:${key}`);
     site.count('spoiled parts');
     site.stored.parts.noteFault(name, key);
-    if (site.below(2) === 0) target.objects.delete(key);
+    if (this.random.below(2) === 0) target.objects.delete(key);
     else target.corrupt(key, site.formOf(name).encrypt ? this.anyOffset(target, key) : 100);
     site.noteLostParts();
   }
@@ -127,7 +132,7 @@ export class Faults {
   async rot(): Promise<void> {
     const { site, site: { history } } = this;
     const files = history.files.filter(({ node }) => countBlocks(node, 'online') > 0);
-    const entry = files[site.below(files.length)];
+    const entry = files[this.random.below(files.length)];
     if (entry === undefined) return;
     const [data, { ino }] = [dataOf(entry), entry.node];
     const [copies] = await this.commands.ls([ino]).catch(() => []);
@@ -136,7 +141,7 @@ export class Faults {
     if (copies === undefined || node === undefined || dataOf(entry) !== data) return;
     for (const target of copies) data.archivedOn.add(target);
     if (copies.length > 0) data.isUnrecorded = false;
-    const [nr, block] = site.pick([...node.blocks]) as [number, { bytes: Buffer; state: string }];
+    const [nr, block] = this.random.pick([...node.blocks]) as [number, { bytes: Buffer; state: string }];
     if (block.state !== 'online' || isOpenInAgent(site.cluster, node.ino)) return;
     site.trace(`fault: rot in block ${nr} of ${nameOf(entry)}, copies on [${copies.join()}]`);
     site.count('rot');
@@ -146,7 +151,7 @@ export class Faults {
     if (copies.length === 0 && isGivenUp && data.rotten.length === 0) {
       site.corruptedWithoutCopy.add(data);
     }
-    const at = site.below(Math.min(BLOCK, node.size - nr * BLOCK));
+    const at = this.random.below(Math.min(BLOCK, node.size - nr * BLOCK));
     node.blocks.set(nr, { bytes: flipped(block.bytes, at), state: 'online' });
     history.noteRot(node);
   }
@@ -158,9 +163,9 @@ export class Faults {
     site.cluster.commitAll();
     const files = userFiles(site.cluster);
     const released = files.filter(({ node }) => countBlocks(node, 'offline') > 0);
-    const file = released[site.below(released.length + 1)] ?? files[site.below(files.length)];
+    const file = released[this.random.below(released.length + 1)] ?? files[this.random.below(files.length)];
     if (file === undefined) return;
-    const pattern = site.pick([/\.arc\./, /\.arc\./, /hide\.arc\./, /\.totl\./]);
+    const pattern = this.random.pick([/\.arc\./, /\.arc\./, /hide\.arc\./, /\.totl\./]);
     site.trace(`fault: ${nameOf(site.history.of(file.node))} loses ${pattern.source}`);
     site.count('lost xattrs');
     if (pattern.test('scoutfs.hide.arc.1')) {
@@ -179,8 +184,8 @@ export class Faults {
     const hasBase = await this.hasBase();
     const paths = [...site.cluster.nodes.keys()].map((ino) => site.cluster.pathsOf(ino)[0] ?? '')
       .filter((path) => /containers\/..\//.test(path));
-    const isAll = site.below(4) === 0;
-    for (const path of paths.filter(() => isAll || site.below(5) === 0)) {
+    const isAll = this.random.below(4) === 0;
+    for (const path of paths.filter(() => isAll || this.random.below(5) === 0)) {
       this.loseFile(path);
       const container = `c/${basename(path)}`;
       const objects =
@@ -196,7 +201,7 @@ export class Faults {
   }
 
   loseStateFile(): void {
-    const name = this.site.pick(STATE_FILES);
+    const name = this.random.pick(STATE_FILES);
     this.loseFile(`.scoutfs-archive/${name}`);
     if (name === 'journal') this.site.journalLostMs = this.site.nowMs;
     this.site.count('lost state files');
@@ -206,8 +211,8 @@ export class Faults {
   jumpClock(): void {
     const { site, site: { hostClocks } } = this;
     const isWrong = hostClocks.some((clock) => clock.offsetSec !== 0);
-    const offsetSec = isWrong ? 0 : site.pick([YEAR_SEC, YEAR_SEC, 90, -90, -YEAR_SEC]);
-    const clocks = isWrong || site.below(3) > 0 ? hostClocks : [site.pick(hostClocks)];
+    const offsetSec = isWrong ? 0 : this.random.pick([YEAR_SEC, YEAR_SEC, 90, -90, -YEAR_SEC]);
+    const clocks = isWrong || this.random.below(3) > 0 ? hostClocks : [this.random.pick(hostClocks)];
     for (const clock of clocks) clock.offsetSec = offsetSec;
     site.trace(`fault: clock offsets ${hostClocks.map((clock) => clock.offsetSec).join()}`);
     site.count('clock jumps');
@@ -215,7 +220,7 @@ export class Faults {
 
   /** In the stanzas of an age file, or anywhere. */
   private anyOffset(target: MemoryTarget, key: string): number {
-    return this.site.below(this.site.pick([700, target.objects.get(key)?.bytes.length ?? 1]));
+    return this.random.below(this.random.pick([700, target.objects.get(key)?.bytes.length ?? 1]));
   }
 
   private async hasBase(): Promise<boolean> {
@@ -238,7 +243,7 @@ export class Faults {
     site.cluster.commitAll();
     const node = mount.lookup(path);
     if (node === undefined) return;
-    const isUnlinked = site.below(2) === 0;
+    const isUnlinked = this.random.below(2) === 0;
     site.trace(`fault: lose ${isUnlinked ? '' : 'the xattrs of '}${path}`);
     if (isUnlinked) mount.unlink(path);
     else dropXattrs(node, /^/);

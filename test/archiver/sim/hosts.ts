@@ -55,8 +55,9 @@ export class Hosts {
   constructor(private readonly site: Site, private readonly oracles: Oracles,
     private readonly faults: Faults, private readonly only?: OnlyFault) {
     this.claims = new Claims(site);
+    const { below, pick } = site.random.setup;
     this.aimed = only ?? (site.hasSlowLinks
-      ? { step: 1 + site.below(AIMED_STEPS), victim: site.pick(['agent', 'daemon']) } : undefined);
+      ? { step: 1 + below(AIMED_STEPS), victim: pick(['agent', 'daemon']) } : undefined);
   }
 
   /** For an administrator's command. No fault is aimed at it, and its calls take no time. */
@@ -81,7 +82,7 @@ export class Hosts {
       }
       process.volume.kill();
       // Sometimes for long enough that the other agent takes over.
-      const delayMs = this.hasFaults && site.below(4) === 0 ? 40_000 : 500;
+      const delayMs = this.hasFaults && site.random.kills.below(4) === 0 ? 40_000 : 500;
       this.impairedUntilMs = Math.max(this.impairedUntilMs, site.nowMs + delayMs);
       clock.after(delayMs, () => { this.startAgent(host); });
     };
@@ -91,7 +92,7 @@ export class Hosts {
   /** A third agent for all shares, as from cron. */
   async runOnce(): Promise<void> {
     const { site } = this;
-    const process = this.spawn(site.below(2));
+    const process = this.spawn(site.random.faults.below(2));
     site.count('once');
     try {
       await using ctx = await Context.open(this.effects(process));
@@ -137,7 +138,7 @@ export class Hosts {
     const { volume } = process;
     volume.onStep = (op) => this.step(process, op);
     if (this.site.singleCallHosts.includes(host)) volume.batch = null;
-    if (volume.batch !== null) volume.batch.refuses = () => this.site.below(10) === 0;
+    if (volume.batch !== null) volume.batch.refuses = () => this.site.random.delays.below(10) === 0;
     this.oracles.processes.set(process.volume, process);
     return process;
   }
@@ -173,7 +174,8 @@ export class Hosts {
 
   private step(process: Process, op: string, target?: MemoryTarget, key = ''):
   Promise<void> | undefined {
-    const { site, site: { clock, below }, aimed, only } = this;
+    const { site, site: { clock }, aimed, only } = this;
+    const { kills, delays } = site.random;
     const isChange = CHANGING_STEP.test(op) && !op.includes('arc.agent.');
     const { rid } = process.volume.mount;
     if (isChange) site.trace(`mount ${rid} ${op} ${target?.name ?? ''} ${key}`);
@@ -185,21 +187,22 @@ export class Hosts {
     if (this.hasFaults && isCounted && ++this.steps === aimed?.step) {
       ({ victim } = aimed);
       if (site.hasSlowLinks) this.enoughAtMs = site.nowMs + AFTERMATH_MS;
-    } else if (this.hasFaults && !isSpared && below(oneIn) === 0) {
-      victim = VICTIMS[below(5)];
+    } else if (this.hasFaults && !isSpared && (isChange ? kills : delays).below(oneIn) === 0) {
+      victim = VICTIMS[kills.below(5)];
       if (victim === undefined) this.stall(process);
     }
     if (victim !== undefined) this.kill(victim, process, op, target, isHelping);
     const stalledMs = (process.stalls.at(-1)?.untilMs ?? 0) - site.nowMs;
     if (stalledMs > 0) return clock.sleep(stalledMs);
     const slowMs = this.hasFaults && site.hasSlowLinks ? SLOW_STEP_MS[op] : undefined;
-    if (slowMs !== undefined) return clock.sleep(slowMs + below(slowMs));
-    return below(isChange ? 3 : 40) === 0 ? clock.sleep(below(40)) : undefined;
+    if (slowMs !== undefined) return clock.sleep(slowMs + delays.below(slowMs));
+    return delays.below(isChange ? 3 : 40) === 0 ? clock.sleep(delays.below(40)) : undefined;
   }
 
   /** SIGSTOP, sometimes for longer than a takeover or than `abandonMs`. */
   private stall(process: Process): void {
-    const { site, site: { below, nowMs } } = this;
+    const { site, site: { nowMs } } = this;
+    const { below } = site.random.kills;
     if ((process.stalls.at(-1)?.untilMs ?? 0) > nowMs) return;
     site.count('stalls');
     const untilMs = nowMs + below(below(4) === 0 ? 100_000 : 8000);
@@ -211,6 +214,7 @@ export class Hosts {
   private kill(victim: Victim, process: Process, op: string, target: MemoryTarget | undefined,
     isHelping: boolean): void {
     const { site } = this;
+    const { below, pick } = site.random.kills;
     site.trace(`fault: kill ${victim} of mount ${process.volume.mount.rid} at ${op}`);
     site.count(`killed ${victim}`);
     if (isHelping) site.count(`killed ${victim} while helping`);
@@ -218,14 +222,16 @@ export class Hosts {
     this.killedAt.add(`${victim} at ${op.replace(/[.:](near|far|new|\d).*|(?<=resume).*/, '')}`);
     if (victim === 'agent') process.volume.kill();
     else if (victim === 'daemon') this.crash(process.volume.mount);
-    else this.faults.disturb(target ?? site.target(site.pick(site.survivors)), site.below(3));
+    else this.faults.disturb(target ?? site.target(pick(site.survivors)), below(3));
   }
 
   private crash(mount: SimMount): void {
     if (!mount.isUp) return;
     const { site, site: { cluster } } = this;
     // Half of the time the whole host fails.
-    if (site.below(2) === 0) for (const process of [...mount.processes]) process.kill();
+    if (site.random.kills.below(2) === 0) {
+      for (const process of [...mount.processes]) process.kill();
+    }
     mount.crash((ino) => {
       const before = mount.undo.get(ino);
       return !!before && countBlocks(before, 'offline') === 0 && !isOpenInAgent(cluster, ino);

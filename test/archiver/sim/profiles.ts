@@ -76,7 +76,7 @@ export class TargetTiming {
   }
 
   private draw([minMs, usualMs, maxMs]: Delay = [0, 0, 0]): number {
-    const { below } = this.site;
+    const { below } = this.site.random.delays;
     return minMs + below((below(10) === 0 ? maxMs : usualMs) - minMs + 1);
   }
 }

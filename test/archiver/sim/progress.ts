@@ -24,6 +24,7 @@ import { userFiles } from './history.js';
 import type { Profile, ProfileName } from './profiles.js';
 import { PROFILES, TargetTiming } from './profiles.js';
 import { Site } from './site.js';
+import type { Stream } from './streams.js';
 import { TimedHosts } from './timed_hosts.js';
 import type { RunOptions, RunResult } from './world.js';
 
@@ -76,7 +77,7 @@ class ProgressRun {
     this.gatherMs = profiles.some((profile) => profile.hasOneDrive) ? PERIOD_MS : 0;
     // Polling is nearly all of the cost of a simulated hour.
     const pollMs = targetsMs > 5 * MINUTE_MS || this.names.includes('cold') ? 20 * SECOND_MS
-      : targetsMs > MINUTE_MS ? 10 * SECOND_MS : site.pick([1, 3, 3]) * SECOND_MS;
+      : targetsMs > MINUTE_MS ? 10 * SECOND_MS : site.random.setup.pick([1, 3, 3]) * SECOND_MS;
     this.roundMs = targetsMs + ROUND.polls * pollMs;
     this.hosts = new TimedHosts(site, timings, pollMs,
       !remote ? undefined : seed % 3 === 0 ? 'failing' : 'announced');
@@ -84,8 +85,13 @@ class ProgressRun {
     clock.sleep = (delayMs) => site.clock.sleep(Math.max(delayMs, pollMs / 2));
     site.cluster = Object.assign(new SimCluster(clock),
       { capacityBytes: DEVICE_BYTES, writersWait: true });
-    site.mounts = Array.from({ length: site.pick([2, 2, 2, 3]) }, () => site.cluster.mount());
+    const mounts = site.random.setup.pick([2, 2, 2, 3]);
+    site.mounts = Array.from({ length: mounts }, () => site.cluster.mount());
     site.settings = { after: 0, stay: 0, idle: 'never', keep: 0, parallel: 1, verifyOnline: 'never' };
+  }
+
+  private get random(): Stream {
+    return this.site.random.workload;
   }
 
   async run(): Promise<RunResult> {
@@ -114,11 +120,12 @@ class ProgressRun {
   }
 
   private async chaos(): Promise<void> {
-    const { site, site: { below }, hosts } = this;
+    const { site, hosts } = this;
+    const { below, pick } = site.random.faults;
     const users = this.work(1.1 * DEVICE_BYTES);
     for (let count = below(6); count > 0; count--) {
       await site.clock.advance(below(this.roundMs / 3));
-      hosts.injectFault(below(site.pick([5 * SECOND_MS, MINUTE_MS, MINUTE_MS, 15 * MINUTE_MS])));
+      hosts.injectFault(below(pick([5 * SECOND_MS, MINUTE_MS, MINUTE_MS, 15 * MINUTE_MS])));
     }
     await this.watch(users);
     await site.clock.advance(Math.max(0, hosts.impairedUntilMs - site.nowMs));
@@ -167,7 +174,7 @@ class ProgressRun {
   private async release(): Promise<void> {
     const { site } = this;
     // The command then needs a catalogue part.
-    for (const path of [...this.files.keys()]) this.rename(site.pick(site.mounts), path);
+    for (const path of [...this.files.keys()]) this.rename(this.random.pick(site.mounts), path);
     await this.watch(this.call('archive release', 0, () => this.hosts.command(async (ctx) => {
       const files = userFiles(site.cluster).map(({ path, node }) => ({ path, ino: node.ino }));
       await FileCommands.run(ctx, (commands) =>
@@ -176,12 +183,12 @@ class ProgressRun {
         }));
     })));
     await this.watch(Promise.all(site.mounts.map((mount) =>
-      this.read(mount, site.pick([...this.files.keys()])))));
+      this.read(mount, this.random.pick([...this.files.keys()])))));
   }
 
   /** A writer on each mount, and one user of released files. */
   private async work(bytes: number): Promise<void> {
-    const { site, site: { below } } = this;
+    const { site, random: { below } } = this;
     let leftBytes = bytes;
     const writers = site.mounts.map(async (mount) => {
       while (leftBytes > 0) {
@@ -193,11 +200,11 @@ class ProgressRun {
     });
     while (leftBytes > 0) {
       await site.clock.sleep(below(this.roundMs / 4));
-      const mount = site.pick(site.mounts);
+      const mount = this.random.pick(site.mounts);
       const released = userFiles(site.cluster).filter((f) => countBlocks(f.node, 'offline') > 0);
       // Each thaw costs hours, and the last phase has one anyway.
       if (released.length === 0 || (this.thawMs > 0 && below(8) > 0)) continue;
-      const { path } = site.pick(released);
+      const { path } = this.random.pick(released);
       await (below(2) === 0 ? this.read(mount, path) : this.append(mount, path, 100));
       this.rename(mount, path);
     }

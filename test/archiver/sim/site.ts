@@ -8,7 +8,6 @@ import type { PolicyFile } from '../../../host/archiver/commands/setup.js';
 import type { Clock } from '../../../host/env/clock.js';
 import { randomFrom } from '../../../host/env/random.js';
 import { silentLog } from '../../../host/observe/log.js';
-import { seeded } from '../../lib/core.js';
 import { SimClock } from '../../lib/simclock.js';
 import { strictPipeline } from '../../lib/strict_pipeline.js';
 import { memoryScratch } from '../catalogue/oracle.js';
@@ -22,6 +21,8 @@ import { NODE_CODEC, PLAIN, formName, isMixed, policyKeys } from './forms.js';
 import type { Blocks, Layout } from './history.js';
 import { History } from './history.js';
 import { StoredData } from './stored.js';
+import type { Streams } from './streams.js';
+import { streamsOf } from './streams.js';
 
 export const TUNING = {
   containerBytes: 40_000, segmentBytes: 16_384, smallBytes: 6000, batchFiles: 6, fileParallel: 3,
@@ -121,7 +122,7 @@ export class Site {
   readonly violations: Violation[] = [];
   /** How often things happened. */
   readonly counts: Record<string, number> = {};
-  readonly below: (n: number) => number;
+  readonly random: Streams;
   settings!: Settings;
   /** The blocks whose record or ledger is lost, by `uid N` of the file or by `c/ID`. */
   readonly lostLocations = new Map<string, Blocks>();
@@ -145,14 +146,11 @@ export class Site {
   readonly cutOff = new Map<string, number>();
   /** The last change of `rebuild`, if the volume comes from one. */
   rebuiltSeq: bigint | null = null;
-  private readonly forms = new Map<string, Form>();
-  /** Separate from `below`, so that the choice of settings does not shift the other choices. */
-  private readonly formBelow: (n: number) => number;
+  readonly forms = new Map<string, Form>();
 
   constructor(private readonly seed: number,
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {
-    this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
-    this.formBelow = seeded(Math.imul(seed + 1, 0x85ebca6b));
+    this.random = streamsOf(seed);
     this.singleCallHosts = seed % 5 === 0 ? [seed % 2] : [];
   }
 
@@ -162,10 +160,6 @@ export class Site {
 
   get keepMs(): number {
     return this.settings.keep * 1000;
-  }
-
-  pick<T>(items: readonly T[]): T {
-    return items[this.below(items.length)] as T;
   }
 
   count(what: string, by = 1): void {
@@ -243,7 +237,8 @@ ${maxDelay === undefined ? '' : `max_delay: ${maxDelay}s`}
     return {
       volume, clock, log: silentLog, process: { host: 'sim', pid: 1 }, codec: NODE_CODEC,
       pipeline: strictPipeline(16_384, 65_536),
-      random: randomFrom((length) => Uint8Array.from({ length }, () => this.below(256))),
+      random: randomFrom((length) =>
+        Uint8Array.from({ length }, () => this.random.product.below(256))),
       // Merging in all seeds would leave few containers to repack.
       tuning: { ...TUNING, mergeCount: this.seed % 3 === 0 ? 2 : Infinity,
         ...this.hasSlowLinks && { containerBytes: 8000, smallBytes: 4000, fileParallel: 1 },
@@ -267,9 +262,9 @@ ${maxDelay === undefined ? '' : `max_delay: ${maxDelay}s`}
 
   /** A site has at most one sequential target. */
   private chooseForm(name: string): Form {
-    const { formBelow } = this;
-    const form = { compress: formBelow(2) === 0, encrypt: formBelow(2) === 0,
-      sequential: formBelow(4) === 0 && ![...this.forms.values()].some((f) => f.sequential) };
+    const { below } = this.random.forms;
+    const form = { compress: below(2) === 0, encrypt: below(2) === 0,
+      sequential: below(4) === 0 && ![...this.forms.values()].some((f) => f.sequential) };
     this.trace(`target ${name} is ${formName(form)}`);
     return form;
   }

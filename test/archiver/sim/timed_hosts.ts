@@ -52,8 +52,10 @@ export class TimedHosts {
   /** Starts a random fault that lasts for `ms`. */
   injectFault(ms: number): void {
     const { site, site: { clock, nowMs } } = this;
-    const [agent, timing] = [site.pick(this.agents), site.pick(this.timings)];
-    const [name, inject] = site.pick(Object.entries({
+    const { pick } = site.random.faults;
+    const agent = pick(this.agents);
+    const timing = pick(this.timings);
+    const [name, inject] = pick(Object.entries({
       'killed agent': () => {
         if (agent.volume.isKilled) return;
         agent.volume.kill();

@@ -11,6 +11,7 @@ import type { SimMount } from '../sim_cluster.js';
 import { S_IFREG } from '../sim_cluster.js';
 import { NOTE, linksOf, userFiles } from './history.js';
 import type { Site } from './site.js';
+import type { Stream } from './streams.js';
 
 export const FLAGS = 'scoutfs.hide.sam_flags';
 const DIRECTORIES = ['a', 'a/b', 'c', 'one', 'pin', 'tmp'];
@@ -33,6 +34,10 @@ export class Workload {
 
   constructor(private readonly site: Site) {}
 
+  private get random(): Stream {
+    return this.site.random.workload;
+  }
+
   /** Creates those of the workload's directories that do not exist. */
   makeDirectories(): void {
     const { history, mounts: [mount] } = this.site;
@@ -48,16 +53,16 @@ export class Workload {
 
   /** Starts one operation. */
   start(): void {
-    this.track(this.operate(this.site.pick(this.site.mounts)));
+    this.track(this.operate(this.random.pick(this.site.mounts)));
   }
 
   startRead(path: string): void {
-    this.track(this.site.pick(this.site.mounts).read(path));
+    this.track(this.random.pick(this.site.mounts).read(path));
   }
 
   /** Brings files under another rule without changing their inodes. */
   swapDirectories(a: string, b: string): void {
-    const mount = this.site.pick(this.site.mounts);
+    const mount = this.random.pick(this.site.mounts);
     this.site.trace(`user swaps ${a} and ${b}`);
     if (!mount.lookup(a) || !mount.lookup(b)) return;
     for (const [from, to] of [[a, 'x'], [b, a], ['x', b]] as const) {
@@ -90,15 +95,15 @@ export class Workload {
   }
 
   private size(): number {
-    return BYTES_MIN + this.site.below(this.site.pick([100, 5000, 5000, 12_000, 12_000, 50_000]));
+    return BYTES_MIN + this.random.below(this.random.pick([100, 5000, 5000, 12_000, 12_000, 50_000]));
   }
 
   private newPath(): string {
-    return `${this.site.pick(PLACES)}/${this.site.pick(NAMES)}`;
+    return `${this.random.pick(PLACES)}/${this.random.pick(NAMES)}`;
   }
 
   private async operate(mount: SimMount): Promise<void> {
-    const { site, site: { below } } = this;
+    const { site, random: { below } } = this;
     if (site.hasSlowLinks && !this.hadBacklog && site.nowMs >= BACKLOG.atMs) {
       return this.writeBacklog(mount);
     }
@@ -109,7 +114,7 @@ export class Workload {
       for (let count = 1 + below(4); count > 0; count--) await this.rewrite(mount, this.newPath());
       return;
     }
-    const { path, node } = site.pick(files);
+    const { path, node } = this.random.pick(files);
     const offset = below(node.size + 1);
     site.trace(`user operation ${what} on ${JSON.stringify(path)}, uid ${node.uid}`);
     if (what < 26 && site.settings.maxDelay !== undefined) await this.keepWriting(mount, path);
@@ -124,11 +129,11 @@ export class Workload {
     else if (what < 87) mount.unlink(path);
     else if (what < 94) mount.rename(path, this.newPath());
     else if (what < 97) mount.link(path, this.newPath());
-    else this.swapDirectories(site.pick(['c', 'one', 'a/b']), site.pick(['tmp', 'pin']));
+    else this.swapDirectories(this.random.pick(['c', 'one', 'a/b']), this.random.pick(['tmp', 'pin']));
   }
 
   private async rewrite(mount: SimMount, path: string): Promise<void> {
-    const { site, site: { below } } = this;
+    const { site, random: { below } } = this;
     if (mount.lookup(path) === undefined) mount.create(path).uid = site.history.newUid();
     else await mount.truncate(path, 0);
     site.trace(`user writes ${JSON.stringify(path)}, uid ${mount.find(path).uid}`);
@@ -141,7 +146,7 @@ export class Workload {
   /** The files are in one share, as those of one directory are on a real volume. */
   private async writeBacklog(mount: SimMount): Promise<void> {
     const { site } = this;
-    const share = 1 + site.below(2);
+    const share = 1 + this.random.below(2);
     this.hadBacklog = true;
     for (const [i, size] of BACKLOG.sizes.entries()) {
       const path = `a/backlog${i}`;
@@ -154,10 +159,10 @@ export class Workload {
 
   /** As to a log or a database, for longer than `max_delay`. */
   private async keepWriting(mount: SimMount, path: string): Promise<void> {
-    const { site, site: { below } } = this;
+    const { site, random: { below } } = this;
     for (let count = 0; count < 12; count++) {
       const { size } = mount.find(path);
-      await mount.write(path, this.bytes(100), site.pick([size, below(size + 1)]));
+      await mount.write(path, this.bytes(100), this.random.pick([size, below(size + 1)]));
       this.observe();
       await site.clock.sleep(1500);
     }
@@ -165,7 +170,7 @@ export class Workload {
 
   /** As an editor does it. Sometimes the temporary name lasts long enough to be catalogued. */
   private async saveByRename(mount: SimMount, path: string): Promise<void> {
-    const { site, site: { history, below } } = this;
+    const { site, site: { history }, random: { below } } = this;
     const temporary = `${path}~`;
     await this.rewrite(mount, temporary);
     if (below(3) === 0) await site.clock.sleep(below(8000));
@@ -181,7 +186,7 @@ export class Workload {
   private changeOwner(mount: SimMount, path: string): void {
     const node = mount.dirty(mount.find(path).ino);
     node.gid = ++this.fills;
-    node.mode = S_IFREG | this.site.below(0o1000);
+    node.mode = S_IFREG | this.random.below(0o1000);
     node.ctimeNs = mount.cluster.nowNs();
   }
 

@@ -23,6 +23,7 @@ import { Administrator } from './administrator.js';
 import { Commands } from './commands.js';
 import type { Fault } from './faults.js';
 import { FAULTS, Faults } from './faults.js';
+import type { Form } from './forms.js';
 import type { Entry } from './history.js';
 import { blocksOf, dataOf, includes, nameOf, userFiles } from './history.js';
 import type { OnlyFault } from './hosts.js';
@@ -40,6 +41,8 @@ export interface RunOptions {
   seed: number;
   /** Instead of the subset that the seed chooses. */
   faults?: readonly Fault[] | undefined;
+  /** The settings of targets by name, instead of those that the seed chooses. */
+  forms?: Record<string, Form> | undefined;
   /** Violations that do not count, so that a known bug does not hide others. */
   ignore?: RegExp | undefined;
   /** A short run without random faults. */
@@ -90,23 +93,25 @@ class World {
 
   constructor(private readonly options: RunOptions) {
     const site = this.site = new Site(options.seed, options.trace, options.ignore);
+    const { below, pick } = site.random.setup;
     const isShort = options.only !== undefined;
     site.hasSlowLinks = options.helping === true;
     const parallel = 1 + options.seed % 3;
     const verifyOnline = options.seed % 2 === 0 ? `${VERIFY_ONLINE_SEC}s` : 'never';
     site.settings = isShort ? { after: 0, stay: 0, idle: '2s', keep: 4, parallel, verifyOnline } : {
-      after: site.pick([0, 0, 4]), stay: site.pick([0, 6]), keep: site.pick([0, 20, 20, 60]),
-      idle: site.pick(['0s', '8s', '20s', 'never']), parallel, verifyOnline,
+      after: pick([0, 0, 4]), stay: pick([0, 6]), keep: pick([0, 20, 20, 60]),
+      idle: pick(['0s', '8s', '20s', 'never']), parallel, verifyOnline,
     };
     // Nothing expires in these runs, which end before `empty`.
     if (!isShort && options.seed % 6 === 4) site.settings.keep = 3600;
     if (site.settings.after > 0) site.settings.maxDelay = site.settings.after + 2;
     // Few kinds in one run, because some faults hide the consequences of others.
-    const chosen = FAULTS.filter(() => site.below(4) === 0);
+    const chosen = FAULTS.filter(() => below(4) === 0);
     this.enabled = isShort ? [] : options.faults ?? chosen;
-    const both = [site.addTarget('near'), site.addTarget('far', !isShort && site.below(4) === 0)];
+    const both = [site.addTarget('near'), site.addTarget('far', !isShort && below(4) === 0)];
+    for (const [name, form] of Object.entries(options.forms ?? {})) site.forms.set(name, form);
     site.history.layout = { targets: both, one: ['far'], pin: both, rest: both };
-    site.cluster.capacityBytes = site.pick([110, 160, 1000]) * 4096;
+    site.cluster.capacityBytes = pick([110, 160, 1000]) * 4096;
     this.workload = new Workload(site);
     this.commands = new Commands(site, () => this.hosts.commandEffects());
     this.recovery = new Recovery(site, this.commands);
@@ -158,7 +163,9 @@ class World {
   }
 
   private async chaos(ms: number, enabled: readonly Fault[]): Promise<void> {
-    const { site, site: { below }, faults } = this;
+    const { site, faults } = this;
+    const { below, pick } = site.random.faults;
+    const { workload } = site.random;
     const isRandom = this.options.only === undefined;
     site.trace('phase: chaos');
     this.hosts.hasFaults = true;
@@ -167,13 +174,13 @@ class World {
       this.workload.start();
       await site.clock.advance(0);
       const event = below(isRandom ? 100 : 25);
-      const any = site.target(site.pick(site.survivors));
+      const any = site.target(pick(site.survivors));
       if (event < 4) faults.spoilObject('near', below(4) === 0);
       else if (isRandom && event < 6) faults.disturb(site.target('near'), 3 + below(2));
       else if (isRandom && event < 8) faults.disturb(any, below(3));
       else if (isRandom && event < 10) void this.hosts.runOnce();
       for (const fault of enabled) await this.inject(fault);
-      await this.pass(below(below(4) === 0 ? 6000 : 1200));
+      await this.pass(workload.below(workload.below(4) === 0 ? 6000 : 1200));
       await this.maybeDrill();
     }
     this.hosts.hasFaults = false;
@@ -182,24 +189,25 @@ class World {
   /** Called for each user operation, of which a phase has about 60. */
   private async inject(fault: Fault): Promise<void> {
     const { site, faults, admin } = this;
+    const { below, pick } = site.random.faults;
     const oneIn = { objects: 8, parts: 20, wipe: 40, rot: 7, xattrs: 15, ledgers: 25, state: 30,
       clock: 18, policy: 25, forget: 40, rebuild: 40, adopt: 15 }[fault];
-    if (site.below(oneIn) !== 0) return;
+    if (below(oneIn) !== 0) return;
     if (STATE_FAULTS.includes(fault)) this.oracles.isStateFaulty = true;
-    const target = site.pick(site.survivors);
+    const target = pick(site.survivors);
     await {
       objects: async () => {
-        if (site.below(5) === 0) await faults.makeUnreadable(target);
-        else faults.spoilObject(target, site.below(3) > 0);
+        if (below(5) === 0) await faults.makeUnreadable(target);
+        else faults.spoilObject(target, below(3) > 0);
       },
       parts: () => { faults.spoilPart(target); },
       wipe: () => {
         if (admin.isBusy || site.survivors.length < 2) return;
-        const keepsMarker = site.below(3) === 0;
+        const keepsMarker = below(3) === 0;
         faults.wipe(target, keepsMarker);
-        if (!keepsMarker) admin.replace(target, site.below(40_000));
+        if (!keepsMarker) admin.replace(target, below(40_000));
       },
-      rot: () => (site.below(5) > 0 ? faults.rot() : admin.resolveConflicts(1)),
+      rot: () => (below(5) > 0 ? faults.rot() : admin.resolveConflicts(1)),
       xattrs: () => faults.loseXattrs(),
       ledgers: () => faults.loseLedgers(),
       state: () => { faults.loseStateFile(); },
@@ -213,12 +221,13 @@ class World {
 
   /** A rebuild is expensive, so it prefers a target that has made a promise during an outage. */
   private async maybeDrill(): Promise<void> {
-    const { site, site: { below, survivors } } = this;
+    const { site, site: { survivors } } = this;
+    const { below, pick } = site.random.checks;
     const suspect = survivors.find((name) => this.recovery.untested.has(name) &&
       (site.outages.get(name)?.untilMs ?? 0) > site.nowMs);
     if (suspect === undefined ? below(9) > 0 : below(2) > 0) return;
     const targets = suspect === undefined && below(4) === 0 ? survivors
-      : [suspect ?? site.pick(survivors)];
+      : [suspect ?? pick(survivors)];
     const { problems } = await this.recovery.drill(targets);
     for (const { check, text } of problems) site.violate(check, text);
   }
@@ -226,7 +235,7 @@ class World {
   private async pass(ms: number): Promise<void> {
     const { site } = this;
     await site.clock.advance(ms);
-    if (site.below(3) === 0) site.target('far').finishThaws();
+    if (site.random.delays.below(3) === 0) site.target('far').finishThaws();
     await this.admin.proceed();
   }
 
@@ -297,7 +306,7 @@ class World {
     const failed: Entry[] = [];
     let unread = entries.length;
     for (const entry of entries) {
-      const mount = site.pick(site.mounts);
+      const mount = site.random.checks.pick(site.mounts);
       mount.read(site.cluster.pathsOf(entry.node.ino)[0] ?? '').then(() => {
         const { good, rotten } = dataOf(entry);
         if (includes([...good, ...rotten], blocksOf(entry.node))) return;
@@ -402,7 +411,8 @@ class World {
     const { site } = this;
     site.trace('phase: moved');
     site.cluster.capacityBytes = 2 ** 30;
-    this.workload.swapDirectories(site.pick(['tmp', 'one']), site.pick(['c', 'a/b']));
+    const { pick } = site.random.workload;
+    this.workload.swapDirectories(pick(['tmp', 'one']), pick(['c', 'a/b']));
     site.cluster.commitAll();
     const { uncopied, targets } = await this.commands.status();
     const lacking = this.uncopied();
@@ -435,7 +445,8 @@ class World {
       [...node.xattrs.keys()].filter((name) => RECORD_OR_FAILED.test(name)).join())
       .map(({ node }) => ({ node, ctimeNs: node.ctimeNs }));
     oracles.copiedTwice.clear();
-    for (let count = 0; count < 3; count++) this.faults.spoilObject('near', site.below(4) === 0);
+    const { below } = site.random.faults;
+    for (let count = 0; count < 3; count++) this.faults.spoilObject('near', below(4) === 0);
     await this.readAll(history.files);
     await this.pass(20_000);
     for (const { node, ctimeNs } of settled) {
