@@ -180,7 +180,7 @@ void t.test('a lost record is restored from a line before a fallocate', async (t
   s.mount.growByFallocate('a', 9000);
   loseRecords(s, 'a');
   s.agent();
-  t.strictSame(await s.read('a'), Buffer.concat([bytesOf('a')], 9000));
+  t.strictSame(await s.read('a').catch(String), Buffer.concat([bytesOf('a')], 9000));
 });
 
 void t.test('a file that has lost its record and replaced another keeps its container', async (t) => {

@@ -1,5 +1,5 @@
 /**
- * Each mutation with a scripted case (`mutations/table.ts`) fails an assertion of that case. The
+ * Each mutation (`mutations/table.ts`) fails an assertion of the scripted case that it names. The
  * control is the same case without the mutation: it runs once, and must pass.
  */
 import t from 'tap';
@@ -21,8 +21,6 @@ await t.test('an exception is not a failed assertion', async (t) => {
 });
 
 for (const { name, test } of MUTATIONS) {
-  if (test === undefined) continue;
-
   await t.test(`detected: ${name}`, async (t) => {
     const cases = await findCases(test);
     const errors = [];

@@ -82,6 +82,18 @@ for (const [agents, target, delaySec] of [[2, TAPE, 4], [3, TAPE, 200], [3, REMO
   });
 }
 
+await t.test('two writers take turns, and neither voids the part of the other', async (t) => {
+  const s = await archived(policyOf(TAPE));
+  const warnings: string[] = [];
+  delayPuts(s, 30 * SECOND_MS);
+  const first = writePart(s, logging(s, warnings));
+  await s.clock.advance(SECOND_MS);
+  const second = writePart(s, logging(s, warnings));
+
+  await t.resolves(s.clock.until(Promise.all([first, second]), 5 * MINUTE_MS));
+  t.strictSame(warnings, []);
+});
+
 await t.test('a killed writer delays the next one for seconds', async (t) => {
   const [s, warnings] = [await archived(policyOf(TAPE)), []];
   const volume = s.mount.volume();

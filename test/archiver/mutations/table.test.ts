@@ -38,12 +38,7 @@ void t.test('each edit replaces one whole expression', async (t) => {
 
 void t.test('each mutation has a name of its own, and a test', async (t) => {
   t.equal(new Set(MUTATIONS.map(({ name }) => name)).size, MUTATIONS.length);
-  for (const { name, test, sim } of MUTATIONS) {
-    if (test === undefined) {
-      t.ok(sim !== undefined && !['release', 'retention'].includes(sim.check),
-        `${name}: it may be left to the nightly run`);
-    } else {
-      t.ok(existsSync(new URL(`../${test[0]}.test.js`, import.meta.url)), `${name}: ${test[0]}`);
-    }
+  for (const { name, test: [file] } of MUTATIONS) {
+    t.ok(existsSync(new URL(`../${file}.test.js`, import.meta.url)), `${name}: ${file}`);
   }
 });
