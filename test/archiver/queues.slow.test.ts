@@ -10,7 +10,7 @@ import { TargetError } from '../../host/archiver/targets/target.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { Semaphore } from '../../host/util/semaphore.js';
 import type { MemoryTarget, Step } from './memory_target.js';
-import { AT_ONCE, FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
+import { AT_ONCE, FLAGS, ON_DEMAND, Scene, bytesOf } from './scene.js';
 
 const SEGMENT = 65_536;
 const isContainer = ({ key }: Step): boolean => key.startsWith('c/');
@@ -142,13 +142,16 @@ for (const parallel of [1, 4]) {
 
 for (const event of ['kill', 'stop', 'outage', 'kill and change']) {
   void t.test(`the copy of a large file after a ${event}`, async (t) => {
-    const s = await Scene.start(ONE + AT_ONCE);
+    const segments = 20;
+    const parallel = 4;
+    const s = await Scene.start(`targets: {near: {folder: /n, parallel: ${parallel}}}\n${AT_ONCE}`);
     const puts = slowDown(s, 'put', 2000);
-    let bytes = bytesOf('large', 20 * SEGMENT);
+    let bytes = bytesOf('large', segments * SEGMENT);
     await s.mount.write('large', bytes);
     const [volume, stop] = [s.mount.volume(), new Stop(s.clock)];
     void runAgent(s.effects(volume), stop);
     while (puts.length < 14) await s.clock.advance(500);
+    const putsBefore = puts.length;
     if (event === 'outage') s.near.failing = 'down';
     else if (event === 'stop') stop.stop();
     else volume.kill();
@@ -161,8 +164,12 @@ for (const event of ['kill', 'stop', 'outage', 'kill and change']) {
     if (event !== 'outage') s.agent();
     await s.clock.advance(3 * MINUTE_MS);
     t.strictSame(s.offline('large'), ['large']);
-    // The three containers in flight are written again.
-    t.ok(event.endsWith('change') ? puts.length >= 34 : puts.length <= 23, `${puts.length} puts`);
+    if (event.endsWith('change')) {
+      t.equal(puts.length - putsBefore, segments, 'every segment is copied again');
+    } else {
+      // The manual: the copy resumes with the missing segments, and `parallel` - 1 are in flight.
+      t.ok(puts.length <= segments + parallel - 1, `${puts.length} puts`);
+    }
     t.ok((await s.read('large')).equals(bytes));
   });
 }

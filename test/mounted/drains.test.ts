@@ -58,6 +58,25 @@ print('dirty')\n${code}\ninput()`, holder.mnt]));
   const setBackgroundMax = (requests: number): void => {
     fs.writeFileSync(`${fusectl}/${mountOn(holder.mnt)?.minor}/max_background`, `${requests}`);
   };
+  /**
+   * Leaves the fsync of an append waiting for the data device. The append returns before the
+   * device hangs, because behind another hung commit it would keep using its lock.
+   */
+  const hangCommit = async (file: fs.promises.FileHandle): Promise<{ syncing: Promise<void> }> => {
+    const isDeviceHung = isPending(/^device secs_since [1-9]/m);
+    for (let tries = 0; tries < 5; tries++) {
+      await file.write(Buffer.alloc(PAGE, 'x'));
+      await devices.set('data', 'hang');
+      const fsync = { hasReturned: false };
+      const syncing = file.sync().finally(() => { fsync.hasReturned = true; });
+      await until(() => fsync.hasReturned || isDeviceHung(), 'the fsync waits or returns');
+      if (!fsync.hasReturned) return { syncing };
+
+      // A periodic commit has written the append before the device hung.
+      await devices.set('data', 'healthy');
+    }
+    throw new Error('fsync does not wait for the data device');
+  };
 
   await tt.test('readahead that waits for offline data does not block writeback', async (t) => {
     const prefetchers = {
@@ -91,14 +110,12 @@ print('prefetched')`);
     create('paused');
     create('synced');
     await dirty(t, 'paused');
-    await devices.set('data', 'hang');
+    await using file = await fs.promises.open(holder.p('synced'), 'a');
     // The writeback has to wait for this commit.
-    const syncing = fs.promises.appendFile(holder.p('synced'), 'x', { flush: true });
-    await until(isPending(/^device secs_since [1-9]/m), 'the commit waits');
+    const { syncing } = await hangCommit(file);
     const reading = read('paused');
     await sleep(OUTAGE_MS);
-    // If a periodic commit has come first, the append still uses the lock.
-    t.match(holder.show('debug', 'pending'), /^drain .* step (pages|users)/m);
+    t.match(holder.show('debug', 'pending'), /^drain .* step pages/m);
     await devices.set('data', 'healthy');
     await syncing;
     t.equal(await reading, 'new');
