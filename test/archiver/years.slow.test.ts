@@ -4,10 +4,11 @@
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
+import { seedRange } from '../lib/seeds.js';
 import type { Options } from './years/years.js';
 import { EVENT_NAMES, simulateYears } from './years/years.js';
 
-const SEEDS = Array.from({ length: nightly() ? 500 : 4 }, (_, i) => i + 1);
+const SEEDS = seedRange(nightly() ? 500 : 4);
 /** The default run divides all classes of events among its seeds. */
 const OPTIONS: Options = nightly() ? { length: 8 }
   : { sequence: (seed) => EVENT_NAMES.filter((_, i) => (i + seed) % SEEDS.length === 0) };
@@ -15,6 +16,9 @@ const OPTIONS: Options = nightly() ? { length: 8 }
 void t.test('routine administration loses no version', async (t) => {
   const { failures, counts } = await simulateYears(SEEDS, OPTIONS);
   t.strictSame(failures, []);
+  // A few random sequences need not have every event.
+  if (nightly() && SEEDS.length < 50) return;
+
   for (const what of [...EVENT_NAMES.map((name) => `event ${name}`), 'versions restored',
     'released files read', 'expiries checked', 'deletedObjects', 'healedCopies', 'repackedCopies',
     'merges', 'targets lost', 'targets rolled back', 'objects unreadable',

@@ -12,3 +12,8 @@ export function seedRange(count: number): number[] {
   const first = numberFrom('SCOUTFS_SEED', 1);
   return Array.from({ length: numberFrom('SCOUTFS_SEEDS', count) }, (_, i) => first + i);
 }
+
+/** The first seeds of a range, at least one, for a series that gets only a fraction of the runs. */
+export function fractionOf(seeds: readonly number[], fraction: number): number[] {
+  return seeds.slice(0, Math.max(1, Math.round(seeds.length * fraction)));
+}

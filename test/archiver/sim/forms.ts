@@ -15,6 +15,12 @@ export interface Form {
 
 export const PLAIN: Form = { compress: false, encrypt: false, sequential: false };
 
+/** The default run has too few seeds to get every kind of target by chance. */
+export const FIRST_FORMS: Partial<Record<number, Record<string, Form>>> = {
+  2: { near: { ...PLAIN, compress: true, encrypt: true } },
+  3: { near: { ...PLAIN, compress: true }, far: { ...PLAIN, encrypt: true, sequential: true } },
+};
+
 const IDENTITY_PATH = '/etc/archive.age';
 const [NODE_KEY, RECOVERY_KEY] = KEYS;
 export const NODE_CODEC: CodecIo = syncCodec(new Map([[IDENTITY_PATH, NODE_KEY.identity]]));
@@ -35,7 +41,7 @@ const USER_TEXT = /\b(a|b|c|one|pin|tmp)\/([fgh]\b|\xff)|(\d+;){2}/;
 
 /** One of every four seeds. Its position rotates, because `seed % 4` also selects the phases. */
 export function isMixed(seed: number): boolean {
-  return (seed + (seed >> 2)) % 4 === 2;
+  return seed in FIRST_FORMS || (seed + (seed >> 2)) % 4 === 2;
 }
 
 export function formName({ compress, encrypt, sequential }: Form): string {

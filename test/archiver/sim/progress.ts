@@ -65,7 +65,8 @@ class ProgressRun {
   constructor({ seed, trace, ignore, remote = false }: RunOptions) {
     const site = this.site = new Site(seed, trace, ignore);
     const setups = SETUPS.filter((names) => !remote || names.includes('tape'));
-    this.names = setups[seed % setups.length] ?? [];
+    // The first remote run has only the tape, so every read needs the other host.
+    this.names = setups[(remote ? seed - 1 : seed) % setups.length] ?? [];
     const profiles = this.names.map((name): Profile => PROFILES[name]);
     for (const name of this.names) site.addTarget(name, name === 'cold');
     if (remote) site.targets.set('tape', new QueueingTarget('tape', site.clock));

@@ -17,7 +17,7 @@ import type { SimMount } from '../sim_cluster.js';
 import { SimCluster } from '../sim_cluster.js';
 import type { SimVolume } from '../sim_volume.js';
 import type { Form } from './forms.js';
-import { NODE_CODEC, PLAIN, formName, isMixed, policyKeys } from './forms.js';
+import { FIRST_FORMS, NODE_CODEC, PLAIN, formName, isMixed, policyKeys } from './forms.js';
 import type { Blocks, Layout } from './history.js';
 import { History } from './history.js';
 import { StoredData } from './stored.js';
@@ -146,7 +146,7 @@ export class Site {
   readonly cutOff = new Map<string, number>();
   /** The last change of `rebuild`, if the volume comes from one. */
   rebuiltSeq: bigint | null = null;
-  readonly forms = new Map<string, Form>();
+  private readonly forms = new Map<string, Form>();
 
   constructor(private readonly seed: number,
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {
@@ -263,8 +263,9 @@ ${maxDelay === undefined ? '' : `max_delay: ${maxDelay}s`}
   /** A site has at most one sequential target. */
   private chooseForm(name: string): Form {
     const { below } = this.random.forms;
-    const form = { compress: below(2) === 0, encrypt: below(2) === 0,
+    const drawn = { compress: below(2) === 0, encrypt: below(2) === 0,
       sequential: below(4) === 0 && ![...this.forms.values()].some((f) => f.sequential) };
+    const form = FIRST_FORMS[this.seed]?.[name] ?? drawn;
     this.trace(`target ${name} is ${formName(form)}`);
     return form;
   }

@@ -23,7 +23,6 @@ import { Administrator } from './administrator.js';
 import { Commands } from './commands.js';
 import type { Fault } from './faults.js';
 import { FAULTS, Faults } from './faults.js';
-import type { Form } from './forms.js';
 import type { Entry } from './history.js';
 import { blocksOf, dataOf, includes, nameOf, userFiles } from './history.js';
 import type { OnlyFault } from './hosts.js';
@@ -41,8 +40,6 @@ export interface RunOptions {
   seed: number;
   /** Instead of the subset that the seed chooses. */
   faults?: readonly Fault[] | undefined;
-  /** The settings of targets by name, instead of those that the seed chooses. */
-  forms?: Record<string, Form> | undefined;
   /** Violations that do not count, so that a known bug does not hide others. */
   ignore?: RegExp | undefined;
   /** A short run without random faults. */
@@ -109,7 +106,6 @@ class World {
     const chosen = FAULTS.filter(() => below(4) === 0);
     this.enabled = isShort ? [] : options.faults ?? chosen;
     const both = [site.addTarget('near'), site.addTarget('far', !isShort && below(4) === 0)];
-    for (const [name, form] of Object.entries(options.forms ?? {})) site.forms.set(name, form);
     site.history.layout = { targets: both, one: ['far'], pin: both, rest: both };
     site.cluster.capacityBytes = pick([110, 160, 1000]) * 4096;
     this.workload = new Workload(site);
