@@ -49,12 +49,12 @@ function dropHiddenXattrs(s: Scene, name: string): void {
 }
 
 void t.test('the agent releases nothing during an outage, and resumes after it', async (t) => {
-  const s = await Scene.start(`${ONE}after: 0s\nrelease: {idle: 30m}\n`);
+  const s = await Scene.start(`${ONE}after: 0s\nrelease: {idle: 12m}\n`);
   await s.write('a');
   s.agent();
-  await s.clock.advance(20 * MINUTE_MS);
+  await s.clock.advance(11 * MINUTE_MS);
   s.near.unmounted = true;
-  await s.clock.advance(40 * MINUTE_MS);
+  await s.clock.advance(5 * MINUTE_MS);
   t.strictSame([s.copied('a'), s.offline('a')], [['a'], []]);
   s.near.unmounted = false;
   await s.clock.advance(3 * MINUTE_MS);

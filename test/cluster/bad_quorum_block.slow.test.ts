@@ -9,13 +9,14 @@ import { VERIFY_MS } from '../../host/server/quorum/own_block.js';
 import type { SlotBlock } from '../../host/server/quorum/quorum_block.js';
 import { viewOf } from '../../host/util/bytes.js';
 import { nightly } from '../lib/mounted.js';
+import { seedRange } from '../lib/seeds.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimVolume } from '../lib/simmount.js';
 import type { SimProcess } from '../lib/simworld.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { ClusterWorld } from './world.js';
 
-const SEEDS = nightly() ? 300 : 3;
+const SEEDS = seedRange(nightly() ? 300 : 3);
 const SUPER_AT = F.SUPER_BLKNO * F.BLOCK_SM_SIZE;
 const offsetOf = (slot: number): number => (F.QUORUM_BLKNO + slot) * F.BLOCK_SM_SIZE;
 
@@ -112,7 +113,7 @@ void t.test('a sole member starts with an empty block and a new term', async (t)
 });
 
 void t.test('the bad block of a follower does not prevent failover', async (t) => {
-  for (let seed = 1; seed <= SEEDS; seed++) {
+  for (const seed of SEEDS) {
     const c = await Members.make(seed, 3);
     await c.mount(0, 1, 2);
     const { leader } = c;
@@ -124,7 +125,7 @@ void t.test('the bad block of a follower does not prevent failover', async (t) =
 });
 
 void t.test('a majority elects a leader while an absent member has a bad block', async (t) => {
-  for (let seed = 1; seed <= SEEDS; seed++) {
+  for (const seed of SEEDS) {
     const c = await Members.make(seed, 3);
     c.zero(offsetOf(2));
     await c.mount(0, 1);
@@ -140,7 +141,7 @@ void t.test('a majority elects a leader while an absent member has a bad block',
 });
 
 void t.test('a stalled leader is fenced although its block is lost', async (t) => {
-  for (let seed = 1; seed <= SEEDS; seed++) {
+  for (const seed of SEEDS) {
     for (const [slots, isRecorded] of [[3, true], [3, false], [2, true]] as const) {
       const c = await Members.make(seed, slots);
       const all = [0, 1, 2].slice(0, slots);

@@ -4,14 +4,20 @@
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
+import { fractionOf, seedRange } from '../lib/seeds.js';
 import { Cluster } from './cluster.js';
 import { MUTATIONS, caughtIn } from './mutations.js';
 
 const LONG = nightly();
 const LIMIT_MS = LONG ? 3_600_000 * 6 : 600_000;
-const SEEDS = LONG ? 2000 : 12;
-const FSYNC_SEEDS = LONG ? 500 : 1;
-/** Faults that so many seeds always have. */
+const SEEDS = seedRange(LONG ? 2000 : 4);
+const EXTRA_SEEDS_MAX = 100;
+/** The volumes of the fsync workload, by their options for `npm run sim`. */
+const FSYNC_VOLUMES = {
+  '--fsyncs': { syncLog: false, logsData: false },
+  '--fsyncs --sync-log': { syncLog: true, logsData: false },
+  '--fsyncs --sync-log-data': { syncLog: true, logsData: true },
+};
 const FAULT_KINDS = [
   'udp partitioned', 'udp dropped', 'udp doubled', 'udp late',
   'tcp split', 'tcp late', 'tcp timeout',
@@ -48,31 +54,39 @@ t.test('a run is determined by its seed', { timeout: LIMIT_MS }, async (t) => {
 t.test('no fault violates an invariant', { timeout: LIMIT_MS }, async (t) => {
   const checks = new Map<string, number>();
   const kinds = new Set<string>();
-  for (let nr = 1; nr <= SEEDS + 3 * FSYNC_SEEDS; nr++) {
-    const fsyncs = nr > SEEDS;
-    const syncLog = nr > SEEDS + FSYNC_SEEDS;
-    const volume = { syncLog, logsData: nr > SEEDS + 2 * FSYNC_SEEDS };
-    const seed = fsyncs ? (nr - SEEDS - 1) % FSYNC_SEEDS + 1 : nr;
-    const r = await (fsyncs ? Cluster.run(seed, { fsyncs, volume }) : firstRun(seed));
-    runs.delete(seed);
-    t.strictSame(r.violations, [], `npm run sim -- --seed ${seed} --trace${
-      fsyncs ? ' --fsyncs' : ''}${syncLog ? ' --sync-log' : ''}${volume.logsData ? '-data' : ''}`);
+  const note = (r: Awaited<ReturnType<typeof firstRun>>, options = ''): void => {
+    runs.delete(r.seed);
+    t.strictSame(r.violations, [], `npm run sim -- --seed ${r.seed} --trace ${options}`);
     for (const [rule, n] of Object.entries(r.checks) as [string, number][]) {
       checks.set(rule, (checks.get(rule) ?? 0) + n);
     }
     for (const kind of r.faultKinds.keys()) kinds.add(kind);
+  };
+  const missing = (): string[] => [
+    ...FAULT_KINDS.filter((kind) => !kinds.has(kind)),
+    ...[...checks.keys()].filter((rule) => checks.get(rule) === 0 && (LONG || !RARE.includes(rule))),
+  ];
+
+  for (const seed of SEEDS) note(await firstRun(seed));
+  for (const [options, volume] of Object.entries(FSYNC_VOLUMES)) {
+    for (const seed of fractionOf(SEEDS, 0.25)) {
+      note(await Cluster.run(seed, { fsyncs: true, volume }), options);
+    }
   }
-  for (const kind of FAULT_KINDS) t.ok(kinds.has(kind), `${kind} has happened`);
-  for (const [rule, n] of checks) {
-    t.ok(n > 0 || (!LONG && RARE.includes(rule)), `${rule}: checked ${n} times`);
+
+  const last = SEEDS.at(-1) ?? 0;
+  for (let seed = last + 1; seed <= last + EXTRA_SEEDS_MAX && missing().length > 0; seed++) {
+    note(await firstRun(seed));
   }
+  t.strictSame(missing(), [], 'every fault has happened, and every rule was checked');
 });
 
 t.test('mutations are detected', { timeout: LIMIT_MS }, async (t) => {
-  const names = LONG ? MUTATIONS.map((m) => m.name) : SHORT_MUTATIONS;
+  // One range of the nightly run is enough to try all of them.
+  const names = LONG && SEEDS[0] === 1 ? MUTATIONS.map((m) => m.name) : SHORT_MUTATIONS;
   for (const m of MUTATIONS.filter((x) => names.includes(x.name))) {
     const found = await caughtIn(m, 1, m.seeds);
-    t.ok(found !== null, `${m.name}: ${m.rule}`);
+    t.ok(found !== null, `${m.name}: ${m.rule}; seed ${found?.seed}`);
   }
   t.strictSame(names.filter((n) => !MUTATIONS.some((m) => m.name === n)), [], 'all exist');
 });

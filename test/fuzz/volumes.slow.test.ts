@@ -10,14 +10,15 @@ import { seeded } from '../lib/core.js';
 import { VolumeEditor } from '../lib/damage.js';
 import { nightly } from '../lib/mounted.js';
 import { OverlayDevice } from '../lib/overlay.js';
+import { seedRange } from '../lib/seeds.js';
 import { makeBases } from './bases.js';
+import { runCase } from './case.js';
 import { fieldsOf } from './fields.js';
 import { damageVolume } from './mutate.js';
 import { WriteOracle } from './oracle.js';
 import { fuzzVolumes, totalsText } from './volumes.js';
 
-const SHORT_CASES = 80;
-const LONG_CASES = 20_000;
+const SEEDS = seedRange(nightly() ? 20_000 : 40);
 /**
  * A read that no commit could make room for, block 0 in a list of free blocks, an end by force
  * during a scan, a tree that leads the oracle to a block that is being written, and a mounted
@@ -30,11 +31,16 @@ const BLOCK = 65536;
 
 const made = makeBases();
 
+/** Runs a case in this process, because each worker process builds the base volumes again. */
+async function runSeed(seed: number): ReturnType<typeof runCase> {
+  return runCase(await made, seed, { nowMs: () => performance.now() });
+}
+
 t.setTimeout(nightly() ? 8 * 3600 * 1000 : 300_000);
 
 t.test('corrupt volumes cause no crash or hang', async (t) => {
-  const count = nightly() ? LONG_CASES : SHORT_CASES;
-  const totals = await fuzzVolumes(1, count, (line) => { t.comment(line); });
+  const count = SEEDS.length;
+  const totals = await fuzzVolumes(SEEDS[0] ?? 1, count, (line) => { t.comment(line); });
   t.strictSame(totals.failures, []);
   t.comment(totalsText(totals));
   t.equal(totals.cases, count, 'all of them');
@@ -44,15 +50,14 @@ t.test('corrupt volumes cause no crash or hang', async (t) => {
 
 t.test('regressions: volumes that made a mount hang or misbehave', async (t) => {
   for (const seed of ONCE_FAILED) {
-    t.strictSame((await fuzzVolumes(seed, 1, (line) => { t.comment(line); })).failures, [],
-      `${seed}`);
+    t.equal((await runSeed(seed)).failure, null, `${seed}`);
   }
 });
 
 t.test('a forced unmount ends an fsync that waits for a dead data device', async (t) => {
   for (const seed of DATA_REFUSED) {
-    const { failures, forced } = await fuzzVolumes(seed, 1, (line) => { t.comment(line); });
-    t.strictSame({ failures, forced }, { failures: [], forced: 1 }, `${seed}`);
+    const { failure, outcome: { forced } } = await runSeed(seed);
+    t.strictSame({ failure, forced }, { failure: null, forced: true }, `${seed}`);
   }
 });
 

@@ -3,18 +3,19 @@
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
+import { fractionOf, seedRange } from '../lib/seeds.js';
 import { SIDE_NAMES, fuzzWire, totalsText } from './wire.js';
 
-/** Cases, some thousand messages in all; and a million of each side. */
-const SHORT: Readonly<Record<string, number>> = { server: 2, client: 2, quorum: 1 };
-const LONG: Readonly<Record<string, number>> = { server: 800, client: 700, quorum: 260 };
+const SEEDS = seedRange(nightly() ? 800 : 2);
+/** Cases differ in length. These fractions of the seeds give each side as many messages. */
+const FRACTIONS: Readonly<Record<string, number>> = { server: 1, client: 0.875, quorum: 0.325 };
 
 t.setTimeout(nightly() ? 8 * 3600 * 1000 : 300_000);
 
 for (const side of SIDE_NAMES) {
   t.test(`malformed messages to: ${side}`, async (t) => {
-    const count = (nightly() ? LONG : SHORT)[side] ?? 0;
-    const totals = await fuzzWire(side, 1, count, (line) => { t.comment(line); });
+    const count = fractionOf(SEEDS, FRACTIONS[side] ?? 1).length;
+    const totals = await fuzzWire(side, SEEDS[0] ?? 1, count, (line) => { t.comment(line); });
     t.strictSame(totals.failures, []);
     t.comment(totalsText(side, totals));
     t.equal(totals.cases, count, 'all of them');

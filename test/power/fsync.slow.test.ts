@@ -8,6 +8,7 @@ import { FSYNC_MUTATIONS, skipFsyncs } from '../cluster/mutations_fsync.js';
 import type { Index } from '../lib/fsync_indexes.js';
 import { TAGS, probeIndex } from '../lib/fsync_indexes.js';
 import { nightly } from '../lib/mounted.js';
+import { seedRange } from '../lib/seeds.js';
 import type { SimVolumeOptions } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
@@ -22,8 +23,8 @@ const VOLUMES: Record<string, SimVolumeOptions> = {
   'sync log with data': { syncLog: true, logsData: true },
 };
 const LONG = nightly();
-const WORKLOADS = LONG ? 4 : 1;
-const WORKLOADS_MAX = 6;
+const WORKLOADS = seedRange(LONG ? 4 : 1);
+const EXTRA_WORKLOADS_MAX = 5;
 const SAMPLE = 8;
 const INDEXES: readonly Index[] = ['meta_seq', 'data_seq', 'unstable', ...TAGS];
 
@@ -58,7 +59,9 @@ for (const [kind, volume] of Object.entries(VOLUMES)) {
     t.teardown(countRecords(figures));
     // Not every workload has a commit that follows a record.
     const lacksComparison = (): boolean => volume.syncLog === true && figures.replaysCompared === 0;
-    for (let seed = 1; seed <= (lacksComparison() ? WORKLOADS_MAX : WORKLOADS); seed++) {
+    const [first = 1] = WORKLOADS;
+    const end = first + WORKLOADS.length;
+    for (let seed = first; seed < end + (lacksComparison() ? EXTRA_WORKLOADS_MAX : 0); seed++) {
       await t.resolves(sweep({ seed, figures, volume, sample: LONG ? Infinity : SAMPLE }));
     }
     t.comment(figuresText(figures));

@@ -6,12 +6,13 @@ import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../host/core/format.js';
 import { walkContext, walkVolume } from '../../host/tools/check/walk.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { nightly } from '../lib/mounted.js';
+import { seedRange } from '../lib/seeds.js';
 import { skipWithoutZstd, tempDir } from '../lib/shared.js';
 import { compare, contentsOf } from './oracle.js';
 import { runSeed, volumeOfSeed } from './property.js';
 import { agedVolume, volumeMaker } from './volumes.js';
 
-const SEEDS = nightly() ? 500 : 11;
+const SEEDS = seedRange(nightly() ? 500 : 11);
 /**
  * Files from bad leaves on a corrupt data device; a leaf without its header and hash table; a lost
  * commit that is older than that of another mount.
@@ -23,8 +24,8 @@ void t.test('random corruption', { skip: nightly() && skipWithoutZstd() }, async
   t.teardown(remove);
   const make = volumeMaker(dir);
   const statuses = new Set<string>();
-  for (const seed of [...Array.from({ length: SEEDS }, (_, i) => i + 1), ...RARE_SEEDS]) {
-    const name = nightly() || seed > SEEDS ? volumeOfSeed(seed)
+  for (const seed of [...SEEDS, ...RARE_SEEDS]) {
+    const name = nightly() || RARE_SEEDS.includes(seed) ? volumeOfSeed(seed)
       : seed % 2 === 0 ? 'aged-v1' : 'shared-3';
     const r = await runSeed(await make(name), seed, nightly() && seed % 50 === 3);
     statuses.add(r.report.status);

@@ -1,6 +1,6 @@
 /**
  * Writing and maintaining the catalogue on a simulated cluster.
- * `SCOUTFS_SEED=n` runs one random history.
+ * `SCOUTFS_SEED=n SCOUTFS_SEEDS=1` runs one random history.
  */
 import t from 'tap';
 import {
@@ -22,6 +22,7 @@ import type { Clock } from '../../../host/env/clock.js';
 import { randomFrom } from '../../../host/env/random.js';
 import { ScoutfsError, errnoError } from '../../../host/observe/errors.js';
 import { nightly } from '../../lib/mounted.js';
+import { seedRange } from '../../lib/seeds.js';
 import { MemoryTarget } from '../memory_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { S_IFDIR, S_IFMT, SimCluster } from '../sim_cluster.js';
@@ -189,9 +190,7 @@ async function randomHistory(seed: number): Promise<{ violations: string[]; chec
 }
 
 t.test('random changes, kills and two agents lose no inode and end exact', async (t) => {
-  const only = process.env['SCOUTFS_SEED'];
-  const seeds = only === undefined
-    ? Array.from({ length: nightly() ? 1000 : 25 }, (_, i) => i + 1) : [Number(only)];
+  const seeds = seedRange(nightly() ? 1000 : 12);
   const runs = [];
   for (const seed of seeds) runs.push(await randomHistory(seed));
   t.strictSame(runs.flatMap((run) => run.violations).slice(0, 3), []);

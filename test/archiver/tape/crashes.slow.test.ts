@@ -1,6 +1,6 @@
 /**
  * Kills, power cuts and faults lose no acknowledged object: at every command of a write, at random,
- * and with real processes. TAPE_SEEDS sets the number of random runs.
+ * and with real processes. SCOUTFS_SEEDS sets the number of random runs.
  *
  * By default each command meets one kind of crash; the nightly run tries all kinds.
  */
@@ -8,6 +8,7 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import t from 'tap';
 import { nightly } from '../../lib/mounted.js';
+import { seedRange } from '../../lib/seeds.js';
 import { CRASHES, crashAtEveryCommand } from './crash_points.js';
 import { readState } from './fake.js';
 import { KILLED, MINUTE_MS, OBJECT_BYTES, TapeSite, dataOf } from './site.js';
@@ -102,11 +103,11 @@ function injectFault(site: TapeSite, drive: number, below: Below): void {
   ][below(5)]?.();
 }
 
-const SEEDS = Number(process.env['TAPE_SEEDS'] ?? (nightly() ? 24 : 8));
+const SEEDS = seedRange(nightly() ? 24 : 8);
 /** A drive fails a read, and recovers before its test read. */
 const RARE_SEEDS = [22];
 
-for (const seed of new Set([...Array(SEEDS).keys(), ...RARE_SEEDS])) {
+for (const seed of new Set([...SEEDS, ...RARE_SEEDS])) {
   t.test(`two hosts with random work and faults, seed ${seed}`, async (t) => {
     let draws = 0;
     const below: Below = (n) => dataOf(`${seed} ${draws++}`, 4).readUInt32LE() % n;
