@@ -12,6 +12,7 @@ import { Stop } from '../../host/archiver/stop.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { nightly } from '../lib/mounted.js';
+import { seedRange } from '../lib/seeds.js';
 import { strictPipeline } from '../lib/strict_pipeline.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import type { SimMount } from './sim_cluster.js';
@@ -22,9 +23,8 @@ const DEVICE_BYTES = 512 * KIB;
 const PIECE_BYTES = 16 * KIB;
 /** A read needs all its blocks online at once. The kernel's are at most `tuning.smallBytes`. */
 const READ_BYTES = 8 * KIB;
-const FIRST_SEED = Number(process.env['SCOUTFS_SEED'] ?? 1);
-const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 300 : 4));
-t.setTimeout(600_000 + SEEDS * 30_000);
+const SEEDS = seedRange(nightly() ? 300 : 2);
+t.setTimeout(600_000 + SEEDS.length * 30_000);
 const PINNED = 'targets: {near: {folder: /n}}\n'
   + 'rules: [{match: "pin*", copies: [near], release: never}, {copies: [near]}]\n';
 
@@ -99,7 +99,8 @@ async function withOpenFiles(policy: string, open: Map<string, OpenFor>): Promis
 }
 
 void t.test('an open file is idle only when `idle` has passed since its close', async (tt) => {
-  for (let openMinutes = 30; openMinutes < 42; openMinutes += 4) {
+  const durations = nightly() ? [30, 34, 38] : [18];
+  for (const openMinutes of durations) {
     const open = new Map<string, OpenFor>([['read', 'reading'], ['written', 'writing']]);
     const s = await withOpenFiles(`${ONE}after: 0s\nrelease: {idle: 10m}\n`, open);
     await s.clock.advance(openMinutes * MINUTE_MS);
@@ -408,7 +409,7 @@ async function run(seed: number): Promise<{ problems: string[]; summary: string 
 }
 
 void t.test('every wait ends in data, or in ENOSPC where the manual allows it', async (tt) => {
-  for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
+  for (const seed of SEEDS) {
     const { problems, summary } = await run(seed);
     tt.strictSame(problems, [], `seed ${seed}: ${summary}`);
   }

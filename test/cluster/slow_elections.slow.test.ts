@@ -3,11 +3,13 @@
  * for one or all members. A leader is still elected, and no host is fenced.
  */
 import t from 'tap';
+import { nightly } from '../lib/mounted.js';
+import { seedRange } from '../lib/seeds.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { ClusterWorld } from './world.js';
 
-const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? 2);
+const SEEDS = seedRange(nightly() ? 2 : 1);
 const MOUNT_LIMIT_MS = 120_000;
 
 /** Hosts that mount, those whose accesses are slow, and whether all crashed before. */
@@ -46,7 +48,7 @@ for (const [name, c] of Object.entries(CASES)) {
   t.test(name, async (t) => {
     for (const accessMs of [150, 400]) {
       const wrong = [];
-      for (let seed = 1; seed <= SEEDS; seed++) wrong.push(...await elect(c, accessMs, seed));
+      for (const seed of SEEDS) wrong.push(...await elect(c, accessMs, seed));
       t.strictSame(wrong, [], `${accessMs} ms for each access`);
     }
   });

@@ -11,13 +11,13 @@ import { silentLog } from '../../host/observe/log.js';
 import type { Log } from '../../host/observe/log.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { nightly } from '../lib/mounted.js';
+import { seedRange } from '../lib/seeds.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { ClusterWorld, NO_FAULTS } from './world.js';
 
-const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 3000 : 60));
-const FIRST_SEED = Number(process.env['SCOUTFS_SEED'] ?? 1);
+const SEEDS = seedRange(nightly() ? 3000 : 24);
 /** Dead leaders are waited for, fenced, and their clients reclaimed. */
 const MOUNT_LIMIT_MS = 100_000;
 /** Shorter than any patience with a leader. */
@@ -117,7 +117,7 @@ class Starts {
 
 t.test('a starting member is never fenced', { timeout: 3_600_000 }, async (t) => {
   installMemoryPool();
-  for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
+  for (const seed of SEEDS) {
     const starts = new Starts(seed);
     const wrong = await starts.run().then(() => [], (e: unknown) => [asScoutfsError(e).message]);
     const found = [...starts.fenced, ...wrong];
@@ -127,5 +127,5 @@ t.test('a starting member is never fenced', { timeout: 3_600_000 }, async (t) =>
     }
     releaseMemories();
   }
-  t.pass(`${SEEDS} seeds`);
+  t.pass(`${SEEDS.length} seeds`);
 });

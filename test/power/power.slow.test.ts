@@ -24,7 +24,7 @@ import { everyEvent, figuresText, harmlessTooOften, randomCuts } from './suites.
 const LONG = nightly();
 const SEEDS = seedRange(LONG ? 2000 : 10);
 const WORKLOADS = fractionOf(SEEDS, 0.015);
-const FAILING = fractionOf(SEEDS, LONG ? 0.15 : 1);
+const FAILING = fractionOf(SEEDS, LONG ? 0.15 : 0.5);
 /** A mutation must be detected within so many seeds. */
 const MUTATION_SEEDS = 200;
 

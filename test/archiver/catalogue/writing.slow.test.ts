@@ -190,7 +190,7 @@ async function randomHistory(seed: number): Promise<{ violations: string[]; chec
 }
 
 t.test('random changes, kills and two agents lose no inode and end exact', async (t) => {
-  const seeds = seedRange(nightly() ? 1000 : 12);
+  const seeds = seedRange(nightly() ? 1000 : 8);
   const runs = [];
   for (const seed of seeds) runs.push(await randomHistory(seed));
   t.strictSame(runs.flatMap((run) => run.violations).slice(0, 3), []);

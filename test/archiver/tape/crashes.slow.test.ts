@@ -103,7 +103,7 @@ function injectFault(site: TapeSite, drive: number, below: Below): void {
   ][below(5)]?.();
 }
 
-const SEEDS = seedRange(nightly() ? 24 : 8);
+const SEEDS = seedRange(nightly() ? 24 : 4);
 /** A drive fails a read, and recovers before its test read. */
 const RARE_SEEDS = [22];
 
