@@ -76,7 +76,7 @@ for (const days of [0, 8]) {
     }
     await runDays(s, days);
     s.agent();
-    t.strictSame(await s.read('f3'), bytesOf('f3'));
+    t.strictSame(await s.read('f3').catch(String), bytesOf('f3'));
   });
 }
 

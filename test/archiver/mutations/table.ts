@@ -250,7 +250,7 @@ export const MUTATIONS: readonly Mutation[] = [
     test: ['sweep', 'replacement is missing'],
     edits: [['reclaim/judge.js', 'shown.copies.some((other) => holds(other, segment))', 'true']] },
   { name: 'a merged container goes without its successor',
-    test: ['merge.slow', 'a corrupt merged container'],
+    test: ['merge.slow', 'merged container loses nothing after 8'],
     edits: [['reclaim/successors.js', 'new Set(old.into)', 'new Set()']] },
   { name: 'a full target deletes what its catalogue needs',
     test: ['full_target.slow', 'keeps the last version'],
