@@ -17,6 +17,7 @@
 import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join, relative, resolve } from 'node:path';
 import { build } from 'esbuild';
+import { FREQUENT_COMMANDS } from '../dist/host/cli/commands/frequent.js';
 import { licenceText } from './licences.js';
 import { precompile } from './precompile.js';
 
@@ -32,7 +33,12 @@ const BACKGROUND = ['cli/daemon_main.js', 'server/quorum/worker.js', 'super/merg
 const LAZY = ['env/archive_libs.js'];
 /** Started for every mount, or repeatedly from scripts; see scripts/precompile.js. */
 const OFTEN = ['cli/scoutfs.js', 'cli/mount.scoutfs.js', 'cli/scoutfs-fenced.js',
-  'cli/scoutfs-tape.js', 'cli/daemon_main.js', 'server/quorum/worker.js'];
+  'cli/scoutfs-tape.js', 'cli/daemon_main.js', 'server/quorum/worker.js',
+  'cli/scoutfs_archive.js', 'cli/scoutfs_frequent.js'];
+/** Smaller programs that run instead of `scoutfs`, with the commands that select them. */
+const SUBSETS = {
+  scoutfs: { scoutfs_archive: ['archive'], scoutfs_frequent: [...FREQUENT_COMMANDS.keys()] },
+};
 
 const root = resolve(import.meta.dirname, '..');
 process.chdir(root);
@@ -44,7 +50,7 @@ const library = join(HOST, 'index.js');
 const entries = [...programs,
   ...[...BACKGROUND, ...LAZY].map((path) => join(HOST, path)), library];
 const often = OFTEN.map((path) => join(HOST, path));
-const quick = await precompile(often, join(OUT, 'lib'), external);
+const quick = await precompile(often, join(OUT, 'lib'), external, SUBSETS);
 const { metafile, outputFiles } = await build({
   entryPoints: entries.filter((path) => !often.includes(path)),
   outdir: join(OUT, 'lib'), entryNames: '[name]', chunkNames: 'part-[hash]',

@@ -7,6 +7,9 @@
  *   modules
  *   NAME-HASH.NODE.code     its code cache, for the exact Node version of the build
  *
+ * Loading a code cache takes time in proportion to its size. The entry point of a large program can
+ * therefore select a subset by its first argument. A subset has no entry point of its own.
+ *
  * With another Node version, or with flags that affect compilation, the source is compiled as
  * usual. The hash ties the cache to the source, because V8 compares only the source length. Line
  * numbers are preserved, so that stack traces are readable.
@@ -37,6 +40,21 @@ function compiled(path) {
   }
 }
 
+/**
+ * V8 rejects a code cache if any flag differs, even the heap limit. The main thread's heap already
+ * has its limit, so the flag can be cleared for the duration of the work.
+ */
+function withoutHeapFlag(work) {
+  const flag = process.execArgv.findLast((word) => word.startsWith('--max-old-space-size='));
+  if (flag === undefined || !require('node:worker_threads').isMainThread) return work();
+
+  const { setFlagsFromString } = require('node:v8');
+  setFlagsFromString('--max-old-space-size=0');
+  const result = work();
+  setFlagsFromString(flag);
+  return result;
+}
+
 /** @returns a promise that resolves when the program finishes */
 module.exports = (name) => {
   const path = \`\${__dirname}/\${name}\`;
@@ -44,15 +62,18 @@ module.exports = (name) => {
   const source = ${JSON.stringify(HEAD)} +
     readFileSync(filename, 'latin1') + ${JSON.stringify(TAIL)};
   const program = { exports: {} };
-  new Script(source, { filename, cachedData: compiled(path) })
+  withoutHeapFlag(() => new Script(source, { filename, cachedData: compiled(path) }))
     .runInThisContext()(program.exports, createRequire(filename), program, filename, __dirname);
   return program.exports.ended;
 };
 `;
 
-function launcher(name, isCommand) {
+/** @param choices pairs of a first argument and the subset that it selects */
+function launcher(name, isCommand, choices) {
+  const chosen = choices.length === 0 ? ''
+    : `new Map(${JSON.stringify(choices)}).get(process.argv[2]) ?? `;
   return `${isCommand ? '#!/usr/bin/env node\n' : ''}import { createRequire } from 'node:module';
-await createRequire(import.meta.url)('./start.cjs')('${name}');
+await createRequire(import.meta.url)('./start.cjs')(${chosen}'${name}');
 `;
 }
 
@@ -89,9 +110,10 @@ const leanArchiver = {
 /**
  * @param entries files that the compiler wrote
  * @param external packages that are not put into the programs
+ * @param subsets by program: the entries that are its subsets, with their first arguments
  * @returns file contents by path, and the bundled inputs
  */
-export async function precompile(entries, outdir, external) {
+export async function precompile(entries, outdir, external, subsets = {}) {
   const { metafile: { inputs }, outputFiles } = await build({
     entryPoints: entries, outdir, entryNames: '[name]', bundle: true, format: 'cjs',
     platform: 'node', target: 'node20', external, logLevel: 'warning',
@@ -105,6 +127,7 @@ export async function precompile(entries, outdir, external) {
     } }],
   });
   const files = new Map([[join(outdir, 'start.cjs'), Buffer.from(START)]]);
+  const programs = new Map();
   for (const { path, text } of outputFiles) {
     const isCommand = text.startsWith('#!');
     const source = asciiOnly(isCommand ? `//${text}` : text).replaceAll(IMPORT_FS, SHARED_FS);
@@ -114,8 +137,15 @@ export async function precompile(entries, outdir, external) {
     files.set(`${file}.cjs`, Buffer.from(source));
     const code = file + CACHE_SUFFIX;
     files.set(code, existsSync(code) ? readFileSync(code) : compile(source, `${file}.cjs`));
-    // Written last, because the program may be started during the build.
-    files.set(join(outdir, `${program}.js`), Buffer.from(launcher(name, isCommand)));
+    programs.set(program, { name, isCommand });
+  }
+
+  // Written last, because a program may be started during the build.
+  for (const [program, { name, isCommand }] of programs) {
+    if (Object.values(subsets).some((ofProgram) => program in ofProgram)) continue;
+    const choices = Object.entries(subsets[program] ?? {})
+      .flatMap(([subset, words]) => words.map((word) => [word, programs.get(subset).name]));
+    files.set(join(outdir, `${program}.js`), Buffer.from(launcher(name, isCommand, choices)));
   }
   return { files, inputs };
 }
