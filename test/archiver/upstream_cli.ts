@@ -1,5 +1,5 @@
 /**
- * The `scoutfs` program as it runs on a mount of upstream's kernel module: our own ioctls and our
+ * `scoutfs archive` as it runs on a mount of upstream's kernel module: our own ioctls and our
  * own inode index are refused, and FIEMAP works directly. Give it an empty SCOUTFS_RUN_DIR, so that
  * it finds no control files either.
  */
@@ -43,4 +43,4 @@ realSyscalls.ioctl = (fd, cmd, arg, memory) => {
   return isOurIndex ? Promise.reject(errnoError('EINVAL')) : ours.ioctl(fd, cmd, arg, memory);
 };
 
-await import('../../host/cli/scoutfs.js');
+await import('../../host/cli/scoutfs_archive.js');

@@ -12,13 +12,14 @@
 import * as fs from 'node:fs';
 import * as c from '../lib/syscalls.js';
 import { until } from '../lib/until.js';
+import type { Actor } from './actors.js';
 import type { Case } from './kit.js';
 import { forceMerge, runCases, size, syncAll } from './kit.js';
 
 /** Log files that the server has compacted together, and sorted files likewise. */
 const FILES_COMPACTED = 4;
-/** Files with NAMES names each in a log file, all different: two leaves in a sorted one. */
-const FILES = 100;
+/** Files with NAMES names each in a log file, all different. PAD fills the first sorted leaf. */
+const FILES = size(10, 100);
 const NAMES = 20;
 const MERGED_FILES = size(400, 4000);
 const PAD = 'srch_compact_logs_pad_safe';
@@ -39,8 +40,8 @@ function total(x: Case, counter: string): number {
 }
 
 /** Mount `nr` fills a log file of its own, and the server takes it. */
-async function writeLog(x: Case, nr: number, dir: string): Promise<void> {
-  await x.actor().run('setSrchNames', x.p(nr, dir), FILES, NAMES);
+async function writeLog(x: Case, actor: Actor, nr: number, dir: string): Promise<void> {
+  await actor.run('setSrchNames', x.p(nr, dir), FILES, NAMES);
   x.cluster.rotateSrchLog(x.p(nr, dir));
 }
 
@@ -48,9 +49,10 @@ runCases('srch', {
   'compactions that stop at a safe offset': async (x) => {
     for (const n of x.nodes) fs.writeFileSync(n.control('srch', 'compact_delay_ms'), '1000');
     arm(x, STOP);
+    const actor = x.actor();
     for (let round = 0; round < FILES_COMPACTED; round++) {
       arm(x, PAD);
-      for (let i = 0; i < FILES_COMPACTED; i++) await writeLog(x, i, `r${round}.${i}`);
+      for (let i = 0; i < FILES_COMPACTED; i++) await writeLog(x, actor, i, `r${round}.${i}`);
       await until(() => armed(x, PAD) < x.count, 'a sorted file');
     }
     await until(() => armed(x, STOP) < x.count, 'a merge that stops');

@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import { Rig, freePort, processesOf, sh, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import type { Result } from '../lib/mounted.js';
-import { repoDir } from '../lib/shared.js';
+import { programPath } from '../lib/shared.js';
 
 type Test = Pick<typeof t, 'equal' | 'match' | 'teardown'>;
 const skip = skipWithoutFuse();
@@ -18,7 +18,6 @@ const META_BYTES = 6 * 1024 ** 3;
 const PREFIX_BYTES = 1 << 20;
 const LINE = /^scoutfs: (mount|umount|demo|check): .+\n$/;
 const HELPER = '/sbin/mount.scoutfs';
-const BIN = (name: string): string => join(repoDir, 'dist', 'host', 'cli', `${name}.js`);
 
 /** What a rig's commands have left behind. */
 function traces(rig: Rig): string[] {
@@ -200,7 +199,7 @@ void t.test('an unusable mount point or address', { skip }, async (tt) => {
 void t.test('missing prerequisites on the host', { skip }, async (tt) => {
   const rig = await makeRig(tt, 'bad-machine');
   fs.chmodSync(rig.dir, 0o755);
-  const words = [BIN('scoutfs'), ...rig.mountArgs()];
+  const words = [programPath('scoutfs'), ...rig.mountArgs()];
   const run = (command: string, args: string[]): Result => {
     const r = spawnSync(command, args,
       { encoding: 'utf8', env: rig.env });
@@ -208,7 +207,7 @@ void t.test('missing prerequisites on the host', { skip }, async (tt) => {
   };
   const spawnable = (command: string, ...args: string[]): boolean =>
     spawnSync(command, args).status === 0;
-  if (spawnable('setpriv', '--reuid', '65534', 'test', '-r', BIN('scoutfs'))) {
+  if (spawnable('setpriv', '--reuid', '65534', 'test', '-r', programPath('scoutfs'))) {
     refused(tt, 'not root', run('setpriv', ['--reuid', '65534', 'env', 'NODE_OPTIONS=', process.execPath, ...words]),
       /mounting needs root/);
   } else {
@@ -234,7 +233,7 @@ void t.test('missing prerequisites on the host', { skip }, async (tt) => {
 void t.test('mount.scoutfs', { skip }, async (tt) => {
   const rig = await makeRig(tt, 'helper');
   const helper = (...args: string[]): Result => {
-    const r = spawnSync(process.execPath, [BIN('mount.scoutfs'), ...args],
+    const r = spawnSync(process.execPath, [programPath('mount.scoutfs'), ...args],
       { encoding: 'utf8', env: rig.env });
     return { status: r.status ?? -1, out: r.stdout, err: r.stderr };
   };
@@ -260,8 +259,7 @@ void t.test('mount.scoutfs', { skip }, async (tt) => {
   rig.umount();
 
   if (fs.lstatSync(HELPER, { throwIfNoEntry: false }) === undefined) {
-    fs.chmodSync(BIN('mount.scoutfs'), 0o755);
-    fs.symlinkSync(BIN('mount.scoutfs'), HELPER);
+    fs.symlinkSync(programPath('mount.scoutfs'), HELPER);
     try {
       sh(`SCOUTFS_RUN_DIR=${rig.run} mount -t scoutfs -o ${options} ${rig.data} ${rig.mnt}`);
       tt.equal(sh('cat file', rig.mnt), 'text\n', 'mount -t scoutfs');

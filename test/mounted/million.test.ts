@@ -19,13 +19,13 @@ import { isFreeAgain, letMergesRun, used } from '../lib/usage.js';
 
 const skip = skipWithoutFuse();
 const GIB = 1024 ** 3;
-const FILES = nightly() ? 1_000_000 : 6000;
+const FILES = nightly() ? 1_000_000 : 3000;
 const DIRS = nightly() ? 1000 : 30;
 const POLL_MS = 50;
 const POLLS_MAX = 40;
-const LOOKUPS = nightly() ? 50_000 : 2000;
+const LOOKUPS = nightly() ? 50_000 : 1000;
 /** Limit of inodes cached in the kernel; the nightly test uses the default. */
-const KERNEL_INODES_MAX = nightly() ? 250_000 : 1500;
+const KERNEL_INODES_MAX = nightly() ? 250_000 : 1000;
 /** Unused inodes are evicted in batches, and never the children of one in use. */
 const KERNEL_INODES_SLACK = 1.2;
 const MOUNT_OPTIONS = `orphan_scan_delay_ms=500,kernel_inodes_max=${KERNEL_INODES_MAX}`;

@@ -3,7 +3,7 @@
  *
  * Every kind of waiter meets every kind of stager on two real mounts, under other load.
  * The programs are in `test/lib/offline_waits.py`. Everything runs twice: with this kernel's
- * features, and with the fallbacks for Linux 6.1.
+ * features, and with the fallbacks for Linux 6.1. CI tests the fallbacks on a sample of waiters.
  */
 import { execFile, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -11,11 +11,13 @@ import { join } from 'node:path';
 import t from 'tap';
 import { FUSE_MINOR_VARIABLE } from '../../host/env/fuse/older_kernel.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
-import { skipWithoutFuse } from '../lib/mounted.js';
+import { nightly, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
 
 const WAITERS = ['read', 'old_descriptor', 'mmap', 'mmap_private', 'mmap_store', 'sendfile',
   'splice', 'copy_file_range', 'execve', 'write', 'write_rdwr', 'append', 'truncate', 'fallocate'];
+/** For the fallbacks: one read, page fault, copy in the kernel, execve, write and size change. */
+const SAMPLE = ['old_descriptor', 'mmap_store', 'sendfile', 'execve', 'write_rdwr', 'truncate'];
 const HOW = { skip: skipWithoutFuse(), timeout: 3_600_000 };
 /** The protocol version of Linux 6.1. */
 const OLD_MINOR = '37';
@@ -60,7 +62,8 @@ for (const minor of [undefined, OLD_MINOR]) {
       // After a deadlock, every later case would wait for its time limit.
       if (!t.equal(result, '', [name, ...args].join(' '))) throw new Error('case failed');
     };
-    for (const waiter of WAITERS) await run('matrix', waiter);
+    const waiters = minor === undefined || nightly() ? WAITERS : SAMPLE;
+    for (const waiter of waiters) await run('matrix', waiter);
     for (const size of ['5000', '70000']) await run('resized', size);
     for (const kind of ['stop', 'handled', 'stop_then_term']) await run('signals', kind);
     for (const name of ['renamed', 'partly', 'unused', 'retained']) await run(name);

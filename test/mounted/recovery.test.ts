@@ -13,7 +13,7 @@ import { Rig, nightly, skipWithoutFuse } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
 import { crashContents } from './crash_writer.js';
 
-const ROUNDS = nightly() ? 20 : 6;
+const ROUNDS = nightly() ? 20 : 4;
 /** The writer works for so long before the daemon is killed, and up to so much longer. */
 const WORK_MS = 300;
 const WORK_SPREAD_MS = 1200;

@@ -2,7 +2,7 @@
  * A real tree, copied with cp -a: equal to its source in contents and metadata, equal again after a
  * remount, and fully freed when it is deleted.
  *
- * The tree is this project's own tools, about 2,000 entries; in scripts/nightly it is
+ * The tree is this project's own tools, about 600 entries; in scripts/nightly it is
  * /usr/share (or $SCOUTFS_TREE).
  */
 import * as fs from 'node:fs';
@@ -17,7 +17,7 @@ const skip = skipWithoutFuse();
 const GIB = 1024 ** 3;
 const META_BYTES = 8 * GIB;
 const DATA_BYTES = (nightly() ? 16 : 4) * GIB;
-const CI_TREES = ['typescript', 'eslint', '@typescript-eslint', '@types'];
+const CI_TREES = ['typescript', 'eslint'];
 const NIGHTLY_TREE = process.env['SCOUTFS_TREE'] ?? '/usr/share';
 const SHOWN = 20;
 

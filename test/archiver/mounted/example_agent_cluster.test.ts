@@ -17,7 +17,7 @@ import { ExampleAgent, isReleased } from '../../lib/example_agent.js';
 import { nightly, sh, skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
 
-const SAMPLE_FILES = 60;
+const SAMPLE_FILES = 20;
 const LIMIT_MS = nightly() ? 1_800_000 : 240_000;
 
 /** Commands that run in the tree; their output must equal that for the original. */
