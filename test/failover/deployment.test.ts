@@ -4,8 +4,10 @@
  *
  * Every block of the page runs, in order, on the hosts that its first line names. The test does
  * what the prose asks for (it waits, and switches a host on), and verifies the page's claims. All
- * traffic between the hosts is captured, and must contain no plaintext message. The nightly form
- * also cuts the power of all hosts, and replaces a host that has failed together with its BMC.
+ * traffic between the hosts is captured, and must contain no plaintext message. The test also cuts
+ * the power of all hosts, and replaces a host that has failed together with its BMC.
+ *
+ * Nightly only. In CI, `setup` boots systemd, `ipmi` fences, and `cluster_key` captures traffic.
  */
 import { exec, execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -21,7 +23,7 @@ import type { Bmc } from '../lib/ipmi.js';
 import { skipWithoutIpmi, startBmc } from '../lib/ipmi.js';
 import type { Machine } from '../lib/machines.js';
 import { endMachines, makeMachines } from '../lib/machines.js';
-import { nightly, skipWithout } from '../lib/mounted.js';
+import { skipUnlessNightly, skipWithout } from '../lib/mounted.js';
 import { NetHosts, havePacketFilter, skipWithoutNetns } from '../lib/netns.js';
 import { buildPackage } from '../lib/packages.js';
 import { fixturesDir, repoDir, tempDir } from '../lib/shared.js';
@@ -31,8 +33,6 @@ import { until } from '../lib/until.js';
 
 const MEMBERS = 3;
 const DEVICE_BYTES = 64 * 1024 ** 3;
-/** Nightly only, because fencing a follower takes most of a minute. */
-const REPLACEMENT_BLOCKS = 3;
 const IPMI_PORT = 623;
 const FAILOVER_LIMIT_MS = 120_000;
 /** Each writer syncs this many more files before the drill continues. */
@@ -178,8 +178,8 @@ async function replaceHost(t: Test, page: Page, site: Site, install: string): Pr
   t.ok(site.machines.every((m) => m.isOn), 'no other host was fenced');
 }
 
-const skip = skipWithoutNetns() || skipWithoutSystemd() || skipWithoutIpmi() ||
-  skipWithout('tcpdump') || skipWithout('apt-get') ||
+const skip = skipUnlessNightly() || skipWithoutNetns() || skipWithoutSystemd() ||
+  skipWithoutIpmi() || skipWithout('tcpdump') || skipWithout('apt-get') ||
   (havePacketFilter() ? false : 'no nftables in this kernel');
 
 t.test('plaintext is detected', async (t) => {
@@ -230,15 +230,14 @@ t.test('deployment.md', { skip }, async (t) => {
   const verify = (when: string): Promise<unknown> => t.resolves(
     Promise.all(members.map((m) => m.run(verification))), `no synced file is lost ${when}`);
   await verify('in the failover');
-  if (nightly()) {
-    await Promise.all(members.map((m) => promisify(exec)(m.powerOffCommand)));
-    await powerOn(members);
-    await until(() => members.filter((m) => m.isOn).length === 1 && members.some(isMounted),
-      'the leader has powered off the other hosts', FAILOVER_LIMIT_MS);
-    await members.find((m) => m.isOn)?.run('touch /mnt/archive/writable');
-    await powerOn(members.filter((m) => !m.isOn));
-    await verify('when all hosts lose power');
-  }
+
+  await Promise.all(members.map((m) => promisify(exec)(m.powerOffCommand)));
+  await powerOn(members);
+  await until(() => members.filter((m) => m.isOn).length === 1 && members.some(isMounted),
+    'the leader has powered off the other hosts', FAILOVER_LIMIT_MS);
+  await members.find((m) => m.isOn)?.run('touch /mnt/archive/writable');
+  await powerOn(members.filter((m) => !m.isOn));
+  await verify('when all hosts lose power');
 
   await page.run('node4', node4); // package and key
   await page.run('node1, node2, node3', members); // fencing
@@ -267,6 +266,6 @@ t.test('deployment.md', { skip }, async (t) => {
   t.strictSame(packets.filter(isPlaintext).slice(0, 1), [], 'no packet is plaintext');
 
   await changeAddress(t, page, members);
-  if (nightly()) await replaceHost(t, page, site, install);
-  t.equal(page.blocks.length, nightly() ? 0 : REPLACEMENT_BLOCKS, 'every block has run');
+  await replaceHost(t, page, site, install);
+  t.equal(page.blocks.length, 0, 'every block has run');
 });

@@ -22,6 +22,8 @@ up() {
 up
 daemon=$(pgrep -of daemon_main)
 test "$(readlink /proc/$daemon/exe)" = /usr/libexec/scoutfs/node
+if dpkg -i --no-triggers $deb 2>refused; then false; fi
+grep 'unmount all volumes of this host first: /mnt/archive' refused
 
 age-keygen -o /root/identity
 cat >policy <<END
@@ -89,7 +91,8 @@ t.test('a package with that Node', { skip }, async (t) => {
   const version = execFileSync(node, ['--version'], { encoding: 'utf8' }).trim();
   const built = runPackager('deb', '--out', dir, '--node', node);
   t.strictSame([built.status, built.stderr], [0, ''], `Node ${version} causes no warning`);
-  const { status, output } = runPage(block(`dpkg -i --no-triggers ${built.stdout}
+  const { status, output } = runPage(block(`deb=${built.stdout}
+dpkg -i --no-triggers $deb
 test "$(/usr/libexec/scoutfs/node --version)" = ${version}
 ls /usr/lib/scoutfs/dist/program/lib/daemon_main-*.${version}-*.code
 grep -q 'Node.js contributors' /usr/lib/scoutfs/LICENSE.node${OPENSSL_PATHS}${USE}`), [dir]);
