@@ -11,12 +11,17 @@ import type { ChildProcess } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { nightly } from '../lib/mounted.js';
 import { crashContents } from '../mounted/crash_writer.js';
 
 const CONTENTS_MAX_BYTES = 20_000;
 /** So many files of a process exist at a time. */
 const FILES_MAX = 40;
 const PAUSE_MS = 5;
+/** Tests inject a fault just after `first`, so the load keeps its full rate for this long. */
+const FULL_RATE_MS = 1000;
+/** Outside the nightly run, a load need not keep the CPUs busy while a test awaits a timeout. */
+export const IDLE_PAUSE_MS = nightly() ? PAUSE_MS : 200;
 
 /** A report from a load process. Times are Date.now(). */
 interface LoadReport {
@@ -65,9 +70,12 @@ export class Load {
   readonly own = `load${Load.count++}`;
   readonly ended: Promise<void>;
 
-  /** @param dir the mount; the process works in a directory of its own below it */
-  constructor(readonly dir: string, private readonly promised: Promised) {
-    this.child = fork(fileURLToPath(import.meta.url), [dir, this.own],
+  /**
+   * @param dir the mount; the process works in a directory of its own below it
+   * @param idlePauseMs the pause between operations, except shortly after a call of `first`
+   */
+  constructor(readonly dir: string, private readonly promised: Promised, idlePauseMs = PAUSE_MS) {
+    this.child = fork(fileURLToPath(import.meta.url), [dir, this.own, String(idlePauseMs)],
       { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
     this.child.on('message', (m: LoadReport) => { this.onReport(m); });
     this.ended = new Promise((resolve) => { this.child.once('exit', () => { resolve(); }); });
@@ -92,6 +100,8 @@ export class Load {
         resolve(d);
       };
       this.waiters.push(waiter);
+      // `ended` reports a process that has exited.
+      this.child.send('full rate', () => undefined);
       void this.ended.then(() => {
         reject(new Error(`the load on ${this.dir} has ended: ${this.error?.message ?? 'killed'}`));
       });
@@ -114,17 +124,23 @@ class Worker {
   private readonly files: string[] = [];
   private stopped = false;
   private nr = 0;
+  private fullRateEndMs = 0;
 
-  constructor(private readonly dir: string, private readonly own: string) {
-    process.on('message', () => { this.stopped = true; });
+  constructor(private readonly dir: string, private readonly own: string,
+    private readonly idlePauseMs: number) {
+    process.on('message', (message) => {
+      if (message === 'stop') this.stopped = true;
+      else this.fullRateEndMs = performance.now() + FULL_RATE_MS;
+    });
   }
 
   async run(): Promise<void> {
     fs.mkdirSync(join(this.dir, this.own));
     while (!this.stopped) {
       this.step();
+      const pauseMs = performance.now() < this.fullRateEndMs ? PAUSE_MS : this.idlePauseMs;
       // lets messages in and out
-      await new Promise((resolve) => { setTimeout(resolve, PAUSE_MS); });
+      await new Promise((resolve) => { setTimeout(resolve, pauseMs); });
     }
   }
 
@@ -152,8 +168,9 @@ class Worker {
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url) && process.send !== undefined) {
-  const [dir = '', own = ''] = process.argv.slice(2);
-  new Worker(dir, own).run().then(() => { process.exit(0); }, (e: unknown) => {
+  const [dir = '', own = '', idlePauseMs] = process.argv.slice(2);
+  const worker = new Worker(dir, own, Number(idlePauseMs));
+  worker.run().then(() => { process.exit(0); }, (e: unknown) => {
     const code = (e as NodeJS.ErrnoException).code ?? '';
     process.send?.({ error: String(e), code }, () => { process.exit(1); });
   });

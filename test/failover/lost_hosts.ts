@@ -19,7 +19,7 @@ import { ClusterMounts } from '../lib/clustermounts.js';
 import { Fencing } from '../lib/fencing.js';
 import type { Partition, NetHosts } from '../lib/netns.js';
 import { until } from '../lib/until.js';
-import { Load } from './load.js';
+import { IDLE_PAUSE_MS, Load } from './load.js';
 import type { TrialResult } from './trial.js';
 import { Trial, onHosts, trialProgram } from './trial.js';
 
@@ -115,7 +115,7 @@ class LostHosts extends Trial<Loss> {
     await n.mount();
     this.note(`${what}: fenced after ${fencedMs} ms, the others work after ${workMs} ms; back ` +
       `after ${Date.now() - mountMs} ms`);
-    this.loads[n.nr] = new Load(n.mnt, this.promised);
+    this.loads[n.nr] = new Load(n.mnt, this.promised, IDLE_PAUSE_MS);
     await this.working();
   }
 

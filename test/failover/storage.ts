@@ -23,7 +23,7 @@ import type { Mode } from '../lib/faulty_device.js';
 import { FaultyDevices } from '../lib/faulty_device.js';
 import { Fencing } from '../lib/fencing.js';
 import { until } from '../lib/until.js';
-import { Load, contentsOf } from './load.js';
+import { IDLE_PAUSE_MS, Load, contentsOf } from './load.js';
 import type { TrialResult } from './trial.js';
 import { Trial, onHosts, trialProgram } from './trial.js';
 
@@ -135,7 +135,7 @@ class Storage extends Trial<Loss> {
     const code = load.error?.code ?? 'nothing';
     if (!ERRORS.includes(code)) this.problem(`${what}: programs get ${load.error?.message ?? ''}`);
     this.note(`${what}: its programs got ${code}`);
-    this.loads[n.nr] = new Load(n.mnt, this.promised);
+    this.loads[n.nr] = new Load(n.mnt, this.promised, IDLE_PAUSE_MS);
   }
 }
 

@@ -9,7 +9,7 @@ import type { ClusterNode, ClusterMounts } from '../lib/clustermounts.js';
 import { NetHosts } from '../lib/netns.js';
 import { ifProgram } from '../lib/program.js';
 import { tempDir } from '../lib/shared.js';
-import { Load, Promised } from './load.js';
+import { IDLE_PAUSE_MS, Load, Promised } from './load.js';
 
 const HOSTS = 3;
 
@@ -28,7 +28,7 @@ export abstract class Trial<L> implements TrialResult {
 
   constructor(protected readonly cluster: ClusterMounts,
     private readonly report: (note: string) => void) {
-    this.loads = cluster.nodes.map((n) => new Load(n.mnt, this.promised));
+    this.loads = cluster.nodes.map((n) => new Load(n.mnt, this.promised, IDLE_PAUSE_MS));
   }
 
   /** One loss, from a cluster that works to one that works again. */
