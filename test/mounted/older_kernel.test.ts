@@ -5,11 +5,14 @@
  */
 import { spawnSync } from 'node:child_process';
 import t from 'tap';
-import { skipWithoutFuse } from '../lib/mounted.js';
+import { nightly, skipWithoutFuse } from '../lib/mounted.js';
 import { programPath, repoDir } from '../lib/shared.js';
 
 const LIMIT_SECS = 800;
 const MISSING = 77;
+/** Nightly only. In CI, `kernels.test.ts` runs it with the fallbacks for Linux 6.12. */
+const INODE_LIMIT =
+  `python3 ${repoDir}/test/lib/inode_limit.py /tmp/v/mnt /run/scoutfs/f.* 1000 1300`;
 
 /**
  * Each command is a Node process that starts on one slow CPU, so it may report its progress.
@@ -25,7 +28,8 @@ dd if=mnt/c of=mnt/e conv=fsync status=none; cat mnt/d/b mnt/e; ls mnt mnt/d | x
 sync; echo first >mnt/f; sync; echo second >>mnt/f; sync
 kill -9 $(cut -d' ' -f1 /run/scoutfs/.mounts/*/pid); while stat -f mnt >/dev/null 2>&1; do :; done
 $s mount -o metadev_path=meta,quorum_slot_nr=0,kernel_inodes_max=1000 data mnt
-python3 ${repoDir}/test/lib/inode_limit.py /tmp/v/mnt /run/scoutfs/f.* 1000 1300; cat mnt/f
+${nightly() ? INODE_LIMIT : ''}
+cat mnt/f
 $s umount mnt; ls -A mnt | wc -l
 helpers() { cat /proc/*/comm 2>/dev/null | grep -c scoutfs-sync || :; }
 for i in $(seq 60); do [ $(helpers) = 0 ] && break; sleep 1; done; echo helpers $(helpers)`;
@@ -44,7 +48,7 @@ t.test('a volume under Linux 6.1', { skip }, (tt) => {
     const output = r.stdout.replaceAll('\r', '');
     tt.match(output, /^6\.1\.\d+$/m);
     tt.match(output, /^text\nmore\ntext\nmore\nmnt: c d e mnt\/d: b$/m);
-    tt.match(output, /^creates ok\nlinks ok\ndirectories ok\nhandles ok\nintact$/m);
+    if (nightly()) tt.match(output, /^creates ok\nlinks ok\ndirectories ok\nhandles ok\nintact$/m);
     tt.match(output, /^first\nsecond\n0\nhelpers 0$/m, 'sync(2) commits, and its helper exits');
   }
   tt.end();

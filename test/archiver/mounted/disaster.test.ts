@@ -14,12 +14,14 @@ import type { Test } from 'tap';
 import { describeTree, makeTree } from '../catalogue/tree.js';
 import { SHORT_KEEP, SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
 import { META_BLOCK_BYTES, SECTOR_BYTES, flipBit, zeroMetadata } from '../../lib/image_faults.js';
-import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
+import { nightly, sh, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { repoDir } from '../../lib/shared.js';
 
 const skip = skipWithoutFuse() || skipWithout('faketime') || skipWithout('setfacl');
 const POLICY = `${SHORT_KEEP}\nverify_online: 1s`;
 const ROTTEN = './rotten';
+/** The lost leaf is that of the 110th, and needs as many after it. */
+const SOURCE_FILES = nightly() ? 500 : 220;
 t.setTimeout(TIMEOUT_MS);
 
 type Manifest = Record<string, string>;
@@ -38,7 +40,8 @@ async function fill(rig: SafetyRig): Promise<{ manifest: Manifest; reference: st
   rig.sh(`mkdir odd; seq 100 >predecessor; seq 7000 >victim; touch neighbour
     for i in 1 2; do setfattr -n user.pad$i -v ${'n'.repeat(700)} neighbour; done`);
   await makeTree(rig.file('odd'), 3 << 20);
-  execFileSync('cp', ['-a', '--parents', 'host/archiver', 'host/cli', rig.mnt], { cwd: repoDir });
+  const sources = sh('find host -type f | sort', repoDir).trim().split('\n').slice(0, SOURCE_FILES);
+  execFileSync('cp', ['-a', '--parents', ...sources, rig.mnt], { cwd: repoDir });
   rig.sh('echo the first line of a rotten file >rotten; seq 50000 >>rotten');
   // By inode number, so that the leaf has only copied source files on any file system.
   rig.sh(`file=$(find host -type f -printf '%i %p\\n' | sort -n | sed -n '110s/[0-9]* //p')

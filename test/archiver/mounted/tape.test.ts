@@ -5,20 +5,22 @@
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
-import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
 import { KEYS } from '../codec_rig.js';
 import { SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
-import { skipWithoutFuse } from '../../lib/mounted.js';
+import { nightly, skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
 import { bundleProgram, cacheMarker } from '../tape/bundle.js';
 import { TapeRig } from '../tape/rig.js';
 
 const CONTAINERS = 6;
-const FILES = 2000;
+const FILES = nightly() ? 2000 : 400;
+/** Two containers fit on a cartridge. */
+const FILE_BYTES = 6_000_000 / FILES;
 t.setTimeout(TIMEOUT_MS);
 
 const contentsOf = (name: string): Buffer =>
-  createHash('shake256', { outputLength: 3000 }).update(name).digest();
+  createHash('shake256', { outputLength: FILE_BYTES }).update(name).digest();
 
 t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
   const rig = await SafetyRig.mounted(t);
@@ -43,18 +45,18 @@ t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
     some.filter((name) => !fs.readFileSync(rig.file(name)).equals(contentsOf(name)));
   const wanted = names.filter((_, i) => Math.floor(i / 100) % 2 === 0);
 
-  await t.test('1,000 scattered files are recalled in the order of the tapes', async (t) => {
+  await t.test('scattered files are recalled in the order of the tapes', async (t) => {
     tape.unload();
     tape.resetCounters();
     rig.mustArchive('stage', ...wanted.toReversed().map((name) => rig.file(name)));
     t.hasStrict(tape.counters(), { loads: 3, backwardMotions: 0 });
-    t.strictSame([wanted.length, wrong(wanted)], [1000, []]);
+    t.strictSame([wanted.length, wrong(wanted)], [FILES / 2, []]);
   });
 
   await t.test('a missing cartridge is reported, and delays only its own files', async (t) => {
     tape.remove('A00001');
     const exited = once(rig.start('stage', rig.file('f0102'), rig.file('f0105')), 'exit');
-    while (rig.isOffline('f0105')) await sleep(200);
+    await until(() => !rig.isOffline('f0105'), 'the other file is staged', TIMEOUT_MS);
     t.ok(rig.isOffline('f0102'));
     t.match((await tape.run(['status'])).stdout.toString(), /wait.*A00001|A00001.*wait/i);
     t.match(rig.mustArchive('status'), { targets: [{ bad_copies: 0 }] });
