@@ -3,6 +3,7 @@
  * output. Such a file may use nothing of the root test except `t.test(title, body)`.
  */
 import tap, { Test } from 'tap';
+import type { TestOpts } from 'tap';
 import type { CaseName } from './table.js';
 
 type Body = (t: Test) => unknown;
@@ -39,7 +40,8 @@ export async function findCases([file, title]: CaseName): Promise<Body[]> {
 export async function runCase(body: Body): Promise<Outcome> {
   const outcome: Outcome = { failed: [], errors: [] };
   // TAP_GREP selects mutations, and must not skip their cases.
-  const root = new Test({ name: 'root', grep: [] });
+  const options: TestOpts = { name: 'root', grep: [] };
+  const root = new Test(options);
   root.resume();
   root.parser.on('result', ({ ok, name, diag }: { ok: boolean; name: string; diag: object | null }) => {
     if (ok) return;
