@@ -1,5 +1,6 @@
 /**
- * Limits how many tasks run at once, and decides which waiting task is next.
+ * Limits how many tasks run at once, and decides which waiting task is next. Each admission
+ * scans a user's queue, so use `Gate` (async.ts) as a mutex and wherever FIFO order is enough.
  *
  * Invariant: at most `limit` tasks run, and no user or place starves.
  */

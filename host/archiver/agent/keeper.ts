@@ -8,7 +8,7 @@
  */
 import { countOf, fieldsOf, isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate } from '../../util/async.js';
 import { BASE_INTERVAL_MS } from '../catalogue/base_schedule.js';
 import type { MaintainOptions } from '../catalogue/catalogue.js';
 import { updateIndex } from '../catalogue/index/indexer.js';
@@ -46,10 +46,10 @@ interface Checkpoint {
 export class Keeper {
   /** The latest of a sweep. */
   sweepFailure = '';
-  private readonly writing = new Semaphore(1);
+  private readonly writing = new Gate(1);
   /** Expiry must not delete the parts that the audit is about to read. */
-  private readonly reading = new Semaphore(1);
-  private readonly restoring = new Semaphore(1);
+  private readonly reading = new Gate(1);
+  private readonly restoring = new Gate(1);
   /** The last check of each kind that found nothing wrong. */
   private readonly checked = new Map<string, { revision: number; atMs: number }>();
   /** Of the next background part. It shrinks until parts fit between those of other writers. */

@@ -6,8 +6,7 @@
  * in the usual way, which reads only what is still offline.
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import { inBatches } from '../../util/async.js';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate, inBatches } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import type { Copy } from '../state/ledger.js';
 import { containerOfKey } from '../state/ledger.js';
@@ -31,7 +30,7 @@ export class TapeRequests {
   /** The files of the running pass, with the number of their segments that it has yet to read. */
   private readonly inPass =
     new Map<bigint, { left: number; isStarted?: true; failure?: StageResult }>();
-  private readonly turns = new Semaphore(1);
+  private readonly turns = new Gate(1);
   /** The last result of `take`. Those that have to wait are not planned again. */
   private others = new Set<bigint>();
   private isRunning = false;

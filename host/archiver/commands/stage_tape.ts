@@ -5,7 +5,7 @@
  * Invariant: it reports no file as staged or failed. The command then stages the same files as it
  * does all others, which reads only what is still offline.
  */
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate } from '../../util/async.js';
 import { sortable } from '../spill/sorter.js';
 import { SpillTable } from '../spill/spill_table.js';
 import type { StageService } from '../stage/stage.js';
@@ -42,7 +42,7 @@ export class TapeStage<F extends File> implements AsyncDisposable {
   private readonly files: SpillTable;
   private readonly tapeCopyOf: TapeCopies;
   private readonly room: StageRoom;
-  private readonly turns = new Semaphore(1);
+  private readonly turns = new Gate(1);
   private readonly reported = new Set<string>();
   /** What the containers in work need. */
   private activeBytes = 0;

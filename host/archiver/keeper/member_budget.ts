@@ -4,14 +4,14 @@
  *
  * Invariant: a repair waits here before it announces its upload, so the run ends without it.
  */
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate } from '../../util/async.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
 import type { Placed } from './allotment.js';
 import { placedMembers } from './allotment.js';
 
 export class MemberBudget {
-  private readonly loading = new Semaphore(1);
+  private readonly loading = new Gate(1);
   private held = 0;
   private wake = (): void => undefined;
 

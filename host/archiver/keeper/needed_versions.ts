@@ -11,7 +11,7 @@
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
 import type { RetainedParts } from '../catalogue/catalogue.js';
 import { PartLines, decoded } from '../catalogue/earlier.js';
@@ -158,7 +158,7 @@ export class HistoryCache {
   /** Of either. */
   private untilMs = 0;
   private tookMs = 0;
-  private readonly turn = new Semaphore(1);
+  private readonly turn = new Gate(1);
 
   constructor(private readonly ctx: Context) {
     ctx.stop.onStop(() => { this.turn.run(() => this.drop()).catch(() => undefined); });

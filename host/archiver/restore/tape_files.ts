@@ -11,7 +11,7 @@
  */
 import { deserialize, serialize } from 'node:v8';
 import { descriptorLimit } from '../../env/os/descriptor_limit.js';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate } from '../../util/async.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
 import { SpillTable } from '../spill/spill_table.js';
@@ -71,7 +71,7 @@ export class TapeFiles implements AsyncDisposable {
   /** The inodes with several names, of which one is in `order`. */
   private readonly linked: SpillMap<true>;
   private readonly tapeCopyOf: TapeCopies;
-  private readonly adding = new Semaphore(1);
+  private readonly adding = new Gate(1);
   private readonly open = new Map<number, OpenFile>();
   /** The incomplete files with several parts: those of this round, and those of the next. */
   private readonly admitted = new Set<number>();

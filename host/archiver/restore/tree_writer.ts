@@ -10,7 +10,7 @@
  *   - one failing entry is reported and does not stop the others; a full or lost destination does
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate } from '../../util/async.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
 import type { Entry } from '../catalogue/snapshot.js';
@@ -136,7 +136,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
   readonly top: Level;
   private readonly running = new Set<Promise<void>>();
   private readonly leaving = new Map<Level, Promise<void>>();
-  private readonly singles: Semaphore;
+  private readonly singles: Gate;
   /** Wakes the walk when a task ends. */
   private onEnded: (() => void) | null = null;
   private readonly isScoutfs: boolean;
@@ -149,7 +149,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
   constructor(directory: TreeDirectory, where: { isScoutfs: boolean; dev: bigint; ino: bigint },
     private readonly o: TreeOptions) {
     ({ isScoutfs: this.isScoutfs, dev: this.dev } = where);
-    this.singles = new Semaphore(o.parallel);
+    this.singles = new Gate(o.parallel);
     this.top = { directory, ino: where.ino, place: null, isOurs: o.isReplica === true,
       existed: true, project: null, parent: null, pending: new Set(), identity: '' };
   }

@@ -8,7 +8,7 @@
  * Invariant: a key is set at most once.
  */
 import { createHash } from 'node:crypto';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate } from '../../util/async.js';
 import type { Spill } from './spill_table.js';
 import { SpillTable } from './spill_table.js';
 
@@ -32,7 +32,7 @@ export class SpillMap<V> implements AsyncDisposable {
   /** The smallest tables come first. */
   private readonly levels: SpillTable[][] = [];
   /** No table is read while tables are written. */
-  private readonly mutex = new Semaphore(1);
+  private readonly mutex = new Gate(1);
 
   constructor(private readonly spill: Spill) {}
 

@@ -8,8 +8,7 @@
  */
 import { createHash } from 'node:crypto';
 import { errnoError } from '../../observe/errors.js';
-import { forEachLimit } from '../../util/async.js';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate, forEachLimit } from '../../util/async.js';
 import { describeOpen } from '../catalogue/describe.js';
 import { encodeLine } from '../catalogue/line.js';
 import { isFatal } from '../stop.js';
@@ -26,7 +25,7 @@ export class KnownLines {
   private readonly lines = new Map<bigint, { digest: string; seq: bigint }>();
   /** When the files that are still to be released again were last staged, oldest first. */
   readonly stagedMs = new Map<bigint, number>();
-  private readonly lookups = new Semaphore(LOOKUPS_PARALLEL);
+  private readonly lookups = new Gate(LOOKUPS_PARALLEL);
 
   constructor(private readonly ctx: Pick<Context, 'volume' | 'catalogue' | 'clock' | 'tuning'>) {}
 

@@ -9,8 +9,7 @@
  *   - one search runs at a time and serves all callers that are waiting: it can read every part
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
-import { forEachLimit, inBatches } from '../../util/async.js';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate, forEachLimit, inBatches } from '../../util/async.js';
 import type { U64Set } from '../../util/u64_set.js';
 import { importLedger } from '../catalogue/adopt.js';
 import type { SearchOptions, Wanted } from '../catalogue/earlier.js';
@@ -116,7 +115,7 @@ class Searches<T> {
 }
 
 export class Mender {
-  private readonly searching = new Semaphore(1);
+  private readonly searching = new Gate(1);
   private readonly lines: Searches<InodeLine>;
   private readonly ledgers: Searches<never>;
   private readonly watch: LedgerWatch;

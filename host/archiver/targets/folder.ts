@@ -17,7 +17,7 @@ import { posix } from 'node:path';
 import type { TargetIo } from '../../env/archive_io.js';
 import type { DirectoryWatch } from '../../env/os/directory_watch.js';
 import { piecesOf, recycle } from '../../env/pipeline.js';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate } from '../../util/async.js';
 import type { FolderSpec } from '../policy/policy.js';
 import type {
   Chunks, ObjectEntry, ObjectStat, Range, Target, TargetEnv, TargetFailure, Upload,
@@ -73,7 +73,7 @@ export class FolderTarget implements Target {
   private readonly root: string;
   private readonly files: TargetIo['files'];
   private readonly watchdog: Watchdog;
-  private readonly threads: Semaphore;
+  private readonly threads: Gate;
   private tail: Tail | null = null;
 
   constructor(spec: FolderSpec, private readonly env: TargetEnv) {
@@ -81,7 +81,7 @@ export class FolderTarget implements Target {
     this.root = spec.folder;
     this.files = env.io.files;
     this.watchdog = new Watchdog(spec.name, env.clock, TIMEOUT_MS);
-    this.threads = new Semaphore(Math.max(1, Math.floor((env.io.threads ?? Infinity) / 2)));
+    this.threads = new Gate(Math.max(1, Math.floor((env.io.threads ?? Infinity) / 2)));
   }
 
   async put(key: string, data: Chunks): Promise<void> {

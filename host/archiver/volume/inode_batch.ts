@@ -11,8 +11,8 @@
  *   - at most `tuning.fileParallel` tasks have their inode open
  *   - a task with a snapshot never waits for one of those, which can take hours
  */
+import { Gate } from '../../util/async.js';
 import { Coalescer } from '../../util/coalescer.js';
-import { Semaphore } from '../../util/semaphore.js';
 import type { Tuning } from '../tuning.js';
 import type { Described, SnapshotSource } from './inode_snapshot.js';
 import { InodeSnapshot } from './inode_snapshot.js';
@@ -44,8 +44,8 @@ export async function withOpen<T>(volume: Volume, ino: bigint, task: Task<T>): P
 
 export class InodeBatch implements SnapshotSource {
   readonly volume: Volume;
-  private readonly slots: Semaphore;
-  private readonly lookups: Semaphore;
+  private readonly slots: Gate;
+  private readonly lookups: Gate;
   private readonly dataBytesMax: number;
   private readonly descriptions: Coalescer<bigint, Described | null>;
   private readonly contents: Coalescer<bigint, Described | null>;
@@ -57,8 +57,8 @@ export class InodeBatch implements SnapshotSource {
   constructor(private readonly d: BatchDeps, largestBytes = Infinity) {
     const { volume, tuning: { callInodes, fileParallel, smallBytes } } = d;
     this.volume = volume;
-    this.slots = new Semaphore(fileParallel);
-    this.lookups = new Semaphore(fileParallel);
+    this.slots = new Gate(fileParallel);
+    this.lookups = new Gate(fileParallel);
     this.dataBytesMax = Math.min(BATCH_DATA_BYTES_MAX, smallBytes, largestBytes);
     this.descriptions = new Coalescer(callInodes, (inos) => this.describeAll(inos, 0));
     this.contents = new Coalescer(callInodes, (inos) => this.describeAll(inos, this.dataBytesMax));

@@ -19,6 +19,7 @@ import type { DirectFile } from '../../env/archive_io.js';
 import { dropCachedPages, readFully, reopenDirect } from '../../env/archive_io.js';
 import { realClock } from '../../env/clock.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
+import { Gate } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { MOUNT_GONE } from '../stop.js';
 import { LockWaits } from './lock_waits.js';
@@ -88,7 +89,7 @@ export class MountedInode implements Inode {
   private readonly files = new Map<OpenMode, Promise<ArchiveFile>>();
   private direct: Promise<DirectFile | null> | undefined;
   /** For the reads that get no slot for read-ahead. */
-  private reads: Semaphore | undefined;
+  private reads: Gate | undefined;
   private isClosed = false;
   /** Another process has a lease, so only the calls of an O_PATH descriptor work. */
   private isLeased = false;
@@ -197,7 +198,7 @@ export class MountedInode implements Inode {
         .catch((e: unknown) => { throw failure(`read failed on '${file.name}'`, e); });
     });
     const { blocking } = this;
-    if (!blocking?.aheadSlots) return (this.reads ??= new Semaphore(1)).run(read);
+    if (!blocking?.aheadSlots) return (this.reads ??= new Gate(1)).run(read);
     blocking.aheadSlots--;
     return read().finally(() => { blocking.aheadSlots++; });
   }

@@ -13,8 +13,7 @@
  *     knows is read, and a part that could not be read fails in the same way in the excerpt.
  */
 import type { Scratch } from '../../../env/scratch.js';
-import { forEachLimit, inBatches } from '../../../util/async.js';
-import { Semaphore } from '../../../util/semaphore.js';
+import { Gate, forEachLimit, inBatches } from '../../../util/async.js';
 import { ledgerPath } from '../../state/ledger.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
 import { componentsOf } from '../adopt.js';
@@ -175,7 +174,7 @@ class Search {
 
   async readLines(byPart: Sorter, withAncestors = false): Promise<void> {
     // A sorter takes no line while it spills.
-    const sorting = new Semaphore(1);
+    const sorting = new Gate(1);
     while (this.pending.size > 0) {
       const { pending } = this;
       this.pending = new InoBitmap();
