@@ -66,28 +66,54 @@ export function groupBy<T, K>(items: Iterable<T>, keyOf: (item: T) => K): Map<K,
   return groups;
 }
 
+interface Waiter {
+  admit: () => void;
+  next: Waiter | null;
+}
+
 /** Runs at most `max` functions at once. Waiting ones start in FIFO order, at constant cost. */
 export class Gate {
   private active = 0;
-  private readonly queue = new Set<() => void>();
+  /** A linked list, because taking the first entry of a large Set or array is not O(1) in V8. */
+  private first: Waiter | null = null;
+  private last: Waiter | null = null;
 
   constructor(private readonly max: number) {}
 
   get hasQueue(): boolean {
-    return this.queue.size > 0;
+    return this.first !== null;
   }
 
   async run<T>(fn: () => Promise<T>): Promise<T> {
-    // A finishing task passes its slot to the first waiter, so `active` does not change.
-    if (this.active >= this.max) await new Promise<void>((go) => { this.queue.add(go); });
+    if (this.active >= this.max) await this.enqueue();
     else this.active++;
     try {
       return await fn();
     } finally {
-      const [next] = this.queue;
-      if (next === undefined) this.active--;
-      else if (this.queue.delete(next)) next();
+      this.leave();
     }
+  }
+
+  private enqueue(): Promise<void> {
+    return new Promise((admit) => {
+      const waiter = { admit, next: null };
+      if (this.last === null) this.first = waiter;
+      else this.last.next = waiter;
+      this.last = waiter;
+    });
+  }
+
+  private leave(): void {
+    const waiter = this.first;
+    if (waiter === null) {
+      this.active--;
+      return;
+    }
+
+    // The slot passes to the waiter, so `active` does not change.
+    this.first = waiter.next;
+    if (this.first === null) this.last = null;
+    waiter.admit();
   }
 }
 
