@@ -12,6 +12,7 @@
  *
  * Agents can disagree for a while. That only repeats or delays work: no invariant rests on it.
  */
+import { LeaseObserver } from '../../observe/archive/lease_observer.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import { hex16 } from '../../util/text.js';
 import { describePasses } from '../passes.js';
@@ -20,7 +21,7 @@ import { ALL_SHARES } from '../state/cursor.js';
 import type { State } from '../state/state.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
-import { AGENT, MISSED_BEATS_MAX, Silences, readHeartbeats } from '../store/heartbeat.js';
+import { AGENT, MISSED_BEATS_MAX, readHeartbeats, silentMsOf } from '../store/heartbeat.js';
 import { Reach } from './reach.js';
 
 /** The heartbeat of a dead agent stays this many intervals, for `status`. */
@@ -53,14 +54,14 @@ export class Roster {
   private isStandby = false;
   /** The new shares that another agent may still be copying, and since when. */
   private readonly handovers = new Map<number, number>();
-  private readonly silences = new Silences();
 
-  private constructor(readonly id: string, private readonly started: number) {}
+  private constructor(readonly id: string, private readonly started: number,
+    private readonly observer: LeaseObserver) {}
 
   static async create(ctx: Context): Promise<Roster> {
     const { rid } = await ctx.volume.stat();
     return new Roster(`${hex16(rid)}.${Buffer.from(ctx.random.bytes(4)).toString('hex')}`,
-      ctx.now());
+      ctx.now(), new LeaseObserver(ctx.clock));
   }
 
   get copyShares(): readonly number[] {
@@ -106,12 +107,12 @@ export class Roster {
     }
     const live: Heartbeat[] = [];
     for (const other of others) {
-      const silentMs = this.silences.of(ctx, other);
+      const silentMs = silentMsOf(ctx, this.observer, other);
       if (silentMs < MISSED_BEATS_MAX * heartbeatMs) live.push(other);
       if (silentMs < KEPT_BEATS * heartbeatMs) continue;
       await ctx.state.agentsFile.removeXattr(AGENT + other.id);
     }
-    this.silences.keep(others);
+    this.observer.keep(others.map(({ id }) => id));
     if (live.length + 1 !== this.liveAgents) ctx.log.info(`${live.length + 1} agents are running`);
     this.liveAgents = live.length + 1;
     this.dead = new Set(others.filter((other) => !live.includes(other)).map(({ id }) => id));

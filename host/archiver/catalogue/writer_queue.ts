@@ -13,9 +13,11 @@
  */
 import type { Clock } from '../../env/clock.js';
 import type { Random } from '../../env/random.js';
-import { ARC, encodeJson } from '../../observe/archive/stored.js';
+import { LeaseObserver } from '../../observe/archive/lease_observer.js';
+import { ARC } from '../../observe/archive/stored.js';
 import type { Log } from '../../observe/log.js';
-import { Stop } from '../stop.js';
+import { hold } from '../state/lease.js';
+import type { Stop } from '../stop.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { openStateFile } from './state.js';
 
@@ -55,11 +57,16 @@ export class WriterQueue {
 
   /** Runs `work` after the writers that came earlier. @throws the stop error while waiting */
   async run<T>(work: () => Promise<T>): Promise<T> {
-    const { clock, volume } = this.d;
+    const { clock, heartbeatMs, process, volume } = this.d;
+    const renewMs = RENEW_BEATS * heartbeatMs;
+    const value = (): object => ({ ...process, beat: ++this.beat });
+
     await using file = await openStateFile(volume, 'catalogue');
     for (;;) {
-      await using ticket = await this.takeTicket(file);
-      if (!await this.awaitTurn(file, ticket.name)) continue;
+      const name = await this.nextTicketName(file);
+      await using ticket = await hold(file, name, { clock, renewMs, value });
+      if (ticket === null || !await this.awaitTurn(file, name)) continue;
+
       const startMs = clock.monotonicMs();
       const result = await work();
       this.lastTurnMs = clock.monotonicMs() - startMs;
@@ -71,31 +78,11 @@ export class WriterQueue {
     return (await file.hiddenXattrNames()).filter((name) => name.startsWith(this.prefix)).sort();
   }
 
-  /** The ticket is renewed until its disposal. One that cannot be renewed or removed expires. */
-  private async takeTicket(file: Inode): Promise<AsyncDisposable & { name: string }> {
-    const { clock, random, process, heartbeatMs } = this.d;
+  private async nextTicketName(file: Inode): Promise<string> {
     const newest = (await this.ticketsOf(file)).at(-1);
     const last = parseInt(newest?.slice(this.prefix.length) ?? '0', 10);
-    const name = `${this.prefix}${String(last + 1).padStart(NUMBER_DIGITS, '0')}.${
-      Buffer.from(random.bytes(4)).toString('hex')}`;
-    const store = (only: 'create' | 'replace'): Promise<boolean> =>
-      file.setXattr(name, encodeJson({ ...process, beat: ++this.beat }), only);
-    await store('create');
-    const disposal = new Stop(clock);
-    const renewing = (async () => {
-      for (;;) {
-        await disposal.sleep(RENEW_BEATS * heartbeatMs);
-        if (disposal.stopped || !await store('replace').catch(() => true)) return;
-      }
-    })();
-    return {
-      name,
-      async [Symbol.asyncDispose]() {
-        disposal.stop();
-        await renewing;
-        await file.removeXattr(name).catch(() => undefined);
-      },
-    };
+    return `${this.prefix}${String(last + 1).padStart(NUMBER_DIGITS, '0')}.${
+      Buffer.from(this.d.random.bytes(4)).toString('hex')}`;
   }
 
   /** @returns false if the caller needs a new ticket */
@@ -104,25 +91,28 @@ export class WriterQueue {
     let tickets = await this.ticketsOf(file);
     // The owner of a higher ticket may have begun before this one existed.
     if (tickets.at(-1) !== own) return false;
-    const renewals = new Map<string, { value: string; atMs: number }>();
+
+    let waitedMs = 0;
+    const observer = new LeaseObserver({ monotonicMs: () => waitedMs });
     let first = { name: '', sinceMs: 0 };
-    for (let waitedMs = 0; tickets.indexOf(own) > 0; tickets = await this.ticketsOf(file)) {
+    while (tickets.indexOf(own) > 0) {
       if (tickets[0] !== first.name) first = { name: tickets[0] ?? '', sinceMs: waitedMs };
       const turnMs = waitedMs - first.sinceMs;
       const isOverdue = turnMs > Math.max(turnLimitMs(), TURN_FACTOR * this.lastTurnMs);
       for (const name of tickets.filter((other) => other < own)) {
-        const value = String(await file.getXattr(name));
-        if (renewals.get(name)?.value !== value) renewals.set(name, { value, atMs: waitedMs });
-        const isDead = waitedMs - (renewals.get(name)?.atMs ?? 0) >= EXPIRY_BEATS * heartbeatMs;
+        const value = await file.getXattr(name);
+        const isDead = observer.unchangedMs(name, value) >= EXPIRY_BEATS * heartbeatMs;
         if ((isDead || (isOverdue && name === first.name)) && await file.removeXattr(name)) {
-          log.warn(`catalogue: no longer waiting for the writer ${value}, which ${isDead
+          log.warn(`catalogue: no longer waiting for the writer ${String(value)}, which ${isDead
             ? 'was killed or stopped' : `has not finished in ${Math.round(turnMs / 1000)} s`}`);
         }
       }
+
       const pollMs = Math.min(POLL_BEATS_MAX * heartbeatMs, POLL_MS_MIN + POLL_SHARE * turnMs);
       await clock.sleep(pollMs);
       stop.check();
       waitedMs += pollMs;
+      tickets = await this.ticketsOf(file);
     }
     return tickets[0] === own;
   }

@@ -7,7 +7,7 @@ import { earliest, readCursor, shareOf } from '../state/cursor.js';
 import { NOT_INITIALIZED } from '../state/state.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
-import { MISSED_BEATS_MAX, readHeartbeats } from '../store/heartbeat.js';
+import { liveAgents } from '../store/heartbeat.js';
 import type { Volume } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
 import { limitOf } from './accounts.js';
@@ -37,10 +37,8 @@ export async function accountingState(effects: Effects): Promise<Accounting> {
   });
   if (ctx === null) return 'no_policy';
   if (ctx.policy.quotas !== true) return 'off';
-  const aliveMs = MISSED_BEATS_MAX * ctx.tuning.heartbeatMs;
-  if (!(await readHeartbeats(ctx.state)).some(({ at }) => ctx.now() - at < aliveMs)) {
-    return 'no_agent';
-  }
+  const agents = await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs);
+  if (agents.length === 0) return 'no_agent';
   const cursor = await readCursor(ctx.state, QUOTA_CURSOR);
   const { committedSeq } = await ctx.volume.stat();
   let backlog = 0;

@@ -10,9 +10,12 @@
  *   - an entry can be too high, so a user's own files are counted again before a refusal
  *   - it is too low only after growth or a broken lock, until the keeper's next review
  */
+import { LeaseObserver } from '../../observe/archive/lease_observer.js';
 import { ARC, countOf } from '../../observe/archive/stored.js';
 import { backoffMs } from '../../util/async.js';
-import { Stop } from '../stop.js';
+import type { HeldLease } from '../state/lease.js';
+import { hold } from '../state/lease.js';
+import type { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
 
 const USAGE = 'usage.';
@@ -57,13 +60,19 @@ export async function saveUsage(ctx: Context, uid: number, usage: Usage | null):
     : ctx.state.set(`${USAGE}${uid}`, { ...usage, serial: newSerial(ctx) }));
 }
 
-async function acquire(ctx: Context, name: string, holder: string, stop: Stop): Promise<void> {
-  const { clock, state, tuning } = ctx;
-  let seen = { text: '', sinceMs: 0 };
-  for (let polls = 0; !await state.set(name, { holder }, 'create'); polls++) {
-    const [text, nowMs] = [JSON.stringify(await state.get(name)), clock.monotonicMs()];
-    if (text !== seen.text || text === 'null') seen = { text, sinceMs: nowMs };
-    if (nowMs - seen.sinceMs >= LOCK_BEATS * tuning.heartbeatMs) await state.remove(name);
+async function acquire(ctx: Context, name: string, stop: Stop): Promise<HeldLease> {
+  const { clock, state: { file }, tuning } = ctx;
+  const holder = newSerial(ctx);
+  const value = (renewals: number): object =>
+    (renewals === 0 ? { holder } : { holder, beat: renewals - 1 });
+  const observer = new LeaseObserver(clock);
+
+  for (let polls = 0; ; polls++) {
+    const lock = await hold(file, name, { clock, renewMs: tuning.heartbeatMs, holder, value });
+    if (lock !== null) return lock;
+
+    const unchangedMs = observer.unchangedMs(name, await file.getXattr(name));
+    if (unchangedMs >= LOCK_BEATS * tuning.heartbeatMs) await file.removeXattr(name);
     else await stop.sleep(backoffMs(POLL_FIRST_MS, polls, tuning.pollMs));
     stop.check();
   }
@@ -72,23 +81,10 @@ async function acquire(ctx: Context, name: string, holder: string, stop: Stop): 
 /** Excludes the same user's requests on all hosts. @param stop ends the wait for the lock */
 export async function withUsageLock<T>(ctx: Context, uid: number, stop: Stop,
   work: () => Promise<T>): Promise<T> {
-  const [{ state }, name, holder] = [ctx, `usage_lock.${uid}`, newSerial(ctx)];
-  await acquire(ctx, name, holder, stop);
-  const done = new Stop(ctx.clock);
-  const held = (async () => {
-    for (let beat = 0; ; beat++) {
-      await done.sleep(ctx.tuning.heartbeatMs);
-      if ((await state.get(name))?.['holder'] !== holder) return;
-      if (done.stopped) break;
-      await state.set(name, { holder, beat }, 'replace');
-    }
-    await state.remove(name);
-    // After an error, the next request breaks the lock.
-  })().catch(() => undefined);
+  const lock = await acquire(ctx, `${ARC}usage_lock.${uid}`, stop);
   try {
     return await work();
   } finally {
-    done.stop();
-    await held;
+    await lock[Symbol.asyncDispose]();
   }
 }

@@ -8,8 +8,11 @@
  *   - a claim is taken in a transfer slot and awaited outside one, so it never waits for another
  *   - only a transfer that advances renews its claim, so a dead or stuck process loses it
  */
-import { ARC, decodeJson, encodeJson } from '../../observe/archive/stored.js';
-import { Stop, isFatal } from '../stop.js';
+import { LeaseObserver } from '../../observe/archive/lease_observer.js';
+import { ARC, decodeJson } from '../../observe/archive/stored.js';
+import type { HeldLease } from '../state/lease.js';
+import { hold } from '../state/lease.js';
+import { isFatal } from '../stop.js';
 import type { Caller } from '../store/caller.js';
 import type { Context } from '../store/context.js';
 import type { Claims } from '../store/fetch.js';
@@ -27,11 +30,16 @@ const SLOW_MS = 500;
 /** The transfers of this process that share a claim. */
 interface Holding {
   transfers: Set<Transfer>;
-  isOwn: Promise<boolean>;
-  stop: Stop;
+  /** null if another process has the claim. */
+  lease: Promise<HeldLease | null>;
+  isEnding: boolean;
   /** The xattr has been removed. It never rejects. */
   ended: Promise<void>;
 }
+
+/** Stands for a claim that could not be written: staging must work on a full metadata device. */
+const UNWRITTEN: HeldLease =
+  { ended: Promise.resolve(), [Symbol.asyncDispose]: () => Promise.resolve() };
 
 /** A tape reads the whole container for any range of it. */
 function nameOf({ items, target }: Transfer): string {
@@ -63,29 +71,33 @@ export class FetchClaims implements Claims {
 
   async take(transfer: Transfer): Promise<AsyncDisposable | null> {
     const name = nameOf(transfer);
-    while (this.holdings.get(name)?.stop.stopped === true) await this.holdings.get(name)?.ended;
-    const { ended, isOwn, stop, transfers } = this.holdings.get(name) ?? this.hold(name);
-    transfers.add(transfer);
-    if (!await isOwn) return null;
+    while (this.holdings.get(name)?.isEnding === true) await this.holdings.get(name)?.ended;
+
+    const holding = this.holdings.get(name) ?? this.startHolding(name);
+    holding.transfers.add(transfer);
+    const lease = await holding.lease;
+    if (lease === null) return null;
+
     return { async [Symbol.asyncDispose]() {
-      transfers.delete(transfer);
-      if (transfers.size > 0) return;
-      stop.stop();
-      await ended;
+      holding.transfers.delete(transfer);
+      if (holding.transfers.size > 0) return;
+      holding.isEnding = true;
+      await lease[Symbol.asyncDispose]();
+      await holding.ended;
     } };
   }
 
   async wait(transfer: Transfer, isWanted: () => boolean): Promise<boolean> {
     const { clock, state: { agentsFile }, stop, tuning } = this.ctx;
     const name = nameOf(transfer);
+    const observer = new LeaseObserver(clock);
     try {
-      for (let [last, sinceMs] = ['', 0]; isWanted();) {
+      while (isWanted()) {
         await clock.sleep(tuning.pollMs / 2);
         stop.check();
         const value = await agentsFile.getXattr(name);
         if (value === null || this.holdings.has(name)) break;
-        if (String(value) !== last) [last, sinceMs] = [String(value), clock.monotonicMs()];
-        if (!this.isExpired(value, clock.monotonicMs() - sinceMs)) continue;
+        if (!this.isExpired(value, observer.unchangedMs(name, value))) continue;
         await agentsFile.removeXattr(name);
         break;
       }
@@ -106,36 +118,31 @@ export class FetchClaims implements Claims {
     }
   }
 
-  private write(name: string, only: 'create' | 'replace'): Promise<boolean> {
-    const { ctx } = this;
-    this.id ||= Buffer.from(ctx.random.bytes(8)).toString('hex');
-    return ctx.state.agentsFile.setXattr(name, encodeJson({ by: this.id, at: ctx.now() }), only);
-  }
+  private startHolding(name: string): Holding {
+    const transfers = new Set<Transfer>();
+    const lease = this.claim(name, transfers).catch(unlessFatal(UNWRITTEN));
+    const ended = lease.then((held) => held?.ended, () => undefined)
+      .then(() => { this.holdings.delete(name); });
 
-  private hold(name: string): Holding {
-    const [transfers, stop] = [new Set<Transfer>(), new Stop(this.ctx.clock)];
-    // Staging must work on a full metadata device.
-    const isOwn = this.sweep().then(() => this.write(name, 'create')).catch(unlessFatal(true));
-    const ended = isOwn.then((is) => is && this.keep(name, transfers, stop))
-      .catch(() => undefined).then(() => { this.holdings.delete(name); });
-    const holding = { transfers, isOwn, stop, ended };
+    const holding = { transfers, lease, isEnding: false, ended };
     this.holdings.set(name, holding);
     return holding;
   }
 
-  /** Renews a claim until `stop`, and then removes it. @returns false if it was lost */
-  private async keep(name: string, transfers: ReadonlySet<Transfer>, stop: Stop): Promise<boolean> {
-    const { state: { agentsFile }, tuning } = this.ctx;
-    for (let before = 0; ;) {
-      await stop.sleep(tuning.heartbeatMs);
-      if ((await agentsFile.getXattr(name))?.includes(this.id) !== true) return false;
-      if (stop.stopped) return agentsFile.removeXattr(name);
+  private async claim(name: string, transfers: ReadonlySet<Transfer>): Promise<HeldLease | null> {
+    const { ctx } = this;
+    await this.sweep();
+    this.id ||= Buffer.from(ctx.random.bytes(8)).toString('hex');
+
+    let lastBytes = 0;
+    const shouldRenew = (): boolean => {
       const bytes = [...transfers].reduce((sum, { doneBytes }) => sum + doneBytes, 0);
-      if (bytes !== before || [...transfers].some((each) => each.isAwaitingTarget)) {
-        await this.write(name, 'replace');
-      }
-      before = bytes;
-    }
+      const hasAdvanced = bytes !== lastBytes;
+      lastBytes = bytes;
+      return hasAdvanced || [...transfers].some((each) => each.isAwaitingTarget);
+    };
+    return hold(ctx.state.agentsFile, name, { clock: ctx.clock, renewMs: ctx.tuning.heartbeatMs,
+      holder: this.id, value: () => ({ by: this.id, at: ctx.now() }), shouldRenew });
   }
 
   /** Removes the claims that killed processes have left behind. */

@@ -5,15 +5,16 @@
  *   - without calls, it neither reads nor writes the volume and has no xattr there
  *   - a call has no time limit, because a tape can take hours. It ends with its agent's heartbeat.
  */
+import { LeaseObserver } from '../../observe/archive/lease_observer.js';
 import type { Fields } from '../../observe/archive/stored.js';
-import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { hex16 } from '../../util/text.js';
 import type { CallKind } from '../state/calls.js';
 import { CALLER, pageName, pagesOf, readMessage, writeMessage } from '../state/calls.js';
+import { PolledLease } from '../state/lease.js';
 import type { Context } from './context.js';
 import type { Heartbeat } from './heartbeat.js';
-import { MISSED_BEATS_MAX, Silences, readHeartbeats } from './heartbeat.js';
+import { MISSED_BEATS_MAX, readHeartbeats, silentMsOf } from './heartbeat.js';
 
 /** Every agent and mount lists the xattrs. Further calls wait in memory. */
 const PUBLISHED_MAX = 512;
@@ -39,14 +40,15 @@ interface Call {
 export class Caller {
   /** By ID, oldest first. */
   private readonly calls = new Map<string, Call>();
-  private readonly silences = new Silences();
+  private readonly observer: LeaseObserver;
   private known: { atMs: number; agents: Promise<Heartbeat[]> } | null = null;
   private id = '';
   private lastNr = 0;
-  private renewedMs = -Infinity;
   private isPolling = false;
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: Context) {
+    this.observer = new LeaseObserver(ctx.clock);
+  }
 
   /** The live agents of other mounts. Each mount starts with another one, to use all drives. */
   agents(): Promise<Heartbeat[]> {
@@ -83,53 +85,49 @@ export class Caller {
   }
 
   private async readAgents(): Promise<Heartbeat[]> {
-    const { ctx, silences } = this;
+    const { ctx, observer } = this;
     const [{ rid }, all] = [await ctx.volume.stat(), await readHeartbeats(ctx.state)];
-    silences.keep(all);
+    observer.keep(all.map(({ id }) => id));
     const live = all.filter((agent) => !agent.id.startsWith(hex16(rid)) &&
-      silences.of(ctx, agent) < MISSED_BEATS_MAX * ctx.tuning.heartbeatMs);
+      silentMsOf(ctx, observer, agent) < MISSED_BEATS_MAX * ctx.tuning.heartbeatMs);
     return [...live.splice(Number(rid % BigInt(live.length || 1))), ...live];
   }
 
   private async run(): Promise<void> {
     const { calls, ctx: { clock, state, stop, tuning } } = this;
+    const lease = new PolledLease(state.agentsFile, CALLER + this.id,
+      { clock, renewMs: tuning.heartbeatMs, validMs: MISSED_BEATS_MAX * tuning.heartbeatMs });
+
     this.isPolling = true;
     try {
       while (calls.size > 0) {
         stop.check();
-        await this.publish();
+        await this.publish(lease);
         await clock.sleep(tuning.pollMs / (calls.size <= FEW_CALLS ? BUSY_POLLS : 1));
-        await this.collect();
+        await this.collect(lease);
       }
     } catch (e) {
       // The agents remove the calls of a caller without a lease.
-      await state.agentsFile.removeXattr(CALLER + this.id).catch(() => undefined);
-      this.renewedMs = -Infinity;
+      await lease.publishNow(null).catch(() => undefined);
       for (const call of calls.values()) call.fail(e);
       calls.clear();
     }
     this.isPolling = false;
   }
 
-  private async publish(): Promise<void> {
-    const { ctx, ctx: { clock, state: { agentsFile }, tuning: { heartbeatMs } } } = this;
-    const renew = async (): Promise<void> => {
-      if (clock.monotonicMs() - this.renewedMs < heartbeatMs) return;
-      this.renewedMs = clock.monotonicMs();
-      await agentsFile.setXattr(CALLER + this.id,
-        encodeJson({ at: ctx.now(), validMs: MISSED_BEATS_MAX * heartbeatMs }));
-    };
+  private async publish(lease: PolledLease): Promise<void> {
+    const { agentsFile } = this.ctx.state;
     let room = PUBLISHED_MAX;
     for (const [id, call] of this.calls) {
       if (room-- === 0) break;
-      await renew();
+      await lease.publish({});
       if (!call.isPublished) await writeMessage(agentsFile, 'call', id, call.request);
       call.isPublished = true;
     }
   }
 
   /** Removes the xattrs of calls before it ends them, because a command may exit then. */
-  private async collect(): Promise<void> {
+  private async collect(lease: PolledLease): Promise<void> {
     const { calls, ctx: { clock, state: { agentsFile }, tuning } } = this;
     const live = new Set((await this.agents()).map(({ id }) => id));
     const names = new Set(await agentsFile.hiddenXattrNames());
@@ -147,10 +145,7 @@ export class Caller {
       const isOpen = calls.has(id) && !ended.has(id);
       if (caller === this.id && !isOpen) await agentsFile.removeXattr(name);
     }
-    if (ended.size === calls.size || !names.has(CALLER + this.id)) {
-      this.renewedMs = -Infinity;
-      await agentsFile.removeXattr(CALLER + this.id);
-    }
+    if (ended.size === calls.size || !names.has(CALLER + this.id)) await lease.publishNow(null);
     for (const [id, reply] of ended) {
       calls.get(id)?.end(reply);
       calls.delete(id);

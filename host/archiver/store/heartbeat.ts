@@ -2,6 +2,7 @@
  * The heartbeat that each agent stores in the volume (`agent/roster.ts`), and how to read them.
  */
 import type { Counters, Latency } from '../../observe/archive/counters.js';
+import type { LeaseObserver } from '../../observe/archive/lease_observer.js';
 import type { PassReport } from '../../observe/archive/passes.js';
 import { ARC } from '../../observe/archive/stored.js';
 import type { TargetProblem } from '../pool/target_pool.js';
@@ -94,28 +95,12 @@ Promise<Heartbeat[]> {
     .filter(({ at }) => nowMs - at < MISSED_BEATS_MAX * heartbeatMs);
 }
 
-/** Times the heartbeats of other agents by the observer's own clock. */
-export class Silences {
-  private readonly seen = new Map<string, { beat: number; sinceMs: number }>();
+/** For how long the heartbeat of another agent has been unchanged. */
+export function silentMsOf(ctx: Pick<Store, 'now' | 'tuning'>, observer: LeaseObserver,
+  { id, at, beat }: Pick<Heartbeat, 'id' | 'at' | 'beat'>): number {
+  if (observer.hasSeen(id)) return observer.unchangedMs(id, beat);
 
-  /** Forgets all other agents. */
-  keep(agents: readonly Heartbeat[]): void {
-    for (const id of this.seen.keys()) if (!agents.some((a) => a.id === id)) this.seen.delete(id);
-  }
-
-  /** How long a heartbeat has been unchanged. */
-  of(ctx: Store, other: Heartbeat): number {
-    const nowMs = ctx.clock.monotonicMs();
-    let seen = this.seen.get(other.id);
-    if (seen === undefined) {
-      // The wall clock gives a first estimate, which the next beat of a live agent corrects.
-      const deadMs = MISSED_BEATS_MAX * ctx.tuning.heartbeatMs;
-      const ageMs = Math.min(Math.max(0, ctx.now() - other.at), deadMs);
-      seen = { beat: other.beat, sinceMs: nowMs - ageMs };
-    } else if (seen.beat !== other.beat) {
-      seen = { beat: other.beat, sinceMs: nowMs };
-    }
-    this.seen.set(other.id, seen);
-    return nowMs - seen.sinceMs;
-  }
+  // The wall clock gives a first estimate, which the next beat of a live agent corrects.
+  const deadMs = MISSED_BEATS_MAX * ctx.tuning.heartbeatMs;
+  return observer.unchangedMs(id, beat, Math.min(Math.max(0, ctx.now() - at), deadMs));
 }

@@ -9,6 +9,7 @@
  * malformed entry is skipped, and no guarantee about data rests on them.
  */
 import type { Clock } from '../../env/clock.js';
+import { LeaseObserver } from './lease_observer.js';
 import type { Fields } from './stored.js';
 import { ARC, countOf, decodeJson, listOf, nowMs, u64Of } from './stored.js';
 
@@ -66,16 +67,18 @@ export function demandOf(f: Fields): SpaceDemand {
 
 /** Finds the entries that have not expired. */
 export class Leases<T extends Lease> {
-  private seen = new Map<string, { at: number; sinceMs: number }>();
+  private readonly observer: LeaseObserver;
   private readMs = -Infinity;
 
-  constructor(private readonly clock: Clock, private readonly parse: (f: Fields) => T) {}
+  constructor(private readonly clock: Clock, private readonly parse: (f: Fields) => T) {
+    this.observer = new LeaseObserver(clock);
+  }
 
   /** @param values all entries of one kind, by name */
   live(values: ReadonlyMap<string, Uint8Array>): Map<string, T> {
-    const [monotonicMs, before] = [this.clock.monotonicMs(), this.seen];
+    const monotonicMs = this.clock.monotonicMs();
     const live = new Map<string, T>();
-    this.seen = new Map();
+    this.observer.keep(values.keys());
     for (const [name, bytes] of values) {
       let entry: T;
       try {
@@ -86,10 +89,7 @@ export class Leases<T extends Lease> {
       // A renewal came after the previous read, which corrects the estimate of a wrong clock.
       const ageMs = Math.min(Math.max(0, nowMs(this.clock) - entry.at - SKEW_MAX_MS),
         monotonicMs - this.readMs);
-      const last = before.get(name);
-      const seen = last?.at === entry.at ? last : { at: entry.at, sinceMs: monotonicMs - ageMs };
-      this.seen.set(name, seen);
-      if (monotonicMs - seen.sinceMs < entry.validMs) live.set(name, entry);
+      if (this.observer.unchangedMs(name, entry.at, ageMs) < entry.validMs) live.set(name, entry);
     }
     this.readMs = monotonicMs;
     return live;
