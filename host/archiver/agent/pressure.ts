@@ -3,60 +3,45 @@
  *
  * Pressure begins when a writer on any mount, or a stager, waits for space. Copy and release then
  * ignore `after` and `stay`, and aim at the low watermark. Every condition of a safe release still
- * applies. After a writer, pressure lasts until that watermark is reached. A stager's ends with its
- * demand, or it would release what was just staged.
+ * applies. This file gathers the facts and publishes the results; `pressure_decision.ts` has the
+ * states and the rules.
  *
  * Invariants
  *   - the promise is renewed by a loop that never waits for a target or a user's file
  *   - the agent gives up only if the files that could still be released are too few, or after
  *     `release.wait` without progress
- *   - work that can repeat indefinitely without freeing space is no progress
  */
 import type { SpaceDemand, SpacePromise } from '../../observe/archive/space_protocol.js';
-import { ALL_SEQS, DEMAND, Leases, PROMISE, demandOf }
-  from '../../observe/archive/space_protocol.js';
+import { DEMAND, Leases, PROMISE, demandOf } from '../../observe/archive/space_protocol.js';
 import { countOf, encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { hex16 } from '../../util/text.js';
 import { spaceWaitMsOf } from '../policy/policy.js';
-import { releasableUnwrittenBytes } from '../reclaim/prealloc.js';
 import type { StageService } from '../stage/stage.js';
-import { START, earliest, readCursor, shareOf } from '../state/cursor.js';
-import { unexpired } from '../state/file_pins.js';
-import { REPAIR } from '../state/ledger.js';
-import { ReleaseGaps } from '../state/release_gaps.js';
-import { Stop, isFatal } from '../stop.js';
+import { PolledLease } from '../state/lease.js';
+import { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
 import { HOUR_MS, MINUTE_MS } from '../tuning.js';
-import { STAGE_REQUESTED } from '../volume/gateway.js';
 import type { Position, Space } from '../volume/volume.js';
-import { BLOCK_BYTES, getJson, isBefore } from '../volume/volume.js';
-import { heldBytes } from './held_bytes.js';
-import { Backlog } from './pressure_backlog.js';
+import { getJson } from '../volume/volume.js';
+import type { PressureFacts, PressureState } from './pressure_decision.js';
+import {
+  NO_SHORTFALL, goalBytesOf, hasStalled, neededBytesOf, nextState, promisedTerms, shortfallOf,
+} from './pressure_decision.js';
+import { ReleasableSpace } from './pressure_outlook.js';
+import { PressureProgress } from './pressure_progress.js';
 import type { Timeline } from './seq_times.js';
 
-const RESERVE_SHARE = 1 / 16;
-const RESERVE_BYTES_MAX = 16 * 2 ** 30;
 /** In units of `tuning.heartbeatMs`. A stopped agent leaves one interval for its restart. */
 const VALID_BEATS = 3;
 const POLLS_PER_INTERVAL = 4;
 /** A commit or survey is followed by a pause of this multiple of its duration. */
 const PAUSE_FACTOR = 3;
-/** Before a release, healthy targets get the time to store a container and a catalogue part. */
-const HEALTHY_STEPS = 2;
-/** Reading for a copy stops counting as progress once this many polls have seen target errors. */
-const FAILURES_MAX = 3;
-/** In units of `tuning.pollMs`: how long writers wait, without progress, for a file's close. */
-const CLOSE_POLLS = 30;
-const COUNTED_MAX = 100_000;
 
-type Outlook = 'enough' | 'after requests' | 'after close' | 'too little';
-
-/** The space that writers leave for staging. It stays above the high watermark. */
-function reserveBytesOf(totalBytes: number, high: number): number {
-  return Math.floor(Math.min(RESERVE_BYTES_MAX,
-    totalBytes * Math.min(RESERVE_SHARE, Math.max(RESERVE_SHARE / 4, (1 - high) / 2))));
+/** This agent's entries in the file `agents`. */
+interface OwnLeases {
+  promise: PolledLease;
+  demand: PolledLease;
 }
 
 /** The entries of one kind, by name. */
@@ -83,7 +68,7 @@ export async function shortenPromise(ctx: Context, stoppedMs: number): Promise<v
 export class Pressure {
   /** Of the file `agents`, at the last poll. */
   xattrNames: readonly string[] = [];
-  isOn = false;
+  state: PressureState = 'off';
   /** Files whose writers wait and hold their inode lock, or that `archive stage` needs online. */
   waitedFor: ReadonlySet<bigint> = new Set();
   /** Under pressure, the free space at which release stops. */
@@ -93,34 +78,35 @@ export class Pressure {
   /** The files whose stage requests this agent has begun to serve. */
   startedRequests = (): readonly bigint[] => [];
   private readonly leases: Leases<SpaceDemand>;
-  private readonly published = new Map<string, { text: string; atMs: number }>();
-  private rid = '';
+  private readonly progress: PressureProgress;
+  private readonly releasable: ReleasableSpace;
+  /** null before the first poll. */
+  private own: OwnLeases | null = null;
   private space: Space = { totalBytes: 0, freeBytes: 0 };
   private demands: SpaceDemand[] = [];
-  private hadWriters = false;
-  private exhaustedSeq = 0n;
-  /** No release can meet a stager's demand now. Writers must not wait with it for a close. */
-  private isStageBlocked = false;
-  private progress = { atMs: 0, freedBytes: 0, copiedBytes: 0 };
-  /** The most that was hashed for releases, less what was staged, since the last success. */
-  private hashedBytes = 0;
-  private readonly backlog: Backlog;
-  /** `failures` counts the polls that saw new errors, since a copy or release last succeeded. */
-  private reading = { readBytes: 0, errors: 0, failures: 0 };
-  /** For how long something has been failing since the last progress. */
-  private ailing = { ms: 0, polledMs: 0 };
+  private shortfall = NO_SHORTFALL;
+  /** The newest committed sequence number, and when it was first seen. */
   private feed = { seq: 0n, atMs: 0 };
+  private updatedMs = 0;
+  /** When the state last became `off`. */
   private endedMs = -Infinity;
-  /** The files that the last surveys counted. One that is rewritten in place never rests. */
-  private readonly counted = new Map<bigint, { dataSeq: bigint; blocks: number; isHot: boolean }>();
   private wakeup: Stop;
 
   constructor(private readonly ctx: Context, private readonly timeline: Timeline,
     private readonly stager: StageService) {
     this.leases = new Leases(ctx.clock, demandOf);
-    this.backlog = new Backlog(ctx);
+    this.progress = new PressureProgress(ctx, timeline, stager);
+    this.releasable = new ReleasableSpace(ctx, this);
     this.wakeup = new Stop(ctx.clock);
     ctx.stop.onStop(() => { this.wakeup.stop(); });
+  }
+
+  get isOn(): boolean {
+    return this.state !== 'off';
+  }
+
+  get neededBytes(): number {
+    return neededBytesOf(this.facts());
   }
 
   /** Replaces `after` or `stay`. Files that are in use right now are still left alone. */
@@ -135,25 +121,30 @@ export class Pressure {
 
   /** The release cursor has come this far. */
   noteWalked(at: Position): void {
-    this.backlog.noteCursor('walked', at);
+    this.progress.backlog.noteCursor('walked', at);
   }
 
   /** Reads the demands, and renews the promise. @returns the delay until the next poll */
   async poll(): Promise<number> {
-    const { ctx, ctx: { tuning, volume } } = this;
-    if (this.rid === '') await this.start();
+    const { ctx, ctx: { tuning, volume }, progress } = this;
+    this.own ??= await this.start();
+    const { demand, promise } = this.own;
+
     await this.readDemands();
     const { wantedBytes } = this.stager;
-    if (this.isOn || this.demands.length > 0 || wantedBytes > 0 || this.isDue(PROMISE)) {
+    if (this.isOn || this.demands.length > 0 || wantedBytes > 0 || promise.isDue) {
       this.space = await volume.space();
     }
     const isStarved = wantedBytes > this.space.freeBytes;
-    await this.publish(DEMAND, isStarved ? { seq: 0n, inos: [], stageBytes: wantedBytes } : null);
-    if (this.isOn && await this.backlog.hasShrunk()) this.ailing.ms = 0;
+    await demand.publish(isStarved ? { seq: 0n, inos: [], stageBytes: wantedBytes } : null);
+
+    if (this.isOn && await progress.backlog.hasShrunk()) progress.noteShrunkBacklog();
     this.update();
+
     const blockedOn = this.waitedFor.size === 0 ? [] : await volume.lockWaits?.(this.waitedFor);
-    await this.publish(PROMISE, this.promise(blockedOn ?? []));
+    await promise.publish(this.promised(blockedOn ?? []));
     if (!this.isOn) return tuning.pollMs;
+
     const commitMs = await this.advanceFeed();
     const { wakeup } = this;
     this.wakeup = new Stop(ctx.clock);
@@ -172,6 +163,7 @@ export class Pressure {
     const atMs = clock.monotonicMs();
     if (timeline.committedSeq > this.feed.seq) this.feed = { seq: timeline.committedSeq, atMs };
     if (atMs - this.feed.atMs < tuning.pollMs / 2) return 0;
+
     await state.agentsFile.touch();
     await volume.sync();
     await timeline.tick();
@@ -180,10 +172,9 @@ export class Pressure {
 
   /** Renews the promise once more, for the last catalogue part or the next context. */
   async leave(): Promise<void> {
-    if (this.rid === '') return;
-    await this.publish(DEMAND, null);
-    this.published.delete(PROMISE);
-    await this.publish(PROMISE, this.promise([]));
+    if (this.own === null) return;
+    await this.own.demand.publish(null);
+    await this.own.promise.publishNow(this.promised([]));
   }
 
   /** Call it before a batch, to learn of the latest writers. */
@@ -194,234 +185,98 @@ export class Pressure {
     const live = this.leases.live(values);
     this.demands = [...live.values()];
     this.waitedFor = new Set(this.demands.flatMap((demand) => demand.inos));
+
     // An owner that is alive after all writes its entry again.
     for (const name of values.keys()) if (!live.has(name)) await agentsFile.removeXattr(name);
   }
 
   /** Decides whether the demands can still be met. @returns the delay until the next survey */
   async survey(): Promise<number> {
-    const { ctx, demands } = this;
-    const startMs = ctx.clock.monotonicMs();
-    const isProgressing = startMs - this.progress.atMs < ctx.tuning.pollMs;
-    if (isProgressing && !this.isStageBlocked) {
-      this.exhaustedSeq = 0n;
+    const { ctx: { clock, tuning: { pollMs }, volume }, demands, progress } = this;
+    const startMs = clock.monotonicMs();
+    const wasProgressing = startMs - progress.atMs < pollMs;
+
+    if (wasProgressing && !this.shortfall.isStageBlocked) {
+      this.shortfall = NO_SHORTFALL;
     } else if (this.isOn) {
-      const { committedSeq } = await ctx.volume.stat();
-      const outlook = await this.outlook(committedSeq);
-      const wasOff = !(this.isOn as boolean);
-      this.isStageBlocked = !wasOff && this.stageBytes > 0 && outlook !== 'enough';
-      const isPatient = startMs - this.progress.atMs <= CLOSE_POLLS * ctx.tuning.pollMs;
-      const isHopeful = outlook === 'after close' ? isPatient : outlook !== 'too little';
-      if (isHopeful || isProgressing || wasOff) this.exhaustedSeq = 0n;
-      // Only the writers that this survey knew of: their files were not counted.
-      else this.exhaustedSeq = demands.map((d) => d.seq).filter((seq) => seq <= committedSeq)
-        .reduce((a, b) => (a > b ? a : b), 1n);
+      const { committedSeq } = await volume.stat();
+      const outlook = await this.releasable.outlook(committedSeq);
+      const idlePolls = (startMs - progress.atMs) / pollMs;
+      this.shortfall =
+        shortfallOf(this.facts(), { outlook, demands, committedSeq, wasProgressing, idlePolls });
     }
-    const pauseMs = this.exhaustedSeq > 0n ? 0 : PAUSE_FACTOR * (ctx.clock.monotonicMs() - startMs);
-    return Math.max(ctx.tuning.pollMs / (this.isOn ? 2 : 1), pauseMs);
+
+    const intervalMs = this.isOn ? pollMs / 2 : pollMs;
+    if (this.shortfall.exhaustedSeq > 0n) return intervalMs;
+    return Math.max(intervalMs, PAUSE_FACTOR * (clock.monotonicMs() - startMs));
   }
 
-  /** Removes the promises of mounts that are long gone. */
-  private async start(): Promise<void> {
-    const { ctx, ctx: { state: { agentsFile } } } = this;
+  /** Also removes the promises of mounts that are long gone. */
+  private async start(): Promise<OwnLeases> {
+    const { ctx, ctx: { clock, state: { agentsFile }, tuning: { heartbeatMs } } } = this;
     for (const name of await agentsFile.hiddenXattrNames()) {
       if (!name.startsWith(PROMISE)) continue;
       const at = await getJson(agentsFile, name).then((f) => countOf(f?.['at'], name))
         .catch(() => 0);
       if (isOlder(at, ctx.now(), HOUR_MS)) await agentsFile.removeXattr(name);
     }
-    this.rid = hex16((await ctx.volume.stat()).rid);
+
+    const rid = hex16((await ctx.volume.stat()).rid);
+    const terms = { clock, renewMs: heartbeatMs, validMs: VALID_BEATS * heartbeatMs };
+    return {
+      promise: new PolledLease(agentsFile, PROMISE + rid, terms),
+      demand: new PolledLease(agentsFile, `${DEMAND}${rid}.stage`, terms),
+    };
   }
 
-  private get reserveBytes(): number {
-    return reserveBytesOf(this.space.totalBytes, this.ctx.policy.release.high);
+  private facts(): PressureFacts {
+    const { state, demands, space, shortfall } = this;
+    const isStalled = this.isOn && hasStalled(this.progress.idleness);
+    return { state, demands, space, shortfall, isStalled, watermarks: this.ctx.policy.release };
   }
 
-  private get stageBytes(): number {
-    return Math.max(0, ...this.demands.map((demand) => demand.stageBytes));
-  }
-
+  /** Moves to the next state, and accounts for the time since the last poll. */
   private update(): void {
-    const { ctx, space: { totalBytes, freeBytes } } = this;
-    const nowMs = ctx.clock.monotonicMs();
+    const facts = this.facts();
     const wasOn = this.isOn;
-    this.goalBytes = Math.max(totalBytes * (1 - ctx.policy.release.low),
-      2 * this.reserveBytes + this.stageBytes);
-    const isExhausted = this.exhaustedSeq > 0n || this.isStalled;
-    this.hadWriters = (wasOn && this.hadWriters) || this.demands.some((d) => d.stageBytes === 0);
-    this.isOn = this.demands.length > 0 ||
-      (this.hadWriters && freeBytes < this.goalBytes && !isExhausted);
-    ctx.targets.isSpaceShort = this.isOn;
-    if (this.isStageBlocked) this.stageBlockedMs += nowMs - this.ailing.polledMs;
-    const ailingMs = isAiling(ctx) ? nowMs - this.ailing.polledMs : 0;
-    this.ailing = { ms: this.ailing.ms + ailingMs, polledMs: nowMs };
-    const hasRested = nowMs - this.endedMs > MINUTE_MS;
-    if (this.isOn) this.noteProgress(!wasOn && (hasRested || !isAiling(this.ctx)));
-    if (this.isOn && !wasOn && hasRested) {
-      ctx.log.info('processes are waiting for space: ignoring after and stay');
-    }
-    if (this.isOn || !wasOn) return;
-    [this.endedMs, this.exhaustedSeq, this.isStageBlocked] = [nowMs, 0n, false];
-    this.counted.clear();
-  }
+    this.state = nextState(facts);
+    this.goalBytes = goalBytesOf(facts);
+    this.ctx.targets.isSpaceShort = this.isOn;
 
-  private get targetErrors(): number {
-    return this.ctx.targets.all.reduce((sum, target) => sum + target.errors, 0);
-  }
+    const nowMs = this.ctx.clock.monotonicMs();
+    const elapsedMs = nowMs - this.updatedMs;
+    this.updatedMs = nowMs;
+    this.progress.noteElapsed(elapsedMs);
+    if (this.shortfall.isStageBlocked) this.stageBlockedMs += elapsedMs;
 
-  /** Hashing is progress too, and so is a long copy, unless targets fail and it is repeated. */
-  private noteProgress(isNew: boolean): void {
-    const { ctx: { clock, stats: { counters, readBytes } }, progress, reading } = this;
-    const { releasedBytes, stagedBytes, copiedBytes } = counters;
-    // Releasing what a reader has just staged gives the writers nothing.
-    const freedBytes = releasedBytes - stagedBytes;
-    const hashedBytes = this.stager.releases.hashedBytes - stagedBytes;
-    const hasSucceeded = isNew || freedBytes > progress.freedBytes ||
-      (copiedBytes > progress.copiedBytes && !isAiling(this.ctx));
-    const errors = this.targetErrors;
-    const failures = hasSucceeded ? 0 : reading.failures + (errors > reading.errors ? 1 : 0);
-    this.reading = { readBytes, errors, failures };
-    if (hasSucceeded || (readBytes > reading.readBytes && failures < FAILURES_MAX)) {
-      this.progress = { atMs: clock.monotonicMs(), freedBytes, copiedBytes };
-    } else if (hashedBytes > this.hashedBytes) {
-      progress.atMs = clock.monotonicMs();
+    if (this.state === 'off') {
+      if (wasOn) this.end(nowMs);
+    } else if (wasOn) {
+      this.progress.readCounters(false);
     } else {
-      return;
+      this.begin(nowMs);
     }
-    [this.hashedBytes, this.ailing.ms] = [hashedBytes, 0];
-    this.backlog.endSeq = this.timeline.committedSeq;
   }
 
-  private get isStalled(): boolean {
-    const { ctx, progress } = this;
-    const waitMs = spaceWaitMsOf(ctx.policy) ?? Infinity;
-    const idleMs = ctx.clock.monotonicMs() -
-      Math.max(progress.atMs, this.backlog.shrunkMs, ctx.stats.thawAwaitedMs);
-    return this.isOn && (isAiling(ctx) && this.ailing.ms >= waitMs ||
-      idleMs - this.ailing.ms >= Math.max(waitMs, HEALTHY_STEPS * ctx.targets.stepLimitMs));
-  }
-
-  private promise(blockedOn: bigint[]): Omit<SpacePromise, 'at' | 'validMs'> | null {
+  private begin(nowMs: number): void {
     const { ctx } = this;
-    if (spaceWaitMsOf(ctx.policy) === 0) return null;
-    const exhaustedSeq = this.isStalled ? ALL_SEQS : this.exhaustedSeq;
-    // When a reader cannot be served anyway, writers may finish: their files can then be released.
-    const reserveBytes =
-      this.reserveBytes + (exhaustedSeq > 0n || this.isStageBlocked ? 0 : this.stageBytes);
-    return { reserveBytes, exhaustedSeq, blockedOn };
+    const isRepeated = nowMs - this.endedMs <= MINUTE_MS;
+    if (!isRepeated) ctx.log.info('processes are waiting for space: ignoring after and stay');
+
+    // While a failure lasts, further writers do not wait for `release.wait` again.
+    const isNewWait = !isRepeated || !isAiling(ctx);
+    this.progress.readCounters(isNewWait);
   }
 
-  private isDue(kind: string): boolean {
-    const { clock, tuning } = this.ctx;
-    const atMs = this.published.get(kind)?.atMs ?? -Infinity;
-    return clock.monotonicMs() - atMs >= tuning.heartbeatMs;
+  private end(nowMs: number): void {
+    this.endedMs = nowMs;
+    this.shortfall = NO_SHORTFALL;
+    this.releasable.forgetFiles();
   }
 
-  /** Writes this agent's entry if it has changed or is due for renewal. */
-  private async publish(kind: string, value: object | null): Promise<void> {
-    const { ctx, ctx: { state: { agentsFile } } } = this;
-    const name = `${kind}${this.rid}${kind === DEMAND ? '.stage' : ''}`;
-    const text = encodeJson(value).toString();
-    const isSame = this.published.get(kind)?.text === text;
-    if (isSame && !this.isDue(kind)) return;
-    if (value !== null) {
-      await agentsFile.setXattr(name,
-        encodeJson({ at: ctx.now(), validMs: VALID_BEATS * ctx.tuning.heartbeatMs, ...value }));
-    } else if (!isSame) {
-      await agentsFile.removeXattr(name);
-    }
-    this.published.set(kind, { text, atMs: ctx.clock.monotonicMs() });
-  }
-
-  /**
-   * Whether the files of all shares that the cursors have not settled could meet the demands. A
-   * file that changes during the walk moves past `committedSeq`, where the second walk finds it.
-   */
-  private async outlook(committedSeq: bigint): Promise<Outlook> {
-    const { volume, tuning } = this.ctx;
-    const { freeBytes } = await volume.space();
-    let missingBytes = Math.max(this.reserveBytes, this.stageBytes) - freeBytes;
-    let [openBytes, visited] = [0, 0];
-    // Before the walk, which skips the file of a request that may end during it.
-    const requested = this.startedRequests();
-    const cursors = await this.readCursors();
-    const older = (await ReleaseGaps.read(this.ctx)).inodes(cursors.first, committedSeq);
-    for (const walk of [older, volume.recentInodes(committedSeq)]) {
-      // No walk sees this mount's open transaction, in which a request may have ended.
-      if (walk !== older) await volume.sync();
-      for await (const at of walk) {
-        this.ctx.stop.check();
-        // The cursors are faster than this walk. The next survey starts where they are.
-        if (++visited % tuning.batchFiles === 0 && walk === older &&
-          (!this.isOn || isBefore(at, (await this.readCursors()).first))) return 'enough';
-        const bytes = await this.releasableBytes(at, cursors);
-        if (bytes === 0) continue;
-        if (await volume.openFor?.(at.ino) === 'writing') openBytes += bytes;
-        else if ((missingBytes -= bytes) <= 0) return 'enough';
-      }
-    }
-    // The files of a container that lacks a copy come before the cursor again once it is healed.
-    for await (const ino of volume.search(REPAIR)) if (ino > 0n) return 'enough';
-    // Space that was freed meanwhile is no longer in any file, and is counted after a commit.
-    await volume.sync();
-    if ((await volume.space()).freeBytes > freeBytes) return 'enough';
-    if (await this.requestsHold(requested, missingBytes)) return 'after requests';
-    return openBytes > 0 && openBytes >= missingBytes ? 'after close' : 'too little';
-  }
-
-  private async requestsHold(inos: readonly bigint[], missingBytes: number): Promise<boolean> {
-    let bytes = 0;
-    for (const ino of inos) {
-      this.ctx.stop.check();
-      if (this.waitedFor.has(ino)) continue;
-      bytes += await heldBytes(this.ctx, ino).catch((e: unknown) => {
-        // Staging meets the same error and reports it.
-        if (isFatal(e)) throw e;
-        return 0;
-      });
-      if (bytes > 0 && bytes >= missingBytes) return true;
-    }
-    return false;
-  }
-
-  private async readCursors(): Promise<{ copy: Position[]; release: Position[]; first: Position }> {
-    const { state } = this.ctx;
-    const [copy, release] = [await readCursor(state, 'copy'), await readCursor(state, 'release')];
-    return { copy, release, first: earliest([...copy, ...release]) };
-  }
-
-  private async releasableBytes(at: Position,
-    cursors: Record<'copy' | 'release', readonly Position[]>): Promise<number> {
-    const { ctx } = this;
-    if (this.waitedFor.has(at.ino) || ctx.state.isOwnInode(at.ino)) return 0;
-    try {
-      await using file = await ctx.volume.open(at.ino);
-      if (file?.posix.type !== 'file' || file.posix.size === 0) return 0;
-      const stat = await file.stat();
-      const bytes = stat.onlineBlocks * BLOCK_BYTES + await releasableUnwrittenBytes(file, stat);
-      const view = bytes === 0 ? null : await inspect(ctx, file, stat);
-      if (view?.placement.release !== true || view.placement.copies.length === 0 ||
-        (view.flags & STAGE_REQUESTED) !== 0n || stat.size === 0) return 0;
-      if (unexpired(view.pins, ctx.now()).length > 0) return 0;
-      const isCopied = view.record?.version === stat.dataVersion;
-      if (view.failure?.step === (isCopied ? 'release' : 'copy') &&
-        view.failure.version === String(stat.dataVersion)) return 0;
-      const cursor = cursors[isCopied ? 'release' : 'copy'][shareOf(at.ino)] ?? START;
-      // A record that is newer than `stat` has moved the file, in a transaction that no walk sees.
-      const seq = isCopied ? (await file.stat()).metaSeq : stat.metaSeq;
-      if (!isBefore(cursor, { seq, ino: at.ino }) ||
-        (!isCopied && stat.offlineBlocks > 0)) return 0;
-      const { dataSeq, onlineBlocks: blocks } = stat;
-      const last = this.counted.get(at.ino);
-      const isHot = last?.blocks === blocks && (last.isHot || last.dataSeq !== dataSeq);
-      if (last !== undefined || this.counted.size < COUNTED_MAX) {
-        this.counted.set(at.ino, { dataSeq, blocks, isHot });
-      }
-      return isHot && !isCopied ? 0 : bytes;
-    } catch (e) {
-      // The copy cursor reports such a file.
-      if (isFatal(e)) throw e;
-      return 0;
-    }
+  /** @returns null if the policy lets no writer wait */
+  private promised(blockedOn: bigint[]): Omit<SpacePromise, 'at' | 'validMs'> | null {
+    if (spaceWaitMsOf(this.ctx.policy) === 0) return null;
+    return { ...promisedTerms(this.facts()), blockedOn };
   }
 }

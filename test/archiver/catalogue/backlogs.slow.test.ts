@@ -319,7 +319,7 @@ void t.test('for a waiting writer, files to copy are also searched from the end'
   await s.with(async (ctx) => {
     const w = new Workers(ctx, await Roster.create(ctx), false);
     await w.timeline.tick();
-    w.pressure.isOn = true;
+    w.pressure.state = 'writers';
     // The copy cursor needs more than 20 steps.
     for (let step = 0; step < 14; step++) await TASKS.copy.step(w);
   }, undefined, 'agent');
