@@ -220,7 +220,7 @@ export async function listVersions(recovery: Recovery, source: Source,
   await using excerpt = await Excerpt.load(recovery.store, { ...recovery.reading,
     paths: [source.names], withTrees: false, withAncestors: recovery.access !== undefined });
   recovery.store = excerpt.store;
-  await recovery.access?.read(excerpt.store, recovery);
+  await recovery.access?.read(excerpt, recovery);
   const { found } = await findLedgers(excerpt.store, excerpt.containers, recovery.search);
   const lister = new Lister(recovery, excerpt, new Holdings(recovery,
     [(id) => Promise.resolve(found.get(id)?.ledger ?? null), ...volumeLedgers(mount)]));

@@ -225,7 +225,7 @@ export class Recovery implements AsyncDisposable {
     // Only the parts themselves make a snapshot report their invalid lines.
     const isUsable = excerpt !== null && !store.parts.some((part) => excerpt.isFlawed(part));
     if (isUsable) this.store = excerpt.store;
-    await access?.read(excerpt?.store ?? store, this);
+    if (excerpt !== null) await access?.read(excerpt, this);
   }
 
   /** The snapshot at `atMs`, or of the part `headId`. */

@@ -167,8 +167,9 @@ Promise<number> {
     throw publicError('ESTALE', `the source of the bind mount ${escapePath(request.mountPath)} was `
       + 'renamed or deleted, or you may not read it; use a mount of the whole volume, or ask root');
   }
-  const access = new UserAccess(peer, current);
-  const mount = { volume, path: volume.root.path, written: await writtenPart(volume),
+  const written = await writtenPart(volume);
+  const access = new UserAccess(peer, current, written);
+  const mount = { volume, path: volume.root.path, written,
     remote: { fileSystem: remoteFileSystem(client, peer.uid), path: request.mountPath, subtree } };
   await using recovery = await Recovery.open(effectsFor(io, client),
     await storedPolicy(state), (await state.archiveId()).id,

@@ -10,8 +10,9 @@ import { remoteFileSystem } from '../../../host/archiver/restore/user/remote_tre
 import { ALL } from '../../../host/archiver/restore/user/rights.js';
 import { ServedTree } from '../../../host/archiver/restore/user/served_tree.js';
 import { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
+import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
 import { asScoutfsError, errnoError, publicError } from '../../../host/observe/errors.js';
-import { DIR, deleted, inode, line } from '../catalogue/crafted.js';
+import { DIR, deleted, inode, keyOf, line } from '../catalogue/crafted.js';
 import type { Options } from '../restore/archive.js';
 import { Archive, archived, file, recordOf, sourceOf, xattr } from '../restore/archive.js';
 import { SimCluster } from '../sim_cluster.js';
@@ -22,11 +23,11 @@ const PRIVATE = { mode: 0o100600 };
 const OWN = { uid: BOB.uid, mode: 0o100600 };
 const REFUSED = /not in catalogue part \d+ .*, or you may not read it/;
 
-function asBob(more: Options = {}, log: string[] = [], volume: Partial<CurrentPermissions> = {}):
-Options {
+function asBob(more: Options = {}, log: string[] = [], volume: Partial<CurrentPermissions> = {},
+  written: number | null = null): Options {
   const [all, none] = [() => Promise.resolve(ALL), () => Promise.resolve(null)];
   const access =
-    new UserAccess(BOB, { rights: all, at: none, ofInode: all, ofSuccessor: none, ...volume });
+    new UserAccess(BOB, { rights: all, at: none, ofInode: all, ofSuccessor: none, ...volume }, written);
   return { ...more, forUser: { access, log: (message) => log.push(message) } };
 }
 
@@ -290,6 +291,102 @@ t.test('the state of a dump does not reveal what its roll-forward has removed', 
   for (const path of ['d/renamed', 'd/closed']) {
     await t.rejects(a.restore(path, asBob({}, [], { ofSuccessor })), REFUSED, path);
   }
+});
+
+const UNVERIFIED = /catalogue part \d+ is missing or unreadable, so permissions/;
+
+function corrupt(a: Archive, number: number): void {
+  for (const target of [a.near, a.far]) target.objects.get(keyOf(number))?.bytes.fill(0);
+}
+
+/** Each writes the part with that number, so that its lines cannot be read. */
+const FAULTS: Record<string, (a: Archive, number: number, lines: string[]) => void> = {
+  corrupt(a, number, lines) {
+    a.part(lines);
+    corrupt(a, number);
+  },
+  invalid(a, _, lines) {
+    a.part(lines.map((text) => text.slice(0, -1)));
+  },
+  missing(a, _, lines) {
+    a.part(lines, { targets: [] });
+  },
+};
+
+for (const [fault, writeUnreadable] of Object.entries(FAULTS)) {
+  t.test(`a chmod protects a file although its part is ${fault}`, async (t) => {
+    const a = new Archive(t);
+    const [text] = await a.pack([a.near], 'text');
+    a.part([dir(DIR), archived(3, [[2, 'f']], text), archived(4, [[2, 'own']], text, OWN)]);
+    writeUnreadable(a, 2, [dir(DIR), archived(3, [[2, 'f']], text, PRIVATE)]);
+    const earlier = (volume = {}): Options => asBob({ atMs: 1000 }, [], volume, 2);
+
+    await t.rejects(a.restore('d/f', earlier()), REFUSED);
+    t.match(a.err, UNVERIFIED);
+    await t.rejects(a.restore('d/never', earlier()), REFUSED);
+    t.match(a.err, UNVERIFIED, 'the warning does not reveal whether a path exists');
+    await t.rejects(a.restore('d', earlier()), REFUSED);
+    await t.rejects(a.versions('d/f', earlier()), /no version can be restored/);
+
+    await a.restore('d/own', earlier());
+    t.strictSame(a.files(), { own: 'text' }, 'the volume shows that the directory is open');
+    const ofInode = async ({ ino }: InodeLine): Promise<number | null> => (ino === 2 ? null : ALL);
+    await t.rejects(a.restore('d/own', earlier({ ofInode })), REFUSED, 'unless it was deleted');
+  });
+
+  t.test(`a private file protects its path although its part is ${fault}`, async (t) => {
+    const a = new Archive(t);
+    const [text] = await a.pack([a.near], 'text');
+    a.part([dir(DIR), archived(3, [[2, 'f']], text)]);
+    a.part([dir(DIR), deleted(3)]);
+    writeUnreadable(a, 3, [dir(DIR), archived(4, [[2, 'f']], text, PRIVATE)]);
+    a.part([dir(DIR), deleted(4)]);
+    await t.rejects(a.restore('d/f', asBob({ atMs: 1000 })), REFUSED);
+  });
+}
+
+t.test('an unreadable part restricts the history only until the next base', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  const open = archived(4, [[2, 'open']], text);
+  a.part([dir(DIR), archived(3, [[2, 'f']], text), open]);
+  a.part([archived(3, [[2, 'f']], text, PRIVATE).slice(0, -1)]);
+  a.part([dir(DIR)]);
+  a.part([dir(DIR), deleted(3)]);
+  a.unwritten.add(text.container);
+  a.part([dir(DIR), open], { base: 5 });
+  await t.rejects(a.restore('d/f', asBob()), REFUSED, 'part 3 still has the outdated mode');
+  t.strictSame(await listed(a), []);
+  t.strictSame([(await a.restore('d', asBob())).status, a.files()], [0, { 'd/open': 'text' }]);
+
+  a.part([deleted(2), deleted(4)], { base: 5 });
+  t.strictSame([(await a.restore('d', asBob())).status, a.files()], [1, { 'd/open': 'text' }],
+    'a removal that began before that base');
+});
+
+t.test('a part that only an unreachable target has does not count as expired', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  a.part([dir(DIR), archived(3, [[2, 'f']], text)]);
+  a.part([dir(DIR), deleted(3)]);
+  a.part([dir(DIR), archived(4, [[2, 'f']], text, PRIVATE)], { targets: [a.far] });
+  a.part([dir(DIR), deleted(4)], { base: 4 });
+  a.far.objects.delete(MARKER_KEY);
+  await t.rejects(a.restore('d/f', asBob({ atMs: 1000 })), REFUSED);
+});
+
+t.test('an interrupted upload and expired parts restrict nothing', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  a.part([dir(DIR), archived(3, [[2, 'f']], text)]);
+  a.part([dir(DIR), deleted(3)]);
+  corrupt(a, 2);
+  a.part([dir(DIR), deleted(3)], { previous: 1 });
+  a.part([], { targets: [] });
+  a.part([dir(DIR)], { base: 5 });
+  await a.restore('d/f', asBob({ atMs: 1000 }));
+  t.strictSame(a.files(), { f: 'text' });
+  t.notMatch(a.err, UNVERIFIED);
 });
 
 t.test('a hidden path gives the same output as a missing one', async (t) => {

@@ -10,10 +10,10 @@ import { decoded } from '../../catalogue/earlier.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO } from '../../catalogue/line.js';
-import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
-import { replay } from '../../catalogue/replay.js';
+import type { ListedPart } from '../../catalogue/part_store.js';
 import { DAY_MS } from '../../tuning.js';
 import { typeOf } from '../../volume/file_type.js';
+import type { CheckedHistory } from './checked_history.js';
 import { Revocations, inodeKey as keyOf } from './revocations.js';
 import { ALL, READ, rightsTo } from './rights.js';
 
@@ -51,17 +51,15 @@ export class PermissionHistory {
     this.revocations = new Revocations(user);
   }
 
-  /** @param store an excerpt must be one `withAncestors` */
-  async read(store: PartStore, warn: (message: string) => void): Promise<void> {
-    const parts = replay(store, { order: 'oldestFirst', onUnreadable: 'skip', warn });
-    for await (const { listed, contents } of parts) {
+  async read(history: CheckedHistory): Promise<void> {
+    for await (const { listed, contents } of history.replay()) {
       for (const lines of contents.batches()) {
         for (const inode of lines.map(decoded)) if (inode !== null) this.add(inode, listed.number);
       }
       this.noteDeferred(listed, contents.header.deferred ?? []);
       this.opened.clear();
     }
-    await this.revocations.read(store);
+    await this.revocations.read(history);
   }
 
   /** An upper bound, from the last line of the inode and the later inodes with its path. */

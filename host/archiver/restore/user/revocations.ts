@@ -13,9 +13,8 @@ import { decoded } from '../../catalogue/earlier.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
-import type { PartStore } from '../../catalogue/part_store.js';
-import { replay } from '../../catalogue/replay.js';
 import { typeOf } from '../../volume/file_type.js';
+import type { CheckedHistory } from './checked_history.js';
 import { ALL, READ, SEARCH, rightsTo } from './rights.js';
 
 const NAME_HASH_BITS = 27;
@@ -117,15 +116,13 @@ export class Revocations {
     this.children.set(link.dir, (this.children.get(link.dir) ?? new Set<number>()).add(ino));
   }
 
-  /** The first pass has reported the parts that cannot be read. */
-  async read(store: PartStore): Promise<void> {
+  async read(history: CheckedHistory): Promise<void> {
     const { everOpen, everClosed } = this;
     const unknown = [...this.children.keys()].filter((ino) => !everOpen.has(ino));
     this.everClosed = this.withDescendants([...everClosed, ...unknown], () => true);
     this.everOpen = this.withDescendants([ROOT_INO], (ino) => everOpen.has(ino));
 
-    const parts = replay(store, { order: 'oldestFirst', onUnreadable: 'skip' });
-    for await (const { listed, contents, startsChain } of parts) {
+    for await (const { listed, contents, startsChain } of history.replay()) {
       // A rebuild reuses inode numbers.
       if (startsChain) this.endChain();
       for (const lines of contents.batches()) {

@@ -20,13 +20,13 @@ import { decoded } from '../../catalogue/earlier.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
-import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
-import { replay } from '../../catalogue/replay.js';
+import type { ListedPart } from '../../catalogue/part_store.js';
 import { SORTABLE_DIGITS, sortable } from '../../spill/sorter.js';
 import type { SpillTable } from '../../spill/spill_table.js';
 import { typeOf } from '../../volume/file_type.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
 import { splitPath } from '../tree.js';
+import type { CheckedHistory } from './checked_history.js';
 import type { CurrentPermissions } from './current_permissions.js';
 import { ALL, SEARCH, rightsTo } from './rights.js';
 
@@ -130,12 +130,9 @@ export class Successors {
   constructor(private readonly user: Peer,
     private readonly current: Pick<CurrentPermissions, 'ofInode' | 'ofSuccessor'>) {}
 
-  /**
-   * @param store an excerpt `withAncestors`, whose unreadable parts are already reported
-   * @param newTable the caller disposes of the tables
-   */
-  async read(store: PartStore, newTable: () => SpillTable): Promise<void> {
-    const { chains, stateDir, hasRestarted } = await this.survey(store);
+  /** @param newTable the caller disposes of the tables */
+  async read(history: CheckedHistory, newTable: () => SpillTable): Promise<void> {
+    const { chains, stateDir, hasRestarted } = await this.survey(history);
     // A rebuilt volume has a new state directory, also before its first part and in a drill.
     if (stateDir !== null && await this.current.ofInode(stateDir) !== null) {
       this.own = { chain: chains.length - 1, from: chains.at(-1)?.[0]?.number ?? 0 };
@@ -144,7 +141,7 @@ export class Successors {
     this.table = newTable();
     for (const [chain, parts] of chains.entries()) {
       await using lines = newTable();
-      await this.addLives(chain, lines, await this.readChain(store, parts, lines));
+      await this.addLives(chain, lines, await this.readChain(history, parts, lines));
     }
   }
 
@@ -166,13 +163,12 @@ export class Successors {
   }
 
   /** `stateDir` is that of the last chain. `hasRestarted`: a chain may have a roll-forward. */
-  private async survey(store: PartStore):
+  private async survey(history: CheckedHistory):
   Promise<{ chains: ListedPart[][]; stateDir: InodeLine | null; hasRestarted: boolean }> {
     const chains: ListedPart[][] = [];
     let stateDir: InodeLine | null = null;
     let hasRestarted = false;
-    const parts = replay(store, { order: 'oldestFirst', onUnreadable: 'skip' });
-    for await (const { listed, contents, branch, startsChain } of parts) {
+    for await (const { listed, contents, branch, startsChain } of history.replay()) {
       if (branch === chains.length) {
         chains.push([]);
         stateDir = null;
@@ -190,11 +186,10 @@ export class Successors {
     return { chains, stateDir, hasRestarted };
   }
 
-  private async readChain(store: PartStore, parts: readonly ListedPart[], lines: SpillTable):
+  private async readChain(history: CheckedHistory, parts: readonly ListedPart[], lines: SpillTable):
   Promise<Directories> {
     const directories = new Directories();
-    const chain = replay(store, { order: 'oldestFirst', parts, onUnreadable: 'skip' });
-    for await (const { listed, contents } of chain) {
+    for await (const { listed, contents } of history.replay(parts)) {
       for (const batch of contents.batches()) {
         for (const text of batch) {
           const [ino, inode] = [inoOfLine(text) ?? 0, decoded(text)];

@@ -5,12 +5,15 @@
  *   - an inode of another user needs the permission in the line that is shown, in its last state
  *     (`permission_history.ts`), after each rebuild (`successors.ts`), and in the volume now. So a
  *     later change can revoke access, but never grants more than that line.
+ *   - where an unreadable part may hide such a change (`checked_history.ts`), an inode of another
+ *     user grants nothing, except the search of a directory that the volume still has
  *   - data is judged by a line that describes that data, not by one that only still has its record
  *   - a user gets no attribute that only root can read or set
  */
 import type { Peer } from '../../../env/os/agent_socket.js';
 import type { Access, Permission } from '../../catalogue/access.js';
 import { PartLines } from '../../catalogue/earlier.js';
+import type { Excerpt } from '../../catalogue/index/excerpt.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine, Link } from '../../catalogue/line.js';
 import { ROOT_INO } from '../../catalogue/line.js';
@@ -23,8 +26,10 @@ import { typeOf } from '../../volume/file_type.js';
 import type { Item, Step, Steps } from '../steps.js';
 import type { TreeFile } from '../tree.js';
 import { splitPath } from '../tree.js';
+import { CheckedHistory } from './checked_history.js';
 import type { CurrentPermissions } from './current_permissions.js';
 import { PermissionHistory } from './permission_history.js';
+import { inodeKey } from './revocations.js';
 import { ALL, READ, SEARCH, WRITE, grants, protectionOf, rightsTo } from './rights.js';
 import { Successors } from './successors.js';
 
@@ -35,28 +40,50 @@ type Named = Pick<Entry, 'name' | 'inode'>;
 const toRestore = (inode: InodeLine): Permission =>
   (typeOf(inode) === 'directory' ? 'list' : 'read');
 
+interface ReadOptions {
+  warn: (message: string) => void;
+  warnAnyUser: (message: string) => void;
+  newTable(): SpillTable;
+}
+
 export class UserAccess implements Access {
   readonly history: PermissionHistory;
   private readonly successors: Successors;
   private lastPart: { part: ListedPart; lines: PartLines | null } | null = null;
+  private lastUnverified = Infinity;
+  /** Whether the volume has a directory, by `inodeKey`. */
+  private readonly existing = new Map<string, boolean>();
 
+  /** @param written the number of the volume's newest part before the targets were listed */
   constructor(readonly user: Peer,
-    readonly current: Pick<CurrentPermissions, 'rights' | 'at' | 'ofInode' | 'ofSuccessor'>) {
+    readonly current: Pick<CurrentPermissions, 'rights' | 'at' | 'ofInode' | 'ofSuccessor'>,
+    private readonly written: number | null = null) {
     this.history = new PermissionHistory(user);
     this.successors = new Successors(user, current);
   }
 
-  /** Call it once, before the other methods. @param store an excerpt `withAncestors` */
-  async read(store: PartStore, o: { warn: (message: string) => void; newTable(): SpillTable }):
-  Promise<void> {
-    await this.history.read(store, o.warn);
-    await this.successors.read(store, () => o.newTable());
+  /** Call it once, before the other methods. @param excerpt loaded `withAncestors` */
+  async read(excerpt: Excerpt, o: ReadOptions): Promise<void> {
+    const checked = await CheckedHistory.load(excerpt, this.written, o.warn);
+    this.lastUnverified = checked.lastUnverified;
+    if (checked.lastUnverified > 0) {
+      o.warnAnyUser(`catalogue part ${checked.gap} is missing or unreadable, so permissions cannot `
+        + 'be checked for some versions; ask root to restore those');
+    }
+
+    await this.history.read(checked);
+    await this.successors.read(checked, () => o.newTable());
   }
 
   async allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part: number):
   Promise<boolean> {
     if (inode.uid === this.user.uid || typeOf(inode) === 'symlink') return true;
     if (this.history.isUnsettled(inode, part)) return false;
+    if (part <= this.lastUnverified) {
+      // The user's own files stay within reach: the volume's permissions are checked below.
+      if (permission !== 'search' || !await this.exists(inode)) return false;
+    }
+
     const needed = NEEDED[permission];
     const archived = rightsTo(this.user, inode) & this.history.lastRights(inode, path, part);
     return (archived & needed) === needed &&
@@ -157,7 +184,8 @@ export class UserAccess implements Access {
       if (isInherited || wasOpened(dir)) doubtful.add(dir.ino);
       if (history.wasAlwaysOwn(dir)) own.add(dir.ino);
     };
-    note(path.at(-1) as InodeLine, path.some(wasOpened));
+    const isUnverified = tree.before.number <= this.lastUnverified;
+    note(path.at(-1) as InodeLine, isUnverified || path.some(wasOpened));
     return {
       chain: tree.chain,
       async *children(dir) {
@@ -173,5 +201,12 @@ export class UserAccess implements Access {
         }
       },
     };
+  }
+
+  private async exists(directory: InodeLine): Promise<boolean> {
+    const key = inodeKey(directory);
+    const exists = this.existing.get(key) ?? await this.current.ofInode(directory) !== null;
+    this.existing.set(key, exists);
+    return exists;
   }
 }
