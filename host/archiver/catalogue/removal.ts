@@ -2,7 +2,7 @@
  * A deleted directory as it was before its removal began. `rm -r` can span any number of parts, so
  * the last snapshot with the directory has only what was removed last.
  *
- *   parts --sort by inode--> the names that each line adds or drops --sort by directory--> events
+ *   the spans of a timeline --> the events of each name --> a tally for each part
  *
  * The catalogue does not say which deletions belong together; `startOf` infers it, and includes
  * them when in doubt. Memory is linear in the parts and in the deleted hard links.
@@ -12,20 +12,15 @@
  *   - a name whose inode got another name in the same part was moved, and does not return
  *   - the time for which deletions in the tree may have been deferred is no pause in its removal
  */
-import type { Scratch } from '../../env/scratch.js';
-import { asScoutfsError } from '../../observe/errors.js';
 import { DAY_MS, MINUTE_MS } from '../tuning.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Chain } from './chain.js';
-import type { SearchOptions } from './earlier.js';
-import { decoded } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
-import type { InodeLine } from './line.js';
-import { ROOT_INO, encodeLine, inoOfLine, isSafeName } from './line.js';
-import type { ListedPart, PartStore } from './part_store.js';
+import { ROOT_INO } from './line.js';
+import type { ListedPart } from './part_store.js';
 import type { Entry, Namespace } from './snapshot.js';
-import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from '../spill/sorter.js';
-import { SparseIndex } from '../spill/sparse_index.js';
+import type { Timeline } from './timeline.js';
+import { entryOf } from './timeline.js';
 
 /** A removal has ended if a part this much later shows no further deletion. */
 const PAUSE_MS = 60 * MINUTE_MS;
@@ -34,82 +29,33 @@ const UNOBSERVED_PAUSE_MS = DAY_MS + PAUSE_MS;
 /** If most of the tree is gone, as when an interrupted `rm -r` is repeated after a weekend. */
 const INTERRUPTED_PAUSE_MS = 3 * DAY_MS;
 
-/** Stored as `DIR NAME PART KIND INO NLINK JSON`, with the line from before the event. */
 interface NameEvent {
   /** Hexadecimal. */
   name: string;
-  /** The index of its part in the store. */
+  /** The index of its part in the timeline. */
   part: number;
   /** `modified`: the mtime of a directory has changed. */
   kind: 'added' | 'deleted' | 'moved' | 'modified';
   ino: number;
+  /** From the line before the event; for `added`, from the line that has added the name. */
   entry(): Entry;
 }
 
 /** What a part has done to a tree, in names. */
 type Tally = Record<NameEvent['kind'], number>;
 
-function parseEvent(line: string): NameEvent {
-  const json = line.indexOf('{');
-  const [, name = '', part = '', kind, ino, nlink] = line.slice(0, json).split(' ');
-  return { name, part: parseInt(part, 16), kind: kind as NameEvent['kind'], ino: Number(ino),
-    entry: () => ({ name: Buffer.from(name, 'hex'), nlink: Number(nlink),
-      inode: decoded(line.slice(json)) as InodeLine }) };
-}
+const oldestFirst = (a: NameEvent, b: NameEvent): number => a.part - b.part || a.ino - b.ino;
 
-const placesOf = (inode: InodeLine | null): Set<string> => new Set(inode?.links
-  .flatMap(({ dir, name }) => (isSafeName(name) ? `${hex(dir)} ${name.toString('hex')}` : [])));
-
-function* eventsBetween(before: InodeLine | null, after: InodeLine | null, part: number):
-Generator<string> {
-  const [had, has] = [placesOf(before), placesOf(after)];
-  const added = [...has].filter((place) => !had.has(place));
-  for (const place of added) yield `${place} ${hex(part)} added ${after?.ino} 0 {}`;
-  if (before === null) return;
-  const isModified = typeOf(before) === 'directory' && before.mtime !== after?.mtime;
-  for (const place of [...had].filter((each) => isModified || !has.has(each))) {
-    const kind = has.has(place) ? 'modified' : added.length > 0 ? 'moved' : 'deleted';
-    yield `${place} ${hex(part)} ${kind} ${before.ino} ${had.size} ${
-      encodeLine({ ...before, links: [] })}`;
-  }
-}
-
-/** The changes of names in all retained parts. */
-export class NameHistory implements AsyncDisposable {
-  /** For each part, the index of the first of its chain. A rebuild reuses inode numbers. */
-  readonly chainStarts: number[] = [];
-  /** From the header of each part. */
-  private readonly deferred: (number[] | undefined)[] = [];
-  private readonly events: LineFile;
-  private readonly index: SparseIndex;
-
-  private constructor(readonly parts: readonly ListedPart[], scratch: Scratch) {
-    this.events = new LineFile(scratch);
-    this.index = new SparseIndex(scratch);
-  }
-
-  static async load(store: PartStore, scratch: Scratch, o: SearchOptions): Promise<NameHistory> {
-    const history = new NameHistory(store.parts, scratch);
-    const [byInode, byName] = [new Sorter(scratch), new Sorter(scratch)];
-    try {
-      await history.readParts(store, byInode, o);
-      await history.findEvents(byInode, byName);
-      await history.keep(byName);
-      return history;
-    } catch (e) {
-      await history[Symbol.asyncDispose]();
-      throw e;
-    } finally {
-      await byInode.close();
-      await byName.close();
-    }
-  }
+/** The changes of names in all readable parts. */
+export class NameHistory {
+  constructor(readonly timeline: Timeline) {}
 
   /** The times of the parts and `nowMs`, on a clock that stops while one of `dirs` is deferred. */
   timesMs(nowMs: number, dirs: InoBitmap): number[] {
+    const { parts, headers } = this.timeline;
     let stoppedMs = 0;
-    return [...this.parts.map(({ timeMs }) => timeMs), nowMs].map((timeMs, i, all) => {
-      const isStopped = this.deferred[i - 1]?.some((dir) => dirs.has(dir)) === true;
+    return [...parts.map(({ timeMs }) => timeMs), nowMs].map((timeMs, i, all) => {
+      const isStopped = headers[i - 1]?.deferred?.some((dir) => dirs.has(dir)) === true;
       if (isStopped) stoppedMs += timeMs - (all[i - 1] ?? timeMs);
       return timeMs - stoppedMs;
     });
@@ -118,68 +64,23 @@ export class NameHistory implements AsyncDisposable {
   /** The events of a directory in a range of parts, by name, and then oldest first. */
   async *eventsIn(dir: number, first: number, last: number, only?: Buffer):
   AsyncGenerator<NameEvent, undefined> {
-    const prefix = `${hex(dir)} ${only === undefined ? '' : `${only.toString('hex')} `}`;
-    for await (const event of this.index.scan(this.events, prefix, parseEvent)) {
-      if (event.part >= first && event.part <= last) yield event;
+    const isInRange = (part: number): boolean => part >= first && part <= last;
+    // The spans of a name are sorted by their start, but a deletion can be recorded late.
+    const events: NameEvent[] = [];
+    for await (const span of this.timeline.spansIn(dir, only)) {
+      const { name, ino, from, change, changedIn } = span;
+      if (events.length > 0 && events[0]?.name !== name) yield* events.splice(0).sort(oldestFirst);
+
+      const entry = (): Entry => entryOf(span);
+      if (span.isNew && isInRange(from)) {
+        events.push({ name, part: from, kind: 'added', ino, entry });
+      }
+      if (change !== 'none' && isInRange(changedIn)) {
+        events.push({ name, part: changedIn, kind: change, ino, entry });
+      }
     }
+    yield* events.sort(oldestFirst);
     return undefined;
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.events.close();
-    await this.index.close();
-  }
-
-  private async readParts(store: PartStore, byInode: Sorter, o: SearchOptions): Promise<void> {
-    for (const [i, listed] of this.parts.entries()) {
-      const part = await store.read(listed, ({ message }) => { o.warn(message); });
-      const start = part?.header.previous === null ? i : this.chainStarts.at(-1) ?? 0;
-      this.chainStarts.push(start);
-      this.deferred.push(part === null ? this.deferred.at(-1) : part.header.deferred);
-      try {
-        for (const lines of part?.batches() ?? []) {
-          for (const line of lines) {
-            const key = [start, inoOfLine(line) ?? 0, i, byInode.count].map((n) => hex(n)).join('');
-            if (byInode.add(key + line)) await byInode.spill();
-          }
-        }
-      } catch (e) {
-        if (asScoutfsError(e).code !== 'BAD_CATALOGUE') throw e;
-        o.warn(`catalogue part ${listed.number}: ${asScoutfsError(e).message}`);
-      }
-      o.progress?.(i + 1, this.parts.length);
-    }
-  }
-
-  private async findEvents(byInode: Sorter, byName: Sorter): Promise<void> {
-    let last = { key: '', text: '', inode: null as InodeLine | null };
-    for await (const lines of byInode.sorted()) {
-      for (const line of lines) {
-        const [key, text] = [line.slice(0, 2 * DIGITS), line.slice(4 * DIGITS)];
-        if (key === last.key && text === last.text) continue;
-        const part = parseInt(line.slice(2 * DIGITS, 3 * DIGITS), 16);
-        const [before, inode] = [key === last.key ? last.inode : null, decoded(text)];
-        last = { key, text, inode };
-        // The oldest base lists inodes that are not new.
-        const startMs = this.parts[this.chainStarts[part] ?? 0]?.timeMs ?? 0;
-        if (before === null && (inode?.ctime ?? 0n) / 1_000_000n < startMs) continue;
-        for (const event of eventsBetween(before, inode, part)) {
-          if (byName.add(event)) await byName.spill();
-        }
-      }
-    }
-  }
-
-  private async keep(byName: Sorter): Promise<void> {
-    const { events, index } = this;
-    for await (const lines of byName.sorted()) {
-      for (const line of lines) {
-        if (index.add(line.slice(0, line.indexOf('{')), events.size)) await index.flush();
-        if (events.add(line)) await events.flush();
-      }
-    }
-    await events.flush();
-    await index.flush();
   }
 }
 
@@ -224,9 +125,9 @@ export class RemovedTree implements Namespace {
   private readonly renamed = new InoBitmap();
 
   private constructor(private readonly history: NameHistory, private readonly snapshot: Namespace) {
-    const { parts, chainStarts } = history;
+    const { parts, chainStarts } = history.timeline;
     this.chain = snapshot.chain;
-    this.end = parts.findIndex(({ id }) => id === snapshot.chain.head.id) + 1;
+    this.end = parts.findLastIndex(({ id }) => id <= snapshot.chain.head.id) + 1;
     this.start = chainStarts[this.end - 1] ?? 0;
     this.last = chainStarts[this.end] === this.start ? this.end : this.end - 1;
   }
@@ -251,7 +152,7 @@ export class RemovedTree implements Namespace {
 
   /** The last part before the removal began. */
   get before(): ListedPart {
-    return this.history.parts[this.start - 1] ?? this.chain.head;
+    return this.history.timeline.parts[this.start - 1] ?? this.chain.head;
   }
 
   async *children(dir: number): AsyncGenerator<Entry, void, undefined> {

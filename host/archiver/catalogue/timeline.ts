@@ -31,8 +31,8 @@ import { SparseIndex } from '../spill/sparse_index.js';
 
 type Path = readonly Buffer[];
 
-/** Stored as `DIR NAME FROM POSITION TO ENDING DIRECTORY NLINK JSON`. */
-interface Span {
+/** Stored as `DIR NAME FROM POSITION TO ENDING DIRECTORY NLINK INO NEW CHANGE NEXT JSON`. */
+export interface Span {
   /** Hexadecimal. */
   name: string;
   /** Indexes in `parts`; `to` is exclusive. */
@@ -43,6 +43,16 @@ interface Span {
   /** The inode number of a directory; 0 for other types. */
   directory: number;
   nlink: number;
+  ino: number;
+  /** The inode has got this name in part `from`. */
+  isNew: boolean;
+  /**
+   * What the inode's next line in the chain does to the name. Unlike `ending`, it is never inferred
+   * from a base. `modified`: the mtime of a directory has changed.
+   */
+  change: 'none' | 'modified' | 'deleted' | 'moved';
+  /** With a change: the index of the part with that line. */
+  changedIn: number;
   json: string;
 }
 
@@ -52,18 +62,28 @@ interface Line {
   part: number;
   position: string;
   inode: InodeLine | null;
-  places: Set<string>;
+  json: string;
+  places: ReadonlySet<string>;
+  /** The places that are not new in this line. */
+  formerPlaces: ReadonlySet<string>;
 }
+
+const NO_PLACES: ReadonlySet<string> = new Set();
 
 function parseSpan(line: string): Span {
   const json = line.indexOf('{');
-  const [, name = '', from = '', , to, ending, directory, nlink] = line.slice(0, json).split(' ');
+  const [, name = '', from = '', , to, ending, directory, nlink, ino, isNew, change, next] =
+    line.slice(0, json).split(' ');
   return { name, from: parseInt(from, 16), to: Number(to), ending: ending as Span['ending'],
-    directory: Number(directory), nlink: Number(nlink), json: line.slice(json) };
+    directory: Number(directory), nlink: Number(nlink), ino: Number(ino), isNew: isNew === '1',
+    change: change as Span['change'], changedIn: Number(next), json: line.slice(json) };
 }
 
-const entryOf = ({ name, nlink, json }: Span): Entry =>
-  ({ name: Buffer.from(name, 'hex'), nlink, inode: decoded(json) as InodeLine });
+export function entryOf({ name, nlink, json }: Span): Entry {
+  const inode = decoded(json) as InodeLine;
+  inode.links = [];
+  return { name: Buffer.from(name, 'hex'), nlink, inode };
+}
 
 /** The root has an empty name in directory 0. A directory has one name, so there is no cycle. */
 function placesOf(inode: InodeLine): string[] {
@@ -148,9 +168,9 @@ export class Timeline implements AsyncDisposable {
   readonly parts: ListedPart[] = [];
   /** Whether every listed part and each of its lines was readable. */
   isComplete = true;
-  private readonly headers: PartHeader[] = [];
+  readonly headers: PartHeader[] = [];
   /** For each part, the index of the first of its chain. A rebuild reuses inode numbers. */
-  private readonly chainStarts: number[] = [];
+  readonly chainStarts: number[] = [];
   /** For each part, the index of the first one for which its lines no longer count. */
   private readonly expiries: number[] = [];
   /** From the root along the path of the last lookup. */
@@ -198,12 +218,17 @@ export class Timeline implements AsyncDisposable {
   /** In the order of the names' bytes. */
   async *children(parent: PathHistory, only?: Buffer):
   AsyncGenerator<PathHistory, void, undefined> {
-    const suffix = only === undefined ? '' : `${only.toString('hex')} `;
-    const scans = parent.directories.map(([dir]) => this.scan(`${hex(dir)} ${suffix}`));
+    const scans = parent.directories.map(([dir]) => this.spansIn(dir, only));
     for await (const groups of joinSorted(scans, (span) => span.name)) {
       const child = parent.child(groups);
       if (child !== null) yield child;
     }
+  }
+
+  /** The spans of the names in one directory inode, by name and then oldest first. */
+  spansIn(dir: number, only?: Buffer): AsyncGenerator<Span, void, undefined> {
+    const suffix = only === undefined ? '' : `${only.toString('hex')} `;
+    return this.index.scan(this.spans, `${hex(dir)} ${suffix}`, parseSpan);
   }
 
   /** What a snapshot of the part would have. Null if its chain has gaps or unconfirmed parts. */
@@ -213,9 +238,8 @@ export class Timeline implements AsyncDisposable {
     return chain && {
       chain,
       root: this.recent[0]?.entryAt(i).inode ?? null,
-      children: (dir) => this.entriesAt(i, `${hex(dir)} `),
-      lookup: async ([name], dir) =>
-        (await this.entriesAt(i, `${hex(dir)} ${name.toString('hex')} `).next()).value ?? null,
+      children: (dir) => this.entriesAt(i, dir),
+      lookup: async ([name], dir) => (await this.entriesAt(i, dir, name).next()).value ?? null,
     };
   }
 
@@ -248,21 +272,18 @@ export class Timeline implements AsyncDisposable {
 
   private async lastPopulated(spans: readonly Span[]): Promise<Span | null> {
     for (const span of directorySpans(spans).reverse()) {
-      for await (const { from } of this.scan(`${hex(span.directory)} `)) {
+      for await (const { from } of this.spansIn(span.directory)) {
         if (from < span.to && from >= (this.chainStarts[span.from] ?? 0)) return span;
       }
     }
     return null;
   }
 
-  private scan(prefix: string): AsyncGenerator<Span, void, undefined> {
-    return this.index.scan(this.spans, prefix, parseSpan);
-  }
-
   /** Of several lines that claim a name, the latest gets it. */
-  private async *entriesAt(part: number, prefix: string): AsyncGenerator<Entry, void, undefined> {
+  private async *entriesAt(part: number, dir: number, only?: Buffer):
+  AsyncGenerator<Entry, void, undefined> {
     let last: Span | undefined;
-    for await (const span of this.scan(prefix)) {
+    for await (const span of this.spansIn(dir, only)) {
       if (part < span.from || part >= span.to) continue;
       if (last !== undefined && last.name !== span.name) yield entryOf(last);
       last = span;
@@ -315,26 +336,47 @@ export class Timeline implements AsyncDisposable {
     this.expiries.reverse();
   }
 
-  private parseLine(text: string): Line {
-    const field = (n: number): string => text.slice(n * DIGITS, (n + 1) * DIGITS);
-    const part = parseInt(field(1), 16);
-    let inode: InodeLine | null = null;
+  /** Null for a deletion or an invalid line. */
+  private decode(json: string, part: number): InodeLine | null {
     try {
-      const line = decodeLine(text.slice(3 * DIGITS));
-      if (!('deleted' in line)) inode = line;
+      const line = decodeLine(json);
+      return 'deleted' in line ? null : line;
     } catch (e) {
       const { code, message } = asScoutfsError(e);
       if (code !== 'BAD_CATALOGUE') throw e;
       this.reportInvalid(part, message);
+      return null;
     }
-    return { ino: parseInt(field(0), 16), part, position: field(2), inode,
-      places: new Set(inode && placesOf(inode)) };
+  }
+
+  /** @param last the line before it in the order of inodes */
+  private parseLine(text: string, last: Line | null): Line {
+    const field = (n: number): string => text.slice(n * DIGITS, (n + 1) * DIGITS);
+    const ino = parseInt(field(0), 16);
+    const part = parseInt(field(1), 16);
+    const json = text.slice(3 * DIGITS);
+
+    // Each base repeats the lines of the unchanged inodes.
+    const isRepeated = last?.json === json && last.inode !== null;
+    const inode = isRepeated ? last.inode : this.decode(json, part);
+    const places = isRepeated ? last.places : new Set(inode && placesOf(inode));
+
+    const chainStart = this.chainStarts[part] ?? 0;
+    let formerPlaces = NO_PLACES;
+    if (last?.ino === ino && last.inode !== null && last.part >= chainStart) {
+      formerPlaces = last.places;
+    } else if ((inode?.ctime ?? 0n) / 1_000_000n < (this.parts[chainStart]?.timeMs ?? 0)) {
+      // The oldest base lists inodes that are not new.
+      formerPlaces = places;
+    }
+    return { ino, part, position: field(2), inode, json, places, formerPlaces };
   }
 
   private async findSpans(byInode: Sorter, byName: Sorter): Promise<void> {
-    let last: Line | null = null;
+    let last = null as Line | null;
     for await (const texts of byInode.sorted()) {
-      for (const line of texts.map((text) => this.parseLine(text))) {
+      for (const text of texts) {
+        const line = this.parseLine(text, last);
         if (last !== null) await this.addSpans(last, line.ino === last.ino ? line : null, byName);
         last = line;
       }
@@ -343,19 +385,31 @@ export class Timeline implements AsyncDisposable {
   }
 
   /** @param next the next line with the same inode number */
-  private async addSpans({ part, position, inode, places }: Line, next: Line | null,
-    byName: Sorter): Promise<void> {
+  private async addSpans(line: Line, next: Line | null, byName: Sorter): Promise<void> {
+    const { part, position, inode, places } = line;
     if (inode === null) return;
+    const directory = typeOf(inode) === 'directory' ? inode.ino : 0;
+    const nlink = inode.links.length;
+    // With all links in each span, the size would be quadratic in their number.
+    const json = nlink === 1 ? line.json : encodeLine({ ...inode, links: [] });
+
     const to = Math.min(next?.part ?? Infinity, this.expiries[part] ?? 0);
     const isContinued = next?.part === to && next.inode?.crtime === inode.crtime;
-    const later = isContinued ? next.places : new Set<string>();
-    const lost = [...later].some((place) => !places.has(place)) ? 'moved' : 'deleted';
-    const rest = `${typeOf(inode) === 'directory' ? inode.ino : 0} ${inode.links.length} ${
-      encodeLine({ ...inode, links: [] })}`;
+    const isInChain = next !== null && this.chainStarts[next.part] === this.chainStarts[part];
+    const later = next?.places ?? NO_PLACES;
+    const ifLost = [...later].some((place) => !places.has(place)) ? 'moved' : 'deleted';
+    const ifKept = directory !== 0 && inode.mtime !== next?.inode?.mtime ? 'modified' : 'none';
+
     for (const place of places) {
-      const ending = later.has(place) || to === this.parts.length ? 'kept' : lost;
+      let ending: Span['ending'] = to === this.parts.length ? 'kept' : 'deleted';
+      if (isContinued) ending = later.has(place) ? 'kept' : ifLost;
+      let change: Span['change'] = 'none';
+      if (isInChain) change = later.has(place) ? ifKept : ifLost;
+      const isNew = !line.formerPlaces.has(place);
+
       // A template would keep each piece as a string of its own, at several times the memory.
-      const span = [place, hex(part), position, to, ending, rest].join(' ');
+      const span = [place, hex(part), position, to, ending, directory, nlink, inode.ino,
+        Number(isNew), change, next?.part ?? 0, json].join(' ');
       if (byName.add(span)) await byName.spill();
     }
   }
@@ -371,7 +425,7 @@ export class Timeline implements AsyncDisposable {
     await spans.flush();
     await index.flush();
     const roots: Span[] = [];
-    for await (const span of this.scan(`${hex(0)} `)) roots.push(span);
+    for await (const span of this.spansIn(0)) roots.push(span);
     if (roots.length === 0) return;
     // The root exists even in a part that lacks its line.
     this.recent.push(new PathHistory(null, roots.map((span, i) => ({ ...span, ending: 'kept',

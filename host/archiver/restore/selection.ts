@@ -2,7 +2,7 @@
  * The paths that `restore` was given, merged into one tree with their ancestors.
  *
  * A path is looked up in the snapshot. Without `atMs`, the paths that it lacks are searched in the
- * history, all in one pass. Only a deleted directory needs another snapshot, the last with it,
+ * history, all in one pass. Only a deleted directory needs a timeline: the last state with it,
  * and the names that its removal had taken by then (`catalogue/removal.ts`).
  *
  * Invariants
@@ -52,8 +52,6 @@ export const endsInSlash = (path: string): boolean => /\/\.?$/.test(path);
 
 const TYPE_CONFLICT = 'another of the paths needs one of its names for another type of file';
 
-/** For directories that were deleted in more parts, one timeline is cheaper than snapshots. */
-const SNAPSHOTS_MAX = 2;
 /** Without a timeline, each path is resolved once for each part. This many take about a second. */
 const RESOLUTIONS_MAX = 500_000;
 
@@ -96,7 +94,6 @@ export class Selection implements AsyncDisposable {
   /** Those that were loaded for deleted directories. */
   private readonly snapshots: Snapshot[] = [];
   private readonly views = new Map<ListedPart, SnapshotView>();
-  private history: NameHistory | null = null;
   private timeline: Timeline | null = null;
   /** By part id: the oldest predecessor that `isOneChain` has reached; null if none is known. */
   private readonly ancestors = new Map<string, string | null>();
@@ -224,7 +221,6 @@ export class Selection implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     for (const snapshot of this.snapshots) await snapshot.close();
     await this.links[Symbol.asyncDispose]();
-    await this.history?.[Symbol.asyncDispose]();
     await this.timeline?.[Symbol.asyncDispose]();
   }
 
@@ -353,9 +349,8 @@ export class Selection implements AsyncDisposable {
   }
 
   private async snapshotAt(part: ListedPart): Promise<SnapshotView> {
-    if (!this.views.has(part) && this.snapshots.length >= SNAPSHOTS_MAX) await this.loadTimeline();
-    let view = this.views.get(part) ?? this.timeline?.viewAt(part);
-    if (view == null) {
+    let view = this.views.get(part) ?? (await this.loadTimeline()).viewAt(part);
+    if (view === null) {
       const snapshot = await this.recovery.load(part.id);
       this.snapshots.push(snapshot);
       view = snapshot;
@@ -377,11 +372,13 @@ export class Selection implements AsyncDisposable {
   }
 
   private async addRemoved(path: Path, entries: readonly Entry[], part: ListedPart): Promise<void> {
-    const { store, search, effects: { clock, scratch } } = this.recovery;
-    const [snapshot, entry] = [await this.snapshotAt(part), entries.at(-1) as Entry];
-    this.history ??= await NameHistory.load(store, scratch, search);
+    const { clock } = this.recovery.effects;
+    const history = new NameHistory(await this.loadTimeline());
+    const snapshot = await this.snapshotAt(part);
+    const entry = entries.at(-1) as Entry;
+
     const inos = entries.map(({ inode }) => inode.ino);
-    const tree = await RemovedTree.of(this.history, snapshot, inos, nowMs(clock));
+    const tree = await RemovedTree.of(history, snapshot, inos, nowMs(clock));
     const top = await tree.top(entries.at(-2)?.inode.ino ?? ROOT_INO, entry);
     this.removed.set(path, tree);
     const lines = [snapshot.root ?? [], entries.map(({ inode }) => inode)].flat();

@@ -203,12 +203,12 @@ async function droppedNames(store: PartStore): Promise<string[]> {
 }
 
 onEachSample('the events of names are the differences between successive lines', async (s) => {
-  const history = await NameHistory.load(s.store, memoryScratch, OPTIONS);
+  const history = new NameHistory(s.timeline);
   const found: string[] = [];
   for (let dir = 1; dir < 100; dir++) {
     for await (const { name, part, kind, ino } of history.eventsIn(dir, 0, Infinity)) {
       if (kind !== 'deleted' && kind !== 'moved') continue;
-      found.push(`${dir}/${name} ${history.parts[part]?.number} ${kind} ${ino}`);
+      found.push(`${dir}/${name} ${s.timeline.parts[part]?.number} ${kind} ${ino}`);
     }
   }
   assert.deepEqual(found.sort(), (await droppedNames(s.store)).sort());
