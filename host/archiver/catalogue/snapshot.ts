@@ -3,7 +3,7 @@
  *
  *   parts --sort by inode, keep the latest line--> inodes --sort by directory and name--> entries
  *
- * Memory holds two bits per directory and the top level of `sparse_index.ts`.
+ * Memory holds two bits per directory and the top level of `spill/sparse_index.ts`.
  *
  * Parts are not atomic snapshots and may be corrupt, so links need not form a tree. Invariants:
  *   - every name that is returned is one safe path component and is unique in its directory
@@ -13,6 +13,10 @@
  */
 import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import {
+  LineFile, SORTABLE_DIGITS as HEX_DIGITS, Sorter, sortable as hex,
+} from '../spill/sorter.js';
+import { SpillTable } from '../spill/spill_table.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Chain, ChainOptions } from './chain.js';
 import { readChain } from './chain.js';
@@ -20,10 +24,6 @@ import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
 import type { PartStore } from './part_store.js';
-import {
-  LineFile, SORTABLE_DIGITS as HEX_DIGITS, Sorter, sortable as hex,
-} from '../spill/sorter.js';
-import { SparseIndex } from '../spill/sparse_index.js';
 import { validLines } from './replay.js';
 
 const STRAY_NAME_BYTES = 200;
@@ -58,6 +58,11 @@ function parseEntry(line: string): Entry {
   return { name: Buffer.from(name, 'hex'), nlink: Number(nlink), inode };
 }
 
+const dirOf = (line: string): number => parseInt(line.slice(0, HEX_DIGITS), 16);
+
+/** `DIR NAME `, with the space that ends the name. */
+const placeOf = (line: string): string => line.slice(0, line.indexOf(' ', HEX_DIGITS + 1) + 1);
+
 /** `INO` or `INO-NAME`, for an entry that cannot have its own name. */
 function asStray(entry: Entry): Entry {
   const suffix = isSafeName(entry.name) && entry.name.length <= STRAY_NAME_BYTES
@@ -72,48 +77,39 @@ export class Snapshot {
   size = 0;
   /** Lines of verified parts that could not be decoded. */
   invalidLines = 0;
-  private readonly entries: LineFile;
+  private readonly entries: SpillTable;
   private readonly unplaced: LineFile;
-  private readonly index: SparseIndex;
   private readonly directories = new InoBitmap();
 
   private constructor(private readonly o: SnapshotOptions) {
-    this.entries = new LineFile(o.scratch);
+    this.entries = SpillTable.onDisk(o.scratch, placeOf);
     this.unplaced = new LineFile(o.scratch);
-    this.index = new SparseIndex(o.scratch);
   }
 
   /** The caller must check `chain.gaps` and `invalidLines`. @throws as `readChain` does */
   static async load(store: PartStore, o: SnapshotOptions): Promise<Snapshot> {
     const snapshot = new Snapshot(o);
-    const [byInode, byName] = [new Sorter(o.scratch), new Sorter(o.scratch)];
+    await using byInode = new Sorter(o.scratch);
     try {
       await snapshot.readParts(store, byInode);
-      await snapshot.keepLatest(byInode, byName);
+      await snapshot.keepLatest(byInode);
       await byInode.close();
-      await snapshot.writeEntries(byName);
+      await snapshot.placeEntries();
       return snapshot;
     } catch (e) {
       await snapshot.close();
       throw e;
-    } finally {
-      await byInode.close();
-      await byName.close();
     }
   }
 
   /** In the order of the names' bytes. */
   children(dir: number): AsyncGenerator<Entry, void, undefined> {
-    return this.index.scan(this.entries, hex(dir), parseEntry);
+    return this.entries.scanAs(hex(dir), parseEntry);
   }
 
   /** Every name that is in a known directory, with the inode number of that directory. */
-  async *placed(): AsyncGenerator<Entry & { dir: number }, void, undefined> {
-    for await (const lines of this.entries.read()) {
-      for (const line of lines) {
-        yield { dir: parseInt(line.slice(0, HEX_DIGITS), 16), ...parseEntry(line) };
-      }
-    }
+  placed(): AsyncGenerator<Entry & { dir: number }, void, undefined> {
+    return this.entries.scanAs('', (line) => ({ dir: dirOf(line), ...parseEntry(line) }));
   }
 
   /** The entry at a path below a directory; null if there is none. Symlinks are not followed. */
@@ -121,7 +117,7 @@ export class Snapshot {
     const [name, ...rest] = path;
     if (name === undefined) return null;
     const prefix = `${hex(dir)} ${name.toString('hex')} `;
-    const { value: entry } = await this.index.scan(this.entries, prefix, parseEntry).next();
+    const { value: entry } = await this.entries.scanAs(prefix, parseEntry).next();
     if (entry === undefined) return null;
     return rest.length === 0 ? entry : this.lookup(rest, entry.inode.ino);
   }
@@ -142,19 +138,16 @@ export class Snapshot {
       for (const line of lines) yield asStray(parseEntry(line));
     }
     if (visited.size >= this.directories.size) return;
-    for await (const lines of this.entries.read()) {
-      for (const entry of lines.map(parseEntry)) {
-        if (typeOf(entry.inode) === 'directory' && !visited.has(entry.inode.ino)) {
-          yield asStray(entry);
-        }
+    for await (const entry of this.entries.scanAs('', parseEntry)) {
+      if (typeOf(entry.inode) === 'directory' && !visited.has(entry.inode.ino)) {
+        yield asStray(entry);
       }
     }
   }
 
   async close(): Promise<void> {
-    await this.entries.close();
+    await this.entries[Symbol.asyncDispose]();
     await this.unplaced.close();
-    await this.index.close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -193,7 +186,7 @@ export class Snapshot {
     });
   }
 
-  private async keepLatest(byInode: Sorter, byName: Sorter): Promise<void> {
+  private async keepLatest(byInode: Sorter): Promise<void> {
     let [previous, done] = ['', 0];
     for await (const lines of byInode.sorted()) {
       for (const line of lines) {
@@ -208,9 +201,7 @@ export class Snapshot {
         }
         previous = ino;
         if ('deleted' in inode) continue;
-        for (const entry of this.entriesOf(inode, line)) {
-          if (byName.add(entry)) await byName.spill();
-        }
+        await this.entries.addAll(this.entriesOf(inode, line));
       }
       this.o.progress?.('merging', done += lines.length, byInode.count, 'lines');
     }
@@ -236,23 +227,24 @@ export class Snapshot {
     }
   }
 
-  private async writeEntries(byName: Sorter): Promise<void> {
-    this.directories.add(ROOT_INO);
+  /** Moves the entries without a known directory or a name of their own to `unplaced`. */
+  private async placeEntries(): Promise<void> {
+    const { directories, entries, unplaced } = this;
+    directories.add(ROOT_INO);
+
     let previous = '';
-    for await (const lines of byName.sorted()) {
+    await entries.seal(async (lines) => {
+      const placed: string[] = [];
       for (const line of lines) {
-        const dir = line.slice(0, HEX_DIGITS);
-        const place = line.slice(0, line.indexOf(' ', HEX_DIGITS + 1));
-        const isPlaced = place !== previous && this.directories.has(parseInt(dir, 16));
+        const place = placeOf(line);
+        if (place !== previous && directories.has(dirOf(line))) placed.push(line);
+        else if (unplaced.add(line)) await unplaced.flush();
         previous = place;
-        if (isPlaced && this.index.add(`${place} `, this.entries.size)) await this.index.flush();
-        const file = isPlaced ? this.entries : this.unplaced;
-        if (file.add(line)) await file.flush();
       }
-      this.o.progress?.('sorting', this.size += lines.length, byName.count, 'names');
-    }
-    await this.entries.flush();
-    await this.unplaced.flush();
-    await this.index.flush();
+      this.size += lines.length;
+      this.o.progress?.('sorting', this.size, entries.count, 'names');
+      return placed;
+    });
+    await unplaced.flush();
   }
 }

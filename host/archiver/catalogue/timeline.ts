@@ -14,6 +14,8 @@ import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { groupBy } from '../../util/async.js';
 import { joinSorted } from '../../util/join.js';
+import { SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from '../spill/sorter.js';
+import { SpillTable } from '../spill/spill_table.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Chain } from './chain.js';
 import type { SearchOptions } from './earlier.js';
@@ -26,8 +28,6 @@ import { numberOfId } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { replay, validLines } from './replay.js';
 import type { Entry, SnapshotView } from './snapshot.js';
-import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from '../spill/sorter.js';
-import { SparseIndex } from '../spill/sparse_index.js';
 
 type Path = readonly Buffer[];
 
@@ -175,31 +175,23 @@ export class Timeline implements AsyncDisposable {
   private readonly expiries: number[] = [];
   /** From the root along the path of the last lookup. */
   private readonly recent: PathHistory[] = [];
-  private readonly spans: LineFile;
-  private readonly index: SparseIndex;
+  private readonly spans: SpillTable;
 
   private constructor(scratch: Scratch, private readonly o: SearchOptions) {
-    this.spans = new LineFile(scratch);
-    this.index = new SparseIndex(scratch);
+    this.spans = SpillTable.onDisk(scratch, (line) => line.slice(0, line.indexOf('{')));
   }
 
   static async load(store: PartStore, scratch: Scratch, o: SearchOptions): Promise<Timeline> {
     const timeline = new Timeline(scratch, o);
-    const [byInode, byName] = [new Sorter(scratch), new Sorter(scratch)];
-    try {
+    await using byInode = new Sorter(scratch);
+    await timeline.spans.filledBy(async () => {
       await timeline.readParts(store, byInode);
       timeline.findExpiries();
-      await timeline.findSpans(byInode, byName);
+      await timeline.findSpans(byInode);
       await byInode.close();
-      await timeline.keep(byName);
-      return timeline;
-    } catch (e) {
-      await timeline[Symbol.asyncDispose]();
-      throw e;
-    } finally {
-      await byInode.close();
-      await byName.close();
-    }
+      await timeline.findRoot();
+    });
+    return timeline;
   }
 
   /** Null for a path that no part has. Calls must not overlap; sorted paths are the fastest. */
@@ -228,7 +220,7 @@ export class Timeline implements AsyncDisposable {
   /** The spans of the names in one directory inode, by name and then oldest first. */
   spansIn(dir: number, only?: Buffer): AsyncGenerator<Span, void, undefined> {
     const suffix = only === undefined ? '' : `${only.toString('hex')} `;
-    return this.index.scan(this.spans, `${hex(dir)} ${suffix}`, parseSpan);
+    return this.spans.scanAs(`${hex(dir)} ${suffix}`, parseSpan);
   }
 
   /** What a snapshot of the part would have. Null if its chain has gaps or unconfirmed parts. */
@@ -266,8 +258,7 @@ export class Timeline implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.spans.close();
-    await this.index.close();
+    await this.spans[Symbol.asyncDispose]();
   }
 
   private async lastPopulated(spans: readonly Span[]): Promise<Span | null> {
@@ -372,20 +363,21 @@ export class Timeline implements AsyncDisposable {
     return { ino, part, position: field(2), inode, json, places, formerPlaces };
   }
 
-  private async findSpans(byInode: Sorter, byName: Sorter): Promise<void> {
+  private async findSpans(byInode: Sorter): Promise<void> {
     let last = null as Line | null;
     for await (const texts of byInode.sorted()) {
       for (const text of texts) {
         const line = this.parseLine(text, last);
-        if (last !== null) await this.addSpans(last, line.ino === last.ino ? line : null, byName);
+        const next = line.ino === last?.ino ? line : null;
+        if (last !== null) await this.spans.addAll(this.spansOf(last, next));
         last = line;
       }
     }
-    if (last !== null) await this.addSpans(last, null, byName);
+    if (last !== null) await this.spans.addAll(this.spansOf(last, null));
   }
 
   /** @param next the next line with the same inode number */
-  private async addSpans(line: Line, next: Line | null, byName: Sorter): Promise<void> {
+  private *spansOf(line: Line, next: Line | null): Generator<string> {
     const { part, position, inode, places } = line;
     if (inode === null) return;
     const directory = typeOf(inode) === 'directory' ? inode.ino : 0;
@@ -408,22 +400,12 @@ export class Timeline implements AsyncDisposable {
       const isNew = !line.formerPlaces.has(place);
 
       // A template would keep each piece as a string of its own, at several times the memory.
-      const span = [place, hex(part), position, to, ending, directory, nlink, inode.ino,
+      yield [place, hex(part), position, to, ending, directory, nlink, inode.ino,
         Number(isNew), change, next?.part ?? 0, json].join(' ');
-      if (byName.add(span)) await byName.spill();
     }
   }
 
-  private async keep(byName: Sorter): Promise<void> {
-    const { spans, index } = this;
-    for await (const lines of byName.sorted()) {
-      for (const line of lines) {
-        if (index.add(line.slice(0, line.indexOf('{')), spans.size)) await index.flush();
-        if (spans.add(line)) await spans.flush();
-      }
-    }
-    await spans.flush();
-    await index.flush();
+  private async findRoot(): Promise<void> {
     const roots: Span[] = [];
     for await (const span of this.spansIn(0)) roots.push(span);
     if (roots.length === 0) return;

@@ -118,7 +118,7 @@ AsyncGenerator<string[], void, undefined> {
   }
 }
 
-export class Sorter {
+export class Sorter implements AsyncDisposable {
   count = 0;
   private lines: string[] = [];
   private chars = 0;
@@ -155,6 +155,10 @@ export class Sorter {
 
   async close(): Promise<void> {
     await this.file.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
   }
 
   private runs(): AsyncIterator<string[], void>[] {

@@ -88,18 +88,6 @@ export class SparseIndex {
     yield* indexed.read(first.end);
   }
 
-  /** The lines of the indexed file that have a prefix. */
-  async *scan<T>(indexed: LineFile, prefix: string, parse: (line: string) => T):
-  AsyncGenerator<T, void, undefined> {
-    for await (const lines of this.batchesFrom(indexed, prefix)) {
-      for (let i = firstFrom(lines, prefix); i < lines.length; i++) {
-        const line = lines[i] as string;
-        if (!line.startsWith(prefix)) return;
-        yield parse(line);
-      }
-    }
-  }
-
   close(): Promise<void> {
     this.batches.clear();
     return this.file.close();

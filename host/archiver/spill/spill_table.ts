@@ -2,8 +2,8 @@
  * A sorted table of text lines, which moves from memory to scratch files when it grows.
  *
  * Invariants
- *   - lines are added one at a time, and all of them before the first read
- *   - a small table creates no file, so a small archive needs no scratch space
+ *   - additions do not overlap, and all of them come before the first read
+ *   - a small table creates no file, unless it is `onDisk`
  *   - a table that has lost lines, by an error or by its disposal, never reads as empty
  */
 import type { Scratch } from '../../env/scratch.js';
@@ -27,17 +27,43 @@ export function containerPrefix(id: bigint): string {
 
 export const directoryPrefix = (dirNr: number): string => dirNr.toString(16).padStart(2, '0');
 
+interface Disk {
+  sorter: Sorter;
+  file: LineFile;
+  index: SparseIndex;
+}
+
+function newDisk(scratch: Scratch, runChars?: number): Disk {
+  return { sorter: new Sorter(scratch, runChars), file: new LineFile(scratch),
+    index: new SparseIndex(scratch) };
+}
+
+/** Gets all lines in ascending batches, and returns those that the table keeps. */
+type Filter = (lines: string[]) => Promise<string[]>;
+
 export class SpillTable implements AsyncDisposable {
   count = 0;
   private lines: string[] = [];
   private chars = 0;
-  private disk: { sorter: Sorter; file: LineFile; index: SparseIndex } | null = null;
+  private disk: Disk | null = null;
+  private keyOf: ((line: string) => string) | null = null;
   private sealed: Promise<void> | null = null;
   private isClosed = false;
   /** After a failure, every later call throws its error. */
   private spilled: Promise<void> | undefined;
 
   constructor(private readonly spill: Spill) {}
+
+  /**
+   * A table for a whole catalogue. It sorts in large runs, and keeps no lines in memory afterwards.
+   * @param keyOf the start of a line, as long as any prefix that is searched for it
+   */
+  static onDisk(scratch: Scratch, keyOf: (line: string) => string): SpillTable {
+    const table = new SpillTable({ scratch, chars: 0 });
+    table.disk = newDisk(scratch);
+    table.keyOf = keyOf;
+    return table;
+  }
 
   /** @returns this table; after an error of `fill` it is disposed of */
   async filledBy(fill: (table: this) => Promise<void>): Promise<this> {
@@ -51,34 +77,54 @@ export class SpillTable implements AsyncDisposable {
   }
 
   /** @param text has no newline */
-  async add(text: string): Promise<void> {
-    assert(this.sealed === null, 'a table is filled before it is read');
-    const { scratch, chars } = this.spill;
+  add(text: string): Promise<void> {
     // A slice of a string would keep all of that string in memory.
-    this.lines.push(Buffer.from(text).toString());
-    this.count++;
-    this.chars += text.length;
-    if (scratch === undefined || this.chars < chars) return;
-    const { sorter } = this.disk ??= { sorter: new Sorter(scratch, chars),
-      file: new LineFile(scratch), index: new SparseIndex(scratch) };
-    const lines = this.lines.splice(0);
-    await this.spilled;
-    for (const line of lines) if (sorter.add(line)) await (this.spilled = sorter.spill());
+    return this.addAll([Buffer.from(text).toString()]);
   }
 
-  /** The lines with a prefix, without it, in ascending order. */
-  async *scan(prefix: string): AsyncGenerator<string, void, undefined> {
-    assert(prefix.length <= PREFIX_CHARS_MAX, 'the index has enough of each line');
-    await (this.sealed ??= this.seal());
+  /** Unlike `add`, it does not copy the texts. */
+  async addAll(texts: Iterable<string>): Promise<void> {
+    assert(this.sealed === null, 'a table is filled before it is read');
+    const { scratch, chars } = this.spill;
+    if (this.spilled !== undefined) await this.spilled;
+    for (const text of texts) {
+      this.lines.push(text);
+      this.count++;
+      this.chars += text.length;
+      if (scratch === undefined || this.chars < chars) continue;
+
+      const { sorter } = this.disk ??= newDisk(scratch, chars);
+      for (const line of this.lines.splice(0)) {
+        if (sorter.add(line)) await (this.spilled = sorter.spill());
+      }
+    }
+  }
+
+  /** Sorts the table now, instead of at the first read, and drops the lines that `filter` omits. */
+  seal(filter: Filter): Promise<void> {
+    assert(this.sealed === null, 'a table is filtered before it is read');
+    return this.sealed = this.sort(filter);
+  }
+
+  /** The lines with a prefix, in ascending order. @param parse gets the whole line */
+  async *scanAs<T>(prefix: string, parse: (line: string) => T): AsyncGenerator<T, void, undefined> {
+    assert(this.keyOf !== null || prefix.length <= PREFIX_CHARS_MAX,
+      'the index has enough of each line');
+    await (this.sealed ??= this.sort());
     const { disk } = this;
     for await (const lines of disk?.index.batchesFrom(disk.file, prefix) ?? [this.lines]) {
       for (let i = firstFrom(lines, prefix); i < lines.length; i++) {
         const line = lines[i] as string;
         if (!line.startsWith(prefix)) return;
-        yield line.slice(prefix.length);
+        yield parse(line);
       }
     }
     assert(!this.isClosed, 'a table is not read after its disposal');
+  }
+
+  /** The lines with a prefix, without it, in ascending order. */
+  scan(prefix: string): AsyncGenerator<string, void, undefined> {
+    return this.scanAs(prefix, (line) => line.slice(prefix.length));
   }
 
   /** All lines in ascending order, and then disposes of the table. It needs no second file. */
@@ -96,14 +142,20 @@ export class SpillTable implements AsyncDisposable {
     await this.disk?.index.close();
   }
 
-  private async seal(): Promise<void> {
+  private async sort(filter?: Filter): Promise<void> {
     await this.spilled;
-    this.lines.sort();
-    if (this.disk === null || this.isClosed) return;
+    if (this.disk === null || this.isClosed) {
+      this.lines.sort();
+      if (filter !== undefined) this.lines = await filter(this.lines);
+      return;
+    }
+
     const { sorter, file, index } = this.disk;
     for await (const lines of sorter.sorted()) {
-      for (const line of lines) {
-        if (index.add(line.slice(0, PREFIX_CHARS_MAX), file.size)) await index.flush();
+      const kept = filter === undefined ? lines : await filter(lines);
+      for (const line of kept) {
+        const key = this.keyOf?.(line) ?? line.slice(0, PREFIX_CHARS_MAX);
+        if (index.add(key, file.size)) await index.flush();
         if (file.add(line)) await file.flush();
       }
     }
