@@ -6,6 +6,8 @@
  *
  * Invariant: `edges` ascends strictly; it holds each run's first number and the one after its last.
  */
+import { lowerBound } from '../../util/lower_bound.js';
+
 export class InoSet {
   static readonly EMPTY = new InoSet([]);
 
@@ -47,13 +49,7 @@ export class InoSet {
   }
 
   has(ino: number): boolean {
-    let [low, high] = [0, this.edges.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if ((this.edges[middle] ?? 0) <= ino) low = middle + 1;
-      else high = middle;
-    }
-    return low % 2 === 1;
+    return lowerBound(this.edges, (edge) => edge <= ino) % 2 === 1;
   }
 
   /** The differences between successive edges, in base 36. */

@@ -14,6 +14,7 @@ import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { groupBy } from '../../util/async.js';
 import { joinSorted } from '../../util/join.js';
+import { lowerBound } from '../../util/lower_bound.js';
 import { SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from '../spill/sorter.js';
 import { SpillTable } from '../spill/spill_table.js';
 import { typeOf } from '../volume/file_type.js';
@@ -137,13 +138,8 @@ export class PathHistory {
   entryAt(part: number): Entry {
     if (this.cached === null || part < this.cached.span.from || part >= this.cached.span.to) {
       // A directory has a span for almost every part, and is asked once for each path below it.
-      let [low, high] = [0, this.spans.length];
-      while (high - low > 1) {
-        const middle = (low + high) >>> 1;
-        if ((this.spans[middle] as Span).from <= part) low = middle;
-        else high = middle;
-      }
-      const span = this.spans[low] as Span;
+      const later = lowerBound(this.spans, ({ from }) => from <= part);
+      const span = this.spans[Math.max(0, later - 1)] as Span;
       this.cached = { span, entry: entryOf(span) };
     }
     return this.cached.entry;

@@ -9,6 +9,7 @@
  */
 import { createHash } from 'node:crypto';
 import type { Random } from '../../env/random.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import { PART_BYTES_MAX, PART_PREFIX, parsePartKey } from '../catalogue/part.js';
 import { recipientOf } from '../policy/age_keys.js';
 import type { Chunks, Range, Target } from '../targets/target.js';
@@ -49,7 +50,8 @@ AsyncGenerator<Uint8Array> {
 }
 
 export class SealedCatalogue {
-  private readonly opened = new Map<string, { payloadKey: Buffer; payloadBytes: number }>();
+  private readonly opened =
+    new BoundedCache<string, { payloadKey: Buffer; payloadBytes: number }>(OPEN_MAX);
 
   constructor(private readonly target: Target, private readonly keys: Keyring,
     private readonly archive: string, private readonly random: Random) {}
@@ -165,7 +167,6 @@ export class SealedCatalogue {
       payloadKey: await openSeal(this.keys, this.address(key), await this.header(key)),
       payloadBytes: (await this.target.stat(storedKey(key))).size - SEALED_HEADER_BYTES,
     };
-    if (this.opened.size >= OPEN_MAX) this.opened.clear();
     this.opened.set(key, { payloadKey, payloadBytes });
     if (range.offset + range.length > plainBytesOf(payloadBytes)) {
       throw undecodable('it is truncated');

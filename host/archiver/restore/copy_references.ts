@@ -12,6 +12,7 @@
  *     restored version even if the file goes before the next sweep.
  */
 import { encodeJson } from '../../observe/archive/stored.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { DEAD, countsForPolicy, isRetained, isUnused, ledgerPath, readLedger }
   from '../state/ledger.js';
@@ -34,7 +35,8 @@ interface Evidence {
 }
 
 export class Pins {
-  private readonly cache = new Map<bigint, { atMs: number; evidence: Promise<Evidence | null> }>();
+  private readonly cache =
+    new BoundedCache<bigint, { atMs: number; evidence: Promise<Evidence | null> }>(CACHED_CONTAINERS);
   private readonly keepMs: number;
   private readonly marginMs: number;
   private lastCommit: Promise<unknown> = Promise.resolve();
@@ -101,7 +103,6 @@ export class Pins {
     const [atMs, cached] = [this.ctx.clock.monotonicMs(), this.cache.get(id)];
     const validMs = Math.min(EVIDENCE_MS, this.marginMs / 10);
     if (cached !== undefined && atMs - cached.atMs < validMs) return cached.evidence;
-    if (this.cache.size >= CACHED_CONTAINERS) this.cache.clear();
     const evidence = this.load(id);
     this.cache.set(id, { atMs, evidence });
     return evidence;

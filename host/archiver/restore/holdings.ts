@@ -14,6 +14,7 @@
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { groupBy } from '../../util/async.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { SpillTable } from '../spill/spill_table.js';
 import { containerPrefix } from '../spill/spill_table.js';
@@ -88,7 +89,7 @@ const twinOf = (copy: Copy, { target, key }: ObjectId, cold: boolean): Copy =>
 export class Holdings {
   /** Set by `forBrowsing`. */
   private check: CopyCheck | null = null;
-  private readonly cache = new Map<bigint, Promise<Container>>();
+  private readonly cache = new BoundedCache<bigint, Promise<Container>>(CACHED_CONTAINERS);
   /** Containers with facts that cannot be loaded again. */
   private readonly pinned = new Map<bigint, Container>();
   private readonly listings = new Map<string, Promise<SpillTable | null>>();
@@ -291,10 +292,7 @@ export class Holdings {
   private container(id: bigint): Promise<Container> {
     const pinned = this.pinned.get(id);
     if (pinned !== undefined) return Promise.resolve(pinned);
-    if (this.cache.size >= CACHED_CONTAINERS) this.cache.clear();
-    const container = this.cache.get(id) ?? this.load(id);
-    this.cache.set(id, container);
-    return container;
+    return this.cache.getOrCompute(id, () => this.load(id));
   }
 
   private async load(id: bigint): Promise<Container> {

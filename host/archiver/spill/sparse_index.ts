@@ -5,6 +5,8 @@
  * own. Memory holds one key per page and a few pages: about 100,000 keys for 10^9 names.
  */
 import type { Scratch } from '../../env/scratch.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
+import { lowerBound } from '../../util/lower_bound.js';
 import { LineFile } from './sorter.js';
 
 const STEP_BYTES = 16 << 10;
@@ -19,33 +21,17 @@ interface Mark {
 
 /** The position of the last mark that sorts before a key, or else 0. */
 function before(marks: readonly Mark[], key: string): number {
-  let [low, high] = [0, marks.length];
-  while (high - low > 1) {
-    const middle = (low + high) >>> 1;
-    if ((marks[middle]?.key ?? '') < key) low = middle;
-    else high = middle;
-  }
-  return low;
-}
-
-/** The position of the first line that does not sort before `key`. */
-export function firstFrom(lines: readonly string[], key: string): number {
-  let [low, high] = [0, lines.length];
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if ((lines[middle] as string) < key) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return Math.max(0, lowerBound(marks, (mark) => mark.key < key) - 1);
 }
 
 export class SparseIndex {
   private readonly file: LineFile;
   /** The first key of each page, and its offset in `file`. */
   private readonly pages: Mark[] = [];
-  private readonly cache = new Map<number, Mark[]>();
+  private readonly cache = new BoundedCache<number, Mark[]>(CACHED_PAGES);
   /** The first lines at an offset of the indexed file, and where they end. */
-  private readonly batches = new Map<number, { lines: string[]; end: number }>();
+  private readonly batches =
+    new BoundedCache<number, { lines: string[]; end: number }>(CACHED_BATCHES);
   private lastOffset = -Infinity;
 
   constructor(scratch: Scratch, private readonly stepBytes = STEP_BYTES) {
@@ -81,7 +67,6 @@ export class SparseIndex {
     if (first === undefined) {
       const lines = (await indexed.read(start).next()).value ?? [];
       first = { lines, end: lines.reduce((at, line) => at + Buffer.byteLength(line) + 1, start) };
-      if (this.batches.size >= CACHED_BATCHES) this.batches.clear();
       this.batches.set(start, first);
     }
     yield first.lines;
@@ -103,7 +88,6 @@ export class SparseIndex {
         marks.push({ offset: parseInt(line, 10), key: line.slice(line.indexOf(' ') + 1) });
       }
     }
-    if (this.cache.size >= CACHED_PAGES) this.cache.clear();
     this.cache.set(number, marks);
     return marks;
   }

@@ -8,8 +8,9 @@
  */
 import type { Scratch } from '../../env/scratch.js';
 import { assert } from '../../observe/errors.js';
+import { lowerBound } from '../../util/lower_bound.js';
 import { LineFile, Sorter } from './sorter.js';
-import { SparseIndex, firstFrom } from './sparse_index.js';
+import { SparseIndex } from './sparse_index.js';
 
 const PREFIX_CHARS_MAX = 40;
 
@@ -113,7 +114,7 @@ export class SpillTable implements AsyncDisposable {
     await (this.sealed ??= this.sort());
     const { disk } = this;
     for await (const lines of disk?.index.batchesFrom(disk.file, prefix) ?? [this.lines]) {
-      for (let i = firstFrom(lines, prefix); i < lines.length; i++) {
+      for (let i = lowerBound(lines, (line) => line < prefix); i < lines.length; i++) {
         const line = lines[i] as string;
         if (!line.startsWith(prefix)) return;
         yield parse(line);

@@ -10,6 +10,7 @@
  */
 import { recycle } from '../../env/pipeline.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { lowerBound } from '../../util/lower_bound.js';
 import { totalLength } from '../format/segments.js';
 import { storedPieces } from '../state/piece_hashes.js';
 import type { FileRecord, RecordId, Segment } from '../state/record.js';
@@ -89,13 +90,7 @@ export function spanOf(ranges: readonly Range[]): Range {
 
 /** The parts of a range that lie in extents of one state. @param extents ascending */
 export function clip(extents: readonly Extent[], state: Extent['state'], range: Range): Range[] {
-  let first = 0;
-  for (let high = extents.length; first < high;) {
-    const middle = (first + high) >>> 1;
-    const { offset, length } = extents[middle] as Extent;
-    if (offset + length <= range.offset) first = middle + 1;
-    else high = middle;
-  }
+  let first = lowerBound(extents, ({ offset, length }) => offset + length <= range.offset);
   const [parts, end] = [[] as Range[], range.offset + range.length];
   for (let e = extents[first]; e !== undefined && e.offset < end; e = extents[++first]) {
     const offset = Math.max(e.offset, range.offset);

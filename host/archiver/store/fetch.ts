@@ -18,6 +18,7 @@ import type { StreamHash } from '../../env/pipeline.js';
 import { lengthOf, recycle } from '../../env/pipeline.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { backoffMs, forEachLimit, groupBy } from '../../util/async.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import type { Turn } from '../../util/semaphore.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { storedRange } from '../format/container_repack.js';
@@ -205,13 +206,13 @@ export class Fetcher {
   /** The reads that have not started yet. */
   private readonly queuedLedgers = new Map<bigint, Promise<Copies | null>>();
   private readonly ledgerReads = new Semaphore(LOOKUPS_PARALLEL);
-  private readonly thaws = new Map<string, { pollMs: number; nextMs: number }>();
+  private readonly thaws = new BoundedCache<string, { pollMs: number; nextMs: number }>(THAWS_MAX);
   private readonly thawPolls = new Map<string, Promise<string | null>>();
   /** Objects that a lifecycle rule has made cold, which their ledgers may not show yet. */
   private readonly turnedCold = new Set<string>();
   /** Since when each object has failed every read. */
-  private readonly failingMs = new Map<string, number>();
-  private readonly locations = new Map<string, Promise<string | null>>();
+  private readonly failingMs = new BoundedCache<string, number>(THAWS_MAX);
+  private readonly locations = new BoundedCache<string, Promise<string | null>>(THAWS_MAX);
 
   /** @param copiesOf called again after each copy: repacking may have replaced the object */
   constructor(private readonly d: FetchDeps,
@@ -270,13 +271,11 @@ export class Fetcher {
   /** For planning one job: the function caches ledgers. The fetch reports their errors. */
   tapeCopies(): TapeCopies {
     const { targets } = this.d;
-    const ledgers = new Map<bigint, Promise<Copies | null>>();
+    const ledgers = new BoundedCache<bigint, Promise<Copies | null>>(CACHED_LEDGERS);
     return async (segment) => {
       if (!targets.all.some(({ spec }) => spec.sequential)) return null;
-      if (ledgers.size >= CACHED_LEDGERS) ledgers.clear();
       const id = segment.container;
-      const ledger = ledgers.get(id) ?? this.readLedger(id).catch(() => null);
-      ledgers.set(id, ledger);
+      const ledger = ledgers.getOrCompute(id, () => this.readLedger(id).catch(() => null));
       const copy = this.firstCopy(await ledger, segment);
       return copy !== undefined && targets.get(copy.target).spec.sequential ? copy : null;
     };
@@ -382,7 +381,6 @@ export class Fetcher {
   private noteFailing(id: bigint, copy: Copy, error: unknown): void {
     const { d: { clock, tuning, unreadable }, failingMs } = this;
     const [object, nowMs] = [`${copy.target}:${copy.key}`, clock.monotonicMs()];
-    if (failingMs.size >= THAWS_MAX) failingMs.clear();
     const sinceMs = failingMs.get(object);
     if (sinceMs !== undefined && nowMs - sinceMs < tuning.thawPollMs) return;
     failingMs.set(object, nowMs);
@@ -462,7 +460,6 @@ export class Fetcher {
     const before = this.thaws.get(name);
     if (before !== undefined && clock.monotonicMs() < before.nextMs) return waiting;
     const pollMs = backoffMs(before?.pollMs ?? THAW_POLL_FIRST_MS / 2, 1, tuning.thawPollMs);
-    if (this.thaws.size >= THAWS_MAX) this.thaws.clear();
     try {
       const { state } = await this.queuesOf(target).lookups.run(() => target.io.stat(copy.key));
       if (state === 'warm') {
@@ -489,7 +486,6 @@ export class Fetcher {
   private async placeOf(target: PooledTarget, copy: Copy, offset: number, turn: Turn,
     position?: string): Promise<string> {
     const name = `${copy.target}:${copy.key}`;
-    if (this.locations.size >= THAWS_MAX) this.locations.clear();
     const location = position ?? this.locations.get(name) ??
       this.queuesOf(target).lookups.run(() => target.io.locate(copy.key), turn).catch(() => null);
     if (typeof location !== 'string') this.locations.set(name, location);

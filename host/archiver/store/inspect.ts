@@ -8,6 +8,7 @@
 import { piecesOf, truncated } from '../../env/pipeline.js';
 import { countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import { storedRange } from '../format/container_repack.js';
 import type { Placement } from '../policy/policy.js';
 import { isBusy, markBusy } from '../state/busy.js';
@@ -101,7 +102,8 @@ export async function inspect(ctx: Pick<Store, 'volume' | 'place'>, file: Inode,
 
 /** Saves reading the same ledger for each of its files. */
 export class LedgerCache {
-  private readonly entries = new Map<bigint, { atMs: number; ledger: Promise<Ledger | null> }>();
+  private readonly entries =
+    new BoundedCache<bigint, { atMs: number; ledger: Promise<Ledger | null> }>(LEDGER_CACHE_MAX);
 
   constructor(private readonly ctx: Pick<Store, 'volume' | 'clock'>) {}
 
@@ -112,7 +114,6 @@ export class LedgerCache {
       const ledger = await entry.ledger;
       if (ledger?.done === true) return ledger;
     }
-    if (this.entries.size >= LEDGER_CACHE_MAX) this.entries.clear();
     const ledger = readLedger(this.ctx.volume, id);
     this.entries.set(id, { atMs, ledger });
     return ledger;

@@ -18,6 +18,7 @@ import { gunzipSync, gzipSync } from 'node:zlib';
 import type { Random } from '../../../env/random.js';
 import type { Scratch, ScratchFile } from '../../../env/scratch.js';
 import { ScoutfsError } from '../../../observe/errors.js';
+import { lowerBound } from '../../../util/lower_bound.js';
 import type { Range } from '../../targets/target.js';
 import { LINE_BYTES_MAX } from '../line.js';
 import { PART_PREFIX } from '../part.js';
@@ -114,13 +115,7 @@ function inflate(block: Buffer): string {
 
 /** Whether a prefix matches any key from `low` to `high`. */
 function overlaps(prefixes: readonly string[], low: string, high: string): boolean {
-  let [from, to] = [0, prefixes.length];
-  while (from < to) {
-    const middle = (from + to) >>> 1;
-    if ((prefixes[middle] as string) <= high) from = middle + 1;
-    else to = middle;
-  }
-  const last = prefixes[from - 1];
+  const last = prefixes[lowerBound(prefixes, (prefix) => prefix <= high) - 1];
   return last !== undefined && (last >= low || low.startsWith(last));
 }
 

@@ -8,6 +8,7 @@
  */
 import type { Peer } from '../../../env/os/agent_socket.js';
 import { asScoutfsError } from '../../../observe/errors.js';
+import { BoundedCache } from '../../../util/bounded_cache.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { DEFAULT_TUNING } from '../../tuning.js';
 import { LivePermissions } from '../../users/permissions.js';
@@ -27,7 +28,7 @@ const CLOSED_DIRECTORY: Protection = { mode: 0o40000, uid: 0, gid: 0, acl: null 
 export class CurrentPermissions {
   private readonly batch: InodeBatch;
   private readonly directories: LivePermissions;
-  private readonly verdicts = new Map<string, Promise<number>>();
+  private readonly verdicts = new BoundedCache<string, Promise<number>>(CACHED_INODES);
 
   constructor(private readonly user: Peer, volume: Volume,
     private readonly root: TreeDirectory) {
@@ -41,12 +42,11 @@ export class CurrentPermissions {
    */
   rights(inode: InodeLine, path: readonly Buffer[]): Promise<number> {
     const key = [inode.ino, inode.crtime, ...path.map((name) => name.toString('latin1'))].join('/');
-    if (this.verdicts.size >= CACHED_INODES) this.verdicts.clear();
-    const verdict = this.verdicts.get(key) ?? Promise.all([this.ofInode(inode), this.at(path)])
-      .then(([rights, heir]) => (rights ?? ALL) &
-        (heir === null || typeOf(heir) !== typeOf(inode) ? ALL : rightsUnder(this.user, heir)));
-    this.verdicts.set(key, verdict);
-    return verdict;
+    return this.verdicts.getOrCompute(key, async () => {
+      const [rights, heir] = await Promise.all([this.ofInode(inode), this.at(path)]);
+      const hasHeir = heir !== null && typeOf(heir) === typeOf(inode);
+      return (rights ?? ALL) & (hasHeir ? rightsUnder(this.user, heir) : ALL);
+    });
   }
 
   /** @returns null if the path does not exist */

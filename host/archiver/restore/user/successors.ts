@@ -16,6 +16,8 @@
  */
 import { createHash } from 'node:crypto';
 import type { Peer } from '../../../env/os/agent_socket.js';
+import { BoundedCache } from '../../../util/bounded_cache.js';
+import { lowerBound } from '../../../util/lower_bound.js';
 import { decoded } from '../../catalogue/earlier.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
@@ -108,13 +110,8 @@ class Directories {
 
   private stateAt(ino: number, part: number): DirectoryState | undefined {
     const states = this.states.get(ino) ?? [];
-    let [low, high] = [0, states.length];
-    while (high - low > 1) {
-      const middle = (low + high) >>> 1;
-      if ((states[middle] as DirectoryState).part <= part) low = middle;
-      else high = middle;
-    }
-    return states[low];
+    const later = lowerBound(states, (state) => state.part <= part);
+    return states[Math.max(0, later - 1)];
   }
 }
 
@@ -125,7 +122,7 @@ export class Successors {
   private own: { chain: number; from: number } | null = null;
   /** The inodes that exist at the end of that chain. */
   private readonly existing = new InoBitmap();
-  private readonly verdicts = new Map<string, Promise<number>>();
+  private readonly verdicts = new BoundedCache<string, Promise<number>>(CACHED_LIVES);
 
   constructor(private readonly user: Peer,
     private readonly current: Pick<CurrentPermissions, 'ofInode' | 'ofSuccessor'>) {}
@@ -150,7 +147,7 @@ export class Successors {
     const { ino, crtime } = inode;
     if (this.table === null || ino === ROOT_INO || !isFollowed(inode)) return ALL;
     if (part >= (this.own?.from ?? Infinity) && this.existing.has(ino)) return ALL;
-    return await this.cached(`${ino} ${crtime} ${part}`, async () => {
+    return await this.verdicts.getOrCompute(`${ino} ${crtime} ${part}`, async () => {
       const lives = (await this.livesOf(ino))
         .filter((each) => each.crtime === String(crtime) && each.first <= part);
       // `adopt` catalogues a dump before the roll-forward deletes or replaces its outdated inodes.
@@ -275,7 +272,7 @@ export class Successors {
     let { rights } = life;
     for (const next of successors) {
       const key = `${next.chain}/${next.ino}/${next.first}`;
-      rights &= await this.cached(key, () => this.rightsOf(next));
+      rights &= await this.verdicts.getOrCompute(key, () => this.rightsOf(next));
     }
     if (life.isDeleted || successors.some(({ chain }) => chain > life.chain)) return rights;
     const crtime = BigInt(life.crtime);
@@ -288,12 +285,5 @@ export class Successors {
       if (live !== null) return rights & live;
     }
     return 0;
-  }
-
-  private cached(key: string, compute: () => Promise<number>): Promise<number> {
-    if (this.verdicts.size >= CACHED_LIVES) this.verdicts.clear();
-    const verdict = this.verdicts.get(key) ?? compute();
-    this.verdicts.set(key, verdict);
-    return verdict;
   }
 }
