@@ -3,7 +3,7 @@
  * Which version of a file's data is used is decided later, in `restore/versions.ts`.
  *
  * It reads all parts once, oldest first, and keeps only the inodes that have a name which occurs in
- * one of the paths.
+ * one of the paths. A `Timeline` gives the same answers, but sorts the whole history first.
  *
  * Invariant: as in a snapshot, a line counts only for the parts whose base includes it. The line
  * that deleted it may be in a part that has expired.
