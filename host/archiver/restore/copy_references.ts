@@ -34,9 +34,13 @@ interface Evidence {
   revival?: Promise<void>;
 }
 
+interface CachedEvidence {
+  atMs: number;
+  evidence: Promise<Evidence | null>;
+}
+
 export class Pins {
-  private readonly cache =
-    new BoundedCache<bigint, { atMs: number; evidence: Promise<Evidence | null> }>(CACHED_CONTAINERS);
+  private readonly cache = new BoundedCache<bigint, CachedEvidence>(CACHED_CONTAINERS);
   private readonly keepMs: number;
   private readonly marginMs: number;
   private lastCommit: Promise<unknown> = Promise.resolve();
