@@ -2,6 +2,7 @@
 import t from 'tap';
 import { checkPolicyChange, forgetTarget, storePolicy }
   from '../../host/archiver/commands/setup.js';
+import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import { permitWithoutChange } from '../../host/archiver/policy/permit.js';
 import { DEAD } from '../../host/archiver/state/ledger.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
@@ -17,6 +18,24 @@ void t.test('of two changes that each remove the other copy, only one is stored'
   await s.setPolicy(ONE);
   await t.rejects(s.with((ctx) => storePolicy(ctx, permit, [])), /stored a different policy/);
   t.equal(await s.with(({ state }) => state.policyText()), ONE);
+});
+
+void t.test('an outdated permit claims no target', async (t) => {
+  const s = await Scene.start(ONE);
+  const added = parsePolicy(Buffer.from(ONLY_FAR), 'policy').targets;
+  const { permit } = await s.with((ctx) => checkPolicyChange(ctx, TWO, added));
+  await s.setPolicy(ONE + ON_DEMAND);
+  await t.rejects(s.with((ctx) => storePolicy(ctx, permit, added)), /stored a different policy/);
+  t.equal(s.far.objects.size, 0);
+});
+
+void t.test('forget refuses if the other copy has left the policy meanwhile', async (t) => {
+  const s = await archived(TWO + AT_ONCE);
+  await s.setPolicy(TWO.replace('[near, far]', '[far]'));
+  await t.rejects(s.with(async (ctx) => {
+    await storePolicy(ctx, (await checkPolicyChange(ctx, ONE, [])).permit, []);
+    await forgetTarget(ctx, 'near');
+  }), /stored a different policy/);
 });
 
 void t.test('no call replaces a policy without a survey', async (t) => {
@@ -105,6 +124,17 @@ void t.test('a released file keeps its target, although no ledger is left', asyn
   await adopt(s);
   t.equal(await stage(s, 'a'), 'done');
   t.ok((await s.read('a')).equals(bytesOf('a')));
+});
+
+void t.test('a destroyed target can leave after adopt has recreated a lost ledger', async (t) => {
+  const s = await archived(TWO + AT_ONCE);
+  loseLedgerAndParts(s);
+  s.near.failing = 'down';
+  await t.rejects(s.setPolicy(ONLY_FAR, true), /lost its ledger.*adopt.*--allow-gaps/);
+
+  await adopt(s, true);
+  await s.setPolicy(ONLY_FAR, true);
+  t.equal(await stage(s, 'a'), 'done');
 });
 
 void t.test('a corrupt online file keeps its target, although no ledger is left', async (t) => {

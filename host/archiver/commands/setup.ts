@@ -295,6 +295,7 @@ export async function checkPolicyChange(ctx: Context, text: string, added: reado
 export async function storePolicy(ctx: Context, permit: Permit, added: readonly TargetSpec[],
   { confirm = false }: ChangeOptions = {}): Promise<void> {
   const next = parsePolicy(Buffer.from(permit.text), 'the policy');
+  await ctx.state.checkPermit(permit);
   await checkUnclaimed(ctx.effects, added, ctx.archive.id);
   await proveSse(ctx, next);
   await claim(ctx.effects, added, ctx.archive.id);
@@ -336,12 +337,13 @@ export async function forgetTarget(ctx: Context, name: string,
   const remaining = ctx.policy.targets.map((spec) => spec.name).filter((n) => n !== name);
   const isRequired = ctx.policy.rules.some((rule) => rule.copies.includes(name));
   // While a rule requires the target, only a loss that no option accepts is worth reporting first.
-  await permitChange(ctx, { command: 'forget', text: ctx.policyText, forgotten: name,
-    acceptsLoss: confirm || isRequired });
+  const permit = await permitChange(ctx, { command: 'forget', text: ctx.policyText,
+    forgotten: name, acceptsLoss: confirm || isRequired });
   if (isRequired) {
     throw errnoError('EBUSY', `a rule still requires copies on ${name}: change it with `
       + "'scoutfs archive policy FILE' first");
   }
+  await ctx.state.checkPermit(permit);
 
   // The same rules can return with an empty target of this name before any agent has run.
   await ctx.state.remove('history');

@@ -43,6 +43,8 @@ export type LossKind = keyof typeof VERDICTS;
 export interface Loss {
   kind: LossKind;
   what: string;
+  /** Why the survey cannot rule it out. */
+  cause?: string;
   /** The way out on a volume that owns its archive. */
   advice?: string;
 }
@@ -66,12 +68,17 @@ export function verdictOn(kind: LossKind, { command, acceptsLoss }: ChangeReques
   return verdict;
 }
 
-function messageOf({ what, advice }: Loss, { command, acceptsLoss }: ChangeRequest): string {
-  if (command !== 'adopt') return advice === undefined ? what : `${what}: ${advice}`;
-  // A loaded dump has no agent that could copy anything.
-  if (acceptsLoss) return what;
-  return `${what}: give adopt a policy file that also has that target, or continue without it `
-    + 'with --allow-gaps';
+/** A loaded dump has no agent that could copy anything. */
+const ADOPT_ADVICE = 'give adopt a policy file that also has that target under the same name; if '
+  + 'it has moved, copy the missing objects to its new location instead; or continue without them '
+  + 'with --allow-gaps';
+
+function messageOf(loss: Loss, { command, acceptsLoss }: ChangeRequest): string {
+  let { advice } = loss;
+  if (command === 'adopt') advice = acceptsLoss ? undefined : ADOPT_ADVICE;
+
+  const details = [loss.cause, advice].filter((text) => text !== undefined);
+  return details.length === 0 ? loss.what : `${loss.what}: ${details.join('; ')}`;
 }
 
 /**

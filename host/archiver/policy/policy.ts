@@ -233,3 +233,10 @@ export function targetsOnlyIn(policy: Policy, other: Policy): string[] {
   const known = new Set(other.targets.map(locationOf));
   return policy.targets.filter((spec) => !known.has(locationOf(spec))).map(({ name }) => name);
 }
+
+/** The names of the targets that `next` drops, moves or renames. Ledgers refer to them by name. */
+export function targetsLeaving(policy: Policy, next: Policy): string[] {
+  const locations = new Map(next.targets.map((spec) => [spec.name, locationOf(spec)]));
+  return policy.targets.filter((spec) => locations.get(spec.name) !== locationOf(spec))
+    .map(({ name }) => name);
+}

@@ -8,18 +8,19 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { PartStore } from '../catalogue/part_store.js';
-import { permitAdoption } from '../commands/losses/survey.js';
+import { lossesOfRestoredPolicy, permitAdoption } from '../commands/losses/survey.js';
 import { checkAgentsFollow } from '../commands/older_agents.js';
 import type { PolicyFile } from '../commands/setup.js';
 import { storePolicy } from '../commands/setup.js';
-import { targetsOnlyIn } from '../policy/policy.js';
+import { targetsLeaving, targetsOnlyIn } from '../policy/policy.js';
 import type { Recovery } from '../restore/recovery.js';
 import { NOT_INITIALIZED } from '../state/state.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
+import type { AdoptOptions } from './adopt.js';
 import { restoreIdentity } from './adopt.js';
 import { findDivergence, foreignParts } from './branches.js';
-import { findFork } from './fork.js';
+import { findFork, provesDeletions } from './fork.js';
 import { checkSuccession } from './succession.js';
 
 /** A policy file or a recovery kit, with the steps that concern this host. */
@@ -40,11 +41,13 @@ export interface GivenPolicy extends PolicyFile {
 export interface PolicyChoice {
   /** A target of the given policy is unreachable. */
   mayBeStale: boolean;
-  /** A target has left that has, or may have, the last copy of something. */
-  hasLosses: boolean;
+  /** Describes the last copies that are, or may be, on a target that has left. */
+  losses: readonly string[];
 }
 
-const NO_FINDINGS: PolicyChoice = { mayBeStale: false, hasLosses: false };
+type Options = Required<Pick<AdoptOptions, 'allowGaps' | 'rollForward'>>;
+
+const NO_FINDINGS: PolicyChoice = { mayBeStale: false, losses: [] };
 
 /**
  * Whether the archive was continued on a target that only the given policy has.
@@ -81,19 +84,23 @@ Promise<boolean> {
     + "store that with 'scoutfs archive policy FILE', and run this command again");
 }
 
-async function choosePolicy(ctx: Context, given: GivenPolicy, allowGaps: boolean):
+async function choosePolicy(ctx: Context, given: GivenPolicy, { allowGaps, rollForward }: Options):
 Promise<PolicyChoice> {
   const added = targetsOnlyIn(given.policy, ctx.policy);
   await using recovery = added.length === 0 ? null : await given.openTargets(ctx.archive.id);
   const mayBeStale = recovery !== null && recovery.store.unreachable.length > 0;
   if (recovery === null || !await needsGivenPolicy(ctx, recovery, allowGaps)) {
     ctx.log.warn("using the volume's own policy; change it with 'scoutfs archive policy FILE'");
-    return { mayBeStale, hasLosses: false };
+    return { mayBeStale, losses: [] };
   }
 
   await given.checkHost();
-  const leaving = targetsOnlyIn(ctx.policy, given.policy);
-  const permit = await permitAdoption(ctx, given.text, recovery, allowGaps);
+  const leaving = targetsLeaving(ctx.policy, given.policy);
+  const permit = await permitAdoption(ctx, given.text, recovery, allowGaps, async (newest) => {
+    if (!rollForward) return false;
+    const { fork } = await findFork(ctx, recovery.store, newest);
+    return !fork.isRenumbered && provesDeletions(newest, fork);
+  });
   recovery.progress.stop();
   for (const warning of permit.warnings) ctx.log.warn(warning);
   await given.publishing(() => storePolicy(ctx, permit, []));
@@ -101,11 +108,11 @@ Promise<PolicyChoice> {
   const unused = `; the dump's target ${leaving.join(', ')} is no longer used`;
   ctx.log.warn('stored the given policy, because the archive was continued on target '
     + added.join(', ') + (leaving.length > 0 ? unused : ''));
-  return { mayBeStale, hasLosses: permit.warnings.length > 0 };
+  return { mayBeStale, losses: permit.warnings };
 }
 
 /** Stores the given policy if the volume has none, or an outdated one. */
-export async function applyGivenPolicy(effects: Effects, given: GivenPolicy, allowGaps: boolean):
+export async function applyGivenPolicy(effects: Effects, given: GivenPolicy, options: Options):
 Promise<PolicyChoice> {
   await using ctx = await Context.open(effects).catch((e: unknown) => {
     if (asScoutfsError(e).code !== NOT_INITIALIZED) throw e;
@@ -116,7 +123,12 @@ Promise<PolicyChoice> {
     given.installKeys();
     await using recovery = await given.openTargets(given.archiveId);
     await restoreIdentity(recovery, effects.volume, given.text);
-    return NO_FINDINGS;
+    recovery.progress.stop();
+
+    await using restored = await Context.open(effects);
+    const losses = await lossesOfRestoredPolicy(restored);
+    for (const loss of losses) restored.log.warn(loss);
+    return { mayBeStale: false, losses };
   }
 
   if (given.archiveId !== null && given.archiveId !== ctx.archive.id) {
@@ -125,5 +137,5 @@ Promise<PolicyChoice> {
   }
   given.installKeys();
   if (given.matches(ctx.policyText)) return NO_FINDINGS;
-  return await choosePolicy(ctx, given, allowGaps);
+  return await choosePolicy(ctx, given, options);
 }

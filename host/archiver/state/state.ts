@@ -214,13 +214,19 @@ export class State implements AsyncDisposable {
     await this.volume.sync();
   }
 
-  private async writePolicy({ text, replaces }: Permit, hold?: KeepHold | null): Promise<void> {
+  /** @throws EBUSY if the policy has changed since the survey for this permit */
+  async checkPermit({ text, replaces }: Permit): Promise<void> {
     // A policy without an id is left from an interrupted `initialize`, and was never in force.
     const stored = await this.get('id') === null ? null : await this.get('policy');
     if (stored !== null && stored['text'] !== replaces && stored['text'] !== text) {
       throw errnoError('EBUSY', 'another command has stored a different policy: compare yours '
         + "with the one that 'scoutfs archive policy' prints, and try again");
     }
+  }
+
+  private async writePolicy(permit: Permit, hold?: KeepHold | null): Promise<void> {
+    const { text } = permit;
+    await this.checkPermit(permit);
     await this.file.setXattr(`${ARC}policy`, encodeJson({ text, ...hold && { hold } }));
   }
 

@@ -32,21 +32,23 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const effects = effectsOf(volume, io);
   const path = args.optional(0);
   const allowGaps = args.flag('allow-gaps');
-  const choice = path === undefined ? null
-    : await applyGivenPolicy(effects, readGiven(path, args, io, volume), allowGaps);
+  const rollForward = args.flag('roll-forward');
+  const given = path === undefined ? null : readGiven(path, args, io, volume);
+  const choice = given && await applyGivenPolicy(effects, given, { allowGaps, rollForward });
+  const losses = choice?.losses ?? [];
 
   await using ctx = await Context.open(effects);
   await using recovery = await openRecovery(args, io, ctx.policy, ctx.archive.id);
   recovery.mayBeStale = choice?.mayBeStale === true;
   await using root = await Directory.open(volume.root.self);
-  const [output, rollForward] = [new AdoptOutput(io, volume, recovery), args.flag('roll-forward')];
+  const output = new AdoptOutput(io, volume, recovery);
   const result = await adoptArchive(ctx, recovery,
     { ...output.listeners, allowGaps, root, rollForward });
   recovery.progress.stop();
   const [json, owner] = [output.finish(result, rollForward), await ctx.catalogue.ownership()];
   if (owner.interim) io.out(INTERIM_ADVICE);
-  io.result({ ...json, owner });
-  return choice?.hasLosses === true ? 1 : result.status;
+  io.result({ ...json, owner, losses });
+  return losses.length > 0 ? 1 : result.status;
 }
 
 export const adoptCommand = archiveCommand({

@@ -6,13 +6,14 @@ import { applyGivenPolicy } from '../../../host/archiver/recovery/adopt_policy.j
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import { DEAD } from '../../../host/archiver/state/ledger.js';
 import { DAY_MS } from '../../../host/archiver/tuning.js';
+import { SPARE_DIR } from '../../../host/archiver/volume/state_paths.js';
 import { makeLog } from '../../../host/observe/log.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
-import { firstLedger } from '../scene_steps.js';
+import { firstLedger, runDays } from '../scene_steps.js';
 import type { SimMount } from '../sim_cluster.js';
 import { loadDump } from '../sim_tree.js';
-import { adoptIn, archive, put, textsOf, treeOf } from './site.js';
+import { adoptIn, archive, put, restoreIn, textsOf, treeOf } from './site.js';
 
 const KEEP = `${ON_DEMAND}keep: 3d\n`;
 const KIT = `targets: {far: {folder: /f}}\n${KEEP}`;
@@ -20,13 +21,13 @@ const KIT = `targets: {far: {folder: /f}}\n${KEEP}`;
 const BOTH =
   TWO.replace('{copies: [near, far]}', '{match: x, copies: [near]}, {copies: [far]}') + KEEP;
 
-async function apply(s: Scene, dump: SimMount, text: string, allowGaps = false):
-Promise<{ hasLosses: boolean; log: string }> {
+async function apply(s: Scene, dump: SimMount, text: string, allowGaps = false,
+  rollForward = false): Promise<{ hasLosses: boolean; log: string }> {
   let log = '';
   const effects = { ...s.effects(dump.volume()), scratch: memoryScratch, err: () => undefined,
     log: makeLog('warn', (_, line) => { log += `${line}\n`; }) };
   const file = readPolicy(Buffer.from(text), 'kit');
-  const { hasLosses } = await s.clock.until(applyGivenPolicy(effects, {
+  const { losses } = await s.clock.until(applyGivenPolicy(effects, {
     ...file,
     archiveId: null,
     matches: (other) => other === text,
@@ -34,8 +35,8 @@ Promise<{ hasLosses: boolean; log: string }> {
     installKeys: () => undefined,
     openTargets: (id) => Recovery.open(effects, file.policy, id, { allowGaps }),
     publishing: (store) => store(),
-  }, allowGaps));
-  return { hasLosses, log };
+  }, { allowGaps, rollForward }));
+  return { hasLosses: losses.length > 0, log };
 }
 
 const policyOf = (s: Scene, dump: SimMount): Promise<string> =>
@@ -84,6 +85,7 @@ for (const failing of [null, 'down'] as const) {
     const { s, dump } = await dumped({ a: 'a', x: 'x' });
     s.near.failing = failing;
     await t.rejects(apply(s, dump, KIT), /near has the last copy of 1 .*"x".*--allow-gaps/);
+    await t.rejects(apply(s, dump, KIT, false, true), /near has the last copy of 1 .*"x"/);
     t.equal(await policyOf(s, dump), ONE + KEEP);
 
     const isLost = failing !== null;
@@ -140,10 +142,77 @@ void t.test('a moved target needs no option once its new location is complete', 
   s.near.failing = 'down';
 
   for (const key of s.containers(moved)) moved.objects.delete(key);
-  await t.rejects(apply(s, dump, kit), /near has the last copy of 1 .*"x"/);
+  await t.rejects(apply(s, dump, kit), /near has the last copy of 1 .*"x".*its new location/);
 
   for (const [key, object] of s.near.objects) moved.objects.set(key, object);
   t.equal((await apply(s, dump, kit)).hasLosses, false);
   t.equal((await adoptIn(s, dump, { rollForward: true })).status, 0);
   t.strictSame(textsOf(await treeOf(s, dump)), { later: 'l', x: 'x' });
 });
+
+void t.test('a renamed target leaves, because the ledgers have its old name', async (t) => {
+  const { s, dump } = await dumped({ x: 'x' });
+  const effects = s.effects.bind(s);
+  s.effects = (volume) => ({ ...effects(volume), openTarget: (spec) =>
+    effects().openTarget(spec.name === 'renamed' ? { ...spec, name: 'near' } : spec) });
+  await t.rejects(apply(s, dump, BOTH.replaceAll('near', 'renamed')),
+    /near has the last copy of 1 .*"x".*under the same name/);
+});
+
+void t.test('a loss that cannot be determined is reported with its cause', async (t) => {
+  const { s, dump } = await dumped({ x: 'x' });
+  const effects = s.effects.bind(s);
+  s.effects = (volume) => ({ ...effects(volume), openTarget: (spec) =>
+    effects().openTarget(spec.name === 'other' ? { ...spec, name: 'near' } : spec) });
+  s.near.failing = 'down';
+  const { log } = await apply(s, dump, BOTH.replaceAll('near', 'other'), true);
+  t.match(log, /cannot tell which earlier versions only target near has: .*injected failure/);
+});
+
+for (const change of ['deleted', 'overwritten']) {
+  for (const failing of [null, 'down'] as const) {
+    void t.test(`x was ${change} and has expired, and near is ${failing ?? 'up'}`, async (t) => {
+      const { s, dump } = await dumped({ x: 'x' });
+      if (change === 'deleted') s.mount.unlink('x');
+      else await put(s.mount, { x: 'new' });
+      await archive(s);
+      await runDays(s, 12);
+      await s.setPolicy(TWO.replace('[near, far]', '[far]') + KEEP);
+      await archive(s);
+      await archive(s);
+      await s.with((ctx) => forgetTarget(ctx, 'near'));
+      await s.setPolicy(KIT);
+      await archive(s);
+      s.near.failing = failing;
+
+      const needsRollForward = failing !== null;
+      if (needsRollForward) await t.rejects(apply(s, dump, KIT), /near has the last copy/);
+      t.equal((await apply(s, dump, KIT, false, needsRollForward)).hasLosses, false);
+      await adoptIn(s, dump, { rollForward: true });
+      t.strictSame(textsOf(await treeOf(s, dump)),
+        { later: 'l', ...change === 'overwritten' && { x: 'new' } });
+    });
+  }
+}
+
+for (const name of ['x', 'copied']) {
+  void t.test(`the volume has lost its policy, and has a deleted file "${name}"`, async (t) => {
+    const { s } = await dumped({ [name]: 'data' });
+    s.mount.unlink(name);
+    await archive(s);
+    await s.with(async ({ state }) => {
+      s.mount.find(SPARE_DIR).xattrs.clear();
+      await state.remove('id');
+      await state.remove('policy');
+    });
+
+    const { hasLosses, log } = await apply(s, s.mount, KIT);
+    t.equal(hasLosses, name === 'x');
+    t.equal(/lacks target near.* 1 container:/.test(log), name === 'x');
+
+    await adoptIn(s, s.mount, {});
+    await s.setPolicy(BOTH);
+    await restoreIn(s, name);
+    t.equal(textsOf(await treeOf(s))[name], 'data', 'the advice works');
+  });
+}

@@ -9,25 +9,34 @@
 import { U64Set } from '../../../util/u64_set.js';
 import { ledgerIn, ledgerLines } from '../../catalogue/adopt.js';
 import type { RetainedParts } from '../../catalogue/catalogue.js';
+import type { InodeLine } from '../../catalogue/line.js';
+import { containersOf, currentRecord, hasData } from '../../catalogue/records.js';
 import type { Snapshot } from '../../catalogue/snapshot.js';
-import { targetsOnlyIn } from '../../policy/policy.js';
+import { targetsLeaving } from '../../policy/policy.js';
 import type { Recovery } from '../../restore/recovery.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
 import { isRetained, ledgerIds } from '../../state/ledger.js';
 import { referencedContainers } from '../../state/members.js';
+import { readRecords } from '../../state/record.js';
 import type { Context } from '../../store/context.js';
 import type { Search } from '../../store/mender.js';
 import { isLost } from '../../store/mender.js';
 import type { Health } from '../../store/objects.js';
 import { confirmedCopies, probeCopy } from '../../store/objects.js';
+import { failureOf } from '../../targets/target.js';
 import { Evidence } from './evidence.js';
 
 export class DumpEvidence extends Evidence {
   override readonly isLive = false;
 
-  /** @param given on the later policy @param newest its newest catalogue */
-  constructor(ctx: Context, readonly given: Recovery, private readonly newest: Snapshot) {
-    super(ctx, given.policy, targetsOnlyIn(ctx.policy, given.policy));
+  /**
+   * @param given on the later policy
+   * @param newest its newest catalogue
+   * @param rollsForward the files will be those of `newest`, which has the same inode numbers
+   */
+  constructor(ctx: Context, readonly given: Recovery, private readonly newest: Snapshot,
+    private readonly rollsForward: boolean) {
+    super(ctx, given.policy, targetsLeaving(ctx.policy, given.policy));
   }
 
   override retainedParts(): Promise<RetainedParts> {
@@ -40,6 +49,18 @@ export class DumpEvidence extends Evidence {
   override async hasVersions({ id }: Ledger): Promise<boolean> {
     const ledger = await ledgerIn(this.newest, id);
     return ledger !== null && isRetained(ledger) && this.leavingCopies(ledger).length > 0;
+  }
+
+  /** `versions.ts` counts a deleted or replaced file for as long as it is within `keep`. */
+  override async stillNeeded(inos: U64Set): Promise<U64Set> {
+    if (!this.rollsForward || inos.size === 0) return inos;
+
+    const needed = new U64Set();
+    for await (const { inode } of this.newest.placed()) {
+      const ino = BigInt(inode.ino);
+      if (inos.has(ino) && await this.needsDumpedCopy(inode)) needed.add(ino);
+    }
+    return needed;
   }
 
   override async lostLedgers(): Promise<Map<bigint, Search<never>>> {
@@ -69,6 +90,13 @@ export class DumpEvidence extends Evidence {
     return confirmedCopies(this.ctx, id, copies, { marksBad: false, targets: this.given.pool });
   }
 
+  /** Leaves out the containers that were deleted from the leaving targets since the dump. */
+  override async *exposed(counts: (copy: Copy) => boolean): ReturnType<Evidence['exposed']> {
+    for await (const found of super.exposed(counts)) {
+      if (!await this.isDeleted(found.ledger)) yield found;
+    }
+  }
+
   protected override async *ledgers(): AsyncGenerator<Ledger> {
     const ids = new U64Set();
     for await (const id of ledgerIds(this.ctx.volume)) ids.add(id);
@@ -80,5 +108,25 @@ export class DumpEvidence extends Evidence {
       const ledger = await this.ledger(id);
       if (ledger !== null) yield ledger;
     }
+  }
+
+  private async isDeleted(ledger: Ledger): Promise<boolean> {
+    for (const copy of this.leavingCopies(ledger)) {
+      if (await this.probeLeaving(ledger.id, copy) !== 'bad') return false;
+
+      // A truncated object is bad too, but still has some members.
+      const { io } = this.ctx.targets.get(copy.target);
+      if (await io.stat(copy.key).then(() => null, failureOf) !== 'missing') return false;
+    }
+    return true;
+  }
+
+  private async needsDumpedCopy(later: InodeLine): Promise<boolean> {
+    await using file = await this.ctx.volume.open(BigInt(later.ino));
+    if (file === null || (hasData(later) && currentRecord(later) === null)) return true;
+
+    const ids = new Set(containersOf(later));
+    const segments = (await readRecords(file)).flatMap((record) => record.segments);
+    return segments.length === 0 || segments.some(({ container }) => ids.has(container));
   }
 }

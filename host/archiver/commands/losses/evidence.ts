@@ -41,6 +41,11 @@ export class Evidence {
     return Promise.resolve(isRetained(ledger));
   }
 
+  /** Those of these files that will still need their copies after the command. */
+  stillNeeded(inos: U64Set): Promise<U64Set> {
+    return Promise.resolve(inos);
+  }
+
   /** Restores the lost ledgers of existing files. @returns those that are still lost */
   async lostLedgers(): Promise<Map<bigint, Search<never>>> {
     const { mender, volume } = this.ctx;
@@ -106,6 +111,17 @@ export async function containersOn(target: PooledTarget | undefined): Promise<U6
     return null;
   }
   return ids;
+}
+
+/** False only if the target's listing shows none. */
+export async function mayHaveContainers(target: PooledTarget): Promise<boolean> {
+  try {
+    for await (const { key } of target.io.list('c/')) if (containerOfKey(key) !== null) return true;
+    return false;
+  } catch (e) {
+    if (failureOf(e) === null) throw e;
+    return true;
+  }
 }
 
 /** The names among `names` that some ledger has a copy on. */

@@ -113,7 +113,8 @@ export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
       kind: 'file',
       what: `container ${id} has lost its ledger, so ${subject} may have the last copy of `
         + await describeFile(ctx.volume, released.ino),
-      advice: "run 'scoutfs archive adopt' when all targets are reachable, or delete that file",
+      advice: "run 'scoutfs archive adopt' when all targets are reachable, or with "
+        + '--allow-gaps if one is destroyed; or delete that file',
     };
     break;
   }
@@ -123,7 +124,8 @@ export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
   }
   await lost.verify();
 
-  const [example] = lost.inos;
+  const inos = await evidence.stillNeeded(lost.inos);
+  const [example] = inos;
   if (example === undefined) return;
   const state = lost.hasCorrupt ? 'released or corrupt' : 'released';
   const advice =
@@ -133,7 +135,7 @@ export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
   }
   yield {
     kind: 'file',
-    what: `${subject} has the last copy of ${lost.inos.size} ${state} files, such as `
+    what: `${subject} has the last copy of ${inos.size} ${state} files, such as `
       + await describeFile(ctx.volume, example),
     advice: [...advice, ...ctx.targets.reports().map(({ message }) => message)].join('; '),
   };

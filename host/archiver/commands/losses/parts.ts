@@ -9,7 +9,7 @@ import type { Loss } from '../../policy/permit.js';
 import type { Context } from '../../store/context.js';
 import type { DumpEvidence } from './dump_evidence.js';
 import type { Evidence } from './evidence.js';
-import { containersOn, targetsWithCopies } from './evidence.js';
+import { mayHaveContainers, targetsWithCopies } from './evidence.js';
 import { COPY_OR_CONFIRM } from './versions.js';
 
 /**
@@ -89,7 +89,7 @@ AsyncGenerator<Loss> {
 async function mayKeepCopies({ ctx, remaining }: Evidence): Promise<boolean> {
   if ((await targetsWithCopies(ctx, remaining)).size > 0) return true;
   for (const target of ctx.targets.all.filter(({ name }) => remaining.includes(name))) {
-    if ((await containersOn(target))?.size !== 0) return true;
+    if (await mayHaveContainers(target)) return true;
   }
   return false;
 }

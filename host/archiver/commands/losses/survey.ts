@@ -10,10 +10,11 @@
  *     conflicts, write a catalogue part, and request missing copies.
  */
 import { asScoutfsError } from '../../../observe/errors.js';
+import type { Snapshot } from '../../catalogue/snapshot.js';
 import { parsePolicy } from '../../policy/parser.js';
 import type { ChangeRequest, Loss, LossKind, Permit } from '../../policy/permit.js';
 import { judgeChange, verdictOn } from '../../policy/permit.js';
-import { targetsOnlyIn } from '../../policy/policy.js';
+import { targetsLeaving } from '../../policy/policy.js';
 import type { Recovery } from '../../restore/recovery.js';
 import { isFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
@@ -22,6 +23,7 @@ import { Evidence } from './evidence.js';
 import { lostFiles } from './files.js';
 import { lostInMove, unknownInMove } from './moved.js';
 import { lostNeededParts, lostPartsOfDump, lostRetainedParts } from './parts.js';
+import { lostOnUnnamedTargets } from './unnamed.js';
 import { unrecordedFiles } from './unrecorded.js';
 import { lostVersions } from './versions.js';
 
@@ -95,14 +97,29 @@ export async function permitChange(ctx: Context, change: Change): Promise<Permit
 /**
  * `permitChange` for a loaded dump and the later policy that `adopt` was given.
  * @param given on the policy `text`
+ * @param isReplacedBy whether a roll-forward will apply the deletions of that catalogue
  */
 export async function permitAdoption(ctx: Context, text: string, given: Recovery,
-  allowGaps: boolean): Promise<Permit> {
+  allowGaps: boolean, isReplacedBy: (newest: Snapshot) => Promise<boolean>): Promise<Permit> {
   const request: ChangeRequest = { command: 'adopt', acceptsLoss: allowGaps };
   let losses: Loss[] = [];
-  if (targetsOnlyIn(ctx.policy, given.policy).length > 0) {
+  if (targetsLeaving(ctx.policy, given.policy).length > 0) {
     await using newest = await given.load();
-    losses = await lossesOf(DUMP_STEPS, new DumpEvidence(ctx, given, newest), request);
+    const evidence = new DumpEvidence(ctx, given, newest, await isReplacedBy(newest));
+    losses = await lossesOf(DUMP_STEPS, evidence, request);
   }
   return judgeChange({ from: ctx.policyText, to: text }, losses, request);
+}
+
+/** For a volume that had lost its policy. There is no other one to keep, so these are warnings. */
+export async function lossesOfRestoredPolicy(ctx: Context): Promise<string[]> {
+  const warnings: string[] = [];
+  try {
+    for await (const { what } of lostOnUnnamedTargets(ctx)) warnings.push(what);
+  } catch (e) {
+    if (isFatal(e)) throw e;
+    const { message } = asScoutfsError(e);
+    warnings.push(`cannot tell whether the given policy lacks a target (${message})`);
+  }
+  return warnings;
 }

@@ -201,7 +201,8 @@ export async function* lostVersions(evidence: Evidence): AsyncGenerator<Loss> {
     yield {
       kind: 'version',
       what: `cannot tell which earlier versions only ${subject} has`,
-      advice: `${message}; try again, or give them up with --confirm`,
+      cause: message,
+      advice: 'try again, or give them up with --confirm',
     };
   }
   if (lost.example === null) return;
