@@ -1,6 +1,6 @@
 /** Small containers are merged, and the agents divide and resume the verification of copies. */
 import t from 'tap';
-import { adoptArchive } from '../../host/archiver/commands/adopt.js';
+import { adoptArchive } from '../../host/archiver/recovery/adopt.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { verifyDueCopies } from '../../host/archiver/agent/verify_pass.js';
 import { ALL_SHARES } from '../../host/archiver/state/cursor.js';
@@ -76,7 +76,7 @@ for (const days of [0, 8]) {
     }
     await runDays(s, days);
     s.agent();
-    t.strictSame(await s.read('f3'), bytesOf('f3'));
+    t.strictSame(await s.read('f3').catch(String), bytesOf('f3'));
   });
 }
 

@@ -14,6 +14,9 @@ import type { Scratch } from '../../env/scratch.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { groupBy } from '../../util/async.js';
 import { joinSorted } from '../../util/join.js';
+import { lowerBound } from '../../util/lower_bound.js';
+import { SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from '../spill/sorter.js';
+import { SpillTable } from '../spill/spill_table.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Chain } from './chain.js';
 import type { SearchOptions } from './earlier.js';
@@ -24,14 +27,13 @@ import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.
 import type { PartHeader } from './part.js';
 import { numberOfId } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
+import { replay, validLines } from './replay.js';
 import type { Entry, SnapshotView } from './snapshot.js';
-import { LineFile, SORTABLE_DIGITS as DIGITS, Sorter, sortable as hex } from './sorter.js';
-import { SparseIndex } from './sparse_index.js';
 
 type Path = readonly Buffer[];
 
-/** Stored as `DIR NAME FROM POSITION TO ENDING DIRECTORY NLINK JSON`. */
-interface Span {
+/** Stored as `DIR NAME FROM POSITION TO ENDING DIRECTORY NLINK INO NEW CHANGE NEXT JSON`. */
+export interface Span {
   /** Hexadecimal. */
   name: string;
   /** Indexes in `parts`; `to` is exclusive. */
@@ -42,6 +44,16 @@ interface Span {
   /** The inode number of a directory; 0 for other types. */
   directory: number;
   nlink: number;
+  ino: number;
+  /** The inode has got this name in part `from`. */
+  isNew: boolean;
+  /**
+   * What the inode's next line in the chain does to the name. Unlike `ending`, it is never inferred
+   * from a base. `modified`: the mtime of a directory has changed.
+   */
+  change: 'none' | 'modified' | 'deleted' | 'moved';
+  /** With a change: the index of the part with that line. */
+  changedIn: number;
   json: string;
 }
 
@@ -51,18 +63,28 @@ interface Line {
   part: number;
   position: string;
   inode: InodeLine | null;
-  places: Set<string>;
+  json: string;
+  places: ReadonlySet<string>;
+  /** The places that are not new in this line. */
+  formerPlaces: ReadonlySet<string>;
 }
+
+const NO_PLACES: ReadonlySet<string> = new Set();
 
 function parseSpan(line: string): Span {
   const json = line.indexOf('{');
-  const [, name = '', from = '', , to, ending, directory, nlink] = line.slice(0, json).split(' ');
+  const [, name = '', from = '', , to, ending, directory, nlink, ino, isNew, change, next] =
+    line.slice(0, json).split(' ');
   return { name, from: parseInt(from, 16), to: Number(to), ending: ending as Span['ending'],
-    directory: Number(directory), nlink: Number(nlink), json: line.slice(json) };
+    directory: Number(directory), nlink: Number(nlink), ino: Number(ino), isNew: isNew === '1',
+    change: change as Span['change'], changedIn: Number(next), json: line.slice(json) };
 }
 
-const entryOf = ({ name, nlink, json }: Span): Entry =>
-  ({ name: Buffer.from(name, 'hex'), nlink, inode: decoded(json) as InodeLine });
+export function entryOf({ name, nlink, json }: Span): Entry {
+  const inode = decoded(json) as InodeLine;
+  inode.links = [];
+  return { name: Buffer.from(name, 'hex'), nlink, inode };
+}
 
 /** The root has an empty name in directory 0. A directory has one name, so there is no cycle. */
 function placesOf(inode: InodeLine): string[] {
@@ -116,13 +138,8 @@ export class PathHistory {
   entryAt(part: number): Entry {
     if (this.cached === null || part < this.cached.span.from || part >= this.cached.span.to) {
       // A directory has a span for almost every part, and is asked once for each path below it.
-      let [low, high] = [0, this.spans.length];
-      while (high - low > 1) {
-        const middle = (low + high) >>> 1;
-        if ((this.spans[middle] as Span).from <= part) low = middle;
-        else high = middle;
-      }
-      const span = this.spans[low] as Span;
+      const later = lowerBound(this.spans, ({ from }) => from <= part);
+      const span = this.spans[Math.max(0, later - 1)] as Span;
       this.cached = { span, entry: entryOf(span) };
     }
     return this.cached.entry;
@@ -147,38 +164,30 @@ export class Timeline implements AsyncDisposable {
   readonly parts: ListedPart[] = [];
   /** Whether every listed part and each of its lines was readable. */
   isComplete = true;
-  private readonly headers: PartHeader[] = [];
+  readonly headers: PartHeader[] = [];
   /** For each part, the index of the first of its chain. A rebuild reuses inode numbers. */
-  private readonly chainStarts: number[] = [];
+  readonly chainStarts: number[] = [];
   /** For each part, the index of the first one for which its lines no longer count. */
   private readonly expiries: number[] = [];
   /** From the root along the path of the last lookup. */
   private readonly recent: PathHistory[] = [];
-  private readonly spans: LineFile;
-  private readonly index: SparseIndex;
+  private readonly spans: SpillTable;
 
   private constructor(scratch: Scratch, private readonly o: SearchOptions) {
-    this.spans = new LineFile(scratch);
-    this.index = new SparseIndex(scratch);
+    this.spans = SpillTable.onDisk(scratch, (line) => line.slice(0, line.indexOf('{')));
   }
 
   static async load(store: PartStore, scratch: Scratch, o: SearchOptions): Promise<Timeline> {
     const timeline = new Timeline(scratch, o);
-    const [byInode, byName] = [new Sorter(scratch), new Sorter(scratch)];
-    try {
+    await using byInode = new Sorter(scratch);
+    await timeline.spans.filledBy(async () => {
       await timeline.readParts(store, byInode);
       timeline.findExpiries();
-      await timeline.findSpans(byInode, byName);
+      await timeline.findSpans(byInode);
       await byInode.close();
-      await timeline.keep(byName);
-      return timeline;
-    } catch (e) {
-      await timeline[Symbol.asyncDispose]();
-      throw e;
-    } finally {
-      await byInode.close();
-      await byName.close();
-    }
+      await timeline.findRoot();
+    });
+    return timeline;
   }
 
   /** Null for a path that no part has. Calls must not overlap; sorted paths are the fastest. */
@@ -197,12 +206,17 @@ export class Timeline implements AsyncDisposable {
   /** In the order of the names' bytes. */
   async *children(parent: PathHistory, only?: Buffer):
   AsyncGenerator<PathHistory, void, undefined> {
-    const suffix = only === undefined ? '' : `${only.toString('hex')} `;
-    const scans = parent.directories.map(([dir]) => this.scan(`${hex(dir)} ${suffix}`));
+    const scans = parent.directories.map(([dir]) => this.spansIn(dir, only));
     for await (const groups of joinSorted(scans, (span) => span.name)) {
       const child = parent.child(groups);
       if (child !== null) yield child;
     }
+  }
+
+  /** The spans of the names in one directory inode, by name and then oldest first. */
+  spansIn(dir: number, only?: Buffer): AsyncGenerator<Span, void, undefined> {
+    const suffix = only === undefined ? '' : `${only.toString('hex')} `;
+    return this.spans.scanAs(`${hex(dir)} ${suffix}`, parseSpan);
   }
 
   /** What a snapshot of the part would have. Null if its chain has gaps or unconfirmed parts. */
@@ -212,9 +226,8 @@ export class Timeline implements AsyncDisposable {
     return chain && {
       chain,
       root: this.recent[0]?.entryAt(i).inode ?? null,
-      children: (dir) => this.entriesAt(i, `${hex(dir)} `),
-      lookup: async ([name], dir) =>
-        (await this.entriesAt(i, `${hex(dir)} ${name.toString('hex')} `).next()).value ?? null,
+      children: (dir) => this.entriesAt(i, dir),
+      lookup: async ([name], dir) => (await this.entriesAt(i, dir, name).next()).value ?? null,
     };
   }
 
@@ -241,27 +254,23 @@ export class Timeline implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.spans.close();
-    await this.index.close();
+    await this.spans[Symbol.asyncDispose]();
   }
 
   private async lastPopulated(spans: readonly Span[]): Promise<Span | null> {
     for (const span of directorySpans(spans).reverse()) {
-      for await (const { from } of this.scan(`${hex(span.directory)} `)) {
+      for await (const { from } of this.spansIn(span.directory)) {
         if (from < span.to && from >= (this.chainStarts[span.from] ?? 0)) return span;
       }
     }
     return null;
   }
 
-  private scan(prefix: string): AsyncGenerator<Span, void, undefined> {
-    return this.index.scan(this.spans, prefix, parseSpan);
-  }
-
   /** Of several lines that claim a name, the latest gets it. */
-  private async *entriesAt(part: number, prefix: string): AsyncGenerator<Entry, void, undefined> {
+  private async *entriesAt(part: number, dir: number, only?: Buffer):
+  AsyncGenerator<Entry, void, undefined> {
     let last: Span | undefined;
-    for await (const span of this.scan(prefix)) {
+    for await (const span of this.spansIn(dir, only)) {
       if (part < span.from || part >= span.to) continue;
       if (last !== undefined && last.name !== span.name) yield entryOf(last);
       last = span;
@@ -284,32 +293,23 @@ export class Timeline implements AsyncDisposable {
     return null;
   }
 
-  private reportInvalid(part: number, e: unknown): void {
-    const { code, message } = asScoutfsError(e);
-    if (code !== 'BAD_CATALOGUE') throw e;
+  private reportInvalid(part: number, message: string): void {
     this.isComplete = false;
     this.o.warn(`catalogue part ${this.parts[part]?.number}: ${message}`);
   }
 
   private async readParts(store: PartStore, byInode: Sorter): Promise<void> {
-    for (const listed of store.parts) {
-      const part = await store.read(listed, ({ message }) => { this.o.warn(message); });
-      this.isComplete &&= part !== null;
-      if (part === null) continue;
+    const parts = replay(store,
+      { ...this.o, order: 'oldestFirst', onUnreadable: () => { this.isComplete = false; } });
+    for await (const { listed, contents, startsChain } of parts) {
       const i = this.parts.push(listed) - 1;
-      this.chainStarts.push(part.header.previous === null ? i : this.chainStarts.at(-1) ?? 0);
-      this.headers.push(part.header);
-      try {
-        for (const lines of part.batches()) {
-          for (const line of lines) {
-            const text = [hex(inoOfLine(line) ?? 0), hex(i), hex(byInode.count), line].join('');
-            if (byInode.add(text)) await byInode.spill();
-          }
-        }
-      } catch (e) {
-        this.reportInvalid(i, e);
+      this.chainStarts.push(startsChain ? i : this.chainStarts.at(-1) ?? 0);
+      this.headers.push(contents.header);
+
+      for (const line of validLines(contents, (why) => { this.reportInvalid(i, why); })) {
+        const text = [hex(inoOfLine(line) ?? 0), hex(i), hex(byInode.count), line].join('');
+        if (byInode.add(text)) await byInode.spill();
       }
-      this.o.progress?.(i + 1, store.parts.length);
     }
   }
 
@@ -323,61 +323,87 @@ export class Timeline implements AsyncDisposable {
     this.expiries.reverse();
   }
 
-  private parseLine(text: string): Line {
-    const field = (n: number): string => text.slice(n * DIGITS, (n + 1) * DIGITS);
-    const part = parseInt(field(1), 16);
-    let inode: InodeLine | null = null;
+  /** Null for a deletion or an invalid line. */
+  private decode(json: string, part: number): InodeLine | null {
     try {
-      const line = decodeLine(text.slice(3 * DIGITS));
-      if (!('deleted' in line)) inode = line;
+      const line = decodeLine(json);
+      return 'deleted' in line ? null : line;
     } catch (e) {
-      this.reportInvalid(part, e);
+      const { code, message } = asScoutfsError(e);
+      if (code !== 'BAD_CATALOGUE') throw e;
+      this.reportInvalid(part, message);
+      return null;
     }
-    return { ino: parseInt(field(0), 16), part, position: field(2), inode,
-      places: new Set(inode && placesOf(inode)) };
   }
 
-  private async findSpans(byInode: Sorter, byName: Sorter): Promise<void> {
-    let last: Line | null = null;
+  /** @param last the line before it in the order of inodes */
+  private parseLine(text: string, last: Line | null): Line {
+    const field = (n: number): string => text.slice(n * DIGITS, (n + 1) * DIGITS);
+    const ino = parseInt(field(0), 16);
+    const part = parseInt(field(1), 16);
+    const json = text.slice(3 * DIGITS);
+
+    // Each base repeats the lines of the unchanged inodes.
+    const isRepeated = last?.json === json && last.inode !== null;
+    const inode = isRepeated ? last.inode : this.decode(json, part);
+    const places = isRepeated ? last.places : new Set(inode && placesOf(inode));
+
+    const chainStart = this.chainStarts[part] ?? 0;
+    let formerPlaces = NO_PLACES;
+    if (last?.ino === ino && last.inode !== null && last.part >= chainStart) {
+      formerPlaces = last.places;
+    } else if ((inode?.ctime ?? 0n) / 1_000_000n < (this.parts[chainStart]?.timeMs ?? 0)) {
+      // The oldest base lists inodes that are not new.
+      formerPlaces = places;
+    }
+    return { ino, part, position: field(2), inode, json, places, formerPlaces };
+  }
+
+  private async findSpans(byInode: Sorter): Promise<void> {
+    let last = null as Line | null;
     for await (const texts of byInode.sorted()) {
-      for (const line of texts.map((text) => this.parseLine(text))) {
-        if (last !== null) await this.addSpans(last, line.ino === last.ino ? line : null, byName);
+      for (const text of texts) {
+        const line = this.parseLine(text, last);
+        const next = line.ino === last?.ino ? line : null;
+        if (last !== null) await this.spans.addAll(this.spansOf(last, next));
         last = line;
       }
     }
-    if (last !== null) await this.addSpans(last, null, byName);
+    if (last !== null) await this.spans.addAll(this.spansOf(last, null));
   }
 
   /** @param next the next line with the same inode number */
-  private async addSpans({ part, position, inode, places }: Line, next: Line | null,
-    byName: Sorter): Promise<void> {
+  private *spansOf(line: Line, next: Line | null): Generator<string> {
+    const { part, position, inode, places } = line;
     if (inode === null) return;
+    const directory = typeOf(inode) === 'directory' ? inode.ino : 0;
+    const nlink = inode.links.length;
+    // With all links in each span, the size would be quadratic in their number.
+    const json = nlink === 1 ? line.json : encodeLine({ ...inode, links: [] });
+
     const to = Math.min(next?.part ?? Infinity, this.expiries[part] ?? 0);
     const isContinued = next?.part === to && next.inode?.crtime === inode.crtime;
-    const later = isContinued ? next.places : new Set<string>();
-    const lost = [...later].some((place) => !places.has(place)) ? 'moved' : 'deleted';
-    const rest = `${typeOf(inode) === 'directory' ? inode.ino : 0} ${inode.links.length} ${
-      encodeLine({ ...inode, links: [] })}`;
+    const isInChain = next !== null && this.chainStarts[next.part] === this.chainStarts[part];
+    const later = next?.places ?? NO_PLACES;
+    const ifLost = [...later].some((place) => !places.has(place)) ? 'moved' : 'deleted';
+    const ifKept = directory !== 0 && inode.mtime !== next?.inode?.mtime ? 'modified' : 'none';
+
     for (const place of places) {
-      const ending = later.has(place) || to === this.parts.length ? 'kept' : lost;
+      let ending: Span['ending'] = to === this.parts.length ? 'kept' : 'deleted';
+      if (isContinued) ending = later.has(place) ? 'kept' : ifLost;
+      let change: Span['change'] = 'none';
+      if (isInChain) change = later.has(place) ? ifKept : ifLost;
+      const isNew = !line.formerPlaces.has(place);
+
       // A template would keep each piece as a string of its own, at several times the memory.
-      const span = [place, hex(part), position, to, ending, rest].join(' ');
-      if (byName.add(span)) await byName.spill();
+      yield [place, hex(part), position, to, ending, directory, nlink, inode.ino,
+        Number(isNew), change, next?.part ?? 0, json].join(' ');
     }
   }
 
-  private async keep(byName: Sorter): Promise<void> {
-    const { spans, index } = this;
-    for await (const lines of byName.sorted()) {
-      for (const line of lines) {
-        if (index.add(line.slice(0, line.indexOf('{')), spans.size)) await index.flush();
-        if (spans.add(line)) await spans.flush();
-      }
-    }
-    await spans.flush();
-    await index.flush();
+  private async findRoot(): Promise<void> {
     const roots: Span[] = [];
-    for await (const span of this.scan(`${hex(0)} `)) roots.push(span);
+    for await (const span of this.spansIn(0)) roots.push(span);
     if (roots.length === 0) return;
     // The root exists even in a part that lacks its line.
     this.recent.push(new PathHistory(null, roots.map((span, i) => ({ ...span, ending: 'kept',

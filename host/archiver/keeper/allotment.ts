@@ -4,20 +4,21 @@
  *
  * Invariant: a target is sent a member only if the member's own rule names the target, or if it
  * was sent that member before. The members that no file refers to all go to an added target if
- * every rule with copies names it. Otherwise their lines in the catalogue decide (`history.ts`).
+ * every rule with copies names it. Otherwise their lines in the catalogue decide
+ * (`needed_versions.ts`).
  */
 import { mapAhead } from '../../util/async.js';
 import { GAPS_MAX } from '../format/container_repack.js';
 import { BLOCK, padded } from '../format/tar.js';
 import type { Policy } from '../policy/policy.js';
 import type { Ledger } from '../state/ledger.js';
-import { isGood } from '../state/ledger.js';
+import { countsForPolicy, isReadable } from '../state/ledger.js';
 import type { Member, Members } from '../state/members.js';
 import { membersOf } from '../state/members.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { holds, inspect } from '../store/inspect.js';
-import type { Version } from './history.js';
+import type { Version } from './needed_versions.js';
 
 /** Two headers and a block of data: members that are closer have no other one between them. */
 const MEMBER_DISTANCE_MIN = 7 * BLOCK;
@@ -58,12 +59,12 @@ Allotment {
     policy.rules.every((rule) => rule.copies.length === 0 || rule.copies.includes(target));
   // A replaced copy stays for `keep`, which is as long as its earlier versions are needed.
   const earlier = members.history.filter((version) => (mayHaveDeleted || isAllowed(version)) &&
-    !copies.some((copy) => copy.bad === null && holds(copy, version.segment)));
+    !copies.some((copy) => isReadable(copy) && holds(copy, version.segment)));
   return {
     isWhole: copies.some((copy) => copy.gaps.length === 0) ||
       (mayHaveDeleted && allowed.length === members.files.length),
     missing: distinct([...allowed, ...earlier].map(({ segment }) => segment))
-      .filter((segment) => !copies.some((copy) => isGood(copy) && holds(copy, segment))),
+      .filter((segment) => !copies.some((copy) => countsForPolicy(copy) && holds(copy, segment))),
   };
 }
 

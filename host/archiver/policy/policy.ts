@@ -222,3 +222,21 @@ export function compileRules(policy: Policy): (file: FileFacts) => Placement {
       release: copies.length > 0 && rules.every((rule) => rule.release) };
   };
 }
+
+export function locationOf(spec: TargetSpec): string {
+  if (spec.kind === 'folder') return spec.folder;
+  return spec.kind === 's3' ? spec.url : spec.command;
+}
+
+/** The names of the targets of `policy` whose locations `other` lacks. */
+export function targetsOnlyIn(policy: Policy, other: Policy): string[] {
+  const known = new Set(other.targets.map(locationOf));
+  return policy.targets.filter((spec) => !known.has(locationOf(spec))).map(({ name }) => name);
+}
+
+/** The names of the targets that `next` drops, moves or renames. Ledgers refer to them by name. */
+export function targetsLeaving(policy: Policy, next: Policy): string[] {
+  const locations = new Map(next.targets.map((spec) => [spec.name, locationOf(spec)]));
+  return policy.targets.filter((spec) => locations.get(spec.name) !== locationOf(spec))
+    .map(({ name }) => name);
+}

@@ -14,13 +14,14 @@
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { groupBy } from '../../util/async.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import { findLedgers } from '../catalogue/earlier.js';
-import type { SpillTable } from '../catalogue/spill.js';
-import { containerPrefix } from '../catalogue/spill.js';
+import type { SpillTable } from '../spill/spill_table.js';
+import { containerPrefix } from '../spill/spill_table.js';
 import type { Scan } from '../format/container_repack.js';
 import { gapsOfScan, scanContainer } from '../format/container_repack.js';
 import type { Copy, CopyInfo, ObjectId } from '../state/ledger.js';
-import { containerOfKey, containerTimeMs, storedOf } from '../state/ledger.js';
+import { containerOfKey, containerTimeMs, isReadable, storedOf } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import type { Copies } from '../store/fetch.js';
 import { Fetcher, rangeIn } from '../store/fetch.js';
@@ -88,7 +89,7 @@ const twinOf = (copy: Copy, { target, key }: ObjectId, cold: boolean): Copy =>
 export class Holdings {
   /** Set by `forBrowsing`. */
   private check: CopyCheck | null = null;
-  private readonly cache = new Map<bigint, Promise<Container>>();
+  private readonly cache = new BoundedCache<bigint, Promise<Container>>(CACHED_CONTAINERS);
   /** Containers with facts that cannot be loaded again. */
   private readonly pinned = new Map<bigint, Container>();
   private readonly listings = new Map<string, Promise<SpillTable | null>>();
@@ -184,7 +185,7 @@ export class Holdings {
     for (const segment of this.isRecorded ? [] : segments) {
       const c = await this.container(segment.container);
       const known = c.copies.filter((o) => !c.learned.includes(o) && rangeIn(o, segment) !== null);
-      if (known.length > 0 && known.every(({ bad }) => bad !== null) &&
+      if (known.length > 0 && !known.some(isReadable) &&
         this.ofSegment(c, segment) === REACHABLE) return true;
     }
     return false;
@@ -270,10 +271,10 @@ export class Holdings {
   }
 
   private ofCopy(c: Container, copy: Copy, segment: Segment): Availability {
-    const { target, key, bad } = copy;
+    const { target, key } = copy;
     const where = `target ${target}: ${key}`;
     if (!this.up.has(target)) {
-      if (bad !== null) return { reach: 'gone', reason: `${where} is marked bad` };
+      if (!isReadable(copy)) return { reach: 'gone', reason: `${where} is marked bad` };
       return this.recovery.pool.find(target) === undefined
         ? { reach: 'dropped', reason: `the policy lacks target ${target}` }
         : { reach: 'down', reason: `target ${target} is unreachable` };
@@ -282,19 +283,16 @@ export class Holdings {
     if (listed === undefined) return { reach: 'gone', reason: `${where} is missing` };
     const locked = c.locked.get(copy);
     if (locked !== undefined) return { reach: 'down', reason: this.recovery.redact(locked) };
-    if (bad === null && listed.size === storedOf(copy).size) return REACHABLE;
+    if (isReadable(copy) && listed.size === storedOf(copy).size) return REACHABLE;
     if (c.tested.get(segment.at) === false) return { reach: 'gone', reason: `${where} is corrupt` };
     return { reach: 'suspect',
-      reason: `${where} ${bad === null ? 'has the wrong size' : 'is marked bad'}` };
+      reason: `${where} ${isReadable(copy) ? 'has the wrong size' : 'is marked bad'}` };
   }
 
   private container(id: bigint): Promise<Container> {
     const pinned = this.pinned.get(id);
     if (pinned !== undefined) return Promise.resolve(pinned);
-    if (this.cache.size >= CACHED_CONTAINERS) this.cache.clear();
-    const container = this.cache.get(id) ?? this.load(id);
-    this.cache.set(id, container);
-    return container;
+    return this.cache.getOrCompute(id, () => this.load(id));
   }
 
   private async load(id: bigint): Promise<Container> {

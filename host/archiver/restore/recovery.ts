@@ -24,8 +24,8 @@ import { numberOfId } from '../catalogue/part.js';
 import { PartStore } from '../catalogue/part_store.js';
 import type { SnapshotOptions } from '../catalogue/snapshot.js';
 import { Snapshot } from '../catalogue/snapshot.js';
-import type { Spill } from '../catalogue/spill.js';
-import { SpillTable } from '../catalogue/spill.js';
+import type { Spill } from '../spill/spill_table.js';
+import { SpillTable } from '../spill/spill_table.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { TargetPool } from '../pool/target_pool.js';
@@ -225,7 +225,7 @@ export class Recovery implements AsyncDisposable {
     // Only the parts themselves make a snapshot report their invalid lines.
     const isUsable = excerpt !== null && !store.parts.some((part) => excerpt.isFlawed(part));
     if (isUsable) this.store = excerpt.store;
-    await access?.read(excerpt?.store ?? store, this);
+    if (excerpt !== null) await access?.read(excerpt, this);
   }
 
   /** The snapshot at `atMs`, or of the part `headId`. */

@@ -11,10 +11,10 @@
  */
 import { deserialize, serialize } from 'node:v8';
 import { descriptorLimit } from '../../env/os/descriptor_limit.js';
-import { Semaphore } from '../../util/semaphore.js';
+import { Gate } from '../../util/async.js';
 import type { InodeLine } from '../catalogue/line.js';
-import { SORTABLE_DIGITS, sortable } from '../catalogue/sorter.js';
-import { SpillTable } from '../catalogue/spill.js';
+import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
+import { SpillTable } from '../spill/spill_table.js';
 import type { Entry } from '../catalogue/snapshot.js';
 import type { Copy } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
@@ -24,7 +24,7 @@ import type { Located } from '../store/tape_order.js';
 import { TapeOrder } from '../store/tape_order.js';
 import type { Fetched, Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
-import { SpillMap } from './spill_map.js';
+import { SpillMap } from '../spill/spill_map.js';
 import type { TreeFile } from './tree.js';
 import type { ClosedLevel, TreeWriter } from './tree_writer.js';
 import { rethrowIfFatal } from './tree_writer.js';
@@ -71,7 +71,7 @@ export class TapeFiles implements AsyncDisposable {
   /** The inodes with several names, of which one is in `order`. */
   private readonly linked: SpillMap<true>;
   private readonly tapeCopyOf: TapeCopies;
-  private readonly adding = new Semaphore(1);
+  private readonly adding = new Gate(1);
   private readonly open = new Map<number, OpenFile>();
   /** The incomplete files with several parts: those of this round, and those of the next. */
   private readonly admitted = new Set<number>();

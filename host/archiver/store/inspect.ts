@@ -8,13 +8,14 @@
 import { piecesOf, truncated } from '../../env/pipeline.js';
 import { countOf, encodeJson, textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { BoundedCache } from '../../util/bounded_cache.js';
 import { storedRange } from '../format/container_repack.js';
 import type { Placement } from '../policy/policy.js';
 import { isBusy, markBusy } from '../state/busy.js';
 import type { FilePin } from '../state/file_pins.js';
 import { readPins } from '../state/file_pins.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isGood, readLedger } from '../state/ledger.js';
+import { countsForPolicy, readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { FAILED, readRecords, recordFor, recordName, referenceName } from '../state/record.js';
 import { isFatal } from '../stop.js';
@@ -101,7 +102,8 @@ export async function inspect(ctx: Pick<Store, 'volume' | 'place'>, file: Inode,
 
 /** Saves reading the same ledger for each of its files. */
 export class LedgerCache {
-  private readonly entries = new Map<bigint, { atMs: number; ledger: Promise<Ledger | null> }>();
+  private readonly entries =
+    new BoundedCache<bigint, { atMs: number; ledger: Promise<Ledger | null> }>(LEDGER_CACHE_MAX);
 
   constructor(private readonly ctx: Pick<Store, 'volume' | 'clock'>) {}
 
@@ -112,7 +114,6 @@ export class LedgerCache {
       const ledger = await entry.ledger;
       if (ledger?.done === true) return ledger;
     }
-    if (this.entries.size >= LEDGER_CACHE_MAX) this.entries.clear();
     const ledger = readLedger(this.ctx.volume, id);
     this.entries.set(id, { atMs, ledger });
     return ledger;
@@ -165,7 +166,7 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
     const ledger = await ledgers.get(id);
     if (ledger === null) return unusable(`container ${id} has no ledger`);
     if (isRemoved(ledger, view.stat)) return unusable(`container ${id} was removed`);
-    const good = ledger.copies.filter((c) => isGood(c) && configured.includes(c.target));
+    const good = ledger.copies.filter((c) => countsForPolicy(c) && configured.includes(c.target));
     const present = good.filter((c) => holds(c, segment)).map((c) => c.target);
     const targets = view.placement.copies.filter((name) => !present.includes(name));
     if (present.length === 0) {

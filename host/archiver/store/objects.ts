@@ -21,8 +21,8 @@ import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import { requestAudit } from '../state/audit_requests.js';
 import type { Copy, CopyInfo, Encoding, ObjectId } from '../state/ledger.js';
 import {
-  REPAIR, createLedgerFile, encodeCopy, ledgerPath, moreName, newContainerId, newContainerKey,
-  objectName, openForChange, storedOf, wantName,
+  REPAIR, createLedgerFile, encodeCopy, isReadable, ledgerPath, moreName, newContainerId,
+  newContainerKey, objectName, openForChange, storedOf, wantName,
 } from '../state/ledger.js';
 import { startPuts } from '../targets/fan_out.js';
 import type { Range, Receipt, Target } from '../targets/target.js';
@@ -317,16 +317,22 @@ export async function markBad(ctx: Store, id: bigint, copy: Copy, why: unknown):
   }
   await setFact(ctx, ledger, REPAIR);
   // The probe before a release finds a missing object again after a crash, but no wrong bytes.
-  if (copy.bad === null && failureOf(why) !== 'missing') await ctx.volume.sync();
+  if (isReadable(copy) && failureOf(why) !== 'missing') await ctx.volume.sync();
+}
+
+interface ProbeOptions {
+  marksBad?: boolean;
+  /** By default, those of the stored policy. */
+  targets?: Store['targets'];
 }
 
 /**
  * Asks a target whether it has a copy with its size, and marks the copy if it has not. A copy that
  * this node cannot decrypt is unreachable, and so is one whose last read has failed.
  */
-export async function probeCopy(ctx: Store, id: bigint, copy: Copy, { marksBad = true } = {}):
-Promise<Health> {
-  const target = ctx.targets.find(copy.target);
+export async function probeCopy(ctx: Store, id: bigint, copy: Copy,
+  { marksBad = true, targets = ctx.targets }: ProbeOptions = {}): Promise<Health> {
+  const target = targets.find(copy.target);
   if (target?.isWorthTrying('read') !== true) return 'unreachable';
   try {
     const { size } = await target.io.stat(copy.key);
@@ -343,6 +349,16 @@ Promise<Health> {
     target.failed('read', e);
     return 'unreachable';
   }
+}
+
+/** Those of `copies` that are readable, and that their targets show now. */
+export async function confirmedCopies(ctx: Store, id: bigint, copies: readonly Copy[],
+  options?: ProbeOptions): Promise<Copy[]> {
+  const confirmed: Copy[] = [];
+  for (const copy of copies.filter(isReadable)) {
+    if (await probeCopy(ctx, id, copy, options) === 'good') confirmed.push(copy);
+  }
+  return confirmed;
 }
 
 /** Changes what a ledger states about a copy, unless the copy was removed meanwhile. */

@@ -2,6 +2,9 @@
  * `scoutfs archive policy [FILE] [--dry-run]`: shows, changes or tries out the policy. A dry run
  * of a file needs no archive, so a policy can be tried before `init`.
  */
+import { effectsOf } from '../../admin/archive/effects.js';
+import { checkPolicyFile, createFolders, readPolicyFile } from '../../admin/archive/policy_file.js';
+import { outdatedKitText } from '../../admin/kit/kit_file.js';
 import {
   Context, NOT_INITIALIZED, checkPolicyChange, checksumWarnings, dryRun, keepChange, keepInForce,
   newTargets, storePolicy,
@@ -12,12 +15,8 @@ import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
 import { holdText, keepChangeText } from './keep_text.js';
-import { outdatedKitText } from './kit_file.js';
-import { checkPolicyFile, createFolders, readPolicyFile } from './policy_file.js';
 import { publishingTargets } from './release_guard.js';
-import {
-  amountText, archiveCommand, effectsOf, openVolume, withArchive, withProgress,
-} from './session.js';
+import { amountText, archiveCommand, openVolume, withArchive, withProgress } from './session.js';
 
 function ruleText({ copies, release, ...conditions }: Rule): string {
   const when = Object.entries(conditions).map(([key, value]) =>
@@ -58,11 +57,11 @@ async function change(ctx: Context, volume: MountedVolume, file: PolicyFile, con
   io: CommandIo): Promise<number> {
   const warnings = await checkPolicyFile(file, volume, io);
   const added = await newTargets(ctx, file.policy);
-  const notes = await checkPolicyChange(ctx, file.policy, added, { confirm });
+  const { permit, warnings: notes } = await checkPolicyChange(ctx, file.text, added, { confirm });
   const shorterKeep = await keepChange(ctx, file.policy.keepMs);
   createFolders(added, file.policy.targets);
   await publishingTargets(volume, file.policy.targets,
-    () => storePolicy(ctx, file.text, added, { confirm }));
+    () => storePolicy(ctx, permit, added, { confirm }));
   await using next = await Context.open(ctx.effects);
   const { hold } = await keepInForce(next);
   if (shorterKeep !== null) notes.push(keepChangeText(shorterKeep, ctx.now()));

@@ -6,13 +6,14 @@
  *   - it never mounts a volume that has been mounted since the boot, so an unmount is final
  *   - it never mounts after a refusal that needs an administrator (super/refusal.ts)
  */
+import { mountUnitOf } from '../../admin/units.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { dependentsOf, systemctl, unitProperty, unitsIn } from '../../env/os/systemd.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs } from '../../util/async.js';
 import { ageText, shellWord } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
-import { mountUnitOf, refusalOf, wasMounted, wasRefused } from './supervision.js';
+import { refusalOf, wasMounted, wasRefused } from './supervision.js';
 
 const RETRY_FIRST_MS = 5000;
 const RETRY_MAX_MS = 60_000;

@@ -11,6 +11,8 @@
  * After each of the first two, a rebuild from any one target must soon return all of its files,
  * which shows that they are copied and catalogued.
  */
+import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
+import { initArchive, readPolicy } from '../../../host/archiver/commands/setup.js';
 import { MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { QueueingTarget } from '../queueing_target.js';
@@ -19,10 +21,10 @@ import { SimCluster, contentsOf, countBlocks } from '../sim_cluster.js';
 import { Commands } from './commands.js';
 import { policyKeys } from './forms.js';
 import { userFiles } from './history.js';
-import type { Manager } from './manager.js';
 import type { Profile, ProfileName } from './profiles.js';
 import { PROFILES, TargetTiming } from './profiles.js';
 import { Site } from './site.js';
+import type { Stream } from './streams.js';
 import { TimedHosts } from './timed_hosts.js';
 import type { RunOptions, RunResult } from './world.js';
 
@@ -60,10 +62,11 @@ class ProgressRun {
   private isChaos = true;
   private serial = 0;
 
-  constructor(manager: Manager, { seed, trace, ignore, remote = false }: RunOptions) {
-    const site = this.site = new Site(manager, seed, trace, ignore);
+  constructor({ seed, trace, ignore, remote = false }: RunOptions) {
+    const site = this.site = new Site(seed, trace, ignore);
     const setups = SETUPS.filter((names) => !remote || names.includes('tape'));
-    this.names = setups[seed % setups.length] ?? [];
+    // The first remote run has only the tape, so every read needs the other host.
+    this.names = setups[(remote ? seed - 1 : seed) % setups.length] ?? [];
     const profiles = this.names.map((name): Profile => PROFILES[name]);
     for (const name of this.names) site.addTarget(name, name === 'cold');
     if (remote) site.targets.set('tape', new QueueingTarget('tape', site.clock));
@@ -75,7 +78,7 @@ class ProgressRun {
     this.gatherMs = profiles.some((profile) => profile.hasOneDrive) ? PERIOD_MS : 0;
     // Polling is nearly all of the cost of a simulated hour.
     const pollMs = targetsMs > 5 * MINUTE_MS || this.names.includes('cold') ? 20 * SECOND_MS
-      : targetsMs > MINUTE_MS ? 10 * SECOND_MS : site.pick([1, 3, 3]) * SECOND_MS;
+      : targetsMs > MINUTE_MS ? 10 * SECOND_MS : site.random.setup.pick([1, 3, 3]) * SECOND_MS;
     this.roundMs = targetsMs + ROUND.polls * pollMs;
     this.hosts = new TimedHosts(site, timings, pollMs,
       !remote ? undefined : seed % 3 === 0 ? 'failing' : 'announced');
@@ -83,16 +86,21 @@ class ProgressRun {
     clock.sleep = (delayMs) => site.clock.sleep(Math.max(delayMs, pollMs / 2));
     site.cluster = Object.assign(new SimCluster(clock),
       { capacityBytes: DEVICE_BYTES, writersWait: true });
-    site.mounts = Array.from({ length: site.pick([2, 2, 2, 3]) }, () => site.cluster.mount());
+    const mounts = site.random.setup.pick([2, 2, 2, 3]);
+    site.mounts = Array.from({ length: mounts }, () => site.cluster.mount());
     site.settings = { after: 0, stay: 0, idle: 'never', keep: 0, parallel: 1, verifyOnline: 'never' };
   }
 
+  private get random(): Stream {
+    return this.site.random.workload;
+  }
+
   async run(): Promise<RunResult> {
-    const { site, site: { manager, violations, counts }, hosts, names } = this;
+    const { site, site: { violations, counts }, hosts, names } = this;
     site.trace(`${site.mounts.length} agents, ${names.join()}; a round is ${this.roundMs} ms`);
     const targets = names.map((name) =>
       `${name}: {${policyKeys(name, site.formOf(name), PROFILES[name].location)}}`);
-    await site.clock.until(manager.initArchive(hosts.effects(), manager.readPolicy(
+    await site.clock.until(initArchive(hosts.effects(), readPolicy(
       Buffer.from(`targets: {${targets.join(', ')}}\nafter: ${AFTER_MS / 1000}s\n`), 'policy')));
     for (const host of site.mounts.keys()) hosts.startAgent(host);
     await site.clock.advance(MINUTE_MS);
@@ -113,11 +121,12 @@ class ProgressRun {
   }
 
   private async chaos(): Promise<void> {
-    const { site, site: { below }, hosts } = this;
+    const { site, hosts } = this;
+    const { below, pick } = site.random.faults;
     const users = this.work(1.1 * DEVICE_BYTES);
     for (let count = below(6); count > 0; count--) {
       await site.clock.advance(below(this.roundMs / 3));
-      hosts.injectFault(below(site.pick([5 * SECOND_MS, MINUTE_MS, MINUTE_MS, 15 * MINUTE_MS])));
+      hosts.injectFault(below(pick([5 * SECOND_MS, MINUTE_MS, MINUTE_MS, 15 * MINUTE_MS])));
     }
     await this.watch(users);
     await site.clock.advance(Math.max(0, hosts.impairedUntilMs - site.nowMs));
@@ -164,23 +173,23 @@ class ProgressRun {
   }
 
   private async release(): Promise<void> {
-    const { site, site: { manager } } = this;
+    const { site } = this;
     // The command then needs a catalogue part.
-    for (const path of [...this.files.keys()]) this.rename(site.pick(site.mounts), path);
+    for (const path of [...this.files.keys()]) this.rename(this.random.pick(site.mounts), path);
     await this.watch(this.call('archive release', 0, () => this.hosts.command(async (ctx) => {
       const files = userFiles(site.cluster).map(({ path, node }) => ({ path, ino: node.ino }));
-      await manager.FileCommands.run(ctx, (commands) =>
+      await FileCommands.run(ctx, (commands) =>
         commands.release(files, ({ path }, result) => {
           if ('reason' in result) throw new Error(`${path}: ${result.reason}`);
         }));
     })));
     await this.watch(Promise.all(site.mounts.map((mount) =>
-      this.read(mount, site.pick([...this.files.keys()])))));
+      this.read(mount, this.random.pick([...this.files.keys()])))));
   }
 
   /** A writer on each mount, and one user of released files. */
   private async work(bytes: number): Promise<void> {
-    const { site, site: { below } } = this;
+    const { site, random: { below } } = this;
     let leftBytes = bytes;
     const writers = site.mounts.map(async (mount) => {
       while (leftBytes > 0) {
@@ -192,11 +201,11 @@ class ProgressRun {
     });
     while (leftBytes > 0) {
       await site.clock.sleep(below(this.roundMs / 4));
-      const mount = site.pick(site.mounts);
+      const mount = this.random.pick(site.mounts);
       const released = userFiles(site.cluster).filter((f) => countBlocks(f.node, 'offline') > 0);
       // Each thaw costs hours, and the last phase has one anyway.
       if (released.length === 0 || (this.thawMs > 0 && below(8) > 0)) continue;
-      const { path } = site.pick(released);
+      const { path } = this.random.pick(released);
       await (below(2) === 0 ? this.read(mount, path) : this.append(mount, path, 100));
       this.rename(mount, path);
     }
@@ -262,6 +271,6 @@ class ProgressRun {
   }
 }
 
-export function simulateProgress(manager: Manager, options: RunOptions): Promise<RunResult> {
-  return new ProgressRun(manager, options).run();
+export function simulateProgress(options: RunOptions): Promise<RunResult> {
+  return new ProgressRun(options).run();
 }

@@ -2,12 +2,12 @@
  * The installation that one run simulates: a volume with two hosts, its targets, and the history.
  * The workload, the faults and the oracles share it.
  */
+import { readPolicy } from '../../../host/archiver/commands/setup.js';
 import type { Effects } from '../../../host/archiver/store/context.js';
 import type { PolicyFile } from '../../../host/archiver/commands/setup.js';
 import type { Clock } from '../../../host/env/clock.js';
 import { randomFrom } from '../../../host/env/random.js';
 import { silentLog } from '../../../host/observe/log.js';
-import { seeded } from '../../lib/core.js';
 import { SimClock } from '../../lib/simclock.js';
 import { strictPipeline } from '../../lib/strict_pipeline.js';
 import { memoryScratch } from '../catalogue/oracle.js';
@@ -17,11 +17,12 @@ import type { SimMount } from '../sim_cluster.js';
 import { SimCluster } from '../sim_cluster.js';
 import type { SimVolume } from '../sim_volume.js';
 import type { Form } from './forms.js';
-import { NODE_CODEC, PLAIN, formName, isMixed, policyKeys } from './forms.js';
+import { FIRST_FORMS, NODE_CODEC, PLAIN, formName, isMixed, policyKeys } from './forms.js';
 import type { Blocks, Layout } from './history.js';
 import { History } from './history.js';
-import type { Manager } from './manager.js';
 import { StoredData } from './stored.js';
+import type { Streams } from './streams.js';
+import { streamsOf } from './streams.js';
 
 export const TUNING = {
   containerBytes: 40_000, segmentBytes: 16_384, smallBytes: 6000, batchFiles: 6, fileParallel: 3,
@@ -121,7 +122,7 @@ export class Site {
   readonly violations: Violation[] = [];
   /** How often things happened. */
   readonly counts: Record<string, number> = {};
-  readonly below: (n: number) => number;
+  readonly random: Streams;
   settings!: Settings;
   /** The blocks whose record or ledger is lost, by `uid N` of the file or by `c/ID`. */
   readonly lostLocations = new Map<string, Blocks>();
@@ -146,13 +147,10 @@ export class Site {
   /** The last change of `rebuild`, if the volume comes from one. */
   rebuiltSeq: bigint | null = null;
   private readonly forms = new Map<string, Form>();
-  /** Separate from `below`, so that the choice of settings does not shift the other choices. */
-  private readonly formBelow: (n: number) => number;
 
-  constructor(readonly manager: Manager, private readonly seed: number,
+  constructor(private readonly seed: number,
     private readonly print?: (line: string) => void, private readonly ignored?: RegExp) {
-    this.below = seeded(Math.imul(seed + 1, 0x9e3779b1));
-    this.formBelow = seeded(Math.imul(seed + 1, 0x85ebca6b));
+    this.random = streamsOf(seed);
     this.singleCallHosts = seed % 5 === 0 ? [seed % 2] : [];
   }
 
@@ -162,10 +160,6 @@ export class Site {
 
   get keepMs(): number {
     return this.settings.keep * 1000;
-  }
-
-  pick<T>(items: readonly T[]): T {
-    return items[this.below(items.length)] as T;
   }
 
   count(what: string, by = 1): void {
@@ -221,7 +215,7 @@ export class Site {
 
   policy({ targets, one, pin, rest }: Layout): PolicyFile {
     const { after, stay, idle, keep, parallel, verifyOnline, maxDelay } = this.settings;
-    return this.manager.readPolicy(Buffer.from(`targets:
+    return readPolicy(Buffer.from(`targets:
 ${targets.map((name) =>
     `  ${name}: {${policyKeys(name, this.formOf(name))}, verify: 80s, parallel: ${parallel}}`)
     .join('\n')}
@@ -243,7 +237,8 @@ ${maxDelay === undefined ? '' : `max_delay: ${maxDelay}s`}
     return {
       volume, clock, log: silentLog, process: { host: 'sim', pid: 1 }, codec: NODE_CODEC,
       pipeline: strictPipeline(16_384, 65_536),
-      random: randomFrom((length) => Uint8Array.from({ length }, () => this.below(256))),
+      random: randomFrom((length) =>
+        Uint8Array.from({ length }, () => this.random.product.below(256))),
       // Merging in all seeds would leave few containers to repack.
       tuning: { ...TUNING, mergeCount: this.seed % 3 === 0 ? 2 : Infinity,
         ...this.hasSlowLinks && { containerBytes: 8000, smallBytes: 4000, fileParallel: 1 },
@@ -267,9 +262,10 @@ ${maxDelay === undefined ? '' : `max_delay: ${maxDelay}s`}
 
   /** A site has at most one sequential target. */
   private chooseForm(name: string): Form {
-    const { formBelow } = this;
-    const form = { compress: formBelow(2) === 0, encrypt: formBelow(2) === 0,
-      sequential: formBelow(4) === 0 && ![...this.forms.values()].some((f) => f.sequential) };
+    const { below } = this.random.forms;
+    const drawn = { compress: below(2) === 0, encrypt: below(2) === 0,
+      sequential: below(4) === 0 && ![...this.forms.values()].some((f) => f.sequential) };
+    const form = FIRST_FORMS[this.seed]?.[name] ?? drawn;
     this.trace(`target ${name} is ${formName(form)}`);
     return form;
   }

@@ -13,8 +13,7 @@
  *     knows is read, and a part that could not be read fails in the same way in the excerpt.
  */
 import type { Scratch } from '../../../env/scratch.js';
-import { forEachLimit, inBatches } from '../../../util/async.js';
-import { Semaphore } from '../../../util/semaphore.js';
+import { Gate, forEachLimit, inBatches } from '../../../util/async.js';
 import { ledgerPath } from '../../state/ledger.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
 import { componentsOf } from '../adopt.js';
@@ -26,7 +25,8 @@ import { decodeBase } from '../part.js';
 import type { ListedPart, ReadFailure } from '../part_store.js';
 import { PartStore } from '../part_store.js';
 import { containersOf } from '../records.js';
-import { LineFile, Sorter } from '../sorter.js';
+import { LineFile, Sorter } from '../../spill/sorter.js';
+import { replay } from '../replay.js';
 import { bytesOf, isUnreadable, listedTables, openTable, sharesOf } from './listing.js';
 import type { Share } from './records.js';
 import {
@@ -174,7 +174,7 @@ class Search {
 
   async readLines(byPart: Sorter, withAncestors = false): Promise<void> {
     // A sorter takes no line while it spills.
-    const sorting = new Semaphore(1);
+    const sorting = new Gate(1);
     while (this.pending.size > 0) {
       const { pending } = this;
       this.pending = new InoBitmap();
@@ -330,14 +330,16 @@ export class Excerpt implements AsyncDisposable {
   private async indexOthers(writer: TableWriter): Promise<Share> {
     const { whole, o } = this;
     await using builder = new TableBuilder(o.scratch, SORT_CHARS);
-    const others = whole.parts.filter(({ id }) => !this.indexed.has(id));
-    for (const [i, listed] of others.entries()) {
-      const failures: ReadFailure[] = [];
+    const others = replay(whole, {
+      order: 'oldestFirst', parts: whole.parts.filter(({ id }) => !this.indexed.has(id)),
+      onUnreadable: ({ listed, failures }) => { this.failures.set(listed.id, failures); },
+      progress: (done, total) => o.progress?.('reading the catalogue', done, total, 'parts'),
+    });
+    for await (const { listed, failures, contents } of others) {
       this.failures.set(listed.id, failures);
-      const part = await whole.read(listed, (failure) => failures.push(failure));
-      if (part !== null) await builder.add(part);
-      o.progress?.('reading the catalogue', i + 1, others.length, 'parts');
+      await builder.add(contents);
     }
+
     const table = await builder.finish(whole.archive, writer);
     for (const part of table.parts) this.indexed.set(part.id, part);
     return { table, parts: new Map(table.parts.map((part) => [part.id, part])) };

@@ -16,16 +16,19 @@
  */
 import { createHash } from 'node:crypto';
 import type { Peer } from '../../../env/os/agent_socket.js';
+import { BoundedCache } from '../../../util/bounded_cache.js';
+import { lowerBound } from '../../../util/lower_bound.js';
 import { decoded } from '../../catalogue/earlier.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
-import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
-import { SORTABLE_DIGITS, sortable } from '../../catalogue/sorter.js';
-import type { SpillTable } from '../../catalogue/spill.js';
+import type { ListedPart } from '../../catalogue/part_store.js';
+import { SORTABLE_DIGITS, sortable } from '../../spill/sorter.js';
+import type { SpillTable } from '../../spill/spill_table.js';
 import { typeOf } from '../../volume/file_type.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
 import { splitPath } from '../tree.js';
+import type { CheckedHistory } from './checked_history.js';
 import type { CurrentPermissions } from './current_permissions.js';
 import { ALL, SEARCH, rightsTo } from './rights.js';
 
@@ -107,13 +110,8 @@ class Directories {
 
   private stateAt(ino: number, part: number): DirectoryState | undefined {
     const states = this.states.get(ino) ?? [];
-    let [low, high] = [0, states.length];
-    while (high - low > 1) {
-      const middle = (low + high) >>> 1;
-      if ((states[middle] as DirectoryState).part <= part) low = middle;
-      else high = middle;
-    }
-    return states[low];
+    const later = lowerBound(states, (state) => state.part <= part);
+    return states[Math.max(0, later - 1)];
   }
 }
 
@@ -124,17 +122,14 @@ export class Successors {
   private own: { chain: number; from: number } | null = null;
   /** The inodes that exist at the end of that chain. */
   private readonly existing = new InoBitmap();
-  private readonly verdicts = new Map<string, Promise<number>>();
+  private readonly verdicts = new BoundedCache<string, Promise<number>>(CACHED_LIVES);
 
   constructor(private readonly user: Peer,
     private readonly current: Pick<CurrentPermissions, 'ofInode' | 'ofSuccessor'>) {}
 
-  /**
-   * @param store an excerpt `withAncestors`, whose unreadable parts are already reported
-   * @param newTable the caller disposes of the tables
-   */
-  async read(store: PartStore, newTable: () => SpillTable): Promise<void> {
-    const { chains, stateDir, hasRestarted } = await this.survey(store);
+  /** @param newTable the caller disposes of the tables */
+  async read(history: CheckedHistory, newTable: () => SpillTable): Promise<void> {
+    const { chains, stateDir, hasRestarted } = await this.survey(history);
     // A rebuilt volume has a new state directory, also before its first part and in a drill.
     if (stateDir !== null && await this.current.ofInode(stateDir) !== null) {
       this.own = { chain: chains.length - 1, from: chains.at(-1)?.[0]?.number ?? 0 };
@@ -143,7 +138,7 @@ export class Successors {
     this.table = newTable();
     for (const [chain, parts] of chains.entries()) {
       await using lines = newTable();
-      await this.addLives(chain, lines, await this.readChain(store, parts, lines));
+      await this.addLives(chain, lines, await this.readChain(history, parts, lines));
     }
   }
 
@@ -152,7 +147,7 @@ export class Successors {
     const { ino, crtime } = inode;
     if (this.table === null || ino === ROOT_INO || !isFollowed(inode)) return ALL;
     if (part >= (this.own?.from ?? Infinity) && this.existing.has(ino)) return ALL;
-    return await this.cached(`${ino} ${crtime} ${part}`, async () => {
+    return await this.verdicts.getOrCompute(`${ino} ${crtime} ${part}`, async () => {
       const lives = (await this.livesOf(ino))
         .filter((each) => each.crtime === String(crtime) && each.first <= part);
       // `adopt` catalogues a dump before the roll-forward deletes or replaces its outdated inodes.
@@ -165,23 +160,20 @@ export class Successors {
   }
 
   /** `stateDir` is that of the last chain. `hasRestarted`: a chain may have a roll-forward. */
-  private async survey(store: PartStore):
+  private async survey(history: CheckedHistory):
   Promise<{ chains: ListedPart[][]; stateDir: InodeLine | null; hasRestarted: boolean }> {
     const chains: ListedPart[][] = [];
-    let [ids, stateDir, hasRestarted] = [new Set<string | null>(), null as InodeLine | null, false];
-    for (const listed of store.parts) {
-      const part = await store.read(listed, () => undefined);
-      if (part === null) continue;
-      const { previous } = part.header;
-      if (previous === null || !ids.has(previous)) {
+    let stateDir: InodeLine | null = null;
+    let hasRestarted = false;
+    for await (const { listed, contents, branch, startsChain } of history.replay()) {
+      if (branch === chains.length) {
         chains.push([]);
-        // Interim parts share the predecessor of their regular part, which may have expired.
-        [ids, stateDir] = [new Set([previous]), null];
+        stateDir = null;
       }
-      hasRestarted ||= previous === null && listed.number > 1;
-      ids.add(listed.id);
-      chains.at(-1)?.push(listed);
-      for (const lines of part.batches()) {
+      chains[branch]?.push(listed);
+      hasRestarted ||= startsChain && listed.number > 1;
+
+      for (const lines of contents.batches()) {
         for (const inode of lines.filter((text) => text.includes(STATE_DIR)).map(decoded)) {
           const link = inode?.links[0];
           if (link?.dir === ROOT_INO && link.name.toString() === STATE_DIR) stateDir = inode;
@@ -191,11 +183,11 @@ export class Successors {
     return { chains, stateDir, hasRestarted };
   }
 
-  private async readChain(store: PartStore, parts: readonly ListedPart[], lines: SpillTable):
+  private async readChain(history: CheckedHistory, parts: readonly ListedPart[], lines: SpillTable):
   Promise<Directories> {
     const directories = new Directories();
-    for (const listed of parts) {
-      for (const batch of (await store.read(listed, () => undefined))?.batches() ?? []) {
+    for await (const { listed, contents } of history.replay(parts)) {
+      for (const batch of contents.batches()) {
         for (const text of batch) {
           const [ino, inode] = [inoOfLine(text) ?? 0, decoded(text)];
           if (inode !== null && !isFollowed(inode)) continue;
@@ -280,7 +272,7 @@ export class Successors {
     let { rights } = life;
     for (const next of successors) {
       const key = `${next.chain}/${next.ino}/${next.first}`;
-      rights &= await this.cached(key, () => this.rightsOf(next));
+      rights &= await this.verdicts.getOrCompute(key, () => this.rightsOf(next));
     }
     if (life.isDeleted || successors.some(({ chain }) => chain > life.chain)) return rights;
     const crtime = BigInt(life.crtime);
@@ -293,12 +285,5 @@ export class Successors {
       if (live !== null) return rights & live;
     }
     return 0;
-  }
-
-  private cached(key: string, compute: () => Promise<number>): Promise<number> {
-    if (this.verdicts.size >= CACHED_LIVES) this.verdicts.clear();
-    const verdict = this.verdicts.get(key) ?? compute();
-    this.verdicts.set(key, verdict);
-    return verdict;
   }
 }

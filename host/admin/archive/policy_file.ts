@@ -1,0 +1,133 @@
+/**
+ * Reads a policy file, checks it against the volume, and prepares its directory targets.
+ */
+import * as fs from 'node:fs';
+import { dirname, join } from 'node:path';
+import type { MountedVolume, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
+import {
+  MARKER_KEY, POLICY_BYTES_MAX, State, keyFileWarnings, parsePolicy, policyWarnings, readPolicy,
+  unmaintainedLimits,
+} from '../../archiver.js';
+import { WARNING } from '../../disk/advice.js';
+import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
+import { realCodecIo } from '../../env/codec_io.js';
+import { decodeSavedText } from '../../env/os/saved_text.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { strerrorNr } from '../../observe/strerror.js';
+import { counted, printable } from '../../util/text.js';
+import type { ToolIo } from '../io.js';
+import { isKit } from '../kit/kit_format.js';
+import { targetPaths } from './target_paths.js';
+import { fsidAt, possibleMountsOf } from './volume_mounts.js';
+
+/** `-` is standard input. @throws with line and column */
+export function readPolicyFile(path: string): PolicyFile {
+  let bytes: Buffer;
+  try {
+    bytes = readSmallFile(path === '-' ? '/dev/stdin' : path, POLICY_BYTES_MAX);
+  } catch (e) {
+    const { errno } = asScoutfsError(e);
+    throw errnoError(errno, `cannot read the policy '${printable(path)}': ${strerrorNr(errno)}`);
+  }
+  if (isKit(decodeSavedText(bytes))) {
+    throw errnoError('EINVAL', `${printable(path)} is a recovery kit; give a policy file, or `
+      + "recover its archive with 'scoutfs archive rebuild -p MOUNT KIT'");
+  }
+  return readPolicy(bytes, printable(path));
+}
+
+async function storedPolicy(volume: MountedVolume): Promise<Policy> {
+  await using state = await State.open(volume);
+  return parsePolicy(Buffer.from(await state.policyText()), 'the stored policy');
+}
+
+/**
+ * @returns warnings for those that the stored policy has already, so that it can still be changed
+ * @throws when a file that a target needs is inside the volume
+ */
+async function checkTargetFiles(policy: Policy, volume: MountedVolume, fsid: bigint):
+Promise<string[]> {
+  const warnings: string[] = [];
+  for (const { path, problem } of await targetPaths(policy)) {
+    if (await fsidAt(path) !== fsid) continue;
+    const stored = await storedPolicy(volume).then(targetPaths, () => []);
+    if (!stored.some((each) => each.problem === problem)) throw errnoError('EINVAL', problem);
+    warnings.push(problem);
+  }
+  return warnings;
+}
+
+/** @throws when a directory target is inside the volume, or two are the same */
+async function checkFolders(policy: Policy, fsid: bigint): Promise<void> {
+  const seen = new Map<string, string>();
+  for (const spec of policy.targets) {
+    if (spec.kind !== 'folder') continue;
+    if (await fsidAt(spec.folder) === fsid) {
+      throw errnoError('EINVAL', `target ${spec.name}: ${printable(spec.folder)} is inside the `
+        + 'volume that it should protect: choose a directory on other storage');
+    }
+    if (!fs.existsSync(spec.folder)) continue;
+    const found = fs.statSync(spec.folder, { bigint: true });
+    const same = seen.get(`${found.dev}:${found.ino}`);
+    if (same !== undefined) {
+      throw errnoError('EINVAL', `targets ${same} and ${spec.name} are the same directory: give `
+        + 'each its own');
+    }
+    seen.set(`${found.dev}:${found.ino}`, spec.name);
+  }
+}
+
+/**
+ * Refuses targets that would not protect the volume, and prints warnings about likely
+ * mistakes. It changes nothing.
+ * @returns the warnings, for `--json`
+ */
+export async function checkPolicyFile(file: PolicyFile, volume: MountedVolume, io: ToolIo):
+Promise<string[]> {
+  const { fsid } = await volume.stat();
+  await checkFolders(file.policy, fsid);
+  const warnings = [...await checkTargetFiles(file.policy, volume, fsid),
+    ...await keyFileWarnings(file.policy, realTargetIo, realCodecIo),
+    ...await policyWarnings(file, volume, possibleMountsOf(fsid))];
+  const limits = await unmaintainedLimits(volume, file.policy);
+  if (limits > 0) {
+    warnings.push(`the volume has ${counted(limits, 'quota limit')}, but this policy does not `
+      + "count usage, so limits are not enforced correctly: add 'quotas: on'");
+  }
+  for (const warning of warnings) io.err(WARNING + warning);
+  return warnings;
+}
+
+/**
+ * Removing or moving the outer archive would also remove or move the inner one.
+ * @param all the targets of the same archive
+ * @throws if a directory target without a marker is inside another archive
+ */
+export function checkNotNested(spec: TargetSpec, all: readonly TargetSpec[]): void {
+  const hasMarker = (dir: string): boolean => fs.existsSync(join(dir, MARKER_KEY));
+  if (spec.kind !== 'folder' || hasMarker(spec.folder)) return;
+  const realOf = (path: string): string =>
+    (fs.existsSync(path) ? fs.realpathSync(path) : realOf(dirname(path)));
+  const isOwn = (dir: string): boolean => all.some((each) =>
+    each.kind === 'folder' && hasMarker(each.folder) && realOf(each.folder) === dir);
+  for (let dir = realOf(spec.folder); dir !== '/'; dir = dirname(dir)) {
+    if (!hasMarker(dir) || isOwn(dir)) continue;
+    throw errnoError('EINVAL', `target ${spec.name}: ${printable(spec.folder)} is inside the `
+      + `archive in ${printable(dir)}: choose a directory outside it`);
+  }
+}
+
+/** Creates the directories of new targets. A missing parent is more likely a typo or unmounted. */
+export function createFolders(specs: readonly TargetSpec[], all = specs): void {
+  for (const spec of specs) checkNotNested(spec, all);
+  for (const spec of specs) {
+    if (spec.kind !== 'folder' || fs.existsSync(spec.folder)) continue;
+    try {
+      fs.mkdirSync(spec.folder, 0o700);
+    } catch (e) {
+      const { errno } = asScoutfsError(e);
+      throw errnoError(errno, `target ${spec.name}: cannot create ${printable(spec.folder)}: `
+        + `${strerrorNr(errno)}; create it, or mount its storage`);
+    }
+  }
+}

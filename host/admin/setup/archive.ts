@@ -1,0 +1,349 @@
+/**
+ * The archive of `scoutfs setup`: a new one, one that is rebuilt from a kit, or the volume's own.
+ *
+ * Invariants
+ *   - the targets are tested before a device, key or policy is written, so a mistyped option leaves
+ *     nothing that the corrected command would conflict with
+ *   - the kit has the recovery identity before a policy file names its recipient
+ *   - no key, policy or kit is written for an existing volume before its stored policy is known
+ *   - a kit is recommended to the administrator only if it has the id of the volume's archive
+ *   - a stored policy is never changed, and an archive is never taken over
+ */
+import * as fs from 'node:fs';
+import { basename, dirname, resolve } from 'node:path';
+import type { Policy, TargetEffects } from '../../archiver.js';
+import {
+  State, StateFiles, archiveOn, dumpSettingsOf, openMountedVolume, openTarget, readTenure,
+  testNewTargets, unless, writeTenure,
+} from '../../archiver.js';
+import { realTargetIo } from '../../env/archive_io.js';
+import { realCodecIo } from '../../env/codec_io.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { shellWord } from '../../util/text.js';
+import { warningLog } from '../archive/effects.js';
+import { checkNotNested, createFolders, readPolicyFile } from '../archive/policy_file.js';
+import { targetPaths } from '../archive/target_paths.js';
+import { installKit, planInstall, readKit, recipientsIn, withSpareAdvice, writeKit }
+  from '../kit/kit_file.js';
+import type { Kit } from '../kit/kit_format.js';
+import { isBlockDevice } from './device_names.js';
+import type { Setup, Step } from './plan.js';
+import {
+  call, checkOutside, conflict, createFile, isInside, nearestExisting, rebuildLogOf, refuse,
+} from './plan.js';
+import type { WantedPolicy } from './policy.js';
+import { generatePolicy, identityPathOf, policyDifference, policyPathOf, withOwnComment }
+  from './policy.js';
+import type { VolumePlan } from './volume.js';
+
+/** A rebuild can report every file. */
+const LOG_LINES_MAX = 10_000;
+
+export interface ArchivePlan {
+  beforeVolume: Step[];
+  afterMount: Step[];
+}
+
+interface Stored {
+  id: unknown;
+  policyText: string;
+  hasKit: boolean;
+  isDrill: boolean;
+}
+
+/** The archive of the mounted volume; null also while a rebuild is incomplete. */
+async function storedArchive({ dir }: Setup): Promise<Stored | null> {
+  await using volume = await openMountedVolume(dir);
+  await using state = await unless(State.open(volume), 'ENOENT');
+  const identity = await state?.get('id');
+  if (state === null || identity == null) return null;
+  await using files = await unless(StateFiles.open(volume), 'ENOENT');
+  return (await files?.read())?.rebuilding != null ? null : { id: identity['id'],
+    isDrill: (await readTenure(volume))?.isDrill === true,
+    policyText: await state.policyText(), hasKit: await state.get('kit') !== null };
+}
+
+function targetEffects({ io }: Setup): TargetEffects {
+  const { clock, random } = io.env;
+  return { clock, random, log: warningLog(io), codec: realCodecIo,
+    openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }) };
+}
+
+const namesOf = ({ targets }: Policy): string => targets.map(({ name }) => name).join(', ');
+
+async function checkLocations(s: Setup, v: VolumePlan, policy: Policy): Promise<void> {
+  for (const { path } of await targetPaths(policy)) checkOutside(s, 'the file', path);
+  if (policy.targets.every((spec) => dumpSettingsOf(spec) === null)) {
+    s.warn('no target receives metadata dumps, so they stay on this host: give one a key such as '
+      + "'dumps: {every: 7d, keep: 2}'");
+  }
+  for (const spec of policy.targets) {
+    if (spec.kind !== 'folder') continue;
+    checkOutside(s, 'the target', spec.folder);
+    const inside = [s.dir, v.meta, v.data, kitPathOf(s)].find((p) => isInside(p, spec.folder));
+    if (inside !== undefined) {
+      refuse(`${inside} is inside the target ${spec.folder}: give the target its own directory`);
+    }
+    const [a, b] = [v.data, spec.folder].map((path) => fs.statSync(nearestExisting(path)).dev);
+    if (a === b && !isBlockDevice(v.data)) {
+      s.warn(`${spec.folder} is on the same file system as ${v.data}, and would be lost with it`);
+    }
+  }
+}
+
+function kitPathOf(s: Setup): string {
+  return resolve(s.args.value('kit') ?? `/root/scoutfs-${basename(s.configDir)}.kit`);
+}
+
+/** The file at the kit's path. @throws unless it is a kit that this archive may use */
+function presentKit(s: Setup, stored: Stored | null): Kit | null {
+  const path = kitPathOf(s);
+  const stats = fs.statSync(path, { throwIfNoEntry: false });
+  if (stats === undefined || (stats.isFile() && stats.size === 0)) return null;
+  if (!stats.isFile()) refuse(`${path} is not a regular file: change --kit`);
+  // The kit is read several times, and each would repeat the warning about its mode.
+  const kit = readKit(path, { ...s.io, err: () => undefined });
+  if (kit.archiveId === null || kit.archiveId === stored?.id) return kit;
+  return refuse(`${path} is the recovery kit of another archive: move it away, or change --kit`);
+}
+
+/**
+ * The offline identity is only in the kit that was written with the policy file. Until the volume
+ * has recorded a kit, nothing else would notice that a later kit lacks it.
+ */
+function checkOfflineIdentity(s: Setup, stored: Stored | null, kit: Kit | null): void {
+  const path = policyPathOf(s);
+  if (stored?.hasKit === true || s.args.flag('policy') || !fs.existsSync(path)) return;
+  const known = kit === null ? [] : recipientsIn(kit);
+  const lacking = readPolicyFile(path).policy.targets
+    .flatMap(({ encrypt }) => (encrypt?.identity === identityPathOf(s) ? encrypt.recipients : []))
+    .findLast((recipient) => !known.includes(recipient));
+  if (lacking === undefined) return;
+  refuse(`${kitPathOf(s)} lacks the identity of ${lacking}, which an earlier setup has created: `
+    + `give --kit the kit of that run, or ${stored === null ? `move ${path} away to get a new one`
+      : `do without it and run "scoutfs archive kit -p ${shellWord(s.dir)} FILE"`}`);
+}
+
+/** A kit that the administrator has moved away is written again only on request. */
+function kitStep(s: Setup, stored: Stored | null): Step {
+  const path = kitPathOf(s);
+  checkOutside(s, 'the recovery kit', path);
+  if (!fs.existsSync(dirname(path))) refuse(`${dirname(path)} does not exist: change --kit`);
+  const note = `Move the recovery kit ${path} to a safe place away from this host. It has the `
+    + 'policy and the secret keys that a rebuild needs.';
+  const isDone = (now: Stored | null): boolean => {
+    if (now === null) return false;
+    const kit = presentKit(s, now);
+    checkOfflineIdentity(s, now, kit);
+    if (kit === null) return now.hasKit && !s.args.flag('kit');
+    if (!now.hasKit || kit.archiveId === null) return false;
+    s.notes.push(note);
+    return true;
+  };
+  return { name: 'kit', text: `Record the archive in the recovery kit ${path}`,
+    isDone: isDone(stored),
+    run: async () => {
+      if (isDone(await storedArchive(s))) return;
+      await call(s, 'archive kit', [path], { path: s.dir });
+      s.notes.push(note);
+    } };
+}
+
+function checkStoredPolicy(s: Setup, stored: Stored, wanted: string): void {
+  const difference = policyDifference(stored.policyText, wanted);
+  if (difference === null) return;
+  const dir = shellWord(s.dir);
+  // A host without the policy file has probably lost the keys too.
+  const keep = fs.existsSync(policyPathOf(s)) ? `"scoutfs setup ${dir}"`
+    : `"scoutfs setup --from-kit KIT ${dir}", which also installs its keys`;
+  conflict(`the policy of ${s.dir} ${difference}: keep it with ${keep}, `
+    + `or change it with "scoutfs archive policy -p ${dir} FILE"`);
+}
+
+/** Reads only. */
+async function checkUnclaimed(s: Setup, v: VolumePlan, { testable }: WantedPolicy): Promise<void> {
+  for (const spec of testable) {
+    checkNotNested(spec, testable);
+    if (spec.kind === 'folder' && !fs.existsSync(spec.folder)) {
+      if (fs.existsSync(dirname(spec.folder))) continue;
+      refuse(`target ${spec.name}: ${dirname(spec.folder)} does not exist: mount its storage`);
+    }
+    const archive = await archiveOn(targetEffects(s), spec).catch((e: unknown) => {
+      if (!s.args.flag('target')) throw e;
+      // The administrator has given options, not the keys of a policy.
+      const { errno, message } = asScoutfsError(e);
+      throw errnoError(errno, message.replace("'ca: FILE' in the target", '--ca FILE'));
+    });
+    if (archive === null) continue;
+    refuse(`target ${spec.name} already holds an archive: give this one its own directory or `
+      + `prefix, or ${v.isNew ? 'recover that one with --from-kit'
+        : "omit --target and --policy if it is this volume's"}`);
+  }
+}
+
+/** @param isKnown false for a volume that is not mounted, and so may have an archive */
+async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: boolean,
+  wanted: WantedPolicy): Promise<ArchivePlan> {
+  const { file, testable, spare, remark = '' } = wanted;
+  const [path, kit] = [policyPathOf(s), kitPathOf(s)];
+  if (file.policy.targets.length === 0) refuse('the policy has no targets: add one');
+  let found = stored;
+  const check = (): void => {
+    if (found !== null) checkStoredPolicy(s, found, file.text);
+    else checkOfflineIdentity(s, null, presentKit(s, null));
+  };
+  if (stored !== null) check();
+  const isWritten = fs.existsSync(path) || stored !== null;
+  const difference = isWritten && stored === null
+    ? policyDifference(readPolicyFile(path).text, file.text) : null;
+  if (difference !== null) {
+    refuse(`${path} ${difference}: repeat the earlier options, or move that file away`);
+  }
+  await checkLocations(s, v, file.policy);
+  if (v.isNew || !isWritten) await checkUnclaimed(s, v, wanted);
+  if (stored === null && isKnown) check();
+  const ifNew = isKnown ? '' : ', unless the volume has an archive';
+  const prepare: Step[] = [
+    { name: 'targets', text: `Test writing to ${namesOf(file.policy)}${ifNew}`,
+      isDone: isWritten && !v.isNew,
+      run: async () => {
+        if (found !== null) return;
+        createFolders(testable);
+        await testNewTargets(targetEffects(s), testable);
+      } },
+    ...wanted.steps,
+    { name: 'policy', isDone: isWritten,
+      text: `Write the recovery kit ${kit} and the policy ${path}${ifNew}\n${
+        file.text.replace(/^#.*\n/gm, '').replace(/age1\w{58}/g, 'age1...')}${remark}`.trimEnd(),
+      run: async () => {
+        if (found !== null) return;
+        await writeKit(kit, { policy: file, archiveId: null, spare }, s.io);
+        await createFile(path, file.text);
+      } },
+  ];
+  const create: Step[] = [
+    { name: 'init', text: `Create the archive on ${namesOf(file.policy)}${ifNew}`,
+      isDone: stored !== null,
+      run: async () => {
+        const now = await storedArchive(s);
+        if (now === null) await call(s, 'archive init', [path], { path: s.dir });
+        else checkStoredPolicy(s, now, file.text);
+      } },
+    kitStep(s, stored),
+  ];
+  if (isKnown) return { beforeVolume: prepare, afterMount: create };
+  const compare: Step = { name: 'compare', isDone: false,
+    text: "Compare the options with the volume's policy, if it has one",
+    run: async () => {
+      found = await storedArchive(s);
+      check();
+    } };
+  return { beforeVolume: [], afterMount: [compare, ...prepare, ...create] };
+}
+
+function checkDrill(s: Setup, { isDrill }: Stored): void {
+  if (isDrill === s.args.flag('drill')) return;
+  conflict(isDrill
+    ? `${s.dir} was rebuilt as a drill, and never archives: for a real recovery, use new devices`
+    : `${s.dir} is not a drill, and can write to the targets: use new devices`);
+}
+
+async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Promise<void> {
+  const drill = s.args.flag('drill');
+  const log: string[] = [];
+  const err = (line: string): void => {
+    if (log.length < LOG_LINES_MAX) log.push(line);
+    s.io.err(line);
+  };
+  const { status, lines } = await call({ ...s, io: { ...s.io, err } }, 'archive rebuild', [kitPath],
+    { path: s.dir, drill })
+    .catch((e: unknown) => {
+      const { errno, message } = asScoutfsError(e);
+      // This is not an option of setup.
+      const command = `"scoutfs archive rebuild --allow-gaps -p ${shellWord(s.dir)} ${
+        shellWord(kitPath)}${drill ? ' --drill' : ''}"`;
+      throw errnoError(errno, withSpareAdvice(kit, message.replace('--allow-gaps', () => command)));
+    });
+  // A later step starts the agent, and the summary names the owner.
+  const findings = lines.filter((line) => !/scoutfs archive (run|takeover)/.test(line));
+  for (const line of findings) s.io.out(line);
+  if (status !== 0) {
+    await createFile(rebuildLogOf(s, v.fsid), [...log, ...findings, ''].join('\n'));
+  }
+  // An interrupted drill stays one if it is continued without the option.
+  const rebuilt = await storedArchive(s);
+  if (rebuilt !== null) checkDrill(s, rebuilt);
+  if (drill) return;
+  await using volume = await openMountedVolume(s.dir);
+  const tenure = await readTenure(volume);
+  if (tenure !== null) await writeTenure(volume, { ...tenure, startsAgent: true });
+}
+
+async function planRebuild(s: Setup, v: VolumePlan, stored: Stored | null, kitPath: string):
+Promise<ArchivePlan> {
+  if (fs.statSync(kitPath, { throwIfNoEntry: false })?.isFile() !== true) {
+    refuse(`${kitPath} is not a regular file: give --from-kit the path of the recovery kit`);
+  }
+  const [kit, path] = [readKit(kitPath, s.io), policyPathOf(s)];
+  const isRebuilt = (now: Stored | null): boolean => {
+    if (now === null) return false;
+    if ((kit.archiveId ?? now.id) !== now.id) {
+      conflict(`${s.dir} has another archive than ${kitPath}: use new devices`);
+    }
+    checkDrill(s, now);
+    const difference = policyDifference(now.policyText, kit.text);
+    if (difference !== null) {
+      s.warn(`${s.dir} is not rebuilt again and keeps its policy, which ${difference}, unlike ${
+        kitPath}: to change it, run "scoutfs archive policy -p ${shellWord(s.dir)} POLICY-FILE"`);
+    }
+    return true;
+  };
+  await checkLocations(s, v, kit.policy);
+  const files = planInstall(kit);
+  if (v.isNew) {
+    const { result, lines } = await call(s, 'archive kit', [kitPath], { check: true });
+    const { targets } = result as { targets: { part_ms: number | null }[] };
+    if (targets.every((target) => target.part_ms === null)) {
+      const tape = kit.files.find((f, i) => f.kind === 'tape' && files[i]?.action === 'create');
+      refuse(`no target has a readable catalogue: ${tape === undefined ? lines.slice(1).join('; ')
+        : `install the tape configuration with "scoutfs archive kit --install ${shellWord(kitPath)
+        }", and run "scoutfs tape scan --target ${tape.name}" if the tape index is lost`}`);
+    }
+    for (const line of lines) s.io.out(line);
+  }
+  const missing = [...files.filter(({ action }) => action === 'create').map((file) => file.path),
+    ...fs.existsSync(path) ? [] : [path]];
+  return {
+    beforeVolume: [{ name: 'install_kit', isDone: missing.length === 0,
+      text: ['Install the keys and the policy of the recovery kit', ...missing].join('\n'),
+      run: async () => {
+        installKit(kit, { ...s.io, out: () => undefined });
+        if (!fs.existsSync(path)) await createFile(path, withOwnComment(s, kit.text));
+      } }],
+    afterMount: [{ name: 'rebuild', isDone: isRebuilt(stored),
+      text: `Rebuild the files from ${namesOf(kit.policy)}`
+        + (s.args.flag('drill') ? ' as a drill' : '')
+        + (v.isNew ? '' : ', unless the volume has them'),
+      run: async () => {
+        if (!isRebuilt(await storedArchive(s))) await rebuild(s, v, kit, kitPath);
+      } }],
+  };
+}
+
+export async function planArchive(s: Setup, v: VolumePlan, isMounted: boolean):
+Promise<ArchivePlan> {
+  const [kitPath, policyPath] = [s.args.value('from-kit'), s.args.value('policy')];
+  const stored = isMounted ? await storedArchive(s) : null;
+  if (kitPath !== undefined) return planRebuild(s, v, stored, resolve(kitPath));
+  const isKnown = isMounted || v.isNew;
+  if (s.args.flag('target')) return planNew(s, v, stored, isKnown, await generatePolicy(s));
+  if (policyPath !== undefined) {
+    const file = readPolicyFile(policyPath);
+    return planNew(s, v, stored, isKnown,
+      { file, testable: file.policy.targets, steps: [], spare: [] });
+  }
+  if (isKnown && stored === null) {
+    refuse('the volume has no archive yet: give --target, --policy or --from-kit');
+  }
+  return { beforeVolume: [], afterMount: [kitStep(s, stored)] };
+}

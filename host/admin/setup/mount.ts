@@ -1,0 +1,186 @@
+/**
+ * The mount of `scoutfs setup`: helpers, cluster key, the line in fstab, and mounting.
+ *
+ * Invariant: an existing line in fstab keeps the administrator's options. Only device names that
+ * can move, and the dependency on the metadata device, are changed.
+ */
+import * as fs from 'node:fs';
+import { dirname, join } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
+import { isDeadVolume } from '../../env/fuse/mount.js';
+import { UDEV_RULES, identifyAgain } from '../../env/device/udev.js';
+import { isSameDevice } from '../../env/device/writers.js';
+import { mountOn } from '../../env/os/mount_table.js';
+import { decodePath, encodePath } from '../../env/os/path_bytes.js';
+import { readSafe } from '../../env/os/proc.js';
+import { listMounts, mountAt } from '../../env/os/rundir.js';
+import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import type { FstabEntry } from '../../mount/fstab.js';
+import { FSTAB, changedLine, fstabLine, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
+import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { checkNoLiveMount } from '../../tools/liveness.js';
+import { withPair } from '../../tools/with_devices.js';
+import { shellWord } from '../../util/text.js';
+import { mountUnitOf, retryUnitOf, supervisorUnitOf } from '../units.js';
+import { isBlockDevice } from './device_names.js';
+import { planMountPoint } from './mount_point.js';
+import type { Devices, Setup, Step } from './plan.js';
+import { call, partialPathOf, refuse, syncPath } from './plan.js';
+import { renameDumpUnits, unitCommand } from './services.js';
+import type { VolumePlan } from './volume.js';
+import { endPendingMkfs, takenPortAdvice } from './volume.js';
+
+const FIXED_OPTIONS = ['metadev_path', 'quorum_slot_nr', 'ro', 'norecovery'];
+
+const nameOf = (option: string): string => splitElement(option).name;
+const keyPathOf = (s: Setup): string => join(s.configDir, 'cluster.key');
+
+/** @returns whether the volume is mounted there @throws if anything else is in the way */
+export async function checkMountPoint({ dir }: Setup, d: Devices, isListed: boolean):
+Promise<boolean> {
+  const m = mountAt(dir);
+  if (m !== undefined && isSameDevice(m.metaDevice, d.meta) && isListed) {
+    return m.connection !== null;
+  }
+  const other = m ?? listMounts().find((o) => o.alive && isSameDevice(o.metaDevice, d.meta));
+  if (other !== undefined) {
+    refuse(`${other.dataDevice} is mounted on ${other.mountPoint}: unmount it first`);
+  }
+  if (isListed && await isDeadVolume(dir)) return false;
+  if (mountOn(dir) !== null) refuse(`a file system is mounted on ${dir}: choose another directory`);
+  const stats = fs.statSync(dir, { throwIfNoEntry: false });
+  if (stats !== undefined && !isListed &&
+    (!stats.isDirectory() || fs.readdirSync(dir).length > 0)) {
+    refuse(`${dir} is not an empty directory: choose another mount point`);
+  }
+  return false;
+}
+
+function optionsOf(s: Setup, v: VolumePlan, entry: FstabEntry | undefined): readonly string[] {
+  const given = s.args.values('options').flatMap(splitOptions);
+  const fixed = given.find((option) => FIXED_OPTIONS.includes(nameOf(option)));
+  if (fixed !== undefined) refuse(`setup cannot use the mount option ${fixed}: omit it`);
+  if (entry !== undefined) {
+    const lacking = given.filter((option) => !entry.options.includes(option)).join();
+    if (lacking !== '') refuse(`${s.dir} is set up without ${lacking}: edit its line in ${FSTAB}`);
+    if (!entry.options.map(nameOf).includes('data_wait')) {
+      s.warn(`${s.dir} has no data_wait=hard in ${FSTAB}, so signals fail reads of offline files`);
+    }
+    // That dependency expires 90 s into the boot. The mount helper waits for the device instead.
+    const oldMeta = metaDeviceOf(entry);
+    return entry.options.filter((o) => o !== `x-systemd.requires=${oldMeta}` || given.includes(o))
+      .map((o) => (nameOf(o) === 'metadev_path' ? `metadev_path=${v.meta}` : o));
+  }
+  // Without a key, every local user could connect to the server's port.
+  const defaults = [`cluster_key=${keyPathOf(s)}`, 'data_wait=hard', 'syncfs', '_netdev', 'nofail',
+    'x-systemd.mount-timeout=10min'].filter((o) => !given.map(nameOf).includes(nameOf(o)));
+  const needs = [v.meta, v.data].filter((path) => !isBlockDevice(path))
+    .map((path) => `x-systemd.requires-mounts-for=${dirname(path)}`);
+  const options = [`metadev_path=${v.meta}`, `quorum_slot_nr=${v.slotNr}`, ...defaults,
+    ...new Set(needs), ...given];
+  parseOptions(options.join());
+  return options;
+}
+
+async function addToFstab(s: Setup, v: VolumePlan, line: string): Promise<void> {
+  const { io } = s;
+  // A loopback address does not show which host an existing volume belongs to.
+  await withPair(io.env, { path: v.meta, opts: {} }, { path: v.data, opts: {} }, (...devices) =>
+    checkNoLiveMount(devices, io.env, (text) => { io.err(text); }));
+  endPendingMkfs(s);
+  const separator = /[^\n]$/.test(readSafe(FSTAB)) ? '\n' : '';
+  fs.appendFileSync(FSTAB, `${separator}${line}\n`, { flush: true });
+}
+
+/** Atomically, because a host with half an fstab does not boot. */
+function replaceFstab(text: string): void {
+  const path = fs.realpathSync(FSTAB);
+  const partial = partialPathOf(path);
+  try {
+    fs.writeFileSync(partial, encodePath(text), { mode: fs.statSync(path).mode, flush: true });
+    fs.renameSync(partial, path);
+  } finally {
+    fs.rmSync(partial, { force: true });
+  }
+  syncPath(dirname(path));
+}
+
+async function updateFstab(s: Setup, v: VolumePlan, entry: FstabEntry, options: readonly string[]):
+Promise<void> {
+  // First, because only fstab has the old name.
+  const oldMeta = metaDeviceOf(entry);
+  if (s.hasSystemd && oldMeta !== v.meta) await renameDumpUnits(oldMeta, v.meta);
+
+  const lines = decodePath(fs.readFileSync(FSTAB)).split('\n');
+  const at = lines.findIndex((line) => isDeepStrictEqual(parseFstab(line), [entry]));
+  const line = lines[at] ?? refuse(`the line of ${s.dir} in ${FSTAB} has just changed: check it`);
+  lines[at] = changedLine(line, v.data, options);
+  replaceFstab(lines.join('\n'));
+
+  if (s.hasSystemd) await systemctl('daemon-reload');
+}
+
+function fstabStep(s: Setup, v: VolumePlan, entry: FstabEntry | undefined,
+  options: readonly string[]): Step {
+  const line = fstabLine(v.data, s.dir, options);
+  if (entry !== undefined && line !== fstabLine(entry.source, s.dir, entry.options)) {
+    return { name: 'fstab', text: `Update the line in ${FSTAB}\n${line}`, isDone: false,
+      run: () => updateFstab(s, v, entry, options) };
+  }
+  return { name: 'fstab', text: `Add a line to ${FSTAB}\n${line}`, isDone: entry !== undefined,
+    run: () => addToFstab(s, v, line) };
+}
+
+async function hasHelpers({ dir, hasSystemd }: Setup): Promise<boolean> {
+  if (!fs.existsSync('/sbin/mount.scoutfs')) return false;
+  if (!hasSystemd) return true;
+
+  for (const unit of [supervisorUnitOf(dir), retryUnitOf(dir)]) {
+    if (await unitProperty(unit, 'LoadState') === 'not-found') return false;
+  }
+  return ['/etc', '/usr/lib'].some((top) => fs.existsSync(join(top, UDEV_RULES)));
+}
+
+async function mount(s: Setup, v: VolumePlan, options: readonly string[]): Promise<void> {
+  const { dir } = s;
+  endPendingMkfs(s);
+  if (s.hasSystemd) {
+    // udev may have seen the devices before its rules were installed.
+    identifyAgain([v.meta, v.data].filter(isBlockDevice));
+    await systemctl('daemon-reload');
+    await unitCommand(await isDeadVolume(dir) ? 'restart' : 'start', mountUnitOf(dir));
+  } else {
+    await call(s, 'mount', [v.data, dir], { options: options.join() });
+  }
+  if (mountAt(dir)?.fsid === v.fsid) return;
+  refuse(`${dir} does not have this volume; look for a unit that overrides ${FSTAB} with: `
+    + `systemctl cat ${shellWord(mountUnitOf(dir))}`);
+}
+
+/** Under systemd, the error of the mount is only in the journal. */
+async function explainFailure(s: Setup, v: VolumePlan, e: unknown): Promise<never> {
+  const advice = await takenPortAdvice(s, v).catch(() => null);
+  const { errno, message } = asScoutfsError(e);
+  throw advice === null ? e : errnoError(errno, `${message}; ${advice}`);
+}
+
+export async function planMount(s: Setup, v: VolumePlan, entry: FstabEntry | undefined,
+  isMounted: boolean): Promise<Step[]> {
+  const [options, key] = [optionsOf(s, v, entry), keyPathOf(s)];
+  const unitFile = s.hasSystemd ? await unitProperty(mountUnitOf(s.dir), 'FragmentPath') : '';
+  if (unitFile !== '' && !unitFile.startsWith('/run/systemd/generator')) {
+    refuse(`${unitFile} already defines a mount on ${s.dir}: choose another mount point`);
+  }
+  return [
+    ...await hasHelpers(s) ? [] : [{ name: 'helpers', isDone: false,
+      text: 'Install the mount helpers, systemd units and udev rules',
+      run: () => call(s, 'install-helpers', []) }],
+    ...options.includes(`cluster_key=${key}`) ? [{ name: 'cluster_key', isDone: fs.existsSync(key),
+      text: `Create the cluster key ${key}`, run: () => call(s, 'keygen', [key]) }] : [],
+    fstabStep(s, v, entry, options),
+    await planMountPoint(s),
+    { name: 'mount', text: `Mount ${s.dir}`, isDone: isMounted,
+      run: () => mount(s, v, options).catch((e: unknown) => explainFailure(s, v, e)) },
+  ];
+}

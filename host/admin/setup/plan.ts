@@ -1,0 +1,134 @@
+/**
+ * What the parts of `scoutfs setup` share: the request, the steps, and the means to carry them out.
+ *
+ * Invariants
+ *   - planning changes nothing, and derives the steps from the host's present state
+ *   - a file gets its name only when it is complete and durable, and never replaces another
+ */
+import * as fs from 'node:fs';
+import { basename, dirname, join, resolve } from 'node:path';
+import { realPath } from '../../env/os/path_bytes.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
+import { printable } from '../../util/text.js';
+import type { Args } from '../args.js';
+import type { OutputIo } from '../io.js';
+
+export interface CommandCall {
+  name: string;
+  positional: readonly string[];
+  /** By their long names. */
+  options: Readonly<Record<string, string | boolean>>;
+}
+
+export interface CommandOutput {
+  status: number;
+  /** What `--json` would print. */
+  result: unknown;
+  lines: string[];
+}
+
+export interface Setup {
+  args: Args;
+  io: OutputIo;
+  /** Commands and their syntax belong to the command line, which provides these two functions. */
+  runCommand(command: CommandCall, io: OutputIo): Promise<CommandOutput>;
+  parseSize(text: string): number;
+  /** The real path of the mount point. */
+  dir: string;
+  /** Has this volume's policy and keys. */
+  configDir: string;
+  hasSystemd: boolean;
+  warn(text: string): void;
+  /** What the administrator should know or do afterwards. */
+  notes: string[];
+}
+
+export interface Devices {
+  meta: string;
+  data: string;
+}
+
+export interface Step {
+  /** For `--json`. */
+  name: string;
+  text: string;
+  isDone: boolean;
+  run(): unknown;
+}
+
+/** The problems of a volume's rebuild. Every run reports them while this file exists. */
+export const rebuildLogOf = ({ configDir }: Setup, fsid: bigint): string =>
+  join(configDir, `rebuild-${fsid.toString(16)}.log`);
+
+export function refuse(message: string): never {
+  throw errnoError('EINVAL', printable(message));
+}
+
+/** The error code of a refusal that the same command would get again, whatever is repaired. */
+export const CONFLICT = 'SETUP_CONFLICT';
+
+export function conflict(message: string): never {
+  throw new ScoutfsError(CONFLICT, 'EINVAL', { message: printable(message) });
+}
+
+/** The real path of a file that may not exist yet. It does not access a mount on that path. */
+export function futurePath(path: string): string {
+  try {
+    return realPath(path);
+  } catch (e) {
+    if (asScoutfsError(e).errno !== 'ENOENT') throw e;
+    return join(futurePath(dirname(resolve(path))), basename(resolve(path)));
+  }
+}
+
+export function isInside(path: string, dir: string): boolean {
+  return `${futurePath(path)}/`.startsWith(`${futurePath(dir)}/`);
+}
+
+export function checkOutside({ dir }: Setup, what: string, path: string): void {
+  if (isInside(path, dir)) refuse(`${what} ${path} is inside ${dir}: choose other storage`);
+}
+
+export function nearestExisting(path: string): string {
+  return fs.existsSync(path) ? path : nearestExisting(dirname(path));
+}
+
+export function syncPath(path: string): void {
+  const fd = fs.openSync(path, 'r');
+  try {
+    fs.fsyncSync(fd);
+  } finally {
+    fs.closeSync(fd);
+  }
+}
+
+export const partialPathOf = (path: string): string => `${path}.setup-partial`;
+
+/** @param fill gets the path of the empty file @throws EEXIST */
+export async function createFileWith(path: string, fill: (partial: string) => Promise<void>,
+  mode = 0o600): Promise<void> {
+  const partial = partialPathOf(path);
+  const top = nearestExisting(dirname(path));
+  fs.mkdirSync(dirname(path), { recursive: true });
+  fs.rmSync(partial, { force: true });
+  try {
+    fs.writeFileSync(partial, '', { flag: 'wx', mode });
+    await fill(partial);
+    syncPath(partial);
+    fs.linkSync(partial, path);
+  } finally {
+    fs.rmSync(partial, { force: true });
+  }
+  for (let at = path; at !== top; at = dirname(at)) syncPath(dirname(at));
+}
+
+/** @throws EEXIST */
+export function createFile(path: string, text: string, mode?: number): Promise<void> {
+  return createFileWith(path, (partial) => fs.promises.writeFile(partial, text), mode);
+}
+
+/** Runs another scoutfs command in this process. Only its warnings are printed. */
+export function call(s: Setup, name: string, positional: readonly string[],
+  options: CommandCall['options'] = {}): Promise<CommandOutput> {
+  return s.runCommand({ name, positional, options }, s.io);
+}

@@ -1,0 +1,144 @@
+/**
+ * Fills an empty volume from the targets alone. All files come back released; the agent stages
+ * them when they are read.
+ *
+ * Invariants
+ *   - it writes nothing to the targets and never replaces or removes a file in the volume
+ *   - from its first change to its last, the volume is marked: no agent writes to the targets, and
+ *     a second run continues from the same catalogue part
+ *   - the status is 0 only if every file has a good copy on a reachable target, and no target is
+ *     unreachable that could have newer parts
+ */
+import { nowMs } from '../../observe/archive/stored.js';
+import { errnoError } from '../../observe/errors.js';
+import { importLedgers, importNewestLedgers, mapLedgers, markMissingCopies }
+  from '../catalogue/adopt.js';
+import type { Chain } from '../catalogue/chain.js';
+import { ROOT_INO } from '../catalogue/line.js';
+import { Snapshot } from '../catalogue/snapshot.js';
+import { StateFiles } from '../catalogue/state.js';
+import { permitWithoutChange } from '../policy/permit.js';
+import { BatchFiles } from '../restore/batch_files.js';
+import { unless } from '../restore/directory.js';
+import type { LedgerSource } from '../restore/holdings.js';
+import { Holdings } from '../restore/holdings.js';
+import type { Recovery } from '../restore/recovery.js';
+import { catalogueText } from '../restore/recovery.js';
+import { Report } from '../restore/report.js';
+import { allSteps } from '../restore/steps.js';
+import { syncTree } from '../restore/sync_tree.js';
+import type { TreeDirectory } from '../restore/tree.js';
+import { UNFINISHED_MODE } from '../restore/tree.js';
+import { containerPrefix } from '../spill/spill_table.js';
+import { decodeLedger } from '../state/ledger.js';
+import { State } from '../state/state.js';
+import { STATE_DIR } from '../volume/state_paths.js';
+import type { Volume } from '../volume/volume.js';
+import { recordDiscovered } from './discovered.js';
+import { beginDrill, succeedAsRebuilt } from './succession.js';
+
+export interface Rebuilt {
+  status: 0 | 1;
+  report: Report;
+  chain: Chain;
+  /** Entries in lost+found. */
+  strays: number;
+  missingCopies: number;
+}
+
+/** @returns the part that an interrupted rebuild was reading @throws unless it may run here */
+export async function checkVolume(volume: Volume): Promise<string | null> {
+  await using files = await unless(StateFiles.open(volume), 'ENOENT');
+  const rebuilding = (await files?.read())?.rebuilding ?? null;
+  if (rebuilding !== null) return rebuilding;
+  await using state = await unless(State.open(volume), 'ENOENT');
+  if (await state?.get('id') != null) {
+    throw errnoError('EEXIST', 'this volume already has an archive; rebuild needs a new, empty '
+      + "volume (for single files use 'scoutfs archive restore PATH')");
+  }
+  await using root = await volume.open(BigInt(ROOT_INO));
+  for await (const { name } of root?.entries() ?? []) {
+    if (name.toString() === STATE_DIR) continue;
+    throw errnoError('ENOTEMPTY', 'this volume is not empty; make a new one with '
+      + "'scoutfs mkfs -Q NR,ADDR,PORT NEW-META NEW-DATA'");
+  }
+  return null;
+}
+
+/** With `atMs`, later ledgers name the copies that have replaced lost ones since. */
+async function importAllLedgers(recovery: Recovery, volume: Volume, snapshot: Snapshot):
+Promise<void> {
+  const { store, warn, progress, effects: { scratch } } = recovery;
+  const count = (done: number): void => { progress.count('containers', done); };
+  await importLedgers(recovery.deps(volume), snapshot, count);
+  if (snapshot.chain.head === store.parts.at(-1)) return;
+  await using newest = await Snapshot.load(store, { scratch, warn });
+  await importNewestLedgers(recovery.deps(volume), store, newest, count);
+}
+
+/**
+ * The ledgers of a volume that no agent changes. A walk meets the containers in any order and
+ * repeatedly, and a lookup in a table is much cheaper than the calls that read a ledger.
+ */
+async function ledgerTable(recovery: Recovery, volume: Volume): Promise<LedgerSource> {
+  const table = recovery.newTable();
+  const lines = mapLedgers(volume, async (file, id) => {
+    const xattrs: [string, string][] = [];
+    for (const name of await file.hiddenXattrNames()) {
+      xattrs.push([name, (await file.getXattr(name))?.toString('latin1') ?? '']);
+    }
+    return containerPrefix(id) + JSON.stringify(xattrs);
+  });
+  for await (const line of lines) await table.add(line);
+  return async (id) => {
+    const { value: line } = await table.scan(containerPrefix(id)).next();
+    if (line === undefined) return null;
+    return decodeLedger(id, new Map((JSON.parse(line) as [string, string][])
+      .map(([name, value]) => [name, Buffer.from(value, 'latin1')])));
+  };
+}
+
+/**
+ * @param policyText the text of `recovery.policy`, which is stored in the volume
+ * @param top the root of the volume; it is private until the tree is complete
+ * @throws before any change if the volume is not empty, or the catalogue is not usable
+ */
+export async function rebuild(recovery: Recovery, volume: Volume, policyText: string,
+  top: TreeDirectory, { drill = false } = {}): Promise<Rebuilt> {
+  const { store, progress } = recovery;
+  const resumed = await checkVolume(volume);
+  await using snapshot = await recovery.load(resumed ?? undefined);
+  const { root, chain } = snapshot;
+  if (root === null) throw errnoError('EIO', 'the catalogue lacks the root directory');
+  if (resumed !== null) recovery.err(`continuing the rebuild from ${catalogueText(snapshot)}`);
+  recovery.checkCurrent(chain);
+  if (recovery.atMs === undefined && resumed !== null && resumed !== store.parts.at(-1)?.id) {
+    recovery.warn('the targets have newer catalogue parts; to use them, rebuild a new volume');
+    recovery.mayBeStale = true;
+  }
+
+  await using state = await State.create(volume);
+  await using files = await StateFiles.open(volume);
+  if (drill) await beginDrill(volume);
+  await files.update(() => ({ rebuilding: chain.head.id }));
+  const report = new Report(recovery.err);
+  await top.file.chown(0, 0);
+  await top.file.chmod(UNFINISHED_MODE);
+  await importAllLedgers(recovery, volume, snapshot);
+
+  const holdings = new Holdings(recovery, [await ledgerTable(recovery, volume)],
+    (twins) => recordDiscovered(volume, [twins], nowMs(recovery.effects.clock)));
+  let strays = 0;
+  await syncTree(recovery, {
+    top, topInode: root, total: snapshot.size, holdings, report,
+    data: 'offline', batch: new BatchFiles(volume), overwrite: false, isReplica: true,
+    steps: () => allSteps(snapshot, root, (count) => { strays = count; }),
+    onPlanned: () => recordDiscovered(volume, holdings.discovered(), nowMs(recovery.effects.clock)),
+  });
+  progress.print('checking the containers');
+  const missingCopies = await markMissingCopies(recovery.deps(volume), store.reachable);
+  await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 },
+    permitWithoutChange(policyText));
+  await succeedAsRebuilt(recovery.deps(volume), store);
+  return { status: recovery.status(report.problemCount), report, chain, strays, missingCopies };
+}
