@@ -50,11 +50,14 @@ const oldestFirst = (a: NameEvent, b: NameEvent): number => a.part - b.part || a
 export class NameHistory {
   constructor(readonly timeline: Timeline) {}
 
-  /** The times of the parts and `nowMs`, on a clock that stops while one of `dirs` is deferred. */
-  timesMs(nowMs: number, dirs: InoBitmap): number[] {
+  /**
+   * The times of the first `count` parts and `endMs`, on a clock that stops while one of `dirs` is
+   * deferred.
+   */
+  timesMs(count: number, endMs: number, dirs: InoBitmap): number[] {
     const { parts, headers } = this.timeline;
     let stoppedMs = 0;
-    return [...parts.map(({ timeMs }) => timeMs), nowMs].map((timeMs, i, all) => {
+    return [...parts.slice(0, count).map(({ timeMs }) => timeMs), endMs].map((timeMs, i, all) => {
       const isStopped = headers[i - 1]?.deferred?.some((dir) => dirs.has(dir)) === true;
       if (isStopped) stoppedMs += timeMs - (all[i - 1] ?? timeMs);
       return timeMs - stoppedMs;
@@ -141,7 +144,9 @@ export class RemovedTree implements Namespace {
     const tree = new RemovedTree(history, snapshot);
     const { tallies, left, visited } = await tree.survey(path.at(-1) ?? ROOT_INO);
     for (const dir of [ROOT_INO, ...path]) visited.add(dir);
-    const timesMs = history.timesMs(nowMs, visited).slice(0, tree.end + 1);
+    // An unreadable part may have ended the removal, long before the next readable one.
+    const next = history.timeline.listed.find(({ id }) => id > snapshot.chain.head.id);
+    const timesMs = history.timesMs(tree.end, next?.timeMs ?? nowMs, visited);
     tree.start = startOf(tallies, timesMs, left);
     for (const [part, { added, deleted, moved }] of tallies) {
       if (part < tree.start) tree.leftOut.deleted += deleted;

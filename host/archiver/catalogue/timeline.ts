@@ -173,12 +173,14 @@ export class Timeline implements AsyncDisposable {
   private readonly recent: PathHistory[] = [];
   private readonly spans: SpillTable;
 
-  private constructor(scratch: Scratch, private readonly o: SearchOptions) {
+  /** @param listed all parts, also the unreadable ones */
+  private constructor(readonly listed: readonly ListedPart[], scratch: Scratch,
+    private readonly o: SearchOptions) {
     this.spans = SpillTable.onDisk(scratch, (line) => line.slice(0, line.indexOf('{')));
   }
 
   static async load(store: PartStore, scratch: Scratch, o: SearchOptions): Promise<Timeline> {
-    const timeline = new Timeline(scratch, o);
+    const timeline = new Timeline(store.parts, scratch, o);
     await using byInode = new Sorter(scratch);
     await timeline.spans.filledBy(async () => {
       await timeline.readParts(store, byInode);

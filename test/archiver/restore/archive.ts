@@ -118,7 +118,8 @@ export class Archive {
   readonly ledgers = new Map<bigint, Xattr[]>();
   readonly unwritten = new Set<bigint>();
   private readonly stored = new Map<bigint, StoredCopy & { bytes: Buffer }>();
-  private parts = 0;
+  /** The number of the last part. */
+  parts = 0;
 
   constructor(t: Test, isFarCold = false) {
     const { dir, remove } = tempDir('restore');

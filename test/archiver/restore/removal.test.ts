@@ -2,7 +2,7 @@
 import t from 'tap';
 import { copyNow } from '../../../host/archiver/copy/copy_now.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
-import { DIR, deleted, line } from '../catalogue/crafted.js';
+import { DIR, deleted, keyOf, line } from '../catalogue/crafted.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import { Archive, archived } from './archive.js';
@@ -120,4 +120,20 @@ void t.test('the index gives the same tree', async (t) => {
   await a.index();
   await a.restore('d');
   t.strictSame([a.files(), a.partsRead], [{ 'd/g': 'g', 'd/sub/f': 'f' }, []]);
+});
+
+void t.test('a corrupt last part of a removal does not look like a pause', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  const dir = line(2, DIR, [[1, 'd']]);
+  a.part([dir, ...['a', 'b', 'c'].map((name, i) => archived(3 + i, [[2, name]], text))]);
+  a.part([dir, deleted(3), deleted(4)]);
+  a.part([deleted(5), deleted(2)]);
+  a.near.objects.get(keyOf(3))?.bytes.fill(0);
+
+  // The number of a part is its time in seconds, so this one is more than four days later.
+  a.parts = 399_999;
+  a.part([], { previous: 0, base: 400_000 });
+  await a.restore('d');
+  t.strictSame(a.files(), { 'd/a': 'text', 'd/b': 'text', 'd/c': 'text' });
 });
