@@ -30,7 +30,7 @@ import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { unservedProblems } from '../store/drives.js';
 import type { Heartbeat } from '../store/heartbeat.js';
-import { MISSED_BEATS_MAX, readHeartbeats } from '../store/heartbeat.js';
+import { isAlive, readHeartbeats } from '../store/heartbeat.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from '../store/inspect.js';
 import { keepInForce } from '../store/keep.js';
 import type { TargetKeys } from '../store/key_needs.js';
@@ -176,7 +176,7 @@ export class StatusReader {
     const { rid, committedSeq } = await ctx.volume.stat();
     const now = ctx.now();
     const agents = (await readHeartbeats(ctx.state)).map((beat) => ({
-      ...beat, alive: now - beat.at < MISSED_BEATS_MAX * ctx.tuning.heartbeatMs,
+      ...beat, alive: isAlive(beat, now, ctx.tuning.heartbeatMs),
       here: beat.id.startsWith(hex16(rid)),
     }));
     const lastOnce = await ctx.state.get('once') as Heartbeat | null;

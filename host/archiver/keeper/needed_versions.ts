@@ -155,7 +155,7 @@ Promise<{ requests: number; isComplete: boolean }> {
 export class HistoryCache {
   private last: { ids: U64Set; forgotten: Uint8Array; table: SpillTable } | null = null;
   private failure: { error: unknown } | null = null;
-  /** Of either. */
+  /** When `last` or `failure` expires. */
   private untilMs = 0;
   private tookMs = 0;
   private readonly turn = new Gate(1);

@@ -88,11 +88,14 @@ export async function readHeartbeats(state: State): Promise<Heartbeat[]> {
   return beats.sort((a, b) => (a.id < b.id ? -1 : 1));
 }
 
-/** The agents whose last heartbeat is recent by this host's clock. */
+/** Whether a heartbeat is recent by this host's clock. */
+export function isAlive({ at }: Heartbeat, nowMs: number, heartbeatMs: number): boolean {
+  return nowMs - at < MISSED_BEATS_MAX * heartbeatMs;
+}
+
 export async function liveAgents(state: State, nowMs: number, heartbeatMs: number):
 Promise<Heartbeat[]> {
-  return (await readHeartbeats(state))
-    .filter(({ at }) => nowMs - at < MISSED_BEATS_MAX * heartbeatMs);
+  return (await readHeartbeats(state)).filter((beat) => isAlive(beat, nowMs, heartbeatMs));
 }
 
 /** For how long the heartbeat of another agent has been unchanged. */
