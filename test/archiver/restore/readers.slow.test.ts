@@ -66,13 +66,14 @@ const samples: Sample[] = [];
 for (let seed = 1; seed <= SEEDS; seed++) samples.push(await sampleOf(seed));
 
 /** @param compare returns the number of its comparisons, so that it cannot pass without any */
-function onEachSample(title: string, compare: (sample: Sample) => Promise<number>): void {
+function onEachSample(title: string, compare: (sample: Sample) => Promise<number>,
+  perSeedMin = 1): void {
   void t.test(title, async (t) => {
     let count = 0;
     for (const sample of samples) {
       await t.resolves(async () => { count += await compare(sample); }, `seed ${sample.seed}`);
     }
-    t.ok(count > SEEDS, `${count} comparisons`);
+    t.ok(count > perSeedMin * SEEDS, `${count} comparisons`);
   });
 }
 
@@ -112,7 +113,7 @@ onEachSample('a view of a timeline equals the snapshot of that part', async (s) 
     count++;
   }
   return count;
-});
+}, 10);
 
 onEachSample('an excerpt gives the same snapshots', async ({ store, paths, snapshots }) => {
   await using excerpt = await Excerpt.load(store, { ...OPTIONS, paths, withTrees: true });
