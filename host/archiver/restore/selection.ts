@@ -382,10 +382,9 @@ export class Selection implements AsyncDisposable {
     const top = await tree.top(entries.at(-2)?.inode.ino ?? ROOT_INO, entry);
     this.removed.set(path, tree);
     const lines = [snapshot.root ?? [], entries.map(({ inode }) => inode)].flat();
-    const visible = this.recovery.access?.restrict(tree, snapshot, lines, () => {
+    const visible = this.recovery.access?.restrict(tree, snapshot, lines, (warning) => {
       this.recovery.isPartial = true;
-      this.recovery.warnAnyUser('a directory was moved or its permissions were changed during '
-        + 'its removal, so files may be missing; choose an earlier time with --at');
+      this.recovery.warnAnyUser(warning);
     });
     await this.add(path, entries.with(-1, top), part, visible ?? tree);
   }

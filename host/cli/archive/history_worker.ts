@@ -11,7 +11,7 @@ import { dirname } from 'node:path';
 import type { Call, RecoveryEffects, ServedTree, Source } from '../../archiver.js';
 import {
   CurrentPermissions, Directory, Frames, REQUEST_BYTES_MAX, Recovery, State,
-  UserAccess, caller, expect, maySearch, openMountedVolume, remoteFileSystem,
+  UserAccess, caller, expect, maySearch, openMountedVolume, readKnownParts, remoteFileSystem,
 } from '../../archiver.js';
 import type { Env } from '../../env/env.js';
 import type { Peer } from '../../env/os/agent_socket.js';
@@ -28,7 +28,7 @@ import type { HistoryCommand, HistoryRequest, Terminal } from './history_client.
 import { USER_OPTIONS, USER_PATHS_MAX } from './history_client.js';
 import { recoveryEffects, storedPolicy } from './recovery.js';
 import { restoreAndPrint } from './restore.js';
-import { namesIn, writtenPart } from './sources.js';
+import { namesIn } from './sources.js';
 import { printVersions } from './versions.js';
 
 const COMMANDS = new Map<HistoryCommand, typeof printVersions>([
@@ -167,9 +167,9 @@ Promise<number> {
     throw publicError('ESTALE', `the source of the bind mount ${escapePath(request.mountPath)} was `
       + 'renamed or deleted, or you may not read it; use a mount of the whole volume, or ask root');
   }
-  const written = await writtenPart(volume);
-  const access = new UserAccess(peer, current, written);
-  const mount = { volume, path: volume.root.path, written,
+  const known = await readKnownParts(volume);
+  const access = new UserAccess(peer, current, known);
+  const mount = { volume, path: volume.root.path, written: known.written,
     remote: { fileSystem: remoteFileSystem(client, peer.uid), path: request.mountPath, subtree } };
   await using recovery = await Recovery.open(effectsFor(io, client),
     await storedPolicy(state), (await state.archiveId()).id,

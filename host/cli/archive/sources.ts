@@ -102,7 +102,7 @@ Promise<Source> {
 }
 
 /** The number of the newest catalogue part that the volume has written. */
-export async function writtenPart(volume: MountedVolume): Promise<number | null> {
+async function writtenPart(volume: MountedVolume): Promise<number | null> {
   await using files = await unless(StateFiles.open(volume), 'ENOENT');
   const state = files && await unless(files.read(), 'EUCLEAN');
   return state?.head == null ? null : numberOfId(state.head);

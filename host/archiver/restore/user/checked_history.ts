@@ -10,11 +10,14 @@
  *   - the result depends on no path, so reporting it reveals nothing about hidden files
  */
 import { errnoError } from '../../../observe/errors.js';
+import { lowerBound } from '../../../util/lower_bound.js';
 import type { Excerpt } from '../../catalogue/index/excerpt.js';
 import { numberOfId } from '../../catalogue/part.js';
 import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
 import type { ReplayedPart } from '../../catalogue/replay.js';
 import { NO_GAP, replay } from '../../catalogue/replay.js';
+import { isExpected } from '../../catalogue/state.js';
+import type { KnownParts } from './known_parts.js';
 
 /** A readable part. The other fields are part numbers. */
 interface Link {
@@ -25,20 +28,69 @@ interface Link {
   gap: number;
 }
 
-/** An interrupted upload leaves a truncated object. The next part bypasses it with its changes. */
-function isAbandoned(number: number, links: readonly Link[]): boolean {
-  const later = links.filter(({ listed }) => listed.number > number);
-  return later.some(({ previous }) => previous !== null && previous < number) &&
-    !later.some(({ gap }) => gap === number);
-}
+/** Finds the corrupt and missing parts that may hide a change. Its results are part numbers. */
+class Gaps {
+  /** For each link, the oldest predecessor of it and of all later ones. */
+  private readonly oldestPrevious: number[];
+  /** The gaps from which a part descends that is not bypassed. */
+  private readonly ancestors: Set<number>;
 
-/** The missing parts whose absence expiry does not explain. */
-function lostParts(store: PartStore, links: readonly Link[], written: number | null): number[] {
-  const newestBase = links.findLast(({ base }) => base !== null)?.base ?? 0;
-  const expiredBefore = store.unreachable.length === 0 ? newestBase : 0;
-  const lost = links.map(({ gap }) => gap).filter((gap) => gap >= expiredBefore);
-  if (written !== null && written > (links.at(-1)?.listed.number ?? 0)) lost.push(written);
-  return lost;
+  constructor(private readonly store: PartStore, private readonly links: readonly Link[],
+    private readonly known: KnownParts) {
+    let oldest = Infinity;
+    this.oldestPrevious = links.toReversed().map(({ previous }) => {
+      oldest = Math.min(oldest, previous ?? Infinity);
+      return oldest;
+    }).reverse();
+
+    const regular = links.filter(({ listed }) => !this.isBypassed(listed.number));
+    this.ancestors = new Set(regular.map(({ gap }) => gap));
+  }
+
+  /** An interrupted upload leaves a truncated object, and the next part repeats its changes. */
+  lastCorrupt(corrupt: readonly number[]): number {
+    const written = this.known.written ?? Infinity;
+    return corrupt.findLast((number) =>
+      this.ancestors.has(number) || (number <= written && !this.isBypassed(number))) ?? NO_GAP;
+  }
+
+  /** The newest unexpired part that the volume has written or adopted, and no target lists. */
+  async lastUnlisted(): Promise<number> {
+    const { known, store } = this;
+    const listed = new Set(store.parts.map(({ number }) => number));
+    const first = Math.max(known.floor, store.parts[0]?.number ?? Infinity);
+    for (let number = known.last; number >= first; number--) {
+      if (listed.has(number)) continue;
+      if (number === known.written) return number;
+
+      const entry = await known.entry(number);
+      if (entry === null || !isExpected(entry)) continue;
+      if (entry.confirmed || !this.isBypassed(number)) return number;
+    }
+    return NO_GAP;
+  }
+
+  /** The newest missing ancestor whose absence expiry does not explain. */
+  async lastLostAncestor(): Promise<number> {
+    const { known, links, store } = this;
+    // A rebuilt volume has no entry for a part that was already missing.
+    const newestBase = links.findLast(({ base }) => base !== null)?.base ?? 0;
+    const expiredBefore = store.unreachable.length === 0 ? newestBase : 0;
+
+    for (const number of [...this.ancestors].sort((a, b) => b - a)) {
+      if (number < known.floor) break;
+      const entry = await known.entry(number);
+      const hasExpired = entry === null ? number < expiredBefore : entry.expired === true;
+      if (!hasExpired) return number;
+    }
+    return NO_GAP;
+  }
+
+  /** Whether a later part continues an earlier one, as after an interim part or a failed upload. */
+  private isBypassed(number: number): boolean {
+    const later = lowerBound(this.links, ({ listed }) => listed.number <= number);
+    return (this.oldestPrevious[later] ?? Infinity) < number;
+  }
 }
 
 export class CheckedHistory {
@@ -54,8 +106,7 @@ export class CheckedHistory {
     this.lastUnverified = last?.listed.number ?? 0;
   }
 
-  /** @param written the number of the volume's newest part before the targets were listed */
-  static async load(excerpt: Excerpt, written: number | null, warn: (message: string) => void):
+  static async load(excerpt: Excerpt, known: KnownParts, warn: (message: string) => void):
   Promise<CheckedHistory> {
     const { store } = excerpt;
     const links: Link[] = [];
@@ -74,9 +125,9 @@ export class CheckedHistory {
       if (excerpt.isFlawed(listed)) unreadable.push(listed.number);
     }
 
-    const lastCorrupt = corrupt.findLast((number) => !isAbandoned(number, links)) ?? NO_GAP;
-    const gap = [...unreadable, ...lostParts(store, links, written)]
-      .reduce((a, b) => Math.max(a, b), lastCorrupt);
+    const gaps = new Gaps(store, links, known);
+    const gap = Math.max(unreadable.at(-1) ?? NO_GAP, gaps.lastCorrupt(corrupt),
+      await gaps.lastUnlisted(), await gaps.lastLostAncestor());
     // Before the oldest readable part, there is no version that a change could protect.
     const oldest = links[0]?.listed.number ?? Infinity;
     return new CheckedHistory(store, links, gap < oldest ? NO_GAP : gap);

@@ -11,6 +11,7 @@
  *   - a user gets no attribute that only root can read or set
  */
 import type { Peer } from '../../../env/os/agent_socket.js';
+import { BoundedCache } from '../../../util/bounded_cache.js';
 import type { Access, Permission } from '../../catalogue/access.js';
 import { PartLines } from '../../catalogue/earlier.js';
 import type { Excerpt } from '../../catalogue/index/excerpt.js';
@@ -28,11 +29,13 @@ import type { TreeFile } from '../tree.js';
 import { splitPath } from '../tree.js';
 import { CheckedHistory } from './checked_history.js';
 import type { CurrentPermissions } from './current_permissions.js';
+import { NO_KNOWN_PARTS } from './known_parts.js';
 import { PermissionHistory } from './permission_history.js';
 import { inodeKey } from './revocations.js';
 import { ALL, READ, SEARCH, WRITE, grants, protectionOf, rightsTo } from './rights.js';
 import { Successors } from './successors.js';
 
+const CACHED_DIRECTORIES = 50_000;
 const NEEDED: Record<Permission, number> = { search: SEARCH, read: READ, list: ALL };
 
 type Named = Pick<Entry, 'name' | 'inode'>;
@@ -51,20 +54,19 @@ export class UserAccess implements Access {
   private readonly successors: Successors;
   private lastPart: { part: ListedPart; lines: PartLines | null } | null = null;
   private lastUnverified = Infinity;
-  /** Whether the volume has a directory, by `inodeKey`. */
-  private readonly existing = new Map<string, boolean>();
+  /** Whether the volume has a directory, by `inodeKey` and path. */
+  private readonly existing = new BoundedCache<string, Promise<boolean>>(CACHED_DIRECTORIES);
 
-  /** @param written the number of the volume's newest part before the targets were listed */
   constructor(readonly user: Peer,
     readonly current: Pick<CurrentPermissions, 'rights' | 'at' | 'ofInode' | 'ofSuccessor'>,
-    private readonly written: number | null = null) {
+    private readonly known = NO_KNOWN_PARTS) {
     this.history = new PermissionHistory(user);
     this.successors = new Successors(user, current);
   }
 
   /** Call it once, before the other methods. @param excerpt loaded `withAncestors` */
   async read(excerpt: Excerpt, o: ReadOptions): Promise<void> {
-    const checked = await CheckedHistory.load(excerpt, this.written, o.warn);
+    const checked = await CheckedHistory.load(excerpt, this.known, o.warn);
     this.lastUnverified = checked.lastUnverified;
     if (checked.lastUnverified > 0) {
       o.warnAnyUser(`catalogue part ${checked.gap} is missing or unreadable, so permissions cannot `
@@ -81,7 +83,7 @@ export class UserAccess implements Access {
     if (this.history.isUnsettled(inode, part)) return false;
     if (part <= this.lastUnverified) {
       // The user's own files stay within reach: the volume's permissions are checked below.
-      if (permission !== 'search' || !await this.exists(inode)) return false;
+      if (permission !== 'search' || !await this.exists(inode, path)) return false;
     }
 
     const needed = NEEDED[permission];
@@ -176,7 +178,7 @@ export class UserAccess implements Access {
    * @param onRestricted in another user's directory, no hidden entry decides whether it is called
    */
   restrict(tree: RemovedTree, snapshot: SnapshotView, path: readonly InodeLine[],
-    onRestricted: () => void): Namespace {
+    onRestricted: (warning: string) => void): Namespace {
     if (tree.before.id === snapshot.chain.head.id) return tree;
     const [{ history }, doubtful, own] = [this, new InoBitmap(), new InoBitmap()];
     const wasOpened = (dir: InodeLine): boolean => history.wasOpenedAfter(dir, tree.before.number);
@@ -186,27 +188,36 @@ export class UserAccess implements Access {
     };
     const isUnverified = tree.before.number <= this.lastUnverified;
     note(path.at(-1) as InodeLine, isUnverified || path.some(wasOpened));
+    const warning = isUnverified
+      ? "permissions cannot be checked for the start of a directory's removal, so files may be "
+        + 'missing; ask root to restore it'
+      : 'a directory was moved or its permissions were changed during its removal, so files may be '
+        + 'missing; choose an earlier time with --at';
     return {
       chain: tree.chain,
       async *children(dir) {
         const isRestricted = doubtful.has(dir) && !own.has(dir);
-        if (isRestricted) onRestricted();
+        if (isRestricted) onRestricted(warning);
         for await (const entry of (isRestricted ? snapshot : tree).children(dir)) {
           const { inode } = entry;
           if (typeOf(inode) === 'directory') note(inode, doubtful.has(dir));
           const isVisible = !doubtful.has(dir) || history.wasAlwaysOwn(inode) ||
             await snapshot.lookup([entry.name], dir) !== null;
           if (isVisible) yield entry;
-          else onRestricted();
+          else onRestricted(warning);
         }
       },
     };
   }
 
-  private async exists(directory: InodeLine): Promise<boolean> {
-    const key = inodeKey(directory);
-    const exists = this.existing.get(key) ?? await this.current.ofInode(directory) !== null;
-    this.existing.set(key, exists);
-    return exists;
+  private exists(directory: InodeLine, path: readonly Buffer[]): Promise<boolean> {
+    const key = [inodeKey(directory), ...path.map((name) => name.toString('latin1'))].join('/');
+    return this.existing.getOrCompute(key, async () => {
+      if (directory.ino === ROOT_INO || await this.current.ofInode(directory) !== null) return true;
+
+      // A rebuild changes inode numbers.
+      const rights = await this.current.ofSuccessor(directory.crtime, path) ?? 0;
+      return (rights & SEARCH) !== 0;
+    });
   }
 }
