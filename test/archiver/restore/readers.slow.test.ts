@@ -64,6 +64,8 @@ async function sampleOf(seed: number): Promise<Sample> {
 
 const samples: Sample[] = [];
 for (let seed = 1; seed <= SEEDS; seed++) samples.push(await sampleOf(seed));
+// Losses and branches leave few views, so some more histories have neither.
+for (let i = 1; i <= SEEDS / 6; i++) samples.push(await sampleOf(12 * (SEEDS + i)));
 
 /** @param compare returns the number of its comparisons, so that it cannot pass without any */
 function onEachSample(title: string, compare: (sample: Sample) => Promise<number>,
