@@ -23,7 +23,7 @@ export class BroadcastProbe {
   private readonly sent: Uint8Array;
   private readonly found = newBlock('small');
 
-  constructor(private readonly env: Pick<Env, 'clock' | 'random'>,
+  constructor(private readonly env: { clock: Pick<Env['clock'], 'sleep'>; random: Env['random'] },
     private readonly device: Device) {
     this.sent = probeBlock(env.random.u64());
   }

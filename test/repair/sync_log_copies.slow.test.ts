@@ -161,7 +161,7 @@ t.test('a read-only mount of an exact copy leaves the replay to the original', a
   const copy = { meta: w.addDevice('copy', v.meta.sizeBytes), data: v.data };
   copy.meta.load(v.meta);
 
-  await t.rejects(w.run(SimMount.start(w.host(1), copy, { options: 'ro' })), { errno: 'EROFS' });
+  await t.rejects(w.run(SimMount.start(w.host(1), copy, { options: 'ro' })), /read-only mount/);
   t.equal(await mountAndRead(v), 'ka');
 });
 
