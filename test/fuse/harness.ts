@@ -13,8 +13,7 @@ import { promisify } from 'node:util';
 import { abortMount } from '../../host/env/fuse/mount.js';
 import type { Connection } from '../../host/env/os/mount_table.js';
 import { connectionOf } from '../../host/env/os/mount_table.js';
-
-const here = fileURLToPath(new URL('.', import.meta.url));
+import { repoDir } from '../lib/shared.js';
 
 /** Why mounted tests cannot run here, or null. */
 export function fuseMissing(): string | null {
@@ -62,7 +61,7 @@ export class Daemon {
 
   /** Starts the child without mounting. */
   static async spawn(dir: string, threads = 16): Promise<Daemon> {
-    const child = fork(join(here, 'serve.js'), [], {
+    const child = fork(fileURLToPath(new URL('serve.js', import.meta.url)), [], {
       env: { ...process.env, UV_THREADPOOL_SIZE: String(threads), NODE_OPTIONS: '' },
       execArgv: [],
     });
@@ -135,7 +134,7 @@ let opsBinary: string | null | undefined;
 /** The compiled helper for system calls that Node lacks, or null without a C compiler. */
 export function opsHelper(): string | null {
   if (opsBinary !== undefined) return opsBinary;
-  const source = join(here, '../../../test/fuse/ops.c');
+  const source = join(repoDir, 'test/fuse/ops.c');
   const dir = fs.mkdtempSync(join(tmpdir(), 'scoutfs-ops-'));
   const binary = join(dir, 'ops');
   try {
