@@ -2,11 +2,11 @@
  * The test runner (scripts/test.js), run on a scratch checkout with small test files: its counts,
  * its exit status, and the list of expected skips.
  */
-import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import t from 'tap';
-import { repoDir, tempDir } from '../lib/shared.js';
+import { repoDir } from '../lib/shared.js';
+import { Checkout } from './checkout.js';
 
 const TESTS = {
   'good/passes': "t.test('a', async (t) => { t.pass('one'); t.pass('two'); });",
@@ -18,32 +18,10 @@ const TESTS = {
   'bad/registers_nothing': '',
 };
 
-const { dir, remove } = tempDir('scoutfs-runner');
-t.teardown(remove);
-
-function write(path: string, text: string): void {
-  fs.mkdirSync(dirname(join(dir, path)), { recursive: true });
-  fs.writeFileSync(join(dir, path), text);
-}
-
-write('package.json', '{ "type": "module" }');
-write('scripts/test.js', fs.readFileSync(join(repoDir, 'scripts', 'test.js'), 'utf8'));
-write('dist/test/lib/no_async_hooks.js', '');
-for (const [name, code] of Object.entries(TESTS)) {
-  write(`dist/test/${name}.test.js`, `import t from 'tap';\n${code}\n`);
-}
-fs.symlinkSync(join(repoDir, 'node_modules'), join(dir, 'node_modules'));
-
-/** Runs the runner. `lines` is its output without progress and diagnostics. */
-function run(...args: string[]): { status: number | null; lines: string[] } {
-  const r = spawnSync(process.execPath, [join(dir, 'scripts', 'test.js'), 'quick', ...args],
-    { encoding: 'utf8', env: { PATH: process.env['PATH'] } });
-  const lines = (r.stdout + r.stderr).split('\n').filter((line) => /^\S/.test(line));
-  return { status: r.status, lines };
-}
+const checkout = new Checkout(t, TESTS);
 
 t.test('skips are counted and explained', async (t) => {
-  t.strictSame(run('good/'), { status: 0, lines: [
+  t.strictSame(checkout.quick('good/'), { status: 0, lines: [
     'skipped: needs root: 2 in good/skips, good/skips_too',
     'skipped: no tool: #1: 1 in good/skips',
     '2 passed, 0 failed, 3 skipped',
@@ -51,13 +29,14 @@ t.test('skips are counted and explained', async (t) => {
 });
 
 t.test('shards divide the files among them', async (t) => {
-  t.strictSame(['1/2', '2/2'].map((shard) => run('good/', `--shard=${shard}`).lines.at(-1)),
+  t.strictSame(
+    ['1/2', '2/2'].map((shard) => checkout.quick('good/', `--shard=${shard}`).lines.at(-1)),
     ['2 passed, 0 failed, 1 skipped', '0 passed, 0 failed, 2 skipped']);
-  t.equal(run('good/', '--shard=3/2').status, 2);
+  t.equal(checkout.quick('good/', '--shard=3/2').status, 2);
 });
 
 t.test('a run in which nothing passes fails', async (t) => {
-  t.strictSame(run('skips_too'), { status: 1, lines: [
+  t.strictSame(checkout.quick('skips_too'), { status: 1, lines: [
     'skipped: needs root: 1 in good/skips_too',
     'failed: every test was skipped',
     '0 passed, 0 failed, 1 skipped',
@@ -65,7 +44,7 @@ t.test('a run in which nothing passes fails', async (t) => {
 });
 
 t.test('failures, crashes and files without tests', async (t) => {
-  const { status, lines } = run('bad/');
+  const { status, lines } = checkout.quick('bad/');
   t.equal(status, 1);
   t.equal(lines.pop(), '1 passed, 3 failed, 0 skipped');
   t.strictSame(lines.sort(), [
@@ -76,24 +55,24 @@ t.test('failures, crashes and files without tests', async (t) => {
 });
 
 t.test('--strict-skips accepts only the listed skips', async (t) => {
-  write('test/expected-skips.txt',
+  checkout.write('test/expected-skips.txt',
     '# comment\n\ngood/skips | needs root | why\n* | no tool | why\n');
-  t.strictSame(run('--strict-skips', 'good/'), { status: 1, lines: [
+  t.strictSame(checkout.quick('--strict-skips', 'good/'), { status: 1, lines: [
     'skipped: needs root: 1 in good/skips',
     'skipped: no tool: #1: 1 in good/skips',
     'failed: good/skips_too: whole: skipped (needs root), but test/expected-skips.txt does not ' +
       'list that',
     '2 passed, 1 failed, 2 skipped',
   ] });
-  write('test/expected-skips.txt', '* | needs root\n');
-  t.strictSame(run('--strict-skips', 'good/'), { status: 2,
+  checkout.write('test/expected-skips.txt', '* | needs root\n');
+  t.strictSame(checkout.quick('--strict-skips', 'good/'), { status: 2,
     lines: ['test/expected-skips.txt:1: expected FILE | REASON | WHY CI ACCEPTS IT'] });
 });
 
 t.test('the committed list is valid, and names only existing files', async (t) => {
   const list = fs.readFileSync(join(repoDir, 'test', 'expected-skips.txt'), 'utf8');
-  write('test/expected-skips.txt', list);
-  t.strictSame(run('--strict-skips', 'passes'),
+  checkout.write('test/expected-skips.txt', list);
+  t.strictSame(checkout.quick('--strict-skips', 'passes'),
     { status: 0, lines: ['2 passed, 0 failed, 0 skipped'] });
   t.strictSame([...list.matchAll(/^[\w/]+/gm)].map(([name]) => name)
     .filter((name) => !fs.existsSync(join(repoDir, 'test', `${name}.test.ts`))), []);

@@ -1,0 +1,65 @@
+/**
+ * The committed table of each test file's wall and CPU time, and the progress lines that report
+ * those times.
+ *
+ * The table only orders files and divides them among shards, so an outdated row never loses a test.
+ */
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { ROOT, exitWithUsageError, readIfExists } from './checkout.js';
+
+export const COST_TABLE = 'test/costs.tsv';
+const HEADER = '# File, wall seconds, and CPU seconds with daemons. `npm run costs -- --update`.\n';
+/** For a file without a row. */
+const TYPICAL_WALL_S = { quick: 2, slow: 15, mounted: 30 };
+const PASSED_LINE = / \d+\/\d+ +([\d.]+) s +([\d.]+) s CPU {2}(\S+)$/gm;
+
+export function readCosts() {
+  const costs = new Map();
+  for (const [i, line] of (readIfExists(COST_TABLE) ?? '').split('\n').entries()) {
+    if (line === '' || line.startsWith('#')) continue;
+    const row = /^(\S+)\t(\d+(?:\.\d+)?)\t(\d+(?:\.\d+)?)$/.exec(line);
+    if (row === null) {
+      exitWithUsageError(`${COST_TABLE}:${i + 1}: expected FILE, WALL and CPU, separated by tabs`);
+    }
+    costs.set(row[1], { wallS: Number(row[2]), cpuS: Number(row[3]) });
+  }
+  return costs;
+}
+
+export function writeCosts(costs) {
+  const rows = [...costs].map(([name, { wallS, cpuS }]) =>
+    `${name}\t${wallS.toFixed(1)}\t${cpuS.toFixed(1)}\n`);
+  writeFileSync(join(ROOT, COST_TABLE), HEADER + rows.sort().join(''));
+}
+
+export function expectedWallS(costs, file) {
+  return costs.get(file.name)?.wallS ?? TYPICAL_WALL_S[file.suite];
+}
+
+/** The files of one shard. Each file, the longest first, goes to the shard with the least work. */
+export function shardOf(files, costs, { index, count }) {
+  const loadsS = new Array(Math.min(count, files.length)).fill(0);
+  const chosen = new Set();
+  for (const file of files.toSorted((a, b) => expectedWallS(costs, b) - expectedWallS(costs, a))) {
+    const lightest = loadsS.indexOf(Math.min(...loadsS));
+    loadsS[lightest] += expectedWallS(costs, file);
+    if (lightest === index) chosen.add(file);
+  }
+  return files.filter((file) => chosen.has(file));
+}
+
+export function costLine(name, { wallS, cpuS }) {
+  return `${wallS.toFixed(1).padStart(7)} s ${cpuS.toFixed(1).padStart(7)} s CPU  ${name}`;
+}
+
+export function printProgress(number, count, result, status) {
+  const remark = status === 'passed' ? '' : `  ${status}`;
+  console.log(` ${String(number).padStart(3)}/${count} ${costLine(result.name, result)}${remark}`);
+}
+
+/** The costs of the files that passed, from the saved output of a run. */
+export function costsInLog(text) {
+  return new Map([...text.matchAll(PASSED_LINE)]
+    .map(([, wallS, cpuS, name]) => [name, { wallS: Number(wallS), cpuS: Number(cpuS) }]));
+}
