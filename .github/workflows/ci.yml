@@ -69,4 +69,20 @@ jobs:
         run: |
           install -d -m 1777 "$TMPDIR"
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run nightly --shard=${{ matrix.shard }}/${{ strategy.job-total }}
+      # A cache's version depends on whether zstd is installed, and .ci/run would add it too late.
+      - run: apt-get -q update && apt-get -q install -y zstd
+      # Each shard continues its queue of the previous night. Caches are immutable, so every run
+      # saves a new one, and the prefix restores the latest.
+      - uses: actions/cache/restore@v4
+        id: results
+        with:
+          path: .test-state/nightly.json
+          key: nightly-${{ matrix.shard }}-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: nightly-${{ matrix.shard }}-
+      - run: .ci/run nightly --minutes 320 --shard=${{ matrix.shard }}/${{ strategy.job-total }}
+        timeout-minutes: 350
+      - uses: actions/cache/save@v4
+        if: always()
+        with:
+          path: .test-state/nightly.json
+          key: ${{ steps.results.outputs.cache-primary-key }}
