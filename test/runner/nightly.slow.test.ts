@@ -16,8 +16,8 @@ const HANG = `process.on('SIGTERM', () => {});
 t.test('a unit that never ends is stopped in time, and starves no other', { skip }, async (t) => {
   const checkout = new Checkout(t, {
     'mounted/a': `${LONG} import os from 'os';
-      fs.writeFileSync('dist/dir', fs.mkdtempSync(os.tmpdir() + '/left'));
-      fs.writeFileSync('dist/pid', String(process.pid));
+      fs.writeFileSync('dir.log', fs.mkdtempSync(os.tmpdir() + '/left'));
+      fs.writeFileSync('pid.log', String(process.pid));
       ${HANG}`,
     'mounted/b': `${LONG} t.equal(process.env.SCOUTFS_NIGHTLY, '1');`,
   });
@@ -28,8 +28,8 @@ t.test('a unit that never ends is stopped in time, and starves no other', { skip
   t.ok(performance.now() - startMs < 24_000);
   t.strictSame(checkout.finished, ['long:mounted/a  interrupted']);
   t.match(checkout.output, 'too long: long:mounted/a needs --minutes 1 or more');
-  t.notOk(existsSync(checkout.read('dist/dir')));
-  t.notOk(existsSync(pidPath(Number(checkout.read('dist/pid')), 'stat')));
+  t.notOk(existsSync(checkout.read('dir.log')));
+  t.notOk(existsSync(pidPath(Number(checkout.read('pid.log')), 'stat')));
   t.match(checkout.run('nightly', '--list').lines,
     ['long:mounted/b\tnever run', `long:mounted/a\tinterrupted\t${commit}\t`]);
 

@@ -1,29 +1,25 @@
 /**
  * `--changed`, `--resume` and `npm run check` run every file that a change can affect.
  */
+import { readFileSync } from 'node:fs';
 import t from 'tap';
 import { skipWithout } from '../lib/mounted.js';
+import { repoDir } from '../lib/shared.js';
 import { Checkout } from './checkout.js';
 
 const skip = skipWithout('git');
+/** In this file, that code would make the test itself depend on the whole checkout. */
+const MODULES = JSON.parse(readFileSync(`${repoDir}/test/runner/access_forms.json`, 'utf8')) as
+  Record<string, string>;
 
 function selected(checkout: Checkout, option: string): string[] {
   return checkout.quick('--list', option).lines.flatMap((line) => line.split(' ')).sort();
 }
 
 t.test('--changed needs no earlier run', { skip }, async (t) => {
-  const checkout = new Checkout(t, {
-    computed: 'read(join(repoDir, name));',
-    imports: 'import {\n  a\n} from "../host/a.js";',
-    page: 'read(join(repoDir, "docs", "page"));',
-    program: 'import { Rig, nightly } from "./lib/mounted.js";',
-    simulation: 'import { nightly } from "./lib/mounted.js";',
-    thread: 'start(programUrl("b.js"));',
-  });
+  const checkout = new Checkout(t, {});
+  for (const [name, code] of Object.entries(MODULES)) checkout.writeModule(name, code);
   const all = ['computed', 'imports', 'page', 'program', 'simulation', 'thread'];
-  checkout.writeModule('test/lib/mounted', 'programPath("scoutfs");');
-  checkout.writeModule('host/a', 'await import("./b.js");');
-  checkout.writeModule('host/b', '');
   t.strictSame(selected(checkout, '--changed'), all, 'without git');
 
   checkout.commit();
