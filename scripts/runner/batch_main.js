@@ -5,9 +5,11 @@
  * its timeout apply to it alone. A comment after each subtest gives batches.js the file's cost.
  */
 import { pathToFileURL } from 'node:url';
-import { t as root, useTest } from '../../dist/test/node_modules/@tapjs/tap.mjs';
 
-const paths = process.argv.slice(2);
+// node-tap would put all arguments into the name of each `t.testdir()`.
+const paths = process.argv.splice(2);
+const { t: root, useTest } = await import('../../dist/test/node_modules/@tapjs/tap.mjs');
+
 const timeoutMs = Number(process.env.TAP_TIMEOUT) * 1000;
 root.setTimeout(paths.length * timeoutMs);
 

@@ -20,6 +20,11 @@ t.test('files share a process, but not their hooks', async (t) => {
   t.equal(checkout.read('log'), 'a after-a end-a b after-b end-b ');
 });
 
+t.test('t.testdir() works in a full batch', async (t) => {
+  const files = Array.from({ length: 16 }, (_, i) => [`d/file${i}`, 't.ok(t.testdir());'] as const);
+  t.equal(new Checkout(t, Object.fromEntries(files)).quick().status, 0);
+});
+
 t.test('files that change the process stay alone', async (t) => {
   const checkout = new Checkout(t, { 'd/a': '', 'd/b': '', 'd/env': 'process.env["A"] = "1";',
     'd/hook': 'import "./hooks.js";', 'd/patch': 'import "./patches.js";' });
