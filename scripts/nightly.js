@@ -12,7 +12,8 @@
  *   --list           run nothing; print the queue, with each unit's last result and its commit
  *
  * A unit that the time limit interrupts has neither passed nor failed, unless one of its assertions
- * had failed already. The run fails if a unit fails, or if none passes.
+ * had failed already. The run fails if no unit passes, and until every failed unit has passed
+ * again. With --strict-skips it also fails while a unit needs more than the whole run: it may hang.
  */
 import { spawnSync } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -84,25 +85,34 @@ async function runUnit(unit, signal) {
   // What a test prints while it is stopped is caused by the stop.
   const isInterrupted = signal.aborted && !FAILED_ASSERTION.test(run.tapBeforeStop);
   const status = isInterrupted ? 'interrupted' : statusOf(result);
-  updateState('nightly', unit.id, { status, wallS: run.wallS });
+  const fields = { status, wallS: run.wallS };
+  if (!isInterrupted) fields.hasFailed = status === 'failed';
+  updateState('nightly', unit.id, fields);
   return { ...result, status };
 }
 
+/** @returns the units that fail the run although they may not have been part of it */
 function printCoverage(units, budgetS) {
   const records = readState('nightly');
+  const unproven = new Set();
   for (const { id } of units) {
     const record = records[id];
-    if (record?.status === 'failed') console.log(`last run failed: ${id}, on ${record.commit}`);
+    if (record?.hasFailed) {
+      console.log(`not passed since it failed: ${id}`);
+      unproven.add(id);
+    }
 
     const needS = neededS(record, budgetS);
     if (needS > budgetS) {
       console.log(`too long: ${id} needs --minutes ${Math.ceil((needS + CLEANUP_S) / 60)} or more`);
+      if (args['strict-skips']) unproven.add(id);
     }
   }
 
   const passed = units.filter(({ id }) =>
     records[id]?.status === 'passed' && records[id].commit === commit);
   console.log(`${passed.length} of ${units.length} units have passed on ${commit ?? 'this tree'}`);
+  return [...unproven];
 }
 
 /** @returns the exit status */
@@ -119,7 +129,7 @@ async function runQueue(units, queue, records) {
     results.push(result);
     printProgress(results.length, queue.length, result, result.status);
   }, (unit) => !signal.aborted && neededS(records[unit.id], budgetS) < remainingS());
-  printCoverage(units, budgetS);
+  const unproven = printCoverage(units, budgetS);
 
   const finished = results.filter((result) => result.status !== 'interrupted');
   let problem;
@@ -127,6 +137,8 @@ async function runQueue(units, queue, records) {
     problem = 'the run was interrupted';
   } else if (queue.length > 0 && finished.every((result) => result.passed + result.failed === 0)) {
     problem = finished.length > 0 ? 'every test was skipped' : 'no unit finished; raise --minutes';
+  } else if (unproven.length > 0 && finished.every((result) => result.failed === 0)) {
+    problem = `failed earlier, or too long: ${unproven.join(', ')}`;
   }
   return printSummary(finished, problem);
 }

@@ -108,6 +108,8 @@ export async function launch(file, signal, args = [join(ROOT, file.path)]) {
     child.kill('SIGTERM');
   };
   signal.addEventListener('abort', stop);
+  // node-tap's timeout cannot interrupt a synchronous loop or a blocked system call.
+  const watchdog = setTimeout(stop, 2 * Number(env.TAP_TIMEOUT) * 1000);
 
   let report = { exit: 'a failure of its supervisor', cpuS: 0 };
   child.stdout.on('data', (bytes) => chunks.push(bytes));
@@ -117,6 +119,7 @@ export async function launch(file, signal, args = [join(ROOT, file.path)]) {
     setTimeout(() => setImmediate(() => child.stdout.destroy()), OUTPUT_TIMEOUT_MS).unref();
   });
   await once(child, 'close');
+  clearTimeout(watchdog);
   signal.removeEventListener('abort', stop);
 
   const wallS = (performance.now() - startMs) / 1000;

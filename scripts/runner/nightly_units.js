@@ -12,6 +12,7 @@ import { recordName } from './selection.js';
 
 /** The nightly number of seeds in `seedRange(nightly() ? 500 : 4)`; see test/lib/seeds.ts. */
 const SEED_COUNT = /\bseedRange\((?:nightly\(\)|LONG) \? ([\de]+) :/;
+const NIGHTLY_ONLY = /\bskipUnlessNightly\(/;
 /** Tests require that every kind of fault occurs among their seeds. */
 const RANGE_SEEDS_MIN = 100;
 /** Each range repeats the file's scripted cases. */
@@ -52,13 +53,15 @@ export function nightlyUnits(words, shard) {
 
 /**
  * The least recently started first. Among new units, those that can run in parallel are adjacent:
- * simulators, then sync log tests, then the rest. Each kind starts with its cheapest file in CI.
+ * simulators, then sync log tests, then the rest. Each kind starts with its cheapest file in CI,
+ * and ends with the files that have tests of which CI knows no cost.
  */
 export function inQueueOrder(units, records, costs) {
   const startMs = (unit) => Date.parse(records[unit.id]?.startedAt) || 0;
   const costS = (unit) => costs.get(unit.name)?.wallS ?? 0;
+  const uncosted = new Set(units.filter((unit) => NIGHTLY_ONLY.test(readIfExists(unit.path))));
   return units.toSorted((a, b) => startMs(a) - startMs(b) || a.isMounted - b.isMounted ||
-    a.slots - b.slots || costS(a) - costS(b));
+    a.slots - b.slots || uncosted.has(a) - uncosted.has(b) || costS(a) - costS(b));
 }
 
 /** The time that must remain to start a unit; 0 if its duration is unknown. */

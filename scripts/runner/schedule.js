@@ -5,7 +5,8 @@
  * the running tests wait, one more job starts per sample. The decision uses measured idle time
  * rather than recorded CPU shares: load lowers those shares, which would admit yet more load.
  */
-import { cpus } from 'node:os';
+import { availableParallelism, cpus } from 'node:os';
+import { readIfExists } from './checkout.js';
 
 /** The slots that keep two cores busy. A job that needs more than there are runs alone. */
 export const SLOTS = 12;
@@ -13,6 +14,11 @@ export const SLOTS = 12;
 const SLOTS_WHILE_IDLE = 18;
 const SAMPLE_MS = 2000;
 const IDLE_CORES_MIN = 0.3;
+
+const QUOTA_FILES = ['/sys/fs/cgroup/cpu.max', '/sys/fs/cgroup/cpu/cpu.cfs_quota_us'];
+/** Under a cpuset or a CPU quota, the idle time of the host is not available to the tests. */
+const IS_CONFINED = availableParallelism() < cpus().length ||
+  QUOTA_FILES.some((path) => /^\d/.test(readIfExists(path) ?? ''));
 
 function hostIdleMs() {
   return cpus().reduce((sum, cpu) => sum + cpu.times.idle, 0);
@@ -31,7 +37,7 @@ export async function schedule(jobs, run, isWanted = () => true) {
   const sampler = setInterval(() => {
     const earlierMs = idleMs;
     idleMs = hostIdleMs();
-    isIdle = idleMs - earlierMs >= IDLE_CORES_MIN * SAMPLE_MS;
+    isIdle = !IS_CONFINED && idleMs - earlierMs >= IDLE_CORES_MIN * SAMPLE_MS;
     wake();
   }, SAMPLE_MS);
 

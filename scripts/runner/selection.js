@@ -58,6 +58,8 @@ export function outdatedFiles(files, changes) {
     const record = records[recordName(file)];
     if (file.key === undefined || record?.hasFailed) return true;
     if (record?.status === 'passed' && record.key === file.key) return false;
-    return changes === null || changes.paths.some(inputsOf(file));
+    // CI runs no variant.
+    if (changes === null || file.variant !== undefined) return true;
+    return changes.paths.some(inputsOf(file));
   });
 }

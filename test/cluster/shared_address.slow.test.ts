@@ -12,13 +12,13 @@ import { WriteLease } from '../../host/server/quorum/write_lease.js';
 import { MergeThread } from '../../host/super/merge_thread.js';
 import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
 import { nightly } from '../lib/mounted.js';
+import { seedRange } from '../lib/seeds.js';
 import { SimMount, type SimVolumeOptions } from '../lib/simmount.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { nothing, patch } from './mutation_kit.js';
 import { TwinHosts, runSeed } from './shared_address.js';
 
-const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 500 : 10));
-const FIRST_SEED = Number(process.env['SCOUTFS_SEED'] ?? 1);
+const SEEDS = seedRange(nightly() ? 500 : 10);
 const IN_USE = { errno: 'EBUSY', message: /in use by another host/ };
 const CLAIM_MS = 120;
 const SLOT_OFFSET = QUORUM_BLKNO * BLOCK_SM_SIZE;
@@ -400,11 +400,11 @@ t.test('mutations are detected', async (t) => {
 
 t.test('random starts, pauses and crashes', { timeout: 3_600_000 }, async (t) => {
   const totals = new Map<string, number>();
-  for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
+  for (const seed of SEEDS) {
     const { violations, counts, world } = await runSeed(seed);
     t.strictSame(violations, [], `seed ${seed}`, { trace: world.notes });
     for (const [name, n] of Object.entries(counts)) totals.set(name, (totals.get(name) ?? 0) + n);
     releaseMemories();
   }
-  if (SEEDS >= 10) for (const [name, n] of totals) t.ok(n > 0, `${n} ${name}`);
+  if (SEEDS.length >= 10) for (const [name, n] of totals) t.ok(n > 0, `${n} ${name}`);
 });

@@ -96,6 +96,7 @@ class LostHosts extends Trial<Loss> {
   /** Loses a host until the others have had it fenced, and mounts it again. */
   private async lose({ role, fault }: Loss, n: ClusterNode, what: string): Promise<void> {
     const { rid } = n;
+    await this.working();
     const sinceMs = Date.now();
     const passedMs = (): number => Date.now() - sinceMs;
     this.lost.add(rid);
@@ -136,6 +137,7 @@ class LostHosts extends Trial<Loss> {
   private async interrupt({ role, fault }: Loss, n: ClusterNode, what: string): Promise<void> {
     if (role === 'leader') await this.setHeartbeatTimeout(PATIENT_HEARTBEAT_MS);
     const { leader } = this.cluster;
+    await this.working();
     this.injectFault(fault, n);
     await sleep(SHORT_MS);
     const backMs = Date.now();

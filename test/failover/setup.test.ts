@@ -81,6 +81,10 @@ t.test('setup.md', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, asy
     ls /mnt/projects; ${again.trim()} >&2`), '', 'the retry does not undo an unmount');
   t.notMatch(await host.run(`${undo}\ncat /etc/fstab /proc/mounts; systemctl list-timers`),
     /projects|meta\.img/, 'undone');
+  await host.run(`echo SCOUTFS_FENCED_RUN=/bin/false >/etc/scoutfs/scoutfs-fenced.conf
+    systemctl start scoutfs-fenced`);
+  await host.until('journalctl -q -t scoutfs-fenced | grep watching');
+  t.equal(await host.run('systemctl is-active scoutfs-fenced'), 'active', 'the fencing unit runs');
   t.equal(await host.run('systemctl --failed --no-legend --plain list-units "scoutfs*" "mnt*"'),
     '', 'no unit has failed');
 

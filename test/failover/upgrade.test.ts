@@ -16,7 +16,7 @@ import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
 import { tempDir } from '../lib/shared.js';
 import { buildRelease, skipWithoutCommit } from '../release/build.js';
-import { IDLE_PAUSE_MS, Load, Promised } from './load.js';
+import { Load, Promised } from './load.js';
 
 const RELEASE = 'c3a9274';
 const MEMBERS = 3;
@@ -31,7 +31,7 @@ t.test(`upgrade from ${RELEASE}`, { skip }, async (t) => {
   const cluster = await ClusterMounts.start('upgrade', { members: MEMBERS, clients: 1, hosts });
   const { nodes } = cluster;
   const promised = new Promised();
-  const loads = nodes.map((n) => new Load(n.mnt, promised, IDLE_PAUSE_MS));
+  const loads = nodes.map((n) => new Load(n.mnt, promised));
   t.teardown(async () => {
     await Promise.all(loads.map((load) => load.kill()));
     await cluster.end();
@@ -71,7 +71,7 @@ t.test(`upgrade from ${RELEASE}`, { skip }, async (t) => {
     delete n.host.program;
     await n.mount();
     t.notOk(isOld(n), `node ${n.nr} is upgraded`);
-    loads[n.nr] = new Load(n.mnt, promised, IDLE_PAUSE_MS);
+    loads[n.nr] = new Load(n.mnt, promised);
     await verify(`after node ${n.nr}`);
     t.match(await n.must('cluster', n.mnt), /leader/, 'the new tools can show the mixed cluster');
     if (n === followers[0]) t.ok(leader.isLeader, 'an old leader serves a new mount');

@@ -50,12 +50,23 @@ t.test('a unit that is known to be too long waits, but not indefinitely', async 
   }));
   t.equal(checkout.run('nightly', '--minutes', '10').status, 0);
   t.strictSame(checkout.finished, ['long:old']);
+  t.equal(checkout.run('nightly', '--minutes', '10', '--strict-skips').status, 1, 'it may hang');
+});
+
+t.test('a failure counts until its unit has passed', async (t) => {
+  const checkout = new Checkout(t, { a: `${LONG} t.pass();`, b: `${LONG} t.pass();` });
+  checkout.write('.test-state/nightly.json', JSON.stringify({
+    'long:a': { status: 'interrupted', hasFailed: true, wallS: 3600, startedAt: new Date() },
+  }));
+  t.equal(checkout.run('nightly', '--minutes', '10').status, 1);
+  t.equal(checkout.run('nightly').status, 0);
 });
 
 t.test('an interruption does not hide a failed assertion', async (t) => {
   // The runner is the parent of the test's supervisor. The padding fills the pipe many times, so
   // the runner has read the failure when the write completes.
   const checkout = new Checkout(t, { a: `${LONG} import { execSync } from 'child_process';
+    if (fs.readlinkSync('/proc/self') !== String(process.pid)) throw new Error('foreign /proc');
     t.fail('wrong');
     setTimeout(() => {}, 600_000);
     process.stdout.write('#' + ' '.repeat(2e6) + '\\n',
