@@ -31,6 +31,8 @@ void t.test('random corruption', { skip: nightly() && skipWithoutZstd() }, async
     statuses.add(r.report.status);
     t.strictSame(r.violations, [], `seed ${seed} on ${name}: ${r.what}`);
   }
+  // A few chosen seeds need not have both.
+  if (SEEDS.length < 10) return;
   t.ok(statuses.has('repaired') && statuses.has('repaired-with-loss'), 'both outcomes occurred');
 });
 
