@@ -35,10 +35,11 @@ function agentsOf(rig: Rig): string[] {
   });
 }
 
-/** Runs the archive commands that the demo has printed. @returns their outputs */
-function tryDemo(rig: Rig, printed: string): string[] {
+/** Runs the first `count` archive commands that the demo has printed. @returns their outputs */
+function tryDemo(rig: Rig, printed: string, count = Infinity): string[] {
   const npx = `npx() { shift; "${process.execPath}" "${programPath('scoutfs')}" "$@"; }`;
-  return printed.split('\n').filter((line) => /npx scoutfs archive|for i/.test(line)).map((line) =>
+  const lines = printed.split('\n').filter((line) => /npx scoutfs archive|for i/.test(line));
+  return lines.slice(0, count).map((line) =>
     execFileSync('bash', ['-ec', `${npx}; ${line}`],
       { encoding: 'utf8', env: { ...rig.env, NODE_OPTIONS: '' }, timeout: WAIT_MS }));
 }
@@ -82,7 +83,9 @@ void t.test('the demo of three nodes', how, async (tt) => {
   });
   await until(() => demo.out.includes('Ctrl-C unmounts'), 'the demo', WAIT_MS);
   tt.equal(agentsOf(rig).length, 3);
-  tt.match(tryDemo(rig, demo.out), ROUND_TRIP, 'released on one node, read on another');
+  // The last two commands overflow the device, which `never_full` covers for a cluster.
+  const expected = nightly() ? ROUND_TRIP : ROUND_TRIP.slice(0, -2);
+  tt.match(tryDemo(rig, demo.out, expected.length), expected, 'released on one node, read on another');
   demo.child.kill('SIGINT');
   tt.equal(await demo.ended, 0, demo.err);
   tt.notMatch(demo.out, /cannot unmount cleanly/);
