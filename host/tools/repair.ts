@@ -465,8 +465,10 @@ class Repair {
       await newerStamp(data, sb.hdr.fsid, () => Promise.resolve(sb)) !== null;
     const needsStamp = writesFileData || isBelowStamp;
     if (needsStamp || outdatesInput) {
+      // A repetition must not pass for one without this loss.
+      const hasDiscarded = this.report.losses.some(({ kind }) => kind === 'fsync');
       try {
-        await writeDataStamp(data, sb, sb.seq, known.seq);
+        await writeDataStamp(data, sb, sb.seq, hasDiscarded ? 0 : known.seq);
         await data.flush();
       } catch (e) {
         if (needsStamp) throw e;

@@ -76,6 +76,7 @@ void t.test('an agent that finishes second keeps the record of the first', async
   };
   await s.with((ctx) => copyNow(ctx, [ino]), late);
   t.equal(s.containers().length, 2);
+  t.ok(first);
   t.strictSame(s.mount.find('a').xattrs.get(name), first);
 });
 

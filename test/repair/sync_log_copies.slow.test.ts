@@ -293,6 +293,9 @@ t.test('a snapshot from before the sync log needs a repair', async (t) => {
   const output = new SimDevice('meta', meta.sizeBytes);
   await t.rejects(repair(old, { output }), /--keep-super/);
 
+  await repair(old, { output, keepsSuper: true });
+  await t.rejects(repair(old, { output: new SimDevice('meta', meta.sizeBytes) }), /--keep-super/);
+
   await repair(old, { keepsSuper: true });
   t.equal(await mountAndRead(old), 'ka');
 });

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import t from 'tap';
-import { firstCompleteAfter } from '../../../host/archiver/catalogue/chain.js';
+import { firstCompleteAfter, selectHead } from '../../../host/archiver/catalogue/chain.js';
 import { decoded, findEarlier } from '../../../host/archiver/catalogue/earlier.js';
 import { lastStates } from '../../../host/archiver/catalogue/history.js';
 import { Excerpt } from '../../../host/archiver/catalogue/index/excerpt.js';
@@ -152,6 +152,10 @@ onEachSample('the search for earlier versions offers each copy that a snapshot h
 onEachSample('versions lists the symlinks of the snapshots without gaps', async (s) => {
   const mtimes = new Map<string, Set<bigint>>();
   for (const snapshot of s.snapshots.filter(isWhole)) {
+    // `restore --at` also needs --allow-gaps if a missing part may have been the newest then.
+    const { gaps } = await selectHead(s.store, { ...OPTIONS, atMs: snapshot.chain.head.timeMs });
+    if (gaps.length > 0) continue;
+
     for (const { path, inode } of await walkOf(snapshot)) {
       if (inode.mode !== SYMLINK) continue;
       const text = path.map(decodePath).join('/');
