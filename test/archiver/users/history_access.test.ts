@@ -311,7 +311,7 @@ async function knownParts(a: Archive, written: number,
   await (await State.create(volume))[Symbol.asyncDispose]();
   await using files = await StateFiles.open(volume);
   await files.update(() => ({ head: idOf(written), next: a.parts + 1, floor }));
-  for (let n = floor; n <= written; n++) {
+  for (let n = floor; n <= written || n in entries; n++) {
     await files.setPart(n, { ids: [idOf(n)], timeMs: 0, size: 1, confirmed: true, ...entries[n] });
   }
   return await readKnownParts(volume);
@@ -430,7 +430,7 @@ const HARMLESS: Record<string, Continuation> = {
   'an interrupted upload of the newest part'(a) {
     a.part([dir(DIR)]);
     corrupt(a, 3);
-    return knownParts(a, 2);
+    return knownParts(a, 2, { 3: { confirmed: false } });
   },
   'a corrupt interim part': (a) => withInterimParts(a),
   'a missing interim part': (a) => withInterimParts(a, []),
@@ -447,6 +447,11 @@ const HARMLESS: Record<string, Continuation> = {
 };
 
 const RESTRICTING: Record<string, Continuation> = {
+  'a corrupt later part of another volume'(a) {
+    a.part([dir(DIR)]);
+    corrupt(a, 3);
+    return knownParts(a, 2);
+  },
   'a lost part before the newest base'(a) {
     withoutPart3(a);
     return knownParts(a, 4);

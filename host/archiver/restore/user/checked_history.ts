@@ -48,10 +48,15 @@ class Gaps {
   }
 
   /** An interrupted upload leaves a truncated object, and the next part repeats its changes. */
-  lastCorrupt(corrupt: readonly number[]): number {
+  async lastCorrupt(corrupt: readonly number[]): Promise<number> {
     const written = this.known.written ?? Infinity;
-    return corrupt.findLast((number) =>
-      this.ancestors.has(number) || (number <= written && !this.isBypassed(number))) ?? NO_GAP;
+    for (const number of corrupt.toReversed()) {
+      if (this.ancestors.has(number)) return number;
+      if (this.isBypassed(number)) continue;
+      // Without an entry, the part is that of another volume, which may have confirmed it.
+      if (number <= written || await this.known.entry(number) === null) return number;
+    }
+    return NO_GAP;
   }
 
   /** The newest unexpired part that the volume has written or adopted, and no target lists. */
@@ -126,7 +131,7 @@ export class CheckedHistory {
     }
 
     const gaps = new Gaps(store, links, known);
-    const gap = Math.max(unreadable.at(-1) ?? NO_GAP, gaps.lastCorrupt(corrupt),
+    const gap = Math.max(unreadable.at(-1) ?? NO_GAP, await gaps.lastCorrupt(corrupt),
       await gaps.lastUnlisted(), await gaps.lastLostAncestor());
     // Before the oldest readable part, there is no version that a change could protect.
     const oldest = links[0]?.listed.number ?? Infinity;
