@@ -182,3 +182,25 @@ for (const fault of ['lost', 'lost with its file', 'corrupt']) {
     });
   }
 }
+
+void t.test('a forgotten copy that has become the last one keeps its target', async (t) => {
+  const s = await archived(TWO + AT_ONCE);
+  await s.setPolicy(ON_NEAR);
+  await s.with((ctx) => forgetTarget(ctx, 'far'));
+  for (const key of s.containers()) s.near.objects.delete(key);
+
+  await t.rejects(s.setPolicy(ONE, true), /far has the last copy.*archive adopt/);
+});
+
+void t.test('a target that was adopted under a wrong name can get its name back', async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  const effects = s.effects.bind(s);
+  s.effects = (volume) => ({ ...effects(volume), openTarget: ({ name }) =>
+    Object.assign(Object.create(s.near) as MemoryTarget, { name }) });
+  await s.with(async ({ state }) => {
+    await state.remove('policy');
+    await state.setPolicy(permitWithoutChange(ONE.replaceAll('near', 'wrong')));
+  });
+
+  await t.resolves(s.setPolicy(ONE));
+});

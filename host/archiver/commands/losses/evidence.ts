@@ -9,6 +9,7 @@
 import { U64Set } from '../../../util/u64_set.js';
 import type { RetainedParts } from '../../catalogue/catalogue.js';
 import type { Policy } from '../../policy/policy.js';
+import { locationOf } from '../../policy/policy.js';
 import type { PooledTarget } from '../../pool/target_pool.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
 import { containerOfKey, isRetained, ledgerIds, readLedger } from '../../state/ledger.js';
@@ -30,6 +31,15 @@ export class Evidence {
   constructor(readonly ctx: Context, readonly next: Policy, readonly leaving: readonly string[]) {
     this.remaining = next.targets.map(({ name }) => name).filter((name) => !leaving.includes(name));
     this.subject = `target ${leaving.join(', ')}`;
+  }
+
+  /** The leaving targets whose location stays under another name. A listing finds their objects. */
+  get renamed(): string[] {
+    const staying = this.next.targets.filter(({ name }) => this.remaining.includes(name));
+    return this.leaving.filter((name) => {
+      const spec = this.ctx.targets.find(name)?.spec;
+      return spec !== undefined && staying.map(locationOf).includes(locationOf(spec));
+    });
   }
 
   retainedParts(): Promise<RetainedParts> {
@@ -78,11 +88,13 @@ export class Evidence {
    * The containers with a leaving copy and without a whole one that stays. Each step walks the
    * ledgers again, because the agents keep writing while an earlier step verifies files.
    * @param counts whether a remaining copy is good enough
+   * @param listings more containers of the leaving targets than their ledgers may name
    */
-  async *exposed(counts: (copy: Copy) => boolean):
+  async *exposed(counts: (copy: Copy) => boolean, listings: readonly U64Set[] = []):
   AsyncGenerator<{ ledger: Ledger; staying: Copy[] }> {
     for await (const ledger of this.ledgers()) {
-      if (this.leavingCopies(ledger).length === 0) continue;
+      const isListed = listings.some((ids) => ids.has(ledger.id));
+      if (!isListed && this.leavingCopies(ledger).length === 0) continue;
       const staying = await this.stayingCopies({ ...ledger, copies: ledger.copies.filter(counts) });
       if (!staying.some(({ gaps }) => gaps.length === 0)) yield { ledger, staying };
     }

@@ -97,6 +97,14 @@ async function unknownContainers(evidence: Evidence): Promise<bigint[]> {
     lost.get(id) === 'unknown' || listings.some((ids) => ids === null || ids.has(id)));
 }
 
+/** A copy that `forget` has removed from its ledger can have become the last one since. */
+async function leavingListings({ ctx, leaving, renamed, isLive }: Evidence): Promise<U64Set[]> {
+  if (!isLive) return [];
+  const names = leaving.filter((name) => !renamed.includes(name));
+  const listings = await Promise.all(names.map((name) => containersOn(ctx.targets.find(name))));
+  return listings.filter((ids) => ids !== null);
+}
+
 export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
   const { ctx, subject } = evidence;
   const lost = new LostFiles(evidence);
@@ -119,7 +127,10 @@ export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
     break;
   }
 
-  for await (const { ledger, staying } of evidence.exposed(countsForPolicy)) {
+  const listings = await leavingListings(evidence);
+  let hasUnrecordedCopy = false;
+  for await (const { ledger, staying } of evidence.exposed(countsForPolicy, listings)) {
+    hasUnrecordedCopy ||= evidence.leavingCopies(ledger).length === 0;
     await lost.examine(ledger, staying);
   }
   await lost.verify();
@@ -130,6 +141,7 @@ export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
   const state = lost.hasCorrupt ? 'released or corrupt' : 'released';
   const advice =
     ['add another target to their rule and let the agent copy them, or stage or delete them'];
+  if (hasUnrecordedCopy) advice.unshift("first record its copies with 'scoutfs archive adopt'");
   if (lost.hasCorrupt) {
     advice.push("for the kept copy of a conflict, run 'scoutfs archive resolve --keep SIDE PATH'");
   }

@@ -60,7 +60,7 @@ export function unlistedText(names: readonly string[], part: number): string {
  * Reports a working target that leaves with a newer catalogue than all that stay with copies, or
  * with a part that a rebuild needs.
  */
-export async function* lostNeededParts({ ctx, leaving, remaining }: Evidence):
+export async function* lostNeededParts({ ctx, leaving, remaining, renamed }: Evidence):
 AsyncGenerator<Loss> {
   const used = [...await targetsWithCopies(ctx, remaining)];
   if (used.length === 0 || !(await ctx.catalogue.ownership()).owned) return;
@@ -71,8 +71,8 @@ AsyncGenerator<Loss> {
   const isListed = (name: string): boolean => targets.get(name)?.base !== 0;
   const { store, needed } = await ctx.catalogue.retainedParts();
   // After outages in turn, only the targets together have the chain, and none of them is ahead.
-  const { part, error } = await leavingPart(ctx, store, needed, remaining) ?? {};
-  const ahead = leaving.filter((name) =>
+  const { part, error } = await leavingPart(ctx, store, needed, [...remaining, ...renamed]) ?? {};
+  const ahead = leaving.filter((name) => !renamed.includes(name)).filter((name) =>
     part?.replicas.some(({ target }) => target.name === name) === true ||
     (isListed(name) && used.every((other) => seqOf(other) < seqOf(name))));
   if (ahead.length === 0) return;
@@ -111,10 +111,11 @@ export async function* lostPartsOfDump(evidence: DumpEvidence): AsyncGenerator<L
 }
 
 /** @param findUnlisted is called if a leaving target cannot be listed */
-async function* lostAmong({ ctx, leaving, remaining, subject }: Evidence, store: PartStore,
+async function* lostAmong(evidence: Evidence, store: PartStore,
   parts: readonly ListedPart[], findUnlisted: () => Promise<number | undefined>):
 AsyncGenerator<Loss> {
-  const { part, error } = await leavingPart(ctx, store, parts, remaining) ?? {};
+  const { ctx, leaving, remaining, renamed, subject } = evidence;
+  const { part, error } = await leavingPart(ctx, store, parts, [...remaining, ...renamed]) ?? {};
   if (part !== undefined) {
     yield {
       kind: 'retainedPart',
