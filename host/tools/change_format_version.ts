@@ -114,7 +114,7 @@ Promise<VersionChange> {
     throw new ScoutfsError('WRONG_DEVICE', 'EINVAL', {
       message: `${meta.path}: it is outdated, because ${data.path} has since been used with ` +
         'newer metadata; use the current metadata device, or to continue from this one, turn ' +
-        'the sync log on and run scoutfs repair',
+        'the sync log on and repair the volume',
     });
   }
 

@@ -7,7 +7,7 @@
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import { checkVolume } from '../../host/tools/check.js';
-import { WatchedDevice } from '../../host/env/device/watched_device.js';
+import { DeviceWrapper } from '../../host/env/device/device_wrapper.js';
 import { Peer } from '../../host/net/peer.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { LogTreesService } from '../../host/server/log_trees.js';
@@ -105,7 +105,7 @@ t.test("the server's flush loses the mount's blocks", async (t) => {
 
 t.test("another flush loses the mount's blocks", async (t) => {
   t.strictSame(await syncAndCut(otherFlushFails), { survives: true, mountWrites: 2 });
-  t.notOk(await survivesWith(patch(WatchedDevice, 'adoptWrites', () => nothing), otherFlushFails),
+  t.notOk(await survivesWith(patch(DeviceWrapper, 'adoptWrites', () => nothing), otherFlushFails),
     'lost if the server checks only its own writes');
 });
 

@@ -63,7 +63,10 @@ const LATER: Record<string, (s: Site) => Promise<SimVolume>> = {
   'an unmount': (s) => s.w.run(s.m.unmount()).then(() => s.v),
   'a large fsync': (s) => s.fsync('x', 'x', 300 << 10).then(() => s.v),
   'a crash and a mount': async (s) => (await Site.of(s.v)).v,
-  'a crash': (s) => s.w.clock.advance(20).then(() => s.v.data.flushSync()).then(() => s.v),
+  'a crash': (s) => s.w.clock.advance(20).then(() => {
+    s.v.data.flushSync();
+    return s.v;
+  }),
 };
 
 for (const [what, proceed] of Object.entries(LATER)) {
