@@ -78,7 +78,7 @@ export interface ServerParts {
 function serverLease(p: ServerParts, term: number, events: ServerEvents): WriteLease {
   const lease: WriteLease = new WriteLease({
     clock: p.env.clock, metaDevice: p.metaDevice, fsid: p.fsid, slots: p.slots, slotNr: p.slotNr,
-    rid: p.rid, pollMs: LEASE_MS / 2,
+    rid: p.rid, pollMs: LEASE_MS / 2, flushTrustMs: 0,
     term: () => term,
     // While its successor is only starting, the server just waits. A stop would cancel the fencing
     // of this host, and the successor would wait for a partitioned mount until recovery times out.

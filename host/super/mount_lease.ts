@@ -15,6 +15,8 @@ import { SYNC_LOG_OUTDATED, whyOutdated } from './sync_log_guard.js';
 import type { Volume } from './volume.js';
 
 const POLL_MS = 1000;
+/** `sync_log_data=1` asks for the fastest fsync, which a reading per record slows down. */
+const LOGGED_DATA_TRUST_MS = 100;
 /** A data device that hangs must not keep the lease expired. */
 const STAMP_WAIT_MS = 1000;
 
@@ -60,7 +62,7 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
   const lease = new WriteLease({
     clock: d.clock, metaDevice: vol.metaDevice, fsid: vol.metaSuper.hdr.fsid,
     slots: presentSlots(vol.metaSuper.qconf), slotNr: vol.options.quorumSlotNr, rid: vol.rid,
-    pollMs: POLL_MS,
+    pollMs: POLL_MS, flushTrustMs: vol.options.syncLogData === 1 ? LOGGED_DATA_TRUST_MS : 0,
     term: () => client.serverTerm,
     check: async (isExpired) => {
       await checkMounted(isExpired);

@@ -37,7 +37,8 @@ export class LeasedDevice extends DeviceWrapper implements Device {
   }
 
   flush(): Promise<void> {
-    return this.leased(() => Promise.all([this.device.flush(), this.lease.duringFlush?.()]));
+    // The check starts first, so that its read is not queued behind the flush.
+    return this.leased(() => Promise.all([this.lease.duringFlush?.(), this.device.flush()]));
   }
 
   writeSync(): never { throw errnoError('EINVAL', 'a synchronous write cannot wait for a lease'); }

@@ -52,6 +52,8 @@ export interface LeaderTerms {
 export interface WriteLeaseDeps extends PolledVolume {
   rid: bigint;
   pollMs: number;
+  /** See `duringFlush`: a flush needs no reading of its own if the last one is younger. */
+  flushTrustMs: number;
   /** The term of the holder's server. */
   term(): number;
   /** A further check, as part of each reading. It may call `lose`, or fail the reading. */
@@ -129,6 +131,7 @@ export class WriteLease implements DeviceLease {
    */
   duringFlush(): Promise<void> | null {
     if (this.d.slots.length > 1) return null;
+    if (this.age !== null && this.age.elapsedMs < this.d.flushTrustMs) return null;
 
     const renew = (): Promise<void> => this.renew().catch(() => { this.isRevoked = true; });
     // A reading in progress may predate the pause.
