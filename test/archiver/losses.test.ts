@@ -189,7 +189,23 @@ void t.test('a forgotten copy that has become the last one keeps its target', as
   await s.with((ctx) => forgetTarget(ctx, 'far'));
   for (const key of s.containers()) s.near.objects.delete(key);
 
+  s.far.failing = 'down';
+  await t.rejects(s.setPolicy(ONE), /far cannot be listed.*last copy.*--confirm/);
+  s.far.failing = null;
   await t.rejects(s.setPolicy(ONE, true), /far has the last copy.*archive adopt/);
+
+  await adopt(s);
+  t.equal(await stage(s, 'a'), 'done');
+});
+
+void t.test('a corrupt online file keeps a forgotten target with its last copy', async (t) => {
+  const s = await archived(TWO + ON_DEMAND);
+  await s.setPolicy(ON_NEAR + ON_DEMAND);
+  await s.with((ctx) => forgetTarget(ctx, 'far'));
+  for (const key of s.containers()) s.near.objects.delete(key);
+  corruptBlock(s, 'a');
+
+  await t.rejects(s.setPolicy(ONE, true), /last copy of 1 released or corrupt/);
 });
 
 void t.test('a target that was adopted under a wrong name can get its name back', async (t) => {

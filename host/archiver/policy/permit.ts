@@ -25,6 +25,8 @@ type Verdict = 'refuse' | '--confirm' | '--allow-gaps' | 'warn' | 'ignore';
 const VERDICTS = {
   /** A released file, or an online one that differs from its copy. */
   file: { policy: 'refuse', forget: 'refuse', adopt: '--allow-gaps' },
+  /** Such a file, of which only a forgotten and unreachable target may have a copy. */
+  forgottenCopy: { policy: '--confirm', forget: 'ignore', adopt: 'ignore' },
   /** A catalogue part that a rebuild needs, and that the agent can still copy. */
   neededPart: { policy: 'refuse', forget: 'ignore', adopt: 'ignore' },
   /** A version within `keep`. */

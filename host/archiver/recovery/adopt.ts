@@ -377,6 +377,8 @@ Promise<Adopted> {
   const left = [...lost.keys()].filter((id) => lost.get(id) !== 'restored');
   containers += lost.size - left.length + await recreateLedgers(recovery, ctx.volume, left);
   const missingCopies = await markMissingCopies(deps, store.reachable);
+  // The search for the new marks sees only committed xattrs.
+  if (missingCopies > 0) await ctx.volume.sync();
   containers += await recordForgottenCopies(recovery, ctx.volume);
   const counts = await checkFiles(ctx, recovery, listed, o.rollForward === true ? null : o);
   const steps = o.root && new TreeSteps(ctx, recovery, o.root, o);

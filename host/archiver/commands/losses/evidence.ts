@@ -88,13 +88,12 @@ export class Evidence {
    * The containers with a leaving copy and without a whole one that stays. Each step walks the
    * ledgers again, because the agents keep writing while an earlier step verifies files.
    * @param counts whether a remaining copy is good enough
-   * @param listings more containers of the leaving targets than their ledgers may name
+   * @param mayLeave whether a leaving target may have a container, whatever its ledger says
    */
-  async *exposed(counts: (copy: Copy) => boolean, listings: readonly U64Set[] = []):
+  async *exposed(counts: (copy: Copy) => boolean, mayLeave?: (id: bigint) => boolean):
   AsyncGenerator<{ ledger: Ledger; staying: Copy[] }> {
     for await (const ledger of this.ledgers()) {
-      const isListed = listings.some((ids) => ids.has(ledger.id));
-      if (!isListed && this.leavingCopies(ledger).length === 0) continue;
+      if (this.leavingCopies(ledger).length === 0 && mayLeave?.(ledger.id) !== true) continue;
       const staying = await this.stayingCopies({ ...ledger, copies: ledger.copies.filter(counts) });
       if (!staying.some(({ gaps }) => gaps.length === 0)) yield { ledger, staying };
     }

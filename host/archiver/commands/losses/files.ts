@@ -15,6 +15,7 @@ import { describeFile, holds } from '../../store/inspect.js';
 import { FileCommands } from '../file_commands.js';
 import type { Evidence } from './evidence.js';
 import { containersOn } from './evidence.js';
+import { forgottenName } from './versions.js';
 
 /** Online files that are collected before they are compared; bounds memory. */
 const UNVERIFIED_MAX = 100_000;
@@ -79,7 +80,11 @@ class LostFiles {
   }
 
   private async mayHaveLeavingCopy(ledger: Ledger): Promise<boolean> {
-    for (const copy of this.evidence.leavingCopies(ledger).filter(countsForPolicy)) {
+    const copies = this.evidence.leavingCopies(ledger);
+    // Then the container is examined because of a forgotten copy.
+    if (copies.length === 0) return true;
+
+    for (const copy of copies.filter(countsForPolicy)) {
       if (await this.evidence.probeLeaving(ledger.id, copy) !== 'bad') return true;
     }
     return false;
@@ -98,11 +103,35 @@ async function unknownContainers(evidence: Evidence): Promise<bigint[]> {
 }
 
 /** A copy that `forget` has removed from its ledger can have become the last one since. */
-async function leavingListings({ ctx, leaving, renamed, isLive }: Evidence): Promise<U64Set[]> {
+async function leavingListings({ ctx, leaving, renamed, isLive }: Evidence):
+Promise<(U64Set | null)[]> {
   if (!isLive) return [];
   const names = leaving.filter((name) => !renamed.includes(name));
-  const listings = await Promise.all(names.map((name) => containersOn(ctx.targets.find(name))));
-  return listings.filter((ids) => ids !== null);
+  return Promise.all(names.map((name) => containersOn(ctx.targets.find(name))));
+}
+
+/** Reports a file without a staying copy, if a forgotten target leaves and cannot be listed. */
+export async function* lostIfForgotten(evidence: Evidence): AsyncGenerator<Loss> {
+  const { ctx, leaving } = evidence;
+  for (const name of leaving) {
+    if (await ctx.state.get(forgottenName(name)) === null) continue;
+    if (await containersOn(ctx.targets.find(name)) !== null) continue;
+
+    const lost = new LostFiles(evidence);
+    for await (const { ledger, staying } of evidence.exposed(countsForPolicy, () => true)) {
+      await lost.examine(ledger, staying);
+    }
+    await lost.verify();
+
+    const [example] = lost.inos;
+    if (example === undefined) return;
+    yield {
+      kind: 'forgottenCopy',
+      what: `target ${name} cannot be listed, and may have the last copy of `
+        + await describeFile(ctx.volume, example),
+      advice: 'try again when all targets are reachable, or accept the loss with --confirm',
+    };
+  }
 }
 
 export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
@@ -128,8 +157,9 @@ export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
   }
 
   const listings = await leavingListings(evidence);
+  const isListed = (id: bigint): boolean => listings.some((ids) => ids?.has(id) === true);
   let hasUnrecordedCopy = false;
-  for await (const { ledger, staying } of evidence.exposed(countsForPolicy, listings)) {
+  for await (const { ledger, staying } of evidence.exposed(countsForPolicy, isListed)) {
     hasUnrecordedCopy ||= evidence.leavingCopies(ledger).length === 0;
     await lost.examine(ledger, staying);
   }

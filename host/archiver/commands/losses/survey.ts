@@ -20,7 +20,7 @@ import { isFatal } from '../../stop.js';
 import type { Context } from '../../store/context.js';
 import { DumpEvidence } from './dump_evidence.js';
 import { Evidence } from './evidence.js';
-import { lostFiles } from './files.js';
+import { lostFiles, lostIfForgotten } from './files.js';
 import { lostInMove, unknownInMove } from './moved.js';
 import { lostNeededParts, lostPartsOfDump, lostRetainedParts } from './parts.js';
 import { lostOnUnnamedTargets } from './unnamed.js';
@@ -48,6 +48,7 @@ const MOVE_STEPS: readonly Step[] = [
 const LEAVE_STEPS: readonly Step[] = [
   { kinds: ['file'], find: unrecordedFiles },
   { kinds: ['file'], find: lostFiles },
+  { kinds: ['forgottenCopy'], find: lostIfForgotten },
   { kinds: ['neededPart'], find: lostNeededParts },
   { kinds: ['version'], find: lostVersions },
   { kinds: ['retainedPart'], find: lostRetainedParts },
