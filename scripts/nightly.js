@@ -86,7 +86,7 @@ async function runUnit(unit, signal) {
   const isInterrupted = signal.aborted && !FAILED_ASSERTION.test(run.tapBeforeStop);
   const status = isInterrupted ? 'interrupted' : statusOf(result);
   const fields = { status, wallS: run.wallS };
-  if (!isInterrupted) fields.hasFailed = status === 'failed';
+  if (status === 'passed' || status === 'failed') fields.hasFailed = status === 'failed';
   updateState('nightly', unit.id, fields);
   return { ...result, status };
 }

@@ -74,6 +74,7 @@ t.test('an interruption does not hide a failed assertion', async (t) => {
   t.equal(checkout.run('nightly').status, 1);
   t.strictSame(checkout.finished, ['long:a  failed']);
   t.match(checkout.output, 'failed: long:a: wrong');
+  t.match(checkout.output, 'not passed since it failed: long:a');
 });
 
 t.test('the shards together run each range of seeds once', async (t) => {
