@@ -159,6 +159,10 @@ export class Administrator {
     this.continueOn(result, false);
     this.restored = new Set(userFiles(result.cluster).flatMap(({ node }) =>
       (hasRecord(node) || dump.cluster.nodes.has(node.ino) ? [] : node.ino)));
+    // Limit 6: such a file is online without references, and under this rule it gets no new copy.
+    for (const entry of history.files.filter(({ node }) => this.restored.has(node.ino))) {
+      if (history.placement(entry).copies.length === 0) dataOf(entry).unreferencedMs ??= site.nowMs;
+    }
     // The adopted volume must be recoverable before an agent has run.
     for (const { check, text } of (await this.recovery.drill(site.survivors)).problems) {
       site.violate(check, text);
