@@ -24,6 +24,7 @@ const POLL_MS = 20;
 
 const libc = createRequire(import.meta.url)('koffi').load('libc.so.6');
 const prctl = libc.func('int prctl(int, long, long, long, long)');
+const setpgid = libc.func('int setpgid(int, int)');
 const waitpid = libc.func('int waitpid(int, _Out_ int *, int)');
 
 function statField(pid, field) {
@@ -98,6 +99,8 @@ for (const event of ['SIGINT', 'SIGTERM', 'SIGHUP', 'disconnect']) process.on(ev
 process.on('SIGCHLD', reap);
 const test = spawn(process.argv[2], process.argv.slice(3), { stdio: 'inherit' });
 test.on('exit', noteExit);
+// Like init, it is in another process group than its orphans. The mount helper relies on that.
+setpgid(0, 0);
 if (!process.connected) stop();
 await cleanupStarted;
 
