@@ -30,13 +30,16 @@ export function checkLocalDataOwner(vol: Devices): void {
 /**
  * Looks for such a mount on all hosts, which takes seconds.
  * @param metaProbe another probe of the metadata device, which has to end before ours
- * @throws DATA_IN_USE (EBUSY), EIO, or what `metaProbe` rejects with
+ * @throws DATA_IN_USE (EBUSY), EAGAIN, EIO, or what `metaProbe` rejects with
  */
 export async function probeDataOwner(env: Env, vol: Devices, metaProbe?: Promise<void>):
 Promise<void> {
-  // A volume must mount while its data device refuses writes.
+  // A volume must mount while its data device refuses writes. A displaced probe proves nothing.
   const isDataMounted = (): Promise<boolean> =>
-    new BroadcastProbe(env, vol.dataDevice).findsMount().catch(() => false);
+    new BroadcastProbe(env, vol.dataDevice).findsMount().catch((e: unknown) => {
+      if (e instanceof ScoutfsError && e.errno === 'EAGAIN') throw e;
+      return false;
+    });
   const isMetaMounted = (): Promise<boolean> =>
     new BroadcastProbe(env, vol.metaDevice).findsMount();
 

@@ -358,6 +358,19 @@ t.test('a snapshot is not mounted on the data device of its running original', a
   t.strictSame(await hosts.finish(), []);
 });
 
+t.test('a probe of the data device that is always displaced permits no mount', async (t) => {
+  const { hosts, world } = await mounted();
+  await hosts.reboot(1);
+  const questions = probeBlock(0n, [{ rid: 1n, nonce: 1, isAnswered: false }]);
+  const displace = (): void => {
+    hosts.volume.data.writeSync(PROBE_OFFSET, questions);
+    world.clock.after(1000, displace);
+  };
+  displace();
+
+  await t.rejects(world.clock.until(hosts.mount(1), 200_000), /keeps probing/);
+});
+
 t.test('a paused host stops if a snapshot has taken its data device', async (t) => {
   const { hosts, world, first } = await mounted({ syncLog: true });
   const { meta, data } = hosts.volume;

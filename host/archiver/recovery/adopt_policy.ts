@@ -56,7 +56,8 @@ const NO_FINDINGS: PolicyChoice = { mayBeStale: false, losses: [] };
  */
 export async function needsGivenPolicy(ctx: Context, given: Recovery, allowGaps: boolean):
 Promise<boolean> {
-  const [{ store, policy }, { volume }] = [given, ctx];
+  const { store, policy } = given;
+  const { volume } = ctx;
   if (store.unreachable.length > 0 && !allowGaps) {
     throw errnoError('EAGAIN', 'an unreachable target of the given policy may have the newest '
       + 'catalogue parts: make it available, or continue without it with --allow-gaps');

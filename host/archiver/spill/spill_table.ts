@@ -57,7 +57,7 @@ export class SpillTable implements AsyncDisposable {
 
   /**
    * A table for a whole catalogue. It sorts in large runs, and keeps no lines in memory afterwards.
-   * @param keyOf the start of a line, as long as any prefix that is searched for it
+   * @param keyOf returns the start of a line; no prefix used to find that line may be longer
    */
   static onDisk(scratch: Scratch, keyOf: (line: string) => string): SpillTable {
     const table = new SpillTable({ scratch, chars: 0 });
@@ -137,7 +137,8 @@ export class SpillTable implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    [this.isClosed, this.lines] = [true, []];
+    this.isClosed = true;
+    this.lines = [];
     await this.disk?.sorter.close();
     await this.disk?.file.close();
     await this.disk?.index.close();
