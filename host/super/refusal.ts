@@ -35,7 +35,9 @@ const PROBED_BLOCKS = 32;
 export function needsAdministrator(error: ScoutfsError): boolean {
   // A read error can come from a storage path that is still down.
   if (error.code === VOLUME_CORRUPT) return corruptionOf(error)?.id !== 'BLOCK_READ';
-  return ['SLOT_IN_USE', DATA_IN_USE, SYNC_LOG_OUTDATED].includes(error.code);
+  // A daemon of this host that has the slot may be about to exit.
+  if (error.code === 'SLOT_IN_USE') return error.data['pid'] === undefined;
+  return [DATA_IN_USE, SYNC_LOG_OUTDATED].includes(error.code);
 }
 
 function readOnlyAdvice({ options }: OpenVolume): string {

@@ -163,9 +163,10 @@ function checkSlot(options: MountOptions, sb: SuperBlock, metaPath: string): voi
   const other = listMounts().find((m) => m.alive && m.fsid === sb.hdr.fsid &&
     m.quorumSlotNr === slotNr && mayBeSameDevice(m.metaDevice, metaPath));
   if (other !== undefined) {
-    throw new ScoutfsError('SLOT_MOUNTED', 'EBUSY', {
+    throw new ScoutfsError('SLOT_IN_USE', 'EBUSY', {
       message: `${metaPath}: quorum slot ${slotNr} is in use by the mount at ${
         other.mountPoint} (process ${other.pid})`,
+      data: { pid: other.pid },
     });
   }
 }
