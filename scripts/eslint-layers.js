@@ -47,7 +47,8 @@ const MAY_SPAWN = ['host/admin/fencing/child.ts', 'host/admin/fencing/config.ts'
   'host/admin/report.ts', 'host/cli/mounting/daemon.ts', 'host/cli/mounting/unmounting.ts',
   'host/cli/demo_archive.ts'];
 /** Methods that destroy data, and the folder of host/archiver that declares and wraps them. */
-const DESTRUCTIVE = new Map([['release', 'volume/'], ['punch', 'volume/'], ['delete', 'targets/']]);
+const DESTRUCTIVE = new Map([['release', 'volume/'], ['punch', 'volume/'], ['delete', 'targets/'],
+  ['erase', 'targets/']]);
 const MAY_DESTROY = ['reclaim/',
   // Wrappers of a target.
   'pool/target_pool.ts', 'codec/sealed_catalogue.ts',

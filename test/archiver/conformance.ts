@@ -92,6 +92,12 @@ async function listings(t: Test, target: Target): Promise<void> {
   await target.delete('n/11.b');
   await target.delete('n/11.b');
   await target.delete('never/used');
+  if (target.versions !== undefined) {
+    for (const key of ['v/a', 'v/a', 'v/ab']) await target.put(key, [Buffer.from('x')]);
+    await target.versions.erase('v/a');
+    t.strictSame(await toArray(target.versions.list('v/')), [{ key: 'v/ab', size: 1 }]);
+    await target.versions.erase('v/ab');
+  }
   t.strictSame(await listed(target, ''), ['n/10.a 6', 'n/2.c 5', 'nn/1 4', 'top 3']);
   for (const key of ['n/11.b', 'n/1', 'never/used']) {
     t.match(await outcome(collect(target.get(key))), /^missing/, `get ${key}`);

@@ -59,7 +59,8 @@ export class LockedBucket {
     this.versions.push({ key, id: ++this.lastId, bytes, storedMs: nowMs(this.clock),
       mode: headers.get('x-amz-object-lock-mode') ?? '',
       untilMs: Date.parse(headers.get('x-amz-object-lock-retain-until-date') ?? '') || 0 });
-    return xml('Result', {});
+    return { ...xml('Result', {}), headers: { 'x-amz-version-id': String(this.lastId),
+      ...bytes === null && { 'x-amz-delete-marker': 'true' } } };
   }
 
   /** Removes every version that has no lock, and hides the others. */
@@ -101,7 +102,7 @@ export class LockedBucket {
       return { status: 204 };
     }
     return version.bytes === null ? errorReply(404, 'NoSuchKey')
-      : { status: 200, body: version.bytes };
+      : { status: 200, body: version.bytes, headers: { 'x-amz-version-id': String(version.id) } };
   }
 
   private retention(version: Version, body: string): MockReply {

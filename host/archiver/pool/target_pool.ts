@@ -35,7 +35,7 @@ import type { TargetSpec } from '../policy/policy.js';
 import type { Features } from '../targets/features.js';
 import { NO_FEATURES } from '../targets/features.js';
 import { Latency } from '../targets/latency.js';
-import { checkMarker, formOf, withMarker } from '../targets/marker.js';
+import { checkMarker, formOf, versionsWithMarker, withMarker } from '../targets/marker.js';
 import type { Locks } from '../targets/object_lock.js';
 import { locksOf } from '../targets/object_lock.js';
 import { BACKGROUND_SHARE_MIN, RateLimit } from '../targets/rate_limit.js';
@@ -45,7 +45,7 @@ import type { Kind } from '../targets/stall.js';
 import {
   LATENCY_FACTOR, STALL_MS, StallError, StallGuard, StallWatch, withWatch,
 } from '../targets/stall.js';
-import type { Target } from '../targets/target.js';
+import type { Target, Versions } from '../targets/target.js';
 import { TargetError, UnavailableError, failureOf } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { locateAll } from './locate.js';
@@ -150,6 +150,8 @@ export class PooledTarget {
   readonly sealed: SealedCatalogue | null = null;
   /** Null without `lock`. */
   readonly locks: Locks | null;
+  /** Null if `io.delete` always removes the data. */
+  readonly versions: Versions | null;
   /** Null unless the target is sequential. */
   readonly readBacks: ReadBacks<HeldTarget> | null;
   /** Replaces `readBacks` while the program announces a queue. */
@@ -202,6 +204,8 @@ export class PooledTarget {
       (kind) => this.stallMsOf(kind));
     this.probeIo = this.guard.wrap(raw);
     const form = formOf(spec);
+    this.versions = versionsWithMarker(raw, archiveId, form);
+    if (raw.versions) raw.versions.warn = (text) => { log.warn(`target ${spec.name}: ${text}`); };
     const limited = this.limited(this.paced(
       withMarker(this.guard.wrap(withRetries(raw, clock, retries.single)), archiveId, form), true));
     this.heldIo = withMarker(withRetries(raw, clock, retries.held), archiveId, form);

@@ -9,7 +9,7 @@
  * holds, and a policy that has lost its `encrypt` must not send plain data to an off-site bucket.
  */
 import type { TargetSpec } from '../policy/policy.js';
-import type { Target } from './target.js';
+import type { Target, Versions } from './target.js';
 import { TargetError, collect, failureOf } from './target.js';
 
 export const MARKER_KEY = 'scoutfs-archive.json';
@@ -160,5 +160,21 @@ export function withMarker(target: Target, archiveId: string, form: Form = 'plai
     abort: (upload) => write(() => target.abort(upload)),
     locate: (key) => target.locate(key).catch(rethrow),
     close: () => { target.close(); },
+  };
+}
+
+/** The versions of a target, with a marker check before each call. Null if it never keeps any. */
+export function versionsWithMarker(target: Target, archiveId: string, form: Form): Versions | null {
+  const { versions } = target;
+  if (versions === undefined) return null;
+  return {
+    async *list(prefix) {
+      await checkMarker(target, archiveId, form);
+      yield* versions.list(prefix);
+    },
+    async erase(key) {
+      await checkMarker(target, archiveId, form);
+      await versions.erase(key);
+    },
   };
 }

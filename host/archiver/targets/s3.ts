@@ -1,10 +1,6 @@
 /**
  * A target in an S3 bucket, below an optional prefix.
- *
- * Invariant: a listing is complete or throws; a page that cannot be continued is never taken for
- * the last.
  */
-import type { XmlElement } from '@rgrove/parse-xml';
 import type { HttpResponse } from '../../env/http_client.js';
 import type { S3Spec } from '../policy/policy.js';
 import { COLD_CLASSES } from '../policy/policy.js';
@@ -13,12 +9,14 @@ import type { S3Request } from './s3_client.js';
 import { S3Client, S3Error, children, field } from './s3_client.js';
 import { S3Connections } from './s3_connections.js';
 import { S3Downloader } from './s3_download.js';
+import { listObjects, listPages, listedKey, ownKey } from './s3_listing.js';
 import { NO_MULTIPART } from './s3_multipart.js';
 import { S3Uploader } from './s3_upload.js';
+import { S3Versions } from './s3_versions.js';
 import type {
   Chunks, ObjectEntry, ObjectStat, PutOptions, Range, Target, TargetEnv, ThawPurpose, Upload,
 } from './target.js';
-import { checkKey, checkPrefix, checkRange, failureOf, isKey, unlessMissing } from './target.js';
+import { checkKey, checkRange, failureOf, unlessMissing } from './target.js';
 
 const REMEMBERED_MAX = 100_000;
 const ALREADY_THAWING = new Set(['RestoreAlreadyInProgress', 'ObjectAlreadyInActiveTierError']);
@@ -32,16 +30,10 @@ function stateOf(head: HttpResponse): ObjectStat['state'] {
     head.header('x-amz-archive-status') !== undefined ? 'cold' : 'warm';
 }
 
-/** A key in a listing. Those of other applications may be anything, hence the URL encoding. */
-export function listedKey(page: XmlElement, parent: XmlElement, name: string): string {
-  const text = field(parent, name);
-  return field(page, 'EncodingType') === 'url'
-    ? new URLSearchParams(`k=${text.replaceAll('&', '%26')}`).get('k') ?? '' : text;
-}
-
 export class S3Target implements Target {
   readonly name: string;
   readonly cold: boolean;
+  readonly versions: S3Versions;
   protected readonly client: S3Client;
   private readonly uploader: S3Uploader;
   private readonly downloader: S3Downloader;
@@ -54,6 +46,7 @@ export class S3Target implements Target {
     this.name = spec.name;
     this.cold = COLD_CLASSES.has(spec.storageClass ?? '');
     this.client = new S3Client(spec, env);
+    this.versions = new S3Versions(this.client);
     const connections = (): S3Connections => new S3Connections(spec, env.io.pipeline);
     this.uploader = new S3Uploader(this.client, connections());
     this.downloader = new S3Downloader(this.client, connections(),
@@ -108,21 +101,13 @@ export class S3Target implements Target {
     return { size: Number(head.header('content-length')), state: this.stateOf(key, head) };
   }
 
-  async *list(prefix: string, after?: string): AsyncGenerator<ObjectEntry> {
-    const start = after === undefined ? {} : { 'start-after': this.client.prefix + after };
-    const pages = this.pages(prefix, { 'list-type': '2', ...start }, 'ListBucketResult',
-      (page) => ({ 'continuation-token': field(page, 'NextContinuationToken') }));
-    for await (const page of pages) {
-      for (const entry of children(page, 'Contents')) {
-        const key = this.ownKey(listedKey(page, entry, 'Key'), prefix);
-        if (key !== null) yield { key, size: Number(field(entry, 'Size')) };
-      }
-    }
+  list(prefix: string, after?: string): AsyncGenerator<ObjectEntry> {
+    return listObjects(this.client, prefix, after);
   }
 
   async delete(key: string): Promise<void> {
     checkKey(this.name, key);
-    await this.client.call({ method: 'DELETE', key }).catch(unlessMissing);
+    await this.versions.deleteObject(key);
   }
 
   async thaw(key: string, purpose?: ThawPurpose): Promise<void> {
@@ -147,13 +132,14 @@ export class S3Target implements Target {
   }
 
   async *unfinished(prefix: string): AsyncGenerator<Upload> {
-    const pages = this.pages(prefix, { uploads: '' }, 'ListMultipartUploadsResult', (page) => ({
-      'key-marker': listedKey(page, page, 'NextKeyMarker'),
-      'upload-id-marker': field(page, 'NextUploadIdMarker'),
-    }));
+    const pages = listPages(this.client, prefix, { uploads: '' }, 'ListMultipartUploadsResult',
+      (page) => ({
+        'key-marker': listedKey(page, page, 'NextKeyMarker'),
+        'upload-id-marker': field(page, 'NextUploadIdMarker'),
+      }));
     for await (const page of pages) {
       for (const entry of children(page, 'Upload')) {
-        const key = this.ownKey(listedKey(page, entry, 'Key'), prefix);
+        const key = ownKey(this.client, page, entry, prefix);
         if (key !== null) yield { key, id: field(entry, 'UploadId') };
       }
     }
@@ -195,30 +181,5 @@ export class S3Target implements Target {
     const head = await this.client.call(request);
     if (head.header('content-length') !== undefined) return head;
     throw this.client.error(request, 'down', 'the reply has no Content-Length');
-  }
-
-  protected ownKey(listed: string, prefix: string): string | null {
-    const key = listed.slice(this.client.prefix.length);
-    return listed.startsWith(this.client.prefix + prefix) && isKey(key) ? key : null;
-  }
-
-  protected async *pages(prefix: string, query: Record<string, string>, root: string,
-    continuation: (page: XmlElement) => Record<string, string>): AsyncGenerator<XmlElement> {
-    checkPrefix(this.name, prefix);
-    const seen = new Set<string>();
-    for (let next: [string, string][] = []; ;) {
-      const request: S3Request = { method: 'GET', key: null, query: {
-        ...query, ...Object.fromEntries(next),
-        'encoding-type': 'url', 'prefix': this.client.prefix + prefix,
-      } };
-      const page = await this.client.call(request, root);
-      yield page;
-      if (field(page, 'IsTruncated') !== 'true') return;
-      next = Object.entries(continuation(page)).filter(([, value]) => value !== '');
-      if (next.length === 0 || seen.has(next.join())) {
-        throw this.client.error(request, 'down', 'the listing is truncated and does not advance');
-      }
-      seen.add(next.join());
-    }
   }
 }

@@ -9,18 +9,18 @@
  *   - a deletion removes the first version last, so that no other can take its place
  *   - it never shortens or bypasses a lock
  */
-import type { XmlElement } from '@rgrove/parse-xml';
 import { isoText, parseDate } from '../../env/calendar.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import type { ObjectLock, S3Spec } from '../policy/policy.js';
 import type { Locks, Original } from './object_lock.js';
-import { LockedError } from './object_lock.js';
-import { S3Target, listedKey } from './s3.js';
+import { S3Target } from './s3.js';
 import type { S3Request } from './s3_client.js';
 import { ANY_ROOT, S3Error, children, field } from './s3_client.js';
 import { retainUntilMs } from './s3_headers.js';
+import { firstOf, ownKey } from './s3_listing.js';
+import { versionIdOf } from './s3_versions.js';
 import type { Chunks, ObjectEntry, PutOptions, TargetEnv } from './target.js';
-import { TargetError, checkKey, failureOf, unlessMissing } from './target.js';
+import { TargetError, checkKey, detailOf, failureOf } from './target.js';
 
 /** Version ids never change, but an administrator can replace a lost object. */
 const CACHE_MS = 600_000;
@@ -65,9 +65,9 @@ export class LockedS3Target extends S3Target implements Locks {
   override async delete(key: string): Promise<void> {
     const original = await this.find(key);
     if (original === null) return;
-    await this.checkUnlocked(key, original.id);
+    await this.versions.checkUnlocked(key, original.id);
     while (original.isHidden && await this.deleteLaterVersions(original));
-    await this.deleteVersion(key, original.id);
+    await this.versions.deleteVersion(key, original.id);
     this.ids.delete(key);
   }
 
@@ -109,7 +109,7 @@ export class LockedS3Target extends S3Target implements Locks {
     await set(this.lock.mode).catch(async (e: unknown) => {
       if (failureOf(e) !== 'refused') throw e;
       // An earlier policy may have set a longer lock, or another mode.
-      const present = await this.retentionOf(key, id);
+      const present = await this.versions.retentionOf(key, id);
       if (present.untilMs >= untilMs) return;
       if (present.mode === '' || present.mode === this.lock.mode) throw e;
       await set(present.mode);
@@ -117,7 +117,7 @@ export class LockedS3Target extends S3Target implements Locks {
   }
 
   async lockedUntilMs(key: string): Promise<number> {
-    return (await this.retentionOf(key, await this.idOf(key))).untilMs;
+    return (await this.versions.retentionOf(key, await this.idOf(key))).untilMs;
   }
 
   /** Containers need no such filter, because the catalogue names them and has their hashes. */
@@ -161,20 +161,12 @@ export class LockedS3Target extends S3Target implements Locks {
     return original?.key === key ? original : null;
   }
 
-  private versionPages(prefix: string, after?: string): AsyncGenerator<XmlElement> {
-    const start = after === undefined ? {} : { 'key-marker': this.client.prefix + after };
-    return this.pages(prefix, { versions: '', ...start }, 'ListVersionsResult', (page) => ({
-      'key-marker': listedKey(page, page, 'NextKeyMarker'),
-      'version-id-marker': field(page, 'NextVersionIdMarker'),
-    }));
-  }
-
   /** S3 lists the versions of a key newest first. They can fill any number of pages. */
   private async *firstVersions(prefix: string, after?: string): AsyncGenerator<Original> {
     let last = null as Original | null;
-    for await (const page of this.versionPages(prefix, after)) {
+    for await (const page of this.versions.pages(prefix, after)) {
       for (const entry of children(page, 'Version')) {
-        const key = this.ownKey(listedKey(page, entry, 'Key'), prefix);
+        const key = ownKey(this.client, page, entry, prefix);
         if (key === null || key <= (after ?? '')) continue;
         if (last !== null && last.key !== key) yield last;
         last = { key, id: versionIdOf(entry), size: Number(field(entry, 'Size')),
@@ -187,49 +179,14 @@ export class LockedS3Target extends S3Target implements Locks {
 
   /** One page of them, because a listing cannot continue from a deleted version. */
   private async deleteLaterVersions({ key, id: firstId }: Original): Promise<boolean> {
-    const page = await firstOf(this.versionPages(key));
+    const page = await firstOf(this.versions.pages(key));
     if (page === null) return false;
     const later = [...children(page, 'DeleteMarker'), ...children(page, 'Version')].filter((each) =>
-      this.ownKey(listedKey(page, each, 'Key'), key) === key && versionIdOf(each) !== firstId);
+      ownKey(this.client, page, each, key) === key && versionIdOf(each) !== firstId);
     for (const entry of later) {
-      if (entry.name === 'Version') await this.checkUnlocked(key, versionIdOf(entry));
-      await this.deleteVersion(key, versionIdOf(entry));
+      if (entry.name === 'Version') await this.versions.checkUnlocked(key, versionIdOf(entry));
+      await this.versions.deleteVersion(key, versionIdOf(entry));
     }
     return later.length > 0 && field(page, 'IsTruncated') === 'true';
   }
-
-  private async deleteVersion(key: string, versionId: string): Promise<void> {
-    await this.client.call({ method: 'DELETE', key, query: { versionId } }).catch(unlessMissing);
-  }
-
-  private async checkUnlocked(key: string, id: string): Promise<void> {
-    const untilMs = (await this.retentionOf(key, id).catch(unlessMissing))?.untilMs ?? 0;
-    if (untilMs >= nowMs(this.env.clock)) throw new LockedError(this.name, key, untilMs);
-  }
-
-  private async retentionOf(key: string, versionId: string):
-  Promise<{ mode: string; untilMs: number }> {
-    const request: S3Request = { method: 'GET', key, query: { retention: '', versionId } };
-    const reply = await this.client.call(request, ANY_ROOT).catch((e: unknown) => {
-      if (e instanceof S3Error && e.s3Code.includes('ObjectLockConfiguration')) return null;
-      throw e;
-    });
-    return { mode: field(reply, 'Mode'),
-      untilMs: parseDate(field(reply, 'RetainUntilDate'))?.ms ?? 0 };
-  }
-}
-
-async function firstOf<T>(items: AsyncGenerator<T>): Promise<T | null> {
-  const first = await items.next();
-  await items.return(undefined);
-  return first.done === true ? null : first.value;
-}
-
-/** An object from before the bucket had versioning has the id `null`. */
-function versionIdOf(entry: XmlElement): string {
-  return field(entry, 'VersionId') || 'null';
-}
-
-function detailOf({ message, target }: TargetError): string {
-  return message.slice(`target ${target}: `.length);
 }

@@ -52,6 +52,11 @@ export function failureOf(e: unknown): TargetFailure | null {
   return e instanceof TargetError ? e.kind : null;
 }
 
+/** The message without the target's name. */
+export function detailOf({ message, target }: TargetError): string {
+  return message.slice(`target ${target}: `.length);
+}
+
 /** For `.catch`: null if the object is missing; rethrows every other error. */
 export function unlessMissing(e: unknown): null {
   if (failureOf(e) !== 'missing') throw e;
@@ -109,10 +114,26 @@ export interface Upload {
   id: string;
 }
 
+/**
+ * For storage that can keep the data of a deleted object, as a bucket with versioning does. The
+ * calls also work if it keeps none. Keys are the stored ones, with `.age`.
+ */
+export interface Versions {
+  /** The objects that have any version with data, also behind a delete marker. Each comes once. */
+  list(prefix: string): AsyncIterable<ObjectEntry>;
+  /**
+   * Deletes an object with all its versions and delete markers. It resolves only after a listing
+   * has shown that none remains. @throws LockedError while a version is locked
+   */
+  erase(key: string): Promise<void>;
+}
+
 export interface Target {
   readonly name: string;
   /** Whether objects that are put without `warm` cannot be read back until they are thawed. */
   readonly cold: boolean;
+  /** Its `warn` is called if `delete` fails to free the space of a short-lived object. */
+  readonly versions?: Versions & { warn?: (text: string) => void };
   /** Stores a stream of any length with bounded memory. If the stream throws, nothing is stored. */
   put(key: string, data: Chunks, options?: PutOptions): Promise<void>;
   /**
