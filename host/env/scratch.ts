@@ -51,7 +51,10 @@ export const realScratch: Scratch = {
   async create() {
     const path = join(scratchDir(), `scoutfs-${realRandom.u64().toString(16)}`);
     const file = await open(path, 'ax+', 0o600).catch(failed);
-    await unlink(path);
+    await unlink(path).catch(async (e: unknown) => {
+      await file.close();
+      failed(e);
+    });
     return {
       append: (bytes) => file.appendFile(bytes).catch(failed),
       async read(offset, length) {

@@ -126,6 +126,34 @@ t.test('folder: a hung call times out, and blocks new calls until it returns', a
   t.equal(await outcome(target.stat('x')), 'ok');
 });
 
+t.test('folder: a file or directory that opens too late is closed', async (t) => {
+  const root = directory(t);
+  for (const operation of ['put', 'get', 'list'] as const) {
+    for (const cause of ['closed', 'no progress']) {
+      let expire = (): void => undefined;
+      const clock = { ...realClock, after(_: number, fn: () => void) {
+        expire = fn;
+        return { cancel: () => undefined };
+      } };
+      let closes = 0;
+      const open = async (): Promise<unknown> => {
+        await sleep(1);
+        if (cause === 'closed') target.close();
+        else expire();
+        return { close: () => { closes++; } };
+      };
+      const files = { ...fs.promises, open, opendir: open } as TargetIo['files'];
+      const target = targetOf(`{folder: ${root}}`, { clock, io: { ...realTargetIo, files } });
+      const calls = { put: () => target.put('x', []), get: () => collect(target.get('x')),
+        list: () => listed(target, '') };
+
+      t.match(await outcome(calls[operation]()), cause);
+      await sleep(1);
+      t.equal(closes, 1, `${operation}: ${cause}`);
+    }
+  }
+});
+
 t.test('folder: a running upload is unfinished, not listed', async (t) => {
   const root = directory(t);
   fs.mkdirSync(join(root, 'lost+found'));

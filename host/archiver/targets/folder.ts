@@ -311,11 +311,10 @@ export class FolderTarget implements Target {
   private async readTail(prefix: string, after: string): Promise<Tail | null> {
     const path = posix.join(this.root, prefix);
     const readAtMs = this.env.clock.monotonicMs();
-    const starting = this.threads.run(() => this.env.io.watchDirectory(path));
+    const watch = await this.call(path, () => this.env.io.watchDirectory(path));
+    if (watch === null) return null;
     let tail: Tail | null = null;
     try {
-      const watch = await this.watchdog.wait(path, starting);
-      if (watch === null) return null;
       const paths = new Set<string>();
       for await (const entries of this.entriesOf(prefix)) {
         for (const entry of entries) {
@@ -327,7 +326,7 @@ export class FolderTarget implements Target {
       tail = { prefix, after, paths, watch, readAtMs };
       return tail;
     } finally {
-      if (tail === null) starting.then((watch) => watch?.close(), () => undefined);
+      if (tail === null) watch.close();
     }
   }
 

@@ -1,8 +1,15 @@
 /**
  * Bounds the time that a target waits for one call, and fails all waiting calls on close.
+ *
+ * Invariant: a result that arrives after its caller has given up is closed if it can be. From
+ * Node 25 on, a file handle that is left to the garbage collector ends the process.
  */
 import type { Clock } from '../../env/clock.js';
 import { TargetError } from './target.js';
+
+async function closeResult(result: unknown): Promise<void> {
+  await (result as { close?: () => unknown } | null | undefined)?.close?.();
+}
 
 export class Watchdog {
   /** Calls that have timed out and have not returned yet. */
@@ -28,6 +35,7 @@ export class Watchdog {
         this.waiting.delete(abandon);
         timer.cancel();
         this.stuck++;
+        call.then(closeResult).catch(() => undefined).finally(() => { this.stuck--; });
         reject(new TargetError('down', this.target, `${what}: ${why}`));
       };
       const expire = (): void => {
@@ -37,10 +45,13 @@ export class Watchdog {
       };
       let timer = this.clock.after(this.timeoutMs, expire);
       this.waiting.add(abandon);
-      void call.then(resolve, reject).then(() => {
+      // The wait ends in the step that delivers the result, so only one side ever owns it.
+      const finish = (): void => {
+        this.waiting.delete(abandon);
         timer.cancel();
-        if (!this.waiting.delete(abandon)) this.stuck--;
-      });
+      };
+      call.then(finish, finish);
+      call.then(resolve, reject);
       if (this.isClosed) abandon('closed');
     });
   }

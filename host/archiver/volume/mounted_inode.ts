@@ -193,7 +193,8 @@ export class MountedInode implements Inode {
   async readInto(buffer: Uint8Array, offset: number): Promise<number> {
     const read = (): Promise<number> => this.mayBlock(async (file) => {
       // Only our own mounts are known to support O_DIRECT, and with any alignment.
-      const direct = this.byNumber && await (this.direct ??= reopenDirect(file.fd));
+      if (this.byNumber && !this.isClosed) this.direct ??= reopenDirect(file.fd);
+      const direct = await this.direct;
       return readFully((direct ?? file).fd, buffer, offset)
         .catch((e: unknown) => { throw failure(`read failed on '${file.name}'`, e); });
     });
