@@ -86,7 +86,8 @@ export async function runBatch(files, signal, isStrict) {
   const paths = files.map((file) => file.path);
   const run = await launch(files[0], signal, [...NODE_OPTIONS, main, ...paths]);
   const shared = splitRun(run).map((part, i) => resultOf(files[i].name, part, isStrict));
-  if (run.exit === 'status 0' && shared.length === files.length) return shared;
+  const isClean = run.exit === 'status 0' && run.leaks.length === 0;
+  if (isClean && shared.length === files.length) return shared;
 
   const results = [];
   for (const file of files) {
@@ -98,7 +99,8 @@ export async function runBatch(files, signal, isStrict) {
   let index = shared.findIndex((result) => result.failed > 0);
   if (index >= 0) results[index] = shared[index];
   else index = Math.min(shared.length, files.length - 1);
-  addProblem(results[index], `passes alone, but failed with ${run.exit} in one process with ${
+  const cause = run.leaks.length > 0 ? `a leaked file handle (${run.leaks[0]})` : run.exit;
+  addProblem(results[index], `passes alone, but failed with ${cause} in one process with ${
     files.filter((_, i) => i !== index).map((file) => file.name).join(' ')}`);
 
   // Any of the files may be the cause, so none counts as passed for a later run.

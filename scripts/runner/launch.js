@@ -12,6 +12,7 @@ import { dirname, join } from 'node:path';
 import { build } from 'esbuild';
 import { ROOT } from './checkout.js';
 import { END_TO_END } from './groups.js';
+import { watchLeaks } from './leaks.js';
 
 const NODE_OPTIONS = [
   // Parallel garbage collection costs more than it saves while all cores are busy.
@@ -89,11 +90,12 @@ export function abortOnSignals() {
 /**
  * Runs Node under the conditions of a test file, until it exits or `signal` aborts.
  * @returns its `tap` output, `exit`, `pid` and `wallS`, and `cpuS` with all its descendants. After
- *   an abort, `tapBeforeStop` is the output up to then.
+ *   an abort, `tapBeforeStop` is the output up to then. `leaks` names the leaked file handles.
  */
 export async function launch(file, signal, args = [join(ROOT, file.path)]) {
   const env = { ...environment, TAP_TIMEOUT: `${TIMEOUT_S}`, ...file.env };
   if (file.name === END_TO_END) env.NODE_EXTRA_CA_CERTS = certificates;
+  const takeLeaks = watchLeaks(env);
   const command =
     [...isolationPrefix(file), process.execPath, ...NODE_OPTIONS, ...file.options ?? [], ...args];
 
@@ -123,5 +125,6 @@ export async function launch(file, signal, args = [join(ROOT, file.path)]) {
   signal.removeEventListener('abort', stop);
 
   const wallS = (performance.now() - startMs) / 1000;
-  return { ...report, wallS, tapBeforeStop, tap: Buffer.concat(chunks).toString() };
+  const leaks = takeLeaks();
+  return { ...report, leaks, wallS, tapBeforeStop, tap: Buffer.concat(chunks).toString() };
 }

@@ -12,6 +12,7 @@ const EXPECTED_SKIPS = 'test/expected-skips.txt';
 const DETAIL_LINES = 30;
 /** Maximum file names in the line of one skip reason. */
 const SKIP_FILES_MAX = 5;
+const LEAKS_MAX = 5;
 const TOTALS = /^# \{ total: \d+(?:, pass: (\d+))?(?:, fail: (\d+))?.*\}$/gm;
 
 const expectedSkips = (readIfExists(EXPECTED_SKIPS) ?? '').split('\n').flatMap((line, i) => {
@@ -54,7 +55,8 @@ export function addProblem(result, problem) {
  * Counts a finished file. It `isComplete` if it skipped nothing that CI requires.
  * @param isStrict whether such a skip is a failure
  */
-export function resultOf(name, { tap, exit, wallS, cpuS, totals = totalsOf(tap) }, isStrict) {
+export function resultOf(name, run, isStrict) {
+  const { tap, exit, wallS, cpuS, leaks = [], totals = totalsOf(tap) } = run;
   const passed = totals?.pass ?? 0;
   const failed = totals?.fail ?? 0;
   const skips = skipsOf(name, tap);
@@ -77,6 +79,8 @@ export function resultOf(name, { tap, exit, wallS, cpuS, totals = totalsOf(tap) 
   } else if (passed + failed + skips.length === 0) {
     addProblem(result, 'neither ran nor skipped a test');
   }
+
+  for (const leak of leaks.slice(0, LEAKS_MAX)) addProblem(result, `leaked a file handle: ${leak}`);
   return result;
 }
 

@@ -106,7 +106,7 @@ export class SafetyRig extends ArchiveRig {
   runAYearAhead(): void {
     const { status, stderr } = spawnSync('faketime', ['-m', '-f', '+365d', process.execPath,
       this.program, 'archive', 'run', '--once', '-p', this.mnt],
-    { env: { ...this.env, NODE_OPTIONS: '', DONT_FAKE_MONOTONIC: '1' }, encoding: 'utf8' });
+    { env: { ...this.env, DONT_FAKE_MONOTONIC: '1' }, encoding: 'utf8' });
     if (status !== 0 && status !== 1) throw new Error(`faketime: status ${status}: ${stderr}`);
   }
 

@@ -188,7 +188,7 @@ t.test('check', async (t) => {
   t.match(await scoutfs(dir, 'check', '-q', 'm', 'd'), { status: 0, stdout: '' });
   const command = `"${process.execPath}" "${programPath('scoutfs')}" check m d`;
   t.match(spawnSync('script', ['-qefc', command, '/dev/null'], {
-    cwd: dir, encoding: 'utf8', env: { ...process.env, NODE_OPTIONS: '', TERM: 'xterm' },
+    cwd: dir, encoding: 'utf8', env: { ...process.env, TERM: 'xterm' },
   }), { status: 0, stdout: /checking: .*The volume is consistent\./s },
   'on a terminal, with its progress');
   const { findings, summary } = JSON.parse((await scoutfs(dir, 'check', '--json', 'm', 'd')).stdout) as

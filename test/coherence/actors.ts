@@ -12,7 +12,7 @@ export class Actor {
 
   constructor() {
     this.child = fork(fileURLToPath(new URL('./actor.js', import.meta.url)), [],
-      { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
+      { execArgv: [] });
     this.child.on('message', (m: { id: number; result?: unknown; error?: string }) => {
       this.waiting.get(m.id)?.(m);
       this.waiting.delete(m.id);

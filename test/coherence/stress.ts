@@ -74,7 +74,7 @@ class Stress {
       seed: this.nextSeed++, endMs: this.endMs, areas: this.args.mounts,
     };
     const child = fork(fileURLToPath(new URL('./stress_worker.js', import.meta.url)),
-      [JSON.stringify(order)], { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
+      [JSON.stringify(order)], { execArgv: [] });
     child.on('message', (m: { problem?: string; counts?: Record<string, number> }) => {
       if (m.problem !== undefined) this.problems.push(m.problem);
       for (const [k, n] of Object.entries(m.counts ?? {})) {

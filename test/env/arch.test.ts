@@ -14,7 +14,7 @@ import { programPath } from '../lib/shared.js';
 function runOn(host: NodeJS.ProcessEnv, ...args: string[]) {
   return spawnSync(process.execPath,
     ['--import', join(import.meta.dirname, 'other_host.js'), ...args],
-    { encoding: 'utf8', env: { ...process.env, NODE_OPTIONS: '', ...host } });
+    { encoding: 'utf8', env: { ...process.env, ...host } });
 }
 
 function probe(arch: string, pageBytes: number): unknown {

@@ -42,7 +42,7 @@ class Worker {
   constructor(kind: string, dir: string, seed: number) {
     mkdirSync(dir);
     this.child = fork(join(repoDir, 'dist/test/exercise/worker.js'), [kind, dir, String(seed)],
-      { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
+      { execArgv: [] });
   }
 
   /** @returns what differed, or null */

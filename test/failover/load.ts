@@ -76,7 +76,7 @@ export class Load {
    */
   constructor(readonly dir: string, private readonly promised: Promised, idlePauseMs = PAUSE_MS) {
     this.child = fork(fileURLToPath(import.meta.url), [dir, this.own, String(idlePauseMs)],
-      { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
+      { execArgv: [] });
     this.child.on('message', (m: LoadReport) => { this.onReport(m); });
     this.ended = new Promise((resolve) => { this.child.once('exit', () => { resolve(); }); });
   }

@@ -153,7 +153,7 @@ class Caller {
 
   constructor(n: ClusterNode, files: readonly string[]) {
     this.child = fork(fileURLToPath(import.meta.url), ['caller', n.mnt, Caller.dirOf(n)],
-      { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
+      { execArgv: [] });
     this.child.on('message', (a: Answered) => { this.faults.push(`${a.file}: ${a.fault}`); });
     this.child.send(files);
   }

@@ -26,7 +26,7 @@ interface Mount {
 async function mount(seed: number): Promise<Mount> {
   const dir = mkdtempSync(join(tmpdir(), 'scoutfs-fs-'));
   const child = fork(join(repoDir, 'dist/test/fs/serve.js'), [dir, String(seed)],
-    { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
+    { execArgv: [] });
   const answer = (): Promise<unknown> => new Promise((done, failed) => {
     child.once('message', done);
     child.once('exit', (code) => { failed(new Error(`the daemon ended: ${code}`)); });

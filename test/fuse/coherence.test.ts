@@ -42,7 +42,7 @@ interface Cluster {
 async function startCluster(): Promise<Cluster> {
   const dirs = [0, 1].map((n) => fs.mkdtempSync(join(tmpdir(), `scoutfs-node${n}-`)));
   const child = fork(fileURLToPath(new URL('cluster.js', import.meta.url)), dirs, {
-    env: { ...process.env, UV_THREADPOOL_SIZE: '32', NODE_OPTIONS: '' }, execArgv: [] });
+    env: { ...process.env, UV_THREADPOOL_SIZE: '32' }, execArgv: [] });
   const connections: Connection[] = [];
   await new Promise<void>((ready, failed) => {
     child.on('message', (m: { connection?: number; ready?: boolean; error?: string }) => {

@@ -62,7 +62,7 @@ export class Daemon {
   /** Starts the child without mounting. */
   static async spawn(dir: string, threads = 16): Promise<Daemon> {
     const child = fork(fileURLToPath(new URL('serve.js', import.meta.url)), [], {
-      env: { ...process.env, UV_THREADPOOL_SIZE: String(threads), NODE_OPTIONS: '' },
+      env: { ...process.env, UV_THREADPOOL_SIZE: String(threads) },
       execArgv: [],
     });
     const daemon = new Daemon(dir, child);

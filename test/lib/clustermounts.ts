@@ -464,7 +464,7 @@ export function mountsBelow(dir: string): string[] {
 /** Starts the compiled command. Without env, the test runner would load itself into it. */
 function startCommand(host: Host, args: readonly string[], options: CommandOptions): ChildProcess {
   const { env, timeoutMs } = options;
-  const [program = '', ...words] = [...host.prefix, 'env', 'NODE_OPTIONS=', process.execPath,
+  const [program = '', ...words] = [...host.prefix, 'env', process.execPath,
     options.program ?? host.program ?? programPath('scoutfs'), ...args];
   return spawn(program, words, { stdio: ['ignore', 'pipe', 'pipe'],
     ...timeoutMs === undefined ? {} : { timeout: timeoutMs },

@@ -11,7 +11,7 @@ import { transformSync } from 'esbuild';
 import { openFile } from '../../host/index.js';
 import { repoDir } from './shared.js';
 
-const ENV = { ...process.env, NODE_OPTIONS: '', STILL_MS: '500' };
+const ENV = { ...process.env, STILL_MS: '500' };
 
 /** Compiles the example into the package, whose library it imports by name. */
 function compile(): string {

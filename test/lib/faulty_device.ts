@@ -45,7 +45,7 @@ export class FaultyDevices {
   Promise<FaultyDevices> {
     fs.mkdirSync(dir, { recursive: true });
     const child = fork(fileURLToPath(import.meta.url), [dir, JSON.stringify(images)],
-      { env: { ...process.env, NODE_OPTIONS: '' }, execArgv: [] });
+      { execArgv: [] });
     const devices = new FaultyDevices(dir, Object.keys(images), child);
     await new Promise<void>((resolve, reject) => {
       child.on('message', (m: ServerEvent) => {

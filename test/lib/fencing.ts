@@ -137,5 +137,5 @@ function startDaemon(host: Host, config: string): Background {
   const words = ['--pdeathsig', 'KILL', ...host.prefix, process.execPath,
     programPath('scoutfs-fenced'), '-c', config];
   return new Background(spawn('setpriv', words, { stdio: ['ignore', 'pipe', 'pipe'],
-    env: { ...process.env, NODE_OPTIONS: '', SCOUTFS_RUN_DIR: host.runDir } }));
+    env: { ...process.env, SCOUTFS_RUN_DIR: host.runDir } }));
 }

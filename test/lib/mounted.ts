@@ -130,10 +130,9 @@ export class Rig {
 
   /** Runs `scoutfs`. */
   scoutfs(...args: string[]): Result {
-    // Without env, the test runner would load itself into the command and its daemon.
-    const words = ['NODE_OPTIONS=', process.execPath, this.program, ...args];
+    const words = [this.program, ...args];
     if (args[0] === 'mkfs' && this.usesSyncLog) words.push('--sync-log');
-    const r = spawnSync('env', words, {
+    const r = spawnSync(process.execPath, words, {
       encoding: 'utf8', env: this.env,
       timeout: COMMAND_TIMEOUT_MS, maxBuffer: 1 << 28,
     });

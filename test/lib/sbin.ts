@@ -47,7 +47,7 @@ export class PrivateHost {
 
   /** Runs a script in the namespace. */
   sh(script: string, ...args: string[]): Result {
-    const r = spawnSync('nsenter', ['-t', String(this.holderPid), '-m', 'env', 'NODE_OPTIONS=',
+    const r = spawnSync('nsenter', ['-t', String(this.holderPid), '-m',
       'bash', '-c', script, 'bash', ...args],
     { encoding: 'utf8', env: this.rig.env, timeout: TIMEOUT_MS });
     return { status: r.status ?? -1, out: r.stdout, err: r.stderr };

@@ -66,7 +66,8 @@ string {
   const command = 'echo $$ >"$GROUP/cgroup.procs"; exec unshare --pid --fork --kill-child ' +
     '--mount --cgroup --ipc --uts --propagation private bash -c "$BOOT" bash "$DIR"';
   const r = spawnSync('script', ['-qefc', command, '/dev/null'], {
-    env: { ...process.env, SHELL: '/bin/bash', GROUP: group, BOOT, DIR: dir },
+    // The runner's leak guard is in /tmp, which the host does not share.
+    env: { ...process.env, NODE_OPTIONS: '', SHELL: '/bin/bash', GROUP: group, BOOT, DIR: dir },
     encoding: 'utf8', timeout: TIMEOUT_MS, maxBuffer: 1 << 26,
   });
   spawnSync('find', [group, '-depth', '-type', 'd', '-exec', 'rmdir', '{}', ';']);

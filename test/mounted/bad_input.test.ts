@@ -208,7 +208,7 @@ void t.test('missing prerequisites on the host', { skip }, async (tt) => {
   const spawnable = (command: string, ...args: string[]): boolean =>
     spawnSync(command, args).status === 0;
   if (spawnable('setpriv', '--reuid', '65534', 'test', '-r', programPath('scoutfs'))) {
-    refused(tt, 'not root', run('setpriv', ['--reuid', '65534', 'env', 'NODE_OPTIONS=', process.execPath, ...words]),
+    refused(tt, 'not root', run('setpriv', ['--reuid', '65534', process.execPath, ...words]),
       /mounting needs root/);
   } else {
     tt.pass('not root', { skip: skipWithout('setpriv') || 'only root can read the checkout' });

@@ -49,7 +49,7 @@ function watch(paths: readonly string[]): () => Promise<string> {
       if (on) setImmediate(look);
       else { console.log(tries > 0 ? free + ' times free' : 'not tried'); process.exit(); }
     };
-    look();`], { stdio: ['pipe', 'pipe', 'inherit'], env: { ...process.env, NODE_OPTIONS: '' } });
+    look();`], { stdio: ['pipe', 'pipe', 'inherit'] });
   let out = '';
   child.stdout.on('data', (b: Buffer) => { out += b.toString(); });
   return () => new Promise((resolve) => {

@@ -22,7 +22,7 @@ const MANY = nightly() ? 15 : 5;
 
 function start(rig: Rig, ...args: string[]): Background {
   return new Background(spawn(process.execPath, [programPath('scoutfs'), 'demo', ...args],
-    { env: { ...rig.env, NODE_OPTIONS: '' }, stdio: ['ignore', 'pipe', 'pipe'] }));
+    { env: rig.env, stdio: ['ignore', 'pipe', 'pipe'] }));
 }
 
 /** Mounts and processes that a demo in this directory has left. */

@@ -103,7 +103,7 @@ void t.test('invalid configurations and --dry-run', async (tt) => {
   const { dir, remove } = tempDir('scoutfs-fenced');
   tt.teardown(remove);
   const env: NodeJS.ProcessEnv = {
-    ...process.env, NODE_OPTIONS: '', SCOUTFS_RUN_DIR: join(dir, 'run') };
+    ...process.env, SCOUTFS_RUN_DIR: join(dir, 'run') };
   const fenced = (...args: string[]): { status: number | null; stdout: string; stderr: string } =>
     spawnSync(process.execPath, [programPath('scoutfs-fenced'), ...args],
       { encoding: 'utf8', env, timeout: 60_000 });

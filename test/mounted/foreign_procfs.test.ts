@@ -29,7 +29,7 @@ async function run(t: Test, outer: string, inner: string): Promise<string[]> {
   chmodSync(rig.dir, 0o755);
   const r = spawnSync('unshare', [...OUTER, 'bash', '-c', PRELUDE + outer], {
     encoding: 'utf8', timeout: 240_000, killSignal: 'SIGKILL',
-    env: { ...rig.env, NODE_OPTIONS: '', NODE: process.execPath, PROGRAM: programPath('scoutfs'),
+    env: { ...rig.env, NODE: process.execPath, PROGRAM: programPath('scoutfs'),
       META: rig.meta, DATA: rig.data, MNT: rig.mnt, INNER: PRELUDE + inner },
   });
   t.comment(r.stderr);

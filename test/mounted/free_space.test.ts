@@ -32,7 +32,7 @@ void t.test('space and quotas', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }
   rig.mount();
   const asAnn = (...args: string[]): Result => {
     const { status, stdout, stderr } = spawnSync(process.execPath, [rig.program, ...args],
-      { ...ANN, cwd: rig.mnt, env: { ...rig.env, NODE_OPTIONS: '' }, encoding: 'utf8' });
+      { ...ANN, cwd: rig.mnt, env: rig.env, encoding: 'utf8' });
     return { status: status ?? -1, out: stdout, err: stderr };
   };
   const exceed = (account: Account): void => {

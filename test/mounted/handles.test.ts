@@ -54,9 +54,7 @@ function openedUnprivileged(mnt: string, handle: Handle): number {
     process.setuid(2001);
     const bytes = Buffer.from('${handle.bytes.toString('hex')}', 'hex');
     console.log(openHandle(root, { type: ${handle.type}, bytes }));`;
-  // without env, the test runner would load itself into it
-  return Number(execFileSync('env',
-    ['NODE_OPTIONS=', process.execPath, '--input-type=module', '-e', program],
+  return Number(execFileSync(process.execPath, ['--input-type=module', '-e', program],
     { encoding: 'utf8' }));
 }
 

@@ -96,7 +96,7 @@ void t.test('a daemon without access to caller memory',
     await rig.mkfs();
     const without = ['--bounding-set=-sys_ptrace', '--inh-caps=-sys_ptrace'];
     const mounted = spawnSync('setpriv', [...without, process.execPath, programPath('scoutfs'),
-      ...rig.mountArgs()], { env: { ...rig.env, NODE_OPTIONS: '' }, encoding: 'utf8' });
+      ...rig.mountArgs()], { env: rig.env, encoding: 'utf8' });
     tt.equal(mounted.status, 0, mounted.stderr);
     const [file, copy] = [join(rig.mnt, 'file'), join(rig.dir, 'copy')];
     fs.writeFileSync(copy, Buffer.alloc(100_000, 'a copy '));

@@ -58,7 +58,7 @@ void t.test('the commands for archive agents', { skip: skipWithoutFuse() }, asyn
   tt.equal(list(), '');
   const program = join(import.meta.dirname, '..', '..', 'program', 'lib', 'scoutfs.js');
   const restored = spawnSync(process.execPath, [program, 'quota-restore', '-p', rig.mnt],
-    { input: rules, encoding: 'utf8', env: { ...rig.env, NODE_OPTIONS: '' } });
+    { input: rules, encoding: 'utf8', env: rig.env });
   tt.match(restored, { status: 0, stderr: '' });
   tt.equal(list(), rules, 'restored from what list printed');
   rig.umount();

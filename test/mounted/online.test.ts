@@ -35,7 +35,7 @@ const WRITER = `const fs = require('fs'), [dir, who] = process.argv.slice(1);
 
 function startWriter(n: ClusterNode): Background {
   return new Background(spawn(process.execPath, ['-e', WRITER, n.mnt, String(n.nr)],
-    { env: { ...process.env, NODE_OPTIONS: '' } }));
+    { env: process.env }));
 }
 
 /** Starts a command that finds only this mount, as it would if each node had its own host. */
@@ -234,7 +234,7 @@ void t.test('an offline dump needs no /proc', { skip }, async (t) => {
   const dump = join(rig.dir, 'dump');
   const { status, stderr } = spawnSync('unshare', ['-m', 'sh', '-c',
     'mount -t tmpfs none /proc && exec "$@"', 'sh', process.execPath, rig.program,
-    'dump-metadata', rig.meta, dump], { encoding: 'utf8', env: { ...rig.env, NODE_OPTIONS: '' } });
+    'dump-metadata', rig.meta, dump], { encoding: 'utf8', env: rig.env });
   t.strictSame([status, stderr, fs.existsSync(dump)], [0, '', true]);
 });
 

@@ -35,7 +35,7 @@ void t.test('repair and its devices', { skip: skipWithoutFuse(), jobs: 1 }, asyn
   /** Runs a shell command in which `$@` is scoutfs with `args`. */
   const shell = (command: string, ...args: string[]): Result => {
     const r = spawnSync('bash', ['-c', command, '-', process.execPath, rig.program, ...args],
-      { encoding: 'utf8', env: { ...rig.env, NODE_OPTIONS: '' } });
+      { encoding: 'utf8', env: rig.env });
     return { status: r.status ?? -1, out: r.stdout, err: r.stderr };
   };
   await rig.mkfs();

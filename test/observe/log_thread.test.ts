@@ -17,7 +17,7 @@ const SERVICE = ['--input-type=module', '-e', `import { writeLog } from '${MODUL
   console.log('alive');
   for await (const _ of process.stdin) writeLog(2, 'more\\n');
   process.exitCode = 7;`];
-const env = { ...process.env, NODE_OPTIONS: '' };
+const env = process.env;
 
 void t.test('failing logs', async (t) => {
   const { dir, remove } = tempDir('scoutfs-log');

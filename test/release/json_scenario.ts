@@ -39,7 +39,7 @@ class Recorder extends Rig {
   }
 
   override get env(): NodeJS.ProcessEnv {
-    return { ...super.env, SCOUTFS_MOUNT_PATH: this.mnt, NODE_OPTIONS: '' };
+    return { ...super.env, SCOUTFS_MOUNT_PATH: this.mnt };
   }
 
   /** Any exit status will do, but the command must print a result. */

@@ -16,6 +16,10 @@ const TESTS = {
   'bad/fails': "t.pass('one'); t.equal(1, 2, 'wrong');",
   'bad/crashes': "t.pass('one'); process.kill(process.pid, 'SIGKILL');",
   'bad/registers_nothing': '',
+  'handles/closes': "await (await fs.promises.open('/dev/null')).close(); t.pass();",
+  'handles/leaks': "import { open } from 'fs/promises'; void open('/dev/null'); t.pass();",
+  'handles/child_leaks': `import { spawnSync } from 'child_process';
+    spawnSync(process.execPath, ['-e', 'void fs.promises.open("/dev/zero")']); t.pass();`,
 };
 
 const checkout = new Checkout(t, TESTS);
@@ -41,6 +45,16 @@ t.test('a run in which nothing passes fails', async (t) => {
     'failed: every test was skipped',
     '0 passed, 0 failed, 1 skipped',
   ] });
+});
+
+t.test('a leaked file handle fails its test, also in a child process', async (t) => {
+  const { status, lines } = checkout.quick('handles/');
+  t.equal(status, 1);
+  t.equal(lines.pop(), '3 passed, 2 failed, 0 skipped');
+  t.match(lines.sort(), [
+    /handles.child_leaks.*leaked a file handle: .dev.zero/,
+    /handles.leaks.*leaked a file handle: .dev.null/,
+  ]);
 });
 
 t.test('failures, crashes and files without tests', async (t) => {

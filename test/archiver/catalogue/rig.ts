@@ -56,7 +56,7 @@ export class ArchiveRig extends Rig {
     const log = openSync(this.agentLog, 'w');
     const child = spawn(process.execPath,
       [programPath('scoutfs'), 'archive', ...args, '-p', this.mnt],
-      { env: { ...this.env, NODE_OPTIONS: '' }, stdio: ['ignore', 'ignore', log] });
+      { env: this.env, stdio: ['ignore', 'ignore', log] });
     closeSync(log);
     return child;
   }

@@ -327,7 +327,7 @@ async function refusals(st: Test, { a, b }: World): Promise<void> {
   for (const [who, args] of [['an ordinary user', script(1001)],
     ['root without CAP_DAC_OVERRIDE', ['--bounding-set=-dac_override', ...script(0)]]] as const) {
     const { stdout } =
-      await run('setpriv', args, { cwd: a.mnt, env: { ...process.env, NODE_OPTIONS: '' } });
+      await run('setpriv', args, { cwd: a.mnt });
     st.equal(stdout, 'EPERM\n'.repeat(4), who);
   }
 

@@ -39,7 +39,7 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
   const [near, far, policy] = ['near', 'far', 'policy.yaml'].map((name) => join(rig.dir, name)) as
     [string, string, string];
   const p = (name: string): string => join(rig.mnt, name);
-  const env = { ...rig.env, NODE_OPTIONS: '' };
+  const env = rig.env;
   const command = (args: string[]): string[] => [programPath('scoutfs'), 'archive', ...args];
   const as = (uid: number, ...args: string[]): Result => {
     const r = spawnSync(process.execPath, command(args),

@@ -55,7 +55,7 @@ class RecordingRig extends ArchiveRig {
 
   override async withAgent<T>(work: () => Promise<T>): Promise<T> {
     const agent = spawn(process.execPath, [this.program, 'archive', 'run', '-p', this.mnt],
-      { env: { ...this.env, NODE_OPTIONS: '' }, stdio: ['ignore', 'ignore', 'pipe'] });
+      { env: this.env, stdio: ['ignore', 'ignore', 'pipe'] });
     agent.stderr.on('data', (bytes: Buffer) => { this.output += String(bytes); });
     const closed = once(agent, 'close');
     try {

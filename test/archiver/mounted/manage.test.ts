@@ -185,7 +185,7 @@ void t.test('the MANAGE ioctl', { skip: skipWithoutFuse() }, async (tt) => {
       process.setuid(1001);
       for (const [name, mode] of [['own', 'manage'], ['other', 'manage'], ['other', 'scan']]) {
         console.log(await openFile(name, mode).then((f) => f.mode, (e) => e.code));
-      }`], { cwd: a.mnt, env: { ...process.env, NODE_OPTIONS: '' } });
+      }`], { cwd: a.mnt });
     st.equal(stdout, 'r+\nEACCES\nr\n', 'an ordinary user needs write permission');
   });
 

@@ -21,7 +21,7 @@ t.setTimeout(1_800_000);
 
 function start(rig: Rig, ...args: string[]): Background {
   return new Background(spawn(process.execPath, [programPath('scoutfs'), ...args],
-    { env: { ...rig.env, NODE_OPTIONS: '' }, stdio: ['ignore', 'pipe', 'pipe'] }));
+    { env: rig.env, stdio: ['ignore', 'pipe', 'pipe'] }));
 }
 
 /** The agents of the mounts below a rig's directory. */
@@ -41,7 +41,7 @@ function tryDemo(rig: Rig, printed: string, count = Infinity): string[] {
   const lines = printed.split('\n').filter((line) => /npx scoutfs archive|for i/.test(line));
   return lines.slice(0, count).map((line) =>
     execFileSync('bash', ['-ec', `${npx}; ${line}`],
-      { encoding: 'utf8', env: { ...rig.env, NODE_OPTIONS: '' }, timeout: WAIT_MS }));
+      { encoding: 'utf8', env: rig.env, timeout: WAIT_MS }));
 }
 
 const ROUND_TRIP = [/^copied /, /^released 1 file, 6\.6 MiB\noffline +copied /,

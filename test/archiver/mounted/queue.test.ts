@@ -34,7 +34,7 @@ const gets = (): string[] => fs.readFileSync(beside('gets'), 'utf8').match(/\d+/
 
 function start({ uid, gid }: Peer, node: ClusterNode, program: string, ...args: string[]): Background {
   const job = new Background(spawn(program, args, { uid, gid, cwd: node.mnt,
-    env: { ...process.env, NODE_OPTIONS: '', SCOUTFS_RUN_DIR: node.host.runDir } }));
+    env: { ...process.env, SCOUTFS_RUN_DIR: node.host.runDir } }));
   started.push(job);
   return job;
 }

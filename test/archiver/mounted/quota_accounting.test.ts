@@ -150,7 +150,7 @@ void t.test('quotas', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t
 
   const restore = (input: string): { status: number | null; stdout: string; stderr: string } =>
     spawnSync(process.execPath, [programPath('scoutfs'), 'quota-restore', '--json', '-p', a.mnt],
-      { input, encoding: 'utf8', env: { ...process.env, NODE_OPTIONS: '' } });
+      { input, encoding: 'utf8' });
   const rules = '7 1,L,- 2,L,- 3,L,- D 1Ki -\n100 7435632,L,- 5001,G,S 0,L,- I 1000 C\n';
   t.match(restore(`${rules}7 1,L,S 2,L,- 3,L,- I 1 -\n`), { status: 1, stderr: /^line 3: / });
   t.strictSame(JSON.parse(restore(rules).stdout), { added: 1, existing: 1 },

@@ -25,7 +25,7 @@ void t.test('scoutfs release', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS },
     await using file = await openFile(path);
     const { status, stderr } = spawnSync(process.execPath,
       [rig.program, 'release', '-V', `${(await file.stat()).dataVersion}`, ...options, path],
-      { env: { ...rig.env, NODE_OPTIONS: '' }, uid, gid: uid, encoding: 'utf8' });
+      { env: rig.env, uid, gid: uid, encoding: 'utf8' });
     const { offlineBlocks } = await file.stat();
     return `${offlineBlocks > 0n ? 'released' : 'kept'}, status ${status}: ${stderr}`;
   };

@@ -33,7 +33,7 @@ esac`;
 async function withLog(rig: SafetyRig, path: string, work: () => unknown): Promise<unknown> {
   const log = fs.openSync(path, 'a');
   const agent = spawn(process.execPath, [rig.program, 'archive', 'run', '-p', rig.mnt],
-    { env: { ...rig.env, NODE_OPTIONS: '' }, stdio: ['ignore', log, log] });
+    { env: rig.env, stdio: ['ignore', log, log] });
   fs.closeSync(log);
   const exited = once(agent, 'exit');
   try {
@@ -74,7 +74,7 @@ void t.test('scarce resources', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }
     rig.sh('chmod 755 .. .; head -c 20M /dev/urandom >recent');
     const stage = (...names: string[]): object =>
       spawnSync(process.execPath, [rig.program, 'archive', 'stage', ...names], { cwd: rig.mnt,
-        env: { ...rig.env, NODE_OPTIONS: '' }, uid: NOBODY, encoding: 'utf8', timeout: WAIT_MS });
+        env: rig.env, uid: NOBODY, encoding: 'utf8', timeout: WAIT_MS });
     t.equal(await withLog(rig, '/dev/full', () => {
       t.match(stage('large'), { status: 0, stdout: /^staged 1 file/ });
       t.strictSame([rig.isOffline('large'), rig.isOffline('recent')], [false, true]);

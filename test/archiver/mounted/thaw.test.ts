@@ -25,7 +25,7 @@ void t.test('cold copies', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, asy
   // The server runs in this process, so the commands must not block it.
   const archive = async (uid: number, ...args: string[]): Promise<unknown> => {
     const child = spawn(process.execPath, [programPath('scoutfs'), 'archive', ...args], {
-      cwd: rig.mnt, env: { ...rig.env, NODE_OPTIONS: '' }, uid, gid: uid, stdio: 'ignore' });
+      cwd: rig.mnt, env: rig.env, uid, gid: uid, stdio: 'ignore' });
     children.push(child);
     return (await once(child, 'exit'))[0];
   };

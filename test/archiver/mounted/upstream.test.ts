@@ -18,7 +18,7 @@ t.setTimeout(TIMEOUT_MS);
 void t.test("upstream's module", { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
   const rig = await SafetyRig.mounted(t);
   fs.mkdirSync(rig.path('empty'));
-  const env = { ...process.env, NODE_OPTIONS: '', SCOUTFS_RUN_DIR: rig.path('empty') };
+  const env = { ...process.env, SCOUTFS_RUN_DIR: rig.path('empty') };
   const command = (...args: string[]): string[] => [CLI, 'archive', ...args, '-p', rig.mnt];
   const archive = (...args: string[]): { status: number | null; stderr: string } =>
     spawnSync(process.execPath, command(...args), { env, encoding: 'utf8', timeout: WAIT_MS });

@@ -60,7 +60,7 @@ export class UsersRig extends SafetyRig {
   /** Runs a program as a user, in the root of the volume. */
   as(user: Peer, ...argv: string[]): Result {
     const { status, stdout, stderr } = spawnSync('setpriv', [...setprivArgs(user), ...argv],
-      { cwd: this.mnt, env: { ...this.env, NODE_OPTIONS: '' }, encoding: 'utf8',
+      { cwd: this.mnt, env: this.env, encoding: 'utf8',
         timeout: COMMAND_MS, killSignal: 'SIGKILL', maxBuffer: 1 << 28 });
     return { status: status ?? -1, out: stdout, err: stderr };
   }
@@ -68,7 +68,7 @@ export class UsersRig extends SafetyRig {
   /** Like `as`, in the background. */
   spawnAs(user: Peer, ...argv: string[]): ChildProcess {
     return spawn('setpriv', [...setprivArgs(user), ...argv],
-      { cwd: this.mnt, env: { ...this.env, NODE_OPTIONS: '' } });
+      { cwd: this.mnt, env: this.env });
   }
 
   /** @returns the script's output @throws if it fails */
