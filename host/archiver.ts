@@ -104,6 +104,7 @@ export type { Effects, Mode } from './archiver/store/context.js';
 export { Context } from './archiver/store/context.js';
 export { missingDrives, withDrives } from './archiver/store/drives.js';
 export type { Heartbeat } from './archiver/store/heartbeat.js';
+export { AgentWatch } from './archiver/store/heartbeat.js';
 export type { FileView } from './archiver/store/inspect.js';
 export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/store/inspect.js';
 export { keepInForce } from './archiver/store/keep.js';

@@ -5,8 +5,8 @@
 import t from 'tap';
 import type { HoldTerms, LeaseFile } from '../../host/archiver/state/lease.js';
 import { PolledLease, hold } from '../../host/archiver/state/lease.js';
-import { silentMsOf } from '../../host/archiver/store/heartbeat.js';
-import { DEFAULT_TUNING } from '../../host/archiver/tuning.js';
+import type { Heartbeat } from '../../host/archiver/store/heartbeat.js';
+import { AgentWatch } from '../../host/archiver/store/heartbeat.js';
 import { LeaseObserver } from '../../host/observe/archive/lease_observer.js';
 import { Leases, leaseOf } from '../../host/observe/archive/space_protocol.js';
 import { nowMs } from '../../host/observe/archive/stored.js';
@@ -219,13 +219,24 @@ void t.test('the time in a heartbeat counts only until its next beat', async (t)
     { skewSec: DAY_SEC, firstMs: 0 }];
   for (const { skewSec, firstMs } of rows) {
     const clock = new SimClock();
-    const ctx = { now: () => nowMs(clock), tuning: DEFAULT_TUNING };
-    const observer = new LeaseObserver(clock);
-    const first = { id: 'agent', at: ctx.now() + 1000 * skewSec, beat: 1 };
-    t.equal(silentMsOf(ctx, observer, first), firstMs, `a clock that is off by ${skewSec} s`);
+    const watch = new AgentWatch(clock);
+    const silentMsOf = (beat: Heartbeat) => watch.observe([beat], RENEW_MS)[0]?.silentMs;
+    const first = { id: 'agent', at: nowMs(clock) + 1000 * skewSec, beat: 1 } as Heartbeat;
+    t.equal(silentMsOf(first), firstMs, `a clock that is off by ${skewSec} s`);
 
     await clock.advance(RENEW_MS);
-    t.equal(silentMsOf(ctx, observer, first), firstMs + RENEW_MS);
-    t.equal(silentMsOf(ctx, observer, { ...first, at: first.at + RENEW_MS, beat: 2 }), 0);
+    t.equal(silentMsOf(first), firstMs + RENEW_MS);
+    t.equal(silentMsOf({ ...first, at: first.at + RENEW_MS, beat: 2 }), 0);
   }
+});
+
+void t.test('an agent that died between two distant observations is dead', async (t) => {
+  const clock = new SimClock();
+  const watch = new AgentWatch(clock);
+  const first = { id: 'agent', at: nowMs(clock), beat: 1 } as Heartbeat;
+  t.match(watch.observe([first], RENEW_MS), [{ isAlive: true }]);
+
+  await clock.advance(1000 * DAY_SEC);
+  const last = { ...first, at: first.at + RENEW_MS, beat: 2 };
+  t.match(watch.observe([last], RENEW_MS), [{ isAlive: false }]);
 });

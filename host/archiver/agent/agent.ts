@@ -18,7 +18,7 @@ import { Stop, isFatal, isMountGone } from '../stop.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
 import { mayReach, missingDrives } from '../store/drives.js';
-import { MISSED_BEATS_MAX, liveAgents } from '../store/heartbeat.js';
+import { AgentWatch, MISSED_BEATS_MAX, liveAgents } from '../store/heartbeat.js';
 import { POLLS } from '../tuning.js';
 import { shortenPromise } from './pressure.js';
 import { Roster } from './roster.js';
@@ -139,7 +139,7 @@ async function runLoops(w: Workers, { onStart }: AgentOptions): Promise<void> {
 
 /** Lets a rebuilt volume continue at once. A lease that cannot be ended runs out. */
 async function endLease(ctx: Context): Promise<void> {
-  await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs)
+  await liveAgents(ctx)
     .then((others) => (others.length > 0 ? null : recordOwner(ctx, 'end'))).catch(() => undefined);
 }
 
@@ -163,15 +163,15 @@ function timedOut(limitMs: number): Error {
 /** Whether this host has no drive, and another agent can write the last part to all targets. */
 async function isLeftToOthers(ctx: Context): Promise<boolean> {
   return (await missingDrives(ctx.targets, null)).length > 0 &&
-    (await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs))
+    (await liveAgents(ctx))
       .some((agent) => ctx.targets.all.every(({ name }) => mayReach(agent, name)));
 }
 
 /** After a failure the journal keeps the copies for the next writer. */
-async function writeLastPart(effects: Effects): Promise<void> {
+async function writeLastPart(effects: Effects, agentWatch: AgentWatch): Promise<void> {
   let step = 'part' as 'part' | 'deletions' | 'lease';
   try {
-    await using ctx = await Context.open(effects, { mode: 'agent' });
+    await using ctx = await Context.open(effects, { mode: 'agent', agentWatch });
     if (ctx.policy.targets.length === 0) return;
     const limitMs = LAST_PART_POLLS * ctx.tuning.pollMs;
     const [startMs, stoppedMs] = [ctx.clock.monotonicMs(), ctx.now()];
@@ -200,9 +200,10 @@ async function writeLastPart(effects: Effects): Promise<void> {
 export async function runAgent(effects: Effects, stop: Stop, options: AgentOptions = {}):
 Promise<void> {
   const stats = options.stats ?? new Stats();
+  const agentWatch = new AgentWatch(effects.clock);
   let roster: Roster | null = null;
   while (!stop.stopped) {
-    await using ctx = await Context.open(effects, { stats, mode: 'agent' });
+    await using ctx = await Context.open(effects, { stats, mode: 'agent', agentWatch });
     const forget = stop.onStop(() => { ctx.stop.stop(); });
     ctx.volume.holdStateDirectory?.();
     roster ??= await Roster.create(ctx);
@@ -219,5 +220,5 @@ Promise<void> {
     // A heartbeat that cannot be removed expires.
     if (stop.stopped as boolean) await roster.leave(ctx.state).catch(() => undefined);
   }
-  await writeLastPart(effects);
+  await writeLastPart(effects, agentWatch);
 }

@@ -40,7 +40,7 @@ const bytesOf = (all: readonly { bytes: number }[]): number =>
 
 /** A running agent that would release pinned files. */
 export async function agentWithoutPins(ctx: Context): Promise<Heartbeat | undefined> {
-  return (await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs))
+  return (await liveAgents(ctx))
     .find((agent) => agentVersionOf(agent) < USERS_VERSION);
 }
 

@@ -12,7 +12,6 @@
  *
  * Agents can disagree for a while. That only repeats or delays work: no invariant rests on it.
  */
-import { LeaseObserver } from '../../observe/archive/lease_observer.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import { hex16 } from '../../util/text.js';
 import { describePasses } from '../passes.js';
@@ -21,7 +20,7 @@ import { ALL_SHARES } from '../state/cursor.js';
 import type { State } from '../state/state.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
-import { AGENT, MISSED_BEATS_MAX, readHeartbeats, silentMsOf } from '../store/heartbeat.js';
+import { AGENT, readHeartbeats, watchedAgents } from '../store/heartbeat.js';
 import { Reach } from './reach.js';
 
 /** The heartbeat of a dead agent stays this many intervals, for `status`. */
@@ -55,13 +54,12 @@ export class Roster {
   /** The new shares that another agent may still be copying, and since when. */
   private readonly handovers = new Map<number, number>();
 
-  private constructor(readonly id: string, private readonly started: number,
-    private readonly observer: LeaseObserver) {}
+  private constructor(readonly id: string, private readonly started: number) {}
 
   static async create(ctx: Context): Promise<Roster> {
     const { rid } = await ctx.volume.stat();
     return new Roster(`${hex16(rid)}.${Buffer.from(ctx.random.bytes(4)).toString('hex')}`,
-      ctx.now(), new LeaseObserver(ctx.clock));
+      ctx.now());
   }
 
   get copyShares(): readonly number[] {
@@ -93,29 +91,9 @@ export class Roster {
 
   /** Divides the work among the live agents and publishes this agent's heartbeat. */
   async beat(ctx: Context, activity: Activity): Promise<void> {
-    const { heartbeatMs } = ctx.tuning;
-    let others = (await readHeartbeats(ctx.state)).filter((beat) => beat.id !== this.id);
-    if (this.beats === 0) {
-      // An entry of this mount is most likely that of a killed predecessor, whose shares would
-      // wait for its timeout. An agent that is alive after all writes its entry again.
-      const rid = this.id.slice(0, this.id.indexOf('.'));
-      const isHere = (other: Heartbeat): boolean => other.id.startsWith(rid);
-      for (const { id } of others.filter(isHere)) {
-        await ctx.state.agentsFile.removeXattr(AGENT + id);
-      }
-      others = others.filter((other) => !isHere(other));
-    }
-    const live: Heartbeat[] = [];
-    for (const other of others) {
-      const silentMs = silentMsOf(ctx, this.observer, other);
-      if (silentMs < MISSED_BEATS_MAX * heartbeatMs) live.push(other);
-      if (silentMs < KEPT_BEATS * heartbeatMs) continue;
-      await ctx.state.agentsFile.removeXattr(AGENT + other.id);
-    }
-    this.observer.keep(others.map(({ id }) => id));
+    const live = await this.findOthers(ctx);
     if (live.length + 1 !== this.liveAgents) ctx.log.info(`${live.length + 1} agents are running`);
     this.liveAgents = live.length + 1;
-    this.dead = new Set(others.filter((other) => !live.includes(other)).map(({ id }) => id));
     const before = this.beats === 0 ? [] : this.shares;
     this.divide(ctx, live);
     for (const share of hasTape(ctx) ? this.shares : []) {
@@ -133,6 +111,32 @@ export class Roster {
   /** Hands the shares over at once. */
   async leave(state: State): Promise<void> {
     await state.agentsFile.removeXattr(AGENT + this.id);
+  }
+
+  /** Updates `dead`, and removes outdated heartbeats. @returns the other live agents */
+  private async findOthers(ctx: Context): Promise<Heartbeat[]> {
+    const rid = this.id.slice(0, this.id.indexOf('.'));
+    const live: Heartbeat[] = [];
+    const dead = new Set<string>();
+
+    for (const { heartbeat, silentMs, isAlive } of await watchedAgents(ctx)) {
+      const { id } = heartbeat;
+      if (id === this.id) continue;
+
+      // An entry of this mount is most likely that of a killed predecessor, whose shares would
+      // wait for its timeout. An agent that is alive after all writes its entry again.
+      const isPredecessor = this.beats === 0 && id.startsWith(rid);
+      if (isPredecessor || silentMs >= KEPT_BEATS * ctx.tuning.heartbeatMs) {
+        await ctx.state.agentsFile.removeXattr(AGENT + id);
+      }
+      if (isPredecessor) continue;
+
+      if (isAlive) live.push(heartbeat);
+      else dead.add(id);
+    }
+
+    this.dead = dead;
+    return live;
   }
 
   /** It reads after the own heartbeat is written, so one of two new agents sees the other. */

@@ -41,7 +41,7 @@ class TapePass {
   }
 
   async runIfDue(hasShares: boolean): Promise<number | null> {
-    const { ctx, ctx: { state, tuning }, startMs, verifyMs } = this;
+    const { ctx, ctx: { state }, startMs, verifyMs } = this;
     const intervalMs = Math.min(DAY_MS, verifyMs / 4);
     const saved = await state.get(this.stateName) ?? {};
     if (saved['verifyMs'] === verifyMs && !isOlder(Number(saved['at']), startMs, intervalMs)) {
@@ -49,7 +49,7 @@ class TapePass {
     }
     // An agent that cannot reach a target has no shares.
     if (((await this.target.features()).drives ?? Number(hasShares)) === 0) return null;
-    const live = await liveAgents(state, startMs, tuning.heartbeatMs);
+    const live = await liveAgents(ctx);
     if (live.some(({ id }) => id === saved['agent'] && id !== this.agent)) return null;
     await ctx.checkOwner();
     const from = typeof saved['medium'] === 'string' ? saved['medium'] : undefined;

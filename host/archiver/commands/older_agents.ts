@@ -22,7 +22,7 @@ Promise<void> {
       + "earlier release, which would apply the shorter 'keep' at once: upgrade it and run it "
       + 'again, or use --confirm');
   }
-  for (const agent of await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs)) {
+  for (const agent of await liveAgents(ctx)) {
     const version = agentVersionOf(agent);
     const unknown = featuresOf(next).find((feature) => feature.version > version);
     if (unknown === undefined && !(isHeld && version < GUARDED_VERSION)) continue;

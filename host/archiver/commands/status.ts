@@ -30,7 +30,7 @@ import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { unservedProblems } from '../store/drives.js';
 import type { Heartbeat } from '../store/heartbeat.js';
-import { isAlive, readHeartbeats } from '../store/heartbeat.js';
+import { watchedAgents } from '../store/heartbeat.js';
 import { LedgerCache, inspect, protectionOf, readFailure } from '../store/inspect.js';
 import { keepInForce } from '../store/keep.js';
 import type { TargetKeys } from '../store/key_needs.js';
@@ -175,9 +175,8 @@ export class StatusReader {
     const { ctx } = this;
     const { rid, committedSeq } = await ctx.volume.stat();
     const now = ctx.now();
-    const agents = (await readHeartbeats(ctx.state)).map((beat) => ({
-      ...beat, alive: isAlive(beat, now, ctx.tuning.heartbeatMs),
-      here: beat.id.startsWith(hex16(rid)),
+    const agents = (await watchedAgents(ctx)).map(({ heartbeat, isAlive }) => ({
+      ...heartbeat, alive: isAlive, here: heartbeat.id.startsWith(hex16(rid)),
     }));
     const lastOnce = await ctx.state.get('once') as Heartbeat | null;
     const alive = agents.filter((agent) => agent.alive);

@@ -77,7 +77,7 @@ class HealPass {
   async run(): Promise<void> {
     const { ctx, ctx: { clock }, healer: { history, window } } = this;
     this.hasOneTapeReader = ctx.targets.all.some(({ spec }) => spec.sequential) &&
-      (await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs))
+      (await liveAgents(ctx))
         .every(({ driveless }) => driveless !== undefined);
     await history.dropExpired();
     for (const inos = this.marked(); (await inos.next()).done !== true;) this.total++;

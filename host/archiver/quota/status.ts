@@ -37,7 +37,7 @@ export async function accountingState(effects: Effects): Promise<Accounting> {
   });
   if (ctx === null) return 'no_policy';
   if (ctx.policy.quotas !== true) return 'off';
-  const agents = await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs);
+  const agents = await liveAgents(ctx);
   if (agents.length === 0) return 'no_agent';
   const cursor = await readCursor(ctx.state, QUOTA_CURSOR);
   const { committedSeq } = await ctx.volume.stat();

@@ -5,7 +5,6 @@
  *   - without calls, it neither reads nor writes the volume and has no xattr there
  *   - a call has no time limit, because a tape can take hours. It ends with its agent's heartbeat.
  */
-import { LeaseObserver } from '../../observe/archive/lease_observer.js';
 import type { Fields } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { hex16 } from '../../util/text.js';
@@ -14,7 +13,7 @@ import { CALLER, pageName, pagesOf, readMessage, writeMessage } from '../state/c
 import { PolledLease } from '../state/lease.js';
 import type { Context } from './context.js';
 import type { Heartbeat } from './heartbeat.js';
-import { MISSED_BEATS_MAX, readHeartbeats, silentMsOf } from './heartbeat.js';
+import { MISSED_BEATS_MAX, liveAgents } from './heartbeat.js';
 
 /** Every agent and mount lists the xattrs. Further calls wait in memory. */
 const PUBLISHED_MAX = 512;
@@ -40,15 +39,12 @@ interface Call {
 export class Caller {
   /** By ID, oldest first. */
   private readonly calls = new Map<string, Call>();
-  private readonly observer: LeaseObserver;
   private known: { atMs: number; agents: Promise<Heartbeat[]> } | null = null;
   private id = '';
   private lastNr = 0;
   private isPolling = false;
 
-  constructor(private readonly ctx: Context) {
-    this.observer = new LeaseObserver(ctx.clock);
-  }
+  constructor(private readonly ctx: Context) {}
 
   /** The live agents of other mounts. Each mount starts with another one, to use all drives. */
   agents(): Promise<Heartbeat[]> {
@@ -85,11 +81,8 @@ export class Caller {
   }
 
   private async readAgents(): Promise<Heartbeat[]> {
-    const { ctx, observer } = this;
-    const [{ rid }, all] = [await ctx.volume.stat(), await readHeartbeats(ctx.state)];
-    observer.keep(all.map(({ id }) => id));
-    const live = all.filter((agent) => !agent.id.startsWith(hex16(rid)) &&
-      silentMsOf(ctx, observer, agent) < MISSED_BEATS_MAX * ctx.tuning.heartbeatMs);
+    const { rid } = await this.ctx.volume.stat();
+    const live = (await liveAgents(this.ctx)).filter(({ id }) => !id.startsWith(hex16(rid)));
     return [...live.splice(Number(rid % BigInt(live.length || 1))), ...live];
   }
 

@@ -30,6 +30,7 @@ import type { Target } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
 import { DEFAULT_TUNING, MINUTE_MS } from '../tuning.js';
 import type { Volume } from '../volume/volume.js';
+import { AgentWatch } from './heartbeat.js';
 import { Mender } from './mender.js';
 import type { Store } from './store.js';
 import type { FindTargetFiles } from './target_files.js';
@@ -72,6 +73,12 @@ export interface Effects {
  */
 export type Mode = 'command' | 'probe' | 'agent';
 
+interface OpenOptions {
+  stats?: Stats;
+  mode?: Mode;
+  agentWatch?: AgentWatch;
+}
+
 /** Whether a target, or an agent's loop that frees space, is failing. */
 export function isAiling({ targets, stats }: Context): boolean {
   return targets.problems().length > 0 || stats.errors.has('copy') || stats.errors.has('release');
@@ -110,7 +117,7 @@ export class Context implements Store, AsyncDisposable {
 
   private constructor(readonly effects: Effects, readonly state: State,
     readonly archive: ArchiveId, stored: StoredPolicy, readonly stats: Stats,
-    readonly mode: Mode) {
+    readonly mode: Mode, readonly agentWatch: AgentWatch) {
     const { volume, clock, random, log } = effects;
     [this.volume, this.clock, this.random, this.log] = [volume, clock, random, log];
     this.logDeletion = effects.logDeletion ?? ((line) => { log.info(line); });
@@ -147,21 +154,21 @@ export class Context implements Store, AsyncDisposable {
   }
 
   /** @throws NOT_INITIALIZED */
-  static open(effects: Effects, o: { stats?: Stats; mode?: Mode } = {}): Promise<Context> {
-    const { stats = new Stats(), mode = 'command' } = o;
-    return Context.openOnce(effects, stats, mode).catch((e: unknown) => {
+  static open(effects: Effects, o: OpenOptions = {}): Promise<Context> {
+    return Context.openOnce(effects, o).catch((e: unknown) => {
       // A file that was lost during the first attempt is restored by the second.
       const { code, errno } = asScoutfsError(e);
       if (code !== NOT_INITIALIZED && errno !== 'ESTALE') throw e;
-      return Context.openOnce(effects, stats, mode);
+      return Context.openOnce(effects, o);
     });
   }
 
-  private static async openOnce(effects: Effects, stats: Stats, mode: Mode): Promise<Context> {
+  private static async openOnce(effects: Effects, o: OpenOptions): Promise<Context> {
+    const { stats = new Stats(), mode = 'command', agentWatch = new AgentWatch(effects.clock) } = o;
     const state = await State.open(effects.volume);
     try {
       const [archive, policy] = [await state.archiveId(), await state.policy()];
-      return new Context(effects, state, archive, policy, stats, mode);
+      return new Context(effects, state, archive, policy, stats, mode, agentWatch);
     } catch (e) {
       await state[Symbol.asyncDispose]();
       throw e;

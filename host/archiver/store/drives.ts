@@ -2,12 +2,11 @@
  * Which hosts have a drive for a command target. A program announces `drives 0` on the others, or
  * merely fails there, which the write probes show (`agent/reach.ts`).
  */
-import { nowMs } from '../../observe/archive/stored.js';
 import { publicError } from '../../observe/errors.js';
 import { hex16 } from '../../util/text.js';
 import type { PooledTarget, TargetPool, TargetProblem } from '../pool/target_pool.js';
 import type { Context } from './context.js';
-import type { Heartbeat } from './heartbeat.js';
+import type { Heartbeat, Watcher } from './heartbeat.js';
 import { liveAgents } from './heartbeat.js';
 
 export interface MissingDrive {
@@ -49,10 +48,10 @@ TargetProblem[] {
  * @param ctx null for a command without a volume
  */
 export async function missingDrives(pool: TargetPool,
-  ctx: Pick<Context, 'volume' | 'state' | 'clock' | 'tuning'> | null): Promise<MissingDrive[]> {
+  ctx: (Watcher & Pick<Context, 'volume'>) | null): Promise<MissingDrive[]> {
   const [targets, missing] = [commandTargets(pool), [] as MissingDrive[]];
   if (targets.length === 0) return missing;
-  const agents = ctx ? await liveAgents(ctx.state, nowMs(ctx.clock), ctx.tuning.heartbeatMs) : [];
+  const agents = ctx ? await liveAgents(ctx) : [];
   const rid = hex16((await ctx?.volume.stat())?.rid ?? 0n);
   const own = agents.find(({ id }) => id.startsWith(rid));
   for (const target of targets) {

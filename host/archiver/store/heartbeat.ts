@@ -1,14 +1,15 @@
 /**
  * The heartbeat that each agent stores in the volume (`agent/roster.ts`), and how to read them.
  */
+import type { Clock } from '../../env/clock.js';
 import type { Counters, Latency } from '../../observe/archive/counters.js';
-import type { LeaseObserver } from '../../observe/archive/lease_observer.js';
+import { LeaseObserver } from '../../observe/archive/lease_observer.js';
 import type { PassReport } from '../../observe/archive/passes.js';
-import { ARC } from '../../observe/archive/stored.js';
+import { ARC, nowMs } from '../../observe/archive/stored.js';
 import type { TargetProblem } from '../pool/target_pool.js';
 import type { State } from '../state/state.js';
+import type { Tuning } from '../tuning.js';
 import { getJson } from '../volume/volume.js';
-import type { Store } from './store.js';
 
 export const AGENT = `${ARC}agent.`;
 export const MISSED_BEATS_MAX = 6;
@@ -88,22 +89,53 @@ export async function readHeartbeats(state: State): Promise<Heartbeat[]> {
   return beats.sort((a, b) => (a.id < b.id ? -1 : 1));
 }
 
-/** Whether a heartbeat is recent by this host's clock. */
-export function isAlive({ at }: Heartbeat, nowMs: number, heartbeatMs: number): boolean {
-  return nowMs - at < MISSED_BEATS_MAX * heartbeatMs;
+export interface WatchedAgent {
+  heartbeat: Heartbeat;
+  /** For how long the heartbeat has been unchanged. */
+  silentMs: number;
+  isAlive: boolean;
 }
 
-export async function liveAgents(state: State, nowMs: number, heartbeatMs: number):
-Promise<Heartbeat[]> {
-  return (await readHeartbeats(state)).filter((beat) => isAlive(beat, nowMs, heartbeatMs));
+/** Decides which agents are alive. An agent keeps one watch through all its contexts. */
+export class AgentWatch {
+  private readonly observer: LeaseObserver;
+  private observedMs = -Infinity;
+
+  constructor(private readonly clock: Clock) {
+    this.observer = new LeaseObserver(clock);
+  }
+
+  /** @param heartbeats all that the volume has now */
+  observe(heartbeats: readonly Heartbeat[], heartbeatMs: number): WatchedAgent[] {
+    const { clock, observer } = this;
+    const deadMs = MISSED_BEATS_MAX * heartbeatMs;
+    const isContinuous = clock.monotonicMs() - this.observedMs < deadMs;
+    this.observedMs = clock.monotonicMs();
+    observer.keep(heartbeats.map(({ id }) => id));
+
+    return heartbeats.map((heartbeat) => {
+      const { id, at, beat } = heartbeat;
+      // Without a recent observation, only the wall clock can tell the age of a new value.
+      const estimateMs = Math.min(Math.max(0, nowMs(clock) - at), deadMs);
+      const initialAgeMs = isContinuous && observer.hasSeen(id) ? 0 : estimateMs;
+      const silentMs = observer.unchangedMs(id, beat, initialAgeMs);
+      return { heartbeat, silentMs, isAlive: silentMs < deadMs };
+    });
+  }
 }
 
-/** For how long the heartbeat of another agent has been unchanged. */
-export function silentMsOf(ctx: Pick<Store, 'now' | 'tuning'>, observer: LeaseObserver,
-  { id, at, beat }: Pick<Heartbeat, 'id' | 'at' | 'beat'>): number {
-  if (observer.hasSeen(id)) return observer.unchangedMs(id, beat);
+export interface Watcher {
+  readonly state: State;
+  readonly tuning: Tuning;
+  readonly agentWatch: AgentWatch;
+}
 
-  // The wall clock gives a first estimate, which the next beat of a live agent corrects.
-  const deadMs = MISSED_BEATS_MAX * ctx.tuning.heartbeatMs;
-  return observer.unchangedMs(id, beat, Math.min(Math.max(0, ctx.now() - at), deadMs));
+export async function watchedAgents({ agentWatch, state, tuning }: Watcher):
+Promise<WatchedAgent[]> {
+  return agentWatch.observe(await readHeartbeats(state), tuning.heartbeatMs);
+}
+
+export async function liveAgents(ctx: Watcher): Promise<Heartbeat[]> {
+  const agents = await watchedAgents(ctx);
+  return agents.filter(({ isAlive }) => isAlive).map(({ heartbeat }) => heartbeat);
 }

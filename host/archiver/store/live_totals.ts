@@ -86,7 +86,7 @@ export async function knownMissingLedgers(ctx: Store): Promise<U64Set> {
   if (last === null) return missingLedgers(ctx);
   const atMs = countOf(last['at'], 'arc.ledgers');
   // Once that keeper has exited, the volume may have been unmounted and repaired.
-  const isWatched = (await liveAgents(ctx.state, ctx.now(), ctx.tuning.heartbeatMs))
+  const isWatched = (await liveAgents(ctx))
     .some(({ host, pid, started }) =>
       host === last['host'] && pid === last['pid'] && started <= atMs);
   if (!isWatched || isOlder(atMs, ctx.now(), DAY_MS)) return missingLedgers(ctx);

@@ -14,6 +14,7 @@ import type { Stats } from '../stats.js';
 import type { Stop } from '../stop.js';
 import type { Tuning } from '../tuning.js';
 import type { Volume } from '../volume/volume.js';
+import type { AgentWatch } from './heartbeat.js';
 
 export interface Store {
   readonly effects: { process: { host: string; pid: number } };
@@ -31,6 +32,7 @@ export interface Store {
   readonly catalogue: Catalogue;
   readonly stop: Stop;
   readonly stats: Stats;
+  readonly agentWatch: AgentWatch;
   /** How often this process is reading each inode; see `readRange`. */
   readonly reading: Map<bigint, number>;
   /** In milliseconds since 1970. */

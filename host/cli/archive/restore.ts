@@ -5,7 +5,7 @@
 import { effectsOf } from '../../admin/archive/effects.js';
 import type { ListedLoss, Recovery, RestoreOptions } from '../../archiver.js';
 import {
-  Context, DEFAULT_TUNING, State, catalogueText, missingDrives, restore, utcText,
+  AgentWatch, Context, DEFAULT_TUNING, State, catalogueText, missingDrives, restore, utcText,
   withDrives,
 } from '../../archiver.js';
 import { escapePath } from '../../env/os/path_bytes.js';
@@ -45,7 +45,8 @@ type Restored = Awaited<ReturnType<typeof restore>>;
 async function checkDrives({ effects: { clock }, pool, warnAnyUser }: Recovery,
   mount: Mount | null): Promise<void> {
   await using state = mount && await State.open(mount.volume);
-  const ctx = mount && state && { volume: mount.volume, state, clock, tuning: DEFAULT_TUNING };
+  const agentWatch = new AgentWatch(clock);
+  const ctx = mount && state && { volume: mount.volume, state, agentWatch, tuning: DEFAULT_TUNING };
   withDrives(pool.all, await missingDrives(pool, ctx), warnAnyUser);
 }
 
