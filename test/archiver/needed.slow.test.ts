@@ -105,6 +105,20 @@ void t.test('forget refuses if all ledgers are lost, or one and its part is unre
   }
 });
 
+void t.test('a forgotten copy of a deleted file keeps its target, once it is the last', async (t) => {
+  const { s, atMs } = await withDeleted(TWO + FOREVER);
+  await s.setPolicy(TO_FAR + FOREVER);
+  await forget(s);
+  for (const key of s.containers(s.far)) s.far.objects.delete(key);
+
+  for (const failing of ['down', null] as const) {
+    s.near.failing = failing;
+    await t.rejects(s.setPolicy(ONLY_FAR + FOREVER), /only copy of 1 version.*"a".*restore/);
+  }
+  t.ok(await comesBack(s, 'a', atMs));
+  await t.resolves(s.setPolicy(ONLY_FAR + FOREVER, true));
+});
+
 void t.test('a policy cannot drop a target whose ledgers are all lost, unless forgotten', async (t) => {
   const toNear = TWO.replace('[near, far]', '[near]') + FOREVER;
   const s = await Scene.start(TO_FAR + FOREVER);

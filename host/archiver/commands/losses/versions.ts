@@ -25,10 +25,13 @@ import { requestRepair } from '../../store/objects.js';
 import { unknownObjects } from '../../store/verify.js';
 import { failureOf } from '../../targets/target.js';
 import type { Evidence } from './evidence.js';
-import { targetsWithCopies } from './evidence.js';
+import { containersOn, targetsWithCopies } from './evidence.js';
 
 export const COPY_OR_CONFIRM =
   "run 'scoutfs archive run --once' or wait for the agent; or give them up with --confirm";
+/** The agent cannot copy from an object that no ledger names, but `restore` finds it. */
+const RESTORE_OR_CONFIRM = 'try again when all targets are reachable; or restore those that you '
+  + 'need, and give up the rest with --confirm';
 
 export const forgottenName = (target: string): string => `forgotten.${target}`;
 
@@ -64,9 +67,12 @@ AsyncGenerator<bigint[]> {
 class LostVersions {
   count = 0;
   example: Version | null = null;
+  hasForgottenCopy = false;
   private readonly ctx: Context;
   /** The containers whose versions are read from the catalogue. */
   private readonly ids = new U64Set();
+  /** The listings of the forgotten targets that leave; null for one that has failed. */
+  private readonly forgotten: (U64Set | null)[] = [];
 
   constructor(private readonly evidence: Evidence) {
     this.ctx = evidence.ctx;
@@ -75,9 +81,13 @@ class LostVersions {
   /** @throws EAGAIN */
   async find(): Promise<void> {
     const { ctx, evidence, ids } = this;
-    if (evidence.isLive) await this.restoreLedgers();
+    if (evidence.isLive) {
+      await this.restoreLedgers();
+      await this.listForgotten();
+    }
+
     // A replaced copy stays for `keep`, so it is good enough here.
-    for await (const { ledger } of evidence.exposed(isReadable)) {
+    for await (const { ledger } of evidence.exposed(isReadable, (id) => this.isForgotten(id))) {
       if (await evidence.hasVersions(ledger)) ids.add(ledger.id);
     }
     if (ids.size === 0) return;
@@ -90,6 +100,19 @@ class LostVersions {
       if (ledger === null || isLost(ledger)) await this.checkAllCurrent(id, members);
       else await this.examine(ledger, members);
     }
+  }
+
+  private async listForgotten(): Promise<void> {
+    const { ctx, leaving, renamed } = this.evidence;
+    for (const name of leaving.filter((each) => !renamed.includes(each))) {
+      if (await ctx.state.get(forgottenName(name)) === null) continue;
+      this.forgotten.push(await containersOn(ctx.targets.find(name)));
+    }
+  }
+
+  /** Whether a leaving target may have a copy that `forget` has removed from the ledger. */
+  private isForgotten(id: bigint): boolean {
+    return this.forgotten.some((ids) => ids === null || ids.has(id));
   }
 
   private async writeCatalogue(): Promise<void> {
@@ -165,12 +188,16 @@ class LostVersions {
     const wanted = new Set<string>();
     for (const version of versions) {
       const has = (copy: Copy): boolean => holds(copy, version.segment);
-      if (staying.some(has) || !going.some(has)) continue;
+      // A version without any recorded copy was given up with `forget --confirm`.
+      const isForgotten = this.isForgotten(ledger.id) && ledger.copies.some(has);
+      if (staying.some(has) || !(isForgotten || going.some(has))) continue;
+
       const names = targetsWithout(ctx, ledger, version);
       // Waiting would not help such a file, and the agent copies it again if its rule says so.
       if ((names.length === 0 || !sources.some(has)) && await this.isCurrent(version)) continue;
       for (const name of names) wanted.add(name);
       this.count++;
+      this.hasForgottenCopy ||= isForgotten;
       this.example ??= version;
     }
     if (wanted.size > 0 && evidence.isLive) await requestRepair(ctx, ledger.id, [...wanted]);
@@ -212,6 +239,7 @@ export async function* lostVersions(evidence: Evidence): AsyncGenerator<Loss> {
     kind: 'version',
     what: `${subject} has the only copy of ${counted(lost.count, 'version')} within 'keep', such `
       + `as one of ${fileOf(lost.example)}`,
-    advice: `name another target in their rule, and ${COPY_OR_CONFIRM}`,
+    advice: lost.hasForgottenCopy ? RESTORE_OR_CONFIRM
+      : `name another target in their rule, and ${COPY_OR_CONFIRM}`,
   };
 }
