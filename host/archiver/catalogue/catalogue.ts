@@ -197,6 +197,14 @@ export class Catalogue {
     }
   }
 
+  /** Lets a part expire early. Without a tally, a base in progress is soon followed by another. */
+  async startBaseAfter(part: number): Promise<void> {
+    await using files = await StateFiles.open(this.d.volume);
+    await this.inTurn(() => files.update(({ base, scan, next }) =>
+      (base === null || (scan?.from ?? base) > part ? {}
+        : { tally: null, scan: scan ?? { from: next, ino: 1 } })));
+  }
+
   async state(): Promise<CatalogueState> {
     await using files = await StateFiles.open(this.d.volume);
     return await files.read();

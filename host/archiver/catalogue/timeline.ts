@@ -167,6 +167,8 @@ export class Timeline implements AsyncDisposable {
   readonly headers: PartHeader[] = [];
   /** For each part, the index of the first of its chain. A rebuild reuses inode numbers. */
   readonly chainStarts: number[] = [];
+  /** For each part, its branch (`replay.ts`). */
+  readonly branches: number[] = [];
   /** For each part, the index of the first one for which its lines no longer count. */
   private readonly expiries: number[] = [];
   /** From the root along the path of the last lookup. */
@@ -303,9 +305,10 @@ export class Timeline implements AsyncDisposable {
   private async readParts(store: PartStore, byInode: Sorter): Promise<void> {
     const parts = replay(store,
       { ...this.o, order: 'oldestFirst', onUnreadable: () => { this.isComplete = false; } });
-    for await (const { listed, contents, startsChain } of parts) {
+    for await (const { listed, contents, startsChain, branch } of parts) {
       const i = this.parts.push(listed) - 1;
       this.chainStarts.push(startsChain ? i : this.chainStarts.at(-1) ?? 0);
+      this.branches.push(branch);
       this.headers.push(contents.header);
 
       for (const line of validLines(contents, (why) => { this.reportInvalid(i, why); })) {

@@ -29,6 +29,8 @@ const DUPLICATES_MAX = 32;
 const HEADER_BYTES_MAX = 64 << 20;
 /** Far above any real container. A small compressed object can hold millions of members. */
 const MEMBERS_MAX = 100_000;
+/** One request for headers. It takes about as long as a much smaller one. */
+const WINDOW_BYTES = 1 << 20;
 
 /** Bytes of the original container that a copy lacks. */
 export type Gap = readonly [offset: number, length: number];
@@ -111,11 +113,13 @@ class Reader {
 interface Headers {
   bytes: Buffer;
   path: string;
+  /** In decimal, from the comment; null if it has none. */
+  ino: string | null;
   size: number;
   mtimeSec: number;
 }
 
-async function readHeaders(reader: Reader): Promise<Headers> {
+async function readHeaders(reader: Pick<Reader, 'read'>): Promise<Headers> {
   const first = await reader.read(BLOCK);
   const pax = decodeHeader(first);
   if (pax.type !== 'x' || pax.size > HEADER_BYTES_MAX) throw corruptTar('invalid pax header');
@@ -125,6 +129,7 @@ async function readHeaders(reader: Reader): Promise<Headers> {
   const size = Number(records.get('size') ?? header.size);
   if (!Number.isSafeInteger(size) || size < 0) throw corruptTar('invalid member size');
   return { bytes: Buffer.concat([first, rest]), path: records.get('path') ?? header.name, size,
+    ino: /^\{"ino":"(\d+)"/.exec(records.get('comment') ?? '')?.[1] ?? null,
     mtimeSec: parseInt(records.get('mtime') ?? '', 10) || 0 };
 }
 
@@ -209,12 +214,51 @@ async function* rewrite(reader: Reader, out: ChunkJoiner, source: StoredCopy,
   return { size: out.size, sha256, gaps: position.gaps };
 }
 
+export interface FoundMember extends Pick<Headers, 'path' | 'ino'> {
+  /** Of its data, in the container as first written. */
+  at: number;
+  length: number;
+}
+
+/** The members of a copy that have data. It skips the data of large ones. @throws BAD_CONTAINER */
+export async function listMembers(source: StoredCopy, readRange: (range: Range) => Promise<Buffer>):
+Promise<FoundMember[]> {
+  let offset = 0;
+  let ahead: Buffer = Buffer.alloc(0);
+  const advance = (length: number): Buffer => {
+    const bytes = ahead.subarray(0, length);
+    ahead = ahead.subarray(length);
+    offset += length;
+    return bytes;
+  };
+  const read = async (length: number): Promise<Buffer> => {
+    const left = source.size - offset;
+    if (length > left) throw corruptTar('unexpected EOF');
+    if (length > ahead.length) {
+      ahead = await readRange({ offset, length: Math.min(left, Math.max(length, WINDOW_BYTES)) });
+    }
+    return advance(length);
+  };
+
+  const position = new Position(source.gaps);
+  const members: FoundMember[] = [];
+  for (;;) {
+    position.passOldGap();
+    const { bytes, path, ino, size } = await readHeaders({ read });
+    if (isChecksumsPath(path)) return members;
+    if (members.length === MEMBERS_MAX) throw corruptTar('too many members');
+    if (size > 0) members.push({ at: position.offset + bytes.length, length: size, path, ino });
+    position.offset += bytes.length + padded(size);
+    advance(padded(size));
+  }
+}
+
 /** What an object contains, for one that no ledger describes. */
 export interface Scan {
   size: number;
   sha256: string;
   /** `start` is the offset of a member's headers, and `offset` that of its data. */
-  members: (Range & { start: number; sha256: string })[];
+  members: (Range & Pick<Headers, 'path' | 'ino'> & { start: number; sha256: string })[];
   hashes: Set<string>;
   /** The offset of the checksum member. */
   end: number;
@@ -234,7 +278,7 @@ Promise<Scan> {
   const members: Scan['members'] = [];
   try {
     for (let start = 0; ;) {
-      const { bytes, path, size: length } = await readHeaders(reader);
+      const { bytes, path, ino, size: length } = await readHeaders(reader);
       if (isChecksumsPath(path)) {
         await reader.skipToEnd();
         return { size, sha256: await reader.hash.digest(), members, end: start,
@@ -248,7 +292,8 @@ Promise<Scan> {
         await hash.ready();
       }
       await reader.read(padded(length) - length);
-      members.push({ start, offset: start + bytes.length, length, sha256: await hash.digest() });
+      members.push({ start, offset: start + bytes.length, length, path, ino,
+        sha256: await hash.digest() });
       start += bytes.length + padded(length);
     }
   } finally {

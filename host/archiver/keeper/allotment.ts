@@ -15,7 +15,7 @@ import type { Ledger } from '../state/ledger.js';
 import { countsForPolicy, isReadable } from '../state/ledger.js';
 import type { Member, Members } from '../state/members.js';
 import { membersOf } from '../state/members.js';
-import type { Segment } from '../state/record.js';
+import type { MemberRange, Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { holds, inspect } from '../store/inspect.js';
 import type { Version } from './needed_versions.js';
@@ -69,13 +69,13 @@ Allotment {
 }
 
 /** Sorted by position. Two records of a file can name the same member. */
-export function distinct(segments: readonly Segment[]): Segment[] {
+export function distinct<S extends MemberRange>(segments: readonly S[]): S[] {
   return [...new Map(segments.map((s) => [s.at, s])).values()].sort((a, b) => a.at - b.at);
 }
 
 /** Splits sorted segments so that each group can be cut out of its container exactly. */
-export function withinGapLimit(segments: readonly Segment[]): Segment[][] {
-  const groups: Segment[][] = [];
+export function withinGapLimit<S extends MemberRange>(segments: readonly S[]): S[][] {
+  const groups: S[][] = [];
   let [gaps, end] = [Infinity, 0];
   for (const segment of segments) {
     if (segment.at - end >= MEMBER_DISTANCE_MIN) gaps++;

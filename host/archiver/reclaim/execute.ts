@@ -13,7 +13,8 @@ import { repack } from '../format/container_repack.js';
 import type { HeldTarget } from '../pool/target_pool.js';
 import type { Ledger } from '../state/ledger.js';
 import {
-  DEAD, DONE, EXPIRED, REPAIR, fixDeadSeq, isUnused, ledgerPath, objectName, readLedgerOf, storedOf,
+  DEAD, DONE, EXPIRED, REPAIR, fixDeadSeq, isRetained, isUnused, ledgerPath, objectName,
+  readLedgerOf, storedOf,
 } from '../state/ledger.js';
 import { isNeeded } from '../state/members.js';
 import type { Context } from '../store/context.js';
@@ -23,12 +24,14 @@ import {
 } from '../store/objects.js';
 import { verifyCopy } from '../store/verify.js';
 import { LockedError } from '../targets/object_lock.js';
+import type { Range } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import type { Inode } from '../volume/volume.js';
+import { holdsPurged, isSelected, unreplacedIn } from './erasure.js';
 import { UNNEEDED } from './full_target.js';
 import type { Grounds } from './judge.js';
 import { groundsOf, isInPolicy, judge } from './judge.js';
-import type { Deletion, Doomed, Facts, Mark, Rule, Verdict } from './verdict.js';
+import type { Deletion, Doomed, Facts, Mark, Repack, Rule, Verdict } from './verdict.js';
 
 export interface Execution {
   /** The targets as they were moments ago; a commit has followed. @throws NOT_OWNER */
@@ -40,12 +43,36 @@ export interface Execution {
 /** Why an object is deleted, for the log and the dry run. */
 export function reasonOf(rule: Rule, { into }: Ledger, { copy }: Doomed): string {
   if (copy === null) return 'its upload was abandoned';
+  if (rule === 'purge') return 'it had purged data';
   if (rule === 'replaced') return "it was replaced more than 'keep' ago";
   const what = into.length > 0 ? 'its files were merged' : 'its last file went';
   return `${what} more than 'keep' ago${rule === 'dead' ? '' : ', and its target is full'}`;
 }
 
+function assertPurged(objects: readonly Doomed[], ledger: Ledger, f: Facts): void {
+  const { members, catalogue, purge } = f;
+  assert(purge?.step === 'delete' && members?.isUncertain === false && catalogue !== undefined,
+    'both witnesses were asked');
+  const needed = [...members.files, ...catalogue].map(({ segment }) => segment);
+
+  for (const o of objects) {
+    assert(isSelected(o, purge.erasure) && f.targets.get(o.target)?.isReachable === true,
+      'the purge has named the object, and its target was seen after the search');
+    if (o.copy === null) continue;
+    assert(holdsPurged(o.copy, purge.erasure), 'the copy has a purged member');
+    if (needed.length === 0 && !isRetained(ledger)) continue;
+    const shown = f.replacements.get(o.target)?.copies ?? [];
+    assert(o.copy.old !== null && unreplacedIn(o.copy, purge.erasure, shown, needed).length === 0,
+      'the replacement of every other member was seen');
+  }
+}
+
 function assertGrounds({ rule, objects }: Deletion, ledger: Ledger, f: Facts): void {
+  if (rule === 'purge') {
+    assertPurged(objects, ledger, f);
+    return;
+  }
+
   const { members, catalogue, policy: { keepMs } } = f;
   assert(keepMs !== null, "nothing is deleted with 'keep: forever'");
   for (const o of objects) {
@@ -83,6 +110,8 @@ async function removeObject(ctx: Context, file: Inode, deletion: Deletion, o: Do
     ctx.logDeletion(`former target ${o.target}: forgot ${what}`);
   } else {
     await judgeAgain(o, ledger, facts, e);
+    // First, so that an object that cannot be erased does not become a noncurrent version.
+    if (deletion.rule === 'purge') await target.versions?.erase(o.key);
     // A directory would be listed whole, and has renamed the partial file of a confirmed copy.
     await deleteObject(target, o.key, o.copy !== null && target.spec.kind === 'folder');
     ctx.stats.counters.deletedObjects++;
@@ -97,7 +126,7 @@ async function removeObject(ctx: Context, file: Inode, deletion: Deletion, o: Do
 async function remove(ctx: Context, file: Inode, deletion: Deletion, grounds: Grounds,
   e: Execution): Promise<void> {
   const { id, dead } = grounds.ledger;
-  if (deletion.rule !== 'replaced' && dead?.expired !== true) {
+  if (deletion.rule !== 'replaced' && deletion.rule !== 'purge' && dead?.expired !== true) {
     // Otherwise the healer would replace each deleted copy from one that has to stay.
     await fixDeadSeq(file);
     await file.setXattr(EXPIRED, encodeJson({ dead: dead?.since }));
@@ -134,6 +163,11 @@ async function setMark(ctx: Context, file: Inode, ledger: Ledger, m: Mark): Prom
       return file.setXattr(UNNEEDED,
         encodeJson({ since: ctx.now(), elapsed, dead: ledger.dead?.since }));
     }
+    case 'expired': {
+      const since = ctx.now();
+      await file.setXattr(DEAD, encodeJson({ since }));
+      return file.setXattr(EXPIRED, encodeJson({ dead: since }));
+    }
     case 'abandoned': return abandon(ctx, file, m.object);
     case 'catalogued':
       return file.setXattr(objectName('old', m.object),
@@ -147,15 +181,18 @@ async function setMark(ctx: Context, file: Inode, ledger: Ledger, m: Mark): Prom
   }
 }
 
-/** The old copy is only retired, and goes by the rule `replaced`. @returns whether it was */
-async function rewrite(ctx: Context, file: Inode, { id }: Ledger,
-  { copy, ranges, files }: Extract<Verdict, { action: 'repack' }>): Promise<boolean> {
+/** @returns whether the target has confirmed the new object */
+async function writeObject(ctx: Context, file: Inode, id: bigint, { copy, files, oldSince }: Repack,
+  ranges: readonly Range[]): Promise<boolean> {
   const [target] = await ctx.targets.writable([copy.target]);
   if (target === undefined || target.isJammed) return false;
   await ctx.checkOwner();
+  let sha256 = '';
   async function* source(held: HeldTarget): AsyncGenerator<Uint8Array, Written> {
     const data = readChecked(held, copy.key, copy);
-    return { ...yield* repack(data, copy, ranges, ctx.pipeline), packedFiles: files };
+    const stored = yield* repack(data, copy, ranges, ctx.pipeline);
+    ({ sha256 } = stored);
+    return { ...stored, ...files !== undefined && { packedFiles: files } };
   }
   try {
     const uploaded = await target.withSlot(
@@ -170,7 +207,22 @@ async function rewrite(ctx: Context, file: Inode, { id }: Ledger,
     else if (failureOf(e) === null) await verifyCopy(ctx, id, copy);
     throw e;
   }
-  await retire(ctx, file, [copy]);
+
+  for (const written of oldSince === undefined ? [] : (await readLedgerOf(file, id)).copies) {
+    if (written.target !== copy.target || written.sha256 !== sha256) continue;
+    await setFact(ctx, file, objectName('old', written), { since: oldSince });
+  }
+  return true;
+}
+
+/** The old copy is only retired: its deletion needs another verdict. @returns whether it was */
+async function rewrite(ctx: Context, file: Inode, ledger: Ledger, verdict: Repack):
+Promise<boolean> {
+  if (isUnused(ledger)) await fixDeadSeq(file);
+  for (const ranges of verdict.objects) {
+    if (!await writeObject(ctx, file, ledger.id, verdict, ranges)) return false;
+  }
+  await retire(ctx, file, [verdict.copy]);
   ctx.stats.counters.repackedCopies++;
   return true;
 }

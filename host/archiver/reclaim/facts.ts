@@ -11,7 +11,7 @@ import { countOf } from '../../observe/archive/stored.js';
 import type { U64Set } from '../../util/u64_set.js';
 import type { Needs } from '../catalogue/needs.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { countsForPolicy, ledgerPath } from '../state/ledger.js';
+import { countsForPolicy, isReadable, ledgerPath } from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
 import type { Tenure } from '../state/tenure.js';
 import { isInherited } from '../state/tenure.js';
@@ -146,7 +146,8 @@ export class Gatherer implements AsyncDisposable {
         facts.successors = await hasSuccessors(ctx, ledger, (id, copy) => this.verify(id, copy));
         break;
       case 'replacements':
-        facts.replacements.set(question.target, await this.replacements(ledger, question.target));
+        facts.replacements.set(question.target, await this.replacements(ledger, question.target,
+          facts.purge === undefined ? countsForPolicy : isReadable));
     }
   }
 
@@ -177,10 +178,10 @@ export class Gatherer implements AsyncDisposable {
     return health;
   }
 
-  private async replacements({ id, copies }: Ledger, target: string):
-  Promise<{ copies: Copy[]; isComplete: boolean }> {
+  private async replacements({ id, copies }: Ledger, target: string,
+    counts: (copy: Copy) => boolean): Promise<{ copies: Copy[]; isComplete: boolean }> {
     const shown = { copies: [] as Copy[], isComplete: true };
-    for (const copy of copies.filter((each) => each.target === target && countsForPolicy(each))) {
+    for (const copy of copies.filter((each) => each.target === target && counts(each))) {
       // Nothing is deleted on a target that has left the policy.
       const health = this.ctx.targets.find(target) === undefined ? 'good'
         : await this.probe(id, copy);

@@ -12,6 +12,7 @@
  *   dead          all objects of a dead container
  *   replaced      an `old` object, if other objects on its target have all that is needed of it
  *   full target   a dead container on a target without space for stage 2 (`full_target.ts`)
+ *   purge         the objects with a purged member, without waiting for `keep` (`erasure.ts`)
  *
  * Invariants
  *   - the marks are final, and release checks them after a file has its references. A search that
@@ -22,14 +23,19 @@
  */
 import { isOlder } from '../../observe/archive/stored.js';
 import type { Need } from '../catalogue/needs.js';
-import { distinct } from '../keeper/allotment.js';
+import { distinct, withinGapLimit } from '../keeper/allotment.js';
 import type { Copy, Ledger, ObjectId, Retired } from '../state/ledger.js';
-import { containerTimeMs, countsForPolicy, isUnused, lackingTargets, lockOn, objectName }
-  from '../state/ledger.js';
+import {
+  containerTimeMs, countsForPolicy, isReadable, isRetained, isUnused, lackingTargets, lockOn,
+  objectName,
+} from '../state/ledger.js';
 import type { Members } from '../state/members.js';
 import { isNeeded } from '../state/members.js';
-import type { Segment } from '../state/record.js';
+import type { MemberRange, Segment } from '../state/record.js';
 import { holds } from '../store/inspect.js';
+import type { Range } from '../targets/target.js';
+import type { Erasure } from './erasure.js';
+import { holdsPurged, isSelected, isWhollyPurged, unreplacedIn } from './erasure.js';
 import type { Doomed, Facts, Mark, PlainFacts, Question, Rule, Verdict } from './verdict.js';
 
 /** What a member costs besides its data: headers, padding and its checksum line. */
@@ -53,6 +59,7 @@ const keep = (reason: string, object?: ObjectId): Verdict =>
   ({ action: 'keep', reason, ...object && { object } });
 const overdue = (reason: string, object?: ObjectId): Verdict =>
   ({ action: 'keep', reason, ...object && { object }, isOverdue: true });
+const rangeOf = ({ at, length }: MemberRange): Range => ({ offset: at, length });
 
 export function isInPolicy({ policy }: PlainFacts, { target }: ObjectId): boolean {
   return policy.targets.some(({ name }) => name === target);
@@ -256,13 +263,12 @@ function* repacking(copy: Copy, f: Facts): Verdicts {
     yield ask({ fact: f.catalogue === undefined ? 'catalogue' : 'members' });
     return;
   }
-  const ranges = neededIn(copy, f.members, f.catalogue)
-    .map(({ at, length }) => ({ offset: at, length }));
+  const ranges = neededIn(copy, f.members, f.catalogue).map(rangeOf);
   const bytes = ranges.reduce((sum, range) => sum + range.length, 0);
   if (f.members.isUncertain || ranges.length === 0 ||
     !isSparse(copy, { bytes, files: ranges.length })) return;
   const files = new Set(f.members.files.map((member) => member.ino)).size;
-  yield { action: 'repack', copy, ranges, files };
+  yield { action: 'repack', copy, objects: [ranges], files };
 }
 
 /** Stage 1. @returns whether files need the container, as far as is known */
@@ -303,9 +309,84 @@ function* verdictsOn(ledger: Ledger, f: Facts): Verdicts {
   }
 }
 
+/** Gives the other members of these copies new objects on the same target. */
+function* purgeRepacks(copies: readonly Copy[], erasure: Erasure, needed: readonly Segment[],
+  f: Facts): Verdicts {
+  const neededAts = new Set(needed.map(({ at }) => at));
+  for (const copy of copies) {
+    const shown = f.replacements.get(copy.target)?.copies ?? [];
+    // The current copies are repacked too, so an old one need not pass on what they have.
+    const current = copy.old === null ? []
+      : copies.filter((other) => other.target === copy.target && countsForPolicy(other));
+    const members = distinct(unreplacedIn(copy, erasure, shown, needed))
+      .filter((member) => !current.some((other) => holds(other, member)));
+    const objects = withinGapLimit(members).map((group) => group.map(rangeOf));
+
+    if (objects.length > 0 && !isReadable(copy)) {
+      yield keep("it is corrupt: an agent or 'scoutfs archive run --once' must replace it", copy);
+    } else if (copy.old === null) {
+      // The healer would fill a target without any copy, possibly from a purged one.
+      const isLast = !shown.some((other) => other.old === null && !holdsPurged(other, erasure));
+      if (objects.length === 0 && isLast && isReadable(copy)) objects.push([]);
+      yield { action: 'repack', copy, objects };
+    } else if (objects.length > 0) {
+      const isHistory = !members.some(({ at }) => neededAts.has(at));
+      yield { action: 'repack', copy, objects,
+        ...isHistory && { oldSince: Math.max(f.nowMs, copy.old.since + 1) } };
+    }
+  }
+}
+
+function* purgeRule(ledger: Ledger, { step, erasure }: NonNullable<Facts['purge']>, f: Facts):
+Verdicts {
+  if (f.catalogue === undefined || f.members === undefined) {
+    yield ask({ fact: f.catalogue === undefined ? 'catalogue' : 'members' });
+    return;
+  }
+  const needed = [...f.members.files, ...f.catalogue].map(({ segment }) => segment);
+  const purgedAts = new Set(erasure.purged.map(({ at }) => at));
+  if (f.members.isUncertain || needed.some(({ at }) => purgedAts.has(at))) {
+    yield keep('a file may still need it: one that is deleted but open, or has no new copy yet');
+    return;
+  }
+
+  const isWhole = needed.length === 0 && isWhollyPurged(ledger, erasure);
+  const copies = ledger.copies.filter((c) => isSelected(c, erasure) && holdsPurged(c, erasure));
+  const unasked = copies.find(({ target }) => !f.replacements.has(target));
+  if (!isWhole && unasked !== undefined) {
+    yield ask({ fact: 'replacements', target: unasked.target });
+    return;
+  }
+
+  if (step === 'replace') {
+    for (const object of ledger.uploads.filter((o) => isSelected(o, erasure))) {
+      yield mark({ mark: 'abandoned', object }, 'it may have purged data');
+    }
+    if (!isWhole) yield* purgeRepacks(copies, erasure, needed, f);
+    else if (isRetained(ledger)) yield mark({ mark: 'expired' }, 'all its files are purged');
+    return;
+  }
+
+  // Where a file has no copy left, `adopt` may yet find its data in an upload.
+  const isCopied = (s: Segment): boolean => ledger.copies.some((c) => isReadable(c) && holds(c, s));
+  const uploads = ledger.old.filter((o) =>
+    isSelected(o, erasure) && copyOf(ledger, o) === null && needed.every(isCopied));
+  if (isWhole) {
+    if (!isRetained(ledger)) yield* removal('purge', ledger, [...copies, ...uploads], f.metaSeq, f);
+    return;
+  }
+  const replaced = copies.filter((copy) => copy.old !== null && unreplacedIn(copy, erasure,
+    f.replacements.get(copy.target)?.copies ?? [], needed).length === 0);
+  const doomed = yield* permitted(ledger, [...replaced, ...uploads], f.metaSeq, f);
+  if (doomed !== null && doomed.length > 0) {
+    yield { action: 'delete', rule: 'purge', objects: doomed, isLast: false };
+  }
+}
+
 /** @returns the verdicts in the order of their execution; none if there is nothing to say */
 export function judge(ledger: Ledger, facts: Facts): Verdict[] {
-  const verdicts = [...verdictsOn(ledger, facts)];
+  const verdicts =
+    [...facts.purge ? purgeRule(ledger, facts.purge, facts) : verdictsOn(ledger, facts)];
   for (const verdict of verdicts) issued.set(verdict, { ledger, facts });
   return verdicts;
 }

@@ -29,6 +29,7 @@ import type { Live } from '../store/live_totals.js';
 import { LiveTotals } from '../store/live_totals.js';
 import { failureOf } from '../targets/target.js';
 import { Dormant } from './dormant.js';
+import type { Purge } from './erasure.js';
 import { execute } from './execute.js';
 import { Gatherer } from './facts.js';
 import { isDormant, isSettled, judge } from './judge.js';
@@ -46,6 +47,8 @@ const NO_BASE = 'sweep: nothing is deleted or repacked until the catalogue has a
 export interface SweepOptions {
   /** Changes no ledger and no object. */
   isDryRun?: boolean;
+  /** Visits only these containers, and does nothing else to them. */
+  purge?: Purge;
   /** Of the keeper's periodic sweep, which skips dormant ledgers in a large archive. */
   intervalMs?: number;
   /**
@@ -126,6 +129,11 @@ class Sweep {
 
   private async *unsettled(): AsyncGenerator<Container, void, undefined> {
     const { ctx, gatherer, o } = this;
+    if (o.purge !== undefined) {
+      for (const id of o.purge.containers) yield { id, live: null };
+      return;
+    }
+
     await using all = await LiveTotals.read(ctx);
     const dirs = await ledgerDirs(ctx.volume);
     const dormant = o.intervalMs === undefined || all.containers < ctx.tuning.manyContainers ? null
@@ -208,13 +216,14 @@ class Sweep {
 
   /** @returns those whose facts have become too old to act on */
   private async visitGroup(group: readonly Entry[]): Promise<Entry[]> {
-    const { ctx: { clock, tuning }, gatherer } = this;
+    const { ctx: { clock, tuning }, gatherer, o: { purge } } = this;
     const waiting: Visit[] = [];
     for (const entry of group) {
       const { ledger, live, metaSeq } = entry;
       await this.guarded(`container ${ledger.id}`, async () => {
         const facts: Facts = { ...gatherer.plainFacts(ledger.id, live), metaSeq,
           replacements: new Map(), targets: new Map() };
+        if (purge) facts.purge = { step: purge.step, erasure: await purge.erasureOf(ledger.id) };
         const verdicts = await this.decide(ledger, facts, ({ fact }) => fact !== 'targets');
         if (!questionsOf(verdicts).some(({ fact }) => fact === 'targets')) {
           await this.conclude(entry, verdicts);

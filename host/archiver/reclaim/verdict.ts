@@ -10,6 +10,7 @@ import type { Copy, ObjectId } from '../state/ledger.js';
 import type { Members } from '../state/members.js';
 import type { Health } from '../store/objects.js';
 import type { Range } from '../targets/target.js';
+import type { Erasure, Purge } from './erasure.js';
 
 /** The facts that all containers of a sweep share. */
 export interface SweepFacts {
@@ -55,6 +56,8 @@ export interface TargetFacts {
 export interface Facts extends PlainFacts {
   /** Of the ledger, when it was read. */
   metaSeq: bigint;
+  /** With it, only the rule `purge` applies. */
+  purge?: { step: Purge['step']; erasure: Erasure };
   unneededMark?: UnneededMark | null;
   /** The first witness: the files with a reference, after all mounts have committed. */
   members?: Members;
@@ -64,7 +67,7 @@ export interface Facts extends PlainFacts {
   isOnlyForDeleted?: boolean;
   /** Of the containers that its members were merged into. */
   successors?: Health;
-  /** By target: the good copies that it has just shown. */
+  /** By target: the good copies that it has just shown; in a purge, also the old ones. */
   replacements: Map<string, { copies: readonly Copy[]; isComplete: boolean }>;
   targets: ReadonlyMap<string, TargetFacts>;
 }
@@ -76,12 +79,13 @@ export type Question =
 /** A change of the ledger or of a file's record. None of them loses data. */
 export type Mark =
   | { mark: 'done' | 'repair' | 'dead' | 'dead again' | 'needed' | 'unneeded' | 'not unneeded' }
+  | { mark: 'expired' }
   | { mark: 'abandoned'; object: ObjectId }
   | { mark: 'catalogued'; object: ObjectId; since: number; seq: bigint }
   | { mark: 'records'; needs: readonly Need[] };
 
-/** The three routes to a deletion. */
-export type Rule = 'dead' | 'replaced' | 'full target';
+/** The routes to a deletion. */
+export type Rule = 'dead' | 'replaced' | 'full target' | 'purge';
 
 export interface Doomed extends ObjectId {
   /** null for an upload that never became a copy */
@@ -96,9 +100,21 @@ export interface Deletion {
   isLast: boolean;
 }
 
+/** Writes new objects from a copy, and marks it as old. */
+export interface Repack {
+  action: 'repack';
+  copy: Copy;
+  /** The members of each new object. */
+  objects: readonly (readonly Range[])[];
+  /** See `CopyInfo.packedFiles`. */
+  files?: number;
+  /** The new objects have only earlier versions, and are marked as old with this time. */
+  oldSince?: number;
+}
+
 export type Verdict = Deletion
   | ({ action: 'ask' } & Question)
   | ({ action: 'mark'; reason: string } & Mark)
   /** `isOverdue`: only a fault stands in the way, so the next sweep comes early. */
   | { action: 'keep'; reason: string; object?: ObjectId; isOverdue?: true }
-  | { action: 'repack'; copy: Copy; ranges: readonly Range[]; files: number };
+  | Repack;

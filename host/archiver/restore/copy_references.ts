@@ -39,6 +39,13 @@ interface CachedEvidence {
   evidence: Promise<Evidence | null>;
 }
 
+const marginOf = (keepMs: number | null): number => Math.min(MARGIN_MS, (keepMs ?? Infinity) / 4);
+
+/** How long a pin relies on one reading of a ledger. */
+export function pinEvidenceMs(keepMs: number | null): number {
+  return Math.min(EVIDENCE_MS, marginOf(keepMs) / 10);
+}
+
 export class Pins {
   private readonly cache = new BoundedCache<bigint, CachedEvidence>(CACHED_CONTAINERS);
   private readonly keepMs: number;
@@ -49,7 +56,7 @@ export class Pins {
   /** @param ctx of the volume that owns the archive: no other volume's references are searched */
   constructor(readonly ctx: Context) {
     this.keepMs = ctx.policy.keepMs ?? Infinity;
-    this.marginMs = Math.min(MARGIN_MS, this.keepMs / 4);
+    this.marginMs = marginOf(this.keepMs);
   }
 
   /** Whether the copies of a record exist, and cannot expire in the next moments. */
@@ -105,7 +112,7 @@ export class Pins {
 
   private evidenceOf(id: bigint): Promise<Evidence | null> {
     const [atMs, cached] = [this.ctx.clock.monotonicMs(), this.cache.get(id)];
-    const validMs = Math.min(EVIDENCE_MS, this.marginMs / 10);
+    const validMs = pinEvidenceMs(this.keepMs);
     if (cached !== undefined && atMs - cached.atMs < validMs) return cached.evidence;
     const evidence = this.load(id);
     this.cache.set(id, { atMs, evidence });

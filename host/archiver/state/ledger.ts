@@ -188,6 +188,16 @@ export function objectName(fact: 'put' | 'copy' | 'bad' | 'old' | 'locked', o: O
   return `${ARC}${fact}.${o.target}:${o.key}`;
 }
 
+/** @returns null unless the xattr describes a copy */
+export function targetOfCopyName(name: string): string | null {
+  const [, fact, target = null] = OBJECT_XATTR.exec(name) ?? [];
+  return fact === 'copy' ? target : null;
+}
+
+export function isSameObject(a: ObjectId, b: ObjectId): boolean {
+  return a.target === b.target && a.key === b.key;
+}
+
 export function encodeCopy(copy: CopyInfo): Buffer {
   const { size, sha256, gaps, cold, written, verified, packedFiles, encoding, failing } = copy;
   return encodeJson({ size, sha256, gaps, cold, written, verified, packedFiles, encoding, failing,

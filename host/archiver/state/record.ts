@@ -49,6 +49,9 @@ export interface Segment {
   sha256: string;
 }
 
+/** Where the data of a member is in its container. */
+export type MemberRange = Pick<Segment, 'at' | 'length'>;
+
 export interface RecordId {
   version: bigint;
   generation: number;

@@ -124,7 +124,7 @@ export class LedgerCache {
   }
 }
 
-export function holds(copy: Copy, segment: Segment): boolean {
+export function holds(copy: Copy, segment: Pick<Segment, 'at' | 'length'>): boolean {
   return storedRange(copy.gaps, { offset: segment.at, length: segment.length }) !== null;
 }
 

@@ -165,6 +165,14 @@ Promise<void> {
   else await abandon(ctx, ledger, o);
 }
 
+/** A purge can drop the entry of an upload before its object arrives, with the purged data. */
+async function discardUnlessKnown(ledger: Inode | null, target: HeldTarget, key: string):
+Promise<void> {
+  if (await ledger?.getXattr(objectName('copy', { target: target.name, key })) != null) return;
+  // The audit reports an object that stays.
+  await deleteObject(target, key).catch(() => undefined);
+}
+
 export function noChecksumsText({ name, cold }: Target): string {
   return `target ${name}: the server does not confirm SHA-256 checksums, so ${cold
     ? 'only the size of a new object is compared'
@@ -277,9 +285,14 @@ async function confirm(ctx: Store, id: bigint, side: Put, put: Promise<void>,
   }
   // The caller may have closed the ledger by now.
   await using ledger = await ctx.volume.openPath(ledgerPath(id));
-  if (ledger === null) return false;
-  if (copy === null) await discard(ctx, ledger, target, key);
-  if (copy === null || !await ledger.removeXattr(objectName('put', o))) return false;
+  if (ledger !== null && copy === null) {
+    await discard(ctx, ledger, target, key);
+    return false;
+  }
+  if (copy === null || ledger === null || !await ledger.removeXattr(objectName('put', o))) {
+    await discardUnlessKnown(ledger, target, key);
+    return false;
+  }
   const now = ctx.now();
   await ledger.setXattr(objectName('copy', o),
     encodeCopy({ ...copy, cold: target.io.cold, written: now, verified: now, failing: undefined }),

@@ -15,6 +15,7 @@ import { kitCommand } from '../archive/kit.js';
 import { lsCommand } from '../archive/ls.js';
 import { pinCommand, pinsCommand, unpinCommand } from '../archive/pin.js';
 import { policyCommand } from '../archive/policy.js';
+import { purgeCommand } from '../archive/purge.js';
 import { queueCommand } from '../archive/queue.js';
 import { rebuildCommand } from '../archive/rebuild.js';
 import { releaseCommand } from '../archive/release.js';
@@ -50,7 +51,7 @@ export const archiveCommand: CommandSpec = {
   subcommands: [
     initCommand, policyCommand, runCommand, statusCommand, lsCommand, duCommand, copyCommand,
     releaseCommand, stageCommand, queueCommand, cancelCommand, pinCommand, unpinCommand,
-    pinsCommand, verifyCommand, sweepCommand, resolveCommand, forgetCommand,
+    pinsCommand, verifyCommand, sweepCommand, purgeCommand, resolveCommand, forgetCommand,
     restoreCommand, versionsCommand, diffCommand, rebuildCommand, adoptCommand, takeoverCommand,
     kitCommand, dumpsCommand,
   ].map(keptAlive),

@@ -1,0 +1,90 @@
+/**
+ * `scoutfs archive purge PATH [--confirm]`: erases the history of a deleted path from the targets,
+ * or prints the plan for that. The work is done in `archiver/commands/purge.ts`.
+ *
+ * Invariant: the exit status is 0 only if no target has the data, with or without `--confirm`.
+ */
+import { purge, utcText } from '../../archiver.js';
+import type { PurgeLine, Purged } from '../../archiver.js';
+import { decodePath, escapePath } from '../../env/os/path_bytes.js';
+import { realScratch } from '../../env/scratch.js';
+import { bytesText, printable } from '../../util/text.js';
+import type { Args, CommandIo } from '../command.js';
+import { UsageError } from '../command.js';
+import { archiveCommand, deletionLog, withArchive } from './session.js';
+import { LITERAL_OPTION, resolverFor, volumePathOf } from './sources.js';
+
+function textOf(line: PurgeLine): string {
+  const action = line.action.padEnd(6);
+  if ('path' in line) {
+    const why = line.action === 'keep' ? ': the file was moved or linked to this name' : '';
+    return `${action}  ${escapePath(line.path)} (${bytesText(line.bytes)})${why}`;
+  }
+
+  const subject = line.key === null ? `target ${line.target}` : `${line.target} ${line.key}`;
+  if (line.action !== 'remain') return printable(`${action}  ${subject}`);
+  const until = line.untilMs === null ? '' : `, until ${utcText(line.untilMs)}`;
+  return printable(`${action}  ${subject}: ${line.reason}${until}`);
+}
+
+function jsonOf(line: PurgeLine): object {
+  if (line.action !== 'remain') return line;
+  const { untilMs, ...rest } = line;
+  return { ...rest, until_ms: untilMs };
+}
+
+function namesText({ namesUntilMs }: Purged): string {
+  const dumps = 'in earlier metadata dumps until those are replaced';
+  if (namesUntilMs === null) return `Names and xattrs remain ${dumps}.`;
+  const until = namesUntilMs === 'forever' ? "while 'keep' is forever"
+    : `until ${utcText(namesUntilMs)} or later`;
+  return `Names and xattrs remain in older catalogue parts ${until}, and ${dumps}.`;
+}
+
+async function run(args: Args, io: CommandIo): Promise<number> {
+  const path = args.positional(0);
+  if (path === '') throw new UsageError('a path must not be empty');
+  const confirm = args.flag('confirm');
+
+  return withArchive(args, io, async (ctx, volume) => {
+    const source = await (await resolverFor(args, volume.root))(path);
+    const lines: object[] = [];
+    let objects = 0;
+    const result = await purge(ctx, source, { confirm, scratch: realScratch, onLine: (line) => {
+      io.out(textOf(line));
+      if (args.flag('json')) lines.push(jsonOf(line));
+      if (line.action !== 'keep' && line.action !== 'remain') objects++;
+    } });
+
+    const isPlan = !confirm && objects > 0;
+    const erased = result.isComplete && !isPlan;
+    io.out(namesText(result));
+    if (erased) {
+      io.out(`No target has the data of ${escapePath(path)}.`);
+    } else {
+      io.err(`scoutfs: archive purge: ${escapePath(path)}: ${isPlan
+        ? 'nothing was erased; add --confirm to carry out this plan, which cannot be undone'
+        : "data remains; resolve the 'keep' and 'remain' lines, and run the command again"}`);
+    }
+
+    const { namesUntilMs } = result;
+    io.result({ path: source.names.map(decodePath).join('/'), confirmed: confirm, erased, lines,
+      names_in_catalogue: namesUntilMs !== null,
+      names_until_ms: namesUntilMs === 'forever' ? null : namesUntilMs });
+    return erased ? 0 : 1;
+  }, { path: await volumePathOf(args, path), logDeletion: deletionLog(io) });
+}
+
+export const purgeCommand = archiveCommand({
+  name: 'purge',
+  args: ['PATH'],
+  description: 'Erase all versions of a deleted file or directory from the targets',
+  options: [{ long: 'confirm', description: 'Erase the data; by default only the plan is printed' },
+    LITERAL_OPTION],
+  examples: [
+    ['Show what would be erased', 'scoutfs archive purge /mnt/archive/home/alice'],
+    ['Erase it', 'scoutfs archive purge --confirm /mnt/archive/home/alice'],
+  ],
+  printsAdvice: true,
+  run,
+});
