@@ -22,7 +22,7 @@ void t.test('routine administration loses no version', async (t) => {
   for (const what of [...EVENT_NAMES.map((name) => `event ${name}`), 'versions restored',
     'released files read', 'expiries checked', 'deletedObjects', 'healedCopies', 'repackedCopies',
     'merges', 'targets lost', 'targets rolled back', 'objects unreadable',
-    'dumps rolled forward', 'files restored as released']) {
+    'dumps rolled forward', 'files restored as released', 'purges completed']) {
     t.ok((counts[what] ?? 0) > 0, `the runs had ${what}`);
   }
 });

@@ -122,7 +122,7 @@ class Purger {
         continue;
       }
       await round.add(found);
-      this.hasFound ||= found.members.length > 0;
+      this.hasFound ||= found.isCertain;
       if (found.members.some(({ fate }) => fate === 'moved')) this.isComplete = false;
       if (only === null) this.reportPlan(found);
     }

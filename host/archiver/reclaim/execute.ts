@@ -110,10 +110,11 @@ async function removeObject(ctx: Context, file: Inode, deletion: Deletion, o: Do
     ctx.logDeletion(`former target ${o.target}: forgot ${what}`);
   } else {
     await judgeAgain(o, ledger, facts, e);
-    // First, so that an object that cannot be erased does not become a noncurrent version.
-    if (deletion.rule === 'purge') await target.versions?.erase(o.key);
+    const versions = deletion.rule === 'purge' ? target.versions : null;
+    const io = versions === null ? target.io
+      : { ...target.io, delete: (key: string) => versions.erase(key) };
     // A directory would be listed whole, and has renamed the partial file of a confirmed copy.
-    await deleteObject(target, o.key, o.copy !== null && target.spec.kind === 'folder');
+    await deleteObject({ io }, o.key, o.copy !== null && target.spec.kind === 'folder');
     ctx.stats.counters.deletedObjects++;
     ctx.logDeletion(`target ${o.target}: deleted ${what}`);
   }

@@ -1,4 +1,4 @@
-/** `archive sweep`, its dry run, and the log of deletions, as an administrator sees them. */
+/** `archive sweep`, its dry run, `purge` and the log of deletions, as an administrator sees them. */
 import * as fs from 'node:fs';
 import { basename } from 'node:path';
 import t from 'tap';
@@ -41,4 +41,14 @@ void t.test('sweep', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t)
   t.match(log, `target near: deleted ${second.key} (${second.bytes} bytes): its last file went`);
   t.ok(fs.existsSync(kept.path));
   t.match(rig.must('archive', 'status', '-p', rig.mnt), /^tasks +time since the last success: reads \d/m);
+
+  rig.sh('mkdir leaver; echo a personal record >leaver/file; seq 20000 >other');
+  rig.mustArchive('copy', rig.file('leaver'), rig.file('other'));
+  rig.sh('rm -r leaver');
+  t.match(rig.archive('purge', rig.file('leaver')), { status: 1, err: /add --confirm/ });
+  t.equal(rig.containersWith('near', 'a personal record').length, 1);
+  t.match(rig.mustArchive('purge', '--confirm', rig.file('leaver')), { path: 'leaver', erased: true,
+    lines: [{ action: 'erase', path: 'leaver/file' }, { action: 'repack', target: 'near' }] });
+  t.strictSame(rig.containersWith('near', 'a personal record'), []);
+  t.equal(rig.containersWith('near', '19999\n20000').length, 1);
 });

@@ -81,6 +81,11 @@ export class Oracle {
     this.current.delete(path);
   }
 
+  /** The administrator has given up all versions under these names. */
+  notePurged(paths: readonly string[]): void {
+    this.versions = this.versions.filter(({ path }) => !paths.includes(path));
+  }
+
   /** From now on the catalogue describes another volume. */
   noteNewVolume(): void {
     for (const path of [...this.current.keys()]) this.noteChanged(path);

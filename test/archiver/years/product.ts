@@ -15,6 +15,7 @@ import { seeded } from '../../lib/core.js';
 import { SimClock } from '../../lib/simclock.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import { KEYS, syncCodec } from '../codec_rig.js';
+import { decodedContainers, killedAfter } from '../purge_steps.js';
 import { userFiles } from '../sim/history.js';
 import { SimCluster, contentsOf } from '../sim_cluster.js';
 import { simFileSystem, simRoot } from '../sim_tree.js';
@@ -188,6 +189,29 @@ export class Product {
 
   async forget(target: string): Promise<void> {
     await this.command(`forget ${target}`, (ctx) => archiver.forgetTarget(ctx, target));
+  }
+
+  /** `purge --confirm PATH`, killed after so many writes. @returns nothing after exit status 0 */
+  purge(path: string, killAfter = Infinity): Promise<string[] | 'killed'> {
+    return this.process(`purge --confirm ${path}`, (effects) =>
+      killedAfter(killAfter, effects, async (ctx) => {
+        const lines: string[] = [];
+        const { isComplete } = await archiver.purge(ctx, sourceOf(path), { confirm: true,
+          scratch: memoryScratch, onLine: (line) => lines.push(JSON.stringify(line)) });
+        lines.forEach(effects.err);
+        return isComplete ? [] : ['exit status 1', ...lines.slice(-3)];
+      }));
+  }
+
+  /** What the holder of all keys can read on the targets' storage. */
+  async containers(): Promise<Map<string, Buffer>> {
+    const { clock, settings } = this.site;
+    const identities = KEYS.map(({ identity }) => identity).join('\n');
+    const effects = { ...this.effects(1), clock: detachedClock(clock),
+      codec: syncCodec(new Map([['/id', identities]])) };
+    await using ctx = await Context.open(effects);
+    return await decodedContainers(ctx,
+      settings.targets.map(({ name, storage: { objects } }) => ({ name, objects })));
   }
 
   /** `rebuild [--drill]` */

@@ -187,7 +187,7 @@ export class Routine {
     this.changed(`truncate ${path}`, path, (files.get(path) as Buffer).subarray(0, size));
   }
 
-  private rename(from: string, to: string): void {
+  rename(from: string, to: string): void {
     const { mount, files } = this.site.production;
     this.site.trace(`mv ${from} ${to}`);
     this.makeParents(to);

@@ -32,6 +32,8 @@ export type Check =
   /** `adopt` has neither named nor restored a file that is newer than the dump. */
   | 'newer file not named'
   | 'expired data kept'
+  /** A target has bytes of a path after `purge` has exited with 0. */
+  | 'purged data kept'
   /** A procedure of the manual cannot be completed, or files get no copies. */
   | 'no progress';
 
@@ -119,6 +121,8 @@ export class Site {
   readonly storages = new Map<string, Storage>();
   /** `TARGET KEY` of each object that the manager has deleted. A rollback can bring one back. */
   readonly deleted = new Set<string>();
+  /** Strings that only purged files have had. */
+  readonly purgedTags: string[] = [];
   readonly secrets = new Map<string, string>([['/id', KEYS[0].identity]]);
   readonly counts: Record<string, number> = {};
   /** The first of each kind. */

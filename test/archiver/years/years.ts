@@ -6,6 +6,7 @@
 import { DAY_MS, HOUR_MS } from '../../../host/archiver/tuning.js';
 import { seeded } from '../../lib/core.js';
 import { agentSpell, busyFile, copyCommand, massOverwrite, slowRemoval } from './file_events.js';
+import { checkPurged, purgedDirectory } from './purge_events.js';
 import { Routine } from './routine.js';
 import { Site } from './site.js';
 import {
@@ -23,6 +24,7 @@ const EVENTS = {
   unreadable: unreadableObject, 'append-only': appendOnlyTarget, keys: keyRotation,
   'wrong-keep': mistakenKeep, 'new-keep': changedKeep, 'wrong-rule': mistakenRule,
   drill, 'careless-drill': carelessDrill, clone, disaster, failback, dump: oldDump,
+  purge: purgedDirectory,
 };
 export type EventName = keyof typeof EVENTS;
 export const EVENT_NAMES = Object.keys(EVENTS) as EventName[];
@@ -35,6 +37,8 @@ export interface Options {
   events?: readonly EventName[] | undefined;
   /** Replaces the random order of events. */
   sequence?: (seed: number) => readonly EventName[];
+  /** Further events, at a random place among the others. */
+  also?: readonly EventName[] | undefined;
   /** The number of events. */
   length?: number | undefined;
   /** Restores all versions after each event, which shows the one that has lost a version. */
@@ -78,7 +82,7 @@ async function simulate(seed: number, o: Options): Promise<Site> {
     for (let left = 4; left > 0; left--) await r.write(r.newPath());
     await r.archive();
   });
-  for (const name of sequence) {
+  for (const name of sequence.toSpliced(below(sequence.length + 1), 0, ...o.also ?? [])) {
     await step('quiet period', () => quietPeriod(r));
     await step(name, async () => {
       site.count(`event ${name}`);
@@ -90,6 +94,7 @@ async function simulate(seed: number, o: Options): Promise<Site> {
   await step('quiet period', () => quietPeriod(r));
   await step('last audit', () => r.oracle.auditAll(
     r.oracle.isRedundant && site.oneIn(2) ? site.pick(site.settings.targets) : undefined));
+  await step('last search', () => checkPurged(r));
   await step('expiry', () => finalExpiry(r));
   site.count('days', Math.round(site.clock.monotonicMs() / DAY_MS));
   return site;

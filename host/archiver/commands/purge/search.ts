@@ -55,6 +55,8 @@ export interface Finding {
   holders: Holder[];
   erasure: Erasure;
   isWhole: boolean;
+  /** Data of the path was seen, and is not only suspected. */
+  isCertain: boolean;
 }
 
 /** `version`: a bucket has some version of it, which may be the current one. */
@@ -82,18 +84,17 @@ class ContainerSearch {
   /** The copies whose members are not all known, with the reason. */
   private readonly unsearched = new Map<Copy, string>();
   /** Without those that are known to be missing. */
-  private readonly copies: Copy[];
+  private readonly copies: Copy[] = [];
+  private isInOtherObject = false;
 
   /** @param listed the targets that `stored` is from */
   constructor(private readonly ctx: Context, private readonly history: PurgeHistory,
     private readonly listed: ReadonlySet<string>, private readonly ledger: Ledger,
-    private readonly stored: readonly Stored[]) {
-    this.copies = ledger.copies.filter((copy) => isReadable(copy) || !listed.has(copy.target) ||
-      stored.some((o) => isSameObject(o, copy)));
-  }
+    private readonly stored: readonly Stored[]) {}
 
   async run(): Promise<Finding> {
     const { copies, holders, ledger, unsearched } = this;
+    for (const copy of ledger.copies) if (await this.mayExist(copy)) copies.push(copy);
     const { members, formerTargets } = await this.history.of(ledger.id);
     for (const member of members) this.members.set(member.at, member);
     if (!copies.some((copy) => copy.members === members.length)) await this.readHeaders();
@@ -112,6 +113,12 @@ class ContainerSearch {
       if (holdsPurged(copy, erasure)) await this.addCopy(copy, isWhole);
       else if (fault !== undefined) this.add(copy, `it cannot be searched: ${fault}`);
     }
+    // A kill can leave the entry of a deleted object.
+    for (const copy of ledger.copies.filter((each) => !copies.includes(each))) {
+      if (holdsPurged(copy, erasure) && (copy.old !== null || isWhole)) {
+        this.selected.push({ target: copy.target, key: copy.key });
+      }
+    }
 
     const isClean = erasure.purged.length === 0 &&
       copies.some((copy) => copy.gaps.length === 0 && !unsearched.has(copy));
@@ -121,8 +128,10 @@ class ContainerSearch {
       this.add({ target, key: `${CONTAINER_PREFIX}${ledger.id}.*` },
         'its target was forgotten: erase that storage yourself');
     }
-    return { id: ledger.id, holders, erasure, isWhole, members: all.filter((member) =>
-      member.fate !== 'other' && copies.some((copy) => holds(copy, member))) };
+
+    const stored = all.filter((m) => m.fate !== 'other' && copies.some((copy) => holds(copy, m)));
+    return { id: ledger.id, members: stored, holders, erasure, isWhole,
+      isCertain: stored.length > 0 || this.isInOtherObject };
   }
 
   private get purged(): Member[] {
@@ -138,6 +147,14 @@ class ContainerSearch {
   void {
     this.selected.push({ target, key });
     this.add({ target, key }, obstacle, untilMs);
+  }
+
+  /** A copy can be newer than the listing. */
+  private async mayExist(copy: Copy): Promise<boolean> {
+    if (!this.listed.has(copy.target)) return true;
+    return this.stored.some((object) => isSameObject(object, copy)) ||
+      await this.ctx.targets.get(copy.target).io.stat(copy.key)
+        .then(() => true, (e: unknown) => failureOf(e) !== 'missing');
   }
 
   private whyOutOfReach({ target }: ObjectId): string | null {
@@ -242,7 +259,7 @@ class ContainerSearch {
       const versions = kinds.includes('version') ? target.versions?.list(key) : null;
       for await (const version of versions ?? []) {
         if (version.key !== key) continue;
-        return 'the bucket keeps a noncurrent version, which may have the data: delete that version';
+        return 'the bucket keeps a noncurrent version, which may have the data: delete it';
       }
       return null;
     }
@@ -254,6 +271,7 @@ class ContainerSearch {
       const isPurged = listed.has(member.sha256) ? purged.has(member.sha256)
         : await this.history.matches(this.ledger.id, member);
       if (!isPurged) continue;
+      this.isInOtherObject = true;
       return "it has the data, but this volume does not know it: delete it if 'scoutfs archive "
         + "verify' finds all copies intact";
     }
@@ -312,6 +330,7 @@ AsyncGenerator<Holder | Finding, void, undefined> {
     const ledger = await readLedger(ctx.volume, id) ?? decodeLedger(id, new Map());
     const stored = entries.flatMap(([, objects]) => objects);
     const finding = await new ContainerSearch(ctx, history, listed, ledger, stored).run();
-    if (finding.members.length + finding.holders.length > 0) yield finding;
+    const { members, holders, erasure } = finding;
+    if (members.length + holders.length + erasure.objects.length > 0) yield finding;
   }
 }

@@ -1,0 +1,360 @@
+/** The promises of docs/reference/archive-purge.md. The tests search the targets for the bytes. */
+import t from 'tap';
+import type { Test } from 'tap';
+import type { Context, Effects, PurgeLine, Source } from '../../host/archiver.js';
+import {
+  Recovery, adoptArchive, forgetTarget, initArchive, purge, readPolicy, rebuild, restore,
+} from '../../host/archiver.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
+import { openTarget } from '../../host/archiver/targets/open.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
+import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import { nowMs } from '../../host/observe/archive/stored.js';
+import { nightly } from '../lib/mounted.js';
+import { memoryScratch } from './catalogue/oracle.js';
+import { KEYS } from './codec_rig.js';
+import { LockedBucket } from './locked_bucket.js';
+import { decodedContainers, killedAfter } from './purge_steps.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
+import { stage } from './scene_steps.js';
+import type { SimMount } from './sim_cluster.js';
+import { SimCluster, contentsOf } from './sim_cluster.js';
+import { simFileSystem, simRoot } from './sim_tree.js';
+import type { SimVolume } from './sim_volume.js';
+
+const SECRET = bytesOf('secret');
+/** It keeps its container more than half in use. Its name begins with the purged one. */
+const OTHER = { path: 'xy', bytes: bytesOf('other', 30_000) };
+
+const sourceOf = (shown: string): Source => ({ shown, existing: 0,
+  names: shown.split('/').filter((name) => name !== '').map((name) => Buffer.from(name)) });
+
+async function purgeIn(ctx: Context, path = 'x', confirm = true) {
+  const lines: PurgeLine[] = [];
+  const result = await purge(ctx, sourceOf(path),
+    { confirm, scratch: memoryScratch, onLine: (line) => lines.push(line) });
+  return { ...result, lines, remains: lines.filter(({ action }) => action === 'remain') };
+}
+
+const purged = (s: Scene, path?: string, confirm?: boolean) =>
+  s.with((ctx) => purgeIn(ctx, path, confirm));
+
+/** The targets that have the secret, once for each object. */
+async function holders(s: Scene): Promise<string[]> {
+  const objects = await s.with((ctx) => decodedContainers(ctx, [s.near, s.far]));
+  return [...objects].flatMap(([name, bytes]) =>
+    (bytes.includes('<secret>') ? name.split(' ', 1) : []));
+}
+
+async function assertErased(t: Test, s: Scene, path?: string): Promise<void> {
+  t.not((await holders(s)).length, 0, 'a target had the data');
+  t.match(await purged(s, path), { isComplete: true, remains: { length: 0 } });
+  t.strictSame(await holders(s), [], 'no target has the data');
+}
+
+/** Archives `x`, `xy` and more files in one container. @returns a time at which they existed */
+async function fill(s: Scene, ...more: string[]): Promise<number> {
+  await s.mount.write('x', SECRET);
+  await s.mount.write(OTHER.path, OTHER.bytes);
+  await s.write(...more);
+  await s.once();
+  await s.clock.advance(MINUTE_MS);
+  return nowMs(s.clock) - 1;
+}
+
+async function afterDeletion(policy: string, isCold = false): Promise<Scene> {
+  const s = await Scene.start(policy, isCold);
+  await fill(s);
+  s.mount.unlink('x');
+  return s;
+}
+
+async function runAfter(s: Scene, ...days: number[]): Promise<void> {
+  for (const each of days) {
+    await s.clock.advance(each * DAY_MS);
+    await s.once();
+  }
+}
+
+const recoveryOf = (ctx: Context, atMs?: number): Promise<Recovery> => Recovery.open(
+  { ...ctx.effects, scratch: memoryScratch, err: () => undefined }, ctx.policy, null, { atMs });
+
+/** `restore --policy`, which has only the targets. */
+function restored(s: Scene, path: string, atMs?: number): Promise<string | undefined> {
+  return s.with(async (ctx) => {
+    const mount = new SimCluster(s.clock).mount();
+    await using recovery = await recoveryOf(ctx, atMs);
+    await restore(recovery, { sources: [sourceOf(path)], isList: true, to: 'to', overwrite: false,
+      mount: null, fileSystem: simFileSystem(mount.volume()) });
+    const node = mount.lookup(`to/${path}`);
+    return node && contentsOf(node).toString();
+  });
+}
+
+async function staged(s: Scene, mount: SimMount, path: string): Promise<string> {
+  await s.with((ctx) => new StageService(ctx).stageFiles([mount.find(path).ino]), mount.volume());
+  return contentsOf(mount.find(path)).toString();
+}
+
+const ENCODED = 'targets: {near: {folder: /n, compress: true}, far: {folder: /f, identity: /id, '
+  + `encrypt: [${KEYS[0].recipient}, ${KEYS[1].recipient}]}}\nrules: [{copies: [near, far]}]\n`;
+
+for (const [form, policy] of [['plain', TWO], ['encoded', ENCODED]] as const) {
+  void t.test(`only the purged file leaves ${form} targets`, async (t) => {
+    const s = await Scene.start(policy + AT_ONCE);
+    const atMs = await fill(s, 'deleted', 'replaced');
+    for (const name of ['x', 'deleted', 'replaced']) s.mount.unlink(name);
+    await s.mount.write('replaced', bytesOf('new'));
+    await s.once();
+
+    const keys = [...s.near.objects.keys()];
+    t.match((await purged(s, 'x', false)).lines,
+      [{ action: 'erase', path: 'x', bytes: 5000 }, { action: 'repack' }, { action: 'repack' }]);
+    t.strictSame([...s.near.objects.keys()], keys, 'a plan changes nothing');
+
+    await assertErased(t, s);
+    t.match(await purged(s), { isComplete: true, lines: { length: 0 } }, 'it can be repeated');
+    t.equal(await restored(s, 'x', atMs), undefined);
+    await runAfter(s, 29);
+    t.strictSame(await s.once(), []);
+    for (const name of ['deleted', 'replaced']) {
+      t.ok(await restored(s, name, atMs) === bytesOf(name).toString(), `${name} comes back`);
+    }
+    t.equal(await stage(s, OTHER.path), 'done');
+    await runAfter(s, 2);
+    await t.rejects(purged(s), /neither the catalogue/, 'the name has expired after keep');
+  });
+
+  void t.test(`a version that has left the catalogue is found on ${form} targets`, async (t) => {
+    const s = await afterDeletion(policy + AT_ONCE);
+    await runAfter(s, 0, 8, 31, 31);
+    t.equal((await purged(s, 'x', false)).namesUntilMs, null);
+    await assertErased(t, s);
+    t.equal(await restored(s, OTHER.path), OTHER.bytes.toString());
+  });
+}
+
+void t.test('an expired version under an earlier name is erased too', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await fill(s);
+  s.mount.rename('x', 'later');
+  await s.mount.write('later', SECRET);
+  await runAfter(s, 0, 8, 31, 31);
+  s.mount.unlink('later');
+  await assertErased(t, s, 'later');
+});
+
+void t.test('the containers of a large file are deleted, even with keep: forever', async (t) => {
+  const s = await Scene.start(`${TWO}${AT_ONCE}keep: forever\n`);
+  await s.mount.write('x', bytesOf('secret', 200_000));
+  await s.once();
+  s.mount.unlink('x');
+  await assertErased(t, s);
+  t.strictSame([await s.once(), s.containers()], [[], []]);
+});
+
+void t.test('an object that a repack has replaced passes on its earlier versions', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  await fill(s, 'small');
+  await runAfter(s, 31);
+  s.mount.unlink(OTHER.path);
+  await runAfter(s, 1, 1);
+  t.strictSame(await holders(s), ['near', 'near']);
+
+  s.mount.unlink('x');
+  await assertErased(t, s);
+  t.equal(await restored(s, OTHER.path), OTHER.bytes.toString());
+  await runAfter(s, 1, 31);
+  t.equal(s.containers().length, 1, 'they still expire');
+  t.equal(await stage(s, 'small'), 'done');
+});
+
+void t.test('a file that was moved or linked elsewhere is kept and reported', async (t) => {
+  for (const how of ['rename', 'link', 'directory'] as const) {
+    const s = await Scene.start(ONE + AT_ONCE);
+    s.mount.mkdir('d');
+    await fill(s, 'd/f');
+    const path = how === 'directory' ? 'e/f' : 'f';
+    if (how === 'directory') s.mount.rename('d', 'e');
+    else s.mount[how]('d/f', path);
+    for (const name of ['d/f', 'd']) if (s.mount.lookup(name)) s.mount.unlink(name);
+
+    const kept = { isComplete: false, lines: [{ action: 'keep', path }] };
+    t.match(await purged(s, 'd', false), kept, how);
+    t.match(await purged(s, 'd'), kept);
+    s.mount.unlink(path);
+    t.match(await purged(s, 'd'), kept, 'it is now the history of that name');
+    t.equal(await restored(s, path), bytesOf('d/f').toString());
+    t.ok((await purged(s, path)).isComplete && (await purged(s, 'd')).isComplete);
+  }
+});
+
+void t.test('a wrong path is refused', async (t) => {
+  const s = await afterDeletion(ONE + AT_ONCE);
+  await t.rejects(purged(s, 'typo'), /neither the catalogue/);
+  await t.rejects(purged(s, OTHER.path), /still exists/);
+  await t.rejects(purged(s, '/'), /root of the volume/);
+  await t.rejects(purged(s, '.scoutfs-archive/gone'), /not a path/);
+  t.strictSame(await holders(s), ['near']);
+});
+
+void t.test('an earlier dump and rebuild --at find the other files', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  const atMs = await fill(s, 'z');
+  s.cluster.commitAll();
+  const loaded = s.cluster.clone().mount();
+  for (const name of ['x', 'z']) s.mount.unlink(name);
+  await assertErased(t, s);
+
+  const rebuilt = new SimCluster(s.clock, 2n).mount();
+  await s.with(async (ctx) => {
+    await using recovery = await recoveryOf(ctx, atMs);
+    const volume = rebuilt.volume();
+    await rebuild(recovery, volume, ctx.policyText, simRoot(volume), { drill: true });
+  });
+  t.equal(await staged(s, rebuilt, 'z'), bytesOf('z').toString());
+  await t.rejects(s.with((ctx) => purgeIn(ctx, 'gone'), rebuilt.volume()), /drill/);
+
+  await s.with(async (ctx) => {
+    await using recovery = await recoveryOf(ctx);
+    await adoptArchive(ctx, recovery, { onLoss: () => undefined });
+  }, loaded.volume());
+  t.equal(await staged(s, loaded, 'z'), bytesOf('z').toString());
+});
+
+void t.test('a second run finishes after a kill at any step', async (t) => {
+  for (let steps = 0; ; steps += nightly() ? 1 : 5) {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    const atMs = await fill(s, 'z');
+    await s.mount.write('x', SECRET);
+    await s.once();
+    for (const name of ['x', 'z']) s.mount.unlink(name);
+    const volume = s.mount.volume();
+    const first = await s.clock.until(killedAfter(steps, { ...s.effects(volume), volume }, purgeIn));
+
+    const { remains } = await purged(s);
+    const isIntact = await restored(s, 'z', atMs) === bytesOf('z').toString();
+    t.strictSame([remains, await holders(s), isIntact], [[], [], true], `step ${steps}`);
+    if (first !== 'killed') return void t.ok(steps > 30);
+  }
+});
+
+void t.test('an upload of a killed or stalled agent does not keep the data', async (t) => {
+  for (const stalledAt of ['begin', 'chunk', 'done']) {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await s.write('x');
+    await s.once();
+    await s.mount.write('x', SECRET);
+    let resume = (): void => undefined;
+    s.near.onStep = async ({ op, key, phase }) => {
+      if (op !== 'put' || !key.startsWith('c/') || phase !== stalledAt) return;
+      s.near.onStep = null;
+      await new Promise<void>((resolve) => { resume = resolve; });
+    };
+    const agent = s.agent();
+    await s.clock.advance(15_000);
+    t.equal(s.near.onStep, null, `it stalls at ${stalledAt}`);
+
+    s.mount.unlink('x');
+    t.ok((await purged(s)).isComplete);
+    t.strictSame([await holders(s), s.near.uploads.size], [[], 0]);
+    resume();
+    await s.clock.advance(5000);
+    t.strictSame(await holders(s), []);
+    agent.kill();
+  }
+});
+
+void t.test('nothing is deleted without an intact replacement', async (t) => {
+  const s = await afterDeletion(ONE + AT_ONCE);
+  s.near.onStep = ({ op, key }) => {
+    if (op === 'delete' && key.startsWith('c/')) throw new TargetError('refused', 'near', 'denied');
+  };
+  t.match(await purged(s), { isComplete: false, remains: [{ target: 'near' }] });
+
+  s.near.objects.delete(s.containers()[1] ?? '');
+  s.near.onStep = ({ key }) => { s.near.corruptPuts = key.startsWith('c/'); };
+  t.notOk((await purged(s)).isComplete);
+  t.equal(await restored(s, OTHER.path), OTHER.bytes.toString());
+
+  s.near.onStep = null;
+  s.near.corruptPuts = false;
+  await assertErased(t, s);
+  t.equal(await stage(s, OTHER.path), 'done');
+});
+
+void t.test('a corrupt copy is erased once the healer has replaced it', async (t) => {
+  const s = await afterDeletion(TWO + AT_ONCE);
+  s.corrupt(s.far, 'other');
+  t.match(await purged(s), { isComplete: false, remains: [{ target: 'far', reason: /corrupt/ }] });
+  await s.once();
+  await assertErased(t, s);
+});
+
+void t.test('an unreachable target is reported, and purged after its return', async (t) => {
+  const s = await afterDeletion(TWO + AT_ONCE);
+  s.far.failing = 'down';
+  t.match(await purged(s), { isComplete: false, remains: [{ target: 'far' }] });
+  t.strictSame(await holders(s), ['far']);
+  s.far.failing = null;
+  await assertErased(t, s);
+});
+
+void t.test('a forgotten target is reported, also after it has left the policy', async (t) => {
+  const s = await afterDeletion(TWO + AT_ONCE);
+  await s.setPolicy(TWO.replace('[near, far]', '[near]') + AT_ONCE, true);
+  await s.with((ctx) => forgetTarget(ctx, 'far'));
+  t.match((await purged(s)).remains, [{ target: 'far', reason: /does not know it/ }]);
+  await s.setPolicy(ONE + AT_ONCE, true);
+  t.match((await purged(s)).remains, [{ target: 'far', reason: /forgotten/ }]);
+  t.strictSame(await holders(s), ['far']);
+});
+
+void t.test('cold objects and tapes are reported', async (t) => {
+  const tape = TWO.replace('folder: /f', 'command: /tape, sequential: true');
+  for (const [policy, reason] of [[TWO, /cold/], [tape, /tape/]] as const) {
+    const s = await afterDeletion(policy + ON_DEMAND, policy === TWO);
+    t.match(await purged(s), { isComplete: false, remains: [{ target: 'far', reason }] });
+    await runAfter(s, 8);
+    t.strictSame(await holders(s), ['far'], 'the healer does not bring it back');
+  }
+});
+
+/** A bucket with versioning. */
+class BucketScene extends Scene {
+  readonly bucket = new LockedBucket(this.clock);
+
+  get hasSecret(): boolean {
+    return this.bucket.versions.some(({ bytes }) => bytes?.includes('<secret>'));
+  }
+
+  static async afterDeletion(settings = ''): Promise<BucketScene> {
+    const s = new BucketScene(false);
+    const text = `targets: {near: {s3: "http://127.0.0.1/bucket", keys: /keys${settings}}}\n${AT_ONCE}`;
+    await s.clock.until(initArchive(s.effects(), readPolicy(Buffer.from(text), 'policy')));
+    await fill(s);
+    s.mount.unlink('x');
+    return s;
+  }
+
+  override effects(volume?: SimVolume): Effects {
+    const effects = super.effects(volume);
+    return { ...effects, openTarget: (spec) => openTarget(spec, { ...effects, io: this.bucket.io }) };
+  }
+}
+
+void t.test('a bucket with versioning keeps no version, or it is reported', async (t) => {
+  const s = await BucketScene.afterDeletion();
+  t.strictSame([(await purged(s)).remains, s.hasSecret], [[], false]);
+  s.bucket.add('c/1.00.tar', SECRET);
+  s.bucket.add('c/1.00.tar', null);
+  t.match((await purged(s)).remains, [{ key: 'c/1.00.tar', reason: /noncurrent/ }]);
+});
+
+void t.test('a locked object is reported with the end of its lock, which stays', async (t) => {
+  const s = await BucketScene.afterDeletion(', lock: 8d');
+  const untilMs = s.bucket.versions.find(({ key }) => key.startsWith('c/'))?.untilMs;
+  t.match(await purged(s), { isComplete: false, remains: [{ reason: /Object Lock/, untilMs }] });
+  await runAfter(s, 9, 9);
+  t.strictSame([(await purged(s)).remains, s.hasSecret], [[], false]);
+});

@@ -1,0 +1,86 @@
+/**
+ * An erasure request for a directory that shares its containers with other files.
+ *
+ * The promise: after exit status 0 no object on a target has its bytes, now or later. All other
+ * versions stay with the oracle, also between a kill and the next attempt.
+ */
+import { DAY_MS, MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
+import { asScoutfsError } from '../../../host/observe/errors.js';
+import type { Routine } from './routine.js';
+
+/** About as many writes to the volume and the targets as a purge makes. */
+const KILL_STEPS_MAX = 120;
+/** Each write repeats a tag that no other one has. */
+const TAG = /<v\d+>/g;
+
+/** @returns the tags of all versions, and all names that the files have had */
+async function fillDirectory(r: Routine, top: string): Promise<{ tags: string[]; names: string[] }> {
+  const { site } = r;
+  const tags: string[] = [];
+  const write = async (path: string): Promise<void> => {
+    await r.write(path, undefined, 100 + site.below(3000));
+    tags.push(...new Set(site.production.files.get(path)?.toString().match(TAG)));
+  };
+  const neighbour = `${top}-colleague`;
+  const draft = r.newPath();
+  const names = [`${top}/a`, `${top}/sub/b`];
+
+  for (const path of [...names, draft]) await write(path);
+  for (const path of [neighbour, r.newPath()]) await r.write(path);
+  await r.archive();
+  if (site.oneIn(2)) await r.release();
+
+  r.rename(draft, `${top}/c`);
+  for (let left = site.below(3); left > 0; left--) {
+    await r.wait(site.pick([MINUTE_MS, 2 * DAY_MS, r.pastKeepMs]));
+    await write(site.pick(names));
+    if (site.oneIn(2)) await r.write(neighbour);
+    await r.archive();
+  }
+  await r.change(neighbour);
+  await r.archive();
+  return { tags, names: [...names, `${top}/c`, draft] };
+}
+
+export async function checkPurged({ site, product }: Routine): Promise<void> {
+  if (site.purgedTags.length === 0) return;
+  for (const [object, bytes] of await product.containers()) {
+    const tag = site.purgedTags.find((each) => bytes.includes(each));
+    if (tag !== undefined) site.violate('purged data kept', `${object} has ${tag}`);
+  }
+}
+
+export async function purgedDirectory(r: Routine): Promise<void> {
+  const { site } = r;
+  const top = site.unique(site.pick(['leaver', 'home/leaver']));
+  const { tags, names } = await fillDirectory(r, top);
+  for (const name of ['/a', '/sub/b', '/sub', '/c', '']) r.remove(top + name);
+  if (site.oneIn(2)) {
+    await r.run();
+    await r.wait(site.pick([MINUTE_MS, 20 * DAY_MS]));
+    await r.work();
+  }
+  r.oracle.notePurged(names);
+
+  for (let left = site.below(3); left > 0; left--) {
+    if (await r.product.purge(top, site.below(KILL_STEPS_MAX)) !== 'killed') break;
+    site.count('purges killed');
+    await r.oracle.checkFiles();
+    await r.oracle.auditSample();
+    await r.wait(site.pick([SECOND_MS, DAY_MS]));
+    if (site.oneIn(2)) await r.run();
+  }
+
+  const purge = (): Promise<string[] | 'killed'> =>
+    r.product.purge(top).catch((e: unknown) => [asScoutfsError(e).message]);
+  const remains = await (site.oneIn(4) ? r.product.withAgent(purge) : purge());
+  if (remains.length === 0) {
+    site.count('purges completed');
+    site.purgedTags.push(...tags);
+    await checkPurged(r);
+  } else if (!site.settings.targets.some(({ storage }) => storage.isAppendOnly)) {
+    site.violate('no progress', `purge ${top}: ${String(remains)}`);
+  }
+  await r.oracle.auditAll();
+  await r.work();
+}
