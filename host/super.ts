@@ -16,8 +16,10 @@
  * 7.
  */
 import { REPORT_FILE } from './observe/archive/agent_report.js';
+import { ARCHIVED_FILE } from './observe/archive/state_dir.js';
+import { TOTALS_ID } from './observe/archive/stored.js';
 import { isDying, isExiting } from './env/os/caps.js';
-import { openCallOf } from './env/os/open_call.js';
+import { isScoutfsTool, openCallOf } from './env/os/open_call.js';
 import { endsDataWait } from './env/os/pending_signals.js';
 import { mayAwaitReply, requireProcfs } from './env/os/proc.js';
 import { requireSupportedArch } from './env/arch.js';
@@ -42,6 +44,7 @@ import { slotAdvice } from './disk/advice.js';
 import { readMetaSuper, readOfflineSuper } from './disk/super.js';
 import { FuseSession } from './fuse/session.js';
 import { parseOptions } from './mount/options.js';
+import { Totals } from './mount/totl.js';
 import { KeyRing } from './net/key/key_ring.js';
 import { serveControl } from './super/control.js';
 import { DATA_IN_USE, checkLocalDataOwner } from './super/data_owner.js';
@@ -124,6 +127,9 @@ function addClientFiles(tree: ControlTree, client: MountClient): void {
   tree.add('waiting_threads', { read: () => `ino op iblock uid tid waited_ms\n${
     client.fs.waiters.threadsText()}${client.spaceWaits.threadsText()}` });
   tree.add('unlinked_inodes', { read: () => client.fs.removals.unlinkedText() });
+  tree.add(ARCHIVED_FILE, {
+    read: async () => `${Number(await new Totals(client.weak).hasAny(TOTALS_ID))}\n`,
+  });
 }
 
 export class Mount {
@@ -258,6 +264,7 @@ export class Mount {
     }, keys);
     this.client = client;
     client.fs.waiters.onWait = createWaiterSignal(this.ident);
+    client.fs.waiters.isDisabled = vol.options.noStage === true;
     preferLargePages(client.core.bytes);
     const view = new VolumeView(env.clock, {
       core: client.core, feedHolders: () => client.feed.holders,
@@ -274,6 +281,7 @@ export class Mount {
     tree.add('debug/metrics', { read: () => metrics.text() });
     tree.add(REPORT_FILE, metrics.agentFile);
     client.spaceWaits.hasAgent = () => metrics.agentFile.hasReport;
+    client.fs.waiters.agentRefuses = () => metrics.agentFile.refusesStaging;
     tree.add('debug/summary', { read: () => summaryText(tree) });
     const metricsShown = MetricsThread.start(env, log, vol.options, metrics,
       { fsid: vol.metaSuper.hdr.fsid, dir });
@@ -391,7 +399,7 @@ export class Mount {
     this.device = fuse.toBind === undefined ? opened : new NestedRoot(opened);
     const session = new FuseSession(
       { device: this.device, clock: this.env.clock, vfs: client.fs, ops: client.ops,
-        caching: client.caching, sizes: kernelSizes(device), isDying, openCallOf,
+        caching: client.caching, sizes: kernelSizes(device), isDying, openCallOf, isScoutfsTool,
         endsDataWait: (pid, fills) =>
           endsDataWait(pid, fills, this.vol.options.dataWait === 'hard'),
         fileLocks: client.fileLocks, isExiting, mayAwaitReply,

@@ -9,6 +9,7 @@
  */
 import { constants } from 'node:fs';
 import type { BigIntStats } from 'node:fs';
+import { OPEN_OFFLINE } from '../env/arch.js';
 import type { Syscalls } from '../env/os/syscalls.js';
 import { realSyscalls } from '../env/os/syscalls.js';
 import {
@@ -182,7 +183,7 @@ export class Filesystem extends Descriptor {
    * @throws when the path cannot be opened; another file system type fails only at the first call
    */
   static async open(path: string, sys: Syscalls = realSyscalls): Promise<Filesystem> {
-    const fd = await openPath(path, constants.O_RDONLY | constants.O_NONBLOCK);
+    const fd = await openPath(path, constants.O_RDONLY | OPEN_OFFLINE);
     return new Filesystem(sys, fd, path);
   }
 

@@ -6,7 +6,7 @@
  * Spec: ioctl.md 7 and 8.
  */
 import * as fs from 'node:fs';
-import { O_PATH } from '../env/arch.js';
+import { OPEN_OFFLINE, O_PATH } from '../env/arch.js';
 import type { Syscalls } from '../env/os/syscalls.js';
 import { realSyscalls } from '../env/os/syscalls.js';
 import { IOCTLS } from '../fs/ioctl/table.js';
@@ -23,10 +23,10 @@ const ROOT_INO = 1n;
 const ROOT_HANDLE = 1n << 32n;
 
 const FLAGS: Readonly<Record<OpenMode, number>> = {
-  r: O_RDONLY | O_NONBLOCK,
-  scan: O_RDONLY | O_NONBLOCK | O_NOATIME,
+  r: O_RDONLY | OPEN_OFFLINE,
+  scan: O_RDONLY | OPEN_OFFLINE | O_NOATIME,
   'r+': O_RDWR | O_NONBLOCK,
-  manage: O_RDONLY | O_NONBLOCK | O_NOATIME,
+  manage: O_RDONLY | OPEN_OFFLINE | O_NOATIME,
   path: O_PATH | O_NOFOLLOW,
 };
 

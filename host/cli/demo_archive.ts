@@ -31,7 +31,7 @@ export function agentsOf({ connection }: MountInfo): number[] {
 
 async function startAgent(io: CommandIo, mount: MountInfo, logPath: string): Promise<void> {
   if (agentsOf(mount).length > 0) return;
-  const log = fs.openSync(logPath, 'a');
+  const log = fs.openSync(logPath, 'a', 0o600);
   const child = spawn(process.execPath, [SCOUTFS, 'archive', 'run', '-p', mount.mountPoint], {
     detached: true, cwd: '/', stdio: ['ignore', log, log],
     env: { ...process.env, UV_THREADPOOL_SIZE: '16' },

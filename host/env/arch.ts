@@ -66,6 +66,12 @@ export const { O_APPEND, O_DSYNC, O_DIRECT, O_CLOEXEC, O_PATH } =
 /** The same on all supported architectures. */
 export const O_NOATIME = 0o1000000;
 export const O_NONBLOCK = 0o4000;
+const O_ASYNC = 0o20000;
+/**
+ * Opens an offline file even where staging is off. O_ASYNC has no effect in open(2), so ordinary
+ * programs do not set it. Backup programs do set O_NOATIME and O_NONBLOCK.
+ */
+export const OPEN_OFFLINE = O_NONBLOCK | O_ASYNC;
 
 /** @throws EOPNOTSUPP */
 export function requireSupportedArch(): void {

@@ -8,6 +8,7 @@ import type * as ChildProcess from 'node:child_process';
 import * as fs from 'node:fs';
 import { createRequire } from 'node:module';
 import { promisify } from 'node:util';
+import { OPEN_OFFLINE } from './arch.js';
 import { lazyBindings } from './ffi.js';
 import type { HttpClient } from './http_client.js';
 import { threadedHttpClient } from './http_threads.js';
@@ -130,8 +131,8 @@ export type DirectFile = Pick<fs.promises.FileHandle, 'fd' | 'close'>;
 
 /** Opens a file again, for reads with O_DIRECT. @returns null if that is not possible */
 export function reopenDirect(fd: number): Promise<DirectFile | null> {
-  const { O_DIRECT, O_NOATIME, O_NONBLOCK } = fs.constants;
-  return fs.promises.open(`/proc/self/fd/${fd}`, O_DIRECT | O_NOATIME | O_NONBLOCK)
+  const { O_DIRECT, O_NOATIME } = fs.constants;
+  return fs.promises.open(`/proc/self/fd/${fd}`, O_DIRECT | O_NOATIME | OPEN_OFFLINE)
     .catch(() => null);
 }
 

@@ -53,6 +53,10 @@ export class DataWaiters {
   private nr = 0;
   /** Called for each new waiter. */
   onWait: (() => void) | null = null;
+  /** The mount option `nostage`: operations fail instead of waiting. */
+  isDisabled = false;
+  /** Whether this mount's latest agent has `--no-stage`, even if it has exited. */
+  agentRefuses = (): boolean => false;
 
   constructor(private readonly nowMs: () => number) {}
 
@@ -61,8 +65,13 @@ export class DataWaiters {
     return this.nr;
   }
 
-  /** Registers a waiter. @returns the `Wait` to throw @throws EAGAIN if there are too many */
+  /**
+   * Registers a waiter.
+   * @returns the `Wait` to throw
+   * @throws ENODATA if waiting is disabled; EAGAIN if there are too many
+   */
   wait(ino: number, block: number, op: number): Wait {
+    if (this.isDisabled) throw errnoError('ENODATA');
     if (this.nr >= WAITERS_MAX) throw errnoError('EAGAIN', 'too many operations wait for data');
     let wake: DataWaiter['wake'] = () => undefined;
     const ready = new Promise<void>((resolve, reject) => {

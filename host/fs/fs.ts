@@ -31,7 +31,7 @@ import { BlockMap } from './block_map.js';
 import type { FsContext, OpenMap } from './context.js';
 import type { DataContext } from './data_context.js';
 import { Data } from './data.js';
-import { DataWaiters, WAIT_OPEN_RDWR, WAIT_WRITE } from './data_waiters.js';
+import { DataWaiters, WAIT_OPEN_RDWR, WAIT_READ, WAIT_WRITE } from './data_waiters.js';
 import { DataWriter } from './data_writer.js';
 import { Deletes } from './delete.js';
 import { Dirs, newSymlink } from './dir.js';
@@ -50,7 +50,7 @@ import { InodeRec, S_IFDIR, S_IFMT, S_IFREG, keptBits } from './inode_item.js';
 import { Permissions } from './permission.js';
 import type { Callers } from './permission.js';
 import { OfflineWatch } from './offline_watch.js';
-import { OpenFiles, isAgentHandle } from './open_files.js';
+import { OpenFiles, isAgentHandle, isWritable } from './open_files.js';
 import { OpenedInodes } from './opened_inodes.js';
 import { Moves } from './move.js';
 import { Quotas } from './quota.js';
@@ -59,6 +59,7 @@ import { Removals } from './removals.js';
 import { isStagingFile } from './stage.js';
 import { Renames } from './rename.js';
 import { Releases } from './release.js';
+import { withoutStateDir } from './root_listing.js';
 import { Space } from './space.js';
 import { Stages } from './stage.js';
 import { fillStatfs } from './statfs.js';
@@ -341,7 +342,13 @@ export class FileSystem implements VfsOps {
     out.fh = flags;
   }
 
+  isUnreadable(op: Op, ino: number): boolean {
+    if (!this.waiters.isDisabled && !this.waiters.agentRefuses()) return false;
+    return this.inodes.read(op.lockInode(ino, MODE_READ), ino, this.scratch).offlineBlocks > 0;
+  }
+
   isReleasedByManager(op: Op, ino: number, flags: number): boolean {
+    if (this.waiters.isDisabled) return false;
     const lock = op.lockInode(ino, lockModeOf(flags));
     const inode = this.inodes.read(lock, ino, this.scratch);
     return inode.offlineBlocks > 0 && !inode.retained && this.hiddenXattrs.hasRecord(lock, inode);
@@ -351,8 +358,7 @@ export class FileSystem implements VfsOps {
     const lock = op.lockInode(ino, MODE_READ);
     const inode = this.inodes.read(lock, ino, this.scratch);
     this.cx.openMap.set(ino);
-    this.space.requireOnline(op, lock, inode, 0, blocksRoundUp(inode.size) - 1,
-      WAIT_WRITE | ((flags & O_ACCMODE) === O_RDWR ? WAIT_OPEN_RDWR : 0));
+    this.space.requireOnline(op, lock, inode, 0, blocksRoundUp(inode.size) - 1, waitOpOf(flags));
   }
 
   /**
@@ -434,7 +440,7 @@ export class FileSystem implements VfsOps {
 
   readdir(op: Op, _call: Call, ino: number, openFlags: number, pos: number, sink: DirSink): void {
     if (countsAsAccess(openFlags)) this.atimes?.accessed(op, ino);
-    this.dirs.readdir(op, ino, pos, sink);
+    this.dirs.readdir(op, ino, pos, withoutStateDir(sink, ino, openFlags));
   }
 
   statfs(op: Op, _call: Call, out: StatfsOut): void {
@@ -510,6 +516,11 @@ export class FileSystem implements VfsOps {
 
 function lockModeOf(openFlags: number): LockMode {
   return (openFlags & O_ACCMODE) === O_RDWR ? MODE_WRITE : MODE_READ;
+}
+
+function waitOpOf(openFlags: number): number {
+  if (!isWritable(openFlags)) return WAIT_READ;
+  return WAIT_WRITE | ((openFlags & O_ACCMODE) === O_RDWR ? WAIT_OPEN_RDWR : 0);
 }
 
 function countsAsAccess(openFlags: number): boolean {

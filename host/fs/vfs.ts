@@ -281,7 +281,9 @@ export interface VfsOps {
   open(op: Op, call: Call, ino: number, flags: number, out: OpenOut): void;
   /** Whether a write has to wait until our archive manager has staged the file. Locks as `open`. */
   isReleasedByManager?(op: Op, ino: number, flags: number): boolean;
-  /** @throws Wait, as a write does, until no block of the file is offline */
+  /** Whether the file has offline blocks, and staging is off on this mount. */
+  isUnreadable?(op: Op, ino: number): boolean;
+  /** @throws Wait, as a read or write does, until no block of the file is offline; ENODATA */
   requireOnline?(op: Op, ino: number, flags: number): void;
   /** Closes a handle. Must not wait. */
   release(ino: number, fh: number): void;

@@ -1,34 +1,53 @@
 /**
- * Makes a writable open of a file that our archive manager has released wait for its data.
+ * Makes the open of a released file wait for its data, in two cases.
  *
- * The kernel holds the inode lock during a WRITE, but not during an OPEN. A writer that waits here
- * therefore blocks no rename, and through it no directory.
+ * A writer waits if our archive manager has released the file. The kernel holds the inode lock
+ * during a WRITE, but not during an OPEN, so this blocks no rename, and through it no directory.
+ *
+ * A reader waits where staging is off, so that the open gets the error. Backup programs skip a file
+ * that they cannot open, but store zeros for one that they cannot read.
  *
  * Invariants
  *   - an open that may be a stager's, or that is known to truncate, never waits
- *   - if the agent fails the wait, the open succeeds. The file can then still be truncated, or read
- *     as a stream, and a write gets the error.
+ *   - if the agent fails a writer's wait, the open succeeds. The file can then still be truncated,
+ *     or read as a stream, and a write gets the error.
  *
  * Spec: fuse.md 5.8.
  */
-import { O_APPEND, O_NOATIME, O_NONBLOCK } from '../env/arch.js';
+import { OPEN_OFFLINE, O_APPEND, O_NOATIME, O_NONBLOCK } from '../env/arch.js';
 import type { Clock } from '../env/clock.js';
 import type { OpenCall } from '../env/os/open_call.js';
 import { isWritable } from '../fs/open_files.js';
 import type { VfsOps } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
 import { op } from './arguments.js';
+import { O_ACCMODE, O_RDONLY } from './protocol.js';
 import type { Request } from './request.js';
 
 const CALLER_POLL_MS = 1;
 
 export class OpenWaits {
   constructor(private readonly vfs: VfsOps, private readonly clock: Clock,
-    private readonly openCallOf: (pid: number) => OpenCall) {}
+    private readonly openCallOf: (pid: number) => OpenCall,
+    private readonly isScoutfsTool: (pid: number, uid: number) => boolean) {}
 
-  /** Returns if the OPEN can complete. @throws Wait */
+  /** Returns if the OPEN can complete. @throws Wait, ENODATA */
   check(r: Request, flags: number): void {
-    if (!isWritable(flags) || (flags & O_NONBLOCK) !== 0 || r.openWaits === false
+    if (isWritable(flags)) this.checkWriter(r, flags);
+    else if ((flags & O_ACCMODE) === O_RDONLY) this.checkReader(r, flags);
+  }
+
+  private checkReader(r: Request, flags: number): void {
+    if ((flags & OPEN_OFFLINE) === OPEN_OFFLINE) return;
+    if (this.vfs.isUnreadable?.(op(r), r.nodeid) !== true) return;
+
+    // These callers need a descriptor for ioctls, and do not know OPEN_OFFLINE.
+    r.openWaits ??= !this.isScoutfsTool(r.pid, r.uid) && this.callOf(r) !== 'byHandle';
+    if (r.openWaits) this.vfs.requireOnline?.(op(r), r.nodeid, flags);
+  }
+
+  private checkWriter(r: Request, flags: number): void {
+    if ((flags & O_NONBLOCK) !== 0 || r.openWaits === false
       || this.vfs.isReleasedByManager?.(op(r), r.nodeid, flags) !== true) return;
     r.openWaits ??= this.shouldWait(r, flags);
     try {
@@ -40,12 +59,18 @@ export class OpenWaits {
     }
   }
 
-  private shouldWait(r: Request, flags: number): boolean {
+  /** @throws Wait until the caller sleeps */
+  private callOf(r: Request): OpenCall {
     const call = this.openCallOf(r.pid);
     if (call === 'running') {
       op(r).unlockAll();
       throw new Wait(this.clock.sleep(CALLER_POLL_MS));
     }
+    return call;
+  }
+
+  private shouldWait(r: Request, flags: number): boolean {
+    const call = this.callOf(r);
     // STAGE refuses a descriptor with O_APPEND.
     if ((flags & O_APPEND) !== 0) return call !== 'truncates';
     return call === 'keeps' && (r.uid !== 0 || (flags & O_NOATIME) === 0);

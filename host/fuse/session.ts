@@ -68,6 +68,8 @@ export interface SessionParts {
   endsDataWait?(pid: number, fillsCache: boolean): boolean;
   /** As in `env/os/open_call.ts`. Default: unknown. */
   openCallOf?: (pid: number) => OpenCall;
+  /** As in `env/os/open_call.ts`. Default: no. */
+  isScoutfsTool?: (pid: number, uid: number) => boolean;
   /** As in `env/os/proc.ts`. Default: every thread may. */
   mayAwaitReply?(tid: number): boolean;
   /** Commits for syncfs(2). */
@@ -143,7 +145,8 @@ export class FuseSession {
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, eof,
       new SizeGrowth(vfs, drain, eof, sizes, parts.clock),
       { nameCaching: opts.nameCaching ?? true, fileLocks,
-        openWaits: new OpenWaits(vfs, clock, parts.openCallOf ?? (() => 'unknown')) });
+        openWaits: new OpenWaits(vfs, clock, parts.openCallOf ?? (() => 'unknown'),
+          parts.isScoutfsTool ?? (() => false)) });
     this.drain = drain;
     this.counters = this.channel.counters;
     this.drainCounters = drain.counters;

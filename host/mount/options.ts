@@ -55,6 +55,8 @@ export interface MountOptions {
   locks: 'cluster' | 'local';
   /** Whether signals with a handler end a wait for offline data or for space (`intr`). */
   dataWait?: 'intr' | 'hard';
+  /** Whether access to offline data fails with ENODATA instead of waiting. */
+  noStage?: boolean;
   /** Mount as `fuseblk`, so that syncfs(2) commits. */
   syncfs: boolean;
   /** Networks that peers may connect from; empty allows all. */
@@ -196,6 +198,8 @@ export const FLAG_OPTIONS: readonly FlagSpec[] = [
   { name: 'ro', help: 'mount read-only', apply(o) { o.readOnly = true; } },
   { name: 'norecovery', help: 'mount read-only without joining the cluster; nothing is written',
     apply(o) { o.noRecovery = true; } },
+  { name: 'nostage', help: 'fail opens of released files with ENODATA, as for backups',
+    apply(o) { o.noStage = true; } },
   { name: 'rw', help: 'mount read-write (default)', apply(o) { o.readOnly = false; } },
   { name: 'syncfs', help: 'make syncfs(2) commit; the type becomes fuseblk.scoutfs',
     apply(o) { o.syncfs = true; } },
@@ -296,6 +300,11 @@ export function splitOptions(list: string): string[] {
   return [...elements ?? []];
 }
 
+/** Whether the text of the control file `options` has `nostage`. */
+export function showsNoStage(shown = ''): boolean {
+  return splitOptions(shown).includes('nostage');
+}
+
 /** Name and value of an element; the value without quotes, null when there is none. */
 export function splitElement(element: string): { name: string; value: string | null } {
   const eq = element.indexOf('=');
@@ -379,6 +388,7 @@ export function shownOptions(o: Readonly<MountOptions>): string {
     ...(o.metricsFile === null ? [] : [joinElement('metrics_file', o.metricsFile)]),
     ...(o.acl ? [] : ['noacl']),
     ...(o.noRecovery ? ['norecovery'] : []),
+    ...(o.noStage === true ? ['nostage'] : []),
     `orphan_scan_delay_ms=${o.orphanScanDelayMs}`,
     ...(o.peerNetworks.length === 0 ? [] : [`peer_networks=${networksString(o.peerNetworks)}`]),
     ...(o.quorumSlotNr === null ? [] : [`quorum_slot_nr=${o.quorumSlotNr}`]),

@@ -79,7 +79,8 @@ t.test('doctor', async (t) => {
     ARCHIVE_CHECKS.map(() => ''), 'silent without an archive');
   t.strictSame(findings(mountWith(sampleReport())), [], 'healthy');
   const cases: [MountFacts, RegExp][] = [
-    [mountWith(null, { hasArchive: true }), /^warning archive agent: no archive agent/],
+    [mountWith(null, { stateDir: { isDirectory: true, uid: 0, mode: 0o2700 } }),
+      /^warning archive agent: no archive agent/],
     [mountWith(sampleReport({ running: false })), /^warning archive agent: no archive agent/],
     [mountWith(sampleReport({ stages: false })), /^note archive agent: .*ENODATA/],
     [mountWith(sampleReport({ tasks: [{ name: 'sweep', successAgeSec: null, overdue: true }] })),

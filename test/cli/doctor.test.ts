@@ -12,6 +12,7 @@ import { findingLines } from '../../host/admin/doctor/lines.js';
 import { problemLines } from '../../host/admin/doctor/facts.js';
 import type { Facts, Level, MountFacts, VolumeFacts } from '../../host/admin/doctor/finding.js';
 import { redactor } from '../../host/admin/doctor/redact.js';
+import { probeModuleMounts } from '../../host/admin/doctor/state_probe.js';
 import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import type { DeviceProbe } from '../../host/env/device/probe.js';
@@ -32,6 +33,7 @@ const HOST: Readonly<Record<string, string>> = {
   '/sbin/mount.scoutfs': '#!/bin/sh\nnode=\'/bin/sh\' program=\'/bin/sh\'\n',
   '/sbin/umount.fuse.scoutfs': '#!/bin/sh\nnode=\'/bin/sh\' program=\'/bin/sh\'\n',
   '/etc/fstab': 'UUID=1 / ext4 defaults 0 1\n',
+  '/etc/updatedb.conf': '',
   '/proc/meminfo': 'MemTotal: 8000000 kB\nMemAvailable: 4000000 kB\n',
   '/proc/7/cmdline': 'node\0/bin/sh\0{}\0', '/proc/7/net/tcp': 'head\n',
   '/proc/8/cmdline': 'node\0/usr/lib/scoutfs-fenced.js\0',
@@ -207,6 +209,39 @@ t.test('findings for simulated host and cluster problems', async (t) => {
     const found = bad.find((f) => f.check === check && pattern.test(`${f.subject}: ${f.text}`));
     t.equal(found?.level, what === '' ? undefined : level, `${what}: ${JSON.stringify(bad)}`);
   }
+});
+
+t.test('updatedb', async (t) => {
+  const dir = t.testdir();
+  for (const [config, walks] of [
+    ['PRUNEFS="NFS fuse.sshfs"', true], ['PRUNEFS="fuse.scoutfs"', true],
+    ['# PRUNEPATHS="/mnt"', true], ['PRUNEPATHS="/mn /mnt/a/b"', true],
+    ['PRUNEFS = "nfs FUSEBLK.scoutfs"', false], ['PRUNEPATHS="/tmp /mnt"', false],
+    ['PRUNENAMES=".git a"', false],
+  ] as const) {
+    const facts = factsOf(dir, { host: { '/etc/updatedb.conf': `${config}\n`,
+      '/proc/self/mountinfo': '2 1 7:0 / /mnt/a rw - fuseblk.scoutfs /dev/d rw\n' } });
+    t.equal(examine(facts).some((f) => f.check === 'updatedb'), walks, config);
+  }
+});
+
+t.test("the archive's state on a mount of the kernel module", async (t) => {
+  const dir = t.testdir({ mnt: { '.scoutfs-archive': {} }, plain: {} });
+  fs.chmodSync(join(dir, 'mnt/.scoutfs-archive'), 0o770);
+  const facts = factsOf(dir, { host: { '/proc/self/mountinfo': ['mnt', 'plain']
+    .map((name) => `2 1 8:16 / ${dir}/${name} rw - scoutfs /dev/d rw\n`).join('') } });
+
+  const found = examine({ ...facts, moduleMounts: await probeModuleMounts(facts.system) })
+    .filter((f) => f.check === 'archive state');
+  t.strictSame(found.map((f) => [f.level, f.subject]), [['trouble', `${dir}/mnt`]]);
+  t.match(found[0], { text: /mode 0770/, advice: /chmod 700 .*mnt\/\.scoutfs-archive/ });
+});
+
+t.test('a mount with nostage needs no agent', async (t) => {
+  const facts = factsOf(t.testdir(), { control: { options: 'acl,nostage,syncfs\n' } });
+  const stateDir = { isDirectory: true, uid: 0, mode: 0o700 };
+  const found = examine({ ...facts, mounts: facts.mounts.map((m) => ({ ...m, stateDir })) });
+  t.strictSame(found.filter((f) => f.check.startsWith('archive')).map((f) => f.level), ['note']);
 });
 
 t.test('human-readable output', async (t) => {

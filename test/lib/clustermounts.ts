@@ -293,7 +293,7 @@ export class ClusterMounts {
     const dataDefault = (DATA_BASE_GIB + DATA_NODE_GIB * this.nodes.length) * GIB;
     const { metaBytes = metaDefault, dataBytes = dataDefault } = this.shape;
     for (const [path, bytes] of [[this.meta, metaBytes], [this.data, dataBytes]] as const) {
-      fs.closeSync(fs.openSync(path, 'w'));
+      fs.closeSync(fs.openSync(path, 'w', 0o600));
       fs.truncateSync(path, bytes);
     }
     const slots: string[] = [];

@@ -35,7 +35,7 @@ cp -a /dev/{null,zero,random,urandom,fuse} dev
 ln -s /proc/self/fd dev/fd
 ln -s fd/0 dev/stdin; ln -s fd/1 dev/stdout; ln -s fd/2 dev/stderr
 for d in meta data newmeta newdata; do
-  truncate -s 64G "scratch/$d"; ln -s "/scratch/$d" "dev/$d"
+  truncate -s 64G "scratch/$d"; chmod 600 "scratch/$d"; ln -s "/scratch/$d" "dev/$d"
 done
 ln -s "$node" .bin/node
 printf '#!/bin/sh\\nexec node "%s" "$@"\\n' "$program" > .bin/scoutfs; chmod +x .bin/scoutfs

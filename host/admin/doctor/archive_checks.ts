@@ -1,13 +1,15 @@
 /**
- * Checks of the archive manager. They use only the agents' reports in the control trees, so a hung
- * target cannot block them. A volume without an archive gets no finding.
+ * Checks of the archive manager. They use only the agents' reports and the state directory, so a
+ * hung target cannot block them. A volume without an archive gets no finding.
  */
+import { showsNoStage } from '../../mount/options.js';
 import type { AgentReport, TargetReport } from '../../observe/archive/agent_report.js';
 import { precisionText, recoveryText, reportIn } from '../../observe/archive/agent_report.js';
 import { PASS_REMEDIES, progressText, tooSlowText } from '../../observe/archive/passes.js';
+import { STATE_DIR, stateDirFault } from '../../observe/archive/state_dir.js';
 import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import { ageText, bytesText, counted } from '../../util/text.js';
-import type { Check, Facts, Finding, MountFacts } from './finding.js';
+import type { Check, Facts, Finding, MountFacts, StateDirFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';
 
 /** A copy is overdue this long after the policy's `after`. The alert rules use the same values. */
@@ -40,10 +42,24 @@ function oneAgentPerVolume(f: Facts): Agent[] {
   return [...new Map(oldestFirst.map((agent) => [agent.fsid, agent])).values()];
 }
 
-function agentFindings({ mount, files, hasArchive }: MountFacts): Finding[] {
+function stateFindings(dir: string, stateDir: StateDirFacts = null): Finding[] {
+  if (stateDir === null) return [];
+  if (stateDir === 'lost') {
+    return [problem(dir, `${STATE_DIR} is missing, so no archive agent can start`,
+      "move it back if it was renamed; otherwise run 'scoutfs archive adopt POLICY'")];
+  }
+
+  const fault = stateDirFault(stateDir, `${dir}/${STATE_DIR}`);
+  return fault === null ? []
+    : [problem(dir, `${fault.cause}, so no archive agent can start`, fault.remedy)];
+}
+
+function agentFindings({ mount, files, stateDir = null }: MountFacts): Finding[] {
   const [dir, report] = [mount.mountPoint, reportIn(files)];
-  if (report === null && hasArchive !== true) return [];
+  if (report === null && stateDir === null) return [];
+  const noStage = note(dir, 'staging is off: opening a released file fails with ENODATA');
   if (report?.running !== true) {
+    if (showsNoStage(files?.get('options'))) return [noStage];
     return [warning(dir, 'no archive agent is running: reads of released files on this mount ' +
       'block, and quota usage needs an agent on some mount',
       "start 'scoutfs archive run', or enable the unit scoutfs-archive@.service")];
@@ -58,8 +74,7 @@ function agentFindings({ mount, files, hasArchive }: MountFacts): Finding[] {
       .map((pass) => warning(dir, tooSlowText(pass), PASS_REMEDIES[pass.name])),
     ...ageSec < STALE_SEC ? [] : [warning(dir,
       `the agent has not read the archive's status for ${ageText(ageSec * 1000)}`, 'see its log')],
-    ...report.stages ? []
-      : [note(dir, 'the agent runs with --no-stage: reads of released files fail with ENODATA')],
+    ...report.stages ? [] : [noStage],
   ];
 }
 
@@ -167,6 +182,10 @@ function unrecoverableText(all: readonly Agent[]): string {
 }
 
 export const ARCHIVE_CHECKS: readonly Check[] = [
+  { name: 'archive state', okText: () => '', find: (f) => [
+    ...f.mounts.flatMap((m) => stateFindings(m.mount.mountPoint, m.stateDir)),
+    ...(f.moduleMounts ?? []).flatMap((m) => stateFindings(m.dir, m.stateDir)),
+  ] },
   { name: 'archive agent', find: (f) => f.mounts.flatMap(agentFindings),
     okText: (f) => agents(f).length === 0 ? ''
       : `running on ${counted(agents(f).length, 'mount')}${runningText(agents(f))}` },

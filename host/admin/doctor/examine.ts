@@ -11,12 +11,14 @@ import { DUMP_CHECK } from './dump_check.js';
 import { FILE_LOCK_CHECK } from './file_lock_checks.js';
 import type { Facts, Finding } from './finding.js';
 import { HOST_CHECKS } from './host_checks.js';
+import { PERMISSIONS_CHECK } from './readable_files.js';
 import { SYNC_LOG_CHECK } from './sync_log_check.js';
+import { UPDATEDB_CHECK } from './updatedb_check.js';
 import { VOLUME_CHECKS } from './volume_checks.js';
 
 const CHECKS = [
   ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
-  SYNC_LOG_CHECK, HOLD_CHECK, DUMP_CHECK, ...ARCHIVE_CHECKS,
+  SYNC_LOG_CHECK, HOLD_CHECK, DUMP_CHECK, PERMISSIONS_CHECK, UPDATEDB_CHECK, ...ARCHIVE_CHECKS,
 ];
 
 export interface CheckedFinding extends Finding {

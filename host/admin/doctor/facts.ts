@@ -7,7 +7,6 @@
  *
  * A timeout is recorded as a fact. Data that this user may not read stays empty.
  */
-import { STATE_DIR } from '../../archiver.js';
 import { REPORT_FILE } from '../../observe/archive/agent_report.js';
 import { probeDevice, ProbedDevice } from '../../env/device/probe.js';
 import type { DeviceProbe } from '../../env/device/probe.js';
@@ -29,11 +28,12 @@ import { checkIsMeta, readOfflineSuper, readSupers } from '../../disk/super.js';
 import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.js';
 import { CORRUPTION_FILE, isSmallBlock, parseCorruptions } from '../../observe/corruption_log.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { parsePending } from '../../observe/pending.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import { FILE_LOCK_FILES } from '../file_lock_view.js';
 import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
+import { findReadableFiles } from './readable_files.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
+import { probeModuleMounts, probeStateDir } from './state_probe.js';
 import { isStopped, pidPath } from '../../env/os/proc.js';
 
 const DEVICE_TIMEOUT_MS = 5000;
@@ -50,7 +50,7 @@ const FATAL = 'FATAL ERROR';
 /** Files read from every control tree. */
 const MOUNT_FILES = [
   ...CLUSTER_FILES, 'fence/*/*', 'debug/volume', 'debug/sync', 'log_level', 'cluster_key',
-  'mount_options/quorum_heartbeat_timeout_ms', 'debug/trigger/*', 'debug/holds',
+  'mount_options/quorum_heartbeat_timeout_ms', 'debug/trigger/*', 'debug/holds', 'options',
   'counters/net_recv_invalid_message', 'counters/quorum_recv_invalid', 'counters/corrupt_*',
   'counters/quorum_read_invalid_block', CORRUPTION_FILE,
   'counters/srch_compact_error', 'counters/quorum_fence_error', REPORT_FILE, ...FILE_LOCK_FILES,
@@ -108,28 +108,13 @@ export function isDevicePath(path: string): boolean {
   return path.startsWith('/dev/') && !path.startsWith('/dev/shm/');
 }
 
-/**
- * This lookup is doctor's only access to a mounted volume. A child process does it, and only if the
- * mount responds and is not waiting for anything but offline data.
- */
-async function hasArchive(mount: MountInfo, files: MountFacts['files']): Promise<boolean> {
-  if (files?.get(REPORT_FILE) !== '' || mount.connection === null) return false;
-  const waits = parsePending(files.get('debug/pending') ?? '');
-  if (waits.some(({ kind, secs }) => !['offline', 'space'].includes(kind) && secs >= 1)) {
-    return false;
-  }
-  const out = await runBounded('stat -c "%u %a" "$1"', [`${mount.mountPoint}/${STATE_DIR}`],
-    CONTROL_TIMEOUT_MS);
-  return out?.toString() === '0 700\n';
-}
-
 async function probeMount(system: SystemFiles, mount: MountInfo): Promise<MountFacts> {
   // A stopped process cannot respond, so do not wait for it.
   const stopped = isStopped(mount.pid);
   const files = stopped ? null
     : await readControl(controlDirOf(mount.ident), MOUNT_FILES, TREE_TIMEOUT_MS);
   const log = system.link(pidPath(mount.pid, `fd/${STDERR}`));
-  return { mount, files, stopped, hasArchive: await hasArchive(mount, files),
+  return { mount, files, stopped, stateDir: await probeStateDir(mount, files),
     logPath: log.startsWith('/') && !isDevicePath(log) ? log : null };
 }
 
@@ -254,9 +239,11 @@ export async function gather(env: Env, target: Target, withPaths = false): Promi
       : `${dirPath}: is a directory; specify one mount point, or the devices of a volume`);
   }
   await Promise.all(volumes.map((v) => probeMetadata(v, withPaths)));
-  return {
+  const facts: Facts = {
     nowSec, isRoot: process.getuid?.() === 0, system, mounts, volumes,
     dead: await deadMounts(target, all),
     clusters: clustersOf(mounts), logs: await readLogs(mounts, isHost, nowSec),
+    moduleMounts: isHost ? await probeModuleMounts(system) : [],
   };
+  return { ...facts, readableFiles: await findReadableFiles(facts, isHost) };
 }

@@ -7,6 +7,7 @@
 import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
+import type { StateDirStat } from '../../observe/archive/state_dir.js';
 import type { MountReply, Cluster } from '../cluster_view.js';
 import type { ScrubResult } from '../scrub.js';
 
@@ -45,8 +46,22 @@ export interface LogFacts {
 export interface MountFacts extends MountReply {
   /** Null if the log cannot be located. */
   logPath: string | null;
-  /** The volume has an archive. Probed only while no agent has reported. */
-  hasArchive?: boolean;
+  stateDir?: StateDirFacts;
+}
+
+/** `lost`: absent although the volume has an archive. null: there is no archive, or no answer. */
+export type StateDirFacts = StateDirStat | 'lost' | null;
+
+/** A mount of upstream's kernel module. */
+export interface ModuleMount {
+  dir: string;
+  stateDir: StateDirFacts;
+}
+
+/** A file that every local user can read. */
+export interface ReadableFile {
+  path: string;
+  kind: 'device' | 'log';
 }
 
 /** Both devices of a volume that is mounted here or was given on the command line. */
@@ -78,6 +93,9 @@ export interface Facts {
   clusters: readonly Cluster[];
   volumes: readonly VolumeFacts[];
   logs: readonly LogFacts[];
+  /** Only when the whole host is checked. */
+  moduleMounts?: readonly ModuleMount[];
+  readableFiles?: readonly ReadableFile[];
 }
 
 export interface Check {

@@ -7,7 +7,7 @@
  */
 import { ArchiveFile } from '../../api/file.js';
 import { createTemporaryFile } from '../../api/open.js';
-import { O_PATH } from '../../env/arch.js';
+import { OPEN_OFFLINE, O_PATH } from '../../env/arch.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { realSyscalls } from '../../env/os/syscalls.js';
 import {
@@ -23,7 +23,7 @@ import type { TreeDirectory, TreeFile, TreeFileSystem } from './tree.js';
 import { UNFINISHED_MODE, temporaryName } from './tree.js';
 
 const {
-  O_CREAT, O_DIRECTORY, O_EXCL, O_NOATIME, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR, S_IFMT,
+  O_CREAT, O_DIRECTORY, O_EXCL, O_NOATIME, O_NOFOLLOW, O_RDONLY, O_RDWR, S_IFMT,
 } = constants;
 
 /** Resolves to null if the promise fails with one of these errnos. */
@@ -70,7 +70,7 @@ class RealFile extends ArchiveFile implements TreeFile {
   }
 
   async reopen(): Promise<TreeFile> {
-    const [path, flags] = [pathOfFd(this.fd), O_RDONLY | O_NONBLOCK];
+    const [path, flags] = [pathOfFd(this.fd), O_RDONLY | OPEN_OFFLINE];
     // With O_NOATIME the agents do not take the file for used. Only its owner and root may set it.
     const fd = await unless(open(path, flags | O_NOATIME), 'EPERM') ?? await open(path, flags);
     return new RealFile(realSyscalls, fd, '');

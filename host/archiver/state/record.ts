@@ -17,13 +17,12 @@
  *   - a container holds at most one segment of a file
  */
 import {
-  ARC, ARC_SEARCHABLE, countOf, decodeJson, listOf, malformed, sha256Of, textOf, u64Of,
+  ARC, ARC_SEARCHABLE, TOTALS_ID, countOf, decodeJson, listOf, malformed, sha256Of, textOf, u64Of,
 } from '../../observe/archive/stored.js';
 import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
 import { isQuotaXattr } from './charge_names.js';
 
-/** First number of the totals that references add up to: "arc" in ASCII. */
-export const TOTALS_ID = 6386275n;
+export { TOTALS_ID };
 /** Earlier records that a file keeps while its latest one lacks a copy. */
 const EARLIER_MAX = 3;
 /** Why the last copy or stage failed: {"step","reason","at"}. */

@@ -17,6 +17,7 @@
  */
 import type { Clock } from '../../env/clock.js';
 import { AGENTS_FILE } from '../../observe/archive/space_protocol.js';
+import { stateDirFault } from '../../observe/archive/state_dir.js';
 import type { Fields } from '../../observe/archive/stored.js';
 import { ARC, countOf, encodeJson, fieldsOf, textOf } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../../observe/errors.js';
@@ -71,10 +72,9 @@ async function checkDirectory(volume: Volume): Promise<void> {
   await using dir = await volume.openPath(STATE_DIR);
   if (dir === null) throw notInitialized();
   const { type, uid, mode } = dir.posix;
-  if (type !== 'directory' || uid !== 0 || (mode & 0o777) !== 0o700) {
-    throw errnoError('EPERM', `${STATE_DIR} must be a directory with owner root and mode 0700: `
-      + 'check who created or changed it, then correct or remove it');
-  }
+  const fault = stateDirFault({ isDirectory: type === 'directory', uid, mode }, STATE_DIR);
+  if (fault === null) return;
+  throw errnoError('EPERM', `${fault.cause}: ${fault.remedy} in the volume's root directory`);
 }
 
 /** Creates whatever is missing in the directory. */

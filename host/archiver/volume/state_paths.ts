@@ -1,8 +1,9 @@
 /**
  * Where the manager's state is in the volume. `state/state.ts` describes the files.
  */
+import { STATE_DIR } from '../../observe/archive/state_dir.js';
 
-export const STATE_DIR = '.scoutfs-archive';
+export { STATE_DIR };
 export const STATE_FILE = `${STATE_DIR}/state`;
 export const PLACES_FILE = `${STATE_DIR}/places`;
 export const QUARANTINE_NAME = 'quarantine';

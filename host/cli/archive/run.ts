@@ -14,6 +14,7 @@ import { listenAsAgent } from '../../env/os/agent_socket.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
 import { availableMemoryBytes, startHistoryWorker } from '../../env/os/history_worker.js';
 import { relayLogOnFuse } from '../../env/os/log_relay.js';
+import { showsNoStage } from '../../mount/options.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
@@ -55,7 +56,7 @@ export const runCommand = archiveCommand({
   options: [
     { long: 'once', description: 'Do all work that is due and exit; status 1 if some is left' },
     { long: 'no-stage',
-      description: 'Fail reads of released files on this mount with ENODATA, as for backups' },
+      description: 'Fail opens of released files on this mount with ENODATA, as for backups' },
   ],
   // The log's thread would write into the progress line.
   logsTo: (args) => (args.flag('once') && process.stderr.isTTY ? [] : ['err']),
@@ -71,7 +72,8 @@ export const runCommand = archiveCommand({
       stop.stop();
     };
     for (const signal of SIGNALS) process.on(signal, end);
-    const noStage = args.flag('no-stage');
+    const noStage = args.flag('no-stage') ||
+      showsNoStage(await volume.root.readControlFile(volume.ident, 'options'));
     const [effects, stats] = [effectsOf(volume, io, log), new Stats()];
     const monitor =
       new Monitor(effects, stats, !noStage, (text) => volume.writeControlFile(REPORT_FILE, text),

@@ -71,7 +71,7 @@ Promise<SlotConfig[]> {
   const dataBytes = args.flag('archive') ? ARCHIVE_DATA_BYTES
     : DATA_BYTES + more * DATA_BYTES_PER_NODE;
   for (const [path, bytes] of [[metaPath, metaBytes], [dataPath, dataBytes]] as const) {
-    fs.closeSync(fs.openSync(path, 'w'));
+    fs.closeSync(fs.openSync(path, 'w', 0o600));
     fs.truncateSync(path, bytes);
   }
   const meta = await openDevice(metaPath);

@@ -63,7 +63,7 @@ export class FinalRefusal extends ScoutfsError {}
 export async function startDaemon(clock: Clock, cfg: DaemonConfig,
   print?: (line: string) => void): Promise<StartedMount> {
   const main = fileURLToPath(programUrl('cli/daemon_main.js'));
-  const log = cfg.logPath === null ? 'inherit' : fs.openSync(cfg.logPath, 'a');
+  const log = cfg.logPath === null ? 'inherit' : fs.openSync(cfg.logPath, 'a', 0o600);
   const child = spawn(process.execPath, [main, JSON.stringify(cfg)], {
     detached: true,
     cwd: '/',

@@ -6,7 +6,7 @@
  * mount(8) passes the options from the mount table and fstab, so FUSE's options are accepted here.
  * Volume options can be changed only in the control tree. They are ignored here, as other file
  * systems ignore options that they cannot change. So is the atime mode. An ignored `cluster_key`
- * causes a warning, because the user would otherwise assume that the traffic is protected.
+ * or `nostage` causes a warning, because the user would otherwise rely on its protection.
  */
 import type { Clock } from '../../env/clock.js';
 import { onlyReads } from '../../env/device/writers.js';
@@ -16,7 +16,9 @@ import { mountOn } from '../../env/os/mount_table.js';
 import { listed, usersOf } from '../../env/os/mount_users.js';
 import { controlDirOf, mountAt } from '../../env/os/rundir.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { mountFlags, parseOptions, splitElement, splitOptions } from '../../mount/options.js';
+import {
+  mountFlags, parseOptions, showsNoStage, splitElement, splitOptions,
+} from '../../mount/options.js';
 import { commitAll } from './unmounting.js';
 
 /** Options that the kernel lists for every FUSE mount, or on SELinux hosts. */
@@ -57,6 +59,12 @@ export async function remount(clock: Clock, source: string, path: string, option
   }
   const warnings = !wanted.readOnly || await commitAll(dir, null, clock) ? []
     : [`${path} is read-only, but not everything could be committed: see the daemon's log`];
+  if (wanted.noStage === true) {
+    const shown = await readControl(controlDirOf(m.ident), ['options']);
+    if (shown !== null && !showsNoStage(shown.get('options'))) {
+      warnings.push(`${path} still stages released files: unmount it, then mount with nostage`);
+    }
+  }
   if (wanted.clusterKeyPath === null) return warnings;
   const files = await readControl(controlDirOf(m.ident), ['cluster_key']);
   return files === null || files.get('cluster_key')?.startsWith('key ') === true ? warnings

@@ -24,7 +24,7 @@ export function makeDefaultLog(): string {
   let failure: unknown;
   for (const path of defaultLogPaths()) {
     try {
-      fs.closeSync(fs.openSync(path, 'a'));
+      fs.closeSync(fs.openSync(path, 'a', 0o600));
       return path;
     } catch (e) {
       failure = e;

@@ -97,7 +97,7 @@ export function isMountedReadOnly(device: string): boolean | null {
   return mountTable().find((e) => deviceOf(e.minor).join(':') === device)?.isReadOnly ?? null;
 }
 
-function isBelow(path: string, dir: string): boolean {
+export function isBelow(path: string, dir: string): boolean {
   return path === dir || dir === '/' || path.startsWith(`${dir}/`);
 }
 

@@ -86,9 +86,9 @@ function isOurs(pid: number): boolean {
 }
 
 /** Processes that use a connection, or write to it, in whatever mount namespace. */
-export function usersOf(connection: Connection, writing = false): MountUser[] {
+export function usersOf(connection: Connection, writing = false, pids = processes()): MountUser[] {
   const [{ minor }, tables] = [connection, new Tables()];
-  const users = processes().filter((pid) => !isOurs(pid)).flatMap((pid) => {
+  const users = pids.filter((pid) => !isOurs(pid)).flatMap((pid) => {
     const { table } = tables.of(pid);
     const use = table.some((e) => e.minor === minor) ? useOf(pid, minor, table, writing) : null;
     return use === null ? [] : [{ pid, text: `${processName(pid)} ${use}` }];

@@ -8,13 +8,23 @@
  */
 import { constants } from 'node:fs';
 import { HOST_ARCH } from '../arch.js';
-import { pidPath, readSafe } from './proc.js';
+import { isAgent } from './archive_agents.js';
+import { pidPath, processOfThread, readSafe } from './proc.js';
 
 /**
  * `running`: the thread has not gone to sleep yet. `unknown`: a kernel thread, a 32-bit program,
  * openat2(2), or a thread that cannot be inspected.
  */
 export type OpenCall = 'keeps' | 'truncates' | 'byHandle' | 'running' | 'unknown';
+
+/**
+ * Whether the thread belongs to upstream's utility or to an archive agent of any release. A process
+ * can choose its name, so this must grant no access.
+ */
+export function isScoutfsTool(tid: number, uid: number): boolean {
+  const caller = processOfThread(tid, uid);
+  return caller !== null && (caller.command === 'scoutfs' || isAgent(caller.pid));
+}
 
 export function openCallOf(tid: number): OpenCall {
   const [nr = '', ...args] = readSafe(pidPath(tid, 'syscall')).trim().split(' ');

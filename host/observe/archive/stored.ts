@@ -12,6 +12,8 @@ import { ScoutfsError } from '../errors.js';
 export const ARC = 'scoutfs.hide.arc.';
 /** Prefix of those that can be searched for. */
 export const ARC_SEARCHABLE = 'scoutfs.hide.srch.arc.';
+/** First number of the totals that references add up to: "arc" in ASCII. */
+export const TOTALS_ID = 6386275n;
 
 export type Fields = Readonly<Record<string, unknown>>;
 

@@ -19,6 +19,11 @@ export class AgentFile implements ControlFile {
     return this.last !== null;
   }
 
+  /** It outlasts the agent, so that no file is opened for a read that its successor will fail. */
+  get refusesStaging(): boolean {
+    return this.last?.report.stages === false;
+  }
+
   /** null if no agent has run on this mount */
   get report(): AgentReport | null {
     if (this.last === null) return null;

@@ -364,7 +364,7 @@ export async function withNewImages<T>(images: readonly (readonly [path: string,
   try {
     for (const [path, bytes] of images) {
       try {
-        fs.closeSync(fs.openSync(path, 'wx'));
+        fs.closeSync(fs.openSync(path, 'wx', 0o600));
         made.push(path);
         fs.truncateSync(path, bytes);
       } catch (e) {

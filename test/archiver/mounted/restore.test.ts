@@ -67,7 +67,7 @@ t.test('restore', { skip }, async (t) => {
   corruptContainers(rig, 'far');
   t.match(rig.archive('restore', note, '--overwrite'), { status: 1, err: /no readable copy/ });
   t.equal(read(note), 'first', 'bad copies replace nothing');
-  t.strictSame(fs.readdirSync(rig.mnt).sort(), ['.scoutfs-archive', 'note', 'note.old', 'top']);
+  t.strictSame(fs.readdirSync(rig.mnt).sort(), ['note', 'note.old', 'top']);
 });
 
 t.test('many paths, older versions, and a target that is down', { skip }, async (t) => {

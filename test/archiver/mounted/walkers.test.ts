@@ -1,0 +1,193 @@
+/**
+ * Programs that walk a whole mount: they leave the manager's state alone, and get no zeros for
+ * released files where staging is off.
+ */
+import { execFile } from 'node:child_process';
+import { once } from 'node:events';
+import * as fs from 'node:fs';
+import { promisify } from 'node:util';
+import t from 'tap';
+import type { Test } from 'tap';
+import type { CheckedFinding } from '../../../host/admin/doctor/examine.js';
+import { openFile } from '../../../host/api/open.js';
+import { O_PATH } from '../../../host/env/arch.js';
+import { realSyscalls } from '../../../host/env/os/syscalls.js';
+import { openFilesystem } from '../../../host/index.js';
+import { commit, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
+import { until } from '../../lib/until.js';
+import { SafetyRig, TIMEOUT_MS, numbers } from '../safety_rig.js';
+
+t.setTimeout(TIMEOUT_MS);
+const HOW = { skip: skipWithoutFuse() || skipWithout('rsync'), timeout: TIMEOUT_MS };
+const STATE = '.scoutfs-archive';
+const TEXT = numbers(30_000);
+const NO_DATA = { code: 'ENODATA' };
+const WALKERS = [
+  'chmod -R g+rwXs .',
+  'chown -R 1234:5678 .',
+  'setfacl -R -m u:42:rwX,d:u:42:rwX .',
+  'rsync -a --delete ../old/ ./',
+  'find . -mindepth 1 -delete',
+  `cp -a . ../copy; test ! -e ../copy/${STATE}; chmod -R a+rX ../copy; cp -a ../copy/. .`,
+];
+
+const cat = async (path: string) => (await promisify(execFile)('cat', [path])).stdout;
+const control = (rig: SafetyRig, name: string) => fs.readFileSync(`${rig.control}/${name}`, 'utf8');
+
+function findings(rig: SafetyRig, check: string): CheckedFinding[] {
+  const { out } = rig.scoutfs('doctor', '--json', rig.mnt);
+  return (JSON.parse(out) as { findings: CheckedFinding[] }).findings
+    .filter((finding) => finding.check === check);
+}
+
+/** Through the library, which saves starting a command. */
+async function release(path: string, range: { offset?: number; length?: number } = {}) {
+  await using file = await openFile(path, 'manage');
+  const { dataVersion } = await file.stat();
+  await file.release({ dataVersion, ...range });
+}
+
+async function checkNewAgent(t: Test, rig: SafetyRig, name: string): Promise<void> {
+  const path = rig.file(name);
+  const text = `contents of ${name}\n`;
+  fs.writeFileSync(path, text);
+  commit(rig.mnt);
+
+  await rig.withAgent(async () => {
+    await until(() => rig.containersWith('near', text).length > 0, 'the agent copies');
+    await until(() => rig.archive('release', path).status === 0, 'the release');
+    t.equal(await cat(path), text, 'the agent stages');
+
+    fs.rmSync(path);
+    rig.mustArchive('restore', path);
+    t.equal(await cat(path), text, 'the file is restored');
+  });
+}
+
+function checkBackups(t: Test, rig: SafetyRig): void {
+  for (const program of ['rsync -aP', 'rsync -a --inplace', 'rsync -aP --open-noatime', 'cp -a']) {
+    t.equal(rig.sh(`rm -rf ../backup; mkdir ../backup; echo good >../backup/released
+      ${program} work/. ../backup >/dev/null 2>&1 || echo failed
+      ls ../backup; cat ../backup/released`), 'failed\nonline\nreleased\ngood\n', program);
+  }
+  for (const options of ['', '--atime-preserve=system', '-h --atime-preserve=system']) {
+    t.equal(rig.sh(`tar -c --ignore-failed-read ${options} work 2>/dev/null | tar -t`),
+      'work/\nwork/online\n', `tar ${options}`);
+  }
+}
+
+t.test('programs that walk the tree', HOW, async (t) => {
+  const rig = await SafetyRig.mounted(t);
+  t.equal(control(rig, 'debug/archived'), '0\n');
+  rig.sh('mkdir ../old; echo old >../old/file; chown 7:8 .; chmod g+s .; setfacl -dm u:9:rwx .');
+  rig.mustArchive('init', rig.policyOf(['near']));
+  const released = rig.file('work/released');
+
+  await t.test('only the root omits the state directory', async (t) => {
+    t.strictSame(fs.readdirSync(rig.mnt), []);
+    rig.sh(`mkdir -p sub/${STATE} ${STATE}.old`);
+    t.equal(rig.sh('find .'), `.\n./sub\n./sub/${STATE}\n./${STATE}.old\n`);
+  });
+
+  for (const [i, walker] of WALKERS.entries()) {
+    await t.test(walker, HOW, async (t) => {
+      const state = () => rig.sh(`find ${STATE} -printf '%p %i %U %G %m %C@\\n'`);
+      const before = state();
+      rig.sh(walker);
+      t.equal(state(), before);
+      await checkNewAgent(t, rig, `file${i}`);
+    });
+  }
+
+  await t.test('doctor reports damage to the state, and its remedy works', HOW, async (t) => {
+    rig.sh(`chmod -R g+rwX ${STATE}; chown -R 1234 ${STATE}`);
+    t.match(rig.archive('status').err, /uid 1234 and mode 0770.*chmod 700/);
+    const [finding] = findings(rig, 'archive state');
+    t.equal(finding?.level, 'trouble');
+    rig.sh(finding?.advice.replace(/.* then run /, '') ?? '');
+
+    fs.mkdirSync(rig.file('work'));
+    for (const name of ['online', 'partial', 'released']) {
+      fs.writeFileSync(rig.file(`work/${name}`), TEXT);
+    }
+    t.equal(rig.archive('copy', rig.file('work')).status, 0);
+  });
+
+  await t.test('--no-stage', HOW, async (t) => {
+    await release(released);
+    await release(rig.file('work/partial'), { offset: 8192, length: 4096 });
+    const agent = rig.start('run', '--no-stage');
+    t.teardown(() => agent.kill('SIGKILL'));
+    await until(() => control(rig, 'archive_agent').includes('"stages":false'), 'its report');
+    checkBackups(t, rig);
+
+    rig.sh('chmod 755 ..; chmod 644 ../agent.log ../data.img; chmod 640 ../meta.img');
+    t.strictSame(findings(rig, 'permissions').map((finding) => finding.subject),
+      [rig.data, rig.path('agent.log')], 'doctor finds the files that everyone can read');
+    rig.sh('chmod 700 ..');
+    t.strictSame(findings(rig, 'permissions'), [], 'but not in a private directory');
+
+    agent.kill('SIGKILL');
+    await once(agent, 'exit');
+    const opening = fs.promises.open(released);
+    await until(() => control(rig, 'waiting_users') !== '', 'the open waits for the next agent');
+    await rig.withAgent(async () => {
+      await using file = await opening;
+      t.equal(await file.readFile('utf8'), TEXT);
+    });
+  });
+
+  await release(released);
+  const { ino: spareIno } = fs.statSync(rig.file(`${STATE}/spare`), { bigint: true });
+  rig.umount();
+  rig.mount('nostage');
+
+  await t.test('the uncached state can be opened by handle', async (t) => {
+    await using volume = await openFilesystem(rig.mnt);
+    await using spare = await volume.openFile(spareIno);
+    t.equal(fs.readlinkSync(`/proc/self/fd/${spare.fd}`), rig.file(`${STATE}/spare`));
+  });
+
+  await t.test('doctor reports lost state without an agent', HOW, async (t) => {
+    rig.sh(`mv ${STATE} moved`);
+    t.match(findings(rig, 'archive state'), [{ level: 'trouble', text: /is missing/ }]);
+    rig.sh(`mv moved ${STATE}`);
+  });
+
+  await t.test('nostage, without an agent', HOW, async (t) => {
+    checkBackups(t, rig);
+    t.throws(() => fs.openSync(released, 'r'), { ...NO_DATA, syscall: 'open' });
+    t.throws(() => { fs.appendFileSync(released, 'x'); }, NO_DATA);
+
+    await using early = await fs.promises.open(rig.file('work/online'));
+    await release(rig.file('work/online'));
+    await t.rejects(early.readFile(), NO_DATA, 'a file that is released after the open');
+    t.equal(rig.sh('echo new >work/online; cat work/online'), 'new\n', 'O_TRUNC');
+  });
+
+  await t.test('nostage leaves the ioctls usable', HOW, async (t) => {
+    for (const mode of ['r', 'scan', 'r+', 'manage'] as const) {
+      await using file = await openFile(released, mode);
+      t.equal((await file.stat()).onlineBlocks, 0n, mode);
+    }
+
+    await using volume = await openFilesystem(released);
+    const { ino } = fs.statSync(released, { bigint: true });
+    fs.closeSync(await realSyscalls.openInode(volume.fd, ino, fs.constants.O_RDONLY));
+    fs.closeSync(fs.openSync(released, O_PATH));
+    t.equal(rig.sh('ln -s /bin/sh ../scoutfs; ../scoutfs -c "echo opened <work/released"'),
+      'opened\n', "a stand-in for upstream's utility");
+    t.equal(rig.read('work/released'), TEXT, 'archive stage');
+  });
+
+  await t.test('the agent survives a mirror that contains old state', HOW, async (t) => {
+    await release(released);
+    rig.sh(`cp -a ${STATE} ../old; rm -r ../old/${STATE}/containers/*
+      rsync -aIX --delete --exclude=/work ../old/ ./`);
+    await rig.withAgent(async () => {
+      await until(() => control(rig, 'archive_agent').includes('"stages":false'),
+        'nostage implies --no-stage');
+    });
+    t.equal(rig.read('work/released'), TEXT);
+  });
+});
