@@ -255,6 +255,7 @@ t.test('an encrypted and compressed bucket', { skip }, async (t) => {
     const { status, err } = rig.archive('rebuild', rig.policy);
     t.match({ status, err }, { status: 1, err: node.file }, `without an identity: ${err.trim()}`);
     t.strictSame(fs.readdirSync(rig.mnt), []);
+    t.notOk(fs.existsSync(`${rig.mnt}/.scoutfs-archive`), 'no state was created');
     fs.copyFileSync(recovery.file, node.file);
     t.match(rig.mustArchive('rebuild', rig.policy), { problem_count: 0, lost_and_found: 0 });
     t.strictSame(await rig.withAgent(() => describeTree(rig.mnt, { ...ALL, data: true })), tree);

@@ -63,4 +63,5 @@ t.test(`${OLD_RELEASE} refuses both targets`, { skip: skip || skipWithoutCommit(
     }
     t.equal(objects(), before, 'the targets are unchanged');
     t.strictSame(fs.readdirSync(rig.mnt), []);
+    t.notOk(fs.existsSync(`${rig.mnt}/.scoutfs-archive`), 'no state was created');
   });

@@ -120,6 +120,7 @@ t.test('rebuild continues after kills, and refuses what would lose data', { skip
   fs.renameSync(far, join(rig.dir, 'saved'));
   t.match(rig.archive('rebuild', rig.policy), { status: 1, out: /part \d+ is missing or corrupt/ });
   t.strictSame(fs.readdirSync(rig.mnt), [], 'a refused rebuild leaves the volume empty');
+  t.notOk(fs.existsSync(`${rig.mnt}/.scoutfs-archive`), 'no state was created');
   fs.renameSync(join(rig.dir, 'saved'), far);
 
   for (const reached of ['docs/deep', 'many/10', 'many/3']) {

@@ -115,7 +115,8 @@ t.test("the manager's state survives a cleanup, and the targets can restore it",
     rig.sh('seq 100000 >file');
     rig.mustArchive('run', '--once');
     rig.mustArchive('release', file);
-    t.equal(rig.sh('find . -type f -empty -print -delete; find . -empty -delete'), '');
+    t.equal(rig.sh(`find . .scoutfs-archive -type f -empty -print -delete
+      find . .scoutfs-archive -empty -delete`), '');
 
     const removeLedgers = 'find .scoutfs-archive/containers -type f -delete';
     rig.sh(removeLedgers);

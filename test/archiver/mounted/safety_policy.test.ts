@@ -81,6 +81,7 @@ t.test('a folder, keys file or program on the same volume is refused', OPTIONS, 
       sh('umount -i bound', rig.dir);
     }
     t.strictSame(fs.readdirSync(rig.mnt, { recursive: true }), ['sub'], 'nothing was created');
+    t.notOk(fs.existsSync(`${rig.mnt}/.scoutfs-archive`), 'no state was created');
     rig.mustArchive('init', rig.policyOf(['near']));
     refused(`${second}/copies`, 'policy');
     refused(`${second}/copies`, 'policy', '--dry-run');
