@@ -26,11 +26,11 @@ done`;
 const EXPOSED = { device: 'the contents and names of private files',
   log: 'the names of private files' } as const;
 
-/** The logs of the agents of these mounts, or of the whole host. */
+/** The logs of the agents of these mounts. */
 function agentLogs({ mounts, system }: Facts, isHost: boolean): string[] {
   const pids = processes();
   const all = pids.filter(isAgent);
-  const agents = isHost ? all : mounts.flatMap(({ mount: { connection } }) =>
+  const agents = mounts.flatMap(({ mount: { connection } }) =>
     connection === null ? [] : usersOf(connection, false, all).map((user) => user.pid));
   const relays = pids.filter((pid) => agents.includes(ownerOfRelay(pid) ?? 0));
 
