@@ -44,6 +44,13 @@ export class DriveBusy extends TapeError {
   }
 }
 
+/** The changer refuses a command for now, for example while it cleans a drive. */
+export class ChangerBusy extends TapeError {
+  constructor(message: string) {
+    super('device', message);
+  }
+}
+
 /** The largest block that is written. */
 export const TAPE_BLOCK_BYTES = 256 * 1024;
 /** How long a drive may stay not ready. LTO-9 calibrates a new cartridge for up to 132 minutes. */

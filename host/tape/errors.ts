@@ -49,7 +49,7 @@ export class Stranded extends Failure {
   }
 }
 
-/** A drive did not become ready with a cartridge, which is back in its slot. */
+/** A cartridge did not reach a drive, or did not become ready there. It is in its slot. */
 export class Rejected extends Failure {
   constructor(message: string) {
     super('absent', message);

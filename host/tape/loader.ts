@@ -5,11 +5,12 @@
  *   - a move and the inventory that it relies on happen under the changer's lock
  *   - a cartridge leaves a drive only under that drive's lock, and never a drive of another pool
  *   - a device is open only under the lock of its serial number, whatever its `drive_index`
+ *   - a cartridge is recorded as rejected only if it has reached the drive
  *   - `load` can give up its share of the pool meanwhile, so callers read the state after it
  */
 import { join } from 'node:path';
 import type { DriveStatus, Inventory, Slot, TapeChanger, TapeDrive } from '../env/tape.js';
-import { DriveBusy, READY_TIMEOUT_MS, TapeError } from '../env/tape.js';
+import { ChangerBusy, DriveBusy, READY_TIMEOUT_MS, TapeError } from '../env/tape.js';
 import type { Access } from './access.js';
 import type { TapeContext } from './context.js';
 import type { DriveRecord } from './drives.js';
@@ -28,6 +29,9 @@ const LABELLED_READY_MS_MAX = 10 * 60_000;
 /** A killed process keeps the device until its last command has ended. */
 const BUSY_MS_MAX = 5 * 60_000;
 const CHANGER_WAIT_MS = 30 * 60_000;
+/** Cleaning a drive, or the scan after a door was closed, takes some minutes. */
+const CHANGER_BUSY_MS_MAX = 10 * 60_000;
+const CHANGER_RETRY_MS = 5000;
 const PROGRESS_INTERVAL_MS = 10_000;
 const REJECTIONS_KEPT = 100;
 const CHECK_NUMBER = 'check that drive and drive_index name the same drive';
@@ -41,6 +45,12 @@ TapeChanger | null {
 function usableSlots(ctx: TapeContext, slots: Slot[]): Slot[] {
   const exported = ctx.index.exported();
   return slots.filter((s) => !s.isMailSlot || !exported.has(s.barcode ?? ''));
+}
+
+/** After a move. Some changers do not report the barcode of a loaded cartridge. */
+function isInDrive({ drive, slots }: Inventory, name: string): boolean {
+  return drive !== null && (drive.barcode ?? name) === name &&
+    !slots.some((s) => s.barcode === name);
 }
 
 export function notInLibrary(ctx: TapeContext, name: string): Failure {
@@ -59,12 +69,29 @@ export function calibrationText({ index, cartridge }: DriveRecord): string {
     'calibrating a new cartridge takes about two hours at most';
 }
 
-/** Runs `action` on an inventory that no other process of the pool changes meanwhile. */
-export function withInventory<T>({ config, clock, locks }: TapeContext, changer: TapeChanger,
-  action: (inventory: Inventory) => T | Promise<T>): Promise<T> {
-  return withLock({ path: join(config.index, 'changer.lock'), resource: 'the changer',
-    purpose: 'move', clock, locks, waitMs: CHANGER_WAIT_MS },
-  async () => action(await inventoryOf(changer)));
+async function retryWhileBusy<T>({ clock }: TapeContext, limitMs: number,
+  attempt: () => Promise<T>): Promise<T> {
+  const endMs = clock.monotonicMs() + limitMs;
+  for (;;) {
+    try {
+      return await attempt();
+    } catch (e) {
+      if (!(e instanceof ChangerBusy) || clock.monotonicMs() >= endMs) throw e;
+    }
+    await clock.sleep(CHANGER_RETRY_MS);
+  }
+}
+
+/**
+ * Runs `action` on an inventory that no other process of the pool changes meanwhile. After
+ * ChangerBusy it runs again on a new inventory, and other drives can use the robot in between.
+ */
+export function withInventory<T>(ctx: TapeContext, changer: TapeChanger,
+  action: (inventory: Inventory) => T | Promise<T>, busyMsMax = CHANGER_BUSY_MS_MAX): Promise<T> {
+  const { config, clock, locks } = ctx;
+  return retryWhileBusy(ctx, busyMsMax, () => withLock({ path: join(config.index, 'changer.lock'),
+    resource: 'the changer', purpose: 'move', clock, locks, waitMs: CHANGER_WAIT_MS },
+  async () => action(await inventoryOf(ctx, changer))));
 }
 
 /**
@@ -92,14 +119,15 @@ export async function isAbsent(ctx: TapeContext, name: string): Promise<boolean 
 }
 
 /** A changer that does not respond is not a fault of the drive. */
-function inventoryOf(changer: TapeChanger): Promise<Inventory> {
-  return changer.inventory().catch((e: unknown) => {
+function inventoryOf(ctx: TapeContext, changer: TapeChanger): Promise<Inventory> {
+  return retryWhileBusy(ctx, CHANGER_BUSY_MS_MAX, () => changer.inventory()).catch((e: unknown) => {
     throw new Failure('down', unlessTapeError(e).message);
   });
 }
 
 /** Moves the cartridge of the changer's drive to a slot. @returns the error of the move */
-function putAway(ctx: TapeContext, changer: TapeChanger): Promise<TapeError | null> {
+function putAway(ctx: TapeContext, changer: TapeChanger, busyMsMax?: number):
+Promise<TapeError | null> {
   return withInventory(ctx, changer, ({ drive, slots }) => {
     if (drive === null) return null;
     const empty = slots.filter((s) => !s.isFull);
@@ -108,8 +136,8 @@ function putAway(ctx: TapeContext, changer: TapeChanger): Promise<TapeError | nu
     if (home === undefined) {
       throw new Failure('down', 'no empty slot for the cartridge in the drive; free a slot');
     }
-    return changer.unload(home.slot).then(() => null, unlessTapeError);
-  });
+    return changer.unload(home.slot).then(() => null);
+  }, busyMsMax).catch(unlessTapeError);
 }
 
 interface OpenDevice {
@@ -161,7 +189,7 @@ export async function retrieve(ctx: TapeContext, name: string, index: number): P
   const lock = ctx.locks.take(drivePath(ctx, index, 'lock'));
   if (lock === null) throw new CartridgeBusy(name);
   try {
-    const { drive } = await inventoryOf(changer);
+    const { drive } = await inventoryOf(ctx, changer);
     if (drive === null || (drive.barcode ?? name) !== name) return;
     const record = { ...readDrive(ctx, index), activity: 'idle', position: null } as const;
     publishDrive(ctx, { ...record, cartridge: name });
@@ -325,7 +353,7 @@ export abstract class Loader {
 
   /** @returns false if the inventory has to be read again */
   private async tryLoad(changer: TapeChanger, name: string): Promise<boolean> {
-    let inventory = await inventoryOf(changer);
+    let inventory = await inventoryOf(this.ctx, changer);
     // A cartridge in the robot's gripper is not listed.
     if (!barcodesOf(this.ctx, inventory).includes(name)) {
       inventory = await withInventory(this.ctx, changer, (settled) => settled);
@@ -361,14 +389,7 @@ export abstract class Loader {
     this.noteCartridge(name);
     await this.close();
     [this.needsRewind, this.position] = [true, null];
-    let cause = await withInventory(ctx, changer, ({ slots }) => {
-      const slot = usableSlots(ctx, slots).find((s) => s.barcode === name)?.slot;
-      if (slot !== undefined) {
-        return changer.load(slot).then(() => null, (e: unknown) => unlessTapeError(e).message);
-      }
-      this.noteCartridge(null);
-      throw notInLibrary(ctx, name);
-    });
+    let cause = await this.moveToDrive(changer, name);
     this.noteProgress();
     cause ??= await this.waitUntilReady(EMPTY_MS_MAX);
     await this.noteHealth(cause === null);
@@ -381,6 +402,37 @@ export abstract class Loader {
     this.publish({ rejected: [...this.record.rejected.filter((r) => r.cartridge !== name),
       { cartridge: name, message, sec: ctx.clock.now().sec }].slice(-REJECTIONS_KEPT) });
     throw new Rejected(message);
+  }
+
+  /**
+   * @returns the changer's error if the move has failed with the cartridge in the drive
+   * @throws if the cartridge has not reached the drive
+   */
+  private async moveToDrive(changer: TapeChanger, name: string): Promise<string | null> {
+    const { ctx } = this;
+    const error = await withInventory(ctx, changer, async (inventory) => {
+      this.noteProgress();
+      if (isInDrive(inventory, name)) return;
+      // A library starts its cleaning as soon as the drive is empty.
+      if (inventory.drive !== null) {
+        throw new ChangerBusy(`${this.path} holds another cartridge; check the library's panel`);
+      }
+
+      const slot = usableSlots(ctx, inventory.slots).find((s) => s.barcode === name)?.slot;
+      if (slot === undefined) {
+        this.noteCartridge(null);
+        throw notInLibrary(ctx, name);
+      }
+      await changer.load(slot);
+    }).then(() => null, unlessTapeError);
+    if (error === null) return null;
+    if (await withInventory(ctx, changer, (after) => isInDrive(after, name))) return error.message;
+
+    this.noteCartridge(null);
+    if (error instanceof ChangerBusy) throw error;
+    // Only this slot or this drive may be affected, so the request tries others.
+    throw new Rejected(`the library cannot move cartridge ${name} to ${this.path} ` +
+      `(${error.message}); check the library's panel`);
   }
 
   private async empty(changer: TapeChanger): Promise<void> {
@@ -417,7 +469,7 @@ export abstract class Loader {
       if (mayUnload) unloadAfterMs = Infinity;
       const isUnloaded = mayUnload &&
         ctx.index.find()?.cartridges.some((c) => c.name === record.cartridge) === true &&
-        await putAway(ctx, changer) === null;
+        await putAway(ctx, changer, 0) === null;
       if (cause !== undefined || isUnloaded) {
         if (record.activity === 'calibrating' && !access.isExclusive) await access.share();
         this.publish({ activity });

@@ -5,6 +5,7 @@
 import { chmodSync, readFileSync } from 'node:fs';
 import t from 'tap';
 import { mtxChanger, parseInventory } from '../../host/env/os/mtx_changer.js';
+import { ChangerBusy } from '../../host/env/tape.js';
 
 const STATUS = `  Storage Changer /dev/sg1:3 Drives, 4 Slots ( 1 Import/Export )
 Data Transfer Element 0:Empty
@@ -47,4 +48,17 @@ t.test('moves, and their errors', async (t) => {
     'Sense Key Illegal Request, Sense Code 3B, MOVE MEDIUM Failed' });
   await t.rejects(mtxChanger('changer', 0, `${dir}/missing`).inventory(),
     { kind: 'device', message: /install the package mtx/ });
+});
+
+t.test('sense data tells a busy changer from a failed one', async (t) => {
+  const dir = t.testdir({ mtx: `#!/bin/sh
+    IFS=/; set -- $2
+    printf 'mtx: Request Sense: %s\\n' "Sense Key=$1" "Additional Sense Code = $2" \\
+      "Additional Sense Qualifier = $3" >&2; exit 1` });
+  chmodSync(`${dir}/mtx`, 0o755);
+  const busy = ['Not Ready/30/03', 'Illegal Request/30/03', 'Not Ready/04/01', 'Unit Attention/28/00'];
+  for (const sense of [...busy, 'Not Ready/3B/90', 'Illegal Request/30/00', 'Hardware Error/15/01']) {
+    const error = await mtxChanger(sense, 0, `${dir}/mtx`).load(1).catch((e: unknown) => e);
+    t.equal(error instanceof ChangerBusy, busy.includes(sense), sense);
+  }
 });

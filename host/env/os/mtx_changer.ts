@@ -6,7 +6,7 @@
  */
 import { execFile } from 'node:child_process';
 import type { Inventory, TapeChanger } from '../tape.js';
-import { TapeError } from '../tape.js';
+import { ChangerBusy, TapeError } from '../tape.js';
 
 /** Enough for the 65,535 elements that a changer can address. */
 const OUTPUT_BYTES_MAX = 16 * 1024 * 1024;
@@ -15,6 +15,8 @@ const DETAIL_LENGTH_MAX = 300;
 const DRIVE = /^Data Transfer Element (\d+):(Full|Empty)(?: \(Storage Element (\d+) Loaded\))?/;
 const SLOT = /^Storage Element (\d+)( IMPORT\/EXPORT)?:(Full|Empty)/;
 const SENSE = /^mtx: Request Sense: (?:Additional )?(Sense (?:Key|Code|Qualifier)) ?= ?(.*)/;
+/** No medium, an inaccessible element, a failed load or ejection: waiting changes none of them. */
+const LASTING_CODES = ['3A', '3B', '53'];
 
 function barcodeOf(line: string): string | null {
   const barcode = /:VolumeTag ?=([^:]*)/.exec(line)?.[1]?.replace(/\p{Cc}/gu, '').trim() ?? '';
@@ -53,6 +55,19 @@ function summarize(stderr: string): string {
   }).join(', ').replace(/\p{Cc}/gu, ' ').slice(0, DETAIL_LENGTH_MAX);
 }
 
+/** NOT READY, UNIT ATTENTION, or 30h/03h (cleaning cartridge installed) with any sense key. */
+function isTemporary(stderr: string): boolean {
+  const sense = new Map(stderr.split('\n').map((line) => {
+    const [, field, value = ''] = SENSE.exec(line) ?? [];
+    return [field, value.trim().toUpperCase()];
+  }));
+  const code = sense.get('Sense Code') ?? '';
+  if (code === '30') return sense.get('Sense Qualifier') === '03';
+
+  const key = sense.get('Sense Key');
+  return key === 'UNIT ATTENTION' || (key === 'NOT READY' && !LASTING_CODES.includes(code));
+}
+
 /** @param program for tests */
 export function mtxChanger(path: string, driveIndex: number, program = 'mtx'): TapeChanger {
   // Distributions install mtx in sbin, which the PATH of cron and of ordinary users lacks.
@@ -65,9 +80,10 @@ export function mtxChanger(path: string, driveIndex: number, program = 'mtx'): T
           return;
         }
         const detail = summarize(stderr) || `status ${error.signal ?? error.code ?? 'unknown'}`;
-        fail(new TapeError('device', error.code === 'ENOENT'
+        const message = error.code === 'ENOENT'
           ? `${path}: cannot run mtx; install the package mtx`
-          : `${path}: mtx ${words.join(' ')} failed: ${detail}`));
+          : `${path}: mtx ${words.join(' ')} failed: ${detail}`;
+        fail(isTemporary(stderr) ? new ChangerBusy(message) : new TapeError('device', message));
       });
   });
   return {
