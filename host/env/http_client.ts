@@ -50,6 +50,12 @@ export interface HttpClient {
 const SLICE_BYTES = 256 * 1024;
 /** Below the idle limit of common servers, so that they rarely close a connection as it is used. */
 const IDLE_MS = 4000;
+/**
+ * How long each address of a host but the last has to connect. Node's default, the minimum here, is
+ * below the round trip to a distant server. An address that drops packets costs this much time.
+ */
+const ADDRESS_MS_MAX = 3000;
+const ADDRESS_MS_MIN = 250;
 
 /**
  * A server that refuses a large body closes the connection, and the write error then hides its
@@ -94,7 +100,14 @@ function exchange(outgoing: Http.ClientRequest, request: HttpRequest): Promise<H
       clearTimeout(timer);
       signal?.removeEventListener('abort', cancel);
     };
-    const fail = (e: Error): void => { settle(); reject(e); };
+    const fail = (e: Error): void => {
+      // If all addresses of a host fail, Node's error has no message.
+      if (e instanceof AggregateError) {
+        e.message ||= (e.errors as Error[]).map(({ message }) => message).join(', ');
+      }
+      settle();
+      reject(e);
+    };
     // A request that is waiting for a tunnel has no socket yet, and would fail only later.
     const cancel = (): void => { fail(new Error('cancelled')); };
     signal?.addEventListener('abort', cancel);
@@ -134,6 +147,12 @@ function exchange(outgoing: Http.ClientRequest, request: HttpRequest): Promise<H
   });
 }
 
+/** Leaves time for further addresses within the timeout of a request. */
+function connectOptionsOf({ timeoutMs }: HttpRequest): Http.AgentOptions {
+  const shareMs = Math.max(ADDRESS_MS_MIN, Math.floor(timeoutMs / 3));
+  return { autoSelectFamilyAttemptTimeout: Math.min(ADDRESS_MS_MAX, shareMs) };
+}
+
 /** @param ca trusted instead of Node's certificate authorities and NODE_EXTRA_CA_CERTS */
 export function httpClient(ca?: string): HttpClient {
   const agents = new Map<string, Http.Agent>();
@@ -145,10 +164,11 @@ export function httpClient(ca?: string): HttpClient {
       const route = `${scheme} ${proxy ?? ''}`;
       let agent = agents.get(route);
       if (agent === undefined) {
-        agent = new http.Agent({ keepAlive: true, timeout: IDLE_MS, ca });
+        const connectOptions = connectOptionsOf(request);
+        agent = new http.Agent({ ...connectOptions, keepAlive: true, timeout: IDLE_MS, ca });
         agents.set(route, agent);
         if (scheme === 'https' && proxy !== undefined) {
-          tunnelThrough(agent, proxy, request.timeoutMs);
+          tunnelThrough(agent, proxy, request.timeoutMs, connectOptions);
         }
       }
       const options = { method, path, agent, signal, headers:

@@ -23,9 +23,10 @@ export function proxyRefusal(proxy: string, server: string, status: number): Err
 }
 
 /** Makes an HTTPS agent open its connections through a proxy. */
-export function tunnelThrough(agent: Http.Agent, proxy: string, timeoutMs: number): void {
+export function tunnelThrough(agent: Http.Agent, proxy: string, timeoutMs: number,
+  connectOptions: Http.AgentOptions): void {
   const http = createRequire(import.meta.url)('node:http') as typeof Http;
-  const connecting = new http.Agent();
+  const connecting = new http.Agent(connectOptions);
   const startTls = (agent as unknown as { createConnection(options: object): Duplex })
     .createConnection.bind(agent);
   const destroy = agent.destroy.bind(agent);
