@@ -159,6 +159,7 @@ t.test('a replaced container is locked again when its replacement is lost', asyn
   await s.once();
   const [first = ''] = s.bucket.keys('c/');
   s.mount.unlink('large');
+  s.bucket.requests.length = 0;
   while (!s.bucket.requests.some((r) => r.startsWith(`GET ${first}?retention`))) await s.run(4);
   s.bucket.versions = s.bucket.versions.filter(({ key }) => key === first || !key.startsWith('c/'));
   s.bucket.fault = (r) => (/^PUT c\/[^?]*$/.test(r) ? errorReply(403, 'AccessDenied') : null);
@@ -202,6 +203,27 @@ t.test('lock is added to a target, and then changed', async (t) => {
   }
   s.bucket.wipe();
   t.equal(await stage(s, 'a'), 'done');
+});
+
+t.test('the first pass after an upgrade locks what 0.4.0 has left unlocked', async (t) => {
+  const s = await start(LOCK, 'a');
+  for (const version of s.bucket.versions.filter(({ key }) => key.startsWith('c/'))) {
+    Object.assign(version, { mode: '', untilMs: 0 });
+  }
+  const terms = JSON.stringify(['http://127.0.0.1/bucket', { periodMs: 8 * DAY_MS, mode: 'COMPLIANCE' }]);
+  await s.with((ctx) =>
+    ctx.state.set('locks.near', { terms, at: ctx.now(), after: null, failed: [], skipped: 0 }));
+
+  await s.once();
+  s.bucket.wipe();
+  t.equal(await stage(s, 'a'), 'done');
+});
+
+t.test('without lock, a bucket with versioning stores only the dumps that are kept', async (t) => {
+  const s = await start('dumps: {keep: 2}');
+  for (const text of 'abcde') await upload(s, text);
+  t.strictSame(await fetchAll(s), ['d', 'e']);
+  t.equal(s.bucket.keys('d/').length, 2);
 });
 
 t.test('renewals of the lease do not accumulate', async (t) => {

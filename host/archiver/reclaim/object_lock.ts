@@ -154,7 +154,8 @@ class LockPass {
 /** @returns null if nothing is due */
 async function dueProgress(ctx: Context, { name, spec }: PooledTarget): Promise<Progress | null> {
   if (spec.kind !== 's3' || spec.lock === undefined) return null;
-  const terms = JSON.stringify([spec.url, spec.lock]);
+  // The last term starts a pass after a keeper of 0.4.0, whose uploads may have no lock.
+  const terms = JSON.stringify([spec.url, spec.lock, 'confirmed']);
   const last = await ctx.state.get(`locks.${name}`) as Progress | null;
   const next = { terms, at: ctx.now(), after: '', failed: [], skipped: 0 };
   if (last?.terms !== terms) return next;

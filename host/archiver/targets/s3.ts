@@ -54,18 +54,12 @@ export class S3Target implements Target {
   }
 
   async put(key: string, data: Chunks, options: PutOptions = {}): Promise<void> {
-    checkKey(this.name, key);
-    const headers: Record<string, string> = { 'Content-Type': 'application/octet-stream' };
-    if (this.spec.storageClass !== null && options.warm !== true) {
-      headers['X-Amz-Storage-Class'] = this.spec.storageClass;
-    }
-    await this.uploader.put(key, data, headers, options, false);
+    await this.upload(key, data, options, false);
   }
 
   async putAsLarge(key: string, bytes: Uint8Array): Promise<string | null> {
-    checkKey(this.name, key);
     try {
-      await this.uploader.put(key, [bytes], {}, {}, true);
+      await this.upload(key, [bytes], { warm: true }, true);
       return null;
     } catch (e) {
       if (!(e instanceof S3Error) || e.s3Code !== NO_MULTIPART) throw e;
@@ -121,12 +115,18 @@ export class S3Target implements Target {
     // Intelligent-Tiering moves the object back permanently, and refuses a number of days.
     const days = head.header('x-amz-archive-status') === undefined
       ? `<Days>${thaw.days}</Days>` : '';
-    await this.client.call({
+    const request = (name: string): Promise<unknown> => this.client.call({
       method: 'POST', key, query: { restore: '' }, headers: { 'Content-Type': 'application/xml' },
       body: [Buffer.from(`<RestoreRequest xmlns="http://s3.amazonaws.com/doc/2006-03-01/">${days}` +
-        `<GlacierJobParameters><Tier>${tier}</Tier></GlacierJobParameters></RestoreRequest>`)],
+        `<GlacierJobParameters><Tier>${name}</Tier></GlacierJobParameters></RestoreRequest>`)],
     }).catch((e: unknown) => {
       if (!(e instanceof S3Error && ALREADY_THAWING.has(e.s3Code))) throw e;
+    });
+
+    // A provider can lack the capacity for the expedited tier, or the tier itself.
+    await request(tier).catch((e: unknown) => {
+      if (tier !== 'Expedited' || failureOf(e) !== 'refused') throw e;
+      return request('Standard');
     });
     this.move(key, this.refused, this.requested);
   }
@@ -160,6 +160,16 @@ export class S3Target implements Target {
 
   close(): void {
     this.client.close();
+  }
+
+  protected async upload(key: string, data: Chunks, options: PutOptions, isMultipart: boolean):
+  Promise<void> {
+    checkKey(this.name, key);
+    const headers: Record<string, string> = { 'Content-Type': 'application/octet-stream' };
+    if (this.spec.storageClass !== null && options.warm !== true) {
+      headers['X-Amz-Storage-Class'] = this.spec.storageClass;
+    }
+    await this.uploader.put(key, data, headers, options, isMultipart);
   }
 
   private stateOf(key: string, head: HttpResponse): ObjectStat['state'] {

@@ -61,6 +61,8 @@ const CERTIFICATE_ERROR = /CERT|SELF_SIGNED|UNABLE_TO_(?:VERIFY|GET)|WRONG_VERSI
 const DIGEST_CODES = ['BadDigest', 'InvalidDigest', 'XAmzContentChecksumMismatch'];
 const TRANSIENT_CODES = new Set(['InternalError', 'SlowDown', 'ServiceUnavailable',
   'RequestTimeout', 'OperationAborted', 'IncompleteBody', 'NoSuchUpload', ...DIGEST_CODES]);
+/** It has status 503, but is no throttling: the other tiers work. */
+const NO_EXPEDITED = 'GlacierExpeditedRetrievalNotAvailable';
 
 /** The body does not match its checksum. */
 export function isDigestError(e: unknown): boolean {
@@ -74,6 +76,7 @@ export function isExpiredToken({ s3Code }: S3Error): boolean {
 /** Whether the server works, and will take the request at a lower rate or with a new token. */
 function isPostponed({ method }: S3Request, error: S3Error): boolean {
   const { status, s3Code } = error;
+  if (s3Code === NO_EXPEDITED) return false;
   return isExpiredToken(error) || s3Code === 'SlowDown' || status === 429 ||
     // The reply to HEAD has no code, so 400 can be an expired token. A GET has other copies to try.
     (status === 400 && method === 'HEAD') || (status === 503 && method !== 'GET');
@@ -88,7 +91,7 @@ function classify(method: string, status: number, code: string, message: string)
   if (status === 507 || /Quota|StorageFull|InsufficientCapacity/.test(code) ||
     (status === 403 && /quota|cap exceeded/i.test(message))) return 'full';
   if (TRANSIENT_CODES.has(code) || status === 408 || status === 429) return 'down';
-  if (status === 501) return 'refused';
+  if (status === 501 || code === NO_EXPEDITED) return 'refused';
   return status >= 500 || status < 300 || (status === 404 && code === '') ? 'down' : 'refused';
 }
 

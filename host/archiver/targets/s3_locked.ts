@@ -8,6 +8,8 @@
  *     it frees their space, and fails with LockedError until their locks have ended.
  *   - a deletion removes the first version last, so that no other can take its place
  *   - it never shortens or bypasses a lock
+ *   - `put` succeeds only after the server has confirmed the lock of that version. Some servers
+ *     accept the lock headers and ignore them, as Ceph 16 does in a multipart upload.
  */
 import { isoText, parseDate } from '../../env/calendar.js';
 import { nowMs } from '../../observe/archive/stored.js';
@@ -16,8 +18,9 @@ import type { Locks, Original } from './object_lock.js';
 import { S3Target } from './s3.js';
 import type { S3Request } from './s3_client.js';
 import { ANY_ROOT, S3Error, children, field } from './s3_client.js';
-import { retainUntilMs } from './s3_headers.js';
+import { isLockedAtCreation, retainUntilMs } from './s3_headers.js';
 import { firstOf, ownKey } from './s3_listing.js';
+import type { Retention } from './s3_versions.js';
 import { versionIdOf } from './s3_versions.js';
 import type { Chunks, ObjectEntry, PutOptions, TargetEnv } from './target.js';
 import { TargetError, checkKey, detailOf, failureOf } from './target.js';
@@ -33,31 +36,47 @@ export class LockedS3Target extends S3Target implements Locks {
   private readonly ids = new Map<string, string>();
   private clearedMs = -Infinity;
   private hasObjectLock = false;
+  /** The catalogue part with the highest number that was listed or written. */
+  private latestPart = { key: '', id: '', isConfirmed: true };
 
   constructor(spec: S3Spec, private readonly lock: ObjectLock, private readonly env: TargetEnv) {
     super(spec, env);
     this.client.route = (request) => this.route(request);
   }
 
-  override async put(key: string, data: Chunks, options?: PutOptions): Promise<void> {
+  protected override async upload(key: string, data: Chunks, options: PutOptions,
+    isMultipart: boolean): Promise<void> {
     if (this.isIgnored(key, nowMs(this.env.clock))) {
       throw new TargetError('refused', this.name,
         'lock_ignore includes the present, so the catalogue cannot be written; end it earlier');
     }
-    await super.put(key, data, options);
-    if (!key.startsWith(CONTAINERS)) return;
-    // Another client can see the key of a running upload, and store an unlocked version first.
+    if (!isLockedAtCreation(key)) return super.upload(key, data, options, isMultipart);
+
+    await this.confirmLatestPart();
+    const untilMs = this.retainUntilMs(key);
+    await super.upload(key, data, options, isMultipart);
+    options.onProgress?.();
+
     const original = await this.find(key);
-    if (original?.isHidden !== false) {
+    if (original === null) {
+      throw this.client.error({ method: 'PUT', key }, 'down', 'the new object is not listed');
+    }
+    // Another client can see the key of a running upload, and store an unlocked version first.
+    if (original.isHidden && key.startsWith(CONTAINERS)) {
       throw this.client.error({ method: 'PUT', key }, 'down', 'the new object is not the only '
         + "version of its key; if this recurs, check the bucket's access log");
     }
     this.cache().set(key, original.id);
+    options.onProgress?.();
+
+    await this.confirmLock(key, original.id, untilMs);
+    this.notePart(key, original.id, true);
   }
 
   override async *list(prefix: string, after?: string): AsyncGenerator<ObjectEntry> {
     for await (const { key, size, id } of this.originals(prefix, after)) {
       if (key.startsWith(CATALOGUE)) this.cache().set(key, id);
+      this.notePart(key, id, false);
       yield { key, size };
     }
   }
@@ -97,8 +116,65 @@ export class LockedS3Target extends S3Target implements Locks {
   async extend(key: string, versionId?: string): Promise<void> {
     // A server that does not know this request could store its body as the object.
     if (!this.hasObjectLock) await this.checkBucket();
-    const id = versionId ?? await this.idOf(key);
-    const untilMs = retainUntilMs(this.lock, nowMs(this.env.clock));
+    await this.setLock(key, versionId ?? await this.idOf(key), this.retainUntilMs(key));
+  }
+
+  async lockedUntilMs(key: string): Promise<number> {
+    return (await this.versions.retentionOf(key, await this.idOf(key))).untilMs;
+  }
+
+  private retainUntilMs(key: string): number {
+    return retainUntilMs(this.client.spec, key, nowMs(this.env.clock));
+  }
+
+  private notePart(key: string, id: string, isConfirmed: boolean): void {
+    const isPart = key.startsWith(CATALOGUE) && isLockedAtCreation(key);
+    if (isPart && key > this.latestPart.key) this.latestPart = { key, id, isConfirmed };
+  }
+
+  /**
+   * A listed part is not written again, although its writer may have failed or died before it set
+   * the lock. An error here must not stop all uploads, and the keeper's next pass reports it.
+   */
+  private async confirmLatestPart(): Promise<void> {
+    const part = this.latestPart;
+    if (part.isConfirmed) return;
+    try {
+      await this.confirmLock(part.key, part.id, 0);
+      part.isConfirmed = true;
+    } catch (e) {
+      if (failureOf(e) === null) throw e;
+    }
+  }
+
+  /** Reads the lock of a version. If it falls short, sets it and reads it again. */
+  private async confirmLock(key: string, id: string, untilMsMin: number): Promise<void> {
+    const found = await this.readLock(key, id);
+    const neededMs = Math.max(untilMsMin, nowMs(this.env.clock));
+    if (found?.mode === this.lock.mode && found.untilMs >= neededMs) return;
+
+    const untilMs = Math.max(this.retainUntilMs(key), found?.untilMs ?? 0);
+    await this.setLock(key, id, untilMs).catch((e: unknown) => {
+      if (!(e instanceof S3Error) || e.kind !== 'refused') throw e;
+      throw new TargetError('refused', this.name,
+        `cannot lock a new object, which needs s3:PutObjectRetention: ${detailOf(e)}`);
+    });
+
+    // For a key that may not read locks, the accepted request is the server's confirmation.
+    if (found === null || (await this.versions.retentionOf(key, id)).untilMs >= untilMs) return;
+    throw this.client.error({ method: 'PUT', key }, 'refused',
+      'the server accepts a lock but does not store it; use another server, or remove lock');
+  }
+
+  /** @returns null without the permission s3:GetObjectRetention */
+  private readLock(key: string, id: string): Promise<Retention | null> {
+    return this.versions.retentionOf(key, id).catch((e: unknown) => {
+      if (e instanceof S3Error && e.status === 403) return null;
+      throw e;
+    });
+  }
+
+  private async setLock(key: string, id: string, untilMs: number): Promise<void> {
     const set = (mode: string): Promise<unknown> => this.client.call({
       method: 'PUT', key, query: { retention: '', versionId: id },
       headers: { 'Content-Type': 'application/xml' },
@@ -114,10 +190,6 @@ export class LockedS3Target extends S3Target implements Locks {
       if (present.mode === '' || present.mode === this.lock.mode) throw e;
       await set(present.mode);
     });
-  }
-
-  async lockedUntilMs(key: string): Promise<number> {
-    return (await this.versions.retentionOf(key, await this.idOf(key))).untilMs;
   }
 
   /** Containers need no such filter, because the catalogue names them and has their hashes. */

@@ -12,12 +12,15 @@
 import { recycle } from '../../env/pipeline.js';
 import { S3Checksums } from './s3_checksums.js';
 import type { S3Client } from './s3_client.js';
+import { S3Error } from './s3_client.js';
 import type { S3Connections } from './s3_connections.js';
 import { Multipart, PARTS_MAX } from './s3_multipart.js';
 import type { Chunks, PutOptions } from './target.js';
 
 const MIB = 1 << 20;
 const PART_BYTES = 8 * MIB;
+/** How a server or a bucket policy refuses a storage class. */
+const CLASS_REFUSAL = /StorageClass|^(?:InvalidArgument|InvalidRequest|NotImpl|AccessDenied)/;
 
 /** Leaves a fifth of the parts in reserve, because the size is only a hint. */
 export function partBytesFor(sizeHint = 0): number {
@@ -50,13 +53,15 @@ async function* partsOf(data: Chunks, partBytes: number): AsyncGenerator<Part> {
 
 export class S3Uploader {
   readonly checksums: S3Checksums;
+  private refusesStandardClass = false;
 
   constructor(private readonly client: S3Client, private readonly connections: S3Connections) {
     this.checksums = new S3Checksums(client);
   }
 
   async put(key: string, data: Chunks, headers: Record<string, string>,
-    { sizeHint, onProgress, onReceipt }: PutOptions, isMultipart: boolean): Promise<void> {
+    options: PutOptions, isMultipart: boolean): Promise<void> {
+    const { sizeHint, onProgress, onReceipt, warm = false } = options;
     const hasChecksums = onReceipt !== undefined && await this.checksums.areVerified(headers);
     // Ties the checksums of the parts to the SHA-256 that the caller expects.
     const whole = hasChecksums ? this.client.env.io.pipeline.hash(sizeHint ?? 0) : null;
@@ -69,11 +74,13 @@ export class S3Uploader {
     try {
       for await (const { chunks, isLast } of partsOf(data, partBytes)) {
         if (isLast && upload === null && !isMultipart && !hasChecksums) {
-          await this.client.call({ method: 'PUT', key, headers, body: chunks, onProgress });
+          await this.create(headers, warm, (all) =>
+            this.client.call({ method: 'PUT', key, headers: all, body: chunks, onProgress }));
           chunks.forEach(recycle);
           return;
         }
-        upload ??= await Multipart.create(this.client, key, headers, hasChecksums);
+        upload ??= await this.create(headers, warm, (all) =>
+          Multipart.create(this.client, key, all, hasChecksums));
         for (const chunk of chunks) whole?.update(chunk);
         let release: (() => void) | null = null;
         while (failures.length === 0 && (release = share.tryAcquire()) === null) {
@@ -100,5 +107,20 @@ export class S3Uploader {
       await upload?.abort();
       throw e;
     }
+  }
+
+  /** A warm object names its class, because a bucket's default can bill a year for each object. */
+  private async create<T>(headers: Record<string, string>, isWarm: boolean,
+    send: (headers: Record<string, string>) => Promise<T>): Promise<T> {
+    if (!isWarm || this.refusesStandardClass) return send(headers);
+    try {
+      return await send({ ...headers, 'X-Amz-Storage-Class': 'STANDARD' });
+    } catch (e) {
+      if (!(e instanceof S3Error) || e.kind !== 'refused' || !CLASS_REFUSAL.test(e.s3Code)) throw e;
+    }
+
+    const result = await send(headers);
+    this.refusesStandardClass = true;
+    return result;
   }
 }

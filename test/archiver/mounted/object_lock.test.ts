@@ -63,7 +63,7 @@ t.test('Object Lock', { skip: skipWithoutFuse() || skipWithoutMinio() }, async (
     rig.mustArchive('init', rig.policy);
     await makeTree(rig.mnt, MIB);
     rig.mustArchive('run', '--once');
-    // This multipart upload follows the pass that extends locks, so only its headers protect it.
+    // This multipart upload follows the pass that extends locks, so it must lock itself.
     writeFileSync(join(rig.mnt, 'later'), Buffer.alloc(17 * MIB, 'later'));
     rig.mustArchive('run', '--once');
     const expected = await describeTree(rig.mnt, { data: true });

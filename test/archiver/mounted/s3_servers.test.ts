@@ -1,7 +1,9 @@
 /**
- * The S3 target against two more real servers, SeaweedFS and moto, on loopback with dummy keys.
- * `micromamba create -p DIR -c conda-forge seaweedfs moto` installs them; put DIR/bin on PATH.
+ * The S3 target against SeaweedFS, moto and Ceph RGW, on loopback with dummy keys.
+ * `micromamba create -p DIR -c conda-forge seaweedfs moto` installs two; put DIR/bin on PATH.
+ * `unpack_ceph` in .ci/run provides the third.
  */
+import assert from 'node:assert';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
@@ -16,16 +18,17 @@ import { collect } from '../../../host/archiver/targets/target.js';
 import { realTargetIo } from '../../../host/env/archive_io.js';
 import { realClock } from '../../../host/env/clock.js';
 import { realRandom } from '../../../host/env/random.js';
-import { conformance, outcome, targetOf } from '../conformance.js';
+import { MIB, conformance, noise, outcome, targetOf, toArray } from '../conformance.js';
 import { freePorts } from '../../lib/garage.js';
 import { nightly, skipWithout } from '../../lib/mounted.js';
-import { tempDir } from '../../lib/shared.js';
+import { repoDir, tempDir } from '../../lib/shared.js';
 
 const [KEY_ID, SECRET] = ['dummy-id', 'dummy-secret'];
-const START_ATTEMPTS = 120;
+const START_ATTEMPTS = 300;
 
 /** Starts a server and creates a bucket. @returns a function that makes a target in it */
-async function serve(t: Test, command: (dir: string, ports: number[]) => string[]) {
+async function serve(t: Test, command: (dir: string, ports: number[]) => string[],
+  bucketHeaders: Record<string, string> = {}) {
   const { dir, remove } = tempDir('s3-server');
   const ports = await freePorts(8);
   const keys = join(dir, 'keys');
@@ -48,10 +51,10 @@ async function serve(t: Test, command: (dir: string, ports: number[]) => string[
   const client = new S3Client(spec, { clock: realClock, random: realRandom, io: realTargetIo });
   for (let attempt = 1; ; attempt++) {
     try {
-      await client.callOnce({ method: 'PUT', key: null, body: [] });
+      await client.callOnce({ method: 'PUT', key: null, body: [], headers: bucketHeaders });
       break;
     } catch (e) {
-      if (attempt === START_ATTEMPTS) throw e;
+      if (attempt === START_ATTEMPTS || server.exitCode !== null) throw e;
       await sleep(1000);
     }
   }
@@ -88,4 +91,28 @@ t.test('moto', { skip: skip('moto_server') }, async (t) => {
   await cold.thaw('c/a');
   t.equal((await cold.stat('c/a')).state, 'warm');
   t.equal(String(await collect(cold.get('c/a'))), 'cold');
+});
+
+t.test('Ceph RGW', { skip: skip('radosgw') }, async (t) => {
+  const open = await serve(t,
+    (_, ports) => ['bash', join(repoDir, 'test/lib/ceph.sh'), ...ports.map(String)],
+    { 'X-Amz-Bucket-Object-Lock-Enabled': 'true' });
+  const locked = open('locked', ', lock: 30d');
+  const plain = open('locked');
+  const { versions } = plain;
+  assert(versions);
+  t.equal(await writeMarker(locked, 'id', 'readme'), null);
+
+  // Ceph 16 ignores the lock headers of a multipart upload.
+  for (const [key, size] of [['c/small', 100], ['c/large', 12 * MIB], ['d/large', 9 * MIB]] as const) {
+    await locked.put(key, [noise(size)]);
+    t.match(await outcome(versions.erase(key)), /is locked until/, key);
+    t.ok(noise(size).equals(await collect(locked.get(key))));
+  }
+
+  await plain.put('d/expired', [noise(100)], { warm: true });
+  await plain.delete('d/expired');
+  t.strictSame(await toArray(versions.list('d/')), [{ key: 'd/large', size: 9 * MIB }]);
+
+  await t.test('conformance', (t) => conformance(t, open('a/b')));
 });

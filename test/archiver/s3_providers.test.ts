@@ -1,0 +1,135 @@
+/** Servers that ignore lock headers, refuse a class or a tier, or are slow to connect to. */
+import dns from 'node:dns';
+import { once } from 'node:events';
+import { createServer } from 'node:net';
+import type { AddressInfo } from 'node:net';
+import t from 'tap';
+import { DAY_MS } from '../../host/archiver/tuning.js';
+import { realClock } from '../../host/env/clock.js';
+import { httpClient } from '../../host/env/http_client.js';
+import { listed, outcome, targetOf } from './conformance.js';
+import { LockedBucket } from './locked_bucket.js';
+import { errorReply } from './mock_s3.js';
+import { LARGE, setup } from './s3_rig.js';
+
+const BODY = Buffer.from('data');
+const DENIED = errorReply(403, 'AccessDenied');
+
+class ForgetfulBucket extends LockedBucket {
+  override add(key: string, bytes: Buffer | null) {
+    return super.add(key, bytes);
+  }
+}
+
+const lockedTarget = ({ io }: LockedBucket, settings = 'lock: 10d') =>
+  targetOf(`{s3: "http://127.0.0.1/bucket", keys: /keys, ${settings}}`, { io });
+const lockDays = ({ versions }: LockedBucket): number[] =>
+  versions.map(({ untilMs }) => Math.max(0, Math.round((untilMs - Date.now()) / DAY_MS)));
+
+t.test('objects are locked although the server ignores the headers', async (t) => {
+  for (const mayRead of [true, false]) {
+    const bucket = new ForgetfulBucket(realClock);
+    bucket.fault = (r) => (!mayRead && /^GET .*(retention|object-lock)/.test(r) ? DENIED : null);
+    const target = lockedTarget(bucket);
+    await target.put('c/large', [LARGE]);
+    await target.putAsLarge?.('README.txt', BODY);
+    for (const key of ['c/small', 'n/01', 'd/1', 'n/index1']) await target.put(key, [BODY]);
+    t.strictSame(lockDays(bucket), [20, 20, 20, 20, 20, 0]);
+  }
+});
+
+t.test('an upload without a confirmed lock fails', async (t) => {
+  for (const [reply, message] of [[{ status: 200 }, /^refused: .*does not store it/],
+    [DENIED, /^refused: .*s3:PutObjectRetention/], [errorReply(500, 'InternalError'), /^down/],
+  ] as const) {
+    const bucket = new ForgetfulBucket(realClock);
+    bucket.fault = (r) => (/^PUT .*retention/.test(r) ? reply : null);
+    t.match(await outcome(lockedTarget(bucket).put('c/1', [BODY])), message);
+  }
+});
+
+t.test('the part of an interrupted writer is locked by a retry, or by the next writer', async (t) => {
+  const bucket = new LockedBucket(realClock);
+  const target = lockedTarget(bucket);
+  bucket.add('n/01', BODY);
+  await target.put('n/01', [BODY]);
+
+  bucket.add('n/02', BODY);
+  await listed(target, 'n/');
+  await target.put('n/03', [BODY]);
+  t.strictSame(lockDays(bucket), [20, 20, 20, 20]);
+});
+
+t.test('the lock of a dump is capped, but outlasts the next dump', async (t) => {
+  for (const bucket of [new LockedBucket(realClock), new ForgetfulBucket(realClock)]) {
+    for (const key of ['c/1', 'd/1']) await lockedTarget(bucket, 'lock: 1y').put(key, [BODY]);
+    await lockedTarget(bucket, 'lock: 1y, dumps: {every: 90d}').put('d/2', [BODY]);
+    t.strictSame(lockDays(bucket), [730, 60, 180]);
+  }
+});
+
+t.test('warm objects are STANDARD, unless that class is refused', async (t) => {
+  for (const refusal of [errorReply(400, 'InvalidStorageClass'), DENIED]) {
+    const { s3, target } = await setup(t);
+    const classes = (): unknown[] => s3.requests.splice(0).filter(({ op }) => /^(Put|Create)/.test(op))
+      .map(({ headers }) => headers['x-amz-storage-class']);
+    await target.put('c/1', [BODY]);
+    await target.put('d/1', [BODY], { warm: true });
+    await target.putAsLarge?.('d/2', BODY);
+    t.strictSame(classes(), [undefined, 'STANDARD', 'STANDARD']);
+
+    s3.fault = ({ headers }, serve) => ('x-amz-storage-class' in headers ? refusal : serve());
+    for (const key of ['d/3', 'd/4']) await target.put(key, [BODY], { warm: true });
+    t.strictSame(classes(), ['STANDARD', undefined, undefined]);
+    t.strictSame(s3.objects.get('p/d/3')?.bytes, BODY);
+  }
+});
+
+t.test('a refused expedited thaw falls back at once, and a throttled one does not', async (t) => {
+  for (const [status, code, next] of [[503, 'GlacierExpeditedRetrievalNotAvailable', 'Standard'],
+    [400, 'InvalidArgument', 'Standard'], [503, 'SlowDown', 'Expedited']] as const) {
+    const { s3, target } = await setup(t, ', class: GLACIER, thaw: expedited');
+    await target.put('c/1', [BODY]);
+    const tiers: unknown[] = [];
+    s3.failNext('RestoreObject', Infinity, ({ body }, serve) => {
+      tiers.push(/<Tier>(\w+)/.exec(String(body))?.[1]);
+      return tiers.length === 1 ? errorReply(status, code) : serve();
+    });
+
+    await target.thaw('c/1');
+    t.strictSame(tiers, ['Expedited', next]);
+    t.equal((await target.stat('c/1')).state, 'thawing');
+  }
+});
+
+t.test('an address that takes 600 ms to connect is not abandoned', async (t) => {
+  const addresses = ['127.0.0.1', '127.0.0.2'];
+  const served: string[] = [];
+  let port = 0;
+  for (const address of addresses) {
+    const server = createServer((socket) => socket.on('error', () => undefined).once('data', () => {
+      served.push(address);
+      socket.end('HTTP/1.1 407 No\r\nContent-Length: 0\r\n\r\n');
+    }));
+    t.teardown(() => { server.close(); });
+    await once(server.listen(port, address), 'listening');
+    ({ port } = server.address() as AddressInfo);
+  }
+
+  // After a blocked event loop, Node runs its timers before it sees the connection.
+  t.capture(dns, 'lookup', (_host: string, _options: unknown, done: (e: null, all: object[]) => void) => {
+    setImmediate(() => {
+      done(null, addresses.map((address) => ({ address, family: 4 })));
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 600);
+    });
+  });
+
+  const url = `http://localhost:${port}`;
+  for (const route of [{ origin: url }, { origin: `https://localhost:${port}`, proxy: url }]) {
+    const client = httpClient();
+    await outcome(client.request(
+      { ...route, method: 'GET', path: '/', headers: {}, body: [], timeoutMs: 60_000 }));
+    client.close();
+    t.strictSame(served.splice(0), ['127.0.0.1']);
+  }
+});
