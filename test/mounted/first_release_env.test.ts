@@ -17,8 +17,10 @@ t.test('isAdmin controls access to tagged xattrs', { skip: skipWithoutFuse() }, 
   await rig.mkfs();
   process.env['SCOUTFS_RUN_DIR'] = rig.run;
   let isAdmin = false;
-  const mount = await Mount.start(firstReleaseEnv(() => isAdmin), openLog({ path: rig.log }),
-    `metadev_path=${rig.meta},quorum_slot_nr=0`, rig.data, rig.mnt);
+  const log = openLog({ path: rig.log });
+  const start = (mountPoint: string) => Mount.start(firstReleaseEnv(() => isAdmin), log,
+    `metadev_path=${rig.meta},quorum_slot_nr=0`, rig.data, mountPoint);
+  const mount = await start(rig.mnt);
   try {
     const file = join(rig.mnt, 'file');
     const tag = () => run('setfattr', ['-n', 'scoutfs.hide.x', '-v', '1', file]);
@@ -26,6 +28,9 @@ t.test('isAdmin controls access to tagged xattrs', { skip: skipWithoutFuse() }, 
     await t.rejects(tag(), /Operation not permitted/);
     isAdmin = true;
     await t.resolves(tag());
+
+    await t.rejects(start(t.testdir()), { code: 'SLOT_IN_USE', errno: 'EBUSY',
+      message: /in use by the mount at/ }, 'a second mount in the slot has the released code');
   } finally {
     await mount.requestUnmount();
     await mount.ended;
