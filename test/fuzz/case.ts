@@ -37,7 +37,7 @@ const WAITS = /could not start|stopping it|no longer takes part in elections|ret
 /** After this many such lines and more than a time slice, a wait counts as indefinite. */
 const WAIT_LINES = 3;
 /** Said once, however long it lasts: a reason to wait only where the device never recovers. */
-const DATA_FAILS = /data device I\/O error/;
+export const DATA_FAILS = /data device I\/O error/;
 /** What no log may say. */
 const DEFECT = new RegExp('assertion failed|internal error|TypeError|RangeError|out of bounds|' +
   'unreachable|of undefined|of null|not a function|call stack|Invalid');

@@ -8,7 +8,7 @@ import { checkVolume } from '../../host/tools/check.js';
 import { alignedMemory } from '../../host/env/device.js';
 import type { DeviceIo, Fate } from '../lib/sim_device.js';
 import type { ScoutfsError } from '../../host/observe/errors.js';
-import { asScoutfsError } from '../../host/observe/errors.js';
+import { ERRNO, asScoutfsError } from '../../host/observe/errors.js';
 import { makeLog } from '../../host/observe/log.js';
 import { VolumeEditor } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
@@ -16,6 +16,7 @@ import { direntValue } from '../lib/samples.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
+import { DATA_FAILS } from './case.js';
 
 const LIMIT_MS = 60_000;
 /** alloc.md 1.2. */
@@ -301,4 +302,36 @@ t.test('a duplicate record of a dead mount does not block an unmount', async (t)
   const m = await w.run(SimMount.start(w.host(1), v, { slotNr: 0 }));
   await w.clock.until(m.unmount(), LIMIT_MS * 2);
   t.equal((await checkVolume(v.meta, v.data)).summary.mountedClients, 0);
+});
+
+t.test('a read that never fits in memory fails without waiting for a commit', async (t) => {
+  const { w, v } = await used();
+  const m = await w.run(SimMount.start(w.host(1), v));
+  const { core, trans } = m.client;
+  Object.assign(core, { x: { ...core.x, forestRead: () => -ERRNO.ENOMEM } });
+  // The server of a corrupt volume may never accept a commit.
+  trans.commit = () => new Promise(() => undefined);
+
+  t.equal((await failure(w, m.kernel.lookup(ROOT_INO, 'one'))).errno, 'ENOMEM');
+});
+
+t.test('a forced unmount ends an fsync that waits for a dead data device', async (t) => {
+  for (const kind of ['write', 'flush'] as const) {
+    const { w, v } = await used();
+    const errors: string[] = [];
+    const log = makeLog('error', (_level, text) => { errors.push(text); });
+    const m = await w.run(SimMount.start(w.host(1), v, { log }));
+    v.data.faults = (io: DeviceIo): Fate => (io.kind === kind ? 'fail' : 'do');
+    await w.run(m.kernel.writeFile(ROOT_INO, 'two', new Uint8Array(4096)));
+
+    let outcome = 'waiting';
+    m.kernel.fsync(ROOT_INO).then(() => { outcome = 'succeeded'; }, () => { outcome = 'failed'; });
+    await w.clock.advance(10_000);
+    t.equal(outcome, 'waiting', `every ${kind} fails`);
+    t.match(errors.join('\n'), DATA_FAILS, 'the fuzzer recognizes this wait');
+
+    m.client.force();
+    await w.clock.advance(10_000);
+    t.equal(outcome, 'failed');
+  }
 });

@@ -12,29 +12,15 @@ import { nightly } from '../lib/mounted.js';
 import { OverlayDevice } from '../lib/overlay.js';
 import { seedRange } from '../lib/seeds.js';
 import { makeBases } from './bases.js';
-import { runCase } from './case.js';
 import { fieldsOf } from './fields.js';
 import { damageVolume } from './mutate.js';
 import { WriteOracle } from './oracle.js';
 import { fuzzVolumes, totalsText } from './volumes.js';
 
 const SEEDS = seedRange(nightly() ? 20_000 : 40);
-/**
- * A read that no commit could make room for, block 0 in a list of free blocks, an end by force
- * during a scan, a tree that leads the oracle to a block that is being written, and a mounted
- * client under a second key.
- */
-const ONCE_FAILED = [698, 868, 14668, 14718, 19523];
-/** The data device refuses every write from some point on. */
-const DATA_REFUSED = [4565, 4633];
 const BLOCK = 65536;
 
 const made = makeBases();
-
-/** Runs a case in this process, because each worker process builds the base volumes again. */
-async function runSeed(seed: number): ReturnType<typeof runCase> {
-  return runCase(await made, seed, { nowMs: () => performance.now() });
-}
 
 t.setTimeout(nightly() ? 8 * 3600 * 1000 : 300_000);
 
@@ -46,19 +32,6 @@ t.test('corrupt volumes cause no crash or hang', async (t) => {
   t.equal(totals.cases, count, 'all of them');
   t.ok(totals.withFindings > totals.cases / 2, 'most of the corruption is seen by check');
   t.ok(totals.mounted > totals.cases / 4, 'many are mounted all the same');
-});
-
-t.test('regressions: volumes that made a mount hang or misbehave', async (t) => {
-  for (const seed of ONCE_FAILED) {
-    t.equal((await runSeed(seed)).failure, null, `${seed}`);
-  }
-});
-
-t.test('a forced unmount ends an fsync that waits for a dead data device', async (t) => {
-  for (const seed of DATA_REFUSED) {
-    const { failure, outcome: { forced } } = await runSeed(seed);
-    t.strictSame({ failure, forced }, { failure: null, forced: true }, `${seed}`);
-  }
 });
 
 t.test('the fields of a structure', (t) => {
@@ -122,4 +95,35 @@ t.test('the oracle detects forbidden writes', async (t) => {
   t.match(oracle.violations, [/is not free/, /small metadata block 15/, /outside of the volume/,
     /fsid of the super block changes/]);
   oracle.end();
+});
+
+t.test('the oracle rereads a block that it has read during a write', async (t) => {
+  const base = (await made)[0];
+  if (base === undefined) throw new Error('no base');
+  const meta = base.meta.copy();
+  const editor = (): VolumeEditor =>
+    new VolumeEditor(new OverlayDevice(meta), new OverlayDevice(base.data));
+  const listBlkno = editor().allocMeta();
+  const freedBlkno = editor().sb().fsRoot.ref.blkno;
+  const commit = (): void => {
+    const v = editor();
+    v.editSuper((sb) => {
+      sb.seq += 1;
+      for (const { ref } of sb.serverMetaFreed) ref.blkno = listBlkno;
+    });
+    const block = new Uint8Array(4096);
+    v.meta.readSync(BLOCK, block);
+    meta.writeSync(BLOCK, block);
+  };
+  // A block list with one entry; alloc.md 1.2.
+  const list = Buffer.alloc(BLOCK);
+  list.writeUInt32LE(1, 52);
+  list.writeUInt32LE(freedBlkno, 56);
+
+  const oracle = new WriteOracle(meta, base.data.copy());
+  commit();
+  meta.writeSync(listBlkno * BLOCK, list);
+  commit();
+  meta.writeSync(freedBlkno * BLOCK, new Uint8Array(BLOCK));
+  t.strictSame(oracle.violations, []);
 });

@@ -1,20 +1,25 @@
 /**
- * A repair never widens access: ACLs that another mount wrote, and ACLs that are lost.
+ * A repair never widens access: ACLs that another mount wrote, and lost ACLs and modes.
  */
 import t from 'tap';
-import { BLOCK_LG_SIZE, ROOT_INO } from '../../host/core/format.js';
+import { BLOCK_LG_SIZE, LOG_TREES_ZONE, ROOT_INO } from '../../host/core/format.js';
 import type { RepairReport } from '../../host/tools/repair.js';
+import { VolumeEditor } from '../lib/damage.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 import { ACCESS_ACL, DEFAULT_ACL, TAG, aclValue } from './access.js';
 import type { Pair } from './disk.js';
 import { compare, contentsOf } from './oracle.js';
 import type { Contents } from './oracle.js';
+import { edited, repaired, zeroBlocks } from './scripted.js';
 import { MERGE_WAIT_MS, pairOf } from './volumes.js';
 
+const FATTR_MODE = 1;
 const FATTR_OWNER = 6;
 const FATTR_MTIME = 32;
 const SECTOR_BYTES = 512;
+/** Offset of the zone of the first item in a leaf. */
+const FIRST_ZONE = 81;
 const MARK_ID = Buffer.from('MARK').readUInt32LE();
 
 /** Shares a file with some users. The owning group has no access, although the mask is rw. */
@@ -101,4 +106,33 @@ void t.test('a bad sector in a long xattr', async (t) => {
     t.match(after.files.get(inos[i] ?? 0),
       { uid: 1001, mode: name === 'user.long' ? 0o40755 : 0o40700 }, 'only an ACL restricts');
   }
+});
+
+void t.test("a lost chmod is reported beside a gap in another mount's log tree", async (t) => {
+  const w = new SimWorld(1);
+  const v = await simVolume(w, { dataBytes: 2 ** 30 });
+  const options = 'meta_reuse=0';
+  const a = await w.run(SimMount.start(w.host(1), v, { options }));
+  const b = await w.run(SimMount.start(w.host(2), v, { options, slotNr: null }));
+  const ino = await w.run(a.kernel.writeFile(ROOT_INO, 'victim', Buffer.from('private')));
+  await w.run(a.kernel.fsync(ROOT_INO));
+  await w.run(pad(b, 'other'));
+  await w.run(b.kernel.fsync(ROOT_INO));
+  const earlier = pairOf({ meta: v.meta.copy(), data: v.data.copy() });
+  const keptRoot = new VolumeEditor(earlier.meta, earlier.data).sb().logsRoot.ref.blkno;
+
+  // This transaction was opened first, so it is the last commit but has the lower seq.
+  await w.run(a.kernel.setattr(ino, { valid: FATTR_MODE, mode: 0o600 }));
+  await w.run(a.kernel.fsync(ROOT_INO));
+  w.powerCut();
+
+  const base = pairOf(v);
+  const editor = new VolumeEditor(base.meta, base.data);
+  const lostRoots = [...base.meta.written].filter((blkno) =>
+    blkno !== keptRoot && editor.readBlock(blkno)[FIRST_ZONE] === LOG_TREES_ZONE);
+  const otherLeaves = editor.logs().filter((lt) => lt.itemRoot.height > 1)
+    .flatMap((lt) => editor.blocks(lt.itemRoot, 0));
+  const after = await repaired(edited(base, zeroBlocks(...lostRoots, ...otherLeaves)));
+  t.ok(after.lines.includes('outdated /victim'));
+  t.equal(after.files.get(ino)?.mode, 0o100600);
 });

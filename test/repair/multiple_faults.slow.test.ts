@@ -8,7 +8,12 @@ import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_MAGIC_BTREE, BLOCK_SM_SIZE, FS_ZONE, LOG_TREES_ZONE, LogTrees,
   QUORUM_EVENT_BEGIN, ROOT_INO, SUPER_BLKNO, SuperBlock } from '../../host/core/format.js';
 import { configuredSlots, slotArray } from '../../host/disk/quorum_slots.js';
+import { hashBuckets } from '../../host/disk/tree.js';
+import { refOf } from '../../host/tools/check/blocks.js';
+import { ONES } from '../../host/tools/check/keys.js';
 import { probeOutdated } from '../../host/tools/repair/newer.js';
+import { readTorn } from '../../host/tools/repair/torn.js';
+import { versionAt } from '../../host/tools/repair/version.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import { VolumeEditor, viewOf } from '../lib/damage.js';
 import { MemDevice } from '../lib/memdevice.js';
@@ -166,6 +171,43 @@ await t.test('zeros at the start of the data device count as overwritten', async
     t.strictSame(new Set(report.losses.map((l) => `${l.kind} ${l.ino}`)),
       new Set(extents.filter(({ b }) => b < end).map(({ ino }) => `removed ${ino}`)));
   }
+});
+
+await t.test('files from a bad leaf lose their data with the rest of the device', async (t) => {
+  const firstBlkno =
+    Math.min(...[...before.files.values()].flatMap((f) => f.blocks.map(([blkno]) => blkno)));
+  const pair = edited(base, (v) => {
+    v.editBlock(fsLeaf, (b) => { b.setUint8(FIRST_ZONE, b.getUint8(FIRST_ZONE) ^ 1); }, false);
+  });
+
+  for (const options of [{ dataOverwrittenBytes: base.data.sizeBytes },
+    { dataTruncatedBytes: firstBlkno * BLOCK_SM_SIZE }]) {
+    const { files, lines } = await repaired(pair.fork(), options);
+    t.strictSame([...files.values()].flatMap((f) => f.blocks), []);
+    t.ok(lines.includes('removed /a0'));
+  }
+});
+
+await t.test('a partial hash table of a leaf without a header proves no key absent', async (t) => {
+  const volume = await volumeAfter(async ({ kernel }) => {
+    for (let i = 0; i < 40; i++) await kernel.writeFile(ROOT_INO, `f${i}`, Buffer.alloc(0));
+  });
+  const v = new VolumeEditor(volume.meta, volume.data);
+  const root = v.logs().map((lt) => lt.itemRoot).find(({ height }) => height === 1);
+  if (root === undefined) throw new Error('no log tree is a single leaf');
+  const child = { ref: refOf(root.ref), level: 0, low: null, high: ONES };
+  const leaf = viewOf(v.readBlock(root.ref.blkno));
+  const ids = hashBuckets(leaf).map(([, offset]) => versionAt(leaf, offset).id);
+
+  const { meta } = volume.fork();
+  const start = root.ref.blkno * BLOCK_LG_SIZE;
+  meta.poke(start, v.readBlock(root.ref.blkno).fill(0, 0, BLOCK_SM_SIZE).fill(0, -512));
+  const torn = readTorn(meta, v.sb(), child);
+  if (torn === null) throw new Error('the damage was not located');
+
+  const found = new Set([...torn.items, ...torn.withoutValue].map(({ id }) => id));
+  t.ok(found.size > 0 && found.size < ids.length);
+  t.strictSame(ids.filter((id) => !found.has(id) && !torn.mayLack(id)), []);
 });
 
 await t.test('a data device without a super block is refused if its end is erased', async (t) => {

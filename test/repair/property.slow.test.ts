@@ -13,20 +13,15 @@ import { runSeed, volumeOfSeed } from './property.js';
 import { agedVolume, volumeMaker } from './volumes.js';
 
 const SEEDS = seedRange(nightly() ? 500 : 11);
-/**
- * Files from bad leaves on a corrupt data device; a leaf without its header and hash table; a lost
- * commit that is older than that of another mount.
- */
-const RARE_SEEDS = nightly() ? [] : [47, 107, 171, 421];
 
 void t.test('random corruption', { skip: nightly() && skipWithoutZstd() }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-repair');
   t.teardown(remove);
   const make = volumeMaker(dir);
   const statuses = new Set<string>();
-  for (const seed of [...SEEDS, ...RARE_SEEDS]) {
-    const name = nightly() || RARE_SEEDS.includes(seed) ? volumeOfSeed(seed)
-      : seed % 2 === 0 ? 'aged-v1' : 'shared-3';
+  for (const seed of SEEDS) {
+    const smallVolume = seed % 2 === 0 ? 'aged-v1' : 'shared-3';
+    const name = nightly() ? volumeOfSeed(seed) : smallVolume;
     const r = await runSeed(await make(name), seed, nightly() && seed % 50 === 3);
     statuses.add(r.report.status);
     t.strictSame(r.violations, [], `seed ${seed} on ${name}: ${r.what}`);

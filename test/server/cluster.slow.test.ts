@@ -24,6 +24,7 @@ import type { Volume } from '../lib/server.js';
 import { damage, isMounted, makeVolume } from '../lib/server.js';
 import { SimClock, settle } from '../lib/simclock.js';
 import { SimNet } from '../lib/simnet.js';
+import { seedRange } from '../lib/seeds.js';
 import { seededRandom } from '../lib/treespace.js';
 
 interface World {
@@ -322,8 +323,21 @@ t.test('all nodes lose power: the first to return recovers the volume', async (t
   t.strictSame(await damage(w.v), []);
 });
 
-/** Histories that are run every time; the first left a member behind once. */
-const SEEDS = [4, 7];
+t.test('a member stays while the majority would depend on a dead one', async (t) => {
+  const w = await makeWorld(3);
+  for (let i = 0; i < 3; i++) await Node.mount(w, i, i);
+  for (const n of w.nodes) void n.work();
+  await advanceUntil(w, () => w.nodes.every((n) => n.commits > 0), 20_000);
+  const [dead, leaving] = w.nodes.filter((n) => n !== leader(w));
+  if (dead === undefined || leaving === undefined) throw new Error('no followers');
+
+  await dead.die();
+  void leaving.leave();
+  await w.clock.advance(5000);
+  t.ok(await isMounted(w.v, dead.rid), 'the dead member is not fenced yet');
+  t.ok(await isMounted(w.v, leaving.rid));
+  await leaveAll(w);
+});
 
 /** Random numbers that a seed repeats. */
 function dice(seed: number): (n: number) => number {
@@ -367,7 +381,7 @@ async function upset(w: World, roll: (n: number) => number, next: number): Promi
 }
 
 t.test('random crashes, unmounts, mounts and network partitions', async (t) => {
-  for (const seed of SEEDS) {
+  for (const seed of seedRange(2)) {
     const w = await makeWorld(3);
     const roll = dice(seed * 7919);
     for (let i = 0; i < 3; i++) await Node.mount(w, i, i);

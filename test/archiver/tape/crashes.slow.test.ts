@@ -103,11 +103,7 @@ function injectFault(site: TapeSite, drive: number, below: Below): void {
   ][below(5)]?.();
 }
 
-const SEEDS = seedRange(nightly() ? 24 : 4);
-/** A drive fails a read, and recovers before its test read. */
-const RARE_SEEDS = [22];
-
-for (const seed of new Set([...SEEDS, ...RARE_SEEDS])) {
+for (const seed of seedRange(nightly() ? 24 : 4)) {
   t.test(`two hosts with random work and faults, seed ${seed}`, async (t) => {
     let draws = 0;
     const below: Below = (n) => dataOf(`${seed} ${draws++}`, 4).readUInt32LE() % n;

@@ -203,6 +203,23 @@ for (const hasTapeAlert of [true, false]) {
   });
 }
 
+test('a drive that recovers before its test read condemns nothing', {}, async (t, site) => {
+  for (const key of keysOf('', 2)) await site.put(key);
+  await site.clock.sleep(30 * MINUTE_MS);
+  site.rig.changeDrive(0, { isFaulty: true, hasTapeAlert: false });
+  // The owner queries the drive's health between the failed read and the test read.
+  let previous = '';
+  site.onCommand = (op) => {
+    if (op === 'health' && previous === 'read') {
+      site.clock.after(0, () => { site.rig.changeDrive(0, { isFaulty: false }); });
+    }
+    previous = op;
+  };
+
+  fails(t, await site.start(['get', 'c/0']).exit, 75, /a later read succeeded/);
+  await t.resolves(site.get('c/0'));
+});
+
 test('invalid lists of drives', {}, async (t, site) => {
   const first = '{drive: /x/a, drive_index: 0}';
   for (const [text, message] of [['[]', /is empty/], ['[/x/a]', /needs its number/],
