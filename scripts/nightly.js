@@ -80,7 +80,9 @@ async function runUnit(unit, signal) {
     { status: 'interrupted', commit, startedAt: new Date().toISOString(), wallS: undefined });
 
   const run = await launchAndCleanUp(withKernel(unit), signal);
-  const result = { ...resultOf(unit.name, run, args['strict-skips']), name: unit.id };
+  // The first range of the file runs the cases that this one leaves out.
+  const ignoredSkip = unit.env.TAP_ONLY === '1' ? 'filter: only' : undefined;
+  const result = { ...resultOf(unit.name, run, args['strict-skips'], ignoredSkip), name: unit.id };
 
   // What a test prints while it is stopped is caused by the stop.
   const isInterrupted = signal.aborted && !FAILED_ASSERTION.test(run.tapBeforeStop);

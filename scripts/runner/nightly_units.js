@@ -4,6 +4,9 @@
  * A unit is a file, or a range of a file's seeds. Every start moves a unit to the end of the queue,
  * whatever its result, so one that always fails or never finishes cannot starve the others. A unit
  * that is left out for lack of time keeps its place, and so gets the start of a later run.
+ *
+ * The first range of a file runs all its cases. The others run only those that are marked `SEEDED`
+ * (test/lib/seeds.ts), if the file marks any.
  */
 import { createHash } from 'node:crypto';
 import { readIfExists } from './checkout.js';
@@ -13,29 +16,54 @@ import { recordName } from './selection.js';
 /** The nightly number of seeds in `seedRange(nightly() ? 500 : 4)`; see test/lib/seeds.ts. */
 const SEED_COUNT = /\bseedRange\((?:nightly\(\)|LONG) \? ([\de]+) :/;
 const NIGHTLY_ONLY = /\bskipUnlessNightly\(/;
-/** Tests require that every kind of fault occurs among their seeds. */
-const RANGE_SEEDS_MIN = 100;
-/** Each range repeats the file's scripted cases. */
-const RANGES_MAX = 10;
+const MARKS_SEEDED_CASES = /\bSEEDED\b/;
+/** The seeds that take one or two minutes, where that is not `RANGE_SEEDS_DEFAULT`. */
+const RANGE_SEEDS = {
+  'archiver/sim': 5,
+  'archiver/space': 20,
+  'archiver/tape/crashes': 12,
+  // These take longer, but the test checks its coverage only from 50 seeds on.
+  'archiver/years': 50,
+  'cluster/bad_quorum_block': 30,
+  'cluster/cluster': 20,
+  'cluster/shared_address': 50,
+  'cluster/starts': 200,
+  'fuzz/volumes': 200,
+  'fuzz/wire': 8,
+  'power/power': 200,
+  'repair/property': 25,
+};
+const RANGE_SEEDS_DEFAULT = 100;
+/**
+ * New units start in rounds, each with one range of every file. Units with scripted cases can take
+ * hours, so a short run must not begin with them. They do not wait for all seeds either.
+ */
+const WHOLE_FILE_ROUND = 3.5;
 /** After this time a unit that was too long gets another try: it may have hung only once. */
 const DURATION_EXPIRY_MS = 14 * 86_400_000;
 const DURATION_MARGIN = 1.1;
 
 function unitsOfFile(file) {
   const id = recordName(file);
-  const seeds = Number(SEED_COUNT.exec(readIfExists(file.path))?.[1] ?? 0);
-  const ranges = Math.min(RANGES_MAX, Math.floor(seeds / RANGE_SEEDS_MIN));
+  const whole = { ...file, id, round: WHOLE_FILE_ROUND };
+  const code = readIfExists(file.path);
+  const seeds = Number(SEED_COUNT.exec(code)?.[1] ?? 0);
+  const ranges = Math.floor(seeds / (RANGE_SEEDS[file.name] ?? RANGE_SEEDS_DEFAULT));
 
   // A result with other seeds must not count for the regular unit.
   const { SCOUTFS_SEED: chosenFirst, SCOUTFS_SEEDS: chosenCount } = process.env;
-  if (chosenFirst || chosenCount) return [{ ...file, id: `${id}:chosen-seeds` }];
-  if (file.variant !== 'long' || ranges < 2) return [{ ...file, id }];
+  if (chosenFirst || chosenCount) return [{ ...whole, id: `${id}:chosen-seeds` }];
+  if (file.variant !== 'long' || ranges < 2) return [whole];
 
   return Array.from({ length: ranges }, (_, i) => {
     const first = Math.floor(seeds * i / ranges) + 1;
     const last = Math.floor(seeds * (i + 1) / ranges);
     const env = { ...file.env, SCOUTFS_SEED: `${first}`, SCOUTFS_SEEDS: `${last - first + 1}` };
-    return { ...file, env, id: `${id}:${first}-${last}` };
+    const unit = { ...whole, env, id: `${id}:${first}-${last}` };
+    if (i === 0) return unit;
+
+    if (MARKS_SEEDED_CASES.test(code)) env.TAP_ONLY = '1';
+    return { ...unit, round: i };
   });
 }
 
@@ -52,16 +80,17 @@ export function nightlyUnits(words, shard) {
 }
 
 /**
- * The least recently started first. Among new units, those that can run in parallel are adjacent:
- * simulators, then sync log tests, then the rest. Each kind starts with its cheapest file in CI,
- * and ends with the files that have tests of which CI knows no cost.
+ * The least recently started first, and new units by round. In a round, those that can run in
+ * parallel are adjacent: simulators, then sync log tests, then the rest. Each kind starts with its
+ * cheapest file in CI, and ends with the files that have tests of which CI knows no cost.
  */
 export function inQueueOrder(units, records, costs) {
   const startMs = (unit) => Date.parse(records[unit.id]?.startedAt) || 0;
   const costS = (unit) => costs.get(unit.name)?.wallS ?? 0;
   const uncosted = new Set(units.filter((unit) => NIGHTLY_ONLY.test(readIfExists(unit.path))));
-  return units.toSorted((a, b) => startMs(a) - startMs(b) || a.isMounted - b.isMounted ||
-    a.slots - b.slots || uncosted.has(a) - uncosted.has(b) || costS(a) - costS(b));
+  return units.toSorted((a, b) => startMs(a) - startMs(b) || a.round - b.round ||
+    a.isMounted - b.isMounted || a.slots - b.slots ||
+    uncosted.has(a) - uncosted.has(b) || costS(a) - costS(b));
 }
 
 /** The time that must remain to start a unit; 0 if its duration is unknown. */

@@ -54,12 +54,13 @@ export function addProblem(result, problem) {
 /**
  * Counts a finished file. It `isComplete` if it skipped nothing that CI requires.
  * @param isStrict whether such a skip is a failure
+ * @param ignoredSkip the reason of skips that do not count
  */
-export function resultOf(name, run, isStrict) {
+export function resultOf(name, run, isStrict, ignoredSkip) {
   const { tap, exit, wallS, cpuS, leaks = [], totals = totalsOf(tap) } = run;
   const passed = totals?.pass ?? 0;
   const failed = totals?.fail ?? 0;
-  const skips = skipsOf(name, tap);
+  const skips = skipsOf(name, tap).filter((skip) => skip.reason !== ignoredSkip);
   const unexpected = skips.filter((skip) => !skip.isExpected);
   const isComplete = unexpected.length === 0;
   const result = { name, tap, wallS, cpuS, passed, failed, skips, isComplete, problems: [] };

@@ -4,8 +4,8 @@
  */
 import t from 'tap';
 import type { Test } from 'tap';
-import { nightly } from '../lib/mounted.js';
-import { fractionOf, seedRange } from '../lib/seeds.js';
+import { nightly, skipUnlessNightly } from '../lib/mounted.js';
+import { SEEDED, fractionOf, isFirstRange, seedRange } from '../lib/seeds.js';
 import { leakOf } from './sim/forms.js';
 import { HELPER_KILLED, VICTIMS } from './sim/hosts.js';
 import { PROFILES } from './sim/profiles.js';
@@ -16,29 +16,37 @@ import { simulate } from './sim/world.js';
 
 const SEEDS = seedRange(nightly() ? 500 : 3);
 const EXTRA_SEEDS_MAX = 30;
+/** Enough to show how many of the runs kill a helping agent. */
+const HELPING_SAMPLE = 30;
 
 /**
- * Runs the seeds, and then the following ones until all `events` have happened. No case therefore
- * depends on the course of a particular seed.
+ * Runs the seeds. The first range continues with the following ones until all `events` have
+ * happened. No case therefore depends on the course of a particular seed.
  */
 async function runSeeds(t: Test, seeds: number[], events: string[],
   run: (seed: number) => Promise<RunResult>): Promise<Tally> {
   const tally = new Tally();
   const missing = (): string[] => events.filter((what) => (tally.counts[what] ?? 0) === 0);
-  for (const seed of seeds) tally.add(`seed ${seed}`, await run(seed));
+  const runSeed = async (seed: number): Promise<void> => {
+    const reported = tally.failures.length;
+    tally.add(`seed ${seed}`, await run(seed));
+    t.strictSame(tally.failures.slice(reported), [], `seed ${seed}`);
+  };
+
+  for (const seed of seeds) await runSeed(seed);
+  if (!isFirstRange()) return tally;
 
   const last = seeds.at(-1) ?? 0;
   for (let seed = last + 1; seed <= last + EXTRA_SEEDS_MAX; seed++) {
     if (missing().length === 0 || tally.failures.length > 0) break;
-    tally.add(`seed ${seed}`, await run(seed));
+    await runSeed(seed);
   }
 
-  t.strictSame(tally.failures, []);
   t.strictSame(missing(), [], `${tally.runs} runs had every kind of event`);
   return tally;
 }
 
-void t.test('random faults keep all invariants', async (t) => {
+void t.test('random faults keep all invariants', SEEDED, async (t) => {
   const events = ['releases', 'stages', 'deletes', 'promises checked', 'new copy', 'stalls',
     'killed agent', 'killed daemon', 'killed target', 'ctimes compared', 'plain containers',
     'compressed containers', 'encrypted containers', 'compressed and encrypted containers',
@@ -46,22 +54,27 @@ void t.test('random faults keep all invariants', async (t) => {
   await runSeeds(t, SEEDS, events, (seed) => simulate({ seed }));
 });
 
-void t.test('with real delays, all work ends in time', async (t) => {
+void t.test('with real delays, all work ends in time', SEEDED, async (t) => {
   const events = ['space waits', 'reads', 'thaws',
     ...Object.keys(PROFILES).map((name) => `rebuilds from ${name}`)];
   await runSeeds(t, fractionOf(SEEDS, 0.6), events, (seed) => simulateProgress({ seed }));
 });
 
-void t.test('a host without the tape drive is served in time', async (t) => {
+void t.test('a host without the tape drive is served in time', SEEDED, async (t) => {
   await runSeeds(t, fractionOf(SEEDS, 0.2), ['served calls'], (seed) =>
     simulateProgress({ seed, remote: true }));
 });
 
-void t.test('a kill of a helping agent keeps all invariants', async (t) => {
+void t.test('a kill of a helping agent keeps all invariants', SEEDED, async (t) => {
   const seeds = fractionOf(SEEDS, nightly() ? 0.6 : 0);
+  await runSeeds(t, seeds, [HELPER_KILLED], (seed) => simulate({ seed, helping: true }));
+});
+
+void t.test('most runs kill a helping agent', { skip: skipUnlessNightly() }, async (t) => {
+  const seeds = Array.from({ length: HELPING_SAMPLE }, (_, i) => 1 + i);
   const { counts, runs } =
-    await runSeeds(t, seeds, [HELPER_KILLED], (seed) => simulate({ seed, helping: true }));
-  if (seeds.length >= 30) t.ok((counts[HELPER_KILLED] ?? 0) > runs / 2, 'most runs had one');
+    await runSeeds(t, seeds, [], (seed) => simulate({ seed, helping: true }));
+  t.ok((counts[HELPER_KILLED] ?? 0) > runs / 2);
 });
 
 for (const [i, victim] of VICTIMS.entries()) {

@@ -12,7 +12,7 @@ import { Stop } from '../../host/archiver/stop.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { nightly } from '../lib/mounted.js';
-import { seedRange } from '../lib/seeds.js';
+import { SEEDED, seedRange } from '../lib/seeds.js';
 import { strictPipeline } from '../lib/strict_pipeline.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import type { SimMount } from './sim_cluster.js';
@@ -408,7 +408,7 @@ async function run(seed: number): Promise<{ problems: string[]; summary: string 
     30 - written.length} failed files` };
 }
 
-void t.test('every wait ends in data, or in ENOSPC where the manual allows it', async (tt) => {
+void t.test('every wait ends in data, or in an ENOSPC that the manual allows', SEEDED, async (tt) => {
   for (const seed of SEEDS) {
     const { problems, summary } = await run(seed);
     tt.strictSame(problems, [], `seed ${seed}: ${summary}`);

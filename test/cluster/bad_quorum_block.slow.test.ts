@@ -9,7 +9,7 @@ import { VERIFY_MS } from '../../host/server/quorum/own_block.js';
 import type { SlotBlock } from '../../host/server/quorum/quorum_block.js';
 import { viewOf } from '../../host/util/bytes.js';
 import { nightly } from '../lib/mounted.js';
-import { seedRange } from '../lib/seeds.js';
+import { SEEDED, seedRange } from '../lib/seeds.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimVolume } from '../lib/simmount.js';
 import type { SimProcess } from '../lib/simworld.js';
@@ -112,7 +112,7 @@ void t.test('a sole member starts with an empty block and a new term', async (t)
   t.strictSame((await checkVolume(c.v.meta, c.v.data)).findings, []);
 });
 
-void t.test('the bad block of a follower does not prevent failover', async (t) => {
+void t.test('the bad block of a follower does not prevent failover', SEEDED, async (t) => {
   for (const seed of SEEDS) {
     const c = await Members.make(seed, 3);
     await c.mount(0, 1, 2);
@@ -124,7 +124,7 @@ void t.test('the bad block of a follower does not prevent failover', async (t) =
   }
 });
 
-void t.test('a majority elects a leader while an absent member has a bad block', async (t) => {
+t.test('a majority elects a leader while an absent member has a bad block', SEEDED, async (t) => {
   for (const seed of SEEDS) {
     const c = await Members.make(seed, 3);
     c.zero(offsetOf(2));
@@ -140,7 +140,7 @@ void t.test('a majority elects a leader while an absent member has a bad block',
   }
 });
 
-void t.test('a stalled leader is fenced although its block is lost', async (t) => {
+void t.test('a stalled leader is fenced although its block is lost', SEEDED, async (t) => {
   for (const seed of SEEDS) {
     for (const [slots, isRecorded] of [[3, true], [3, false], [2, true]] as const) {
       const c = await Members.make(seed, slots);

@@ -4,14 +4,14 @@
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
-import { fractionOf, seedRange } from '../lib/seeds.js';
+import { SEEDED, fractionOf, isFirstRange, seedRange } from '../lib/seeds.js';
 import { Cluster } from './cluster.js';
 import { MUTATIONS, caughtIn } from './mutations.js';
 
 const LONG = nightly();
 const LIMIT_MS = LONG ? 3_600_000 * 6 : 600_000;
 const SEEDS = seedRange(LONG ? 2000 : 4);
-const EXTRA_SEEDS_MAX = 100;
+const EXTRA_SEEDS_MAX = LONG ? 300 : 100;
 /** The volumes of the fsync workload, by their options for `npm run sim`. */
 const FSYNC_VOLUMES = {
   '--fsyncs': { syncLog: false, logsData: false },
@@ -51,7 +51,7 @@ t.test('a run is determined by its seed', { timeout: LIMIT_MS }, async (t) => {
   t.ok(first.faults > 0 && first.operations > 0, 'something happened');
 });
 
-t.test('no fault violates an invariant', { timeout: LIMIT_MS }, async (t) => {
+t.test('no fault violates an invariant', { ...SEEDED, timeout: LIMIT_MS }, async (t) => {
   const checks = new Map<string, number>();
   const kinds = new Set<string>();
   const note = (r: Awaited<ReturnType<typeof firstRun>>, options = ''): void => {
@@ -73,6 +73,7 @@ t.test('no fault violates an invariant', { timeout: LIMIT_MS }, async (t) => {
       note(await Cluster.run(seed, { fsyncs: true, volume }), options);
     }
   }
+  if (!isFirstRange()) return;
 
   const last = SEEDS.at(-1) ?? 0;
   for (let seed = last + 1; seed <= last + EXTRA_SEEDS_MAX && missing().length > 0; seed++) {
@@ -83,7 +84,7 @@ t.test('no fault violates an invariant', { timeout: LIMIT_MS }, async (t) => {
 
 t.test('mutations are detected', { timeout: LIMIT_MS }, async (t) => {
   // One range of the nightly run is enough to try all of them.
-  const names = LONG && SEEDS[0] === 1 ? MUTATIONS.map((m) => m.name) : SHORT_MUTATIONS;
+  const names = LONG && isFirstRange() ? MUTATIONS.map((m) => m.name) : SHORT_MUTATIONS;
   for (const m of MUTATIONS.filter((x) => names.includes(x.name))) {
     const found = await caughtIn(m, 1, m.seeds);
     t.ok(found !== null, `${m.name}: ${m.rule}; seed ${found?.seed}`);

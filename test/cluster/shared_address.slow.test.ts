@@ -12,7 +12,7 @@ import { WriteLease } from '../../host/server/quorum/write_lease.js';
 import { MergeThread } from '../../host/super/merge_thread.js';
 import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
 import { nightly } from '../lib/mounted.js';
-import { seedRange } from '../lib/seeds.js';
+import { SEEDED, seedRange } from '../lib/seeds.js';
 import { SimMount, type SimVolumeOptions } from '../lib/simmount.js';
 import { installMemoryPool, releaseMemories } from './memory.js';
 import { nothing, patch } from './mutation_kit.js';
@@ -413,7 +413,7 @@ t.test('mutations are detected', async (t) => {
   t.match(await hosts.finish(), [/has taken it over/], 'no probe');
 });
 
-t.test('random starts, pauses and crashes', { timeout: 3_600_000 }, async (t) => {
+t.test('random starts, pauses and crashes', { ...SEEDED, timeout: 3_600_000 }, async (t) => {
   const totals = new Map<string, number>();
   for (const seed of SEEDS) {
     const { violations, counts, world } = await runSeed(seed);

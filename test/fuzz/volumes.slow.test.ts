@@ -10,7 +10,7 @@ import { seeded } from '../lib/core.js';
 import { VolumeEditor } from '../lib/damage.js';
 import { nightly } from '../lib/mounted.js';
 import { OverlayDevice } from '../lib/overlay.js';
-import { seedRange } from '../lib/seeds.js';
+import { SEEDED, reportTo, seedRange } from '../lib/seeds.js';
 import { makeBases } from './bases.js';
 import { fieldsOf } from './fields.js';
 import { damageVolume } from './mutate.js';
@@ -24,9 +24,9 @@ const made = makeBases();
 
 t.setTimeout(nightly() ? 8 * 3600 * 1000 : 300_000);
 
-t.test('corrupt volumes cause no crash or hang', async (t) => {
+t.test('corrupt volumes cause no crash or hang', SEEDED, async (t) => {
   const count = SEEDS.length;
-  const totals = await fuzzVolumes(SEEDS[0] ?? 1, count, (line) => { t.comment(line); });
+  const totals = await fuzzVolumes(SEEDS[0] ?? 1, count, reportTo(t));
   t.strictSame(totals.failures, []);
   t.comment(totalsText(totals));
   t.equal(totals.cases, count, 'all of them');

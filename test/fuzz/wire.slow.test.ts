@@ -3,7 +3,7 @@
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
-import { fractionOf, seedRange } from '../lib/seeds.js';
+import { fractionOf, isFirstRange, reportTo, seedRange } from '../lib/seeds.js';
 import { SIDE_NAMES, fuzzWire, totalsText } from './wire.js';
 
 const SEEDS = seedRange(nightly() ? 800 : 2);
@@ -15,10 +15,12 @@ t.setTimeout(nightly() ? 8 * 3600 * 1000 : 300_000);
 for (const side of SIDE_NAMES) {
   t.test(`malformed messages to: ${side}`, async (t) => {
     const count = fractionOf(SEEDS, FRACTIONS[side] ?? 1).length;
-    const totals = await fuzzWire(side, SEEDS[0] ?? 1, count, (line) => { t.comment(line); });
+    const totals = await fuzzWire(side, SEEDS[0] ?? 1, count, reportTo(t));
     t.strictSame(totals.failures, []);
     t.comment(totalsText(side, totals));
     t.equal(totals.cases, count, 'all of them');
+    if (!isFirstRange()) return;
+
     t.ok(totals.messages > count * 200, `${totals.messages} messages`);
     t.ok(totals.refused + totals.closed > totals.messages / 50, 'many are refused');
   });

@@ -12,7 +12,7 @@ import type { Mutation as Rule } from '../cluster/mutation_kit.js';
 import { patch } from '../cluster/mutation_kit.js';
 import { ARCHIVE_MUTATIONS, EARLY_REUSE } from '../cluster/mutations_archive.js';
 import { nightly, skipUnlessNightly } from '../lib/mounted.js';
-import { fractionOf, seedRange } from '../lib/seeds.js';
+import { SEEDED, fractionOf, seedRange } from '../lib/seeds.js';
 import { SimArchive } from '../lib/simarchive.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
@@ -46,7 +46,7 @@ async function violations(run: Promise<void>): Promise<string[]> {
   }
 }
 
-t.test('random power failures', async (t) => {
+t.test('random power failures', SEEDED, async (t) => {
   const figures = newFigures();
   for (const seed of SEEDS) {
     t.strictSame(await violations(randomCuts({ seed, figures })), [], `seed ${seed}`);
@@ -57,7 +57,7 @@ t.test('random power failures', async (t) => {
   t.ok(figures.nested > 0 && figures.unitsLost > SEEDS.length);
 });
 
-t.test('a power failure at every write and flush', async (t) => {
+t.test('a power failure at every write and flush', SEEDED, async (t) => {
   const figures = newFigures();
   for (const seed of WORKLOADS) {
     t.strictSame(await violations(everyEvent({ seed, figures })), [], `workload ${seed}`);
@@ -154,7 +154,7 @@ t.test('an ignored flush error is detected', { skip: skipUnlessNightly() }, asyn
   t.equal(seen, 1);
 });
 
-t.test('devices that fail', async (t) => {
+t.test('devices that fail', SEEDED, async (t) => {
   const figures = { seeds: 0, failed: 0, calls: 0 };
   for (const seed of FAILING) {
     t.strictSame(await violations(failingRun(seed, figures)), [], `seed ${seed}`);

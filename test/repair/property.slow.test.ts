@@ -6,7 +6,7 @@ import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../host/core/format.js';
 import { walkContext, walkVolume } from '../../host/tools/check/walk.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { nightly } from '../lib/mounted.js';
-import { seedRange } from '../lib/seeds.js';
+import { SEEDED, seedRange } from '../lib/seeds.js';
 import { skipWithoutZstd, tempDir } from '../lib/shared.js';
 import { compare, contentsOf } from './oracle.js';
 import { runSeed, volumeOfSeed } from './property.js';
@@ -14,7 +14,7 @@ import { agedVolume, volumeMaker } from './volumes.js';
 
 const SEEDS = seedRange(nightly() ? 500 : 11);
 
-void t.test('random corruption', { skip: nightly() && skipWithoutZstd() }, async (t) => {
+t.test('random corruption', { ...SEEDED, skip: nightly() && skipWithoutZstd() }, async (t) => {
   const { dir, remove } = tempDir('scoutfs-repair');
   t.teardown(remove);
   const make = volumeMaker(dir);

@@ -85,6 +85,25 @@ t.test('the shards together run each range of seeds once', async (t) => {
   t.strictSame(checkout.read('seeds').trim().split(' ').sort(), ['1+103', '104+103', '207+104']);
 });
 
+t.test('ranges of different files alternate, and repeat no scripted case', async (t) => {
+  const code = `${LONG} // seedRange(LONG ? 300 : 1)
+    const SEEDED = { only: process.env.TAP_ONLY === '1' };
+    const note = async (t) => {
+      fs.appendFileSync('cases', t.name + process.env.SCOUTFS_SEED + ' ');
+      t.pass();
+    };
+    t.test('scripted', note);
+    t.test('seeded', SEEDED, note);`;
+  const checkout = new Checkout(t, { a: code, b: code });
+  t.match(checkout.run('nightly', '--list').lines,
+    ['a:101-200', 'b:101-200', 'a:201-300', 'b:201-300', 'a:1-100', 'b:1-100']);
+
+  t.equal(checkout.run('nightly', '--strict-skips', 'a.test').status, 0);
+  t.match(checkout.output, '4 passed, 0 failed, 0 skipped');
+  t.strictSame(checkout.read('cases').trim().split(' ').sort(),
+    ['scripted1', 'seeded1', 'seeded101', 'seeded201']);
+});
+
 t.test('invalid arguments', async (t) => {
   const checkout = new Checkout(t, { a: LONG });
   for (const argument of ['--minutes=0', '--minutes=ten', '--minutes', '--hours=1', 'nothing']) {

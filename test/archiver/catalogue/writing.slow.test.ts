@@ -22,7 +22,7 @@ import type { Clock } from '../../../host/env/clock.js';
 import { randomFrom } from '../../../host/env/random.js';
 import { ScoutfsError, errnoError } from '../../../host/observe/errors.js';
 import { nightly } from '../../lib/mounted.js';
-import { seedRange } from '../../lib/seeds.js';
+import { SEEDED, seedRange } from '../../lib/seeds.js';
 import { MemoryTarget } from '../memory_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { S_IFDIR, S_IFMT, SimCluster } from '../sim_cluster.js';
@@ -186,15 +186,18 @@ async function randomHistory(seed: number): Promise<{ violations: string[]; chec
   const [got, wanted] = [(await w.catalogued()).join('\n'), w.names().join('\n')];
   if (got !== wanted) violations.push(`at rest the catalogue has\n${got}\ninstead of\n${wanted}`);
   violations.push(...w.targets.flatMap((target) => target.overwritten));
-  return { violations: violations.map((text) => `seed ${seed}: ${text}`), checked };
+  return { violations, checked };
 }
 
-t.test('random changes, kills and two agents lose no inode and end exact', async (t) => {
+t.test('random changes, kills and two agents lose no inode and end exact', SEEDED, async (t) => {
   const seeds = seedRange(nightly() ? 1000 : 8);
-  const runs = [];
-  for (const seed of seeds) runs.push(await randomHistory(seed));
-  t.strictSame(runs.flatMap((run) => run.violations).slice(0, 3), []);
-  t.ok(runs.reduce((sum, run) => sum + run.checked, 0) > 50 * seeds.length, 'the oracle ran');
+  let checked = 0;
+  for (const seed of seeds) {
+    const run = await randomHistory(seed);
+    t.strictSame(run.violations.slice(0, 3), [], `seed ${seed}`);
+    checked += run.checked;
+  }
+  t.ok(checked > 50 * seeds.length, 'the oracle ran');
 });
 
 function counting(w: World): { volume: SimVolume; calls: () => number } {

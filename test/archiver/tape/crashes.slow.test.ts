@@ -8,7 +8,7 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import t from 'tap';
 import { nightly } from '../../lib/mounted.js';
-import { seedRange } from '../../lib/seeds.js';
+import { SEEDED, seedRange } from '../../lib/seeds.js';
 import { CRASHES, crashAtEveryCommand } from './crash_points.js';
 import { readState } from './fake.js';
 import { KILLED, MINUTE_MS, OBJECT_BYTES, TapeSite, dataOf } from './site.js';
@@ -104,7 +104,7 @@ function injectFault(site: TapeSite, drive: number, below: Below): void {
 }
 
 for (const seed of seedRange(nightly() ? 24 : 4)) {
-  t.test(`two hosts with random work and faults, seed ${seed}`, async (t) => {
+  t.test(`two hosts with random work and faults, seed ${seed}`, SEEDED, async (t) => {
     let draws = 0;
     const below: Below = (n) => dataOf(`${seed} ${draws++}`, 4).readUInt32LE() % n;
     const drives = 2 + seed % 2;
