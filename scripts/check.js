@@ -12,7 +12,7 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync } from 'node:fs';
 import { ROOT, changesSince, exitWithUsageError } from './runner/checkout.js';
-import { filesOf } from './runner/groups.js';
+import { SUITE_NAMES, filesOf } from './runner/groups.js';
 import { outdatedFiles, withKeys } from './runner/selection.js';
 
 const LINT_SETTINGS =
@@ -60,8 +60,9 @@ await stage({ tidy: tests('quick', 'tidy/') });
 if (args.includes('--mounted')) {
   await stage({ 'affected tests': tests('quick,slow,mounted') });
 } else {
-  await stage({ 'affected tests': tests('quick,slow') });
-  const { length } = outdatedFiles(withKeys(filesOf('mounted')), changes);
+  await stage({ 'affected tests': tests('unmounted') });
+  const mounted = SUITE_NAMES.flatMap((suite) => filesOf(suite)).filter((file) => file.isMounted);
+  const { length } = outdatedFiles(withKeys(mounted), changes);
   if (length > 0) {
     console.log(`affected files on real mounts: ${length}; to run them: npm run check -- --mounted`);
   }

@@ -5,6 +5,7 @@
  *
  *   quick            `npm test`: fast tests that need no mount, and one that installs the package
  *   slow             `*.slow.test.ts`: simulators, fuzzers, property tests
+ *   unmounted        `npm run check`: `quick` and `slow` without the package test
  *   mounted          tests on real mounts
  *   sync-log         most of those, on volumes with the sync log
  *   long             the nightly variants

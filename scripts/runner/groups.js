@@ -1,8 +1,8 @@
 /**
  * The test files, the groups that select them, and the conditions under which each file runs.
  *
- * Every file is in exactly one of `quick`, `slow` and `mounted`. The other groups are variants:
- * they run some of the same files with another environment.
+ * Every file is in exactly one of `quick`, `slow` and `mounted`. Apart from `unmounted`, the other
+ * groups are variants: they run some of the same files with another environment.
  */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -59,7 +59,7 @@ const VARIANTS = {
 };
 
 export const SUITE_NAMES = Object.keys(SUITES);
-export const GROUP_NAMES = [...SUITE_NAMES, ...Object.keys(VARIANTS)];
+export const GROUP_NAMES = [...SUITE_NAMES, 'unmounted', ...Object.keys(VARIANTS)];
 
 function describeFile(path) {
   const name = path.replace(/(\.slow)?\.test\.js$/, '');
@@ -79,6 +79,8 @@ export function filesOf(group, words = []) {
     .filter((path) => words.length === 0 || words.some((word) => path.includes(word)))
     .sort()
     .map(describeFile);
+
+  if (group === 'unmounted') return files.filter((file) => !file.isMounted);
 
   const variant = VARIANTS[group];
   if (variant === undefined) return files.filter((file) => file.suite === group);

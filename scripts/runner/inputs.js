@@ -7,8 +7,9 @@
  *
  * An input is a prefix of source paths; the empty prefix matches every file.
  */
+import { existsSync, readdirSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { readIfExists } from './checkout.js';
+import { ROOT, readIfExists } from './checkout.js';
 
 const EVERYTHING = '';
 /** The inputs of every test: the core, the reference data, the build and the runner. */
@@ -35,6 +36,7 @@ const STATIC_IMPORT = /^(?:import|export) (?:([\w\s{},*$]+) from )?["']([^"']+)[
 const REFERENCES = [
   [/\b(?:import|createRequire\(import\.meta\.url\))\(["'](\.[^"']+)["']\)/g, join],
   [/\bnew URL\(["']([^"']+\.js)["'], import\.meta\.url\)/g, join],
+  [/\bnew URL\("((?:\.\.\/)+host\/[\w/]+\/)", import\.meta\.url\)/g, join],
   [/\bimport\.meta\.resolve\("(\.[^"]+)"\)/g, join],
   [/\bjoin\(import\.meta\.dirname, "([^"]+\.js)"\)/g, join],
   [/\bjoin\(repoDir((?:, "[^"]+")+)(?=[,)])/g, (_, list) => join(...JSON.parse(`[""${list}]`))],
@@ -42,7 +44,8 @@ const REFERENCES = [
   [/\bpackageUrl\(["']([^"']+)["']\)/g, (_, path) => path],
   [/\bprogramUrl\(["']([^"']+)["']\)/g, (_, path) => `dist/host/${path}`],
   [/\bprogramPath\(/g, () => 'dist/program/'],
-  // A package, or the module itself as a program.
+  // A package, or the module itself as a program or a module hook.
+  [/\bregister\(import\.meta\.url\)/g, () => null],
   [/\bcreateRequire\(import\.meta\.url\)\((?=["'`][\w@])/g, () => null],
   [/(ifProgram\(|fork\(\s*fileURLToPath\(|(script:|===) fileURLToPath\()import\.meta\.url/g,
     () => null],
@@ -53,8 +56,19 @@ function inputsOfPath(path) {
   if (path.startsWith('dist/program')) return PROGRAMS;
   // The inputs of a single script, or of other build output, are not analysed.
   if (/^(dist|scripts\/|\.+(\/|$))/.test(path)) return [EVERYTHING];
-  if (path.startsWith('examples')) return [path, ...PROGRAMS];
+  // An example can import the package by its name, unless it is a shell script.
+  if (path.startsWith('examples') && !path.endsWith('.sh')) return [path, ...PROGRAMS];
   return [path];
+}
+
+/** Any module of a compiled directory may be read or started, including a new or removed one. */
+function addDirectory(module, dir) {
+  module.reads.push(dir.slice('dist/'.length));
+  if (!existsSync(join(ROOT, dir))) return;
+
+  for (const name of readdirSync(join(ROOT, dir), { recursive: true })) {
+    if (name.endsWith('.js')) module.loads.push(join(dir, name));
+  }
 }
 
 function parseModule(path) {
@@ -75,6 +89,7 @@ function parseModule(path) {
       const target = pathOf(dirname(path), literal);
       if (target === null) return '';
       if (/^dist\/(host|test|bench)\/.*\.js$/.test(target)) module.loads.push(target);
+      else if (/^dist\/host\/.*\/$/.test(target)) addDirectory(module, target);
       else module.reads.push(...inputsOfPath(target));
       return '';
     });

@@ -408,7 +408,7 @@ async function run(seed: number): Promise<{ problems: string[]; summary: string 
     30 - written.length} failed files` };
 }
 
-void t.test('every wait ends in data, or in an ENOSPC that the manual allows', SEEDED, async (tt) => {
+t.test('every wait ends in data, or in ENOSPC where the manual allows it', SEEDED, async (tt) => {
   for (const seed of SEEDS) {
     const { problems, summary } = await run(seed);
     tt.strictSame(problems, [], `seed ${seed}: ${summary}`);

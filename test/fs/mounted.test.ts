@@ -99,8 +99,8 @@ t.test('many names, listed and removed by tools', { skip: missing ?? false }, as
     { cwd: m.dir });
   const bytes = names.reduce((n, name) => n + name.length, 0);
   t.strictSame(stdout.split(/\s+/).filter((w) => w !== ''), ['500', String(bytes)]);
-  await exec('cp', ['-a', join(repoDir, 'host'), join(m.dir, 'copy')]);
-  await exec('diff', ['-r', join(repoDir, 'host'), join(m.dir, 'copy')]);
+  await exec('cp', ['-a', join(repoDir, 'host/archiver'), join(m.dir, 'copy')]);
+  await exec('diff', ['-r', join(repoDir, 'host/archiver'), join(m.dir, 'copy')]);
   await exec('sh', ['-c', 'rm -rf *'], { cwd: m.dir });
   t.strictSame(await fs.readdir(m.dir), []);
   t.strictSame(await m.check(), []);

@@ -19,14 +19,15 @@ function selected(checkout: Checkout, option: string): string[] {
 t.test('--changed needs no earlier run', { skip }, async (t) => {
   const checkout = new Checkout(t, {});
   for (const [name, code] of Object.entries(MODULES)) checkout.writeModule(name, code);
-  const all = ['computed', 'imports', 'page', 'program', 'simulation', 'thread'];
+  const all = ['computed', 'directory', 'imports', 'page', 'program', 'simulation', 'thread'];
   t.strictSame(selected(checkout, '--changed'), all, 'without git');
 
   checkout.commit();
-  t.match(checkout.quick('--changed'), { status: 0, lines: [/^6 of 6 files/, /^0 passed/] });
+  t.match(checkout.quick('--changed'), { status: 0, lines: [/^7 of 7 files/, /^0 passed/] });
 
   for (const [path, affected] of Object.entries({
-    'host/b.ts': ['computed', 'imports', 'program', 'thread'],
+    'host/b.ts': ['computed', 'directory', 'imports', 'program', 'thread'],
+    'host/dir/new.ts': ['computed', 'directory', 'program'],
     'host/new.ts': ['computed', 'program'],
     'docs/page': ['computed', 'page'],
     'test/thread.test.ts': ['computed', 'thread'],
@@ -70,8 +71,8 @@ t.test('--resume trusts only a complete pass with the same inputs', { skip }, as
 
 t.test('npm run check', { skip }, async (t) => {
   const affected = 'import "../../host/a.js";\nt.pass();';
-  const checkout = new Checkout(t,
-    { 'tidy/a': affected, 'fs/a.slow': affected, 'mounted/a': affected, 'fs/other': 't.fail();' });
+  const checkout = new Checkout(t, { 'tidy/a': affected, 'fs/a.slow': affected,
+    'mounted/a': affected, 'mounted/package': affected, 'fs/other': 't.fail();' });
   checkout.write('package.json',
     JSON.stringify({ type: 'module', scripts: { types: 'test ! -e wrong', lint: 'echo linted' } }));
   checkout.env['npm_config_update_notifier'] = 'false';
@@ -81,7 +82,7 @@ t.test('npm run check', { skip }, async (t) => {
   t.equal(checkout.run('check').status, 0);
   t.strictSame(checkout.finished, ['fs/a', 'tidy/a']);
   t.match(checkout.output, /^linted \S+ host\/a.ts$/m);
-  t.match(checkout.output, 'affected files on real mounts: 1;');
+  t.match(checkout.output, 'affected files on real mounts: 2;');
 
   checkout.write('wrong', '');
   t.equal(checkout.run('check', '--mounted').status, 1);
@@ -89,5 +90,5 @@ t.test('npm run check', { skip }, async (t) => {
 
   checkout.git('clean', '--force', 'wrong');
   t.equal(checkout.run('check', '--mounted').status, 0);
-  t.strictSame(checkout.finished, ['mounted/a']);
+  t.strictSame(checkout.finished, ['mounted/a', 'mounted/package']);
 });

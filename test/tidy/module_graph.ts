@@ -2,8 +2,12 @@
  * The imports and exports of a set of modules. They are read from the syntax alone, which takes a
  * fraction of the time of a type check.
  */
+import { createRequire } from 'node:module';
 import { dirname, join } from 'node:path';
-import ts from 'typescript';
+import type TS from 'typescript';
+
+/** An import would scan the whole compiler for its exports, which triples the time to load it. */
+const ts = createRequire(import.meta.url)('typescript') as typeof TS;
 
 interface Module {
   /** Exported names, and whether each is a type that the module itself refers to. */
@@ -20,18 +24,31 @@ interface Module {
 
 export type Graph = Map<string, Module>;
 
-function descendants(node: ts.Node, all: ts.Node[] = []): ts.Node[] {
-  all.push(node);
-  ts.forEachChild(node, (child) => { descendants(child, all); });
-  return all;
+/** How often each identifier occurs, and the literal arguments of `import()`. */
+function scan(file: TS.SourceFile): { words: Map<string, number>; lazyImports: TS.Expression[] } {
+  // The compiler's exports are getters, which are too slow to call for every node.
+  const { forEachChild, isCallExpression, isIdentifier, SyntaxKind } = ts;
+  const words = new Map<string, number>();
+  const lazyImports: TS.Expression[] = [];
+
+  const visit = (node: TS.Node): void => {
+    if (isIdentifier(node)) {
+      words.set(node.text, (words.get(node.text) ?? 0) + 1);
+    } else if (isCallExpression(node) && node.expression.kind === SyntaxKind.ImportKeyword) {
+      lazyImports.push(...node.arguments.filter(ts.isStringLiteral));
+    }
+    forEachChild(node, visit);
+  };
+  visit(file);
+  return { words, lazyImports };
 }
 
-function boundNames(name: ts.BindingName): string[] {
+function boundNames(name: TS.BindingName): string[] {
   return ts.isIdentifier(name) ? [name.text]
     : name.elements.flatMap((e) => (ts.isBindingElement(e) ? boundNames(e.name) : []));
 }
 
-function exportedNames(node: ts.Statement): string[] {
+function exportedNames(node: TS.Statement): string[] {
   if (ts.isExportDeclaration(node) && node.exportClause !== undefined) {
     const clause = node.exportClause;
     return (ts.isNamedExports(clause) ? clause.elements : [clause]).map((e) => e.name.text);
@@ -41,28 +58,27 @@ function exportedNames(node: ts.Statement): string[] {
   if (modifiers.some((m) => m.kind === ts.SyntaxKind.DefaultKeyword)) return [];
   return ts.isVariableStatement(node)
     ? node.declarationList.declarations.flatMap((d) => boundNames(d.name))
-    : [(node as ts.DeclarationStatement).name?.text ?? ''];
+    : [(node as TS.DeclarationStatement).name?.text ?? ''];
 }
 
 function parse(path: string, text: string): Module {
   const file = ts.createSourceFile(path, text,
     { languageVersion: ts.ScriptTarget.Latest, jsDocParsingMode: ts.JSDocParsingMode.ParseNone });
-  const nodes = descendants(file);
-  const words = nodes.filter(ts.isIdentifier).map((node) => node.text);
+  const { words, lazyImports } = scan(file);
   const module: Module = { exports: new Map(), stars: [], uses: [], loads: [], imports: [] };
   // Scripts import the compiled modules.
-  const resolve = (specifier: ts.Expression): string =>
-    join(dirname(path), (specifier as ts.StringLiteral).text).replace(/^dist\//, '')
+  const resolve = (specifier: TS.Expression): string =>
+    join(dirname(path), (specifier as TS.StringLiteral).text).replace(/^dist\//, '')
       .replace(/\.js$/, '.ts');
   /** Of a module that is imported whole, every name that occurs in this file counts as used. */
   const useWhole = (from: string): void => {
-    for (const word of new Set(words)) module.uses.push([from, word]);
+    for (const word of words.keys()) module.uses.push([from, word]);
   };
 
   for (const node of file.statements) {
     const isType = ts.isInterfaceDeclaration(node) || ts.isTypeAliasDeclaration(node);
     for (const name of exportedNames(node)) {
-      module.exports.set(name, isType && words.indexOf(name) !== words.lastIndexOf(name));
+      module.exports.set(name, isType && (words.get(name) ?? 0) > 1);
     }
     const isImport = ts.isImportDeclaration(node);
     if (!(isImport || ts.isExportDeclaration(node)) || node.moduleSpecifier === undefined) continue;
@@ -78,10 +94,7 @@ function parse(path: string, text: string): Module {
     else if (ts.isNamespaceExport(names)) module.uses.push([from, '*']);
     else for (const e of names.elements) module.uses.push([from, (e.propertyName ?? e.name).text]);
   }
-  for (const { expression, arguments: [specifier] } of nodes.filter(ts.isCallExpression)) {
-    if (expression.kind !== ts.SyntaxKind.ImportKeyword || specifier === undefined) continue;
-    if (ts.isStringLiteral(specifier)) useWhole(resolve(specifier));
-  }
+  for (const specifier of lazyImports) useWhole(resolve(specifier));
   return module;
 }
 

@@ -7,15 +7,23 @@ import { graphOf, importCycles, unusedExports } from './module_graph.js';
 
 /** The public library, and the modules that are loaded by a computed path. */
 const ENTRIES = ['host/index.ts', 'host/env/archive_libs.ts'];
+const HAS_CHECKED_EXPORTS = /^(host|test\/lib)\//;
+const IMPORTS_WHOLE_MODULE = /\bimport\(|\* as \w+ from\s+'\./;
+
+/** Parsing takes most of the time, so a file whose body cannot matter ends at its last import. */
+function relevantText(path: string): string {
+  const text = readFileSync(join(repoDir, path), 'utf8');
+  if (HAS_CHECKED_EXPORTS.test(path) || IMPORTS_WHOLE_MODULE.test(text)) return text;
+  return /^.*\bfrom\s+'\.[^']*';/s.exec(text)?.[0] ?? '';
+}
 
 const paths = ['host', 'test', 'bench', 'scripts'].flatMap((dir) =>
   readdirSync(join(repoDir, dir), { recursive: true, encoding: 'utf8' })
     .filter((f) => /(?<!\.d)\.[jt]s$/.test(f)).map((f) => join(dir, f)));
-const graph = graphOf(Object.fromEntries(
-  paths.map((path) => [path, readFileSync(join(repoDir, path), 'utf8')])));
+const graph = graphOf(Object.fromEntries(paths.map((path) => [path, relevantText(path)])));
 
 t.test('every export of the program and of test/lib is imported', async (t) => {
-  t.strictSame(unusedExports(graph, ENTRIES).filter((e) => /^(host|test\/lib)\//.test(e)), [],
+  t.strictSame(unusedExports(graph, ENTRIES).filter((e) => HAS_CHECKED_EXPORTS.test(e)), [],
     'delete these, or remove their `export`');
 });
 

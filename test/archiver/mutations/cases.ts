@@ -5,6 +5,7 @@
 import tap, { Test } from 'tap';
 import type { TestOpts } from 'tap';
 import type { CaseName } from './table.js';
+import { CASE_FILES } from './table.js';
 
 type Body = (t: Test) => unknown;
 
@@ -18,13 +19,13 @@ export interface Outcome {
 const files = new Map<string, Map<string, Body>>();
 
 /** Imports a test file, and collects its cases instead of running them. */
-async function collect(file: string): Promise<Map<string, Body>> {
+async function collect(file: CaseName[0]): Promise<Map<string, Body>> {
   const cases = new Map<string, Body>();
   const restore = tap.intercept(tap, 'test', {
     value: (title: string, body: Body) => cases.set(title, body),
   }).restore;
   try {
-    await import(`../${file}.test.js`);
+    await CASE_FILES[file]();
   } finally {
     restore();
   }

@@ -16,8 +16,29 @@ import type { EventName } from '../years/years.js';
  */
 export type Edit = readonly [file: string, from: string, to: string, followedBy?: string];
 
-/** A test file below test/archiver, and part of the title of one or more cases. */
-export type CaseName = readonly [file: string, title: string];
+/** The files with scripted cases. With a computed path, every change would affect their test. */
+export const CASE_FILES = {
+  'agent.slow': () => import('../agent.slow.test.js'),
+  'combined_faults.slow': () => import('../combined_faults.slow.test.js'),
+  'evidence.slow': () => import('../evidence.slow.test.js'),
+  'full_target.slow': () => import('../full_target.slow.test.js'),
+  'helping.slow': () => import('../helping.slow.test.js'),
+  'lost_state.slow': () => import('../lost_state.slow.test.js'),
+  'merge.slow': () => import('../merge.slow.test.js'),
+  'needed.slow': () => import('../needed.slow.test.js'),
+  'once_races': () => import('../once_races.test.js'),
+  'ownership.slow': () => import('../ownership.slow.test.js'),
+  'prealloc': () => import('../prealloc.test.js'),
+  'purge.slow': () => import('../purge.slow.test.js'),
+  'recoverable.slow': () => import('../recoverable.slow.test.js'),
+  'restore/removal': () => import('../restore/removal.test.js'),
+  'safety': () => import('../safety.test.js'),
+  'slow_targets.slow': () => import('../slow_targets.slow.test.js'),
+  'sweep': () => import('../sweep.test.js'),
+};
+
+/** A test file, and part of the title of one or more cases. */
+export type CaseName = readonly [file: keyof typeof CASE_FILES, title: string];
 
 export interface Mutation {
   name: string;
