@@ -48,6 +48,8 @@ export default defineConfig([
       // Numbers in messages are what template strings are for.
       '@typescript-eslint/restrict-template-expressions':
         ['error', { allowNumber: true, allowBoolean: true }],
+      // The code declares no enums, and this rule takes a tenth of the run.
+      '@typescript-eslint/no-unsafe-enum-assignment': 'off',
       // Codecs and namespaces of functions are plain objects of the same name as their type.
       '@typescript-eslint/no-redeclare': 'off',
       '@typescript-eslint/no-unnecessary-condition':
