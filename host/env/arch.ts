@@ -15,7 +15,7 @@ import { lazyBindings } from './ffi.js';
 
 export interface Arch {
   readonly open: Readonly<Record<
-    'O_APPEND' | 'O_DSYNC' | 'O_DIRECT' | 'O_CLOEXEC' | 'O_PATH', number>>;
+    'O_APPEND' | 'O_DSYNC' | 'O_DIRECT' | 'O_NOFOLLOW' | 'O_CLOEXEC' | 'O_PATH', number>>;
   /** System calls that some C libraries have no function for. */
   readonly syscall: Readonly<Record<'ioSetup' | 'ioSubmit' | 'ioGetevents' | 'fsopen' |
     'fsconfig' | 'fsmount' | 'fspick' | 'pidfdOpen' | 'pidfdGetfd' | 'openTree' | 'moveMount',
@@ -37,7 +37,7 @@ const COMMON_SYSCALL = { fsopen: 430, fsconfig: 431, fsmount: 432, fspick: 433, 
 /** By Node's name of the architecture (`process.arch`). */
 export const ARCHITECTURES = {
   x64: {
-    open: { ...COMMON_OPEN, O_DIRECT: 0o40000 },
+    open: { ...COMMON_OPEN, O_DIRECT: 0o40000, O_NOFOLLOW: 0o400000 },
     syscall: { ...COMMON_SYSCALL, ioSetup: 206, ioGetevents: 208, ioSubmit: 209 },
     readSyscalls: [0, 19, 17, 295, 327, 40, 275, 326],
     openSyscalls: { 2: 1, 257: 2, 85: 'truncates', 304: 'byHandle' },
@@ -46,7 +46,7 @@ export const ARCHITECTURES = {
   },
   arm64: {
     // 0o40000 is O_DIRECTORY here.
-    open: { ...COMMON_OPEN, O_DIRECT: 0o200000 },
+    open: { ...COMMON_OPEN, O_DIRECT: 0o200000, O_NOFOLLOW: 0o100000 },
     syscall: { ...COMMON_SYSCALL, ioSetup: 0, ioSubmit: 2, ioGetevents: 4 },
     readSyscalls: [63, 65, 67, 69, 286, 71, 76, 285],
     openSyscalls: { 56: 2, 265: 'byHandle' },
@@ -59,9 +59,9 @@ export const ARCHITECTURES = {
 export const HOST_ARCH: Arch | null =
   (ARCHITECTURES as Partial<Record<string, Arch>>)[process.arch] ?? null;
 
-/** This host's open flags. On an unsupported architecture O_DIRECT matches no flag. */
-export const { O_APPEND, O_DSYNC, O_DIRECT, O_CLOEXEC, O_PATH } =
-  HOST_ARCH?.open ?? { ...COMMON_OPEN, O_DIRECT: 0 };
+/** This host's open flags. On an unsupported architecture, those that vary match no flag. */
+export const { O_APPEND, O_DSYNC, O_DIRECT, O_NOFOLLOW, O_CLOEXEC, O_PATH } =
+  HOST_ARCH?.open ?? { ...COMMON_OPEN, O_DIRECT: 0, O_NOFOLLOW: 0 };
 
 /** The same on all supported architectures. */
 export const O_NOATIME = 0o1000000;

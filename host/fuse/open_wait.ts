@@ -14,7 +14,7 @@
  *
  * Spec: fuse.md 5.8.
  */
-import { OPEN_OFFLINE, O_APPEND, O_NOATIME, O_NONBLOCK } from '../env/arch.js';
+import { OPEN_OFFLINE, O_APPEND, O_NOATIME, O_NOFOLLOW, O_NONBLOCK } from '../env/arch.js';
 import type { Clock } from '../env/clock.js';
 import type { OpenCall } from '../env/os/open_call.js';
 import { isWritable } from '../fs/open_files.js';
@@ -39,6 +39,8 @@ export class OpenWaits {
 
   private checkReader(r: Request, flags: number): void {
     if ((flags & OPEN_OFFLINE) === OPEN_OFFLINE) return;
+    // Agents mark their handles with O_NOATIME. Backup programs that set it also set O_NOFOLLOW.
+    if ((flags & (O_NOATIME | O_NOFOLLOW)) === O_NOATIME) return;
     if (this.vfs.isUnreadable?.(op(r), r.nodeid) !== true) return;
 
     // These callers need a descriptor for ioctls, and do not know OPEN_OFFLINE.

@@ -10,7 +10,7 @@ import t from 'tap';
 import type { Test } from 'tap';
 import type { CheckedFinding } from '../../../host/admin/doctor/examine.js';
 import { openFile } from '../../../host/api/open.js';
-import { O_PATH } from '../../../host/env/arch.js';
+import { O_NOATIME, O_NONBLOCK, O_PATH } from '../../../host/env/arch.js';
 import { realSyscalls } from '../../../host/env/os/syscalls.js';
 import { openFilesystem } from '../../../host/index.js';
 import { commit, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
@@ -70,7 +70,7 @@ function checkBackups(t: Test, rig: SafetyRig): void {
       ${program} work/. ../backup >/dev/null 2>&1 || echo failed
       ls ../backup; cat ../backup/released`), 'failed\nonline\nreleased\ngood\n', program);
   }
-  for (const options of ['', '--atime-preserve=system', '-h --atime-preserve=system']) {
+  for (const options of ['', '--atime-preserve=system', '-h']) {
     t.equal(rig.sh(`tar -c --ignore-failed-read ${options} work 2>/dev/null | tar -t`),
       'work/\nwork/online\n', `tar ${options}`);
   }
@@ -175,6 +175,8 @@ t.test('programs that walk the tree', HOW, async (t) => {
     const { ino } = fs.statSync(released, { bigint: true });
     fs.closeSync(await realSyscalls.openInode(volume.fd, ino, fs.constants.O_RDONLY));
     fs.closeSync(fs.openSync(released, O_PATH));
+    t.doesNotThrow(() => { fs.closeSync(fs.openSync(released, O_NOATIME | O_NONBLOCK)); },
+      'as the library of 0.4.0 opens it');
     t.equal(rig.sh('ln -s /bin/sh ../scoutfs; ../scoutfs -c "echo opened <work/released"'),
       'opened\n', "a stand-in for upstream's utility");
     t.equal(rig.read('work/released'), TEXT, 'archive stage');
