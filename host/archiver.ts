@@ -108,7 +108,8 @@ export { missingDrives, withDrives } from './archiver/store/drives.js';
 export type { Heartbeat } from './archiver/store/heartbeat.js';
 export { AgentWatch } from './archiver/store/heartbeat.js';
 export type { FileView } from './archiver/store/inspect.js';
-export { LedgerCache, inspect, protectionOf, readFailure } from './archiver/store/inspect.js';
+export { LedgerCache, inspect, protectionOf, publicReason, readFailure }
+  from './archiver/store/inspect.js';
 export { keepInForce } from './archiver/store/keep.js';
 export type { TargetFile } from './archiver/store/target_files.js';
 export { copiesOn, unknownObjects, verifyCopies, verifyCopy } from './archiver/store/verify.js';

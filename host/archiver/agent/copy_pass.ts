@@ -30,7 +30,7 @@ import { FAILED } from '../state/record.js';
 import { epochOf } from '../state/rescan.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
-import { LedgerCache, inspect, markFailed, readFailure } from '../store/inspect.js';
+import { LedgerCache, inspect, markFailed, readFailure, redactFailure } from '../store/inspect.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import { linksOf } from '../volume/inode_snapshot.js';
 import { OpenFiles } from '../volume/open_files.js';
@@ -172,6 +172,7 @@ export class CopyPass {
         await using file = await ctx.volume.open(ino).catch(() => null);
         if (file === null) continue;
         const failure = await readFailure(file).catch(() => null);
+        if (failure !== null) await redactFailure(ctx, file, failure).catch(() => undefined);
         // A release can have freed part of the file before it found the conflict.
         if (failure?.invalid !== undefined) await this.stager.recall(ino);
         if (!isOlder(failure?.at ?? 0, ctx.now(), olderThanMs)) continue;

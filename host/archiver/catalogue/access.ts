@@ -21,4 +21,6 @@ export interface Access {
    */
   allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part: number):
   Promise<boolean>;
+  /** Whether a directory may be another user's unfinished restore, which hides no earlier one. */
+  isUnfinishedOfOther?(inode: InodeLine): boolean;
 }

@@ -93,10 +93,11 @@ class Tracker {
 
 /**
  * A path that never existed has no entry in the result.
- * @param isIgnored whether an inode does not count as the path's
+ * @param isIgnored whether a state with these inodes along the path does not count
  */
 export async function lastStates(store: PartStore, paths: readonly Path[], o: SearchOptions,
-  isIgnored: (inode: InodeLine) => boolean = () => false): Promise<Map<Path, LastState>> {
+  isIgnored: (inodes: readonly InodeLine[]) => boolean = () => false):
+Promise<Map<Path, LastState>> {
   const texts = new Map(paths.map((path) => [path, path.map((name) => name.toString('latin1'))]));
   const tracker = new Tracker(new Set([...texts.values()].flat()));
   const [found, populated] = [new Map<Path, Found>(), new Map<Path, Found>()];
@@ -109,7 +110,7 @@ export async function lastStates(store: PartStore, paths: readonly Path[], o: Se
 
     for (const [path, text] of texts) {
       const inodes = tracker.resolve(text, contents.header.base ?? 0);
-      if (inodes === null || inodes.slice(-1).some(isIgnored)) continue;
+      if (inodes === null || isIgnored(inodes)) continue;
       const state = { part: listed, root: tracker.root, inodes };
       found.set(path, state);
       if (tracker.parents.has(inodes.at(-1)?.ino ?? ROOT_INO)) populated.set(path, state);

@@ -236,7 +236,7 @@ export class Timeline implements AsyncDisposable {
   }
 
   /** See `lastStates` in `history.ts`. */
-  async lastStates(paths: readonly Path[], isIgnored: (inode: InodeLine) => boolean):
+  async lastStates(paths: readonly Path[], isIgnored: (inodes: readonly InodeLine[]) => boolean):
   Promise<Map<Path, LastState>> {
     const states = new Map<Path, LastState>();
     for (const path of paths) {
@@ -247,7 +247,8 @@ export class Timeline implements AsyncDisposable {
         const [root, ...entries] = history.entriesAt(to - 1);
         return { part: this.parts[to - 1] as ListedPart, root: root?.inode ?? null, entries };
       };
-      const spans = history.spans.filter((span) => !isIgnored(inodeOf(span)));
+      const spans = history.spans.filter((span) =>
+        !isIgnored(stateOf(span).entries.map(({ inode }) => inode)));
       const last = spans.at(-1);
       if (last === undefined) continue;
       const earlier = last.directory === 0 ? last : await this.lastPopulated(spans) ?? last;

@@ -5,17 +5,19 @@ import type { Workers } from '../agent/workers.js';
 import type { UserCall, UserHandlers } from '../users/call.js';
 import { inosOf } from '../users/call.js';
 import { serveCancel } from './cancel.js';
+import { checkUsersEnabled } from './older_agents.js';
 import { pinOptionsOf, pinUsageOf } from './pins.js';
 import { serveQueue } from './queue.js';
 import { UserFiles } from './user_files.js';
 import { UserReleases } from './user_release.js';
 
 /** Called once for each context of the agent. */
-export function userHandlers(w: Workers): UserHandlers {
+export function userHandlers(w: Workers, more: UserHandlers = {}): UserHandlers {
   const releases = new UserReleases(w.ctx);
   const files = ({ peer, request, stop }: UserCall): UserFiles =>
     new UserFiles(w.ctx, peer, stop, inosOf(request));
-  return {
+  const handlers: UserHandlers = {
+    ...more,
     queue: (call) => serveQueue(w, call),
     cancel: (call) => serveCancel(w.ctx, call),
     stage: async (call) => call.send(await files(call).requestStage()),
@@ -26,4 +28,10 @@ export function userHandlers(w: Workers): UserHandlers {
     // Shows that the agent has started.
     ping: (call) => call.send({ peer: call.peer, stages: !w.noStage }),
   };
+
+  return Object.fromEntries(Object.entries(handlers).map(([kind, handler]) =>
+    [kind, async (call: UserCall) => {
+      if (call.peer.uid !== 0) await checkUsersEnabled(w.ctx);
+      await handler(call);
+    }]));
 }

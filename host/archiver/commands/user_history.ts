@@ -4,7 +4,8 @@
  * the agent nor exhaust its memory. The agent only relays frames.
  *
  *   agent to worker    json {peer, command, path, ident}; then the client's bytes, but no heartbeat
- *   worker to agent    bytes for the client, and json {log}; then end, or error {errno, message}
+ *   worker to agent    bytes for the client, and json {log} or {request}; then end, or
+ *                      error {errno, message}
  *
  * Invariants
  *   - the worker gets the user's identity from the agent, in a frame that no client can send
@@ -105,9 +106,11 @@ export class HistoryService {
         await inTime(call.send(frame.payload));
         continue;
       }
-      const { errno, message, log: line } = decodeJson(frame.payload, 'a frame of the worker');
+      const { errno, message, request, log: line } =
+        decodeJson(frame.payload, 'a frame of the worker');
       if (frame.type === 'error') throw userError(errno as ErrnoName, String(message));
-      log.warn(`a request of uid ${peer.uid}: ${printable(String(line))}`);
+      if (typeof request === 'string') log.info(`request of uid ${peer.uid}: ${request}`);
+      else log.warn(`a request of uid ${peer.uid}: ${printable(String(line))}`);
     }
     stop.check();
     const ending = await worker.end();

@@ -9,7 +9,7 @@ import { Gate } from '../../util/async.js';
 import type { ReleaseResult } from '../reclaim/release.js';
 import { whyNotReleasable } from '../reclaim/release.js';
 import { Context } from '../store/context.js';
-import { LedgerCache, inspect } from '../store/inspect.js';
+import { LedgerCache, inspect, publicReason } from '../store/inspect.js';
 import type { UserCall } from '../users/call.js';
 import { inosOf } from '../users/call.js';
 import { FileCommands } from './file_commands.js';
@@ -22,6 +22,7 @@ const PART_POLLS = 10;
 /** The errors of a target can contain its address. */
 function resultOf(result: ReleaseResult): FileResult {
   if (result.outcome === 'released') return result.bytes === 0 ? {} : { bytes: result.bytes };
+  if (result.isError) return { reason: publicReason({ step: 'release', reason: result.reason }) };
   return { reason: result.outcome === 'unreachable'
     ? 'its copies cannot be checked now; try again later' : result.reason };
 }

@@ -10,6 +10,7 @@
  */
 import { basename, dirname, join } from 'node:path';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
+import type { Submounts } from '../../env/os/submounts.js';
 import { errnoError, publicError } from '../../observe/errors.js';
 import { inBatches } from '../../util/async.js';
 import { ledgerIn } from '../catalogue/adopt.js';
@@ -31,10 +32,10 @@ import { Pins } from './copy_references.js';
 import type { Recovery } from './recovery.js';
 import { Problem, Report, cannot } from './report.js';
 import type { Path, Source } from './selection.js';
-import { Selection, isUnfinished } from './selection.js';
+import { Selection } from './selection.js';
 import { syncTree } from './sync_tree.js';
 import type { TreeDirectory, TreeFileSystem } from './tree.js';
-import { hasUnfinishedMode } from './tree.js';
+import { hasUnfinishedMode, looksUnfinished } from './tree.js';
 
 export type { Source };
 
@@ -59,7 +60,7 @@ export interface RestoreOptions {
   /** For a bind mount: the directory of the volume at the mount's path. It has all sources. */
   subtree?: Path;
   /** `written` is the number of its newest catalogue part, read before the targets were listed. */
-  mount: { volume: Volume; path: string; written: number | null } | null;
+  mount: { volume: Volume; path: string; written: number | null; submounts?: Submounts } | null;
 }
 
 export interface Restored {
@@ -150,16 +151,29 @@ async function destinationOf(o: RestoreOptions, fs: TreeFileSystem, selection: S
 }
 
 /** Whether the volume lacks a directory, or has only what an interrupted run has restored of it. */
-async function isDeleted({ access }: Recovery, { losses, mount }: RestoreOptions, path: Path):
-Promise<boolean> {
+async function isDeleted({ access }: Recovery, { losses, mount }: RestoreOptions, path: Path,
+  ino: number): Promise<boolean> {
   if (mount === null || losses !== undefined) return false;
+  if (mount.submounts?.covers(path) === true) return false;
   if (access !== undefined) {
     const current = await access.current.at(path);
-    return current === null || isUnfinished(current, access.user.uid);
+    return current === null || (current.ino !== ino && looksUnfinished(current));
   }
   await using inode = await unless(mount.volume.openPath(joinPath(path).subarray(1)),
     'ENOTDIR', 'ELOOP', 'ENAMETOOLONG', 'EXDEV');
-  return inode === null || isUnfinished(inode.posix);
+  return inode === null || (Number(inode.ino) !== ino && looksUnfinished(inode.posix));
+}
+
+/** Whether the entries get their archived paths. A user's `--to` can name those too. */
+async function isOriginalPlace({ access }: Recovery, o: RestoreOptions,
+  { top, rename }: Destination, directory: TreeDirectory): Promise<boolean> {
+  if (o.to === undefined) return true;
+  if (access === undefined) return false;
+  if (rename !== undefined && onlySource(o)?.names.at(-1)?.equals(rename) !== true) return false;
+
+  const original = await access.current.at(top);
+  const { dev, ino } = await directory.file.inode();
+  return original?.dev === dev && original.ino === Number(ino);
 }
 
 /** @throws EXDEV if released files are wanted outside the volume */
@@ -203,7 +217,8 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
   for await (const batch of inBatches(sorted ?? o.sources, o.batchPaths ?? BATCH_PATHS)) {
     if (merged !== null) selection.startBatch();
     const wanted = await selection.withoutAmbiguous(batch.filter(isRestorable));
-    await selection.select(wanted.map(({ names }) => names), (p) => isDeleted(recovery, o, p));
+    await selection.select(wanted.map(({ names }) => names),
+      (path, ino) => isDeleted(recovery, o, path, ino));
     const sources = withoutFailures(o, batch, selection, report);
     if (sources.length > 0) common = commonAncestor(sources, common);
     for (const { shown, names } of sources) {
@@ -262,13 +277,15 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     await selectAll(recovery, { ...o, sources }, selection, merged, report);
   recovery.isPartial &&= selection.hasTrees || listed !== undefined;
   const { fileSystem: fs = realFileSystem } = o;
-  const { directory, top: above, rename } = await destinationOf(o, fs, selection, common);
+  const destination = await destinationOf(o, fs, selection, common);
+  const { directory, top: above, rename } = destination;
   await using top = await fs.open(directory).catch(cannot('open', directory));
+  const isInPlace = await isOriginalPlace(recovery, o, destination, top);
 
   const holdings =
     new Holdings(recovery, [(id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
   await syncTree(recovery, {
-    top, holdings, report,
+    top, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
     steps: () => selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename)),
     data: await dataFor(recovery, o, fs, top),
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,

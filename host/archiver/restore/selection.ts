@@ -17,6 +17,7 @@ import type { Chain } from '../catalogue/chain.js';
 import type { LastState } from '../catalogue/history.js';
 import { lastStates } from '../catalogue/history.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
+import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
@@ -32,7 +33,7 @@ import { catalogueText } from './recovery.js';
 import { Problem } from './report.js';
 import type { Item, Steps } from './steps.js';
 import { childItem, stepsOf } from './steps.js';
-import { hasUnfinishedMode } from './tree.js';
+import { looksUnfinished } from './tree.js';
 
 /** The names that lead from the root of the volume to a file. */
 export type Path = readonly Buffer[];
@@ -73,10 +74,7 @@ const newNode = (): Node =>
 const isDirectory = ({ entry }: Pick<Node, 'entry'>): boolean =>
   entry === null || typeOf(entry.inode) === 'directory';
 
-/** A directory that an interrupted `restore` has left. An agent catalogues it like any other. */
-export const isUnfinished = (inode: { mode: number; uid: number }, callerUid = 0): boolean =>
-  typeOf(inode) === 'directory' && [0, callerUid].includes(inode.uid) &&
-  hasUnfinishedMode(inode.mode);
+const lastInode = (state?: LastState): InodeLine | undefined => state?.entries.at(-1)?.inode;
 
 export class Selection implements AsyncDisposable {
   /** The paths that cannot be restored. */
@@ -121,10 +119,12 @@ export class Selection implements AsyncDisposable {
   }
 
   /** @param isDeleted whether the volume lacks a directory that the newest part still has */
-  async select(paths: readonly Path[], isDeleted: (path: Path) => Promise<boolean>): Promise<void> {
+  async select(paths: readonly Path[], isDeleted: (path: Path, ino: number) => Promise<boolean>):
+  Promise<void> {
     const { recovery, newest, newest: { chain: { head } } } = this;
     const [{ root }, uid] = [newest, recovery.access?.user.uid];
     const missing = new Set<Path>();
+    const unfinished = new Set<Path>();
     const states = new Map<Path, LastState>();
     for (const path of paths) {
       const along = await this.entriesAlong(path);
@@ -133,16 +133,24 @@ export class Selection implements AsyncDisposable {
       const inode = entries?.at(-1)?.inode;
       const isNewestDirectory =
         recovery.atMs === undefined && inode !== undefined && typeOf(inode) === 'directory';
-      const isRemoved = isNewestDirectory && (isUnfinished(inode, uid) || await isDeleted(path));
-      this.omitsDeleted ||= isNewestDirectory && !isRemoved;
-      if (entries === null || isRemoved) missing.add(path);
+      const isRemoved = isNewestDirectory && await isDeleted(path, inode.ino);
+      if (isNewestDirectory && !isRemoved) {
+        if (looksUnfinished(inode)) unfinished.add(path);
+        else this.omitsDeleted = true;
+      }
+      if (entries === null || isRemoved || unfinished.has(path)) missing.add(path);
       if (entries !== null) states.set(path, { part: head, root, entries });
     }
     if (recovery.atMs === undefined && missing.size > 0) {
       const found = await this.lastStates([...missing]);
       for (const [path, state] of found) {
-        if (!await this.isAllowed(state)) continue;
-        states.set(path, await this.preferPopulated(state));
+        if (unfinished.has(path) && state.part.id === head.id) {
+          // It has replaced no directory, so it is an ordinary one.
+          missing.delete(path);
+          this.omitsDeleted = true;
+        } else if (await this.isAllowed(state)) {
+          states.set(path, await this.preferPopulated(state));
+        }
       }
     }
     let { latest } = this;
@@ -272,10 +280,33 @@ export class Selection implements AsyncDisposable {
     return numberOfId(id) <= first.number;
   }
 
-  /** Batches share a timeline, so that the history is not read again for each. */
+  /** An agent catalogues an unfinished restore like any directory. It must hide no history. */
   private async lastStates(paths: readonly Path[]): Promise<Map<Path, LastState>> {
-    const isIgnored = (inode: Entry['inode']): boolean =>
-      isUnfinished(inode, this.recovery.access?.user.uid);
+    const { access } = this.recovery;
+    const isClosed = (inodes: readonly InodeLine[]): boolean =>
+      inodes.some((inode) => access?.isUnfinishedOfOther(inode) === true);
+    const states = await this.search(paths, isClosed);
+
+    const unfinished = paths.filter((path) => {
+      const inode = lastInode(states.get(path));
+      return inode !== undefined && looksUnfinished(inode);
+    });
+    if (unfinished.length === 0) return states;
+
+    const earlier = await this.search(unfinished,
+      (inodes) => isClosed(inodes) || inodes.slice(-1).some(looksUnfinished));
+    for (const [path, state] of earlier) {
+      const before = lastInode(state);
+      const last = lastInode(states.get(path));
+      // A restore creates its directory with that mode. The same inode has got it from a chmod.
+      if (before?.ino !== last?.ino || before?.crtime !== last?.crtime) states.set(path, state);
+    }
+    return states;
+  }
+
+  /** Batches share a timeline, so that the history is not read again for each. */
+  private async search(paths: readonly Path[],
+    isIgnored: (inodes: readonly InodeLine[]) => boolean): Promise<Map<Path, LastState>> {
     const { store, search } = this.recovery;
     if (!this.isBatched && paths.length * store.parts.length <= RESOLUTIONS_MAX) {
       return lastStates(store, paths, search, isIgnored);

@@ -13,6 +13,7 @@
  *   - no user can write in the transaction whose number a new record has as its `data_seq`
  *   - memory for file data is bounded by one batch
  */
+import type { Submounts } from '../../env/os/submounts.js';
 import type { InodeLine } from '../catalogue/line.js';
 import type { Segment } from '../state/record.js';
 import type { BatchFiles } from './batch_files.js';
@@ -31,8 +32,10 @@ import { Levels } from './steps.js';
 import { SyncProgress } from './sync_progress.js';
 import { TapeFiles } from './tape_files.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
+import { splitPath } from './tree.js';
 import type { LinkSource, TreeRules } from './tree_writer.js';
 import { FillAgain, TreeWriter } from './tree_writer.js';
+import { OwnerRules } from './user/owner_rules.js';
 import type { UserAccess } from './user/user_access.js';
 import type { Leaf } from './versions.js';
 import { Versions, reportIncomplete } from './versions.js';
@@ -47,6 +50,8 @@ export interface SyncOptions extends TreeRules {
   top: TreeDirectory;
   /** The attributes for `top`; by default it keeps its own. */
   topInode?: InodeLine;
+  /** Those of the volume, with `isInPlace`. */
+  submounts?: Submounts | undefined;
   /** Called twice, for the same steps. */
   steps(): Steps | Iterable<Step>;
   /** The number of names, for the progress bar. */
@@ -160,7 +165,8 @@ class TreeSync {
   /** The segments to prefetch. Only a hint: the writer decides again. */
   private async ahead(directory: TreeDirectory | null, leaf: Leaf, place: Place):
   Promise<Segment[]> {
-    if (leaf.contents === null) return [];
+    const { isInPlace = false, userUid = leaf.inode.uid } = this.o;
+    if (leaf.contents === null || (isInPlace && leaf.inode.uid !== userUid)) return [];
     const small = this.reader.smallSegments(leaf.contents.record);
     if (small.length === 0 || await this.releasable(leaf, place) !== null) return [];
     if ((await this.tape.segmentsOnTape(leaf)).length > 0) return [];
@@ -219,6 +225,7 @@ class TreeSync {
 
 /** Leaves out what a user may not read or replace. */
 function forUser(access: UserAccess, o: SyncOptions): SyncOptions {
+  const owners = new OwnerRules(access);
   let isPlanned = false;
   return {
     ...o, userUid: access.user.uid,
@@ -229,16 +236,39 @@ function forUser(access: UserAccess, o: SyncOptions): SyncOptions {
       isPlanned = true;
       await o.onPlanned?.();
     },
-    async mayReplace(old) {
-      if (await access.mayReplace(old)) return true;
-      throw new Problem('denied', 'you may not write to it; use --to for another destination');
+    mayReplace: (old) => owners.mayReplace(old),
+    ...o.isInPlace === true && { whyNotInPlace: (...args) => owners.whyNotInPlace(...args) },
+  };
+}
+
+/** Leaves out the mount points and what they cover, and reports the files among that. */
+function withoutSubmounts(submounts: Submounts, o: SyncOptions): SyncOptions {
+  let isPlanned = false;
+  return {
+    ...o,
+    async *steps() {
+      for await (const step of o.steps()) {
+        const { path, place } = step.item;
+        if (!submounts.covers(splitPath(Buffer.from(path ?? '', 'latin1')))) {
+          yield step;
+        } else if (isPlanned && step.kind === 'leaf') {
+          o.report.problem(place, 'exists',
+            'another file system is mounted over it; unmount that, or use --to');
+        }
+      }
+    },
+    async onPlanned() {
+      isPlanned = true;
+      await o.onPlanned?.();
     },
   };
 }
 
 /** Each entry that cannot be made equal goes to the report. */
 export async function syncTree(recovery: Recovery, options: SyncOptions): Promise<void> {
-  const o = recovery.access === undefined ? options : forUser(recovery.access, options);
+  const allowed = recovery.access === undefined ? options : forUser(recovery.access, options);
+  const { submounts } = options;
+  const o = submounts?.isEmpty === false ? withoutSubmounts(submounts, allowed) : allowed;
   const { data, holdings, top } = o;
   await using versions =
     new Versions(recovery, holdings, data === 'offline' ? 'rebuild' : 'restore');

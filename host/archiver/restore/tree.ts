@@ -8,6 +8,7 @@ import { createHash } from 'node:crypto';
 import type { BigIntStats } from 'node:fs';
 import type { ArchiveFile } from '../../api/file.js';
 import type { InodeLine } from '../catalogue/line.js';
+import { typeOf } from '../volume/file_type.js';
 import type { Extent } from '../volume/volume.js';
 
 /**
@@ -69,6 +70,10 @@ export interface TreeFileSystem {
 }
 
 export const hasUnfinishedMode = (mode: number): boolean => (mode & 0o1777) === UNFINISHED_MODE;
+
+/** Whether it looks like a directory of a running or interrupted `restore`. */
+export const looksUnfinished = (inode: { mode: number }): boolean =>
+  typeOf(inode) === 'directory' && hasUnfinishedMode(inode.mode);
 
 /** It depends only on the final name, so that a second run finds what the first has left. */
 export function temporaryName(name: Buffer): Buffer {

@@ -47,10 +47,18 @@ export interface TreeRules {
   isReplica?: boolean;
   /** The new directories above a cold file stay unfinished, as after an interruption. */
   awaitsThaw?: boolean;
+  /** The entries get their archived paths in the volume. */
+  isInPlace?: boolean;
   /** The caller, unless that is root. It owns all new entries, and can correct only its own. */
   userUid?: number;
   /** Runs before an entry is replaced. @returns false to leave it @throws Problem */
   mayReplace?(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean>;
+  /**
+   * Why a user must not create, replace or correct an entry at its archived path.
+   * @param isKept `old` only gets the attributes
+   */
+  whyNotInPlace?(inode: InodeLine, parent: TreeDirectory, old: TreeFile | null, isKept: boolean):
+  Promise<Problem | null>;
 }
 
 interface TreeOptions extends TreeRules {
@@ -169,7 +177,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     }
     let directory: TreeDirectory | null = null;
     try {
-      const existed = role === 'existing' || !await parent.directory.makeDirectory(name);
+      const existed = role === 'existing' || !await this.makeDirectory(parent, name, inode);
       directory = await unless(parent.directory.openDirectory(name), 'ENOTDIR', 'ELOOP');
       if (directory === null) {
         throw new Problem('exists', 'exists and is not a directory; its contents were left out');
@@ -178,9 +186,19 @@ export class TreeWriter implements DirectoryCreator<Level> {
       const isUnfinished = role !== 'existing' && hasUnfinishedMode(Number(mode)) &&
         [directory.creatorUid, inode.uid].includes(Number(uid));
       const isWanted = role === undefined || role === 'named';
-      const isOurs = this.canChange(uid) && (isUnfinished || (this.correctsAttributes && isWanted));
+      const isDue = this.canChange(uid) && (isUnfinished || (this.correctsAttributes && isWanted));
+      if (!isDue && existed && this.o.isInPlace === true &&
+        hasUnfinishedMode(Number(mode)) && Number(ino) !== inode.ino) {
+        throw new Problem('exists', `exists with mode 1700, as an unfinished restore of uid ${
+          uid}; let that user finish it, move it away, or use --to`);
+      }
+
+      const refusal = isDue && existed
+        ? await this.o.whyNotInPlace?.(inode, parent.directory, directory.file, true) : null;
+      if (refusal != null) this.failed(place, refusal);
+      const isOurs = isDue && refusal == null;
       if (isOurs) await this.makeWritable(directory.file, mode);
-      if (isUnfinished && parent.existed) await removeAcls(directory.file);
+      if (isOurs && isUnfinished && parent.existed) await removeAcls(directory.file);
       if (isOurs && this.isScoutfs) {
         await setProject(directory.file, inode, existed ? null : parent.project,
           this.attempt(place));
@@ -288,6 +306,26 @@ export class TreeWriter implements DirectoryCreator<Level> {
     } catch (e) {
       this.throwIfFatal();
       this.failed(place, e);
+    }
+  }
+
+  /** @returns false if the name exists @throws Problem */
+  private async makeDirectory({ directory }: Level, name: Buffer, inode: InodeLine):
+  Promise<boolean> {
+    const refusal = await this.o.whyNotInPlace?.(inode, directory, null, false);
+    if (refusal == null) return await directory.makeDirectory(name);
+
+    await using existing = await unless(directory.openEntry(name), 'ENOENT');
+    if (existing === null) throw refusal;
+    return false;
+  }
+
+  /** @throws Problem */
+  private async checkInPlace({ directory }: Level, { inode, newest }: Leaf, old: TreeFile | null,
+    isKept: boolean): Promise<void> {
+    for (const line of new Set([inode, newest])) {
+      const refusal = await this.o.whyNotInPlace?.(line, directory, old, isKept);
+      if (refusal != null) throw refusal;
     }
   }
 
@@ -408,6 +446,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     await using old =
       level.existed ? await unless(level.directory.openEntry(name), 'ENOENT') : null;
     const likeness = old === null ? 'different' : await this.keep(level, place, old, leaf, source);
+    if (likeness === 'different') await this.checkInPlace(level, leaf, old, false);
     if (this.isWalking && likeness === 'different' && source === undefined &&
       await this.o.deferFile?.(closed(level), leaf, place) === true) {
       level.hasDeferred = true;
@@ -456,6 +495,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
         : 'exists; use --overwrite to replace it, or --to for another destination');
     }
     if (mayCorrect && (likeness === 'attributes' || likeness === 'newest')) {
+      await this.checkInPlace(level, leaf, old, true);
       await this.correct(old, stat, place, likeness === 'newest' ? newest : inode);
     }
     return likeness;

@@ -29,6 +29,15 @@ import type { Store } from './store.js';
 const LEDGER_CACHE_MS = 1000;
 const LEDGER_CACHE_MAX = 1000;
 const REASON_CHARS_MAX = 500;
+const REDACTED_REASON = "the cause is in the archive agent's log";
+/** The manager's own findings, which quote no target. */
+const PUBLIC_REASONS = [
+  /^it is offline, and its record is lost/,
+  /^its contents differ from its archived copy/,
+  /^online data differs from its record$/,
+  /^the archive has no copy of version \d+$/,
+  /^[a-z ]*container \d+[a-z ]*$/,
+];
 const READS_AHEAD = 4;
 const NOWHERE: Placement = { rules: [], copies: [], release: false };
 
@@ -61,6 +70,25 @@ export interface FileView {
   failure: Failure | null;
   /** including expired ones */
   pins: FilePin[];
+}
+
+/**
+ * Any user can read a mark with getxattr(2), and a target's error can contain its address. A copy
+ * marks a file only for errors of the volume.
+ */
+export function publicReason({ step, reason }: Pick<Failure, 'step' | 'reason'>): string {
+  const isPublic = step === 'copy' || PUBLIC_REASONS.some((pattern) => pattern.test(reason));
+  return isPublic ? reason : REDACTED_REASON;
+}
+
+/** Moves a target's error, which agents of earlier releases store, from a mark to the log. */
+export async function redactFailure(ctx: Store, file: Inode, failure: Failure): Promise<void> {
+  const reason = publicReason(failure);
+  if (reason === failure.reason) return;
+
+  await file.setXattr(FAILED, encodeJson({ ...failure, reason }), 'replace');
+  const name = await describeFile(ctx.volume, file.ino);
+  ctx.log.warn(`cannot ${failure.step} ${name}: ${failure.reason}`);
 }
 
 export async function readFailure(file: Inode): Promise<Failure | null> {
@@ -157,7 +185,7 @@ export async function protectionOf(ctx: Pick<Store, 'policy'>, view: FileView,
   const { record } = view;
   const unusable = (why: string): Protection => ({ unusable: why, present: [], lacking: [] });
   if (record === null) return unusable('it has no copy yet');
-  if (view.failure?.invalid === recordName(record)) return unusable(view.failure.reason);
+  if (view.failure?.invalid === recordName(record)) return unusable(publicReason(view.failure));
   const configured = ctx.policy.targets.map((target) => target.name);
   const result: Protection = { unusable: null, present: configured, lacking: [] };
   for (const segment of record.segments) {
@@ -211,9 +239,13 @@ export async function markFailed(ctx: Store, ino: bigint,
     await using file = await ctx.volume.open(ino);
     if (file?.posix.type !== 'file') return;
     const before = await readFailure(file).catch(() => null);
-    if (once && before !== null) return;
+    if (once && before !== null) {
+      await redactFailure(ctx, file, before);
+      return;
+    }
     await file.setXattr(FAILED, encodeJson({
-      step, reason, at: ctx.now(), version: (await file.stat()).dataVersion,
+      step, reason: publicReason({ step, reason }),
+      at: ctx.now(), version: (await file.stat()).dataVersion,
       invalid: invalid === undefined ? before?.invalid : recordName(invalid),
     }));
   } catch (e) {

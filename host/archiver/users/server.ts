@@ -21,6 +21,7 @@ import { HOUR_MS, MINUTE_MS, SECOND_MS } from '../tuning.js';
 import type { UserCall, UserHandlers } from './call.js';
 import { USER_ERROR, userError } from './call.js';
 import { Frames, PROTOCOL, REQUEST_BYTES_MAX, REQUEST_JSON_BYTES_MAX } from './frames.js';
+import { RequestLog } from './request_log.js';
 
 const USER_CONNECTIONS_MAX = 8;
 const CONNECTIONS_MAX = 256;
@@ -88,8 +89,11 @@ export class UserServer {
   private readonly calls = new Set<Call>();
   /** The users with a logged error in the last second. */
   private readonly logged = new Set<number>();
+  private readonly requests: RequestLog;
 
-  constructor(private readonly clock: Clock, private readonly log: Log) {}
+  constructor(private readonly clock: Clock, private readonly log: Log) {
+    this.requests = new RequestLog(clock, log);
+  }
 
   /** Serves requests with these handlers until the context stops. */
   attach(ctx: Attached['ctx'], handlers: UserHandlers): void {
@@ -112,6 +116,7 @@ export class UserServer {
   /** Ends the requests that no context has taken yet. */
   close(): void {
     for (const { stop } of this.calls) stop.stop();
+    this.requests.flush();
   }
 
   private admit(call: Call): void {
@@ -129,7 +134,13 @@ export class UserServer {
 
   private async serve(call: Call): Promise<void> {
     const { peer, stop } = call;
-    this.admit(call);
+    try {
+      this.admit(call);
+    } catch (e) {
+      this.requests.add(peer.uid, 'connection refused');
+      throw e;
+    }
+
     await call.send({ protocol: PROTOCOL });
     call.request = await call.receive(MINUTE_MS) ?? {};
     while (this.attached?.ctx.stop.stopped !== false && !stop.stopped) {
@@ -137,10 +148,12 @@ export class UserServer {
     }
     stop.check();
     const [{ ctx, handlers }, { kind }] = [this.attached as Attached, call.request];
+    const [known, handler] = Object.entries(handlers).find(([name]) => name === kind) ?? [];
+    this.requests.add(peer.uid, known ?? 'unknown', call.request);
+
     if (peer.uid !== 0 && usersOf(ctx.policy) === null) {
       throw userError('EPERM', "this needs root, because the archive policy has 'users: off'");
     }
-    const handler = Object.entries(handlers).find(([name]) => name === kind)?.[1];
     if (handler === undefined) {
       throw userError('EOPNOTSUPP', 'the agent does not know this request: ask root to restart it');
     }

@@ -8,7 +8,8 @@ import * as fs from 'node:fs';
 import { isAbsolute } from 'node:path';
 import type { NamedFile } from '../../archiver.js';
 import { ROOT_INO, STATE_DIR } from '../../archiver.js';
-import { encodePath } from '../../env/os/path_bytes.js';
+import { decodePath, encodePath } from '../../env/os/path_bytes.js';
+import { Submounts } from '../../env/os/submounts.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { mapAhead } from '../../util/async.js';
@@ -71,7 +72,7 @@ export class FileArguments {
       const stats = await this.attempt(path, () => fs.promises.stat(path, { bigint: true }));
       if (stats === null) continue;
       if (stats.dev !== dev) this.fail(path, 'it is in another file system');
-      else if (stats.isFile() || stats.isDirectory()) yield* this.below(path, stats, argument);
+      else if (stats.isFile() || stats.isDirectory()) yield* this.walk(path, stats, argument);
       else this.fail(path, 'it is not a regular file or a directory');
     }
   }
@@ -93,8 +94,18 @@ export class FileArguments {
     }
   }
 
-  private async *below(path: Buffer, stats: fs.BigIntStats, argument: number):
+  private async *walk(path: Buffer, stats: fs.BigIntStats, argument: number):
   AsyncGenerator<NamedFile> {
+    // A relative path works even if its real path is too long or not searchable.
+    const real = stats.isFile() ? null
+      : await fs.promises.realpath(path, 'buffer').catch(() => null);
+    const submounts = real === null ? new Submounts() : Submounts.below(decodePath(real));
+    yield* this.below(path, stats, argument, submounts, []);
+  }
+
+  /** @param relative the names from the argument to `path` */
+  private async *below(path: Buffer, stats: fs.BigIntStats, argument: number, submounts: Submounts,
+    relative: readonly Buffer[]): AsyncGenerator<NamedFile> {
     if (stats.isFile()) {
       const { ino, size, nlink } = stats;
       yield { path, ino, size: Number(size), nlink: Number(nlink), argument };
@@ -106,6 +117,7 @@ export class FileArguments {
     const names = await this.attempt(path, () => fs.promises.readdir(path, 'buffer')) ?? [];
     const prefix = path.at(-1) === 0x2f ? path : Buffer.concat([path, Buffer.from('/')]);
     const wanted = names.filter((name) => stats.ino !== ROOT_INO || name.toString() !== STATE_DIR)
+      .filter((name) => !submounts.covers([...relative, name]))
       .sort((a, b) => Buffer.compare(a, b));
     const children = mapAhead(wanted, STATS_PARALLEL, async (name) => {
       const child = Buffer.concat([prefix, name]);
@@ -114,10 +126,11 @@ export class FileArguments {
           if (asScoutfsError(e).errno !== 'ENOENT') throw e;
           return null;
         });
-      return { child, found: await this.attempt(child, lstat) };
+      return { name, child, found: await this.attempt(child, lstat) };
     });
-    for await (const { child, found } of children) {
-      if (found?.dev === stats.dev) yield* this.below(child, found, argument);
+    for await (const { name, child, found } of children) {
+      if (found?.dev !== stats.dev) continue;
+      yield* this.below(child, found, argument, submounts, [...relative, name]);
     }
   }
 }

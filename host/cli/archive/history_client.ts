@@ -103,13 +103,19 @@ Promise<number> {
   const progress = startProgress(process.stderr.isTTY);
   progress.print('reading the catalogue');
   let status = 1;
+  // A failure prints a JSON object too, so a command's only result waits for its exit status.
+  const hasOneResult = command === 'restore' || command === 'versions';
+  const withheld: object[] = [];
   const terminal: Terminal = {
     request: () => ({ options, words, atMs, json: io.json, mountPath, mountRoot, mountIno }),
     sources: (first) => sources.slice(first, first + PATHS_PER_CALL),
     out: (line) => { io.out(line); },
     err: (line) => { io.err(line); },
     print: (text) => { io.write(text); },
-    results: (values) => { io.results(values); },
+    results: (values) => {
+      if (hasOneResult) withheld.push(...values);
+      else io.results(values);
+    },
     progress: (names) => { progress.count('names restored', names); },
     progressBytes: (done, total) => { progress.update('restoring', done, total, 'bytes'); },
     stopProgress: () => { progress.stop(); },
@@ -119,6 +125,7 @@ Promise<number> {
     { ...realFileSystem, open: (path) => Directory.open(encodePath(path), readable) },
     (message) => { io.err(`warning: ${message}`); });
   await serveCalls({ send: (frame) => call.send(frame), received: received() }, io.env.clock,
-    Object.assign(tree, terminal)).finally(() => { progress.stop(); });
+    Object.assign(tree, terminal), 'exit').finally(() => { progress.stop(); });
+  for (const result of withheld) io.result(result);
   return status;
 }

@@ -18,7 +18,8 @@ import type { Peer } from '../../env/os/agent_socket.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
 import { pipesToAgent, preferForOomKill } from '../../env/os/history_worker.js';
 import { mountEntryOf } from '../../env/os/mount_root.js';
-import { encodePath, escapePath } from '../../env/os/path_bytes.js';
+import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
+import { Submounts } from '../../env/os/submounts.js';
 import { freeScratchBytes, limitedScratch, realScratch } from '../../env/scratch.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError, assert, publicError } from '../../observe/errors.js';
@@ -37,6 +38,7 @@ const COMMANDS = new Map<HistoryCommand, typeof printVersions>([
 ]);
 const PROGRESS_MS = 200;
 const LOGGED_LINES_MAX = 10;
+const LOGGED_PATHS_MAX = 10;
 const LOGGED_CHARS_MAX = 500;
 const PATH_BYTES_MAX = 64 << 20;
 /** A name that is too long for a file still gets its own message. */
@@ -149,8 +151,28 @@ function effectsFor(io: CommandIo, client: Client): RecoveryEffects {
   } };
 }
 
-async function run(env: Env, job: Job, client: Client, log: (line: string) => void):
-Promise<number> {
+/** For the agent's log. Each costs the start of a worker, which limits their rate. */
+function requestText(job: Job, args: Args, sources: readonly Source[], atMs?: number): string {
+  const quoted = (text: string): string =>
+    `"${escapePath(text).replaceAll('"', '\\x22').slice(0, LOGGED_CHARS_MAX)}"`;
+
+  const words: string[] = [job.command];
+  if (atMs !== undefined) words.push(`--at @${atMs / 1000}`);
+  for (const option of USER_OPTIONS.filter((each) => args.flag(each))) {
+    const value = args.value(option) ?? '';
+    words.push(value === '' ? `--${option}` : `--${option} ${quoted(value)}`);
+  }
+
+  for (const { names } of sources.slice(0, LOGGED_PATHS_MAX)) {
+    words.push(quoted(`/${names.map(decodePath).join('/')}`));
+  }
+  const omitted = sources.length - LOGGED_PATHS_MAX;
+  if (omitted > 0) words.push(`and ${omitted} more`);
+  return words.join(' ');
+}
+
+async function run(env: Env, job: Job, client: Client, log: (line: string) => void,
+  logRequest: (text: string) => Promise<void>): Promise<number> {
   await checkMountPoint(job);
   const request = REQUEST(await client('request'));
   const subtree = subtreeOf(request, job);
@@ -158,18 +180,21 @@ Promise<number> {
   const [command, atMs, { peer }] = [COMMANDS.get(job.command), request.atMs ?? undefined, job];
   assert(command !== undefined, 'the command is known');
   const [args, io] = [argsOf(request), ioOf(env, client, request.json)];
+  await logRequest(requestText(job, args, sources, atMs));
+
   await using volume = await openMountedVolume(job.path);
   assert(volume.ident === job.ident, "the mount is still the agent's");
   await using state = await State.open(volume);
   await using root = await Directory.open(volume.root.self);
-  const current = new CurrentPermissions(peer, volume, root);
+  const submounts = Submounts.below(volume.root.path);
+  const current = new CurrentPermissions(peer, volume, root, submounts);
   if (subtree.length > 0 && !await current.leadsTo(subtree, request.mountIno)) {
     throw publicError('ESTALE', `the source of the bind mount ${escapePath(request.mountPath)} was `
       + 'renamed or deleted, or you may not read it; use a mount of the whole volume, or ask root');
   }
   const known = await readKnownParts(volume);
   const access = new UserAccess(peer, current, known);
-  const mount = { volume, path: volume.root.path, written: known.written,
+  const mount = { volume, path: volume.root.path, written: known.written, submounts,
     remote: { fileSystem: remoteFileSystem(client, peer.uid), path: request.mountPath, subtree } };
   await using recovery = await Recovery.open(effectsFor(io, client),
     await storedPolicy(state), (await state.archiveId()).id,
@@ -196,8 +221,10 @@ export async function runHistoryWorker(env: Env): Promise<never> {
     logged.add(line);
     frames.write('json', encodeJson({ log: line.slice(0, LOGGED_CHARS_MAX) })).catch(ignore);
   };
+  const logRequest = (request: string): Promise<void> =>
+    frames.write('json', encodeJson({ request }));
   try {
-    await client('exit', await run(env, job, client, log));
+    await client('exit', await run(env, job, client, log, logRequest));
     await frames.write('end');
   } catch (e) {
     const error = asScoutfsError(e);

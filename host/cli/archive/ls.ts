@@ -9,8 +9,8 @@ import { openFile } from '../../api/open.js';
 import type { Context, FileView, Inode, NamedFile } from '../../archiver.js';
 import {
   BLOCK_BYTES, CONFLICT, FAILED, InodeBatch, LedgerCache, MountedInode, NO_ROOM, PIN_REVOKED,
-  SAM_FLAGS, STAGE_REQUESTED, inspect, isFatal, openVolumeAsUser, protectionOf, readFailure,
-  readFlags, readPins, readRecords, recordFor, unexpired,
+  SAM_FLAGS, STAGE_REQUESTED, inspect, isFatal, openVolumeAsUser, protectionOf, publicReason,
+  readFailure, readFlags, readPins, readRecords, recordFor, unexpired,
 } from '../../archiver.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { mapAhead } from '../../util/async.js';
@@ -59,7 +59,8 @@ async function userRow(file: NamedFile): Promise<Row> {
   const view = await readAsUser(file.path);
   const archive = view.stat.size === 0 ? 'exempt' : view.record !== null ? 'copied'
     : view.stat.offlineBlocks > 0 ? 'lost' : 'uncopied';
-  return { ...view, file, archive, copies: null, missing: null };
+  const failure = view.failure && { ...view.failure, reason: publicReason(view.failure) };
+  return { ...view, failure, file, archive, copies: null, missing: null };
 }
 
 async function rootRow(ctx: Context, batch: InodeBatch, ledgers: LedgerCache, file: NamedFile):

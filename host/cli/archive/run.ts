@@ -93,7 +93,7 @@ export const runCommand = archiveCommand({
     monitor.start();
     try {
       await runAgent(effects, stop, { noStage, stats, onStart(w) {
-        users.attach(w.ctx, { ...userHandlers(w), history: (call) => history.serve(w.ctx, call) });
+        users.attach(w.ctx, userHandlers(w, { history: (call) => history.serve(w.ctx, call) }));
       } });
     } finally {
       end();

@@ -12,6 +12,7 @@ import type {
 } from '../../archiver.js';
 import { isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
 import { decodePath, encodePath, escapePath, realPath } from '../../env/os/path_bytes.js';
+import { Submounts } from '../../env/os/submounts.js';
 import { realScratch } from '../../env/scratch.js';
 import { errnoError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
@@ -159,7 +160,8 @@ async function withResolved<S, T>(args: Args, io: CommandIo, first: string | und
   await using volume = await openVolume(args, await volumePathOf(args, first));
   const sources = await collect(await resolverFor(args, volume.root));
   await using state = await State.open(volume);
-  const mount = { volume, path: volume.root.path, written: await writtenPart(volume) };
+  const mount = { volume, path: volume.root.path, written: await writtenPart(volume),
+    submounts: Submounts.below(volume.root.path) };
   await using recovery =
     await openRecovery(args, io, await storedPolicy(state), (await state.archiveId()).id);
   return await use(recovery, sources, mount);

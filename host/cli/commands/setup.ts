@@ -21,7 +21,7 @@ import { chooseDevices, planVolume } from '../../admin/setup/volume.js';
 import { WARNING } from '../../disk/advice.js';
 import { takeDevice } from '../../env/device/locks.js';
 import { readSafe } from '../../env/os/proc.js';
-import { runRoot } from '../../env/os/rundir.js';
+import { makePublicDir, runRoot } from '../../env/os/rundir.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable, shellWord } from '../../util/text.js';
@@ -87,7 +87,7 @@ function configDirOf(dir: string): string {
 
 /** Until this process exits. */
 function lockHost(): void {
-  fs.mkdirSync(runRoot(), { recursive: true });
+  makePublicDir(runRoot());
   if (takeDevice(fs.openSync(join(runRoot(), '.setup'), 'w', 0o600), true)) return;
   throw errnoError('EBUSY', 'another setup is running on this host: wait until it has ended');
 }

@@ -15,7 +15,7 @@ import type { Clock } from '../../env/clock.js';
 import { isDeadVolume, realMountPoint } from '../../env/fuse/mount.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { linkSafe, pidPath } from '../../env/os/proc.js';
-import { listMounts, runRoot } from '../../env/os/rundir.js';
+import { listMounts, makePublicDir, runRoot } from '../../env/os/rundir.js';
 import { hasSystemd, systemctl, unitNameOf, unitProperty } from '../../env/os/systemd.js';
 import { removeFile, replaceFile } from '../../env/os/whole_file.js';
 import { isOption } from '../../mount/options.js';
@@ -55,6 +55,7 @@ export async function mountRecordingRefusal(clock: Clock, r: MountRequest): Prom
   } catch (e) {
     if (isUnderSystemd() && e instanceof FinalRefusal) {
       const path = refusalPathOf(realMountPoint(r.dir));
+      makePublicDir(runRoot());
       fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
       fs.writeFileSync(path, e.message);
     }

@@ -15,7 +15,7 @@ import { join } from 'node:path';
 import { ERRNO, asScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
 import { lazyBindings } from '../ffi.js';
 import { linkSafe, namesSafe, pidPath, readSafe } from './proc.js';
-import { runRoot } from './rundir.js';
+import { makePublicDir, runRoot } from './rundir.js';
 
 const SOL_SOCKET = 1;
 const SO_PEERCRED = 17;
@@ -132,15 +132,22 @@ export async function connectToAgent(ident: string): Promise<LocalConnection | n
   return null;
 }
 
+function addPermissions(dir: string, bits: number): void {
+  const { mode } = fs.statSync(dir);
+  if ((mode & bits) !== bits) fs.chmodSync(dir, mode | bits);
+}
+
 async function prepareDirectory(): Promise<void> {
-  for (const dir of [runRoot(), socketDir()]) {
-    // The umask must not lock users out.
-    if (fs.mkdirSync(dir, { recursive: true, mode: 0o755 }) !== undefined) fs.chmodSync(dir, 0o755);
-  }
+  makePublicDir(socketDir());
   const stats = fs.lstatSync(socketDir());
   if (!stats.isDirectory() || stats.uid !== process.geteuid?.() || (stats.mode & 0o022) !== 0) {
     throw errnoError('EPERM', `${socketDir()} must be a directory that only root can write to`);
   }
+
+  // An earlier release or an administrator can have created them under a strict umask.
+  addPermissions(runRoot(), 0o011);
+  addPermissions(socketDir(), 0o055);
+
   for (const name of namesSafe(socketDir()).filter((each) => !each.startsWith('.'))) {
     const socket = await connect(name).catch(() => undefined);
     if (socket === null) fs.rmSync(join(socketDir(), name), { force: true });

@@ -7,7 +7,7 @@
  */
 import * as fs from 'node:fs';
 import { resolve } from 'node:path';
-import { runRoot } from './rundir.js';
+import { makePublicDir, runRoot } from './rundir.js';
 
 export const LOG_DIR = '/var/log/scoutfs';
 const NAME = 'scoutfs.log';
@@ -20,7 +20,7 @@ export function defaultLogPaths(): string[] {
 
 /** Creates the default log if necessary. @returns its path */
 export function makeDefaultLog(): string {
-  fs.mkdirSync(runRoot(), { recursive: true });
+  makePublicDir(runRoot());
   let failure: unknown;
   for (const path of defaultLogPaths()) {
     try {

@@ -82,6 +82,20 @@ export function runRoot(): string {
   return process.env['SCOUTFS_RUN_DIR'] ?? DEFAULT_ROOT;
 }
 
+/** As `mkdir -p`. Users read the run directory, so root's umask does not apply. */
+export function makePublicDir(dir: string): void {
+  if (fs.existsSync(dir)) return;
+
+  makePublicDir(dirname(dir));
+  const isNew = fs.mkdirSync(dir, { recursive: true, mode: 0o755 }) !== undefined;
+  if (isNew) fs.chmodSync(dir, 0o755);
+}
+
+function writePublicFile(path: string, contents: string | Buffer): void {
+  fs.writeFileSync(path, contents, { mode: 0o644 });
+  fs.chmodSync(path, 0o644);
+}
+
 /** Start time of a running process, null when there is none. */
 function startTime(pid: number): string | null {
   try {
@@ -125,7 +139,7 @@ export function isCopiedRecord(m: MountInfo): boolean {
 /** Announces this process as the daemon of a mount. @returns the record's directory */
 export function createRunDir(d: MountDescription): string {
   const dir = recordOf(mountIdent(d.fsid, d.rid));
-  fs.mkdirSync(dir, { recursive: true, mode: 0o755 });
+  makePublicDir(dir);
   const files: Record<string, string> = {
     pid: `${process.pid} ${startTime(process.pid) ?? ''}\n`,
     origin: originOf(dir),
@@ -137,7 +151,7 @@ export function createRunDir(d: MountDescription): string {
     quorum_slot_nr: `${d.quorumSlotNr ?? -1}\n`,
   };
   for (const [name, text] of Object.entries(files)) {
-    fs.writeFileSync(join(dir, name), encodePath(text));
+    writePublicFile(join(dir, name), encodePath(text));
   }
   // Stays open: the kernel drops the lock when the last thread of this process has exited.
   takeDevice(fs.openSync(join(dir, LIFE), 'w'), true);
@@ -162,7 +176,7 @@ export function holdsLife(m: MountInfo): boolean | null {
 /** Records a mount's FUSE connection. */
 export function recordConnection(recordDir: string, fuse: FuseMount, isNested: boolean): void {
   const { identity: { minor, mark }, fd } = fuse;
-  fs.writeFileSync(join(recordDir, 'connection.new'),
+  writePublicFile(join(recordDir, 'connection.new'),
     `${minor} ${mark} ${fd}${isNested ? ' nested' : ''}\n`);
   fs.renameSync(join(recordDir, 'connection.new'), join(recordDir, 'connection'));
 }

@@ -16,6 +16,7 @@ import { strerror } from '../../observe/strerror.js';
 import type { Ffi } from '../ffi.js';
 import { loadFfi } from '../ffi.js';
 import { encodePath } from './path_bytes.js';
+import { makePublicDir } from './rundir.js';
 
 const SYS_FS = '/sys/fs';
 const CLONE_NEWNS = 0x20000;
@@ -61,7 +62,7 @@ function overlaySysfs(ffi: Ffi, runDir: string): void {
   }
   fs.closeSync(original);
   // It may not exist yet if the program starts before the first mount.
-  fs.mkdirSync(runDir, { recursive: true });
+  makePublicDir(runDir);
   bind(runDir, 'scoutfs');
   mount('none', SYS_FS, MS_REMOUNT | MS_RDONLY);
 }

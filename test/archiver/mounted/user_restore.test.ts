@@ -2,6 +2,7 @@
  * Two unprivileged users browse the history and restore from it, through a real agent. What the
  * kernel lets a user read before a deletion is the oracle for what comes back.
  */
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -53,6 +54,12 @@ t.test('users restore their files', { ...options }, async (t) => {
   rig.sh(`setfattr -n trusted.secret -v root alice/p/text; chgrp 0 bob/group
     install -d -m 2770 -o ${BOB.uid} -g 0 bob/www bob/www/sub; setfacl -m u:1:rx,d:u:1:rx bob/www
     install -d -m 777 ../out; install -d -m 755 ../closed`);
+  rig.sh(`install -d -m 2775 -g ${STAFF} shared/team
+    install -d -o ${BOB.uid} bob/home bob/home/remote
+    install -m 640 -o ${BOB.uid} -g 33 bob/f shared/team/web; cp -p bob/f bob/home/thesis`);
+  rig.shAs(ALICE, `cd shared/team; umask 2; mkdir dir; echo a >a; ln a link; ln -s a sym
+    echo kept >../kept; umask 77; echo private >dir/private`);
+  rig.shAs(BOB, 'cd shared/team; echo b >b; echo b >dir/b; echo given >../given');
   const first = archive();
   const project = rig.shAs(ALICE, DESCRIBE);
   const paths = PROTECTIONS.flatMap((_, i) => PROTECTIONS.map((__, j) => `shared/m/d${i}/f${j}`));
@@ -60,7 +67,7 @@ t.test('users restore their files', { ...options }, async (t) => {
     rig.shAs(BOB, `grep -rs . ${what} | sort`);
   const [byName, byWalk] = [readable(paths.join(' ')), readable('shared/m')];
   const visible = rig.shAs(BOB, 'stat -c %n shared/m/* shared/m/*/* | sort').trim().split('\n');
-  rig.sh('rm -r alice/p shared/m bob/group; echo second >shared/notes');
+  rig.sh('rm -r alice/p shared/m shared/team bob/group; echo second >shared/notes');
   archive();
   t.match(rig.archiveAs(ALICE, 'restore', 'alice/p'), { status: 1, err: /no archive agent/ });
   await rig.startAgent();
@@ -136,6 +143,60 @@ t.test('users restore their files', { ...options }, async (t) => {
     t.match(rig.archiveAs(BOB, 'restore', '--files-from', '../list'),
       { status: 0, err: /not in group 0/ });
     t.equal(rig.shAs(BOB, 'stat -c %a bob/group'), '600\n');
+  });
+
+  await t.test("in place, a user takes no one's files", async (t) => {
+    const denied = (user: Peer, ...args: string[]): string[] => {
+      const { out } =
+        rig.archiveAs(user, 'restore', '--json', '--overwrite', '--at', first, ...args);
+      const { problems } = JSON.parse(out) as { problems: { path: string; kind: string }[] };
+      return problems.map(({ path, kind }) => `${path} ${kind}`).sort();
+    };
+    rig.shAs(ALICE, 'mkdir -m 1700 shared/team');
+    t.strictSame(denied(BOB, 'shared/team'), ['team exists', 'team/dir/private denied'],
+      "Alice's restore is unfinished");
+    rig.sh('rmdir shared/team');
+
+    t.strictSame(denied(BOB, 'shared/team', '--to', 'shared'),
+      ['a', 'dir', 'dir/private', 'link', 'sym', 'web'].map((name) => `team/${name} denied`));
+    t.strictSame(denied(ALICE, 'shared/team'), ['team/dir/b denied', 'team/web denied']);
+    t.equal(rig.shAs(ALICE, `cd shared/team; echo $(find . -uid ${ALICE.uid} | sort)`),
+      './a ./dir ./dir/private ./link ./sym\n');
+
+    rig.sh(`cd shared; echo edited >kept; chown ${ALICE.uid} given; mv given taken`);
+    t.strictSame(denied(BOB, 'shared/kept', 'shared/given', 'shared/team/dir/b'),
+      ['given denied', 'kept denied']);
+    t.equal(rig.shAs(BOB, 'cd shared; cat kept team/b team/dir/b'), 'edited\nb\nb\n');
+
+    rig.sh('chmod 600 shared/taken');
+    t.match(rig.archiveAs(BOB, 'restore', 'shared/given', '--to', 'bob/"\n'),
+      { status: 1, err: /you may not read it/ }, 'a chown binds the former owner at once');
+    t.match(fs.readFileSync(rig.path('agent.log'), 'utf8'),
+      String.raw`request of uid ${BOB.uid}: restore --to "bob/\\x22\\x0a" "/shared/given"`);
+  });
+
+  await t.test("a user's hung FUSE mount stops no command", async (t) => {
+    // No server reads the device. The mount blocks Bob and denies root.
+    const device = fs.openSync('/dev/fuse', 'r+');
+    const remote = `${rig.mnt}/bob/home/remote`;
+    execFileSync('mount', ['-i', '-t', 'fuse', '-o',
+      `fd=0,rootmode=40000,user_id=${BOB.uid},group_id=${BOB.gid}`, 'remote', remote],
+    { stdio: [device, 'inherit', 'inherit'] });
+    try {
+      rig.sh('rm bob/home/thesis');
+      for (const user of [BOB, ROOT]) {
+        t.match(must(user, 'ls', '--deleted', 'bob/home'), /^[^\n]*thesis\n$/);
+      }
+      must(BOB, 'restore', '--at', first, 'bob/home');
+
+      const mark = JSON.stringify({ step: 'stage', reason: '/private', at: 0, version: '1' });
+      rig.sh(`setfattr -n scoutfs.hide.srch.arc.failed -v '${mark}' bob/home/thesis`);
+      t.match(must(BOB, 'ls', 'bob/home'), /thesis {2}\(stage failed: the cause is in the/,
+        "and ls hides the target's error in the mark of an earlier release");
+    } finally {
+      fs.closeSync(device);
+      execFileSync('umount', ['-cil', remote]);
+    }
   });
 
   await t.test('a symlink in the place of a deleted directory', async (t) => {

@@ -174,7 +174,8 @@ onEachSample('versions lists the symlinks of the snapshots without gaps', async 
 onEachSample('a user may restore all of the newest snapshot, which is public', async (s) => {
   if (!s.hasAllParts) return 0;
   const all = (): Promise<number> => Promise.resolve(ALL);
-  const access = new UserAccess(BOB, { rights: all, ofInode: all, ofSuccessor: all, at: async () => null });
+  const access = new UserAccess(BOB, { rights: all, ofInode: all, ofSuccessor: all,
+    at: async () => null, ownerOf: async () => null });
   await using recovery = await s.a.open({ forUser: { access, log: OPTIONS.warn } });
   await recovery.narrow({ paths: s.paths, withTrees: true });
 

@@ -13,6 +13,7 @@ import { AgentCall, NO_AGENT } from '../../../host/archiver/users/client.js';
 import { realClock } from '../../../host/env/clock.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
 import { connectToAgent, listenAsAgent } from '../../../host/env/os/agent_socket.js';
+import { makeDefaultLog } from '../../../host/env/os/log_dir.js';
 import { publicError } from '../../../host/observe/errors.js';
 import { makeLog } from '../../../host/observe/log.js';
 import { tempDir } from '../../lib/shared.js';
@@ -26,8 +27,12 @@ const REPLIES = [{ inos: ['7'] }];
 class Bench {
   readonly clock = new SimClock();
   readonly logged: string[] = [];
-  readonly server =
-    new TestServer(this.clock, makeLog('warn', (_, text) => { this.logged.push(text); }));
+  readonly server: TestServer;
+
+  constructor(level: 'warn' | 'info' = 'warn') {
+    const log = makeLog(level, (_, text) => { this.logged.push(text); });
+    this.server = new TestServer(this.clock, log);
+  }
 
   attach(handlers: UserHandlers, users = 'on'): Stop {
     const stop = new Stop(this.clock);
@@ -115,6 +120,22 @@ void t.test('long requests of many users do not lock out another user', async (t
   t.strictSame(await b.ask(ALICE), REPLIES);
 });
 
+void t.test('each request is logged or counted with its uid', async (t) => {
+  const b = new Bench('info');
+  b.attach({});
+  for (let i = 0; i < 100; i++) await b.ask(ALICE);
+  await b.ask(BOB);
+  await t.rejects(b.ask(ALICE, { kind: 'forged\nline', inos: ['1\n'] }));
+  await b.wait(2 * MINUTE_MS);
+
+  t.strictSame(b.logged, [
+    ...Array<string>(30).fill('request of uid 61001: echo, 1 file, starting with inode 7'),
+    'request of uid 61002: echo, 1 file, starting with inode 7',
+    'request of uid 61001: unknown',
+    'request of uid 61001: echo, 70 more in the last minute',
+  ]);
+});
+
 void t.test('a policy change', async (t) => {
   const b = new Bench();
   const context = b.attach({ async wait(call) { await call.receive(); } });
@@ -133,6 +154,10 @@ void t.test('real sockets', { skip: process.getuid?.() !== 0 && 'needs root' }, 
   fs.chmodSync(dir, 0o755);
   process.umask(0o077);
   const run = process.env['SCOUTFS_RUN_DIR'] = `${dir}/${'long'.repeat(40)}`;
+  makeDefaultLog();
+  t.equal(fs.statSync(run).mode & 0o777, 0o755, "a mount's umask does not apply");
+  // As an earlier release has created it.
+  fs.chmodSync(run, 0o700);
   const agent = { clock: realClock, connect: () => connectToAgent('f.1.r.2') };
   await t.rejects(AgentCall.open(agent, REQUEST), { code: NO_AGENT });
   const [server, peers, data] = [new TestServer(realClock), [] as Peer[], Buffer.alloc(2e6, 'abc')];
@@ -142,6 +167,7 @@ void t.test('real sockets', { skip: process.getuid?.() !== 0 && 'needs root' }, 
     peers.push(connection.peer);
     server.accept(connection);
   }, (e) => { t.error(e); });
+  t.equal(fs.statSync(run).mode & 0o777, 0o711);
   await using call = await AgentCall.open(agent, REQUEST);
   await call.send(data);
   await realClock.sleep(50);

@@ -31,8 +31,8 @@ const REFUSED = /not in catalogue part \d+ .*, or you may not read it/;
 function asBob(more: Options = {}, log: string[] = [], volume: Partial<CurrentPermissions> = {},
   known?: KnownParts): Options {
   const [all, none] = [() => Promise.resolve(ALL), () => Promise.resolve(null)];
-  const access =
-    new UserAccess(BOB, { rights: all, at: none, ofInode: all, ofSuccessor: none, ...volume }, known);
+  const access = new UserAccess(BOB,
+    { rights: all, at: none, ofInode: all, ofSuccessor: none, ownerOf: none, ...volume }, known);
   return { ...more, forUser: { access, log: (message) => log.push(message) } };
 }
 
@@ -596,4 +596,77 @@ t.test('a mount that denies root hides its path, and fails nothing else', async 
   const volume = new SimCluster(new Archive(t).clock).mount().volume();
   const current = new CurrentPermissions(BOB, volume, root as unknown as TreeDirectory);
   t.equal(await current.rights(inode(99, DIR, []), [Buffer.from('sshfs')]), 0);
+});
+
+const GIVEN = { ...PRIVATE, uid: ALICE.uid };
+
+t.test('a chown binds the former owner, also after the deletion', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  const at = (ino: number, name: string, more: Partial<InodeLine> = OWN): string =>
+    archived(ino, [[2, name]], text, more);
+  a.part([dir(DIR), at(3, 'given'), at(4, 'readable'), at(5, 'saved'), at(6, 'reused'),
+    at(7, 'returned')]);
+  a.part([dir(DIR), deleted(5), at(8, 'saved'), deleted(6), at(7, 'returned', GIVEN)]);
+  a.part([dir(DIR), at(3, 'renamed', GIVEN), at(4, 'readable', { uid: ALICE.uid }),
+    at(8, 'saved', GIVEN), at(9, 'reused', GIVEN), at(7, 'returned')]);
+
+  for (const when of ['before', 'after']) {
+    await a.restore('d', asBob({ atMs: 1000 }));
+    t.strictSame(Object.keys(a.files()).sort(), ['d/readable', 'd/returned', 'd/reused'], when);
+    await t.rejects(sizes(a, 'd/given'), /no version can be restored/);
+    a.part([dir(DIR), ...[3, 4, 7, 8, 9].map(deleted)]);
+    await a.index();
+  }
+});
+
+t.test('a chown binds the former owner before the next part, and after a rebuild', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  a.part([dir(DIR), archived(3, [[2, 'f']], text, OWN)]);
+  await t.rejects(a.restore('d/f', asBob({}, [], { ownerOf: async () => ALICE.uid,
+    rights: async ({ ino }) => (ino === 3 ? 0 : ALL) })), REFUSED);
+
+  a.part([dir(DIR), archived(9, [[2, 'f']], text, { ...GIVEN, crtime: 3n })], newChain(2));
+  await t.rejects(a.restore('d/f', asBob({ atMs: 1000 })), REFUSED);
+});
+
+const UNFINISHED_DIR = 0o41700;
+
+for (const uid of [0, ALICE.uid]) {
+  t.test(`an unfinished restore of uid ${uid} hides no history`, async (t) => {
+    const a = new Archive(t);
+    const [text, secret] = await a.pack([a.near], 'text', 'secret');
+    a.part([dir(DIR), archived(3, [[2, 'f']], text), archived(4, [[2, 'own']], text, OWN)]);
+    a.part([...[2, 3, 4].map(deleted), line(5, UNFINISHED_DIR, [[1, 'd']], { uid, crtime: 5n }),
+      archived(6, [[5, 'f']], secret), archived(7, [[5, 'secret']], secret)]);
+
+    for (const when of ['while it exists', 'after its removal']) {
+      for (const options of [{}, asBob(), asBob({ atMs: 1000 })]) {
+        await a.restore('d', options);
+        t.strictSame(a.files(), { 'd/f': 'text', 'd/own': 'text' }, when);
+      }
+      await a.restore('d/f', asBob());
+      t.strictSame(a.files(), { f: 'text' });
+      t.strictSame(await listed(a), ['d', 'd/f', 'd/own']);
+      await t.rejects(a.restore('d/secret', asBob()), REFUSED);
+      a.part([5, 6, 7].map(deleted));
+    }
+  });
+}
+
+t.test('chmod 1700 is no unfinished restore', async (t) => {
+  for (const ino of [2, 5]) {
+    const a = new Archive(t);
+    const [text] = await a.pack([a.near], 'text');
+    const withMode = (mode: number): string => line(ino, mode, [[1, 'd']], { uid: ALICE.uid });
+    a.part([dir(DIR), archived(3, [[2, 'f']], text)]);
+    a.part([...ino === 2 ? [] : [deleted(2)], deleted(3), withMode(DIR)]);
+    a.part([withMode(UNFINISHED_DIR), archived(6, [[ino, 'new']], text)]);
+
+    await t.rejects(a.restore('d/f', asBob()), REFUSED);
+    await t.rejects(a.restore('d', asBob()), REFUSED);
+    await a.restore('d');
+    t.strictSame(a.files(), { 'd/new': 'text' }, 'root gets the newest state');
+  }
 });

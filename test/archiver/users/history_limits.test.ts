@@ -105,6 +105,23 @@ t.test('a command that waits for a tape keeps sending heartbeats', async (t) => 
   t.equal(beats, 12);
 });
 
+t.test('a connection that breaks after the last call is no failure', async (t) => {
+  const serve = async (method: 'sync' | 'exit'): Promise<void> => {
+    const clock = new SimClock();
+    const calls = new PassThrough({ objectMode: true });
+    const replies = new PassThrough();
+    const methods = { sync: () => 0, exit: () => 0 };
+    const served = serveCalls({ received: calls, send: async (f) => { replies.write(f); } },
+      clock, methods, 'exit');
+    await caller<typeof methods>({ received: replies, send: async (f) => { calls.write(f); } },
+      clock, () => 0)(method);
+    calls.destroy(new Error('reset'));
+    await served;
+  };
+  await t.resolves(serve('exit'));
+  await t.rejects(serve('sync'), /reset/);
+});
+
 t.test('a reply of the wrong type or size is refused', async (t) => {
   const fileWith = async (reply: unknown): Promise<TreeFile> => {
     const replies = [0, reply];

@@ -4,6 +4,7 @@
  * Invariants
  *   - with a mount, the volume decides what exists, because the catalogue is minutes behind it
  *   - no symlink in the volume is followed, and no file is opened for reading
+ *   - a path that another mount covers counts as existing, and that mount is not accessed
  *   - the rules of `catalogue/access.ts` hold, as of the last part that has the path
  */
 import { encodePath } from '../../../env/os/path_bytes.js';
@@ -56,9 +57,26 @@ export class DeletedPaths {
 
   /** Null if no part has the path, if it is denied, or a directory that cannot be listed. */
   async below(path: Path): Promise<AsyncIterable<Found> | null> {
-    const history = await this.timeline.lookup(path);
-    return history !== null && await this.isVisible(history, path, path.length) &&
-      await this.wasEverListable(history, path) ? this.walk(path, history) : null;
+    const whole = await this.timeline.lookup(path);
+    const history = whole && this.withoutUnfinished(whole);
+    if (history === null || !await this.isVisible(history, path, path.length)) return null;
+    if (!await this.wasEverListable(history, path)) return null;
+    return this.walk(path, history, history === whole);
+  }
+
+  /** Omits the last states of a path if they are in another user's unfinished restore. */
+  private withoutUnfinished(history: PathHistory): PathHistory {
+    const { access } = this.scope;
+    if (access === undefined) return history;
+
+    const count = 1 + history.spans.findLastIndex(({ to }) =>
+      !history.entriesAt(to - 1).some(({ inode }) => access.isUnfinishedOfOther?.(inode) === true));
+    if (count === 0 || count === history.spans.length) return history;
+    return new PathHistory(history.parent, history.spans.slice(0, count));
+  }
+
+  private isCovered(path: Path): boolean {
+    return this.mount?.submounts?.covers(path) === true;
   }
 
   /** An earlier directory with the path can have entries that the user may see. */
@@ -72,11 +90,12 @@ export class DeletedPaths {
     return false;
   }
 
-  private async *walk(path: Path, history: PathHistory): AsyncGenerator<Found> {
+  private async *walk(path: Path, history: PathHistory, isWhole: boolean): AsyncGenerator<Found> {
+    if (this.isCovered(path)) return;
     await using root = this.mount && await Directory.open(encodePath(this.mount.path));
     await using parent = root === null || path.length < 2 ? null : await unless(
       inParent(root, path.slice(0, -1), (dir, name) => dir.openDirectory(name)), ...ABSENT);
-    const top: Node = { path, history, newest: await this.snapshot.lookup(path),
+    const top: Node = { path, history, newest: isWhole ? await this.snapshot.lookup(path) : null,
       parent: path.length < 2 ? root : parent, isInMoved: false };
     for await (const node of preorder(top, this.scope.depth, (each) => this.children(each))) {
       if (await this.exists(node)) continue;
@@ -99,9 +118,11 @@ export class DeletedPaths {
     for await (const [[child] = [], [entry = null] = []] of joined) {
       if (!(child instanceof PathHistory)) continue;
       const path = [...above, child.name];
-      if (isStateDir(path)) continue;
-      yield { path, history: child, newest: entry as Entry | null, isInMoved,
-        parent: isRoot ? parent : opened };
+      if (isStateDir(path) || this.isCovered(path)) continue;
+
+      const shown = this.withoutUnfinished(child);
+      yield { path, history: shown, newest: shown === child ? entry as Entry | null : null,
+        isInMoved, parent: isRoot ? parent : opened };
     }
   }
 

@@ -100,9 +100,14 @@ export function caller<M extends Methods<M>>(frames: Frames, clock: Clock,
   };
 }
 
-/** Serves calls until EOF. */
-export async function serveCalls<M extends Methods<M>>(frames: Frames, clock: Clock, methods: M):
-Promise<void> {
+/**
+ * Serves calls until EOF.
+ * @param last the call that completes the request. The agent then closes the connection, and a
+ *   heartbeat that meets the closed socket discards the unread frames. That is no failure.
+ */
+export async function serveCalls<M extends Methods<M>>(frames: Frames, clock: Clock, methods: M,
+  last?: keyof M): Promise<void> {
+  let isComplete = false;
   let timer = null as TimerHandle | null;
   const beat = (): void => {
     frames.send(Buffer.alloc(0)).catch(() => undefined);
@@ -119,7 +124,10 @@ Promise<void> {
         .then((reply) => frames.send(encode(reply)))
         // The loop notices a lost connection.
         .catch(() => undefined);
+      isComplete ||= method === last;
     }
+  } catch (e) {
+    if (!isComplete) throw e;
   } finally {
     timer?.cancel();
   }

@@ -7,6 +7,7 @@
  *   - its results only restrict what the archived permissions allow
  */
 import type { Peer } from '../../../env/os/agent_socket.js';
+import { Submounts } from '../../../env/os/submounts.js';
 import { asScoutfsError } from '../../../observe/errors.js';
 import { BoundedCache } from '../../../util/bounded_cache.js';
 import type { InodeLine } from '../../catalogue/line.js';
@@ -15,23 +16,31 @@ import { LivePermissions } from '../../users/permissions.js';
 import { typeOf } from '../../volume/file_type.js';
 import { InodeBatch } from '../../volume/inode_batch.js';
 import { linksOf } from '../../volume/inode_snapshot.js';
-import type { Volume } from '../../volume/volume.js';
+import type { Inode, Volume } from '../../volume/volume.js';
 import { unless } from '../directory.js';
 import type { TreeDirectory } from '../tree.js';
-import { inParent } from '../tree.js';
-import type { Protection } from './rights.js';
+import { inParent, looksUnfinished } from '../tree.js';
+import type { LiveInode } from './rights.js';
 import { ACCESS_ACL, ALL, protectionOf, rightsUnder } from './rights.js';
 
 const CACHED_INODES = 50_000;
-const CLOSED_DIRECTORY: Protection = { mode: 0o40000, uid: 0, gid: 0, acl: null };
+/** Stands for a path that another mount covers. */
+export const CLOSED_DIRECTORY: LiveInode =
+  { dev: 0n, ino: 0, mode: 0o40000, uid: 0, gid: 0, acl: null };
+
+async function hasCrtime(file: Inode, crtime: bigint): Promise<boolean> {
+  const { type } = file.posix;
+  return (type === 'file' || type === 'directory') && (await file.stat()).crtimeNs === crtime;
+}
 
 export class CurrentPermissions {
   private readonly batch: InodeBatch;
   private readonly directories: LivePermissions;
   private readonly verdicts = new BoundedCache<string, Promise<number>>(CACHED_INODES);
+  private readonly owners = new BoundedCache<string, Promise<number | null>>(CACHED_INODES);
 
   constructor(private readonly user: Peer, volume: Volume,
-    private readonly root: TreeDirectory) {
+    private readonly root: TreeDirectory, private readonly submounts = new Submounts()) {
     this.batch = new InodeBatch({ volume, tuning: DEFAULT_TUNING });
     this.directories = new LivePermissions(volume, user);
   }
@@ -39,25 +48,29 @@ export class CurrentPermissions {
   /**
    * An upper bound for an archived file or directory: from the same inode, wherever it is now, and
    * from the inode that has its path, as after a save by rename.
+   * @param wasFinished whether a directory is known not to be that of an unfinished restore
    */
-  rights(inode: InodeLine, path: readonly Buffer[]): Promise<number> {
+  rights(inode: InodeLine, path: readonly Buffer[],
+    wasFinished: (ino: number) => boolean = () => true): Promise<number> {
     const key = [inode.ino, inode.crtime, ...path.map((name) => name.toString('latin1'))].join('/');
     return this.verdicts.getOrCompute(key, async () => {
       const [rights, heir] = await Promise.all([this.ofInode(inode), this.at(path)]);
-      const hasHeir = heir !== null && typeOf(heir) === typeOf(inode);
+      const hasHeir = heir !== null && typeOf(heir) === typeOf(inode) &&
+        (!looksUnfinished(heir) || wasFinished(heir.ino));
       return (rights ?? ALL) & (hasHeir ? rightsUnder(this.user, heir) : ALL);
     });
   }
 
   /** @returns null if the path does not exist */
-  async at(path: readonly Buffer[]): Promise<Protection | null> {
+  async at(path: readonly Buffer[]): Promise<LiveInode | null> {
     if (path.length === 0) return protectionOf(this.root.file);
+    if (this.submounts.covers(path)) return CLOSED_DIRECTORY;
     try {
       await using file = await unless(inParent(this.root, path, (dir, name) => dir.openEntry(name)),
         'ENOENT', 'ENOTDIR', 'ELOOP');
       return file && await protectionOf(file);
     } catch (e) {
-      // Another user's FUSE mount in the volume, such as sshfs, denies even root.
+      // A FUSE mount that a user has made since the request began denies even root.
       if (asScoutfsError(e).errno !== 'EACCES') throw e;
       return CLOSED_DIRECTORY;
     }
@@ -77,8 +90,7 @@ export class CurrentPermissions {
   /** Includes the directories above it. @returns null if the volume lacks the inode */
   async ofInode({ ino, crtime }: Pick<InodeLine, 'ino' | 'crtime'>): Promise<number | null> {
     return await this.batch.use(BigInt(ino), async (file) => {
-      const hasCrtime = file.posix.type === 'file' || file.posix.type === 'directory';
-      if (!hasCrtime || (await file.stat()).crtimeNs !== crtime) return null;
+      if (!await hasCrtime(file, crtime)) return null;
       const acl = await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP');
       const rights = rightsUnder(this.user, { ...file.posix, acl });
       const links = await linksOf(this.batch.volume, file);
@@ -87,7 +99,14 @@ export class CurrentPermissions {
     });
   }
 
+  /** @returns null if the volume lacks the inode */
+  ownerOf({ ino, crtime }: Pick<InodeLine, 'ino' | 'crtime'>): Promise<number | null> {
+    return this.owners.getOrCompute(`${ino} ${crtime}`, () => this.batch.use(BigInt(ino),
+      async (file) => (await hasCrtime(file, crtime) ? file.posix.uid : null)));
+  }
+
   private async inoAt(path: readonly Buffer[]): Promise<bigint | undefined> {
+    if (this.submounts.covers(path)) return undefined;
     await using file =
       await inParent(this.root, path, (dir, name) => dir.openEntry(name)).catch(() => null);
     return (await file?.inode())?.ino;

@@ -13,8 +13,9 @@ import { ROOT_INO } from '../../catalogue/line.js';
 import type { ListedPart } from '../../catalogue/part_store.js';
 import { DAY_MS } from '../../tuning.js';
 import { typeOf } from '../../volume/file_type.js';
+import { looksUnfinished } from '../tree.js';
 import type { CheckedHistory } from './checked_history.js';
-import { Revocations, inodeKey as keyOf } from './revocations.js';
+import { NameFilter, Revocations, inodeKey as keyOf } from './revocations.js';
 import { ALL, READ, rightsTo } from './rights.js';
 
 /** A busy directory stays deferred although it is listed. Both must pass; agents can be down. */
@@ -33,6 +34,8 @@ interface Last {
   parent: number;
   /** The last part in which a directory was moved, or gave the user more rights. */
   openedIn: number;
+  /** The first part in which a directory lacks the mode that `restore` creates it with. */
+  finishedIn?: number | undefined;
 }
 
 export class PermissionHistory {
@@ -45,14 +48,22 @@ export class PermissionHistory {
   private readonly opened = new Set<number>();
   private readonly readable = new InoBitmap();
   private readonly foreign = new InoBitmap();
+  /** In the chain that is being read, and then in the last one. */
+  private owned = new InoBitmap();
+  /** The last owners of the inodes that were transferred from or to the user. */
+  private readonly lastOwners = new Map<string, number>();
+  /** Of those that were transferred from the user. */
+  private readonly transferredNames = new NameFilter();
   private readonly revocations: Revocations;
 
   constructor(private readonly user: Peer) {
-    this.revocations = new Revocations(user);
+    this.revocations = new Revocations(user, (inode, part) =>
+      looksUnfinished(inode) && part < (this.last.get(keyOf(inode))?.finishedIn ?? Infinity));
   }
 
   async read(history: CheckedHistory): Promise<void> {
-    for await (const { listed, contents } of history.replay()) {
+    for await (const { listed, contents, startsChain } of history.replay()) {
+      if (startsChain) this.owned = new InoBitmap();
       for (const lines of contents.batches()) {
         for (const inode of lines.map(decoded)) if (inode !== null) this.add(inode, listed.number);
       }
@@ -77,6 +88,25 @@ export class PermissionHistory {
   isUnsettled({ ino }: InodeLine, number: number): boolean {
     return this.unsettled.get(ino)?.some(({ from, to }) => from.number <= number && number < to) ??
       false;
+  }
+
+  /** Whether a directory has had another mode than that of an unfinished restore. */
+  wasFinished(ino: number): boolean {
+    return this.directories.get(ino)?.finishedIn !== undefined;
+  }
+
+  /** A chown between two other users is not followed. */
+  lastOwner(inode: InodeLine): number {
+    return this.lastOwners.get(keyOf(inode)) ?? inode.uid;
+  }
+
+  /** Whether an inode of the user may have got another owner under this name, in any directory. */
+  mayBeTransferred(name: Buffer): boolean {
+    return this.transferredNames.mayHave(name);
+  }
+
+  wasEverOwn(ino: number): boolean {
+    return this.owned.has(ino);
   }
 
   wasAlwaysOwn({ ino, uid }: InodeLine): boolean {
@@ -112,14 +142,25 @@ export class PermissionHistory {
     return [...inos];
   }
 
+  private noteOwner(inode: InodeLine): void {
+    const { ino, uid, links } = inode;
+    const isOwn = uid === this.user.uid;
+    (isOwn ? this.owned : this.foreign).add(ino);
+    if (!this.owned.has(ino) || !this.foreign.has(ino)) return;
+
+    this.lastOwners.set(keyOf(inode), uid);
+    if (!isOwn) for (const { name } of links) this.transferredNames.add(name);
+  }
+
   private add(inode: InodeLine, number: number): void {
     const [key, rights] = [keyOf(inode), rightsTo(this.user, inode)];
     const [before, parent] = [this.last.get(key), inode.links[0]?.dir ?? 0];
     this.revocations.survey(inode, rights);
-    if (inode.uid !== this.user.uid) this.foreign.add(inode.ino);
+    this.noteOwner(inode);
     if (typeOf(inode) === 'directory') {
       const isOpened = before && (before.parent !== parent || (rights & ~before.rights) !== 0);
-      const last = { rights, parent, openedIn: isOpened ? number : before?.openedIn ?? 0 };
+      const last = { rights, parent, openedIn: isOpened ? number : before?.openedIn ?? 0,
+        finishedIn: before?.finishedIn ?? (looksUnfinished(inode) ? undefined : number) };
       this.last.set(key, last);
       this.directories.set(inode.ino, last);
       if (isOpened) this.opened.add(inode.ino);

@@ -5,6 +5,7 @@
  *
  * Invariants
  *   - a directory that the catalogue lacks counts as closed
+ *   - the private mode of an unfinished restore denies nothing to earlier directories
  *   - memory is linear in the directories and in the inodes that may have revoked access. A first
  *     pass, `survey`, tells them from those that were always visible or always hidden.
  */
@@ -57,7 +58,7 @@ const isSamePlace = (a: Place, b: Place): boolean => a.dir === b.dir && a.name =
 const neededFor = (inode: InodeLine): number => (typeOf(inode) === 'directory' ? ALL : READ);
 
 /** A Bloom filter with one hash function, FNV-1a. */
-class NameFilter {
+export class NameFilter {
   private readonly bits = new Uint8Array(2 ** NAME_HASH_BITS / 8);
 
   add(name: Buffer): void {
@@ -88,7 +89,7 @@ export class Revocations {
   /** By their own permissions after `survey`; `read` includes those of their ancestors. */
   private everOpen = new InoBitmap();
   private everClosed = new InoBitmap();
-  /** Those that a line of another user has given a right to. */
+  /** Those that a line has given a right to. */
   private readonly exposedNames = new NameFilter();
 
   private readonly directories = new Map<number, Directory>();
@@ -102,12 +103,14 @@ export class Revocations {
   /** The inodes that ever denied a right in a directory. */
   private readonly denying = new Map<number, Set<number>>();
 
-  constructor(private readonly user: Peer) {}
+  /** @param isUnfinished whether a line of a part is that of an unfinished restore */
+  constructor(private readonly user: Peer,
+    private readonly isUnfinished: (inode: InodeLine, part: number) => boolean) {}
 
   /** Call it for every line, before `read`. */
   survey(inode: InodeLine, rights: number): void {
-    const { ino, links, links: [link], uid } = inode;
-    if ((rights & neededFor(inode)) !== 0 && uid !== this.user.uid) {
+    const { ino, links, links: [link] } = inode;
+    if ((rights & neededFor(inode)) !== 0) {
       for (const { name } of links) this.exposedNames.add(name);
     }
     if (typeOf(inode) !== 'directory') return;
@@ -171,13 +174,13 @@ export class Revocations {
       if (places.length > 0) this.ended.push({ ...before, places, mayBeHidden: false });
     }
     if (inode === null || typeOf(inode) === 'symlink') return;
-    const { crtime, links, mode, uid } = inode;
+    const { crtime, links, mode } = inode;
     const rights = rightsTo(this.user, inode);
     if (typeOf(inode) === 'directory') this.addDirectory(inode, (rights & SEARCH) !== 0, part);
     if (this.hidden.size > 0) this.hidden.delete(inodeKey(inode));
     const isExposed = links.some(({ dir }) => this.everOpen.has(dir));
-    if (isExposed && rights !== 0 && uid !== this.user.uid) this.exposed.add(ino);
-    const lacking = neededFor(inode) & ~rights;
+    if (isExposed && rights !== 0) this.exposed.add(ino);
+    const lacking = this.isUnfinished(inode, part) ? 0 : neededFor(inode) & ~rights;
     const denied =
       lacking !== 0 && links.some(({ name }) => this.exposedNames.mayHave(name)) ? lacking : 0;
     const mayBeHidden = this.exposed.has(ino) && links.length > 0 &&

@@ -21,6 +21,11 @@ export interface Protection extends Pick<InodeLine, 'mode' | 'uid' | 'gid'> {
   acl: Buffer | null;
 }
 
+export interface LiveInode extends Protection {
+  dev: bigint;
+  ino: number;
+}
+
 /** A malformed ACL grants nothing. */
 export function grants({ uid, gid, groups }: Peer, inode: Protection, bit: number): boolean {
   if (inode.uid === uid) return true;
@@ -33,14 +38,18 @@ export function rightsUnder(user: Peer, inode: Protection): number {
   return (grants(user, inode, READ) ? READ : 0) | (grants(user, inode, SEARCH) ? SEARCH : 0);
 }
 
-export function rightsTo(user: Peer, { mode, uid, gid, xattrs }: InodeLine): number {
+export function archivedProtection({ mode, uid, gid, xattrs }: InodeLine): Protection {
   const acl = xattrs.find(({ name }) => name.equals(ACL_NAME))?.value ?? null;
-  return rightsUnder(user, { mode, uid, gid, acl });
+  return { mode, uid, gid, acl };
 }
 
-export async function protectionOf(file: TreeFile): Promise<Protection> {
-  const { mode, uid, gid } = await file.inode();
-  return { mode: Number(mode), uid: Number(uid), gid: Number(gid),
+export function rightsTo(user: Peer, inode: InodeLine): number {
+  return rightsUnder(user, archivedProtection(inode));
+}
+
+export async function protectionOf(file: TreeFile): Promise<LiveInode> {
+  const { dev, ino, mode, uid, gid } = await file.inode();
+  return { dev, ino: Number(ino), mode: Number(mode), uid: Number(uid), gid: Number(gid),
     acl: await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP') };
 }
 

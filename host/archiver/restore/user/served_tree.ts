@@ -139,6 +139,8 @@ export class ServedTree {
       await unless(open.file.chown(Number(stat.uid), gid), 'EPERM', 'EINVAL') === null;
     if (open.lacksOwner && typeOf({ mode: Number(stat.mode) }) === 'file') {
       this.#warnOnce("the restored copies of other users' files belong to you");
+    } else if (open.lacksOwner && open.directory !== undefined) {
+      this.#warnOnce(`the restored directories of uid ${uid} belong to you`);
     } else if (open.lacksGroup && !open.lacksOwner) {
       this.#warnOnce(`you are not in group ${gid}, so its files get another group`);
     }

@@ -41,6 +41,7 @@ type Place = [dir: number, name: string];
 interface State {
   crtime: string;
   isDirectory: boolean;
+  uid: number;
   rights: number;
   places: Place[];
 }
@@ -125,7 +126,7 @@ export class Successors {
   private readonly verdicts = new BoundedCache<string, Promise<number>>(CACHED_LIVES);
 
   constructor(private readonly user: Peer,
-    private readonly current: Pick<CurrentPermissions, 'ofInode' | 'ofSuccessor'>) {}
+    private readonly current: Pick<CurrentPermissions, 'ofInode' | 'ofSuccessor' | 'ownerOf'>) {}
 
   /** @param newTable the caller disposes of the tables */
   async read(history: CheckedHistory, newTable: () => SpillTable): Promise<void> {
@@ -157,6 +158,23 @@ export class Successors {
       for (const life of deciding) rights &= await this.rightsOf(life);
       return rights;
     });
+  }
+
+  /** Of an inode of that part, or of its last successor. Null if no rebuild has followed it. */
+  async lastOwner({ ino, crtime }: InodeLine, part: number): Promise<number | null> {
+    if (this.table === null) return null;
+    if (part >= (this.own?.from ?? Infinity) && this.existing.has(ino)) return null;
+
+    let life = (await this.livesOf(ino))
+      .findLast((each) => each.crtime === String(crtime) && each.first <= part);
+    let last: Life | undefined;
+    while (life !== undefined) {
+      last = life;
+      life = (await this.successorsOf(life)).at(-1);
+    }
+    if (last === undefined) return null;
+    if (last.chain !== this.own?.chain) return last.uid;
+    return await this.current.ownerOf({ ino: last.ino, crtime }) ?? last.uid;
   }
 
   /** `stateDir` is that of the last chain. `hasRestarted`: a chain may have a roll-forward. */
@@ -191,7 +209,7 @@ export class Successors {
         for (const text of batch) {
           const [ino, inode] = [inoOfLine(text) ?? 0, decoded(text)];
           if (inode !== null && !isFollowed(inode)) continue;
-          const state: State | null = inode && { crtime: String(inode.crtime),
+          const state: State | null = inode && { crtime: String(inode.crtime), uid: inode.uid,
             isDirectory: typeOf(inode) === 'directory', rights: rightsTo(this.user, inode),
             places: inode.links.map(({ dir, name }) => [dir, name.toString('latin1')]) };
           if (state?.isDirectory === true) directories.add(ino, state, listed.number);

@@ -5,6 +5,7 @@
  *   - an inode of another user needs the permission in the line that is shown, in its last state
  *     (`permission_history.ts`), after each rebuild (`successors.ts`), and in the volume now. So a
  *     later change can revoke access, but never grants more than that line.
+ *   - after a chown, the former owner counts as another user
  *   - where an unreadable part may hide such a change (`checked_history.ts`), an inode of another
  *     user grants nothing, except the search of a directory that the volume still has
  *   - data is judged by a line that describes that data, not by one that only still has its record
@@ -25,14 +26,14 @@ import type { SpillTable } from '../../spill/spill_table.js';
 import { CONFLICT, parseRecordName } from '../../state/record.js';
 import { typeOf } from '../../volume/file_type.js';
 import type { Item, Step, Steps } from '../steps.js';
-import type { TreeFile } from '../tree.js';
-import { splitPath } from '../tree.js';
+import { looksUnfinished, splitPath } from '../tree.js';
 import { CheckedHistory } from './checked_history.js';
 import type { CurrentPermissions } from './current_permissions.js';
+import { CLOSED_DIRECTORY } from './current_permissions.js';
 import { NO_KNOWN_PARTS } from './known_parts.js';
 import { PermissionHistory } from './permission_history.js';
 import { inodeKey } from './revocations.js';
-import { ALL, READ, SEARCH, WRITE, grants, protectionOf, rightsTo } from './rights.js';
+import { ALL, READ, SEARCH, rightsTo } from './rights.js';
 import { Successors } from './successors.js';
 
 const CACHED_DIRECTORIES = 50_000;
@@ -56,9 +57,10 @@ export class UserAccess implements Access {
   private lastUnverified = Infinity;
   /** Whether the volume has a directory, by `inodeKey` and path. */
   private readonly existing = new BoundedCache<string, Promise<boolean>>(CACHED_DIRECTORIES);
+  private readonly stillOwn = new BoundedCache<string, Promise<boolean>>(CACHED_DIRECTORIES);
 
   constructor(readonly user: Peer,
-    readonly current: Pick<CurrentPermissions, 'rights' | 'at' | 'ofInode' | 'ofSuccessor'>,
+    readonly current: Omit<CurrentPermissions, 'leadsTo'>,
     private readonly known = NO_KNOWN_PARTS) {
     this.history = new PermissionHistory(user);
     this.successors = new Successors(user, current);
@@ -79,7 +81,8 @@ export class UserAccess implements Access {
 
   async allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part: number):
   Promise<boolean> {
-    if (inode.uid === this.user.uid || typeOf(inode) === 'symlink') return true;
+    if (typeOf(inode) === 'symlink') return true;
+    if (inode.uid === this.user.uid && await this.isStillOwn(inode, path, part)) return true;
     if (this.history.isUnsettled(inode, part)) return false;
     if (part <= this.lastUnverified) {
       // The user's own files stay within reach: the volume's permissions are checked below.
@@ -88,8 +91,9 @@ export class UserAccess implements Access {
 
     const needed = NEEDED[permission];
     const archived = rightsTo(this.user, inode) & this.history.lastRights(inode, path, part);
+    const wasFinished = (ino: number): boolean => this.history.wasFinished(ino);
     return (archived & needed) === needed &&
-      (await this.current.rights(inode, path) & needed) === needed &&
+      (await this.current.rights(inode, path, wasFinished) & needed) === needed &&
       (await this.successors.rights(inode, part) & needed) === needed;
   }
 
@@ -125,9 +129,15 @@ export class UserAccess implements Access {
     return false;
   }
 
-  /** rename(2) asks only the directory, but a file that the user cannot write should stay. */
-  async mayReplace(old: TreeFile): Promise<boolean> {
-    return grants(this.user, await protectionOf(old), WRITE);
+  /** Follows a later chown of an inode of that part. */
+  async lastOwner(inode: InodeLine, part = Infinity): Promise<number> {
+    return await this.successors.lastOwner(inode, part) ?? await this.current.ownerOf(inode) ??
+      this.history.lastOwner(inode);
+  }
+
+  /** The user cannot enter such a directory, so an earlier one at its path is tried instead. */
+  isUnfinishedOfOther(inode: InodeLine): boolean {
+    return inode.uid !== this.user.uid && looksUnfinished(inode);
   }
 
   /** A line without privileged attributes. Its records locate the data and are never restored. */
@@ -208,6 +218,26 @@ export class UserAccess implements Access {
         }
       },
     };
+  }
+
+  /**
+   * False after a chown of the inode, or of a later one of the user at its path, as after a save by
+   * rename. A file that another user has created there takes nothing away.
+   */
+  private isStillOwn(inode: InodeLine, path: readonly Buffer[], part: number): Promise<boolean> {
+    const { current, history, user } = this;
+    const key = [part, inodeKey(inode), ...path.map((name) => name.toString('latin1'))].join('/');
+    return this.stillOwn.getOrCompute(key, async () => {
+      if (await this.lastOwner(inode, part) !== user.uid) return false;
+      if (await current.ownerOf(inode) === user.uid) return true;
+      if (path.slice(-1).some((name) => history.mayBeTransferred(name))) return false;
+
+      const heir = await current.at(path);
+      if (heir === null || heir.uid === user.uid || heir === CLOSED_DIRECTORY) return true;
+      // A rebuild keeps the crtime.
+      return !history.wasEverOwn(heir.ino) &&
+        await current.ownerOf({ ino: heir.ino, crtime: inode.crtime }) === null;
+    });
   }
 
   private exists(directory: InodeLine, path: readonly Buffer[]): Promise<boolean> {

@@ -1,0 +1,64 @@
+/** What users must not get: a target's error, and a feature that root cannot turn off yet. */
+import t from 'tap';
+import { FAILED } from '../../../host/archiver/state/record.js';
+import { markFailed } from '../../../host/archiver/store/inspect.js';
+import { MINUTE_MS } from '../../../host/archiver/tuning.js';
+import { encodeJson, nowMs } from '../../../host/observe/archive/stored.js';
+import { makeLog } from '../../../host/observe/log.js';
+import { HOUR_MS, upload } from '../dump_steps.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene } from '../scene.js';
+import { archived, failing } from '../scene_steps.js';
+import { ALICE, ROOT, TestServer } from './in_process.js';
+
+const ERROR = 'target near: /private/c/1.tar is truncated';
+
+async function markOf(s: Scene): Promise<string> {
+  await using file = await s.mount.volume().open(s.mount.find('a').ino);
+  return String(await file?.getXattr(FAILED));
+}
+
+void t.test("a failure mark has no target's error", async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  await s.with((ctx) => markFailed(ctx, s.mount.find('a').ino, 'stage', new Error(ERROR)));
+  t.match(await markOf(s), /"reason":"the cause is in the archive agent's log"/);
+
+  s.mount.setXattr('a', FAILED, encodeJson({ step: 'stage', reason: ERROR, at: 0, version: '1' }));
+  for (const key of s.containers()) s.near.objects.delete(key);
+  await s.once();
+  t.match(await markOf(s), /"reason":"the cause is/, 'the retry redacts an earlier mark');
+});
+
+void t.test("the error of a user's release goes to the log only", async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  s.mount.find('a').uid = ALICE.uid;
+  const logged: string[] = [];
+  const server = TestServer.withAgent({ ...s.effects(failing(s, 'a', 'release', 'EIO')),
+    log: makeLog('warn', (_, text) => { logged.push(text); }) });
+
+  const request = { kind: 'release', inos: [s.mount.find('a').ino] };
+  t.strictSame(await s.clock.until(server.replies(ALICE, request), 10 * MINUTE_MS),
+    [{ results: [{ reason: "the cause is in the archive agent's log" }] }]);
+  t.match(logged.join(), /injected EIO/);
+});
+
+void t.test("users are refused while 'users: off' cannot be set", async (t) => {
+  const s = await Scene.start(ONE);
+  s.mount.setXattr('.scoutfs-archive/agents', 'scoutfs.hide.arc.agent.z',
+    encodeJson({ id: 'z', host: 'old', at: nowMs(s.clock) }));
+  const server = TestServer.withAgent(s.effects());
+  const ask = (peer = ALICE): Promise<unknown> =>
+    s.clock.until(server.replies(peer, { kind: 'ping' }));
+
+  await t.rejects(ask(), /needs root while the agent on old/);
+  await t.resolves(ask(ROOT));
+  await s.clock.advance(2 * MINUTE_MS);
+  await t.resolves(ask(), 'after that agent has stopped');
+});
+
+void t.test("no dump is uploaded while 'dumps: never' cannot be set", async (t) => {
+  const s = await archived(ONE + AT_ONCE);
+  s.mount.setXattr('.scoutfs-archive/agents', 'scoutfs.hide.arc.agent.z',
+    encodeJson({ id: 'z', host: 'old', at: nowMs(s.clock) + HOUR_MS }));
+  t.equal(await upload(s, 'first'), 'skipped');
+  t.equal(await upload(s, 'second'), 'stored');
+});
