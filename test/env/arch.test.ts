@@ -24,7 +24,7 @@ function probe(arch: string, pageBytes: number): unknown {
 }
 
 t.test('the constants of this host match those of Node and the C library', async (t) => {
-  for (const name of ['O_APPEND', 'O_DSYNC', 'O_DIRECT'] as const) {
+  for (const name of ['O_APPEND', 'O_DSYNC', 'O_DIRECT', 'O_NOFOLLOW'] as const) {
     t.equal(HOST_ARCH?.open[name], constants[name], name);
   }
   t.equal(PAGE_BYTES, Number(execFileSync('getconf', ['PAGESIZE'], { encoding: 'utf8' })));
