@@ -19,7 +19,7 @@ import { REPORT_FILE } from './observe/archive/agent_report.js';
 import { ARCHIVED_FILE } from './observe/archive/state_dir.js';
 import { TOTALS_ID } from './observe/archive/stored.js';
 import { isDying, isExiting } from './env/os/caps.js';
-import { isScoutfsTool, openCallOf } from './env/os/open_call.js';
+import { openCallOf, programKindOf } from './env/os/open_call.js';
 import { endsDataWait } from './env/os/pending_signals.js';
 import { mayAwaitReply, requireProcfs } from './env/os/proc.js';
 import { requireSupportedArch } from './env/arch.js';
@@ -399,7 +399,7 @@ export class Mount {
     this.device = fuse.toBind === undefined ? opened : new NestedRoot(opened);
     const session = new FuseSession(
       { device: this.device, clock: this.env.clock, vfs: client.fs, ops: client.ops,
-        caching: client.caching, sizes: kernelSizes(device), isDying, openCallOf, isScoutfsTool,
+        caching: client.caching, sizes: kernelSizes(device), isDying, openCallOf, programKindOf,
         endsDataWait: (pid, fills) =>
           endsDataWait(pid, fills, this.vol.options.dataWait === 'hard'),
         fileLocks: client.fileLocks, isExiting, mayAwaitReply,

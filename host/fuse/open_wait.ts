@@ -16,7 +16,7 @@
  */
 import { OPEN_OFFLINE, O_APPEND, O_NOATIME, O_NOFOLLOW, O_NONBLOCK } from '../env/arch.js';
 import type { Clock } from '../env/clock.js';
-import type { OpenCall } from '../env/os/open_call.js';
+import type { OpenCall, ProgramKind } from '../env/os/open_call.js';
 import { isWritable } from '../fs/open_files.js';
 import type { VfsOps } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
@@ -29,7 +29,7 @@ const CALLER_POLL_MS = 1;
 export class OpenWaits {
   constructor(private readonly vfs: VfsOps, private readonly clock: Clock,
     private readonly openCallOf: (pid: number) => OpenCall,
-    private readonly isScoutfsTool: (pid: number, uid: number) => boolean) {}
+    private readonly programKindOf: (pid: number, uid: number) => ProgramKind) {}
 
   /** Returns if the OPEN can complete. @throws Wait, ENODATA */
   check(r: Request, flags: number): void {
@@ -39,13 +39,19 @@ export class OpenWaits {
 
   private checkReader(r: Request, flags: number): void {
     if ((flags & OPEN_OFFLINE) === OPEN_OFFLINE) return;
-    // Agents mark their handles with O_NOATIME. Backup programs that set it also set O_NOFOLLOW.
-    if ((flags & (O_NOATIME | O_NOFOLLOW)) === O_NOATIME) return;
     if (this.vfs.isUnreadable?.(op(r), r.nodeid) !== true) return;
 
-    // These callers need a descriptor for ioctls, and do not know OPEN_OFFLINE.
-    r.openWaits ??= !this.isScoutfsTool(r.pid, r.uid) && this.callOf(r) !== 'byHandle';
+    r.openWaits ??= !this.isForIoctls(r, flags);
     if (r.openWaits) this.vfs.requireOnline?.(op(r), r.nodeid, flags);
+  }
+
+  /** Recognizes the agents and tools that do not know OPEN_OFFLINE. */
+  private isForIoctls(r: Request, flags: number): boolean {
+    const kind = this.programKindOf(r.pid, r.uid);
+    if (kind !== 'other') return kind === 'manager';
+
+    // Agents mark their handles with O_NOATIME. Most tree walkers that set it also set O_NOFOLLOW.
+    return (flags & (O_NOATIME | O_NOFOLLOW)) === O_NOATIME || this.callOf(r) === 'byHandle';
   }
 
   private checkWriter(r: Request, flags: number): void {

@@ -12,7 +12,7 @@ import type { Clock } from '../env/clock.js';
 import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
 import { linuxRelease } from '../env/fuse/device.js';
 import type { KernelSizes } from '../env/fuse/kernel_size.js';
-import type { OpenCall } from '../env/os/open_call.js';
+import type { OpenCall, ProgramKind } from '../env/os/open_call.js';
 import type { KernelCaching, OpSource, VfsOps, OpenHandles } from '../fs/vfs.js';
 import type { FileLockClient } from '../mount/file_locks.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
@@ -68,8 +68,8 @@ export interface SessionParts {
   endsDataWait?(pid: number, fillsCache: boolean): boolean;
   /** As in `env/os/open_call.ts`. Default: unknown. */
   openCallOf?: (pid: number) => OpenCall;
-  /** As in `env/os/open_call.ts`. Default: no. */
-  isScoutfsTool?: (pid: number, uid: number) => boolean;
+  /** As in `env/os/open_call.ts`. Default: other. */
+  programKindOf?: (pid: number, uid: number) => ProgramKind;
   /** As in `env/os/proc.ts`. Default: every thread may. */
   mayAwaitReply?(tid: number): boolean;
   /** Commits for syncfs(2). */
@@ -146,7 +146,7 @@ export class FuseSession {
       new SizeGrowth(vfs, drain, eof, sizes, parts.clock),
       { nameCaching: opts.nameCaching ?? true, fileLocks,
         openWaits: new OpenWaits(vfs, clock, parts.openCallOf ?? (() => 'unknown'),
-          parts.isScoutfsTool ?? (() => false)) });
+          parts.programKindOf ?? (() => 'other')) });
     this.drain = drain;
     this.counters = this.channel.counters;
     this.drainCounters = drain.counters;

@@ -5,6 +5,7 @@
  */
 import { effectsOf } from '../../admin/archive/effects.js';
 import { outdatedKitText } from '../../admin/kit/kit_file.js';
+import type { MountedVolume } from '../../archiver.js';
 import {
   Context, HistoryService, Monitor, Stats, Stop, UserServer, runAgent, runOnce, userHandlers,
 } from '../../archiver.js';
@@ -25,9 +26,15 @@ import {
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
 
+async function isStagingOff(args: Args, volume: MountedVolume): Promise<boolean> {
+  if (args.flag('no-stage')) return true;
+  return showsNoStage(await volume.root.readControlFile(volume.ident, 'options'));
+}
+
 async function once(args: Args, io: CommandIo): Promise<number> {
-  return withArchive(args, io, async (ctx) => {
+  return withArchive(args, io, async (ctx, volume) => {
     await ctx.targetFiles.refresh();
+    const noStage = await isStagingOff(args, volume);
     const { stats } = ctx;
     const c = stats.counters;
     const { undone } = await withProgress(io, (progress) => {
@@ -37,7 +44,7 @@ async function once(args: Args, io: CommandIo): Promise<number> {
         progress.print(`copied ${amountText({ files: c.copiedFiles, bytes: c.copiedBytes })
         }; released ${amountText({ files: c.releasedFiles, bytes: c.releasedBytes })}`);
       }
-    }, () => runOnce(ctx, { noStage: args.flag('no-stage') }));
+    }, () => runOnce(ctx, { noStage }));
     io.out(`copied ${amountText({ files: c.copiedFiles, bytes: c.copiedBytes })}; released ${
       amountText({ files: c.releasedFiles, bytes: c.releasedBytes })}; staged ${
       bytesText(c.stagedBytes)}`);
@@ -72,8 +79,7 @@ export const runCommand = archiveCommand({
       stop.stop();
     };
     for (const signal of SIGNALS) process.on(signal, end);
-    const noStage = args.flag('no-stage') ||
-      showsNoStage(await volume.root.readControlFile(volume.ident, 'options'));
+    const noStage = await isStagingOff(args, volume);
     const [effects, stats] = [effectsOf(volume, io, log), new Stats()];
     const monitor =
       new Monitor(effects, stats, !noStage, (text) => volume.writeControlFile(REPORT_FILE, text),

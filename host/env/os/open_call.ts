@@ -18,12 +18,19 @@ import { pidPath, processOfThread, readSafe } from './proc.js';
 export type OpenCall = 'keeps' | 'truncates' | 'byHandle' | 'running' | 'unknown';
 
 /**
- * Whether the thread belongs to upstream's utility or to an archive agent of any release. A process
- * can choose its name, so this must grant no access.
+ * `manager`: upstream's utility, or an archive agent of any release. `backup`: a program that is
+ * known to store zeros for data that it cannot read.
  */
-export function isScoutfsTool(tid: number, uid: number): boolean {
+export type ProgramKind = 'manager' | 'backup' | 'other';
+
+const BACKUP_PROGRAMS = ['rsync', 'tar', 'gtar'];
+
+/** A process can choose its name, so the result must grant no access. */
+export function programKindOf(tid: number, uid: number): ProgramKind {
   const caller = processOfThread(tid, uid);
-  return caller !== null && (caller.command === 'scoutfs' || isAgent(caller.pid));
+  if (caller === null) return 'other';
+  if (caller.command === 'scoutfs' || isAgent(caller.pid)) return 'manager';
+  return BACKUP_PROGRAMS.includes(caller.command) ? 'backup' : 'other';
 }
 
 export function openCallOf(tid: number): OpenCall {

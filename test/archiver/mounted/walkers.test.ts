@@ -65,12 +65,12 @@ async function checkNewAgent(t: Test, rig: SafetyRig, name: string): Promise<voi
 }
 
 function checkBackups(t: Test, rig: SafetyRig): void {
-  for (const program of ['rsync -aP', 'rsync -a --inplace', 'rsync -aP --open-noatime', 'cp -a']) {
+  for (const program of ['rsync -aP', 'rsync -a --inplace', 'rsync -aPL --open-noatime', 'cp -a']) {
     t.equal(rig.sh(`rm -rf ../backup; mkdir ../backup; echo good >../backup/released
       ${program} work/. ../backup >/dev/null 2>&1 || echo failed
       ls ../backup; cat ../backup/released`), 'failed\nonline\nreleased\ngood\n', program);
   }
-  for (const options of ['', '--atime-preserve=system', '-h']) {
+  for (const options of ['', '--atime-preserve=system', '-h --atime-preserve=system']) {
     t.equal(rig.sh(`tar -c --ignore-failed-read ${options} work 2>/dev/null | tar -t`),
       'work/\nwork/online\n', `tar ${options}`);
   }
