@@ -35,6 +35,7 @@ export interface AgentOptions {
   /** Fail the waiters of this mount with ENODATA. */
   noStage?: boolean;
   stats?: Stats;
+  agentWatch?: AgentWatch;
   /** Called for each context, once the agent has joined the others. */
   onStart?: (w: Workers) => void;
 }
@@ -200,7 +201,7 @@ async function writeLastPart(effects: Effects, agentWatch: AgentWatch): Promise<
 export async function runAgent(effects: Effects, stop: Stop, options: AgentOptions = {}):
 Promise<void> {
   const stats = options.stats ?? new Stats();
-  const agentWatch = new AgentWatch(effects.clock);
+  const agentWatch = options.agentWatch ?? new AgentWatch(effects.clock);
   let roster: Roster | null = null;
   while (!stop.stopped) {
     await using ctx = await Context.open(effects, { stats, mode: 'agent', agentWatch });

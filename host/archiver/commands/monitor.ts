@@ -20,6 +20,7 @@ import type { Stats } from '../stats.js';
 import { Stop } from '../stop.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
+import { AgentWatch } from '../store/heartbeat.js';
 import { MINUTE_MS, SECOND_MS } from '../tuning.js';
 import type { ArchiveStatus } from './status.js';
 import { StatusReader } from './status.js';
@@ -40,6 +41,8 @@ interface Reading {
 }
 
 export class Monitor {
+  /** To be shared with the agent, which reads the heartbeats more often. */
+  readonly agentWatch: AgentWatch;
   private readonly stop: Stop;
   private readonly startedMs: number;
   private last: Reading | null = null;
@@ -51,6 +54,7 @@ export class Monitor {
   constructor(private readonly effects: Effects, private readonly stats: Stats,
     private readonly stages: boolean, private readonly write: (text: string) => Promise<void>,
     private readonly isKitOutdated?: (ctx: Context) => Promise<boolean>) {
+    this.agentWatch = new AgentWatch(effects.clock);
     this.stop = new Stop(effects.clock);
     this.startedMs = nowMs(effects.clock);
   }
@@ -140,8 +144,8 @@ export class Monitor {
   }
 
   private async readUntilPolicyChanges(): Promise<void> {
-    const { clock } = this.effects;
-    await using ctx = await Context.open({ ...this.effects, log: silentLog });
+    const { agentWatch, effects: { clock } } = this;
+    await using ctx = await Context.open({ ...this.effects, log: silentLog }, { agentWatch });
     const forget = this.stop.onStop(() => { ctx.stop.stop(); });
     try {
       for (const target of ctx.targets.all) {

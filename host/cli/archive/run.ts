@@ -98,7 +98,7 @@ export const runCommand = archiveCommand({
       startHistoryWorker, availableMemoryBytes);
     monitor.start();
     try {
-      await runAgent(effects, stop, { noStage, stats, onStart(w) {
+      await runAgent(effects, stop, { noStage, stats, agentWatch: monitor.agentWatch, onStart(w) {
         users.attach(w.ctx, userHandlers(w, { history: (call) => history.serve(w.ctx, call) }));
       } });
     } finally {
