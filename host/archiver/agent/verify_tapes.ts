@@ -41,7 +41,7 @@ class TapePass {
   }
 
   async runIfDue(hasShares: boolean): Promise<number | null> {
-    const { ctx, ctx: { state }, startMs, verifyMs } = this;
+    const { ctx, ctx: { state, tuning }, startMs, verifyMs } = this;
     const intervalMs = Math.min(DAY_MS, verifyMs / 4);
     const saved = await state.get(this.stateName) ?? {};
     if (saved['verifyMs'] === verifyMs && !isOlder(Number(saved['at']), startMs, intervalMs)) {
