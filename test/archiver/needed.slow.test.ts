@@ -119,6 +119,20 @@ void t.test('a forgotten copy of a deleted file keeps its target, once it is the
   await t.resolves(s.setPolicy(ONLY_FAR + FOREVER, true));
 });
 
+void t.test('so does one whose ledger is lost, or whose forget was interrupted', async (t) => {
+  for (const fault of ['ledger', 'interrupted']) {
+    const { s } = await withDeleted(TWO + FOREVER);
+    await s.setPolicy(TO_FAR + FOREVER);
+    await forget(s);
+    await runEvery(s, DAY_MS, 1);
+    if (fault === 'ledger') s.mount.unlink(firstLedger(s));
+    else await s.with(({ state }) => state.remove('forgotten.near'));
+    for (const key of s.containers(s.far)) s.far.objects.delete(key);
+
+    await t.rejects(s.setPolicy(ONLY_FAR + FOREVER), /only copy of 1 version/, fault);
+  }
+});
+
 void t.test('a policy cannot drop a target whose ledgers are all lost, unless forgotten', async (t) => {
   const toNear = TWO.replace('[near, far]', '[near]') + FOREVER;
   const s = await Scene.start(TO_FAR + FOREVER);

@@ -27,6 +27,7 @@ export class Evidence {
   readonly subject: string;
   /** Whether the survey may trust the online data, and repair the manager's state. */
   readonly isLive: boolean = true;
+  private readonly listings = new Map<string, Promise<U64Set | null>>();
 
   constructor(readonly ctx: Context, readonly next: Policy, readonly leaving: readonly string[]) {
     this.remaining = next.targets.map(({ name }) => name).filter((name) => !leaving.includes(name));
@@ -40,6 +41,21 @@ export class Evidence {
       const spec = this.ctx.targets.find(name)?.spec;
       return spec !== undefined && staying.map(locationOf).includes(locationOf(spec));
     });
+  }
+
+  /** As `containersOn`, once for each survey. */
+  listing(name: string): Promise<U64Set | null> {
+    const listing = this.listings.get(name) ?? containersOn(this.ctx.targets.find(name));
+    this.listings.set(name, listing);
+    return listing;
+  }
+
+  /**
+   * The leaving targets that may have copies which no ledger names. A copy that `forget` has
+   * removed from its ledger can have become the last one since.
+   */
+  get searched(): string[] {
+    return this.isLive ? this.leaving.filter((name) => !this.renamed.includes(name)) : [];
   }
 
   retainedParts(): Promise<RetainedParts> {

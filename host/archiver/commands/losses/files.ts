@@ -14,7 +14,6 @@ import type { Context } from '../../store/context.js';
 import { describeFile, holds } from '../../store/inspect.js';
 import { FileCommands } from '../file_commands.js';
 import type { Evidence } from './evidence.js';
-import { containersOn } from './evidence.js';
 import { forgottenName } from './versions.js';
 
 /** Online files that are collected before they are compared; bounds memory. */
@@ -93,21 +92,13 @@ class LostFiles {
 
 /** The containers of existing files that have no ledger, and may be on a leaving target. */
 async function unknownContainers(evidence: Evidence): Promise<bigint[]> {
-  const { ctx, leaving } = evidence;
+  const { leaving } = evidence;
   const lost = await evidence.lostLedgers();
   if (lost.size === 0) return [];
 
-  const listings = await Promise.all(leaving.map((name) => containersOn(ctx.targets.find(name))));
+  const listings = await Promise.all(leaving.map((name) => evidence.listing(name)));
   return [...lost.keys()].filter((id) =>
     lost.get(id) === 'unknown' || listings.some((ids) => ids === null || ids.has(id)));
-}
-
-/** A copy that `forget` has removed from its ledger can have become the last one since. */
-async function leavingListings({ ctx, leaving, renamed, isLive }: Evidence):
-Promise<(U64Set | null)[]> {
-  if (!isLive) return [];
-  const names = leaving.filter((name) => !renamed.includes(name));
-  return Promise.all(names.map((name) => containersOn(ctx.targets.find(name))));
 }
 
 /** Reports a file without a staying copy, if a forgotten target leaves and cannot be listed. */
@@ -115,7 +106,7 @@ export async function* lostIfForgotten(evidence: Evidence): AsyncGenerator<Loss>
   const { ctx, leaving } = evidence;
   for (const name of leaving) {
     if (await ctx.state.get(forgottenName(name)) === null) continue;
-    if (await containersOn(ctx.targets.find(name)) !== null) continue;
+    if (await evidence.listing(name) !== null) continue;
 
     const lost = new LostFiles(evidence);
     for await (const { ledger, staying } of evidence.exposed(countsForPolicy, () => true)) {
@@ -156,7 +147,7 @@ export async function* lostFiles(evidence: Evidence): AsyncGenerator<Loss> {
     break;
   }
 
-  const listings = await leavingListings(evidence);
+  const listings = await Promise.all(evidence.searched.map((name) => evidence.listing(name)));
   const isListed = (id: bigint): boolean => listings.some((ids) => ids?.has(id) === true);
   let hasUnrecordedCopy = false;
   for await (const { ledger, staying } of evidence.exposed(countsForPolicy, isListed)) {

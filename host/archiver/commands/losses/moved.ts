@@ -90,7 +90,7 @@ AsyncGenerator<bigint> {
   yield* referencedContainers(ctx.volume);
   for await (const { id, ledger } of walkLedgers(ctx)) if (ledger === null) yield id;
   const retained = { store: after, parts: after.parts, needed: [], isComplete: false };
-  for await (const ids of lostLedgersOn(ctx, retained, name)) yield* ids;
+  for await (const ids of lostLedgersOn(ctx, retained, [name])) yield* ids;
 }
 
 /** `lackingContainers` sees only what the ledgers name. */

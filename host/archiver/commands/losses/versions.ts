@@ -25,7 +25,7 @@ import { requestRepair } from '../../store/objects.js';
 import { unknownObjects } from '../../store/verify.js';
 import { failureOf } from '../../targets/target.js';
 import type { Evidence } from './evidence.js';
-import { containersOn, targetsWithCopies } from './evidence.js';
+import { targetsWithCopies } from './evidence.js';
 
 export const COPY_OR_CONFIRM =
   "run 'scoutfs archive run --once' or wait for the agent; or give them up with --confirm";
@@ -44,12 +44,12 @@ Promise<Map<bigint, { ledger: Ledger }>> {
 }
 
 /**
- * The unexpired containers without a ledger that a target may have, in batches. Without a listing
- * of the target, only the catalogue shows them.
+ * The unexpired containers without a ledger that these targets may have, in batches. Without a
+ * listing, only the catalogue shows them.
  * @throws EAGAIN
  */
-export async function* lostLedgersOn(ctx: Context, retained: RetainedParts, name: string):
-AsyncGenerator<bigint[]> {
+export async function* lostLedgersOn(ctx: Context, retained: RetainedParts,
+  names: readonly string[]): AsyncGenerator<bigint[]> {
   const { keepMs } = await keepInForce(ctx);
   const hasExpired = (ledger: Ledger): boolean => !isRetained(ledger) ||
     (isUnused(ledger) && ctx.now() - (ledger.dead?.since ?? 0) >= (keepMs ?? Infinity));
@@ -59,7 +59,7 @@ AsyncGenerator<bigint[]> {
     yield ids.filter((id) => {
       const ledger = found.get(id)?.ledger;
       if (ledger === undefined) return true;
-      return ledger.copies.some(({ target }) => target === name) && !hasExpired(ledger);
+      return ledger.copies.some(({ target }) => names.includes(target)) && !hasExpired(ledger);
     });
   }
 }
@@ -71,8 +71,8 @@ class LostVersions {
   private readonly ctx: Context;
   /** The containers whose versions are read from the catalogue. */
   private readonly ids = new U64Set();
-  /** The listings of the forgotten targets that leave; null for one that has failed. */
-  private readonly forgotten: (U64Set | null)[] = [];
+  /** Of the leaving targets; null for a forgotten one that cannot be listed. */
+  private readonly listings: (U64Set | null)[] = [];
 
   constructor(private readonly evidence: Evidence) {
     this.ctx = evidence.ctx;
@@ -81,13 +81,11 @@ class LostVersions {
   /** @throws EAGAIN */
   async find(): Promise<void> {
     const { ctx, evidence, ids } = this;
-    if (evidence.isLive) {
-      await this.restoreLedgers();
-      await this.listForgotten();
-    }
+    if (evidence.isLive) await this.restoreLedgers();
+    await this.listLeaving();
 
     // A replaced copy stays for `keep`, so it is good enough here.
-    for await (const { ledger } of evidence.exposed(isReadable, (id) => this.isForgotten(id))) {
+    for await (const { ledger } of evidence.exposed(isReadable, (id) => this.mayLeave(id))) {
       if (await evidence.hasVersions(ledger)) ids.add(ledger.id);
     }
     if (ids.size === 0) return;
@@ -102,17 +100,18 @@ class LostVersions {
     }
   }
 
-  private async listForgotten(): Promise<void> {
-    const { ctx, leaving, renamed } = this.evidence;
-    for (const name of leaving.filter((each) => !renamed.includes(each))) {
-      if (await ctx.state.get(forgottenName(name)) === null) continue;
-      this.forgotten.push(await containersOn(ctx.targets.find(name)));
+  private async listLeaving(): Promise<void> {
+    const { ctx, evidence } = this;
+    for (const name of evidence.searched) {
+      const listing = await evidence.listing(name);
+      if (listing === null && await ctx.state.get(forgottenName(name)) === null) continue;
+      this.listings.push(listing);
     }
   }
 
-  /** Whether a leaving target may have a copy that `forget` has removed from the ledger. */
-  private isForgotten(id: bigint): boolean {
-    return this.forgotten.some((ids) => ids === null || ids.has(id));
+  /** Whether a leaving target may have a container, whatever its ledger says. */
+  private mayLeave(id: bigint): boolean {
+    return this.listings.some((ids) => ids === null || ids.has(id));
   }
 
   private async writeCatalogue(): Promise<void> {
@@ -131,11 +130,16 @@ class LostVersions {
 
   /** The lost ledger of a container that has only earlier versions would wait for the audit. */
   private async restoreLedgers(): Promise<void> {
-    const { ctx, leaving } = this.evidence;
+    const { ctx, leaving, remaining } = this.evidence;
     // All objects of a target that was forgotten are unknown.
     const named = await targetsWithCopies(ctx, leaving);
     for (const name of leaving.filter((each) => !named.has(each))) {
-      if (await ctx.state.get(forgottenName(name)) === null) await this.restoreUnlisted(name);
+      if (await ctx.state.get(forgottenName(name)) === null) {
+        await this.restoreUnlisted([name]);
+      } else if ((await this.evidence.retainedParts()).isComplete) {
+        // `forget` has relied on the remaining targets. `parts.ts` reports missing parts.
+        await this.restoreUnlisted(remaining);
+      }
     }
     for (const name of named) {
       const target = ctx.targets.find(name);
@@ -146,14 +150,14 @@ class LostVersions {
         }
       } catch (e) {
         if (failureOf(e) === null) throw e;
-        await this.restoreUnlisted(name);
+        await this.restoreUnlisted([name]);
       }
     }
   }
 
-  private async restoreUnlisted(name: string): Promise<void> {
+  private async restoreUnlisted(names: readonly string[]): Promise<void> {
     const retained = await this.retainedParts();
-    for await (const ids of lostLedgersOn(this.ctx, retained, name)) await this.restore(ids);
+    for await (const ids of lostLedgersOn(this.ctx, retained, names)) await this.restore(ids);
   }
 
   /** @throws EAGAIN */
@@ -185,11 +189,12 @@ class LostVersions {
       if (health === 'good' && isReadable(copy)) sources.push(copy);
     }
 
+    const isUnrecorded = this.mayLeave(ledger.id) && evidence.leavingCopies(ledger).length === 0;
     const wanted = new Set<string>();
     for (const version of versions) {
       const has = (copy: Copy): boolean => holds(copy, version.segment);
       // A version without any recorded copy was given up with `forget --confirm`.
-      const isForgotten = this.isForgotten(ledger.id) && ledger.copies.some(has);
+      const isForgotten = isUnrecorded && ledger.copies.some(has);
       if (staying.some(has) || !(isForgotten || going.some(has))) continue;
 
       const names = targetsWithout(ctx, ledger, version);
