@@ -16,8 +16,6 @@
  * 7.
  */
 import { REPORT_FILE } from './observe/archive/agent_report.js';
-import { ARCHIVED_FILE } from './observe/archive/state_dir.js';
-import { TOTALS_ID } from './observe/archive/stored.js';
 import { isDying, isExiting } from './env/os/caps.js';
 import { openCallOf, programKindOf } from './env/os/open_call.js';
 import { endsDataWait } from './env/os/pending_signals.js';
@@ -44,7 +42,6 @@ import { slotAdvice } from './disk/advice.js';
 import { readMetaSuper, readOfflineSuper } from './disk/super.js';
 import { FuseSession } from './fuse/session.js';
 import { parseOptions } from './mount/options.js';
-import { Totals } from './mount/totl.js';
 import { KeyRing } from './net/key/key_ring.js';
 import { serveControl } from './super/control.js';
 import { DATA_IN_USE, checkLocalDataOwner } from './super/data_owner.js';
@@ -127,9 +124,6 @@ function addClientFiles(tree: ControlTree, client: MountClient): void {
   tree.add('waiting_threads', { read: () => `ino op iblock uid tid waited_ms\n${
     client.fs.waiters.threadsText()}${client.spaceWaits.threadsText()}` });
   tree.add('unlinked_inodes', { read: () => client.fs.removals.unlinkedText() });
-  tree.add(ARCHIVED_FILE, {
-    read: async () => `${Number(await new Totals(client.weak).hasAny(TOTALS_ID))}\n`,
-  });
 }
 
 export class Mount {

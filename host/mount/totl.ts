@@ -5,8 +5,6 @@
 import { XATTR_TOTL_ZONE, XattrTotlVal } from '../core/format.js';
 import { makeKey, xattrTotlLockRange } from '../core/keys.js';
 import { decode } from '../net/messages.js';
-import { U64_MAX } from '../util/bytes.js';
-import { Committed } from './committed.js';
 import type { WeakItems } from './wkic.js';
 
 export class Totals {
@@ -18,19 +16,5 @@ export class Totals {
     const val = await this.items.lookup(xattrTotlLockRange().start,
       makeKey({ zone: XATTR_TOTL_ZONE, first, second, third }));
     return val === null ? null : decode(XattrTotlVal, val);
-  }
-
-  /** Whether the name of any committed total begins with `first`. @throws EIO */
-  async hasAny(first: bigint): Promise<boolean> {
-    const committed = new Committed(this.items);
-    const lockStart = xattrTotlLockRange().start;
-    const last = makeKey({ zone: XATTR_TOTL_ZONE, first, second: U64_MAX, third: U64_MAX });
-
-    let from = makeKey({ zone: XATTR_TOTL_ZONE, first });
-    for (;;) {
-      const { nr, next } = await committed.scan('total', { lockStart, from, last }, 1, true);
-      if (nr > 0 || next === null) return nr > 0;
-      from = next;
-    }
   }
 }

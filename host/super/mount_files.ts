@@ -18,7 +18,7 @@
  *   debug/pending debug/mounts debug/members         ours: for `scoutfs cluster`
  *   debug/events                                     ours: likewise, super/membership.ts
  *   debug/file_locks debug/server_file_locks         ours: server/file_lock_lines.ts
- *   debug/volume debug/archived                      ours: for `scoutfs doctor`
+ *   debug/volume                                     ours: for `scoutfs doctor`
  *   debug/corruption                                 ours: observe/corruption_log.ts
  *   debug/unwritten                                  ours: for `scoutfs umount`
  *   debug/metrics debug/summary                      ours: for `scoutfs dashboard`, super/metrics/

@@ -9,14 +9,17 @@ import t from 'tap';
 import { clustersOf } from '../../host/admin/cluster_view.js';
 import { examine } from '../../host/admin/doctor/examine.js';
 import { findingLines } from '../../host/admin/doctor/lines.js';
-import { problemLines } from '../../host/admin/doctor/facts.js';
+import { gather, problemLines, restricted } from '../../host/admin/doctor/facts.js';
 import type { Facts, Level, MountFacts, VolumeFacts } from '../../host/admin/doctor/finding.js';
+import { findReadableFiles } from '../../host/admin/doctor/readable_files.js';
 import { redactor } from '../../host/admin/doctor/redact.js';
 import { probeModuleMounts } from '../../host/admin/doctor/state_probe.js';
 import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import type { DeviceProbe } from '../../host/env/device/probe.js';
+import { realEnv } from '../../host/env/env.js';
 import { viewOf } from '../../host/util/bytes.js';
+import { sampleReport } from '../archiver/sample_report.js';
 import { tempDir } from '../lib/shared.js';
 import { systemWith } from '../lib/system_files.js';
 
@@ -233,8 +236,34 @@ t.test("the archive's state on a mount of the kernel module", async (t) => {
 
   const found = examine({ ...facts, moduleMounts: await probeModuleMounts(facts.system) })
     .filter((f) => f.check === 'archive state');
-  t.strictSame(found.map((f) => [f.level, f.subject]), [['trouble', `${dir}/mnt`]]);
+  t.strictSame(found.map((f) => [f.level, f.subject]),
+    [['trouble', `${dir}/mnt`], ['trouble', `${dir}/mnt`]]);
   t.match(found[0], { text: /mode 0770/, advice: /chmod 700 .*mnt\/\.scoutfs-archive/ });
+  t.match(found[1], { text: /lacks the archive's id or policy/, advice: /archive adopt/ });
+
+  const env = { ...realEnv, system: facts.system };
+  const one = await gather(env, { devices: [`${dir}/mnt`] });
+  t.strictSame(examine(one).filter((f) => f.level === 'trouble'), found, 'as the argument');
+  t.equal(one.moduleMounts?.length, 1);
+  await t.rejects(gather(env, { devices: [dir] }), /no volume is mounted here/);
+});
+
+t.test('readable images behind loop devices, and the facts of one volume', async (t) => {
+  // TMPDIR may be below a private directory.
+  const dir = fs.mkdtempSync('/tmp/scoutfs-image-');
+  t.teardown(() => { fs.rmSync(dir, { recursive: true }); });
+  const image = join(dir, 'data.img');
+  fs.writeFileSync(image, '');
+  for (const path of [dir, image]) fs.chmodSync(path, 0o755);
+
+  const base = factsOf(t.testdir(), { host: { [`${DISK}/loop/backing_file`]: `${image}\n` } });
+  const readableFiles = await findReadableFiles(base, false);
+  t.strictSame(readableFiles, [{ path: image, kind: 'device' }]);
+
+  const facts: Facts = { ...base, readableFiles, moduleMounts: [{ dir: '/b', stateDir: 'lost' }] };
+  const own = await restricted(facts, facts.mounts.map((m) => m.mount));
+  t.strictSame([own.readableFiles, own.moduleMounts], [readableFiles, []]);
+  t.strictSame((await restricted(facts, [])).readableFiles, []);
 });
 
 t.test('a mount with nostage needs no agent', async (t) => {
@@ -242,6 +271,20 @@ t.test('a mount with nostage needs no agent', async (t) => {
   const stateDir = { isDirectory: true, uid: 0, mode: 0o700 };
   const found = examine({ ...facts, mounts: facts.mounts.map((m) => ({ ...m, stateDir })) });
   t.strictSame(found.filter((f) => f.check.startsWith('archive')).map((f) => f.level), ['note']);
+});
+
+t.test('a dead agent on a mount with nostage is a warning, unless it is read-only', async (t) => {
+  const dir = t.testdir();
+  const control = { options: 'acl,nostage,syncfs\n',
+    archive_agent: JSON.stringify(sampleReport({ running: false })) };
+
+  for (const [mode, levels] of [['rw', ['warning', 'note']], ['ro', ['note']]] as const) {
+    const host = { '/proc/self/mountinfo': `2 1 0:9 / /mnt/a ${mode} - fuse.scoutfs d ${mode}\n` };
+    const found = examine(factsOf(dir, { host, control }))
+      .filter((f) => f.check === 'archive agent');
+    t.strictSame(found.map((f) => f.level), levels, mode);
+    t.notMatch(found[0]?.text, /block/);
+  }
 });
 
 t.test('human-readable output', async (t) => {

@@ -2,6 +2,7 @@
  * Checks of the archive manager. They use only the agents' reports and the state directory, so a
  * hung target cannot block them. A volume without an archive gets no finding.
  */
+import { mountOn, parseMountTable } from '../../env/os/mount_table.js';
 import { showsNoStage } from '../../mount/options.js';
 import type { AgentReport, TargetReport } from '../../observe/archive/agent_report.js';
 import { precisionText, recoveryText, reportIn } from '../../observe/archive/agent_report.js';
@@ -16,6 +17,7 @@ import { note, problem, warning } from './finding.js';
 const OVERDUE_SEC = 3600;
 const STALE_SEC = 900;
 const DETAILS = "run 'scoutfs archive status' on this mount for details";
+const START_AGENT = "start 'scoutfs archive run', or enable the unit scoutfs-archive@.service";
 
 const TARGET_TEXTS: Readonly<Record<Exclude<TargetReport['state'], 'up'>, string>> = {
   down: 'is unreachable', full: 'is full', refused: 'refuses access',
@@ -50,19 +52,33 @@ function stateFindings(dir: string, stateDir: StateDirFacts = null): Finding[] {
   }
 
   const fault = stateDirFault(stateDir, `${dir}/${STATE_DIR}`);
-  return fault === null ? []
-    : [problem(dir, `${fault.cause}, so no archive agent can start`, fault.remedy)];
+  return [
+    ...fault === null ? []
+      : [problem(dir, `${fault.cause}, so no archive agent can start`, fault.remedy)],
+    ...stateDir.lacksIdOrPolicy !== true ? [] : [problem(dir,
+      `${STATE_DIR} lacks the archive's id or policy, so no archive agent can start`,
+      "run 'scoutfs archive adopt POLICY'; if an init or rebuild is unfinished, complete that "
+        + 'instead')],
+  ];
 }
 
-function agentFindings({ mount, files, stateDir = null }: MountFacts): Finding[] {
+function isReadOnly({ system }: Facts, dir: string): boolean {
+  const entry = mountOn(dir, parseMountTable(system.read('/proc/self/mountinfo')));
+  return entry !== null && (entry.isReadOnly || entry.flags.includes('ro'));
+}
+
+function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts): Finding[] {
   const [dir, report] = [mount.mountPoint, reportIn(files)];
   if (report === null && stateDir === null) return [];
   const noStage = note(dir, 'staging is off: opening a released file fails with ENODATA');
   if (report?.running !== true) {
-    if (showsNoStage(files?.get('options'))) return [noStage];
-    return [warning(dir, 'no archive agent is running: reads of released files on this mount ' +
-      'block, and quota usage needs an agent on some mount',
-      "start 'scoutfs archive run', or enable the unit scoutfs-archive@.service")];
+    if (!showsNoStage(files?.get('options'))) {
+      return [warning(dir, 'no archive agent is running: reads of released files on this mount ' +
+        'block, and quota usage needs an agent on some mount', START_AGENT)];
+    }
+    if (report === null || isReadOnly(f, dir)) return [noStage];
+    return [warning(dir, 'no archive agent is running: copying and quota usage need an agent on ' +
+      'some mount', START_AGENT), noStage];
   }
   const ageSec = report.volume?.ageSec ?? 0;
   return [
@@ -186,7 +202,7 @@ export const ARCHIVE_CHECKS: readonly Check[] = [
     ...f.mounts.flatMap((m) => stateFindings(m.mount.mountPoint, m.stateDir)),
     ...(f.moduleMounts ?? []).flatMap((m) => stateFindings(m.dir, m.stateDir)),
   ] },
-  { name: 'archive agent', find: (f) => f.mounts.flatMap(agentFindings),
+  { name: 'archive agent', find: (f) => f.mounts.flatMap((m) => agentFindings(f, m)),
     okText: (f) => agents(f).length === 0 ? ''
       : `running on ${counted(agents(f).length, 'mount')}${runningText(agents(f))}` },
   { name: 'archive targets', find: (f) => agents(f).flatMap(targetFindings),

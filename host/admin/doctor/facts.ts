@@ -227,23 +227,45 @@ export async function gather(env: Env, target: Target, withPaths = false): Promi
     .map((m) => probeMount(system, m)));
   const { devices } = target;
   const isHost = target.dir === undefined && devices === undefined;
-  const volumes = devices !== undefined
+  const probed = devices !== undefined
     ? [await probeVolume(system, devices.length > 1 ? devices
       : [...devices, ...wanted.slice(0, 1).map((m) => m.dataDevice)], mounts, all)]
     : await Promise.all([...new Map(wanted.map((m) => [m.metaDevice, m.dataDevice]))]
       .map((pair) => probeVolume(system, pair,
         mounts.filter((m) => m.mount.metaDevice === pair[0]), all)));
-  const dirPath = volumes.find((v) => v.meta.kind === 'folder')?.meta.path;
-  if (dirPath !== undefined) {
-    throw errnoError('EINVAL', (devices?.length ?? 0) < 2 ? `${dirPath}: no volume is mounted here`
-      : `${dirPath}: is a directory; specify one mount point, or the devices of a volume`);
+  const dirPath = probed.find((v) => v.meta.kind === 'folder')?.meta.path;
+  if (dirPath !== undefined && (devices?.length ?? 0) > 1) {
+    throw errnoError('EINVAL',
+      `${dirPath}: is a directory; specify one mount point, or the devices of a volume`);
   }
+
+  // A directory outside our mounts may be in a mount of the kernel module.
+  const moduleMounts = isHost || dirPath !== undefined
+    ? await probeModuleMounts(system, dirPath) : [];
+  if (dirPath !== undefined && moduleMounts.length === 0) {
+    throw errnoError('EINVAL', `${dirPath}: no volume is mounted here`);
+  }
+
+  const volumes = probed.filter((v) => v.meta.kind !== 'folder');
   await Promise.all(volumes.map((v) => probeMetadata(v, withPaths)));
   const facts: Facts = {
-    nowSec, isRoot: process.getuid?.() === 0, system, mounts, volumes,
+    nowSec, isRoot: process.getuid?.() === 0, system, mounts, volumes, moduleMounts,
     dead: await deadMounts(target, all),
     clusters: clustersOf(mounts), logs: await readLogs(mounts, isHost, nowSec),
-    moduleMounts: isHost ? await probeModuleMounts(system) : [],
   };
   return { ...facts, readableFiles: await findReadableFiles(facts, isHost) };
+}
+
+/** Drops the facts about volumes other than those of the mounts `shown`. */
+export async function restricted(f: Facts, shown: readonly MountInfo[]): Promise<Facts> {
+  const isShown = ({ ident }: { ident: string }): boolean => shown.some((m) => m.ident === ident);
+  const facts: Facts = {
+    ...f, mounts: f.mounts.filter((m) => isShown(m.mount)), moduleMounts: [],
+    clusters: f.clusters.filter((c) => c.here.some(isShown)),
+    volumes: f.volumes.filter((v) => shown.some((m) => m.metaDevice === v.meta.path)),
+    dead: f.dead.filter((dir) => shown.some((m) => m.mountPoint === dir)),
+  };
+
+  const logs = f.logs.filter(({ path }) => facts.mounts.some((m) => m.logPath === path));
+  return { ...facts, readableFiles: await findReadableFiles({ ...facts, logs }, false) };
 }

@@ -50,7 +50,7 @@ export interface MountFacts extends MountReply {
 }
 
 /** `lost`: absent although the volume has an archive. null: there is no archive, or no answer. */
-export type StateDirFacts = StateDirStat | 'lost' | null;
+export type StateDirFacts = (StateDirStat & { lacksIdOrPolicy?: boolean }) | 'lost' | null;
 
 /** A mount of upstream's kernel module. */
 export interface ModuleMount {
@@ -93,7 +93,6 @@ export interface Facts {
   clusters: readonly Cluster[];
   volumes: readonly VolumeFacts[];
   logs: readonly LogFacts[];
-  /** Only when the whole host is checked. */
   moduleMounts?: readonly ModuleMount[];
   readableFiles?: readonly ReadableFile[];
 }

@@ -4,17 +4,23 @@
  * Invariant: a child process accesses the volume, so a hung mount cannot block `doctor`.
  */
 import { constants } from 'node:fs';
-import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js';
-import { mountOn, parseMountTable } from '../../env/os/mount_table.js';
+import { fileURLToPath } from 'node:url';
+import { realMountPoint } from '../../env/fuse/mount.js';
+import { CONTROL_TIMEOUT_MS } from '../../env/os/control_access.js';
+import { mountOf, mountOn, parseMountTable } from '../../env/os/mount_table.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import type { MountInfo } from '../../env/os/rundir.js';
-import { controlDirOf } from '../../env/os/rundir.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
+import { programUrl } from '../../env/paths.js';
 import { reportIn } from '../../observe/archive/agent_report.js';
 import type { StateDirStat } from '../../observe/archive/state_dir.js';
-import { ARCHIVED_FILE, STATE_DIR } from '../../observe/archive/state_dir.js';
+import { STATE_DIR } from '../../observe/archive/state_dir.js';
 import { parsePending } from '../../observe/pending.js';
 import type { ModuleMount, MountFacts, StateDirFacts } from './finding.js';
+import type { StateQuery } from './state_probe_main.js';
+
+/** Includes the start of Node on a busy host. */
+const QUERY_TIMEOUT_MS = 5000;
 
 /** @returns null if the mount does not respond, or this user may not search its root */
 async function statStateDir(dir: string): Promise<StateDirStat | 'absent' | null> {
@@ -28,6 +34,24 @@ async function statStateDir(dir: string): Promise<StateDirStat | 'absent' | null
   return { isDirectory: (mode & constants.S_IFMT) === constants.S_IFDIR, uid: Number(uid), mode };
 }
 
+/** @returns null if the mount does not respond, or this user is not root */
+async function query(name: StateQuery, dir: string): Promise<boolean | null> {
+  const program = fileURLToPath(programUrl('admin/doctor/state_probe_main.js'));
+  const out = await runBounded('unset NODE_OPTIONS NODE_EXTRA_CA_CERTS; exec "$@"',
+    [process.execPath, program, name, dir], QUERY_TIMEOUT_MS);
+  return out === null ? null : out.toString() === 'true';
+}
+
+async function inspect(dir: string, hadAgent = false): Promise<StateDirFacts> {
+  const stat = await statStateDir(dir);
+  if (stat === 'absent') {
+    return hadAgent || await query('hasArchivedFiles', dir) === true ? 'lost' : null;
+  }
+
+  if (stat?.isDirectory !== true) return stat;
+  return { ...stat, lacksIdOrPolicy: await query('hasIdAndPolicy', dir) === false };
+}
+
 /** Skips a mount that does not respond, or that waits for anything but offline data and space. */
 export async function probeStateDir(mount: MountInfo, files: MountFacts['files']):
 Promise<StateDirFacts> {
@@ -38,21 +62,14 @@ Promise<StateDirFacts> {
     return null;
   }
 
-  const stat = await statStateDir(mount.mountPoint);
-  if (stat !== 'absent') return stat;
-  if (reportIn(files) !== null) return 'lost';
-
-  const archived = await readControl(controlDirOf(mount.ident), [ARCHIVED_FILE]);
-  return archived?.get(ARCHIVED_FILE) === '1\n' ? 'lost' : null;
+  return inspect(mount.mountPoint, reportIn(files) !== null);
 }
 
-/** The module has no control file that tells a lost directory from one that never existed. */
-export function probeModuleMounts(system: SystemFiles): Promise<ModuleMount[]> {
-  const entries = parseMountTable(system.read('/proc/self/mountinfo'))
-    .filter(({ type, root }) => type === 'scoutfs' && root === '/');
+/** @param path selects the mount that contains this directory; by default, all are probed */
+export function probeModuleMounts(system: SystemFiles, path?: string): Promise<ModuleMount[]> {
+  const table = parseMountTable(system.read('/proc/self/mountinfo'));
+  const entries = table.filter((e) => e.type === 'scoutfs' && e.root === '/' &&
+    (path === undefined || e === mountOf(realMountPoint(path), table)));
 
-  return Promise.all(entries.map(async ({ dir }) => {
-    const stat = await statStateDir(dir);
-    return { dir, stateDir: stat === 'absent' ? null : stat };
-  }));
+  return Promise.all(entries.map(async ({ dir }) => ({ dir, stateDir: await inspect(dir) })));
 }

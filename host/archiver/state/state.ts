@@ -17,7 +17,7 @@
  */
 import type { Clock } from '../../env/clock.js';
 import { AGENTS_FILE } from '../../observe/archive/space_protocol.js';
-import { stateDirFault } from '../../observe/archive/state_dir.js';
+import { VITAL, stateDirFault } from '../../observe/archive/state_dir.js';
 import type { Fields } from '../../observe/archive/stored.js';
 import { ARC, countOf, encodeJson, fieldsOf, textOf } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../../observe/errors.js';
@@ -30,7 +30,6 @@ import { getJson } from '../volume/volume.js';
 /** `state` is last: the others exist once it does. */
 const FILES = ['catalogue', 'children', 'parts', 'places', 'spare/anchor', 'agents', 'state']
   .map((name) => `${STATE_DIR}/${name}`);
-const VITAL = [`${ARC}policy`, `${ARC}id`];
 /** The `code` of the error for a volume on which `init` has not run. */
 export const NOT_INITIALIZED = 'ARCHIVE_NOT_INITIALIZED';
 

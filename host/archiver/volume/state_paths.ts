@@ -1,14 +1,13 @@
 /**
  * Where the manager's state is in the volume. `state/state.ts` describes the files.
  */
-import { STATE_DIR } from '../../observe/archive/state_dir.js';
+import {
+  QUARANTINE_NAME, SPARE_DIR, STATE_DIR, STATE_FILE,
+} from '../../observe/archive/state_dir.js';
 
-export { STATE_DIR };
-export const STATE_FILE = `${STATE_DIR}/state`;
+export { QUARANTINE_NAME, SPARE_DIR, STATE_DIR, STATE_FILE };
 export const PLACES_FILE = `${STATE_DIR}/places`;
-export const QUARANTINE_NAME = 'quarantine';
 export const QUARANTINE_DIR = `${STATE_DIR}/${QUARANTINE_NAME}`;
-export const SPARE_DIR = `${STATE_DIR}/spare`;
 /** Keeps the spare directory from being empty. Commits are requested by fsync(2) of this file. */
 export const ANCHOR_FILE = `${SPARE_DIR}/anchor`;
 

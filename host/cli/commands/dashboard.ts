@@ -17,8 +17,7 @@ import { errnoError } from '../../observe/errors.js';
 import type { MountReply } from '../../admin/cluster_view.js';
 import { CLUSTER_FILES } from '../../admin/cluster_view.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { gather } from '../../admin/doctor/facts.js';
-import type { Facts } from '../../admin/doctor/finding.js';
+import { gather, restricted } from '../../admin/doctor/facts.js';
 import { Feed } from '../../admin/dashboard/feed.js';
 import { pathOf } from '../mounting/unmounting.js';
 import { parseInRange } from '../values.js';
@@ -61,17 +60,6 @@ function chosen(dir: string | undefined): () => readonly MountInfo[] {
   return () => listMounts().filter((m) => m.fsid === mount.fsid);
 }
 
-/** Drops the facts about other volumes, so that the page reports only on what it shows. */
-function restricted(f: Facts, shown: readonly MountInfo[]): Facts {
-  const isShown = ({ ident }: { ident: string }): boolean => shown.some((m) => m.ident === ident);
-  return {
-    ...f, mounts: f.mounts.filter((m) => isShown(m.mount)),
-    clusters: f.clusters.filter((c) => c.here.some(isShown)),
-    volumes: f.volumes.filter((v) => shown.some((m) => m.metaDevice === v.meta.path)),
-    dead: f.dead.filter((dir) => shown.some((m) => m.mountPoint === dir)),
-  };
-}
-
 async function run(args: Args, io: CommandIo): Promise<number> {
   const { env, env: { clock } } = io;
   const port = args.value('port');
@@ -88,7 +76,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
       .askQueue(io, mount, { limit: QUEUE_ENTRIES_MAX, scope: 'busy' }),
     doctor: async () => {
       const facts = await gather(env, {});
-      return examine(dir === undefined ? facts : restricted(facts, mounts()));
+      return examine(dir === undefined ? facts : await restricted(facts, mounts()));
     },
   });
   const pages = new Pages(PAGE_DIR, newToken(env.random), feed);

@@ -4,11 +4,15 @@
  * Invariant: the agent and `doctor` judge the directory by the same rule, and no remedy removes it.
  */
 import { shellWord } from '../../util/text.js';
+import { ARC } from './stored.js';
 
 /** Its name in the root directory. */
 export const STATE_DIR = '.scoutfs-archive';
-/** The control file that reads 1 if some file refers to a container, and so needs the directory. */
-export const ARCHIVED_FILE = 'debug/archived';
+export const STATE_FILE = `${STATE_DIR}/state`;
+export const SPARE_DIR = `${STATE_DIR}/spare`;
+export const QUARANTINE_NAME = 'quarantine';
+/** The xattrs of `STATE_FILE` that cannot be derived again. `SPARE_DIR` has copies. */
+export const VITAL = [`${ARC}policy`, `${ARC}id`];
 
 export interface StateDirStat {
   isDirectory: boolean;
@@ -28,9 +32,12 @@ export function stateDirFault({ isDirectory, uid, mode }: StateDirStat, path: st
   if (uid === 0 && permissions === 0o700) return null;
 
   const word = shellWord(path);
+  // The files in the quarantine belong to users.
+  const chown = uid === 0 ? ''
+    : `find ${word} -exec chown -h 0:0 {} + -name ${QUARANTINE_NAME} -prune && `;
   return {
     cause: `${STATE_DIR} must have owner root and mode 0700, but has uid ${uid} and mode ${
       permissions.toString(8).padStart(4, '0')}`,
-    remedy: `check who created or changed it, then run chown -R 0:0 ${word} && chmod 700 ${word}`,
+    remedy: `check who created or changed it, then run ${chown}chmod 700 ${word}`,
   };
 }

@@ -11,6 +11,7 @@ import { createHash } from 'node:crypto';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, SEF_OFFLINE, SEF_UNWRITTEN } from '../../core/format.js';
 import type { Inode } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
+import { STATE_DIR } from '../../observe/archive/state_dir.js';
 import { assert } from '../../observe/errors.js';
 import { newBlock } from '../../disk/block.js';
 import type { Extent } from './inode.js';
@@ -18,7 +19,6 @@ import type { ArchivePart } from './losses.js';
 import { valueOfParts } from './xattrs.js';
 import type { Xattrs } from './xattrs.js';
 
-export const STATE_DIR = '.scoutfs-archive';
 const RECORD = /^scoutfs\.hide\.arc\.(\d+)(?:\.\d+)?$/;
 const LEDGER_XATTR = /^scoutfs\.hide\.arc\.(?:want|put|copy)\./;
 const LEDGER_PATH = /^\/\.scoutfs-archive\/containers\/[^/]+\/[^/]+$/;

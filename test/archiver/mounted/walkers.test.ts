@@ -9,9 +9,11 @@ import { promisify } from 'node:util';
 import t from 'tap';
 import type { Test } from 'tap';
 import type { CheckedFinding } from '../../../host/admin/doctor/examine.js';
+import { probeModuleMounts } from '../../../host/admin/doctor/state_probe.js';
 import { openFile } from '../../../host/api/open.js';
 import { O_NOATIME, O_NONBLOCK, O_PATH } from '../../../host/env/arch.js';
 import { realSyscalls } from '../../../host/env/os/syscalls.js';
+import { realSystem } from '../../../host/env/os/system_files.js';
 import { openFilesystem } from '../../../host/index.js';
 import { commit, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
@@ -38,6 +40,18 @@ function findings(rig: SafetyRig, check: string): CheckedFinding[] {
   const { out } = rig.scoutfs('doctor', '--json', rig.mnt);
   return (JSON.parse(out) as { findings: CheckedFinding[] }).findings
     .filter((finding) => finding.check === check);
+}
+
+/** What doctor finds if the mount table lists the mount as one of the kernel module. */
+async function stateOnModule(rig: SafetyRig) {
+  const read = () => `2 1 8:16 / ${rig.mnt} rw - scoutfs /dev/d rw\n`;
+  return (await probeModuleMounts({ ...realSystem, read }))[0]?.stateDir;
+}
+
+function remount(rig: SafetyRig, options: string): string {
+  const { status, err } = rig.scoutfs('mount', '-o', `remount,${options}`, rig.data, rig.mnt);
+  if (status !== 0) throw new Error(err);
+  return err;
 }
 
 /** Through the library, which saves starting a command. */
@@ -78,7 +92,10 @@ function checkBackups(t: Test, rig: SafetyRig): void {
 
 t.test('programs that walk the tree', HOW, async (t) => {
   const rig = await SafetyRig.mounted(t);
-  t.equal(control(rig, 'debug/archived'), '0\n');
+  rig.sh('setfattr -n scoutfs.totl.other.9999999.0.0 -v 1 .');
+  commit(rig.mnt);
+  t.equal(await stateOnModule(rig), null, "another program's totals are no sign of an archive");
+  rig.sh('setfattr -x scoutfs.totl.other.9999999.0.0 .');
   rig.sh('mkdir ../old; echo old >../old/file; chown 7:8 .; chmod g+s .; setfacl -dm u:9:rwx .');
   rig.mustArchive('init', rig.policyOf(['near']));
   const released = rig.file('work/released');
@@ -100,11 +117,14 @@ t.test('programs that walk the tree', HOW, async (t) => {
   }
 
   await t.test('doctor reports damage to the state, and its remedy works', HOW, async (t) => {
-    rig.sh(`chmod -R g+rwX ${STATE}; chown -R 1234 ${STATE}`);
+    rig.sh(`chmod -R g+rwX ${STATE}`);
+    t.match(rig.archive('status').err, /then run chmod 700/, 'no chown if the owner is root');
+    rig.sh(`mkdir ${STATE}/quarantine; touch ${STATE}/quarantine/7; chown -R 1234 ${STATE}`);
     t.match(rig.archive('status').err, /uid 1234 and mode 0770.*chmod 700/);
     const [finding] = findings(rig, 'archive state');
     t.equal(finding?.level, 'trouble');
     rig.sh(finding?.advice.replace(/.* then run /, '') ?? '');
+    t.equal(rig.sh(`find ${STATE} ! -uid 0`), `${STATE}/quarantine/7\n`);
 
     fs.mkdirSync(rig.file('work'));
     for (const name of ['online', 'partial', 'released']) {
@@ -139,6 +159,7 @@ t.test('programs that walk the tree', HOW, async (t) => {
 
   await release(released);
   const { ino: spareIno } = fs.statSync(rig.file(`${STATE}/spare`), { bigint: true });
+  t.match(remount(rig, 'nostage'), /still stages released files/);
   rig.umount();
   rig.mount('nostage');
 
@@ -151,7 +172,13 @@ t.test('programs that walk the tree', HOW, async (t) => {
   await t.test('doctor reports lost state without an agent', HOW, async (t) => {
     rig.sh(`mv ${STATE} moved`);
     t.match(findings(rig, 'archive state'), [{ level: 'trouble', text: /is missing/ }]);
-    rig.sh(`mv moved ${STATE}`);
+    t.equal(await stateOnModule(rig), 'lost');
+
+    rig.sh(`mkdir -m 700 ${STATE} ${STATE}/spare; touch ${STATE}/state`);
+    t.match(findings(rig, 'archive state'), [{ level: 'trouble', text: /lacks the archive's id/ }]);
+    rig.sh(`rm -r ${STATE}; mv moved ${STATE}; mv ${STATE}/state moved`);
+    t.match(await stateOnModule(rig), { lacksIdOrPolicy: false }, 'the spare copies are enough');
+    rig.sh(`mv moved ${STATE}/state`);
   });
 
   await t.test('nostage, without an agent', HOW, async (t) => {
@@ -192,4 +219,6 @@ t.test('programs that walk the tree', HOW, async (t) => {
     });
     t.equal(rig.read('work/released'), TEXT);
   });
+
+  t.equal(remount(rig, 'ro,nostage'), '', 'no warning if nostage is in effect');
 });

@@ -1,0 +1,44 @@
+/**
+ * The child process of state_probe.ts, for the queries that a shell cannot make.
+ *
+ * Arguments: a `StateQuery` and a mount point. It prints `true` or `false`, and fails if it cannot
+ * tell. It only reads, with calls that upstream's module has too.
+ */
+import { openFilesystem } from '../../api/filesystem.js';
+import { openFile } from '../../api/open.js';
+import { SPARE_DIR, STATE_FILE, VITAL } from '../../observe/archive/state_dir.js';
+import { TOTALS_ID } from '../../observe/archive/stored.js';
+import { asScoutfsError } from '../../observe/errors.js';
+
+/** Whether any file refers to a container. */
+async function hasArchivedFiles(dir: string): Promise<boolean> {
+  await using volume = await openFilesystem(dir);
+  const first = await volume.totals([TOTALS_ID, 0n, 0n]).next();
+  return first.done !== true && first.value.name[0] === TOTALS_ID;
+}
+
+async function hasXattr(path: string, name: string): Promise<boolean> {
+  try {
+    await using file = await openFile(path, 'path');
+    return await file.getXattr(name) !== null;
+  } catch (e) {
+    if (asScoutfsError(e).errno === 'ENOENT') return false;
+    throw e;
+  }
+}
+
+/** One copy of each is enough, because an agent restores the other. */
+async function hasIdAndPolicy(dir: string): Promise<boolean> {
+  for (const name of VITAL) {
+    const exists = await hasXattr(`${dir}/${STATE_FILE}`, name) ||
+      await hasXattr(`${dir}/${SPARE_DIR}`, name);
+    if (!exists) return false;
+  }
+  return true;
+}
+
+const QUERIES = { hasArchivedFiles, hasIdAndPolicy };
+export type StateQuery = keyof typeof QUERIES;
+
+const [query, mountPoint] = process.argv.slice(2) as [StateQuery, string];
+process.stdout.write(String(await QUERIES[query](mountPoint)));
