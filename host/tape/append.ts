@@ -13,7 +13,7 @@ import * as fs from 'node:fs';
 import { TAPE_BLOCK_BYTES, TapeError } from '../env/tape.js';
 import { isSuspended, poolDrives, recentRejections } from './drives.js';
 import {
-  CartridgeBusy, Failure, NoCartridge, Rejected, Stranded, WrongCartridge, isTapeError,
+  CartridgeBusy, Failure, MoveFailed, NoCartridge, Rejected, Stranded, WrongCartridge, isTapeError,
 } from './errors.js';
 import type { Contents, Journal } from './format.js';
 import { encodeLabel, isCached, roleOf } from './format.js';
@@ -27,6 +27,8 @@ import { blocksOf, sha256Of } from './spool.js';
 export const WRITE_ERRORS_MAX = 2;
 /** A drive that rejects this many cartridges in a row counts as faulty. */
 const REJECTIONS_MAX = 3;
+/** Adjacent slots can fail together, and a failed move does not wear the cartridge. */
+const FAILED_MOVES_MAX = 10;
 /** An object is refused if this many empty cartridges have ended before its size. */
 const OVERFLOWS_MAX = 2;
 export const JOURNAL_DELETIONS_MAX = 50_000;
@@ -350,21 +352,32 @@ export async function openAppender(library: Library, size: number, held: State |
   const cartridges = candidates(library, state).filter((c) => !excluded.includes(c.name));
   if (cartridges.length > 0) checkFits(state, size);
   let rejections = 0;
+  let hasGivenUp = false;
+  let appender: Appender | null = null;
+  const failedMoves = new Map<string, string>();
   for (const { name } of cartridges) {
     try {
-      const appender = await openOn(library, name, held);
-      if (appender !== null) return appender;
+      appender = await openOn(library, name, held);
     } catch (e) {
       if (!(e instanceof Failure) || !['absent', 'refused'].includes(e.kind)) throw e;
-      if (e instanceof Rejected && ++rejections === REJECTIONS_MAX) break;
+      if (e instanceof MoveFailed) failedMoves.set(name, e.message);
+      else if (e instanceof Rejected) rejections++;
       skipped.push(e);
     }
+    hasGivenUp = rejections === REJECTIONS_MAX || failedMoves.size === FAILED_MOVES_MAX;
+    if (appender !== null || hasGivenUp) break;
   }
+
+  // Either the robot works with other cartridges, or the next request has to begin with others.
+  if (appender !== null || hasGivenUp) {
+    for (const [name, message] of failedMoves) library.noteRejected(name, message);
+  }
+  if (appender !== null) return appender;
+
   const elsewhere = skipped.find((e) => e instanceof CartridgeBusy || e instanceof Stranded);
   const rejection = skipped.find((e) => e instanceof Rejected);
-  if (rejection !== undefined && (elsewhere === undefined || rejections === REJECTIONS_MAX)) {
-    throw new TapeError('device', rejection.message,
-      rejections === REJECTIONS_MAX ? 'drive' : 'cartridge');
+  if (rejection !== undefined && (elsewhere === undefined || hasGivenUp)) {
+    throw new TapeError('device', rejection.message, hasGivenUp ? 'drive' : 'cartridge');
   }
   if (elsewhere !== undefined) throw elsewhere;
   const refusals = skipped.filter((e) => e.kind === 'refused');

@@ -9,6 +9,7 @@ import { TAPE_BLOCK_BYTES, TapeError } from '../env/tape.js';
 import { BadRecord, Failure, isFailure, isTapeError } from './errors.js';
 import { RECORD_FILES } from './format.js';
 import type { Library } from './library.js';
+import { inventoryOf } from './loader.js';
 import type { Cartridge, Entry } from './object_index.js';
 import { readData } from './records.js';
 import { Spool } from './spool.js';
@@ -69,7 +70,8 @@ export async function attributeReadError(library: Library, cartridge: Cartridge,
   const bytesMin = Math.min(entry.size, TAPE_BLOCK_BYTES);
   let isWorking = await readsNear(library, cartridge, entry.file, bytesMin);
   if (isWorking === true) return confirm(library, cartridge, entry, error);
-  const inSlots = new Set((await library.changer?.inventory())?.slots.map((s) => s.barcode));
+  const inventory = library.changer && await inventoryOf(library.ctx, library.changer);
+  const inSlots = new Set(inventory?.slots.map((s) => s.barcode));
   const others = library.ctx.index.load().cartridges.filter((c) =>
     inSlots.has(c.name) && c.problem === null && c.usedBytes >= bytesMin);
   for (const other of others.slice(-OTHER_CARTRIDGES)) {

@@ -56,6 +56,9 @@ export class Rejected extends Failure {
   }
 }
 
+/** The robot has failed to move a cartridge. The cause can be the slot, the robot or the drive. */
+export class MoveFailed extends Rejected {}
+
 /** A record has failed two reads. Only the evidence `cartridge` rules out the drive. */
 export class BadRecord extends Failure {
   constructor(message: string, readonly evidence: 'cartridge' | 'checksum' | 'io-error') {

@@ -5,7 +5,7 @@
  *   - a move and the inventory that it relies on happen under the changer's lock
  *   - a cartridge leaves a drive only under that drive's lock, and never a drive of another pool
  *   - a device is open only under the lock of its serial number, whatever its `drive_index`
- *   - a cartridge is recorded as rejected only if it has reached the drive
+ *   - a busy library is no fault of a cartridge or a drive
  *   - `load` can give up its share of the pool meanwhile, so callers read the state after it
  */
 import { join } from 'node:path';
@@ -15,7 +15,9 @@ import type { Access } from './access.js';
 import type { TapeContext } from './context.js';
 import type { DriveRecord } from './drives.js';
 import { drivePath, localDrives, poolDrives, publishDrive, readDrive } from './drives.js';
-import { CartridgeBusy, Failure, Rejected, Stranded, unlessTapeError } from './errors.js';
+import {
+  CartridgeBusy, Failure, MoveFailed, Rejected, Stranded, unlessTapeError,
+} from './errors.js';
 import type { Lock } from './files.js';
 import { holderOf, makeDirectory, pollMs, withLock } from './files.js';
 
@@ -35,6 +37,8 @@ const CHANGER_RETRY_MS = 5000;
 const PROGRESS_INTERVAL_MS = 10_000;
 const REJECTIONS_KEPT = 100;
 const CHECK_NUMBER = 'check that drive and drive_index name the same drive';
+
+export const isCleaning = (barcode: string): boolean => barcode.startsWith('CLN');
 
 export function changerOf({ config, devices }: TapeContext, drive = config.drives[0]?.index ?? 0):
 TapeChanger | null {
@@ -69,6 +73,7 @@ export function calibrationText({ index, cartridge }: DriveRecord): string {
     'calibrating a new cartridge takes about two hours at most';
 }
 
+/** @throws down after `limitMs`; ChangerBusy if that is 0 */
 async function retryWhileBusy<T>({ clock }: TapeContext, limitMs: number,
   attempt: () => Promise<T>): Promise<T> {
   const endMs = clock.monotonicMs() + limitMs;
@@ -76,7 +81,8 @@ async function retryWhileBusy<T>({ clock }: TapeContext, limitMs: number,
     try {
       return await attempt();
     } catch (e) {
-      if (!(e instanceof ChangerBusy) || clock.monotonicMs() >= endMs) throw e;
+      if (!(e instanceof ChangerBusy) || limitMs === 0) throw e;
+      if (clock.monotonicMs() >= endMs) throw new Failure('down', e.message);
     }
     await clock.sleep(CHANGER_RETRY_MS);
   }
@@ -119,7 +125,7 @@ export async function isAbsent(ctx: TapeContext, name: string): Promise<boolean 
 }
 
 /** A changer that does not respond is not a fault of the drive. */
-function inventoryOf(ctx: TapeContext, changer: TapeChanger): Promise<Inventory> {
+export function inventoryOf(ctx: TapeContext, changer: TapeChanger): Promise<Inventory> {
   return retryWhileBusy(ctx, CHANGER_BUSY_MS_MAX, () => changer.inventory()).catch((e: unknown) => {
     throw new Failure('down', unlessTapeError(e).message);
   });
@@ -250,6 +256,11 @@ export abstract class Loader {
     this.publish({ fault: { message, sec: this.ctx.clock.now().sec } });
   }
 
+  noteRejected(cartridge: string, message: string): void {
+    this.publish({ rejected: [...this.record.rejected.filter((r) => r.cartridge !== cartridge),
+      { cartridge, message, sec: this.ctx.clock.now().sec }].slice(-REJECTIONS_KEPT) });
+  }
+
   /** Reading TapeAlert flags clears them, so they are kept until a load shows none. */
   async noteHealth(isAfterLoad = false): Promise<void> {
     const health = await this.opened?.drive.health().catch(unlessTapeError);
@@ -351,9 +362,22 @@ export abstract class Loader {
     if (cartridge !== this.record.cartridge) this.publish({ cartridge, isFilling: false });
   }
 
+  /** The wait is limited, because nobody else removes a cleaning cartridge loaded by hand. */
+  private async inventoryAfterCleaning(changer: TapeChanger): Promise<Inventory> {
+    const { clock } = this.ctx;
+    const endMs = clock.monotonicMs() + CHANGER_BUSY_MS_MAX;
+    for (;;) {
+      const found = await inventoryOf(this.ctx, changer);
+      if (!isCleaning(found.drive?.barcode ?? '') || clock.monotonicMs() >= endMs) return found;
+
+      this.noteProgress();
+      await clock.sleep(CHANGER_RETRY_MS);
+    }
+  }
+
   /** @returns false if the inventory has to be read again */
   private async tryLoad(changer: TapeChanger, name: string): Promise<boolean> {
-    let inventory = await inventoryOf(this.ctx, changer);
+    let inventory = await this.inventoryAfterCleaning(changer);
     // A cartridge in the robot's gripper is not listed.
     if (!barcodesOf(this.ctx, inventory).includes(name)) {
       inventory = await withInventory(this.ctx, changer, (settled) => settled);
@@ -385,7 +409,6 @@ export abstract class Loader {
   }
 
   private async insert(changer: TapeChanger, name: string): Promise<void> {
-    const { ctx } = this;
     this.noteCartridge(name);
     await this.close();
     [this.needsRewind, this.position] = [true, null];
@@ -399,8 +422,7 @@ export abstract class Loader {
     await this.hasMedium();
     const message = `${this.path} cannot load cartridge ${name} (${cause}); inspect the ` +
       `cartridge, and ${CHECK_NUMBER}`;
-    this.publish({ rejected: [...this.record.rejected.filter((r) => r.cartridge !== name),
-      { cartridge: name, message, sec: ctx.clock.now().sec }].slice(-REJECTIONS_KEPT) });
+    this.noteRejected(name, message);
     throw new Rejected(message);
   }
 
@@ -419,19 +441,18 @@ export abstract class Loader {
       }
 
       const slot = usableSlots(ctx, inventory.slots).find((s) => s.barcode === name)?.slot;
-      if (slot === undefined) {
-        this.noteCartridge(null);
-        throw notInLibrary(ctx, name);
-      }
+      if (slot === undefined) throw notInLibrary(ctx, name);
       await changer.load(slot);
-    }).then(() => null, unlessTapeError);
+    }).then(() => null, (e: unknown) => {
+      if (e instanceof Failure) this.noteCartridge(null);
+      return unlessTapeError(e);
+    });
     if (error === null) return null;
     if (await withInventory(ctx, changer, (after) => isInDrive(after, name))) return error.message;
 
     this.noteCartridge(null);
-    if (error instanceof ChangerBusy) throw error;
     // Only this slot or this drive may be affected, so the request tries others.
-    throw new Rejected(`the library cannot move cartridge ${name} to ${this.path} ` +
+    throw new MoveFailed(`the library cannot move cartridge ${name} to ${this.path} ` +
       `(${error.message}); check the library's panel`);
   }
 

@@ -15,8 +15,10 @@ import { readDrive } from './drives.js';
 import { CartridgeBusy, Failure, unlessTapeError } from './errors.js';
 import { isName } from './format.js';
 import { withLibrary } from './library.js';
-import { barcodesOf, changerOf, retrieve, withInventory } from './loader.js';
-import { isCleaning, mayLoad } from './scan.js';
+import {
+  barcodesOf, changerOf, inventoryOf, isCleaning, retrieve, withInventory,
+} from './loader.js';
+import { mayLoad } from './scan.js';
 
 const NOT_OURS = 'does not match barcodes in the configuration';
 
@@ -42,7 +44,7 @@ async function openChanger(ctx: TapeContext): Promise<[TapeChanger, Inventory]> 
     throw new Failure('config', `pool ${ctx.config.pool} has no changer; eject cartridges with ` +
       'mt offline, and insert them by hand');
   }
-  const inventory = await changer.inventory();
+  const inventory = await inventoryOf(ctx, changer);
   if (!inventory.slots.some((s) => s.isMailSlot)) {
     throw new Failure('config', 'the library has no mail slots; enable them at its panel, or ' +
       'exchange cartridges through a magazine');

@@ -20,7 +20,7 @@ import type { VolumeLabel } from './format.js';
 import { isCached, isName, roleOf } from './format.js';
 import type { Library } from './library.js';
 import { identityText, withLibrary } from './library.js';
-import { barcodesOf, withInventory } from './loader.js';
+import { barcodesOf, inventoryOf, isCleaning, withInventory } from './loader.js';
 import type { Cartridge, Entry, State } from './object_index.js';
 import { HAD_READ_ERRORS, isNewer, newCartridge, sparesOf } from './object_index.js';
 import { Walk, readData } from './records.js';
@@ -36,8 +36,6 @@ export interface ScanResult {
   /** Cartridges of this pool, or possibly so, that were not read completely. */
   problems: { cartridge: string; reason: string }[];
 }
-
-export const isCleaning = (barcode: string): boolean => barcode.startsWith('CLN');
 
 export function mayLoad(config: TapeConfig, barcode: string): boolean {
   return isName(barcode) && !isCleaning(barcode) &&
@@ -262,7 +260,8 @@ Promise<Scan> {
     run.finish((c) => names.includes(c.name));
     return run;
   }
-  const present = barcodesOf(library.ctx, await library.changer.inventory()).filter((barcode) =>
+  const inventory = await inventoryOf(library.ctx, library.changer);
+  const present = barcodesOf(library.ctx, inventory).filter((barcode) =>
     mayLoad(config, barcode) || state.cartridges.some((c) => c.name === barcode));
   // Only a scan of everything can make an index valid.
   const isPartial = names.length > 0 && state.invalid === null;

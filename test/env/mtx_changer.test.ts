@@ -57,8 +57,20 @@ t.test('sense data tells a busy changer from a failed one', async (t) => {
       "Additional Sense Qualifier = $3" >&2; exit 1` });
   chmodSync(`${dir}/mtx`, 0o755);
   const busy = ['Not Ready/30/03', 'Illegal Request/30/03', 'Not Ready/04/01', 'Unit Attention/28/00'];
-  for (const sense of [...busy, 'Not Ready/3B/90', 'Illegal Request/30/00', 'Hardware Error/15/01']) {
+  for (const sense of [...busy, 'Not Ready/3B/90', 'Not Ready/04/03', 'Illegal Request/30/00',
+    'Hardware Error/15/01']) {
     const error = await mtxChanger(sense, 0, `${dir}/mtx`).load(1).catch((e: unknown) => e);
     t.equal(error instanceof ChangerBusy, busy.includes(sense), sense);
+  }
+});
+
+t.test('mtx reports cleaning without sense data', async (t) => {
+  const dir = t.testdir({ mtx: '#!/bin/sh\necho "$2" >&2; exit 1' });
+  chmodSync(`${dir}/mtx`, 0o755);
+  const busy = ['Cleaning Cartridge Installed and Ejected', 'Drive 0 Full (Storage Element 9 loaded)',
+    'Destination Element Address 500 is Already Full'];
+  for (const text of [...busy, 'Source Element Address 1000 is Empty']) {
+    const error = await mtxChanger(text, 0, `${dir}/mtx`).load(1).catch((e: unknown) => e);
+    t.equal(error instanceof ChangerBusy, busy.includes(text), text);
   }
 });

@@ -17,6 +17,8 @@ const SLOT = /^Storage Element (\d+)( IMPORT\/EXPORT)?:(Full|Empty)/;
 const SENSE = /^mtx: Request Sense: (?:Additional )?(Sense (?:Key|Code|Qualifier)) ?= ?(.*)/;
 /** No medium, an inaccessible element, a failed load or ejection: waiting changes none of them. */
 const LASTING_CODES = ['3A', '3B', '53'];
+/** mtx prints no sense data for 30h/03h, or if the destination was filled since the inventory. */
+const BUSY_TEXT = /Cleaning Cartridge Installed|Address \d+ is Already Full|Drive \d+ Full/;
 
 function barcodeOf(line: string): string | null {
   const barcode = /:VolumeTag ?=([^:]*)/.exec(line)?.[1]?.replace(/\p{Cc}/gu, '').trim() ?? '';
@@ -57,12 +59,16 @@ function summarize(stderr: string): string {
 
 /** NOT READY, UNIT ATTENTION, or 30h/03h (cleaning cartridge installed) with any sense key. */
 function isTemporary(stderr: string): boolean {
+  if (BUSY_TEXT.test(stderr)) return true;
+
   const sense = new Map(stderr.split('\n').map((line) => {
     const [, field, value = ''] = SENSE.exec(line) ?? [];
     return [field, value.trim().toUpperCase()];
   }));
   const code = sense.get('Sense Code') ?? '';
   if (code === '30') return sense.get('Sense Qualifier') === '03';
+  // Manual intervention is required.
+  if (code === '04' && sense.get('Sense Qualifier') === '03') return false;
 
   const key = sense.get('Sense Key');
   return key === 'UNIT ATTENTION' || (key === 'NOT READY' && !LASTING_CODES.includes(code));
