@@ -78,3 +78,30 @@ t.test('a bucket without versioning needs no listing of versions', async (t) => 
     t.strictSame(await toArray(versions.list('c/')), [{ key: 'c/10', size: BODY.length }]);
   }
 });
+
+t.test('the generations of Google Cloud Storage are listed and deleted', async (t) => {
+  const { bucket, target, versions, warnings } = versioned();
+  let stored = ['c/1', 'c/1', 'c/2', 'd/1', 'd/2', 'n/owner1'].map((key, i) => ({ key, id: i + 1 }));
+  bucket.fault = (request) => {
+    const query = new URLSearchParams(request.split('?')[1]);
+    if (request.startsWith('DELETE')) {
+      stored = stored.filter(({ key, id }) => key === 'd/2' || id !== Number(query.get('generation')));
+      return { status: 204, headers: { 'x-guploader-uploadid': '1' } };
+    }
+    if (!query.has('versions')) return null;
+
+    const [first, next] = stored.filter(({ key, id }) =>
+      key.startsWith(query.get('prefix') ?? '') && id > Number(query.get('generation-marker')));
+    const page = first && `<IsTruncated>${String(next !== undefined)}</IsTruncated>
+      <NextMarker>${first.key}</NextMarker><NextGenerationMarker>${first.id}</NextGenerationMarker>
+      <Version><Key>${first.key}</Key><Generation>${first.id}</Generation></Version>`;
+    return { status: 200, body: `<ListBucketResult>${page ?? ''}</ListBucketResult>` };
+  };
+
+  for (const key of ['n/owner1', 'd/1', 'd/2']) await target.delete(key);
+  t.strictSame((await toArray(versions.list('c/'))).map(({ key }) => key), ['c/1', 'c/2']);
+  await versions.erase('c/1');
+  t.strictSame(stored.map(({ key }) => key), ['c/2', 'd/2']);
+  t.match(await outcome(versions.erase('d/2')), /still lists the object/);
+  t.match(warnings, [/tables; expire noncurrent versions.*still lists/]);
+});

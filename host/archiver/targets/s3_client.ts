@@ -156,8 +156,6 @@ export class Retries {
 
 /** For the replies of uploads, whose root element servers name differently. */
 export const ANY_ROOT = 'document in XML';
-/** The `s3Code` of the error for a listing of objects in reply to another request. */
-export const UNEXPECTED_LISTING = 'UnexpectedListing';
 
 export class S3Client {
   /** What precedes every key in the bucket: empty, or ending with a slash. */
@@ -258,8 +256,7 @@ export class S3Client {
     if (xml?.name === 'Error') throw this.replyError(request, response, xml);
     if (root === undefined) return response;
     if (xml !== null && [xml.name, ANY_ROOT].includes(root)) return xml;
-    throw this.error(request, 'down', `the reply is not a ${root}; check the URL and addressing`,
-      xml?.name === 'ListBucketResult' ? UNEXPECTED_LISTING : '');
+    throw this.error(request, 'down', `the reply is not a ${root}; check the URL and addressing`);
   }
 
   close(): void {

@@ -13,7 +13,7 @@ import { nowMs } from '../../observe/archive/stored.js';
 import { MARKER_KEY } from './marker.js';
 import { LockedError } from './object_lock.js';
 import type { S3Client, S3Request } from './s3_client.js';
-import { ANY_ROOT, S3Error, UNEXPECTED_LISTING, children, field } from './s3_client.js';
+import { ANY_ROOT, S3Error, children, field } from './s3_client.js';
 import { firstOf, listObjects, listPages, listedKey, ownKey } from './s3_listing.js';
 import type { ObjectEntry, Versions } from './target.js';
 import { TargetError, checkKey, detailOf, failureOf, unlessMissing } from './target.js';
@@ -21,6 +21,8 @@ import { TargetError, checkKey, detailOf, failureOf, unlessMissing } from './tar
 /** What the archive replaces all the time. A site may want the old versions of everything else. */
 const SHORT_LIVED = /^(?:d\/|n\/index|n\/owner|probe\.)/;
 const PERMISSIONS = 's3:ListBucketVersions and s3:DeleteObjectVersion';
+/** The `s3Code` of the error for a listing of objects in place of versions. */
+const UNEXPECTED_LISTING = 'UnexpectedListing';
 const BATCH_VERSIONS = 1000;
 const WARNING_INTERVAL_MS = 86_400_000;
 
@@ -32,7 +34,16 @@ export interface Retention {
 
 /** An object from before the bucket had versioning has the id `null`. */
 export function versionIdOf(entry: XmlElement): string {
-  return field(entry, 'VersionId') || 'null';
+  return field(entry, 'VersionId') || field(entry, 'Generation') || 'null';
+}
+
+function continuationOf(page: XmlElement): Record<string, string> {
+  if (page.name === 'ListBucketResult') {
+    return { 'marker': listedKey(page, page, 'NextMarker'),
+      'generation-marker': field(page, 'NextGenerationMarker') };
+  }
+  return { 'key-marker': listedKey(page, page, 'NextKeyMarker'),
+    'version-id-marker': field(page, 'NextVersionIdMarker') };
 }
 
 function showsVersioning(reply: HttpResponse | null): boolean {
@@ -49,6 +60,8 @@ function isUnsupported(e: unknown): boolean {
 export class S3Versions implements Versions {
   warn: (text: string) => void = () => undefined;
   private warnedMs = -Infinity;
+  /** Google Cloud Storage calls versions generations, and lists them in a format of its own. */
+  private hasGenerations = false;
 
   constructor(private readonly client: S3Client) {}
 
@@ -83,31 +96,38 @@ export class S3Versions implements Versions {
   /** `Target.delete`. The object counts as deleted even if its versions have to stay. */
   async deleteObject(key: string): Promise<void> {
     const reply = await this.deleteCurrent(key);
-    if (!showsVersioning(reply) || !SHORT_LIVED.test(key)) return;
+    // Google's replies do not show versioning. A dump is worth a listing on any server.
+    const mayHaveVersions = showsVersioning(reply) || key.startsWith('d/') ||
+      reply?.header('x-guploader-uploadid') !== undefined;
+    if (!mayHaveVersions || !SHORT_LIVED.test(key)) return;
 
     await this.deleteAll(key).catch((e: unknown) => {
       if (!(e instanceof TargetError)) throw e;
       const atMs = this.client.env.clock.monotonicMs();
       if (this.client.isClosed || atMs - this.warnedMs < WARNING_INTERVAL_MS) return;
       if (isUnsupported(e) && reply?.header('x-amz-delete-marker') !== 'true') return;
+      if (!showsVersioning(reply) && !this.hasGenerations) return;
 
       this.warnedMs = atMs;
-      this.warn('the bucket has versioning and keeps deleted dumps, leases and index tables; allow '
-        + `${PERMISSIONS}, or expire noncurrent versions with a lifecycle rule: ${detailOf(e)}`);
+      const advice = e instanceof S3Error && e.status === 403 ? `allow ${PERMISSIONS}, or ` : '';
+      this.warn('the bucket has versioning and keeps deleted dumps, leases and index tables; '
+        + `${advice}expire noncurrent versions with a lifecycle rule: ${detailOf(e)}`);
     });
   }
 
-  pages(prefix: string, after?: string): AsyncGenerator<XmlElement> {
+  async *pages(prefix: string, after?: string): AsyncGenerator<XmlElement> {
     const { client } = this;
     const start = after === undefined ? {} : { 'key-marker': client.prefix + after };
-    return listPages(client, prefix, { versions: '', ...start }, 'ListVersionsResult', (page) => ({
-      'key-marker': listedKey(page, page, 'NextKeyMarker'),
-      'version-id-marker': field(page, 'NextVersionIdMarker'),
-    }));
+    const pages = listPages(client, prefix, { versions: '', ...start }, ANY_ROOT, continuationOf);
+    for await (const page of pages) {
+      this.checkFormat(page);
+      yield page;
+    }
   }
 
   async deleteVersion(key: string, versionId: string): Promise<void> {
-    await this.client.call({ method: 'DELETE', key, query: { versionId } }).catch(unlessMissing);
+    const query = { [this.hasGenerations ? 'generation' : 'versionId']: versionId };
+    await this.client.call({ method: 'DELETE', key, query }).catch(unlessMissing);
   }
 
   async retentionOf(key: string, versionId: string): Promise<Retention> {
@@ -125,6 +145,20 @@ export class S3Versions implements Versions {
     const { spec, env } = this.client;
     const untilMs = (await this.retentionOf(key, versionId).catch(unlessMissing))?.untilMs ?? 0;
     if (untilMs >= nowMs(env.clock)) throw new LockedError(spec.name, key, untilMs);
+  }
+
+  private checkFormat(page: XmlElement): void {
+    if (page.name === 'ListVersionsResult') return;
+
+    const isListing = page.name === 'ListBucketResult';
+    // `lock` relies on the order in which S3 lists versions.
+    if (isListing && this.client.spec.lock === undefined) {
+      this.hasGenerations ||= children(page, 'Version').length > 0 ||
+        field(page, 'NextGenerationMarker') !== '';
+      if (this.hasGenerations) return;
+    }
+    throw this.client.error({ method: 'GET', key: null }, 'down', 'the reply is not a '
+      + 'ListVersionsResult; check the URL and addressing', isListing ? UNEXPECTED_LISTING : '');
   }
 
   private deleteCurrent(key: string): Promise<HttpResponse | null> {
@@ -178,7 +212,7 @@ export class S3Versions implements Versions {
 
   /** @param e the error of a listing of versions */
   private async isUnversioned(e: unknown): Promise<boolean> {
-    if (this.client.spec.lock !== undefined) return false;
+    if (this.client.spec.lock !== undefined || this.hasGenerations) return false;
     if (isUnsupported(e)) return true;
     if (failureOf(e) !== 'refused') return false;
 
