@@ -104,7 +104,8 @@ t.test('a pass costs one request per object, and repeats only what has failed', 
   const needed = s.bucket.keys('').filter((key) => !key.startsWith('n/owner')).sort();
   s.bucket.add('c/1.00.tar', Buffer.from('unknown'));
   await s.clock.advance(3 * DAY_MS);
-  t.equal(await s.with(extendDueLocks), null, 'not due');
+  s.extended();
+  t.strictSame([await s.with(extendDueLocks), s.extended()], [[], []], 'no pass is due');
   await s.clock.advance(DAY_MS);
   s.extended();
   const denied = needed[1] ?? '';
@@ -293,4 +294,37 @@ t.test('dumps survive a wipe, and are deleted when their locks have ended', asyn
   await s.run(20);
   await upload(s, 'f');
   t.strictSame(await fetchAll(s), ['f']);
+});
+
+t.test('the keeper locks the parts and dumps of killed writers', async (t) => {
+  const s = await start(LOCK, 'a', 'b');
+  await upload(s, 'a');
+  const left = s.bucket.versions.filter(({ key }) => /^(n\/0|d\/)/.test(key));
+  for (const version of left) Object.assign(version, { mode: '', untilMs: 0 });
+
+  s.bucket.fault = (r) => (/^PUT d.*retention/.test(r) ? errorReply(403, 'AccessDenied') : null);
+  t.match(await s.with(extendDueLocks), [/new objects: .*s3:PutObjectRetention/]);
+  await s.clock.advance(3 * HOUR_MS);
+  s.bucket.fault = () => null;
+  t.strictSame(await s.with(async (ctx) => [await extendDueLocks(ctx), await extendDueLocks(ctx)]),
+    [[], null]);
+  t.strictSame(left.filter(({ untilMs }) => untilMs < nowMs(s.clock) + 15 * DAY_MS), []);
+
+  s.bucket.requests.length = 0;
+  t.strictSame(await s.with(extendDueLocks), [], 'a new keeper checks at once');
+  t.strictSame(s.bucket.requests.filter((r) => r.includes('retention')), [], 'but only new objects');
+});
+
+t.test('dumps with longer locks do not delay the expiry of later ones', async (t) => {
+  const s = await start(`${LOCK}, dumps: {keep: 30}`);
+  for (let i = 0; i < 26; i++) await upload(s, String(i));
+  const long = s.bucket.versions.filter(({ key }) => key.startsWith('d/')).slice(0, -2);
+  for (const version of long) version.untilMs += 700 * DAY_MS;
+  await s.setPolicy(policyOf(`${LOCK}, dumps: {keep: 1}`));
+  await s.clock.advance(17 * DAY_MS);
+
+  s.bucket.requests.length = 0;
+  await upload(s, 'new');
+  t.strictSame(s.bucket.keys('d/').slice(0, -1), long.map(({ key }) => key));
+  t.ok(s.bucket.requests.filter((r) => /^GET d.*retention/.test(r)).length < long.length);
 });

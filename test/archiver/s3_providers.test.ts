@@ -7,7 +7,7 @@ import t from 'tap';
 import { DAY_MS } from '../../host/archiver/tuning.js';
 import { realClock } from '../../host/env/clock.js';
 import { httpClient } from '../../host/env/http_client.js';
-import { listed, outcome, targetOf } from './conformance.js';
+import { outcome, targetOf } from './conformance.js';
 import { LockedBucket } from './locked_bucket.js';
 import { errorReply } from './mock_s3.js';
 import { LARGE, setup } from './s3_rig.js';
@@ -45,19 +45,17 @@ t.test('an upload without a confirmed lock fails', async (t) => {
     const bucket = new ForgetfulBucket(realClock);
     bucket.fault = (r) => (/^PUT .*retention/.test(r) ? reply : null);
     t.match(await outcome(lockedTarget(bucket).put('c/1', [BODY])), message);
+    t.match(await outcome(lockedTarget(bucket).put('n/01', [BODY])), message);
+    t.strictSame(bucket.keys('n/'), [], 'no listing shows the unlocked part');
   }
 });
 
-t.test('the part of an interrupted writer is locked by a retry, or by the next writer', async (t) => {
+t.test('the part of an interrupted writer is locked by a retry', async (t) => {
   const bucket = new LockedBucket(realClock);
   const target = lockedTarget(bucket);
   bucket.add('n/01', BODY);
   await target.put('n/01', [BODY]);
-
-  bucket.add('n/02', BODY);
-  await listed(target, 'n/');
-  await target.put('n/03', [BODY]);
-  t.strictSame(lockDays(bucket), [20, 20, 20, 20]);
+  t.strictSame(lockDays(bucket), [20, 20]);
 });
 
 t.test('the lock of a dump is capped, but outlasts the next dump', async (t) => {

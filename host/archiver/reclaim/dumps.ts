@@ -8,11 +8,16 @@
  */
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
-import type { DumpKey } from '../store/dumps.js';
+import type { DumpKey, StoredDump } from '../store/dumps.js';
 import { DUMP_PREFIX, dumpsOn, parseDumpKey } from '../store/dumps.js';
 import { keepInForce } from '../store/keep.js';
+import { LockedError } from '../targets/object_lock.js';
+import { retainUntilMs } from '../targets/s3_headers.js';
 import { TargetError } from '../targets/target.js';
 import { DAY_MS } from '../tuning.js';
+
+/** Limits the requests for dumps whose locks last longer than the policy says. */
+const LOCKED_MAX = 8;
 
 type Latest = Pick<DumpKey, 'fsid' | 'timeMs' | 'checked'>;
 
@@ -38,15 +43,43 @@ export async function expireDumps(ctx: Context, target: PooledTarget, latest: La
     if (!(e instanceof TargetError)) throw e;
   });
   // Oldest first, as locks end.
-  for (const { key, storedBytes } of [...former, ...own.slice(0, -count)]) {
-    try {
-      await target.io.delete(key);
-    } catch (e) {
-      if (e instanceof TargetError) return e;
-      throw e;
+  const expired = [...former, ...own.slice(0, -count)];
+  for (const [i, dump] of expired.entries()) {
+    const error = await tryDelete(ctx, target, dump);
+    if (error instanceof LockedError) {
+      return await deleteUnlocked(ctx, target, expired.slice(i + 1)) ?? error;
     }
-    ctx.logDeletion(`target ${target.name}: deleted ${key} (${storedBytes} bytes): it has expired`);
+    if (error !== null) return error;
   }
+  return null;
+}
+
+/** Newest first, because an earlier release or policy can have set any number of longer locks. */
+async function deleteUnlocked(ctx: Context, target: PooledTarget, dumps: StoredDump[]):
+Promise<TargetError | null> {
+  const { spec } = target;
+  const due = dumps.filter(({ key, timeMs }) =>
+    spec.kind === 's3' && retainUntilMs(spec, key, timeMs) < ctx.now());
+
+  let locked = 0;
+  for (const dump of due.reverse()) {
+    const error = await tryDelete(ctx, target, dump);
+    if (error === null) continue;
+    if (!(error instanceof LockedError)) return error;
+    if (++locked === LOCKED_MAX) break;
+  }
+  return null;
+}
+
+async function tryDelete(ctx: Context, target: PooledTarget, { key, storedBytes }: StoredDump):
+Promise<TargetError | null> {
+  try {
+    await target.io.delete(key);
+  } catch (e) {
+    if (e instanceof TargetError) return e;
+    throw e;
+  }
+  ctx.logDeletion(`target ${target.name}: deleted ${key} (${storedBytes} bytes): it has expired`);
   return null;
 }
 

@@ -3,6 +3,9 @@
  * the target's listing starts every half period, at one request per object. A needed object is
  * therefore locked for at least one period, if a pass ends before the next is due.
  *
+ * Catalogue parts and dumps count once they are listed, although their writer may have died before
+ * it confirmed the lock. Between passes, the locks of the new ones are therefore confirmed.
+ *
  *   state: arc.locks.TARGET   `Progress`
  *
  * Invariants
@@ -14,7 +17,7 @@ import { isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit, inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
-import { parsePartKey } from '../catalogue/part.js';
+import { PART_PREFIX, parsePartKey } from '../catalogue/part.js';
 import { StateFiles } from '../catalogue/state.js';
 import { plainKey } from '../codec/sealed_catalogue.js';
 import type { PooledTarget } from '../pool/target_pool.js';
@@ -23,16 +26,21 @@ import { containerOfKey, countsForPolicy, isRetained, lockOn, readLedger }
   from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
+import { DUMP_PREFIX, parseDumpKey } from '../store/dumps.js';
 import { MARKER_KEY, README_KEY, checkMarker, formOf } from '../targets/marker.js';
 import type { Locks } from '../targets/object_lock.js';
 import { unlessLocked } from '../targets/object_lock.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
+import { HOUR_MS } from '../tuning.js';
 
 const PASSES_PER_PERIOD = 2;
 /** The requests are small, and take no transfer slot. */
 const REQUESTS_PER_SLOT = 4;
 /** So many keys fit into the state's xattr. */
 const FAILED_MAX = 100;
+const CONFIRM_INTERVAL_MS = HOUR_MS;
+/** Allows for the server's clock, and for uploads that were running during the last listing. */
+const OVERLAP_MS = HOUR_MS;
 
 interface Progress {
   /** The location and the lock that it is for. */
@@ -44,6 +52,8 @@ interface Progress {
   failed: string[];
   /** The number of further failures. Only the next pass repeats those. */
   skipped: number;
+  /** When the last successful `confirmNew` began. */
+  confirmed?: number;
 }
 
 class LockPass {
@@ -76,6 +86,38 @@ class LockPass {
     const count = progress.failed.length + progress.skipped;
     return count === 0 ? null
       : `${counted(count, 'object')}: ${this.error ?? `target ${name}: the next pass retries`}`;
+  }
+
+  /** @returns why a lock was not confirmed @throws TargetError */
+  async confirmNew(): Promise<string | null> {
+    const { ctx, locks, progress, progress: { at, confirmed = 0 }, target } = this;
+    const startMs = ctx.now();
+    await ctx.checkOwner();
+    await checkMarker(target.io, ctx.archive.id, formOf(target.spec));
+    await locks.checkBucket();
+
+    // The pass has covered the earlier parts, but no dumps.
+    await this.confirmSince(PART_PREFIX, Math.max(at, confirmed));
+    await this.confirmSince(DUMP_PREFIX, confirmed);
+    if (this.error !== null) return `new objects: ${this.error}`;
+
+    await ctx.state.set(`locks.${target.name}`, { ...progress, confirmed: startMs });
+    return null;
+  }
+
+  private async confirmSince(prefix: string, sinceMs: number): Promise<void> {
+    const { ctx, locks, target } = this;
+    for await (const original of locks.originals(prefix)) {
+      ctx.stop.check();
+      const { key, storedMs } = original;
+      if (storedMs < sinceMs - OVERLAP_MS) continue;
+      if (parseDumpKey(target, key) === null && !await this.isNeeded(key)) continue;
+
+      await locks.confirm(original).catch(unlessMissing).catch((e: unknown) => {
+        if (failureOf(e) !== 'refused') throw e;
+        this.error = asScoutfsError(e).message;
+      });
+    }
   }
 
   private async visit(batch: readonly { key: string; id?: string; isHidden?: boolean }[]):
@@ -164,14 +206,39 @@ async function dueProgress(ctx: Context, { name, spec }: PooledTarget): Promise<
   return last.failed.length + last.skipped > 0 ? last : null;
 }
 
+/** @returns the result of the pass, if one is due */
+async function extendIfDue(ctx: Context, target: PooledTarget): Promise<(string | null)[]> {
+  const progress = await dueProgress(ctx, target);
+  if (progress === null || target.locks === null) return [];
+  await using files = await StateFiles.open(ctx.volume);
+  return [await new LockPass(ctx, target, target.locks, files, progress).run()];
+}
+
+/** @returns the result of `confirmNew`, if that is due */
+async function confirmIfDue(ctx: Context, target: PooledTarget): Promise<(string | null)[]> {
+  const { locks, name } = target;
+  const progress = await ctx.state.get(`locks.${name}`) as Progress | null;
+  if (locks === null || progress === null) return [];
+  const isDue = isOlder(progress.confirmed ?? 0, ctx.now(), CONFIRM_INTERVAL_MS);
+  if (!isDue && !locks.needsConfirmation) return [];
+
+  await using files = await StateFiles.open(ctx.volume);
+  // It is cleared first, because another upload can fail meanwhile.
+  locks.needsConfirmation = false;
+  try {
+    const error = await new LockPass(ctx, target, locks, files, progress).confirmNew();
+    if (error !== null) locks.needsConfirmation = true;
+    return [error];
+  } catch (e) {
+    locks.needsConfirmation = true;
+    throw e;
+  }
+}
+
 /** @returns what has failed; null if no target was due */
 export async function extendDueLocks(ctx: Context): Promise<string[] | null> {
-  const results = await Promise.allSettled(ctx.targets.all.map(async (target) => {
-    const progress = await dueProgress(ctx, target);
-    if (progress === null || target.locks === null) return [];
-    await using files = await StateFiles.open(ctx.volume);
-    return [await new LockPass(ctx, target, target.locks, files, progress).run()];
-  }));
+  const results = await Promise.allSettled(ctx.targets.all.map(async (target) =>
+    [...await extendIfDue(ctx, target), ...await confirmIfDue(ctx, target)]));
   ctx.stop.check();
   const errors = results.flatMap((result) => {
     if (result.status === 'fulfilled') return result.value;

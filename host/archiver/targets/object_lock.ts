@@ -15,12 +15,16 @@ export interface Original extends ObjectEntry {
 }
 
 export interface Locks {
+  /** An upload may have left an object unlocked. True at first; the keeper clears it. */
+  needsConfirmation: boolean;
   /** @returns a warning @throws refused unless the bucket has Object Lock */
   checkBucket(): Promise<string | null>;
   /** Ascending by key. */
   originals(prefix: string, after?: string): AsyncIterable<Original>;
   /** Locks an object as if it were written now. A longer lock stays. @throws missing */
   extend(key: string, versionId?: string): Promise<void>;
+  /** Sets the lock that the object's upload should have set, if it has none. @throws missing */
+  confirm(original: Original): Promise<void>;
   /** 0 if it has no lock. */
   lockedUntilMs(key: string): Promise<number>;
 }

@@ -33,11 +33,10 @@ const DUMPS = 'd/';
 const CONTAINERS = 'c/';
 
 export class LockedS3Target extends S3Target implements Locks {
+  needsConfirmation = true;
   private readonly ids = new Map<string, string>();
   private clearedMs = -Infinity;
   private hasObjectLock = false;
-  /** The catalogue part with the highest number that was listed or written. */
-  private latestPart = { key: '', id: '', isConfirmed: true };
 
   constructor(spec: S3Spec, private readonly lock: ObjectLock, private readonly env: TargetEnv) {
     super(spec, env);
@@ -52,7 +51,14 @@ export class LockedS3Target extends S3Target implements Locks {
     }
     if (!isLockedAtCreation(key)) return super.upload(key, data, options, isMultipart);
 
-    await this.confirmLatestPart();
+    await this.uploadLocked(key, data, options, isMultipart).catch((e: unknown) => {
+      if (!key.startsWith(CONTAINERS)) this.needsConfirmation = true;
+      throw e;
+    });
+  }
+
+  private async uploadLocked(key: string, data: Chunks, options: PutOptions,
+    isMultipart: boolean): Promise<void> {
     const untilMs = this.retainUntilMs(key);
     await super.upload(key, data, options, isMultipart);
     options.onProgress?.();
@@ -69,14 +75,19 @@ export class LockedS3Target extends S3Target implements Locks {
     this.cache().set(key, original.id);
     options.onProgress?.();
 
-    await this.confirmLock(key, original.id, untilMs);
-    this.notePart(key, original.id, true);
+    await this.confirmLock(key, original.id, untilMs).catch(async (e: unknown) => {
+      // A listed part would count for releases. The server refuses this if it is locked after all.
+      if (key.startsWith(CATALOGUE) && !original.isHidden) {
+        this.ids.delete(key);
+        await this.versions.deleteVersion(key, original.id).catch(() => undefined);
+      }
+      throw e;
+    });
   }
 
   override async *list(prefix: string, after?: string): AsyncGenerator<ObjectEntry> {
     for await (const { key, size, id } of this.originals(prefix, after)) {
       if (key.startsWith(CATALOGUE)) this.cache().set(key, id);
-      this.notePart(key, id, false);
       yield { key, size };
     }
   }
@@ -119,6 +130,11 @@ export class LockedS3Target extends S3Target implements Locks {
     await this.setLock(key, versionId ?? await this.idOf(key), this.retainUntilMs(key));
   }
 
+  async confirm({ key, id, storedMs }: Original): Promise<void> {
+    const untilMs = retainUntilMs(this.client.spec, key, storedMs);
+    if (untilMs > nowMs(this.env.clock)) await this.confirmLock(key, id, 0, untilMs);
+  }
+
   async lockedUntilMs(key: string): Promise<number> {
     return (await this.versions.retentionOf(key, await this.idOf(key))).untilMs;
   }
@@ -127,33 +143,14 @@ export class LockedS3Target extends S3Target implements Locks {
     return retainUntilMs(this.client.spec, key, nowMs(this.env.clock));
   }
 
-  private notePart(key: string, id: string, isConfirmed: boolean): void {
-    const isPart = key.startsWith(CATALOGUE) && isLockedAtCreation(key);
-    if (isPart && key > this.latestPart.key) this.latestPart = { key, id, isConfirmed };
-  }
-
-  /**
-   * A listed part is not written again, although its writer may have failed or died before it set
-   * the lock. An error here must not stop all uploads, and the keeper's next pass reports it.
-   */
-  private async confirmLatestPart(): Promise<void> {
-    const part = this.latestPart;
-    if (part.isConfirmed) return;
-    try {
-      await this.confirmLock(part.key, part.id, 0);
-      part.isConfirmed = true;
-    } catch (e) {
-      if (failureOf(e) === null) throw e;
-    }
-  }
-
   /** Reads the lock of a version. If it falls short, sets it and reads it again. */
-  private async confirmLock(key: string, id: string, untilMsMin: number): Promise<void> {
+  private async confirmLock(key: string, id: string, untilMsMin: number,
+    newUntilMs = this.retainUntilMs(key)): Promise<void> {
     const found = await this.readLock(key, id);
     const neededMs = Math.max(untilMsMin, nowMs(this.env.clock));
     if (found?.mode === this.lock.mode && found.untilMs >= neededMs) return;
 
-    const untilMs = Math.max(this.retainUntilMs(key), found?.untilMs ?? 0);
+    const untilMs = Math.max(newUntilMs, found?.untilMs ?? 0);
     await this.setLock(key, id, untilMs).catch((e: unknown) => {
       if (!(e instanceof S3Error) || e.kind !== 'refused') throw e;
       throw new TargetError('refused', this.name,
