@@ -5,6 +5,7 @@ import type { Context, Effects, PurgeLine, Source } from '../../host/archiver.js
 import {
   Recovery, adoptArchive, forgetTarget, initArchive, purge, readPolicy, rebuild, restore,
 } from '../../host/archiver.js';
+import { GAPS_MAX } from '../../host/archiver/format/container_repack.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
@@ -187,6 +188,25 @@ void t.test('a file that was moved or linked elsewhere is kept and reported', as
     t.equal(await restored(s, path), bytesOf('d/f').toString());
     t.ok((await purged(s, path)).isComplete && (await purged(s, 'd')).isComplete);
   }
+});
+
+void t.test('alternating members are erased, nightly more than a copy can have gaps', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  const numbers = Array.from({ length: nightly() ? GAPS_MAX + 50 : 3 }, (_, i) => i);
+  for (const i of numbers) {
+    await s.mount.write(`${i}-a`, bytesOf('secret', 8));
+    await s.mount.write(`${i}-b`, bytesOf('other', 7));
+  }
+  await s.once();
+  t.equal(s.containers().length, 1);
+
+  s.mount.mkdir('x');
+  for (const i of numbers) s.mount.rename(`${i}-a`, `x/${i}`);
+  await s.once();
+  for (const name of [...numbers.map((i) => `x/${i}`), 'x']) s.mount.unlink(name);
+  await assertErased(t, s);
+  const stored = s.containers().map((key) => s.near.objects.get(key)?.bytes.toString()).join();
+  t.equal(stored.match(/<other>/g)?.length, numbers.length);
 });
 
 void t.test('a wrong path is refused', async (t) => {

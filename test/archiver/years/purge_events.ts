@@ -7,9 +7,10 @@
 import { DAY_MS, MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import type { Routine } from './routine.js';
+import { disaster } from './volume_events.js';
 
 /** About as many writes to the volume and the targets as a purge makes. */
-const KILL_STEPS_MAX = 120;
+const KILL_STEPS_MAX = 100;
 /** Each write repeats a tag that no other one has. */
 const TAG = /<v\d+>/g;
 
@@ -59,6 +60,11 @@ export async function purgedDirectory(r: Routine): Promise<void> {
     await r.run();
     await r.wait(site.pick([MINUTE_MS, 20 * DAY_MS]));
     await r.work();
+  }
+  // The history then has two chains, which use the same inode numbers for different files.
+  if (site.oneIn(4)) {
+    await r.run();
+    await disaster(r, false);
   }
   r.oracle.notePurged(names);
 

@@ -114,11 +114,11 @@ export async function clone(r: Routine): Promise<void> {
 }
 
 /** Both devices are lost. */
-export async function disaster(r: Routine): Promise<void> {
+export async function disaster(r: Routine, mayDelayTakeover = true): Promise<void> {
   const { site } = r;
   await r.wait(site.pick([SECOND_MS, HOUR_MS, 10 * DAY_MS]));
   r.switchTo(await rebuilt(r, 'rebuilt'));
-  if (site.oneIn(2) && (await r.product.status()).isOwner) {
+  if (mayDelayTakeover && site.oneIn(2) && (await r.product.status()).isOwner) {
     await r.work();
     await r.wait(site.pick([DAY_MS, r.pastKeepMs]));
     await r.work();
