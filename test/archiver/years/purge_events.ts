@@ -27,7 +27,9 @@ async function fillDirectory(r: Routine, top: string): Promise<{ tags: string[];
   const names = [`${top}/a`, `${top}/sub/b`];
 
   for (const path of [...names, draft]) await write(path);
-  for (const path of [neighbour, r.newPath()]) await r.write(path);
+  await r.write(neighbour);
+  // The larger size keeps the container more than half in use, so that it is never repacked.
+  await r.write(r.newPath(), undefined, site.pick([1000, 30_000]));
   await r.archive();
   if (site.oneIn(2)) await r.release();
 
@@ -38,6 +40,12 @@ async function fillDirectory(r: Routine, top: string): Promise<{ tags: string[];
     if (site.oneIn(2)) await r.write(neighbour);
     await r.archive();
   }
+  // The replaced versions leave the catalogue `keep` after its next base.
+  for (const waitMs of site.oneIn(2) ? [8 * DAY_MS, r.pastKeepMs] : []) {
+    await r.run();
+    await r.wait(waitMs);
+  }
+  await r.run();
   await r.change(neighbour);
   await r.archive();
   return { tags, names: [...names, `${top}/c`, draft] };
