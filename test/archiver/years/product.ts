@@ -203,6 +203,19 @@ export class Product {
       }));
   }
 
+  /** `TARGET KEY` of each object that `verify` reports as unknown. */
+  async unknownObjects(): Promise<string[]> {
+    const clock = detachedClock(this.site.clock);
+    await using ctx = await Context.open({ ...this.effects(1), clock });
+    const objects: string[] = [];
+    for (const target of ctx.targets.all) {
+      for await (const { key } of archiver.unknownObjects(ctx, target)) {
+        objects.push(`${target.name} ${key}`);
+      }
+    }
+    return objects;
+  }
+
   /** What the holder of all keys can read on the targets' storage. */
   async containers(): Promise<Map<string, Buffer>> {
     const { clock, settings } = this.site;

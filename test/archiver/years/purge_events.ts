@@ -77,8 +77,12 @@ export async function purgedDirectory(r: Routine): Promise<void> {
   r.oracle.notePurged(names);
 
   for (let left = site.below(3); left > 0; left--) {
+    const unknown = await r.product.unknownObjects();
     if (await r.product.purge(top, site.below(KILL_STEPS_MAX)) !== 'killed') break;
     site.count('purges killed');
+    for (const object of await r.product.unknownObjects()) {
+      if (!unknown.includes(object)) site.orphans.add(object);
+    }
     await r.oracle.checkFiles();
     await r.oracle.auditSample();
     await r.wait(site.pick([SECOND_MS, DAY_MS]));

@@ -121,6 +121,8 @@ export class Site {
   readonly storages = new Map<string, Storage>();
   /** `TARGET KEY` of each object that the manager has deleted. A rollback can bring one back. */
   readonly deleted = new Set<string>();
+  /** The same for objects that a kill has left unknown to the volume. They are never deleted. */
+  readonly orphans = new Set<string>();
   /** Strings that only purged files have had. */
   readonly purgedTags: string[] = [];
   readonly secrets = new Map<string, string>([['/id', KEYS[0].identity]]);

@@ -244,7 +244,7 @@ export async function finalExpiry(r: Routine): Promise<void> {
     await r.run();
     kept = site.settings.targets.filter(({ storage }) => !storage.isAppendOnly)
       .flatMap(({ name, storage }) => storage.containers.map((key) => `${name} ${key}`))
-      .filter((object) => !site.deleted.has(object));
+      .filter((object) => !site.deleted.has(object) && !site.orphans.has(object));
     if (kept.length === 0) break;
   }
   site.count('expiries checked');
