@@ -4,6 +4,7 @@ import type { Test } from 'tap';
 import type { Context, Effects, PurgeLine, Source } from '../../host/archiver.js';
 import {
   Recovery, adoptArchive, forgetTarget, initArchive, purge, readPolicy, rebuild, restore,
+  takeOverArchive,
 } from '../../host/archiver.js';
 import { GAPS_MAX } from '../../host/archiver/format/container_repack.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
@@ -250,7 +251,8 @@ void t.test('a second run finishes after a kill at any step', async (t) => {
     await s.once();
     for (const name of ['x', 'z']) s.mount.unlink(name);
     const volume = s.mount.volume();
-    const first = await s.clock.until(killedAfter(steps, { ...s.effects(volume), volume }, purgeIn));
+    const first =
+      await s.clock.until(killedAfter(steps, { ...s.effects(volume), volume }, purgeIn));
 
     const { remains } = await purged(s);
     const isIntact = await restored(s, 'z', atMs) === bytesOf('z').toString();
@@ -259,31 +261,184 @@ void t.test('a second run finishes after a kill at any step', async (t) => {
   }
 });
 
+/** @returns a function that resumes the upload */
+function stallUpload(s: Scene, stalledAt: string): () => void {
+  let resume = (): void => undefined;
+  s.near.onStep = async ({ op, key, phase }) => {
+    if (op !== 'put' || !key.startsWith('c/') || phase !== stalledAt) return;
+    s.near.onStep = null;
+    await new Promise<void>((resolve) => { resume = resolve; });
+  };
+  return () => { resume(); };
+}
+
 void t.test('an upload of a killed or stalled agent does not keep the data', async (t) => {
   for (const stalledAt of ['begin', 'chunk', 'done']) {
     const s = await Scene.start(ONE + ON_DEMAND);
     await s.write('x');
     await s.once();
     await s.mount.write('x', SECRET);
-    let resume = (): void => undefined;
-    s.near.onStep = async ({ op, key, phase }) => {
-      if (op !== 'put' || !key.startsWith('c/') || phase !== stalledAt) return;
-      s.near.onStep = null;
-      await new Promise<void>((resolve) => { resume = resolve; });
-    };
+    const resume = stallUpload(s, stalledAt);
     const agent = s.agent();
     await s.clock.advance(15_000);
     t.equal(s.near.onStep, null, `it stalls at ${stalledAt}`);
 
     s.mount.unlink('x');
-    t.ok((await purged(s)).isComplete);
+    t.equal((await purged(s)).isComplete, stalledAt === 'done');
     t.strictSame([await holders(s), s.near.uploads.size], [[], 0]);
     resume();
     await s.clock.advance(5000);
     t.strictSame(await holders(s), []);
+    t.ok((await purged(s)).isComplete);
     agent.kill();
   }
 });
+
+void t.test('an object that arrives after its upload was cancelled stays known', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('x');
+  await s.once();
+  await s.mount.write('x', SECRET);
+  const resume = stallUpload(s, 'begin');
+  const agent = s.agent();
+  await s.clock.advance(15_000);
+  s.mount.unlink('x');
+  t.match((await purged(s)).remains, [{ reason: /can still arrive/, untilMs: Number }]);
+
+  stallUpload(s, 'done');
+  resume();
+  await s.clock.advance(1000);
+  agent.kill();
+  await assertErased(t, s);
+});
+
+void t.test('an unrelated upload survives a wrong path, and fails no purge', async (t) => {
+  for (const path of ['typo', 'x']) {
+    const s = await afterDeletion(ONE + ON_DEMAND);
+    await runAfter(s, 0, 1);
+    await s.write('unrelated');
+    stallUpload(s, 'chunk');
+    const agent = s.agent();
+    await s.clock.advance(15_000);
+    if (path === 'x') {
+      await assertErased(t, s);
+    } else {
+      await t.rejects(purged(s, path), /neither the catalogue/);
+      t.equal(s.near.uploads.size, 1);
+    }
+    agent.kill();
+  }
+});
+
+void t.test('a replacement that has become corrupt is written again', async (t) => {
+  const s = await afterDeletion(ONE + AT_ONCE);
+  s.near.onStep = ({ op, key }) => {
+    if (op === 'delete' && key.startsWith('c/')) throw new TargetError('refused', 'near', 'denied');
+  };
+  await purged(s);
+  s.near.onStep = null;
+  s.near.corrupt(s.containers()[1] ?? '', 10_000);
+  await assertErased(t, s);
+  t.equal(await stage(s, OTHER.path), 'done');
+});
+
+void t.test('a version that restore --released has shared belongs to its original', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  const atMs = await fill(s);
+  s.mount.unlink('x');
+  await s.write('x');
+  await s.once();
+  const volume = s.mount.volume();
+  await s.with(async (released) => {
+    await using recovery = await recoveryOf(released, atMs);
+    await restore(recovery, { sources: [sourceOf('x')], isList: true, to: 'tmp', overwrite: false,
+      released, mount: { volume, path: '/', written: null }, fileSystem: simFileSystem(volume) });
+  }, volume);
+  await s.once();
+  for (const name of ['tmp/x', 'tmp']) s.mount.unlink(name);
+  t.match(await purged(s, 'tmp'), { isComplete: false, lines: [{ action: 'keep', path: 'x' }] });
+  t.ok(await restored(s, 'x', atMs) === SECRET.toString());
+
+  s.mount.unlink('x');
+  t.match(JSON.stringify((await purged(s, 'x', false)).lines), '"erase","path":"tmp/x"');
+  await assertErased(t, s);
+});
+
+/** Continues the scene on a rebuilt volume. */
+async function rebuildAndTakeOver(s: Scene): Promise<void> {
+  await s.clock.advance(DAY_MS);
+  const cluster = new SimCluster(s.clock, 2n);
+  const mount = cluster.mount();
+  await s.with(async (ctx) => {
+    await using recovery = await recoveryOf(ctx);
+    const volume = mount.volume();
+    await rebuild(recovery, volume, ctx.policyText, simRoot(volume), { drill: false });
+  });
+  Object.assign(s, { cluster, mount });
+  await s.with(async (ctx) => {
+    await using recovery = await recoveryOf(ctx);
+    await takeOverArchive(ctx, recovery, { onLoss: () => undefined, force: true });
+  });
+}
+
+for (const how of ['link', 'rename']) {
+  void t.test(`a file with a ${how} keeps its identity in a rebuild`, async (t) => {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await fill(s);
+    if (how === 'link') s.mount.link('x', 'y');
+    await s.write('x');
+    await s.once();
+    await rebuildAndTakeOver(s);
+    if (how === 'link') {
+      s.mount.unlink('x');
+      t.notOk((await purged(s)).isComplete);
+    } else {
+      s.mount.rename('x', 'y');
+    }
+    await s.once();
+    s.mount.unlink('y');
+    await assertErased(t, s, 'y');
+  });
+}
+
+void t.test('what was deleted before its directory was renamed is reported', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  s.mount.mkdir('d');
+  await fill(s, 'd/f');
+  s.mount.unlink('d/f');
+  s.mount.rename('d', 'e');
+  await s.once();
+  s.mount.unlink('e');
+  t.match(await purged(s, 'e'), { isComplete: false, lines: [{ action: 'keep', path: 'd/f' }] });
+  t.ok((await purged(s, 'd')).isComplete && (await purged(s, 'e')).isComplete);
+});
+
+for (const reused of ['name', 'inode number']) {
+  void t.test(`an expired file is not erased for its reused ${reused}`, async (t) => {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    const names = Array.from({ length: 30 }, (_, i) => `d/${i}`);
+    s.mount.mkdir('d');
+    await s.write(...names.slice(0, 20));
+    await fill(s, ...names.slice(20));
+    const { ino } = s.mount.find('x');
+    s.mount.unlink('x');
+    await runAfter(s, 0, 8, 31, 31);
+
+    let path = 'y';
+    if (reused === 'name') {
+      await s.write('x');
+      await s.once();
+      s.mount.rename('x', path);
+    } else {
+      await rebuildAndTakeOver(s);
+      path = names.find((name) => s.mount.find(name).ino === ino) ?? 'no file has the number';
+    }
+    await s.once();
+    s.mount.unlink(path);
+    t.ok((await purged(s, path)).isComplete);
+    t.strictSame(await holders(s), ['near']);
+  });
+}
 
 void t.test('nothing is deleted without an intact replacement', async (t) => {
   const s = await afterDeletion(ONE + AT_ONCE);
@@ -350,7 +505,8 @@ class BucketScene extends Scene {
 
   static async afterDeletion(settings = ''): Promise<BucketScene> {
     const s = new BucketScene(false);
-    const text = `targets: {near: {s3: "http://127.0.0.1/bucket", keys: /keys${settings}}}\n${AT_ONCE}`;
+    const text =
+      `targets: {near: {s3: "http://127.0.0.1/bucket", keys: /keys${settings}}}\n${AT_ONCE}`;
     await s.clock.until(initArchive(s.effects(), readPolicy(Buffer.from(text), 'policy')));
     await fill(s);
     s.mount.unlink('x');
@@ -359,7 +515,8 @@ class BucketScene extends Scene {
 
   override effects(volume?: SimVolume): Effects {
     const effects = super.effects(volume);
-    return { ...effects, openTarget: (spec) => openTarget(spec, { ...effects, io: this.bucket.io }) };
+    return { ...effects,
+      openTarget: (spec) => openTarget(spec, { ...effects, io: this.bucket.io }) };
   }
 }
 

@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
-import { seedRange } from '../lib/seeds.js';
+import { SEEDED, seedRange } from '../lib/seeds.js';
 import type { Options } from './years/years.js';
 import { EVENT_NAMES, simulateYears } from './years/years.js';
 
@@ -13,9 +13,15 @@ const SEEDS = seedRange(nightly() ? 500 : 4);
 const OPTIONS: Options = nightly() ? { length: 8 }
   : { sequence: (seed) => EVENT_NAMES.filter((_, i) => (i + seed) % SEEDS.length === 0) };
 
-void t.test('routine administration loses no version', async (t) => {
-  const { failures, counts } = await simulateYears(SEEDS, OPTIONS);
-  t.strictSame(failures, []);
+void t.test('routine administration loses no version', SEEDED, async (t) => {
+  const counts: Record<string, number> = {};
+  for (const seed of SEEDS) {
+    const summary = await simulateYears([seed], OPTIONS);
+    t.strictSame(summary.failures, [], `seed ${seed}`);
+    for (const [what, count] of Object.entries(summary.counts)) {
+      counts[what] = (counts[what] ?? 0) + count;
+    }
+  }
   // A few random sequences need not have every event.
   if (nightly() && SEEDS.length < 50) return;
 

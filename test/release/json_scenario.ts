@@ -250,6 +250,8 @@ function conflictCommands(r: Recorder): void {
   r.json('archive status');
   r.json('archive resolve', r.file('conflict'), '--keep', 'disk');
   r.json('archive run', '--once');
+  fs.rmSync(r.file('conflict'));
+  r.json('archive purge', r.file('conflict'));
 }
 
 /** With a blank cartridge, and an absent one that a reader needs. */

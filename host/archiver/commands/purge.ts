@@ -31,6 +31,8 @@ import { search } from './purge/search.js';
 
 /** Only a race with an agent needs more than one. */
 const ROUNDS_MAX = 3;
+/** The reasons for further objects are logged as warnings. */
+const REFUSALS_MAX = 10_000;
 
 /** `erase` and `keep` are about one version, or one segment of a large file. */
 export type PurgeLine =
@@ -103,16 +105,24 @@ class Purger {
     for (let nr = 1; ; nr++) {
       await using round = new Round(this.ctx);
       await this.fill(round, only);
+      if (!this.isKnownPath) {
+        await this.reportRemains(round, false);
+        return;
+      }
       // A locked object is replaced once, so that its lock is not extended again.
       const hasWork = nr === 1 ? round.containers.size > 0 : round.hasErasable;
       if (!mayAct || !hasWork) {
-        await this.reportRemains(round);
+        await this.reportRemains(round, this.o.confirm);
         return;
       }
       const hasAdvanced = await this.erase(round);
       mayAct = nr < ROUNDS_MAX && (hasAdvanced || nr === 1);
       only = round.concerned;
     }
+  }
+
+  private get isKnownPath(): boolean {
+    return this.history.lastPart !== null || this.hasFound;
   }
 
   private async fill(round: Round, only: U64Set | null): Promise<void> {
@@ -124,14 +134,16 @@ class Purger {
       await round.add(found);
       this.hasFound ||= found.isCertain;
       if (found.members.some(({ fate }) => fate === 'moved')) this.isComplete = false;
-      if (only === null) this.reportPlan(found);
+      if (only === null && this.isKnownPath) this.reportPlan(found);
     }
   }
 
   private reportPlan({ members, holders, isWhole, erasure }: Finding): void {
-    for (const { fate, path, length: bytes } of members) {
-      this.o.onLine({ action: fate === 'purged' ? 'erase' : 'keep',
-        path: decodePath(Buffer.from(path, 'latin1')), bytes });
+    for (const { fate, paths, length: bytes } of members) {
+      for (const path of paths) {
+        this.o.onLine({ action: fate === 'purged' ? 'erase' : 'keep',
+          path: decodePath(Buffer.from(path, 'latin1')), bytes });
+      }
     }
     const action = isWhole || erasure.purged.length === 0 ? 'delete' : 'repack';
     for (const { target, key, obstacle } of holders) {
@@ -139,10 +151,10 @@ class Purger {
     }
   }
 
-  private async reportRemains({ holders }: Round): Promise<void> {
+  private async reportRemains({ holders }: Round, hasActed: boolean): Promise<void> {
     const { o, refusals } = this;
     const report = (id: string, { target, key, obstacle, untilMs }: Holder): void => {
-      if (obstacle === null && !o.confirm) return;
+      if (obstacle === null && !hasActed) return;
       this.hasFound = true;
       this.isComplete = false;
       const reason = obstacle ?? refusals.get(`${target} ${key ?? ''}`) ?? refusals.get(id) ??
@@ -172,8 +184,13 @@ class Purger {
     };
     let changes = 0;
     await sweep(this.ctx, { purge: { step, containers, erasureOf }, onVerdict: ({ id }, v) => {
-      if (v.action !== 'keep') changes++;
-      else this.refusals.set(v.object ? `${v.object.target} ${v.object.key}` : `${id}`, v.reason);
+      if (v.action !== 'keep') {
+        changes++;
+        return;
+      }
+      const subject = v.object ? `${v.object.target} ${v.object.key}` : `${id}`;
+      if (this.refusals.size < REFUSALS_MAX) this.refusals.set(subject, v.reason);
+      else this.ctx.log.warn(`container ${subject} is kept: ${v.reason}`);
     } });
     await writeCatalogue(this.ctx);
     return changes;

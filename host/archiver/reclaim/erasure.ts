@@ -24,6 +24,8 @@ export interface Erasure {
   others: (MemberRange & { isListed: boolean })[];
   /** The copies and uploads that have to go, and can. */
   objects: ObjectId[];
+  /** The uploads whose objects can still arrive. They keep their ledger entries. */
+  pending: ObjectId[];
   /** False if some copy could not be searched, and may have further members. */
   isComplete: boolean;
 }

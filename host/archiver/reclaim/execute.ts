@@ -13,8 +13,8 @@ import { repack } from '../format/container_repack.js';
 import type { HeldTarget } from '../pool/target_pool.js';
 import type { Ledger } from '../state/ledger.js';
 import {
-  DEAD, DONE, EXPIRED, REPAIR, fixDeadSeq, isRetained, isUnused, ledgerPath, objectName,
-  readLedgerOf, storedOf,
+  DEAD, DONE, EXPIRED, REPAIR, fixDeadSeq, isRetained, isSameObject, isUnused, ledgerPath,
+  objectName, readLedgerOf, storedOf,
 } from '../state/ledger.js';
 import { isNeeded } from '../state/members.js';
 import type { Context } from '../store/context.js';
@@ -119,6 +119,7 @@ async function removeObject(ctx: Context, file: Inode, deletion: Deletion, o: Do
     ctx.logDeletion(`target ${o.target}: deleted ${what}`);
   }
   e.onDone({ ...deletion, objects: [o] });
+  if (o.copy === null && facts.purge?.erasure.pending.some((each) => isSameObject(each, o))) return;
   for (const fact of ['copy', 'bad', 'old'] as const) await file.removeXattr(objectName(fact, o));
   if (ledger.locked !== undefined) await file.removeXattr(objectName('locked', o));
 }
@@ -146,6 +147,7 @@ async function remove(ctx: Context, file: Inode, deletion: Deletion, grounds: Gr
   }
   if (errors.length > 0) throw errors[0];
   if (!deletion.isLast || locked.size > 0) return;
+  if ((grounds.facts.purge?.erasure.pending.length ?? 0) > 0) return;
   // The healer may have begun a copy just before the container expired.
   const { copies, uploads } = await readLedgerOf(file, id);
   if (copies.length + uploads.length === 0) await ctx.volume.unlink(ledgerPath(id));
@@ -169,7 +171,7 @@ async function setMark(ctx: Context, file: Inode, ledger: Ledger, m: Mark): Prom
       await file.setXattr(DEAD, encodeJson({ since }));
       return file.setXattr(EXPIRED, encodeJson({ dead: since }));
     }
-    case 'abandoned': return abandon(ctx, file, m.object);
+    case 'abandoned': return abandon(ctx, file, m.object, m.started);
     case 'catalogued':
       return file.setXattr(objectName('old', m.object),
         encodeJson({ since: m.since, seq: m.seq }), 'replace');
@@ -183,8 +185,10 @@ async function setMark(ctx: Context, file: Inode, ledger: Ledger, m: Mark): Prom
 }
 
 /** @returns whether the target has confirmed the new object */
-async function writeObject(ctx: Context, file: Inode, id: bigint, { copy, files, oldSince }: Repack,
+async function writeObject(ctx: Context, file: Inode, id: bigint, verdict: Repack,
   ranges: readonly Range[]): Promise<boolean> {
+  const { copy, files, oldSince } = verdict;
+  const fields = groundsOf(verdict)?.facts.purge && { purge: true as const };
   const [target] = await ctx.targets.writable([copy.target]);
   if (target === undefined || target.isJammed) return false;
   await ctx.checkOwner();
@@ -197,7 +201,7 @@ async function writeObject(ctx: Context, file: Inode, id: bigint, { copy, files,
   }
   try {
     const uploaded = await target.withSlot(
-      (held) => upload(ctx, file, id, [held], source(held), copy.size), { writes: true });
+      (held) => upload(ctx, file, id, [held], source(held), copy.size, fields), { writes: true });
     if ((await uploaded.confirmed()).length === 0) return false;
   } catch (e) {
     if (failureOf(e) === 'cold') {

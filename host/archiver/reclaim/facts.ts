@@ -21,6 +21,7 @@ import type { Health } from '../store/objects.js';
 import { probeCopy } from '../store/objects.js';
 import { verifyCopy } from '../store/verify.js';
 import { getJson } from '../volume/volume.js';
+import { holdsPurged } from './erasure.js';
 import { FullTargets, UNNEEDED } from './full_target.js';
 import { hasSuccessors } from './successors.js';
 import type {
@@ -147,7 +148,7 @@ export class Gatherer implements AsyncDisposable {
         break;
       case 'replacements':
         facts.replacements.set(question.target, await this.replacements(ledger, question.target,
-          facts.purge === undefined ? countsForPolicy : isReadable));
+          facts.purge));
     }
   }
 
@@ -179,12 +180,15 @@ export class Gatherer implements AsyncDisposable {
   }
 
   private async replacements({ id, copies }: Ledger, target: string,
-    counts: (copy: Copy) => boolean): Promise<{ copies: Copy[]; isComplete: boolean }> {
+    purge: Facts['purge']): Promise<{ copies: Copy[]; isComplete: boolean }> {
+    const counts = purge === undefined ? countsForPolicy : isReadable;
+    // A purge does not wait for `keep`, in which verification would find a corrupt replacement.
+    const check = (copy: Copy): Promise<Health> =>
+      (purge && !holdsPurged(copy, purge.erasure) ? this.verify(id, copy) : this.probe(id, copy));
     const shown = { copies: [] as Copy[], isComplete: true };
     for (const copy of copies.filter((each) => each.target === target && counts(each))) {
       // Nothing is deleted on a target that has left the policy.
-      const health = this.ctx.targets.find(target) === undefined ? 'good'
-        : await this.probe(id, copy);
+      const health = this.ctx.targets.find(target) === undefined ? 'good' : await check(copy);
       if (health === 'good') shown.copies.push(copy);
       if (health === 'unreachable') shown.isComplete = false;
     }

@@ -360,7 +360,8 @@ Verdicts {
 
   if (step === 'replace') {
     for (const object of ledger.uploads.filter((o) => isSelected(o, erasure))) {
-      yield mark({ mark: 'abandoned', object }, 'it may have purged data');
+      const writer = object.purge === true ? {} : { started: object.since };
+      yield mark({ mark: 'abandoned', object, ...writer }, 'it may have purged data');
     }
     if (!isWhole) yield* purgeRepacks(copies, erasure, needed, f);
     else if (isRetained(ledger)) yield mark({ mark: 'expired' }, 'all its files are purged');

@@ -80,7 +80,7 @@ export type Question =
 export type Mark =
   | { mark: 'done' | 'repair' | 'dead' | 'dead again' | 'needed' | 'unneeded' | 'not unneeded' }
   | { mark: 'expired' }
-  | { mark: 'abandoned'; object: ObjectId }
+  | { mark: 'abandoned'; object: ObjectId; started?: number }
   | { mark: 'catalogued'; object: ObjectId; since: number; seq: bigint }
   | { mark: 'records'; needs: readonly Need[] };
 

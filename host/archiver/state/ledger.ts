@@ -5,10 +5,10 @@
  *   arc.want.TARGET       {since?}            the target should have a copy; `since` if it was
  *                                             added later, for some of the members
  *   arc.more.TARGET       {since}             a member may be in none of the target's copies
- *   arc.put.TARGET:KEY    {since}             an upload was started
+ *   arc.put.TARGET:KEY    {since,purge?}      an upload was started
  *   arc.copy.TARGET:KEY   {size,sha256,gaps,cold,written,verified,...}   a confirmed upload
  *   arc.bad.TARGET:KEY    {since,reason}      the object is missing or corrupt
- *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned
+ *   arc.old.TARGET:KEY    {since,seq?}        the object was replaced or abandoned (`Retired`)
  *   arc.locked.TARGET:KEY {since,until}       its deletion waits for the end of its Object Lock
  *   arc.done              {since}             the writer has set all references
  *   arc.dead              {since,seq?,needed?,revived?}   no file refers to the container
@@ -68,6 +68,8 @@ export interface Retired {
   revived?: boolean;
   /** Its deletion has begun. */
   expired?: boolean;
+  /** The start of an upload that a purge has cancelled. Its writer may still finish it. */
+  started?: number;
 }
 
 /** The object of a compressed or encrypted copy (`codec/container_codec.ts`). */
@@ -123,7 +125,8 @@ export interface Ledger {
   /** Targets whose copies lack a member that belongs there. */
   more: string[];
   copies: Copy[];
-  uploads: (ObjectId & { since: number })[];
+  /** `purge`: it is the repack of a purge, and so lacks the purged members. */
+  uploads: (ObjectId & { since: number; purge?: true })[];
   /** includes abandoned uploads, which have no copy */
   old: (ObjectId & Retired)[];
   /** The objects whose deletion was due, but has met a lock. */
@@ -243,6 +246,7 @@ function retiredOf(f: Fields, what: string): Retired {
     ...f['seq'] === undefined ? {} : { seq: u64Of(f['seq'], what) },
     ...f['needed'] === true ? { needed: true } : {},
     ...f['revived'] === true ? { revived: true } : {},
+    ...f['started'] !== undefined && { started: countOf(f['started'], what) },
   };
 }
 
@@ -271,7 +275,10 @@ export function decodeLedger(id: bigint, xattrs: ReadonlyMap<string, Uint8Array>
     if (target === undefined || key === undefined) continue;
     const o = { target, key };
     const fields = decodeJson(value, what);
-    if (fact === 'put') ledger.uploads.push({ ...o, since: countOf(fields['since'], what) });
+    if (fact === 'put') {
+      ledger.uploads.push({ ...o, since: countOf(fields['since'], what),
+        ...fields['purge'] === true && { purge: true } });
+    }
     if (fact === 'old') ledger.old.push({ ...o, ...retiredOf(fields, what) });
     if (fact === 'locked') {
       (ledger.locked ??= []).push(

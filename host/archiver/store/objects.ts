@@ -150,9 +150,10 @@ export async function deleteObject(target: Pick<PooledTarget, 'io'>, key: string
 }
 
 /** Ends an upload without a copy. @returns false when another agent has decided its outcome */
-export async function abandon(ctx: Store, ledger: Inode, o: ObjectId): Promise<boolean> {
+export async function abandon(ctx: Store, ledger: Inode, o: ObjectId, started?: number):
+Promise<boolean> {
   if (!await ledger.removeXattr(objectName('put', o))) return false;
-  await setFact(ctx, ledger, objectName('old', o));
+  await setFact(ctx, ledger, objectName('old', o), { started });
   return true;
 }
 
@@ -161,16 +162,21 @@ async function discard(ctx: Store, ledger: Inode, target: HeldTarget, key: strin
 Promise<void> {
   const o = { target: target.name, key };
   const deleted = await deleteObject(target, key).then(() => true, () => false);
-  if (deleted) await ledger.removeXattr(objectName('put', o));
-  else await abandon(ctx, ledger, o);
+  if (!deleted) {
+    await abandon(ctx, ledger, o);
+  } else if (!await ledger.removeXattr(objectName('put', o))) {
+    // A purge has cancelled it, and reports it for as long as this entry exists.
+    await ledger.removeXattr(objectName('old', o));
+  }
 }
 
-/** A purge can drop the entry of an upload before its object arrives, with the purged data. */
+/** A purge can cancel an upload before its object arrives, with the purged data. */
 async function discardUnlessKnown(ledger: Inode | null, target: HeldTarget, key: string):
 Promise<void> {
   if (await ledger?.getXattr(objectName('copy', { target: target.name, key })) != null) return;
   // The audit reports an object that stays.
-  await deleteObject(target, key).catch(() => undefined);
+  const deleted = await deleteObject(target, key).then(() => true, () => false);
+  if (deleted) await ledger?.removeXattr(objectName('old', { target: target.name, key }));
 }
 
 export function noChecksumsText({ name, cold }: Target): string {
@@ -237,13 +243,13 @@ class Put {
  */
 export async function upload(ctx: Store, ledger: Inode, id: bigint,
   targets: readonly HeldTarget[], source: AsyncGenerator<Uint8Array, Written>,
-  sizeHint: number): Promise<Uploaded> {
+  sizeHint: number, putFields: { purge?: true } = {}): Promise<Uploaded> {
   const plainKey = newContainerKey(id, ctx.random);
   // Recovery takes objects with the same key for the same bytes, and encoded ones differ.
   const sides = targets.map((target) => new Put(target, ctx.targets.get(target.name).spec,
     target.codec === null ? plainKey : newContainerKey(id, ctx.random) + target.codec.suffix));
   for (const { target, key } of sides) {
-    await setFact(ctx, ledger, objectName('put', { target: target.name, key }));
+    await setFact(ctx, ledger, objectName('put', { target: target.name, key }), putFields);
   }
   await ctx.volume.sync();
   let stored = null as Written | null;

@@ -14,10 +14,13 @@ import { UsageError } from '../command.js';
 import { archiveCommand, deletionLog, withArchive } from './session.js';
 import { LITERAL_OPTION, resolverFor, volumePathOf } from './sources.js';
 
+/** For each action, so that a long plan does not displace the `remain` lines. */
+const JSON_LINES_MAX = 10_000;
+
 function textOf(line: PurgeLine): string {
   const action = line.action.padEnd(6);
   if ('path' in line) {
-    const why = line.action === 'keep' ? ': the file was moved or linked to this name' : '';
+    const why = line.action === 'keep' ? ': to erase it, delete and purge this path' : '';
     return `${action}  ${escapePath(line.path)} (${bytesText(line.bytes)})${why}`;
   }
 
@@ -49,10 +52,14 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   return withArchive(args, io, async (ctx, volume) => {
     const source = await (await resolverFor(args, volume.root))(path);
     const lines: object[] = [];
+    const counts = { erase: 0, keep: 0, repack: 0, delete: 0, remain: 0 };
+    let omitted = 0;
     let objects = 0;
     const result = await purge(ctx, source, { confirm, scratch: realScratch, onLine: (line) => {
       io.out(textOf(line));
-      if (args.flag('json')) lines.push(jsonOf(line));
+      counts[line.action]++;
+      if (counts[line.action] > JSON_LINES_MAX) omitted++;
+      else lines.push(jsonOf(line));
       if (line.action !== 'keep' && line.action !== 'remain') objects++;
     } });
 
@@ -69,7 +76,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
     const { namesUntilMs } = result;
     io.result({ path: source.names.map(decodePath).join('/'), confirmed: confirm, erased, lines,
-      names_in_catalogue: namesUntilMs !== null,
+      lines_omitted: omitted, names_in_catalogue: namesUntilMs !== null,
       names_until_ms: namesUntilMs === 'forever' ? null : namesUntilMs });
     return erased ? 0 : 1;
   }, { path: await volumePathOf(args, path), logDeletion: deletionLog(io) });

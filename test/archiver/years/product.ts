@@ -191,15 +191,16 @@ export class Product {
     await this.command(`forget ${target}`, (ctx) => archiver.forgetTarget(ctx, target));
   }
 
-  /** `purge --confirm PATH`, killed after so many writes. @returns nothing after exit status 0 */
-  purge(path: string, killAfter = Infinity): Promise<string[] | 'killed'> {
+  /** `purge --confirm PATH`, killed after so many writes. */
+  purge(path: string, killAfter = Infinity):
+  Promise<{ isComplete: boolean; lines: archiver.PurgeLine[] } | 'killed'> {
     return this.process(`purge --confirm ${path}`, (effects) =>
       killedAfter(killAfter, effects, async (ctx) => {
-        const lines: string[] = [];
+        const lines: archiver.PurgeLine[] = [];
         const { isComplete } = await archiver.purge(ctx, sourceOf(path), { confirm: true,
-          scratch: memoryScratch, onLine: (line) => lines.push(JSON.stringify(line)) });
-        lines.forEach(effects.err);
-        return isComplete ? [] : ['exit status 1', ...lines.slice(-3)];
+          scratch: memoryScratch, onLine: (line) => lines.push(line) });
+        for (const line of lines) effects.err(JSON.stringify(line));
+        return { isComplete, lines };
       }));
   }
 

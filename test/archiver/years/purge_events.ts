@@ -5,7 +5,6 @@
  * versions stay with the oracle, also between a kill and the next attempt.
  */
 import { DAY_MS, MINUTE_MS, SECOND_MS } from '../../../host/archiver/tuning.js';
-import { asScoutfsError } from '../../../host/observe/errors.js';
 import type { Routine } from './routine.js';
 import { disaster } from './volume_events.js';
 
@@ -15,7 +14,8 @@ const KILL_STEPS_MAX = 100;
 const TAG = /<v\d+>/g;
 
 /** @returns the tags of all versions, and all names that the files have had */
-async function fillDirectory(r: Routine, top: string): Promise<{ tags: string[]; names: string[] }> {
+async function fillDirectory(r: Routine, top: string):
+Promise<{ tags: string[]; names: string[] }> {
   const { site } = r;
   const tags: string[] = [];
   const write = async (path: string): Promise<void> => {
@@ -51,10 +51,13 @@ async function fillDirectory(r: Routine, top: string): Promise<{ tags: string[];
   return { tags, names: [...names, `${top}/c`, draft] };
 }
 
-export async function checkPurged({ site, product }: Routine): Promise<void> {
-  if (site.purgedTags.length === 0) return;
+/** @param reported the targets that may still have the tags */
+export async function checkPurged({ site, product }: Routine, tags = site.purgedTags,
+  reported: readonly string[] = []): Promise<void> {
+  if (tags.length === 0) return;
   for (const [object, bytes] of await product.containers()) {
-    const tag = site.purgedTags.find((each) => bytes.includes(each));
+    if (reported.some((target) => object.startsWith(`${target} `))) continue;
+    const tag = tags.find((each) => bytes.includes(each));
     if (tag !== undefined) site.violate('purged data kept', `${object} has ${tag}`);
   }
 }
@@ -89,16 +92,27 @@ export async function purgedDirectory(r: Routine): Promise<void> {
     if (site.oneIn(2)) await r.run();
   }
 
-  const purge = (): Promise<string[] | 'killed'> =>
-    r.product.purge(top).catch((e: unknown) => [asScoutfsError(e).message]);
-  const remains = await (site.oneIn(4) ? r.product.withAgent(purge) : purge());
-  if (remains.length === 0) {
+  const result =
+    await (site.oneIn(4) ? r.product.withAgent(() => r.product.purge(top)) : r.product.purge(top));
+  if (result === 'killed') throw new Error('the last purge has no kill');
+
+  const reported: string[] = [];
+  for (const line of result.lines) {
+    const isExpected = line.action === 'remain' && site.settings.targets
+      .some(({ name, storage }) => name === line.target && storage.isAppendOnly);
+    if (isExpected) {
+      reported.push(line.target);
+    } else if (line.action === 'remain' || line.action === 'keep') {
+      site.violate('no progress', `purge ${top}: ${JSON.stringify(line)}`);
+    }
+  }
+  if (result.isComplete) {
     site.count('purges completed');
     site.purgedTags.push(...tags);
-    await checkPurged(r);
-  } else if (!site.settings.targets.some(({ storage }) => storage.isAppendOnly)) {
-    site.violate('no progress', `purge ${top}: ${String(remains)}`);
+  } else if (reported.length === 0) {
+    site.violate('no progress', `purge ${top}: exit status 1`);
   }
+  await checkPurged(r, tags, reported);
   await r.oracle.auditAll();
   await r.work();
 }

@@ -6,12 +6,13 @@
  * Invariants
  *   - a file is purged if it no longer exists, and one of its last names was at or below the path.
  *     That includes its versions under earlier names.
- *   - an inode number identifies a file only within one branch of the catalogue
- *   - files share a member after `rebuild` or `restore --released`. The one that was seen last
- *     decides.
+ *   - an inode number or a name identifies a file only for a period (see also `identity.ts`)
+ *   - files share a member after `restore --released`. It is purged only with the file that had it
+ *     first, and only if none of them exists.
  *
  * Paths have one character per byte.
  */
+import { hash } from 'node:crypto';
 import type { Scratch } from '../../../env/scratch.js';
 import { errnoError } from '../../../observe/errors.js';
 import { groupBy } from '../../../util/async.js';
@@ -25,34 +26,35 @@ import { Timeline, entryOf } from '../../catalogue/timeline.js';
 import type { FoundMember } from '../../format/container_repack.js';
 import { segmentPath } from '../../format/container.js';
 import { latin1 } from '../../format/tar.js';
-import { SpillMap } from '../../spill/spill_map.js';
 import { SpillTable, containerPrefix } from '../../spill/spill_table.js';
 import { containerOfPath, containerTimeMs, targetOfCopyName } from '../../state/ledger.js';
 import type { MemberRange, Segment } from '../../state/record.js';
 import type { Context } from '../../store/context.js';
+import { typeOf } from '../../volume/file_type.js';
+import { STATE_DIR } from '../../volume/state_paths.js';
+import type { Sighting } from './identity.js';
+import { endOf, filesOf, lastNamesOf, startOf } from './identity.js';
 
-/** The `end` of a file that exists. */
-const NO_END = Number.MAX_SAFE_INTEGER;
+/** `moved`: it is related to the path, but is the history of another one. */
+type Fate = 'purged' | 'moved' | 'other';
 
 export interface ListedMember extends MemberRange {
   sha256: string;
-  /** `moved`: it has been at the path, and belongs to a file elsewhere. */
-  fate: 'purged' | 'moved' | 'other';
-  /** A name of a purged version; otherwise the last name of its file. */
-  path: string;
-  /** The index of the first part without its file. */
-  end: number;
+  fate: Fate;
+  /** All names of a purged version; otherwise the last names of the files that keep it. */
+  paths: string[];
 }
 
-/** A file under one name, up to the part with the index `end`. */
-interface Sighting {
+/** One file's use of a member. */
+interface Claim extends Omit<ListedMember, 'paths'> {
   path: string;
-  end: number;
-  segments: [container: string, at: number, length: number, sha256: string][];
+  /** The index of the first part in which the file has this data. */
+  from: number;
+  exists: boolean;
 }
 
 /** `formerTarget` had a copy of the container, and is not in the policy. */
-type Entry = ListedMember | { formerTarget: string };
+type Entry = Claim | { formerTarget: string };
 
 /** Also where they were before a merge. */
 function segmentsOf(inode: InodeLine): Segment[] {
@@ -60,12 +62,46 @@ function segmentsOf(inode: InodeLine): Segment[] {
     segments.flatMap((segment) => (was ? [segment, { ...segment, ...was }] : segment)));
 }
 
-/** @param claims one for each file that has the member */
-function decide(claims: readonly ListedMember[]): ListedMember {
-  const last = claims.reduce((a, b) =>
-    (b.end > a.end || (b.end === a.end && b.fate === 'purged') ? b : a));
-  const isMoved = last.fate === 'other' && claims.some(({ fate }) => fate !== 'other');
-  return isMoved ? { ...last, fate: 'moved' } : last;
+const msOf = (timeNs: bigint): number => Number(timeNs / 1_000_000n);
+
+/** @param claims all on one member */
+function decide(claims: readonly Claim[]): ListedMember {
+  const { at, length, sha256, from } = claims.reduce((a, b) => (b.from < a.from ? b : a));
+  const keeping = claims.filter((c) => c.fate !== 'purged' && (c.exists || c.from === from));
+  let fate: Fate = claims.every((c) => c.fate === 'other') ? 'other' : 'moved';
+  if (keeping.length === 0) fate = 'purged';
+
+  const paths = new Set((fate === 'purged' ? claims : keeping).map(({ path }) => path));
+  return { at, length, sha256, fate, paths: [...paths] };
+}
+
+/** @param table has lines of the form `CRTIME SIGHTING` */
+async function* filesIn(table: SpillTable): AsyncGenerator<[file: Sighting[], crtimeNs: bigint]> {
+  const keyOf = (line: string): string => line.slice(0, line.indexOf('{'));
+  for await (const [lines = []] of joinSorted([table.drain()], keyOf)) {
+    const key = keyOf(lines[0] ?? '');
+    const sightings = lines.map((line) => JSON.parse(line.slice(key.length)) as Sighting);
+    for (const file of filesOf(sightings)) yield [file, BigInt(key)];
+  }
+}
+
+/** A table has only short prefixes. */
+const prefixOf = (key: string): string => hash('sha256', key, 'base64').slice(0, 20);
+
+/** Closed intervals by key. All additions come before the first lookup. */
+class Periods extends SpillTable {
+  note(key: string, first: number, last: number): Promise<void> {
+    return this.add(`${prefixOf(key)}${first} ${last}`);
+  }
+
+  async covers(key: string, value: number): Promise<boolean> {
+    if (this.count === 0) return false;
+    for await (const line of this.scan(prefixOf(key))) {
+      const [first, last] = line.split(' ');
+      if (Number(first) <= value && value <= Number(last)) return true;
+    }
+    return false;
+  }
 }
 
 /** The unexpired parts. One that may be intact can show that a file was moved, so it is needed. */
@@ -95,12 +131,19 @@ export class PurgeHistory implements AsyncDisposable {
   /** Those with a member of a purged file. */
   readonly containers = new U64Set();
   private readonly entries: SpillTable;
-  /** By inode number and by earlier name of the purged files: when they were gone. */
-  private readonly goneMs: SpillMap<number>;
+  /** Since when the path is gone, according to the catalogue. */
+  goneMs = 0;
+  /** When the purged files had their inode numbers and earlier names. */
+  private readonly aliases: Periods;
+  /** When the purged directories had their earlier paths, as times and as indexes of parts. */
+  private readonly formerDirs: Periods;
+  /** By branch: when its volume got the archive. Earlier inode numbers are another volume's. */
+  private readonly volumeSinceMs = new Map<number, number>();
 
   constructor(private readonly ctx: Context, private readonly path: string) {
     this.entries = new SpillTable(ctx.spill);
-    this.goneMs = new SpillMap(ctx.spill);
+    this.aliases = new Periods(ctx.spill);
+    this.formerDirs = new Periods(ctx.spill);
   }
 
   /** @throws EAGAIN */
@@ -108,21 +151,18 @@ export class PurgeHistory implements AsyncDisposable {
     const { ctx } = this;
     await using timeline = await Timeline.load(await retainedStore(ctx), scratch,
       { warn: (message) => { ctx.log.warn(message); } });
-    await using sightings = new SpillTable(ctx.spill);
+    await using file = new SpillTable(ctx.spill);
+    await using directory = new SpillTable(ctx.spill);
+    this.goneMs = this.timeOf(timeline, 0);
     const root = await timeline.lookup([]);
-    if (root !== null) await this.walk(timeline, root, '', sightings);
+    if (root !== null) await this.walk(timeline, root, '', { file, directory });
 
-    const fileOf = (line: string): string => line.slice(0, line.indexOf('{'));
-    for await (const [lines = []] of joinSorted([sightings.drain()], fileOf)) {
-      const file = fileOf(lines[0] ?? '');
-      const [, ino = '', crtime = ''] = file.split(' ');
-      await this.addFile(timeline, BigInt(ino), BigInt(crtime),
-        lines.map((line) => JSON.parse(line.slice(file.length)) as Sighting));
-    }
+    for await (const each of filesIn(directory)) await this.addDirectory(timeline, ...each);
+    for await (const each of filesIn(file)) await this.addFile(timeline, ...each);
   }
 
   async of(id: bigint): Promise<{ members: ListedMember[]; formerTargets: Set<string> }> {
-    const claims: ListedMember[] = [];
+    const claims: Claim[] = [];
     const formerTargets = new Set<string>();
     for await (const line of this.entries.scan(containerPrefix(id))) {
       const entry = JSON.parse(line) as Entry;
@@ -132,22 +172,23 @@ export class PurgeHistory implements AsyncDisposable {
     return { members: [...groupBy(claims, ({ at }) => at).values()].map(decide), formerTargets };
   }
 
-  /** Whether a member that the catalogue does not list is purged, according to its tar header. */
-  async matches(id: bigint, { path, ino }: Pick<FoundMember, 'path' | 'ino'>): Promise<boolean> {
+  /** Of a member that the catalogue does not list, according to its tar header. */
+  async fateOf(id: bigint, { path, ino }: Pick<FoundMember, 'path' | 'ino'>): Promise<Fate> {
     const offset = /\.segment\/(\d{20})$/.exec(path)?.[1];
     const isSegment = offset !== undefined &&
       path === latin1(segmentPath(Buffer.from(this.path, 'latin1'), BigInt(offset)));
-    if (isSegment || this.includes(path)) return true;
+    if (isSegment || this.includes(path)) return 'purged';
 
     for (const key of [`name ${path}`, `inode ${ino ?? ''}`]) {
-      if (containerTimeMs(id) <= (await this.goneMs.get(key) ?? -1)) return true;
+      if (await this.aliases.covers(key, containerTimeMs(id))) return 'purged';
     }
-    return false;
+    return await this.isInFormerDir(path, 'time', containerTimeMs(id)) ? 'moved' : 'other';
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.entries[Symbol.asyncDispose]();
-    await this.goneMs[Symbol.asyncDispose]();
+    await this.aliases[Symbol.asyncDispose]();
+    await this.formerDirs[Symbol.asyncDispose]();
   }
 
   private includes(path: string): boolean {
@@ -159,23 +200,30 @@ export class PurgeHistory implements AsyncDisposable {
   }
 
   private async walk(timeline: Timeline, parent: PathHistory, prefix: string,
-    sightings: SpillTable): Promise<void> {
+    sightings: Record<'file' | 'directory', SpillTable>): Promise<void> {
     for await (const child of timeline.children(parent)) {
       this.ctx.stop.check();
       const path = prefix + latin1(child.name);
-      if (path === this.path) this.lastPart = timeline.parts[child.last.to - 1]?.number ?? null;
+      if (path === this.path) {
+        this.lastPart = timeline.parts[child.last.to - 1]?.number ?? null;
+        this.goneMs = this.timeOf(timeline, child.last.to);
+      }
 
       const ledgerId = containerOfPath(path);
-      for (const span of child.spans.filter(({ directory }) => directory === 0)) {
+      for (const span of child.spans) {
         const { inode } = entryOf(span);
-        if (ledgerId !== null) {
-          await this.addLedger(ledgerId, inode);
-          continue;
+        const type = typeOf(inode);
+        const branch = timeline.branches[span.from] ?? 0;
+        if (path === STATE_DIR && !this.volumeSinceMs.has(branch)) {
+          this.volumeSinceMs.set(branch, msOf(inode.crtime));
         }
-        const sighting: Sighting = { path, end: span.to,
+        if (ledgerId !== null) await this.addLedger(ledgerId, inode);
+        if (ledgerId !== null || (type !== 'file' && type !== 'directory')) continue;
+
+        const sighting: Sighting = { branch, ino: inode.ino, path, from: span.from, end: span.to,
+          isOpenEnded: timeline.branches[span.to] !== branch && span.change !== 'deleted',
           segments: segmentsOf(inode).map((s) => [String(s.container), s.at, s.length, s.sha256]) };
-        await sightings.add([timeline.branches[span.from], inode.ino, inode.crtime,
-          JSON.stringify(sighting)].join(' '));
+        await sightings[type].add(`${inode.crtime} ${JSON.stringify(sighting)}`);
       }
       if (child.directories.length > 0) await this.walk(timeline, child, `${path}/`, sightings);
     }
@@ -188,47 +236,91 @@ export class PurgeHistory implements AsyncDisposable {
     }
   }
 
-  private async addFile(timeline: Timeline, ino: bigint, crtimeNs: bigint,
-    sightings: readonly Sighting[]): Promise<void> {
-    let last = sightings.reduce((a, b) => (b.end > a.end ? b : a));
-    const inside = sightings.filter(({ path }) => this.includes(path));
-    // The catalogue may not have its rename yet.
-    if (inside.length > 0 && last.end === timeline.parts.length) {
-      const path = await this.presentName(ino, crtimeNs);
-      if (path !== null) last = { path, end: NO_END, segments: [] };
-    }
-
-    const { end } = last;
-    let fate: ListedMember['fate'] = inside.length > 0 ? 'moved' : 'other';
-    if (inside.some((each) => each.end === end)) fate = 'purged';
-
-    const added = new Set<string>();
-    // The plan shows the names outside the path, which the administrator may not expect.
-    const outside = sightings.filter(({ path }) => !this.includes(path));
-    for (const sighting of [...outside, ...inside]) {
-      const { path } = fate === 'purged' ? sighting : last;
-      for (const [id, at, length, sha256] of sighting.segments) {
-        if (added.has(`${id} ${at}`)) continue;
-        added.add(`${id} ${at}`);
-        if (fate === 'purged') this.containers.add(BigInt(id));
-        await this.add(BigInt(id), { at, length, sha256, fate, path, end });
-      }
-    }
-    if (fate !== 'purged') return;
-
-    const note = async (key: string, part: number): Promise<void> => {
-      if (await this.goneMs.get(key) !== undefined) return;
-      await this.goneMs.set(key, timeline.parts[part]?.timeMs ?? this.ctx.now());
-    };
-    await note(`inode ${ino}`, end);
-    for (const sighting of outside) await note(`name ${sighting.path}`, sighting.end);
+  private timeOf({ parts }: Timeline, part: number): number {
+    return parts[part]?.timeMs ?? this.ctx.now();
   }
 
-  private async presentName(ino: bigint, crtimeNs: bigint): Promise<string | null> {
+  /** @param start the first part with the file, which can have had that name since its creation */
+  private periodOf(timeline: Timeline, { from, end }: Sighting, start: number, crtimeNs: bigint):
+  [firstMs: number, lastMs: number] {
+    const firstMs = from === start ? msOf(crtimeNs) : this.timeOf(timeline, from - 1);
+    return [firstMs, this.timeOf(timeline, end)];
+  }
+
+  private async addDirectory(timeline: Timeline, dir: readonly Sighting[], crtimeNs: bigint):
+  Promise<void> {
+    if (!lastNamesOf(dir).some(({ path }) => this.includes(path))) return;
+    const start = startOf(dir);
+    for (const each of dir.filter(({ path }) => !this.includes(path))) {
+      await this.formerDirs.note(`part ${each.path}`, each.from, each.end - 1);
+      await this.formerDirs.note(`time ${each.path}`,
+        ...this.periodOf(timeline, each, start, crtimeNs));
+    }
+  }
+
+  private async isInFormerDir(path: string, unit: 'part' | 'time', when: number): Promise<boolean> {
+    for (const { index } of path.matchAll(/\//g)) {
+      if (await this.formerDirs.covers(`${unit} ${path.slice(0, index)}`, when)) return true;
+    }
+    return false;
+  }
+
+  private async addFile(timeline: Timeline, file: readonly Sighting[], crtimeNs: bigint):
+  Promise<void> {
+    const last = lastNamesOf(file);
+    const wasInside = file.some(({ path }) => this.includes(path));
+    const present = wasInside ? await this.presentName(timeline, last, crtimeNs) : null;
+    const exists = wasInside ? present !== null : endOf(file) === timeline.parts.length;
+
+    let fate: Fate = wasInside ? 'moved' : 'other';
+    for (const { path, end } of last) {
+      if (await this.isInFormerDir(path, 'part', end - 1)) fate = 'moved';
+    }
+    if (!exists && last.some(({ path }) => this.includes(path))) fate = 'purged';
+
+    const added = new Set<string>();
+    // By contents, because a merge moves a member for all its files at once.
+    const firstParts = new Map<string, number>();
+    for (const sighting of file) {
+      const path = fate === 'purged' ? sighting.path : present ?? last[0]?.path ?? '';
+      for (const [id, at, length, sha256] of sighting.segments) {
+        if (added.has(`${id} ${at} ${path}`)) continue;
+        added.add(`${id} ${at} ${path}`);
+        const from = firstParts.get(sha256) ?? sighting.from;
+        firstParts.set(sha256, from);
+        if (fate === 'purged') this.containers.add(BigInt(id));
+        await this.add(BigInt(id), { at, length, sha256, fate, path, from, exists });
+      }
+    }
+    if (fate === 'purged') await this.addAliases(timeline, file, crtimeNs);
+  }
+
+  private async addAliases(timeline: Timeline, file: readonly Sighting[], crtimeNs: bigint):
+  Promise<void> {
+    const start = startOf(file);
+    for (const sighting of file) {
+      const { branch, ino, path } = sighting;
+      const [firstMs, lastMs] = this.periodOf(timeline, sighting, start, crtimeNs);
+      const numberedMs = Math.max(firstMs, this.volumeSinceMs.get(branch) ?? 0);
+      await this.aliases.note(`inode ${ino}`, numberedMs, lastMs);
+      if (!this.includes(path)) await this.aliases.note(`name ${path}`, firstMs, lastMs);
+    }
+  }
+
+  /** The end of a branch is no deletion, and the catalogue may not have a rename yet. */
+  private async presentName({ parts }: Timeline, last: readonly Sighting[], crtimeNs: bigint):
+  Promise<string | null> {
     const { volume } = this.ctx;
-    await using file = await volume.open(ino);
-    if (file?.posix.type !== 'file' || (await file.stat()).crtimeNs !== crtimeNs) return null;
-    const [path] = await volume.paths(ino, 1);
-    return path === undefined ? null : latin1(path);
+    for (const { ino, path, end } of last.filter(({ isOpenEnded }) => isOpenEnded)) {
+      await using named = await volume.openPath(Buffer.from(path, 'latin1'));
+      if (named?.posix.type === 'file' && (await named.stat()).crtimeNs === crtimeNs) return path;
+      if (end < parts.length) continue;
+
+      await using file = await volume.open(BigInt(ino));
+      if (file?.posix.type !== 'file' || (await file.stat()).crtimeNs !== crtimeNs) continue;
+      const [name] = await volume.paths(BigInt(ino), 1);
+      if (name !== undefined) return latin1(name);
+    }
+    return null;
   }
 }

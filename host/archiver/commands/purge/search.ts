@@ -20,17 +20,22 @@ import { holdsPurged, isWhollyPurged } from '../../reclaim/erasure.js';
 import { SpillTable, containerPrefix } from '../../spill/spill_table.js';
 import type { Copy, Ledger, ObjectId } from '../../state/ledger.js';
 import {
-  containerOfKey, decodeLedger, isReadable, isSameObject, ledgerIds, lockOn, readLedger,
+  containerOfKey, containerTimeMs, decodeLedger, isReadable, isSameObject, ledgerIds, lockOn,
+  readLedger,
 } from '../../state/ledger.js';
 import { membersOf } from '../../state/members.js';
 import type { MemberRange } from '../../state/record.js';
 import type { Context } from '../../store/context.js';
+import { liveAgents } from '../../store/heartbeat.js';
 import { holds } from '../../store/inspect.js';
 import { isBadObject, readRange, readUnknown } from '../../store/objects.js';
 import { collect, failureOf, unlessMissing } from '../../targets/target.js';
+import { MINUTE_MS } from '../../tuning.js';
 import type { ListedMember, PurgeHistory } from './history.js';
 
 const CONTAINER_PREFIX = 'c/';
+/** For how long an upload may belong to a writer without a heartbeat, such as `archive copy`. */
+const UNSEEN_WRITER_MS = 60 * MINUTE_MS;
 
 /** A place that has the data, or may have it. */
 export interface Holder {
@@ -43,7 +48,7 @@ export interface Holder {
   untilMs?: number;
 }
 
-interface Member extends MemberRange, Pick<ListedMember, 'fate' | 'path'> {
+interface Member extends MemberRange, Pick<ListedMember, 'fate' | 'paths'> {
   /** Only the catalogue has it. */
   sha256?: string;
 }
@@ -81,6 +86,7 @@ class ContainerSearch {
   private readonly members = new Map<number, Member>();
   private readonly holders: Holder[] = [];
   private readonly selected: ObjectId[] = [];
+  private readonly pending: ObjectId[] = [];
   /** The copies whose members are not all known, with the reason. */
   private readonly unsearched = new Map<Copy, string>();
   /** Without those that are known to be missing. */
@@ -105,7 +111,7 @@ class ContainerSearch {
       purged: this.purged.map(({ at, length }) => ({ at, length })),
       others: all.filter(({ fate }) => fate !== 'purged')
         .map(({ at, length, sha256 }) => ({ at, length, isListed: sha256 !== undefined })),
-      objects: this.selected, isComplete: unsearched.size === 0,
+      objects: this.selected, pending: this.pending, isComplete: unsearched.size === 0,
     };
     const isWhole = isWhollyPurged(ledger, erasure);
     for (const copy of copies) {
@@ -183,8 +189,8 @@ class ContainerSearch {
     const found = await this.ctx.targets.get(copy.target).withSlot((held) =>
       listMembers(copy, (range) => collect(readRange(held, copy, range))));
     for (const member of found.filter(({ at }) => !this.members.has(at))) {
-      const isPurged = await this.history.matches(this.ledger.id, member);
-      this.members.set(member.at, { ...member, fate: isPurged ? 'purged' : 'other' });
+      const fate = await this.history.fateOf(this.ledger.id, member);
+      this.members.set(member.at, { ...member, fate, paths: [member.path] });
     }
   }
 
@@ -195,7 +201,7 @@ class ContainerSearch {
       const member = this.members.get(segment.at);
       if (member?.fate !== 'purged') continue;
       const [path] = await volume.paths(ino, 1);
-      if (path) this.members.set(member.at, { ...member, fate: 'moved', path: latin1(path) });
+      if (path) this.members.set(member.at, { ...member, fate: 'moved', paths: [latin1(path)] });
     }
   }
 
@@ -236,12 +242,33 @@ class ContainerSearch {
       const kinds = stored.filter(isThis).map(({ kind }) => kind);
       const suspicion = await this.suspicionOf(object, kinds)
         .catch((e: unknown) => `it cannot be searched: ${faultOf(e)}`);
+      const put = ledger.uploads.find((each) => isThis(each) && each.purge !== true);
+      const startedMs = put?.since ?? ledger.old.find(isThis)?.started;
       if (!uploads.some(isThis)) {
         if (suspicion !== null) this.add(object, suspicion);
+      } else if (startedMs !== undefined && !kinds.includes('object')) {
+        await this.addPending(object, startedMs, put !== undefined || kinds.length > 0);
       } else if (suspicion !== null || kinds.length === 0 || this.purged.length > 0) {
-        // An upload that shows nothing yet can still arrive.
         this.select(object);
       }
+    }
+  }
+
+  /** An upload whose object can still arrive. The ledger does not name its writer. */
+  private async addPending({ target, key }: ObjectId, startedMs: number, needsCancel: boolean):
+  Promise<void> {
+    const { ctx, history, ledger } = this;
+    const object = { target, key };
+    this.pending.push(object);
+    if (needsCancel) this.selected.push(object);
+
+    const mayHaveData = this.purged.length > 0 || containerTimeMs(ledger.id) <= history.goneMs;
+    const hasAgent = (await liveAgents(ctx)).some(({ started }) => started <= startedMs);
+    const untilMs = startedMs + (hasAgent ? ctx.tuning.abandonMs : UNSEEN_WRITER_MS);
+    if (mayHaveData && ctx.now() < untilMs) {
+      this.add(object, 'an upload that may have the data can still arrive', untilMs);
+    } else if (needsCancel) {
+      this.add(object, null);
     }
   }
 
@@ -269,7 +296,7 @@ class ContainerSearch {
     const purged = new Set(this.purged.map(({ sha256 }) => sha256));
     for (const member of scan.members) {
       const isPurged = listed.has(member.sha256) ? purged.has(member.sha256)
-        : await this.history.matches(this.ledger.id, member);
+        : await this.history.fateOf(this.ledger.id, member) === 'purged';
       if (!isPurged) continue;
       this.isInOtherObject = true;
       return "it has the data, but this volume does not know it: delete it if 'scoutfs archive "
