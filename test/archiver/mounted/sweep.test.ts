@@ -1,4 +1,4 @@
-/** `archive sweep`, its dry run, `purge` and the log of deletions, as an administrator sees them. */
+/** `archive sweep`, its dry run, `purge` and the log of deletions, as a user sees them. */
 import * as fs from 'node:fs';
 import { basename } from 'node:path';
 import t from 'tap';
