@@ -205,6 +205,11 @@ export class Holdings {
       .map((copy) => c.listed.some((o) => isSame(o, copy)) ? copy : { ...copy, bad: unlisted })] };
   };
 
+  /** After a failed read: a later ledger has the gaps that `copiesOf` can only guess. */
+  readonly findLaterCopies = async (id: bigint): Promise<void> => {
+    await this.searchLedgers([await this.container(id)]);
+  };
+
   /** The copies that the ledger sources lack, for `rebuild` to record. Call it after `plan`. */
   *discovered(): Generator<Copies & { id: bigint }> {
     this.isRecorded = true;

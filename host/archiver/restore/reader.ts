@@ -13,10 +13,11 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { FIND_DATA } from '../format/tasks.js';
 import type { FileRecord, Segment } from '../state/record.js';
-import type { Copies, Sink, TapeCopies, Unfetched, Wanted } from '../store/fetch.js';
+import type { Sink, TapeCopies, Unfetched, Wanted } from '../store/fetch.js';
 import { Fetcher } from '../store/fetch.js';
 import { failureOf } from '../targets/target.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
+import type { Holdings } from './holdings.js';
 import type { Recovery } from './recovery.js';
 import { Problem } from './report.js';
 import type { TreeFile } from './tree.js';
@@ -42,10 +43,10 @@ export class Reader {
   private readonly pipeline: Pipeline;
   private ahead = new Map<string, Uint8Array | Unfetched>();
 
-  constructor(private readonly recovery: Recovery, copiesOf: (id: bigint) => Promise<Copies>,
+  constructor(private readonly recovery: Recovery, holdings: Holdings,
     private readonly onWritten?: (file: TreeFile, bytes: number) => void) {
     const deps = recovery.fetchDeps();
-    this.fetcher = new Fetcher(deps, copiesOf);
+    this.fetcher = new Fetcher(deps, holdings.copiesOf, holdings.findLaterCopies);
     this.pipeline = deps.targets.pipeline;
     this.smallBytes = deps.tuning.smallBytes;
   }

@@ -86,7 +86,7 @@ class TreeSync {
     sources: SpillMap<LinkSource>,
     private readonly where: { isScoutfs: boolean; dev: bigint; ino: bigint; path: Buffer[] },
     private readonly o: SyncOptions, private readonly progress: SyncProgress) {
-    this.reader = new Reader(recovery, o.holdings.copiesOf,
+    this.reader = new Reader(recovery, o.holdings,
       (file, bytes) => { progress.wrote(file, bytes); });
     this.writer = new TreeWriter(o.top, where, {
       ...o, sources, parallel: typeof o.data === 'string' ? PARALLEL : PARALLEL_PINNED,

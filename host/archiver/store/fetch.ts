@@ -25,7 +25,7 @@ import { storedRange } from '../format/container_repack.js';
 import { HASH_MEMBERS } from '../format/tasks.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { isReadable } from '../state/ledger.js';
+import { countsForPolicy, isReadable } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
 import { StallError } from '../targets/stall.js';
 import type { Range, ThawPurpose } from '../targets/target.js';
@@ -214,9 +214,13 @@ export class Fetcher {
   private readonly failingMs = new BoundedCache<string, number>(THAWS_MAX);
   private readonly locations = new BoundedCache<string, Promise<string | null>>(THAWS_MAX);
 
-  /** @param copiesOf called again after each copy: repacking may have replaced the object */
+  /**
+   * @param copiesOf called again after each copy: repacking may have replaced the object
+   * @param findMore called before that, once the current copies have all been tried
+   */
   constructor(private readonly d: FetchDeps,
-    private readonly copiesOf: (container: bigint) => Promise<Copies | null>) {
+    private readonly copiesOf: (container: bigint) => Promise<Copies | null>,
+    private readonly findMore?: (container: bigint) => Promise<void>) {
     this.transfers = new Transfers(d.clock);
   }
 
@@ -322,10 +326,12 @@ export class Fetcher {
     const postponed = new Map<W, Unfetched>();
     let lastError = `container ${id} has no copy on any target`;
     let mayThaw = true;
+    let hasCurrentCopy = true;
     // A user's `stage` requests thaws with reads that end before their turn.
     const pending = (some: readonly W[]): W[] => (job.options.urgent === true
       ? some.filter((item) => !results.has(item)) : keepWanted(some, job));
     for (let open = pending(items); open.length > 0; open = pending(open)) {
+      if (!hasCurrentCopy) await this.findMore?.(id);
       const ledger = await this.readLedger(id);
       const [copy, ...others] = this.ordered(ledger, job.options.prefer)
         .filter((c) => !tried.has(`${c.target}:${c.key}`));
@@ -336,6 +342,7 @@ export class Fetcher {
         return;
       }
       tried.add(`${copy.target}:${copy.key}`);
+      hasCurrentCopy = others.some(countsForPolicy);
       const target = d.targets.get(copy.target);
       // Each thaw is billed, so one cold copy is enough.
       const needsThaw = copy.cold && !this.thaws.has(`${copy.target}:${copy.key}`);

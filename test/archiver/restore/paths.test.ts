@@ -124,6 +124,18 @@ t.test('a cold, repacked copy is thawed, and the file appears only when it is re
   t.equal(a.files()['f'], 'data');
 });
 
+t.test('--at uses a later repack if the object of that time is corrupt', async (t) => {
+  const a = new Archive(t);
+  const [, data] = await a.pack([a.near], 'dropped', 'data');
+  a.part([archived(2, [[1, 'f']], data)]);
+  await a.copy(1n, a.near, '01', [data]);
+  a.part([]);
+  a.near.objects.get('c/1.00.tar')?.bytes.fill(0);
+
+  await a.restore('f', { atMs: 1000 });
+  t.strictSame(a.files(), { f: 'data' });
+});
+
 t.test('single parts that have outlived their chain do not answer --at', async (t) => {
   const a = new Archive(t);
   const [first, second] = await a.pack([a.near], 'first', 'second');
