@@ -29,6 +29,8 @@ export const WRITE_ERRORS_MAX = 2;
 const REJECTIONS_MAX = 3;
 /** Adjacent slots can fail together, and a failed move does not wear the cartridge. */
 const FAILED_MOVES_MAX = 10;
+/** Further cartridges are picked at random, so that not every request tries the same stuck ones. */
+const ORDERED_MOVES_MAX = 5;
 /** An object is refused if this many empty cartridges have ended before its size. */
 const OVERFLOWS_MAX = 2;
 export const JOURNAL_DELETIONS_MAX = 50_000;
@@ -355,7 +357,10 @@ export async function openAppender(library: Library, size: number, held: State |
   let hasGivenUp = false;
   let appender: Appender | null = null;
   const failedMoves = new Map<string, string>();
-  for (const { name } of cartridges) {
+  while (cartridges.length > 0) {
+    const at = failedMoves.size < ORDERED_MOVES_MAX ? 0
+      : library.ctx.random.below(cartridges.length);
+    const [{ name }] = cartridges.splice(at, 1) as [Cartridge];
     try {
       appender = await openOn(library, name, held);
     } catch (e) {
@@ -368,11 +373,11 @@ export async function openAppender(library: Library, size: number, held: State |
     if (appender !== null || hasGivenUp) break;
   }
 
-  // Either the robot works with other cartridges, or the next request has to begin with others.
-  if (appender !== null || hasGivenUp) {
+  if (appender !== null) {
+    // Only the success with another cartridge rules out the robot.
     for (const [name, message] of failedMoves) library.noteRejected(name, message);
+    return appender;
   }
-  if (appender !== null) return appender;
 
   const elsewhere = skipped.find((e) => e instanceof CartridgeBusy || e instanceof Stranded);
   const rejection = skipped.find((e) => e instanceof Rejected);

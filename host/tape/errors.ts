@@ -36,6 +36,9 @@ export class InUse extends Failure {
   }
 }
 
+/** The library has refused a move for too long. It may accept moves for another drive. */
+export class MoveTimedOut extends Failure {}
+
 export class CartridgeBusy extends Failure {
   constructor(name: string) {
     super('absent', `cartridge ${name} is in use in another drive; try again later`);

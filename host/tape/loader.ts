@@ -16,7 +16,7 @@ import type { TapeContext } from './context.js';
 import type { DriveRecord } from './drives.js';
 import { drivePath, localDrives, poolDrives, publishDrive, readDrive } from './drives.js';
 import {
-  CartridgeBusy, Failure, MoveFailed, Rejected, Stranded, unlessTapeError,
+  CartridgeBusy, Failure, MoveFailed, MoveTimedOut, Rejected, Stranded, unlessTapeError,
 } from './errors.js';
 import type { Lock } from './files.js';
 import { holderOf, makeDirectory, pollMs, withLock } from './files.js';
@@ -73,16 +73,16 @@ export function calibrationText({ index, cartridge }: DriveRecord): string {
     'calibrating a new cartridge takes about two hours at most';
 }
 
-/** @throws down after `limitMs`; ChangerBusy if that is 0 */
+/** @throws `Timeout` after `limitMs`; ChangerBusy if that is 0 */
 async function retryWhileBusy<T>({ clock }: TapeContext, limitMs: number,
-  attempt: () => Promise<T>): Promise<T> {
+  Timeout: typeof Failure, attempt: () => Promise<T>): Promise<T> {
   const endMs = clock.monotonicMs() + limitMs;
   for (;;) {
     try {
       return await attempt();
     } catch (e) {
       if (!(e instanceof ChangerBusy) || limitMs === 0) throw e;
-      if (clock.monotonicMs() >= endMs) throw new Failure('down', e.message);
+      if (clock.monotonicMs() >= endMs) throw new Timeout('down', e.message);
     }
     await clock.sleep(CHANGER_RETRY_MS);
   }
@@ -95,7 +95,8 @@ async function retryWhileBusy<T>({ clock }: TapeContext, limitMs: number,
 export function withInventory<T>(ctx: TapeContext, changer: TapeChanger,
   action: (inventory: Inventory) => T | Promise<T>, busyMsMax = CHANGER_BUSY_MS_MAX): Promise<T> {
   const { config, clock, locks } = ctx;
-  return retryWhileBusy(ctx, busyMsMax, () => withLock({ path: join(config.index, 'changer.lock'),
+  const path = join(config.index, 'changer.lock');
+  return retryWhileBusy(ctx, busyMsMax, MoveTimedOut, () => withLock({ path,
     resource: 'the changer', purpose: 'move', clock, locks, waitMs: CHANGER_WAIT_MS },
   async () => action(await inventoryOf(ctx, changer))));
 }
@@ -126,7 +127,8 @@ export async function isAbsent(ctx: TapeContext, name: string): Promise<boolean 
 
 /** A changer that does not respond is not a fault of the drive. */
 export function inventoryOf(ctx: TapeContext, changer: TapeChanger): Promise<Inventory> {
-  return retryWhileBusy(ctx, CHANGER_BUSY_MS_MAX, () => changer.inventory()).catch((e: unknown) => {
+  const inventory = retryWhileBusy(ctx, CHANGER_BUSY_MS_MAX, Failure, () => changer.inventory());
+  return inventory.catch((e: unknown) => {
     throw new Failure('down', unlessTapeError(e).message);
   });
 }

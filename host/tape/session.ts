@@ -15,7 +15,7 @@ import { findEnd, openAppender } from './append.js';
 import { attributeReadError } from './diagnose.js';
 import { recentRejections } from './drives.js';
 import {
-  BadBlocks, BadRecord, CartridgeBusy, Failure, Rejected, Stranded, WrongCartridge,
+  BadBlocks, BadRecord, CartridgeBusy, Failure, MoveTimedOut, Rejected, Stranded, WrongCartridge,
 } from './errors.js';
 import { isCached } from './format.js';
 import type { Library } from './library.js';
@@ -44,7 +44,7 @@ function errorReply(e: unknown): Reply['error'] {
   return { kind: e instanceof Failure ? e.kind : 'down', message: asScoutfsError(e).message,
     headBytes: e instanceof BadBlocks ? e.headBytes : null,
     mayBeDrive: e instanceof BadRecord ? e.evidence !== 'cartridge'
-      : e instanceof TapeError || e instanceof Rejected || e instanceof WrongCartridge };
+      : [TapeError, MoveTimedOut, Rejected, WrongCartridge].some((type) => e instanceof type) };
 }
 
 const isSameRead = (get: Get, { request, isLocal }: Item): boolean => isLocal &&

@@ -12,8 +12,8 @@ const BUSY = new ChangerBusy('cleaning');
 const JAMMED = new TapeError('device', 'jammed');
 
 /** A library with an object on A00001, an empty drive, and a clock whose sleeps take no time. */
-async function library(t: Test, cartridges = 3) {
-  const rig = await TapeRig.labelled(t.testdir(), { inProcess: true, cartridges });
+async function library(t: Test, cartridges = 3, drives = 1) {
+  const rig = await TapeRig.labelled(t.testdir(), { inProcess: true, cartridges, drives });
   rig.unload();
   await rig.run(['put', 'c/1'], Buffer.from('first'));
   rig.unload();
@@ -21,25 +21,27 @@ async function library(t: Test, cartridges = 3) {
   let skippedMs = 0;
   const clock = { ...realClock, monotonicMs: () => realClock.monotonicMs() + skippedMs,
     sleep: async (ms: number) => { skippedMs += 6 * ms; } };
-  const put = (faultMs: number, fault: (real: TapeChanger) => Partial<TapeChanger>) => {
+  const faulty = (args: string[]) => (faultMs: number,
+    fault: (real: TapeChanger, index: number) => Partial<TapeChanger>) => {
     const changer = (path: string, index: number): TapeChanger => {
       const real = fakeDevices.changer(path, index);
-      const current = (): TapeChanger => ({ ...real, ...skippedMs < faultMs && fault(real) });
+      const current = (): TapeChanger => ({ ...real, ...skippedMs < faultMs && fault(real, index) });
       return { ...real, inventory: () => current().inventory(),
         load: (slot) => current().load(slot), unload: (slot) => current().unload(slot) };
     };
-    return rig.run(['put', 'c/2'], Buffer.from('second'),
+    return rig.run(args, Buffer.from('second'),
       { clock, devices: { ...fakeDevices, changer } } as unknown as FakeProcess);
   };
-  const expectHealth = async (rejected: number): Promise<void> => {
+  const expectHealth = async (rejected: number, faultyDrives = 0): Promise<void> => {
     t.hasStrict(JSON.parse(String((await rig.run(['health'])).stdout)),
-      { rejected_cartridges: rejected, faulty_drives: 0 });
+      { rejected_cartridges: rejected, faulty_drives: faultyDrives });
   };
   const expectStoredOn = async (cartridge: string, rejected = 0): Promise<void> => {
     t.match(String((await rig.run(['locate', 'c/2'])).stdout), cartridge);
     await expectHealth(rejected);
   };
-  return { rig, put, expectHealth, expectStoredOn, waitedMs: () => skippedMs };
+  return { rig, put: faulty(['put', 'c/2']), get: faulty(['get', 'c/1']),
+    expectHealth, expectStoredOn, waitedMs: () => skippedMs };
 }
 
 for (const command of ['load', 'unload', 'inventory']) {
@@ -69,25 +71,45 @@ t.test('a load that has happened despite its error is not repeated', async (t) =
   await expectStoredOn('A00001');
 });
 
-for (const error of [BUSY, JAMMED]) {
-  t.test(`a lasting fault fails the put: ${error.message}`, async (t) => {
-    const { put, expectHealth, expectStoredOn, waitedMs } = await library(t);
+for (const [error, cartridges, faultyDrives] of
+  [[BUSY, 3, 0], [JAMMED, 3, 0], [JAMMED, 13, 1]] as const) {
+  t.test(`a lasting fault fails the put: ${error.message}, ${cartridges} cartridges`, async (t) => {
+    const { put, expectHealth, expectStoredOn, waitedMs } = await library(t, cartridges);
     t.match((await put(Infinity, () => ({ load: () => Promise.reject(error) }))).stderr, error.message);
     t.ok(waitedMs() < 11 * 60_000);
-    await expectHealth(0);
+    await expectHealth(0, faultyDrives);
 
     t.match(await put(0, () => ({})), { status: 0 });
     await expectStoredOn('A00001');
   });
 }
 
-for (const [stuck, puts, next] of [[3, 1, 'A00004'], [11, 2, 'A00012']] as const) {
-  t.test(`${stuck} cartridges that are stuck in their slots are reported and skipped`, async (t) => {
-    const { put, expectStoredOn } = await library(t, stuck + 2);
-    for (let i = 0; i < puts; i++) {
-      await put(Infinity, (real) =>
-        ({ load: (slot) => (slot <= stuck ? Promise.reject(JAMMED) : real.load(slot)) }));
-    }
-    await expectStoredOn(next, stuck);
-  });
-}
+const stuckUpTo = (last: number) => (real: TapeChanger): Partial<TapeChanger> =>
+  ({ load: (slot) => (slot <= last ? Promise.reject(JAMMED) : real.load(slot)) });
+
+t.test('cartridges that are stuck in their slots are reported and skipped', async (t) => {
+  const { put, expectStoredOn } = await library(t, 5);
+  await put(Infinity, stuckUpTo(3));
+  await expectStoredOn('A00004', 3);
+});
+
+t.test('more stuck cartridges than one put tries do not stop writes', async (t) => {
+  const { rig, put } = await library(t, 13);
+  // One put in nine picks only stuck cartridges.
+  for (let i = 0; i < 20; i++) {
+    if ((await put(Infinity, stuckUpTo(11))).status === 0) break;
+  }
+  t.match(String((await rig.run(['locate', 'c/2'])).stdout), /A0001[23]/);
+});
+
+t.test('a get fails over from a drive whose moves stay busy', async (t) => {
+  const { get, expectHealth } = await library(t, 3, 2);
+  let busyDrive: number | undefined;
+  const { stdout } = await get(Infinity, (real, index) => ({ load: (slot) => {
+    busyDrive ??= index;
+    return index === busyDrive ? Promise.reject(BUSY) : real.load(slot);
+  } }));
+  t.equal(String(stdout), 'first');
+  t.type(busyDrive, 'number');
+  await expectHealth(0);
+});
