@@ -328,3 +328,28 @@ t.test('dumps with longer locks do not delay the expiry of later ones', async (t
   t.strictSame(s.bucket.keys('d/').slice(0, -1), long.map(({ key }) => key));
   t.ok(s.bucket.requests.filter((r) => /^GET d.*retention/.test(r)).length < long.length);
 });
+
+t.test('the keeper locks no deleted or expired dump', async (t) => {
+  const s = await start(`${LOCK}, dumps: {keep: 2}`);
+  await upload(s, 'deleted', { checked: false });
+  s.bucket.add(s.bucket.keys('d/')[0] ?? '', null);
+  for (const text of ['expired', 'kept', 'latest']) await upload(s, text);
+  const dumps = s.bucket.versions.filter(({ key, bytes }) => key.startsWith('d/') && bytes !== null);
+  for (const version of dumps) Object.assign(version, { mode: '', untilMs: 0 });
+
+  t.strictSame(await s.with(extendDueLocks), []);
+  t.strictSame(dumps.map(({ untilMs }) => untilMs > 0), [false, false, true, true]);
+});
+
+t.test('the keeper locks objects with a key that may not read locks', async (t) => {
+  const s = await start(LOCK);
+  await upload(s, 'a');
+  const dumps = s.bucket.versions.filter(({ key }) => key.startsWith('d/'));
+  s.bucket.fault = (r) => (/^GET .*retention/.test(r) ? errorReply(403, 'AccessDenied') : null);
+  for (const version of dumps) version.untilMs += MINUTE_MS;
+  await s.clock.advance(2 * MINUTE_MS);
+  t.strictSame(await s.with(extendDueLocks), [], 'the writer has set the lock after its upload');
+
+  for (const version of dumps) version.untilMs += 700 * DAY_MS;
+  t.match(await s.with(extendDueLocks), [/s3:GetObjectRetention/]);
+});

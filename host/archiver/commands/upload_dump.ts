@@ -10,11 +10,9 @@
 import { createHash } from 'node:crypto';
 import { asScoutfsError } from '../../observe/errors.js';
 import { ageText } from '../../util/text.js';
-import type { DumpsSpec } from '../policy/dumps.js';
-import { DEFAULT_DUMPS } from '../policy/dumps.js';
 import type { TargetSpec } from '../policy/policy.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
-import { discardDump, expireDumps, isInSeries } from '../reclaim/dumps.js';
+import { discardDump, dumpSettingsOf, expireDumps, isInSeries } from '../reclaim/dumps.js';
 import type { Context } from '../store/context.js';
 import type { DumpKey } from '../store/dumps.js';
 import { dumpKeyOf, dumpsOn, encodeDump, readDump } from '../store/dumps.js';
@@ -49,11 +47,6 @@ export interface DumpUpload {
 type WithContext = <T>(use: (ctx: Context) => Promise<T>) => Promise<T>;
 /** The parts of a context that stay usable after it is closed. */
 type Sender = Pick<Context, 'archive' | 'clock' | 'random' | 'log'>;
-
-/** A tape frees no space when a dump is deleted, and keeps a copy of each in its index. */
-export function dumpSettingsOf({ dumps, sequential }: TargetSpec): DumpsSpec | null {
-  return dumps === undefined && !sequential ? DEFAULT_DUMPS : dumps ?? null;
-}
 
 function failed({ name }: PooledTarget, e: unknown): DumpUpload {
   return { target: name, state: 'failed',

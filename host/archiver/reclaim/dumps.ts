@@ -6,6 +6,9 @@
  *   - a dump displaces only older ones of its own volume and kind, on the same target
  *   - the dumps of a former volume stay for the policy's `keep`, and until this one has a full set
  */
+import type { DumpsSpec } from '../policy/dumps.js';
+import { DEFAULT_DUMPS } from '../policy/dumps.js';
+import type { TargetSpec } from '../policy/policy.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
 import type { DumpKey, StoredDump } from '../store/dumps.js';
@@ -26,6 +29,36 @@ export function isInSeries(dump: DumpKey, { fsid, checked, timeMs }: Latest): bo
   return dump.fsid === fsid && dump.checked === checked && dump.timeMs <= timeMs;
 }
 
+/** A tape frees no space when a dump is deleted, and keeps a copy of each in its index. */
+export function dumpSettingsOf({ dumps, sequential }: TargetSpec): DumpsSpec | null {
+  return dumps === undefined && !sequential ? DEFAULT_DUMPS : dumps ?? null;
+}
+
+async function expiredAmong(ctx: Context, dumps: StoredDump[], latest: Latest, count: number,
+  inheritedMs = 0): Promise<StoredDump[]> {
+  const { keepMs } = await keepInForce(ctx);
+  const own = dumps.filter((dump) => isInSeries(dump, latest) && dump.timeMs > inheritedMs);
+  const oldestKeptMs = inheritedMs > 0 ? undefined : own.at(-count)?.timeMs;
+  const former = dumps.filter(({ fsid, timeMs }) => fsid !== latest.fsid &&
+    timeMs + (keepMs ?? Infinity) < (oldestKeptMs ?? 0));
+  return [...former, ...own.slice(0, -count)];
+}
+
+/** The keys of the dumps that the policy wants on a target. @throws TargetError */
+export async function keptDumps(ctx: Context, target: PooledTarget): Promise<Set<string>> {
+  const settings = dumpSettingsOf(target.spec);
+  if (settings === null) return new Set();
+
+  const dumps = await dumpsOn(target);
+  const kept = new Set(dumps.map(({ key }) => key));
+  for (const checked of [true, false]) {
+    const latest = dumps.findLast((dump) => dump.checked === checked && dump.timeMs <= ctx.now());
+    if (latest === undefined) continue;
+    for (const { key } of await expiredAmong(ctx, dumps, latest, settings.keep)) kept.delete(key);
+  }
+  return kept;
+}
+
 /**
  * Keeps `count` dumps up to `latest`, and discards the uploads of killed commands.
  * @returns the error if the target has refused a deletion @throws NOT_OWNER, TargetError
@@ -34,16 +67,11 @@ export async function expireDumps(ctx: Context, target: PooledTarget, latest: La
   count: number): Promise<TargetError | null> {
   const dumps = await dumpsOn(target);
   const { inheritedMs } = (await ctx.catalogue.checkOwner()).tenure;
-  const { keepMs } = await keepInForce(ctx);
-  const own = dumps.filter((dump) => isInSeries(dump, latest) && dump.timeMs > inheritedMs);
-  const oldestKeptMs = inheritedMs > 0 ? undefined : own.at(-count)?.timeMs;
-  const former = dumps.filter(({ fsid, timeMs }) => fsid !== latest.fsid &&
-    timeMs + (keepMs ?? Infinity) < (oldestKeptMs ?? 0));
+  const expired = await expiredAmong(ctx, dumps, latest, count, inheritedMs);
   await abortStaleUploads(target, latest).catch((e: unknown) => {
     if (!(e instanceof TargetError)) throw e;
   });
   // Oldest first, as locks end.
-  const expired = [...former, ...own.slice(0, -count)];
   for (const [i, dump] of expired.entries()) {
     const error = await tryDelete(ctx, target, dump);
     if (error instanceof LockedError) {

@@ -26,12 +26,13 @@ import { containerOfKey, countsForPolicy, isRetained, lockOn, readLedger }
   from '../state/ledger.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { DUMP_PREFIX, parseDumpKey } from '../store/dumps.js';
+import { DUMP_PREFIX } from '../store/dumps.js';
 import { MARKER_KEY, README_KEY, checkMarker, formOf } from '../targets/marker.js';
-import type { Locks } from '../targets/object_lock.js';
+import type { Locks, Original } from '../targets/object_lock.js';
 import { unlessLocked } from '../targets/object_lock.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
 import { HOUR_MS } from '../tuning.js';
+import { keptDumps } from './dumps.js';
 
 const PASSES_PER_PERIOD = 2;
 /** The requests are small, and take no transfer slot. */
@@ -97,21 +98,24 @@ class LockPass {
     await locks.checkBucket();
 
     // The pass has covered the earlier parts, but no dumps.
-    await this.confirmSince(PART_PREFIX, Math.max(at, confirmed));
-    await this.confirmSince(DUMP_PREFIX, confirmed);
+    await this.confirmSince(PART_PREFIX, Math.max(at, confirmed), ({ key }) => this.isNeeded(key));
+
+    // A dump that was deleted before the target had `lock` remains behind a delete marker.
+    const kept = await keptDumps(ctx, target);
+    await this.confirmSince(DUMP_PREFIX, confirmed, (dump) => !dump.isHidden && kept.has(dump.key));
     if (this.error !== null) return `new objects: ${this.error}`;
 
     await ctx.state.set(`locks.${target.name}`, { ...progress, confirmed: startMs });
     return null;
   }
 
-  private async confirmSince(prefix: string, sinceMs: number): Promise<void> {
-    const { ctx, locks, target } = this;
+  private async confirmSince(prefix: string, sinceMs: number,
+    isKept: (original: Original) => boolean | Promise<boolean>): Promise<void> {
+    const { ctx, locks } = this;
     for await (const original of locks.originals(prefix)) {
       ctx.stop.check();
-      const { key, storedMs } = original;
-      if (storedMs < sinceMs - OVERLAP_MS) continue;
-      if (parseDumpKey(target, key) === null && !await this.isNeeded(key)) continue;
+      if (original.storedMs < sinceMs - OVERLAP_MS) continue;
+      if (!await isKept(original)) continue;
 
       await locks.confirm(original).catch(unlessMissing).catch((e: unknown) => {
         if (failureOf(e) !== 'refused') throw e;

@@ -150,11 +150,14 @@ export class LockedS3Target extends S3Target implements Locks {
     const neededMs = Math.max(untilMsMin, nowMs(this.env.clock));
     if (found?.mode === this.lock.mode && found.untilMs >= neededMs) return;
 
-    const untilMs = Math.max(newUntilMs, found?.untilMs ?? 0);
+    // An unreadable lock may have been set at any time until now, and cannot be shortened.
+    const untilMs = Math.max(newUntilMs, found?.untilMs ?? this.retainUntilMs(key));
     await this.setLock(key, id, untilMs).catch((e: unknown) => {
       if (!(e instanceof S3Error) || e.kind !== 'refused') throw e;
+      const permissions =
+        `${found === null ? 's3:GetObjectRetention and ' : ''}s3:PutObjectRetention`;
       throw new TargetError('refused', this.name,
-        `cannot lock a new object, which needs s3:PutObjectRetention: ${detailOf(e)}`);
+        `cannot lock a new object, which needs ${permissions}: ${detailOf(e)}`);
     });
 
     // For a key that may not read locks, the accepted request is the server's confirmation.
