@@ -13,7 +13,7 @@ import { gather, problemLines, restricted } from '../../host/admin/doctor/facts.
 import type { Facts, Level, MountFacts, VolumeFacts } from '../../host/admin/doctor/finding.js';
 import { findReadableFiles } from '../../host/admin/doctor/readable_files.js';
 import { redactor } from '../../host/admin/doctor/redact.js';
-import { probeModuleMounts } from '../../host/admin/doctor/state_probe.js';
+import { inspectStateDir, probeModuleMounts } from '../../host/admin/doctor/state_probe.js';
 import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import type { DeviceProbe } from '../../host/env/device/probe.js';
@@ -237,7 +237,8 @@ t.test("the archive's state on a mount of the kernel module", async (t) => {
   const found = examine({ ...facts, moduleMounts: await probeModuleMounts(facts.system) })
     .filter((f) => f.check === 'archive state');
   t.strictSame(found.map((f) => [f.level, f.subject]),
-    [['trouble', `${dir}/mnt`], ['trouble', `${dir}/mnt`]]);
+    [['trouble', `${dir}/mnt`], ['trouble', `${dir}/mnt`], ['warning', `${dir}/plain`]]);
+  t.match(found.pop(), { text: /could not be checked/ }, 'a plain directory has no totals');
   t.match(found[0], { text: /mode 0770/, advice: /chmod 700 .*mnt\/\.scoutfs-archive/ });
   t.match(found[1], { text: /lacks the archive's id or policy/, advice: /archive adopt/ });
 
@@ -264,6 +265,25 @@ t.test('readable images behind loop devices, and the facts of one volume', async
   const own = await restricted(facts, facts.mounts.map((m) => m.mount));
   t.strictSame([own.readableFiles, own.moduleMounts], [readableFiles, []]);
   t.strictSame((await restricted(facts, [])).readableFiles, []);
+});
+
+t.test('a failed probe of the state is reported only to root', async (t) => {
+  const facts = factsOf(t.testdir(), {});
+  const unread = { isDirectory: true, uid: 0, mode: 0o700, lacksIdOrPolicy: null };
+  const checks = (changes: Partial<Facts>) => examine({ ...facts, ...changes })
+    .filter((f) => f.check.startsWith('archive')).map((f) => f.check);
+  const mounts = facts.mounts.map((m) => ({ ...m, stateDir: 'unknown' as const }));
+
+  t.strictSame(checks({ mounts }), ['archive state']);
+  t.strictSame(checks({ moduleMounts: [{ dir: '/b', stateDir: unread }] }), ['archive state']);
+  t.strictSame(checks({ mounts, isRoot: false }), []);
+});
+
+t.test('the id and policy of the state are not queried while an agent runs', async (t) => {
+  const dir = t.testdir({ '.scoutfs-archive': {} });
+  for (const running of [true, false]) {
+    t.hasStrict(await inspectStateDir(dir, { running }), { lacksIdOrPolicy: !running });
+  }
 });
 
 t.test('a mount with nostage needs no agent', async (t) => {

@@ -1,6 +1,7 @@
 /**
  * Checks of the archive manager. They use only the agents' reports and the state directory, so a
- * hung target cannot block them. A volume without an archive gets no finding.
+ * hung target cannot block them. A volume without an archive gets no finding, unless its
+ * probe fails.
  */
 import { mountOn, parseMountTable } from '../../env/os/mount_table.js';
 import { showsNoStage } from '../../mount/options.js';
@@ -44,8 +45,13 @@ function oneAgentPerVolume(f: Facts): Agent[] {
   return [...new Map(oldestFirst.map((agent) => [agent.fsid, agent])).values()];
 }
 
-function stateFindings(dir: string, stateDir: StateDirFacts = null): Finding[] {
+function stateFindings(f: Facts, dir: string, stateDir: StateDirFacts = null): Finding[] {
   if (stateDir === null) return [];
+
+  const unchecked = !f.isRoot ? [] : [warning(dir,
+    "the archive's state could not be checked: the probe failed or timed out",
+    "check that the mount responds; if the volume has an archive, run 'scoutfs archive status'")];
+  if (stateDir === 'unknown') return unchecked;
   if (stateDir === 'lost') {
     return [problem(dir, `${STATE_DIR} is missing, so no archive agent can start`,
       "move it back if it was renamed; otherwise run 'scoutfs archive adopt POLICY'")];
@@ -55,6 +61,7 @@ function stateFindings(dir: string, stateDir: StateDirFacts = null): Finding[] {
   return [
     ...fault === null ? []
       : [problem(dir, `${fault.cause}, so no archive agent can start`, fault.remedy)],
+    ...stateDir.lacksIdOrPolicy === null ? unchecked : [],
     ...stateDir.lacksIdOrPolicy !== true ? [] : [problem(dir,
       `${STATE_DIR} lacks the archive's id or policy, so no archive agent can start`,
       "run 'scoutfs archive adopt POLICY'; if an init or rebuild is unfinished, complete that "
@@ -69,7 +76,7 @@ function isReadOnly({ system }: Facts, dir: string): boolean {
 
 function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts): Finding[] {
   const [dir, report] = [mount.mountPoint, reportIn(files)];
-  if (report === null && stateDir === null) return [];
+  if (report === null && (stateDir === null || stateDir === 'unknown')) return [];
   const noStage = note(dir, 'staging is off: opening a released file fails with ENODATA');
   if (report?.running !== true) {
     if (!showsNoStage(files?.get('options'))) {
@@ -199,8 +206,8 @@ function unrecoverableText(all: readonly Agent[]): string {
 
 export const ARCHIVE_CHECKS: readonly Check[] = [
   { name: 'archive state', okText: () => '', find: (f) => [
-    ...f.mounts.flatMap((m) => stateFindings(m.mount.mountPoint, m.stateDir)),
-    ...(f.moduleMounts ?? []).flatMap((m) => stateFindings(m.dir, m.stateDir)),
+    ...f.mounts.flatMap((m) => stateFindings(f, m.mount.mountPoint, m.stateDir)),
+    ...(f.moduleMounts ?? []).flatMap((m) => stateFindings(f, m.dir, m.stateDir)),
   ] },
   { name: 'archive agent', find: (f) => f.mounts.flatMap((m) => agentFindings(f, m)),
     okText: (f) => agents(f).length === 0 ? ''

@@ -49,8 +49,12 @@ export interface MountFacts extends MountReply {
   stateDir?: StateDirFacts;
 }
 
-/** `lost`: absent although the volume has an archive. null: there is no archive, or no answer. */
-export type StateDirFacts = (StateDirStat & { lacksIdOrPolicy?: boolean }) | 'lost' | null;
+/**
+ * `lost`: absent although the volume has an archive. `unknown`, or null in `lacksIdOrPolicy`: the
+ * probe has failed. null: there is no archive, or the mount was skipped.
+ */
+export type StateDirFacts =
+  (StateDirStat & { lacksIdOrPolicy?: boolean | null }) | 'lost' | 'unknown' | null;
 
 /** A mount of upstream's kernel module. */
 export interface ModuleMount {

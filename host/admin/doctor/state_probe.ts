@@ -6,7 +6,6 @@
 import { constants } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import { realMountPoint } from '../../env/fuse/mount.js';
-import { CONTROL_TIMEOUT_MS } from '../../env/os/control_access.js';
 import { mountOf, mountOn, parseMountTable } from '../../env/os/mount_table.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import type { MountInfo } from '../../env/os/rundir.js';
@@ -20,12 +19,13 @@ import type { ModuleMount, MountFacts, StateDirFacts } from './finding.js';
 import type { StateQuery } from './state_probe_main.js';
 
 /** Includes the start of Node on a busy host. */
-const QUERY_TIMEOUT_MS = 5000;
+const QUERY_TIMEOUT_MS = 30_000;
+const STAT_TIMEOUT_MS = 5000;
 
 /** @returns null if the mount does not respond, or this user may not search its root */
 async function statStateDir(dir: string): Promise<StateDirStat | 'absent' | null> {
   const out = await runBounded('LC_ALL=C stat -c "%u %f" "$1" 2>&1; true',
-    [`${dir}/${STATE_DIR}`], CONTROL_TIMEOUT_MS);
+    [`${dir}/${STATE_DIR}`], STAT_TIMEOUT_MS);
   const text = out?.toString() ?? '';
   const [, uid, modeHex] = /^(\d+) ([0-9a-f]+)\n$/.exec(text) ?? [];
   if (modeHex === undefined) return text.includes('No such file') ? 'absent' : null;
@@ -42,14 +42,21 @@ async function query(name: StateQuery, dir: string): Promise<boolean | null> {
   return out === null ? null : out.toString() === 'true';
 }
 
-async function inspect(dir: string, hadAgent = false): Promise<StateDirFacts> {
+/** @param agent the mount's latest agent, if it has had one */
+export async function inspectStateDir(dir: string, agent: { running: boolean } | null = null):
+Promise<StateDirFacts> {
   const stat = await statStateDir(dir);
+  if (stat === null) return 'unknown';
   if (stat === 'absent') {
-    return hadAgent || await query('hasArchivedFiles', dir) === true ? 'lost' : null;
+    const hasArchive = agent !== null || await query('hasArchivedFiles', dir);
+    if (hasArchive === null) return 'unknown';
+    return hasArchive ? 'lost' : null;
   }
 
-  if (stat?.isDirectory !== true) return stat;
-  return { ...stat, lacksIdOrPolicy: await query('hasIdAndPolicy', dir) === false };
+  if (!stat.isDirectory) return stat;
+  // A running agent restores the id and the policy itself.
+  const isComplete = agent?.running === true || await query('hasIdAndPolicy', dir);
+  return { ...stat, lacksIdOrPolicy: isComplete === null ? null : !isComplete };
 }
 
 /** Skips a mount that does not respond, or that waits for anything but offline data and space. */
@@ -62,7 +69,7 @@ Promise<StateDirFacts> {
     return null;
   }
 
-  return inspect(mount.mountPoint, reportIn(files) !== null);
+  return inspectStateDir(mount.mountPoint, reportIn(files));
 }
 
 /** @param path selects the mount that contains this directory; by default, all are probed */
@@ -71,5 +78,6 @@ export function probeModuleMounts(system: SystemFiles, path?: string): Promise<M
   const entries = table.filter((e) => e.type === 'scoutfs' && e.root === '/' &&
     (path === undefined || e === mountOf(realMountPoint(path), table)));
 
-  return Promise.all(entries.map(async ({ dir }) => ({ dir, stateDir: await inspect(dir) })));
+  return Promise.all(entries.map(async ({ dir }) =>
+    ({ dir, stateDir: await inspectStateDir(dir) })));
 }
