@@ -19,16 +19,17 @@ export type OpenCall = 'keeps' | 'truncates' | 'byHandle' | 'running' | 'unknown
 
 /**
  * `manager`: upstream's utility, or an archive agent of any release. `backup`: a program that is
- * known to store zeros for data that it cannot read.
+ * known to store zeros for data that it cannot read. `unknown`: a caller that cannot be identified,
+ * such as one outside the daemon's PID namespace.
  */
-export type ProgramKind = 'manager' | 'backup' | 'other';
+export type ProgramKind = 'manager' | 'backup' | 'other' | 'unknown';
 
 const BACKUP_PROGRAMS = ['rsync', 'tar', 'gtar'];
 
 /** A process can choose its name, so the result must grant no access. */
 export function programKindOf(tid: number, uid: number): ProgramKind {
   const caller = processOfThread(tid, uid);
-  if (caller === null) return 'other';
+  if (caller === null) return 'unknown';
   if (caller.command === 'scoutfs' || isAgent(caller.pid)) return 'manager';
   return BACKUP_PROGRAMS.includes(caller.command) ? 'backup' : 'other';
 }
