@@ -269,7 +269,10 @@ export class Requests {
         await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
       } else if (result.outcome !== 'done') {
         await changeFlags(file, STAGE_FAILED, STAGE_REQUESTED);
-        if (!hasNoRoom) await markFailed(ctx, ino, 'stage', errnoError('EIO', result.reason));
+        if (!hasNoRoom) {
+          await markFailed(ctx, ino, 'stage', errnoError('EIO', result.reason),
+            { isLost: result.outcome === 'lost' });
+        }
       } else if ((await readFlags(file) & STAGE_REQUESTED) !== 0n) {
         return;
       }

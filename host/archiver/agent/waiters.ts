@@ -346,7 +346,7 @@ export class WaiterService {
     else delete wait.metadataFullMs;
     if (result?.outcome === 'error' && ++wait.errors < ERRORS_MAX) return;
     if (result?.outcome === 'lost' || result?.outcome === 'error') {
-      await this.fail(ino, need, result.reason);
+      await this.fail(ino, need, result.reason, result.outcome === 'lost');
     }
   }
 
@@ -377,7 +377,8 @@ export class WaiterService {
     });
   }
 
-  private async fail(ino: bigint, need: Need | undefined, reason: string): Promise<void> {
+  private async fail(ino: bigint, need: Need | undefined, reason: string, isLost: boolean):
+  Promise<void> {
     const { ctx } = this;
     if (need !== undefined) {
       // Another node may have staged the file, and its containers may be gone by now.
@@ -387,7 +388,7 @@ export class WaiterService {
     const { offset, length } = need?.segment ?? { offset: 0, length: WHOLE_FILE };
     await ctx.volume.failWaiters(ino, offset, length, 'EIO');
     ctx.stats.counters.failedWaiters++;
-    this.start(markFailed(ctx, ino, 'stage', errnoError('EIO', reason)));
+    this.start(markFailed(ctx, ino, 'stage', errnoError('EIO', reason), { isLost }));
   }
 
   /** @param needs null if the rest of the file has not been planned */

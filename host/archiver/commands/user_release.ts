@@ -22,9 +22,8 @@ const PART_POLLS = 10;
 /** The errors of a target can contain its address. */
 function resultOf(result: ReleaseResult): FileResult {
   if (result.outcome === 'released') return result.bytes === 0 ? {} : { bytes: result.bytes };
-  if (result.isError) return { reason: publicReason({ step: 'release', reason: result.reason }) };
   return { reason: result.outcome === 'unreachable'
-    ? 'its copies cannot be checked now; try again later' : result.reason };
+    ? 'its copies cannot be checked now; try again later' : publicReason(result) };
 }
 
 export class UserReleases {

@@ -384,7 +384,7 @@ export class Healer {
       ctx.log.error(`container ${id} has no good copy; rescuing its ${inos.length} files`);
       for (const [ino, result] of await this.stager.stageFiles(inos)) {
         if (result.outcome !== 'lost') continue;
-        await markFailed(ctx, ino, 'stage', new Error(result.reason));
+        await markFailed(ctx, ino, 'stage', new Error(result.reason), { isLost: true });
       }
       await copyNow(ctx, inos);
     }

@@ -283,9 +283,7 @@ async function releaseOpen(ctx: Context, stager: StageService, file: Inode, evid
     : view.stat.onlineBlocks * BLOCK_BYTES;
   if (bytes === 0) return { outcome: 'released', bytes: 0 };
   // A mark moves the file in the index, so it must not be tried again at once.
-  if (view.failure?.step === 'release') {
-    return { outcome: 'refused', reason: view.failure.reason, isError: true };
-  }
+  if (view.failure?.step === 'release') return { outcome: 'refused', reason: view.failure.reason };
   // The catalogue's cursor may have passed it without a line. Removing the mark moves it again.
   if (view.names.includes(BUSY)) return LEASED;
   const reason = await whyNotReleasable(ctx, view, evidence.ledgers);
@@ -311,7 +309,7 @@ Promise<ReleaseResult> {
     if (errno === 'EBUSY') return OPEN_FOR_WRITING;
     if (errno === 'ETXTBSY') return { outcome: 'refused', reason: BEING_EXECUTED };
     await markFailed(ctx, ino, 'release', e);
-    return isBusy(e) ? LEASED : { outcome: 'refused', reason: message, isError: true };
+    return isBusy(e) ? LEASED : { outcome: 'refused', reason: message };
   }
 }
 

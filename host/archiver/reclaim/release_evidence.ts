@@ -27,8 +27,6 @@ export interface Objection {
   /** `uncatalogued` goes away with the next catalogue part, `unreachable` with an outage. */
   outcome: 'refused' | 'uncatalogued' | 'unreachable';
   reason: string;
-  /** The reason is an error's message, which can contain a target's address. */
-  isError?: true;
   /** Another process has a lease on the file, which a command can wait for. */
   cause?: 'leased';
   /** The targets whose catalogue is behind. */

@@ -30,7 +30,7 @@ import { joinPath, selectListed, sortLosses } from './listed.js';
 import { MergedSteps, SourceList } from './long_list.js';
 import { Pins } from './copy_references.js';
 import type { Recovery } from './recovery.js';
-import { Problem, Report, cannot } from './report.js';
+import { Problem, Report, cannot, placeOf } from './report.js';
 import type { Path, Source } from './selection.js';
 import { Selection } from './selection.js';
 import { syncTree } from './sync_tree.js';
@@ -219,9 +219,17 @@ Promise<Pick<Restored, 'removed'> & { common: Path }> {
     const wanted = await selection.withoutAmbiguous(batch.filter(isRestorable));
     await selection.select(wanted.map(({ names }) => names),
       (path, ino) => isDeleted(recovery, o, path, ino));
+    if (recovery.atMs === undefined && o.losses === undefined) {
+      await selection.completePartialRestores();
+    }
     const sources = withoutFailures(o, batch, selection, report);
     if (sources.length > 0) common = commonAncestor(sources, common);
     for (const { shown, names } of sources) {
+      const omission = selection.omissions.get(names);
+      if (omission !== undefined) {
+        report.problem(placeOf([encodePath(shown)]), omission.kind, omission.message);
+      }
+
       const tree = selection.removed.get(names);
       if (tree === undefined) continue;
       // The counts include names that are hidden from a user.
@@ -265,7 +273,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   if (losses === undefined) await recovery.narrow({ paths, withTrees: true, atMs: recovery.atMs });
   await using snapshot = await recovery.load();
   recovery.checkCurrent(snapshot.chain, o.mount?.written);
-  await using selection = new Selection(recovery, snapshot);
+  await using selection = new Selection(recovery, snapshot, o.overwrite);
   await using lost = new SourceList(recovery.spill);
   const listed = losses === undefined || o.mount === null ? undefined : await selectListed(
     recovery, snapshot, losses, { ...o.mount, overwrite: o.overwrite, sources: lost });

@@ -3,7 +3,8 @@
  *
  * A path is looked up in the snapshot. Without `atMs`, the paths that it lacks are searched in the
  * history, all in one pass. Only a deleted directory needs a timeline: the last state with it,
- * and the names that its removal had taken by then (`catalogue/removal.ts`).
+ * and the names that its removal had taken by then (`catalogue/removal.ts`). A directory that a
+ * user has restored in part also gets the omitted entries (`partial_restore.ts`).
  *
  * Invariants
  *   - each name occurs once, however the paths overlap
@@ -28,6 +29,10 @@ import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import { encodeNames } from './item_text.js';
 import { NamedLinks } from './named_links.js';
+import type { TreeState } from './partial_restore.js';
+import {
+  hasNewContents, inodeOf, mayBeUserRestore, namesAlong, omittedEntries, wasRestored,
+} from './partial_restore.js';
 import type { Recovery } from './recovery.js';
 import { catalogueText } from './recovery.js';
 import { Problem } from './report.js';
@@ -55,6 +60,8 @@ const TYPE_CONFLICT = 'another of the paths needs one of its names for another t
 
 /** Without a timeline, each path is resolved once for each part. This many take about a second. */
 const RESOLUTIONS_MAX = 500_000;
+/** The entries that partial restores have omitted are selected in memory. */
+const OMITTED_MAX = 20_000;
 
 interface Node {
   /** Null for the root. */
@@ -63,6 +70,8 @@ interface Node {
   dir: number;
   lastNumber: number;
   isNamed: boolean;
+  /** The directory was root's until this user restored it. */
+  restoredBy?: number;
   /** For a named directory: where its entries are. */
   snapshot: Namespace | null;
   /** By name, with one character per byte. */
@@ -75,10 +84,29 @@ const isDirectory = ({ entry }: Pick<Node, 'entry'>): boolean =>
   entry === null || typeOf(entry.inode) === 'directory';
 
 const lastInode = (state?: LastState): InodeLine | undefined => state?.entries.at(-1)?.inode;
+const atOption = ({ timeMs }: ListedPart): string => `--at @${(timeMs / 1000).toFixed(3)}`;
+
+/** For `.catch`: null if the parts of a snapshot have expired or are missing. */
+function nullIfGap(e: unknown): null {
+  if (asScoutfsError(e).code !== 'CATALOGUE_GAP') throw e;
+  return null;
+}
+
+interface FoundState extends LastState {
+  /** A later directory at the path, which was skipped as an unfinished restore. */
+  unfinished?: LastState;
+}
+
+/** Its `tree` has only what the user may see of `removal`. */
+interface RemovedState extends TreeState {
+  removal: RemovedTree;
+}
 
 export class Selection implements AsyncDisposable {
   /** The paths that cannot be restored. */
   readonly failures = new Map<Path, Problem>();
+  /** The directories that are restored without some contents, which need `--at`. */
+  readonly omissions = new Map<Path, Problem>();
   /** The catalogue that the result names: the newest one that a path was found in. */
   chain: Chain;
   /** The deleted directories among the paths. */
@@ -96,6 +124,9 @@ export class Selection implements AsyncDisposable {
   /** By part id: the oldest predecessor that `isOneChain` has reached; null if none is known. */
   private readonly ancestors = new Map<string, string | null>();
   private isBatched = false;
+  private omittedCount = 0;
+  /** The named directories, except the root. */
+  private readonly trees = new Map<Path, TreeState>();
   /** The newest part that a path was found in. */
   private latest: ListedPart | null = null;
   private root = newNode();
@@ -105,7 +136,8 @@ export class Selection implements AsyncDisposable {
   /** The same for the earlier batches. They are sorted, so no other file can be above a path. */
   private earlierFile = '';
 
-  constructor(private readonly recovery: Recovery, private readonly newest: Snapshot) {
+  constructor(private readonly recovery: Recovery, private readonly newest: Snapshot,
+    private readonly overwrites = false) {
     this.chain = newest.chain;
     this.links = new NamedLinks(recovery.spill);
     this.views.set(newest.chain.head, newest);
@@ -116,6 +148,8 @@ export class Selection implements AsyncDisposable {
     [this.isBatched, this.root] = [true, newNode()];
     this.earlierFile = this.lastFile;
     for (const map of [this.failures, this.removed, this.directories]) map.clear();
+    this.omissions.clear();
+    this.trees.clear();
   }
 
   /** @param isDeleted whether the volume lacks a directory that the newest part still has */
@@ -125,7 +159,7 @@ export class Selection implements AsyncDisposable {
     const [{ root }, uid] = [newest, recovery.access?.user.uid];
     const missing = new Set<Path>();
     const unfinished = new Set<Path>();
-    const states = new Map<Path, LastState>();
+    const states = new Map<Path, FoundState>();
     for (const path of paths) {
       const along = await this.entriesAlong(path);
       const entries =
@@ -149,23 +183,27 @@ export class Selection implements AsyncDisposable {
           missing.delete(path);
           this.omitsDeleted = true;
         } else if (await this.isAllowed(state)) {
-          states.set(path, await this.preferPopulated(state));
+          states.set(path, { ...state, ...await this.preferPopulated(state) });
         }
       }
     }
     let { latest } = this;
     for (const path of paths.toSorted((a, b) => a.length - b.length)) {
-      const { part, entries } = states.get(path) ?? {};
-      if (part === undefined || entries === undefined) {
+      const state = states.get(path);
+      if (state === undefined) {
         this.failures.set(path, new Problem('not_found', `not in ${catalogueText(newest)}${
           uid === undefined ? '' : ', or you may not read it'}; `
           + 'check the path, or choose another time with --at'));
         continue;
       }
       try {
+        const { part, entries } = state;
         const hasEntries = isDirectory({ entry: entries.at(-1) ?? null });
+        if (hasEntries && path.length > 0 && !missing.has(path)) {
+          this.trees.set(path, { ...state, tree: newest });
+        }
         if (!missing.has(path)) await this.add(path, entries, head, newest);
-        else if (hasEntries) await this.addRemoved(path, entries, part);
+        else if (hasEntries) await this.addRemoved(path, state);
         else await this.add(path, entries, part, null);
         if (part.number > (latest?.number ?? 0)) latest = part;
       } catch (e) {
@@ -177,6 +215,39 @@ export class Selection implements AsyncDisposable {
     this.latest = latest = missing.size < paths.length ? head : latest;
     if (latest === null) return;
     this.chain = this.views.get(latest)?.chain ?? { ...newest.chain, head: latest };
+  }
+
+  /** Adds what users' restores have omitted from the named directories. Call it after `select`. */
+  async completePartialRestores(): Promise<void> {
+    const oldestMs = this.recovery.store.parts[0]?.timeMs ?? 0;
+    const crtimes = new Set<bigint>();
+    const isSkipped = (inode: InodeLine): boolean =>
+      crtimes.has(inode.crtime) || typeOf(inode) !== 'directory' || looksUnfinished(inode);
+
+    // The deleted directory can be a partial restore too, so each round goes back by one.
+    const pending = new Map(this.trees);
+    for (;;) {
+      const paths: Path[] = [];
+      for (const [path, state] of pending) {
+        if (this.failures.has(path) || !await mayBeUserRestore(state, oldestMs)) continue;
+        paths.push(path);
+        crtimes.add(inodeOf(state).crtime);
+      }
+      if (paths.length === 0) return;
+
+      pending.clear();
+      const found = await this.search(paths, (inodes) => inodes.slice(-1).some(isSkipped));
+      for (const [path, state] of found) {
+        if (!await this.isAllowed(state)) continue;
+        const deleted = await this.removedState(state).catch(nullIfGap);
+        if (deleted === null) continue;
+
+        const unrestricted = { ...deleted, tree: deleted.removal };
+        if (!await wasRestored(await this.loadTimeline(), unrestricted)) continue;
+        await this.addOmitted(path, deleted);
+        pending.set(path, unrestricted);
+      }
+    }
   }
 
   /**
@@ -281,11 +352,11 @@ export class Selection implements AsyncDisposable {
   }
 
   /** An agent catalogues an unfinished restore like any directory. It must hide no history. */
-  private async lastStates(paths: readonly Path[]): Promise<Map<Path, LastState>> {
+  private async lastStates(paths: readonly Path[]): Promise<Map<Path, FoundState>> {
     const { access } = this.recovery;
     const isClosed = (inodes: readonly InodeLine[]): boolean =>
       inodes.some((inode) => access?.isUnfinishedOfOther(inode) === true);
-    const states = await this.search(paths, isClosed);
+    const states: Map<Path, FoundState> = await this.search(paths, isClosed);
 
     const unfinished = paths.filter((path) => {
       const inode = lastInode(states.get(path));
@@ -296,10 +367,14 @@ export class Selection implements AsyncDisposable {
     const earlier = await this.search(unfinished,
       (inodes) => isClosed(inodes) || inodes.slice(-1).some(looksUnfinished));
     for (const [path, state] of earlier) {
-      const before = lastInode(state);
-      const last = lastInode(states.get(path));
-      // A restore creates its directory with that mode. The same inode has got it from a chmod.
-      if (before?.ino !== last?.ino || before?.crtime !== last?.crtime) states.set(path, state);
+      const last = states.get(path) as LastState;
+      // A restore creates its directory with that mode. The same directory has got it from a chmod.
+      // A rebuild keeps the crtime, but not the inode number.
+      const isSame = inodeOf(state).crtime === inodeOf(last).crtime &&
+        (inodeOf(state).ino === inodeOf(last).ino || !await this.isOneChain(state.part, last.part));
+      // A directory cannot be the restore of another type of file.
+      if (isSame || typeOf(inodeOf(state)) !== 'directory') continue;
+      states.set(path, { ...state, unfinished: last });
     }
     return states;
   }
@@ -350,6 +425,7 @@ export class Selection implements AsyncDisposable {
       yield { kind: 'leaf', item };
       return;
     }
+    if (node.restoredBy === item.inode.uid) item.inode = { ...item.inode, uid: 0 };
     yield { kind: 'enter', item };
     yield* this.below(node, item, undefined, inherited);
     yield { kind: 'leave', item };
@@ -393,16 +469,59 @@ export class Selection implements AsyncDisposable {
   /** An empty directory that took the name does not hide a deleted one, until that expires. */
   private async preferPopulated(state: LastState): Promise<LastState> {
     if (state.populated === undefined || !await this.isAllowed(state.populated)) return state;
-    try {
-      await this.snapshotAt(state.populated.part);
-      return state.populated;
-    } catch (e) {
-      if (asScoutfsError(e).code !== 'CATALOGUE_GAP') throw e;
-      return state;
+    const snapshot = await this.snapshotAt(state.populated.part).catch(nullIfGap);
+    return snapshot === null ? state : state.populated;
+  }
+
+  private async addRemoved(path: Path, state: FoundState): Promise<void> {
+    const deleted = await this.removedState(state);
+    const { unfinished } = state;
+    if (unfinished !== undefined && await this.wasUsed(unfinished, deleted)) {
+      const problem = new Problem('failed', 'an unfinished restore (mode 1700) at this path has '
+        + `new or changed files; use ${atOption(unfinished.part)} for those, or ${
+          atOption(deleted.removal.before)} for the deleted directory`);
+      if (this.overwrites && unfinished.part.id === this.newest.chain.head.id) {
+        this.failures.set(path, problem);
+        return;
+      }
+      this.omissions.set(path, problem);
+    }
+
+    this.removed.set(path, deleted.removal);
+    this.trees.set(path, deleted);
+    await this.add(path, deleted.entries, deleted.part, deleted.tree);
+  }
+
+  private async wasUsed(unfinished: LastState, deleted: TreeState): Promise<boolean> {
+    const tree = await this.snapshotAt(unfinished.part).catch(nullIfGap);
+    return tree !== null &&
+      await hasNewContents({ ...unfinished, tree }, deleted, (state) => this.isAllowed(state));
+  }
+
+  private async addOmitted(path: Path, deleted: RemovedState): Promise<void> {
+    const restored = this.trees.get(path) as TreeState;
+    const { uid } = inodeOf(restored);
+    const omitted = omittedEntries(await this.loadTimeline(), deleted, restored,
+      (state) => this.isAllowed(state));
+    for await (const state of omitted) {
+      // Further paths would break the sort order of the batches.
+      if (this.isBatched || ++this.omittedCount > OMITTED_MAX) {
+        this.omissions.set(path, new Problem('failed', `uid ${uid} has restored it without the `
+          + `files of other users; use ${atOption(deleted.removal.before)} for those`));
+        return;
+      }
+      await this.add(namesAlong(state), state.entries, state.part, state.tree);
+      if (this.recovery.access !== undefined) continue;
+
+      let node: Node | undefined = this.root;
+      for (const [i, { name, inode }] of state.entries.entries()) {
+        node = node?.children.get(name.toString('latin1'));
+        if (node !== undefined && i >= path.length - 1 && inode.uid === 0) node.restoredBy = uid;
+      }
     }
   }
 
-  private async addRemoved(path: Path, entries: readonly Entry[], part: ListedPart): Promise<void> {
+  private async removedState({ part, root, entries }: LastState): Promise<RemovedState> {
     const { clock } = this.recovery.effects;
     const history = new NameHistory(await this.loadTimeline());
     const snapshot = await this.snapshotAt(part);
@@ -411,13 +530,12 @@ export class Selection implements AsyncDisposable {
     const inos = entries.map(({ inode }) => inode.ino);
     const tree = await RemovedTree.of(history, snapshot, inos, nowMs(clock));
     const top = await tree.top(entries.at(-2)?.inode.ino ?? ROOT_INO, entry);
-    this.removed.set(path, tree);
     const lines = [snapshot.root ?? [], entries.map(({ inode }) => inode)].flat();
     const visible = this.recovery.access?.restrict(tree, snapshot, lines, (warning) => {
       this.recovery.isPartial = true;
       this.recovery.warnAnyUser(warning);
     });
-    await this.add(path, entries.with(-1, top), part, visible ?? tree);
+    return { part, root, entries: entries.with(-1, top), tree: visible ?? tree, removal: tree };
   }
 
   /** Call it for shorter paths first. An ancestor gets the newest entry that a path has for it. */

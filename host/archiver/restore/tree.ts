@@ -75,10 +75,12 @@ export const hasUnfinishedMode = (mode: number): boolean => (mode & 0o1777) === 
 export const looksUnfinished = (inode: { mode: number }): boolean =>
   typeOf(inode) === 'directory' && hasUnfinishedMode(inode.mode);
 
+export const TEMPORARY_PREFIX = '.scoutfs-restore-';
+
 /** It depends only on the final name, so that a second run finds what the first has left. */
 export function temporaryName(name: Buffer): Buffer {
   const hash = createHash('sha256').update(name).digest('hex');
-  return Buffer.from(`.scoutfs-restore-${hash.slice(0, 32)}`);
+  return Buffer.from(TEMPORARY_PREFIX + hash.slice(0, 32));
 }
 
 export const splitPath = (path: Buffer): Buffer[] => path.toString('latin1').split('/')

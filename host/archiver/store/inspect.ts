@@ -19,6 +19,7 @@ import { countsForPolicy, readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { FAILED, readRecords, recordFor, recordName, referenceName } from '../state/record.js';
 import { isFatal } from '../stop.js';
+import { failureOf } from '../targets/target.js';
 import { NO_ARCHIVE, SAM_FLAGS, isGatewayScratch, readFlags } from '../volume/gateway.js';
 import { pathsOf } from '../volume/inode_snapshot.js';
 import { isQuarantined, isStatePath } from '../volume/state_paths.js';
@@ -29,15 +30,8 @@ import type { Store } from './store.js';
 const LEDGER_CACHE_MS = 1000;
 const LEDGER_CACHE_MAX = 1000;
 const REASON_CHARS_MAX = 500;
-const REDACTED_REASON = "the cause is in the archive agent's log";
-/** The manager's own findings, which quote no target. */
-const PUBLIC_REASONS = [
-  /^it is offline, and its record is lost/,
-  /^its contents differ from its archived copy/,
-  /^online data differs from its record$/,
-  /^the archive has no copy of version \d+$/,
-  /^[a-z ]*container \d+[a-z ]*$/,
-];
+/** The message of a `TargetError`, up to the end of the text that quotes it. */
+const TARGET_MESSAGE = /\b(target [^\s:]+): .*/s;
 const READS_AHEAD = 4;
 const NOWHERE: Placement = { rules: [], copies: [], release: false };
 
@@ -73,12 +67,12 @@ export interface FileView {
 }
 
 /**
- * Any user can read a mark with getxattr(2), and a target's error can contain its address. A copy
- * marks a file only for errors of the volume.
+ * Any user can read a mark with getxattr(2), and a target's error can contain its address. This
+ * works on the text, because errors also come from other agents and from stored marks.
+ * @param summary follows the target's name, in place of its error
  */
-export function publicReason({ step, reason }: Pick<Failure, 'step' | 'reason'>): string {
-  const isPublic = step === 'copy' || PUBLIC_REASONS.some((pattern) => pattern.test(reason));
-  return isPublic ? reason : REDACTED_REASON;
+export function publicReason({ reason }: Pick<Failure, 'reason'>, summary = 'failed'): string {
+  return reason.replace(TARGET_MESSAGE, (_, target: string) => `${target} ${summary}`);
 }
 
 /** Moves a target's error, which agents of earlier releases store, from a mark to the log. */
@@ -221,12 +215,15 @@ export interface MarkOptions {
   invalid?: FileRecord;
   /** The caller has logged the reason. */
   isLogged?: boolean;
+  /** Every copy is missing or corrupt. */
+  isLost?: boolean;
 }
 
 /** Logs why a step failed for a file, and marks the file for the hourly retry. */
 export async function markFailed(ctx: Store, ino: bigint,
   step: 'copy' | 'release' | 'stage' | 'verify', why: unknown,
-  { once = step === 'stage', invalid, isLogged = false }: MarkOptions = {}): Promise<void> {
+  { once = step === 'stage', invalid, isLogged = false, isLost = false }: MarkOptions = {}):
+Promise<void> {
   if (isFatal(why)) throw why;
   ctx.stop.check();
   // The file was deleted or changed meanwhile.
@@ -243,8 +240,11 @@ export async function markFailed(ctx: Store, ino: bigint,
       await redactFailure(ctx, file, before);
       return;
     }
+
+    const kind = isLost ? 'copy missing or corrupt' : failureOf(why) ?? asScoutfsError(why).errno;
+    const summary = `failed on host ${ctx.effects.process.host} (${kind})`;
     await file.setXattr(FAILED, encodeJson({
-      step, reason: publicReason({ step, reason }),
+      step, reason: publicReason({ reason }, summary),
       at: ctx.now(), version: (await file.stat()).dataVersion,
       invalid: invalid === undefined ? before?.invalid : recordName(invalid),
     }));

@@ -23,6 +23,7 @@ import { Submounts } from '../../env/os/submounts.js';
 import { freeScratchBytes, limitedScratch, realScratch } from '../../env/scratch.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError, assert, publicError } from '../../observe/errors.js';
+import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { printDiff, printHistory } from './browse.js';
 import type { HistoryCommand, HistoryRequest, Terminal } from './history_client.js';
@@ -32,7 +33,10 @@ import { restoreAndPrint } from './restore.js';
 import { namesIn } from './sources.js';
 import { printVersions } from './versions.js';
 
-const COMMANDS = new Map<HistoryCommand, typeof printVersions>([
+type Command = (...args: [...Parameters<typeof printVersions>,
+  onRestored: Parameters<typeof restoreAndPrint>[5]]) => Promise<number>;
+
+const COMMANDS = new Map<HistoryCommand, Command>([
   ['restore', restoreAndPrint], ['versions', printVersions], ['ls', printHistory],
   ['diff', printDiff],
 ]);
@@ -172,7 +176,7 @@ function requestText(job: Job, args: Args, sources: readonly Source[], atMs?: nu
 }
 
 async function run(env: Env, job: Job, client: Client, log: (line: string) => void,
-  logRequest: (text: string) => Promise<void>): Promise<number> {
+  logRequest: (text: string) => Promise<void>): Promise<{ status: number; totals: string }> {
   await checkMountPoint(job);
   const request = REQUEST(await client('request'));
   const subtree = subtreeOf(request, job);
@@ -199,7 +203,12 @@ async function run(env: Env, job: Job, client: Client, log: (line: string) => vo
   await using recovery = await Recovery.open(effectsFor(io, client),
     await storedPolicy(state), (await state.archiveId()).id,
     { atMs, onlyConsistent: args.flag('consistent'), forUser: { access, log } });
-  return await command(args, io, recovery, sources, mount);
+
+  let totals = '';
+  const status = await command(args, io, recovery, sources, mount, ({ report: { counts } }) => {
+    totals = `, ${counted(counts.files, 'file')}, ${counts.bytes} bytes`;
+  });
+  return { status, totals };
 }
 
 export async function runHistoryWorker(env: Env): Promise<never> {
@@ -223,13 +232,17 @@ export async function runHistoryWorker(env: Env): Promise<never> {
   };
   const logRequest = (request: string): Promise<void> =>
     frames.write('json', encodeJson({ request }));
+  const name = COMMANDS.has(job.command) ? job.command : 'history';
   try {
-    await client('exit', await run(env, job, client, log, logRequest));
+    const { status, totals } = await run(env, job, client, log, logRequest);
+    await logRequest(`${name} ended with status ${status}${totals}`);
+    await client('exit', status);
     await frames.write('end');
   } catch (e) {
     const error = asScoutfsError(e);
     logged.clear();
     if (error.data['isPublic'] !== true) log(error.message);
+    await logRequest(`${name} failed with ${error.errno}`).catch(ignore);
     await fail(error.data['isPublic'] === true ? error : { errno: 'EIO', message: `${
       error.code === 'NO_CATALOGUE' ? 'the catalogue is not available'
         : 'the request failed'}; ask root to check the archive agent's log` });

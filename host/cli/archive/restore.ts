@@ -80,9 +80,11 @@ function printDetails(args: Args, io: CommandIo, { removed, report: { counts } }
 }
 
 export async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recovery,
-  sources: RestoreOptions['sources'], mount: Mount | null): Promise<number> {
+  sources: RestoreOptions['sources'], mount: Mount | null,
+  onRestored?: (result: Restored) => void): Promise<number> {
   const isList = sources.length !== 1 || args.value('files-from') !== undefined;
   const result = await restoreWithFlags(args, io, recovery, mount, { sources, isList });
+  onRestored?.(result);
   const { destination, report } = result;
   io.out(`Restored ${isList ? `${counted(sources.length, 'path')} below ` : ''}${
     escapePath(destination)} from ${catalogueText(result)}: ${countsText(report)}.`);

@@ -173,6 +173,8 @@ t.test('users restore their files', { ...options }, async (t) => {
       { status: 1, err: /you may not read it/ }, 'a chown binds the former owner at once');
     t.match(fs.readFileSync(rig.path('agent.log'), 'utf8'),
       String.raw`request of uid ${BOB.uid}: restore --to "bob/\\x22\\x0a" "/shared/given"`);
+    t.match(fs.readFileSync(rig.path('agent.log'), 'utf8'),
+      `request of uid ${BOB.uid}: restore ended with status 1, 1 file, 2 bytes`);
   });
 
   await t.test("a user's hung FUSE mount stops no command", async (t) => {
@@ -189,9 +191,10 @@ t.test('users restore their files', { ...options }, async (t) => {
       }
       must(BOB, 'restore', '--at', first, 'bob/home');
 
-      const mark = JSON.stringify({ step: 'stage', reason: '/private', at: 0, version: '1' });
+      const reason = 'target near: /private';
+      const mark = JSON.stringify({ step: 'stage', reason, at: 0, version: '1' });
       rig.sh(`setfattr -n scoutfs.hide.srch.arc.failed -v '${mark}' bob/home/thesis`);
-      t.match(must(BOB, 'ls', 'bob/home'), /thesis {2}\(stage failed: the cause is in the/,
+      t.match(must(BOB, 'ls', 'bob/home'), /thesis {2}\(stage failed: target near failed\)/,
         "and ls hides the target's error in the mark of an earlier release");
     } finally {
       fs.closeSync(device);

@@ -2,6 +2,7 @@
 import t from 'tap';
 import { FAILED } from '../../../host/archiver/state/record.js';
 import { markFailed } from '../../../host/archiver/store/inspect.js';
+import { TargetError } from '../../../host/archiver/targets/target.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
 import { encodeJson, nowMs } from '../../../host/observe/archive/stored.js';
 import { makeLog } from '../../../host/observe/log.js';
@@ -19,16 +20,17 @@ async function markOf(s: Scene): Promise<string> {
 
 void t.test("a failure mark has no target's error", async (t) => {
   const s = await archived(ONE + AT_ONCE);
-  await s.with((ctx) => markFailed(ctx, s.mount.find('a').ino, 'stage', new Error(ERROR)));
-  t.match(await markOf(s), /"reason":"the cause is in the archive agent's log"/);
+  const error = new TargetError('refused', 'near', '/private');
+  await s.with((ctx) => markFailed(ctx, s.mount.find('a').ino, 'stage', error));
+  t.match(await markOf(s), /"reason":"target near failed on host \S+ \(refused\)"/);
 
   s.mount.setXattr('a', FAILED, encodeJson({ step: 'stage', reason: ERROR, at: 0, version: '1' }));
   for (const key of s.containers()) s.near.objects.delete(key);
   await s.once();
-  t.match(await markOf(s), /"reason":"the cause is/, 'the retry redacts an earlier mark');
+  t.match(await markOf(s), /"reason":"target near failed[^/]*$/, 'the retry redacts an earlier mark');
 });
 
-void t.test("the error of a user's release goes to the log only", async (t) => {
+void t.test("a user's release reports an error of the volume", async (t) => {
   const s = await archived(ONE + ON_DEMAND);
   s.mount.find('a').uid = ALICE.uid;
   const logged: string[] = [];
@@ -36,8 +38,9 @@ void t.test("the error of a user's release goes to the log only", async (t) => {
     log: makeLog('warn', (_, text) => { logged.push(text); }) });
 
   const request = { kind: 'release', inos: [s.mount.find('a').ino] };
-  t.strictSame(await s.clock.until(server.replies(ALICE, request), 10 * MINUTE_MS),
-    [{ results: [{ reason: "the cause is in the archive agent's log" }] }]);
+  t.match(await s.clock.until(server.replies(ALICE, request), 10 * MINUTE_MS),
+    [{ results: [{ reason: /injected EIO/ }] }]);
+  t.match(await markOf(s), /injected EIO/);
   t.match(logged.join(), /injected EIO/);
 });
 

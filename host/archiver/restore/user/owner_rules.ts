@@ -13,10 +13,11 @@ import { typeOf } from '../../volume/file_type.js';
 import { Problem } from '../report.js';
 import type { TreeDirectory, TreeFile } from '../tree.js';
 import { looksUnfinished } from '../tree.js';
-import { WRITE, archivedProtection, grants } from './rights.js';
+import { READ, SEARCH, WRITE, archivedProtection, grants } from './rights.js';
 import type { UserAccess } from './user_access.js';
 
 const SETGID = 0o2000;
+const STICKY = 0o1000;
 
 const notYours = (uid: number | bigint): Problem => new Problem('denied',
   `it belongs to uid ${uid}, so you may not write over it; use --to for another destination`);
@@ -50,8 +51,10 @@ export class OwnerRules {
     const advice = `use --to for a copy${isDirectory ? ' of it and its contents' : ''}`;
     if (stat === undefined || looksUnfinished({ mode: Number(stat.mode) })) {
       const owner = await this.access.lastOwner(inode);
+      // The owner of a sticky directory or a drop box would gain access to others' entries.
       const isShared = isDirectory && owner === 0 && inode.uid === 0 &&
-        grants(user, archivedProtection(inode), WRITE);
+        (inode.mode & STICKY) === 0 &&
+        [READ, WRITE, SEARCH].every((bit) => grants(user, archivedProtection(inode), bit));
       if (owner !== user.uid && !isShared) {
         return new Problem('denied',
           `it belonged to uid ${owner}; ask its owner or root to restore it, or ${advice}`);

@@ -9,7 +9,7 @@ import type { Peer } from '../../../env/os/agent_socket.js';
 import { decoded } from '../../catalogue/earlier.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
-import { ROOT_INO } from '../../catalogue/line.js';
+import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
 import type { ListedPart } from '../../catalogue/part_store.js';
 import { DAY_MS } from '../../tuning.js';
 import { typeOf } from '../../volume/file_type.js';
@@ -38,6 +38,8 @@ interface Last {
   finishedIn?: number | undefined;
 }
 
+const placeKey = (dir: string, name: Buffer): string => `${dir}/${name.toString('latin1')}`;
+
 export class PermissionHistory {
   private readonly last = new Map<string, Last>();
   /** The directories of `last`, by inode number. */
@@ -52,8 +54,15 @@ export class PermissionHistory {
   private owned = new InoBitmap();
   /** The last owners of the inodes that were transferred from or to the user. */
   private readonly lastOwners = new Map<string, number>();
-  /** Of those that were transferred from the user. */
-  private readonly transferredNames = new NameFilter();
+  /** The `placeKey` of those that were transferred from the user. */
+  private readonly transferred = new Set<string>();
+  /** By `placeKey`: the `directoryKey` of each directory that has been there. */
+  private readonly directoriesAt = new Map<string, Set<string>>();
+  private readonly ownNames = new NameFilter();
+  /** The `placeKey` of unreadable files that may have replaced one of the user. */
+  private readonly contested = new Set<string>();
+  /** The number of the first part of the chain that is being read. */
+  private chain = 0;
   private readonly revocations: Revocations;
 
   constructor(private readonly user: Peer) {
@@ -63,13 +72,17 @@ export class PermissionHistory {
 
   async read(history: CheckedHistory): Promise<void> {
     for await (const { listed, contents, startsChain } of history.replay()) {
-      if (startsChain) this.owned = new InoBitmap();
+      if (startsChain) {
+        this.owned = new InoBitmap();
+        this.chain = listed.number;
+      }
       for (const lines of contents.batches()) {
         for (const inode of lines.map(decoded)) if (inode !== null) this.add(inode, listed.number);
       }
       this.noteDeferred(listed, contents.header.deferred ?? []);
       this.opened.clear();
     }
+    if (this.contested.size > 0) await this.findReplacements(history);
     await this.revocations.read(history);
   }
 
@@ -100,13 +113,23 @@ export class PermissionHistory {
     return this.lastOwners.get(keyOf(inode)) ?? inode.uid;
   }
 
-  /** Whether an inode of the user may have got another owner under this name, in any directory. */
-  mayBeTransferred(name: Buffer): boolean {
-    return this.transferredNames.mayHave(name);
+  /** Whether an inode of the user has got another owner at a path. It follows moved parents. */
+  wasTransferred(path: readonly Buffer[]): boolean {
+    let dirs = new Set([this.directoryKey(ROOT_INO)]);
+    let places: string[] = [];
+    for (const name of path) {
+      places = [...dirs].map((dir) => placeKey(dir, name));
+      dirs = new Set(places.flatMap((place) => [...this.directoriesAt.get(place) ?? []]));
+    }
+    return places.some((place) => this.transferred.has(place));
   }
 
   wasEverOwn(ino: number): boolean {
     return this.owned.has(ino);
+  }
+
+  wasEverForeign(ino: number): boolean {
+    return this.foreign.has(ino);
   }
 
   wasAlwaysOwn({ ino, uid }: InodeLine): boolean {
@@ -142,27 +165,70 @@ export class PermissionHistory {
     return [...inos];
   }
 
-  private noteOwner(inode: InodeLine): void {
+  /** After a save by rename and a chown, the new inode's first line can have the new owner. */
+  private async findReplacements(history: CheckedHistory): Promise<void> {
+    const ownPlaces = new Map<number, string[]>();
+    this.chain = 0;
+    for await (const { listed, contents, startsChain } of history.replay()) {
+      if (startsChain) {
+        ownPlaces.clear();
+        this.chain = listed.number;
+      }
+
+      const held = new Set([...ownPlaces.values()].flat());
+      for (const lines of contents.batches()) {
+        for (const text of lines) {
+          ownPlaces.delete(inoOfLine(text) ?? 0);
+          const inode = decoded(text);
+          if (inode === null || typeOf(inode) !== 'file') continue;
+
+          const places = this.placesOf(inode).filter((place) => this.contested.has(place));
+          if (places.length === 0) continue;
+          if (inode.uid === this.user.uid) ownPlaces.set(inode.ino, places);
+          else for (const place of places.filter((p) => held.has(p))) this.transferred.add(place);
+        }
+      }
+    }
+  }
+
+  private directoryKey(ino: number): string {
+    return ino === ROOT_INO ? '' : `${this.chain} ${ino}`;
+  }
+
+  private placesOf({ links }: InodeLine): string[] {
+    return links.map(({ dir, name }) => placeKey(this.directoryKey(dir), name));
+  }
+
+  private noteOwner(inode: InodeLine, rights: number): void {
     const { ino, uid, links } = inode;
     const isOwn = uid === this.user.uid;
     (isOwn ? this.owned : this.foreign).add(ino);
+    if (isOwn) {
+      for (const { name } of links) this.ownNames.add(name);
+    } else if ((rights & READ) === 0 && links.some(({ name }) => this.ownNames.mayHave(name))) {
+      for (const place of this.placesOf(inode)) this.contested.add(place);
+    }
     if (!this.owned.has(ino) || !this.foreign.has(ino)) return;
 
     this.lastOwners.set(keyOf(inode), uid);
-    if (!isOwn) for (const { name } of links) this.transferredNames.add(name);
+    if (!isOwn) for (const place of this.placesOf(inode)) this.transferred.add(place);
   }
 
   private add(inode: InodeLine, number: number): void {
     const [key, rights] = [keyOf(inode), rightsTo(this.user, inode)];
     const [before, parent] = [this.last.get(key), inode.links[0]?.dir ?? 0];
     this.revocations.survey(inode, rights);
-    this.noteOwner(inode);
+    this.noteOwner(inode, rights);
     if (typeOf(inode) === 'directory') {
       const isOpened = before && (before.parent !== parent || (rights & ~before.rights) !== 0);
       const last = { rights, parent, openedIn: isOpened ? number : before?.openedIn ?? 0,
         finishedIn: before?.finishedIn ?? (looksUnfinished(inode) ? undefined : number) };
       this.last.set(key, last);
       this.directories.set(inode.ino, last);
+      for (const place of this.placesOf(inode)) {
+        const dirs = this.directoriesAt.get(place) ?? new Set<string>();
+        this.directoriesAt.set(place, dirs.add(this.directoryKey(inode.ino)));
+      }
       if (isOpened) this.opened.add(inode.ino);
     } else if ((rights & READ) !== 0) {
       this.readable.add(inode.ino);

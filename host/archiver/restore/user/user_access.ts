@@ -222,7 +222,7 @@ export class UserAccess implements Access {
 
   /**
    * False after a chown of the inode, or of a later one of the user at its path, as after a save by
-   * rename. A file that another user has created there takes nothing away.
+   * rename. Another user's file takes nothing away if a part shows the path as free before it.
    */
   private isStillOwn(inode: InodeLine, path: readonly Buffer[], part: number): Promise<boolean> {
     const { current, history, user } = this;
@@ -230,10 +230,11 @@ export class UserAccess implements Access {
     return this.stillOwn.getOrCompute(key, async () => {
       if (await this.lastOwner(inode, part) !== user.uid) return false;
       if (await current.ownerOf(inode) === user.uid) return true;
-      if (path.slice(-1).some((name) => history.mayBeTransferred(name))) return false;
+      if (history.wasTransferred(path)) return false;
 
       const heir = await current.at(path);
       if (heir === null || heir.uid === user.uid || heir === CLOSED_DIRECTORY) return true;
+      if (typeOf(heir) === 'file' && !history.wasEverForeign(heir.ino)) return false;
       // A rebuild keeps the crtime.
       return !history.wasEverOwn(heir.ino) &&
         await current.ownerOf({ ino: heir.ino, crtime: inode.crtime }) === null;

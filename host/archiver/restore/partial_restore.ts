@@ -1,0 +1,122 @@
+/**
+ * Compares a directory that a `restore` has created with the deleted one at its path. A user's
+ * restore omits the entries of other users, and an interrupted one may have been used since.
+ *
+ * Nothing marks a restored directory. The evidence is a new inode with the path and the exact mtime
+ * of a deleted one: the directory itself, or one of its entries.
+ *
+ * Invariant: an entry is not omitted if it belongs to the new directory's owner, or if the
+ * catalogue has had its path since. It was then deleted after the restore.
+ */
+import { joinSorted } from '../../util/join.js';
+import type { LastState } from '../catalogue/history.js';
+import type { InodeLine } from '../catalogue/line.js';
+import type { Entry, Namespace } from '../catalogue/snapshot.js';
+import type { Timeline } from '../catalogue/timeline.js';
+import { MINUTE_MS } from '../tuning.js';
+import { typeOf } from '../volume/file_type.js';
+import { TEMPORARY_PREFIX, looksUnfinished } from './tree.js';
+
+const CLOCK_SKEW_MS = 5 * MINUTE_MS;
+const SETGID_AND_GROUP_WRITE = 0o2020;
+
+/** A directory other than the root, with its contents. */
+export interface TreeState extends LastState {
+  tree: Namespace;
+}
+
+type MayList = (state: LastState) => Promise<boolean>;
+
+export const inodeOf = ({ entries }: LastState): InodeLine => (entries.at(-1) as Entry).inode;
+export const namesAlong = ({ entries }: LastState): Buffer[] => entries.map(({ name }) => name);
+
+const isDirectory = ({ inode }: Entry): boolean => typeOf(inode) === 'directory';
+const isBackdated = ({ mtime, crtime }: InodeLine): boolean => mtime < crtime;
+const childOf = (state: TreeState, entry: Entry): TreeState =>
+  ({ ...state, entries: [...state.entries, entry] });
+
+/** The entries of `own`, each with the inode at its path in `other`, except common directories. */
+async function* compare(own: TreeState, other: TreeState, mayList: MayList):
+AsyncGenerator<{ state: TreeState; counterpart: InodeLine | undefined }> {
+  if (!await mayList(own) || !await mayList(other)) return;
+
+  const scans = [own, other].map((state) => state.tree.children(inodeOf(state).ino));
+  for await (const groups of joinSorted(scans, ({ name }) => name.toString('hex'))) {
+    const entry = groups[0]?.[0];
+    const match = groups[1]?.[0];
+    if (entry === undefined) continue;
+
+    if (match !== undefined && isDirectory(entry) && isDirectory(match)) {
+      yield* compare(childOf(own, entry), childOf(other, match), mayList);
+    } else {
+      yield { state: childOf(own, entry), counterpart: match?.inode };
+    }
+  }
+}
+
+/** Whether an unfinished restore has contents that the deleted directory lacks. */
+export async function hasNewContents(unfinished: TreeState, deleted: TreeState, mayList: MayList):
+Promise<boolean> {
+  for await (const { state, counterpart } of compare(unfinished, deleted, mayList)) {
+    const { name, inode } = state.entries.at(-1) as Entry;
+    if (name.toString().startsWith(TEMPORARY_PREFIX)) continue;
+    if (counterpart === undefined || typeOf(inode) !== typeOf(counterpart)) return true;
+
+    // Other types get their name before their mtime.
+    const isEqual = typeOf(inode) === 'file'
+      ? inode.mtime === counterpart.mtime && inode.size === counterpart.size
+      : inode.target.equals(counterpart.target);
+    if (!isEqual) return true;
+  }
+  return false;
+}
+
+/** Spares most directories a search of the history, which begins at `oldestMs`. */
+export async function mayBeUserRestore(state: TreeState, oldestMs: number): Promise<boolean> {
+  const top = inodeOf(state);
+  if (top.uid === 0 || Number(top.crtime / 1_000_000n) < oldestMs - CLOCK_SKEW_MS) return false;
+  if (isBackdated(top)) return true;
+  if ((top.mode & SETGID_AND_GROUP_WRITE) === SETGID_AND_GROUP_WRITE) return true;
+
+  for await (const { inode } of state.tree.children(top.ino)) if (isBackdated(inode)) return true;
+  return false;
+}
+
+/** The inodes that have had a path since its state, outside unfinished restores. */
+async function laterInodes(timeline: Timeline, state: LastState): Promise<InodeLine[]> {
+  const history = await timeline.lookup(namesAlong(state));
+  if (history === null) return [];
+
+  return history.spans
+    .filter(({ to }) => (timeline.parts[to - 1]?.number ?? 0) > state.part.number)
+    .filter(({ to }) => !history.entriesAt(to - 1).some(({ inode }) => looksUnfinished(inode)))
+    .map(({ to }) => history.entryAt(to - 1).inode);
+}
+
+/** Whether a directory was deleted, not moved, and then restored in place. */
+export async function wasRestored(timeline: Timeline, earlier: TreeState): Promise<boolean> {
+  const history = await timeline.lookup(namesAlong(earlier));
+  const last = history?.spans.find(({ to }) => timeline.parts[to - 1]?.id === earlier.part.id);
+  if (last?.ending !== 'deleted') return false;
+
+  const hasReturned = async (state: LastState): Promise<boolean> => {
+    const { mtime, crtime } = inodeOf(state);
+    return (await laterInodes(timeline, state))
+      .some((later) => later.mtime === mtime && later.crtime !== crtime && isBackdated(later));
+  };
+  if (await hasReturned(earlier)) return true;
+
+  for await (const entry of earlier.tree.children(inodeOf(earlier).ino)) {
+    if (await hasReturned(childOf(earlier, entry))) return true;
+  }
+  return false;
+}
+
+/** What a user's restore has left out. A directory stands for all its contents. */
+export async function* omittedEntries(timeline: Timeline, deleted: TreeState, restored: TreeState,
+  mayList: MayList): AsyncGenerator<TreeState> {
+  for await (const { state, counterpart } of compare(deleted, restored, mayList)) {
+    if (counterpart !== undefined || inodeOf(state).uid === inodeOf(restored).uid) continue;
+    if ((await laterInodes(timeline, state)).length === 0) yield state;
+  }
+}
