@@ -13,7 +13,7 @@
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { groupBy } from '../../util/async.js';
+import { Gate, groupBy } from '../../util/async.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { SpillTable } from '../spill/spill_table.js';
@@ -94,6 +94,7 @@ export class Holdings {
   private readonly pinned = new Map<bigint, Container>();
   private readonly listings = new Map<string, Promise<SpillTable | null>>();
   private readonly up: Set<string>;
+  private readonly searching = new Gate(1);
   private loads = 0;
   private isRecorded = false;
 
@@ -206,9 +207,13 @@ export class Holdings {
   };
 
   /** After a failed read: a later ledger has the gaps that `copiesOf` can only guess. */
-  readonly findLaterCopies = async (id: bigint): Promise<void> => {
-    await this.searchLedgers([await this.container(id)]);
-  };
+  readonly findLaterCopies = (id: bigint): Promise<void> => this.searching.run(async () => {
+    const c = await this.container(id);
+    if (c.isSearched || unnamedOf(c).length === 0) return;
+
+    // One pass over the history serves all containers that may fail next.
+    await this.searchLedgers([...new Set([c, ...this.pinned.values()])]);
+  });
 
   /** The copies that the ledger sources lack, for `rebuild` to record. Call it after `plan`. */
   *discovered(): Generator<Copies & { id: bigint }> {
