@@ -12,6 +12,7 @@ import { openTarget } from '../../host/archiver/targets/open.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { nowMs } from '../../host/observe/archive/stored.js';
+import { makeLog } from '../../host/observe/log.js';
 import { nightly } from '../lib/mounted.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS } from './codec_rig.js';
@@ -40,6 +41,23 @@ async function purgeIn(ctx: Context, path = 'x', confirm = true) {
 
 const purged = (s: Scene, path?: string, confirm?: boolean) =>
   s.with((ctx) => purgeIn(ctx, path, confirm));
+
+/** The warnings of a purge, which must succeed. */
+async function warningsOf(t: Test, s: Scene, path: string): Promise<string[]> {
+  const warnings: string[] = [];
+  const effects = s.effects.bind(s);
+  const log = makeLog('warn', (_, text) => { warnings.push(text); });
+  s.effects = (volume) => ({ ...effects(volume), log });
+  t.ok((await purged(s, path)).isComplete);
+  s.effects = effects;
+  return warnings;
+}
+
+async function assertKept(t: Test, s: Scene, path: string, keptAs: string): Promise<void> {
+  const { isComplete, lines } = await purged(s, path);
+  const kept = new Set(lines.flatMap((line) => (line.action === 'keep' ? line.path : [])));
+  t.strictSame([isComplete, [...kept], await holders(s)], [false, [keptAs], ['near']]);
+}
 
 /** The targets that have the secret, once for each object. */
 async function holders(s: Scene): Promise<string[]> {
@@ -244,7 +262,7 @@ void t.test('an earlier dump and rebuild --at find the other files', async (t) =
 });
 
 void t.test('a second run finishes after a kill at any step', async (t) => {
-  for (let steps = 0; ; steps += nightly() ? 1 : 5) {
+  for (let steps = 0; ; steps += nightly() ? 1 : 9) {
     const s = await Scene.start(ONE + ON_DEMAND);
     const atMs = await fill(s, 'z');
     await s.mount.write('x', SECRET);
@@ -375,6 +393,10 @@ async function rebuildAndTakeOver(s: Scene): Promise<void> {
     await rebuild(recovery, volume, ctx.policyText, simRoot(volume), { drill: false });
   });
   Object.assign(s, { cluster, mount });
+  await takeOver(s);
+}
+
+async function takeOver(s: Scene): Promise<void> {
   await s.with(async (ctx) => {
     await using recovery = await recoveryOf(ctx);
     await takeOverArchive(ctx, recovery, { onLoss: () => undefined, force: true });
@@ -400,6 +422,124 @@ for (const how of ['link', 'rename']) {
     await assertErased(t, s, 'y');
   });
 }
+
+async function losePart(s: Scene): Promise<void> {
+  const before = new Set(s.near.objects.keys());
+  await s.write('unrelated');
+  await s.once();
+  for (const key of s.near.objects.keys()) {
+    if (key.startsWith('n/') && !before.has(key)) s.near.objects.delete(key);
+  }
+}
+
+for (const startBranch of [rebuildAndTakeOver, losePart]) {
+  void t.test(`identity: a file takes the name of another after ${startBranch.name}`, async (t) => {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await fill(s, 'b');
+    await s.write('x');
+    await s.once();
+    await startBranch(s);
+    s.mount.rename('x', 'kept');
+    s.mount.rename('b', 'x');
+    await s.once();
+    s.mount.unlink('x');
+    await assertKept(t, s, 'x', 'kept');
+  });
+}
+
+void t.test('identity: a file is renamed and rewritten after a rebuild', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('z1', 'z2', 'z3');
+  await fill(s);
+  await rebuildAndTakeOver(s);
+  await staged(s, s.mount, 'x');
+  s.mount.rename('x', 'y');
+  await s.write('y');
+  await s.once();
+  await assertKept(t, s, 'x', 'y');
+  s.mount.unlink('y');
+  await assertKept(t, s, 'y', 'x');
+  await assertErased(t, s);
+  t.ok((await purged(s, 'y')).isComplete);
+});
+
+void t.test('identity: a rename before a rebuild has left the catalogue', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await fill(s);
+  s.mount.rename('x', 'later');
+  await s.write('later');
+  await s.once();
+  await rebuildAndTakeOver(s);
+  await runAfter(s, 0, 8, 31, 31);
+  s.mount.unlink('later');
+  t.match(await warningsOf(t, s, 'later'), [/earlier name \(x\)/]);
+  await assertErased(t, s);
+  t.strictSame(await warningsOf(t, s, 'later'), []);
+});
+
+void t.test('identity: a version is newer than the loaded dump', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  const firstSegment = bytesOf('start', 65_536);
+  await s.mount.write('x', firstSegment);
+  await s.once();
+  s.cluster.commitAll();
+  const cluster = s.cluster.clone();
+  s.mount.rename('x', 'y');
+  await s.mount.write('y', Buffer.concat([firstSegment, SECRET]));
+  await s.once();
+
+  Object.assign(s, { cluster, mount: cluster.mount() });
+  await s.clock.advance(DAY_MS);
+  await s.with(async (ctx) => {
+    await using recovery = await recoveryOf(ctx);
+    await adoptArchive(ctx, recovery, { onLoss: () => undefined });
+  });
+  await takeOver(s);
+  await s.once();
+  s.mount.unlink('x');
+  await assertKept(t, s, 'x', 'y');
+  await assertErased(t, s, 'y');
+});
+
+void t.test('identity: no part has recorded a move into the path', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  s.mount.mkdir('d');
+  await fill(s);
+  s.mount.rename('x', 'd/x');
+  for (const name of ['d/x', 'd']) s.mount.unlink(name);
+  t.match(await warningsOf(t, s, 'd'), [/same catalogue interval: 1 \(x\)/]);
+});
+
+void t.test('identity: a file was saved by rename under an earlier name', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await fill(s);
+  for (const name of ['unrelated', 'x']) {
+    await s.write('tmp.part');
+    await s.once();
+    s.mount.rename('tmp.part', name);
+  }
+  await s.once();
+  s.mount.rename('x', 'y');
+  await s.once();
+  s.mount.unlink('y');
+  await assertKept(t, s, 'y', 'x');
+  await assertErased(t, s);
+  t.ok((await purged(s, 'y')).isComplete);
+});
+
+void t.test('a merged container and its source both lose the data', async (t) => {
+  const s = await Scene.start(ONE + AT_ONCE);
+  const effects = s.effects.bind(s);
+  s.effects = (volume) => ({ ...effects(volume), tuning: { mergeCount: 2 } });
+  await fill(s);
+  await s.write('z');
+  await runAfter(s, 0, 1, 1);
+  t.strictSame(await holders(s), ['near', 'near']);
+  s.mount.unlink('x');
+  await assertErased(t, s);
+  t.equal(await restored(s, OTHER.path), OTHER.bytes.toString());
+  t.equal(await staged(s, s.mount, 'z'), bytesOf('z').toString());
+});
 
 void t.test('what was deleted before its directory was renamed is reported', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);

@@ -243,6 +243,8 @@ export async function purge(ctx: Context, source: Source, o: PurgeOptions): Prom
       + "has this path; check it with 'scoutfs archive ls --deleted', unless it is purged already");
   }
 
+  for (const message of history.warnings.messages(escapePath(source.shown))) ctx.log.warn(message);
+
   const { keepMs } = await keepInForce(ctx);
   const { base, baseMs } = await ctx.catalogue.state();
   const sinceMs = (base ?? 0) > (lastPart ?? 0) ? baseMs : ctx.now();

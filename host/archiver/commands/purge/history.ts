@@ -7,6 +7,8 @@
  *   - a file is purged if it no longer exists, and one of its last names was at or below the path.
  *     That includes its versions under earlier names.
  *   - an inode number or a name identifies a file only for a period (see also `identity.ts`)
+ *   - what may be the history of an existing file is kept. What only may be that of a purged file
+ *     is kept too, and reported under the name that purges it.
  *   - files share a member after `restore --released`. It is purged only with the file that had it
  *     first, and only if none of them exists.
  *
@@ -32,8 +34,9 @@ import type { MemberRange, Segment } from '../../state/record.js';
 import type { Context } from '../../store/context.js';
 import { typeOf } from '../../volume/file_type.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
-import type { Sighting } from './identity.js';
-import { endOf, filesOf, lastNamesOf, startOf } from './identity.js';
+import type { Identities, Sighting } from './identity.js';
+import { endOf, identify, lastNamesOf, startOf } from './identity.js';
+import { PurgeWarnings } from './warnings.js';
 
 /** `moved`: it is related to the path, but is the history of another one. */
 type Fate = 'purged' | 'moved' | 'other';
@@ -50,7 +53,16 @@ interface Claim extends Omit<ListedMember, 'paths'> {
   path: string;
   /** The index of the first part in which the file has this data. */
   from: number;
+  /** The index of the first part without the file. */
+  end: number;
   exists: boolean;
+}
+
+interface Verdict {
+  fate: Fate;
+  exists: boolean;
+  /** The name under which the file is reported if it is kept. */
+  name: string;
 }
 
 /** `formerTarget` had a copy of the container, and is not in the policy. */
@@ -76,12 +88,13 @@ function decide(claims: readonly Claim[]): ListedMember {
 }
 
 /** @param table has lines of the form `CRTIME SIGHTING` */
-async function* filesIn(table: SpillTable): AsyncGenerator<[file: Sighting[], crtimeNs: bigint]> {
+async function* filesIn(table: SpillTable, volumes: ReadonlyMap<number, number>):
+AsyncGenerator<[found: Identities, crtimeNs: bigint]> {
   const keyOf = (line: string): string => line.slice(0, line.indexOf('{'));
   for await (const [lines = []] of joinSorted([table.drain()], keyOf)) {
     const key = keyOf(lines[0] ?? '');
     const sightings = lines.map((line) => JSON.parse(line.slice(key.length)) as Sighting);
-    for (const file of filesOf(sightings)) yield [file, BigInt(key)];
+    yield [identify(sightings, volumes), BigInt(key)];
   }
 }
 
@@ -133,6 +146,11 @@ export class PurgeHistory implements AsyncDisposable {
   private readonly entries: SpillTable;
   /** Since when the path is gone, according to the catalogue. */
   goneMs = 0;
+  readonly warnings = new PurgeWarnings();
+  /** The index of the part that has recorded that. */
+  private gonePart: number | null = null;
+  /** Spans the times at which a purged file existed, but its inode number is unknown. */
+  private readonly unknownInode = { firstMs: Infinity, endMs: 0 };
   /** When the purged files had their inode numbers and earlier names. */
   private readonly aliases: Periods;
   /** When the purged directories had their earlier paths, as times and as indexes of parts. */
@@ -157,8 +175,12 @@ export class PurgeHistory implements AsyncDisposable {
     const root = await timeline.lookup([]);
     if (root !== null) await this.walk(timeline, root, '', { file, directory });
 
-    for await (const each of filesIn(directory)) await this.addDirectory(timeline, ...each);
-    for await (const each of filesIn(file)) await this.addFile(timeline, ...each);
+    for await (const [{ files }, crtimeNs] of filesIn(directory, this.volumeSinceMs)) {
+      for (const each of files) await this.addDirectory(timeline, each, crtimeNs);
+    }
+    for await (const each of filesIn(file, this.volumeSinceMs)) {
+      await this.addFiles(timeline, ...each);
+    }
   }
 
   async of(id: bigint): Promise<{ members: ListedMember[]; formerTargets: Set<string> }> {
@@ -167,7 +189,7 @@ export class PurgeHistory implements AsyncDisposable {
     for await (const line of this.entries.scan(containerPrefix(id))) {
       const entry = JSON.parse(line) as Entry;
       if ('formerTarget' in entry) formerTargets.add(entry.formerTarget);
-      else claims.push(entry);
+      else claims.push(await this.mayBeReplaced(entry) ? { ...entry, fate: 'moved' } : entry);
     }
     return { members: [...groupBy(claims, ({ at }) => at).values()].map(decide), formerTargets };
   }
@@ -179,10 +201,17 @@ export class PurgeHistory implements AsyncDisposable {
       path === latin1(segmentPath(Buffer.from(this.path, 'latin1'), BigInt(offset)));
     if (isSegment || this.includes(path)) return 'purged';
 
+    const timeMs = containerTimeMs(id);
     for (const key of [`name ${path}`, `inode ${ino ?? ''}`]) {
-      if (await this.aliases.covers(key, containerTimeMs(id))) return 'purged';
+      if (await this.aliases.covers(key, timeMs)) return 'purged';
     }
-    return await this.isInFormerDir(path, 'time', containerTimeMs(id)) ? 'moved' : 'other';
+    if (await this.isInFormerDir(path, 'time', timeMs)) return 'moved';
+
+    const { firstMs, endMs } = this.unknownInode;
+    const mayBeRelated = (firstMs <= timeMs && timeMs < endMs) ||
+      await this.aliases.covers(`time before ${path}`, timeMs);
+    if (mayBeRelated) this.warnings.addUnidentified(path);
+    return 'other';
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -193,6 +222,11 @@ export class PurgeHistory implements AsyncDisposable {
 
   private includes(path: string): boolean {
     return path === this.path || path.startsWith(`${this.path}/`);
+  }
+
+  /** A program that saves by rename leaves the earlier versions with a deleted inode. */
+  private async mayBeReplaced({ fate, exists, path, end }: Claim): Promise<boolean> {
+    return fate === 'other' && !exists && await this.aliases.covers(`part before ${path}`, end);
   }
 
   private add(id: bigint, entry: Entry): Promise<void> {
@@ -207,6 +241,7 @@ export class PurgeHistory implements AsyncDisposable {
       if (path === this.path) {
         this.lastPart = timeline.parts[child.last.to - 1]?.number ?? null;
         this.goneMs = this.timeOf(timeline, child.last.to);
+        this.gonePart = child.last.to;
       }
 
       const ledgerId = containerOfPath(path);
@@ -222,6 +257,7 @@ export class PurgeHistory implements AsyncDisposable {
 
         const sighting: Sighting = { branch, ino: inode.ino, path, from: span.from, end: span.to,
           isOpenEnded: timeline.branches[span.to] !== branch && span.change !== 'deleted',
+          mtime: type === 'file' ? String(inode.mtime) : null,
           segments: segmentsOf(inode).map((s) => [String(s.container), s.at, s.length, s.sha256]) };
         await sightings[type].add(`${inode.crtime} ${JSON.stringify(sighting)}`);
       }
@@ -241,9 +277,10 @@ export class PurgeHistory implements AsyncDisposable {
   }
 
   /** @param start the first part with the file, which can have had that name since its creation */
-  private periodOf(timeline: Timeline, { from, end }: Sighting, start: number, crtimeNs: bigint):
-  [firstMs: number, lastMs: number] {
-    const firstMs = from === start ? msOf(crtimeNs) : this.timeOf(timeline, from - 1);
+  private periodOf(timeline: Timeline, { from, end, isSplitOff }: Sighting, start: number,
+    crtimeNs: bigint): [firstMs: number, lastMs: number] {
+    const isFirst = from === start && isSplitOff !== true;
+    const firstMs = isFirst ? msOf(crtimeNs) : this.timeOf(timeline, from - 1);
     return [firstMs, this.timeOf(timeline, end)];
   }
 
@@ -265,8 +302,36 @@ export class PurgeHistory implements AsyncDisposable {
     return false;
   }
 
-  private async addFile(timeline: Timeline, file: readonly Sighting[], crtimeNs: bigint):
+  private async addFiles(timeline: Timeline, { files, uncertain }: Identities, crtimeNs: bigint):
   Promise<void> {
+    const verdicts = new Map<Sighting[], Verdict>();
+    for (const file of files) verdicts.set(file, await this.verdictOf(timeline, file, crtimeNs));
+
+    for (const { earlier, later } of uncertain.toReversed()) {
+      const successors = later.flatMap((file) => verdicts.get(file) ?? []);
+      const existing = successors.find(({ exists }) => exists);
+      const isRelated = successors.some(({ fate }) => fate !== 'other');
+      for (const file of earlier) {
+        const verdict = verdicts.get(file);
+        if (verdict?.fate === 'other' && isRelated) verdict.fate = 'moved';
+        if (verdict?.fate !== 'purged' || existing === undefined) continue;
+        verdicts.set(file, { ...existing, fate: 'moved' });
+        this.warnings.addPossibleSuccessor(existing.name);
+      }
+    }
+
+    for (const [file, verdict] of verdicts) {
+      await this.addClaims(file, verdict);
+      if (verdict.fate === 'purged') await this.addAliases(timeline, file, crtimeNs);
+
+      const hasVanished = verdict.fate === 'other' && !verdict.exists &&
+        endOf(file) === this.gonePart && file.some(({ segments }) => segments.length > 0);
+      if (hasVanished) this.warnings.addVanished(verdict.name);
+    }
+  }
+
+  private async verdictOf(timeline: Timeline, file: readonly Sighting[], crtimeNs: bigint):
+  Promise<Verdict> {
     const last = lastNamesOf(file);
     const wasInside = file.some(({ path }) => this.includes(path));
     const present = wasInside ? await this.presentName(timeline, last, crtimeNs) : null;
@@ -277,22 +342,26 @@ export class PurgeHistory implements AsyncDisposable {
       if (await this.isInFormerDir(path, 'part', end - 1)) fate = 'moved';
     }
     if (!exists && last.some(({ path }) => this.includes(path))) fate = 'purged';
+    return { fate, exists, name: present ?? last[0]?.path ?? '' };
+  }
 
+  private async addClaims(file: readonly Sighting[], { fate, exists, name }: Verdict):
+  Promise<void> {
+    const end = endOf(file);
     const added = new Set<string>();
     // By contents, because a merge moves a member for all its files at once.
     const firstParts = new Map<string, number>();
     for (const sighting of file) {
-      const path = fate === 'purged' ? sighting.path : present ?? last[0]?.path ?? '';
+      const path = fate === 'purged' ? sighting.path : name;
       for (const [id, at, length, sha256] of sighting.segments) {
         if (added.has(`${id} ${at} ${path}`)) continue;
         added.add(`${id} ${at} ${path}`);
         const from = firstParts.get(sha256) ?? sighting.from;
         firstParts.set(sha256, from);
         if (fate === 'purged') this.containers.add(BigInt(id));
-        await this.add(BigInt(id), { at, length, sha256, fate, path, from, exists });
+        await this.add(BigInt(id), { at, length, sha256, fate, path, from, end, exists });
       }
     }
-    if (fate === 'purged') await this.addAliases(timeline, file, crtimeNs);
   }
 
   private async addAliases(timeline: Timeline, file: readonly Sighting[], crtimeNs: bigint):
@@ -303,7 +372,15 @@ export class PurgeHistory implements AsyncDisposable {
       const [firstMs, lastMs] = this.periodOf(timeline, sighting, start, crtimeNs);
       const numberedMs = Math.max(firstMs, this.volumeSinceMs.get(branch) ?? 0);
       await this.aliases.note(`inode ${ino}`, numberedMs, lastMs);
-      if (!this.includes(path)) await this.aliases.note(`name ${path}`, firstMs, lastMs);
+      if (sighting.from === start && firstMs < numberedMs) {
+        this.unknownInode.firstMs = Math.min(this.unknownInode.firstMs, firstMs);
+        this.unknownInode.endMs = Math.max(this.unknownInode.endMs, numberedMs);
+      }
+
+      if (this.includes(path)) continue;
+      await this.aliases.note(`name ${path}`, firstMs, lastMs);
+      await this.aliases.note(`time before ${path}`, 0, firstMs);
+      await this.aliases.note(`part before ${path}`, 0, sighting.end);
     }
   }
 

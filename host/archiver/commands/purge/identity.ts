@@ -4,7 +4,10 @@
  * A rebuild, a loaded dump and a missing part each start a branch. A file keeps its crtime there,
  * but can get another inode number, and files that were created together share a crtime.
  *
- * Invariant: a file has at most one inode in each branch, so a restored copy is another file.
+ * Invariants
+ *   - a file has at most one inode in each branch, so a restored copy is another file
+ *   - inodes are joined only by a match that is unique on both sides. Otherwise they stay separate
+ *     files, and are returned as an `UncertainMatch`.
  */
 import { groupBy } from '../../../util/async.js';
 
@@ -17,18 +20,26 @@ export interface Sighting {
   end: number;
   /** It lasts to the end of its branch, and no part shows its deletion. */
   isOpenEnded: boolean;
+  /** Null for a directory, whose mtime changes with its entries. */
+  mtime: string | null;
+  /** Its file was split off another one, which has the earlier names. */
+  isSplitOff?: true;
   segments: [container: string, at: number, length: number, sha256: string][];
 }
 
-const hashesOf = ({ segments }: Sighting): string[] => segments.map(([, , , sha256]) => sha256);
+/** Oldest first. */
+type File = Sighting[];
 
-/** The strongest first. A deleted file can return from a dump, but only under its own name. */
-const MATCHES: { keysOf: (s: Sighting) => string[]; needsOpenEnd: boolean }[] = [
-  { keysOf: (s) => hashesOf(s).map((hash) => `${hash} ${s.path}`), needsOpenEnd: false },
-  { keysOf: ({ path }) => [path], needsOpenEnd: false },
-  { keysOf: hashesOf, needsOpenEnd: true },
-  { keysOf: ({ ino }) => [String(ino)], needsOpenEnd: true },
-];
+/** Each earlier file may be the history of any later one. */
+interface UncertainMatch {
+  earlier: File[];
+  later: File[];
+}
+
+export interface Identities {
+  files: File[];
+  uncertain: UncertainMatch[];
+}
 
 export function startOf(file: readonly Sighting[]): number {
   return file.reduce((min, { from }) => Math.min(min, from), Infinity);
@@ -43,35 +54,90 @@ export function lastNamesOf(file: readonly Sighting[]): Sighting[] {
   return file.filter((each) => each.end === end);
 }
 
-/** Appends each inode of one branch to the file that it continues, or as a new file. */
-function addBranch(files: Sighting[][], inodes: Set<Sighting[]>): void {
-  const unmatched = new Set(files);
-  for (const { keysOf, needsOpenEnd } of MATCHES) {
-    const byKey = new Map<string, Sighting[]>();
-    for (const file of unmatched) {
-      const known = needsOpenEnd ? lastNamesOf(file).filter((each) => each.isOpenEnded) : file;
-      for (const key of known.flatMap(keysOf)) byKey.set(key, file);
-    }
+const membersOf = ({ segments }: Sighting): string[] => segments.map(([id, at]) => `${id} ${at}`);
+const hashesOf = ({ segments }: Sighting): string[] => segments.map(([, , , sha256]) => sha256);
+const isOpenEnded = (file: File): boolean => lastNamesOf(file).some((each) => each.isOpenEnded);
 
-    for (const inode of inodes) {
-      const candidates = new Set(inode.flatMap(keysOf).map((key) => byKey.get(key)));
-      const file = [...candidates].find((each) =>
-        each !== undefined && unmatched.has(each) && endOf(each) <= startOf(inode));
-      if (file === undefined) continue;
+/** The pairs that share a key with each other, and with nothing else. */
+function uniquePairs(files: Iterable<File>, inodes: Iterable<File>,
+  keysOf: (sighting: Sighting) => string[]): [file: File, inode: File][] {
+  // Null if several files have the key.
+  const byKey = new Map<string, File | null>();
+  for (const file of files) {
+    for (const key of new Set(file.flatMap(keysOf))) byKey.set(key, byKey.has(key) ? null : file);
+  }
+
+  const pairs: [File, File][] = [];
+  for (const inode of inodes) {
+    const candidates = new Set(inode.flatMap(keysOf).map((key) => byKey.get(key)));
+    candidates.delete(undefined);
+    const [file] = candidates;
+    if (file && candidates.size === 1) pairs.push([file, inode]);
+  }
+  return [...groupBy(pairs, ([file]) => file).values()].filter(({ length }) => length === 1).flat();
+}
+
+/** Removes and returns the versions that `inode` may not descend from, as after loading a dump. */
+function splitOffAbandoned(file: File, inode: File): File {
+  const hashes = new Set(inode.flatMap(hashesOf));
+  // An append leaves the first segments unchanged.
+  const shared = file.findLastIndex((each) =>
+    each.segments.length > 0 && hashesOf(each).every((hash) => hashes.has(hash)));
+  if (file.slice(shared + 1).every(({ segments }) => segments.length === 0)) return [];
+  if (shared >= 0) return file.splice(shared + 1).map((each) => ({ ...each, isSplitOff: true }));
+
+  const names = new Set(inode.map(({ path }) => path));
+  return lastNamesOf(file).some(({ path }) => names.has(path)) ? [] : file.splice(0);
+}
+
+/**
+ * Appends each inode of one branch to the file that it continues, or as a new file.
+ * @returns the files that were split off
+ */
+function addBranch({ files, uncertain }: Identities, inodes: Set<File>,
+  isInVolume: (sighting: Sighting) => boolean): File[] {
+  const abandoned: File[] = [];
+  // Within one volume, another inode number means another file.
+  const unmatched = new Set(files.filter((file) => !file.some(isInVolume)));
+  const join = (pairs: [File, File][]): void => {
+    for (const [file, inode] of pairs) {
+      const versions = splitOffAbandoned(file, inode);
+      if (versions.length > 0) {
+        abandoned.push(versions);
+        uncertain.push({ earlier: [versions], later: [file] });
+      }
       for (const sighting of inode) file.push(sighting);
       unmatched.delete(file);
       inodes.delete(inode);
     }
-  }
+  };
+
+  join(uniquePairs(files, inodes, (s) => (isInVolume(s) ? [String(s.ino)] : [])));
+  // A deleted file can return in `rebuild --at`, but only under its own name.
+  join(uniquePairs(unmatched, inodes, (s) => membersOf(s).map((member) => `${member} ${s.path}`)));
+  join(uniquePairs([...unmatched].filter(isOpenEnded), inodes, membersOf));
+  join(uniquePairs(unmatched, inodes, ({ mtime, path }) => [`${mtime ?? ''} ${path}`]));
+
+  // A path alone counts only if no other file can have been renamed to it.
+  const byPath = new Map(uniquePairs(unmatched, inodes, ({ path }) => [path]));
+  const earlier = [...unmatched].filter(isOpenEnded);
+  if (earlier.every((file) => byPath.has(file))) join([...byPath]);
+  else uncertain.push({ earlier, later: [...inodes] });
+
   for (const inode of inodes) files.push(inode);
+  return abandoned;
 }
 
-/** @param sightings all with one crtime @returns those of each file, oldest first */
-export function filesOf(sightings: readonly Sighting[]): Sighting[][] {
-  const files: Sighting[][] = [];
+/** @param sightings all with one crtime @param volumes by branch, a value unique to its volume */
+export function identify(sightings: readonly Sighting[], volumes: ReadonlyMap<number, number>):
+Identities {
+  const found: Identities = { files: [], uncertain: [] };
+  const abandoned: File[][] = [];
   const sorted = sightings.toSorted((a, b) => a.from - b.from);
-  for (const inBranch of groupBy(sorted, ({ branch }) => branch).values()) {
-    addBranch(files, new Set(groupBy(inBranch, ({ ino }) => ino).values()));
+  for (const [branch, inBranch] of groupBy(sorted, (each) => each.branch)) {
+    const inodes = new Set(groupBy(inBranch, ({ ino }) => ino).values());
+    abandoned.push(addBranch(found, inodes,
+      (each) => volumes.has(branch) && volumes.get(each.branch) === volumes.get(branch)));
   }
-  return files;
+  return { ...found, files: [...found.files, ...abandoned.flat()] };
 }
