@@ -5,7 +5,7 @@
  * Nothing marks a restored directory. The evidence is a new inode with the path and the exact mtime
  * of a deleted one: the directory itself, or one of its entries.
  *
- * Invariant: an entry is not omitted if it belongs to the new directory's owner, or if the
+ * Invariant: an entry is not omitted if it belongs to the user who restored, or if the
  * catalogue has had its path since. It was then deleted after the restore.
  */
 import { joinSorted } from '../../util/join.js';
@@ -19,6 +19,8 @@ import { TEMPORARY_PREFIX, looksUnfinished } from './tree.js';
 
 const CLOCK_SKEW_MS = 5 * MINUTE_MS;
 const SETGID_AND_GROUP_WRITE = 0o2020;
+const GROUP_OR_OTHER_WRITE = 0o022;
+const STICKY = 0o1000;
 
 /** A directory other than the root, with its contents. */
 export interface TreeState extends LastState {
@@ -62,11 +64,11 @@ Promise<boolean> {
     if (name.toString().startsWith(TEMPORARY_PREFIX)) continue;
     if (counterpart === undefined || typeOf(inode) !== typeOf(counterpart)) return true;
 
-    // Other types get their name before their mtime.
-    const isEqual = typeOf(inode) === 'file'
-      ? inode.mtime === counterpart.mtime && inode.size === counterpart.size
+    // A file can have got an older version. Other types get their name before their mtime.
+    const isRestored = typeOf(inode) === 'file'
+      ? inode.mtime <= counterpart.mtime
       : inode.target.equals(counterpart.target);
-    if (!isEqual) return true;
+    if (!isRestored) return true;
   }
   return false;
 }
@@ -74,9 +76,10 @@ Promise<boolean> {
 /** Spares most directories a search of the history, which begins at `oldestMs`. */
 export async function mayBeUserRestore(state: TreeState, oldestMs: number): Promise<boolean> {
   const top = inodeOf(state);
-  if (top.uid === 0 || Number(top.crtime / 1_000_000n) < oldestMs - CLOCK_SKEW_MS) return false;
-  if (isBackdated(top)) return true;
+  if (Number(top.crtime / 1_000_000n) < oldestMs - CLOCK_SKEW_MS) return false;
   if ((top.mode & SETGID_AND_GROUP_WRITE) === SETGID_AND_GROUP_WRITE) return true;
+  if (top.uid === 0) return false;
+  if (isBackdated(top)) return true;
 
   for await (const { inode } of state.tree.children(top.ino)) if (isBackdated(inode)) return true;
   return false;
@@ -94,7 +97,7 @@ async function laterInodes(timeline: Timeline, state: LastState): Promise<InodeL
 }
 
 /** Whether a directory was deleted, not moved, and then restored in place. */
-export async function wasRestored(timeline: Timeline, earlier: TreeState): Promise<boolean> {
+async function wasRestored(timeline: Timeline, earlier: TreeState): Promise<boolean> {
   const history = await timeline.lookup(namesAlong(earlier));
   const last = history?.spans.find(({ to }) => timeline.parts[to - 1]?.id === earlier.part.id);
   if (last?.ending !== 'deleted') return false;
@@ -112,11 +115,23 @@ export async function wasRestored(timeline: Timeline, earlier: TreeState): Promi
   return false;
 }
 
-/** What a user's restore has left out. A directory stands for all its contents. */
+/** @returns the user who has restored a deleted directory in place; null if none has */
+export async function restoringUid(timeline: Timeline, earlier: TreeState): Promise<number | null> {
+  const [first] = await laterInodes(timeline, earlier);
+  if (first === undefined || first.uid === 0) return null;
+
+  // `user/owner_rules.ts` refuses any other directory, so a program such as tar has made it.
+  const { uid, mode } = inodeOf(earlier);
+  const isShared = uid === 0 && (mode & STICKY) === 0 && (mode & GROUP_OR_OTHER_WRITE) !== 0;
+  if (uid !== first.uid && !isShared) return null;
+  return await wasRestored(timeline, earlier) ? first.uid : null;
+}
+
+/** What the restore of `uid` has left out. A directory stands for all its contents. */
 export async function* omittedEntries(timeline: Timeline, deleted: TreeState, restored: TreeState,
-  mayList: MayList): AsyncGenerator<TreeState> {
+  uid: number, mayList: MayList): AsyncGenerator<TreeState> {
   for await (const { state, counterpart } of compare(deleted, restored, mayList)) {
-    if (counterpart !== undefined || inodeOf(state).uid === inodeOf(restored).uid) continue;
+    if (counterpart !== undefined || inodeOf(state).uid === uid) continue;
     if ((await laterInodes(timeline, state)).length === 0) yield state;
   }
 }

@@ -14,6 +14,7 @@
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { counted } from '../../util/text.js';
 import type { Chain } from '../catalogue/chain.js';
 import type { LastState } from '../catalogue/history.js';
 import { lastStates } from '../catalogue/history.js';
@@ -31,7 +32,7 @@ import { encodeNames } from './item_text.js';
 import { NamedLinks } from './named_links.js';
 import type { TreeState } from './partial_restore.js';
 import {
-  hasNewContents, inodeOf, mayBeUserRestore, namesAlong, omittedEntries, wasRestored,
+  hasNewContents, inodeOf, mayBeUserRestore, namesAlong, omittedEntries, restoringUid,
 } from './partial_restore.js';
 import type { Recovery } from './recovery.js';
 import { catalogueText } from './recovery.js';
@@ -70,8 +71,8 @@ interface Node {
   dir: number;
   lastNumber: number;
   isNamed: boolean;
-  /** The directory was root's until this user restored it. */
-  restoredBy?: number;
+  /** The directory was root's until this user restored it with this mode. */
+  restoredAs?: Pick<InodeLine, 'uid' | 'mode'>;
   /** For a named directory: where its entries are. */
   snapshot: Namespace | null;
   /** By name, with one character per byte. */
@@ -243,8 +244,10 @@ export class Selection implements AsyncDisposable {
         if (deleted === null) continue;
 
         const unrestricted = { ...deleted, tree: deleted.removal };
-        if (!await wasRestored(await this.loadTimeline(), unrestricted)) continue;
-        await this.addOmitted(path, deleted);
+        const uid = await restoringUid(await this.loadTimeline(), unrestricted);
+        if (uid === null) continue;
+
+        await this.addOmitted(path, deleted, uid);
         pending.set(path, unrestricted);
       }
     }
@@ -425,7 +428,10 @@ export class Selection implements AsyncDisposable {
       yield { kind: 'leaf', item };
       return;
     }
-    if (node.restoredBy === item.inode.uid) item.inode = { ...item.inode, uid: 0 };
+    // After a chmod, returning it to root could lock that user out.
+    if (node.restoredAs?.uid === item.inode.uid && node.restoredAs.mode === item.inode.mode) {
+      item.inode = { ...item.inode, uid: 0 };
+    }
     yield { kind: 'enter', item };
     yield* this.below(node, item, undefined, inherited);
     yield { kind: 'leave', item };
@@ -498,10 +504,10 @@ export class Selection implements AsyncDisposable {
       await hasNewContents({ ...unfinished, tree }, deleted, (state) => this.isAllowed(state));
   }
 
-  private async addOmitted(path: Path, deleted: RemovedState): Promise<void> {
+  private async addOmitted(path: Path, deleted: RemovedState, uid: number): Promise<void> {
     const restored = this.trees.get(path) as TreeState;
-    const { uid } = inodeOf(restored);
-    const omitted = omittedEntries(await this.loadTimeline(), deleted, restored,
+    const countBefore = this.omittedCount;
+    const omitted = omittedEntries(await this.loadTimeline(), deleted, restored, uid,
       (state) => this.isAllowed(state));
     for await (const state of omitted) {
       // Further paths would break the sort order of the batches.
@@ -516,9 +522,15 @@ export class Selection implements AsyncDisposable {
       let node: Node | undefined = this.root;
       for (const [i, { name, inode }] of state.entries.entries()) {
         node = node?.children.get(name.toString('latin1'));
-        if (node !== undefined && i >= path.length - 1 && inode.uid === 0) node.restoredBy = uid;
+        if (node === undefined || i < path.length - 1 || inode.uid !== 0) continue;
+        node.restoredAs = { uid, mode: inode.mode };
       }
     }
+
+    const count = this.omittedCount - countBefore;
+    if (count === 0) return;
+    this.recovery.warnAnyUser(`this includes ${counted(count, 'deleted name')} that the restore of `
+      + `uid ${uid} has left out, as of ${atOption(deleted.removal.before)}`);
   }
 
   private async removedState({ part, root, entries }: LastState): Promise<RemovedState> {

@@ -88,6 +88,38 @@ t.test('rm -r and mkdir are no partial restore', async (t) => {
   t.strictSame(a.files(), { 'd/a': 'edited' });
 });
 
+t.test('nor is a new directory of another user, with preserved mtimes', needsRoot, async (t) => {
+  for (const uid of [0, BOB.uid]) {
+    const a = new Archive(t);
+    const [text] = await a.pack([a.near], 'text');
+    a.part([top(2, DIR, { uid }), archived(3, [[2, 'same']], text, { uid }),
+      archived(4, [[2, 'obsolete']], text, { uid })]);
+    a.part([2, 3, 4].map(deleted));
+    a.part([top(10, DIR, WRITTEN), archived(11, [[10, 'same']], text, RESTORED)]);
+
+    await a.restore('d');
+    t.strictSame([a.files(), a.stat('d').uid], [{ 'd/same': 'text' }, ALICE.uid]);
+  }
+});
+
+t.test('a later chown or chmod of a partial restore stays', needsRoot, async (t) => {
+  for (const [uid, mode] of [[0, SHARED], [BOB.uid, SHARED], [ALICE.uid, 0o40700]] as const) {
+    const { a } = await deletedProject(t);
+    a.part([top(10, SHARED, RESTORED)]);
+    a.part([top(10, mode, { ...RESTORED, uid })]);
+
+    await a.restore('d');
+    t.strictSame([a.files(), a.stat('d').uid], [{ 'd/b': 'old' }, uid]);
+    t.match(a.err, /includes 1 deleted name/);
+  }
+});
+
+t.test('an older version in an unfinished restore is no new work', needsRoot, async (t) => {
+  const { a, edited } = await deletedProject(t);
+  a.part([top(10, 0o43700, WRITTEN), edited(11, 10, 'a', RESTORED)]);
+  t.equal((await a.restore('d', { overwrite: true })).status, 0);
+});
+
 t.test('work in an unfinished restore is reported, and not reverted', needsRoot, async (t) => {
   const { a, old, edited } = await deletedProject(t);
   a.part([top(10, 0o43700, WRITTEN), old(11, 10, 'a', RESTORED)]);

@@ -57,7 +57,7 @@ export class OwnerRules {
         [READ, WRITE, SEARCH].every((bit) => grants(user, archivedProtection(inode), bit));
       if (owner !== user.uid && !isShared) {
         return new Problem('denied',
-          `it belonged to uid ${owner}; ask its owner or root to restore it, or ${advice}`);
+          `it belonged to uid ${owner}; ask its owner or root to restore this path, or ${advice}`);
       }
     }
 
