@@ -18,6 +18,7 @@ import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS } from './codec_rig.js';
 import { LockedBucket } from './locked_bucket.js';
 import { decodedContainers, killedAfter } from './purge_steps.js';
+import { adoptIn } from './restore/site.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { stage } from './scene_steps.js';
 import type { SimMount } from './sim_cluster.js';
@@ -498,6 +499,32 @@ void t.test('identity: a version is newer than the loaded dump', async (t) => {
   await s.once();
   s.mount.unlink('x');
   await assertKept(t, s, 'x', 'y');
+  await assertErased(t, s, 'y');
+});
+
+void t.test('identity: a roll-forward gives a file another inode number', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await s.write('early');
+  await s.once();
+  s.cluster.commitAll();
+  const cluster = s.cluster.clone();
+  for (const bytes of [SECRET, bytesOf('second')]) {
+    await s.clock.advance(MINUTE_MS);
+    await s.mount.write('x', bytes);
+    await s.once();
+  }
+  const { ino } = s.mount.find('x');
+
+  Object.assign(s, { cluster, mount: cluster.mount() });
+  await s.clock.advance(DAY_MS);
+  await adoptIn(s, s.mount, { rollForward: true });
+  await takeOver(s);
+  await s.once();
+  t.not(s.mount.find('x').ino, ino);
+
+  s.mount.rename('x', 'y');
+  await assertKept(t, s, 'x', 'y');
+  s.mount.unlink('y');
   await assertErased(t, s, 'y');
 });
 

@@ -1,8 +1,10 @@
 /** What the scripted tests of `archive purge` share with the simulation of years. */
+import assert from 'node:assert/strict';
 import type { Effects } from '../../host/archiver/store/context.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { collect } from '../../host/archiver/targets/target.js';
-import type { MemoryTarget, Step } from './memory_target.js';
+import type { Step } from './memory_target.js';
+import { MemoryTarget } from './memory_target.js';
 import type { SimVolume } from './sim_volume.js';
 
 /** Runs a command on memory targets, and kills it after so many steps that write. */
@@ -21,7 +23,8 @@ export async function killedAfter<T>(steps: number, effects: Effects & { volume:
   };
 
   const ctx = await Context.open({ ...effects, openTarget(spec) {
-    const target = effects.openTarget(spec) as MemoryTarget;
+    const target = effects.openTarget(spec);
+    assert(target instanceof MemoryTarget);
     return Object.assign(Object.create(target) as MemoryTarget, { async onStep(each: Step) {
       await target.onStep?.(each);
       await step(each.op);

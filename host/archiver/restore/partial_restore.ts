@@ -34,6 +34,8 @@ export const namesAlong = ({ entries }: LastState): Buffer[] => entries.map(({ n
 
 const isDirectory = ({ inode }: Entry): boolean => typeOf(inode) === 'directory';
 const isBackdated = ({ mtime, crtime }: InodeLine): boolean => mtime < crtime;
+const isSameVersion = (a: InodeLine, b: InodeLine): boolean =>
+  a.mtime === b.mtime && a.size === b.size;
 const childOf = (state: TreeState, entry: Entry): TreeState =>
   ({ ...state, entries: [...state.entries, entry] });
 
@@ -56,9 +58,19 @@ AsyncGenerator<{ state: TreeState; counterpart: InodeLine | undefined }> {
   }
 }
 
-/** Whether an unfinished restore has contents that the deleted directory lacks. */
-export async function hasNewContents(unfinished: TreeState, deleted: TreeState, mayList: MayList):
+/** Whether a file equals a version that its path has had up to that part. */
+async function isArchivedVersion(timeline: Timeline, file: LastState, lastPart: number):
 Promise<boolean> {
+  const history = await timeline.lookup(namesAlong(file));
+  return history !== null && history.spans
+    .filter(({ from }) => (timeline.parts[from]?.number ?? Infinity) <= lastPart)
+    .map(({ from }) => history.entryAt(from).inode)
+    .some((earlier) => isSameVersion(earlier, inodeOf(file)));
+}
+
+/** Whether an unfinished restore has contents that the deleted directory lacks. */
+export async function hasNewContents(timeline: Timeline, unfinished: TreeState, deleted: TreeState,
+  mayList: MayList): Promise<boolean> {
   for await (const { state, counterpart } of compare(unfinished, deleted, mayList)) {
     const { name, inode } = state.entries.at(-1) as Entry;
     if (name.toString().startsWith(TEMPORARY_PREFIX)) continue;
@@ -66,7 +78,8 @@ Promise<boolean> {
 
     // A file can have got an older version. Other types get their name before their mtime.
     const isRestored = typeOf(inode) === 'file'
-      ? inode.mtime <= counterpart.mtime
+      ? isSameVersion(inode, counterpart) ||
+        await isArchivedVersion(timeline, state, deleted.part.number)
       : inode.target.equals(counterpart.target);
     if (!isRestored) return true;
   }

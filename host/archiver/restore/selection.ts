@@ -500,8 +500,9 @@ export class Selection implements AsyncDisposable {
 
   private async wasUsed(unfinished: LastState, deleted: TreeState): Promise<boolean> {
     const tree = await this.snapshotAt(unfinished.part).catch(nullIfGap);
-    return tree !== null &&
-      await hasNewContents({ ...unfinished, tree }, deleted, (state) => this.isAllowed(state));
+    if (tree === null) return false;
+    return await hasNewContents(await this.loadTimeline(), { ...unfinished, tree }, deleted,
+      (state) => this.isAllowed(state));
   }
 
   private async addOmitted(path: Path, deleted: RemovedState, uid: number): Promise<void> {

@@ -115,9 +115,16 @@ t.test('a later chown or chmod of a partial restore stays', needsRoot, async (t)
 });
 
 t.test('an older version in an unfinished restore is no new work', needsRoot, async (t) => {
-  const { a, edited } = await deletedProject(t);
-  a.part([top(10, 0o43700, WRITTEN), edited(11, 10, 'a', RESTORED)]);
+  const a = new Archive(t);
+  const [first, second, other] = await a.pack([a.near], 'one', 'second', 'from elsewhere');
+  a.part([top(2, DIR), archived(3, [[2, 'a']], first)]);
+  a.part([archived(3, [[2, 'a']], second)]);
+  a.part([2, 3].map(deleted));
+  a.part([top(10, 0o41700, WRITTEN), archived(11, [[10, 'a']], first, RESTORED)]);
   t.equal((await a.restore('d', { overwrite: true })).status, 0);
+
+  a.part([deleted(11), archived(12, [[10, 'a']], other, RESTORED)]);
+  await t.rejects(a.restore('d', { overwrite: true }), /new or changed files/, 'but cp -p is');
 });
 
 t.test('work in an unfinished restore is reported, and not reverted', needsRoot, async (t) => {

@@ -256,6 +256,7 @@ export class PurgeHistory implements AsyncDisposable {
         if (ledgerId !== null || (type !== 'file' && type !== 'directory')) continue;
 
         const sighting: Sighting = { branch, ino: inode.ino, path, from: span.from, end: span.to,
+          chain: timeline.chainStarts[span.from] ?? 0,
           isOpenEnded: timeline.branches[span.to] !== branch && span.change !== 'deleted',
           mtime: type === 'file' ? String(inode.mtime) : null,
           segments: segmentsOf(inode).map((s) => [String(s.container), s.at, s.length, s.sha256]) };

@@ -14,6 +14,8 @@ import { groupBy } from '../../../util/async.js';
 /** An inode under one name. `from` and `end` are indexes of parts; `end` is exclusive. */
 export interface Sighting {
   branch: number;
+  /** The index of the first part of its chain. */
+  chain: number;
   ino: number;
   path: string;
   from: number;
@@ -94,11 +96,12 @@ function splitOffAbandoned(file: File, inode: File): File {
  * Appends each inode of one branch to the file that it continues, or as a new file.
  * @returns the files that were split off
  */
-function addBranch({ files, uncertain }: Identities, inodes: Set<File>,
+function addBranch({ files, uncertain }: Identities, inodes: Set<File>, chain: number,
   isInVolume: (sighting: Sighting) => boolean): File[] {
   const abandoned: File[] = [];
-  // Within one volume, another inode number means another file.
-  const unmatched = new Set(files.filter((file) => !file.some(isInVolume)));
+  // Within one volume, a file changes its inode number only in a roll-forward, which ends a chain.
+  const keepsNumber = (each: Sighting): boolean => isInVolume(each) && each.chain === chain;
+  const unmatched = new Set(files.filter((file) => !file.some(keepsNumber)));
   const join = (pairs: [File, File][]): void => {
     for (const [file, inode] of pairs) {
       const versions = splitOffAbandoned(file, inode);
@@ -136,7 +139,7 @@ Identities {
   const sorted = sightings.toSorted((a, b) => a.from - b.from);
   for (const [branch, inBranch] of groupBy(sorted, (each) => each.branch)) {
     const inodes = new Set(groupBy(inBranch, ({ ino }) => ino).values());
-    abandoned.push(addBranch(found, inodes,
+    abandoned.push(addBranch(found, inodes, inBranch[0]?.chain ?? 0,
       (each) => volumes.has(branch) && volumes.get(each.branch) === volumes.get(branch)));
   }
   return { ...found, files: [...found.files, ...abandoned.flat()] };
