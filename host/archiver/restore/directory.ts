@@ -70,7 +70,8 @@ class RealFile extends ArchiveFile implements TreeFile {
   }
 
   async reopen(): Promise<TreeFile> {
-    const [path, flags] = [pathOfFd(this.fd), O_RDONLY | OPEN_OFFLINE];
+    const path = pathOfFd(this.fd);
+    const flags = O_RDONLY | OPEN_OFFLINE;
     // With O_NOATIME the agents do not take the file for used. Only its owner and root may set it.
     const fd = await unless(open(path, flags | O_NOATIME), 'EPERM') ?? await open(path, flags);
     return new RealFile(realSyscalls, fd, '');
