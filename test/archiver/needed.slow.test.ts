@@ -133,6 +133,20 @@ void t.test('so does one whose ledger is lost, or whose forget was interrupted',
   }
 });
 
+void t.test('the removal of a forgotten target revives no ledger of a deleted container', async (t) => {
+  const { s } = await withDeleted(TWO + FOREVER);
+  await s.setPolicy(TO_FAR + FOREVER);
+  await forget(s);
+  const ledger = firstLedger(s);
+  s.mount.unlink(ledger);
+  for (const target of [s.near, s.far]) {
+    for (const key of s.containers(target)) target.objects.delete(key);
+  }
+
+  await s.setPolicy(ONLY_FAR + FOREVER);
+  t.equal(s.mount.lookup(ledger), undefined);
+});
+
 void t.test('a policy cannot drop a target whose ledgers are all lost, unless forgotten', async (t) => {
   const toNear = TWO.replace('[near, far]', '[near]') + FOREVER;
   const s = await Scene.start(TO_FAR + FOREVER);

@@ -81,8 +81,8 @@ class LostVersions {
   /** @throws EAGAIN */
   async find(): Promise<void> {
     const { ctx, evidence, ids } = this;
-    if (evidence.isLive) await this.restoreLedgers();
     await this.listLeaving();
+    if (evidence.isLive) await this.restoreLedgers();
 
     // A replaced copy stays for `keep`, so it is good enough here.
     for await (const { ledger } of evidence.exposed(isReadable, (id) => this.mayLeave(id))) {
@@ -138,7 +138,7 @@ class LostVersions {
         await this.restoreUnlisted([name]);
       } else if ((await this.evidence.retainedParts()).isComplete) {
         // `forget` has relied on the remaining targets. `parts.ts` reports missing parts.
-        await this.restoreUnlisted(remaining);
+        await this.restoreUnlisted(remaining, (id) => this.mayLeave(id));
       }
     }
     for (const name of named) {
@@ -155,9 +155,12 @@ class LostVersions {
     }
   }
 
-  private async restoreUnlisted(names: readonly string[]): Promise<void> {
+  private async restoreUnlisted(names: readonly string[],
+    isWanted: (id: bigint) => boolean = () => true): Promise<void> {
     const retained = await this.retainedParts();
-    for await (const ids of lostLedgersOn(this.ctx, retained, names)) await this.restore(ids);
+    for await (const ids of lostLedgersOn(this.ctx, retained, names)) {
+      await this.restore(ids.filter(isWanted));
+    }
   }
 
   /** @throws EAGAIN */
