@@ -11,6 +11,7 @@
 import { joinSorted } from '../../util/join.js';
 import type { LastState } from '../catalogue/history.js';
 import type { InodeLine } from '../catalogue/line.js';
+import { recordsOf } from '../catalogue/records.js';
 import type { Entry, Namespace } from '../catalogue/snapshot.js';
 import type { Timeline } from '../catalogue/timeline.js';
 import { MINUTE_MS } from '../tuning.js';
@@ -34,8 +35,6 @@ export const namesAlong = ({ entries }: LastState): Buffer[] => entries.map(({ n
 
 const isDirectory = ({ inode }: Entry): boolean => typeOf(inode) === 'directory';
 const isBackdated = ({ mtime, crtime }: InodeLine): boolean => mtime < crtime;
-const isSameVersion = (a: InodeLine, b: InodeLine): boolean =>
-  a.mtime === b.mtime && a.size === b.size;
 const childOf = (state: TreeState, entry: Entry): TreeState =>
   ({ ...state, entries: [...state.entries, entry] });
 
@@ -58,6 +57,12 @@ AsyncGenerator<{ state: TreeState; counterpart: InodeLine | undefined }> {
   }
 }
 
+/** Whether a file has the size and mtime of a line, or of one of its records. */
+function isVersionOf({ mtime, size }: InodeLine, line: InodeLine): boolean {
+  if (line.mtime === mtime && line.size === size) return true;
+  return recordsOf(line).some((record) => record.mtimeNs === mtime && BigInt(record.size) === size);
+}
+
 /** Whether a file equals a version that its path has had up to that part. */
 async function isArchivedVersion(timeline: Timeline, file: LastState, lastPart: number):
 Promise<boolean> {
@@ -65,7 +70,7 @@ Promise<boolean> {
   return history !== null && history.spans
     .filter(({ from }) => (timeline.parts[from]?.number ?? Infinity) <= lastPart)
     .map(({ from }) => history.entryAt(from).inode)
-    .some((earlier) => isSameVersion(earlier, inodeOf(file)));
+    .some((earlier) => isVersionOf(inodeOf(file), earlier));
 }
 
 /** Whether an unfinished restore has contents that the deleted directory lacks. */
@@ -78,7 +83,7 @@ export async function hasNewContents(timeline: Timeline, unfinished: TreeState, 
 
     // A file can have got an older version. Other types get their name before their mtime.
     const isRestored = typeOf(inode) === 'file'
-      ? isSameVersion(inode, counterpart) ||
+      ? isVersionOf(inode, counterpart) ||
         await isArchivedVersion(timeline, state, deleted.part.number)
       : inode.target.equals(counterpart.target);
     if (!isRestored) return true;

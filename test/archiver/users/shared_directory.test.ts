@@ -8,7 +8,7 @@ import { ALL } from '../../../host/archiver/restore/user/rights.js';
 import { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
 import { DIR, deleted, inode, line } from '../catalogue/crafted.js';
 import type { Options } from '../restore/archive.js';
-import { Archive, archived } from '../restore/archive.js';
+import { Archive, archived, file, recordOf } from '../restore/archive.js';
 import { ALICE, BOB } from './in_process.js';
 
 const SHARED = 0o42775;
@@ -125,6 +125,17 @@ t.test('an older version in an unfinished restore is no new work', needsRoot, as
 
   a.part([deleted(11), archived(12, [[10, 'a']], other, RESTORED)]);
   await t.rejects(a.restore('d', { overwrite: true }), /new or changed files/, 'but cp -p is');
+});
+
+t.test('nor is a version that only a record describes', needsRoot, async (t) => {
+  const a = new Archive(t);
+  const [first] = await a.pack([a.near], 'one');
+  a.part([top(2, DIR), file(3, [[2, 'a']], 2, 9, [recordOf(1, first, { mtimeNs: 7n })])]);
+  a.part([2, 3].map(deleted));
+  a.part([top(10, 0o41700, WRITTEN), archived(11, [[10, 'a']], first, { ...RESTORED, mtime: 7n })]);
+
+  await a.restore('d', { overwrite: true });
+  t.strictSame(a.files(), { 'd/a': 'one' });
 });
 
 t.test('work in an unfinished restore is reported, and not reverted', needsRoot, async (t) => {
