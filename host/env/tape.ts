@@ -44,7 +44,7 @@ export class DriveBusy extends TapeError {
   }
 }
 
-/** The changer refuses a command for now, for example while it cleans a drive. */
+/** The changer is busy and refuses a command, as while it cleans a drive. */
 export class ChangerBusy extends TapeError {
   constructor(message: string) {
     super('device', message);

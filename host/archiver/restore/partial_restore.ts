@@ -133,7 +133,7 @@ async function wasRestored(timeline: Timeline, earlier: TreeState): Promise<bool
   return false;
 }
 
-/** @returns the user who has restored a deleted directory in place; null if none has */
+/** @returns the uid that restored a deleted directory in place, or null */
 export async function restoringUid(timeline: Timeline, earlier: TreeState): Promise<number | null> {
   const [first] = await laterInodes(timeline, earlier);
   if (first === undefined || first.uid === 0) return null;
