@@ -57,7 +57,8 @@ for record in "$run"/.mounts/*; do
   read -r pid start < "$record/pid" || continue
   while lives "$pid" "$start"; do
     did=killed
-    kill -KILL "$pid"
+    # The process can exit between the check and the signal. Only the check decides.
+    kill -KILL "$pid" 2>/dev/null
     sleep 0.02
   done
 done

@@ -3,6 +3,7 @@
  * a stopped daemon holds back, and requests that wait for offline data.
  */
 import * as fs from 'node:fs';
+import { isDeepStrictEqual } from 'node:util';
 import t from 'tap';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { sh, skipWithoutFuse } from '../lib/mounted.js';
@@ -55,7 +56,9 @@ void t.test('the feed and its diagnostics', { skip: skipWithoutFuse() }, async (
   const wait = `ino ${fs.statSync(film).ino} iblock 0 ops read requests 1`;
   await until(async () => (await writer.must('cluster', writer.p())).includes(wait),
     'scoutfs cluster shows the request');
-  t.strictSame(await writer.waits(), [`offline ${wait}`]);
+  // The list also has the requests of a periodic commit while one is in flight.
+  await until(async () => isDeepStrictEqual(await writer.waits(), [`offline ${wait}`]),
+    'the read is the only pending operation');
   t.match(await doctor('waits'), [{ level: 'note', text: `for offline data: ${wait}` }]);
   await writer.must('stage', '-V', version, copy, film);
   t.equal(await read, 'data\n');
