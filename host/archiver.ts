@@ -79,7 +79,7 @@ export type { ListedLoss } from './archiver/restore/listed.js';
 export { SourceList } from './archiver/restore/long_list.js';
 export type { PathVersion } from './archiver/restore/path_versions.js';
 export { listVersions } from './archiver/restore/path_versions.js';
-export type { RecoveryEffects } from './archiver/restore/recovery.js';
+export type { RecoveryEffects, RecoveryOptions } from './archiver/restore/recovery.js';
 export { Recovery, catalogueText, utcText } from './archiver/restore/recovery.js';
 export { Report, cannot } from './archiver/restore/report.js';
 export type { RestoreOptions, Source } from './archiver/restore/restore.js';

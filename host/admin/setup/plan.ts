@@ -7,11 +7,13 @@
  */
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
+import type { Recovery, RecoveryOptions } from '../../archiver.js';
 import { realPath } from '../../env/os/path_bytes.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
 import type { Args } from '../args.js';
 import type { OutputIo } from '../io.js';
+import type { Kit } from '../kit/kit_format.js';
 
 export interface CommandCall {
   name: string;
@@ -30,9 +32,11 @@ export interface CommandOutput {
 export interface Setup {
   args: Args;
   io: OutputIo;
-  /** Commands and their syntax belong to the command line, which provides these two functions. */
+  /** Commands and their syntax belong to the command line, which provides these functions. */
   runCommand(command: CommandCall, io: OutputIo): Promise<CommandOutput>;
   parseSize(text: string): number;
+  /** Uses the kit's keys in memory. */
+  openTargets(kit: Kit, io: OutputIo, options?: RecoveryOptions): Promise<Recovery>;
   /** The real path of the mount point. */
   dir: string;
   /** Has this volume's policy and keys. */

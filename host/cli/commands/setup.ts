@@ -4,32 +4,24 @@
  *
  * Exit status: 0 complete, 1 refused or failed, 3 no systemd, 4 a rebuild has reported problems.
  */
-import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
-import { join } from 'node:path';
-import { createInterface } from 'node:readline';
-import { isatty } from 'node:tty';
 import { planArchive } from '../../admin/setup/archive.js';
 import { checkMountPoint, planMount } from '../../admin/setup/mount.js';
-import type { CommandCall, CommandOutput, Setup, Step } from '../../admin/setup/plan.js';
-import { CONFLICT, checkOutside, futurePath, rebuildLogOf, refuse }
-  from '../../admin/setup/plan.js';
+import type { Setup, Step } from '../../admin/setup/plan.js';
+import { checkOutside, futurePath, rebuildLogOf } from '../../admin/setup/plan.js';
 import { TARGET_OPTIONS } from '../../admin/setup/policy.js';
 import { DUMP_DIR, omittedServices, planServices } from '../../admin/setup/services.js';
+import { apply, lockHost, printPlan } from '../../admin/setup/steps.js';
 import { inspectArchive } from '../../admin/setup/summary.js';
 import { chooseDevices, planVolume } from '../../admin/setup/volume.js';
 import { WARNING } from '../../disk/advice.js';
-import { takeDevice } from '../../env/device/locks.js';
 import { readSafe } from '../../env/os/proc.js';
-import { makePublicDir, runRoot } from '../../env/os/rundir.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable, shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
-import { UsageError, withSubcommands } from '../command.js';
+import { UsageError } from '../command.js';
 import { checkHost } from '../mounting/mount_volume.js';
-import { isUnderSystemd } from '../mounting/supervision.js';
-import { parseSize } from '../values.js';
+import { checkPrintable, confirm, newSetup } from '../setup_session.js';
 
 const NO_SYSTEMD_STATUS = 3;
 const PROBLEMS_STATUS = 4;
@@ -64,11 +56,7 @@ const OPTIONS: readonly OptionSpec[] = [
 ];
 
 function checkUsage(args: Args): void {
-  const words = [['MOUNT-POINT', args.positional(0)], ...OPTIONS.flatMap(({ long, value }) =>
-    (value === undefined ? [] : args.values(long).map((text) => [`--${long}`, text])))];
-  for (const [name, text = ''] of words) {
-    if (/^$|[\p{Cc}\p{Cs}]/u.test(text)) throw new UsageError(`${name} must be printable text`);
-  }
+  checkPrintable(args, ['MOUNT-POINT'], OPTIONS);
   for (const group of [['target', 'policy', 'from-kit'], ['kit', 'from-kit']]) {
     const [one, other] = group.filter((name) => args.flag(name));
     if (other !== undefined) throw new UsageError(`--${one} and --${other} exclude each other`);
@@ -77,19 +65,6 @@ function checkUsage(args: Args): void {
     const stray = args.flag(needed) ? undefined : names.find((name) => args.flag(name));
     if (stray !== undefined) throw new UsageError(`--${stray} needs --${needed}`);
   }
-}
-
-/** A hash keeps /mnt/a-b and /mnt/a/b apart. */
-function configDirOf(dir: string): string {
-  const suffix = /[^\w./]/.test(dir) ? `-${hash('sha256', dir).slice(0, 6)}` : '';
-  return join('/etc/scoutfs', dir.slice(1).replace(/[^\w.]/g, '-') + suffix);
-}
-
-/** Until this process exits. */
-function lockHost(): void {
-  makePublicDir(runRoot());
-  if (takeDevice(fs.openSync(join(runRoot(), '.setup'), 'w', 0o600), true)) return;
-  throw errnoError('EBUSY', 'another setup is running on this host: wait until it has ended');
 }
 
 async function plan(s: Setup): Promise<{ steps: Step[]; omitted: string[]; fsid: bigint }> {
@@ -105,66 +80,12 @@ async function plan(s: Setup): Promise<{ steps: Step[]; omitted: string[]; fsid:
     [...beforeVolume, ...volume.steps, ...mount, ...afterMount, ...await planServices(s, volume)] };
 }
 
-const linesOf = (step: Step): string[] => step.text.split('\n').map(printable);
-
-function printPlan({ io, dir }: Setup, steps: readonly Step[]): void {
-  io.out(`Plan for ${printable(dir)}:`);
-  let nr = 0;
-  for (const step of steps) {
-    const [title, ...details] = linesOf(step);
-    io.out(`${(step.isDone ? 'done' : `${++nr}.`).padStart(5)} ${title}`);
-    if (!step.isDone) for (const line of details) io.out(`        ${line}`);
-  }
-}
-
-async function confirm(args: Args, io: CommandIo): Promise<void> {
-  if (args.flag('yes') || io.json || !isatty(0) || !isatty(1)) return;
-  io.write('Continue? [y/N] ');
-  const input = createInterface({ input: process.stdin });
-  const answer = await input[Symbol.asyncIterator]().next();
-  input.close();
-  if (answer.done === true || !/^y(es)?$/i.test(answer.value.trim())) {
-    refuse('cancelled; nothing was changed');
-  }
-}
-
-async function apply(s: Setup, steps: readonly Step[]): Promise<void> {
-  for (const [i, step] of steps.entries()) {
-    s.io.out(`[${i + 1}/${steps.length}] ${linesOf(step)[0]}`);
-    try {
-      await step.run();
-    } catch (e) {
-      const { code, errno, message } = asScoutfsError(e);
-      const next = code === CONFLICT ? '' : '; then run setup again to continue';
-      throw errnoError(errno, `step ${i + 1}: ${message}${next}`);
-    }
-  }
-}
-
-/** Collects the command's standard output instead of printing it. */
-async function runCommand(commands: readonly CommandSpec[],
-  { name, positional, options }: CommandCall, io: CommandIo): Promise<CommandOutput> {
-  const spec = withSubcommands(commands).find((c) => c.name === name) as CommandSpec;
-  const values = (long: string): string[] => [options[long]].filter((v) => typeof v === 'string');
-  const lines: string[] = [];
-  let result: unknown;
-  const status = await spec.run({
-    positional: (i) => positional[i] ?? '', optional: (i) => positional[i], rest: () => positional,
-    flag: (long) => (options[long] ?? false) !== false, value: (long) => values(long)[0], values,
-  }, { ...io, json: false, write: () => undefined,
-    out: (line) => { lines.push(line); }, result: (value) => { result = value; } });
-  return { status, result, lines };
-}
-
 async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]): Promise<number> {
   checkUsage(args);
   checkHost();
   const [dir, isDry] = [futurePath(args.positional(0)), args.flag('dry-run')];
   const warnings: string[] = [];
-  const s: Setup = { args, io, dir, configDir: configDirOf(dir), notes: [],
-    hasSystemd: isUnderSystemd(), parseSize,
-    runCommand: (command, stepIo) => runCommand(commands, command, { ...io, ...stepIo }),
-    warn: (text) => { if (!warnings.includes(text)) warnings.push(text); } };
+  const s = newSetup(args, io, commands, dir, warnings);
   if (!isDry) {
     // Users must be able to reach the mount point. Secrets get explicit modes.
     process.umask(0o022);
@@ -177,7 +98,7 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
   const printedNr = warnings.length;
   if (!isDry && due.length > 0) {
     await confirm(args, io);
-    await apply(s, due);
+    await apply(s, due, 'run setup again to continue');
   }
   const notArchived = isDry ? null : await inspectArchive(s);
   for (const text of warnings.slice(printedNr)) io.err(WARNING + printable(text));
