@@ -38,6 +38,7 @@ import {
   quotaAddCommand, quotaDelCommand, quotaListCommand, quotaRestoreCommand, quotaWipeCommand,
 } from './commands/quota.js';
 import { quotaCommand } from './commands/quota-limits.js';
+import { recoverCommand } from './commands/recover.js';
 import { repairCommand } from './commands/repair.js';
 import { reportCommand } from './commands/report.js';
 import { resizeDevicesCommand } from './commands/resize-devices.js';
@@ -93,6 +94,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   getAllocatedInosCommand,
   printCommand,
   // Our own commands
+  recoverCommand(() => COMMANDS),
   checkCommand,
   scrubCommand,
   repairCommand,

@@ -15,7 +15,7 @@ if (process.argv[2] === '--history-worker') {
 
 await runProgram(async (words) => {
   // What a repair knows about the damage is on the heap, and may use the whole memory budget.
-  if (words[0] === 'repair') {
+  if (words[0] === 'repair' || words[0] === 'recover') {
     const { raiseHeapLimit } = await import('../env/os/heap_limit.js');
     const { defaultLimitBytes } = await import('../tools/check/memory.js');
     raiseHeapLimit(defaultLimitBytes(), words);

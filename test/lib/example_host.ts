@@ -60,8 +60,8 @@ export function skipWithoutHost(): false | string {
 }
 
 /** Runs the examples of a page. The namespaces end with the script, and so do its daemons. */
-export function runPage(markdown: string, exposedDirs: readonly string[] = []):
-{ status: number | null; output: string } {
+export function runPage(markdown: string, exposedDirs: readonly string[] = [],
+  timeoutMs = PAGE_TIMEOUT_MS): { status: number | null; output: string } {
   const { dir, remove } = tempDir('scoutfs-examples');
   try {
     for (const name of ['root', 'files']) mkdirSync(join(dir, name));
@@ -73,7 +73,7 @@ export function runPage(markdown: string, exposedDirs: readonly string[] = []):
     const r = spawnSync('unshare', ['--mount', '--net', '--pid', '--fork', '--kill-child',
       '--propagation', 'private', 'bash', '-c', `exec 2>&1; ${HOST}`, 'bash', dir,
       process.execPath, realpathSync(programPath('scoutfs')), ...exposed], {
-      encoding: 'utf8', timeout: PAGE_TIMEOUT_MS, killSignal: 'SIGKILL',
+      encoding: 'utf8', timeout: timeoutMs, killSignal: 'SIGKILL',
       stdio: ['ignore', 'pipe', 'pipe'],
       env: { HOME: '/root', PATH: '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin' },
     });

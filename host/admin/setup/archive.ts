@@ -279,12 +279,25 @@ async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Prom
   if (tenure !== null) await writeTenure(volume, { ...tenure, startsAgent: true });
 }
 
+export function installKitStep(s: Setup, kit: Kit): Step {
+  const path = policyPathOf(s);
+  const missing = planInstall(kit).filter(({ action }) => action === 'create').map((f) => f.path);
+  if (!fs.existsSync(path)) missing.push(path);
+
+  return { name: 'install_kit', isDone: missing.length === 0,
+    text: ['Install the keys and the policy of the recovery kit', ...missing].join('\n'),
+    run: async () => {
+      installKit(kit, { ...s.io, out: () => undefined });
+      if (!fs.existsSync(path)) await createFile(path, withOwnComment(s, kit.text));
+    } };
+}
+
 async function planRebuild(s: Setup, v: VolumePlan, stored: Stored | null, kitPath: string):
 Promise<ArchivePlan> {
   if (fs.statSync(kitPath, { throwIfNoEntry: false })?.isFile() !== true) {
     refuse(`${kitPath} is not a regular file: give --from-kit the path of the recovery kit`);
   }
-  const [kit, path] = [readKit(kitPath, s.io), policyPathOf(s)];
+  const kit = readKit(kitPath, s.io);
   const isRebuilt = (now: Stored | null): boolean => {
     if (now === null) return false;
     if ((kit.archiveId ?? now.id) !== now.id) {
@@ -311,15 +324,8 @@ Promise<ArchivePlan> {
     }
     for (const line of lines) s.io.out(line);
   }
-  const missing = [...files.filter(({ action }) => action === 'create').map((file) => file.path),
-    ...fs.existsSync(path) ? [] : [path]];
   return {
-    beforeVolume: [{ name: 'install_kit', isDone: missing.length === 0,
-      text: ['Install the keys and the policy of the recovery kit', ...missing].join('\n'),
-      run: async () => {
-        installKit(kit, { ...s.io, out: () => undefined });
-        if (!fs.existsSync(path)) await createFile(path, withOwnComment(s, kit.text));
-      } }],
+    beforeVolume: [installKitStep(s, kit)],
     afterMount: [{ name: 'rebuild', isDone: isRebuilt(stored),
       text: `Rebuild the files from ${namesOf(kit.policy)}`
         + (s.args.flag('drill') ? ' as a drill' : '')

@@ -41,7 +41,7 @@ import type { Devices, Setup, Step } from './plan.js';
 import { checkOutside, createFile, futurePath, refuse, syncPath } from './plan.js';
 
 const MIB = 2 ** 20;
-const LOOPBACK = 0x7f000001;
+export const LOOPBACK = 0x7f000001;
 const FIRST_PORT = 12345;
 const PORTS_MAX = 100;
 const TCP_LISTEN = '0A';
@@ -145,7 +145,7 @@ async function superOf(dev: Device): Promise<SuperBlock | null> {
   return await hasSuperMagic(dev) ? (await readOfflineSuper(dev)).sb : null;
 }
 
-async function headOf(dev: Device): Promise<Uint8Array> {
+export async function headOf(dev: Device): Promise<Uint8Array> {
   const head = alignedMemory(MIB);
   await dev.read(0, head);
   return head;
@@ -169,7 +169,7 @@ Promise<string | null> {
 }
 
 /** @param isBoundOnly leaves out TCP connections, which linger after their process has exited */
-function portsInUse(isBoundOnly = false): number[] {
+export function portsInUse(isBoundOnly = false): number[] {
   return ['tcp', 'tcp6', 'udp', 'udp6'].flatMap((table) =>
     [...readSafe(`/proc/net/${table}`).matchAll(/^ *\d+: \w+:(\w+) \S+ (\w+)/gm)]
       .filter(([, , state]) => !isBoundOnly || table.startsWith('udp') || state === TCP_LISTEN)
@@ -177,7 +177,8 @@ function portsInUse(isBoundOnly = false): number[] {
 }
 
 /** A port that neither a process nor an unmounted volume of this host uses. */
-async function freePort({ io: { env } }: Setup, fstab: readonly FstabEntry[]): Promise<number> {
+export async function freePort({ io: { env } }: Setup, fstab: readonly FstabEntry[]):
+Promise<number> {
   const taken = portsInUse();
   for (const entry of fstab.filter((e) => e.isScoutfs)) {
     const sb = await withDevice(env, forReading(metaDeviceOf(entry)), superOf).catch(() => null);
@@ -203,7 +204,7 @@ export async function takenPortAdvice(s: Setup, { meta }: Devices): Promise<stri
  * mkfs writes neither the first 64 KiB nor the end of a device. blkid would still find the earlier
  * contents there, and the next boot would activate a former LVM volume or RAID member.
  */
-function eraseSignatures({ io: { env } }: Setup, device: Device): Promise<void> {
+export function eraseSignatures({ io: { env } }: Setup, device: Device): Promise<void> {
   const { path, handlePath, sizeBytes } = device;
   // Direct I/O cannot reach the last sectors if the size is not a multiple of 4 KiB.
   return withDevice(env, { path, opts: { direct: false, handlePath } }, async (dev) => {
@@ -294,7 +295,7 @@ async function checkNoLostDevice({ io: { env } }: Setup, d: Devices): Promise<vo
   if (!await withDevice(env, forReading(present), hasSuperMagic)) return;
 
   refuse(`${missing} is missing, and ${present} belongs to a scoutfs volume: check the name, put `
-    + 'it back, or follow recovery.md of the manual');
+    + 'it back, or run "scoutfs recover KIT MOUNT-POINT"');
 }
 
 export async function planVolume(s: Setup, d: Devices, fstab: readonly FstabEntry[]):

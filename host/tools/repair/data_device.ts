@@ -39,6 +39,8 @@ const ODD_FILES_LEAST = 3;
 const HOLE_SAMPLES = 256;
 /** On an erased device, every file of the volume is in doubt. */
 const NAMED_FILES_MAX = 100_000;
+/** Part of the refusal of a data device that has only zeros where the files were. */
+export const BLANK_TEXT = 'appears to be blank';
 const STATE_START = 'if it is the right device, state how much of its start was overwritten, for '
   + 'example --data-overwritten 1M (0 if no file data was)';
 
@@ -149,7 +151,7 @@ class Examination {
     });
     const zeros = samples.zerosAt('start');
     if (samples.blocks === 0 || zeros?.[1] === samples.blockAt(samples.blocks - 1)) {
-      return refuse('appears to be blank');
+      return refuse(BLANK_TEXT);
     }
     const from = (zeros?.[1] ?? 0) + 1;
     const count = (...verdicts: TailVerdict[]): number => this.tails(from, ...verdicts).length;

@@ -1,0 +1,170 @@
+/**
+ * Examines the targets of a recovery kit: the catalogue, the owner and the metadata dumps. It uses
+ * the kit's keys in memory, and writes nothing to the host or a target.
+ */
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import type { ListedDump, Owners, Recovery } from '../../archiver.js';
+import { checkAccess, fetchDump, listDumps, ownersOf, uncopiedFiles } from '../../archiver.js';
+import type { SlotConfig } from '../../disk/quorum_slots.js';
+import { configuredSlots } from '../../disk/quorum_slots.js';
+import { readOfflineSuper } from '../../disk/super.js';
+import { namesSafe } from '../../env/os/proc.js';
+import { hostProcesses } from '../../env/os/process_id.js';
+import { scratchDir } from '../../env/scratch.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { openDumpInput } from '../../tools/dump/file.js';
+import type { DumpHead } from '../../tools/dump/head.js';
+import { openDump } from '../../tools/dump/reader.js';
+import { hex16, shellWord } from '../../util/text.js';
+import { planInstall, withSpareAdvice } from '../kit/kit_file.js';
+import { refuse } from '../setup/plan.js';
+import { DUMP_DIR } from '../setup/services.js';
+import type { Request } from './session.js';
+
+const EXAMPLE_FILES = 10;
+
+export interface ArchiveFacts extends Owners {
+  id: string;
+  /** The catalogue part that the recovery ends at. */
+  head: { id: string; number: number; timeMs: number };
+  /** The names of targets. */
+  unreachable: string[];
+  /** Why the kit cannot read the catalogue of some targets. */
+  problems: string[];
+  /** The files whose latest contents have no copy, and the first of them. */
+  uncopied: { count: number; examples: string[] };
+  dumps: ListedDump[];
+}
+
+export interface FoundDump {
+  /** Valid until this process exits. */
+  path: string;
+  /** For the administrator. */
+  source: string;
+  head: DumpHead;
+  slots: SlotConfig[];
+}
+
+function explainNoCatalogue({ kit, kitPath }: Request, problems: readonly string[]): never {
+  const files = planInstall(kit);
+  const tape = kit.files.find(({ kind }, i) => kind === 'tape' && files[i]?.action === 'create');
+  if (tape !== undefined) {
+    refuse('no target has a readable catalogue: install the tape configuration with "scoutfs '
+      + `archive kit --install ${shellWord(kitPath)}", and run "scoutfs tape scan --target ${
+        tape.name}" if the tape index is lost`);
+  }
+  return refuse(`no target has a readable catalogue: ${
+    problems.join('; ') || 'check the locations in the kit, and that their storage is mounted'}`);
+}
+
+async function readCatalogue(s: Request, recovery: Recovery):
+Promise<Pick<ArchiveFacts, 'head' | 'uncopied'>> {
+  await using snapshot = await recovery.load().catch((e: unknown) => {
+    const { errno, message } = asScoutfsError(e);
+    throw errnoError(errno, withSpareAdvice(s.kit, message));
+  });
+
+  const uncopied = { count: 0, examples: [] as string[] };
+  for await (const path of uncopiedFiles(snapshot)) {
+    if (++uncopied.count <= EXAMPLE_FILES) uncopied.examples.push(path);
+  }
+  recovery.progress.stop();
+
+  const { id, number, timeMs } = snapshot.chain.head;
+  return { head: { id, number, timeMs }, uncopied };
+}
+
+export async function examineArchive(s: Request, recovery: Recovery): Promise<ArchiveFacts> {
+  const { store, pool } = recovery;
+  const access = await checkAccess(recovery);
+  const problems = access.flatMap(({ problem }) => problem ?? [])
+    .map((problem) => withSpareAdvice(s.kit, problem));
+  if (access.every(({ partMs }) => partMs === null)) explainNoCatalogue(s, problems);
+
+  const reachable = store.reachable.map(({ name }) => name);
+  return {
+    id: store.archive,
+    problems,
+    unreachable: pool.all.map(({ name }) => name).filter((name) => !reachable.includes(name)),
+    ...ownersOf(recovery, hostProcesses),
+    ...await readCatalogue(s, recovery),
+    dumps: (await listDumps(recovery)).dumps,
+  };
+}
+
+export const fsidOfDump = (name: string): bigint => BigInt(`0x${name.replace(/-.*/, '')}`);
+
+/** The file has no name, so a kill leaves nothing behind. */
+async function download(s: Request, recovery: Recovery, dump: ListedDump): Promise<string> {
+  const name = join(scratchDir(), `scoutfs-dump.${hex16(s.io.env.random.u64())}`);
+  const fd = fs.openSync(name, 'wx', 0o600);
+  fs.unlinkSync(name);
+
+  const path = `/proc/self/fd/${fd}`;
+  try {
+    await fetchDump(recovery, dump, (chunks) => fs.promises.writeFile(path, chunks));
+  } catch (e) {
+    fs.closeSync(fd);
+    throw e;
+  }
+  return path;
+}
+
+async function verified(s: Request, path: string, source: string): Promise<FoundDump> {
+  const file = await openDumpInput(s.io.env, path);
+  try {
+    const dump = await openDump(file, () => undefined);
+    const { head, badBlocks } = dump;
+    if (head.findingsNr + badBlocks > 0 || head.anonymous) {
+      refuse(`${source} is an anonymous dump, or that of a corrupt volume: use another`);
+    }
+
+    const { sb } = await readOfflineSuper(dump.device());
+    return { path, source, head, slots: configuredSlots(sb.qconf.slots) };
+  } finally {
+    await file.close();
+  }
+}
+
+/** The newest dump of a volume that can be read, from this host or the targets. */
+async function newestDump(s: Request, recovery: Recovery, stored: readonly ListedDump[],
+  local: readonly string[], fsid: bigint): Promise<FoundDump | null> {
+  const names = [...new Set([...local, ...stored.map(({ name }) => name)])]
+    .filter((name) => fsidOfDump(name) === fsid);
+
+  for (const name of names.sort().reverse()) {
+    const localPath = join(DUMP_DIR, name);
+    const attempts = [
+      ...local.includes(name) ? [() => verified(s, localPath, localPath)] : [],
+      ...stored.filter((dump) => dump.name === name).map((dump) => async () =>
+        verified(s, await download(s, recovery, dump), `${name} from the targets`)),
+    ];
+    for (const attempt of attempts) {
+      try {
+        return await attempt();
+      } catch (e) {
+        s.warn(`the dump ${name} is not usable: ${asScoutfsError(e).message}`);
+      }
+    }
+  }
+  return null;
+}
+
+/** @param fsid of the volume; undefined if the archive names no owner */
+export async function findDump(s: Request, recovery: Recovery, { dumps }: ArchiveFacts,
+  fsid: bigint | undefined): Promise<FoundDump | null> {
+  const given = s.args.value('dump');
+  if (given !== undefined) {
+    const dump = await verified(s, given, given);
+    if (fsid === undefined || BigInt(`0x${dump.head.fsid}`) === fsid) return dump;
+    refuse(`${given} is a dump of volume ${dump.head.fsid}, not of ${fsid.toString(16)}: use `
+      + 'another, or omit --dump');
+  }
+  if (fsid === undefined || s.args.flag('no-dump')) return null;
+
+  // A drill shows what a blank host could do.
+  const local = s.args.flag('drill') ? []
+    : namesSafe(DUMP_DIR).filter((name) => /^[\da-f]{1,16}-\d{8}T\d{6}Z\.dump$/.test(name));
+  return newestDump(s, recovery, dumps, local, fsid);
+}

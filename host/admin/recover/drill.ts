@@ -1,0 +1,136 @@
+/**
+ * `scoutfs recover --drill`: rebuilds the archive on temporary images, and reads its data.
+ *
+ * Invariants
+ *   - it writes to no target, and installs nothing: only the kit's own keys are used, so the keys
+ *     of this host cannot make an outdated kit pass
+ *   - nothing is staged, so the size of the images does not limit what is read
+ *   - the images of a killed drill are removed by the next one
+ */
+import { hash } from 'node:crypto';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import type { Recovery } from '../../archiver.js';
+import { Directory, openMountedVolume, rebuild, utcText } from '../../archiver.js';
+import type { SlotConfig } from '../../disk/quorum_slots.js';
+import { keepingAlive } from '../../env/keep_alive.js';
+import { readSafe } from '../../env/os/proc.js';
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
+import { errnoError } from '../../observe/errors.js';
+import { randomFsid } from '../../tools/mkfs.js';
+import { counted } from '../../util/text.js';
+import { imagesIn } from '../setup/images.js';
+import type { Devices } from '../setup/plan.js';
+import { call, futurePath } from '../setup/plan.js';
+import { takeLock } from '../setup/steps.js';
+import { freePort } from '../setup/volume.js';
+import type { ArchiveFacts } from './archive.js';
+import { examineArchive, findDump } from './archive.js';
+import type { Site } from './file_steps.js';
+import type { LossReport } from './loss_report.js';
+import { mountPrivately, privateMountOf, unmountPrivately } from './private_mount.js';
+import type { Request } from './session.js';
+import { loopbackSlot } from './slots.js';
+import { verifyTargets, verifyTree, withContextAt } from './verify.js';
+import { format, load } from './volume_steps.js';
+
+const DEFAULT_PARENT = '/var/lib/scoutfs';
+/** Both images are sparse. */
+const IMAGE_BYTES = { meta: 2 ** 40, data: 2 ** 30 };
+
+interface Drill extends Site {
+  s: Request;
+  dir: string;
+  images: Devices;
+  slot: SlotConfig;
+}
+
+function createImages({ dir, images }: Drill): void {
+  fs.mkdirSync(dir, { recursive: true, mode: 0o700 });
+  for (const kind of ['meta', 'data'] as const) {
+    fs.rmSync(images[kind], { force: true });
+    fs.writeFileSync(images[kind], '', { flag: 'wx', mode: 0o600 });
+    fs.truncateSync(images[kind], IMAGE_BYTES[kind]);
+  }
+}
+
+async function cleanUp({ s, mount, dir, images }: Drill): Promise<void> {
+  await unmountPrivately(s, mount);
+  for (const path of [images.meta, images.data]) fs.rmSync(path, { force: true });
+  if (fs.existsSync(dir)) fs.rmdirSync(dir);
+}
+
+/** A loaded dump cannot be rolled forward without writing to the targets, so it is only checked. */
+async function testDump(drill: Drill, recovery: Recovery, archive: ArchiveFacts): Promise<void> {
+  const { s, images, report } = drill;
+  const dump = s.atMs === null ? await findDump(s, recovery, archive, archive.fsids[0]) : null;
+  if (dump === null) {
+    report.add('note', 'No metadata dump was tested. Without one, a recovery rebuilds the files.');
+    return;
+  }
+
+  s.io.out(`Loading the dump ${dump.source}`);
+  createImages(drill);
+  await load(s, images, dump, drill.slot, true);
+
+  const { status } = await call(s, 'check', [images.meta, images.data], { quiet: true });
+  if (status === 0) report.add('note', `Loaded and checked the dump ${dump.source}.`);
+  else report.add('failure', `the dump ${dump.source} gives a corrupt volume`);
+}
+
+async function testRebuild(drill: Drill, recovery: Recovery): Promise<void> {
+  const { s, images, slot, mount, report } = drill;
+  createImages(drill);
+  await format(s, images, randomFsid(s.io.env.random), slot);
+  await mountPrivately(s, mount, images, slot);
+
+  await using volume = await openMountedVolume(mount);
+  await using top = await Directory.open(volume.root.self);
+  const result = await rebuild(recovery, volume, s.kit.text, top, { drill: true });
+  recovery.progress.stop();
+
+  const { counts, problems, problemCount, olderCount, inconsistentCount } = result.report;
+  report.add('note', `Rebuilt ${counted(counts.files, 'file')} from the catalogue of ${
+    utcText(result.chain.head.timeMs)}.`);
+
+  // A volume in use always has files that wait for their copy.
+  const uncopied = problems.filter(({ kind }) => kind === 'not_archived').length;
+  const inexact = uncopied + olderCount + inconsistentCount;
+  if (inexact > 0) report.add('loss', `${counted(inexact, 'file')} would lack the latest contents`);
+  if (problemCount > uncopied || recovery.status(0) !== 0 || (result.status !== 0 && uncopied === 0)) {
+    report.add('failure', 'the rebuild has reported the problems above');
+  }
+}
+
+/** @param perTarget how many containers to read from each target; null for all */
+export async function runDrill(s: Request, report: LossReport, perTarget: number | null):
+Promise<void> {
+  const name = `drill-${hash('sha256', s.kit.archiveId ?? s.kit.text).slice(0, 12)}`;
+  if (!takeLock(`.${name}`)) {
+    throw errnoError('EBUSY', 'another drill of this archive is running: wait until it has ended');
+  }
+
+  const dir = join(futurePath(s.args.value('images') ?? DEFAULT_PARENT), name);
+  const slot = loopbackSlot(await freePort(s, parseFstab(readSafe(FSTAB))));
+  const drill: Drill = { s, report, dir, slot, images: imagesIn(dir), mount: privateMountOf(name) };
+  await cleanUp(drill);
+
+  const io = { ...s.io, err: (line: string): void => { report.add('detail', line); } };
+  await keepingAlive(async () => {
+    await using recovery = await s.openTargets(s.kit, io, { atMs: s.atMs ?? undefined });
+    const archive = await examineArchive(s, recovery);
+    for (const target of archive.unreachable) report.add('failure', `target ${target} is unreachable`);
+    for (const problem of archive.problems) report.add('failure', problem);
+
+    await testDump(drill, recovery, archive);
+    s.io.out(`Rebuilding the files in ${dir}`);
+    await testRebuild(drill, recovery);
+
+    s.io.out('Reading the archived data');
+    const { codec } = recovery.effects;
+    await withContextAt(drill, async (ctx) => {
+      await verifyTree(drill, ctx, archive.head.id);
+      await verifyTargets(drill, ctx, perTarget);
+    }, { openTarget: (spec) => recovery.effects.openTarget(spec), ...codec && { codec } });
+  }).finally(() => cleanUp(drill));
+}

@@ -1,0 +1,152 @@
+/**
+ * Brings the files back on the private mount of `scoutfs recover`, with the commands `rebuild`,
+ * `restore`, `adopt` and `takeover`. Each of them can be repeated after a kill.
+ *
+ * Invariants
+ *   - every message of these commands goes to the loss report, and a status other than 0 is a loss
+ *   - a volume that survived is rolled forward only on the administrator's word
+ */
+import * as fs from 'node:fs';
+import type { Standing } from '../../archiver.js';
+import { QUARANTINE_DIR, openMountedVolume, standingOf } from '../../archiver.js';
+import { keepingAlive } from '../../env/keep_alive.js';
+import { namesSafe } from '../../env/os/proc.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { completeSuggestions } from '../../util/suggestions.js';
+import { counted, shellWord } from '../../util/text.js';
+import { withSpareAdvice } from '../kit/kit_file.js';
+import type { Kit } from '../kit/kit_format.js';
+import type { CommandCall, CommandOutput, Setup } from '../setup/plan.js';
+import { conflict } from '../setup/plan.js';
+import { ROLLBACK_QUESTION } from './decision.js';
+import { repairReportOf, saveJournal } from './journal.js';
+import type { LossReport } from './loss_report.js';
+import type { Run } from './session.js';
+
+/** The keys that the JSON results of the commands share. */
+interface Outcome {
+  older_count?: number;
+  inconsistent_count?: number;
+  open_tips?: unknown[];
+  rolled_forward?: Outcome;
+}
+
+/** A mounted volume that is being recovered from a kit. */
+export interface Site {
+  s: Setup & { kit: Kit; kitPath: string };
+  mount: string;
+  report: LossReport;
+}
+
+export const timeOption = (ms: number): string => `@${(ms / 1000).toFixed(3)}`;
+
+export function standingAt(s: Site['s'], mount: string): Promise<Standing> {
+  return keepingAlive(async () => {
+    await using recovery = await s.openTargets(s.kit, { ...s.io, err: () => undefined });
+    await using volume = await openMountedVolume(mount);
+    return await standingOf(volume, recovery);
+  });
+}
+
+/** Runs `scoutfs archive NAME` on the mount. */
+export async function callArchive({ s, mount, report }: Site, name: string,
+  positional: readonly string[], options: CommandCall['options']): Promise<CommandOutput> {
+  const err = (line: string): void => {
+    report.add('detail', completeSuggestions(line.replaceAll(mount, s.dir), { mount: s.dir }));
+  };
+  const command = { name: `archive ${name}`, positional, options: { ...options, path: mount } };
+
+  return s.runCommand(command, { ...s.io, err }).catch((e: unknown) => {
+    const { errno, message } = asScoutfsError(e);
+    throw errnoError(errno, withSpareAdvice(s.kit, completeSuggestions(message, { mount })));
+  });
+}
+
+function noteOutcome({ report }: Site, name: string, { status, result, lines }: CommandOutput):
+void {
+  // Later steps do what the commands advise.
+  for (const line of lines) if (!/scoutfs |no live owner/.test(line)) report.add('note', line);
+
+  const outcome = (result as Outcome).rolled_forward ?? result as Outcome;
+  const { older_count: older = 0, inconsistent_count: inconsistent = 0 } = outcome;
+  if (older > 0) report.add('loss', `${counted(older, 'file')} came back in an older version`);
+  if (inconsistent > 0) {
+    report.add('loss', `${counted(inconsistent, 'file')} came from a copy made during a change`);
+  }
+  if (status !== 0) report.add('loss', `${name} has reported the problems above`);
+  report.sync();
+}
+
+const allowsGaps = ({ s, journal }: Run): boolean =>
+  s.args.flag('allow-gaps') || journal.answers.lostTargets.length > 0;
+
+export async function rebuildFiles(run: Run): Promise<void> {
+  const { s, mount, journal: { at } } = run;
+  if (await standingAt(s, mount) !== 'empty') return;
+
+  const options = { 'allow-gaps': s.args.flag('allow-gaps'), ...at && { at: timeOption(at.ms) } };
+  noteOutcome(run, 'the rebuild', await callArchive(run, 'rebuild', [s.kitPath], options));
+}
+
+async function adopt(run: Run, rollsForward: boolean): Promise<void> {
+  const options = { 'roll-forward': rollsForward, 'allow-gaps': allowsGaps(run) };
+  noteOutcome(run, 'adopt', await callArchive(run, 'adopt', [run.s.kitPath], options));
+}
+
+/** A repaired volume could not be examined before the plan. */
+async function examineKept({ s, journal, mount }: Run): Promise<Standing> {
+  const standing = await standingAt(s, mount);
+  if (standing === 'drill' || standing === 'other_archive') {
+    conflict(`${journal.meta} has a drill, or the volume of another archive: use blank devices`);
+  }
+
+  if (standing === 'behind' && journal.answers.rollback === null) {
+    await s.ask(ROLLBACK_QUESTION, journal.answers);
+    saveJournal(s, journal);
+  }
+  return standing;
+}
+
+/** @param headMs the time of the newest catalogue part before the recovery */
+export async function restoreLosses(run: Run, headMs: number): Promise<void> {
+  const { s } = run;
+  const path = repairReportOf(s);
+  if (!fs.existsSync(path)) return;
+
+  // Without its policy the volume restores nothing, and adopt records the lost files as deleted.
+  const isStateless = await examineKept(run) === 'stateless';
+  if (isStateless) await adopt(run, false);
+
+  const options = { 'from-report': path, 'allow-gaps': s.args.flag('allow-gaps'),
+    ...isStateless && { at: timeOption(headMs) } };
+  noteOutcome(run, 'the restore', await callArchive(run, 'restore', [], options));
+}
+
+export async function adoptFiles(run: Run): Promise<void> {
+  const { s, journal, mount, report } = run;
+  const isLoaded = journal.route.volume === 'load';
+  if (!isLoaded) await examineKept(run);
+
+  await adopt(run, isLoaded || journal.answers.rollback === 'catch-up');
+
+  if (namesSafe(`${mount}/${QUARANTINE_DIR}`).length === 0) return;
+  const note = `${s.dir}/${QUARANTINE_DIR} has displaced data that no target has. Look through it, `
+    + 'and delete it to free the space.';
+  report.add('note', note);
+  s.notes.push(note);
+}
+
+export async function takeOver(run: Run): Promise<void> {
+  const { s, journal, report } = run;
+  const options = { 'force': journal.answers.isOriginalGone, 'allow-gaps': allowsGaps(run) };
+  const { status, result } = await callArchive(run, 'takeover', [], options);
+  if (status !== 0) report.add('loss', 'the takeover has reported the problems above');
+
+  if (((result as Outcome).open_tips ?? []).length > 0) {
+    const note = 'The archive has later changes that this volume lacks. They stay on the targets '
+      + `until you give them up with: scoutfs recover --discard ${shellWord(s.dir)}`;
+    report.add('note', note);
+    s.notes.push(note);
+  }
+  report.sync();
+}

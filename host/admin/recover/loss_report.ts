@@ -1,0 +1,72 @@
+/**
+ * The one report of a recovery. Each line begins with its kind:
+ *
+ *   note      what was done, or what the administrator should know
+ *   detail    a message of a command, usually about one file
+ *   loss      something did not come back exactly
+ *   failure   archived data cannot be read
+ *
+ * Invariant: a line is in the file before the recovery continues. A repeated step does not name a
+ * file again that its interrupted run has dealt with.
+ */
+import * as fs from 'node:fs';
+import { dirname } from 'node:path';
+import { printable } from '../../util/text.js';
+import type { ToolIo } from '../io.js';
+import { syncPath } from '../setup/plan.js';
+
+/** Beyond this, a line can appear twice. */
+const REMEMBERED_LINES_MAX = 100_000;
+const PRINTED_LINES_MAX = 50;
+
+type Kind = 'note' | 'detail' | 'loss' | 'failure';
+
+export class LossReport {
+  hasLosses = false;
+  hasFailures = false;
+  private readonly remembered = new Set<string>();
+  private printedLines = 0;
+
+  /** @param path null for a report that is only printed */
+  constructor(readonly path: string | null, private readonly io: Pick<ToolIo, 'err'>) {
+    if (path === null || !fs.existsSync(path)) return;
+
+    const text = fs.readFileSync(path);
+    for (let at = 0, end = text.indexOf('\n'); end >= 0; end = text.indexOf('\n', at)) {
+      this.remember(text.toString('utf8', at, end));
+      at = end + 1;
+    }
+  }
+
+  /** The lines so far, or the first of very many. */
+  get lines(): string[] {
+    return [...this.remembered];
+  }
+
+  add(kind: Kind, text: string): void {
+    const line = `${kind}: ${printable(text)}`;
+    if (this.remembered.has(line)) return;
+    this.remember(line);
+
+    if (this.path !== null) fs.appendFileSync(this.path, `${line}\n`, { mode: 0o600 });
+    if (kind !== 'note') this.print(kind === 'detail' ? printable(text) : line);
+  }
+
+  sync(): void {
+    if (this.path === null || !fs.existsSync(this.path)) return;
+    syncPath(this.path);
+    syncPath(dirname(this.path));
+  }
+
+  private remember(line: string): void {
+    if (this.remembered.size < REMEMBERED_LINES_MAX) this.remembered.add(line);
+    if (line.startsWith('failure: ')) this.hasFailures = true;
+    if (line.startsWith('loss: ') || this.hasFailures) this.hasLosses = true;
+  }
+
+  private print(line: string): void {
+    this.printedLines++;
+    if (this.path === null || this.printedLines <= PRINTED_LINES_MAX) this.io.err(line);
+    else if (this.printedLines === PRINTED_LINES_MAX + 1) this.io.err(`more in ${this.path}`);
+  }
+}

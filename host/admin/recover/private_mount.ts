@@ -1,0 +1,46 @@
+/**
+ * The mount on which `scoutfs recover` works. No user and no service finds it.
+ *
+ * Invariants
+ *   - it is below a directory that only root can enter, and has a cluster key that only root has
+ *   - its daemon outlives a killed command, and the next run takes the mount over
+ */
+import * as fs from 'node:fs';
+import { dirname, join } from 'node:path';
+import type { SlotConfig } from '../../disk/quorum_slots.js';
+import { mountOn } from '../../env/os/mount_table.js';
+import { makePublicDir, mountAt, runRoot } from '../../env/os/rundir.js';
+import { joinElement } from '../../mount/options.js';
+import type { Devices, Setup } from '../setup/plan.js';
+import { call } from '../setup/plan.js';
+
+/** @param name identifies the recovery on this host */
+export const privateMountOf = (name: string): string => join(runRoot(), '.recover', name, 'mnt');
+
+export async function unmountPrivately(s: Setup, mount: string): Promise<void> {
+  if (mountOn(mount) !== null) await call(s, 'umount', [mount]);
+
+  // Not recursively, so that no mistake can reach the files of a volume.
+  fs.rmSync(join(dirname(mount), 'cluster.key'), { force: true });
+  for (const dir of [mount, dirname(mount)]) if (fs.existsSync(dir)) fs.rmdirSync(dir);
+}
+
+/** @param slot null for a `norecovery` mount, which writes nothing */
+export async function mountPrivately(s: Setup, mount: string, d: Devices, slot: SlotConfig | null):
+Promise<void> {
+  if (mountAt(mount)?.connection != null && mountOn(mount)?.flags.includes('rw') === true) return;
+  await unmountPrivately(s, mount);
+
+  makePublicDir(runRoot());
+  fs.mkdirSync(mount, { recursive: true, mode: 0o700 });
+
+  const options = [joinElement('metadev_path', d.meta)];
+  if (slot === null) {
+    options.push('norecovery');
+  } else {
+    const key = join(dirname(mount), 'cluster.key');
+    await call(s, 'keygen', [key]);
+    options.push(`quorum_slot_nr=${slot.nr}`, joinElement('cluster_key', key));
+  }
+  await call(s, 'mount', [d.data, mount], { options: options.join() });
+}

@@ -1,0 +1,52 @@
+/**
+ * The last step of `scoutfs recover`: the verified volume gets its own quorum slots back, and
+ * `setup`'s steps mount it and start its services.
+ */
+import { readSafe } from '../../env/os/proc.js';
+import { mountAt } from '../../env/os/rundir.js';
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
+import { printable, shellWord } from '../../util/text.js';
+import { planMount } from '../setup/mount.js';
+import { call } from '../setup/plan.js';
+import { omittedServices, planServices } from '../setup/services.js';
+import type { VolumePlan } from '../setup/volume.js';
+import { unmountPrivately } from './private_mount.js';
+import type { Run } from './session.js';
+import { isSingleHost, slotText } from './slots.js';
+import { setSlots } from './volume_steps.js';
+
+export function volumePlanOf({ meta, data, fsid, finalSlots }: Run['journal']): VolumePlan {
+  return { meta, data, isNew: false, fsid: BigInt(`0x${fsid}`), slotNr: finalSlots[0]?.nr ?? 0,
+    steps: [] };
+}
+
+async function release(run: Run): Promise<void> {
+  const { s, journal, mount } = run;
+  await unmountPrivately(s, mount);
+
+  if (journal.needsSyncLog) await call(s, 'sync-log', ['on', journal.meta, journal.data]);
+  await setSlots(run, journal.finalSlots);
+}
+
+/** @returns what the administrator has to arrange on a host without systemd */
+export async function publish(run: Run): Promise<string[]> {
+  const { s, journal } = run;
+  const isMounted = mountAt(s.dir)?.connection != null;
+  if (!isMounted) await release(run);
+
+  if (!isSingleHost(journal.finalSlots)) {
+    s.notes.push(`The volume is unmounted, and has the quorum slots ${
+      journal.finalSlots.map(slotText).join(' ')}. Run "scoutfs archive kit --install ${
+      shellWord(s.kitPath)}" on each host that lacks the keys, and mount it on all hosts.`);
+    return [];
+  }
+
+  const volume = volumePlanOf(journal);
+  const entry = parseFstab(readSafe(FSTAB)).find(({ dir }) => dir === s.dir);
+  const steps = [...await planMount(s, volume, entry, isMounted), ...await planServices(s, volume)];
+  for (const step of steps.filter(({ isDone }) => !isDone)) {
+    s.io.out(`        ${printable(step.text.replace(/\n.*/s, ''))}`);
+    await step.run();
+  }
+  return omittedServices(s, volume);
+}

@@ -1,0 +1,33 @@
+/**
+ * What the parts of `scoutfs recover` share: the request, and a recovery that is under way.
+ */
+import type { SlotConfig } from '../../disk/quorum_slots.js';
+import type { Kit } from '../kit/kit_format.js';
+import type { Setup } from '../setup/plan.js';
+import type { Answers, Question } from './decision.js';
+import type { Journal } from './journal.js';
+import type { LossReport } from './loss_report.js';
+
+export interface Progress {
+  update(what: string, done: number, total: number, unit?: string): void;
+  stop(): void;
+}
+
+export interface Request extends Setup {
+  kit: Kit;
+  kitPath: string;
+  atMs: number | null;
+  /** Those of `-Q`. */
+  slots: SlotConfig[] | null;
+  startProgress(): Progress;
+  /** Asks on a terminal, and adds the answer. @throws if it is not given, naming the option */
+  ask(question: Question, answers: Answers): Promise<void>;
+}
+
+export interface Run {
+  s: Request;
+  journal: Journal;
+  report: LossReport;
+  /** The private mount point. */
+  mount: string;
+}

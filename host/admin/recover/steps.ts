@@ -1,0 +1,207 @@
+/**
+ * The steps of `scoutfs recover`, and what its plan says about the losses.
+ *
+ * Invariant: the volume reaches its mount point only after it was verified, and after the loss
+ * report is durable. A continued recovery verifies it again, unless it is mounted there already.
+ */
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import { utcText } from '../../archiver.js';
+import { timeText } from '../../env/clock.js';
+import { mountOn } from '../../env/os/mount_table.js';
+import { escapePath } from '../../env/os/path_bytes.js';
+import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import { counted } from '../../util/text.js';
+import { installKitStep } from '../setup/archive.js';
+import { planImages } from '../setup/images.js';
+import type { Setup, Step } from '../setup/plan.js';
+import { call } from '../setup/plan.js';
+import { mountUnitOf, retryUnitOf } from '../units.js';
+import { SITUATIONS } from './decision.js';
+import { adoptFiles, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';
+import type { Journal } from './journal.js';
+import { removeJournal, repairReportOf, replaceDurably, saveJournal } from './journal.js';
+import { mountPrivately } from './private_mount.js';
+import { publish } from './publish.js';
+import type { Run } from './session.js';
+import { isSingleHost, slotText } from './slots.js';
+import type { Survey } from './survey.js';
+import { SAMPLED_CONTAINERS, verifyOnline, verifyTargets, verifyTree, withContextAt }
+  from './verify.js';
+import { checkUnchanged, createVolume, lossText, overwrittenBy, realLosses, setSlots }
+  from './volume_steps.js';
+
+const EXAMPLE_LOSSES = 10;
+
+export function reportPathOf({ configDir }: Setup, { startedMs }: Journal): string {
+  const time = timeText({ sec: Math.floor(startedMs / 1000), nsec: 0 });
+  return join(configDir, `recovery-${time.replace(/[-:]/g, '').replace(' ', 'T')}Z.txt`);
+}
+
+function listed(title: string, count: number, examples: readonly string[]): string[] {
+  if (count === 0) return [];
+  const more = count > examples.length ? [`and ${count - examples.length} more`] : [];
+  return [title, ...[...examples, ...more].map((line) => `  ${line}`)];
+}
+
+/** What the plan knows to be lost. The report has all files. */
+export function expectedLosses({ journal, archive, repair, dump }: Survey): string[] {
+  const { route: { situation }, head, at, answers } = journal;
+  const time = utcText(head.timeMs);
+  const lines: string[] = [];
+
+  if (at !== null) {
+    lines.push(`The volume gets the state of ${time}. Later changes stay on the targets.`);
+  } else if (situation === 'both_lost' || situation === 'metadata_lost') {
+    lines.push(`Changes after ${time}, the time of the last catalogue part${
+      dump === null ? '' : ', unless the dump is newer'}.`);
+  } else if (situation === 'behind' && answers.rollback !== 'keep-state') {
+    lines.push(`The changes that the rollback has undone are known only up to ${time}.`);
+  }
+
+  if (situation === 'both_lost' || situation === 'metadata_lost') {
+    const { count, examples } = archive.uncopied;
+    lines.push(...listed(`The latest contents of ${counted(count, 'file')} without a copy:`, count,
+      examples.map(escapePath)));
+  }
+
+  const losses = realLosses(repair ?? { losses: [] });
+  lines.push(...listed(`The repair reports ${counted(losses.length, 'loss', 'losses')}:`,
+    losses.length, losses.slice(0, EXAMPLE_LOSSES).map(lossText)));
+
+  for (const name of archive.unreachable) lines.push(`Whatever only target ${name} has.`);
+  return lines;
+}
+
+function volumeText(found: Survey): string {
+  const { journal: { route, meta, data }, dump } = found;
+  const source = `Load the dump ${dump?.source ?? 'again'} onto ${meta}`;
+  const title = {
+    mkfs: `Format ${meta} for metadata and ${data} for data`,
+    load: route.situation === 'both_lost' ? `${source} and ${data}, with all file data offline`
+      : `${source}, and keep the file data on ${data}`,
+    repair: route.situation === 'data_lost' ? `Repair ${meta} for the new data device ${data}`
+      : `Repair the volume on ${meta} and ${data}`,
+    keep: `Reserve the volume on ${meta} and ${data} for the recovery`,
+  }[route.volume];
+
+  const destroyed = overwrittenBy(route).flatMap((kind) => {
+    const { path, contents } = found[kind];
+    return contents.kind === 'foreign' ? `This DESTROYS ${contents.what} on ${path}` : [];
+  });
+  return [title, ...destroyed].join('\n');
+}
+
+function adoptText({ route, answers, head }: Journal): string {
+  const catchUp = `Roll forward to the catalogue of ${utcText(head.timeMs)}`;
+  if (route.situation === 'metadata_lost') return `${catchUp}, and check for reused blocks`;
+  if (route.volume === 'load' || answers.rollback === 'catch-up') return catchUp;
+  if (route.situation !== 'behind') return "Check the archive's state in the volume";
+  return answers.rollback === null ? `${catchUp}, or keep this state`
+    : 'Keep this state, and leave the later changes on the targets';
+}
+
+function publishText({ s, journal: { finalSlots } }: Run): string {
+  const slots = `Quorum slots: ${finalSlots.map(slotText).join(' ')}`;
+  return isSingleHost(finalSlots)
+    ? `Mount ${s.dir} through /etc/fstab, and start its services\n${slots}`
+    : `Unmount the volume, so that its hosts can mount it\n${slots}`;
+}
+
+function advance({ s, journal, report }: Run, phase: Journal['phase']): void {
+  report.sync();
+  journal.phase = phase;
+  saveJournal(s, journal);
+}
+
+/** A dead mount holds the mount point, and a retry would take the devices. */
+async function stopMounting(s: Setup): Promise<void> {
+  for (const unit of s.hasSystemd ? [retryUnitOf(s.dir), mountUnitOf(s.dir)] : []) {
+    if (await unitProperty(unit, 'LoadState') === 'loaded') await systemctl('stop', unit);
+  }
+  if (mountOn(s.dir) !== null) await call(s, 'umount', [s.dir]);
+}
+
+function beginJournal(run: Run, found: Survey): void {
+  const { s, journal, report } = run;
+  removeJournal(s);
+
+  const given = s.args.value('repair-report');
+  if (given !== undefined) replaceDurably(repairReportOf(s), fs.readFileSync(given));
+  saveJournal(s, journal);
+
+  report.add('note', `Recovery of ${s.dir}, begun at ${utcText(journal.startedMs)}.`);
+  report.add('note', `${SITUATIONS[journal.route.situation]}.`);
+  for (const line of expectedLosses({ ...found, repair: null })) {
+    report.add('note', `Expected loss: ${line}`);
+  }
+  if (given !== undefined) report.add('loss', `an earlier repair has listed its losses in ${given}`);
+}
+
+async function prepareVolume(run: Run, found: Survey): Promise<void> {
+  await stopMounting(run.s);
+  await checkUnchanged(run, [found.meta, found.data]);
+  if (!found.isResumed) beginJournal(run, found);
+
+  await createVolume(run, found.dump);
+  advance(run, 'restore');
+}
+
+async function mountAgain(run: Run): Promise<void> {
+  const { s, journal, mount } = run;
+  await stopMounting(s);
+  if (journal.phase === 'publish') {
+    await setSlots(run, [journal.slot]);
+    advance(run, 'files');
+  }
+  saveJournal(s, journal);
+  await mountPrivately(s, mount, journal, journal.slot);
+}
+
+function verify(run: Run): Promise<void> {
+  const { route, answers, head, startedMs } = run.journal;
+  return withContextAt(run, async (ctx) => {
+    // Such a volume differs from the catalogue because its users or its administrator wanted that.
+    const isAhead = route.situation === 'intact' && answers.rollback === null;
+    if (!isAhead && answers.rollback !== 'keep-state') await verifyTree(run, ctx, head.id);
+
+    if (route.situation !== 'both_lost') await verifyOnline(run, ctx, startedMs);
+    await verifyTargets(run, ctx, SAMPLED_CONTAINERS);
+  });
+}
+
+/** @param omitted receives what a host without systemd does not get */
+export function planSteps(run: Run, found: Survey, omitted: string[]): Step[] {
+  const { s, journal, journal: { route, phase, head } } = run;
+  const step = (name: string, text: string, work: () => unknown, isDone = false): Step =>
+    ({ name, text, isDone: isDone || found.isPublic, run: work });
+
+  const restore = step('restore', 'Restore the files that the repair has lost', async () => {
+    await restoreLosses(run, head.timeMs);
+    advance(run, 'files');
+  }, phase === 'files' || phase === 'publish');
+  const hasReport = route.volume === 'repair' || s.args.flag('repair-report') ||
+    (found.isResumed && fs.existsSync(repairReportOf(s)));
+
+  const files = route.files === 'rebuild'
+    ? step('rebuild', `Rebuild the files from the catalogue of ${utcText(head.timeMs)}`,
+      () => rebuildFiles(run))
+    : step('adopt', adoptText(journal), () => adoptFiles(run));
+
+  return [
+    installKitStep(s, s.kit),
+    ...phase === 'volume' ? planImages(s, journal) : [],
+    step(route.volume, volumeText(found), () => prepareVolume(run, found), phase !== 'volume'),
+    step('private_mount', 'Mount it where only root can reach it', () => mountAgain(run)),
+    ...hasReport ? [restore] : [],
+    files,
+    step('verify', 'Verify the tree, the online data, and samples from each target',
+      () => verify(run)),
+    step('takeover', 'Make the volume the owner of the archive', async () => {
+      await takeOver(run);
+      advance(run, 'publish');
+    }),
+    { name: 'publish', text: publishText(run), isDone: false,
+      run: async () => { omitted.push(...await publish(run)); } },
+  ];
+}

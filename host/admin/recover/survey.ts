@@ -1,0 +1,204 @@
+/**
+ * Gathers what `scoutfs recover` needs for its plan, and starts or continues the journal.
+ *
+ * Invariant: it writes to no device and no target.
+ */
+import { basename } from 'node:path';
+import type { Recovery, Standing } from '../../archiver.js';
+import { metaSizeAdvice } from '../../disk/advice.js';
+import { BLOCK_LG_SIZE } from '../../core/format.js';
+import { configuredSlots } from '../../disk/quorum_slots.js';
+import { isSameDevice } from '../../env/device/writers.js';
+import { keepingAlive } from '../../env/keep_alive.js';
+import { mountOn } from '../../env/os/mount_table.js';
+import { readSafe } from '../../env/os/proc.js';
+import { listMounts, mountAt } from '../../env/os/rundir.js';
+import type { FstabEntry } from '../../mount/fstab.js';
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
+import { nowMs } from '../../observe/archive/stored.js';
+import { randomFsid } from '../../tools/mkfs.js';
+import type { RepairReport } from '../../tools/repair.js';
+import { shellWord } from '../../util/text.js';
+import { DEVICE_BYTES_MIN } from '../setup/images.js';
+import { checkMountPoint } from '../setup/mount.js';
+import type { Devices } from '../setup/plan.js';
+import { conflict, refuse } from '../setup/plan.js';
+import { chooseDevices } from '../setup/volume.js';
+import type { ArchiveFacts, FoundDump } from './archive.js';
+import { examineArchive, findDump, fsidOfDump } from './archive.js';
+import type { Answers, Refusal, Route } from './decision.js';
+import { checkPair, chooseRoute } from './decision.js';
+import type { Examined } from './devices.js';
+import { examineDevice, tryRepair } from './devices.js';
+import { standingAt } from './file_steps.js';
+import type { Journal } from './journal.js';
+import { isJournalOf, readJournal } from './journal.js';
+import { mountPrivately, privateMountOf, unmountPrivately } from './private_mount.js';
+import type { Request } from './session.js';
+import { chooseSlots } from './slots.js';
+import { overwrittenBy } from './volume_steps.js';
+
+export interface Survey {
+  journal: Journal;
+  isResumed: boolean;
+  /** The volume is already on its mount point, so that only the services are left. */
+  isPublic: boolean;
+  /** The private mount point. */
+  mount: string;
+  meta: Examined;
+  data: Examined;
+  archive: ArchiveFacts;
+  dump: FoundDump | null;
+  /** What the planned repair will lose. */
+  repair: RepairReport | null;
+}
+
+type Found = Pick<Survey, 'mount' | 'meta' | 'data' | 'archive'> & { fstab: FstabEntry[] };
+type Planned = Pick<Survey, 'journal' | 'dump' | 'repair'>;
+
+function orRefuse<T extends object | null>(result: T | Refusal): T {
+  return result !== null && 'refusal' in result ? refuse(result.refusal) : result;
+}
+
+/** New devices replace those in the mount point's line. */
+function devicesOf(s: Request, fstab: readonly FstabEntry[], journal: Journal | null): Devices {
+  if (['meta', 'data', 'images'].some((name) => s.args.flag(name))) {
+    return chooseDevices(s, fstab.filter(({ dir, isScoutfs }) => dir !== s.dir || !isScoutfs));
+  }
+  return journal ?? chooseDevices(s, fstab);
+}
+
+function answersOf({ args }: Request, earlier: Answers | undefined): Answers {
+  const rollback = (['catch-up', 'keep-state'] as const).find((name) => args.flag(name));
+  if (rollback !== undefined && rollback !== (earlier?.rollback ?? rollback)) {
+    conflict(`the interrupted recovery has used --${earlier?.rollback}: repeat that option`);
+  }
+  return {
+    isOriginalGone: args.flag('original-gone') || earlier?.isOriginalGone === true,
+    lostTargets: [...new Set([...args.values('lost-target'), ...earlier?.lostTargets ?? []])],
+    rollback: rollback ?? earlier?.rollback ?? null,
+  };
+}
+
+/** @returns whether the volume is mounted on its mount point */
+async function checkMounts(s: Request, d: Devices, { fstab, mount }: Pick<Found, 'fstab' | 'mount'>,
+  journal: Journal | null): Promise<boolean> {
+  if (journal?.phase === 'publish' && mountAt(s.dir)?.fsid.toString(16) === journal.fsid) {
+    return true;
+  }
+
+  const user = listMounts().find((m) => m.alive && m.mountPoint !== mount &&
+    (m.mountPoint === s.dir || isSameDevice(m.metaDevice, d.meta) ||
+      isSameDevice(m.dataDevice, d.data)));
+  if (user !== undefined) {
+    refuse(`${user.dataDevice} is mounted on ${user.mountPoint}: to recover it, first run "scoutfs `
+      + `umount ${shellWord(user.mountPoint)}"`);
+  }
+
+  if (mountOn(mount) === null) await checkMountPoint(s, d, fstab.some(({ dir }) => dir === s.dir));
+  return false;
+}
+
+function checkOwnerElsewhere({ fsids: [owner] }: ArchiveFacts, mount: string): void {
+  const m = listMounts().find((each) => each.alive && each.fsid === owner);
+  if (m === undefined || m.mountPoint === mount) return;
+  refuse(`the volume on ${m.mountPoint} owns this archive: unmount it if you want to replace it, `
+    + 'or use --drill for a trial');
+}
+
+async function probeStanding(s: Request, { meta, data, mount }: Found): Promise<Standing> {
+  await mountPrivately(s, mount, { meta: meta.path, data: data.path }, null);
+  try {
+    return await standingAt(s, mount);
+  } finally {
+    await unmountPrivately(s, mount);
+  }
+}
+
+function checkSizes(route: Route, found: Found): void {
+  for (const kind of overwrittenBy(route)) {
+    const { path, sizeBytes } = found[kind];
+    if (sizeBytes === null) continue;
+    if (sizeBytes < DEVICE_BYTES_MIN) refuse(`${path} is smaller than 64 MiB: use another`);
+
+    const advice = kind === 'meta' ? metaSizeAdvice(Math.floor(sizeBytes / BLOCK_LG_SIZE)) : null;
+    if (advice !== null) refuse(`${path}: ${advice}: use a larger device`);
+  }
+}
+
+async function planAnew(s: Request, recovery: Recovery, found: Found): Promise<Planned> {
+  const { meta, data, archive, fstab } = found;
+  orRefuse(checkPair(meta, data));
+
+  const sb = meta.sb ?? data.sb;
+  const trial = sb === null ? null : await tryRepair(s, meta, data);
+  const outcome = trial?.facts.outcome;
+  const needsDump = meta.sb === null && outcome !== 'repairable' && s.atMs === null;
+  const dump =
+    needsDump ? await findDump(s, recovery, archive, sb?.hdr.fsid ?? archive.fsids[0]) : null;
+
+  const route = orRefuse(chooseRoute({
+    meta, data, repair: trial?.facts ?? null, hasDump: dump !== null,
+    standing: outcome === 'consistent' ? await probeStanding(s, found) : null,
+    knownFsids: [...archive.fsids, ...archive.dumps.map(({ name }) => fsidOfDump(name))],
+  }, { force: s.args.flag('force'), hasTime: s.atMs !== null }));
+  checkSizes(route, found);
+
+  const original = dump?.slots ?? configuredSlots(sb?.qconf.slots ?? []);
+  const journal: Journal = {
+    archive: archive.id, meta: meta.path, data: data.path, route, phase: 'volume',
+    fsid: dump?.head.fsid ?? (sb?.hdr.fsid ?? randomFsid(s.io.env.random)).toString(16),
+    startedMs: nowMs(s.io.env.clock), head: archive.head,
+    at: s.atMs === null ? null : { text: s.args.value('at') ?? '', ms: s.atMs },
+    answers: answersOf(s, undefined),
+    ...await chooseSlots(s, fstab, original, route.volume === 'keep' ? meta : null),
+    needsSyncLog: dump?.head.sync_log === true,
+  };
+  return { journal, dump, repair: route.volume === 'repair' ? trial?.report ?? null : null };
+}
+
+async function resume(s: Request, recovery: Recovery, { archive, meta }: Found, earlier: Journal):
+Promise<Planned> {
+  if (earlier.archive !== archive.id) {
+    conflict(`the interrupted recovery of ${s.dir} is from another archive: give its kit`);
+  }
+  if (s.args.flag('at') && s.args.value('at') !== earlier.at?.text) {
+    conflict(`the interrupted recovery of ${s.dir} has another --at: omit it to continue, or start `
+      + 'again on blank devices');
+  }
+
+  const journal = { ...earlier, answers: answersOf(s, earlier.answers) };
+  const needsDump = journal.route.volume === 'load' && meta.sb === null;
+  const dump = needsDump ? await findDump(s, recovery, archive, BigInt(`0x${journal.fsid}`)) : null;
+  return { journal, dump, repair: null };
+}
+
+export async function survey(s: Request): Promise<Survey> {
+  const fstab = parseFstab(readSafe(FSTAB));
+  const mount = privateMountOf(basename(s.configDir));
+  const stored = readJournal(s);
+  const devices = devicesOf(s, fstab, stored);
+  const isPublic = await checkMounts(s, devices, { fstab, mount }, stored);
+
+  const meta = await examineDevice(s, devices.meta);
+  const data = await examineDevice(s, devices.data);
+  const earlier = stored !== null && isJournalOf(stored, meta, data) ? stored : null;
+  if (earlier === null && mountOn(mount)?.flags.includes('rw') === true) {
+    refuse('an interrupted recovery of other devices still has them mounted: repeat its command, '
+      + `or give it up with "scoutfs umount ${shellWord(mount)}"`);
+  }
+  // An interrupted examination leaves its read-only mount.
+  if (earlier === null) await unmountPrivately(s, mount);
+
+  return keepingAlive(async () => {
+    await using recovery = await s.openTargets(s.kit, s.io,
+      { atMs: earlier?.at?.ms ?? s.atMs ?? undefined, allowGaps: s.args.flag('allow-gaps') });
+    const archive = await examineArchive(s, recovery);
+    if (!isPublic) checkOwnerElsewhere(archive, mount);
+
+    const found = { fstab, mount, meta, data, archive };
+    const planned = earlier === null ? await planAnew(s, recovery, found)
+      : await resume(s, recovery, found, earlier);
+    return { ...found, ...planned, isResumed: earlier !== null, isPublic };
+  });
+}

@@ -1,0 +1,124 @@
+/**
+ * The verification of a recovered volume, for `scoutfs recover`, its drill and `setup --from-kit`.
+ * The checks are in `archiver/commands/recovery_checks.ts`; this file reports their findings.
+ *
+ * Invariant: online data is replaced only if it has failed its checksum during this recovery, and
+ * its copy was read correctly.
+ */
+import type { Effects } from '../../archiver.js';
+import {
+  Context, FileCommands, checkCopies, checkOnlineData, compareTree, decodeSample, isFatal,
+  openMountedVolume, utcText,
+} from '../../archiver.js';
+import { keepingAlive } from '../../env/keep_alive.js';
+import { decodePath, escapePath } from '../../env/os/path_bytes.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { silentLog } from '../../observe/log.js';
+import { bytesText, counted } from '../../util/text.js';
+import { effectsOf } from '../archive/effects.js';
+import type { Site } from './file_steps.js';
+
+/** How many containers a real recovery reads from each target. */
+export const SAMPLED_CONTAINERS = 3;
+
+/** @param replaced effects to use in place of this host's */
+export function withContextAt<T>({ s, mount }: Site, use: (ctx: Context) => Promise<T>,
+  replaced: Partial<Effects> = {}): Promise<T> {
+  return keepingAlive(async () => {
+    await using volume = await openMountedVolume(mount);
+    await using ctx = await Context.open({ ...effectsOf(volume, s.io, silentLog), ...replaced },
+      { mode: 'command' });
+    return await use(ctx);
+  });
+}
+
+async function nameOf({ volume }: Context, ino: bigint): Promise<string> {
+  const [path] = await volume.paths(ino, 1);
+  return path === undefined ? `inode ${ino}` : escapePath(decodePath(path));
+}
+
+/** @param headId the catalogue part that the volume should include; by default the newest */
+export async function verifyTree({ s, report }: Site, ctx: Context, headId?: string):
+Promise<void> {
+  const quiet = { ...s.io, err: () => undefined };
+  await using recovery = await s.openTargets(s.kit, quiet, { allowGaps: true });
+  await using snapshot = await recovery.load(headId);
+  const time = utcText(snapshot.chain.head.timeMs);
+
+  for await (const { path, kind } of compareTree(ctx.volume, snapshot)) {
+    report.add('loss', `${escapePath(path)}: ${kind === 'missing'
+      ? `the catalogue of ${time} has it, but not the volume; it may have been deleted or renamed `
+        + 'after that'
+      : `the catalogue of ${time} has a version with a later mtime`}`);
+  }
+  report.add('note', `Compared ${counted(snapshot.size, 'name')} with the catalogue of ${time}.`);
+}
+
+async function replaceFromCopies({ report }: Site, ctx: Context, inos: readonly bigint[]):
+Promise<void> {
+  await FileCommands.run(ctx, async (commands) => {
+    for (const ino of inos) {
+      const mismatch = `${await nameOf(ctx, ino)}: its data differed from its checksum`;
+      try {
+        await commands.resolve(ino, 'copy');
+        report.add('note', `${mismatch}, and was replaced with its copy`);
+      } catch (e) {
+        if (isFatal(e)) throw e;
+        report.add('loss', `${mismatch}, and was not replaced: ${asScoutfsError(e).message}`);
+      }
+    }
+  });
+}
+
+/** A data device that was rolled back alone passes every other check. */
+export async function verifyOnline(site: Site, ctx: Context, startedMs: number): Promise<void> {
+  const { report } = site;
+  const differing: bigint[] = [];
+  const unchecked: bigint[] = [];
+  await checkOnlineData(ctx, startedMs, async (finding) => {
+    if (finding.outcome === 'failed') {
+      report.add('loss', `${await nameOf(ctx, finding.ino)}: ${finding.reason}`);
+    } else {
+      (finding.outcome === 'differs' ? differing : unchecked).push(finding.ino);
+    }
+  });
+
+  // One mismatch shows that the device does not hold what the metadata describes.
+  for (const ino of differing.length > 0 ? unchecked : []) {
+    report.add('loss', `${await nameOf(ctx, ino)}: it has no checksum yet, and other files have `
+      + 'failed theirs; verify its contents');
+  }
+  report.sync();
+
+  await replaceFromCopies(site, ctx, differing);
+  if (differing.length > 0) {
+    site.s.notes.push(`The data of ${counted(differing.length, 'file')} did not match the `
+      + 'checksum. The report names each file, and says whether it was replaced.');
+  }
+}
+
+/** @param perTarget how many containers to read from each target; null for all */
+export async function verifyTargets({ report }: Site, ctx: Context, perTarget: number | null):
+Promise<void> {
+  const { reachable } = await ctx.catalogue.list();
+  const counts = { good: 0, cold: 0 };
+  const errors = await checkCopies(ctx, perTarget, reachable.map(({ name }) => name),
+    ({ target, key, cold }, verdict) => {
+      if (verdict === 'good') counts[cold ? 'cold' : 'good']++;
+      else if (verdict === 'bad') report.add('failure', `target ${target}: ${key} is bad or gone`);
+      else report.add('failure', `target ${target}: ${key} cannot be read now`);
+    });
+  for (const error of errors) report.add('failure', error);
+  const bytes = ctx.stats.counters.verifiedBytes;
+
+  const files = await decodeSample(ctx, async (ino, reason) => {
+    report.add('failure', `${await nameOf(ctx, ino)}: ${reason}`);
+  });
+
+  report.add('note', `Read ${counted(counts.good, 'container object')} (${bytesText(bytes)}) and ${
+    counted(files, 'file')} from the targets.`);
+  if (counts.cold > 0) {
+    report.add('note', `Checked only the size of ${counted(counts.cold, 'cold object')}.`);
+  }
+  report.sync();
+}

@@ -1,0 +1,125 @@
+/**
+ * Turns the devices of `scoutfs recover` into a consistent volume with the private quorum slot.
+ *
+ * Invariants
+ *   - nothing is written while another host has the volume mounted, or after a device has changed
+ *     since the plan
+ *   - the losses of a repair are durable before its first write
+ */
+import * as fs from 'node:fs';
+import { isDeepStrictEqual } from 'node:util';
+import type { SlotConfig } from '../../disk/quorum_slots.js';
+import type { Device } from '../../env/device.js';
+import { changeQuorumConfig } from '../../tools/change_quorum_config.js';
+import { checkNoLiveMount } from '../../tools/liveness.js';
+import { mkfs } from '../../tools/mkfs.js';
+import type { RepairReport } from '../../tools/repair.js';
+import { LOSSES } from '../../tools/repair.js';
+import type { Loss } from '../../tools/repair/losses.js';
+import { forChange, withDevice, withPair } from '../../tools/with_devices.js';
+import { toJson } from '../../util/text.js';
+import type { Devices, Setup } from '../setup/plan.js';
+import { refuse } from '../setup/plan.js';
+import { eraseSignatures } from '../setup/volume.js';
+import type { FoundDump } from './archive.js';
+import type { Examined } from './devices.js';
+import { examineDevice, runRepair } from './devices.js';
+import { hasOnlySlot, repairReportOf, replaceDurably } from './journal.js';
+import type { Run } from './session.js';
+import { slotText } from './slots.js';
+
+function withDevicesOf<T>(s: Setup, d: Devices, use: (meta: Device, data: Device) => Promise<T>):
+Promise<T> {
+  return withPair(s.io.env, forChange(d.meta), forChange(d.data), use);
+}
+
+/** The plan may have waited long for its confirmation. */
+export async function checkUnchanged({ s, journal }: Run, planned: readonly Examined[]):
+Promise<void> {
+  for (const { path, headHash } of planned) {
+    const now = await examineDevice(s, path);
+    if (headHash === null ? now.contents.kind === 'blank' : headHash === now.headHash) continue;
+    refuse(`${path} has changed since the plan was made, so nothing was written to it: check which `
+      + 'device it is, and that no host has it mounted');
+  }
+
+  await withDevicesOf(s, journal, (...devices) =>
+    checkNoLiveMount(devices, s.io.env, (line) => { s.io.err(line); }));
+}
+
+/** The devices that the route replaces. */
+export function overwrittenBy({ situation, volume }: Run['journal']['route']): (keyof Devices)[] {
+  if (situation === 'both_lost') return volume === 'keep' ? [] : ['meta', 'data'];
+  if (situation === 'metadata_lost') return ['meta'];
+  return situation === 'data_lost' ? ['data'] : [];
+}
+
+export async function format(s: Setup, d: Devices, fsid: bigint, slot: SlotConfig): Promise<void> {
+  const { clock, random } = s.io.env;
+  await withDevicesOf(s, d, (meta, data) => mkfs(meta, data,
+    { slots: [slot], fsid, force: true, allowSmallSize: true, syncLog: true },
+    { clock, random, remark: () => undefined }));
+}
+
+/** The caller has checked what the devices contain, and reports what the dump lacks. */
+export async function load(s: Setup, d: Devices, dump: FoundDump, slot: SlotConfig,
+  isOffline: boolean): Promise<void> {
+  const options = { 'force': true, 'offline': isOffline, 'quorum-slot': slotText(slot) };
+  await s.runCommand({ name: 'load-metadata', positional: [dump.path, d.meta, d.data], options },
+    { ...s.io, err: () => undefined });
+}
+
+/** An offline file has lost nothing. */
+export const realLosses = ({ losses }: Pick<RepairReport, 'losses'>): Loss[] =>
+  losses.filter(({ kind }) => kind !== 'offline');
+
+export function lossText({ kind, ino, paths }: Loss): string {
+  const meaning = kind === 'removed'
+    ? 'its data is gone; the last archived version is restored, if there is one' : LOSSES[kind];
+  return ino === 0 ? meaning : `${paths.join(', ') || `inode ${ino}`}: ${meaning}`;
+}
+
+/** A repair that was interrupted after its switch lists nothing the second time. */
+function saveLosses({ s, report }: Run, { losses, notes }: RepairReport): void {
+  for (const note of notes) report.add('note', note);
+  for (const loss of realLosses({ losses })) report.add('loss', lossText(loss));
+  report.sync();
+
+  const path = repairReportOf(s);
+  if (losses.length > 0 && !fs.existsSync(path)) replaceDurably(path, toJson({ losses }));
+}
+
+async function repair(run: Run): Promise<void> {
+  const { s, journal } = run;
+  const result = await withDevicesOf(s, journal, (meta, data) =>
+    runRepair(s, meta, data, journal.route.situation === 'data_lost',
+      { slots: [journal.slot], onPlan: (report) => { saveLosses(run, report); } }));
+  if (result.status === 'not-repaired') refuse(`the volume was not repaired: ${result.reason}`);
+}
+
+export async function setSlots({ s, journal }: Run, slots: readonly SlotConfig[]): Promise<void> {
+  if (isDeepStrictEqual((await examineDevice(s, journal.meta)).slots, slots)) return;
+  await withDevice(s.io.env, forChange(journal.meta), (meta) => changeQuorumConfig(meta, slots));
+}
+
+async function eraseForeign({ s, journal }: Run): Promise<void> {
+  for (const kind of overwrittenBy(journal.route)) {
+    if ((await examineDevice(s, journal[kind])).contents.kind !== 'foreign') continue;
+    await withDevice(s.io.env, forChange(journal[kind]), (dev) => eraseSignatures(s, dev));
+  }
+}
+
+export async function createVolume(run: Run, dump: FoundDump | null): Promise<void> {
+  const { s, journal, journal: { route, slot } } = run;
+  if (route.volume === 'keep') return setSlots(run, [slot]);
+
+  await eraseForeign(run);
+  if (route.volume === 'repair') return repair(run);
+
+  // Both commands write the metadata device's super block last.
+  if (hasOnlySlot(await examineDevice(s, journal.meta), slot)) return;
+  if (route.volume === 'mkfs') return format(s, journal, BigInt(`0x${journal.fsid}`), slot);
+
+  if (dump === null) refuse(`no dump of volume ${journal.fsid} was found: name one with --dump`);
+  await load(s, journal, dump, slot, route.situation === 'both_lost');
+}

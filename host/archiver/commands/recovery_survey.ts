@@ -1,0 +1,84 @@
+/**
+ * What `scoutfs recover` needs to know before it plans: who owns the archive, what the catalogue
+ * lacks, and how a volume relates to it.
+ *
+ * Invariant: nothing here writes to a target or a volume.
+ */
+import { nowMs } from '../../observe/archive/stored.js';
+import type { Processes } from '../catalogue/owner_record.js';
+import { hasLease, ownerRecords } from '../catalogue/owner_record.js';
+import { OWNERSHIP_PARTS, leaseText } from '../catalogue/ownership.js';
+import { currentRecord, hasData } from '../catalogue/records.js';
+import type { Snapshot } from '../catalogue/snapshot.js';
+import { StateFiles } from '../catalogue/state.js';
+import { unless } from '../restore/directory.js';
+import type { Recovery } from '../restore/recovery.js';
+import { pathOf } from '../restore/report.js';
+import { allSteps } from '../restore/steps.js';
+import { State } from '../state/state.js';
+import { readTenure } from '../state/tenure.js';
+import { typeOf } from '../volume/file_type.js';
+import { STATE_DIR } from '../volume/state_paths.js';
+import type { Volume } from '../volume/volume.js';
+import { ROOT_INO } from '../volume/volume.js';
+
+export interface Owners {
+  /** Of the volumes that have an owner record, the present owner first. */
+  fsids: bigint[];
+  /** Describes the owner's lease; null if it has ended. */
+  lease: string | null;
+}
+
+/**
+ * - `current`: it includes all of the archive's history
+ * - `behind`: the archive has changes that it lacks
+ * - `empty`: it has no file yet, or its rebuild was interrupted
+ * - `stateless`: it has files, but no archive id
+ */
+export type Standing = 'current' | 'behind' | 'empty' | 'stateless' | 'drill' | 'other_archive';
+
+export function ownersOf({ store, effects }: Recovery, processes: Processes): Owners {
+  const records = ownerRecords(store);
+  const fsids = records.map(({ volume }) => BigInt(`0x${volume.slice(0, 16)}`));
+
+  const [newest] = records;
+  const isLeased = newest !== undefined && hasLease(newest, nowMs(effects.clock), processes);
+  return { fsids, lease: isLeased ? leaseText(newest) : null };
+}
+
+/** The paths of the files whose latest contents have no copy. */
+export async function* uncopiedFiles(snapshot: Snapshot): AsyncGenerator<string, void, undefined> {
+  if (snapshot.root === null) return;
+
+  for await (const { item: { inode, place } } of allSteps(snapshot, snapshot.root)) {
+    if (typeOf(inode) === 'file' && hasData(inode) && currentRecord(inode) === null) {
+      yield pathOf(place);
+    }
+  }
+}
+
+async function hasFiles(volume: Volume): Promise<boolean> {
+  await using root = await volume.open(ROOT_INO);
+  for await (const { name } of root?.entries() ?? []) {
+    if (name.toString() !== STATE_DIR) return true;
+  }
+  return false;
+}
+
+/** It also works on a `norecovery` mount. */
+export async function standingOf(volume: Volume, { store }: Recovery): Promise<Standing> {
+  await using files = await unless(StateFiles.open(volume), 'ENOENT');
+  if ((await readTenure(volume))?.isDrill === true) return 'drill';
+  if ((await files?.read())?.rebuilding != null) return 'empty';
+
+  await using state = await unless(State.open(volume), 'ENOENT');
+  const identity = await state?.get('id');
+  if (files === null || identity == null) return await hasFiles(volume) ? 'stateless' : 'empty';
+  if (identity['id'] !== store.archive) return 'other_archive';
+
+  const { floor } = await files.read();
+  for (const part of store.parts.slice(-OWNERSHIP_PARTS)) {
+    if (part.number >= floor && !await files.knows(part)) return 'behind';
+  }
+  return 'current';
+}

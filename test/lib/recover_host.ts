@@ -1,0 +1,151 @@
+/**
+ * Shell functions for the tests of `scoutfs recover`, on a disposable host without systemd.
+ *
+ * The oracle is a manifest from find, sha256sum and getfattr, taken before the disaster.
+ */
+import { spawnSync } from 'node:child_process';
+import { realpathSync } from 'node:fs';
+import { dirname } from 'node:path';
+import type { Test } from 'tap';
+import { block, runPage, skipWithoutHost } from './example_host.js';
+import { skipWithout } from './mounted.js';
+import { repoDir } from './shared.js';
+
+const TIMEOUT_MS = 900_000;
+
+const moduleAt = (path: string): string =>
+  `(await import("${new URL(path, import.meta.url).href}"))`;
+
+const PRELUDE = String.raw`
+DIR=/mnt/archive CONFIG=/etc/scoutfs/mnt-archive KIT=/root/scoutfs-mnt-archive.kit
+OLD="--meta /dev/meta --data /dev/data" NEW="--meta /dev/newmeta --data /dev/newdata"
+TARGETS="--target /backup/near"
+
+# Arguments: the expected exit status, and a command. Without systemd, 3 means success.
+exits() {
+  local want=$1 status=0; shift
+  "$@" >out 2>&1 </dev/null || status=$?
+  cat out; [ $status = $want ] || { echo "status $status, not $want: $*"; false; }
+}
+recover() { local want=$1; shift; exits $want scoutfs recover "$@"; }
+says() { grep -qE -- "$1" out || { echo "missing: $1"; false; }; }
+omits() { ! grep -qE -- "$1" out || { echo "unexpected: $1"; false; }; }
+reports() { grep -qE -- "$1" $CONFIG/recovery-*.txt || { echo "not reported: $1"; false; }; }
+blank() { for d; do truncate -s 0 /scratch/$d; truncate -s 64G /scratch/$d; done; }
+fingerprint() { find "$@" -type f -printf '%p %s %T@\n' | sort; }
+
+start_agent() {
+  scoutfs archive run -p $DIR 2>>/scratch/agent.log &
+  agent=$!
+}
+stop_agent() { kill $agent; wait $agent || :; }
+
+manifest() (
+  cd $DIR
+  list() { find . -path ./.scoutfs-archive -prune -o "$@"; }
+  list -type d -printf '%p %U:%G %m\n' -o -printf '%p %y %U:%G %m %n %s %T@ %l\n' | sort
+  list -type f -print0 | sort -z | xargs -0 timeout 300 sha256sum
+  list -print0 | sort -z | xargs -0 getfattr -hd -m '^(user|system)'
+)
+# Reading offline files needs an agent.
+remember() { start_agent; manifest >/scratch/manifest; stop_agent; }
+same_files() { start_agent; manifest | diff /scratch/manifest -; stop_agent; }
+
+archive() { scoutfs archive copy $DIR; scoutfs archive run --once -p $DIR; }
+dump() { scoutfs dump-metadata -q --online --upload /dev/meta /scratch/latest.dump; }
+
+early_files() (
+  cd $DIR
+  mkdir -p project/old private; chmod 700 private
+  for name in project/{kept,rewritten,renamed,deleted,released} project/old/file private/key; do
+    head -c 70001 /dev/urandom >$name
+  done
+  echo odd >"$(printf 'caf\351 x')"; : >empty
+  ln project/kept link; ln -s project/kept symlink
+  chown 1234:56 project/kept; setfattr -n user.colour -v blue project/kept
+)
+# The new file can get the blocks that the others give up.
+late_files() (
+  cd $DIR
+  scoutfs archive release project/released
+  rm -r project/deleted project/old; mv project/renamed private/moved
+  head -c 50001 /dev/urandom >project/rewritten; sync .
+  head -c 300001 /dev/urandom >private/new; chmod 750 project
+)
+create() {
+  exits 3 scoutfs setup $OLD $TARGETS $DIR
+  early_files; archive
+}
+# The dump lacks the later changes, which only the catalogue has.
+history() { create; dump; late_files; archive; remember; }
+
+lose_host() {
+  scoutfs umount $DIR
+  rm -r $CONFIG /var/lib/scoutfs/dumps; : >/etc/fstab
+}
+
+# The volume owns its archive, copies new files, and is consistent.
+works() {
+  echo more >$DIR/more; scoutfs archive copy $DIR/more; scoutfs archive release $DIR/more
+  scoutfs archive takeover -p $DIR | grep 'This volume owns its archive'
+  [ ! -e $CONFIG/recovery.json ]
+  scoutfs umount $DIR; scoutfs check -q "$@"
+}
+
+# Kills a recovery during each of its steps in turn, and lets the last run finish.
+recover_with_kills() {
+  local want=$1 step; shift
+  for step in '(Load|Format|Repair|Reserve the)' 'Mount it' '(Roll|Rebuild|Restore|Check|Keep)' \
+    Verify Make '(Mount /|Unmount)'; do
+    : >out; scoutfs recover "$@" >out 2>&1 </dev/null &
+    until grep -qE "^\[[0-9/]+\] $step" out; do
+      kill -0 $! || { cat out; echo "it has ended before: $step"; return 1; }
+      sleep 0.01
+    done
+    sleep 0.0$((RANDOM % 10)); kill -9 $! || :; wait $! || :
+    # It has finished in the meantime.
+    if grep -q 'is recovered' out && [ ! -e $CONFIG/recovery.json ]; then return; fi
+  done
+  recover $want "$@"
+}
+`;
+
+/** Adds an encrypted bucket. Garage listens on the loopback address of the host's own network. */
+export const WITH_BUCKET = String.raw`
+node --input-type=module -e 'const g = await ${moduleAt('./garage.js')}.startGarage();
+  console.log(g.endpoint + "/" + g.bucket, g.region, g.keysFile)' >/scratch/garage &
+until [ -s /scratch/garage ]; do kill -0 $!; sleep 0.1; done
+read -r url region keys </scratch/garage
+TARGETS="$TARGETS --target $url --region $region --s3-keys $keys --encrypt"
+`;
+
+/** Replaces the directory with a fake tape library, whose program is $TAPE. */
+export const WITH_TAPE = String.raw`
+TAPE=/scratch/tape/scoutfs-tape; mkdir -p /scratch/tape /etc/scoutfs/tape
+(cd ${repoDir}; node --input-type=module -e 'await ${moduleAt('../archiver/tape/bundle.js')}
+  .bundleProgram(new ${moduleAt('../archiver/tape/rig.js')}.TapeRig("/scratch/tape"))')
+sed -i 's/^SCOUTFS_TAPE_CONFIG=[^ ]*//' $TAPE
+sed 's|^index.*|index: /var/lib/tape-index\nlinger: 1s|' /scratch/tape/tape.yaml \
+  >/etc/scoutfs/tape/tape.yaml
+$TAPE label A00001
+echo "targets: {tape: {command: $TAPE, sequential: true}}" >policy
+TARGETS="--policy policy"
+`;
+
+export const skipWithoutRecoverHost = (): false | string =>
+  skipWithoutHost() || skipWithout('setfattr');
+
+/** The directory of Garage's program and libraries, which the host has to show. */
+function garagePrefix(): string {
+  const { stdout } = spawnSync('sh', ['-c', 'command -v garage'], { encoding: 'utf8' });
+  return dirname(dirname(realpathSync(stdout.trim())));
+}
+
+export function passes(t: Test, script: string): void {
+  const prefixes = script.includes(WITH_BUCKET) ? [garagePrefix()] : [];
+  const path = prefixes.map((prefix) => `PATH=$PATH:${prefix}/bin\n`).join('');
+  const exposed = prefixes.filter((prefix) => !/^\/usr(\/local)?$/.test(prefix));
+
+  const { status, output } = runPage(block(path + PRELUDE + script), exposed, TIMEOUT_MS);
+  t.equal(status, 0, 'the script succeeds', { output });
+}

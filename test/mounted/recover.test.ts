@@ -1,0 +1,37 @@
+/**
+ * `scoutfs recover` as docs/recover.md describes it: the two cheapest situations. The nightly
+ * recover_situations and recover_questions have the rest.
+ */
+import t from 'tap';
+import { passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
+
+const skip = skipWithoutRecoverHost();
+
+t.test('a drill, and then the loss of both devices and the host', { skip }, async (t) => {
+  passes(t, String.raw`
+    history
+    fingerprint /backup >targets
+    recover 0 --drill $KIT; says 'A recovery would work'
+    fingerprint /backup | diff targets -
+
+    lose_host
+    recover 0 -n $KIT $NEW $DIR; says 'Load the dump'; says 'What will be lost'
+    fingerprint /backup | diff targets -
+    [ ! -e $CONFIG ]; [ $(stat -c %b /scratch/newmeta) = 0 ]
+
+    recover 3 $KIT $NEW $DIR
+    same_files
+    works /dev/newmeta /dev/newdata`);
+});
+
+t.test('the data device is lost, with a file that had no copy', { skip }, async (t) => {
+  passes(t, String.raw`
+    create; manifest >/scratch/manifest
+    echo uncopied >$DIR/uncopied
+    scoutfs umount $DIR; blank data
+
+    recover 4 $KIT $DIR; says 'What will be lost'
+    reports '^loss: /uncopied'
+    same_files
+    works /dev/meta /dev/data`);
+});
