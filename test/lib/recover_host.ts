@@ -73,11 +73,26 @@ late_files() (
   head -c 300001 /dev/urandom >private/new; chmod 750 project
 )
 create() {
-  exits 3 scoutfs setup $OLD $TARGETS $DIR
+  exits 3 scoutfs setup $OLD $TARGETS $DIR | tail -n 5
   early_files; archive
 }
 # The dump lacks the later changes, which only the catalogue has.
 history() { create; dump; late_files; archive; remember; }
+
+# The padding keeps other inodes out of the file's btree leaf.
+add_victim() {
+  pad() {
+    for i in 1 2 3; do
+      touch $DIR/$1$i; setfattr -n user.pad -v $(printf 'p%.0s' $(seq 30000)) $DIR/$1$i
+    done
+  }
+  pad a; echo data >$DIR/victim; setfattr -n user.mark -v ERASED-LEAF $DIR/victim; pad z
+}
+erase_victim() {
+  node --input-type=module -e '${moduleAt('./image_faults.js')}
+    .zeroMetadata("/scratch/meta", "ERASED-LEAF", 65536)'
+  exits 1 scoutfs check -q /dev/meta /dev/data
+}
 
 lose_host() {
   scoutfs umount $DIR

@@ -192,6 +192,13 @@ export function chooseRoute(facts: Facts, wishes: Wishes): Route | Refusal {
     + 'earlier versions afterwards with "scoutfs archive restore --at TIME PATH"' };
 }
 
+/** The devices that the route replaces. */
+export function overwrittenBy({ situation, volume }: Route): ('meta' | 'data')[] {
+  if (situation === 'both_lost') return volume === 'keep' ? [] : ['meta', 'data'];
+  if (situation === 'metadata_lost') return ['meta'];
+  return situation === 'data_lost' ? ['data'] : [];
+}
+
 export const ROLLBACK_QUESTION: Question = {
   name: 'rollback',
   fact: 'the archive has changes that this volume lacks, as after a rollback to a snapshot',

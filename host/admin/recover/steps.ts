@@ -17,7 +17,7 @@ import { planImages } from '../setup/images.js';
 import type { Setup, Step } from '../setup/plan.js';
 import { call } from '../setup/plan.js';
 import { mountUnitOf, retryUnitOf } from '../units.js';
-import { SITUATIONS } from './decision.js';
+import { SITUATIONS, overwrittenBy } from './decision.js';
 import { adoptFiles, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';
 import type { Journal } from './journal.js';
 import { removeJournal, repairReportOf, replaceDurably, saveJournal } from './journal.js';
@@ -28,8 +28,7 @@ import { isSingleHost, slotText } from './slots.js';
 import type { Survey } from './survey.js';
 import { SAMPLED_CONTAINERS, verifyOnline, verifyTargets, verifyTree, withContextAt }
   from './verify.js';
-import { checkUnchanged, createVolume, lossText, overwrittenBy, realLosses, setSlots }
-  from './volume_steps.js';
+import { checkUnchanged, createVolume, lossText, realLosses, setSlots } from './volume_steps.js';
 
 const EXAMPLE_LOSSES = 10;
 

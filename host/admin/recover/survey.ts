@@ -27,7 +27,7 @@ import { chooseDevices } from '../setup/volume.js';
 import type { ArchiveFacts, FoundDump } from './archive.js';
 import { examineArchive, findDump, fsidOfDump } from './archive.js';
 import type { Answers, Refusal, Route } from './decision.js';
-import { checkPair, chooseRoute } from './decision.js';
+import { checkPair, chooseRoute, overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
 import { examineDevice, tryRepair } from './devices.js';
 import { standingAt } from './file_steps.js';
@@ -36,7 +36,6 @@ import { isJournalOf, readJournal } from './journal.js';
 import { mountPrivately, privateMountOf, unmountPrivately } from './private_mount.js';
 import type { Request } from './session.js';
 import { chooseSlots } from './slots.js';
-import { overwrittenBy } from './volume_steps.js';
 
 export interface Survey {
   journal: Journal;

@@ -22,6 +22,7 @@ import type { Devices, Setup } from '../setup/plan.js';
 import { refuse } from '../setup/plan.js';
 import { eraseSignatures } from '../setup/volume.js';
 import type { FoundDump } from './archive.js';
+import { overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
 import { examineDevice, runRepair } from './devices.js';
 import { hasOnlySlot, repairReportOf, replaceDurably } from './journal.js';
@@ -45,13 +46,6 @@ Promise<void> {
 
   await withDevicesOf(s, journal, (...devices) =>
     checkNoLiveMount(devices, s.io.env, (line) => { s.io.err(line); }));
-}
-
-/** The devices that the route replaces. */
-export function overwrittenBy({ situation, volume }: Run['journal']['route']): (keyof Devices)[] {
-  if (situation === 'both_lost') return volume === 'keep' ? [] : ['meta', 'data'];
-  if (situation === 'metadata_lost') return ['meta'];
-  return situation === 'data_lost' ? ['data'] : [];
 }
 
 export async function format(s: Setup, d: Devices, fsid: bigint, slot: SlotConfig): Promise<void> {

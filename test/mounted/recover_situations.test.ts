@@ -1,0 +1,101 @@
+/**
+ * Each situation of `scoutfs recover` ends equal to an independent manifest: with an encrypted
+ * bucket and a directory, once without and once with kills. Also with tape, and with three members.
+ */
+import t from 'tap';
+import { skipWithoutGarage } from '../lib/garage.js';
+import { skipUnlessNightly } from '../lib/mounted.js';
+import { WITH_BUCKET, WITH_TAPE, passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
+
+const skip = skipUnlessNightly() || skipWithoutRecoverHost();
+
+/** The disaster, the arguments of `recover` with its exit status, and the resulting devices. */
+const SITUATIONS: Record<string, { disaster: string; recover: string; devices: string }> = {
+  'both devices are lost': {
+    disaster: 'history; lose_host',
+    recover: '3 $KIT $NEW $DIR',
+    devices: '/dev/newmeta /dev/newdata',
+  },
+  'both devices are lost, without a dump': {
+    disaster: 'history; lose_host',
+    recover: '3 --no-dump $KIT $NEW $DIR',
+    devices: '/dev/newmeta /dev/newdata',
+  },
+  'the metadata device is lost': {
+    disaster: 'history; scoutfs umount $DIR; rm /scratch/meta',
+    recover: '3 $KIT --meta /dev/newmeta --data /dev/data $DIR',
+    devices: '/dev/newmeta /dev/data',
+  },
+  'the data device is lost, and the new one is smaller': {
+    disaster: 'history; scoutfs umount $DIR; rm /scratch/data; truncate -s 1G /scratch/newdata',
+    recover: '3 $KIT --meta /dev/meta --data /dev/newdata $DIR',
+    devices: '/dev/meta /dev/newdata',
+  },
+  'the metadata is corrupt': {
+    disaster: 'create; add_victim; archive; remember; scoutfs umount $DIR; erase_victim',
+    recover: '4 $KIT $DIR',
+    devices: '/dev/meta /dev/data',
+  },
+  'both devices were rolled back': {
+    disaster: `create; cp --sparse=always /scratch/{meta,data} /scratch/cwd
+      late_files; archive; remember; scoutfs umount $DIR; cp --sparse=always meta data /scratch`,
+    recover: '3 --catch-up $KIT $DIR',
+    devices: '/dev/meta /dev/data',
+  },
+};
+
+for (const [title, { disaster, recover, devices }] of Object.entries(SITUATIONS)) {
+  for (const command of ['recover', 'recover_with_kills']) {
+    t.test(`${title}: ${command}`, { skip: skip || skipWithoutGarage() }, async (t) => {
+      passes(t, `${WITH_BUCKET}
+        ${disaster}
+        ${command} ${recover}
+        same_files
+        scoutfs sync-log status ${devices} | grep 'is on'
+        works ${devices}`);
+    });
+  }
+}
+
+t.test('tape, after a clean stop of the owner', { skip }, async (t) => {
+  passes(t, String.raw`${WITH_TAPE}
+    create; late_files; archive; remember
+    start_agent
+    until $TAPE list n/owner | grep -q '[.]172800000[.]'; do kill -0 $agent; sleep 0.5; done
+    lose_host; wait $agent || :
+    while pgrep -f /scratch/tape/ >/dev/null; do sleep 0.2; done
+    rm -r /etc/scoutfs/tape /var/lib/tape-index
+
+    recover 1 $KIT $NEW $DIR; says 'scoutfs archive kit --install'
+    scoutfs archive kit --install $KIT; $TAPE scan
+    recover 0 --drill $KIT
+    recover 3 $KIT $NEW $DIR
+    same_files
+    works /dev/newmeta /dev/newdata`);
+});
+
+t.test('a volume with three members', { skip }, async (t) => {
+  passes(t, String.raw`
+    mkdir /mnt/{1,2}; POINTS=($DIR /mnt/1 /mnt/2)
+    mount_all() {
+      local pids=()
+      for nr in 0 1 2; do
+        scoutfs mount -o metadev_path=$1,quorum_slot_nr=$nr $2 ${'$'}{POINTS[nr]} & pids+=($!)
+      done
+      for pid in ${'$'}{pids[@]}; do wait $pid; done
+    }
+    unmount_all() { printf '%s\n' ${'$'}{POINTS[@]} | xargs -P 3 -n 1 scoutfs umount; }
+
+    scoutfs mkfs -Q 0,10.0.0.1,12345 -Q 1,10.0.0.2,12345 -Q 2,10.0.0.3,12345 /dev/meta /dev/data
+    mount_all /dev/meta /dev/data
+    echo 'targets: {near: {folder: /backup/near}}' >policy
+    scoutfs archive init -p $DIR policy; scoutfs archive kit -p $DIR $KIT
+    DIR=/mnt/1 early_files; archive; dump; DIR=/mnt/2 late_files; archive; remember
+    unmount_all; rm /scratch/meta
+
+    recover 0 $KIT --meta /dev/newmeta --data /dev/data $DIR; says 'mount it on all hosts'
+    mount_all /dev/newmeta /dev/data
+    DIR=/mnt/2 same_files
+    echo more >/mnt/1/more; scoutfs archive copy /mnt/1/more
+    unmount_all; scoutfs check -q /dev/newmeta /dev/data`);
+});
