@@ -1,87 +1,28 @@
-/** The promises of docs/reference/archive-purge.md. The tests search the targets for the bytes. */
+/**
+ * The promises of docs/reference/archive-purge.md. The tests search the targets for the bytes.
+ * purge_identity.slow.test.ts has the cases in which the identity of a file is in doubt.
+ */
 import t from 'tap';
-import type { Test } from 'tap';
-import type { Context, Effects, PurgeLine, Source } from '../../host/archiver.js';
+import type { Effects } from '../../host/archiver.js';
 import {
-  Recovery, adoptArchive, forgetTarget, initArchive, purge, readPolicy, rebuild, restore,
-  takeOverArchive,
+  adoptArchive, forgetTarget, initArchive, readPolicy, rebuild, restore,
 } from '../../host/archiver.js';
 import { GAPS_MAX } from '../../host/archiver/format/container_repack.js';
-import { StageService } from '../../host/archiver/stage/stage.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
-import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
-import { nowMs } from '../../host/observe/archive/stored.js';
-import { makeLog } from '../../host/observe/log.js';
 import { nightly } from '../lib/mounted.js';
-import { memoryScratch } from './catalogue/oracle.js';
 import { KEYS } from './codec_rig.js';
 import { LockedBucket } from './locked_bucket.js';
-import { decodedContainers, killedAfter } from './purge_steps.js';
-import { adoptIn } from './restore/site.js';
+import {
+  OTHER, SECRET, assertErased, fill, holders, purgeIn, purged, recoveryOf, runAfter, sourceOf,
+  staged,
+} from './purge_scene.js';
+import { killedAfter } from './purge_steps.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { stage } from './scene_steps.js';
-import type { SimMount } from './sim_cluster.js';
 import { SimCluster, contentsOf } from './sim_cluster.js';
 import { simFileSystem, simRoot } from './sim_tree.js';
 import type { SimVolume } from './sim_volume.js';
-
-const SECRET = bytesOf('secret');
-/** It keeps its container more than half in use. Its name begins with the purged one. */
-const OTHER = { path: 'xy', bytes: bytesOf('other', 30_000) };
-
-const sourceOf = (shown: string): Source => ({ shown, existing: 0,
-  names: shown.split('/').filter((name) => name !== '').map((name) => Buffer.from(name)) });
-
-async function purgeIn(ctx: Context, path = 'x', confirm = true) {
-  const lines: PurgeLine[] = [];
-  const result = await purge(ctx, sourceOf(path),
-    { confirm, scratch: memoryScratch, onLine: (line) => lines.push(line) });
-  return { ...result, lines, remains: lines.filter(({ action }) => action === 'remain') };
-}
-
-const purged = (s: Scene, path?: string, confirm?: boolean) =>
-  s.with((ctx) => purgeIn(ctx, path, confirm));
-
-/** The warnings of a purge, which must succeed. */
-async function warningsOf(t: Test, s: Scene, path: string): Promise<string[]> {
-  const warnings: string[] = [];
-  const effects = s.effects.bind(s);
-  const log = makeLog('warn', (_, text) => { warnings.push(text); });
-  s.effects = (volume) => ({ ...effects(volume), log });
-  t.ok((await purged(s, path)).isComplete);
-  s.effects = effects;
-  return warnings;
-}
-
-async function assertKept(t: Test, s: Scene, path: string, keptAs: string): Promise<void> {
-  const { isComplete, lines } = await purged(s, path);
-  const kept = new Set(lines.flatMap((line) => (line.action === 'keep' ? line.path : [])));
-  t.strictSame([isComplete, [...kept], await holders(s)], [false, [keptAs], ['near']]);
-}
-
-/** The targets that have the secret, once for each object. */
-async function holders(s: Scene): Promise<string[]> {
-  const objects = await s.with((ctx) => decodedContainers(ctx, [s.near, s.far]));
-  return [...objects].flatMap(([name, bytes]) =>
-    (bytes.includes('<secret>') ? name.split(' ', 1) : []));
-}
-
-async function assertErased(t: Test, s: Scene, path?: string): Promise<void> {
-  t.not((await holders(s)).length, 0, 'a target had the data');
-  t.match(await purged(s, path), { isComplete: true, remains: { length: 0 } });
-  t.strictSame(await holders(s), [], 'no target has the data');
-}
-
-/** Archives `x`, `xy` and more files in one container. @returns a time at which they existed */
-async function fill(s: Scene, ...more: string[]): Promise<number> {
-  await s.mount.write('x', SECRET);
-  await s.mount.write(OTHER.path, OTHER.bytes);
-  await s.write(...more);
-  await s.once();
-  await s.clock.advance(MINUTE_MS);
-  return nowMs(s.clock) - 1;
-}
 
 async function afterDeletion(policy: string, isCold = false): Promise<Scene> {
   const s = await Scene.start(policy, isCold);
@@ -89,16 +30,6 @@ async function afterDeletion(policy: string, isCold = false): Promise<Scene> {
   s.mount.unlink('x');
   return s;
 }
-
-async function runAfter(s: Scene, ...days: number[]): Promise<void> {
-  for (const each of days) {
-    await s.clock.advance(each * DAY_MS);
-    await s.once();
-  }
-}
-
-const recoveryOf = (ctx: Context, atMs?: number): Promise<Recovery> => Recovery.open(
-  { ...ctx.effects, scratch: memoryScratch, err: () => undefined }, ctx.policy, null, { atMs });
 
 /** `restore --policy`, which has only the targets. */
 function restored(s: Scene, path: string, atMs?: number): Promise<string | undefined> {
@@ -110,11 +41,6 @@ function restored(s: Scene, path: string, atMs?: number): Promise<string | undef
     const node = mount.lookup(`to/${path}`);
     return node && contentsOf(node).toString();
   });
-}
-
-async function staged(s: Scene, mount: SimMount, path: string): Promise<string> {
-  await s.with((ctx) => new StageService(ctx).stageFiles([mount.find(path).ino]), mount.volume());
-  return contentsOf(mount.find(path)).toString();
 }
 
 const ENCODED = 'targets: {near: {folder: /n, compress: true}, far: {folder: /f, identity: /id, '
@@ -383,177 +309,6 @@ void t.test('a version that restore --released has shared belongs to its origina
   await assertErased(t, s);
 });
 
-/** Continues the scene on a rebuilt volume. */
-async function rebuildAndTakeOver(s: Scene): Promise<void> {
-  await s.clock.advance(DAY_MS);
-  const cluster = new SimCluster(s.clock, 2n);
-  const mount = cluster.mount();
-  await s.with(async (ctx) => {
-    await using recovery = await recoveryOf(ctx);
-    const volume = mount.volume();
-    await rebuild(recovery, volume, ctx.policyText, simRoot(volume), { drill: false });
-  });
-  Object.assign(s, { cluster, mount });
-  await takeOver(s);
-}
-
-async function takeOver(s: Scene): Promise<void> {
-  await s.with(async (ctx) => {
-    await using recovery = await recoveryOf(ctx);
-    await takeOverArchive(ctx, recovery, { onLoss: () => undefined, force: true });
-  });
-}
-
-for (const how of ['link', 'rename']) {
-  void t.test(`a file with a ${how} keeps its identity in a rebuild`, async (t) => {
-    const s = await Scene.start(ONE + ON_DEMAND);
-    await fill(s);
-    if (how === 'link') s.mount.link('x', 'y');
-    await s.write('x');
-    await s.once();
-    await rebuildAndTakeOver(s);
-    if (how === 'link') {
-      s.mount.unlink('x');
-      t.notOk((await purged(s)).isComplete);
-    } else {
-      s.mount.rename('x', 'y');
-    }
-    await s.once();
-    s.mount.unlink('y');
-    await assertErased(t, s, 'y');
-  });
-}
-
-async function losePart(s: Scene): Promise<void> {
-  const before = new Set(s.near.objects.keys());
-  await s.write('unrelated');
-  await s.once();
-  for (const key of s.near.objects.keys()) {
-    if (key.startsWith('n/') && !before.has(key)) s.near.objects.delete(key);
-  }
-}
-
-for (const startBranch of [rebuildAndTakeOver, losePart]) {
-  void t.test(`identity: a file takes the name of another after ${startBranch.name}`, async (t) => {
-    const s = await Scene.start(ONE + ON_DEMAND);
-    await fill(s, 'b');
-    await s.write('x');
-    await s.once();
-    await startBranch(s);
-    s.mount.rename('x', 'kept');
-    s.mount.rename('b', 'x');
-    await s.once();
-    s.mount.unlink('x');
-    await assertKept(t, s, 'x', 'kept');
-  });
-}
-
-void t.test('identity: a file is renamed and rewritten after a rebuild', async (t) => {
-  const s = await Scene.start(ONE + ON_DEMAND);
-  await s.write('z1', 'z2', 'z3');
-  await fill(s);
-  await rebuildAndTakeOver(s);
-  await staged(s, s.mount, 'x');
-  s.mount.rename('x', 'y');
-  await s.write('y');
-  await s.once();
-  await assertKept(t, s, 'x', 'y');
-  s.mount.unlink('y');
-  await assertKept(t, s, 'y', 'x');
-  await assertErased(t, s);
-  t.ok((await purged(s, 'y')).isComplete);
-});
-
-void t.test('identity: a rename before a rebuild has left the catalogue', async (t) => {
-  const s = await Scene.start(ONE + ON_DEMAND);
-  await fill(s);
-  s.mount.rename('x', 'later');
-  await s.write('later');
-  await s.once();
-  await rebuildAndTakeOver(s);
-  await runAfter(s, 0, 8, 31, 31);
-  s.mount.unlink('later');
-  t.match(await warningsOf(t, s, 'later'), [/earlier name \(x\)/]);
-  await assertErased(t, s);
-  t.strictSame(await warningsOf(t, s, 'later'), []);
-});
-
-void t.test('identity: a version is newer than the loaded dump', async (t) => {
-  const s = await Scene.start(ONE + ON_DEMAND);
-  const firstSegment = bytesOf('start', 65_536);
-  await s.mount.write('x', firstSegment);
-  await s.once();
-  s.cluster.commitAll();
-  const cluster = s.cluster.clone();
-  s.mount.rename('x', 'y');
-  await s.mount.write('y', Buffer.concat([firstSegment, SECRET]));
-  await s.once();
-
-  Object.assign(s, { cluster, mount: cluster.mount() });
-  await s.clock.advance(DAY_MS);
-  await s.with(async (ctx) => {
-    await using recovery = await recoveryOf(ctx);
-    await adoptArchive(ctx, recovery, { onLoss: () => undefined });
-  });
-  await takeOver(s);
-  await s.once();
-  s.mount.unlink('x');
-  await assertKept(t, s, 'x', 'y');
-  await assertErased(t, s, 'y');
-});
-
-void t.test('identity: a roll-forward gives a file another inode number', async (t) => {
-  const s = await Scene.start(ONE + ON_DEMAND);
-  await s.write('early');
-  await s.once();
-  s.cluster.commitAll();
-  const cluster = s.cluster.clone();
-  for (const bytes of [SECRET, bytesOf('second')]) {
-    await s.clock.advance(MINUTE_MS);
-    await s.mount.write('x', bytes);
-    await s.once();
-  }
-  const { ino } = s.mount.find('x');
-
-  Object.assign(s, { cluster, mount: cluster.mount() });
-  await s.clock.advance(DAY_MS);
-  await adoptIn(s, s.mount, { rollForward: true });
-  await takeOver(s);
-  await s.once();
-  t.not(s.mount.find('x').ino, ino);
-
-  s.mount.rename('x', 'y');
-  await assertKept(t, s, 'x', 'y');
-  s.mount.unlink('y');
-  await assertErased(t, s, 'y');
-});
-
-void t.test('identity: no part has recorded a move into the path', async (t) => {
-  const s = await Scene.start(ONE + ON_DEMAND);
-  s.mount.mkdir('d');
-  await fill(s);
-  s.mount.rename('x', 'd/x');
-  for (const name of ['d/x', 'd']) s.mount.unlink(name);
-  t.match(await warningsOf(t, s, 'd'), [/same catalogue interval: 1 \(x\)/]);
-});
-
-void t.test('identity: a file was saved by rename under an earlier name', async (t) => {
-  const s = await Scene.start(ONE + ON_DEMAND);
-  await fill(s);
-  for (const name of ['unrelated', 'x']) {
-    await s.write('tmp.part');
-    await s.once();
-    s.mount.rename('tmp.part', name);
-  }
-  await s.once();
-  s.mount.rename('x', 'y');
-  await s.once();
-  s.mount.unlink('y');
-  await assertKept(t, s, 'y', 'x');
-  await assertErased(t, s);
-  t.ok((await purged(s, 'y')).isComplete);
-});
-
 void t.test('a merged container and its source both lose the data', async (t) => {
   const s = await Scene.start(ONE + AT_ONCE);
   const effects = s.effects.bind(s);
@@ -567,45 +322,6 @@ void t.test('a merged container and its source both lose the data', async (t) =>
   t.equal(await restored(s, OTHER.path), OTHER.bytes.toString());
   t.equal(await staged(s, s.mount, 'z'), bytesOf('z').toString());
 });
-
-void t.test('what was deleted before its directory was renamed is reported', async (t) => {
-  const s = await Scene.start(ONE + ON_DEMAND);
-  s.mount.mkdir('d');
-  await fill(s, 'd/f');
-  s.mount.unlink('d/f');
-  s.mount.rename('d', 'e');
-  await s.once();
-  s.mount.unlink('e');
-  t.match(await purged(s, 'e'), { isComplete: false, lines: [{ action: 'keep', path: 'd/f' }] });
-  t.ok((await purged(s, 'd')).isComplete && (await purged(s, 'e')).isComplete);
-});
-
-for (const reused of ['name', 'inode number']) {
-  void t.test(`an expired file is not erased for its reused ${reused}`, async (t) => {
-    const s = await Scene.start(ONE + ON_DEMAND);
-    const names = Array.from({ length: 30 }, (_, i) => `d/${i}`);
-    s.mount.mkdir('d');
-    await s.write(...names.slice(0, 20));
-    await fill(s, ...names.slice(20));
-    const { ino } = s.mount.find('x');
-    s.mount.unlink('x');
-    await runAfter(s, 0, 8, 31, 31);
-
-    let path = 'y';
-    if (reused === 'name') {
-      await s.write('x');
-      await s.once();
-      s.mount.rename('x', path);
-    } else {
-      await rebuildAndTakeOver(s);
-      path = names.find((name) => s.mount.find(name).ino === ino) ?? 'no file has the number';
-    }
-    await s.once();
-    s.mount.unlink(path);
-    t.ok((await purged(s, path)).isComplete);
-    t.strictSame(await holders(s), ['near']);
-  });
-}
 
 void t.test('nothing is deleted without an intact replacement', async (t) => {
   const s = await afterDeletion(ONE + AT_ONCE);
