@@ -56,7 +56,8 @@ t.test('users restore their files', { ...options }, async (t) => {
     install -d -m 777 ../out; install -d -m 755 ../closed`);
   rig.sh(`install -d -m 2775 -g ${STAFF} shared/team
     install -d -o ${BOB.uid} bob/home bob/home/remote
-    install -m 640 -o ${BOB.uid} -g 33 bob/f shared/team/web; cp -p bob/f bob/home/thesis`);
+    install -m 640 -o ${BOB.uid} -g 33 bob/f shared/team/web; cp -p bob/f bob/home/thesis
+    cp -p bob/f bob/marked`);
   rig.shAs(ALICE, `cd shared/team; umask 2; mkdir dir; echo a >a; ln a link; ln -s a sym
     echo kept >../kept; umask 77; echo private >dir/private`);
   rig.shAs(BOB, 'cd shared/team; echo b >b; echo b >dir/b; echo given >../given');
@@ -190,11 +191,14 @@ t.test('users restore their files', { ...options }, async (t) => {
         t.match(must(user, 'ls', '--deleted', 'bob/home'), /^[^\n]*thesis\n$/);
       }
       must(BOB, 'restore', '--at', first, 'bob/home');
+      t.equal(rig.shAs(BOB, 'cat bob/home/thesis'), 'bob\n');
 
+      // The file has a copy already. The agent would unmark a new one when it copies that.
       const reason = 'target near: /private';
       const mark = JSON.stringify({ step: 'stage', reason, at: 0, version: '1' });
-      rig.sh(`setfattr -n scoutfs.hide.srch.arc.failed -v '${mark}' bob/home/thesis`);
-      t.match(must(BOB, 'ls', 'bob/home'), /thesis {2}\(stage failed: target near failed\)/,
+      rig.sh(`setfattr -n scoutfs.hide.srch.arc.failed -v '${mark}' bob/marked
+        mv bob/marked bob/home`);
+      t.match(must(BOB, 'ls', 'bob/home'), /marked {2}\(stage failed: target near failed\)/,
         "and ls hides the target's error in the mark of an earlier release");
     } finally {
       fs.closeSync(device);
