@@ -25,6 +25,16 @@ export interface Loss {
   paths: string[];
 }
 
+/** False if the file is gone: a running agent renames the partial file of an upload. */
+function fileIncludes(path: string, text: string): boolean {
+  try {
+    return fs.readFileSync(path).includes(text);
+  } catch (e) {
+    if ((e as NodeJS.ErrnoException).code !== 'ENOENT') throw e;
+    return false;
+  }
+}
+
 export class SafetyRig extends ArchiveRig {
   /** A mounted volume without an archive. */
   static async mounted(t: Test, metaBytes = META_BYTES, dataBytes?: number): Promise<SafetyRig> {
@@ -81,7 +91,7 @@ export class SafetyRig extends ArchiveRig {
   containersWith(target: string, text: string): string[] {
     const dir = this.path(target, 'c');
     return (fs.existsSync(dir) ? fs.readdirSync(dir) : []).map((name) => join(dir, name))
-      .filter((path) => fs.readFileSync(path).includes(text));
+      .filter((path) => fileIncludes(path, text));
   }
 
   /** Runs `work` while a target's directory is gone, as when its storage is not mounted. */
