@@ -42,6 +42,16 @@ function findings(rig: SafetyRig, check: string): CheckedFinding[] {
     .filter((finding) => finding.check === check);
 }
 
+/** Doctor skips this check while a commit or another operation has been pending for a second. */
+async function stateFaults(rig: SafetyRig): Promise<CheckedFinding[]> {
+  let found: CheckedFinding[] = [];
+  await until(() => {
+    found = findings(rig, 'archive state');
+    return found.length > 0;
+  }, "doctor reports the archive's state");
+  return found;
+}
+
 /** What doctor finds if the mount table lists the mount as one of the kernel module. */
 async function stateOnModule(rig: SafetyRig) {
   const read = () => `2 1 8:16 / ${rig.mnt} rw - scoutfs /dev/d rw\n`;
@@ -70,6 +80,7 @@ async function checkNewAgent(t: Test, rig: SafetyRig, name: string): Promise<voi
   await rig.withAgent(async () => {
     await until(() => rig.containersWith('near', text).length > 0, 'the agent copies');
     await until(() => rig.archive('release', path).status === 0, 'the release');
+    t.ok(rig.isOffline(name), 'the file is released');
     t.equal(await cat(path), text, 'the agent stages');
 
     fs.rmSync(path);
@@ -121,7 +132,7 @@ t.test('programs that walk the tree', HOW, async (t) => {
     t.match(rig.archive('status').err, /then run chmod 700/, 'no chown if the owner is root');
     rig.sh(`mkdir ${STATE}/quarantine; touch ${STATE}/quarantine/7; chown -R 1234 ${STATE}`);
     t.match(rig.archive('status').err, /uid 1234 and mode 0770.*chmod 700/);
-    const [finding] = findings(rig, 'archive state');
+    const [finding] = await stateFaults(rig);
     t.equal(finding?.level, 'trouble');
     rig.sh(finding?.advice.replace(/.* then run /, '') ?? '');
     t.equal(rig.sh(`find ${STATE} ! -uid 0`), `${STATE}/quarantine/7\n`);
@@ -171,11 +182,11 @@ t.test('programs that walk the tree', HOW, async (t) => {
 
   await t.test('doctor reports lost state without an agent', HOW, async (t) => {
     rig.sh(`mv ${STATE} moved`);
-    t.match(findings(rig, 'archive state'), [{ level: 'trouble', text: /is missing/ }]);
+    t.match(await stateFaults(rig), [{ level: 'trouble', text: /is missing/ }]);
     t.equal(await stateOnModule(rig), 'lost');
 
     rig.sh(`mkdir -m 700 ${STATE} ${STATE}/spare; touch ${STATE}/state`);
-    t.match(findings(rig, 'archive state'), [{ level: 'trouble', text: /lacks the archive's id/ }]);
+    t.match(await stateFaults(rig), [{ level: 'trouble', text: /lacks the archive's id/ }]);
     rig.sh(`rm -r ${STATE}; mv moved ${STATE}; mv ${STATE}/state moved`);
     t.match(await stateOnModule(rig), { lacksIdOrPolicy: false }, 'the spare copies are enough');
     rig.sh(`mv moved ${STATE}/state`);
