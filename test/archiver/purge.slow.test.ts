@@ -81,6 +81,23 @@ for (const [form, policy] of [['plain', TWO], ['encoded', ENCODED]] as const) {
   });
 }
 
+void t.test('a name that is not ASCII is found in the catalogue and in tar headers', async (t) => {
+  const name = 'résumé\n履歴';
+  // The simulated volume takes one character per byte.
+  const stored = Buffer.from(name).toString('latin1');
+  for (const waitDays of [[], [0, 8, 31, 31]]) {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await s.mount.write(stored, SECRET);
+    await s.mount.write(OTHER.path, OTHER.bytes);
+    await s.once();
+    s.mount.unlink(stored);
+    await runAfter(s, ...waitDays);
+
+    t.hasStrict((await purged(s, name, false)).lines, [{ action: 'erase', path: name }]);
+    await assertErased(t, s, name);
+  }
+});
+
 void t.test('an expired version under an earlier name is erased too', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);
   await fill(s);
