@@ -1,0 +1,65 @@
+/** What an administrator does with devices: backups, loads, rollbacks and new volumes. */
+import { counterAfterLoad } from '../../../host/core/load_gap.js';
+import { loadDump } from '../sim_tree.js';
+import type { DataDevice } from './data_device.js';
+import { readBlocks } from './data_device.js';
+import { readVolume, treeText } from './observe.js';
+import type { Volume, World } from './world.js';
+
+/** The volume that is on the devices from which the backup was taken. */
+export function backupSource({ volume, other, backup }: World): Volume | undefined {
+  return [volume, other].find((each): each is Volume => each?.device.name === backup?.device.name);
+}
+
+export function takeBackup(world: World): void {
+  world.backup = world.copyOf(world.volume);
+}
+
+/** Makes `next` the current volume. Of the others, the last one that was used stays available. */
+export function moveTo(world: World, next: Volume): void {
+  world.other = [world.volume, world.other].find((each) =>
+    each !== null && each.isUsed && each.device.name !== next.device.name) ?? null;
+  world.volume = next;
+}
+
+/** Mounts metadata beside a data device, and notes which files that has damaged. */
+async function mountWith(world: World, metadata: Volume, device: DataDevice, origin: string):
+Promise<void> {
+  const { rid } = world.newVolume(origin);
+  const volume = { ...metadata, device, origin, rid };
+  readBlocks(volume.cluster, volume.addresses, device);
+  moveTo(world, volume);
+  world.commit();
+
+  volume.tree = await readVolume(world);
+  world.trace(`  (volume: ${treeText(volume.tree)})`);
+
+  const meant = new Map([...metadata.tree, ...metadata.damaged]);
+  volume.damaged = new Map([...meant].filter(([path, version]) => volume.tree.get(path) !== version));
+  volume.changes = volume.changes.filter(({ path }) => !volume.damaged.has(path));
+}
+
+/** `load-metadata`, beside the old data device or with `--offline` on a new one. */
+export async function load(world: World, offline: boolean): Promise<void> {
+  const { clock } = world;
+  const backup = world.backup as Volume;
+  const blank = world.newVolume(offline ? 'load-offline' : 'load');
+
+  // Two loads of one dump must not assign the same inode numbers.
+  const cluster = loadDump(backup.cluster, { offline, clock });
+  Object.assign(cluster, { inodesMade: BigInt(counterAfterLoad(0, clock.now())) });
+
+  const { device } = offline ? blank : backupSource(world) as Volume;
+  const metadata = { ...backup, name: blank.name, cluster, isUsed: false };
+  await mountWith(world, metadata, device, blank.origin);
+}
+
+/** Rolls devices back to their snapshots. Nothing in the metadata shows that. */
+export async function rollBack(world: World, what: 'both' | 'meta' | 'data'): Promise<void> {
+  const snapshot = world.copyOf(world.backup as Volume);
+  const present = backupSource(world) as Volume;
+
+  const metadata = what === 'data' ? present : snapshot;
+  const { device } = what === 'meta' ? present : snapshot;
+  await mountWith(world, metadata, device, `rollback-${what}`);
+}

@@ -1,0 +1,66 @@
+/**
+ * What follows every sequence. All targets return, and the archive is restored. Then `keep` passes
+ * while the agents of both volumes run. Finally all volumes are lost, and a new one is rebuilt.
+ */
+import { HOUR_MS } from '../../../host/archiver/tuning.js';
+import { restored } from './observe.js';
+import { checkCommand, checkRecoverable, checkRecovery } from './oracle.js';
+import * as product from './product.js';
+import { KEEP_MS } from './starts.js';
+import { runAgent } from './steps.js';
+import type { Violation, World } from './world.js';
+
+/** A sweep marks a container, a catalogue part starts its `keep`, and a later sweep deletes it. */
+const WAITS_MS = [0, KEEP_MS + HOUR_MS, KEEP_MS + HOUR_MS];
+
+async function recoverAtOnce(world: World): Promise<void> {
+  world.trace('ending: restore with all targets');
+  world.regainTargets();
+
+  const newest = await restored(world);
+  await checkRecovery(world, 'restore', newest);
+  await checkRecoverable(world, newest);
+}
+
+async function runAgents(world: World): Promise<void> {
+  world.trace('ending: the agents run');
+  await runAgent(world);
+}
+
+async function recoverAtLast(world: World): Promise<void> {
+  world.trace('ending: all volumes are lost');
+  world.volume = world.newVolume('rebuild');
+
+  const outcome = await product.rebuild(world, world.kit);
+  await checkCommand(world, outcome);
+
+  const newest = { ...outcome, tree: world.volume.tree };
+  await checkRecovery(world, "rebuild after 'keep'", newest);
+  await checkRecoverable(world, newest);
+}
+
+/** It does not change `last`. */
+export async function runEnding(last: World): Promise<Violation[]> {
+  const violations: Violation[] = [];
+  let world = last;
+
+  const then = async (action: (next: World) => Promise<void>, waitMs = 0): Promise<void> => {
+    world = world.next(waitMs);
+    await action(world);
+    violations.push(...world.violations);
+  };
+
+  await then(recoverAtOnce);
+
+  for (const waitMs of WAITS_MS) {
+    await then(runAgents, waitMs);
+    if (world.other === null) continue;
+
+    world.switchVolumes();
+    await then(runAgents);
+    world.switchVolumes();
+  }
+
+  await then(recoverAtLast);
+  return violations;
+}

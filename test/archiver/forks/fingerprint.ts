@@ -1,0 +1,56 @@
+/**
+ * A hash of a world, by which the enumeration skips equal states.
+ *
+ * It leaves out the time, and the sequence numbers and timestamps of the manager's own inodes,
+ * which even a command that does nothing changes. Objects are never overwritten, and their keys
+ * are unique, but two sequences can write different bytes under one key; so the bytes count.
+ */
+import { createHash } from 'node:crypto';
+import type { SimNode } from '../sim_cluster.js';
+import type { Volume, World } from './world.js';
+
+const digests = new WeakMap<Buffer, string>();
+
+const hashOf = (data: Buffer | string): string => createHash('sha1').update(data).digest('base64');
+
+/** Worlds share their buffers, so most are hashed only once. */
+function digestOf(bytes: Buffer): string {
+  const digest = digests.get(bytes) ?? hashOf(bytes);
+  digests.set(bytes, digest);
+  return digest;
+}
+
+function describeNode(node: SimNode, path: string): unknown[] {
+  const { ino, mode, size, dataVersion, metaSeq, dataSeq, mtimeNs, ctimeNs, crtimeNs } = node;
+  const stamps = path.startsWith('.') ? [] : [metaSeq, dataSeq, mtimeNs, ctimeNs];
+
+  return [
+    path, [ino, mode, size, dataVersion, crtimeNs, ...stamps].join(),
+    [...node.xattrs].map(([name, value]) => name + digestOf(value)).sort(),
+    [...node.blocks].map(([nr, { state, bytes }]) => [nr, state === 'online' && digestOf(bytes)]),
+  ];
+}
+
+function describeVolume(volume: Readonly<Volume> | null): unknown {
+  if (volume === null) return null;
+  const { name, cluster, addresses, device, damaged, changes, isUsed, isUnfinished } = volume;
+
+  return [
+    name, isUsed, isUnfinished, changes, [...damaged], [...addresses],
+    device.name, device.blocks.map(digestOf),
+    [...cluster.nodes.values()].map((node) =>
+      describeNode(node, cluster.pathsOf(node.ino).join() || '.')),
+  ];
+}
+
+export function fingerprintOf(world: World): string {
+  const { written, archived, superseded, reported } = world.versions;
+
+  return hashOf(JSON.stringify([
+    [world.volume, world.other, world.backup].map(describeVolume),
+    [written.keys(), archived, superseded, reported].map((each) => [...each].sort()),
+    [...world.storages.values()].map(({ isScrapped, objects }) =>
+      [isScrapped, [...objects].map(([key, { bytes }]) => key + digestOf(bytes)).sort()]),
+    world.kit,
+  ]));
+}

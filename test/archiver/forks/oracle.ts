@@ -1,0 +1,194 @@
+/**
+ * The oracle. It uses only what a user knows: what was written, the output and exit status of
+ * commands, and the objects on the targets. It has no exemptions, but any command may refuse.
+ *
+ * Definitions
+ *   archived     `run --once` exited with 0 and `ls` showed the file as copied; or it ended with
+ *                another status, and `restore` then returned the version
+ *   protected    archived, and no user has replaced or deleted it in a volume that had it. This
+ *                never ends, whatever happens to volumes
+ *   returns      the file has exactly the version's bytes, after staging if it is offline
+ *   recoverable  with all targets, the newest kit and no volume, `rebuild` or `restore` returns the
+ *                version: from the newest state, or with `--at` and the time of any catalogue part
+ *                on a target. `--allow-gaps` is not used
+ *   names        a line of the output starts with `PATH: `. A missing version is also named by the
+ *                list of newer files, or by `--at TIME` if `restore` with that time returns it
+ *   intact       a file shows the version that its metadata describes
+ *
+ * Rules, with the kinds of violation
+ *   1. A protected version is recoverable, before and after `keep` has passed: `version lost`.
+ *   2. `rebuild` and `restore` return or name each protected version: `missing with exit status 0`.
+ *      With all targets reachable, status 1 is no excuse: `missing and not named`.
+ *   3. If `adopt` or `takeover` exits with 0, the volume has each protected version, or the command
+ *      names it, or `status` exits with 1: `open tip not reported`.
+ *   4. When `adopt` or `takeover` has run to its end, a command has named each file with another
+ *      file's bytes or garbage: `wrong bytes in the volume`. The same holds for the files that
+ *      `rebuild` and `restore` return: `wrong bytes in the archive`.
+ *   5. Only a roll-forward replaces or removes an intact file: `intact file replaced`. No command
+ *      undoes what a user has changed in this volume: `change undone`, `archived change undone`.
+ *      Either is allowed if the command names the path and exits with 1.
+ *   6. No command destroys the only bytes of a version that no user has replaced or deleted:
+ *      `only bytes destroyed`.
+ */
+import type { Recovered } from './observe.js';
+import {
+  isOnDevice, isOnTarget, listsPath, namedTimes, namesPath, partTimes, readVolume, restored,
+  treeText,
+} from './observe.js';
+import type { Outcome } from './process.js';
+import * as product from './product.js';
+import type { Tree } from './versions.js';
+import { UNREADABLE } from './versions.js';
+import type { Change, World } from './world.js';
+
+const hasEnded = ({ status }: Outcome): boolean => typeof status === 'number';
+
+const warnsOf = (outcome: Outcome, path: string): boolean =>
+  outcome.status !== 0 && namesPath(outcome, path);
+
+/** Records the versions that an agent's run has reported as archived. */
+export async function noteArchived(world: World, run: Outcome): Promise<void> {
+  const { versions, volume } = world;
+  if (!hasEnded(run)) return;
+
+  if (run.status === 0) {
+    volume.changes = volume.changes.map((change) => ({ ...change, isArchived: true }));
+  }
+
+  const candidates = [...volume.tree].filter(([path, version]) =>
+    versions.isOwn(path, version) && !volume.damaged.has(path) && !versions.archived.has(version));
+  if (candidates.length === 0) return;
+
+  const copied = run.status === 0 ? (await product.listCopied(world.probe())).lines : null;
+  for (const [path, version] of candidates) {
+    const isArchived = copied?.includes(path) ?? versions.isIn((await restored(world)).tree, version);
+    if (isArchived) versions.archived.add(version);
+  }
+}
+
+/** The versions among `owed` that a recovery has neither returned nor named. */
+async function unaccounted(world: World, result: Recovered, owed: readonly string[]):
+Promise<string[]> {
+  const { versions } = world;
+  let missing = owed.filter((version) => !versions.isIn(result.tree, version) &&
+    !versions.pathsOf(version).some((path) => namesPath(result, path) || listsPath(result, path)));
+
+  for (const atMs of namedTimes(result)) {
+    if (missing.length === 0) break;
+    const { tree } = await restored(world, atMs);
+    missing = missing.filter((version) => !versions.isIn(tree, version));
+  }
+  return missing;
+}
+
+/** Rule 4. */
+function checkBytes(world: World, result: Recovered, kind: string): void {
+  const { versions } = world;
+
+  for (const [path, version] of result.tree) {
+    if (!versions.isWrong(path, version)) continue;
+    if (namesPath(result, path) || versions.reported.has(`${path} ${version}`)) continue;
+    world.violate(kind, `${path} shows ${version}`);
+  }
+}
+
+/** Rule 1. */
+export async function checkRecoverable(world: World, newest: Recovered): Promise<void> {
+  const { versions } = world;
+  let missing = versions.protected.filter((version) => !versions.isIn(newest.tree, version));
+
+  for (const atMs of [...namedTimes(newest), ...partTimes(world)]) {
+    if (missing.length === 0) return;
+    const result = await restored(world, atMs);
+    checkBytes(world, result, 'wrong bytes in the archive');
+    missing = missing.filter((version) => !versions.isIn(result.tree, version));
+  }
+
+  if (missing.length === 0) return;
+  const texts = missing.map((version) =>
+    `${version} (${isOnTarget(world, version) ? 'still' : 'not'} in a plain container)`);
+  world.violate('version lost', texts.join(', '));
+}
+
+/** Rules 2 and 4, for `rebuild` and `restore`. */
+export async function checkRecovery(world: World, command: string, result: Recovered,
+  owed = world.versions.protected): Promise<void> {
+  if (!hasEnded(result)) return;
+  checkBytes(world, result, 'wrong bytes in the archive');
+  if (result.status !== 0 && world.hasLostTarget) return;
+
+  const missing = await unaccounted(world, result, owed);
+  if (missing.length === 0) return;
+  world.violate(result.status === 0 ? 'missing with exit status 0' : 'missing and not named',
+    `${command} lacks ${missing.join(', ')}`);
+}
+
+/** Rules 3 and 4, for `adopt` and `takeover`. Call `checkCommand` first. */
+export async function checkAdoption(world: World, outcome: Outcome): Promise<void> {
+  if (!hasEnded(outcome)) return;
+  const result = { ...outcome, tree: world.volume.tree };
+  checkBytes(world, result, 'wrong bytes in the volume');
+  if (outcome.status !== 0) return;
+
+  const missing = await unaccounted(world, result, world.versions.protected);
+  if (missing.length === 0) return;
+
+  const { status } = await product.status(world.probe());
+  if (status === 0) world.violate('open tip not reported', `the volume lacks ${missing.join(', ')}`);
+}
+
+function isInEffect(world: World, change: Change, tree: Tree): boolean {
+  if (change.kind === 'chmod') {
+    return ((world.mount.lookup(change.path)?.mode ?? 0) & 0o7777) === change.mode;
+  }
+  return (tree.get(change.path) === change.version) === (change.kind !== 'delete');
+}
+
+/** The second half of rule 5. A change that is no longer in effect is forgotten. */
+function checkChanges(world: World, outcome: Outcome): void {
+  const { versions, volume } = world;
+  const undone = volume.changes.filter((change) => !isInEffect(world, change, volume.tree));
+  volume.changes = volume.changes.filter((change) => !undone.includes(change));
+
+  for (const change of undone) {
+    const isWritten = change.kind === 'write' || change.kind === 'rename';
+    if (isWritten && versions.superseded.has(change.version)) continue;
+    if (warnsOf(outcome, change.path)) continue;
+
+    world.violate(change.isArchived === true ? 'archived change undone' : 'change undone',
+      `${change.kind} ${change.path}`);
+  }
+}
+
+/** Rules 5 and 6. It reads the volume again after a command. */
+export async function checkCommand(world: World, outcome: Outcome, isRollForward = false):
+Promise<void> {
+  const { versions, volume } = world;
+  const { tree: before, damaged } = volume;
+  const after = await readVolume(world);
+  world.trace(`  (volume: ${treeText(after)})`);
+
+  volume.tree = after;
+  volume.damaged = new Map([...damaged].filter(([path]) => after.get(path) === before.get(path)));
+  for (const [path, version] of after) {
+    const isReported = versions.isWrong(path, version) && namesPath(outcome, path);
+    if (isReported) versions.reported.add(`${path} ${version}`);
+  }
+
+  for (const [path, version] of before) {
+    const now = after.get(path);
+    if (now === version || !versions.isOwn(path, version)) continue;
+
+    const isSuperseded = versions.superseded.has(version);
+    const hasExpired = isSuperseded && now === UNREADABLE;
+    if (!isRollForward && !damaged.has(path) && !hasExpired && !warnsOf(outcome, path)) {
+      world.violate('intact file replaced', `${path} had ${version}, and has ${now ?? 'gone'}`);
+    }
+
+    const isKept = versions.archived.has(version) || versions.isIn(after, version) ||
+      isOnDevice(world, version) || isOnTarget(world, version);
+    if (!isSuperseded && !isKept) world.violate('only bytes destroyed', `${version} of ${path}`);
+  }
+
+  checkChanges(world, outcome);
+}

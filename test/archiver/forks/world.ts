@@ -1,0 +1,172 @@
+/**
+ * The state between two steps: volumes, targets, backups, and what users know. Nothing here calls
+ * the archive manager.
+ *
+ * No process runs between steps, so the state is plain data. A step works on a copy with a clock
+ * of its own, which lets all sequences with the same prefix share that prefix.
+ */
+import { MINUTE_MS } from '../../../host/archiver/tuning.js';
+import { nowMs } from '../../../host/observe/archive/stored.js';
+import { SimClock } from '../../lib/simclock.js';
+import type { SimMount } from '../sim_cluster.js';
+import { SimCluster } from '../sim_cluster.js';
+import { Storage } from '../years/site.js';
+import type { Addresses, DataDevice } from './data_device.js';
+import { writeBlocks } from './data_device.js';
+import type { Tree } from './versions.js';
+import { Versions } from './versions.js';
+
+export const START_MS = 1_700_000_100_000;
+/** Steps start at multiples of this, so that equal steps write equal timestamps. */
+const SLOT_MS = 5 * MINUTE_MS;
+
+/** A change that a user has made in a volume. */
+export type Change = { readonly path: string; readonly isArchived?: boolean } & (
+  | { readonly kind: 'write' | 'rename' | 'delete'; readonly version: string }
+  | { readonly kind: 'chmod'; readonly mode: number });
+
+/** A volume with one mount, on a host of its own. Only `cluster` is changed in place. */
+export interface Volume {
+  name: string;
+  rid: bigint;
+  cluster: SimCluster;
+  addresses: Addresses;
+  device: DataDevice;
+  /** The step that has produced it. */
+  origin: string;
+  /** What applications read, if all targets are reachable. */
+  tree: Tree;
+  /** For each path whose blocks were overwritten or reused: the version that it should have. */
+  damaged: Tree;
+  changes: readonly Change[];
+  /** A user has changed it, or it has written to a target. */
+  isUsed: boolean;
+  /** Its rebuild was killed or refused. */
+  isUnfinished: boolean;
+}
+
+export interface Violation {
+  kind: string;
+  text: string;
+}
+
+export class World {
+  readonly clock: SimClock;
+  /** By the directory in the policy. */
+  readonly storages = new Map<string, Storage>();
+  versions = new Versions();
+  /** The volume that users and the administrator work on. */
+  volume: Volume;
+  /** An earlier volume whose devices still exist. */
+  other: Volume | null = null;
+  /** A metadata dump, and a snapshot of both devices from the same moment. */
+  backup: Readonly<Volume> | null = null;
+  /** The time for `rebuild --at`, and the versions that were current and archived then. */
+  past: { atMs: number; versions: readonly string[] } = { atMs: 0, versions: [] };
+  /** The policy of the newest recovery kit. */
+  kit = '';
+  /** That of the kit before the last change of the policy. */
+  oldKit: string | null = null;
+
+  /** The following fields describe only the step that has produced this state. */
+  readonly violations: Violation[] = [];
+  /** How many changes its commands have made to volumes and targets. */
+  writes = 0;
+  /** Its command is killed after so many changes. */
+  killAfter = Infinity;
+  processes = 0;
+
+  constructor(readonly print?: (line: string) => void, startMs = START_MS) {
+    this.clock = new SimClock(startMs / 1000);
+    this.volume = this.newVolume('production');
+  }
+
+  get nowMs(): number {
+    return nowMs(this.clock);
+  }
+
+  /** A copy for the next step, which starts after `waitMs`. */
+  next(waitMs = 0): World {
+    const startMs = (Math.floor((this.nowMs + waitMs) / SLOT_MS) + 1) * SLOT_MS;
+    return this.copy(new World(this.print, startMs));
+  }
+
+  /** A copy for the oracle's own commands, in which all targets are reachable. */
+  probe(): World {
+    const probe = this.copy(new World(undefined, Math.ceil(this.nowMs / 1000 + 1) * 1000));
+    probe.regainTargets();
+    return Object.assign(probe, { violations: this.violations });
+  }
+
+  regainTargets(): void {
+    for (const storage of this.storages.values()) storage.isScrapped = false;
+  }
+
+  get hasLostTarget(): boolean {
+    return [...this.storages.values()].some((storage) => storage.isScrapped);
+  }
+
+  storage(path: string): Storage {
+    const storage = this.storages.get(path) ?? new Storage(path, this.clock);
+    this.storages.set(path, storage);
+    return storage;
+  }
+
+  /** `mkfs` on new devices. */
+  newVolume(origin: string): Volume {
+    const serial = Math.floor((this.nowMs - START_MS) / 1000) + 1;
+    const name = `${origin}-${serial}`;
+
+    return {
+      name, origin, rid: BigInt(serial), cluster: new SimCluster(this.clock, BigInt(serial)),
+      addresses: new Map(), device: { name, blocks: [] }, tree: new Map(), damaged: new Map(),
+      changes: [], isUsed: false, isUnfinished: false,
+    };
+  }
+
+  /** The mount of the current volume. It has the same rid in every step. */
+  get mount(): SimMount {
+    const { cluster, rid } = this.volume;
+    const [mount] = cluster.mounts;
+    return mount ?? Object.assign(cluster, { lastRid: rid - 1n }).mount();
+  }
+
+  /** Commits the current volume, and writes its data to the device. */
+  commit(): void {
+    const { volume } = this;
+    volume.cluster.commitAll();
+    Object.assign(volume, writeBlocks(volume.cluster, volume.addresses, volume.device));
+  }
+
+  switchVolumes(): void {
+    if (this.other !== null) [this.volume, this.other] = [this.other, this.volume];
+  }
+
+  copyOf(volume: Readonly<Volume>): Volume {
+    return { ...volume, cluster: volume.cluster.clone(this.clock) };
+  }
+
+  trace(line: string): void {
+    this.print?.(`${new Date(this.nowMs).toISOString().slice(5, 19)} ${line}`);
+  }
+
+  violate(kind: string, text: string): void {
+    this.trace(`VIOLATION ${kind}: ${text}`);
+    this.violations.push({ kind, text });
+  }
+
+  private copy(into: World): World {
+    for (const [path, storage] of this.storages) {
+      into.storage(path).copyFrom(storage, 'mirror');
+      into.storage(path).isScrapped = storage.isScrapped;
+    }
+
+    const { backup, past, kit, oldKit } = this;
+    return Object.assign(into, {
+      backup, past, kit, oldKit,
+      versions: this.versions.clone(),
+      volume: into.copyOf(this.volume),
+      other: this.other && into.copyOf(this.other),
+    });
+  }
+}
