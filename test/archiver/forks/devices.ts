@@ -22,21 +22,33 @@ export function moveTo(world: World, next: Volume): void {
   world.volume = next;
 }
 
-/** Mounts metadata beside a data device, and notes which files that has damaged. */
+/** Reads the current volume after something other than its own commands may have damaged files. */
+async function noteDamage(world: World): Promise<void> {
+  const { volume } = world;
+  const meant = new Map([...volume.tree, ...volume.damaged]);
+
+  volume.tree = await readVolume(world);
+  world.trace(`  (volume: ${treeText(volume.tree)})`);
+
+  volume.damaged = new Map([...meant].filter(([path, version]) => volume.tree.get(path) !== version));
+  volume.changes = volume.changes.filter(({ path }) => !volume.damaged.has(path));
+}
+
+/** Returns to the other volume. Meanwhile the owner may have moved the data of its offline files. */
+export async function switchToOther(world: World): Promise<void> {
+  world.switchVolumes();
+  await noteDamage(world);
+}
+
 async function mountWith(world: World, metadata: Volume, device: DataDevice, origin: string):
 Promise<void> {
   const { rid } = world.newVolume(origin);
   const volume = { ...metadata, device, origin, rid };
   readBlocks(volume.cluster, volume.addresses, device);
+
   moveTo(world, volume);
   world.commit();
-
-  volume.tree = await readVolume(world);
-  world.trace(`  (volume: ${treeText(volume.tree)})`);
-
-  const meant = new Map([...metadata.tree, ...metadata.damaged]);
-  volume.damaged = new Map([...meant].filter(([path, version]) => volume.tree.get(path) !== version));
-  volume.changes = volume.changes.filter(({ path }) => !volume.damaged.has(path));
+  await noteDamage(world);
 }
 
 /** `load-metadata`, beside the old data device or with `--offline` on a new one. */

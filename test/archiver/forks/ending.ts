@@ -10,9 +10,6 @@ import { KEEP_MS } from './starts.js';
 import { runAgent } from './steps.js';
 import type { Violation, World } from './world.js';
 
-/** A sweep marks a container, a catalogue part starts its `keep`, and a later sweep deletes it. */
-const WAITS_MS = [0, KEEP_MS + HOUR_MS, KEEP_MS + HOUR_MS];
-
 async function recoverAtOnce(world: World): Promise<void> {
   world.trace('ending: restore with all targets');
   world.regainTargets();
@@ -22,9 +19,15 @@ async function recoverAtOnce(world: World): Promise<void> {
   await checkRecoverable(world, newest);
 }
 
+/** Only the final recovery checks what these runs do. */
 async function runAgents(world: World): Promise<void> {
   world.trace('ending: the agents run');
-  await runAgent(world);
+  await product.runOnce(world);
+  if (world.other === null) return;
+
+  world.switchVolumes();
+  await product.runOnce(world);
+  world.switchVolumes();
 }
 
 async function recoverAtLast(world: World): Promise<void> {
@@ -51,15 +54,11 @@ export async function runEnding(last: World): Promise<Violation[]> {
   };
 
   await then(recoverAtOnce);
+  await then(runAgent);
 
-  for (const waitMs of WAITS_MS) {
-    await then(runAgents, waitMs);
-    if (world.other === null) continue;
-
-    world.switchVolumes();
-    await then(runAgents);
-    world.switchVolumes();
-  }
+  // One sweep repacks a container, and a later one deletes the original.
+  await then(runAgents, KEEP_MS + HOUR_MS);
+  await then(runAgents, KEEP_MS + HOUR_MS);
 
   await then(recoverAtLast);
   return violations;

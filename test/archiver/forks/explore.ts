@@ -11,7 +11,7 @@
 import { seeded } from '../../lib/core.js';
 import { runEnding } from './ending.js';
 import { Findings } from './findings.js';
-import { fingerprintOf } from './fingerprint.js';
+import { fingerprintsOf } from './fingerprint.js';
 import { startWorld } from './starts.js';
 import type { Step } from './steps.js';
 import { STEPS } from './steps.js';
@@ -29,7 +29,7 @@ export interface Options {
 
 export interface Counts {
   sequences: number;
-  /** How many of them have reached a new state, and so had an ending. */
+  /** How many of them have reached a new state. */
   states: number;
   isComplete: boolean;
 }
@@ -59,6 +59,7 @@ export class Explorer {
   readonly findings = new Findings();
   /** The first sequence that has reached each state. */
   private readonly firsts = new Map<string, string>();
+  private readonly endings = new Set<string>();
 
   constructor(private readonly o: Options) {}
 
@@ -121,14 +122,17 @@ export class Explorer {
   private async visit(world: World, path: readonly string[], pathLength: number, counts: Counts):
   Promise<void> {
     const [start = '', ...steps] = path;
-    const fingerprint = fingerprintOf(world);
-    if (!this.firsts.has(fingerprint)) this.firsts.set(fingerprint, path.join());
-    const isFirst = this.firsts.get(fingerprint) === path.join();
+    const { state, ending } = fingerprintsOf(world);
+    if (!this.firsts.has(state)) this.firsts.set(state, path.join());
+    const isFirst = this.firsts.get(state) === path.join();
 
     if (path.length === pathLength) {
+      const later = this.endings.has(ending) ? [] : await runEnding(world);
+      this.endings.add(ending);
+      this.findings.add(start, steps, [...world.violations, ...later]);
+
       counts.sequences++;
       if (isFirst) counts.states++;
-      this.findings.add(start, steps, [...world.violations, ...isFirst ? await runEnding(world) : []]);
       return;
     }
 

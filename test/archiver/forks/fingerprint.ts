@@ -43,14 +43,22 @@ function describeVolume(volume: Readonly<Volume> | null): unknown {
   ];
 }
 
-export function fingerprintOf(world: World): string {
+/** The objects on the targets, and the kit that reads them. */
+export function archiveFingerprint({ storages, kit }: World): string {
+  return hashOf(JSON.stringify([kit, [...storages.values()].map(({ objects }) =>
+    [...objects].map(([key, { bytes }]) => key + digestOf(bytes)).sort())]));
+}
+
+/** `ending` leaves out what only further steps depend on: the backup, and lost targets. */
+export function fingerprintsOf(world: World): { state: string; ending: string } {
   const { written, archived, superseded, reported } = world.versions;
 
-  return hashOf(JSON.stringify([
-    [world.volume, world.other, world.backup].map(describeVolume),
+  const ending = hashOf(JSON.stringify([
+    [world.volume, world.other].map(describeVolume),
     [written.keys(), archived, superseded, reported].map((each) => [...each].sort()),
-    [...world.storages.values()].map(({ isScrapped, objects }) =>
-      [isScrapped, [...objects].map(([key, { bytes }]) => key + digestOf(bytes)).sort()]),
-    world.kit,
+    archiveFingerprint(world),
   ]));
+
+  const lost = [...world.storages.values()].map(({ isScrapped }) => isScrapped);
+  return { ending, state: hashOf(JSON.stringify([ending, describeVolume(world.backup), lost])) };
 }

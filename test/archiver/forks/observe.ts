@@ -6,6 +6,7 @@ import { parseAt } from '../../../host/cli/archive/recovery.js';
 import { userFiles } from '../sim/history.js';
 import type { SimCluster } from '../sim_cluster.js';
 import { contentsOf, countBlocks } from '../sim_cluster.js';
+import { archiveFingerprint } from './fingerprint.js';
 import type { Outcome } from './process.js';
 import * as product from './product.js';
 import type { Tree } from './versions.js';
@@ -14,8 +15,9 @@ import type { World } from './world.js';
 
 export type Recovered = Outcome & { tree: Tree };
 
-/** The results of `restore` in each world, by the time for `--at`. */
-const restores = new WeakMap<object, Map<number | undefined, Recovered>>();
+const CACHED_RESTORES_MAX = 5000;
+/** The results of `restore`. Many worlds have the same objects on their targets. */
+const restores = new Map<string, Recovered>();
 
 function treeOf(cluster: SimCluster, prefix = ''): Tree {
   return new Map(userFiles(cluster).map(({ path, node }) => [
@@ -34,19 +36,22 @@ export async function readVolume(world: World): Promise<Tree> {
   return treeOf(probe.volume.cluster);
 }
 
-/** Call it only after the last command of a step, because the result is cached. */
+/** What `restore` returns with all targets and the newest kit. */
 export async function restored(world: World, atMs?: number): Promise<Recovered> {
-  const cache = restores.get(world) ?? new Map<number | undefined, Recovered>();
-  restores.set(world, cache);
-  const known = cache.get(atMs);
-  if (known !== undefined) return known;
+  const key = `${archiveFingerprint(world)} ${atMs}`;
+  let result = restores.get(key);
 
-  const { destination, ...outcome } = await product.restore(world.probe(), atMs);
-  const result = { ...outcome, tree: treeOf(destination, 'to/') };
+  if (result === undefined) {
+    const { destination, ...outcome } = await product.restore(world.probe(), atMs);
+    result = { ...outcome, tree: treeOf(destination, 'to/') };
+
+    if (restores.size === CACHED_RESTORES_MAX) restores.clear();
+    restores.set(key, result);
+  }
+
   const time = atMs === undefined ? '' : ` --at @${atMs / 1000}`;
   world.trace(`  (restore${time}: exit status ${result.status}: ${treeText(result.tree)})`);
-
-  cache.set(atMs, result);
+  for (const line of result.lines) world.trace(`    ${line}`);
   return result;
 }
 

@@ -1,5 +1,5 @@
 /** The steps of a sequence. Each one acts on the world, and calls the oracle for its result. */
-import { backupSource, load, moveTo, rollBack, takeBackup } from './devices.js';
+import { backupSource, load, moveTo, rollBack, switchToOther, takeBackup } from './devices.js';
 import { checkAdoption, checkCommand, checkRecovery, noteArchived } from './oracle.js';
 import * as product from './product.js';
 import { changeFiles } from './users.js';
@@ -87,11 +87,11 @@ export const STEPS: Readonly<Record<string, Step>> = {
   'roll-forward': { run: (world) => adopt(world, true) },
   'takeover': { run: takeover },
 
-  'switch': { applies: hasOther, run: (world) => { world.switchVolumes(); } },
+  'switch': { applies: hasOther, run: switchToOther },
   'takeover-other': {
     applies: hasOther,
     async run(world) {
-      world.switchVolumes();
+      await switchToOther(world);
       await takeover(world);
     },
   },
