@@ -40,10 +40,9 @@ export async function switchToOther(world: World): Promise<void> {
   await noteDamage(world);
 }
 
-async function mountWith(world: World, metadata: Volume, device: DataDevice, origin: string):
-Promise<void> {
-  const { rid } = world.newVolume(origin);
-  const volume = { ...metadata, device, origin, rid };
+async function mountWith(world: World, metadata: Volume, device: DataDevice): Promise<void> {
+  const { rid } = world.newVolume('mounted');
+  const volume = { ...metadata, device, rid };
   readBlocks(volume.cluster, volume.addresses, device);
 
   moveTo(world, volume);
@@ -55,7 +54,7 @@ Promise<void> {
 export async function load(world: World, offline: boolean): Promise<void> {
   const { clock } = world;
   const backup = world.backup as Volume;
-  const blank = world.newVolume(offline ? 'load-offline' : 'load');
+  const blank = world.newVolume('loaded');
 
   // Two loads of one dump must not assign the same inode numbers.
   const cluster = loadDump(backup.cluster, { offline, clock });
@@ -63,7 +62,7 @@ export async function load(world: World, offline: boolean): Promise<void> {
 
   const { device } = offline ? blank : backupSource(world) as Volume;
   const metadata = { ...backup, name: blank.name, cluster, isUsed: false };
-  await mountWith(world, metadata, device, blank.origin);
+  await mountWith(world, metadata, device);
 }
 
 /** Rolls devices back to their snapshots. Nothing in the metadata shows that. */
@@ -73,5 +72,5 @@ export async function rollBack(world: World, what: 'both' | 'meta' | 'data'): Pr
 
   const metadata = what === 'data' ? present : snapshot;
   const { device } = what === 'meta' ? present : snapshot;
-  await mountWith(world, metadata, device, `rollback-${what}`);
+  await mountWith(world, metadata, device);
 }

@@ -3,10 +3,10 @@
  * while the agents of both volumes run. Finally all volumes are lost, and a new one is rebuilt.
  */
 import { HOUR_MS } from '../../../host/archiver/tuning.js';
+import { KEEP_MS } from './kit.js';
 import { restored } from './observe.js';
 import { checkCommand, checkRecoverable, checkRecovery } from './oracle.js';
 import * as product from './product.js';
-import { KEEP_MS } from './starts.js';
 import { runAgent } from './steps.js';
 import type { Violation, World } from './world.js';
 
@@ -32,7 +32,7 @@ async function runAgents(world: World): Promise<void> {
 
 async function recoverAtLast(world: World): Promise<void> {
   world.trace('ending: all volumes are lost');
-  world.volume = world.newVolume('rebuild');
+  world.volume = world.newVolume('rebuilt');
 
   const outcome = await product.rebuild(world, world.kit);
   await checkCommand(world, outcome);

@@ -73,7 +73,8 @@ export class Explorer {
     return counts;
   }
 
-  async runSequence(start: string, steps: readonly string[]): Promise<void> {
+  /** @returns the world before the ending */
+  async runSequence(start: string, steps: readonly string[]): Promise<World> {
     let world = await startWorld(start, this.o.trace);
 
     for (const [i, name] of steps.entries()) {
@@ -86,6 +87,7 @@ export class Explorer {
     }
 
     this.findings.add(start, steps, await runEnding(world));
+    return world;
   }
 
   /** One in four commands is killed. */

@@ -33,10 +33,10 @@ function describeNode(node: SimNode, path: string): unknown[] {
 
 function describeVolume(volume: Readonly<Volume> | null): unknown {
   if (volume === null) return null;
-  const { name, cluster, addresses, device, damaged, changes, isUsed, isUnfinished } = volume;
+  const { name, cluster, addresses, device, damaged, changes, isUsed, rebuilding } = volume;
 
   return [
-    name, isUsed, isUnfinished, changes, [...damaged], [...addresses],
+    name, isUsed, rebuilding, changes, [...damaged], [...addresses],
     device.name, device.blocks.map(digestOf),
     [...cluster.nodes.values()].map((node) =>
       describeNode(node, cluster.pathsOf(node.ino).join() || '.')),

@@ -67,10 +67,11 @@ export function partTimes(world: World): number[] {
 }
 
 /** Whether `tar` would find the version in an unencrypted container. */
-export function isOnTarget(world: World, version: string): boolean {
+export function isOnTarget(world: World, version: string,
+  targets: readonly string[] = [...world.storages.keys()]): boolean {
   const bytes = bytesOf(version);
-  return [...world.storages.values()].some(({ objects }) =>
-    [...objects.values()].some((object) => object.bytes.includes(bytes)));
+  return targets.some((name) =>
+    [...world.storage(name).objects.values()].some((object) => object.bytes.includes(bytes)));
 }
 
 /** Whether any inode has the version online, also one in the quarantine. */

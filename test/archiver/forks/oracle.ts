@@ -3,8 +3,8 @@
  * commands, and the objects on the targets. It has no exemptions, but any command may refuse.
  *
  * Definitions
- *   archived     `run --once` exited with 0 and `ls` showed the file as copied; or it ended with
- *                another status, and `restore` then returned the version
+ *   archived     `run --once` exited with 0 and `ls` showed the file as copied; or `restore`
+ *                returned the version after any other run of an agent
  *   protected    archived, and no user has replaced or deleted it in a volume that had it. This
  *                never ends, whatever happens to volumes
  *   returns      the file has exactly the version's bytes, after staging if it is offline
@@ -18,7 +18,9 @@
  * Rules, with the kinds of violation
  *   1. A protected version is recoverable, before and after `keep` has passed: `version lost`.
  *   2. `rebuild` and `restore` return or name each protected version: `missing with exit status 0`.
- *      With all targets reachable, status 1 is no excuse: `missing and not named`.
+ *      With the newest kit and all targets, status 1 is no excuse: `missing and not named`. A
+ *      rebuild with `--at` owes the versions of that time, and one with a kit from which the
+ *      administrator has removed a target owes those on the other targets.
  *   3. If `adopt` or `takeover` exits with 0, the volume has each protected version, or the command
  *      names it, or `status` exits with 1: `open tip not reported`.
  *   4. When `adopt` or `takeover` has run to its end, a command has named each file with another
@@ -46,23 +48,30 @@ const hasEnded = ({ status }: Outcome): boolean => typeof status === 'number';
 const warnsOf = (outcome: Outcome, path: string): boolean =>
   outcome.status !== 0 && namesPath(outcome, path);
 
-/** Records the versions that an agent's run has reported as archived. */
-export async function noteArchived(world: World, run: Outcome): Promise<void> {
-  const { versions, volume } = world;
-  if (!hasEnded(run)) return;
-
-  if (run.status === 0) {
-    volume.changes = volume.changes.map((change) => ({ ...change, isArchived: true }));
-  }
-
-  const candidates = [...volume.tree].filter(([path, version]) =>
+/** The intact files of the current volume that are not known to be archived. */
+function unarchived({ versions, volume }: World): [path: string, version: string][] {
+  return [...volume.tree].filter(([path, version]) =>
     versions.isOwn(path, version) && !volume.damaged.has(path) && !versions.archived.has(version));
-  if (candidates.length === 0) return;
+}
 
-  const copied = run.status === 0 ? (await product.listCopied(world.probe())).lines : null;
-  for (const [path, version] of candidates) {
-    const isArchived = copied?.includes(path) ?? versions.isIn((await restored(world)).tree, version);
-    if (isArchived) versions.archived.add(version);
+/** Records what is archived after `run --once` has exited with 0. */
+export async function noteCopied(world: World): Promise<void> {
+  const { versions, volume } = world;
+  volume.changes = volume.changes.map((change) => ({ ...change, isArchived: true }));
+  if (unarchived(world).length === 0) return;
+
+  const { lines } = await product.listCopied(world.probe());
+  for (const [path, version] of unarchived(world)) {
+    if (lines.includes(path)) versions.archived.add(version);
+  }
+}
+
+/** Records what is archived after any other run of an agent. */
+export async function noteRestorable(world: World): Promise<void> {
+  const { versions } = world;
+
+  for (const [, version] of unarchived(world)) {
+    if (versions.isIn((await restored(world)).tree, version)) versions.archived.add(version);
   }
 }
 
@@ -104,18 +113,15 @@ export async function checkRecoverable(world: World, newest: Recovered): Promise
     missing = missing.filter((version) => !versions.isIn(result.tree, version));
   }
 
-  if (missing.length === 0) return;
-  const texts = missing.map((version) =>
-    `${version} (${isOnTarget(world, version) ? 'still' : 'not'} in a plain container)`);
-  world.violate('version lost', texts.join(', '));
+  if (missing.length > 0) world.violate('version lost', missing.join(', '));
 }
 
 /** Rules 2 and 4, for `rebuild` and `restore`. */
 export async function checkRecovery(world: World, command: string, result: Recovered,
-  owed = world.versions.protected): Promise<void> {
+  owed = world.versions.protected, hasAllTargets = true): Promise<void> {
   if (!hasEnded(result)) return;
   checkBytes(world, result, 'wrong bytes in the archive');
-  if (result.status !== 0 && world.hasLostTarget) return;
+  if (result.status !== 0 && !hasAllTargets) return;
 
   const missing = await unaccounted(world, result, owed);
   if (missing.length === 0) return;
@@ -182,7 +188,7 @@ Promise<void> {
     const isSuperseded = versions.superseded.has(version);
     const hasExpired = isSuperseded && now === UNREADABLE;
     if (!isRollForward && !damaged.has(path) && !hasExpired && !warnsOf(outcome, path)) {
-      world.violate('intact file replaced', `${path} had ${version}, and has ${now ?? 'gone'}`);
+      world.violate('intact file replaced', `${path} had ${version}, and now ${now ?? 'nothing'}`);
     }
 
     const isKept = versions.archived.has(version) || versions.isIn(after, version) ||

@@ -44,7 +44,7 @@ function effectsOf(world: World, volume: SimVolume, lines: string[], onCall: () 
   };
 
   const openTarget: Effects['openTarget'] = (spec) => {
-    const storage = world.storage('folder' in spec ? spec.folder : '');
+    const storage = world.storage(spec.name);
     const target = storage.open(spec.name, (op, key) => {
       world.trace(`      ${op} ${spec.name} ${key}`);
       world.volume.isUsed = true;

@@ -11,14 +11,16 @@ import { SimClock } from '../../lib/simclock.js';
 import { userFiles } from '../sim/history.js';
 import { SimCluster } from '../sim_cluster.js';
 import { simFileSystem, simRoot } from '../sim_tree.js';
+import type { Kit } from './kit.js';
+import { policyText } from './kit.js';
 import type { Effects, Outcome } from './process.js';
 import { runProcess } from './process.js';
 import type { World } from './world.js';
 
 const { Context, FileCommands, Recovery } = archiver;
 
-const policyFile = (text: string): archiver.PolicyFile =>
-  archiver.readPolicy(Buffer.from(text), 'policy');
+const policyFile = (kit: Kit): archiver.PolicyFile =>
+  archiver.readPolicy(Buffer.from(policyText(kit)), 'policy');
 
 const atOption = (atMs: number | undefined): string =>
   (atMs === undefined ? '' : ` --at @${(atMs / 1000).toFixed(3)}`);
@@ -35,6 +37,36 @@ function withArchive(world: World, commandLine: string,
 export function init(world: World): Promise<Outcome> {
   return runProcess(world, 'init', async (effects) => {
     await archiver.initArchive(effects, policyFile(world.kit));
+    return 0;
+  });
+}
+
+/** `policy FILE`, with the policy of the newest kit. */
+export function storePolicy(world: World): Promise<Outcome> {
+  const { policy, text } = policyFile(world.kit);
+
+  return withArchive(world, 'policy FILE', async (ctx) => {
+    const added = await archiver.newTargets(ctx, policy);
+    const { permit } = await archiver.checkPolicyChange(ctx, text, added, { confirm: false });
+    await archiver.storePolicy(ctx, permit, added, { confirm: false });
+    return 0;
+  });
+}
+
+export function forget(world: World, target: string): Promise<Outcome> {
+  return withArchive(world, `forget ${target}`, async (ctx) => {
+    await archiver.forgetTarget(ctx, target);
+    return 0;
+  });
+}
+
+/** `run`, and SIGTERM after a while. */
+export function runDaemon(world: World, durationMs: number): Promise<Outcome> {
+  return runProcess(world, 'run', async (effects) => {
+    const stop = new archiver.Stop(effects.clock);
+    effects.clock.after(durationMs, () => { stop.stop(); });
+
+    await archiver.runAgent(effects, stop);
     return 0;
   });
 }
@@ -95,7 +127,7 @@ export function status(world: World): Promise<Outcome> {
   }, 'probe');
 }
 
-export function rebuild(world: World, kit: string, atMs?: number): Promise<Outcome> {
+export function rebuild(world: World, kit: Kit, atMs?: number): Promise<Outcome> {
   return runProcess(world, `rebuild KIT${atOption(atMs)}`, async (effects) => {
     const { volume } = effects;
     const { policy, text } = policyFile(kit);

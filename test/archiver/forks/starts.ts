@@ -13,29 +13,28 @@
  *   notes      never copied             unchanged
  */
 import assert from 'node:assert/strict';
-import { DAY_MS } from '../../../host/archiver/tuning.js';
+import { KEYS } from '../codec_rig.js';
 import { takeBackup } from './devices.js';
+import type { Kit } from './kit.js';
 import * as product from './product.js';
 import { runAgent } from './steps.js';
 import { remove, write } from './users.js';
 import { World } from './world.js';
 
-export const KEEP_MS = 2 * DAY_MS;
-
 type Action = (world: World) => Promise<void> | void;
 
-function policyOf(targets: readonly string[]): string {
-  return [
-    'targets:',
-    ...targets.map((name) => `  ${name}: {folder: /${name}}`),
-    `rules: [{copies: [${targets.join()}]}]`,
-    'after: 0s',
-    `keep: ${KEEP_MS}ms`,
-  ].join('\n');
-}
+const [FIRST_KEY, OFFLINE_KEY, SECOND_KEY] = KEYS.map(({ recipient }) => recipient);
 
-async function install(world: World): Promise<void> {
-  world.kit = policyOf(['near', 'far']);
+const BOTH: Kit = { targets: ['near', 'far'], keys: '' };
+const NEAR: Kit = { targets: ['near'], keys: '' };
+const FAR: Kit = { targets: ['far'], keys: '' };
+const MOVING: Kit = { ...BOTH, copies: ['far'] };
+const ENCRYPTED: Kit = { ...FAR, keys: `, identity: /id, encrypt: [${FIRST_KEY}, ${OFFLINE_KEY}]` };
+const REKEYED: Kit = { ...FAR,
+  keys: `, identity: /id, encrypt: [${SECOND_KEY}, ${OFFLINE_KEY}], trust: [${FIRST_KEY}]` };
+
+async function install(world: World, kit: Kit): Promise<void> {
+  world.kit = kit;
   assert.equal((await product.init(world)).status, 0);
 
   world.mount.mkdir('staff');
@@ -65,21 +64,38 @@ async function workAfterBackup(world: World): Promise<void> {
 const writing = (path: string): Action => (world) => write(world, path);
 
 /** Makes this target the only unreachable one. */
-const losing = (path: string): Action => (world) => {
+const losing = (name: string): Action => (world) => {
   world.regainTargets();
-  world.storage(path).isScrapped = true;
+  world.storage(name).isScrapped = true;
 };
 
-const UP_TO_BACKUP: readonly Action[] = [install, runAgent, workBeforeBackup, takeBackup];
+const changingPolicy = (kit: Kit): Action => async (world) => {
+  world.oldKit ??= world.kit;
+  world.kit = kit;
+  assert.equal((await product.storePolicy(world)).status, 0);
+};
+
+async function forgetNear(world: World): Promise<void> {
+  assert.equal((await product.forget(world, 'near')).status, 0);
+}
+
+function upToBackup(kit: Kit): Action[] {
+  return [(world) => install(world, kit), runAgent, workBeforeBackup, takeBackup];
+}
 
 const STARTS: Readonly<Record<string, readonly Action[]>> = {
   /** The archive is newer than the backup. */
-  archived: [...UP_TO_BACKUP, workAfterBackup, runAgent],
+  archived: [...upToBackup(BOTH), workAfterBackup, runAgent],
   /** The backup knows the newest catalogue part, but blocks have been reused since. */
-  unarchived: [...UP_TO_BACKUP, workAfterBackup],
+  unarchived: [...upToBackup(BOTH), workAfterBackup],
   /** Only `near` has the three newest parts, and it is unreachable. */
-  lagging: [...UP_TO_BACKUP, losing('/far'), workAfterBackup, runAgent, writing('db'), runAgent,
-    writing('db'), runAgent, losing('/near')],
+  lagging: [...upToBackup(BOTH), losing('far'), workAfterBackup, runAgent, writing('db'), runAgent,
+    writing('db'), runAgent, losing('near')],
+  /** After the backup, the archive has moved from `near` to `far`. */
+  moved: [...upToBackup(NEAR), changingPolicy(MOVING), runAgent, forgetNear,
+    changingPolicy(FAR), workAfterBackup, runAgent],
+  /** After the backup, the nodes have got a new key. */
+  rekeyed: [...upToBackup(ENCRYPTED), changingPolicy(REKEYED), workAfterBackup, runAgent],
 };
 
 export const START_NAMES = Object.keys(STARTS);

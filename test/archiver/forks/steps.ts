@@ -1,9 +1,16 @@
 /** The steps of a sequence. Each one acts on the world, and calls the oracle for its result. */
 import { backupSource, load, moveTo, rollBack, switchToOther, takeBackup } from './devices.js';
-import { checkAdoption, checkCommand, checkRecovery, noteArchived } from './oracle.js';
+import type { Kit } from './kit.js';
+import { isOnTarget } from './observe.js';
+import {
+  checkAdoption, checkCommand, checkRecovery, noteCopied, noteRestorable,
+} from './oracle.js';
 import * as product from './product.js';
 import { changeFiles } from './users.js';
-import type { World } from './world.js';
+import type { Rebuilding, World } from './world.js';
+
+/** Long enough for the daemon to take its lease and copy files. */
+const DAEMON_MS = 20_000;
 
 export interface Step {
   /** By default a step always applies. */
@@ -14,28 +21,49 @@ export interface Step {
 export async function runAgent(world: World): Promise<void> {
   const outcome = await product.runOnce(world);
   await checkCommand(world, outcome);
-  await noteArchived(world, outcome);
+
+  if (outcome.status === 0) await noteCopied(world);
+  else await noteRestorable(world);
 }
 
-/** Fills the current volume. With `isPast`, it owes only the versions of that time. */
-async function fill(world: World, kit: string, isPast: boolean): Promise<void> {
+/** The daemon reports nothing as archived, but it takes a lease, which a kill leaves behind. */
+async function runDaemon(world: World): Promise<void> {
+  await checkCommand(world, await product.runDaemon(world, DAEMON_MS));
+  await noteRestorable(world);
+}
+
+/** The kit without the targets that are lost. */
+function editedKit(world: World): Kit {
+  const targets = world.kit.targets.filter((name) => !world.storage(name).isScrapped);
+  return { ...world.kit, targets };
+}
+
+/** Runs or continues the rebuild that the current volume was made for. */
+async function fill(world: World): Promise<void> {
   const { past, versions, volume } = world;
+  const { kit, isPast } = volume.rebuilding as Rebuilding;
+
   const outcome = await product.rebuild(world, kit, isPast ? past.atMs : undefined);
-  volume.isUnfinished = typeof outcome.status !== 'number';
+  if (typeof outcome.status === 'number') volume.rebuilding = null;
   await checkCommand(world, outcome);
 
-  const owed = versions.protected.filter((version) => !isPast || past.versions.includes(version));
-  await checkRecovery(world, 'rebuild', { ...outcome, tree: volume.tree }, owed);
+  const isEdited = kit !== world.kit && kit !== world.oldKit;
+  const isOwed = (version: string): boolean => (!isPast || past.versions.includes(version)) &&
+    (!isEdited || isOnTarget(world, version, kit.targets));
+
+  await checkRecovery(world, 'rebuild', { ...outcome, tree: volume.tree },
+    versions.protected.filter(isOwed), kit === world.kit && !world.hasLostTarget);
 }
 
-export async function rebuild(world: World, origin = 'rebuild', kit = world.kit): Promise<void> {
-  moveTo(world, world.newVolume(origin));
-  await fill(world, kit, origin === 'rebuild-at');
+async function rebuild(world: World, kit: Kit, isPast = false): Promise<void> {
+  moveTo(world, { ...world.newVolume('rebuilt'), rebuilding: { kit, isPast } });
+  await fill(world);
 }
 
 /** While a target is lost, the administrator gives `--allow-gaps`, as the refusal advises. */
-async function adopt(world: World, rollForward: boolean): Promise<void> {
-  const outcome = await product.adopt(world, { rollForward, allowGaps: world.hasLostTarget });
+async function adopt(world: World, rollForward: boolean, allowGaps = world.hasLostTarget):
+Promise<void> {
+  const outcome = await product.adopt(world, { rollForward, allowGaps });
   await checkCommand(world, outcome, rollForward);
   await checkAdoption(world, outcome);
 }
@@ -48,12 +76,14 @@ async function takeover(world: World): Promise<void> {
 
 const hasSource = (world: World): boolean => backupSource(world) !== undefined;
 const hasOther = (world: World): boolean => world.other !== null;
-const isFinished = (world: World): boolean => !world.volume.isUnfinished;
+const hasOldKit = (world: World): boolean => world.oldKit !== null;
+const isFinished = (world: World): boolean => world.volume.rebuilding === null;
 
-function lose(path: string): Step {
+/** One of two targets becomes unreachable. */
+function lose(name: string): Step {
   return {
-    applies: (world) => !world.hasLostTarget,
-    run: (world) => { world.storage(path).isScrapped = true; },
+    applies: (world) => !world.hasLostTarget && world.kit.targets.length > 1,
+    run: (world) => { world.storage(name).isScrapped = true; },
   };
 }
 
@@ -64,14 +94,17 @@ export const STEPS: Readonly<Record<string, Step>> = {
   'rollback-meta': { applies: hasSource, run: (world) => rollBack(world, 'meta') },
   'rollback-data': { applies: hasSource, run: (world) => rollBack(world, 'data') },
 
-  'rebuild': { run: (world) => rebuild(world) },
-  'rebuild-at': { run: (world) => rebuild(world, 'rebuild-at') },
-  'rebuild-again': {
-    applies: (world) => world.volume.isUnfinished,
-    run: (world) => fill(world, world.kit, world.volume.origin === 'rebuild-at'),
+  'rebuild': { run: (world) => rebuild(world, world.kit) },
+  'rebuild-at': { run: (world) => rebuild(world, world.kit, true) },
+  'rebuild-old-kit': { applies: hasOldKit, run: (world) => rebuild(world, world.oldKit as Kit) },
+  'rebuild-edited-kit': {
+    applies: (world) => world.hasLostTarget,
+    run: (world) => rebuild(world, editedKit(world)),
   },
+  'rebuild-again': { applies: (world) => !isFinished(world), run: fill },
 
   'agent': { run: runAgent },
+  'daemon': { run: runDaemon },
   'change': { applies: isFinished, run: changeFiles },
   // Two steps in one, so that short sequences reach histories with new work.
   'work': {
@@ -85,6 +118,11 @@ export const STEPS: Readonly<Record<string, Step>> = {
 
   'adopt': { run: (world) => adopt(world, false) },
   'roll-forward': { run: (world) => adopt(world, true) },
+  'roll-forward-gaps': { applies: hasOldKit, run: (world) => adopt(world, true, true) },
+  'policy': {
+    applies: hasOldKit,
+    run: async (world) => { await checkCommand(world, await product.storePolicy(world)); },
+  },
   'takeover': { run: takeover },
 
   'switch': { applies: hasOther, run: switchToOther },
@@ -96,7 +134,7 @@ export const STEPS: Readonly<Record<string, Step>> = {
     },
   },
 
-  'lose-near': lose('/near'),
-  'lose-far': lose('/far'),
+  'lose-near': lose('near'),
+  'lose-far': lose('far'),
   'regain': { applies: (world) => world.hasLostTarget, run: (world) => { world.regainTargets(); } },
 };

@@ -13,6 +13,7 @@ import { SimCluster } from '../sim_cluster.js';
 import { Storage } from '../years/site.js';
 import type { Addresses, DataDevice } from './data_device.js';
 import { writeBlocks } from './data_device.js';
+import type { Kit } from './kit.js';
 import type { Tree } from './versions.js';
 import { Versions } from './versions.js';
 
@@ -25,6 +26,12 @@ export type Change = { readonly path: string; readonly isArchived?: boolean } & 
   | { readonly kind: 'write' | 'rename' | 'delete'; readonly version: string }
   | { readonly kind: 'chmod'; readonly mode: number });
 
+export interface Rebuilding {
+  readonly kit: Kit;
+  /** With `--at`. */
+  readonly isPast: boolean;
+}
+
 /** A volume with one mount, on a host of its own. Only `cluster` is changed in place. */
 export interface Volume {
   name: string;
@@ -32,8 +39,6 @@ export interface Volume {
   cluster: SimCluster;
   addresses: Addresses;
   device: DataDevice;
-  /** The step that has produced it. */
-  origin: string;
   /** What applications read, if all targets are reachable. */
   tree: Tree;
   /** For each path whose blocks were overwritten or reused: the version that it should have. */
@@ -41,8 +46,8 @@ export interface Volume {
   changes: readonly Change[];
   /** A user has changed it, or it has written to a target. */
   isUsed: boolean;
-  /** Its rebuild was killed or refused. */
-  isUnfinished: boolean;
+  /** Stays set if the rebuild was killed or has refused. */
+  rebuilding: Rebuilding | null;
 }
 
 export interface Violation {
@@ -52,7 +57,7 @@ export interface Violation {
 
 export class World {
   readonly clock: SimClock;
-  /** By the directory in the policy. */
+  /** By the name of the target. */
   readonly storages = new Map<string, Storage>();
   versions = new Versions();
   /** The volume that users and the administrator work on. */
@@ -63,10 +68,9 @@ export class World {
   backup: Readonly<Volume> | null = null;
   /** The time for `rebuild --at`, and the versions that were current and archived then. */
   past: { atMs: number; versions: readonly string[] } = { atMs: 0, versions: [] };
-  /** The policy of the newest recovery kit. */
-  kit = '';
-  /** That of the kit before the last change of the policy. */
-  oldKit: string | null = null;
+  kit: Kit = { targets: [], keys: '' };
+  /** The kit from before the last change of the policy. */
+  oldKit: Kit | null = null;
 
   /** The following fields describe only the step that has produced this state. */
   readonly violations: Violation[] = [];
@@ -106,21 +110,21 @@ export class World {
     return [...this.storages.values()].some((storage) => storage.isScrapped);
   }
 
-  storage(path: string): Storage {
-    const storage = this.storages.get(path) ?? new Storage(path, this.clock);
-    this.storages.set(path, storage);
+  storage(name: string): Storage {
+    const storage = this.storages.get(name) ?? new Storage(`/${name}`, this.clock);
+    this.storages.set(name, storage);
     return storage;
   }
 
   /** `mkfs` on new devices. */
-  newVolume(origin: string): Volume {
+  newVolume(role: string): Volume {
     const serial = Math.floor((this.nowMs - START_MS) / 1000) + 1;
-    const name = `${origin}-${serial}`;
+    const name = `${role}-${serial}`;
 
     return {
-      name, origin, rid: BigInt(serial), cluster: new SimCluster(this.clock, BigInt(serial)),
+      name, rid: BigInt(serial), cluster: new SimCluster(this.clock, BigInt(serial)),
       addresses: new Map(), device: { name, blocks: [] }, tree: new Map(), damaged: new Map(),
-      changes: [], isUsed: false, isUnfinished: false,
+      changes: [], isUsed: false, rebuilding: null,
     };
   }
 
@@ -156,9 +160,9 @@ export class World {
   }
 
   private copy(into: World): World {
-    for (const [path, storage] of this.storages) {
-      into.storage(path).copyFrom(storage, 'mirror');
-      into.storage(path).isScrapped = storage.isScrapped;
+    for (const [name, storage] of this.storages) {
+      into.storage(name).copyFrom(storage, 'mirror');
+      into.storage(name).isScrapped = storage.isScrapped;
     }
 
     const { backup, past, kit, oldKit } = this;
