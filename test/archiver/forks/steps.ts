@@ -1,0 +1,140 @@
+/** The steps of a sequence. Each one acts on the world, and calls the oracle for its result. */
+import { backupSource, load, moveTo, rollBack, switchToOther, takeBackup } from './devices.js';
+import type { Kit } from './kit.js';
+import { isOnTarget } from './observe.js';
+import {
+  checkAdoption, checkCommand, checkRecovery, noteCopied, noteRestorable,
+} from './oracle.js';
+import * as product from './product.js';
+import { changeFiles } from './users.js';
+import type { Rebuilding, World } from './world.js';
+
+/** Long enough for the daemon to take its lease and copy files. */
+const DAEMON_MS = 20_000;
+
+export interface Step {
+  /** By default a step always applies. */
+  applies?(world: World): boolean;
+  run(world: World): Promise<void> | void;
+}
+
+export async function runAgent(world: World): Promise<void> {
+  const outcome = await product.runOnce(world);
+  await checkCommand(world, outcome);
+
+  if (outcome.status === 0) await noteCopied(world);
+  else await noteRestorable(world);
+}
+
+/** The daemon reports nothing as archived, but it takes a lease, which a kill leaves behind. */
+async function runDaemon(world: World): Promise<void> {
+  await checkCommand(world, await product.runDaemon(world, DAEMON_MS));
+  await noteRestorable(world);
+}
+
+/** The kit without the targets that are lost. */
+function editedKit(world: World): Kit {
+  const targets = world.kit.targets.filter((name) => !world.storage(name).isScrapped);
+  return { ...world.kit, targets };
+}
+
+/** Runs or continues the rebuild that the current volume was made for. */
+async function fill(world: World): Promise<void> {
+  const { past, versions, volume } = world;
+  const { kit, isPast } = volume.rebuilding as Rebuilding;
+
+  const outcome = await product.rebuild(world, kit, isPast ? past.atMs : undefined);
+  if (typeof outcome.status === 'number') volume.rebuilding = null;
+  await checkCommand(world, outcome);
+
+  const isEdited = kit !== world.kit && kit !== world.oldKit;
+  const isOwed = (version: string): boolean => (!isPast || past.versions.includes(version)) &&
+    (!isEdited || isOnTarget(world, version, kit.targets));
+
+  await checkRecovery(world, 'rebuild', { ...outcome, tree: volume.tree },
+    versions.protected.filter(isOwed), kit === world.kit && !world.hasLostTarget);
+}
+
+async function rebuild(world: World, kit: Kit, isPast = false): Promise<void> {
+  moveTo(world, { ...world.newVolume('rebuilt'), rebuilding: { kit, isPast } });
+  await fill(world);
+}
+
+/** While a target is lost, the administrator gives `--allow-gaps`, as the refusal advises. */
+async function adopt(world: World, rollForward: boolean, allowGaps = world.hasLostTarget):
+Promise<void> {
+  const outcome = await product.adopt(world, { rollForward, allowGaps });
+  await checkCommand(world, outcome, rollForward);
+  await checkAdoption(world, outcome);
+}
+
+async function takeover(world: World): Promise<void> {
+  const outcome = await product.takeover(world, { force: true, allowGaps: world.hasLostTarget });
+  await checkCommand(world, outcome);
+  await checkAdoption(world, outcome);
+}
+
+const hasSource = (world: World): boolean => backupSource(world) !== undefined;
+const hasOther = (world: World): boolean => world.other !== null;
+const hasOldKit = (world: World): boolean => world.oldKit !== null;
+const isFinished = (world: World): boolean => world.volume.rebuilding === null;
+
+/** One of two targets becomes unreachable. */
+function lose(name: string): Step {
+  return {
+    applies: (world) => !world.hasLostTarget && world.kit.targets.length > 1,
+    run: (world) => { world.storage(name).isScrapped = true; },
+  };
+}
+
+export const STEPS: Readonly<Record<string, Step>> = {
+  'load': { applies: hasSource, run: (world) => load(world, false) },
+  'load-offline': { run: (world) => load(world, true) },
+  'rollback-both': { applies: hasSource, run: (world) => rollBack(world, 'both') },
+  'rollback-meta': { applies: hasSource, run: (world) => rollBack(world, 'meta') },
+  'rollback-data': { applies: hasSource, run: (world) => rollBack(world, 'data') },
+
+  'rebuild': { run: (world) => rebuild(world, world.kit) },
+  'rebuild-at': { run: (world) => rebuild(world, world.kit, true) },
+  'rebuild-old-kit': { applies: hasOldKit, run: (world) => rebuild(world, world.oldKit as Kit) },
+  'rebuild-edited-kit': {
+    applies: (world) => world.hasLostTarget,
+    run: (world) => rebuild(world, editedKit(world)),
+  },
+  'rebuild-again': { applies: (world) => !isFinished(world), run: fill },
+
+  'agent': { run: runAgent },
+  'daemon': { run: runDaemon },
+  'change': { applies: isFinished, run: changeFiles },
+  // Two steps in one, so that short sequences reach histories with new work.
+  'work': {
+    applies: isFinished,
+    async run(world) {
+      await changeFiles(world);
+      await runAgent(world);
+    },
+  },
+  'backup': { applies: isFinished, run: takeBackup },
+
+  'adopt': { run: (world) => adopt(world, false) },
+  'roll-forward': { run: (world) => adopt(world, true) },
+  'roll-forward-gaps': { applies: hasOldKit, run: (world) => adopt(world, true, true) },
+  'policy': {
+    applies: hasOldKit,
+    run: async (world) => { await checkCommand(world, await product.storePolicy(world)); },
+  },
+  'takeover': { run: takeover },
+
+  'switch': { applies: hasOther, run: switchToOther },
+  'takeover-other': {
+    applies: hasOther,
+    async run(world) {
+      await switchToOther(world);
+      await takeover(world);
+    },
+  },
+
+  'lose-near': lose('near'),
+  'lose-far': lose('far'),
+  'regain': { applies: (world) => world.hasLostTarget, run: (world) => { world.regainTargets(); } },
+};
