@@ -198,6 +198,14 @@ groups:
           summary: 'The clock of a host of volume {{ $labels.fsid }} has jumped by {{ $value | humanizeDuration }}'
           description: 'The archive manager deletes nothing because of it. Check the time on all hosts.'
 
+      - alert: ScoutfsArchiveOpenTip
+        expr: max by (fsid) (scoutfs_archive_open_tips) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: 'The archive of volume {{ $labels.fsid }} has files that a recovery has left out'
+          description: 'Nothing old expires until you decide. scoutfs archive status shows how.'
+
       - alert: ScoutfsArchiveKitOutdated
         expr: max by (fsid) (scoutfs_archive_kit_outdated) > 0
         for: 15m

@@ -200,7 +200,8 @@ void t.test('an earlier dump and rebuild --at find the other files', async (t) =
 
   await s.with(async (ctx) => {
     await using recovery = await recoveryOf(ctx);
-    await adoptArchive(ctx, recovery, { onLoss: () => undefined });
+    await adoptArchive(ctx, recovery,
+      { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined });
   }, loaded.volume());
   t.equal(await staged(s, loaded, 'z'), bytesOf('z').toString());
 });

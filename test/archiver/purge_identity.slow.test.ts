@@ -14,6 +14,7 @@ import { adoptIn } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { SimCluster } from './sim_cluster.js';
 import { simRoot } from './sim_tree.js';
+import type { SimVolume } from './sim_volume.js';
 
 /** The warnings of a purge, which must succeed. */
 async function warningsOf(t: Test, s: Scene, path: string): Promise<string[]> {
@@ -49,7 +50,8 @@ async function rebuildAndTakeOver(s: Scene): Promise<void> {
 async function takeOver(s: Scene): Promise<void> {
   await s.with(async (ctx) => {
     await using recovery = await recoveryOf(ctx);
-    await takeOverArchive(ctx, recovery, { onLoss: () => undefined, force: true });
+    await takeOverArchive(ctx, recovery,
+      { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined, force: true });
   });
 }
 
@@ -142,7 +144,8 @@ void t.test('identity: a version is newer than the loaded dump', async (t) => {
   await s.clock.advance(DAY_MS);
   await s.with(async (ctx) => {
     await using recovery = await recoveryOf(ctx);
-    await adoptArchive(ctx, recovery, { onLoss: () => undefined });
+    await adoptArchive(ctx, recovery,
+      { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined });
   });
   await takeOver(s);
   await s.once();

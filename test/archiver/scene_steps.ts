@@ -19,6 +19,7 @@ import { errnoError } from '../../host/observe/errors.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { Scene, bytesOf } from './scene.js';
 import type { SimVolume } from './sim_volume.js';
+import { simRoot } from './sim_tree.js';
 
 /** A scene after one run over the file `a`. */
 export async function archived(policy: string, size?: number): Promise<Scene> {
@@ -109,5 +110,6 @@ Promise<T> {
 
 export function adopt(s: Scene, allowGaps = false): Promise<Adopted> {
   return recover(s, (recovery, ctx) =>
-    adoptArchive(ctx, recovery, { allowGaps, onLoss: () => undefined }));
+    adoptArchive(ctx, recovery,
+      { root: simRoot(ctx.volume as SimVolume), allowGaps, onLoss: () => undefined }));
 }

@@ -193,6 +193,13 @@ function kitFindings({ dir, report }: Agent): Finding[] {
     "update it with 'scoutfs archive kit FILE'")];
 }
 
+function tipFindings({ dir, report }: Agent): Finding[] {
+  return (report.openTips ?? 0) === 0 ? [] : [warning(dir,
+    'the archive has files that a recovery has left out of the volume, so nothing old expires',
+    "add them with 'scoutfs archive adopt --roll-forward', or give them up with "
+      + "'scoutfs recover --discard MOUNT'")];
+}
+
 function runningText(all: readonly Agent[]): string {
   return all.flatMap(({ report }) => report.passes).filter((pass) => pass.progress !== null)
     .map((pass) => `; ${progressText(pass)}`).join('');
@@ -219,6 +226,8 @@ export const ARCHIVE_CHECKS: readonly Check[] = [
   { name: 'archive copies', find: (f) => oneAgentPerVolume(f).flatMap(copyFindings),
     okText: (f) => oneAgentPerVolume(f).length === 0 ? ''
       : `no bad or overdue copies${unrecoverableText(oneAgentPerVolume(f))}` },
+  { name: 'archive history', find: (f) => oneAgentPerVolume(f).flatMap(tipFindings),
+    okText: () => '' },
   { name: 'recovery kit', find: (f) => agents(f).flatMap(kitFindings), okText: () => '' },
   { name: 'quota accounting', find: (f) => oneAgentPerVolume(f).flatMap(quotaFindings),
     okText: () => '' },

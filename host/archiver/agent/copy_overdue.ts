@@ -237,8 +237,8 @@ export class OverdueCopies {
 
   private plan(view: FileView, { sinceMs, isInterrupted }: FirstChange): Candidate[] {
     const [{ ctx }, { stat, failure }] = [this, view];
-    const isFailing =
-      failure?.step === 'copy' && !isOlder(failure.at, ctx.now(), ctx.tuning.retryMs);
+    const isFailing = view.isUnverified ||
+      (failure?.step === 'copy' && !isOlder(failure.at, ctx.now(), ctx.tuning.retryMs));
     if (isFailing || this.pressure.waitedFor.has(view.ino) || !Number.isSafeInteger(stat.size)) {
       return [];
     }

@@ -4,7 +4,7 @@
  *
  *   writing   writer.ts, collector.ts, describe.ts, children.ts, state.ts, maintain.ts,
  *             coverage.ts, writer_queue.ts, scan.ts, base_schedule.ts, lister.ts
- *   owner     ownership.ts, owner_record.ts, succession.ts
+ *   owner     ownership.ts, owner_record.ts, tips.ts, volume_origin.ts
  *   format    part.ts, line.ts
  *   reading   part_store.ts, replay.ts, chain.ts, snapshot.ts, earlier.ts, needs.ts, adopt.ts
  *   index     index/, written by `index/indexer.ts`
@@ -46,7 +46,7 @@ import type { Background } from './scan.js';
 import type { CatalogueState, PartEntry } from './state.js';
 import { StateFiles, changesCursor, coveredSeq, firstNeeded, isExpected, openStateFile }
   from './state.js';
-import type { CatalogueDeps } from './writer.js';
+import type { CatalogueDeps, Destination } from './writer.js';
 import { confirmHead, tick, writePart } from './writer.js';
 
 export type { CatalogueDeps, Maintained, MaintainOptions };
@@ -126,6 +126,8 @@ interface Listing {
 }
 
 export class Catalogue {
+  /** This process is the `adopt` for which all others wait (`state/recovery.ts`). */
+  isAdopting = false;
   private readonly entries = new PartEntries();
   private readonly pinned = new Set<number>();
   /** The last pass of `maintain` over all parts that has left them on every target. */
@@ -320,16 +322,17 @@ export class Catalogue {
   async ownership(): Promise<Ownership> {
     const store = await this.list();
     await using files = await StateFiles.open(this.d.volume);
-    const { refusal, tenure } = await judgeOwnership(this.d, files, store);
+    const { refusal, tenure } = await judgeOwnership(this.d, files, store, this.isAdopting);
     const owned = refusal === null;
-    return { owned, reason: refusal ?? '', interim: owned && tenure.inheritedMs > 0 };
+    const interim = owned && tenure.inheritedMs > 0 && tenure.isTakenOver !== true;
+    return { owned, reason: refusal ?? '', interim };
   }
 
   /** Whether the next use would drop the catalogue's state and start a new base. */
   async hasLostState(): Promise<boolean> {
     const store = await this.list();
     await using files = await StateFiles.open(this.d.volume);
-    return (await judgeOwnership(this.d, files, store)).hasLostState;
+    return (await judgeOwnership(this.d, files, store, this.isAdopting)).hasLostState;
   }
 
   /** @returns a listing with the newest parts and the owner records @throws NOT_OWNER */
@@ -458,11 +461,10 @@ export class Catalogue {
   }
 
   /** The targets that list every confirmed part from a number on. @throws NOT_OWNER */
-  private async upToDate(files: StateFiles, from: number):
-  Promise<{ targets: Target[]; errors: string[] }> {
+  private async upToDate(files: StateFiles, from: number): Promise<Destination> {
     const listing = await this.listAsOwner(files, () => from);
     const targets = await this.targetsWithParts(files, listing, from);
-    return { targets, errors: [...listing.store.unreachable] };
+    return { targets, errors: [...listing.store.unreachable], timeline: listing.tenure.timeline };
   }
 
   private async targetsWithParts(files: StateFiles, { state, store }: Listing, from: number):
@@ -500,7 +502,8 @@ export class Catalogue {
     const isWhole = first <= state.floor;
     const store = await PartStore.list(this.d.targets, this.d.archiveId, isWhole ? 0 : first);
     if (!isWhole && store.parts.length < OWNERSHIP_PARTS) return this.listAsOwner(files);
-    const { refusal, tenure, hasLostState } = await judgeOwnership(this.d, files, store);
+    const { refusal, tenure, hasLostState } =
+      await judgeOwnership(this.d, files, store, this.isAdopting);
     // The other refusals can name the address of a target.
     if (refusal === DRILL_TEXT) throw publicError('EPERM', refusal, NOT_OWNER);
     if (refusal !== null) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: refusal });

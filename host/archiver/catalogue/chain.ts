@@ -7,6 +7,7 @@
  *
  * Invariants
  *   - every needed part that cannot be read is returned as a gap
+ *   - the newest state is that of the current timeline (`tips.ts`)
  *   - a chain that may lack copied files is used only if there is no other before it
  */
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
@@ -17,6 +18,7 @@ import { numberOfId, parsePartKey, partKey } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { hasOrderedTimes, partsUpTo } from './part_times.js';
 import { replay } from './replay.js';
+import { inHistoryOrder } from './tips.js';
 
 const CLOCK_SKEW_MS = 600_000;
 
@@ -67,7 +69,7 @@ async function createdMs(store: PartStore, read: Read): Promise<number> {
 async function candidatesOf(store: PartStore, o: ChainOptions, read: Read): Promise<ListedPart[]> {
   const { headId, atMs, nowMs = Infinity } = o;
   if (headId !== undefined) return store.parts.filter(({ id }) => id === headId);
-  if (atMs === undefined) return store.parts;
+  if (atMs === undefined) return inHistoryOrder(store.parts);
   const created = hasOrderedTimes(store.parts) ? 0 : await createdMs(store, read);
   // The clock of mkfs can be the wrong one, too.
   const isPlausible = store.parts.some(({ timeMs }) => timeMs >= created && timeMs <= nowMs);

@@ -6,7 +6,8 @@
  *   was rebuilt or adopted without a live owner     yes      only what it wrote itself
  *   was rebuilt beside a live owner, or is a clone  no       no
  *
- * A loaded dump counts as rebuilt, because its original may still exist.
+ * A loaded dump counts as rebuilt, because its original may still exist. If it has online data, it
+ * writes nothing until `adopt` has checked that.
  *
  * There are two witnesses: the owner records, and the newest catalogue parts. The parts also show
  * agents of earlier releases, and a second volume with the same identity.
@@ -15,14 +16,17 @@
  *   - tenures and parts are entered in the volume before they are written, so the targets are
  *     listed before the volume is read
  *   - a lease that runs out gives no right to delete
+ *   - nothing inherited is deleted while a tip is open (`tips.ts`)
  */
 import { timeText } from '../../env/clock.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { AGENT_VERSION } from '../policy/agent_version.js';
+import { AGENT_VERSION, TIMELINE_VERSION } from '../policy/agent_version.js';
 import type { Counters } from '../state/counters.js';
 import { hasJumped, readCounters } from '../state/counters.js';
-import type { Tenure } from '../state/tenure.js';
+import { NO_ORIGIN } from '../state/origin.js';
+import { awaitsAdoption, readAdopted, removeAdopted, writeRecovery } from '../state/recovery.js';
+import type { Tenure, Timeline } from '../state/tenure.js';
 import {
   firstTenure, inheritAll, isCloneName, isRecovering, readTenure, setRecovering, volumeName,
   writeTenure,
@@ -30,18 +34,23 @@ import {
 import type { Volume } from '../volume/volume.js';
 import type { OwnerRecord, Processes } from './owner_record.js';
 import { compareTenures, hasLease, ownerRecords } from './owner_record.js';
-import { numberOfId } from './part.js';
+import { ORIGINAL, epochOfTimeline, numberOfId, timelineOf } from './part.js';
 import type { PartStore } from './part_store.js';
 import type { StateFiles } from './state.js';
+import { Tips, inHistoryOrder } from './tips.js';
+import { beginTimeline, positionOf, unseenTip, wholeOrigin } from './volume_origin.js';
 import type { CatalogueDeps } from './writer.js';
 
 /** How many of the newest parts are examined. */
 export const OWNERSHIP_PARTS = 8;
 export const DRILL_TEXT = 'this volume was rebuilt with --drill, so it only reads and stages';
 const TAKEOVER = "'scoutfs archive takeover'";
+const ADOPT = "'scoutfs archive adopt'";
+const UNADOPTED_TEXT = 'the recovery of this volume has not finished, so it only reads and stages: '
+  + `run ${ADOPT}`;
 
 export type OwnerDeps =
-  Pick<CatalogueDeps, 'volume' | 'clock'> & { processes?: Processes | undefined };
+  Pick<CatalogueDeps, 'volume' | 'clock' | 'random'> & { processes?: Processes | undefined };
 
 export interface Judgement {
   /** Why the volume must not write, with the way out; null if it may. */
@@ -88,12 +97,27 @@ function whyNotHeir(d: OwnerDeps, { after = 0, volume }: Tenure, store: PartStor
     + TAKEOVER;
 }
 
+/** For a volume that has lost its tenure. Without a part of its own, all other histories are open. */
+async function lostTimeline(d: OwnerDeps, store: PartStore, { epoch, agentMin }: OwnerRecord):
+Promise<Timeline | undefined> {
+  if (agentMin < TIMELINE_VERSION) return undefined;
+
+  const newest = inHistoryOrder(store.parts).at(-1)?.id ?? '';
+  const id = timelineOf(newest);
+  // A takeover advances the epoch once, and stays in the timeline.
+  if (id === ORIGINAL || epochOfTimeline(id) < epoch - 1) {
+    return beginTimeline(epoch, NO_ORIGIN, d.random);
+  }
+  return { id, origin: await new Tips(store, () => undefined).originOf(newest) };
+}
+
 async function judgeRecords(d: OwnerDeps, store: PartStore):
 Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   const [stored, [newest]] = [await readTenure(d.volume), ownerRecords(store)];
   const name = await volumeName(d.volume, (stored ?? newest)?.volume);
-  const known = stored ?? (newest?.volume !== name ? null
-    : { ...newest, formerKeepMs: newest.inheritedMs > 0 ? newest.keepMs : undefined });
+  const known = stored ?? (newest?.volume !== name ? null : { ...newest,
+    formerKeepMs: newest.inheritedMs > 0 ? newest.keepMs : undefined,
+    timeline: await lostTimeline(d, store, newest) });
   const tenure: Tenure = known ?? firstTenure(name);
   const not = (refusal: string | null): Pick<Judgement, 'refusal' | 'tenure'> =>
     ({ refusal, tenure });
@@ -106,7 +130,7 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   if (newest !== undefined && (known === null || compareTenures(newest, known) > 0)) {
     return not(newest.volume === name
       ? 'another volume with this identity has taken the archive, so one of the two is a dump; '
-        + `if this one is to keep the archive, run 'scoutfs archive adopt' or ${TAKEOVER}`
+        + `if this one is to keep the archive, run ${ADOPT} or ${TAKEOVER}`
       : `another volume (${newest.volume}) owns the archive, so this one only reads and stages; to `
         + `take the archive back, run ${TAKEOVER}`);
   }
@@ -172,8 +196,16 @@ export async function awaitsTakeover(volume: Volume, files: StateFiles): Promise
     return false;
   }
   return (tenure?.after !== undefined && tenure.startsAgent !== true) ||
-    await isRecovering(volume) ||
+    await isRecovering(volume) || await awaitsAdoption(volume) ||
     await countersBeforeJump(volume, files, tenure?.counters) !== null;
+}
+
+/** The tenure of an owner whose history forks, with all that it knows as inherited. */
+async function forkedTenure(d: OwnerDeps, files: StateFiles, tenure: Tenure): Promise<Tenure> {
+  const epoch = tenure.epoch + 1;
+  const origin = wholeOrigin(await positionOf(d.volume, files, tenure));
+  return { ...tenure, epoch, timeline: beginTimeline(epoch, origin, d.random),
+    inheritedMs: await inheritAll(d.volume, nowMs(d.clock)) };
 }
 
 /** A dump that knows the newest parts passes all other checks, so only the counters show it. */
@@ -185,29 +217,75 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
     return { refusal: null, tenure };
   }
   if (store.reachable.length === 0) return { refusal: whyNotHeir(d, tenure, store), tenure };
+
   const [newest] = ownerRecords(store);
-  const next = !hasJumped(last.ino, (await readCounters(volume)).ino) ? tenure : {
-    ...tenure, epoch: tenure.epoch + 1, after: newest?.serial ?? 0, formerKeepMs: newest?.keepMs,
-    inheritedMs: await inheritAll(volume, nowMs(d.clock)), startsAgent: false,
-  };
+  const isLoaded = hasJumped(last.ino, (await readCounters(volume)).ino);
+  const next = !isLoaded ? tenure : { ...await forkedTenure(d, files, tenure), isTakenOver: false,
+    after: newest?.serial ?? 0, formerKeepMs: newest?.keepMs, startsAgent: false };
+  const { totalBytes, freeBytes } = await volume.space();
+
   // Another process may have done the same meanwhile, and then a takeover.
   if ((await readTenure(volume))?.counters?.seq === tenure.counters?.seq) {
+    if (isLoaded && freeBytes < totalBytes) {
+      await writeRecovery(volume,
+        { step: 'check', seq: last.seq, checkSeq: 0n, fork: null, continued: [] });
+    }
     await writeTenure(volume, next);
   }
   return judgeRecords(d, store);
 }
 
-export async function judgeOwnership(d: OwnerDeps, files: StateFiles, store: PartStore):
-Promise<Judgement> {
+/** Turns the catalogue that release 0.4.0 has adopted, and not rolled forward to, into a tip. */
+async function openAdoptedTip(d: OwnerDeps, files: StateFiles, tenure: Tenure): Promise<Tenure> {
+  const { volume } = d;
+  const adopted = await readAdopted(volume);
+  if (adopted === null) return tenure;
+
+  const { origin } = await positionOf(volume, files, tenure);
+  const isDue = origin.open.includes(adopted.part) && tenure.timeline === undefined;
+  const isTakenOver = tenure.inheritedMs === 0;
+  const next = isDue ? { ...await forkedTenure(d, files, tenure), isTakenOver } : tenure;
+  if (isDue) {
+    await writeRecovery(volume, { step: 'done', seq: (await volume.stat()).committedSeq,
+      checkSeq: 0n, fork: adopted.fork, continued: [adopted.part] });
+    await writeTenure(volume, next);
+  }
+  await removeAdopted(volume);
+  return next;
+}
+
+async function whyUnseen(files: StateFiles, store: PartStore, tenure: Tenure):
+Promise<string | null> {
+  const part = await unseenTip(files, store, tenure);
+  return part === undefined ? null : `target ${part.replicas[0]?.target.name ?? ''} has catalogue `
+    + `part ${part.number} of another history, which this volume has never seen: run ${ADOPT}`;
+}
+
+/** For a volume that the targets do not contradict. It stores what it finds. */
+async function judgeVolume(d: OwnerDeps, files: StateFiles, store: PartStore, stored: Tenure):
+Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
+  const { refusal, tenure } = await judgeLoad(d, files, store, stored);
+  return { refusal, tenure: refusal === null ? await openAdoptedTip(d, files, tenure) : tenure };
+}
+
+/** @param isAdopting for the `adopt` that an unfinished recovery waits for */
+export async function judgeOwnership(d: OwnerDeps, files: StateFiles, store: PartStore,
+  isAdopting: boolean): Promise<Judgement> {
   const { refusal, tenure } = await judgeRecords(d, store);
   if (refusal !== null && (await files.read()).rebuilding === null) {
     return { tenure, refusal, hasLostState: false };
   }
+
   const byParts = { tenure, ...await judgeParts(files, store) };
+  byParts.refusal ??= await whyUnseen(files, store, tenure);
   if (byParts.refusal !== null) return byParts;
-  return { ...byParts, ...await judgeLoad(d, files, store, tenure).catch((e: unknown) => {
+
+  const byVolume = await judgeVolume(d, files, store, tenure).catch((e: unknown) => {
     // A read-only mount cannot delete anything either.
     if (asScoutfsError(e).errno !== 'EROFS') throw e;
     return {};
-  }) };
+  });
+  const judgement = { ...byParts, ...byVolume };
+  if (!isAdopting && await awaitsAdoption(d.volume)) judgement.refusal = UNADOPTED_TEXT;
+  return judgement;
 }

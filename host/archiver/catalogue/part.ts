@@ -4,6 +4,9 @@
  *   key      n/NUMBER.TIME-RANDOM[.REPLICA].gz
  *   object   block (header line) | block (lines) ... | block (SHA-256 of all earlier blocks)
  *
+ * After a recovery, TIME has 16 digits, and RANDOM begins with the name of the timeline
+ * (`tips.ts`). A listing thus shows the timelines, and earlier releases still accept the key.
+ *
  * A block is a gzip member that carries its own length in an extra field, as in BGZF. `zcat` reads
  * the whole object, and we can inflate one block at a time with a limit on its size.
  *
@@ -17,6 +20,8 @@
 import { createHash } from 'node:crypto';
 import { gunzipSync, gzipSync } from 'node:zlib';
 import { ScoutfsError } from '../../observe/errors.js';
+import type { Origin } from '../state/origin.js';
+import { decodeOrigin } from '../state/origin.js';
 import { LINE_BYTES_MAX } from './line.js';
 
 export const PART_PREFIX = 'n/';
@@ -28,6 +33,10 @@ const GZIP_HEADER_BYTES = 10;
 /** gzip magic, deflate, FEXTRA, no time, unknown OS; 8 bytes of extra data: "SC", length 4. */
 export const BLOCK_HEADER = Buffer.from('1f8b08040000000000ff080053430400', 'hex');
 const KEY = /^n\/((\d{12})\.(\d{1,16})-[0-9a-f]{16})(?:\.[0-9a-f]{8})?\.gz$/;
+const TIMELINE = /^\d+\.0\d{15}-([0-9a-f]{10})/;
+/** The timeline that `init` begins. Earlier releases also write all their recoveries in it. */
+export const ORIGINAL = '0000000000';
+const EPOCH_MAX = 0xffff;
 
 /** The fields encoded in a part's key. Replicas that replace a corrupt object share its id. */
 export interface PartName {
@@ -51,6 +60,8 @@ export interface PartHeader {
   partial?: true;
   /** Directories below which deletions may not be recorded yet (`lister.ts`). */
   deferred?: number[];
+  /** Absent in the original timeline. */
+  origin?: Origin;
 }
 
 /** Earlier releases ignore `partial`, and take every chain with a `base` for complete. */
@@ -70,9 +81,23 @@ export function decodeBase({ base, partial }: StoredBase): Base {
   return partial === undefined ? { base } : { base: partial, partial: true };
 }
 
-export function partId(number: number, timeMs: number, random: Uint8Array): string {
-  const time = String(timeMs).padStart(13, '0');
-  return `${String(number).padStart(12, '0')}.${time}-${Buffer.from(random).toString('hex')}`;
+/** Names sort by their epoch. @param random 3 bytes */
+export function newTimelineId(epoch: number, random: Uint8Array): string {
+  const digits = Math.min(epoch, EPOCH_MAX).toString(16).padStart(4, '0');
+  return digits + Buffer.from(random).toString('hex');
+}
+
+export const epochOfTimeline = (timeline: string): number => parseInt(timeline.slice(0, 4), 16);
+
+export const timelineOf = (id: string): string => TIMELINE.exec(id)?.[1] ?? ORIGINAL;
+
+/** @param random 8 bytes */
+export function partId(number: number, timeMs: number, random: Uint8Array, timeline = ORIGINAL):
+string {
+  const prefix = timeline === ORIGINAL ? '' : timeline;
+  const time = String(timeMs).padStart(prefix === '' ? 13 : 16, '0');
+  const suffix = Buffer.from(random).toString('hex').slice(prefix.length);
+  return `${String(number).padStart(12, '0')}.${time}-${prefix}${suffix}`;
 }
 
 export function partKey(id: string, replica?: Uint8Array): string {
@@ -89,6 +114,11 @@ export function keysFrom(number: number): string {
 export function parsePartKey(key: string): PartName | null {
   const [, id, number, timeMs] = KEY.exec(key) ?? [];
   return id === undefined ? null : { id, number: Number(number), timeMs: Number(timeMs) };
+}
+
+/** @param id a valid one */
+export function nameOfId(id: string): PartName {
+  return parsePartKey(partKey(id)) ?? { id, number: numberOfId(id), timeMs: 0 };
 }
 
 export const numberOfId = (id: string): number => parseInt(id, 10);
@@ -156,6 +186,14 @@ function* blocksOf(bytes: Buffer): Generator<Buffer> {
   }
 }
 
+function parseOrigin(value: unknown): Origin {
+  try {
+    return decodeOrigin(value, 'origin');
+  } catch {
+    throw corrupt('invalid header');
+  }
+}
+
 function parseHeader(text: string, archive: string, id: string): PartHeader {
   let json: Record<string, unknown>;
   try {
@@ -163,7 +201,7 @@ function parseHeader(text: string, archive: string, id: string): PartHeader {
   } catch {
     throw corrupt('invalid header');
   }
-  const { catalogue, previous, base, partial, deferred } = json;
+  const { catalogue, previous, base, partial, deferred, origin } = json;
   if (typeof catalogue === 'number' && catalogue > PART_FORMAT) {
     throw new ScoutfsError('CATALOGUE_FORMAT', 'EOPNOTSUPP',
       { message: `catalogue format ${catalogue} is not supported; upgrade scoutfs` });
@@ -178,7 +216,8 @@ function parseHeader(text: string, archive: string, id: string): PartHeader {
     throw corrupt('invalid header');
   }
   return { archive, id, previous, ...decodeBase({ base, ...isBase(partial) && { partial } }),
-    ...Array.isArray(deferred) && { deferred: deferred.map(Number) } };
+    ...Array.isArray(deferred) && { deferred: deferred.map(Number) },
+    ...origin !== undefined && { origin: parseOrigin(origin) } };
 }
 
 /** What readers use of a part. */

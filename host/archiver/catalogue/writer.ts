@@ -27,6 +27,7 @@ import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import type { Elapsed, Uptime } from '../state/elapsed.js';
 import { recordElapsed } from '../state/elapsed.js';
+import type { Timeline } from '../state/tenure.js';
 import type { Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { InodeBatch } from '../volume/inode_batch.js';
@@ -84,6 +85,13 @@ export interface PartOutcome {
 
 const VOID: PartOutcome = { lines: 0, more: true, isVoid: true };
 
+/** Where the next part goes. */
+export interface Destination {
+  targets: Target[];
+  errors: string[];
+  timeline: Timeline | undefined;
+}
+
 export interface PartRequest {
   /** The part has the changes up to here. */
   lastSeq: bigint;
@@ -91,7 +99,7 @@ export interface PartRequest {
    * Lists the targets that have all parts from a number on, and the errors of those that are
    * unreachable. It throws if the volume must not write to the targets.
    */
-  upToDate(from: number): Promise<{ targets: Target[]; errors: string[] }>;
+  upToDate(from: number): Promise<Destination>;
   prepared?: Prepared | undefined;
   /** Without it, the caller has the turn in the queue. */
   background?: Background;
@@ -140,22 +148,27 @@ async function putOnAny(d: CatalogueDeps, { id, bytes }: Finished, errors: strin
     { message: `no target has accepted ${name}: ${[...new Set(errors)].join('; ')}` });
 }
 
-function scopeOf(state: CatalogueState): Pick<PartHeader, 'base' | 'partial' | 'deferred'> {
+function scopeOf(state: CatalogueState, timeline: Timeline | undefined):
+Pick<PartHeader, 'base' | 'partial' | 'deferred' | 'origin'> {
   const dirs = [...state.deferred.keys()];
   return { base: firstNeeded(state), ...state.sinceInit && { partial: true },
-    ...dirs.length > 0 && { deferred: dirs.length > HEADER_DEFERRED_MAX ? [ROOT_INO] : dirs } };
+    ...dirs.length > 0 && { deferred: dirs.length > HEADER_DEFERRED_MAX ? [ROOT_INO] : dirs },
+    ...timeline && { origin: timeline.origin } };
 }
 
 /** They get the numbers from `state.next` on, and stamps before `nextMs`. */
-async function finishInterim(d: CatalogueDeps, options: CollectorOptions, state: CatalogueState,
-  planned: readonly Interim[], nextMs: number): Promise<Finished[]> {
-  const [stamps, parts] = [stampsOf(planned, state.timeMs, nextMs), [] as Finished[]];
+async function finishInterim(d: CatalogueDeps, { options, state, planned, timeline }: Draft,
+  nextMs: number): Promise<Finished[]> {
+  const stamps = stampsOf(planned, state.timeMs, nextMs);
+  const parts: Finished[] = [];
   for (const [i, { lines }] of planned.entries()) {
     const collector = new Collector(options);
     await collector.addInterim(lines.values());
-    const id = partId(state.next + i, stamps[i] ?? nextMs, d.random.bytes(8));
-    parts.push({ id, bytes: collector.part.finish(
-      { archive: d.archiveId, id, previous: parts.at(-1)?.id ?? state.head, ...scopeOf(state) }) });
+
+    const id = partId(state.next + i, stamps[i] ?? nextMs, d.random.bytes(8), timeline?.id);
+    const previous = parts.at(-1)?.id ?? state.head;
+    const header = { archive: d.archiveId, id, previous, ...scopeOf(state, timeline) };
+    parts.push({ id, bytes: collector.part.finish(header) });
   }
   return parts;
 }
@@ -198,12 +211,13 @@ interface Draft {
   collector: Collector;
   planned: Interim[];
   isBackground: boolean;
+  timeline: Timeline | undefined;
 }
 
 /** Steps 2 and 3. @returns null if another writer was first */
 async function claim(d: CatalogueDeps, files: StateFiles, draft: Draft):
 Promise<{ claimed: CatalogueState; part: Finished; interim: Finished[] } | null> {
-  const { state, after, options, collector, planned, isBackground } = draft;
+  const { state, after, collector, planned, isBackground, timeline } = draft;
   if (isBackground && (await files.read()).revision !== state.revision) return null;
   await collector.storeAdditions();
   const number = state.next + planned.length;
@@ -211,12 +225,12 @@ Promise<{ claimed: CatalogueState; part: Finished; interim: Finished[] } | null>
   if (planned.length > 0) await d.clock.sleep?.(planned.length + 1);
   // Numbers give the order. A time that was forced to ascend would stay wrong after a clock jump.
   const [timeMs, elapsedMs] = [nowMs(d.clock), (await tick(d, state)).ms];
-  const interim = await finishInterim(d, options, state, planned, timeMs);
-  const id = partId(number, timeMs, d.random.bytes(8));
+  const interim = await finishInterim(d, draft, timeMs);
+  const id = partId(number, timeMs, d.random.bytes(8), timeline?.id);
   const claimed = await files.swap(state, { next: number + 1, timeMs, elapsedMs });
   if (claimed === null) return null;
-  const bytes =
-    collector.part.finish({ archive: d.archiveId, id, previous: state.head, ...scopeOf(after) });
+  const bytes = collector.part.finish(
+    { archive: d.archiveId, id, previous: state.head, ...scopeOf(after, timeline) });
   for (const [i, part] of [...interim, { id, bytes }].entries()) {
     const entry = { ids: [part.id], timeMs, elapsedMs, size: part.bytes.length, confirmed: false,
       ...isBackground && part.id === id && { background: true as const } };
@@ -272,12 +286,13 @@ Promise<PartOutcome> {
     after.failed.join() === state.failed.join() && after.deferred.size === state.deferred.size;
   if (lines === 0 && changesNothing) return { lines, more: false };
 
-  const { targets, errors } = await request.upToDate(after.base ?? after.scan?.from ?? state.next);
+  const { targets, errors, timeline } =
+    await request.upToDate(after.base ?? after.scan?.from ?? state.next);
   const missed = planInterim(journal.batches, collector.journalled);
   // An interim part continues a usable chain.
   const planned = firstNeeded(state) === null ? [] : missed;
   const draft =
-    { state, after, options, collector, planned, isBackground: background !== undefined };
+    { state, after, options, collector, planned, timeline, isBackground: background !== undefined };
   const entered = await inTurn(() => claim(d, files, draft));
   if (entered === null) return VOID;
 

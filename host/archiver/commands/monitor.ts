@@ -90,6 +90,7 @@ export class Monitor {
       startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
       failingLoops: stats.errors.size + undone.length, counters: stats.counters,
       stageLatency: stats.stageLatency, ...this.kitOutdated && { kitOutdated: true },
+      ...last !== null && { openTips: last.status.openTips.length },
       tasks: tasks.map((task) => ({
         name: task.name, overdue: task.isOverdue,
         successAgeSec: task.successAgeMs === null ? null : task.successAgeMs / SECOND_MS,

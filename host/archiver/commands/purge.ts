@@ -224,7 +224,12 @@ async function checkPath({ volume }: Context, source: Source): Promise<string> {
 /** @throws ENOENT if the archive has no trace of the path; NOT_OWNER; EAGAIN */
 export async function purge(ctx: Context, source: Source, o: PurgeOptions): Promise<Purged> {
   const path = await checkPath(ctx, source);
-  if ((await ctx.catalogue.checkOwner()).tenure.inheritedMs > 0) {
+  const { tenure } = await ctx.catalogue.checkOwner();
+  if (tenure.isTakenOver === true) {
+    throw errnoError('EPERM', "the archive has an open tip, so nothing inherited is deleted: see "
+      + "'scoutfs archive status'");
+  }
+  if (tenure.inheritedMs > 0) {
     throw errnoError('EPERM', 'this volume has inherited the archive, and deletes nothing of it: '
       + "run 'scoutfs archive takeover' first");
   }

@@ -1,5 +1,6 @@
 /**
  * Ends a conflict (`stage/conflict.ts`) in favour of the bytes on disk or of the kept copy.
+ * It also accepts the bytes of a file that `adopt` could not verify (`state/unverified.ts`).
  *
  * Invariants
  *   - the bytes on disk are archived and in the catalogue first, if their rule asks for a copy
@@ -15,9 +16,10 @@ import type { StageService } from '../stage/stage.js';
 import type { Conflict, FileRecord } from '../state/record.js';
 import { CONFLICT, FAILED, readConflict, readRecords, recordName, removeRecordsBefore }
   from '../state/record.js';
+import { UNVERIFIED } from '../state/unverified.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
-import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
+import { LedgerCache, inspect, protectionOf, readFailure } from '../store/inspect.js';
 import { isQuarantined } from '../volume/state_paths.js';
 import type { Inode } from '../volume/volume.js';
 
@@ -26,6 +28,10 @@ export type Side = 'disk' | 'copy';
 /** The archived bytes from before the latest conflict. @throws ENOENT if there is no conflict */
 export async function keptRecord(ctx: Context, file: Inode): Promise<FileRecord> {
   const conflict = await readConflict(file);
+  if (conflict === null && await file.getXattr(UNVERIFIED) !== null) {
+    throw errnoError('ENODATA', "its present version has no copy; use '--keep disk', or get an "
+      + "archived version with 'scoutfs archive restore PATH --to NEW_PATH'");
+  }
   if (conflict === null) throw errnoError('ENOENT', 'it has no conflict');
   const readKept = async (): Promise<FileRecord[]> =>
     (await readRecords(file)).filter((r) => conflict.kept.includes(recordName(r)));
@@ -116,6 +122,17 @@ async function unmark(file: Inode, winner: FileRecord | null): Promise<boolean> 
   return kept.length === 0;
 }
 
+/** @returns whether the file was unverified */
+async function acceptUnverified(ctx: Context, file: Inode, side: Side): Promise<boolean> {
+  if (await file.getXattr(UNVERIFIED) === null) return false;
+  if (side === 'copy') await keptRecord(ctx, file);
+
+  await file.removeXattr(UNVERIFIED);
+  if ((await readFailure(file))?.step === 'copy') await file.removeXattr(FAILED);
+  await ctx.volume.sync();
+  return true;
+}
+
 /**
  * The caller serves this process's waiters.
  * @returns false if an earlier conflict of the file remains
@@ -125,6 +142,7 @@ export async function resolveConflict(ctx: Context, stager: StageService, ino: b
 Promise<boolean> {
   await using file = await ctx.volume.open(ino);
   const known = file && await readConflict(file);
+  if (file !== null && known === null && await acceptUnverified(ctx, file, side)) return true;
   if (file === null || known === null) throw errnoError('ENOENT', 'it has no conflict');
   const paths = await ctx.volume.paths(ino);
   if (paths.length > 0 && paths.every(isQuarantined)) {

@@ -14,6 +14,7 @@ import { hasMoreThan, inBatches, mapAhead } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
 import { U64Set } from '../../util/u64_set.js';
 import type { CatalogueStatus, Ownership } from '../catalogue/catalogue.js';
+import { nameOfId } from '../catalogue/part.js';
 import { UNRECORDED } from '../copy/copy_now.js';
 import { Places, filesBelow, movesCursor } from '../copy/places.js';
 import type { TargetProblem } from '../pool/target_pool.js';
@@ -27,6 +28,7 @@ import { changedGroups, firstChangeOf, groupStart, readFirstChanges, successorOf
 import { lackingTargets } from '../state/ledger.js';
 import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from '../state/record.js';
 import { isFatal } from '../stop.js';
+import { openTipsOf, readTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { unservedProblems } from '../store/drives.js';
 import type { Heartbeat } from '../store/heartbeat.js';
@@ -86,6 +88,8 @@ export interface ArchiveStatus {
   at: number;
   /** null when the targets were not probed */
   owner: Ownership | null;
+  /** The last parts of the adopted histories that the tree lacks (`catalogue/tips.ts`). */
+  openTips: { part: number; timeMs: number }[];
   /** The longer `keep` that is still in force after a change of the policy. */
   keepHold: { keepMs: number | null; leftMs: number } | null;
   space: Space & { high: number; low: number };
@@ -204,6 +208,8 @@ export class StatusReader {
     return {
       id: ctx.archive.id, at: now,
       owner: options.probe === true ? await ctx.catalogue.ownership() : null,
+      openTips: openTipsOf(await readTenure(ctx.volume)).map(nameOfId)
+        .map(({ number, timeMs }) => ({ part: number, timeMs })),
       keepHold: hold && { keepMs: hold.keepMs, leftMs: hold.leftMs },
       space: { ...await ctx.volume.space(), high, low },
       ...containers,

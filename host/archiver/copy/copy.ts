@@ -36,6 +36,7 @@ import {
   FAILED, createRecord, readRecords, recordName, removeRecordsBefore, removeReferences,
   setReferences, xattrsOfRecord,
 } from '../state/record.js';
+import { UNVERIFIED, UNVERIFIED_TEXT } from '../state/unverified.js';
 import type { Context } from '../store/context.js';
 import type { FileView, LedgerCache } from '../store/inspect.js';
 import { markFailed, protectionOf, readRange } from '../store/inspect.js';
@@ -131,6 +132,8 @@ Promise<Plan> {
     if (unusable === null || !isOnline) return null;
   }
   if (!Number.isSafeInteger(stat.size)) throw errnoError('EFBIG', 'the file is larger than 8 PiB');
+  if (view.isUnverified) throw errnoError('EUCLEAN', UNVERIFIED_TEXT);
+  if (view.names.includes(UNVERIFIED)) await file.removeXattr(UNVERIFIED);
   return candidateOf(view);
 }
 

@@ -14,7 +14,7 @@ import type { OwnerRecord } from '../catalogue/owner_record.js';
 import { NO_PROCESS, ownerKey, ownerRecords } from '../catalogue/owner_record.js';
 import type { Replica } from '../catalogue/part_store.js';
 import { storedKey } from '../codec/sealed_catalogue.js';
-import { GUARDED_VERSION, featuresOf } from '../policy/agent_version.js';
+import { GUARDED_VERSION, TIMELINE_VERSION, featuresOf } from '../policy/agent_version.js';
 import { hasJumped } from '../state/counters.js';
 import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
@@ -95,6 +95,7 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
     volume, epoch, inheritedMs, keepMs: longerOf(keepMs, tenure.formerKeepMs),
     serial: records.reduce((max, { serial }) => Math.max(max, serial), 0) + 1,
     agentMin: Math.max(hold !== null || inheritedMs > 0 ? GUARDED_VERSION : 1,
+      tenure.timeline === undefined ? 1 : TIMELINE_VERSION,
       ...featuresOf(ctx.policy).map(({ version }) => version)),
   };
   const errors = await Promise.all(store.reachable.map(async (target) => {

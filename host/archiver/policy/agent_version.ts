@@ -6,11 +6,13 @@
  */
 import type { Policy } from './policy.js';
 
-export const AGENT_VERSION = 6;
+export const AGENT_VERSION = 7;
 /** The first that knows owner records, and a shorter `keep` that does not apply yet. */
 export const GUARDED_VERSION = 3;
 /** The first that knows pins. */
 export const USERS_VERSION = 6;
+/** The first that knows timelines. An older one would continue a recovery in the original one. */
+export const TIMELINE_VERSION = 7;
 
 export interface Feature {
   name: string;

@@ -90,7 +90,7 @@ function isExpired(retired: Retired, f: Facts): boolean {
 }
 
 function whyUnexpired(f: Facts): string {
-  if (f.keptBy === 'inheritance') return "it is inherited: see 'scoutfs archive takeover'";
+  if (f.keptBy === 'inheritance') return "it is inherited: see 'scoutfs archive status'";
   if (f.keptBy === 'hold') return "the shorter 'keep' does not apply yet";
   return f.policy.keepMs === null ? "'keep' is forever" : "'keep' has not passed";
 }

@@ -8,6 +8,8 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { PartStore } from '../catalogue/part_store.js';
+import { StateFiles } from '../catalogue/state.js';
+import { foreignParts } from '../catalogue/volume_origin.js';
 import { lossesOfRestoredPolicy, permitAdoption } from '../commands/losses/survey.js';
 import { checkAgentsFollow } from '../commands/older_agents.js';
 import type { PolicyFile } from '../commands/setup.js';
@@ -19,8 +21,7 @@ import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
 import type { AdoptOptions } from './adopt.js';
 import { restoreIdentity } from './adopt.js';
-import { findDivergence, foreignParts } from './branches.js';
-import { findFork, provesDeletions } from './fork.js';
+import { examine, forkTo, presentForkPoint, provesDeletions } from './fork.js';
 import { checkSuccession } from './succession.js';
 
 /** A policy file or a recovery kit, with the steps that concern this host. */
@@ -63,7 +64,8 @@ Promise<boolean> {
       + 'catalogue parts: make it available, or continue without it with --allow-gaps');
   }
   const added = targetsOnlyIn(policy, ctx.policy);
-  const parts = (await foreignParts(volume, store))
+  await using files = await StateFiles.open(volume);
+  const parts = (await foreignParts(files, store))
     .filter(({ replicas }) => replicas.some(({ target }) => added.includes(target.name)));
   const newest = parts.at(-1);
   if (newest === undefined) return false;
@@ -72,9 +74,9 @@ Promise<boolean> {
   // A retired target can end with a part that has expired on the others.
   const isCovered = ownNewest === undefined || store.find(ownNewest.id) !== undefined ||
     (ownNewest.number < newest.number && !store.parts.some((p) => p.number === ownNewest.number));
-  const { branches, successors } = await findDivergence(volume, store, given.warn);
-  const isContinued = branches.length === 0 || successors.has(newest.id);
-  if (isCovered && isContinued && (await findFork(ctx, store, null)).fork.isLoaded) {
+  const { origin, exact, state } = await examine(ctx, given, null);
+  const isContinued = origin.open.length === 0 || exact.includes(newest.id);
+  if (isCovered && isContinued && state.fork.isLoaded) {
     await checkSuccession(ctx.effects, store, 'original');
     await checkAgentsFollow(ctx, policy, false);
     return true;
@@ -99,7 +101,7 @@ Promise<PolicyChoice> {
   const leaving = targetsLeaving(ctx.policy, given.policy);
   const permit = await permitAdoption(ctx, given.text, recovery, allowGaps, async (newest) => {
     if (!rollForward) return false;
-    const { fork } = await findFork(ctx, recovery.store, newest);
+    const fork = await forkTo(ctx.volume, await presentForkPoint(ctx), newest);
     return !fork.isRenumbered && provesDeletions(newest, fork);
   });
   recovery.progress.stop();

@@ -1,11 +1,13 @@
 /**
  * Compares a volume with a catalogue that was written after their fork (`fork.ts`). A dump keeps
- * inode numbers, so a rename is recognized as such. Across a rebuild, files are matched by path.
+ * inode numbers, so a rename is recognized as such. Across a rebuild, and in a *late* comparison,
+ * files are matched by path. The *base* is the catalogue at the fork; it shows who made a change.
  * Memory is a few bits per inode, and 8 bytes for each file that a loaded dump lacks.
  *
  * Invariants
  *   - it changes nothing and reads no data: contents are compared by their data version
  *   - what was created or written here since the fork is never taken for outdated or deleted
+ *   - an entry that the archive has not changed since the base keeps the volume's changes
  */
 import { hash } from 'node:crypto';
 import { mapAhead } from '../../util/async.js';
@@ -14,17 +16,20 @@ import { ledgerIn } from '../catalogue/adopt.js';
 import { describe } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
+import { ROOT_INO } from '../catalogue/line.js';
 import { currentRecord, hasData } from '../catalogue/records.js';
-import type { Snapshot } from '../catalogue/snapshot.js';
+import type { Entry, Snapshot } from '../catalogue/snapshot.js';
 import { restoredXattrs } from '../restore/attributes.js';
 import { hasType } from '../restore/compare.js';
 import { unless } from '../restore/directory.js';
 import { joinPath } from '../restore/listed.js';
 import { namesOf } from '../restore/report.js';
-import type { Item, Steps } from '../restore/steps.js';
+import type { Item, Step, Steps } from '../restore/steps.js';
 import { allSteps } from '../restore/steps.js';
+import { splitPath } from '../restore/tree.js';
 import { START } from '../state/cursor.js';
 import { containerTimeMs } from '../state/ledger.js';
+import { hasSameBytes } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { typeOf } from '../volume/file_type.js';
 import { InodeBatch } from '../volume/inode_batch.js';
@@ -37,6 +42,15 @@ export interface Newer {
   path: Buffer;
   /** With `renamed`: its path in the volume. */
   from?: Buffer;
+  /** Of a regular file that was created or changed. */
+  bytes?: number;
+}
+
+export interface DifferenceOptions {
+  /** Null if that catalogue has expired, or is unknown. */
+  base: Snapshot | null;
+  /** The volume has gone its own way, so nothing is to be renamed or deleted. */
+  isLate: boolean;
 }
 
 /** For two lines with one inode number or path. Symlinks and special files have no crtime. */
@@ -52,12 +66,48 @@ function wasCopiedBy(line: InodeLine, timeMs: number): boolean {
   return id !== undefined && containerTimeMs(id) <= timeMs;
 }
 
-function hasChanged(own: InodeLine, { inode, nlink }: Item): boolean {
-  const [ours, theirs] = [restoredXattrs(own, true), restoredXattrs(inode, true)];
-  return (['mode', 'uid', 'gid', 'project', 'retention', 'version', 'size'] as const)
-    .some((key) => own[key] !== inode[key]) || own.links.length !== nlink ||
-    (typeOf(inode) !== 'directory' && own.mtime !== inode.mtime) || ours.size !== theirs.size ||
-    [...ours].some(([name, value]) => theirs.get(name)?.equals(value) !== true);
+/** What chmod, chown and setxattr change, by name. */
+function attributesOf(line: InodeLine): Map<string, string> {
+  const own = (['mode', 'uid', 'gid', 'project', 'retention'] as const)
+    .map((key) => [key, String(line[key])] as const);
+  const xattrs = [...restoredXattrs(line, true)]
+    .map(([name, value]) => [`xattr ${name}`, value.toString('latin1')] as const);
+  return new Map([...own, ...xattrs]);
+}
+
+/** The names of the attributes that differ. */
+function changedAttributes(a: InodeLine, b: InodeLine): string[] {
+  const ours = attributesOf(a);
+  const theirs = attributesOf(b);
+  return [...new Set([...ours.keys(), ...theirs.keys()])]
+    .filter((name) => ours.get(name) !== theirs.get(name));
+}
+
+/** Except for the names. */
+function isEqual(a: InodeLine, b: InodeLine): boolean {
+  const isAlike = isSameInode(a, b) && a.version === b.version && a.size === b.size &&
+    (typeOf(a) === 'directory' || a.mtime === b.mtime) && changedAttributes(a, b).length === 0;
+  if (!isAlike) return false;
+
+  // Files that were written together can have all of that in common.
+  const ours = currentRecord(a);
+  const theirs = currentRecord(b);
+  return ours === null || theirs === null || hasSameBytes(ours, theirs);
+}
+
+/** A rebuild leaves out data without a copy, so a first copy counts as a change. */
+function isUnchangedSince(was: Entry | null, { inode, nlink }: Item): boolean {
+  return was !== null && was.nlink === nlink && isEqual(was.inode, inode) &&
+    (currentRecord(was.inode) !== null || currentRecord(inode) === null);
+}
+
+/** The volume's counterpart of an entry of the catalogue. */
+interface Match {
+  own: InodeLine | null;
+  /** It has the same inode number. */
+  isShared: boolean;
+  /** If it is shared, but lacks the entry's directory and name: its paths. */
+  elsewhere: Buffer[];
 }
 
 export class Difference {
@@ -67,18 +117,76 @@ export class Difference {
   readonly outdated = new InoBitmap();
   /** Those of `shared` that lack one of the catalogue's directory entries. */
   readonly moved = new InoBitmap();
+  /** By the catalogue's inode numbers: those whose attributes both sides have changed. */
+  readonly conflicts = new InoBitmap();
+  readonly isLate: boolean;
+  /** By the catalogue's inode numbers: those that differ, and keep the volume's state. */
+  private readonly kept = new InoBitmap();
+  private readonly base: Snapshot | null;
   /** The volume's inodes at a path for which the catalogue has another inode. */
   private readonly superseded = new InoBitmap();
   /** The fingerprints of the catalogue's files whose inodes a loaded dump lacks. */
   private lacking = new U64Set();
   private readonly batch: InodeBatch;
 
-  constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork) {
+  constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork,
+    { base, isLate }: DifferenceOptions) {
     this.batch = new InodeBatch(ctx);
+    this.base = base;
+    this.isLate = isLate;
   }
 
-  async *steps(): Steps {
+  async *allSteps(): Steps {
     if (this.snapshot.root !== null) yield* allSteps(this.snapshot, this.snapshot.root);
+  }
+
+  /**
+   * The steps of a roll-forward. A directory that keeps the volume's state may have been renamed or
+   * deleted, so it is entered only on the way to an outdated entry, and so is everything below it.
+   */
+  async *steps(): Steps {
+    const levels: { step: Step; isEntered: boolean; isKept: boolean }[] = [];
+    for await (const step of this.allSteps()) {
+      const { kind, item } = step;
+      if (kind === 'leave') {
+        const level = levels.pop();
+        if (level?.isEntered === true) yield { kind, item: level.step.item };
+        continue;
+      }
+
+      const isKept = (levels.at(-1)?.isKept ?? this.isLate) || this.kept.has(item.inode.ino);
+      const isWanted = !isKept || this.outdated.has(item.inode.ino);
+      for (const level of isWanted ? levels.filter(({ isEntered }) => !isEntered) : []) {
+        level.isEntered = true;
+        yield level.step;
+      }
+      if (isWanted) yield step;
+
+      if (kind === 'enter') {
+        const ancestor: Step = { kind, item: { ...item, role: 'ancestor' } };
+        levels.push({ step: isWanted ? step : ancestor, isEntered: isWanted, isKept });
+      }
+    }
+  }
+
+  /** The attributes that a roll-forward gives the root; null if it keeps its own. */
+  async rootInode(): Promise<InodeLine | null> {
+    const { root } = this.snapshot;
+    const own = await this.lineOf(ROOT_INO);
+    if (this.isLate || root === null || own === null) return null;
+    return await this.hasOwnAttributes(own, this.base?.root ?? null, root) ? null : root;
+  }
+
+  /** For a late roll-forward: whether no user has changed the inode at a path since the fork. */
+  async isUntouched(own: InodeLine, path: Buffer, theirs: InodeLine): Promise<boolean> {
+    const was = await this.baseEntry(path);
+    if (was !== null && isEqual(was.inode, own)) return true;
+    if (!await this.isTouched(own)) return true;
+
+    // The agent changes inodes too, and a dump is newer than its base.
+    const isAfterBase = own.crtime / 1_000_000n >= this.fork.coveredMs;
+    return typeOf(own) === 'file' && (isSameInode(own, theirs) || isAfterBase) &&
+      !await this.isLocal(own);
   }
 
   /** An inode of the volume as it is now. */
@@ -129,7 +237,7 @@ export class Difference {
     const { batch: { parallel }, ctx: { clock, state, volume } } = this;
     // A lookup sorts the set, so none may happen while it grows.
     const lacking = new U64Set();
-    const ofCatalogue = mapAhead(this.steps(), parallel, async ({ kind, item }) =>
+    const ofCatalogue = mapAhead(this.allSteps(), parallel, async ({ kind, item }) =>
       (kind === 'leave' ? [] : await this.ofItem(item, lacking)));
     for await (const found of ofCatalogue) yield* found;
     this.lacking = lacking;
@@ -141,35 +249,95 @@ export class Difference {
   }
 
   private async ofItem(item: Item, lacking: U64Set): Promise<Newer[]> {
-    const [{ inode, dir, name }, found] = [item, [] as Newer[]];
+    const { inode } = item;
     const path = joinPath(namesOf(item.place)).subarray(1);
-    let own = this.fork.isRenumbered ? null : await this.lineOf(inode.ino);
-    const isInPlace = own?.links.some((link) => link.dir === dir && link.name.equals(name));
-    const paths = isInPlace === false ? await this.pathsOf(BigInt(inode.ino)) : [];
-    if (own !== null && isSameInode(own, inode) && (isInPlace === true || paths.length > 0)) {
-      this.shared.add(inode.ino);
-      if (isInPlace !== true) this.moved.add(inode.ino);
-      if (paths[0] !== undefined && !paths.some((each) => each.equals(path))) {
-        found.push(item.nlink > own.links.length ? { kind: 'created', path }
-          : { kind: 'renamed', path, from: paths[0] });
-      }
-    } else {
-      own = await this.lineAt(path);
-      if (own !== null) this.superseded.add(own.ino);
-      // Only the hashes can show whether another inode is equal.
-      this.outdated.add(inode.ino);
-      const { isLoaded, isRenumbered } = this.fork;
-      if (isLoaded && !isRenumbered && typeOf(inode) === 'file') lacking.add(fingerprintOf(inode));
+    const match = await this.match(item, path);
+    const { own, isShared, elsewhere } = match;
+    if (isShared) this.shared.add(inode.ino);
+    else if (own !== null) this.superseded.add(own.ino);
+
+    const found = await this.describe(item, path, match);
+    const isChanged = own === null || !isEqual(own, inode) || own.links.length !== item.nlink;
+    const differs = isChanged || found.length > 0;
+    if (differs && await this.keepsOwnState(item, path, match)) {
+      this.kept.add(inode.ino);
+      return this.conflicts.has(inode.ino) ? found : [];
     }
-    if (own === null) return [{ kind: 'created', path }];
-    const isChanged = !isSameInode(own, inode) || hasChanged(own, item);
-    if (isChanged || found.length > 0) this.outdated.add(inode.ino);
-    const isOnlyLocal = isChanged && this.isFromBeforeFork(inode) &&
-      typeOf(own) === 'file' && await this.isLocal(own);
-    if (isChanged && !isOnlyLocal && found[0]?.kind !== 'created') {
-      found.push({ kind: 'changed', path });
+
+    // Only the hashes can show whether another inode is equal.
+    if (differs || (!isShared && !this.isLate)) this.outdated.add(inode.ino);
+    if (elsewhere.length > 0) this.moved.add(inode.ino);
+    const { isLoaded, isRenumbered } = this.fork;
+    if (!isShared && isLoaded && !isRenumbered && typeOf(inode) === 'file') {
+      lacking.add(fingerprintOf(inode));
     }
     return found;
+  }
+
+  private async match({ inode, dir, name }: Item, path: Buffer): Promise<Match> {
+    const own = this.fork.isRenumbered || this.isLate ? null : await this.lineOf(inode.ino);
+    if (own !== null && isSameInode(own, inode)) {
+      const isInPlace = own.links.some((link) => link.dir === dir && link.name.equals(name));
+      const elsewhere = isInPlace ? [] : await this.pathsOf(BigInt(inode.ino));
+      if (isInPlace || elsewhere.length > 0) return { own, isShared: true, elsewhere };
+    }
+    return { own: await this.lineAt(path), isShared: false, elsewhere: [] };
+  }
+
+  private async describe({ inode, nlink }: Item, path: Buffer, { own, elsewhere }: Match):
+  Promise<Newer[]> {
+    const size = typeOf(inode) === 'file' && { bytes: Number(inode.size) };
+    const [from] = elsewhere.some((each) => each.equals(path)) ? [] : elsewhere;
+    if (own === null || (from !== undefined && nlink > own.links.length)) {
+      return [{ kind: 'created', path, ...size }];
+    }
+
+    const found: Newer[] = from === undefined ? [] : [{ kind: 'renamed', path, from }];
+    if (isEqual(own, inode) && own.links.length === nlink) return found;
+
+    const isOnlyLocal = this.isFromBeforeFork(inode) && typeOf(own) === 'file' &&
+      isSameInode(own, inode) && await this.isLocal(own);
+    return isOnlyLocal ? found : [...found, { kind: 'changed', path, ...size }];
+  }
+
+  /** Whether a difference is the work of the volume's users. It notes those of both sides. */
+  private async keepsOwnState(item: Item, path: Buffer, { own, elsewhere }: Match):
+  Promise<boolean> {
+    const atPath = await this.baseEntry(path);
+    if (isUnchangedSince(atPath, item)) {
+      // The archive can have undone a change that the dump has.
+      return own === null || this.isLate || await this.isTouched(own);
+    }
+    if (own === null) return false;
+
+    const [ownPath] = elsewhere;
+    const was = ownPath === undefined ? atPath : await this.baseEntry(ownPath);
+    const ownBase = was !== null && isSameInode(was.inode, own) ? was.inode : null;
+    if (!await this.hasOwnAttributes(own, ownBase, item.inode)) return false;
+
+    this.conflicts.add(item.inode.ino);
+    return true;
+  }
+
+  /** Whether the catalogue's attributes would undo a change that was made here. */
+  private async hasOwnAttributes(own: InodeLine, was: InodeLine | null, theirs: InodeLine):
+  Promise<boolean> {
+    if (was === null && !this.isLate) return false;
+
+    const changed = changedAttributes(own, theirs);
+    const local = was === null ? changed : changedAttributes(own, was);
+    return changed.some((name) => local.includes(name)) && await this.isTouched(own);
+  }
+
+  /** Whether an inode may have changed in any way since the fork. */
+  private async isTouched({ ino }: InodeLine): Promise<boolean> {
+    const { isLoaded, lastSharedSeq, coveredSeq } = this.fork;
+    const stat = await this.batch.use(BigInt(ino), (file) => file.stat()).catch(() => null);
+    return stat === null || stat.metaSeq > (isLoaded ? lastSharedSeq : coveredSeq);
+  }
+
+  private async baseEntry(path: Buffer): Promise<Entry | null> {
+    return await this.base?.lookup(splitPath(path)) ?? null;
   }
 
   private async lineAt(path: Buffer): Promise<InodeLine | null> {
@@ -185,7 +353,13 @@ export class Difference {
     if (this.shared.has(Number(ino)) || this.superseded.has(Number(ino))) return [];
     const paths = await this.pathsOf(ino);
     const own = paths.length === 0 ? null : await this.lineOf(ino);
-    return own === null || await this.isLocal(own) ? []
-      : paths.map((path) => ({ kind: 'deleted', path }));
+    if (own === null || await this.isLocal(own)) return [];
+
+    const deleted: Newer[] = [];
+    for (const path of paths) {
+      // By path, a file that was renamed here looks like one that the archive has deleted.
+      if (!this.isLate || await this.baseEntry(path) !== null) deleted.push({ kind: 'deleted', path });
+    }
+    return deleted;
   }
 }

@@ -8,6 +8,7 @@
  *     a second run continues from the same catalogue part
  *   - the status is 0 only if every file has a good copy on a reachable target, and no target is
  *     unreachable that could have newer parts
+ *   - the histories that the new tree lacks stay as open tips (`catalogue/tips.ts`)
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
@@ -15,8 +16,11 @@ import { importLedgers, importNewestLedgers, mapLedgers, markMissingCopies }
   from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { ROOT_INO } from '../catalogue/line.js';
+import type { PartName } from '../catalogue/part.js';
+import { nameOfId } from '../catalogue/part.js';
 import { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
+import { inHistoryOrder } from '../catalogue/tips.js';
 import { permitWithoutChange } from '../policy/permit.js';
 import { BatchFiles } from '../restore/batch_files.js';
 import { unless } from '../restore/directory.js';
@@ -44,6 +48,8 @@ export interface Rebuilt {
   /** Entries in lost+found. */
   strays: number;
   missingCopies: number;
+  /** The last parts of the histories that the tree lacks. */
+  openTips: PartName[];
 }
 
 /** @returns the part that an interrupted rebuild was reading @throws unless it may run here */
@@ -71,7 +77,7 @@ Promise<void> {
   const { store, warn, progress, effects: { scratch } } = recovery;
   const count = (done: number): void => { progress.count('containers', done); };
   await importLedgers(recovery.deps(volume), snapshot, count);
-  if (snapshot.chain.head === store.parts.at(-1)) return;
+  if (snapshot.chain.head === inHistoryOrder(store.parts).at(-1)) return;
   await using newest = await Snapshot.load(store, { scratch, warn });
   await importNewestLedgers(recovery.deps(volume), store, newest, count);
 }
@@ -112,10 +118,13 @@ export async function rebuild(recovery: Recovery, volume: Volume, policyText: st
   if (root === null) throw errnoError('EIO', 'the catalogue lacks the root directory');
   if (resumed !== null) recovery.err(`continuing the rebuild from ${catalogueText(snapshot)}`);
   recovery.checkCurrent(chain);
-  if (recovery.atMs === undefined && resumed !== null && resumed !== store.parts.at(-1)?.id) {
+  const newestId = inHistoryOrder(store.parts).at(-1)?.id;
+  if (recovery.atMs === undefined && resumed !== null && resumed !== newestId) {
     recovery.warn('the targets have newer catalogue parts; to use them, rebuild a new volume');
     recovery.mayBeStale = true;
   }
+  const open = await recovery.checkTips(chain);
+  const { from } = await recovery.tips.originAt(chain.head.id);
 
   await using state = await State.create(volume);
   await using files = await StateFiles.open(volume);
@@ -139,6 +148,7 @@ export async function rebuild(recovery: Recovery, volume: Volume, policyText: st
   const missingCopies = await markMissingCopies(recovery.deps(volume), store.reachable);
   await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 },
     permitWithoutChange(policyText));
-  await succeedAsRebuilt(recovery.deps(volume), store);
-  return { status: recovery.status(report.problemCount), report, chain, strays, missingCopies };
+  await succeedAsRebuilt(recovery.deps(volume), store, { from, open });
+  return { status: recovery.status(report.problemCount), report, chain, strays, missingCopies,
+    openTips: open.map(nameOfId) };
 }

@@ -1,20 +1,20 @@
 /**
- * Checks the online files of a dump that was loaded beside its old data device. Any of them may
- * have been released, rewritten or deleted since, and its blocks given to another file.
+ * Checks the online files of a dump that was loaded beside its old data device, or of a snapshot
+ * that was rolled back. Any of them may have been released, rewritten or deleted since, and its
+ * blocks given to another file.
  *
- *   its bytes             the catalogue since the dump             outcome
- *   match their record    -                                        it stays
- *   differ from it        has the record's copy                    released
- *   differ, or no record  has another version with a copy          replaced
- *   differ, or no record  has deleted it                           quarantined
- *   have no record        has no version with a copy               unverified
- *   have no record        is older than they are                   unverified
- *   have no record        may lack the file's line                 unverified
+ *   its bytes             the catalogue since then      outcome
+ *   match their record    -                             it stays
+ *   differ from it        has the record's copy         released
+ *   differ from it        has another version's copy    replaced
+ *   differ from it        has no copy                   quarantined
+ *   have no record        -                             unverified
  *
  * Invariants
- *   - it runs before the volume owns the archive, so no agent copies such bytes as a new version
+ *   - only a failed checksum takes bytes from a file: a snapshot can have the only intact ones
  *   - bytes that leave a file are kept in the quarantine: they can be a later write without a copy
  */
+import { errnoError } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
 import { describeOpen } from '../catalogue/describe.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -30,13 +30,14 @@ import { inParent, splitPath } from '../restore/tree.js';
 import { rethrowIfFatal } from '../restore/tree_writer.js';
 import { differsFrom } from '../stage/conflict.js';
 import { START } from '../state/cursor.js';
+import { UNVERIFIED, UNVERIFIED_TEXT, markUnverified } from '../state/unverified.js';
 import type { Context } from '../store/context.js';
+import { inspect, markFailed } from '../store/inspect.js';
 import { typeOf } from '../volume/file_type.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import { isStatePath } from '../volume/state_paths.js';
-import type { InodeStat } from '../volume/volume.js';
+import type { Inode, InodeStat } from '../volume/volume.js';
 import type { Fork } from './fork.js';
-import { provesDeletions } from './fork.js';
 import { isSameInode } from './newer.js';
 import type { AdoptedTree } from './roll_forward.js';
 
@@ -51,17 +52,20 @@ export interface Suspect {
   reason: string;
 }
 
-interface Doubt {
+export interface BlockCheckOptions {
+  /** The blocks that were written up to here are checked. */
+  lastSeq: bigint;
+  /** Marks the files that cannot be verified, for `unverifiedFiles`, instead of reporting them. */
+  holdsUnverified: boolean;
+  onSuspect(suspect: Suspect): void;
+}
+
+/** A file that differs from its record, and cannot be staged from that. */
+interface Wrong {
   own: InodeLine;
   paths: Buffer[];
-  /** It differs from its record. */
-  isWrong: boolean;
   /** The file in the catalogue, or the one that has taken its name. */
   later?: Pick<Entry, 'inode'> | undefined;
-  /** The archive has no version that its bytes could supersede. */
-  isUnarchived?: boolean;
-  /** It was written after the catalogue, as when a repair has lost the manager's state. */
-  isNewer?: boolean;
   savedAs?: string;
 }
 
@@ -71,9 +75,8 @@ function isWrittenAfter({ crtime, ctime, mtime }: InodeLine, timeMs: number): bo
 }
 
 /** The steps that put the later version at each path of the file. */
-export function* stepsFor({ isNewer, later, own, paths }: Omit<Doubt, 'isWrong'>,
-  lastNumber: number): Generator<Step> {
-  if (later === undefined || isNewer === true) return;
+export function* stepsFor({ later, own, paths }: Wrong, lastNumber: number): Generator<Step> {
+  if (later === undefined) return;
   for (const path of paths) {
     const items: Item[] = [];
     for (const name of splitPath(path)) {
@@ -88,27 +91,38 @@ export function* stepsFor({ isNewer, later, own, paths }: Omit<Doubt, 'isWrong'>
   }
 }
 
+/** The files that still have the mark of a block check. */
+export async function* unverifiedFiles(ctx: Context): AsyncGenerator<Suspect> {
+  await ctx.state.settle(ctx.clock);
+  for await (const ino of ctx.volume.search(UNVERIFIED)) {
+    await using file = await ctx.volume.open(ino);
+    const view = file && await inspect(ctx, file);
+    const [path] = view?.isUnverified === true && view.record === null ? view.paths : [];
+    if (path !== undefined) yield { path, outcome: 'unverified', reason: UNVERIFIED_TEXT };
+  }
+}
+
 export class BlockCheck {
   private readonly ctx: Context;
   private errors = 0;
 
-  /** @param snapshot null if no part was written after the dump */
+  /** @param snapshot the current history; null if the volume has written that */
   constructor(private readonly tree: AdoptedTree, private readonly snapshot: Snapshot | null,
-    private readonly fork: Fork, private readonly onSuspect: (suspect: Suspect) => void) {
+    private readonly fork: Fork, private readonly o: BlockCheckOptions) {
     this.ctx = tree.pins.ctx;
   }
 
   /** Reads all online data that has a record. @returns the number of files with an error */
   async run(): Promise<number> {
-    for await (const batch of inBatches(this.doubts(), BATCH_FILES)) {
-      const doubts = await this.withLater(batch);
-      await this.replace(doubts);
-      for (const doubt of doubts) await this.guarded(doubt.paths, () => this.conclude(doubt));
+    for await (const files of inBatches(this.wrongFiles(), BATCH_FILES)) {
+      await this.findLater(files);
+      await this.replace(files);
+      for (const file of files) await this.guarded(file.paths, () => this.conclude(file));
     }
     return this.errors;
   }
 
-  private async *doubts(): AsyncGenerator<Doubt> {
+  private async *wrongFiles(): AsyncGenerator<Wrong> {
     const { clock, state, volume } = this.ctx;
     const positions = volume.inodes(START, await state.settle(clock));
     const batch = new InodeBatch(this.ctx);
@@ -116,17 +130,17 @@ export class BlockCheck {
       batch.singleIf(ino, async (file) => this.hasOldBlocks(await file.stat()),
         () => this.check(ino)));
     let done = 0;
-    for await (const doubt of checks) {
+    for await (const wrong of checks) {
       this.tree.recovery.progress.count('inodes compared', ++done);
-      if (doubt !== null) yield doubt;
+      if (wrong !== null) yield wrong;
     }
   }
 
   private hasOldBlocks({ onlineBlocks, dataSeq }: InodeStat): boolean {
-    return onlineBlocks > 0 && dataSeq <= this.fork.lastSharedSeq;
+    return onlineBlocks > 0 && dataSeq <= this.o.lastSeq;
   }
 
-  private async check(ino: bigint): Promise<Doubt | null> {
+  private async check(ino: bigint): Promise<Wrong | null> {
     const { ctx, tree: { pins, quarantine } } = this;
     await using file = await ctx.volume.open(ino);
     if (file?.posix.type !== 'file') return null;
@@ -135,21 +149,24 @@ export class BlockCheck {
     const paths = (await ctx.volume.paths(ino)).filter((path) => !isStatePath(path));
     const own = (await describeOpen(ctx.volume, file))?.inode;
     if (own === undefined || paths.length === 0) return null;
+
     const record = currentRecord(own);
-    if (record === null) {
-      const isNewer = isWrittenAfter(own, this.snapshot?.chain.head.timeMs ?? 0);
-      return { own, paths, isWrong: false, isNewer };
-    }
     return await this.guarded(paths, async () => {
+      if (record === null) return await this.doubt(file, own, paths);
+
       const isWrong = await differsFrom(ctx, file, record);
       // A segment that is only partly online cannot be hashed.
       if (!isWrong && stat.offlineBlocks === 0) return null;
-      if (!await pins.canPin(record)) return { own, paths, isWrong };
-      const savedAs = isWrong ? await unless(quarantine.copy(file), 'ENOSPC') : '';
-      if (savedAs === null || !await releaseReused(pins, file, record, stat.dataVersion)) {
-        return { own, paths, isWrong };
-      }
-      if (isWrong) {
+
+      const canPin = await pins.canPin(record);
+      const savedAs = isWrong && canPin ? await unless(quarantine.copy(file), 'ENOSPC') : '';
+      const isReleased = canPin && savedAs !== null &&
+        await releaseReused(pins, file, record, stat.dataVersion);
+      if (!isReleased && isWrong) return { own, paths };
+
+      if (!isReleased) {
+        this.note(paths, 'unverified', `${DOUBTFUL}, and no copy of it is reachable; check it`);
+      } else if (isWrong) {
         this.note(paths, 'released', `${DIFFERED}; it is now staged from its copy, and those `
           + `blocks are kept as ${savedAs}`);
       }
@@ -157,79 +174,80 @@ export class BlockCheck {
     });
   }
 
-  /** Leaves out the files that a later catalogue shows as neither changed nor released. */
-  private async withLater(doubts: readonly Doubt[]): Promise<Doubt[]> {
-    const { snapshot } = this;
-    if (snapshot === null) return [...doubts];
-    const byIno = new Map(doubts.map((doubt) => [doubt.own.ino, doubt]));
-    for await (const entry of snapshot.placed()) {
-      const doubt = byIno.get(entry.inode.ino);
-      if (doubt === undefined || !isSameInode(doubt.own, entry.inode)) continue;
-      // Files that were created together can share a crtime, and swap their numbers in a rebuild.
-      const hasName = doubt.own.links.some(({ name }) => name.equals(entry.name));
-      if (this.fork.isRenumbered && !hasName) continue;
-      doubt.later = entry;
-      const { version } = entry.inode;
-      const isIntact = version < doubt.own.version ? !this.fork.isLoaded
-        : version === doubt.own.version && currentRecord(entry.inode) === null;
-      if (isIntact && !doubt.isWrong) byIno.delete(entry.inode.ino);
+  /** For a file without a checksum. */
+  private async doubt(file: Inode, own: InodeLine, paths: Buffer[]): Promise<null> {
+    const { ctx, fork, snapshot } = this;
+    // Unlike a load, a rollback leaves no gap in the seqs, so only the time shows a later write.
+    if (!fork.isLoaded && isWrittenAfter(own, snapshot?.chain.head.timeMs ?? Infinity)) return null;
+
+    if (this.o.holdsUnverified && ctx.place({ ...own, paths }).copies.length > 0) {
+      await markUnverified(file, own.version);
+      await markFailed(ctx, file.ino, 'copy', errnoError('EUCLEAN', UNVERIFIED_TEXT),
+        { isLogged: true });
+    } else {
+      this.note(paths, 'unverified', `${DOUBTFUL}, and it has no copy to compare with; check it`);
     }
-    for (const doubt of [...byIno.values()].filter(({ later }) => later === undefined)) {
-      // Without a load, the file can be newer than the catalogue.
-      if (!this.fork.isLoaded && !doubt.isWrong) byIno.delete(doubt.own.ino);
-      const entry = await snapshot.lookup(splitPath(doubt.paths[0] as Buffer));
-      if (entry !== null && typeOf(entry.inode) === 'file') doubt.later = entry;
-    }
-    return [...byIno.values()];
+    return null;
   }
 
-  private async replace(doubts: readonly Doubt[]): Promise<void> {
+  private async findLater(files: readonly Wrong[]): Promise<void> {
+    const { snapshot } = this;
+    if (snapshot === null) return;
+
+    const byIno = new Map(files.map((file) => [file.own.ino, file]));
+    for await (const entry of snapshot.placed()) {
+      const file = byIno.get(entry.inode.ino);
+      if (file === undefined || !isSameInode(file.own, entry.inode)) continue;
+      // Files that were created together can share a crtime, and swap their numbers in a rebuild.
+      const hasName = file.own.links.some(({ name }) => name.equals(entry.name));
+      if (!this.fork.isRenumbered || hasName) file.later = entry;
+    }
+
+    for (const file of files.filter(({ later }) => later === undefined)) {
+      const entry = await snapshot.lookup(splitPath(file.paths[0] as Buffer));
+      if (entry !== null && typeOf(entry.inode) === 'file') file.later = entry;
+    }
+  }
+
+  private async replace(files: readonly Wrong[]): Promise<void> {
     const { snapshot, tree: { recovery, root, holdings, pins, quarantine } } = this;
-    const byIno = new Map(doubts.map((doubt) => [doubt.own.ino, doubt]));
+    const byIno = new Map(files.map((file) => [file.own.ino, file]));
     await syncTree(recovery, {
       top: root, holdings, data: pins, overwrite: 'always', isReplica: true,
       report: new Report(recovery.err),
-      steps: () => doubts.flatMap((each) => [...stepsFor(each, snapshot?.chain.head.number ?? 0)]),
+      steps: () => files.flatMap((each) => [...stepsFor(each, snapshot?.chain.head.number ?? 0)]),
       async mayReplace(old, { refusal }) {
-        const doubt = byIno.get(Number((await old.inode()).ino));
-        if (doubt === undefined) return false;
-        doubt.isUnarchived = refusal?.kind === 'not_archived';
-        if (refusal === null) doubt.savedAs = await quarantine.link(old);
-        return refusal === null;
+        const file = byIno.get(Number((await old.inode()).ino));
+        if (file === undefined || refusal !== null) return false;
+        file.savedAs = await quarantine.link(old);
+        return true;
       },
     });
   }
 
-  private async conclude(doubt: Doubt): Promise<void> {
-    const [{ ctx, tree: { root, quarantine } }, { own, paths, isWrong }] = [this, doubt];
-    const why = isWrong ? DIFFERED : DOUBTFUL;
-    const isUnknown = doubt.later === undefined &&
-      (this.snapshot === null || !provesDeletions(this.snapshot, this.fork));
-    if (!isWrong && doubt.savedAs === undefined && (isUnknown ||
-      doubt.isNewer === true || doubt.isUnarchived === true ||
-      ctx.place({ ...own, paths }).copies.length === 0)) {
-      this.note(paths, 'unverified', `${why}, and it has no copy to compare with; check it`);
-      return;
-    }
+  private async conclude(wrong: Wrong): Promise<void> {
+    const { ctx, tree: { root, quarantine } } = this;
+    const { own, paths } = wrong;
     const left = (await ctx.volume.paths(BigInt(own.ino))).filter((path) => !isStatePath(path));
     for (const path of left) {
       await inParent(root, splitPath(path), async (parent, name) => {
         await using file = await parent.openEntry(name);
-        doubt.savedAs = await quarantine.link(file);
+        wrong.savedAs = await quarantine.link(file);
         await parent.unlink(name);
       });
     }
+
     if (left.length === 0) {
-      this.note(paths, 'replaced', `${why}; it now has its last archived version, and those `
-        + `blocks are kept as ${doubt.savedAs}`);
+      this.note(paths, 'replaced', `${DIFFERED}; it now has its last archived version, and those `
+        + `blocks are kept as ${wrong.savedAs}`);
     } else {
-      this.note(paths, 'quarantined', `${why}; it was moved to ${doubt.savedAs}: check it there, `
-        + "or use 'scoutfs archive restore PATH'");
+      this.note(paths, 'quarantined', `${DIFFERED}; it was moved to ${wrong.savedAs}: check it `
+        + "there, or use 'scoutfs archive restore PATH'");
     }
   }
 
   private note([path]: readonly Buffer[], outcome: Suspect['outcome'], reason: string): void {
-    this.onSuspect({ path: path as Buffer, outcome, reason });
+    this.o.onSuspect({ path: path as Buffer, outcome, reason });
   }
 
   private guarded<T>(paths: readonly Buffer[], work: () => Promise<T>): Promise<T | null> {

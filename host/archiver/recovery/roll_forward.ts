@@ -5,10 +5,13 @@
  *   2. prune    the names that the catalogue lacks are removed
  *   3. sync     `restore/sync_tree.ts` creates and replaces the rest, as released files
  *
+ * A late roll-forward takes only the third walk: it adds what is missing, and replaces what no user
+ * has changed.
+ *
  * Invariants
  *   - what was created or written here since the fork is neither replaced nor removed
  *   - data goes only if a target has just shown its copy, or if it exists nowhere. Other data
- *     goes to the quarantine. The caller has catalogued the volume, so `restore` finds the copies.
+ *     goes to the quarantine.
  *   - nothing is pruned by a catalogue with gaps. One that may lack files prunes only the former
  *     names of those that it has.
  *   - each walk can be repeated after a kill
@@ -20,9 +23,11 @@ import { currentRecord, hasData, xattrMap } from '../catalogue/records.js';
 import type { Pins } from '../restore/copy_references.js';
 import { unless } from '../restore/directory.js';
 import type { Holdings } from '../restore/holdings.js';
+import { joinPath } from '../restore/listed.js';
 import type { Recovery } from '../restore/recovery.js';
+import { atText } from '../restore/recovery.js';
 import type { Place, Report } from '../restore/report.js';
-import { Problem, pathOf, reasonOf } from '../restore/report.js';
+import { Problem, namesOf, pathOf, reasonOf } from '../restore/report.js';
 import type { Item, Steps } from '../restore/steps.js';
 import { Levels } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
@@ -63,12 +68,17 @@ class RollForward {
 
   async run(): Promise<void> {
     const { difference, report, tree: { recovery, root, holdings, pins } } = this;
-    await this.renameAll();
-    if (!recovery.hasGaps) await this.prune(root, ROOT_INO, null);
-    await this.reportMovedAside();
+    if (!difference.isLate) {
+      await this.renameAll();
+      if (!recovery.hasGaps) await this.prune(root, ROOT_INO, null);
+      await this.reportMovedAside();
+    }
+    await this.reportConflicts();
+
+    const topInode = await difference.rootInode();
     await syncTree(recovery, {
       top: root, holdings, report, data: pins, overwrite: true, isReplica: true,
-      ...difference.snapshot.root && { topInode: difference.snapshot.root },
+      ...topInode && { topInode },
       async *steps(): Steps {
         for await (const step of difference.steps()) {
           if (step.kind !== 'leaf' || difference.outdated.has(step.item.inode.ino)) yield step;
@@ -76,6 +86,22 @@ class RollForward {
       },
       mayReplace: (old, leaf, place) => this.mayReplace(old, leaf, place),
     });
+  }
+
+  private async reportConflicts(): Promise<void> {
+    const { difference, report } = this;
+    if (difference.conflicts.size === 0) return;
+
+    for await (const { kind, item } of difference.allSteps()) {
+      if (kind === 'leave' || !difference.conflicts.has(item.inode.ino)) continue;
+      report.problem(item.place, 'exists', this.keptText('changed'));
+    }
+  }
+
+  private keptText(verb: string): string {
+    return `kept, because it was also ${verb} in this volume; get the archive's version with `
+      + `'scoutfs archive restore PATH --at ${atText(this.difference.snapshot.chain.head)} `
+      + "--to NEW_PATH'";
   }
 
   /** Most have got their final name or were pruned by now. */
@@ -132,6 +158,7 @@ class RollForward {
     }
     const [from] = isShared ? await difference.pathsOf(BigInt(inode.ino)) : [];
     if (from === undefined) return;
+    difference.outdated.add(inode.ino);
     await inParent(root, splitPath(from), async (parent, oldName) => {
       await using source = await parent.openEntry(oldName);
       if (Number((await source.inode()).ino) !== inode.ino) return;
@@ -168,9 +195,10 @@ class RollForward {
     await using file = await unless(directory.openEntry(name), 'ENOENT');
     const own = file && await difference.lineOf((await file.inode()).ino);
     if (file === null || own === null) return;
-    if (difference.shared.has(own.ino) ? own.links.length === 1 : await difference.isLocal(own)) {
-      return;
-    }
+    // The other names of an inode that is up to date were made in this volume.
+    const stays = difference.shared.has(own.ino)
+      ? own.links.length === 1 || !difference.outdated.has(own.ino) : await difference.isLocal(own);
+    if (stays) return;
     if (isDirectory(own)) {
       await unless(directory.removeDirectory(name), 'ENOTEMPTY');
       return;
@@ -183,13 +211,16 @@ class RollForward {
     const [{ difference }, { inode, newest }] = [this, leaf];
     const own = await difference.lineOf((await old.inode()).ino);
     if (own === null) return true;
-    if (await difference.isLocal(own)) {
+
+    const path = joinPath(namesOf(place)).subarray(1);
+    const isLocal = difference.isLate ? !await difference.isUntouched(own, path, newest)
+      : await difference.isLocal(own);
+    if (isLocal) {
       if (typeOf(newest) === 'file' && difference.isFromBeforeFork(newest) &&
         isSameInode(own, newest)) return false;
-      const at = `@${(difference.snapshot.chain.head.timeMs / 1000).toFixed(3)}`;
-      throw new Problem('exists', 'kept, because it was also written in this volume; get the '
-        + `archive's version with 'scoutfs archive restore PATH --at ${at} --to NEW_PATH'`);
+      throw new Problem('exists', this.keptText('written'));
     }
+
     if (leaf.refusal !== null) throw leaf.refusal;
     if (isSameInode(own, newest) && inode.version < own.version && !await this.isLost(own)) {
       throw new Problem('not_archived', 'kept, because the archive has only an older version');
@@ -211,7 +242,7 @@ class RollForward {
     if (typeOf(own) !== 'file' || !hasData(own)) return;
     const isCopied = record !== null && !xattrMap(own).has(CONFLICT) && await pins.canPin(record);
     if (isCopied || await this.isLost(own)) return;
-    recovery.err(`${escapePath(pathOf(place))}: the dump's version has no copy; it is kept as ${
+    recovery.err(`${escapePath(pathOf(place))}: this volume's version has no copy; it is kept as ${
       await quarantine.link(file)}`);
   }
 

@@ -4,55 +4,46 @@
  * Invariants
  *   - nothing here writes to a target
  *   - the tenure is stored before the volume enters the parts, which ends its refusal to write
+ *   - each new owner begins a timeline, which names what its tree has of the earlier ones
  *   - a drill enters no parts, so that agents of earlier releases only stage there, too
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import type { AdoptDeps } from '../catalogue/adopt.js';
-import { componentsOf, takeOver } from '../catalogue/adopt.js';
+import { takeOver } from '../catalogue/adopt.js';
 import { hasLease, ownerRecords } from '../catalogue/owner_record.js';
 import type { OwnerDeps } from '../catalogue/ownership.js';
 import { DRILL_TEXT, judgeParts, leaseText, noteRecovery, upgradeText, whyMountedHere }
   from '../catalogue/ownership.js';
+import { epochOfTimeline, timelineOf } from '../catalogue/part.js';
 import type { PartStore } from '../catalogue/part_store.js';
-import type { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
+import { inHistoryOrder } from '../catalogue/tips.js';
+import { beginTimeline } from '../catalogue/volume_origin.js';
 import { AGENT_VERSION } from '../policy/agent_version.js';
+import type { Origin } from '../state/origin.js';
 import type { Tenure } from '../state/tenure.js';
 import { firstTenure, inheritAll, readTenure, volumeName, writeTenure } from '../state/tenure.js';
-import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
+import type { Examination } from './fork.js';
 
-/** A tenure that outranks the listed records. */
-export async function nextTenure(volume: Volume, store: PartStore): Promise<Tenure> {
-  const [stored, [newest]] = [await readTenure(volume), ownerRecords(store)];
+/** A tenure that outranks the listed records and timelines. */
+export async function nextTenure(d: OwnerDeps, store: PartStore, origin: Origin): Promise<Tenure> {
+  const stored = await readTenure(d.volume);
+  const [owner] = ownerRecords(store);
+  const current = timelineOf(inHistoryOrder(store.parts).at(-1)?.id ?? '');
   // An owner of an earlier release has no record, and begins with epoch 1 after its upgrade.
-  return { ...firstTenure(await volumeName(volume, stored?.volume)),
-    epoch: Math.max(1, stored?.epoch ?? 0, newest?.epoch ?? 0) + 1 };
+  const epoch = Math.max(1, stored?.epoch ?? 0, owner?.epoch ?? 0, epochOfTimeline(current)) + 1;
+
+  return { ...firstTenure(await volumeName(d.volume, stored?.volume)), epoch,
+    timeline: beginTimeline(epoch, origin, d.random) };
 }
 
 /** The same, with all containers that the volume knows as inherited. */
-async function interimTenure(d: OwnerDeps, store: PartStore): Promise<Tenure> {
+async function interimTenure(d: OwnerDeps, store: PartStore, origin: Origin): Promise<Tenure> {
   const inheritedMs = await inheritAll(d.volume, nowMs(d.clock));
-  return { ...await nextTenure(d.volume, store), inheritedMs,
+  return { ...await nextTenure(d, store, origin), inheritedMs,
     formerKeepMs: ownerRecords(store)[0]?.keepMs };
-}
-
-/** Whether a later state of this very volume has written the snapshot, as before a rollback. */
-export async function isOwnHistory(volume: Volume, store: PartStore, snapshot: Snapshot):
-Promise<boolean> {
-  const [stored, [newest]] = [await readTenure(volume), ownerRecords(store)];
-  if (newest !== undefined && (newest.epoch > (stored?.epoch ?? 1) ||
-    newest.volume !== await volumeName(volume, stored?.volume))) return false;
-  // A rebuilt volume of an earlier release leaves no record.
-  return hasSameOrigin(volume, snapshot);
-}
-
-/** A dump or clone shares the state directory of its original, and a rebuilt volume does not. */
-export async function hasSameOrigin(volume: Volume, snapshot: Snapshot): Promise<boolean> {
-  await using dir = await volume.openPath(STATE_DIR);
-  const theirs = await snapshot.lookup(componentsOf(STATE_DIR));
-  return theirs?.inode.crtime === (await dir?.stat())?.crtimeNs;
 }
 
 /** At the start of a rebuild, so that it stays a drill if it is continued without the option. */
@@ -61,7 +52,8 @@ export async function beginDrill(volume: Volume): Promise<void> {
 }
 
 /** The last step of a rebuild. */
-export async function succeedAsRebuilt(d: AdoptDeps, store: PartStore): Promise<void> {
+export async function succeedAsRebuilt(d: AdoptDeps, store: PartStore, origin: Origin):
+Promise<void> {
   if ((await readTenure(d.volume))?.isDrill === true) {
     await using files = await StateFiles.open(d.volume);
     await files.update(() => ({ rebuilding: null }));
@@ -69,7 +61,7 @@ export async function succeedAsRebuilt(d: AdoptDeps, store: PartStore): Promise<
     return;
   }
   await writeTenure(d.volume,
-    { ...await interimTenure(d, store), after: ownerRecords(store)[0]?.serial ?? 0 });
+    { ...await interimTenure(d, store, origin), after: ownerRecords(store)[0]?.serial ?? 0 });
   await takeOver(d, store);
 }
 
@@ -97,26 +89,18 @@ export async function checkSuccession(d: OwnerDeps, store: PartStore,
     + "takeover --force'");
 }
 
-/** @returns null unless the volume is a loaded dump that only its original's lease holds up */
-export async function tenureWithoutOriginal(volume: Volume, store: PartStore):
-Promise<Tenure | null> {
-  const [stored, [newest]] = [await readTenure(volume), ownerRecords(store)];
-  if (stored?.after === undefined || newest?.volume !== stored.volume ||
-    newest.epoch >= stored.epoch || stored.volume !== await volumeName(volume, stored.volume)) {
-    return null;
-  }
-  await using files = await StateFiles.open(volume);
-  return (await judgeParts(files, store)).refusal === null ? { ...stored, after: undefined } : null;
-}
-
 /**
- * The last step of `adopt`. Even a dump of the owner is only an interim owner: nothing shows that
- * its original is gone.
+ * Even a dump of the owner is only an interim owner: nothing shows that its original is gone.
  * @returns as `takeOver`
  */
-export async function succeedAsAdopted(d: AdoptDeps, store: PartStore): Promise<number> {
+export async function succeedAsAdopted(d: AdoptDeps, store: PartStore,
+  { origin, hasForeignParts }: Examination): Promise<number> {
   await using files = await StateFiles.open(d.volume);
   await noteRecovery(d.volume, files, (await readTenure(d.volume))?.counters);
-  await writeTenure(d.volume, await interimTenure(d, store));
-  return await takeOver(d, store);
+  await writeTenure(d.volume, await interimTenure(d, store, origin));
+
+  // A chain that has the newest parts can continue, which saves a base.
+  const isCurrent = !hasForeignParts && origin.open.length === 0 &&
+    (await judgeParts(files, store)).refusal === null;
+  return isCurrent ? 0 : await takeOver(d, store);
 }

@@ -4,38 +4,63 @@
  *
  * Invariants
  *   - the volume first adopts what others have written, so that no object becomes unknown
+ *   - while a tip is open, it gives no right to delete what is inherited
  *   - a `keep` that is shorter than the former owner's is held before anything may be deleted
  */
+import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { ownerRecords } from '../catalogue/owner_record.js';
-import { OWNERSHIP_PARTS } from '../catalogue/ownership.js';
+import type { PartName } from '../catalogue/part.js';
+import { nameOfId } from '../catalogue/part.js';
 import { StateFiles } from '../catalogue/state.js';
+import { positionOf, wholeOrigin } from '../catalogue/volume_origin.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
 import { permitWithoutChange } from '../policy/permit.js';
 import type { Recovery } from '../restore/recovery.js';
-import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
+import { awaitsAdoption } from '../state/recovery.js';
+import { inheritAll, openTipsOf, readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { isShorter, keepInForce, longerOf, newHold } from '../store/keep.js';
 import type { AdoptOptions, Adopted } from './adopt.js';
 import { adoptArchive } from './adopt.js';
-import { findDivergence } from './branches.js';
-import { findFork } from './fork.js';
-import { checkSuccession, nextTenure, tenureWithoutOriginal } from './succession.js';
+import { examine } from './fork.js';
+import { checkSuccession, nextTenure } from './succession.js';
 
 export interface TakenOver {
   /** False if the volume had all rights already. */
   isChanged: boolean;
   /** Null if the volume knew everything on the targets. */
   adopted: Adopted | null;
+  /** The last parts of the histories that the tree lacks. */
+  openTips: PartName[];
 }
 
-/** Whether the volume certainly knows the newest parts. */
-async function isCurrent(ctx: Context, { store }: Recovery): Promise<boolean> {
-  await using files = await StateFiles.open(ctx.volume);
-  for (const part of store.parts.slice(-OWNERSHIP_PARTS)) {
-    if (!await files.knows(part)) return false;
+/** For a volume that is not the owner yet, or only the interim one. */
+async function needsAdoption(ctx: Context, recovery: Recovery, owned: boolean): Promise<boolean> {
+  const { volume } = ctx;
+  if (await awaitsAdoption(volume) || (await ctx.catalogue.status()).rebuilding) return true;
+  if (!owned && recovery.store.unreachable.length > 0) return true;
+
+  const { origin, state, hasForeignParts } = await examine(ctx, recovery, null);
+  const knownTips = openTipsOf(await readTenure(volume));
+  // A dump that knows the newest parts can still have reused blocks.
+  return hasForeignParts || state.checkSeq > 0n || origin.open.some((id) => !knownTips.includes(id));
+}
+
+/** @param isOwner an owner stays in its timeline */
+async function beginTenure(ctx: Context, { store }: Recovery, isOwner: boolean): Promise<void> {
+  const { volume } = ctx;
+  await using files = await StateFiles.open(volume);
+  const stored = await readTenure(volume);
+  const origin = wholeOrigin(await positionOf(volume, files, stored));
+  const next = await nextTenure(ctx.effects, store, origin);
+  if (isOwner) next.timeline = stored?.timeline;
+
+  if (openTipsOf(next).length > 0) {
+    next.inheritedMs = await inheritAll(volume, nowMs(ctx.clock));
+    next.isTakenOver = true;
   }
-  return store.unreachable.length === 0 && (await files.read()).rebuilding === null;
+  await writeTenure(volume, next);
 }
 
 /** @param recovery on the policy of `ctx` @throws before any change while the owner is alive */
@@ -44,13 +69,11 @@ Promise<TakenOver> {
   const { volume } = ctx;
   const { owned, interim } = await ctx.catalogue.ownership();
   if (!owned) await checkSuccession(ctx.effects, recovery.store, o.force ? 'anybody' : 'nobody');
-  // A dump that knows the newest parts can still have reused blocks.
-  const isUnchecked = (interim || await tenureWithoutOriginal(volume, recovery.store) !== null) &&
-    (await findFork(ctx, recovery.store, null)).fork.isLoaded;
+
   const isChanged = !owned || interim;
-  const needsAdoption = isUnchecked || (!owned && !await isCurrent(ctx, recovery)) || (isChanged &&
-    (await findDivergence(volume, recovery.store, recovery.warn)).branches.length > 0);
-  const adopted = needsAdoption ? await adoptArchive(ctx, recovery, { ...o, force: true }) : null;
+  const adopts = isChanged && await needsAdoption(ctx, recovery, owned);
+  const adopted = adopts ? await adoptArchive(ctx, recovery, { ...o, force: true }) : null;
+
   if (isChanged) {
     const formerMs = longerOf(longerOf(0, ownerRecords(recovery.store)[0]?.keepMs),
       (await readTenure(volume))?.formerKeepMs);
@@ -59,10 +82,11 @@ Promise<TakenOver> {
       await ctx.state.setPolicy(permitWithoutChange(ctx.policyText), await newHold(ctx, formerMs));
     }
     await ctx.state.remove('swept');
-    await writeTenure(volume, await nextTenure(volume, recovery.store));
+    await beginTenure(ctx, recovery, owned || adopts);
   }
+
   const why = await recordOwner(ctx, 'leave');
   await setRecovering(volume, false);
   if (why !== null) throw errnoError('EAGAIN', `${why}; the agent tries again`);
-  return { isChanged, adopted };
+  return { isChanged, adopted, openTips: openTipsOf(await readTenure(volume)).map(nameOfId) };
 }

@@ -20,10 +20,12 @@ import { firstCompleteAfter } from '../catalogue/chain.js';
 import type { SearchOptions } from '../catalogue/earlier.js';
 import type { ExcerptOptions } from '../catalogue/index/excerpt.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
-import { numberOfId } from '../catalogue/part.js';
+import type { PartName } from '../catalogue/part.js';
+import { nameOfId, numberOfId } from '../catalogue/part.js';
 import { PartStore } from '../catalogue/part_store.js';
 import type { SnapshotOptions } from '../catalogue/snapshot.js';
 import { Snapshot } from '../catalogue/snapshot.js';
+import { Tips } from '../catalogue/tips.js';
 import type { Spill } from '../spill/spill_table.js';
 import { SpillTable } from '../spill/spill_table.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
@@ -86,6 +88,15 @@ export function catalogueText({ chain }: { chain: Chain }): string {
   return `catalogue part ${chain.head.number} of ${utcText(chain.head.timeMs)}`;
 }
 
+/** The value of `--at` that selects a part. */
+export const atText = ({ timeMs }: Pick<PartName, 'timeMs'>): string =>
+  `@${(timeMs / 1000).toFixed(3)}`;
+
+export function tipText(tip: Pick<PartName, 'number' | 'timeMs'>): string {
+  return `the history up to catalogue part ${tip.number} of ${utcText(tip.timeMs)} (--at ${
+    atText(tip)})`;
+}
+
 /** The archive that the targets belong to. */
 async function archiveOf(targets: readonly Target[]): Promise<string> {
   const markers = await Promise.allSettled(targets.map(readMarker));
@@ -105,6 +116,8 @@ export class Recovery implements AsyncDisposable {
   pool!: TargetPool;
   /** A command that needs only some paths replaces it with an excerpt. */
   store!: PartStore;
+  /** Of the whole listing. */
+  tips!: Tips;
   /** Whether a snapshot that was used lacks anything. */
   hasGaps = false;
   /** Whether one was written before the first base, so that its directories can lack entries. */
@@ -146,6 +159,7 @@ export class Recovery implements AsyncDisposable {
         clock, recovery.log, { retries: { single: BUDGET, held: BUDGET }, pipeline,
           ...codec && { codec: { io: codec, random } } });
       recovery.store = await PartStore.list(recovery.pool.all.map((target) => target.io), id);
+      recovery.tips = new Tips(recovery.store, recovery.warn);
       for (const message of recovery.store.unreachable) recovery.warn(message);
       if (o.forUser !== undefined) recovery.store.unreachable.fill('a target is unreachable');
       return recovery;
@@ -266,6 +280,20 @@ export class Recovery implements AsyncDisposable {
     this.mayBeStale = true;
   }
 
+  /**
+   * For the newest state, names the other histories whose files it may lack.
+   * @returns the ids of their tips
+   */
+  async checkTips({ head }: Pick<Chain, 'head'>): Promise<string[]> {
+    const open = await this.tips.openFor(await this.tips.originOf(head.id), head.id);
+    for (const id of this.atMs === undefined ? open : []) {
+      this.warn(`the archive has forked: this is ${tipText(head)}, and it may lack files of ${
+        tipText(nameOfId(id))}; 'scoutfs archive adopt --roll-forward' adds them to the volume`);
+      this.mayBeStale = true;
+    }
+    return open;
+  }
+
   /** The exit status of a command that has reported this many problems. */
   status(problems: number): 0 | 1 {
     return problems > 0 || this.hasGaps || this.isPartial || this.mayBeStale ? 1 : 0;
@@ -278,8 +306,8 @@ export class Recovery implements AsyncDisposable {
     for (const table of this.tables) await table[Symbol.asyncDispose]();
   }
 
-  private async checkFlaws({ chain, invalidLines }: Snapshot, atMs: number | undefined):
-  Promise<void> {
+  /** @returns whether it has all files with a copy @throws CATALOGUE_GAP without `allowGaps` */
+  async checkFlaws({ chain, invalidLines }: Snapshot, atMs?: number): Promise<boolean> {
     const { head, gaps, complete, partial = false } = chain;
     if (partial) {
       this.isPartial = true;
@@ -292,11 +320,11 @@ export class Recovery implements AsyncDisposable {
       ...invalidLines === 0 ? [] : [`${invalidLines} catalogue lines are invalid`],
       ...complete || partial ? [] : ['the first scan of the volume had not finished'],
     ].join('; ');
-    if (flaws === '') return;
+    if (flaws === '') return true;
     if (this.o.allowGaps === true) {
       this.hasGaps = true;
       this.warn(flaws);
-      return;
+      return false;
     }
     if (gaps.length > 0 && this.store.keyProblem !== null && this.access === undefined) {
       throw new ScoutfsError('CATALOGUE_GAP', 'EIO', { message: `cannot read catalogue part ${

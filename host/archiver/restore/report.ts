@@ -82,6 +82,8 @@ export class Report {
     released: 0, corrected: 0 };
   readonly problems: { path: string; kind: ProblemKind; reason: string }[] = [];
   problemCount = 0;
+  /** Those of the kind `not_archived`. */
+  unarchivedCount = 0;
   readonly older: Older[] = [];
   olderCount = 0;
   /** The files that were copied while they were changing. */
@@ -94,6 +96,7 @@ export class Report {
 
   problem(place: Place | null, kind: ProblemKind, reason: string): void {
     const path = pathOf(place);
+    if (kind === 'not_archived') this.unarchivedCount++;
     if (this.problemCount++ < PROBLEMS_MAX) this.problems.push({ path, kind, reason });
     this.err(`${escapePath(path)}: ${reason}`);
   }

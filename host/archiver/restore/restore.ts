@@ -273,6 +273,10 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   if (losses === undefined) await recovery.narrow({ paths, withTrees: true, atMs: recovery.atMs });
   await using snapshot = await recovery.load();
   recovery.checkCurrent(snapshot.chain, o.mount?.written);
+  // A user can do nothing about a fork.
+  if (recovery.access === undefined && recovery.atMs === undefined) {
+    await recovery.checkTips(snapshot.chain);
+  }
   await using selection = new Selection(recovery, snapshot, o.overwrite);
   await using lost = new SourceList(recovery.spill);
   const listed = losses === undefined || o.mount === null ? undefined : await selectListed(

@@ -2,31 +2,43 @@
  * What a volume knows of its own right to the archive. `catalogue/ownership.ts` compares it with
  * the owner records on the targets.
  *
- *   state, spare: arc.tenure   {volume,epoch,inherited,seq,ino,formerKeep?,after?,drill?,agent?}
+ *   state, spare: arc.tenure   {volume,epoch,inherited,seq,ino,formerKeep?,after?,drill?,agent?,
+ *                               timeline?,takenOver?}
  *   state, spare: arc.recovering   {}, from a load or repair until a takeover or an agent's lease
  *
  * Invariant: a tenure is durable before a target gets an owner record with its epoch.
  */
-import { ARC, countOf, encodeJson, textOf, u64Of } from '../../observe/archive/stored.js';
+import { ARC, countOf, fieldsOf, textOf, u64Of } from '../../observe/archive/stored.js';
 import { hex16 } from '../../util/text.js';
-import { SPARE_DIR, STATE_FILE } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
-import { getJson } from '../volume/volume.js';
 import type { Counters } from './counters.js';
 import { readCounters } from './counters.js';
 import { containerTimeMs, ledgerIds } from './ledger.js';
+import { getMirrored, setMirrored } from './mirrored.js';
+import type { Origin } from './origin.js';
+import { decodeOrigin } from './origin.js';
 
 const NAME = `${ARC}tenure`;
 /** Not a field of the tenure, so that an agent which removes it cannot undo a takeover. */
 const RECOVERING = `${ARC}recovering`;
+
+/** The history that a recovered volume writes (`catalogue/tips.ts`). */
+export interface Timeline {
+  id: string;
+  origin: Origin;
+}
 
 export interface Tenure {
   /** See `volumeName`. A clone has the tenure of its original, and another name. */
   volume: string;
   /** Grows with each change of the owner. */
   epoch: number;
-  /** Nothing that was created up to this time is deleted; 0 after a takeover. */
+  /** Nothing that was created up to this time is deleted; 0 after a takeover without open tips. */
   inheritedMs: number;
+  /** Only open tips keep `inheritedMs` set. */
+  isTakenOver?: boolean;
+  /** Absent in the original timeline. */
+  timeline?: Timeline | undefined;
   /** The former owner's `keep`, until a takeover. */
   formerKeepMs?: number | null | undefined;
   /** Until the first record of this epoch: the serial number of the former owner's last one. */
@@ -66,49 +78,49 @@ export async function inheritAll(volume: Volume, nowMs: number): Promise<number>
   return inheritedMs;
 }
 
+function decodeTimeline(value: unknown): Timeline {
+  const { id, origin } = fieldsOf(value, NAME);
+  return { id: textOf(id, NAME), origin: decodeOrigin(origin, NAME) };
+}
+
 /** @returns null in an archive of an earlier release, and after a loss of the state */
 export async function readTenure(volume: Volume): Promise<Tenure | null> {
-  for (const path of [STATE_FILE, SPARE_DIR]) {
-    await using file = await volume.openPath(path);
-    const f = file && await getJson(file, NAME);
-    if (f === null) continue;
-    const { formerKeep, after, seq } = f;
-    return {
-      volume: textOf(f['volume'], NAME), epoch: countOf(f['epoch'], NAME),
-      inheritedMs: countOf(f['inherited'], NAME), isDrill: f['drill'] === true,
-      ...f['agent'] === true && { startsAgent: true },
-      formerKeepMs: formerKeep == null ? formerKeep : countOf(formerKeep, NAME),
-      after: after === undefined ? after : countOf(after, NAME),
-      counters: seq === undefined ? seq : { seq: u64Of(seq, NAME), ino: u64Of(f['ino'], NAME) },
-    };
-  }
-  return null;
+  const f = await getMirrored(volume, NAME);
+  if (f === null) return null;
+
+  const { formerKeep, after, seq, timeline } = f;
+  return {
+    volume: textOf(f['volume'], NAME), epoch: countOf(f['epoch'], NAME),
+    inheritedMs: countOf(f['inherited'], NAME), isDrill: f['drill'] === true,
+    ...f['agent'] === true && { startsAgent: true },
+    ...f['takenOver'] === true && { isTakenOver: true },
+    ...timeline !== undefined && { timeline: decodeTimeline(timeline) },
+    formerKeepMs: formerKeep == null ? formerKeep : countOf(formerKeep, NAME),
+    after: after === undefined ? after : countOf(after, NAME),
+    counters: seq === undefined ? seq : { seq: u64Of(seq, NAME), ino: u64Of(f['ino'], NAME) },
+  };
 }
 
 export async function writeTenure(volume: Volume, t: Tenure, only?: 'create'): Promise<void> {
-  const value = encodeJson({ volume: t.volume, epoch: t.epoch, inherited: t.inheritedMs,
-    formerKeep: t.formerKeepMs, after: t.after, ...t.isDrill === true && { drill: true },
-    ...t.startsAgent === true && { agent: true }, ...await readCounters(volume) });
-  for (const path of [SPARE_DIR, STATE_FILE]) {
-    await using file = await volume.openPath(path);
-    await file?.setXattr(NAME, value, only);
-  }
-  await volume.sync();
+  await setMirrored(volume, NAME, {
+    volume: t.volume, epoch: t.epoch, inherited: t.inheritedMs, formerKeep: t.formerKeepMs,
+    after: t.after, timeline: t.timeline,
+    ...t.isDrill === true && { drill: true },
+    ...t.startsAgent === true && { agent: true },
+    ...t.isTakenOver === true && { takenOver: true },
+    ...await readCounters(volume),
+  }, only);
+}
+
+/** The ids of the parts that end the histories which the volume has adopted, and its tree lacks. */
+export function openTipsOf(tenure: Tenure | null): readonly string[] {
+  return tenure?.timeline?.origin.open ?? [];
 }
 
 export async function isRecovering(volume: Volume): Promise<boolean> {
-  for (const path of [STATE_FILE, SPARE_DIR]) {
-    await using file = await volume.openPath(path);
-    if (await file?.getXattr(RECOVERING) != null) return true;
-  }
-  return false;
+  return await getMirrored(volume, RECOVERING) !== null;
 }
 
 export async function setRecovering(volume: Volume, isOn: boolean): Promise<void> {
-  if (await isRecovering(volume) === isOn) return;
-  for (const path of [SPARE_DIR, STATE_FILE]) {
-    await using file = await volume.openPath(path);
-    await (isOn ? file?.setXattr(RECOVERING, encodeJson({})) : file?.removeXattr(RECOVERING));
-  }
-  await volume.sync();
+  if (await isRecovering(volume) !== isOn) await setMirrored(volume, RECOVERING, isOn ? {} : null);
 }

@@ -18,6 +18,7 @@ import type { Copy, Ledger } from '../state/ledger.js';
 import { countsForPolicy, readLedger } from '../state/ledger.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { FAILED, readRecords, recordFor, recordName, referenceName } from '../state/record.js';
+import { UNVERIFIED, isUnverified } from '../state/unverified.js';
 import { isFatal } from '../stop.js';
 import { failureOf } from '../targets/target.js';
 import { NO_ARCHIVE, SAM_FLAGS, isGatewayScratch, readFlags } from '../volume/gateway.js';
@@ -62,6 +63,8 @@ export interface FileView {
   /** the record of the file's contents, if any */
   record: FileRecord | null;
   failure: Failure | null;
+  /** its blocks may hold another file's data */
+  isUnverified: boolean;
   /** including expired ones */
   pins: FilePin[];
 }
@@ -118,6 +121,7 @@ export async function inspect(ctx: Pick<Store, 'volume' | 'place'>, file: Inode,
       paths: eligible, size: stat.size, uid: posix.uid, gid: posix.gid, project: stat.projectId,
     }),
     failure: names.includes(FAILED) ? await readFailure(file) : null,
+    isUnverified: names.includes(UNVERIFIED) && await isUnverified(file, stat.dataVersion),
     pins: await readPins(file, names),
   };
 }

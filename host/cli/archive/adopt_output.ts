@@ -3,24 +3,25 @@
  */
 import type { AdoptOptions, Adopted, MountedVolume, Newer, Recovery } from '../../archiver.js';
 import { QUARANTINE_DIR, catalogueText } from '../../archiver.js';
-import { isoText } from '../../env/calendar.js';
 import { counted } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { bytesJson } from '../mounted.js';
 import { pathText } from './files.js';
-import { catalogueJson, countsText, printFindings } from './recovery.js';
+import { catalogueJson, countsText, openTipText, printFindings, tipsJson } from './recovery.js';
 
 /** The JSON result lists at most this many files. */
 const PROBLEMS_MAX = 10_000;
 
-function summary({ chain, parts, containers, records }: Adopted): string {
+function summary({ chain, parts, containers, records, openTips }: Adopted): string {
   if (chain !== null) {
     return `Adopted the archive up to ${catalogueText({ chain })}: ${counted(parts, 'newer part')}`
       + `, ${counted(containers, 'newer container')}, `
       + `copies of ${counted(records, 'file')}.`;
   }
-  return containers + records === 0 ? 'This volume owns its archive; there is nothing to adopt.'
-    : `Restored ${counted(containers, 'ledger')} and ${counted(records, 'record')}.`;
+  if (containers + records > 0) {
+    return `Restored ${counted(containers, 'ledger')} and ${counted(records, 'record')}.`;
+  }
+  return `This volume owns its archive${openTips.length > 0 ? '' : '; there is nothing to adopt'}.`;
 }
 
 /** Prints all differences, and keeps the first for the JSON result. */
@@ -81,27 +82,24 @@ export class AdoptOutput {
     if (rolledForward !== null) {
       const { report } = rolledForward;
       io.out(`Rolled forward to ${catalogueText(rolledForward)}: ${countsText(report)}.`);
+      if (rolledForward.isLate) {
+        io.out('This volume has a history of its own, so nothing was deleted or renamed.');
+      }
       printFindings(io, recovery, report);
     } else {
       if (recovery.mayBeStale) io.out('Possibly outdated: newer catalogue parts may exist.');
       if (rollForward) io.out('Nothing was rolled forward.');
     }
-    if (chain !== null && rolledForward === null && result.isBehind) {
-      io.out("Files that are newer than this volume stay available for the time 'keep':\n"
-        + '  scoutfs archive adopt --roll-forward    # also applies deletions; not after a trial\n'
-        + `  scoutfs archive restore PATH --at ${isoText(chain.head.timeMs)}`);
-    }
-    for (const { head } of result.diverged) {
+    for (const { number } of result.diverged) {
       recovery.warn(`the histories have diverged: another volume wrote up to catalogue part ${
-        head.number} without this volume's changes. Its files are listed, but not rolled forward; `
-        + "restore those that you need before 'keep' ends, with "
-        + `'scoutfs archive restore PATH --at @${(head.timeMs / 1000).toFixed(3)} --to NEW_PATH'`);
+        number} without this volume's changes`);
     }
+    for (const tip of result.openTips) recovery.warn(openTipText(tip));
     return {
       adopted: chain !== null, ...chain && { catalogue: catalogueJson(recovery, { chain }) }, parts,
       containers, records, missing_copies: missingCopies, problem_count: withoutData, problems,
       newer_counts: newer.counts, newer: newer.first, suspect_count: suspectCount, suspects,
-      diverged: result.diverged.map(({ head }) => ({ part: head.number, time_ms: head.timeMs })),
+      diverged: tipsJson(result.diverged), open_tips: tipsJson(result.openTips),
       quarantined: result.quarantined, ...rolledForward && { rolled_forward: {
         catalogue: catalogueJson(recovery, rolledForward), ...rolledForward.report.toJson() } },
     };

@@ -11,7 +11,7 @@ import { counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import {
   AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, INTERIM_ADVICE, catalogueJson, countsText,
-  openRecovery, printFindings,
+  openRecovery, openTipText, printFindings, tipsJson,
 } from './recovery.js';
 import { archiveCommand, openVolume } from './session.js';
 
@@ -34,6 +34,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (strays > 0) io.out(`In lost+found: ${counted(strays, 'inode')} without a valid path.`);
   if (missing > 0) io.out(`Missing on the targets: ${counted(missing, 'container object')}.`);
   printFindings(io, recovery, report);
+  for (const tip of result.openTips) io.out(`Note: ${openTipText(tip)}.`);
   await using ctx = await Context.open(effectsOf(volume, io, silentLog), { mode: 'probe' });
   if (kit !== null) await recordKit(ctx, kit);
   const owner = await ctx.catalogue.ownership();
@@ -41,7 +42,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   io.out(owner.owned ? 'The archive has no live owner, so that agent takes it; for a trial, '
     + `rebuild with --drill instead.\n${INTERIM_ADVICE}` : `Note: ${printable(owner.reason)}.`);
   io.result({ catalogue: catalogueJson(recovery, result), ...report.toJson(),
-    lost_and_found: strays, missing_copies: missing, owner, warnings });
+    lost_and_found: strays, missing_copies: missing, open_tips: tipsJson(result.openTips),
+    owner, warnings });
   return result.status;
 }
 

@@ -5,7 +5,8 @@
 import { readPolicyOrKit } from '../../admin/kit/kit_file.js';
 import type { Kit } from '../../admin/kit/kit_format.js';
 import type { Chain, Policy, RecoveryEffects, Report, State } from '../../archiver.js';
-import { Recovery, numberOfId, openTarget, parseDuration, parsePolicy } from '../../archiver.js';
+import { Recovery, numberOfId, openTarget, parseDuration, parsePolicy, tipText }
+  from '../../archiver.js';
 import { realPipeline } from '../../env/pipeline/real.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { realTargetIo } from '../../env/archive_io.js';
@@ -29,6 +30,21 @@ export const ADOPT_GAPS_OPTION: OptionSpec = { ...GAPS_OPTION,
 
 export const INTERIM_ADVICE = 'Nothing that this volume has inherited is deleted. If the original '
   + "volume is gone for good, run 'scoutfs archive takeover'.";
+
+export interface Tip {
+  number: number;
+  timeMs: number;
+}
+
+export function openTipText(tip: Tip): string {
+  return `this volume lacks changes of ${tipText(tip)}, so nothing old expires: add them with `
+    + "'scoutfs archive adopt --roll-forward', or give them up with "
+    + "'scoutfs recover --discard MOUNT'";
+}
+
+export function tipsJson(tips: readonly Tip[]): object[] {
+  return tips.map(({ number, timeMs }) => ({ part: number, time_ms: timeMs }));
+}
 
 /** A time in whole seconds includes that second, so that the output of date(1) does not round. */
 export function parseAt(text: string, now: number, name = '--at'): number {

@@ -3,7 +3,7 @@
  * an archived copy of the same version. `--to FILE` saves the kept copy for a comparison instead.
  */
 import * as fs from 'node:fs/promises';
-import { FileCommands, isFatal, keptRecord, readConflict } from '../../archiver.js';
+import { FileCommands, UNVERIFIED, isFatal, keptRecord, readConflict } from '../../archiver.js';
 import type { Context, NamedFile, Side } from '../../archiver.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -52,7 +52,8 @@ function sideOf(args: Args): Side | null {
 
 async function hasConflict(ctx: Context, ino: bigint): Promise<boolean> {
   await using file = await ctx.volume.open(ino);
-  return file !== null && await readConflict(file) !== null;
+  return file !== null &&
+    (await readConflict(file) !== null || await file.getXattr(UNVERIFIED) !== null);
 }
 
 function run(args: Args, io: CommandIo): Promise<number> {

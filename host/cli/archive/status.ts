@@ -13,6 +13,7 @@ import { bytesJson } from '../mounted.js';
 import { snakeCase } from '../json_keys.js';
 import { pathText } from './files.js';
 import { holdText } from './keep_text.js';
+import { openTipText } from './recovery.js';
 import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
 
 const EXAMPLES_MAX = 100;
@@ -61,6 +62,7 @@ export function problemsOf(s: ArchiveStatus): string[] {
   const reporters = alive.length > 0 || s.lastOnce === null ? alive : [s.lastOnce];
   return [...new Set([
     ...s.owner?.owned === false ? [s.owner.reason] : [],
+    ...s.openTips.map(({ part, timeMs }) => openTipText({ number: part, timeMs })),
     ...s.lost.containers === 0 ? [] : [`${counted(s.lost.containers, 'container')} (${
       bytesText(s.lost.bytes)}) without any good copy: find the files with 'scoutfs archive ls'`],
     ...fileProblems(s.noData.files, s.noData.examples, (path) => `${path} has no data: it is `

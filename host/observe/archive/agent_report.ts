@@ -71,6 +71,8 @@ export interface AgentReport {
   failingLoops: number;
   /** The policy, or a key file on this host, has changed since the latest recovery kit. */
   kitOutdated?: true;
+  /** The histories of the archive that the volume lacks. Absent until the agent has read that. */
+  openTips?: number;
   /** Those that this agent runs. Empty for an agent of an earlier release. */
   tasks: TaskReport[];
   passes: PassReport[];
@@ -153,6 +155,7 @@ export function parseReport(text: string): AgentReport {
     ...numbersOf(f, ['startedMs', 'failingLoops']),
     running: f['running'] === true, stages: f['stages'] === true,
     ...f['kitOutdated'] === true && { kitOutdated: true },
+    ...f['openTips'] !== undefined && { openTips: numberOf(f['openTips'], 'openTips') },
     counters: numbersOf(fieldsOf(f['counters'], 'counters'), COUNTERS),
     stageLatency: { counts, ...numbersOf(latency, ['sumMs']) },
     tasks: listOf(f['tasks'] ?? [], 'tasks').flatMap(taskOf),

@@ -6,6 +6,7 @@
  */
 import * as archiver from '../../../host/archiver.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
+import { openTipText } from '../../../host/cli/archive/recovery.js';
 import { problemsOf } from '../../../host/cli/archive/status.js';
 import { SimClock } from '../../lib/simclock.js';
 import { userFiles } from '../sim/history.js';
@@ -171,14 +172,7 @@ Pick<archiver.AdoptOptions, 'onNewer' | 'onSuspect' | 'onLoss'> {
 
 /** As `AdoptOutput.finish`. */
 function printAdopted({ err }: Effects, result: archiver.Adopted): void {
-  const { chain, rolledForward, isBehind, diverged } = result;
-
-  if (chain !== null && rolledForward === null && isBehind) {
-    err(`newer files stay available: restore PATH${atOption(chain.head.timeMs)}`);
-  }
-  for (const { head } of diverged) {
-    err(`the histories have diverged: restore PATH${atOption(head.timeMs)}`);
-  }
+  for (const tip of result.openTips) err(openTipText(tip));
 }
 
 function givenKit(world: World, effects: Effects, allowGaps: boolean): archiver.GivenPolicy {

@@ -188,7 +188,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'adopt is silent about files without data',
     test: ['safety', 'adopt names'],
     sim: { check: 'report', faults: ['adopt'] },
-    edits: [['recovery/adopt.js', 'await o.onLoss(ino, reason)', SKIP]] },
+    edits: [['recovery/check_files.js', 'await o.onLoss(ino, reason)', SKIP]] },
   { name: 'forget drops the last copy',
     test: ['evidence.slow', 'forget needs a copy'],
     sim: { check: 'read', faults: ['forget'] },

@@ -6,6 +6,7 @@ import { judgeChange } from '../../../host/archiver/policy/permit.js';
 import { needsGivenPolicy } from '../../../host/archiver/recovery/adopt_policy.js';
 import { Context } from '../../../host/archiver/store/context.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
+import { runDays } from '../scene_steps.js';
 import type { SimMount } from '../sim_cluster.js';
 import { loadDump } from '../sim_tree.js';
 import { adoptIn, archive, command, put, rebuildIn, restoreIn, takeover, textsOf, treeOf }
@@ -28,7 +29,7 @@ function keepOnly(s: Scene, shared: ReadonlySet<string>): () => void {
 
 async function diverge(theirParts: number, ourParts: number):
 Promise<{ s: Scene; heir: SimMount }> {
-  const s = await Scene.start(TWO + ON_DEMAND);
+  const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 1d\n`);
   await put(s.mount, { ours: 'old', theirs: 'old', both: 'old', same: 'old' });
   await archive(s);
   const shared = keysOf(s);
@@ -52,15 +53,22 @@ for (const [theirs, ours] of [[1, 1], [2, 4], [5, 1], [2, 12]] as const) {
     await put(heir, { uncopied: 'our' });
     heir.setXattr('local', 'user.note', 'our');
     const before = await treeOf(s, heir);
-    const adopted = await adoptIn(s, heir, FORWARD);
-    t.strictSame([adopted.status, adopted.named], [1, LISTED]);
-    await adoptIn(s, heir, FORWARD);
+    for (const run of ['first', 'second']) {
+      t.match(await adoptIn(s, heir), { status: 1, named: LISTED, diverged: { length: 1 } }, run);
+    }
     t.strictSame(await treeOf(s, heir), before);
+
+    const { status, openTips, rolledForward } = await adoptIn(s, heir, FORWARD);
+    t.strictSame([status, rolledForward?.report.problems.map(({ path }) => path)], [1, ['both']]);
+    const after = await treeOf(s, heir);
+    t.strictSame(after, { ...before, theirs: after['theirs'], new: after['new'] });
+    t.match(textsOf(after), { theirs: 'their', new: `v${theirs}` });
+
     await takeover(s, heir.volume());
-    await archive(s, heir);
-    const atMs = adopted.diverged[0]?.head.timeMs ?? 0;
-    await restoreIn(s, 'new', { volume: heir.volume(), atMs });
-    t.equal(textsOf(await treeOf(s, heir))['new'], `v${theirs}`);
+    await runDays(s, 4, heir.volume());
+    const atMs = openTips[0]?.timeMs ?? 0;
+    await restoreIn(s, 'both', { volume: heir.volume(), atMs, overwrite: true });
+    t.equal(textsOf(await treeOf(s, heir))['both'], 'their', 'the conflict has kept the tip open');
   });
 }
 
@@ -95,7 +103,7 @@ for (const ourParts of [1, 4]) {
       await archive(s, mount);
     }
     putBack();
-    t.match(await adoptIn(s, mount, FORWARD),
+    t.match(await adoptIn(s, mount),
       { status: 1, diverged: { length: 1 }, named: ['created theirs', 'released reused'] });
     t.strictSame(textsOf(await treeOf(s, mount)), { reused: 'good', ours: 'our' });
   });
@@ -134,8 +142,8 @@ void t.test('a returned target does not cancel the postponed roll-forward of a d
   await put(mount, { ours: 'our' });
   await archive(s, mount);
   putBack();
-  t.match(await adoptIn(s, mount, FORWARD), { status: 1, diverged: { length: 1 } });
-  t.strictSame(textsOf(await treeOf(s, mount)), { f: 'v2', ours: 'our' });
+  t.match(await adoptIn(s, mount, FORWARD), { status: 0, openTips: { length: 0 } });
+  t.strictSame(textsOf(await treeOf(s, mount)), { f: 'v2', ours: 'our', theirs: '3' });
 });
 
 void t.test("an old kit with the returned target does not replace a dump's policy", async (t) => {

@@ -61,9 +61,7 @@ void t.test('adopt lists what is newer, and a later roll-forward applies it', as
   t.strictSame([status, named], [0, ['changed edited', 'changed link', 'changed mode',
     'changed saved', 'changed type', 'created symlink', 'created type/created', 'deleted gone',
     'deleted gone/g', 'renamed inner', 'renamed inner/outer', 'renamed x', 'renamed y']]);
-  t.match(await restoreIn(s, '/', { volume: mount.volume() }),
-    { status: 0, report: { counts: { files: 0 } } }, 'the catalogue has the adopted volume');
-  await runDays(s, 1, mount.volume());
+  t.strictSame(await treeOf(s, (await rebuildIn(s)).mount), newest, 'nothing is published yet');
   const [{ ino }, seen] = [mount.find('outer/inner/f'), transfers(s)];
   t.match(await adoptIn(s, mount, FORWARD), { status: 0, quarantined: 0 });
   await archive(s, mount);
@@ -129,7 +127,6 @@ void t.test('what was written after the load stays', async (t) => {
   await put(mount, { edited: 'mine', 'gone/early': 'mine' });
   await adoptIn(s, mount);
   await put(mount, { same: 'mine', late: 'mine', 'gone/g': 'mine' });
-  await archive(s, mount);
   const { status, rolledForward } = await adoptIn(s, mount, FORWARD);
   t.strictSame([status, rolledForward?.report.problems.map(({ path }) => path)],
     [1, ['edited', 'link']]);
@@ -145,7 +142,7 @@ void t.test('a roll-forward that is killed resumes', async (t) => {
   });
 });
 
-void t.test('reused blocks are not served, and become no version', async (t) => {
+void t.test('reused blocks are replaced or named, and a roll-forward removes the rest', async (t) => {
   const s = await Scene.start(POLICY);
   await put(s.mount, { intact: 'intact', released: 'r', 'same.tmp': 'same', 'gone.tmp': 'scratch' });
   await archive(s);
@@ -160,14 +157,11 @@ void t.test('reused blocks are not served, and become no version', async (t) => 
   reuseBlocks(mount, 'released', 'd/growing', 'pending', 'deleted');
   const { status, named } = await adoptIn(s, mount);
   t.strictSame([status, named.filter((line) => !/^(changed|deleted|renamed)/.test(line))],
-    [1, ['quarantined deleted', 'released pending', 'released released', 'replaced d/growing',
-      'unverified gone.tmp']]);
-  const seen = transfers(s);
-  await archive(s, mount);
-  t.strictSame(seen, []);
+    [1, ['released pending', 'released released', 'unverified d/growing', 'unverified deleted',
+      'unverified gone.tmp', 'unverified same.tmp']]);
   const common = { intact: 'intact', released: 'r', 'same.tmp': 'same', pending: 'pen', d: '' };
   t.strictSame(textsOf(await treeOf(s, mount)),
-    { ...common, 'd/growing': 'grown', 'gone.tmp': 'scratch' });
+    { ...common, 'd/growing': '!!', deleted: '!!!!', 'gone.tmp': 'scratch' });
 
   t.match(await adoptIn(s, mount, FORWARD), { status: 0 });
   await restoreIn(s, 'deleted', { volume: mount.volume() });

@@ -144,7 +144,8 @@ export class Commands {
   async restoreLedgers(): Promise<void> {
     await this.run(async (ctx) => {
       await using recovery = await this.openRecovery(ctx.effects, ctx.policy, ctx.archive.id);
-      return await adoptArchive(ctx, recovery, { onLoss: () => undefined });
+      return await adoptArchive(ctx, recovery,
+        { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined });
     });
   }
 

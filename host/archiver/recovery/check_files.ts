@@ -1,0 +1,124 @@
+/**
+ * The step of `adopt` that gives each file its record and ledgers back, and finds the offline
+ * files without data.
+ *
+ * Invariant: a file counts as having data only if a target that was just listed has a good copy.
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { inBatches, mapAhead } from '../../util/async.js';
+import { U64Set } from '../../util/u64_set.js';
+import { UNRECORDED } from '../copy/copy_now.js';
+import type { Recovery } from '../restore/recovery.js';
+import { START } from '../state/cursor.js';
+import { containerOfKey, countsForPolicy, isReadable } from '../state/ledger.js';
+import { referencedContainers } from '../state/members.js';
+import { readRecords, recordFor, setReferences } from '../state/record.js';
+import type { Context } from '../store/context.js';
+import { LedgerCache, holds, inspect, markFailed } from '../store/inspect.js';
+import { checkKeyFor, requestRepair } from '../store/objects.js';
+import { failureOf } from '../targets/target.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Inode } from '../volume/volume.js';
+import { relocate } from './relocate.js';
+
+/** Files whose records are searched in one pass over the catalogue. */
+const SEARCH_FILES = 100_000;
+
+export interface LossListener {
+  /** Called for each offline file without data on a reachable target. */
+  onLoss(ino: bigint, reason: string): Promise<void> | void;
+}
+
+/** The containers that files refer to or that a target has, and the targets that were listed. */
+export async function knownContainers(ctx: Context, recovery: Recovery):
+Promise<{ ids: U64Set; listed: Set<string> }> {
+  const found = { ids: new U64Set(), listed: new Set<string>() };
+  for await (const id of referencedContainers(ctx.volume)) found.ids.add(id);
+  for (const target of recovery.store.reachable) {
+    try {
+      for await (const { key } of target.list('c/')) {
+        const id = containerOfKey(key);
+        if (id !== null) found.ids.add(id);
+      }
+      found.listed.add(target.name);
+    } catch (e) {
+      if (failureOf(e) === null) throw e;
+    }
+  }
+  return found;
+}
+
+/** Why an offline file cannot be staged from these targets; null if it can, or is not offline. */
+async function whyNoData(ctx: Context, file: Inode, targets: ReadonlySet<string>,
+  ledgers: LedgerCache): Promise<string | null> {
+  if (file.posix.type !== 'file') return null;
+  const stat = await file.stat();
+  if (stat.offlineBlocks === 0) return null;
+  const names = await file.hiddenXattrNames();
+  const record = recordFor(await readRecords(file, names), stat);
+  if (record === null) return UNRECORDED;
+  await setReferences(file, [record], names);
+  for (const segment of record.segments) {
+    const copies = (await ledgers.get(segment.container))?.copies ?? [];
+    // A repack since the dump has dropped the file, and only the replaced objects still have it.
+    const holding = copies.filter((c) => isReadable(c) && holds(c, segment));
+    if (holding.length > 0 && !holding.some(countsForPolicy)) {
+      await requestRepair(ctx, segment.container, holding.map((c) => c.target));
+    }
+    const whyLocked = await Promise.all(holding.filter((c) => targets.has(c.target))
+      .map((c) => checkKeyFor(ctx.targets.get(c.target), c)
+        .then(() => null, (e: unknown) => asScoutfsError(e).message)));
+    if (whyLocked.includes(null)) continue;
+    return whyLocked[0] ?? `no reachable target has a good copy of container ${segment.container}`;
+  }
+  return null;
+}
+
+/** Whether a file should have a record. That of an online file is its only checksum. */
+async function lacksRecord(ctx: Context, file: Inode): Promise<boolean> {
+  if (file.posix.type !== 'file') return false;
+  const stat = await file.stat();
+  if (recordFor(await readRecords(file), stat) !== null) return false;
+  return stat.offlineBlocks > 0 ||
+    (stat.onlineBlocks > 0 && (await inspect(ctx, file))?.placement.copies[0] !== undefined);
+}
+
+/** Restores lost records and, unless `o` is null, reports the files without data. */
+export async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet<string>,
+  o: LossListener | null): Promise<{ records: number; withoutData: number }> {
+  const counts = { records: 0, withoutData: 0 };
+  const [ledgers, batch] = [new LedgerCache(ctx), new InodeBatch(ctx)];
+  const lose = async (ino: bigint, reason: string): Promise<void> => {
+    counts.withoutData++;
+    if (o === null) return;
+    await o.onLoss(ino, reason);
+    await markFailed(ctx, ino, 'stage', errnoError('ENODATA', reason), { isLogged: true });
+  };
+  const positions = ctx.volume.inodes(START, await ctx.state.settle(ctx.clock));
+  async function* doubtful(): AsyncGenerator<{ ino: bigint; isUnrecorded: boolean }> {
+    let done = 0;
+    const checks = mapAhead(positions, batch.parallel, async ({ ino }) => ({ ino,
+      why: await batch.use(ino, async (file) =>
+        (await lacksRecord(ctx, file) ? UNRECORDED : whyNoData(ctx, file, targets, ledgers))),
+    }));
+    for await (const { ino, why } of checks) {
+      recovery.progress.count('inodes', ++done);
+      if (why !== null) yield { ino, isUnrecorded: why === UNRECORDED };
+    }
+  }
+  for await (const files of inBatches(doubtful(), SEARCH_FILES)) {
+    await ctx.mender.restoreRecords(files.flatMap((f) => (f.isUnrecorded ? f.ino : [])));
+    // A merge since the dump has moved the data of files that never changed.
+    const moved = await relocate(ctx, files.map(({ ino }) => ino));
+    const results = mapAhead(files, batch.parallel, ({ ino, isUnrecorded }) =>
+      batch.use(ino, async (file) => ({ ino,
+        isRestored: moved.has(ino) || (isUnrecorded && !await lacksRecord(ctx, file)),
+        why: await whyNoData(ctx, file, targets, ledgers) })));
+    for await (const result of results) {
+      if (result === null) continue;
+      if (result.isRestored) counts.records++;
+      if (result.why !== null) await lose(result.ino, result.why);
+    }
+  }
+  return counts;
+}

@@ -1,0 +1,163 @@
+/**
+ * Compares a volume with its open tips (`catalogue/tips.ts`), and closes them.
+ *
+ * Invariants
+ *   - a tip is closed only if the tree has all its data, or an administrator has discarded it
+ *   - a usable catalogue has the tree's files before a header says that it includes their tip
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import type { PartName } from '../catalogue/part.js';
+import { nameOfId } from '../catalogue/part.js';
+import { Snapshot } from '../catalogue/snapshot.js';
+import { mergeFrom } from '../catalogue/tips.js';
+import { recordOwner } from '../keeper/owner_renewal.js';
+import type { Recovery } from '../restore/recovery.js';
+import { openTipsOf, readTenure, writeTenure } from '../state/tenure.js';
+import type { Context } from '../store/context.js';
+import { STATE_DIR } from '../volume/state_paths.js';
+import type { Examination } from './fork.js';
+import { divergedFork, examine, forkTo, lastCommonPart } from './fork.js';
+import type { Newer } from './newer.js';
+import { Difference } from './newer.js';
+
+const isWhole = ({ chain, invalidLines }: Snapshot): boolean =>
+  chain.complete && chain.gaps.length === 0 && invalidLines === 0;
+
+/** The snapshots of a tip and of the fork, for as long as their `Difference` is used. */
+export class TipComparison implements AsyncDisposable {
+  /** The differences that closing the tip would give up. */
+  count = 0;
+
+  private constructor(readonly difference: Difference,
+    private readonly loaded: readonly Snapshot[]) {}
+
+  /** @param snapshot of the tip, which stays the caller's */
+  static async open(ctx: Context, recovery: Recovery, examined: Examination, snapshot: Snapshot,
+    isLate: boolean): Promise<TipComparison> {
+    const { id } = snapshot.chain.head;
+    const point = examined.state.continued.includes(id) ? examined.state.fork : null;
+    const common = await lastCommonPart(recovery, examined.origin, id, point);
+    const fork = point === null ? divergedFork(common?.timeMs ?? 0)
+      : await forkTo(ctx.volume, point, snapshot);
+
+    const loaded = common === undefined ? null : await loadIfListed(recovery, common.id);
+    const base = loaded !== null && isWhole(loaded) ? loaded : null;
+    const difference = new Difference(ctx, snapshot, fork, { base, isLate });
+    return new TipComparison(difference, loaded === null ? [] : [loaded]);
+  }
+
+  /** Whether the tree has nothing to gain from the tip. */
+  get isEmpty(): boolean {
+    const { chain, invalidLines } = this.difference.snapshot;
+    const hasAllCopies = chain.complete || chain.partial === true;
+    return this.count === 0 && hasAllCopies && chain.gaps.length === 0 && invalidLines === 0;
+  }
+
+  async list(onNewer: (newer: Newer) => void): Promise<void> {
+    for await (const newer of this.difference.find()) {
+      if (!this.difference.isLate || newer.kind !== 'deleted') this.count++;
+      onNewer(newer);
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const snapshot of this.loaded) await snapshot.close();
+  }
+}
+
+/** With any gaps that it has. @returns null if the part is not listed, or unreadable */
+export async function loadIfListed(recovery: Recovery, headId: string): Promise<Snapshot | null> {
+  const { store, reading, warn } = recovery;
+  return await Snapshot.load(store, { ...reading, headId, warn }).catch((e: unknown) => {
+    if (asScoutfsError(e).code !== 'NO_CATALOGUE') throw e;
+    return null;
+  });
+}
+
+/** Writes all changes of the tree to the catalogue. @throws if no target accepts a part */
+export async function publish(ctx: Context): Promise<void> {
+  await recordOwner(ctx, 'leave');
+  await ctx.state.settle(ctx.clock);
+  await ctx.catalogue.write({ drain: true });
+  await ctx.catalogue.writeDeferred(() => { ctx.stop.check(); });
+}
+
+/** The next part records it. After a takeover, the last one lets inherited data expire. */
+export async function closeTips(ctx: Context, { tips }: Recovery, ids: readonly string[]):
+Promise<void> {
+  const { volume } = ctx;
+  const tenure = await readTenure(volume);
+  if (tenure?.timeline === undefined || ids.length === 0) return;
+
+  let { origin } = tenure.timeline;
+  for (const id of ids) {
+    const from = mergeFrom(origin, await tips.originAt(id));
+    // Each of the others is closed on its own evidence.
+    origin = { from, open: origin.open.filter((each) => each !== id) };
+  }
+
+  const mayDelete = origin.open.length === 0 && tenure.isTakenOver === true;
+  if (mayDelete) await ctx.state.remove('swept');
+  await writeTenure(volume, { ...tenure, timeline: { ...tenure.timeline, origin },
+    ...mayDelete && { inheritedMs: 0, isTakenOver: false } });
+
+  // No part is written without a changed inode.
+  await using directory = await volume.openPath(STATE_DIR);
+  await directory?.touch();
+}
+
+export interface DiscardOptions {
+  /** Without it, the files are only listed. */
+  confirm: boolean;
+  /** Called for each file that the tree lacks, or has in another version. */
+  onFile(path: Buffer, bytes: number): void;
+}
+
+export interface Discarded {
+  tips: PartName[];
+  files: number;
+  bytes: number;
+}
+
+/**
+ * Gives up the open tips that the volume has adopted. Their data then expires.
+ * @throws NOT_OWNER; EAGAIN if the files of a tip cannot be listed now
+ */
+export async function discardTips(ctx: Context, recovery: Recovery, o: DiscardOptions):
+Promise<Discarded> {
+  await ctx.catalogue.checkOwner();
+  const ids = openTipsOf(await readTenure(ctx.volume));
+  const result = { tips: ids.map(nameOfId), files: 0, bytes: 0 };
+  if (ids.length === 0) return result;
+
+  const examined = await examine(ctx, recovery, null);
+  for (const id of ids) {
+    await using snapshot = await loadIfListed(recovery, id);
+    if (snapshot === null || !isWhole(snapshot)) checkGaps(recovery, id);
+    if (snapshot === null) continue;
+
+    await using comparison = await TipComparison.open(ctx, recovery, examined, snapshot, true);
+    await comparison.list(({ path, bytes }) => {
+      if (bytes === undefined) return;
+      result.files++;
+      result.bytes += bytes;
+      o.onFile(path, bytes);
+    });
+  }
+
+  if (o.confirm) {
+    await closeTips(ctx, recovery, ids);
+    await publish(ctx);
+  }
+  return result;
+}
+
+function checkGaps({ store, warn }: Recovery, id: string): void {
+  const text = `the history up to catalogue part ${nameOfId(id).number} is incomplete`;
+  const problem = store.unreachable[0] ?? store.keyProblem;
+  if (problem !== null) {
+    throw errnoError('EAGAIN', `${text}, so its files cannot be listed: ${problem}; make that `
+      + 'target available, or remove it from the policy if it is lost');
+  }
+  warn(`${text}, so the list may lack some of its files`);
+}

@@ -1,0 +1,207 @@
+/**
+ * The steps of `adopt` that concern the users' files: compare and roll forward, check the blocks,
+ * and last publish the tree.
+ *
+ * Invariants
+ *   - a tree that can still become equal to a tip is not published, so a second attempt finds the
+ *     archive as the first one did
+ *   - each step can be repeated after a kill
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import type { Chain } from '../catalogue/chain.js';
+import { numberOfId } from '../catalogue/part.js';
+import type { Snapshot } from '../catalogue/snapshot.js';
+import { Pins } from '../restore/copy_references.js';
+import { Holdings } from '../restore/holdings.js';
+import type { Recovery } from '../restore/recovery.js';
+import { Report } from '../restore/report.js';
+import type { TreeDirectory } from '../restore/tree.js';
+import { readLedger } from '../state/ledger.js';
+import { writeRecovery } from '../state/recovery.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import type { Examination } from './fork.js';
+import { forkTo } from './fork.js';
+import { restoreLastArchived } from './last_archived.js';
+import type { Newer } from './newer.js';
+import { TipComparison, closeTips, loadIfListed, publish } from './open_tips.js';
+import { Quarantine } from './quarantine.js';
+import type { Suspect } from './reused_blocks.js';
+import { BlockCheck, unverifiedFiles } from './reused_blocks.js';
+import type { AdoptedTree } from './roll_forward.js';
+import { rollForward } from './roll_forward.js';
+
+export interface TreeOptions {
+  allowGaps?: boolean;
+  rollForward?: boolean;
+  /** Called for each difference between the volume and an open tip. */
+  onNewer?(newer: Newer): void;
+  /** Called for each file whose blocks may have been reused. */
+  onSuspect?(suspect: Suspect): void;
+}
+
+export interface RolledForward {
+  /** Of the first tip. */
+  chain: Chain;
+  report: Report;
+  /** The volume had published changes of its own, so nothing was deleted. */
+  isLate: boolean;
+}
+
+export class TreeSteps {
+  problems = 0;
+  rolledForward: RolledForward | null = null;
+  /** An open tip continues the tree, and a roll-forward would make the two equal. */
+  isBehind = false;
+  readonly tree: AdoptedTree;
+  private readonly closable: string[] = [];
+  private hasChanges = false;
+
+  /** @param newest the current history, unless the volume has written that */
+  constructor(private readonly ctx: Context, recovery: Recovery, root: TreeDirectory,
+    private readonly examined: Examination, private readonly newest: Snapshot | null,
+    private readonly o: TreeOptions) {
+    this.tree = { recovery, root, pins: new Pins(ctx), quarantine: new Quarantine(root),
+      holdings: new Holdings(recovery, [(id) => readLedger(ctx.volume, id)]) };
+  }
+
+  /** An interrupted roll-forward is finished even without the option. */
+  get rollsForward(): boolean {
+    return this.o.rollForward === true || this.examined.state.step === 'rollForward';
+  }
+
+  /** Lists what each open tip has, and applies it if that was requested. */
+  async visitTips(): Promise<void> {
+    const { examined: { origin, exact }, newest, tree: { recovery } } = this;
+    const others = origin.open.filter((id) => !exact.includes(id));
+
+    for (const id of [...exact, ...others]) {
+      const isNewest = newest?.chain.head.id === id;
+      await using loaded = isNewest ? null : await loadIfListed(recovery, id);
+      const snapshot = isNewest ? newest : loaded;
+      if (snapshot === null) {
+        recovery.warn(`cannot list the files up to catalogue part ${numberOfId(id)}, which no `
+          + 'reachable target has intact');
+        this.problems++;
+      } else {
+        await this.visit(snapshot, !exact.includes(id) || this.rolledForward !== null);
+      }
+    }
+  }
+
+  private async visit(snapshot: Snapshot, isLate: boolean): Promise<void> {
+    const { ctx, examined, o, tree: { recovery } } = this;
+    await using comparison = await TipComparison.open(ctx, recovery, examined, snapshot, isLate);
+    if (!isLate && comparison.difference.fork.isUnscanned && !recovery.isPartial) {
+      recovery.isPartial = true;
+      recovery.warn('the catalogue is that of a rebuilt volume, and the first scan of this volume '
+        + 'had not finished: files that the catalogue lacks are kept, even if they were deleted');
+    }
+
+    recovery.progress.print('comparing the volume with the catalogue');
+    await comparison.list((newer) => o.onNewer?.(newer));
+
+    if (comparison.isEmpty) this.closable.push(snapshot.chain.head.id);
+    else if (this.rollsForward) await this.apply(comparison);
+    else this.isBehind ||= !isLate;
+  }
+
+  private async apply({ difference }: TipComparison): Promise<void> {
+    const { ctx, examined, tree: { recovery } } = this;
+    const { isLate, snapshot, snapshot: { chain } } = difference;
+    const hasAllCopies = await this.checkFlaws(snapshot);
+    if (hasAllCopies === null) return;
+
+    if (!isLate) await writeRecovery(ctx.volume, { ...examined.state, step: 'rollForward' });
+    const { report } = this.rolledForward ??= { chain, report: new Report(recovery.err), isLate };
+    const { problemCount, unarchivedCount } = report;
+    await rollForward(this.tree, difference, report);
+    this.hasChanges = true;
+
+    // A file that never had a copy is no reason to keep its tip.
+    const problems = report.problemCount - problemCount;
+    const isApplied = problems === report.unarchivedCount - unarchivedCount;
+    if (isApplied && hasAllCopies) this.closable.push(chain.head.id);
+    this.problems += problems;
+  }
+
+  /** @returns whether the snapshot has all copied files; null if it must not be used */
+  private async checkFlaws(snapshot: Snapshot): Promise<boolean | null> {
+    const { recovery } = this.tree;
+    try {
+      return await recovery.checkFlaws(snapshot);
+    } catch (e) {
+      const { code, message } = asScoutfsError(e);
+      if (code !== 'CATALOGUE_GAP') throw e;
+      recovery.warn(`cannot roll forward to catalogue part ${snapshot.chain.head.number}: ${message}`);
+      this.problems++;
+      return null;
+    }
+  }
+
+  /** @param holdsUnverified keeps agents from archiving the files that cannot be verified */
+  async checkBlocks(holdsUnverified: boolean): Promise<void> {
+    const { ctx, examined: { state }, newest, o } = this;
+    const onSuspect = (suspect: Suspect): void => {
+      const { outcome } = suspect;
+      if (outcome === 'quarantined' || (outcome === 'unverified' && holdsUnverified)) {
+        this.problems++;
+      }
+      this.hasChanges ||= outcome !== 'unverified';
+      o.onSuspect?.(suspect);
+    };
+
+    if (state.checkSeq > 0n) {
+      const fork = await forkTo(ctx.volume, state.fork, newest);
+      const check = new BlockCheck(this.tree, newest, fork,
+        { lastSeq: state.checkSeq, holdsUnverified, onSuspect });
+      const errors = await check.run();
+      if (errors > 0 && o.allowGaps !== true) {
+        throw errnoError('EIO', 'some files could not be checked for reused blocks: fix the cause '
+          + 'or delete them, and run the command again, or continue with --allow-gaps');
+      }
+      this.problems += errors;
+    }
+
+    for await (const suspect of unverifiedFiles(ctx)) {
+      this.problems++;
+      o.onSuspect?.(suspect);
+    }
+  }
+
+  async replaceLostFiles(): Promise<void> {
+    this.problems += await restoreLastArchived(this.tree, (suspect) => {
+      this.hasChanges = true;
+      this.o.onSuspect?.(suspect);
+    });
+  }
+
+  /** @param isDue the catalogue may lack the tree even if these steps have changed nothing */
+  async closeAndPublish(isDue: boolean): Promise<void> {
+    const { ctx, closable, tree: { recovery } } = this;
+    if (this.isBehind) {
+      await closeTips(ctx, recovery, closable);
+      return;
+    }
+
+    const hasChain = (await ctx.catalogue.state()).head !== null;
+    if (closable.length > 0 && hasChain && !await this.writeCatalogue()) return;
+    await closeTips(ctx, recovery, closable);
+    if (isDue || this.hasChanges || closable.length > 0) await this.writeCatalogue();
+  }
+
+  private async writeCatalogue(): Promise<boolean> {
+    const { ctx, tree: { recovery } } = this;
+    recovery.progress.print('writing the catalogue');
+    try {
+      await publish(ctx);
+      return true;
+    } catch (e) {
+      if (isFatal(e)) throw e;
+      recovery.warn(`cannot write the catalogue: ${asScoutfsError(e).message}; run the same `
+        + 'command again');
+      this.problems++;
+      return false;
+    }
+  }
+}

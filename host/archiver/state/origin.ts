@@ -1,0 +1,28 @@
+/**
+ * What a tree has of the archive's history (`catalogue/tips.ts`). The volume stores it in its
+ * tenure, and the header of each catalogue part repeats it.
+ *
+ * Invariant: it names every earlier timeline, so a missing part cannot hide a fork.
+ */
+import { countOf, fieldsOf, listOf, textOf } from '../../observe/archive/stored.js';
+
+export interface Origin {
+  /** For each timeline, the number of the last part that the tree includes or has discarded. */
+  from: Readonly<Record<string, number>>;
+  /** The ids of the open tips that were known. The tree lacks them, whatever their numbers. */
+  open: readonly string[];
+}
+
+export const NO_ORIGIN: Origin = { from: {}, open: [] };
+
+/** @throws EUCLEAN */
+export function decodeOrigin(value: unknown, what: string): Origin {
+  const { from, open } = fieldsOf(value, what);
+  const numbers = Object.entries(fieldsOf(from, what))
+    .map(([timeline, number]) => [timeline, countOf(number, what)] as const);
+
+  return {
+    from: Object.fromEntries(numbers),
+    open: listOf(open, what).map((id) => textOf(id, what)),
+  };
+}

@@ -1,0 +1,25 @@
+/**
+ * The mark on a file whose blocks may hold another file's data, and which has no checksum.
+ *
+ *   arc.unverified   {version}
+ *
+ * Invariant: the marked data version is not archived until an administrator has accepted it.
+ */
+import { ARC_SEARCHABLE, encodeJson, u64Of } from '../../observe/archive/stored.js';
+import type { Inode } from '../volume/volume.js';
+import { getJson } from '../volume/volume.js';
+
+export const UNVERIFIED = `${ARC_SEARCHABLE}unverified`;
+
+export const UNVERIFIED_TEXT = 'its blocks may have been reused, and it has no copy to compare '
+  + "with; check it, then accept it with 'scoutfs archive resolve --keep disk PATH' or delete it";
+
+export async function markUnverified(file: Inode, version: bigint): Promise<void> {
+  await file.setXattr(UNVERIFIED, encodeJson({ version }));
+}
+
+/** A write ends the doubt: its writer has decided to use the file. */
+export async function isUnverified(file: Inode, version: bigint): Promise<boolean> {
+  const mark = await getJson(file, UNVERIFIED);
+  return mark !== null && u64Of(mark['version'], UNVERIFIED) === version;
+}
