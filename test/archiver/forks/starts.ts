@@ -1,0 +1,114 @@
+/**
+ * The states from which sequences start. Each has a production volume, and a backup of it that is
+ * out of date in another way.
+ *
+ *   file       at the backup            afterwards
+ *   released   archived and released    unchanged
+ *   draft      archived                 unchanged; the step `change` renames it
+ *   erased     archived                 unchanged; the step `change` deletes it
+ *   db         archived                 overwritten in place; `change` does that, too
+ *   public     archived                 deleted; `private` gets its block
+ *   accounts   changed since its copy   overwritten in place
+ *   scratch    never copied             deleted; `thesis` gets its block
+ *   notes      never copied             unchanged
+ */
+import assert from 'node:assert/strict';
+import { KEYS } from '../codec_rig.js';
+import { takeBackup } from './devices.js';
+import type { Kit } from './kit.js';
+import * as product from './product.js';
+import { runAgent } from './steps.js';
+import { remove, write } from './users.js';
+import { World } from './world.js';
+
+type Action = (world: World) => Promise<void> | void;
+
+const [FIRST_KEY, OFFLINE_KEY, SECOND_KEY] = KEYS.map(({ recipient }) => recipient);
+
+const BOTH: Kit = { targets: ['near', 'far'], keys: '' };
+const NEAR: Kit = { targets: ['near'], keys: '' };
+const FAR: Kit = { targets: ['far'], keys: '' };
+const MOVING: Kit = { ...BOTH, copies: ['far'] };
+const ENCRYPTED: Kit = { ...FAR, keys: `, identity: /id, encrypt: [${FIRST_KEY}, ${OFFLINE_KEY}]` };
+const REKEYED: Kit = { ...FAR,
+  keys: `, identity: /id, encrypt: [${SECOND_KEY}, ${OFFLINE_KEY}], trust: [${FIRST_KEY}]` };
+
+async function install(world: World, kit: Kit): Promise<void> {
+  world.kit = kit;
+  assert.equal((await product.init(world)).status, 0);
+
+  world.mount.mkdir('staff');
+  for (const path of ['public', 'draft', 'erased', 'db', 'accounts', 'released']) {
+    await write(world, path);
+  }
+}
+
+async function workBeforeBackup(world: World): Promise<void> {
+  world.past = { atMs: world.nowMs, versions: world.versions.protected };
+
+  assert.equal((await product.release(world, 'released')).status, 0);
+  for (const path of ['accounts', 'scratch', 'notes']) await write(world, path);
+}
+
+async function workAfterBackup(world: World): Promise<void> {
+  remove(world, 'public');
+  await write(world, 'private');
+
+  remove(world, 'scratch');
+  await write(world, 'thesis');
+
+  await write(world, 'accounts');
+  await write(world, 'db');
+}
+
+const writing = (path: string): Action => (world) => write(world, path);
+
+/** Makes this target the only unreachable one. */
+const losing = (name: string): Action => (world) => {
+  world.regainTargets();
+  world.storage(name).isScrapped = true;
+};
+
+const changingPolicy = (kit: Kit): Action => async (world) => {
+  world.oldKit ??= world.kit;
+  world.kit = kit;
+  assert.equal((await product.storePolicy(world)).status, 0);
+};
+
+async function forgetNear(world: World): Promise<void> {
+  assert.equal((await product.forget(world, 'near')).status, 0);
+}
+
+function upToBackup(kit: Kit): Action[] {
+  return [(world) => install(world, kit), runAgent, workBeforeBackup, takeBackup];
+}
+
+const STARTS: Readonly<Record<string, readonly Action[]>> = {
+  /** The archive is newer than the backup. */
+  archived: [...upToBackup(BOTH), workAfterBackup, runAgent],
+  /** The backup knows the newest catalogue part, but blocks have been reused since. */
+  unarchived: [...upToBackup(BOTH), workAfterBackup],
+  /** Only `near` has the three newest parts, and it is unreachable. */
+  lagging: [...upToBackup(BOTH), losing('far'), workAfterBackup, runAgent, writing('db'), runAgent,
+    writing('db'), runAgent, losing('near')],
+  /** After the backup, the archive has moved from `near` to `far`. */
+  moved: [...upToBackup(NEAR), changingPolicy(MOVING), runAgent, forgetNear,
+    changingPolicy(FAR), workAfterBackup, runAgent],
+  /** After the backup, the nodes have got a new key. */
+  rekeyed: [...upToBackup(ENCRYPTED), changingPolicy(REKEYED), workAfterBackup, runAgent],
+};
+
+export const START_NAMES = Object.keys(STARTS);
+
+export async function startWorld(name: string, print?: (line: string) => void): Promise<World> {
+  const actions = STARTS[name];
+  if (actions === undefined) throw new Error(`${name} is not one of ${START_NAMES.join()}`);
+
+  let world = new World(print);
+  for (const action of actions) {
+    world = world.next();
+    await action(world);
+    assert.deepEqual(world.violations, []);
+  }
+  return world;
+}
