@@ -24,7 +24,7 @@ function choose(meta: Contents, data: Contents, more: More = {}): ReturnType<typ
   const { force = false, hasTime = false, ...facts } = more;
   return chooseRoute({
     meta: { path: '/m', contents: meta }, data: { path: '/d', contents: data },
-    repair: null, standing: null, hasDump: true, knownFsids: [1n], ...facts,
+    repair: null, standing: null, hasDump: true, hasOpenTips: false, knownFsids: [1n], ...facts,
   }, { force, hasTime });
 }
 
@@ -37,6 +37,7 @@ t.test('the situations', async (t) => {
   t.equal(planOf(BLANK, BLANK), 'both_lost load adopt');
   t.equal(planOf(BLANK, BLANK, { hasDump: false }), 'both_lost mkfs rebuild');
   t.equal(planOf(BLANK, BLANK, { hasTime: true }), 'both_lost mkfs rebuild');
+  t.equal(planOf(BLANK, BLANK, { hasOpenTips: true }), 'both_lost mkfs rebuild');
   t.equal(planOf(BLANK, DATA, { repair: ABSENT }), 'metadata_lost load adopt');
   t.equal(planOf(META, BLANK, { repair: ABSENT }), 'data_lost repair adopt');
   t.equal(planOf(META, DATA, { repair: REPAIRABLE }), 'corrupt repair adopt');
@@ -94,7 +95,7 @@ t.test('no volume is overwritten, and other data only with --force', async (t) =
 t.test('only what cannot be known is asked', async (t) => {
   const asked = (situation: Route['situation'], lease: string | null, unreachable: string[],
     answers: Partial<Answers> = {}): string =>
-    openQuestions({ situation, volume: 'keep', files: 'adopt' }, { lease, unreachable },
+    openQuestions({ situation, volume: 'keep', files: 'adopt' }, { lease, unreachable, hasOpenTips: false },
       { isOriginalGone: false, lostTargets: [], rollback: null, ...answers })
       .map(({ advice }) => /--[a-z-]+( far)?/.exec(advice)?.[0]).join();
 

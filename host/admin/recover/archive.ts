@@ -28,6 +28,8 @@ export interface ArchiveFacts extends Owners {
   id: string;
   /** The catalogue part that the recovery ends at. */
   head: { id: string; number: number; timeMs: number };
+  /** Whether the archive has changes that the history of that part lacks. */
+  hasOpenTips: boolean;
   /** The names of targets. */
   unreachable: string[];
   /** Why the kit cannot read the catalogue of some targets. */
@@ -59,7 +61,7 @@ function explainNoCatalogue({ kit, kitPath }: Request, problems: readonly string
 }
 
 async function readCatalogue(s: Request, recovery: Recovery):
-Promise<Pick<ArchiveFacts, 'head' | 'uncopied'>> {
+Promise<Pick<ArchiveFacts, 'head' | 'hasOpenTips' | 'uncopied'>> {
   await using snapshot = await recovery.load().catch((e: unknown) => {
     const { errno, message } = asScoutfsError(e);
     throw errnoError(errno, withSpareAdvice(s.kit, message));
@@ -72,7 +74,8 @@ Promise<Pick<ArchiveFacts, 'head' | 'uncopied'>> {
   recovery.progress.stop();
 
   const { id, number, timeMs } = snapshot.chain.head;
-  return { head: { id, number, timeMs }, uncopied };
+  const tips = await recovery.tips.openFor(await recovery.tips.originOf(id), id);
+  return { head: { id, number, timeMs }, hasOpenTips: tips.length > 0, uncopied };
 }
 
 export async function examineArchive(s: Request, recovery: Recovery): Promise<ArchiveFacts> {

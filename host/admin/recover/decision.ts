@@ -44,6 +44,8 @@ export interface Facts {
   standing: Standing | null;
   /** Whether a usable dump of the volume exists. */
   hasDump: boolean;
+  /** Whether an earlier recovery or rollback has left changes out of the current history. */
+  hasOpenTips: boolean;
   /** The volumes that have owned the archive or left dumps. Empty if the targets name none. */
   knownFsids: readonly bigint[];
 }
@@ -175,13 +177,13 @@ function withSurvivor(facts: Facts, wishes: Wishes): Route | Refusal {
 }
 
 export function chooseRoute(facts: Facts, wishes: Wishes): Route | Refusal {
-  const { meta, data, hasDump } = facts;
+  const { meta, data, hasDump, hasOpenTips } = facts;
   const mismatch = checkPair(meta, data);
   if (mismatch !== null) return mismatch;
 
   if (fsidOf(meta) === null && fsidOf(data) === null) {
-    // A roll-forward always ends at the newest state.
-    return unlessOccupied([meta, data], wishes, hasDump && !wishes.hasTime
+    // A roll-forward always ends at the newest state, and applies every open tip.
+    return unlessOccupied([meta, data], wishes, hasDump && !wishes.hasTime && !hasOpenTips
       ? { situation: 'both_lost', volume: 'load', files: 'adopt' }
       : { situation: 'both_lost', volume: 'mkfs', files: 'rebuild' });
   }
@@ -206,9 +208,23 @@ export const ROLLBACK_QUESTION: Question = {
   advice: 'apply them with --catch-up, or stay at the older state with --keep-state',
 };
 
+const OPEN_TIP_QUESTION: Question = {
+  ...ROLLBACK_QUESTION,
+  fact: 'the archive has changes that an earlier recovery or rollback has left out',
+};
+
+/** @returns null unless the answers ask for something that the route cannot do */
+export function checkAnswers({ situation }: Route, hasOpenTips: boolean, { rollback }: Answers):
+Refusal | null {
+  if (situation !== 'metadata_lost' || !hasOpenTips || rollback !== 'keep-state') return null;
+  return { refusal: 'a loaded dump also gets the changes that were left out earlier: accept them '
+    + 'with --catch-up, or give --data a blank device' };
+}
+
 /** The questions that only the administrator can answer, and has not yet. */
 export function openQuestions({ situation }: Route,
-  archive: { lease: string | null; unreachable: readonly string[] }, answers: Answers): Question[] {
+  archive: { lease: string | null; unreachable: readonly string[]; hasOpenTips: boolean },
+  answers: Answers): Question[] {
   const questions: Question[] = [];
 
   for (const target of archive.unreachable) {
@@ -226,6 +242,8 @@ export function openQuestions({ situation }: Route,
       advice: 'if it has stopped for good, add --original-gone; for a trial, use --drill' });
   }
 
-  if (situation === 'behind' && answers.rollback === null) questions.push(ROLLBACK_QUESTION);
+  if (answers.rollback !== null) return questions;
+  if (situation === 'behind') questions.push(ROLLBACK_QUESTION);
+  else if (archive.hasOpenTips) questions.push(OPEN_TIP_QUESTION);
   return questions;
 }

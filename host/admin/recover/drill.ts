@@ -89,15 +89,14 @@ async function testRebuild(drill: Drill, recovery: Recovery): Promise<void> {
   const result = await rebuild(recovery, volume, s.kit.text, top, { drill: true });
   recovery.progress.stop();
 
-  const { counts, problems, problemCount, olderCount, inconsistentCount } = result.report;
+  const { counts, problemCount, unarchivedCount, olderCount, inconsistentCount } = result.report;
   report.add('note', `Rebuilt ${counted(counts.files, 'file')} from the catalogue of ${
     utcText(result.chain.head.timeMs)}.`);
 
   // A volume in use always has files that wait for their copy.
-  const uncopied = problems.filter(({ kind }) => kind === 'not_archived').length;
-  const inexact = uncopied + olderCount + inconsistentCount;
+  const inexact = unarchivedCount + olderCount + inconsistentCount;
   if (inexact > 0) report.add('loss', `${counted(inexact, 'file')} would lack the latest contents`);
-  if (problemCount > uncopied || recovery.status(0) !== 0 || (result.status !== 0 && uncopied === 0)) {
+  if (problemCount > unarchivedCount || recovery.status(0) !== 0) {
     report.add('failure', 'the rebuild has reported the problems above');
   }
 }
@@ -119,7 +118,7 @@ Promise<void> {
   await keepingAlive(async () => {
     await using recovery = await s.openTargets(s.kit, io, { atMs: s.atMs ?? undefined });
     const archive = await examineArchive(s, recovery);
-    for (const target of archive.unreachable) report.add('failure', `target ${target} is unreachable`);
+    for (const name of archive.unreachable) report.add('failure', `target ${name} is unreachable`);
     for (const problem of archive.problems) report.add('failure', problem);
 
     await testDump(drill, recovery, archive);

@@ -8,7 +8,7 @@
  */
 import * as fs from 'node:fs';
 import type { Standing } from '../../archiver.js';
-import { QUARANTINE_DIR, openMountedVolume, standingOf } from '../../archiver.js';
+import { QUARANTINE_DIR, atText, openMountedVolume, standingOf } from '../../archiver.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { namesSafe } from '../../env/os/proc.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -38,8 +38,6 @@ export interface Site {
   report: LossReport;
 }
 
-export const timeOption = (ms: number): string => `@${(ms / 1000).toFixed(3)}`;
-
 export function standingAt(s: Site['s'], mount: string): Promise<Standing> {
   return keepingAlive(async () => {
     await using recovery = await s.openTargets(s.kit, { ...s.io, err: () => undefined });
@@ -52,6 +50,8 @@ export function standingAt(s: Site['s'], mount: string): Promise<Standing> {
 export async function callArchive({ s, mount, report }: Site, name: string,
   positional: readonly string[], options: CommandCall['options']): Promise<CommandOutput> {
   const err = (line: string): void => {
+    // The last step says that once, if it still holds.
+    if (line.includes('scoutfs recover --discard')) return;
     report.add('detail', completeSuggestions(line.replaceAll(mount, s.dir), { mount: s.dir }));
   };
   const command = { name: `archive ${name}`, positional, options: { ...options, path: mount } };
@@ -81,10 +81,13 @@ const allowsGaps = ({ s, journal }: Run): boolean =>
   s.args.flag('allow-gaps') || journal.answers.lostTargets.length > 0;
 
 export async function rebuildFiles(run: Run): Promise<void> {
-  const { s, mount, journal: { at } } = run;
+  const { s, mount, journal: { at, head, hasOpenTips } } = run;
   if (await standingAt(s, mount) !== 'empty') return;
 
-  const options = { 'allow-gaps': s.args.flag('allow-gaps'), ...at && { at: timeOption(at.ms) } };
+  // With a time, the open tips that the administrator has decided about are no problem.
+  const timeMs = at?.ms ?? (hasOpenTips ? head.timeMs : null);
+  const options = { 'allow-gaps': s.args.flag('allow-gaps'),
+    ...timeMs !== null && { at: atText({ timeMs }) } };
   noteOutcome(run, 'the rebuild', await callArchive(run, 'rebuild', [s.kitPath], options));
 }
 
@@ -107,9 +110,8 @@ async function examineKept({ s, journal, mount }: Run): Promise<Standing> {
   return standing;
 }
 
-/** @param headMs the time of the newest catalogue part before the recovery */
-export async function restoreLosses(run: Run, headMs: number): Promise<void> {
-  const { s } = run;
+export async function restoreLosses(run: Run): Promise<void> {
+  const { s, journal: { head, hasOpenTips } } = run;
   const path = repairReportOf(s);
   if (!fs.existsSync(path)) return;
 
@@ -118,7 +120,7 @@ export async function restoreLosses(run: Run, headMs: number): Promise<void> {
   if (isStateless) await adopt(run, false);
 
   const options = { 'from-report': path, 'allow-gaps': s.args.flag('allow-gaps'),
-    ...isStateless && { at: timeOption(headMs) } };
+    ...(isStateless || hasOpenTips) && { at: atText(head) } };
   noteOutcome(run, 'the restore', await callArchive(run, 'restore', [], options));
 }
 
@@ -136,17 +138,19 @@ export async function adoptFiles(run: Run): Promise<void> {
   s.notes.push(note);
 }
 
-export async function takeOver(run: Run): Promise<void> {
-  const { s, journal, report } = run;
-  const options = { 'force': journal.answers.isOriginalGone, 'allow-gaps': allowsGaps(run) };
+/** @returns whether the volume has open tips */
+export async function takeOver(run: Run): Promise<boolean> {
+  const options = { 'force': run.journal.answers.isOriginalGone, 'allow-gaps': allowsGaps(run) };
   const { status, result } = await callArchive(run, 'takeover', [], options);
-  if (status !== 0) report.add('loss', 'the takeover has reported the problems above');
+  if (status !== 0) run.report.add('loss', 'the takeover has reported the problems above');
 
-  if (((result as Outcome).open_tips ?? []).length > 0) {
-    const note = 'The archive has later changes that this volume lacks. They stay on the targets '
-      + `until you give them up with: scoutfs recover --discard ${shellWord(s.dir)}`;
-    report.add('note', note);
-    s.notes.push(note);
-  }
-  report.sync();
+  return ((result as Outcome).open_tips ?? []).length > 0;
+}
+
+export function noteOpenTips({ s, journal: { answers, at }, report }: Run): void {
+  const text = 'the archive has changes that this volume lacks; nothing old expires until you '
+    + `give them up with "scoutfs recover --discard ${shellWord(s.dir)}"`;
+  const isWanted = answers.rollback === 'keep-state' || at !== null;
+  report.add(isWanted ? 'note' : 'loss', text);
+  s.notes.push(`Note: ${text}.`);
 }

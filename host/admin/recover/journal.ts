@@ -31,6 +31,8 @@ export interface Journal extends Devices {
   startedMs: number;
   /** The catalogue part that the recovery ends at. Its own steps add later ones. */
   head: ArchiveFacts['head'];
+  /** Whether the archive had open tips then. They do not count if a time was given. */
+  hasOpenTips: boolean;
   /** The text of `--at`, and the time that it meant then. */
   at: { text: string; ms: number } | null;
   answers: Answers;

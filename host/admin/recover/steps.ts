@@ -18,7 +18,7 @@ import type { Setup, Step } from '../setup/plan.js';
 import { call } from '../setup/plan.js';
 import { mountUnitOf, retryUnitOf } from '../units.js';
 import { SITUATIONS, overwrittenBy } from './decision.js';
-import { adoptFiles, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';
+import { adoptFiles, noteOpenTips, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';
 import type { Journal } from './journal.js';
 import { removeJournal, repairReportOf, replaceDurably, saveJournal } from './journal.js';
 import { mountPrivately } from './private_mount.js';
@@ -161,8 +161,9 @@ function verify(run: Run): Promise<void> {
   const { route, answers, head, startedMs } = run.journal;
   return withContextAt(run, async (ctx) => {
     // Such a volume differs from the catalogue because its users or its administrator wanted that.
-    const isAhead = route.situation === 'intact' && answers.rollback === null;
-    if (!isAhead && answers.rollback !== 'keep-state') await verifyTree(run, ctx, head.id);
+    const isAhead = route.situation === 'intact';
+    const isKeptBehind = answers.rollback === 'keep-state' && route.situation !== 'both_lost';
+    if (!isAhead && !isKeptBehind) await verifyTree(run, ctx, head.id);
 
     if (route.situation !== 'both_lost') await verifyOnline(run, ctx, startedMs);
     await verifyTargets(run, ctx, SAMPLED_CONTAINERS);
@@ -176,7 +177,7 @@ export function planSteps(run: Run, found: Survey, omitted: string[]): Step[] {
     ({ name, text, isDone: isDone || found.isPublic, run: work });
 
   const restore = step('restore', 'Restore the files that the repair has lost', async () => {
-    await restoreLosses(run, head.timeMs);
+    await restoreLosses(run);
     advance(run, 'files');
   }, phase === 'files' || phase === 'publish');
   const hasReport = route.volume === 'repair' || s.args.flag('repair-report') ||
@@ -187,6 +188,14 @@ export function planSteps(run: Run, found: Survey, omitted: string[]): Step[] {
       () => rebuildFiles(run))
     : step('adopt', adoptText(journal), () => adoptFiles(run));
 
+  const isExtended = route.files === 'rebuild' && journal.hasOpenTips &&
+    journal.answers.rollback === 'catch-up';
+  const extend = step('adopt', 'Add the changes that were left out earlier', async () => {
+    // A rebuilt volume adopts nothing while the original has a lease.
+    await takeOver(run);
+    await adoptFiles(run);
+  });
+
   return [
     installKitStep(s, s.kit),
     ...phase === 'volume' ? planImages(s, journal) : [],
@@ -194,10 +203,11 @@ export function planSteps(run: Run, found: Survey, omitted: string[]): Step[] {
     step('private_mount', 'Mount it where only root can reach it', () => mountAgain(run)),
     ...hasReport ? [restore] : [],
     files,
+    ...isExtended ? [extend] : [],
     step('verify', 'Verify the tree, the online data, and samples from each target',
       () => verify(run)),
     step('takeover', 'Make the volume the owner of the archive', async () => {
-      await takeOver(run);
+      if (await takeOver(run)) noteOpenTips(run);
       advance(run, 'publish');
     }),
     { name: 'publish', text: publishText(run), isDone: false,

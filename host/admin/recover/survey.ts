@@ -55,7 +55,7 @@ export interface Survey {
 type Found = Pick<Survey, 'mount' | 'meta' | 'data' | 'archive'> & { fstab: FstabEntry[] };
 type Planned = Pick<Survey, 'journal' | 'dump' | 'repair'>;
 
-function orRefuse<T extends object | null>(result: T | Refusal): T {
+export function orRefuse<T extends object | null>(result: T | Refusal): T {
   return result !== null && 'refusal' in result ? refuse(result.refusal) : result;
 }
 
@@ -132,22 +132,24 @@ async function planAnew(s: Request, recovery: Recovery, found: Found): Promise<P
   const sb = meta.sb ?? data.sb;
   const trial = sb === null ? null : await tryRepair(s, meta, data);
   const outcome = trial?.facts.outcome;
+  const hasOpenTips = archive.hasOpenTips && s.atMs === null;
   const needsDump = meta.sb === null && outcome !== 'repairable' && s.atMs === null;
-  const dump =
+  const newest =
     needsDump ? await findDump(s, recovery, archive, sb?.hdr.fsid ?? archive.fsids[0]) : null;
 
   const route = orRefuse(chooseRoute({
-    meta, data, repair: trial?.facts ?? null, hasDump: dump !== null,
+    meta, data, repair: trial?.facts ?? null, hasDump: newest !== null, hasOpenTips,
     standing: outcome === 'consistent' ? await probeStanding(s, found) : null,
     knownFsids: [...archive.fsids, ...archive.dumps.map(({ name }) => fsidOfDump(name))],
   }, { force: s.args.flag('force'), hasTime: s.atMs !== null }));
   checkSizes(route, found);
 
-  const original = dump?.slots ?? configuredSlots(sb?.qconf.slots ?? []);
+  const dump = route.volume === 'load' ? newest : null;
+  const original = newest?.slots ?? configuredSlots(sb?.qconf.slots ?? []);
   const journal: Journal = {
     archive: archive.id, meta: meta.path, data: data.path, route, phase: 'volume',
     fsid: dump?.head.fsid ?? (sb?.hdr.fsid ?? randomFsid(s.io.env.random)).toString(16),
-    startedMs: nowMs(s.io.env.clock), head: archive.head,
+    startedMs: nowMs(s.io.env.clock), head: archive.head, hasOpenTips,
     at: s.atMs === null ? null : { text: s.args.value('at') ?? '', ms: s.atMs },
     answers: answersOf(s, undefined),
     ...await chooseSlots(s, fstab, original, route.volume === 'keep' ? meta : null),

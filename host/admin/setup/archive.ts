@@ -23,9 +23,12 @@ import { shellWord } from '../../util/text.js';
 import { warningLog } from '../archive/effects.js';
 import { checkNotNested, createFolders, readPolicyFile } from '../archive/policy_file.js';
 import { targetPaths } from '../archive/target_paths.js';
-import { installKit, planInstall, readKit, recipientsIn, withSpareAdvice, writeKit }
-  from '../kit/kit_file.js';
+import { installKit, planInstall, readKit, recipientsIn, writeKit } from '../kit/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
+import { callArchive } from '../recover/file_steps.js';
+import { replaceDurably } from '../recover/journal.js';
+import { LossReport } from '../recover/loss_report.js';
+import { SAMPLED_CONTAINERS, verifyTargets, withContextAt } from '../recover/verify.js';
 import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
 import {
@@ -35,9 +38,6 @@ import type { WantedPolicy } from './policy.js';
 import { generatePolicy, identityPathOf, policyDifference, policyPathOf, withOwnComment }
   from './policy.js';
 import type { VolumePlan } from './volume.js';
-
-/** A rebuild can report every file. */
-const LOG_LINES_MAX = 10_000;
 
 export interface ArchivePlan {
   beforeVolume: Step[];
@@ -248,35 +248,44 @@ function checkDrill(s: Setup, { isDrill }: Stored): void {
     : `${s.dir} is not a drill, and can write to the targets: use new devices`);
 }
 
+async function startAgentWithMount(dir: string): Promise<void> {
+  await using volume = await openMountedVolume(dir);
+  const tenure = await readTenure(volume);
+  if (tenure !== null) await writeTenure(volume, { ...tenure, startsAgent: true });
+}
+
+/** The rebuild and the verification of `scoutfs recover`, without its takeover. */
 async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Promise<void> {
   const drill = s.args.flag('drill');
-  const log: string[] = [];
-  const err = (line: string): void => {
-    if (log.length < LOG_LINES_MAX) log.push(line);
-    s.io.err(line);
+  const report = new LossReport(null, s.io);
+  const site = { s: { ...s, kit, kitPath }, mount: s.dir, report };
+  const saveLog = (): void => {
+    replaceDurably(rebuildLogOf(s, v.fsid), [...report.lines, ''].join('\n'));
   };
-  const { status, lines } = await call({ ...s, io: { ...s.io, err } }, 'archive rebuild', [kitPath],
-    { path: s.dir, drill })
+
+  const { status, lines } = await callArchive(site, 'rebuild', [kitPath], { drill })
     .catch((e: unknown) => {
       const { errno, message } = asScoutfsError(e);
       // This is not an option of setup.
       const command = `"scoutfs archive rebuild --allow-gaps -p ${shellWord(s.dir)} ${
         shellWord(kitPath)}${drill ? ' --drill' : ''}"`;
-      throw errnoError(errno, withSpareAdvice(kit, message.replace('--allow-gaps', () => command)));
+      throw errnoError(errno, message.replace('--allow-gaps', () => command));
     });
+
   // A later step starts the agent, and the summary names the owner.
-  const findings = lines.filter((line) => !/scoutfs archive (run|takeover)/.test(line));
-  for (const line of findings) s.io.out(line);
-  if (status !== 0) {
-    await createFile(rebuildLogOf(s, v.fsid), [...log, ...findings, ''].join('\n'));
+  for (const line of lines.filter((each) => !/scoutfs archive (run|takeover)/.test(each))) {
+    s.io.out(line);
+    report.add('note', line);
   }
+  if (status !== 0) saveLog();
+
   // An interrupted drill stays one if it is continued without the option.
   const rebuilt = await storedArchive(s);
   if (rebuilt !== null) checkDrill(s, rebuilt);
-  if (drill) return;
-  await using volume = await openMountedVolume(s.dir);
-  const tenure = await readTenure(volume);
-  if (tenure !== null) await writeTenure(volume, { ...tenure, startsAgent: true });
+  if (!drill) await startAgentWithMount(s.dir);
+
+  await withContextAt(site, (ctx) => verifyTargets(site, ctx, SAMPLED_CONTAINERS));
+  if (report.hasLosses) saveLog();
 }
 
 export function installKitStep(s: Setup, kit: Kit): Step {

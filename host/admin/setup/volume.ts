@@ -157,7 +157,8 @@ Promise<string | null> {
   const sb = await superOf(dev);
   if (sb !== null && (isMetaSuper(sb) || sb.hdr.fsid !== pending)) {
     refuse(`${dev.path} is the ${isMetaSuper(sb) ? 'metadata' : 'data'} device of a scoutfs `
-      + 'volume, which setup never overwrites: check both device names and their order, or erase '
+      + 'volume, which setup never overwrites: check both device names and their order, use '
+      + '"scoutfs recover KIT MOUNT-POINT" if its other device is lost, or erase '
       + `it with: dd if=/dev/zero of=${shellWord(dev.path)} bs=1M count=1 conv=notrunc,fsync`);
   }
   if (dev.sizeBytes < DEVICE_BYTES_MIN) refuse(`${dev.path} is smaller than 64 MiB: use another`);

@@ -7,10 +7,11 @@
 import { nowMs } from '../../observe/archive/stored.js';
 import type { Processes } from '../catalogue/owner_record.js';
 import { hasLease, ownerRecords } from '../catalogue/owner_record.js';
-import { OWNERSHIP_PARTS, leaseText } from '../catalogue/ownership.js';
+import { leaseText } from '../catalogue/ownership.js';
 import { currentRecord, hasData } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
+import { foreignParts, positionOf } from '../catalogue/volume_origin.js';
 import { unless } from '../restore/directory.js';
 import type { Recovery } from '../restore/recovery.js';
 import { pathOf } from '../restore/report.js';
@@ -68,7 +69,8 @@ async function hasFiles(volume: Volume): Promise<boolean> {
 /** It also works on a `norecovery` mount. */
 export async function standingOf(volume: Volume, { store }: Recovery): Promise<Standing> {
   await using files = await unless(StateFiles.open(volume), 'ENOENT');
-  if ((await readTenure(volume))?.isDrill === true) return 'drill';
+  const tenure = await readTenure(volume);
+  if (tenure?.isDrill === true) return 'drill';
   if ((await files?.read())?.rebuilding != null) return 'empty';
 
   await using state = await unless(State.open(volume), 'ENOENT');
@@ -76,9 +78,7 @@ export async function standingOf(volume: Volume, { store }: Recovery): Promise<S
   if (files === null || identity == null) return await hasFiles(volume) ? 'stateless' : 'empty';
   if (identity['id'] !== store.archive) return 'other_archive';
 
-  const { floor } = await files.read();
-  for (const part of store.parts.slice(-OWNERSHIP_PARTS)) {
-    if (part.number >= floor && !await files.knows(part)) return 'behind';
-  }
-  return 'current';
+  const { origin } = await positionOf(volume, files, tenure);
+  const isBehind = origin.open.length > 0 || (await foreignParts(files, store)).length > 0;
+  return isBehind ? 'behind' : 'current';
 }

@@ -8,7 +8,7 @@ import * as fs from 'node:fs';
 import { resolve } from 'node:path';
 import { readKit } from '../../admin/kit/kit_file.js';
 import type { Answers, Question } from '../../admin/recover/decision.js';
-import { SITUATIONS, openQuestions } from '../../admin/recover/decision.js';
+import { SITUATIONS, checkAnswers, openQuestions } from '../../admin/recover/decision.js';
 import { runDrill } from '../../admin/recover/drill.js';
 import { removeJournal } from '../../admin/recover/journal.js';
 import { LossReport } from '../../admin/recover/loss_report.js';
@@ -16,7 +16,7 @@ import type { Request } from '../../admin/recover/session.js';
 import { isSingleHost } from '../../admin/recover/slots.js';
 import { expectedLosses, planSteps, reportPathOf } from '../../admin/recover/steps.js';
 import type { Survey } from '../../admin/recover/survey.js';
-import { survey } from '../../admin/recover/survey.js';
+import { orRefuse, survey } from '../../admin/recover/survey.js';
 import { futurePath, refuse } from '../../admin/setup/plan.js';
 import { apply, lockHost, printPlan } from '../../admin/setup/steps.js';
 import { inspectArchive } from '../../admin/setup/summary.js';
@@ -196,11 +196,13 @@ async function recover(s: Request, io: CommandIo, warnings: string[]): Promise<n
   lockHost();
 
   const found = await survey(s).finally(printWarnings);
-  const { journal, journal: { route }, archive, isResumed, isPublic } = found;
+  const { journal, journal: { route, hasOpenTips }, archive, isResumed, isPublic } = found;
   io.out(`${SITUATIONS[route.situation]}.${isResumed ? ' Its recovery was interrupted.' : ''}`);
 
-  const questions = isPublic ? [] : openQuestions(route, archive, journal.answers);
+  const questions = isPublic ? []
+    : openQuestions(route, { ...archive, hasOpenTips }, journal.answers);
   for (const question of isDry ? [] : questions) await s.ask(question, journal.answers);
+  orRefuse(checkAnswers(route, hasOpenTips, journal.answers));
 
   const report = new LossReport(reportPathOf(s, journal), io);
   const omitted: string[] = [];
