@@ -43,7 +43,8 @@ t.test('the situations', async (t) => {
   t.equal(planOf(META, DATA, { repair: REPAIRABLE }), 'corrupt repair adopt');
   t.equal(planOf(META, DATA, { repair: CONSISTENT, standing: 'behind' }), 'behind keep adopt');
   t.equal(planOf(META, DATA, { repair: CONSISTENT, standing: 'current' }), 'intact keep adopt');
-  t.equal(planOf(META, DATA, { repair: CONSISTENT, standing: 'empty' }), 'both_lost keep rebuild');
+  t.equal(planOf(META, DATA, { repair: CONSISTENT, standing: 'rebuilding' }),
+    'both_lost keep rebuild');
 });
 
 t.test('a device whose start was overwritten is repaired, not replaced', async (t) => {
@@ -63,6 +64,9 @@ t.test('each refusal names the way out', async (t) => {
   t.match(planOf(META, DATA, { repair: HOPELESS, force: true }), /no roots.*blank device/);
   t.match(planOf(META, DATA, { repair: REFUSED }), /corrupt sync log.*--repair-report/);
   t.match(planOf(META, DATA, { repair: REPAIRABLE, hasTime: true }), /^--at needs two blank/);
+  t.match(planOf(META, DATA, { repair: CONSISTENT, standing: 'empty' }), /by mistake.*--force/);
+  t.match(planOf(META, DATA, { repair: CONSISTENT, standing: 'stateless', knownFsids: [2n] }),
+    'not written to this archive');
   t.match(planOf(META, DATA, { repair: CONSISTENT, standing: 'drill' }), /drill.*blank devices/);
   t.match(planOf(META, DATA, { repair: CONSISTENT, standing: 'other_archive' }), 'another archive');
 });

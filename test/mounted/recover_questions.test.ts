@@ -21,7 +21,7 @@ t.test('devices that must not be overwritten', { skip }, async (t) => {
     scoutfs mkfs -Q 0,127.0.0.1,23456 /dev/newmeta /dev/newdata
     truncate -s 64G /scratch/spare
     fingerprint /scratch/{,new}{meta,data} /scratch/spare /backup >before
-    recover 1 -f $KIT $NEW $DIR --at 1d
+    recover 1 $KIT $NEW $DIR; says 'has an empty volume.*--force'
     recover 1 -f $KIT --meta /dev/data --data /dev/meta $DIR; says 'their order'
     recover 1 -f $KIT --meta /dev/meta --data /dev/newdata $DIR; says 'different volumes'
     recover 1 -f $KIT --meta /scratch/spare --data /dev/newdata $DIR; says 'never overwrites'
@@ -29,7 +29,7 @@ t.test('devices that must not be overwritten', { skip }, async (t) => {
     recover 1 $KIT --meta /dev/meta --data /dev/absent $DIR; says 'does not exist'
     recover 1 absent.kit $DIR; says 'absent.kit is missing'
     recover 2 $KIT; recover 2 --drill $KIT $DIR; recover 2 --catch-up --keep-state $KIT $DIR
-    recover 0 -n $KIT $DIR; says 'volume is consistent'
+    recover 0 -n $KIT $DIR; says 'metadata is consistent'
     fingerprint /scratch/{,new}{meta,data} /scratch/spare /backup | diff before -
 
     blank newmeta newdata; mkswap /scratch/newdata 1024
@@ -41,12 +41,16 @@ t.test('devices that must not be overwritten', { skip }, async (t) => {
 t.test('an erased super block is repaired, and nothing is loaded', { skip }, async (t) => {
   passes(t, String.raw`
     create; dump; echo uncopied >$DIR/uncopied; manifest >/scratch/manifest
-    for device in meta data; do
-      scoutfs umount $DIR
-      dd if=/dev/zero of=/dev/$device bs=4K seek=16 count=1 conv=notrunc
-      recover 3 $KIT $DIR; says 'can be repaired'
-      manifest | diff /scratch/manifest -
-    done`);
+    erase() { scoutfs umount $DIR; dd if=/dev/zero of=$1 bs=4K seek=16 count=1 conv=notrunc; }
+
+    erase /dev/data
+    recover 3 $KIT $DIR; says 'can be repaired'
+    manifest | diff /scratch/manifest -
+
+    # Commits may be lost, so a file without a checksum is in doubt.
+    erase /dev/meta
+    recover 4 $KIT $DIR; says 'can be repaired'; reports 'uncopied: .*resolve'
+    manifest | diff /scratch/manifest -`);
 });
 
 t.test('a rollback that is kept, and then discarded', { skip }, async (t) => {
@@ -127,7 +131,7 @@ t.test('recoveries that were begun by hand', { skip }, async (t) => {
     history; add_victim; archive; remember; scoutfs umount $DIR
     erase_victim; exits 3 scoutfs repair /dev/meta /dev/data; cp out repair.txt
     recover 4 --repair-report repair.txt $KIT $DIR
-    same_files; lose_host
+    same_files; archive; lose_host
 
     scoutfs load-metadata --offline /scratch/latest.dump /dev/newmeta /dev/newdata
     recover 3 --catch-up $KIT $NEW $DIR
@@ -151,9 +155,14 @@ t.test('a drill passes only if a recovery would work', { skip }, async (t) => {
     rm $object; recover 1 --drill $KIT
     cp good $object
 
-    scoutfs recover --drill $KIT >out 2>&1 &
-    until grep -q Reading out; do kill -0 $!; sleep 0.01; done
-    kill -9 $! || :; wait $! || :
-    recover 0 --drill $KIT
-    [ "$(ls /var/lib/scoutfs)" = dumps ]; [ $(grep -c '/[.]recover/' /proc/mounts) = 0 ]`);
+    interrupt() {
+      : >out; scoutfs recover --drill $KIT >out 2>&1 &
+      until grep -q Reading out; do kill -0 $!; sleep 0.01; done
+      kill -$1 $! || :; wait $! || :
+    }
+    is_clean() {
+      [ "$(ls /var/lib/scoutfs)" = dumps ]; [ $(grep -c '/[.]recover/' /proc/mounts) = 0 ]
+    }
+    interrupt TERM; is_clean
+    interrupt KILL; recover 0 --drill $KIT; is_clean`);
 });

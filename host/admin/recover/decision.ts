@@ -92,8 +92,10 @@ export const SITUATIONS: Record<Situation, string> = {
   data_lost: 'The data device is lost, and the metadata device has survived',
   corrupt: 'The volume is corrupt, and can be repaired',
   behind: 'The volume is older than its archive',
-  intact: 'The volume is consistent, and includes everything that was archived',
+  intact: 'The metadata is consistent, and includes everything that was archived',
 };
+
+const REBUILD_IN_PLACE: Route = { situation: 'both_lost', volume: 'keep', files: 'rebuild' };
 
 const fsidOf = ({ contents }: DeviceFacts): bigint | null =>
   (contents.kind === 'volume' ? contents.fsid : null);
@@ -134,7 +136,7 @@ function withoutMetadata({ meta, data, repair, hasDump }: Facts, wishes: Wishes)
     { situation: 'metadata_lost', volume: 'load', files: 'adopt' });
 }
 
-function withConsistentVolume({ meta, standing }: Facts): Route | Refusal {
+function withConsistentVolume({ meta, standing }: Facts, { force }: Wishes): Route | Refusal {
   switch (standing) {
     case 'drill':
       return { refusal: `${meta.path} has a drill, which never archives: use blank devices` };
@@ -142,7 +144,11 @@ function withConsistentVolume({ meta, standing }: Facts): Route | Refusal {
       return { refusal: `${meta.path} has the volume of another archive, and recover never `
         + 'overwrites a volume: check the device names and the kit' };
     case 'empty':
-      return { situation: 'both_lost', volume: 'keep', files: 'rebuild' };
+      // A repair can still undo a mistaken mkfs.
+      return force ? REBUILD_IN_PLACE : { refusal: `${meta.path} has an empty volume: if it was `
+        + 'formatted by mistake, follow recovery.md of the manual; to fill it, add --force' };
+    case 'rebuilding':
+      return REBUILD_IN_PLACE;
     default:
       return { situation: standing === 'behind' ? 'behind' : 'intact', volume: 'keep',
         files: 'adopt' };
@@ -150,8 +156,9 @@ function withConsistentVolume({ meta, standing }: Facts): Route | Refusal {
 }
 
 function withSurvivor(facts: Facts, wishes: Wishes): Route | Refusal {
-  const { meta, data, repair, knownFsids } = facts;
-  if (repair?.outcome === 'consistent') return withConsistentVolume(facts);
+  const { meta, data, repair, standing, knownFsids } = facts;
+  const isConsistent = repair?.outcome === 'consistent';
+  if (isConsistent && standing !== 'stateless') return withConsistentVolume(facts, wishes);
 
   const survivor = fsidOf(meta) === null ? data : meta;
   if (knownFsids.length > 0 && !knownFsids.some((fsid) => fsid === fsidOf(survivor))) {
@@ -159,6 +166,7 @@ function withSurvivor(facts: Facts, wishes: Wishes): Route | Refusal {
       + 'and recover never overwrites a volume: check the device names and the kit' };
   }
 
+  if (isConsistent) return withConsistentVolume(facts, wishes);
   if (repair?.outcome === 'repairable') {
     return { situation: 'corrupt', volume: 'repair', files: 'adopt' };
   }

@@ -81,14 +81,21 @@ export async function examineDevice(s: Request, path: string): Promise<Examined>
     hasSignature: false, hasMounts: false, headHash: null };
 }
 
+/** Whether the repair's samples of file data look erased or foreign. */
+export const doubtsData = (report: RepairReport | null): boolean =>
+  report?.notes.some((note) => note.startsWith("Verify '")) === true;
+
 /** The caller has made sure that no host has the volume mounted. */
 export async function runRepair(s: Request, meta: Device, data: Device, isDataLost: boolean,
   more: Partial<RepairOptions>): Promise<RepairReport> {
   const { random, clock } = s.io.env;
+  // The checksums judge the data of the right device better than the repair's samples.
+  const acceptsData = await readSuperOrNull(data) !== null;
+
   const progress = s.startProgress();
   try {
     return await repairVolume(meta, data, {
-      random, clock, isCrashed: true,
+      random, clock, acceptsData, isCrashed: true,
       nextData: (offset) => nextData(meta.path, offset),
       nextFileData: fs.existsSync(data.path) ? (offset) => nextData(data.path, offset) : undefined,
       // The second size lets the volume shrink to a smaller device.

@@ -9,6 +9,7 @@
  */
 import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
+import { constants } from 'node:os';
 import { join } from 'node:path';
 import type { Recovery } from '../../archiver.js';
 import { Directory, openMountedVolume, rebuild, utcText } from '../../archiver.js';
@@ -37,6 +38,9 @@ import { format, load } from './volume_steps.js';
 const DEFAULT_PARENT = '/var/lib/scoutfs';
 /** Both images are sparse. */
 const IMAGE_BYTES = { meta: 2 ** 40, data: 2 ** 30 };
+const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
+/** A shell reports 128 + the signal number for a killed process. */
+const SIGNAL_STATUS = 128;
 
 interface Drill extends Site {
   s: Request;
@@ -58,6 +62,19 @@ async function cleanUp({ s, mount, dir, images }: Drill): Promise<void> {
   await unmountPrivately(s, mount);
   for (const path of [images.meta, images.data]) fs.rmSync(path, { force: true });
   if (fs.existsSync(dir)) fs.rmdirSync(dir);
+}
+
+/** The daemon would otherwise outlive the command. @returns a function that cancels this */
+function cleanUpOnSignal(drill: Drill): () => void {
+  const stop = (signal: NodeJS.Signals): void => {
+    // This process has files open in the mount.
+    void call(drill.s, 'umount', [drill.mount], { force: true }).catch(() => undefined)
+      .then(() => cleanUp(drill))
+      .finally(() => process.exit(SIGNAL_STATUS + constants.signals[signal]));
+  };
+
+  for (const signal of SIGNALS) process.once(signal, stop);
+  return () => { for (const signal of SIGNALS) process.off(signal, stop); };
 }
 
 /** A loaded dump cannot be rolled forward without writing to the targets, so it is only checked. */
@@ -113,6 +130,7 @@ Promise<void> {
   const slot = loopbackSlot(await freePort(s, parseFstab(readSafe(FSTAB))));
   const drill: Drill = { s, report, dir, slot, images: imagesIn(dir), mount: privateMountOf(name) };
   await cleanUp(drill);
+  const cancel = cleanUpOnSignal(drill);
 
   const io = { ...s.io, err: (line: string): void => { report.add('detail', line); } };
   await keepingAlive(async () => {
@@ -131,5 +149,5 @@ Promise<void> {
       await verifyTree(drill, ctx, archive.head.id);
       await verifyTargets(drill, ctx, perTarget);
     }, { openTarget: (spec) => recovery.effects.openTarget(spec), ...codec && { codec } });
-  }).finally(() => cleanUp(drill));
+  }).finally(() => cleanUp(drill)).finally(cancel);
 }

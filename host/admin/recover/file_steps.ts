@@ -82,7 +82,8 @@ const allowsGaps = ({ s, journal }: Run): boolean =>
 
 export async function rebuildFiles(run: Run): Promise<void> {
   const { s, mount, journal: { at, head, hasOpenTips } } = run;
-  if (await standingAt(s, mount) !== 'empty') return;
+  const standing = await standingAt(s, mount);
+  if (standing !== 'empty' && standing !== 'rebuilding') return;
 
   // With a time, the open tips that the administrator has decided about are no problem.
   const timeMs = at?.ms ?? (hasOpenTips ? head.timeMs : null);

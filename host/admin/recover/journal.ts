@@ -40,6 +40,8 @@ export interface Journal extends Devices {
   slot: SlotConfig;
   /** The slots afterwards. */
   finalSlots: SlotConfig[];
+  /** Whether samples of the file data have looked erased or foreign. */
+  doubtsData: boolean;
   /** Whether to turn the sync log on, which a load turns off. */
   needsSyncLog: boolean;
 }

@@ -7,17 +7,30 @@ import { mountAt } from '../../env/os/rundir.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { printable, shellWord } from '../../util/text.js';
 import { planMount } from '../setup/mount.js';
+import type { Setup, Step } from '../setup/plan.js';
 import { call } from '../setup/plan.js';
 import { omittedServices, planServices } from '../setup/services.js';
 import type { VolumePlan } from '../setup/volume.js';
+import type { Journal } from './journal.js';
 import { unmountPrivately } from './private_mount.js';
 import type { Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
 import { setSlots } from './volume_steps.js';
 
-export function volumePlanOf({ meta, data, fsid, finalSlots }: Run['journal']): VolumePlan {
+function volumePlanOf({ meta, data, fsid, finalSlots }: Journal): VolumePlan {
   return { meta, data, isNew: false, fsid: BigInt(`0x${fsid}`), slotNr: finalSlots[0]?.nr ?? 0,
     steps: [] };
+}
+
+function mountSteps(s: Setup, journal: Journal, isMounted: boolean): Promise<Step[]> {
+  const entry = parseFstab(readSafe(FSTAB)).find(({ dir }) => dir === s.dir);
+  return planMount(s, volumePlanOf(journal), entry, isMounted);
+}
+
+/** Wrong mount options should not show only after hours of work. @throws as `setup` would */
+export async function checkPublishable(s: Setup, journal: Journal, isMounted: boolean):
+Promise<void> {
+  if (isSingleHost(journal.finalSlots)) await mountSteps(s, journal, isMounted);
 }
 
 async function release(run: Run): Promise<void> {
@@ -42,8 +55,7 @@ export async function publish(run: Run): Promise<string[]> {
   }
 
   const volume = volumePlanOf(journal);
-  const entry = parseFstab(readSafe(FSTAB)).find(({ dir }) => dir === s.dir);
-  const steps = [...await planMount(s, volume, entry, isMounted), ...await planServices(s, volume)];
+  const steps = [...await mountSteps(s, journal, isMounted), ...await planServices(s, volume)];
   for (const step of steps.filter(({ isDone }) => !isDone)) {
     s.io.out(`        ${printable(step.text.replace(/\n.*/s, ''))}`);
     await step.run();

@@ -68,6 +68,9 @@ export function expectedLosses({ journal, archive, repair, dump }: Survey): stri
   lines.push(...listed(`The repair reports ${counted(losses.length, 'loss', 'losses')}:`,
     losses.length, losses.slice(0, EXAMPLE_LOSSES).map(lossText)));
 
+  if (journal.doubtsData) {
+    lines.push('The data device seems to have wrong data. Only files with a copy can be corrected.');
+  }
   for (const name of archive.unreachable) lines.push(`Whatever only target ${name} has.`);
   return lines;
 }
@@ -158,14 +161,14 @@ async function mountAgain(run: Run): Promise<void> {
 }
 
 function verify(run: Run): Promise<void> {
-  const { route, answers, head, startedMs } = run.journal;
+  const { route, answers, head } = run.journal;
   return withContextAt(run, async (ctx) => {
     // Such a volume differs from the catalogue because its users or its administrator wanted that.
     const isAhead = route.situation === 'intact';
     const isKeptBehind = answers.rollback === 'keep-state' && route.situation !== 'both_lost';
     if (!isAhead && !isKeptBehind) await verifyTree(run, ctx, head.id);
 
-    if (route.situation !== 'both_lost') await verifyOnline(run, ctx, startedMs);
+    if (route.situation !== 'both_lost') await verifyOnline(run, ctx, run.journal);
     await verifyTargets(run, ctx, SAMPLED_CONTAINERS);
   });
 }

@@ -29,11 +29,12 @@ import { examineArchive, findDump, fsidOfDump } from './archive.js';
 import type { Answers, Refusal, Route } from './decision.js';
 import { checkPair, chooseRoute, overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
-import { examineDevice, tryRepair } from './devices.js';
+import { doubtsData, examineDevice, tryRepair } from './devices.js';
 import { standingAt } from './file_steps.js';
 import type { Journal } from './journal.js';
 import { isJournalOf, readJournal } from './journal.js';
 import { mountPrivately, privateMountOf, unmountPrivately } from './private_mount.js';
+import { checkPublishable } from './publish.js';
 import type { Request } from './session.js';
 import { chooseSlots } from './slots.js';
 
@@ -145,6 +146,8 @@ async function planAnew(s: Request, recovery: Recovery, found: Found): Promise<P
   checkSizes(route, found);
 
   const dump = route.volume === 'load' ? newest : null;
+  if (dump === null && s.args.flag('dump')) s.warn('this plan loads no dump, and ignores --dump');
+
   const original = newest?.slots ?? configuredSlots(sb?.qconf.slots ?? []);
   const journal: Journal = {
     archive: archive.id, meta: meta.path, data: data.path, route, phase: 'volume',
@@ -153,6 +156,7 @@ async function planAnew(s: Request, recovery: Recovery, found: Found): Promise<P
     at: s.atMs === null ? null : { text: s.args.value('at') ?? '', ms: s.atMs },
     answers: answersOf(s, undefined),
     ...await chooseSlots(s, fstab, original, route.volume === 'keep' ? meta : null),
+    doubtsData: doubtsData(trial?.report ?? null),
     needsSyncLog: dump?.head.sync_log === true,
   };
   return { journal, dump, repair: route.volume === 'repair' ? trial?.report ?? null : null };
@@ -200,6 +204,7 @@ export async function survey(s: Request): Promise<Survey> {
     const found = { fstab, mount, meta, data, archive };
     const planned = earlier === null ? await planAnew(s, recovery, found)
       : await resume(s, recovery, found, earlier);
+    await checkPublishable(s, planned.journal, isPublic);
     return { ...found, ...planned, isResumed: earlier !== null, isPublic };
   });
 }

@@ -17,6 +17,7 @@ import { silentLog } from '../../observe/log.js';
 import { bytesText, counted } from '../../util/text.js';
 import { effectsOf } from '../archive/effects.js';
 import type { Site } from './file_steps.js';
+import type { Journal } from './journal.js';
 
 /** How many containers a real recovery reads from each target. */
 export const SAMPLED_CONTAINERS = 3;
@@ -71,7 +72,8 @@ Promise<void> {
 }
 
 /** A data device that was rolled back alone passes every other check. */
-export async function verifyOnline(site: Site, ctx: Context, startedMs: number): Promise<void> {
+export async function verifyOnline(site: Site, ctx: Context,
+  { startedMs, doubtsData }: Pick<Journal, 'startedMs' | 'doubtsData'>): Promise<void> {
   const { report } = site;
   const differing: bigint[] = [];
   const unchecked: bigint[] = [];
@@ -84,9 +86,9 @@ export async function verifyOnline(site: Site, ctx: Context, startedMs: number):
   });
 
   // One mismatch shows that the device does not hold what the metadata describes.
-  for (const ino of differing.length > 0 ? unchecked : []) {
-    report.add('loss', `${await nameOf(ctx, ino)}: it has no checksum yet, and other files have `
-      + 'failed theirs; verify its contents');
+  for (const ino of doubtsData || differing.length > 0 ? unchecked : []) {
+    report.add('loss', `${await nameOf(ctx, ino)}: it has no checksum yet, and the data device `
+      + 'has wrong data; verify its contents');
   }
   report.sync();
 

@@ -33,10 +33,12 @@ export interface Owners {
 /**
  * - `current`: it includes all of the archive's history
  * - `behind`: the archive has changes that it lacks
- * - `empty`: it has no file yet, or its rebuild was interrupted
+ * - `rebuilding`: its rebuild was interrupted
+ * - `empty`: it has neither files nor an archive
  * - `stateless`: it has files, but no archive id
  */
-export type Standing = 'current' | 'behind' | 'empty' | 'stateless' | 'drill' | 'other_archive';
+export type Standing =
+  'current' | 'behind' | 'rebuilding' | 'empty' | 'stateless' | 'drill' | 'other_archive';
 
 export function ownersOf({ store, effects }: Recovery, processes: Processes): Owners {
   const records = ownerRecords(store);
@@ -71,7 +73,7 @@ export async function standingOf(volume: Volume, { store }: Recovery): Promise<S
   await using files = await unless(StateFiles.open(volume), 'ENOENT');
   const tenure = await readTenure(volume);
   if (tenure?.isDrill === true) return 'drill';
-  if ((await files?.read())?.rebuilding != null) return 'empty';
+  if ((await files?.read())?.rebuilding != null) return 'rebuilding';
 
   await using state = await unless(State.open(volume), 'ENOENT');
   const identity = await state?.get('id');
