@@ -85,6 +85,7 @@ class RollForward {
         }
       },
       mayReplace: (old, leaf, place) => this.mayReplace(old, leaf, place),
+      isOutdated: (old, leaf) => this.isOutdated(old, leaf),
     });
   }
 
@@ -205,6 +206,15 @@ class RollForward {
     }
     if (own.links.length === 1) await this.preserve(file, own, place);
     await directory.unlink(name);
+  }
+
+  /** The blocks of an earlier version can hold the later one, but its record would disown them. */
+  private async isOutdated(old: TreeFile, { inode, newest, refusal }: Leaf): Promise<boolean> {
+    if (inode !== newest || refusal !== null || typeOf(inode) !== 'file') return false;
+
+    const own = await this.difference.lineOf((await old.inode()).ino);
+    const isEarlier = own !== null && (!isSameInode(own, inode) || own.version < inode.version);
+    return isEarlier && !await this.difference.isLocal(own);
   }
 
   private async mayReplace(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean> {

@@ -53,6 +53,8 @@ export interface TreeRules {
   userUid?: number;
   /** Runs before an entry is replaced. @returns false to leave it @throws Problem */
   mayReplace?(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean>;
+  /** Whether an entry counts as different, whatever its contents. */
+  isOutdated?(old: TreeFile, leaf: Leaf): Promise<boolean>;
   /**
    * Why a user must not create, replace or correct an entry at its archived path.
    * @param isKept `old` only gets the attributes
@@ -504,6 +506,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
   private async compare(old: TreeFile, stat: TreeStat, leaf: Leaf): Promise<Likeness> {
     const [{ inode, contents }, { holdings, overwrite }] = [leaf, this.o];
     if (overwrite === 'always' || !hasType(stat.mode, inode)) return 'different';
+    if (await this.o.isOutdated?.(old, leaf) === true) return 'different';
     // Other paths would get the attributes, too.
     const isShared = overwrite && stat.nlink > leaf.nlink;
     if (typeOf(inode) !== 'file') {

@@ -12,6 +12,7 @@ import { loadDump } from '../sim_tree.js';
 import { adoptIn, archive, command, put, rebuildIn, restoreIn, takeover, textsOf, treeOf }
   from './site.js';
 
+const POLICY = `${TWO}${ON_DEMAND}keep: 1d\n`;
 const FORWARD = { rollForward: true };
 const LISTED = ['changed both', 'changed theirs', 'created new'];
 
@@ -29,7 +30,7 @@ function keepOnly(s: Scene, shared: ReadonlySet<string>): () => void {
 
 async function diverge(theirParts: number, ourParts: number):
 Promise<{ s: Scene; heir: SimMount }> {
-  const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 1d\n`);
+  const s = await Scene.start(POLICY);
   await put(s.mount, { ours: 'old', theirs: 'old', both: 'old', same: 'old' });
   await archive(s);
   const shared = keysOf(s);
@@ -149,7 +150,7 @@ void t.test('a returned target does not cancel the postponed roll-forward of a d
 void t.test("an old kit with the returned target does not replace a dump's policy", async (t) => {
   const { s, heir } = await diverge(1, 2);
   const policy = 'targets: {far: {folder: /f}}\nrules: [{copies: [far]}]\n';
-  const permit = judgeChange({ from: TWO + ON_DEMAND, to: policy }, [],
+  const permit = judgeChange({ from: POLICY, to: policy }, [],
     { command: 'policy', acceptsLoss: false });
   await s.with(({ state }) => state.setPolicy(permit), heir.volume());
   heir.cluster.commitAll();
