@@ -25,9 +25,9 @@ import { hex16, printable, shellWord } from '../../util/text.js';
 import { tapeConfigPath } from '../archive/target_paths.js';
 import { fsidAt } from '../archive/volume_mounts.js';
 import type { OutputIo } from '../io.js';
+import { recipientOf } from './kit_checksum.js';
 import type { Kit, KitFile } from './kit_format.js';
-import { decodeKit, encodeKit, filesOf, identityLines, isKit, normalized, recipientOf }
-  from './kit_format.js';
+import { decodeKit, encodeKit, filesOf, identityLines, isKit, normalized } from './kit_format.js';
 
 const KIT_BYTES_MAX = 16 << 20;
 const PIPE = '-';

@@ -12,24 +12,18 @@
  * Invariants
  *   - every later release reads this format (docs/reference/recovery-kit.md)
  *   - a kit has only files that its policy names, so it cannot install any other
- *   - the checksum ignores what editors and password managers change, such as line ends
- *   - wrapped lines and typographic characters are repaired only if the checksum then matches
  *   - no error quotes a line, because it could be a secret
  */
-import { hash } from 'node:crypto';
 import type { Policy, PolicyFile } from '../../archiver.js';
-import { parseIdentities, readPolicy } from '../../archiver.js';
+import { readPolicy } from '../../archiver.js';
 import { isoText, parseDate } from '../../env/calendar.js';
 import { errnoError } from '../../observe/errors.js';
+import {
+  EDITED, FORMAT, IDENTITY, TITLE, checksumOf, isSignificant, recipientOf, verifiedLines,
+} from './kit_checksum.js';
 
-const FORMAT = 1;
-const TITLE = /^[>\t\f \u00a0]*scoutfs recovery kit (\d{1,9})[^\S\n]*$/m;
 const SECTION = /^\[(policy|spare|(?:identity|keys|ca|tape) .+)\]$/;
-const LINE_START = new RegExp(String.raw`^(?:[|#]|\[(?:policy|spare)\]|`
-  + String.raw`\[(?:identity|keys|ca|tape)(?: |$)|archive: \w|(?:created|revision): \d)`);
 const MAIL_QUOTE = /^>(?:[ >]*>)? ?/;
-const IDENTITY = /AGE-SECRET-KEY-1\w+/gi;
-const EDITED = 'edited';
 
 export interface KitFile {
   kind: 'identity' | 'keys' | 'ca' | 'tape';
@@ -67,12 +61,6 @@ export function filesOf({ targets }: Policy): (Omit<KitFile, 'text'> & { target:
 /** A text as it comes back from a kit. */
 export function normalized(text: string): string {
   return `${text.trimEnd().split('\n').map((line) => line.trimEnd()).join('\n')}\n`;
-}
-
-const isSignificant = (line: string): boolean => line !== '' && !line.startsWith('#');
-
-function checksumOf(lines: readonly string[]): string {
-  return hash('sha256', lines.filter(isSignificant).map((line) => `${line}\n`).join(''));
 }
 
 function instructions({ policy, files }: Kit): string[] {
@@ -121,73 +109,6 @@ export function encodeKit(kit: Kit): string {
       '# To use one of these, copy its line to an [identity] section.'],
   ].map((line) => line.trimEnd());
   return `${lines.join('\n')}\n\nsha256: ${checksumOf(lines)}\n`;
-}
-
-/** Empty for an invalid identity, or one of another type than X25519. */
-export function recipientOf(line: string): string {
-  try {
-    return parseIdentities(line, '')[0]?.recipient ?? '';
-  } catch {
-    return '';
-  }
-}
-
-/** Joins wrapped lines. The others keep their numbers. */
-function unwrapped(lines: readonly string[], separator: string): string[] {
-  const joined = lines.map((): string[] => []);
-  let last = 0;
-  for (const [i, line] of lines.entries()) {
-    if (LINE_START.test(line.trimStart()) || TITLE.test(line)) last = i;
-    if (line !== '') joined[last]?.push(line);
-  }
-  return joined.map((parts) => parts.join(separator).trim());
-}
-
-/** What the lines may have been before a mail program, printer or word processor changed them. */
-function* possibleOriginals(lines: readonly string[]): Generator<string[]> {
-  const ascii = lines.map((line) => line.replace(/\p{Zs}/gu, ' ').replace(/\p{Cf}/gu, '')
-    .replace(/[\u201c-\u201e]/g, '"').replace(/[\u2018-\u201a]/g, "'"));
-  for (const each of [lines, ascii]) {
-    const trimmed = each.map((line) => line.trim());
-    yield trimmed;
-    yield unwrapped(trimmed, ' ');
-    yield unwrapped(each, '');
-  }
-}
-
-function mismatchText(lines: readonly string[]): string {
-  const typo = lines.findIndex((line) => line.match(IDENTITY)?.some((k) => recipientOf(k) === ''));
-  return `the recovery kit does not match its checksum: ${typo < 0
-    ? 'a character, a line break or the indentation has changed'
-    : `the key in line ${typo + 1} is mistyped or wrapped`}; correct it or use another copy, or `
-    + `if you have edited it, replace its last line with "sha256: ${EDITED}"`;
-}
-
-/** @returns the lines before the checksum; those up to the title are empty */
-function verifiedLines(lines: readonly string[], shown: string): string[] {
-  const refuse = (why: string): Error => errnoError('EINVAL', `${shown}: ${why}`);
-  const start = lines.findIndex((line) => TITLE.test(line));
-  if (start < 0) throw refuse('not a recovery kit, or its first line is missing; use another file');
-  const format = Number(TITLE.exec(lines[start] ?? '')?.[1]);
-  if (format !== FORMAT) {
-    throw refuse(`recovery kit format ${format} is not supported; use a newer release`);
-  }
-  if (lines.findLastIndex((line) => TITLE.test(line)) !== start) {
-    throw refuse('it has several recovery kits; put each into a file of its own');
-  }
-  const end = lines.findIndex((line, i) => i > start && line.trim().startsWith('sha256:'));
-  if (end < 0) {
-    throw refuse('the recovery kit is truncated: it has no sha256 line; use another copy');
-  }
-  // This line can be wrapped too.
-  const last = lines.slice(end).join('').replace(/\s/g, '').toLowerCase();
-  for (const original of possibleOriginals(lines.slice(0, end))) {
-    const accepted = [EDITED, checksumOf(original.slice(start))];
-    if (accepted.some((sum) => last.startsWith(`sha256:${sum}`))) {
-      return original.fill('', 0, start + 1);
-    }
-  }
-  throw refuse(mismatchText(lines));
 }
 
 function revisionOf(value: string | undefined, shown: string): Pick<Kit, 'revision'> {
