@@ -12,11 +12,13 @@ import { realEnv } from '../../host/env/env.js';
 import { MAGIC } from '../../host/tools/dump/records.js';
 import { scoutfs } from '../lib/cli.js';
 import { repoDir } from '../lib/shared.js';
+import { buildRelease, skipWithoutCommit } from '../release/build.js';
 import { KEYS } from './codec_rig.js';
 import { KEYS_TEXT, dir, noOpenssl, open, tlsServer } from './s3_rig.js';
 
 const FIXTURE = `${repoDir}/test/fixtures/kit-1`;
 const FROZEN = fs.readFileSync(`${FIXTURE}/archive.kit`, 'utf8');
+const RELEASE_0_4_0 = '9e52927';
 const [A, B, C] = KEYS;
 const ignore = (): void => undefined;
 const io = { env: realEnv, out: ignore, err: ignore, write: ignore };
@@ -114,13 +116,35 @@ t.test('a kit keeps the revision of its policy', async (t) => {
   }
 });
 
+t.test('release 0.4.0 reads a new kit', { skip: skipWithoutCommit(RELEASE_0_4_0) }, async (t) => {
+  const program = await buildRelease(RELEASE_0_4_0);
+  const host = new Host();
+  const { kit } = await host.write();
+  await writeKit(host.kit, { policy: kit, archiveId: 'one', revision: 2 }, io);
+  fs.rmSync(host.etc, { recursive: true });
+
+  execFileSync(process.execPath, [program, 'archive', 'kit', '--install', host.kit]);
+  t.strictSame([read(host.id), read(host.keys)], [`${A.identity}\n`, KEYS_TEXT]);
+});
+
+t.test('an update adds the encoded copy to a kit without one', async (t) => {
+  const host = new Host();
+  await host.write();
+  put(host.kit, read(host.kit).replace(/^# \d+\/.*\n/gm, ''));
+
+  t.match(await host.write(), { changed: true });
+  t.match(read(host.kit), /^# 01\//m);
+});
+
 t.test('a typing error in an identity is located, and is not installed', async (t) => {
   const host = new Host();
   await host.write();
   fs.rmSync(host.etc, { recursive: true });
   const typed = read(host.kit).replace('84GZ', '84G2');
   const nr = typed.split('\n').findIndex((line) => line.includes('84G2')) + 1;
-  t.throws(() => decode(typed), new RegExp(`checksum: the key in line ${nr} `));
+  t.throws(() => decode(typed), new RegExp(`variant:${nr}: `));
+  t.throws(() => decode(typed.replace(/^# \d+\/.*$/gm, '')),
+    new RegExp(`checksum: the key in line ${nr} `), 'without the encoded copy');
   t.throws(() => installKit(decode(edited(typed)), io), /not a valid identity/);
   t.notOk(fs.existsSync(host.etc));
 });

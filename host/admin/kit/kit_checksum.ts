@@ -63,18 +63,26 @@ function mismatchText(lines: readonly string[]): string {
     + `if you have edited it, replace its last line with "sha256: ${EDITED}"`;
 }
 
+/** @throws if the lines have the title of another format, or several titles */
+export function checkTitles(lines: readonly string[], shown: string): void {
+  const formats = lines.flatMap((line) => TITLE.exec(line)?.[1] ?? []).map(Number);
+  const [format = FORMAT] = formats;
+
+  if (format !== FORMAT) {
+    throw errnoError('EINVAL',
+      `${shown}: recovery kit format ${format} is not supported; use a newer release`);
+  }
+  if (formats.length > 1) {
+    throw errnoError('EINVAL',
+      `${shown}: it has several recovery kits; put each into a file of its own`);
+  }
+}
+
 /** @returns the lines before the checksum; those up to the title are empty */
 export function verifiedLines(lines: readonly string[], shown: string): string[] {
   const refuse = (why: string): Error => errnoError('EINVAL', `${shown}: ${why}`);
   const start = lines.findIndex((line) => TITLE.test(line));
   if (start < 0) throw refuse('not a recovery kit, or its first line is missing; use another file');
-  const format = Number(TITLE.exec(lines[start] ?? '')?.[1]);
-  if (format !== FORMAT) {
-    throw refuse(`recovery kit format ${format} is not supported; use a newer release`);
-  }
-  if (lines.findLastIndex((line) => TITLE.test(line)) !== start) {
-    throw refuse('it has several recovery kits; put each into a file of its own');
-  }
   const end = lines.findIndex((line, i) => i > start && line.trim().startsWith('sha256:'));
   if (end < 0) {
     throw refuse('the recovery kit is truncated: it has no sha256 line; use another copy');

@@ -25,6 +25,8 @@ import { hex16, printable, shellWord } from '../../util/text.js';
 import { tapeConfigPath } from '../archive/target_paths.js';
 import { fsidAt } from '../archive/volume_mounts.js';
 import type { OutputIo } from '../io.js';
+import { compact } from './compact_text.js';
+import { hasEncodedCopy } from './encoded_copy.js';
 import { recipientOf } from './kit_checksum.js';
 import type { Kit, KitFile } from './kit_format.js';
 import { decodeKit, encodeKit, filesOf, identityLines, isKit, normalized } from './kit_format.js';
@@ -74,7 +76,7 @@ const readText = (path: string, what = 'the file'): string =>
   decodeSavedText(readBytes(path, what));
 
 function kitOf(text: string, path: string, io: Io): Kit {
-  const kit = decodeKit(text, printable(path));
+  const kit = decodeKit(text, printable(path), (warning) => { io.err(WARNING + warning); });
   const stats = path === PIPE ? null : fs.statSync(path);
   if (stats?.isFile() === true && (stats.mode & 0o077) !== 0) {
     io.err(`${WARNING}other users can access the keys in the recovery kit: run chmod 600 ${
@@ -256,8 +258,9 @@ export async function writeKit(path: string, source: KitSource,
     archiveId: source.archiveId ?? old?.archiveId ?? null, revision: source.revision,
     spare: [...new Set(known.flatMap(identityLines))].filter((line) => !used.includes(line)) };
   const warnings = [...checkContents(kit), ...unusedKeysWarnings(kit)].map(printable);
-  const changed =
-    old === null || encodeKit({ ...old, createdMs: kit.createdMs }) !== encodeKit(kit);
+  // A kit that gains its encoded copy is worth storing again.
+  const changed = old === null || !hasEncodedCopy(compact(readText(path))) ||
+    encodeKit({ ...old, createdMs: kit.createdMs }) !== encodeKit(kit);
   const encoded = encodeKit(changed ? kit : old);
   decodeKit(encoded.slice(0, KIT_BYTES_MAX), 'the new recovery kit');
   if (path === PIPE) io.write(encoded);

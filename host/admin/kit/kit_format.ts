@@ -7,10 +7,12 @@
  *   revision: NUMBER
  *   [policy]            also [identity PATH], [keys PATH], [ca PATH], [tape TARGET], [spare]
  *   | a line of the file
+ *   # 01/21: DIGITS     the encoded copy of the lines above (encoded_copy.ts)
  *   sha256: HEX
  *
  * Invariants
  *   - every later release reads this format (docs/reference/recovery-kit.md)
+ *   - release 0.4.0 reads a kit that is written today
  *   - a kit has only files that its policy names, so it cannot install any other
  *   - no error quotes a line, because it could be a secret
  */
@@ -18,12 +20,13 @@ import type { Policy, PolicyFile } from '../../archiver.js';
 import { readPolicy } from '../../archiver.js';
 import { isoText, parseDate } from '../../env/calendar.js';
 import { errnoError } from '../../observe/errors.js';
-import {
-  EDITED, FORMAT, IDENTITY, TITLE, checksumOf, isSignificant, recipientOf, verifiedLines,
-} from './kit_checksum.js';
+import { compact } from './compact_text.js';
+import { encodeCopy, hasEncodedCopy } from './encoded_copy.js';
+import { EDITED, FORMAT, TITLE, checksumOf, isSignificant, recipientOf } from './kit_checksum.js';
+import type { Warn } from './kit_source.js';
+import { linesOfKit } from './kit_source.js';
 
 const SECTION = /^\[(policy|spare|(?:identity|keys|ca|tape) .+)\]$/;
-const MAIL_QUOTE = /^>(?:[ >]*>)? ?/;
 
 export interface KitFile {
   kind: 'identity' | 'keys' | 'ca' | 'tape';
@@ -44,7 +47,12 @@ export interface Kit extends PolicyFile {
 }
 
 /** Also if its first lines are lost, so that the policy parser does not quote from it. */
-export const isKit = (text: string): boolean => TITLE.test(text) || /^\[policy\]\s*$/m.test(text);
+export function isKit(text: string): boolean {
+  if (TITLE.test(text) || /^\[policy\]\s*$/m.test(text)) return true;
+
+  const unquoted = compact(text).replaceAll('>', '');
+  return unquoted.includes('[policy]|') || hasEncodedCopy(unquoted);
+}
 
 /** The files that a kit for this policy can have, each with the first target that needs it. */
 export function filesOf({ targets }: Policy): (Omit<KitFile, 'text'> & { target: string })[] {
@@ -63,7 +71,8 @@ export function normalized(text: string): string {
   return `${text.trimEnd().split('\n').map((line) => line.trimEnd()).join('\n')}\n`;
 }
 
-function instructions({ policy, files }: Kit): string[] {
+/** When wrapped, no part of them may look like a line of data (readable_part.ts). */
+function instructions({ policy, files, spare }: Kit): string[] {
   const tapes = files.filter(({ kind }) => kind === 'tape');
   const programs = policy.targets.flatMap((spec) => (spec.kind === 'command' ? spec.command : []));
   const folders = policy.targets.flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []));
@@ -92,23 +101,32 @@ function instructions({ policy, files }: Kit): string[] {
     '',
     'If a target is lost or a key has changed, edit a copy of this file, and replace its last',
     `line with "sha256: ${EDITED}".`,
+    ...spare.length === 0 ? [] : ['To use a spare identity, copy its line to an identity section.'],
+    '',
+    'The numbered lines at the end are an encoded copy of this kit, including its secret keys.',
+    'To enter the kit from paper, type only those lines. Case and spaces do not matter there.',
   ];
 }
 
 export function encodeKit(kit: Kit): string {
   const section = (title: string, text: string): string[] => ['', `[${title}]`,
     ...text.trimEnd().split('\n').map((line) => `| ${line}`)];
-  const lines = [
-    `scoutfs recovery kit ${FORMAT}`, '', ...instructions(kit).map((line) => `# ${line}`), '',
+  const title = `scoutfs recovery kit ${FORMAT}`;
+  const comments = instructions(kit).map((line) => `# ${line}`.trimEnd());
+  const body = [
     ...kit.archiveId === null ? [] : [`archive: ${kit.archiveId}`],
     `created: ${isoText(kit.createdMs)}`,
     ...kit.revision === undefined ? [] : [`revision: ${kit.revision}`],
     ...section('policy', kit.text),
     ...kit.files.flatMap(({ kind, name, text }) => section(`${kind} ${name}`, text)),
-    ...kit.spare.length === 0 ? [] : [...section('spare', kit.spare.join('\n')),
-      '# To use one of these, copy its line to an [identity] section.'],
+    ...kit.spare.length === 0 ? [] : section('spare', kit.spare.join('\n')),
   ].map((line) => line.trimEnd());
-  return `${lines.join('\n')}\n\nsha256: ${checksumOf(lines)}\n`;
+
+  const data = [title, ...body];
+  const copy = encodeCopy(`${data.join('\n')}\n`);
+  const checksum = `sha256: ${checksumOf(data)}`;
+
+  return `${[title, '', ...comments, '', ...body, '', ...copy, '', checksum].join('\n')}\n`;
 }
 
 function revisionOf(value: string | undefined, shown: string): Pick<Kit, 'revision'> {
@@ -122,11 +140,13 @@ function revisionOf(value: string | undefined, shown: string): Pick<Kit, 'revisi
 }
 
 /** @param text with LF line ends @throws EINVAL */
-export function decodeKit(text: string, shown: string): Kit {
-  const [fields, sections] = [new Map<string, string>(), new Map<string, string[]>()];
+export function decodeKit(text: string, shown: string, warn: Warn = () => undefined): Kit {
+  const { lines, looseIdentities } = linesOfKit(text, shown, warn);
+
+  const fields = new Map<string, string>();
+  const sections = new Map<string, string[]>();
   let current: string[] | null = null;
-  const lines = text.split('\n').map((line) => line.replace(MAIL_QUOTE, ''));
-  for (const [i, line] of verifiedLines(lines, shown).entries()) {
+  for (const [i, line] of lines.entries()) {
     if (!isSignificant(line)) continue;
     const [title, field] = [SECTION.exec(line)?.[1], /^(\w+):(.*)$/.exec(line)];
     if (title !== undefined && !sections.has(title)) {
@@ -149,8 +169,7 @@ export function decodeKit(text: string, shown: string): Kit {
   const spare = [...sections.keys()].filter((title) => /^(?:spare|identity)/.test(title) &&
     !files.some(({ name }) => title === `identity ${name}`)).map(textOf).flatMap(identityLines);
   // Nor must an update lose one that was appended to the file, or put into a comment.
-  const loose = lines.flatMap((line) => (/^\s*\|/.test(line) ? [] : line.match(IDENTITY) ?? []))
-    .filter((key) => recipientOf(key) !== '').flatMap(identityLines);
+  const loose = looseIdentities.filter((key) => recipientOf(key) !== '').flatMap(identityLines);
   const known = [...spare, ...files.flatMap((each) => identityLines(each.text))];
   spare.push(...new Set(loose.filter((key) => !known.includes(key))));
   return { ...file, files, spare, archiveId: fields.get('archive') ?? null,
