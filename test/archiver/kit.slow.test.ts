@@ -127,6 +127,12 @@ t.test('release 0.4.0 reads a new kit', { skip: skipWithoutCommit(RELEASE_0_4_0)
   t.strictSame([read(host.id), read(host.keys)], [`${A.identity}\n`, KEYS_TEXT]);
 });
 
+t.test('a kit survives no-break spaces in a Windows code page', async (t) => {
+  const text = read(`${FIXTURE}/encoded-copy.kit`);
+
+  t.strictSame(decode(Buffer.from(text.replaceAll(' ', '\u00a0'), 'latin1')), decode(text));
+});
+
 t.test('an update adds the encoded copy to a kit without one', async (t) => {
   const host = new Host();
   await host.write();

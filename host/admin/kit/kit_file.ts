@@ -72,8 +72,18 @@ function readBytes(path: string, what: string): Buffer {
     () => readSmallFile(path === PIPE ? '/dev/stdin' : path, KIT_BYTES_MAX));
 }
 
-const readText = (path: string, what = 'the file'): string =>
-  decodeSavedText(readBytes(path, what));
+/** A mail that is saved in a Windows code page has the byte A0 for each no-break space. */
+function decodeText(bytes: Buffer): string {
+  const isWide = bytes.includes(0);
+  if (isWide) return decodeSavedText(bytes);
+
+  // In UTF-8, this byte never follows an ASCII character.
+  const spaced = bytes.toString('latin1')
+    .replace(/(?<![\x80-\xff])\xa0+/g, (run) => ' '.repeat(run.length));
+  return decodeSavedText(Buffer.from(spaced, 'latin1'));
+}
+
+const readText = (path: string, what = 'the file'): string => decodeText(readBytes(path, what));
 
 function kitOf(text: string, path: string, io: Io): Kit {
   const kit = decodeKit(text, printable(path), (warning) => { io.err(WARNING + warning); });
@@ -92,7 +102,7 @@ export function readKit(path: string, io: Io): Kit {
 
 export function readPolicyOrKit(path: string, io: Io): PolicyFile & { kit: Kit | null } {
   const bytes = readBytes(path, 'the policy');
-  const text = decodeSavedText(bytes);
+  const text = decodeText(bytes);
   const kit = isKit(text) ? kitOf(text, path, io) : null;
   return { ...kit ?? readPolicy(bytes, printable(path)), kit };
 }
