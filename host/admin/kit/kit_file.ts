@@ -25,9 +25,11 @@ import { hex16, printable, shellWord } from '../../util/text.js';
 import { tapeConfigPath } from '../archive/target_paths.js';
 import { fsidAt } from '../archive/volume_mounts.js';
 import type { OutputIo } from '../io.js';
+import { compact } from './compact_text.js';
+import { hasEncodedCopy } from './encoded_copy.js';
+import { recipientOf } from './kit_checksum.js';
 import type { Kit, KitFile } from './kit_format.js';
-import { decodeKit, encodeKit, filesOf, identityLines, isKit, normalized, recipientOf }
-  from './kit_format.js';
+import { decodeKit, encodeKit, filesOf, identityLines, isKit, normalized } from './kit_format.js';
 
 const KIT_BYTES_MAX = 16 << 20;
 const PIPE = '-';
@@ -37,6 +39,8 @@ type Io = Pick<OutputIo, 'env' | 'err'>;
 export interface KitSource {
   policy: PolicyFile;
   archiveId: string | null;
+  /** The revision of the policy. */
+  revision?: number | undefined;
   /** Identities that the host does not have, such as the offline one. */
   spare?: readonly string[];
 }
@@ -68,11 +72,21 @@ function readBytes(path: string, what: string): Buffer {
     () => readSmallFile(path === PIPE ? '/dev/stdin' : path, KIT_BYTES_MAX));
 }
 
-const readText = (path: string, what = 'the file'): string =>
-  decodeSavedText(readBytes(path, what));
+/** A mail that is saved in a Windows code page has the byte A0 for each no-break space. */
+function decodeText(bytes: Buffer): string {
+  const isWide = bytes.includes(0);
+  if (isWide) return decodeSavedText(bytes);
+
+  // In UTF-8, this byte never follows an ASCII character.
+  const spaced = bytes.toString('latin1')
+    .replace(/(?<![\x80-\xff])\xa0+/g, (run) => ' '.repeat(run.length));
+  return decodeSavedText(Buffer.from(spaced, 'latin1'));
+}
+
+const readText = (path: string, what = 'the file'): string => decodeText(readBytes(path, what));
 
 function kitOf(text: string, path: string, io: Io): Kit {
-  const kit = decodeKit(text, printable(path));
+  const kit = decodeKit(text, printable(path), (warning) => { io.err(WARNING + warning); });
   const stats = path === PIPE ? null : fs.statSync(path);
   if (stats?.isFile() === true && (stats.mode & 0o077) !== 0) {
     io.err(`${WARNING}other users can access the keys in the recovery kit: run chmod 600 ${
@@ -88,7 +102,7 @@ export function readKit(path: string, io: Io): Kit {
 
 export function readPolicyOrKit(path: string, io: Io): PolicyFile & { kit: Kit | null } {
   const bytes = readBytes(path, 'the policy');
-  const text = decodeSavedText(bytes);
+  const text = decodeText(bytes);
   const kit = isKit(text) ? kitOf(text, path, io) : null;
   return { ...kit ?? readPolicy(bytes, printable(path)), kit };
 }
@@ -251,11 +265,12 @@ export async function writeKit(path: string, source: KitSource,
   const used = identitiesIn({ files, spare: [] });
   const known = [...old === null ? [] : identitiesIn(old), ...source.spare ?? []];
   const kit: Kit = { policy, text, files, createdMs: nowMs(io.env.clock),
-    archiveId: source.archiveId ?? old?.archiveId ?? null,
+    archiveId: source.archiveId ?? old?.archiveId ?? null, revision: source.revision,
     spare: [...new Set(known.flatMap(identityLines))].filter((line) => !used.includes(line)) };
   const warnings = [...checkContents(kit), ...unusedKeysWarnings(kit)].map(printable);
-  const changed =
-    old === null || encodeKit({ ...old, createdMs: kit.createdMs }) !== encodeKit(kit);
+  // A kit that gains its encoded copy is worth storing again.
+  const changed = old === null || !hasEncodedCopy(compact(readText(path))) ||
+    encodeKit({ ...old, createdMs: kit.createdMs }) !== encodeKit(kit);
   const encoded = encodeKit(changed ? kit : old);
   decodeKit(encoded.slice(0, KIT_BYTES_MAX), 'the new recovery kit');
   if (path === PIPE) io.write(encoded);
