@@ -30,11 +30,12 @@ async function noteDamage(world: World): Promise<void> {
   volume.tree = await readVolume(world);
   world.trace(`  (volume: ${treeText(volume.tree)})`);
 
-  volume.damaged = new Map([...meant].filter(([path, version]) => volume.tree.get(path) !== version));
+  volume.damaged = new Map([...meant].filter(([path, version]) =>
+    volume.tree.get(path) !== version));
   volume.changes = volume.changes.filter(({ path }) => !volume.damaged.has(path));
 }
 
-/** Returns to the other volume. Meanwhile the owner may have moved the data of its offline files. */
+/** Returns to the other volume. The owner may have moved the data of its offline files. */
 export async function switchToOther(world: World): Promise<void> {
   world.switchVolumes();
   await noteDamage(world);

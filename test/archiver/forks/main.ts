@@ -34,8 +34,8 @@ function namesOf(option: 'start' | 'steps' | 'without', known: readonly string[]
 string[] | undefined {
   const names = values[option]?.split(',');
   const unknown = names?.find((name) => !known.includes(name));
-  if (unknown !== undefined) throw new Error(`--${option}: ${unknown} is not one of ${known.join()}`);
-  return names;
+  if (unknown === undefined) return names;
+  throw new Error(`--${option}: ${unknown} is not one of ${known.join()}`);
 }
 
 function cpuText(since: NodeJS.CpuUsage): string {

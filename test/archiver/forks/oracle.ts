@@ -22,7 +22,8 @@
  *      rebuild with `--at` owes the versions of that time, and one with a kit from which the
  *      administrator has removed a target owes those on the other targets.
  *   3. If `adopt` or `takeover` exits with 0, the volume has each protected version, or the command
- *      names it, or `status` exits with 1: `open tip not reported`.
+ *      names it, or `status` exits with 1: `open tip not reported`. On a volume that was
+ *      rebuilt without a target, `takeover` owes the same versions as that rebuild.
  *   4. When `adopt` or `takeover` has run to its end, a command has named each file with another
  *      file's bytes or garbage: `wrong bytes in the volume`. The same holds for the files that
  *      `rebuild` and `restore` return: `wrong bytes in the archive`.
@@ -130,17 +131,19 @@ export async function checkRecovery(world: World, command: string, result: Recov
 }
 
 /** Rules 3 and 4, for `adopt` and `takeover`. Call `checkCommand` first. */
-export async function checkAdoption(world: World, outcome: Outcome): Promise<void> {
+export async function checkAdoption(world: World, outcome: Outcome,
+  owed = world.versions.protected): Promise<void> {
   if (!hasEnded(outcome)) return;
   const result = { ...outcome, tree: world.volume.tree };
   checkBytes(world, result, 'wrong bytes in the volume');
   if (outcome.status !== 0) return;
 
-  const missing = await unaccounted(world, result, world.versions.protected);
+  const missing = await unaccounted(world, result, owed);
   if (missing.length === 0) return;
 
   const { status } = await product.status(world.probe());
-  if (status === 0) world.violate('open tip not reported', `the volume lacks ${missing.join(', ')}`);
+  if (status !== 0) return;
+  world.violate('open tip not reported', `the volume lacks ${missing.join(', ')}`);
 }
 
 function isInEffect(world: World, change: Change, tree: Tree): boolean {

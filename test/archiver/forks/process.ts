@@ -2,6 +2,7 @@
  * Runs one command as a simulated process on the current volume: it supplies the effects, collects
  * the output, and kills the process at the point that the world asks for.
  */
+import assert from 'node:assert/strict';
 import type * as archiver from '../../../host/archiver.js';
 import { HOUR_MS } from '../../../host/archiver/tuning.js';
 import { randomFrom } from '../../../host/env/random.js';
@@ -10,7 +11,7 @@ import { makeLog } from '../../../host/observe/log.js';
 import { seeded } from '../../lib/core.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import { KEYS, syncCodec } from '../codec_rig.js';
-import type { MemoryTarget } from '../memory_target.js';
+import { MemoryTarget } from '../memory_target.js';
 import type { SimVolume } from '../sim_volume.js';
 import type { World } from './world.js';
 import { START_MS } from './world.js';
@@ -18,7 +19,8 @@ import { START_MS } from './world.js';
 /** The identity file has every key that the nodes have had. */
 const SECRETS = new Map([['/id', `${KEYS[0].identity}\n${KEYS[2].identity}`]]);
 
-export type Effects = archiver.Effects & archiver.Recovery['effects'] & { volume: SimVolume };
+export type Effects = archiver.Effects & Omit<archiver.Recovery['effects'], 'err'> &
+  { volume: SimVolume; err: (line: string) => void };
 
 /** What the user of a command sees. */
 export interface Outcome {
@@ -49,7 +51,8 @@ function effectsOf(world: World, volume: SimVolume, lines: string[], onCall: () 
       world.trace(`      ${op} ${spec.name} ${key}`);
       world.volume.isUsed = true;
       world.writes++;
-    }) as MemoryTarget;
+    });
+    assert(target instanceof MemoryTarget);
 
     const { onStep } = target;
     target.onStep = async (step) => {

@@ -148,7 +148,8 @@ Promise<Outcome & { destination: SimCluster }> {
   const destination = new SimCluster(new SimClock());
 
   const outcome = await runProcess(world, `restore /${atOption(atMs)}`, async (effects) => {
-    await using recovery = await Recovery.open(effects, policyFile(world.kit).policy, null, { atMs });
+    const { policy } = policyFile(world.kit);
+    await using recovery = await Recovery.open(effects, policy, null, { atMs });
     const result = await archiver.restore(recovery, {
       sources: [{ shown: '/', existing: 0, names: [] }], isList: true, to: 'to', overwrite: false,
       mount: null, fileSystem: simFileSystem(destination.mount().volume()),

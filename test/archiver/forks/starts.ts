@@ -92,7 +92,7 @@ const STARTS: Readonly<Record<string, readonly Action[]>> = {
   lagging: [...upToBackup(BOTH), losing('far'), workAfterBackup, runAgent, writing('db'), runAgent,
     writing('db'), runAgent, losing('near')],
   /** After the backup, the archive has moved from `near` to `far`. */
-  moved: [...upToBackup(NEAR), changingPolicy(MOVING), runAgent, forgetNear,
+  moved: [...upToBackup(NEAR), runAgent, changingPolicy(MOVING), runAgent, forgetNear,
     changingPolicy(FAR), workAfterBackup, runAgent],
   /** After the backup, the nodes have got a new key. */
   rekeyed: [...upToBackup(ENCRYPTED), changingPolicy(REKEYED), workAfterBackup, runAgent],

@@ -32,31 +32,39 @@ async function runDaemon(world: World): Promise<void> {
   await noteRestorable(world);
 }
 
-/** The kit without the targets that are lost. */
-function editedKit(world: World): Kit {
-  const targets = world.kit.targets.filter((name) => !world.storage(name).isScrapped);
-  return { ...world.kit, targets };
+/** The protected versions, without those that only a target outside the volume's kit has. */
+function reachableVersions(world: World): string[] {
+  const { editedKit } = world.volume;
+  return world.versions.protected.filter((version) =>
+    editedKit === null || isOnTarget(world, version, editedKit.targets));
 }
 
 /** Runs or continues the rebuild that the current volume was made for. */
 async function fill(world: World): Promise<void> {
-  const { past, versions, volume } = world;
+  const { past, volume } = world;
   const { kit, isPast } = volume.rebuilding as Rebuilding;
 
   const outcome = await product.rebuild(world, kit, isPast ? past.atMs : undefined);
   if (typeof outcome.status === 'number') volume.rebuilding = null;
   await checkCommand(world, outcome);
 
-  const isEdited = kit !== world.kit && kit !== world.oldKit;
-  const isOwed = (version: string): boolean => (!isPast || past.versions.includes(version)) &&
-    (!isEdited || isOnTarget(world, version, kit.targets));
-
-  await checkRecovery(world, 'rebuild', { ...outcome, tree: volume.tree },
-    versions.protected.filter(isOwed), kit === world.kit && !world.hasLostTarget);
+  const owed = reachableVersions(world).filter((each) => !isPast || past.versions.includes(each));
+  const hasAllTargets = kit === world.kit && !world.hasLostTarget;
+  await checkRecovery(world, 'rebuild', { ...outcome, tree: volume.tree }, owed, hasAllTargets);
 }
 
 async function rebuild(world: World, kit: Kit, isPast = false): Promise<void> {
   moveTo(world, { ...world.newVolume('rebuilt'), rebuilding: { kit, isPast } });
+  await fill(world);
+}
+
+/** The administrator first removes the lost target from a copy of the kit. */
+async function rebuildWithEditedKit(world: World): Promise<void> {
+  const targets = world.kit.targets.filter((name) => !world.storage(name).isScrapped);
+  const kit = { ...world.kit, targets };
+  const rebuilding = { kit, isPast: false };
+
+  moveTo(world, { ...world.newVolume('rebuilt'), editedKit: kit, rebuilding });
   await fill(world);
 }
 
@@ -71,7 +79,7 @@ Promise<void> {
 async function takeover(world: World): Promise<void> {
   const outcome = await product.takeover(world, { force: true, allowGaps: world.hasLostTarget });
   await checkCommand(world, outcome);
-  await checkAdoption(world, outcome);
+  await checkAdoption(world, outcome, reachableVersions(world));
 }
 
 const hasSource = (world: World): boolean => backupSource(world) !== undefined;
@@ -97,10 +105,7 @@ export const STEPS: Readonly<Record<string, Step>> = {
   'rebuild': { run: (world) => rebuild(world, world.kit) },
   'rebuild-at': { run: (world) => rebuild(world, world.kit, true) },
   'rebuild-old-kit': { applies: hasOldKit, run: (world) => rebuild(world, world.oldKit as Kit) },
-  'rebuild-edited-kit': {
-    applies: (world) => world.hasLostTarget,
-    run: (world) => rebuild(world, editedKit(world)),
-  },
+  'rebuild-edited-kit': { applies: (world) => world.hasLostTarget, run: rebuildWithEditedKit },
   'rebuild-again': { applies: (world) => !isFinished(world), run: fill },
 
   'agent': { run: runAgent },

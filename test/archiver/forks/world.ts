@@ -46,6 +46,8 @@ export interface Volume {
   changes: readonly Change[];
   /** A user has changed it, or it has written to a target. */
   isUsed: boolean;
+  /** The kit from which it was rebuilt, if the administrator had removed a lost target. */
+  editedKit: Kit | null;
   /** Stays set if the rebuild was killed or has refused. */
   rebuilding: Rebuilding | null;
 }
@@ -124,7 +126,7 @@ export class World {
     return {
       name, rid: BigInt(serial), cluster: new SimCluster(this.clock, BigInt(serial)),
       addresses: new Map(), device: { name, blocks: [] }, tree: new Map(), damaged: new Map(),
-      changes: [], isUsed: false, rebuilding: null,
+      changes: [], isUsed: false, editedKit: null, rebuilding: null,
     };
   }
 
@@ -132,7 +134,10 @@ export class World {
   get mount(): SimMount {
     const { cluster, rid } = this.volume;
     const [mount] = cluster.mounts;
-    return mount ?? Object.assign(cluster, { lastRid: rid - 1n }).mount();
+    if (mount !== undefined) return mount;
+
+    Object.assign(cluster, { lastRid: rid - 1n });
+    return cluster.mount();
   }
 
   /** Commits the current volume, and writes its data to the device. */
