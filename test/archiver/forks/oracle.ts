@@ -150,7 +150,12 @@ function isInEffect(world: World, change: Change, tree: Tree): boolean {
   if (change.kind === 'chmod') {
     return ((world.mount.lookup(change.path)?.mode ?? 0) & 0o7777) === change.mode;
   }
-  return (tree.get(change.path) === change.version) === (change.kind !== 'delete');
+
+  // A user may have renamed the file in another volume.
+  if (change.kind === 'write') return world.versions.isIn(tree, change.version);
+
+  const isThere = tree.get(change.path) === change.version;
+  return change.kind === 'rename' ? isThere : !isThere;
 }
 
 /** The second half of rule 5. A change that is no longer in effect is forgotten. */
