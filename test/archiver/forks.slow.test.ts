@@ -1,0 +1,79 @@
+/**
+ * Recovery is safe in any order (`forks/explore.ts`, with the rules of `forks/oracle.ts`). The
+ * default run has all single steps, the pairs of one start, and sequences that once lost files.
+ */
+import t from 'tap';
+import { nightly } from '../lib/mounted.js';
+import { SEEDED, seedRange } from '../lib/seeds.js';
+import { Explorer } from './forks/explore.js';
+import { START_NAMES } from './forks/starts.js';
+import { STEPS } from './forks/steps.js';
+
+const SEEDS = seedRange(nightly() ? 200 : 5);
+const RANDOM_LENGTH = 8;
+
+/** The steps whose order matters most. The nightly run has all their triples. */
+const MAIN_STEPS = ['load', 'rollback-both', 'rebuild', 'agent', 'work', 'adopt', 'roll-forward',
+  'takeover', 'takeover-other'];
+
+const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] = [
+  ['takeover expires nothing that the dump lacks', 'archived', 'load,adopt,takeover'],
+  ["adopt keeps the snapshot's bytes", 'archived', 'rollback-both,adopt'],
+  ['a first attempt does not spoil the second', 'archived', 'load,adopt,rebuild'],
+  ['an early agent hides no reused blocks', 'unarchived', 'load,agent,adopt'],
+  ["adopt uses the newest kit's keys", 'rekeyed', 'load,roll-forward-gaps,policy,roll-forward'],
+  ['an old kit is noticed', 'moved', 'rebuild-old-kit'],
+  ["rebuild follows the owner's history", 'lagging', 'rebuild-edited-kit,takeover,work'],
+  ["a late roll-forward keeps users' work", 'archived', 'load,takeover,work,roll-forward'],
+];
+
+function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {
+  return new Explorer({ starts, steps, kills: 3 });
+}
+
+async function enumerate(explorer: Explorer, depth: number): Promise<string[]> {
+  for (let length = 0; length <= depth; length++) await explorer.enumerate(length);
+  return explorer.findings.lines();
+}
+
+// The oracle accepts any refusal, so it would also accept commands that always refuse.
+void t.test('the usual procedures return every file, and archive new work', async (t) => {
+  for (const first of ['rebuild', 'load,roll-forward', 'load-offline,roll-forward']) {
+    const explorer = newExplorer();
+    const steps = [...first.split(','), 'takeover', 'work'];
+    const { versions, volume } = await explorer.runSequence('archived', steps);
+
+    t.strictSame(explorer.findings.lines(), [], first);
+    t.strictSame([...volume.tree.values()].sort(), versions.protected.sort(), `${first}: files`);
+  }
+});
+
+for (const [title, start, sequence] of KNOWN_FAULTS) {
+  void t.test(title, async (t) => {
+    const explorer = newExplorer();
+    await explorer.runSequence(start, sequence.split(','));
+    t.strictSame(explorer.findings.lines(), []);
+  });
+}
+
+for (const start of START_NAMES) {
+  const depth = nightly() || start === 'archived' ? 2 : 1;
+
+  void t.test(`all sequences of up to ${depth} steps from '${start}'`, async (t) => {
+    t.strictSame(await enumerate(newExplorer([start]), depth), []);
+  });
+}
+
+if (nightly()) {
+  void t.test('all sequences of up to 3 main steps', async (t) => {
+    t.strictSame(await enumerate(newExplorer(START_NAMES, MAIN_STEPS), 3), []);
+  });
+}
+
+void t.test('random longer sequences', SEEDED, async (t) => {
+  for (const seed of SEEDS) {
+    const explorer = newExplorer();
+    await explorer.runRandom(seed, RANDOM_LENGTH);
+    t.strictSame(explorer.findings.lines(), [], `seed ${seed}`);
+  }
+});
