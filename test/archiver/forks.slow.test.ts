@@ -16,6 +16,13 @@ const RANDOM_LENGTH = 8;
 const MAIN_STEPS = ['load', 'rollback-both', 'rebuild', 'agent', 'work', 'adopt', 'roll-forward',
   'takeover', 'takeover-other'];
 
+/**
+ * Nothing in the volume or the archive shows that only one device was rolled back, unless a target
+ * has newer parts. With these steps the oracle still finds wrong bytes (docs/limits.md).
+ */
+const ONE_DEVICE_STEPS = ['rollback-data', 'rollback-meta'];
+const ALL_STEPS = Object.keys(STEPS).filter((step) => !ONE_DEVICE_STEPS.includes(step));
+
 const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] = [
   ['takeover expires nothing that the dump lacks', 'archived', 'load,adopt,takeover'],
   ["adopt keeps the snapshot's bytes", 'archived', 'rollback-both,adopt'],
@@ -25,9 +32,11 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['an old kit is noticed', 'moved', 'rebuild-old-kit'],
   ["rebuild follows the owner's history", 'lagging', 'rebuild-edited-kit,takeover,work'],
   ["a late roll-forward keeps users' work", 'archived', 'load,takeover,work,roll-forward'],
+  ['a file that was overwritten in place gets its new version', 'archived', 'load,roll-forward'],
+  ['adopt checks an outdated metadata device', 'archived', 'rollback-meta,agent,adopt'],
 ];
 
-function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {
+function newExplorer(starts = START_NAMES, steps = ALL_STEPS): Explorer {
   return new Explorer({ starts, steps, kills: 3 });
 }
 

@@ -6,7 +6,7 @@ import { healMarked } from '../../host/archiver/keeper/heal_pass.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
-import { archive, restoreIn, takeover } from './restore/site.js';
+import { archive, discard, restoreIn, takeover } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene, TWO } from './scene.js';
 import { loadDump } from './sim_tree.js';
 
@@ -111,6 +111,7 @@ void t.test('the dead mark in a dump does not expire a file that was restored si
   await runAfter(s, [1, 8]);
   const [atMs, loaded] = [await archive(s), loadDump(dump).mount()];
   await takeover(s, loaded.volume());
+  await discard(s, loaded);
   await runAfter(s, [1, 8], loaded);
   t.equal((await restoreIn(s, 'a', { atMs, volume: loaded.volume() })).status, 0);
   loaded.unlink('a');

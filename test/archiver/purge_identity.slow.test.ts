@@ -10,7 +10,7 @@ import { makeLog } from '../../host/observe/log.js';
 import {
   SECRET, assertErased, fill, holders, purged, recoveryOf, runAfter, staged,
 } from './purge_scene.js';
-import { adoptIn } from './restore/site.js';
+import { adoptIn, discard } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { SimCluster } from './sim_cluster.js';
 import { simRoot } from './sim_tree.js';
@@ -148,6 +148,7 @@ void t.test('identity: a version is newer than the loaded dump', async (t) => {
       { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined });
   });
   await takeOver(s);
+  await discard(s);
   await s.once();
   s.mount.unlink('x');
   await assertKept(t, s, 'x', 'y');

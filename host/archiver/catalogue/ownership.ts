@@ -34,10 +34,10 @@ import {
 import type { Volume } from '../volume/volume.js';
 import type { OwnerRecord, Processes } from './owner_record.js';
 import { compareTenures, hasLease, ownerRecords } from './owner_record.js';
-import { ORIGINAL, epochOfTimeline, numberOfId, timelineOf } from './part.js';
+import { epochOfTimeline, newTimelineId, numberOfId, timelineOf } from './part.js';
 import type { PartStore } from './part_store.js';
 import type { StateFiles } from './state.js';
-import { Tips, inHistoryOrder } from './tips.js';
+import { Tips, inHistoryOrder, including } from './tips.js';
 import { beginTimeline, positionOf, unseenTip, wholeOrigin } from './volume_origin.js';
 import type { CatalogueDeps } from './writer.js';
 
@@ -97,18 +97,20 @@ function whyNotHeir(d: OwnerDeps, { after = 0, volume }: Tenure, store: PartStor
     + TAKEOVER;
 }
 
-/** For a volume that has lost its tenure. Without a part of its own, all other histories are open. */
-async function lostTimeline(d: OwnerDeps, store: PartStore, { epoch, agentMin }: OwnerRecord):
+/** For a volume that has lost its tenure. Without a part of its own, every history is open. */
+async function lostTimeline(store: PartStore, { epoch, agentMin, inheritedMs }: OwnerRecord):
 Promise<Timeline | undefined> {
   if (agentMin < TIMELINE_VERSION) return undefined;
 
   const newest = inHistoryOrder(store.parts).at(-1)?.id ?? '';
+  const origin = await new Tips(store, () => undefined).originOf(newest);
   const id = timelineOf(newest);
-  // A takeover advances the epoch once, and stays in the timeline.
-  if (id === ORIGINAL || epochOfTimeline(id) < epoch - 1) {
-    return beginTimeline(epoch, NO_ORIGIN, d.random);
-  }
-  return { id, origin: await new Tips(store, () => undefined).originOf(newest) };
+  if (epochOfTimeline(id) === epoch) return { id, origin };
+
+  // Every process must derive the same name. Only a volume without open tips may delete.
+  const hasAll = inheritedMs === 0 && newest !== '';
+  return { id: newTimelineId(epoch, Buffer.alloc(3)),
+    origin: hasAll ? including(origin, newest) : NO_ORIGIN };
 }
 
 async function judgeRecords(d: OwnerDeps, store: PartStore):
@@ -117,7 +119,7 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   const name = await volumeName(d.volume, (stored ?? newest)?.volume);
   const known = stored ?? (newest?.volume !== name ? null : { ...newest,
     formerKeepMs: newest.inheritedMs > 0 ? newest.keepMs : undefined,
-    timeline: await lostTimeline(d, store, newest) });
+    timeline: await lostTimeline(store, newest) });
   const tenure: Tenure = known ?? firstTenure(name);
   const not = (refusal: string | null): Pick<Judgement, 'refusal' | 'tenure'> =>
     ({ refusal, tenure });

@@ -139,7 +139,8 @@ async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise
   const { origin, state } = examined;
   const knownTips = openTipsOf(await readTenure(volume));
   const succeeds = !owned || origin.open.some((id) => !knownTips.includes(id));
-  const stopsAgents = isRecovery || succeeds || (o.rollForward === true && examined.exact.length > 0);
+  const renames = o.rollForward === true && examined.exact.length > 0;
+  const stopsAgents = isRecovery || succeeds || renames;
   if (stopsAgents) await writeRecovery(volume, state);
 
   const { listed, ...ledgers } = await restoreLedgers(ctx, recovery, newest);

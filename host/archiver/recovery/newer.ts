@@ -358,7 +358,8 @@ export class Difference {
     const deleted: Newer[] = [];
     for (const path of paths) {
       // By path, a file that was renamed here looks like one that the archive has deleted.
-      if (!this.isLate || await this.baseEntry(path) !== null) deleted.push({ kind: 'deleted', path });
+      if (this.isLate && await this.baseEntry(path) === null) continue;
+      deleted.push({ kind: 'deleted', path });
     }
     return deleted;
   }

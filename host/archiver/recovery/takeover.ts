@@ -44,7 +44,8 @@ async function needsAdoption(ctx: Context, recovery: Recovery, owned: boolean): 
   const { origin, state, hasForeignParts } = await examine(ctx, recovery, null);
   const knownTips = openTipsOf(await readTenure(volume));
   // A dump that knows the newest parts can still have reused blocks.
-  return hasForeignParts || state.checkSeq > 0n || origin.open.some((id) => !knownTips.includes(id));
+  return hasForeignParts || state.checkSeq > 0n ||
+    origin.open.some((id) => !knownTips.includes(id));
 }
 
 /** @param isOwner an owner stays in its timeline */

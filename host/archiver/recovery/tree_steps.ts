@@ -133,7 +133,8 @@ export class TreeSteps {
     } catch (e) {
       const { code, message } = asScoutfsError(e);
       if (code !== 'CATALOGUE_GAP') throw e;
-      recovery.warn(`cannot roll forward to catalogue part ${snapshot.chain.head.number}: ${message}`);
+      const { number } = snapshot.chain.head;
+      recovery.warn(`cannot roll forward to catalogue part ${number}: ${message}`);
       this.problems++;
       return null;
     }

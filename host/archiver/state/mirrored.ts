@@ -23,7 +23,8 @@ export async function setMirrored(volume: Volume, name: string, value: object | 
   only?: 'create'): Promise<void> {
   for (const path of [SPARE_DIR, STATE_FILE]) {
     await using file = await volume.openPath(path);
-    await (value === null ? file?.removeXattr(name) : file?.setXattr(name, encodeJson(value), only));
+    if (value === null) await file?.removeXattr(name);
+    else await file?.setXattr(name, encodeJson(value), only);
   }
   await volume.sync();
 }

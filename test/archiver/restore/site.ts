@@ -1,6 +1,7 @@
 /** `restore` and `adopt` as whole commands, on the mounts of a `Scene`. */
 import type { Adopted } from '../../../host/archiver/recovery/adopt.js';
 import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
+import { discardTips } from '../../../host/archiver/recovery/open_tips.js';
 import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
 import { takeOverArchive } from '../../../host/archiver/recovery/takeover.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
@@ -69,10 +70,10 @@ Promise<Adopted & { named: string[] }> {
 }
 
 /** Rebuilds a new volume from the targets. */
-export function rebuildIn(s: Scene): Promise<{ mount: SimMount; status: number }> {
+export function rebuildIn(s: Scene, atMs?: number): Promise<{ mount: SimMount; status: number }> {
   const mount = new SimCluster(s.clock, 2n).mount();
   const volume = mount.volume();
-  return command(s, {}, async (recovery, { policyText }) =>
+  return command(s, { ...atMs !== undefined && { atMs } }, async (recovery, { policyText }) =>
     ({ ...await rebuild(recovery, volume, policyText, simRoot(volume)), mount }));
 }
 
@@ -142,6 +143,15 @@ Promise<number> {
     });
     if (!isKilled) return kills;
   }
+}
+
+/** `recover --discard` @returns the paths that it has listed */
+export function discard(s: Scene, mount = s.mount, confirm = true): Promise<string[]> {
+  return command(s, { volume: mount.volume() }, async (recovery, ctx) => {
+    const paths: string[] = [];
+    await discardTips(ctx, recovery, { confirm, onFile: (path) => paths.push(path.toString()) });
+    return paths.sort();
+  });
 }
 
 export function takeover(s: Scene, volume = s.mount.volume(), force = false): Promise<unknown> {

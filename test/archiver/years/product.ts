@@ -250,6 +250,12 @@ export class Product {
       (ctx, recovery, o) => archiver.takeOverArchive(ctx, recovery, { ...o, force }));
   }
 
+  /** `recover --discard --yes` */
+  async discard(): Promise<void> {
+    await this.adopting('recover --discard', (ctx, recovery) =>
+      archiver.discardTips(ctx, recovery, { confirm: true, onFile: () => undefined }));
+  }
+
   /** `restore PATH... --at TIME --overwrite --released` */
   restoreReleased(paths: readonly string[], atMs: number): Promise<void> {
     return this.process(`restore --overwrite --released ${paths.join(' ')}`, async (effects) => {

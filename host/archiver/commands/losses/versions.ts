@@ -19,6 +19,7 @@ import type { Copy, Ledger } from '../../state/ledger.js';
 import { containerOfKey, isReadable, isRetained, isUnused } from '../../state/ledger.js';
 import type { Context } from '../../store/context.js';
 import { holds } from '../../store/inspect.js';
+import { openTipsOf, readTenure } from '../../state/tenure.js';
 import { keepInForce } from '../../store/keep.js';
 import { LEDGERS_PER_SEARCH, isLost } from '../../store/mender.js';
 import { requestRepair } from '../../store/objects.js';
@@ -50,7 +51,8 @@ Promise<Map<bigint, { ledger: Ledger }>> {
  */
 export async function* lostLedgersOn(ctx: Context, retained: RetainedParts,
   names: readonly string[]): AsyncGenerator<bigint[]> {
-  const { keepMs } = await keepInForce(ctx);
+  const hasOpenTip = openTipsOf(await readTenure(ctx.volume)).length > 0;
+  const keepMs = hasOpenTip ? null : (await keepInForce(ctx)).keepMs;
   const hasExpired = (ledger: Ledger): boolean => !isRetained(ledger) ||
     (isUnused(ledger) && ctx.now() - (ledger.dead?.since ?? 0) >= (keepMs ?? Infinity));
 
