@@ -16,7 +16,7 @@ import type { Chain } from '../catalogue/chain.js';
 import type { ExcerptOptions } from '../catalogue/index/excerpt.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
-import type { Snapshot } from '../catalogue/snapshot.js';
+import { Snapshot } from '../catalogue/snapshot.js';
 import { LineFile } from '../spill/sorter.js';
 import { Timeline } from '../catalogue/timeline.js';
 import { typeOf } from '../volume/file_type.js';
@@ -51,11 +51,12 @@ export interface HistoryRow extends Row {
   inode: InodeLine;
   /**
    * - `older`: `restore` returns an earlier version than the one of that time
+   * - `suspect`: its only copies are known to be damaged, but its own bytes may be intact
    * - `no-copy`: it was never copied, or its copies have expired
    * - `unavailable`: its copies are missing, corrupt or out of reach
    * - `denied`: the user may not read it
    */
-  state: 'restorable' | 'older' | 'no-copy' | 'unavailable' | 'denied';
+  state: 'restorable' | 'older' | 'suspect' | 'no-copy' | 'unavailable' | 'denied';
   isInconsistent: boolean;
   /** The number of the part that it is listed for. */
   part: number;
@@ -67,9 +68,10 @@ export type DiffRow = Row & Difference;
 type Spooled = [source: number, removal: Removal | null, isDenied: boolean];
 type Finder = (path: Path) => Promise<AsyncIterable<Found> | null>;
 
-function stateOf({ refusal, inode, newest }: Leaf): HistoryRow['state'] {
-  if (refusal === null) return inode === newest ? 'restorable' : 'older';
-  return refusal.kind === 'not_archived' ? 'no-copy' : 'unavailable';
+function stateOf({ refusal, inode, newest, isSuspect }: Leaf): HistoryRow['state'] {
+  if (refusal !== null) return refusal.kind === 'not_archived' ? 'no-copy' : 'unavailable';
+  if (inode !== newest) return 'older';
+  return isSuspect ? 'suspect' : 'restorable';
 }
 
 /** Runs one of its three queries. */
@@ -160,6 +162,13 @@ export class Browser {
     return snapshot;
   }
 
+  /** Without a volume, only the newest ledgers show which copies have gone bad since. */
+  private async newestAfter({ chain: { head } }: Snapshot): Promise<Snapshot | null> {
+    const { store, reading, warn } = this.recovery;
+    if (this.mount !== null || head.id === store.parts.at(-1)?.id) return null;
+    return await Snapshot.load(store, { ...reading, warn });
+  }
+
   /** Versions are chosen in two passes, and the volume can change between two walks. */
   private async spool(find: Finder, file: LineFile): Promise<void> {
     let count = 0;
@@ -194,8 +203,12 @@ export class Browser {
         }
       }
     }
-    const holdings = Holdings.forBrowsing(recovery,
-      [(id) => ledgerIn(snapshot, id), ...volumeLedgers(this.mount)]);
+    await using newest = await this.newestAfter(snapshot);
+    const snapshots = newest === null ? [snapshot] : [snapshot, newest];
+    const holdings = Holdings.forBrowsing(recovery, [
+      ...snapshots.map((each) => (id: bigint) => ledgerIn(each, id)),
+      ...volumeLedgers(this.mount),
+    ]);
     async function* steps(): Steps {
       const items = mapAhead(spooled(), FILES_PARALLEL, async ([item, , , isDenied]) => {
         if (isDenied) return null;

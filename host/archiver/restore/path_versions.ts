@@ -26,6 +26,7 @@ import { hasOrderedTimes } from '../catalogue/part_times.js';
 import { replay } from '../catalogue/replay.js';
 import { typeOf } from '../volume/file_type.js';
 import { Holdings } from './holdings.js';
+import { LaterCopies } from './later_copies.js';
 import type { Recovery } from './recovery.js';
 import type { RestoreOptions, Source } from './restore.js';
 import { checkRestorable, volumeLedgers } from './restore.js';
@@ -115,9 +116,12 @@ class Lister {
   isComplete = true;
   readonly versions = new Map<string, PathVersion>();
   private readonly found = new Map<ListedPart, Found>();
+  private readonly later: LaterCopies;
 
   constructor(private readonly recovery: Recovery, private readonly excerpt: Excerpt,
-    private readonly holdings: Holdings) {}
+    private readonly holdings: Holdings) {
+    this.later = new LaterCopies(recovery);
+  }
 
   async resolveAll(path: Path): Promise<void> {
     const { recovery: { access, store, warn }, excerpt } = this;
@@ -148,7 +152,10 @@ class Lister {
         .some((text) => typeOf(decoded(text) ?? { mode: 0 }) === 'file');
       if (hasFiles || found?.text !== lastText) epoch++;
       lastText = found?.text ?? '';
-      if (found !== null) this.found.set(listed, { item: found.item, epoch });
+      if (found === null) continue;
+
+      this.found.set(listed, { item: found.item, epoch });
+      this.later.announce(found.item.inode, listed.number, false);
     }
   }
 
@@ -190,7 +197,7 @@ class Lister {
 
   /** Null if `restore` would refuse it. */
   private async leafOf(item: Item): Promise<Leaf | null> {
-    await using versions = new Versions(this.recovery, this.holdings, 'restore');
+    await using versions = new Versions(this.recovery, this.holdings, 'restore', this.later);
     await versions.plan([{ kind: 'leaf', item }]);
     const leaf = await versions.leafOf(item);
     return leaf.refusal === null ? leaf : null;

@@ -15,7 +15,7 @@
  */
 import type { Submounts } from '../../env/os/submounts.js';
 import type { InodeLine } from '../catalogue/line.js';
-import type { Segment } from '../state/record.js';
+import type { FileRecord, Segment } from '../state/record.js';
 import type { BatchFiles } from './batch_files.js';
 import type { Contents } from './contents.js';
 import { fillOffline } from './contents.js';
@@ -75,6 +75,8 @@ interface Batch {
   entries: { step: Step; leaf: Leaf | null }[];
   segments: Segment[];
 }
+
+const isUnreadable = (e: unknown): boolean => e instanceof Problem && e.kind === 'failed';
 
 class TreeSync {
   private readonly reader: Reader;
@@ -194,14 +196,26 @@ class TreeSync {
     try {
       await this.reader.fill(file, inode, contents?.record ?? null, fetched);
     } catch (e) {
-      if (!(e instanceof Problem) || e.kind !== 'failed' || contents === null) throw e;
-      const recopy = await this.versions.recopies.of(inode, contents.record);
-      if (recopy === null) throw e;
-      await file.truncate(0);
-      await this.reader.fill(file, inode, recopy.record);
+      if (!isUnreadable(e) || contents === null) throw e;
+      if (!await this.fillFromRecopy(file, inode, contents.record)) throw e;
     } finally {
       this.progress.filled(file, newest);
     }
+  }
+
+  /** @returns false if no other copy of those bytes is readable either */
+  private async fillFromRecopy(file: TreeFile, inode: InodeLine, unreadable: FileRecord):
+  Promise<boolean> {
+    for (const record of await this.versions.recopiesOf(inode, unreadable)) {
+      try {
+        await file.truncate(0);
+        await this.reader.fill(file, inode, record);
+        return true;
+      } catch (e) {
+        if (!isUnreadable(e)) throw e;
+      }
+    }
+    return false;
   }
 
   /** @returns whether the file is released */

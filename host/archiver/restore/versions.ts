@@ -1,6 +1,7 @@
 /**
  * Chooses the version of each file that `restore` and `rebuild` create: the newest one whose data
- * is within reach. The candidates are the records of the file's line, latest first, and then those
+ * is within reach. The candidates are the copies of the selected version, in its own line or a
+ * later one (`later_copies.ts`), then the other records of its line, latest first, and then those
  * of earlier lines (`catalogue/earlier.ts`).
  *
  * `plan` walks the tree once and settles the doubtful files in bounded batches. It keeps a choice
@@ -13,6 +14,7 @@
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { inBatches } from '../../util/async.js';
 import type { Wanted } from '../catalogue/earlier.js';
 import { findEarlier } from '../catalogue/earlier.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -28,11 +30,14 @@ import {
 import { typeOf } from '../volume/file_type.js';
 import type { Contents } from './contents.js';
 import type { Availability, Holdings, Reach } from './holdings.js';
-import { Recopies } from './recopies.js';
+import type { LaterCopy } from './later_copies.js';
+import { LaterCopies } from './later_copies.js';
 import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
 import { Problem } from './report.js';
+import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
 import { SpillMap } from '../spill/spill_map.js';
+import { SpillTable } from '../spill/spill_table.js';
 import type { Item, Step, Steps } from './steps.js';
 import { fileBytes } from './sync_progress.js';
 
@@ -51,6 +56,8 @@ export interface Leaf extends Entry {
   refusal: Problem | null;
   /** Whether a newer version is on a target that is only down. */
   awaitsTarget: boolean;
+  /** Its only copies are marked bad or have the wrong size, but its own bytes may be intact. */
+  isSuspect: boolean;
   /** Reports what the user must know about it, once it is in the destination. */
   report(report: Report, place: Place): void;
 }
@@ -69,6 +76,23 @@ interface Choice extends Candidate {
 }
 
 type StoredChoice = [facts: Omit<Choice, 'line' | 'record'>, record: string, line: string];
+
+/** A name of a file whose line has no record within reach. */
+interface Doubtful extends Pick<Item, 'inode' | 'dir' | 'name' | 'path' | 'lastNumber'> {
+  /** Its rule has no copies, so no earlier line has any. */
+  isScratch: boolean;
+}
+
+type StoredDoubtful = Omit<Doubtful, 'inode' | 'name'> & { name: string; line: string };
+
+function encodeDoubtful({ inode, name, ...rest }: Doubtful): string {
+  return JSON.stringify({ ...rest, name: name.toString('latin1'), line: encodeLine(inode) });
+}
+
+function decodeDoubtful(text: string): Doubtful {
+  const { name, line, ...rest } = JSON.parse(text) as StoredDoubtful;
+  return { ...rest, name: Buffer.from(name, 'latin1'), inode: decodeLine(line) as InodeLine };
+}
 
 /** The search for one inode. */
 interface Doubt {
@@ -140,7 +164,6 @@ function reportWithoutData(report: Report, place: Place, inode: InodeLine): void
 }
 
 export class Versions implements AsyncDisposable {
-  readonly recopies: Recopies;
   private readonly choices: SpillMap<StoredChoice>;
   private readonly place: ReturnType<typeof compileRules>;
   /** The data that is good enough for not looking further. */
@@ -148,11 +171,12 @@ export class Versions implements AsyncDisposable {
 
   /**
    * `rebuild` creates files offline, so it need not give up a version whose target is only down.
+   * @param later to share one pass over the parts among several plans
    */
   constructor(private readonly recovery: Recovery, private readonly holdings: Holdings,
-    private readonly mode: 'rebuild' | 'restore') {
+    private readonly mode: 'rebuild' | 'restore',
+    private readonly later = new LaterCopies(recovery)) {
     this.choices = new SpillMap(recovery.spill);
-    this.recopies = new Recopies(recovery, holdings);
     this.place = compileRules(recovery.policy);
     this.accepted = ['reachable', 'suspect', ...mode === 'rebuild' ? ['down' as const] : []];
   }
@@ -160,31 +184,59 @@ export class Versions implements AsyncDisposable {
   /** @param total the number of names, if it is known @returns the size of their files */
   async plan(steps: Steps | Iterable<Step>, total?: number): Promise<number> {
     const { progress } = this.recovery;
-    let [batch, done, bytes]: [Item[], number, number] = [[], 0, 0];
+    // One pass over the later parts serves all files, so those that need it wait for the walk.
+    await using waiting = new SpillTable(this.recovery.spill);
+    let batch: Doubtful[] = [];
+    let done = 0;
+    let bytes = 0;
+
     for await (const { kind, item } of steps) {
       if (kind === 'leave') continue;
       if (total === undefined) progress.count('names checked', ++done);
       else progress.update('checking', ++done, total, 'names');
       bytes += fileBytes(item.inode);
       if (kind !== 'leaf' || typeOf(item.inode) !== 'file' || !hasData(item.inode)) continue;
-      const record = this.usableRecord(item.inode);
-      if (record !== null && (await this.holdings.availability(record)).reach === 'reachable') {
-        continue;
+
+      const { inode, dir, name, path, lastNumber } = item;
+      const record = this.usableRecord(inode);
+      this.later.announce(inode, lastNumber, record !== null);
+      if (record !== null && await this.isReachable(record)) continue;
+
+      const isScratch = record === null && this.isNeverCopied(item);
+      const file = { inode, dir, name, path, lastNumber, isScratch };
+      if (this.later.mayExistAfter(lastNumber)) {
+        await waiting.add(sortable(waiting.count) + encodeDoubtful(file));
+      } else if (!isScratch && batch.push(file) === BATCH_FILES) {
+        await this.settle(batch);
+        batch = [];
       }
-      if (record === null && this.isNeverCopied(item)) continue;
-      if (batch.push(item) < BATCH_FILES) continue;
-      await this.settle(batch);
+    }
+
+    for await (const texts of inBatches(waiting.drain(), BATCH_FILES)) {
+      const files = texts.map((text) => decodeDoubtful(text.slice(SORTABLE_DIGITS)));
+      await this.settle([...batch, ...files]);
       batch = [];
     }
     await this.settle(batch);
     return bytes;
   }
 
+  /** Other records of the same bytes within reach, for a record that has proved unreadable. */
+  async recopiesOf(inode: InodeLine, unreadable: FileRecord): Promise<FileRecord[]> {
+    const records = (await this.later.recopies(inode, unreadable)).map(({ record }) => record);
+    await this.holdings.examine(records);
+
+    const reachable: FileRecord[] = [];
+    for (const record of records) if (await this.isReachable(record)) reachable.push(record);
+    return reachable;
+  }
+
   /** Call `plan` first, with the same items. */
   async leafOf({ name, nlink, inode: newest }: Entry): Promise<Leaf> {
     const leaf: Leaf = {
       name, nlink, inode: newest, newest, id: idOf(newest), contents: null, refusal: null,
-      awaitsTarget: false, report: (report, place) => { reportWithoutData(report, place, newest); },
+      awaitsTarget: false, isSuspect: false,
+      report: (report, place) => { reportWithoutData(report, place, newest); },
     };
     if (typeOf(newest) !== 'file' || !hasData(newest)) return leaf;
     const choice = await this.choiceOf(leaf);
@@ -203,6 +255,7 @@ export class Versions implements AsyncDisposable {
     return {
       ...leaf, inode, contents: contentsOf(choice),
       awaitsTarget: choice.isOlder && choice.missed?.reach === 'down',
+      isSuspect: reach === 'suspect',
       report: (report, place) => {
         // `restore` has checked the bytes by then.
         if (this.mode === 'rebuild' && reach !== 'reachable') {
@@ -215,6 +268,10 @@ export class Versions implements AsyncDisposable {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.choices[Symbol.asyncDispose]();
+  }
+
+  private async isReachable(record: FileRecord): Promise<boolean> {
+    return (await this.holdings.availability(record)).reach === 'reachable';
   }
 
   private isAllowed(record: FileRecord): boolean {
@@ -251,19 +308,40 @@ export class Versions implements AsyncDisposable {
     return this.place({ ...inode, paths: [Buffer.from(path, 'latin1')] }).copies.length === 0;
   }
 
-  private async settle(items: readonly Item[]): Promise<void> {
+  /** By `idOf`. */
+  private async laterCopiesOf(files: readonly Doubtful[]): Promise<Map<string, LaterCopy[]>> {
+    const found = new Map<string, LaterCopy[]>();
+    for (const { inode, lastNumber } of files) {
+      if (found.has(idOf(inode)) || !this.later.mayExistAfter(lastNumber)) continue;
+
+      const own = this.usableRecord(inode);
+      if (own !== null && await this.isReachable(own)) continue;
+
+      const copies = own === null ? await this.later.firstCopies(inode, lastNumber)
+        : await this.later.recopies(inode, own);
+      found.set(idOf(inode), copies.filter(({ record }) => this.isAllowed(record)));
+    }
+    return found;
+  }
+
+  private async settle(files: readonly Doubtful[]): Promise<void> {
+    await this.holdings.examine(files.flatMap(({ inode }) => this.usableRecord(inode) ?? []));
+    const laterCopies = await this.laterCopiesOf(files);
+    // The ledgers of these copies are in later parts too; one search finds those of the batch.
+    await this.holdings.examine([...laterCopies.values()].flat().map(({ record }) => record));
+
     const doubts = new Map<string, Doubt>();
     const wanted: (Wanted & { doubt: Doubt; lastNumber: number })[] = [];
-    await this.holdings.examine(items.flatMap(({ inode }) => this.usableRecord(inode) ?? []));
-    for (const { inode, dir, name, path, lastNumber } of items) {
+    for (const { inode, dir, name, path, lastNumber, isScratch } of files) {
       if (await this.choices.get(idOf(inode)) !== undefined) continue;
       let doubt = doubts.get(idOf(inode));
       if (doubt === undefined) {
         doubt = { newest: inode, reference: null, missed: null, spare: null, choice: null };
         doubts.set(idOf(inode), doubt);
+        await this.offerLater(doubt, laterCopies.get(idOf(inode)) ?? []);
         await this.offer(doubt, inode, true);
       }
-      if (doubt.choice !== null) continue;
+      if (doubt.choice !== null || isScratch) continue;
       const bytes = path === null ? null : Buffer.from(path, 'latin1');
       // A file in a stray directory has no path, but still has its entry there.
       const links = [{ dir, name: bytes?.subarray(bytes.lastIndexOf('/') + 1) ?? name }];
@@ -274,7 +352,8 @@ export class Versions implements AsyncDisposable {
     const { isCertain } = await findEarlier(store, wanted, { ...search, lastNumber },
       (each, { inode, part, isSameInode }) =>
         part.number <= each.lastNumber && this.offer(each.doubt, inode, isSameInode, part));
-    if (!isCertain && wanted.length > 0) {
+    const lacksVersion = [...doubts.values()].some(({ choice }) => choice?.isOlder !== false);
+    if ((!isCertain && wanted.length > 0) || (!this.later.isAllRead && lacksVersion)) {
       this.recovery.warn('some catalogue parts are unreachable; they may have later versions');
       this.recovery.mayBeStale = true;
     }
@@ -295,6 +374,25 @@ export class Versions implements AsyncDisposable {
       await access.mayRestoreLine(store, part, line));
   }
 
+  /** Considers copies of the selected version. A user who may read its line may read these. */
+  private async offerLater(doubt: Doubt, copies: readonly LaterCopy[]): Promise<void> {
+    const hasOwnRecord = this.usableRecord(doubt.newest) !== null;
+    for (const { line, record } of copies) {
+      const availability = await this.holdings.availability(record);
+      const choice = { line, record, isOlder: false, isSameInode: true, missed: null };
+      if (availability.reach === 'reachable') {
+        doubt.choice = choice;
+        return;
+      }
+      if (hasOwnRecord) continue;
+
+      doubt.reference ??= record;
+      doubt.missed ??= availability;
+      if (this.accepted.includes(availability.reach)) doubt.choice ??= choice;
+      if (availability.reach !== 'unknown') doubt.spare ??= choice;
+    }
+  }
+
   /**
    * Considers the records of a line.
    * @returns whether a version is chosen; for the file's own line, only its own version counts
@@ -313,10 +411,8 @@ export class Versions implements AsyncDisposable {
       if (await this.holdings.isListed(record)) await this.holdings.examine([record]);
       const availability = await this.holdings.availability(record);
       const choice = { line, record, isOlder, isSameInode, missed: doubt.missed };
-      const recopy =
-        isOlder || availability.reach === 'reachable' ? null : await this.recopies.of(line, record);
-      if (recopy !== null || this.accepted.includes(availability.reach)) {
-        doubt.choice = { ...choice, ...recopy };
+      if (this.accepted.includes(availability.reach)) {
+        doubt.choice = choice;
         break;
       }
       doubt.missed ??= availability;

@@ -110,6 +110,8 @@ function diffJson(row: DiffRow): object {
     before: before && inodeJson(before), after: after && inodeJson(after) };
 }
 
+const PRINTED_STATES: readonly HistoryRow['state'][] = ['restorable', 'older', 'suspect'];
+
 /** @returns false if it left out a file whose copies are unavailable */
 async function printPaths(io: CommandIo, rows: AsyncIterable<HistoryRow>): Promise<boolean> {
   const leftOut = new Map<HistoryRow['state'], number>();
@@ -118,7 +120,7 @@ async function printPaths(io: CommandIo, rows: AsyncIterable<HistoryRow>): Promi
     // Restoring a moved file would duplicate it.
     for (const row of batch.filter(({ removal }) => removal?.isMoved !== true)) {
       const { state } = row;
-      if (state === 'restorable' || state === 'older') paths.push(encodePath(`${pathOf(row)}\0`));
+      if (PRINTED_STATES.includes(state)) paths.push(encodePath(`${pathOf(row)}\0`));
       else leftOut.set(state, (leftOut.get(state) ?? 0) + 1);
     }
     io.write(Buffer.concat(paths));

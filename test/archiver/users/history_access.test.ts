@@ -670,3 +670,15 @@ t.test('chmod 1700 is no unfinished restore', async (t) => {
     t.strictSame(a.files(), { 'd/new': 'text' }, 'root gets the newest state');
   }
 });
+
+t.test('--at uses a later copy, unless access was revoked since', async (t) => {
+  const a = new Archive(t);
+  a.part([dir(DIR), file(3, [[2, 'open']], 1, 4), file(4, [[2, 'closed']], 1, 6)]);
+  const [open, secret] = await a.pack([a.near], 'open', 'secret');
+  a.part([dir(DIR), archived(3, [[2, 'open']], open),
+    archived(4, [[2, 'closed']], secret, PRIVATE)]);
+
+  const { report } = await a.restore('d', asBob({ atMs: 1000 }));
+  t.strictSame(a.files(), { 'd/open': 'open' });
+  t.match(report.problems, [{ path: 'd/closed', kind: 'denied' }]);
+});

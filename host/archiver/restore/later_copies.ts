@@ -1,0 +1,176 @@
+/**
+ * Finds the copies of a file's version in the catalogue parts after the one that selects it.
+ *
+ * A part lists a file as soon as it changes, and its copy follows after the policy's delay. A
+ * version is also copied again if its only copy goes bad, or if its container is merged.
+ *
+ *   the selected line has   a later record matches by
+ *   a record                crtime, data version and SHA-256, which a rebuild keeps
+ *   no record               inode number, crtime, data version and data_seq
+ *
+ * A rollback, a dump or a split brain can reuse all of the latter numbers for other contents. So
+ * the mtime must match too, unless one unbroken line of parts leads to the later record.
+ *
+ * Invariants
+ *   - the parts are read at most once, and only when a lookup needs them
+ *   - all results for one version have the same bytes
+ *   - a result is only a record: the sweep may have removed its data since (`holdings.ts`)
+ */
+import { createHash } from 'node:crypto';
+import { assert } from '../../observe/errors.js';
+import { decoded } from '../catalogue/earlier.js';
+import { InoBitmap } from '../catalogue/ino_set.js';
+import type { InodeLine } from '../catalogue/line.js';
+import { inoOfLine } from '../catalogue/line.js';
+import { recordsOf } from '../catalogue/records.js';
+import { replay, validLines } from '../catalogue/replay.js';
+import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
+import type { SpillTable } from '../spill/spill_table.js';
+import type { FileRecord } from '../state/record.js';
+import { CONFLICT, hasSameBytes, recordFor, recordName } from '../state/record.js';
+import type { Recovery } from './recovery.js';
+
+const KEY_CHARS = 32;
+/** The name of a record with a generation. */
+const RECOPY = /"scoutfs\.hide\.arc\.\d+\.\d+"/;
+
+export interface LaterCopy {
+  /** It can describe a later version, another name or other permissions. */
+  line: InodeLine;
+  record: FileRecord;
+}
+
+interface Entry extends LaterCopy {
+  /** The number of its part. */
+  part: number;
+  /** No rebuild, missing part or split brain lies between the part with this number and its own. */
+  unbrokenSince: number;
+}
+
+type StoredEntry = [record: string, part: number, unbrokenSince: number];
+
+const hashOf = (text: string): string =>
+  createHash('sha256').update(text).digest('hex').slice(0, KEY_CHARS);
+
+const inodeKey = ({ ino, crtime }: InodeLine, dataSeq: bigint): string =>
+  hashOf(`inode ${ino} ${crtime} ${dataSeq}`);
+
+const bytesKey = ({ crtime }: InodeLine, { version, segments }: FileRecord): string =>
+  hashOf(`bytes ${crtime} ${version} ${segments[0]?.sha256 ?? ''}`);
+
+/** Whether an entry of the same inode has the contents that it had in the part `partNumber`. */
+function hasContentsOf(inode: InodeLine, partNumber: number, entry: Entry): boolean {
+  const { line, record } = entry;
+  // An inconsistent copy has bytes that were written after that part.
+  if (entry.part < partNumber || record.inconsistentMs !== undefined) return false;
+
+  const version = { dataVersion: inode.version, dataSeq: inode.dataSeq };
+  if (recordFor([record], version) === null || record.size > inode.size) return false;
+
+  return entry.unbrokenSince <= partNumber || (record.mtimeNs ?? line.mtime) === inode.mtime;
+}
+
+export class LaterCopies {
+  /** False if a part that was needed may be readable later. */
+  isAllRead = true;
+  private readonly uncopied = new InoBitmap();
+  private firstNumber = Infinity;
+  /** `KEY ORDER ENTRY <tab> LINE`, so that the oldest entry of a key comes first. */
+  private table: Promise<SpillTable> | null = null;
+
+  constructor(private readonly recovery: Recovery) {}
+
+  /** Whether the catalogue has any other part with this number or a higher one. */
+  mayExistAfter(partNumber: number): boolean {
+    const { parts } = this.recovery.store;
+    return (parts.at(-1)?.number ?? 0) > partNumber || parts.at(-2)?.number === partNumber;
+  }
+
+  /** Announces a file as of a part. All files are announced before the first lookup. */
+  announce(inode: InodeLine, partNumber: number, hasRecord: boolean): void {
+    if (!this.mayExistAfter(partNumber)) return;
+
+    const isKnown = partNumber >= this.firstNumber && (hasRecord || this.uncopied.has(inode.ino));
+    assert(isKnown || this.table === null, 'files are announced before the parts are read');
+    this.firstNumber = Math.min(this.firstNumber, partNumber);
+    if (!hasRecord) this.uncopied.add(inode.ino);
+  }
+
+  /** The copies of a version that had none in the part `partNumber`, oldest first. */
+  async firstCopies(inode: InodeLine, partNumber: number): Promise<LaterCopy[]> {
+    for await (const entry of this.entries(inodeKey(inode, inode.dataSeq))) {
+      if (!hasContentsOf(inode, partNumber, entry)) continue;
+      return [entry, ...await this.recopies(inode, entry.record)];
+    }
+    return [];
+  }
+
+  /** The further copies of the bytes of a record, oldest first. */
+  async recopies(inode: InodeLine, original: FileRecord): Promise<LaterCopy[]> {
+    const byGeneration = new Map<number, LaterCopy>();
+    for await (const entry of this.entries(bytesKey(inode, original))) {
+      const { generation } = entry.record;
+      if (generation <= original.generation || !hasSameBytes(entry.record, original)) continue;
+      byGeneration.set(generation, entry);
+    }
+    return [...byGeneration.values()];
+  }
+
+  private async *entries(key: string): AsyncGenerator<Entry, void, undefined> {
+    if (this.firstNumber === Infinity) return;
+
+    this.table ??= this.read();
+    for await (const text of (await this.table).scan(key)) {
+      const tab = text.indexOf('\t');
+      const [name, part, unbrokenSince] =
+        JSON.parse(text.slice(SORTABLE_DIGITS, tab)) as StoredEntry;
+      const line = decoded(text.slice(tab + 1)) as InodeLine;
+      const record = recordsOf(line).find((each) => recordName(each) === name) as FileRecord;
+      yield { line, record, part, unbrokenSince };
+    }
+  }
+
+  private async read(): Promise<SpillTable> {
+    const { store, search } = this.recovery;
+    const table = this.recovery.newTable();
+    const listed = store.parts.filter(({ number }) => number >= this.firstNumber);
+    const repeatedNumbers = new Set(
+      listed.map(({ number }) => number).filter((number, i) => number === listed[i - 1]?.number));
+    const parts = replay(store, {
+      ...search, order: 'oldestFirst', parts: listed,
+      onUnreadable: ({ mayBeIntact }) => { this.isAllRead &&= !mayBeIntact; },
+    });
+
+    let lastBranch = -1;
+    let unbrokenSince = 0;
+    for await (const { listed: { number }, contents, branch } of parts) {
+      if (branch !== lastBranch) unbrokenSince = number;
+      if (repeatedNumbers.has(number)) unbrokenSince = number + 1;
+      lastBranch = branch;
+
+      const warn = (why: string): void => { search.warn(`catalogue part ${number}: ${why}`); };
+      for (const text of validLines(contents, warn)) {
+        for (const [key, record] of this.keysOf(text)) {
+          const entry: StoredEntry = [recordName(record), number, unbrokenSince];
+          await table.add(`${key}${sortable(table.count)}${JSON.stringify(entry)}\t${text}`);
+        }
+      }
+    }
+    return table;
+  }
+
+  /** The records of a line that a lookup can ask for, oldest first. */
+  private *keysOf(text: string): Generator<[key: string, record: FileRecord]> {
+    const isUncopied = this.uncopied.has(inoOfLine(text) ?? 0);
+    if (!isUncopied && !RECOPY.test(text)) return;
+
+    // The bytes of a file with a conflict may be corrupt.
+    const line = text.includes(CONFLICT) ? null : decoded(text);
+    if (line === null) return;
+
+    for (const record of recordsOf(line).reverse()) {
+      if (isUncopied) yield [inodeKey(line, record.dataSeq), record];
+      if (record.generation > 0) yield [bytesKey(line, record), record];
+    }
+  }
+}
