@@ -33,17 +33,18 @@ export class SourceList implements AsyncIterable<Source>, AsyncDisposable {
     return this.table.count;
   }
 
-  add({ shown, names, existing, literal }: Source): Promise<void> {
-    const fields = [shown, existing, ...literal ? [encodeNames(literal)] : []];
+  add({ shown, names, existing, literal, symlinkDepth }: Source): Promise<void> {
+    const fields = [shown, existing, ...literal ? [encodeNames(literal), symlinkDepth] : []];
     return this.table.add(`${encodeNames(names)} ${JSON.stringify(fields)}`);
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<Source, void, undefined> {
     for await (const line of this.table.scan('')) {
       const space = line.indexOf(' ');
-      const [shown, existing, literal] = JSON.parse(line.slice(space)) as [string, number, string?];
+      const [shown, existing, literal, symlinkDepth = null] =
+        JSON.parse(line.slice(space)) as [string, number, string?, (number | null)?];
       yield { shown, existing, names: decodeNames(line.slice(0, space)),
-        ...literal === undefined ? {} : { literal: decodeNames(literal) } };
+        ...literal === undefined ? {} : { literal: decodeNames(literal), symlinkDepth } };
     }
   }
 

@@ -12,6 +12,7 @@
  *   - in a directory, the entries of its snapshot come first, and then the others, newest first.
  *     So a deleted hard link is linked to a name there that still exists.
  */
+import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { counted } from '../../util/text.js';
@@ -52,10 +53,24 @@ export interface Source {
   existing: number;
   /** The path as it was written, if `names` follows a symlink of the volume. */
   literal?: Path | null;
+  /** With `literal`: how many of its names lead to the first such symlink. */
+  symlinkDepth?: number | null;
 }
 
 /** Whether the kernel follows a symlink in the last name of a path. */
 export const endsInSlash = (path: string): boolean => /\/\.?$/.test(path);
+
+/** The prefixes of a literal path that lie behind its first symlink, and that are followed. */
+function innerPrefixes({ shown, literal, symlinkDepth }: Source): Path[] {
+  if (!literal || symlinkDepth == null) return [];
+
+  const prefixes: Path[] = [];
+  const followed = literal.length - (endsInSlash(shown) ? 0 : 1);
+  for (let depth = Math.max(symlinkDepth, 1) + 1; depth <= followed; depth++) {
+    prefixes.push(literal.slice(0, depth));
+  }
+  return prefixes;
+}
 
 const TYPE_CONFLICT = 'another of the paths needs one of its names for another type of file';
 
@@ -273,6 +288,7 @@ export class Selection implements AsyncDisposable {
       this.failures.set(names, new Problem('failed', 'a symlink has replaced a directory of this '
         + 'path; add --no-dereference for the earlier file, or give the path without the symlink'));
     }
+    await this.failInnerSymlinks(sources, readsHistory);
     return sources.filter(({ names }) => !this.failures.has(names));
   }
 
@@ -304,6 +320,27 @@ export class Selection implements AsyncDisposable {
     for (const snapshot of this.snapshots) await snapshot.close();
     await this.links[Symbol.asyncDispose]();
     await this.timeline?.[Symbol.asyncDispose]();
+  }
+
+  /** A replaced directory that had a symlink on the path lacks the literal path itself. */
+  private async failInnerSymlinks(sources: readonly Source[], readsHistory: boolean):
+  Promise<void> {
+    const all = sources.flatMap(innerPrefixes);
+    const prefixes = new Map(all.map((path) => [encodeNames(path), path]));
+    const states = await this.statesOf([...prefixes.values()], readsHistory);
+
+    for (const source of sources) {
+      for (const prefix of innerPrefixes(source)) {
+        const inode = lastInode(states.get(prefixes.get(encodeNames(prefix)) as Path));
+        if (inode === undefined || typeOf(inode) !== 'symlink') continue;
+
+        const link = escapePath(prefix.map(decodePath).join('/'));
+        const target = escapePath(decodePath(inode.target));
+        this.failures.set(source.names, new Problem('failed', 'a symlink has replaced a directory '
+          + `of this path, in which ${link} was a symlink to ${target}; give the path without `
+          + 'symlinks, and --no-dereference for the earlier file'));
+      }
+    }
   }
 
   /** The last state of each path, if the user may restore it. */

@@ -59,7 +59,8 @@ const REQUEST = expect.object<HistoryRequest>({
 const NAMES = expect.list(expect.bytes(NAME_BYTES_MAX));
 const SOURCES = expect.list(expect.object<Required<Source>>({ shown: expect.string,
   existing: expect.number, names: NAMES,
-  literal: (value) => (value == null ? null : NAMES(value)) }));
+  literal: (value) => (value == null ? null : NAMES(value)),
+  symlinkDepth: (value) => (value == null ? null : expect.number(value)) }));
 
 interface Job {
   peer: Peer;
@@ -107,9 +108,10 @@ async function sourcesOf(client: Client, subtree: readonly Buffer[]): Promise<So
   const sources: Source[] = [];
   let bytes = 0;
   for (let some; (some = SOURCES(await client('sources', sources.length))).length > 0;) {
-    for (const { shown, names, existing, literal } of some) {
+    for (const { shown, names, existing, literal, symlinkDepth } of some) {
       const source = { shown, names: [...subtree, ...names], existing: subtree.length + existing,
-        literal: literal && [...subtree, ...literal] };
+        literal: literal && [...subtree, ...literal],
+        symlinkDepth: symlinkDepth && subtree.length + symlinkDepth };
       bytes += [...source.names, ...source.literal ?? []]
         .reduce((sum, name) => sum + name.length + 1, shown.length);
       if (sources.length >= USER_PATHS_MAX || bytes > PATH_BYTES_MAX) {

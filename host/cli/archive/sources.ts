@@ -99,7 +99,10 @@ Promise<Source> {
   // A long list would pay for a call per name, although few paths have a symlink.
   const isPlain = join(resolved.directory, ...resolved.rest.map(decodePath)) === absolute(path);
   const link = isPlain ? null : await splitAtSymlink(path, root);
-  return link === null ? source : { ...source, literal: (await placed(link)).names };
+  if (link === null) return source;
+
+  const written = await placed(link);
+  return { ...source, literal: written.names, symlinkDepth: written.existing + 1 };
 }
 
 /** The number of the newest catalogue part that the volume has written. */

@@ -68,6 +68,7 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
   const REFUSED = { status: 1, out: /^$/, err: /a symlink has replaced.*--no-dereference/ };
   sh('mkdir -p q/cur q/new q/far; cd q; for d in *; do echo $d >$d/x; echo $d >$d/$d; done',
     rig.mnt);
+  sh('cd q; ln -s ../far cur/sub; ln -s . new/sub', rig.mnt);
   rig.mustArchive('run', '--once');
   const then = new Date().toISOString();
   sh(`cd q; rm -r cur far new/new; ln -s new cur; ln -s new alias; ln -s ${rig.dir} far`, rig.mnt);
@@ -93,6 +94,14 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
       ['q/cur/cur', 'q/cur/x']);
     for (const path of ['q/alias/', 'q/cur/']) {
       t.strictSame(rows(['path'], 'ls', '--at', '0s', path), [`${path}x`], 'it was a symlink then');
+    }
+  });
+
+  await t.test('a symlink inside the directory that a symlink has replaced', async (t) => {
+    fs.writeFileSync(list, `${rig.mnt}/q/cur/sub/x\n`);
+    for (const args of [['q/cur/sub/x'], ['--files-from', list]]) {
+      t.match(rig.archive('restore', '--overwrite', '--at', then, ...args),
+        { status: 1, err: /q\/cur\/sub was a symlink to ..\/far/ });
     }
   });
 

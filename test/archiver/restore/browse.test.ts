@@ -3,6 +3,7 @@
  */
 import t from 'tap';
 import type { Access } from '../../../host/archiver/catalogue/access.js';
+import { objectName } from '../../../host/archiver/state/ledger.js';
 import { DIR, FILE, SYMLINK, deleted, keyOf, line } from '../catalogue/crafted.js';
 import { Archive, archived, file, recordOf, sourceOf, xattr } from './archive.js';
 import { diff, listAt, listDeleted } from './browsing.js';
@@ -203,4 +204,49 @@ t.test('a symlink to a renamed directory is followed across several parts', asyn
     ({ ...sourceOf(`new/${name}`), shown: `cur/${name}`, literal: sourceOf(`cur/${name}`).names }));
   await a.restore([], { args: { sources, isList: true } });
   t.strictSame(Object.keys(a.files()).sort(), ['new/x', 'new/y', 'new/z']);
+});
+
+t.test('a file whose only copy is known to be bad is not called restorable', async (t) => {
+  const a = new Archive(t);
+  const [marked] = await a.pack([a.near], 'marked');
+  const [cut] = await a.pack([a.near], 'cut');
+  const [mirrored] = await a.pack([a.near, a.far], 'mirrored');
+  a.part([archived(2, [[1, 'marked']], marked), archived(3, [[1, 'cut']], cut),
+    archived(4, [[1, 'mirrored']], mirrored)]);
+
+  await a.near.put('c/2.00.tar', [Buffer.alloc(512)]);
+  for (const id of [1n, 3n]) {
+    const name = objectName('bad', { target: 'near', key: `c/${id}.00.tar` });
+    a.ledgers.get(id)?.push(xattr(name, '{"since":1,"reason":"corrupt"}'));
+    a.unwritten.add(id);
+  }
+  a.part([]);
+
+  const expected = ['cut suspect', 'marked suspect', 'mirrored restorable'];
+  t.strictSame((await listAt(a, '/', 2000)).lines, expected);
+  t.strictSame((await listAt(a, '/', 1000)).lines, expected, 'also before the mark');
+});
+
+t.test('a path through a symlink inside a replaced directory is refused', async (t) => {
+  const a = new Archive(t);
+  const [earlier, other] = await a.pack([a.near], 'earlier', 'other');
+  a.part([line(2, DIR, [[1, 'cur']]), line(3, SYMLINK, [[2, 'sub']], { target: Buffer.from('v1') }),
+    line(4, DIR, [[2, 'v1']]), archived(5, [[4, 'x']], earlier),
+    line(6, DIR, [[1, 'new']]), line(7, DIR, [[6, 'sub']]), archived(8, [[7, 'x']], other),
+    line(9, SYMLINK, [[1, 'alias']], { target: Buffer.from('new') })]);
+  a.part([...[2, 3, 4, 5].map(deleted),
+    line(10, SYMLINK, [[1, 'cur']], { target: Buffer.from('new') })]);
+  const restoreVia = (link: string, rest: string, atMs?: number): Promise<{ status: number }> => {
+    const shown = `${link}/${rest}`;
+    const source =
+      { ...sourceOf(`new/${rest}`), shown, literal: sourceOf(shown).names, symlinkDepth: 1 };
+    return a.restore(shown, { atMs, overwrite: true, args: { sources: [source] } });
+  };
+
+  for (const atMs of [1000, undefined]) {
+    for (const rest of ['sub/x', 'sub/']) {
+      await t.rejects(restoreVia('cur', rest, atMs), /cur\/sub was a symlink to v1/);
+      t.match(await restoreVia('alias', rest, atMs), { status: 0 });
+    }
+  }
 });
