@@ -75,3 +75,30 @@ t.test('a list may have empty entries, but a file of zeros is refused', async (t
   t.equal((await all(readPaths(`${dir}/list`))).length, 5000);
   await t.rejects(all(readPaths(`${dir}/zeros`)), { message: /zeros is not a list of paths/ });
 });
+
+t.test('a list has NUL-separated paths, or one path per line', async (t) => {
+  const { dir, remove } = tempDir('list');
+  t.teardown(remove);
+  const pathsIn = (contents: string | Buffer): Promise<string[]> => {
+    writeFileSync(`${dir}/list`, contents);
+    return all(readPaths(`${dir}/list`));
+  };
+
+  const utf16 = Buffer.from('\ufeffa b\r\n é \r\n', 'utf16le');
+  for (const list of ['a b\n é \n', 'a b\n é ', 'a b\r\n é \r\n', 'a b\r\n é ',
+    '\ufeffa b\r\n é \r\n', '\n\na b\n\r\n é \n\n', utf16, Buffer.from(utf16).swap16()]) {
+    t.strictSame(await pathsIn(list), ['a b', ' é '], JSON.stringify(list.toString()));
+  }
+  t.strictSame(await pathsIn(''), []);
+  t.equal((await pathsIn('a/long/path\n'.repeat(100_000))).length, 100_000);
+
+  for (const paths of [['a\nb', 'c\r\n'], ['\ufeffa\r', '\n']]) {
+    t.strictSame(await pathsIn(paths.join('\0')), paths);
+    t.strictSame(await pathsIn(`${paths.join('\0')}\0`), paths);
+  }
+  t.strictSame(await pathsIn('a\nb\0'), ['a\nb']);
+  t.equal((await pathsIn(Buffer.from('\xff\xfeab\n\0c\0', 'latin1'))).length, 2, 'not UTF-16');
+
+  await t.rejects(pathsIn(`${'a/long/path\n'.repeat(100_000)}b\0`), { message: /line 100001/ });
+  await t.rejects(pathsIn('x'.repeat(2 << 20)), { message: /list is not a list of paths/ });
+});

@@ -21,7 +21,7 @@ import { archiveCommand } from './session.js';
 import type { Mount } from './sources.js';
 import { LITERAL_OPTION, POLICY_OPTION, withSourceList, withSources } from './sources.js';
 
-/** The arguments, and then the NUL-separated paths of `--files-from`. */
+/** The arguments, and then the paths of `--files-from`. */
 function pathsOf(args: Args): string[] | AsyncGenerator<string, void> {
   const [given, list] = [args.rest(), args.value('files-from')];
   if (given.includes('') || args.value('to') === '') {
@@ -155,7 +155,8 @@ export const restoreCommand = archiveCommand({
   options: [
     AT_OPTION,
     { long: 'files-from', value: 'FILE',
-      description: 'Also restore the NUL-separated paths in FILE; - is standard input' },
+      description: 'Also restore the paths in FILE, one per line or NUL-separated; '
+        + '- is standard input' },
     { long: 'from-report', value: 'FILE',
       description: 'Restore what the output of scoutfs repair in FILE lists; - is standard input' },
     { long: 'to', value: 'DESTINATION',

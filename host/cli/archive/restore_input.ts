@@ -1,5 +1,8 @@
 /**
  * Streams the inputs of `restore --files-from` and `--from-report`, from a file or standard input.
+ *
+ * Invariant: a list of paths with a NUL is split only there, so its paths can contain any newline.
+ * Only a list without one, or UTF-16 text, is split into lines.
  */
 import { createReadStream } from 'node:fs';
 import type { ListedLoss } from '../../archiver.js';
@@ -7,9 +10,15 @@ import { cannot } from '../../archiver.js';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { UsageError } from '../command.js';
+import type { Chunks } from '../input_records.js';
 import { BAD_INPUT, badInput, splitRecords } from '../input_records.js';
 import { parseLosses } from '../loss_lines.js';
 
+const NUL = 0;
+const NEWLINE = 0x0a;
+/** With one character per byte. */
+const UTF8_BOM = '\xef\xbb\xbf';
+const UTF16_BY_BOM = new Map([['fffe', 'utf-16le'], ['feff', 'utf-16be']]);
 const PATH_BYTES_MAX = 1 << 20;
 /** More consecutive empty entries are a hole in the file, or /dev/zero. */
 const EMPTY_ENTRIES_MAX = 4096;
@@ -23,24 +32,84 @@ async function* readInput(path: string): AsyncGenerator<Buffer, void> {
   }
 }
 
+/** @returns at least the bytes up to the first NUL, unless no path can be that long */
+async function readHead(input: AsyncIterator<Buffer, void>): Promise<Buffer> {
+  const chunks: Buffer[] = [];
+  for (let bytes = 0; bytes <= PATH_BYTES_MAX;) {
+    const { done, value } = await input.next();
+    if (done === true) break;
+
+    chunks.push(value);
+    bytes += value.length;
+    if (value.includes(NUL)) break;
+  }
+  return Buffer.concat(chunks);
+}
+
+/** Windows PowerShell writes UTF-16. A path can begin like its BOM, so a line must follow too. */
+function utf16EncodingOf(head: Buffer): string | undefined {
+  const encoding = UTF16_BY_BOM.get(head.toString('hex', 0, 2));
+  if (encoding === undefined) return undefined;
+
+  const text = new TextDecoder(encoding).decode(head);
+  const isText = !text.includes('\0') && /^[ -~]{2}|\r\n/.test(text);
+  return isText ? encoding : undefined;
+}
+
+async function* toUtf8(chunks: Chunks, encoding: string): AsyncGenerator<Buffer, void> {
+  const decoder = new TextDecoder(encoding);
+  for await (const chunk of chunks) yield Buffer.from(decoder.decode(chunk, { stream: true }));
+  yield Buffer.from(decoder.decode());
+}
+
+async function* splitAtNul(chunks: Chunks): AsyncGenerator<Buffer, void> {
+  let emptyEntries = 0;
+  for await (const record of splitRecords(chunks, NUL, PATH_BYTES_MAX)) {
+    const path = record.at(-1) === NUL ? record.subarray(0, -1) : record;
+    emptyEntries = path.length === 0 ? emptyEntries + 1 : 0;
+    if (emptyEntries > EMPTY_ENTRIES_MAX) {
+      throw badInput(`it has more than ${EMPTY_ENTRIES_MAX} consecutive NUL bytes`);
+    }
+    yield path;
+  }
+}
+
+async function* splitLines(chunks: Chunks): AsyncGenerator<Buffer, void> {
+  let lineNumber = 0;
+  for await (const record of splitRecords(chunks, NEWLINE, PATH_BYTES_MAX)) {
+    lineNumber++;
+    if (record.includes(NUL)) throw badInput(`line ${lineNumber} has a NUL byte`);
+
+    let line = record.toString('latin1').replace(/\r?\n$/, '');
+    if (lineNumber === 1 && line.startsWith(UTF8_BOM)) line = line.slice(UTF8_BOM.length);
+    yield Buffer.from(line, 'latin1');
+  }
+}
+
+function splitPaths(head: Buffer, rest: Chunks): AsyncIterable<Buffer> {
+  const chunks = (async function* () {
+    yield head;
+    yield* rest;
+  })();
+
+  const encoding = utf16EncodingOf(head);
+  if (encoding !== undefined) return splitLines(toUtf8(chunks, encoding));
+  return head.includes(NUL) ? splitAtNul(chunks) : splitLines(chunks);
+}
+
 export async function* readPaths(list: string): AsyncGenerator<string, void> {
-  let [hasNul, emptyEntries] = [false, 0];
+  const input = readInput(list);
   try {
-    for await (const record of splitRecords(readInput(list), 0, PATH_BYTES_MAX)) {
-      hasNul ||= record.at(-1) === 0;
-      if (!hasNul && record.at(-1) === 0x0a) throw badInput('it has lines');
-      const path = record.at(-1) === 0 ? record.subarray(0, -1) : record;
-      emptyEntries = path.length === 0 ? emptyEntries + 1 : 0;
-      if (emptyEntries > EMPTY_ENTRIES_MAX) {
-        throw new UsageError(`${escapePath(list)} is not a list of paths: it has more than ${
-          EMPTY_ENTRIES_MAX} consecutive NUL bytes; end each path with one NUL`);
-      }
+    for await (const path of splitPaths(await readHead(input), input)) {
       if (path.length > 0) yield decodePath(path);
     }
   } catch (e) {
-    if (asScoutfsError(e).code !== BAD_INPUT) throw e;
-    throw new UsageError('--files-from needs paths that end with NUL, as from find -print0; '
-      + "convert lines with tr '\\n' '\\0'");
+    const { code, message } = asScoutfsError(e);
+    if (code !== BAD_INPUT) throw e;
+    throw new UsageError(`${escapePath(list)} is not a list of paths: ${message}; `
+      + 'give one path per line, or end each path with one NUL');
+  } finally {
+    await input.return();
   }
 }
 

@@ -89,8 +89,8 @@ t.test('many paths, older versions, and a target that is down', { skip }, async 
     { destination: out, older: [{ path: 'e/edited', size: 6, newer: 'not_copied' }] });
   t.equal(sh('cat e/edited d/x', out).trim(), 'first\nlinked');
   t.match(rig.archive('restore', 'e', rig.dir), { status: 1, out: /is not in the mount/ });
-  fs.writeFileSync(list, 'e\n');
-  t.match(rig.archive('restore', '--files-from', list), { status: 2 }, 'lines instead of NULs');
+  fs.writeFileSync(list, `${rig.mnt}/d/x\n${rig.mnt}/e/y\n`);
+  t.match(rig.mustArchive('restore', '--files-from', list), { unchanged: 2 }, 'one path per line');
 
   fs.renameSync(join(rig.dir, 'far'), join(rig.dir, 'unmounted'));
   rig.mustArchive('restore', 'd/x', '--to', join(out, 'x'));
