@@ -9,6 +9,7 @@
  *   - a file never gets a setuid or setgid bit without its owner
  */
 import { timestampOf } from '../../api/file.js';
+import { publicError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { xattrMap } from '../catalogue/records.js';
 import { isManagerXattr } from '../state/record.js';
@@ -23,6 +24,12 @@ const REMOVABLE = /^(user\.|trusted\.|scoutfs\.|system\.posix_acl_|security\.cap
 
 /** Runs one step and reports its failure. @returns whether it succeeded */
 export type Attempt = (what: string, step: Promise<unknown>) => Promise<boolean>;
+
+export const hasOwnerOf = ({ uid, gid }: TreeStat, inode: InodeLine): boolean =>
+  Number(uid) === inode.uid && Number(gid) === inode.gid;
+
+export const hasPermissionsOf = ({ mode }: TreeStat, inode: Pick<InodeLine, 'mode'>): boolean =>
+  (Number(mode) & 0o777) === (inode.mode & 0o777);
 
 /** Removes what a new inode has inherited from the default ACL of its directory. */
 export async function removeAcls(file: TreeFile): Promise<void> {
@@ -67,17 +74,32 @@ export async function hasAttributes(file: TreeFile, stat: TreeStat, inode: Inode
   return (await extraXattrs(file, inode, isScoutfs)).length === 0;
 }
 
-/** Owner, atime, mtime, xattrs and mode. The mode comes last: it marks a directory as finished. */
+/** exFAT and mounted buckets accept chown and chmod, and keep the values of their mount options. */
+async function confirm(change: Promise<void>, file: TreeFile, isKept: (stat: TreeStat) => boolean):
+Promise<void> {
+  await change;
+  if (!isKept(await file.inode())) throw publicError('EOPNOTSUPP', 'the destination ignores it');
+}
+
+/**
+ * Owner, atime, mtime, xattrs and mode. The mode comes last: it marks a directory as finished.
+ * @param readsBack whether to check that the owner and the permissions were stored
+ */
 export async function setPosixAttributes(file: TreeFile, inode: InodeLine, isScoutfs: boolean,
-  attempt: Attempt): Promise<void> {
-  const isOwned = await attempt('owner', file.chown(inode.uid, inode.gid));
+  attempt: Attempt, readsBack = false): Promise<void> {
+  const checked = (change: Promise<void>, isKept: (stat: TreeStat) => boolean): Promise<void> =>
+    (readsBack ? confirm(change, file, isKept) : change);
+
+  const isOwned = await attempt('owner',
+    checked(file.chown(inode.uid, inode.gid), (stat) => hasOwnerOf(stat, inode)));
   await attempt('times', file.setTimes(inode.atime, inode.mtime));
   for (const [text, value] of restoredXattrs(inode, isScoutfs)) {
     const name = Buffer.from(text, 'latin1');
     await attempt(`xattr ${name.toString()}`, file.setXattr(name, value));
   }
   if (typeOf(inode) !== 'symlink') {
-    await attempt('mode', file.chmod(inode.mode & 0o7777 & (isOwned ? ~0 : ~SET_ID_BITS)));
+    const mode = inode.mode & 0o7777 & (isOwned ? ~0 : ~SET_ID_BITS);
+    await attempt('mode', checked(file.chmod(mode), (stat) => hasPermissionsOf(stat, inode)));
   }
 }
 

@@ -12,7 +12,7 @@ import { encodePath } from '../../env/os/path_bytes.js';
 import { realSyscalls } from '../../env/os/syscalls.js';
 import {
   chmod, chown, constants, fchown, ftruncate, linkOpenFile, makeNode, mkdir, open, pathOfFd, rename,
-  rmdir, setTimes, stat, symlink, syncFilesystem, unlink,
+  renameNoReplace, rmdir, setTimes, stat, symlink, syncFilesystem, unlink,
 } from '../../env/os/tree_calls.js';
 import { asScoutfsError, assert, errnoError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -20,10 +20,10 @@ import { isSafeName } from '../catalogue/line.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Extent } from '../volume/volume.js';
 import type { TreeDirectory, TreeFile, TreeFileSystem } from './tree.js';
-import { UNFINISHED_MODE, temporaryName } from './tree.js';
+import { LINK_UNSUPPORTED, UNFINISHED_MODE, temporaryName } from './tree.js';
 
 const {
-  O_CREAT, O_DIRECTORY, O_EXCL, O_NOATIME, O_NOFOLLOW, O_RDONLY, O_RDWR, S_IFMT,
+  O_CREAT, O_DIRECTORY, O_EXCL, O_NOATIME, O_NOFOLLOW, O_RDONLY, O_RDWR, O_WRONLY, S_IFMT,
 } = constants;
 
 /** Resolves to null if the promise fails with one of these errnos. */
@@ -120,7 +120,7 @@ export class Directory implements TreeDirectory {
 
   async makeNode(name: Buffer, inode: InodeLine): Promise<TreeFile> {
     const type = inode.mode & S_IFMT;
-    if (typeOf(inode) !== 'symlink') await makeNode(this.pathOf(name), type, inode.rdev);
+    if (typeOf(inode) !== 'symlink') await this.makeSpecial(name, type, inode.rdev);
     else if (inode.target.includes(0)) throw errnoError('EINVAL', 'invalid symlink target');
     else await symlink(inode.target, this.pathOf(name));
     const node = await this.openEntry(name);
@@ -140,7 +140,7 @@ export class Directory implements TreeDirectory {
     const file = new RealFile(realSyscalls, fd, unnamed?.name ?? '', 'r+');
     try {
       await fill(file);
-      await this.link(file, name);
+      await (unnamed === null ? this.nameTemporary(file, temporary, name) : this.link(file, name));
       return file;
     } catch (e) {
       await file.close();
@@ -156,6 +156,11 @@ export class Directory implements TreeDirectory {
 
   async rename(from: Buffer, into: Directory, to: Buffer): Promise<void> {
     await rename(this.pathOf(from), into.pathOf(to));
+  }
+
+  /** @throws EEXIST; EINVAL or ENOSYS if the file system cannot do this atomically */
+  async renameNoReplace(from: Buffer, to: Buffer): Promise<void> {
+    await renameNoReplace(this.pathOf(from), this.pathOf(to));
   }
 
   async unlink(name: Buffer): Promise<void> {
@@ -174,6 +179,38 @@ export class Directory implements TreeDirectory {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.file.close();
+  }
+
+  /** Some FUSE daemons create an empty regular file instead, and the kernel then returns EIO. */
+  private async makeSpecial(name: Buffer, type: number, rdev: bigint): Promise<void> {
+    try {
+      await makeNode(this.pathOf(name), type, rdev);
+    } catch (e) {
+      if (asScoutfsError(e).errno !== 'EIO') throw e;
+
+      await using entry = await unless(this.openEntry(name), 'ENOENT');
+      const created = await entry?.inode();
+      if (created?.size !== 0n || typeOf({ mode: Number(created.mode) }) !== 'file') throw e;
+
+      await this.unlink(name);
+      throw errnoError('EOPNOTSUPP', 'Operation not supported');
+    }
+  }
+
+  /** Uses the first method that the file system supports. @throws EEXIST */
+  private async nameTemporary(file: RealFile, temporary: Buffer, name: Buffer): Promise<void> {
+    if (await unless(this.link(file, name), ...LINK_UNSUPPORTED) !== null) return;
+    if (await unless(this.renameNoReplace(temporary, name), 'EINVAL', 'ENOSYS') !== null) return;
+
+    // An empty file reserves the name, so that the rename replaces nothing else.
+    const fd = await open(this.pathOf(name), O_WRONLY | O_CREAT | O_EXCL, 0o600);
+    try {
+      await new RealFile(realSyscalls, fd, '').close();
+      await this.rename(temporary, this, name);
+    } catch (e) {
+      await this.unlink(name);
+      throw e;
+    }
   }
 
   private pathOf(name: Buffer): Buffer {

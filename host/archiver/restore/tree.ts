@@ -17,6 +17,9 @@ import type { Extent } from '../volume/volume.js';
  */
 export const UNFINISHED_MODE = 0o1700;
 
+/** The errors with which a file system refuses a hard link, although it would take a new file. */
+export const LINK_UNSUPPORTED = ['EPERM', 'EOPNOTSUPP', 'ENOSYS', 'EMLINK', 'EXDEV'];
+
 export type TreeStat = Pick<BigIntStats,
   'dev' | 'ino' | 'mode' | 'nlink' | 'uid' | 'gid' | 'rdev' | 'size' | 'mtimeNs' | 'ctimeNs'>;
 

@@ -6,6 +6,7 @@
  *   - an existing entry is replaced only with `overwrite`, atomically, and never a directory
  *   - an entry with the wanted contents stays; with `overwrite` it gets the wanted attributes
  *   - a directory is private until its entries are complete, and gets its attributes last
+ *   - a destination without hard links gets a copy for each name; what it cannot store is reported
  *   - a second run continues an interrupted one: it recognizes what the first has created
  *   - one failing entry is reported and does not stop the others; a full or lost destination does
  */
@@ -17,7 +18,8 @@ import type { Entry } from '../catalogue/snapshot.js';
 import { typeOf } from '../volume/file_type.js';
 import type { Attempt } from './attributes.js';
 import {
-  clearRetention, extraXattrs, hasAttributes, removeAcls, seal, setPosixAttributes, setProject,
+  clearRetention, extraXattrs, hasAttributes, hasOwnerOf, hasPermissionsOf, removeAcls,
+  restoredXattrs, seal, setPosixAttributes, setProject,
 } from './attributes.js';
 import type { BatchFiles } from './batch_files.js';
 import { ExistingFile, hasType } from './compare.js';
@@ -28,7 +30,7 @@ import { Problem, namesOf, pathOf, placeOf, reasonOf } from './report.js';
 import type { SpillMap } from '../spill/spill_map.js';
 import type { DirectoryCreator, Item } from './steps.js';
 import type { TreeDirectory, TreeFile, TreeStat } from './tree.js';
-import { hasUnfinishedMode, inParent, temporaryName } from './tree.js';
+import { LINK_UNSUPPORTED, hasUnfinishedMode, inParent, temporaryName } from './tree.js';
 import type { Leaf } from './versions.js';
 
 const FATAL = new Set(['ENOSPC', 'EROFS', 'ENOTCONN', 'ECONNABORTED']);
@@ -86,6 +88,9 @@ type Fill = TreeOptions['fill'];
 /** Discards the file, and asks for one more call of `fill` with a new one. */
 export class FillAgain extends Error {}
 
+/** A further name of an inode needs a copy of its own. */
+class CannotLink extends Error {}
+
 /**
  * - `attributes`: only those differ
  * - `newest`: it has the contents of the catalogue's line, which the targets cannot deliver
@@ -100,6 +105,11 @@ export interface Level {
   place: Place | null;
   /** It gets the attributes of its line when its entries are complete. */
   isOurs: boolean;
+  /**
+   * It is new, but lacks the mode or owner that it was created with, as on exFAT. Another user may
+   * also have replaced it, so it gets only its times.
+   */
+  isModeless: boolean;
   /** It existed, so new entries may inherit an ACL. */
   existed: boolean;
   /** What new entries inherit; null if unknown. */
@@ -116,12 +126,13 @@ export interface Level {
 }
 
 /** What is needed to open a level again. */
-export interface ClosedLevel extends Pick<Level, 'identity' | 'isOurs' | 'existed' | 'project'> {
+export interface ClosedLevel
+  extends Pick<Level, 'identity' | 'isOurs' | 'isModeless' | 'existed' | 'project'> {
   names: Buffer[];
 }
 
-const closed = ({ identity, isOurs, existed, project, place }: Level): ClosedLevel =>
-  ({ identity, isOurs, existed, project, names: namesOf(place) });
+const closed = ({ identity, isOurs, isModeless, existed, project, place }: Level): ClosedLevel =>
+  ({ identity, isOurs, isModeless, existed, project, names: namesOf(place) });
 
 /** The first name of an inode that has several. */
 export interface LinkSource {
@@ -159,7 +170,8 @@ export class TreeWriter implements DirectoryCreator<Level> {
     ({ isScoutfs: this.isScoutfs, dev: this.dev } = where);
     this.singles = new Gate(o.parallel);
     this.top = { directory, ino: where.ino, place: null, isOurs: o.isReplica === true,
-      existed: true, project: null, parent: null, pending: new Set(), identity: '' };
+      isModeless: false, existed: true, project: null, parent: null, pending: new Set(),
+      identity: '' };
   }
 
   /** Symlinks inherit the project id of their directory, so it comes first. */
@@ -203,9 +215,10 @@ export class TreeWriter implements DirectoryCreator<Level> {
         await setProject(directory.file, inode, existed ? null : parent.project,
           this.attempt(place));
       }
-      if (isOurs) this.o.report.counts.directories++;
+      const isModeless = !existed && !isUnfinished && !isOurs && !this.isScoutfs;
+      if (isOurs || isModeless) this.o.report.counts.directories++;
       else if (isWanted) this.o.report.counts.unchanged++;
-      return { directory, ino: dev === this.dev ? ino : null, place, isOurs, existed,
+      return { directory, ino: dev === this.dev ? ino : null, place, isOurs, isModeless, existed,
         project: isOurs ? inode.project : null, parent, pending: new Set(),
         identity: `${dev} ${ino}` };
     } catch (e) {
@@ -225,7 +238,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
         await Promise.all(level.pending);
         this.throwIfFatal();
         if (level.hasDeferred && level.parent !== null) level.parent.hasDeferred = true;
-        if (!level.isOurs || this.isThawing(level)) return;
+        if (!(level.isOurs || level.isModeless) || this.isThawing(level)) return;
         await (level.hasDeferred ? this.o.deferDirectory(closed(level), inode)
           : this.finishDirectory(level, inode));
       } finally {
@@ -236,9 +249,14 @@ export class TreeWriter implements DirectoryCreator<Level> {
     this.leaving.set(level, this.track(level.parent ?? this.top, finish()));
   }
 
-  async finishDirectory({ directory: { file }, existed, place }: Level, inode: InodeLine):
-  Promise<void> {
+  async finishDirectory({ directory: { file }, isModeless, existed, place }: Level,
+    inode: InodeLine): Promise<void> {
     const [attempt, { isReplica = false }] = [this.attempt(place), this.o];
+    if (isModeless) {
+      await this.finishModeless(file, place, inode);
+      return;
+    }
+
     // Setting even the same mode or ACL clears the setgid bit if the user is not in the group.
     if (existed && this.o.userUid !== undefined && await unless(hasAttributes(file,
       { ...await file.inode(), mtimeNs: inode.mtime }, inode, false), 'EACCES') === true) {
@@ -246,7 +264,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
       return;
     }
     if (existed) await (isReplica ? this.removeExtraXattrs(file, place, inode) : removeAcls(file));
-    await setPosixAttributes(file, inode, this.isScoutfs, attempt);
+    await this.setPosixAttributes(file, inode, attempt);
     if (this.isScoutfs) await seal(file, inode, isReplica, attempt);
   }
 
@@ -290,6 +308,27 @@ export class TreeWriter implements DirectoryCreator<Level> {
     this.throwIfFatal();
   }
 
+  private async finishModeless(file: TreeFile, place: Place | null, inode: InodeLine):
+  Promise<void> {
+    await this.attempt(place)('times', file.setTimes(inode.atime, inode.mtime));
+
+    const stat = await file.inode();
+    const lost: string[] = [];
+    if (this.o.userUid === undefined && !hasOwnerOf(stat, inode)) lost.push('owner');
+    if (!hasPermissionsOf(stat, inode)) lost.push('mode');
+    if (restoredXattrs(inode, false).size > 0) lost.push('xattrs');
+    if (lost.length === 0) return;
+
+    this.o.report.problem(place, 'attribute',
+      `cannot set ${lost.join(', ')}: the destination ignores the permissions of new directories`);
+  }
+
+  /** A user's process adapts owners and modes, and checks them itself (`user/served_tree.ts`). */
+  private setPosixAttributes(file: TreeFile, inode: InodeLine, attempt: Attempt): Promise<void> {
+    const readsBack = !this.isScoutfs && this.o.userUid === undefined;
+    return setPosixAttributes(file, inode, this.isScoutfs, attempt, readsBack);
+  }
+
   /** @param place gets the report of an error */
   private async reopened(at: ClosedLevel, place: Place | null,
     use: (level: Level) => Promise<void>): Promise<void> {
@@ -298,7 +337,8 @@ export class TreeWriter implements DirectoryCreator<Level> {
       await using directory = at.names.length === 0 ? null
         : await inParent(top.directory, at.names, (parent, name) => parent.openDirectory(name));
       const stat = await directory?.file.inode();
-      if (stat !== undefined && `${stat.dev} ${stat.ino}` !== at.identity) {
+      // The inode numbers of FAT change when the kernel evicts an inode.
+      if (stat !== undefined && !at.isModeless && `${stat.dev} ${stat.ino}` !== at.identity) {
         throw new Problem('failed', 'its directory was replaced by another process');
       }
       await use(directory === null ? top
@@ -456,11 +496,21 @@ export class TreeWriter implements DirectoryCreator<Level> {
     }
     if (old !== null && likeness === 'different' &&
       await this.o.mayReplace?.(old, leaf, place) === false) return;
-    await using made = likeness !== 'different' ? null
-      : await this.makeOrReplace(level, place, leaf, source, old !== null);
+
+    await using linked = likeness !== 'different' || source === undefined ? null
+      : await this.linkOrReplace(level, leaf, source, old !== null);
+    await using created = likeness !== 'different' || linked !== null ? null
+      : await this.makeOrReplace(level, place, leaf, old !== null);
+    const made = linked ?? created;
     const file = (made ?? old) as TreeFile;
-    this.count(leaf, made !== null, source !== undefined);
-    const isNewest = source?.isNewest ?? likeness === 'newest';
+
+    const isCopy = source !== undefined && created !== null;
+    this.count(leaf, made !== null, linked !== null);
+    if (isCopy) {
+      this.o.report.problem(place, 'attribute',
+        'restored as a separate copy, because the destination cannot make the hard link');
+    }
+    const isNewest = !isCopy && (source?.isNewest ?? likeness === 'newest');
     if (!isNewest) leaf.report(this.o.report, place);
     if (made !== null || this.o.isReplica === true) await this.finish(file, place, inode);
     if (source === undefined && leaf.nlink > 1) {
@@ -550,7 +600,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     await this.makeWritable(file, stat.mode);
     await this.removeExtraXattrs(file, place, inode);
     if (readable !== null) await setProject(file, inode, null, attempt);
-    await setPosixAttributes(file, inode, this.isScoutfs, attempt);
+    await this.setPosixAttributes(file, inode, attempt);
     if (readable !== null) await seal(file, inode, false, attempt);
     this.o.report.counts.corrected++;
   }
@@ -562,18 +612,35 @@ export class TreeWriter implements DirectoryCreator<Level> {
     }
   }
 
-  private async makeOrReplace(level: Level, place: Place, leaf: Leaf,
-    source: LinkSource | undefined, replace: boolean): Promise<TreeFile> {
-    const [{ directory }, { name, inode }] = [level, leaf];
-    if (leaf.refusal !== null && source === undefined) throw leaf.refusal;
+  private async makeOrReplace(level: Level, place: Place, leaf: Leaf, replace: boolean):
+  Promise<TreeFile> {
+    if (leaf.refusal !== null) throw leaf.refusal;
+    return await this.install(level, leaf, replace, (name) => this.make(level, place, name, leaf));
+  }
+
+  /** @returns null if the name needs a copy of its own */
+  private async linkOrReplace(level: Level, leaf: Leaf, source: LinkSource, replace: boolean):
+  Promise<TreeFile | null> {
+    try {
+      return await this.install(level, leaf, replace,
+        (name) => this.link(level.directory, name, leaf.inode, source));
+    } catch (e) {
+      if (e instanceof CannotLink) return null;
+      throw e;
+    }
+  }
+
+  /** @param create makes the entry under the name that it gets, which may be a temporary one */
+  private async install({ directory }: Level, leaf: Leaf, replace: boolean,
+    create: (name: Buffer) => Promise<TreeFile>): Promise<TreeFile> {
+    const { name } = leaf;
     if (replace && leaf.awaitsTarget) {
       throw new Problem('exists', 'not replaced by an older version while the target with the '
         + 'newest one is unreachable; use --to for another destination');
     }
     const first = replace ? temporaryName(name) : name;
     if (replace) await directory.unlink(first);
-    const file = source === undefined ? await this.make(level, place, first, leaf)
-      : await this.link(directory, first, inode, source);
+    const file = await create(first);
     try {
       if (replace) await directory.rename(first, directory, name);
       return file;
@@ -591,7 +658,7 @@ export class TreeWriter implements DirectoryCreator<Level> {
     const attempt = this.attempt(place);
     const setAttributes = async (file: TreeFile): Promise<void> => {
       if (level.existed && typeOf(inode) !== 'symlink') await removeAcls(file);
-      await setPosixAttributes(file, inode, this.isScoutfs, attempt);
+      await this.setPosixAttributes(file, inode, attempt);
     };
     if (typeOf(inode) === 'file') {
       let isReleased = false as boolean;
@@ -608,7 +675,11 @@ export class TreeWriter implements DirectoryCreator<Level> {
       if (isReleased) this.o.report.counts.released++;
       return file;
     }
-    const node = await level.directory.makeNode(name, inode);
+    const node = await level.directory.makeNode(name, inode).catch((e: unknown) => {
+      if (!['EPERM', 'EOPNOTSUPP', 'ENOSYS'].includes(asScoutfsError(e).errno)) throw e;
+      const what = typeOf(inode) === 'symlink' ? 'a symlink' : 'a special file';
+      throw new Problem('failed', `cannot create ${what} in the destination: ${reasonOf(e)}`);
+    });
     await setAttributes(node);
     return node;
   }
@@ -620,13 +691,16 @@ export class TreeWriter implements DirectoryCreator<Level> {
       (parent, first) => parent.openEntry(first));
     try {
       if ((await file.inode()).ino !== BigInt(source.ino)) {
+        // FAT and many FUSE daemons have no stable inode numbers.
+        if (!this.isScoutfs) throw new CannotLink();
         throw new Problem('failed', 'its first name was replaced by another process');
       }
       if (inode.retention && this.isScoutfs) {
         await using readable = await file.reopen();
         await clearRetention(readable);
       }
-      await directory.link(file, name);
+      const unsupported = this.isScoutfs ? [] : LINK_UNSUPPORTED;
+      if (await unless(directory.link(file, name), ...unsupported) === null) throw new CannotLink();
       return file;
     } catch (e) {
       await file.close();

@@ -1,12 +1,13 @@
 /**
  * System calls for creating a file tree, with those that `node:fs` lacks: special files, timestamps
- * in nanoseconds, a hard link to an open file, and syncfs(2).
+ * in nanoseconds, a hard link to an open file, renameat2(2) and syncfs(2).
  *
  * Paths are bytes. An inode is addressed through /proc/self/fd, whose links resolve to the inode
  * itself, also for an O_PATH descriptor of a symlink and for a file without a name.
  */
 import * as fs from 'node:fs';
 import { promisify } from 'node:util';
+import { ScoutfsError, errnoError } from '../../observe/errors.js';
 import { loadFfi } from '../ffi.js';
 import { syscall } from './syscalls.js';
 
@@ -20,11 +21,14 @@ export const ftruncate = promisify(fs.ftruncate);
 export const O_TMPFILE = 0o20000000 | fs.constants.O_DIRECTORY;
 const AT_FDCWD = -100;
 const AT_SYMLINK_FOLLOW = 0x400;
+const RENAME_NOREPLACE = 1;
 const NS_PER_SEC = 1_000_000_000n;
 
 const mknodat = syscall('int mknodat(int dir_fd, void *path, uint mode, uint64_t rdev)');
 const utimensat = syscall('int utimensat(int dir_fd, const char *path, void *times, int flags)');
 const linkat = syscall('int linkat(int from_fd, const char *from, int to_fd, void *to, int flags)');
+const renameat2 =
+  syscall('int renameat2(int from_fd, void *from, int to_fd, void *to, uint flags)');
 const syncfs = syscall('int syncfs(int fd)');
 
 const terminated = (path: Buffer): Buffer => Buffer.concat([path], path.length + 1);
@@ -52,6 +56,16 @@ export function canLinkOpenFiles(): boolean {
 /** @throws EEXIST; it never replaces a name */
 export async function linkOpenFile(fd: number, path: Buffer): Promise<void> {
   await linkat([AT_FDCWD, pathOfFd(fd), AT_FDCWD, terminated(path), AT_SYMLINK_FOLLOW]);
+}
+
+/** @throws EEXIST; EINVAL or ENOSYS if the file system or the C library lacks this call */
+export async function renameNoReplace(from: Buffer, to: Buffer): Promise<void> {
+  try {
+    await renameat2([AT_FDCWD, terminated(from), AT_FDCWD, terminated(to), RENAME_NOREPLACE]);
+  } catch (e) {
+    // Not every C library has the function.
+    throw e instanceof ScoutfsError ? e : errnoError('ENOSYS');
+  }
 }
 
 /** On a FUSE mount this does not reach the daemon; an fsync must follow. */

@@ -116,7 +116,7 @@ t.test('no hard link is made to a file that has replaced the first name', async 
   a.near.onStep = () => {
     if (fs.existsSync(first) && fs.existsSync(other)) fs.renameSync(other, first);
   };
-  t.strictSame([findings(await a.restore('/')), a.files()['z']], [['z failed'], undefined]);
+  t.strictSame([findings(await a.restore('/')), a.files()['z']], [['z attribute'], 'data']);
 });
 
 t.test('older versions and hard links across batches', { skip: skipUnlessNightly() }, async (t) => {

@@ -11,6 +11,7 @@ import { CONFLICT, parseRecordName } from '../../state/record.js';
 import { collect } from '../../targets/target.js';
 import { typeOf } from '../../volume/file_type.js';
 import type { Extent } from '../../volume/volume.js';
+import { hasPermissionsOf } from '../attributes.js';
 import { unless } from '../directory.js';
 import type { TreeDirectory, TreeFile, TreeFileSystem, TreeStat } from '../tree.js';
 
@@ -152,8 +153,13 @@ export class ServedTree {
     // The archived group now counts as "others", so both get what both had.
     if (lacksGroup) mode = (mode & ~(SETGID | 0o77)) | (mode & (mode >> 3) & 0o7) * 0o11;
     await file.chmod(mode);
-    const stat = (mode & SETGID) === 0 ? null : await file.inode();
-    if (stat === null || (Number(stat.mode) & SETGID) !== 0) return;
+
+    const stat = await file.inode();
+    if (!hasPermissionsOf(stat, { mode })) {
+      this.#warnOnce('the destination does not store modes, so other users may have more access');
+      return;
+    }
+    if ((mode & SETGID) === 0 || (Number(stat.mode) & SETGID) !== 0) return;
     this.#warnOnce(`you are not in group ${stat.gid}, so its files and directories lose their `
       + 'setgid bit; ask root to set it');
   };
