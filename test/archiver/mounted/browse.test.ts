@@ -68,7 +68,7 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
   const REFUSED = { status: 1, out: /^$/, err: /a symlink has replaced.*--no-dereference/ };
   sh('mkdir -p q/cur q/new q/far; cd q; for d in *; do echo $d >$d/x; echo $d >$d/$d; done',
     rig.mnt);
-  sh('cd q; ln -s ../far cur/sub; ln -s . new/sub', rig.mnt);
+  sh('mkdir -p r/cur r/new/sub; cd r; touch new/sub/x; ln -s ../far cur/sub', rig.mnt);
   rig.mustArchive('run', '--once');
   const then = new Date().toISOString();
   sh(`cd q; rm -r cur far new/new; ln -s new cur; ln -s new alias; ln -s ${rig.dir} far`, rig.mnt);
@@ -98,10 +98,11 @@ t.test('find lost files and restore them', { skip: skipWithoutFuse() }, async (t
   });
 
   await t.test('a symlink inside the directory that a symlink has replaced', async (t) => {
-    fs.writeFileSync(list, `${rig.mnt}/q/cur/sub/x\n`);
-    for (const args of [['q/cur/sub/x'], ['--files-from', list]]) {
+    sh('cd r; rm -r cur; ln -s new cur', rig.mnt);
+    fs.writeFileSync(list, `${rig.mnt}/r/cur/sub/x\n`);
+    for (const args of [['r/cur/sub/x'], ['--files-from', list]]) {
       t.match(rig.archive('restore', '--overwrite', '--at', then, ...args),
-        { status: 1, err: /q\/cur\/sub was a symlink to ..\/far/ });
+        { status: 1, err: /r\/cur\/sub was a symlink to ..\/far/ });
     }
   });
 
