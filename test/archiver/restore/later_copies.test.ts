@@ -7,11 +7,13 @@ import type { Test } from 'tap';
 import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/part.js';
 import { CONFLICT } from '../../../host/archiver/state/record.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
+import { DAY_MS } from '../../../host/archiver/tuning.js';
 import { ARCHIVE, DIR, deleted, idOf, keyOf, line } from '../catalogue/crafted.js';
 import { ONE, Scene } from '../scene.js';
+import type { SimMount } from '../sim_cluster.js';
 import { Archive, archived, file, findings, recordOf, xattr } from './archive.js';
 import { listAt, listDeleted } from './browsing.js';
-import { archive, put, restoreIn, textsOf, treeOf } from './site.js';
+import { archive, put, rebuildIn, restoreIn, takeover, textsOf, treeOf } from './site.js';
 
 const AT = { atMs: 2000 };
 const LINKS: [number, string][] = [[1, 'f']];
@@ -191,27 +193,58 @@ t.test('the number of passes over the catalogue does not depend on the files', a
   t.equal(await readsFor(30), await readsFor(2));
 });
 
+const WANTED = { 'work/edited': 'edited', 'work/created': 'created' };
+
+/** At `atMs` the files of `WANTED` wait for the policy's delay. They are copied, then ruined. */
+async function ruinedAfterDelay(): Promise<{ s: Scene; atMs: number }> {
+  const s = await Scene.start(`${ONE}after: 1h\nkeep: 1d\n`);
+  const archiveAfterDelay = async (): Promise<void> => {
+    await s.clock.advance(DAY_MS / 12);
+    await archive(s);
+  };
+  await put(s.mount, { 'work/edited': 'old' });
+  await archiveAfterDelay();
+
+  await put(s.mount, WANTED);
+  await s.with((ctx) => ctx.volume.sync().then(() => ctx.catalogue.write({ drain: true })));
+  await s.clock.advance(1000);
+  const atMs = Number(s.cluster.nowNs() / 1_000_000n);
+
+  await archiveAfterDelay();
+  await put(s.mount, { 'work/edited': 'ruined', 'work/created': 'ruined' });
+  await archiveAfterDelay();
+  return { s, atMs };
+}
+
+async function sweepPastKeep(s: Scene, mount: SimMount): Promise<void> {
+  for (let round = 0; round < 3; round++) {
+    await s.clock.advance(2 * DAY_MS);
+    await archive(s, mount);
+  }
+}
+
 for (const released of [false, true]) {
-  t.test(`in place, ${released ? 'released' : 'online'}, after the delay of a policy`, async (t) => {
-    const s = await Scene.start(`${ONE}after: 1h\n`);
-    await put(s.mount, { 'work/edited': 'old' });
-    await s.clock.advance(7_200_000);
-    await archive(s);
-
-    const wanted = { 'work/edited': 'edited', 'work/created': 'created' };
-    await put(s.mount, wanted);
-    await s.with((ctx) => ctx.volume.sync().then(() => ctx.catalogue.write({ drain: true })));
-    await s.clock.advance(1000);
-    const atMs = Number(s.cluster.nowNs() / 1_000_000n);
-    t.strictSame(s.copied('work/edited', 'work/created'), []);
-
-    await s.clock.advance(7_200_000);
-    await archive(s);
-    await put(s.mount, { 'work/edited': 'ruined', 'work/created': 'ruined' });
+  t.test(`files that are restored ${released ? 'released' : 'online'} outlast keep`, async (t) => {
+    const { s, atMs } = await ruinedAfterDelay();
 
     const restored = await restoreIn(s, 'work', { atMs, overwrite: true, released });
     t.strictSame([restored.status, findings(restored)], [0, []]);
     t.equal(restored.report.counts.released, released ? 2 : 0);
-    t.strictSame(textsOf(await treeOf(s)), { work: '', ...wanted });
+
+    await sweepPastKeep(s, s.mount);
+    t.strictSame(textsOf(await treeOf(s)), { work: '', ...WANTED });
   });
 }
+
+t.test('files that are rebuilt from a later copy outlast keep', async (t) => {
+  const { s, atMs } = await ruinedAfterDelay();
+
+  const { mount, status } = await rebuildIn(s, { atMs });
+  t.equal(status, 0);
+
+  await takeover(s, mount.volume(), true);
+  const [expiring = ''] = s.containers();
+  await sweepPastKeep(s, mount);
+  t.notOk(s.containers().includes(expiring), 'the sweep has deleted the version before');
+  t.strictSame(textsOf(await treeOf(s, mount)), { work: '', ...WANTED });
+});

@@ -69,10 +69,11 @@ Promise<Adopted & { named: string[] }> {
 }
 
 /** Rebuilds a new volume from the targets. */
-export function rebuildIn(s: Scene): Promise<{ mount: SimMount; status: number }> {
+export function rebuildIn(s: Scene, o: Pick<Options, 'atMs'> = {}):
+Promise<{ mount: SimMount; status: number }> {
   const mount = new SimCluster(s.clock, 2n).mount();
   const volume = mount.volume();
-  return command(s, {}, async (recovery, { policyText }) =>
+  return command(s, o, async (recovery, { policyText }) =>
     ({ ...await rebuild(recovery, volume, policyText, simRoot(volume)), mount }));
 }
 
