@@ -57,7 +57,7 @@ function problemsIn(s: Scene, mount: SimMount): Promise<string[]> {
   return s.with(async (ctx) => {
     await ctx.state.settle(ctx.clock);
     return problemsOf(await new StatusReader(ctx).read({ probe: true }));
-  }, mount.volume());
+  }, mount.volume(), 'probe');
 }
 
 void t.test('an open tip outlasts keep and is reported, until it is discarded', async (t) => {
@@ -152,7 +152,7 @@ void t.test('a second attempt gets the newest files, also after an agent has run
 
 void t.test('what is newer than rebuild --at stays', async (t) => {
   const { s, atMs } = await forked();
-  const { mount, status } = await rebuildIn(s, atMs);
+  const { mount, status } = await rebuildIn(s, { atMs });
   t.equal(status, 0);
   await takeover(s, mount.volume());
   await runDays(s, 5, mount.volume());
