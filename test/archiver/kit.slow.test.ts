@@ -96,6 +96,24 @@ t.test('a kit survives line wrapping, mail quoting and word processors', async (
   t.throws(() => decode(FROZEN.replace(/ +/g, ' ')), /indentation/);
 });
 
+t.test('a kit keeps the revision of its policy', async (t) => {
+  const host = new Host();
+  const policy = readPolicy(Buffer.from('targets: {near: {folder: /srv/near}}'), 'policy');
+  const write = (revision?: number) => writeKit(host.kit, { policy, archiveId: 'one', revision }, io);
+
+  await write();
+  t.equal(readKit(host.kit, io).revision, undefined);
+
+  t.match(await write(12), { changed: true });
+  t.equal(readKit(host.kit, io).revision, 12);
+  t.match(await write(12), { changed: false });
+
+  for (const value of ['0', '-1', '1.5', 'l2', '', '9'.repeat(17)]) {
+    const text = edited(read(host.kit)).replace('revision: 12', `revision: ${value}`);
+    t.throws(() => decode(text), /revision .* not a positive integer/, value);
+  }
+});
+
 t.test('a typing error in an identity is located, and is not installed', async (t) => {
   const host = new Host();
   await host.write();

@@ -37,6 +37,8 @@ type Io = Pick<OutputIo, 'env' | 'err'>;
 export interface KitSource {
   policy: PolicyFile;
   archiveId: string | null;
+  /** The revision of the policy. */
+  revision?: number | undefined;
   /** Identities that the host does not have, such as the offline one. */
   spare?: readonly string[];
 }
@@ -251,7 +253,7 @@ export async function writeKit(path: string, source: KitSource,
   const used = identitiesIn({ files, spare: [] });
   const known = [...old === null ? [] : identitiesIn(old), ...source.spare ?? []];
   const kit: Kit = { policy, text, files, createdMs: nowMs(io.env.clock),
-    archiveId: source.archiveId ?? old?.archiveId ?? null,
+    archiveId: source.archiveId ?? old?.archiveId ?? null, revision: source.revision,
     spare: [...new Set(known.flatMap(identityLines))].filter((line) => !used.includes(line)) };
   const warnings = [...checkContents(kit), ...unusedKeysWarnings(kit)].map(printable);
   const changed =

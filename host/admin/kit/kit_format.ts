@@ -4,6 +4,7 @@
  *   scoutfs recovery kit 1
  *   archive: ID
  *   created: TIME
+ *   revision: NUMBER
  *   [policy]            also [identity PATH], [keys PATH], [ca PATH], [tape TARGET], [spare]
  *   | a line of the file
  *   sha256: HEX
@@ -24,8 +25,8 @@ import { errnoError } from '../../observe/errors.js';
 const FORMAT = 1;
 const TITLE = /^[>\t\f \u00a0]*scoutfs recovery kit (\d{1,9})[^\S\n]*$/m;
 const SECTION = /^\[(policy|spare|(?:identity|keys|ca|tape) .+)\]$/;
-const LINE_START =
-  /^(?:[|#]|\[(?:policy|spare)\]|\[(?:identity|keys|ca|tape)(?: |$)|archive: \w|created: \d)/;
+const LINE_START = new RegExp(String.raw`^(?:[|#]|\[(?:policy|spare)\]|`
+  + String.raw`\[(?:identity|keys|ca|tape)(?: |$)|archive: \w|(?:created|revision): \d)`);
 const MAIL_QUOTE = /^>(?:[ >]*>)? ?/;
 const IDENTITY = /AGE-SECRET-KEY-1\w+/gi;
 const EDITED = 'edited';
@@ -41,6 +42,8 @@ export interface Kit extends PolicyFile {
   /** Null if the kit was written before the archive was created. */
   archiveId: string | null;
   createdMs: number;
+  /** A positive integer that orders the policies of an archive. Absent in earlier kits. */
+  revision?: number | undefined;
   files: KitFile[];
   /** Identities that are neither used nor installed: offline and former ones. */
   spare: string[];
@@ -111,6 +114,7 @@ export function encodeKit(kit: Kit): string {
     `scoutfs recovery kit ${FORMAT}`, '', ...instructions(kit).map((line) => `# ${line}`), '',
     ...kit.archiveId === null ? [] : [`archive: ${kit.archiveId}`],
     `created: ${isoText(kit.createdMs)}`,
+    ...kit.revision === undefined ? [] : [`revision: ${kit.revision}`],
     ...section('policy', kit.text),
     ...kit.files.flatMap(({ kind, name, text }) => section(`${kind} ${name}`, text)),
     ...kit.spare.length === 0 ? [] : [...section('spare', kit.spare.join('\n')),
@@ -186,6 +190,16 @@ function verifiedLines(lines: readonly string[], shown: string): string[] {
   throw refuse(mismatchText(lines));
 }
 
+function revisionOf(value: string | undefined, shown: string): Pick<Kit, 'revision'> {
+  if (value === undefined) return {};
+
+  const revision = Number(value);
+  if (/^[1-9]\d*$/.test(value) && Number.isSafeInteger(revision)) return { revision };
+
+  throw errnoError('EINVAL', `${shown}: the revision of the recovery kit is not a positive `
+    + 'integer; correct or remove the line that begins with "revision:"');
+}
+
 /** @param text with LF line ends @throws EINVAL */
 export function decodeKit(text: string, shown: string): Kit {
   const [fields, sections] = [new Map<string, string>(), new Map<string, string[]>()];
@@ -219,7 +233,8 @@ export function decodeKit(text: string, shown: string): Kit {
   const known = [...spare, ...files.flatMap((each) => identityLines(each.text))];
   spare.push(...new Set(loose.filter((key) => !known.includes(key))));
   return { ...file, files, spare, archiveId: fields.get('archive') ?? null,
-    createdMs: parseDate(fields.get('created') ?? '')?.ms ?? 0 };
+    createdMs: parseDate(fields.get('created') ?? '')?.ms ?? 0,
+    ...revisionOf(fields.get('revision'), shown) };
 }
 
 /** The identities of any type in an identity file, in upper case. */
