@@ -113,7 +113,8 @@ export { LedgerCache, inspect, protectionOf, publicReason, readFailure }
   from './archiver/store/inspect.js';
 export { keepInForce } from './archiver/store/keep.js';
 export type { TargetFile } from './archiver/store/target_files.js';
-export { copiesOn, unknownObjects, verifyCopies, verifyCopy } from './archiver/store/verify.js';
+export { copiesOn, unknownObjects, verifyCatalogue, verifyCopies, verifyCopy }
+  from './archiver/store/verify.js';
 export { openTarget } from './archiver/targets/open.js';
 export { readCa } from './archiver/targets/s3_ca.js';
 export { parseKeys, profilesIn } from './archiver/targets/s3_keys.js';

@@ -9,6 +9,7 @@
  * container is healed, or with the rescan. For one that only waits for a target, the cursor is
  * held: the walk continues for the others, and is repeated from the saved position after a pause.
  */
+import { ALL_SEQS } from '../../observe/archive/space_protocol.js';
 import { countOf } from '../../observe/archive/stored.js';
 import { backoffMs, forEachLimit, mapAhead } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
@@ -21,6 +22,7 @@ import { recordIds } from '../state/record.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
+import { trialTenure } from '../store/trial_volume.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Position } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
@@ -127,7 +129,7 @@ export class ReleasePass {
   private async walk({ cursor, lastSeq }: Walk, { excessBytes, idleSeq, gaps }: Due):
   Promise<{ more: boolean; passed: Position | null; isBarren: boolean }> {
     const { ctx } = this;
-    const coverage = await ctx.catalogue.coverage();
+    const coverage = await this.coverage();
     const chosen: Chosen[] = [];
     const kept: { ino: bigint; isOpen: boolean; need: Need }[] = [];
     let goalBytes = excessBytes / this.roster.activeAgents;
@@ -177,6 +179,13 @@ export class ReleasePass {
     if (to !== null) await cursor.advance(to, passed !== null);
     return { passed, more: !isAtEnd && passed !== null && this.needsCatalogue === null,
       isBarren: visited > ctx.tuning.batchFiles && chosen.length < BARREN_SHARE * visited };
+  }
+
+  /** A trial volume writes no catalogue part, so its releases wait for none. */
+  private async coverage(): Promise<{ seq: bigint }> {
+    const coverage = await this.ctx.catalogue.coverage();
+    const isTrial = coverage.seq === 0n && await trialTenure(this.ctx) !== null;
+    return isTrial ? { seq: ALL_SEQS } : coverage;
   }
 
   /** What has to be freed now. */

@@ -18,6 +18,7 @@ import { isFatal } from '../stop.js';
 import type { Request } from '../store/caller.js';
 import { Context } from '../store/context.js';
 import { commandTargets, mayReach, missingDrives, whyUnserved } from '../store/drives.js';
+import { trialTenure } from '../store/trial_volume.js';
 import { copyNamed } from './copy_named.js';
 import { releaseNow } from './release_now.js';
 import { replyOf } from './remote_reads.js';
@@ -97,7 +98,7 @@ export async function serveBatch({ effects }: Context, kind: Kind, request: Fiel
   withdrawn.onStop(() => { ctx.stop.stop(); });
   const [stager, step, results] =
     [new StageService(ctx), STEPS[kind] as Step<object>, [] as object[]];
-  await ctx.checkOwner();
+  if (kind === 'copy' || await trialTenure(ctx) === null) await ctx.checkOwner();
   await whileServing(ctx, new WaiterService(ctx, stager, 'own'),
     () => step(ctx, stager, batch, ({ i }, result) => { results[i] = result; }));
   await ctx.volume.sync();

@@ -4,7 +4,7 @@
  * Invariant: blocks are released only if
  *   - every target of the file's rule has a confirmed, good copy of them
  *   - the targets have just shown that, and have the file in their catalogue, so that any one of
- *     them can bring it back (`release_evidence.ts`)
+ *     them can bring it back (`release_evidence.ts`, which has the rule for a trial volume)
  *   - their SHA-256, computed now, equals that of the copy. The data version is not enough
  *     (`stage/conflict.ts`).
  * Blocks that hold no data are freed with them (`prealloc.ts`).

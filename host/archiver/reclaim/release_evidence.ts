@@ -5,17 +5,21 @@
  * Invariant: `check` passes only if, for every segment of the file,
  *   - a target of its rule has just reported an object with that segment and the right size
  *   - no target of its rule has reported such an object missing, or has failed its last read
- *   - the catalogue on every target of its rule has the file, its ancestors and the ledger
+ *   - the catalogue on every target of its rule has the file, its ancestors and the ledger. On a
+ *     trial volume (`store/trial_volume.ts`), the segment came from the archive instead.
  */
 import type { Survey } from '../catalogue/catalogue.js';
+import { isNotOwner } from '../catalogue/catalogue.js';
 import type { Copy } from '../state/ledger.js';
 import { countsForPolicy, ledgerPath, readLedgerOf } from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
+import type { Tenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { LedgerCache, holds } from '../store/inspect.js';
 import type { Health } from '../store/objects.js';
 import { probeCopy } from '../store/objects.js';
+import { cameFromArchive, trialTenure } from '../store/trial_volume.js';
 import { MINUTE_MS } from '../tuning.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import { ROOT_INO } from '../volume/volume.js';
@@ -35,6 +39,9 @@ export interface Objection {
   isOfLastPart?: true;
 }
 
+/** What shows that the archive has a file's metadata. */
+type Basis = { survey: Survey } | { trial: Tenure };
+
 interface Container {
   metaSeq: bigint;
   copies: Copy[];
@@ -46,7 +53,7 @@ export class Evidence {
   readonly inodes: InodeBatch;
   private readonly containers = new Map<bigint, { atMs: number; seen: Promise<Container> }>();
 
-  private constructor(private readonly ctx: Context, private readonly survey: Survey) {
+  private constructor(private readonly ctx: Context, private readonly basis: Basis) {
     this.ledgers = new LedgerCache(ctx);
     this.inodes = new InodeBatch(ctx);
   }
@@ -54,7 +61,13 @@ export class Evidence {
   /** Checks policy and ownership, and lists the catalogue. @throws NOT_OWNER */
   static async gather(ctx: Context): Promise<Evidence> {
     await ctx.checkPolicy();
-    return new Evidence(ctx, await ctx.catalogue.survey());
+    try {
+      return new Evidence(ctx, { survey: await ctx.catalogue.survey() });
+    } catch (e) {
+      const trial = isNotOwner(e) ? await trialTenure(ctx) : null;
+      if (trial === null) throw e;
+      return new Evidence(ctx, { trial });
+    }
   }
 
   /**
@@ -70,12 +83,21 @@ export class Evidence {
       if (objection !== null) return objection;
       if (container.metaSeq > metaSeq) ({ metaSeq } = container);
     }
-    if (await this.hasFlawedLine(view.ino)) {
+
+    const { basis } = this;
+    if ('survey' in basis) return this.checkCatalogue(basis.survey, view, metaSeq);
+    if (segments.every(({ container }) => cameFromArchive(basis.trial, container))) return null;
+    return { outcome: 'refused', reason: 'this volume has copied it, and is no longer the owner' };
+  }
+
+  private async checkCatalogue(survey: Survey, view: FileView, metaSeq: bigint):
+  Promise<Objection | null> {
+    if (await this.hasFlawedLine(survey, view.ino)) {
       return { outcome: 'refused', isOfLastPart: true, reason: 'the catalogue cannot store all '
         + "xattrs and names of the file or of a directory above it; see 'scoutfs archive status'" };
     }
     const lagging = view.placement.copies.filter((name) => {
-      const { seq = 0n, failed = [] } = this.survey.targets.get(name) ?? {};
+      const { seq = 0n, failed = [] } = survey.targets.get(name) ?? {};
       return seq < metaSeq || failed.includes(Number(view.ino));
     });
     return lagging.length === 0 ? null : { outcome: 'uncatalogued', lagging,
@@ -120,12 +142,12 @@ export class Evidence {
     return { outcome: 'unreachable', reason: `none of its copies is reachable: ${why.join('; ')}` };
   }
 
-  private async hasFlawedLine(ino: bigint): Promise<boolean> {
-    if (!this.survey.hasFlaws) return false;
+  private async hasFlawedLine(survey: Survey, ino: bigint): Promise<boolean> {
+    if (!survey.hasFlaws) return false;
     // A set visits the members that are added during the loop.
     const inos = new Set([ino]);
     for (const each of inos) {
-      if (this.survey.isFlawed(each)) return true;
+      if (survey.isFlawed(each)) return true;
       if (each === ROOT_INO) continue;
       for (const { dirIno } of await this.ctx.volume.links(each)) inos.add(dirIno);
     }

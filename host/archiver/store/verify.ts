@@ -8,6 +8,8 @@
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
+import type { Maintained } from '../catalogue/maintain.js';
+import { verifyParts } from '../catalogue/verify_parts.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
@@ -23,6 +25,7 @@ import { checkObject, isBadObject, markBad, updateCopy } from './objects.js';
 import { isInVerifySample } from './sampling.js';
 import type { Medium } from './tape_order.js';
 import { TapeOrder } from './tape_order.js';
+import { trialTenure } from './trial_volume.js';
 
 const COPIES_PARALLEL = 4;
 
@@ -132,6 +135,12 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
   await using ledger = await ctx.volume.openPath(ledgerPath(id));
   await ledger?.removeXattr(objectName('bad', copy));
   return 'good';
+}
+
+/** Reads every catalogue part. The owner also replaces the bad ones. @throws NOT_OWNER */
+export async function verifyCatalogue(ctx: Context): Promise<Maintained> {
+  if (await trialTenure(ctx) !== null) return verifyParts(await ctx.catalogue.list());
+  return ctx.catalogue.maintain({ keepMs: null, verify: true });
 }
 
 function namesObject(ledger: Ledger | null, target: string, key: string): boolean {

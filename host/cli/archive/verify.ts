@@ -3,8 +3,9 @@
  * that the volume does not know. A bad copy is marked, and the agent replaces it.
  */
 import type { Context, PooledTarget } from '../../archiver.js';
-import { copiesOn, isFatal, missingDrives, unknownObjects, verifyCopies, withDrives }
-  from '../../archiver.js';
+import {
+  copiesOn, isFatal, missingDrives, unknownObjects, verifyCatalogue, verifyCopies, withDrives,
+} from '../../archiver.js';
 import { errnoError } from '../../observe/errors.js';
 import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
@@ -66,12 +67,11 @@ function runVerifyCopies(args: Args, io: CommandIo): Promise<number> {
     for (const target of targets.filter((each) => !readable.includes(each))) {
       report.errors.push(`target ${target.name} was not verified: this host has no drive`);
     }
-    const catalogue = await ctx.catalogue.maintain({ keepMs: null, verify: true })
-      .catch((e: unknown) => {
-        if (isFatal(e)) throw e;
-        report.errors.push(messageOf(e));
-        return null;
-      });
+    const catalogue = await verifyCatalogue(ctx).catch((e: unknown) => {
+      if (isFatal(e)) throw e;
+      report.errors.push(messageOf(e));
+      return null;
+    });
     for (const { target, key } of report.bad) io.out(`bad      ${target} ${key}`);
     for (const { target, key } of report.unknown) io.out(`unknown  ${target} ${printable(key)}`);
     for (const error of report.errors) io.err(`scoutfs: archive verify: ${printable(error)}`);

@@ -24,7 +24,10 @@ t.test('one archive and two volumes', options, async (t) => {
   t.match(other.mustArchive('rebuild', '--drill', live.policy), { owner: { owned: false } });
   other.mustArchive('stage', other.mnt);
   t.match(other.archive('run', '--once'), { status: 1, err: /--drill/ });
-  t.strictSame([sh('cat a', other.mnt), objects()], ['data', before]);
+  t.equal(sh('cat a', other.mnt), 'data');
+  t.match(other.mustArchive('release', other.mnt), { files: 1 });
+  t.match(other.mustArchive('verify'), { good: 1, catalogue: { corrupt: 0 } });
+  t.equal(objects(), before);
 
   await other.wipe();
   await live.withAgent(async () => {
