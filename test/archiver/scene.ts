@@ -99,13 +99,13 @@ export class Scene {
     return this.with((ctx) => new StatusReader(ctx).read({ probe: true }), undefined, 'probe');
   }
 
-  setPolicy(text: string, confirm = false): Promise<void> {
+  setPolicy(text: string, confirm = false, volume?: SimVolume): Promise<void> {
     const { policy } = readPolicy(Buffer.from(text), 'policy');
     return this.with(async (ctx) => {
       const added = await newTargets(ctx, policy);
       const { permit } = await checkPolicyChange(ctx, text, added, { confirm });
       await storePolicy(ctx, permit, added, { confirm });
-    });
+    }, volume);
   }
 
   async write(...names: string[]): Promise<void> {

@@ -306,8 +306,9 @@ export async function saveKit(ctx: Context, path: string, io: OutputIo,
       + 'recovery kit to other storage');
   }
   const files = await hostFiles(policy);
-  const written =
-    await writeKit(path, { policy: { policy, text }, archiveId: ctx.archive.id, spare }, io);
+  const revision = ctx.policyRevision === 0 ? undefined : ctx.policyRevision;
+  const source = { policy: { policy, text }, archiveId: ctx.archive.id, revision, spare };
+  const written = await writeKit(path, source, io);
   for (const key of await recordKit(ctx, written.kit, files)) {
     const warning = `this kit lacks the identity of ${key}, which an earlier kit has; keep that `
       + 'kit, or add its identities with --identity EARLIER-KIT';

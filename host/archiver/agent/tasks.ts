@@ -106,7 +106,8 @@ async function checkState(ctx: Context): Promise<void> {
   if (await ctx.state.isIntact()) return;
   await using state = await State.create(ctx.volume);
   if (await state.get('id') === null) {
-    await state.initialize(ctx.archive, permitWithoutChange(ctx.policyText), ctx.keepHold);
+    await state.initialize(ctx.archive, permitWithoutChange(ctx.policyText), ctx.keepHold,
+      ctx.policyRevision);
   }
   ctx.log.warn("the manager's state in the volume was removed; restored it");
   ctx.stop.stop();

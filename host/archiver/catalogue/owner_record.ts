@@ -2,24 +2,31 @@
  * The objects that name the owner of an archive. All fields are in the key, so the listing of the
  * catalogue, which precedes every write and deletion, shows them without another request.
  *
- *   n/owner.EPOCH.SERIAL.VOLUME.AGENT.INHERITED.KEEP.TIME.LEASE.PROCESS.RANDOM
+ *   n/owner.EPOCH.SERIAL.VOLUME.AGENT.INHERITED.KEEP.TIME.LEASE.PROCESS[.POLICY].RANDOM
+ *   POLICY = REVISION.DIGEST.TARGETS.USE, if the policy has a revision (`policy/revision.ts`)
  *
  * Invariant: every reader of the same listing takes the same record for the newest.
  */
+import type { PolicyStamp } from '../policy/revision.js';
 import type { Tenure } from '../state/tenure.js';
+import type { Target } from '../targets/target.js';
 import { DAY_MS } from '../tuning.js';
 import { PART_PREFIX } from './part.js';
-import type { PartStore, Replica } from './part_store.js';
+import type { Replica } from './part_store.js';
+import { PartStore } from './part_store.js';
 
 const OWNER_PREFIX = `${PART_PREFIX}owner.`;
 const COUNT = '(\\d{1,15})';
+const POLICY_FIELDS = `${COUNT}\\.([0-9a-f]{8})\\.([0-9a-f]{8})\\.(active|retired)\\.`;
 /** Later releases can add fields before the last. */
 const FIELDS = new RegExp(`^${[COUNT, COUNT, '([0-9a-f]{16}[\\w-]*)', COUNT, COUNT,
-  '(\\d{1,16}|forever)', COUNT, COUNT, '([\\w-]+)'].join('\\.')}\\.`);
+  '(\\d{1,16}|forever)', COUNT, COUNT, '([\\w-]+)'].join('\\.')}\\.(?:${POLICY_FIELDS})?`);
+/** Owner records are listed after the part with this number. */
+const LAST_PART = 999_999_999_999;
 /** The `process` of a lease that several agents keep up, and of a record without a lease. */
 export const NO_PROCESS = 'none';
 
-export interface OwnerRecord extends Pick<Tenure, 'volume' | 'epoch' | 'inheritedMs'> {
+export interface OwnerRecord extends Pick<Tenure, 'volume' | 'epoch' | 'inheritedMs'>, PolicyStamp {
   serial: number;
   /** The oldest version of an agent that may write to the targets. */
   agentMin: number;
@@ -29,6 +36,8 @@ export interface OwnerRecord extends Pick<Tenure, 'volume' | 'epoch' | 'inherite
   leaseMs: number;
   /** The owner's only agent. */
   process: string;
+  /** The target has left the policy with that revision. */
+  isRetired: boolean;
 }
 
 /** What a host sees of an owner that it runs itself, which is more than a lease shows. */
@@ -41,9 +50,11 @@ export interface Processes {
 }
 
 export function ownerKey(r: OwnerRecord, random: Uint8Array): string {
+  const policy = r.revision === 0 ? []
+    : [r.revision, r.policyDigest, r.targetsDigest, r.isRetired ? 'retired' : 'active'];
   return OWNER_PREFIX + [r.epoch, r.serial, r.volume, r.agentMin, r.inheritedMs,
-    r.keepMs ?? 'forever', r.timeMs, r.leaseMs, r.process, Buffer.from(random).toString('hex'),
-  ].join('.');
+    r.keepMs ?? 'forever', r.timeMs, r.leaseMs, r.process, ...policy,
+    Buffer.from(random).toString('hex')].join('.');
 }
 
 function parseOwnerKey(key: string): OwnerRecord | null {
@@ -51,9 +62,11 @@ function parseOwnerKey(key: string): OwnerRecord | null {
   if (fields === null) return null;
   const [, epoch, serial, volume = '', agentMin, inherited, keep, time, lease, process = ''] =
     fields;
+  const [revision = 0, policyDigest = '', targetsDigest = '', use] = fields.slice(10);
   return { epoch: Number(epoch), serial: Number(serial), volume, agentMin: Number(agentMin),
     inheritedMs: Number(inherited), keepMs: keep === 'forever' ? null : Number(keep),
-    timeMs: Number(time), leaseMs: Number(lease), process };
+    timeMs: Number(time), leaseMs: Number(lease), process,
+    revision: Number(revision), policyDigest, targetsDigest, isRetired: use === 'retired' };
 }
 
 /** Positive if `a` has the better right. Two volumes can begin the same epoch at once. */
@@ -67,7 +80,19 @@ export function ownerRecords(store: PartStore): (OwnerRecord & Replica)[] {
   return store.others.flatMap(({ target, key }) => {
     const record = parseOwnerKey(key);
     return record === null ? [] : { ...record, target, key };
-  }).sort((a, b) => compareTenures(b, a) || b.serial - a.serial || a.leaseMs - b.leaseMs);
+  }).sort((a, b) => compareTenures(b, a) || b.serial - a.serial || a.leaseMs - b.leaseMs ||
+    b.revision - a.revision);
+}
+
+/** The newest record of each target. */
+export function currentRecords(store: PartStore): (OwnerRecord & Replica)[] {
+  const records = ownerRecords(store);
+  return store.reachable.flatMap((each) => records.find(({ target }) => target === each) ?? []);
+}
+
+/** A listing without the parts. */
+export function listOwnerRecords(targets: readonly Target[], archive: string): Promise<PartStore> {
+  return PartStore.list(targets, archive, LAST_PART);
 }
 
 export function hasLease(record: OwnerRecord, nowMs: number, processes?: Processes): boolean {

@@ -15,11 +15,14 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { DRILL_TEXT } from '../catalogue/ownership.js';
 import { PART_PREFIX } from '../catalogue/part.js';
 import { startAtPresent } from '../catalogue/scan.js';
+import { retireTargets } from '../keeper/retirement.js';
 import { hasIdentity } from '../policy/age_keys.js';
 import { parsePolicy } from '../policy/parser.js';
 import type { Permit } from '../policy/permit.js';
 import { permitWithoutChange } from '../policy/permit.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
+import { targetsOnlyIn } from '../policy/policy.js';
+import { nextRevision, stampOf } from '../policy/revision.js';
 import { probeNewTarget, probeWrite } from '../reclaim/write_probe.js';
 import { verifyOnline } from '../stage/conflict.js';
 import { StageService } from '../stage/stage.js';
@@ -44,6 +47,7 @@ import { targetsWithCopies } from './losses/evidence.js';
 import { forgottenName } from './losses/versions.js';
 import { permitChange } from './losses/survey.js';
 import { checkAgentsFollow } from './older_agents.js';
+import { revisionOfChange } from './policy_revision.js';
 
 const STORED_TEXT_BYTES_MAX = 65_000;
 /** Catalogue parts and owner records, in all forms. */
@@ -224,7 +228,8 @@ export async function initArchive(effects: Effects, { policy, text }: PolicyFile
   await proveLocks(effects, policy.targets);
   await writeTenure(effects.volume, firstTenure(await volumeName(effects.volume)));
   await startAtPresent(effects.volume, state, effects.catalogue?.limits?.sliceInodes);
-  await state.initialize({ id, created: nowMs(effects.clock) }, permitWithoutChange(text));
+  const created = nowMs(effects.clock);
+  await state.initialize({ id, created }, permitWithoutChange(text), null, nextRevision(0, created));
   await state.remove('init');
   return id;
 }
@@ -291,10 +296,9 @@ export async function checkPolicyChange(ctx: Context, text: string, added: reado
   return { permit, warnings: [...warnings, ...permit.warnings] };
 }
 
-/** Claims the `added` targets and stores the policy of a permit. */
-export async function storePolicy(ctx: Context, permit: Permit, added: readonly TargetSpec[],
-  { confirm = false }: ChangeOptions = {}): Promise<void> {
-  const next = parsePolicy(Buffer.from(permit.text), 'the policy');
+/** Claims the `added` targets, and tests the changed ones. */
+async function prepareTargets(ctx: Context, permit: Permit, next: Policy,
+  added: readonly TargetSpec[]): Promise<void> {
   await ctx.state.checkPermit(permit);
   await checkUnclaimed(ctx.effects, added, ctx.archive.id);
   await proveSse(ctx, next);
@@ -306,9 +310,28 @@ export async function storePolicy(ctx: Context, permit: Permit, added: readonly 
   for (const name of new Set(next.rules.flatMap((rule) => rule.copies))) {
     await ctx.state.remove(forgottenName(name));
   }
-  await ctx.state.setPolicy(permit, confirm ? null : await holdFor(ctx, next.keepMs));
-  // The same policy can be stored again, to confirm its `keep`.
-  if (confirm) await ctx.state.remove('swept');
+}
+
+/** Claims the `added` targets, retires those that leave, and stores the policy of a permit. */
+export async function storePolicy(ctx: Context, permit: Permit, added: readonly TargetSpec[],
+  { confirm = false }: ChangeOptions = {}): Promise<void> {
+  const next = parsePolicy(Buffer.from(permit.text), 'the policy');
+  await prepareTargets(ctx, permit, next, added);
+
+  const revision = await revisionOfChange(ctx, next, changedTargets(ctx, next));
+  await retireTargets(ctx, targetsOnlyIn(ctx.policy, next), stampOf(next, revision), async () => {
+    await ctx.state.setPolicy(permit, confirm ? null : await holdFor(ctx, next.keepMs), revision);
+    // The same policy can be stored again, to confirm its `keep`.
+    if (confirm) await ctx.state.remove('swept');
+  });
+}
+
+/** `storePolicy` for `adopt`, whose policy has been in force before. It retires no target. */
+export async function storeAdoptedPolicy(ctx: Context, permit: Permit, revision: number):
+Promise<void> {
+  const next = parsePolicy(Buffer.from(permit.text), 'the policy');
+  await prepareTargets(ctx, permit, next, []);
+  await ctx.state.setPolicy(permit, await holdFor(ctx, next.keepMs), revision);
 }
 
 /** No new copy would replace these records, and they would go on claiming one. */

@@ -7,14 +7,18 @@
  *     volume only after a takeover
  *   - a target that never frees a record's space gets two renewals a day
  *   - with Object Lock, the first record of the present terms stays locked; renewals are not
+ *   - an interim owner with an older policy repeats the newer revision, and the mark of a retired
+ *     target. They stay true until a takeover confirms its policy.
  */
 import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { OwnerRecord } from '../catalogue/owner_record.js';
-import { NO_PROCESS, ownerKey, ownerRecords } from '../catalogue/owner_record.js';
+import { NO_PROCESS, currentRecords, ownerKey, ownerRecords } from '../catalogue/owner_record.js';
 import type { Replica } from '../catalogue/part_store.js';
 import { storedKey } from '../codec/sealed_catalogue.js';
 import { GUARDED_VERSION, featuresOf } from '../policy/agent_version.js';
+import type { PolicyStamp } from '../policy/revision.js';
+import { NO_STAMP, newestStamp, stampOf } from '../policy/revision.js';
 import { hasJumped } from '../state/counters.js';
 import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
@@ -29,7 +33,8 @@ const LONG_LEASE_MS = 2 * DAY_MS;
 const RENEWAL_SHARE = 1 / 4;
 /** More records of one volume show that a target refuses deletions. */
 const RECORDS_MAX = 3;
-const TERMS = ['volume', 'epoch', 'inheritedMs', 'agentMin', 'keepMs'] as const;
+const TERMS = ['volume', 'epoch', 'inheritedMs', 'agentMin', 'keepMs', 'revision', 'policyDigest',
+  'targetsDigest', 'isRetired'] as const;
 
 /** `sole` and `shared` renew the lease, for the only agent or for one of several. */
 export type LeaseAction = 'sole' | 'shared' | 'end' | 'leave';
@@ -51,6 +56,10 @@ function nextRecord(ctx: Context, terms: Terms, action: LeaseAction, leaseMs: nu
   return isFresh ? null : { ...ended, leaseMs, process };
 }
 
+function ownStamp({ policy, policyRevision }: Context): PolicyStamp {
+  return policyRevision === 0 ? NO_STAMP : stampOf(policy, policyRevision);
+}
+
 async function extendLock(ctx: Context, { target, key }: Replica): Promise<void> {
   const { locks, sealed } = ctx.targets.get(target.name);
   await locks?.extend(sealed === null ? key : storedKey(key)).catch((e: unknown) => {
@@ -60,7 +69,7 @@ async function extendLock(ctx: Context, { target, key }: Replica): Promise<void>
 }
 
 /** @returns null once the target has the record, else the reason */
-async function replace(ctx: Context, target: Target, record: OwnerRecord,
+export async function replaceRecord(ctx: Context, target: Target, record: OwnerRecord,
   superseded: readonly Replica[], isToLock: boolean): Promise<string | null> {
   const body = encodeJson({ archive: ctx.archive.id, ...ctx.effects.process });
   let isStored = false;
@@ -91,7 +100,9 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
     await setRecovering(ctx.volume, false);
   }
   const { volume, epoch, inheritedMs } = tenure;
-  const terms: Terms = {
+  const isInterim = inheritedMs > 0;
+  const common = {
+    ...newestStamp([ownStamp(ctx), ...isInterim ? currentRecords(store) : []]),
     volume, epoch, inheritedMs, keepMs: longerOf(keepMs, tenure.formerKeepMs),
     serial: records.reduce((max, { serial }) => Math.max(max, serial), 0) + 1,
     agentMin: Math.max(hold !== null || inheritedMs > 0 ? GUARDED_VERSION : 1,
@@ -100,15 +111,18 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
   const errors = await Promise.all(store.reachable.map(async (target) => {
     const listed = records.filter((record) => record.target === target);
     const own = listed.filter((record) => record.volume === volume);
+    const [last] = listed;
+    const isRetired = isInterim && last?.isRetired === true && last.revision > ctx.policyRevision;
+    const terms: Terms = { ...common, isRetired };
     const { locks, spec } = ctx.targets.get(target.name);
     const present = locks && own.filter((r) => TERMS.every((name) => r[name] === terms[name]));
     const locked = present?.at(-1);
     if (locked !== undefined) await extendLock(ctx, locked);
     const isLong = spec.sequential ?? (present ?? own).length > RECORDS_MAX;
     const record = nextRecord(ctx, terms, action, isLong ? LONG_LEASE_MS : ctx.tuning.leaseMs,
-      [listed[0], records[0]]);
+      [last, records[0]]);
     const superseded = (inheritedMs > 0 ? own : listed).filter((each) => each !== locked);
-    return record && await replace(ctx, target, record, superseded, present?.length === 0);
+    return record && await replaceRecord(ctx, target, record, superseded, present?.length === 0);
   }));
   if (errors.includes(null) && tenure.after !== undefined && records[0]?.epoch !== epoch) {
     ctx.log.warn('this volume is now the interim owner of the archive: the former owner only '

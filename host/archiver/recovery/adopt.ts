@@ -120,7 +120,7 @@ Promise<void> {
   }
   await using state = await State.create(volume);
   await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 },
-    permitWithoutChange(policyText));
+    permitWithoutChange(policyText), null, recovery.recoveredRevision);
 }
 
 /** The containers that files refer to or that a target has, and the targets that were listed. */
@@ -366,6 +366,7 @@ Promise<Adopted> {
     throw errnoError('EAGAIN', 'an unreachable target may have the newest catalogue parts: make it '
       + 'available, or continue without it with --allow-gaps');
   }
+  if (recovery.checkRevision(ctx.policyRevision)) recovery.mayBeStale = true;
   const waiting = before.owned ? null : await tenureWithoutOriginal(ctx.volume, store);
   const owned = before.owned || waiting !== null;
   await using snapshot = owned ? null : await recovery.load();

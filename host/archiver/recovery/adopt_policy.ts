@@ -1,32 +1,36 @@
 /**
- * Decides which policy `adopt` uses: the volume's, or the one that it was given. Either can be the
- * older one, so the catalogue parts on their targets decide.
+ * Decides which policy `adopt` uses: the volume's, or the one that it was given. The higher
+ * revision wins. In a tie the given one does, because it comes from an edited kit.
+ * `unordered_policy.ts` has the checks for the other cases.
  *
- * Invariants
- *   - a given target is left out only if it has no foreign part that the volume's targets lack
- *   - only a dump that has archived nothing since its load gives up a target
+ * Invariant: a target leaves the volume's policy only with the permit of a loss survey.
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { PartStore } from '../catalogue/part_store.js';
+import { currentRecords } from '../catalogue/owner_record.js';
+import type { PartStore } from '../catalogue/part_store.js';
 import { lossesOfRestoredPolicy, permitAdoption } from '../commands/losses/survey.js';
 import { checkAgentsFollow } from '../commands/older_agents.js';
 import type { PolicyFile } from '../commands/setup.js';
-import { storePolicy } from '../commands/setup.js';
+import { storeAdoptedPolicy } from '../commands/setup.js';
 import { targetsLeaving, targetsOnlyIn } from '../policy/policy.js';
+import { digestOf, knownRevision, newestStamp, stampOf } from '../policy/revision.js';
 import type { Recovery } from '../restore/recovery.js';
 import { NOT_INITIALIZED } from '../state/state.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
 import type { AdoptOptions } from './adopt.js';
 import { restoreIdentity } from './adopt.js';
-import { findDivergence, foreignParts } from './branches.js';
 import { findFork, provesDeletions } from './fork.js';
 import { checkSuccession } from './succession.js';
+import { checkNeedsNoChoice, checkNoneHidden, continueArchive, partsOnAddedTargets }
+  from './unordered_policy.js';
 
 /** A policy file or a recovery kit, with the steps that concern this host. */
 export interface GivenPolicy extends PolicyFile {
   /** Only a kit has one. */
   archiveId: string | null;
+  /** Absent in a policy file, and in a kit of release 0.4.0. */
+  revision?: number | undefined;
   /** Whether a policy differs from it only in white space. */
   matches(text: string): boolean;
   /** @throws if this host cannot use the policy safely */
@@ -49,54 +53,29 @@ type Options = Required<Pick<AdoptOptions, 'allowGaps' | 'rollForward'>>;
 
 const NO_FINDINGS: PolicyChoice = { mayBeStale: false, losses: [] };
 
-/**
- * Whether the archive was continued on a target that only the given policy has.
- * @param given on that policy
- * @throws if a target cannot show that, or if neither policy reaches all of the history
- */
-export async function needsGivenPolicy(ctx: Context, given: Recovery, allowGaps: boolean):
-Promise<boolean> {
-  const { store, policy } = given;
-  const { volume } = ctx;
-  if (store.unreachable.length > 0 && !allowGaps) {
-    throw errnoError('EAGAIN', 'an unreachable target of the given policy may have the newest '
-      + 'catalogue parts: make it available, or continue without it with --allow-gaps');
-  }
-  const added = targetsOnlyIn(policy, ctx.policy);
-  const parts = (await foreignParts(volume, store))
-    .filter(({ replicas }) => replicas.some(({ target }) => added.includes(target.name)));
-  const newest = parts.at(-1);
-  if (newest === undefined) return false;
-  const own = await PartStore.list(ctx.targets.all.map(({ io }) => io), ctx.archive.id);
-  const ownNewest = own.parts.at(-1);
-  // A retired target can end with a part that has expired on the others.
-  const isCovered = ownNewest === undefined || store.find(ownNewest.id) !== undefined ||
-    (ownNewest.number < newest.number && !store.parts.some((p) => p.number === ownNewest.number));
-  const { branches, successors } = await findDivergence(volume, store, given.warn);
-  const isContinued = branches.length === 0 || successors.has(newest.id);
-  if (isCovered && isContinued && (await findFork(ctx, store, null)).fork.isLoaded) {
-    await checkSuccession(ctx.effects, store, 'original');
-    await checkAgentsFollow(ctx, policy, false);
-    return true;
-  }
-  if (parts.every(({ id }) => own.find(id) !== undefined)) return false;
-  throw errnoError('EINVAL', `target ${added.join(', ')} of the given policy has catalogue parts `
-    + "that the volume's targets lack: add it to the policy that 'scoutfs archive policy' prints, "
-    + "store that with 'scoutfs archive policy FILE', and run this command again");
+type Newer = 'given' | 'volume' | 'unknown';
+
+/** @param own the listing of the volume's targets */
+function newerPolicy(ctx: Context, given: GivenPolicy, own: PartStore): Newer {
+  const seen = newestStamp(currentRecords(own));
+  const revision = knownRevision(stampOf(given.policy, given.revision ?? 0), seen);
+  if (revision === 0 || ctx.policyRevision === 0) return 'unknown';
+  return revision >= ctx.policyRevision ? 'given' : 'volume';
 }
 
-async function choosePolicy(ctx: Context, given: GivenPolicy, { allowGaps, rollForward }: Options):
-Promise<PolicyChoice> {
-  const added = targetsOnlyIn(given.policy, ctx.policy);
-  await using recovery = added.length === 0 ? null : await given.openTargets(ctx.archive.id);
-  const mayBeStale = recovery !== null && recovery.store.unreachable.length > 0;
-  if (recovery === null || !await needsGivenPolicy(ctx, recovery, allowGaps)) {
-    ctx.log.warn("using the volume's own policy; change it with 'scoutfs archive policy FILE'");
-    return { mayBeStale, losses: [] };
-  }
+function checkReachable({ store }: Recovery, allowGaps: boolean): void {
+  if (store.unreachable.length === 0 || allowGaps) return;
+  throw errnoError('EAGAIN', 'an unreachable target of the given policy may have the newest '
+    + 'catalogue parts: make it available, or continue without it with --allow-gaps');
+}
 
+/** @param recovery on the given policy @returns the accepted losses */
+async function storeGivenPolicy(ctx: Context, given: GivenPolicy, recovery: Recovery,
+  { allowGaps, rollForward }: Options): Promise<readonly string[]> {
+  await checkSuccession(ctx.effects, recovery.store, 'original');
+  await checkAgentsFollow(ctx, given.policy, false);
   await given.checkHost();
-  const leaving = targetsLeaving(ctx.policy, given.policy);
+
   const permit = await permitAdoption(ctx, given.text, recovery, allowGaps, async (newest) => {
     if (!rollForward) return false;
     const { fork } = await findFork(ctx, recovery.store, newest);
@@ -104,12 +83,39 @@ Promise<PolicyChoice> {
   });
   recovery.progress.stop();
   for (const warning of permit.warnings) ctx.log.warn(warning);
-  await given.publishing(() => storePolicy(ctx, permit, []));
+  await given.publishing(() => storeAdoptedPolicy(ctx, permit, recovery.recoveredRevision));
 
-  const unused = `; the dump's target ${leaving.join(', ')} is no longer used`;
-  ctx.log.warn('stored the given policy, because the archive was continued on target '
-    + added.join(', ') + (leaving.length > 0 ? unused : ''));
-  return { mayBeStale, losses: permit.warnings };
+  const leaving = targetsLeaving(ctx.policy, given.policy);
+  const unused = leaving.length === 0 ? '' : `; target ${leaving.join(', ')} is no longer used`;
+  ctx.log.warn(`stored the given policy, because it is newer than the volume's${unused}`);
+  return permit.warnings;
+}
+
+async function choosePolicy(ctx: Context, given: GivenPolicy, options: Options):
+Promise<PolicyChoice> {
+  const own = await ctx.catalogue.list();
+  const newer = newerPolicy(ctx, given, own);
+  const addsTargets = targetsOnlyIn(given.policy, ctx.policy).length > 0;
+  await using recovery =
+    newer === 'given' || addsTargets ? await given.openTargets(ctx.archive.id) : null;
+  const mayBeStale = recovery !== null && recovery.store.unreachable.length > 0;
+  const isUnorderedDump = newer === 'unknown' && (await findFork(ctx, own, null)).fork.isLoaded;
+
+  if (recovery !== null) {
+    checkReachable(recovery, options.allowGaps);
+    const parts = await partsOnAddedTargets(ctx, recovery);
+    const usesGiven = newer === 'given' ||
+      (isUnorderedDump && await continueArchive(ctx, parts, recovery.store, own));
+    if (usesGiven) {
+      return { mayBeStale, losses: await storeGivenPolicy(ctx, given, recovery, options) };
+    }
+    checkNoneHidden(parts, own);
+  }
+
+  if (isUnorderedDump) checkNeedsNoChoice(ctx, given.policy, own);
+  const why = newer === 'volume' ? ', because the given one is outdated' : '';
+  ctx.log.warn(`using the volume's own policy${why}; change it with 'scoutfs archive policy FILE'`);
+  return { mayBeStale, losses: [] };
 }
 
 /** Stores the given policy if the volume has none, or an outdated one. */
@@ -137,6 +143,8 @@ Promise<PolicyChoice> {
       + `archive ${ctx.archive.id}`);
   }
   given.installKeys();
-  if (given.matches(ctx.policyText)) return NO_FINDINGS;
+  if (given.matches(ctx.policyText) || digestOf(given.policy) === digestOf(ctx.policy)) {
+    return NO_FINDINGS;
+  }
   return await choosePolicy(ctx, given, options);
 }

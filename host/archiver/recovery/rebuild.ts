@@ -138,7 +138,7 @@ export async function rebuild(recovery: Recovery, volume: Volume, policyText: st
   progress.print('checking the containers');
   const missingCopies = await markMissingCopies(recovery.deps(volume), store.reachable);
   await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 },
-    permitWithoutChange(policyText));
+    permitWithoutChange(policyText), null, recovery.recoveredRevision);
   await succeedAsRebuilt(recovery.deps(volume), store);
   return { status: recovery.status(report.problemCount), report, chain, strays, missingCopies };
 }

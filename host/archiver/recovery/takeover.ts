@@ -10,6 +10,7 @@ import { errnoError } from '../../observe/errors.js';
 import { ownerRecords } from '../catalogue/owner_record.js';
 import { OWNERSHIP_PARTS } from '../catalogue/ownership.js';
 import { StateFiles } from '../catalogue/state.js';
+import { confirmPolicy } from '../commands/policy_revision.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
 import { permitWithoutChange } from '../policy/permit.js';
 import type { Recovery } from '../restore/recovery.js';
@@ -61,6 +62,7 @@ Promise<TakenOver> {
     await ctx.state.remove('swept');
     await writeTenure(volume, await nextTenure(volume, recovery.store));
   }
+  await confirmPolicy(ctx, recovery.store);
   const why = await recordOwner(ctx, 'leave');
   await setRecovering(volume, false);
   if (why !== null) throw errnoError('EAGAIN', `${why}; the agent tries again`);

@@ -20,6 +20,7 @@ import { firstCompleteAfter } from '../catalogue/chain.js';
 import type { SearchOptions } from '../catalogue/earlier.js';
 import type { ExcerptOptions } from '../catalogue/index/excerpt.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
+import { currentRecords } from '../catalogue/owner_record.js';
 import { numberOfId } from '../catalogue/part.js';
 import { PartStore } from '../catalogue/part_store.js';
 import type { SnapshotOptions } from '../catalogue/snapshot.js';
@@ -27,6 +28,7 @@ import { Snapshot } from '../catalogue/snapshot.js';
 import type { Spill } from '../spill/spill_table.js';
 import { SpillTable } from '../spill/spill_table.js';
 import type { Policy, TargetSpec } from '../policy/policy.js';
+import { newestStamp, recoveredRevision, stampOf } from '../policy/revision.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { TargetPool } from '../pool/target_pool.js';
 import { Stop } from '../stop.js';
@@ -38,6 +40,8 @@ import type { Target } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import type { Volume } from '../volume/volume.js';
+import type { Outdated } from './outdated_policy.js';
+import { findOutdated } from './outdated_policy.js';
 import type { UserAccess } from './user/user_access.js';
 
 const BUDGET: RetryBudget = { transferMs: 30_000, probeMs: 1500 };
@@ -70,6 +74,8 @@ export interface RecoveryEffects {
 export interface RecoveryOptions {
   atMs?: number | undefined;
   allowGaps?: boolean;
+  /** Of the policy, if it comes from a kit. */
+  revision?: number | undefined;
   /** Passes over the copies that were made while their file was changing. */
   onlyConsistent?: boolean;
   /** Acts for a user. Messages about the targets go to `log` instead. */
@@ -111,6 +117,8 @@ export class Recovery implements AsyncDisposable {
   isPartial = false;
   /** Whether newer versions may exist than those that were used. */
   mayBeStale = false;
+  /** Null unless the targets show that the policy has been replaced. */
+  outdated: Outdated | null = null;
   /** Limits a command that acts for a user. */
   readonly access: UserAccess | undefined;
   readonly atMs: number | undefined;
@@ -148,6 +156,7 @@ export class Recovery implements AsyncDisposable {
       recovery.store = await PartStore.list(recovery.pool.all.map((target) => target.io), id);
       for (const message of recovery.store.unreachable) recovery.warn(message);
       if (o.forUser !== undefined) recovery.store.unreachable.fill('a target is unreachable');
+      recovery.checkRevision(o.revision ?? 0);
       return recovery;
     } catch (e) {
       await recovery[Symbol.asyncDispose]();
@@ -172,6 +181,19 @@ export class Recovery implements AsyncDisposable {
     if (!this.warned.has(message)) this.err(`warning: ${message}`);
     if (this.warned.size < WARNINGS_MAX) this.warned.add(message);
   };
+
+  /** Warns if the policy, which has this revision, is outdated. @returns whether it hides files */
+  checkRevision(revision: number): boolean {
+    this.outdated = findOutdated(this.store, this.policy, revision);
+    if (this.outdated !== null) this.warn(this.outdated.message);
+    return this.outdated?.mayHideFiles === true;
+  }
+
+  /** The revision with which a volume stores the policy. */
+  get recoveredRevision(): number {
+    return recoveredRevision(stampOf(this.policy, this.o.revision ?? 0),
+      newestStamp(currentRecords(this.store)), nowMs(this.effects.clock));
+  }
 
   /** For searches through the catalogue's history. */
   get search(): SearchOptions {
@@ -260,7 +282,7 @@ export class Recovery implements AsyncDisposable {
     } else if (written !== newest && this.store.unreachable.length > 0) {
       this.warn('an unreachable target may have newer catalogue parts; make it available, or '
         + 'remove it from the policy if it is lost');
-    } else {
+    } else if (written === newest || this.outdated?.mayHideFiles !== true) {
       return;
     }
     this.mayBeStale = true;

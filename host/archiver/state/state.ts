@@ -2,7 +2,7 @@
  * The manager's state in the volume: `.scoutfs-archive/`, whose files have xattrs and no data.
  * Those change atomically, also when the data device is full.
  *
- *   state             arc.id {id,created}, arc.policy {text,hold?}, arc.cursor.NAME, arc.clock, ...
+ *   state             arc.id {id,created}, arc.policy {text,hold?,revision?}, arc.cursor.NAME, ...
  *   agents            arc.agent.ID: heartbeats (`agent/roster.ts`)
  *   places            where each directory was when its files were judged (`copy/places.ts`)
  *   catalogue, children, parts   the catalogue's own state (`catalogue/`)
@@ -54,6 +54,8 @@ export interface KeepHold {
 export interface StoredPolicy {
   text: string;
   hold: KeepHold | null;
+  /** See `policy/revision.ts`. */
+  revision: number;
 }
 
 function holdOf({ keepMs, since, elapsedMs }: Fields): KeepHold {
@@ -184,6 +186,7 @@ export class State implements AsyncDisposable {
     const f = await this.get('policy');
     if (f === null) throw notInitialized();
     return { text: textOf(f['text'], 'arc.policy'),
+      revision: countOf(f['revision'] ?? 0, 'arc.policy'),
       hold: f['hold'] == null ? null : holdOf(fieldsOf(f['hold'], 'arc.policy')) };
   }
 
@@ -199,15 +202,19 @@ export class State implements AsyncDisposable {
     return await this.get('id') !== null && await this.get('policy') !== null;
   }
 
-  async setPolicy(permit: Permit, hold?: KeepHold | null): Promise<void> {
-    await this.writePolicy(permit, hold);
+  /** @param revision by default, the same text keeps its revision, and another has none */
+  async setPolicy(permit: Permit, hold?: KeepHold | null, revision?: number): Promise<void> {
+    const stored = await this.get('policy');
+    const kept = stored?.['text'] === permit.text ? stored['revision'] : 0;
+    await this.writePolicy(permit, hold, revision ?? countOf(kept ?? 0, 'arc.policy'));
     await restoreFiles(this.volume);
     await this.volume.sync();
   }
 
   /** Stores the policy and, last, the id, which marks the volume as initialized. */
-  async initialize(id: ArchiveId, permit: Permit, hold?: KeepHold | null): Promise<void> {
-    await this.writePolicy(permit, hold);
+  async initialize(id: ArchiveId, permit: Permit, hold?: KeepHold | null, revision = 0):
+  Promise<void> {
+    await this.writePolicy(permit, hold, revision);
     await this.set('id', id);
     await restoreFiles(this.volume);
     await this.volume.sync();
@@ -223,10 +230,12 @@ export class State implements AsyncDisposable {
     }
   }
 
-  private async writePolicy(permit: Permit, hold?: KeepHold | null): Promise<void> {
+  private async writePolicy(permit: Permit, hold: KeepHold | null | undefined, revision: number):
+  Promise<void> {
     const { text } = permit;
     await this.checkPermit(permit);
-    await this.file.setXattr(`${ARC}policy`, encodeJson({ text, ...hold && { hold } }));
+    await this.file.setXattr(`${ARC}policy`,
+      encodeJson({ text, ...hold && { hold }, ...revision > 0 && { revision } }));
   }
 
   /**

@@ -102,6 +102,8 @@ export class Context implements Store, AsyncDisposable {
   readonly policyText: string;
   /** As last seen, for restoring a lost state. Deletions ask `keepInForce`. */
   keepHold: KeepHold | null;
+  /** As last seen: the same text can get a new revision. */
+  policyRevision: number;
   /** Changes with the policy's meaning, not with its comments. */
   readonly policyId: string;
   readonly place: (file: FileFacts) => Placement;
@@ -125,6 +127,7 @@ export class Context implements Store, AsyncDisposable {
     this.pipeline = effects.pipeline ?? new Pipeline();
     this.spill = { scratch: effects.scratch, chars: this.tuning.spillChars };
     [this.policyText, this.keepHold] = [stored.text, stored.hold];
+    this.policyRevision = stored.revision;
     this.policy = parsePolicy(Buffer.from(stored.text), 'the stored policy');
     this.policyId = createHash('sha256').update(JSON.stringify(this.policy)).digest('hex')
       .slice(0, 16);
@@ -201,9 +204,10 @@ export class Context implements Store, AsyncDisposable {
 
   /** Stops the context if the volume has another policy by now. @throws the stop error */
   async checkPolicy(): Promise<void> {
-    const { text, hold } = await this.state.policy();
+    const { text, hold, revision } = await this.state.policy();
     if (text === this.policyText) {
       this.keepHold = hold;
+      this.policyRevision = revision;
     } else {
       this.log.info('the policy has changed');
       this.stop.stop();

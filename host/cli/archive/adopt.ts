@@ -19,10 +19,11 @@ function readGiven(path: string, args: Args, io: CommandIo, volume: MountedVolum
   return {
     ...file,
     archiveId: kit?.archiveId ?? null,
+    revision: kit?.revision,
     matches: (text) => normalized(text) === normalized(file.text),
     checkHost: () => checkPolicyFile(file, volume, io),
     installKeys: () => { if (kit !== null) installKit(kit, io); },
-    openTargets: (archiveId) => openRecovery(args, io, file.policy, archiveId),
+    openTargets: (archiveId) => openRecovery(args, io, file.policy, archiveId, null, kit?.revision),
     publishing: (store) => publishingTargets(volume, file.policy.targets, store),
   };
 }

@@ -25,7 +25,10 @@ async function check(args: Args, io: CommandIo, kit: Kit): Promise<number> {
         + 'written its first part'
         : `the kit reads its catalogue of ${utcText(partMs)}`}`));
   }
-  io.result(snakeCase({ archive, createdMs: kit.createdMs, targets }) as object);
+
+  const outdated = recovery.outdated !== null;
+  io.result(snakeCase({ archive, createdMs: kit.createdMs, targets, outdated }) as object);
+  if (recovery.outdated?.mayHideFiles === true) return 1;
   return targets.every(({ partMs, problem }) => problem === null && partMs !== null) ? 0 : 1;
 }
 

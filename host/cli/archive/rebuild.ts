@@ -24,7 +24,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   await checkVolume(volume);
   // The rebuild uses the installed files, which shows that they also work for the agent.
   if (kit !== null) installKit(kit, io);
-  await using recovery = await openRecovery(args, io, policy, kit?.archiveId ?? null);
+  await using recovery =
+    await openRecovery(args, io, policy, kit?.archiveId ?? null, null, kit?.revision);
   await using top = await Directory.open(volume.root.self);
   const result = await rebuild(recovery, volume, text, top, { drill: args.flag('drill') });
   recovery.progress.stop();

@@ -61,13 +61,16 @@ export function recoveryEffects(io: CommandIo, kit: Kit | null = null): Recovery
   };
 }
 
-/** @param archiveId null to take it from the targets */
+/**
+ * @param archiveId null to take it from the targets
+ * @param revision for a kit whose installed files are used
+ */
 export async function openRecovery(args: Args, io: CommandIo, policy: Policy,
-  archiveId: string | null, kit: Kit | null = null): Promise<Recovery> {
+  archiveId: string | null, kit: Kit | null = null, revision = kit?.revision): Promise<Recovery> {
   const at = args.value('at');
   const atMs = at === undefined ? undefined : parseAt(at, nowMs(io.env.clock));
   return Recovery.open(recoveryEffects(io, kit), policy, archiveId,
-    { atMs, allowGaps: args.flag('allow-gaps'), onlyConsistent: args.flag('consistent') });
+    { atMs, revision, allowGaps: args.flag('allow-gaps'), onlyConsistent: args.flag('consistent') });
 }
 
 /** Opens the targets of a policy file or a recovery kit. It changes nothing on this host. */

@@ -28,6 +28,8 @@ t.test('adopt uses the target with the newest parts', { skip, timeout: TIMEOUT_M
   rig.mustArchive('kit', kit);
   rig.sh('seq 3 >changed; seq 4 >created');
   rig.mustArchive('run', '--once');
+  t.match(rig.scoutfs('archive', 'kit', '--check', oldKit), { status: 1, err: /old was retired/ });
+  t.match(rig.scoutfs('archive', 'kit', '--check', kit), { status: 0, err: /^$/ });
   rig.umount();
   rig.must('load-metadata', '--offline', '--force', dump, rig.meta, rig.data);
   rig.mount();
@@ -45,6 +47,8 @@ t.test('adopt uses the target with the newest parts', { skip, timeout: TIMEOUT_M
   rig.mustArchive('policy', policy('old', 'new'));
   rig.sh('seq 5 >deleted');
   rig.mustArchive('run', '--once');
+  t.match(rig.scoutfs('archive', 'restore', '--policy', kit, '--to', rig.path('out'), 'same'),
+    { status: 1, err: /outdated.*other targets/ });
   rig.sh('rm deleted');
   rig.mustArchive('run', '--once');
   rig.umount();

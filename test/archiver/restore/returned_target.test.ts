@@ -2,14 +2,15 @@
 import t from 'tap';
 import { parsePartKey } from '../../../host/archiver/catalogue/part.js';
 import { StateFiles } from '../../../host/archiver/catalogue/state.js';
+import { readPolicy } from '../../../host/archiver/commands/setup.js';
 import { judgeChange } from '../../../host/archiver/policy/permit.js';
-import { needsGivenPolicy } from '../../../host/archiver/recovery/adopt_policy.js';
-import { Context } from '../../../host/archiver/store/context.js';
+import { applyGivenPolicy } from '../../../host/archiver/recovery/adopt_policy.js';
+import { Recovery } from '../../../host/archiver/restore/recovery.js';
+import { memoryScratch } from '../catalogue/oracle.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { loadDump } from '../sim_tree.js';
-import { adoptIn, archive, command, put, rebuildIn, restoreIn, takeover, textsOf, treeOf }
-  from './site.js';
+import { adoptIn, archive, put, rebuildIn, restoreIn, takeover, textsOf, treeOf } from './site.js';
 
 const FORWARD = { rollForward: true };
 const LISTED = ['changed both', 'changed theirs', 'created new'];
@@ -146,10 +147,18 @@ void t.test("an old kit with the returned target does not replace a dump's polic
   await s.with(({ state }) => state.setPolicy(permit), heir.volume());
   heir.cluster.commitAll();
   const volume = loadDump(heir.cluster.clone()).mount().volume();
-  await t.rejects(command(s, {}, async (given) => {
-    await using ctx = await Context.open(s.effects(volume));
-    return await needsGivenPolicy(ctx, given, false);
-  }), /target near of the given policy has catalogue parts/);
+  const effects = { ...s.effects(volume), scratch: memoryScratch, err: () => undefined };
+  const file = readPolicy(Buffer.from(TWO + ON_DEMAND), 'kit');
+  const applied = applyGivenPolicy(effects, {
+    ...file,
+    archiveId: null,
+    matches: () => false,
+    checkHost: () => Promise.resolve(),
+    installKeys: () => undefined,
+    openTargets: (id) => Recovery.open(effects, file.policy, id),
+    publishing: (store) => store(),
+  }, { allowGaps: false, rollForward: false });
+  await t.rejects(s.clock.until(applied), /target near of the given policy has catalogue parts/);
 });
 
 void t.test("a diverged history does not remove a dump's uncopied file", async (t) => {
