@@ -229,7 +229,8 @@ export async function initArchive(effects: Effects, { policy, text }: PolicyFile
   await writeTenure(effects.volume, firstTenure(await volumeName(effects.volume)));
   await startAtPresent(effects.volume, state, effects.catalogue?.limits?.sliceInodes);
   const created = nowMs(effects.clock);
-  await state.initialize({ id, created }, permitWithoutChange(text), null, nextRevision(0, created));
+  const revision = nextRevision(0, created);
+  await state.initialize({ id, created }, permitWithoutChange(text), null, revision);
   await state.remove('init');
   return id;
 }

@@ -69,7 +69,8 @@ async function recordNewPolicy({ effects, log }: Context): Promise<void> {
     await using ctx = await Context.open(effects);
     await recordOwner(ctx, 'leave');
   } catch (e) {
-    log.warn(`cannot update the owner records: ${asScoutfsError(e).message}; the agent tries again`);
+    const { message } = asScoutfsError(e);
+    log.warn(`cannot update the owner records: ${message}; the agent tries again`);
   }
 }
 

@@ -58,7 +58,8 @@ type Newer = 'given' | 'volume' | 'unknown';
 /** @param own the listing of the volume's targets */
 function newerPolicy(ctx: Context, given: GivenPolicy, own: PartStore): Newer {
   const seen = newestStamp(currentRecords(own));
-  const revision = knownRevision(stampOf(given.policy, given.revision ?? 0), seen);
+  // Anyone who can write to a target can forge a record, so none overrides a kit's revision.
+  const revision = given.revision ?? knownRevision(stampOf(given.policy, 0), seen);
   if (revision === 0 || ctx.policyRevision === 0) return 'unknown';
   return revision >= ctx.policyRevision ? 'given' : 'volume';
 }

@@ -69,8 +69,9 @@ export async function openRecovery(args: Args, io: CommandIo, policy: Policy,
   archiveId: string | null, kit: Kit | null = null, revision = kit?.revision): Promise<Recovery> {
   const at = args.value('at');
   const atMs = at === undefined ? undefined : parseAt(at, nowMs(io.env.clock));
+  const allowGaps = args.flag('allow-gaps');
   return Recovery.open(recoveryEffects(io, kit), policy, archiveId,
-    { atMs, revision, allowGaps: args.flag('allow-gaps'), onlyConsistent: args.flag('consistent') });
+    { atMs, revision, allowGaps, onlyConsistent: args.flag('consistent') });
 }
 
 /** Opens the targets of a policy file or a recovery kit. It changes nothing on this host. */

@@ -34,8 +34,8 @@ const CHUNK_BYTES = 65_536 + TAG_BYTES;
 /** Long enough not to occur in ciphertext by accident. */
 const SAMPLE_BYTES = 12;
 /** Keys consist of numbers, so they have no room for a name. */
-const ENCRYPTED_KEY =
-  /^(c\/\d+\.[\da-f]+\.tar\.gz|n\/[\da-f.-]+\.gz|n\/owner(\.([\da-f]+|none|forever))+)\.age$/;
+const ENCRYPTED_KEY = new RegExp(String.raw`^(c/\d+\.[\da-f]+\.tar\.gz|n/[\da-f.-]+\.gz|`
+  + String.raw`n/owner(\.([\da-f]+|none|forever|active|retired))+)\.age$`);
 /** The workload's paths and contents. */
 const USER_TEXT = /\b(a|b|c|one|pin|tmp)\/([fgh]\b|\xff)|(\d+;){2}/;
 
