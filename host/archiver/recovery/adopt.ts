@@ -91,7 +91,7 @@ Promise<void> {
   }
   await using state = await State.create(volume);
   await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 },
-    permitWithoutChange(policyText));
+    permitWithoutChange(policyText), null, recovery.recoveredRevision);
 }
 
 /** Restores the ledgers and checks their copies. @returns `listed`: the targets that were listed */
@@ -132,6 +132,7 @@ async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise
   const { volume } = ctx;
   const { store } = recovery;
   const owned = await checkMayAdopt(ctx, recovery, o);
+  if (recovery.checkRevision(ctx.policyRevision)) recovery.mayBeStale = true;
   const isRecovery = !owned || await awaitsAdoption(volume);
   await using newest = isRecovery && store.parts.length > 0 ? await recovery.load() : null;
 

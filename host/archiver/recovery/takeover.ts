@@ -14,6 +14,7 @@ import type { PartName } from '../catalogue/part.js';
 import { nameOfId } from '../catalogue/part.js';
 import { StateFiles } from '../catalogue/state.js';
 import { positionOf, wholeOrigin } from '../catalogue/volume_origin.js';
+import { confirmPolicy } from '../commands/policy_revision.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
 import { permitWithoutChange } from '../policy/permit.js';
 import type { Recovery } from '../restore/recovery.js';
@@ -86,6 +87,7 @@ Promise<TakenOver> {
     await beginTenure(ctx, recovery, owned || adopts);
   }
 
+  await confirmPolicy(ctx, recovery.store);
   const why = await recordOwner(ctx, 'leave');
   await setRecovering(volume, false);
   if (why !== null) throw errnoError('EAGAIN', `${why}; the agent tries again`);
