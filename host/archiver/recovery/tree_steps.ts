@@ -8,9 +8,11 @@
  *   - each step can be repeated after a kill
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { inBatches } from '../../util/async.js';
 import type { Chain } from '../catalogue/chain.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
+import { copyNow } from '../copy/copy_now.js';
 import { Pins } from '../restore/copy_references.js';
 import { Holdings } from '../restore/holdings.js';
 import type { Recovery } from '../restore/recovery.js';
@@ -61,7 +63,8 @@ export class TreeSteps {
   constructor(private readonly ctx: Context, recovery: Recovery, root: TreeDirectory,
     private readonly examined: Examination, private readonly newest: Snapshot | null,
     private readonly o: TreeOptions) {
-    this.tree = { recovery, root, pins: new Pins(ctx), quarantine: new Quarantine(root),
+    const pins = new Pins(ctx, examined.origin.open.length > 0);
+    this.tree = { recovery, root, pins, quarantine: new Quarantine(root),
       holdings: new Holdings(recovery, [(id) => readLedger(ctx.volume, id)]) };
   }
 
@@ -185,10 +188,38 @@ export class TreeSteps {
       return;
     }
 
+    if (!await this.copyOnlineFiles()) closable.length = 0;
     const hasChain = (await ctx.catalogue.state()).head !== null;
     if (closable.length > 0 && hasChain && !await this.writeCatalogue()) return;
     await closeTips(ctx, recovery, closable);
     if (isDue || this.hasChanges || closable.length > 0) await this.writeCatalogue();
+  }
+
+  /**
+   * A file that was created online does not refer to the copy from which it came, and that can
+   * expire as soon as its tip is closed.
+   * @returns whether all such files have copies of their own
+   */
+  private async copyOnlineFiles(): Promise<boolean> {
+    const { ctx, examined: { state }, tree: { recovery } } = this;
+    const { files = 0, released = 0, unchanged = 0 } = this.rolledForward?.report.counts ?? {};
+    // An interrupted run can have created those that are unchanged.
+    if (files + unchanged === released) return true;
+
+    recovery.progress.print('copying the files that are online');
+    const lastSeq = await ctx.state.settle(ctx.clock);
+    const seq = state.fork.lastSharedSeq < state.seq ? state.fork.lastSharedSeq : state.seq;
+    const changed = ctx.volume.inodes({ seq, ino: 0n }, lastSeq);
+    for await (const batch of inBatches(changed, ctx.tuning.batchFiles)) {
+      const failing = await copyNow(ctx, batch.map(({ ino }) => ino));
+      if (failing.size === 0) continue;
+
+      recovery.warn(`cannot copy the restored files to target ${[...failing].join(', ')}; run the `
+        + 'same command again when it is available');
+      this.problems++;
+      return false;
+    }
+    return true;
   }
 
   private async writeCatalogue(): Promise<boolean> {

@@ -53,9 +53,12 @@ export class Pins {
   private lastCommit: Promise<unknown> = Promise.resolve();
   private nextCommit: Promise<void> | null = null;
 
-  /** @param ctx of the volume that owns the archive: no other volume's references are searched */
-  constructor(readonly ctx: Context) {
-    this.keepMs = ctx.policy.keepMs ?? Infinity;
+  /**
+   * @param ctx of the volume that owns the archive: no other volume's references are searched
+   * @param hasOpenTip nothing expires before the caller closes it
+   */
+  constructor(readonly ctx: Context, hasOpenTip = false) {
+    this.keepMs = hasOpenTip ? Infinity : ctx.policy.keepMs ?? Infinity;
     this.marginMs = marginOf(this.keepMs);
   }
 

@@ -40,7 +40,8 @@ for (const isLater of [false, true]) {
     t.strictSame(named, ['changed both', 'changed theirs', 'created created', 'deleted gone']);
     t.strictSame(rolledForward?.report.problems.map(({ path }) => path), ['both']);
     t.strictSame(textsOf(await treeOf(s)),
-      { ...ours, d: '', 'a.tmp': 'old', theirs: 'their', created: 'their' });
+      { ...ours, d: '', 'a.tmp': 'old', theirs: 'their', created: 'their',
+        ...isLater && { gone: 'old' } });
   });
 }
 

@@ -32,8 +32,9 @@ function dumpOf({ cluster }: SimMount): SimCluster {
 }
 
 /** The archive has changes that the dump lacks. `atMs` selects the dump's state. */
-async function forked(): Promise<{ s: Scene; dump: SimCluster; mount: SimMount; atMs: number }> {
-  const s = await Scene.start(ONE + KEEP);
+async function forked(rules = ONE):
+Promise<{ s: Scene; dump: SimCluster; mount: SimMount; atMs: number }> {
+  const s = await Scene.start(rules + KEEP);
   await put(s.mount, OLD);
   const atMs = await archive(s);
   const dump = dumpOf(s.mount);
@@ -95,6 +96,16 @@ void t.test('a late roll-forward adds and updates, deletes nothing, and closes i
   for (const path of ['thesis', 'edited']) mount.unlink(path);
   await runDays(s, 5, mount.volume());
   t.notOk(isOnTarget(s, 'ONLY-COPY'), 'the takeover now lets deleted files expire');
+});
+
+void t.test('a file that comes back online is copied before its tip closes', async (t) => {
+  const { s, mount } = await forked(ONE.replace(']}', '], release: never}'));
+  await takeover(s, mount.volume());
+  await runDays(s, 5, mount.volume());
+
+  t.match(await adoptIn(s, mount, FORWARD), { status: 0, openTips: { length: 0 } });
+  const rebuilt = await rebuildIn(s);
+  t.strictSame([rebuilt.status, await textsIn(s, rebuilt.mount)], [0, { ...NEWEST, moved: 'm' }]);
 });
 
 for (const isPublished of [false, true]) {
