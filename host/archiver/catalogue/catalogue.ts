@@ -37,7 +37,7 @@ import type { Maintained, MaintainOptions } from './maintain.js';
 import { Maintenance, isUploading } from './maintain.js';
 import type { Needs, NeedsOptions } from './needs.js';
 import { needsOf } from './needs.js';
-import type { OwnerDeps } from './ownership.js';
+import type { JudgeDeps } from './ownership.js';
 import { DRILL_TEXT, OWNERSHIP_PARTS, judgeOwnership } from './ownership.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
 import type { ListedPart, ReadFailure } from './part_store.js';
@@ -133,7 +133,7 @@ export class Catalogue {
   /** The last pass of `maintain` over all parts that has left them on every target. */
   private wholePass: { base: number; timeMs: number } | null = null;
 
-  constructor(private readonly d: CatalogueDeps & OwnerDeps) {}
+  constructor(private readonly d: CatalogueDeps & JudgeDeps) {}
 
   get limits(): PartLimits {
     return { ...PART_LIMITS, ...this.d.limits };

@@ -14,7 +14,7 @@ import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { PartLines } from './earlier.js';
 import { ROOT_INO } from './line.js';
 import type { PartContents } from './part.js';
-import { numberOfId, parsePartKey, partKey } from './part.js';
+import { numberOfId, parsePartKey, partKey, timelineOf } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { hasOrderedTimes, partsUpTo } from './part_times.js';
 import { replay } from './replay.js';
@@ -162,7 +162,10 @@ export async function readChain(store: PartStore, o: ChainOptions,
       if (!gaps.includes(id)) gaps.push(id);
       const number = numberOfId(id);
       // Its link is lost with it. Any older part of this base is a true, earlier observation.
-      id = needed.findLast((each) => each.number < number)?.id ?? null;
+      const earlier = needed.filter((each) => each.number < number);
+      const timeline = timelineOf(id);
+      const own = earlier.findLast((each) => timelineOf(each.id) === timeline);
+      id = (own ?? earlier.at(-1))?.id ?? null;
     } else {
       await use(part, ++parts, needed.length);
       id = part.header.previous;

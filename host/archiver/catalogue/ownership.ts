@@ -33,7 +33,7 @@ import {
 } from '../state/tenure.js';
 import type { Volume } from '../volume/volume.js';
 import type { OwnerRecord, Processes } from './owner_record.js';
-import { compareTenures, hasLease, ownerRecords } from './owner_record.js';
+import { compareTenures, currentRecords, hasLease, ownerRecords } from './owner_record.js';
 import { epochOfTimeline, newTimelineId, numberOfId, timelineOf } from './part.js';
 import type { PartStore } from './part_store.js';
 import type { StateFiles } from './state.js';
@@ -51,6 +51,9 @@ const UNADOPTED_TEXT = 'the recovery of this volume has not finished, so it only
 
 export type OwnerDeps =
   Pick<CatalogueDeps, 'volume' | 'clock' | 'random'> & { processes?: Processes | undefined };
+
+/** With the revision of the volume's policy; 0 if it has none. */
+export type JudgeDeps = OwnerDeps & { policyRevision?: () => number };
 
 export interface Judgement {
   /** Why the volume must not write, with the way out; null if it may. */
@@ -76,6 +79,16 @@ export function whyMountedHere(d: OwnerDeps, { volume }: OwnerRecord, name: stri
   return name.startsWith(fsid) || d.processes?.isMounted(BigInt(`0x${fsid}`)) !== true ? null
     : `volume ${volume} owns the archive and is mounted on this host, so this one only reads and `
       + `stages; to replace it, run ${TAKEOVER}`;
+}
+
+/** No current recovery kit would find what a volume writes to retired targets. */
+export function whyRetired(store: PartStore, policyRevision = 0): string | null {
+  const marks = currentRecords(store).filter((r) => r.isRetired && r.revision > policyRevision);
+  if (marks.length === 0 || marks.length < store.reachable.length) return null;
+
+  return `the archive has left target ${marks.map(({ target }) => target.name).join(', ')}, so `
+    + "this volume only reads and stages: run 'scoutfs archive adopt KIT' with the newest recovery "
+    + "kit, or to use that target again, store the policy with 'scoutfs archive policy FILE'";
 }
 
 /** For a rebuilt or loaded volume that has not recorded itself as the owner yet. */
@@ -271,7 +284,7 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
 }
 
 /** @param isAdopting for the `adopt` that an unfinished recovery waits for */
-export async function judgeOwnership(d: OwnerDeps, files: StateFiles, store: PartStore,
+export async function judgeOwnership(d: JudgeDeps, files: StateFiles, store: PartStore,
   isAdopting: boolean): Promise<Judgement> {
   const { refusal, tenure } = await judgeRecords(d, store);
   if (refusal !== null && (await files.read()).rebuilding === null) {
@@ -279,7 +292,8 @@ export async function judgeOwnership(d: OwnerDeps, files: StateFiles, store: Par
   }
 
   const byParts = { tenure, ...await judgeParts(files, store) };
-  byParts.refusal ??= await whyUnseen(files, store, tenure);
+  byParts.refusal ??= whyRetired(store, d.policyRevision?.()) ??
+    await whyUnseen(files, store, tenure);
   if (byParts.refusal !== null) return byParts;
 
   const byVolume = await judgeVolume(d, files, store, tenure).catch((e: unknown) => {

@@ -64,6 +64,7 @@ export function including({ from, open }: Origin, id: string): Origin {
 /** The tips of an archive, as one listing shows them. It reads each header at most once. */
 export class Tips {
   private readonly headers = new Map<string, Promise<PartHeader | null>>();
+  private idsByPlace: Map<string, string[]> | undefined;
 
   constructor(private readonly store: PartStore,
     private readonly warn: (message: string) => void) {}
@@ -114,9 +115,16 @@ export class Tips {
 
   /** Whether another part of its timeline has the same number. */
   hasTwin(id: string): boolean {
-    const number = numberOfId(id);
-    return this.store.parts.some((part) =>
-      part.number === number && part.id !== id && timelineOf(part.id) === timelineOf(id));
+    this.idsByPlace ??= this.findPlaces();
+    return this.idsByPlace.get(placeOf(id))?.some((other) => other !== id) ?? false;
+  }
+
+  private findPlaces(): Map<string, string[]> {
+    const places = new Map<string, string[]>();
+    for (const { id } of this.store.parts) {
+      places.set(placeOf(id), [...places.get(placeOf(id)) ?? [], id]);
+    }
+    return places;
   }
 
   /** The last usable part of each timeline. Nothing relies on a chain before its first base. */
@@ -165,6 +173,8 @@ export class Tips {
     return part?.header ?? null;
   }
 }
+
+const placeOf = (id: string): string => `${timelineOf(id)} ${numberOfId(id)}`;
 
 function currentFirst(a: string, b: string): number {
   return timelineOf(a) + a < timelineOf(b) + b ? 1 : -1;

@@ -64,7 +64,7 @@ export async function foreignParts(files: StateFiles, store: PartStore): Promise
   return found;
 }
 
-/** The last part of another timeline, if the volume has never seen it. The cost is constant. */
+/** The last part of another timeline, if the volume has never seen it. It reads no part. */
 export async function unseenTip(files: StateFiles, store: PartStore, tenure: Tenure):
 Promise<ListedPart | undefined> {
   const { id: own = ORIGINAL, origin: { from, open } = NO_ORIGIN } = tenure.timeline ?? {};

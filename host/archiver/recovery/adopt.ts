@@ -33,7 +33,7 @@ import type { LossListener } from './check_files.js';
 import { checkFiles, knownContainers } from './check_files.js';
 import { recordForgottenCopies, recreateLedgers } from './discovered.js';
 import { examine } from './fork.js';
-import { checkSuccession, succeedAsAdopted } from './succession.js';
+import { checkNotRetired, checkSuccession, succeedAsAdopted } from './succession.js';
 import type { RolledForward, TreeOptions } from './tree_steps.js';
 import { TreeSteps } from './tree_steps.js';
 
@@ -120,6 +120,7 @@ async function checkMayAdopt(ctx: Context, { store }: Recovery, o: AdoptOptions)
   const { owned, reason } = await ctx.catalogue.ownership();
   if ((await ctx.catalogue.status()).rebuilding) throw errnoError('EBUSY', reason);
   if (!owned) await checkSuccession(ctx.effects, store, o.force === true ? 'anybody' : 'original');
+  checkNotRetired(store, ctx.policyRevision);
 
   if (store.unreachable.length > 0 && o.allowGaps !== true) {
     throw errnoError('EAGAIN', 'an unreachable target may have the newest catalogue parts: make it '

@@ -166,10 +166,12 @@ Promise<Examination> {
   if (storedFork === null && fork.isLoaded) checkSeq = fork.lastSharedSeq;
   else if (storedFork !== null && isPending) checkSeq = stored.checkSeq;
 
+  // A volume that knows nothing of its history is taken for the current one.
+  const candidates = Object.keys(whole.from).length === 0 ? open.slice(0, 1) : open;
+  const isRolling = stored?.step === 'rollForward' && storedFork !== null;
   const continued: string[] = [];
   const exact: string[] = [];
-  const isRolling = stored?.step === 'rollForward' && storedFork !== null;
-  for (const tip of open) {
+  for (const tip of candidates) {
     const isJudged = storedFork !== null && position.origin.open.includes(tip);
     const isContinued = isJudged ? stored?.continued.includes(tip) === true
       : beside.length === 0 && await continues(tips, store, whole, tip);

@@ -26,7 +26,7 @@ import { joinPath } from '../restore/listed.js';
 import { namesOf } from '../restore/report.js';
 import type { Item, Step, Steps } from '../restore/steps.js';
 import { allSteps } from '../restore/steps.js';
-import { splitPath } from '../restore/tree.js';
+import { hasUnfinishedMode, splitPath } from '../restore/tree.js';
 import { START } from '../state/cursor.js';
 import { containerTimeMs } from '../state/ledger.js';
 import { hasSameBytes } from '../state/record.js';
@@ -36,6 +36,11 @@ import { InodeBatch } from '../volume/inode_batch.js';
 import { isStatePath } from '../volume/state_paths.js';
 import type { Fork } from './fork.js';
 import { provesDeletions } from './fork.js';
+
+const ASIDE_SUFFIX = /\.before-roll-forward\.\d+(?=\/|$)/g;
+
+/** A roll-forward appends it to a name that the catalogue has for another inode. */
+export const asideSuffix = (ino: number): string => `.before-roll-forward.${ino}`;
 
 export interface Newer {
   kind: 'created' | 'changed' | 'renamed' | 'deleted';
@@ -51,6 +56,8 @@ export interface DifferenceOptions {
   base: Snapshot | null;
   /** The volume has gone its own way, so nothing is to be renamed or deleted. */
   isLate: boolean;
+  /** An interrupted roll-forward has changed the volume, too. */
+  isResumed: boolean;
 }
 
 /** For two lines with one inode number or path. Symlinks and special files have no crtime. */
@@ -83,16 +90,17 @@ function changedAttributes(a: InodeLine, b: InodeLine): string[] {
     .filter((name) => ours.get(name) !== theirs.get(name));
 }
 
-/** Except for the names. */
-function isEqual(a: InodeLine, b: InodeLine): boolean {
-  const isAlike = isSameInode(a, b) && a.version === b.version && a.size === b.size &&
-    (typeOf(a) === 'directory' || a.mtime === b.mtime) && changedAttributes(a, b).length === 0;
-  if (!isAlike) return false;
-
-  // Files that were written together can have all of that in common.
+function mayHaveSameData(a: InodeLine, b: InodeLine): boolean {
   const ours = currentRecord(a);
   const theirs = currentRecord(b);
   return ours === null || theirs === null || hasSameBytes(ours, theirs);
+}
+
+/** Except for the names. Files that were written together can differ only in their data. */
+function isEqual(a: InodeLine, b: InodeLine): boolean {
+  return isSameInode(a, b) && a.version === b.version && a.size === b.size &&
+    (typeOf(a) === 'directory' || a.mtime === b.mtime) && changedAttributes(a, b).length === 0 &&
+    mayHaveSameData(a, b);
 }
 
 /** A rebuild leaves out data without a copy, so a first copy counts as a change. */
@@ -123,6 +131,8 @@ export class Difference {
   /** By the catalogue's inode numbers: those that differ, and keep the volume's state. */
   private readonly kept = new InoBitmap();
   private readonly base: Snapshot | null;
+  /** Without a base, any recent change of an inode may be a user's. */
+  private readonly suspectsChanges: boolean;
   /** The volume's inodes at a path for which the catalogue has another inode. */
   private readonly superseded = new InoBitmap();
   /** The fingerprints of the catalogue's files whose inodes a loaded dump lacks. */
@@ -130,10 +140,11 @@ export class Difference {
   private readonly batch: InodeBatch;
 
   constructor(private readonly ctx: Context, readonly snapshot: Snapshot, readonly fork: Fork,
-    { base, isLate }: DifferenceOptions) {
+    { base, isLate, isResumed }: DifferenceOptions) {
     this.batch = new InodeBatch(ctx);
     this.base = base;
     this.isLate = isLate;
+    this.suspectsChanges = isLate || (base === null && !isResumed);
   }
 
   async *allSteps(): Steps {
@@ -177,16 +188,28 @@ export class Difference {
     return await this.hasOwnAttributes(own, this.base?.root ?? null, root) ? null : root;
   }
 
-  /** For a late roll-forward: whether no user has changed the inode at a path since the fork. */
-  async isUntouched(own: InodeLine, path: Buffer, theirs: InodeLine): Promise<boolean> {
+  /** Whether files are matched by path, so that only the base shows a user's rename. */
+  get isByPath(): boolean {
+    return this.isLate || this.fork.isRenumbered;
+  }
+
+  /** With `isByPath`: whether no user has written an inode, or put it at a path, since the fork. */
+  async isUntouched(own: InodeLine, path: Buffer, theirs: InodeLine | null): Promise<boolean> {
     const was = await this.baseEntry(path);
     if (was !== null && isEqual(was.inode, own)) return true;
-    if (!await this.isTouched(own)) return true;
+    // In a diverged history, seqs and containers prove nothing.
+    if (this.fork.lastSharedSeq === 0n || await this.isLocal(own)) return false;
 
-    // The agent changes inodes too, and a dump is newer than its base.
-    const isAfterBase = own.crtime / 1_000_000n >= this.fork.coveredMs;
-    return typeOf(own) === 'file' && (isSameInode(own, theirs) || isAfterBase) &&
-      !await this.isLocal(own);
+    // Files can share a crtime. Other data that is older than the base was moved here.
+    const isOld = wasCopiedBy(own, this.base?.chain.head.timeMs ?? 0);
+    if (was !== null && isOld && !mayHaveSameData(was.inode, own)) return false;
+
+    // A dump is newer than its base, and the agent changes inodes too.
+    const isKnownHere = [was?.inode, theirs].some((line) => line != null && isSameInode(own, line));
+    if (isKnownHere) return true;
+    if (this.base === null) return !await this.isTouched(own);
+    return own.crtime / 1_000_000n >= this.base.chain.head.timeMs &&
+      (typeOf(own) === 'file' || !await this.isTouched(own));
   }
 
   /** An inode of the volume as it is now. */
@@ -275,7 +298,7 @@ export class Difference {
   }
 
   private async match({ inode, dir, name }: Item, path: Buffer): Promise<Match> {
-    const own = this.fork.isRenumbered || this.isLate ? null : await this.lineOf(inode.ino);
+    const own = this.isByPath ? null : await this.lineOf(inode.ino);
     if (own !== null && isSameInode(own, inode)) {
       const isInPlace = own.links.some((link) => link.dir === dir && link.name.equals(name));
       const elsewhere = isInPlace ? [] : await this.pathsOf(BigInt(inode.ino));
@@ -304,6 +327,10 @@ export class Difference {
   private async keepsOwnState(item: Item, path: Buffer, { own, elsewhere }: Match):
   Promise<boolean> {
     const atPath = await this.baseEntry(path);
+    // An interrupted roll-forward has created it.
+    if (own !== null && typeOf(own) === 'directory' && hasUnfinishedMode(own.mode) &&
+      own.mode !== atPath?.inode.mode) return false;
+
     if (isUnchangedSince(atPath, item)) {
       // The archive can have undone a change that the dump has.
       return own === null || this.isLate || await this.isTouched(own);
@@ -313,7 +340,8 @@ export class Difference {
     const [ownPath] = elsewhere;
     const was = ownPath === undefined ? atPath : await this.baseEntry(ownPath);
     const ownBase = was !== null && isSameInode(was.inode, own) ? was.inode : null;
-    if (!await this.hasOwnAttributes(own, ownBase, item.inode)) return false;
+    const mayBeRenamed = ownPath !== undefined && this.suspectsChanges && await this.isTouched(own);
+    if (!mayBeRenamed && !await this.hasOwnAttributes(own, ownBase, item.inode)) return false;
 
     this.conflicts.add(item.inode.ino);
     return true;
@@ -322,7 +350,7 @@ export class Difference {
   /** Whether the catalogue's attributes would undo a change that was made here. */
   private async hasOwnAttributes(own: InodeLine, was: InodeLine | null, theirs: InodeLine):
   Promise<boolean> {
-    if (was === null && !this.isLate) return false;
+    if (was === null && !this.suspectsChanges) return false;
 
     const changed = changedAttributes(own, theirs);
     const local = was === null ? changed : changedAttributes(own, was);
@@ -337,7 +365,8 @@ export class Difference {
   }
 
   private async baseEntry(path: Buffer): Promise<Entry | null> {
-    return await this.base?.lookup(splitPath(path)) ?? null;
+    const original = Buffer.from(path.toString('latin1').replace(ASIDE_SUFFIX, ''), 'latin1');
+    return await this.base?.lookup(splitPath(original)) ?? null;
   }
 
   private async lineAt(path: Buffer): Promise<InodeLine | null> {
@@ -357,8 +386,7 @@ export class Difference {
 
     const deleted: Newer[] = [];
     for (const path of paths) {
-      // By path, a file that was renamed here looks like one that the archive has deleted.
-      if (this.isLate && await this.baseEntry(path) === null) continue;
+      if (this.isByPath && !await this.isUntouched(own, path, null)) continue;
       deleted.push({ kind: 'deleted', path });
     }
     return deleted;

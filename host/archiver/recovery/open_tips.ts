@@ -28,22 +28,22 @@ export class TipComparison implements AsyncDisposable {
   /** The differences that closing the tip would give up. */
   count = 0;
 
-  private constructor(readonly difference: Difference,
-    private readonly loaded: readonly Snapshot[]) {}
+  private constructor(readonly difference: Difference, private readonly base: Snapshot | null) {}
 
   /** @param snapshot of the tip, which stays the caller's */
-  static async open(ctx: Context, recovery: Recovery, examined: Examination, snapshot: Snapshot,
-    isLate: boolean): Promise<TipComparison> {
+  static async open(ctx: Context, recovery: Recovery, { origin, state }: Examination,
+    snapshot: Snapshot, isLate: boolean): Promise<TipComparison> {
     const { id } = snapshot.chain.head;
-    const point = examined.state.continued.includes(id) ? examined.state.fork : null;
-    const common = await lastCommonPart(recovery, examined.origin, id, point);
+    const point = state.continued.includes(id) ? state.fork : null;
+    const common = await lastCommonPart(recovery, origin, id, point);
     const fork = point === null ? divergedFork(common?.timeMs ?? 0)
       : await forkTo(ctx.volume, point, snapshot);
 
     const loaded = common === undefined ? null : await loadIfListed(recovery, common.id);
     const base = loaded !== null && isWhole(loaded) ? loaded : null;
-    const difference = new Difference(ctx, snapshot, fork, { base, isLate });
-    return new TipComparison(difference, loaded === null ? [] : [loaded]);
+    const isResumed = state.step === 'rollForward';
+    const difference = new Difference(ctx, snapshot, fork, { base, isLate, isResumed });
+    return new TipComparison(difference, loaded);
   }
 
   /** Whether the tree has nothing to gain from the tip. */
@@ -61,7 +61,7 @@ export class TipComparison implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const snapshot of this.loaded) await snapshot.close();
+    await this.base?.close();
   }
 }
 

@@ -35,6 +35,7 @@ import type { TreeDirectory } from '../restore/tree.js';
 import { UNFINISHED_MODE } from '../restore/tree.js';
 import { containerPrefix } from '../spill/spill_table.js';
 import { decodeLedger } from '../state/ledger.js';
+import type { Origin } from '../state/origin.js';
 import { State } from '../state/state.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
@@ -104,6 +105,16 @@ async function ledgerTable(recovery: Recovery, volume: Volume): Promise<LedgerSo
   };
 }
 
+/** A missing part can return, so a tree that was made without it does not include its chain. */
+async function originOfTree(recovery: Recovery, chain: Chain): Promise<Origin> {
+  const { tips } = recovery;
+  const { id } = chain.head;
+  const open = await recovery.checkTips(chain);
+
+  if (chain.gaps.length === 0) return { from: (await tips.originAt(id)).from, open };
+  return { from: (await tips.originOf(id)).from, open: [...new Set([...open, id])] };
+}
+
 /**
  * @param policyText the text of `recovery.policy`, which is stored in the volume
  * @param top the root of the volume; it is private until the tree is complete
@@ -123,8 +134,7 @@ export async function rebuild(recovery: Recovery, volume: Volume, policyText: st
     recovery.warn('the targets have newer catalogue parts; to use them, rebuild a new volume');
     recovery.mayBeStale = true;
   }
-  const open = await recovery.checkTips(chain);
-  const { from } = await recovery.tips.originAt(chain.head.id);
+  const origin = await originOfTree(recovery, chain);
 
   await using state = await State.create(volume);
   await using files = await StateFiles.open(volume);
@@ -148,7 +158,7 @@ export async function rebuild(recovery: Recovery, volume: Volume, policyText: st
   const missingCopies = await markMissingCopies(recovery.deps(volume), store.reachable);
   await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 },
     permitWithoutChange(policyText), null, recovery.recoveredRevision);
-  await succeedAsRebuilt(recovery.deps(volume), store, { from, open });
+  await succeedAsRebuilt(recovery.deps(volume), store, origin);
   return { status: recovery.status(report.problemCount), report, chain, strays, missingCopies,
-    openTips: open.map(nameOfId) };
+    openTips: origin.open.map(nameOfId) };
 }

@@ -127,7 +127,7 @@ export class BlockCheck {
     const positions = volume.inodes(START, await state.settle(clock));
     const batch = new InodeBatch(this.ctx);
     const checks = mapAhead(positions, batch.parallel, ({ ino }) =>
-      batch.singleIf(ino, async (file) => this.hasOldBlocks(await file.stat()),
+      batch.singleIf(ino, async (file) => this.mayHaveOldBlocks(ino, await file.stat()),
         () => this.check(ino)));
     let done = 0;
     for await (const wrong of checks) {
@@ -136,8 +136,11 @@ export class BlockCheck {
     }
   }
 
-  private hasOldBlocks({ onlineBlocks, dataSeq }: InodeStat): boolean {
-    return onlineBlocks > 0 && dataSeq <= this.o.lastSeq;
+  private mayHaveOldBlocks(ino: bigint, { onlineBlocks, dataSeq }: InodeStat): boolean {
+    const { lastSeq, holdsUnverified } = this.o;
+    // A write since the load leaves the file's other blocks. A load advances both counters alike.
+    const isFromDump = holdsUnverified && this.fork.isLoaded && ino <= lastSeq;
+    return onlineBlocks > 0 && (dataSeq <= lastSeq || isFromDump);
   }
 
   private async check(ino: bigint): Promise<Wrong | null> {
@@ -145,7 +148,7 @@ export class BlockCheck {
     await using file = await ctx.volume.open(ino);
     if (file?.posix.type !== 'file') return null;
     const stat = await file.stat();
-    if (!this.hasOldBlocks(stat)) return null;
+    if (!this.mayHaveOldBlocks(ino, stat)) return null;
     const paths = (await ctx.volume.paths(ino)).filter((path) => !isStatePath(path));
     const own = (await describeOpen(ctx.volume, file))?.inode;
     if (own === undefined || paths.length === 0) return null;

@@ -40,7 +40,7 @@ import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import { provesDeletions } from './fork.js';
 import type { Difference } from './newer.js';
-import { isSameInode } from './newer.js';
+import { asideSuffix, isSameInode } from './newer.js';
 import type { Quarantine } from './quarantine.js';
 
 /** Leaves room for the suffix of a name that is moved aside. */
@@ -57,7 +57,7 @@ export interface AdoptedTree {
 
 const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'directory';
 
-const asideSuffix = (ino: number): string => `.before-roll-forward.${ino}`;
+const relativePath = (place: Place): Buffer => joinPath(namesOf(place)).subarray(1);
 
 class RollForward {
   private readonly movedAside: { ino: number; place: Place }[] = [];
@@ -198,7 +198,8 @@ class RollForward {
     if (file === null || own === null) return;
     // The other names of an inode that is up to date were made in this volume.
     const stays = difference.shared.has(own.ino)
-      ? own.links.length === 1 || !difference.outdated.has(own.ino) : await difference.isLocal(own);
+      ? own.links.length === 1 || !difference.outdated.has(own.ino)
+      : await this.isUsersWork(own, place, null);
     if (stays) return;
     if (isDirectory(own)) {
       await unless(directory.removeDirectory(name), 'ENOTEMPTY');
@@ -206,6 +207,14 @@ class RollForward {
     }
     if (own.links.length === 1) await this.preserve(file, own, place);
     await directory.unlink(name);
+  }
+
+  /** @param theirs what the catalogue has at that place */
+  private async isUsersWork(own: InodeLine, place: Place, theirs: InodeLine | null):
+  Promise<boolean> {
+    const { difference } = this;
+    if (!difference.isLate && await difference.isLocal(own)) return true;
+    return difference.isByPath && !await difference.isUntouched(own, relativePath(place), theirs);
   }
 
   /** The blocks of an earlier version can hold the later one, but its record would disown them. */
@@ -222,17 +231,16 @@ class RollForward {
     const own = await difference.lineOf((await old.inode()).ino);
     if (own === null) return true;
 
-    const path = joinPath(namesOf(place)).subarray(1);
-    const isLocal = difference.isLate ? !await difference.isUntouched(own, path, newest)
-      : await difference.isLocal(own);
-    if (isLocal) {
+    if (await this.isUsersWork(own, place, newest)) {
       if (typeOf(newest) === 'file' && difference.isFromBeforeFork(newest) &&
         isSameInode(own, newest)) return false;
       throw new Problem('exists', this.keptText('written'));
     }
 
     if (leaf.refusal !== null) throw leaf.refusal;
-    if (isSameInode(own, newest) && inode.version < own.version && !await this.isLost(own)) {
+    // Diverged histories count versions separately.
+    const isOlder = (inode !== newest || !difference.isLate) && inode.version < own.version;
+    if (isSameInode(own, newest) && isOlder && !await this.isLost(own)) {
       throw new Problem('not_archived', 'kept, because the archive has only an older version');
     }
     await this.preserve(old, own, place);

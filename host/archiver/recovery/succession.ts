@@ -13,7 +13,7 @@ import type { AdoptDeps } from '../catalogue/adopt.js';
 import { takeOver } from '../catalogue/adopt.js';
 import { hasLease, ownerRecords } from '../catalogue/owner_record.js';
 import type { OwnerDeps } from '../catalogue/ownership.js';
-import { DRILL_TEXT, judgeParts, leaseText, noteRecovery, upgradeText, whyMountedHere }
+import { DRILL_TEXT, judgeParts, leaseText, noteRecovery, upgradeText, whyMountedHere, whyRetired }
   from '../catalogue/ownership.js';
 import { epochOfTimeline, timelineOf } from '../catalogue/part.js';
 import type { PartStore } from '../catalogue/part_store.js';
@@ -87,6 +87,12 @@ export async function checkSuccession(d: OwnerDeps, store: PartStore,
   if (ignored === 'original' && newest.volume === name) return;
   throw errnoError('EBUSY', `${leaseText(newest)}: stop its agents, or run 'scoutfs archive `
     + "takeover --force'");
+}
+
+/** @throws EPERM if the archive has left all targets of the volume's policy */
+export function checkNotRetired(store: PartStore, policyRevision: number): void {
+  const refusal = whyRetired(store, policyRevision);
+  if (refusal !== null) throw errnoError('EPERM', refusal);
 }
 
 /**

@@ -25,7 +25,7 @@ import { isShorter, keepInForce, longerOf, newHold } from '../store/keep.js';
 import type { AdoptOptions, Adopted } from './adopt.js';
 import { adoptArchive } from './adopt.js';
 import { examine } from './fork.js';
-import { checkSuccession, nextTenure } from './succession.js';
+import { checkNotRetired, checkSuccession, nextTenure } from './succession.js';
 
 export interface TakenOver {
   /** False if the volume had all rights already. */
@@ -71,6 +71,7 @@ Promise<TakenOver> {
   const { volume } = ctx;
   const { owned, interim } = await ctx.catalogue.ownership();
   if (!owned) await checkSuccession(ctx.effects, recovery.store, o.force ? 'anybody' : 'nobody');
+  checkNotRetired(recovery.store, ctx.policyRevision);
 
   const isChanged = !owned || interim;
   const adopts = isChanged && await needsAdoption(ctx, recovery, owned);

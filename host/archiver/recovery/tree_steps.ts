@@ -12,6 +12,7 @@ import { inBatches } from '../../util/async.js';
 import type { Chain } from '../catalogue/chain.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
+import { mergeFrom } from '../catalogue/tips.js';
 import { copyNow } from '../copy/copy_now.js';
 import { Pins } from '../restore/copy_references.js';
 import { Holdings } from '../restore/holdings.js';
@@ -92,9 +93,20 @@ export class TreeSteps {
     }
   }
 
+  /** The tree includes the tips that have been visited, and need not stay open. */
+  private async afterClosing(): Promise<Examination> {
+    const { closable, examined, tree: { recovery } } = this;
+    let { origin } = examined;
+    for (const id of closable) {
+      origin = { ...origin, from: mergeFrom(origin, await recovery.tips.originAt(id)) };
+    }
+    return { ...examined, origin };
+  }
+
   private async visit(snapshot: Snapshot, isLate: boolean): Promise<void> {
-    const { ctx, examined, o, tree: { recovery } } = this;
-    await using comparison = await TipComparison.open(ctx, recovery, examined, snapshot, isLate);
+    const { ctx, o, tree: { recovery } } = this;
+    await using comparison =
+      await TipComparison.open(ctx, recovery, await this.afterClosing(), snapshot, isLate);
     if (!isLate && comparison.difference.fork.isUnscanned && !recovery.isPartial) {
       recovery.isPartial = true;
       recovery.warn('the catalogue is that of a rebuilt volume, and the first scan of this volume '

@@ -12,6 +12,7 @@ import { escapePath } from '../../env/os/path_bytes.js';
 import { publicError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { ledgerIn } from '../catalogue/adopt.js';
+import { inHistoryOrder } from '../catalogue/tips.js';
 import type { Chain } from '../catalogue/chain.js';
 import type { ExcerptOptions } from '../catalogue/index/excerpt.js';
 import type { InodeLine } from '../catalogue/line.js';
@@ -165,7 +166,7 @@ export class Browser {
   /** Without a volume, only the newest ledgers show which copies have gone bad since. */
   private async newestAfter({ chain: { head } }: Snapshot): Promise<Snapshot | null> {
     const { store, reading, warn } = this.recovery;
-    if (this.mount !== null || head.id === store.parts.at(-1)?.id) return null;
+    if (this.mount !== null || head.id === inHistoryOrder(store.parts).at(-1)?.id) return null;
     return await Snapshot.load(store, { ...reading, warn });
   }
 

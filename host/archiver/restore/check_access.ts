@@ -3,6 +3,7 @@
  * and the header of a part for each set of keys that the catalogue has used.
  */
 import { PartStore } from '../catalogue/part_store.js';
+import { inHistoryOrder } from '../catalogue/tips.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { addCatalogue } from '../store/key_needs.js';
 import { TargetError } from '../targets/target.js';
@@ -18,7 +19,7 @@ export interface TargetAccess {
 async function checkTarget({ name, io, sealed }: PooledTarget, archive: string):
 Promise<TargetAccess> {
   const store = await PartStore.list([io], archive);
-  const [newest, problems] = [store.parts.at(-1), [...store.unreachable]];
+  const [newest, problems] = [inHistoryOrder(store.parts).at(-1), [...store.unreachable]];
   if (newest !== undefined) await store.read(newest, ({ message }) => problems.push(message));
   if (sealed !== null) {
     const keys = store.parts.flatMap((part) => part.replicas[0]?.key ?? []);

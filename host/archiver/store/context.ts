@@ -149,7 +149,8 @@ export class Context implements Store, AsyncDisposable {
     this.catalogue = new Catalogue({ volume, clock, random, log, uptime, archiveId: archive.id,
       queue, targets: this.targets.all.map((target) => target.io), logDeletion: this.logDeletion,
       keepMs: this.policy.keepMs, keysId: keysIdOf(this.policy),
-      processes: effects.processes, ...effects.catalogue });
+      processes: effects.processes, policyRevision: () => this.policyRevision,
+      ...effects.catalogue });
     this.unreadable = new Unreadable(this, mode === 'agent');
     this.mender = new Mender(this);
     this.targetFiles = new TargetFiles(this, effects.targetFiles);

@@ -3,7 +3,8 @@
  * kit or a policy file is outdated. The oracle is disaster-recovery.md.
  */
 import t from 'tap';
-import { forgetTarget, readPolicy } from '../../../host/archiver/commands/setup.js';
+import { checkPolicyChange, forgetTarget, readPolicy, storePolicy }
+  from '../../../host/archiver/commands/setup.js';
 import { applyGivenPolicy } from '../../../host/archiver/recovery/adopt_policy.js';
 import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
@@ -16,7 +17,7 @@ import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster } from '../sim_cluster.js';
 import { loadDump, simFileSystem, simRoot } from '../sim_tree.js';
-import { adoptIn, archive, put, takeover, textsOf, treeOf } from './site.js';
+import { adoptIn, archive, discard, put, takeover, textsOf, treeOf } from './site.js';
 
 const NEAR = ONE + ON_DEMAND;
 const BOTH = TWO + ON_DEMAND;
@@ -201,9 +202,18 @@ void t.test('a retired target gives no stale tree with status 0', async (t) => {
   t.strictSame(await restoreFrom(s, { text: BOTH }), { status: 0, log: '' });
   t.strictSame(await restoreFrom(s, await kitOf(s)), { status: 0, log: '' });
 
-  t.equal((await adoptIn(s, dump, { rollForward: true })).status, 1);
-  t.match(await restoreFrom(s, { text: NEAR }), { status: 1 }, 'adopt leaves the mark');
+  const keys = [...s.near.objects.keys()];
+  await t.rejects(adoptIn(s, dump, { rollForward: true }), /has left target near.*newest/);
+  await t.rejects(takeover(s, dump.volume()), /has left target near/);
+  t.strictSame([...s.near.objects.keys()], keys);
+
+  await s.with(async (ctx) => {
+    const { permit } = await checkPolicyChange(ctx, ctx.policyText, []);
+    await storePolicy(ctx, permit, []);
+  }, dump.volume());
   await takeover(s, dump.volume());
+  await archive(s, dump);
+  await discard(s, dump);
   t.strictSame(await restoreFrom(s, await kitOf(s, dump)), { status: 0, log: '' });
 });
 
