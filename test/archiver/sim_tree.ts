@@ -12,7 +12,7 @@ import { UNFINISHED_MODE } from '../../host/archiver/restore/tree.js';
 import type { Extent, Inode } from '../../host/archiver/volume/volume.js';
 import { BLOCK_BYTES, ROOT_INO } from '../../host/archiver/volume/volume.js';
 import { encodePath } from '../../host/env/os/path_bytes.js';
-import { LOAD_GAP, counterAfterLoad } from '../../host/core/load_gap.js';
+import { counterAfterLoad } from '../../host/core/load_gap.js';
 import { errnoError } from '../../host/observe/errors.js';
 import type { SimCluster, SimNode } from './sim_cluster.js';
 import { S_IFDIR, S_IFLNK, S_IFMT, S_IFREG } from './sim_cluster.js';
@@ -283,7 +283,9 @@ export function loadDump(dump: SimCluster, { offline = false, clock = dump.clock
       if (state === 'online') blocks.set(nr, { bytes, state: 'offline' });
     }
   }
-  Object.assign(cluster, { inodesMade: cluster['inodesMade'] + BigInt(LOAD_GAP),
-    lastSeq: BigInt(counterAfterLoad(Number(cluster['lastSeq']), clock.now())) });
+  const afterLoad = (counter: bigint): bigint =>
+    BigInt(counterAfterLoad(Number(counter), clock.now()));
+  Object.assign(cluster,
+    { inodesMade: afterLoad(cluster['inodesMade']), lastSeq: afterLoad(cluster['lastSeq']) });
   return cluster;
 }

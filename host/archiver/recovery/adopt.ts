@@ -129,6 +129,18 @@ async function checkMayAdopt(ctx: Context, { store }: Recovery, o: AdoptOptions)
   return owned;
 }
 
+/**
+ * A recovery brings the current history back. The tips that were open beside that may be a trial,
+ * or what a rollback was meant to undo, so applying them takes a request of its own.
+ */
+async function undecidedTips({ tips }: Recovery, newest: Snapshot | null,
+  knownTips: readonly string[]): Promise<string[]> {
+  if (newest === null) return [];
+
+  const { id } = newest.chain.head;
+  return [...knownTips, ...(await tips.originOf(id)).open].filter((tip) => tip !== id);
+}
+
 async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise<Adopted> {
   const { volume } = ctx;
   const { store } = recovery;
@@ -156,7 +168,7 @@ async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise
     await recordOwner(ctx, 'leave');
   }
 
-  await steps.visitTips();
+  await steps.visitTips(await undecidedTips(recovery, newest, knownTips));
   // A roll-forward replaces or removes the files whose copies have expired since the dump.
   if (steps.rollsForward && counts.withoutData > 0) {
     await steps.replaceLostFiles();
@@ -171,9 +183,10 @@ async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise
 
   const open = openTipsOf(await readTenure(volume));
   const diverged = open.filter((id) => !state.continued.includes(id));
+  const unapplied = steps.rollsForward ? open : diverged;
   if (store.unreachable.length > 0) recovery.mayBeStale = true;
   return {
-    status: recovery.status(counts.withoutData + diverged.length + steps.problems),
+    status: recovery.status(counts.withoutData + unapplied.length + steps.problems),
     chain: newest?.chain ?? null, parts, ...ledgers, ...counts,
     openTips: open.map(nameOfId), diverged: diverged.map(nameOfId), isBehind: steps.isBehind,
     rolledForward: steps.rolledForward, quarantined: steps.tree.quarantine.count,

@@ -74,8 +74,11 @@ export class TreeSteps {
     return this.o.rollForward === true || this.examined.state.step === 'rollForward';
   }
 
-  /** Lists what each open tip has, and applies it if that was requested. */
-  async visitTips(): Promise<void> {
+  /**
+   * Lists what each open tip has, and applies it if that was requested.
+   * @param undecided the tips that are only listed
+   */
+  async visitTips(undecided: readonly string[]): Promise<void> {
     const { examined: { origin, exact }, newest, tree: { recovery } } = this;
     const others = origin.open.filter((id) => !exact.includes(id));
 
@@ -88,7 +91,9 @@ export class TreeSteps {
           + 'reachable target has intact');
         this.problems++;
       } else {
-        await this.visit(snapshot, !exact.includes(id) || this.rolledForward !== null);
+        const isLeft = undecided.includes(id);
+        const isLate = isLeft || !exact.includes(id) || this.rolledForward !== null;
+        await this.visit(snapshot, isLate, this.rollsForward && !isLeft);
       }
     }
   }
@@ -103,7 +108,7 @@ export class TreeSteps {
     return { ...examined, origin };
   }
 
-  private async visit(snapshot: Snapshot, isLate: boolean): Promise<void> {
+  private async visit(snapshot: Snapshot, isLate: boolean, applies: boolean): Promise<void> {
     const { ctx, o, tree: { recovery } } = this;
     await using comparison =
       await TipComparison.open(ctx, recovery, await this.afterClosing(), snapshot, isLate);
@@ -117,7 +122,7 @@ export class TreeSteps {
     await comparison.list((newer) => o.onNewer?.(newer));
 
     if (comparison.isEmpty) this.closable.push(snapshot.chain.head.id);
-    else if (this.rollsForward) await this.apply(comparison);
+    else if (applies) await this.apply(comparison);
     else this.isBehind ||= !isLate;
   }
 

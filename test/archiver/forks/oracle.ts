@@ -182,6 +182,10 @@ Promise<void> {
   const after = await readVolume(world);
   world.trace(`  (volume: ${treeText(after)})`);
 
+  // Any `adopt` or `takeover` finishes a roll-forward that was killed.
+  const mayRollForward = isRollForward || volume.hasKilledRollForward === true;
+  if (isRollForward) volume.hasKilledRollForward = !hasEnded(outcome);
+
   volume.tree = after;
   volume.damaged = new Map([...damaged].filter(([path]) => after.get(path) === before.get(path)));
   for (const [path, version] of after) {
@@ -195,7 +199,7 @@ Promise<void> {
 
     const isSuperseded = versions.superseded.has(version);
     const hasExpired = isSuperseded && now === UNREADABLE;
-    if (!isRollForward && !damaged.has(path) && !hasExpired && !warnsOf(outcome, path)) {
+    if (!mayRollForward && !damaged.has(path) && !hasExpired && !warnsOf(outcome, path)) {
       world.violate('intact file replaced', `${path} had ${version}, and now ${now ?? 'nothing'}`);
     }
 

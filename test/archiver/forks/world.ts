@@ -48,6 +48,7 @@ export interface Volume {
   isUsed: boolean;
   /** The kit from which it was rebuilt, if the administrator had removed a lost target. */
   editedKit: Kit | null;
+  hasKilledRollForward?: boolean;
   /** Stays set if the rebuild was killed or has refused. */
   rebuilding: Rebuilding | null;
 }

@@ -157,8 +157,24 @@ void t.test('a second attempt gets the newest files, also after an agent has run
 
   await archive(s, mount);
   const second = loadDump(dump, { offline: true }).mount();
+  t.match(await adoptIn(s, second, FORWARD), { status: 1, openTips: { length: 1 } });
   t.match(await adoptIn(s, second, FORWARD), { status: 0, openTips: { length: 0 } });
-  t.strictSame(await textsIn(s, second), defined(NEWEST));
+  t.strictSame(await textsIn(s, second), { ...NEWEST, moved: 'm' });
+});
+
+void t.test('a later recovery does not apply a tip that was left open', async (t) => {
+  const { s, dump, mount } = await forked();
+  await takeover(s, mount.volume());
+  await archive(s, mount);
+  const laterDump = dumpOf(mount);
+  await put(mount, { work: 'work' });
+  await archive(s, mount);
+
+  for (const each of [laterDump, dump]) {
+    const recovered = loadDump(each, { offline: true }).mount();
+    t.match(await adoptIn(s, recovered, FORWARD), { status: 1, openTips: { length: 1 } });
+    t.strictSame(await textsIn(s, recovered), { ...OLD, staff: '', work: 'work' });
+  }
 });
 
 void t.test('what is newer than rebuild --at stays', async (t) => {

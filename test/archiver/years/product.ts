@@ -244,16 +244,22 @@ export class Product {
       (ctx, recovery, o) => archiver.adoptArchive(ctx, recovery, { ...o, rollForward }));
   }
 
-  /** `takeover [--force]` */
+  /** `takeover [--force]`, and `recover --discard` for what the volume lacks. */
   async takeover(force = false): Promise<void> {
     await this.adopting(`takeover${force ? ' --force' : ''}`,
       (ctx, recovery, o) => archiver.takeOverArchive(ctx, recovery, { ...o, force }));
-  }
-
-  /** `recover --discard --yes` */
-  async discard(): Promise<void> {
     await this.adopting('recover --discard', (ctx, recovery) =>
       archiver.discardTips(ctx, recovery, { confirm: true, onFile: () => undefined }));
+  }
+
+  /** `resolve --keep disk` for those of the files that `adopt` could not verify. */
+  accept(paths: readonly string[]): Promise<void> {
+    const unverified = paths.filter((path) =>
+      this.host.mount.find(path).xattrs.has(archiver.UNVERIFIED));
+    return this.command(`resolve --keep disk ${unverified.join(' ')}`, (ctx) =>
+      FileCommands.run(ctx, async (commands) => {
+        for (const { ino } of this.named(unverified)) await commands.resolve(ino, 'disk');
+      }));
   }
 
   /** `restore PATH... --at TIME --overwrite --released` */

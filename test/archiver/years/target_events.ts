@@ -232,14 +232,10 @@ export async function mistakenRule(r: Routine): Promise<void> {
   await fill(r);
 }
 
-/**
- * Discards the open tips and deletes all files. After `keep`, every container must go where
- * deletions are allowed.
- */
+/** Deletes all files. After `keep`, every container must go where deletions are allowed. */
 export async function finalExpiry(r: Routine): Promise<void> {
   const { site } = r;
   if (site.settings.keepMs === Infinity) await r.setPolicy({ keepMs: 30 * DAY_MS }, true);
-  await r.product.discard();
   for (const path of [...site.production.files.keys()]) r.remove(path);
   let kept: string[] = [];
   // An unfinished upload is abandoned after a week, and a sweep can depend on the one before.

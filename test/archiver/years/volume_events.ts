@@ -182,7 +182,8 @@ async function checkAdopted(r: Routine, dumped: Host['files'], latest: Host['fil
     const isKnown = [...dumped.values(), ...production.files.values()].some((b) => b.equals(bytes));
     if (bytes.length > 0 && !isKnown && !isNamed(path)) site.violate('newer file not named', path);
   }
-  // The agent starts before the administrator has dealt with the named files.
+  // The administrator accepts the intact files. The agent starts before the others are deleted.
+  await r.product.accept([...production.files.keys()]);
   await r.archive();
   for (const [path, bytes] of (await r.product.restore(['/'], undefined, 'policy')).files) {
     if (!bytes.includes(FOREIGN)) continue;
