@@ -71,10 +71,9 @@ export { adoptArchive } from './archiver/recovery/adopt.js';
 export type { GivenPolicy } from './archiver/recovery/adopt_policy.js';
 export { applyGivenPolicy } from './archiver/recovery/adopt_policy.js';
 export { takeOverArchive } from './archiver/recovery/takeover.js';
-export type { DiscardOptions, Discarded } from './archiver/recovery/open_tips.js';
 export { discardTips } from './archiver/recovery/open_tips.js';
 export { UNVERIFIED } from './archiver/state/unverified.js';
-export { atText, tipText } from './archiver/restore/recovery.js';
+export { tipText } from './archiver/restore/recovery.js';
 export type { Newer } from './archiver/recovery/newer.js';
 export { checkVolume, rebuild } from './archiver/recovery/rebuild.js';
 export type { DiffRow, HistoryRow } from './archiver/restore/browse.js';
@@ -121,7 +120,8 @@ export { LedgerCache, inspect, protectionOf, publicReason, readFailure }
   from './archiver/store/inspect.js';
 export { keepInForce } from './archiver/store/keep.js';
 export type { TargetFile } from './archiver/store/target_files.js';
-export { copiesOn, unknownObjects, verifyCopies, verifyCopy } from './archiver/store/verify.js';
+export { copiesOn, unknownObjects, verifyCatalogue, verifyCopies, verifyCopy }
+  from './archiver/store/verify.js';
 export { openTarget } from './archiver/targets/open.js';
 export { readCa } from './archiver/targets/s3_ca.js';
 export { parseKeys, profilesIn } from './archiver/targets/s3_keys.js';

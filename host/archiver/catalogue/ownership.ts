@@ -33,11 +33,11 @@ import {
 } from '../state/tenure.js';
 import type { Volume } from '../volume/volume.js';
 import type { OwnerRecord, Processes } from './owner_record.js';
-import { compareTenures, hasLease, ownerRecords } from './owner_record.js';
-import { ORIGINAL, epochOfTimeline, numberOfId, timelineOf } from './part.js';
+import { compareTenures, currentRecords, hasLease, ownerRecords } from './owner_record.js';
+import { epochOfTimeline, newTimelineId, numberOfId, timelineOf } from './part.js';
 import type { PartStore } from './part_store.js';
 import type { StateFiles } from './state.js';
-import { Tips, inHistoryOrder } from './tips.js';
+import { Tips, inHistoryOrder, including } from './tips.js';
 import { beginTimeline, positionOf, unseenTip, wholeOrigin } from './volume_origin.js';
 import type { CatalogueDeps } from './writer.js';
 
@@ -51,6 +51,9 @@ const UNADOPTED_TEXT = 'the recovery of this volume has not finished, so it only
 
 export type OwnerDeps =
   Pick<CatalogueDeps, 'volume' | 'clock' | 'random'> & { processes?: Processes | undefined };
+
+/** With the revision of the volume's policy; 0 if it has none. */
+export type JudgeDeps = OwnerDeps & { policyRevision?: () => number };
 
 export interface Judgement {
   /** Why the volume must not write, with the way out; null if it may. */
@@ -78,6 +81,16 @@ export function whyMountedHere(d: OwnerDeps, { volume }: OwnerRecord, name: stri
       + `stages; to replace it, run ${TAKEOVER}`;
 }
 
+/** No current recovery kit would find what a volume writes to retired targets. */
+export function whyRetired(store: PartStore, policyRevision = 0): string | null {
+  const marks = currentRecords(store).filter((r) => r.isRetired && r.revision > policyRevision);
+  if (marks.length === 0 || marks.length < store.reachable.length) return null;
+
+  return `the archive has left target ${marks.map(({ target }) => target.name).join(', ')}, so `
+    + "this volume only reads and stages: run 'scoutfs archive adopt KIT' with the newest recovery "
+    + "kit, or to use that target again, store the policy with 'scoutfs archive policy FILE'";
+}
+
 /** For a rebuilt or loaded volume that has not recorded itself as the owner yet. */
 function whyNotHeir(d: OwnerDeps, { after = 0, volume }: Tenure, store: PartStore,
   newest?: OwnerRecord): string | null {
@@ -97,18 +110,20 @@ function whyNotHeir(d: OwnerDeps, { after = 0, volume }: Tenure, store: PartStor
     + TAKEOVER;
 }
 
-/** For a volume that has lost its tenure. Without a part of its own, all other histories are open. */
-async function lostTimeline(d: OwnerDeps, store: PartStore, { epoch, agentMin }: OwnerRecord):
+/** For a volume that has lost its tenure. Without a part of its own, every history is open. */
+async function lostTimeline(store: PartStore, { epoch, agentMin, inheritedMs }: OwnerRecord):
 Promise<Timeline | undefined> {
   if (agentMin < TIMELINE_VERSION) return undefined;
 
   const newest = inHistoryOrder(store.parts).at(-1)?.id ?? '';
+  const origin = await new Tips(store, () => undefined).originOf(newest);
   const id = timelineOf(newest);
-  // A takeover advances the epoch once, and stays in the timeline.
-  if (id === ORIGINAL || epochOfTimeline(id) < epoch - 1) {
-    return beginTimeline(epoch, NO_ORIGIN, d.random);
-  }
-  return { id, origin: await new Tips(store, () => undefined).originOf(newest) };
+  if (epochOfTimeline(id) === epoch) return { id, origin };
+
+  // Every process must derive the same name. Only a volume without open tips may delete.
+  const hasAll = inheritedMs === 0 && newest !== '';
+  return { id: newTimelineId(epoch, Buffer.alloc(3)),
+    origin: hasAll ? including(origin, newest) : NO_ORIGIN };
 }
 
 async function judgeRecords(d: OwnerDeps, store: PartStore):
@@ -117,7 +132,7 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   const name = await volumeName(d.volume, (stored ?? newest)?.volume);
   const known = stored ?? (newest?.volume !== name ? null : { ...newest,
     formerKeepMs: newest.inheritedMs > 0 ? newest.keepMs : undefined,
-    timeline: await lostTimeline(d, store, newest) });
+    timeline: await lostTimeline(store, newest) });
   const tenure: Tenure = known ?? firstTenure(name);
   const not = (refusal: string | null): Pick<Judgement, 'refusal' | 'tenure'> =>
     ({ refusal, tenure });
@@ -269,7 +284,7 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
 }
 
 /** @param isAdopting for the `adopt` that an unfinished recovery waits for */
-export async function judgeOwnership(d: OwnerDeps, files: StateFiles, store: PartStore,
+export async function judgeOwnership(d: JudgeDeps, files: StateFiles, store: PartStore,
   isAdopting: boolean): Promise<Judgement> {
   const { refusal, tenure } = await judgeRecords(d, store);
   if (refusal !== null && (await files.read()).rebuilding === null) {
@@ -277,7 +292,8 @@ export async function judgeOwnership(d: OwnerDeps, files: StateFiles, store: Par
   }
 
   const byParts = { tenure, ...await judgeParts(files, store) };
-  byParts.refusal ??= await whyUnseen(files, store, tenure);
+  byParts.refusal ??= whyRetired(store, d.policyRevision?.()) ??
+    await whyUnseen(files, store, tenure);
   if (byParts.refusal !== null) return byParts;
 
   const byVolume = await judgeVolume(d, files, store, tenure).catch((e: unknown) => {

@@ -33,7 +33,7 @@ import type { LossListener } from './check_files.js';
 import { checkFiles, knownContainers } from './check_files.js';
 import { recordForgottenCopies, recreateLedgers } from './discovered.js';
 import { examine } from './fork.js';
-import { checkSuccession, succeedAsAdopted } from './succession.js';
+import { checkNotRetired, checkSuccession, succeedAsAdopted } from './succession.js';
 import type { RolledForward, TreeOptions } from './tree_steps.js';
 import { TreeSteps } from './tree_steps.js';
 
@@ -91,7 +91,7 @@ Promise<void> {
   }
   await using state = await State.create(volume);
   await state.initialize({ id: store.archive, created: store.parts[0]?.timeMs ?? 0 },
-    permitWithoutChange(policyText));
+    permitWithoutChange(policyText), null, recovery.recoveredRevision);
 }
 
 /** Restores the ledgers and checks their copies. @returns `listed`: the targets that were listed */
@@ -120,6 +120,7 @@ async function checkMayAdopt(ctx: Context, { store }: Recovery, o: AdoptOptions)
   const { owned, reason } = await ctx.catalogue.ownership();
   if ((await ctx.catalogue.status()).rebuilding) throw errnoError('EBUSY', reason);
   if (!owned) await checkSuccession(ctx.effects, store, o.force === true ? 'anybody' : 'original');
+  checkNotRetired(store, ctx.policyRevision);
 
   if (store.unreachable.length > 0 && o.allowGaps !== true) {
     throw errnoError('EAGAIN', 'an unreachable target may have the newest catalogue parts: make it '
@@ -128,10 +129,23 @@ async function checkMayAdopt(ctx: Context, { store }: Recovery, o: AdoptOptions)
   return owned;
 }
 
+/**
+ * A recovery brings the current history back. The tips that were open beside that may be a trial,
+ * or what a rollback was meant to undo, so applying them takes a request of its own.
+ */
+async function undecidedTips({ tips }: Recovery, newest: Snapshot | null,
+  knownTips: readonly string[]): Promise<string[]> {
+  if (newest === null) return [];
+
+  const { id } = newest.chain.head;
+  return [...knownTips, ...(await tips.originOf(id)).open].filter((tip) => tip !== id);
+}
+
 async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise<Adopted> {
   const { volume } = ctx;
   const { store } = recovery;
   const owned = await checkMayAdopt(ctx, recovery, o);
+  if (recovery.checkRevision(ctx.policyRevision)) recovery.mayBeStale = true;
   const isRecovery = !owned || await awaitsAdoption(volume);
   await using newest = isRecovery && store.parts.length > 0 ? await recovery.load() : null;
 
@@ -139,7 +153,8 @@ async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise
   const { origin, state } = examined;
   const knownTips = openTipsOf(await readTenure(volume));
   const succeeds = !owned || origin.open.some((id) => !knownTips.includes(id));
-  const stopsAgents = isRecovery || succeeds || (o.rollForward === true && examined.exact.length > 0);
+  const renames = o.rollForward === true && examined.exact.length > 0;
+  const stopsAgents = isRecovery || succeeds || renames;
   if (stopsAgents) await writeRecovery(volume, state);
 
   const { listed, ...ledgers } = await restoreLedgers(ctx, recovery, newest);
@@ -153,7 +168,7 @@ async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise
     await recordOwner(ctx, 'leave');
   }
 
-  await steps.visitTips();
+  await steps.visitTips(await undecidedTips(recovery, newest, knownTips));
   // A roll-forward replaces or removes the files whose copies have expired since the dump.
   if (steps.rollsForward && counts.withoutData > 0) {
     await steps.replaceLostFiles();
@@ -168,9 +183,10 @@ async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise
 
   const open = openTipsOf(await readTenure(volume));
   const diverged = open.filter((id) => !state.continued.includes(id));
+  const unapplied = steps.rollsForward ? open : diverged;
   if (store.unreachable.length > 0) recovery.mayBeStale = true;
   return {
-    status: recovery.status(counts.withoutData + diverged.length + steps.problems),
+    status: recovery.status(counts.withoutData + unapplied.length + steps.problems),
     chain: newest?.chain ?? null, parts, ...ledgers, ...counts,
     openTips: open.map(nameOfId), diverged: diverged.map(nameOfId), isBehind: steps.isBehind,
     rolledForward: steps.rolledForward, quarantined: steps.tree.quarantine.count,

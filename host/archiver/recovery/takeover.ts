@@ -14,6 +14,7 @@ import type { PartName } from '../catalogue/part.js';
 import { nameOfId } from '../catalogue/part.js';
 import { StateFiles } from '../catalogue/state.js';
 import { positionOf, wholeOrigin } from '../catalogue/volume_origin.js';
+import { confirmPolicy } from '../commands/policy_revision.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
 import { permitWithoutChange } from '../policy/permit.js';
 import type { Recovery } from '../restore/recovery.js';
@@ -24,7 +25,7 @@ import { isShorter, keepInForce, longerOf, newHold } from '../store/keep.js';
 import type { AdoptOptions, Adopted } from './adopt.js';
 import { adoptArchive } from './adopt.js';
 import { examine } from './fork.js';
-import { checkSuccession, nextTenure } from './succession.js';
+import { checkNotRetired, checkSuccession, nextTenure } from './succession.js';
 
 export interface TakenOver {
   /** False if the volume had all rights already. */
@@ -44,7 +45,8 @@ async function needsAdoption(ctx: Context, recovery: Recovery, owned: boolean): 
   const { origin, state, hasForeignParts } = await examine(ctx, recovery, null);
   const knownTips = openTipsOf(await readTenure(volume));
   // A dump that knows the newest parts can still have reused blocks.
-  return hasForeignParts || state.checkSeq > 0n || origin.open.some((id) => !knownTips.includes(id));
+  return hasForeignParts || state.checkSeq > 0n ||
+    origin.open.some((id) => !knownTips.includes(id));
 }
 
 /** @param isOwner an owner stays in its timeline */
@@ -69,6 +71,7 @@ Promise<TakenOver> {
   const { volume } = ctx;
   const { owned, interim } = await ctx.catalogue.ownership();
   if (!owned) await checkSuccession(ctx.effects, recovery.store, o.force ? 'anybody' : 'nobody');
+  checkNotRetired(recovery.store, ctx.policyRevision);
 
   const isChanged = !owned || interim;
   const adopts = isChanged && await needsAdoption(ctx, recovery, owned);
@@ -85,6 +88,7 @@ Promise<TakenOver> {
     await beginTenure(ctx, recovery, owned || adopts);
   }
 
+  await confirmPolicy(ctx, recovery.store);
   const why = await recordOwner(ctx, 'leave');
   await setRecovering(volume, false);
   if (why !== null) throw errnoError('EAGAIN', `${why}; the agent tries again`);

@@ -8,9 +8,12 @@
  *   - each step can be repeated after a kill
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { inBatches } from '../../util/async.js';
 import type { Chain } from '../catalogue/chain.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
+import { mergeFrom } from '../catalogue/tips.js';
+import { copyNow } from '../copy/copy_now.js';
 import { Pins } from '../restore/copy_references.js';
 import { Holdings } from '../restore/holdings.js';
 import type { Recovery } from '../restore/recovery.js';
@@ -61,7 +64,8 @@ export class TreeSteps {
   constructor(private readonly ctx: Context, recovery: Recovery, root: TreeDirectory,
     private readonly examined: Examination, private readonly newest: Snapshot | null,
     private readonly o: TreeOptions) {
-    this.tree = { recovery, root, pins: new Pins(ctx), quarantine: new Quarantine(root),
+    const pins = new Pins(ctx, examined.origin.open.length > 0);
+    this.tree = { recovery, root, pins, quarantine: new Quarantine(root),
       holdings: new Holdings(recovery, [(id) => readLedger(ctx.volume, id)]) };
   }
 
@@ -70,8 +74,11 @@ export class TreeSteps {
     return this.o.rollForward === true || this.examined.state.step === 'rollForward';
   }
 
-  /** Lists what each open tip has, and applies it if that was requested. */
-  async visitTips(): Promise<void> {
+  /**
+   * Lists what each open tip has, and applies it if that was requested.
+   * @param undecided the tips that are only listed
+   */
+  async visitTips(undecided: readonly string[]): Promise<void> {
     const { examined: { origin, exact }, newest, tree: { recovery } } = this;
     const others = origin.open.filter((id) => !exact.includes(id));
 
@@ -84,14 +91,27 @@ export class TreeSteps {
           + 'reachable target has intact');
         this.problems++;
       } else {
-        await this.visit(snapshot, !exact.includes(id) || this.rolledForward !== null);
+        const isLeft = undecided.includes(id);
+        const isLate = isLeft || !exact.includes(id) || this.rolledForward !== null;
+        await this.visit(snapshot, isLate, this.rollsForward && !isLeft);
       }
     }
   }
 
-  private async visit(snapshot: Snapshot, isLate: boolean): Promise<void> {
-    const { ctx, examined, o, tree: { recovery } } = this;
-    await using comparison = await TipComparison.open(ctx, recovery, examined, snapshot, isLate);
+  /** The tree includes the tips that have been visited, and need not stay open. */
+  private async afterClosing(): Promise<Examination> {
+    const { closable, examined, tree: { recovery } } = this;
+    let { origin } = examined;
+    for (const id of closable) {
+      origin = { ...origin, from: mergeFrom(origin, await recovery.tips.originAt(id)) };
+    }
+    return { ...examined, origin };
+  }
+
+  private async visit(snapshot: Snapshot, isLate: boolean, applies: boolean): Promise<void> {
+    const { ctx, o, tree: { recovery } } = this;
+    await using comparison =
+      await TipComparison.open(ctx, recovery, await this.afterClosing(), snapshot, isLate);
     if (!isLate && comparison.difference.fork.isUnscanned && !recovery.isPartial) {
       recovery.isPartial = true;
       recovery.warn('the catalogue is that of a rebuilt volume, and the first scan of this volume '
@@ -102,7 +122,7 @@ export class TreeSteps {
     await comparison.list((newer) => o.onNewer?.(newer));
 
     if (comparison.isEmpty) this.closable.push(snapshot.chain.head.id);
-    else if (this.rollsForward) await this.apply(comparison);
+    else if (applies) await this.apply(comparison);
     else this.isBehind ||= !isLate;
   }
 
@@ -133,7 +153,8 @@ export class TreeSteps {
     } catch (e) {
       const { code, message } = asScoutfsError(e);
       if (code !== 'CATALOGUE_GAP') throw e;
-      recovery.warn(`cannot roll forward to catalogue part ${snapshot.chain.head.number}: ${message}`);
+      const { number } = snapshot.chain.head;
+      recovery.warn(`cannot roll forward to catalogue part ${number}: ${message}`);
       this.problems++;
       return null;
     }
@@ -184,10 +205,38 @@ export class TreeSteps {
       return;
     }
 
+    if (!await this.copyOnlineFiles()) closable.length = 0;
     const hasChain = (await ctx.catalogue.state()).head !== null;
     if (closable.length > 0 && hasChain && !await this.writeCatalogue()) return;
     await closeTips(ctx, recovery, closable);
     if (isDue || this.hasChanges || closable.length > 0) await this.writeCatalogue();
+  }
+
+  /**
+   * A file that was created online does not refer to the copy from which it came, and that can
+   * expire as soon as its tip is closed.
+   * @returns whether all such files have copies of their own
+   */
+  private async copyOnlineFiles(): Promise<boolean> {
+    const { ctx, examined: { state }, tree: { recovery } } = this;
+    const { files = 0, released = 0, unchanged = 0 } = this.rolledForward?.report.counts ?? {};
+    // An interrupted run can have created those that are unchanged.
+    if (files + unchanged === released) return true;
+
+    recovery.progress.print('copying the files that are online');
+    const lastSeq = await ctx.state.settle(ctx.clock);
+    const seq = state.fork.lastSharedSeq < state.seq ? state.fork.lastSharedSeq : state.seq;
+    const changed = ctx.volume.inodes({ seq, ino: 0n }, lastSeq);
+    for await (const batch of inBatches(changed, ctx.tuning.batchFiles)) {
+      const failing = await copyNow(ctx, batch.map(({ ino }) => ino));
+      if (failing.size === 0) continue;
+
+      recovery.warn(`cannot copy the restored files to target ${[...failing].join(', ')}; run the `
+        + 'same command again when it is available');
+      this.problems++;
+      return false;
+    }
+    return true;
   }
 
   private async writeCatalogue(): Promise<boolean> {

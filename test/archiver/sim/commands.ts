@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert';
 import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
+import { discardTips } from '../../../host/archiver/recovery/open_tips.js';
 import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
 import {
   checkPolicyChange, forgetTarget, newTargets, storePolicy,
@@ -217,6 +218,8 @@ export class Commands {
       onLoss: (ino) => { named.push(...volume.mount.cluster.pathsOf(ino)); },
     });
     volume.onStep = null;
+    // The simulation continues with the dump's tree.
+    if (!rollForward) await discardTips(ctx, recovery, { confirm: true, onFile: () => undefined });
     const { problems = [], older = [] } = rolledForward?.report ?? {};
     const { conflicts } = await new StatusReader(ctx).read({ examplesMax: 1000 });
     return { status, named: [...named, ...pathsOf(problems)],
