@@ -73,7 +73,7 @@ export { applyGivenPolicy } from './archiver/recovery/adopt_policy.js';
 export { takeOverArchive } from './archiver/recovery/takeover.js';
 export { discardTips } from './archiver/recovery/open_tips.js';
 export { UNVERIFIED } from './archiver/state/unverified.js';
-export { tipText } from './archiver/restore/recovery.js';
+export { atText, tipText } from './archiver/restore/recovery.js';
 export type { Newer } from './archiver/recovery/newer.js';
 export { checkVolume, rebuild } from './archiver/recovery/rebuild.js';
 export type { DiffRow, HistoryRow } from './archiver/restore/browse.js';

@@ -72,7 +72,8 @@ export function newSetup(args: Args, io: CommandIo, commands: readonly CommandSp
     args, io, dir, configDir: configDirOf(dir), notes: [], hasSystemd: isUnderSystemd(), parseSize,
     runCommand: (command, stepIo) => runCommand(commands, command, { ...io, ...stepIo }),
     openTargets: (kit, stepIo, options) =>
-      Recovery.open(recoveryEffects({ ...io, ...stepIo }, kit), kit.policy, kit.archiveId, options),
+      Recovery.open(recoveryEffects({ ...io, ...stepIo }, kit), kit.policy, kit.archiveId,
+        { ...options, revision: kit.revision }),
     warn: (text) => { if (!warnings.includes(text)) warnings.push(text); },
   };
 }

@@ -77,8 +77,10 @@ t.test('a kept rollback stays kept in a later disaster', { skip }, async (t) => 
     recover 3 --keep-state $KIT $NEW $DIR
     same_files
 
-    lose_host; blank meta data
-    recover 3 --catch-up $KIT $OLD $DIR; omits 'recover --discard'
+    dump() { scoutfs dump-metadata -q --online --upload /dev/newmeta /scratch/latest.dump; }
+    dump; echo latest >$DIR/latest; archive; lose_host; blank newmeta
+    recover 1 --keep-state $KIT $NEW $DIR; says 'give --data a blank device'
+    recover 3 --catch-up $KIT $NEW $DIR; omits 'recover --discard'; ls $DIR/latest
     ls $DIR/later $DIR/private/new`);
 });
 
@@ -135,6 +137,19 @@ t.test('recoveries that were begun by hand', { skip }, async (t) => {
 
     scoutfs load-metadata --offline /scratch/latest.dump /dev/newmeta /dev/newdata
     recover 3 --catch-up $KIT $NEW $DIR
+    same_files`);
+});
+
+t.test('a kit from before a change of the targets', { skip }, async (t) => {
+  passes(t, String.raw`
+    create; cp $KIT old.kit
+    sed -i 's|^targets:|&\n  second: {folder: /backup/second}|' $CONFIG/policy.yaml
+    scoutfs archive policy -p $DIR $CONFIG/policy.yaml; archive
+    scoutfs archive kit -p $DIR $KIT; remember; lose_host
+
+    recover 1 --drill old.kit; says 'old.kit is outdated'
+    recover 1 old.kit $NEW $DIR; says 'old.kit is outdated.*newest kit'
+    recover 3 $KIT $NEW $DIR
     same_files`);
 });
 

@@ -79,7 +79,12 @@ Promise<Pick<ArchiveFacts, 'head' | 'hasOpenTips' | 'uncopied'>> {
 }
 
 export async function examineArchive(s: Request, recovery: Recovery): Promise<ArchiveFacts> {
-  const { store, pool } = recovery;
+  const { store, pool, outdated } = recovery;
+  if (outdated?.mayHideFiles === true && !s.args.flag('allow-gaps')) {
+    refuse(`${s.kitPath} is outdated, and may lack a target with newer files: use the newest kit${
+      s.args.flag('drill') ? '' : ', or accept that loss with --allow-gaps'}`);
+  }
+
   const access = await checkAccess(recovery);
   const problems = access.flatMap(({ problem }) => problem ?? [])
     .map((problem) => withSpareAdvice(s.kit, problem));

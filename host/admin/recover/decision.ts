@@ -190,7 +190,7 @@ export function chooseRoute(facts: Facts, wishes: Wishes): Route | Refusal {
   if (mismatch !== null) return mismatch;
 
   if (fsidOf(meta) === null && fsidOf(data) === null) {
-    // A roll-forward always ends at the newest state, and applies every open tip.
+    // A roll-forward always ends at the newest state, and a repeated one applies every open tip.
     return unlessOccupied([meta, data], wishes, hasDump && !wishes.hasTime && !hasOpenTips
       ? { situation: 'both_lost', volume: 'load', files: 'adopt' }
       : { situation: 'both_lost', volume: 'mkfs', files: 'rebuild' });
@@ -225,7 +225,7 @@ const OPEN_TIP_QUESTION: Question = {
 export function checkAnswers({ situation }: Route, hasOpenTips: boolean, { rollback }: Answers):
 Refusal | null {
   if (situation !== 'metadata_lost' || !hasOpenTips || rollback !== 'keep-state') return null;
-  return { refusal: 'a loaded dump also gets the changes that were left out earlier: accept them '
+  return { refusal: 'a loaded dump can also get the changes that were left out earlier: accept them '
     + 'with --catch-up, or give --data a blank device' };
 }
 

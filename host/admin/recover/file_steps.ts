@@ -25,6 +25,7 @@ import type { Run } from './session.js';
 
 /** The keys that the JSON results of the commands share. */
 interface Outcome {
+  problem_count?: number;
   older_count?: number;
   inconsistent_count?: number;
   open_tips?: unknown[];
@@ -94,6 +95,17 @@ export async function rebuildFiles(run: Run): Promise<void> {
 
 async function adopt(run: Run, rollsForward: boolean): Promise<void> {
   const options = { 'roll-forward': rollsForward, 'allow-gaps': allowsGaps(run) };
+  const output = await callArchive(run, 'adopt', [run.s.kitPath], options);
+
+  const { open_tips: tips = [], rolled_forward: first } = output.result as Outcome;
+  const wantsEarlierTips = run.journal.hasOpenTips && run.journal.answers.rollback === 'catch-up';
+  if (!rollsForward || !wantsEarlierTips || tips.length === 0) {
+    noteOutcome(run, 'adopt', output);
+    return;
+  }
+
+  // The first roll-forward leaves out the tips that were open before, and exits with 1 for that.
+  noteOutcome(run, 'adopt', { ...output, status: Math.sign(first?.problem_count ?? 0) });
   noteOutcome(run, 'adopt', await callArchive(run, 'adopt', [run.s.kitPath], options));
 }
 
