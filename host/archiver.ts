@@ -71,6 +71,7 @@ export { adoptArchive } from './archiver/recovery/adopt.js';
 export type { GivenPolicy } from './archiver/recovery/adopt_policy.js';
 export { applyGivenPolicy } from './archiver/recovery/adopt_policy.js';
 export { takeOverArchive } from './archiver/recovery/takeover.js';
+export type { Discarded } from './archiver/recovery/open_tips.js';
 export { discardTips } from './archiver/recovery/open_tips.js';
 export { UNVERIFIED } from './archiver/state/unverified.js';
 export { atText, tipText } from './archiver/restore/recovery.js';
