@@ -238,10 +238,11 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   const next = !isLoaded ? tenure : { ...await forkedTenure(d, files, tenure), isTakenOver: false,
     after: newest?.serial ?? 0, formerKeepMs: newest?.keepMs, startsAgent: false };
   const { totalBytes, freeBytes } = await volume.space();
+  const hasOnlineData = totalBytes - freeBytes > (volume.reservedBytes ?? 0);
 
   // Another process may have done the same meanwhile, and then a takeover.
   if ((await readTenure(volume))?.counters?.seq === tenure.counters?.seq) {
-    if (isLoaded && freeBytes < totalBytes) {
+    if (isLoaded && hasOnlineData) {
       await writeRecovery(volume,
         { step: 'check', seq: last.seq, checkSeq: 0n, fork: null, continued: [] });
     }

@@ -13,6 +13,7 @@ import { WAIT_OPS, openFilesystem } from '../../api/filesystem.js';
 import type { QuotaRule } from '../../api/quota.js';
 import { afterSeq } from '../../api/seq_index.js';
 import { unmapOffline } from '../../api/staging.js';
+import { DATA_DEV_START_BLKNO } from '../../core/constants.js';
 import { realClock } from '../../env/clock.js';
 import type { MountRoot } from '../../env/os/mount_root.js';
 import { findMountAsUser, findMountRoot } from '../../env/os/mount_root.js';
@@ -77,6 +78,7 @@ class MountedTempFile implements TempFile {
 }
 
 export class MountedVolume implements Volume, AsyncDisposable {
+  readonly reservedBytes = DATA_DEV_START_BLKNO * BLOCK_BYTES;
   private readonly blocking: BlockingCalls;
   private readonly batchCalls: MountedBatch;
   private readonly stateDir: StateDirectory;

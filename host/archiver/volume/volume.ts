@@ -250,6 +250,8 @@ export interface Volume {
   /** 0 unless the volume is a `--copy` clone; null where the mount does not tell. */
   cloneId?(): Promise<number | null>;
   space(): Promise<Space>;
+  /** The part of the data device that is in use even without any file data. */
+  readonly reservedBytes?: number;
   /** Commits the changes of this mount. */
   sync(): Promise<void>;
 
