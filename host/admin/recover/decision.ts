@@ -190,7 +190,7 @@ export function chooseRoute(facts: Facts, wishes: Wishes): Route | Refusal {
   if (mismatch !== null) return mismatch;
 
   if (fsidOf(meta) === null && fsidOf(data) === null) {
-    // A roll-forward always ends at the newest state, and a repeated one applies every open tip.
+    // A roll-forward ends at the newest state, and a repeated one applies every open tip.
     return unlessOccupied([meta, data], wishes, hasDump && !wishes.hasTime && !hasOpenTips
       ? { situation: 'both_lost', volume: 'load', files: 'adopt' }
       : { situation: 'both_lost', volume: 'mkfs', files: 'rebuild' });

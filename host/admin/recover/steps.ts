@@ -16,6 +16,7 @@ import { installKitStep } from '../setup/archive.js';
 import { planImages } from '../setup/images.js';
 import type { Setup, Step } from '../setup/plan.js';
 import { call } from '../setup/plan.js';
+import { dumpStemOf } from '../setup/services.js';
 import { mountUnitOf, retryUnitOf } from '../units.js';
 import { SITUATIONS, overwrittenBy } from './decision.js';
 import { adoptFiles, noteOpenTips, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';
@@ -69,7 +70,7 @@ export function expectedLosses({ journal, archive, repair, dump }: Survey): stri
     losses.length, losses.slice(0, EXAMPLE_LOSSES).map(lossText)));
 
   if (journal.doubtsData) {
-    lines.push('The data device seems to have wrong data. Only files with a copy can be corrected.');
+    lines.push('The data device seems to have wrong data. Files without a copy keep that.');
   }
   for (const name of archive.unreachable) lines.push(`Whatever only target ${name} has.`);
   return lines;
@@ -116,9 +117,15 @@ function advance({ s, journal, report }: Run, phase: Journal['phase']): void {
   saveJournal(s, journal);
 }
 
-/** A dead mount holds the mount point, and a retry would take the devices. */
-async function stopMounting(s: Setup): Promise<void> {
-  for (const unit of s.hasSystemd ? [retryUnitOf(s.dir), mountUnitOf(s.dir)] : []) {
+/**
+ * A dead mount holds the mount point, a retry would take the devices, and the timer would dump the
+ * unfinished volume. The last step starts them again, but only on a single host.
+ */
+async function stopServices({ s, journal }: Run): Promise<void> {
+  const units = [retryUnitOf(s.dir), mountUnitOf(s.dir)];
+  if (isSingleHost(journal.finalSlots)) units.push(`${dumpStemOf(journal.meta)}.timer`);
+
+  for (const unit of s.hasSystemd ? units : []) {
     if (await unitProperty(unit, 'LoadState') === 'loaded') await systemctl('stop', unit);
   }
   if (mountOn(s.dir) !== null) await call(s, 'umount', [s.dir]);
@@ -137,11 +144,11 @@ function beginJournal(run: Run, found: Survey): void {
   for (const line of expectedLosses({ ...found, repair: null })) {
     report.add('note', `Expected loss: ${line}`);
   }
-  if (given !== undefined) report.add('loss', `an earlier repair has listed its losses in ${given}`);
+  if (given !== undefined) report.add('loss', `an earlier repair lists its losses in ${given}`);
 }
 
 async function prepareVolume(run: Run, found: Survey): Promise<void> {
-  await stopMounting(run.s);
+  await stopServices(run);
   await checkUnchanged(run, [found.meta, found.data]);
   if (!found.isResumed) beginJournal(run, found);
 
@@ -151,7 +158,7 @@ async function prepareVolume(run: Run, found: Survey): Promise<void> {
 
 async function mountAgain(run: Run): Promise<void> {
   const { s, journal, mount } = run;
-  await stopMounting(s);
+  await stopServices(run);
   if (journal.phase === 'publish') {
     await setSlots(run, [journal.slot]);
     advance(run, 'files');

@@ -78,7 +78,7 @@ async function isDumpUsable(s: Setup, status: number): Promise<boolean> {
   return status === 0 || (status === NOT_UPLOADED_STATUS && await isDegraded(s));
 }
 
-const dumpStemOf = (meta: string): string => `scoutfs-dump@${unitNameOf(meta)}`;
+export const dumpStemOf = (meta: string): string => `scoutfs-dump@${unitNameOf(meta)}`;
 
 /** The dump units are named after the metadata device. The administrator's drop-ins follow it. */
 export async function renameDumpUnits(oldMeta: string, meta: string): Promise<void> {
