@@ -225,8 +225,8 @@ const OPEN_TIP_QUESTION: Question = {
 export function checkAnswers({ situation }: Route, hasOpenTips: boolean, { rollback }: Answers):
 Refusal | null {
   if (situation !== 'metadata_lost' || !hasOpenTips || rollback !== 'keep-state') return null;
-  return { refusal: 'a loaded dump can also get the changes that were left out earlier: accept them '
-    + 'with --catch-up, or give --data a blank device' };
+  return { refusal: 'a loaded dump can also get the changes that were left out earlier: accept '
+    + 'them with --catch-up, or give --data a blank device' };
 }
 
 /** The questions that only the administrator can answer, and has not yet. */
