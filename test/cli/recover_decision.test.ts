@@ -5,6 +5,9 @@
 import t from 'tap';
 import type { Answers, Contents, Facts, RepairFacts, Route } from '../../host/admin/recover/decision.js';
 import { chooseRoute, openQuestions, overwrittenBy } from '../../host/admin/recover/decision.js';
+import type { Examined } from '../../host/admin/recover/devices.js';
+import type { Journal } from '../../host/admin/recover/journal.js';
+import { isJournalOf } from '../../host/admin/recover/journal.js';
 
 const BLANK: Contents = { kind: 'blank' };
 const EXT4: Contents = { kind: 'foreign', what: 'an ext4 file system' };
@@ -96,6 +99,27 @@ t.test('no volume is overwritten, and other data only with --force', async (t) =
   t.strictSame(violations, []);
 });
 
+t.test('a journal counts only while the devices are as its recovery has left them', async (t) => {
+  const slot = { nr: 0, port: 1 };
+  const finalSlots = [{ nr: 0, port: 2 }];
+  const device = (path: string, contents: Contents, slots: object[] = []): Examined =>
+    ({ path, contents, slots, sb: contents.kind === 'volume' ? {} : null }) as Examined;
+  const matches = (route: Partial<Route>, phase: string, slots: object[], data: Contents,
+    isPublic = false): boolean => isJournalOf(
+    { meta: '/dev/null', data: '/dev/zero', fsid: '1', route, phase, slot, finalSlots } as Journal,
+    device('/dev/null', META, slots), device('/dev/zero', data), isPublic);
+
+  const dataLost = { situation: 'data_lost', volume: 'repair' } as const;
+  t.ok(matches(dataLost, 'volume', finalSlots, BLANK), 'the repair has not begun');
+  t.ok(matches(dataLost, 'volume', [slot], DATA), 'the repair has ended');
+  t.notOk(matches(dataLost, 'volume', finalSlots, DATA), 'the original data device is back');
+
+  const loaded = { situation: 'both_lost', volume: 'load' } as const;
+  t.ok(matches(loaded, 'publish', [slot], DATA));
+  t.ok(matches(loaded, 'publish', finalSlots, DATA, true));
+  t.notOk(matches(loaded, 'publish', finalSlots, DATA), 'it may have been rolled back since');
+});
+
 t.test('only what cannot be known is asked', async (t) => {
   const asked = (situation: Route['situation'], lease: string | null, unreachable: string[],
     answers: Partial<Answers> = {}): string =>
@@ -104,7 +128,7 @@ t.test('only what cannot be known is asked', async (t) => {
       .map(({ advice }) => /--[a-z-]+( far)?/.exec(advice)?.[0]).join();
 
   t.equal(asked('both_lost', null, []), '', 'an owner that has stopped cleanly');
-  t.equal(asked('intact', 'a lease', []), '', 'the lease of the volume itself');
+  t.equal(asked('intact', 'a lease', []), '--original-gone', 'it may be a copy of a live volume');
   t.equal(asked('behind', 'a lease', ['far']), '--lost-target far,--original-gone,--catch-up');
   t.equal(asked('behind', 'a lease', ['far'], { lostTargets: ['near'], isOriginalGone: true }),
     '--lost-target far,--catch-up');

@@ -122,7 +122,7 @@ t.test('a lease, a lost target, and a host that has stopped cleanly', { skip }, 
     recover 4 --lost-target near2 --original-gone $KIT $NEW $DIR; says 'near2 is lost for good'
     same_files
 
-    start_agent; until leased; do sleep 0.1; done
+    start_agent; until leased; do kill -0 $agent; sleep 0.1; done
     lose_host; wait $agent || :; blank meta data
     recover 4 --lost-target near2 $KIT $OLD $DIR
     same_files`);

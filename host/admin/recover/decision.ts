@@ -243,8 +243,8 @@ export function openQuestions({ situation }: Route,
       advice: `make it available, or continue without it with --lost-target ${target}` });
   }
 
-  // The lease of an intact volume is its own.
-  if (archive.lease !== null && situation !== 'intact' && !answers.isOriginalGone) {
+  // Even an intact volume can be a copy of the one that has the lease.
+  if (archive.lease !== null && !answers.isOriginalGone) {
     questions.push({ name: 'original', fact: archive.lease,
       text: 'Has that volume stopped for good, on all hosts?',
       advice: 'if it has stopped for good, add --original-gone; for a trial, use --drill' });

@@ -133,15 +133,14 @@ function isReplacement(meta: Examined, data: Examined): boolean {
 }
 
 /** Whether a refusal of the repair means that one device has nothing of the volume. */
-function showsAbsence(s: Request, meta: Examined, data: Examined, e: unknown): boolean {
+function showsAbsence(meta: Examined, data: Examined, e: unknown): boolean {
   const { code, message } = asScoutfsError(e);
   if (code !== 'WRONG_DEVICE') return false;
   if (meta.sb === null) return message.startsWith(`${meta.path}: `);
   if (data.sb !== null) return false;
 
   const isSmaller = (data.sizeBytes ?? 0) < meta.sb.totalDataBlocks * BLOCK_SM_SIZE;
-  return message.includes(BLANK_TEXT) || s.args.flag('force') ||
-    (isSmaller && data.contents.kind === 'blank');
+  return message.includes(BLANK_TEXT) || (isSmaller && data.contents.kind === 'blank');
 }
 
 function trialOf(report: RepairReport, outcome: 'repairable' | 'absent'): RepairTrial {
@@ -160,7 +159,7 @@ export async function tryRepair(s: Request, meta: Examined, data: Examined): Pro
   } catch (e) {
     const { errno, message } = asScoutfsError(e);
     if (errno !== 'EINVAL') throw e;
-    if (!showsAbsence(s, meta, data, e)) {
+    if (!showsAbsence(meta, data, e)) {
       return { facts: { outcome: 'refused', reason: message }, report: null };
     }
   }

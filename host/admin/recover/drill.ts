@@ -12,7 +12,7 @@ import * as fs from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import type { Recovery } from '../../archiver.js';
-import { Directory, openMountedVolume, rebuild, utcText } from '../../archiver.js';
+import { Directory, openMountedVolume, rebuild, utcText, verifyCatalogue } from '../../archiver.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { readSafe } from '../../env/os/proc.js';
@@ -148,6 +148,8 @@ Promise<void> {
     await withContextAt(drill, async (ctx) => {
       await verifyTree(drill, ctx, archive.head.id);
       await verifyTargets(drill, ctx, perTarget);
+      // Each target alone must be enough.
+      for (const error of (await verifyCatalogue(ctx)).errors) report.add('failure', error);
     }, { openTarget: (spec) => recovery.effects.openTarget(spec), ...codec && { codec } });
   }).finally(() => cleanUp(drill)).finally(cancel);
 }

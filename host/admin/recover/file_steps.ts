@@ -95,7 +95,13 @@ export async function rebuildFiles(run: Run): Promise<void> {
 
 async function adopt(run: Run, rollsForward: boolean): Promise<void> {
   const options = { 'roll-forward': rollsForward, 'allow-gaps': allowsGaps(run) };
-  const output = await callArchive(run, 'adopt', [run.s.kitPath], options);
+  const call = (): Promise<CommandOutput> => callArchive(run, 'adopt', [run.s.kitPath], options);
+  const output = await call().catch(async (e: unknown) => {
+    // Only `takeover` overrides the lease of a volume with another fsid.
+    if (asScoutfsError(e).errno !== 'EBUSY' || !run.journal.answers.isOriginalGone) throw e;
+    await takeOver(run);
+    return await call();
+  });
 
   const { open_tips: tips = [], rolled_forward: first } = output.result as Outcome;
   const wantsEarlierTips = run.journal.hasOpenTips && run.journal.answers.rollback === 'catch-up';
@@ -106,7 +112,7 @@ async function adopt(run: Run, rollsForward: boolean): Promise<void> {
 
   // The first roll-forward leaves out the tips that were open before, and exits with 1 for that.
   noteOutcome(run, 'adopt', { ...output, status: Math.sign(first?.problem_count ?? 0) });
-  noteOutcome(run, 'adopt', await callArchive(run, 'adopt', [run.s.kitPath], options));
+  noteOutcome(run, 'adopt', await call());
 }
 
 /** A repaired volume could not be examined before the plan. */

@@ -36,6 +36,8 @@ export interface Journal extends Devices {
   /** The text of `--at`, and the time that it meant then. */
   at: { text: string; ms: number } | null;
   answers: Answers;
+  /** The owner's lease at the start, to which the answers refer. */
+  lease: string | null;
   /** The only quorum slot during the recovery. */
   slot: SlotConfig;
   /** The slots afterwards. */
@@ -46,7 +48,7 @@ export interface Journal extends Devices {
   needsSyncLog: boolean;
 }
 
-const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');
+export const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');
 
 /** The losses of the repair, for `restore --from-report`. */
 export const repairReportOf = ({ configDir }: Setup): string =>
@@ -89,8 +91,13 @@ export function readJournal(s: Setup): Journal | null {
 export const hasOnlySlot = ({ slots }: Examined, slot: SlotConfig): boolean =>
   isDeepStrictEqual(slots, [slot]);
 
-/** Whether the devices are as the interrupted recovery has left them. */
-export function isJournalOf(journal: Journal, meta: Examined, data: Examined): boolean {
+/**
+ * Whether the devices are as the interrupted recovery has left them. A volume that has its own
+ * slots again may have been used, damaged or rolled back since.
+ * @param isPublic the volume is on its mount point now
+ */
+export function isJournalOf(journal: Journal, meta: Examined, data: Examined, isPublic: boolean):
+boolean {
   if (!isSameDevice(journal.meta, meta.path) || !isSameDevice(journal.data, data.path)) {
     return false;
   }
@@ -98,17 +105,23 @@ export function isJournalOf(journal: Journal, meta: Examined, data: Examined): b
   const isOurs = ({ contents }: Examined): boolean =>
     contents.kind === 'volume' && contents.fsid.toString(16) === journal.fsid;
   if (journal.phase !== 'volume') {
-    const isReleased = journal.phase === 'publish' &&
-      isDeepStrictEqual(meta.slots, journal.finalSlots);
+    const isReleased = isPublic && isDeepStrictEqual(meta.slots, journal.finalSlots);
     return isOurs(meta) && isOurs(data) && (hasOnlySlot(meta, journal.slot) || isReleased);
   }
 
   const isOursOrUnused = (device: Examined): boolean =>
     isOurs(device) || (device.contents.kind !== 'volume' && !device.hasSignature);
   if (journal.route.volume === 'repair') {
+    // Only the repair's last writes give a replacement a super block, so this is the original.
+    const hasReturned = journal.route.situation === 'data_lost' && data.sb !== null &&
+      !hasOnlySlot(meta, journal.slot);
+    if (hasReturned) return false;
+
     return isOursOrUnused(meta) && isOursOrUnused(data) && (isOurs(meta) || isOurs(data));
   }
-  if (journal.route.volume === 'keep') return isOurs(meta) && isOurs(data);
+  if (journal.route.volume === 'keep') {
+    return isOurs(meta) && isOurs(data) && hasOnlySlot(meta, journal.slot);
+  }
   if (isOurs(meta)) return hasOnlySlot(meta, journal.slot) && isOurs(data);
   return isOursOrUnused(meta) &&
     (journal.route.situation === 'metadata_lost' ? isOurs(data) : isOursOrUnused(data));

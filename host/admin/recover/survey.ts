@@ -3,6 +3,7 @@
  *
  * Invariant: it writes to no device and no target.
  */
+import * as fs from 'node:fs';
 import { basename } from 'node:path';
 import type { Recovery, Standing } from '../../archiver.js';
 import { metaSizeAdvice } from '../../disk/advice.js';
@@ -32,11 +33,11 @@ import type { Examined } from './devices.js';
 import { doubtsData, examineDevice, tryRepair } from './devices.js';
 import { standingAt } from './file_steps.js';
 import type { Journal } from './journal.js';
-import { isJournalOf, readJournal } from './journal.js';
+import { isJournalOf, journalPathOf, readJournal, repairReportOf } from './journal.js';
 import { mountPrivately, privateMountOf, unmountPrivately } from './private_mount.js';
 import { checkPublishable } from './publish.js';
 import type { Request } from './session.js';
-import { chooseSlots } from './slots.js';
+import { chooseSlots, slotText } from './slots.js';
 
 export interface Survey {
   journal: Journal;
@@ -154,7 +155,7 @@ async function planAnew(s: Request, recovery: Recovery, found: Found): Promise<P
     fsid: dump?.head.fsid ?? (sb?.hdr.fsid ?? randomFsid(s.io.env.random)).toString(16),
     startedMs: nowMs(s.io.env.clock), head: archive.head, hasOpenTips,
     at: s.atMs === null ? null : { text: s.args.value('at') ?? '', ms: s.atMs },
-    answers: answersOf(s, undefined),
+    answers: answersOf(s, undefined), lease: archive.lease,
     ...await chooseSlots(s, fstab, original, route.volume === 'keep' ? meta : null),
     doubtsData: doubtsData(trial?.report ?? null),
     needsSyncLog: dump?.head.sync_log === true,
@@ -172,6 +173,23 @@ Promise<Planned> {
       + 'again on blank devices');
   }
 
+  const startAgain = `to start again, delete ${journalPathOf(s)}`;
+  if (archive.lease !== null && archive.lease !== earlier.lease && earlier.phase !== 'publish') {
+    conflict(`the archive is in use again (${archive.lease}): leave it to that volume, or ${
+      startAgain}`);
+  }
+  if (s.args.flag('no-dump') && earlier.route.volume === 'load') {
+    conflict(`the interrupted recovery of ${s.dir} loads a dump: omit --no-dump, or ${startAgain}`);
+  }
+  const slots = (s.slots ?? earlier.finalSlots).map(slotText);
+  if (earlier.finalSlots.map(slotText).sort().join() !== slots.sort().join()) {
+    conflict(`the interrupted recovery of ${s.dir} has other slots: omit -Q, or ${startAgain}`);
+  }
+  if (s.args.flag('repair-report') && !fs.existsSync(repairReportOf(s))) {
+    conflict(`the interrupted recovery of ${s.dir} had no --repair-report: omit it, or ${
+      startAgain}`);
+  }
+
   const journal = { ...earlier, answers: answersOf(s, earlier.answers) };
   const needsDump = journal.route.volume === 'load' && meta.sb === null;
   const dump = needsDump ? await findDump(s, recovery, archive, BigInt(`0x${journal.fsid}`)) : null;
@@ -187,7 +205,10 @@ export async function survey(s: Request): Promise<Survey> {
 
   const meta = await examineDevice(s, devices.meta);
   const data = await examineDevice(s, devices.data);
-  const earlier = stored !== null && isJournalOf(stored, meta, data) ? stored : null;
+  const earlier = stored !== null && isJournalOf(stored, meta, data, isPublic) ? stored : null;
+  if (earlier === null && stored?.phase === 'publish') {
+    s.warn(`an earlier recovery has stopped in its last step; its report is in ${s.configDir}`);
+  }
   if (earlier === null && mountOn(mount)?.flags.includes('rw') === true) {
     refuse('an interrupted recovery of other devices still has them mounted: repeat its command, '
       + `or give it up with "scoutfs umount ${shellWord(mount)}"`);

@@ -99,13 +99,17 @@ export async function verifyOnline(site: Site, ctx: Context,
   }
 }
 
-/** @param perTarget how many containers to read from each target; null for all */
+/**
+ * @param perTarget how many containers to read from each target; null for all
+ * @returns whether a copy is bad, as opposed to unreadable for now
+ */
 export async function verifyTargets({ report }: Site, ctx: Context, perTarget: number | null):
-Promise<void> {
+Promise<boolean> {
   const { reachable } = await ctx.catalogue.list();
-  const counts = { good: 0, cold: 0 };
+  const counts = { good: 0, cold: 0, bad: 0 };
   const errors = await checkCopies(ctx, perTarget, reachable.map(({ name }) => name),
     ({ target, key, cold }, verdict) => {
+      if (verdict === 'bad') counts.bad++;
       if (verdict === 'good') counts[cold ? 'cold' : 'good']++;
       else if (verdict === 'bad') report.add('failure', `target ${target}: ${key} is bad or gone`);
       else report.add('failure', `target ${target}: ${key} cannot be read now`);
@@ -123,4 +127,5 @@ Promise<void> {
     report.add('note', `Checked only the size of ${counted(counts.cold, 'cold object')}.`);
   }
   report.sync();
+  return counts.bad > 0;
 }

@@ -284,8 +284,9 @@ async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Prom
   if (rebuilt !== null) checkDrill(s, rebuilt);
   if (!drill) await startAgentWithMount(s.dir);
 
-  await withContextAt(site, (ctx) => verifyTargets(site, ctx, SAMPLED_CONTAINERS));
-  if (report.hasLosses) saveLog();
+  // A sample could wait for a cartridge that is not in the library.
+  if (kit.policy.targets.some(({ sequential }) => sequential === true)) return;
+  if (await withContextAt(site, (ctx) => verifyTargets(site, ctx, SAMPLED_CONTAINERS))) saveLog();
 }
 
 export function installKitStep(s: Setup, kit: Kit): Step {
