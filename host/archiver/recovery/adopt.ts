@@ -32,6 +32,7 @@ import { ROOT_INO } from '../volume/volume.js';
 import type { LossListener } from './check_files.js';
 import { checkFiles, knownContainers } from './check_files.js';
 import { recordForgottenCopies, recreateLedgers } from './discovered.js';
+import type { Examination } from './fork.js';
 import { examine } from './fork.js';
 import { checkNotRetired, checkSuccession, succeedAsAdopted } from './succession.js';
 import type { RolledForward, TreeOptions } from './tree_steps.js';
@@ -134,10 +135,12 @@ async function checkMayAdopt(ctx: Context, { store }: Recovery, o: AdoptOptions)
  * or what a rollback was meant to undo, so applying them takes a request of its own.
  */
 async function undecidedTips({ tips }: Recovery, newest: Snapshot | null,
-  knownTips: readonly string[]): Promise<string[]> {
-  if (newest === null) return [];
+  { origin, exact }: Examination, knownTips: readonly string[]): Promise<string[]> {
+  // An `adopt` that has only listed the changes leaves an owner that is still behind.
+  const isBehind = exact.length > 0;
+  const id = newest?.chain.head.id ?? (isBehind ? origin.open[0] : undefined);
+  if (id === undefined) return [];
 
-  const { id } = newest.chain.head;
   return [...knownTips, ...(await tips.originOf(id)).open].filter((tip) => tip !== id);
 }
 
@@ -168,7 +171,7 @@ async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise
     await recordOwner(ctx, 'leave');
   }
 
-  await steps.visitTips(await undecidedTips(recovery, newest, knownTips));
+  await steps.visitTips(await undecidedTips(recovery, newest, examined, knownTips));
   // A roll-forward replaces or removes the files whose copies have expired since the dump.
   if (steps.rollsForward && counts.withoutData > 0) {
     await steps.replaceLostFiles();

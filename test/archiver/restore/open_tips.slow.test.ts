@@ -177,6 +177,22 @@ void t.test('a later recovery does not apply a tip that was left open', async (t
   }
 });
 
+void t.test('an adopt that only lists does not change which tips are applied', async (t) => {
+  const { s, dump, mount } = await forked();
+  await takeover(s, mount.volume());
+  await archive(s, mount);
+  const laterDump = dumpOf(mount);
+  await put(mount, { work: 'work' });
+  await archive(s, mount);
+
+  for (const each of [laterDump, dump]) {
+    const recovered = loadDump(each, { offline: true }).mount();
+    t.match(await adoptIn(s, recovered), { isBehind: true });
+    t.match(await adoptIn(s, recovered, FORWARD), { status: 1, openTips: { length: 1 } });
+    t.strictSame(await textsIn(s, recovered), { ...OLD, staff: '', work: 'work' });
+  }
+});
+
 void t.test('what is newer than rebuild --at stays', async (t) => {
   const { s, atMs } = await forked();
   const { mount, status } = await rebuildIn(s, { atMs });
