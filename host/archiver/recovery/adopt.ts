@@ -180,7 +180,8 @@ async function adopt(ctx: Context, recovery: Recovery, o: AdoptOptions): Promise
   await steps.checkBlocks(stopsAgents);
 
   // A dump that is newer than the last part can have copies that no part has.
-  await steps.closeAndPublish(stopsAgents || state.checkSeq > 0n);
+  // An interrupted roll-forward can have closed a tip that the last part still names.
+  await steps.closeAndPublish(stopsAgents || state.checkSeq > 0n || steps.rollsForward);
   if (stopsAgents) await writeRecovery(volume, { ...state, step: 'done' });
   await volume.sync();
 

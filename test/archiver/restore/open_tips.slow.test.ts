@@ -108,6 +108,21 @@ void t.test('a file that comes back online is copied before its tip closes', asy
   t.strictSame([rebuilt.status, await textsIn(s, rebuilt.mount)], [0, { ...NEWEST, moved: 'm' }]);
 });
 
+void t.test('a repeated roll-forward records the tip that a killed one has closed', async (t) => {
+  const failed: number[] = [];
+  const kills = await withKills(41, async (killAt, survive) => {
+    const { s, mount } = await forked(ONE.replace(']}', '], release: never}'));
+    await takeover(s, mount.volume());
+    await runDays(s, 3, mount.volume());
+
+    await survive(adoptIn(s, mount, { ...FORWARD, killAt }));
+    const again = await adoptIn(s, mount, FORWARD);
+    const rebuilt = await rebuildIn(s);
+    if (again.status !== 0 || rebuilt.status !== 0) failed.push(killAt);
+  });
+  t.strictSame([kills > 5, failed], [true, []]);
+});
+
 for (const isPublished of [false, true]) {
   void t.test(`a roll-forward keeps users' changes, published: ${isPublished}`, async (t) => {
     const { s, mount } = await forked();
