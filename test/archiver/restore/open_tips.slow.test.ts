@@ -108,6 +108,21 @@ void t.test('a file that comes back online is copied before its tip closes', asy
   t.strictSame([rebuilt.status, await textsIn(s, rebuilt.mount)], [0, { ...NEWEST, moved: 'm' }]);
 });
 
+void t.test('a repeated roll-forward records the tip that a killed one has closed', async (t) => {
+  const failed: number[] = [];
+  const kills = await withKills(41, async (killAt, survive) => {
+    const { s, mount } = await forked(ONE.replace(']}', '], release: never}'));
+    await takeover(s, mount.volume());
+    await runDays(s, 3, mount.volume());
+
+    await survive(adoptIn(s, mount, { ...FORWARD, killAt }));
+    const again = await adoptIn(s, mount, FORWARD);
+    const rebuilt = await rebuildIn(s);
+    if (again.status !== 0 || rebuilt.status !== 0) failed.push(killAt);
+  });
+  t.strictSame([kills > 5, failed], [true, []]);
+});
+
 for (const isPublished of [false, true]) {
   void t.test(`a roll-forward keeps users' changes, published: ${isPublished}`, async (t) => {
     const { s, mount } = await forked();
@@ -172,6 +187,22 @@ void t.test('a later recovery does not apply a tip that was left open', async (t
 
   for (const each of [laterDump, dump]) {
     const recovered = loadDump(each, { offline: true }).mount();
+    t.match(await adoptIn(s, recovered, FORWARD), { status: 1, openTips: { length: 1 } });
+    t.strictSame(await textsIn(s, recovered), { ...OLD, staff: '', work: 'work' });
+  }
+});
+
+void t.test('an adopt that only lists does not change which tips are applied', async (t) => {
+  const { s, dump, mount } = await forked();
+  await takeover(s, mount.volume());
+  await archive(s, mount);
+  const laterDump = dumpOf(mount);
+  await put(mount, { work: 'work' });
+  await archive(s, mount);
+
+  for (const each of [laterDump, dump]) {
+    const recovered = loadDump(each, { offline: true }).mount();
+    t.match(await adoptIn(s, recovered), { isBehind: true });
     t.match(await adoptIn(s, recovered, FORWARD), { status: 1, openTips: { length: 1 } });
     t.strictSame(await textsIn(s, recovered), { ...OLD, staff: '', work: 'work' });
   }
