@@ -9,15 +9,35 @@ import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { mountOn } from '../../env/os/mount_table.js';
-import { makePublicDir, mountAt, runRoot } from '../../env/os/rundir.js';
+import { listMounts, makePublicDir, mountAt, runRoot } from '../../env/os/rundir.js';
 import { joinElement } from '../../mount/options.js';
 import type { Devices, Setup } from '../setup/plan.js';
-import { call } from '../setup/plan.js';
+import { call, refuse } from '../setup/plan.js';
+
+const SETTLE_MS = 120_000;
+const POLL_MS = 100;
 
 /** @param name identifies the recovery on this host */
 export const privateMountOf = (name: string): string => join(runRoot(), '.recover', name, 'mnt');
 
+/** The daemon of a killed command can still be mounting or unmounting. */
+export async function waitUntilSettled({ io: { env: { clock } } }: Setup, mount: string):
+Promise<void> {
+  const endMs = clock.monotonicMs() + SETTLE_MS;
+  for (;;) {
+    const daemon = listMounts().find((m) => m.alive && m.mountPoint === mount);
+    if (daemon === undefined || (daemon.connection !== null && mountOn(mount) !== null)) return;
+
+    if (clock.monotonicMs() > endMs) {
+      refuse(`process ${daemon.pid} is still mounting or unmounting ${mount}: wait until it has `
+        + 'finished, or kill it');
+    }
+    await clock.sleep(POLL_MS);
+  }
+}
+
 export async function unmountPrivately(s: Setup, mount: string): Promise<void> {
+  await waitUntilSettled(s, mount);
   if (mountOn(mount) !== null) await call(s, 'umount', [mount]);
 
   // Not recursively, so that no mistake can reach the files of a volume.
@@ -28,6 +48,7 @@ export async function unmountPrivately(s: Setup, mount: string): Promise<void> {
 /** @param slot null for a `norecovery` mount, which writes nothing */
 export async function mountPrivately(s: Setup, mount: string, d: Devices, slot: SlotConfig | null):
 Promise<void> {
+  await waitUntilSettled(s, mount);
   if (mountAt(mount)?.connection != null && mountOn(mount)?.flags.includes('rw') === true) return;
   await unmountPrivately(s, mount);
 

@@ -34,7 +34,8 @@ import { doubtsData, examineDevice, tryRepair } from './devices.js';
 import { standingAt } from './file_steps.js';
 import type { Journal } from './journal.js';
 import { isJournalOf, journalPathOf, readJournal, repairReportOf } from './journal.js';
-import { mountPrivately, privateMountOf, unmountPrivately } from './private_mount.js';
+import { mountPrivately, privateMountOf, unmountPrivately, waitUntilSettled }
+  from './private_mount.js';
 import { checkPublishable } from './publish.js';
 import type { Request } from './session.js';
 import { chooseSlots, slotText } from './slots.js';
@@ -199,6 +200,8 @@ Promise<Planned> {
 export async function survey(s: Request): Promise<Survey> {
   const fstab = parseFstab(readSafe(FSTAB));
   const mount = privateMountOf(basename(s.configDir));
+  await waitUntilSettled(s, mount);
+
   const stored = readJournal(s);
   const devices = devicesOf(s, fstab, stored);
   const isPublic = await checkMounts(s, devices, { fstab, mount }, stored);
