@@ -143,6 +143,16 @@ void t.test('a drill verifies the catalogue, and repairs nothing', async (t) => 
   t.strictSame(writes, []);
 });
 
+void t.test('a drill reports a part that a target lacks', async (t) => {
+  const { s, mount } = await trial(true);
+  await s.write('later');
+  await s.once();
+
+  s.near.objects.delete([...s.near.objects.keys()].find((key) => /^n\/\d/.test(key)) ?? '');
+  t.strictSame((await s.with(verifyCatalogue, mount.volume())).errors,
+    ['target near lacks catalogue part 1']);
+});
+
 void t.test('a dump of a drill releases nothing', async (t) => {
   const { s, mount } = await trial(true);
   mount.cluster.commitAll();

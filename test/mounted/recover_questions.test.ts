@@ -170,6 +170,10 @@ t.test('a drill passes only if a recovery would work', { skip }, async (t) => {
     rm $object; recover 1 --drill $KIT
     cp good $object
 
+    part=$(ls /backup/near/n/0* | head -n 1); mv $part good
+    recover 1 --drill $KIT
+    mv good $part
+
     interrupt() {
       : >out; scoutfs recover --drill $KIT >out 2>&1 &
       until grep -q Reading out; do kill -0 $!; sleep 0.01; done

@@ -96,13 +96,15 @@ Promise<void> {
     origin = { from, open: origin.open.filter((each) => each !== id) };
   }
 
+  // No part is written without a changed inode. One change is durable together with the tenure,
+  // and the other comes after any part that an agent writes meanwhile.
+  await using directory = await volume.openPath(STATE_DIR);
+  await directory?.touch();
+
   const mayDelete = origin.open.length === 0 && tenure.isTakenOver === true;
   if (mayDelete) await ctx.state.remove('swept');
   await writeTenure(volume, { ...tenure, timeline: { ...tenure.timeline, origin },
     ...mayDelete && { inheritedMs: 0, isTakenOver: false } });
-
-  // No part is written without a changed inode.
-  await using directory = await volume.openPath(STATE_DIR);
   await directory?.touch();
 }
 
