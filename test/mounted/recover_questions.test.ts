@@ -57,6 +57,7 @@ t.test('a rollback that is kept, and then discarded', { skip }, async (t) => {
   passes(t, String.raw`${ROLLBACK}
     recover 0 -n $KIT $DIR; says 'To decide: .*--catch-up.*--keep-state'
     recover 1 $KIT $DIR; says '--catch-up.*--keep-state'
+    mkdir /dev/pts; mount -t devpts -o newinstance none /dev/pts; ln -s pts/ptmx /dev/ptmx
     answer() { echo $1 | script -qec "scoutfs recover -y $KIT $DIR" /dev/null; }
     exits 1 answer maybe; says 'stay at the older state [(]keep-state[)][?]'
     exits 3 answer keep-state; says "recover --discard $DIR"
