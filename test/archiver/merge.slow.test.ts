@@ -9,8 +9,7 @@ import { TotalsReader } from '../../host/archiver/commands/status_totals.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { AT_ONCE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
-import { simRoot } from './sim_tree.js';
-import type { SimVolume } from './sim_volume.js';
+import { simRootOf } from './sim_tree.js';
 
 const NAMES = Array.from({ length: 20 }, (_, nr) => `f${nr}`);
 
@@ -91,8 +90,7 @@ void t.test('adopt of a dump from before a merge finds the files', async (t) => 
   const adopted = await s.with(async (ctx) => {
     await using recovery = await Recovery.open(
       { ...ctx.effects, scratch: memoryScratch, err: () => undefined }, ctx.policy, ctx.archive.id, {});
-    return await adoptArchive(ctx, recovery,
-      { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined });
+    return await adoptArchive(ctx, recovery, { root: simRootOf(ctx), onLoss: () => undefined });
   }, dump.volume());
   t.match(adopted, { status: 0, records: 20, withoutData: 0 });
   s.agent(dump);

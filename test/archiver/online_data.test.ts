@@ -14,8 +14,7 @@ import type { Inode } from '../../host/archiver/volume/volume.js';
 import { countCalls } from './call_counts.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
-import { simRoot } from './sim_tree.js';
-import type { SimVolume } from './sim_volume.js';
+import { simRootOf } from './sim_tree.js';
 
 const SCRATCH = 'targets: {near: {folder: /n}}\n'
   + 'rules: [{match: "*.tmp", copies: []}, {copies: [near]}]\n';
@@ -168,8 +167,7 @@ await t.test('adopt restores the checksums of an online file that lost its recor
   const { status, records } = await s.with(async (ctx) => {
     const effects = { ...ctx.effects, scratch: memoryScratch, err: () => undefined };
     await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id);
-    return await adoptArchive(ctx, recovery,
-      { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined });
+    return await adoptArchive(ctx, recovery, { root: simRootOf(ctx), onLoss: () => undefined });
   });
   t.strictSame([status, records], [0, 1]);
   await s.once();

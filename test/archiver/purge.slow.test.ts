@@ -21,7 +21,7 @@ import { killedAfter } from './purge_steps.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { stage } from './scene_steps.js';
 import { SimCluster, contentsOf } from './sim_cluster.js';
-import { simFileSystem, simRoot } from './sim_tree.js';
+import { simFileSystem, simRoot, simRootOf } from './sim_tree.js';
 import type { SimVolume } from './sim_volume.js';
 
 async function afterDeletion(policy: string, isCold = false): Promise<Scene> {
@@ -200,8 +200,7 @@ void t.test('an earlier dump and rebuild --at find the other files', async (t) =
 
   await s.with(async (ctx) => {
     await using recovery = await recoveryOf(ctx);
-    await adoptArchive(ctx, recovery,
-      { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined });
+    await adoptArchive(ctx, recovery, { root: simRootOf(ctx), onLoss: () => undefined });
   }, loaded.volume());
   t.equal(await staged(s, loaded, 'z'), bytesOf('z').toString());
 });

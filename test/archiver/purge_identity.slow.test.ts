@@ -13,8 +13,7 @@ import {
 import { adoptIn, discard } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { SimCluster } from './sim_cluster.js';
-import { simRoot } from './sim_tree.js';
-import type { SimVolume } from './sim_volume.js';
+import { simRoot, simRootOf } from './sim_tree.js';
 
 /** The warnings of a purge, which must succeed. */
 async function warningsOf(t: Test, s: Scene, path: string): Promise<string[]> {
@@ -51,7 +50,7 @@ async function takeOver(s: Scene): Promise<void> {
   await s.with(async (ctx) => {
     await using recovery = await recoveryOf(ctx);
     await takeOverArchive(ctx, recovery,
-      { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined, force: true });
+      { root: simRootOf(ctx), onLoss: () => undefined, force: true });
   });
 }
 
@@ -144,8 +143,7 @@ void t.test('identity: a version is newer than the loaded dump', async (t) => {
   await s.clock.advance(DAY_MS);
   await s.with(async (ctx) => {
     await using recovery = await recoveryOf(ctx);
-    await adoptArchive(ctx, recovery,
-      { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined });
+    await adoptArchive(ctx, recovery, { root: simRootOf(ctx), onLoss: () => undefined });
   });
   await takeOver(s);
   await discard(s);

@@ -11,8 +11,7 @@ import { KEYS } from './codec_rig.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { archived, corruptBlock, firstLedger, recover, release, runDays, stage, verifyFile }
   from './scene_steps.js';
-import { simRoot } from './sim_tree.js';
-import type { SimVolume } from './sim_volume.js';
+import { simRootOf } from './sim_tree.js';
 
 const KEEP = 'keep: 3d\n';
 
@@ -197,7 +196,7 @@ void t.test('adopt names a released file whose copy is gone', async (t) => {
   const lost: bigint[] = [];
   await recover(s, (recovery, ctx) =>
     adoptArchive(ctx, recovery,
-      { root: simRoot(ctx.volume as SimVolume), onLoss: (ino) => { lost.push(ino); } }));
+      { root: simRootOf(ctx), onLoss: (ino) => { lost.push(ino); } }));
   t.strictSame(lost, [s.mount.find('a').ino]);
 });
 

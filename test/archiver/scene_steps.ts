@@ -19,7 +19,7 @@ import { errnoError } from '../../host/observe/errors.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { Scene, bytesOf } from './scene.js';
 import type { SimVolume } from './sim_volume.js';
-import { simRoot } from './sim_tree.js';
+import { simRootOf } from './sim_tree.js';
 
 /** A scene after one run over the file `a`. */
 export async function archived(policy: string, size?: number): Promise<Scene> {
@@ -111,5 +111,5 @@ Promise<T> {
 export function adopt(s: Scene, allowGaps = false): Promise<Adopted> {
   return recover(s, (recovery, ctx) =>
     adoptArchive(ctx, recovery,
-      { root: simRoot(ctx.volume as SimVolume), allowGaps, onLoss: () => undefined }));
+      { root: simRootOf(ctx), allowGaps, onLoss: () => undefined }));
 }

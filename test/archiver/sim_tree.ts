@@ -16,7 +16,7 @@ import { counterAfterLoad } from '../../host/core/load_gap.js';
 import { errnoError } from '../../host/observe/errors.js';
 import type { SimCluster, SimNode } from './sim_cluster.js';
 import { S_IFDIR, S_IFLNK, S_IFMT, S_IFREG } from './sim_cluster.js';
-import type { SimVolume } from './sim_volume.js';
+import { SimVolume } from './sim_volume.js';
 import { isHidden, posixOf, statOf } from './sim_volume.js';
 
 /** The bytes of an offline block are unknown until it is staged. */
@@ -263,6 +263,12 @@ class SimDirectory implements TreeDirectory {
 }
 
 export const simRoot = (volume: SimVolume): TreeDirectory => new SimDirectory(volume, ROOT_INO);
+
+/** The root of the volume of a context. */
+export function simRootOf({ volume }: { volume: object }): TreeDirectory {
+  if (!(volume instanceof SimVolume)) throw new Error('the volume is not simulated');
+  return simRoot(volume);
+}
 
 /** The volume is mounted at `/`. */
 export function simFileSystem(volume: SimVolume): TreeFileSystem {

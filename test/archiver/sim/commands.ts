@@ -28,7 +28,7 @@ import { memoryScratch } from '../catalogue/oracle.js';
 import type { MemoryTarget } from '../memory_target.js';
 import type { SimMount } from '../sim_cluster.js';
 import { SimCluster, countBlocks } from '../sim_cluster.js';
-import { loadDump, simRoot } from '../sim_tree.js';
+import { loadDump, simRoot, simRootOf } from '../sim_tree.js';
 import { SimVolume } from '../sim_volume.js';
 import { RECOVERY_CODEC } from './forms.js';
 import type { Layout } from './history.js';
@@ -146,7 +146,7 @@ export class Commands {
     await this.run(async (ctx) => {
       await using recovery = await this.openRecovery(ctx.effects, ctx.policy, ctx.archive.id);
       return await adoptArchive(ctx, recovery,
-        { root: simRoot(ctx.volume as SimVolume), onLoss: () => undefined });
+        { root: simRootOf(ctx), onLoss: () => undefined });
     });
   }
 
