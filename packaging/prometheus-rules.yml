@@ -200,7 +200,7 @@ groups:
 
       - alert: ScoutfsArchiveOpenTip
         expr: max by (fsid) (scoutfs_archive_open_tips) > 0
-        for: 1h
+        for: 15m
         labels: { severity: warning }
         annotations:
           summary: 'The archive of volume {{ $labels.fsid }} has files that a recovery has left out'

@@ -33,6 +33,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ["rebuild follows the owner's history", 'lagging', 'rebuild-edited-kit,takeover,work'],
   ["a late roll-forward keeps users' work", 'archived', 'load,takeover,work,roll-forward'],
   ['a file that was overwritten in place gets its new version', 'archived', 'load,roll-forward'],
+  ['a roll-forward keeps blocks with a later write', 'archived', 'change,load,roll-forward'],
+  ['a copy without its part is not owed', 'lagging', 'agent,kill:8,rebuild-edited-kit'],
   ['adopt checks an outdated metadata device', 'archived', 'rollback-meta,agent,adopt'],
 ];
 

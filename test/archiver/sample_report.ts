@@ -7,7 +7,7 @@ AgentReport {
   const stats = new Stats();
   for (const ms of [5, 50, 50, 2000]) stats.addStageLatency(ms);
   return {
-    startedMs: 1000, running: true, stages: true, failingLoops: 0,
+    startedMs: 1000, running: true, stages: true, failingLoops: 0, openTips: 0,
     tasks: [{ name: 'copy', successAgeSec: 2, overdue: false },
       { name: 'sweep', successAgeSec: null, overdue: false }],
     passes: [{ name: 'verify', progress: 0.25, remainingMs: 5_400_000, durationMs: 7_200_000,

@@ -35,6 +35,8 @@ import type { TreeDirectory, TreeFile } from '../restore/tree.js';
 import { inParent, splitPath } from '../restore/tree.js';
 import { rethrowIfFatal } from '../restore/tree_writer.js';
 import type { Leaf } from '../restore/versions.js';
+import { differsFrom } from '../stage/conflict.js';
+import type { FileRecord } from '../state/record.js';
 import { CONFLICT } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
@@ -53,6 +55,8 @@ export interface AdoptedTree {
   holdings: Holdings;
   pins: Pins;
   quarantine: Quarantine;
+  /** Online blocks may differ from their records (`reused_blocks.ts`). */
+  hasUncheckedBlocks: boolean;
 }
 
 const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'directory';
@@ -255,11 +259,18 @@ class RollForward {
       ['gone', 'unknown'].includes((await holdings.availability(record)).reach));
   }
 
+  /** Unchecked blocks can hold a later write that was never copied. */
+  private async hasOtherBytes(own: InodeLine, record: FileRecord): Promise<boolean> {
+    const { hasUncheckedBlocks, pins: { ctx } } = this.tree;
+    await using file = hasUncheckedBlocks ? await ctx.volume.open(BigInt(own.ino)) : null;
+    return file !== null && await differsFrom(ctx, file, record);
+  }
+
   private async preserve(file: TreeFile, own: InodeLine, place: Place): Promise<void> {
     const [{ pins, quarantine, recovery }, record] = [this.tree, currentRecord(own)];
     if (typeOf(own) !== 'file' || !hasData(own)) return;
     const isCopied = record !== null && !xattrMap(own).has(CONFLICT) && await pins.canPin(record);
-    if (isCopied || await this.isLost(own)) return;
+    if ((isCopied && !await this.hasOtherBytes(own, record)) || await this.isLost(own)) return;
     recovery.err(`${escapePath(pathOf(place))}: this volume's version has no copy; it is kept as ${
       await quarantine.link(file)}`);
   }

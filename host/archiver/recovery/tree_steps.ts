@@ -66,6 +66,7 @@ export class TreeSteps {
     private readonly o: TreeOptions) {
     const pins = new Pins(ctx, examined.origin.open.length > 0);
     this.tree = { recovery, root, pins, quarantine: new Quarantine(root),
+      hasUncheckedBlocks: examined.state.checkSeq > 0n,
       holdings: new Holdings(recovery, [(id) => readLedger(ctx.volume, id)]) };
   }
 

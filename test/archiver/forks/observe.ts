@@ -2,6 +2,7 @@
  * What a user can find out: the contents of a volume, the result of a restore, and the paths and
  * times in a command's output. Commands run on a copy of the world, and so do not affect it.
  */
+import { gunzipSync } from 'node:zlib';
 import { parseAt } from '../../../host/cli/archive/recovery.js';
 import { userFiles } from '../sim/history.js';
 import type { SimCluster } from '../sim_cluster.js';
@@ -67,11 +68,22 @@ export function partTimes(world: World): number[] {
 }
 
 /** Whether `tar` would find the version in an unencrypted container. */
-export function isOnTarget(world: World, version: string,
-  targets: readonly string[] = [...world.storages.keys()]): boolean {
+export function isOnTarget(world: World, version: string): boolean {
   const bytes = bytesOf(version);
-  return targets.some((name) =>
-    [...world.storage(name).objects.values()].some((object) => object.bytes.includes(bytes)));
+  return [...world.storages.values()].some(({ objects }) =>
+    [...objects.values()].some((object) => object.bytes.includes(bytes)));
+}
+
+/** Whether one of these plain targets has the version, and a part that names its container. */
+export function isCataloguedOn(world: World, version: string, targets: readonly string[]): boolean {
+  return targets.some((name) => {
+    const objects = [...world.storage(name).objects];
+    const ids = objects.filter(([, { bytes }]) => bytes.includes(bytesOf(version)))
+      .flatMap(([key]) => /^c\/(\d+)/.exec(key)?.[1] ?? []);
+
+    return objects.filter(([key]) => /^n\/\d.*\.gz$/.test(key))
+      .some(([, { bytes }]) => ids.some((id) => gunzipSync(bytes).includes(id)));
+  });
 }
 
 /** Whether any inode has the version online, also one in the quarantine. */

@@ -1,7 +1,7 @@
 /** The steps of a sequence. Each one acts on the world, and calls the oracle for its result. */
 import { backupSource, load, moveTo, rollBack, switchToOther, takeBackup } from './devices.js';
 import type { Kit } from './kit.js';
-import { isOnTarget } from './observe.js';
+import { isCataloguedOn } from './observe.js';
 import {
   checkAdoption, checkCommand, checkRecovery, noteCopied, noteRestorable,
 } from './oracle.js';
@@ -36,7 +36,7 @@ async function runDaemon(world: World): Promise<void> {
 function reachableVersions(world: World): string[] {
   const { editedKit } = world.volume;
   return world.versions.protected.filter((version) =>
-    editedKit === null || isOnTarget(world, version, editedKit.targets));
+    editedKit === null || isCataloguedOn(world, version, editedKit.targets));
 }
 
 /** Runs or continues the rebuild that the current volume was made for. */

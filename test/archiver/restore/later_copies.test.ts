@@ -13,7 +13,7 @@ import { ONE, Scene } from '../scene.js';
 import type { SimMount } from '../sim_cluster.js';
 import { Archive, archived, file, findings, recordOf, xattr } from './archive.js';
 import { listAt, listDeleted } from './browsing.js';
-import { archive, put, rebuildIn, restoreIn, takeover, textsOf, treeOf } from './site.js';
+import { archive, discard, put, rebuildIn, restoreIn, takeover, textsOf, treeOf } from './site.js';
 
 const AT = { atMs: 2000 };
 const LINKS: [number, string][] = [[1, 'f']];
@@ -243,6 +243,7 @@ t.test('files that are rebuilt from a later copy outlast keep', async (t) => {
   t.equal(status, 0);
 
   await takeover(s, mount.volume(), true);
+  await discard(s, mount);
   const [expiring = ''] = s.containers();
   await sweepPastKeep(s, mount);
   t.notOk(s.containers().includes(expiring), 'the sweep has deleted the version before');
