@@ -118,7 +118,7 @@ t.test('an older dump is loaded offline and adopts the archive', { skip }, async
   t.strictSame(rig.mustArchive('adopt'), { adopted: false, parts: 0, containers: 0, records: 0,
     missing_copies: 0, problem_count: 0, problems: [], newer: [], suspect_count: 0, suspects: [],
     diverged: [], losses: [],
-    newer_counts: { created: 0, changed: 0, renamed: 0, deleted: 0 }, quarantined: 0,
+    newer_counts: { created: 0, changed: 0, renamed: 0, deleted: 0 }, quarantined: 0, open_tips: [],
     owner: { owned: true, reason: '', interim: false } });
   sh('echo -n pending >copied-after-the-dump', rig.mnt);
   rig.umount();
@@ -145,10 +145,11 @@ t.test('an older dump is loaded offline and adopts the archive', { skip }, async
   const names = ['changed', 'deleted', 'copied-after-the-dump', 'new'];
   t.strictSame(await rig.withAgent(() => Promise.all(names.map(read))),
     ['before', 'gone', 'pending', 'new']);
-  rig.mustArchive('restore', join(rig.mnt, 'd/newer'));
+  t.match(rig.archive('restore', join(rig.mnt, 'd/newer')), { status: 1, err: /has forked/ });
   rig.mustArchive('restore', join(rig.mnt, 'changed'), '--at', lastTime, '--overwrite');
   t.strictSame([await read('d/newer'), await read('changed')], ['newer', 'after']);
 
+  rig.must('recover', '--discard', '--yes', rig.mnt);
   rig.mustArchive('run', '--once');
   const adopted = await describeTree(rig.mnt, { scoutfs: true, allTimes: true, data: true });
   await rig.wipe();
