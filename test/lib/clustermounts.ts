@@ -138,7 +138,8 @@ export class ClusterNode {
     const { pid } = this;
     await promisify(execFile)('bash', umountArgs(this.mnt));
     // A concurrent test may briefly hold a copy of the mount in its own mount namespace.
-    await until(() => !isRunning(pid), `node ${this.nr}: its daemon has exited`);
+    await until(() => !isRunning(pid), `node ${this.nr}: its daemon has exited`)
+      .catch((e: unknown) => { throw new Error(`${String(e)}\n${this.logTail()}`); });
   }
 
   async remount(options = ''): Promise<void> {

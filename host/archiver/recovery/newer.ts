@@ -340,7 +340,7 @@ export class Difference {
     const [ownPath] = elsewhere;
     const was = ownPath === undefined ? atPath : await this.baseEntry(ownPath);
     const ownBase = was !== null && isSameInode(was.inode, own) ? was.inode : null;
-    const mayBeRenamed = ownPath !== undefined && this.suspectsChanges && await this.isTouched(own);
+    const mayBeRenamed = ownPath !== undefined && this.suspectsChanges && await this.mayBeMoved(own);
     if (!mayBeRenamed && !await this.hasOwnAttributes(own, ownBase, item.inode)) return false;
 
     this.conflicts.add(item.inode.ino);
@@ -357,8 +357,16 @@ export class Difference {
     return changed.some((name) => local.includes(name)) && await this.isTouched(own);
   }
 
+  /** Restoring a record changes an inode, too, but only a new name changes its directory. */
+  private async mayBeMoved(own: InodeLine): Promise<boolean> {
+    if (!await this.isTouched(own)) return false;
+
+    for (const { dir } of own.links) if (await this.isTouched({ ino: dir })) return true;
+    return false;
+  }
+
   /** Whether an inode may have changed in any way since the fork. */
-  private async isTouched({ ino }: InodeLine): Promise<boolean> {
+  private async isTouched({ ino }: Pick<InodeLine, 'ino'>): Promise<boolean> {
     const { isLoaded, lastSharedSeq, coveredSeq } = this.fork;
     const stat = await this.batch.use(BigInt(ino), (file) => file.stat()).catch(() => null);
     return stat === null || stat.metaSeq > (isLoaded ? lastSharedSeq : coveredSeq);

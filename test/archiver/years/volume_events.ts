@@ -207,7 +207,7 @@ async function checkRolledForward({ site, oracle }: Routine, latest: Host['files
 }
 
 /** The metadata device is lost, or both are. The steps are those of docs/backup.md. */
-export async function oldDump(r: Routine): Promise<void> {
+export async function oldDump(r: Routine, rollForward: boolean): Promise<void> {
   const { site, site: { production: lost } } = r;
   const [hasDevice, growing] = [site.oneIn(2), r.newPath()];
   await r.write(growing);
@@ -222,7 +222,6 @@ export async function oldDump(r: Routine): Promise<void> {
   site.trace(`load-metadata${hasDevice ? '' : ' --offline'}`);
   r.switchTo(site.load('loaded', dump));
   await r.wait(site.pick([HOUR_MS, 2 * DAY_MS]));
-  const rollForward = site.oneIn(2);
   const named = await r.product.adopt(rollForward);
   await r.product.takeover();
   if (rollForward) await checkRolledForward(r, lost.files);

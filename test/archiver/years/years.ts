@@ -23,8 +23,9 @@ const EVENTS = {
   lose: lostTarget, move: movedTarget, rollback: rolledBackTarget,
   unreadable: unreadableObject, 'append-only': appendOnlyTarget, keys: keyRotation,
   'wrong-keep': mistakenKeep, 'new-keep': changedKeep, 'wrong-rule': mistakenRule,
-  drill, 'careless-drill': carelessDrill, clone, disaster, failback, dump: oldDump,
-  purge: purgedDirectory,
+  drill, 'careless-drill': carelessDrill, clone, disaster, failback,
+  dump: (r: Routine) => oldDump(r, false), purge: purgedDirectory,
+  'roll-forward': (r: Routine) => oldDump(r, true),
 };
 export type EventName = keyof typeof EVENTS;
 export const EVENT_NAMES = Object.keys(EVENTS) as EventName[];
