@@ -340,7 +340,8 @@ export class Difference {
     const [ownPath] = elsewhere;
     const was = ownPath === undefined ? atPath : await this.baseEntry(ownPath);
     const ownBase = was !== null && isSameInode(was.inode, own) ? was.inode : null;
-    const mayBeRenamed = ownPath !== undefined && this.suspectsChanges && await this.mayBeMoved(own);
+    const mayBeRenamed = ownPath !== undefined && this.suspectsChanges &&
+      await this.mayBeMoved(own);
     if (!mayBeRenamed && !await this.hasOwnAttributes(own, ownBase, item.inode)) return false;
 
     this.conflicts.add(item.inode.ino);
