@@ -87,7 +87,8 @@ async function lacksRecord(ctx: Context, file: Inode): Promise<boolean> {
 export async function checkFiles(ctx: Context, recovery: Recovery, targets: ReadonlySet<string>,
   o: LossListener | null): Promise<{ records: number; withoutData: number }> {
   const counts = { records: 0, withoutData: 0 };
-  const [ledgers, batch] = [new LedgerCache(ctx), new InodeBatch(ctx)];
+  const ledgers = new LedgerCache(ctx);
+  const batch = new InodeBatch(ctx);
   const lose = async (ino: bigint, reason: string): Promise<void> => {
     counts.withoutData++;
     if (o === null) return;

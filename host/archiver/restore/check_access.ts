@@ -19,7 +19,9 @@ export interface TargetAccess {
 async function checkTarget({ name, io, sealed }: PooledTarget, archive: string):
 Promise<TargetAccess> {
   const store = await PartStore.list([io], archive);
-  const [newest, problems] = [inHistoryOrder(store.parts).at(-1), [...store.unreachable]];
+  const problems = [...store.unreachable];
+
+  const newest = inHistoryOrder(store.parts).at(-1);
   if (newest !== undefined) await store.read(newest, ({ message }) => problems.push(message));
   if (sealed !== null) {
     const keys = store.parts.flatMap((part) => part.replicas[0]?.key ?? []);
