@@ -279,6 +279,15 @@ t.test('a failed probe of the state is reported only to root', async (t) => {
   t.strictSame(checks({ mounts, isRoot: false }), []);
 });
 
+t.test('root is told when the state of a busy mount was not checked', async (t) => {
+  const facts = factsOf(t.testdir(), {});
+  const mounts = facts.mounts.map((m) => ({ ...m, stateDir: 'busy' as const }));
+  const found = examine({ ...facts, mounts }).filter((f) => f.check.startsWith('archive'));
+
+  t.strictSame(found.map((f) => [f.check, f.level]), [['archive state', 'note']]);
+  t.match(found[0]?.text, /was not checked/);
+});
+
 t.test('the id and policy of the state are not queried while an agent runs', async (t) => {
   const dir = t.testdir({ '.scoutfs-archive': {} });
   for (const running of [true, false]) {

@@ -52,6 +52,10 @@ function stateFindings(f: Facts, dir: string, stateDir: StateDirFacts = null): F
     "the archive's state could not be checked: the probe failed or timed out",
     "check that the mount responds; if the volume has an archive, run 'scoutfs archive status'")];
   if (stateDir === 'unknown') return unchecked;
+  if (stateDir === 'busy') {
+    return !f.isRoot ? [] : [note(dir, "the archive's state was not checked: the mount is waiting "
+      + 'for a device or the cluster; run doctor again')];
+  }
   if (stateDir === 'lost') {
     return [problem(dir, `${STATE_DIR} is missing, so no archive agent can start`,
       "move it back if it was renamed; otherwise run 'scoutfs archive adopt POLICY'")];
@@ -76,7 +80,9 @@ function isReadOnly({ system }: Facts, dir: string): boolean {
 
 function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts): Finding[] {
   const [dir, report] = [mount.mountPoint, reportIn(files)];
-  if (report === null && (stateDir === null || stateDir === 'unknown')) return [];
+  const isArchiveUnseen = stateDir === null || stateDir === 'unknown' || stateDir === 'busy';
+  if (report === null && isArchiveUnseen) return [];
+
   const noStage = note(dir, 'staging is off: opening a released file fails with ENODATA');
   if (report?.running !== true) {
     if (!showsNoStage(files?.get('options'))) {

@@ -51,10 +51,11 @@ export interface MountFacts extends MountReply {
 
 /**
  * `lost`: absent although the volume has an archive. `unknown`, or null in `lacksIdOrPolicy`: the
- * probe has failed. null: there is no archive, or the mount was skipped.
+ * probe has failed. `busy`: the mount was waiting, so it was not probed. null: there is no
+ * archive, or the mount is not reachable.
  */
 export type StateDirFacts =
-  (StateDirStat & { lacksIdOrPolicy?: boolean | null }) | 'lost' | 'unknown' | null;
+  (StateDirStat & { lacksIdOrPolicy?: boolean | null }) | 'lost' | 'unknown' | 'busy' | null;
 
 /** A mount of upstream's kernel module. */
 export interface ModuleMount {

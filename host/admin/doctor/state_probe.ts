@@ -66,7 +66,7 @@ Promise<StateDirFacts> {
   if (mountOn(mount.mountPoint)?.minor !== mount.connection.minor) return null;
   const waits = parsePending(files.get('debug/pending') ?? '');
   if (waits.some(({ kind, secs }) => !['offline', 'space'].includes(kind) && secs >= 1)) {
-    return null;
+    return 'busy';
   }
 
   return inspectStateDir(mount.mountPoint, reportIn(files));

@@ -42,12 +42,12 @@ function findings(rig: SafetyRig, check: string): CheckedFinding[] {
     .filter((finding) => finding.check === check);
 }
 
-/** Doctor skips this check while a commit or another operation has been pending for a second. */
+/** Repeats doctor only if it reports that it has skipped the check on a busy mount. */
 async function stateFaults(rig: SafetyRig): Promise<CheckedFinding[]> {
   let found: CheckedFinding[] = [];
   await until(() => {
     found = findings(rig, 'archive state');
-    return found.length > 0;
+    return !found.some(({ text }) => text.includes('was not checked'));
   }, "doctor reports the archive's state");
   return found;
 }
