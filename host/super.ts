@@ -39,6 +39,7 @@ import {
 } from './env/os/rundir.js';
 import { createWaiterSignal } from './env/os/waiter_signal.js';
 import { slotAdvice } from './disk/advice.js';
+import { rollbackText, rolledBackDevice } from './disk/rollback_marks.js';
 import { readMetaSuper, readOfflineSuper } from './disk/super.js';
 import { FuseSession } from './fuse/session.js';
 import { parseOptions } from './mount/options.js';
@@ -240,6 +241,11 @@ export class Mount {
       checkLocalDataOwner(vol);
       await refuseOutdatedSyncLog(env, vol);
     }
+
+    // The server reports marks that cannot be read.
+    const { metaDevice, dataDevice, metaSuper } = vol;
+    const older = await rolledBackDevice(metaDevice, dataDevice, metaSuper).catch(() => null);
+    if (older !== null) this.warn(rollbackText(older, metaDevice, dataDevice));
   }
 
   private warn(text: string): void {

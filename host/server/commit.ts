@@ -130,6 +130,8 @@ export interface CommitDeps {
   reusesFirst?: boolean;
   /** Called by each commit: whether it and the next one should fill their freed lists. */
   fillsFreed?: () => boolean;
+  /** `stable` has changed. */
+  committed?(): void;
   /** No further commit is possible; called once. */
   failed(error: ScoutfsError): void;
 }
@@ -393,6 +395,7 @@ export class Commits {
     this.active = 1 - this.active;
     if (this.willSwap && !this.keepsFreed) this.availTree = 1 - this.availTree;
     this.begin();
+    this.deps.committed?.();
   }
 
   /** Trigger alloc_fill_freed_list: frees blocks until the active list has no room to spare. */

@@ -50,6 +50,7 @@ import { latestElection, type OldLeader, type Slot } from './quorum/quorum_block
 import { reclaimMount } from './reclaim.js';
 import { RECOV_GREETING, RECOV_LOCKS, Recovery } from './recov.js';
 import { Requests } from './requests.js';
+import { RollbackGuard } from './rollback_guard.js';
 import { ClientServices } from './services.js';
 import { SnapshotHolds } from './snapshot_holds.js';
 import { SrchCompactions } from './srch.js';
@@ -71,6 +72,8 @@ export interface ServerDeps {
   core: Core;
   metaDevice: Device;
   dataDevice: Device;
+  /** Opens the data device for writing. Absent on a read-only mount. */
+  openData?: (() => Promise<Device>) | undefined;
   fsid: bigint;
   fmtVers: number;
   /** Given if, and only if, the volume has the sync log. */
@@ -116,6 +119,7 @@ interface Running {
   known: KnownMounts;
   holds: SnapshotHolds;
   syncLogs: SyncLogRecovery | null;
+  rollbacks: RollbackGuard;
 }
 
 /** Blocks reserved for commits while `clients` are connected. */
@@ -325,6 +329,7 @@ export class Server {
       running.recovery.add(rid);
       running.known.add(rid, addr, quorum);
     }
+    await running.rollbacks.start();
     this.checkNotStopped();
   }
 
@@ -358,6 +363,7 @@ export class Server {
       core, device: metaDevice, counters, reservedBlocks,
       reusesFirst: (this.deps.options?.metaReuse ?? Number(!metaDevice.isBlockDevice)) === 1,
       fillsFreed: () => triggers.fires('alloc_fill_freed_list'),
+      committed: () => { rollbacks.committed(); },
       failed: (e) => { this.fail('cannot commit', e); },
     }, sb);
     const mounted = new MountedClients(core, commits);
@@ -368,6 +374,7 @@ export class Server {
       triggers, failedOnBlock: (e, isVital) => { this.failedOnBlock(e, isVital); },
       send: (rid, cmd, payload, done) => { net.send(rid, cmd, payload, done); },
     };
+    const rollbacks = new RollbackGuard(context, this.deps.openData);
     const recovery = new Recovery(env.clock, () => { services.recoveryFinished(); },
       (rids) => { this.recoveryExpired(rids); });
     const services = new ClientServices(context, recovery, net, this.deps.silenceTimeoutMs,
@@ -397,7 +404,7 @@ export class Server {
       answering: () => this.state === 'up' && commits.failure === null,
       refused: (rid, why) => { refusals.note(net.nameOf(rid), why); },
     });
-    return { ...parts, context, net, freeing, recovery, requests, known, feed };
+    return { ...parts, context, net, freeing, recovery, requests, known, feed, rollbacks };
   }
 
   private serve(): void {
@@ -556,6 +563,7 @@ export class Server {
     if (running !== null) {
       // The last members leave together: the one that runs us must not strand the others.
       await running.farewells.stop();
+      const isClean = this.stopReason === null && running.context.commits.failure === null;
       // From here on, no handler can start a new change to the trees.
       const committed = running.context.commits.stop();
       await this.fenceWork;
@@ -563,6 +571,7 @@ export class Server {
       await running.freeing.stop();
       await running.holds.stop();
       await committed;
+      await running.rollbacks.stop(isClean);
     }
     this.deps.fences.removeAll();
     this.setState('down');

@@ -59,6 +59,7 @@ export interface ServerParts {
   dataDevice: Device;
   fsid: bigint;
   fmtVers: number;
+  openData?: ServerDeps['openData'];
   replayEnv?: ServerDeps['replayEnv'];
   /** of the mount this server belongs to */
   rid: bigint;
@@ -102,13 +103,14 @@ export function makeServer(p: ServerParts, term: number, events: ServerEvents): 
     staleNext: () => p.triggers.fires('block_remove_stale'),
   });
   const lease = serverLease(p, term, events);
-  const { replayEnv } = p;
+  const { openData, replayEnv } = p;
   const server: Server = new Server({
     env: p.env, core,
     replayEnv: replayEnv && {
       ...replayEnv,
       openDevice: async (...args) => new LeasedDevice(await replayEnv.openDevice(...args), lease),
     },
+    openData: openData && (async () => new LeasedDevice(await openData(), lease)),
     metaDevice: new LeasedDevice(p.metaDevice, lease),
     dataDevice: p.dataDevice, fsid: p.fsid, fmtVers: p.fmtVers,
     slots: p.slots, slotNr: p.slotNr, term, rid: p.rid, fences, options: p.options,

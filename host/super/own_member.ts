@@ -93,7 +93,7 @@ export class OwnMember {
       metaPath: vol.metaDevice.path, dataPath: vol.dataDevice.path, fsid: vol.metaSuper.hdr.fsid,
       rid: vol.rid, slotNr, claim, silenceTimeoutMs: vol.options.tcpKeepaliveTimeoutMs,
       coreMemoryBytes: vol.memory.serverBytes, logLevel: log.level, shown: d.shown.memory,
-      metaReuse: vol.options.metaReuse,
+      metaReuse: vol.options.metaReuse, readOnly: vol.options.readOnly,
       peerNetworks: vol.options.peerNetworks, clusterKeys: keys?.keys ?? null,
       heartbeatTimeoutMs: vol.options.quorumHeartbeatTimeoutMs,
       logMergeWaitTimeoutMs: vol.options.logMergeWaitTimeoutMs,

@@ -27,6 +27,7 @@ import type { Random } from '../env/random.js';
 import { asScoutfsError, assert } from '../observe/errors.js';
 import { deviceBlocks, newBlock } from '../disk/block.js';
 import { overlayDevice } from '../disk/overlay.js';
+import { rolledBackDevice } from '../disk/rollback_marks.js';
 import { newerStamp, writeDataStamp } from '../disk/sync_log/data_stamp.js';
 import type { Mismatch } from './check/ledger.js';
 import { MemoryBudget } from './check/memory.js';
@@ -393,13 +394,16 @@ class Repair {
     edits.seq = counterAfterLoad(lastSeq, now);
     const aboveAll = Math.ceil((survey.most.ino + 1) / LOCK_INODE_GROUP_NR) * LOCK_INODE_GROUP_NR;
     const nextIno = Math.max(known.nextIno, aboveAll);
+    // The new seq hides a rollback from the server, so the inode numbers have to show it.
+    const isLikeLoad = this.metaSuper === null ||
+      await rolledBackDevice(this.meta, this.data, known).catch(() => null) !== null;
     const loggedData = trees.replayed?.data ?? new Map<number, Uint8Array>();
     const outcome = makePlan(plan, survey, evidence, mismatches, {
       now: { sec: BigInt(now.sec), nsec: now.nsec }, isAllArchived: opts.isAllArchived === true,
       keepsUnverified: opts.keepsUnverified === true, overwritten,
       keepsPermissions: opts.keepsPermissions === true, isSuperLost: this.metaSuper === null,
       data: overlayDevice(this.data, loggedData), discarded,
-      nextIno: this.metaSuper === null ? counterAfterLoad(nextIno, now) : nextIno,
+      nextIno: isLikeLoad ? counterAfterLoad(nextIno, now) : nextIno,
     });
     Object.assign(this.report, { losses: outcome.losses, recovered: outcome.recovered });
     this.report.notes.push(...outcome.notes);

@@ -16,13 +16,6 @@ const RANDOM_LENGTH = 8;
 const MAIN_STEPS = ['load', 'rollback-both', 'rebuild', 'agent', 'work', 'adopt', 'roll-forward',
   'takeover', 'takeover-other'];
 
-/**
- * Nothing in the volume or the archive shows that only one device was rolled back, unless a target
- * has newer parts. With these steps the oracle still finds wrong bytes (docs/limits.md).
- */
-const ONE_DEVICE_STEPS = ['rollback-data', 'rollback-meta'];
-const ALL_STEPS = Object.keys(STEPS).filter((step) => !ONE_DEVICE_STEPS.includes(step));
-
 const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] = [
   ['takeover expires nothing that the dump lacks', 'archived', 'load,adopt,takeover'],
   ["adopt keeps the snapshot's bytes", 'archived', 'rollback-both,adopt'],
@@ -36,9 +29,11 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['a roll-forward keeps blocks with a later write', 'archived', 'change,load,roll-forward'],
   ['a copy without its part is not owed', 'lagging', 'agent,kill:8,rebuild-edited-kit'],
   ['adopt checks an outdated metadata device', 'archived', 'rollback-meta,agent,adopt'],
+  ['no agent copies the blocks of an older data device', 'unarchived', 'rollback-data,agent'],
+  ['a file stays while its copy is unreachable', 'lagging', 'rollback-data,adopt'],
 ];
 
-function newExplorer(starts = START_NAMES, steps = ALL_STEPS): Explorer {
+function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {
   return new Explorer({ starts, steps, kills: 3 });
 }
 

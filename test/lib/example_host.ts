@@ -43,6 +43,7 @@ ip link set lo up
 for n in 1 2 3; do ip address add "10.0.0.$n/32" dev lo; done
 pivot_root . .old; umount -i -l /.old
 rm -f /etc/fstab; touch /etc/fstab
+grep -lsZ 'scoutfs install-helpers' /sbin/{,u}mount.* | xargs -0 rm -f
 mkdir /scratch/cwd; cd /scratch/cwd
 PATH=/.bin:$PATH exec bash /scratch/page.sh`;
 

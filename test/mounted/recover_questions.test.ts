@@ -93,7 +93,7 @@ t.test('only the data device was rolled back', { skip }, async (t) => {
     late_files; archive; remember; scoutfs umount $DIR; cp --sparse=always data /scratch
 
     recover 3 $KIT $DIR
-    reports 'private/new: its data differed from its checksum, and was replaced'
+    reports 'private/new: .*staged from its copy'
     same_files
     works /dev/meta /dev/data`);
 });

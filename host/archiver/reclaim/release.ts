@@ -360,11 +360,12 @@ export async function releaseForKept(ctx: Context, stager: StageService, file: I
 /**
  * Frees the blocks of a file in a loaded dump, which other files may have used since. The caller
  * has saved those that differ from the record.
- * @returns false unless a target has just shown a copy that stays
+ * @param isSaved all of its online data, so that the release destroys nothing
+ * @returns false unless that holds, or a target has just shown a copy that stays
  */
-export async function releaseReused(pins: Pins, file: Inode, record: FileRecord, version: bigint):
-Promise<boolean> {
-  if (!await pins.pin(record)) return false;
+export async function releaseReused(pins: Pins, file: Inode, record: FileRecord, version: bigint,
+  isSaved: boolean): Promise<boolean> {
+  if (!await pins.pin(record) && !isSaved) return false;
   await file.release(0, roundUpToBlock(file.posix.size), version, { evenIfOpen: true });
   return true;
 }

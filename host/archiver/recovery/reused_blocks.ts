@@ -5,7 +5,7 @@
  *
  *   its bytes             the catalogue since then      outcome
  *   match their record    -                             it stays
- *   differ from it        has the record's copy         released
+ *   differ from it        may have the record's copy    released
  *   differ from it        has another version's copy    replaced
  *   differ from it        has no copy                   quarantined
  *   have no record        -                             unverified
@@ -43,8 +43,8 @@ import type { AdoptedTree } from './roll_forward.js';
 
 /** Files that share one pass over the snapshot. */
 const BATCH_FILES = 50_000;
-const DIFFERED = 'its blocks were overwritten or reused after the dump';
-const DOUBTFUL = 'its blocks may have been reused after the dump';
+const DIFFERED = 'its blocks were overwritten or reused after the dump or snapshot';
+const DOUBTFUL = 'its blocks may have been reused after the dump or snapshot';
 
 export interface Suspect {
   path: Buffer;
@@ -162,13 +162,18 @@ export class BlockCheck {
       if (!isWrong && stat.offlineBlocks === 0) return null;
 
       const canPin = await pins.canPin(record);
-      const savedAs = isWrong && canPin ? await unless(quarantine.copy(file), 'ENOSPC') : '';
-      const isReleased = canPin && savedAs !== null &&
-        await releaseReused(pins, file, record, stat.dataVersion);
+      // Without its name and record, the version on a silent target would count as deleted.
+      const keepsRecord = canPin || (isWrong && await pins.mayExist(record));
+      const savedAs = isWrong && keepsRecord ? await unless(quarantine.copy(file), 'ENOSPC') : '';
+      const isReleased = keepsRecord && savedAs !== null &&
+        await releaseReused(pins, file, record, stat.dataVersion, !canPin);
       if (!isReleased && isWrong) return { own, paths };
 
       if (!isReleased) {
         this.note(paths, 'unverified', `${DOUBTFUL}, and no copy of it is reachable; check it`);
+      } else if (!canPin) {
+        this.note(paths, 'quarantined', `${DIFFERED}; it is offline now, and no copy of it is `
+          + `reachable; those blocks are kept as ${savedAs}`);
       } else if (isWrong) {
         this.note(paths, 'released', `${DIFFERED}; it is now staged from its copy, and those `
           + `blocks are kept as ${savedAs}`);

@@ -68,6 +68,17 @@ export class Pins {
     return true;
   }
 
+  /** Whether each segment has a copy that no target has shown to be bad or gone. */
+  async mayExist({ segments }: FileRecord): Promise<boolean> {
+    for (const segment of segments) {
+      const ledger = await readLedger(this.ctx.volume, segment.container);
+      const copies = ledger?.copies.filter((c) => countsForPolicy(c) && holds(c, segment)) ?? [];
+      const probes = copies.map((copy) => probeCopy(this.ctx, segment.container, copy));
+      if ((await Promise.all(probes)).every((health) => health === 'bad')) return false;
+    }
+    return true;
+  }
+
   /** Call it when a file has the references of the record. @returns whether its copies stay */
   async pin({ segments }: FileRecord): Promise<boolean> {
     await this.commit();

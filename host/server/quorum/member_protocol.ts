@@ -47,6 +47,7 @@ export interface MemberConfig extends MemberOptions {
   rid: bigint;
   slotNr: number;
   claim?: SlotClaim;
+  readOnly?: boolean;
   /** `tcp_keepalive_timeout_ms` */
   silenceTimeoutMs: number;
   /** `peer_networks` */

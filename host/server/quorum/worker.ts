@@ -87,7 +87,7 @@ class MemberThread {
       this.devices.push(device);
       return device;
     };
-    // By the time of a replay, the paths can name other devices.
+    // By the time of a replay or an election, the paths can name other devices.
     const replayEnv = { random: env.random,
       openDevice: (path: string) => env.openDevice(path, { handlePath: handlePaths.get(path) }) };
     const metaDevice = new SharedBlockDevice(
@@ -118,6 +118,8 @@ class MemberThread {
         env: { clock: env.clock, random: env.random, net }, log,
         metaDevice: metaDevice.forTerm(term), dataDevice,
         fsid: config.fsid, fmtVers: sb.fmtVers,
+        openData: config.readOnly === true ? undefined
+          : () => replayEnv.openDevice(config.dataPath),
         replayEnv: sb.syncLog === true ? replayEnv : undefined,
         rid: config.rid, slotNr: config.slotNr, slots, options: config, counters: this.counters,
         silenceTimeoutMs: config.silenceTimeoutMs, coreMemoryBytes: config.coreMemoryBytes,

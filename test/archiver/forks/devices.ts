@@ -51,27 +51,37 @@ async function mountWith(world: World, metadata: Volume, device: DataDevice): Pr
   await noteDamage(world);
 }
 
+function loadedFrom({ clock }: World, volume: Volume, offline: boolean): Volume['cluster'] {
+  const cluster = loadDump(volume.cluster, { offline, clock });
+  // Two loads of one dump must not assign the same inode numbers.
+  return Object.assign(cluster, { inodesMade: BigInt(counterAfterLoad(0, clock.now())) });
+}
+
 /** `load-metadata`, beside the old data device or with `--offline` on a new one. */
 export async function load(world: World, offline: boolean): Promise<void> {
-  const { clock } = world;
   const backup = world.backup as Volume;
   const blank = world.newVolume('loaded');
-
-  // Two loads of one dump must not assign the same inode numbers.
-  const cluster = loadDump(backup.cluster, { offline, clock });
-  Object.assign(cluster, { inodesMade: BigInt(counterAfterLoad(0, clock.now())) });
+  const cluster = loadedFrom(world, backup, offline);
 
   const { device } = offline ? blank : backupSource(world) as Volume;
   const metadata = { ...backup, name: blank.name, cluster, isUsed: false };
   await mountWith(world, metadata, device);
 }
 
-/** Rolls devices back to their snapshots. Nothing in the metadata shows that. */
+/**
+ * Rolls devices back to their snapshots. Nothing shows a rollback of both. After that of one, the
+ * server advances the counters as a load does (`test/mounted/rollback.test.ts`), unless the volume
+ * has committed nothing since the snapshot.
+ */
 export async function rollBack(world: World, what: 'both' | 'meta' | 'data'): Promise<void> {
   const snapshot = world.copyOf(world.backup as Volume);
   const present = backupSource(world) as Volume;
 
   const metadata = what === 'data' ? present : snapshot;
   const { device } = what === 'meta' ? present : snapshot;
+
+  const isDetected = what !== 'both' &&
+    present.cluster.committedSeq !== snapshot.cluster.committedSeq;
+  if (isDetected) metadata.cluster = loadedFrom(world, metadata, false);
   await mountWith(world, metadata, device);
 }

@@ -1,0 +1,128 @@
+/**
+ * The server notices a rollback of one device, and takes nothing else for one (super.md 3.1).
+ */
+import t from 'tap';
+import { LOAD_GAP } from '../../host/core/load_gap.js';
+import { rolledBackDevice } from '../../host/disk/rollback_marks.js';
+import { readOfflineSuper } from '../../host/disk/super.js';
+import { realClock } from '../../host/env/clock.js';
+import { mkfs } from '../../host/tools/mkfs.js';
+import { dataSuperBlock } from '../../host/tools/prepare_empty_data_device.js';
+import { seededRandom } from '../lib/treespace.js';
+import type { TestServer, Volume } from '../lib/server.js';
+import { copyVolume, makeVolume, partsOf, startServer } from '../lib/server.js';
+import { SimDevice } from '../lib/sim_device.js';
+import { SimClock, settle } from '../lib/simclock.js';
+
+const SUPER_OFFSET = 65536;
+
+const superOf = async (v: Volume) => (await readOfflineSuper(v.meta)).sb;
+const olderOf = async (v: Volume) => rolledBackDevice(v.meta, v.data, await superOf(v));
+
+const start = (v: Volume) => startServer(v, { openData: () => Promise.resolve(v.data) });
+
+async function commit(s: TestServer) {
+  const { commits } = partsOf(s).context;
+  await commits.transact(() => Promise.resolve(commits.nextSeq()));
+}
+
+/** The second commit falls into the pause after the first marks. */
+async function use(v: Volume) {
+  const s = await start(v);
+  await commit(s);
+  await commit(s);
+  await s.server.stop();
+}
+
+async function usedVolume() {
+  const v = await makeVolume();
+  await use(v);
+  return v;
+}
+
+for (const [role, kept] of [['metadata', 'data'], ['data', 'meta']] as const) {
+  void t.test(`an older ${role} device gets the counters of a load, once`, async (t) => {
+    for (const now of [await makeVolume(), await usedVolume()]) {
+      const snapshot = copyVolume(now);
+      await use(now);
+      t.equal(await olderOf(snapshot), null, 'the whole snapshot is consistent');
+
+      const v = { ...snapshot, [kept]: now[kept] };
+      t.equal(await olderOf(v), role);
+
+      // The server of a read-only mount does not write the data device.
+      const before = await superOf(v);
+      await (await startServer(v)).server.stop();
+      const after = await superOf(v);
+      t.ok(after.seq - before.seq >= LOAD_GAP && after.nextIno - before.nextIno >= LOAD_GAP);
+
+      await use(v);
+      t.equal((await superOf(v)).nextIno, after.nextIno);
+    }
+  });
+}
+
+void t.test('a crash leaves marks that are at most 5 s old', async (t) => {
+  const v = await makeVolume();
+  const clock = new SimClock();
+  const s = await startServer(v, { clock, openData: () => Promise.resolve(v.data) });
+  await commit(s);
+  await settle();
+
+  const snapshot = copyVolume(v);
+  await commit(s);
+  await clock.advance(5000);
+  await s.server.kill();
+
+  t.equal(await olderOf({ ...v, data: snapshot.data }), 'data');
+  t.equal(await olderOf({ ...v, meta: snapshot.meta }), 'metadata');
+});
+
+void t.test('no power cut and no failure of the data device looks like a rollback', async (t) => {
+  for (const fate of ['do', 'fail', 'lose'] as const) {
+    const used = await usedVolume();
+    const opts = { below: () => 0 };
+    const v = { ...used, meta: used.meta.copy(opts), data: used.data.copy(opts) };
+    v.data.faults = ({ kind }) => (kind === 'flush' ? fate : 'do');
+
+    const cuts: Volume[] = [];
+    const cut = () => {
+      for (const [meta, data] of [['kept', 'lost'], ['lost', 'kept']] as const) {
+        cuts.push({ ...v, meta: v.meta.afterCut(opts, meta).device,
+          data: v.data.afterCut(opts, data).device });
+      }
+    };
+    v.meta.begun = cut;
+    v.data.begun = cut;
+    await use(v);
+
+    t.ok(v.data.stats.writes > 0, `${fate}: marks were written`);
+    t.strictSame([...new Set(await Promise.all(cuts.map(olderOf)))], [null], fate);
+  }
+});
+
+void t.test('a new data device or a new volume is no rollback', async (t) => {
+  const v = await usedVolume();
+  const sb = await superOf(v);
+
+  const data = new SimDevice('data', v.data.sizeBytes);
+  await data.write(SUPER_OFFSET, dataSuperBlock(sb));
+  t.equal(await olderOf({ ...v, data }), null, 'prepare-empty-data-device');
+
+  await mkfs(v.meta, v.data,
+    { slots: [{ nr: 0, addr: 1, port: 1 }], allowSmallSize: true, force: true, fsid: v.fsid },
+    { clock: realClock, random: seededRandom(8), remark: () => undefined });
+  t.equal(await olderOf(v), null, 'mkfs with the same fsid');
+});
+
+void t.test('a data device that hangs delays neither a commit nor the stop for long', async (t) => {
+  const v = await makeVolume();
+  const clock = new SimClock();
+  const data = v.data.open({ name: 'hanging', alive: () => false });
+  const s = await startServer(v, { clock, openData: () => Promise.resolve(data) });
+
+  await commit(s);
+  await commit(s);
+  await clock.until(s.server.stop(), 3000);
+  t.equal(s.server.status, 'down');
+});
