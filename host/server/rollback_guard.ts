@@ -85,11 +85,11 @@ export class RollbackGuard {
     return this.openData !== undefined && this.s.commits.stable.seq > this.markedSeq;
   }
 
-  private get isStopped(): boolean { return this.state === 'stopped'; }
+  private isStopped(): boolean { return this.state === 'stopped'; }
 
   private async finish(): Promise<void> {
     await this.marking;
-    if (!this.isStopped && this.isDue) await this.mark();
+    if (!this.isStopped() && this.isDue) await this.mark();
     await this.dataDevice?.close().catch(() => undefined);
   }
 
@@ -97,12 +97,12 @@ export class RollbackGuard {
     const { commits: { stable: sb }, metaDevice } = this.s;
     try {
       const data = this.dataDevice ??= await this.openData?.() ?? null;
-      if (data === null || this.isStopped) return;
+      if (data === null || this.isStopped()) return;
       await writeRollbackMark(data, 'data', sb, sb.seq);
       await data.flush();
 
       // If this write is lost, the earlier mark still holds.
-      if (!this.isStopped) await writeRollbackMark(metaDevice, 'metadata', sb, sb.seq);
+      if (!this.isStopped()) await writeRollbackMark(metaDevice, 'metadata', sb, sb.seq);
       this.markedSeq = sb.seq;
     } catch (e) {
       if (this.state === 'running') this.warn('write', e);

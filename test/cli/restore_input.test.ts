@@ -99,6 +99,13 @@ t.test('a list has NUL-separated paths, or one path per line', async (t) => {
   t.strictSame(await pathsIn('a\nb\0'), ['a\nb']);
   t.equal((await pathsIn(Buffer.from('\xff\xfeab\n\0c\0', 'latin1'))).length, 2, 'not UTF-16');
 
+  for (const list of ['Übersicht.txt', 'Übersicht.txt\n', '日本.txt', '/mnt/a\n']) {
+    t.strictSame(await pathsIn(Buffer.from(`\ufeff${list}`, 'utf16le')), [list.trim()]);
+  }
+  for (const list of ['Übersicht.txt', '/mnt', 'ab\n']) {
+    await t.rejects(pathsIn(Buffer.from(list, 'utf16le')), { message: /UTF-16/ });
+  }
+
   await t.rejects(pathsIn(`${'a/long/path\n'.repeat(100_000)}b\0`), { message: /line 100001/ });
   await t.rejects(pathsIn('x'.repeat(2 << 20)), { message: /list is not a list of paths/ });
 });

@@ -32,6 +32,8 @@ export interface ArchiveFacts extends Owners {
   hasOpenTips: boolean;
   /** The names of targets. */
   unreachable: string[];
+  /** The reachable targets without a catalogue. */
+  empty: string[];
   /** Why the kit cannot read the catalogue of some targets. */
   problems: string[];
   /** The files whose latest contents have no copy, and the first of them. */
@@ -94,6 +96,8 @@ export async function examineArchive(s: Request, recovery: Recovery): Promise<Ar
   return {
     id: store.archive,
     problems,
+    empty: access.filter((each) => each.partMs === null && each.problem === null)
+      .map(({ target }) => target),
     unreachable: pool.all.map(({ name }) => name).filter((name) => !reachable.includes(name)),
     ...ownersOf(recovery, hostProcesses),
     ...await readCatalogue(s, recovery),

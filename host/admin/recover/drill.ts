@@ -80,7 +80,9 @@ function cleanUpOnSignal(drill: Drill): () => void {
 /** A loaded dump cannot be rolled forward without writing to the targets, so it is only checked. */
 async function testDump(drill: Drill, recovery: Recovery, archive: ArchiveFacts): Promise<void> {
   const { s, images, report } = drill;
-  const dump = s.atMs === null ? await findDump(s, recovery, archive, archive.fsids[0]) : null;
+  // A recovery only warns of an unusable dump, but without one the data device would be of no use.
+  const strict = { ...s, warn: (text: string): void => { report.add('failure', text); } };
+  const dump = s.atMs === null ? await findDump(strict, recovery, archive, archive.fsids[0]) : null;
   if (dump === null) {
     report.add('note', 'No metadata dump was tested. Without one, a recovery rebuilds the files.');
     return;
@@ -137,6 +139,7 @@ Promise<void> {
     await using recovery = await s.openTargets(s.kit, io, { atMs: s.atMs ?? undefined });
     const archive = await examineArchive(s, recovery);
     for (const name of archive.unreachable) report.add('failure', `target ${name} is unreachable`);
+    for (const name of archive.empty) report.add('failure', `target ${name} has no catalogue`);
     for (const problem of archive.problems) report.add('failure', problem);
 
     await testDump(drill, recovery, archive);

@@ -46,11 +46,16 @@ Promise<void> {
   await using snapshot = await recovery.load(headId);
   const time = utcText(snapshot.chain.head.timeMs);
 
-  for await (const { path, kind } of compareTree(ctx.volume, snapshot)) {
-    report.add('loss', `${escapePath(path)}: ${kind === 'missing'
-      ? `the catalogue of ${time} has it, but not the volume; it may have been deleted or renamed `
-        + 'after that'
-      : `the catalogue of ${time} has a version with a later mtime`}`);
+  const texts = {
+    missing: `the catalogue of ${time} has it, but not the volume; it may have been deleted or `
+      + 'renamed after that',
+    outdated: `the catalogue of ${time} has a version with a later mtime`,
+    uncopied: 'its latest contents had no copy',
+  };
+
+  // The step that has met a file without a copy can have been killed before it reported a loss.
+  for await (const { path, kind, isUncopied } of compareTree(ctx.volume, snapshot)) {
+    report.add('loss', `${escapePath(path)}: ${texts[isUncopied ? 'uncopied' : kind]}`);
   }
   report.add('note', `Compared ${counted(snapshot.size, 'name')} with the catalogue of ${time}.`);
 }

@@ -36,6 +36,8 @@ export interface TreeDifference {
   path: string;
   /** `outdated`: the catalogue has a later version. */
   kind: 'missing' | 'outdated';
+  /** The catalogue knows of no copy of the file's contents. */
+  isUncopied: boolean;
 }
 
 export type OnlineFinding =
@@ -59,14 +61,12 @@ class Sample<T> {
 
 async function differenceOf(volume: Volume, { inode, path }: Item):
 Promise<TreeDifference['kind'] | null> {
-  const isFile = typeOf(inode) === 'file';
-  // A file without a copy is reported by the step that could not create it.
-  if (path === null || (isFile && hasData(inode) && currentRecord(inode) === null)) return null;
+  if (path === null) return null;
 
   await using file = await unless(volume.openPath(Buffer.from(path, 'latin1')), 'ENOTDIR');
   if (file === null) return 'missing';
   if (file.posix.type !== typeOf(inode)) return 'missing';
-  return isFile && file.posix.mtimeNs < inode.mtime ? 'outdated' : null;
+  return typeOf(inode) === 'file' && file.posix.mtimeNs < inode.mtime ? 'outdated' : null;
 }
 
 /** What the catalogue has and the volume lacks. The entries of a missing directory are omitted. */
@@ -86,7 +86,10 @@ AsyncGenerator<TreeDifference, void, undefined> {
     const path = pathOf(item.place);
     if (missingDir !== null && path.startsWith(missingDir)) continue;
     if (typeOf(item.inode) === 'directory') missingDir = `${path}/`;
-    yield { path, kind };
+
+    const { inode } = item;
+    const isUncopied = typeOf(inode) === 'file' && hasData(inode) && currentRecord(inode) === null;
+    yield { path, kind, isUncopied };
   }
 }
 

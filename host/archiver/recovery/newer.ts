@@ -209,7 +209,7 @@ export class Difference {
     if (isKnownHere) return true;
     if (this.base === null) return !await this.isTouched(own);
     return own.crtime / 1_000_000n >= this.base.chain.head.timeMs &&
-      (typeOf(own) === 'file' || !await this.isTouched(own));
+      !await (typeOf(own) === 'file' ? this.mayBeMoved(own) : this.isTouched(own));
   }
 
   /** An inode of the volume as it is now. */
@@ -341,7 +341,7 @@ export class Difference {
     const was = ownPath === undefined ? atPath : await this.baseEntry(ownPath);
     const ownBase = was !== null && isSameInode(was.inode, own) ? was.inode : null;
     const mayBeRenamed = ownPath !== undefined && this.suspectsChanges &&
-      await this.mayBeMoved(own);
+      await this.mayBeMoved(own, item.dir);
     if (!mayBeRenamed && !await this.hasOwnAttributes(own, ownBase, item.inode)) return false;
 
     this.conflicts.add(item.inode.ino);
@@ -358,11 +358,16 @@ export class Difference {
     return changed.some((name) => local.includes(name)) && await this.isTouched(own);
   }
 
-  /** Restoring a record changes an inode, too, but only a new name changes its directory. */
-  private async mayBeMoved(own: InodeLine): Promise<boolean> {
+  /**
+   * Restoring a record changes an inode, too, but only a change of names changes a directory.
+   * @param theirDir has a name that the inode lacks here, which a user may have removed
+   */
+  private async mayBeMoved(own: InodeLine, theirDir?: number): Promise<boolean> {
     if (!await this.isTouched(own)) return false;
 
-    for (const { dir } of own.links) if (await this.isTouched({ ino: dir })) return true;
+    const dirs = own.links.map(({ dir }) => dir);
+    if (theirDir !== undefined && await this.lineOf(theirDir) !== null) dirs.push(theirDir);
+    for (const ino of dirs) if (await this.isTouched({ ino })) return true;
     return false;
   }
 

@@ -271,8 +271,10 @@ class RollForward {
     if (typeOf(own) !== 'file' || !hasData(own)) return;
     const isCopied = record !== null && !xattrMap(own).has(CONFLICT) && await pins.canPin(record);
     if ((isCopied && !await this.hasOtherBytes(own, record)) || await this.isLost(own)) return;
-    recovery.err(`${escapePath(pathOf(place))}: this volume's version has no copy; it is kept as ${
-      await quarantine.link(file)}`);
+
+    const why = isCopied ? "its blocks hold a later write, or another file's data; they are"
+      : "this volume's version has no copy; it is";
+    recovery.err(`${escapePath(pathOf(place))}: ${why} kept as ${await quarantine.link(file)}`);
   }
 
   private guarded<T>(place: Place, work: () => Promise<T>): Promise<T | null> {

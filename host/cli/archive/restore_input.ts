@@ -46,14 +46,23 @@ async function readHead(input: AsyncIterator<Buffer, void>): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-/** Windows PowerShell writes UTF-16. A path can begin like its BOM, so a line must follow too. */
+/** Windows PowerShell writes UTF-16. A path can begin like its BOM, so text must follow too. */
 function utf16EncodingOf(head: Buffer): string | undefined {
   const encoding = UTF16_BY_BOM.get(head.toString('hex', 0, 2));
   if (encoding === undefined) return undefined;
 
   const text = new TextDecoder(encoding).decode(head);
-  const isText = !text.includes('\0') && /^[ -~]{2}|\r\n/.test(text);
+  const isText = !text.includes('\0') && /[ -~]{2}|\n/.test(text);
   return isText ? encoding : undefined;
+}
+
+/** Split at NUL, it would give single characters, of which `.` and `/` name whole trees. */
+function checkNotUtf16(head: Buffer): void {
+  const records = head.toString('latin1').split('\0');
+  const isSingle = (i: number): boolean => records[i]?.length === 1;
+  const isUtf16 = records.some((_, i) => [i, i + 1, i + 2].every(isSingle) &&
+    /[./\n]/.test(records.slice(i, i + 3).join('')));
+  if (isUtf16) throw badInput('it looks like UTF-16 without a byte order mark');
 }
 
 async function* toUtf8(chunks: Chunks, encoding: string): AsyncGenerator<Buffer, void> {
@@ -94,7 +103,10 @@ function splitPaths(head: Buffer, rest: Chunks): AsyncIterable<Buffer> {
 
   const encoding = utf16EncodingOf(head);
   if (encoding !== undefined) return splitLines(toUtf8(chunks, encoding));
-  return head.includes(NUL) ? splitAtNul(chunks) : splitLines(chunks);
+  if (!head.includes(NUL)) return splitLines(chunks);
+
+  checkNotUtf16(head);
+  return splitAtNul(chunks);
 }
 
 export async function* readPaths(list: string): AsyncGenerator<string, void> {

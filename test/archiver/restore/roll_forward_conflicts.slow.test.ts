@@ -216,3 +216,23 @@ void t.test('a user has replaced a file by a rename', async (t) => {
   await adoptIn(s, mount, FORWARD);
   t.ok(Object.values(await textsIn(s, mount)).includes('DRAFT'));
 });
+
+void t.test('a user renames a file that is newer than the last part of its dump', async (t) => {
+  const s = await Scene.start(ONE + KEEP);
+  await put(s.mount, OLD);
+  await archive(s);
+  await s.clock.advance(1000);
+  await put(s.mount, { young: 'YOUNG', 'staff/dropped': 'dropped' });
+  const dump = dumpOf(s.mount);
+  await archive(s);
+
+  const { mount: rebuilt } = await rebuildIn(s);
+  await takeover(s, rebuilt.volume(), true);
+  for (const path of ['young', 'staff/dropped']) rebuilt.unlink(path);
+  await archive(s, rebuilt);
+
+  const mount = loadDump(dump).mount();
+  mount.rename('young', 'wanted');
+  await adoptIn(s, mount, { ...FORWARD, force: true });
+  t.strictSame(await textsIn(s, mount), { ...OLD, staff: '', wanted: 'YOUNG' });
+});
