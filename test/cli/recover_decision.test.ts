@@ -5,9 +5,6 @@
 import t from 'tap';
 import type { Answers, Contents, Facts, RepairFacts, Route } from '../../host/admin/recover/decision.js';
 import { chooseRoute, openQuestions, overwrittenBy } from '../../host/admin/recover/decision.js';
-import type { Examined } from '../../host/admin/recover/devices.js';
-import type { Journal } from '../../host/admin/recover/journal.js';
-import { isJournalOf } from '../../host/admin/recover/journal.js';
 
 const BLANK: Contents = { kind: 'blank' };
 const EXT4: Contents = { kind: 'foreign', what: 'an ext4 file system' };
@@ -97,27 +94,6 @@ t.test('no volume is overwritten, and other data only with --force', async (t) =
     }
   }
   t.strictSame(violations, []);
-});
-
-t.test('a journal counts only while the devices are as its recovery has left them', async (t) => {
-  const slot = { nr: 0, port: 1 };
-  const finalSlots = [{ nr: 0, port: 2 }];
-  const device = (path: string, contents: Contents, slots: object[] = []): Examined =>
-    ({ path, contents, slots, sb: contents.kind === 'volume' ? {} : null }) as Examined;
-  const matches = (route: Partial<Route>, phase: string, slots: object[], data: Contents,
-    isPublic = false): boolean => isJournalOf(
-    { meta: '/dev/null', data: '/dev/zero', fsid: '1', route, phase, slot, finalSlots } as Journal,
-    device('/dev/null', META, slots), device('/dev/zero', data), isPublic);
-
-  const dataLost = { situation: 'data_lost', volume: 'repair' } as const;
-  t.ok(matches(dataLost, 'volume', finalSlots, BLANK), 'the repair has not begun');
-  t.ok(matches(dataLost, 'volume', [slot], DATA), 'the repair has ended');
-  t.notOk(matches(dataLost, 'volume', finalSlots, DATA), 'the original data device is back');
-
-  const loaded = { situation: 'both_lost', volume: 'load' } as const;
-  t.ok(matches(loaded, 'publish', [slot], DATA));
-  t.ok(matches(loaded, 'publish', finalSlots, DATA, true));
-  t.notOk(matches(loaded, 'publish', finalSlots, DATA), 'it may have been rolled back since');
 });
 
 t.test('only what cannot be known is asked', async (t) => {

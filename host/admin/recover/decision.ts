@@ -113,12 +113,13 @@ export function checkPair(meta: DeviceFacts, data: DeviceFacts): Refusal | null 
     + 'overwrites a volume: check the names, or replace one with a blank device' };
 }
 
+export const occupiedText = (path: string, what: string): string =>
+  `${path} contains ${what}: check the name, or destroy that with --force`;
+
 function unlessOccupied(devices: readonly DeviceFacts[], { force }: Wishes, route: Route):
 Route | Refusal {
   for (const { path, contents } of force ? [] : devices) {
-    if (contents.kind !== 'foreign') continue;
-    return { refusal:
-      `${path} contains ${contents.what}: check the name, or destroy that with --force` };
+    if (contents.kind === 'foreign') return { refusal: occupiedText(path, contents.what) };
   }
   return route;
 }

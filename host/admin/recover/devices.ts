@@ -24,6 +24,7 @@ import { readSuperOrNull } from '../../tools/repair/supers.js';
 import { forReading, forReadingAlone, withDevice } from '../../tools/with_devices.js';
 import { refuse } from '../setup/plan.js';
 import { headOf } from '../setup/volume.js';
+import { splitClaim } from './claim.js';
 import type { Contents, DeviceFacts, RepairFacts } from './decision.js';
 import type { Request } from './session.js';
 
@@ -38,6 +39,8 @@ export interface Examined extends DeviceFacts {
   hasMounts: boolean;
   /** Of the first MiB. */
   headHash: string | null;
+  /** The id of the recovery that has claimed it. A claim alone leaves a device blank. */
+  claim: string | null;
 }
 
 export interface RepairTrial {
@@ -50,6 +53,7 @@ async function examineOpen(dev: Device): Promise<Examined> {
   const hasMagic = await hasSuperMagic(dev);
   const sb = hasMagic ? (await readSuperOrNull(dev))?.sb ?? null : null;
   const head = await headOf(dev);
+  const { claim, rest } = splitClaim(head);
   const signature = hasMagic ? null : await probeDevice(dev);
 
   let contents: Contents = { kind: 'blank' };
@@ -57,7 +61,7 @@ async function examineOpen(dev: Device): Promise<Examined> {
     contents = { kind: 'volume', role: isMetaSuper(sb) ? 'metadata' : 'data', fsid: sb.hdr.fsid };
   } else if (hasMagic) {
     contents = { kind: 'foreign', what: 'a corrupt scoutfs super block' };
-  } else if (signature !== null || head.some((byte) => byte !== 0)) {
+  } else if (signature !== null || rest.some((byte) => byte !== 0)) {
     contents = { kind: 'foreign', what: signature ?? 'unknown data' };
   }
 
@@ -66,7 +70,7 @@ async function examineOpen(dev: Device): Promise<Examined> {
     slots: configuredSlots(sb?.qconf.slots ?? []), hasSignature: signature !== null,
     hasMounts: sb !== null && isMetaSuper(sb) &&
       await checkNotInUse(dev, sb).then(() => false, () => true),
-    headHash: hash('sha256', head),
+    headHash: hash('sha256', head), claim,
   };
 }
 
@@ -78,7 +82,7 @@ export async function examineDevice(s: Request, path: string): Promise<Examined>
       + 'create missing image files with --images');
   }
   return { path, contents: { kind: 'blank' }, sizeBytes: null, sb: null, slots: [],
-    hasSignature: false, hasMounts: false, headHash: null };
+    hasSignature: false, hasMounts: false, headHash: null, claim: null };
 }
 
 /** Whether the repair's samples of file data look erased or foreign. */

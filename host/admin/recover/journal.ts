@@ -7,6 +7,8 @@
  * Invariants
  *   - the journal is durable before the first write to a device
  *   - it is used only while the devices agree with it; otherwise they are examined again
+ *   - a continued recovery overwrites only a device that it has claimed (claim.ts), contents that
+ *     its plan was allowed to destroy, or what a new plan would overwrite too
  */
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -17,15 +19,22 @@ import type { Devices, Setup } from '../setup/plan.js';
 import { partialPathOf, refuse, syncPath } from '../setup/plan.js';
 import type { ArchiveFacts } from './archive.js';
 import type { Answers, Route } from './decision.js';
+import { occupiedText, overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
 
-const FORMAT = 1;
+const FORMAT = 2;
+
+type Pair = Record<keyof Devices, Examined>;
 
 export interface Journal extends Devices {
   archive: string;
   /** Hexadecimal. */
   fsid: string;
   route: Route;
+  /** The id in the claims on the devices that the route replaces. */
+  claim: string;
+  /** The `headHash` of each device whose contents `--force` has allowed the plan to destroy. */
+  forced: Partial<Record<keyof Devices, string>>;
   /** The first phase that is not complete. */
   phase: 'volume' | 'restore' | 'files' | 'publish';
   startedMs: number;
@@ -91,38 +100,96 @@ export function readJournal(s: Setup): Journal | null {
 export const hasOnlySlot = ({ slots }: Examined, slot: SlotConfig): boolean =>
   isDeepStrictEqual(slots, [slot]);
 
+const hasSameNames = (journal: Journal, { meta, data }: Pair): boolean =>
+  isSameDevice(journal.meta, meta.path) && isSameDevice(journal.data, data.path);
+
+const hasFsidOf = ({ fsid }: Journal, { contents }: Examined): boolean =>
+  contents.kind === 'volume' && contents.fsid.toString(16) === fsid;
+
+/** What `Journal.forced` records. */
+export function forcedContents(route: Route, devices: Pair): Journal['forced'] {
+  const foreign = overwrittenBy(route).filter((kind) => devices[kind].contents.kind === 'foreign');
+  return Object.fromEntries(foreign.map((kind) => [kind, devices[kind].headHash]));
+}
+
+/** Whether the continued recovery may overwrite a device that its route replaces. */
+function mayOverwrite(journal: Journal, devices: Pair, kind: keyof Pair, force: boolean): boolean {
+  const { contents, claim, hasSignature, headHash } = devices[kind];
+  const isClaimed = claim === journal.claim;
+
+  if (contents.kind === 'volume') {
+    return isClaimed && hasFsidOf(journal, devices[kind]) &&
+      (kind === 'data' || hasOnlySlot(devices.meta, journal.slot));
+  }
+  if (journal.phase !== 'volume') return false;
+  if (isClaimed && !hasSignature) return true;
+  if (contents.kind === 'foreign' && headHash === journal.forced[kind]) return true;
+
+  // It can be the original with an erased start. A new plan finds that out while a repair can help.
+  const isPastRepair =
+    journal.route.situation === 'both_lost' || hasOnlySlot(devices.meta, journal.slot);
+  return isPastRepair && (contents.kind === 'blank' || force);
+}
+
 /**
  * Whether the devices are as the interrupted recovery has left them. A volume that has its own
  * slots again may have been used, damaged or rolled back since.
  * @param isPublic the volume is on its mount point now
+ * @param force this run has `--force`
  */
-export function isJournalOf(journal: Journal, meta: Examined, data: Examined, isPublic: boolean):
-boolean {
-  if (!isSameDevice(journal.meta, meta.path) || !isSameDevice(journal.data, data.path)) {
+export function isJournalOf(journal: Journal, devices: Pair,
+  { isPublic, force }: { isPublic: boolean; force: boolean }): boolean {
+  if (!hasSameNames(journal, devices)) return false;
+
+  const { meta, data } = devices;
+  const { route, phase, slot, finalSlots } = journal;
+  const isOurs = (device: Examined): boolean => hasFsidOf(journal, device);
+  if (phase !== 'volume' && isPublic && isDeepStrictEqual(meta.slots, finalSlots)) {
+    return isOurs(meta) && isOurs(data);
+  }
+
+  if (!overwrittenBy(route).every((kind) => mayOverwrite(journal, devices, kind, force))) {
     return false;
   }
 
-  const isOurs = ({ contents }: Examined): boolean =>
-    contents.kind === 'volume' && contents.fsid.toString(16) === journal.fsid;
-  if (journal.phase !== 'volume') {
-    const isReleased = isPublic && isDeepStrictEqual(meta.slots, journal.finalSlots);
-    return isOurs(meta) && isOurs(data) && (hasOnlySlot(meta, journal.slot) || isReleased);
-  }
+  const isComplete = isOurs(meta) && isOurs(data) && hasOnlySlot(meta, slot);
+  if (phase !== 'volume' || route.volume === 'keep') return isComplete;
+  if (route.situation === 'data_lost') return isOurs(meta);
 
-  const isOursOrUnused = (device: Examined): boolean =>
-    isOurs(device) || (device.contents.kind !== 'volume' && !device.hasSignature);
-  if (journal.route.volume === 'repair') {
-    // Only the repair's last writes give a replacement a super block, so this is the original.
-    const hasReturned = journal.route.situation === 'data_lost' && data.sb !== null &&
-      !hasOnlySlot(meta, journal.slot);
-    if (hasReturned) return false;
-
+  if (route.volume === 'repair') {
+    // The repair itself refuses a device without a super block that has nothing of the volume.
+    const isOursOrUnused = (device: Examined): boolean =>
+      isOurs(device) || (device.contents.kind !== 'volume' && !device.hasSignature);
     return isOursOrUnused(meta) && isOursOrUnused(data) && (isOurs(meta) || isOurs(data));
   }
-  if (journal.route.volume === 'keep') {
-    return isOurs(meta) && isOurs(data) && hasOnlySlot(meta, journal.slot);
+
+  // A load and mkfs write the metadata device's super block last.
+  if (isOurs(meta)) return isComplete;
+  return route.situation === 'both_lost' || isOurs(data);
+}
+
+/**
+ * Refuses a device that has changed after the interrupted recovery wrote to the other one. A new
+ * plan would pair that work with a device that it has given up as lost, or blame the wrong device.
+ */
+export function checkNotMixed(journal: Journal, devices: Pair, force: boolean): void {
+  if (!hasSameNames(journal, devices)) return;
+
+  for (const kind of overwrittenBy(journal.route)) {
+    const otherKind = kind === 'meta' ? 'data' : 'meta';
+    const other = devices[otherKind];
+    const isWritten = (other.claim === journal.claim && other.contents.kind !== 'blank') ||
+      (otherKind === 'meta' && hasOnlySlot(other, journal.slot));
+    if (!isWritten || mayOverwrite(journal, devices, kind, force)) continue;
+
+    const { path, contents, claim } = devices[kind];
+    if (contents.kind === 'foreign' && journal.phase === 'volume') {
+      refuse(occupiedText(path, contents.what));
+    }
+    if (hasFsidOf(journal, devices[kind]) && claim !== journal.claim) {
+      refuse(`${path} is not the device that the interrupted recovery had, and recover never `
+        + `overwrites a volume: put that device back, or give --${otherKind} a blank device to `
+        + 'start again with this one');
+    }
   }
-  if (isOurs(meta)) return hasOnlySlot(meta, journal.slot) && isOurs(data);
-  return isOursOrUnused(meta) &&
-    (journal.route.situation === 'metadata_lost' ? isOurs(data) : isOursOrUnused(data));
 }

@@ -19,7 +19,7 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { randomFsid } from '../../tools/mkfs.js';
 import type { RepairReport } from '../../tools/repair.js';
-import { shellWord } from '../../util/text.js';
+import { hex16, shellWord } from '../../util/text.js';
 import { DEVICE_BYTES_MIN } from '../setup/images.js';
 import { checkMountPoint } from '../setup/mount.js';
 import type { Devices } from '../setup/plan.js';
@@ -33,7 +33,8 @@ import type { Examined } from './devices.js';
 import { doubtsData, examineDevice, tryRepair } from './devices.js';
 import { standingAt } from './file_steps.js';
 import type { Journal } from './journal.js';
-import { isJournalOf, journalPathOf, readJournal, repairReportOf } from './journal.js';
+import { checkNotMixed, forcedContents, isJournalOf, journalPathOf, readJournal, repairReportOf }
+  from './journal.js';
 import { mountPrivately, privateMountOf, unmountPrivately, waitUntilSettled }
   from './private_mount.js';
 import { checkPublishable } from './publish.js';
@@ -154,6 +155,7 @@ async function planAnew(s: Request, recovery: Recovery, found: Found): Promise<P
   const journal: Journal = {
     archive: archive.id, meta: meta.path, data: data.path, route, phase: 'volume',
     fsid: dump?.head.fsid ?? (sb?.hdr.fsid ?? randomFsid(s.io.env.random)).toString(16),
+    claim: hex16(s.io.env.random.u64()), forced: forcedContents(route, found),
     startedMs: nowMs(s.io.env.clock), head: archive.head, hasOpenTips,
     at: s.atMs === null ? null : { text: s.args.value('at') ?? '', ms: s.atMs },
     answers: answersOf(s, undefined), lease: archive.lease,
@@ -208,7 +210,11 @@ export async function survey(s: Request): Promise<Survey> {
 
   const meta = await examineDevice(s, devices.meta);
   const data = await examineDevice(s, devices.data);
-  const earlier = stored !== null && isJournalOf(stored, meta, data, isPublic) ? stored : null;
+  const force = s.args.flag('force');
+  const isResumed = stored !== null && isJournalOf(stored, { meta, data }, { isPublic, force });
+  if (stored !== null && !isResumed) checkNotMixed(stored, { meta, data }, force);
+
+  const earlier = isResumed ? stored : null;
   if (earlier === null && stored?.phase === 'publish') {
     s.warn(`an earlier recovery has stopped in its last step; its report is in ${s.configDir}`);
   }
@@ -229,6 +235,6 @@ export async function survey(s: Request): Promise<Survey> {
     const planned = earlier === null ? await planAnew(s, recovery, found)
       : await resume(s, recovery, found, earlier);
     await checkPublishable(s, planned.journal, isPublic);
-    return { ...found, ...planned, isResumed: earlier !== null, isPublic };
+    return { ...found, ...planned, isResumed, isPublic };
   });
 }

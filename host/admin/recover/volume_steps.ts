@@ -4,6 +4,7 @@
  * Invariants
  *   - nothing is written while another host has the volume mounted, or after a device has changed
  *     since the plan
+ *   - a device that the route replaces is claimed before it gets anything of the volume
  *   - the losses of a repair are durable before its first write
  */
 import * as fs from 'node:fs';
@@ -22,6 +23,7 @@ import type { Devices, Setup } from '../setup/plan.js';
 import { refuse } from '../setup/plan.js';
 import { eraseSignatures } from '../setup/volume.js';
 import type { FoundDump } from './archive.js';
+import { writeClaim } from './claim.js';
 import { overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
 import { examineDevice, runRepair } from './devices.js';
@@ -96,10 +98,15 @@ export async function setSlots({ s, journal }: Run, slots: readonly SlotConfig[]
   await withDevice(s.io.env, forChange(journal.meta), (meta) => changeQuorumConfig(meta, slots));
 }
 
-async function eraseForeign({ s, journal }: Run): Promise<void> {
+async function claimDevices({ s, journal }: Run): Promise<void> {
   for (const kind of overwrittenBy(journal.route)) {
-    if ((await examineDevice(s, journal[kind])).contents.kind !== 'foreign') continue;
-    await withDevice(s.io.env, forChange(journal[kind]), (dev) => eraseSignatures(s, dev));
+    const { claim, contents, hasSignature } = await examineDevice(s, journal[kind]);
+    if (claim === journal.claim && !hasSignature) continue;
+
+    await withDevice(s.io.env, forChange(journal[kind]), async (dev) => {
+      if (contents.kind === 'foreign') await eraseSignatures(s, dev);
+      await writeClaim(dev, journal.claim);
+    });
   }
 }
 
@@ -107,7 +114,7 @@ export async function createVolume(run: Run, dump: FoundDump | null): Promise<vo
   const { s, journal, journal: { route, slot } } = run;
   if (route.volume === 'keep') return setSlots(run, [slot]);
 
-  await eraseForeign(run);
+  await claimDevices(run);
   if (route.volume === 'repair') return repair(run);
 
   // Both commands write the metadata device's super block last.

@@ -209,7 +209,8 @@ export function eraseSignatures({ io: { env } }: Setup, device: Device): Promise
   const { path, handlePath, sizeBytes } = device;
   // Direct I/O cannot reach the last sectors if the size is not a multiple of 4 KiB.
   return withDevice(env, { path, opts: { direct: false, handlePath } }, async (dev) => {
-    for (const offset of [0, sizeBytes - MIB]) await dev.write(offset, new Uint8Array(MIB));
+    // The start goes last, because a continued recovery recognizes the device by it.
+    for (const offset of [sizeBytes - MIB, 0]) await dev.write(offset, new Uint8Array(MIB));
     await dev.flush();
   });
 }
