@@ -12,7 +12,7 @@ import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { backoffMs, forEachLimit, groupBy, inBatches } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
-import { DATA_FULL } from '../stage/stage.js';
+import { DATA_FULL } from '../stage/room.js';
 import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
 import { QUEUED } from '../state/record.js';
 import {

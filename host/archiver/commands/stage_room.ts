@@ -20,7 +20,7 @@ import { WaiterService } from '../agent/waiters.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
 import { whyNotReleasable } from '../reclaim/release.js';
 import type { StageService } from '../stage/stage.js';
-import { DATA_FULL } from '../stage/stage.js';
+import { DATA_FULL } from '../stage/room.js';
 import { unlessNoSpace } from '../stage/stage_plan.js';
 import { earliest, readCursor } from '../state/cursor.js';
 import { isFatal } from '../stop.js';

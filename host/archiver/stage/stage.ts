@@ -26,19 +26,18 @@ import { KnownLines } from './known_lines.js';
 import { Pieces } from './pieces.js';
 import { ReleaseTurns } from './release_turns.js';
 import { Remote } from './remote.js';
+import { Room } from './room.js';
 import type { Need } from './stage_plan.js';
 import {
   fileOfflineBytesOf, isNoSpace, planStage, stageFromMemory, stageFromStream, stageZeros,
   stillOffline, unlessNoSpace,
 } from './stage_plan.js';
 
-const SPACE_WANTED_MS = 30_000;
 /** In units of `tuning.pollMs`: for how long `recall` asks for space without getting any. */
 const RECALL_POLLS = 120;
 
 export const TOO_LARGE = 'it is larger than the data device, so it can only be read piece by '
   + 'piece, through a read-only descriptor';
-export const DATA_FULL = 'the data device is full';
 /** Upstream's module stages only through a writable descriptor, which execve(2) excludes. */
 export const BEING_EXECUTED = 'it is being executed';
 
@@ -55,6 +54,8 @@ type Planned = Need[] | StageResult;
 export interface StageOptions extends FetchOptions {
   /** No process is waiting for the data, so stop at the high watermark. */
   speculative?: boolean;
+  /** With `speculative`: a reader is about to need it, so it may exceed that watermark. */
+  isReadAhead?: boolean;
   /** Stage only the segments in this container. */
   container?: bigint;
   /** Polled until the stage ends. The result for a file that is no longer wanted is "retry". */
@@ -72,16 +73,14 @@ export class StageService {
   readonly remote: Remote;
   readonly pieces: Pieces;
   readonly lines: KnownLines;
+  readonly room: Room;
   readonly releases = new ReleaseTurns();
   /** Large segments in transfer, so that a waiter and a batch do not both fetch one. */
   private readonly inFlight = new Map<string, Promise<unknown>>();
   private readonly recalls = new Set<bigint>();
   private readonly claims: FetchClaims;
-  private reservedBytes = 0;
   /** The last measurement, and what had been staged by then. */
   private fill: { atMs: number; stagedBytes: number; space: Promise<Space> } | null = null;
-  /** The largest segment that has found no room. The others repeat their attempts. */
-  private wanted = { ino: 0n, bytes: 0, untilMs: 0 };
 
   /** @param options `remembersLines`: the process releases files again that it has staged */
   constructor(private readonly ctx: Context,
@@ -91,11 +90,12 @@ export class StageService {
     this.pieces = new Pieces(ctx, this.fetcher, this.remote);
     this.claims = new FetchClaims(ctx, this.remote.caller, this.fetcher.transfers);
     this.lines = new KnownLines(ctx);
+    this.room = new Room(ctx);
   }
 
   /** Free space that staging is waiting for; the release pass provides it. */
   get wantedBytes(): number {
-    return this.ctx.clock.monotonicMs() < this.wanted.untilMs ? this.wanted.bytes : 0;
+    return this.room.wantedBytes;
   }
 
   /** Stages files, sorted by container and offset. */
@@ -177,7 +177,7 @@ export class StageService {
 
   /** Whether so much can be staged below the high watermark. */
   async hasSpareRoom(bytes: number): Promise<boolean> {
-    return await this.checkSpace(0n, bytes, { speculative: true }) === null;
+    return await this.room.check(0n, bytes, { speculative: true }) === null;
   }
 
   /** Stages on this host, or through one that has the drive. */
@@ -200,7 +200,7 @@ export class StageService {
     const { mode, stats } = this.ctx;
     if (mode === 'agent') return result.outcome === 'done' ? DONE : result;
     if (result.outcome !== 'done') {
-      return result.cause === 'data full' ? this.waitForSpace(ino, offlineBytes) : result;
+      return result.cause === 'data full' ? this.room.waitFor(ino, offlineBytes) : result;
     }
     stats.counters.stagedBytes += offlineBytes;
     stats.fetchedBytes += offlineBytes;
@@ -218,10 +218,9 @@ export class StageService {
     for (const [need, { isThawing, ...result }] of unfetched) {
       results.set(need, { ...result, ...isThawing && { cause: 'thawing' } });
     }
-    const starved = needs.filter((need) => need.ino === this.wanted.ino);
+    const starved = needs.filter((need) => need.ino === this.room.wantedIno);
     const isServed = starved.length > 0 && starved.every((need) => results.get(need) === DONE);
-    // A demand that outlasted its stage would get the same data released again.
-    if (isServed && options.speculative !== true) this.wanted.untilMs = 0;
+    if (isServed && options.speculative !== true) this.room.endDemand();
     return results;
   }
 
@@ -340,26 +339,7 @@ export class StageService {
     } catch (probeError) {
       return this.volumeFailure(probeError);
     }
-    return this.waitForSpace(ino, bytes);
-  }
-
-  private waitForSpace(ino: bigint, bytes: number): StageResult {
-    const untilMs = this.ctx.clock.monotonicMs() + SPACE_WANTED_MS;
-    if (bytes >= this.wantedBytes) this.wanted = { ino, bytes, untilMs };
-    return { outcome: 'retry', reason: DATA_FULL, cause: 'data full' };
-  }
-
-  /** @returns why there is no room, or null */
-  private async checkSpace(ino: bigint, bytes: number, options: StageOptions):
-  Promise<StageResult | null> {
-    // A small urgent stage just tries: that is faster than querying the free space.
-    const isRequired = options.urgent === true && options.speculative !== true;
-    if (isRequired && bytes <= this.ctx.tuning.smallBytes) return null;
-    const { totalBytes, freeBytes } = await this.ctx.volume.space();
-    const left = freeBytes - this.reservedBytes - bytes;
-    if (options.speculative !== true) return left < 0 ? this.waitForSpace(ino, bytes) : null;
-    return 1 - left / totalBytes < this.ctx.policy.release.high ? null
-      : { outcome: 'retry', reason: 'the data device is above the high watermark' };
+    return this.room.waitFor(ino, bytes);
   }
 
   /** Writes checked segments into their files, and sets their results. */
@@ -411,13 +391,12 @@ export class StageService {
     const bytes = run.reduce((sum, need) => sum + need.offlineBytes, 0);
     while (this.inFlight.has(flight)) await this.inFlight.get(flight);
     const work = (async () => {
-      const refusal = await this.checkSpace(first.ino, bytes, options);
+      const refusal = await this.room.check(first.ino, bytes, options);
       if (refusal !== null) {
         for (const need of run) results.set(need, refusal);
         return;
       }
-      this.reservedBytes += bytes;
-      await this.rememberLines(run).then(transfer).finally(() => { this.reservedBytes -= bytes; });
+      await this.room.reserving(bytes, () => this.rememberLines(run).then(transfer));
     })();
     if (first.segment.length > this.ctx.tuning.smallBytes) {
       this.inFlight.set(flight, work.catch(() => undefined)
