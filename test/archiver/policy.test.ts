@@ -3,6 +3,7 @@
  */
 import fc from 'fast-check';
 import t from 'tap';
+import { featuresOf } from '../../host/archiver/policy/agent_version.js';
 import type { FileFacts, Policy } from '../../host/archiver/policy/policy.js';
 import { compileRules, verifyOnlineOf } from '../../host/archiver/policy/policy.js';
 import { POLICY_BYTES_MAX, parsePolicy } from '../../host/archiver/policy/parser.js';
@@ -79,6 +80,15 @@ t.test('defaults and short forms', async (t) => {
     t.hasStrict(parse(`targets: {a: {s3: "${url}", keys: /k}}`).targets[0],
       { url: url.replace(/\/$/, ''), addressing, region });
   }
+});
+
+t.test('recall', async (t) => {
+  t.notOk('recall' in parse(TWO), 'without the key, the id of the policy does not change');
+  t.equal(parse(`${TWO}recall: Range`).recall, 'range');
+  t.equal(parse(`${TWO}recall: whole`).recall, 'whole');
+  t.match(refusal(`${TWO}recall: ranges`), /line 2, column 9: .*whole or range/);
+  t.hasStrict(featuresOf(parse(`${TWO}recall: whole`)), [{ name: 'recall', version: 7 }],
+    'an older agent exits on the key, whatever its value');
 });
 
 t.test('verify_online', async (t) => {

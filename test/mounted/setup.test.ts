@@ -331,3 +331,12 @@ t.test('spills go to a disk', { skip }, async (t) => {
     TMPDIR=/backup spill; says ' /backup/scoutfs-'
     mount --bind -o ro /var/tmp /var/tmp; spill; says ' /tmp/scoutfs-'`);
 });
+
+t.test('a new policy selects range reads, and an existing one is kept', { skip }, async (t) => {
+  passes(t, String.raw`
+    setup 3 $USUAL; grep -x 'recall: range' $CONFIG/policy.yaml
+
+    sed -i /^recall:/d $CONFIG/policy.yaml
+    scoutfs archive policy -p $DIR $CONFIG/policy.yaml
+    setup 3 $USUAL; fails grep recall $CONFIG/policy.yaml`);
+});

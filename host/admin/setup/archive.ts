@@ -35,8 +35,10 @@ import {
   call, checkOutside, conflict, createFile, isInside, nearestExisting, rebuildLogOf, refuse,
 } from './plan.js';
 import type { WantedPolicy } from './policy.js';
-import { generatePolicy, identityPathOf, policyDifference, policyPathOf, withOwnComment }
-  from './policy.js';
+import {
+  differenceFromWanted, generatePolicy, identityPathOf, policyDifference, policyPathOf,
+  withOwnComment,
+} from './policy.js';
 import type { VolumePlan } from './volume.js';
 
 export interface ArchivePlan {
@@ -149,8 +151,8 @@ function kitStep(s: Setup, stored: Stored | null): Step {
     } };
 }
 
-function checkStoredPolicy(s: Setup, stored: Stored, wanted: string): void {
-  const difference = policyDifference(stored.policyText, wanted);
+function checkStoredPolicy(s: Setup, stored: Stored, wanted: WantedPolicy): void {
+  const difference = differenceFromWanted(stored.policyText, wanted);
   if (difference === null) return;
   const dir = shellWord(s.dir);
   // A host without the policy file has probably lost the keys too.
@@ -189,13 +191,13 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
   if (file.policy.targets.length === 0) refuse('the policy has no targets: add one');
   let found = stored;
   const check = (): void => {
-    if (found !== null) checkStoredPolicy(s, found, file.text);
+    if (found !== null) checkStoredPolicy(s, found, wanted);
     else checkOfflineIdentity(s, null, presentKit(s, null));
   };
   if (stored !== null) check();
   const isWritten = fs.existsSync(path) || stored !== null;
   const difference = isWritten && stored === null
-    ? policyDifference(readPolicyFile(path).text, file.text) : null;
+    ? differenceFromWanted(readPolicyFile(path).text, wanted) : null;
   if (difference !== null) {
     refuse(`${path} ${difference}: repeat the earlier options, or move that file away`);
   }
@@ -227,7 +229,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
       run: async () => {
         const now = await storedArchive(s);
         if (now === null) await call(s, 'archive init', [path], { path: s.dir });
-        else checkStoredPolicy(s, now, file.text);
+        else checkStoredPolicy(s, now, wanted);
       } },
     kitStep(s, stored),
   ];

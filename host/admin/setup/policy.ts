@@ -28,6 +28,8 @@ export interface WantedPolicy {
   spare: string[];
   /** For the plan, below the policy. */
   remark?: string;
+  /** What the same options mean for an archive that has no `recall` key. */
+  textWithoutRecall?: string;
 }
 
 type Fields = Record<string, string | readonly string[] | undefined>;
@@ -40,6 +42,8 @@ const FULL_READS = { confirm: 'read', verify_sample: '100%' };
 const SAMPLED_READS = { confirm: 'checksum', confirm_sample: '1%', verify_sample: '1%' };
 const FULL_READS_TEXT = 'Every S3 object is downloaded after its upload and every 90 days, to '
   + 'verify it.\nIf the provider bills downloads, as AWS does, give --billed-egress.';
+
+const RECALL_LINE = 'recall: range';
 
 export const policyPathOf = (s: Setup): string => join(s.configDir, 'policy.yaml');
 export const identityPathOf = (s: Setup): string => join(s.configDir, 'archive.age');
@@ -107,7 +111,7 @@ function policyOf(s: Setup, s3: Fields, common: Fields): PolicyFile {
   });
   const text = ['# After a change, store this file in the volume:',
     storeComment(s), 'targets:', ...lines,
-    'after: 5m', 'release: {high: 85%, low: 75%}', 'keep: 30d', ''].join('\n');
+    'after: 5m', RECALL_LINE, 'release: {high: 85%, low: 75%}', 'keep: 30d', ''].join('\n');
   try {
     return readPolicy(Buffer.from(text), '--target');
   } catch (e) {
@@ -136,8 +140,9 @@ export async function generatePolicy(s: Setup): Promise<WantedPolicy> {
   const common = { ...args.flag('compress') && { compress: 'gzip' },
     ...args.flag('encrypt') && await planEncryption(s, made) };
   const reads = args.flag('billed-egress') ? SAMPLED_READS : FULL_READS;
+  const file = policyOf(s, { region, keys: keys?.later, ca: ca?.later, ...reads }, common);
   return { ...made, ...hasS3 && reads === FULL_READS && { remark: FULL_READS_TEXT },
-    file: policyOf(s, { region, keys: keys?.later, ca: ca?.later, ...reads }, common),
+    file, textWithoutRecall: file.text.replace(`\n${RECALL_LINE}\n`, '\n'),
     testable: policyOf(s, { region, keys: keys?.now, ca: ca?.now }, {}).policy.targets };
 }
 
@@ -151,4 +156,11 @@ export function policyDifference(present: string, wanted: string): string | null
   if (own === undefined || (other !== undefined && wants.includes(own))) return `lacks '${other}'`;
   return other === undefined || has.includes(other) ? `also has '${own}'`
     : `has '${own}', not '${other}'`;
+}
+
+/** As `policyDifference`. No option selects `recall`, so a policy without that key is kept. */
+export function differenceFromWanted(present: string, wanted: WantedPolicy): string | null {
+  const hasRecall = /^recall:/m.test(present);
+  const { file: { text }, textWithoutRecall = text } = wanted;
+  return policyDifference(present, hasRecall ? text : textWithoutRecall);
 }

@@ -143,6 +143,12 @@ function parseRescan(value: Value): number {
   return intervalMs;
 }
 
+function parseRecall(value: Value): 'whole' | 'range' {
+  const modes = ['whole', 'range'] as const;
+  return value.parse((text) => modes.find((mode) => mode === text.toLowerCase()) ?? null,
+    'whole or range');
+}
+
 /** @param fileName appears in errors @throws BAD_POLICY */
 export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
   if (bytes.length > POLICY_BYTES_MAX) {
@@ -150,7 +156,7 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
   }
   const root = readYaml(bytes, fileName);
   const f = root.fields(['targets', 'rules', 'after', 'max_delay', 'release', 'keep', 'quotas',
-    'verify_online', 'rescan', 'users']);
+    'verify_online', 'rescan', 'users', 'recall']);
   const quotas = f.quotas !== undefined && parseSwitch(f.quotas);
   if (f.targets === undefined && f.quotas === undefined) {
     throw root.error("the policy needs a 'targets' section, or 'quotas: on'");
@@ -170,6 +176,7 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
     ...f.verify_online === undefined ? {} : { verifyOnline: parseVerifyOnline(f.verify_online) },
     ...f.rescan === undefined ? {} : { rescanMs: parseRescan(f.rescan) },
     ...f.users === undefined ? {} : { users: parseUsers(f.users) },
+    ...f.recall === undefined ? {} : { recall: parseRecall(f.recall) },
   };
   const stored = Buffer.byteLength(JSON.stringify(policy));
   if (stored > STORED_BYTES_MAX) {

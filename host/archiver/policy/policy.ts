@@ -156,6 +156,11 @@ export interface Policy {
   rescanMs?: number;
   /** Absent without the key. Read it with `usersOf`. */
   users?: Users | null;
+  /**
+   * What a read of offline data stages: the whole file, or the range with its read-ahead. Absent
+   * without the key, which means `whole`, so that the policy's id is stable.
+   */
+  recall?: 'whole' | 'range';
 }
 
 /** How long writers wait for space while a target is failing; null for no limit. */
