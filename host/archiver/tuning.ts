@@ -9,8 +9,10 @@ export const DAY_MS = 24 * HOUR_MS;
 
 export const DEFAULT_TUNING = {
   containerBytes: 2 ** 30,
-  /** Also the size of the pieces of a larger segment, and of a step of a release. */
+  /** Also the size of a step of a release. */
   segmentBytes: 2 ** 30,
+  /** What a range read fetches at least. The sizes of read-ahead follow from it. */
+  pieceBytes: 4 << 20,
   /** Per file. More would not fit into the xattr value of a record. */
   segmentsMax: 400,
   /** Containers up to this size are merged, at least `mergeCount` at a time. */

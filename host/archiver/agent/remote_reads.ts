@@ -10,6 +10,7 @@ import { countOf, encodeJson, fieldsOf, listOf, u64Of } from '../../observe/arch
 import { forEachLimit, groupBy } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
+import { piecesOfRun } from '../state/piece_hashes.js';
 import type { Segment } from '../state/record.js';
 import type { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -79,5 +80,6 @@ export async function serveSplit(stager: StageService, request: Fields): Promise
   const segment = { ...f, container: u64Of(f['container'], 'container') } as Segment;
   const pieces =
     await stager.pieces.split(u64Of(request['ino'], 'inode'), segment, { isForwarded: true });
-  return replyOf([Array.isArray(pieces) ? { outcome: 'done', pieces } : pieces]);
+  if (!Array.isArray(pieces)) return replyOf([pieces]);
+  return replyOf([{ outcome: 'done', pieces: pieces.flatMap(piecesOfRun) }]);
 }

@@ -1,6 +1,7 @@
 /**
- * Streams a file that is larger than the free space through the data device: a few segments are
- * staged ahead of each reader, and those behind it are released.
+ * Streams a file that is larger than the free space through the data device: what lies behind
+ * each reader is released. Ahead of it lies its window (`read_ahead.ts`), or on tape and for older
+ * copies a few segments.
  *
  * A reader shows its position only when it blocks. One that blocks right after what was staged for
  * it has consumed that. Anything else of the file is released only when there is no room. If that
@@ -33,6 +34,8 @@ export const WHOLE_FILE_HINT_BYTES = 3 * BLOCK_BYTES;
 const SEGMENTS_AHEAD = 2;
 /** A segment above this part of the device is split: the previous one stays online too. */
 const SEGMENT_SHARE_MAX = 1 / 4;
+/** A reader of pieces passes this part of the device between two releases behind it. */
+const RELEASE_STEP_SHARE = 1 / 16;
 /** In units of `tuning.pollMs`: how long the segments of a reader are kept for it. */
 const RESERVED_POLLS = 600;
 /** Likewise, when another reader has no room. */
@@ -58,6 +61,11 @@ export interface Step {
 
 const RELEASING: StageResult = { outcome: 'retry', reason: 'other segments are being released' };
 
+export function isWholeFileHint({ offset }: Waiter, { within, segment }: Need,
+  { tuning }: Pick<Context, 'tuning'>): boolean {
+  return (offset - (within ?? segment).offset) % tuning.segmentBytes === WHOLE_FILE_HINT_BYTES;
+}
+
 function endOf({ offset, length }: Segment): number {
   return roundUpToBlock(offset + length);
 }
@@ -81,10 +89,11 @@ export class Streaming {
   /**
    * Makes room for a waiter.
    * @param needs the plan around the waiter; `need` is the one that it is blocked on
+   * @param windowEnd of a reader whose plan is in pieces
    * @returns null if the file is staged as usual; a result if there is nothing to stage now
    */
-  async prepare(waiter: Waiter, need: Need, needs: readonly Need[], waitedMs: number):
-  Promise<Step | StageResult | null> {
+  async prepare(waiter: Waiter, need: Need, needs: readonly Need[], waitedMs: number,
+    windowEnd?: number): Promise<Step | StageResult | null> {
     const { ctx } = this;
     const bytes = fileOfflineBytesOf(needs);
     if (needs.length === 1 && bytes <= ctx.tuning.smallBytes) return null;
@@ -96,14 +105,14 @@ export class Streaming {
     if (waiter.needsAll === true) return this.admitWriter(waiter.ino, needs);
     if (this.isRecent(this.writers.get(waiter.ino))) return null;
     const isImpatient = waitedMs > PATIENCE_POLLS * ctx.tuning.pollMs;
-    const wantsAll = waiter.offset === need.segment.offset + WHOLE_FILE_HINT_BYTES &&
+    const wantsAll = isWholeFileHint(waiter, need, ctx) &&
       (!isImpatient || need.offlineBytes <= space.freeBytes);
     if (wantsAll && !await this.stager.exceedsDevice(waiter.ino, needs)) return null;
-    return this.stream(waiter, need, needs, space, isImpatient);
+    return this.stream(waiter, need, needs, space, isImpatient, windowEnd);
   }
 
   private async stream(waiter: Waiter, need: Need, needs: readonly Need[], space: Space,
-    isImpatient: boolean): Promise<Step | StageResult | null> {
+    isImpatient: boolean, windowEnd?: number): Promise<Step | StageResult | null> {
     const { stager } = this;
     const isTooLarge = ({ segment, offlineBytes }: Need): boolean =>
       stager.pieces.known(segment) === undefined &&
@@ -119,7 +128,12 @@ export class Streaming {
     if (own === undefined || own.segment.offset > waiter.offset) return { outcome: 'done' };
     const ahead = units.slice(index + 1, index + 1 + SEGMENTS_AHEAD).filter((n) => !isTooLarge(n));
     const hasRoom = own.offlineBytes <= space.freeBytes;
-    const isSequential = this.advance(own, ahead, units[index - 1]);
+
+    // Each release lists the targets, which would be too much for each piece.
+    const stepBytes = windowEnd === undefined ? 1
+      : Math.min(this.ctx.tuning.segmentBytes, space.totalBytes * RELEASE_STEP_SHARE);
+    const to = windowEnd ?? endOf((ahead.at(-1) ?? own).segment);
+    const isSequential = this.advance(own, to, units[index - 1], stepBytes);
     if (stager.releases.has(own.ino)) {
       if (!hasRoom && !isImpatient) return RELEASING;
     } else if (!hasRoom && hasOnline) {
@@ -186,18 +200,17 @@ export class Streaming {
   /**
    * Records a reader's position.
    * @param before the nearest offline segment before `need`
-   * @returns whether it continues from an earlier position
+   * @returns whether it continues from an earlier position, across a multiple of `stepBytes`
    */
-  private advance(need: Need, ahead: readonly Need[], before: Need | undefined): boolean {
+  private advance(need: Need, to: number, before: Need | undefined, stepBytes: number): boolean {
     const { ino, segment: { offset } } = need;
     const onlineFrom = before === undefined ? need.window?.offset ?? 0 : endOf(before.segment);
     const passed = this.readers.filter((r) =>
       r.ino === ino && r.from >= onlineFrom && r.from <= offset);
     this.readers = [...this.readers.filter((r) => !passed.includes(r)).slice(-READERS_MAX), {
-      ino, from: offset, to: endOf((ahead.at(-1) ?? need).segment),
-      atMs: this.ctx.clock.monotonicMs(),
+      ino, from: offset, to, atMs: this.ctx.clock.monotonicMs(),
     }];
-    return passed.some((r) => r.from < offset);
+    return passed.some((r) => Math.floor(r.from / stepBytes) < Math.floor(offset / stepBytes));
   }
 
   /** Releases the segments before an offset that no reader needs soon. */

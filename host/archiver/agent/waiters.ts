@@ -1,11 +1,11 @@
 /**
  * Serves the processes of this mount that are blocked on offline data.
  *
- * The segment that a process waits for comes first. The rest of its file follows in the
- * background, and so does the rest of a container that several processes have requested. A file
- * that is larger than the free space is streamed instead (`streaming.ts`). On tape, the first
- * waiter stages its whole container (`stage/container_recalls.ts`). A read from a target stops
- * when its processes have stopped waiting, and the rest of a file as `read_ahead.ts` decides.
+ * What a process waits for comes first: a piece or a whole segment (`waiter_plan.ts`). Its window
+ * (`read_ahead.ts`) or the rest of its file (`rest_of_file.ts`) follows in the background. A file
+ * that is larger than the free space is streamed (`streaming.ts`). On tape, the first waiter stages
+ * its whole container (`stage/container_recalls.ts`). A read from a target stops when its processes
+ * have stopped waiting.
  *
  * Waiters queue on the target that has their data, where users take turns. Those whose targets are
  * down or thawing are *parked*: of all that wait for the same thing, only one is tried at a time.
@@ -14,21 +14,23 @@
  * holds the kernel's inode lock, so such a change would wait for that very waiter.
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { backoffMs, inBatches } from '../../util/async.js';
+import { backoffMs } from '../../util/async.js';
 import { Semaphore } from '../../util/semaphore.js';
 import { ContainerRecalls } from '../stage/container_recalls.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { clip } from '../stage/stage_plan.js';
-import { referenceName } from '../state/record.js';
 import { Stop, isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { describeFile, markFailed } from '../store/inspect.js';
-import { MINUTE_MS } from '../tuning.js';
 import type { Waiter } from '../volume/volume.js';
-import { BLOCK_BYTES, METADATA_FULL, roundUpToBlock } from '../volume/volume.js';
+import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
+import type { Missed } from './read_ahead.js';
 import { ReadAhead } from './read_ahead.js';
+import { RestOfFile } from './rest_of_file.js';
 import { Streaming } from './streaming.js';
+import type { WaiterPlan } from './waiter_plan.js';
+import { planForWaiter } from './waiter_plan.js';
 
 /** Polling stays fast for this long after the last waiter. */
 const BUSY_MS = 2000;
@@ -46,7 +48,6 @@ const RETRY_MAX_MS = 1000;
 const ERRORS_MAX = 5;
 /** In units of `tuning.pollMs`. Deletions and merges can end a lack of metadata space. */
 const METADATA_POLLS = 10;
-const PREFETCH_AFTER_WAITERS = 3;
 const PREFETCHES_MAX = 16;
 const PROGRAM_ATTEMPTS = 8;
 const WHOLE_FILE = Number.MAX_SAFE_INTEGER;
@@ -92,10 +93,10 @@ export class WaiterService {
   private loopStep: (() => Promise<number>) | null = null;
   private readonly tasks = new Set<Promise<void>>();
   private readonly background = new Set<string>();
-  private recent = { sinceMs: 0, byContainer: new Map<bigint, number>() };
   private busyUntilMs = 0;
   private interestDueMs = 0;
   private readonly readAhead: ReadAhead;
+  private readonly rest: RestOfFile;
   private readonly streaming: Streaming;
   private readonly recalls: ContainerRecalls;
 
@@ -104,7 +105,8 @@ export class WaiterService {
    */
   constructor(private readonly ctx: Context, private readonly stager: StageService,
     private readonly mode: 'serve' | 'refuse' | 'own', writeCatalogue?: () => Promise<void>) {
-    this.readAhead = new ReadAhead(ctx);
+    this.readAhead = new ReadAhead(ctx, stager, (work) => { this.start(work); });
+    this.rest = new RestOfFile(ctx);
     this.recalls = new ContainerRecalls(ctx, stager);
     this.streaming = new Streaming(ctx, stager, (work) => { this.start(work); }, writeCatalogue);
   }
@@ -130,7 +132,7 @@ export class WaiterService {
     const { clock, tuning } = this.ctx;
     if (this.isListingDue()) await this.list();
     const nowMs = clock.monotonicMs();
-    if (nowMs >= this.interestDueMs && (this.waits.size > 0 || this.readAhead.isActive)) {
+    if (nowMs >= this.interestDueMs && (this.waits.size > 0 || this.rest.isActive)) {
       this.interestDueMs = Infinity;
       this.start(this.checkInterest()
         .finally(() => { this.interestDueMs = clock.monotonicMs() + tuning.pollMs; }));
@@ -148,9 +150,9 @@ export class WaiterService {
   private async checkInterest(): Promise<void> {
     for (const wait of [...this.waits.values()]) {
       if (wait.isGone) await this.checkAbandoned(wait);
-      else this.readAhead.noteWaiter(wait.waiter.ino);
+      else this.rest.noteWaiter(wait.waiter.ino);
     }
-    await this.readAhead.check();
+    await this.rest.check();
   }
 
   /** A process also stops waiting because another task or host has staged its block. */
@@ -162,7 +164,7 @@ export class WaiterService {
     const isUnserved = file === null ||
       clip(await file.extents(block).catch(() => []), 'offline', block).length > 0;
     if (wait.isGone) wait.isAbandoned = isUnserved;
-    if (wait.isAbandoned === true) this.readAhead.noteAbandoned(ino);
+    if (wait.isAbandoned === true) this.rest.noteAbandoned(ino);
   }
 
   private isListingDue(): boolean {
@@ -203,7 +205,7 @@ export class WaiterService {
         this.busyUntilMs = nowMs + BUSY_MS;
       }
       wait.isAbandoned = undefined;
-      this.readAhead.noteWaiter(waiter.ino);
+      this.rest.noteWaiter(waiter.ino);
       wait.waiter.needsAll = waiter.needsAll === true;
       if (wait.isServing || wait.parked !== null) continue;
       if (nowMs >= wait.notBeforeMs) this.start(this.attempt(wait));
@@ -300,45 +302,18 @@ export class WaiterService {
 
   private async serve(waiter: Waiter, wait: Wait): Promise<void> {
     const { ctx, stager } = this;
-    const { ino, offset, uid } = waiter;
+    const { ino } = waiter;
     if (this.mode === 'refuse') {
       await ctx.volume.failWaiters(ino, 0, WHOLE_FILE, 'ENODATA');
       return;
     }
-    const planned = await this.plans.run(() => stager.plan(ino, offset), { user: wait.group });
-    const needs = Array.isArray(planned) ? planned : [];
-    let need = needs.find(({ segment: s }) =>
-      s.offset <= offset && offset < roundUpToBlock(s.offset + s.length));
-    let result: StageResult | undefined = Array.isArray(planned) ? undefined : planned;
-    wait.owner = need?.owner;
-    const step = need === undefined ? null
-      : await this.streaming.prepare(waiter, need, needs, ctx.clock.monotonicMs() - wait.sinceMs);
-    if (step !== null && 'outcome' in step) {
-      result = step;
-    } else if (need !== undefined) {
-      need = step?.need ?? need;
-      const options = { urgent: true, user: uid ?? need.owner, isWanted: () => !wait.isGone };
-      result = this.mode === 'serve' && step === null
-        ? await this.recalls.stage(need, options, () => wait.isAbandoned === true)
-        : (await stager.stage([need], options)).get(need);
-      if (result?.outcome === 'retry' && result.waitsFor !== undefined) {
-        this.park(wait, result.waitsFor);
-      }
-      if (result?.outcome === 'done') {
-        ctx.stats.addStageLatency(ctx.clock.monotonicMs() - wait.sinceMs);
-        this.busyUntilMs = ctx.clock.monotonicMs() + BUSY_MS;
-        if (need.isRecovered) {
-          this.startOnce(`record ${ino}`, () => ctx.mender.restoreRecords([ino]));
-        }
-      } else if (wait.isGone) {
-        await this.checkAbandoned(wait);
-      }
-      if (this.mode === 'serve' && wait.isAbandoned !== true &&
-        (wait.attempts === 0 || result?.outcome === 'done')) {
-        const isNew = step === null && wait.attempts === 0 && wait.parked === null;
-        this.prefetch(need, step?.ahead ?? (need.window === undefined ? needs : null), isNew);
-      }
-    }
+
+    const plan = await this.plans.run(() =>
+      planForWaiter(ctx, stager, waiter, this.mode === 'serve'), { user: wait.group });
+    wait.owner = plan.need?.owner;
+    const { need, result } =
+      plan.need === undefined ? plan : await this.stage(wait, plan, plan.need);
+
     wait.result = result;
     if (result?.outcome === 'retry' && ctx.reading.has(ino)) stager.releases.noteBlocked(ino);
     if (result?.outcome === 'retry' && result.cause === 'executed') await this.unblock(ino);
@@ -348,6 +323,66 @@ export class WaiterService {
     if (result?.outcome === 'lost' || result?.outcome === 'error') {
       await this.fail(ino, need, result.reason, result.outcome === 'lost');
     }
+  }
+
+  /** @returns what was tried in place of `planned`; no result if read-ahead has dealt with it */
+  private async stage(wait: Wait, plan: WaiterPlan, planned: Need):
+  Promise<{ need: Need; result?: StageResult | undefined }> {
+    const { ctx, stager } = this;
+    const { waiter } = wait;
+    const user = waiter.uid ?? planned.owner;
+    const missed = await this.noteMiss(wait, plan, planned, user);
+
+    const step = await this.streaming.prepare(waiter, planned, plan.needs,
+      ctx.clock.monotonicMs() - wait.sinceMs, plan.isRanged ? missed?.end : undefined);
+    if (step !== null && 'outcome' in step) return { need: planned, result: step };
+
+    // While an attempt fails, read-ahead would fail too.
+    const isFirst = wait.attempts === 0;
+    if (isFirst) missed?.start();
+    const need = step?.need ?? planned;
+    if (isFirst && await missed?.arrival() === true) {
+      this.noteServed(wait, need);
+      return { need };
+    }
+
+    const options = { urgent: true, user, isWanted: () => !wait.isGone };
+    const result = this.mode === 'serve' && step === null && !plan.isRanged
+      ? await this.recalls.stage(need, options, () => wait.isAbandoned === true)
+      : (await stager.stage([need], options)).get(need);
+    const isDone = result?.outcome === 'done';
+    if (result?.outcome === 'retry' && result.waitsFor !== undefined) {
+      this.park(wait, result.waitsFor);
+    }
+    if (isDone) this.noteServed(wait, need);
+    else if (wait.isGone) await this.checkAbandoned(wait);
+
+    if (isDone && !isFirst) missed?.start();
+    const wantsRest = this.mode === 'serve' && !plan.isRanged && wait.isAbandoned !== true;
+    if (wantsRest && (isFirst || isDone)) {
+      this.stageRest(need, step?.ahead ?? (need.window === undefined ? plan.needs : null));
+    }
+    return { need, result };
+  }
+
+  /** @returns null if nothing is read ahead for this process */
+  private async noteMiss(wait: Wait, { needs, isRanged }: WaiterPlan, need: Need, user: number):
+  Promise<Missed | null> {
+    const { ctx, readAhead, stager } = this;
+    if (isRanged) return await readAhead.inFile(need, needs, user);
+
+    const isWalker = this.mode === 'serve' && wait.attempts === 0 && !ctx.reading.has(need.ino) &&
+      need.segment.length === need.fileSize;
+    // On tape, the first waiter stages the whole container.
+    if (!isWalker || await stager.fetcher.tapeCopies()(need.segment) !== null) return null;
+    return await readAhead.inContainer(need, user);
+  }
+
+  private noteServed(wait: Wait, { ino, isRecovered }: Need): void {
+    const { clock, mender, stats } = this.ctx;
+    stats.addStageLatency(clock.monotonicMs() - wait.sinceMs);
+    this.busyUntilMs = clock.monotonicMs() + BUSY_MS;
+    if (isRecovered) this.startOnce(`record ${ino}`, () => mender.restoreRecords([ino]));
   }
 
   /** Upstream's module cannot stage with low metadata space, and no release frees any. */
@@ -392,30 +427,15 @@ export class WaiterService {
   }
 
   /** @param needs null if the rest of the file has not been planned */
-  private prefetch(need: Need, needs: readonly Need[] | null, isNew: boolean): void {
-    const { ctx, stager } = this;
+  private stageRest(need: Need, needs: readonly Need[] | null): void {
+    const { stager } = this;
     const isLater = (other: Need): boolean => other.segment.offset > need.segment.offset;
-    if (needs?.some(isLater) ?? true) {
-      this.startOnce(`file ${need.ino}`, () => this.readAhead.run(need.ino, async (isWanted) => {
-        const all = needs ?? await stager.plan(need.ino);
-        if ('outcome' in all) return;
-        await stager.stage(all.filter(isLater), { speculative: true, isWanted });
-      }));
-    }
-    if (!isNew) return;
-    const nowMs = ctx.clock.monotonicMs();
-    if (nowMs - this.recent.sinceMs > MINUTE_MS) {
-      this.recent = { sinceMs: nowMs, byContainer: new Map() };
-    }
-    const { container } = need.segment;
-    const count = (this.recent.byContainer.get(container) ?? 0) + 1;
-    this.recent.byContainer.set(container, count);
-    if (count !== PREFETCH_AFTER_WAITERS) return;
-    this.startOnce(`container ${container}`, async () => {
-      const members = ctx.volume.search(referenceName(container));
-      for await (const inos of inBatches(members, ctx.tuning.batchFiles)) {
-        await stager.stageFiles(inos, { container, speculative: true });
-      }
-    });
+    if (needs?.some(isLater) === false) return;
+
+    this.startOnce(`file ${need.ino}`, () => this.rest.run(need.ino, async (isWanted) => {
+      const all = needs ?? await stager.plan(need.ino);
+      if ('outcome' in all) return;
+      await stager.stage(all.filter(isLater), { speculative: true, isWanted });
+    }));
   }
 }

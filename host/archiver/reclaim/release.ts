@@ -27,7 +27,7 @@ import { BEING_EXECUTED } from '../stage/stage.js';
 import { isNoSpace, unlessNoSpace } from '../stage/stage_plan.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import { readPins, whyPinned } from '../state/file_pins.js';
-import { storePieces } from '../state/piece_hashes.js';
+import { needsPieces, storePieces } from '../state/piece_hashes.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { BUSY, createRecord, recordName } from '../state/record.js';
 import { isFatal } from '../stop.js';
@@ -141,7 +141,7 @@ class Release {
     const { ctx, stager, subject: { file, record, selection, view: { stat } } } = this;
     const [first] = record.segments;
     const isPlain = stat.offlineBlocks === 0 && first?.length === record.size &&
-      record.size <= ctx.tuning.segmentBytes && selection === null;
+      !needsPieces(record.size, ctx.tuning) && selection === null;
     const early = await this.probe(this.unprobed.splice(0, PROBES_PARALLEL)) ??
       await this.compare(isPlain
         ? [{ ...first, allocatedBytes: Math.min(allocatedBytes, roundUpToBlock(record.size)) }]
@@ -188,7 +188,8 @@ class Release {
     return matches(ctx, file, unit, (bytes, chunk) => {
       this.hashedBytes += Math.floor(weight * bytes);
       releases.hashedBytes += Math.floor(weight * bytes);
-      return unit.hasher?.update(chunk);
+      unit.hasher?.update(chunk);
+      return unit.hasher?.ready();
     });
   }
 

@@ -1,13 +1,13 @@
 /**
  * Divides the online data of a file into the units of a release: ranges that have a SHA-256 of
- * their own and no offline block. Those are segments, or their pieces.
+ * their own and no offline block. Those are segments, or runs of their pieces.
  *
  * Invariant: the first unit is found without listing the extents of the whole file.
  */
 import { totalLength } from '../format/segments.js';
 import type { StageService } from '../stage/stage.js';
 import { clip } from '../stage/stage_plan.js';
-import { PieceHasher, storedPieces } from '../state/piece_hashes.js';
+import { PieceHasher, groupAdjacent, runOf, storedPieces } from '../state/piece_hashes.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { isAiling } from '../store/context.js';
@@ -56,7 +56,7 @@ async function unitsOfPartial(ctx: Context, stager: StageService, file: Inode, s
     return pieces.filter((piece) => bytesIn(extents, piece, 'offline') === 0 &&
       bytesIn(extents, piece, 'online') > 0 && filter(piece)).map((p) => unitOf(extents, p));
   }
-  const planned = await stager.plan(file.ino, segment.offset);
+  const planned = await stager.plan(file.ino, { offset: segment.offset, inPiecesBytes: 1 });
   if (!Array.isArray(planned)) return [];
   const results = await stager.stage(planned.filter(({ segment: { offset } }) =>
     offset >= segment.offset && offset < segment.offset + segment.length), {});
@@ -71,16 +71,25 @@ export async function* unitsOf(ctx: Context, stager: StageService, file: Inode, 
   for (const segment of record.segments) {
     const all = await file.extents(segment);
     if (bytesIn(all, segment, 'online') === 0) continue;
-    for (const piece of await storedPieces(ctx, segment)) {
-      if (bytesIn(all, piece, 'online', 'unwritten') === 0) continue;
-      const extents = piece === segment ? all : await file.extents(piece);
-      if (bytesIn(extents, piece, 'offline') > 0 || !filter(piece)) {
-        partial.push(piece);
+
+    const pieces = await storedPieces(ctx, segment);
+    const whole: Segment[] = [];
+    for (const piece of pieces.filter((each) => bytesIn(all, each, 'online', 'unwritten') > 0)) {
+      (bytesIn(all, piece, 'offline') === 0 && filter(piece) ? whole : partial).push(piece);
+    }
+
+    for (const group of groupAdjacent(whole, (piece) => piece, ctx.tuning.segmentBytes)) {
+      const unit = group.length === pieces.length ? segment : runOf(group);
+      const extents = unit === segment ? all : await file.extents(unit);
+      // Readers can have moved on while the earlier units were hashed.
+      if (bytesIn(extents, unit, 'offline') > 0 || !group.every(filter)) {
+        partial.push(...group);
         continue;
       }
+
       // A changed ledger permits no further release until every target has a new catalogue part.
-      const learns = piece === segment && !isAiling(ctx);
-      yield { ...unitOf(extents, piece),
+      const learns = pieces[0] === segment && !isAiling(ctx);
+      yield { ...unitOf(extents, unit),
         hasher: learns ? PieceHasher.forLedger(segment.length, ctx) : null };
     }
   }

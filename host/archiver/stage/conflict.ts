@@ -13,7 +13,7 @@ import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { isZero } from '../format/tasks.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
-import { storedPieces } from '../state/piece_hashes.js';
+import { hashFor, runsOf, storedPieces } from '../state/piece_hashes.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { CONFLICT, readConflict, readRecords, recordFor, recordName } from '../state/record.js';
 import type { Context } from '../store/context.js';
@@ -30,7 +30,7 @@ export type Pace = (bytes: number, chunk: Uint8Array) => Promise<void> | void;
 
 export async function matches(ctx: Context, file: Inode, segment: Segment, pace?: Pace):
 Promise<boolean> {
-  const hash = ctx.pipeline.hash(segment.length);
+  const hash = hashFor(ctx.pipeline, segment);
   for await (const chunk of readRange(ctx, file, segment.offset, segment.length)) {
     hash.update(chunk);
     await pace?.(chunk.length, chunk);
@@ -63,8 +63,10 @@ Promise<boolean> {
   if (await hasDataOutside(ctx, file, record, extents)) return true;
   const isOnline = (unit: Segment): boolean => clip(extents, 'offline', unit).length === 0;
   for (const segment of record.segments) {
-    for (const unit of isOnline(segment) ? [segment] : await storedPieces(ctx, segment)) {
-      if (isOnline(unit) && !await matches(ctx, file, unit, pace)) return true;
+    if (clip(extents, 'online', segment).length === 0 && !isOnline(segment)) continue;
+    const pieces = isOnline(segment) ? [segment] : await storedPieces(ctx, segment);
+    for (const unit of runsOf(pieces.filter(isOnline), Infinity)) {
+      if (!await matches(ctx, file, unit, pace)) return true;
     }
   }
   return false;

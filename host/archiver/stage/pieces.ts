@@ -1,14 +1,15 @@
 /**
- * Splits segments that are too large for the free space into pieces that are staged and released
- * separately. Unlike those of `state/piece_hashes.ts`, which can be split further here, these
- * pieces exist only in memory.
+ * Splits segments that are too large for the free space into parts that are staged and released
+ * separately. Those are runs of the stored pieces (`state/piece_hashes.ts`). For an older copy, the
+ * hashes of the parts are computed here, and exist only in memory.
  *
- * Invariant: the SHA-256 of a piece is computed from a read of the whole segment whose own SHA-256
- * has matched the record. It is therefore as good as the record's. The price is that the segment is
- * read twice from its target.
+ * Invariant: such a hash is computed from a read of the whole segment whose own SHA-256 has matched
+ * the record. It is therefore as good as the record's. The price is that the segment is read twice
+ * from its target.
  */
 import { recycle } from '../../env/pipeline.js';
-import { PieceHasher, cutSegment } from '../state/piece_hashes.js';
+import { PieceHasher, cutSegment, piecesOfRun, runsOf, storedPieces }
+  from '../state/piece_hashes.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import type { Fetcher, Unfetched, Wanted } from '../store/fetch.js';
@@ -54,10 +55,21 @@ export class Pieces {
     const key = `${keyOf(segment)} ${isForwarded}`;
     const result = this.known(segment) ?? this.running.get(key);
     if (result !== undefined) return result;
-    const reading = (isForwarded ? this.read(ino, segment) : this.readAnywhere(ino, segment))
-      .finally(() => this.running.delete(key));
+    const reading = this.find(ino, segment, isForwarded).finally(() => this.running.delete(key));
     this.running.set(key, reading);
     return reading;
+  }
+
+  private async find(ino: bigint, segment: Segment, isForwarded: boolean):
+  Promise<Segment[] | Unfetched> {
+    const { ctx } = this;
+    const ofRun = piecesOfRun(segment);
+    const stored = ofRun.length > 1 ? ofRun : await storedPieces(ctx, segment);
+    if (stored.length === 1) {
+      return isForwarded ? this.read(ino, segment) : this.readAnywhere(ino, segment);
+    }
+
+    return this.keep(segment, runsOf(stored, this.sizeFor((await ctx.volume.space()).totalBytes)));
   }
 
   private async readAnywhere(ino: bigint, segment: Segment): Promise<Segment[] | Unfetched> {
@@ -87,10 +99,11 @@ export class Pieces {
       stream: async (_, read) => {
         const hasher = new PieceHasher(ctx.pipeline, segment.length, pieceBytes);
         for await (const chunk of read()) {
-          await hasher.update(chunk);
+          hasher.update(chunk);
           recycle(chunk);
+          await hasher.ready();
         }
-        pieces = cutSegment(segment, hasher);
+        pieces = cutSegment(segment, await hasher.pieces());
       },
       blocksSlot: () => ctx.reading.has(ino),
       badCopy: (id, copy, e) => markBad(ctx, id, copy, e).catch(unlessNoSpace),

@@ -27,7 +27,7 @@ import { Pieces } from './pieces.js';
 import { ReleaseTurns } from './release_turns.js';
 import { Remote } from './remote.js';
 import { Room } from './room.js';
-import type { Need } from './stage_plan.js';
+import type { Around, Need } from './stage_plan.js';
 import {
   fileOfflineBytesOf, isNoSpace, planStage, stageFromMemory, stageFromStream, stageZeros,
   stillOffline, unlessNoSpace,
@@ -56,8 +56,8 @@ export interface StageOptions extends FetchOptions {
   speculative?: boolean;
   /** With `speculative`: a reader is about to need it, so it may exceed that watermark. */
   isReadAhead?: boolean;
-  /** Stage only the segments in this container. */
-  container?: bigint;
+  /** Called when a transfer has its slot and its room. */
+  onAdmitted?: () => void;
   /** Polled until the stage ends. The result for a file that is no longer wanted is "retry". */
   isWanted?: (ino: bigint) => boolean;
 }
@@ -106,14 +106,11 @@ export class StageService {
     for (const [ino, planned] of await this.planAll(inos)) {
       results.set(ino, Array.isArray(planned) ? DONE : planned);
       if (!Array.isArray(planned)) continue;
-      if (options.container === undefined && await this.exceedsDevice(ino, planned)) {
+      if (await this.exceedsDevice(ino, planned)) {
         results.set(ino, { outcome: 'error', reason: TOO_LARGE });
         continue;
       }
-      for (const need of planned) {
-        const { container } = need.segment;
-        if (container === (options.container ?? container)) needs.push(need);
-      }
+      for (const need of planned) needs.push(need);
     }
     for (const [{ ino }, result] of await this.stage(needs, options)) {
       const before = results.get(ino) ?? DONE;
@@ -159,11 +156,8 @@ export class StageService {
     }
   }
 
-  /**
-   * The segments that a file needs. Stages at once what needs no target.
-   * @param around as for `planStage`
-   */
-  async plan(ino: bigint, around?: number): Promise<Planned> {
+  /** The segments that a file needs. Stages at once what needs no target. */
+  async plan(ino: bigint, around?: Around): Promise<Planned> {
     return (await this.planAll([ino], around)).get(ino) ?? [];
   }
 
@@ -257,7 +251,7 @@ export class StageService {
     return blocks * BLOCK_BYTES > (await volume.space()).totalBytes;
   }
 
-  async planAll(inos: readonly bigint[], around?: number | bigint): Promise<Map<bigint, Planned>> {
+  async planAll(inos: readonly bigint[], around?: Around): Promise<Map<bigint, Planned>> {
     const plans = new Map<bigint, Planned>();
     const batch = new InodeBatch(this.ctx);
     const planEach = (some: readonly bigint[]): Promise<void> =>
@@ -272,7 +266,7 @@ export class StageService {
     return plans;
   }
 
-  private async planOne(file: Inode, around?: number | bigint): Promise<Planned> {
+  private async planOne(file: Inode, around?: Around): Promise<Planned> {
     if (file.posix.type !== 'file') return [];
     let isUnknown = false as boolean;
     const plan = await planStage(this.ctx, file, (stat) => {
@@ -396,6 +390,7 @@ export class StageService {
         for (const need of run) results.set(need, refusal);
         return;
       }
+      options.onAdmitted?.();
       await this.room.reserving(bytes, () => this.rememberLines(run).then(transfer));
     })();
     if (first.segment.length > this.ctx.tuning.smallBytes) {

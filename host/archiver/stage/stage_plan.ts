@@ -12,7 +12,7 @@ import { recycle } from '../../env/pipeline.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { lowerBound } from '../../util/lower_bound.js';
 import { totalLength } from '../format/segments.js';
-import { storedPieces } from '../state/piece_hashes.js';
+import { groupAdjacent, runOf, storedPieces } from '../state/piece_hashes.js';
 import type { FileRecord, RecordId, Segment } from '../state/record.js';
 import { readRecords, recordFor, recordIds } from '../state/record.js';
 import type { Range } from '../targets/target.js';
@@ -29,7 +29,7 @@ const WHOLE_PLAN_SEGMENTS = 16;
 /** Likewise: how far the plan for a larger file reaches before and after a waiter. */
 const WINDOW_SEGMENTS = 4;
 
-/** A segment, or a piece of one, with offline blocks. */
+/** A segment, a piece or a run of pieces, with offline blocks. */
 export interface Need {
   ino: bigint;
   /** The uid of the file. */
@@ -43,11 +43,20 @@ export interface Need {
   /** The record comes from the catalogue, because the file has lost it. */
   isRecovered: boolean;
   segment: Segment;
+  /** The record's segment, if `segment` is only a part of it. */
+  within?: Range | undefined;
   was?: FileRecord['was'];
   offlineBytes: number;
   /** Set if the plan covers only this range of the file. */
   window?: Range & { fileOfflineBytes: number } | undefined;
 }
+
+/** A block's offset or a container. Of a huge file, only the range around it is planned. */
+export type Around = number | bigint | {
+  offset: number;
+  /** The segments from `offset` on, up to so far, are planned as single pieces; no others are. */
+  inPiecesBytes: number;
+};
 
 export interface Plan {
   version: bigint;
@@ -68,6 +77,12 @@ export function unlessNoSpace(e: unknown): void {
 
 export function offlineBytesOf(needs: readonly Pick<Need, 'offlineBytes'>[]): number {
   return needs.reduce((sum, need) => sum + need.offlineBytes, 0);
+}
+
+/** @param needs adjacent pieces of one segment */
+export function joinNeeds(needs: readonly Need[]): Need {
+  return { ...needs[0] as Need, segment: runOf(needs.map(({ segment }) => segment)),
+    offlineBytes: offlineBytesOf(needs) };
 }
 
 /** @param needs those of one plan */
@@ -139,37 +154,57 @@ function windowAround(at: number | bigint, { segments }: FileRecord, stat: Inode
   return { offset, length: at + reachBytes - offset, fileOfflineBytes };
 }
 
-/**
- * @param recover called if the file has no record of its data
- * @param around a block's offset, or a container; of a huge file, only that range is planned
- */
+const overlaps = (a: Range, b: Range): boolean =>
+  a.offset < b.offset + b.length && b.offset < a.offset + a.length;
+
+/** @param recover called if the file has no record of its data */
 export async function planStage(ctx: { volume: Volume; tuning: Tuning }, file: Inode,
-  recover: (stat: InodeStat) => FileRecord | null, around?: number | bigint): Promise<Plan> {
+  recover: (stat: InodeStat) => FileRecord | null, around?: Around): Promise<Plan> {
   const stat = await file.stat();
   const version = stat.dataVersion;
   if (stat.offlineBlocks === 0) return { version, needs: [], zeros: [] };
   const own = recordFor(await readRecords(file), stat);
   const record = own ?? recover(stat);
   if (record === null) return { version, needs: null, zeros: [] };
-  const window = around === undefined ? undefined : windowAround(around, record, stat, ctx.tuning);
-  const isNear = ({ offset, length }: Range): boolean => window === undefined ||
-    (offset < window.offset + window.length && offset + length > window.offset);
-  const units: Segment[] = [];
+
+  const { segmentBytes } = ctx.tuning;
+  const centre = typeof around === 'object' ? around.offset : around;
+  const window = centre === undefined ? undefined : windowAround(centre, record, stat, ctx.tuning);
+  const isNear = (range: Range): boolean => window === undefined || overlaps(range, window);
+  const isInPieces = (segment: Segment): boolean => typeof around === 'object' &&
+    overlaps(segment, { offset: around.offset, length: around.inPiecesBytes });
+
+  // A segment can be far larger than the window, and its extents with it.
+  const pieces = new Map<Segment, Segment[]>();
   for (const segment of record.segments.filter(isNear)) {
     // `was` is the place of a whole segment.
-    units.push(...record.was ? [segment] : (await storedPieces(ctx, segment)).filter(isNear));
+    const isCut = !record.was && (segment.length > segmentBytes || isInPieces(segment));
+    pieces.set(segment, isCut ? (await storedPieces(ctx, segment)).filter(isNear) : [segment]);
   }
-  const extents = await offlineExtents(file, stat, window && spanOf([window, ...units]));
-  const needs = units.map((segment) => ({
+  const span = window && spanOf([window, ...[...pieces.values()].flat()]);
+  const extents = await offlineExtents(file, stat, span);
+
+  const needOf = (segment: Segment, whole = segment): Need => ({
     ino: file.ino, version, record: { version: record.version, generation: record.generation },
     owner: file.posix.uid, fileSize: stat.size, isRecovered: own === null, segment,
     metaSeq: stat.metaSeq, ctimeNs: file.posix.ctimeNs, was: record.was, window,
+    within: whole === segment ? undefined : whole,
     offlineBytes: totalLength(offlineIn(extents, segment, stat.size)),
-  }));
+  });
+  const needs: Need[] = [];
+  for (const [segment, known] of pieces) {
+    const isPartial = known[0] === segment && !record.was && typeof around !== 'object' &&
+      clip(extents, 'online', segment).length > 0 && needOf(segment).offlineBytes > 0;
+    const offline = (isPartial ? await storedPieces(ctx, segment) : known)
+      .map((piece) => needOf(piece, segment)).filter((need) => need.offlineBytes > 0);
+    const runBytesMax = isInPieces(segment) ? 0 : segmentBytes;
+    needs.push(...groupAdjacent(offline, (need) => need.segment, runBytesMax).map(joinNeeds));
+  }
+
   const near = window === undefined ? extents
     : clip(extents, 'offline', window).map((range): Extent => ({ ...range, state: 'offline' }));
   return {
-    version, needs: needs.filter((need) => need.offlineBytes > 0),
+    version, needs,
     zeros: uncovered(record.segments, stat.size).flatMap((r) => clip(near, 'offline', r)),
   };
 }

@@ -4,14 +4,15 @@
  *
  *   arc.pieces.AT   {bytes,hashes,check}
  *
- * They describe the segment's data, and so hold for every copy in every encoding.
+ * They describe the segment's data, and so hold for every copy in every encoding. Adjacent pieces
+ * form a *run*, which is read with one request, and exists only in memory.
  *
  * Invariants
  *   - they are computed from the same bytes as the segment's SHA-256
  *   - `check` ties them to that SHA-256. Hashes that are missing, corrupt or of another segment
  *     only cost time: the segment is then handled as a whole.
  */
-import { createHash } from 'node:crypto';
+import { hash as hashOnce } from 'node:crypto';
 import type { Pipeline, StreamHash } from '../../env/pipeline.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
@@ -24,8 +25,10 @@ import type { Segment } from './record.js';
 /** More would not fit into an xattr value. */
 const PIECES_MAX = 1024;
 const HASH_BYTES = 32;
+/** A segment of up to so many pieces is always fetched whole. */
+const WHOLE_PIECES_MAX = 2;
 
-type Sizes = Pick<Tuning, 'segmentBytes'>;
+type Sizes = Pick<Tuning, 'segmentBytes' | 'pieceBytes'>;
 
 export interface PieceHashes {
   /** The last piece can be shorter. */
@@ -33,46 +36,80 @@ export interface PieceHashes {
   readonly hashes: Buffer;
 }
 
-/** Hashes the pieces of a stream of `length` bytes. */
-export class PieceHasher implements PieceHashes {
-  readonly hashes: Buffer;
+/** Its `sha256` is that of its `hashes`, so it must reach no other process. */
+type Run = Segment & PieceHashes;
+
+const isRun = (segment: Segment): segment is Run => 'hashes' in segment;
+
+export function needsPieces(length: number, { segmentBytes, pieceBytes }: Sizes): boolean {
+  return length > Math.min(segmentBytes, WHOLE_PIECES_MAX * pieceBytes);
+}
+
+/** Hashes the pieces of a stream of `length` bytes, on as many threads as keep up with it. */
+export class PieceHasher implements StreamHash {
+  private readonly digests: Promise<string>[] = [];
   private hash: StreamHash | null = null;
   private at = 0;
 
   constructor(private readonly pipeline: Pipeline, private readonly length: number,
-    readonly pieceBytes: number) {
-    this.hashes = Buffer.alloc(HASH_BYTES * Math.ceil(length / pieceBytes));
-  }
+    private readonly pieceBytes: number, private readonly urgent = false) {}
 
   /** @returns null for a segment that needs no stored pieces */
   static forLedger(length: number, { pipeline, tuning }: { pipeline: Pipeline; tuning: Sizes }):
   PieceHasher | null {
-    const { segmentBytes } = tuning;
-    const pieceBytes = segmentBytes * Math.ceil(length / segmentBytes / PIECES_MAX);
-    return length <= segmentBytes ? null : new PieceHasher(pipeline, length, pieceBytes);
+    const leastBytes = Math.min(tuning.pieceBytes, tuning.segmentBytes);
+    const pieceBytes = leastBytes * Math.ceil(length / leastBytes / PIECES_MAX);
+    return needsPieces(length, tuning) ? new PieceHasher(pipeline, length, pieceBytes) : null;
   }
 
-  async update(chunk: Uint8Array): Promise<void> {
+  update(chunk: Uint8Array): void {
     for (let rest = chunk; rest.length > 0 && this.at < this.length;) {
-      const nr = Math.floor(this.at / this.pieceBytes);
-      const end = Math.min((nr + 1) * this.pieceBytes, this.length);
+      const end = Math.min((this.digests.length + 1) * this.pieceBytes, this.length);
       const part = rest.subarray(0, end - this.at);
-      (this.hash ??= this.pipeline.hash(end - this.at)).update(part);
+      (this.hash ??= this.pipeline.hash(end - this.at, this.urgent)).update(part);
       this.at += part.length;
       rest = rest.subarray(part.length);
-      if (this.at < end) break;
-      this.hashes.write(await this.hash.digest(), nr * HASH_BYTES, 'hex');
-      this.hash = null;
+      if (this.at === end) this.endPiece(this.hash);
     }
+  }
+
+  /** One finished piece can still be in its thread. */
+  async ready(): Promise<void> {
+    await this.digests.at(-2)?.catch(() => undefined);
     await this.hash?.ready();
   }
 
   async *passing(data: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
     for await (const chunk of data) {
-      await this.update(chunk);
+      this.update(chunk);
       yield chunk;
+      await this.ready();
     }
   }
+
+  /** Call it when the whole stream has passed. */
+  async pieces(): Promise<PieceHashes> {
+    const hashes = Buffer.from((await Promise.all(this.digests)).join(''), 'hex');
+    return { pieceBytes: this.pieceBytes, hashes };
+  }
+
+  /** The `sha256` of the run with these bytes. */
+  async digest(): Promise<string> {
+    return hashOnce('sha256', (await this.pieces()).hashes);
+  }
+
+  private endPiece(hash: StreamHash): void {
+    const digest = hash.digest();
+    digest.catch(() => undefined);
+    this.digests.push(digest);
+    this.hash = null;
+  }
+}
+
+/** A hash whose digest is the `sha256` of a segment, a piece or a run, if it gets their bytes. */
+export function hashFor(pipeline: Pipeline, segment: Segment, urgent = false): StreamHash {
+  return isRun(segment) ? new PieceHasher(pipeline, segment.length, segment.pieceBytes, urgent)
+    : pipeline.hash(segment.length, urgent);
 }
 
 export function cutSegment({ container, at, offset, length }: Segment,
@@ -84,13 +121,59 @@ export function cutSegment({ container, at, offset, length }: Segment,
   }));
 }
 
-function checkOf({ sha256, length }: Segment, bytes: number, hashes: string): string {
-  return createHash('sha256').update(`${sha256} ${length} ${bytes} ${hashes}`).digest('hex');
+/** @returns the segment itself, unless it is a run */
+export function piecesOfRun(segment: Segment): Segment[] {
+  return isRun(segment) ? cutSegment(segment, segment) : [segment];
 }
 
-export async function storePieces(volume: Volume, segment: Segment, pieces: PieceHashes):
+/** @param pieces adjacent ones of one segment */
+export function runOf(pieces: readonly Segment[]): Segment {
+  const first = pieces[0] as Segment;
+  if (pieces.length === 1) return first;
+
+  const last = pieces.at(-1) as Segment;
+  const hashes = Buffer.from(pieces.map(({ sha256 }) => sha256).join(''), 'hex');
+  const run: Run = { ...first, length: last.offset + last.length - first.offset,
+    sha256: hashOnce('sha256', hashes), pieceBytes: first.length, hashes };
+  return run;
+}
+
+/** Groups the items whose pieces can form a run. @param items ascending; of one file */
+export function groupAdjacent<T>(items: readonly T[], pieceOf: (item: T) => Segment,
+  runBytesMax: number): T[][] {
+  const groups: T[][] = [];
+  let first: Segment | undefined;
+  let endAt = 0;
+
+  for (const item of items) {
+    const piece = pieceOf(item);
+    const continues = piece.container === first?.container && piece.at === endAt &&
+      piece.at + piece.length - first.at <= runBytesMax;
+    if (continues) {
+      groups.at(-1)?.push(item);
+    } else {
+      groups.push([item]);
+      first = piece;
+    }
+    endAt = piece.at + piece.length;
+  }
+  return groups;
+}
+
+export function runsOf(pieces: readonly Segment[], runBytesMax: number): Segment[] {
+  return groupAdjacent(pieces, (piece) => piece, runBytesMax).map(runOf);
+}
+
+function checkOf({ sha256, length }: Segment, bytes: number, hashes: string): string {
+  return hashOnce('sha256', `${sha256} ${length} ${bytes} ${hashes}`);
+}
+
+export async function storePieces(volume: Volume, segment: Segment, hasher: PieceHasher):
 Promise<void> {
-  const [bytes, hashes] = [pieces.pieceBytes, pieces.hashes.toString('base64')];
+  const pieces = await hasher.pieces();
+  const bytes = pieces.pieceBytes;
+  const hashes = pieces.hashes.toString('base64');
+
   await using ledger = await openForChange(volume, segment.container);
   await ledger?.setXattr(`${PIECES}${segment.at}`,
     encodeJson({ bytes, hashes, check: checkOf(segment, bytes, hashes) }));
@@ -99,7 +182,7 @@ Promise<void> {
 /** @returns the segment itself, if it has no valid piece hashes */
 export async function storedPieces({ volume, tuning }: { volume: Volume; tuning: Sizes },
   segment: Segment): Promise<Segment[]> {
-  if (segment.length <= tuning.segmentBytes) return [segment];
+  if (!needsPieces(segment.length, tuning)) return [segment];
   try {
     await using ledger = await volume.openPath(ledgerPath(segment.container));
     const { bytes, hashes, check } =

@@ -26,6 +26,7 @@ import { HASH_MEMBERS } from '../format/tasks.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { countsForPolicy, isReadable } from '../state/ledger.js';
+import { hashFor } from '../state/piece_hashes.js';
 import type { Segment } from '../state/record.js';
 import { StallError } from '../targets/stall.js';
 import type { Range, ThawPurpose } from '../targets/target.js';
@@ -283,6 +284,14 @@ export class Fetcher {
       const copy = this.firstCopy(await ledger, segment);
       return copy !== undefined && targets.get(copy.target).spec.sequential ? copy : null;
     };
+  }
+
+  /** Whether a part of a segment costs less than all of it. The fetch reports errors. */
+  async hasRandomAccess(segment: Segment): Promise<boolean> {
+    const { targets } = this.d;
+    const ledger = await this.readLedger(segment.container).catch(() => null);
+    const copy = this.firstCopy(ledger, segment);
+    return copy !== undefined && !copy.cold && !targets.get(copy.target).spec.sequential;
   }
 
   /** The copy that will probably deliver a segment. */
@@ -636,7 +645,7 @@ export class Fetcher {
     }
     if (first.segment.length > tuning.smallBytes) {
       return sink.stream(first, () =>
-        checked(read(), copy, first.segment, pipeline.hash(first.segment.length, true)));
+        checked(read(), copy, first.segment, hashFor(pipeline, first.segment, true)));
     }
     const input: Uint8Array[] = [];
     for await (const chunk of read()) input.push(chunk);
