@@ -42,6 +42,7 @@ export class Scene {
   /** The identity files. */
   readonly secrets = new Map<string, string>([['/id', KEYS[0].identity]]);
   pipeline: Pipeline | undefined;
+  tuning: Effects['tuning'];
   private readonly below = seeded(7);
 
   constructor(isCold: boolean) {
@@ -71,7 +72,7 @@ export class Scene {
       openTarget: ({ name }) => (name === 'near' ? this.near : this.far),
       codec: syncCodec(this.secrets), ...this.pipeline && { pipeline: this.pipeline },
       tuning: { segmentBytes: 65_536, smallBytes: 8192, waiterBusyPollMs: 100,
-        waiterIdlePollMs: 500 },
+        waiterIdlePollMs: 500, ...this.tuning },
     };
   }
 

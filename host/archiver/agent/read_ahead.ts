@@ -13,7 +13,7 @@ import type { Ahead, Decision, Track, WindowSizes } from '../stage/read_window.j
 import { NEW_TRACK, decide, isIn } from '../stage/read_window.js';
 import type { StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
-import { joinNeeds, offlineBytesOf } from '../stage/stage_plan.js';
+import { joinNeeds } from '../stage/stage_plan.js';
 import { membersOf } from '../state/members.js';
 import { groupAdjacent, needsPieces } from '../state/piece_hashes.js';
 import type { Context } from '../store/context.js';
@@ -39,8 +39,8 @@ const HEADER_BYTES = 1536;
 interface Flight extends Ahead {
   track: string;
   started: Promise<unknown>;
-  /** It never rejects. */
-  ended: Promise<unknown>;
+  /** The files for which it has succeeded. It never rejects. */
+  staged: Promise<Set<bigint>>;
 }
 
 interface Member extends Range {
@@ -85,7 +85,7 @@ export class ReadAhead {
     const track = `file ${own.ino} ${own.version}`;
     const { ahead, end } = await this.decide(track, own.segment, fileWindowSizes(tuning));
 
-    return this.missed(track, own.segment, end, () => {
+    return this.missed(this.flightOf(track, own.segment), own.ino, end, () => {
       const wanted = needs.filter(({ segment }) =>
         ahead !== null && isIn(ahead, segment) && this.flightOf(track, segment) === undefined);
       const runBytes = Math.min(PIECES.run * tuning.pieceBytes,
@@ -108,7 +108,7 @@ export class ReadAhead {
     const place = placeOf(own.segment);
     const { ahead, end } = await this.decide(track, place, containerWindowSizes(tuning));
 
-    return this.missed(track, place, end, () => {
+    return this.missed(this.flightOf(track, place), own.ino, end, () => {
       if (ahead === null) return;
 
       const stepBytes = PIECES.filesFlight * tuning.pieceBytes;
@@ -132,17 +132,15 @@ export class ReadAhead {
     return decision;
   }
 
-  private missed(track: string, unit: Range, end: number, start: () => void): Missed {
+  private missed(flight: Flight | undefined, ino: bigint, end: number, start: () => void): Missed {
     const { clock, tuning } = this.ctx;
-    const flight = this.flightOf(track, unit);
 
     async function arrival(): Promise<boolean> {
       if (flight === undefined) return false;
-      const started = Promise.race([flight.started, flight.ended]).then(() => true);
+      const started = Promise.race([flight.started, flight.staged]).then(() => true);
       if (await withTimeout(clock, START_POLLS * tuning.pollMs, started) === null) return false;
 
-      await flight.ended;
-      return true;
+      return (await flight.staged).has(ino);
     }
     return { end, arrival, start };
   }
@@ -159,12 +157,13 @@ export class ReadAhead {
 
     let onAdmitted = (): void => undefined;
     const started = new Promise<void>((resolve) => { onAdmitted = resolve; });
+    const options = { speculative: true, isReadAhead: true, user, onAdmitted };
     const work = plan().then(async (needs) => {
-      if (offlineBytesOf(needs) === 0) return;
-      await this.stager.stage(needs, { speculative: true, isReadAhead: true, user, onAdmitted });
+      const results = needs.length === 0 ? [] : [...await this.stager.stage(needs, options)];
+      return new Set(results.flatMap(([{ ino }, { outcome }]) => (outcome === 'done' ? ino : [])));
     }).finally(() => this.flights.delete(flight));
 
-    const flight: Flight = { ...part, track, started, ended: work.catch(() => undefined) };
+    const flight: Flight = { ...part, track, started, staged: work.catch(() => new Set()) };
     this.flights.add(flight);
     this.run(work);
   }

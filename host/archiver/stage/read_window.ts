@@ -19,8 +19,6 @@ import type { Range } from '../targets/target.js';
 
 /** The readers of one track that are told apart. */
 const WINDOWS_MAX = 8;
-/** What a miss earns is at most this multiple of its own size. */
-const NEIGHBOURS_MAX = 32;
 
 interface Window {
   readonly start: number;
@@ -49,7 +47,7 @@ export interface WindowSizes {
   maxBytes: number;
   /** So much of a run proves nothing, because the kernel reads it ahead by itself. */
   unprovenBytes: number;
-  /** What a request is worth: a reader may skip so much, and a miss earns up to so much. */
+  /** What a request is worth: a reader may skip so much, and a miss earns so much. */
   requestBytes: number;
 }
 
@@ -95,8 +93,7 @@ function continued(track: Track, window: Window, miss: Miss, sizes: WindowSizes)
 function begun(track: Track, miss: Miss, sizes: WindowSizes): Decision {
   const { offset } = miss;
   const missEnd = offset + miss.length;
-  const earnedBytes = track.earnedBytes +
-    (miss.isRequested ? 0 : Math.min(sizes.requestBytes, NEIGHBOURS_MAX * miss.length));
+  const earnedBytes = track.earnedBytes + (miss.isRequested ? 0 : sizes.requestBytes);
 
   const isDue = track.windows.length > 0 && earnedBytes >= sizes.minBytes / 2;
   if (!isDue) {
