@@ -50,7 +50,7 @@ void t.test('random faults keep all invariants', SEEDED, async (t) => {
   const events = ['releases', 'stages', 'deletes', 'promises checked', 'new copy', 'stalls',
     'killed agent', 'killed daemon', 'killed target', 'ctimes compared', 'plain containers',
     'compressed containers', 'encrypted containers', 'compressed and encrypted containers',
-    'sequential containers'];
+    'sequential containers', 'partly online files'];
   await runSeeds(t, SEEDS, events, (seed) => simulate({ seed }));
 });
 

@@ -82,7 +82,7 @@ export class Faults {
     if (file !== undefined && below(2) > 0) this.workload.startRead(file.path);
     if (isRemoved) stored.lose(victim.target, victim.key, site.nowMs);
     for (const member of victim.members.filter(() => !isRemoved && below(4) > 0)) {
-      stored.corrupt(victim, member);
+      stored.corrupt(victim, member, site.hasPieces ? below(member.length) : 0);
     }
   }
 

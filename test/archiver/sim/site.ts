@@ -213,6 +213,10 @@ export class Site {
     this.hasLostParts ||= this.stored.parts.isLost(this.allTargets, this.survivors);
   }
 
+  /** Most of the files above 8 or 16 KiB have piece hashes. */
+  get hasPieces(): boolean { return this.seed % 5 !== 0; }
+  get hasRangeReads(): boolean { return this.seed % 5 > 1; }
+
   policy({ targets, one, pin, rest }: Layout): PolicyFile {
     const { after, stay, idle, keep, parallel, verifyOnline, maxDelay } = this.settings;
     return readPolicy(Buffer.from(`targets:
@@ -228,6 +232,7 @@ after: ${after}s
 release: {high: 60%, low: 40%, stay: ${stay}s, idle: ${idle}}
 keep: ${keep}s
 verify_online: ${verifyOnline}
+${this.hasRangeReads ? 'recall: range' : ''}
 ${maxDelay === undefined ? '' : `max_delay: ${maxDelay}s`}
 `), 'policy');
   }
@@ -242,6 +247,8 @@ ${maxDelay === undefined ? '' : `max_delay: ${maxDelay}s`}
       // Merging in all seeds would leave few containers to repack.
       tuning: { ...TUNING, mergeCount: this.seed % 3 === 0 ? 2 : Infinity,
         ...this.hasSlowLinks && { containerBytes: 8000, smallBytes: 4000, fileParallel: 1 },
+        ...this.hasPieces && { pieceBytes: this.seed % 3 === 1 ? 8192 : 4096, smallBytes: 4000,
+          segmentBytes: 32_768 },
         ...this.seed % 2 === 0 && { segmentsMax: 2 },
         ...this.seed % 2 === 1 && { spillChars: 300, searchFiles: 2, manyContainers: 1 } },
       scratch: memoryScratch,

@@ -183,9 +183,10 @@ export class StoredData {
     this.noteFault({ object, kind: 'missing' }, object.members);
   }
 
-  corrupt(object: SentObject, member: Member): void {
+  /** @param offset within the member, so that any of its pieces can be hit */
+  corrupt(object: SentObject, member: Member, offset = 0): void {
     const { target, key, bytes, tar } = object;
-    target.corrupt(key, Math.floor(member.at * bytes.length / tar.length));
+    target.corrupt(key, Math.floor((member.at + offset) * bytes.length / tar.length));
     // Limit 10.
     this.noteFault({ object, kind: 'corrupt' }, tar === bytes ? [member] : object.members);
   }

@@ -8,7 +8,7 @@
 import { shareOf } from '../../../host/archiver/state/cursor.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import type { SimMount } from '../sim_cluster.js';
-import { S_IFREG } from '../sim_cluster.js';
+import { S_IFREG, countBlocks } from '../sim_cluster.js';
 import { NOTE, linksOf, userFiles } from './history.js';
 import type { Site } from './site.js';
 import type { Stream } from './streams.js';
@@ -118,6 +118,7 @@ export class Workload {
     const offset = below(node.size + 1);
     site.trace(`user operation ${what} on ${JSON.stringify(path)}, uid ${node.uid}`);
     if (what < 26 && site.settings.maxDelay !== undefined) await this.keepWriting(mount, path);
+    else if (what < 38 && site.hasRangeReads) await this.readRanges(mount, path, offset);
     else if (what < 46) await mount.read(path, below(2) * offset);
     else if (what < 55) await mount.write(path, this.bytes(BYTES_MIN + (this.size() >> 2)), offset);
     else if (what < 58) await mount.truncate(path, BYTES_MIN + below(node.size + 20_000));
@@ -130,6 +131,17 @@ export class Workload {
     else if (what < 94) mount.rename(path, this.newPath());
     else if (what < 97) mount.link(path, this.newPath());
     else this.swapDirectories(this.random.pick(['c', 'one', 'a/b']), this.random.pick(['tmp', 'pin']));
+  }
+
+  /** A single block, or a few in sequence, so that a window opens. */
+  private async readRanges(mount: SimMount, path: string, offset: number): Promise<void> {
+    const { site } = this;
+    const count = this.random.pick([1, 1, 5]);
+    for (let nr = 0; nr < count; nr++) await mount.read(path, offset + nr * 4096, 100);
+
+    const node = mount.lookup(path);
+    const isPartial = node !== undefined && countBlocks(node, 'offline') > 0;
+    if (isPartial && countBlocks(node, 'online') > 0) site.count('partly online files');
   }
 
   private async rewrite(mount: SimMount, path: string): Promise<void> {
