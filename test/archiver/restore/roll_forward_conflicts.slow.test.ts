@@ -233,6 +233,6 @@ void t.test('a user renames a file that is newer than the last part of its dump'
 
   const mount = loadDump(dump).mount();
   mount.rename('young', 'wanted');
-  await adoptIn(s, mount, { ...FORWARD, force: true });
+  await adoptIn(s, mount, FORWARD);
   t.strictSame(await textsIn(s, mount), { ...OLD, staff: '', wanted: 'YOUNG' });
 });
