@@ -108,7 +108,7 @@ export { PIN_REVOKED, readPins, unexpired, whyPinned } from './archiver/state/fi
 export { CONFLICT, FAILED, readConflict, readRecords, recordFor, recordName }
   from './archiver/state/record.js';
 export { NOT_INITIALIZED, State } from './archiver/state/state.js';
-export { readTenure, writeTenure } from './archiver/state/tenure.js';
+export { openTipsOf, readTenure, writeTenure } from './archiver/state/tenure.js';
 export { Stats } from './archiver/stats.js';
 export { Stop, isFatal } from './archiver/stop.js';
 export type { Effects, Mode } from './archiver/store/context.js';

@@ -15,14 +15,21 @@ const UNKNOWN: Contents = { kind: 'foreign', what: 'unknown data' };
 
 const volume = (role: 'metadata' | 'data', fsid = 1n): Contents => ({ kind: 'volume', role, fsid });
 
+const PUBLIC_SEQ = 7;
+const withSeq = (seq: number) => ({ seq }) as Examined['sb'];
+
 const STATES = {
   blank: {},
   claimed: { claim: CLAIM },
   halfWritten: { contents: UNKNOWN, claim: CLAIM },
   newMeta: { contents: volume('metadata'), claim: CLAIM, slots: PRIVATE },
   newData: { contents: volume('data'), claim: CLAIM, slots: PRIVATE },
-  publishedMeta: { contents: volume('metadata'), claim: CLAIM, slots: FINAL },
-  oldMeta: { contents: volume('metadata'), slots: FINAL },
+  publishedMeta: { contents: volume('metadata'), claim: CLAIM, slots: FINAL,
+    sb: withSeq(PUBLIC_SEQ) },
+  usedNewMeta: { contents: volume('metadata'), claim: CLAIM, slots: FINAL,
+    sb: withSeq(PUBLIC_SEQ + 1) },
+  oldMeta: { contents: volume('metadata'), slots: FINAL, sb: withSeq(PUBLIC_SEQ) },
+  usedMeta: { contents: volume('metadata'), slots: FINAL, sb: withSeq(PUBLIC_SEQ + 1) },
   repairedMeta: { contents: volume('metadata'), slots: PRIVATE },
   oldData: { contents: volume('data'), slots: FINAL },
   dataOfEarlierRecovery: { contents: volume('data'), claim: 'another', slots: PRIVATE },
@@ -50,7 +57,8 @@ function outcomeOf(route: Route, meta: State, data: State, more: More): Outcome 
   const devices = { meta: device('/dev/null', meta), data: device('/dev/zero', data) };
   const journal = {
     meta: '/dev/null', data: '/dev/zero', fsid: '1', route, phase, slot: PRIVATE[0],
-    finalSlots: FINAL, claim: CLAIM, forced: { meta: 'forced', data: 'forced' },
+    finalSlots: FINAL, claim: CLAIM, publicSeq: PUBLIC_SEQ,
+    forced: { meta: 'forced', data: 'forced' },
   } as Journal;
   if (isJournalOf(journal, devices, { isPublic, force })) return 'continues';
 
@@ -120,6 +128,7 @@ check('the data device is lost', DATA_LOST, [
   ['oldMeta', 'oldData', 'plans again'],
   ['oldMeta', 'unknown', 'plans again', { force: true }],
   ['unknown', 'newData', 'plans again'],
+  ['usedMeta', 'claimed', 'plans again'],
 
   ['repairedMeta', 'unknown', 'refuses'],
   ['repairedMeta', 'oldData', 'refuses'],
@@ -129,7 +138,8 @@ check('the data device is lost', DATA_LOST, [
 check('the last step', BOTH_LOST, [
   ['newMeta', 'newData', 'continues', { phase: 'publish' }],
   ['publishedMeta', 'newData', 'continues', { phase: 'publish', isPublic: true }],
+  ['publishedMeta', 'newData', 'continues', { phase: 'publish' }],
 
   // It may have been rolled back since.
-  ['publishedMeta', 'newData', 'plans again', { phase: 'publish' }],
+  ['usedNewMeta', 'newData', 'plans again', { phase: 'publish' }],
 ]);

@@ -188,3 +188,16 @@ t.test('a drill passes only if a recovery would work', { skip }, async (t) => {
     interrupt TERM; is_clean
     interrupt KILL; recover 0 --drill $KIT; is_clean`);
 });
+
+t.test('a drill fails for a bad dump, and for a target without parts', { skip }, async (t) => {
+  passes(t, String.raw`
+    TARGETS="$TARGETS --target /backup/second"; create; dump
+    for file in $(find /backup -type f -name '*.dump*'); do
+      dd if=/dev/zero of=$file bs=1 seek=300 count=64 conv=notrunc
+    done
+    recover 1 --drill $KIT; says 'dump .* is not usable'
+    recover 0 --drill --no-dump $KIT
+
+    rm /backup/second/n/0*
+    recover 1 --drill --no-dump $KIT; says 'near2 has no catalogue'`);
+});

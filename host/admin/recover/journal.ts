@@ -35,6 +35,10 @@ export interface Journal extends Devices {
   claim: string;
   /** The `headHash` of each device whose contents `--force` has allowed the plan to destroy. */
   forced: Partial<Record<keyof Devices, string>>;
+  /** Of the super block, when it had no private slot: at the start, and in the last step. */
+  publicSeq: number | null;
+  /** It has found the volume of an unfinished recovery that it cannot continue. */
+  isRestarted: boolean;
   /** The first phase that is not complete. */
   phase: 'volume' | 'restore' | 'files' | 'publish';
   startedMs: number;
@@ -57,7 +61,7 @@ export interface Journal extends Devices {
   needsSyncLog: boolean;
 }
 
-export const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');
+const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');
 
 /** The losses of the repair, for `restore --from-report`. */
 export const repairReportOf = ({ configDir }: Setup): string =>
@@ -132,8 +136,8 @@ function mayOverwrite(journal: Journal, devices: Pair, kind: keyof Pair, force: 
 }
 
 /**
- * Whether the devices are as the interrupted recovery has left them. A volume that has its own
- * slots again may have been used, damaged or rolled back since.
+ * Whether the devices are as the interrupted recovery has left them. A volume with its own slots
+ * may have been used, damaged or rolled back since, unless its seq is unchanged.
  * @param isPublic the volume is on its mount point now
  * @param force this run has `--force`
  */
@@ -144,9 +148,11 @@ export function isJournalOf(journal: Journal, devices: Pair,
   const { meta, data } = devices;
   const { route, phase, slot, finalSlots } = journal;
   const isOurs = (device: Examined): boolean => hasFsidOf(journal, device);
-  if (phase !== 'volume' && isPublic && isDeepStrictEqual(meta.slots, finalSlots)) {
-    return isOurs(meta) && isOurs(data);
+  const isUnused = meta.sb?.seq === journal.publicSeq;
+  if (phase === 'publish' && isDeepStrictEqual(meta.slots, finalSlots)) {
+    return isOurs(meta) && isOurs(data) && (isPublic || isUnused);
   }
+  if (isOurs(meta) && !hasOnlySlot(meta, slot) && !isUnused) return false;
 
   if (!overwrittenBy(route).every((kind) => mayOverwrite(journal, devices, kind, force))) {
     return false;
@@ -158,9 +164,9 @@ export function isJournalOf(journal: Journal, devices: Pair,
 
   if (route.volume === 'repair') {
     // The repair itself refuses a device without a super block that has nothing of the volume.
-    const isOursOrUnused = (device: Examined): boolean =>
+    const isOursOrUnknown = (device: Examined): boolean =>
       isOurs(device) || (device.contents.kind !== 'volume' && !device.hasSignature);
-    return isOursOrUnused(meta) && isOursOrUnused(data) && (isOurs(meta) || isOurs(data));
+    return isOursOrUnknown(meta) && isOursOrUnknown(data) && (isOurs(meta) || isOurs(data));
   }
 
   // A load and mkfs write the metadata device's super block last.

@@ -11,7 +11,9 @@ import type { Setup, Step } from '../setup/plan.js';
 import { call } from '../setup/plan.js';
 import { omittedServices, planServices } from '../setup/services.js';
 import type { VolumePlan } from '../setup/volume.js';
+import { examineDevice } from './devices.js';
 import type { Journal } from './journal.js';
+import { saveJournal } from './journal.js';
 import { unmountPrivately } from './private_mount.js';
 import type { Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
@@ -38,6 +40,9 @@ async function release(run: Run): Promise<void> {
   await unmountPrivately(s, mount);
 
   if (journal.needsSyncLog) await call(s, 'sync-log', ['on', journal.meta, journal.data]);
+
+  journal.publicSeq = (await examineDevice(s, journal.meta)).sb?.seq ?? null;
+  saveJournal(s, journal);
   await setSlots(run, journal.finalSlots);
 }
 

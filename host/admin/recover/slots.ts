@@ -14,6 +14,7 @@ import { refuse } from '../setup/plan.js';
 import { LOOPBACK, freePort, portsInUse } from '../setup/volume.js';
 import type { Examined } from './devices.js';
 import type { Journal } from './journal.js';
+import { hasOnlySlot } from './journal.js';
 import type { Request } from './session.js';
 
 const LAST_SLOT_NR = 14;
@@ -39,11 +40,31 @@ function listedSlotNr(s: Request, fstab: readonly FstabEntry[]): number | null {
 }
 
 /**
- * @param original those of the volume or its dump; empty for a new volume
- * @param kept the metadata device, unless it is formatted, loaded or repaired
+ * The slots that a volume is meant to have, if it has the private slot of an unfinished recovery.
+ * @param stored the journal, which the devices do not match
+ * @returns null for any other volume
+ */
+export function slotsOfUnfinished(s: Request, fstab: readonly FstabEntry[], meta: Examined,
+  stored: Journal | null): SlotConfig[] | null {
+  const isOwn = stored?.fsid === meta.sb?.hdr.fsid.toString(16);
+  if (stored !== null && isOwn && hasOnlySlot(meta, stored.slot)) return stored.finalSlots;
+
+  const [slot, ...more] = meta.slots;
+  const isPrivate = slot?.nr === LAST_SLOT_NR && slot.addr === LOOPBACK && more.length === 0 &&
+    listedSlotNr(s, fstab) !== LAST_SLOT_NR;
+  if (!isPrivate) return null;
+
+  return s.slots ?? refuse(`${meta.path} has the temporary quorum slot of an unfinished recovery, `
+    + 'whose journal is not on this host: give the slots of the volume with -Q, such as -Q '
+    + `0,127.0.0.1,${slot.port} for a single host`);
+}
+
+/**
+ * @param original those that the volume or its dump is meant to have; empty for a new volume
+ * @param isKept the metadata device is not formatted, loaded or repaired
  */
 export async function chooseSlots(s: Request, fstab: readonly FstabEntry[],
-  original: readonly SlotConfig[], kept: Examined | null):
+  original: readonly SlotConfig[], meta: Examined, isKept: boolean):
 Promise<Pick<Journal, 'slot' | 'finalSlots'>> {
   const port = await freePort(s, fstab);
   const [first] = original;
@@ -54,12 +75,11 @@ Promise<Pick<Journal, 'slot' | 'finalSlots'>> {
   if (s.slots !== null) finalSlots = s.slots;
   else if (original.length > 1 || (isUsable && first?.nr === nr)) finalSlots = [...original];
 
-  if (kept?.hasMounts !== true) {
-    return { slot: loopbackSlot(port, [...original, ...finalSlots]), finalSlots };
+  // A leader must fence the recorded mounts, which it can do by itself only on its own host.
+  if (isKept && meta.hasMounts && !isSingleHost(meta.slots)) {
+    refuse(`${meta.path} records mounts of other hosts, which must be fenced: mount the volume on `
+      + 'a majority of its hosts, unmount it on all, and run recover again');
   }
 
-  // A leader must fence the recorded mounts, which it can do by itself only on its own host.
-  if (first !== undefined && isSingleHost(original)) return { slot: first, finalSlots };
-  return refuse(`${kept.path} records mounts of other hosts, which must be fenced: mount the `
-    + 'volume on a majority of its hosts, unmount it on all, and run recover again');
+  return { slot: loopbackSlot(port, [...original, ...finalSlots]), finalSlots };
 }

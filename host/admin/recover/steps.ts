@@ -6,7 +6,7 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { utcText } from '../../archiver.js';
+import { openTipsOf, readTenure, utcText } from '../../archiver.js';
 import { timeText } from '../../env/clock.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { escapePath } from '../../env/os/path_bytes.js';
@@ -59,7 +59,8 @@ export function expectedLosses({ journal, archive, repair, dump }: Survey): stri
     lines.push(`The changes that the rollback has undone are known only up to ${time}.`);
   }
 
-  if (situation === 'both_lost' || situation === 'metadata_lost') {
+  // With a time, later parts can have the copies.
+  if (at === null && (situation === 'both_lost' || situation === 'metadata_lost')) {
     const { count, examples } = archive.uncopied;
     lines.push(...listed(`The latest contents of ${counted(count, 'file')} without a copy:`, count,
       examples.map(escapePath)));
@@ -133,10 +134,12 @@ async function stopServices({ s, journal }: Run): Promise<void> {
 
 function beginJournal(run: Run, found: Survey): void {
   const { s, journal, report } = run;
-  removeJournal(s);
-
   const given = s.args.value('repair-report');
-  if (given !== undefined) replaceDurably(repairReportOf(s), fs.readFileSync(given));
+  const losses = given === undefined ? null : fs.readFileSync(given);
+
+  // The files that the earlier run's repair has lost may not have been restored yet.
+  if (!journal.isRestarted) removeJournal(s);
+  if (losses !== null) replaceDurably(repairReportOf(s), losses);
   saveJournal(s, journal);
 
   report.add('note', `Recovery of ${s.dir}, begun at ${utcText(journal.startedMs)}.`);
@@ -145,6 +148,10 @@ function beginJournal(run: Run, found: Survey): void {
     report.add('note', `Expected loss: ${line}`);
   }
   if (given !== undefined) report.add('loss', `an earlier repair lists its losses in ${given}`);
+  if (journal.isRestarted) {
+    report.add('loss', 'an unfinished recovery of this volume has its own report, on its host');
+    report.add('note', 'That recovery may have turned the sync log off.');
+  }
 }
 
 async function prepareVolume(run: Run, found: Survey): Promise<void> {
@@ -168,11 +175,12 @@ async function mountAgain(run: Run): Promise<void> {
 }
 
 function verify(run: Run): Promise<void> {
-  const { route, answers, head } = run.journal;
+  const { route, answers, head, isRestarted } = run.journal;
   return withContextAt(run, async (ctx) => {
     // Such a volume differs from the catalogue because its users or its administrator wanted that.
-    const isAhead = route.situation === 'intact';
-    const isKeptBehind = answers.rollback === 'keep-state' && route.situation !== 'both_lost';
+    const isAhead = route.situation === 'intact' && !isRestarted;
+    const isKeptBehind = answers.rollback === 'keep-state' &&
+      openTipsOf(await readTenure(ctx.volume)).includes(head.id);
     if (!isAhead && !isKeptBehind) await verifyTree(run, ctx, head.id);
 
     if (route.situation !== 'both_lost') await verifyOnline(run, ctx, run.journal);
@@ -191,7 +199,7 @@ export function planSteps(run: Run, found: Survey, omitted: string[]): Step[] {
     advance(run, 'files');
   }, phase === 'files' || phase === 'publish');
   const hasReport = route.volume === 'repair' || s.args.flag('repair-report') ||
-    (found.isResumed && fs.existsSync(repairReportOf(s)));
+    ((found.isResumed || journal.isRestarted) && fs.existsSync(repairReportOf(s)));
 
   const files = route.files === 'rebuild'
     ? step('rebuild', `Rebuild the files from the catalogue of ${utcText(head.timeMs)}`,

@@ -33,13 +33,13 @@ import type { Examined } from './devices.js';
 import { doubtsData, examineDevice, tryRepair } from './devices.js';
 import { standingAt } from './file_steps.js';
 import type { Journal } from './journal.js';
-import { checkNotMixed, forcedContents, isJournalOf, journalPathOf, readJournal, repairReportOf }
+import { checkNotMixed, forcedContents, isJournalOf, readJournal, repairReportOf }
   from './journal.js';
 import { mountPrivately, privateMountOf, unmountPrivately, waitUntilSettled }
   from './private_mount.js';
 import { checkPublishable } from './publish.js';
 import type { Request } from './session.js';
-import { chooseSlots, slotText } from './slots.js';
+import { chooseSlots, slotText, slotsOfUnfinished } from './slots.js';
 
 export interface Survey {
   journal: Journal;
@@ -102,6 +102,15 @@ async function checkMounts(s: Request, d: Devices, { fstab, mount }: Pick<Found,
   return false;
 }
 
+function checkMayUnmount(mount: string, { meta }: Devices): void {
+  const other = mountAt(mount)?.metaDevice;
+  if (other === undefined || isSameDevice(other, meta)) return;
+  if (mountOn(mount)?.flags.includes('rw') !== true) return;
+
+  refuse('an interrupted recovery of other devices still has them mounted: repeat its command, '
+    + `or give it up with "scoutfs umount ${shellWord(mount)}"`);
+}
+
 function checkOwnerElsewhere({ fsids: [owner] }: ArchiveFacts, mount: string): void {
   const m = listMounts().find((each) => each.alive && each.fsid === owner);
   if (m === undefined || m.mountPoint === mount) return;
@@ -129,9 +138,12 @@ function checkSizes(route: Route, found: Found): void {
   }
 }
 
-async function planAnew(s: Request, recovery: Recovery, found: Found): Promise<Planned> {
+/** @param stored a journal that the devices do not match */
+async function planAnew(s: Request, recovery: Recovery, found: Found, stored: Journal | null):
+Promise<Planned> {
   const { meta, data, archive, fstab } = found;
   orRefuse(checkPair(meta, data));
+  const unfinished = slotsOfUnfinished(s, fstab, meta, stored);
 
   const sb = meta.sb ?? data.sb;
   const trial = sb === null ? null : await tryRepair(s, meta, data);
@@ -150,8 +162,11 @@ async function planAnew(s: Request, recovery: Recovery, found: Found): Promise<P
 
   const dump = route.volume === 'load' ? newest : null;
   if (dump === null && s.args.flag('dump')) s.warn('this plan loads no dump, and ignores --dump');
+  if (dump !== null && s.args.flag('keep-state') && !hasOpenTips) {
+    s.warn('a loaded dump is always rolled forward, so this plan ignores --keep-state');
+  }
 
-  const original = newest?.slots ?? configuredSlots(sb?.qconf.slots ?? []);
+  const original = unfinished ?? newest?.slots ?? configuredSlots(sb?.qconf.slots ?? []);
   const journal: Journal = {
     archive: archive.id, meta: meta.path, data: data.path, route, phase: 'volume',
     fsid: dump?.head.fsid ?? (sb?.hdr.fsid ?? randomFsid(s.io.env.random)).toString(16),
@@ -159,9 +174,11 @@ async function planAnew(s: Request, recovery: Recovery, found: Found): Promise<P
     startedMs: nowMs(s.io.env.clock), head: archive.head, hasOpenTips,
     at: s.atMs === null ? null : { text: s.args.value('at') ?? '', ms: s.atMs },
     answers: answersOf(s, undefined), lease: archive.lease,
-    ...await chooseSlots(s, fstab, original, route.volume === 'keep' ? meta : null),
+    ...await chooseSlots(s, fstab, original, meta, route.volume === 'keep'),
+    publicSeq: meta.sb?.seq ?? null, isRestarted: unfinished !== null,
     doubtsData: doubtsData(trial?.report ?? null),
-    needsSyncLog: dump?.head.sync_log === true,
+    needsSyncLog: dump?.head.sync_log === true ||
+      (unfinished !== null && stored?.needsSyncLog === true),
   };
   return { journal, dump, repair: route.volume === 'repair' ? trial?.report ?? null : null };
 }
@@ -176,21 +193,22 @@ Promise<Planned> {
       + 'again on blank devices');
   }
 
-  const startAgain = `to start again, delete ${journalPathOf(s)}`;
   if (archive.lease !== null && archive.lease !== earlier.lease && earlier.phase !== 'publish') {
-    conflict(`the archive is in use again (${archive.lease}): leave it to that volume, or ${
-      startAgain}`);
+    conflict(`the archive is in use again (${archive.lease}): leave it to that volume, or stop that `
+      + 'one, and run recover again when its lease has ended');
   }
   if (s.args.flag('no-dump') && earlier.route.volume === 'load') {
-    conflict(`the interrupted recovery of ${s.dir} loads a dump: omit --no-dump, or ${startAgain}`);
+    conflict(`the interrupted recovery of ${s.dir} loads a dump: omit --no-dump, or start again `
+      + 'on blank devices');
   }
   const slots = (s.slots ?? earlier.finalSlots).map(slotText);
   if (earlier.finalSlots.map(slotText).sort().join() !== slots.sort().join()) {
-    conflict(`the interrupted recovery of ${s.dir} has other slots: omit -Q, or ${startAgain}`);
+    conflict(`the interrupted recovery of ${s.dir} has other slots: omit -Q, and afterwards run `
+      + '"scoutfs change-quorum-config"');
   }
   if (s.args.flag('repair-report') && !fs.existsSync(repairReportOf(s))) {
-    conflict(`the interrupted recovery of ${s.dir} had no --repair-report: omit it, or ${
-      startAgain}`);
+    conflict(`the interrupted recovery of ${s.dir} had no --repair-report: omit it, and `
+      + 'afterwards run "scoutfs archive restore --from-report FILE"');
   }
 
   const journal = { ...earlier, answers: answersOf(s, earlier.answers) };
@@ -215,15 +233,17 @@ export async function survey(s: Request): Promise<Survey> {
   if (stored !== null && !isResumed) checkNotMixed(stored, { meta, data }, force);
 
   const earlier = isResumed ? stored : null;
+  if (earlier === null && isPublic) await checkMounts(s, devices, { fstab, mount }, null);
+
+  // An interrupted examination or fencing leaves its mount, which the devices have just recorded.
+  if (earlier === null && mountOn(mount) !== null) {
+    checkMayUnmount(mount, devices);
+    await unmountPrivately(s, mount);
+    return survey(s);
+  }
   if (earlier === null && stored?.phase === 'publish') {
     s.warn(`an earlier recovery has stopped in its last step; its report is in ${s.configDir}`);
   }
-  if (earlier === null && mountOn(mount)?.flags.includes('rw') === true) {
-    refuse('an interrupted recovery of other devices still has them mounted: repeat its command, '
-      + `or give it up with "scoutfs umount ${shellWord(mount)}"`);
-  }
-  // An interrupted examination leaves its read-only mount.
-  if (earlier === null) await unmountPrivately(s, mount);
 
   return keepingAlive(async () => {
     await using recovery = await s.openTargets(s.kit, s.io,
@@ -232,7 +252,7 @@ export async function survey(s: Request): Promise<Survey> {
     if (!isPublic) checkOwnerElsewhere(archive, mount);
 
     const found = { fstab, mount, meta, data, archive };
-    const planned = earlier === null ? await planAnew(s, recovery, found)
+    const planned = earlier === null ? await planAnew(s, recovery, found, stored)
       : await resume(s, recovery, found, earlier);
     await checkPublishable(s, planned.journal, isPublic);
     return { ...found, ...planned, isResumed, isPublic };

@@ -28,6 +28,7 @@ import { overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
 import { examineDevice, runRepair } from './devices.js';
 import { hasOnlySlot, repairReportOf, replaceDurably } from './journal.js';
+import { mountPrivately, unmountPrivately } from './private_mount.js';
 import type { Run } from './session.js';
 import { slotText } from './slots.js';
 
@@ -110,9 +111,21 @@ async function claimDevices({ s, journal }: Run): Promise<void> {
   }
 }
 
+/** The slots cannot change while a mount is recorded, as in the snapshot of a running host. */
+async function reserve(run: Run): Promise<void> {
+  const { s, journal, mount } = run;
+  const { hasMounts, slots: [own] } = await examineDevice(s, journal.meta);
+  if (hasMounts && own !== undefined) {
+    await mountPrivately(s, mount, journal, own);
+    await unmountPrivately(s, mount);
+  }
+
+  await setSlots(run, [journal.slot]);
+}
+
 export async function createVolume(run: Run, dump: FoundDump | null): Promise<void> {
   const { s, journal, journal: { route, slot } } = run;
-  if (route.volume === 'keep') return setSlots(run, [slot]);
+  if (route.volume === 'keep') return reserve(run);
 
   await claimDevices(run);
   if (route.volume === 'repair') return repair(run);
