@@ -21,7 +21,8 @@ export { listQueue } from './archiver/commands/queue.js';
 export { checkCopies, checkOnlineData, compareTree, decodeSample }
   from './archiver/commands/recovery_checks.js';
 export type { Owners, Standing } from './archiver/commands/recovery_survey.js';
-export { ownersOf, standingOf, uncopiedFiles } from './archiver/commands/recovery_survey.js';
+export { ownersOf, pendingTipOf, standingOf, uncopiedFiles }
+  from './archiver/commands/recovery_survey.js';
 export type { PinUsage } from './archiver/commands/pins.js';
 export { PIN_MS_MAX, allPinUsage, allPinnedFiles } from './archiver/commands/pins.js';
 export type { Side } from './archiver/commands/resolve.js';

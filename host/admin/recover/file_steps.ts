@@ -8,7 +8,8 @@
  */
 import * as fs from 'node:fs';
 import type { Standing } from '../../archiver.js';
-import { QUARANTINE_DIR, atText, openMountedVolume, standingOf } from '../../archiver.js';
+import { QUARANTINE_DIR, atText, openMountedVolume, pendingTipOf, standingOf }
+  from '../../archiver.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { namesSafe } from '../../env/os/proc.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -143,12 +144,26 @@ export async function restoreLosses(run: Run): Promise<void> {
   noteOutcome(run, 'the restore', await callArchive(run, 'restore', [], options));
 }
 
+/** The verification must not expect the files that the roll-forward is going to delete. */
+async function endAtPendingTip({ s, journal, mount }: Run): Promise<void> {
+  const tip = await keepingAlive(async () => {
+    await using volume = await openMountedVolume(mount);
+    return await pendingTipOf(volume, journal.head.id);
+  });
+  if (tip === null) return;
+
+  journal.head = tip;
+  saveJournal(s, journal);
+}
+
 export async function adoptFiles(run: Run): Promise<void> {
   const { s, journal, mount, report } = run;
   const isLoaded = journal.route.volume === 'load';
-  if (!isLoaded) await examineKept(run);
+  const isBehind = !isLoaded && await examineKept(run) === 'behind';
+  const catchesUp = journal.answers.rollback === 'catch-up';
 
-  await adopt(run, isLoaded || journal.answers.rollback === 'catch-up');
+  if (isBehind && catchesUp) await endAtPendingTip(run);
+  await adopt(run, isLoaded || catchesUp);
 
   if (namesSafe(`${mount}/${QUARANTINE_DIR}`).length === 0) return;
   const note = `${s.dir}/${QUARANTINE_DIR} has displaced data that no target has. Look through it, `

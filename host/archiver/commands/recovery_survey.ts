@@ -8,6 +8,8 @@ import { nowMs } from '../../observe/archive/stored.js';
 import type { Processes } from '../catalogue/owner_record.js';
 import { hasLease, ownerRecords } from '../catalogue/owner_record.js';
 import { leaseText } from '../catalogue/ownership.js';
+import type { PartName } from '../catalogue/part.js';
+import { nameOfId, timelineOf } from '../catalogue/part.js';
 import { currentRecord, hasData } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { StateFiles } from '../catalogue/state.js';
@@ -16,6 +18,7 @@ import { unless } from '../restore/directory.js';
 import type { Recovery } from '../restore/recovery.js';
 import { pathOf } from '../restore/report.js';
 import { allSteps } from '../restore/steps.js';
+import { readAdopted, readRecovery } from '../state/recovery.js';
 import { State } from '../state/state.js';
 import { readTenure } from '../state/tenure.js';
 import { typeOf } from '../volume/file_type.js';
@@ -83,4 +86,23 @@ export async function standingOf(volume: Volume, { store }: Recovery): Promise<S
   const { origin } = await positionOf(volume, files, tenure);
   const isBehind = origin.open.length > 0 || (await foreignParts(files, store)).length > 0;
   return isBehind ? 'behind' : 'current';
+}
+
+/**
+ * The part to which a roll-forward makes the volume equal, if the volume has written the newest
+ * part before that. `adopt` of release 0.4.0 publishes the tree of the dump in this way.
+ * @returns null in every other case
+ */
+export async function pendingTipOf(volume: Volume, newestId: string): Promise<PartName | null> {
+  await using files = await StateFiles.open(volume);
+  const tenure = await readTenure(volume);
+  const { origin, last } = await positionOf(volume, files, tenure);
+
+  // With a part in a timeline of its own, the volume keeps its files in a roll-forward.
+  if (last !== newestId || timelineOf(last) === tenure?.timeline?.id) return null;
+
+  const adopted = await readAdopted(volume);
+  const continued = adopted === null ? (await readRecovery(volume))?.continued : [adopted.part];
+  const tip = continued?.find((id) => origin.open.includes(id));
+  return tip === undefined ? null : nameOfId(tip);
 }
