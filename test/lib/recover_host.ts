@@ -38,6 +38,14 @@ start_agent() {
   scoutfs archive run -p $DIR 2>>/scratch/agent.log &
   agent=$!
 }
+# An agent in another PID namespace is like one on another host: recover cannot see that its process
+# has ended, and has only the lease to go by. Argument: a command that lists the leases.
+start_remote_agent() {
+  $1 >former_leases || :
+  unshare --pid --fork --kill-child scoutfs archive run -p $DIR 2>>/scratch/agent.log &
+  agent=$!
+  until $1 | grep -qvxFf former_leases; do kill -0 $agent; sleep 0.2; done
+}
 stop_agent() { kill $agent; wait $agent || :; }
 
 manifest() (

@@ -112,12 +112,10 @@ t.test('an earlier time, on image files', { skip }, async (t) => {
 t.test('a lease, a lost target, and a host that has stopped cleanly', { skip }, async (t) => {
   passes(t, String.raw`
     TARGETS="$TARGETS --target /backup/second"; history
-    leased() { ls /backup/near/n | grep -q '^owner.*[.]900000[.]'; }
+    leases() { ls /backup/near/n | grep '^owner.*[.]900000[.]'; }
 
-    # An agent in another PID namespace is like one on another host.
-    unshare --pid --fork --kill-child scoutfs archive run -p $DIR 2>/dev/null &
-    until leased; do kill -0 $!; sleep 0.1; done
-    kill -9 $!; wait $! || :; lose_host; rm -r /backup/second
+    start_remote_agent leases
+    kill -9 $agent; wait $agent || :; lose_host; rm -r /backup/second
 
     recover 1 $KIT $NEW $DIR; says 'target near2 is unreachable.*--lost-target near2'
     recover 1 --lost-target typo $KIT $NEW $DIR; says 'no target typo'
@@ -125,7 +123,7 @@ t.test('a lease, a lost target, and a host that has stopped cleanly', { skip }, 
     recover 4 --lost-target near2 --original-gone $KIT $NEW $DIR; says 'near2 is lost for good'
     same_files
 
-    start_agent; until leased; do kill -0 $agent; sleep 0.1; done
+    start_remote_agent leases
     lose_host; wait $agent || :; blank meta data
     recover 4 --lost-target near2 $KIT $OLD $DIR
     same_files`);

@@ -60,8 +60,8 @@ for (const [title, { disaster, recover, devices }] of Object.entries(SITUATIONS)
 t.test('tape, after a clean stop of the owner', { skip }, async (t) => {
   passes(t, String.raw`${WITH_TAPE}
     create; late_files; archive; remember
-    start_agent
-    until $TAPE list n/owner | grep -q '[.]172800000[.]'; do kill -0 $agent; sleep 0.5; done
+    leases() { $TAPE list n/owner | grep '[.]172800000[.]'; }
+    start_remote_agent leases
     lose_host; wait $agent || :
     while pgrep -f /scratch/tape/ >/dev/null; do sleep 0.2; done
     rm -r /etc/scoutfs/tape /var/lib/tape-index
