@@ -27,7 +27,7 @@ import type { Item, Step } from '../restore/steps.js';
 import { childItem } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
 import { inParent, splitPath } from '../restore/tree.js';
-import { rethrowIfFatal } from '../restore/tree_writer.js';
+import { rethrowIfFatal } from '../restore/fatal_errors.js';
 import { differsFrom } from '../stage/conflict.js';
 import { START } from '../state/cursor.js';
 import { UNVERIFIED, UNVERIFIED_TEXT, markUnverified } from '../state/unverified.js';

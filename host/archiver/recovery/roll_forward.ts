@@ -33,7 +33,7 @@ import { Levels } from '../restore/steps.js';
 import { syncTree } from '../restore/sync_tree.js';
 import type { TreeDirectory, TreeFile } from '../restore/tree.js';
 import { inParent, splitPath } from '../restore/tree.js';
-import { rethrowIfFatal } from '../restore/tree_writer.js';
+import { rethrowIfFatal } from '../restore/fatal_errors.js';
 import type { Leaf } from '../restore/versions.js';
 import { differsFrom } from '../stage/conflict.js';
 import type { FileRecord } from '../state/record.js';

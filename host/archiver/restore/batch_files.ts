@@ -1,5 +1,5 @@
 /**
- * Creates the released files of a rebuild with batch calls. The single calls of `tree_writer.ts`
+ * Creates the released files of a rebuild with batch calls. The single calls of `new_entry.ts`
  * need about 20 requests to the daemon for each file.
  *
  * Invariants

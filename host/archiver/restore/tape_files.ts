@@ -22,12 +22,13 @@ import type { TapeCopies } from '../store/fetch.js';
 import { isReadError } from '../store/fetch.js';
 import type { Located } from '../store/tape_order.js';
 import { TapeOrder } from '../store/tape_order.js';
+import { rethrowIfFatal } from './fatal_errors.js';
 import type { Fetched, Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
 import { SpillMap } from '../spill/spill_map.js';
 import type { TreeFile } from './tree.js';
-import type { ClosedLevel, TreeWriter } from './tree_writer.js';
-import { rethrowIfFatal } from './tree_writer.js';
+import type { ClosedLevel } from './tree_rules.js';
+import type { TreeWriter } from './tree_writer.js';
 import type { Leaf, Versions } from './versions.js';
 
 /** Files that wait for further segments, each with two descriptors. The rest take another round. */

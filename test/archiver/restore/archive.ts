@@ -28,7 +28,7 @@ import type { Report } from '../../../host/archiver/restore/report.js';
 import { pathOf } from '../../../host/archiver/restore/report.js';
 import type { RestoreOptions, Restored, Source } from '../../../host/archiver/restore/restore.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
-import type { Level } from '../../../host/archiver/restore/tree_writer.js';
+import type { Level } from '../../../host/archiver/restore/tree_rules.js';
 import { TreeWriter } from '../../../host/archiver/restore/tree_writer.js';
 import type { Leaf } from '../../../host/archiver/restore/versions.js';
 import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
