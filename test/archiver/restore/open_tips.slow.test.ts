@@ -177,15 +177,22 @@ void t.test('a second attempt gets the newest files, also after an agent has run
   t.strictSame(await textsIn(s, second), { ...NEWEST, moved: 'm' });
 });
 
-void t.test('a later recovery does not apply a tip that was left open', async (t) => {
+/** The new owner leaves a tip open, and archives `work`. The dumps are from both timelines. */
+async function continuedPastTip(): Promise<{ s: Scene; dumps: ReturnType<typeof dumpOf>[] }> {
   const { s, dump, mount } = await forked();
   await takeover(s, mount.volume());
   await archive(s, mount);
   const laterDump = dumpOf(mount);
+
   await put(mount, { work: 'work' });
   await archive(s, mount);
+  return { s, dumps: [laterDump, dump] };
+}
 
-  for (const each of [laterDump, dump]) {
+void t.test('a later recovery does not apply a tip that was left open', async (t) => {
+  const { s, dumps } = await continuedPastTip();
+
+  for (const each of dumps) {
     const recovered = loadDump(each, { offline: true }).mount();
     t.match(await adoptIn(s, recovered, FORWARD), { status: 1, openTips: { length: 1 } });
     t.strictSame(await textsIn(s, recovered), { ...OLD, staff: '', work: 'work' });
@@ -193,14 +200,9 @@ void t.test('a later recovery does not apply a tip that was left open', async (t
 });
 
 void t.test('an adopt that only lists does not change which tips are applied', async (t) => {
-  const { s, dump, mount } = await forked();
-  await takeover(s, mount.volume());
-  await archive(s, mount);
-  const laterDump = dumpOf(mount);
-  await put(mount, { work: 'work' });
-  await archive(s, mount);
+  const { s, dumps } = await continuedPastTip();
 
-  for (const each of [laterDump, dump]) {
+  for (const each of dumps) {
     const recovered = loadDump(each, { offline: true }).mount();
     t.match(await adoptIn(s, recovered), { isBehind: true });
     t.match(await adoptIn(s, recovered, FORWARD), { status: 1, openTips: { length: 1 } });
