@@ -5,7 +5,7 @@
  * data device of an earlier recovery keeps the same private quorum slot in its super block.
  *
  * Invariants
- *   - it lies in the first 64 KiB, which neither a load, mkfs, a repair nor a mount writes
+ *   - it lies in the first block, which neither a load, mkfs, a repair nor a mount writes
  *   - its id is random, so it means nothing once the journal with that id is gone
  */
 import { BLOCK_SM_SIZE } from '../../core/format.js';
