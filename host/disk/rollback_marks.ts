@@ -33,10 +33,12 @@ Promise<void> {
   return writeBlock(device, 'small', blkno, block);
 }
 
-/** @returns 0 if the device has no mark of this volume */
-async function readMark(device: Device, role: DeviceRole, sb: SuperBlock): Promise<number> {
+/** @returns 0 if the device has no mark of this volume; null for a corrupt one */
+async function readMark(device: Device, role: DeviceRole, sb: SuperBlock): Promise<number | null> {
   const blkno = BLKNOS[role];
   const block = await readBlock(device, 'small', blkno);
+  if (checkBlock(block, {}) !== null) return block.every((byte) => byte === 0) ? 0 : null;
+
   const isOwn = checkBlock(block, { magic: MAGIC, fsid: sb.hdr.fsid, blkno }) === null &&
     sb.uuid.every((byte, i) => block[UUID_OFFSET + i] === byte);
   return isOwn ? Number(viewOf(block).getBigUint64(SEQ_OFFSET, true)) : 0;
@@ -49,8 +51,10 @@ async function readMark(device: Device, role: DeviceRole, sb: SuperBlock): Promi
  */
 export async function rolledBackDevice(meta: Device, data: Device, sb: SuperBlock):
 Promise<DeviceRole | null> {
-  const metaSeq = await readMark(meta, 'metadata', sb);
+  const metaSeq = await readMark(meta, 'metadata', sb) ?? 0;
   const dataSeq = await readMark(data, 'data', sb);
+  if (dataSeq === null) return null;
+
   if (dataSeq > sb.seq && dataSeq > (await readOfflineSuper(meta)).sb.seq) return 'metadata';
   if (dataSeq >= metaSeq) return null;
 

@@ -6,29 +6,36 @@
  *
  * Invariants
  *   - the data mark has a stable seq, and is durable before the metadata mark gets that seq
- *   - the evidence of a rollback is erased only after the advanced counters are stable
- *   - no commit waits for a mark, and an I/O error of a mark does not stop the server
+ *   - marks are overwritten only after they were read, and the advanced counters are stable
+ *   - no commit waits for a mark, and the data device delays a start or stop only for a moment
  *
  * Spec: super.md 3.1.
  */
 import { counterAfterLoad } from '../core/load_gap.js';
+import type { DeviceRole } from '../disk/rollback_marks.js';
 import { rollbackText, rolledBackDevice, writeRollbackMark } from '../disk/rollback_marks.js';
 import type { TimerHandle } from '../env/clock.js';
 import type { Device } from '../env/device.js';
-import { asScoutfsError } from '../observe/errors.js';
+import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { withTimeout } from '../util/async.js';
 import type { ServerContext } from './context.js';
 
-/** Each pair of marks costs a flush of the data device. */
+/** Each data mark costs a flush of the data device. */
 const PAUSE_MS = 5000;
-/** A data device that hangs must not delay the next leader. */
+/** Snapshots of an idle volume that are this far apart still match. */
+const METADATA_LAG_MS = 60_000;
+/** A data device that hangs must not leave the cluster without a server. Disks may spin up. */
+const START_MAX_MS = 20_000;
 const STOP_MAX_MS = 2000;
 
 export class RollbackGuard {
   private state: 'new' | 'running' | 'stopping' | 'stopped' = 'new';
+  /** Of the last data mark, which is durable. */
   private markedSeq = 0;
-  private marking: Promise<void> | null = null;
-  private pause: TimerHandle | null = null;
+  private isPausing = false;
+  /** All writes run one after the other. It never rejects. */
+  private writes = Promise.resolve();
+  private readonly timers = new Set<TimerHandle>();
   private dataDevice: Device | null = null;
   private hasWarned = false;
 
@@ -38,35 +45,30 @@ export class RollbackGuard {
 
   /** Call it before any client is served. @throws if the commit fails */
   async start(): Promise<void> {
-    const { clock, commits, metaDevice, dataDevice, log } = this.s;
-    const role = await rolledBackDevice(metaDevice, dataDevice, commits.stable)
-      .catch((e: unknown) => this.warn('read', e));
-
-    if (role !== null) {
-      log.warn(`server: ${rollbackText(role, metaDevice, dataDevice)}`);
-      await commits.transact(() => {
-        commits.raiseSeq(counterAfterLoad(commits.seq, clock.now()));
-        commits.sup.nextIno = counterAfterLoad(commits.sup.nextIno, clock.now());
-        return Promise.resolve();
-      });
-      await writeRollbackMark(metaDevice, 'metadata', commits.stable, 0)
-        .catch((e: unknown) => this.warn('write', e));
+    const { clock, commits, metaDevice, dataDevice } = this.s;
+    const reading = rolledBackDevice(metaDevice, dataDevice, commits.stable)
+      .then((role) => ({ role }), asScoutfsError);
+    const found = await withTimeout(clock, START_MAX_MS, reading) ??
+      errnoError('EIO', `${dataDevice.path} does not respond`);
+    if (found instanceof Error) {
+      this.warn('read', found);
+      return;
     }
 
-    if (this.state === 'new') this.state = 'running';
+    if (found.role !== null) await this.treatAsLoad(found.role);
+    if (this.state === 'new' && this.openData !== undefined) this.state = 'running';
   }
 
   /** A super block has become stable. */
   committed(): void {
-    if (this.state !== 'running' || this.marking !== null || this.pause !== null) return;
-    if (!this.isDue) return;
+    if (this.state !== 'running' || this.isPausing || !this.isDue) return;
 
-    this.marking = this.mark().then(() => {
-      this.marking = null;
-      if (this.state !== 'running') return;
-
-      this.pause = this.s.clock.after(PAUSE_MS, () => {
-        this.pause = null;
+    this.isPausing = true;
+    void this.write(() => this.markData()).then(() => {
+      const seq = this.markedSeq;
+      this.later(METADATA_LAG_MS, () => { void this.write(() => this.markMetadata(seq)); });
+      this.later(PAUSE_MS, () => {
+        this.isPausing = false;
         this.committed();
       });
     });
@@ -75,45 +77,76 @@ export class RollbackGuard {
   /** @param isClean the server may still write, so the marks get its last commit */
   async stop(isClean: boolean): Promise<void> {
     this.state = isClean && this.state === 'running' ? 'stopping' : 'stopped';
-    this.pause?.cancel();
+    for (const timer of this.timers) timer.cancel();
 
-    await withTimeout(this.s.clock, STOP_MAX_MS, this.finish());
+    const last = this.write(async () => {
+      if (this.isDue) await this.markData();
+      await this.markMetadata(this.markedSeq);
+    });
+    const closed = last.then(() => this.dataDevice?.close()).catch(() => undefined);
+    await withTimeout(this.s.clock, STOP_MAX_MS, closed);
     this.state = 'stopped';
   }
 
+  private async treatAsLoad(role: DeviceRole): Promise<void> {
+    const { clock, commits, metaDevice, dataDevice, log } = this.s;
+    log.warn(`server: ${rollbackText(role, metaDevice, dataDevice)}`);
+
+    // A higher seq would hide from the sync log's guard that this device is outdated.
+    const isReadOnly = this.openData === undefined;
+    if (isReadOnly && role === 'metadata' && commits.stable.syncLog === true) return;
+
+    await commits.transact(() => {
+      commits.raiseSeq(counterAfterLoad(commits.seq, clock.now()));
+      commits.sup.nextIno = counterAfterLoad(commits.sup.nextIno, clock.now());
+      return Promise.resolve();
+    });
+    await this.write(() => this.markMetadata(0));
+  }
+
   private get isDue(): boolean {
-    return this.openData !== undefined && this.s.commits.stable.seq > this.markedSeq;
+    return this.s.commits.stable.seq > this.markedSeq;
   }
 
-  private isStopped(): boolean { return this.state === 'stopped'; }
+  private later(delayMs: number, run: () => void): void {
+    if (this.state !== 'running') return;
 
-  private async finish(): Promise<void> {
-    await this.marking;
-    if (!this.isStopped() && this.isDue) await this.mark();
-    await this.dataDevice?.close().catch(() => undefined);
+    const timer = this.s.clock.after(delayMs, () => {
+      this.timers.delete(timer);
+      run();
+    });
+    this.timers.add(timer);
   }
 
-  private async mark(): Promise<void> {
-    const { commits: { stable: sb }, metaDevice } = this.s;
-    try {
-      const data = this.dataDevice ??= await this.openData?.() ?? null;
-      if (data === null || this.isStopped()) return;
-      await writeRollbackMark(data, 'data', sb, sb.seq);
-      await data.flush();
-
-      // If this write is lost, the earlier mark still holds.
-      if (!this.isStopped()) await writeRollbackMark(metaDevice, 'metadata', sb, sb.seq);
-      this.markedSeq = sb.seq;
-    } catch (e) {
-      if (this.state === 'running') this.warn('write', e);
-    }
+  private write(work: () => Promise<void>): Promise<void> {
+    this.writes = this.writes.then(() => (this.state === 'stopped' ? undefined : work()))
+      .catch((e: unknown) => { if (this.state === 'running') this.warn('write', e); });
+    return this.writes;
   }
 
-  private warn(verb: string, e: unknown): null {
+  private async markData(): Promise<void> {
+    const sb = this.s.commits.stable;
+    const data = this.dataDevice ??= await this.openData?.() ?? null;
+    if (data === null || this.state === 'stopped') return;
+
+    await writeRollbackMark(data, 'data', sb, sb.seq);
+    await data.flush();
+    this.markedSeq = sb.seq;
+  }
+
+  /** If this write is lost, the earlier mark still holds. */
+  private async markMetadata(seq: number): Promise<void> {
+    const { commits, metaDevice } = this.s;
+    const isReset = this.state === 'new';
+    if (this.state === 'stopped' || (seq === 0 && !isReset)) return;
+
+    await writeRollbackMark(metaDevice, 'metadata', commits.stable, seq);
+  }
+
+  private warn(verb: string, e: unknown): void {
     if (!this.hasWarned) {
       this.s.log.warn(`server: cannot ${verb} the rollback marks: ${asScoutfsError(e).message}`);
     }
     this.hasWarned = true;
-    return null;
   }
 }

@@ -69,7 +69,7 @@ early_files() (
     head -c 70001 /dev/urandom >$name
   done
   echo odd >"$(printf 'caf\351 x')"; : >empty
-  ln project/kept link; ln -s project/kept symlink
+  ln project/kept link; ln -s project/kept symlink; mkfifo fifo
   chown 1234:56 project/kept; setfattr -n user.colour -v blue project/kept
 )
 # The new file can get the blocks that the others give up.

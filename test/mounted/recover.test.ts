@@ -27,11 +27,14 @@ t.test('a drill, and then the loss of both devices and the host', { skip }, asyn
 t.test('the data device is lost, with a file that had no copy', { skip }, async (t) => {
   passes(t, String.raw`
     create; manifest >/scratch/manifest
-    echo uncopied >$DIR/uncopied
+    echo uncopied >$DIR/uncopied; echo more >>$DIR/private/key
+    chmod 600 $DIR/private/key; chown 5 $DIR/private/key; ln $DIR/private/key $DIR/keylink
     scoutfs umount $DIR; blank data
 
     recover 4 $KIT $DIR; says 'What will be lost'
     reports '^loss: /uncopied'
+    [ "$(stat -c '%a %u %h' $DIR/private/key)" = '600 5 2' ]
+    rm $DIR/keylink; chmod 644 $DIR/private/key; chown 0 $DIR/private/key
     same_files
     works /dev/meta /dev/data`);
 });

@@ -34,6 +34,7 @@ t.test('the snapshot of a running host is reserved like any other volume', { ski
 
     kill_at '^\[[0-9/]+\] Verify' --catch-up $KIT $DIR
     scoutfs umount /run/scoutfs/.recover/*/mnt
+    exits 1 scoutfs setup $DIR; says 'is unfinished.*scoutfs recover'
     exits 32 mount $DIR; says slot
 
     # The answer belongs to the first rollback.

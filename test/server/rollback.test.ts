@@ -62,7 +62,7 @@ for (const [role, kept] of [['metadata', 'data'], ['data', 'meta']] as const) {
   });
 }
 
-void t.test('a crash leaves marks that are at most 5 s old', async (t) => {
+void t.test('the marks of a running server follow its commits', async (t) => {
   const v = await makeVolume();
   const clock = new SimClock();
   const s = await startServer(v, { clock, openData: () => Promise.resolve(v.data) });
@@ -71,11 +71,37 @@ void t.test('a crash leaves marks that are at most 5 s old', async (t) => {
 
   const snapshot = copyVolume(v);
   await commit(s);
-  await clock.advance(5000);
-  await s.server.kill();
+  const idle = copyVolume(v);
 
-  t.equal(await olderOf({ ...v, data: snapshot.data }), 'data');
+  await clock.advance(5000);
   t.equal(await olderOf({ ...v, meta: snapshot.meta }), 'metadata');
+  t.equal(await olderOf({ ...v, meta: idle.meta }), null);
+
+  await clock.advance(50_000);
+  t.equal(await olderOf({ ...v, data: idle.data }), null, 'snapshots within a minute match');
+
+  await clock.advance(10_000);
+  await s.server.kill();
+  t.equal(await olderOf({ ...v, data: snapshot.data }), 'data');
+});
+
+void t.test('a corrupt mark proves nothing', async (t) => {
+  const v = await usedVolume();
+  await v.data.write(50 * 4096, new Uint8Array(4096).fill(1));
+  t.equal(await olderOf(v), null);
+});
+
+void t.test('a server starts although reads of the data device hang', async (t) => {
+  const v = await usedVolume();
+  const clock = new SimClock();
+  const dataDevice = v.data.open({ name: 'hanging', alive: () => false });
+  const { writes } = v.data.stats;
+  const openData = () => Promise.resolve(v.data);
+
+  const s = await clock.until(startServer(v, { clock, dataDevice, openData }), 30_000);
+  await commit(s);
+  await s.server.stop();
+  t.equal(v.data.stats.writes, writes, 'it does not overwrite marks that it has not read');
 });
 
 void t.test('no power cut and no failure of the data device looks like a rollback', async (t) => {

@@ -219,7 +219,8 @@ export const ROLLBACK_QUESTION: Question = {
 
 const OPEN_TIP_QUESTION: Question = {
   ...ROLLBACK_QUESTION,
-  fact: 'the archive has changes that an earlier recovery or rollback has left out',
+  fact: 'the archive has changes that an earlier recovery or rollback has left out, or a '
+    + 'catalogue part that cannot be read',
 };
 
 /** @returns null unless the answers ask for something that the route cannot do */

@@ -6,7 +6,6 @@
  *   - every message of these commands goes to the loss report, and a status other than 0 is a loss
  *   - a volume that survived is rolled forward only on the administrator's word
  */
-import * as fs from 'node:fs';
 import type { Standing } from '../../archiver.js';
 import { QUARANTINE_DIR, atText, openMountedVolume, pendingTipOf, standingOf }
   from '../../archiver.js';
@@ -20,8 +19,9 @@ import type { Kit } from '../kit/kit_format.js';
 import type { CommandCall, CommandOutput, Setup } from '../setup/plan.js';
 import { conflict } from '../setup/plan.js';
 import { ROLLBACK_QUESTION } from './decision.js';
-import { repairReportOf, saveJournal } from './journal.js';
+import { saveJournal } from './journal.js';
 import type { LossReport } from './loss_report.js';
+import { reapplyMetadata, repairReports } from './repair_losses.js';
 import type { Run } from './session.js';
 
 /** The keys that the JSON results of the commands share. */
@@ -131,17 +131,24 @@ async function examineKept({ s, journal, mount }: Run): Promise<Standing> {
 }
 
 export async function restoreLosses(run: Run): Promise<void> {
-  const { s, journal: { head, hasOpenTips } } = run;
-  const path = repairReportOf(s);
-  if (!fs.existsSync(path)) return;
+  const { s, mount, report, journal: { head, hasOpenTips } } = run;
+  const paths = repairReports(s);
+  if (paths.length === 0) return;
 
   // Without its policy the volume restores nothing, and adopt records the lost files as deleted.
   const isStateless = await examineKept(run) === 'stateless';
   if (isStateless) await adopt(run, false);
 
-  const options = { 'from-report': path, 'allow-gaps': s.args.flag('allow-gaps'),
-    ...(isStateless || hasOpenTips) && { at: atText(head) } };
-  noteOutcome(run, 'the restore', await callArchive(run, 'restore', [], options));
+  for (const path of paths) {
+    const options = { 'from-report': path, 'allow-gaps': s.args.flag('allow-gaps'),
+      ...(isStateless || hasOpenTips) && { at: atText(head) } };
+    noteOutcome(run, 'the restore', await callArchive(run, 'restore', [], options));
+
+    reapplyMetadata(mount, path, (loss, e) => {
+      report.add('loss', `${loss.paths.join(', ')}: cannot set its last owner, mode and names: ${
+        asScoutfsError(e).message}`);
+    });
+  }
 }
 
 /** The verification must not expect the files that the roll-forward is going to delete. */
@@ -182,9 +189,12 @@ export async function takeOver(run: Run): Promise<boolean> {
 }
 
 export function noteOpenTips({ s, journal: { answers, at }, report }: Run): void {
-  const text = 'the archive has changes that this volume lacks; nothing old expires until you '
-    + `give them up with "scoutfs recover --discard ${shellWord(s.dir)}"`;
   const isWanted = answers.rollback === 'keep-state' || at !== null;
+  const dir = shellWord(s.dir);
+  const apply = isWanted ? ''
+    : `add them with "scoutfs archive adopt --roll-forward -p ${dir}", or `;
+  const text = `the archive has changes that this volume lacks; nothing old expires until you ${
+    apply}give them up with "scoutfs recover --discard ${dir}"`;
   report.add(isWanted ? 'note' : 'loss', text);
   s.notes.push(`Note: ${text}.`);
 }

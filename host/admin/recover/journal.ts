@@ -21,6 +21,7 @@ import type { ArchiveFacts } from './archive.js';
 import type { Answers, Route } from './decision.js';
 import { occupiedText, overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
+import { repairReports } from './repair_losses.js';
 
 const FORMAT = 2;
 
@@ -61,11 +62,7 @@ export interface Journal extends Devices {
   needsSyncLog: boolean;
 }
 
-const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');
-
-/** The losses of the repair, for `restore --from-report`. */
-export const repairReportOf = ({ configDir }: Setup): string =>
-  join(configDir, 'recovery-repair.json');
+export const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');
 
 /** Atomically and durably. Only root can read the file. */
 export function replaceDurably(path: string, contents: string | Buffer): void {
@@ -83,7 +80,7 @@ export function saveJournal(s: Setup, journal: Journal): void {
 }
 
 export function removeJournal(s: Setup): void {
-  fs.rmSync(repairReportOf(s), { force: true });
+  for (const path of repairReports(s)) fs.rmSync(path);
   fs.rmSync(journalPathOf(s), { force: true });
 }
 

@@ -39,6 +39,24 @@ function listedSlotNr(s: Request, fstab: readonly FstabEntry[]): number | null {
   return option === undefined ? null : parseOptions(option).quorumSlotNr;
 }
 
+function hasPrivateSlot(s: Request, fstab: readonly FstabEntry[], { slots }: Examined): boolean {
+  const [slot, ...more] = slots;
+  return slot?.nr === LAST_SLOT_NR && slot.addr === LOOPBACK && more.length === 0 &&
+    listedSlotNr(s, fstab) !== LAST_SLOT_NR;
+}
+
+function givenSlots(s: Request, { path, slots: [slot] }: Examined, cause: string): SlotConfig[] {
+  return s.slots ?? refuse(`${path} has the temporary quorum slot of ${cause}: give the slots of `
+    + `the volume with -Q, such as -Q 0,127.0.0.1,${slot?.port} for a single host`);
+}
+
+/** The data device keeps the slots with which it was formatted. */
+export function recordedSlots(s: Request, fstab: readonly FstabEntry[], meta: Examined,
+  data: Examined): SlotConfig[] {
+  if (meta.sb !== null) return meta.slots;
+  return hasPrivateSlot(s, fstab, data) ? givenSlots(s, data, 'an earlier recovery') : data.slots;
+}
+
 /**
  * The slots that a volume is meant to have, if it has the private slot of an unfinished recovery.
  * @param stored the journal, which the devices do not match
@@ -49,14 +67,8 @@ export function slotsOfUnfinished(s: Request, fstab: readonly FstabEntry[], meta
   const isOwn = stored?.fsid === meta.sb?.hdr.fsid.toString(16);
   if (stored !== null && isOwn && hasOnlySlot(meta, stored.slot)) return stored.finalSlots;
 
-  const [slot, ...more] = meta.slots;
-  const isPrivate = slot?.nr === LAST_SLOT_NR && slot.addr === LOOPBACK && more.length === 0 &&
-    listedSlotNr(s, fstab) !== LAST_SLOT_NR;
-  if (!isPrivate) return null;
-
-  return s.slots ?? refuse(`${meta.path} has the temporary quorum slot of an unfinished recovery, `
-    + 'whose journal is not on this host: give the slots of the volume with -Q, such as -Q '
-    + `0,127.0.0.1,${slot.port} for a single host`);
+  if (!hasPrivateSlot(s, fstab, meta)) return null;
+  return givenSlots(s, meta, 'an unfinished recovery, whose journal is not on this host');
 }
 
 /**

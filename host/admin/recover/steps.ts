@@ -6,12 +6,14 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
 import { openTipsOf, readTenure, utcText } from '../../archiver.js';
 import { timeText } from '../../env/clock.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { escapePath } from '../../env/os/path_bytes.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { counted } from '../../util/text.js';
+import { recordKit } from '../kit/kit_file.js';
 import { installKitStep } from '../setup/archive.js';
 import { planImages } from '../setup/images.js';
 import type { Setup, Step } from '../setup/plan.js';
@@ -21,9 +23,10 @@ import { mountUnitOf, retryUnitOf } from '../units.js';
 import { SITUATIONS, overwrittenBy } from './decision.js';
 import { adoptFiles, noteOpenTips, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';
 import type { Journal } from './journal.js';
-import { removeJournal, repairReportOf, replaceDurably, saveJournal } from './journal.js';
+import { removeJournal, replaceDurably, saveJournal } from './journal.js';
 import { mountPrivately } from './private_mount.js';
 import { publish } from './publish.js';
+import { repairReportOf, repairReports } from './repair_losses.js';
 import type { Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
 import type { Survey } from './survey.js';
@@ -139,7 +142,7 @@ function beginJournal(run: Run, found: Survey): void {
 
   // The files that the earlier run's repair has lost may not have been restored yet.
   if (!journal.isRestarted) removeJournal(s);
-  if (losses !== null) replaceDurably(repairReportOf(s), losses);
+  if (losses !== null) replaceDurably(repairReportOf(s, journal.startedMs, 'given'), losses);
   saveJournal(s, journal);
 
   report.add('note', `Recovery of ${s.dir}, begun at ${utcText(journal.startedMs)}.`);
@@ -185,6 +188,12 @@ function verify(run: Run): Promise<void> {
 
     if (route.situation !== 'both_lost') await verifyOnline(run, ctx, run.journal);
     await verifyTargets(run, ctx, SAMPLED_CONTAINERS);
+
+    // The dump knows only the kits before it.
+    const { kit } = run.s;
+    if (route.volume === 'load' && isDeepStrictEqual(kit.policy, ctx.policy)) {
+      await recordKit(ctx, kit);
+    }
   });
 }
 
@@ -199,7 +208,7 @@ export function planSteps(run: Run, found: Survey, omitted: string[]): Step[] {
     advance(run, 'files');
   }, phase === 'files' || phase === 'publish');
   const hasReport = route.volume === 'repair' || s.args.flag('repair-report') ||
-    ((found.isResumed || journal.isRestarted) && fs.existsSync(repairReportOf(s)));
+    ((found.isResumed || journal.isRestarted) && repairReports(s).length > 0);
 
   const files = route.files === 'rebuild'
     ? step('rebuild', `Rebuild the files from the catalogue of ${utcText(head.timeMs)}`,

@@ -8,7 +8,6 @@ import { basename } from 'node:path';
 import type { Recovery, Standing } from '../../archiver.js';
 import { metaSizeAdvice } from '../../disk/advice.js';
 import { BLOCK_LG_SIZE } from '../../core/format.js';
-import { configuredSlots } from '../../disk/quorum_slots.js';
 import { isSameDevice } from '../../env/device/writers.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { mountOn } from '../../env/os/mount_table.js';
@@ -33,13 +32,13 @@ import type { Examined } from './devices.js';
 import { doubtsData, examineDevice, tryRepair } from './devices.js';
 import { standingAt } from './file_steps.js';
 import type { Journal } from './journal.js';
-import { checkNotMixed, forcedContents, isJournalOf, readJournal, repairReportOf }
-  from './journal.js';
+import { checkNotMixed, forcedContents, isJournalOf, readJournal } from './journal.js';
 import { mountPrivately, privateMountOf, unmountPrivately, waitUntilSettled }
   from './private_mount.js';
 import { checkPublishable } from './publish.js';
+import { repairReportOf } from './repair_losses.js';
 import type { Request } from './session.js';
-import { chooseSlots, slotText, slotsOfUnfinished } from './slots.js';
+import { chooseSlots, recordedSlots, slotText, slotsOfUnfinished } from './slots.js';
 
 export interface Survey {
   journal: Journal;
@@ -166,7 +165,7 @@ Promise<Planned> {
     s.warn('a loaded dump is always rolled forward, so this plan ignores --keep-state');
   }
 
-  const original = unfinished ?? newest?.slots ?? configuredSlots(sb?.qconf.slots ?? []);
+  const original = unfinished ?? newest?.slots ?? recordedSlots(s, fstab, meta, data);
   const journal: Journal = {
     archive: archive.id, meta: meta.path, data: data.path, route, phase: 'volume',
     fsid: dump?.head.fsid ?? (sb?.hdr.fsid ?? randomFsid(s.io.env.random)).toString(16),
@@ -206,7 +205,8 @@ Promise<Planned> {
     conflict(`the interrupted recovery of ${s.dir} has other slots: omit -Q, and afterwards run `
       + '"scoutfs change-quorum-config"');
   }
-  if (s.args.flag('repair-report') && !fs.existsSync(repairReportOf(s))) {
+  const hadReport = fs.existsSync(repairReportOf(s, earlier.startedMs, 'given'));
+  if (s.args.flag('repair-report') && !hadReport) {
     conflict(`the interrupted recovery of ${s.dir} had no --repair-report: omit it, and `
       + 'afterwards run "scoutfs archive restore --from-report FILE"');
   }

@@ -27,8 +27,9 @@ import { writeClaim } from './claim.js';
 import { overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
 import { examineDevice, runRepair } from './devices.js';
-import { hasOnlySlot, repairReportOf, replaceDurably } from './journal.js';
+import { hasOnlySlot, replaceDurably } from './journal.js';
 import { mountPrivately, unmountPrivately } from './private_mount.js';
+import { repairReportOf } from './repair_losses.js';
 import type { Run } from './session.js';
 import { slotText } from './slots.js';
 
@@ -77,12 +78,12 @@ export function lossText({ kind, ino, paths }: Loss): string {
 }
 
 /** A repair that was interrupted after its switch lists nothing the second time. */
-function saveLosses({ s, report }: Run, { losses, notes }: RepairReport): void {
+function saveLosses({ s, journal, report }: Run, { losses, notes }: RepairReport): void {
   for (const note of notes) report.add('note', note);
   for (const loss of realLosses({ losses })) report.add('loss', lossText(loss));
   report.sync();
 
-  const path = repairReportOf(s);
+  const path = repairReportOf(s, journal.startedMs, 'json');
   if (losses.length > 0 && !fs.existsSync(path)) replaceDurably(path, toJson({ losses }));
 }
 

@@ -10,6 +10,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { currentRecord, hasData } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
+import { hasType } from '../restore/compare.js';
 import { unless } from '../restore/directory.js';
 import { pathOf } from '../restore/report.js';
 import type { Item } from '../restore/steps.js';
@@ -65,7 +66,7 @@ Promise<TreeDifference['kind'] | null> {
 
   await using file = await unless(volume.openPath(Buffer.from(path, 'latin1')), 'ENOTDIR');
   if (file === null) return 'missing';
-  if (file.posix.type !== typeOf(inode)) return 'missing';
+  if (!hasType(file.posix.mode, inode)) return 'missing';
   return typeOf(inode) === 'file' && file.posix.mtimeNs < inode.mtime ? 'outdated' : null;
 }
 

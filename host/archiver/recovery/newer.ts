@@ -374,8 +374,13 @@ export class Difference {
   /** Whether an inode may have changed in any way since the fork. */
   private async isTouched({ ino }: Pick<InodeLine, 'ino'>): Promise<boolean> {
     const { isLoaded, lastSharedSeq, coveredSeq } = this.fork;
-    const stat = await this.batch.use(BigInt(ino), (file) => file.stat()).catch(() => null);
-    return stat === null || stat.metaSeq > (isLoaded ? lastSharedSeq : coveredSeq);
+    const found = await this.batch.use(BigInt(ino), async (file) =>
+      ({ ...await file.stat(), ctimeNs: file.posix.ctimeNs })).catch(() => null);
+    if (found === null || found.metaSeq > lastSharedSeq) return true;
+
+    // A snapshot can have changes that its catalogue lacked. The rollback came after the last part.
+    const isAfterHead = found.ctimeNs / 1_000_000n > this.snapshot.chain.head.timeMs;
+    return !isLoaded && found.metaSeq > coveredSeq && isAfterHead;
   }
 
   private async baseEntry(path: Buffer): Promise<Entry | null> {

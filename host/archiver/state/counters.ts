@@ -1,6 +1,7 @@
 /**
  * Tells whether a volume has been loaded from a dump. A load advances both the seq and the inode
- * numbers by `LOAD_GAP`. A repair advances only the seq, unless the super block was lost.
+ * numbers by `LOAD_GAP`. So does the server after a rollback of one device. A repair advances only
+ * the seq, unless it finds such a rollback, or the super block is lost.
  */
 import { LOAD_GAP } from '../../core/load_gap.js';
 import type { Volume } from '../volume/volume.js';

@@ -5,10 +5,11 @@
  * Exit status: 0 complete, 1 refused or failed, 3 no systemd, 4 a rebuild has reported problems.
  */
 import * as fs from 'node:fs';
+import { journalPathOf, readJournal } from '../../admin/recover/journal.js';
 import { planArchive } from '../../admin/setup/archive.js';
 import { checkMountPoint, planMount } from '../../admin/setup/mount.js';
 import type { Setup, Step } from '../../admin/setup/plan.js';
-import { checkOutside, futurePath, rebuildLogOf } from '../../admin/setup/plan.js';
+import { checkOutside, futurePath, rebuildLogOf, refuse } from '../../admin/setup/plan.js';
 import { TARGET_OPTIONS } from '../../admin/setup/policy.js';
 import { DUMP_DIR, omittedServices, planServices } from '../../admin/setup/services.js';
 import { apply, lockHost, printPlan } from '../../admin/setup/steps.js';
@@ -91,6 +92,11 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
     process.umask(0o022);
     lockHost();
   }
+  if (readJournal(s) !== null) {
+    refuse(`the recovery of ${dir} is unfinished: run "scoutfs recover" again, or if you have `
+      + `given it up, delete ${journalPathOf(s)}`);
+  }
+
   const { steps, omitted, fsid } = await plan(s);
   const due = steps.filter(({ isDone }) => !isDone);
   printPlan(s, steps);

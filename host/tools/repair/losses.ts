@@ -48,6 +48,8 @@ export interface Loss extends NamedInode {
   inodeRanges?: [first: number, last: number][];
   /** The last known owner and mode, if the repair has restricted access (access.ts). */
   restricted?: Permissions;
+  /** For `removed`: those of an inode that was intact, but had lost its contents. */
+  permissions?: Permissions;
   /** What the archive manager has lost. */
   archive?: ArchivePart;
 }
@@ -58,6 +60,8 @@ export class Losses {
   readonly recovered = new Set<number>();
   readonly newPaths = new Map<number, string>();
   readonly restricted = new Map<number, Permissions>();
+  /** Of the intact inodes that were removed for their contents. */
+  readonly permissions = new Map<number, Permissions>();
   readonly archiveParts = new Map<number, ArchivePart>();
 
   has(ino: number, ...some: LossKind[]): boolean {

@@ -56,7 +56,7 @@ function notesOn(losses: readonly Loss[]): string[] {
 /** @param inodeRanges contain the inode numbers of the files that vanished without a trace */
 export function listLosses(plan: Plan, parents: Parents,
   inodeRanges: [number, number][]): { losses: Loss[]; recovered: NamedInode[]; notes: string[] } {
-  const { kinds, recovered, newPaths, restricted, archiveParts } = plan.losses;
+  const { kinds, recovered, newPaths, restricted, permissions, archiveParts } = plan.losses;
   assertGone(plan);
   const known = pathsOf(plan, [...kinds.keys(), ...recovered], parents);
   const named = (ino: number): NamedInode => {
@@ -79,7 +79,8 @@ export function listLosses(plan: Plan, parents: Parents,
       if (was !== undefined && ['outdated', 'xattrs', 'names'].includes(kind)) {
         loss.restricted = was;
       }
-      return loss;
+      const last = kind === 'removed' ? permissions.get(ino) : undefined;
+      return last === undefined ? loss : { ...loss, permissions: last };
     }));
   return {
     losses, recovered: [...recovered].sort((a, b) => a - b).map(named), notes: notesOn(losses),

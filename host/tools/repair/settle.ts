@@ -132,6 +132,10 @@ export class Settler {
     }
     const fields = this.contents(node, inode, dt);
     if (fields === null) {
+      if (node.inode != null && !plan.damaged.has(ino)) {
+        const { uid, gid, mode } = inode;
+        plan.losses.permissions.set(ino, { uid, gid, mode: mode & 0o7777 });
+      }
       this.remove(node, true);
       return;
     }

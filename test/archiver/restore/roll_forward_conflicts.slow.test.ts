@@ -236,3 +236,20 @@ void t.test('a user renames a file that is newer than the last part of its dump'
   await adoptIn(s, mount, FORWARD);
   t.strictSame(await textsIn(s, mount), { ...OLD, staff: '', wanted: 'YOUNG' });
 });
+
+void t.test("a snapshot's own last changes are no conflict", async (t) => {
+  const s = await Scene.start(ONE + KEEP);
+  await put(s.mount, OLD);
+  await archive(s);
+  await chmod(s, s.mount, 'draft', 0o100640);
+  const snapshot = dumpOf(s.mount);
+
+  await s.clock.advance(1000);
+  await chmod(s, s.mount, 'draft', 0o100755);
+  await put(s.mount, { draft: 'FINAL' });
+  await archive(s);
+
+  const mount = snapshot.mount();
+  t.match(await adoptIn(s, mount, FORWARD), { status: 0 });
+  t.strictSame([(await textsIn(s, mount))['draft'], mount.find('draft').mode], ['FINAL', 0o100755]);
+});
