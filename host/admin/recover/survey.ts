@@ -193,8 +193,8 @@ Promise<Planned> {
   }
 
   if (archive.lease !== null && archive.lease !== earlier.lease && earlier.phase !== 'publish') {
-    conflict(`the archive is in use again (${archive.lease}): leave it to that volume, or stop that `
-      + 'one, and run recover again when its lease has ended');
+    conflict(`the archive is in use again (${archive.lease}): leave it to that volume, or stop `
+      + 'that one, and run recover again when its lease has ended');
   }
   if (s.args.flag('no-dump') && earlier.route.volume === 'load') {
     conflict(`the interrupted recovery of ${s.dir} loads a dump: omit --no-dump, or start again `
