@@ -21,7 +21,8 @@ export { listQueue } from './archiver/commands/queue.js';
 export { checkCopies, checkOnlineData, compareTree, decodeSample }
   from './archiver/commands/recovery_checks.js';
 export type { Owners, Standing } from './archiver/commands/recovery_survey.js';
-export { ownersOf, standingOf, uncopiedFiles } from './archiver/commands/recovery_survey.js';
+export { ownersOf, pendingTipOf, standingOf, uncopiedFiles }
+  from './archiver/commands/recovery_survey.js';
 export type { PinUsage } from './archiver/commands/pins.js';
 export { PIN_MS_MAX, allPinUsage, allPinnedFiles } from './archiver/commands/pins.js';
 export type { Side } from './archiver/commands/resolve.js';
@@ -108,7 +109,7 @@ export { PIN_REVOKED, readPins, unexpired, whyPinned } from './archiver/state/fi
 export { CONFLICT, FAILED, readConflict, readRecords, recordFor, recordName }
   from './archiver/state/record.js';
 export { NOT_INITIALIZED, State } from './archiver/state/state.js';
-export { readTenure, writeTenure } from './archiver/state/tenure.js';
+export { openTipsOf, readTenure, writeTenure } from './archiver/state/tenure.js';
 export { Stats } from './archiver/stats.js';
 export { Stop, isFatal } from './archiver/stop.js';
 export type { Effects, Mode } from './archiver/store/context.js';

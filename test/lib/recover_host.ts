@@ -38,6 +38,14 @@ start_agent() {
   scoutfs archive run -p $DIR 2>>/scratch/agent.log &
   agent=$!
 }
+# An agent in another PID namespace is like one on another host: recover cannot see that its process
+# has ended, and has only the lease to go by. Argument: a command that lists the leases.
+start_remote_agent() {
+  $1 >former_leases || :
+  unshare --pid --fork --kill-child scoutfs archive run -p $DIR 2>>/scratch/agent.log &
+  agent=$!
+  until $1 | grep -qvxFf former_leases; do kill -0 $agent; sleep 0.2; done
+}
 stop_agent() { kill $agent; wait $agent || :; }
 
 manifest() (
@@ -61,7 +69,7 @@ early_files() (
     head -c 70001 /dev/urandom >$name
   done
   echo odd >"$(printf 'caf\351 x')"; : >empty
-  ln project/kept link; ln -s project/kept symlink
+  ln project/kept link; ln -s project/kept symlink; mkfifo fifo
   chown 1234:56 project/kept; setfattr -n user.colour -v blue project/kept
 )
 # The new file can get the blocks that the others give up.

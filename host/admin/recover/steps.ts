@@ -6,12 +6,14 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { utcText } from '../../archiver.js';
+import { isDeepStrictEqual } from 'node:util';
+import { openTipsOf, readTenure, utcText } from '../../archiver.js';
 import { timeText } from '../../env/clock.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { escapePath } from '../../env/os/path_bytes.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { counted } from '../../util/text.js';
+import { recordKit } from '../kit/kit_file.js';
 import { installKitStep } from '../setup/archive.js';
 import { planImages } from '../setup/images.js';
 import type { Setup, Step } from '../setup/plan.js';
@@ -21,9 +23,10 @@ import { mountUnitOf, retryUnitOf } from '../units.js';
 import { SITUATIONS, overwrittenBy } from './decision.js';
 import { adoptFiles, noteOpenTips, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';
 import type { Journal } from './journal.js';
-import { removeJournal, repairReportOf, replaceDurably, saveJournal } from './journal.js';
+import { removeJournal, replaceDurably, saveJournal } from './journal.js';
 import { mountPrivately } from './private_mount.js';
 import { publish } from './publish.js';
+import { repairReportOf, repairReports } from './repair_losses.js';
 import type { Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
 import type { Survey } from './survey.js';
@@ -59,7 +62,8 @@ export function expectedLosses({ journal, archive, repair, dump }: Survey): stri
     lines.push(`The changes that the rollback has undone are known only up to ${time}.`);
   }
 
-  if (situation === 'both_lost' || situation === 'metadata_lost') {
+  // With a time, later parts can have the copies.
+  if (at === null && (situation === 'both_lost' || situation === 'metadata_lost')) {
     const { count, examples } = archive.uncopied;
     lines.push(...listed(`The latest contents of ${counted(count, 'file')} without a copy:`, count,
       examples.map(escapePath)));
@@ -133,10 +137,12 @@ async function stopServices({ s, journal }: Run): Promise<void> {
 
 function beginJournal(run: Run, found: Survey): void {
   const { s, journal, report } = run;
-  removeJournal(s);
-
   const given = s.args.value('repair-report');
-  if (given !== undefined) replaceDurably(repairReportOf(s), fs.readFileSync(given));
+  const losses = given === undefined ? null : fs.readFileSync(given);
+
+  // The files that the earlier run's repair has lost may not have been restored yet.
+  if (!journal.isRestarted) removeJournal(s);
+  if (losses !== null) replaceDurably(repairReportOf(s, journal.startedMs, 'given'), losses);
   saveJournal(s, journal);
 
   report.add('note', `Recovery of ${s.dir}, begun at ${utcText(journal.startedMs)}.`);
@@ -145,6 +151,10 @@ function beginJournal(run: Run, found: Survey): void {
     report.add('note', `Expected loss: ${line}`);
   }
   if (given !== undefined) report.add('loss', `an earlier repair lists its losses in ${given}`);
+  if (journal.isRestarted) {
+    report.add('loss', 'an unfinished recovery of this volume has its own report, on its host');
+    report.add('note', 'That recovery may have turned the sync log off.');
+  }
 }
 
 async function prepareVolume(run: Run, found: Survey): Promise<void> {
@@ -168,15 +178,22 @@ async function mountAgain(run: Run): Promise<void> {
 }
 
 function verify(run: Run): Promise<void> {
-  const { route, answers, head } = run.journal;
+  const { route, answers, head, isRestarted } = run.journal;
   return withContextAt(run, async (ctx) => {
     // Such a volume differs from the catalogue because its users or its administrator wanted that.
-    const isAhead = route.situation === 'intact';
-    const isKeptBehind = answers.rollback === 'keep-state' && route.situation !== 'both_lost';
+    const isAhead = route.situation === 'intact' && !isRestarted;
+    const isKeptBehind = answers.rollback === 'keep-state' &&
+      openTipsOf(await readTenure(ctx.volume)).includes(head.id);
     if (!isAhead && !isKeptBehind) await verifyTree(run, ctx, head.id);
 
     if (route.situation !== 'both_lost') await verifyOnline(run, ctx, run.journal);
     await verifyTargets(run, ctx, SAMPLED_CONTAINERS);
+
+    // The dump knows only the kits before it.
+    const { kit } = run.s;
+    if (route.volume === 'load' && isDeepStrictEqual(kit.policy, ctx.policy)) {
+      await recordKit(ctx, kit);
+    }
   });
 }
 
@@ -191,7 +208,7 @@ export function planSteps(run: Run, found: Survey, omitted: string[]): Step[] {
     advance(run, 'files');
   }, phase === 'files' || phase === 'publish');
   const hasReport = route.volume === 'repair' || s.args.flag('repair-report') ||
-    (found.isResumed && fs.existsSync(repairReportOf(s)));
+    ((found.isResumed || journal.isRestarted) && repairReports(s).length > 0);
 
   const files = route.files === 'rebuild'
     ? step('rebuild', `Rebuild the files from the catalogue of ${utcText(head.timeMs)}`,

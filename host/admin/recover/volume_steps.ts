@@ -27,7 +27,9 @@ import { writeClaim } from './claim.js';
 import { overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
 import { examineDevice, runRepair } from './devices.js';
-import { hasOnlySlot, repairReportOf, replaceDurably } from './journal.js';
+import { hasOnlySlot, replaceDurably } from './journal.js';
+import { mountPrivately, unmountPrivately } from './private_mount.js';
+import { repairReportOf } from './repair_losses.js';
 import type { Run } from './session.js';
 import { slotText } from './slots.js';
 
@@ -76,12 +78,12 @@ export function lossText({ kind, ino, paths }: Loss): string {
 }
 
 /** A repair that was interrupted after its switch lists nothing the second time. */
-function saveLosses({ s, report }: Run, { losses, notes }: RepairReport): void {
+function saveLosses({ s, journal, report }: Run, { losses, notes }: RepairReport): void {
   for (const note of notes) report.add('note', note);
   for (const loss of realLosses({ losses })) report.add('loss', lossText(loss));
   report.sync();
 
-  const path = repairReportOf(s);
+  const path = repairReportOf(s, journal.startedMs, 'json');
   if (losses.length > 0 && !fs.existsSync(path)) replaceDurably(path, toJson({ losses }));
 }
 
@@ -110,9 +112,21 @@ async function claimDevices({ s, journal }: Run): Promise<void> {
   }
 }
 
+/** The slots cannot change while a mount is recorded, as in the snapshot of a running host. */
+async function reserve(run: Run): Promise<void> {
+  const { s, journal, mount } = run;
+  const { hasMounts, slots: [own] } = await examineDevice(s, journal.meta);
+  if (hasMounts && own !== undefined) {
+    await mountPrivately(s, mount, journal, own);
+    await unmountPrivately(s, mount);
+  }
+
+  await setSlots(run, [journal.slot]);
+}
+
 export async function createVolume(run: Run, dump: FoundDump | null): Promise<void> {
   const { s, journal, journal: { route, slot } } = run;
-  if (route.volume === 'keep') return setSlots(run, [slot]);
+  if (route.volume === 'keep') return reserve(run);
 
   await claimDevices(run);
   if (route.volume === 'repair') return repair(run);
