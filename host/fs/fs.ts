@@ -35,9 +35,11 @@ import { DataWaiters, WAIT_OPEN_RDWR, WAIT_READ, WAIT_WRITE } from './data_waite
 import { DataWriter } from './data_writer.js';
 import { Deletes } from './delete.js';
 import { Dirs, newSymlink } from './dir.js';
+import { DosAttrib, isDosAttribName } from './dos_attrib.js';
 import { BLOCK_BYTES, Extents } from './ext.js';
 import type { KernelCache } from './exclusive.js';
 import { ALL_BLOCKS, Exclusive, NO_CACHE } from './exclusive.js';
+import { FileUse } from './file_use.js';
 import { DataGuard } from './guard.js';
 import { HiddenXattrs } from './hidden_xattrs.js';
 import { IndexHold } from './index_hold.js';
@@ -132,6 +134,7 @@ export class FileSystem implements VfsOps {
   readonly syncDeletions: SyncDeletions;
   readonly quotas: Quotas;
   readonly hiddenXattrs: HiddenXattrs;
+  private readonly use = new FileUse(this.openedInodes);
   private readonly cx: FsContext;
   private readonly inodes: Inodes;
   private readonly guard = new DataGuard();
@@ -140,6 +143,7 @@ export class FileSystem implements VfsOps {
   private readonly renames: Renames;
   private readonly xattrs: Xattrs;
   private readonly acls: Acls;
+  private readonly dosAttrib: DosAttrib;
   private readonly ioctls: IoctlFrame;
   private readonly blocks: BlockCache;
   private readonly offlineWatch: OfflineWatch;
@@ -164,6 +168,7 @@ export class FileSystem implements VfsOps {
     });
     this.xattrs = new Xattrs(this.cx, this.inodes);
     this.acls = new Acls(this.cx, this.inodes, this.xattrs);
+    this.dosAttrib = new DosAttrib(this.inodes, this.xattrs);
     this.dirs = new Dirs(this.cx, this.inodes, this.acls, deps.largeDirBytes);
     this.hiddenXattrs = new HiddenXattrs(this.dirs, this.xattrs);
     this.renames = new Renames(this.cx, this.inodes, this.dirs);
@@ -233,7 +238,10 @@ export class FileSystem implements VfsOps {
   evict(ino: number, isCached = false): void {
     if (ino === ROOT_INO) return;
     this.cx.openMap.clear(ino);
-    if (!isCached) this.guard.noPages(ino);
+    if (!isCached) {
+      this.guard.noPages(ino);
+      this.use.evicted(ino);
+    }
     this.writer.forget(ino);
     this.space.offline.forget(ino);
     this.removals.evicted(ino);
@@ -330,9 +338,12 @@ export class FileSystem implements VfsOps {
     out.retained = inode.retained;
     if (mode === MODE_WRITE && out.offline) this.dropPages(op, ino);
     if (countsAsAccess(flags)) {
-      this.openedInodes.opened(ino);
+      const mayHavePages = this.guard.mayHavePages(ino);
+      const mayDrop = !out.offline && !this.openFiles.isOpenHere(ino);
+      out.dropsPages = this.use.opened(ino, { mayHavePages, mayDrop });
+
       // The kernel serves reads of such a file without a request.
-      const isCached = inode.size === 0 || this.guard.mayHavePages(ino);
+      const isCached = inode.size === 0 || (mayHavePages && !out.dropsPages);
       if (isCached && this.atimes?.accessed(op, ino, mode) === true) {
         void this.deps.kernel?.dropAttributes(ino);
       }
@@ -381,14 +392,15 @@ export class FileSystem implements VfsOps {
     // While a file is open O_RDWR, page cache READs wait for all of it, not only for their blocks.
     if ((fh & O_ACCMODE) === O_RDWR) this.waiters.changed(ino);
     this.openFiles.count(ino, fh, -1);
-    if (countsAsAccess(fh)) this.openedInodes.closed(ino);
+    if (!isAgentHandle(fh)) this.use.closed(ino, !this.openFiles.isOpenHere(ino));
     // Handles have no state but their number: the dispatcher counts them and calls `evict`.
     this.removals.closed(ino);
   }
 
   read(op: Op, call: Call, ino: number, read: ReadIn): Uint8Array | Promise<Uint8Array> {
-    if (this.atimes !== null && countsAsAccess(read.fh)) {
-      this.atimes.accessed(op, ino, read.forWrite ? MODE_WRITE : MODE_READ);
+    if (countsAsAccess(read.fh)) {
+      this.use.read(ino);
+      this.atimes?.accessed(op, ino, read.forWrite ? MODE_WRITE : MODE_READ);
     }
     return this.data.read(op, call, ino, read);
   }
@@ -458,11 +470,16 @@ export class FileSystem implements VfsOps {
   setxattr(op: Op, call: Call, ino: number, name: Name, value: Uint8Array, flags: number,
     killSgid = false): void {
     const acl = aclName(name);
+    const stored = isDosAttribName(name) ? this.dosAttrib.valueToStore(op, ino, value) : value;
     if (acl !== null) this.acls.set(op, ino, acl, value, killSgid);
-    else this.xattrs.set(op, ino, name, value, flags, () => this.isAdmin(call));
+    else this.xattrs.set(op, ino, name, stored, flags, () => this.isAdmin(call));
   }
 
-  getxattr(op: Op, _call: Call, ino: number, name: Name): Uint8Array {
+  getxattr(op: Op, call: Call, ino: number, name: Name): Uint8Array {
+    if (isDosAttribName(name)) {
+      return this.dosAttrib.get(op, ino, () => this.deps.callers.isSamba?.(call) === true);
+    }
+
     const acl = aclName(name);
     return acl !== null ? this.acls.get(op, ino, acl) : this.xattrs.get(op, ino, name);
   }

@@ -45,6 +45,11 @@ export class OpenFiles {
     if (isWritable(openFlags)) add(this.counts.writable, ino, delta);
   }
 
+  /** Whether an application has the file open on this mount. */
+  isOpenHere(ino: number): boolean {
+    return this.counts.open.has(ino);
+  }
+
   /** This mount's response to an open map request; null for a group of inodes. */
   reply(groupNr: number): bigint[] | null {
     if (groupNr < GROUPS) return null;

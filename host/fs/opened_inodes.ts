@@ -1,11 +1,11 @@
 /**
- * The files that applications have recently opened for reading on this mount.
+ * The files that applications have recently used on this mount (`file_use.ts`).
  *
  * By default reads do not change atime, so archive agents learn from this list which are in use.
  * The control file `opened_inodes` shows it, oldest first, as lines of `SERIAL INO`. Serial numbers
- * grow with every open, so a reader can skip what it has seen. Opens with O_NOATIME are left out.
+ * grow with every use, so a reader can skip what it has seen.
  *
- * Invariant: at most `max` inodes are listed, each once; the least recently opened are dropped.
+ * Invariant: at most `max` inodes are listed, each once; the least recently used are dropped.
  */
 
 const INODES_MAX = 100_000;
@@ -13,6 +13,8 @@ const INODES_MAX = 100_000;
 const KEPT_SHARE = 0.9;
 
 export class OpenedInodes {
+  /** How often the list was read. */
+  listings = 0;
   private readonly serials = new Map<number, number>();
   private lastSerial = 0;
   private listedSerial = 0;
@@ -30,12 +32,13 @@ export class OpenedInodes {
     }
   }
 
-  /** A file was in use until its close. That is news only if an agent has already seen its open. */
+  /** A file was in use until its close. That is news only if an agent has already seen its use. */
   closed(ino: number): void {
     if ((this.serials.get(ino) ?? Infinity) <= this.listedSerial) this.opened(ino);
   }
 
   text(): string {
+    this.listings++;
     this.listedSerial = this.lastSerial;
     return Array.from(this.serials, ([ino, serial]) => `${serial} ${ino}\n`).join('');
   }

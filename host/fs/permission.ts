@@ -62,6 +62,8 @@ export interface Callers {
   /** Whether the caller has the capability, in the initial user namespace. */
   capable(caller: Caller, capability: number): boolean;
   groups(caller: Caller): readonly number[];
+  /** Judged by the process name, so the result must grant no access. */
+  isSamba?(caller: Caller): boolean;
 }
 
 export class Permissions {

@@ -111,6 +111,8 @@ export interface OpenOut {
   offline?: boolean;
   /** Preset to false. The file is under retention. */
   retained?: boolean;
+  /** Preset to false. The kernel has to drop the file's pages, so that reads cause requests. */
+  dropsPages?: boolean;
 }
 
 /** Bits of `SetAttr.valid`. */

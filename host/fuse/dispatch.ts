@@ -418,7 +418,7 @@ export class Dispatcher {
   /** Chooses the FOPEN flags of a new handle (fuse.md 2). */
   private openFlags(r: Request, node: Node, flags: number): number {
     const mode = flags & P.O_ACCMODE;
-    const { direct, offline, retained } = r.open;
+    const { direct, offline, retained, dropsPages } = r.open;
     // A write through mmap can alter cached pages of a retained file until their writeback is
     // discarded.
     const distrustsCache = retained && node.file.rdwrHandles > 0;
@@ -426,7 +426,7 @@ export class Dispatcher {
     const bypasses = mode === P.O_WRONLY || direct || !this.drain.pages.enabled
       || (!this.drain.pages.buffered && (mode === P.O_RDWR || offline || distrustsCache));
     // Without KEEP_CACHE, open(2) drops all pages and so waits for any that a READ has locked.
-    const keeps = offline || !distrustsCache;
+    const keeps = offline || (!distrustsCache && dropsPages !== true);
     // FLUSH takes the inode lock. A waiting writer holds it, and this may be the stager's handle.
     const mayStage = offline && (flags & P.O_APPEND) === 0;
     const flushes = mode === P.O_RDONLY

@@ -84,7 +84,8 @@ export class Request implements Call {
   readonly entry: EntryOut = {
     ino: 0, attr: newAttr(), attrCacheable: true, entryCacheable: true,
   };
-  readonly open: OpenOut = { fh: 0, direct: false, offline: false, retained: false };
+  readonly open: OpenOut =
+    { fh: 0, direct: false, offline: false, retained: false, dropsPages: false };
   readonly set: SetAttr = newSetAttr();
   readonly statfs: StatfsOut = {
     blocks: 0, bfree: 0, bavail: 0, files: 0, ffree: 0, bsize: 4096, nameMax: 255,
@@ -143,6 +144,7 @@ export class Request implements Call {
     this.open.direct = false;
     this.open.offline = false;
     this.open.retained = false;
+    this.open.dropsPages = false;
   }
 
   /** Fixed fields of the request. */

@@ -27,6 +27,7 @@ import { CallerMemory } from '../env/os/caller_mem.js';
 import { isMountedReadOnly } from '../env/os/mount_table.js';
 import { runningThreads } from '../env/os/proc.js';
 import type { Net } from '../env/net.js';
+import { isSambaThread } from '../env/os/proc.js';
 import type { KeyRing } from '../net/key/key_ring.js';
 import { requireKey } from '../net/key/keyed_net.js';
 import { restrictToNetworks } from '../net/peer_networks.js';
@@ -574,6 +575,7 @@ export class MountClient {
       callers: {
         capable: (caller, capability) => callerHasCapability(env, caller.pid, capability),
         groups: (caller) => callerGroups(env, caller.pid),
+        isSamba: (caller) => isSambaThread(caller.pid, caller.uid),
       },
       kernel: {
         dropPages: async (ino, at, lenBytes) => this.session?.drain.dropPages(ino, at, lenBytes),

@@ -93,7 +93,7 @@ t.test('a delayed buffered write is not undone by a mapping', HOW, async (t) => 
   fs.appendFileSync(here.p('written'), '!');
   fs.closeSync(fs.openSync(here.p('quiet'), fs.constants.O_RDONLY | fs.constants.O_NOATIME));
   t.strictSame(opened().filter((ino) => [read, written, quiet].includes(ino)), [read],
-    'opened_inodes lists only opens for reading without O_NOATIME');
+    'opened_inodes lists only files that were read without O_NOATIME');
   await cluster.umountAll();
   t.strictSame(await cluster.check(), []);
 });

@@ -16,6 +16,8 @@ import { until } from '../lib/until.js';
 
 const NFS_LIMIT_SECS = 1500;
 const PASSWORD = 'dummy';
+const PRINT_XATTRS = `import os, sys
+print([(name, os.getxattr(sys.argv[1], name)) for name in os.listxattr(sys.argv[1])])`;
 const run = promisify(execFile);
 
 function recipe(language: string): string {
@@ -69,9 +71,40 @@ t.test('Samba', {
 
   const film = other.p('d/film');
   const version = (await other.must('stat', '-s', 'data_version', film)).trim();
+  /** The letters of a file's attributes, as `allinfo` and `dir` show them. */
+  const attributesOf = async (name: string): Promise<string[]> => {
+    const text = await smb(`allinfo d/${name}; dir d/${name}`);
+    return [/^attributes: (\w*)/m, new RegExp(`^ +${name} +([A-Za-z]*)`, 'm')]
+      .map((pattern) => (pattern.exec(text)?.[1] ?? '?').toUpperCase().split('').sort().join(''));
+  };
+  const createTime = async (): Promise<string | undefined> =>
+    /^create_time:.*/m.exec(await smb('allinfo d/film'))?.[0];
+  const storedValue = (path: string): string =>
+    execFileSync('python3', ['-c', PRINT_XATTRS, path], { encoding: 'utf8' });
+
+  await smb('utimes d/film 2001:02:03-04:05:06 -1 -1 -1');
+  const [created, stored] = [await createTime(), storedValue(film)];
+  t.strictSame(await attributesOf('film'), ['A', 'A'], 'an online file is not marked');
+
   await other.must('release', '-V', version, film);
-  const [, attributes = ''] = /^attributes: .*\((\w+)\)/m.exec(await smb('allinfo d/film')) ?? [];
-  t.equal(parseInt(attributes, 16) & 0x1000, 0x1000, 'FILE_ATTRIBUTE_OFFLINE is set');
+  const { ctimeMs } = fs.statSync(film);
+  t.strictSame(await attributesOf('film'), ['AO', 'AO'], 'a released file is offline');
+  t.equal(await createTime(), created, 'and keeps its creation time');
+  t.equal(fs.statSync(film).ctimeMs, ctimeMs);
+  t.equal(storedValue(sharing.p('d/film')), stored, 'a program that copies xattrs gets no bit');
+
+  await smb('setmode d/film +r');
+  t.strictSame(await attributesOf('film'), ['AOR', 'AOR'], 'a client changes other attributes');
+  await smb('setmode d/film -r');
+
+  const local = other.p('d/local');
+  fs.writeFileSync(local, data);
+  const localVersion = (await other.must('stat', '-s', 'data_version', local)).trim();
+  await other.must('release', '-V', localVersion, '-o', '0', '-l', '4096', local);
+  t.strictSame(await attributesOf('local'), ['O', 'O'], 'partly online, and without an xattr');
+  t.equal(storedValue(local), '[]\n');
+  fs.rmSync(local);
+
   t.match(await smb('ls d/*'), new RegExp(`film .* ${data.length} `), 'listing does not wait');
   const reading = smb('get d/film copy');
   await until(async () =>
@@ -80,6 +113,7 @@ t.test('Samba', {
   await other.must('stage', '-V', version, join(dir, 'original'), film);
   await reading;
   t.ok(fs.readFileSync(join(dir, 'copy')).equals(data), 'an offline file is served once staged');
+  t.strictSame(await attributesOf('film'), ['A', 'A'], 'and is no longer marked');
 
   fs.writeFileSync(film, 'changed on another node');
   await smb('get d/film copy; del d/film');

@@ -104,6 +104,11 @@ export function processOfThread(tid: number, uid: number): { pid: number; comman
   return { pid: Number(pid), command: readSafe(pidPath(Number(pid), 'comm')).slice(0, -1) };
 }
 
+/** Samba appends its client's address to the name of each server process. */
+export function isSambaThread(tid: number, uid: number): boolean {
+  return /^smbd\b/.test(processOfThread(tid, uid)?.command ?? '');
+}
+
 /** The runnable threads of this process, without the main thread. */
 export function runningThreads(): number[] {
   return namesSafe(pidPath('self', 'task')).map(Number)
