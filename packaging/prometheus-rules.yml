@@ -215,15 +215,15 @@ groups:
           description: 'The policy or a key has changed. Update the kit with scoutfs archive kit -p MOUNT FILE.'
 
       - alert: ScoutfsArchiveCopiesOverdue
-        expr: max by (fsid) (scoutfs_archive_uncopied_bytes and scoutfs_archive_uncopied_age_seconds > scoutfs_archive_copy_delay_seconds + 3600)
+        expr: max by (fsid) (scoutfs_archive_uncopied_bytes and (scoutfs_archive_copy_overdue_seconds > 3600 or scoutfs_archive_uncopied_age_seconds > scoutfs_archive_copy_delay_seconds + 3600))
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value | humanize1024 }}B of volume {{ $labels.fsid }} has no copy, and the oldest file is over an hour late'
+          summary: '{{ $value | humanize1024 }}B of volume {{ $labels.fsid }} has no copy, and a file is over an hour late'
           description: 'A target is unavailable, the agents cannot keep up, or a file never stops changing and waits for max_delay.'
 
       - alert: ScoutfsArchiveChangesUnrecoverable
-        expr: max by (fsid) (scoutfs_archive_unrecoverable_age_seconds > scoutfs_archive_copy_max_delay_seconds + 3600 > scoutfs_archive_copy_delay_seconds + 3600)
+        expr: max by (fsid) (scoutfs_archive_unrecoverable_age_seconds > scoutfs_archive_copy_max_delay_seconds + 3600 > scoutfs_archive_copy_delay_seconds + 3600 or (scoutfs_archive_unrecoverable_age_seconds and scoutfs_archive_recovery_overdue_seconds > 3600))
         for: 5m
         labels: { severity: critical }
         annotations:

@@ -19,7 +19,7 @@ AgentReport {
     ],
     volume: {
       ageSec: 1, agents: 1, archivedBytes: 4096, containers: 1, uncopiedFiles: 2,
-      unrecoverableAgeSec: 20, maxDelaySec: 86_400,
+      unrecoverableAgeSec: 20, maxDelaySec: 86_400, copyOverdueSec: 0, recoveryOverdueSec: 0,
       uncopiedBytes: 8192, uncopiedAgeSec: 20, afterSec: 300, lostContainers: 0, lostBytes: 0,
       conflicts: 0, clockJumpSec: 0, unmaintainedLimits: 0,
       failedFiles: 0, queued: 0, complete: true, ...volume,

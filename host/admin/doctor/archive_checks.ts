@@ -174,12 +174,13 @@ function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[]
         'the agent replaces them from another target; check this target\'s storage')]
       : missingCopies > 0
         ? [note(dir, `target ${name} still lacks ${counted(missingCopies, 'container')}`)] : []),
-    ...v.uncopiedAgeSec < v.afterSec + OVERDUE_SEC ? [] : [warning(dir,
+    ...Math.max(v.copyOverdueSec, v.uncopiedAgeSec - v.afterSec) < OVERDUE_SEC ? [] : [warning(dir,
       `${precisionText(v)}${counted(v.uncopiedFiles, 'file')} (${
         bytesText(v.uncopiedBytes)}) without a copy, the oldest for ${
         ageText(v.uncopiedAgeSec * 1000)}`,
       `${DETAILS}; a file that keeps changing is copied after the policy's 'max_delay'`)],
-    ...v.unrecoverableAgeSec < Math.max(v.afterSec, v.maxDelaySec) + OVERDUE_SEC ? []
+    ...v.recoveryOverdueSec < OVERDUE_SEC &&
+      v.unrecoverableAgeSec < Math.max(v.afterSec, v.maxDelaySec) + OVERDUE_SEC ? []
       : [warning(dir, recoveryText(v.unrecoverableAgeSec * 1000, v.complete), DETAILS)],
     ...v.failedFiles === 0 ? []
       : [warning(dir, `${counted(v.failedFiles, 'file')} could not be copied or staged`, DETAILS)],

@@ -19,6 +19,7 @@ import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
 import { mayReach, missingDrives } from '../store/drives.js';
 import { AgentWatch, MISSED_BEATS_MAX, liveAgents } from '../store/heartbeat.js';
+import type { MarkerCache } from '../targets/marker_cache.js';
 import { POLLS } from '../tuning.js';
 import { shortenPromise } from './pressure.js';
 import { Roster } from './roster.js';
@@ -36,6 +37,7 @@ export interface AgentOptions {
   noStage?: boolean;
   stats?: Stats;
   agentWatch?: AgentWatch;
+  markers?: MarkerCache;
   /** Called for each context, once the agent has joined the others. */
   onStart?: (w: Workers) => void;
 }
@@ -202,9 +204,10 @@ export async function runAgent(effects: Effects, stop: Stop, options: AgentOptio
 Promise<void> {
   const stats = options.stats ?? new Stats();
   const agentWatch = options.agentWatch ?? new AgentWatch(effects.clock);
+  const { markers } = options;
   let roster: Roster | null = null;
   while (!stop.stopped) {
-    await using ctx = await Context.open(effects, { stats, mode: 'agent', agentWatch });
+    await using ctx = await Context.open(effects, { stats, mode: 'agent', agentWatch, markers });
     const forget = stop.onStop(() => { ctx.stop.stop(); });
     ctx.volume.holdStateDirectory?.();
     roster ??= await Roster.create(ctx);

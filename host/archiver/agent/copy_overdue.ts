@@ -15,7 +15,7 @@ import type { Candidate } from '../copy/candidate.js';
 import { candidateOf } from '../copy/candidate.js';
 import type { Queued } from '../copy/copy.js';
 import { CopyQueue } from '../copy/copy_queue.js';
-import { maxDelayMsOf } from '../policy/policy.js';
+import { delaysOf, shortestDelays } from '../policy/delays.js';
 import type { Cursor } from '../state/cursor.js';
 import { START, earliest, endOf, later, shareOf } from '../state/cursor.js';
 import type { FirstChange, FirstChanges } from '../state/first_changes.js';
@@ -80,8 +80,8 @@ export class OverdueCopies {
     const more = cursor !== null && await this.scan(shares, cursor);
     const startMs = clock.monotonicMs();
     if (ctx.mode === 'agent' ? startMs < this.nextReviewMs : cursor === null) return more;
-    const delayMs = maxDelayMsOf(ctx.policy) ?? Infinity;
-    await this.review(shares, delayMs);
+    const delayMs = shortestDelays(ctx.policy).maxDelayMs;
+    await this.review(shares);
     await this.noteOutcomes();
     const intervalMs =
       this.unreviewed === null ? Math.min(tuning.catalogueMs, delayMs * REVIEW_SHARE) : 0;
@@ -145,13 +145,16 @@ export class OverdueCopies {
   }
 
   /** Drops the entries of copied and deleted files, and starts the copies that are due. */
-  private async review(shares: readonly number[], delayMs: number): Promise<void> {
+  private async review(shares: readonly number[]): Promise<void> {
     const { ctx, ctx: { policy, tuning, volume } } = this;
     const isOld = ({ sinceMs }: FirstChange, ageMs: number): boolean =>
       isOlder(sinceMs, ctx.now(), ageMs);
+    const shortest = shortestDelays(policy);
+    const reviewAgeMs = Math.min(shortest.maxDelayMs, shortest.afterMs);
     const due = new Map<bigint, Candidate>();
     const use: Use = (view, change) => {
-      if (!isOld(change, delayMs) || this.copying.has(view.ino)) return;
+      const { maxDelayMs } = delaysOf(policy, view.placement);
+      if (!isOld(change, maxDelayMs) || this.copying.has(view.ino)) return;
       for (const file of this.plan(view, change)) due.set(file.ino, file);
     };
     const flush = async (): Promise<void> => {
@@ -169,7 +172,7 @@ export class OverdueCopies {
       const orphans: FirstChange[] = [];
       await updateFirstChanges(volume, group, async (changes) => {
         const inos = [...changes].flatMap(([ino, change]) =>
-          (isOld(change, Math.min(delayMs, policy.afterMs)) && !this.copying.has(ino) ? ino : []));
+          (isOld(change, reviewAgeMs) && !this.copying.has(ino) ? ino : []));
         entries += changes.size;
         const deleted = await this.refresh(changes, inos, use);
         // A lookup could wait for a directory that is locked until this agent frees space.
@@ -228,8 +231,9 @@ export class OverdueCopies {
     return deleted;
   }
 
-  private isRested({ stat, posix }: FileView): boolean {
-    const { ctx, ctx: { policy: { afterMs } }, timeline } = this;
+  private isRested({ stat, posix, placement }: FileView): boolean {
+    const { ctx, timeline } = this;
+    const { afterMs } = delaysOf(ctx.policy, placement);
     return stat.metaSeq <= timeline.seqOlderThan(afterMs) ||
       (stat.metaSeq <= timeline.committedSeq &&
         isOlder(Number(posix.ctimeNs / 1_000_000n), ctx.now(), afterMs));
@@ -243,9 +247,10 @@ export class OverdueCopies {
       return [];
     }
     const version = stat.dataVersion - 1n;
+    const { afterMs } = delaysOf(ctx.policy, view.placement);
     // Only its attributes keep changing, or it was written just once.
     const isDataAtRest = version <= (view.records[0]?.version ?? 0n) ||
-      (!isInterrupted && stat.dataSeq <= this.timeline.seqOlderThan(ctx.policy.afterMs));
+      (!isInterrupted && stat.dataSeq <= this.timeline.seqOlderThan(afterMs));
     if (this.isRested(view) && (isDataAtRest || !isInterrupted)) return [];
     const c = { ...candidateOf(view), sinceMs };
     // Generation 0 is left to a consistent copy of that version, which may be under way.

@@ -1,15 +1,20 @@
 /**
- * Finds the files that need a copy, with two cursors.
+ * Finds the files that need a copy, with these cursors.
  *
- *   copy     follows the changes, `after` behind the present
+ *   copy     follows the changes, and stops before a file that has not rested for its `after`
+ *   copy.N   one for each `after` of the rules but the longest. It runs ahead of `copy`, and passes
+ *            the files that have a longer `after`, so that those delay no other file.
  *   rescan   walks from the start, as `rescan_schedule.ts` decides. It finds files that came
  *            under another rule, and offers files that release has skipped to it again.
  *
  * The files go to the `CopyQueue`. An agent walks on while they are copied (`copy_progress.ts`).
  * Neither cursor reaches a file that never rests; `copy_overdue.ts` copies those.
+ *
+ * Invariant: every file that waits for its `after` is ahead of the cursor `copy`. Status, the
+ * rescan and the estimate of releasable space therefore need to know no other cursor.
  */
 import { isOlder } from '../../observe/archive/stored.js';
-import { asScoutfsError } from '../../observe/errors.js';
+import { asScoutfsError, assert } from '../../observe/errors.js';
 import { inBatches, mapAhead } from '../../util/async.js';
 import { listBatches } from '../catalogue/journal.js';
 import type { Candidate } from '../copy/candidate.js';
@@ -20,6 +25,7 @@ import { copyNow, recoverRecords } from '../copy/copy_now.js';
 import { CopyQueue } from '../copy/copy_queue.js';
 import type { Peers } from '../copy/job_queue.js';
 import { Places } from '../copy/places.js';
+import { afterValuesMs, delaysOf, longestDelays, shortestDelays } from '../policy/delays.js';
 import { allocatedBytes } from '../reclaim/prealloc.js';
 import { releaseFile, whyNotReleasable } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
@@ -51,11 +57,34 @@ const SMALL_BATCH_POLLS = 10;
 type Visit = Exclude<Plan, 'obsolete'> | 'early';
 type Visitor = (at: Position, file: Inode) => Promise<Visit>;
 
+/** What one walk does with a file that needs a copy. */
+interface Timing {
+  /** Whether the file has been unchanged for its `after`. */
+  isRested(afterMs: number): boolean;
+  /** The walk does not stop before a file with a longer `after` than this. */
+  waitsUpToMs: number;
+}
+
+const RESTED: Timing = { isRested: () => true, waitsUpToMs: Infinity };
+
+/** Under a new policy, it starts again at the cursor `copy`. */
+class LeadingCursor extends Cursor {
+  constructor(private readonly ctx: Context, nr: number) {
+    super(ctx.volume, ctx.state, `copy.${nr}`, ctx.policyId);
+  }
+
+  override async rewind(): Promise<void> {
+    await super.rewind();
+    this.follow(await readCursor(this.ctx.state, 'copy'));
+  }
+}
+
 export class CopyPass {
   readonly cursor: Cursor;
   readonly queue: CopyQueue;
   readonly overdue: OverdueCopies;
-  private readonly changes: CopyProgress;
+  /** By ascending `after`. The last has the cursor `copy`. */
+  private readonly changes: { progress: CopyProgress; waitsUpToMs: number }[];
   readonly rescans: RescanSchedule;
   private rescanning: CopyProgress | null = null;
   /** Walks the end of the index while the copy cursor is in a long run with little to copy. */
@@ -74,7 +103,11 @@ export class CopyPass {
     // `run --once` waits for each batch, and has no later one.
     this.queue = new CopyQueue(ctx, () => ctx.mode === 'agent' &&
       pressure.restMs(ctx.tuning.gatherMs) >= ctx.tuning.gatherMs, this.overdue.onEnd, peers);
-    this.changes = new CopyProgress(ctx, this.queue, this.cursor);
+    const leading = afterValuesMs(ctx.policy).slice(0, -1)
+      .map((waitsUpToMs, nr) => ({ cursor: new LeadingCursor(ctx, nr), waitsUpToMs }));
+    this.changes = [...leading, { cursor: this.cursor, waitsUpToMs: Infinity }]
+      .map(({ cursor, waitsUpToMs }) =>
+        ({ progress: new CopyProgress(ctx, this.queue, cursor), waitsUpToMs }));
     this.rescans = new RescanSchedule(ctx);
     this.ledgers = new LedgerCache(ctx);
     this.candidatesMax = ctx.mode === 'agent' ? ctx.tuning.firstBatchFiles : Infinity;
@@ -82,33 +115,54 @@ export class CopyPass {
 
   /** The targets that files are waiting for. */
   get blockedTargets(): string[] {
-    return [...new Set([...this.changes.blockedOn, ...this.rescanning?.blockedOn ?? [],
-      ...this.overdue.blockedOn])];
+    return [...new Set([...this.changes.flatMap(({ progress }) => [...progress.blockedOn]),
+      ...this.rescanning?.blockedOn ?? [], ...this.overdue.blockedOn])];
   }
 
   /** Copies one batch of changed files. @returns whether more is due */
   async run(shares: readonly number[]): Promise<boolean> {
     const { ctx, timeline } = this;
-    const afterMs = this.pressure.restMs(ctx.policy.afterMs);
-    const restedSeq = timeline.seqOlderThan(afterMs);
-    // The timeline knows nothing about the time before an agent first ran; ctime does.
-    const restedNs = BigInt(ctx.now() - afterMs) * 1_000_000n;
-    const isRested = (at: Position, file: Inode): boolean =>
-      at.seq <= restedSeq || file.posix.ctimeNs <= restedNs;
+    const hasRested = this.restTest();
     let foundFiles = 0;
-    const visit = async (at: Position, file: Inode): Promise<Visit> => {
-      const found = await this.visit(at, file, isRested(at, file));
+    const visitorFor = (waitsUpToMs: number): Visitor => async (at, file) => {
+      const isRested = (afterMs: number): boolean => hasRested(at, file, afterMs);
+      const found = await this.visit(at, file, { isRested, waitsUpToMs });
       if (found !== null) foundFiles++;
       return found;
     };
-    const more = await this.walk(this.changes, shares, timeline.committedSeq, visit);
+
+    let more = false;
+    for (const { progress, waitsUpToMs } of this.changes) {
+      const hasMore =
+        await this.walk(progress, shares, timeline.committedSeq, visitorFor(waitsUpToMs));
+      more ||= hasMore;
+    }
+
     if (!more) this.newest = this.older = null;
     else if (foundFiles < BARREN_SHARE * ctx.tuning.batchFiles && ctx.mode === 'agent') {
+      const visit = visitorFor(shortestDelays(ctx.policy).afterMs);
       this.newest ??= await this.startAt('newest', await batchBefore(ctx, timeline.committedSeq));
       await this.walk(this.newest, shares, timeline.committedSeq, visit);
       if (this.pressure.isOn) await this.walkBack(shares, visit);
     }
     return await this.overdue.run(shares, more ? null : this.cursor) || more;
+  }
+
+  /** Judges all files of one batch by the time and the pressure at its start. */
+  private restTest(): (at: Position, file: Inode, afterMs: number) => boolean {
+    const { ctx, pressure, timeline } = this;
+    const limits = new Map([...afterValuesMs(ctx.policy), ctx.policy.afterMs].map((afterMs) => {
+      const restMs = pressure.restMs(afterMs);
+      // The timeline knows nothing about the time before an agent first ran; ctime does.
+      const ctimeNs = BigInt(ctx.now() - restMs) * 1_000_000n;
+      return [afterMs, { seq: timeline.seqOlderThan(restMs), ctimeNs }];
+    }));
+
+    return (at, file, afterMs) => {
+      const limit = limits.get(afterMs);
+      assert(limit !== undefined, "a file's after is one of the policy");
+      return at.seq <= limit.seq || file.posix.ctimeNs <= limit.ctimeNs;
+    };
   }
 
   private async walkBack(shares: readonly number[], visit: Visitor): Promise<void> {
@@ -152,7 +206,7 @@ export class CopyPass {
     }
     const released = await readCursor(ctx.state, 'release');
     const more = await this.walk(progress, shares, endSeq, (at, file) =>
-      this.visit(at, file, true, async (view) => {
+      this.visit(at, file, RESTED, async (view) => {
         if (!isBefore(released[shareOf(at.ino)] ?? START, at)) await this.offer(file, view);
       }));
     const tookMs = ctx.clock.monotonicMs() - startMs;
@@ -289,13 +343,15 @@ export class CopyPass {
     await (mode === 'agent' ? stop.waitFor(ended, polls * tuning.pollMs) : ended);
   }
 
-  private async visit(at: Position, file: Inode, isRested: boolean,
+  private async visit(at: Position, file: Inode, timing: Timing,
     also?: (view: FileView) => Promise<void>): Promise<Visit> {
     const { ctx } = this;
     const stat = await file.stat();
     // It has changed again and will be listed at its new place.
     if (stat.metaSeq > at.seq) {
       const { interrupted, moved } = this.overdue;
+      // Its rule is not known here. A file with a shorter `after` is noted when its copy fails.
+      const isRested = timing.isRested(longestDelays(ctx.policy).afterMs);
       (stat.dataSeq > at.seq && isRested ? interrupted : moved).add(at.ino);
       return null;
     }
@@ -308,7 +364,10 @@ export class CopyPass {
     const plan = await planCopy(ctx, file, view, this.ledgers);
     if (plan === null) await also?.(view);
     if (plan === 'unrecorded') return failure === null ? plan : null;
-    if (plan !== null && !isRested) return 'early';
+    if (plan === null) return null;
+
+    const { afterMs } = delaysOf(ctx.policy, view.placement);
+    if (!timing.isRested(afterMs)) return afterMs <= timing.waitsUpToMs ? 'early' : null;
     if (plan !== 'obsolete') return plan;
     await removeObsolete(file, view);
     return null;

@@ -33,6 +33,8 @@ import { DAY_MS, POLLS } from '../tuning.js';
 const AUDIT_PAUSE_FACTOR = 20;
 /** While the catalogue does not change, its checks list about this many parts per interval. */
 const IDLE_PARTS = 500;
+/** In `tuning.retryMs`. A check of the index reads every table, and a lost one costs only time. */
+const IDLE_INDEX_RETRIES = 6;
 
 interface Checkpoint {
   placement: string;
@@ -86,8 +88,8 @@ export class Keeper {
     const { ctx } = this;
     await this.writeCatalogue(0);
     await ctx.catalogue.writeDeferred(() => { ctx.stop.check(); });
-    await this.unlessIdle('parts',
-      async () => this.maintain({ keepMs: (await keepInForce(ctx)).keepMs, isSplit }));
+    await this.unlessIdle('parts', async () => this.maintain(
+      { keepMs: (await keepInForce(ctx)).keepMs, isSplit, isRoutine: ctx.mode === 'agent' }));
     this.mayHaveBase ||= isSplit;
   }
 
@@ -130,7 +132,9 @@ export class Keeper {
   async unlessIdle(kind: 'parts' | 'index', check: () => Promise<boolean>): Promise<boolean> {
     const { catalogue, clock, tuning } = this.ctx;
     const [{ revision, next, floor }, last] = [await catalogue.state(), this.checked.get(kind)];
-    const pauseMs = Math.min(DAY_MS, tuning.catalogueMs * Math.floor((next - floor) / IDLE_PARTS));
+    const listingMs = tuning.catalogueMs * Math.floor((next - floor) / IDLE_PARTS);
+    const leastMs = kind === 'index' ? IDLE_INDEX_RETRIES * tuning.retryMs : 0;
+    const pauseMs = Math.min(DAY_MS, Math.max(listingMs, leastMs));
     if (last?.revision === revision && clock.monotonicMs() - last.atMs < pauseMs) return true;
     const isHealthy = await check();
     if (isHealthy) this.checked.set(kind, { revision, atMs: clock.monotonicMs() });

@@ -10,6 +10,7 @@ import { inBatches } from '../../util/async.js';
 import { healMarked } from '../keeper/heal_pass.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
 import { permitWithoutChange } from '../policy/permit.js';
+import { shortestDelays } from '../policy/delays.js';
 import { verifyOnlineOf } from '../policy/policy.js';
 import { updateExceededRules } from '../quota/exceeded.js';
 import { extendDueLocks } from '../reclaim/object_lock.js';
@@ -209,7 +210,8 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
     step: ({ ctx, pressure, stager }) => more(releaseStaged(ctx, stager, pressure)) },
   // Waiting a fraction of `after` collects files into larger containers.
   copy: { scope: 'share', needs: 'targets', limitMs: DAY_MS, isUrgent: true,
-    intervalMs: (ctx) => Math.max(ctx.tuning.pollMs, Math.min(MINUTE_MS, ctx.policy.afterMs / 5)),
+    intervalMs: ({ policy, tuning }) =>
+      Math.max(tuning.pollMs, Math.min(MINUTE_MS, shortestDelays(policy).afterMs / 5)),
     async step(w) {
       const hasBacklog = await w.copy.run(w.roster.copyShares);
       if (hasBacklog) await w.yieldToRelease();

@@ -21,7 +21,7 @@ import { ScoutfsError, asScoutfsError, errnoError, publicError } from '../../obs
 import type { Elapsed } from '../state/elapsed.js';
 import type { Tenure } from '../state/tenure.js';
 import { isFatal } from '../stop.js';
-import type { Target } from '../targets/target.js';
+import type { CallOptions, Target } from '../targets/target.js';
 import { takeOver } from './adopt.js';
 import { Children } from './children.js';
 import type { PartLimits } from './collector.js';
@@ -336,9 +336,9 @@ export class Catalogue {
   }
 
   /** @returns a listing with the newest parts and the owner records @throws NOT_OWNER */
-  async checkOwner(): Promise<Pick<Listing, 'store' | 'tenure'>> {
+  async checkOwner(options?: CallOptions): Promise<Pick<Listing, 'store' | 'tenure'>> {
     await using files = await StateFiles.open(this.d.volume);
-    return await this.listAsOwner(files, ({ next }) => next);
+    return await this.listAsOwner(files, ({ next }) => next, options);
   }
 
   /**
@@ -444,7 +444,8 @@ export class Catalogue {
     const checkedBelow = o.isForRelease === true ? Infinity : isRecent ? last.base : 0;
     const firstOf = ({ base }: CatalogueState): number =>
       (o.verify === true ? 0 : Math.min(base ?? 0, checkedBelow));
-    const listing = await this.listAsOwner(files, firstOf);
+    const isRoutine = o.isRoutine === true && o.neededParts === undefined;
+    const listing = await this.listAsOwner(files, firstOf, { isRoutine });
     if (listing.isWhole) return listing;
     const { state, store } = listing;
     const complete = await this.targetsWithParts(files, listing, firstOf(state));
@@ -495,12 +496,13 @@ export class Catalogue {
   }
 
   /** @param firstOf the first part that the caller needs; the cost does not depend on older ones */
-  private async listAsOwner(files: StateFiles, firstOf?: (state: CatalogueState) => number):
-  Promise<Listing> {
+  private async listAsOwner(files: StateFiles, firstOf?: (state: CatalogueState) => number,
+    options?: CallOptions): Promise<Listing> {
     const state = await files.read();
     const first = Math.min(firstOf?.(state) ?? 0, numberOfId(state.head ?? '0') - OWNERSHIP_PARTS);
     const isWhole = first <= state.floor;
-    const store = await PartStore.list(this.d.targets, this.d.archiveId, isWhole ? 0 : first);
+    const store =
+      await PartStore.list(this.d.targets, this.d.archiveId, isWhole ? 0 : first, options);
     if (!isWhole && store.parts.length < OWNERSHIP_PARTS) return this.listAsOwner(files);
     const { refusal, tenure, hasLostState } =
       await judgeOwnership(this.d, files, store, this.isAdopting);

@@ -44,6 +44,8 @@ export interface MaintainOptions {
   isForRelease?: boolean;
   /** No host reaches all targets, so a gap that cannot be filled starts a base at once. */
   isSplit?: boolean;
+  /** The periodic check, which has no `neededParts` and so deletes nothing. */
+  isRoutine?: boolean;
   /** Finds the parts that live files still need. Without it, none are deleted. */
   neededParts?: () => Promise<ReadonlySet<number>>;
   /** Runs before each part, with its number. */

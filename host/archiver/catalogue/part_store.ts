@@ -7,7 +7,7 @@
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { StallError } from '../targets/stall.js';
-import type { ObjectEntry, Target } from '../targets/target.js';
+import type { CallOptions, ObjectEntry, Target } from '../targets/target.js';
 import { UnavailableError, collect, failureOf } from '../targets/target.js';
 import type { PartContents, PartName } from './part.js';
 import { PART_BYTES_MAX, PART_PREFIX, Part, keysFrom, parsePartKey } from './part.js';
@@ -54,12 +54,13 @@ export class PartStore {
    * @param targets with their marker check (`withMarker`)
    * @param from leaves out the parts before this number
    */
-  static async list(targets: readonly Target[], archive: string, from = 0): Promise<PartStore> {
+  static async list(targets: readonly Target[], archive: string, from = 0,
+    options: CallOptions = {}): Promise<PartStore> {
     const store = new PartStore(archive);
     const after = from > 0 ? keysFrom(from) : undefined;
     const listings = await Promise.allSettled(targets.map(async (target) => {
       const entries: ObjectEntry[] = [];
-      for await (const entry of target.list(PART_PREFIX, after)) {
+      for await (const entry of target.list(PART_PREFIX, after, options)) {
         if (entry.key > (after ?? '')) entries.push(entry);
       }
       return { target, entries: entries.sort((a, b) => (a.key < b.key ? -1 : 1)) };

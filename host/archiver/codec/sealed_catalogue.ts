@@ -68,15 +68,15 @@ export class SealedCatalogue {
         const stat = await target.stat(storedKey(key));
         return { ...stat, size: plainSize(key, stat.size) };
       },
-      async *list(prefix, after) {
-        for await (const entry of target.list(prefix, after)) {
+      async *list(prefix, after, options) {
+        for await (const entry of target.list(prefix, after, options)) {
           const key = plainKey(entry.key);
           if (key !== null) yield { key, size: plainSize(key, entry.size) };
         }
       },
-      delete: (key) => {
+      delete: (key, options) => {
         this.opened.delete(key);
-        return target.delete(storedKey(key));
+        return target.delete(storedKey(key), options);
       },
       async *unfinished(prefix) {
         for await (const { key: stored, id } of target.unfinished(prefix)) {

@@ -13,7 +13,7 @@ import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { silentLog } from '../../observe/log.js';
 import { describePasses } from '../passes.js';
-import { maxDelayMsOf } from '../policy/policy.js';
+import { longestDelays } from '../policy/delays.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { unmaintainedLimits } from '../quota/status.js';
 import type { Stats } from '../stats.js';
@@ -21,6 +21,7 @@ import { Stop } from '../stop.js';
 import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
 import { AgentWatch } from '../store/heartbeat.js';
+import { MarkerCache } from '../targets/marker_cache.js';
 import { MINUTE_MS, SECOND_MS } from '../tuning.js';
 import type { ArchiveStatus } from './status.js';
 import { StatusReader } from './status.js';
@@ -43,6 +44,8 @@ interface Reading {
 export class Monitor {
   /** To be shared with the agent, which reads the heartbeats more often. */
   readonly agentWatch: AgentWatch;
+  /** To be shared with the agent, whose checks then replace the probes. */
+  readonly markers: MarkerCache;
   private readonly stop: Stop;
   private readonly startedMs: number;
   private last: Reading | null = null;
@@ -55,6 +58,7 @@ export class Monitor {
     private readonly stages: boolean, private readonly write: (text: string) => Promise<void>,
     private readonly isKitOutdated?: (ctx: Context) => Promise<boolean>) {
     this.agentWatch = new AgentWatch(effects.clock);
+    this.markers = new MarkerCache(effects.clock);
     this.stop = new Stop(effects.clock);
     this.startedMs = nowMs(effects.clock);
   }
@@ -145,8 +149,9 @@ export class Monitor {
   }
 
   private async readUntilPolicyChanges(): Promise<void> {
-    const { agentWatch, effects: { clock } } = this;
-    await using ctx = await Context.open({ ...this.effects, log: silentLog }, { agentWatch });
+    const { agentWatch, markers, effects: { clock } } = this;
+    await using ctx =
+      await Context.open({ ...this.effects, log: silentLog }, { agentWatch, markers });
     const forget = this.stop.onStop(() => { ctx.stop.stop(); });
     try {
       for (const target of ctx.targets.all) {
@@ -169,15 +174,17 @@ export class Monitor {
   }
 }
 
-/** An idle agent does not use its targets, and would not notice an outage. */
+/** An idle agent may not use its targets, and would then not notice an outage. */
 async function probe(ctx: Context, target: PooledTarget): Promise<void> {
   while (!ctx.stop.stopped) {
-    await ctx.stop.sleep(await target.isReachable('read') ? PROBE_MS : REPORT_EVERY_MS);
+    const isKnownUp = target.markerCheck.isValid && target.problem('read') === null;
+    await ctx.stop.sleep(isKnownUp || await target.isReachable('read') ? PROBE_MS : REPORT_EVERY_MS);
   }
 }
 
 function volumeReport({ status, ctx, atMs, limits }: Reading, monotonicMs: number): VolumeReport {
-  const { archived, uncopied, lost } = status;
+  const { archived, uncopied, lost, overdue } = status;
+  const { afterMs, maxDelayMs } = longestDelays(ctx.policy);
   // A killed agent still looks alive beside its successor, so count mounts.
   const mounts = new Set(status.agents.filter((a) => a.alive).map((a) => a.id.split('.')[0]));
   return {
@@ -187,9 +194,10 @@ function volumeReport({ status, ctx, atMs, limits }: Reading, monotonicMs: numbe
     archivedBytes: archived.bytes, containers: archived.containers,
     uncopiedFiles: uncopied.files, uncopiedBytes: uncopied.bytes, complete: uncopied.complete,
     ...uncopied.estimated && { estimated: true },
-    uncopiedAgeSec: uncopied.oldestAgeMs / SECOND_MS, afterSec: ctx.policy.afterMs / SECOND_MS,
+    uncopiedAgeSec: uncopied.oldestAgeMs / SECOND_MS, afterSec: afterMs / SECOND_MS,
     unrecoverableAgeSec: status.unrecoverableAgeMs / SECOND_MS,
-    maxDelaySec: (maxDelayMsOf(ctx.policy) ?? ctx.policy.afterMs) / SECOND_MS,
+    maxDelaySec: (maxDelayMs === Infinity ? afterMs : maxDelayMs) / SECOND_MS,
+    copyOverdueSec: overdue.copyMs / SECOND_MS, recoveryOverdueSec: overdue.recoveryMs / SECOND_MS,
     lostContainers: lost.containers, lostBytes: lost.bytes, failedFiles: status.failed.files,
     unmaintainedLimits: limits,
     queued: status.queued, conflicts: status.conflicts.files,

@@ -17,6 +17,8 @@ import type { CatalogueStatus, Ownership } from '../catalogue/catalogue.js';
 import { nameOfId } from '../catalogue/part.js';
 import { UNRECORDED } from '../copy/copy_now.js';
 import { Places, filesBelow, movesCursor } from '../copy/places.js';
+import type { Delays } from '../policy/delays.js';
+import { delaysOf, longestDelays, recoveryDelayMs, shortestDelays } from '../policy/delays.js';
 import type { TargetProblem } from '../pool/target_pool.js';
 import { despiteLease, isBusy } from '../state/busy.js';
 import { START, earliest, endOf, later, readCursor, shareOf } from '../state/cursor.js';
@@ -103,6 +105,8 @@ export interface ArchiveStatus {
    * changes of a backlog that were not inspected count as having no copy.
    */
   unrecoverableAgeMs: number;
+  /** The most by which a file's age exceeds the `after`, and the `max_delay`, of its own rule. */
+  overdue: { copyMs: number; recoveryMs: number };
   /** Offline files without a good copy on any target of the policy. Needs a probe. */
   noData: { files: number; examples: { ino: bigint; path: Buffer }[] };
   /** Containers that files need and that have no good copy on any target. */
@@ -147,6 +151,8 @@ interface Pending {
   at: Position;
   bytes: number;
   sinceMs: number;
+  /** Unknown for a leased file. */
+  delays?: Delays;
   /** Of its latest record. */
   version?: string;
   /** It is offline without a record, so it cannot get a copy. */
@@ -192,7 +198,8 @@ export class StatusReader {
     this.firstChanges.clear();
     this.watchedMs = alive.length > 0 ? now - MINUTE_MS : lastOnce?.at ?? ctx.archive.created;
     const { examplesMax = EXAMPLES_DEFAULT } = options;
-    const { failed, uncopied, uninspectedMs } = await this.files(committedSeq, now, options);
+    const { failed, uncopied, overdue, uninspectedMs } =
+      await this.files(committedSeq, now, options);
     // A user waits for a probe. The metrics can take longer, and must show every loss.
     const containersMax = options.probe === true && options.isThorough !== true
       ? ctx.tuning.statusContainers : Infinity;
@@ -205,6 +212,8 @@ export class StatusReader {
       queued += inos.length;
     }
     const [{ high, low }, { hold }] = [ctx.policy.release, await keepInForce(ctx)];
+    const uncataloguedAgeMs = now - await this.lag.sinceMs(committedSeq);
+    const catalogueLateMs = uncataloguedAgeMs - recoveryDelayMs(shortestDelays(ctx.policy));
     return {
       id: ctx.archive.id, at: now,
       owner: options.probe === true ? await ctx.catalogue.ownership() : null,
@@ -214,8 +223,8 @@ export class StatusReader {
       space: { ...await ctx.volume.space(), high, low },
       ...containers,
       uncopied,
-      unrecoverableAgeMs: Math.max(uncopied.oldestAgeMs, now - uninspectedMs,
-        now - await this.lag.sinceMs(committedSeq)),
+      unrecoverableAgeMs: Math.max(uncopied.oldestAgeMs, now - uninspectedMs, uncataloguedAgeMs),
+      overdue: { ...overdue, recoveryMs: Math.max(overdue.recoveryMs, catalogueLateMs) },
       noData: { files: noData.length, examples: await this.named(noData, examplesMax) },
       failed, queued, waiters: (await ctx.volume.waiters()).length, targets, agents, lastOnce,
       catalogue, conflicts: await this.conflicts(examplesMax),
@@ -227,7 +236,7 @@ export class StatusReader {
   }
 
   private async files(committedSeq: bigint, now: number, options: StatusOptions):
-  Promise<Pick<ArchiveStatus, 'failed' | 'uncopied'> & { uninspectedMs: number }> {
+  Promise<Pick<ArchiveStatus, 'failed' | 'uncopied' | 'overdue'> & { uninspectedMs: number }> {
     const { limits, backlog } = await this.readPending(committedSeq, options);
     const moved = await this.movedFiles(committedSeq, limits);
     const { failed, uncopied } =
@@ -242,11 +251,22 @@ export class StatusReader {
       Math.round(sampled.reduce((sum, p) => sum + of(p), 0) * (backlog?.weight ?? 0));
     const uninspectedMs =
       backlog === null ? Infinity : await nextChangeMs(this.ctx, this.walked, committedSeq);
-    return { failed, uninspectedMs, uncopied: {
+    const overdue = this.overdueOf([...known, ...sampled], now);
+    return { failed, overdue, uninspectedMs, uncopied: {
       files: total(() => 1), bytes: total((p) => p.bytes),
       complete: backlog === null && moved.complete, ...sampled.length > 0 && { estimated: true },
       oldestAgeMs: [...known, ...sampled].reduce((age, p) => Math.max(age, now - p.sinceMs), 0),
     } };
+  }
+
+  private overdueOf(files: readonly Pending[], now: number): ArchiveStatus['overdue'] {
+    const longest = longestDelays(this.ctx.policy);
+    const overdue = { copyMs: 0, recoveryMs: 0 };
+    for (const { sinceMs, delays = longest } of files) {
+      overdue.copyMs = Math.max(overdue.copyMs, now - sinceMs - delays.afterMs);
+      overdue.recoveryMs = Math.max(overdue.recoveryMs, now - sinceMs - recoveryDelayMs(delays));
+    }
+    return overdue;
   }
 
   private async targets(reported: readonly TargetProblem[], { probe }: StatusOptions):
@@ -379,6 +399,7 @@ export class StatusReader {
     const first =
       firstChangeOf(view, (await this.firstChangesOf(at.ino)).get(at.ino), this.watchedMs);
     return { at, bytes: view.stat.size, version: first.version,
+      delays: delaysOf(ctx.policy, view.placement),
       sinceMs: Math.min(first.sinceMs, Number(sinceNs / 1_000_000n)) };
   }
 

@@ -24,7 +24,7 @@ import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { keepInForce, longerOf } from '../store/keep.js';
 import { unlessLocked } from '../targets/object_lock.js';
-import type { Target } from '../targets/target.js';
+import type { CallOptions, Target } from '../targets/target.js';
 import { failureOf } from '../targets/target.js';
 import { DAY_MS } from '../tuning.js';
 
@@ -70,16 +70,19 @@ async function extendLock(ctx: Context, { target, key }: Replica): Promise<void>
 
 /** @returns null once the target has the record, else the reason */
 export async function replaceRecord(ctx: Context, target: Target, record: OwnerRecord,
-  superseded: readonly Replica[], isToLock: boolean): Promise<string | null> {
+  superseded: readonly Replica[], isToLock: boolean, options?: CallOptions):
+Promise<string | null> {
   const body = encodeJson({ archive: ctx.archive.id, ...ctx.effects.process });
   let isStored = false;
   try {
     const key = ownerKey(record, ctx.random.bytes(4));
-    await target.put(key, [body], { warm: true, sizeHint: body.length });
+    await target.put(key, [body], { ...options, warm: true, sizeHint: body.length });
     isStored = true;
     if (isToLock) await extendLock(ctx, { target, key });
     // Oldest first, because a target's own retention ends in that order.
-    for (const old of superseded.toReversed()) await target.delete(old.key).catch(unlessLocked);
+    for (const old of superseded.toReversed()) {
+      await target.delete(old.key, options).catch(unlessLocked);
+    }
     return null;
   } catch (e) {
     if (failureOf(e) === null) throw e;
@@ -89,14 +92,16 @@ export async function replaceRecord(ctx: Context, target: Target, record: OwnerR
 
 /** @returns why no target has a current record; null if one has @throws NOT_OWNER */
 export async function recordOwner(ctx: Context, action: LeaseAction): Promise<string | null> {
-  const { store, tenure } = await ctx.catalogue.checkOwner();
+  const isRenewal = action === 'sole' || action === 'shared';
+  const options = { isRoutine: isRenewal };
+  const { store, tenure } = await ctx.catalogue.checkOwner(options);
   const [records, { keepMs, hold }] = [ownerRecords(store), await keepInForce(ctx)];
   await ctx.checkPolicy();
   if (store.reachable.length > 0 && await readTenure(ctx.volume) === null) {
     await writeTenure(ctx.volume, tenure, 'create');
   }
   // An agent that was started by hand ends a recovery. The next mount must not be left without one.
-  if ((action === 'sole' || action === 'shared') && hasJumped(0n, tenure.counters?.seq ?? 0n)) {
+  if (isRenewal && hasJumped(0n, tenure.counters?.seq ?? 0n)) {
     await setRecovering(ctx.volume, false);
   }
   const { volume, epoch, inheritedMs } = tenure;
@@ -123,7 +128,8 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
     const record = nextRecord(ctx, terms, action, isLong ? LONG_LEASE_MS : ctx.tuning.leaseMs,
       [last, records[0]]);
     const superseded = (inheritedMs > 0 ? own : listed).filter((each) => each !== locked);
-    return record && await replaceRecord(ctx, target, record, superseded, present?.length === 0);
+    const isToLock = present?.length === 0;
+    return record && await replaceRecord(ctx, target, record, superseded, isToLock, options);
   }));
   if (errors.includes(null) && tenure.after !== undefined && records[0]?.epoch !== epoch) {
     ctx.log.warn('this volume is now the interim owner of the archive: the former owner only '

@@ -21,6 +21,7 @@ export interface Feature {
 
 const FEATURES: readonly (Feature & { isIn(policy: Policy): boolean })[] = [
   { name: 'recall', version: 7, isIn: (policy) => 'recall' in policy },
+  { name: 'rules.after', version: 7, isIn: ({ rules }) => rules.some((r) => 'afterMs' in r) },
   { name: 'users', version: USERS_VERSION, isIn: (policy) => 'users' in policy },
   { name: 'confirm: checksum', version: 5, isIn: ({ targets }) =>
     targets.some(({ kind, confirm }) => kind === 'command' && confirm === 'checksum') },

@@ -70,8 +70,15 @@ function parseCopies(value: Value, targets: readonly string[]): string[] {
   return copies;
 }
 
+function parseAfter(value: Value | undefined): number {
+  if (value !== undefined && isNever(value)) {
+    throw value.error('after cannot be never; use copies: [] for files that are not copied');
+  }
+  return duration(value, DEFAULTS.afterMs);
+}
+
 function parseRule(value: Value, targets: readonly string[], isLast: boolean): Rule {
-  const f = value.fields([...CONDITIONS, 'copies', 'release']);
+  const f = value.fields([...CONDITIONS, 'copies', 'release', 'after']);
   if (f.copies === undefined) throw value.error('a rule needs copies: a list of targets, or []');
   const rule: Rule = { copies: parseCopies(f.copies, targets), release: isAllowed(f.release) };
   const size = 'a size such as 4096, 64K or 1.5GiB';
@@ -81,6 +88,7 @@ function parseRule(value: Value, targets: readonly string[], isLast: boolean): R
   if (f.uid !== undefined) rule.uid = parseIds(f.uid, 32n).map(Number);
   if (f.gid !== undefined) rule.gid = parseIds(f.gid, 32n).map(Number);
   if (f.project !== undefined) rule.project = parseIds(f.project, 64n);
+  if (f.after !== undefined) rule.afterMs = parseAfter(f.after);
   if ((rule.larger ?? -1) + 1 >= (rule.smaller ?? Infinity)) {
     throw value.error('no size meets the limits of this rule; check larger and smaller');
   }
@@ -161,14 +169,11 @@ export function parsePolicy(bytes: Uint8Array, fileName: string): Policy {
   if (f.targets === undefined && f.quotas === undefined) {
     throw root.error("the policy needs a 'targets' section, or 'quotas: on'");
   }
-  if (f.after !== undefined && isNever(f.after)) {
-    throw f.after.error('after cannot be never; use copies: [] for files that are not copied');
-  }
   const targets = f.targets === undefined ? [] : parseTargets(f.targets);
   const policy: Policy = {
     targets,
     rules: parseRules(f.rules, targets.map(({ name }) => name)),
-    afterMs: duration(f.after, DEFAULTS.afterMs),
+    afterMs: parseAfter(f.after),
     ...f.max_delay === undefined ? {} : { maxDelayMs: durationOrNever(f.max_delay, null) },
     release: parseRelease(f.release),
     keepMs: parseKeep(f.keep),

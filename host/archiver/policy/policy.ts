@@ -118,6 +118,8 @@ export interface Rule {
   copies: string[];
   /** False for `release: never`. */
   release: boolean;
+  /** Replaces the policy's. Absent without the key. Read it with `delays.ts`. */
+  afterMs?: number;
 }
 
 /** The periodic comparison of online data with the SHA-256 in its record. */

@@ -36,6 +36,8 @@ import type { Features } from '../targets/features.js';
 import { NO_FEATURES } from '../targets/features.js';
 import { Latency } from '../targets/latency.js';
 import { checkMarker, formOf, versionsWithMarker, withMarker } from '../targets/marker.js';
+import type { MarkerCheck } from '../targets/marker_cache.js';
+import { MarkerCache } from '../targets/marker_cache.js';
 import type { Locks } from '../targets/object_lock.js';
 import { locksOf } from '../targets/object_lock.js';
 import { BACKGROUND_SHARE_MIN, RateLimit } from '../targets/rate_limit.js';
@@ -156,6 +158,7 @@ export class PooledTarget {
   readonly readBacks: ReadBacks<HeldTarget> | null;
   /** Replaces `readBacks` while the program announces a queue. */
   readonly runs: WriteRuns<HeldTarget>;
+  readonly markerCheck: MarkerCheck;
   /** Failed operations since the start. */
   errors = 0;
   /** Failed writes and listings on `io`, which their callers report. */
@@ -193,7 +196,7 @@ export class PooledTarget {
     private readonly archiveId: string, private readonly clock: Clock, private readonly log: Log,
     retries: Retries,
     private readonly pool:
-    Pick<TargetPool, 'all' | 'skips' | 'noteStall' | 'pipeline' | 'isSpaceShort'>,
+    Pick<TargetPool, 'all' | 'skips' | 'noteStall' | 'pipeline' | 'isSpaceShort' | 'markers'>,
     codecEnv?: CodecEnv) {
     this.name = spec.name;
     this.locks = locksOf(raw);
@@ -206,8 +209,10 @@ export class PooledTarget {
     const form = formOf(spec);
     this.versions = versionsWithMarker(raw, archiveId, form);
     if (raw.versions) raw.versions.warn = (text) => { log.warn(`target ${spec.name}: ${text}`); };
-    const limited = this.limited(this.paced(
-      withMarker(this.guard.wrap(withRetries(raw, clock, retries.single)), archiveId, form), true));
+    this.markerCheck = pool.markers.of(archiveId, spec);
+    const guarded = this.guard.wrap(withRetries(raw, clock, retries.single));
+    const limited =
+      this.limited(this.paced(withMarker(guarded, archiveId, form, this.markerCheck), true));
     this.heldIo = withMarker(withRetries(raw, clock, retries.held), archiveId, form);
     if (form !== 'plain') {
       assert(codecEnv !== undefined, 'a target of format 2 has the effects of its codec');
@@ -436,9 +441,9 @@ export class PooledTarget {
         const release = await acquire('smallPut');
         await target.put(key, data, options).catch(count).finally(release);
       },
-      async *list(prefix, after) {
+      async *list(prefix, after, options) {
         try {
-          yield* target.list(prefix, after);
+          yield* target.list(prefix, after, options);
         } catch (e) {
           count(e);
         }
@@ -513,7 +518,7 @@ export class PooledTarget {
   }
 
   private async checkHealth(): Promise<void> {
-    await checkMarker(this.probeIo, this.archiveId, formOf(this.spec));
+    await this.markerCheck.record(checkMarker(this.probeIo, this.archiveId, formOf(this.spec)));
     if (!this.guard.isOpen('list')) return;
     const entries = this.probeIo.list(PART_PREFIX)[Symbol.asyncIterator]();
     await entries.next();
@@ -557,12 +562,15 @@ export interface PoolOptions {
   codec?: CodecEnv;
   /** By default, one without threads. */
   pipeline?: Pipeline | undefined;
+  /** By default, the pool has its own. */
+  markers?: MarkerCache | undefined;
 }
 
 export class TargetPool {
   readonly all: readonly PooledTarget[];
   readonly skips: Readonly<Skips>;
   readonly pipeline: Pipeline;
+  readonly markers: MarkerCache;
   /** The containers whose upload or repair is running in the background. */
   readonly unfinished = new Set<bigint>();
   /** Processes wait for space on the volume. */
@@ -570,7 +578,9 @@ export class TargetPool {
   private readonly stallListeners = new Set<() => void>();
 
   constructor(specs: readonly TargetSpec[], open: (spec: TargetSpec) => Target, archiveId: string,
-    clock: Clock, log: Log, { retries = AGENT_RETRIES, codec, skips, pipeline }: PoolOptions = {}) {
+    clock: Clock, log: Log,
+    { retries = AGENT_RETRIES, codec, skips, pipeline, markers }: PoolOptions = {}) {
+    this.markers = markers ?? new MarkerCache(clock);
     this.pipeline = pipeline ?? new Pipeline();
     this.skips = skips ?? { silent: false, transfers: false };
     this.all = specs.map((spec) =>

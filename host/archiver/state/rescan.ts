@@ -24,14 +24,15 @@ export interface Rescan {
   periodic: boolean;
 }
 
-/** Changes with the rules and the targets, apart from a target's limits and schedules. */
+/** Changes with the rules and the targets, apart from their delays, limits and schedules. */
 export function placementIdOf({ rules, targets }: Policy): string {
   const places = targets.map((spec) =>
     ({ ...spec, parallel: 0, repack: false, verifyMs: 0, timeoutMs: 0, proxy: undefined,
       limit: undefined, thaw: undefined, ca: undefined, dumps: undefined,
       profile: undefined, sse: undefined, lock: undefined,
       confirm: undefined, confirmSample: undefined, verifySample: undefined }));
-  return createHash('sha256').update(JSON.stringify([rules, places])).digest('hex').slice(0, 16);
+  const untimed = rules.map((rule) => ({ ...rule, afterMs: undefined }));
+  return createHash('sha256').update(JSON.stringify([untimed, places])).digest('hex').slice(0, 16);
 }
 
 /** Of its cursor. */

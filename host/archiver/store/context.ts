@@ -26,6 +26,7 @@ import type { ArchiveId, KeepHold, StoredPolicy } from '../state/state.js';
 import { NOT_INITIALIZED, State } from '../state/state.js';
 import { Stats } from '../stats.js';
 import { Stop } from '../stop.js';
+import type { MarkerCache } from '../targets/marker_cache.js';
 import type { Target } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
 import { DEFAULT_TUNING, MINUTE_MS } from '../tuning.js';
@@ -77,6 +78,7 @@ interface OpenOptions {
   stats?: Stats;
   mode?: Mode;
   agentWatch?: AgentWatch;
+  markers?: MarkerCache | undefined;
 }
 
 /** Whether a target, or an agent's loop that frees space, is failing. */
@@ -119,7 +121,7 @@ export class Context implements Store, AsyncDisposable {
 
   private constructor(readonly effects: Effects, readonly state: State,
     readonly archive: ArchiveId, stored: StoredPolicy, readonly stats: Stats,
-    readonly mode: Mode, readonly agentWatch: AgentWatch) {
+    readonly mode: Mode, readonly agentWatch: AgentWatch, markers?: MarkerCache) {
     const { volume, clock, random, log } = effects;
     [this.volume, this.clock, this.random, this.log] = [volume, clock, random, log];
     this.logDeletion = effects.logDeletion ?? ((line) => { log.info(line); });
@@ -134,7 +136,7 @@ export class Context implements Store, AsyncDisposable {
     this.place = compileRules(this.policy);
     this.targets = new TargetPool(this.policy.targets, (spec) => effects.openTarget(spec),
       archive.id, clock, log, {
-        pipeline: this.pipeline,
+        pipeline: this.pipeline, markers,
         ...effects.codec && { codec: { io: effects.codec, random } },
         // With a single target, a command has nothing else to do than to wait for it.
         skips: { silent: mode !== 'command' || this.policy.targets.length > 1,
@@ -172,7 +174,7 @@ export class Context implements Store, AsyncDisposable {
     const state = await State.open(effects.volume);
     try {
       const [archive, policy] = [await state.archiveId(), await state.policy()];
-      return new Context(effects, state, archive, policy, stats, mode, agentWatch);
+      return new Context(effects, state, archive, policy, stats, mode, agentWatch, o.markers);
     } catch (e) {
       await state[Symbol.asyncDispose]();
       throw e;

@@ -3,12 +3,15 @@
  *
  * Invariant: without its marker a target is down, never empty. An unmounted directory or a wrong
  * bucket must not look like lost data, and must not receive copies. `withMarker` therefore reads
- * the marker around every write and listing, and before it reports an object as missing.
+ * the marker around every write and listing, and before it reports an object as missing. Only a
+ * routine call can use a recent check instead (`marker_cache.ts`).
  *
  * The marker also fixes the target's form. Encryption could not protect what a plain target already
  * holds, and a policy that has lost its `encrypt` must not send plain data to an off-site bucket.
  */
 import type { TargetSpec } from '../policy/policy.js';
+import type { MarkerCheck } from './marker_cache.js';
+import { RoutineCalls } from './marker_cache.js';
 import type { Target, Versions } from './target.js';
 import { TargetError, collect, failureOf } from './target.js';
 
@@ -125,8 +128,12 @@ Promise<void> {
 }
 
 /** The target as the agent must use it. Successful reads cost no extra request. */
-export function withMarker(target: Target, archiveId: string, form: Form = 'plain'): Target {
-  const check = (): Promise<void> => checkMarker(target, archiveId, form);
+export function withMarker(target: Target, archiveId: string, form: Form = 'plain',
+  cached?: MarkerCheck): Target {
+  const check = (): Promise<void> => {
+    const checking = checkMarker(target, archiveId, form);
+    return cached?.record(checking) ?? checking;
+  };
   const rethrow = async (e: unknown): Promise<never> => {
     if (failureOf(e) === 'missing') await check();
     throw e;
@@ -141,10 +148,12 @@ export function withMarker(target: Target, archiveId: string, form: Form = 'plai
     yield* entries();
     await check();
   }
+  const routine = cached && new RoutineCalls(target, cached, check);
   return {
     name: target.name,
     cold: target.cold,
-    put: (key, data, options) => write(() => target.put(key, data, options)),
+    put: (key, data, options) => (routine && options?.isRoutine === true
+      ? routine.put(key, data, options) : write(() => target.put(key, data, options))),
     async *get(...request) {
       try {
         yield* target.get(...request);
@@ -153,8 +162,10 @@ export function withMarker(target: Target, archiveId: string, form: Form = 'plai
       }
     },
     stat: (key) => target.stat(key).catch(rethrow),
-    list: (prefix, after) => listing(() => target.list(prefix, after)),
-    delete: (key) => write(() => target.delete(key)),
+    list: (prefix, after, options) => (routine && options?.isRoutine === true
+      ? routine.list(prefix, after) : listing(() => target.list(prefix, after))),
+    delete: (key, options) => (routine && options?.isRoutine === true
+      ? routine.delete(key) : write(() => target.delete(key))),
     thaw: (key, purpose) => target.thaw(key, purpose).catch(rethrow),
     unfinished: (prefix) => listing(() => target.unfinished(prefix)),
     abort: (upload) => write(() => target.abort(upload)),

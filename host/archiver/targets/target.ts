@@ -83,7 +83,15 @@ export interface Receipt {
   sha256: string;
 }
 
-export interface PutOptions {
+export interface CallOptions {
+  /**
+   * An idle agent repeats the call all day, and destroys no data because of its result.
+   * `withMarker` may then rely on a recent check of the marker.
+   */
+  isRoutine?: boolean;
+}
+
+export interface PutOptions extends CallOptions {
   /** Never use a cold storage class: for catalogue parts and the marker. */
   warm?: boolean;
   /** The approximate size. Required above 64 GiB, where S3 needs larger parts. */
@@ -157,9 +165,9 @@ export interface Target {
    * The objects whose keys begin with `prefix`, in no particular order.
    * @param after keys up to this one may be left out
    */
-  list(prefix: string, after?: string): AsyncIterable<ObjectEntry>;
+  list(prefix: string, after?: string, options?: CallOptions): AsyncIterable<ObjectEntry>;
   /** Succeeds if the object does not exist. */
-  delete(key: string): Promise<void>;
+  delete(key: string, options?: CallOptions): Promise<void>;
   /** Requests a readable copy of a cold object; may be repeated. Poll `stat` for the result. */
   thaw(key: string, purpose?: ThawPurpose): Promise<void>;
   /** The unfinished uploads whose keys begin with `prefix`. */

@@ -98,7 +98,8 @@ export const runCommand = archiveCommand({
       startHistoryWorker, availableMemoryBytes);
     monitor.start();
     try {
-      await runAgent(effects, stop, { noStage, stats, agentWatch: monitor.agentWatch, onStart(w) {
+      const { agentWatch, markers } = monitor;
+      await runAgent(effects, stop, { noStage, stats, agentWatch, markers, onStart(w) {
         users.attach(w.ctx, userHandlers(w, { history: (call) => history.serve(w.ctx, call) }));
       } });
     } finally {

@@ -30,10 +30,11 @@ const VOLUME_NUMBERS = [
   'ageSec', 'agents', 'archivedBytes', 'containers', 'uncopiedFiles', 'uncopiedBytes',
   'uncopiedAgeSec', 'afterSec', 'lostContainers', 'lostBytes', 'failedFiles', 'queued',
   'conflicts', 'clockJumpSec', 'unmaintainedLimits', 'unrecoverableAgeSec', 'maxDelaySec',
+  'copyOverdueSec', 'recoveryOverdueSec',
 ] as const;
 /** An agent of an earlier release does not report these. */
 const VOLUME_DEFAULTS = { conflicts: 0, clockJumpSec: 0, unmaintainedLimits: 0,
-  unrecoverableAgeSec: 0, maxDelaySec: 0 };
+  unrecoverableAgeSec: 0, maxDelaySec: 0, copyOverdueSec: 0, recoveryOverdueSec: 0 };
 
 export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
   name: string;
