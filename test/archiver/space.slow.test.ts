@@ -70,6 +70,12 @@ async function withAgent(policy: string): Promise<Scene> {
   return s;
 }
 
+void t.test("a rule's long after does not apply while writers wait", async (tt) => {
+  const s = await withAgent('targets: {near: {folder: /n}}\n'
+    + 'rules: [{match: "db*", copies: [near], after: 7d}, {copies: [near]}]\n');
+  tt.equal((await fill(s, 'db', 32)).result, 'ok');
+});
+
 void t.test('three times the device is written and read, oldest released first', async (tt) => {
   const s = await withAgent(ONE);
   const { result, names } = await fill(s, 'f', 32);

@@ -178,7 +178,8 @@ export class Monitor {
 async function probe(ctx: Context, target: PooledTarget): Promise<void> {
   while (!ctx.stop.stopped) {
     const isKnownUp = target.markerCheck.isValid && target.problem('read') === null;
-    await ctx.stop.sleep(isKnownUp || await target.isReachable('read') ? PROBE_MS : REPORT_EVERY_MS);
+    const isUp = isKnownUp || await target.isReachable('read');
+    await ctx.stop.sleep(isUp ? PROBE_MS : REPORT_EVERY_MS);
   }
 }
 
