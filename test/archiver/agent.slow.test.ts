@@ -302,18 +302,18 @@ void t.test('a record that is replaced while its file is inspected is usable', a
   }, volume), { unusable: null, present: ['near'] });
 });
 
-void t.test('three waiters bring back the rest of their container', async (t) => {
+void t.test('the second waiter in a row brings back the next files of its container', async (t) => {
   const s = await Scene.start(ONE + AT_ONCE);
   await s.write('a', 'b', 'c', 'd', 'e');
   await s.once();
   await s.setPolicy(ONE + ON_DEMAND);
   s.agent();
-  for (const name of ['a', 'b']) await s.read(name);
+  await s.read('a');
   await s.clock.advance(5000);
-  t.strictSame(s.offline('c', 'd', 'e'), ['c', 'd', 'e']);
-  await s.read('c');
+  t.strictSame(s.offline('b', 'c', 'd', 'e'), ['b', 'c', 'd', 'e']);
+  await s.read('b');
   await s.clock.advance(5000);
-  t.strictSame(s.offline('d', 'e'), []);
+  t.strictSame(s.offline('c', 'd', 'e'), []);
 });
 
 void t.test('a target leaves only after its files have another copy', async (t) => {
