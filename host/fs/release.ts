@@ -3,9 +3,10 @@
  *
  *   release   allocated blocks become offline, and their space is free after the commit; if no
  *             block of the file remains online, extents past EOF are freed too
+ *   trim      a release of a range past EOF, which frees its blocks and leaves nothing offline
  *   punch     offline blocks become holes, as if they had never been written
  *
- * Both keep the size, times and data version. A stale version is rejected, because the archive copy
+ * All keep the size, times and data version. A stale version is rejected, because the archive copy
  * then differs from the file. Source: data.md 6 and 8, ioctl.md 3.
  */
 import { blocksRoundUp } from '../core/bytepos.js';
@@ -42,6 +43,20 @@ export class Releases {
       await this.remove(op, ino, range, check, true);
       const rest = await repeat(op, () => this.behindEnd(op, ino));
       if (rest !== null) await this.remove(op, ino, rest, check, false);
+    });
+  }
+
+  /** As `release`, but trims a range that begins past EOF. */
+  releaseOrTrim(op: Op, ino: number, range: BlockRange, check: Check): Promise<void> {
+    const inode = this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino);
+    const isTrim = inode.onlineBlocks > 0 && range.first >= blocksRoundUp(inode.size);
+    if (!isTrim) return this.release(op, ino, range, check);
+
+    // A file that grows into the range gets a new data version, which `check` refuses.
+    check(inode);
+    return this.exclusive.run(op, [{ ino, ...range }], async () => {
+      await this.space.finishTruncate(op, ino);
+      await this.remove(op, ino, range, check, false);
     });
   }
 

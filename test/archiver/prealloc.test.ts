@@ -1,8 +1,13 @@
-/** A released file occupies no space, wherever it had preallocated blocks, and reads as before. */
+/**
+ * A released file occupies no space, wherever it had preallocated blocks, and reads as before.
+ * Automatic preallocation past EOF counts against a pin, until the file's copy frees it.
+ */
 import t from 'tap';
+import { UserFiles } from '../../host/archiver/commands/user_files.js';
 import { errnoError } from '../../host/observe/errors.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, bytesOf } from './scene.js';
 import { release, stage } from './scene_steps.js';
+import { ALICE } from './users/in_process.js';
 
 const SIZE = 1_000_001;
 /** The offsets of the data in a preallocated file. */
@@ -74,4 +79,41 @@ void t.test('a write into the preallocated range during the release survives', a
   volume.onStep = async (op) => { if (op === 'release') await s.write('a'); };
   t.match(await release(s, 'a', volume), { outcome: 'refused', reason: /changed/ });
   t.ok((await s.read('a')).includes(bytesOf('a')));
+});
+
+/** A file of 16 blocks, followed by preallocated ones. */
+async function withTail(s: Scene, name: string, tailBlocks: number): Promise<void> {
+  await s.mount.write(name, bytesOf(name, 16 * 4096));
+  const { blocks } = s.mount.dirty(s.mount.find(name).ino);
+  for (let nr = 16; nr < 16 + tailBlocks; nr++) {
+    blocks.set(nr, { bytes: Buffer.alloc(4096), state: 'unwritten' });
+  }
+}
+
+void t.test('a copy frees the automatic preallocation past EOF, and no reservation', async (t) => {
+  for (const hasBatchCalls of [true, false]) {
+    const s = await Scene.start(ONE + ON_DEMAND);
+    await withTail(s, 'automatic', 15);
+    await withTail(s, 'reserved', 40);
+    await withTail(s, 'written', 15);
+    const volume = Object.assign(s.mount.volume(), !hasBatchCalls && { batch: null }, {
+      openFor: (ino: bigint) =>
+        Promise.resolve(ino === s.mount.find('written').ino ? 'writing' : null),
+    });
+
+    t.strictSame(await s.once(volume), []);
+    const names = ['automatic', 'reserved', 'written'];
+    t.strictSame(names.map((name) => s.mount.find(name).blocks.size), [16, 56, 31]);
+    t.strictSame([s.copied(...names), s.offline(...names)], [names, []]);
+  }
+});
+
+void t.test('a pin counts the blocks past EOF', async (t) => {
+  const s = await Scene.start(`${ONE}users: {pin_limit: 100K}\n`);
+  await withTail(s, 'a', 15);
+  const file = Object.assign(s.mount.find('a'), { uid: ALICE.uid });
+
+  const reply = await s.with((ctx) =>
+    new UserFiles(ctx, ALICE, ctx.stop, [file.ino]).pin({ forMs: null }));
+  t.match(reply, { refusal: /need 124/ });
 });

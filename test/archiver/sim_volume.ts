@@ -174,6 +174,14 @@ class SimInode implements Inode {
     });
   }
 
+  trim(offset: number, length: number, version: bigint): Promise<void> {
+    return this.call('release', (node) => {
+      if (node.dataVersion !== version) throw errnoError('ESTALE');
+      const { blocks } = this.volume.mount.dirty(this.ino);
+      for (let at = offset; at < offset + length; at += BLOCK_BYTES) blocks.delete(at / BLOCK_BYTES);
+    });
+  }
+
   punch(offset: number, length: number, version: bigint): Promise<void> {
     return this.call('punch', (node) => {
       if (node.dataVersion !== version) throw errnoError('ESTALE');

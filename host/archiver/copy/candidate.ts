@@ -24,6 +24,8 @@ export interface Candidate extends RecordId {
   sinceMs: number;
   /** It is copied even if it changes, and its record is marked as possibly inconsistent. */
   isChanging?: true;
+  /** It has automatic preallocation past EOF, which the copy frees. */
+  hasTail?: boolean;
 }
 
 export function byPath(a: Candidate, b: Candidate): number {

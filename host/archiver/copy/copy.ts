@@ -28,6 +28,7 @@ import { segmentRanges, totalLength } from '../format/segments.js';
 import { announcing } from '../pool/read_backs.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import { withSlots } from '../pool/target_pool.js';
+import { hasAutomaticTail, trimAutomatic } from '../reclaim/prealloc.js';
 import { differsFrom, markConflict } from '../stage/conflict.js';
 import { DONE, REPAIR, lackingTargets, ledgerPath, wantName } from '../state/ledger.js';
 import { PieceHasher, storePieces } from '../state/piece_hashes.js';
@@ -134,7 +135,7 @@ Promise<Plan> {
   if (!Number.isSafeInteger(stat.size)) throw errnoError('EFBIG', 'the file is larger than 8 PiB');
   if (view.isUnverified) throw errnoError('EUCLEAN', UNVERIFIED_TEXT);
   if (view.names.includes(UNVERIFIED)) await file.removeXattr(UNVERIFIED);
-  return candidateOf(view);
+  return { ...candidateOf(view), hasTail: await hasAutomaticTail(file, stat) };
 }
 
 /** Whether the file is unchanged, or is copied although it changes. */
@@ -432,6 +433,8 @@ export class Copier {
       this.ctx.stats.counters.copiedFiles++;
       this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
     };
+    const { volume } = this.ctx;
+    if (c.hasTail === true) await batch.single(() => trimAutomatic(volume, c.ino, version));
     try {
       const isFirst = earlier === null && !c.hasLeftovers && !c.isChanging;
       const change = { ino: c.ino, dataVersion: version, set: xattrsOfRecord(record) };

@@ -17,22 +17,19 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { CHARGE_LOG_PREFIX, CHARGE_PREFIX } from '../state/charge_names.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
 import { InodeSnapshot } from '../volume/inode_snapshot.js';
-import { unwrittenBytes } from '../volume/unwritten.js';
+import { isAutomatic, unwrittenBytes } from '../volume/unwritten.js';
 import type { Inode, InodeStat, Volume } from '../volume/volume.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
 import { ACCOUNT_KINDS, chargeName } from './accounts.js';
-
-/** The default of data_prealloc_blocks. */
-const PREALLOC_BYTES = 8 << 20;
 
 /**
  * Online and offline data count alike, so that release and staging change no xattr. Space from
  * fallocate counts too, but not the little that the file system preallocates past EOF by itself.
  */
-export async function chargedBytes(file: Inode, stat: InodeStat): Promise<number> {
+async function chargedBytes(file: Inode, stat: InodeStat): Promise<number> {
   const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
   const { inside, pastEof } = await unwrittenBytes(file, stat.size);
-  return dataBytes + inside + (pastEof > Math.min(dataBytes, PREALLOC_BYTES) ? pastEof : 0);
+  return dataBytes + inside + (isAutomatic(pastEof, stat) ? 0 : pastEof);
 }
 
 function namesOf({ posix }: Inode, project: bigint): string[] {

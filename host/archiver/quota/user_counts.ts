@@ -12,8 +12,9 @@ import type { Stop } from '../stop.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { InodeBatch } from '../volume/inode_batch.js';
+import { unwrittenBytes } from '../volume/unwritten.js';
 import type { Inode } from '../volume/volume.js';
-import { chargedBytes } from './charge.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
 import type { Usage } from './user_usage.js';
 import { NO_USAGE } from './user_usage.js';
 
@@ -53,8 +54,12 @@ export async function spaceOf(file: Inode): Promise<Pick<PinnedFile, 'bytes' | '
     if (!isBusy(e)) throw e;
     return null;
   });
-  return { bytes: stat === null ? file.posix.size : await chargedBytes(file, stat),
-    isOffline: (stat?.offlineBlocks ?? 0) > 0 };
+  if (stat === null) return { bytes: file.posix.size, isOffline: false };
+
+  // A pin keeps every allocated block, also those that a quota does not charge.
+  const { inside, pastEof } = await unwrittenBytes(file, stat.size);
+  const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
+  return { bytes: dataBytes + inside + pastEof, isOffline: stat.offlineBlocks > 0 };
 }
 
 /** @returns null if the file or directory has no pin of this user */

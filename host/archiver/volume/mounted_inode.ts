@@ -232,6 +232,18 @@ export class MountedInode implements Inode {
       ? file.releaseUnlessOpen(range) : file.release(range)));
   }
 
+  trim(offset: number, length: number, dataVersion: bigint): Promise<void> {
+    return this.with('manage', async (file) => {
+      if (this.byNumber === null || file.mode !== 'manage') return;
+      await file.releaseUnlessOpen({ offset, length, dataVersion });
+
+      // The daemon of an earlier release leaves the range offline.
+      if ((await file.stat()).offlineBlocks > 0n) {
+        await file.punchOffline({ offset, length, dataVersion });
+      }
+    });
+  }
+
   punch(offset: number, length: number, dataVersion: bigint): Promise<void> {
     return this.with('manage', (file) => file.punchOffline({ offset, length, dataVersion }));
   }

@@ -2,8 +2,20 @@
  * Measures the blocks that fallocate(2) or the file system has preallocated.
  */
 import { InodeSnapshot } from './inode_snapshot.js';
-import type { Inode } from './volume.js';
+import type { Inode, InodeStat } from './volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from './volume.js';
+
+/** The default of data_prealloc_blocks. */
+const PREALLOC_BYTES = 8 << 20;
+
+/**
+ * Whether the file system can have preallocated so much past EOF by itself. An extent does not
+ * record who has asked for it, so a reservation of fallocate(2) that is this small counts too.
+ */
+export function isAutomatic(pastEofBytes: number, stat: InodeStat): boolean {
+  const dataBytes = (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES;
+  return pastEofBytes <= Math.min(dataBytes, PREALLOC_BYTES);
+}
 
 export async function unwrittenBytes(file: Inode, size: number):
 Promise<{ inside: number; pastEof: number }> {

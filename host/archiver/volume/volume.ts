@@ -141,6 +141,11 @@ export interface Inode extends AsyncDisposable {
    */
   release(offset: number, length: number, version: bigint, options?: { evenIfOpen: boolean }):
   Promise<void>;
+  /**
+   * Frees blocks past the EOF of an online file, where the mount can do that in one step.
+   * @throws as `release`
+   */
+  trim?(offset: number, length: number, version: bigint): Promise<void>;
   /** Turns offline blocks into holes. @throws EINVAL at an allocated block; EPERM; ESTALE */
   punch(offset: number, length: number, version: bigint): Promise<void>;
   /** The bytes end at a block boundary or at EOF. @throws ESTALE for another version */

@@ -72,7 +72,8 @@ export function dataIoctls(d: DataDeps): Handlers {
     if (length === 0n) return DONE;
     const range = blocksOf(offset, length, 'EINVAL');
     checkMount();
-    return (op) => d.releases.release(op, ino, range, (inode) => {
+    const method = refuseWriters === undefined ? 'release' : 'releaseOrTrim';
+    return (op) => d.releases[method](op, ino, range, (inode) => {
       checkFile(inv, inode);
       checkVersion(inode, dataVersion);
       // The writers of a partly offline file wait in any case, and its readers may be streaming it.
