@@ -8,25 +8,44 @@ import { releaseFile } from '../reclaim/release.js';
 import { Evidence } from '../reclaim/release_evidence.js';
 import type { StageService } from '../stage/stage.js';
 import { unmarkBusy } from '../state/busy.js';
+import type { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { awaitLeases } from './busy_pass.js';
 
 /** A running agent can touch a file, or write the part, at the same time. */
 const CATALOGUE_ATTEMPTS = 3;
 
-export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager: StageService,
-  batch: readonly F[], onDone: (file: F, result: ReleaseResult) => void): Promise<void> {
-  let open = batch;
-  for (let attempt = 0; open.length > 0; attempt++) {
-    if (attempt > 0) {
+/** What an agent does in its own way when it releases files for a command. */
+export interface ReleaseCaller {
+  /** Ends the batch after the files that are being released. */
+  stop: Stop;
+  writePart(): Promise<unknown>;
+  fillTargets(): Promise<unknown>;
+}
+
+function commandCaller(ctx: Context): ReleaseCaller {
+  return {
+    stop: ctx.stop,
+    writePart: async () => {
       await ctx.state.settle(ctx.clock);
       await ctx.catalogue.write({ drain: true });
-    }
+    },
+    fillTargets: () => ctx.catalogue.maintain({ keepMs: null, isForRelease: true }),
+  };
+}
+
+export async function releaseNow<F extends { ino: bigint }>(ctx: Context, stager: StageService,
+  batch: readonly F[], onDone: (file: F, result: ReleaseResult) => void,
+  caller = commandCaller(ctx)): Promise<void> {
+  let open = batch;
+  for (let attempt = 0; open.length > 0; attempt++) {
+    if (attempt > 0) await caller.writePart();
     // Filling a lagging target can take hours, so only the files that a part has not helped wait.
-    if (attempt > 1) await ctx.catalogue.maintain({ keepMs: null, isForRelease: true });
+    if (attempt > 1) await caller.fillTargets();
     const evidence = await Evidence.gather(ctx);
     const [left, leased]: [F[], bigint[]] = [[], []];
     await forEachLimit(open, evidence.inodes.parallel, async (file) => {
+      caller.stop.check();
       const result = await releaseFile(ctx, stager, file.ino, evidence);
       const isLeased = attempt === 0 && result.outcome === 'refused' && result.cause === 'leased';
       if (isLeased) leased.push(file.ino);

@@ -2,8 +2,8 @@
  * Both sides of the calls that write to targets: a batch of `archive copy` or `archive release`,
  * and the catalogue part that a release behind a streaming reader needs.
  *
- * Invariant: the agent runs a batch in a context of its own, exactly as the command would on its
- * host. The caller concludes nothing but what that has reported.
+ * Invariant: the agent runs a batch with the checks of the command: a copy in a context of its own,
+ * and a release in the agent's. The caller concludes nothing but what that has reported.
  */
 import type { Counters } from '../../observe/archive/counters.js';
 import { COUNTERS } from '../../observe/archive/counters.js';
@@ -31,7 +31,7 @@ interface Results {
   release: ReleaseResult;
 }
 type Kind = keyof Results;
-type Step<R> = <F extends { ino: bigint }>(ctx: Context, stager: StageService,
+export type Step<R> = <F extends { ino: bigint }>(ctx: Context, stager: StageService,
   batch: readonly F[], onDone: (file: F, result: R) => void) => Promise<void>;
 
 const STEPS: { [K in Kind]: Step<Results[K]> } = {
@@ -60,8 +60,9 @@ export async function callBetterHost({ targets }: Context, { remote }: StageServ
 /** Runs a batch on a host with the drives: at once, or after a command target has failed here. */
 export async function runBatch<K extends Kind, F extends { ino: bigint }>(ctx: Context,
   stager: StageService, kind: K, batch: readonly F[],
-  onDone: (file: F, result: Results[K]) => void): Promise<void> {
-  const [targets, step] = [commandTargets(ctx.targets), STEPS[kind] as Step<Results[K]>];
+  onDone: (file: F, result: Results[K]) => void, step: Step<Results[K]> = STEPS[kind]):
+Promise<void> {
+  const targets = commandTargets(ctx.targets);
   if (targets.length === 0) return step(ctx, stager, batch, onDone);
   const open = new Map<F, Results[K] | null>(batch.map((file) => [file, null]));
   const delegate = async (lacking: readonly PooledTarget[]): Promise<boolean> => {
@@ -91,16 +92,36 @@ export async function runBatch<K extends Kind, F extends { ino: bigint }>(ctx: C
   if (failure !== null) throw failure.error;
 }
 
-export async function serveBatch({ effects }: Context, kind: Kind, request: Fields,
-  withdrawn: Stop): Promise<object> {
-  const batch = listOf(request['inos'], 'inos').map((ino, i) => ({ ino: u64Of(ino, 'inode'), i }));
+function batchOf(request: Fields): { ino: bigint; i: number }[] {
+  return listOf(request['inos'], 'inos').map((ino, i) => ({ ino: u64Of(ino, 'inode'), i }));
+}
+
+export async function serveCopy({ effects }: Context, request: Fields, withdrawn: Stop):
+Promise<object> {
+  const [batch, results] = [batchOf(request), [] as object[]];
   await using ctx = await Context.open(effects);
   withdrawn.onStop(() => { ctx.stop.stop(); });
-  const [stager, step, results] =
-    [new StageService(ctx), STEPS[kind] as Step<object>, [] as object[]];
-  if (kind === 'copy' || await trialTenure(ctx) === null) await ctx.checkOwner();
+  await ctx.checkOwner();
+
+  const stager = new StageService(ctx);
   await whileServing(ctx, new WaiterService(ctx, stager, 'own'),
-    () => step(ctx, stager, batch, ({ i }, result) => { results[i] = result; }));
+    () => STEPS.copy(ctx, stager, batch, ({ i }, result) => { results[i] = result; }));
   await ctx.volume.sync();
   return { ...replyOf(results), counters: ctx.stats.counters };
+}
+
+export async function serveRelease(ctx: Context, stager: StageService, request: Fields,
+  step: Step<ReleaseResult>): Promise<object> {
+  const [batch, results] = [batchOf(request), [] as object[]];
+  if (await trialTenure(ctx) === null) await ctx.checkOwner();
+
+  const counters = { releasedFiles: 0, releasedBytes: 0 };
+  await step(ctx, stager, batch, ({ i }, result) => {
+    results[i] = result;
+    if (result.outcome !== 'released') return;
+    counters.releasedFiles += Math.sign(result.bytes);
+    counters.releasedBytes += result.bytes;
+  });
+  await ctx.volume.sync();
+  return { ...replyOf(results), counters };
 }

@@ -284,6 +284,8 @@ export class Requests {
       }
       // Removing it moves the file in the index, so a new request is seen again.
       await file.removeXattr(QUEUED);
+      // The flags have changed its ctime.
+      if (isOnline) this.stager.lines.follow(ino);
     }
     this.queue.delete(ino);
   }

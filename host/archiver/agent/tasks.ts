@@ -206,7 +206,10 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
     step: async ({ pressure }) => ({ delayMs: await pressure.survey() }) },
   // Releases again what this agent has staged, without a new catalogue part.
   staged: { scope: 'agent', needs: 'targets', limitMs: DAY_MS, intervalMs: polls(1), isUrgent: true,
-    step: ({ ctx, pressure, stager }) => more(releaseStaged(ctx, stager, pressure)) },
+    async step({ ctx, pressure, stager }) {
+      await stager.lines.catchUp();
+      return { more: await releaseStaged(ctx, stager, pressure) };
+    } },
   // Waiting a fraction of `after` collects files into larger containers.
   copy: { scope: 'share', needs: 'targets', limitMs: DAY_MS, isUrgent: true,
     intervalMs: (ctx) => Math.max(ctx.tuning.pollMs, Math.min(MINUTE_MS, ctx.policy.afterMs / 5)),

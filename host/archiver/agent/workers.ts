@@ -3,7 +3,9 @@
  */
 import { Healer } from '../keeper/heal.js';
 import { QuotaPass } from '../quota/quota_pass.js';
+import type { ReleaseResult } from '../reclaim/release.js';
 import { StageService } from '../stage/stage.js';
+import type { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { POLLS } from '../tuning.js';
 import { CallServer } from './call_server.js';
@@ -18,9 +20,11 @@ import { Pressure } from './pressure.js';
 import type { ReportQuery } from './queue_report.js';
 import { reportQueue } from './queue_report.js';
 import { ReleaseJobs } from './release_jobs.js';
+import { releaseNow } from './release_now.js';
 import { ReleasePass } from './release_pass.js';
 import { serveSplit, serveStage } from './remote_reads.js';
-import { callBetterHost, serveBatch } from './remote_writes.js';
+import type { Step } from './remote_writes.js';
+import { callBetterHost, serveCopy, serveRelease } from './remote_writes.js';
 import { Requests } from './requests.js';
 import type { Activity, Roster } from './roster.js';
 import { Timeline } from './seq_times.js';
@@ -66,8 +70,9 @@ export class Workers {
       catalogue: writePart, split: (request) => serveSplit(stager, request),
       stage: (request, withdrawn) => serveStage(ctx, stager, request, withdrawn),
       queue: (request) => reportQueue(ctx, this, request as unknown as ReportQuery),
-      copy: (request, withdrawn) => serveBatch(ctx, 'copy', request, withdrawn),
-      release: (request, withdrawn) => serveBatch(ctx, 'release', request, withdrawn),
+      copy: (request, withdrawn) => serveCopy(ctx, request, withdrawn),
+      release: (request, withdrawn) =>
+        serveRelease(ctx, stager, request, this.releaseStep(withdrawn)),
     });
     this.timeline = new Timeline(ctx);
     this.pressure = new Pressure(ctx, this.timeline, this.stager);
@@ -94,6 +99,24 @@ export class Workers {
       wantedBytes: this.stager.wantedBytes, copying: [...this.copy.queue.sharesInRuns],
       hasQueue: this.waiters.count + this.requests.pending + this.pressure.waitedFor.size > 0,
     };
+  }
+
+  /**
+   * Releases files for a command. This agent knows which of them the catalogue still describes.
+   * @param beforePart can delay a catalogue part
+   */
+  releaseStep(stop: Stop, beforePart?: () => Promise<void>): Step<ReleaseResult> {
+    const { ctx: { clock, state }, keeper, stager: { lines } } = this;
+    const writePart = async (): Promise<void> => {
+      await beforePart?.();
+      stop.check();
+      await state.settle(clock);
+      await keeper.writeCatalogue(0);
+      // At once, before the job reads its next file.
+      await lines.catchUp();
+    };
+    const caller = { stop, writePart, fillTargets: () => keeper.fillCatalogue() };
+    return (ctx, stager, batch, onDone) => releaseNow(ctx, stager, batch, onDone, caller);
   }
 
   /** For a release that a changed ledger holds up, or a target that has missed parts. */

@@ -13,7 +13,7 @@ import { UserReleases } from './user_release.js';
 
 /** Called once for each context of the agent. */
 export function userHandlers(w: Workers, more: UserHandlers = {}): UserHandlers {
-  const releases = new UserReleases(w.ctx);
+  const releases = new UserReleases(w);
   const files = ({ peer, request, stop }: UserCall): UserFiles =>
     new UserFiles(w.ctx, peer, stop, inosOf(request));
   const handlers: UserHandlers = {

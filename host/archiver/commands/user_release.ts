@@ -1,18 +1,17 @@
 /**
- * Releases one batch of files for their owner, with the checks of root's `archive release`.
+ * Releases one batch of files for their owner or for root, with the agent's own services.
  *
  * Invariants
- *   - a batch runs in a context of its own, which ends when the client disconnects
+ *   - no further file is released once the client has disconnected
  *   - each user has one batch running, and causes one catalogue part per `PART_POLLS`
  */
 import { Gate } from '../../util/async.js';
+import { runBatch } from '../agent/remote_writes.js';
+import type { Workers } from '../agent/workers.js';
 import type { ReleaseResult } from '../reclaim/release.js';
-import { whyNotReleasable } from '../reclaim/release.js';
-import { Context } from '../store/context.js';
-import { LedgerCache, inspect, publicReason } from '../store/inspect.js';
+import { publicReason } from '../store/inspect.js';
 import type { UserCall } from '../users/call.js';
 import { inosOf } from '../users/call.js';
-import { FileCommands } from './file_commands.js';
 import type { BatchReply, FileResult } from './user_files.js';
 import { UserFiles } from './user_files.js';
 
@@ -29,36 +28,37 @@ function resultOf(result: ReleaseResult): FileResult {
 export class UserReleases {
   private readonly users = new Map<number, { gate: Gate; nextPartMs: number }>();
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly w: Workers) {}
 
   run(call: UserCall): Promise<BatchReply> {
     const user = this.users.get(call.peer.uid) ?? { gate: new Gate(1), nextPartMs: 0 };
     this.users.set(call.peer.uid, user);
-    return user.gate.run(() => this.runBatch(call, user));
+    return user.gate.run(() => this.releaseBatch(call, user));
   }
 
-  private async runBatch({ peer, request, stop }: UserCall, user: { nextPartMs: number }):
+  private async releaseBatch({ peer, request, stop }: UserCall, user: { nextPartMs: number }):
   Promise<BatchReply> {
-    await using ctx = await Context.open(this.ctx.effects);
-    stop.onStop(() => { ctx.stop.stop(); });
-    const files = new UserFiles(ctx, peer, stop, inosOf(request));
-    const [{ seq }, ledgers] = [await ctx.catalogue.coverage(), new LedgerCache(ctx)];
-    const owned = new Set<bigint>();
-    let needsPart = false as boolean;
-    await files.eachOwned(async (file) => {
-      owned.add(file.ino);
-      const { metaSeq, onlineBlocks } = await file.stat();
-      const view = metaSeq > seq && onlineBlocks > 0 ? await inspect(ctx, file) : null;
-      if (view !== null && await whyNotReleasable(ctx, view, ledgers) === null) needsPart = true;
-      return {};
-    });
+    const { w, w: { ctx, stager } } = this;
+    const inos = inosOf(request);
+    const files = new UserFiles(ctx, peer, stop, inos);
+
+    // Root's command releases the other files itself.
+    const chosen =
+      request['onlyStaged'] === true ? inos.filter((ino) => stager.lines.isFollowed(ino)) : inos;
+    const owned = new Map<bigint, { ino: bigint }>();
+    await files.eachOwned(({ ino }) => {
+      owned.set(ino, { ino });
+      return Promise.resolve({});
+    }, chosen);
     if (owned.size === 0) return files.reply;
-    if (needsPart) {
+
+    const step = w.releaseStep(stop, async () => {
+      if (peer.uid === 0) return;
       await stop.sleep(Math.max(0, user.nextPartMs - ctx.clock.monotonicMs()));
       user.nextPartMs = ctx.clock.monotonicMs() + PART_POLLS * ctx.tuning.pollMs;
-    }
-    await FileCommands.run(ctx, (commands) => commands.release([...owned].map((ino) => ({ ino })),
-      ({ ino }, result) => { files.setResult(ino, resultOf(result)); }));
+    });
+    await runBatch(ctx, stager, 'release', [...owned.values()],
+      ({ ino }, result) => { files.setResult(ino, resultOf(result)); }, step);
     await ctx.volume.sync();
     return files.reply;
   }

@@ -25,12 +25,40 @@ export class KnownLines {
   private readonly lines = new Map<bigint, { digest: string; seq: bigint }>();
   /** When the files that are still to be released again were last staged, oldest first. */
   readonly stagedMs = new Map<bigint, number>();
+  /** Staged files whose lines the catalogue did not have yet, oldest first. */
+  private readonly awaited = new Set<bigint>();
+  /** The coverage at the last `catchUp`. */
+  private caughtUpSeq = -1n;
   private readonly lookups = new Gate(LOOKUPS_PARALLEL);
 
   constructor(private readonly ctx: Pick<Context, 'volume' | 'catalogue' | 'clock' | 'tuning'>) {}
 
   has(ino: bigint): boolean {
     return this.lines.has(ino);
+  }
+
+  /** Whether the file's line is known, or will be looked up after the next part. */
+  isFollowed(ino: bigint): boolean {
+    return this.has(ino) || this.awaited.has(ino);
+  }
+
+  /** Leaves it to `catchUp` to remember a file's line. */
+  follow(ino: bigint): void {
+    const { awaited } = this;
+    const [oldest = 0n] = awaited;
+    if (awaited.add(ino).size > FILES_MAX) awaited.delete(oldest);
+  }
+
+  /** Remembers the lines that new parts have added, before a read moves their files again. */
+  async catchUp(): Promise<void> {
+    if (this.awaited.size === 0) return;
+    const { seq } = await this.ctx.catalogue.coverage();
+    if (seq === this.caughtUpSeq) return;
+
+    this.caughtUpSeq = seq;
+    const inos = [...this.awaited];
+    this.awaited.clear();
+    await this.remember(inos);
   }
 
   noteStaged(ino: bigint): void {
@@ -76,7 +104,10 @@ export class KnownLines {
     const known = lines.get(file.ino);
     const seq = known?.digest === digest && known.seq < metaSeq ? known.seq : metaSeq;
     lines.delete(file.ino);
-    if (seq > coveredSeq) return seq;
+    if (seq > coveredSeq) {
+      this.follow(file.ino);
+      return seq;
+    }
     const [oldest = 0n] = lines.keys();
     if (lines.size >= FILES_MAX) for (const map of [lines, this.stagedMs]) map.delete(oldest);
     lines.set(file.ino, { digest, seq });

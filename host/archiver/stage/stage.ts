@@ -12,14 +12,13 @@ import { forEachLimit } from '../../util/async.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { isAiling } from '../store/context.js';
 import type { FetchOptions, Sink, Unfetched } from '../store/fetch.js';
 import { Fetcher, isReadError } from '../store/fetch.js';
 import { LedgerCache } from '../store/inspect.js';
 import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from '../store/mender.js';
 import { markBad } from '../store/objects.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode, Space } from '../volume/volume.js';
+import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
 import { FetchClaims } from './claims.js';
 import { KnownLines } from './known_lines.js';
@@ -79,8 +78,6 @@ export class StageService {
   private readonly inFlight = new Map<string, Promise<unknown>>();
   private readonly recalls = new Set<bigint>();
   private readonly claims: FetchClaims;
-  /** The last measurement, and what had been staged by then. */
-  private fill: { atMs: number; stagedBytes: number; space: Promise<Space> } | null = null;
 
   /** @param options `remembersLines`: the process releases files again that it has staged */
   constructor(private readonly ctx: Context,
@@ -293,24 +290,7 @@ export class StageService {
 
   /** Lets files be released again without a new catalogue part (`agent/staged_pass.ts`). */
   private async rememberLines(needs: readonly Need[]): Promise<void> {
-    const { tuning } = this.ctx;
-    if (this.options.remembersLines !== true) return;
-    // For a small file this costs more than its data, and such files fill a device slowly.
-    const large = needs.filter((need) => need.fileSize > tuning.smallBytes);
-    const chosen = large.length === needs.length || await this.isReleaseLate() ? needs : large;
-    await this.lines.remember(chosen.map((need) => need.ino));
-  }
-
-  private async isReleaseLate(): Promise<boolean> {
-    const { ctx, ctx: { clock, policy, tuning, volume, stats: { counters } } } = this;
-    if (isAiling(ctx)) return true;
-    if (this.fill === null || clock.monotonicMs() - this.fill.atMs >= tuning.pollMs) {
-      this.fill =
-        { atMs: clock.monotonicMs(), stagedBytes: counters.stagedBytes, space: volume.space() };
-    }
-    const { stagedBytes, space } = this.fill;
-    const { freeBytes, totalBytes } = await space;
-    return 1 - (freeBytes - counters.stagedBytes + stagedBytes) / totalBytes >= policy.release.high;
+    if (this.options.remembersLines === true) await this.lines.remember(needs.map((n) => n.ino));
   }
 
   private volumeFailure(e: unknown): StageResult {
