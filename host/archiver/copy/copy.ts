@@ -28,7 +28,6 @@ import { segmentRanges, totalLength } from '../format/segments.js';
 import { announcing } from '../pool/read_backs.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
 import { withSlots } from '../pool/target_pool.js';
-import { hasAutomaticTail, trimAutomatic } from '../reclaim/prealloc.js';
 import { differsFrom, markConflict } from '../stage/conflict.js';
 import { DONE, REPAIR, lackingTargets, ledgerPath, wantName } from '../state/ledger.js';
 import { PieceHasher, storePieces } from '../state/piece_hashes.js';
@@ -53,6 +52,7 @@ import type { Candidate } from './candidate.js';
 import { candidateOf } from './candidate.js';
 import { CopyLines } from './copy_lines.js';
 import { encodeNote, findResumed, resumeName } from './resume.js';
+import { hasAutomaticTail, trimAutomatic } from './trim.js';
 
 /** Approximate size of a member's headers. */
 const HEADER_BYTES = 2048;

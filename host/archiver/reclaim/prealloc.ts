@@ -5,8 +5,6 @@
  * staging would have to write them as zeros: a terabyte for a disk image with one megabyte of data.
  * Where holes cannot be made, they stay allocated.
  *
- * What the file system has preallocated past EOF for further writes is freed earlier, by the copy.
- *
  * Invariant: a range becomes a hole only if it reads as zeros at the record's data version, which
  * both calls check. If it stays offline in between, staging fills it with zeros.
  */
@@ -14,10 +12,9 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { totalLength } from '../format/segments.js';
 import { clip, uncovered } from '../stage/stage_plan.js';
 import type { FileRecord } from '../state/record.js';
-import { isFatal } from '../stop.js';
 import type { Range } from '../targets/target.js';
-import { isAutomatic, unwrittenBytes } from '../volume/unwritten.js';
-import type { Extent, Inode, InodeStat, Volume } from '../volume/volume.js';
+import { unwrittenBytes } from '../volume/unwritten.js';
+import type { Extent, Inode, InodeStat } from '../volume/volume.js';
 import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
 /** Retention, or a module without PUNCH_OFFLINE. */
@@ -36,33 +33,6 @@ export async function releasableUnwrittenBytes(file: Inode, stat: InodeStat): Pr
 export async function allocatedBytes(file: Inode, stat: InodeStat): Promise<number> {
   const onlineBytes = stat.onlineBlocks * BLOCK_BYTES;
   return onlineBytes + (onlineBytes >= stat.size ? 0 : await releasableUnwrittenBytes(file, stat));
-}
-
-/** Whether `trimAutomatic` may find something to free. For a snapshot it costs no call. */
-export async function hasAutomaticTail(file: Inode, stat: InodeStat): Promise<boolean> {
-  if (stat.retention || stat.offlineBlocks > 0) return false;
-  const { pastEof } = await unwrittenBytes(file, stat.size);
-  return pastEof > 0 && isAutomatic(pastEof, stat);
-}
-
-/** Frees the automatic preallocation past EOF, unless the file has changed or has a writer. */
-export async function trimAutomatic(volume: Volume, ino: bigint, version: bigint): Promise<void> {
-  try {
-    await using file = await volume.open(ino);
-    if (file === null || await volume.openFor?.(ino) === 'writing') return;
-    const stat = await file.stat();
-    if (!await hasAutomaticTail(file, stat)) return;
-
-    // The file system preallocates directly after the last block.
-    const end = roundUpToBlock(stat.size);
-    const tail = clip(await file.extents(), 'unwritten', { offset: end, length: Infinity });
-    const length = totalLength(tail);
-    if (tail.some((range) => range.offset + range.length > end + length)) return;
-    await file.trim?.(end, length, version);
-  } catch (e) {
-    // The copy is valid without this, and the release frees those blocks too.
-    if (isFatal(e)) throw e;
-  }
 }
 
 /**

@@ -49,7 +49,9 @@ async function untilOnline(rig: UsersRig, path: string): Promise<void> {
 }
 
 t.setTimeout(TIMEOUT_MS);
-void t.test('users', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t) => {
+const options = { skip: skipWithoutFuse(), timeout: TIMEOUT_MS };
+
+void t.test('users', options, async (t) => {
   const rig = await UsersRig.create(t, 'after: 0s\nusers: {pin_limit: 8M, pin_files: 1100}');
   const users = [[ALICE, 'alice', BOB], [BOB, 'bob', ALICE]] as const;
   for (const [user, home] of users) {
@@ -132,4 +134,41 @@ void t.test('users', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t)
   t.match(rig.archiveAs(BOB, 'release', 'bob'), { status: 1, err: /users: off/ });
   await rig.stopAgent('SIGTERM');
   t.strictSame(fs.readdirSync(`${rig.run}/.agents`), [], 'no socket is left');
+});
+
+void t.test('a copy frees automatic preallocation, and a reader writes no part', options, async (t) => {
+  const rig = await UsersRig.create(t);
+  rig.shAs(ALICE, `cd alice
+    for name in 0 1 2 reserved open; do dd if=/dev/urandom of=$name bs=4k count=513 conv=fsync; done
+    fallocate --keep-size --length 20M reserved`);
+  const allocated = async (name: string): Promise<number> => {
+    await using file = await openFile(rig.file(`alice/${name}`), 'scan');
+    let blocks = 0;
+    for await (const { length } of file.extents()) blocks += Number(length) / 4096;
+    t.equal((await file.stat()).offlineBlocks, 0n);
+    return blocks;
+  };
+  const [before, contents] = [await allocated('open'), fs.readFileSync(rig.file('alice/0'))];
+  t.ok(before > 513);
+
+  const fd = fs.openSync(rig.file('alice/open'), 'a');
+  rig.mustArchive('copy', rig.file('alice'));
+  fs.closeSync(fd);
+  t.strictSame([await allocated('0'), await allocated('reserved'), await allocated('open')],
+    [513, 5120, before]);
+
+  rig.mustArchive('release', rig.file('alice'));
+  await rig.startAgent();
+  t.ok(fs.readFileSync(rig.file('alice/0')).equals(contents));
+  must(rig, ALICE, 'release', 'alice/0');
+
+  const parts = (): string[] => fs.readdirSync(rig.path('near/n')).filter((name) => /^\d/.test(name));
+  const written = parts();
+  for (const user of [ALICE, ROOT]) {
+    for (const name of ['alice/1', 'alice/2']) {
+      fs.readFileSync(rig.file(name));
+      t.match(must(rig, user, 'release', name), /^released 1 file/);
+    }
+  }
+  t.strictSame(parts(), written);
 });
