@@ -1,10 +1,10 @@
 /**
  * The agent's side of waiting for space (`../../observe/archive/space_protocol.ts`).
  *
- * Pressure begins when a writer on any mount, or a stager, waits for space. Copy and release then
- * ignore `after` and `stay`, and aim at the low watermark. Every condition of a safe release still
- * applies. This file gathers the facts and publishes the results; `pressure_decision.ts` has the
- * states and the rules.
+ * Pressure begins when a writer on any mount, or a stager, waits for space; a queued request causes
+ * none (`request_room.ts`). Copy and release then ignore `after` and `stay`, and aim at the low
+ * watermark. Every condition of a safe release still applies. This file gathers the facts and
+ * publishes the results; `pressure_decision.ts` has the states and the rules.
  *
  * Invariants
  *   - the promise is renewed by a loop that never waits for a target or a user's file
@@ -73,7 +73,9 @@ export class Pressure {
   waitedFor: ReadonlySet<bigint> = new Set();
   /** Under pressure, the free space at which release stops. */
   goalBytes = 0;
-  /** The total time for which no release could meet a stager's demand. */
+  /** The demands can be met only with the blocks of files whose stage requests are pending. */
+  awaitsRequests = false;
+  /** The total time of `awaitsRequests`, or in which no release could meet a stager's demand. */
   stageBlockedMs = 0;
   /** The files whose stage requests this agent has begun to serve. */
   startedRequests = (): readonly bigint[] => [];
@@ -201,6 +203,7 @@ export class Pressure {
     } else if (this.isOn) {
       const { committedSeq } = await volume.stat();
       const outlook = await this.releasable.outlook(committedSeq);
+      this.awaitsRequests = outlook === 'after requests';
       const idlePolls = (startMs - progress.atMs) / pollMs;
       this.shortfall =
         shortfallOf(this.facts(), { outlook, demands, committedSeq, wasProgressing, idlePolls });
@@ -247,7 +250,7 @@ export class Pressure {
     const elapsedMs = nowMs - this.updatedMs;
     this.updatedMs = nowMs;
     this.progress.noteElapsed(elapsedMs);
-    if (this.shortfall.isStageBlocked) this.stageBlockedMs += elapsedMs;
+    if (this.shortfall.isStageBlocked || this.awaitsRequests) this.stageBlockedMs += elapsedMs;
 
     if (this.state === 'off') {
       if (wasOn) this.end(nowMs);
@@ -270,6 +273,7 @@ export class Pressure {
 
   private end(nowMs: number): void {
     this.endedMs = nowMs;
+    this.awaitsRequests = false;
     this.shortfall = NO_SHORTFALL;
     this.releasable.forgetFiles();
   }

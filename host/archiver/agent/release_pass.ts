@@ -8,6 +8,9 @@
  * A file that is skipped comes in front of the cursor again when it gets its record, when its
  * container is healed, or with the rescan. For one that only waits for a target, the cursor is
  * held: the walk continues for the others, and is repeated from the saved position after a pause.
+ *
+ * The cursor is also held for the unread files of pending stage requests (`release_unread.ts`).
+ * Under pressure, those of a request that does not fit go first, before anybody's working set.
  */
 import { ALL_SEQS } from '../../observe/archive/space_protocol.js';
 import { countOf } from '../../observe/archive/stored.js';
@@ -22,6 +25,7 @@ import { recordIds } from '../state/record.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
+import { isAiling } from '../store/context.js';
 import { trialTenure } from '../store/trial_volume.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Position } from '../volume/volume.js';
@@ -31,7 +35,9 @@ import { InUse } from './in_use.js';
 import type { Pressure } from './pressure.js';
 import type { Chosen, ReleaseJobs } from './release_jobs.js';
 import type { Walk } from './release_search.js';
-import { BARREN_SHARE, GapSearch, NewestFiles, candidateBytes } from './release_search.js';
+import { BARREN_SHARE, GapSearch, NewestFiles, candidateBytes, unsavedCursor }
+  from './release_search.js';
+import type { UnreadFiles } from './release_unread.js';
 import type { Roster } from './roster.js';
 import type { Timeline } from './seq_times.js';
 
@@ -45,6 +51,8 @@ interface Due {
   excessBytes: number;
   idleSeq: bigint;
   gaps: ReleaseGaps;
+  /** Only the unread files of requests that wait for room. */
+  isSurplusOnly?: true;
 }
 
 export class ReleasePass {
@@ -60,13 +68,18 @@ export class ReleasePass {
   private readonly inUse: InUse;
   private readonly gapSearch: GapSearch;
   private newest: NewestFiles | null = null;
+  /** The walk over the surplus files, while this pressure lasts. */
+  private surplus: Cursor | null = null;
+  /** `UnreadFiles.key` when the cursor passed a protected file. */
+  private protectedFor: string | null = null;
   private retry = { polls: 1, atMs: Infinity };
   private isDraining = false;
   private measuredSeq = -1n;
 
   constructor(private readonly ctx: Context, private readonly timeline: Timeline,
     private readonly stager: StageService, private readonly roster: Roster,
-    private readonly pressure: Pressure, private readonly jobs: ReleaseJobs) {
+    private readonly pressure: Pressure, private readonly jobs: ReleaseJobs,
+    private readonly unread: UnreadFiles) {
     this.cursor = new Cursor(ctx.volume, ctx.state, 'release');
     this.inUse = new InUse(ctx);
     this.gapSearch = new GapSearch(ctx);
@@ -74,8 +87,12 @@ export class ReleasePass {
 
   /** Releases one batch. @returns whether more is due */
   async run(): Promise<boolean> {
-    const { ctx } = this;
-    if (ctx.clock.monotonicMs() >= this.retry.atMs) await this.rewind();
+    const { ctx, pressure, protectedFor, unread } = this;
+    unread.update();
+    const isUnprotected = protectedFor !== null && (pressure.isOn || protectedFor !== unread.key);
+    if (isUnprotected || ctx.clock.monotonicMs() >= this.retry.atMs) await this.rewind();
+    if (!pressure.isOn) this.surplus = null;
+
     if (await this.releaseBatch()) return true;
     if (this.postponed.size === 0) {
       this.retry.polls = 1;
@@ -91,6 +108,7 @@ export class ReleasePass {
   async rewind(): Promise<void> {
     await this.cursor.rewind();
     this.newest = null;
+    this.protectedFor = null;
     this.postponed.clear();
     this.retry.atMs = Infinity;
   }
@@ -107,6 +125,13 @@ export class ReleasePass {
     this.isShortOfSpace = excessBytes > 0;
     if (cursor.hasReached(lastSeq)) return false;
     const due = { excessBytes, idleSeq, gaps: await ReleaseGaps.read(ctx) };
+
+    if (this.pressure.isOn && await this.releaseSurplus(staySeq, due)) {
+      return !this.awaitsCatalogue;
+    }
+    // A request must not displace a file that was read since reads were last recorded.
+    if (!this.pressure.isOn && this.unread.wantedBytes > 0) await touchReadFiles(ctx);
+
     const { more, passed, isBarren } = await this.walk({ cursor, lastSeq }, due);
     if (passed !== null) this.pressure.noteWalked(passed);
     if (!more) this.newest = null;
@@ -115,20 +140,37 @@ export class ReleasePass {
     return more && isBarren && isUnsearched ? this.releaseNewest(lastSeq, due) : more;
   }
 
+  private get awaitsCatalogue(): boolean {
+    return this.needsCatalogue !== null || this.lagging.size > 0;
+  }
+
+  /** Walks one batch. @returns whether it has found files, so that the others can wait */
+  private async releaseSurplus(lastSeq: bigint, due: Due): Promise<boolean> {
+    const { ctx } = this;
+    const fromSeq = this.unread.surplusSeq();
+    // These files are recent, so a target that is down may lack them in its catalogue.
+    if (fromSeq === null || due.excessBytes === 0 || isAiling(ctx)) return false;
+
+    this.surplus ??= await unsavedCursor(ctx, this.roster.shares, endOf(fromSeq));
+    const { found } = await this.walk({ cursor: this.surplus, lastSeq },
+      { ...due, idleSeq: 0n, isSurplusOnly: true });
+    return found > 0 || this.needsCatalogue !== null;
+  }
+
   /** @returns false if the caller has to write a catalogue part first */
   private async releaseNewest(lastSeq: bigint, due: Due): Promise<boolean> {
     this.newest ??= await NewestFiles.start(this.ctx, this.roster.shares, lastSeq);
     for await (const walk of this.newest.walks(this.cursor, lastSeq)) {
       await this.walk(walk, { ...due, excessBytes: await this.excessBytes() });
-      if (this.needsCatalogue !== null || this.lagging.size > 0) return false;
+      if (this.awaitsCatalogue) return false;
     }
     return true;
   }
 
   /** Releases one batch of a cursor's files. */
-  private async walk({ cursor, lastSeq }: Walk, { excessBytes, idleSeq, gaps }: Due):
-  Promise<{ more: boolean; passed: Position | null; isBarren: boolean }> {
-    const { ctx } = this;
+  private async walk({ cursor, lastSeq }: Walk, due: Due):
+  Promise<{ more: boolean; passed: Position | null; isBarren: boolean; found: number }> {
+    const [{ ctx }, { excessBytes, idleSeq, gaps }] = [this, due];
     const coverage = await this.coverage();
     const chosen: Chosen[] = [];
     const kept: { ino: bigint; isOpen: boolean; need: Need }[] = [];
@@ -137,7 +179,8 @@ export class ReleasePass {
     let [visited, isAtEnd] = [0, true];
     const inodes = new InodeBatch(ctx);
     const visits = mapAhead(cursor.ahead(lastSeq, gaps), inodes.parallel, async (at) => {
-      const online = await this.onlineBytes(inodes, at);
+      const allocated = await this.onlineBytes(inodes, at);
+      const online = allocated > 0 && await this.skips(inodes, at, cursor, due) ? 0 : allocated;
       return { at, online, openFor: online === 0 ? null : await ctx.volume.openFor?.(at.ino) };
     });
     for await (const { at, online, openFor = null } of visits) {
@@ -178,7 +221,20 @@ export class ReleasePass {
     const to = isAtEnd ? endOf(lastSeq) : passed;
     if (to !== null) await cursor.advance(to, passed !== null);
     return { passed, more: !isAtEnd && passed !== null && this.needsCatalogue === null,
+      found: chosen.length,
       isBarren: visited > ctx.tuning.batchFiles && chosen.length < BARREN_SHARE * visited };
+  }
+
+  /** Whether a walk leaves a file alone because of the stage requests. */
+  private async skips(inodes: InodeBatch, { ino }: Position, cursor: Cursor, due: Due):
+  Promise<boolean> {
+    const { pressure, unread } = this;
+    if (due.isSurplusOnly === true) return !await unread.isSurplus(inodes, ino);
+    if (pressure.isOn || !await unread.isProtected(inodes, ino)) return false;
+
+    cursor.hold();
+    this.protectedFor = unread.key;
+    return true;
   }
 
   /** A trial volume writes no catalogue part, so its releases wait for none. */
@@ -197,14 +253,15 @@ export class ReleasePass {
       return Math.max(0, this.pressure.goalBytes - (await this.ctx.volume.space()).freeBytes);
     }
     // Only a commit changes the fill level.
-    if (!this.isDraining && wantedBytes === 0 && committedSeq === this.measuredSeq) return 0;
+    const neededBytes = Math.max(wantedBytes, this.unread.wantedBytes);
+    if (!this.isDraining && neededBytes === 0 && committedSeq === this.measuredSeq) return 0;
     const { totalBytes, freeBytes } = await this.ctx.volume.space();
     this.measuredSeq = committedSeq;
     const { high, low } = this.ctx.policy.release;
     const usedBytes = totalBytes - freeBytes;
     this.isDraining = usedBytes >= high * totalBytes ||
       ((this.isDraining || wantedBytes > 0) && usedBytes > low * totalBytes);
-    return Math.max(0, this.isDraining ? usedBytes - low * totalBytes : 0, wantedBytes - freeBytes);
+    return Math.max(0, this.isDraining ? usedBytes - low * totalBytes : 0, neededBytes - freeBytes);
   }
 
   private async onlineBytes(inodes: InodeBatch, at: Position): Promise<number> {

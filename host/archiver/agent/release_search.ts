@@ -137,8 +137,8 @@ export class NewestFiles {
   }
 }
 
-async function unsavedCursor({ state, volume }: Context, shares: readonly number[], at: Position):
-Promise<Cursor> {
+export async function unsavedCursor({ state, volume }: Context, shares: readonly number[],
+  at: Position): Promise<Cursor> {
   const cursor = new Cursor(volume, state, 'release');
   await cursor.assign(shares);
   cursor.follow(ALL_SHARES.map(() => at));

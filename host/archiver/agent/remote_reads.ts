@@ -65,9 +65,10 @@ export async function serveStage(ctx: Context, stager: StageService, request: Fi
     planned[i] = await needsOf(ctx, stager, item,
       plans.get(item.ino) ?? await stager.plan(item.ino, item.offset));
   });
-  const { urgent, speculative, user } = request;
+  const { keptFree, urgent, speculative, user } = request;
   const results = await stager.stageHere(planned.filter((each) => Array.isArray(each)).flat(), {
     urgent: urgent === true, speculative: speculative === true,
+    ...typeof keptFree === 'number' && { keptFreeOf: () => keptFree },
     ...typeof user === 'number' && { user }, isWanted: () => !withdrawn.stopped,
   });
   return replyOf(planned.map((each) => (!Array.isArray(each) ? each

@@ -5,7 +5,7 @@
  * Invariants
  *   - a request has the xattr `queued` before any cursor passes it, so a search finds it again
  *   - an agent clears bit 1 only after the last block is staged, or together with setting bit 2
- *   - a request that cannot complete for lack of space fails, so that its blocks can be released
+ *   - a request waits for room (`request_waits.ts`), and fails only if others need its blocks
  *   - each user with requests gets an equal share of the files that are being staged
  */
 import { encodeJson } from '../../observe/archive/stored.js';
@@ -15,8 +15,9 @@ import type { StageResult, StageService } from '../stage/stage.js';
 import { DATA_FULL } from '../stage/room.js';
 import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
 import { QUEUED } from '../state/record.js';
+import type { StageRequest } from '../state/stage_requests.js';
 import {
-  CANCELLED, NO_ROOM, isRequested, latestRequester, removeRequests,
+  CANCELLED, NO_ROOM, isRequested, latestRequest, markUnread, removeRequests,
 } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -26,8 +27,10 @@ import { MINUTE_MS } from '../tuning.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode, Position } from '../volume/volume.js';
-import { heldBytes } from './held_bytes.js';
 import type { Pressure } from './pressure.js';
+import type { Backlog } from './request_room.js';
+import type { UserRequests } from './request_waits.js';
+import { RequestWaits } from './request_waits.js';
 import { TapeRequests } from './tape_requests.js';
 
 const ERRORS_MAX = 5;
@@ -38,8 +41,6 @@ const BATCHES_MAX = 4;
 const QUEUE_BATCHES_MAX = 50;
 /** Further room for users' new requests, because those of root and the gateway have no limit. */
 const USER_BATCHES_MAX = 10;
-/** In units of `tuning.pollMs`: for how long a partly staged file may block the data device. */
-const BLOCKED_POLLS = 60;
 
 interface Entry {
   attempts: number;
@@ -49,14 +50,17 @@ interface Entry {
   result?: StageResult;
   /** Not known yet for a request that a search has found. */
   user: number | undefined;
-  /** See `heldBytes`. Unchanged since that value of `Pressure.stageBlockedMs`. */
-  held?: { bytes: number; sinceMs: number };
+  /** When that user made the request. */
+  sinceMs: number;
 }
 
 const isDataFull = (result: StageResult | undefined): boolean =>
   result?.outcome === 'retry' && result.cause === 'data full';
 
 export class Requests {
+  /** Of this agent's shares. null until they have been searched. */
+  backlogs: readonly Backlog[] | null = null;
+  private readonly waits: RequestWaits;
   private readonly cursor: Cursor;
   private readonly tape: TapeRequests;
   private readonly queue = new Map<bigint, Entry>();
@@ -65,16 +69,16 @@ export class Requests {
   private leftOut = 0;
   private searched = { shares: '', atMs: -Infinity };
   private cancelled = 'null';
-  /** `Pressure.stageBlockedMs` when a request last failed for lack of space. */
-  private gaveUpMs = 0;
   private readonly isWanted = (ino: bigint): boolean => this.queue.has(ino);
   private readonly userOf = (ino: bigint): number => this.queue.get(ino)?.user ?? 0;
 
   constructor(private readonly ctx: Context, private readonly stager: StageService,
-    private readonly pressure: Pressure) {
+    pressure: Pressure) {
+    this.waits = new RequestWaits(ctx, pressure);
     this.cursor = new Cursor(ctx.volume, ctx.state, 'flags');
     this.tape = new TapeRequests(ctx, stager, { finish: (results) => this.finishAll(results),
-      stage: (inos) => this.stageWanted(inos), isWanted: this.isWanted });
+      stage: (inos) => this.stageWanted(inos), isWanted: this.isWanted,
+      keptFreeOf: this.waits.keptFreeOf });
     pressure.startedRequests = () => this.started();
   }
 
@@ -91,15 +95,13 @@ export class Requests {
   async note(file: Inode, flags: bigint): Promise<void> {
     if ((flags & STAGE_REQUESTED) === 0n) return;
     if ((await file.stat()).offlineBlocks === 0) {
-      await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
-      await removeRequests(file);
-      await file.removeXattr(QUEUED);
+      await this.endServed(file);
       return;
     }
     if (await file.getXattr(QUEUED) === null) {
       await file.setXattr(QUEUED, encodeJson({ since: this.ctx.now() }));
     }
-    this.enqueue(file.ino, await latestRequester(file));
+    this.enqueue(file.ino, await latestRequest(file));
   }
 
   /** Reads the flags of the inodes that changed and that `copyCursor` has not seen yet. */
@@ -127,8 +129,13 @@ export class Requests {
       this.searched = { shares: shares.join(), atMs: nowMs };
     }
     await this.findUsers();
+
+    const isStaging = (ino: bigint): boolean => this.staging.has(ino) || this.tape.has(ino);
+    const { stalled, backlogs } = await this.waits.allot(this.byUser(), isStaging);
+    this.backlogs = backlogs;
+
     let due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino)
-      .filter((ino) => !this.staging.has(ino) && !this.tape.has(ino));
+      .filter((ino) => !isStaging(ino) && !stalled.has(ino));
     if (this.tape.isWorthwhile(due.length + this.staging.size)) due = await this.tape.take(due);
     await this.tape.startIfDue();
     const byUser = groupBy(due.filter((ino) =>
@@ -137,13 +144,23 @@ export class Requests {
       const work = this.stage(inos);
       await (ctx.targets.skips.transfers ? ctx.stop.waitFor(work, STALL_MS) : work);
     }
+
+    // `run --once` has no next step before its releases.
+    if (ctx.mode === 'agent') return;
+    this.backlogs = (await this.waits.allot(this.byUser(), isStaging)).backlogs;
+  }
+
+  private byUser(): UserRequests[] {
+    return [...groupBy(this.queue, ([, { user = 0 }]) => user)].map(([uid, own]) => ({
+      uid, inos: own.map(([ino]) => ino),
+      sinceMs: own.reduce((oldest, [, { sinceMs }]) => Math.min(oldest, sinceMs), Infinity),
+    }));
   }
 
   /** The files that may have staged blocks which only their request keeps online. */
   private started(): bigint[] {
-    return [...this.queue].filter(([ino, { held }]) =>
-      (held?.bytes ?? 0) > 0 || this.staging.has(ino) || this.tape.isStarted(ino))
-      .map(([ino]) => ino);
+    return [...this.queue.keys()].filter((ino) =>
+      this.waits.holdsBlocks(ino) || this.staging.has(ino) || this.tape.isStarted(ino));
   }
 
   /** One batch per call, so that a long queue does not delay its first files. */
@@ -155,7 +172,9 @@ export class Requests {
     const inodes = new InodeBatch(ctx);
     await forEachLimit(unknown, inodes.parallel, async ([ino, entry]) => {
       // Staging meets the same error and reports it.
-      entry.user = await inodes.use(ino, latestRequester).catch(() => null) ?? 0;
+      const request = await inodes.use(ino, latestRequest).catch(() => null);
+      entry.user = request?.uid ?? 0;
+      entry.sinceMs = request?.since ?? entry.sinceMs;
     });
   }
 
@@ -181,8 +200,9 @@ export class Requests {
   }
 
   private async stageWanted(inos: readonly bigint[]): Promise<void> {
-    const { isWanted, stager, userOf } = this;
-    await this.finishAll(await stager.stageFiles(inos.filter(isWanted), { isWanted, userOf }));
+    const { isWanted, stager, userOf, waits: { keptFreeOf } } = this;
+    const options = { isWanted, keptFreeOf, userOf };
+    await this.finishAll(await stager.stageFiles(inos.filter(isWanted), options));
   }
 
   /** A cursor would not do: a file that is being staged keeps moving ahead of it. */
@@ -207,7 +227,7 @@ export class Requests {
     }
     // The search also lacks the requests that are not committed yet.
     await forEachLimit([...absent], inodes.parallel, async (ino) => {
-      if (await inodes.use(ino, isRequested).catch(() => true) !== true) queue.delete(ino);
+      if (await inodes.use(ino, isRequested).catch(() => true) !== true) this.drop(ino);
     });
   }
 
@@ -217,12 +237,18 @@ export class Requests {
       this.finish(ino, result).catch((e: unknown) => markFailed(ctx, ino, 'stage', e)));
   }
 
-  private enqueue(ino: bigint, user?: number): void {
-    const entry = this.queue.get(ino);
+  private enqueue(ino: bigint, request?: StageRequest): void {
+    const [entry, user] = [this.queue.get(ino), request?.uid];
+    const sinceMs = request?.since ?? entry?.sinceMs ?? this.ctx.now();
     const batches = QUEUE_BATCHES_MAX + ((user ?? 0) === 0 ? 0 : USER_BATCHES_MAX);
-    if (entry !== undefined) entry.user = user ?? entry.user;
+    if (entry !== undefined) Object.assign(entry, { user: user ?? entry.user, sinceMs });
     else if (this.queue.size >= batches * this.ctx.tuning.batchFiles) this.leftOut++;
-    else this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, user });
+    else this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, user, sinceMs });
+  }
+
+  private drop(ino: bigint): void {
+    this.queue.delete(ino);
+    this.waits.forget(ino);
   }
 
   private async visit(inodes: InodeBatch, { ino }: Position): Promise<void> {
@@ -237,56 +263,59 @@ export class Requests {
     }
   }
 
-  /**
-   * Whether a request that has found the data device full must fail: it holds blocks, and has made
-   * no progress while nothing else could be released. Only one fails at a time, because its blocks
-   * may let the others complete.
-   */
-  private async isBlocking(ino: bigint, entry: Entry): Promise<boolean> {
-    const { ctx, pressure: { stageBlockedMs } } = this;
-    const bytes = await heldBytes(ctx, ino);
-    if (entry.held?.bytes !== bytes) entry.held = { bytes, sinceMs: stageBlockedMs };
-    const blockedMs = stageBlockedMs - Math.max(entry.held.sinceMs, this.gaveUpMs);
-    if (bytes === 0 || blockedMs < BLOCKED_POLLS * ctx.tuning.pollMs) return false;
-    this.gaveUpMs = stageBlockedMs;
-    return true;
+  /** Ends the requests for a file that is online. */
+  private async endServed(file: Inode): Promise<void> {
+    const { ctx, stager } = this;
+    const wasPending = await isRequested(file);
+    const uid = this.queue.get(file.ino)?.user ?? (await latestRequest(file)).uid;
+
+    await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
+    await removeRequests(file);
+    // Removing it moves the file in the index, so a new request is seen again.
+    await file.removeXattr(QUEUED);
+    if (wasPending) await markUnread(file, { uid, atMs: ctx.now() });
+
+    // The flags have changed its ctime.
+    stager.lines.follow(file.ino);
+  }
+
+  /** Ends the requests for a file that is still offline. */
+  private async endUnserved(file: Inode, result: StageResult, hasNoRoom: boolean): Promise<void> {
+    const [{ ctx }, { ino }] = [this, file];
+    if (result.outcome !== 'done') await changeFlags(file, STAGE_FAILED, STAGE_REQUESTED);
+    if (result.outcome !== 'done' && !hasNoRoom) {
+      await markFailed(ctx, ino, 'stage', errnoError('EIO', result.reason),
+        { isLost: result.outcome === 'lost' });
+    }
+    await removeRequests(file);
+
+    if (hasNoRoom) {
+      await file.setXattr(NO_ROOM, encodeJson({}));
+      ctx.log.warn(`cannot stage ${await describeFile(ctx.volume, ino)}: ${DATA_FULL}, and `
+        + 'no other file can be released; free some space and request it again');
+    }
+    await file.removeXattr(QUEUED);
   }
 
   private async finish(ino: bigint, result: StageResult): Promise<void> {
-    const { ctx } = this;
+    const { ctx, waits } = this;
     const entry = this.queue.get(ino);
     if (entry === undefined) return;
     entry.result = result;
     entry.dueMs = ctx.clock.monotonicMs() +
       backoffMs(ctx.tuning.pollMs, entry.attempts++, RETRY_MAX_MS);
-    const hasNoRoom = isDataFull(result) && await this.isBlocking(ino, entry);
+
+    const hasNoRoom = isDataFull(result) && await waits.noteRefused(ino);
+    if (!isDataFull(result) || !this.queue.has(ino)) waits.forget(ino);
     if (result.outcome === 'retry' && !hasNoRoom) return;
     if (result.outcome === 'error' && ++entry.errors < ERRORS_MAX) return;
+
     await using file = await ctx.volume.open(ino);
     if (file !== null) {
-      const isOnline = (await file.stat()).offlineBlocks === 0;
-      if (isOnline) {
-        await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
-      } else if (result.outcome !== 'done') {
-        await changeFlags(file, STAGE_FAILED, STAGE_REQUESTED);
-        if (!hasNoRoom) {
-          await markFailed(ctx, ino, 'stage', errnoError('EIO', result.reason),
-            { isLost: result.outcome === 'lost' });
-        }
-      } else if ((await readFlags(file) & STAGE_REQUESTED) !== 0n) {
-        return;
-      }
-      await removeRequests(file);
-      if (!isOnline && hasNoRoom) {
-        await file.setXattr(NO_ROOM, encodeJson({}));
-        ctx.log.warn(`cannot stage ${await describeFile(ctx.volume, ino)}: ${DATA_FULL}, and `
-          + 'no other file can be released; free some space and request it again');
-      }
-      // Removing it moves the file in the index, so a new request is seen again.
-      await file.removeXattr(QUEUED);
-      // The flags have changed its ctime.
-      if (isOnline) this.stager.lines.follow(ino);
+      if ((await file.stat()).offlineBlocks === 0) await this.endServed(file);
+      else if (result.outcome === 'done' && await isRequested(file)) return;
+      else await this.endUnserved(file, result, hasNoRoom);
     }
-    this.queue.delete(ino);
+    this.drop(ino);
   }
 }

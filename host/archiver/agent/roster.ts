@@ -22,6 +22,7 @@ import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
 import { AGENT, readHeartbeats, watchedAgents } from '../store/heartbeat.js';
 import { Reach } from './reach.js';
+import type { Backlog } from './request_room.js';
 
 /** The heartbeat of a dead agent stays this many intervals, for `status`. */
 const KEPT_BEATS = 360;
@@ -30,8 +31,8 @@ const HANDOVER_BEATS_MAX = 180;
 
 const hasTape = ({ policy }: Context): boolean => policy.targets.some((spec) => spec.sequential);
 
-export type Activity =
-  Pick<Heartbeat, 'stages' | 'waiters' | 'waitMs' | 'wantedBytes' | 'copying' | 'hasQueue'>;
+export type Activity = Pick<Heartbeat,
+  'stages' | 'waiters' | 'waitMs' | 'wantedBytes' | 'backlogs' | 'copying' | 'hasQueue'>;
 
 /** Outlives the contexts of an agent, so that a policy change moves no share. */
 export class Roster {
@@ -49,6 +50,8 @@ export class Roster {
   readonly reach = new Reach();
   /** the most that any agent's staging is waiting for */
   wantedBytes = 0;
+  /** Those of the other agents. */
+  backlogs: readonly Backlog[] = [];
   private beats = 0;
   private isStandby = false;
   /** The new shares that another agent may still be copying, and since when. */
@@ -100,6 +103,7 @@ export class Roster {
       if (!before.includes(share)) this.handovers.set(share, ctx.clock.monotonicMs());
     }
     this.wantedBytes = Math.max(0, ...live.map((other) => other.wantedBytes));
+    this.backlogs = live.flatMap((other) => other.backlogs ?? []);
     const heartbeat = encodeJson(this.describe(ctx, activity));
     try {
       await ctx.state.agentsFile.setXattr(AGENT + this.id, heartbeat);

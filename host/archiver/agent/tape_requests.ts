@@ -21,6 +21,7 @@ const PASS_BATCHES_MIN = 1 / 10;
 
 interface Owner {
   isWanted: (ino: bigint) => boolean;
+  keptFreeOf: (ino: bigint) => number;
   stage(inos: readonly bigint[]): Promise<void>;
   finish(results: ReadonlyMap<bigint, StageResult>): Promise<void>;
 }
@@ -119,7 +120,7 @@ export class TapeRequests {
 
   private async read({ items, key, position }: Located): Promise<void> {
     const { inPass, owner, stager } = this;
-    const [inos, { isWanted }] = [items.map(BigInt), owner];
+    const [inos, { isWanted, keptFreeOf }] = [items.map(BigInt), owner];
     for (const ino of inos) {
       const file = inPass.get(ino);
       if (file !== undefined) file.isStarted = true;
@@ -127,7 +128,8 @@ export class TapeRequests {
     // One at a time, so that the requests start in tape order.
     const needs = await this.turns.run(() =>
       stager.needsIn(containerOfKey(key) ?? 0n, [...new Set(inos)].filter(isWanted)));
-    for (const [{ ino }, result] of await stager.stage(needs, { position, isWanted })) {
+    const results = await stager.stage(needs, { position, isWanted, keptFreeOf });
+    for (const [{ ino }, result] of results) {
       const file = inPass.get(ino);
       if (file !== undefined && result.outcome !== 'done') file.failure = result;
     }

@@ -28,7 +28,11 @@ import { callBetterHost, serveCopy, serveRelease } from './remote_writes.js';
 import { Requests } from './requests.js';
 import type { Activity, Roster } from './roster.js';
 import { Timeline } from './seq_times.js';
+import { UnreadFiles } from './release_unread.js';
 import { WaiterService } from './waiters.js';
+
+/** Keeps a heartbeat small. The newest backlogs decide what is released. */
+const BACKLOGS_MAX = 100;
 
 export class Workers {
   readonly stager: StageService;
@@ -82,7 +86,9 @@ export class Workers {
     this.moves = new MovesPass(ctx);
     this.online = new OnlinePass(ctx, this.stager);
     const jobs = new ReleaseJobs(ctx, board, this.stager, this.pressure);
-    this.release = new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure, jobs);
+    const unread = new UnreadFiles(ctx, this.timeline, roster, this.requests);
+    this.release =
+      new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure, jobs, unread);
     const copyJob: JobKinds[string] = (offer, targets) =>
       this.copy.queue.copierFor(targets, offer['small'] === true)
         .foreignJob(offer, (ino) => this.pressure.waitedFor.has(ino));
@@ -97,6 +103,7 @@ export class Workers {
     return {
       stages: !this.noStage, waiters: this.waiters.count, waitMs: this.waiters.longestWaitMs,
       wantedBytes: this.stager.wantedBytes, copying: [...this.copy.queue.sharesInRuns],
+      backlogs: this.requests.backlogs?.slice(0, BACKLOGS_MAX) ?? [],
       hasQueue: this.waiters.count + this.requests.pending + this.pressure.waitedFor.size > 0,
     };
   }

@@ -11,6 +11,7 @@ const SPACE_WANTED_MS = 30_000;
 const UNREAD_FREE_SHARE = 1 / 64;
 
 export const DATA_FULL = 'the data device is full';
+const FULL: StageResult = { outcome: 'retry', reason: DATA_FULL, cause: 'data full' };
 
 export class Room {
   private reservedBytes = 0;
@@ -34,10 +35,11 @@ export class Room {
     this.wanted.untilMs = 0;
   }
 
-  waitFor(ino: bigint, bytes: number): StageResult {
+  waitFor(ino: bigint, bytes: number, options: StageOptions = {}): StageResult {
+    if (options.keptFreeOf !== undefined) return FULL;
     const untilMs = this.ctx.clock.monotonicMs() + SPACE_WANTED_MS;
     if (bytes >= this.wantedBytes) this.wanted = { ino, bytes, untilMs };
-    return { outcome: 'retry', reason: DATA_FULL, cause: 'data full' };
+    return FULL;
   }
 
   /** @returns why there is no room, or null */
@@ -48,6 +50,9 @@ export class Room {
 
     const { totalBytes, freeBytes } = await this.ctx.volume.space();
     const left = freeBytes - this.reservedBytes - bytes;
+    if (options.keptFreeOf !== undefined) {
+      return left < Math.max(options.keptFreeOf(ino), this.wantedBytes) ? FULL : null;
+    }
     if (options.speculative !== true) return left < 0 ? this.waitFor(ino, bytes) : null;
 
     // Above the high watermark, the release pass frees idle files in exchange.

@@ -55,6 +55,8 @@ export interface StageOptions extends FetchOptions {
   speculative?: boolean;
   /** With `speculative`: a reader is about to need it, so it may exceed that watermark. */
   isReadAhead?: boolean;
+  /** For a queued request: the free space that a file must leave. It never demands space. */
+  keptFreeOf?: ((ino: bigint) => number) | undefined;
   /** Stage only the segments in this container. */
   container?: bigint;
   /** Polled until the stage ends. The result for a file that is no longer wanted is "retry". */
@@ -179,13 +181,14 @@ export class StageService {
 
   /** Stages on this host, or through one that has the drive. */
   stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
-    const { isWanted, speculative, urgent, user } = options;
+    const { isWanted, keptFreeOf, speculative, urgent, user } = options;
     return this.remote.read<Need, StageResult>(needs, {
       isWanted: isWanted && (() => needs.some(({ ino }) => isWanted(ino))),
       here: (some) => this.stageHere(some, options),
       request: async (some) => {
         await this.rememberLines([...new Map(some.map((need) => [need.ino, need])).values()]);
-        return { kind: 'stage', speculative, urgent, user, ranges: some.map((need) =>
+        const keptFree = keptFreeOf && some.reduce((max, n) => Math.max(max, keptFreeOf(n.ino)), 0);
+        return { kind: 'stage', keptFree, speculative, urgent, user, ranges: some.map((need) =>
           [need.ino, need.segment.offset, need.segment.length, need.window ? 1 : 0]) };
       },
       received: (need, result) => this.noteRemote(need, result),
@@ -308,7 +311,8 @@ export class StageService {
   }
 
   /** As `volumeFailure`, but finds out which device an ENOSPC is about. */
-  private async writeFailure(e: unknown, ino: bigint, bytes: number): Promise<StageResult> {
+  private async writeFailure(e: unknown, ino: bigint, bytes: number, options: StageOptions = {}):
+  Promise<StageResult> {
     const { volume } = this.ctx;
     if (!isNoSpace(e)) return this.volumeFailure(e);
     try {
@@ -319,7 +323,7 @@ export class StageService {
     } catch (probeError) {
       return this.volumeFailure(probeError);
     }
-    return this.room.waitFor(ino, bytes);
+    return this.room.waitFor(ino, bytes, options);
   }
 
   /** Writes checked segments into their files, and sets their results. */
@@ -335,7 +339,7 @@ export class StageService {
         results.set(need, DONE);
       } catch (e) {
         if (isReadError(e)) throw e;
-        results.set(need, await this.writeFailure(e, need.ino, need.offlineBytes));
+        results.set(need, await this.writeFailure(e, need.ino, need.offlineBytes, options));
       }
     };
     const { isWanted } = options;

@@ -7,7 +7,7 @@
  *   - a request writes its xattr before the flag, and a withdrawal lists the xattrs again after it
  *     has cleared the flag, so that it does not lose another user's concurrent request
  */
-import { ARC, ARC_SEARCHABLE, encodeJson } from '../../observe/archive/stored.js';
+import { ARC, ARC_SEARCHABLE, encodeJson, u64Of } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import { MINUTE_MS } from '../tuning.js';
 import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags }
@@ -26,6 +26,17 @@ export const CANCELLED = 'cancelled';
  * would not do: its retry would stage the same blocks again every hour.
  */
 export const NO_ROOM = `${ARC}no_room`;
+
+/** A served file has not been used while its `metaSeq` is the one in this xattr. */
+const UNREAD = `${ARC}unread`;
+/** A commit can come between reading that number and storing it. */
+const MARK_ATTEMPTS = 3;
+
+export interface Unread {
+  /** Who has requested the file, and when it was served. */
+  uid: number;
+  atMs: number;
+}
 
 export interface StageRequest {
   uid: number;
@@ -66,11 +77,28 @@ export async function requestsOf(file: Inode): Promise<StageRequest[]> {
   return requests.length > 0 ? requests : [{ uid: 0, since: await sinceOf(file, QUEUED) }];
 }
 
-/** The user in whose turn a file is staged. An earlier requester may have a long backlog. */
-export async function latestRequester(file: Inode): Promise<number> {
-  const uids = await storedUids(file);
-  if (uids.length <= 1) return uids[0] ?? 0;
-  return (await requestsOf(file)).sort((a, b) => (b.since ?? 0) - (a.since ?? 0))[0]?.uid ?? 0;
+/** The request in whose turn a file is staged. An earlier requester may have a long backlog. */
+export async function latestRequest(file: Inode): Promise<StageRequest> {
+  const [latest] = (await requestsOf(file)).sort((a, b) => (b.since ?? 0) - (a.since ?? 0));
+  return latest ?? { uid: 0, since: null };
+}
+
+/** It has to be the last change of a served file. */
+export async function markUnread(file: Inode, { uid, atMs }: Unread): Promise<void> {
+  let stored = -1n;
+  for (let attempt = 0; attempt < MARK_ATTEMPTS; attempt++) {
+    const { metaSeq } = await file.stat();
+    if (metaSeq === stored) return;
+    await file.setXattr(UNREAD, encodeJson({ uid, at: atMs, seq: metaSeq }));
+    stored = metaSeq;
+  }
+}
+
+/** @returns null unless a request has staged the file, and nothing has used it since */
+export async function readUnread(file: Inode): Promise<Unread | null> {
+  const { uid, at, seq } = await getJson(file, UNREAD) ?? {};
+  if (typeof uid !== 'number' || typeof at !== 'number') return null;
+  return u64Of(seq, UNREAD) === (await file.stat()).metaSeq ? { uid, atMs: at } : null;
 }
 
 export async function addRequest(file: Inode, uid: number, since: number): Promise<void> {

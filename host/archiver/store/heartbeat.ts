@@ -57,6 +57,8 @@ export interface Heartbeat {
   hasQueue?: boolean;
   /** Free space that staging is waiting for. */
   wantedBytes: number;
+  /** Its users with pending stage requests (`agent/request_room.ts`). Absent in earlier agents. */
+  backlogs?: { uid: number; sinceMs: number; wantedBytes: number }[];
   /** With a sequential target: its shares, and former ones whose copies are still in a run. */
   copying?: number[] | undefined;
   counters: Counters;

@@ -18,7 +18,7 @@ const REASONS = {
   target_down: 'target % is unavailable',
   target_stalled: 'target % does not respond',
   object_unavailable: 'target % needs a cartridge or key that is missing',
-  data_full: 'the data device is full; waiting for files to be released',
+  data_full: 'waiting for room: the data device is full or nearly full',
   metadata_full: 'the metadata device is full',
   retrying: 'the last attempt did not succeed; retrying',
 };

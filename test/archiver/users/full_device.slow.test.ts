@@ -87,6 +87,8 @@ void t.test('the request of a pinned file, and one that has no blocks, keep wait
 
 void t.test('of two requests that block each other, only one fails', async (t) => {
   const { s, ask, write } = await start({ a: 14, b: 14 });
+  await s.setPolicy(`${ONE}${ON_DEMAND}release: {stay: 30s}\n`);
+  await s.setPolicy(`${ONE}${ON_DEMAND}release: {stay: 30s}\n`);
   await s.with(async (ctx) => {
     const stager = new StageService(ctx);
     for (const name of ['a', 'b']) {
