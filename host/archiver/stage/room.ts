@@ -1,9 +1,13 @@
 /**
  * Admits stages to the data device, and tells the release pass how much space they wait for.
  *
- * Invariant: the bytes of running transfers count as used, so stages do not overbook the device.
+ * Invariants
+ *   - the bytes of running transfers count as used, so stages do not overbook the device
+ *   - blocked processes come first, and their users take turns (`room_turns.ts`)
+ *   - a queued request never demands space here; `agent/request_room.ts` provides it
  */
 import type { Context } from '../store/context.js';
+import { RoomTurns } from './room_turns.js';
 import type { StageOptions, StageResult } from './stage.js';
 
 const SPACE_WANTED_MS = 30_000;
@@ -17,8 +21,11 @@ export class Room {
   private reservedBytes = 0;
   /** The largest segment that has found no room. The others repeat their attempts. */
   private wanted = { ino: 0n, bytes: 0, untilMs: 0 };
+  private readonly turns: RoomTurns;
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: Context) {
+    this.turns = new RoomTurns(ctx.clock);
+  }
 
   /** Free space that staging is waiting for; the release pass provides it. */
   get wantedBytes(): number {
@@ -37,6 +44,12 @@ export class Room {
 
   waitFor(ino: bigint, bytes: number, options: StageOptions = {}): StageResult {
     if (options.keptFreeOf !== undefined) return FULL;
+
+    const [user, { isWanted }] = [this.blockedUser(ino, options), options];
+    if (user !== null && isWanted !== undefined) {
+      this.turns.noteRefused(user, { bytes, isWanted: () => isWanted(ino) });
+    }
+
     const untilMs = this.ctx.clock.monotonicMs() + SPACE_WANTED_MS;
     if (bytes >= this.wantedBytes) this.wanted = { ino, bytes, untilMs };
     return FULL;
@@ -44,26 +57,56 @@ export class Room {
 
   /** @returns why there is no room, or null */
   async check(ino: bigint, bytes: number, options: StageOptions): Promise<StageResult | null> {
-    // A small urgent stage just tries: that is faster than querying the free space.
-    const isRequired = options.urgent === true && options.speculative !== true;
-    if (isRequired && bytes <= this.ctx.tuning.smallBytes) return null;
+    if (options.speculative === true) return this.checkSpeculative(bytes, options);
 
-    const { totalBytes, freeBytes } = await this.ctx.volume.space();
-    const left = freeBytes - this.reservedBytes - bytes;
     if (options.keptFreeOf !== undefined) {
-      return left < Math.max(options.keptFreeOf(ino), this.wantedBytes) ? FULL : null;
+      const { leftBytes } = await this.spaceAfter(bytes);
+      return leftBytes < Math.max(options.keptFreeOf(ino), this.wantedBytes) ? FULL : null;
     }
-    if (options.speculative !== true) return left < 0 ? this.waitFor(ino, bytes) : null;
 
-    // Above the high watermark, the release pass frees idle files in exchange.
-    const mayExceed =
-      options.isReadAhead === true && left >= Math.max(bytes, totalBytes * UNREAD_FREE_SHARE);
-    return mayExceed || 1 - left / totalBytes < this.ctx.policy.release.high ? null
-      : { outcome: 'retry', reason: 'the data device is above the high watermark' };
+    // A small urgent stage just tries: that is faster than querying the free space.
+    const user = this.blockedUser(ino, options);
+    const isSmall = options.urgent === true && bytes <= this.ctx.tuning.smallBytes;
+    if (!isSmall || this.bytesBefore(user) > 0) {
+      const { freeBytes } = await this.ctx.volume.space();
+      const leftBytes = freeBytes - this.reservedBytes - bytes - this.bytesBefore(user);
+      if (leftBytes < 0) return this.waitFor(ino, bytes, options);
+    }
+
+    if (user !== null) this.turns.noteAdmitted(user);
+    return null;
   }
 
   async reserving(bytes: number, transfer: () => Promise<void>): Promise<void> {
     this.reservedBytes += bytes;
     await transfer().finally(() => { this.reservedBytes -= bytes; });
+  }
+
+  private async checkSpeculative(bytes: number, options: StageOptions):
+  Promise<StageResult | null> {
+    const { totalBytes, leftBytes } = await this.spaceAfter(bytes);
+
+    // Above the high watermark, the release pass frees idle files in exchange.
+    const mayExceed = options.isReadAhead === true &&
+      leftBytes >= Math.max(bytes, totalBytes * UNREAD_FREE_SHARE);
+    return mayExceed || 1 - leftBytes / totalBytes < this.ctx.policy.release.high ? null
+      : { outcome: 'retry', reason: 'the data device is above the high watermark' };
+  }
+
+  /** For a stage that no process waits for, and that comes after all blocked processes. */
+  private async spaceAfter(bytes: number): Promise<{ totalBytes: number; leftBytes: number }> {
+    const { totalBytes, freeBytes } = await this.ctx.volume.space();
+    const leftBytes = freeBytes - this.reservedBytes - bytes - this.turns.bytesBefore(null);
+    return { totalBytes, leftBytes };
+  }
+
+  private bytesBefore(user: number | null): number {
+    return user === null ? 0 : this.turns.bytesBefore(user);
+  }
+
+  /** @returns null for the stages of this process itself, which may be freeing the space */
+  private blockedUser(ino: bigint, { speculative, urgent, user }: StageOptions): number | null {
+    const isBlocked = urgent === true && speculative !== true && !this.ctx.reading.has(ino);
+    return isBlocked ? user ?? null : null;
   }
 }
