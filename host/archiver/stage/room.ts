@@ -8,14 +8,29 @@
  */
 import type { Context } from '../store/context.js';
 import { RoomTurns } from './room_turns.js';
-import type { StageOptions, StageResult } from './stage.js';
 
 const SPACE_WANTED_MS = 30_000;
 /** The part of the device that read-ahead leaves free. */
 const UNREAD_FREE_SHARE = 1 / 64;
 
 export const DATA_FULL = 'the data device is full';
-const FULL: StageResult = { outcome: 'retry', reason: DATA_FULL, cause: 'data full' };
+const FULL: Refusal = { outcome: 'retry', reason: DATA_FULL, cause: 'data full' };
+
+export interface Refusal {
+  outcome: 'retry';
+  reason: string;
+  cause?: 'data full';
+}
+
+/** The part of `StageOptions` that decides the admission. */
+interface RoomOptions {
+  urgent?: boolean;
+  user?: number;
+  speculative?: boolean;
+  isReadAhead?: boolean;
+  keptFreeOf?: ((ino: bigint) => number) | undefined;
+  isWanted?: (ino: bigint) => boolean;
+}
 
 export class Room {
   private reservedBytes = 0;
@@ -42,7 +57,7 @@ export class Room {
     this.wanted.untilMs = 0;
   }
 
-  waitFor(ino: bigint, bytes: number, options: StageOptions = {}): StageResult {
+  waitFor(ino: bigint, bytes: number, options: RoomOptions = {}): Refusal {
     if (options.keptFreeOf !== undefined) return FULL;
 
     const [user, { isWanted }] = [this.blockedUser(ino, options), options];
@@ -56,7 +71,7 @@ export class Room {
   }
 
   /** @returns why there is no room, or null */
-  async check(ino: bigint, bytes: number, options: StageOptions): Promise<StageResult | null> {
+  async check(ino: bigint, bytes: number, options: RoomOptions): Promise<Refusal | null> {
     if (options.speculative === true) return this.checkSpeculative(bytes, options);
 
     if (options.keptFreeOf !== undefined) {
@@ -82,8 +97,7 @@ export class Room {
     await transfer().finally(() => { this.reservedBytes -= bytes; });
   }
 
-  private async checkSpeculative(bytes: number, options: StageOptions):
-  Promise<StageResult | null> {
+  private async checkSpeculative(bytes: number, options: RoomOptions): Promise<Refusal | null> {
     const { totalBytes, leftBytes } = await this.spaceAfter(bytes);
 
     // Above the high watermark, the release pass frees idle files in exchange.
@@ -105,7 +119,7 @@ export class Room {
   }
 
   /** @returns null for the stages of this process itself, which may be freeing the space */
-  private blockedUser(ino: bigint, { speculative, urgent, user }: StageOptions): number | null {
+  private blockedUser(ino: bigint, { speculative, urgent, user }: RoomOptions): number | null {
     const isBlocked = urgent === true && speculative !== true && !this.ctx.reading.has(ino);
     return isBlocked ? user ?? null : null;
   }

@@ -1,8 +1,8 @@
 /**
  * `scoutfs archive release PATH...`: frees the blocks of files now, whatever their last use. The
  * checks are the agent's; a catalogue part is written first if the files need one. For a user other
- * than root, the agent does the work. It also releases for root the files that it has staged, because
- * only it knows that they need no part.
+ * than root, the agent does the work. It also releases for root the files that it has staged,
+ * because only it knows that they need no part.
  */
 import type { MountedVolume, NamedFile } from '../../archiver.js';
 import { FileCommands, MESSAGE_INODES_MAX, pendingOnline } from '../../archiver.js';

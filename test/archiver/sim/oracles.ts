@@ -25,7 +25,7 @@ import { containerOf, isWhole } from './stored.js';
 const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
 const UPLOAD = 'scoutfs.hide.arc.put.';
 const COPY = 'scoutfs.hide.arc.copy.';
-const GATEWAY = ['scoutfs.hide.sam_flags', 'scoutfs.hide.srch.arc.queued'];
+const GATEWAY = ['scoutfs.hide.sam_flags', 'scoutfs.hide.srch.arc.queued', 'scoutfs.hide.arc.unread'];
 const CONFLICT = 'scoutfs.hide.srch.arc.conflict';
 const MARKS = ['scoutfs.hide.srch.arc.failed', CONFLICT];
 /** An agent does not try a target again at once after an outage. */
