@@ -380,7 +380,9 @@ export class StageService {
         for (const need of run) results.set(need, refusal);
         return;
       }
-      await this.room.reserving(bytes, () => this.rememberLines(run).then(transfer));
+      // The end of a request changes the file's line.
+      const unchanged = options.keptFreeOf === undefined ? run : [];
+      await this.room.reserving(bytes, () => this.rememberLines(unchanged).then(transfer));
     })();
     if (first.segment.length > this.ctx.tuning.smallBytes) {
       this.inFlight.set(flight, work.catch(() => undefined)
