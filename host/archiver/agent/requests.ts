@@ -17,7 +17,7 @@ import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
 import { QUEUED } from '../state/record.js';
 import type { StageRequest } from '../state/stage_requests.js';
 import {
-  CANCELLED, NO_ROOM, isRequested, latestRequest, markUnread, removeRequests,
+  CANCELLED, NO_ROOM, isRequested, latestRequest, markUnread, readUnread, removeRequests,
 } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -266,14 +266,21 @@ export class Requests {
   /** Ends the requests for a file that is online. */
   private async endServed(file: Inode): Promise<void> {
     const { ctx, stager } = this;
-    const wasPending = await isRequested(file);
-    const uid = this.queue.get(file.ino)?.user ?? (await latestRequest(file)).uid;
+
+    // The mark comes first, because no step is repeated for a file whose flag is clear.
+    if (await isRequested(file)) {
+      const uid = this.queue.get(file.ino)?.user ?? (await latestRequest(file)).uid;
+      await markUnread(file, { uid, atMs: ctx.now() });
+    }
+    const unread = await readUnread(file);
 
     await changeFlags(file, 0n, STAGE_REQUESTED | STAGE_FAILED);
     await removeRequests(file);
     // Removing it moves the file in the index, so a new request is seen again.
     await file.removeXattr(QUEUED);
-    if (wasPending) await markUnread(file, { uid, atMs: ctx.now() });
+
+    // After a commit, these changes have moved the file as a use does.
+    if (unread !== null && await readUnread(file) === null) await markUnread(file, unread);
 
     // The flags have changed its ctime.
     stager.lines.follow(file.ino);

@@ -83,7 +83,7 @@ export async function latestRequest(file: Inode): Promise<StageRequest> {
   return latest ?? { uid: 0, since: null };
 }
 
-/** It has to be the last change of a served file. */
+/** A change of the file in a later transaction ends the mark. */
 export async function markUnread(file: Inode, { uid, atMs }: Unread): Promise<void> {
   let stored = -1n;
   for (let attempt = 0; attempt < MARK_ATTEMPTS; attempt++) {

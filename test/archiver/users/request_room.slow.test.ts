@@ -3,8 +3,8 @@ import t from 'tap';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
 import type { QueueListing } from '../../../host/observe/archive/queue.js';
 import { reasonText } from '../../../host/observe/archive/queue.js';
-import { SEGMENT } from '../recall_site.js';
-import { FLAGS } from '../scene.js';
+import { SEGMENT, releaseAll } from '../recall_site.js';
+import { FLAGS, ONE, Scene } from '../scene.js';
 import { FairSite, numbered, sized } from './fair_site.js';
 import { ALICE, BOB, ROOT } from './in_process.js';
 
@@ -136,4 +136,20 @@ void t.test('with two agents', async (t) => {
   await site.ask(ALICE, 'stage', TREE);
   await site.s.clock.advance(5 * MINUTE_MS);
   t.strictSame([site.online(WORK), site.dropped(TREE)], [[], []]);
+});
+
+void t.test('a served file is protected at whichever step the agent is interrupted', async (t) => {
+  const s = await Scene.start(ONE);
+  await releaseAll(s, ONE, sized(WORK));
+  for (const name of WORK) s.mount.setXattr(name, FLAGS, '1');
+
+  const unprotected = new Set<string>();
+  s.agent().onStep = () => {
+    for (const name of WORK.filter((each) => s.flags(each) === '0')) {
+      if (!s.mount.find(name).xattrs.has('scoutfs.hide.arc.unread')) unprotected.add(name);
+    }
+    return undefined;
+  };
+  await s.clock.advance(30_000);
+  t.strictSame([s.offline(...WORK), [...unprotected]], [[], []]);
 });
