@@ -3,7 +3,9 @@
  */
 import { Healer } from '../keeper/heal.js';
 import { QuotaPass } from '../quota/quota_pass.js';
+import type { ReleaseResult } from '../reclaim/release.js';
 import { StageService } from '../stage/stage.js';
+import type { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { POLLS } from '../tuning.js';
 import { CallServer } from './call_server.js';
@@ -18,13 +20,19 @@ import { Pressure } from './pressure.js';
 import type { ReportQuery } from './queue_report.js';
 import { reportQueue } from './queue_report.js';
 import { ReleaseJobs } from './release_jobs.js';
+import { releaseNow } from './release_now.js';
 import { ReleasePass } from './release_pass.js';
 import { serveSplit, serveStage } from './remote_reads.js';
-import { callBetterHost, serveBatch } from './remote_writes.js';
+import type { Step } from './remote_writes.js';
+import { callBetterHost, serveCopy, serveRelease } from './remote_writes.js';
 import { Requests } from './requests.js';
 import type { Activity, Roster } from './roster.js';
 import { Timeline } from './seq_times.js';
+import { UnreadFiles } from './release_unread.js';
 import { WaiterService } from './waiters.js';
+
+/** Keeps a heartbeat small. The newest backlogs decide what is released. */
+const BACKLOGS_MAX = 100;
 
 export class Workers {
   readonly stager: StageService;
@@ -66,8 +74,9 @@ export class Workers {
       catalogue: writePart, split: (request) => serveSplit(stager, request),
       stage: (request, withdrawn) => serveStage(ctx, stager, request, withdrawn),
       queue: (request) => reportQueue(ctx, this, request as unknown as ReportQuery),
-      copy: (request, withdrawn) => serveBatch(ctx, 'copy', request, withdrawn),
-      release: (request, withdrawn) => serveBatch(ctx, 'release', request, withdrawn),
+      copy: (request, withdrawn) => serveCopy(ctx, request, withdrawn),
+      release: (request, withdrawn) =>
+        serveRelease(ctx, stager, request, this.releaseStep(withdrawn)),
     });
     this.timeline = new Timeline(ctx);
     this.pressure = new Pressure(ctx, this.timeline, this.stager);
@@ -77,7 +86,9 @@ export class Workers {
     this.moves = new MovesPass(ctx);
     this.online = new OnlinePass(ctx, this.stager);
     const jobs = new ReleaseJobs(ctx, board, this.stager, this.pressure);
-    this.release = new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure, jobs);
+    const unread = new UnreadFiles(ctx, this.timeline, roster, this.requests);
+    this.release =
+      new ReleasePass(ctx, this.timeline, this.stager, roster, this.pressure, jobs, unread);
     const copyJob: JobKinds[string] = (offer, targets) =>
       this.copy.queue.copierFor(targets, offer['small'] === true)
         .foreignJob(offer, (ino) => this.pressure.waitedFor.has(ino));
@@ -92,8 +103,27 @@ export class Workers {
     return {
       stages: !this.noStage, waiters: this.waiters.count, waitMs: this.waiters.longestWaitMs,
       wantedBytes: this.stager.wantedBytes, copying: [...this.copy.queue.sharesInRuns],
+      backlogs: this.requests.backlogs?.slice(0, BACKLOGS_MAX) ?? [],
       hasQueue: this.waiters.count + this.requests.pending + this.pressure.waitedFor.size > 0,
     };
+  }
+
+  /**
+   * Releases files for a command. This agent knows which of them the catalogue still describes.
+   * @param beforePart can delay a catalogue part
+   */
+  releaseStep(stop: Stop, beforePart?: () => Promise<void>): Step<ReleaseResult> {
+    const { ctx: { clock, state }, keeper, stager: { lines } } = this;
+    const writePart = async (): Promise<void> => {
+      await beforePart?.();
+      stop.check();
+      await state.settle(clock);
+      await keeper.writeCatalogue(0);
+      // At once, before the job reads its next file.
+      await lines.catchUp();
+    };
+    const caller = { stop, writePart, fillTargets: () => keeper.fillCatalogue() };
+    return (ctx, stager, batch, onDone) => releaseNow(ctx, stager, batch, onDone, caller);
   }
 
   /** For a release that a changed ledger holds up, or a target that has missed parts. */

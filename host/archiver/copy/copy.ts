@@ -52,6 +52,7 @@ import type { Candidate } from './candidate.js';
 import { candidateOf } from './candidate.js';
 import { CopyLines } from './copy_lines.js';
 import { encodeNote, findResumed, resumeName } from './resume.js';
+import { hasAutomaticTail, trimAutomatic } from './trim.js';
 
 /** Approximate size of a member's headers. */
 const HEADER_BYTES = 2048;
@@ -134,7 +135,7 @@ Promise<Plan> {
   if (!Number.isSafeInteger(stat.size)) throw errnoError('EFBIG', 'the file is larger than 8 PiB');
   if (view.isUnverified) throw errnoError('EUCLEAN', UNVERIFIED_TEXT);
   if (view.names.includes(UNVERIFIED)) await file.removeXattr(UNVERIFIED);
-  return candidateOf(view);
+  return { ...candidateOf(view), hasTail: await hasAutomaticTail(file, stat) };
 }
 
 /** Whether the file is unchanged, or is copied although it changes. */
@@ -432,6 +433,8 @@ export class Copier {
       this.ctx.stats.counters.copiedFiles++;
       this.ctx.stats.counters.copiedBytes += segments.reduce((sum, s) => sum + s.length, 0);
     };
+    const { volume } = this.ctx;
+    if (c.hasTail === true) await batch.single(() => trimAutomatic(volume, c.ino, version));
     try {
       const isFirst = earlier === null && !c.hasLeftovers && !c.isChanging;
       const change = { ino: c.ino, dataVersion: version, set: xattrsOfRecord(record) };

@@ -12,14 +12,13 @@ import { forEachLimit } from '../../util/async.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { isAiling } from '../store/context.js';
 import type { FetchOptions, Sink, Unfetched } from '../store/fetch.js';
 import { Fetcher, isReadError } from '../store/fetch.js';
 import { LedgerCache } from '../store/inspect.js';
 import { CATALOGUE_UNREACHABLE, UNREACHABLE_TEXT } from '../store/mender.js';
 import { markBad } from '../store/objects.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode, Space } from '../volume/volume.js';
+import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
 import { FetchClaims } from './claims.js';
 import { KnownLines } from './known_lines.js';
@@ -58,6 +57,8 @@ export interface StageOptions extends FetchOptions {
   isReadAhead?: boolean;
   /** Called when a transfer has its slot and its room. */
   onAdmitted?: () => void;
+  /** For a queued request: the free space that a file must leave. It never demands space. */
+  keptFreeOf?: ((ino: bigint) => number) | undefined;
   /** Polled until the stage ends. The result for a file that is no longer wanted is "retry". */
   isWanted?: (ino: bigint) => boolean;
 }
@@ -79,8 +80,6 @@ export class StageService {
   private readonly inFlight = new Map<string, Promise<unknown>>();
   private readonly recalls = new Set<bigint>();
   private readonly claims: FetchClaims;
-  /** The last measurement, and what had been staged by then. */
-  private fill: { atMs: number; stagedBytes: number; space: Promise<Space> } | null = null;
 
   /** @param options `remembersLines`: the process releases files again that it has staged */
   constructor(private readonly ctx: Context,
@@ -176,13 +175,14 @@ export class StageService {
 
   /** Stages on this host, or through one that has the drive. */
   stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
-    const { isWanted, speculative, urgent, user } = options;
+    const { isWanted, keptFreeOf, speculative, urgent, user } = options;
     return this.remote.read<Need, StageResult>(needs, {
       isWanted: isWanted && (() => needs.some(({ ino }) => isWanted(ino))),
       here: (some) => this.stageHere(some, options),
       request: async (some) => {
         await this.rememberLines([...new Map(some.map((need) => [need.ino, need])).values()]);
-        return { kind: 'stage', speculative, urgent, user, ranges: some.map((need) =>
+        const keptFree = keptFreeOf && some.reduce((max, n) => Math.max(max, keptFreeOf(n.ino)), 0);
+        return { kind: 'stage', keptFree, speculative, urgent, user, ranges: some.map((need) =>
           [need.ino, need.segment.offset, need.segment.length, need.window ? 1 : 0]) };
       },
       received: (need, result) => this.noteRemote(need, result),
@@ -287,24 +287,7 @@ export class StageService {
 
   /** Lets files be released again without a new catalogue part (`agent/staged_pass.ts`). */
   private async rememberLines(needs: readonly Need[]): Promise<void> {
-    const { tuning } = this.ctx;
-    if (this.options.remembersLines !== true) return;
-    // For a small file this costs more than its data, and such files fill a device slowly.
-    const large = needs.filter((need) => need.fileSize > tuning.smallBytes);
-    const chosen = large.length === needs.length || await this.isReleaseLate() ? needs : large;
-    await this.lines.remember(chosen.map((need) => need.ino));
-  }
-
-  private async isReleaseLate(): Promise<boolean> {
-    const { ctx, ctx: { clock, policy, tuning, volume, stats: { counters } } } = this;
-    if (isAiling(ctx)) return true;
-    if (this.fill === null || clock.monotonicMs() - this.fill.atMs >= tuning.pollMs) {
-      this.fill =
-        { atMs: clock.monotonicMs(), stagedBytes: counters.stagedBytes, space: volume.space() };
-    }
-    const { stagedBytes, space } = this.fill;
-    const { freeBytes, totalBytes } = await space;
-    return 1 - (freeBytes - counters.stagedBytes + stagedBytes) / totalBytes >= policy.release.high;
+    if (this.options.remembersLines === true) await this.lines.remember(needs.map((n) => n.ino));
   }
 
   private volumeFailure(e: unknown): StageResult {
@@ -322,7 +305,8 @@ export class StageService {
   }
 
   /** As `volumeFailure`, but finds out which device an ENOSPC is about. */
-  private async writeFailure(e: unknown, ino: bigint, bytes: number): Promise<StageResult> {
+  private async writeFailure(e: unknown, ino: bigint, bytes: number, options: StageOptions = {}):
+  Promise<StageResult> {
     const { volume } = this.ctx;
     if (!isNoSpace(e)) return this.volumeFailure(e);
     try {
@@ -333,7 +317,7 @@ export class StageService {
     } catch (probeError) {
       return this.volumeFailure(probeError);
     }
-    return this.room.waitFor(ino, bytes);
+    return this.room.waitFor(ino, bytes, options);
   }
 
   /** Writes checked segments into their files, and sets their results. */
@@ -349,7 +333,7 @@ export class StageService {
         results.set(need, DONE);
       } catch (e) {
         if (isReadError(e)) throw e;
-        results.set(need, await this.writeFailure(e, need.ino, need.offlineBytes));
+        results.set(need, await this.writeFailure(e, need.ino, need.offlineBytes, options));
       }
     };
     const { isWanted } = options;
@@ -391,7 +375,10 @@ export class StageService {
         return;
       }
       options.onAdmitted?.();
-      await this.room.reserving(bytes, () => this.rememberLines(run).then(transfer));
+
+      // The end of a request changes the file's line.
+      const unchanged = options.keptFreeOf === undefined ? run : [];
+      await this.room.reserving(bytes, () => this.rememberLines(unchanged).then(transfer));
     })();
     if (first.segment.length > this.ctx.tuning.smallBytes) {
       this.inFlight.set(flight, work.catch(() => undefined)
