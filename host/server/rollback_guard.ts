@@ -27,6 +27,7 @@ const METADATA_LAG_MS = 60_000;
 /** A data device that hangs must not leave the cluster without a server. Disks may spin up. */
 const START_MAX_MS = 20_000;
 const STOP_MAX_MS = 2000;
+const RETRY_MS = 60_000;
 
 export class RollbackGuard {
   private state: 'new' | 'running' | 'stopping' | 'stopped' = 'new';
@@ -52,6 +53,10 @@ export class RollbackGuard {
       errnoError('EIO', `${dataDevice.path} does not respond`);
     if (found instanceof Error) {
       this.warn('read', found);
+      // A read that hangs holds a thread, so the next one waits for it.
+      void reading.then(() => {
+        this.later(RETRY_MS, () => { this.start().catch(() => undefined); });
+      });
       return;
     }
 
@@ -109,7 +114,7 @@ export class RollbackGuard {
   }
 
   private later(delayMs: number, run: () => void): void {
-    if (this.state !== 'running') return;
+    if (this.state !== 'running' && this.state !== 'new') return;
 
     const timer = this.s.clock.after(delayMs, () => {
       this.timers.delete(timer);

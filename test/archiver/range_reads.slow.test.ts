@@ -12,7 +12,7 @@ import { KEYS } from './codec_rig.js';
 import type { MemoryTarget } from './memory_target.js';
 import { rebuildIn, restoreIn } from './restore/site.js';
 import { ONE, ON_DEMAND, Scene, TAPE, TWO } from './scene.js';
-import { corruptBlock, release, stage, verifyFile } from './scene_steps.js';
+import { corruptBlock, patched, release, stage, startAgent, verifyFile } from './scene_steps.js';
 import type { SimMount } from './sim_cluster.js';
 import { contentsOf, countBlocks } from './sim_cluster.js';
 
@@ -82,7 +82,7 @@ for (const [name, policy] of Object.entries(ENCODINGS)) {
     const s = await start(policy + RANGE);
     s.agent();
 
-    const places = [0, SIZE - 1000, 20 * PIECE - 10, SEGMENT - 10, SEGMENT + 30 * PIECE];
+    const places = [12_288, SIZE - 1000, 20 * PIECE - 10, SEGMENT - 10, SEGMENT + 30 * PIECE];
     for (const offset of places) {
       const before = onlineBytes(s.mount);
       await readAt(s, offset, 1000);
@@ -186,6 +186,51 @@ void t.test('a rebuilt volume reads ranges', async (t) => {
   await readAt(s, SEGMENT + PIECE, 1, mount);
   await s.clock.advance(MINUTE_MS);
   t.equal(onlineBytes(mount), PIECE);
+});
+
+void t.test('a reader gets its range while the agent hashes another', async (t) => {
+  const s = await start();
+  let reading: Promise<void> | undefined;
+  const volume = patched(s, 'a', (file) => {
+    const readInto = file.readInto.bind(file);
+    file.readInto = async (buffer, offset) => {
+      await (reading ??= s.mount.read('a', 30 * PIECE, 1).then(() => undefined));
+      return readInto(buffer, offset);
+    };
+  });
+  await s.setPolicy(`${ONE}${RANGE}release: {idle: 5m}\n`);
+  const requests = requestsOf(s);
+  startAgent(s, volume);
+
+  await readAt(s, 0, 1);
+  await s.clock.advance(30 * MINUTE_MS);
+  t.ok(reading !== undefined, 'the file was hashed');
+  t.strictSame(requests, [PIECE, PIECE]);
+});
+
+void t.test('a range read during the stage of its segment wastes nothing', async (t) => {
+  const s = await start();
+  s.agent();
+  const get = s.near.get.bind(s.near);
+  s.near.get = async function* (key, range) {
+    if (range?.length === SEGMENT) await s.mount.read('a', 10 * PIECE, 1);
+    yield* get(key, range);
+  };
+
+  t.equal(await stage(s, 'a'), 'done');
+  t.ok(s.offline('a').length === 0 && contentsOf(s.mount.find('a')).equals(DATA));
+});
+
+void t.test('without the key, a short read also makes room for the whole file', async (t) => {
+  const s = await start(ONE + ON_DEMAND, { a: DATA.subarray(0, 20 * PIECE) });
+  await s.mount.write('idle', DATA.subarray(0, 70 * PIECE));
+  await s.once();
+  s.cluster.capacityBytes = 88 * PIECE;
+  s.agent();
+
+  await readAt(s, 0, 1);
+  await s.clock.advance(MINUTE_MS);
+  t.strictSame(s.offline('a'), []);
 });
 
 async function partlyOnline(): Promise<Scene> {

@@ -29,11 +29,13 @@ t.test('the data device is lost, with a file that had no copy', { skip }, async 
     create; manifest >/scratch/manifest
     echo uncopied >$DIR/uncopied; echo more >>$DIR/private/key
     chmod 600 $DIR/private/key; chown 5 $DIR/private/key; ln $DIR/private/key $DIR/keylink
+    rm $DIR/project/deleted; echo other >$DIR/project/deleted; chown 7 $DIR/project/deleted
     scoutfs umount $DIR; blank data
 
     recover 4 $KIT $DIR; says 'What will be lost'
     reports '^loss: /uncopied'
     [ "$(stat -c '%a %u %h' $DIR/private/key)" = '600 5 2' ]
+    # The manifest has the owner of the earlier project/deleted.
     rm $DIR/keylink; chmod 644 $DIR/private/key; chown 0 $DIR/private/key
     same_files
     works /dev/meta /dev/data`);

@@ -91,6 +91,23 @@ void t.test('a corrupt mark proves nothing', async (t) => {
   t.equal(await olderOf(v), null);
 });
 
+void t.test('a server reads the marks again after an error', async (t) => {
+  const snapshot = await makeVolume();
+  const now = copyVolume(snapshot);
+  await use(now);
+
+  const v = { ...now, data: snapshot.data };
+  const clock = new SimClock();
+  v.data.faults = ({ offset }) => (offset === 50 * 4096 ? 'fail' : 'do');
+  const s = await startServer(v, { clock, openData: () => Promise.resolve(v.data) });
+  t.ok((await superOf(v)).nextIno < LOAD_GAP);
+
+  v.data.faults = null;
+  await clock.advance(61_000);
+  await s.server.stop();
+  t.ok((await superOf(v)).nextIno >= LOAD_GAP);
+});
+
 void t.test('a server starts although reads of the data device hang', async (t) => {
   const v = await usedVolume();
   const clock = new SimClock();

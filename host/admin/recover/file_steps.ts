@@ -144,10 +144,10 @@ export async function restoreLosses(run: Run): Promise<void> {
       ...(isStateless || hasOpenTips) && { at: atText(head) } };
     noteOutcome(run, 'the restore', await callArchive(run, 'restore', [], options));
 
-    reapplyMetadata(mount, path, (loss, e) => {
+    await keepingAlive(() => reapplyMetadata(mount, path, (loss, e) => {
       report.add('loss', `${loss.paths.join(', ')}: cannot set its last owner, mode and names: ${
         asScoutfsError(e).message}`);
-    });
+    }));
   }
 }
 

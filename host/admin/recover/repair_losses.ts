@@ -6,6 +6,8 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import type { Volume } from '../../archiver.js';
+import { openMountedVolume } from '../../archiver.js';
 import { namesSafe } from '../../env/os/proc.js';
 import type { Loss } from '../../tools/repair/losses.js';
 import type { Setup } from '../setup/plan.js';
@@ -23,41 +25,47 @@ export function repairReports({ configDir }: Setup): string[] {
     .map((name) => join(configDir, name));
 }
 
-function reapply(mount: string, { paths, paths_base64: encoded, permissions }: Loss): void {
+async function reapply(volume: Volume, mount: string, loss: Loss): Promise<void> {
+  const { paths, paths_base64: encoded, permissions } = loss;
   const names = (encoded?.map((path) => Buffer.from(path, 'base64')) ??
-    paths.map((path) => Buffer.from(path)))
-    .filter((path) => path.toString().startsWith('/'))
-    .map((path) => Buffer.concat([Buffer.from(mount), path]));
+    paths.map((path) => Buffer.from(path))).filter((path) => path.toString().startsWith('/'));
+  const inMount = (path: Buffer): Buffer => Buffer.concat([Buffer.from(mount), path]);
   const statOf = (path: Buffer): fs.Stats | undefined =>
-    fs.lstatSync(path, { throwIfNoEntry: false });
+    fs.lstatSync(inMount(path), { throwIfNoEntry: false });
 
-  const restored = names.find((path) => statOf(path)?.isFile() === true);
-  if (restored === undefined || permissions === undefined) return;
+  const name = names.find((path) => statOf(path)?.isFile() === true);
+  if (name === undefined || permissions === undefined) return;
+
+  const { uid, gid, mode, crtime } = permissions;
+  const restored = inMount(name);
+  const old = fs.lstatSync(restored);
+  const hasOwner = old.uid === uid && old.gid === gid;
+
+  // Another file has had that name. Its contents must reach no user whom they did not before.
+  await using file = await volume.openPath(name.subarray(1));
+  if (String((await file?.stat())?.crtimeNs) !== crtime) {
+    if (hasOwner) fs.chmodSync(restored, old.mode & mode);
+    return;
+  }
 
   // The older contents gain no privilege that they never had.
-  const { uid, gid, mode } = permissions;
-  const old = fs.lstatSync(restored);
-  const keptBits = old.uid === uid && old.gid === gid ? old.mode & SET_ID_BITS : 0;
-  fs.lchownSync(restored, uid, gid);
-  fs.chmodSync(restored, mode & (~SET_ID_BITS | keptBits));
+  if (!hasOwner) fs.lchownSync(restored, uid, gid);
+  fs.chmodSync(restored, mode & (~SET_ID_BITS | (hasOwner ? old.mode : 0)));
 
-  for (const path of names) if (statOf(path) === undefined) fs.linkSync(restored, path);
+  for (const path of names) if (statOf(path) === undefined) fs.linkSync(restored, inMount(path));
 }
 
 /**
  * The catalogue can be older than the inode that a repair has removed for its lost data. This gives
  * the restored file the owner, mode and names of that inode. No user has had the volume since.
  */
-export function reapplyMetadata(mount: string, reportPath: string,
-  onError: (loss: Loss, error: unknown) => void): void {
+export async function reapplyMetadata(mount: string, reportPath: string,
+  onError: (loss: Loss, error: unknown) => void): Promise<void> {
   if (!reportPath.endsWith('.json')) return;
 
   const { losses } = JSON.parse(fs.readFileSync(reportPath, 'utf8')) as { losses: Loss[] };
+  await using volume = await openMountedVolume(mount);
   for (const loss of losses.filter(({ permissions }) => permissions !== undefined)) {
-    try {
-      reapply(mount, loss);
-    } catch (e) {
-      onError(loss, e);
-    }
+    await reapply(volume, mount, loss).catch((e: unknown) => { onError(loss, e); });
   }
 }

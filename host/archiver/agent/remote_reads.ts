@@ -10,7 +10,7 @@ import { countOf, encodeJson, fieldsOf, listOf, u64Of } from '../../observe/arch
 import { forEachLimit, groupBy } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
-import { piecesOfRun } from '../state/piece_hashes.js';
+import { piecesOfRun, runsOf } from '../state/piece_hashes.js';
 import type { Segment } from '../state/record.js';
 import type { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -53,7 +53,11 @@ async function needsOf({ volume }: Context, stager: StageService, item: Item,
   if (need === undefined || need.segment.length <= item.length) return needs;
   // The caller streams this segment in pieces.
   const pieces = await stager.pieces.split(item.ino, need.segment, { isForwarded: true });
-  return !Array.isArray(pieces) ? pieces : pieces.filter(overlaps).map((segment) =>
+  if (!Array.isArray(pieces)) return pieces;
+
+  const parts = pieces.filter(overlaps)
+    .flatMap((part) => runsOf(piecesOfRun(part).filter(overlaps), Infinity));
+  return parts.map((segment) =>
     ({ ...need, segment, offlineBytes: Math.min(segment.length, need.offlineBytes) }));
 }
 
@@ -66,9 +70,9 @@ export async function serveStage(ctx: Context, stager: StageService, request: Fi
     planned[i] = await needsOf(ctx, stager, item,
       plans.get(item.ino) ?? await stager.plan(item.ino, item.offset));
   });
-  const { keptFree, urgent, speculative, user } = request;
+  const { isReadAhead, keptFree, urgent, speculative, user } = request;
   const results = await stager.stageHere(planned.filter((each) => Array.isArray(each)).flat(), {
-    urgent: urgent === true, speculative: speculative === true,
+    urgent: urgent === true, speculative: speculative === true, isReadAhead: isReadAhead === true,
     ...typeof keptFree === 'number' && { keptFreeOf: () => keptFree },
     ...typeof user === 'number' && { user }, isWanted: () => !withdrawn.stopped,
   });

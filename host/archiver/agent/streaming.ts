@@ -27,8 +27,8 @@ import { BLOCK_BYTES, roundUpToBlock } from '../volume/volume.js';
 
 /**
  * A user's `archive stage` can reach the agent only by reading. It reads at this offset of each
- * segment, where no sequential reader blocks, to ask for room instead of streaming. Another reader
- * that hits it merely starts to stream later.
+ * segment or piece, where no sequential reader blocks, to ask for room instead of streaming.
+ * Another reader that hits it merely starts to stream later.
  */
 export const WHOLE_FILE_HINT_BYTES = 3 * BLOCK_BYTES;
 const SEGMENTS_AHEAD = 2;
@@ -61,9 +61,16 @@ export interface Step {
 
 const RELEASING: StageResult = { outcome: 'retry', reason: 'other segments are being released' };
 
-export function isWholeFileHint({ offset }: Waiter, { within, segment }: Need,
+export function isWholeFileHint({ offset }: Waiter, { segment }: Need,
   { tuning }: Pick<Context, 'tuning'>): boolean {
-  return (offset - (within ?? segment).offset) % tuning.segmentBytes === WHOLE_FILE_HINT_BYTES;
+  return (offset - segment.offset) % tuning.segmentBytes === WHOLE_FILE_HINT_BYTES;
+}
+
+/** A single, small segment rather gets its room from other files. */
+export function needsStreaming(need: Need, needs: readonly Need[], space: Space): boolean {
+  const isDivided = needs.length > 1 || need.within !== undefined ||
+    need.offlineBytes > SEGMENT_SHARE_MAX * space.totalBytes;
+  return isDivided && fileOfflineBytesOf(needs) > space.freeBytes;
 }
 
 function endOf({ offset, length }: Segment): number {

@@ -1,18 +1,17 @@
 /**
  * Plans the stage for a blocked process, and decides whether it gets a range or the whole file.
  *
- * It gets a range if the policy says `recall: range`, or if the file does not fit anyway. A writer,
+ * It gets a range if the policy says `recall: range`, or if the file is streamed anyway. A writer,
  * a copy, tape, cold storage and a copy without piece hashes always need the whole file.
  */
 import type { StageResult, StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
-import { fileOfflineBytesOf } from '../stage/stage_plan.js';
 import { needsPieces } from '../state/piece_hashes.js';
 import type { Context } from '../store/context.js';
 import type { Waiter } from '../volume/volume.js';
 import { roundUpToBlock } from '../volume/volume.js';
 import { fileWindowSizes } from './read_ahead.js';
-import { isWholeFileHint } from './streaming.js';
+import { isWholeFileHint, needsStreaming } from './streaming.js';
 
 export interface WaiterPlan {
   needs: Need[];
@@ -44,7 +43,7 @@ Promise<WaiterPlan | null> {
 
   const isSmall = !needsPieces(need.segment.length, ctx.tuning);
   if (isSmall && need.segment.length === need.fileSize) return { ...plan, isRanged: false };
-  if ((need.within === undefined && !isSmall) || isWholeFileHint(waiter, need, ctx)) return null;
+  if (need.within === undefined && !isSmall) return null;
 
   return await stager.fetcher.hasRandomAccess(need.segment) ? plan : null;
 }
@@ -52,17 +51,19 @@ Promise<WaiterPlan | null> {
 /** @param mayRange the agent serves the mount's applications */
 export async function planForWaiter(ctx: Context, stager: StageService, waiter: Waiter,
   mayRange: boolean): Promise<WaiterPlan> {
-  const isReader = mayRange && waiter.needsAll !== true && !ctx.reading.has(waiter.ino);
+  const isOwn = ctx.reading.get(waiter.ino)?.some(({ offset, length }) =>
+    offset <= waiter.offset && waiter.offset < offset + length) === true;
+  const isReader = mayRange && waiter.needsAll !== true && !isOwn;
   const wantsRange = ctx.policy.recall === 'range';
   const ranged = isReader && wantsRange ? await planRange(ctx, stager, waiter) : null;
   if (ranged !== null) return ranged;
 
   const whole = await planAt(ctx, stager, waiter, false);
   const { need } = whole;
-  const mayHavePieces = need !== undefined &&
-    needsPieces((need.within ?? need.segment).length, ctx.tuning);
-  if (!isReader || wantsRange || !mayHavePieces) return whole;
+  if (!isReader || wantsRange || need === undefined) return whole;
+  if (!needsPieces((need.within ?? need.segment).length, ctx.tuning)) return whole;
 
-  const fits = fileOfflineBytesOf(whole.needs) <= (await ctx.volume.space()).freeBytes;
-  return fits ? whole : await planRange(ctx, stager, waiter) ?? whole;
+  const isStreamed = !isWholeFileHint(waiter, need, ctx) &&
+    needsStreaming(need, whole.needs, await ctx.volume.space());
+  return isStreamed ? await planRange(ctx, stager, waiter) ?? whole : whole;
 }

@@ -228,6 +228,8 @@ export async function stageByReading({ path, segments }: OfflineFile,
     for await (const extent of file.extents(from)) {
       if (!extent.unknown || extent.offset >= size) continue;
       from = extent.offset > from ? extent.offset : from;
+      const hint = from + BigInt(WHOLE_FILE_HINT_BYTES);
+      if (hint < extent.offset + extent.length && hint < size) await file.read(hint, 1).next();
       await file.read(from, 1).next();
       from += BigInt(BLOCK_BYTES);
       isDone = false;

@@ -88,7 +88,7 @@ export async function* unitsOf(ctx: Context, stager: StageService, file: Inode, 
       }
 
       // A changed ledger permits no further release until every target has a new catalogue part.
-      const learns = pieces[0] === segment && !isAiling(ctx);
+      const learns = pieces[0] === segment && !isAiling(ctx) && !ctx.targets.isSpaceShort;
       yield { ...unitOf(extents, unit),
         hasher: learns ? PieceHasher.forLedger(segment.length, ctx) : null };
     }

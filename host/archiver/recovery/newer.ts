@@ -379,8 +379,10 @@ export class Difference {
     if (found === null || found.metaSeq > lastSharedSeq) return true;
 
     // A snapshot can have changes that its catalogue lacked. The rollback came after the last part.
-    const isAfterHead = found.ctimeNs / 1_000_000n > this.snapshot.chain.head.timeMs;
-    return !isLoaded && found.metaSeq > coveredSeq && isAfterHead;
+    const { timeMs } = this.snapshot.chain.head;
+    const isClockBehind = this.ctx.now() < timeMs;
+    const mayBeAfterHead = isClockBehind || found.ctimeNs / 1_000_000n > timeMs;
+    return !isLoaded && found.metaSeq > coveredSeq && mayBeAfterHead;
   }
 
   private async baseEntry(path: Buffer): Promise<Entry | null> {

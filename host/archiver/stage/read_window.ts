@@ -19,6 +19,8 @@ import type { Range } from '../targets/target.js';
 
 /** The readers of one track that are told apart. */
 const WINDOWS_MAX = 8;
+/** A window is topped up when no more than this part of it is still ahead of the reader. */
+const TOP_UP_SHARE = 3 / 4;
 
 interface Window {
   readonly start: number;
@@ -84,7 +86,7 @@ function continued(track: Track, window: Window, miss: Miss, sizes: WindowSizes)
     consumedBytes > 0 ? Math.min(Math.max(consumedBytes, sizes.minBytes), sizes.maxBytes) : 0;
 
   // Topping the window up at every miss would make the requests small.
-  const isDue = sizeBytes > 0 && from - missEnd <= sizeBytes / 2;
+  const isDue = sizeBytes > 0 && from - missEnd <= sizeBytes * TOP_UP_SHARE;
   const end = isDue ? missEnd + sizeBytes : from;
   return decided(track, { start: window.start, at: miss.offset, end },
     isDue ? { floor: missEnd, from, to: end } : null);

@@ -79,10 +79,11 @@ export class Room {
       return leftBytes < Math.max(options.keptFreeOf(ino), this.wantedBytes) ? FULL : null;
     }
 
-    // A small urgent stage just tries: that is faster than querying the free space.
+    // A small urgent stage just tries: that is faster than querying the free space. On a full
+    // device, each attempt would download its data again.
     const user = this.blockedUser(ino, options);
     const isSmall = options.urgent === true && bytes <= this.ctx.tuning.smallBytes;
-    if (!isSmall || this.bytesBefore(user) > 0) {
+    if (!isSmall || this.wantedBytes > 0 || this.bytesBefore(user) > 0) {
       const { freeBytes } = await this.ctx.volume.space();
       const leftBytes = freeBytes - this.reservedBytes - bytes - this.bytesBefore(user);
       if (leftBytes < 0) return this.waitFor(ino, bytes, options);

@@ -175,15 +175,17 @@ export class StageService {
 
   /** Stages on this host, or through one that has the drive. */
   stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
-    const { isWanted, keptFreeOf, speculative, urgent, user } = options;
+    const { isReadAhead, isWanted, keptFreeOf, speculative, urgent, user } = options;
     return this.remote.read<Need, StageResult>(needs, {
       isWanted: isWanted && (() => needs.some(({ ino }) => isWanted(ino))),
       here: (some) => this.stageHere(some, options),
       request: async (some) => {
         await this.rememberLines([...new Map(some.map((need) => [need.ino, need])).values()]);
         const keptFree = keptFreeOf && some.reduce((max, n) => Math.max(max, keptFreeOf(n.ino)), 0);
-        return { kind: 'stage', keptFree, speculative, urgent, user, ranges: some.map((need) =>
-          [need.ino, need.segment.offset, need.segment.length, need.window ? 1 : 0]) };
+        const ranges = some.map((need) =>
+          [need.ino, need.segment.offset, need.segment.length, need.window ? 1 : 0]);
+        options.onAdmitted?.();
+        return { kind: 'stage', isReadAhead, keptFree, speculative, urgent, user, ranges };
       },
       received: (need, result) => this.noteRemote(need, result),
     });

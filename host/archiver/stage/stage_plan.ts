@@ -154,6 +154,8 @@ function windowAround(at: number | bigint, { segments }: FileRecord, stat: Inode
   return { offset, length: at + reachBytes - offset, fileOfflineBytes };
 }
 
+const asOffline = (range: Range): Extent => ({ ...range, state: 'offline' });
+
 const overlaps = (a: Range, b: Range): boolean =>
   a.offset < b.offset + b.length && b.offset < a.offset + a.length;
 
@@ -202,7 +204,7 @@ export async function planStage(ctx: { volume: Volume; tuning: Tuning }, file: I
   }
 
   const near = window === undefined ? extents
-    : clip(extents, 'offline', window).map((range): Extent => ({ ...range, state: 'offline' }));
+    : clip(extents, 'offline', window).map(asOffline);
   return {
     version, needs,
     zeros: uncovered(record.segments, stat.size).flatMap((r) => clip(near, 'offline', r)),
@@ -307,17 +309,22 @@ export async function stageFromStream(volume: Volume, need: Need,
   // A range that is not a multiple of a block must end at the source's EOF. Blocks past the data
   // exist already, because only the last block can be padded.
   await temp.truncate(last.offset + last.length - segment.offset);
+
   let staged = 0;
-  for (const range of ranges) {
+  const open = ranges.toReversed();
+  for (let range = open.pop(); range !== undefined; range = open.pop()) {
     try {
       await temp.stageInto(file, { ...range, from: range.offset - segment.offset }, need.version);
       staged += range.length;
     } catch (e) {
-      // Another node was faster, unless the range is still entirely offline.
-      const isRace = ['EINVAL', 'ENOENT'].includes(asScoutfsError(e).errno) &&
-        !(await stillOffline(file, need)).some((r) =>
-          r.offset === range.offset && r.length === range.length);
-      if (!isRace) throw e;
+      if (!['EINVAL', 'ENOENT'].includes(asScoutfsError(e).errno)) throw e;
+
+      // Another stager was faster for a part, unless the range is still entirely offline. What was
+      // moved already is a hole in `temp`, which a move skips.
+      const offline = (await stillOffline(file, need)).map(asOffline);
+      const left = clip(offline, 'offline', range);
+      if (left[0]?.length === range.length) throw e;
+      open.push(...left.reverse());
     }
   }
   return staged;

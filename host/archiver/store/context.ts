@@ -114,7 +114,7 @@ export class Context implements Store, AsyncDisposable {
   readonly mender: Mender;
   readonly uptime: () => Uptime;
   readonly stop: Stop;
-  readonly reading = new Map<bigint, number>();
+  readonly reading = new Map<bigint, { offset: number; length: number }[]>();
   readonly targetFiles: TargetFiles;
   readonly unreadable: Unreadable;
   private ownedUntilMs = -Infinity;

@@ -268,7 +268,8 @@ AsyncGenerator<Uint8Array, void, undefined> {
   const { pipeline, tuning: { smallBytes } } = ctx;
   // Simulations scale the reads down with `smallBytes`.
   const itemBytes = Math.min(pipeline.chunkBytes, 2 * smallBytes);
-  ctx.reading.set(file.ino, (ctx.reading.get(file.ino) ?? 0) + 1);
+  const range = { offset, length };
+  ctx.reading.set(file.ino, [...ctx.reading.get(file.ino) ?? [], range]);
   try {
     const chunks = length <= smallBytes ? [await file.read(offset, length)] : pipeline.ahead(
       piecesOf(offset, length, itemBytes), { depth: READS_AHEAD, itemBytes }, async (piece) => {
@@ -282,8 +283,8 @@ AsyncGenerator<Uint8Array, void, undefined> {
       if (bytes.length < itemBytes) return;
     }
   } finally {
-    const count = (ctx.reading.get(file.ino) ?? 1) - 1;
-    if (count === 0) ctx.reading.delete(file.ino);
-    else ctx.reading.set(file.ino, count);
+    const others = ctx.reading.get(file.ino)?.filter((each) => each !== range) ?? [];
+    if (others.length === 0) ctx.reading.delete(file.ino);
+    else ctx.reading.set(file.ino, others);
   }
 }

@@ -33,8 +33,8 @@ export interface Store {
   readonly stop: Stop;
   readonly stats: Stats;
   readonly agentWatch: AgentWatch;
-  /** How often this process is reading each inode; see `readRange`. */
-  readonly reading: Map<bigint, number>;
+  /** The ranges that this process is reading, by inode; see `readRange`. */
+  readonly reading: Map<bigint, { offset: number; length: number }[]>;
   /** In milliseconds since 1970. */
   now(): number;
 }

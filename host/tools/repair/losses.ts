@@ -36,6 +36,11 @@ export interface Permissions {
   mode: number;
 }
 
+export interface RemovedInode extends Permissions {
+  /** In nanoseconds. It tells the inode from another file that has had its name. */
+  crtime: string;
+}
+
 /** A part of the archive manager's state: a file's record, a container's ledger, or another. */
 export type ArchivePart = 'record' | 'ledger' | 'state';
 
@@ -49,7 +54,7 @@ export interface Loss extends NamedInode {
   /** The last known owner and mode, if the repair has restricted access (access.ts). */
   restricted?: Permissions;
   /** For `removed`: those of an inode that was intact, but had lost its contents. */
-  permissions?: Permissions;
+  permissions?: RemovedInode;
   /** What the archive manager has lost. */
   archive?: ArchivePart;
 }
@@ -61,7 +66,7 @@ export class Losses {
   readonly newPaths = new Map<number, string>();
   readonly restricted = new Map<number, Permissions>();
   /** Of the intact inodes that were removed for their contents. */
-  readonly permissions = new Map<number, Permissions>();
+  readonly permissions = new Map<number, RemovedInode>();
   readonly archiveParts = new Map<number, ArchivePart>();
 
   has(ino: number, ...some: LossKind[]): boolean {

@@ -133,8 +133,9 @@ export class Settler {
     const fields = this.contents(node, inode, dt);
     if (fields === null) {
       if (node.inode != null && !plan.damaged.has(ino)) {
-        const { uid, gid, mode } = inode;
-        plan.losses.permissions.set(ino, { uid, gid, mode: mode & 0o7777 });
+        const { uid, gid, mode, crtime: { sec, nsec } } = inode;
+        const crtime = String(sec * 1_000_000_000n + BigInt(nsec));
+        plan.losses.permissions.set(ino, { uid, gid, mode: mode & 0o7777, crtime });
       }
       this.remove(node, true);
       return;
