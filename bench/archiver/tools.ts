@@ -68,16 +68,22 @@ export async function finished(child: ChildProcess, what: string): Promise<void>
   if (status !== 0) throw new Error(`${what}: exit status ${status}: ${stderr}`);
 }
 
-/** @returns the elapsed milliseconds. `remote:` is the bucket of `garage`. */
-export async function rclone(garage: Garage, ...args: string[]): Promise<number> {
+/** `remote:` is the server `garage`. */
+export function spawnRclone(garage: Pick<Garage, 'endpoint' | 'region'>, ...args: string[]):
+ChildProcess {
   const remote = { TYPE: 's3', PROVIDER: 'Other', ENDPOINT: garage.endpoint, ENV_AUTH: 'false',
     REGION: garage.region, ACCESS_KEY_ID: GARAGE_KEY_ID, SECRET_ACCESS_KEY: GARAGE_SECRET,
     NO_CHECK_BUCKET: 'true' };
   const env = { PATH: process.env['PATH'], ...Object.fromEntries(Object.entries(remote)
     .map(([name, value]) => [`RCLONE_CONFIG_REMOTE_${name}`, value])) };
+  return spawn('rclone', ['--config', '/dev/null', '--quiet', ...args],
+    { env, stdio: ['ignore', 'ignore', 'pipe'] });
+}
+
+/** @returns the elapsed milliseconds */
+export async function rclone(garage: Garage, ...args: string[]): Promise<number> {
   const startMs = performance.now();
-  await finished(spawn('rclone', ['--config', '/dev/null', '--quiet', ...args],
-    { env, stdio: ['ignore', 'ignore', 'pipe'] }), `rclone ${args.join(' ')}`);
+  await finished(spawnRclone(garage, ...args), `rclone ${args.join(' ')}`);
   return performance.now() - startMs;
 }
 
@@ -91,14 +97,23 @@ export class Site {
 
   /** @param target a YAML mapping; by default a folder beside the volume's images */
   async create(dataBytes: number, target?: string, after = '0s'): Promise<this> {
+    await this.mountNew(4 * GIB + 2 * dataBytes);
+    return this.init(`after: ${after}`, target);
+  }
+
+  async mountNew(deviceBytes: number): Promise<void> {
+    await this.rig.mkfs(16 * GIB, deviceBytes);
+    this.rig.mount();
+  }
+
+  /** Creates the archive. @param keys the policy's lines other than `targets` */
+  async init(keys: string, target?: string): Promise<this> {
     const { rig } = this;
-    await rig.mkfs(16 * GIB, 4 * GIB + 2 * dataBytes);
-    rig.mount();
     const [folder, policy] = [join(rig.dir, 'target'), join(rig.dir, 'policy.yaml')];
     fs.mkdirSync(folder);
     fs.writeFileSync(join(rig.dir, 'usage.cjs'), USAGE_HOOK);
     fs.writeFileSync(policy,
-      `targets:\n  t: ${target ?? `{folder: ${JSON.stringify(folder)}}`}\nafter: ${after}\n`);
+      `targets:\n  t: ${target ?? `{folder: ${JSON.stringify(folder)}}`}\n${keys}\n`);
     await this.archive('init', policy);
     return this;
   }
