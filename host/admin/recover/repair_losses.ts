@@ -6,7 +6,7 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import type { Volume } from '../../archiver.js';
+import type { Context } from '../../archiver.js';
 import { openMountedVolume } from '../../archiver.js';
 import { namesSafe } from '../../env/os/proc.js';
 import type { Loss } from '../../tools/repair/losses.js';
@@ -25,7 +25,7 @@ export function repairReports({ configDir }: Setup): string[] {
     .map((name) => join(configDir, name));
 }
 
-async function reapply(volume: Volume, mount: string, loss: Loss): Promise<void> {
+async function reapply(volume: Context['volume'], mount: string, loss: Loss): Promise<void> {
   const { paths, paths_base64: encoded, permissions } = loss;
   const names = (encoded?.map((path) => Buffer.from(path, 'base64')) ??
     paths.map((path) => Buffer.from(path))).filter((path) => path.toString().startsWith('/'));

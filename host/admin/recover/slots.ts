@@ -39,7 +39,8 @@ function listedSlotNr(s: Request, fstab: readonly FstabEntry[]): number | null {
   return option === undefined ? null : parseOptions(option).quorumSlotNr;
 }
 
-function hasPrivateSlot(s: Request, fstab: readonly FstabEntry[], { slots }: Examined): boolean {
+export function hasPrivateSlot(s: Request, fstab: readonly FstabEntry[], { slots }: Examined):
+boolean {
   const [slot, ...more] = slots;
   return slot?.nr === LAST_SLOT_NR && slot.addr === LOOPBACK && more.length === 0 &&
     listedSlotNr(s, fstab) !== LAST_SLOT_NR;

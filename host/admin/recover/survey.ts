@@ -38,7 +38,8 @@ import { mountPrivately, privateMountOf, unmountPrivately, waitUntilSettled }
 import { checkPublishable } from './publish.js';
 import { repairReportOf } from './repair_losses.js';
 import type { Request } from './session.js';
-import { chooseSlots, recordedSlots, slotText, slotsOfUnfinished } from './slots.js';
+import { chooseSlots, hasPrivateSlot, recordedSlots, slotText, slotsOfUnfinished }
+  from './slots.js';
 
 export interface Survey {
   journal: Journal;
@@ -148,7 +149,9 @@ Promise<Planned> {
   const trial = sb === null ? null : await tryRepair(s, meta, data);
   const outcome = trial?.facts.outcome;
   const hasOpenTips = archive.hasOpenTips && s.atMs === null;
-  const needsDump = meta.sb === null && outcome !== 'repairable' && s.atMs === null;
+  // A repair needs the dump only for its slots.
+  const isUseful = outcome !== 'repairable' || hasPrivateSlot(s, fstab, data);
+  const needsDump = meta.sb === null && isUseful && s.atMs === null;
   const newest =
     needsDump ? await findDump(s, recovery, archive, sb?.hdr.fsid ?? archive.fsids[0]) : null;
 

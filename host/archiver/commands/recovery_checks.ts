@@ -25,6 +25,7 @@ import type { Context } from '../store/context.js';
 import type { Health } from '../store/objects.js';
 import { copiesOn, verifyCopies, verifyCopy } from '../store/verify.js';
 import { typeOf } from '../volume/file_type.js';
+import { isStatePath } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { FileCommands } from './file_commands.js';
 
@@ -107,7 +108,10 @@ Promise<OnlineFinding | null> {
 
   const verdict = await commands.verifyOnline(ino);
   if (!('reason' in verdict)) {
-    return verdict.outcome === 'good' ? null : { outcome: 'unchecked', ino };
+    // The quarantine has only data that is known to be wrong.
+    const isUnchecked =
+      verdict.outcome !== 'good' && !(await ctx.volume.paths(ino)).every(isStatePath);
+    return isUnchecked ? { outcome: 'unchecked', ino } : null;
   }
 
   const conflict = verdict.outcome === 'conflict' ? await readConflict(file) : null;
