@@ -153,8 +153,9 @@ void t.test('a mismatch ends the release, and both sides are archived', async (t
   t.strictSame(await release(s, 'a', volume), { outcome: 'refused', reason: DIFFERS });
   t.equal(offlinePieces(s), 5);
   t.match(await verifyFile(s, 'a'), { outcome: 'conflict' });
+  await s.setPolicy(`${ONE}${ON_DEMAND}release: {stay: 30s}\n`);
   s.agent();
-  await s.clock.advance(MINUTE_MS);
+  await s.clock.advance(2 * MINUTE_MS);
   for (const name of [`${dataVersion}`, `${dataVersion}.1`]) {
     t.ok(s.mount.find('a').xattrs.has(`scoutfs.hide.arc.${name}`), name);
   }

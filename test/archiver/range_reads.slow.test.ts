@@ -64,6 +64,13 @@ async function cat(s: Scene, end = SIZE): Promise<void> {
   for (let at = 0; at < end; at += PIECE / 2) await readAt(s, at, PIECE / 2);
 }
 
+function corrupt(s: Scene, target: MemoryTarget, offset: number): void {
+  for (const key of s.containers(target)) {
+    const at = target.objects.get(key)?.bytes.indexOf(DATA.subarray(offset, offset + 64)) ?? -1;
+    if (at >= 0) target.corrupt(key, at);
+  }
+}
+
 function removeHashes(s: Scene): void {
   for (const { xattrs } of s.cluster.nodes.values()) {
     for (const name of xattrs.keys()) if (name.startsWith(PIECES)) xattrs.delete(name);
@@ -143,14 +150,8 @@ void t.test('tape and cold storage fetch the whole file', async (t) => {
 
 void t.test('a corrupt piece comes from the other copy, or fails only its readers', async (t) => {
   const s = await start(TWO + RANGE);
-  const corrupt = (target: MemoryTarget, offset: number): void => {
-    for (const key of s.containers(target)) {
-      const at = target.objects.get(key)?.bytes.indexOf(DATA.subarray(offset, offset + 64)) ?? -1;
-      if (at >= 0) target.corrupt(key, at);
-    }
-  };
-  corrupt(s.near, 10 * PIECE);
-  for (const target of [s.near, s.far]) corrupt(target, 30 * PIECE);
+  corrupt(s, s.near, 10 * PIECE);
+  for (const target of [s.near, s.far]) corrupt(s, target, 30 * PIECE);
   s.agent();
 
   await cat(s, 30 * PIECE);
@@ -231,6 +232,20 @@ void t.test('without the key, a short read also makes room for the whole file', 
   await readAt(s, 0, 1);
   await s.clock.advance(MINUTE_MS);
   t.strictSame(s.offline('a'), []);
+});
+
+void t.test('a repair that has no room evicts no file that is in use', async (t) => {
+  const s = await start(ONE.replace('[{', '[{match: fixed, copies: []}, {') + RANGE);
+  corrupt(s, s.near, 10 * PIECE);
+  await s.mount.write('work', DATA.subarray(0, 10 * PIECE));
+  // The file fits the device, but not the free space.
+  await s.mount.write('fixed', Buffer.alloc(100 * PIECE));
+  s.cluster.capacityBytes = 150 * PIECE;
+  s.agent();
+
+  t.equal(await errnoOf(readAt(s, 10 * PIECE, 1)), 'EIO');
+  await s.clock.advance(30 * MINUTE_MS);
+  t.strictSame([s.copied('work'), s.offline('work')], [['work'], []]);
 });
 
 async function partlyOnline(): Promise<Scene> {

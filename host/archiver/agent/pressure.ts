@@ -133,7 +133,7 @@ export class Pressure {
     const { demand, promise } = this.own;
 
     await this.readDemands();
-    const { wantedBytes } = this.stager;
+    const wantedBytes = this.stager.room.blockedBytes;
     if (this.isOn || this.demands.length > 0 || wantedBytes > 0 || promise.isDue) {
       this.space = await volume.space();
     }

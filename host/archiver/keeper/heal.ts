@@ -382,7 +382,8 @@ export class Healer {
     noteTime(ctx, this.rescuedMs, id, nowMs);
     if (inos.length > 0) {
       ctx.log.error(`container ${id} has no good copy; rescuing its ${inos.length} files`);
-      for (const [ino, result] of await this.stager.stageFiles(inos)) {
+      const isRepair = this.ctx.mode === 'agent';
+      for (const [ino, result] of await this.stager.stageFiles(inos, { isRepair })) {
         if (result.outcome !== 'lost') continue;
         await markFailed(ctx, ino, 'stage', new Error(result.reason), { isLost: true });
       }

@@ -28,6 +28,7 @@ interface RoomOptions {
   user?: number;
   speculative?: boolean;
   isReadAhead?: boolean;
+  isRepair?: boolean;
   keptFreeOf?: ((ino: bigint) => number) | undefined;
   isWanted?: (ino: bigint) => boolean;
 }
@@ -36,6 +37,7 @@ export class Room {
   private reservedBytes = 0;
   /** The largest segment that has found no room. The others repeat their attempts. */
   private wanted = { ino: 0n, bytes: 0, untilMs: 0 };
+  private forRepair = { bytes: 0, untilMs: 0 };
   private readonly turns: RoomTurns;
 
   constructor(private readonly ctx: Context) {
@@ -44,6 +46,12 @@ export class Room {
 
   /** Free space that staging is waiting for; the release pass provides it. */
   get wantedBytes(): number {
+    const { bytes, untilMs } = this.forRepair;
+    return Math.max(this.blockedBytes, this.ctx.clock.monotonicMs() < untilMs ? bytes : 0);
+  }
+
+  /** The part of that for which a process waits, and which therefore overrides `stay`. */
+  get blockedBytes(): number {
     return this.ctx.clock.monotonicMs() < this.wanted.untilMs ? this.wanted.bytes : 0;
   }
 
@@ -66,7 +74,8 @@ export class Room {
     }
 
     const untilMs = this.ctx.clock.monotonicMs() + SPACE_WANTED_MS;
-    if (bytes >= this.wantedBytes) this.wanted = { ino, bytes, untilMs };
+    if (options.isRepair === true) this.forRepair = { bytes, untilMs };
+    else if (bytes >= this.blockedBytes) this.wanted = { ino, bytes, untilMs };
     return FULL;
   }
 

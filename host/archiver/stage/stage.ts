@@ -55,6 +55,8 @@ export interface StageOptions extends FetchOptions {
   speculative?: boolean;
   /** With `speculative`: a reader is about to need it, so it may exceed that watermark. */
   isReadAhead?: boolean;
+  /** An agent needs the data for a new copy. It gets the room of idle files only. */
+  isRepair?: boolean;
   /** Called when a transfer has its slot and its room. */
   onAdmitted?: () => void;
   /** For a queued request: the free space that a file must leave. It never demands space. */
@@ -146,7 +148,7 @@ export class StageService {
       if (!Array.isArray(needs) || await this.exceedsDevice(ino, needs)) return;
       let result = DONE;
       for (const need of needs) {
-        result = (await this.stage([need], {})).get(need) ?? DONE;
+        result = (await this.stage([need], { isRepair: true })).get(need) ?? DONE;
         if (result.outcome !== 'done') break;
         polls = 0;
       }

@@ -150,7 +150,7 @@ export class Commands {
     });
   }
 
-  /** `takeover --force`, with `--allow-gaps` only if a target is lost for good. */
+  /** `takeover --force`, with `--allow-gaps` only if a target is lost for good, and a discard. */
   takeover(): Promise<void> {
     const { site } = this;
     return this.run(async (ctx) => {
@@ -160,6 +160,9 @@ export class Commands {
         force: true, root: simRoot(ctx.effects.volume), onLoss: () => undefined,
         allowGaps: site.survivors.length < ctx.policy.targets.length,
       });
+
+      // A rebuild from a catalogue with gaps leaves its tip open.
+      await discardTips(ctx, recovery, { confirm: true, onFile: () => undefined });
     });
   }
 
