@@ -85,7 +85,6 @@ void t.test('the demands that a survey gives up', async (t) => {
     wasProgressing: false, idlePolls: 100 };
   const rows: [string, Partial<Survey>, Facts, bigint, boolean][] = [
     ['enough can be released', { outlook: 'enough' }, {}, 0n, false],
-    ['stage requests hold the space', { outlook: 'after requests' }, {}, 0n, true],
     ['open files, for 30 s', { outlook: 'after close', idlePolls: 30 }, {}, 0n, true],
     ['open files, for longer', { outlook: 'after close', idlePolls: 30.5 }, {}, 7n, true],
     ['too little can be released', {}, {}, 7n, true],

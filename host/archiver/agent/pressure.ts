@@ -73,12 +73,6 @@ export class Pressure {
   waitedFor: ReadonlySet<bigint> = new Set();
   /** Under pressure, the free space at which release stops. */
   goalBytes = 0;
-  /** The demands can be met only with the blocks of files whose stage requests are pending. */
-  awaitsRequests = false;
-  /** The total time of `awaitsRequests`, or in which no release could meet a stager's demand. */
-  stageBlockedMs = 0;
-  /** The files whose stage requests this agent has begun to serve. */
-  startedRequests = (): readonly bigint[] => [];
   private readonly leases: Leases<SpaceDemand>;
   private readonly progress: PressureProgress;
   private readonly releasable: ReleasableSpace;
@@ -203,7 +197,6 @@ export class Pressure {
     } else if (this.isOn) {
       const { committedSeq } = await volume.stat();
       const outlook = await this.releasable.outlook(committedSeq);
-      this.awaitsRequests = outlook === 'after requests';
       const idlePolls = (startMs - progress.atMs) / pollMs;
       this.shortfall =
         shortfallOf(this.facts(), { outlook, demands, committedSeq, wasProgressing, idlePolls });
@@ -250,7 +243,6 @@ export class Pressure {
     const elapsedMs = nowMs - this.updatedMs;
     this.updatedMs = nowMs;
     this.progress.noteElapsed(elapsedMs);
-    if (this.shortfall.isStageBlocked || this.awaitsRequests) this.stageBlockedMs += elapsedMs;
 
     if (this.state === 'off') {
       if (wasOn) this.end(nowMs);
@@ -273,7 +265,6 @@ export class Pressure {
 
   private end(nowMs: number): void {
     this.endedMs = nowMs;
-    this.awaitsRequests = false;
     this.shortfall = NO_SHORTFALL;
     this.releasable.forgetFiles();
   }

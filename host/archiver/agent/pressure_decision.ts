@@ -24,8 +24,8 @@ const HEALTHY_STEPS = 2;
 const CLOSE_POLLS = 30;
 
 export type PressureState = 'off' | 'stagers' | 'writers' | 'draining';
-/** Whether releases can meet the demands, possibly after stage requests end or files are closed. */
-export type Outlook = 'enough' | 'after requests' | 'after close' | 'too little';
+/** Whether releases can meet the demands, possibly after files are closed. */
+export type Outlook = 'enough' | 'after close' | 'too little';
 /** A writer's demand has no `stageBytes`. */
 type Demands = readonly Pick<SpaceDemand, 'seq' | 'stageBytes'>[];
 

@@ -11,10 +11,8 @@ import { ReleaseGaps } from '../state/release_gaps.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
-import { STAGE_REQUESTED } from '../volume/gateway.js';
 import type { Position } from '../volume/volume.js';
 import { BLOCK_BYTES, isBefore } from '../volume/volume.js';
-import { heldBytes } from './held_bytes.js';
 import type { Outlook } from './pressure_decision.js';
 
 const COUNTED_MAX = 100_000;
@@ -24,7 +22,6 @@ interface Demand {
   readonly isOn: boolean;
   readonly neededBytes: number;
   readonly waitedFor: ReadonlySet<bigint>;
-  startedRequests(): readonly bigint[];
 }
 
 interface Cursors {
@@ -54,8 +51,6 @@ export class ReleasableSpace {
     let openBytes = 0;
     let visited = 0;
 
-    // Before the walk, which skips the file of a request that may end during it.
-    const requested = demand.startedRequests();
     const cursors = await this.readCursors();
     const older = (await ReleaseGaps.read(ctx)).inodes(cursors.first, committedSeq);
 
@@ -90,23 +85,7 @@ export class ReleasableSpace {
     await volume.sync();
     if ((await volume.space()).freeBytes > freeBytes) return 'enough';
 
-    if (await this.requestsHold(requested, missingBytes)) return 'after requests';
     return openBytes > 0 && openBytes >= missingBytes ? 'after close' : 'too little';
-  }
-
-  private async requestsHold(inos: readonly bigint[], missingBytes: number): Promise<boolean> {
-    let bytes = 0;
-    for (const ino of inos) {
-      this.ctx.stop.check();
-      if (this.demand.waitedFor.has(ino)) continue;
-      bytes += await heldBytes(this.ctx, ino).catch((e: unknown) => {
-        // Staging meets the same error and reports it.
-        if (isFatal(e)) throw e;
-        return 0;
-      });
-      if (bytes > 0 && bytes >= missingBytes) return true;
-    }
-    return false;
   }
 
   private async readCursors(): Promise<Cursors> {
@@ -128,7 +107,7 @@ export class ReleasableSpace {
 
       const view = await inspect(ctx, file, stat);
       if (view?.placement.release !== true || view.placement.copies.length === 0) return 0;
-      if ((view.flags & STAGE_REQUESTED) !== 0n || stat.size === 0) return 0;
+      if (stat.size === 0) return 0;
       if (unexpired(view.pins, ctx.now()).length > 0) return 0;
 
       const isCopied = view.record?.version === stat.dataVersion;

@@ -9,8 +9,9 @@
  * container is healed, or with the rescan. For one that only waits for a target, the cursor is
  * held: the walk continues for the others, and is repeated from the saved position after a pause.
  *
- * The cursor is also held for the unread files of pending stage requests (`release_unread.ts`).
- * Under pressure, those of a request that does not fit go first, before anybody's working set.
+ * The cursor is also held for the files that stage requests are staging, or have staged and nobody
+ * has read (`release_unread.ts`). Under pressure, the unread files of a request that does not fit
+ * go first, before anybody's working set.
  */
 import { ALL_SEQS } from '../../observe/archive/space_protocol.js';
 import { countOf } from '../../observe/archive/stored.js';
@@ -230,6 +231,12 @@ export class ReleasePass {
   Promise<boolean> {
     const { pressure, unread } = this;
     if (due.isSurplusOnly === true) return !await unread.isSurplus(inodes, ino);
+
+    if (unread.isBeingStaged(ino)) {
+      cursor.hold();
+      this.postponed.add('it is being staged');
+      return true;
+    }
     if (pressure.isOn || !await unread.isProtected(inodes, ino)) return false;
 
     cursor.hold();

@@ -11,7 +11,7 @@ import type { Context } from '../store/context.js';
 import { MINUTE_MS } from '../tuning.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
 import type { Backlog } from './request_room.js';
-import { SAME_REQUEST_MS, belongsTo, claimantOf, isProtected, merged } from './request_room.js';
+import { SAME_REQUEST_MS, claimantOf, isProtected, isSameRequest, merged } from './request_room.js';
 import type { Requests } from './requests.js';
 import type { Roster } from './roster.js';
 import type { Timeline } from './seq_times.js';
@@ -49,10 +49,15 @@ export class UnreadFiles {
     return file !== null && (backlogs === null || isProtected(file, backlogs));
   }
 
+  /** Whether this agent is staging a file for a request. Otherwise a request keeps no blocks. */
+  isBeingStaged(ino: bigint): boolean {
+    return this.requests.isStarted(ino);
+  }
+
   /** Whether a file belongs to a request that does not fit on the device. */
   async isSurplus(inodes: InodeBatch, ino: bigint): Promise<boolean> {
     const file = await this.read(inodes, ino);
-    return file !== null && this.waiting.some((backlog) => belongsTo(file, backlog));
+    return file !== null && this.waiting.some((backlog) => isSameRequest(file, backlog));
   }
 
   /** All surplus files come after this sequence number. null if no request waits. */

@@ -4,14 +4,13 @@
  * No process is blocked on a request, so it never overrides `release.stay`. It fills the device up
  * to the high watermark, and then waits. Meanwhile the release pass frees idle files for it.
  *
- * A served file is marked as unread until it is used (`state/stage_requests.ts`). A request cannot
- * displace the files that were staged after it was made. So a request that is larger than the
- * device advances only as its files are used, and one that is forgotten holds up no later one.
+ * A served file is marked as unread until it is used (`state/stage_requests.ts`). A request can
+ * displace only the unread files of older requests. So a request that is larger than the device
+ * advances only as its files are used, and one that is forgotten holds up no later one.
  *
  * Invariant: all functions are pure.
  */
 import { groupBy } from '../../util/async.js';
-import type { Unread } from '../state/stage_requests.js';
 import { MINUTE_MS } from '../tuning.js';
 import type { Space } from '../volume/volume.js';
 
@@ -23,20 +22,24 @@ const STEP_SHARE = 1 / 10;
 /** One command queues its files over some time, and a script can run a command for each file. */
 export const SAME_REQUEST_MS = 10 * MINUTE_MS;
 
-/** A requested file that has found no room. */
-export interface Waiting {
+/** Who has made a request, and when. */
+export interface Origin {
+  uid: number;
+  sinceMs: number;
+}
+
+export interface Requested extends Origin {
   ino: bigint;
   offlineBytes: number;
   /** When it is wholly online. */
   totalBytes: number;
   isPinned: boolean;
+  /** A file that is `delayed` waits for something other than room, such as a target. */
+  state: 'ready' | 'staging' | 'delayed';
 }
 
-/** The pending requests of one user. */
-export interface Backlog {
-  uid: number;
-  /** When the oldest was made. */
-  sinceMs: number;
+/** The pending requests that one user has made within `SAME_REQUEST_MS` from `sinceMs`. */
+export interface Backlog extends Origin {
   /** The free space that its next files wait for; 0 if none waits. */
   wantedBytes: number;
 }
@@ -48,14 +51,17 @@ export interface Device extends Space {
 
 /** The free space that a request leaves for writers and readers. */
 export function spareBytesOf({ high, totalBytes }: Device): number {
-  return totalBytes * Math.min(SPARE_SHARE_MAX, Math.max(SPARE_SHARE_MIN, 1 - high));
+  const share = Math.min(SPARE_SHARE_MAX, Math.max(SPARE_SHARE_MIN, 1 - high));
+
+  // With a fraction, the space that is freed for a file can be too small by a rounding error.
+  return Math.round(totalBytes * share);
 }
 
 /**
  * The free space that must remain after a file is staged.
- * @param restBytes what all waiting files of its user need
+ * @param restBytes what all waiting files of its backlog need
  */
-export function keptFreeFor(file: Waiting, restBytes: number, device: Device): number {
+export function keptFreeFor(file: Requested, restBytes: number, device: Device): number {
   const spareBytes = spareBytesOf(device);
 
   // Pins have limits of their own, and such a large file would wait indefinitely.
@@ -65,11 +71,11 @@ export function keptFreeFor(file: Waiting, restBytes: number, device: Device): n
   return restBytes <= device.freeBytes - spareBytes / 2 ? spareBytes / 2 : spareBytes;
 }
 
-export const offlineBytesOf = (files: readonly Waiting[]): number =>
+export const offlineBytesOf = (files: readonly Requested[]): number =>
   files.reduce((sum, { offlineBytes }) => sum + offlineBytes, 0);
 
-/** @param files the waiting files of one user, oldest first */
-export function wantedBytesOf(files: readonly Waiting[], device: Device): number {
+/** @param files the waiting files of one backlog, in their order */
+export function wantedBytesOf(files: readonly Requested[], device: Device): number {
   const [first] = files;
   if (first === undefined) return 0;
 
@@ -78,13 +84,30 @@ export function wantedBytesOf(files: readonly Waiting[], device: Device): number
   return keptFreeFor(first, restBytes, device) + Math.max(first.offlineBytes, stepBytes);
 }
 
-/** Combines the backlogs of several agents. @returns one for each user, the newest first */
+export function isSameRequest(a: Origin, b: Origin): boolean {
+  return a.uid === b.uid && Math.abs(a.sinceMs - b.sinceMs) <= SAME_REQUEST_MS;
+}
+
+/**
+ * Divides requests into backlogs, the newest first. Each is measured from its oldest request, so
+ * that a steady stream of requests does not join a forgotten one.
+ */
+export function groupRequests<T extends Origin>(all: readonly T[]): (Origin & { members: T[] })[] {
+  const groups: (Origin & { members: T[] })[] = [];
+  for (const [uid, own] of groupBy(all, (each) => each.uid)) {
+    for (const each of own.sort((a, b) => a.sinceMs - b.sinceMs)) {
+      const last = groups.at(-1);
+      if (last !== undefined && isSameRequest(last, each)) last.members.push(each);
+      else groups.push({ uid, sinceMs: each.sinceMs, members: [each] });
+    }
+  }
+  return groups.sort((a, b) => b.sinceMs - a.sinceMs);
+}
+
+/** Combines the backlogs of several agents, the newest first. */
 export function merged(backlogs: readonly Backlog[]): Backlog[] {
-  return [...groupBy(backlogs, ({ uid }) => uid)].map(([uid, own]) => ({
-    uid,
-    sinceMs: Math.min(...own.map(({ sinceMs }) => sinceMs)),
-    wantedBytes: Math.max(...own.map(({ wantedBytes }) => wantedBytes)),
-  })).sort((a, b) => b.sinceMs - a.sinceMs);
+  return groupRequests(backlogs).map(({ uid, sinceMs, members }) =>
+    ({ uid, sinceMs, wantedBytes: Math.max(...members.map(({ wantedBytes }) => wantedBytes)) }));
 }
 
 /** The backlog for which files are released: the newest that waits. It can displace the most. */
@@ -92,13 +115,9 @@ export function claimantOf(backlogs: readonly Backlog[]): Backlog | undefined {
   return backlogs.find(({ wantedBytes }) => wantedBytes > 0);
 }
 
-export function belongsTo(file: Unread, { uid, sinceMs }: Backlog): boolean {
-  return file.uid === uid && file.atMs >= sinceMs - SAME_REQUEST_MS;
-}
-
 /** Whether an unread file stays online while no process waits for space. */
-export function isProtected(file: Unread, backlogs: readonly Backlog[]): boolean {
+export function isProtected(file: Origin, backlogs: readonly Backlog[]): boolean {
   const claimant = claimantOf(backlogs);
-  if (claimant === undefined) return backlogs.some((backlog) => belongsTo(file, backlog));
-  return belongsTo(file, claimant) || file.atMs >= claimant.sinceMs;
+  if (claimant === undefined) return backlogs.some((backlog) => isSameRequest(file, backlog));
+  return isSameRequest(file, claimant) || file.sinceMs >= claimant.sinceMs;
 }

@@ -1,134 +1,141 @@
 /**
- * The stage requests of one agent that wait for room: when they are tried again, and when one must
- * fail. `request_room.ts` has the rules for sharing the device.
+ * Allots room on the data device to the stage requests of one agent. `request_room.ts` has the
+ * rules for sharing the device.
  *
  * Invariants
- *   - a file without staged blocks is tried again only when all of it fits, so waiting costs
- *     neither reads nor tape loads
+ *   - a file is tried only when all of it fits, so requests do not fill the device with fragments,
+ *     and waiting costs neither reads nor tape loads
  *   - while a process waits for space, a request takes none of what is freed for that process
  */
-import { unexpired } from '../state/file_pins.js';
+import { readUnread } from '../state/stage_requests.js';
 import type { Context } from '../store/context.js';
-import { inspect } from '../store/inspect.js';
+import { MINUTE_MS } from '../tuning.js';
 import { withOpen } from '../volume/inode_batch.js';
-import { BLOCK_BYTES } from '../volume/volume.js';
-import { heldBytesOf } from './held_bytes.js';
 import type { Pressure } from './pressure.js';
-import type { Backlog, Device, Waiting } from './request_room.js';
-import { keptFreeFor, offlineBytesOf, spareBytesOf, wantedBytesOf } from './request_room.js';
+import type { Backlog, Device, Origin, Requested } from './request_room.js';
+import {
+  groupRequests, isSameRequest, keptFreeFor, offlineBytesOf, spareBytesOf, wantedBytesOf,
+} from './request_room.js';
 
-/** In units of `tuning.pollMs`: for how long a partly staged file may block the data device. */
-const BLOCKED_POLLS = 60;
+/** For how long a backlog waits for the release of idle files before it uses the spare space. */
+const PATIENCE_MS = 5 * MINUTE_MS;
 
-interface Wait extends Waiting {
-  /** See `heldBytes`. Unchanged since that value of `Pressure.stageBlockedMs`. */
-  held: { bytes: number; sinceMs: number };
-  keptFreeBytes: number;
+/** When a backlog last had room, or began to wait, and the last file that got room. */
+interface Progress extends Origin {
+  atMs: number;
+  lastIno: bigint | null;
 }
 
-/** The pending requests of one user, oldest first. */
-export interface UserRequests extends Pick<Backlog, 'uid' | 'sinceMs'> {
-  inos: readonly bigint[];
+export interface Allotment {
+  /** The files that may start now. */
+  allotted: bigint[];
+  /** The files that wait for room. */
+  stalled: bigint[];
+  backlogs: Backlog[];
 }
 
 export class RequestWaits {
-  private readonly waits = new Map<bigint, Wait>();
-  private device: Device = { totalBytes: 0, freeBytes: 0, high: 1 };
-  /** `Pressure.stageBlockedMs` when a request last failed for lack of space. */
-  private gaveUpMs = 0;
+  /** Of the files that are allotted or being staged. */
+  private keptFree = new Map<bigint, number>();
+  private progress: Progress[] = [];
 
   constructor(private readonly ctx: Context, private readonly pressure: Pressure) {}
 
   /** For `StageOptions`. */
-  readonly keptFreeOf = (ino: bigint): number =>
-    this.underPressure(ino, this.waits.get(ino)?.keptFreeBytes ?? spareBytesOf(this.device));
-
-  /** Whether a file has staged blocks that only its request keeps online. */
-  holdsBlocks(ino: bigint): boolean {
-    return (this.waits.get(ino)?.held.bytes ?? 0) > 0;
-  }
-
-  forget(ino: bigint): void {
-    this.waits.delete(ino);
-  }
+  readonly keptFreeOf = (ino: bigint): number => this.underPressure(this.keptFree.get(ino) ?? 0);
 
   /**
    * Gives the free space to the waiting files, the newest backlog first.
-   * @param isStaging such files keep the room that they were given
-   * @returns the files that get none, and what each user waits for
+   * @param share this agent's part of the volume's files
    */
-  async allot(users: readonly UserRequests[], isStaging: (ino: bigint) => boolean):
-  Promise<{ stalled: Set<bigint>; backlogs: Backlog[] }> {
-    const { ctx: { policy, volume }, waits } = this;
-    const [stalled, backlogs] = [new Set<bigint>(), [] as Backlog[]];
-    if (users.length === 0) return { stalled, backlogs };
+  async allot(files: readonly Requested[], share: number): Promise<Allotment> {
+    const { clock, policy, volume } = this.ctx;
+    const result: Allotment = { allotted: [], stalled: [], backlogs: [] };
+    const earlier = this.progress;
+    this.progress = [];
 
-    this.device = { ...await volume.space(), high: policy.release.high };
-    const allottedBytes = offlineBytesOf([...waits.values()].filter(({ ino }) => isStaging(ino)));
-    const device = { ...this.device, freeBytes: this.device.freeBytes - allottedBytes };
+    const staging = files.filter(({ state }) => state === 'staging');
+    this.keptFree = new Map(staging.map(({ ino }) => [ino, this.keptFree.get(ino) ?? 0]));
+    if (files.length === 0) return result;
 
-    for (const { uid, sinceMs, inos } of [...users].sort((a, b) => b.sinceMs - a.sinceMs)) {
-      const files = inos.flatMap((ino) => (isStaging(ino) ? [] : waits.get(ino) ?? []));
-      const left = this.allotTo(files, device);
-      for (const { ino } of left) if (!this.holdsBlocks(ino)) stalled.add(ino);
-      backlogs.push({ uid, sinceMs, wantedBytes: wantedBytesOf(left, device) });
+    const device = { ...await volume.space(), high: policy.release.high };
+    device.freeBytes -= offlineBytesOf(staging);
+
+    for (const { uid, sinceMs, members } of groupRequests(files)) {
+      const before = earlier.find((each) =>
+        each.sinceMs <= sinceMs && isSameRequest(each, { uid, sinceMs }));
+      const progress = { atMs: clock.monotonicMs(), lastIno: null, ...before, uid, sinceMs };
+      this.progress.push(progress);
+
+      const left = await this.allotBacklog(members, progress, { device, share, result });
+      for (const { ino } of left) result.stalled.push(ino);
+      result.backlogs.push({ uid, sinceMs, wantedBytes: wantedBytesOf(left, device) });
     }
-    return { stalled, backlogs };
+    return result;
   }
 
-  /** Notes that an attempt has found no room. @returns whether the request must fail */
-  async noteRefused(ino: bigint): Promise<boolean> {
-    const { ctx, pressure: { stageBlockedMs }, waits } = this;
-    const view = await withOpen(ctx.volume, ino, (file) => inspect(ctx, file));
-    if (view === null) return false;
+  /** Takes the room of those files that fit from `device`. @returns the files that do not fit */
+  private async allotBacklog(files: readonly Requested[], progress: Progress,
+    { device, share, result }: { device: Device; share: number; result: Allotment }):
+  Promise<Requested[]> {
+    // A partly staged file comes first, because its blocks are released again while it waits.
+    const ready = files.filter(({ state }) => state === 'ready').sort((a, b) =>
+      Number(b.isPinned) - Number(a.isPinned) || Number(isPartial(b)) - Number(isPartial(a)));
+    const [restBytes, before] = [offlineBytesOf(ready), { ...device }];
+    const starvedBytes = await this.starvedBytes(progress, restBytes, device);
 
-    const { offlineBlocks, onlineBlocks } = view.stat;
-    const [before, bytes] = [waits.get(ino), heldBytesOf(ctx, view)];
-    const isUnchanged = before?.held.bytes === bytes;
-    const wait: Wait = {
-      ino, offlineBytes: offlineBlocks * BLOCK_BYTES,
-      totalBytes: (offlineBlocks + onlineBlocks) * BLOCK_BYTES,
-      isPinned: unexpired(view.pins, ctx.now()).length > 0,
-      held: isUnchanged ? before.held : { bytes, sinceMs: stageBlockedMs },
-      keptFreeBytes: before?.keptFreeBytes ?? spareBytesOf(this.device),
-    };
-    waits.set(ino, wait);
-    if (bytes === 0 || !isUnchanged || !this.isBlocking(wait)) return false;
+    // Other agents allot the same free space at the same time.
+    const limitBytes = share < 1 ? share * (device.freeBytes - spareBytesOf(device)) : Infinity;
+    let takenBytes = offlineBytesOf(files.filter(({ state }) => state === 'staging'));
 
-    // Only one fails at a time, because its blocks may let the others complete.
-    this.gaveUpMs = stageBlockedMs;
-    waits.delete(ino);
-    return true;
+    const left: Requested[] = [];
+    for (const file of ready) {
+      const { ino, offlineBytes } = file;
+      const isWithin = (bytes: number): boolean =>
+        takenBytes === 0 || takenBytes + offlineBytes <= bytes;
+      const isStarved = starvedBytes > 0 && isWithin(starvedBytes);
+      const keptFreeBytes = isStarved ? 0 : keptFreeFor(file, restBytes, before);
+
+      if (file.totalBytes > device.totalBytes || offlineBytes === 0) {
+        // The attempt ends its request without taking space.
+        result.allotted.push(ino);
+      } else if (device.freeBytes - offlineBytes < this.underPressure(keptFreeBytes)) {
+        left.push(file);
+      } else if (isStarved || isWithin(limitBytes)) {
+        device.freeBytes -= offlineBytes;
+        takenBytes += offlineBytes;
+        progress.lastIno = ino;
+        this.keptFree.set(ino, keptFreeBytes);
+        result.allotted.push(ino);
+      }
+    }
+
+    if (takenBytes > 0 || left.length === 0) progress.atMs = this.ctx.clock.monotonicMs();
+    return left;
   }
 
-  /** Takes the room of those files that fit from `device`. @returns the others */
-  private allotTo(files: readonly Wait[], device: Device): Wait[] {
-    const [restBytes, before] = [offlineBytesOf(files), { ...device }];
-    return files.filter((file) => {
-      file.keptFreeBytes = keptFreeFor(file, restBytes, before);
-      const fits = device.freeBytes - file.offlineBytes >= this.keptFreeOf(file.ino);
-      if (fits) device.freeBytes -= file.offlineBytes;
-      return !fits;
-    });
+  /**
+   * Releases cannot provide the spare space if much of the device is pinned or has no copy.
+   * @returns how much a backlog may stage without leaving that space, because it gets no room
+   */
+  private async starvedBytes({ atMs, lastIno }: Progress, restBytes: number, { freeBytes }: Device):
+  Promise<number> {
+    const { clock, policy, volume } = this.ctx;
+    const overdueMs = clock.monotonicMs() - atMs - PATIENCE_MS;
+    if (overdueMs < 0) return 0;
+    if (restBytes <= freeBytes) return restBytes;
+    if (lastIno === null) return freeBytes / 2;
+
+    // The files that it has staged are released after `stay`, but only once they have been used.
+    if (overdueMs < policy.release.stayMs) return 0;
+    const unread = await withOpen(volume, lastIno, readUnread).catch(() => null);
+    return unread === null ? freeBytes / 2 : 0;
   }
 
-  private underPressure(ino: bigint, keptFreeBytes: number): number {
+  private underPressure(keptFreeBytes: number): number {
     const { pressure } = this;
-    if (!pressure.isOn) return keptFreeBytes;
-
-    // Its blocks can be released once the file is complete.
-    const isAwaited = pressure.awaitsRequests && this.holdsBlocks(ino);
-    return isAwaited ? 0 : Math.max(keptFreeBytes, pressure.goalBytes);
-  }
-
-  /** Whether a process waits for a file's staged blocks, or requests wait for each other's. */
-  private isBlocking({ held, keptFreeBytes, totalBytes }: Wait): boolean {
-    const { ctx: { tuning }, device, pressure: { stageBlockedMs }, waits } = this;
-    const blockedMs = stageBlockedMs - Math.max(held.sinceMs, this.gaveUpMs);
-    if (blockedMs >= BLOCKED_POLLS * tuning.pollMs) return true;
-
-    let othersBytes = -held.bytes;
-    for (const other of waits.values()) othersBytes += other.held.bytes;
-    return othersBytes > 0 && othersBytes + totalBytes > device.totalBytes - keptFreeBytes;
+    return pressure.isOn ? Math.max(keptFreeBytes, pressure.goalBytes) : keptFreeBytes;
   }
 }
+
+const isPartial = ({ offlineBytes, totalBytes }: Requested): boolean => offlineBytes < totalBytes;

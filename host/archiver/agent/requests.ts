@@ -5,31 +5,32 @@
  * Invariants
  *   - a request has the xattr `queued` before any cursor passes it, so a search finds it again
  *   - an agent clears bit 1 only after the last block is staged, or together with setting bit 2
- *   - a request waits for room (`request_waits.ts`), and fails only if others need its blocks
+ *   - a request waits for room (`request_waits.ts`), and never fails for lack of it
  *   - each user with requests gets an equal share of the files that are being staged
  */
 import { encodeJson } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { backoffMs, forEachLimit, groupBy, inBatches } from '../../util/async.js';
 import type { StageResult, StageService } from '../stage/stage.js';
-import { DATA_FULL } from '../stage/room.js';
-import { Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
+import { FULL } from '../stage/room.js';
+import { ALL_SHARES, Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
+import { readPins, unexpired } from '../state/file_pins.js';
 import { QUEUED } from '../state/record.js';
-import type { StageRequest } from '../state/stage_requests.js';
 import {
-  CANCELLED, NO_ROOM, isRequested, latestRequest, markUnread, readUnread, removeRequests,
+  CANCELLED, isRequested, latestRequest, markUnread, readUnread, removeRequests,
 } from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { describeFile, markFailed } from '../store/inspect.js';
+import { markFailed } from '../store/inspect.js';
 import { STALL_MS } from '../targets/stall.js';
 import { MINUTE_MS } from '../tuning.js';
 import { STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags } from '../volume/gateway.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode, Position } from '../volume/volume.js';
+import { BLOCK_BYTES } from '../volume/volume.js';
 import type { Pressure } from './pressure.js';
-import type { Backlog } from './request_room.js';
-import type { UserRequests } from './request_waits.js';
+import type { Backlog, Requested } from './request_room.js';
+import type { Allotment } from './request_waits.js';
 import { RequestWaits } from './request_waits.js';
 import { TapeRequests } from './tape_requests.js';
 
@@ -48,11 +49,12 @@ interface Entry {
   dueMs: number;
   /** Of the last attempt. */
   result?: StageResult;
-  /** Not known yet for a request that a search has found. */
-  user: number | undefined;
-  /** When that user made the request. */
-  sinceMs: number;
+  /** Both are not known yet for a request that a search has found. */
+  user?: number;
+  facts?: Facts;
 }
+
+type Facts = Omit<Requested, 'state'>;
 
 const isDataFull = (result: StageResult | undefined): boolean =>
   result?.outcome === 'retry' && result.cause === 'data full';
@@ -69,6 +71,7 @@ export class Requests {
   private leftOut = 0;
   private searched = { shares: '', atMs: -Infinity };
   private cancelled = 'null';
+  private isShortOfRoom = false;
   private readonly isWanted = (ino: bigint): boolean => this.queue.has(ino);
   private readonly userOf = (ino: bigint): number => this.queue.get(ino)?.user ?? 0;
 
@@ -79,7 +82,6 @@ export class Requests {
     this.tape = new TapeRequests(ctx, stager, { finish: (results) => this.finishAll(results),
       stage: (inos) => this.stageWanted(inos), isWanted: this.isWanted,
       keptFreeOf: this.waits.keptFreeOf });
-    pressure.startedRequests = () => this.started();
   }
 
   get pending(): number {
@@ -89,6 +91,11 @@ export class Requests {
   /** For `archive queue`, oldest first. */
   describe(): ReadonlyMap<bigint, Pick<Entry, 'result' | 'user'>> {
     return this.queue;
+  }
+
+  /** Whether a file's data is being read for its request. */
+  isStarted(ino: bigint): boolean {
+    return this.staging.has(ino) || this.tape.isStarted(ino);
   }
 
   /** Every cursor that opens a file passes its flags here. */
@@ -101,7 +108,7 @@ export class Requests {
     if (await file.getXattr(QUEUED) === null) {
       await file.setXattr(QUEUED, encodeJson({ since: this.ctx.now() }));
     }
-    this.enqueue(file.ino, await latestRequest(file));
+    this.enqueue(file.ino, await this.factsOf(file));
   }
 
   /** Reads the flags of the inodes that changed and that `copyCursor` has not seen yet. */
@@ -128,54 +135,104 @@ export class Requests {
       await this.search(shares);
       this.searched = { shares: shares.join(), atMs: nowMs };
     }
-    await this.findUsers();
+    await this.readFacts();
 
-    const isStaging = (ino: bigint): boolean => this.staging.has(ino) || this.tape.has(ino);
-    const { stalled, backlogs } = await this.waits.allot(this.byUser(), isStaging);
-    this.backlogs = backlogs;
+    // `run --once` has no next step, so it allots again what its stages have left.
+    const tried = new Set<bigint>();
+    for (let isDone = false; !isDone;) {
+      const { allotted } = await this.allot(shares);
+      const due = allotted.filter((ino) =>
+        !tried.has(ino) && (this.queue.get(ino)?.dueMs ?? Infinity) <= nowMs);
+      for (const ino of due) tried.add(ino);
 
-    let due = [...this.queue].filter(([, entry]) => entry.dueMs <= nowMs).map(([ino]) => ino)
-      .filter((ino) => !isStaging(ino) && !stalled.has(ino));
-    if (this.tape.isWorthwhile(due.length + this.staging.size)) due = await this.tape.take(due);
-    await this.tape.startIfDue();
-    const byUser = groupBy(due.filter((ino) =>
-      ctx.mode !== 'agent' || this.queue.get(ino)?.user !== undefined), this.userOf);
-    for (let inos; (inos = this.takeBatch(byUser)).length > 0;) {
-      const work = this.stage(inos);
+      await this.start(due);
+      isDone = ctx.mode === 'agent' || due.length === 0;
+    }
+  }
+
+  private async start(inos: bigint[]): Promise<void> {
+    const { ctx, queue, tape } = this;
+    for (const ino of inos) {
+      const entry = queue.get(ino);
+      if (isDataFull(entry?.result)) delete entry?.result;
+    }
+
+    const mayGather = tape.isWorthwhile(inos.length + this.staging.size);
+    const others = mayGather ? await tape.take(inos) : inos;
+    await tape.startIfDue();
+
+    const byUser = groupBy(others, this.userOf);
+    for (let batch; (batch = this.takeBatch(byUser)).length > 0;) {
+      const work = this.stage(batch);
       await (ctx.targets.skips.transfers ? ctx.stop.waitFor(work, STALL_MS) : work);
     }
-
-    // `run --once` has no next step before its releases.
-    if (ctx.mode === 'agent') return;
-    this.backlogs = (await this.waits.allot(this.byUser(), isStaging)).backlogs;
   }
 
-  private byUser(): UserRequests[] {
-    return [...groupBy(this.queue, ([, { user = 0 }]) => user)].map(([uid, own]) => ({
-      uid, inos: own.map(([ino]) => ino),
-      sinceMs: own.reduce((oldest, [, { sinceMs }]) => Math.min(oldest, sinceMs), Infinity),
-    }));
-  }
-
-  /** The files that may have staged blocks which only their request keeps online. */
-  private started(): bigint[] {
-    return [...this.queue.keys()].filter((ino) =>
-      this.waits.holdsBlocks(ino) || this.staging.has(ino) || this.tape.isStarted(ino));
-  }
-
-  /** One batch per call, so that a long queue does not delay its first files. */
-  private async findUsers(): Promise<void> {
-    const [{ ctx, queue }, unknown] = [this, [] as [bigint, Entry][]];
-    for (const each of queue) {
-      if (each[1].user === undefined && unknown.push(each) === ctx.tuning.batchFiles) break;
-    }
-    const inodes = new InodeBatch(ctx);
-    await forEachLimit(unknown, inodes.parallel, async ([ino, entry]) => {
-      // Staging meets the same error and reports it.
-      const request = await inodes.use(ino, latestRequest).catch(() => null);
-      entry.user = request?.uid ?? 0;
-      entry.sinceMs = request?.since ?? entry.sinceMs;
+  private async allot(shares: readonly number[]): Promise<Allotment> {
+    const { ctx, queue } = this;
+    const files = [...queue.values()].flatMap((entry) => {
+      const { facts } = entry;
+      return facts === undefined ? [] : { ...facts, state: this.stateOf(facts, entry) };
     });
+    const share = ctx.mode === 'agent' ? shares.length / ALL_SHARES.length : 1;
+    const allotment = await this.waits.allot(files, share);
+
+    for (const ino of allotment.stalled) {
+      const entry = queue.get(ino);
+      if (entry !== undefined) entry.result = FULL;
+    }
+    this.isShortOfRoom = allotment.stalled.length > 0;
+    this.backlogs = allotment.backlogs;
+    return allotment;
+  }
+
+  private stateOf({ ino }: Facts, { dueMs, result }: Entry): Requested['state'] {
+    if (this.staging.has(ino) || this.tape.has(ino)) return 'staging';
+    if (this.stager.releases.has(ino)) return 'delayed';
+    return dueMs <= this.ctx.clock.monotonicMs() || isDataFull(result) ? 'ready' : 'delayed';
+  }
+
+  /** `note` reads them again whenever the file has changed. */
+  private async factsOf(file: Inode): Promise<Facts> {
+    const { ctx, queue } = this;
+    const { offlineBlocks, onlineBlocks } = await file.stat();
+    const { uid, since } = await latestRequest(file);
+    const pins = unexpired(await readPins(file, await file.hiddenXattrNames()), ctx.now());
+
+    // A pin renews a request that was waiting already.
+    const requestedMs = since ?? queue.get(file.ino)?.facts?.sinceMs ?? ctx.now();
+    return {
+      ino: file.ino, uid, sinceMs: Math.max(requestedMs, ...pins.map((pin) => pin.since)),
+      isPinned: pins.length > 0, offlineBytes: offlineBlocks * BLOCK_BYTES,
+      totalBytes: (offlineBlocks + onlineBlocks) * BLOCK_BYTES,
+    };
+  }
+
+  /** An agent reads one batch per call, so that a long queue does not delay its first files. */
+  private async readFacts(): Promise<void> {
+    const { ctx, queue } = this;
+    const all = [...queue];
+    const unknown = all.filter(([, { facts }]) => facts === undefined);
+
+    // A large file needs less room with each segment, and no cursor sees it while it moves.
+    const outdated = all.filter(([ino, { facts }]) => this.isShortOfRoom && this.isStarted(ino) &&
+      (facts?.offlineBytes ?? 0) > ctx.tuning.segmentBytes);
+
+    const limit = ctx.mode === 'agent' ? ctx.tuning.batchFiles : Infinity;
+    const inodes = new InodeBatch(ctx);
+    await forEachLimit([...unknown, ...outdated].slice(0, limit), inodes.parallel, ([ino]) =>
+      this.refresh(inodes, ino));
+  }
+
+  private async refresh(inodes: InodeBatch, ino: bigint): Promise<void> {
+    // Staging meets the same error and reports it.
+    const facts = await inodes.use(ino, (file) => this.factsOf(file)).catch(() => null);
+    const entry = this.queue.get(ino);
+    if (entry === undefined) return;
+
+    entry.facts = facts ?? entry.facts ??
+      { ino, uid: 0, sinceMs: this.ctx.now(), isPinned: false, offlineBytes: 0, totalBytes: 0 };
+    entry.user = entry.facts.uid;
   }
 
   /** A batch has the files of several users, so that they are read from tape in one order. */
@@ -227,7 +284,7 @@ export class Requests {
     }
     // The search also lacks the requests that are not committed yet.
     await forEachLimit([...absent], inodes.parallel, async (ino) => {
-      if (await inodes.use(ino, isRequested).catch(() => true) !== true) this.drop(ino);
+      if (await inodes.use(ino, isRequested).catch(() => true) !== true) queue.delete(ino);
     });
   }
 
@@ -237,18 +294,12 @@ export class Requests {
       this.finish(ino, result).catch((e: unknown) => markFailed(ctx, ino, 'stage', e)));
   }
 
-  private enqueue(ino: bigint, request?: StageRequest): void {
-    const [entry, user] = [this.queue.get(ino), request?.uid];
-    const sinceMs = request?.since ?? entry?.sinceMs ?? this.ctx.now();
-    const batches = QUEUE_BATCHES_MAX + ((user ?? 0) === 0 ? 0 : USER_BATCHES_MAX);
-    if (entry !== undefined) Object.assign(entry, { user: user ?? entry.user, sinceMs });
+  private enqueue(ino: bigint, facts?: Facts): void {
+    const [entry, known] = [this.queue.get(ino), facts && { facts, user: facts.uid }];
+    const batches = QUEUE_BATCHES_MAX + ((facts?.uid ?? 0) === 0 ? 0 : USER_BATCHES_MAX);
+    if (entry !== undefined) Object.assign(entry, known);
     else if (this.queue.size >= batches * this.ctx.tuning.batchFiles) this.leftOut++;
-    else this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, user, sinceMs });
-  }
-
-  private drop(ino: bigint): void {
-    this.queue.delete(ino);
-    this.waits.forget(ino);
+    else this.queue.set(ino, { attempts: 0, errors: 0, dueMs: 0, ...known });
   }
 
   private async visit(inodes: InodeBatch, { ino }: Position): Promise<void> {
@@ -265,12 +316,11 @@ export class Requests {
 
   /** Ends the requests for a file that is online. */
   private async endServed(file: Inode): Promise<void> {
-    const { ctx, stager } = this;
+    const { queue, stager } = this;
 
     // The mark comes first, because no step is repeated for a file whose flag is clear.
     if (await isRequested(file)) {
-      const uid = this.queue.get(file.ino)?.user ?? (await latestRequest(file)).uid;
-      await markUnread(file, { uid, atMs: ctx.now() });
+      await markUnread(file, queue.get(file.ino)?.facts ?? await this.factsOf(file));
     }
     const unread = await readUnread(file);
 
@@ -287,42 +337,34 @@ export class Requests {
   }
 
   /** Ends the requests for a file that is still offline. */
-  private async endUnserved(file: Inode, result: StageResult, hasNoRoom: boolean): Promise<void> {
-    const [{ ctx }, { ino }] = [this, file];
-    if (result.outcome !== 'done') await changeFlags(file, STAGE_FAILED, STAGE_REQUESTED);
-    if (result.outcome !== 'done' && !hasNoRoom) {
-      await markFailed(ctx, ino, 'stage', errnoError('EIO', result.reason),
+  private async endUnserved(file: Inode, result: StageResult): Promise<void> {
+    if (result.outcome !== 'done') {
+      await changeFlags(file, STAGE_FAILED, STAGE_REQUESTED);
+      await markFailed(this.ctx, file.ino, 'stage', errnoError('EIO', result.reason),
         { isLost: result.outcome === 'lost' });
     }
     await removeRequests(file);
-
-    if (hasNoRoom) {
-      await file.setXattr(NO_ROOM, encodeJson({}));
-      ctx.log.warn(`cannot stage ${await describeFile(ctx.volume, ino)}: ${DATA_FULL}, and `
-        + 'no other file can be released; free some space and request it again');
-    }
     await file.removeXattr(QUEUED);
   }
 
   private async finish(ino: bigint, result: StageResult): Promise<void> {
-    const { ctx, waits } = this;
-    const entry = this.queue.get(ino);
+    const { ctx, queue } = this;
+    const entry = queue.get(ino);
     if (entry === undefined) return;
     entry.result = result;
     entry.dueMs = ctx.clock.monotonicMs() +
       backoffMs(ctx.tuning.pollMs, entry.attempts++, RETRY_MAX_MS);
 
-    const hasNoRoom = isDataFull(result) && await waits.noteRefused(ino);
-    if (!isDataFull(result) || !this.queue.has(ino)) waits.forget(ino);
-    if (result.outcome === 'retry' && !hasNoRoom) return;
+    if (isDataFull(result)) await this.refresh(new InodeBatch(ctx), ino);
+    if (result.outcome === 'retry') return;
     if (result.outcome === 'error' && ++entry.errors < ERRORS_MAX) return;
 
     await using file = await ctx.volume.open(ino);
     if (file !== null) {
       if ((await file.stat()).offlineBlocks === 0) await this.endServed(file);
       else if (result.outcome === 'done' && await isRequested(file)) return;
-      else await this.endUnserved(file, result, hasNoRoom);
+      else await this.endUnserved(file, result);
     }
-    this.drop(ino);
+    queue.delete(ino);
   }
 }

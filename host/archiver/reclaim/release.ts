@@ -63,6 +63,11 @@ const PROBES_PARALLEL = 8;
 /** A long release checks policy, ownership and all ledgers again at this interval. */
 const REVIEW_MS = MINUTE_MS;
 
+/** A request can wait for room indefinitely, so it must not keep the room that others need. */
+function isKeptForRequest({ flags, stat }: FileView, makesRoom: boolean): boolean {
+  return (flags & STAGE_REQUESTED) !== 0n && !(makesRoom && stat.offlineBlocks > 0);
+}
+
 /** As `protectionOf`, but reads several ledgers at once. */
 async function protectionOfEach(ctx: Context, view: FileView, ledgers: LedgerCache):
 Promise<Pick<Protection, 'unusable' | 'lacking'>> {
@@ -75,15 +80,18 @@ Promise<Pick<Protection, 'unusable' | 'lacking'>> {
   return { unusable: null, lacking };
 }
 
-/** Why a file must stay online; null if only hash and targets remain to be checked. */
-export async function whyNotReleasable(ctx: Context, view: FileView, ledgers: LedgerCache):
-Promise<string | null> {
+/**
+ * Why a file must stay online; null if only hash and targets remain to be checked.
+ * @param makesRoom the blocks of a partly online file go even if its stage request is pending
+ */
+export async function whyNotReleasable(ctx: Context, view: FileView, ledgers: LedgerCache,
+  makesRoom = false): Promise<string | null> {
   if (view.placement.copies.length === 0) return 'the policy makes no copy of it';
   if (!view.placement.release) return "its rule has 'release: never'";
   const pinned = whyPinned(view.pins, ctx.now());
   if (pinned !== null) return pinned;
   if (await ctx.targetFiles.has(view.ino)) return 'a target needs it for staging';
-  if ((view.flags & STAGE_REQUESTED) !== 0n) return 'a stage request is pending';
+  if (isKeptForRequest(view, makesRoom)) return 'a stage request is pending';
   if (view.record?.version !== view.stat.dataVersion) return 'it has no copy yet';
   const { unusable, lacking } = view.record.segments.length <= PROBES_PARALLEL
     ? await protectionOf(ctx, view, ledgers) : await protectionOfEach(ctx, view, ledgers);
@@ -97,13 +105,18 @@ export interface Selection {
   goalBytes: number;
 }
 
-interface Subject {
+interface Scope {
+  selection: Selection | null;
+  /** See `whyNotReleasable`. */
+  makesRoom: boolean;
+}
+
+interface Subject extends Scope {
   file: Inode;
   view: FileView;
   record: FileRecord;
   /** The file's last change that the catalogue must have. The steps change nothing in its line. */
   seq: bigint;
-  selection: Selection | null;
 }
 
 /** The steps of one release. */
@@ -261,23 +274,24 @@ class Release {
       if (isFatal(e)) throw e;
       return { outcome: 'unreachable', reason: asScoutfsError(e).message };
     }
-    const reason = await whyNotReleasable(ctx, view, this.evidence.ledgers);
+    const reason = await whyNotReleasable(ctx, view, this.evidence.ledgers, subject.makesRoom);
     this.reviewedMs = ctx.clock.monotonicMs();
     return reason === null ? null : { outcome: 'refused', reason };
   }
 
   /** A writer waits for the whole file, and so for every further step to be undone. */
-  private async isInUse({ flags, ino, stat }: FileView): Promise<boolean> {
-    const { volume } = this.ctx;
+  private async isInUse(view: FileView): Promise<boolean> {
+    const [{ volume }, { makesRoom, selection }, { ino, stat }] = [this.ctx, this.subject, view];
     if ((await volume.waiters()).some((w) => w.ino === ino && w.needsAll === true)) return true;
-    return this.subject.selection === null && ((flags & STAGE_REQUESTED) !== 0n ||
+    return selection === null && (isKeptForRequest(view, makesRoom) ||
       stat.offlineBlocks * BLOCK_BYTES < this.offlineBytes ||
       await volume.openFor?.(ino) === 'writing');
   }
 }
 
 async function releaseOpen(ctx: Context, stager: StageService, file: Inode, evidence: Evidence,
-  selection: Selection | null): Promise<ReleaseResult> {
+  scope: Scope): Promise<ReleaseResult> {
+  const { makesRoom, selection } = scope;
   const view = await inspect(ctx, file);
   if (view === null) return { outcome: 'refused', reason: 'it is not a regular file with a name' };
   const bytes = selection === null ? await allocatedBytes(file, view.stat)
@@ -287,7 +301,7 @@ async function releaseOpen(ctx: Context, stager: StageService, file: Inode, evid
   if (view.failure?.step === 'release') return { outcome: 'refused', reason: view.failure.reason };
   // The catalogue's cursor may have passed it without a line. Removing the mark moves it again.
   if (view.names.includes(BUSY)) return LEASED;
-  const reason = await whyNotReleasable(ctx, view, evidence.ledgers);
+  const reason = await whyNotReleasable(ctx, view, evidence.ledgers, makesRoom);
   if (reason !== null) return { outcome: 'refused', reason };
   // The mount decides atomically, but only after the hashing, and only for a wholly online file.
   if (selection === null && !(file instanceof InodeSnapshot) &&
@@ -296,7 +310,7 @@ async function releaseOpen(ctx: Context, stager: StageService, file: Inode, evid
   // Staging moves a file in the index, and so does a release behind a streaming reader.
   const seq = view.stat.offlineBlocks > 0 || stager.lines.has(file.ino)
     ? await stager.lines.seqOf(file.ino) : view.stat.metaSeq;
-  return new Release(ctx, stager, evidence, { file, view, record, seq, selection }).run(bytes);
+  return new Release(ctx, stager, evidence, { file, view, record, seq, ...scope }).run(bytes);
 }
 
 /** Marks a file that fails. @param release returns null if the file does not exist */
@@ -314,7 +328,7 @@ Promise<ReleaseResult> {
   }
 }
 
-/** For a caller that has other files to release. */
+/** For an agent's pass that makes room, and has other files to release. */
 export interface Impatient {
   /** The files whose writers wait for space. */
   readonly waitedFor: { has(ino: bigint): boolean };
@@ -324,8 +338,9 @@ export interface Impatient {
 export function releaseFile(ctx: Context, stager: StageService, ino: bigint, evidence: Evidence,
   impatient?: Impatient): Promise<ReleaseResult> {
   const { releases } = stager;
+  const scope = { selection: null, makesRoom: impatient !== undefined };
   const task = (file: Inode): Promise<ReleaseResult> => (impatient?.waitedFor.has(ino) === true
-    ? Promise.resolve(BEING_WRITTEN) : releaseOpen(ctx, stager, file, evidence, null));
+    ? Promise.resolve(BEING_WRITTEN) : releaseOpen(ctx, stager, file, evidence, scope));
   const open = async (): Promise<ReleaseResult> => await withOpen(ctx.volume, ino, task) ?? DELETED;
   // A snapshot neither stages nor blocks, so it needs no turn.
   const use = async (): Promise<ReleaseResult> => (impatient === undefined
@@ -338,8 +353,9 @@ export function releaseSegments(ctx: Context, stager: StageService, ino: bigint,
   selection: Selection): Promise<ReleaseResult> {
   return stager.releases.run(ino, async () => {
     const evidence = await Evidence.gather(ctx);
+    const scope = { selection, makesRoom: true };
     return orMark(ctx, ino,
-      withOpen(ctx.volume, ino, (file) => releaseOpen(ctx, stager, file, evidence, selection)));
+      withOpen(ctx.volume, ino, (file) => releaseOpen(ctx, stager, file, evidence, scope)));
   });
 }
 

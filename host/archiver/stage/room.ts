@@ -14,7 +14,7 @@ const SPACE_WANTED_MS = 30_000;
 const UNREAD_FREE_SHARE = 1 / 64;
 
 export const DATA_FULL = 'the data device is full';
-const FULL: Refusal = { outcome: 'retry', reason: DATA_FULL, cause: 'data full' };
+export const FULL: Refusal = { outcome: 'retry', reason: DATA_FULL, cause: 'data full' };
 
 export interface Refusal {
   outcome: 'retry';

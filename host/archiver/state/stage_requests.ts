@@ -21,10 +21,7 @@ const REQUEST = `${ARC_SEARCHABLE}request.`;
 /** In `State`. It changes after withdrawals, so that agents check the requests in their memory. */
 export const CANCELLED = 'cancelled';
 
-/**
- * The last request has failed because the file did not fit on the data device. The mark `FAILED`
- * would not do: its retry would stage the same blocks again every hour.
- */
+/** An agent of an earlier release has failed the last request, because the file did not fit. */
 export const NO_ROOM = `${ARC}no_room`;
 
 /** A served file has not been used while its `metaSeq` is the one in this xattr. */
@@ -33,9 +30,9 @@ const UNREAD = `${ARC}unread`;
 const MARK_ATTEMPTS = 3;
 
 export interface Unread {
-  /** Who has requested the file, and when it was served. */
+  /** Who has requested the file, and when. */
   uid: number;
-  atMs: number;
+  sinceMs: number;
 }
 
 export interface StageRequest {
@@ -84,21 +81,21 @@ export async function latestRequest(file: Inode): Promise<StageRequest> {
 }
 
 /** A change of the file in a later transaction ends the mark. */
-export async function markUnread(file: Inode, { uid, atMs }: Unread): Promise<void> {
+export async function markUnread(file: Inode, { uid, sinceMs }: Unread): Promise<void> {
   let stored = -1n;
   for (let attempt = 0; attempt < MARK_ATTEMPTS; attempt++) {
     const { metaSeq } = await file.stat();
     if (metaSeq === stored) return;
-    await file.setXattr(UNREAD, encodeJson({ uid, at: atMs, seq: metaSeq }));
+    await file.setXattr(UNREAD, encodeJson({ uid, since: sinceMs, seq: metaSeq }));
     stored = metaSeq;
   }
 }
 
 /** @returns null unless a request has staged the file, and nothing has used it since */
 export async function readUnread(file: Inode): Promise<Unread | null> {
-  const { uid, at, seq } = await getJson(file, UNREAD) ?? {};
-  if (typeof uid !== 'number' || typeof at !== 'number') return null;
-  return u64Of(seq, UNREAD) === (await file.stat()).metaSeq ? { uid, atMs: at } : null;
+  const { uid, since, seq } = await getJson(file, UNREAD) ?? {};
+  if (typeof uid !== 'number' || typeof since !== 'number') return null;
+  return u64Of(seq, UNREAD) === (await file.stat()).metaSeq ? { uid, sinceMs: since } : null;
 }
 
 export async function addRequest(file: Inode, uid: number, since: number): Promise<void> {

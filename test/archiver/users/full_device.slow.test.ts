@@ -9,7 +9,6 @@ import { FLAGS, ONE, ON_DEMAND, Scene, bytesOf } from '../scene.js';
 import { countBlocks } from '../sim_cluster.js';
 import { ALICE, ROOT, TestServer } from './in_process.js';
 
-const NO_ROOM = 'scoutfs.hide.arc.no_room';
 const ROOT_PIN = 'scoutfs.hide.srch.arc.pin.0';
 
 /** The device has room for 16 segments. @param released Alice's files, with sizes in segments */
@@ -33,7 +32,7 @@ async function start(released: Record<string, number> = {}) {
 }
 
 for (const from of ['a user', 'the gateway']) {
-  void t.test(`a request of ${from} that cannot fit fails, and a writer waits for that`, async (t) => {
+  void t.test(`a request of ${from} that cannot fit holds up no writer`, async (t) => {
     const { s, ask, write, marked } = await start({ large: 10, pinned: 7 });
     await ask(ROOT, 'pin', 'pinned');
     await s.clock.advance(10_000);
@@ -41,13 +40,12 @@ for (const from of ['a user', 'the gateway']) {
     else s.mount.setXattr('large', FLAGS, '1');
     await s.clock.advance(20_000);
     await write('other', 4);
-    t.strictSame([s.flags('large'), marked(NO_ROOM, 'large')], ['2', ['large']]);
-    t.strictSame(marked(FAILED, 'large'), [], 'the hourly retry does not stage it again');
+    t.strictSame([s.flags('large'), marked(FAILED, 'large')], ['1', []]);
 
     await ask(ROOT, 'unpin', 'pinned');
-    await ask(ALICE, 'stage', 'large');
+    await ask(ROOT, 'release', 'pinned', 'other');
     await s.clock.advance(MINUTE_MS);
-    t.strictSame([s.flags('large'), marked(NO_ROOM, 'large')], ['0', []], 'a new request succeeds');
+    t.equal(s.flags('large'), '0', 'it is served when there is room');
   });
 }
 
@@ -67,27 +65,25 @@ void t.test('a writer waits for the blocks of a request that is still being stag
       await s.mount.write('other', bytesOf('other', CHUNK), at);
     }
   })(), 5 * MINUTE_MS));
-  t.not(s.flags('large'), '1', 'the request has ended');
+  t.not(s.flags('large'), '2', 'the request has not failed');
 });
 
-void t.test('the request of a pinned file, and one that has no blocks, keep waiting', async (t) => {
-  const { s, ask, write } = await start({ pinned: 8, empty: 2 });
+void t.test('requests keep waiting while nothing can be released', async (t) => {
+  const { s, ask, write } = await start({ pinned: 8, empty: 5 });
   await s.setPolicy(`${ONE.replace('[{', '[{match: kept, copies: []}, {')}${ON_DEMAND}`);
   await write('kept', 12);
   await ask(ROOT, 'pin', 'pinned');
   await s.clock.advance(10_000);
   await ask(ALICE, 'stage', 'empty');
   await s.clock.advance(4 * MINUTE_MS);
-  t.ok(countBlocks(s.mount.find('pinned'), 'online') > 0);
   t.strictSame([s.flags('pinned'), s.flags('empty')], ['1', '1']);
   s.mount.unlink('kept');
   await s.clock.advance(MINUTE_MS);
   t.strictSame(s.offline('pinned', 'empty'), []);
 });
 
-void t.test('of two requests that block each other, only one fails', async (t) => {
+void t.test('two partly staged files do not block each other', async (t) => {
   const { s, ask, write } = await start({ a: 14, b: 14 });
-  await s.setPolicy(`${ONE}${ON_DEMAND}release: {stay: 30s}\n`);
   await s.setPolicy(`${ONE}${ON_DEMAND}release: {stay: 30s}\n`);
   await s.with(async (ctx) => {
     const stager = new StageService(ctx);
@@ -98,7 +94,7 @@ void t.test('of two requests that block each other, only one fails', async (t) =
   });
   await ask(ALICE, 'stage', 'a', 'b');
   await s.clock.advance(5 * MINUTE_MS);
-  t.strictSame([s.flags('a'), s.flags('b')].sort(), ['0', '2']);
+  t.strictSame([s.flags('a'), s.flags('b')].sort(), ['0', '1']);
   await write('other', 4);
 });
 

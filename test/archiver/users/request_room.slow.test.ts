@@ -3,8 +3,9 @@ import t from 'tap';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
 import type { QueueListing } from '../../../host/observe/archive/queue.js';
 import { reasonText } from '../../../host/observe/archive/queue.js';
-import { SEGMENT, releaseAll } from '../recall_site.js';
+import { SEGMENT, releaseAll, request as requestAll } from '../recall_site.js';
 import { FLAGS, ONE, Scene } from '../scene.js';
+import { countBlocks } from '../sim_cluster.js';
 import { FairSite, numbered, sized } from './fair_site.js';
 import { ALICE, BOB, ROOT } from './in_process.js';
 
@@ -125,6 +126,100 @@ void t.test('an old file that was read a moment ago belongs to the working set',
   await site.ask(ALICE, 'stage', TREE);
   await site.s.clock.advance(2 * MINUTE_MS);
   t.strictSame(site.online(WORK), read);
+});
+
+const partial = (s: Scene, names: readonly string[]): string[] =>
+  s.offline(...names).filter((name) => countBlocks(s.mount.find(name), 'online') > 0);
+
+for (const [count, segments, agents] of [[8, 8, 1], [30, 3, 1], [32, 8, 1], [16, 8, 2]] as const) {
+  void t.test(`${count} files of ${segments} segments are staged whole, by ${agents}`, async (t) => {
+    const [s, names] = [await Scene.start(ONE), numbered('a', count)];
+    await releaseAll(s, ONE, sized(names, segments * SEGMENT));
+    Object.assign(s.cluster, { capacityBytes: 40 * SEGMENT, writersWait: true });
+    for (let i = 0; i < agents; i++) s.agent(s.cluster.mount());
+    await s.clock.advance(MINUTE_MS);
+    await requestAll(s, ALICE, ...names);
+    await s.clock.advance(2 * MINUTE_MS);
+
+    const waiting = s.offline(...names);
+    t.ok((count - waiting.length) * segments >= 24, 'the free space is used');
+    t.ok(partial(s, names).length <= 2 * (agents - 1));
+    t.strictSame(waiting.filter((name) => s.flags(name) !== '1'), []);
+  });
+}
+
+void t.test('a waiting request does not keep the ranges that readers stage', async (t) => {
+  const names = numbered('a', 60);
+  const site = await FairSite.start(sized(names, 4 * SEGMENT), `recall: range\n${SHORT_STAY}`);
+  const { s } = site;
+  await site.ask(ALICE, 'stage', names);
+  await s.clock.advance(MINUTE_MS);
+
+  const waiting = s.offline(...names);
+  for (const name of waiting) await s.clock.until(s.mount.read(name, 2 * SEGMENT, 100), 30_000);
+  await site.write(['b'], 2 * SEGMENT);
+  t.strictSame(waiting.filter((name) => s.flags(name) === '2'), []);
+});
+
+void t.test('a request displaces the ranges that were read from its files', async (t) => {
+  const names = numbered('a', 32);
+  const site = await FairSite.start(sized(names, 8 * SEGMENT), `recall: range\n${SHORT_STAY}`);
+  const { s } = site;
+  for (const name of names) await s.clock.until(s.mount.read(name, 3 * SEGMENT, 100), MINUTE_MS);
+
+  await site.ask(ALICE, 'stage', names);
+  await s.clock.advance(4 * MINUTE_MS);
+  t.ok(site.online(names).length >= 3);
+  t.strictSame(site.dropped(names), []);
+});
+
+void t.test("a forgotten request does not hold up the gateway's later ones", async (t) => {
+  const site = await FairSite.start(sized([...TREE, 'b-early', 'b']), SHORT_STAY);
+  const { s } = site;
+  for (const name of TREE) s.mount.setXattr(name, FLAGS, '1');
+
+  for (const name of ['b-early', 'b']) {
+    await s.clock.advance(5.5 * MINUTE_MS);
+    s.mount.setXattr(name, FLAGS, '1');
+  }
+  await s.clock.advance(2 * MINUTE_MS);
+  t.strictSame(s.offline('b'), []);
+});
+
+void t.test('a pin stages a file whose request is waiting', async (t) => {
+  const site = await FairSite.start(sized(TREE), `${SHORT_STAY}\nusers: {pin_limit: 1M}`);
+  await site.ask(ALICE, 'stage', TREE);
+  await site.s.clock.advance(MINUTE_MS);
+
+  const last = site.s.offline(...TREE).slice(-1);
+  await site.ask(ALICE, 'pin', last, { forMs: null });
+  await site.s.clock.advance(MINUTE_MS);
+  t.strictSame(site.online(last), last);
+});
+
+void t.test('a request that fits beside pinned files is served', async (t) => {
+  const site = await FairSite.start({ a: 18 * SEGMENT });
+  await site.write(['b'], 20 * SEGMENT);
+  await site.ask(ROOT, 'pin', ['b']);
+  await site.ask(ALICE, 'stage', ['a']);
+  await site.s.clock.advance(6 * MINUTE_MS);
+  t.equal(site.s.flags('a'), '0');
+});
+
+void t.test('a request advances although pins keep the device above high', async (t) => {
+  const names = numbered('a', 6);
+  const site = await FairSite.start(sized(names, 2 * SEGMENT), SHORT_STAY);
+  const { s } = site;
+  await site.write(['b'], 33 * SEGMENT);
+  await site.ask(ROOT, 'pin', ['b']);
+  await site.ask(ALICE, 'stage', names);
+  await s.clock.advance(12 * MINUTE_MS);
+
+  const first = site.online(names);
+  t.equal(first.length, 1, 'it waits until that file is used');
+  for (const name of first) await s.read(name);
+  await s.clock.advance(2 * MINUTE_MS);
+  t.ok(site.online(names).some((name) => !first.includes(name)));
 });
 
 void t.test('with two agents', async (t) => {
