@@ -235,6 +235,16 @@ export class ArchiveFile extends Descriptor {
   }
 
   /**
+   * Frees preallocated blocks past EOF, and leaves nothing offline. Needs the mode `manage`.
+   * @throws EBUSY if the file is open for writing; EINVAL if the range begins before EOF;
+   *   EINVAL or ENOTTY on a mount without this extension
+   */
+  async trimPastEof(r: Required<DataRange>): Promise<void> {
+    await this.call('TRIM_PAST_EOF',
+      { offset: BigInt(r.offset), length: BigInt(r.length), dataVersion: r.dataVersion });
+  }
+
+  /**
    * Stages `contents` from `offset`, a multiple of 4096. They must end at a multiple of 4096 or
    * at EOF. A hole in the file stays a hole where the contents are zeros.
    * @returns the length of the contents

@@ -46,14 +46,13 @@ export class Releases {
     });
   }
 
-  /** As `release`, but trims a range that begins past EOF. */
-  releaseOrTrim(op: Op, ino: number, range: BlockRange, check: Check): Promise<void> {
+  /** @throws as `release`; EINVAL unless the range begins past EOF */
+  trim(op: Op, ino: number, range: BlockRange, check: Check): Promise<void> {
     const inode = this.d.inodes.read(op.lockInode(ino, MODE_WRITE), ino);
-    const isTrim = inode.onlineBlocks > 0 && range.first >= blocksRoundUp(inode.size);
-    if (!isTrim) return this.release(op, ino, range, check);
+    check(inode);
+    if (range.first < blocksRoundUp(inode.size)) throw errnoError('EINVAL');
 
     // A file that grows into the range gets a new data version, which `check` refuses.
-    check(inode);
     return this.exclusive.run(op, [{ ino, ...range }], async () => {
       await this.space.finishTruncate(op, ino);
       await this.remove(op, ino, range, check, false);

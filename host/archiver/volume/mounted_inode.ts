@@ -235,12 +235,7 @@ export class MountedInode implements Inode {
   trim(offset: number, length: number, dataVersion: bigint): Promise<void> {
     return this.with('manage', async (file) => {
       if (this.byNumber === null || file.mode !== 'manage') return;
-      await file.releaseUnlessOpen({ offset, length, dataVersion });
-
-      // The daemon of an earlier release leaves the range offline.
-      if ((await file.stat()).offlineBlocks > 0n) {
-        await file.punchOffline({ offset, length, dataVersion });
-      }
+      await file.trimPastEof({ offset, length, dataVersion });
     });
   }
 

@@ -143,7 +143,7 @@ export interface Inode extends AsyncDisposable {
   Promise<void>;
   /**
    * Frees blocks past the EOF of an online file, where the mount can do that in one step.
-   * @throws as `release`
+   * @throws as `release`; EINVAL on a mount whose daemon lacks the call
    */
   trim?(offset: number, length: number, version: bigint): Promise<void>;
   /** Turns offline blocks into holes. @throws EINVAL at an allocated block; EPERM; ESTALE */

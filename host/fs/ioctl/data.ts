@@ -5,6 +5,7 @@
  *   4 STAGE          its contents are restored from the caller's memory, piece by piece
  *  13 MOVE_BLOCKS    blocks of another file replace holes or offline blocks
  *  24 PUNCH_OFFLINE  offline blocks become holes
+ *     TRIM_PAST_EOF  ours: preallocated blocks past EOF become holes, unless the file has a writer
  *
  * Checks on the struct alone come first, in the order of `ioctl.md` 3. Checks that depend on the
  * file run under its lock, and again in each transaction.
@@ -72,8 +73,7 @@ export function dataIoctls(d: DataDeps): Handlers {
     if (length === 0n) return DONE;
     const range = blocksOf(offset, length, 'EINVAL');
     checkMount();
-    const method = refuseWriters === undefined ? 'release' : 'releaseOrTrim';
-    return (op) => d.releases[method](op, ino, range, (inode) => {
+    return (op) => d.releases.release(op, ino, range, (inode) => {
       checkFile(inv, inode);
       checkVersion(inode, dataVersion);
       // The writers of a partly offline file wait in any case, and its readers may be streaming it.
@@ -84,6 +84,20 @@ export function dataIoctls(d: DataDeps): Handlers {
   return {
     RELEASE: (inv) => release(inv),
     RELEASE_UNLESS_OPEN: (inv) => release(inv, d.openFiles.refuseWriters(inv.ino)),
+
+    TRIM_PAST_EOF: (inv) => {
+      const { arg: { offset, length, dataVersion }, ino } = inv;
+      if (length === 0n) return DONE;
+      const range = blocksOf(offset, length, 'EINVAL');
+      checkMount();
+
+      const refuseWriters = d.openFiles.refuseWriters(ino);
+      return (op) => d.releases.trim(op, ino, range, (inode) => {
+        checkFile(inv, inode);
+        checkVersion(inode, dataVersion);
+        refuseWriters(op);
+      }).then(done);
+    },
 
     STAGE: (inv) => {
       const { offset, length } = inv.arg;

@@ -35,7 +35,7 @@ export const MANAGE_CARRY = extensionCmd(3, IOC_READ_WRITE, CARRY_BYTES);
 
 /** The ioctls that MANAGE wraps. None of them writes to its struct. */
 export const MANAGED: readonly IoctlName[] = ['RELEASE', 'STAGE', 'PUNCH_OFFLINE', 'MOVE_BLOCKS',
-  'SETATTR_MORE', 'SET_ATTR_X', 'RELEASE_UNLESS_OPEN'];
+  'SETATTR_MORE', 'SET_ATTR_X', 'RELEASE_UNLESS_OPEN', 'TRIM_PAST_EOF'];
 
 const O_ACCMODE = 3;
 const O_RDWR = 2;

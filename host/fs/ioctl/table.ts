@@ -273,6 +273,7 @@ export const IOCTLS = {
     MAGIC_EXTENSION),
   RELEASE_UNLESS_OPEN: row(13, W, Release, 'data', 'request', 'none', false, WRITING,
     MAGIC_EXTENSION),
+  TRIM_PAST_EOF: row(16, W, Release, 'data', 'request', 'none', false, WRITING, MAGIC_EXTENSION),
   CREATE_ENTRY: row(14, W, InoAndPath, 'byNumber', 'request', 'none', BUFFERS, ADMIN,
     MAGIC_EXTENSION),
 } as const;

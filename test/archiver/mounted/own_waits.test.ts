@@ -210,6 +210,8 @@ t.test('files that are open on a mount without an agent stay online', HOW, async
     const [{ ino }, { dataVersion }] = [await file.inode(), await file.stat()];
     await tt.rejects(file.releaseUnlessOpen({ offset: 0, length: 4096, dataVersion }),
       { code: 'EBUSY' });
+    await tt.rejects(file.trimPastEof({ offset: 4096, length: 4096, dataVersion }),
+      { code: 'EBUSY' });
     await file.close();
     tt.match(await volume.releaseInodes([{ ino, dataVersion }], { refuseWriters: true }),
       [{ errno: 'EBUSY' }]);

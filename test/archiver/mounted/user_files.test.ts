@@ -157,6 +157,13 @@ void t.test('a copy frees automatic preallocation, and a reader writes no part',
   t.strictSame([await allocated('0'), await allocated('reserved'), await allocated('open')],
     [513, 5120, before]);
 
+  {
+    await using file = await openFile(rig.file('alice/0'), 'manage');
+    const { dataVersion } = await file.stat();
+    await t.rejects(file.trimPastEof({ offset: 512 * 4096, length: 8192, dataVersion }),
+      { code: 'EINVAL' }, 'a trim frees no data');
+  }
+
   rig.mustArchive('release', rig.file('alice'));
   await rig.startAgent();
   t.ok(fs.readFileSync(rig.file('alice/0')).equals(contents));
