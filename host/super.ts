@@ -121,6 +121,7 @@ function addClientFiles(tree: ControlTree, client: MountClient): void {
   tree.add(CORRUPTION_FILE, client.corruption);
   client.holdFiles.addTo(tree);
   tree.add('opened_inodes', { read: () => client.fs.openedInodes.text() });
+  tree.add('opened_inodes_peek', { read: () => client.fs.openedInodes.peek() });
   tree.add('waiting_users', { read: () => client.fs.waiters.usersText() });
   tree.add('waiting_threads', { read: () => `ino op iblock uid tid waited_ms\n${
     client.fs.waiters.threadsText()}${client.spaceWaits.threadsText()}` });

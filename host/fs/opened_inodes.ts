@@ -13,7 +13,7 @@ const INODES_MAX = 100_000;
 const KEPT_SHARE = 0.9;
 
 export class OpenedInodes {
-  /** How often the list was read. */
+  /** How often the list was read as `opened_inodes`. */
   listings = 0;
   private readonly serials = new Map<number, number>();
   private lastSerial = 0;
@@ -39,6 +39,11 @@ export class OpenedInodes {
 
   text(): string {
     this.listings++;
+    return this.peek();
+  }
+
+  /** For reads at irregular times, which must not shorten the periods of `file_use.ts`. */
+  peek(): string {
     this.listedSerial = this.lastSerial;
     return Array.from(this.serials, ([ino, serial]) => `${serial} ${ino}\n`).join('');
   }

@@ -60,6 +60,13 @@ t.test('uses of a file', { skip: skipWithoutFuse() }, async (t) => {
   t.strictSame(usesOf('backed up', read, open).slice(1), [0, 0],
     'opens of a cached file stop counting one period after its last read');
 
+  const peekAndOpen = (path: string): void => {
+    for (let i = 0; i < 10; i++) node.show('opened_inodes_peek');
+    open(path);
+  };
+  t.strictSame(usesOf('peeked', read, peekAndOpen), usesOf('not peeked', read, open),
+    'further listings do not shorten the period');
+
   t.strictSame(usesOf('read', read, read), [4, 4, 4], 'every read of a cached file is a use');
   t.strictSame(usesOf('mapped', read, map), [4, 4, 4], 'and every mapping');
   t.strictSame(usesOf('prefetched', readAsAgent, read), [4, 4, 4], 'whoever has filled the cache');

@@ -131,7 +131,7 @@ export class ReleasePass {
       return !this.awaitsCatalogue;
     }
     // A request must not displace a file that was read since reads were last recorded.
-    if (!this.pressure.isOn && this.unread.wantedBytes > 0) await touchReadFiles(ctx);
+    if (!this.pressure.isOn && this.unread.wantedBytes > 0) await touchReadFiles(ctx, 'extra');
 
     const { more, passed, isBarren } = await this.walk({ cursor, lastSeq }, due);
     if (passed !== null) this.pressure.noteWalked(passed);
@@ -283,12 +283,16 @@ export class ReleasePass {
   }
 }
 
-/** Moves the files that applications have read on this mount to the end of the release order. */
-export async function touchReadFiles(ctx: Context): Promise<void> {
+/**
+ * Moves the files that applications have read on this mount to the end of the release order.
+ * @param listing the mount measures time in the periodic ones (`fs/file_use.ts`)
+ */
+export async function touchReadFiles(ctx: Context, listing: 'periodic' | 'extra'): Promise<void> {
   // `arc.reads` has the last serial number that was handled for each recent mount.
   const mount = `r${hex16((await ctx.volume.stat()).rid)}`;
   const stored = await ctx.state.get('reads');
-  const opened = await ctx.volume.openedInodes(countOf(stored?.[mount] ?? 0, 'arc.reads'));
+  const lastSerial = countOf(stored?.[mount] ?? 0, 'arc.reads');
+  const opened = await ctx.volume.openedInodes(lastSerial, { peek: listing === 'extra' });
   if (opened.length === 0) return;
   await forEachLimit(opened, ctx.tuning.fileParallel, async ({ ino }) => {
     try {

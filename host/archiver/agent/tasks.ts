@@ -193,7 +193,7 @@ export const TASKS: Readonly<Record<TaskName, Task>> = {
       return quarter(ctx, Math.min(stayMs || Infinity, idleMs ?? Infinity), ctx.tuning.retryMs);
     },
     async step({ ctx, roster, timeline }) {
-      await touchReadFiles(ctx);
+      await touchReadFiles(ctx, 'periodic');
       if (roster.isKeeper) await timeline.save();
       return {};
     } },

@@ -325,8 +325,13 @@ export class MountedVolume implements Volume, AsyncDisposable {
     return (text.match(/^\d+$/gm) ?? []).map(BigInt);
   }
 
-  async openedInodes(afterSerial: number): Promise<{ serial: number; ino: bigint }[]> {
-    const text = await this.root.readControlFile(this.ident, 'opened_inodes');
+  async openedInodes(afterSerial: number, { peek = false } = {}):
+  Promise<{ serial: number; ino: bigint }[]> {
+    const { ident, root } = this;
+    const peeked = peek ? await root.readControlFile(ident, 'opened_inodes_peek') : '';
+
+    // The daemon of an earlier release lacks that file, and counts no listings.
+    const text = peeked === '' ? await root.readControlFile(ident, 'opened_inodes') : peeked;
     return [...text.matchAll(/^(\d+) (\d+)$/gm)]
       .map(([, serial, ino = '']) => ({ serial: Number(serial), ino: BigInt(ino) }))
       .filter(({ serial }) => serial > afterSerial);

@@ -318,7 +318,8 @@ export interface Volume {
   /** Begins to open the state directory, before a user can lock the way to it. */
   holdStateDirectory?(): void;
   /** The inodes that applications opened for reading on this mount, oldest first. */
-  openedInodes(afterSerial: number): Promise<{ serial: number; ino: bigint }[]>;
+  openedInodes(afterSerial: number, options?: { peek: boolean }):
+  Promise<{ serial: number; ino: bigint }[]>;
 }
 
 export function isBefore(a: Position, b: Position): boolean {
