@@ -143,7 +143,7 @@ export interface Inode extends AsyncDisposable {
   Promise<void>;
   /**
    * Frees blocks past the EOF of an online file, where the mount can do that in one step.
-   * @throws as `release`
+   * @throws as `release`; EINVAL on a mount whose daemon lacks the call
    */
   trim?(offset: number, length: number, version: bigint): Promise<void>;
   /** Turns offline blocks into holes. @throws EINVAL at an allocated block; EPERM; ESTALE */
@@ -318,7 +318,8 @@ export interface Volume {
   /** Begins to open the state directory, before a user can lock the way to it. */
   holdStateDirectory?(): void;
   /** The inodes that applications opened for reading on this mount, oldest first. */
-  openedInodes(afterSerial: number): Promise<{ serial: number; ino: bigint }[]>;
+  openedInodes(afterSerial: number, options?: { peek: boolean }):
+  Promise<{ serial: number; ino: bigint }[]>;
 }
 
 export function isBefore(a: Position, b: Position): boolean {
