@@ -31,6 +31,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['adopt checks an outdated metadata device', 'archived', 'rollback-meta,agent,adopt'],
   ['no agent copies the blocks of an older data device', 'unarchived', 'rollback-data,agent'],
   ['a file stays while its copy is unreachable', 'lagging', 'rollback-data,adopt'],
+  ['adopt checks files from between two rollbacks', 'archived',
+    'work,rollback-data,change,rollback-data,adopt'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

@@ -163,7 +163,8 @@ Promise<Examination> {
   const fork = storedFork ?? await findForkPoint(ctx, seq, earlierSeqs, isRollback);
 
   let checkSeq = isRollback ? seq : 0n;
-  if (storedFork === null && fork.isLoaded) checkSeq = fork.lastSharedSeq;
+  // After several loads or rollbacks, it is the last one that may have changed a file's blocks.
+  if (storedFork === null && fork.isLoaded) checkSeq = seq - BigInt(LOAD_GAP / 2);
   else if (storedFork !== null && isPending) checkSeq = stored.checkSeq;
 
   // A volume that knows nothing of its history is taken for the current one.
