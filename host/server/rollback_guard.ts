@@ -44,8 +44,12 @@ export class RollbackGuard {
   constructor(private readonly s: ServerContext,
     private readonly openData: (() => Promise<Device>) | undefined) {}
 
-  /** Call it before any client is served. @throws if the commit fails */
-  async start(): Promise<void> {
+  /**
+   * Call it before any client is served.
+   * @param isLate clients have old inode numbers by now, so a rollback is left to the next server
+   * @throws if the commit fails
+   */
+  async start(isLate = false): Promise<void> {
     const { clock, commits, metaDevice, dataDevice } = this.s;
     const reading = rolledBackDevice(metaDevice, dataDevice, commits.stable)
       .then((role) => ({ role }), asScoutfsError);
@@ -55,12 +59,16 @@ export class RollbackGuard {
       this.warn('read', found);
       // A read that hangs holds a thread, so the next one waits for it.
       void reading.then(() => {
-        this.later(RETRY_MS, () => { this.start().catch(() => undefined); });
+        this.later(RETRY_MS, () => { void this.start(true); });
       });
       return;
     }
 
-    if (found.role !== null) await this.treatAsLoad(found.role);
+    if (found.role !== null) {
+      this.s.log.warn(`server: ${rollbackText(found.role, metaDevice, dataDevice)}`);
+      if (isLate) return;
+      await this.treatAsLoad(found.role);
+    }
     if (this.state === 'new' && this.openData !== undefined) this.state = 'running';
   }
 
@@ -94,8 +102,7 @@ export class RollbackGuard {
   }
 
   private async treatAsLoad(role: DeviceRole): Promise<void> {
-    const { clock, commits, metaDevice, dataDevice, log } = this.s;
-    log.warn(`server: ${rollbackText(role, metaDevice, dataDevice)}`);
+    const { clock, commits } = this.s;
 
     // A higher seq would hide from the sync log's guard that this device is outdated.
     const isReadOnly = this.openData === undefined;

@@ -24,7 +24,8 @@ export async function buildRelease(commit: string): Promise<string> {
     const work = `${dir}.${process.pid}`;
     fs.mkdirSync(work, { recursive: true });
     execFileSync('bash', ['-o', 'pipefail', '-c',
-      'git archive "$0" | tar -x -C "$1" --exclude=test --exclude=bench', commit, work], { cwd: repoDir });
+      'git archive "$0" | tar -x -C "$1" --exclude=test --exclude=bench', commit, work],
+    { cwd: repoDir });
     execFileSync(process.execPath, [join(repoDir, 'node_modules/assemblyscript/bin/asc.js'),
       'assembly/index.ts', '--target', 'debug', '--outFile', 'build/core.wasm'], { cwd: work });
     await build({ absWorkingDir: work, entryPoints: ['host/**/*.ts'], outdir: 'dist/host',

@@ -92,20 +92,24 @@ void t.test('a corrupt mark proves nothing', async (t) => {
 });
 
 void t.test('a server reads the marks again after an error', async (t) => {
-  const snapshot = await makeVolume();
-  const now = copyVolume(snapshot);
-  await use(now);
+  for (const isRolledBack of [false, true]) {
+    const snapshot = await makeVolume();
+    const now = copyVolume(snapshot);
+    await use(now);
 
-  const v = { ...now, data: snapshot.data };
-  const clock = new SimClock();
-  v.data.faults = ({ offset }) => (offset === 50 * 4096 ? 'fail' : 'do');
-  const s = await startServer(v, { clock, openData: () => Promise.resolve(v.data) });
-  t.ok((await superOf(v)).nextIno < LOAD_GAP);
+    const v = isRolledBack ? { ...now, data: snapshot.data } : now;
+    const clock = new SimClock();
+    v.data.faults = ({ offset }) => (offset === 50 * 4096 ? 'fail' : 'do');
+    const s = await startServer(v, { clock, openData: () => Promise.resolve(v.data) });
+    const { writes } = v.data.stats;
 
-  v.data.faults = null;
-  await clock.advance(61_000);
-  await s.server.stop();
-  t.ok((await superOf(v)).nextIno >= LOAD_GAP);
+    v.data.faults = null;
+    await clock.advance(61_000);
+    await commit(s);
+    await s.server.stop();
+    t.equal(v.data.stats.writes > writes, !isRolledBack, 'the marks continue');
+    t.equal(await olderOf(v), isRolledBack ? 'data' : null, 'the evidence stays');
+  }
 });
 
 void t.test('a server starts although reads of the data device hang', async (t) => {

@@ -70,9 +70,10 @@ export async function serveStage(ctx: Context, stager: StageService, request: Fi
     planned[i] = await needsOf(ctx, stager, item,
       plans.get(item.ino) ?? await stager.plan(item.ino, item.offset));
   });
-  const { isReadAhead, keptFree, urgent, speculative, user } = request;
+  const { isReadAhead, isRepair, keptFree, urgent, speculative, user } = request;
   const results = await stager.stageHere(planned.filter((each) => Array.isArray(each)).flat(), {
     urgent: urgent === true, speculative: speculative === true, isReadAhead: isReadAhead === true,
+    isRepair: isRepair === true,
     ...typeof keptFree === 'number' && { keptFreeOf: () => keptFree },
     ...typeof user === 'number' && { user }, isWanted: () => !withdrawn.stopped,
   });

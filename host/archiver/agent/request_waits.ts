@@ -69,7 +69,12 @@ export class RequestWaits {
 
       const left = await this.allotBacklog(members, progress, { device, share, result });
       for (const { ino } of left) result.stalled.push(ino);
-      result.backlogs.push({ uid, sinceMs, wantedBytes: wantedBytesOf(left, device) });
+      const wantedBytes = wantedBytesOf(left, device);
+      result.backlogs.push({ uid, sinceMs, wantedBytes });
+
+      // Older requests must not take what is freed for this one, unless that leads nowhere.
+      const isHopeful = clock.monotonicMs() - progress.atMs < 2 * this.patienceMs;
+      if (wantedBytes > 0 && isHopeful) device.freeBytes = 0;
     }
     return result;
   }
@@ -121,7 +126,7 @@ export class RequestWaits {
   private async starvedBytes({ atMs, lastIno }: Progress, restBytes: number, { freeBytes }: Device):
   Promise<number> {
     const { clock, policy, volume } = this.ctx;
-    const overdueMs = clock.monotonicMs() - atMs - PATIENCE_MS;
+    const overdueMs = clock.monotonicMs() - atMs - this.patienceMs;
     if (overdueMs < 0) return 0;
     if (restBytes <= freeBytes) return restBytes;
     if (lastIno === null) return freeBytes / 2;
@@ -130,6 +135,11 @@ export class RequestWaits {
     if (overdueMs < policy.release.stayMs) return 0;
     const unread = await withOpen(volume, lastIno, readUnread).catch(() => null);
     return unread === null ? freeBytes / 2 : 0;
+  }
+
+  /** A working set at the high watermark yields room only after `stay`. */
+  private get patienceMs(): number {
+    return PATIENCE_MS + this.ctx.policy.release.stayMs;
   }
 
   private underPressure(keptFreeBytes: number): number {

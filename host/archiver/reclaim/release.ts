@@ -225,7 +225,7 @@ class Release {
     const { ctx, subject: { file, record } } = this;
     const units = this.matched.splice(0);
     const objection = (units.length > 0 && this.freedBytes > 0 ? await this.review() : null) ??
-      await this.probe(units) ?? await this.checkPins();
+      await this.probe(units) ?? await this.checkPins() ?? await this.checkRequest();
     if (objection !== null) return objection;
     for (const unit of units) {
       await file.release(unit.offset, roundUpToBlock(unit.length), record.version);
@@ -241,6 +241,17 @@ class Release {
     const { ctx, subject: { file } } = this;
     const reason = whyPinned(await readPins(file, await file.hiddenXattrNames()), ctx.now());
     return reason === null ? null : { outcome: 'refused', reason };
+  }
+
+  /** The file's request may have got its room during the hashing, and may have ended by now. */
+  private async checkRequest(): Promise<Objection | null> {
+    const { ctx, subject: { file, view: before } } = this;
+    if ((before.flags & STAGE_REQUESTED) === 0n) return null;
+
+    const now = await inspect(ctx, file);
+    const isWaiting = now !== null && (now.flags & STAGE_REQUESTED) !== 0n &&
+      now.stat.offlineBlocks >= before.stat.offlineBlocks;
+    return isWaiting ? null : BEING_STAGED;
   }
 
   private count(bytes: number): void {

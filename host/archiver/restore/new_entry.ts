@@ -122,7 +122,7 @@ async function link(dest: Destination, directory: TreeDirectory, name: Buffer, i
 /** Each new name moves ctime, so this follows each of them. */
 export async function finish(dest: Destination, file: TreeFile, place: Place, inode: InodeLine):
 Promise<void> {
-  const withTimes = dest.o.isReplica === true;
+  const withTimes = dest.o.isReplica === true || dest.o.isRepair === true;
   if (!dest.isScoutfs || typeOf(inode) !== 'file' || !(withTimes || inode.retention)) return;
   await using readable = file.mode === 'path' ? await file.reopen() : null;
   if (readable !== null && inode.retention) await clearRetention(readable);

@@ -299,7 +299,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   await syncTree(recovery, {
     top, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
     steps: () => selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename)),
-    data: await dataFor(recovery, o, fs, top),
+    data: await dataFor(recovery, o, fs, top), isRepair: listed !== undefined && isInPlace,
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
     // Without a time, the user asks for the last archived version.
     revertsUncopied: o.overwrite && recovery.atMs === undefined,

@@ -20,6 +20,8 @@ export interface TreeRules {
   revertsUncopied?: boolean;
   /** The tree stands for the archived one: it gets ctime and crtime, and existing entries too. */
   isReplica?: boolean;
+  /** New files replace the very inodes that a repair has removed, so they get crtime and ctime. */
+  isRepair?: boolean;
   /** The new directories above a cold file stay unfinished, as after an interruption. */
   awaitsThaw?: boolean;
   /** The entries get their archived paths in the volume. */

@@ -177,7 +177,7 @@ export class StageService {
 
   /** Stages on this host, or through one that has the drive. */
   stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
-    const { isReadAhead, isWanted, keptFreeOf, speculative, urgent, user } = options;
+    const { isReadAhead, isRepair, isWanted, keptFreeOf, speculative, urgent, user } = options;
     return this.remote.read<Need, StageResult>(needs, {
       isWanted: isWanted && (() => needs.some(({ ino }) => isWanted(ino))),
       here: (some) => this.stageHere(some, options),
@@ -187,7 +187,8 @@ export class StageService {
         const ranges = some.map((need) =>
           [need.ino, need.segment.offset, need.segment.length, need.window ? 1 : 0]);
         options.onAdmitted?.();
-        return { kind: 'stage', isReadAhead, keptFree, speculative, urgent, user, ranges };
+        return {
+          kind: 'stage', isReadAhead, isRepair, keptFree, speculative, urgent, user, ranges };
       },
       received: (need, result) => this.noteRemote(need, result),
     });

@@ -65,7 +65,10 @@ void t.test('a writer waits for the blocks of a request that is still being stag
       await s.mount.write('other', bytesOf('other', CHUNK), at);
     }
   })(), 5 * MINUTE_MS));
-  t.not(s.flags('large'), '2', 'the request has not failed');
+
+  s.mount.unlink('other');
+  await s.clock.advance(30 * MINUTE_MS);
+  t.strictSame([s.flags('large'), s.offline('large')], ['0', []], 'it is served afterwards');
 });
 
 void t.test('requests keep waiting while nothing can be released', async (t) => {

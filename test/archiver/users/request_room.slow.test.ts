@@ -198,11 +198,11 @@ void t.test('a pin stages a file whose request is waiting', async (t) => {
 });
 
 void t.test('a request that fits beside pinned files is served', async (t) => {
-  const site = await FairSite.start({ a: 18 * SEGMENT });
+  const site = await FairSite.start({ a: 18 * SEGMENT }, SHORT_STAY);
   await site.write(['b'], 20 * SEGMENT);
   await site.ask(ROOT, 'pin', ['b']);
   await site.ask(ALICE, 'stage', ['a']);
-  await site.s.clock.advance(6 * MINUTE_MS);
+  await site.s.clock.advance(8 * MINUTE_MS);
   t.equal(site.s.flags('a'), '0');
 });
 
