@@ -12,6 +12,7 @@ import { ERRNO, asScoutfsError } from '../../host/observe/errors.js';
 import { makeLog } from '../../host/observe/log.js';
 import { VolumeEditor } from '../lib/damage.js';
 import { OverlayDevice } from '../lib/overlay.js';
+import { isRollbackMark } from '../lib/rollback_marks.js';
 import { direntValue } from '../lib/samples.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimVolume } from '../lib/simmount.js';
@@ -275,7 +276,8 @@ t.test('lock waiters fail when the mount is aborted', async (t) => {
 t.test('a free data block count above the total disables allocation', async (t) => {
   const { w, v } = await used();
   edit(v, (target) => { target.editSuper((sb) => { sb.totalDataBlocks = 70; }); });
-  const { writes } = v.data.stats;
+  let writes = 0;
+  v.data.begun = (io) => { if (io.kind === 'write' && !isRollbackMark(io, 'data')) writes += 1; };
   const errors: string[] = [];
   const log = makeLog('error', (_level, text) => { errors.push(text); });
   const m = await w.run(SimMount.start(w.host(1), v, { log }));
@@ -284,7 +286,7 @@ t.test('a free data block count above the total disables allocation', async (t) 
   const ino = (await w.run(m.kernel.lookup(ROOT_INO, 'one')))?.ino ?? 0;
   t.equal((await w.run(m.kernel.read(ino, 0, 8192))).length, 5000, 'files can still be read');
   await w.run(m.unmount());
-  t.equal(v.data.stats.writes, writes);
+  t.equal(writes, 0);
   const reported = errors.filter((text) => /exceeds the total 70;.*run scoutfs check/.test(text));
   t.equal(reported.length, 1, 'the log says why, once');
 });

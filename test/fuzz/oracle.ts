@@ -6,6 +6,7 @@
  *                     a list of the server, of a log tree, a compaction or a merge
  *   data device       blocks of 4 KiB after the super block that are or were in a tree of free
  *                     data, or mapped by a file when the volume was corrupted
+ *   both              the rollback mark, in its block
  *
  * The current super block is the one on the device; a failed write may or may not have changed it.
  * Free space is read leniently because the volume is corrupt: any plausible free block number
@@ -19,6 +20,7 @@ import {
 } from '../../host/core/format.js';
 import type { DeviceIo, SimDevice } from '../lib/sim_device.js';
 import { viewOf } from '../lib/damage.js';
+import { isRollbackMark } from '../lib/rollback_marks.js';
 
 const HEIGHT_MAX = 24;
 const LIST_NUMBERS = 56;
@@ -94,7 +96,7 @@ export class WriteOracle {
   }
 
   private onMeta(io: DeviceIo): void {
-    if (io.kind !== 'write') return;
+    if (io.kind !== 'write' || isRollbackMark(io, 'metadata')) return;
     if (io.bytes.length === BLOCK_SM_SIZE) {
       const blkno = io.offset / BLOCK_SM_SIZE;
       if (blkno === SUPER_BLKNO) this.onSuper(io);
@@ -139,7 +141,7 @@ export class WriteOracle {
   }
 
   private onData(io: DeviceIo): void {
-    if (io.kind !== 'write') return;
+    if (io.kind !== 'write' || isRollbackMark(io, 'data')) return;
     for (let o = 0; o < io.bytes.length; o += BLOCK_SM_SIZE) {
       const blkno = BigInt((io.offset + o) / BLOCK_SM_SIZE);
       if (blkno < BigInt(DATA_DEV_START_BLKNO) || blkno >= this.totals.data) {

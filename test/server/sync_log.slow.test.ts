@@ -15,6 +15,7 @@ import { refuseCorruptSyncLog } from '../../host/super/refusal.js';
 import { checkVolume } from '../../host/tools/check.js';
 import { viewOf } from '../../host/util/bytes.js';
 import { seeded } from '../lib/core.js';
+import { isRollbackMark } from '../lib/rollback_marks.js';
 import {
   FakeClient, damage, errnoOf, inodeKey, makeVolume, mount, partsOf, startServer,
 } from '../lib/server.js';
@@ -178,7 +179,10 @@ t.test('a log that contradicts the allocators stops the mount, and writes no dat
   log.append([(e, at) => e.putExtent(at, 'alloc', log.sb.totalDataBlocks - 1, 1)]);
   w.powerCut();
   let writes = 0;
-  v.data.begun = (io) => { if (io.kind === 'write' && io.offset !== PROBE_OFFSET) writes += 1; };
+  v.data.begun = (io) => {
+    if (io.kind !== 'write' || io.offset === PROBE_OFFSET) return;
+    if (!isRollbackMark(io, 'data')) writes += 1;
+  };
   await t.rejects(w.run(SimMount.start(w.host(1), v)), /sync log .* cannot be replayed/);
   t.equal(writes, 0);
 });
