@@ -396,7 +396,7 @@ export class Mount {
 
   private serve(fuse: FuseMount, client: MountClient, hostSync: HostSync): FuseSession {
     const device = deviceOf(fuse.connection).join(':');
-    const opened = openFuseDevice(fuse.fd);
+    const opened = openFuseDevice(fuse.fd, false, undefined, this.vol.options.requestReaders);
     this.device = fuse.toBind === undefined ? opened : new NestedRoot(opened);
     const session = new FuseSession(
       { device: this.device, clock: this.env.clock, vfs: client.fs, ops: client.ops,

@@ -41,7 +41,11 @@ class Caller {
 
   constructor(private readonly site: Site, operations: number) {
     this.count = Math.min(operations, site.layout.files / 10);
-    for (const path of this.draw(WARM_UP_CALLS)) fs.statSync(path);
+    this.warmUp(WARM_UP_CALLS);
+  }
+
+  warmUp(calls: number): void {
+    for (const path of this.draw(calls)) fs.statSync(path);
   }
 
   /** @returns the CPU time in seconds */
@@ -81,8 +85,15 @@ export async function stat(o: Settings): Promise<void> {
     const site = await volumeOf(o, 'plain', files);
     const measure = (name: string, program: string): Promise<number> => {
       site.program = program;
-      return site.mounted(() => new Caller(site, o.operations).measure(name,
-        (path) => { assert.equal(fs.statSync(path).size, FILE_BYTES); }));
+      return site.mounted(async () => {
+        const caller = new Caller(site, o.operations);
+        const call = (path: string): void => { assert.equal(fs.statSync(path).size, FILE_BYTES); };
+        const coldSec = await caller.measure(name, call);
+
+        caller.warmUp(2 * caller.count);
+        await caller.measure(`${name}, warm`, call);
+        return coldSec;
+      });
     };
     const otherSec = o.against !== null && files === o.sizes.at(-1)
       ? await measure('random stat, other build', o.against) : null;

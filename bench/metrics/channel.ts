@@ -29,6 +29,7 @@ class MemoryDevice implements FuseDevice {
   start(handlers: FuseHandlers): void { this.handlers = handlers; }
   reply(): number { return 0; }
   replyData(): number { return 0; }
+  replyFromPool(): Promise<number> { return Promise.resolve(0); }
   notify(): Promise<number> { return Promise.resolve(0); }
   notifySync(): number { return 0; }
   close(): void { /* nothing is open */ }

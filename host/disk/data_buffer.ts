@@ -1,5 +1,5 @@
 /**
- * A write-back buffer in front of the data device. Written blocks are copied to memory at once,
+ * A write-back buffer in front of the data device. Written blocks are taken into memory at once,
  * sent to the device soon after, and held until a flush has made them durable.
  *
  *   put --> queued --> write in flight --> written --flush succeeds--> released
@@ -22,12 +22,14 @@
  *   - at most about `HELD_MAX_BYTES` are held: writers check `room` before they change anything
  *   - while a writer waits for the backlog (`backlog.ts`), a flush is running or about to start
  */
-import { asScoutfsError, assert, errnoError } from '../observe/errors.js';
+import { asScoutfsError, errnoError } from '../observe/errors.js';
 import type { Pending } from '../observe/pending.js';
 import type { Clock } from '../env/clock.js';
 import type { Device } from '../env/device.js';
-import { DEVICE_UNIT_BYTES, alignedMemory } from '../env/device.js';
+import { DEVICE_UNIT_BYTES, writeParts } from '../env/device.js';
+import type { LentSlot } from '../env/fuse/slots.js';
 import { Backlog } from './backlog.js';
+import type { Stretch } from './held_blocks.js';
 import { CHUNK_BYTES, HeldBlocks } from './held_blocks.js';
 
 /** A flush starts automatically when this much is held. */
@@ -36,7 +38,8 @@ const HELD_MAX_BYTES = 2 * FLUSH_AT_BYTES;
 /** Writes start when this much is queued, so that adjacent blocks can be merged. */
 const WRITE_AT_BYTES = 4 << 20;
 const WRITES_MAX = 8;
-const WRITE_MAX_BLOCKS = CHUNK_BYTES / DEVICE_UNIT_BYTES;
+/** Also the most parts that one pwritev(2) takes. */
+const WRITE_MAX_BLOCKS = 1024;
 /** Delay between retries after a failure. The first retry is immediate. */
 const RETRY_DELAY_MS = 2000;
 
@@ -47,31 +50,32 @@ export interface DataBufferDeps {
   failed(what: string, e: unknown): void;
 }
 
-/** Consecutive blocks that have not been written to the device yet. */
+/** Whole blocks to write at one device offset. */
+export interface DeviceWrite {
+  readonly offset: number;
+  readonly bytes: Uint8Array;
+}
+
+/** A `DeviceWrite` that has not been sent to the device yet. */
 interface Run {
   readonly blocks: HeldBlocks;
-  readonly nr: number;
-  readonly place: number;
-  count: number;
+  readonly stretches: readonly Stretch[];
+  readonly lenBytes: number;
   /** the owner passed to `put` */
   readonly owner: number;
   /** Set if a caller waits for this run to be written. */
   readonly waiter: WriteWaiter | null;
 }
 
-/** Blocks of a run that are contiguous in memory. */
-interface Stretch {
-  readonly nr: number;
-  readonly count: number;
-  readonly bytes: Uint8Array;
+interface RunStretch extends Stretch {
   readonly run: Run;
 }
 
-/** A write in flight. */
-interface Write {
+/** Stretches that are contiguous on the device. */
+interface Write<S = RunStretch> {
   readonly nr: number;
   readonly end: number;
-  readonly stretches: readonly Stretch[];
+  readonly stretches: readonly S[];
 }
 
 /** A caller that waits until a run has been written to the device. */
@@ -87,7 +91,6 @@ class WriteWaiter {
       this.resolve = resolve;
       this.reject = reject;
     });
-    this.done.catch(() => undefined);
   }
 
   stretchWritten(): void {
@@ -110,8 +113,8 @@ export class DataBuffer implements Device {
   private covered: HeldBlocks | null = null;
   private queue: Run[] = [];
   private queuedBytes = 0;
-  /** Taken from the queue, in ascending order of blocks. */
-  private stretches: Stretch[] = [];
+  /** Taken from the queue, last block first. */
+  private stretches: RunStretch[] = [];
   private readonly writing = new Map<Write, Promise<void>>();
   private flushing: Promise<void> | null = null;
   /** The flush that starts after the running one. */
@@ -175,45 +178,36 @@ export class DataBuffer implements Device {
   }
 
   /**
-   * Copies whole blocks into the buffer, so the caller may reuse `bytes`. Write errors are reported
-   * for `owner`.
-   * @param wait whether to return a promise that settles with the result of the device write
+   * Takes whole blocks, which have no other way to the device. Write errors are reported for
+   * `owner`. The caller may reuse their memory, unless it is in `slot`.
+   * @param wait whether to return a promise that settles with the result of the device writes
+   * @param slot is held instead of copied, until a flush has succeeded
    */
-  put(offset: number, bytes: Uint8Array, owner = 0, wait = false): Promise<void> | null {
-    const nr = offset / DEVICE_UNIT_BYTES;
-    const count = bytes.length / DEVICE_UNIT_BYTES;
-    const place = this.hold(nr, bytes);
-    const last = this.queue.at(-1);
-    this.queuedBytes += bytes.length;
-    let waiter: WriteWaiter | null = null;
-    if (!wait && last?.blocks === this.held && last.owner === owner && last.waiter === null &&
-        last.nr + last.count === nr && last.place + last.count * DEVICE_UNIT_BYTES === place) {
-      last.count += count;
-    } else {
-      waiter = wait ? new WriteWaiter() : null;
-      this.queue.push({ blocks: this.held, nr, place, count, owner, waiter });
+  put(writes: readonly DeviceWrite[], owner = 0, wait = false, slot: LentSlot | null = null):
+  Promise<unknown> | null {
+    const { held } = this;
+    const completions: Promise<void>[] = [];
+
+    for (const { offset, bytes } of writes) {
+      const nr = offset / DEVICE_UNIT_BYTES;
+      const lenBytes = bytes.length;
+      this.onWrite?.(nr, bytes);
+
+      const stretches = held.put(nr, bytes, slot);
+      const waiter = wait ? new WriteWaiter() : null;
+      this.queue.push({ blocks: held, stretches, lenBytes, owner, waiter });
+      this.queuedBytes += lenBytes;
+      if (waiter !== null) completions.push(this.completion(waiter, nr, lenBytes));
     }
+
     if (wait || this.queuedBytes >= WRITE_AT_BYTES) this.writeOut();
     this.flushIfFull();
-    return waiter && this.completion(waiter, nr, count);
-  }
+    if (!wait) return null;
 
-  /**
-   * Like `put` with `wait`, but copies while the device writes. `bytes` must be aligned for direct
-   * I/O, and stay unchanged until the promise settles.
-   */
-  writeThrough(offset: number, bytes: Uint8Array, owner: number): Promise<void> | null {
-    const nr = offset / DEVICE_UNIT_BYTES;
-    const count = bytes.length / DEVICE_UNIT_BYTES;
-    if (!this.mayStartWrite || this.queue.length + this.stretches.length > 0 ||
-        this.isBeingWritten(nr, nr + count)) return this.put(offset, bytes, owner, true);
-    const waiter = new WriteWaiter();
-    const run = { blocks: this.held, nr, place: this.held.lenBytes, count, owner, waiter };
-    const write = { nr, end: nr + count, stretches: [{ nr, count, bytes, run }] };
-    this.writing.set(write, this.send(write));
-    this.hold(nr, bytes);
-    this.flushIfFull();
-    return this.completion(waiter, nr, count);
+    const completed = Promise.all(completions);
+    // A caller that fails meanwhile does not wait for it.
+    completed.catch(() => undefined);
+    return completed;
   }
 
   /** Fills `buf` if all of it is in memory. */
@@ -245,7 +239,7 @@ export class DataBuffer implements Device {
   /** Resolves after the device write. @throws EIO if it failed; the write is then retried */
   async write(offset: number, buf: Uint8Array): Promise<void> {
     for (let wait = this.room(); wait !== null; wait = this.room()) await wait;
-    await this.put(offset, buf, 0, true);
+    await this.put([{ offset, bytes: buf }], 0, true);
   }
 
   writeSync(): void {
@@ -268,22 +262,14 @@ export class DataBuffer implements Device {
   refreshSize(): void { this.device.refreshSize?.(); }
   close(): Promise<void> { return this.device.close(); }
 
-  private get heldBytes(): number { return this.held.lenBytes + (this.covered?.lenBytes ?? 0); }
-
-  /** The only way for blocks to reach the device. @returns their place */
-  private hold(nr: number, bytes: Uint8Array): number {
-    this.onWrite?.(nr, bytes);
-    return this.held.put(nr, bytes);
+  private get heldBytes(): number {
+    return this.held.memoryBytes + (this.covered?.memoryBytes ?? 0);
   }
 
-  private completion({ done }: WriteWaiter, nr: number, count: number): Promise<void> {
+  private completion({ done }: WriteWaiter, nr: number, lenBytes: number): Promise<void> {
     const { afterDirectWrite } = this;
     if (afterDirectWrite === null) return done;
-
-    const completed = done.then(() => afterDirectWrite(nr, count));
-    // A caller that fails meanwhile does not wait for it.
-    completed.catch(() => undefined);
-    return completed;
+    return done.then(() => afterDirectWrite(nr, lenBytes / DEVICE_UNIT_BYTES));
   }
 
   private newBlocks(): HeldBlocks {
@@ -296,7 +282,10 @@ export class DataBuffer implements Device {
 
   /** Overlays held blocks on data read from the device. @returns whether there were any */
   private patch(offset: number, buf: Uint8Array): boolean {
-    if (this.held.isEmpty && this.covered === null) return false;
+    const nr = offset / DEVICE_UNIT_BYTES;
+    const end = nr + buf.length / DEVICE_UNIT_BYTES;
+    if (!this.held.mayHold(nr, end) && this.covered?.mayHold(nr, end) !== true) return false;
+
     let some = false;
     for (let o = 0; o < buf.length; o += DEVICE_UNIT_BYTES) {
       const block = this.newest((offset + o) / DEVICE_UNIT_BYTES);
@@ -322,64 +311,52 @@ export class DataBuffer implements Device {
   private writeOut(): void {
     while (this.mayStartWrite) {
       if (this.stretches.length === 0) this.stretches = this.takeQueue();
-      const write = this.takeWrite();
-      if (write === null) return;
+      const write = nextWrite(this.stretches);
+      if (write === null || this.isBeingWritten(write.nr, write.end)) return;
+
+      this.stretches.length -= write.stretches.length;
       this.writing.set(write, this.send(write));
     }
   }
 
   /** Dequeues the runs of the oldest flush generation, as stretches sorted last block first. */
-  private takeQueue(): Stretch[] {
+  private takeQueue(): RunStretch[] {
     const blocks = this.queue[0]?.blocks;
     const later = this.queue.findIndex((r) => r.blocks !== blocks);
-    const found: Stretch[] = [];
+    const found: RunStretch[] = [];
     for (const run of this.queue.splice(0, later === -1 ? this.queue.length : later)) {
-      this.queuedBytes -= run.count * DEVICE_UNIT_BYTES;
-      const stretches = stretchesOf(run);
-      for (const s of stretches) found.push(s);
+      this.queuedBytes -= run.lenBytes;
+      const before = found.length;
+      for (const stretch of run.stretches) {
+        for (const { nr, count, bytes } of run.blocks.currentParts(stretch)) {
+          found.push({ nr, count, bytes, run });
+        }
+      }
       if (run.waiter === null) continue;
-      run.waiter.left = stretches.length;
-      if (stretches.length === 0) run.waiter.resolve();
+      run.waiter.left = found.length - before;
+      if (run.waiter.left === 0) run.waiter.resolve();
     }
-    return found.sort((a, b) => b.nr - a.nr);
+    return found.sort(lastFirst);
   }
 
-  /** The next contiguous stretches; null if there are none or they overlap a write in flight. */
-  private takeWrite(): Write | null {
-    const { stretches } = this;
-    const first = stretches.at(-1);
-    if (first === undefined) return null;
-    let { nr: end } = first;
-    let from = stretches.length;
-    for (let s: Stretch | undefined = first; s?.nr === end; s = stretches[from - 1]) {
-      if (from < stretches.length && end + s.count - first.nr > WRITE_MAX_BLOCKS) break;
-      end += s.count;
-      from -= 1;
-    }
-    if (this.isBeingWritten(first.nr, end)) return null;
-    return { nr: first.nr, end, stretches: stretches.splice(from).reverse() };
+  private submit({ nr, stretches }: Write<Stretch>): Promise<void> {
+    return writeParts(this.device, nr * DEVICE_UNIT_BYTES, stretches.map((s) => s.bytes));
   }
 
   /** Never rejects. */
   private async send(write: Write): Promise<void> {
-    const { nr, end, stretches } = write;
-    const gathered = isContiguous(stretches) ? null
-      : this.spare.pop() ?? alignedMemory(CHUNK_BYTES);
-    const lenBytes = (end - nr) * DEVICE_UNIT_BYTES;
     try {
-      await this.device.write(nr * DEVICE_UNIT_BYTES,
-        gathered === null ? piece(stretches, lenBytes) : gather(stretches, gathered, lenBytes));
-      for (const { run } of stretches) run.waiter?.stretchWritten();
+      await this.submit(write);
+      for (const { run } of write.stretches) run.waiter?.stretchWritten();
     } catch (e) {
-      this.writeFailed(stretches, e);
+      this.writeFailed(write.stretches, e);
     }
-    if (gathered !== null) this.spare.push(gathered);
     this.writing.delete(write);
     this.writeOut();
   }
 
   /** Handles a failed write: notifies its waiters and owners, and starts a full rewrite. */
-  private writeFailed(stretches: readonly Stretch[], e: unknown): void {
+  private writeFailed(stretches: readonly RunStretch[], e: unknown): void {
     for (const { run } of stretches) {
       if (run.waiter !== null) run.waiter.reject(e);
       else if (!this.notifiedOwners.has(run.owner)) {
@@ -394,9 +371,9 @@ export class DataBuffer implements Device {
   // --- durable ----------------------------------------------------------------
 
   private flushIfFull(): void {
-    const { backlog, held: { lenBytes } } = this;
+    const { backlog, held: { lenBytes, memoryBytes } } = this;
     if (this.next !== null) return;
-    if (lenBytes >= FLUSH_AT_BYTES || backlog.hasWaiters || backlog.isFull(lenBytes)) {
+    if (memoryBytes >= FLUSH_AT_BYTES || backlog.hasWaiters || backlog.isFull(lenBytes)) {
       // A flush retries until it succeeds. It rejects only if the mount has been aborted.
       void this.flush().catch(() => undefined);
     }
@@ -488,67 +465,29 @@ export class DataBuffer implements Device {
   }
 
   private async writeAll(covered: HeldBlocks): Promise<void> {
-    const buf = alignedMemory(CHUNK_BYTES);
-    let start = 0;
-    let lenBytes = 0;
-    const send = async (): Promise<void> => {
-      if (lenBytes > 0) await this.device.write(start, buf.subarray(0, lenBytes));
-      lenBytes = 0;
-    };
-    for (const nr of covered.numbers()) {
-      const offset = nr * DEVICE_UNIT_BYTES;
-      if (lenBytes === CHUNK_BYTES || offset !== start + lenBytes) await send();
-      if (lenBytes === 0) start = offset;
-      const block = covered.get(nr);
-      assert(block !== null, 'a held block');
-      buf.set(block, lenBytes);
-      lenBytes += DEVICE_UNIT_BYTES;
-    }
-    await send();
-  }
-}
-
-/** The parts of a run that have not been overwritten by a later `put`. */
-function stretchesOf(run: Run): Stretch[] {
-  const { blocks, place } = run;
-  const found: Stretch[] = [];
-  for (let i = 0; i < run.count;) {
-    const start = i;
-    const at = place + start * DEVICE_UNIT_BYTES;
-    const room = CHUNK_BYTES - at % CHUNK_BYTES;
-    const end = Math.min(run.count, start + room / DEVICE_UNIT_BYTES);
-    while (i < end && blocks.placeOf(run.nr + i) === place + i * DEVICE_UNIT_BYTES) i += 1;
-    if (i > start) {
-      const count = i - start;
-      const bytes = blocks.at(at, count * DEVICE_UNIT_BYTES);
-      found.push({ nr: run.nr + start, count, bytes, run });
-    } else {
-      i += 1;
+    const stretches = covered.all().sort(lastFirst);
+    for (let write = nextWrite(stretches); write !== null; write = nextWrite(stretches)) {
+      stretches.length -= write.stretches.length;
+      await this.submit(write);
     }
   }
-  return found;
 }
 
-/** Whether stretches that are contiguous on the device are also contiguous in memory. */
-function isContiguous(stretches: readonly Stretch[]): boolean {
-  return stretches.every(({ bytes }, i) => {
-    const before = stretches[i - 1]?.bytes;
-    return before === undefined || (before.buffer === bytes.buffer &&
-      before.byteOffset + before.length === bytes.byteOffset);
-  });
+function lastFirst(a: Stretch, b: Stretch): number {
+  return b.nr - a.nr;
 }
 
-function piece(stretches: readonly Stretch[], lenBytes: number): Uint8Array {
-  const [first] = stretches;
-  assert(first !== undefined, 'something to write');
-  return new Uint8Array(first.bytes.buffer, first.bytes.byteOffset, lenBytes);
-}
+/** The write for the lowest blocks of `stretches`, which are sorted by `lastFirst`. */
+function nextWrite<S extends Stretch>(stretches: readonly S[]): Write<S> | null {
+  const first = stretches.at(-1);
+  if (first === undefined) return null;
 
-function gather(stretches: readonly Stretch[], into: Uint8Array, lenBytes: number): Uint8Array {
-  let at = 0;
-  for (const { bytes } of stretches) {
-    into.set(bytes, at);
-    at += bytes.length;
+  let end = first.nr + first.count;
+  let from = stretches.length - 1;
+  for (let s = stretches[from - 1]; s?.nr === end; s = stretches[from - 1]) {
+    if (end + s.count - first.nr > WRITE_MAX_BLOCKS) break;
+    end += s.count;
+    from -= 1;
   }
-  return into.subarray(0, lenBytes);
+  return { nr: first.nr, end, stretches: stretches.slice(from).reverse() };
 }

@@ -21,6 +21,7 @@ import {
   addPos, blockOf, blocksRoundUp, distance, maxPos, minPos, posOfBlock, offsetInBlock, roomAt,
 } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
+import type { DeviceWrite } from '../disk/data_buffer.js';
 import { O_NOATIME, PAGE_BYTES } from '../env/arch.js';
 import { isOwnThread } from '../env/os/caller_mem.js';
 import type { Op } from '../mount/op.js';
@@ -31,7 +32,6 @@ import type { SpaceGate, Stop } from './block_map.js';
 import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import { WAIT_READ, WAIT_WRITE } from './data_waiters.js';
-import type { DeviceWrite } from './data_writer.js';
 import { BLOCK_BYTES, extEnd, newExt } from './ext.js';
 import type { Ext } from './ext.js';
 import { seekBlock } from './extent_scan.js';
@@ -41,17 +41,12 @@ import { SMALL_FILE_BYTES } from './small_files.js';
 import type { Space } from './space.js';
 import { isStagingFile } from './stage.js';
 import type { Call, ReadIn, WriteIn } from './vfs.js';
+import type { Piece } from './whole_blocks.js';
+import { deviceWrites, wholeBlocks } from './whole_blocks.js';
 
 const EMPTY = new Uint8Array(0);
 const SEEK_DATA = 3;
 const SEEK_HOLE = 4;
-
-/** A contiguous run of `lenBlocks` device blocks within a read or write. */
-export interface Piece {
-  block: number;
-  lenBlocks: number;
-  blkno: number;
-}
 
 /** A write's progress over its transactions. */
 interface Progress {
@@ -61,7 +56,7 @@ interface Progress {
   /** Bytes to write. Less than the data if writeback reaches EOF, or a write the size limit. */
   endBytes: number;
   /** O_DIRECT: the device writes of the last transaction. */
-  io: Promise<void> | null;
+  io: Promise<unknown> | null;
   /** What to wait for before the next transaction. */
   ready: Promise<unknown> | null;
   full: boolean;
@@ -149,9 +144,13 @@ export class Data {
     const last = first + lenBlocks - 1;
     const token = guard.beginRead(ino, pieces[0]?.lenBlocks === lenBlocks ? null : { first, last });
     const unblock = excludesWrites ? guard.exclude(ino, first, last) : null;
+    const reads = pieces.map((p) => device.read(p.blkno * BLOCK_BYTES, placeIn(image, first, p)));
     try {
-      await Promise.all(pieces.map((p) =>
-        device.read(p.blkno * BLOCK_BYTES, placeIn(image, first, p))));
+      await Promise.all(reads);
+    } catch (e) {
+      // The image's next user may be a WRITE, whose data a late read would replace.
+      await Promise.allSettled(reads);
+      throw e;
     } finally {
       guard.endRead(ino, token);
       unblock?.();
@@ -296,7 +295,10 @@ export class Data {
     p.start = w.writtenAt = start;
     const data = w.data.subarray(p.doneBytes, p.doneBytes + to - from);
     p.doneBytes += data.length;
-    p.io = this.send(inode, data, first, from, pieces, head, tail, w.direct === true);
+
+    const writes = deviceWrites(pieces, wholeBlocks(data, from, head, tail));
+    p.io = d.writer.send(ino, writes, w.direct, w.slot);
+    this.cache(inode, w, data, from, writes, pieces);
     if (stop === 'ENOSPC') p.full = true;
     else if (stop !== null) p.ready = this.readyOf(stop);
   }
@@ -373,58 +375,20 @@ export class Data {
     }
   }
 
-  /**
-   * Submits `data`, which starts `from` bytes into block `first`, as whole blocks. Partial blocks
-   * are completed from `head` and `tail`, or with zeros.
-   */
-  private send(inode: InodeRec, data: Uint8Array, first: number, from: number, pieces: Piece[],
-    head: Uint8Array | null, tail: Uint8Array | null, direct: boolean): Promise<void> | null {
-    const { d } = this;
-    const { ino } = inode;
-    const end = from + data.length;
-    const last = first + Math.floor((end - 1) / BLOCK_BYTES);
-    const wholeEnd = from === 0 ? first + Math.floor(end / BLOCK_BYTES) : first;
-    // Blocks first .. wholeEnd - 1 are written from the request's buffer, the rest from `image`.
-    const imageBlocks = last + 1 - wholeEnd;
-    const image = imageBlocks > 0 ? d.buffers.acquire(imageBlocks * BLOCK_BYTES) : EMPTY;
-    if (imageBlocks > 0) {
-      fillImage(image, (wholeEnd - first) * BLOCK_BYTES, data, from,
-        first === wholeEnd ? head : null, tail);
+  /** Keeps a partly written last block, and a whole small file, for the next access. */
+  private cache(inode: InodeRec, w: WriteIn, data: Uint8Array, from: number,
+    writes: readonly DeviceWrite[], pieces: readonly Piece[]): void {
+    const { blocks } = this.d;
+    const last = writes.at(-1);
+    if (last !== undefined && (from + data.length) % BLOCK_BYTES !== 0) {
+      blocks.put(last.offset / BLOCK_BYTES, inode.ino, inode.version, last.bytes);
     }
-    const writes: DeviceWrite[] = [];
-    for (const p of pieces) {
-      const to = p.block + p.lenBlocks;
-      const split = Math.min(to, Math.max(p.block, wholeEnd));
-      if (split > p.block) {
-        const at = (p.block - first) * BLOCK_BYTES - from;
-        writes.push({
-          offset: p.blkno * BLOCK_BYTES,
-          bytes: data.subarray(at, at + (split - p.block) * BLOCK_BYTES),
-        });
-      }
-      if (to > split) {
-        const at = (split - wholeEnd) * BLOCK_BYTES;
-        writes.push({
-          offset: (p.blkno + split - p.block) * BLOCK_BYTES,
-          bytes: image.subarray(at, at + (to - split) * BLOCK_BYTES),
-        });
-      }
-    }
-    const lastPiece = pieces.at(-1);
-    if (end % BLOCK_BYTES !== 0 && lastPiece !== undefined) {
-      d.blocks.put(lastPiece.blkno + lastPiece.lenBlocks - 1, ino, inode.version,
-        image.subarray((imageBlocks - 1) * BLOCK_BYTES));
-    }
-    // The request keeps its buffer until a direct write has completed.
-    const only = direct && imageBlocks === 0 && writes.length === 1 ? writes[0] : undefined;
-    const io = only === undefined ? d.writer.send(ino, writes, direct)
-      : d.writer.sendInPlace(ino, only);
-    if (first === 0 && from === 0 && pieces.length === 1 && lastPiece !== undefined && !direct &&
+
+    const [piece] = pieces;
+    if (piece !== undefined && pieces.length === 1 && w.direct !== true &&
         data.length <= SMALL_FILE_BYTES && inode.size === data.length) {
-      d.blocks.small.put(ino, inode.dataVersion, lastPiece.blkno, data);
+      blocks.small.put(inode.ino, inode.dataVersion, piece.blkno, data);
     }
-    if (imageBlocks > 0) d.buffers.release(image);
-    return io;
   }
 
   /** @throws EIO for an extent outside the device, or mapped and OFFLINE without UNWRITTEN */
@@ -488,20 +452,3 @@ function requireFile(inode: InodeRec): void {
   if (inode.isDir) throw errnoError('EISDIR');
   if (!inode.isReg) throw errnoError('EINVAL');
 }
-
-/**
- * Copies `data` over zeros and old contents. `image` starts at byte `at` and `data` at byte `from`,
- * both relative to the write's first block.
- */
-function fillImage(image: Uint8Array, at: number, data: Uint8Array, from: number,
-  head: Uint8Array | null, tail: Uint8Array | null): void {
-  const skip = Math.max(0, at - from);
-  const start = from + skip - at;
-  image.fill(0, 0, start);
-  image.fill(0, from + data.length - at);
-  const lastAt = image.length - BLOCK_BYTES;
-  if (head !== null) image.set(head);
-  if (tail !== null && (lastAt > 0 || head === null)) image.set(tail, lastAt);
-  image.set(data.subarray(skip), start);
-}
-

@@ -7,15 +7,10 @@
  * of the file, or else its next fsync or close, fails once with that error. Source: data.md 5,
  * trans.md 5.
  */
-import type { DataBuffer } from '../disk/data_buffer.js';
+import type { DataBuffer, DeviceWrite } from '../disk/data_buffer.js';
 import { DEVICE_FULL } from '../env/device.js';
+import type { LentSlot } from '../env/fuse/slots.js';
 import { asScoutfsError } from '../observe/errors.js';
-
-/** Whole blocks to write at one device offset. */
-export interface DeviceWrite {
-  offset: number;
-  bytes: Uint8Array;
-}
 
 /** Limit on files with unreported errors. Further errors are only logged. */
 const ERRORS_MAX = 10_000;
@@ -43,24 +38,11 @@ export class DataWriter {
     return this.buffer.room();
   }
 
-  /**
-   * Submits blocks of an inode. The caller may reuse their memory afterwards.
-   * @param direct return a promise that settles with the result of the device writes
-   */
-  send(ino: number, writes: readonly DeviceWrite[], direct = false): Promise<void> | null {
+  /** Submits blocks of an inode; see `DataBuffer.put`. */
+  send(ino: number, writes: readonly DeviceWrite[], direct = false, slot: LentSlot | null = null):
+  Promise<unknown> | null {
     this.onChange(ino);
-    const ios: Promise<void>[] = [];
-    for (const w of writes) {
-      const io = this.buffer.put(w.offset, w.bytes, ino, direct);
-      if (io !== null) ios.push(io);
-    }
-    return direct ? Promise.all(ios).then(() => undefined) : null;
-  }
-
-  /** Like a direct `send`, but the memory must stay unchanged until the promise settles. */
-  sendInPlace(ino: number, { offset, bytes }: DeviceWrite): Promise<void> | null {
-    this.onChange(ino);
-    return this.buffer.writeThrough(offset, bytes, ino);
+    return this.buffer.put(writes, ino, direct, slot);
   }
 
   /** Waits for `sync`, but fails if a device write of the inode fails or has failed. */

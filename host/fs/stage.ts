@@ -20,11 +20,12 @@ import { errnoError } from '../observe/errors.js';
 import type { Stop } from './block_map.js';
 import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
-import type { DeviceWrite } from './data_writer.js';
 import type { Exclusive } from './exclusive.js';
 import { BLOCK_BYTES, extEnd, newExt } from './ext.js';
 import type { Check } from './release.js';
 import type { Space } from './space.js';
+import type { Piece } from './whole_blocks.js';
+import { deviceWrites, wholeBlocks } from './whole_blocks.js';
 
 /** The most bytes that one call accepts. */
 export const STAGE_MAX_BYTES = 1 << 20;
@@ -47,26 +48,21 @@ export class Stages {
     private readonly exclusive: Exclusive) {}
 
   /**
-   * Stages `bytes` from block `first` on.
+   * Stages `bytes` from block `first` on. They must not change meanwhile.
    * @returns the bytes staged; fewer than given only when the device is full
    * @throws ENOSPC when no block fits, and the errors of `check`
    */
   async stage(op: Op, ino: number, first: number, bytes: Uint8Array, check: Check):
   Promise<number> {
-    const { buffers, waiters } = this.d;
+    const { waiters } = this.d;
     const last = first + Math.ceil(bytes.length / BLOCK_BYTES) - 1;
-    // page-aligned, for the device
-    const image = buffers.acquire((last - first + 1) * BLOCK_BYTES);
-    image.set(bytes);
-    image.fill(0, bytes.length);
     try {
       const next = await this.exclusive.run(op, [{ ino, first, last }], async () => {
         await this.space.finishTruncate(op, ino);
-        return this.write(op, ino, first, last, image, check);
+        return this.write(op, ino, first, last, bytes, check);
       });
       return Math.min(bytes.length, (next - first) * BLOCK_BYTES);
     } finally {
-      buffers.release(image);
       waiters.online(ino, first, last);
     }
   }
@@ -80,11 +76,11 @@ export class Stages {
   }
 
   /** @returns the first block that was not staged */
-  private async write(op: Op, ino: number, first: number, last: number, image: Uint8Array,
+  private async write(op: Op, ino: number, first: number, last: number, bytes: Uint8Array,
     check: Check): Promise<number> {
     for (let from = first; ;) {
       const { next, stop } = await repeat(op, () =>
-        this.step(op, ino, from, last, image.subarray((from - first) * BLOCK_BYTES), check));
+        this.step(op, ino, from, last, bytes.subarray((from - first) * BLOCK_BYTES), check));
       if (next > last) return next;
       if (stop === 'ENOSPC') {
         if (next === first) throw errnoError('ENOSPC');
@@ -105,8 +101,8 @@ export class Stages {
     return true;
   }
 
-  /** One transaction with as many blocks as fit. `image` begins with block `first`. */
-  private step(op: Op, ino: number, first: number, last: number, image: Uint8Array, check: Check):
+  /** One transaction with as many blocks as fit. `bytes` begins with block `first`. */
+  private step(op: Op, ino: number, first: number, last: number, bytes: Uint8Array, check: Check):
   Staged {
     const { map, cx: { hold }, inodes, writer, counters } = this.d;
     const lock = op.lockInode(ino, MODE_WRITE);
@@ -121,12 +117,10 @@ export class Stages {
     hold.hold(op, isAllocating);
 
     const offlineBefore = inode.offlineBlocks;
-    const writes: DeviceWrite[] = [];
+    const pieces: Piece[] = [];
     let next = first;
     const stop = map.mapWrite(lock, inode, first, last, (block, lenBlocks, blkno) => {
-      const at = (block - first) * BLOCK_BYTES;
-      const bytes = image.subarray(at, at + lenBlocks * BLOCK_BYTES);
-      writes.push({ offset: blkno * BLOCK_BYTES, bytes });
+      pieces.push({ block, lenBlocks, blkno });
       next = block + lenBlocks;
     });
     if (next === first) return { next, stop };
@@ -134,7 +128,7 @@ export class Stages {
     // Invalidates cached block contents, which are valid for one inode version.
     inode.version += 1;
     hold.update(lock, inode);
-    void writer.send(ino, writes);
+    void writer.send(ino, deviceWrites(pieces, wholeBlocks(bytes, 0, null, null)));
     return { next, stop };
   }
 }

@@ -36,6 +36,7 @@
  */
 import type { BytePos } from '../core/bytepos.js';
 import type { Seconds } from '../core/seconds.js';
+import type { LentSlot } from '../env/fuse/slots.js';
 import type { Op } from '../mount/op.js';
 
 /** The calling process. The kernel has checked its permissions (`default_permissions`). */
@@ -164,6 +165,8 @@ export interface WriteIn {
   readonly offset: BytePos;
   /** The payload; page-aligned memory. */
   readonly data: Uint8Array;
+  /** The memory of `data`, if the write buffer should hold it instead of a copy. */
+  readonly slot?: LentSlot | null;
   /** O_APPEND: ignore `offset`, write at EOF and set `writtenAt`. */
   readonly append: boolean;
   /**

@@ -44,6 +44,8 @@ const SPARE_REQUESTS_MAX = 4 * DRAIN_REQUESTS_MAX;
 const IDLE_SCAN_MAX = 8;
 /** Interval for polling the pending signals of a waiting caller, after its first signal. */
 const SIGNAL_POLL_MS = 200;
+/** Copying less than this costs the main thread less than a handover to the pool. */
+const POOL_REPLY_MIN_BYTES = 256 << 10;
 const NO_REPLY = new Set<number>([OP.FORGET, OP.BATCH_FORGET, OP.INTERRUPT]);
 
 export interface ChannelOptions {
@@ -211,6 +213,23 @@ export class Channel {
     if (r.opcode === OP.READ) this.counters.readBytes += data.length;
     this.putHeader(r, OUT_HEADER_BYTES + data.length, 0);
     return this.sent(r, this.device.replyData(data));
+  }
+
+  /**
+   * Replies to a READ in flight. If other requests wait, a pool thread copies a large reply. The
+   * handler must return the promise, so that the request keeps its locks and memory until then.
+   */
+  replyRead(r: Request, data: Uint8Array): Promise<void> | undefined {
+    const pays = data.length >= POOL_REPLY_MIN_BYTES && this.waiting.size > 1;
+    if (!pays || r.replied || r.duringDrain) {
+      this.replyData(r, data);
+      return undefined;
+    }
+
+    r.replied = true;
+    this.counters.readBytes += data.length;
+    this.putHeader(r, OUT_HEADER_BYTES + data.length, 0);
+    return this.device.replyFromPool(data).then((result) => { this.sent(r, result); });
   }
 
   /** Sends an error reply. `errno` is positive. */

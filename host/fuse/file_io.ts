@@ -63,7 +63,11 @@ export class FileIo {
     return data.then((bytes) => {
       // The file was truncated during the device read, so EOF has moved.
       if (bytes.length < fillBytes) throw new Wait(Promise.resolve());
-      this.channel.replyData(r, bytes.subarray(0, size));
+
+      // A short reply shows EOF, which can move in any later tick.
+      if (bytes.length >= size) return this.channel.replyRead(r, bytes.subarray(0, size));
+      this.channel.replyData(r, bytes);
+      return undefined;
     });
   }
 
@@ -104,7 +108,7 @@ export class FileIo {
       fh: r.u64(P.IO_IN.FH), offset, data, cached, buffered: this.drain.pages.isBuffered(r),
       append: (openFlags & P.O_APPEND) !== 0, direct: (openFlags & P.O_DIRECT) !== 0,
       killSuidgid: (r.u32(P.IO_IN.IO_FLAGS) & P.WRITE_KILL_SUIDGID) !== 0,
-      writtenAt: offset, modeChanged: false, discarded: false,
+      writtenAt: offset, modeChanged: false, discarded: false, slot: r.slotToKeep,
     };
   }
 
@@ -136,8 +140,10 @@ export class FileIo {
     if (w.modeChanged) await this.drain.dropAttributes(node.ino);
 
     const misplaced = isMisplaced(w) && lenBytes > 0;
+    // The store can outlive the request and its slot.
+    const lastByte = w.data[lenBytes - 1] ?? 0;
     const storeLast = (): Promise<void> =>
-      pages.storeLast(node, addPos(w.writtenAt, lenBytes - 1), w.data[lenBytes - 1] ?? 0);
+      pages.storeLast(node, addPos(w.writtenAt, lenBytes - 1), lastByte);
     if (misplaced) {
       await (w.buffered ? pages.dropWritten(node, w, [pagesOf(w.offset, w.data.length)], false)
         : storeLast());

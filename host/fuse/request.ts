@@ -8,7 +8,7 @@
  */
 import type { BytePos } from '../core/bytepos.js';
 import { getPos } from '../core/bytepos.js';
-import { PAYLOAD_OFF, REQUEST_OFF } from '../env/fuse/slots.js';
+import { LARGE_WRITE_BYTES, PAYLOAD_OFF, REQUEST_OFF } from '../env/fuse/slots.js';
 import type { Slot, SlotPool } from '../env/fuse/slots.js';
 import type {
   Call, EntryOut, IoctlOut, Name, OpenOut, SetAttr, StatfsOut,
@@ -185,6 +185,12 @@ export class Request implements Call {
   payload(sizeBytes: number): Uint8Array | null {
     assert(this.slot !== null, 'a WRITE must hold its slot');
     return PAYLOAD_OFF + sizeBytes <= this.end ? this.slot.payload.subarray(0, sizeBytes) : null;
+  }
+
+  /** The slot of a WRITE, if holding it is cheaper than copying the payload. */
+  get slotToKeep(): Slot | null {
+    const isLarge = this.end - PAYLOAD_OFF >= LARGE_WRITE_BYTES;
+    return isLarge && this.slot?.isInArena === true ? this.slot : null;
   }
 
   lend(): Uint8Array {

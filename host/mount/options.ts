@@ -48,6 +48,8 @@ export interface MountOptions {
   statfsSum: number;
   /** Whether the sync log also takes file data. */
   syncLogData?: number;
+  /** Threads that read large WRITE requests from the kernel. */
+  requestReaders?: number;
   readOnly: boolean;
   /** Read-only, outside the cluster, and without writing to the devices. */
   noRecovery: boolean;
@@ -129,6 +131,8 @@ const NUMBER_TABLE = [
     help: 'let statfs(2) and df add the metadata device to the data device, as upstream does' },
   { name: 'sync_log_data', key: 'syncLogData', min: 0, max: 1, def: 0, live: false, own: true,
     help: 'write small amounts of file data to the sync log, which saves fsync one flush' },
+  { name: 'request_readers', key: 'requestReaders', min: 0, max: 16, def: 0, live: false, own: true,
+    help: 'threads that copy the data of concurrent large writes from the kernel' },
 ] as const satisfies readonly NumberSpec[];
 
 /** Compile-time check: a numeric option missing from the table would have no default. */

@@ -68,9 +68,21 @@ export class ScoutfsError extends Error {
   }
 }
 
+/** Ordinary results of system calls. A stack trace would cost more than the call. */
+const EXPECTED: ReadonlySet<ErrnoName> = new Set([
+  'ENODATA', 'ENOENT', 'EEXIST', 'ENOTEMPTY', 'ERANGE', 'ENXIO', 'EAGAIN', 'ENOTTY', 'EOPNOTSUPP',
+]);
+
 /** A plain errno as an error, e.g. for a file operation that fails. */
 export function errnoError(errno: ErrnoName, message?: string): ScoutfsError {
-  return new ScoutfsError(errno, errno, message === undefined ? {} : { message });
+  if (message !== undefined) return new ScoutfsError(errno, errno, { message });
+  if (!EXPECTED.has(errno)) return new ScoutfsError(errno, errno);
+
+  const { stackTraceLimit } = Error;
+  Error.stackTraceLimit = 0;
+  const error = new ScoutfsError(errno, errno);
+  Error.stackTraceLimit = stackTraceLimit;
+  return error;
 }
 
 /** An error that root may pass on to any user: it names no secret and no hidden file. */

@@ -78,7 +78,7 @@ function full(fate: (flushNr: number) => Fate, isAborted = false):
   const buffer = new DataBuffer(device.open(ITSELF),
     { clock, isAborted: () => isAborted, failed: () => undefined });
   buffer.boundBacklog();
-  void buffer.put(0, new Uint8Array(MIB).fill(7));
+  void buffer.put([{ offset: 0, bytes: new Uint8Array(MIB).fill(7) }]);
   return { clock, device, buffer };
 }
 

@@ -46,7 +46,7 @@ Promise<{ rate: number; syncMs: number }> {
       while (clock.monotonicMs() < endMs) {
         await buffer.throttle(MIB);
         await buffer.room();
-        void buffer.put(mib++ * MIB, DATA);
+        void buffer.put([{ offset: mib++ * MIB, bytes: DATA }]);
         await clock.sleep(WRITE_MS);
       }
       const beganMs = clock.monotonicMs();

@@ -12,6 +12,7 @@ import { SimDevice } from '../lib/sim_device.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { seeded } from '../lib/core.js';
 import { nightly } from '../lib/mounted.js';
+import { PoisonedSlot } from '../lib/poisoned_slot.js';
 import { SimClock } from '../lib/simclock.js';
 
 const UNIT = 4096;
@@ -21,6 +22,10 @@ const OTHER = { ...USER, name: 'b' };
 
 function unit(n: number, units = 1): Uint8Array {
   return new Uint8Array(units * UNIT).fill(n);
+}
+
+function at(offset: number, bytes: Uint8Array) {
+  return [{ offset, bytes }];
 }
 
 function world(seed: number): { clock: SimClock; device: SimDevice } {
@@ -73,7 +78,7 @@ t.test('data lost by a failed flush is rewritten in its newest version', async (
 t.test('the buffer tracks writes that have not reached the device', async (t) => {
   const { clock, device } = world(1);
   const d = held(device, clock);
-  for (let nr = 0; nr < 3000; nr++) void d.put(2 * nr * UNIT, unit(1));
+  for (let nr = 0; nr < 3000; nr++) void d.put(at(2 * nr * UNIT, unit(1)));
   t.equal(d.unwrittenBytes, 3000 * UNIT, 'queued or in flight');
   const flushed = d.flush();
   t.equal(d.unwrittenBytes, 3000 * UNIT);
@@ -140,7 +145,7 @@ t.test('an outage is reported once to each owner', async (t) => {
   const reported: number[] = [];
   d.late = (owner): void => { reported.push(owner); };
   device.faults = (io): Fate => io.kind === 'write' ? 'fail' : 'do';
-  for (let i = 0; i < 4; i++) void d.put(i * MIB, unit(1, MIB / UNIT), 5 + i % 2);
+  for (let i = 0; i < 4; i++) void d.put(at(i * MIB, unit(1, MIB / UNIT)), 5 + i % 2);
   const flushed = d.flush();
   await clock.advance(5000);
   t.strictSame(reported.sort(), [5, 6]);
@@ -151,7 +156,7 @@ t.test('an outage is reported once to each owner', async (t) => {
 t.test('adjacent writes are coalesced', async (t) => {
   const { clock, device } = world(1);
   const d = held(device, clock);
-  for (const nr of [7, 3, 4, 5, 6, 20, 3]) void d.put(nr * UNIT, unit(nr), nr);
+  for (const nr of [7, 3, 4, 5, 6, 20, 3]) void d.put(at(nr * UNIT, unit(nr)), nr);
   t.equal(device.stats.writes, 0, 'later');
   const buf = unit(0);
   t.ok(d.readHeld(20 * UNIT, buf) && buf[0] === 20, 'buffered data needs no read');
@@ -161,6 +166,39 @@ t.test('adjacent writes are coalesced', async (t) => {
   device.peek(3 * UNIT, buf);
   t.equal(buf[0], 3);
   t.notOk(d.readHeld(20 * UNIT, buf), 'freed once durable');
+});
+
+t.test('a lent slot is held until a flush has succeeded', async (t) => {
+  const { clock, device } = world(1);
+  const d = held(device, clock);
+  const slot = new PoisonedSlot(unit(7, 256));
+  loseNext(device, 2);
+  const written = d.put(at(0, slot.payload), 1, true, slot);
+  slot.unhold();
+  await clock.until(Promise.resolve(written), 1000);
+
+  const flushed = d.flush();
+  await clock.advance(1000);
+  t.equal(slot.holds, 1, 'after two failed flushes');
+
+  await clock.until(flushed, 10_000);
+  t.equal(slot.holds, 0);
+  device.cut();
+  const stored = unit(0, 256);
+  device.peek(0, stored);
+  t.ok(stored.every((byte) => byte === 7));
+});
+
+t.test('a partly used slot counts whole against the limit', (t) => {
+  const { clock, device } = world(1);
+  const d = held(device, clock);
+  let slots = 0;
+  for (; d.room() === null; slots++) {
+    const slot = new PoisonedSlot(unit(1, 256));
+    void d.put(at(slots * MIB, slot.payload.subarray(0, MIB / 2)), 1, false, slot);
+  }
+  t.equal(slots, 128);
+  t.end();
 });
 
 /** A number of writes at random, each block with the version that it was given. */
@@ -176,11 +214,11 @@ async function randomly(t: Test, seed: number): Promise<number> {
   for (let version = 1; version < 200; version++) {
     const nr = below(28);
     const units = 1 + below(4);
-    const bytes = unit(version, units);
-    // The caller of writeThrough reuses its memory as soon as it may.
-    const direct = below(3) === 0
-      ? d.writeThrough(nr * UNIT, bytes, nr)?.finally(() => bytes.fill(0))
-      : d.put(nr * UNIT, bytes, nr, below(9) === 0);
+    // Freed memory looks like the oldest version.
+    const slot = new PoisonedSlot(unit(version, units), 0);
+    const lent = below(2) === 0 ? slot : null;
+    const direct = d.put(at(nr * UNIT, slot.payload), nr, below(3) === 0, lent);
+    slot.unhold();
     work.push(direct?.catch(() => undefined) ?? Promise.resolve());
     newest.fill(version, nr, nr + units);
     if (below(8) === 0) {

@@ -22,6 +22,8 @@ export class SimDevice implements FuseDevice {
   readonly refuse: number[] = [];
   /** What a notification's write returns, by code and count. */
   onNotify: (code: number, message: Buffer) => number | Promise<number> = () => 0;
+  /** Replies from the pool wait for this. */
+  pool = Promise.resolve();
   private handlers: FuseHandlers | null = null;
   private slot = this.slots.take();
 
@@ -35,6 +37,12 @@ export class SimDevice implements FuseDevice {
 
   replyData(data: Uint8Array): number {
     return this.put(Buffer.concat([this.replyBytes.slice(0, 16), data]));
+  }
+
+  async replyFromPool(data: Uint8Array): Promise<number> {
+    const header = this.replyBytes.slice(0, 16);
+    await this.pool;
+    return this.put(Buffer.concat([header, data]));
   }
 
   notify(bytes: Uint8Array): Promise<number> {

@@ -119,7 +119,8 @@ export class ClusterNode {
     const { options: common } = this.cluster;
     const { meta, data } = this.devices ?? this.cluster;
     const slot = this.slot === null ? [] : [`quorum_slot_nr=${this.slot}`];
-    const all = [`metadev_path=${meta}`, ...slot, common, options].filter((o) => o !== '');
+    const extra = process.env['SCOUTFS_TEST_MOUNT_OPTIONS'] ?? '';
+    const all = [`metadev_path=${meta}`, ...slot, extra, common, options].filter((o) => o !== '');
     return ['mount', '--log', this.log, '-o', all.join(','), data, this.mnt];
   }
 

@@ -21,8 +21,11 @@ import type { Op } from '../../host/mount/op.js';
 import { Wait, beforeRetry } from '../../host/mount/op.js';
 import { asScoutfsError, errnoError } from '../../host/observe/errors.js';
 import type { KernelSide, MountClient } from '../../host/super/mount_client.js';
+import { PoisonedSlot } from './poisoned_slot.js';
 import { ADMIN_PID } from './simworld.js';
 
+/** Far below the daemon's limit, so that small workloads use both slots and copies. */
+const LENT_WRITE_BYTES = 8192;
 const LENT_BYTES = (1 << 20) + 4096;
 const O_RDWR = 2;
 
@@ -262,14 +265,18 @@ export class SimKernel implements KernelSide {
   write(ino: number, offset: number | bigint, data: Uint8Array, done?: Done<void>,
     append = false, direct = false): Promise<number> {
     const pos = posOf(offset);
-    return this.run((op, call) => {
+    const slot = data.length >= LENT_WRITE_BYTES ? new PoisonedSlot(data) : null;
+    const writing = this.run((op, call) => {
       const n = this.client.fs.write(op, call, ino, {
-        fh: 0, offset: pos, data, append, direct, cached: false, killSuidgid: false,
-        writtenAt: pos,
+        fh: 0, offset: pos, data: slot?.payload ?? data, slot, append, direct, cached: false,
+        killSuidgid: false, writtenAt: pos,
       });
       done?.();
       return n;
     });
+    const unhold = (): void => { slot?.unhold(); };
+    writing.then(unhold, unhold);
+    return writing;
   }
 
   fallocate(ino: number, mode: number, offset: number, lenBytes: number, done?: Done<void>):

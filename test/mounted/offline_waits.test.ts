@@ -5,14 +5,13 @@
  * The programs are in `test/lib/offline_waits.py`. Everything runs twice: with this kernel's
  * features, and with the fallbacks for Linux 6.1. CI tests the fallbacks on a sample of waiters.
  */
-import { execFile, spawnSync } from 'node:child_process';
+import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
-import { join } from 'node:path';
 import t from 'tap';
 import { FUSE_MINOR_VARIABLE } from '../../host/env/fuse/older_kernel.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
-import { repoDir } from '../lib/shared.js';
+import { python } from '../lib/python.js';
 
 const WAITERS = ['read', 'old_descriptor', 'mmap', 'mmap_private', 'mmap_store', 'sendfile',
   'splice', 'copy_file_range', 'execve', 'write', 'write_rdwr', 'append', 'truncate', 'fallocate'];
@@ -21,24 +20,6 @@ const SAMPLE = ['old_descriptor', 'mmap_store', 'sendfile', 'execve', 'write_rdw
 const HOW = { skip: skipWithoutFuse(), timeout: 3_600_000 };
 /** The protocol version of Linux 6.1. */
 const OLD_MINOR = '37';
-
-/**
- * Runs a script of `test/lib`. A deadlocked child keeps the script's output open, so the result
- * does not wait for that to close.
- * @returns what went wrong; empty on success
- */
-function python(script: string, ...args: string[]): Promise<string> {
-  const child = execFile('python3', ['-B', join(repoDir, 'test/lib', script), ...args]);
-  let output = '';
-  for (const stream of [child.stdout, child.stderr]) {
-    stream?.on('data', (text: string) => { output += text; });
-  }
-  return new Promise((done) => {
-    child.on('exit', (status) => {
-      setImmediate(() => { done(status === 0 ? '' : `status ${status}: ${output}`); });
-    });
-  });
-}
 
 async function start(name: string, clients: number, minor: string | undefined):
 Promise<ClusterMounts> {

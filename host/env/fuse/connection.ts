@@ -39,6 +39,8 @@ export interface FuseDevice {
   reply(lenBytes: number): number;
   /** Sends the header in `replyBytes` followed by `data`, without copying it. @returns as reply */
   replyData(data: Uint8Array): number;
+  /** Like `replyData`, from a pool thread. `data` must stay unchanged until it has returned. */
+  replyFromPool(data: Uint8Array): Promise<number>;
   /** Writes a notification from a thread that may sleep. @returns 0 or a negative errno */
   notify(message: Uint8Array): Promise<number>;
   /** Writes a notification that never sleeps. @returns as notify */

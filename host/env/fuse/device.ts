@@ -3,36 +3,38 @@
  *
  * Two ways of serving it, one interface:
  *
- *   loop   a libuv pipe handle wakes us when a request is there and reads it; up to
- *          DRAIN_REQUESTS_MAX - 1 more are then read by plain read(2) calls through FFI. Replies
- *          are synchronous write(2)/writev(2) calls in the same tick. Then it busy-polls for the
- *          next request before it sleeps (`busy_poll.ts`).
+ *   loop   a libuv pipe handle wakes us when a request is there; up to DRAIN_REQUESTS_MAX are
+ *          then read by plain read(2) calls through FFI. Replies are synchronous write(2) or
+ *          writev(2) calls in the same tick. Then it busy-polls for the next request before it
+ *          sleeps (`busy_poll.ts`).
  *   pool   without FFI or the pipe handle: a few asynchronous fs.reads stay outstanding,
  *          replies go by fs.writevSync. Three times slower, and complete.
  *
  * The thread that reads a request also replies to it: a handover to another thread would cost more
- * than the request itself. The drain is bounded by count and time, so that timers and sockets of
- * the same loop (heartbeats, lock messages) are served within about a millisecond.
+ * than the request itself. The exceptions copy much data: `replyFromPool` and `request_readers.ts`.
+ * The drain is bounded by count and time, so that timers and sockets of the same loop (heartbeats,
+ * lock messages) are served within about a millisecond.
  *
  * Notifications may sleep in the kernel until a request has its reply, so they go
  * through the thread pool; only those that never sleep may use `notifySync`.
- *
- * This is the only file that calls the kernel through FFI on this descriptor.
  */
 import * as fs from 'node:fs';
-import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { release } from 'node:os';
 import { ERRNO, ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { alignedMemory } from '../device.js';
 import { lazyBindings, restarting } from '../ffi.js';
+import { programUrl } from '../paths.js';
+import { startThread } from '../thread.js';
 import type { FuseDevice, FuseEnd, FuseHandlers } from './connection.js';
 import { BusyPoll, eventLoopReady } from './busy_poll.js';
-import { REQUEST_OFF, SLOT_BYTES, SlotPool } from './slots.js';
+import { REQUEST_BYTES_MAX, REQUEST_OFF, SlotPool } from './slots.js';
 import type { Slot } from './slots.js';
 import { asTested } from './older_kernel.js';
 import type { PipeHandle } from './pipe_handle.js';
-import { pipeMaker, readInLoop } from './pipe_handle.js';
+import { pipeMaker, watchInLoop } from './pipe_handle.js';
+import { newReaderState } from './reader_state.js';
+import { RequestReaders } from './request_readers.js';
 
 /** Already queued requests served per wake-up of the event loop. */
 export const DRAIN_REQUESTS_MAX = 8;
@@ -42,10 +44,10 @@ const DRAIN_TIME_MAX_MS = 1;
 const REPLY_BYTES = (1 << 20) + 4096;
 /** More than the kernel can queue at once; guards against callers that never stop. */
 const CATCH_UP_REQUESTS_MAX = 4096;
-const REQUEST_BYTES_MAX = SLOT_BYTES - REQUEST_OFF;
 /** Size of the kernel's reply header, which starts every reply. */
 const OUT_HEADER_BYTES = 16;
 const F_DUPFD_CLOEXEC = 1030;
+const POLLIN = 1;
 
 /** The system calls the loop needs, through FFI. Addresses are BigInt, made once. */
 interface Syscalls {
@@ -53,6 +55,7 @@ interface Syscalls {
   write(fd: number, addr: bigint, lenBytes: number): number;
   writev(fd: number, iov: bigint, count: number): number;
   fcntl(fd: number, cmd: number, arg: number): number;
+  poll(fds: Int32Array, count: number, timeoutMs: number): number;
   errno(): number;
   address(bytes: Uint8Array): bigint;
   /** Whether the event loop has pending events; null if that cannot be queried. */
@@ -64,6 +67,7 @@ const loadSyscalls = lazyBindings((ffi): Syscalls => ({
   write: restarting(ffi, ffi.func('long write(int fd, const void *buf, size_t len)')),
   writev: restarting(ffi, ffi.func('long writev(int fd, const void *iov, int count)')),
   fcntl: ffi.func('int fcntl(int fd, int cmd, int arg)'),
+  poll: ffi.func('int poll(void *fds, unsigned long count, int timeoutMs)'),
   errno: () => ffi.errno(),
   address: (bytes) => ffi.address(bytes),
   loopReady: eventLoopReady(ffi),
@@ -89,11 +93,19 @@ abstract class BaseDevice implements FuseDevice {
   abstract replyData(data: Uint8Array): number;
   protected abstract stop(): void;
 
+  replyFromPool(data: Uint8Array): Promise<number> {
+    return this.writeInPool([Buffer.from(this.replyBytes.subarray(0, OUT_HEADER_BYTES)), data]);
+  }
+
   notify(message: Uint8Array): Promise<number> {
+    return this.writeInPool([message]);
+  }
+
+  private writeInPool(parts: Uint8Array[]): Promise<number> {
     if (this.ended) return Promise.resolve(-ERRNO.ENODEV);
     this.called();
     return new Promise((resolve) => {
-      fs.write(this.fd, message, 0, message.length, null, (err) => {
+      fs.writev(this.fd, parts, (err) => {
         this.returned();
         resolve(err === null ? 0 : -asScoutfsError(err).errnoNr);
       });
@@ -157,11 +169,12 @@ class LoopDevice extends BaseDevice {
   private readonly iov64 = new BigUint64Array(this.iov.buffer, this.iov.byteOffset, 4);
   private readonly addrs = new WeakMap<Slot, bigint>();
   private slot: Slot;
-  private socket: Socket | null = null;
+  private watch: PipeHandle | null = null;
+  private readers: RequestReaders | null = null;
   private readonly busyPoll: BusyPoll | null;
 
   constructor(fd: number, slots: number | undefined, private readonly sys: Syscalls,
-    private readonly makePipe: () => PipeHandle) {
+    private readonly makePipe: () => PipeHandle, private readonly readerCount: number) {
     super(fd, slots);
     this.replyAddr = sys.address(this.replyBytes);
     this.iovAddr = sys.address(this.iov);
@@ -174,7 +187,14 @@ class LoopDevice extends BaseDevice {
 
   start(handlers: FuseHandlers): void {
     this.handlers = handlers;
-    this.open();
+
+    // libuv closes its descriptor at once, and ours must outlast the pool's calls. A child process
+    // that inherited the duplicate would keep the connection of a killed daemon alive.
+    const fd = this.sys.fcntl(this.fd, F_DUPFD_CLOEXEC, 0);
+    if (fd < 0) throw new ScoutfsError('FUSE_DUP', 'ENOBUFS', { message: 'no free descriptor' });
+    this.watch = watchInLoop(this.makePipe(), fd, () => { this.wake(); });
+
+    if (this.readerCount > 0) this.readers = this.startReaders();
   }
 
   reply(lenBytes: number): number {
@@ -190,42 +210,50 @@ class LoopDevice extends BaseDevice {
   }
 
   protected stop(): void {
-    this.socket?.destroy();
-    this.socket = null;
+    this.watch?.close();
+    this.watch = null;
+    this.readers?.stop();
   }
 
-  /** Puts a duplicate into the loop: libuv closes what it owns after a read error. */
-  private open(): void {
-    // A child process that inherited it would keep the connection of a killed daemon alive.
-    const fd = this.sys.fcntl(this.fd, F_DUPFD_CLOEXEC, 0);
-    if (fd < 0) throw new ScoutfsError('FUSE_DUP', 'ENOBUFS', { message: 'no free descriptor' });
-    // each read goes into the slot that is current after the previous callback
-    const socket = readInLoop(this.makePipe(), fd, () => this.slot.request,
-      (lenBytes) => { this.wake(lenBytes); });
-    this.socket = socket;
-    socket.on('error', (err) => { this.failed(asScoutfsError(err).errnoNr); });
-    socket.on('end', () => { this.failed(ERRNO.ENODEV); });
+  private startReaders(): RequestReaders {
+    const url = programUrl('env/fuse/request_reader_main.js');
+    const threads = Array.from({ length: this.readerCount }, () => {
+      const state = newReaderState(this.fd);
+      return { state, thread: startThread<never, null>(url, state) };
+    });
+
+    const pollFd = Int32Array.of(this.fd, POLLIN);
+    return new RequestReaders(threads, {
+      slots: this.slots,
+      addressOf: (slot) => this.addressOf(slot),
+      isReadable: () => this.sys.poll(pollFd, 1, 0) > 0,
+      deliver: (slot, result) => {
+        const fromMs = performance.now();
+        if (!this.ended && this.serve(slot, result)) this.reportServed(fromMs);
+      },
+      resume: () => { this.watch?.readStart(); },
+    });
   }
 
   catchUp(): void {
-    // libuv reads its next request into the slot that was current when it requested a buffer
-    const waiting = this.slot;
-    this.slot = this.slots.take();
+    this.readers?.finish();
+
     let atMs = performance.now();
     for (let i = 0; i < CATCH_UP_REQUESTS_MAX && !this.ended && this.next(); i++) {
       atMs = this.reportServed(atMs);
     }
-    this.slot.unhold();
-    this.slot = waiting;
   }
 
-  private wake(lenBytes: number): void {
+  private wake(): void {
     const startMs = performance.now();
-    this.serve(lenBytes);
-    let atMs = this.reportServed(startMs);
-    let waitingMax = DRAIN_REQUESTS_MAX - 1;
+    let atMs = startMs;
+    let waitingMax = DRAIN_REQUESTS_MAX;
     let came = false;
     while (waitingMax > 0 && !this.ended && atMs - startMs <= DRAIN_TIME_MAX_MS) {
+      if (this.readers?.assign() === true) {
+        this.watch?.readStop();
+        return;
+      }
       if (this.next()) {
         if (!came) waitingMax -= 1;
         came = false;
@@ -251,44 +279,37 @@ class LoopDevice extends BaseDevice {
 
   /** Reads and serves a request if there is one. */
   private next(): boolean {
-    const n = this.sys.read(this.fd, this.slotAddr(), REQUEST_BYTES_MAX);
-    if (n >= 0) {
-      this.serve(n);
-      return true;
-    }
-    const why = endOf(this.sys.errno());
-    if (why !== null) this.end(why);
-    return false;
-  }
+    const { slot } = this;
+    const lenBytes = this.sys.read(this.fd, this.addressOf(slot), REQUEST_BYTES_MAX);
+    const isServed = this.serve(slot, lenBytes < 0 ? -this.sys.errno() : lenBytes);
 
-  private serve(lenBytes: number): void {
-    const slot = this.slot;
-    this.handlers?.request(slot, lenBytes);
     if (slot.shared) {
       slot.unhold();
       this.slot = this.slots.take();
     }
+    return isServed;
   }
 
-  private slotAddr(): bigint {
-    let addr = this.addrs.get(this.slot);
+  /** @param result of a read: a length or a negative errno @returns whether it was a request */
+  private serve(slot: Slot, result: number): boolean {
+    if (result <= 0) {
+      const why = result === 0 ? 'unmounted' : endOf(-result);
+      if (why !== null) this.end(why);
+      return false;
+    }
+
+    this.readers?.note(slot, result);
+    this.handlers?.request(slot, result);
+    return true;
+  }
+
+  private addressOf(slot: Slot): bigint {
+    let addr = this.addrs.get(slot);
     if (addr === undefined) {
-      addr = this.sys.address(this.slot.request);
-      this.addrs.set(this.slot, addr);
+      addr = this.sys.address(slot.request);
+      this.addrs.set(slot, addr);
     }
     return addr;
-  }
-
-  private failed(errno: number): void {
-    if (this.ended) return;
-    const why = endOf(errno);
-    if (why !== null) {
-      this.end(why);
-    } else {
-      // one request was lost to an abort or a signal; the connection may still work
-      this.stop();
-      this.open();
-    }
   }
 }
 
@@ -355,10 +376,11 @@ export function poolThreads(): number {
 /**
  * Wraps a mounted descriptor of /dev/fuse, which the device closes when it stops. `plain` forces
  * the variant without FFI and Node internals; `slots` is the number of preallocated request slots.
+ * @param readers the number of threads for `request_readers.ts`
  */
-export function openFuseDevice(fd: number, plain = false, slots?: number): FuseDevice {
+export function openFuseDevice(fd: number, plain = false, slots?: number, readers = 0): FuseDevice {
   const sys = plain ? null : loadSyscalls();
   const makePipe = plain ? null : pipeMaker();
-  return asTested(sys !== null && makePipe !== null ? new LoopDevice(fd, slots, sys, makePipe)
-    : new PoolDevice(fd, slots));
+  return asTested(sys === null || makePipe === null ? new PoolDevice(fd, slots)
+    : new LoopDevice(fd, slots, sys, makePipe, readers));
 }

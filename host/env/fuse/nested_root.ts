@@ -74,6 +74,7 @@ export class NestedRoot implements FuseDevice {
   }
 
   replyData(data: Uint8Array): number { return this.device.replyData(data); }
+  replyFromPool(data: Uint8Array): Promise<number> { return this.device.replyFromPool(data); }
   notify(message: Uint8Array): Promise<number> { return this.device.notify(toKernel(message)); }
   notifySync(message: Uint8Array): number { return this.device.notifySync(toKernel(message)); }
   catchUp(): void { this.device.catchUp?.(); }

@@ -48,6 +48,7 @@ class OlderKernel implements FuseDevice {
 
   reply(lenBytes: number): number { return this.device.reply(lenBytes); }
   replyData(data: Uint8Array): number { return this.device.replyData(data); }
+  replyFromPool(data: Uint8Array): Promise<number> { return this.device.replyFromPool(data); }
   catchUp(): void { this.device.catchUp?.(); }
   close(): void { this.device.close(); }
 

@@ -6,7 +6,16 @@
  */
 import * as net from 'node:net';
 
-export type PipeHandle = net.Socket & { open(fd: number): number | undefined };
+export interface PipeHandle {
+  onread: () => void;
+  open(fd: number): number | undefined;
+  useUserBuffer(buffer: Uint8Array): void;
+  readStart(): void;
+  readStop(): void;
+  ref(): void;
+  unref(): void;
+  close(): void;
+}
 
 interface PipeBinding {
   Pipe: new (type: number) => PipeHandle;
@@ -47,4 +56,18 @@ export function readInLoop(handle: PipeHandle, fd: number, into: () => Uint8Arra
   } as unknown as net.SocketConstructorOpts);
   socket.read(0);
   return socket;
+}
+
+/**
+ * Calls `ready` in each turn of the event loop in which `fd` is readable or has failed, from
+ * `readStart` until `readStop`. Closing the handle closes `fd`.
+ */
+export function watchInLoop(handle: PipeHandle, fd: number, ready: () => void): PipeHandle {
+  handle.open(fd);
+  // With an empty buffer, libuv reports UV_ENOBUFS instead of reading (see uv_alloc_cb).
+  handle.useUserBuffer(Buffer.alloc(0));
+  // Node would take a result for the next buffer.
+  handle.onread = () => { ready(); };
+  handle.readStart();
+  return handle;
 }

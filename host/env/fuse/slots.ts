@@ -8,7 +8,8 @@
  *
  * A request is read to byte 4016 of a slot: the 40 byte header and the 40 byte
  * WRITE header end on the page boundary and the payload starts there, so that it
- * can go to a device with direct I/O without being copied. The same slots are
+ * can go to a device with direct I/O without being copied. The write buffer holds
+ * the slot of a large WRITE until its flush has succeeded. The same slots are
  * lent to readers, which fill `payload` from the device and reply from it.
  *
  * A slot is in use while its hold count is positive. Slots of the arena are used last in, first
@@ -27,7 +28,17 @@ export const PAYLOAD_OFF = 4096;
 export const IO_MAX_BYTES = 1 << 20;
 /** Size of a slot: a 1 MiB payload, one page before it and room for unaligned ends. */
 export const SLOT_BYTES = IO_MAX_BYTES + 65536;
-const ARENA_SLOTS = 128;
+export const REQUEST_BYTES_MAX = SLOT_BYTES - REQUEST_OFF;
+/** From this size on, a WRITE is worth a whole slot in the write buffer, or a reader's thread. */
+export const LARGE_WRITE_BYTES = IO_MAX_BYTES / 2;
+/** A full write buffer holds about 128. Slots that were never used take no memory. */
+const ARENA_SLOTS = 272;
+/** For tests: a freed slot is overwritten, so that any further use shows as wrong data. */
+const IS_POISONED = process.env['SCOUTFS_POISON_SLOTS'] === '1';
+const POISON = 0xdb;
+
+/** A slot whose payload stays unchanged while it is held. */
+export type LentSlot = Pick<Slot, 'payload' | 'hold' | 'unhold'>;
 
 /** One piece of request memory. */
 export class Slot {
@@ -49,6 +60,11 @@ export class Slot {
     return this.holds > 1;
   }
 
+  /** Extra slots are too expensive to keep: each reserves 8 GiB of address space. */
+  get isInArena(): boolean {
+    return this.home !== null;
+  }
+
   hold(): void {
     this.holds++;
   }
@@ -57,7 +73,10 @@ export class Slot {
   unhold(): void {
     assert(this.holds > 0, 'slot is held');
     this.holds--;
-    if (this.holds === 0 && this.home !== null) this.home.push(this);
+    if (this.holds > 0) return;
+
+    if (IS_POISONED) this.bytes.fill(POISON);
+    this.home?.push(this);
   }
 }
 
