@@ -28,9 +28,10 @@ function copiedBytes(pid: number, field: 'rchar' | 'wchar'): number {
 }
 
 /** Each block has its offset and the tag, so that data of an earlier run is wrong too. */
-function fio(dir: string, workload: string, tag: number, options: string): void {
-  sh(`fio --name=f --numjobs=${JOBS} --size=${JOB_MIB}m --ioengine=libaio --iodepth=16 ${workload} \
-    --verify=pattern --verify_pattern='%o0x5c0ff50${tag}' --verify_state_save=0 ${options}`, dir);
+function fio(dir: string, workload: string, tag: number, options: string): string {
+  const jobs = `--name=f --numjobs=${JOBS} --size=${JOB_MIB}m --ioengine=libaio --iodepth=16`;
+  const verify = `--verify=pattern --verify_pattern='%o0x5c0ff50${tag}' --verify_state_save=0`;
+  return sh(`fio ${jobs} ${workload} ${verify} ${options}`, dir);
 }
 
 t.test('two mounts', { skip: skipWithoutFuse(), timeout: 1_800_000 }, async (t) => {
@@ -59,9 +60,8 @@ t.test('two mounts', { skip: skipWithoutFuse(), timeout: 1_800_000 }, async (t) 
         }
       }
 
-      const firstError = '--verify_only --verify_fatal=1 2>&1';
-      t.throws(() => { fio(first.mnt, WORKLOADS[3] ?? '', 0, firstError); },
-        { stdout: /verify failed/ }, 'fio notices other contents');
+      const firstError = '--verify_only --verify_fatal=1 2>&1 || true';
+      t.match(fio(first.mnt, WORKLOADS[3] ?? '', 0, firstError), /verify failed/, 'it can fail');
       t.end();
     });
 
