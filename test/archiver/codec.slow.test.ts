@@ -54,7 +54,7 @@ const MIXED = Buffer.concat([text(700_000), noise(900_001), Buffer.alloc(800_000
 async function store(codec: ContainerCodec, data: Buffer) {
   const target = new MemoryTarget('far');
   let encoding = null as unknown as Encoding;
-  await target.put('c/1', (async function* () { encoding = yield* codec.encode([data]); })());
+  await target.put('c/1', (async function* () { ({ encoding } = yield* codec.encode([data])); })());
   return { target, encoding, bytes: await collect(target.get('c/1')) };
 }
 

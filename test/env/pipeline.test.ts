@@ -1,6 +1,7 @@
 /** The pipeline's buffers, budget and worker threads. */
 import { createHash } from 'node:crypto';
 import t from 'tap';
+import type { StreamHash } from '../../host/env/pipeline.js';
 import { Pipeline, recycle, retain } from '../../host/env/pipeline.js';
 import { Workers } from '../../host/env/pipeline/workers.js';
 import { strictPipeline } from '../lib/strict_pipeline.js';
@@ -69,6 +70,22 @@ t.test('an urgent job overtakes a backlog', async (t) => {
   Atomics.notify(gate, 0);
   await Promise.all(jobs);
   t.ok(order.indexOf(9) <= 1, order.join());
+});
+
+t.test('a GMAC check accepts the same bytes in any chunks, and no others', async (t) => {
+  const digestOf = <D>(hash: StreamHash<D>, data: Buffer, chunkBytes: number): Promise<D> => {
+    for (let at = 0; at <= data.length; at += chunkBytes) hash.update(data.subarray(at, at + chunkBytes));
+    return hash.digest();
+  };
+  const others = [DATA.subarray(1), Buffer.concat([DATA, Buffer.alloc(1)]),
+    ...[0, 2500, 4999].map((at) => Buffer.from(DATA).fill('!', at, at + 1))];
+
+  for (const pipeline of [new Pipeline(), threaded]) {
+    const { sha256, gmacCheck } = await digestOf(pipeline.uploadHash(DATA.length), DATA, 333);
+    t.equal(sha256, SHA256);
+    for (const chunkBytes of [7, 1024, 5000]) t.ok(await digestOf(gmacCheck(), DATA, chunkBytes));
+    for (const other of others) t.notOk(await digestOf(gmacCheck(), other, 333));
+  }
 });
 
 t.test('a thread that dies gives no wrong digest, and is replaced', async (t) => {

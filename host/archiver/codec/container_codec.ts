@@ -11,7 +11,7 @@
  */
 import type { Clock } from '../../env/clock.js';
 import type { CodecIo } from '../../env/codec_io.js';
-import type { StreamHash } from '../../env/pipeline.js';
+import type { GmacCheck, StreamHash } from '../../env/pipeline.js';
 import { Pipeline, lengthOf } from '../../env/pipeline.js';
 import type { Random } from '../../env/random.js';
 import { assert } from '../../observe/errors.js';
@@ -34,13 +34,19 @@ export interface CodecEnv {
   random: Random;
 }
 
+export interface Encoded {
+  encoding: Encoding;
+  /** Of the stored bytes. */
+  gmacCheck: GmacCheck;
+}
+
 /** Describes stored bytes as they pass. */
 class Description {
   readonly table = new TableBuilder();
   age: Encoding['age'];
   private size = 0;
 
-  constructor(private readonly hash: StreamHash) {}
+  constructor(private readonly hash: StreamHash<unknown>) {}
 
   async *passing(stored: Chunks): AsyncGenerator<Uint8Array> {
     for await (const chunk of stored) {
@@ -51,9 +57,9 @@ class Description {
     }
   }
 
-  async finish(): Promise<Encoding> {
+  finish(sha256: string): Encoding {
     const { size, age } = this;
-    return { size, sha256: await this.hash.digest(), ...this.table.finish(), ...age && { age } };
+    return { size, sha256, ...this.table.finish(), ...age && { age } };
   }
 }
 
@@ -71,9 +77,10 @@ export class ContainerCodec {
     env.io.tuneHeap?.();
   }
 
-  async *encode(data: Chunks, sizeHint = 0): AsyncGenerator<Uint8Array, Encoding> {
+  async *encode(data: Chunks, sizeHint = 0): AsyncGenerator<Uint8Array, Encoded> {
     const { pipeline, env: { random } } = this;
-    const description = new Description(pipeline.hash(sizeHint));
+    const hash = pipeline.uploadHash(sizeHint);
+    const description = new Description(hash);
     const steps = new CodecSteps(pipeline);
     let stored = steps.framed(data, this.spec.compress !== undefined, description.table);
     if (this.keys !== null) {
@@ -87,7 +94,8 @@ export class ContainerCodec {
       yield* description.passing([header]);
     }
     yield* description.passing(stored);
-    return description.finish();
+    const { sha256, gmacCheck } = await hash.digest();
+    return { encoding: description.finish(sha256), gmacCheck };
   }
 
   /**
@@ -96,7 +104,8 @@ export class ContainerCodec {
    */
   async *decode(stored: AsyncIterable<Uint8Array>, known?: Encoding):
   AsyncGenerator<Uint8Array, Encoding> {
-    const description = new Description(this.pipeline.hash(known === undefined ? Infinity : 0));
+    const hash = this.pipeline.hash(known === undefined ? Infinity : 0);
+    const description = new Description(hash);
     const steps = new CodecSteps(this.pipeline);
     async function* source(): AsyncGenerator<Uint8Array> {
       yield* known === undefined ? description.passing(stored) : stored;
@@ -120,7 +129,7 @@ export class ContainerCodec {
     } finally {
       await chunks.return(undefined);
     }
-    return known ?? description.finish();
+    return known ?? description.finish(await hash.digest());
   }
 
   /** @throws UnavailableError unless this node can decrypt the object */

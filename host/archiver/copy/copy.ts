@@ -23,7 +23,6 @@ import { forEachLimit, mapAhead } from '../../util/async.js';
 import type { Semaphore } from '../../util/semaphore.js';
 import type { Member, Placed } from '../format/container.js';
 import { ContainerWriter, segmentPath } from '../format/container.js';
-import type { StoredCopy } from '../format/container_repack.js';
 import { segmentRanges, totalLength } from '../format/segments.js';
 import { announcing } from '../pool/read_backs.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
@@ -41,6 +40,7 @@ import type { Context } from '../store/context.js';
 import type { FileView, LedgerCache } from '../store/inspect.js';
 import { markFailed, protectionOf, readRange } from '../store/inspect.js';
 import { markNoData } from '../store/no_data.js';
+import type { Written } from '../store/objects.js';
 import { newLedger, requestRepair, setFact, upload } from '../store/objects.js';
 import type { Uploaded } from '../store/upload_waits.js';
 import { StallError } from '../targets/stall.js';
@@ -314,7 +314,7 @@ export class Copier {
   }
 
   private async *stream(container: bigint, parts: readonly Part[], placed: Map<Part, Segment>):
-  AsyncGenerator<Uint8Array, StoredCopy> {
+  AsyncGenerator<Uint8Array, Written> {
     const { ctx } = this;
     const writer = new ContainerWriter(String(container), ctx.clock.now(), ctx.pipeline,
       HEADER_BYTES * parts.length + totalLength(parts));

@@ -21,7 +21,7 @@
  */
 import { hash as hashOnce } from 'node:crypto';
 import { createHash } from 'node:crypto';
-import type { StreamHash } from '../../env/pipeline.js';
+import type { StreamHash, UploadDigest } from '../../env/pipeline.js';
 import { Pipeline, lengthOf, recycle } from '../../env/pipeline.js';
 import { ScoutfsError, asScoutfsError, assert } from '../../observe/errors.js';
 import type { TarEntry, TarTime } from './tar.js';
@@ -90,13 +90,13 @@ Generator<Uint8Array> {
 /** Joins small pieces into large chunks, and counts and hashes what passes through. */
 export class ChunkJoiner {
   size = 0;
-  readonly hash: StreamHash;
+  readonly hash: StreamHash<UploadDigest>;
   /** The part of a buffer that was not passed on yet. */
   private chunk: Buffer = Buffer.alloc(0);
   private used = 0;
 
   constructor(private readonly pipeline: Pipeline, sizeHint: number) {
-    this.hash = pipeline.hash(sizeHint);
+    this.hash = pipeline.uploadHash(sizeHint);
   }
 
   /** @returns the chunks that are complete. Await `hash.ready` after passing them on. */
@@ -121,8 +121,8 @@ export class ChunkJoiner {
     return full;
   }
 
-  /** Writes the last pieces. @returns the SHA-256 of the stream */
-  async *end(pieces: Iterable<Uint8Array>): AsyncGenerator<Uint8Array, string> {
+  /** Writes the last pieces. */
+  async *end(pieces: Iterable<Uint8Array>): AsyncGenerator<Uint8Array, UploadDigest> {
     for (const bytes of pieces) for (const chunk of this.write(bytes)) yield chunk;
     if (this.used > 0) yield this.flush();
     recycle(this.chunk);
@@ -143,7 +143,7 @@ export class ContainerWriter {
   /** The number of members added so far. */
   members = 0;
   private readonly out: ChunkJoiner;
-  private digest = '';
+  private digest: UploadDigest | null = null;
   private readonly lines: string[] = [];
   private state: 'idle' | 'adding' | 'finished' = 'idle';
 
@@ -160,8 +160,7 @@ export class ContainerWriter {
 
   /** Of the whole object, hexadecimal. */
   get sha256(): string {
-    assert(this.state === 'finished', 'a container is hashed after it is finished');
-    return this.digest;
+    return this.stored.sha256;
   }
 
   /** Appends a member with `member.size` bytes of `data`. Never throws because of `data`. */
@@ -225,10 +224,11 @@ export class ContainerWriter {
     return this.out.hash.ready();
   }
 
-  /** What the ledger records about the finished container. */
-  get stored(): { size: number; sha256: string; gaps: []; members: number; names: string } {
-    const { size, sha256, members, lines } = this;
-    return { size, sha256, gaps: [], members, names: namesHash(lines) };
+  /** What the read-back and the ledger need to know about the finished container. */
+  get stored(): UploadDigest & { size: number; gaps: []; members: number; names: string } {
+    const { size, digest, members, lines } = this;
+    assert(digest !== null, 'a container is hashed after it is finished');
+    return { size, ...digest, gaps: [], members, names: namesHash(lines) };
   }
 
   /** Gives a member its checksum line. Call it once the file is known not to have changed. */

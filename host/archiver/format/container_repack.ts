@@ -13,7 +13,7 @@
  *   - no gap overlaps a live range, and every live range is the data of a member of the result
  *   - a source with the wrong SHA-256 makes the stream throw before it ends, so nothing is stored
  */
-import type { StreamHash } from '../../env/pipeline.js';
+import type { StreamHash, UploadDigest } from '../../env/pipeline.js';
 import { Pipeline, recycle } from '../../env/pipeline.js';
 import { groupBy } from '../../util/async.js';
 import type { Range } from '../targets/target.js';
@@ -165,7 +165,8 @@ class Position {
  * @throws BAD_CONTAINER if the source is corrupt or lacks a live range
  */
 export async function* repack(data: AsyncIterable<Uint8Array>, source: StoredCopy,
-  live: readonly Range[], pipeline = new Pipeline()): AsyncGenerator<Uint8Array, StoredCopy> {
+  live: readonly Range[], pipeline = new Pipeline()):
+AsyncGenerator<Uint8Array, StoredCopy & UploadDigest> {
   const chunks = data[Symbol.asyncIterator]();
   try {
     return yield* rewrite(new Reader(chunks, pipeline.hash(source.size)),
@@ -176,7 +177,7 @@ export async function* repack(data: AsyncIterable<Uint8Array>, source: StoredCop
 }
 
 async function* rewrite(reader: Reader, out: ChunkJoiner, source: StoredCopy,
-  live: readonly Range[]): AsyncGenerator<Uint8Array, StoredCopy> {
+  live: readonly Range[]): AsyncGenerator<Uint8Array, StoredCopy & UploadDigest> {
   const runs = deadRuns(live, source);
   const unseen = new Set(live.map(({ offset, length }) => `${offset}+${length}`));
   const position = new Position(source.gaps);
@@ -210,8 +211,8 @@ async function* rewrite(reader: Reader, out: ChunkJoiner, source: StoredCopy,
   await reader.skipToEnd();
   if (await reader.hash.digest() !== source.sha256) throw corruptTar('SHA-256 mismatch');
   if (unseen.size > 0) throw corruptTar(`no member at ${[...unseen][0]}`);
-  const sha256 = yield* out.end(trailer(member.path, lines, member.mtimeSec));
-  return { size: out.size, sha256, gaps: position.gaps };
+  const digest = yield* out.end(trailer(member.path, lines, member.mtimeSec));
+  return { size: out.size, ...digest, gaps: position.gaps };
 }
 
 export interface FoundMember extends Pick<Headers, 'path' | 'ino'> {

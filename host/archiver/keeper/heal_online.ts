@@ -154,7 +154,7 @@ export class OnlineSource {
     if (!isIntact) throw DIFFERS;
     yield* writer.finish();
     const { members, names } = copies.find((copy) => copy.members !== undefined) ?? {};
-    return { size: writer.size, sha256: writer.sha256, gaps, members, names };
+    return { ...writer.stored, gaps, members, names };
   }
 
   private async *openAndRead({ ino, segment }: Entry): AsyncGenerator<Uint8Array> {

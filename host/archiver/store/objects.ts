@@ -4,17 +4,18 @@
  *
  * Invariants
  *   - an object is in its ledger, durably, before its upload starts
- *   - a copy is recorded only after it was read back with the right SHA-256, or its target has
- *     given a receipt for that SHA-256; at least after its size was compared on a cold target,
- *     and on a program whose checksums the policy trusts
+ *   - a copy is recorded only after it was read back with the bytes that its SHA-256 was computed
+ *     from, or its target has given a receipt for that SHA-256; at least after its size was
+ *     compared on a cold target, and on a program whose checksums the policy trusts
  *   - only `readChecked`, `readRange` and `readUnknown` return a container's bytes, and they
  *     return those of the tar file on a target of any form
  */
-import type { Pipeline } from '../../env/pipeline.js';
+import type { GmacCheck, Pipeline } from '../../env/pipeline.js';
 import { recycle } from '../../env/pipeline.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { isUndecodable } from '../codec/bytes.js';
+import type { Encoded } from '../codec/container_codec.js';
 import type { StoredCopy } from '../format/container_repack.js';
 import type { TargetSpec } from '../policy/policy.js';
 import type { HeldTarget, PooledTarget } from '../pool/target_pool.js';
@@ -38,7 +39,7 @@ const MISMATCH = 'ARCHIVE_MISMATCH';
 export type Health = 'good' | 'bad' | 'unreachable';
 
 /** What the source of an upload reports about its stream. */
-export type Written = StoredCopy & Pick<CopyInfo, 'packedFiles'>;
+export type Written = StoredCopy & Pick<CopyInfo, 'packedFiles'> & { gmacCheck?: GmacCheck };
 
 type Expected = Pick<CopyInfo, 'size' | 'sha256' | 'encoding'>;
 
@@ -46,9 +47,13 @@ export function mismatch(o: ObjectId, what: string): ScoutfsError {
   return new ScoutfsError(MISMATCH, 'EUCLEAN', { message: `target ${o.target}: ${o.key} ${what}` });
 }
 
+export function isMismatch(e: unknown): boolean {
+  return asScoutfsError(e).code === MISMATCH;
+}
+
 /** Whether an error shows that an object is missing or corrupt, as opposed to unreachable. */
 export function isBadObject(e: unknown): boolean {
-  return failureOf(e) === 'missing' || asScoutfsError(e).code === MISMATCH;
+  return failureOf(e) === 'missing' || isMismatch(e);
 }
 
 export function setFact(ctx: Store, ledger: Inode, name: string, more: object = {}):
@@ -64,9 +69,11 @@ export async function newLedger(ctx: Store): Promise<bigint> {
   }
 }
 
+/** @param gmacCheck replaces the comparison of the SHA-256 */
 async function* compared(pipeline: Pipeline, o: ObjectId, chunks: AsyncIterable<Uint8Array>,
-  expected: { size: number; sha256: string }): AsyncGenerator<Uint8Array, void> {
-  const hash = pipeline.hash(expected.size);
+  expected: { size: number; sha256: string }, gmacCheck?: GmacCheck):
+AsyncGenerator<Uint8Array, void> {
+  const hash = gmacCheck?.() ?? pipeline.hash(expected.size);
   let size = 0;
   for await (const chunk of chunks) {
     size += chunk.length;
@@ -76,7 +83,11 @@ async function* compared(pipeline: Pipeline, o: ObjectId, chunks: AsyncIterable<
     await hash.ready();
   }
   if (size !== expected.size) throw mismatch(o, 'has the wrong size');
-  if (await hash.digest() !== expected.sha256) throw mismatch(o, 'has the wrong SHA-256');
+
+  // Other bytes than those that were hashed have another SHA-256, so one message serves both.
+  const digest = await hash.digest();
+  const isSame = typeof digest === 'boolean' ? digest : digest === expected.sha256;
+  if (!isSame) throw mismatch(o, 'has the wrong SHA-256');
 }
 
 async function* decoding<T>(o: ObjectId, chunks: AsyncGenerator<Uint8Array, T>):
@@ -118,11 +129,11 @@ AsyncGenerator<Uint8Array, Encoding | undefined> {
  * @returns whether it was read
  */
 export async function checkObject(target: HeldTarget, key: string, expected: Expected,
-  sizeOnly: boolean): Promise<boolean> {
+  sizeOnly: boolean, gmacCheck?: GmacCheck): Promise<boolean> {
   const [o, stored] = [{ target: target.name, key }, storedOf(expected)];
   if (!sizeOnly) {
     try {
-      const chunks = compared(target.pipeline, o, target.io.get(key), stored);
+      const chunks = compared(target.pipeline, o, target.io.get(key), stored, gmacCheck);
       for await (const chunk of chunks) recycle(chunk);
       return true;
     } catch (e) {
@@ -191,7 +202,7 @@ const withoutReceipts = new WeakSet<TargetSpec>();
 
 /** One target's side of an upload. */
 class Put {
-  encoding: Encoding | undefined;
+  encoded: Encoded | undefined;
   private receipt: Receipt | null = null;
 
   constructor(readonly target: HeldTarget, private readonly spec: TargetSpec,
@@ -231,8 +242,8 @@ class Put {
     return isInConfirmSample(spec, key);
   }
 
-  private async *noting(stored: AsyncGenerator<Uint8Array, Encoding>): AsyncGenerator<Uint8Array> {
-    this.encoding = yield* stored;
+  private async *noting(stored: AsyncGenerator<Uint8Array, Encoded>): AsyncGenerator<Uint8Array> {
+    this.encoded = yield* stored;
   }
 }
 
@@ -274,13 +285,14 @@ async function confirm(ctx: Store, id: bigint, side: Put, put: Promise<void>,
   let copy: (Written & Expected) | null = null;
   try {
     await put;
-    if (stored === null || (target.codec !== null && side.encoding === undefined)) {
+    if (stored === null || (target.codec !== null && side.encoded === undefined)) {
       throw mismatch(o, 'is incomplete');
     }
     // A source that is itself a copy has the encoding of its own target.
-    const expected = { ...stored, encoding: side.encoding };
+    const expected = { ...stored, encoding: side.encoded?.encoding };
+    const { gmacCheck } = side.encoded ?? stored;
     const readBack = (held: HeldTarget): Promise<boolean> =>
-      checkObject(held, key, expected, held.io.cold);
+      checkObject(held, key, expected, held.io.cold, gmacCheck);
     const check = (): Promise<unknown> => target.readBacks?.run(readBack, key) ?? readBack(target);
     await Promise.all([side.needsReadBack(ctx, expected) ? check() : null,
       side.isTrusted ? checkObject(target, key, expected, true) : null]);
