@@ -13,7 +13,7 @@ import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { isZero } from '../format/tasks.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
-import { hashFor, runsOf, storedPieces } from '../state/piece_hashes.js';
+import { hashFor, runsOf, storedPieces, storedRun } from '../state/piece_hashes.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import { CONFLICT, readConflict, readRecords, recordFor, recordName } from '../state/record.js';
 import type { Context } from '../store/context.js';
@@ -66,6 +66,8 @@ Promise<boolean> {
     if (clip(extents, 'online', segment).length === 0 && !isOnline(segment)) continue;
     const pieces = isOnline(segment) ? [segment] : await storedPieces(ctx, segment);
     for (const unit of runsOf(pieces.filter(isOnline), Infinity)) {
+      const run = await storedRun(ctx, unit);
+      if (run !== null && await matches(ctx, file, run, pace)) continue;
       if (!await matches(ctx, file, unit, pace)) return true;
     }
   }

@@ -10,6 +10,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { BUSY_TEXT, isBusy } from '../state/busy.js';
+import { storedRun } from '../state/piece_hashes.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FetchOptions, Sink, Unfetched } from '../store/fetch.js';
@@ -355,6 +356,7 @@ export class StageService {
       },
       write: (need, data) => settle(need, stageFromMemory(batch, need, data)),
       stream: (need, read) => settle(need, stageFromStream(ctx.volume, need, read)),
+      asRun: (need) => storedRun(ctx, need.segment),
       admit: (run, transfer) => this.admit(run, transfer, options, results),
       // A copy that is blocked on this file holds a slot, which may be the only one.
       blocksSlot: (need) => ctx.reading.has(need.ino),

@@ -14,6 +14,8 @@
  */
 import { hash as hashOnce } from 'node:crypto';
 import type { Pipeline, StreamHash } from '../../env/pipeline.js';
+import type { Window } from '../../env/pipeline/budget.js';
+import { JOBS_AHEAD } from '../../env/pipeline/hash.js';
 import { encodeJson } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import type { Tuning } from '../tuning.js';
@@ -48,11 +50,16 @@ export function needsPieces(length: number, { segmentBytes, pieceBytes }: Sizes)
 /** Hashes the pieces of a stream of `length` bytes, on as many threads as keep up with it. */
 export class PieceHasher implements StreamHash {
   private readonly digests: Promise<string>[] = [];
+  /** The pieces that have passed, and are still in their threads. These promises never reject. */
+  private readonly running = new Set<Promise<void>>();
+  private readonly window: Window;
   private hash: StreamHash | null = null;
   private at = 0;
 
   constructor(private readonly pipeline: Pipeline, private readonly length: number,
-    private readonly pieceBytes: number, private readonly urgent = false) {}
+    private readonly pieceBytes: number, private readonly urgent = false) {
+    this.window = pipeline.window(urgent);
+  }
 
   /** @returns null for a segment that needs no stored pieces */
   static forLedger(length: number, { pipeline, tuning }: { pipeline: Pipeline; tuning: Sizes }):
@@ -73,9 +80,10 @@ export class PieceHasher implements StreamHash {
     }
   }
 
-  /** One finished piece can still be in its thread. */
+  /** Each thread can have a piece, as far as the budget allows. */
   async ready(): Promise<void> {
-    await this.digests.at(-2)?.catch(() => undefined);
+    const { running, pipeline } = this;
+    while (running.size > pipeline.threadsMax || !this.reserve()) await Promise.race(running);
     await this.hash?.ready();
   }
 
@@ -100,9 +108,19 @@ export class PieceHasher implements StreamHash {
 
   private endPiece(hash: StreamHash): void {
     const digest = hash.digest();
-    digest.catch(() => undefined);
+    const ended = digest.catch(() => undefined).then(() => {
+      this.running.delete(ended);
+      this.reserve();
+    });
+    this.running.add(ended);
     this.digests.push(digest);
     this.hash = null;
+  }
+
+  /** One running piece needs no reservation. @returns whether the budget has room for the others */
+  private reserve(): boolean {
+    const heldBytes = Math.min(this.pieceBytes, JOBS_AHEAD * this.pipeline.chunkBytes);
+    return this.window.resize(Math.max(0, this.running.size - 1) * heldBytes);
   }
 }
 
@@ -195,4 +213,15 @@ export async function storedPieces({ volume, tuning }: { volume: Volume; tuning:
     if (isFatal(e)) throw e;
     return [segment];
   }
+}
+
+/**
+ * A whole segment as a run, which several threads can hash. If the run does not match, the caller
+ * lets the segment's own SHA-256 decide, because that is what a release has compared.
+ * @returns null for a piece, a run, and a segment without valid piece hashes
+ */
+export async function storedRun(ctx: { volume: Volume; tuning: Sizes }, segment: Segment):
+Promise<Segment | null> {
+  const pieces = isRun(segment) ? [] : await storedPieces(ctx, segment);
+  return pieces.length > 1 ? runOf(pieces) : null;
 }

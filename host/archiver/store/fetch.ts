@@ -10,7 +10,7 @@
  *
  * Invariants
  *   - a sink gets a small segment only after its SHA-256 has matched, and the stream of a large one
- *     ends without an error only if it has matched
+ *     ends without an error only if that or the SHA-256 of each of its pieces has matched
  *   - a segment is lost only when every copy was tried and is missing or corrupt. An unreachable
  *     target or a cold object mean "retry".
  */
@@ -33,7 +33,7 @@ import type { Range, ThawPurpose } from '../targets/target.js';
 import { UnavailableError, failureOf } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
 import type { Context } from './context.js';
-import { checkKeyFor, isBadObject, mismatch, readRange } from './objects.js';
+import { checkKeyFor, isBadObject, isMismatch, mismatch, readRange } from './objects.js';
 import type { RangeReader } from './span_reader.js';
 import { SpanReader } from './span_reader.js';
 import { TapeOrder, asRecall } from './tape_order.js';
@@ -93,6 +93,8 @@ export interface Sink<W extends Wanted> {
    * (`isReadError`) must pass through; the call is then repeated with the next copy.
    */
   stream(item: W, read: () => AsyncIterable<Uint8Array>): Promise<void>;
+  /** `storedRun` of a large segment. */
+  asRun?(item: W): Promise<Segment | null>;
   /** Surrounds each request. If it does not call `transfer`, the items count as delivered. */
   admit?(items: readonly W[], transfer: () => Promise<void>): Promise<void>;
   /** Items that are no longer wanted are not requested, and a transfer of only such ones ends. */
@@ -192,6 +194,17 @@ async function* checked(chunks: AsyncIterable<Uint8Array>, copy: Copy, segment: 
     await hash.ready();
   }
   if (await hash.digest() !== segment.sha256) throw wrongSha256(copy, segment);
+}
+
+/** Checks a segment by the run of its pieces, and by its own SHA-256 if that does not match. */
+async function streamChecked(run: Segment | null, segment: Segment,
+  stream: (unit: Segment) => Promise<void>): Promise<void> {
+  try {
+    await stream(run ?? segment);
+  } catch (e) {
+    if (run === null || !isMismatch(e)) throw e;
+    await stream(segment);
+  }
 }
 
 /** A view whose reads throw StallError. The stalled call keeps the slot. */
@@ -629,8 +642,8 @@ export class Fetcher {
   }
 
   private async transfer<W extends Wanted>(target: HeldTarget, copy: Copy, run: readonly W[],
-    { sink, results, transfer }: Job<W>,
-    source: RangeReader = (range) => readRange(target, copy, range)): Promise<void> {
+    { sink, results, transfer }: Job<W>, shared?: RangeReader): Promise<void> {
+    const source: RangeReader = shared ?? ((range) => readRange(target, copy, range));
     const { tuning, stats, targets: { pipeline } } = this.d;
     const rangeOf = ({ segment }: W): Range => rangeIn(copy, segment) as Range;
     const [first, last] = [run[0] as W, rangeOf(run.at(-1) as W)];
@@ -644,8 +657,10 @@ export class Fetcher {
       target.succeeded('read');
     }
     if (first.segment.length > tuning.smallBytes) {
-      return sink.stream(first, () =>
-        checked(read(), copy, first.segment, hashFor(pipeline, first.segment, true)));
+      // A shared request cannot deliver a segment a second time.
+      const pieces = shared === undefined ? await sink.asRun?.(first) : null;
+      return streamChecked(pieces ?? null, first.segment, (unit) =>
+        sink.stream(first, () => checked(read(), copy, unit, hashFor(pipeline, unit, true))));
     }
     const input: Uint8Array[] = [];
     for await (const chunk of read()) input.push(chunk);
