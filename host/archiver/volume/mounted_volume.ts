@@ -31,8 +31,8 @@ import {
 import { StateDirectory } from './state_directory.js';
 import { ANCHOR_FILE, STATE_DIR, isStatePath } from './state_paths.js';
 import type {
-  BatchCalls, IndexSample, Inode, InodeState, Link, Position, Space, TempFile, Volume, VolumeStat,
-  Waiter, WaiterErrno, WaitingThread,
+  BatchCalls, DirEntry, IndexSample, Inode, InodeState, Link, Position, Space, TempFile, Volume,
+  VolumeStat, Waiter, WaiterErrno, WaitingThread,
 } from './volume.js';
 import { BLOCK_BYTES, INO_MAX, ROOT_INO } from './volume.js';
 
@@ -180,6 +180,11 @@ export class MountedVolume implements Volume, AsyncDisposable {
     const found = await this.lookUpState(path);
     if (found === undefined) return this.opened(this.root.resolve(path), null);
     return found && (await this.directory(found) ?? this.opened(found.ino, null));
+  }
+
+  /** Lists a directory without the kernel. @returns null if the mount cannot do that */
+  async listByNumber(ino: bigint): Promise<DirEntry[] | null> {
+    return this.byNumber && await listed(entriesByNumber(this.byNumber, ino), (entry) => entry);
   }
 
   holdStateDirectory(): void {

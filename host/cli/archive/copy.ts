@@ -5,6 +5,7 @@
 import { FileCommands, pendingOnline } from '../../archiver.js';
 import { inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
+import { batchReader } from './directory_reader.js';
 import { progressTotal } from './file_batches.js';
 import { FileArguments } from './files.js';
 import { amountText, archiveCommand, showBytes, withArchive, withProgress } from './session.js';
@@ -19,6 +20,7 @@ export const copyCommand = archiveCommand({
   run: (args, io) => {
     const named = new FileArguments(args, io, 'copy');
     return withArchive(args, io, async (ctx, volume) => {
+      named.reader = batchReader(ctx, volume);
       const { stats } = ctx;
       const totalBytes = await progressTotal(io, named, volume, pendingOnline(ctx, 'uncopied'));
       let exempt = 0;

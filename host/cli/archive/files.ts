@@ -16,9 +16,21 @@ import { mapAhead } from '../../util/async.js';
 import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson, pathOf } from '../mounted.js';
+import type { Attributes, DirectoryReader } from './directory_reader.js';
+import { attributesOf, pathReader } from './directory_reader.js';
 
-const STATS_PARALLEL = 8;
 const FAILURES_KEPT_MAX = 1000;
+
+/** The walk below one argument. */
+interface Walk {
+  argument: number;
+  submounts: Submounts;
+  reader: DirectoryReader;
+}
+
+function namedFile(path: Buffer, { ino, size, nlink }: Attributes, argument: number): NamedFile {
+  return { path, ino, size, nlink, argument };
+}
 
 export function pathText(path: Buffer): string {
   return printable(path.toString());
@@ -28,6 +40,7 @@ export class FileArguments {
   failed = 0;
   private readonly failures: object[] = [];
   paths: string[];
+  reader = pathReader;
 
   /** @param withDirectories also yields each directory, before its entries */
   constructor(private readonly args: Args, private readonly io: CommandIo,
@@ -82,6 +95,7 @@ export class FileArguments {
     const silent = new FileArguments(this.args, { ...this.io, err: () => undefined }, this.command,
       this.withDirectories);
     silent.paths = this.paths;
+    silent.reader = this.reader;
     return silent.files(dev);
   }
 
@@ -100,37 +114,33 @@ export class FileArguments {
     const real = stats.isFile() ? null
       : await fs.promises.realpath(path, 'buffer').catch(() => null);
     const submounts = real === null ? new Submounts() : Submounts.below(decodePath(real));
-    yield* this.below(path, stats, argument, submounts, []);
+    const reader = real === null || submounts.hasBindMounts ? pathReader : this.reader;
+    const top = attributesOf(stats);
+    if (top.type === 'file') yield namedFile(path, top, argument);
+    else yield* this.below(path, top, { argument, submounts, reader }, []);
   }
 
-  /** @param relative the names from the argument to `path` */
-  private async *below(path: Buffer, stats: fs.BigIntStats, argument: number, submounts: Submounts,
+  /** @param relative the names from the argument to the directory `path` */
+  private async *below(path: Buffer, { ino, dev }: Attributes, walk: Walk,
     relative: readonly Buffer[]): AsyncGenerator<NamedFile> {
-    if (stats.isFile()) {
-      const { ino, size, nlink } = stats;
-      yield { path, ino, size: Number(size), nlink: Number(nlink), argument };
-    }
-    if (!stats.isDirectory()) return;
-    if (this.withDirectories) {
-      yield { path, ino: stats.ino, size: 0, nlink: 1, argument, isDirectory: true };
-    }
-    const names = await this.attempt(path, () => fs.promises.readdir(path, 'buffer')) ?? [];
+    const { argument, submounts, reader } = walk;
+    if (this.withDirectories) yield { path, ino, size: 0, nlink: 1, argument, isDirectory: true };
+
+    const entries = await this.attempt(path, () => reader.entries(path, ino)) ?? [];
     const prefix = path.at(-1) === 0x2f ? path : Buffer.concat([path, Buffer.from('/')]);
-    const wanted = names.filter((name) => stats.ino !== ROOT_INO || name.toString() !== STATE_DIR)
-      .filter((name) => !submounts.covers([...relative, name]))
-      .sort((a, b) => Buffer.compare(a, b));
-    const children = mapAhead(wanted, STATS_PARALLEL, async (name) => {
-      const child = Buffer.concat([prefix, name]);
-      const lstat = (): Promise<fs.BigIntStats | null> => fs.promises.lstat(child, { bigint: true })
-        .catch((e: unknown) => {
-          if (asScoutfsError(e).errno !== 'ENOENT') throw e;
-          return null;
-        });
-      return { name, child, found: await this.attempt(child, lstat) };
+    const wanted = entries.filter(({ name }) => ino !== ROOT_INO || name.toString() !== STATE_DIR)
+      .filter(({ name }) => !submounts.covers([...relative, name]))
+      .sort((a, b) => Buffer.compare(a.name, b.name));
+    const children = mapAhead(wanted, reader.parallel, async (entry) => {
+      const child = Buffer.concat([prefix, entry.name]);
+      const found = await this.attempt(child, () => reader.attributes(child, entry));
+      return { name: entry.name, child, found };
     });
+
     for await (const { name, child, found } of children) {
-      if (found?.dev !== stats.dev) continue;
-      yield* this.below(child, found, argument, submounts, [...relative, name]);
+      if (found?.dev !== dev) continue;
+      if (found.type === 'file') yield namedFile(child, found, argument);
+      if (found.type === 'directory') yield* this.below(child, found, walk, [...relative, name]);
     }
   }
 }

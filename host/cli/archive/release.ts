@@ -8,6 +8,7 @@ import type { MountedVolume, NamedFile } from '../../archiver.js';
 import { FileCommands, MESSAGE_INODES_MAX, pendingOnline } from '../../archiver.js';
 import { inBatches } from '../../util/async.js';
 import type { CommandIo } from '../command.js';
+import { batchReader } from './directory_reader.js';
 import { progressTotal, runInAgent, toAgent } from './file_batches.js';
 import { FileArguments } from './files.js';
 import { amountText, archiveCommand, isRoot, showBytes, withArchive, withProgress }
@@ -50,6 +51,7 @@ export const releaseCommand = archiveCommand({
     const named = new FileArguments(args, io, 'release');
     if (!isRoot()) return runInAgent(io, named, 'release', 'released');
     return withArchive(args, io, async (ctx, volume) => {
+      named.reader = batchReader(ctx, volume);
       const totalBytes = await progressTotal(io, named, volume, pendingOnline(ctx, 'copied'));
       const { counters } = ctx.stats;
       const staged = new StagedFiles(io, volume, (bytes) => {

@@ -12,6 +12,7 @@ import {
 import type { MountedVolume, NamedFile, OfflineFile, StageMethod } from '../../archiver.js';
 import { forEachLimit, withTimeout } from '../../util/async.js';
 import type { Args, CommandIo } from '../command.js';
+import { batchReader } from './directory_reader.js';
 import { progressTotal, runInAgent } from './file_batches.js';
 import { FileArguments } from './files.js';
 import { readAsUser } from './ls.js';
@@ -101,8 +102,9 @@ export const stageCommand = archiveCommand({
     const named = new FileArguments(args, io, 'stage');
     if (!isRoot() && !args.flag('no-wait')) return stageAsUser(args, io, named);
     if (!isRoot()) return runInAgent(io, named, 'stage', 'requested');
-    return withArchive(args, io, (ctx, volume) =>
-      stageAll(args, io, named, volume, stagingAsRoot(ctx, args.flag('no-wait'))),
-    { path: named.volumePath });
+    return withArchive(args, io, (ctx, volume) => {
+      named.reader = batchReader(ctx, volume);
+      return stageAll(args, io, named, volume, stagingAsRoot(ctx, args.flag('no-wait')));
+    }, { path: named.volumePath });
   },
 });

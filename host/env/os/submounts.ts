@@ -8,8 +8,12 @@ import { mountOf, mountTable } from './mount_table.js';
 import { encodePath } from './path_bytes.js';
 
 export class Submounts {
-  /** @param points relative paths. As in the mount table, invalid UTF-8 is replaced. */
-  constructor(private readonly points: ReadonlySet<string> = new Set()) {}
+  /**
+   * @param points relative paths. As in the mount table, invalid UTF-8 is replaced.
+   * @param hasBindMounts the directory's own file system is also mounted below it
+   */
+  constructor(private readonly points: ReadonlySet<string> = new Set(),
+    readonly hasBindMounts = false) {}
 
   /** @param directory a real path */
   static below(directory: string): Submounts {
@@ -23,7 +27,8 @@ export class Submounts {
     const prefix = top.replace(/\/?$/, '/');
     const others = table.filter(({ id, parent, dir }) =>
       dir.startsWith(prefix) && sameFileSystem.has(parent) && !sameFileSystem.has(id));
-    return new Submounts(new Set(others.map(({ dir }) => dir.slice(prefix.length))));
+    return new Submounts(new Set(others.map(({ dir }) => dir.slice(prefix.length))),
+      table.some(({ id, dir }) => dir.startsWith(prefix) && sameFileSystem.has(id)));
   }
 
   get isEmpty(): boolean {
