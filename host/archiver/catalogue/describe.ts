@@ -24,6 +24,7 @@ import { recordsOf } from './records.js';
 const HOLES_MAX = 100_000;
 /** What an incomplete line keeps of the names. */
 const LINKS_MAX = 1000;
+const NO_TARGET = Buffer.alloc(0);
 const ACLS = ['system.posix_acl_access', 'system.posix_acl_default'];
 
 const isEssential = (name: string): boolean => ACLS.includes(name) || isManagerXattr(name);
@@ -99,7 +100,9 @@ export async function describe(batch: InodeBatch, ino: number): Promise<Descript
 export async function describeOpen(volume: Volume, file: Inode, options?: { omitsHoles?: boolean }):
 Promise<Description | null> {
   const found = await readWhole(volume, file, options);
-  return found && { ...found, ...fitted(found.inode) };
+  if (found === null) return null;
+  const { inode, line } = fitted(found.inode);
+  return { inode, line, metaSeq: found.metaSeq, sizeBytes: found.sizeBytes };
 }
 
 /** The inode may not fit into a line. @returns null if it has no name */
@@ -115,7 +118,7 @@ Promise<Omit<Description, 'line'> | null> {
     project: stat?.projectId ?? 0n, retention: data?.retention ?? false,
     holes: data === null || omitsHoles ? [] : await holesOf(file, data),
     ...await xattrsOf(file, stat !== null),
-    target: posix.type === 'symlink' ? await file.readlink() : Buffer.alloc(0),
+    target: posix.type === 'symlink' ? await file.readlink() : NO_TARGET,
     links: (await linksOf(volume, file)).map((l) => ({ dir: Number(l.dirIno), name: l.name })),
   };
   if (inode.links.length === 0 && ino !== ROOT_INO) return null;

@@ -75,8 +75,12 @@ export function isSafeName(name: Buffer): boolean {
     !name.includes(0) && !/^\.\.?$/.test(name.toString('latin1'));
 }
 
-const encodeBytes = (bytes: Buffer): unknown =>
-  isUtf8(bytes) ? bytes.toString() : { base64: bytes.toString('base64') };
+function encodeBytes(bytes: Buffer): unknown {
+  const text = bytes.toString();
+  // Invalid UTF-8 is decoded to U+FFFD, so other text needs no validation.
+  return !text.includes('\uFFFD') || isUtf8(bytes) ? text : { base64: bytes.toString('base64') };
+}
+
 const unlessZero = (n: bigint): string | undefined => n === 0n ? undefined : String(n);
 const unlessEmpty = <T>(list: T[]): T[] | undefined => list.length === 0 ? undefined : list;
 

@@ -76,10 +76,12 @@ export interface StageMethod extends AheadMethod<NamedFile> {
   fetchedBytes(): number;
 }
 
+/** An online file needs no record. */
 async function viewAsRoot(inodes: InodeBatch, { ino }: NamedFile): Promise<View> {
   const view = await inodes.use(ino, async (file) => {
     const stat = await file.stat();
-    return { stat, record: recordFor(await readRecords(file), stat) };
+    const isOnline = stat.offlineBlocks === 0;
+    return { stat, record: isOnline ? null : recordFor(await readRecords(file), stat) };
   });
   if (view === null) throw errnoError('ENOENT', strerrorNr('ENOENT'));
   return view;
@@ -197,9 +199,9 @@ export class StageJob {
         if (stat.offlineBlocks === 0) return;
         const { container = 0n, at = 0 } = record?.segments[0] ?? {};
         found.push({
-          ...file, offlineBytes: Math.min(stat.size, stat.offlineBlocks * BLOCK_BYTES),
+          offlineBytes: Math.min(stat.size, stat.offlineBlocks * BLOCK_BYTES),
           segments: record?.segments ?? [],
-          place: [container, at].map((n) => String(n).padStart(20, '0')).join(),
+          place: [container, at].map((n) => String(n).padStart(20, '0')).join(), ...file,
         });
       } catch (e) {
         // Staging waits for the lease to end, and does nothing if the file is online.

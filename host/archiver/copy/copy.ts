@@ -50,6 +50,7 @@ import type { OpenFiles } from '../volume/open_files.js';
 import type { Inode } from '../volume/volume.js';
 import type { Candidate } from './candidate.js';
 import { candidateOf } from './candidate.js';
+import type { Copied } from './copy_lines.js';
 import { CopyLines } from './copy_lines.js';
 import { encodeNote, findResumed, resumeName } from './resume.js';
 import { hasAutomaticTail, trimAutomatic } from './trim.js';
@@ -135,7 +136,7 @@ Promise<Plan> {
   if (!Number.isSafeInteger(stat.size)) throw errnoError('EFBIG', 'the file is larger than 8 PiB');
   if (view.isUnverified) throw errnoError('EUCLEAN', UNVERIFIED_TEXT);
   if (view.names.includes(UNVERIFIED)) await file.removeXattr(UNVERIFIED);
-  return { ...candidateOf(view), hasTail: await hasAutomaticTail(file, stat) };
+  return { hasTail: await hasAutomaticTail(file, stat), ...candidateOf(view) };
 }
 
 /** Whether the file is unchanged, or is copied although it changes. */
@@ -168,10 +169,10 @@ export async function memberOf(file: Inode, { file: c, offset, length, stored }:
     path: length === c.size ? c.path : segmentPath(c.path, offset), size: length, mode, uid, gid,
     atime: timestampOf(atimeNs), mtime: timestampOf(mtimeNs), ctime: timestampOf(ctimeNs), xattrs,
     // The recipe in targets/readme.ts relies on these fields and their order.
-    comment: encodeJson({
-      ino: c.ino, version: c.version, size: c.size, offset,
-      ...stored === undefined ? {} : { generation: c.generation, dataSeq: c.dataSeq, stored },
-    }).toString(),
+    comment: JSON.stringify({
+      ino: String(c.ino), version: String(c.version), size: c.size, offset,
+      ...stored !== undefined && { generation: c.generation, dataSeq: String(c.dataSeq), stored },
+    }),
   };
 }
 
@@ -417,16 +418,18 @@ export class Copier {
   /** @param copies for each file, all its parts */
   private async recordAll(lines: CopyLines, startMs: number,
     copies: readonly { file: Queued; parts: readonly Part[] }[]): Promise<void> {
-    const all = copies.map((each) =>
-      ({ ...each, record: recordOf(each.file, each.parts, startMs) }));
+    const all = copies.map(({ file, parts }) => {
+      const record = recordOf(file, parts, startMs);
+      return { file, parts, record, xattrs: xattrsOfRecord(record) };
+    });
     await lines.store(all);
     for (const { file } of all) file.isRecorded = true;
     const batch = new InodeBatch(this.ctx);
-    await forEachLimit(all, batch.parallel, ({ file, parts, record }) =>
-      this.record(batch, file, record, parts));
+    await forEachLimit(all, batch.parallel, (copied) => this.record(batch, copied));
   }
 
-  private async record(batch: InodeBatch, c: Queued, record: FileRecord, parts: readonly Part[]):
+  private async record(batch: InodeBatch,
+    { file: c, record, xattrs, parts }: Copied & { file: Queued; parts: readonly Part[] }):
   Promise<void> {
     const [{ version, earlier }, { segments }] = [c, record];
     const count = (): void => {
@@ -437,7 +440,7 @@ export class Copier {
     if (c.hasTail === true) await batch.single(() => trimAutomatic(volume, c.ino, version));
     try {
       const isFirst = earlier === null && !c.hasLeftovers && !c.isChanging;
-      const change = { ino: c.ino, dataVersion: version, set: xattrsOfRecord(record) };
+      const change = { ino: c.ino, dataVersion: version, set: xattrs };
       if (isFirst && await batch.record(change)) {
         count();
         return;

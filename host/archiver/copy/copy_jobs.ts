@@ -181,7 +181,7 @@ export class CopyJobs {
         return view && await planCopy(ctx, file, view, ledgers);
       }).catch(ignore);
       if (plan == null || typeof plan === 'string') return;
-      if (plan.dataSeq <= lastSeq && isSameSet(plan.copies, targets)) files.push({ ...plan, open });
+      if (plan.dataSeq <= lastSeq && isSameSet(plan.copies, targets)) files.push({ open, ...plan });
     });
     return files;
   }

@@ -9,24 +9,31 @@ import { storeBatch } from '../catalogue/journal.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import type { FileRecord } from '../state/record.js';
-import { hasSameBytes, xattrsOfRecord } from '../state/record.js';
+import { hasSameBytes } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
+import type { Inode, XattrChange } from '../volume/volume.js';
 import type { Candidate } from './candidate.js';
 
 /** Bounds memory: once the lines have this much text, long ones become `incomplete`. */
 const TEXT_BYTES_MAX = 24 << 20;
 const LONG_LINE_BYTES = 4096;
 
+export interface Copied {
+  file: Candidate;
+  record: FileRecord;
+  /** `xattrsOfRecord` */
+  xattrs: NonNullable<XattrChange['set']>;
+}
+
 /** The usual file, whose line need not be encoded to know that it is not long. */
 function isShort({ links, xattrs, holes }: InodeLine): boolean {
   return links.length === 1 && xattrs.length === 0 && holes.length === 0;
 }
 
-function withRecord(line: InodeLine, record: FileRecord): InodeLine {
-  const added = xattrsOfRecord(record).map(({ name, value }) =>
+function withRecord(line: InodeLine, { record, xattrs }: Copied): InodeLine {
+  const added = xattrs.map(({ name, value }) =>
     ({ name: Buffer.from(name, 'latin1'), value: Buffer.from(value) }));
   const others = line.xattrs.filter(({ name }) => !added.some((each) => each.name.equals(name)));
   return { ...line, xattrs: [...others, ...added],
@@ -53,12 +60,13 @@ export class CopyLines {
   }
 
   /** Call it before the records are set. */
-  async store(copies: readonly { file: Candidate; record: FileRecord }[]): Promise<void> {
-    const lines = copies.flatMap(({ file: { ino, earlier }, record }) => {
+  async store(copies: readonly Copied[]): Promise<void> {
+    const lines = copies.flatMap((copied) => {
+      const { file: { ino, earlier }, record } = copied;
       const line = this.files.get(ino);
       // The line lacks the mark of a conflict, so possibly corrupt bytes would pass for good ones.
       const isConflict = earlier?.size === record.size && !hasSameBytes(earlier, record);
-      return line === undefined || isConflict ? [] : withRecord(line, record);
+      return line === undefined || isConflict ? [] : withRecord(line, copied);
     });
     const [first] = copies;
     if (first === undefined || lines.length === 0) return;

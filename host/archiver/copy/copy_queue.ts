@@ -96,7 +96,7 @@ export class CopyQueue {
       const before = this.entries.get(c.ino);
       if (before?.lane === lane && isSameCopy(before.file, c)) entries.push(before);
       else if (lane.waiting.size >= waitingMax) result.overflowed.add(lane);
-      else entries.push(this.enter({ ...c, open }, lane));
+      else entries.push(this.enter({ open, ...c }, lane));
       stats.plannedBytes += costOf(c, tuning);
     }
     this.start();

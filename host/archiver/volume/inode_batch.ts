@@ -125,7 +125,7 @@ export class InodeBatch implements SnapshotSource {
 
   stage(expected: Expected, data: Uint8Array): Promise<boolean> {
     return this.volume.batch === null || data.length > this.dataBytesMax ? Promise.resolve(false)
-      : this.stages.request({ ...expected, data });
+      : this.stages.request({ data, ...expected });
   }
 
   private async describeAll(inos: bigint[], dataBytesMax: number): Promise<(Described | null)[]> {

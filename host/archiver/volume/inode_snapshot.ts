@@ -70,14 +70,14 @@ export class InodeSnapshot implements Inode {
     const { state } = await this.current();
     if (only !== undefined && state.xattrs.has(name) === (only === 'create')) return false;
     const set = [{ name, value, create: only === 'create' }];
-    await this.change(state, (expected) => this.source.record({ ...expected, set }));
+    await this.change(state, (expected) => this.source.record({ set, ...expected }));
     return true;
   }
 
   async removeXattr(name: string): Promise<boolean> {
     const { state } = await this.current();
     if (!state.xattrs.has(name)) return false;
-    await this.change(state, (expected) => this.source.record({ ...expected, remove: [name] }));
+    await this.change(state, (expected) => this.source.record({ remove: [name], ...expected }));
     return true;
   }
 
@@ -88,7 +88,7 @@ export class InodeSnapshot implements Inode {
     const set = [...values].map(([name, value]) => ({ name, value, create: false }));
     const remove = unwanted.filter((name) => state.xattrs.has(name));
     if (set.length + remove.length === 0) return false;
-    await this.change(state, (expected) => this.source.record({ ...expected, set, remove }));
+    await this.change(state, (expected) => this.source.record({ set, remove, ...expected }));
     return true;
   }
 

@@ -51,10 +51,11 @@ export class MountedBatch implements BatchCalls {
   }
 
   record(changes: readonly XattrChange[]): Promise<boolean[]> {
-    return this.applied(changes, this.fs.recordInodes(changes.map((change) => ({
-      ...change, remove: change.remove?.map(bytesOf) ?? [],
-      set: change.set?.map((xattr) => ({ ...xattr, name: bytesOf(xattr.name) })) ?? [],
-    }))));
+    const requests = changes.map(({ set = [], remove = [], ...expected }) => ({
+      set: set.map((xattr) => ({ ...xattr, name: bytesOf(xattr.name) })),
+      remove: remove.map(bytesOf), ...expected,
+    }));
+    return this.applied(changes, this.fs.recordInodes(requests));
   }
 
   release(files: readonly Expected[]): Promise<boolean[]> {
