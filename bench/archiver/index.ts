@@ -36,7 +36,7 @@ import { columns } from '../archive/volume.js';
 import { optionsOf, refuse } from '../options.js';
 import { allThreadsNs } from '../run_time.js';
 import { median } from '../values.js';
-import type { Round } from './restic.js';
+import type { Round, Times } from './restic.js';
 import { resticRound } from './restic.js';
 import type { Cost, Fill } from './tools.js';
 import { MIB, SMALL_BYTES, Site, failOnSignal, fillWithText, rclone } from './tools.js';
@@ -97,8 +97,8 @@ function limit(name: string, unit: string, value: number, max: number): void {
     value < max ? '' : 'missed']);
 }
 
-function costText({ ms, cpuMs, daemonMs }: Cost): string {
-  return `${count(ms)} ms (CPU: agent ${count(cpuMs)}, daemon ${count(daemonMs)})`;
+function costText({ ms, cpuMs, daemonMs }: Times): string {
+  return `${count(ms)} ms (CPU: command ${count(cpuMs)}, daemon ${count(daemonMs)})`;
 }
 
 function peakMib(costs: readonly Cost[]): number {
@@ -153,14 +153,14 @@ async function againstRestic(what: string, dataBytes: number, prepare: (site: Si
       const round = await resticRound(site, 'files', sample, nr % 2 === 0);
       rounds.push(round);
       for (const [step, cost] of Object.entries(round.ours)) log(`${step}: ${costText(cost)}`);
-      for (const [step, ms] of Object.entries(round.resticMs)) log(`restic ${step}: ${count(ms)} ms`);
+      for (const [step, t] of Object.entries(round.restic)) log(`restic ${step}: ${costText(t)}`);
     } finally {
       await site.end();
     }
   }
   const ours = (step: keyof Round['ours']): number => median(rounds.map((r) => r.ours[step].ms));
-  const theirs = (step: keyof Round['resticMs']): number =>
-    median(rounds.map((r) => r.resticMs[step]));
+  const theirs = (step: keyof Round['restic']): number =>
+    median(rounds.map((r) => r.restic[step].ms));
   const goal = (speedup: number): ['<=', number] => ['<=', Number((1 / speedup).toFixed(3))];
   compare(`copy ${what} (restic backup)`, 'ms', ours('copy'), theirs('backup'), goal(copy));
   compare('  stage (restic restore)', 'ms', ours('stage'), theirs('restore'), goal(stage));
@@ -191,7 +191,7 @@ function largeFileOf(fill: Fill): (site: Site) => string {
 function restic(): Promise<void> {
   const files = Number(opts.small);
   return againstRestic(`${count(files)} files of 4 KiB`, files * SMALL_BYTES,
-    smallFilesOf(randomFillSync), { speedups: [1.2, 1] });
+    smallFilesOf(randomFillSync), { speedups: [1.1, 1.3] });
 }
 
 function huge(): Promise<void> {

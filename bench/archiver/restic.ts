@@ -4,13 +4,19 @@
  * with its data committed.
  */
 import { execFileSync, spawn, spawnSync } from 'node:child_process';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { allThreadsNs } from '../run_time.js';
 import type { Cost, Site } from './tools.js';
 import { finished } from './tools.js';
 
+const CLOCK_TICK_MS = 10;
+
+export type Times = Pick<Cost, 'ms' | 'cpuMs' | 'daemonMs'>;
+
 export interface Round {
   ours: Record<'copy' | 'release' | 'stage', Cost>;
-  resticMs: Record<'backup' | 'restore', number>;
+  restic: Record<'backup' | 'restore', Times>;
   /** The size of the target and of the repository after the copy. */
   storedBytes: Record<'ours' | 'restic', number>;
 }
@@ -20,14 +26,22 @@ function bytesBelow(dir: string): number {
     .split('\n').reduce((sum, size) => sum + Number(size), 0);
 }
 
-async function restic(site: Site, ...args: string[]): Promise<number> {
+/** The CPU time of the children that have exited: cutime and cstime of proc_pid_stat(5). */
+function childrenCpuMs(): number {
+  const fields = readFileSync('/proc/self/stat', 'utf8').replace(/.*\) /s, '').split(' ');
+  return (Number(fields[13]) + Number(fields[14])) * CLOCK_TICK_MS;
+}
+
+async function restic(site: Site, ...args: string[]): Promise<Times> {
   const env = { PATH: process.env['PATH'], RESTIC_PASSWORD: 'benchmark',
     RESTIC_REPOSITORY: join(site.rig.dir, 'restic'), RESTIC_CACHE_DIR: join(site.rig.dir, 'cache') };
+  const [cpuMs, daemonNs] = [childrenCpuMs(), allThreadsNs(site.rig.daemonPid)];
   const startMs = performance.now();
   await finished(spawn('restic', ['--quiet', ...args],
     { env, cwd: site.rig.mnt, stdio: ['ignore', 'ignore', 'pipe'] }), `restic ${args[0]}`);
   site.sync();
-  return performance.now() - startMs;
+  return { ms: performance.now() - startMs, cpuMs: childrenCpuMs() - cpuMs,
+    daemonMs: (allThreadsNs(site.rig.daemonPid) - daemonNs) / 1e6 };
 }
 
 /**
@@ -40,11 +54,11 @@ Promise<Round> {
     site.remount();
     return step();
   };
-  const both = async (ours: () => Promise<Cost>, theirs: () => Promise<number>):
-  Promise<[Cost, number]> => {
+  const both = async (ours: () => Promise<Cost>, theirs: () => Promise<Times>):
+  Promise<[Cost, Times]> => {
     if (isOursFirst) return [await cold(ours), await cold(theirs)];
-    const theirMs = await cold(theirs);
-    return [await cold(ours), theirMs];
+    const theirTimes = await cold(theirs);
+    return [await cold(ours), theirTimes];
   };
   await restic(site, 'init');
   const [copy, backup] =
@@ -58,5 +72,5 @@ Promise<Round> {
   site.expectOffline(sample, false);
   const diff = spawnSync('diff', ['-rq', site.path(dir), site.path('restored', dir)]);
   if (diff.status !== 0) throw new Error(`the staged files differ: ${String(diff.stdout)}`);
-  return { ours: { copy, release, stage }, resticMs: { backup, restore }, storedBytes };
+  return { ours: { copy, release, stage }, restic: { backup, restore }, storedBytes };
 }
