@@ -81,7 +81,9 @@ export function offlineBytesOf(needs: readonly Pick<Need, 'offlineBytes'>[]): nu
 
 /** @param needs adjacent pieces of one segment */
 export function joinNeeds(needs: readonly Need[]): Need {
-  return { ...needs[0] as Need, segment: runOf(needs.map(({ segment }) => segment)),
+  const first = needs[0] as Need;
+  if (needs.length === 1) return first;
+  return { ...first, segment: runOf(needs.map(({ segment }) => segment)),
     offlineBytes: offlineBytesOf(needs) };
 }
 
