@@ -16,7 +16,7 @@ t.test('the files below a directory', { skip: skipWithoutFuse(), timeout: TIMEOU
   for (const name of all) fs.writeFileSync(rig.file(name), name);
 
   const fd = fs.openSync(rig.file('d/open'), 'r');
-  t.match(rig.mustArchive('copy', rig.file('d')), /copied 3 files/);
+  t.match(rig.mustArchive('copy', rig.file('d')), { files: 3, failed: 0 });
   fs.closeSync(fd);
   rig.mustArchive('release', rig.file('d'));
   t.strictSame(offline(), below);

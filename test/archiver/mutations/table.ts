@@ -22,6 +22,7 @@ export const CASE_FILES = {
   'combined_faults.slow': () => import('../combined_faults.slow.test.js'),
   'evidence.slow': () => import('../evidence.slow.test.js'),
   'full_target.slow': () => import('../full_target.slow.test.js'),
+  hashing: () => import('../hashing.test.js'),
   'helping.slow': () => import('../helping.slow.test.js'),
   'lost_state.slow': () => import('../lost_state.slow.test.js'),
   'merge.slow': () => import('../merge.slow.test.js'),
