@@ -27,7 +27,7 @@ export const PAYLOAD_OFF = 4096;
 /** Largest payload of a READ or WRITE. The kernel learns it from INIT and from `max_read`. */
 export const IO_MAX_BYTES = 1 << 20;
 /** Size of a slot: a 1 MiB payload, one page before it and room for unaligned ends. */
-export const SLOT_BYTES = IO_MAX_BYTES + 65536;
+const SLOT_BYTES = IO_MAX_BYTES + 65536;
 export const REQUEST_BYTES_MAX = SLOT_BYTES - REQUEST_OFF;
 /** From this size on, a WRITE is worth a whole slot in the write buffer, or a reader's thread. */
 export const LARGE_WRITE_BYTES = IO_MAX_BYTES / 2;
