@@ -56,6 +56,15 @@ void t.test('the usual procedures return every file, and archive new work', asyn
   }
 });
 
+void t.test('a discard gives up only the files that it lists', async (t) => {
+  const explorer = newExplorer();
+  const { versions } = await explorer.runSequence('archived',
+    'dump,rollback-both,takeover,discard,load-offline,roll-forward'.split(','));
+
+  t.strictSame(explorer.findings.lines(), []);
+  t.strictSame(versions.protected.sort(), ['draft.1', 'erased.1', 'notes.1', 'released.1']);
+});
+
 for (const [title, start, sequence] of KNOWN_FAULTS) {
   void t.test(title, async (t) => {
     const explorer = newExplorer();

@@ -6,13 +6,21 @@ import { readBlocks } from './data_device.js';
 import { readVolume, treeText } from './observe.js';
 import type { Volume, World } from './world.js';
 
-/** The volume that is on the devices from which the backup was taken. */
-export function backupSource({ volume, other, backup }: World): Volume | undefined {
-  return [volume, other].find((each): each is Volume => each?.device.name === backup?.device.name);
+/** The volume that is on the devices from which a backup was taken. */
+export function backupSource(world: World, backup = world.backup): Volume | undefined {
+  return [world.volume, world.other]
+    .find((each): each is Volume => each?.device.name === backup?.device.name);
 }
+
+export const newestDump = (world: World): Volume => world.laterDump ?? world.backup as Volume;
 
 export function takeBackup(world: World): void {
   world.backup = world.copyOf(world.volume);
+  world.laterDump = null;
+}
+
+export function takeDump(world: World): void {
+  world.laterDump = world.copyOf(world.volume);
 }
 
 /** Makes `next` the current volume. Of the others, the last one that was used stays available. */
@@ -59,11 +67,11 @@ function loadedFrom({ clock }: World, volume: Volume, offline: boolean): Volume[
 
 /** `load-metadata`, beside the old data device or with `--offline` on a new one. */
 export async function load(world: World, offline: boolean): Promise<void> {
-  const backup = world.backup as Volume;
+  const backup = newestDump(world);
   const blank = world.newVolume('loaded');
   const cluster = loadedFrom(world, backup, offline);
 
-  const { device } = offline ? blank : backupSource(world) as Volume;
+  const { device } = offline ? blank : backupSource(world, backup) as Volume;
   const metadata = { ...backup, name: blank.name, cluster, isUsed: false };
   await mountWith(world, metadata, device);
 }

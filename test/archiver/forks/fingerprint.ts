@@ -49,7 +49,7 @@ export function archiveFingerprint({ storages, kit }: World): string {
     [...objects].map(([key, { bytes }]) => key + digestOf(bytes)).sort())]));
 }
 
-/** `ending` leaves out what only further steps depend on: the backup, and lost targets. */
+/** `ending` leaves out what only further steps depend on: the backups, and lost targets. */
 export function fingerprintsOf(world: World): { state: string; ending: string } {
   const { written, archived, superseded, reported } = world.versions;
 
@@ -60,5 +60,6 @@ export function fingerprintsOf(world: World): { state: string; ending: string } 
   ]));
 
   const lost = [...world.storages.values()].map(({ isScrapped }) => isScrapped);
-  return { ending, state: hashOf(JSON.stringify([ending, describeVolume(world.backup), lost])) };
+  const backups = [world.backup, world.laterDump].map(describeVolume);
+  return { ending, state: hashOf(JSON.stringify([ending, backups, lost])) };
 }

@@ -5,8 +5,8 @@
  * Definitions
  *   archived     `run --once` exited with 0 and `ls` showed the file as copied; or `restore`
  *                returned the version after any other run of an agent
- *   protected    archived, and no user has replaced or deleted it in a volume that had it. This
- *                never ends, whatever happens to volumes
+ *   protected    archived, and no user has replaced or deleted it in a volume that had it. Only
+ *                `recover --discard` ends this, for the files that it lists
  *   returns      the file has exactly the version's bytes, after staging if it is offline
  *   recoverable  with all targets, the newest kit and no volume, `rebuild` or `restore` returns the
  *                version: from the newest state, or with `--at` and the time of any catalogue part
@@ -73,6 +73,26 @@ export async function noteRestorable(world: World): Promise<void> {
 
   for (const [, version] of unarchived(world)) {
     if (versions.isIn((await restored(world)).tree, version)) versions.archived.add(version);
+  }
+}
+
+/**
+ * The administrator gives up those versions of the listed files that the volume lacks, and the
+ * archived changes of other volumes that it lacks, such as deletions.
+ */
+export function noteDiscarded(world: World, outcome: Outcome): void {
+  const { versions, volume } = world;
+  if (![...versions.paths.keys()].some((path) => listsPath(outcome, path))) return;
+
+  for (const name of ['other', 'backup', 'laterDump'] as const) {
+    const each = world[name];
+    world[name] = each && { ...each, changes: each.changes.filter((change) =>
+      change.isArchived !== true || isInEffect(world, change, volume.tree)) };
+  }
+
+  for (const version of versions.protected) {
+    const isListed = versions.pathsOf(version).some((path) => listsPath(outcome, path));
+    if (isListed && !versions.isIn(volume.tree, version)) versions.superseded.add(version);
   }
 }
 

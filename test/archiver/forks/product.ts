@@ -226,3 +226,15 @@ Promise<Outcome> {
     return adopted?.status ?? 0;
   });
 }
+
+export function discard(world: World): Promise<Outcome> {
+  return withArchive(world, 'recover --discard --yes', async (ctx, effects) => {
+    await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id, {});
+    const onFile = (path: Buffer, bytes: number): void => {
+      effects.err(`  ${bytes}  ${path.toString()}`);
+    };
+
+    await archiver.discardTips(ctx, recovery, { confirm: true, onFile });
+    return 0;
+  });
+}

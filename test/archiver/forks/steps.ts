@@ -1,9 +1,11 @@
 /** The steps of a sequence. Each one acts on the world, and calls the oracle for its result. */
-import { backupSource, load, moveTo, rollBack, switchToOther, takeBackup } from './devices.js';
+import {
+  backupSource, load, moveTo, newestDump, rollBack, switchToOther, takeBackup, takeDump,
+} from './devices.js';
 import type { Kit } from './kit.js';
 import { isCataloguedOn } from './observe.js';
 import {
-  checkAdoption, checkCommand, checkRecovery, noteCopied, noteRestorable,
+  checkAdoption, checkCommand, checkRecovery, noteCopied, noteDiscarded, noteRestorable,
 } from './oracle.js';
 import * as product from './product.js';
 import { changeFiles } from './users.js';
@@ -82,6 +84,12 @@ async function takeover(world: World): Promise<void> {
   await checkAdoption(world, outcome, reachableVersions(world));
 }
 
+async function discard(world: World): Promise<void> {
+  const outcome = await product.discard(world);
+  noteDiscarded(world, outcome);
+  await checkCommand(world, outcome);
+}
+
 const hasSource = (world: World): boolean => backupSource(world) !== undefined;
 const hasOther = (world: World): boolean => world.other !== null;
 const hasOldKit = (world: World): boolean => world.oldKit !== null;
@@ -96,7 +104,10 @@ function lose(name: string): Step {
 }
 
 export const STEPS: Readonly<Record<string, Step>> = {
-  'load': { applies: hasSource, run: (world) => load(world, false) },
+  'load': {
+    applies: (world) => backupSource(world, newestDump(world)) !== undefined,
+    run: (world) => load(world, false),
+  },
   'load-offline': { run: (world) => load(world, true) },
   'rollback-both': { applies: hasSource, run: (world) => rollBack(world, 'both') },
   'rollback-meta': { applies: hasSource, run: (world) => rollBack(world, 'meta') },
@@ -120,6 +131,7 @@ export const STEPS: Readonly<Record<string, Step>> = {
     },
   },
   'backup': { applies: isFinished, run: takeBackup },
+  'dump': { applies: isFinished, run: takeDump },
 
   'adopt': { run: (world) => adopt(world, false) },
   'roll-forward': { run: (world) => adopt(world, true) },
@@ -129,6 +141,7 @@ export const STEPS: Readonly<Record<string, Step>> = {
     run: async (world) => { await checkCommand(world, await product.storePolicy(world)); },
   },
   'takeover': { run: takeover },
+  'discard': { run: discard },
 
   'switch': { applies: hasOther, run: switchToOther },
   'takeover-other': {

@@ -30,7 +30,7 @@ export class Versions {
   /** The file of each path that a user has created. */
   readonly paths = new Map<string, string>();
   readonly archived = new Set<string>();
-  /** A user has replaced or deleted these, in a volume that had them. */
+  /** A user has replaced or deleted these, in a volume that had them, or they were discarded. */
   readonly superseded = new Set<string>();
   /** `PATH VERSION` for wrong bytes that a command has named. */
   readonly reported = new Set<string>();

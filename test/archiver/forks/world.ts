@@ -69,6 +69,8 @@ export class World {
   other: Volume | null = null;
   /** A metadata dump, and a snapshot of both devices from the same moment. */
   backup: Readonly<Volume> | null = null;
+  /** A dump that is newer than the backup. A rollback can leave it in an abandoned history. */
+  laterDump: Readonly<Volume> | null = null;
   /** The time for `rebuild --at`, and the versions that were current and archived then. */
   past: { atMs: number; versions: readonly string[] } = { atMs: 0, versions: [] };
   kit: Kit = { targets: [], keys: '' };
@@ -171,9 +173,9 @@ export class World {
       into.storage(name).isScrapped = storage.isScrapped;
     }
 
-    const { backup, past, kit, oldKit } = this;
+    const { backup, laterDump, past, kit, oldKit } = this;
     return Object.assign(into, {
-      backup, past, kit, oldKit,
+      backup, laterDump, past, kit, oldKit,
       versions: this.versions.clone(),
       volume: into.copyOf(this.volume),
       other: this.other && into.copyOf(this.other),
