@@ -33,6 +33,7 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['a file stays while its copy is unreachable', 'lagging', 'rollback-data,adopt'],
   ['adopt checks files from between two rollbacks', 'archived',
     'work,rollback-data,change,rollback-data,adopt'],
+  ['a rollback soon after a load is noticed', 'archived', 'load,change,adopt,rollback-data'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

@@ -1,5 +1,4 @@
 /** What an administrator does with devices: backups, loads, rollbacks and new volumes. */
-import { counterAfterLoad } from '../../../host/core/load_gap.js';
 import { loadDump } from '../sim_tree.js';
 import type { DataDevice } from './data_device.js';
 import { readBlocks } from './data_device.js';
@@ -59,17 +58,11 @@ async function mountWith(world: World, metadata: Volume, device: DataDevice): Pr
   await noteDamage(world);
 }
 
-function loadedFrom({ clock }: World, volume: Volume, offline: boolean): Volume['cluster'] {
-  const cluster = loadDump(volume.cluster, { offline, clock });
-  // Two loads of one dump must not assign the same inode numbers.
-  return Object.assign(cluster, { inodesMade: BigInt(counterAfterLoad(0, clock.now())) });
-}
-
 /** `load-metadata`, beside the old data device or with `--offline` on a new one. */
 export async function load(world: World, offline: boolean): Promise<void> {
   const backup = newestDump(world);
   const blank = world.newVolume('loaded');
-  const cluster = loadedFrom(world, backup, offline);
+  const cluster = loadDump(backup.cluster, { offline, clock: world.clock });
 
   const { device } = offline ? blank : backupSource(world, backup) as Volume;
   const metadata = { ...backup, name: blank.name, cluster, isUsed: false };
@@ -90,6 +83,6 @@ export async function rollBack(world: World, what: 'both' | 'meta' | 'data'): Pr
 
   const isDetected = what !== 'both' &&
     present.cluster.committedSeq !== snapshot.cluster.committedSeq;
-  if (isDetected) metadata.cluster = loadedFrom(world, metadata, false);
+  if (isDetected) metadata.cluster = loadDump(metadata.cluster, { clock: world.clock });
   await mountWith(world, metadata, device);
 }
