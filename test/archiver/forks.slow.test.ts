@@ -33,6 +33,7 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['a file stays while its copy is unreachable', 'lagging', 'rollback-data,adopt'],
   ['adopt checks files from between two rollbacks', 'archived',
     'work,rollback-data,change,rollback-data,adopt'],
+  ['a rollback soon after a load is noticed', 'archived', 'load,change,adopt,rollback-data'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {
@@ -54,6 +55,15 @@ void t.test('the usual procedures return every file, and archive new work', asyn
     t.strictSame(explorer.findings.lines(), [], first);
     t.strictSame([...volume.tree.values()].sort(), versions.protected.sort(), `${first}: files`);
   }
+});
+
+void t.test('a discard gives up only the files that it lists', async (t) => {
+  const explorer = newExplorer();
+  const { versions } = await explorer.runSequence('archived',
+    'dump,rollback-both,takeover,discard,load-offline,roll-forward'.split(','));
+
+  t.strictSame(explorer.findings.lines(), []);
+  t.strictSame(versions.protected.sort(), ['draft.1', 'erased.1', 'notes.1', 'released.1']);
 });
 
 for (const [title, start, sequence] of KNOWN_FAULTS) {

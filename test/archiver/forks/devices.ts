@@ -1,18 +1,25 @@
 /** What an administrator does with devices: backups, loads, rollbacks and new volumes. */
-import { counterAfterLoad } from '../../../host/core/load_gap.js';
 import { loadDump } from '../sim_tree.js';
 import type { DataDevice } from './data_device.js';
 import { readBlocks } from './data_device.js';
 import { readVolume, treeText } from './observe.js';
 import type { Volume, World } from './world.js';
 
-/** The volume that is on the devices from which the backup was taken. */
-export function backupSource({ volume, other, backup }: World): Volume | undefined {
-  return [volume, other].find((each): each is Volume => each?.device.name === backup?.device.name);
+/** The volume that is on the devices from which a backup was taken. */
+export function backupSource(world: World, backup = world.backup): Volume | undefined {
+  return [world.volume, world.other]
+    .find((each): each is Volume => each?.device.name === backup?.device.name);
 }
+
+export const newestDump = (world: World): Volume => world.laterDump ?? world.backup as Volume;
 
 export function takeBackup(world: World): void {
   world.backup = world.copyOf(world.volume);
+  world.laterDump = null;
+}
+
+export function takeDump(world: World): void {
+  world.laterDump = world.copyOf(world.volume);
 }
 
 /** Makes `next` the current volume. Of the others, the last one that was used stays available. */
@@ -51,19 +58,13 @@ async function mountWith(world: World, metadata: Volume, device: DataDevice): Pr
   await noteDamage(world);
 }
 
-function loadedFrom({ clock }: World, volume: Volume, offline: boolean): Volume['cluster'] {
-  const cluster = loadDump(volume.cluster, { offline, clock });
-  // Two loads of one dump must not assign the same inode numbers.
-  return Object.assign(cluster, { inodesMade: BigInt(counterAfterLoad(0, clock.now())) });
-}
-
 /** `load-metadata`, beside the old data device or with `--offline` on a new one. */
 export async function load(world: World, offline: boolean): Promise<void> {
-  const backup = world.backup as Volume;
+  const backup = newestDump(world);
   const blank = world.newVolume('loaded');
-  const cluster = loadedFrom(world, backup, offline);
+  const cluster = loadDump(backup.cluster, { offline, clock: world.clock });
 
-  const { device } = offline ? blank : backupSource(world) as Volume;
+  const { device } = offline ? blank : backupSource(world, backup) as Volume;
   const metadata = { ...backup, name: blank.name, cluster, isUsed: false };
   await mountWith(world, metadata, device);
 }
@@ -82,6 +83,6 @@ export async function rollBack(world: World, what: 'both' | 'meta' | 'data'): Pr
 
   const isDetected = what !== 'both' &&
     present.cluster.committedSeq !== snapshot.cluster.committedSeq;
-  if (isDetected) metadata.cluster = loadedFrom(world, metadata, false);
+  if (isDetected) metadata.cluster = loadDump(metadata.cluster, { clock: world.clock });
   await mountWith(world, metadata, device);
 }
