@@ -286,6 +286,17 @@ void t.test('a partly online file is verified, written and restored', async (t) 
   t.match(await verifyFile(corrupted, 'a'), { outcome: 'conflict' });
 });
 
+void t.test('restore compares the online pieces of a partly online file', async (t) => {
+  const s = await partlyOnline();
+  const before = onlineBytes(s.mount);
+  t.match(await restoreIn(s, 'a', { overwrite: true }), { status: 0 });
+  t.equal(onlineBytes(s.mount), before, 'an intact file stays as it is');
+
+  corruptBlock(s, 'a', 9 * PIECE / 4096);
+  t.match(await restoreIn(s, 'a', { overwrite: true }), { status: 0 });
+  t.ok((await s.read('a')).equals(DATA), 'a corrupt one is replaced');
+});
+
 void t.test('a partly online file whose hashes are lost is still read and released', async (t) => {
   const s = await partlyOnline();
   removeHashes(s);

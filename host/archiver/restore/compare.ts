@@ -13,6 +13,7 @@ import type { InodeLine } from '../catalogue/line.js';
 import { hasData } from '../catalogue/records.js';
 import { isZero } from '../format/tasks.js';
 import { clip, uncovered } from '../stage/stage_plan.js';
+import { hashFor, runsOf } from '../state/piece_hashes.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import {
   CONFLICT, decodeRecord, hasSameBytes, recordFor, recordIds, recordName,
@@ -21,15 +22,18 @@ import type { Extent } from '../volume/volume.js';
 import { unless } from './directory.js';
 import type { Holdings } from './holdings.js';
 import type { TreeFile, TreeStat } from './tree.js';
+import type { TreeOptions } from './tree_rules.js';
 
 const S_IFMT = 0o170000;
+
+type Archive = Pick<TreeOptions, 'holdings' | 'piecesOf'>;
 
 export const hasType = (mode: number | bigint, inode: InodeLine): boolean =>
   ((Number(mode) ^ inode.mode) & S_IFMT) === 0;
 
-async function hasHash(pipeline: Pipeline, file: TreeFile, { offset, length, sha256 }: Segment):
-Promise<boolean> {
-  const hash = pipeline.hash(length, true);
+async function hasHash(pipeline: Pipeline, file: TreeFile, segment: Segment): Promise<boolean> {
+  const { offset, length, sha256 } = segment;
+  const hash = hashFor(pipeline, segment, true);
   for await (const chunk of file.read(offset, length)) {
     hash.update(chunk);
     await hash.ready();
@@ -81,31 +85,51 @@ export class ExistingFile implements AsyncDisposable {
   }
 
   /** @param record that of the line's contents, if they have one */
-  async hasContents(line: InodeLine, record: FileRecord | null, holdings: Holdings):
+  async hasContents(line: InodeLine, record: FileRecord | null, archive: Archive):
   Promise<boolean> {
     if (this.stat.size !== line.size || (record === null && hasData(line))) return false;
-    return await unless(this.matches(record, holdings), 'EIO', 'EUCLEAN') ?? false;
+    return await unless(this.matches(record, archive), 'EIO', 'EUCLEAN') ?? false;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.file.close();
   }
 
-  private async matches(record: FileRecord | null, holdings: Holdings): Promise<boolean> {
+  private async matches(record: FileRecord | null, archive: Archive): Promise<boolean> {
     const { file, more } = this;
+    const { holdings } = archive;
     const { pipeline } = holdings.recovery.pool;
     if (this.isOffline && !await this.isRecorded(record, holdings)) return false;
     if (more?.onlineBlocks === 0n && this.isOffline) return true;
     for (const segment of record?.segments ?? []) {
-      // An agent can release the file while an earlier segment is read.
-      const isOnline = more === null || (await file.stat()).offlineBlocks === 0n ||
-        clip(await file.listExtents(), 'offline', segment).length === 0;
-      const isSame =
-        await (isOnline ? hasHash(pipeline, file, segment) : this.isRecorded(record, holdings));
+      const isSame = await this.isOnline(segment) ? await hasHash(pipeline, file, segment)
+        : await this.isRecorded(record, holdings) && await this.onlinePiecesMatch(segment, archive);
       if (!isSame) return false;
     }
     return await this.isZeroOutside(pipeline, record?.segments ?? []) &&
       (more === null || (await file.stat()).dataVersion === more.dataVersion);
+  }
+
+  /** An agent can release the file while an earlier range is read. */
+  private async isOnline(range: Segment): Promise<boolean> {
+    const { file, more } = this;
+    return more === null || (await file.stat()).offlineBlocks === 0n ||
+      clip(await file.listExtents(), 'offline', range).length === 0;
+  }
+
+  private async onlinePiecesMatch(segment: Segment, { holdings, piecesOf }: Archive):
+  Promise<boolean> {
+    const { file } = this;
+    const { pipeline } = holdings.recovery.pool;
+    const extents = await file.listExtents();
+    if (piecesOf === undefined || clip(extents, 'online', segment).length === 0) return true;
+
+    const online =
+      (await piecesOf(segment)).filter((piece) => clip(extents, 'offline', piece).length === 0);
+    for (const run of runsOf(online, Infinity)) {
+      if (await this.isOnline(run) && !await hasHash(pipeline, file, run)) return false;
+    }
+    return true;
   }
 
   private async isZeroOutside(pipeline: Pipeline, segments: readonly Segment[]): Promise<boolean> {

@@ -60,7 +60,7 @@ export async function keep(dest: Destination, level: Level, place: Place, old: T
 
 export async function compare(dest: Destination, old: TreeFile, stat: TreeStat, leaf: Leaf):
 Promise<Likeness> {
-  const [{ inode, contents }, { holdings, overwrite }] = [leaf, dest.o];
+  const [{ inode, contents }, { overwrite }] = [leaf, dest.o];
   if (overwrite === 'always' || !hasType(stat.mode, inode)) return 'different';
   if (await dest.o.isOutdated?.(old, leaf) === true) return 'different';
   // Other paths would get the attributes, too.
@@ -79,7 +79,7 @@ Promise<Likeness> {
     !(existing.isOffline && existing.hasCrtimeOf(inode));
   if ((isShared || isPlanted) && !existing.isInodeOf(inode)) return 'different';
   if (await hasNewest(dest, existing, leaf)) return 'newest';
-  if (!await existing.hasContents(inode, contents?.record ?? null, holdings)) return 'different';
+  if (!await existing.hasContents(inode, contents?.record ?? null, dest.o)) return 'different';
   return await hasAttributes(existing.file, stat, inode, dest.isScoutfs) ? 'equal' : 'attributes';
 }
 
@@ -98,7 +98,7 @@ async function hasNewest(dest: Destination, existing: ExistingFile,
     (record.inconsistentMs !== undefined && holdings.recovery.onlyConsistent);
   if (revertsUncopied && isUnwanted) return false;
   const isNewest = record === null ? existing.isVersionOf(newest)
-    : await existing.hasContents(newest, record, holdings);
+    : await existing.hasContents(newest, record, dest.o);
   if (!isNewest || !existing.isOffline) return isNewest;
   if (overwrite !== false) return false;
   throw refusal ?? new Problem('exists', 'exists, but it is offline and its copy is out of '

@@ -18,7 +18,9 @@ import type { Chain } from '../catalogue/chain.js';
 import { isSafeName } from '../catalogue/line.js';
 import type { RemovedTree } from '../catalogue/removal.js';
 import { readLedger } from '../state/ledger.js';
+import { storedPieces } from '../state/piece_hashes.js';
 import type { Context } from '../store/context.js';
+import { DEFAULT_TUNING } from '../tuning.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { realFileSystem, unless } from './directory.js';
@@ -296,11 +298,14 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
 
   const holdings =
     new Holdings(recovery, [(id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
+  const volume = o.mount?.volume;
+  const tuning = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
   await syncTree(recovery, {
     top, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
     steps: () => selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename)),
     data: await dataFor(recovery, o, fs, top), isRepair: listed !== undefined && isInPlace,
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
+    ...volume && { piecesOf: (segment) => storedPieces({ volume, tuning }, segment) },
     // Without a time, the user asks for the last archived version.
     revertsUncopied: o.overwrite && recovery.atMs === undefined,
     // Once it is finished and catalogued, a directory hides the deleted one from the next run.

@@ -6,6 +6,7 @@
  */
 import type { InodeLine } from '../catalogue/line.js';
 import type { SpillMap } from '../spill/spill_map.js';
+import type { Segment } from '../state/record.js';
 import type { BatchFiles } from './batch_files.js';
 import type { Holdings } from './holdings.js';
 import type { Place, Problem, Report } from './report.js';
@@ -28,6 +29,8 @@ export interface TreeRules {
   isInPlace?: boolean;
   /** The caller, unless that is root. It owns all new entries, and can correct only its own. */
   userUid?: number;
+  /** The stored pieces of a segment, with which a partly online file is compared. */
+  piecesOf?: (segment: Segment) => Promise<Segment[]>;
   /** Runs before an entry is replaced. @returns false to leave it @throws Problem */
   mayReplace?(old: TreeFile, leaf: Leaf, place: Place): Promise<boolean>;
   /** Whether an entry counts as different, whatever its contents. */
