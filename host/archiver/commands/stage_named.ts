@@ -5,6 +5,7 @@
  * Invariant: making room can release a named file again, so a job succeeds only after a whole pass
  * over its files has found none offline.
  */
+import type { ArchiveFile } from '../../api/file.js';
 import { openFile } from '../../api/open.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
@@ -21,6 +22,7 @@ import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
 import { thawAhead } from '../store/thaw_ahead.js';
+import type { Range } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import { BLOCK_BYTES } from '../volume/volume.js';
@@ -212,30 +214,40 @@ export class StageJob {
   }
 }
 
-/** @param onPassed gets the length of a segment when data of the next one has arrived */
-export async function stageByReading({ path, segments }: OfflineFile,
-  onPassed?: (bytes: number) => void): Promise<void> {
-  await using file = await openFile(path);
-  for (const [i, { offset, length }] of segments.entries()) {
-    for (let at = WHOLE_FILE_HINT_BYTES; at < length; at += DEFAULT_TUNING.segmentBytes) {
-      await file.read(offset + at, 1).next();
-    }
-    onPassed?.(segments[i - 1]?.length ?? 0);
-  }
-  const { size } = await file.inode();
-  for (let from = 0n, isDone = false; !isDone;) {
+/** Blocks on each offline extent of a range in turn. With `recall: range`, a read stages little. */
+async function readOfflineExtents(file: ArchiveFile, start: bigint, end: bigint): Promise<void> {
+  for (let from = start, isDone = false; !isDone;) {
     isDone = true;
     for await (const extent of file.extents(from)) {
-      if (!extent.unknown || extent.offset >= size) continue;
       from = extent.offset > from ? extent.offset : from;
+      if (from >= end) return;
+      if (!extent.unknown) continue;
+
       const hint = from + BigInt(WHOLE_FILE_HINT_BYTES);
-      if (hint < extent.offset + extent.length && hint < size) await file.read(hint, 1).next();
+      if (hint < extent.offset + extent.length && hint < end) await file.read(hint, 1).next();
       await file.read(from, 1).next();
       from += BigInt(BLOCK_BYTES);
       isDone = false;
       break;
     }
   }
+}
+
+/** @param onPassed gets the length of each segment when it is online, if there are several */
+export async function stageByReading(
+  { path, segments }: Pick<OfflineFile, 'path'> & { segments: readonly Range[] },
+  onPassed?: (bytes: number) => void): Promise<void> {
+  await using file = await openFile(path);
+  for (const { offset, length } of segments) {
+    for (let at = WHOLE_FILE_HINT_BYTES; at < length; at += DEFAULT_TUNING.segmentBytes) {
+      await file.read(offset + at, 1).next();
+    }
+    if (segments.length === 1) break;
+
+    await readOfflineExtents(file, BigInt(offset), BigInt(offset + length));
+    onPassed?.(length);
+  }
+  await readOfflineExtents(file, 0n, (await file.inode()).size);
 }
 
 /** Retries while a target is down or an object is thawing, and makes room on a full device. */

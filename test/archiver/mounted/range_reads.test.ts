@@ -7,6 +7,7 @@ import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import t from 'tap';
 import type { Test } from 'tap';
+import { stageByReading } from '../../../host/archiver.js';
 import { openFile } from '../../../host/index.js';
 import { nightly, skipUnlessNightly, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { buildRelease, skipWithoutCommit } from '../../release/build.js';
@@ -145,3 +146,30 @@ for (const isEncoded of [false, true]) {
       }
     });
 }
+
+void t.test('restore compares a partly online file without an agent', options(), async (t) => {
+  const rig = await released(t, false);
+  await rig.startAgent();
+  await headAndTail(t, rig);
+  await rig.stopAgent('SIGTERM');
+
+  const before = await bytesOf(rig);
+  rig.must('archive', 'restore', '--overwrite', rig.file(FILE));
+  t.strictSame(await bytesOf(rig), before);
+});
+
+void t.test("the progress of a user's stage counts only online data", options(), async (t) => {
+  const rig = await released(t, false);
+  await rig.startAgent();
+
+  const path = rig.file(FILE);
+  const segments = [{ offset: 0, length: 40 * MIB }, { offset: 40 * MIB, length: SIZE - 40 * MIB }];
+  let passed = 0;
+  await stageByReading({ path: Buffer.from(path), segments }, (bytes) => {
+    passed += bytes;
+    const listed = JSON.parse(rig.archiveAs(ALICE, 'ls', '--json', FILE).out) as
+      { online_bytes: number };
+    t.ok(listed.online_bytes >= passed, `${listed.online_bytes} of ${passed} bytes are online`);
+  });
+  t.ok(passed >= 40 * MIB);
+});
