@@ -5,6 +5,8 @@
 import { createHash } from 'node:crypto';
 import t from 'tap';
 import { FileCommands } from '../../host/archiver.js';
+import { resolveConflict } from '../../host/archiver/commands/resolve.js';
+import { StageService } from '../../host/archiver/stage/stage.js';
 import { PIECES } from '../../host/archiver/state/ledger.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { errnoOf } from '../lib/server.js';
@@ -317,6 +319,29 @@ for (const policy of [RANGE, ON_DEMAND]) {
     t.ok(sum(requests) <= 1.1 * SIZE, `${sum(requests) / SIZE} times the file`);
   });
 }
+
+void t.test('a file that exceeds the device keeps only the pieces of its conflict', async (t) => {
+  const [size, other] = [24 * PIECE, DATA.subarray(0, 12 * PIECE)];
+  const s = await start(ONE + RANGE, { a: DATA.subarray(0, size), other });
+  s.cluster.capacityBytes = 14 * PIECE;
+  s.agent();
+
+  await readAt(s, 0, 1);
+  corruptBlock(s, 'a');
+  t.match(await verifyFile(s, 'a'), { outcome: 'conflict' });
+  const firstBlock = () => s.clock.until(s.mount.read('a', 0, 4096), MINUTE_MS);
+  const onDisk = await firstBlock();
+
+  for (let at = PIECE; at < size; at += PIECE) await readAt(s, at, PIECE);
+  await s.clock.until(s.mount.write('other', Buffer.from('new'), 1), 10 * MINUTE_MS);
+  t.ok(onDisk.equals(await firstBlock()) && !onDisk.equals(DATA.subarray(0, 4096)));
+
+  const { ino } = s.mount.find('a');
+  await t.rejects(s.with((ctx) => resolveConflict(ctx, new StageService(ctx), ino, 'copy')),
+    /restore PATH --overwrite --released/);
+  await restoreIn(s, 'a', { overwrite: true, released: true });
+  await readAt(s, 0, PIECE);
+});
 
 const FILES = 400;
 const nameOf = (nr: number) => `tree/${String(nr).padStart(4, '0')}`;

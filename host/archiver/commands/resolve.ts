@@ -60,8 +60,11 @@ async function archiveDisk(ctx: Context, file: Inode): Promise<FileView> {
   if (isNeverCopied(view) || view.stat.size === 0) return view;
   const { unusable } = await protectionOf(ctx, view, new LedgerCache(ctx));
   if (unusable === null || view.stat.onlineBlocks === 0) return view;
+
+  const cause = view.stat.offlineBlocks === 0 ? unusable : 'the file is partly offline; stage it, '
+    + "or discard those contents with 'scoutfs archive restore PATH --overwrite --released'";
   throw errnoError('EAGAIN', 'the contents on disk must be archived first, which has failed: '
-    + (ctx.targets.problems()[0]?.message ?? unusable));
+    + (ctx.targets.problems()[0]?.message ?? cause));
 }
 
 /** The administrator has not decided about corruption that this command has only just found. */

@@ -109,6 +109,20 @@ interface Scope {
   selection: Selection | null;
   /** See `whyNotReleasable`. */
   makesRoom: boolean;
+  /** The file has a known conflict. The pieces that differ stay, and the others are released. */
+  skipsDiffering?: true;
+}
+
+const ALL_UNITS: Selection = { filter: () => true, goalBytes: Infinity };
+
+/**
+ * The bytes on disk are archived only when the whole file is online. A file that exceeds the data
+ * device never is, so its readers would fill the device for good.
+ */
+async function hasUncopyableConflict({ volume }: Context, { failure, stat }: FileView):
+Promise<boolean> {
+  return failure?.reason === DIFFERS &&
+    (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES > (await volume.space()).totalBytes;
 }
 
 interface Subject extends Scope {
@@ -158,7 +172,7 @@ class Release {
     const early = await this.probe(this.unprobed.splice(0, PROBES_PARALLEL)) ??
       await this.compare(isPlain
         ? [{ ...first, allocatedBytes: Math.min(allocatedBytes, roundUpToBlock(record.size)) }]
-        : unitsOf(ctx, stager, file, record, selection?.filter));
+        : unitsOf(ctx, stager, file, record, selection?.filter, this.subject.skipsDiffering));
     if (early !== null) return early;
     const extents = isPlain || selection !== null ? [] : await file.extents();
     if (await hasDataOutside(ctx, file, record, extents)) return this.conflict();
@@ -181,7 +195,10 @@ class Release {
       this.offlineBytes -= unit.stagedBytes ?? 0;
       const before = totalLength([...this.matched, unit]) > segmentBytes ? await this.step() : null;
       if (before !== null) return before;
-      if (!await this.hash(unit)) return this.conflict();
+      if (!await this.hash(unit)) {
+        if (this.subject.skipsDiffering === true) continue;
+        return this.conflict();
+      }
       this.matched.push(unit);
       bytes += unit.allocatedBytes;
       if (bytes >= (selection?.goalBytes ?? Infinity)) break;
@@ -285,6 +302,7 @@ class Release {
       if (isFatal(e)) throw e;
       return { outcome: 'unreachable', reason: asScoutfsError(e).message };
     }
+    if (subject.skipsDiffering === true) view.failure = null;
     const reason = await whyNotReleasable(ctx, view, this.evidence.ledgers, subject.makesRoom);
     this.reviewedMs = ctx.clock.monotonicMs();
     return reason === null ? null : { outcome: 'refused', reason };
@@ -301,10 +319,17 @@ class Release {
 }
 
 async function releaseOpen(ctx: Context, stager: StageService, file: Inode, evidence: Evidence,
-  scope: Scope): Promise<ReleaseResult> {
-  const { makesRoom, selection } = scope;
+  asked: Scope): Promise<ReleaseResult> {
   const view = await inspect(ctx, file);
   if (view === null) return { outcome: 'refused', reason: 'it is not a regular file with a name' };
+
+  let scope = asked;
+  if (asked.makesRoom && await hasUncopyableConflict(ctx, view)) {
+    scope = { ...asked, selection: asked.selection ?? ALL_UNITS, skipsDiffering: true };
+    view.failure = null;
+  }
+
+  const { makesRoom, selection } = scope;
   const bytes = selection === null ? await allocatedBytes(file, view.stat)
     : view.stat.onlineBlocks * BLOCK_BYTES;
   if (bytes === 0) return { outcome: 'released', bytes: 0 };

@@ -66,7 +66,9 @@ async function unitsOfPartial(ctx: Context, stager: StageService, file: Inode, s
 
 /** In the order of the file, except that those which need a target come last. */
 export async function* unitsOf(ctx: Context, stager: StageService, file: Inode, record: FileRecord,
-  filter: SegmentFilter = () => true): AsyncGenerator<Unit, void, undefined> {
+  filter: SegmentFilter = () => true, isPieceByPiece = false):
+AsyncGenerator<Unit, void, undefined> {
+  const runBytesMax = isPieceByPiece ? 0 : ctx.tuning.segmentBytes;
   const partial: Segment[] = [];
   for (const segment of record.segments) {
     const all = await file.extents(segment);
@@ -78,7 +80,7 @@ export async function* unitsOf(ctx: Context, stager: StageService, file: Inode, 
       (bytesIn(all, piece, 'offline') === 0 && filter(piece) ? whole : partial).push(piece);
     }
 
-    for (const group of groupAdjacent(whole, (piece) => piece, ctx.tuning.segmentBytes)) {
+    for (const group of groupAdjacent(whole, (piece) => piece, runBytesMax)) {
       const unit = group.length === pieces.length ? segment : runOf(group);
       const extents = unit === segment ? all : await file.extents(unit);
       // Readers can have moved on while the earlier units were hashed.
