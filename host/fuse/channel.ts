@@ -218,6 +218,9 @@ export class Channel {
   /**
    * Replies to a READ in flight. If other requests wait, a pool thread copies a large reply. The
    * handler must return the promise, so that the request keeps its locks and memory until then.
+   *
+   * A stalled device can occupy the pool, so a killed caller still gets EINTR meanwhile. The kernel
+   * accepts the first of the two replies, and fails the other with ENOENT.
    */
   replyRead(r: Request, data: Uint8Array): Promise<void> | undefined {
     const pays = data.length >= POOL_REPLY_MIN_BYTES && this.waiting.size > 1;
@@ -226,7 +229,6 @@ export class Channel {
       return undefined;
     }
 
-    r.replied = true;
     this.counters.readBytes += data.length;
     this.putHeader(r, OUT_HEADER_BYTES + data.length, 0);
     return this.device.replyFromPool(data).then((result) => { this.sent(r, result); });

@@ -37,9 +37,8 @@ function scene(isDraining = false) {
 t.test('a request keeps its locks and memory until its reply is written', async (t) => {
   const { device, state, read } = scene();
   await read(MIB, 2, 4);
-  device.request(OP.INTERRUPT, 3, 0, body(2n));
   await read(MIB, 6);
-  t.equal(device.replies.length, 0, 'a killed caller gets no second reply');
+  t.equal(device.replies.length, 0);
   t.equal(state.endedOps, 0);
 
   state.runPool();
@@ -47,6 +46,20 @@ t.test('a request keeps its locks and memory until its reply is written', async 
   t.strictSame(device.replies.map((r) => r.unique), [2, 4, 6]);
   t.ok(device.replies.every((r) => r.body.equals(Buffer.alloc(MIB, r.unique))));
   t.equal(state.endedOps, 3);
+});
+
+t.test('a killed caller does not wait for a pool that a stalled device occupies', async (t) => {
+  const { device, state, read } = scene();
+  await read(MIB, 2, 4);
+  device.request(OP.INTERRUPT, 3, 0, body(2n));
+  t.match(device.answer(), { unique: 2, error: -ERRNO.EINTR });
+  t.equal(state.endedOps, 0);
+
+  device.refuse.push(-ERRNO.ENOENT);
+  state.runPool();
+  await turn();
+  t.match(device.answer(), { unique: 4, error: 0 });
+  t.equal(state.endedOps, 2);
 });
 
 t.test('lone and small replies, and those of a drain, need no thread', async (t) => {
