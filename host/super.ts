@@ -10,6 +10,8 @@
  * reported by that command and leaves nothing behind. Each part that starts pushes its own undo
  * step. One teardown path runs the steps in reverse, however far the start got.
  *
+ * After a restart (super/restart/), `takeOver` assembles the same parts around the saved state.
+ *
  * Normal unmount: the kernel reports the unmount; drop inodes (which can delete them), stop
  * background work, reject new locks, commit, send the farewell, stop the server. Forced unmount:
  * nothing more is written or sent, and the server fences us. Source: super.md 4, 7, 9; client.md 6,
@@ -35,8 +37,9 @@ import { kernelSizes } from './env/fuse/kernel_size.js';
 import { preferLargePages } from './env/os/large_pages.js';
 import { deviceOf } from './env/os/mount_table.js';
 import {
-  controlDirOf, createRunDir, detachDead, recordConnection, removeMount,
+  controlDirOf, createRunDir, detachControl, detachDead, recordConnection, recordOf, removeMount,
 } from './env/os/rundir.js';
+import { RESTART_FILE } from './env/os/restart_record.js';
 import { createWaiterSignal } from './env/os/waiter_signal.js';
 import { slotAdvice } from './disk/advice.js';
 import { rollbackText, rolledBackDevice } from './disk/rollback_marks.js';
@@ -44,18 +47,22 @@ import { readMetaSuper, readOfflineSuper } from './disk/super.js';
 import { FuseSession } from './fuse/session.js';
 import { parseOptions } from './mount/options.js';
 import { KeyRing } from './net/key/key_ring.js';
-import { serveControl } from './super/control.js';
+import { ControlMount, serveControl } from './super/control.js';
 import { DATA_IN_USE, checkLocalDataOwner } from './super/data_owner.js';
 import { HostSync } from './super/host_sync.js';
 import { mountInKernel } from './super/kernel_mount.js';
 import { MetricsThread, MountMetrics } from './super/metrics/serve.js';
 import { summaryText } from './super/metrics/summary.js';
 import { MountClient } from './super/mount_client.js';
+import type { ShownMount } from './super/mount_files.js';
 import { addMountFiles } from './super/mount_files.js';
 import { replayedVolume } from './super/no_recovery.js';
 import {
   VOLUME_CORRUPT, corruptionRefusal, refuseCorruptSyncLog, refuseIfCorrupt,
 } from './super/refusal.js';
+import { restoreClient, resumeClient, saveClient } from './super/restart/client_state.js';
+import { Restarter } from './super/restart/restarter.js';
+import type { Daemon, Succession } from './super/restart/succession.js';
 import { startOnSameVolume } from './super/same_volume.js';
 import { shownMount } from './super/shown_mount.js';
 import { waitUntilFenced } from './super/lookup.js';
@@ -63,8 +70,10 @@ import { reportingWaits } from './super/start_waits.js';
 import {
   REPLAY_NEEDS_WRITES, SYNC_LOG_OUTDATED, refuseOutdatedSyncLog,
 } from './super/sync_log_guard.js';
-import type { HelperMemory, Volume } from './super/volume.js';
-import { openVolume } from './super/volume.js';
+import type { Volume } from './super/volume.js';
+import {
+  HELPER_MEMORY, inheritClaims, openVolume, reopenVolume, saveVolume,
+} from './super/volume.js';
 import { VolumeView } from './super/volume_view.js';
 import { MemberHandle } from './server/quorum/member_thread.js';
 import { presentSlots } from './server/quorum/quorum_block.js';
@@ -78,7 +87,6 @@ import { WaitWatch } from './observe/wait_watch.js';
 import { asScoutfsError } from './observe/errors.js';
 import { withTimeout } from './util/async.js';
 
-const MIB = 1024 * 1024;
 const WRITE_POLL_MS = 5;
 /** How long a failed mount tries to leave cleanly. After that the cluster has to fence it. */
 const LEAVE_MAX_MS = 30_000;
@@ -88,7 +96,6 @@ const LEAVE_CORRUPT_MAX_MS = 5000;
 const RESIGN_MAX_MS = 2000;
 /** After these, a read-only mount continues with `norecovery`. */
 const READABLE_REFUSALS = [VOLUME_CORRUPT, SYNC_LOG_OUTDATED, REPLAY_NEEDS_WRITES, DATA_IN_USE];
-const HELPER_MEMORY: HelperMemory = { serverBytes: 192 * MIB, mergeBytes: 192 * MIB };
 
 /** Totals since the mount began. `requests` is keyed by the kernel's opcode name. */
 export interface MountCounters {
@@ -112,6 +119,33 @@ export interface StartOptions {
   announced?: () => void;
   /** The mount that this one replaces. The new one votes, but serves only once that is fenced. */
   deadRid?: bigint;
+}
+
+/** For our own daemon. Another program's process cannot be replaced. */
+export interface DaemonStartOptions extends StartOptions {
+  daemon?: Daemon;
+  /** The mount of this process's previous program, which is continued. */
+  succession?: Succession | undefined;
+}
+
+/** What a mount has before it joins the cluster. */
+interface Parts {
+  client: MountClient;
+  view: VolumeView;
+  shown: ShownMount;
+  hostSync: HostSync;
+  metrics: MountMetrics;
+  /** Resolves with a warning if the metrics cannot be served. */
+  metricsReady: Promise<string | null> | null;
+  restarter: Restarter | null;
+}
+
+/** What it has once it serves requests. */
+interface Serving {
+  fuse: FuseMount;
+  noSyncfs: string | null;
+  session: FuseSession;
+  control: ControlMount | null;
 }
 
 function addClientFiles(tree: ControlTree, client: MountClient): void {
@@ -148,6 +182,7 @@ export class Mount {
 
   private constructor(
     private readonly env: Env, private readonly log: Log, private vol: Volume,
+    private readonly daemon: Daemon | undefined,
   ) {
     this.ident = mountIdent(vol.metaSuper.hdr.fsid, vol.rid);
     this.ended = new Promise((resolve) => { this.resolveEnded = resolve; });
@@ -160,16 +195,22 @@ export class Mount {
    */
   static async start(env: Env, log: Log, options: string, dataDevice: string, dir: string,
     start: StartOptions = {}): Promise<Mount> {
-    const { countCrossings = false } = start;
+    const { countCrossings = false, daemon, succession }: DaemonStartOptions = start;
     const parsed = parseOptions(options);
     requireSupportedArch();
     requireProcfs();
     if (parsed.quorumSlotNr !== null) MemberHandle.prepare();
-    const opened = await openVolume(env, parsed, dataDevice);
+    const opened = await (succession === undefined ? openVolume(env, parsed, dataDevice)
+      : reopenVolume(env, parsed, succession.state.volume));
     const vol: Volume = { ...opened, memory: HELPER_MEMORY, countCrossings };
     const ident = mountIdent(vol.metaSuper.hdr.fsid, vol.rid);
-    const mount = new Mount(env, log.withPrefix(ident), vol);
+    const mount = new Mount(env, log.withPrefix(ident), vol, daemon);
     mount.undo.push(() => vol.metaDevice.close(), () => vol.dataDevice.close());
+    if (succession !== undefined) {
+      await mount.takeOver(dir, succession);
+      return mount;
+    }
+
     try {
       if (parsed.noRecovery) {
         mount.vol = await replayedVolume(vol, env.random, (text) => { mount.warn(text); });
@@ -260,6 +301,65 @@ export class Mount {
     const tree = new ControlTree();
     const keys = await this.loadKeys(tree);
     await this.announce(dir, start);
+    const parts = this.assemble(dir, tree, keys);
+    const { client, shown } = parts;
+    const control = await serveControl(env.clock, log, tree, controlDirOf(this.ident));
+
+    await startOnSameVolume({
+      clock: env.clock, metaPath: vol.metaDevice.path, seq: () => client.trans.seq,
+      readSuper: async () => (await readOfflineSuper(vol.metaDevice, vol.metaSuper.hdr.fsid)).sb,
+      farewell: () => client.client.farewell(),
+    }, () => reportingWaits(env.clock, shown, (line) => start.waiting?.(line),
+      () => client.start(start.givingUp))).catch((e: unknown) => this.refuse(client, e));
+    this.leaveMaxMs = LEAVE_MAX_MS;
+    if (start.deadRid !== undefined && !vol.options.noRecovery) {
+      await waitUntilFenced(env, vol, start.deadRid, start);
+    }
+    const { fuse, noSyncfs } =
+      await mountInKernel(vol.dataDevice.path, dir, vol.options, this.ident);
+    const isNested = fuse.toBind !== undefined;
+    const session = this.makeSession(fuse, parts, isNested ? [] : null);
+    session.start();
+    await session.agreed();
+
+    const bound = await bindNestedRoot(fuse);
+    this.fuse = bound;
+    if (this.runDir !== null) recordConnection(this.runDir, bound, isNested);
+    await setReadAhead(fuse);
+    for (const line of session.fallBacks()) log.info(`this kernel: ${line}`);
+    await this.finishStart(parts, { fuse: bound, noSyncfs, session, control });
+    log.info(`mounted ${vol.dataDevice.path} at ${fuse.toBind?.dir ?? fuse.dir}`);
+  }
+
+  /** Continues the mount of the previous program. A failure undoes nothing. */
+  private async takeOver(dir: string, succession: Succession): Promise<void> {
+    const { env, vol, log } = this;
+    const { state } = succession;
+    inheritClaims(env, vol, state.volume);
+    this.runDir = recordOf(this.ident);
+    this.undo.push(() => removeMount(this.ident));
+
+    const tree = new ControlTree(state.control.tree);
+    const parts = this.assemble(dir, tree, await this.loadKeys(tree));
+    restoreClient(parts.client, state.client);
+    parts.metrics.agentFile.restore(state.agent);
+
+    const control = new ControlMount(env.clock, log, tree, state.control.fuse);
+    const session = this.makeSession(state.kernel.fuse, parts, state.kernel.rootLookups);
+    control.restore(state.control);
+    session.restore(state.session);
+    await Promise.all([control.session.probe(), session.probe()]);
+    await parts.client.presence.resume();
+
+    succession.beginGreeting();
+    control.session.start();
+    await resumeClient(parts.client);
+    session.start();
+    await this.finishStart(parts, { ...state.kernel, session, control });
+  }
+
+  private assemble(dir: string, tree: ControlTree, keys: KeyRing | null): Parts {
+    const { env, vol, log, daemon } = this;
     const client = new MountClient(env, log, vol, tree, (error) => {
       this.fail(error.stack ?? error.message);
     }, keys);
@@ -287,41 +387,42 @@ export class Mount {
     const metricsShown = MetricsThread.start(env, log, vol.options, metrics,
       { fsid: vol.metaSuper.hdr.fsid, dir });
     if (metricsShown !== null) this.undo.push(() => metricsShown.thread.stop());
-    const endControl = await serveControl(env.clock, log, tree, controlDirOf(this.ident));
-    if (endControl !== null) this.undo.push(endControl);
-    this.undo.push(() => client.destroy());
+
+    const restarter = daemon === undefined ? null : new Restarter(env, log, daemon, this.ident);
+    if (restarter !== null) tree.add(RESTART_FILE, restarter);
+    this.undo.push(() => detachControl(controlDirOf(this.ident)), () => client.destroy());
+
     const watch = new WaitWatch(env.clock, log, () => client.pending());
     watch.start();
     this.undo.push(() => { watch.stop(); });
-    await startOnSameVolume({
-      clock: env.clock, metaPath: vol.metaDevice.path, seq: () => client.trans.seq,
-      readSuper: async () => (await readOfflineSuper(vol.metaDevice, vol.metaSuper.hdr.fsid)).sb,
-      farewell: () => client.client.farewell(),
-    }, () => reportingWaits(env.clock, shown, (line) => start.waiting?.(line),
-      () => client.start(start.givingUp))).catch((e: unknown) => this.refuse(client, e));
-    this.leaveMaxMs = LEAVE_MAX_MS;
-    if (start.deadRid !== undefined && !vol.options.noRecovery) {
-      await waitUntilFenced(env, vol, start.deadRid, start);
-    }
-    const { fuse, noSyncfs } =
-      await mountInKernel(vol.dataDevice.path, dir, vol.options, this.ident);
-    this.fuse = fuse;
-    const isNested = fuse.toBind !== undefined;
-    this.undo.push(() => this.unmountLeft());
-    const session = this.serve(fuse, client, hostSync);
-    await session.agreed();
-    this.fuse = await bindNestedRoot(fuse);
-    if (this.runDir !== null) recordConnection(this.runDir, this.fuse, isNested);
+
+    const metricsReady = metricsShown?.ready ?? null;
+    return { client, view, shown, hostSync, metrics, metricsReady, restarter };
+  }
+
+  private async finishStart(parts: Parts, serving: Serving): Promise<void> {
+    const { client, view, hostSync, metrics, restarter } = parts;
+    const { fuse, noSyncfs, session, control } = serving;
     await hostSync.mounted(session.hasSyncfs ? null : noSyncfs);
     metrics.attach(session);
-    await setReadAhead(fuse);
-    for (const line of session.fallBacks()) log.info(`this kernel: ${line}`);
+    if (this.ending) return;
+
     client.startBackground();
     view.start();
     this.undo.push(() => { view.stop(); });
-    const noMetrics = await metricsShown?.ready ?? null;
+    const noMetrics = await parts.metricsReady;
     if (noMetrics !== null) this.warnings.push(noMetrics);
-    log.info(`mounted ${vol.dataDevice.path} at ${fuse.toBind?.dir ?? fuse.dir}`);
+    if (restarter === null || control === null) return;
+
+    const root = this.device instanceof NestedRoot ? this.device : null;
+    restarter.mount = { client, session, control, hostSync, save: (inodesMax) => ({
+      volume: saveVolume(this.vol),
+      client: saveClient(client),
+      kernel: { fuse, noSyncfs, rootLookups: root?.save() ?? null },
+      session: session.save(inodesMax),
+      control: control.save(),
+      agent: metrics.agentFile.save(),
+    }) };
   }
 
   /** The keys of `cluster_key`; null without that option. */
@@ -394,10 +495,15 @@ export class Mount {
     while (session.isWritingBack) await this.env.clock.sleep(WRITE_POLL_MS);
   }
 
-  private serve(fuse: FuseMount, client: MountClient, hostSync: HostSync): FuseSession {
+  /** @param rootLookups see `NestedRoot`; null if the root is not nested */
+  private makeSession(fuse: FuseMount, { client, hostSync }: Parts,
+    rootLookups: readonly bigint[] | null): FuseSession {
+    this.fuse = fuse;
+    this.undo.push(() => this.unmountLeft());
+
     const device = deviceOf(fuse.connection).join(':');
     const opened = openFuseDevice(fuse.fd, false, undefined, this.vol.options.requestReaders);
-    this.device = fuse.toBind === undefined ? opened : new NestedRoot(opened);
+    this.device = rootLookups === null ? opened : new NestedRoot(opened, rootLookups);
     const session = new FuseSession(
       { device: this.device, clock: this.env.clock, vfs: client.fs, ops: client.ops,
         caching: client.caching, sizes: kernelSizes(device), isDying, openCallOf, programKindOf,
@@ -422,7 +528,6 @@ export class Mount {
     this.session = session;
     client.attach(session, device);
     client.watchDrains(session.drain, (why) => { this.fail(why); });
-    session.start();
     return session;
   }
 

@@ -45,6 +45,7 @@ import { resizeDevicesCommand } from './commands/resize-devices.js';
 import { scrubCommand } from './commands/scrub.js';
 import { setupCommand } from './commands/setup.js';
 import { statCommand, statfsCommand } from './commands/stat.js';
+import { restartCommand } from './commands/restart.js';
 import { superviseCommand } from './commands/supervise.js';
 import { syncLogCommand } from './commands/sync-log.js';
 import { tapeCommand } from './commands/tape.js';
@@ -102,6 +103,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   loadMetadataCommand,
   mountCommand,
   umountCommand,
+  restartCommand,
   superviseCommand,
   archiveCommand,
   tapeCommand,

@@ -2,7 +2,8 @@
  * The daemon of one mount: the process that `scoutfs mount` starts.
  *
  * It assembles the mount, reports the result on descriptor 3, and runs until the kernel reports the
- * unmount. Signals:
+ * unmount. With a second argument, it takes part in a restart (super/restart/succession.ts).
+ * Signals:
  *   - SIGTERM and SIGINT unmount (signal_unmount.ts). A mount that is still starting is cancelled,
  *     as it is when the parent stops waiting for the report.
  *   - SIGHUP, which logrotate sends, reopens the log and commits; the mount continues. The daemon
@@ -18,16 +19,22 @@ import { join } from 'node:path';
 import { realEnv } from '../env/env.js';
 import { Parent } from '../env/os/parent.js';
 import { redirectOutput } from '../env/os/descriptors.js';
+import { readMemoryFile } from '../env/os/exec_self.js';
 import { writeLog } from '../env/os/log_thread.js';
 import { isVolume, mountOn } from '../env/os/mount_table.js';
 import { protectFromOomKill } from '../env/os/priority.js';
 import { listMounts } from '../env/os/rundir.js';
-import type { LogLevel } from '../observe/log.js';
+import type { Log, LogLevel } from '../observe/log.js';
 import { openLog } from '../env/open_log.js';
 import { LogFile } from '../observe/log_file.js';
 import { asScoutfsError } from '../observe/errors.js';
+import type { DaemonStartOptions } from '../super.js';
 import { Mount } from '../super.js';
 import { needsAdministrator } from '../super/refusal.js';
+import { rehearse } from '../super/restart/rehearsal.js';
+import { decodeState } from '../super/restart/state.js';
+import type { Daemon, Handover } from '../super/restart/succession.js';
+import { REHEARSED, Succession } from '../super/restart/succession.js';
 import type { DaemonConfig } from './mounting/daemon.js';
 import { REPORT_FD } from './mounting/daemon.js';
 import { SignalUnmount } from './mounting/signal_unmount.js';
@@ -49,62 +56,134 @@ function dump(mount: Mount | null): void {
   fs.renameSync(`${file}.new`, file);
 }
 
-async function main(): Promise<number> {
-  protectFromOomKill();
-  const cfg = JSON.parse(process.argv[2] ?? '{}') as DaemonConfig;
-  // A pipe or a terminal can stall, and is not rotated.
-  const file = cfg.logPath !== null && fs.fstatSync(STDERR).isFile()
-    ? new LogFile(cfg.logPath, redirectOutput) : null;
-  const log = openLog({ level: cfg.logLevel as LogLevel,
-    write: (line) => { if (file === null) writeLog(STDERR, line); else file.write(line); } });
-  let mount: Mount | null = null;
-  let leaving: SignalUnmount | null = null;
-  const givingUp = new AbortController();
-  const stop = (why: string): void => {
-    givingUp.abort(why);
-    leaving?.request();
-  };
-  const parent = new Parent(REPORT_FD, () => { stop('because the mount command exited'); });
-  for (const s of ['SIGTERM', 'SIGINT']) process.on(s, () => { stop(`by ${s}`); });
-  process.on('SIGHUP', () => {
-    log.info('SIGHUP: committing; the volume stays mounted');
-    const at = listMounts().find((m) => m.ident === mount?.ident);
-    if (at !== undefined) void commitAll(at.mountPoint, HANGUP_COMMIT_MS, realEnv.clock);
-  });
-  process.on('SIGUSR1', () => { mount?.force(); });
-  process.on('SIGUSR2', () => { dump(mount); });
-  const counting = process.env['SCOUTFS_COUNT'] === '1';
-  if (counting) {
-    createHook({ init: (_id, type) => { if (type === 'PROMISE') promises += 1; } }).enable();
+class MountDaemon implements Daemon {
+  readonly program = { node: process.execPath, main: process.argv[1] ?? '' };
+  private readonly cfg: DaemonConfig;
+  private readonly log: Log;
+  private readonly givingUp = new AbortController();
+  private readonly countCrossings = process.env['SCOUTFS_COUNT'] === '1';
+  private mount: Mount | null = null;
+  private leaving: SignalUnmount | null = null;
+
+  constructor(readonly config: string) {
+    this.cfg = JSON.parse(config) as DaemonConfig;
+    const { logPath, logLevel } = this.cfg;
+
+    // A pipe or a terminal can stall, and is not rotated.
+    const file = logPath !== null && fs.fstatSync(STDERR).isFile()
+      ? new LogFile(logPath, redirectOutput) : null;
+    this.log = openLog({ level: logLevel as LogLevel,
+      write: (line) => { if (file === null) writeLog(STDERR, line); else file.write(line); } });
+
+    this.handleSignals();
+    protectFromOomKill();
+    if (this.countCrossings) {
+      createHook({ init: (_id, type) => { if (type === 'PROMISE') promises += 1; } }).enable();
+    }
+    process.on('unhandledRejection', (e) => {
+      this.log.error(`unhandled: ${e instanceof Error ? e.stack ?? e.message : String(e)}`);
+    });
   }
-  process.on('unhandledRejection', (e) => {
-    log.error(`unhandled: ${e instanceof Error ? e.stack ?? e.message : String(e)}`);
-  });
-  // From its record on, an unmount finds this process and signals it.
-  const announced = (): void => {
-    if (cfg.deadRid !== undefined && !isVolume(mountOn(cfg.dir))) stop('by an unmount');
-  };
-  try {
-    mount = await Mount.start(realEnv, log, cfg.options, cfg.dataDevice, cfg.dir,
-      { countCrossings: counting, givingUp: givingUp.signal, announced,
+
+  isStopping(): boolean {
+    return this.givingUp.signal.aborted;
+  }
+
+  crash(): never {
+    process.exit(1);
+  }
+
+  /** @returns the exit status */
+  async mountAndServe(): Promise<number> {
+    const { cfg, givingUp } = this;
+    const parent = new Parent(REPORT_FD, () => { this.stop('because the mount command exited'); });
+    // From its record on, an unmount finds this process and signals it.
+    const announced = (): void => {
+      if (cfg.deadRid !== undefined && !isVolume(mountOn(cfg.dir))) this.stop('by an unmount');
+    };
+
+    let mount: Mount;
+    try {
+      mount = await this.start({ givingUp: givingUp.signal, announced,
         ...cfg.deadRid !== undefined && { deadRid: BigInt(cfg.deadRid) },
         waiting: (line) => { parent.progress({ waiting: line }); } });
-  } catch (e) {
-    const err = asScoutfsError(e);
-    log.error(`mount failed: ${err.stack ?? err.message}`);
-    parent.report({ error: err.message, errno: err.errno, isFinal: needsAdministrator(err) });
-    return 1;
+    } catch (e) {
+      const err = asScoutfsError(e);
+      this.log.error(`mount failed: ${err.stack ?? err.message}`);
+      parent.report({ error: err.message, errno: err.errno, isFinal: needsAdministrator(err) });
+      return 1;
+    }
+
+    if (this.isStopping()) {
+      // too late to cancel the start: unmount instead
+      await mount.requestUnmount();
+      await mount.ended;
+      parent.report({ error: `cancelled ${String(givingUp.signal.reason)}`, errno: 'EINTR' });
+      return 1;
+    }
+    parent.report({ ready: true, ident: mount.ident, warnings: mount.warnings });
+    return this.serve(mount);
   }
-  if (givingUp.signal.aborted) {
-    // too late to cancel the start: unmount instead
-    await mount.requestUnmount();
+
+  /** @returns the exit status */
+  async takeOverAndServe(handover: Handover): Promise<number> {
+    if (handover.isStopping === true) this.stop('by a signal');
+    const succession = Succession.inherit(this, this.log, handover);
+    succession.record({ step: 'restore' });
+
+    const fail = (e: unknown): never => succession.fail(e);
+    // A forced unmount must also end a successor that waits for a leader.
+    const abort = (): never => this.crash();
+    process.on('uncaughtException', fail).on('SIGUSR1', abort);
+    const mount = await this.start({ succession }).catch(fail);
+    process.off('uncaughtException', fail).off('SIGUSR1', abort);
+
+    succession.finish(realEnv.clock);
+    return this.serve(mount);
+  }
+
+  private async start(how: DaemonStartOptions): Promise<Mount> {
+    const { cfg, log, countCrossings } = this;
+    const options: DaemonStartOptions = { ...how, countCrossings, daemon: this };
+    this.mount = await Mount.start(realEnv, log, cfg.options, cfg.dataDevice, cfg.dir, options);
+    return this.mount;
+  }
+
+  private async serve(mount: Mount): Promise<number> {
+    this.leaving = new SignalUnmount(realEnv.clock, this.log, mount);
+    if (this.isStopping()) this.leaving.request();
     await mount.ended;
-    parent.report({ error: `cancelled ${String(givingUp.signal.reason)}`, errno: 'EINTR' });
-    return 1;
+    return 0;
   }
-  leaving = new SignalUnmount(realEnv.clock, log, mount);
-  parent.report({ ready: true, ident: mount.ident, warnings: mount.warnings });
-  await mount.ended;
+
+  private stop(why: string): void {
+    this.givingUp.abort(why);
+    this.leaving?.request();
+  }
+
+  private handleSignals(): void {
+    for (const s of ['SIGTERM', 'SIGINT']) process.on(s, () => { this.stop(`by ${s}`); });
+    process.on('SIGHUP', () => {
+      this.log.info('SIGHUP: committing; the volume stays mounted');
+      const at = listMounts().find((m) => m.ident === this.mount?.ident);
+      if (at !== undefined) void commitAll(at.mountPoint, HANGUP_COMMIT_MS, realEnv.clock);
+    });
+    process.on('SIGUSR1', () => { this.mount?.force(); });
+    process.on('SIGUSR2', () => { dump(this.mount); });
+  }
+}
+
+async function main(): Promise<number> {
+  const [config = '{}', handoverText] = process.argv.slice(2);
+  if (handoverText === undefined) return new MountDaemon(config).mountAndServe();
+
+  const handover = JSON.parse(handoverText) as Handover;
+  if (handover.isRehearsal !== true) return new MountDaemon(config).takeOverAndServe(handover);
+
+  const { options } = JSON.parse(config) as DaemonConfig;
+  await rehearse(realEnv, options, decodeState(readMemoryFile(handover.stateFd)));
+  fs.writeSync(STDERR, `${REHEARSED}
+`);
   return 0;
 }
 

@@ -22,6 +22,7 @@ import { repeat } from './context.js';
 import type { Inodes } from './inode.js';
 import { InodeRec } from './inode_item.js';
 import type { Attr, OpSource } from './vfs.js';
+import type { Saved } from '../util/saved.js';
 
 export const ATIME_BATCH_MS = 10_000;
 const DAY_SEC = 86_400;
@@ -72,6 +73,12 @@ export class AccessTimes {
   private storing = Promise.resolve();
 
   constructor(private readonly d: AtimeDeps) {}
+
+  save(): [ino: number, note: Note][] { return [...this.notes]; }
+
+  restore(notes: Saved<AccessTimes>): void {
+    for (const [ino, note] of notes) this.notes.set(ino, note);
+  }
 
   /**
    * Notes a read of `ino`. `mode` is the lock mode that the read needs.

@@ -22,6 +22,7 @@ import type {
   WriteIn,
 } from './vfs.js';
 import { SET_GID, SET_MODE, SET_UID } from './vfs.js';
+import type { Saved } from '../util/saved.js';
 
 const DIR_MODE = 0o040755;
 const FILE_MODE = 0o100644;
@@ -52,6 +53,21 @@ export class ControlFs implements VfsOps {
 
   constructor(private readonly tree: ControlTree, clock: Clock) {
     this.made = clock.now();
+  }
+
+  /** Whether an open file has state of its own, which cannot be saved. */
+  get hasStatefulHandles(): boolean {
+    return [...this.handles.values()].some(({ own }) => own !== undefined);
+  }
+
+  save(): { lastHandle: number; texts: [fh: number, text: Uint8Array][] } {
+    const { lastHandle, handles } = this;
+    return { lastHandle, texts: [...handles].map(([fh, { text }]) => [fh, text]) };
+  }
+
+  restore({ lastHandle, texts }: Saved<ControlFs>): void {
+    this.lastHandle = lastHandle;
+    for (const [fh, text] of texts) this.handles.set(fh, { text, own: undefined });
   }
 
   lookup(_op: Op, _call: Call, dir: number, name: Name, out: EntryOut): void {
@@ -130,7 +146,7 @@ export class ControlFs implements VfsOps {
     const file = this.handles.get(write.fh)?.own ?? this.node(ino).file;
     if (file?.write === undefined) throw errnoError('EACCES');
     if (write.data.length > (file.bytesMax ?? WRITTEN_BYTES_MAX)) throw errnoError('EINVAL');
-    this.outcomes.of(call, () => file.write?.(decoder.decode(write.data)));
+    this.outcomes.of(call, () => file.write?.(decoder.decode(write.data), call.pid));
     return write.data.length;
   }
 

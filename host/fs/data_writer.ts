@@ -10,7 +10,9 @@
 import type { DataBuffer, DeviceWrite } from '../disk/data_buffer.js';
 import { DEVICE_FULL } from '../env/device.js';
 import type { LentSlot } from '../env/fuse/slots.js';
-import { asScoutfsError } from '../observe/errors.js';
+import type { ErrnoName, ScoutfsError } from '../observe/errors.js';
+import { asScoutfsError, errnoError } from '../observe/errors.js';
+import type { Saved } from '../util/saved.js';
 
 /** Limit on files with unreported errors. Further errors are only logged. */
 const ERRORS_MAX = 10_000;
@@ -18,11 +20,20 @@ const ERRORS_MAX = 10_000;
 export class DataWriter {
   /** Called for each inode whose data changes. */
   onChange: (ino: number) => void = () => undefined;
-  private readonly errors = new Map<number, Error>();
+  private readonly errors = new Map<number, ScoutfsError>();
   private readonly waiting = new Map<number, Set<(e: Error) => void>>();
 
   constructor(private readonly buffer: DataBuffer) {
     buffer.late = (ino, e) => { this.deferError(ino, e); };
+  }
+
+  /** The errors that no call has reported yet. */
+  save(): { ino: number; errno: ErrnoName; message: string }[] {
+    return [...this.errors].map(([ino, { errno, message }]) => ({ ino, errno, message }));
+  }
+
+  restore(errors: Saved<DataWriter>): void {
+    for (const { ino, errno, message } of errors) this.errors.set(ino, errnoError(errno, message));
   }
 
   /** See `DataBuffer.throttle`. */

@@ -112,6 +112,7 @@ export class Deletes {
     try {
       await wait;
       for (;;) {
+        this.ops.stopIfPaused?.(op);
         const { result, stop } = await repeat(op, () => this.step(op, ino));
         this.steps += 1;
         if (result !== 'more') return result;

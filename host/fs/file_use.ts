@@ -36,6 +36,13 @@ export class FileUse {
 
   constructor(private readonly list: OpenedInodes) {}
 
+  /** A restart drops all pages, which ends the trust periods. */
+  save(): number[] { return [...this.active]; }
+
+  restore(active: readonly number[]): void {
+    for (const ino of active) this.active.add(ino);
+  }
+
   /** @returns whether the kernel has to drop the file's pages */
   opened(ino: number, { mayHavePages, mayDrop }: CacheState): boolean {
     if (!mayHavePages) return false;

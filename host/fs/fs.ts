@@ -72,6 +72,7 @@ import type {
 } from './vfs.js';
 import { SET_ATIME, SET_ATIME_NOW, SET_GID, SET_UID, XATTR_REPLACE } from './vfs.js';
 import { Xattrs } from './xattr.js';
+import type { Saved } from '../util/saved.js';
 
 const O_ACCMODE = 3;
 const O_WRONLY = 1;
@@ -122,6 +123,15 @@ export interface FsDeps {
     | 'sampleIndex' | 'commitLogged'>;
   /** A background task failed; the orphan scan will try again. */
   failed(what: string, error: unknown): void;
+}
+
+interface FsState {
+  openFiles: Saved<OpenFiles>;
+  openedInodes: Saved<OpenedInodes>;
+  use: Saved<FileUse>;
+  removals: Saved<Removals>;
+  writeErrors: Saved<DataWriter>;
+  atimes: Saved<AccessTimes>;
 }
 
 export class FileSystem implements VfsOps {
@@ -219,6 +229,27 @@ export class FileSystem implements VfsOps {
         describe: { data: d, files: this.data, dirs: this.dirs, atimes: this.atimes, handles },
       },
     });
+  }
+
+  /** What outlasts the loss of all locks, for a restart. */
+  save(): FsState {
+    return {
+      openFiles: this.openFiles.save(),
+      openedInodes: this.openedInodes.save(),
+      use: this.use.save(),
+      removals: this.removals.save(),
+      writeErrors: this.writer.save(),
+      atimes: this.atimes?.save() ?? [],
+    };
+  }
+
+  restore(state: FsState): void {
+    this.openFiles.restore(state.openFiles);
+    this.openedInodes.restore(state.openedInodes);
+    this.use.restore(state.use);
+    this.removals.restore(state.removals);
+    this.writer.restore(state.writeErrors);
+    this.atimes?.restore(state.atimes);
   }
 
   lookup(op: Op, _call: Call, dir: number, name: Name, out: EntryOut): void {

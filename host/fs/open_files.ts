@@ -16,6 +16,7 @@ import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
 import { errnoError } from '../observe/errors.js';
 import type { OpenMap, RemoteOpen } from './context.js';
+import type { Saved } from '../util/saved.js';
 
 const O_ACCMODE = 3;
 /** The number of groups that inode numbers below 2^53 have. */
@@ -38,6 +39,15 @@ export class OpenFiles {
     { open: new Map(), writable: new Map() };
 
   constructor(private readonly openMap: OpenMap) {}
+
+  save(): Record<Use, [ino: number, handles: number][]> {
+    return { open: [...this.counts.open], writable: [...this.counts.writable] };
+  }
+
+  restore({ open, writable }: Saved<OpenFiles>): void {
+    this.counts.open = new Map(open);
+    this.counts.writable = new Map(writable);
+  }
 
   /** Counts a handle that was opened (1) or closed (-1). */
   count(ino: number, openFlags: number, delta: 1 | -1): void {

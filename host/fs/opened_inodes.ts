@@ -12,6 +12,13 @@ const INODES_MAX = 100_000;
 /** The part of a full list that is kept. */
 const KEPT_SHARE = 0.9;
 
+interface OpenedInodesState {
+  listings: number;
+  lastSerial: number;
+  listedSerial: number;
+  serials: [ino: number, serial: number][];
+}
+
 export class OpenedInodes {
   /** How often the list was read as `opened_inodes`. */
   listings = 0;
@@ -20,6 +27,19 @@ export class OpenedInodes {
   private listedSerial = 0;
 
   constructor(private readonly max = INODES_MAX) {}
+
+  /** Agents keep their position by rid, so the serial numbers must continue after a restart. */
+  save(): OpenedInodesState {
+    const { listings, lastSerial, listedSerial } = this;
+    return { listings, lastSerial, listedSerial, serials: [...this.serials] };
+  }
+
+  restore(state: OpenedInodesState): void {
+    this.listings = state.listings;
+    this.lastSerial = state.lastSerial;
+    this.listedSerial = state.listedSerial;
+    for (const [ino, serial] of state.serials) this.serials.set(ino, serial);
+  }
 
   opened(ino: number): void {
     this.serials.delete(ino);

@@ -31,6 +31,12 @@ const RETRYING_MAX = 10_000;
 /** An inode that the kernel has not evicted after this many polls is considered open. */
 const POLLS_MAX = 50;
 
+interface RemovalsState {
+  used: number[];
+  /** Deletions that are due, in progress or to be retried. */
+  unfinished: number[];
+}
+
 export class Removals implements SpaceComing {
   changes = 0;
   /** Inodes without links that the kernel uses. */
@@ -51,6 +57,24 @@ export class Removals implements SpaceComing {
 
   constructor(private readonly deletes: Deletes, private readonly openMap: OpenMap,
     private readonly clock: Clock, private readonly failed: (what: string, e: unknown) => void) {}
+
+  save(): RemovalsState {
+    const unfinished = new Set([...this.due, ...this.attempts.values(), ...this.retries.keys()]);
+    return { used: [...this.used], unfinished: [...unfinished] };
+  }
+
+  restore({ used, unfinished }: RemovalsState): void {
+    for (const ino of used) {
+      this.used.add(ino);
+      this.expectEviction(ino);
+    }
+    for (const ino of unfinished) this.due.push(ino);
+  }
+
+  /** Starts the restored deletions. */
+  resume(): void {
+    while (this.deleteNext());
+  }
 
   get steps(): number {
     return this.deletes.steps;

@@ -353,6 +353,8 @@ export interface OpSource {
   begin(duringDrain: boolean): Op;
   /** Releases everything that the operation holds and cancels its waits. The op may be reused. */
   end(op: Op): void;
+  /** Call where a long operation can lose its locks, so that a restart need not wait for it. */
+  stopIfPaused?(op: Op): void;
 }
 
 /** The lock client's policy on what the kernel may cache. */

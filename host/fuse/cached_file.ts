@@ -62,6 +62,23 @@ export interface Hold extends Range {
   release(): void;
 }
 
+/** Most nodes have only these, and a mount can have very many. */
+type SavedAttributes =
+  [sizeMin: BytePos, sizeMax: BytePos, mode: number, uid: number, gid: number, nlink: number];
+
+/** For a file that is open, or whose last change may not have returned. */
+interface SavedUse {
+  rdwrHandles: number;
+  truncateTid: number | null;
+  maxAfterTruncate: BytePos | null;
+  minAfterWrite: BytePos;
+  writerTid: number;
+  mayHoldBack: boolean;
+  ranges: [name: (typeof RANGE_SETS)[number], ranges: Range[]][];
+}
+
+const RANGE_SETS = ['pages', 'padded', 'mappable', 'refilled', 'inTransit', 'newer'] as const;
+
 export class CachedFile {
   /** Infinity until the first reply, with which the kernel creates the inode. */
   sizeMin: BytePos = Infinity;
@@ -99,6 +116,39 @@ export class CachedFile {
   private everDropped = false;
   private inTransit: readonly Range[] = NONE;
   private newer: readonly Range[] = NONE;
+
+  // --- restart ----------------------------------------------------------------
+
+  save(isOpen: boolean): [SavedAttributes, SavedUse | null] {
+    const attributes: SavedAttributes =
+      [this.sizeMin, this.sizeMax, this.mode, this.uid, this.gid, this.nlink];
+    if (!isOpen && this.truncate === null && this.pages.length === 0) return [attributes, null];
+
+    // A range can be a hold, which has further properties.
+    const ranges: SavedUse['ranges'] =
+      RANGE_SETS.map((name) => [name, this[name].map(({ start, end }) => ({ start, end }))]);
+    const { rdwrHandles, maxAfterTruncate, minAfterWrite, writerTid, mayHoldBack } = this;
+    return [attributes, {
+      rdwrHandles, maxAfterTruncate, minAfterWrite, writerTid, mayHoldBack, ranges,
+      truncateTid: this.truncate?.tid ?? null,
+    }];
+  }
+
+  /** The file's lock has been released, so other mounts may have changed it. */
+  restore(attributes: SavedAttributes, use: SavedUse | null, nowMs: number): void {
+    [this.sizeMin, this.sizeMax, this.mode, this.uid, this.gid, this.nlink] = attributes;
+    this.mayHaveGrown = true;
+    this.everDropped = true;
+    if (use === null) return;
+
+    this.rdwrHandles = use.rdwrHandles;
+    this.truncate = use.truncateTid === null ? null : { tid: use.truncateTid, repliedMs: nowMs };
+    this.maxAfterTruncate = use.maxAfterTruncate;
+    this.minAfterWrite = use.minAfterWrite;
+    this.writerTid = use.writerTid;
+    this.mayHoldBack = use.mayHoldBack;
+    for (const [name, ranges] of use.ranges) this[name] = ranges;
+  }
 
   // --- size -------------------------------------------------------------------
 

@@ -23,7 +23,7 @@ import type { Slot } from '../env/fuse/slots.js';
 import { IO_MAX_BYTES } from '../env/fuse/slots.js';
 import type { OpSource } from '../fs/vfs.js';
 import { Wait, beforeRetry } from '../mount/op.js';
-import { ERRNO, ScoutfsError, asScoutfsError } from '../observe/errors.js';
+import { ERRNO, ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
 import type { OpTimes } from '../observe/op_times.js';
 import { KIND_OF_OP } from './op_kinds.js';
 import {
@@ -31,7 +31,9 @@ import {
   OP_LIMIT, OP_NAMES, OUT_HEADER_BYTES, putU64,
 } from './protocol.js';
 import { PAGE_BYTES } from './ranges.js';
+import type { SavedRequest } from './request.js';
 import { Request } from './request.js';
+import { RequestGate, afterWithdrawal, canCross } from './request_gate.js';
 
 export const WRITE_MAX_BYTES = IO_MAX_BYTES;
 /** INIT's max_pages counts the host's pages. */
@@ -117,6 +119,13 @@ export class ChannelCounters {
   }
 }
 
+interface ChannelState {
+  minor: number;
+  flagsLow: number;
+  flagsHigh: number;
+  requests: SavedRequest[];
+}
+
 export class Channel {
   readonly counters = new ChannelCounters();
   /** Latency histograms; null while latency is not measured. */
@@ -131,6 +140,10 @@ export class Channel {
   private current: Request;
   /** The most recently read request, if it did not complete immediately. */
   private deferred: Request | null = null;
+  /** Closed during a restart. */
+  private gate: RequestGate | null = null;
+  /** The requests of the previous program, until `start`. */
+  private inherited: SavedRequest[] = [];
 
   constructor(
     private readonly device: FuseDevice,
@@ -152,6 +165,48 @@ export class Channel {
         this.hooks.end(why);
       },
     });
+
+    for (const saved of this.inherited.splice(0)) {
+      const slot = this.device.slots.take();
+      this.current.restore(slot, saved);
+      this.runCurrent();
+      slot.unhold();
+      // The kernel reports only a caller's first signal.
+      if (saved.signalled) this.interrupt(saved.unique);
+    }
+    this.deferred = null;
+  }
+
+  /** Closes the gate. @returns a request that cannot cross a restart yet */
+  quieten(): Request | undefined {
+    const gate = this.gate ??= new RequestGate();
+    this.device.catchUp?.();
+
+    const waiting = [...this.waiting.values()];
+    for (const r of waiting) gate.withdraw(r);
+    return waiting.find((r) => !canCross(r));
+  }
+
+  resume(): void {
+    this.gate?.open();
+    this.gate = null;
+  }
+
+  save(): ChannelState {
+    const { minor, flagsLow, flagsHigh } = this;
+    return { minor, flagsLow, flagsHigh, requests: [...this.parked()].map((r) => r.save()) };
+  }
+
+  /** There is no second INIT, so the flags of the mount stay. */
+  restore({ minor, flagsLow, flagsHigh, requests }: ChannelState): void {
+    this.minor = minor;
+    this.flagsLow = flagsLow;
+    this.flagsHigh = flagsHigh;
+    this.inherited = [...requests];
+
+    const missing = INIT_NEEDED.find((name) => !this.agreed(name));
+    if (missing === undefined) return;
+    throw errnoError('EOPNOTSUPP', `the mount lacks ${missing}; this upgrade needs an unmount`);
   }
 
   /** Waits for offline data and file locks can be long, so they do not count as activity. */
@@ -273,7 +328,11 @@ export class Channel {
       r.drop();
       return;
     }
-    this.run(r);
+    this.runCurrent();
+  }
+
+  private runCurrent(): void {
+    this.run(this.current);
     if (this.current.state !== 'done') {
       this.deferred = this.current;
       this.current = this.spares.pop() ?? new Request(this.device.slots);
@@ -413,6 +472,7 @@ export class Channel {
     let pending: Promise<void> | undefined;
     try {
       this.begin(r);
+      r.hasRun = true;
       pending = this.hooks.handle(r);
     } catch (e) {
       if (e instanceof Wait && !r.replied) this.park(r, e);
@@ -431,7 +491,8 @@ export class Channel {
   }
 
   /** An in-flight request rejects with `Wait` only if it can be restarted (vfs.ts). */
-  private rejected(r: Request, e: unknown): void {
+  private rejected(r: Request, error: unknown): void {
+    const e = afterWithdrawal(r, error) ?? error;
     if (!(e instanceof Wait)) this.fail(r, e);
     else if (!r.replied) this.park(r, e);
     else this.cancel(r, e);
@@ -446,7 +507,10 @@ export class Channel {
       r.op = null;
       r.duringDrain = true;
     }
-    r.op ??= this.ops.begin(r.duringDrain);
+    if (r.op !== null) return;
+
+    r.op = this.ops.begin(r.duringDrain);
+    this.gate?.stop(r);
   }
 
   /** Cancels a request's wait and finishes the request. */
@@ -473,7 +537,7 @@ export class Channel {
     wait.noteUser?.(r.uid, r.pid);
     r.uninterruptible = wait.uninterruptible;
     r.keep();
-    if (wait.unlock && r.op !== null) {
+    if ((wait.unlock || wait === this.gate?.wait) && r.op !== null) {
       this.ops.end(r.op);
       r.op = null;
     }

@@ -34,6 +34,7 @@ import { DirHandles, DirPacker, FIRST_POS } from './readdir.js';
 import type { Request } from './request.js';
 import type { SizeGrowth } from './size_growth.js';
 import { requireNoStore } from './size_growth.js';
+import type { Saved } from '../util/saved.js';
 
 /** Cache timeout for state that a held lock covers: in effect, until it is invalidated. */
 const LONG_SEC = 1e9;
@@ -73,6 +74,16 @@ export class Dispatcher {
     this.registerAttributes();
     this.registerFiles();
     this.registerDirectories();
+  }
+
+  /** The numbers and positions of open handles. */
+  save(): { files: Saved<FileLockRequests> | null; dirs: Saved<DirHandles> } {
+    return { files: this.locks?.save() ?? null, dirs: this.dirHandles.save() };
+  }
+
+  restore({ files, dirs }: Saved<Dispatcher>): void {
+    if (files !== null) this.locks?.restore(files);
+    this.dirHandles.restore(dirs);
   }
 
   /** Runs one request. @throws Wait, or the operation's error; ESTALE for impossible node ids */

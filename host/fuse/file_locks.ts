@@ -23,6 +23,7 @@ import type { Done } from './arguments.js';
 import type { Channel } from './channel.js';
 import { OP, O_ACCMODE, O_RDONLY, OUT_HEADER_BYTES as BODY } from './protocol.js';
 import type { Request } from './request.js';
+import type { Saved } from '../util/saved.js';
 
 /** fuse_lk_in; its fuse_file_lock starts at START, and is also the reply to GETLK. */
 const LK_IN = { FH: 0, OWNER: 8, START: 16, END: 24, TYPE: 32, PID: 36, FLAGS: 40 } as const;
@@ -63,10 +64,19 @@ export class FileLockRequests {
   /** Processes with a close that has returned and still lacks its response or commit. */
   private readonly overdue = new Set<bigint>();
   private lastHandle = 0;
-  private readonly freeHandles: number[] = [];
+  private freeHandles: number[] = [];
 
   constructor(private readonly channel: Channel, private readonly parts: FileLockParts) {
     this.locks = parts.locks;
+  }
+
+  save(): { lastHandle: number; freeHandles: number[] } {
+    return { lastHandle: this.lastHandle, freeHandles: this.freeHandles };
+  }
+
+  restore({ lastHandle, freeHandles }: Saved<FileLockRequests>): void {
+    this.lastHandle = lastHandle;
+    this.freeHandles = [...freeHandles];
   }
 
   /** @returns `fh` with the number of a new open file, which `released` must get back */

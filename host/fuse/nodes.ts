@@ -17,6 +17,7 @@
 import { LOCK_INODE_GROUP_NR, ROOT_INO } from '../core/constants.js';
 import type { OpenHandles } from '../fs/vfs.js';
 import { CachedFile } from './cached_file.js';
+import type { Saved } from '../util/saved.js';
 
 export class Node {
   /** References held by the kernel. */
@@ -36,6 +37,9 @@ export class Node {
 
   constructor(readonly ino: number) {}
 }
+
+type SavedNode =
+  [ino: number, lookups: number, handles: number, unlinked: boolean, ...file: Saved<CachedFile>];
 
 /** The group number of an inode. */
 export function groupOf(ino: number): number {
@@ -67,6 +71,33 @@ export class NodeTable {
     // The root's node is permanent, but `lookups` counts only real references: the kernel has no
     // inode for a nested root before its LOOKUP, and a drain must not wait for one.
     this.add(ROOT_INO);
+  }
+
+  /** The first `max` nodes. */
+  save(max: number): SavedNode[] {
+    return [...this.nodes.values()].slice(0, max).map(({ ino, lookups, handles, unlinked, file }) =>
+      [ino, lookups, handles, unlinked, ...file.save(handles > 0)]);
+  }
+
+  /** Every lock has been released, so the kernel caches no attribute or dentry. */
+  restore(nodes: readonly SavedNode[], nowMs: number): void {
+    // Nothing can be pruned before the mount serves requests.
+    this.pruneAt = Infinity;
+    for (const [ino, lookups, handles, unlinked, attributes, use] of nodes) {
+      const node = this.obtain(ino);
+      node.lookups = lookups;
+      node.lookedUpMs = nowMs;
+      node.handles = handles;
+      node.unlinked = unlinked;
+      node.drainedOpen = handles > 0;
+      node.file.restore(attributes, use, nowMs);
+    }
+    this.pruneAt = this.maxNodes + 1;
+  }
+
+  /** The first inode number of each group that has nodes. */
+  firstInos(): number[] {
+    return [...this.groups.keys()].map((nr) => nr * LOCK_INODE_GROUP_NR);
   }
 
   /** Returns the oldest nodes that may be unused, and makes them the youngest. */

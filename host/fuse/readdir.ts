@@ -15,6 +15,7 @@
  */
 import type { DirSink } from '../fs/vfs.js';
 import { putU64 } from './protocol.js';
+import type { Saved } from '../util/saved.js';
 
 const DIRENT_BYTES = 24;
 const DT_DIR = 4;
@@ -104,6 +105,15 @@ const HANDLE_STEP = 4;
 export class DirHandles {
   private readonly listings = new Map<number, Listing>();
   private last = 0;
+
+  save(): { last: number; listings: [fh: number, listing: Listing][] } {
+    return { last: this.last, listings: [...this.listings] };
+  }
+
+  restore({ last, listings }: Saved<DirHandles>): void {
+    this.last = last;
+    for (const [fh, listing] of listings) this.listings.set(fh, listing);
+  }
 
   /** @returns the number of a new handle */
   open(): number {

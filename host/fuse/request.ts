@@ -13,7 +13,7 @@ import type { Slot, SlotPool } from '../env/fuse/slots.js';
 import type {
   Call, EntryOut, IoctlOut, Name, OpenOut, SetAttr, StatfsOut,
 } from '../fs/vfs.js';
-import type { Op } from '../mount/op.js';
+import type { Op, Wait } from '../mount/op.js';
 import { assert } from '../observe/errors.js';
 import type { Hold } from './cached_file.js';
 import {
@@ -25,6 +25,12 @@ import {
 const EXT_HEADER_BYTES = 8;
 
 export type RequestState = 'running' | 'parked' | 'inFlight' | 'done';
+
+/** An unanswered request that crosses a restart. */
+export interface SavedRequest extends
+  Pick<Request, 'opcode' | 'unique' | 'nodeid' | 'uid' | 'gid' | 'pid' | 'suppGid' | 'signalled'> {
+  body: Uint8Array;
+}
 
 class MutableName implements Name {
   bytes: Uint8Array = new Uint8Array(0);
@@ -78,6 +84,10 @@ export class Request implements Call {
   sizeRaised = false;
   /** How many times the request has waited for a probe of that size. */
   sizePolls = 0;
+  /** Its handler has been called. */
+  hasRun = false;
+  /** A restart has cancelled its wait for a file lock: where it waits instead. */
+  withdrawnTo: Wait | null = null;
 
   readonly name = new MutableName();
   readonly name2 = new MutableName();
@@ -118,6 +128,8 @@ export class Request implements Call {
     this.replyIgnored = false;
     this.openWaits = null;
     this.sizePolls = 0;
+    this.hasRun = false;
+    this.withdrawnTo = null;
     this.sizeRaised = false;
     this.signalled = false;
     this.onSignal = null;
@@ -131,6 +143,25 @@ export class Request implements Call {
     this.end -= extBytes;
     if (this.off + fixedBytes > this.end) return false;
     return extBytes === 0 || this.loadExtensions(this.end, this.end + extBytes);
+  }
+
+  save(): SavedRequest {
+    const { opcode, unique, nodeid, uid, gid, pid, suppGid, signalled } = this;
+    const body = this.bytes.subarray(this.off, this.end);
+    return { opcode, unique, nodeid, uid, gid, pid, suppGid, signalled, body };
+  }
+
+  /** Loads a saved request as if it had just been read into `slot`. */
+  restore(slot: Slot, saved: SavedRequest): void {
+    const { view: v } = slot;
+    const lenBytes = IN_HEADER_BYTES + saved.body.length;
+    slot.request.fill(0, 0, IN_HEADER_BYTES).set(saved.body, IN_HEADER_BYTES);
+    v.setUint32(REQUEST_OFF, lenBytes, true);
+    v.setUint32(REQUEST_OFF + 4, saved.opcode, true);
+    assert(this.load(slot, lenBytes), 'a saved request is complete');
+
+    ({ unique: this.unique, nodeid: this.nodeid, signalled: this.signalled } = saved);
+    ({ uid: this.uid, gid: this.gid, pid: this.pid, suppGid: this.suppGid } = saved);
   }
 
   /** Resets the result objects and ends the hold before each run of the operation. */

@@ -12,6 +12,7 @@ import type { Clock } from '../env/clock.js';
 import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
 import { linuxRelease } from '../env/fuse/device.js';
 import type { KernelSizes } from '../env/fuse/kernel_size.js';
+import { isOwnThread } from '../env/os/caller_mem.js';
 import type { OpenCall, ProgramKind } from '../env/os/open_call.js';
 import type { KernelCaching, OpSource, VfsOps, OpenHandles } from '../fs/vfs.js';
 import type { FileLockClient } from '../mount/file_locks.js';
@@ -29,7 +30,8 @@ import { OpenWaits } from './open_wait.js';
 import { fillsCache, isWriteBack } from './page_cache.js';
 import { ReadaheadLimit } from './readahead_limit.js';
 import { SizeGrowth } from './size_growth.js';
-import { OP } from './protocol.js';
+import { OP, OP_NAMES } from './protocol.js';
+import type { Saved } from '../util/saved.js';
 
 export interface SessionOptions {
   /** POSIX ACLs are enforced by the kernel; default true. */
@@ -83,16 +85,24 @@ export const KERNEL_REFUSED = 'KERNEL_REFUSED';
 
 const NO_KERNEL_SIZES: KernelSizes = { probe: () => Promise.resolve(null) };
 
+interface SessionState {
+  channel: Saved<Channel>;
+  nodes: Saved<NodeTable>;
+  handles: Saved<Dispatcher>;
+}
+
 export class FuseSession {
   readonly drain: Invalidator;
   readonly counters: ChannelCounters;
   readonly drainCounters: DrainCounters;
   private readonly channel: Channel;
   private readonly nodes: NodeTable;
+  private readonly dispatcher: Dispatcher;
   private agree!: (refusal: ScoutfsError | null) => void;
   private readonly agreement = new Promise<ScoutfsError | null>((done) => { this.agree = done; });
 
-  constructor(parts: SessionParts, hooks: SessionHooks, opts: SessionOptions = {}) {
+  constructor(private readonly parts: SessionParts, hooks: SessionHooks,
+    opts: SessionOptions = {}) {
     const { device, vfs, clock, fileLocks: locks = null, isExiting = () => true } = parts;
     const fileLocks = locks === null ? null : { locks, clock, isExiting };
     this.nodes = new NodeTable((ino, isCached) => {
@@ -118,10 +128,7 @@ export class FuseSession {
       finished: (r) => { drain.finished(r); },
       doIdleWork: () => vfs.doIdleWork?.() === true,
       forget: (ino, count) => { this.nodes.forget(ino, count); },
-      ready: () => {
-        void drain.probe(this.channel.agreed('DIRECT_IO_ALLOW_MMAP'))
-          .then(() => { this.agree(null); });
-      },
+      ready: () => { void this.probe(); },
       refused: (why) => { this.refuse(KERNEL_REFUSED, `cannot serve a mount: ${why}`); },
       end: (why) => {
         this.refuse('CONNECTION_ENDED', `ended the connection (${why})`);
@@ -148,6 +155,7 @@ export class FuseSession {
         openWaits: new OpenWaits(vfs, clock, parts.openCallOf ?? (() => 'unknown'),
           parts.programKindOf ?? (() => 'other')) });
     this.drain = drain;
+    this.dispatcher = dispatcher;
     this.counters = this.channel.counters;
     this.drainCounters = drain.counters;
   }
@@ -155,6 +163,51 @@ export class FuseSession {
   /** Starts serving. The mount responds once the kernel's INIT has been read. */
   start(): void {
     this.channel.start();
+    // The previous program has released the locks of these inodes.
+    for (const firstIno of this.nodes.firstInos()) this.drain.prune(firstIno);
+  }
+
+  /** Detects the kernel's features. After `restore`, call it before `start`. */
+  async probe(): Promise<void> {
+    await this.drain.probe(this.channel.agreed('DIRECT_IO_ALLOW_MMAP'));
+    this.agree(null);
+  }
+
+  /** Stops new requests for a restart. @returns what has not come to rest yet; null if nothing */
+  quieten(): string | null {
+    const busy = this.channel.quieten();
+    if (busy !== undefined) {
+      return `${OP_NAMES[busy.opcode] ?? 'a request'} of inode ${busy.nodeid} (thread ${busy.pid})`;
+    }
+    // execve(2) waits for all threads.
+    if ([...this.channel.parked()].some((r) => fillsCache(r) && isOwnThread(r.pid))) {
+      return "a read of an ioctl caller's memory";
+    }
+    return this.parts.device.handover?.isIdle() === false ? "the kernel's cache" : null;
+  }
+
+  resume(): void {
+    this.channel.resume();
+  }
+
+  get canHandOver(): boolean {
+    return this.parts.device.handover !== undefined;
+  }
+
+  /** Leaves the connection, with its unanswered requests, to the next program. */
+  handOver(): void {
+    this.parts.device.handover?.stop();
+  }
+
+  save(inodesMax = Infinity): SessionState {
+    const { channel, nodes, dispatcher } = this;
+    return { channel: channel.save(), nodes: nodes.save(inodesMax), handles: dispatcher.save() };
+  }
+
+  restore({ channel, nodes, handles }: SessionState): void {
+    this.channel.restore(channel);
+    this.nodes.restore(nodes, this.parts.clock.monotonicMs());
+    this.dispatcher.restore(handles);
   }
 
   /**

@@ -40,6 +40,7 @@ import type { Pending } from '../observe/pending.js';
 import type { ErrnoName } from '../observe/errors.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { LogBudget } from '../observe/refusals.js';
+import type { Saved } from '../util/saved.js';
 
 const RECONNECT_DELAY_MS = 100;
 /** A member that becomes leader starts serving almost at once, so the first polls are faster. */
@@ -140,6 +141,14 @@ export class Client {
         d.log.info(`client: ${newServer ? '' : 're'}connected to the server of term ${term}`);
       },
     }, this.counters);
+  }
+
+  save(): Saved<NetClient> { return this.conn.save(); }
+  restore(state: Saved<NetClient>): void { this.conn.restore(state); }
+
+  /** Whether any request lacks its response. */
+  get hasRequests(): boolean {
+    return this.conn.peer.hasRequests;
   }
 
   /** Starts the connection loop. */

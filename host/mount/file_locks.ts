@@ -112,6 +112,14 @@ interface Call {
   readonly reject: (error: Error) => void;
 }
 
+interface FileLocksState {
+  lastTicket: number;
+  leaderHadLocks: boolean | null;
+  owners: {
+    lock: FileLock; uid: number; synced: boolean; handles: number[]; ranges: LockRange[];
+  }[];
+}
+
 type NewCall = Omit<Call, 'ticket' | 'cancelled' | 'abandoned'>;
 
 function raises({ op }: Call): boolean {
@@ -158,6 +166,37 @@ export class FileLockClient {
 
   constructor(private readonly d: FileLockDeps) {
     this.local = this.privateArbiter();
+  }
+
+  /** Whether a call lacks its response, or a close its commit. */
+  get isBusy(): boolean {
+    return this.calls.size > 0 || this.owners().some((owner) => owner.users > 0);
+  }
+
+  /** For a restart, while it is not busy. */
+  save(): FileLocksState {
+    const { lastTicket, leaderHadLocks } = this;
+    const owners = this.owners().map(({ lock, uid, synced, handles, ranges }) =>
+      ({ lock, uid, synced, handles: [...handles], ranges: [...ranges] }));
+    return { lastTicket, leaderHadLocks, owners };
+  }
+
+  restore(state: FileLocksState): void {
+    this.lastTicket = state.lastTicket;
+    this.leaderHadLocks = state.leaderHadLocks;
+
+    for (const { lock, uid, synced, handles, ranges } of state.owners) {
+      const owner = this.obtain({ ...lock, uid });
+      owner.lock = lock;
+      owner.synced = synced;
+      owner.file.unsynced.add(owner);
+      for (const handle of handles) this.addHandle(owner, handle);
+      for (const range of ranges) this.change(owner, 'raise', range);
+    }
+
+    // The leader still has the locks, and a new one gets the usual report.
+    if (this.leaderHadLocks === true) this.local = null;
+    else this.report();
   }
 
   /** Whether any process holds or wants a lock in the inode. */
@@ -473,7 +512,7 @@ export class FileLockClient {
   }
 
   private report(): void {
-    const locks = [...this.files.values()].flatMap((file) => [...file.owners.values()])
+    const locks = this.owners()
       .flatMap(({ lock, ranges }) => [...ranges].map((range) => ({ ...lock, ...range })));
     this.reporting = true;
     for (let i = 0; i < locks.length; i += REPORT_LOCKS_MAX) {
@@ -483,6 +522,10 @@ export class FileLockClient {
   }
 
   // --- owners and limits --------------------------------------------------------
+
+  private owners(): Owner[] {
+    return [...this.files.values()].flatMap((file) => [...file.owners.values()]);
+  }
 
   private obtain(lock: FileLock): Owner {
     const file: File = this.files.get(lock.ino)

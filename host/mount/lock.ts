@@ -401,6 +401,14 @@ export class LockClient {
     for (const lock of this.idle.all()) if (!this.release(lock)) return;
   }
 
+  /** The same for the locks that are idle now and stay so. Yields the end of each release. */
+  *releaseOneByOne(): Generator<Promise<void>, void> {
+    for (const lock of this.idle.all()) {
+      if (!lock.isListed || !this.release(lock)) continue;
+      yield new Promise((resolve) => { lock.waiters.push(resolve); });
+    }
+  }
+
   private find(kind: LockKind, arg: number): ClientLock | undefined {
     return this.locks.get(idOf(kind, groupOf(kind, arg)));
   }

@@ -78,6 +78,18 @@ export class OmapClient {
   /** `request` sends an OPEN_INO_MAP request for a group and resolves with the others' union. */
   constructor(private readonly request: (groupNr: number) => Promise<OpenInoMap>) {}
 
+  /** The inodes in use here. */
+  save(): number[] {
+    const inos: number[] = [];
+    for (const [group, { bits }] of this.groups) {
+      const first = group * OPEN_INO_MAP_BITS;
+      for (let ino = first; ino < first + OPEN_INO_MAP_BITS; ino++) {
+        if (bits.has(ino)) inos.push(ino);
+      }
+    }
+    return inos;
+  }
+
   /** The inode is in use here from now on. It must not be already. */
   set(ino: number): void {
     const group = omapGroup(ino);

@@ -105,6 +105,8 @@ export interface Op {
   readonly duringDrain?: boolean;
   /** Without it, the operation neither yields nor keeps the position of a seek. */
   readonly pace?: Pace | undefined;
+  /** Makes its locks wait for the gate of a restart (`op_gate.ts`). It must hold none. */
+  stopAt?(gate: { pass(): void }): void;
   /** I(ino), in READ or WRITE. @throws Wait */
   lockInode(ino: number, mode: LockMode): LockPtr;
   /** RENAME, WRITE. @throws Wait */

@@ -21,6 +21,7 @@ import { modeServes } from './client_lock.js';
 import { LockKind } from './lock_kinds.js';
 import type { LockMode, Op } from './op.js';
 import { MODE_READ, MODE_WRITE, MODE_WRITE_ONLY, Wait } from './op.js';
+import { OpGate } from './op_gate.js';
 import type { Pace } from './pace.js';
 import type { Trans } from './trans.js';
 
@@ -66,6 +67,7 @@ export class MountOp implements Op {
   private planOpen = false;
   /** `LockClient.polls` when it took the first of its locks */
   private firstPoll = 0;
+  private gate: Pick<OpGate, 'pass'> | null = null;
 
   constructor(
     private readonly table: LockClient, private readonly trans: Trans,
@@ -73,6 +75,11 @@ export class MountOp implements Op {
   ) {}
 
   get hasLocks(): boolean { return this.nr > 0; }
+
+  stopAt(gate: Pick<OpGate, 'pass'>): void {
+    assert(!this.hasLocks, 'an operation at the gate holds no lock');
+    this.gate = gate;
+  }
 
   lockInode(ino: number, mode: LockMode): LockPtr {
     return this.lock(LockKind.inode, ino, Math.floor(ino / GROUP), mode);
@@ -124,6 +131,7 @@ export class MountOp implements Op {
     this.unlockAll();
     this.ino = 0;
     this.duringDrain = false;
+    this.gate = null;
     this.pace?.reset();
   }
 
@@ -143,6 +151,7 @@ export class MountOp implements Op {
   }
 
   private lock(kind: LockKind, arg: number, group: number, mode: LockMode): LockPtr {
+    this.gate?.pass();
     if (this.planOpen) this.takePlan();
     return this.take(kind, arg, group, mode);
   }
@@ -264,6 +273,8 @@ export class MountOps {
   private readonly pool: MountOp[] = [];
   /** Operations in progress. */
   active = 0;
+  /** During a restart: the gate, and the operations that cannot pass it. */
+  private paused: { gate: OpGate; stopped: Set<Op> } | null = null;
 
   constructor(private readonly make: () => MountOp) {}
 
@@ -271,13 +282,38 @@ export class MountOps {
     const op = this.pool.pop() ?? this.make();
     op.duringDrain = duringDrain;
     this.active += 1;
+    if (!duringDrain) this.stopIfPaused(op);
     return op;
+  }
+
+  /** The operations that may still take locks. */
+  get running(): number {
+    return this.active - (this.paused?.stopped.size ?? 0);
+  }
+
+  /** Makes new operations wait at their first lock, except those that a drain needs. */
+  pause(): void {
+    this.paused ??= { gate: new OpGate(), stopped: new Set() };
+  }
+
+  resume(): void {
+    this.paused?.gate.open();
+    this.paused = null;
+  }
+
+  stopIfPaused(op: Op): void {
+    if (this.paused === null) return;
+
+    op.unlockAll();
+    op.stopAt?.(this.paused.gate);
+    this.paused.stopped.add(op);
   }
 
   end(op: Op): void {
     assert(op instanceof MountOp, 'an operation of this mount');
     op.reset();
     this.active -= 1;
+    this.paused?.stopped.delete(op);
     if (this.pool.length < POOL_MAX) this.pool.push(op);
   }
 

@@ -22,6 +22,7 @@ import {
 } from './messages.js';
 import type { NetRequest, ResponseFn } from './peer.js';
 import { Peer } from './peer.js';
+import type { Saved } from '../util/saved.js';
 
 export interface ClientIdentity {
   fsid: bigint;
@@ -48,6 +49,14 @@ export interface SocketEnd {
   error: ScoutfsError | null;
 }
 
+interface ConnectionState {
+  serverTerm: number;
+  serverHasFileLocks: boolean;
+  serverHasMembers: boolean;
+  serverHasHolds: boolean;
+  peer: Saved<Peer>;
+}
+
 export class NetClient {
   readonly peer: Peer;
   /** Term of the last server that accepted us; 0 before the first. */
@@ -65,6 +74,20 @@ export class NetClient {
   constructor(private readonly me: ClientIdentity, private readonly hooks: ClientHooks,
     private readonly counters: Counters = new Counters()) {
     this.peer = new Peer({ request: (r) => { this.dispatch(r); } }, counters, true);
+  }
+
+  save(): ConnectionState {
+    const { serverTerm, serverHasFileLocks, serverHasMembers, serverHasHolds, peer } = this;
+    return { serverTerm, serverHasFileLocks, serverHasMembers, serverHasHolds, peer: peer.save() };
+  }
+
+  /** The next greeting is then that of a client that has lost its socket. */
+  restore(state: ConnectionState): void {
+    this.serverTerm = state.serverTerm;
+    this.serverHasFileLocks = state.serverHasFileLocks;
+    this.serverHasMembers = state.serverHasMembers;
+    this.serverHasHolds = state.serverHasHolds;
+    this.peer.restore(state.peer);
   }
 
   /** Submits a request. @throws the errno of `close` */

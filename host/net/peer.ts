@@ -71,6 +71,13 @@ interface KeptResponse {
   farewell: boolean;
 }
 
+interface PeerState {
+  nextSeq: number;
+  nextId: number;
+  recvSeq: number;
+  responses: [seq: number, bytes: Uint8Array][];
+}
+
 export interface PeerHandler {
   /** Called once per request; throwing closes the socket. */
   request(request: NetRequest): void;
@@ -102,6 +109,28 @@ export class Peer {
 
   get hasSocket(): boolean {
     return this.socket !== null;
+  }
+
+  get hasRequests(): boolean {
+    return this.requests.size > 0;
+  }
+
+  /** For a restart of a mount. Outstanding requests are not included. */
+  save(): PeerState {
+    const { nextSeq, nextId, recvSeq, responses } = this;
+    return {
+      nextSeq, nextId, recvSeq, responses: [...responses].map(([seq, r]) => [seq, r.bytes]),
+    };
+  }
+
+  restore({ nextSeq, nextId, recvSeq, responses }: PeerState): void {
+    this.nextSeq = nextSeq;
+    this.nextId = nextId;
+    this.recvSeq = recvSeq;
+    for (const [seq, bytes] of responses) {
+      this.responses.set(seq, { bytes, farewell: false });
+      this.responseBytes += bytes.length + KEPT_OVERHEAD_BYTES;
+    }
   }
 
   /** Its state in one line, for the debug view. */

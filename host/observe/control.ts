@@ -20,8 +20,8 @@ const CONTROL_ROOT_INO = 1;
 export interface ControlFile {
   /** The contents, with a newline only where upstream has one. If absent, the file is empty. */
   read?(): string | Promise<string>;
-  /** Handles the data of one write(2). @throws or rejects with the error for the writer */
-  write?(text: string): void | Promise<void>;
+  /** Handles one write(2) of thread `pid`. @throws or rejects with the error for the writer */
+  write?(text: string, pid?: number): void | Promise<void>;
   /** The size limit of one write, if not that of sysfs. */
   bytesMax?: number;
   /** Has write permission bits although it is read-only, like some of upstream's files. */
@@ -44,13 +44,31 @@ export interface ControlNode {
   readonly file: ControlFile | null;
 }
 
+interface TreeState {
+  lastIno: number;
+  inos: [path: string, ino: number][];
+}
+
+function pathOf({ name, parent }: Pick<ControlNode, 'name' | 'parent'>): string {
+  return parent === null ? '' : `${pathOf(parent)}/${name}`;
+}
+
 export class ControlTree {
   readonly root: ControlNode;
   private readonly nodes = new Map<number, ControlNode>();
-  private lastIno = CONTROL_ROOT_INO - 1;
+  private lastIno: number;
+  /** The numbers by which the kernel knows the files of the previous program. */
+  private readonly inherited: Map<string, number>;
 
-  constructor() {
+  constructor(state: TreeState = { lastIno: CONTROL_ROOT_INO - 1, inos: [] }) {
+    this.lastIno = state.lastIno;
+    this.inherited = new Map(state.inos);
     this.root = this.make('', null, null);
+  }
+
+  save(): TreeState {
+    const { lastIno, nodes } = this;
+    return { lastIno, inos: [...nodes].map(([ino, node]) => [pathOf(node), ino]) };
   }
 
   /** Adds a file and the directories above it; replaces one of the same name. */
@@ -116,8 +134,12 @@ export class ControlTree {
   }
 
   private make(name: string, parent: ControlNode | null, file: ControlFile | null): ControlNode {
+    const path = pathOf({ name, parent });
+    const ino = this.inherited.get(path) ?? ++this.lastIno;
+    this.inherited.delete(path);
+
     const node: ControlNode = {
-      ino: ++this.lastIno, name, parent, file,
+      ino, name, parent, file,
       children: file === null ? new Map<string, ControlNode>() : null,
     };
     this.nodes.set(node.ino, node);

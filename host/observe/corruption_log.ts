@@ -24,6 +24,7 @@ export const SYNC_LOG_ADVICE =
   'unmount on all hosts, then run scoutfs repair --crashed META-DEVICE DATA-DEVICE';
 export const REPAIR_ADVICE =
   'unmount on all hosts, then run scoutfs repair META-DEVICE DATA-DEVICE';
+import type { Saved } from '../util/saved.js';
 /** How corruption and device errors appear. The protocol turns the server's ESTALE into EINVAL. */
 export const CORRUPTION_ERRNOS: readonly ErrnoName[] = ['EIO', 'ESTALE', 'EINVAL'];
 
@@ -91,6 +92,16 @@ export class CorruptionLog {
   private readonly known = new Map<string, Corruption & { firstMs: number; lastMs: number }>();
 
   constructor(private readonly clock: Time, private readonly log: Log) {}
+
+  save(): { blocks: Corruption[]; scrubSec: number | null } {
+    const blocks = this.blocks.map(({ id, blkno, isVital }) => ({ id, blkno, isVital }));
+    return { blocks, scrubSec: this.scrubSec };
+  }
+
+  restore({ blocks, scrubSec }: Saved<CorruptionLog>): void {
+    for (const block of blocks) this.note(block);
+    this.scrubSec = scrubSec;
+  }
 
   get blocks(): Corruption[] {
     return [...this.known.values()];

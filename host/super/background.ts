@@ -46,6 +46,9 @@ export class BackgroundLoops {
   compactions = 0;
   private stopped = false;
   private scanStopped = false;
+  private isPaused = false;
+  /** The merge, compaction and scan in progress. */
+  private readonly jobs = new Set<Promise<unknown>>();
   private scanning: Promise<void> | null = null;
   private compactMs = COMPACT_DELAY_DEF_MS;
   /** Restarts the delay before the next request for compaction work. */
@@ -104,6 +107,30 @@ export class BackgroundLoops {
     await Promise.all(this.running);
   }
 
+  /**
+   * Starts no further job, and resolves when none is running. The server reclaims an unfinished job
+   * only when its mount leaves, which a restart does not do.
+   */
+  async pause(): Promise<void> {
+    this.isPaused = true;
+    await Promise.allSettled(this.jobs);
+  }
+
+  resume(): void {
+    this.isPaused = false;
+  }
+
+  /** @returns false during a pause */
+  private job<T>(run: () => Promise<T>): Promise<T | false> {
+    if (this.isPaused) return Promise.resolve(false);
+
+    const job = run();
+    const ended = (): void => { this.jobs.delete(job); };
+    this.jobs.add(job);
+    job.then(ended, ended);
+    return job;
+  }
+
   private sleep(ms: number, sleeping?: (wake: () => void) => void): Promise<void> {
     return new Promise((resolve) => {
       const timer: TimerHandle = this.d.env.clock.after(ms, () => { wake(); });
@@ -128,7 +155,7 @@ export class BackgroundLoops {
       await this.waitForScan();
       if (this.scanStopped) return;
       try {
-        await d.scan.pass(() => this.scanStopped);
+        await this.job(() => d.scan.pass(() => this.scanStopped || this.isPaused));
       } catch (e) {
         if (!this.isScanStopped()) d.log.warn(`orphan scan: ${asScoutfsError(e).message}`);
       }
@@ -152,7 +179,7 @@ export class BackgroundLoops {
     const { d: { corruption, env }, backoff: { merge: backoff } } = this;
     await this.sleep(MERGE_IDLE_MS);
     while (!this.isStopped()) {
-      const worked = await this.mergeOnce().catch((e: unknown) => {
+      const worked = await this.job(() => this.mergeOnce()).catch((e: unknown) => {
         if (!this.isStopped()) backoff.failed(jobFailure(e));
         return false;
       });
@@ -191,7 +218,7 @@ export class BackgroundLoops {
       if (backoff.isStalled) await this.sleep(backoff.delayMs);
       await this.waitForCompact();
       for (let worked = true; worked && !this.isStopped();) {
-        worked = await this.compactOnce().catch((e: unknown) => {
+        worked = await this.job(() => this.compactOnce()).catch((e: unknown) => {
           if (!this.isStopped()) backoff.failed(jobFailure(e));
           return false;
         });

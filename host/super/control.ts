@@ -11,6 +11,7 @@ import type { LockPtr } from '../core/items.js';
 import { isDying } from '../env/os/caps.js';
 import type { Clock } from '../env/clock.js';
 import { openFuseDevice } from '../env/fuse/device.js';
+import type { FuseMount } from '../env/fuse/mount.js';
 import { abortMount, mountFuse } from '../env/fuse/mount.js';
 import { detachControl, makeControlDir } from '../env/os/rundir.js';
 import { ControlFs } from '../fs/control_fs.js';
@@ -19,6 +20,7 @@ import type { LockMode, Op } from '../mount/op.js';
 import type { ControlTree } from '../observe/control.js';
 import { asScoutfsError, assert } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
+import type { Saved } from '../util/saved.js';
 
 /** Shown as the source and after the dot of the type in /proc/mounts. */
 const SOURCE = 'scoutfs-control';
@@ -51,18 +53,23 @@ class NoOp implements Op {
 
 const NO_OP = new NoOp();
 
-/**
- * Mounts `tree` at `dir` and serves it.
- * @returns a function that unmounts it; null, with a warning, on failure
- * @throws KERNEL_REFUSED
- */
-export async function serveControl(clock: Clock, log: Log, tree: ControlTree, dir: string):
-Promise<(() => Promise<void>) | null> {
-  try {
-    makeControlDir(dir);
-    const fuse = await mountFuse({ source: SOURCE, dir, subtype: SOURCE });
-    const session = new FuseSession({
-      device: openFuseDevice(fuse.fd, false, SLOTS), clock, vfs: new ControlFs(tree, clock),
+interface ControlState {
+  fuse: FuseMount;
+  tree: Saved<ControlTree>;
+  files: Saved<ControlFs>;
+  session: Saved<FuseSession>;
+}
+
+/** It crosses a restart, because agents read a missing control file as empty. */
+export class ControlMount {
+  readonly session: FuseSession;
+  private readonly files: ControlFs;
+
+  constructor(clock: Clock, log: Log, private readonly tree: ControlTree,
+    private readonly fuse: FuseMount) {
+    this.files = new ControlFs(tree, clock);
+    this.session = new FuseSession({
+      device: openFuseDevice(fuse.fd, false, SLOTS), clock, vfs: this.files,
       ops: { begin: () => NO_OP, end: () => undefined },
       caching: { mayCache: () => false }, isDying,
     }, {
@@ -75,9 +82,38 @@ Promise<(() => Promise<void>) | null> {
       },
       log: (message) => { log.debug(`control tree: ${message}`); },
     }, { acl: false, nameCaching: false });
-    session.start();
-    await session.agreed();
-    return () => detachControl(dir);
+  }
+
+  /** Whether a process has the file `hold` open, the only one with state for each writer. */
+  get hasHolds(): boolean {
+    return this.files.hasStatefulHandles;
+  }
+
+  save(): ControlState {
+    const { fuse, tree, files, session } = this;
+    return { fuse, tree: tree.save(), files: files.save(), session: session.save() };
+  }
+
+  restore({ files, session }: ControlState): void {
+    this.files.restore(files);
+    this.session.restore(session);
+  }
+}
+
+/**
+ * Mounts `tree` at `dir` and serves it.
+ * @returns null, with a warning, on failure
+ * @throws KERNEL_REFUSED
+ */
+export async function serveControl(clock: Clock, log: Log, tree: ControlTree, dir: string):
+Promise<ControlMount | null> {
+  try {
+    makeControlDir(dir);
+    const fuse = await mountFuse({ source: SOURCE, dir, subtype: SOURCE });
+    const control = new ControlMount(clock, log, tree, fuse);
+    control.session.start();
+    await control.session.agreed();
+    return control;
   } catch (e) {
     await detachControl(dir);
     const error = asScoutfsError(e);

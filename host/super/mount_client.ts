@@ -143,10 +143,10 @@ export class MountClient {
   /** The metadata device for everything that writes. */
   private readonly metaDevice: LeasedDevice;
   private readonly lease: WriteLease;
-  private readonly lookup: MountedLookup;
+  readonly lookup: MountedLookup;
   readonly presence: MountPresence;
   private readonly coreLocks: MountLocks;
-  private readonly openMap: MountOpenMap;
+  readonly openMap: MountOpenMap;
   readonly loops: BackgroundLoops;
   readonly feed: FeedPoll;
   readonly weak: WeakItems;
@@ -331,7 +331,7 @@ export class MountClient {
       // Listen only now: a member that has begun to start must be stopped cleanly.
       givingUp?.addEventListener('abort', cancel);
       if (givingUp?.aborted === true) cancel();
-      else await this.bringUp();
+      else await this.join();
     };
     try {
       await Promise.race([start(), startFailed]);
@@ -341,7 +341,8 @@ export class MountClient {
     }
   }
 
-  private async bringUp(): Promise<void> {
+  /** Connects, and opens the first transaction. It waits for a leader without a limit. */
+  async join(): Promise<void> {
     this.client.start();
     // the first operation that waits for a server
     const lock = await this.locks.lock(LockKind.inode, ROOT_INO, MODE_READ);
@@ -467,6 +468,12 @@ export class MountClient {
 
   /** Forced shutdown: nothing more is written, and the server is not notified. */
   force(): void {
+    this.silence();
+    this.ownMember.force();
+  }
+
+  /** The same for the client alone. The quorum member can still stop cleanly. */
+  silence(): void {
     this.forced = true;
     this.lease.end();
     this.feed.stop();
@@ -478,7 +485,6 @@ export class MountClient {
     this.fileLocks?.stop();
     void this.loops.stopScan();
     void this.client.force();
-    this.ownMember.force();
   }
 
   async destroy(): Promise<void> {

@@ -10,6 +10,7 @@ import type { Client } from '../mount/client.js';
 import { errnoError } from '../observe/errors.js';
 import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
+import type { SlotClaim } from '../server/quorum/own_block.js';
 import type { WriteLease } from '../server/quorum/write_lease.js';
 import type { MountedLookup } from './lookup.js';
 import type { OwnMember } from './own_member.js';
@@ -35,7 +36,7 @@ export class MountPresence {
 
   /** Takes the mount's slot, if it has one, unless that would displace another host's mount. */
   async start(givingUp: AbortSignal | undefined): Promise<void> {
-    const { env, log, vol, lookup, client, lease, member } = this.d;
+    const { env, log, vol, lookup } = this.d;
     const claim = await prepareTakeover({
       env, vol, lookup, givingUp,
       waiting: (text) => {
@@ -44,6 +45,16 @@ export class MountPresence {
       },
     });
     if (this.d.isForced()) throw errnoError('ENOLINK', 'the mount was aborted');
+    await this.occupy(claim);
+  }
+
+  /** Continues after a restart of the daemon. @throws SLOT_IN_USE if the slot has a new user */
+  resume(): Promise<void> {
+    return this.occupy({ lastRid: this.d.vol.rid, replaced: [], isTakeover: false });
+  }
+
+  private async occupy(claim: SlotClaim): Promise<void> {
+    const { env, vol, client, lease, member } = this.d;
 
     // A mount that cannot reach its new leader cannot write, and must not block its own fencing.
     const rid = (): bigint | null => client.wasGreeted && lease.isOutdated ? null : vol.rid;

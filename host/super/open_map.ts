@@ -29,6 +29,12 @@ export class MountOpenMap implements OpenMap {
     this.map = new OmapClient((group) => client.openInoMap(group));
   }
 
+  save(): number[] { return this.map.save(); }
+
+  restore(inos: readonly number[]): void {
+    for (const ino of inos) this.set(ino);
+  }
+
   isOpen(ino: number): boolean { return this.map.test(ino); }
 
   set(ino: number): void {

@@ -29,6 +29,7 @@ import { Wait } from '../mount/op.js';
 import type { ScoutfsError } from '../observe/errors.js';
 import { asScoutfsError, errnoError } from '../observe/errors.js';
 import type { Pending } from '../observe/pending.js';
+import type { Saved } from '../util/saved.js';
 
 const POLL_MS = 150;
 /** Promises and free space are read again after this time, while blocks are being allocated. */
@@ -86,6 +87,8 @@ export class SpaceWaits implements SpaceGate {
   private readonly leases: Leases<SpacePromise>;
   private promises: SpacePromise[] = [];
   private hadPromise = false;
+  /** The previous program of this mount may have published one. */
+  private inheritsDemand = false;
   private reserveBlocks = 0;
   private measured = { freeBlocks: Infinity, spentBlocks: 0 };
   /** The inodes whose kernel lock the agent of this mount is waiting for. */
@@ -103,6 +106,24 @@ export class SpaceWaits implements SpaceGate {
 
   constructor(private readonly d: SpaceWaitDeps) {
     this.leases = new Leases(d.clock, promiseOf);
+  }
+
+  save(): { hadPromise: boolean; hasDemand: boolean } {
+    return { hadPromise: this.hadPromise, hasDemand: this.serving !== null };
+  }
+
+  restore({ hadPromise, hasDemand }: Saved<SpaceWaits>): void {
+    this.hadPromise = hadPromise;
+    this.inheritsDemand = hasDemand;
+  }
+
+  /** Call after a restart, before any writer runs: it would not know the reserve. */
+  async resume(): Promise<void> {
+    if (this.hadPromise) await this.refresh().catch(() => undefined);
+    if (!this.inheritsDemand) return;
+
+    // The writers that wait again renew the demand. Without them it is withdrawn.
+    this.serving ??= this.serve({ inos: [], neededMs: this.d.clock.monotonicMs() });
   }
 
   /** The number of waiting operations. */
@@ -247,10 +268,11 @@ export class SpaceWaits implements SpaceGate {
   }
 
   /** Runs while there are writers or a demand. Never rejects. */
-  private async serve(): Promise<void> {
+  private async serve(inherited: Partial<Demand> = {}): Promise<void> {
     const { clock } = this.d;
-    const demand: Demand =
-      { seq: null, inos: null, needBlocks: 0, renewedMs: -Infinity, neededMs: -Infinity };
+    const demand: Demand = {
+      seq: null, inos: null, needBlocks: 0, renewedMs: -Infinity, neededMs: -Infinity, ...inherited,
+    };
     do {
       try {
         await this.poll(demand);

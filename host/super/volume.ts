@@ -15,14 +15,15 @@ import { addrText } from '../disk/quorum_slots.js';
 import { readSupers } from '../disk/super.js';
 import type { Env } from '../env/env.js';
 import type { Device } from '../env/device.js';
-import { DeviceClaim, findTwin } from '../env/device/claim.js';
+import type { ClaimState } from '../env/device/claim.js';
+import { DeviceClaim, findTwin, requireSameDevice } from '../env/device/claim.js';
 import { mayBeSameDevice } from '../env/device/writers.js';
 import { networkNamespace } from '../env/host_addr.js';
 import { listMounts } from '../env/os/rundir.js';
 import { WatchedDevice } from '../env/device/watched_device.js';
 import type { MountOptions } from '../mount/options.js';
 import { markRid } from '../net/rid_mark.js';
-import { ScoutfsError, asScoutfsError, errnoError } from '../observe/errors.js';
+import { ScoutfsError, asScoutfsError, assert, errnoError } from '../observe/errors.js';
 import { presentSlots } from '../server/quorum/quorum_block.js';
 import { U64_MAX } from '../util/bytes.js';
 import { shellWord } from '../util/text.js';
@@ -41,9 +42,18 @@ export interface OpenVolume {
 }
 
 /** Memory of the cores other than the mount's own. */
-export interface HelperMemory {
+interface HelperMemory {
   serverBytes: number;
   mergeBytes: number;
+}
+
+export const HELPER_MEMORY: HelperMemory = { serverBytes: 192 << 20, mergeBytes: 192 << 20 };
+
+/** What crosses a restart of the daemon. */
+export interface VolumeState {
+  fsid: bigint;
+  rid: bigint;
+  claims: [meta: ClaimState, data: ClaimState];
 }
 
 /** What a mount works on. */
@@ -94,6 +104,38 @@ Promise<OpenVolume> {
     await metaDevice.close();
     throw e;
   }
+}
+
+function watched(device: Device): WatchedDevice {
+  assert(device instanceof WatchedDevice, 'a device of openVolume');
+  return device;
+}
+
+export function saveVolume({ metaSuper, rid, metaDevice, dataDevice }: OpenVolume): VolumeState {
+  const meta = watched(metaDevice).claim;
+  const data = watched(dataDevice).claim;
+  assert(meta !== null && data !== null, 'both devices are claimed');
+  return { fsid: metaSuper.hdr.fsid, rid, claims: [meta.save(), data.save()] };
+}
+
+/** Opens the devices of a running mount again. Its process ends after a failure. */
+export async function reopenVolume(env: Env, options: MountOptions, state: VolumeState):
+Promise<OpenVolume> {
+  const [meta, data] = state.claims;
+  await Promise.all(state.claims.map(requireSameDevice));
+
+  const metaDevice = new WatchedDevice(await openMeta(env, meta.path, false), env.clock);
+  const dataDevice = new WatchedDevice(await openData(env, data.path, options), env.clock);
+  const { meta: metaSuper } = await readSupers(metaDevice, dataDevice);
+  if (metaSuper.hdr.fsid !== state.fsid) {
+    throw errnoError('ESTALE', `${meta.path}: holds another volume now`);
+  }
+  return { options, metaDevice, dataDevice, metaSuper, rid: state.rid };
+}
+
+export function inheritClaims(env: Env, vol: OpenVolume, { claims }: VolumeState): void {
+  watched(vol.metaDevice).keep(DeviceClaim.inherit(env.clock, claims[0]));
+  watched(vol.dataDevice).keep(DeviceClaim.inherit(env.clock, claims[1]));
 }
 
 function isProtected(e: unknown): boolean {

@@ -4,6 +4,7 @@
  * and the server fences the mount.
  */
 import { unmountFuse } from '../../env/fuse/mount.js';
+import { isUnderWay, lastRestart } from '../../env/os/restart_record.js';
 import { mountAt } from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
 import { errnoError } from '../../observe/errors.js';
@@ -30,7 +31,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const m = mountAt(dir);
   if (m === undefined) throw errnoError('EINVAL', `${dir}: no volume is mounted here`);
   if (args.flag('force')) {
-    sendSignal(m.pid, 'SIGUSR1');
+    // A program that is only loading has no handler, and Node would start its debugger.
+    sendSignal(m.pid, isUnderWay(lastRestart(m.ident)) ? 'SIGKILL' : 'SIGUSR1');
     await waitForExit(io.env.clock, m, timeoutMs);
     await unmountFuse(dir, true).catch(() => undefined);
   } else {

@@ -13,6 +13,7 @@ import { fileURLToPath } from 'node:url';
 import type { Clock } from '../../env/clock.js';
 import { ERRNO, ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import type { ErrnoName } from '../../observe/errors.js';
+import type { DaemonProgram } from '../../env/os/restart_record.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { daemonRuns } from '../../env/os/rundir.js';
 import { programUrl } from '../../env/paths.js';
@@ -59,12 +60,17 @@ interface Report {
 /** A failure of a mount that must not be retried automatically. */
 export class FinalRefusal extends ScoutfsError {}
 
+/** What a daemon that this command starts or restarts has to run. */
+export function daemonProgram(): DaemonProgram {
+  return { node: process.execPath, main: fileURLToPath(programUrl('cli/daemon_main.js')) };
+}
+
 /** @returns the mount once it serves requests. @throws the daemon's error */
 export async function startDaemon(clock: Clock, cfg: DaemonConfig,
   print?: (line: string) => void): Promise<StartedMount> {
-  const main = fileURLToPath(programUrl('cli/daemon_main.js'));
+  const { node, main } = daemonProgram();
   const log = cfg.logPath === null ? 'inherit' : fs.openSync(cfg.logPath, 'a', 0o600);
-  const child = spawn(process.execPath, [main, JSON.stringify(cfg)], {
+  const child = spawn(node, [main, JSON.stringify(cfg)], {
     detached: true,
     cwd: '/',
     stdio: ['ignore', log, log, 'pipe'],

@@ -15,6 +15,7 @@ import { areAgents, isAgent, stopAgents } from '../../env/os/archive_agents.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
 import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
+import { isUnderWay, lastRestart } from '../../env/os/restart_record.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, daemonRuns, detachControl, listMounts, mountAt }
   from '../../env/os/rundir.js';
@@ -137,6 +138,11 @@ Promise<void> {
 export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): Promise<boolean> {
   const { connection } = m;
   const wait = new UnmountWait(clock, m, u);
+  if (!u.lazy && u.abort !== true) {
+    await wait.until(() => !isUnderWay(lastRestart(m.ident)) || !daemonRuns(m),
+      () => `process ${m.pid} is restarting`);
+  }
+
   const others = connection === null ? [] : otherMounts(connection.minor, u.dir);
   // Users of the mount can be identified only before a lazy unmount.
   const users = connection === null || !u.lazy ? [] : usersOf(connection);

@@ -82,6 +82,28 @@ export function lockExclusive(path: string, fd: number, writable: boolean): () =
   throw inUse(below, 0);
 }
 
+export interface ClaimState {
+  path: string;
+  /** What the path named when it was claimed; see `identityOf`. */
+  identity: string;
+  rdev: number;
+  use: DeviceUse;
+  fds: number[];
+}
+
+function identityOf(st: fs.BigIntStats): string {
+  return st.isBlockDevice() ? `device ${st.rdev}` : `file ${st.dev} ${st.ino}`;
+}
+
+/** @throws ESTALE unless the path still names the claimed device */
+export async function requireSameDevice({ path, identity }: ClaimState): Promise<void> {
+  const st = await fs.promises.stat(path, { bigint: true }).catch(() => null);
+  if (st !== null && identityOf(st) === identity) return;
+  throw new ScoutfsError('ESTALE', 'ESTALE', {
+    message: `${path} no longer names the mounted device; restore that name, or mount again`,
+  });
+}
+
 /** One device of a mount, claimed until `release`. */
 export class DeviceClaim {
   private readonly fds: number[] = [];
@@ -106,6 +128,20 @@ export class DeviceClaim {
       claim.release();
       throw e;
     }
+  }
+
+  /** Takes over the descriptors that the previous program of this process has held. */
+  static inherit(clock: Clock, { path, rdev, use, fds }: ClaimState): DeviceClaim {
+    const claim = new DeviceClaim(clock, path, rdev, use);
+    claim.fds.push(...fds);
+    if (rdev !== 0 && !claim.uses().some((u) => claim.isOurClaim(u))) claim.follow();
+    return claim;
+  }
+
+  save(): ClaimState {
+    const { path, rdev, use, fds } = this;
+    const identity = identityOf(fs.fstatSync(fds[0] ?? -1, { bigint: true }));
+    return { path, identity, rdev, use, fds: [...fds] };
   }
 
   release(): void {

@@ -6,6 +6,7 @@ import type { Clock } from '../clock.js';
 import type { Pending } from '../../observe/pending.js';
 import type { Device } from '../device.js';
 import { writeParts } from '../device.js';
+import type { DeviceClaim } from './claim.js';
 import { DeviceWrapper } from './device_wrapper.js';
 
 /** The in-flight accesses as pending waits; unwatched devices have none. */
@@ -26,7 +27,7 @@ export interface DeviceAccess {
 
 export class WatchedDevice extends DeviceWrapper implements Device {
   private readonly inFlight = new Set<DeviceAccess>();
-  private claim: { release(): void } | null = null;
+  claim: DeviceClaim | null = null;
 
   constructor(device: Device, private readonly clock: Clock) {
     super(device);
@@ -57,7 +58,7 @@ export class WatchedDevice extends DeviceWrapper implements Device {
   flushSync(): void { this.device.flushSync(); }
 
   /** Takes ownership of a claim on the device and releases it after closing. */
-  keep(claim: { release(): void }): void {
+  keep(claim: DeviceClaim): void {
     this.claim = claim;
   }
 

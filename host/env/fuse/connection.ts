@@ -26,6 +26,14 @@ export interface FuseHandlers {
   end(why: FuseEnd): void;
 }
 
+/** Passes a connection on to the next program of this process. */
+export interface DeviceHandover {
+  /** Whether no other thread uses the descriptor. Call `catchUp` first. */
+  isIdle(): boolean;
+  /** Reads and answers nothing more, and leaves the descriptor open. */
+  stop(): void;
+}
+
 /** See the head of this file. */
 export interface FuseDevice {
   readonly slots: SlotPool;
@@ -34,6 +42,8 @@ export interface FuseDevice {
   /** Where replies are composed, from their header on; contents live for one tick. */
   readonly replyBytes: Uint8Array;
   readonly replyView: DataView;
+  /** Undefined if threads block on the descriptor, and once the connection has ended. */
+  readonly handover?: DeviceHandover | undefined;
   start(handlers: FuseHandlers): void;
   /** Sends the first `lenBytes` of `replyBytes`. @returns 0 or a negative errno */
   reply(lenBytes: number): number;

@@ -26,7 +26,7 @@ import { alignedMemory } from '../device.js';
 import { lazyBindings, restarting } from '../ffi.js';
 import { programUrl } from '../paths.js';
 import { startThread } from '../thread.js';
-import type { FuseDevice, FuseEnd, FuseHandlers } from './connection.js';
+import type { DeviceHandover, FuseDevice, FuseEnd, FuseHandlers } from './connection.js';
 import { BusyPoll, eventLoopReady } from './busy_poll.js';
 import { REQUEST_BYTES_MAX, REQUEST_OFF, SlotPool } from './slots.js';
 import type { Slot } from './slots.js';
@@ -82,7 +82,7 @@ abstract class BaseDevice implements FuseDevice {
   protected handlers: FuseHandlers | null = null;
   protected ended = false;
   /** Thread pool calls on the descriptor; it is closed when the last has returned. */
-  private calls = 0;
+  protected calls = 0;
 
   constructor(protected readonly fd: number, slots: number | undefined) {
     this.slots = new SlotPool(slots);
@@ -213,6 +213,16 @@ class LoopDevice extends BaseDevice {
     this.watch?.close();
     this.watch = null;
     this.readers?.stop();
+  }
+
+  get handover(): DeviceHandover | undefined {
+    return this.ended ? undefined : {
+      isIdle: () => this.calls === 0,
+      stop: () => {
+        this.ended = true;
+        this.stop();
+      },
+    };
   }
 
   private startReaders(): RequestReaders {

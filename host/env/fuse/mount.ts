@@ -36,6 +36,7 @@ import { linkSafe } from '../os/proc.js';
 import { replaceMount } from '../os/replace_mount.js';
 import { runCommand } from '../os/run_command.js';
 import { IO_MAX_BYTES } from './slots.js';
+import { lifelongFds } from '../os/exec_self.js';
 
 export const FUSE_DEVICE_PATH = '/dev/fuse';
 const CONNECTIONS_DIR = '/sys/fs/fuse/connections';
@@ -161,6 +162,7 @@ let ownNamespaceFd: number | undefined;
  */
 export function holdMountNamespace(): void {
   ownNamespaceFd ??= fs.openSync('/proc/self/ns/mnt', 'r');
+  lifelongFds.add(ownNamespaceFd);
 }
 
 /**

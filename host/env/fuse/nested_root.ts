@@ -48,12 +48,17 @@ export class NestedRoot implements FuseDevice {
   readonly replyBytes: Uint8Array;
   readonly replyView: DataView;
   /** LOOKUPs that may find the root ("." and ".."), by their unique numbers. */
-  private readonly lookups = new Set<bigint>();
+  private readonly lookups: Set<bigint>;
 
-  constructor(private readonly device: FuseDevice) {
+  constructor(private readonly device: FuseDevice, lookups: readonly bigint[] = []) {
+    this.lookups = new Set(lookups);
     ({ slots: this.slots, release: this.release } = device);
     ({ replyBytes: this.replyBytes, replyView: this.replyView } = device);
   }
+
+  get handover(): FuseDevice['handover'] { return this.device.handover; }
+
+  save(): bigint[] { return [...this.lookups]; }
 
   start(handlers: FuseHandlers): void {
     this.device.start({

@@ -30,6 +30,7 @@ class OlderKernel implements FuseDevice {
 
   get slots(): FuseDevice['slots'] { return this.device.slots; }
   get release(): string | undefined { return this.device.release; }
+  get handover(): FuseDevice['handover'] { return this.device.handover; }
   get replyBytes(): Uint8Array { return this.device.replyBytes; }
   get replyView(): DataView { return this.device.replyView; }
 

@@ -52,6 +52,20 @@ export function otherMounts(minor: number, dir: string): string[] {
   return [...here, ...elsewhere];
 }
 
+/** Descriptions of the mounts on files and directories of a connection, in any mount namespace. */
+export function mountsInside(minor: number): string[] {
+  const tables = new Tables();
+  return [process.pid, ...processes()].flatMap((pid) => {
+    const { table, first } = tables.of(pid);
+    if (!first) return [];
+
+    const own = table.filter((e) => e.minor === minor);
+    const inside = table.filter((e) => own.some((m) => m.id === e.parent && m.dir !== e.dir));
+    const where = pid === process.pid ? '' : ` in the mount namespace of ${processName(pid)}`;
+    return inside.map((e) => `${printable(e.dir)}${where}`);
+  });
+}
+
 /** How a process uses the mount, or null. */
 function useOf(pid: number, minor: number, table: readonly MountEntry[], writing: boolean):
 string | null {

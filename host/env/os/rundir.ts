@@ -33,6 +33,7 @@ import type { Connection, MountEntry } from './mount_table.js';
 import { isHeld, mountOn, mountTable } from './mount_table.js';
 import { pidPath, readSafe, statFields } from './proc.js';
 import { takeDevice } from '../device/locks.js';
+import { lifelongFds } from './exec_self.js';
 import { sendSignal } from './signal.js';
 import { decodePath, encodePath } from './path_bytes.js';
 
@@ -154,7 +155,9 @@ export function createRunDir(d: MountDescription): string {
     writePublicFile(join(dir, name), encodePath(text));
   }
   // Stays open: the kernel drops the lock when the last thread of this process has exited.
-  takeDevice(fs.openSync(join(dir, LIFE), 'w'), true);
+  const lifeFd = fs.openSync(join(dir, LIFE), 'w');
+  takeDevice(lifeFd, true);
+  lifelongFds.add(lifeFd);
   return dir;
 }
 

@@ -7,6 +7,7 @@ import type { AgentReport } from '../../observe/archive/agent_report.js';
 import { REPORT_VALID_MS, parseReport } from '../../observe/archive/agent_report.js';
 import type { Clock } from '../../env/clock.js';
 import type { ControlFile } from '../../observe/control.js';
+import type { Saved } from '../../util/saved.js';
 
 export class AgentFile implements ControlFile {
   /** A report with 32 targets has about 6 KiB. */
@@ -14,6 +15,17 @@ export class AgentFile implements ControlFile {
   private last: { report: AgentReport; atMs: number } | null = null;
 
   constructor(private readonly clock: Clock) {}
+
+  /** The report as text, because each release parses it in its own way. */
+  save(): { text: string; ageMs: number } | null {
+    const { last, clock } = this;
+    return last && { text: JSON.stringify(last.report), ageMs: clock.monotonicMs() - last.atMs };
+  }
+
+  restore(state: Saved<AgentFile>): void {
+    if (state === null) return;
+    this.last = { report: parseReport(state.text), atMs: this.clock.monotonicMs() - state.ageMs };
+  }
 
   get hasReport(): boolean {
     return this.last !== null;

@@ -1,0 +1,144 @@
+/**
+ * `scoutfs restart`: makes the daemon of a mount run the program and the Node of this command.
+ * The daemon does the work (super/restart/), so killing the command changes nothing.
+ *
+ * Invariant: it succeeds only after the new program has reported that it serves requests.
+ */
+import { join } from 'node:path';
+import type { Clock } from '../../env/clock.js';
+import { isLinuxAtLeast } from '../../env/fuse/device.js';
+import { isDeadVolume } from '../../env/fuse/mount.js';
+import { readControl, writeControl } from '../../env/os/control_access.js';
+import { listed, mountsInside } from '../../env/os/mount_users.js';
+import type { RestartProgress, RestartRequest } from '../../env/os/restart_record.js';
+import {
+  RESTART_FILE, RESTART_TIMEOUT_MAX_MS, isUnderWay, lastRestart,
+} from '../../env/os/restart_record.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import { controlDirOf, daemonRuns, mountAt } from '../../env/os/rundir.js';
+import { packageVersion } from '../../env/paths.js';
+import { splitOptions } from '../../mount/options.js';
+import { errnoError } from '../../observe/errors.js';
+import { hex16 } from '../../util/text.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
+import { daemonProgram } from '../mounting/daemon.js';
+import { pathOf } from '../mounting/unmounting.js';
+import { parseDurationMs } from '../values.js';
+
+const DEFAULT_TIMEOUT = '30';
+const POLL_MS = 20;
+const CONTROL_MAX_MS = 20_000;
+/** What a step may take beyond the timeout: shedding a full cache, or an election. */
+const STEP_MAX_MS = 300_000;
+
+/** The kernel detaches a mount when a cached dentry on the way to it is invalidated. */
+function requireNoMountsInside({ connection }: MountInfo, dir: string, options: string): void {
+  const cachesNames = isLinuxAtLeast(6, 16) &&
+    !splitOptions(options.trim()).includes('kernel_cache=0');
+  const inside = connection !== null && cachesNames ? mountsInside(connection.minor) : [];
+  if (inside.length === 0) return;
+
+  throw errnoError('EBUSY', `${dir}: not restarted: that would detach the mount on ${
+    listed(inside)}; unmount it first`);
+}
+
+async function submit(m: MountInfo, dir: string, request: RestartRequest): Promise<void> {
+  const control = controlDirOf(m.ident);
+  const requireIdle = (): void => {
+    if (!isUnderWay(lastRestart(m.ident))) return;
+    throw errnoError('EBUSY', `${dir}: another restart is in progress; wait until it has ended`);
+  };
+  requireIdle();
+
+  const files = await readControl(control, [RESTART_FILE, 'options'], CONTROL_MAX_MS);
+  if (files === null) {
+    throw errnoError('ETIMEDOUT', `${dir}: the daemon does not respond; run scoutfs doctor`);
+  }
+  if (!files.has(RESTART_FILE)) {
+    throw errnoError('EOPNOTSUPP', `${dir}: the daemon is of release 0.4.0 or earlier, or is part `
+      + 'of another program; unmount the volume and mount it again');
+  }
+
+  requireNoMountsInside(m, dir, files.get('options') ?? '');
+
+  await writeControl(join(control, RESTART_FILE), JSON.stringify(request), CONTROL_MAX_MS);
+  if (lastRestart(m.ident)?.id === request.id) return;
+
+  requireIdle();
+  throw errnoError('EIO', `${dir}: the daemon has not accepted the request; it must have finished `
+    + 'mounting, and this command needs CAP_SYS_ADMIN in its namespaces');
+}
+
+async function resultOf(clock: Clock, m: MountInfo, dir: string, request: RestartRequest):
+Promise<RestartProgress> {
+  let last: RestartProgress = { id: request.id, step: 'rehearse' };
+  let changedMs = clock.monotonicMs();
+
+  for (;; await clock.sleep(POLL_MS)) {
+    const isAlive = daemonRuns(m);
+    const now = lastRestart(m.ident) ?? last;
+    if (now.id !== request.id) {
+      throw errnoError('EBUSY', `${dir}: another restart has followed; see the daemon's log`);
+    }
+    if (!isUnderWay(now)) return now;
+    if (!isAlive) return { ...now, step: 'failed', reason: `it was at the step '${now.step}'` };
+
+    if (now.step !== last.step) changedMs = clock.monotonicMs();
+    last = now;
+    if (clock.monotonicMs() - changedMs > request.timeoutMs + STEP_MAX_MS) {
+      throw errnoError('ETIMEDOUT',
+        `${dir}: the restart is still at the step '${now.step}'; see scoutfs cluster`);
+    }
+  }
+}
+
+function failureText({ step, reason = '' }: RestartProgress): string {
+  if (step === 'refused') return `not restarted: ${reason}`;
+  if (step === 'fell_back') return `the new program failed, and the old one continues: ${reason}`;
+  return `the daemon has exited during the restart (${reason}); see its log, and mount again`;
+}
+
+async function run(args: Args, io: CommandIo): Promise<number> {
+  const timeout = args.value('timeout') ?? DEFAULT_TIMEOUT;
+  const timeoutMs = parseDurationMs(timeout, 'timeout');
+  if (timeoutMs <= 0 || timeoutMs > RESTART_TIMEOUT_MAX_MS) {
+    throw new UsageError(`timeout '${timeout}' must be above 0, and at most 1h`);
+  }
+
+  const dir = pathOf(args.positional(0));
+  if (process.getuid?.() !== 0) throw errnoError('EPERM', `${dir}: a restart needs root; use sudo`);
+
+  const m = mountAt(dir);
+  if (m === undefined) {
+    throw errnoError('EINVAL', `${dir}: ${await isDeadVolume(dir)
+      ? 'the daemon has exited; mount the volume again' : 'no volume is mounted here'}`);
+  }
+
+  const request = { ...daemonProgram(), id: hex16(io.env.random.u64()), timeoutMs };
+  await submit(m, dir, request);
+  const result = await resultOf(io.env.clock, m, dir, request);
+  if (result.step !== 'done') throw errnoError('EIO', `${dir}: ${failureText(result)}`);
+
+  const version = packageVersion();
+  const pauseSec = (result.pauseMs ?? 0) / 1000;
+  io.out(`${dir}: restarted with scoutfs ${version} and Node ${process.version}, after a pause of ${
+    pauseSec.toFixed(1)} s`);
+  io.result({ dir, ident: m.ident, version, node: process.version, pause_seconds: pauseSec });
+  return 0;
+}
+
+export const restartCommand: CommandSpec = {
+  name: 'restart',
+  group: 'Mounting',
+  args: ['MOUNT-POINT'],
+  description: "Replace a mount's daemon with this release, without unmounting",
+  options: [
+    { short: 't', long: 'timeout', value: 'TIME',
+      description: 'Give up if running calls take longer: 30 (seconds, the default), 2min' },
+  ],
+  json: true,
+  usageStatus: 2,
+  examples: [['After an upgrade of the package', 'scoutfs restart /mnt/archive']],
+  run,
+};

@@ -1,0 +1,79 @@
+/**
+ * The state that a daemon passes to its successor: JSON with a version and named sections.
+ *
+ * The encodings of file handles and node ids belong to the version. A release reads its own version
+ * and that of the previous release; test/fixtures/restart has a state of each.
+ *
+ * Decision: docs/decisions/0054-restart-in-place.md.
+ */
+import type { FuseMount } from '../../env/fuse/mount.js';
+import type { DaemonProgram } from '../../env/os/restart_record.js';
+import type { FuseSession } from '../../fuse/session.js';
+import { errnoError } from '../../observe/errors.js';
+import type { LogLevel } from '../../observe/log.js';
+import type { Saved } from '../../util/saved.js';
+import { decodeSaved, encodeSaved } from '../../util/saved.js';
+import type { ControlMount } from '../control.js';
+import type { AgentFile } from '../metrics/agent_file.js';
+import type { VolumeState } from '../volume.js';
+import type { ClientState } from './client_state.js';
+
+const VERSION = 1;
+
+export interface MountState {
+  volume: VolumeState;
+  client: ClientState;
+  kernel: {
+    fuse: FuseMount;
+    /** Why the mount's type does not receive syncfs(2). */
+    noSyncfs: string | null;
+    /** The pending lookups of a nested root; null without one. */
+    rootLookups: bigint[] | null;
+  };
+  session: Saved<FuseSession>;
+  control: Saved<ControlMount>;
+  agent: Saved<AgentFile>;
+}
+
+export interface RestartState extends MountState {
+  process: {
+    /** Of the request. */
+    id: string;
+    /** Unix time. */
+    pausedMs: number;
+    /** The program that has saved the state. */
+    program: DaemonProgram;
+    logLevel: LogLevel;
+    lifelongFds: number[];
+  };
+}
+
+const SECTIONS = Object.keys({
+  agent: 0, client: 0, control: 0, kernel: 0, process: 0, session: 0, volume: 0,
+} satisfies Record<keyof RestartState, 0>);
+
+export function encodeState(state: RestartState): string {
+  return encodeSaved({ version: VERSION, ...state });
+}
+
+/** @throws EINVAL for another version, and for an unknown or missing section */
+export function decodeState(text: string): RestartState {
+  const { version, ...state } = decodeSaved(text) as RestartState & { version: number };
+  if (version !== VERSION) {
+    throw errnoError('EINVAL', `the daemon's state has version ${version}, and this release reads `
+      + `version ${VERSION}; this upgrade needs an unmount`);
+  }
+
+  const names = Object.keys(state);
+  const odd = names.find((name) => !SECTIONS.includes(name)) ??
+    SECTIONS.find((name) => !names.includes(name));
+  if (odd === undefined) return state;
+  throw errnoError('EINVAL', `the section '${odd}' of the daemon's state is ${
+    names.includes(odd) ? 'unknown' : 'missing'}; this upgrade needs an unmount`);
+}
+
+/** The descriptors that stay open. */
+export function descriptorsOf({ process, kernel, control, volume }: RestartState): number[] {
+  return [kernel.fuse.fd, control.fuse.fd, ...process.lifelongFds,
+    ...volume.claims.flatMap((claim) => claim.fds)];
+}
