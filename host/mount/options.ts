@@ -386,6 +386,7 @@ export function shownOptions(o: Readonly<MountOptions>): string {
     `data_prealloc_contig_only=${o.dataPreallocContigOnly}`,
     ...(o.dataWait === 'hard' ? ['data_wait=hard'] : []),
     `ino_alloc_per_lock=${o.inoAllocPerLock}`,
+    ...(o.kernelCache === 0 ? ['kernel_cache=0'] : []),
     ...(o.locks === 'local' ? ['locks=local'] : []),
     `metadev_path=${o.metadevPath ?? ''}`,
     ...(o.metrics === null ? [] : [`metrics=${httpAddressText(o.metrics)}`]),

@@ -35,7 +35,7 @@ export interface Outcome {
 /** Operations between two reports of progress, of one process. */
 const SLICE_OPS = 2000;
 
-class Worker {
+export class Worker {
   counts: Record<string, number> = {};
   private readonly child: ChildProcess;
 

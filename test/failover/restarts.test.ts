@@ -1,0 +1,101 @@
+/**
+ * Restarts of leaders and followers on real mounts, under the exercisers, contended file locks and
+ * a busy archive agent. No call fails, and no mount is fenced.
+ */
+import { exec } from 'node:child_process';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import t from 'tap';
+import { Worker } from '../exercise/drive.js';
+import type { ClusterNode } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
+import { nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { startUser } from '../lib/restarts.js';
+import { until } from '../lib/until.js';
+
+const RESTARTS = nightly() ? 50 : 2;
+const run = promisify(exec);
+
+/** An overloaded test host is refused, as it should be. */
+function restart(node: ClusterNode): Promise<void> {
+  return until(async () => {
+    const { status, err } = await node.scoutfs('restart', node.mnt);
+    if (status !== 0 && !err.includes('under less load')) throw new Error(err + node.logTail());
+    return status === 0;
+  }, `node ${node.nr} has restarted`, 600_000);
+}
+
+/** Repeats `round` in the background. @returns a function that ends it, and gives its error */
+function repeat(round: () => Promise<unknown>): () => Promise<unknown> {
+  const state = { isOver: false };
+  const running = (async () => {
+    for (; !state.isOver; await sleep(200)) await round();
+    return '';
+  })().catch(String);
+
+  return () => {
+    state.isOver = true;
+    return running;
+  };
+}
+
+/** The agent has to stage what is read here. */
+async function archiveRound(node: ClusterNode): Promise<void> {
+  const path = node.p('cold/file');
+  const original = join(node.cluster.dir, 'original');
+  await run(`head -c 2M /dev/urandom | tee ${original} > ${path}`);
+  await node.must('archive', 'copy', path);
+  await node.must('archive', 'release', path);
+  await run(`cmp ${original} ${path}`);
+}
+
+t.test('restarts under load', { skip: skipWithoutFuse(), timeout: 3_600_000 }, async (t) => {
+  const cluster = await ClusterMounts.start('restarts', { members: 3 });
+  t.teardown(() => cluster.end());
+  const first = cluster.node(0);
+  const rids = cluster.nodes.map((n) => n.rid);
+
+  const policy = join(cluster.dir, 'policy');
+  for (const dir of [`${policy}.target`, first.p('cold')]) fs.mkdirSync(dir);
+  fs.writeFileSync(policy, `targets: {t: {folder: ${policy}.target}}\nafter: 2s\n`
+    + 'rules: [{match: "cold/**", copies: [t]}, {copies: []}]\n');
+  await first.must('archive', 'init', '-p', first.mnt, policy);
+  const agent = first.start(['archive', 'run', '-p', first.mnt]);
+  t.teardown(() => agent.child.kill('SIGKILL'));
+
+  const workers =
+    cluster.nodes.map((n) => new Worker(n.nr === 1 ? 'names' : 'data', n.p(`w${n.nr}`), n.nr + 1));
+  t.teardown(() => { for (const w of workers) w.stop(); });
+  const loads = workers.map((w) => repeat(async () => {
+    const difference = await w.order({ run: 10 });
+    if (difference !== null) throw new Error(difference);
+  }));
+  loads.push(repeat(() => archiveRound(first)));
+  const counters = await Promise.all(cluster.nodes.map((n) => startUser('counter', n.p('count'))));
+
+  for (let i = 0; i < RESTARTS; i++) {
+    const leader = await cluster.newLeader();
+    await restart(i % 2 === 0 ? leader : cluster.node((leader.nr + 1 + (i >> 1) % 2) % 3));
+  }
+
+  for (const error of await Promise.all(loads.map((end) => end()))) t.equal(error, '');
+  const counts = await Promise.all(counters.map((end) => end()));
+  t.ok(counts.every((count) => Number(count) > 0), `increments: ${counts.join(' ')}`);
+  t.equal(Number(fs.readFileSync(first.p('count'), 'utf8')),
+    counts.reduce((sum, count) => sum + Number(count), 0), 'the lock has excluded the others');
+  t.strictSame(cluster.nodes.map((n) => n.rid), rids);
+  t.equal(agent.child.exitCode, null, 'the agent runs');
+  t.notMatch(agent.out + agent.err, / error /);
+
+  agent.child.kill('SIGTERM');
+  await agent.ended;
+  for (const order of ['pause', 'resume', 'pause'] as const) {
+    for (const w of workers) t.equal(await w.order(order), null);
+  }
+  await cluster.umountAll();
+  t.notMatch(cluster.nodes.map((n) => n.logText()).join(), /fencing|fenced/);
+  t.strictSame(cluster.loggedErrors(), []);
+  t.strictSame(await cluster.check(), []);
+});

@@ -1,0 +1,35 @@
+/** Applications and faults for the tests of `scoutfs restart` on real mounts. */
+import { spawn } from 'node:child_process';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import { Background } from './background.js';
+import type { ClusterMounts } from './clustermounts.js';
+import { repoDir } from './shared.js';
+import { until } from './until.js';
+
+/** Starts a program of restart_users.py. @returns a function that ends it and gives its output */
+export async function startUser(...args: string[]): Promise<() => Promise<string>> {
+  const script = join(repoDir, 'test/lib/restart_users.py');
+  const user = new Background(spawn('python3', ['-B', script, ...args]));
+  await until(() => user.out + user.err !== '', `${args.join(' ')} is ready`);
+
+  return async () => {
+    user.child.stdin?.end();
+    const status = await user.ended;
+    return `${user.out.replace('ready\n', '')}${user.err}${status === 0 ? '' : 'failed'}`;
+  };
+}
+
+/** Call before mounting. @returns a function that arms a fault of restart_faults.cjs */
+export function restartFaults(cluster: ClusterMounts): (step: string, action: string) => string {
+  const { env } = process;
+  const file = join(cluster.dir, 'fault');
+  env['SCOUTFS_TEST_RESTART_FAULT'] = file;
+  env['NODE_OPTIONS'] =
+    `${env['NODE_OPTIONS'] ?? ''} --require "${join(repoDir, 'test/lib/restart_faults.cjs')}"`;
+
+  return (step, action) => {
+    fs.writeFileSync(file, `${step} ${action}`);
+    return file;
+  };
+}

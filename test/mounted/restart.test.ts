@@ -1,0 +1,105 @@
+/**
+ * `scoutfs restart` on a single host: applications see only a pause, whether it succeeds, is
+ * refused or falls back. A kill at any step is an ordinary crash.
+ *
+ * SCOUTFS_SAVE_STATE=FILE keeps the state of a restart, for test/fixtures/restart.
+ */
+import { spawnSync } from 'node:child_process';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import { isLinuxAtLeast } from '../../host/env/fuse/device.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
+import { nightly, sh, skipWithoutFuse } from '../lib/mounted.js';
+import { restartFaults, startUser } from '../lib/restarts.js';
+import { programPath } from '../lib/shared.js';
+import { until } from '../lib/until.js';
+
+const HOW = { skip: skipWithoutFuse(), timeout: 1_200_000 };
+const BEFORE_CUT = ['rehearse', 'shed', 'pause'];
+const STEPS = nightly() ? [...BEFORE_CUT, 'cut', 'exec', 'restore', 'greet'] : ['cut', 'greet'];
+
+t.test('applications see only a pause', HOW, async (t) => {
+  const cluster = await ClusterMounts.make('restart', { members: 1, options: 'request_readers=1' });
+  t.teardown(() => cluster.end());
+  const arm = restartFaults(cluster);
+  const node = cluster.node(0);
+  await node.mount();
+
+  const { pid, rid } = node;
+  const endUser = await startUser('holder', node.p('work'), node.control('rid'));
+  fs.writeFileSync(node.control('mount_options/lock_idle_count'), '77');
+  const fails = async (reason: RegExp, what: string) => {
+    t.match(await node.scoutfs('restart', node.mnt), { status: 1, err: reason }, what);
+  };
+
+  arm('child', 'throw');
+  await fails(/not restarted: the new program cannot take over: .*injected/, 'a failed rehearsal');
+
+  fs.renameSync(cluster.data, `${cluster.data}.moved`);
+  await fails(/data.img no longer names the mounted device/, 'a renamed device');
+  fs.renameSync(`${cluster.data}.moved`, cluster.data);
+
+  const hold = fs.openSync(node.control('hold'), 'r+');
+  await fails(/an online dump or check is running/, 'a hold');
+  fs.closeSync(hold);
+
+  if (isLinuxAtLeast(6, 16)) {
+    sh('mkdir below && mount -t tmpfs none below', node.mnt);
+    await fails(/would detach the mount on .*below/, 'a mount inside the volume');
+    sh('umount below', node.mnt);
+  }
+
+  const request = JSON.stringify({ id: 'x', node: '/bin/true', main: '/x', timeoutMs: 1000 });
+  const unprivileged = spawnSync('setpriv', ['--bounding-set=-sys_admin', 'tee',
+    node.control('restart')], { input: request, encoding: 'utf8' });
+  t.match(unprivileged.stderr, /Operation not permitted/, 'uid 0 alone cannot choose a program');
+
+  arm('restore', 'throw');
+  await fails(/the old one continues: injected failure/, 'the fallback');
+
+  const copy = `${arm('restore', 'copy')}.json`;
+  const otherNode = process.env['SCOUTFS_TEST_NODE'] || process.execPath;
+  const restarted = spawnSync(otherNode, [programPath('scoutfs'), 'restart', node.mnt],
+    { env: { ...process.env, SCOUTFS_RUN_DIR: cluster.run }, encoding: 'utf8' });
+  t.equal(restarted.status, 0, restarted.stdout + restarted.stderr);
+  t.equal(fs.readlinkSync(`/proc/${pid}/exe`), fs.realpathSync(otherNode));
+  fs.copyFileSync(copy, process.env['SCOUTFS_SAVE_STATE'] ?? join(cluster.dir, 'state'));
+
+  t.strictSame([node.pid, node.rid], [pid, rid]);
+  t.equal(node.show('mount_options/lock_idle_count'), '77');
+  t.match((await node.scoutfs('mkfs', '-A', '-f', '-Q', '0,127.0.0.1,1', cluster.meta,
+    cluster.data)).err, /in use/, 'the devices stay claimed');
+  t.equal(await endUser(), '');
+
+  arm('restore', 'SIGTERM');
+  await node.scoutfs('restart', node.mnt);
+  await until(() => node.pid === 0, 'a signal during the restart has unmounted the volume');
+  const { findings, summary } = await cluster.checkReport();
+  t.strictSame(findings, []);
+  t.equal(summary.mountedClients, 0);
+});
+
+t.test('a kill at any step is an ordinary crash', HOW, async (t) => {
+  const cluster = await ClusterMounts.make('restart-kill', { members: 1 });
+  t.teardown(() => cluster.end());
+  const arm = restartFaults(cluster);
+  const node = cluster.node(0);
+
+  for (const step of STEPS) {
+    await node.mount();
+    fs.writeFileSync(node.p('synced'), step, { flush: true });
+    fs.writeFileSync(node.p('unsynced'), step);
+    arm(step, 'SIGKILL');
+    t.match(await node.scoutfs('restart', node.mnt),
+      { status: 1, err: /the daemon has exited during the restart/ }, step);
+
+    await node.must('umount', node.mnt);
+    await node.mount();
+    t.equal(fs.readFileSync(node.p('synced'), 'utf8'), step);
+    if (!BEFORE_CUT.includes(step)) t.equal(fs.readFileSync(node.p('unsynced'), 'utf8'), step);
+
+    await node.umount();
+    t.strictSame(await cluster.check(), []);
+  }
+});
