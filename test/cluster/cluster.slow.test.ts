@@ -23,12 +23,13 @@ const FAULT_KINDS = [
   'tcp split', 'tcp late', 'tcp timeout',
   'partition', 'reset', 'slow io', 'io error', 'pause', 'kill', 'power off', 'power cut', 'clock',
   'follower crash', 'leader crash', 'cluster crash',
+  'leader restart', 'follower restart',
 ];
 /** Noticed in their first seeds, so that the short form stays short. */
 const SHORT_MUTATIONS: readonly string[] = [
   'sync-does-not-wait', 'locks-conflict', 'recovery-forgets', 'late-answers', 'commit-unflushed',
   'index-items-stay', 'idle-never-commits', 'file-locks-during-recovery', 'hold-reuses-block',
-  'fsync-does-nothing', 'fsync-data-unflushed',
+  'fsync-does-nothing', 'fsync-data-unflushed', 'restart-loses-open-map',
 ];
 
 /** So rare that few seeds may do without. */
@@ -72,6 +73,11 @@ t.test('no fault violates an invariant', { ...SEEDED, timeout: LIMIT_MS }, async
     for (const seed of fractionOf(SEEDS, 0.25)) {
       note(await Cluster.run(seed, { fsyncs: true, volume }), options);
     }
+  }
+  for (const seed of LONG ? fractionOf(SEEDS, 0.25) : SEEDS) {
+    const syncLog = seed % 2 === 0;
+    note(await Cluster.run(seed, { restarts: true, volume: { syncLog } }),
+      `--restarts${syncLog ? ' --sync-log' : ''}`);
   }
   if (!isFirstRange()) return;
 

@@ -32,6 +32,7 @@ import { Nemesis } from './nemesis.js';
 import { Observer } from './observe.js';
 import type { Checks } from './oracles.js';
 import { LockOracle, WriterOracle, locksOf, noChecks } from './oracles.js';
+import { Restarts } from './restarts.js';
 import { Worker } from './work.js';
 import { ClusterWorld, NO_FAULTS } from './world.js';
 
@@ -67,6 +68,8 @@ export interface RunOptions {
   calm?: boolean;
   /** the fsync workload (work.ts) and its crashes */
   fsyncs?: boolean;
+  /** restarts of daemons (restarts.ts) */
+  restarts?: boolean;
   /** further options for mkfs */
   volume?: SimVolumeOptions;
 }
@@ -117,7 +120,7 @@ export class Cluster {
   private readonly observers: Observer[] = [];
   private readonly checks = noChecks();
   private readonly agents: Agents;
-  private readonly lockers: Lockers;
+  readonly lockers: Lockers;
   private readonly holders: Holders;
   private options = '';
 
@@ -237,10 +240,13 @@ export class Cluster {
       await world.clock.advance(world.below(300));
     }
     await this.until(() => members.some((m) => m.mount !== null), 'the first mount');
+    const restarts = opts.restarts === true ? new Restarts(world, this) : null;
+    restarts?.start();
     if (hasFaults) {
       const nemesis = new Nemesis(world, this);
       await nemesis.run(opts.faultMs ?? 8000 + world.below(20_000));
     }
+    restarts?.stop();
     await this.settle();
     const compare = (): Promise<void> => this.compare(members);
     const crashes = opts.calm === true ? [] : [() => new Crashes(world, this).run()];
@@ -248,6 +254,7 @@ export class Cluster {
       () => this.stay(), () => this.absence(), compare,
       () => new FeedCheck(world, this, this.checks).run(),
     ];
+    if (restarts !== null) phases.unshift(() => this.stay(), () => restarts.withoutFaults());
     for (const phase of phases) if (this.model.violations.length === 0) await phase();
     if (this.model.violations.length === 0) await this.unmountAll();
   }
@@ -271,7 +278,7 @@ export class Cluster {
     });
   }
 
-  private log(m: Member): Log {
+  log(m: Member): Log {
     const line = (level: string) => (text: string): void => {
       this.world.note(`${m.name} ${level}: ${text}`);
     };
@@ -284,27 +291,32 @@ export class Cluster {
   }
 
   private mounted(m: Member, mount: SimMount): void {
-    const { world, model } = this;
+    const { world } = this;
     m.starting = false;
     m.mount = mount;
     m.life = new ModelMount(mount.rid, `${m.name}/${mount.rid.toString(16).slice(0, 4)}`,
       () => mount.process.alive());
     world.note(`${m.life.name} is mounted`);
     mount.client.loops.compactDelayMs = 500 + world.below(COMPACT_DELAY_MAX_MS);
-    this.observers.push(new Observer(model, mount, m.life, () => world.failing,
-      this.checks));
-    this.locks.watch(mount);
+    this.watchClient(m, mount, m.life);
     this.watchFsyncs(m, mount, m.life);
-    shrinkSyncLog(mount, world.below);
-    compareReplays(mount, this.volume, {
-      checks: this.checks, violated: (what) => { model.violated(`${m.name}: ${what}`); },
-      isDue: () => !world.failing && world.below(COMPARE_ONE_IN) === 0,
-    });
     m.doing.clear();
     this.resume(m, m.left);
     void this.agents.run(mount);
     this.lockers.start(mount);
     this.holders.start(mount);
+  }
+
+  /** Attaches the oracles to the client of a new or restarted daemon. */
+  watchClient(m: Member, mount: SimMount, life: ModelMount): void {
+    const { world, model } = this;
+    this.observers.push(new Observer(model, mount, life, () => world.failing, this.checks));
+    this.locks.watch(mount);
+    shrinkSyncLog(mount, world.below);
+    compareReplays(mount, this.volume, {
+      checks: this.checks, violated: (what) => { model.violated(`${m.name}: ${what}`); },
+      isDue: () => !world.failing && world.below(COMPARE_ONE_IN) === 0,
+    });
   }
 
   /** An fsync that succeeds promises all changes that its mount made before the call. */
@@ -338,7 +350,7 @@ export class Cluster {
   }
 
   /** Registers a user of the mount other than its workers. @returns the release function */
-  private use(mount: SimMount, what = 'the archive agent'): () => void {
+  use(mount: SimMount, what = 'the archive agent'): () => void {
     const m = this.members.find((x) => x.mount === mount);
     const user = {};
     m?.doing.set(user, what);

@@ -16,7 +16,7 @@ import { POS_MAX } from '../../host/core/bytepos.js';
 import type { FileLockClient, LockCaller } from '../../host/mount/file_locks.js';
 import type { FileLock } from '../../host/net/file_lock_messages.js';
 import { FileLockMode } from '../../host/net/file_lock_messages.js';
-import { asScoutfsError } from '../../host/observe/errors.js';
+import { asScoutfsError, assert } from '../../host/observe/errors.js';
 import { FenceRequests } from '../../host/server/fence.js';
 import type { SimMount } from '../lib/simmount.js';
 import { patch } from './mutation_kit.js';
@@ -66,7 +66,13 @@ class Process {
   /** The modes that its interrupted calls have asked for; see `hasAbandonedCall`. */
   readonly abandoned = new Array<number>(FILES * BYTES).fill(none);
 
-  constructor(readonly mount: SimMount, readonly locks: FileLockClient, readonly nr: number) {}
+  constructor(readonly mount: SimMount, readonly nr: number) {}
+
+  get locks(): FileLockClient {
+    const { fileLocks } = this.mount.client;
+    assert(fileLocks !== null, 'the mount has file locks');
+    return fileLocks;
+  }
 
   get name(): string {
     return `${this.mount.process.name} process ${this.nr}`;
@@ -123,7 +129,7 @@ export class Lockers {
     const { fileLocks } = mount.client;
     for (const isFlock of [false, true]) {
       if (fileLocks === null) return;
-      const p = new Process(mount, fileLocks, this.processes.length + 1);
+      const p = new Process(mount, this.processes.length + 1);
       this.processes.push(p);
       this.run(p, isFlock).then(this.d.use(mount), (e: unknown) => {
         if (mount.process.alive()) this.d.violated(`${p.name}: ${asScoutfsError(e).message}`);
@@ -162,13 +168,14 @@ export class Lockers {
     const all = wholeFile(file, none);
     const { ino, owner, isFlock } = lockOf(p, all);
     change(p.certain, all, Math.min);
-    await (isFlock ? p.locks.released(ino, p.nr) : p.locks.closed(ino, owner));
+    await p.mount.kernel.gate.call(
+      () => isFlock ? p.locks.released(ino, p.nr) : p.locks.closed(ino, owner));
     change(p.possible, all, Math.min);
   }
 
   private async test(p: Process, wanted: Wanted): Promise<void> {
     this.began(p, wanted);
-    const holder = await p.locks.test(lockOf(p, wanted));
+    const holder = await p.mount.kernel.gate.call(() => p.locks.test(lockOf(p, wanted)));
     if (holder !== null) this.refused(p, 'F_GETLK reports a holder');
     p.wants = null;
   }
@@ -189,7 +196,9 @@ export class Lockers {
     change(p.certain, mayDrop ? { ...wanted, mode: none } : wanted, Math.min);
     change(p.possible, wanted, Math.max);
     this.began(p, wanted);
-    const outcome = await p.locks.set(lock, p.nr, waits, caller)
+    const { gate } = p.mount.kernel;
+    const set = (): Promise<void> => p.locks.set(lock, p.nr, waits, caller);
+    const outcome = await (waits ? gate.waitForLock(caller, set) : gate.call(set))
       .then(() => 'ok', (e: unknown) => asScoutfsError(e).errno);
     if (!p.mount.process.alive()) return;
     this.d.note(`${p.name} ${waits ? 'SETLKW' : 'SETLK'} mode ${wanted.mode} of bytes ${

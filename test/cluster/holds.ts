@@ -70,7 +70,7 @@ export class Holders {
     for (let left = d.below(HOLDS_PER_MOUNT + 1); left > 0 && !d.leaves(mount); left--) {
       await mount.process.env.clock.sleep(d.below(PAUSE_MAX_MS));
       try {
-        await this.hold(mount);
+        await mount.kernel.gate.call(() => this.hold(mount));
       } catch (e) {
         const { code, message } = asScoutfsError(e);
         if (code !== 'NO_HOLD') throw e;

@@ -16,7 +16,7 @@ const CHUNK_SEEDS = 20;
 /** So many seeds of the fsync workload must replay a sync log. */
 const REPLAY_SEEDS = 3;
 const HOW_SHOWN = 100;
-const USAGE = `usage: sim [--seed N] [--seeds N] [--processes N] [--trace] [--verbose]
+const USAGE = `usage: sim [--seed N] [--seeds N] [--processes N] [--trace] [--verbose] [--restarts]
            [--operations N] [--fault-ms N] [--calm] [--fsyncs] [--sync-log | --sync-log-data]
        sim --mutations | --mutation NAME [--seed N] [--seeds N] [--processes N]`;
 
@@ -52,6 +52,7 @@ function parse(argv: string[]): Args {
       case '--operations': a.opts.operations = value(); break;
       case '--fault-ms': a.opts.faultMs = value(); break;
       case '--calm': a.opts.calm = true; break;
+      case '--restarts': a.opts.restarts = true; break;
       case '--fsyncs': a.opts.fsyncs = true; break;
       case '--sync-log-data': a.opts.volume = { syncLog: true, logsData: true }; break;
       case '--sync-log': a.opts.volume = { syncLog: true }; break;

@@ -10,6 +10,8 @@ export interface Mutation {
   seeds?: number;
   /** It needs the fsync workload. */
   fsyncs?: true;
+  /** It needs restarts of daemons. */
+  restarts?: true;
   apply(): () => void;
 }
 

@@ -14,6 +14,7 @@ import { FILE_LOCK_MUTATIONS } from './mutations_file_locks.js';
 import { FLUSH_MUTATIONS } from './mutations_flush.js';
 import { FSYNC_MUTATIONS } from './mutations_fsync.js';
 import { HOLD_MUTATIONS } from './mutations_holds.js';
+import { RESTART_MUTATIONS } from './mutations_restart.js';
 import { SERVER_MUTATIONS } from './mutations_server.js';
 
 /** Seeds within which each is noticed, unless it says otherwise. */
@@ -21,7 +22,7 @@ const MUTATION_SEEDS = 200;
 
 export const MUTATIONS: readonly (Mutation & { seeds: number })[] =
   [...CLIENT_MUTATIONS, ...ARCHIVE_MUTATIONS, ...SERVER_MUTATIONS, ...FLUSH_MUTATIONS,
-    ...FILE_LOCK_MUTATIONS, ...HOLD_MUTATIONS, ...FSYNC_MUTATIONS]
+    ...FILE_LOCK_MUTATIONS, ...HOLD_MUTATIONS, ...FSYNC_MUTATIONS, ...RESTART_MUTATIONS]
     .map((m) => ({ seeds: MUTATION_SEEDS, ...m }));
 
 /** @throws when there is no such mutation */
@@ -44,7 +45,8 @@ Promise<Caught | null> {
   const undo = m.apply();
   try {
     for (let nr = 1; nr <= seeds; nr++) {
-      const r = await Cluster.run(first + nr - 1, { fsyncs: m.fsyncs === true, ...opts });
+      const r = await Cluster.run(first + nr - 1,
+        { fsyncs: m.fsyncs === true, restarts: m.restarts === true, ...opts });
       const [violation] = r.violations;
       if (violation !== undefined) return { seed: r.seed, nr, violation };
     }

@@ -261,6 +261,11 @@ function conversationOf(peer: Peer): Conversation {
   return c;
 }
 
+/** A restarted daemon continues the conversation of its previous program. */
+export function continueConversation(previous: Peer, next: Peer): void {
+  conversations.set(next, { ...conversationOf(previous), epoch: conversationOf(next).epoch });
+}
+
 const realReceive = Object.getOwnPropertyDescriptor(Peer.prototype, 'receive')?.value as
   Peer['receive'];
 Peer.prototype.receive = function receive(this: Peer, header, payload): boolean {

@@ -21,7 +21,9 @@ import type { Op } from '../../host/mount/op.js';
 import { Wait, beforeRetry } from '../../host/mount/op.js';
 import { asScoutfsError, errnoError } from '../../host/observe/errors.js';
 import type { KernelSide, MountClient } from '../../host/super/mount_client.js';
+import type { Saved } from '../../host/util/saved.js';
 import { PoisonedSlot } from './poisoned_slot.js';
+import { SimGate } from './simgate.js';
 import { ADMIN_PID } from './simworld.js';
 
 /** Far below the daemon's limit, so that small workloads use both slots and copies. */
@@ -73,7 +75,8 @@ class SimCall implements Call {
 }
 
 export class SimKernel implements KernelSide {
-  readonly nodes: NodeTable;
+  readonly gate = new SimGate();
+  nodes: NodeTable;
   readonly drain: KernelSide['drain'] = {
     drain: () => Promise.resolve(), prune: () => undefined, pruneIdle: () => undefined,
     evictUnused: () => Promise.resolve(),
@@ -81,8 +84,15 @@ export class SimKernel implements KernelSide {
   };
   private readonly spare: Uint8Array[] = [];
 
-  constructor(private readonly client: MountClient) {
+  constructor(private client: MountClient) {
     this.nodes = new NodeTable((ino) => { client.fs.evict(ino); });
+  }
+
+  /** Continues with the client of a restarted daemon. */
+  restore(client: MountClient, nodes: Saved<NodeTable>): void {
+    this.client = client;
+    this.nodes = new NodeTable((ino) => { client.fs.evict(ino); });
+    this.nodes.restore(nodes, 0);
   }
 
   inos(): Iterable<number> {
@@ -95,6 +105,10 @@ export class SimKernel implements KernelSide {
 
   /** Runs an operation as the channel would. @throws its error */
   async run<T>(fn: (op: Op, call: Call) => T | Promise<T>): Promise<T> {
+    const { gate } = this;
+    while (gate.closed !== null) await gate.closed.wait.ready;
+
+    gate.running += 1;
     const { ops } = this.client;
     const op = ops.begin(false);
     const call = new SimCall(this.spare);
@@ -108,12 +122,16 @@ export class SimKernel implements KernelSide {
           wait = e;
         }
         if (wait.unlock) op.unlockAll();
-        await beforeRetry(op, wait);
+        const ready = beforeRetry(op, wait);
+        if (!wait.unlock) await ready;
+        else if (await gate.closesBefore(ready, wait)) break;
       }
     } finally {
       ops.end(op);
       call.end();
+      gate.running -= 1;
     }
+    return this.run(fn);
   }
 
   /** @returns null when there is no such name; else one reference is held */
@@ -195,6 +213,7 @@ export class SimKernel implements KernelSide {
 
   /** Closes a handle. */
   release(ino: number, flags = O_RDWR): void {
+    if (this.gate.defers(() => { this.release(ino, flags); })) return;
     const node = this.nodes.get(ino);
     if (node === undefined || node.handles === 0) throw new Error(`inode ${ino} is not open`);
     node.handles -= 1;
@@ -204,6 +223,7 @@ export class SimKernel implements KernelSide {
 
   /** Gives references back. */
   forget(ino: number, count = 1): void {
+    if (this.gate.defers(() => { this.forget(ino, count); })) return;
     this.nodes.forget(ino, count);
   }
 
@@ -342,6 +362,7 @@ export class SimKernel implements KernelSide {
 
   /** Opens by file handle: also without a name of it, as long as it is known here. */
   async openByHandle(ino: number): Promise<void> {
+    while (this.gate.closed !== null) await this.gate.closed.wait.ready;
     if (this.nodes.get(ino) !== undefined) return this.open(ino);
     await this.entryOp((op, call, out) => { this.client.fs.byNumber(op, call, ino, out); });
     try {

@@ -79,7 +79,7 @@ export class SimMount {
   /** Why the mount gave up by itself: a broken invariant. */
   broken: ScoutfsError | null = null;
 
-  private constructor(readonly process: SimProcess, readonly client: MountClient,
+  private constructor(readonly process: SimProcess, public client: MountClient,
     readonly kernel: SimKernel, readonly rid: bigint) {}
 
   /** Mounts. @throws what `mount` would print */
