@@ -11,7 +11,7 @@
  *   - until then, `resume` undoes everything
  */
 import type { Clock } from '../../env/clock.js';
-import { errnoError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { votesNeeded } from '../../server/quorum/quorum_agent.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { withTimeout } from '../../util/async.js';
@@ -50,7 +50,7 @@ export class Pause {
     const { client: c } = this.d;
     this.requireRunning();
 
-    const members = await this.awaiting('the leader', c.client.members());
+    const members = await this.fromLeader(c.client.members());
     const lost = members.find((member) => member.lostMs !== null);
     if (lost !== undefined) {
       refuse(`quorum member ${hex16(lost.rid)} has no connection; see scoutfs cluster`);
@@ -62,7 +62,7 @@ export class Pause {
     }
 
     if (!c.client.serverHasHolds) return;
-    const { holds } = await this.awaiting('the leader', c.holds.list());
+    const { holds } = await this.fromLeader(c.holds.list());
     if (holds.length > 0) refuse('an online dump or check is running; wait until it has ended');
   }
 
@@ -143,6 +143,16 @@ export class Pause {
 
     const reason = this.d.refusal();
     if (reason !== null) refuse(reason);
+  }
+
+  /** These requests fail if the leader is lost or replaced. */
+  private fromLeader<T>(response: Promise<T>): Promise<T> {
+    return this.awaiting('the leader', response.catch((e: unknown) => {
+      this.requireRunning();
+      const { code, errno } = asScoutfsError(e);
+      if (code !== 'NO_HOLD' && errno !== 'ECONNRESET') throw e;
+      return refuse('the leader has just changed; run the command again');
+    }));
   }
 
   private async awaiting<T>(what: string, work: T | Promise<T>): Promise<T> {
