@@ -17,8 +17,8 @@ const INTERVAL_MAX_MS = 3000;
 const EXEC_MAX_MS = 2000;
 const TIMEOUT_MS = 30_000;
 const OPERATIONS = 6;
-/** Longer than the delay between orphan scans. */
-const SCAN_MS = 8000;
+/** Longer than the deletion of a small file takes. */
+const DELETE_MS = 2000;
 /** The model tolerates some of these at any time. */
 const FORBIDDEN = ['ENOLINK', 'ESHUTDOWN', 'ECONNABORTED', 'ECONNRESET', 'EINTR', 'EIO', 'EROFS'];
 
@@ -44,13 +44,13 @@ export class Restarts {
   }
 
   async withoutFaults(): Promise<void> {
-    const { world, cluster } = this;
+    const { cluster } = this;
     const mounts = cluster.liveMounts();
     this.isCalm = true;
     for (const mount of mounts) this.forbidErrors(mount);
 
-    const restarted = this.restartEachRole().then(() => world.clock.sleep(SCAN_MS));
-    const kept = mounts.map((mount) => keepUnlinkedFile(mount, restarted));
+    const restarted = this.restartEachRole();
+    const kept = mounts.map((mount, i) => keepFiles(mount, mounts.at(i - 1) ?? mount, restarted));
     await cluster.finish(Promise.all(kept), 'the end of the restarts');
     await cluster.allReturned();
 
@@ -120,12 +120,19 @@ function roleOf({ mount, slotNr }: Member): string {
   return mount?.client.client.isServerHere === true ? 'leader' : 'follower';
 }
 
-/** Only the mount's open map keeps the orphan scans from deleting this file. */
-async function keepUnlinkedFile({ kernel }: SimMount, until: Promise<void>): Promise<void> {
-  const { ino } = await kernel.tmpfile(ROOT_INO);
-  await kernel.write(ino, 0, Buffer.from('unlinked'));
-  await until;
-  await kernel.read(ino, 0, 100);
-  kernel.release(ino);
-  kernel.forget(ino);
+/** Keeps two files open: one without a name, and one that `other` unlinks after the restarts. */
+async function keepFiles({ kernel, process }: SimMount, other: SimMount, restarted: Promise<void>):
+Promise<void> {
+  const files = [await kernel.tmpfile(ROOT_INO), await kernel.create(ROOT_INO, process.name)];
+  for (const { ino } of files) await kernel.write(ino, 0, Buffer.from('kept'));
+
+  await restarted;
+  await other.kernel.unlink(ROOT_INO, process.name);
+  await process.env.clock.sleep(DELETE_MS);
+
+  for (const { ino } of files) {
+    await kernel.read(ino, 0, 100);
+    kernel.release(ino);
+    kernel.forget(ino);
+  }
 }

@@ -90,7 +90,8 @@ async function makeState({ kernel, client }: SimMount): Promise<void> {
   await kernel.unlink(ROOT_INO, 'file');
   await kernel.fsync(ino);
   await client.fileLocks?.set({
-    ino, isFlock: false, owner: 1n, mode: FileLockMode.exclusive, pid: 1, uid: 7, start: 0n, end: 9n,
+    ino, isFlock: false, owner: 1n, mode: FileLockMode.exclusive, pid: 1, uid: 7,
+    start: 0n, end: 9n,
   }, 1, false, { signalled: false, onSignal: null });
 
   client.fs.openedInodes.opened(ino);
