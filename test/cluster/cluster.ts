@@ -304,7 +304,8 @@ export class Cluster {
     this.resume(m, m.left);
     void this.agents.run(mount);
     this.lockers.start(mount);
-    this.holders.start(mount);
+    // A hold makes every mount refuse to restart.
+    if (this.opts.restarts !== true || world.seed % 5 === 0) this.holders.start(mount);
   }
 
   /** Attaches the oracles to the client of a new or restarted daemon. */
