@@ -108,6 +108,8 @@ const FILES: readonly Entry[] = [
   ['/etc/scoutfs/fence-agents.conf', 'The usual place of its table of fence devices'],
   ['/etc/scoutfs/tape/TARGET.yaml', 'The configuration of a tape target'],
   ['/var/lib/scoutfs/tape/TARGET/', 'The default place of its index; tape scan rebuilds it'],
+  ['/usr/libexec/scoutfs/installations/', 'The copies of the .deb or .rpm from which programs ' +
+    'run. An upgrade keeps those that are in use; scoutfs restart moves a mount to the newest'],
   ['/sbin/mount.scoutfs, /sbin/mount.fuse.scoutfs', 'Helpers for mount(8), from install-helpers'],
   ['/sbin/umount.fuse.scoutfs, /sbin/umount.fuse', 'Helpers for umount(8), from install-helpers. ' +
     'Without them umount(8) returns before the final commit'],

@@ -61,7 +61,8 @@ ${DESCRIPTION.map((line) => ` ${line}\n`).join('')}`);
   for (const [name, actions] of Object.entries({
     preinst: { upgrade: SCRIPTS.beforeUpgrade }, postinst: { configure: SCRIPTS.afterInstall },
     prerm: { remove: SCRIPTS.beforeRemoval },
-    postrm: { remove: SCRIPTS.afterRemoval, purge: `rm -rf ${LOG_DIR}` },
+    postrm: { remove: SCRIPTS.afterRemoval, upgrade: SCRIPTS.afterReplacement,
+      purge: `rm -rf ${LOG_DIR}` },
   })) {
     const cases = Object.entries(actions).map(([action, code]) => `${action})\n${code}\n;;\n`);
     write(join(control, name), `#!/bin/sh\nset -e\ncase "$1" in\n${cases.join('')}esac\n`, 0o755);

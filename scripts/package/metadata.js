@@ -1,6 +1,7 @@
 /** What the .deb and the .rpm have in common: paths, description and maintainer scripts. */
 import { readFileSync } from 'node:fs';
 import { PACKAGED_ROOT } from '../../dist/host/cli/commands/install-helpers.js';
+import { INSTALLATIONS, INSTALLATIONS_SCRIPT } from '../../dist/host/env/os/installations.js';
 
 export const pkg = JSON.parse(readFileSync(new URL('../../package.json', import.meta.url), 'utf8'));
 export const nodeMin = pkg.engines.node.replace('>=', '');
@@ -18,24 +19,42 @@ export const DESCRIPTION = [
   'network protocol are those of Versity\'s scoutfs; no kernel module is needed.',
   'Includes an archive manager, a fencing daemon and tools for checking volumes.'];
 
-/** A running daemon loads its threads from the package, and must not get another version's. */
-const REFUSE_IF_MOUNTED = `mounts=$(grep -s ' - fuse[a-z]*\\.scoutfs ' /proc/self/mountinfo | cut -d ' ' -f 5)
+const MOUNTS = "grep -s ' - fuse[a-z]*\\.scoutfs ' /proc/self/mountinfo";
+const REFUSE_IF_MOUNTED = `mounts=$(${MOUNTS} | cut -d ' ' -f 5)
 if [ -n "$mounts" ]; then
   echo "scoutfs: unmount all volumes of this host first:" $mounts >&2
   exit 1
 fi`;
+/** False for 0.4.0 and earlier. Builds between releases have the version of the last one. */
+const USES_INSTALLATIONS = `grep -qs ${INSTALLATIONS} /usr/bin/scoutfs`;
+/** One command for each daemon, without bind mounts. mountinfo has octal escapes. */
+const PRINT_RESTARTS = String.raw`${MOUNTS} | sort -s -u -k 3,3 | cut -d ' ' -f 5 |
+while read -r dir; do
+  case $dir in *[!A-Za-z0-9/._-]*) dir="\$'$(env echo "$dir" | sed "s/'/\\\\047/g")'" ;; esac
+  env echo "scoutfs: to finish the upgrade, run: scoutfs restart $dir"
+done`;
+
 /** Shell code for both package managers. */
 export const SCRIPTS = {
-  beforeUpgrade: REFUSE_IF_MOUNTED,
-  afterInstall: `if [ -d /run/systemd/system ]; then
-  systemctl daemon-reload && systemctl try-restart scoutfs-fenced.service || true
+  /** A daemon that runs from the package's own files would load another version's threads. */
+  beforeUpgrade: `if ! ${USES_INSTALLATIONS} ||
+  grep -qsz '^${PACKAGED_ROOT}/.*/daemon_main[.]js$' /proc/[0-9]*/cmdline; then
+${REFUSE_IF_MOUNTED}
 fi`,
+  afterInstall: `${INSTALLATIONS_SCRIPT} add ${pkg.version} || exit 1
+if [ -d /run/systemd/system ]; then
+  systemctl daemon-reload && systemctl try-restart scoutfs-fenced.service || true
+fi
+${PRINT_RESTARTS}`,
   beforeRemoval: `${REFUSE_IF_MOUNTED}
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
   systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*' 'scoutfs-mount-retry@*' || true
   systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true
   systemctl disable scoutfs-mount-retry@.service || true
-fi`,
+fi
+rm -rf ${INSTALLATIONS}`,
+  /** The replaced package runs this. It cleans up after a downgrade to 0.4.0 or earlier. */
+  afterReplacement: `${USES_INSTALLATIONS} || rm -rf ${INSTALLATIONS}`,
   afterRemoval: '[ ! -d /run/systemd/system ] || systemctl daemon-reload || true',
 };

@@ -13,13 +13,14 @@ export function buildRpm({ work, root, out, node, configs }) {
     ...pathsIn(root, '!', '-type', 'd')
       .map((path) => `${configs.includes(path) ? '%config(noreplace) ' : ''}"${path}"`)];
   // A scriptlet's $1 is the number of versions that are installed after the operation.
+  // In %post, the files of the old version would still exist, and be copied.
   write(join(work, 'scoutfs.spec'), `Name: scoutfs
 Version: ${pkg.version}
 Release: 1
 Summary: ${SUMMARY}
 License: ${pkg.license}
 AutoReqProv: no
-Requires: bash, coreutils, grep, tar, util-linux
+Requires: bash, coreutils, findutils, grep, sed, tar, util-linux
 Requires: libc.so.6(GLIBC_2.28)(64bit), libgcc_s.so.1()(64bit), libstdc++.so.6()(64bit)${
   node?.needsAtomic ? ', libatomic.so.1()(64bit)' : ''}
 Requires(pre,preun): coreutils, grep
@@ -37,7 +38,7 @@ cp -al '${root}/.' '%{buildroot}'
 [ "$1" -gt 1 ] || exit 0
 ${SCRIPTS.beforeUpgrade}
 
-%post
+%posttrans
 ${SCRIPTS.afterInstall}
 
 %preun
@@ -45,6 +46,7 @@ ${SCRIPTS.afterInstall}
 ${SCRIPTS.beforeRemoval}
 
 %postun
+${SCRIPTS.afterReplacement}
 [ "$1" -eq 0 ] || exit 0
 ${SCRIPTS.afterRemoval}
 

@@ -2,7 +2,7 @@
  * Stages the files that both packages install. The current directory is the built checkout.
  *
  *   /usr/lib/scoutfs/        the npm package and its dependencies
- *   /usr/libexec/scoutfs/    `node`, and its shared libraries if it has any
+ *   /usr/libexec/scoutfs/    `node`, and its shared libraries if it has any; installations.sh
  *   /usr/bin, /usr/sbin      scripts that start its programs
  *   /usr/lib/{systemd,udev}, /usr/share, /etc/logrotate.d   the files of `scoutfs install-helpers`
  */
@@ -11,6 +11,8 @@ import { basename, dirname, join } from 'node:path';
 import { COMMANDS } from '../../dist/host/cli/commands.js';
 import { PACKAGED_ROOT, helperFiles, starter }
   from '../../dist/host/cli/commands/install-helpers.js';
+import { CURRENT_INSTALLATION, INSTALLATIONS_SCRIPT }
+  from '../../dist/host/env/os/installations.js';
 import { LOG_DIR } from '../../dist/host/env/os/log_dir.js';
 import { CACHE_SUFFIX, compile } from '../code_cache.js';
 import { copyrightText } from './copyright.js';
@@ -21,6 +23,12 @@ import { stageNode } from './node.js';
 /** Parts of npm packages that are never loaded: musl builds, build scripts, tests and manuals. */
 const UNUSED = [/\/@koromix\/.*\/musl_\w+$/, /\/koffi\/(doc|cnoke\.cjs|.*\/trampolines\.cjs)$/,
   /\/bintrees\/test$/, /\/\.(npmignore|travis\.yml)$/];
+
+/** The link is resolved here, so that the command line shows which installation is in use. */
+const REDIRECT = `if installation=$(command -p readlink -e ${CURRENT_INSTALLATION}); then
+  node=$installation/node program=$installation/package\${program#${PACKAGED_ROOT}}
+fi
+`;
 
 /** The checkout may have been built by another Node than the one that the package includes. */
 function compileForThisNode(programDir) {
@@ -68,8 +76,10 @@ export function stage(root, hasNode) {
   prune(lib);
   const node = hasNode ? stageNode(root) : null;
   if (hasNode) compileForThisNode(join(lib, dirname(pkg.bin.scoutfs)));
+  write(join(root, INSTALLATIONS_SCRIPT),
+    fs.readFileSync('scripts/package/installations.sh'), 0o755);
 
-  const runtime = { node: hasNode ? NODE_PATH : '/usr/bin/node',
+  const runtime = { node: hasNode ? NODE_PATH : '/usr/bin/node', redirect: REDIRECT,
     programDir: join(PACKAGED_ROOT, dirname(pkg.bin.scoutfs)), mark: 'Part of the scoutfs package' };
   const helpers = helperFiles({ sbin: '/usr/sbin', units: '/usr/lib/systemd/system',
     share: '/usr/share', etc: '/etc', lib: '/usr/lib' }, runtime, COMMANDS);

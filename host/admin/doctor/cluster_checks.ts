@@ -183,7 +183,7 @@ const daemons: Check = {
       const program = f.system.read(pidPath(m.pid, 'cmdline')).split('\0')[1] ?? '';
       return program === '' || f.system.exists(program) ? [] : [warning(m.mountPoint,
         `its program ${program} no longer exists: the daemon cannot start new threads`,
-        'unmount and mount again soon')];
+        'run scoutfs restart MOUNT soon')];
     }),
   ],
 };

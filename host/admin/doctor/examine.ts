@@ -11,6 +11,7 @@ import { DUMP_CHECK } from './dump_check.js';
 import { FILE_LOCK_CHECK } from './file_lock_checks.js';
 import type { Facts, Finding } from './finding.js';
 import { HOST_CHECKS } from './host_checks.js';
+import { OUTDATED_CHECK } from './outdated_check.js';
 import { PERMISSIONS_CHECK } from './readable_files.js';
 import { SYNC_LOG_CHECK } from './sync_log_check.js';
 import { UPDATEDB_CHECK } from './updatedb_check.js';
@@ -19,6 +20,7 @@ import { VOLUME_CHECKS } from './volume_checks.js';
 const CHECKS = [
   ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
   SYNC_LOG_CHECK, HOLD_CHECK, DUMP_CHECK, PERMISSIONS_CHECK, UPDATEDB_CHECK, ...ARCHIVE_CHECKS,
+  OUTDATED_CHECK,
 ];
 
 export interface CheckedFinding extends Finding {

@@ -19,6 +19,7 @@ import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { UDEV_RULES } from '../../env/device/udev.js';
+import { ownInstallation, stablePath } from '../../env/os/installations.js';
 import { LOG_DIR } from '../../env/os/log_dir.js';
 import { packageUrl, programUrl } from '../../env/paths.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -57,6 +58,8 @@ interface Runtime {
   node: string;
   programDir: string;
   mark: string;
+  /** Shell code that may change `node` and `program`. Units then run the scripts in /usr/bin. */
+  redirect?: string;
 }
 
 function placesOf(prefix: string | undefined): Places {
@@ -78,7 +81,7 @@ function quoted(text: string): string {
 export function starter(r: Runtime, name: string, before = ''): string {
   return `#!/bin/sh\n# ${r.mark}\n` +
     `node=${quoted(r.node)} program=${quoted(join(r.programDir, `${name}.js`))}\n` +
-    `${before}exec "$node" "$program" "$@"\n`;
+    `${r.redirect ?? ''}${before}exec "$node" "$program" "$@"\n`;
 }
 
 const WITHOUT_NODE = '[ -x "$node" ] && [ -e "$program" ] || exec umount -i "$@"\n';
@@ -103,7 +106,8 @@ export function helperFiles(p: Places, r: Runtime, commands: readonly CommandSpe
     ({ path: join(p.sbin, name), text, mode: 0o755 });
   const unit = (name: string): Made => {
     const text = read(`packaging/${name}`).replace(UNIT_PROGRAM, (_, command: string) =>
-      `"${r.node}" "${join(r.programDir, command)}.js"`.replaceAll('%', '%%'));
+      (r.redirect !== undefined ? `/usr/bin/${command}`
+        : `"${r.node}" "${join(r.programDir, command)}.js"`.replaceAll('%', '%%')));
     return { path: join(p.units, name), text: `# ${r.mark}\n${text}`, mode: 0o644 };
   };
   return [
@@ -181,14 +185,17 @@ function remove(files: readonly Made[]): string[] {
 
 function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]): number {
   const prefix = args.value('prefix');
-  if (prefix === undefined && fileURLToPath(packageUrl('')) === `${PACKAGED_ROOT}/`) {
+  const isPackaged = ownInstallation() !== null ||
+    fileURLToPath(packageUrl('')) === `${PACKAGED_ROOT}/`;
+  if (prefix === undefined && isPackaged) {
     io.out('nothing to do: the helpers are part of the installed scoutfs package');
     io.result(args.flag('remove') ? { removed: [] } : { made: [] });
     return 0;
   }
-  const programDir = dirname(fileURLToPath(programUrl('cli/scoutfs.js')));
+  const programDir = stablePath(dirname(fileURLToPath(programUrl('cli/scoutfs.js'))));
+  const node = stablePath(process.execPath);
   const all = helperFiles(placesOf(prefix),
-    { node: process.execPath, programDir, mark: `${MARK}; remove it with --remove.` }, commands);
+    { node, programDir, mark: `${MARK}; remove it with --remove.` }, commands);
   if (args.flag('remove')) {
     const removed = remove(all);
     for (const path of removed) io.out(`removed ${path}`);

@@ -1,6 +1,7 @@
 /**
  * `scoutfs restart`: makes the daemon of a mount run the program and the Node of this command.
- * The daemon does the work (super/restart/), so killing the command changes nothing.
+ * The daemon does the work (super/restart/), so killing the command does not affect it. The
+ * command then restarts the mount's services.
  *
  * Invariant: it succeeds only after the new program has reported that it serves requests.
  */
@@ -9,6 +10,7 @@ import type { Clock } from '../../env/clock.js';
 import { isLinuxAtLeast } from '../../env/fuse/device.js';
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { readControl, writeControl } from '../../env/os/control_access.js';
+import { removeUnusedInstallations } from '../../env/os/installations.js';
 import { listed, mountsInside } from '../../env/os/mount_users.js';
 import type { RestartProgress, RestartRequest } from '../../env/os/restart_record.js';
 import {
@@ -23,6 +25,7 @@ import { hex16 } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { daemonProgram } from '../mounting/daemon.js';
+import { restartServices } from '../mounting/restart_services.js';
 import { pathOf } from '../mounting/unmounting.js';
 import { parseDurationMs } from '../values.js';
 
@@ -124,7 +127,14 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const pauseSec = (result.pauseMs ?? 0) / 1000;
   io.out(`${dir}: restarted with scoutfs ${version} and Node ${process.version}, after a pause of ${
     pauseSec.toFixed(1)} s`);
-  io.result({ dir, ident: m.ident, version, node: process.version, pause_seconds: pauseSec });
+
+  const { units, warnings } = await restartServices(m, dir);
+  for (const unit of units) io.out(`restarted ${unit}`);
+  for (const text of warnings) io.err(`scoutfs: restart: warning: ${dir}: ${text}`);
+  await removeUnusedInstallations();
+
+  io.result({ dir, ident: m.ident, version, node: process.version, pause_seconds: pauseSec,
+    restarted_units: units, warnings });
   return 0;
 }
 

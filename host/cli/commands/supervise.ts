@@ -16,6 +16,7 @@ import { agentReportAt, mountUnitOf, supervisorUnitOf } from '../../admin/units.
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
 import { isVolume, mountTable } from '../../env/os/mount_table.js';
+import { lastRestart } from '../../env/os/restart_record.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { daemonRuns, mountAt } from '../../env/os/rundir.js';
@@ -92,7 +93,9 @@ class Supervisor {
         continue;
       }
       check.isDue = false;
-      if (check.result !== null && await agentReportAt(dir) !== null) {
+      // After `scoutfs restart`, the previous supervisor has made the first check.
+      const wasChecked = check.result !== null || lastRestart(m.ident) !== null;
+      if (wasChecked && await agentReportAt(dir) !== null) {
         unwatch?.();
         continue;
       }

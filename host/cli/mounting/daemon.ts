@@ -60,7 +60,10 @@ interface Report {
 /** A failure of a mount that must not be retried automatically. */
 export class FinalRefusal extends ScoutfsError {}
 
-/** What a daemon that this command starts or restarts has to run. */
+/**
+ * What a daemon that this command starts or restarts has to run. With the .deb and the .rpm, both
+ * paths are in an installation that outlives an upgrade (env/os/installations.ts).
+ */
 export function daemonProgram(): DaemonProgram {
   return { node: process.execPath, main: fileURLToPath(programUrl('cli/daemon_main.js')) };
 }
