@@ -176,6 +176,8 @@ const PROBLEMS: readonly [what: string, check: string, Level, RegExp, Prepared][
     { control: led('fencing') }],
   ['a corrupt quorum block', 'members', 'trouble', /slot 3 .*corrupt/,
     { control: { 'debug/members': members('begun', 'leader', 'unreadable') } }],
+  ['a Node that was replaced', 'upgrade', 'warning', /process 7\) runs an outdated installation/,
+    { host: { '/proc/7/maps': '1000-2000 r-xp 0 08:01 5 /usr/bin/node (deleted)\n' } }],
   ['a program that was removed', 'daemons', 'warning', /its program \/no\/daemon\.js no longer exists/,
     { host: { '/proc/7/cmdline': 'node\0/no/daemon.js\0{}\0' } }],
   ['stalled device I/O', 'waits', 'trouble', /has waited for device for 31 s: write/,

@@ -243,7 +243,7 @@ t.test('deployment.md', { skip }, async (t) => {
   await page.run('node1, node2, node3', members); // fencing
   await page.run('node4', node4); // mount
   for (const m of node4) {
-    await t.rejects(m.run('dpkg -i new/*.deb'), /unmount all volumes of this host first: \/mnt/);
+    await t.rejects(m.run('dpkg -r scoutfs'), /unmount all volumes of this host first: \/mnt/);
   }
   const upgrade = page.next('one host at a time');
   const last = await leaderOf(members);

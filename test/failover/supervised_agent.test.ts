@@ -58,9 +58,7 @@ t.test('supervised mounts', { skip: skipUnlessNightly() || skipWithoutSingleHost
   });
 
   await t.test('an upgrade', async (t) => {
-    for (const command of ['dpkg -i /dev/mapper/*.deb', 'dpkg -r scoutfs']) {
-      await t.rejects(host.run(command), /unmount all volumes/, command);
-    }
+    await t.rejects(host.run('dpkg -r scoutfs'), /unmount all volumes/, 'removal is refused');
     await host.run('umount /mnt/a; dpkg -i /dev/mapper/*.deb; mount /mnt/a');
     await t.resolves(host.until(`${agentState('a')} | grep -x active`), 'starts with the mount');
   });

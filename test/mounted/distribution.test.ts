@@ -8,6 +8,7 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import t from 'tap';
+import { INSTALLATIONS } from '../../host/env/os/installations.js';
 import { packageVersion } from '../../host/env/paths.js';
 import { skipUnlessNightly, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
 import { LTS_NODE, buildPackage } from '../lib/packages.js';
@@ -41,7 +42,8 @@ test -s /usr/share/doc/scoutfs/docs/install.md
 truncate -s 8G meta data
 scoutfs mkfs -A -Q 0,127.0.0.1,12345 meta data >/dev/null
 up; echo kept >/mnt/file
-fails upgrade; grep 'unmount all volumes of this host first: /mnt' /tmp/error
+upgrade >/tmp/output; grep 'scoutfs restart /mnt$' /tmp/output
+scoutfs restart /mnt
 fails remove; grep 'unmount all volumes of this host first: /mnt' /tmp/error
 logrotate --force --state /tmp/state /etc/logrotate.d/scoutfs
 umount /mnt
@@ -108,7 +110,8 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
   const deb = basename(buildPackage(join(tree, 'root'), 'deb', ...WITH_LTS));
   run('the .deb installs', `apt-get install -y --no-install-recommends ./${deb}
     [ -z "$(dpkg --verify scoutfs)" ]`);
-  const installed = added();
+  const packaged = (): string[] => added().filter((path) => !path.startsWith(INSTALLATIONS));
+  const installed = packaged();
   for (const unit of fs.readdirSync(join(repoDir, 'packaging'))
     .filter((name) => /\.(service|timer)$/.test(name))) {
     const text = fs.readFileSync(join(tree, 'usr/lib/systemd/system', unit), 'utf8');
@@ -129,7 +132,7 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
   // Debian has no rpm database that could satisfy the dependencies.
   const rpm = basename(buildPackage(join(tree, 'root'), 'rpm', ...WITH_LTS));
   run('the .rpm installs', `rpm -i --nodeps ${rpm}; rpm -V --nodeps scoutfs`);
-  t.strictSame(added(), installed.filter((path) => !DEB_ONLY.includes(path)), 'the same files');
+  t.strictSame(packaged(), installed.filter((path) => !DEB_ONLY.includes(path)), 'the same files');
   run('is used, upgraded and removed',
     `upgrade() { rpm --reinstall --nodeps ${rpm}; }; remove() { rpm -e scoutfs; }; ${USE}`);
   t.strictSame(added(), ['/etc/logrotate.d/scoutfs.rpmsave'], 'and leaves only the edited file');

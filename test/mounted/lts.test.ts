@@ -21,7 +21,17 @@ up() {
 }
 up
 daemon=$(pgrep -of daemon_main)
-test "$(readlink /proc/$daemon/exe)" = /usr/libexec/scoutfs/node
+test /proc/$daemon/exe -ef /usr/libexec/scoutfs/node
+old=$(readlink /proc/$daemon/exe)
+dpkg -i --no-triggers $deb >upgraded
+grep 'scoutfs restart /mnt/archive$' upgraded
+test -x $old
+scoutfs restart /mnt/archive
+test /proc/$daemon/exe -ef /usr/libexec/scoutfs/node
+test ! -e $old
+
+# As in release 0.4.0, this daemon runs from the files that an upgrade replaces.
+/usr/libexec/scoutfs/node /usr/lib/scoutfs/dist/program/lib/scoutfs.js restart /mnt/archive
 if dpkg -i --no-triggers $deb 2>refused; then false; fi
 grep 'unmount all volumes of this host first: /mnt/archive' refused
 

@@ -300,6 +300,7 @@ function archiveFaults(r: Recorder): void {
 async function recoveryCommands(r: Recorder): Promise<void> {
   const dump = r.path('dump');
   r.json('print', r.meta);
+  r.json('restart', r.mnt);
   r.json('umount', r.mnt);
   r.json('check', r.meta, r.data);
   r.json('print', r.meta);
