@@ -16,6 +16,7 @@ import { silentLog as log } from '../../observe/log.js';
 import { ControlMount } from '../control.js';
 import { AgentFile } from '../metrics/agent_file.js';
 import { MountClient } from '../mount_client.js';
+import type { OpenVolume } from '../volume.js';
 import { HELPER_MEMORY, reopenVolume } from '../volume.js';
 import { restoreClient } from './client_state.js';
 import type { MountState } from './state.js';
@@ -24,15 +25,25 @@ const NO_FD = -1;
 
 /** @throws why this program could not take over */
 export async function rehearse(env: Env, optionsText: string, state: MountState): Promise<void> {
-  const { clock } = env;
-  const ignore = (): void => undefined;
   requireSupportedArch();
 
   const options = parseOptions(optionsText);
   const opened = await reopenVolume(env, options, state.volume);
   const keys = options.clusterKeyPath === null ? null
-    : await KeyRing.follow(clock, options.clusterKeyPath, state.volume.fsid, log);
+    : await KeyRing.follow(env.clock, options.clusterKeyPath, state.volume.fsid, log);
   keys?.stop();
+
+  const { session } = restoreUnstarted(env, opened, keys, state);
+  if (!session.canHandOver) {
+    throw errnoError('EOPNOTSUPP', "it cannot load the module koffi or Node's pipe binding");
+  }
+  await Promise.all([opened.metaDevice.close(), opened.dataDevice.close()]);
+}
+
+export function restoreUnstarted(env: Env, opened: OpenVolume, keys: KeyRing | null,
+  state: MountState): { client: MountClient; session: FuseSession; control: ControlMount } {
+  const { clock } = env;
+  const ignore = (): void => undefined;
 
   const tree = new ControlTree(state.control.tree);
   const vol = { ...opened, memory: HELPER_MEMORY, countCrossings: false };
@@ -44,11 +55,9 @@ export async function rehearse(env: Env, optionsText: string, state: MountState)
   const session = new FuseSession(
     { device: openFuseDevice(NO_FD), clock, vfs, ops, caching, fileLocks, isDying: () => false },
     { end: ignore, fatal: ignore, log: ignore });
-  if (!session.canHandOver) {
-    throw errnoError('EOPNOTSUPP', "it cannot load the module koffi or Node's pipe binding");
-  }
   session.restore(state.session);
 
-  new ControlMount(clock, log, tree, { ...state.control.fuse, fd: NO_FD }).restore(state.control);
-  await Promise.all([vol.metaDevice.close(), vol.dataDevice.close()]);
+  const control = new ControlMount(clock, log, tree, { ...state.control.fuse, fd: NO_FD });
+  control.restore(state.control);
+  return { client, session, control };
 }

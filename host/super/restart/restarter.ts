@@ -27,7 +27,7 @@ import { Pause } from './pause.js';
 import type { MountState, RestartState } from './state.js';
 import { encodeState } from './state.js';
 import type { Daemon } from './succession.js';
-import { REHEARSED, Succession, commandOf } from './succession.js';
+import { REHEARSED, Succession, commandOf, tryRecord } from './succession.js';
 
 /** The leader has a mount fenced after 20 s without a connection. */
 const CLUSTER_REHEARSAL_MAX_MS = 5000;
@@ -74,7 +74,7 @@ export class Restarter implements ControlFile {
       this.isBusy = false;
       log.warn(`restart: refused: ${reason}`);
       if (mount.client.isEnding) return;
-      recordRestart(this.ident, { id: request.id, step: 'refused', reason });
+      tryRecord(log, this.ident, { id: request.id, step: 'refused', reason });
     });
   }
 

@@ -50,6 +50,15 @@ string[] {
   return [node, main, daemon.config, JSON.stringify(handover)];
 }
 
+/** A full run directory must not end the mount. */
+export function tryRecord(log: Log, ident: string, progress: RestartProgress): void {
+  try {
+    recordRestart(ident, progress);
+  } catch (e) {
+    log.warn(`restart: cannot record the progress: ${asScoutfsError(e).message}`);
+  }
+}
+
 /** A restart from its cut on, in the old program or in a later one. */
 export class Succession {
   private mayFallBack: boolean;
@@ -70,13 +79,8 @@ export class Succession {
     return new Succession(daemon, log, state, handover);
   }
 
-  /** A full run directory must not end the mount. */
   record(progress: Omit<RestartProgress, 'id'>): void {
-    try {
-      recordRestart(this.ident, { id: this.state.process.id, ...progress });
-    } catch (e) {
-      this.log.warn(`restart: cannot record the progress: ${asScoutfsError(e).message}`);
-    }
+    tryRecord(this.log, this.ident, { id: this.state.process.id, ...progress });
   }
 
   exec(program: DaemonProgram): never {

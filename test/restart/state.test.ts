@@ -1,0 +1,37 @@
+/** The restart state of each release opens whole, and any other state is refused. */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import { saveClient } from '../../host/super/restart/client_state.js';
+import { restoreUnstarted } from '../../host/super/restart/rehearsal.js';
+import { decodeState, descriptorsOf, encodeState } from '../../host/super/restart/state.js';
+import { repoDir } from '../lib/shared.js';
+import { SimMount, simVolume } from '../lib/simmount.js';
+import { SimWorld } from '../lib/simworld.js';
+
+const TEXT = readFileSync(join(repoDir, 'test/fixtures/restart/state-1.json'), 'utf8');
+const changed = (sections: object) =>
+  JSON.stringify({ ...JSON.parse(TEXT) as object, ...sections });
+
+t.test('a state of version 1 is restored whole', async (t) => {
+  const world = new SimWorld(1);
+  const m = await world.run(SimMount.start(world.host(1), await simVolume(world)));
+  const state = decodeState(TEXT);
+  t.strictSame(descriptorsOf(state), [41, 30, 27, 25, 26]);
+
+  const { client, session, control } = restoreUnstarted(m.process.env, m.client.vol, null, state);
+  const saved = encodeState({
+    ...state,
+    client: saveClient(client),
+    session: session.save(),
+    control: { ...control.save(), fuse: state.control.fuse },
+  });
+  t.strictSame(JSON.parse(saved), JSON.parse(TEXT));
+});
+
+t.test('another version or other sections need an unmount', (t) => {
+  t.throws(() => decodeState(changed({ version: 2 })), /has version 2.*needs an unmount/);
+  t.throws(() => decodeState(changed({ leases: [] })), /'leases'.* is unknown/);
+  t.throws(() => decodeState(changed({ session: undefined })), /'session'.* is missing/);
+  t.end();
+});
