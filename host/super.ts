@@ -476,6 +476,8 @@ export class Mount {
       clock: this.env.clock, log: this.log, open: openSyncConnection,
       writeBack: () => this.writeBack(),
       commit: async () => {
+        // Nothing has changed before the first transaction, and carried deletions must wait for it.
+        if (client.trans.seq === 0) return;
         await client.fs.syncDeletions.beforeSyncfs();
         if (client.trans.isDirty) client.counters.inc(C.trans_commit_sync_fs);
         return client.trans.sync();

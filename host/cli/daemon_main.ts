@@ -14,6 +14,7 @@
  *     is slower.
  */
 import { createHook } from 'node:async_hooks';
+import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { realEnv } from '../env/env.js';
@@ -35,6 +36,7 @@ import { rehearse } from '../super/restart/rehearsal.js';
 import { decodeState } from '../super/restart/state.js';
 import type { Daemon, Handover } from '../super/restart/succession.js';
 import { REHEARSED, Succession } from '../super/restart/succession.js';
+import { withTimeout } from '../util/async.js';
 import type { DaemonConfig } from './mounting/daemon.js';
 import { REPORT_FD } from './mounting/daemon.js';
 import { SignalUnmount } from './mounting/signal_unmount.js';
@@ -42,6 +44,7 @@ import { commitAll } from './mounting/unmounting.js';
 
 const STDERR = 2;
 const HANGUP_COMMIT_MS = 60_000;
+const TAKEOVER_AFTER_SIGNAL_MS = 30_000;
 
 let promises = 0;
 let dumps = 0;
@@ -135,11 +138,22 @@ class MountDaemon implements Daemon {
     // A forced unmount must also end a successor that waits for a leader.
     const abort = (): never => this.crash();
     process.on('uncaughtException', fail).on('SIGUSR1', abort);
-    const mount = await this.start({ succession }).catch(fail);
+    const starting = this.start({ succession }).catch(fail);
+    void this.limitAfterSignal(starting);
+    const mount = await starting;
     process.off('uncaughtException', fail).off('SIGUSR1', abort);
 
     succession.finish(realEnv.clock);
     return this.serve(mount);
+  }
+
+  /** Without a leader a successor cannot unmount. Its predecessor has committed everything. */
+  private async limitAfterSignal(starting: Promise<Mount>): Promise<void> {
+    if (!this.isStopping()) await once(this.givingUp.signal, 'abort');
+    if (await withTimeout(realEnv.clock, TAKEOVER_AFTER_SIGNAL_MS, starting) !== null) return;
+
+    this.log.error('restart: cancelled by a signal; the next mount of the volume recovers');
+    this.crash();
   }
 
   private async start(how: DaemonStartOptions): Promise<Mount> {

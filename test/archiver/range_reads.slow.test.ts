@@ -8,6 +8,7 @@ import { FileCommands } from '../../host/archiver.js';
 import { resolveConflict } from '../../host/archiver/commands/resolve.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { PIECES } from '../../host/archiver/state/ledger.js';
+import { markFailed } from '../../host/archiver/store/inspect.js';
 import { MINUTE_MS } from '../../host/archiver/tuning.js';
 import { errnoOf } from '../lib/server.js';
 import { KEYS } from './codec_rig.js';
@@ -331,6 +332,9 @@ void t.test('a file that exceeds the device keeps only the pieces of its conflic
   t.match(await verifyFile(s, 'a'), { outcome: 'conflict' });
   const firstBlock = () => s.clock.until(s.mount.read('a', 0, 4096), MINUTE_MS);
   const onDisk = await firstBlock();
+
+  // A later error replaces the reason in the file's mark.
+  await s.with((ctx) => markFailed(ctx, s.mount.find('a').ino, 'verify', new Error('transient')));
 
   for (let at = PIECE; at < size; at += PIECE) await readAt(s, at, PIECE);
   await s.clock.until(s.mount.write('other', Buffer.from('new'), 1), 10 * MINUTE_MS);

@@ -32,6 +32,9 @@ t.test('applications see only a pause', HOW, async (t) => {
   const fails = async (reason: RegExp, what: string) => {
     t.match(await node.scoutfs('restart', node.mnt), { status: 1, err: reason }, what);
   };
+  const restartWith = (nodePath: string) =>
+    spawnSync(nodePath, [programPath('scoutfs'), 'restart', node.mnt],
+      { env: { ...process.env, SCOUTFS_RUN_DIR: cluster.run }, encoding: 'utf8' });
 
   arm('child', 'throw');
   await fails(/not restarted: the new program cannot take over: .*injected/, 'a failed rehearsal');
@@ -50,6 +53,9 @@ t.test('applications see only a pause', HOW, async (t) => {
     sh('umount below', node.mnt);
   }
 
+  fs.copyFileSync(process.execPath, node.p('node'));
+  t.match(restartWith(node.p('node')), { status: 1, stderr: /node is stored on this volume/ });
+
   const request = JSON.stringify({ id: 'x', node: '/bin/true', main: '/x', timeoutMs: 1000 });
   const unprivileged = spawnSync('setpriv', ['--bounding-set=-sys_admin', 'tee',
     node.control('restart')], { input: request, encoding: 'utf8' });
@@ -60,8 +66,7 @@ t.test('applications see only a pause', HOW, async (t) => {
 
   const copy = `${arm('restore', 'copy')}.json`;
   const otherNode = process.env['SCOUTFS_TEST_NODE'] || process.execPath;
-  const restarted = spawnSync(otherNode, [programPath('scoutfs'), 'restart', node.mnt],
-    { env: { ...process.env, SCOUTFS_RUN_DIR: cluster.run }, encoding: 'utf8' });
+  const restarted = restartWith(otherNode);
   t.equal(restarted.status, 0, restarted.stdout + restarted.stderr);
   t.equal(fs.readlinkSync(`/proc/${pid}/exe`), fs.realpathSync(otherNode));
   fs.copyFileSync(copy, process.env['SCOUTFS_SAVE_STATE'] ?? join(cluster.dir, 'state'));
@@ -102,4 +107,30 @@ t.test('a kill at any step is an ordinary crash', HOW, async (t) => {
     await node.umount();
     t.strictSame(await cluster.check(), []);
   }
+});
+
+t.test('SIGTERM ends a successor that has no leader', HOW, async (t) => {
+  const cluster = await ClusterMounts.make('restart-alone', { members: 1, clients: 1 });
+  t.teardown(() => cluster.end());
+  const arm = restartFaults(cluster);
+  const [leader, node] = [cluster.node(0), cluster.node(1)];
+  await leader.mount();
+  await node.mount();
+
+  const { pid } = node;
+  arm('restore', 'SIGSTOP');
+  let err = '';
+  const restarting = until(async () => {
+    ({ err } = await node.scoutfs('restart', node.mnt));
+    return !err.includes('under less load');
+  }, 'the restart has ended', 600_000);
+  await until(() => fs.readFileSync(`/proc/${pid}/stat`, 'utf8').includes(') T '),
+    'the successor has stopped', 600_000);
+
+  process.kill(leader.pid, 'SIGKILL');
+  process.kill(pid, 'SIGCONT');
+  process.kill(pid, 'SIGTERM');
+  await restarting;
+  t.match(err, /the daemon has exited during the restart/);
+  t.match(node.logText(), /restart: cancelled by a signal/);
 });

@@ -1,7 +1,8 @@
 /** The restart state of each release opens whole, and any other state is refused. */
-import { readFileSync } from 'node:fs';
+import { closeSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { openFuseDevice } from '../../host/env/fuse/device.js';
 import { saveClient } from '../../host/super/restart/client_state.js';
 import { restoreUnstarted } from '../../host/super/restart/rehearsal.js';
 import { decodeState, descriptorsOf, encodeState } from '../../host/super/restart/state.js';
@@ -9,7 +10,8 @@ import { repoDir } from '../lib/shared.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { SimWorld } from '../lib/simworld.js';
 
-const TEXT = readFileSync(join(repoDir, 'test/fixtures/restart/state-1.json'), 'utf8');
+const FIXTURE = join(repoDir, 'test/fixtures/restart/state-1.json');
+const TEXT = readFileSync(FIXTURE, 'utf8');
 const changed = (sections: object) =>
   JSON.stringify({ ...JSON.parse(TEXT) as object, ...sections });
 
@@ -20,13 +22,25 @@ t.test('a state of version 1 is restored whole', async (t) => {
   t.strictSame(descriptorsOf(state), [41, 30, 27, 25, 26]);
 
   const { client, session, control } = restoreUnstarted(m.process.env, m.client.vol, null, state);
+
+  // Carried requests are parked only once the session serves.
+  const channel = { ...session.save().channel, requests: session['channel']['inherited'] };
   const saved = encodeState({
     ...state,
     client: saveClient(client),
-    session: session.save(),
+    session: { ...session.save(), channel },
     control: { ...control.save(), fuse: state.control.fuse },
   });
   t.strictSame(JSON.parse(saved), JSON.parse(TEXT));
+});
+
+t.test('a successor reads no request before it serves', (t) => {
+  const fd = openSync(FIXTURE, 'r');
+  t.teardown(() => { closeSync(fd); });
+
+  openFuseDevice(fd).catchUp?.();
+  t.equal(readFileSync(fd, 'utf8').length, TEXT.length);
+  t.end();
 });
 
 t.test('another version or other sections need an unmount', (t) => {

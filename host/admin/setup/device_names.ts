@@ -9,6 +9,7 @@ import { basename, dirname, join, resolve } from 'node:path';
 import { hasTag } from '../../env/device/blkid.js';
 import { isMultipathPath } from '../../env/device/udev.js';
 import { isSameDevice } from '../../env/device/writers.js';
+import { splitDev } from '../../env/os/mount_table.js';
 import { namesSafe, readSafe } from '../../env/os/proc.js';
 import { tagOf } from '../../mount/fstab.js';
 import type { Setup } from './plan.js';
@@ -100,7 +101,7 @@ export function stableName(s: Setup, given: string): string {
 function sysfsDirOf(path: string): string | null {
   if (!isBlockDevice(path)) return null;
   const { rdev } = fs.statSync(path, { bigint: true });
-  const [major, minor] = [(rdev >> 8n) & 0xfffn, (rdev & 0xffn) | ((rdev >> 12n) & 0xfff00n)];
+  const [major, minor] = splitDev(rdev);
   return futurePath(`/sys/dev/block/${major}:${minor}`);
 }
 

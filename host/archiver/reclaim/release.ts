@@ -29,7 +29,7 @@ import { BUSY_TEXT, isBusy } from '../state/busy.js';
 import { readPins, whyPinned } from '../state/file_pins.js';
 import { needsPieces, storePieces } from '../state/piece_hashes.js';
 import type { FileRecord, Segment } from '../state/record.js';
-import { BUSY, createRecord, recordName } from '../state/record.js';
+import { BUSY, CONFLICT, createRecord, recordName } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView, LedgerCache, Protection } from '../store/inspect.js';
@@ -119,9 +119,9 @@ const ALL_UNITS: Selection = { filter: () => true, goalBytes: Infinity };
  * The bytes on disk are archived only when the whole file is online. A file that exceeds the data
  * device never is, so its readers would fill the device for good.
  */
-async function hasUncopyableConflict({ volume }: Context, { failure, stat }: FileView):
+async function hasUncopyableConflict({ volume }: Context, { failure, names, stat }: FileView):
 Promise<boolean> {
-  return failure?.reason === DIFFERS &&
+  return failure?.invalid !== undefined && names.includes(CONFLICT) &&
     (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES > (await volume.space()).totalBytes;
 }
 

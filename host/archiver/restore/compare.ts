@@ -121,13 +121,17 @@ export class ExistingFile implements AsyncDisposable {
   Promise<boolean> {
     const { file } = this;
     const { pipeline } = holdings.recovery.pool;
+    const { offlineBlocks } = await file.stat();
     const extents = await file.listExtents();
     if (piecesOf === undefined || clip(extents, 'online', segment).length === 0) return true;
 
     const online =
       (await piecesOf(segment)).filter((piece) => clip(extents, 'offline', piece).length === 0);
     for (const run of runsOf(online, Infinity)) {
-      if (await this.isOnline(run) && !await hasHash(pipeline, file, run)) return false;
+      // Listing the extents for every run would take quadratic time.
+      const isOnline = (await file.stat()).offlineBlocks === offlineBlocks ||
+        await this.isOnline(run);
+      if (isOnline && !await hasHash(pipeline, file, run)) return false;
     }
     return true;
   }

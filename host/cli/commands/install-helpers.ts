@@ -194,8 +194,11 @@ function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]): numbe
   }
   const programDir = stablePath(dirname(fileURLToPath(programUrl('cli/scoutfs.js'))));
   const node = stablePath(process.execPath);
-  const all = helperFiles(placesOf(prefix),
-    { node, programDir, mark: `${MARK}; remove it with --remove.` }, commands);
+  const runtime: Runtime = { node, programDir, mark: `${MARK}; remove it with --remove.` };
+  // An installation counts as used only if a command line has its resolved path.
+  if (ownInstallation() !== null) runtime.redirect = '';
+
+  const all = helperFiles(placesOf(prefix), runtime, commands);
   if (args.flag('remove')) {
     const removed = remove(all);
     for (const path of removed) io.out(`removed ${path}`);

@@ -5,12 +5,14 @@
  *
  * Invariant: it succeeds only after the new program has reported that it serves requests.
  */
+import { statSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Clock } from '../../env/clock.js';
 import { isLinuxAtLeast } from '../../env/fuse/device.js';
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { readControl, writeControl } from '../../env/os/control_access.js';
 import { removeUnusedInstallations } from '../../env/os/installations.js';
+import { deviceOf, splitDev } from '../../env/os/mount_table.js';
 import { listed, mountsInside } from '../../env/os/mount_users.js';
 import type { RestartProgress, RestartRequest } from '../../env/os/restart_record.js';
 import {
@@ -46,6 +48,15 @@ function requireNoMountsInside({ connection }: MountInfo, dir: string, options: 
     listed(inside)}; unmount it first`);
 }
 
+/** The daemon would wait for itself while it loads the program. */
+function requireStoredElsewhere({ connection }: MountInfo, dir: string, path: string): void {
+  const { dev } = statSync(path, { bigint: true });
+  if (connection === null || splitDev(dev).join() !== deviceOf(connection.minor).join()) return;
+
+  throw errnoError('EINVAL',
+    `${dir}: not restarted: ${path} is stored on this volume; install it elsewhere`);
+}
+
 async function submit(m: MountInfo, dir: string, request: RestartRequest): Promise<void> {
   const control = controlDirOf(m.ident);
   const requireIdle = (): void => {
@@ -64,6 +75,7 @@ async function submit(m: MountInfo, dir: string, request: RestartRequest): Promi
   }
 
   requireNoMountsInside(m, dir, files.get('options') ?? '');
+  for (const path of [request.node, request.main]) requireStoredElsewhere(m, dir, path);
 
   await writeControl(join(control, RESTART_FILE), JSON.stringify(request), CONTROL_MAX_MS);
   if (lastRestart(m.ident)?.id === request.id) return;

@@ -5,7 +5,7 @@
  */
 import { unmountFuse } from '../../env/fuse/mount.js';
 import { isUnderWay, lastRestart } from '../../env/os/restart_record.js';
-import { mountAt } from '../../env/os/rundir.js';
+import { controlDirOf, detachControl, mountAt } from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
@@ -34,6 +34,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     // A program that is only loading has no handler, and Node would start its debugger.
     sendSignal(m.pid, isUnderWay(lastRestart(m.ident)) ? 'SIGKILL' : 'SIGUSR1');
     await waitForExit(io.env.clock, m, timeoutMs);
+    await detachControl(controlDirOf(m.ident));
     await unmountFuse(dir, true).catch(() => undefined);
   } else {
     await unmountVolume(io.env.clock, m, {

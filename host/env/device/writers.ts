@@ -12,6 +12,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { lazyBindings } from '../ffi.js';
+import { splitDev } from '../os/mount_table.js';
 import { pidPath, processes } from '../os/proc.js';
 
 const ACCESS_MODE = 3;
@@ -34,7 +35,7 @@ interface Identity {
 function identity(path: string): Identity | null {
   const st = fs.statSync(path, { throwIfNoEntry: false, bigint: true });
   if (st === undefined) return null;
-  const [major, minor] = [(st.dev >> 8n) & 0xfffn, (st.dev & 0xffn) | ((st.dev >> 12n) & 0xfff00n)];
+  const [major, minor] = splitDev(st.dev);
   return {
     id: st.isBlockDevice() ? `rdev ${st.rdev}` : `${st.dev} ${st.ino}`,
     holder: `${major}:${minor}`,

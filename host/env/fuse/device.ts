@@ -246,6 +246,8 @@ class LoopDevice extends BaseDevice {
   }
 
   catchUp(): void {
+    // After a restart, requests are queued before anything can serve them.
+    if (this.handlers === null) return;
     this.readers?.finish();
 
     let atMs = performance.now();

@@ -45,6 +45,11 @@ export function deviceOf(connection: number): [major: number, minor: number] {
   return [Math.floor(connection / MINORS), connection % MINORS];
 }
 
+/** Splits the `st_dev` or `st_rdev` of stat(2). */
+export function splitDev(dev: bigint): [major: number, minor: number] {
+  return [Number((dev >> 8n) & 0xfffn), Number((dev & 0xffn) | ((dev >> 12n) & 0xfff00n))];
+}
+
 /** The sysfs directory of a connection's writeback and readahead settings. */
 export function bdiDirOf(connection: number): string {
   return `/sys/class/bdi/${deviceOf(connection).join(':')}${connection < MINORS ? '' : '-fuseblk'}`;
