@@ -31,7 +31,10 @@ function restart(node: ClusterNode): Promise<void> {
 function repeat(round: () => Promise<unknown>): () => Promise<unknown> {
   const state = { isOver: false };
   const running = (async () => {
-    for (; !state.isOver; await sleep(200)) await round();
+    while (!state.isOver) {
+      await round();
+      await sleep(200);
+    }
     return '';
   })().catch(String);
 

@@ -90,7 +90,8 @@ Promise<RestartProgress> {
   let last: RestartProgress = { id: request.id, step: 'rehearse' };
   let changedMs = clock.monotonicMs();
 
-  for (;; await clock.sleep(POLL_MS)) {
+  for (;;) {
+    await clock.sleep(POLL_MS);
     const isAlive = daemonRuns(m);
     const now = lastRestart(m.ident) ?? last;
     if (now.id !== request.id) {
