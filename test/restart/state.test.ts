@@ -23,6 +23,9 @@ t.test('a state of version 1 is restored whole', async (t) => {
 
   const { client, session, control } = restoreUnstarted(m.process.env, m.client.vol, null, state);
 
+  // A control file gets its former number when the mount adds it.
+  for (const [path] of state.control.tree.inos.slice(1)) control['tree'].addDir(path.slice(1));
+
   // Carried requests are parked only once the session serves.
   const channel = { ...session.save().channel, requests: session['channel']['inherited'] };
   const saved = encodeState({

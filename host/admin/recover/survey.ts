@@ -205,8 +205,8 @@ Promise<Planned> {
   }
   const slots = (s.slots ?? earlier.finalSlots).map(slotText);
   if (earlier.finalSlots.map(slotText).sort().join() !== slots.sort().join()) {
-    conflict(`the interrupted recovery of ${s.dir} has other slots: omit -Q, and afterwards run `
-      + '"scoutfs change-quorum-config"');
+    conflict(`the interrupted recovery of ${s.dir} has other slots: omit -Q, and change them `
+      + 'afterwards with change-quorum-config');
   }
   const hadReport = fs.existsSync(repairReportOf(s, earlier.startedMs, 'given'));
   if (s.args.flag('repair-report') && !hadReport) {

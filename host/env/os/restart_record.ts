@@ -46,7 +46,7 @@ export function parseRestartRequest(text: string): RestartRequest {
 
   if (typeof id !== 'string' || !isPath(node) || !isPath(main) || typeof timeoutMs !== 'number' ||
       timeoutMs <= 0 || timeoutMs > RESTART_TIMEOUT_MAX_MS) {
-    throw errnoError('EINVAL', 'not a request of scoutfs restart');
+    throw errnoError('EINVAL', 'not a restart request');
   }
   return { id, node, main, timeoutMs };
 }
