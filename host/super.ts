@@ -62,7 +62,7 @@ import {
 } from './super/refusal.js';
 import { restoreClient, resumeClient, saveClient } from './super/restart/client_state.js';
 import { Restarter } from './super/restart/restarter.js';
-import type { Daemon, Succession } from './super/restart/succession.js';
+import type { Daemon, DaemonOptions, Succession } from './super/restart/succession.js';
 import { startOnSameVolume } from './super/same_volume.js';
 import { shownMount } from './super/shown_mount.js';
 import { waitUntilFenced } from './super/lookup.js';
@@ -119,13 +119,6 @@ export interface StartOptions {
   announced?: () => void;
   /** The mount that this one replaces. The new one votes, but serves only once that is fenced. */
   deadRid?: bigint;
-}
-
-/** For our own daemon. Another program's process cannot be replaced. */
-export interface DaemonStartOptions extends StartOptions {
-  daemon?: Daemon;
-  /** The mount of this process's previous program, which is continued. */
-  succession?: Succession | undefined;
 }
 
 /** What a mount has before it joins the cluster. */
@@ -195,7 +188,7 @@ export class Mount {
    */
   static async start(env: Env, log: Log, options: string, dataDevice: string, dir: string,
     start: StartOptions = {}): Promise<Mount> {
-    const { countCrossings = false, daemon, succession }: DaemonStartOptions = start;
+    const { countCrossings = false, daemon, succession }: StartOptions & DaemonOptions = start;
     const parsed = parseOptions(options);
     requireSupportedArch();
     requireProcfs();

@@ -29,12 +29,12 @@ import type { Log, LogLevel } from '../observe/log.js';
 import { openLog } from '../env/open_log.js';
 import { LogFile } from '../observe/log_file.js';
 import { asScoutfsError } from '../observe/errors.js';
-import type { DaemonStartOptions } from '../super.js';
+import type { StartOptions } from '../super.js';
 import { Mount } from '../super.js';
 import { needsAdministrator } from '../super/refusal.js';
 import { rehearse } from '../super/restart/rehearsal.js';
 import { decodeState } from '../super/restart/state.js';
-import type { Daemon, Handover } from '../super/restart/succession.js';
+import type { Daemon, DaemonOptions, Handover } from '../super/restart/succession.js';
 import { REHEARSED, Succession } from '../super/restart/succession.js';
 import { withTimeout } from '../util/async.js';
 import type { DaemonConfig } from './mounting/daemon.js';
@@ -156,9 +156,9 @@ class MountDaemon implements Daemon {
     this.crash();
   }
 
-  private async start(how: DaemonStartOptions): Promise<Mount> {
+  private async start(how: StartOptions & DaemonOptions): Promise<Mount> {
     const { cfg, log, countCrossings } = this;
-    const options: DaemonStartOptions = { ...how, countCrossings, daemon: this };
+    const options = { ...how, countCrossings, daemon: this };
     this.mount = await Mount.start(realEnv, log, cfg.options, cfg.dataDevice, cfg.dir, options);
     return this.mount;
   }

@@ -45,6 +45,13 @@ export interface Daemon {
   crash(): never;
 }
 
+/** Options of `Mount.start` that the library lacks: another program cannot be replaced. */
+export interface DaemonOptions {
+  daemon?: Daemon;
+  /** The mount of this process's previous program, which is continued. */
+  succession?: Succession | undefined;
+}
+
 export function commandOf(daemon: Daemon, { node, main }: DaemonProgram, handover: Handover):
 string[] {
   return [node, main, daemon.config, JSON.stringify(handover)];
