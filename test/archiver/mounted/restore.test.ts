@@ -139,8 +139,11 @@ t.test('an older dump is loaded offline and adopts the archive', { skip }, async
   t.equal(await rig.withAgent(() => read('d/old')), 'old', 'it stages without being the owner');
   t.equal(objects(), before, 'and writes nothing');
 
-  // The agent may have restored the record of 'copied-after-the-dump' already.
-  t.match(rig.mustArchive('adopt'), { adopted: true, containers: 1, problem_count: 0 });
+  // The agent may have restored the record of 'copied-after-the-dump' already, and its ledger.
+  const ledgers = () => Number(sh('find .scoutfs-archive/containers -type f | wc -l', rig.mnt));
+  const containers = 2 - ledgers();
+  t.match(rig.mustArchive('adopt'), { adopted: true, containers, problem_count: 0 });
+  t.equal(ledgers(), 2, 'one ledger from the dump, and one from after it');
   rig.mustArchive('run', '--once');
   const names = ['changed', 'deleted', 'copied-after-the-dump', 'new'];
   t.strictSame(await rig.withAgent(() => Promise.all(names.map(read))),
