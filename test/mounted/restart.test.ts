@@ -124,8 +124,10 @@ t.test('SIGTERM ends a successor that has no leader', HOW, async (t) => {
     ({ err } = await node.scoutfs('restart', node.mnt));
     return !err.includes('under less load');
   }, 'the restart has ended', 600_000);
-  await until(() => fs.readFileSync(`/proc/${pid}/stat`, 'utf8').includes(') T '),
-    'the successor has stopped', 600_000);
+  await until(() => {
+    if (err !== '' && !err.includes('under less load')) throw new Error(err);
+    return fs.readFileSync(`/proc/${pid}/stat`, 'utf8').includes(') T ');
+  }, 'the successor has stopped', 600_000);
 
   process.kill(leader.pid, 'SIGKILL');
   process.kill(pid, 'SIGCONT');

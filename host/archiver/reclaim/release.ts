@@ -121,6 +121,9 @@ const ALL_UNITS: Selection = { filter: () => true, goalBytes: Infinity };
  */
 async function hasUncopyableConflict({ volume }: Context, { failure, names, stat }: FileView):
 Promise<boolean> {
+  // A release that has failed for another reason must not be tried again at once.
+  if (failure?.step === 'release' && failure.reason !== DIFFERS) return false;
+
   return failure?.invalid !== undefined && names.includes(CONFLICT) &&
     (stat.onlineBlocks + stat.offlineBlocks) * BLOCK_BYTES > (await volume.space()).totalBytes;
 }
