@@ -49,6 +49,8 @@ const OPTIONS: readonly OptionSpec[] = [
   { long: 'from-kit', value: 'FILE',
     description: 'Rebuild the files of a recovery kit\'s archive' },
   { long: 'drill', description: 'With --from-kit: make a trial, which never writes to a target' },
+  { long: 'notify', value: 'PROGRAM',
+    description: 'Run PROGRAM, with a message on standard input, when a problem appears or ends' },
   { short: 'o', long: 'options', value: 'OPTIONS', description: 'Additional mount options' },
   { short: 'n', long: 'dry-run', description: 'Print the plan, and change nothing' },
   { short: 'y', long: 'yes', description: 'Do not ask for confirmation on a terminal' },
@@ -139,6 +141,7 @@ export function setupCommand(commands: () => readonly CommandSpec[]): CommandSpe
     args: ['MOUNT-POINT'],
     description: 'Set up a single host: volume, mount, archive, dumps and recovery kit',
     options: OPTIONS,
+    abbreviations: { n: 'no-sync-log', no: 'no-sync-log' },
     examples: [
       ['Set up a volume on image files that archives to a directory',
         'scoutfs setup --images /srv/scoutfs --target /backup/near /mnt/archive'],
