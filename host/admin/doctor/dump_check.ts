@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { recordOf } from '../../env/os/rundir.js';
 import { bytesText } from '../../util/text.js';
 import type { Check, Facts, Finding } from './finding.js';
-import { problem, warning } from './finding.js';
+import { following, problem, warning } from './finding.js';
 
 export interface DumpSpace {
   dir: string;
@@ -55,8 +55,9 @@ function shortage({ dir, keep, dumpBytes, roomBytes }: DumpSpace): Finding[] {
 
 function failedUploads({ device, failed }: DumpRecords['dump_upload']): Finding[] {
   return (failed?.map((name) => `target ${name}`) ?? ['any target']).map((where) =>
-    warning(device, `the last metadata dump was not uploaded to ${where}`,
-      "see the output of the dump; for the timer, run 'journalctl -t scoutfs-dump'"));
+    following(['archive targets'],
+      warning(device, `the last metadata dump was not uploaded to ${where}`,
+        "see the output of the dump; for the timer, run 'journalctl -t scoutfs-dump'")));
 }
 
 export const DUMP_CHECK: Check = {

@@ -20,6 +20,7 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { errnoError } from '../../observe/errors.js';
 import { randomFsid } from '../../tools/mkfs.js';
 import { counted } from '../../util/text.js';
+import { recordRun } from '../health_records.js';
 import { imagesIn } from '../setup/images.js';
 import type { Devices } from '../setup/plan.js';
 import { call, futurePath } from '../setup/plan.js';
@@ -135,6 +136,7 @@ Promise<void> {
   const cancel = cleanUpOnSignal(drill);
 
   const io = { ...s.io, err: (line: string): void => { report.add('detail', line); } };
+  let hasPassed = false;
   await keepingAlive(async () => {
     await using recovery = await s.openTargets(s.kit, io, { atMs: s.atMs ?? undefined });
     const archive = await examineArchive(s, recovery);
@@ -154,5 +156,11 @@ Promise<void> {
       // Each target alone must be enough.
       for (const error of (await verifyCatalogue(ctx)).errors) report.add('failure', error);
     }, { openTarget: (spec) => recovery.effects.openTarget(spec), ...codec && { codec } });
-  }).finally(() => cleanUp(drill)).finally(cancel);
+    hasPassed = !report.hasFailures;
+  }).finally(() => {
+    // A drill of an earlier time shows nothing about the present archive.
+    const { archiveId } = s.kit;
+    if (archiveId !== null && s.atMs === null) recordRun(s.io, 'drill', archiveId, hasPassed);
+    return cleanUp(drill);
+  }).finally(cancel);
 }
