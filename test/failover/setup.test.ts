@@ -49,6 +49,9 @@ t.test('setup.md', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, asy
   t.match(output, '/mnt/archive is ready');
   t.match(await host.run('findmnt --fstab -no OPTIONS /mnt/archive'), ',data_wait=hard,');
   t.notMatch(await host.run(setup), '[1/', 'a second run has nothing to do');
+  t.match(await host.run('scoutfs doctor || :'), /^ok +setup /m, 'doctor agrees');
+  // The faults below would fail its service on a slow machine.
+  await host.run('systemctl mask --now scoutfs-doctor.timer');
   t.notMatch(output + await host.run('journalctl; cat /var/log/scoutfs/*'), new RegExp(SECRETS));
   t.equal(await host.run(`rm s3.keys; grep -rlE '${SECRETS}' /etc/{scoutfs,systemd,fstab} ${KIT} |
     xargs stat -c %a`), '600\n600\n600', 'secrets are in three private files');
