@@ -123,6 +123,7 @@ t.test('the checks after setup', async (t) => {
     [{ units: { 'scoutfs-doctor.timer': { isEnabled: false } } }, /^the regular health check/],
     [{ units: { 'scoutfs-supervisor@mnt-a.service': { isActive: false } } }, /after a crash/],
     [{ units: { 'scoutfs-doctor.service': { exitStatus: 3 } } }, /^notifications are not/],
+    [{ units: { 'scoutfs-fenced.service': { isEnabled: false } } }, /at the next boot/],
     [{ setup: { units: 'unknown' } }, /not checked/],
     [{ setup: { options: ['cluster_key=/etc/key'] } }, /next mount will fail/],
     [DUMP_FAILED, /^the last metadata dump has failed/],

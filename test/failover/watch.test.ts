@@ -49,11 +49,10 @@ t.test('monitoring', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, a
 
   await host.install();
   await host.run(`echo '${SCRIPT}' >${PROGRAM}; chmod 755 ${PROGRAM}; mkdir -p /backup
-    rm -f /etc/updatedb.conf
+    rm -f /etc/updatedb.conf; umask 77
     scoutfs setup ${sparseDevices('a')} --target=/backup/{near,other} --notify ${PROGRAM} /mnt/a`);
   t.match(await takeMessages(), [/^Test message/]);
   t.equal(await outcome('scoutfs doctor -q'), 'status 0', 'a new host is healthy');
-  if (!t.passing()) return;
   t.notMatch(await host.run(`${SETUP} --notify ${PROGRAM}`), '[1/');
   t.match(await outcome(`${SETUP} --notify /bin/false`), /exited with status 1.*\nstatus 1$/);
 

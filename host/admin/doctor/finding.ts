@@ -20,7 +20,7 @@ export const CANNOT_RUN_STATUS = 3;
  * In increasing severity. A note is informational. A warning means that a failure is likely later.
  * `trouble` means a problem now, or at the next failure.
  */
-export const LEVELS = ['ok', 'note', 'warning', 'trouble'] as const;
+const LEVELS = ['ok', 'note', 'warning', 'trouble'] as const;
 export type Level = (typeof LEVELS)[number];
 
 export interface Finding {

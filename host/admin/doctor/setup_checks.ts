@@ -75,6 +75,14 @@ function notifyFindings({ setups = [] }: Facts): Finding[] {
       "see 'journalctl -t scoutfs-doctor'; the next regular check tries again")];
 }
 
+/** The check `fence agent` reports a daemon that is needed and not running. */
+function fenceFindings({ setups = [] }: Facts): Finding[] {
+  const isDisabled = setups.map((s) => unitsOf(s)?.fenceService)
+    .some((state) => state?.isActive === true && !state.isEnabled);
+  return !isDisabled ? [] : [warning('', 'scoutfs-fenced will not start at the next boot',
+    'systemctl enable scoutfs-fenced')];
+}
+
 /** @returns null if the job is not overdue */
 function overdueText({ nowSec }: Facts, { record, runs }: SetupFacts, job: Job): string | null {
   const lastSec = (runs[job] ?? record)?.sec;
@@ -131,7 +139,7 @@ function jobCheck(job: Job, find: (f: Facts, s: SetupFacts) => Finding[]): Check
 export const SETUP_CHECKS: readonly Check[] = [
   { name: 'setup',
     okText: ({ setups = [] }) => (setups.length === 0 ? '' : 'its services and files are in place'),
-    find: (f) => [...notifyFindings(f), ...(f.setups ?? [])
+    find: (f) => [...notifyFindings(f), ...fenceFindings(f), ...(f.setups ?? [])
       .flatMap((s) => [...unitFindings(f, s), ...fileFindings(f, s), ...kitFindings(s)])] },
   jobCheck('dump', dumpFindings), jobCheck('scrub', scrubFindings),
   jobCheck('drill', drillFindings),

@@ -10,6 +10,7 @@ import { unitNameOf, unitStates } from '../../env/os/systemd.js';
 import { agentUnitOf, retryUnitOf, supervisorUnitOf } from '../units.js';
 
 export const DOCTOR_SERVICE = 'scoutfs-doctor.service';
+const FENCE_SERVICE = 'scoutfs-fenced.service';
 /** The exit status of `dump-metadata` if only an upload has failed. */
 export const NOT_UPLOADED_STATUS = 3;
 
@@ -43,6 +44,7 @@ export interface VolumeUnits {
   wanted: Record<StepName, WantedUnit>;
   dumpService: UnitState;
   doctorService: UnitState;
+  fenceService: UnitState;
 }
 
 function specsOf(dir: string, meta: string, isSupervised: boolean): UnitSpec[] {
@@ -72,7 +74,8 @@ function specsOf(dir: string, meta: string, isSupervised: boolean): UnitSpec[] {
 export async function readUnits(dir: string, meta: string, query = unitStates):
 Promise<VolumeUnits | null> {
   const dumpService = `${dumpStemOf(meta)}.service`;
-  const names = [...specsOf(dir, meta, true).map(({ unit }) => unit), dumpService, DOCTOR_SERVICE];
+  const names = [...specsOf(dir, meta, true).map(({ unit }) => unit),
+    dumpService, DOCTOR_SERVICE, FENCE_SERVICE];
   const states = await query(names);
   if (states === null) return null;
 
@@ -84,5 +87,6 @@ Promise<VolumeUnits | null> {
   });
 
   return { wanted: Object.fromEntries(wanted) as VolumeUnits['wanted'],
-    dumpService: stateOf(dumpService), doctorService: stateOf(DOCTOR_SERVICE) };
+    dumpService: stateOf(dumpService), doctorService: stateOf(DOCTOR_SERVICE),
+    fenceService: stateOf(FENCE_SERVICE) };
 }

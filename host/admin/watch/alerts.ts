@@ -39,8 +39,10 @@ export function lackingIn(others: readonly Alert[], alerts: readonly Alert[]): A
   return alerts.filter(({ key }) => !others.some((other) => other.key === key));
 }
 
-function follows(effect: Alert, cause: Alert): boolean {
-  return effect.finding.follows?.includes(cause.finding.check) === true;
+/** The subject of a failed upload is a device, which cannot be compared with a mount point. */
+function follows({ finding: effect }: Alert, { finding: cause }: Alert): boolean {
+  return effect.follows?.includes(cause.check) === true &&
+    (effect.subject === cause.subject || effect.check === 'dumps');
 }
 
 /** The alerts after a run of the checks. */
