@@ -34,6 +34,7 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['adopt checks files from between two rollbacks', 'archived',
     'work,rollback-data,change,rollback-data,adopt'],
   ['a rollback soon after a load is noticed', 'archived', 'load,change,adopt,rollback-data'],
+  ['a discard lists a file whose blocks were overwritten', 'archived', 'load,takeover,discard'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

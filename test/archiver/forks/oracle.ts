@@ -90,9 +90,12 @@ export function noteDiscarded(world: World, outcome: Outcome): void {
       change.isArchived !== true || isInEffect(world, change, volume.tree)) };
   }
 
+  // A damaged file can show a later version, but its metadata does not describe that version.
+  const intact = new Map([...volume.tree].filter(([path]) => !volume.damaged.has(path)));
+
   for (const version of versions.protected) {
     const isListed = versions.pathsOf(version).some((path) => listsPath(outcome, path));
-    if (isListed && !versions.isIn(volume.tree, version)) versions.superseded.add(version);
+    if (isListed && !versions.isIn(intact, version)) versions.superseded.add(version);
   }
 }
 
