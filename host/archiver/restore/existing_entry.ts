@@ -60,7 +60,8 @@ export async function keep(dest: Destination, level: Level, place: Place, old: T
 
 export async function compare(dest: Destination, old: TreeFile, stat: TreeStat, leaf: Leaf):
 Promise<Likeness> {
-  const [{ inode, contents }, { overwrite }] = [leaf, dest.o];
+  const { inode, contents } = leaf;
+  const { overwrite } = dest.o;
   if (overwrite === 'always' || !hasType(stat.mode, inode)) return 'different';
   if (await dest.o.isOutdated?.(old, leaf) === true) return 'different';
   // Other paths would get the attributes, too.
