@@ -36,6 +36,8 @@ t.test('applications see only a pause', HOW, async (t) => {
     spawnSync(nodePath, [programPath('scoutfs'), 'restart', node.mnt],
       { env: { ...process.env, SCOUTFS_RUN_DIR: cluster.run }, encoding: 'utf8' });
 
+  t.match(await node.scoutfs('restart', node.p('work')), { status: 1, err: `name ${node.mnt}` });
+
   arm('child', 'throw');
   await fails(/not restarted: the new program cannot take over: .*injected/, 'a failed rehearsal');
 

@@ -12,7 +12,7 @@ import { isLinuxAtLeast } from '../../env/fuse/device.js';
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { readControl, writeControl } from '../../env/os/control_access.js';
 import { removeUnusedInstallations } from '../../env/os/installations.js';
-import { deviceOf, splitDev } from '../../env/os/mount_table.js';
+import { deviceOf, isVolume, mountOf, mountTable, splitDev } from '../../env/os/mount_table.js';
 import { listed, mountsInside } from '../../env/os/mount_users.js';
 import type { RestartProgress, RestartRequest } from '../../env/os/restart_record.js';
 import {
@@ -115,6 +115,14 @@ function failureText({ step, reason = '' }: RestartProgress): string {
   return `the daemon has exited during the restart (${reason}); see its log, and mount again`;
 }
 
+async function whyNoDaemon(dir: string): Promise<string> {
+  if (await isDeadVolume(dir)) return 'the daemon has exited; mount the volume again';
+
+  const above = mountOf(dir, mountTable());
+  if (!isVolume(above) || above.dir === dir) return 'no volume is mounted here';
+  return `not a mount point; to restart its volume, name ${above.dir}`;
+}
+
 async function run(args: Args, io: CommandIo): Promise<number> {
   const timeout = args.value('timeout') ?? DEFAULT_TIMEOUT;
   const timeoutMs = parseDurationMs(timeout, 'timeout');
@@ -126,10 +134,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (process.getuid?.() !== 0) throw errnoError('EPERM', `${dir}: a restart needs root; use sudo`);
 
   const m = mountAt(dir);
-  if (m === undefined) {
-    throw errnoError('EINVAL', `${dir}: ${await isDeadVolume(dir)
-      ? 'the daemon has exited; mount the volume again' : 'no volume is mounted here'}`);
-  }
+  if (m === undefined) throw errnoError('EINVAL', `${dir}: ${await whyNoDaemon(dir)}`);
 
   const request = { ...daemonProgram(), id: hex16(io.env.random.u64()), timeoutMs };
   await submit(m, dir, request);
