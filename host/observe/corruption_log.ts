@@ -9,6 +9,7 @@
  * without `secs_since` for each bad block. Blocks that it has not found bad again are dropped.
  * The file is world-readable, so it has no paths.
  */
+import type { Saved } from '../util/saved.js';
 import type { ErrnoName } from './errors.js';
 import { ScoutfsError, errnoError } from './errors.js';
 import type { Log } from './log.js';
@@ -24,7 +25,6 @@ export const SYNC_LOG_ADVICE =
   'unmount on all hosts, then run scoutfs repair --crashed META-DEVICE DATA-DEVICE';
 export const REPAIR_ADVICE =
   'unmount on all hosts, then run scoutfs repair META-DEVICE DATA-DEVICE';
-import type { Saved } from '../util/saved.js';
 /** How corruption and device errors appear. The protocol turns the server's ESTALE into EINVAL. */
 export const CORRUPTION_ERRNOS: readonly ErrnoName[] = ['EIO', 'ESTALE', 'EINVAL'];
 
