@@ -113,6 +113,8 @@ export class Trans {
   private activeMs = 0;
   /** The deadline of the open transaction has passed without a commit. */
   private isOverdue = false;
+  /** The server has requested a commit before `start` has opened the transaction. */
+  private isRequested = false;
   private timer: TimerHandle | null = null;
   /** The failed step that is being retried. */
   private failing: Pending | null = null;
@@ -146,6 +148,14 @@ export class Trans {
     this.open(lt);
     this.volumeActive();
     this.armDeadline();
+    if (this.isRequested) this.requestCommit();
+  }
+
+  /** Starts a commit for the server, which does not wait for it and may not repeat its request. */
+  requestCommit(): void {
+    this.isRequested = this.seq === 0;
+    // It fails only if the mount has been aborted.
+    if (!this.isRequested) void this.commit().catch(() => undefined);
   }
 
   /** Other mounts need this one to commit at its deadlines, even if it has no changes. */

@@ -675,9 +675,7 @@ export class MountClient {
       !this.locks.takenLately(LockKind.inode, ino, CONTENDED_MS);
   }
 
-  /** The server requests a commit; it does not wait for it. */
   private syncLogTrees(): void {
-    if (this.unmounting || this.forced) return;
-    void this.trans.commit().catch(() => { /* the mount has been aborted */ });
+    if (!this.unmounting && !this.forced) this.trans.requestCommit();
   }
 }

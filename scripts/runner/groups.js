@@ -17,7 +17,7 @@ export const END_TO_END = 'mounted/package';
  * Many tests in mounted/ examine commits or the stored format, and earlier releases have no sync
  * log. Neither has the generator of large volumes.
  */
-const WITHOUT_SYNC_LOG = /^(mounted\/|failover\/upgrade|archiver\/mounted\/large$)/;
+const WITHOUT_SYNC_LOG = /^(mounted\/(?!restart$)|failover\/upgrade|archiver\/mounted\/large$)/;
 const LONG_TIMEOUT_S = 30_000;
 /** A short test ends before most optimized code pays off. V8's options differ between versions. */
 const OPTIMIZE_LATE = process.version.startsWith('v20.') ? ['--interrupt-budget=1000000'] : [];

@@ -79,6 +79,11 @@ t.test('no fault violates an invariant', { ...SEEDED, timeout: LIMIT_MS }, async
     note(await Cluster.run(seed, { restarts: true, volume: { syncLog } }),
       `--restarts${syncLog ? ' --sync-log' : ''}`);
   }
+  for (const seed of LONG ? fractionOf(SEEDS, 0.1) : []) {
+    const options = '--fsyncs --sync-log-data';
+    note(await Cluster.run(seed, { restarts: true, fsyncs: true, volume: FSYNC_VOLUMES[options] }),
+      `--restarts ${options}`);
+  }
   if (!isFirstRange()) return;
 
   const last = SEEDS.at(-1) ?? 0;

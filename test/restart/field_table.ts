@@ -117,8 +117,8 @@ Lease: requested renewal
 Stamper: isStamped hasWarned dueMark isMarking
 SyncLogWriter: -nextPage -durableRecords -inFlight -queued capture stamper pagesMax lease group lt
   fallback location refusedFrees pages
-Trans: -running -dirty -forced -stopped -failing seq lastFreedData commitMs tree stats stages
-  syncLog syncs requestedMore openedMs activeMs isOverdue timer counters
+Trans: -running -dirty -forced -stopped -failing -isRequested seq lastFreedData commitMs tree stats
+  stages syncLog syncs requestedMore openedMs activeMs isOverdue timer counters
 WeakItems: stats sample
 
 FramedSocket: *
@@ -181,6 +181,12 @@ LogBudget: budget refilledAtMs dropped
 Refusals: budget
 Triggers: armed
 WaitWatch: timer nextLineMs oldestMs
+
+DataBuffer: -covered -queue -queuedBytes -stretches -writing -flushing -next -fault -failing late
+  onWrite afterDirectWrite spare held notifiedOwners releaseCount backlog
+WriteWaiter: *
+HeldBlocks: -lenBytes -memoryBytes -groups -chunks -roomBytes -slots
+DeviceClaim: +fds -released retry
 
 BusyPoll: rest nextRest
 BaseDevice: release slots replyBytes replyView handlers ended calls

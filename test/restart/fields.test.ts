@@ -17,6 +17,10 @@ import { FIELD_TABLE } from './field_table.js';
 
 const HOST_DIR = join(repoDir, 'host');
 const SOURCES = /^(fuse|fs|mount|net|super|observe|env\/fuse)(\/.*)?\.ts$/;
+const OTHER_SOURCES = ['disk/data_buffer.ts', 'disk/held_blocks.ts', 'env/device/claim.ts'];
+/** Carried fields that a simulated mount lacks, and that no `save` method of their class names. */
+const SAVED_INDIRECTLY = ['Channel.waiting', 'MountMetrics.agentFile', 'Mount.fuse', 'Mount.client',
+  'Mount.session', 'Mount.vol'];
 const TABLE = new Map(FIELD_TABLE.trim().split(/\n+(?=\w)/).map((entry) => {
   const [name = '', ...fields] = entry.split(/:?\s+/);
   return [name, fields];
@@ -29,17 +33,32 @@ function fieldsOf(member: ts.ClassElement): (ts.PropertyDeclaration | ts.Paramet
     .filter((p) => p.modifiers?.every((m) => m.kind !== ts.SyntaxKind.ReadonlyKeyword) === true);
 }
 
-/** As `Class.field`. */
-function fieldsIn(path: string): string[] {
+function classesIn(path: string): ts.ClassDeclaration[] {
   const text = readFileSync(join(HOST_DIR, path), 'utf8');
   if (!text.includes('class ')) return [];
 
-  const source = ts.createSourceFile(path, text, ts.ScriptTarget.Latest);
-  return source.statements.filter(ts.isClassDeclaration).flatMap((c) => {
-    const name = c.name?.text ?? path;
-    if (TABLE.get(name)?.[0] === '*') return [`${name}.*`];
-    return c.members.flatMap(fieldsOf).map((field) => `${name}.${field.name.getText(source)}`);
-  });
+  const source = ts.createSourceFile(path, text, ts.ScriptTarget.Latest, true);
+  return source.statements.filter(ts.isClassDeclaration);
+}
+
+const CLASSES = readdirSync(HOST_DIR, { recursive: true, encoding: 'utf8' })
+  .filter((path) => SOURCES.test(path)).concat(OTHER_SOURCES).flatMap(classesIn);
+/** The classes whose objects `carried` has copied. */
+const compared = new Set<string>();
+
+/** As `Class.field`. */
+function fieldsIn(c: ts.ClassDeclaration): string[] {
+  const name = c.name?.text ?? '';
+  if (TABLE.get(name)?.[0] === '*') return [`${name}.*`];
+  return c.members.flatMap(fieldsOf).map((field) => `${name}.${field.name.getText()}`);
+}
+
+/** The fields that are declared as carried, and that the class's `save` does not name. */
+function unsavedIn(c: ts.ClassDeclaration): string[] {
+  const name = c.name?.text ?? '';
+  const words = c.members.find((m) => m.name?.getText() === 'save')?.getText().split(/\W+/) ?? [];
+  return (TABLE.get(name) ?? []).filter((field) => field.startsWith('+'))
+    .filter((field) => !words.includes(field.slice(1))).map((field) => `${name}.${field.slice(1)}`);
 }
 
 function isObject(value: unknown): value is Record<string, unknown> {
@@ -79,6 +98,8 @@ function carried(value: unknown, above: unknown[] = []): unknown {
 
   const copy = (child: unknown): unknown => carried(child, [...above, value]);
   if (Symbol.iterator in value) return Array.from(value as Iterable<unknown>, copy);
+
+  compared.add(value.constructor.name);
   const fields = marked(value, '+') ?? Object.keys(value);
   return Object.fromEntries(fields.map((field) => [field, copy(value[field])]));
 }
@@ -101,8 +122,7 @@ async function makeState({ kernel, client }: SimMount): Promise<void> {
 }
 
 t.test('every field is declared', (t) => {
-  const fields = readdirSync(HOST_DIR, { recursive: true, encoding: 'utf8' })
-    .filter((path) => SOURCES.test(path)).flatMap(fieldsIn);
+  const fields = CLASSES.flatMap(fieldsIn);
   const declared = [...TABLE]
     .flatMap(([name, list]) => list.map((field) => `${name}.${field.replace(/^[+-]/, '')}`));
 
@@ -131,4 +151,8 @@ t.test('the declarations hold for a simulated mount', async (t) => {
       t.strictSame(carried([m.client, m.kernel.nodes]), before, 'carried fields are restored');
     },
   }));
+
+  const others = CLASSES.filter((c) => !compared.has(c.name?.text ?? ''));
+  t.strictSame(others.flatMap(unsavedIn).sort(), SAVED_INDIRECTLY.toSorted(),
+    'the other classes save their carried fields');
 });

@@ -17,7 +17,8 @@ const changed = (sections: object) =>
 
 t.test('a state of version 1 is restored whole', async (t) => {
   const world = new SimWorld(1);
-  const m = await world.run(SimMount.start(world.host(1), await simVolume(world)));
+  const m = await world.run(SimMount.start(world.host(1), await simVolume(world),
+    { options: 'relatime' }));
   const state = decodeState(TEXT);
   t.strictSame(descriptorsOf(state), [41, 30, 27, 25, 26]);
 

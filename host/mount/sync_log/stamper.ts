@@ -11,7 +11,7 @@
  */
 import type { SuperBlock } from '../../core/format.js';
 import { readOfflineSuper } from '../../disk/super.js';
-import { dataMismatch, writeDataStamp } from '../../disk/sync_log/data_stamp.js';
+import { dataMismatch, readDataStamp, writeDataStamp } from '../../disk/sync_log/data_stamp.js';
 import type { DataBuffer } from '../../disk/data_buffer.js';
 import { writeOverwriteMark } from '../../disk/sync_log/overwrite_mark.js';
 import type { MarkedLog } from '../../disk/sync_log/overwrite_mark.js';
@@ -55,7 +55,11 @@ export class Stamper {
 
     // A copy can reach the original's server (super/same_volume.ts), whose seq would outdate it.
     const isOwnSeq = await readSuper().then((stored) => stored.seq >= seq, () => false);
-    if (isOwnSeq) await this.stamp(seq);
+    if (!isOwnSeq) return;
+
+    // After a restart, the transaction can be older than another mount's stamp.
+    const stamp = await readDataStamp(dataDevice, sb.hdr.fsid).catch(asScoutfsError);
+    if (!(stamp instanceof Error)) await this.stamp(Math.max(seq, stamp?.seq ?? 0));
   }
 
   /** Outdates the copies that lack the ended transaction. @param seq of the next transaction */
