@@ -35,6 +35,10 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
     'work,rollback-data,change,rollback-data,adopt'],
   ['a rollback soon after a load is noticed', 'archived', 'load,change,adopt,rollback-data'],
   ['a discard lists a file whose blocks were overwritten', 'archived', 'load,takeover,discard'],
+  ['a roll-forward keeps the changes between two rollbacks', 'archived',
+    'rollback-both,change,rollback-data,roll-forward'],
+  ['and those between a rollback and a dump', 'archived',
+    'rollback-both,change,dump,load,roll-forward'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

@@ -332,8 +332,12 @@ export class Difference {
       own.mode !== atPath?.inode.mode) return false;
 
     if (isUnchangedSince(atPath, item)) {
+      if (own === null || this.isLate) return true;
+
       // The archive can have undone a change that the dump has.
-      return own === null || this.isLate || await this.isTouched(own);
+      const change = await this.changeOf(own);
+      if (change === 'doubtful') this.conflicts.add(item.inode.ino);
+      return change !== 'none';
     }
     if (own === null) return false;
 
@@ -372,17 +376,26 @@ export class Difference {
   }
 
   /** Whether an inode may have changed in any way since the fork. */
-  private async isTouched({ ino }: Pick<InodeLine, 'ino'>): Promise<boolean> {
+  private async isTouched(own: Pick<InodeLine, 'ino'>): Promise<boolean> {
+    return await this.changeOf(own) !== 'none';
+  }
+
+  private async changeOf({ ino }: Pick<InodeLine, 'ino'>): Promise<'none' | 'doubtful' | 'local'> {
     const { isLoaded, lastSharedSeq, coveredSeq } = this.fork;
     const found = await this.batch.use(BigInt(ino), async (file) =>
       ({ ...await file.stat(), ctimeNs: file.posix.ctimeNs })).catch(() => null);
-    if (found === null || found.metaSeq > lastSharedSeq) return true;
+    if (found === null || found.metaSeq > lastSharedSeq) return 'local';
+    if (found.metaSeq <= coveredSeq) return 'none';
 
     // A snapshot can have changes that its catalogue lacked. The rollback came after the last part.
     const { timeMs } = this.snapshot.chain.head;
-    const isClockBehind = this.ctx.now() < timeMs;
-    const mayBeAfterHead = isClockBehind || found.ctimeNs / 1_000_000n > timeMs;
-    return !isLoaded && found.metaSeq > coveredSeq && mayBeAfterHead;
+    const changedMs = Number(found.ctimeNs / 1_000_000n);
+    const nowMs = this.ctx.now();
+    if (!isLoaded) return nowMs < timeMs || changedMs > timeMs ? 'local' : 'none';
+
+    // Either a rollback has preceded the load, or the clock was ahead.
+    const isInOrder = this.fork.coveredMs <= timeMs && timeMs < changedMs && changedMs <= nowMs;
+    return isInOrder ? 'doubtful' : 'none';
   }
 
   private async baseEntry(path: Buffer): Promise<Entry | null> {
