@@ -51,7 +51,7 @@ if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
   systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*' 'scoutfs-mount-retry@*' || true
   systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true
-  systemctl disable scoutfs-mount-retry@.service || true
+  systemctl disable scoutfs-mount-retry@.service scoutfs-setup@.service || true
 fi
 rm -rf ${INSTALLATIONS}`,
   /** The replaced package runs this. It cleans up after a downgrade to 0.4.0 or earlier. */
