@@ -15,8 +15,10 @@ import type { ChildContext } from './child.js';
 const MOUNT_TIMEOUT_MS = 20_000;
 
 /** The addresses of all quorum slots and, on a leader, of all mounts. */
-async function clusterAddrs(unresponsive: (ident: string) => void): Promise<number[]> {
-  const texts = await Promise.all(listMounts().filter((m) => m.alive).map(async ({ ident }) => {
+async function clusterAddrs(skippedFsid: bigint | null, unresponsive: (ident: string) => void):
+Promise<number[]> {
+  const mounts = listMounts().filter((m) => m.alive && m.fsid !== skippedFsid);
+  const texts = await Promise.all(mounts.map(async ({ ident }) => {
     const files =
       await readControl(controlDirOf(ident), ['debug/members', 'debug/mounts'], MOUNT_TIMEOUT_MS);
     if (files === null) unresponsive(ident);
@@ -30,12 +32,16 @@ function deviceKey({ agent, parameters }: FenceDevice): string {
   return JSON.stringify([agent, [...parameters].sort()]);
 }
 
-/** Prints a line for each device and each missing host. @returns whether nothing failed */
+/**
+ * Prints a line for each device and each missing host.
+ * @param skippedFsid a volume whose hosts need no line
+ * @returns the failures
+ */
 export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c: ChildContext,
-  parallelMax: number): Promise<boolean> {
-  let isGood = true;
+  parallelMax: number, skippedFsid: bigint | null = null): Promise<string[]> {
+  const failures: string[] = [];
   const fail = (subject: string, why: string): void => {
-    isGood = false;
+    failures.push(`${subject}: ${why}`);
     io.out(`${subject}: FAILED: ${why}`);
   };
   const isLocal = (addr: number): boolean => io.env.net.isLocal?.(addr) === true;
@@ -64,12 +70,12 @@ export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c:
     fail(host, `${device.where}: ${other} has the same agent and parameters: correct them, or ` +
       'list all addresses of one host on one line');
   }
-  const addrs = await clusterAddrs((ident) => {
+  const addrs = await clusterAddrs(skippedFsid, (ident) => {
     fail(`mount ${ident}`, 'it is not responding, so the hosts of its cluster are unknown');
   });
   for (const addr of addrs) {
     if (table.some((d) => d.addrs.includes(addr)) || isLocal(addr)) continue;
     fail(ipv4String(addr), 'this host of the cluster has no line in the table');
   }
-  return isGood;
+  return failures;
 }
