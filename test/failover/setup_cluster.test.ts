@@ -100,7 +100,7 @@ t.test('mistakes, kills and a recovery', { skip }, async (t) => {
   const fetch = `scp -p node1:${CONFIG}/cluster.join .`;
   await node1.run(`scoutfs setup ${DEVICES} --target /backup/near ${DIR}\n${RELEASE}`);
 
-  t.match(await exits(node1, 1, `exec 7<${DIR}\n${GROW}`), /is in use: bash \(process/);
+  t.match(await exits(node1, 1, `exec 7<${DIR}\n${GROW}; exit`), /is in use: bash \(process/);
   t.match(await exits(node1, 5, killedAtEachStep(all)), 'waiting for 10.0.0.2, 10.0.0.3');
   t.match(await exits(node2, 1, `${GROW} ${DEVICES}`), 'scoutfs setup --join FILE');
 
@@ -124,12 +124,15 @@ t.test('mistakes, kills and a recovery', { skip }, async (t) => {
   t.match(await exits(node1, 1, members('10.0.0.1')), 'unmount it on all hosts first');
 
   await Promise.all(machines.map((m) => m.run('systemctl stop mnt-archive.mount')));
-  await node1.run(`truncate -s 0 /dev/mapper/scoutfs-{meta,data}
-    truncate -s 64G /dev/mapper/scoutfs-{meta,data}`);
-  t.match(await node1.run(`scoutfs recover --original-gone ${KIT} ${DIR}`), AGAIN);
-  await exits(node2, 5, AGAIN);
-  await exits(node3, 5, AGAIN);
-  t.match(await node1.run(AGAIN), READY, 'the recovered volume has its members');
+  // Both devices and the configuration of the first host are lost.
+  await node1.run(`for size in 0 64G; do truncate -s $size /dev/mapper/scoutfs-{meta,data}; done
+    rm -r /etc/scoutfs; : >/etc/fstab`);
+  t.match(await node1.run(`scoutfs recover --original-gone ${KIT} ${DEVICES} ${DIR}`),
+    'Recover a cluster');
+  await exits(node1, 5, `${all} ${DEVICES}`);
+  t.match(await exits(node2, 1, JOIN), 'another cluster key than the join file');
+  await exits(node2, 5, `rm ${CONFIG}/cluster.key\n${JOIN}`);
+  t.match(await node3.run(`rm ${CONFIG}/cluster.key\n${JOIN}`), READY, 'the cluster is back');
   await t.resolves(node3.run(READ_RELEASED));
   t.ok(machines.every((m) => m.isOn), 'no host was fenced');
 });

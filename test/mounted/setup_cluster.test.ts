@@ -27,7 +27,7 @@ refuses() {
 const S3_SERVER = `http.createServer((request, response) => {
   fs.appendFileSync("requests", request.headers.authorization);
   response.writeHead(400)
-    .end("<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-9</Region>");
+    .end("<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-9</Region></Error>");
 }).listen(9000, "127.0.0.1", () => fs.writeFileSync("requests", ""))`;
 
 function passes(t: Test, script: string): void {

@@ -27,6 +27,7 @@ import { forChange, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
 import { forgetMount } from '../mount_records.js';
 import { mountUnitOf, retryUnitOf, setupUnitOf } from '../units.js';
+import { checkRoomForMounts } from './cluster_storage.js';
 import { isBlockDevice } from './device_names.js';
 import { addrsText, slotsFor } from './members.js';
 import type { Setup, Step } from './plan.js';
@@ -41,7 +42,7 @@ const CONTROL_WAIT_MS = 10_000;
 const MOUNT_WAIT_MS = 90_000;
 const STOP_WAIT_MS = 30_000;
 
-const isMountedAt = (dir: string): boolean => mountAt(dir)?.connection != null;
+export const isMountedAt = (dir: string): boolean => mountAt(dir)?.connection != null;
 
 /** As the daemon on this directory sees them, also while it waits. Empty if it does not respond. */
 export async function membersAt(dir: string): Promise<MemberState[]> {
@@ -88,6 +89,9 @@ async function unmount(s: Setup): Promise<void> {
 }
 
 async function changeMembers(s: Setup, v: VolumePlan, members: readonly number[]): Promise<void> {
+  // New images have had no size in the plan.
+  await checkRoomForMounts(s, v.meta, members.length);
+
   const wasStarted = mountAt(s.dir) !== undefined;
   await unmount(s);
 

@@ -12,23 +12,17 @@
  * Decision: docs/decisions/0055-a-cluster-grows-from-one-host.md.
  */
 import * as fs from 'node:fs';
-import type { PolicyFile } from '../../archiver.js';
-import { readPolicy } from '../../archiver.js';
 import { slotAdvice } from '../../disk/advice.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { readOfflineSuper } from '../../disk/super.js';
 import { isLocalAddr } from '../../env/host_addr.js';
 import { readSafe } from '../../env/os/proc.js';
-import { readSecretFile } from '../../env/os/secret_file.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, optionOf, parseFstab } from '../../mount/fstab.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import { checkNotInUse } from '../../tools/in_use.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
-import { readPolicyFile } from '../archive/policy_file.js';
-import { hostKit } from '../kit/kit_file.js';
-import { encodeKit } from '../kit/kit_format.js';
-import { replaceDurably } from '../recover/journal.js';
 import { planArchive, storedArchive } from './archive.js';
 import { checkNotBusy, membersStep, startMount } from './cluster_mount.js';
 import { checkRoomForMounts, checkShareable, warnOfLocalTargets } from './cluster_storage.js';
@@ -37,7 +31,7 @@ import type { FencingPlan } from './fencing.js';
 import { planFencing } from './fencing.js';
 import { checkJoinable, planJoin, withJoinDefaults } from './join.js';
 import type { JoinFile } from './join_file.js';
-import { encodeJoinFile } from './join_file.js';
+import { currentKit, joinFileStep, targetKeysStep } from './join_source.js';
 import {
   addrsOf, addrsText, checkIsMember, givenMembers, isLoopback, joinPathOf, slotsFor,
 } from './members.js';
@@ -49,9 +43,6 @@ import { DUMP_DIR, planServices } from './services.js';
 import type { VolumePlan } from './volume.js';
 import { chooseDevices, planVolume } from './volume.js';
 
-/** Mount options that name a device, a file or an address of one host. */
-const HOST_OPTION = new RegExp('^((metadev_path|quorum_slot_nr|cluster_key)='
-  + '|x-systemd\\.(?!mount-timeout=)|metrics=(?!(0\\.0\\.0\\.0|127\\.0\\.0\\.1)?:).*:)');
 /** These need no mount, and a later `setup MOUNT-POINT` would come too late or lack an option. */
 const EARLY_SERVICES = ['mount_retry', 'notify'];
 
@@ -75,9 +66,6 @@ interface Host {
   join: JoinFile | null;
 }
 
-const entryOf = ({ dir }: Setup): FstabEntry | undefined =>
-  parseFstab(readSafe(FSTAB)).find((e) => e.dir === dir);
-
 function requireSystemd({ hasSystemd }: Setup): void {
   if (hasSystemd) return;
   refuse('systemd is not running, and setup needs it for the fencing daemon and the mount of a '
@@ -88,34 +76,6 @@ function clusterKeyOf({ s, v, entry }: Host): string {
   return optionOf({ options: optionsOf(s, v, entry) }, 'cluster_key') ??
     refuse(`${s.dir} has no cluster key, which setup requires in a cluster: unmount it everywhere, `
       + `and add cluster_key=${keyPathOf(s)} to its line in ${FSTAB}`);
-}
-
-/** Without a quorum, as after a recovery, only the host's copy of the policy can be read. */
-async function archiveOf(s: Setup, isMounted: boolean):
-Promise<{ file: PolicyFile; id: string | null }> {
-  const stored = isMounted ? await storedArchive(s) : null;
-  if (stored === null) return { file: readPolicyFile(policyPathOf(s)), id: null };
-  return { file: readPolicy(Buffer.from(stored.policyText), 'the stored policy'),
-    id: typeof stored.id === 'string' ? stored.id : null };
-}
-
-async function joinFileText(host: Host, fencing: FencingPlan, isMounted: boolean): Promise<string> {
-  const { s, v } = host;
-  const { file, id } = await archiveOf(s, isMounted);
-  return encodeJoinFile({ fsid: v.fsid.toString(16), dir: s.dir, meta: v.meta, data: v.data,
-    options: (entryOf(s)?.options ?? []).filter((option) => !HOST_OPTION.test(option)),
-    clusterKey: await readSecretFile(clusterKeyOf(host)), fenceTable: fencing.table,
-    hosts: fencing.hosts, kit: encodeKit(await hostKit(file, id)) });
-}
-
-/** @param isMounted when the step runs */
-async function joinFileStep(host: Host, fencing: FencingPlan, isMounted: boolean): Promise<Step> {
-  const path = joinPathOf(host.s);
-  // Earlier steps may have to create the files. If they stay missing, this step reports it.
-  const wanted = host.isMounted ? await joinFileText(host, fencing, true).catch(() => null) : null;
-  return { name: 'join_file', text: `Write the join file ${path}`,
-    isDone: wanted === readSafe(path),
-    run: async () => { replaceDurably(path, await joinFileText(host, fencing, isMounted)); } };
 }
 
 function mountSteps({ s, v }: Host, isDone: boolean, after: readonly Step[]):
@@ -136,13 +96,13 @@ async function singleHostSteps({ s, v, entry, isMounted }: Host): Promise<Step[]
 
 async function planGrowth(host: Host, members: readonly number[]): Promise<HostPlan> {
   const { s, v, isMounted } = host;
-  clusterKeyOf(host);
+  const keyPath = clusterKeyOf(host);
   await checkRoomForMounts(s, v.meta, members.length);
   checkNotBusy(s);
 
   const single = await singleHostSteps(host);
   const stored = isMounted ? await storedArchive(s) : null;
-  if (stored !== null) warnOfLocalTargets(s, (await archiveOf(s, true)).file.policy);
+  if (stored !== null) warnOfLocalTargets(s, (await currentKit(s)).policy);
   const fencing = await planFencing(s, { members, join: null, changingFsid: v.fsid });
   requireSystemd(s);
 
@@ -155,7 +115,7 @@ async function planGrowth(host: Host, members: readonly number[]): Promise<HostP
   const { steps, mount } = mountSteps(host, false, [restart]);
   return { volume: v, isCluster: true, fencing, mount, steps: [...single, ...fencing.steps,
     await fenceRecordStep(s, members.find(isLocalAddr) ?? 0, fencing, stored !== null),
-    await joinFileStep(host, fencing, true), membersStep(s, v, members), ...steps] };
+    await joinFileStep(s, v, keyPath, fencing), membersStep(s, v, members), ...steps] };
 }
 
 /** Only `recover` leaves a cluster of which no host has the key. It installs the policy. */
@@ -215,18 +175,23 @@ async function planClusterHost(found: Host, slots: readonly SlotConfig[],
     ...fencing?.steps ?? [], ...given === null ? [] : [membersStep(s, v, given)],
     ...named('fstab', 'mount_point'),
     ...services.filter(({ name }) => EARLY_SERVICES.includes(name))];
-  const after = [...archive, ...services.filter((step) => !before.includes(step))];
+  const after = [...archive, ...services.filter((step) => !before.includes(step)),
+    await targetKeysStep(s)];
 
   if (own !== undefined && fencing !== null) {
     const isReadable = isMounted && await storedArchive(s) !== null;
     after.splice(archive.length, 0, await fenceRecordStep(s, own.addr, fencing, isReadable));
-    after.push(await joinFileStep(host, fencing, true));
 
-    // The hosts that would make up the quorum may need the file first.
-    const isNeeded = !isMounted && join === null && fs.existsSync(policyPathOf(s)) &&
-      (given !== null || s.args.flag('fence') || entry === undefined ||
-        !fs.existsSync(joinPathOf(s)));
-    if (isNeeded) before.push(await joinFileStep(host, fencing, false));
+    const joinFile = await joinFileStep(s, v, keyPath, fencing);
+    const hasPolicy = [policyPathOf(s), joinPathOf(s)].some((path) => fs.existsSync(path));
+    if (!isMounted && hasPolicy && join === null) {
+      // A missing key of a target must not prevent the mount.
+      const warn = (e: unknown): void => {
+        s.warn(`the join file was not renewed: ${asScoutfsError(e).message}`);
+      };
+      before.push({ ...joinFile, run: () => Promise.resolve(joinFile.run()).catch(warn) });
+    }
+    after.push({ ...joinFile, text: `${joinFile.text} from the stored policy` });
   }
 
   const { steps, mount } = mountSteps(host, isMounted, after);
