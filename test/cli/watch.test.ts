@@ -6,6 +6,7 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { clustersOf } from '../../host/admin/cluster_view.js';
 import { dumpRecordPath } from '../../host/admin/doctor/dump_check.js';
 import type { MountFacts, SetupFacts } from '../../host/admin/doctor/finding.js';
 import { needsAttention } from '../../host/admin/doctor/finding.js';
@@ -52,6 +53,8 @@ interface Host {
   runs?: Partial<SetupFacts['runs']>;
   setup?: Partial<SetupFacts>;
   days?: number;
+  /** The control file debug/volume. */
+  space?: string;
 }
 
 const DUMPS_OFF: Host = { units: { [DUMP_TIMER]: { isActive: false } } };
@@ -59,6 +62,7 @@ const DUMP_FAILED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStat
 const NO_AGENT: Host = { report: { running: false } };
 const NOT_UPLOADED: Host =
   { files: { [dumpRecordPath('f', 'dump_upload')]: '{"device":"/dev/m","failed":["t-1"]}' } };
+const REMOUNTED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStatus: 3 } } };
 
 function down(...names: string[]): Host {
   return { report: { targets: ['t-1', 't-2', 't-3'].map((name) => ({ name, kind: 'folder',
@@ -73,8 +77,8 @@ function systemOf(files: Record<string, string> = {}): SystemFiles {
 async function check(h: Host): Promise<Verdict> {
   const report = sampleReport({ kitSec: NOW_SEC, recoveryPointSec: 77, ...h.report }, h.volume);
   const mount: MountFacts = { stopped: false, logPath: null,
-    mount: { ident: 'f', mountPoint: '/mnt/a', fsid: 1n, pid: 7 } as MountInfo,
-    files: new Map([[REPORT_FILE, JSON.stringify(report)]]) };
+    mount: { ident: 'f', mountPoint: '/mnt/a', fsid: 1n, rid: 1n, pid: 7 } as MountInfo,
+    files: new Map([[REPORT_FILE, JSON.stringify(report)], ['debug/volume', h.space ?? '']]) };
   const units = await readUnits('/mnt/a', '/dev/m', async (names) => names.map((name) => ({
     isMasked: false, isEnabled: true, isActive: true, hasFailed: false, exitStatus: 0,
     ...h.units?.[name] })));
@@ -84,7 +88,8 @@ async function check(h: Host): Promise<Verdict> {
     ...h.setup };
 
   return verdictOf({ nowSec: NOW_SEC, isRoot: true, system: systemOf(h.files), setups: [setup],
-    mounts: setup.mount === null ? [] : [mount], dead: [], clusters: [], volumes: [], logs: [] });
+    mounts: setup.mount === null ? [] : [mount], dead: [], volumes: [], logs: [],
+    clusters: h.space === undefined ? [] : clustersOf([mount]) });
 }
 
 class Timer {
@@ -126,6 +131,10 @@ t.test('the checks after setup', async (t) => {
     [{ units: { 'scoutfs-fenced.service': { isEnabled: false } } }, /at the next boot/],
     [{ setup: { units: 'unknown' } }, /not checked/],
     [{ setup: { options: ['cluster_key=/etc/key'] } }, /next mount will fail/],
+    [{ setup: { record: null }, units: { 'scoutfs-doctor.timer': { isEnabled: false } } }, /^$/],
+    [{ ...DUMPS_OFF, setup: { record: null } }, /^the hourly/],
+    [REMOUNTED, /not uploaded to all targets/],
+    [{ ...REMOUNTED, ...NOT_UPLOADED }, /^.*not uploaded to target t-1.*$/],
     [DUMP_FAILED, /^the last metadata dump has failed/],
     [{ runs: { dump: ran(1.1) } }, /^a dump is overdue.*26\.4 h/],
     [{ runs: { dump: ran(-30) } }, /^a dump is overdue: the clock/],
@@ -142,6 +151,17 @@ t.test('the checks after setup', async (t) => {
   }
 });
 
+t.test('the forecast for data space', async (t) => {
+  const level = async (free: number, host: Host = {}): Promise<string | undefined> => {
+    const space = `data total 100 free ${free}\nbefore secs_since ${DAY_SEC} data 90\n`;
+    return (await check({ ...host, space })).findings.find((f) => f.check === 'space')?.level;
+  };
+
+  t.equal(await level(50), 'note');
+  t.equal(await level(50, NO_AGENT), 'warning');
+  t.equal(await level(10), 'warning');
+});
+
 t.test('only volumes of setup get these checks', async (t) => {
   const count = (files: Record<string, string>): number => setupEntries(systemOf(
     { '/etc/fstab': '/dev/d /mnt/a scoutfs metadev_path=/dev/m 0 0\n', ...files })).length;
@@ -153,10 +173,11 @@ t.test('only volumes of setup get these checks', async (t) => {
 });
 
 t.test("doctor's recovery point needs present evidence", async (t) => {
-  t.equal((await check({})).volumes[0]?.recoveryPointSec, 77);
+  t.equal((await check({})).volumes[0]?.recovery_point_sec, 77);
   for (const host of [NO_AGENT, down('t-1'), { volume: { lostContainers: 1 } },
+    { report: { kitSec: null } }, { runs: { drill: { sec: NOW_SEC, passed: false } } },
     { report: { kitOutdated: true as const } }, { setup: { mount: null } }]) {
-    t.equal((await check(host)).volumes[0]?.recoveryPointSec, null, JSON.stringify(host));
+    t.equal((await check(host)).volumes[0]?.recovery_point_sec, null, JSON.stringify(host));
   }
 });
 
@@ -171,7 +192,8 @@ t.test('the verdict of archive status', async (t) => {
     isKitOutdated: false, isFeedStalled: false, ...more }, io).join('\n');
 
   t.match(text({}), /^No problems found\.\n.* up to 1970-01-01 00:50:00 UTC \(10 min ago\)\.$/);
-  t.match(text({ agents: [] }), /^1 warning\.\n.*no agent/);
+  t.match(text({ agents: [] }), /^1 warning\.\n.*no agent[^]*No recovery point/);
+  t.match(text({ agents: [], unrecoverableAgeMs: 0 }), 'recoverable up to');
   t.match(text({ overdue: { copyMs: 7_200_000, recoveryMs: 0 } }), /^1 warning/);
   t.match(text({}, { isFeedStalled: true }), /^1 warning[^]*No recovery point/);
   for (const change of [{ targets: [] }, { targets: [{ reachable: false, problems: [] }] },
@@ -223,6 +245,20 @@ t.test('the consequences of a failed target', async (t) => {
   t.match(sent, /New:\n.*not uploaded/, 'one that lasts is a fault of its own');
 });
 
+t.test('an upload fails before the agent notices the outage', async (t) => {
+  const timer = new Timer();
+  const outage = { ...NOT_UPLOADED, ...down('t-1') };
+  t.match(await timer.run(NOT_UPLOADED), 'New:');
+  for (const host of [REMOUNTED, outage, { ...outage, volume: { copyOverdueSec: DAY_SEC } },
+    outage, NOT_UPLOADED]) t.equal(await timer.run(host), '');
+  t.match(await timer.run({}), HEALTHY);
+
+  await timer.run(NOT_UPLOADED);
+  t.match(await timer.run({ ...outage, ...down('t-2') }), /New:\n.*t-2/, 'another target');
+  for (let minutes = 0; minutes < 15; minutes += 5) await timer.run(NOT_UPLOADED);
+  t.match(await timer.run(outage), /New:\n.*t-1 is unreachable/, 'a later outage');
+});
+
 t.test('a lack of evidence is no repair', async (t) => {
   const timer = new Timer();
   await timer.run(DUMP_FAILED);
@@ -231,6 +267,10 @@ t.test('a lack of evidence is no repair', async (t) => {
   await timer.run(down('t-1'));
   t.equal(await timer.run({ report: { volume: null, targets: [] } }), '', 'the agent starts');
   t.match(await timer.run(NO_AGENT), /no archive agent[^]*Not confirmed as repaired:\n.*t-1/);
+
+  let sent = '';
+  for (let minutes = 0; minutes <= 180; minutes += 5) sent += await timer.run(NO_AGENT);
+  t.equal(sent, '', 'however long it lasts');
 });
 
 t.test('an undelivered message', async (t) => {
@@ -269,6 +309,15 @@ t.test('the program', async (t) => {
   t.throws(() => { checkProgram(write('', 0o644)); }, /chmod \+x/);
   t.throws(() => { checkProgram(write('', 0o777)); }, /other users/);
   t.throws(() => { checkProgram(write('#!/bin/sh\r\n')); }, /line ends/);
+
+  const shared = fs.mkdtempSync(join(dir, 'shared'));
+  fs.symlinkSync(write(''), join(shared, 'link'));
+  fs.symlinkSync(join(shared, 'link'), join(dir, 'link'));
+  t.doesNotThrow(() => { checkProgram(join(dir, 'link')); });
+  fs.chmodSync(shared, 0o777);
+  for (const parent of [shared, dir]) {
+    t.throws(() => { checkProgram(join(parent, 'link')); }, /who can change .*shared/);
+  }
 
   await send('cat >"$0.out"');
   t.equal(fs.readFileSync(`${path}.out`, 'utf8'), 'text\n');

@@ -109,7 +109,8 @@ t.test('monitoring', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, a
   t.match(await takeMessages(), [/^No problems[^]*scrub is off/], 'delivered after a reboot');
 
   await host.run('umount /mnt/a');
-  t.match(await outcome(`systemctl stop ${DUMP_UNIT}.timer; scoutfs doctor -q /mnt/a`),
+  t.match(await outcome('scoutfs doctor /mnt/a'), /no volume is mounted here[^]*status 3$/);
+  t.match(await outcome(`systemctl stop ${DUMP_UNIT}.timer; scoutfs doctor -q`),
     /not mounted[^]*dumps are off[^]*status 1$/);
   await host.run(`${SETUP}; cp -a ${HEALTH_DIR} .; mount -t tmpfs -o size=1m none ${HEALTH_DIR}
     cp -a health/. ${HEALTH_DIR}; cat /dev/zero >${HEALTH_DIR}/fill || kill -STOP ${DAEMON}`);

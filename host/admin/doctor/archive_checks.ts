@@ -162,6 +162,17 @@ function tapeText({ name, tape }: Tape): string {
 
 function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[] {
   if (v === null) return [];
+
+  const overdue = [
+    ...Math.max(v.copyOverdueSec, v.uncopiedAgeSec - v.afterSec) < OVERDUE_SEC ? [] : [warning(dir,
+      `${precisionText(v)}${counted(v.uncopiedFiles, 'file')} (${
+        bytesText(v.uncopiedBytes)}) without a copy, the oldest for ${
+        ageText(v.uncopiedAgeSec * 1000)}`,
+      `${DETAILS}; a file that keeps changing is copied after the policy's 'max_delay'`)],
+    ...v.recoveryOverdueSec < OVERDUE_SEC &&
+      v.unrecoverableAgeSec < Math.max(v.afterSec, v.maxDelaySec) + OVERDUE_SEC ? []
+      : [warning(dir, recoveryText(v.unrecoverableAgeSec * 1000, v.complete), DETAILS)],
+  ];
   return [
     ...v.lostContainers === 0 ? [] : [problem(dir,
       `${bytesText(v.lostBytes)} in ${counted(v.lostContainers, 'container')} has no good copy`,
@@ -179,14 +190,7 @@ function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[]
         'the agent replaces them from another target; check this target\'s storage')]
       : missingCopies > 0
         ? [note(dir, `target ${name} still lacks ${counted(missingCopies, 'container')}`)] : []),
-    ...Math.max(v.copyOverdueSec, v.uncopiedAgeSec - v.afterSec) < OVERDUE_SEC ? [] : [warning(dir,
-      `${precisionText(v)}${counted(v.uncopiedFiles, 'file')} (${
-        bytesText(v.uncopiedBytes)}) without a copy, the oldest for ${
-        ageText(v.uncopiedAgeSec * 1000)}`,
-      `${DETAILS}; a file that keeps changing is copied after the policy's 'max_delay'`)],
-    ...v.recoveryOverdueSec < OVERDUE_SEC &&
-      v.unrecoverableAgeSec < Math.max(v.afterSec, v.maxDelaySec) + OVERDUE_SEC ? []
-      : [warning(dir, recoveryText(v.unrecoverableAgeSec * 1000, v.complete), DETAILS)],
+    ...overdue.map((finding) => following(['archive targets'], finding)),
     ...v.failedFiles === 0 ? []
       : [warning(dir, `${counted(v.failedFiles, 'file')} could not be copied or staged`, DETAILS)],
   ];

@@ -8,7 +8,7 @@
 import { join } from 'node:path';
 import { recordOf } from '../../env/os/rundir.js';
 import { bytesText } from '../../util/text.js';
-import type { Check, Facts, Finding } from './finding.js';
+import type { Check, Facts, Finding, MountFacts } from './finding.js';
 import { following, problem, warning } from './finding.js';
 
 export interface DumpSpace {
@@ -29,6 +29,9 @@ export interface DumpRecords {
 
 export const dumpRecordPath = (ident: string, name: keyof DumpRecords): string =>
   join(recordOf(ident), name);
+
+export const hasUploadRecord = ({ system }: Facts, { mount }: MountFacts): boolean =>
+  system.exists(dumpRecordPath(mount.ident, 'dump_upload'));
 
 function recorded<K extends keyof DumpRecords>(f: Facts, name: K): DumpRecords[K][] {
   const texts = new Set(f.mounts.map((m) => f.system.read(dumpRecordPath(m.mount.ident, name))));

@@ -31,6 +31,7 @@ import { CORRUPTION_FILE, isSmallBlock, parseCorruptions } from '../../observe/c
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import { FILE_LOCK_FILES } from '../file_lock_view.js';
+import { isPrivateMount } from '../recover/private_mount.js';
 import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
 import { findReadableFiles } from './readable_files.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
@@ -187,7 +188,7 @@ async function wantedOf({ dir, devices }: Target, all: readonly MountInfo[]): Pr
     return all.filter((m) => m.alive && minor !== undefined && m.connection?.minor === minor);
   }
   const [path] = devices ?? [];
-  if (path === undefined) return [...all];
+  if (path === undefined) return all.filter((m) => !isPrivateMount(m.mountPoint));
   // deviceId() accesses the image's backing file system, which may hang, so probe first.
   const { state } = await probeDevice(path, DEVICE_TIMEOUT_MS);
   const id = state === 'silent' ? null : deviceId(path);

@@ -11,12 +11,15 @@ import type { Job } from '../health_records.js';
 import { isOverdue, runRecordPath } from '../health_records.js';
 import type { VolumeUnits } from '../setup/wanted_units.js';
 import { NOT_UPLOADED_STATUS } from '../setup/wanted_units.js';
+import { hasUploadRecord } from './dump_check.js';
 import type { Check, Facts, Finding, SetupFacts } from './finding.js';
 import { CANNOT_RUN_STATUS, following, note, problem, warning } from './finding.js';
 
 const KEY_OPTION = 'cluster_key=';
 const SETUP = 'scoutfs setup MOUNT';
 const DUMP_ADVICE = `see 'journalctl -t scoutfs-dump', then run ${SETUP}`;
+/** A release without health records does not enable these units. */
+const NEWER_UNITS = ['mount_retry', 'scrub_timer', 'doctor_timer'];
 
 export const unitsOf = ({ units }: SetupFacts): VolumeUnits | null =>
   (units === 'unknown' ? null : units);
@@ -24,6 +27,13 @@ export const unitsOf = ({ units }: SetupFacts): VolumeUnits | null =>
 /** It is mounted, or should be. */
 export const isInUse = (s: SetupFacts): boolean =>
   s.mount !== null || !s.options.includes('noauto');
+
+/** The mount's record names the targets of a failed upload, but a remount removes it. */
+export function hasUnrecordedUploadFailure(f: Facts, s: SetupFacts): boolean {
+  const service = unitsOf(s)?.dumpService;
+  return service?.hasFailed === true && service.exitStatus === NOT_UPLOADED_STATUS &&
+    s.mount !== null && !hasUploadRecord(f, s.mount);
+}
 
 function unitFindings(f: Facts, s: SetupFacts): Finding[] {
   if (s.units === null) return [];
@@ -37,13 +47,17 @@ function unitFindings(f: Facts, s: SetupFacts): Finding[] {
   return Object.values(s.units.wanted)
     .filter((unit) => !unit.isDone && (unit.needsMount !== true || s.mount !== null))
     .filter((unit) => unit.name !== 'agent' || hasAgent)
-    .map(({ isMasked, lack }) => (isMasked ? note(s.dir, `${lack}: the unit is masked`)
-      : warning(s.dir, `${lack}: the unit is stopped or disabled`, SETUP)));
+    .map(({ name, isMasked, lack }) => {
+      if (isMasked) return note(s.dir, `${lack}: the unit is masked`);
+
+      const level = s.record === null && NEWER_UNITS.includes(name) ? note : warning;
+      return level(s.dir, `${lack}: the unit is stopped or disabled`, SETUP);
+    });
 }
 
 function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts): Finding[] {
   const found: Finding[] = [];
-  if (record === null) found.push(warning(dir, 'its dumps and scrubs are not monitored', SETUP));
+  if (record === null) found.push(note(dir, 'its dumps and scrubs are not monitored', SETUP));
 
   const key = options.find((option) => option.startsWith(KEY_OPTION))?.slice(KEY_OPTION.length);
   if (key !== undefined && f.isRoot && !f.system.exists(key)) {
@@ -104,6 +118,8 @@ function dumpFindings(f: Facts, s: SetupFacts): Finding[] {
     ...overdue === null ? [] : [warning(s.dir, overdue, DUMP_ADVICE)],
     ...!hasFailed ? [] : [following(['fstab', 'daemons'],
       warning(s.dir, 'the last metadata dump has failed', DUMP_ADVICE))],
+    ...!hasUnrecordedUploadFailure(f, s) ? [] : [following(['archive targets', 'dumps'],
+      warning(s.dir, 'the last metadata dump was not uploaded to all targets', DUMP_ADVICE))],
   ];
 }
 

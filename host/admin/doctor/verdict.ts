@@ -3,7 +3,7 @@
  * times of the last dump, scrub, recovery kit and drill.
  *
  * Invariant: a recovery point comes only from an agent that is running, on a mount without a
- * problem and with all targets up.
+ * problem and with all targets up. A missing kit or a failed drill leaves none.
  */
 import type { AgentReport } from '../../observe/archive/agent_report.js';
 import { recoveryPointText, reportIn } from '../../observe/archive/agent_report.js';
@@ -12,14 +12,14 @@ import { ARCHIVE_CHECKS } from './archive_checks.js';
 import type { CheckedFinding } from './examine.js';
 import { CHECK_NAMES, examine } from './examine.js';
 import type { Facts, Finding, Level } from './finding.js';
-import { isInUse, unitsOf } from './setup_checks.js';
+import { hasUnrecordedUploadFailure, isInUse, unitsOf } from './setup_checks.js';
 
-/** Times are in seconds since 1970, and null if there is none or it is unknown. */
+/** As in `doctor --json`. Times are in seconds since 1970, or null if absent or unknown. */
 export interface VolumeSummary {
-  mountPoint: string;
-  recoveryPointSec: number | null;
+  mount_point: string;
+  recovery_point_sec: number | null;
   /** Null unless `setup` has configured the volume. */
-  last: Record<'dumpSec' | 'scrubSec' | 'kitSec' | 'drillSec', number | null> | null;
+  last: Record<'dump_sec' | 'scrub_sec' | 'kit_sec' | 'drill_sec', number | null> | null;
 }
 
 export interface Verdict {
@@ -41,16 +41,19 @@ function summaryOf(f: Facts, findings: readonly Finding[], dir: string): VolumeS
   const fsid = f.mounts.find(({ mount }) => mount.mountPoint === dir)?.mount.fsid;
   // A problem of the volume is reported for only one of its mounts.
   const dirs = f.mounts.filter((m) => m.mount.fsid === fsid).map((m) => m.mount.mountPoint);
+  const hasFailedDrill =
+    (f.setups ?? []).some((s) => dirs.includes(s.dir) && s.runs.drill?.passed === false);
   const isConfirmed = report?.running === true && report.kitOutdated !== true &&
+    report.kitSec !== null && !hasFailedDrill &&
     report.targets.every(({ state }) => state === 'up') &&
     !findings.some(({ level, subject }) => level === 'trouble' && dirs.includes(subject));
   const runs = f.setups?.find((s) => s.dir === dir)?.runs;
 
   return {
-    mountPoint: dir, recoveryPointSec: isConfirmed ? report.recoveryPointSec ?? null : null,
-    last: runs === undefined ? null : { dumpSec: runs.dump?.sec ?? null,
-      scrubSec: runs.scrub?.sec ?? null, kitSec: report?.kitSec ?? null,
-      drillSec: runs.drill?.sec ?? null },
+    mount_point: dir, recovery_point_sec: isConfirmed ? report.recoveryPointSec ?? null : null,
+    last: runs === undefined ? null : { dump_sec: runs.dump?.sec ?? null,
+      scrub_sec: runs.scrub?.sec ?? null, kit_sec: report?.kitSec ?? null,
+      drill_sec: runs.drill?.sec ?? null },
   };
 }
 
@@ -66,7 +69,8 @@ function undecidedChecks(f: Facts, dirs: readonly string[]): string[] {
   const lacksDumpResult = setups.map(unitsOf)
     .some((units) => units?.wanted.timer.isDone === true && units.dumpService.exitStatus === null);
   return [...lacksReading ? ARCHIVE_CHECKS.map(({ name }) => name) : [],
-    ...lacksDumpResult ? ['dumps', 'last dump'] : []];
+    ...lacksDumpResult ? ['dumps', 'last dump'] : [],
+    ...setups.some((s) => hasUnrecordedUploadFailure(f, s)) ? ['dumps'] : []];
 }
 
 export function verdictOf(f: Facts): Verdict {
@@ -89,14 +93,14 @@ export function summaryText(findings: readonly Pick<Finding, 'level'>[]): string
   return bad.length === 0 ? 'No problems found.' : `${bad.join(', ')}.`;
 }
 
-export function volumeLines({ mountPoint, recoveryPointSec, last }: VolumeSummary, nowSec: number):
-string[] {
+export function volumeLines(volume: VolumeSummary, nowSec: number): string[] {
+  const { last } = volume;
   const ago = (sec: number | null, otherwise = 'none yet'): string =>
     (sec === null ? otherwise : `${ageText((nowSec - sec) * 1000)} ago`);
 
   return [
-    printable(mountPoint), `  ${recoveryPointText(recoveryPointSec, nowSec)}`,
-    ...last === null ? [] : [`  Last dump: ${ago(last.dumpSec)}; scrub: ${ago(last.scrubSec)}; `
-      + `recovery kit: ${ago(last.kitSec, 'unknown')}; drill: ${ago(last.drillSec)}.`],
+    printable(volume.mount_point), `  ${recoveryPointText(volume.recovery_point_sec, nowSec)}`,
+    ...last === null ? [] : [`  Last dump: ${ago(last.dump_sec)}; scrub: ${ago(last.scrub_sec)}; `
+      + `recovery kit: ${ago(last.kit_sec, 'unknown')}; drill: ${ago(last.drill_sec)}.`],
   ];
 }

@@ -48,6 +48,7 @@ interface Drill extends Site {
   dir: string;
   images: Devices;
   slot: SlotConfig;
+  isInterrupted?: true;
 }
 
 function createImages({ dir, images }: Drill): void {
@@ -68,6 +69,7 @@ async function cleanUp({ s, mount, dir, images }: Drill): Promise<void> {
 /** The daemon would otherwise outlive the command. @returns a function that cancels this */
 function cleanUpOnSignal(drill: Drill): () => void {
   const stop = (signal: NodeJS.Signals): void => {
+    drill.isInterrupted = true;
     // This process has files open in the mount.
     void call(drill.s, 'umount', [drill.mount], { force: true }).catch(() => undefined)
       .then(() => cleanUp(drill))
@@ -158,9 +160,10 @@ Promise<void> {
     }, { openTarget: (spec) => recovery.effects.openTarget(spec), ...codec && { codec } });
     hasPassed = !report.hasFailures;
   }).finally(() => {
-    // A drill of an earlier time shows nothing about the present archive.
+    // A drill of an earlier time, or an interrupted one, shows nothing about the present archive.
     const { archiveId } = s.kit;
-    if (archiveId !== null && s.atMs === null) recordRun(s.io, 'drill', archiveId, hasPassed);
+    const isConclusive = s.atMs === null && drill.isInterrupted !== true;
+    if (archiveId !== null && isConclusive) recordRun(s.io, 'drill', archiveId, hasPassed);
     return cleanUp(drill);
   }).finally(cancel);
 }

@@ -166,7 +166,7 @@ function recordStep({ dir, io }: Setup, v: VolumePlan): Step {
 export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
   if (!s.hasSystemd) {
     const dump = { name: 'dump', text: DUMP_TEXT, isDone: false, run: () => dumpOnce(s, v) };
-    return [recordStep(s, v), dump, ...await planNotify(s, false)];
+    return [recordStep(s, v), ...await planNotify(s, false), dump];
   }
 
   const units = await unitsOf(s, v);
@@ -176,7 +176,7 @@ export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
     await agentStep(s, v, wanted.agent), recordStep(s, v),
     // A dump that fails must not leave the host unmonitored.
     ...unitSteps(s, wanted.scrub_timer), ...unitSteps(s, wanted.doctor_timer),
-    ...dumpSteps(s, v, units), ...await planNotify(s, wanted.doctor_timer.isMasked),
+    ...await planNotify(s, wanted.doctor_timer.isMasked), ...dumpSteps(s, v, units),
   ];
 }
 

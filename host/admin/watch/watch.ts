@@ -27,7 +27,7 @@ import { HEALTH_DIR, recordFields } from '../health_records.js';
 import type { ToolIo } from '../io.js';
 import { takeLock } from '../setup/steps.js';
 import type { Alert } from './alerts.js';
-import { agreedAlerts, lackingIn, nextAlerts } from './alerts.js';
+import { agreedAlerts, impliedAlerts, lackingIn, nextAlerts } from './alerts.js';
 import { checkProgram, deliver } from './program.js';
 import type { WatchState } from './state.js';
 import { loadState, saveState } from './state.js';
@@ -92,10 +92,11 @@ export async function watchOnce(w: Watcher, isQuiet: boolean): Promise<CheckedFi
   const before = loadState(w.statePaths);
   const { open, verdict } = await observe(w, before.open);
   const ended = lackingIn(open, [...before.ended, ...before.open]).slice(-ENDED_MAX);
-  const state = { open, delivered: before.delivered, ended };
+  const delivered = [...before.delivered, ...impliedAlerts(before.delivered, open)];
+  const state = { open, delivered, ended };
   save(w, state);
 
-  const isDue = ended.length > 0 || lackingIn(before.delivered, open).length > 0;
+  const isDue = ended.length > 0 || lackingIn(delivered, open).length > 0;
   const lines = reportLines(state, verdict, w.io.env.clock.now().sec);
   if (isDue || open.length > 0 || !isQuiet) for (const line of lines) w.io.out(line);
 

@@ -17,9 +17,11 @@ function isUsable({ reachable, problems, keys }: TargetStatus): boolean {
 export function recoveryPointSec(s: ArchiveStatus): number | null {
   const faults = s.lost.containers + s.noData.files + s.failed.files + s.conflicts.files +
     s.uncatalogued.inodes + s.uninspectedContainers + (s.lostLedgers ?? 0);
+  // Only a running agent records the first change of a file that keeps changing.
+  const isAgeKnown = s.unrecoverableAgeMs === 0
+    ? s.uncopied.complete : s.agents.some(({ alive }) => alive);
   const isConfirmed = faults === 0 && s.targets.length > 0 && s.targets.every(isUsable) &&
-    s.catalogue.baseMs !== null && s.owner?.owned !== false &&
-    (s.uncopied.complete || s.unrecoverableAgeMs > 0);
+    s.catalogue.baseMs !== null && s.owner?.owned !== false && isAgeKnown;
   if (!isConfirmed) return null;
 
   return Math.max(0, Math.floor((s.at - Math.max(s.unrecoverableAgeMs, COMMIT_DELAY_MS)) / 1000));

@@ -16,12 +16,10 @@ import { gather } from '../../admin/doctor/facts.js';
 import type { Facts, Level } from '../../admin/doctor/finding.js';
 import { CANNOT_RUN_STATUS, needsAttention, worstOf } from '../../admin/doctor/finding.js';
 import { findingLines } from '../../admin/doctor/lines.js';
-import { setupEntries } from '../../admin/doctor/setup_probe.js';
 import type { Verdict } from '../../admin/doctor/verdict.js';
 import { summaryText, verdictOf, volumeLines } from '../../admin/doctor/verdict.js';
 import { watchHost } from '../../admin/watch/watch.js';
 import { isInMount } from '../../env/fuse/mount.js';
-import { realSystem } from '../../env/os/system_files.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
@@ -29,16 +27,12 @@ import { UsageError } from '../command.js';
 const STATUS: Readonly<Record<Level, number>> = { ok: 0, note: 0, warning: 1, trouble: 2 };
 const NOT_ROOT = 'Run as root to check all devices, logs and processes.';
 
-/** Interprets the arguments as a directory in a mount, a mount point of `setup`, or devices. */
-function targetOf(words: readonly string[], { env }: CommandIo): Target {
+/** Interprets the arguments as a directory in a mount, or as devices. */
+function targetOf(words: readonly string[]): Target {
   const [first] = words;
   if (first === undefined) return {};
   if (words.length > 2) throw new UsageError('too many arguments: give DIR or two devices');
-  if (words.length === 2) return { devices: words };
-  if (isInMount(first)) return { dir: first };
-
-  const entry = setupEntries(env.system ?? realSystem).find(({ dir }) => dir === resolve(first));
-  return entry === undefined ? { devices: words } : { dir: entry.dir };
+  return words.length === 1 && isInMount(first) ? { dir: first } : { devices: words };
 }
 
 function linesOf(findings: readonly CheckedFinding[], io: CommandIo): string[] {
@@ -86,7 +80,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   const program = args.value('notify');
   if (program !== undefined) return notify(program, args, io);
 
-  const facts = await gather(io.env, targetOf(args.rest(), io), true);
+  const facts = await gather(io.env, targetOf(args.rest()), true);
   const verdict = verdictOf(facts);
   for (const line of outputLines(facts, verdict, args, io)) io.out(line);
 
