@@ -1,7 +1,8 @@
 /**
- * The inputs of `scoutfs setup` for clusters: the list of members, and the join file.
+ * The inputs of `scoutfs setup` for clusters: the list of members, the join file and control files.
  */
 import t from 'tap';
+import { blockingCause } from '../../host/admin/setup/cluster_blocked.js';
 import { decodeJoinFile, encodeJoinFile } from '../../host/admin/setup/join_file.js';
 import { addrsText, givenMembers, slotsFor } from '../../host/admin/setup/members.js';
 
@@ -49,4 +50,16 @@ t.test('the join file', async (t) => {
   t.throws(() => decodeJoinFile('', 'f'), /f is not a join file/);
   t.throws(() => decodeJoinFile('[policy]\n', 'f'), /is a recovery kit/);
   t.throws(() => decodeJoinFile(text.replace('file 1', 'file 2'), 'f'), /upgrade scoutfs/);
+});
+
+t.test('a blocked cluster is detected in the control files', async (t) => {
+  const waiting = (line: string) => blockingCause(new Map([['debug/pending', line]]));
+  const member = (fields: string) =>
+    blockingCause(new Map([['debug/members', `slot 1 state begun rid 0a term 1 ${fields}`]]));
+
+  t.match(waiting('server secs_since 1.0 no server'), 'no leader');
+  t.match(waiting('fence secs_since 1.0 rid 0a'), 'not fenced');
+  t.equal(waiting('lock secs_since 1.0 key'), null);
+  t.match(member('standing joined link down'), 'not fenced');
+  t.equal(member('standing gone link down'), null, 'a fenced member blocks nothing');
 });

@@ -76,9 +76,24 @@ t.test('one host with files grows to three', { skip }, async (t) => {
   t.strictSame(identitiesIn(payload), identitiesIn(textOn(node1, `${CONFIG}/archive.age`)),
     'the join file has the identity of the hosts, and not the offline one');
 
+  // The device of a replaced machine: it responds, but does not control 10.0.0.3.
+  const withOldDevice = (status: number): string => `
+    printf '#!/bin/sh\\ncat >/dev/null; exit ${status}\\n' >/root/agent; chmod +x /root/agent
+    sed '3s| .*| /root/agent|' fence.conf | install -m 600 /dev/stdin old.conf
+    ${AGAIN} --fence old.conf`;
+  t.match(await exits(node1, 1, withOldDevice(2)), 'is off, but it is connected');
+  t.match(await exits(node1, 5, withOldDevice(0)), 'name different fence devices');
+  t.match(await node1.run(`${AGAIN} --fence fence.conf`), READY);
+
   const leader = await leaderOf(machines);
   const survivor = leader === node2 ? node3 : node2;
+  const others = machines.filter((m) => m !== leader);
+  for (const m of others) await m.run('systemctl stop scoutfs-fenced');
   await leader.run('kill -STOP $(cut -d " " -f 1 /run/scoutfs/.mounts/*/pid)');
+  await Promise.all(others.map((m) =>
+    m.run('until grep ^server /run/scoutfs/f.*/debug/pending; do sleep 1; done')));
+  t.match((await Promise.all(others.map((m) => exits(m, 5, AGAIN)))).join(), 'was blocked',
+    'setup starts the fencing daemons of a blocked cluster');
   await survivor.run(`touch ${DIR}/survived; sync ${DIR}`);
   t.strictSame(bmcs.map((bmc) => bmc.isOn()), machines.map((m) => m !== leader),
     'the hung leader, and no other host, is powered off through IPMI');
@@ -87,6 +102,8 @@ t.test('one host with files grows to three', { skip }, async (t) => {
 
   await bmcs[leader.nr]?.stop();
   await survivor.run('systemctl stop scoutfs-fenced');
+  t.match(await survivor.run(`table=/etc/scoutfs/fence-agents.conf; mv $table table
+    scoutfs doctor || true; mv table $table`), 'cannot load its configuration');
   t.match(await exits(survivor, 1, AGAIN), 'NOT ready, because this host cannot fence');
   await t.resolves(survivor.run('systemctl is-active scoutfs-fenced'), 'it repairs the rest');
 });
@@ -101,6 +118,8 @@ t.test('mistakes, kills and a recovery', { skip }, async (t) => {
   await node1.run(`scoutfs setup ${DEVICES} --target /backup/near ${DIR}\n${RELEASE}`);
 
   t.match(await exits(node1, 1, `exec 7<${DIR}\n${GROW}; exit`), /is in use: bash \(process/);
+  t.match(await exits(node1, 1, `unshare --mount sleep 600 >/dev/null 2>&1 &
+    trap "kill $!" EXIT; ${all}`), 'in the mount namespace of sleep');
   t.match(await exits(node1, 5, killedAtEachStep(all)), 'waiting for 10.0.0.2, 10.0.0.3');
   t.match(await exits(node2, 1, `${GROW} ${DEVICES}`), 'scoutfs setup --join FILE');
 
@@ -116,11 +135,12 @@ t.test('mistakes, kills and a recovery', { skip }, async (t) => {
 
   await node3.run('truncate -s 64G copy; dd if=/dev/mapper/scoutfs-data of=copy bs=1M count=1 '
     + 'conv=notrunc; ln /dev/mapper/{scoutfs,other}-data');
-  const [copied] = await Promise.all([exits(node3, 1, `${JOIN} --data copy`),
+  const [copied] = await Promise.all([exits(node3, 1, `${JOIN} --data copy --force`),
     exits(node2, 5, killedAtEachStep('scoutfs setup --join cluster.join'))]);
   t.match(copied, 'no other host responds through /root/copy');
   await backgroundSetup([node1, node2]);
   t.match(await node3.run(`${JOIN} --data /dev/mapper/other-data`), READY, 'another device name');
+  t.match(await node3.run(`${JOIN} --data /dev/mapper/other-data`), READY, 'and a second time');
   t.match(await exits(node1, 1, members('10.0.0.1')), 'unmount it on all hosts first');
 
   await Promise.all(machines.map((m) => m.run('systemctl stop mnt-archive.mount')));

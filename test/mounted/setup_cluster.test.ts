@@ -73,7 +73,16 @@ t.test('--join', { skip }, async (t) => {
 
     refuses 'elsewhere does not exist.* --data' --join join
     refuses 'mount the same storage at /backup/near' --join join --data /dev/data
-    refuses 'volume of a cluster.* --join FILE' $DEVICES /mnt/archive`);
+    refuses 'volume of a cluster.* --join FILE' $DEVICES /mnt/archive
+
+    ip route add 10.0.0.3 dev lo src 10.0.0.1
+    refuses 'connects from 10.0.0.1, which the cluster cannot' --join join --data /dev/data
+    ip route del 10.0.0.3
+
+    # A line in fstab supplies the other device, and does not show that the host has joined.
+    echo /dev/data /mnt/archive scoutfs metadev_path=/dev/meta,cluster_key=/root/key >/etc/fstab
+    scoutfs setup --join join --data /dev/data >out 2>&1 || cat out
+    grep 'mount the same storage' out`);
 });
 
 t.test('the files and the region of an S3 target', { skip }, async (t) => {

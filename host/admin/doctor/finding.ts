@@ -108,6 +108,8 @@ export interface SetupFacts {
   units: VolumeUnits | 'unknown' | null;
   /** The directory beneath the mount; null if this user may not examine it. */
   mountPoint: { isImmutable: boolean; hasFiles: boolean } | null;
+  /** If `setup` has made this host a member: why scoutfs-fenced cannot load its configuration. */
+  fencing?: { error: string | null };
 }
 
 export interface Facts {

@@ -8,8 +8,13 @@ import type { SystemFiles } from '../../env/os/system_files.js';
 import { hasSystemd } from '../../env/os/systemd.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { FENCED_CONFIG_DEFAULT } from '../fencing/config.js';
+import { loadSetup } from '../fencing/daemon.js';
 import { lastRun, readSetupRecord } from '../health_records.js';
+import { joinPathOf } from '../setup/members.js';
 import { planMountPoint } from '../setup/mount_point.js';
+import { configDirOf } from '../setup/plan.js';
 import { dropInOf, dumpStemOf, readUnits } from '../setup/wanted_units.js';
 import type { MountFacts, SetupFacts } from './finding.js';
 
@@ -32,6 +37,16 @@ async function probeMountPoint(dir: string): Promise<SetupFacts['mountPoint']> {
   return { isImmutable: isDone, hasFiles: warnings.length > 0 };
 }
 
+/** Only a member has a join file, and only root can read the table of fence devices. */
+async function probeFencing(system: SystemFiles, dir: string):
+Promise<Pick<SetupFacts, 'fencing'>> {
+  if (!system.exists(joinPathOf({ configDir: configDirOf(dir) }))) return {};
+
+  const error = process.getuid?.() !== 0 ? null : await loadSetup(FENCED_CONFIG_DEFAULT)
+    .then(() => null, (e: unknown) => asScoutfsError(e).message);
+  return { fencing: { error } };
+}
+
 export async function probeSetup(system: SystemFiles, entry: FstabEntry,
   mounts: readonly MountFacts[]): Promise<SetupFacts> {
   const { dir, options } = entry;
@@ -41,6 +56,7 @@ export async function probeSetup(system: SystemFiles, entry: FstabEntry,
 
   return {
     dir, options, mount, record, mountPoint: await probeMountPoint(dir),
+    ...await probeFencing(system, dir),
     units: hasSystemd() ? await readUnits(dir, metaDeviceOf(entry)) ?? 'unknown' : null,
     runs: {
       dump: record && lastRun(system, 'dump', record.fsid),

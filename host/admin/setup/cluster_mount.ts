@@ -7,7 +7,7 @@
  * Invariants
  *   - every wait has a time limit
  *   - the members change only while no host has the volume mounted
- *   - if they cannot be changed, this host mounts the volume again
+ *   - if they cannot be changed, this host mounts the volume again, or reports that it cannot
  */
 import { configuredSlots } from '../../disk/quorum_slots.js';
 import { identifyAgain } from '../../env/device/udev.js';
@@ -15,7 +15,7 @@ import { isDeadVolume } from '../../env/fuse/mount.js';
 import { areAgents } from '../../env/os/archive_agents.js';
 import { readControl } from '../../env/os/control_access.js';
 import { mountOn, mountTable } from '../../env/os/mount_table.js';
-import { listed, mountsInside, usersOf } from '../../env/os/mount_users.js';
+import { independentMounts, listed, mountsInside, usersOf } from '../../env/os/mount_users.js';
 import { controlDirOf, listMounts, mountAt } from '../../env/os/rundir.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -70,6 +70,7 @@ export function checkNotBusy({ dir }: Setup): void {
   const uses = [
     ...users.filter(({ pid }) => !areAgents([...agents, pid])).map(({ text }) => text),
     ...binds.map((e) => `it is also mounted on ${e.dir}`),
+    ...independentMounts(connection.minor).map((text) => `it is ${text}`),
     ...mountsInside(connection.minor).map((place) => `a file system is mounted on ${place}`),
   ];
   if (uses.length === 0) return;
@@ -88,23 +89,32 @@ async function unmount(s: Setup): Promise<void> {
     await unitProperty(unit, 'ActiveState') !== 'active');
 }
 
+/** @returns what to add to the error message if the volume stays unmounted */
+async function mountAgain(s: Setup, v: VolumePlan): Promise<string> {
+  try {
+    return isMountedAt(s.dir) || await startMount(s, v) ? '' : `; ${s.dir} is not mounted yet`;
+  } catch {
+    const unit = shellWord(mountUnitOf(s.dir));
+    return `; ${s.dir} is now NOT mounted: see "journalctl -e -u ${unit}", and start that unit`;
+  }
+}
+
 async function changeMembers(s: Setup, v: VolumePlan, members: readonly number[]): Promise<void> {
   // New images have had no size in the plan.
   await checkRoomForMounts(s, v.meta, members.length);
 
   const wasStarted = mountAt(s.dir) !== undefined;
-  await unmount(s);
-
   try {
+    await unmount(s);
     await withDevice(s.io.env, forChange(v.meta), async (meta) => {
       const sb = await superOf(meta);
       if (sb?.hdr.fsid !== v.fsid) refuse(`${v.meta} has changed since the plan was made`);
       await changeQuorumConfig(meta, slotsFor(members, configuredSlots(sb.qconf.slots), v.slotNr));
     });
   } catch (e) {
-    if (wasStarted) await systemctl('start', '--no-block', mountUnitOf(s.dir));
+    const state = wasStarted ? await mountAgain(s, v) : '';
     refuse(`the members were not changed: ${asScoutfsError(e).message
-      .replace('--crashed', '"scoutfs change-quorum-config --crashed"')}`);
+      .replace('--crashed', '"scoutfs change-quorum-config --crashed"')}${state}`);
   }
 }
 

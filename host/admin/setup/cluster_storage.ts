@@ -60,21 +60,33 @@ export async function checkRoomForMounts(s: Setup, meta: string, mountsNr: numbe
     + 'space.md of the manual');
 }
 
-async function checkShared(s: Setup, path: string): Promise<void> {
+async function checkShared(s: Setup, { meta, data }: Devices): Promise<void> {
   const { env } = s.io;
-  const hasReplied = await withDevice(env, { path, opts: {} }, (dev) =>
-    waitUntil(s, REPLY_WAIT_MS, () => new BroadcastProbe(env, dev).findsMount()));
-  if (hasReplied) return;
+  const silent = new Set([meta, data]);
+  const probe = async (): Promise<number> => {
+    for (const path of silent) {
+      const hasReplied = await withDevice(env, { path, opts: {} },
+        (dev) => new BroadcastProbe(env, dev).findsMount());
+      if (hasReplied) silent.delete(path);
+    }
+    return silent.size;
+  };
 
-  refuse(`no other host responds through ${path}, so it may be a copy: name the shared devices `
-    + 'with --meta and --data, or if the cluster is stopped, run "scoutfs setup MOUNT-POINT" on a '
-    + 'member, or give --force if no member is left');
+  const remedy = 'name the shared devices with --meta and --data';
+  if (!await waitUntil(s, REPLY_WAIT_MS, async () => await probe() < 2)) {
+    if (s.args.flag('force')) return;
+    refuse(`no other host responds through ${meta} or ${data}, so they may be copies: ${remedy}, `
+      + 'or if the cluster is stopped, run "scoutfs setup MOUNT-POINT" on a member, or give '
+      + '--force if no member is left');
+  }
+
+  if (await waitUntil(s, REPLY_WAIT_MS, async () => await probe() === 0)) return;
+  refuse(`no other host responds through ${[...silent].join()}, although one does through the `
+    + `other device, so it may be a copy: ${remedy}`);
 }
 
 export function sharedDevicesStep(s: Setup, d: Devices, isDone: boolean): Step {
   return { name: 'shared', isDone,
     text: `Verify that another host responds through ${d.meta} and ${d.data}`,
-    run: async () => {
-      for (const path of [d.meta, d.data]) await checkShared(s, path);
-    } };
+    run: () => checkShared(s, d) };
 }

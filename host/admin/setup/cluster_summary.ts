@@ -1,10 +1,10 @@
 /**
  * Decides whether `scoutfs setup` may call a cluster ready.
  *
- *   state: arc.fence.ADDRESS   {hosts}   the addresses this member could fence in its last test
+ *   state: arc.fence.ADDRESS   {hosts, digest}   what this member could fence in its last test
  *
  * Any member can become the leader, and no host can read another's table of fence devices. The
- * records show a member that was left out when a host was added.
+ * records show a member that was left out when a host was added or replaced.
  *
  * Invariant: a cluster is ready only if all members are mounted, and each can fence every host.
  */
@@ -18,12 +18,14 @@ import { shellWord } from '../../util/text.js';
 import { mountUnitOf } from '../units.js';
 import { lacksQuorum, membersAt } from './cluster_mount.js';
 import type { FencingPlan } from './fencing.js';
-import { addrsText } from './members.js';
+import { addrsText, sourceAddrs } from './members.js';
 import type { Setup, Step } from './plan.js';
 import { waitUntil } from './plan.js';
 
 /** A member that has waited for this host is still mounting, and then tests its fence devices. */
 const SETTLE_MS = 45_000;
+
+type FenceRecord = Pick<FencingPlan, 'hosts' | 'digest'>;
 
 const recordNameOf = (member: number): string => `fence.${ipv4String(member)}`;
 const addrOf = ({ address }: MemberState): number => parseIpv4(address.replace(/:.*/, ''));
@@ -33,14 +35,17 @@ const isUp = (m: MemberState): boolean =>
 
 /** By member. One that has never completed `setup` has no entry. */
 async function fenceRecords({ dir }: Setup, members: readonly number[]):
-Promise<Map<number, number[]>> {
+Promise<Map<number, FenceRecord>> {
   await using volume = await openMountedVolume(dir);
   await using state = await State.open(volume);
 
-  const records = new Map<number, number[]>();
+  const records = new Map<number, FenceRecord>();
   for (const member of members) {
-    const hosts = (await state.get(recordNameOf(member)))?.['hosts'];
-    if (Array.isArray(hosts)) records.set(member, hosts.map(Number));
+    const record = await state.get(recordNameOf(member));
+    const hosts = record?.['hosts'];
+    const digest = record?.['digest'];
+    if (!Array.isArray(hosts) || typeof digest !== 'string') continue;
+    records.set(member, { hosts: hosts.map(Number), digest });
   }
   return records;
 }
@@ -52,11 +57,11 @@ export async function fenceRecordStep(s: Setup, own: number, fencing: FencingPla
   const recorded = isReadable ? (await fenceRecords(s, [own])).get(own) : undefined;
 
   return { name: 'fence_record', text: 'Record in the volume which hosts this member can fence',
-    isDone: recorded?.join() === hosts.join(),
+    isDone: recorded?.digest === fencing.digest && recorded.hosts.join() === hosts.join(),
     run: async () => {
       await using volume = await openMountedVolume(s.dir);
       await using state = await State.open(volume);
-      await state.set(recordNameOf(own), { hosts });
+      await state.set(recordNameOf(own), { hosts, digest: fencing.digest });
     } };
 }
 
@@ -91,16 +96,26 @@ export async function whyNotReady(s: Setup): Promise<string | null> {
 
   const members = [...new Set(states.map(addrOf))];
   const records = await fenceRecords(s, members);
-  const hosts = [...members, ...[...records.values()].flat()];
+  const hosts = [...members, ...[...records.values()].flatMap((record) => record.hosts)];
   const command = `"scoutfs setup --fence FILE ${shellWord(s.dir)}"`;
   if (!hosts.some(isLocalAddr)) {
     return `no member can fence this host. Add its line to the table, and run ${command} on each`;
   }
+  const unlisted = (await sourceAddrs(members)).filter((addr) => !hosts.includes(addr));
+  if (unlisted.length > 0) {
+    return `this host connects from ${addrsText(unlisted)}, which no member can fence. Add that `
+      + `address to its line in the table, and run ${command} on every member`;
+  }
 
   const unfenced = (member: number): number[] =>
-    hosts.filter((host) => records.get(member)?.includes(host) !== true);
+    hosts.filter((host) => records.get(member)?.hosts.includes(host) !== true);
   const lacking = members.filter((member) => unfenced(member).length > 0);
-  if (lacking.length === 0) return null;
-  return `fencing of ${addrsText([...new Set(lacking.flatMap(unfenced))])} is not verified on ${
-    addrsText(lacking)}. Run ${command} with the same table on every member`;
+  const remedy = `Run ${command} with the same table on every member`;
+  if (lacking.length > 0) {
+    return `fencing of ${addrsText([...new Set(lacking.flatMap(unfenced))])} is not verified on ${
+      addrsText(lacking)}. ${remedy}`;
+  }
+
+  const digests = new Set([...records.values()].map(({ digest }) => digest));
+  return digests.size === 1 ? null : `the members' tables name different fence devices. ${remedy}`;
 }

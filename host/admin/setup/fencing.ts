@@ -6,12 +6,14 @@
  *   - a table is installed only after it has passed that test
  *   - only `--fence` replaces a table, so an old join file cannot bring back an old one
  */
+import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
-import { resolve } from 'node:path';
+import { basename, resolve } from 'node:path';
 import { pidPath, readSafe } from '../../env/os/proc.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import type { FenceDevice } from '../fencing/agent_table.js';
 import { parseAgentTable } from '../fencing/agent_table.js';
 import { checkDevices } from '../fencing/check.js';
 import type { FencedConfig } from '../fencing/config.js';
@@ -26,13 +28,19 @@ import { unitCommand } from './services.js';
 const TABLE_PATH = '/etc/scoutfs/fence-agents.conf';
 const UNIT = 'scoutfs-fenced.service';
 const START_WAIT_MS = 60_000;
+/** The parameters that select a device. Any other one could be a secret. */
+const DEVICE_PARAMETERS = ['ip', 'ipaddr', 'ipport', 'plug', 'port', 'systems_uri', 'target'];
 
 export interface FencingPlan {
   table: string;
   /** The addresses in the table. */
   hosts: number[];
+  /** Of the devices that the table assigns to them. */
+  digest: string;
   /** Why this host cannot fence; null if it can. */
   failure: string | null;
+  /** The test has shown an error in the table, so the daemon must not reload it. */
+  isWrong: boolean;
   steps: Step[];
 }
 
@@ -79,25 +87,36 @@ Promise<{ table: string; source: string }> {
     + "for each host, such as '10.0.0.1 fence_ipmilan ip=BMC lanplus=1 username=U password=P'");
 }
 
+function digestOf(devices: readonly FenceDevice[]): string {
+  const lines = devices.flatMap(({ addrs, agent, parameters }) => addrs.map((addr) =>
+    JSON.stringify([addr, basename(agent), DEVICE_PARAMETERS.map((n) => parameters.get(n))])));
+  return hash('sha256', lines.sort().join());
+}
+
 async function testTable(s: Setup, table: string, source: string, config: FencedConfig,
-  { members, changingFsid }: FencingRequest): Promise<Pick<FencingPlan, 'hosts' | 'failure'>> {
+  { members, changingFsid }: FencingRequest): Promise<Omit<FencingPlan, 'table' | 'steps'>> {
   const devices = parseAgentTable(table, source);
   const hosts = [...new Set(devices.flatMap(({ addrs }) => addrs))].sort((a, b) => a - b);
+  const digest = digestOf(devices);
 
   const missing = members.filter((addr) => !hosts.includes(addr));
   if (missing.length > 0) {
-    return { hosts, failure: `${source} has no line for ${addrsText(missing)}` };
+    return { hosts, digest, isWrong: true,
+      failure: `${source} has no line for ${addrsText(missing)}` };
   }
   const shared = devices.find(({ addrs }) => addrs.filter((a) => members.includes(a)).length > 1);
   if (shared !== undefined) {
-    return { hosts, failure: `${shared.where}: several members have one fence device` };
+    return { hosts, digest, isWrong: true,
+      failure: `${shared.where}: several members have one fence device` };
   }
 
   s.io.out('Testing the fence devices:');
   const io = { ...s.io, out: (line: string) => { s.io.out(`  ${line}`); } };
   const context = { clock: io.env.clock, env: config.exported, timeoutMs: config.timeoutMs };
   const failures = await checkDevices(io, devices, context, config.parallelMax, changingFsid);
-  return { hosts, failure: failures[0] ?? null };
+  const wrong = failures.find(({ isUnknown }) => !isUnknown);
+  return { hosts, digest, isWrong: wrong !== undefined,
+    failure: (wrong ?? failures[0])?.text ?? null };
 }
 
 /** Keeps the administrator's other settings, such as a fence program. */
@@ -115,7 +134,7 @@ export async function planFencing(s: Setup, request: FencingRequest): Promise<Fe
   const installed = fs.existsSync(path) ? await readSecretFile(path) : null;
   const { table, source } = await chooseTable(s, path, installed, request.join);
 
-  const { hosts, failure } = await testTable(s, table, source, config, request);
+  const { failure, ...tested } = await testTable(s, table, source, config, request);
   if (failure !== null && ['members', 'join', 'fence'].some((name) => s.args.flag(name))) {
     refuse(`this host cannot fence, so nothing was changed: ${failure}; repair the fence device, `
       + 'or give a corrected table with --fence FILE');
@@ -123,7 +142,7 @@ export async function planFencing(s: Setup, request: FencingRequest): Promise<Fe
 
   const isRunning = s.hasSystemd && await isDaemonReady() &&
     await unitProperty(UNIT, 'UnitFileState') === 'enabled';
-  return { table, hosts, failure, steps: [
+  return { ...tested, table, failure, steps: [
     { name: 'fence_table', text: `Install the table of fence devices as ${path}`,
       isDone: table === installed && config.agentsPath !== '',
       run: async () => {

@@ -24,6 +24,7 @@ import { checkNotInUse } from '../../tools/in_use.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
 import { planArchive, storedArchive } from './archive.js';
+import { whyBlocked } from './cluster_blocked.js';
 import { checkNotBusy, membersStep, startMount } from './cluster_mount.js';
 import { checkRoomForMounts, checkShareable, warnOfLocalTargets } from './cluster_storage.js';
 import { fenceRecordStep } from './cluster_summary.js';
@@ -44,7 +45,7 @@ import type { VolumePlan } from './volume.js';
 import { chooseDevices, planVolume } from './volume.js';
 
 /** These need no mount, and a later `setup MOUNT-POINT` would come too late or lack an option. */
-const EARLY_SERVICES = ['mount_retry', 'notify'];
+const EARLY_SERVICES = ['mount_retry', 'doctor_timer', 'notify'];
 
 export interface HostPlan {
   steps: Step[];
@@ -55,6 +56,8 @@ export interface HostPlan {
   fencing: FencingPlan | null;
   /** The steps set this if they leave the mount waiting for other hosts. */
   mount: { isWaiting: boolean };
+  /** Why an access to the volume would block. The plan then has only the fencing steps. */
+  blocked?: string;
 }
 
 /** The host before the first step. */
@@ -162,6 +165,15 @@ async function planClusterHost(found: Host, slots: readonly SlotConfig[],
   const advice = slotAdvice(members.length);
   if (advice !== null) s.warn(advice);
 
+  const blocked = isMounted ? await whyBlocked(s) : null;
+  if (blocked !== null) {
+    requireSystemd(s);
+    const repair = own === undefined || !isCluster ? null
+      : await planFencing(s, { members, join, changingFsid: null });
+    return { volume: v, isCluster, fencing: repair, mount: { isWaiting: false }, blocked,
+      steps: repair?.steps ?? [] };
+  }
+
   const joining = join === null ? [] : await planJoin(s, v, entry, join, keyPath);
   const local = await planMount(s, v, entry, isMounted);
   const named = (...names: string[]): Step[] => local.filter(({ name }) => names.includes(name));
@@ -201,7 +213,7 @@ async function planClusterHost(found: Host, slots: readonly SlotConfig[],
 export async function planHost(request: Setup, join: JoinFile | null): Promise<HostPlan> {
   const fstab = parseFstab(readSafe(FSTAB));
   const entry = fstab.find((e) => e.dir === request.dir);
-  const s = join !== null && entry === undefined ? withJoinDefaults(request, join) : request;
+  const s = join === null ? request : withJoinDefaults(request, join, entry);
   const members = givenMembers(s.args);
   const wantsCluster = members !== null && !members.some(isLoopback);
   if (members !== null) checkIsMember(members);

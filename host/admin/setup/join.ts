@@ -12,19 +12,24 @@ import { archiveOn } from '../../archiver.js';
 import { configuredSlots } from '../../disk/quorum_slots.js';
 import { isMetaSuper } from '../../disk/super.js';
 import { isLocalAddr } from '../../env/host_addr.js';
+import { mountAt } from '../../env/os/rundir.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
+import { realSystem } from '../../env/os/system_files.js';
 import type { FstabEntry } from '../../mount/fstab.js';
+import { metaDeviceOf } from '../../mount/fstab.js';
 import { splitElement, splitOptions } from '../../mount/options.js';
 import { parseKeys } from '../../net/key/cluster_key.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
+import { readSetupRecord } from '../health_records.js';
 import type { Kit } from '../kit/kit_format.js';
 import { decodeKit } from '../kit/kit_format.js';
 import { installKitStep, targetEffects } from './archive.js';
+import { isMountedAt } from './cluster_mount.js';
 import { checkRoomForMounts, sharedDevicesStep } from './cluster_storage.js';
 import type { JoinFile } from './join_file.js';
-import { addrsOf, addrsText, isLoopback } from './members.js';
+import { addrsOf, addrsText, isLoopback, sourceAddrs } from './members.js';
 import type { Devices, Setup, Step } from './plan.js';
 import { createFile, refuse } from './plan.js';
 import type { VolumePlan } from './volume.js';
@@ -33,15 +38,28 @@ import { superOf } from './volume.js';
 const renewalOf = ({ dir }: JoinFile): string =>
   `run "scoutfs setup ${shellWord(dir)}" on a member, and copy its join file again`;
 
-/** For a host without a line in fstab: the file supplies what the command line does not. */
-export function withJoinDefaults(s: Setup, file: JoinFile): Setup {
+/** The line in fstab, or else the file, supplies what the command line does not. */
+export function withJoinDefaults(s: Setup, file: JoinFile, entry: FstabEntry | undefined): Setup {
+  if (entry !== undefined && !s.args.flag('meta') && !s.args.flag('data')) return s;
+
   const given = s.args.values('options').flatMap(splitOptions).map((o) => splitElement(o).name);
-  const defaults = new Map([['meta', [file.meta]], ['data', [file.data]],
-    ['options', file.options.filter((o) => !given.includes(splitElement(o).name))]]);
+  const { meta, data, options } = entry === undefined ? file
+    : { meta: metaDeviceOf(entry), data: entry.source, options: new Array<string>() };
+  const defaults = new Map([['meta', [meta]], ['data', [data]],
+    ['options', options.filter((o) => !given.includes(splitElement(o).name))]]);
   const values = (long: string): string[] => [...defaults.get(long) ?? [], ...s.args.values(long)];
 
   return { ...s, args: { ...s.args, values, value: (long) => values(long).at(-1),
     flag: (long) => defaults.has(long) || s.args.flag(long) } };
+}
+
+async function checkSourceAddrs(file: JoinFile, members: readonly number[]): Promise<void> {
+  const unlisted = (await sourceAddrs(members)).filter((addr) => !file.hosts.includes(addr));
+  if (unlisted.length === 0) return;
+
+  refuse(`this host connects from ${addrsText(unlisted)}, which the cluster cannot fence: add that `
+    + `address to its line in the table, run "scoutfs setup --fence FILE ${shellWord(file.dir)}" `
+    + 'on every member, and copy the join file again');
 }
 
 /** @throws unless this is a host of the file's cluster, and these are its devices */
@@ -102,15 +120,18 @@ async function keyStep(s: Setup, path: string, text: string): Promise<Step> {
 export async function planJoin(s: Setup, v: VolumePlan, entry: FstabEntry | undefined,
   file: JoinFile, keyPath: string): Promise<Step[]> {
   const kit = decodeKit(file.kit, 'the join file');
-  const isForced = s.args.flag('force');
-  if (entry === undefined) {
+  const hasJoined = isMountedAt(s.dir) || (entry !== undefined && fs.existsSync(keyPath) &&
+    readSetupRecord(realSystem, s.dir)?.fsid === file.fsid);
+  if (!hasJoined) {
+    await checkSourceAddrs(file, addrsOf(v.cluster ?? []));
     if (v.slotNr === null) await checkRoomForMounts(s, v.meta, (v.cluster?.length ?? 0) + 1);
-    if (!isForced) await checkTargets(s, file, kit);
+    if (!s.args.flag('force')) await checkTargets(s, file, kit);
   }
 
   const install = installKitStep(s, kit);
   return [
-    ...isForced ? [] : [sharedDevicesStep(s, v, entry !== undefined)],
+    // A local mount that waits for a quorum would itself reply to the test.
+    sharedDevicesStep(s, v, hasJoined || mountAt(s.dir) !== undefined),
     await keyStep(s, keyPath, file.clusterKey),
     { ...install, text: install.text.replace('recovery kit', 'archive') },
   ];

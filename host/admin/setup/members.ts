@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import { QUORUM_MAX_SLOTS } from '../../core/format.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { isLocalAddr } from '../../env/host_addr.js';
-import { ipv4String, parseIpv4 } from '../../env/net.js';
+import { ipv4String, parseIpv4, sourceAddrFor } from '../../env/net.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, optionOf } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -21,7 +21,8 @@ import { refuse } from './plan.js';
 
 const MULTICAST_FIRST_OCTET = 224;
 
-export const joinPathOf = (s: Setup): string => join(s.configDir, 'cluster.join');
+export const joinPathOf = (s: Pick<Setup, 'configDir'>): string =>
+  join(s.configDir, 'cluster.join');
 export const isLoopback = (addr: number): boolean => addr >>> 24 === 127;
 export const addrsOf = (slots: readonly SlotConfig[]): number[] => slots.map(({ addr }) => addr);
 export const addrsText = (addrs: readonly number[]): string => addrs.map(ipv4String).join(', ');
@@ -69,6 +70,12 @@ export function checkIsMember(members: readonly number[]): void {
   if (own.length > 1) {
     refuse(`${addrsText(own)} are all addresses of this host: list each host once in --members`);
   }
+}
+
+/** A leader fences this host by the address from which it has connected. */
+export async function sourceAddrs(members: readonly number[]): Promise<number[]> {
+  const sources = await Promise.all(members.filter((a) => !isLocalAddr(a)).map(sourceAddrFor));
+  return [...new Set(sources.filter((addr) => addr !== null))];
 }
 
 /** @param ownNr the present slot of this host, whose address can change */

@@ -5,6 +5,7 @@
  *   - planning changes nothing, and derives the steps from the host's present state
  *   - a file gets its name only when it is complete and durable, and never replaces another
  */
+import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import type { Recovery, RecoveryOptions } from '../../archiver.js';
@@ -63,6 +64,12 @@ export interface Step {
   /** Whether the step is left to a later run. It is asked when the earlier steps have run. */
   isDeferred?: () => boolean;
   run(): unknown;
+}
+
+/** A hash keeps /mnt/a-b and /mnt/a/b apart. */
+export function configDirOf(dir: string): string {
+  const suffix = /[^\w./]/.test(dir) ? `-${hash('sha256', dir).slice(0, 6)}` : '';
+  return join('/etc/scoutfs', dir.slice(1).replace(/[^\w.]/g, '-') + suffix);
 }
 
 /** The problems of a volume's rebuild. Every run reports them while this file exists. */

@@ -77,7 +77,7 @@ const OPTIONS: readonly OptionSpec[] = [
   { short: 'y', long: 'yes', description: 'Do not ask for confirmation on a terminal' },
   { short: 'f', long: 'force',
     description: 'Format devices that contain data, other than a scoutfs volume; with --join, ' +
-      'skip the tests of the targets and of device sharing' },
+      'accept unreachable targets and a stopped cluster' },
 ];
 
 function checkUsage(args: Args): void {
@@ -97,11 +97,15 @@ function checkUsage(args: Args): void {
 }
 
 /** What follows the steps, also if none had to run. */
-async function conclude(s: Setup, { isCluster, fencing, mount }: HostPlan): Promise<Outcome> {
+async function conclude(s: Setup, plan: HostPlan): Promise<Outcome> {
+  const { isCluster, fencing, mount, blocked } = plan;
   const { dir } = s;
   const warning = (status: number, text: string): Outcome => ({ status, text, isWarning: true });
-  if (!mount.isWaiting) await endBackgroundSetup(s);
-  const notArchived = mount.isWaiting ? null : await inspectArchive(s);
+  if (fencing?.isWrong === false) await reloadFencing();
+
+  const isUsable = !mount.isWaiting && blocked === undefined;
+  if (isUsable) await endBackgroundSetup(s);
+  const notArchived = isUsable ? await inspectArchive(s) : null;
 
   if (fencing !== null) {
     if (fencing.failure !== null) {
@@ -109,10 +113,14 @@ async function conclude(s: Setup, { isCluster, fencing, mount }: HostPlan): Prom
         printable(fencing.failure)}; repair the fence device, or give a corrected table with `
         + '--fence FILE.');
     }
-    await reloadFencing();
-    if (fs.existsSync(joinPathOf(s))) {
+    if (blocked === undefined && fs.existsSync(joinPathOf(s))) {
       s.notes.unshift(`The join file for other hosts is ${joinPathOf(s)}. It has secret keys.`);
     }
+  }
+  if (blocked !== undefined) {
+    return warning(OTHER_HOSTS_STATUS, `${dir} was blocked, because ${blocked}, so setup has `
+      + 'skipped all steps except fencing. If "scoutfs cluster" still shows that, run setup on '
+      + 'every member. Run it here again when the volume responds.');
   }
   if (mount.isWaiting) return warning(OTHER_HOSTS_STATUS, await waitingText(s));
 
