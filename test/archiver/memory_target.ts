@@ -31,6 +31,8 @@ export class MemoryTarget implements Target {
   readonly uploads = new Map<string, Upload>();
   /** Keys that were stored more than once. An archive must never do that. */
   readonly overwritten: string[] = [];
+  /** The keys of the objects that `get` has delivered whole. */
+  readonly wholeReads = new Set<string>();
   /** While set, every step fails in this way. */
   failing: Extract<TargetFailure, 'down' | 'refused'> | null = null;
   /** While set, the target looks empty like an unmounted directory, and writes are lost. */
@@ -113,6 +115,7 @@ export class MemoryTarget implements Target {
       await this.step('get', key, 'chunk');
       yield Buffer.from(sent.subarray(at, at + this.chunkBytes));
     }
+    if (range === undefined) this.wholeReads.add(key);
   }
 
   async stat(key: string): Promise<ObjectStat> {

@@ -119,7 +119,7 @@ export class Hosts {
   /** Gives the targets what a command has written to their frozen copies. */
   publish(copies: ReadonlyMap<string, MemoryTarget>): void {
     const process = this.spawn(0);
-    for (const [name, { objects }] of copies) {
+    for (const [name, { objects, wholeReads }] of copies) {
       const target = this.site.target(name);
       for (const key of [...target.objects.keys()].filter((each) => !objects.has(each))) {
         this.oracles.deleting(target, key, process);
@@ -129,6 +129,7 @@ export class Hosts {
         this.oracles.putStarted(target, key, process);
         this.oracles.putDone(target, key, object.bytes, process);
         target.objects.set(key, object);
+        if (wholeReads.has(key)) this.oracles.readBack(target, key, object.bytes, process);
       }
     }
   }

@@ -20,7 +20,7 @@ import type { Recovery } from './recovery.js';
 import type { Process, Site } from './site.js';
 import { TUNING } from './site.js';
 import type { SentObject } from './stored.js';
-import { containerOf, isWhole } from './stored.js';
+import { containerOf, isWhole, nameOfObject } from './stored.js';
 
 const REFERENCE = /^scoutfs\.hide\.srch\.totl\.arc\.6386275\.(\d+)\.0$/;
 const UPLOAD = 'scoutfs.hide.arc.put.';
@@ -84,7 +84,11 @@ export class Oracles implements Observer {
     }
     const copies = holders.filter((name) => rules.every((rule) => rule.copies.includes(name)));
     if (blocks.length > 0) this.checkEvidence(entry, blocks, copies, process);
-    this.recovery.noteRelease(entry, copies, openedMs);
+
+    // A trial volume only frees what it has staged, and cannot bring a catalogue up to date.
+    const isInherited = site.inherited.size > 0 && copies.every((name) =>
+      stored.wasSent(name, blocks, (o) => site.inherited.has(nameOfObject(o))));
+    if (!isInherited) this.recovery.noteRelease(entry, copies, openedMs);
   }
 
   stage(node: SimNode, nr: number, bytes: Buffer): void {
