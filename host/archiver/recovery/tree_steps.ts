@@ -58,6 +58,8 @@ export class TreeSteps {
   isBehind = false;
   readonly tree: AdoptedTree;
   private readonly closable: string[] = [];
+  /** The paths that have got their last archived version. */
+  private readonly replaced: Buffer[] = [];
   private hasChanges = false;
 
   /** @param newest the current history, unless the volume has written that */
@@ -169,8 +171,7 @@ export class TreeSteps {
       if (outcome === 'quarantined' || (outcome === 'unverified' && holdsUnverified)) {
         this.problems++;
       }
-      this.hasChanges ||= outcome !== 'unverified';
-      o.onSuspect?.(suspect);
+      this.note(suspect);
     };
 
     if (state.checkSeq > 0n) {
@@ -192,10 +193,13 @@ export class TreeSteps {
   }
 
   async replaceLostFiles(): Promise<void> {
-    this.problems += await restoreLastArchived(this.tree, (suspect) => {
-      this.hasChanges = true;
-      this.o.onSuspect?.(suspect);
-    });
+    this.problems += await restoreLastArchived(this.tree, (suspect) => { this.note(suspect); });
+  }
+
+  private note(suspect: Suspect): void {
+    this.hasChanges ||= suspect.outcome !== 'unverified';
+    if (suspect.outcome === 'replaced') this.replaced.push(suspect.path);
+    this.o.onSuspect?.(suspect);
   }
 
   /** @param isDue the catalogue may lack the tree even if these steps have changed nothing */
@@ -220,9 +224,7 @@ export class TreeSteps {
    */
   private async copyOnlineFiles(): Promise<boolean> {
     const { ctx, examined: { state }, tree: { recovery } } = this;
-    const { files = 0, released = 0, unchanged = 0 } = this.rolledForward?.report.counts ?? {};
-    // An interrupted run can have created those that are unchanged.
-    if (files + unchanged === released) return true;
+    if (!await this.mayHaveOnlineFiles()) return true;
 
     recovery.progress.print('copying the files that are online');
     const lastSeq = await ctx.state.settle(ctx.clock);
@@ -238,6 +240,18 @@ export class TreeSteps {
       return false;
     }
     return true;
+  }
+
+  private async mayHaveOnlineFiles(): Promise<boolean> {
+    const { files = 0, released = 0, unchanged = 0 } = this.rolledForward?.report.counts ?? {};
+    // An interrupted run can have created those that are unchanged.
+    if (files + unchanged !== released) return true;
+
+    for (const path of this.replaced) {
+      await using file = await this.ctx.volume.openPath(path);
+      if ((await file?.stat())?.onlineBlocks !== 0) return true;
+    }
+    return false;
   }
 
   private async writeCatalogue(): Promise<boolean> {

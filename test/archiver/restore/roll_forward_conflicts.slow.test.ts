@@ -105,6 +105,17 @@ void t.test('a killed late roll-forward is finished by a repetition', async (t) 
   t.strictSame([kills > 5, bad], [true, []]);
 });
 
+void t.test('a last archived version that comes back online gets a copy of its own', async (t) => {
+  const s = await Scene.start(ONE.replace(']}', '], release: never}') + KEEP);
+  await put(s.mount, { edited: 'ARCHIVED' });
+  await archive(s);
+  await put(s.mount, { edited: 'never copied' });
+  const mount = loadDump(dumpOf(s.mount), { offline: true }).mount();
+
+  t.match(await adoptIn(s, mount, FORWARD), { named: ['replaced edited'] });
+  t.equal([...s.near.objects.values()].filter(({ bytes }) => bytes.includes('ARCHIVED')).length, 2);
+});
+
 void t.test('an append before adopt hides no reused blocks', async (t) => {
   const s = await Scene.start(ONE + KEEP);
   await put(s.mount, { log: 'x'.repeat(4096) });
