@@ -185,7 +185,10 @@ export class Difference {
     const { root } = this.snapshot;
     const own = await this.lineOf(ROOT_INO);
     if (this.isLate || root === null || own === null) return null;
-    return await this.hasOwnAttributes(own, this.base?.root ?? null, root) ? null : root;
+
+    const isKept = await this.isTouched(own) &&
+      await this.hasOwnAttributes(own, this.base?.root ?? null, root);
+    return isKept ? null : root;
   }
 
   /** Whether files are matched by path, so that only the base shows a user's rename. */
@@ -359,7 +362,7 @@ export class Difference {
 
     const changed = changedAttributes(own, theirs);
     const local = was === null ? changed : changedAttributes(own, was);
-    return changed.some((name) => local.includes(name)) && await this.isTouched(own);
+    return changed.some((name) => local.includes(name)) && await this.changeOf(own) !== 'none';
   }
 
   /**
@@ -377,9 +380,10 @@ export class Difference {
 
   /** Whether an inode may have changed in any way since the fork. */
   private async isTouched(own: Pick<InodeLine, 'ino'>): Promise<boolean> {
-    return await this.changeOf(own) !== 'none';
+    return await this.changeOf(own) === 'local';
   }
 
+  /** A doubtful change is kept only as a conflict, which names its path. */
   private async changeOf({ ino }: Pick<InodeLine, 'ino'>): Promise<'none' | 'doubtful' | 'local'> {
     const { isLoaded, lastSharedSeq, coveredSeq } = this.fork;
     const found = await this.batch.use(BigInt(ino), async (file) =>
