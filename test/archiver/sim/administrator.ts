@@ -241,7 +241,8 @@ export class Administrator {
     const { site, site: { history } } = this;
     [this.pending, this.dump] = [[], null];
     this.hosts.replaceVolume(cluster);
-    this.hosts.publish(targets);
+    const checks = this.hosts.publish(targets);
+    site.isTrial = isRebuilt;
     this.planTakeover(isRebuilt);
     const uids = new Set([0]);
     const rank = ({ path }: { path: string }): number => Number(older.includes(path));
@@ -272,6 +273,7 @@ export class Administrator {
     site.journalLostMs = site.nowMs;
     site.noteLostParts();
     history.observe(cluster, true);
+    for (const check of checks) check();
     this.recovery.noteNewVolume(cluster, isRebuilt);
     this.workload.makeDirectories();
     cluster.commitAll();

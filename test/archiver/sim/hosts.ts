@@ -116,9 +116,13 @@ export class Hosts {
     this.oracles.attach();
   }
 
-  /** Gives the targets what a command has written to their frozen copies. */
-  publish(copies: ReadonlyMap<string, MemoryTarget>): void {
+  /**
+   * Gives the targets what a command has written to their frozen copies.
+   * @returns the checks that need the names of the new volume's files
+   */
+  publish(copies: ReadonlyMap<string, MemoryTarget>): (() => void)[] {
     const process = this.spawn(0);
+    const checks: (() => void)[] = [];
     for (const [name, { objects, wholeReads }] of copies) {
       const target = this.site.target(name);
       for (const key of [...target.objects.keys()].filter((each) => !objects.has(each))) {
@@ -127,11 +131,13 @@ export class Hosts {
       }
       for (const [key, object] of [...objects].filter(([each]) => !target.objects.has(each))) {
         this.oracles.putStarted(target, key, process);
-        this.oracles.putDone(target, key, object.bytes, process);
+        this.oracles.noteStored(target, key, object.bytes, process);
+        checks.push(() => { this.oracles.checkPlacement(target, key, process); });
         target.objects.set(key, object);
         if (wholeReads.has(key)) this.oracles.readBack(target, key, object.bytes, process);
       }
     }
+    return checks;
   }
 
   private spawn(host: number): Process {

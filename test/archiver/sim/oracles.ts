@@ -86,7 +86,7 @@ export class Oracles implements Observer {
     if (blocks.length > 0) this.checkEvidence(entry, blocks, copies, process);
 
     // A trial volume only frees what it has staged, and cannot bring a catalogue up to date.
-    const isInherited = site.inherited.size > 0 && copies.every((name) =>
+    const isInherited = site.isTrial && copies.every((name) =>
       stored.wasSent(name, blocks, (o) => site.inherited.has(nameOfObject(o))));
     if (!isInherited) this.recovery.noteRelease(entry, copies, openedMs);
   }
@@ -124,11 +124,17 @@ export class Oracles implements Observer {
   }
 
   putDone(target: MemoryTarget, key: string, bytes: Buffer, by: Process): void {
+    this.noteStored(target, key, bytes, by);
+    this.checkPlacement(target, key, by);
+  }
+
+  noteStored(target: MemoryTarget, key: string, bytes: Buffer, by: Process): void {
     const { site, site: { history, stored } } = this;
     const decoded = this.checkEncoding(target.name, key, bytes);
     if (decoded === null || key.startsWith('n/owner.')) return;
     if (key.startsWith('n/')) {
       const { parts } = stored;
+      site.isTrial = false;
       if (target.corruptPuts) parts.miswritten.push({ target, key, by, atMs: this.site.nowMs });
       const isAlone = history.layout.targets.some((name) => name !== target.name &&
         (parts.isLost([name]) || parts.hasMissedPartOf(name, target.name) ||
@@ -143,11 +149,18 @@ export class Oracles implements Observer {
     }
     if (!key.startsWith('c/')) return;
     const object = stored.add(target, key, bytes, decoded, site.nowMs);
+    for (const { blocks } of object.members) history.noteCopied(blocks);
+  }
+
+  checkPlacement(target: MemoryTarget, key: string, by: Process): void {
+    const { site, site: { history, stored } } = this;
+    const object = stored.objects.get(`${target.name}:${key}`);
+    if (object === undefined) return;
+
     const fromMs = site.recently(by, POLICY_LAG_MS);
     const writtenMs = this.writtenMs.get(containerOf(key)) ?? fromMs;
     for (const { blocks } of object.members) {
       const [id] = blocks;
-      history.noteCopied(blocks);
       // Repacking sends bytes to a target that has them already.
       if (id === undefined || stored.wasSent(target.name, [id], (o) => o !== object)) continue;
       const owners = [...history.owners.get(id) ?? []];

@@ -138,6 +138,8 @@ export class Site {
   hasLostParts = false;
   /** Until `takeover`: `TARGET:KEY` of the objects that a rebuilt volume has inherited. */
   inherited = new Set<string>();
+  /** The volume was rebuilt, and has not written a catalogue part yet. */
+  isTrial = false;
   /** The hosts whose mounts have no batch calls, like upstream's module. */
   readonly singleCallHosts: number[];
   /** Uploads and reads take long enough for a backlog, with which the other agent helps. */
