@@ -305,7 +305,10 @@ Promise<PartOutcome> {
     const isPostponed = planned.length < missed.length;
     if (!isPostponed) await removeBatches(d.volume, journal.batches);
     await d.volume.sync();
-    return { lines, more: collector.isUnfinished || changesCursor(after).ino !== INO_MAX ||
-      isPostponed || journal.more };
+
+    // Another writer can have stopped among later changes, which this request never reaches.
+    const cursor = changesCursor(after);
+    const hasChangesLeft = cursor.ino !== INO_MAX && cursor.seq <= lastSeq;
+    return { lines, more: collector.isUnfinished || hasChangesLeft || isPostponed || journal.more };
   });
 }
