@@ -67,6 +67,8 @@ export interface Greeted {
   rid: bigint;
   /** this is the client's first greeting to this server incarnation */
   firstContact: boolean;
+  /** It only repeats its farewell, which may have been processed already. */
+  isLeaving: boolean;
   quorum: boolean;
   /** it uses cluster-wide file locks */
   fileLocks: boolean;
@@ -326,7 +328,7 @@ export class NetServer {
     const firstContact = !client.hasGreeted;
     client.hasGreeted = true;
     this.hooks.greeted({
-      rid: g.rid, firstContact, quorum, from: framed.remote,
+      rid: g.rid, firstContact, quorum, from: framed.remote, isLeaving: leaving,
       fileLocks: (flags & GREETING_FLAG_FILE_LOCKS) !== 0n,
     });
   }

@@ -342,8 +342,8 @@ export class Server {
         this.fail('cannot record a new mount', e);
         throw e;
       }),
-      greeted: ({ rid, firstContact, quorum, fileLocks, from }) => {
-        known.add(rid, from, quorum);
+      greeted: ({ rid, firstContact, quorum, fileLocks, from, isLeaving }) => {
+        if (!isLeaving) known.add(rid, from, quorum);
         if (firstContact && !fileLocks) {
           log.info(`server: file locks of ${net.nameOf(rid)} are local to that mount`);
         }

@@ -103,6 +103,27 @@ t.test('a stopping server completes the farewells of the last members', async (t
   t.strictSame(await damage(v), []);
 });
 
+t.test('a mount that repeats its farewell is not listed again', async (t) => {
+  const v = await makeVolume();
+  const ts = await startServer(v);
+  const m = connect(ts.net, v, 0x50n);
+  await m.client.getLogTrees();
+
+  // The socket breaks before the response, and the mount cannot see that its item is gone.
+  const { known, net } = partsOf(ts);
+  const remove = known.delete.bind(known);
+  known.delete = (rid) => {
+    remove(rid);
+    net['clients'].get(rid)?.peer.current?.destroy();
+  };
+  Object.assign(m.client['d'], { isMounted: () => Promise.resolve(true) });
+
+  await m.client.farewell();
+  await m.client.stop();
+  t.strictSame([...ts.server.view('mounts')], []);
+  await ts.server.stop();
+});
+
 t.test('a new server recovers locks before it grants any', async (t) => {
   const v = await makeVolume();
   const one = await startServer(v);
