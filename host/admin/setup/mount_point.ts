@@ -18,9 +18,6 @@ import { shellWord } from '../../util/text.js';
 import type { Setup, Step } from './plan.js';
 import { syncPath } from './plan.js';
 
-/** `doctor` plans this step too. */
-type Site = Pick<Setup, 'dir' | 'warn'>;
-
 /** Runs `fn` with a path to the directory itself, without any mount on it or below it. */
 async function withBare<T>(dir: string, fn: (path: string) => Promise<T>): Promise<T> {
   if (!mountTable().some((e) => `${e.dir}/`.startsWith(`${dir}/`))) return fn(dir);
@@ -46,7 +43,7 @@ async function protectTree(path: string): Promise<void> {
   }
 }
 
-function reportHidden(s: Site, bare: string): void {
+function reportHidden(s: Setup, bare: string): void {
   const [first] = namesSafe(bare).sort();
   if (first === undefined) return;
   s.warn(`the mount hides files in the directory ${s.dir}, such as ${first}, and they are not `
@@ -54,7 +51,7 @@ function reportHidden(s: Site, bare: string): void {
     + 'run setup again');
 }
 
-async function protect(s: Site): Promise<void> {
+async function protect(s: Setup): Promise<void> {
   if (mountOn(s.dir) === null) fs.mkdirSync(s.dir, { recursive: true });
 
   await withBare(s.dir, async (bare) => {
@@ -70,7 +67,7 @@ async function protect(s: Site): Promise<void> {
   });
 }
 
-export async function planMountPoint(s: Site): Promise<Step> {
+export async function planMountPoint(s: Setup): Promise<Step> {
   // If the directory cannot be examined, the step reports why.
   const isDone = await withBare(s.dir, (bare) => {
     reportHidden(s, bare);
