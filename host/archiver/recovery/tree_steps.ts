@@ -58,8 +58,6 @@ export class TreeSteps {
   isBehind = false;
   readonly tree: AdoptedTree;
   private readonly closable: string[] = [];
-  /** The paths that have got their last archived version. */
-  private readonly replaced: Buffer[] = [];
   private hasChanges = false;
 
   /** @param newest the current history, unless the volume has written that */
@@ -198,7 +196,6 @@ export class TreeSteps {
 
   private note(suspect: Suspect): void {
     this.hasChanges ||= suspect.outcome !== 'unverified';
-    if (suspect.outcome === 'replaced') this.replaced.push(suspect.path);
     this.o.onSuspect?.(suspect);
   }
 
@@ -224,7 +221,8 @@ export class TreeSteps {
    */
   private async copyOnlineFiles(): Promise<boolean> {
     const { ctx, examined: { state }, tree: { recovery } } = this;
-    if (!await this.mayHaveOnlineFiles()) return true;
+    // An interrupted run can have created such files, even if this one has created none.
+    if (!this.rollsForward && state.checkSeq === 0n) return true;
 
     recovery.progress.print('copying the files that are online');
     const lastSeq = await ctx.state.settle(ctx.clock);
@@ -240,18 +238,6 @@ export class TreeSteps {
       return false;
     }
     return true;
-  }
-
-  private async mayHaveOnlineFiles(): Promise<boolean> {
-    const { files = 0, released = 0, unchanged = 0 } = this.rolledForward?.report.counts ?? {};
-    // An interrupted run can have created those that are unchanged.
-    if (files + unchanged !== released) return true;
-
-    for (const path of this.replaced) {
-      await using file = await this.ctx.volume.openPath(path);
-      if ((await file?.stat())?.onlineBlocks !== 0) return true;
-    }
-    return false;
   }
 
   private async writeCatalogue(): Promise<boolean> {

@@ -5,6 +5,7 @@
 import t from 'tap';
 import { adoptArchive, restoreIdentity } from '../../../host/archiver/recovery/adopt.js';
 import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
+import { TargetError } from '../../../host/archiver/targets/target.js';
 import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimMount } from '../sim_cluster.js';
@@ -15,6 +16,7 @@ import {
 } from './site.js';
 
 const KEEP = `${ON_DEMAND}keep: 1d\n`;
+const NEVER_RELEASED = ONE.replace(']}', '], release: never}') + KEEP;
 const FORWARD = { rollForward: true };
 const OLD = { draft: 'DRAFT', erased: 'erased', 'staff/list': 'LIST', edited: 'old' };
 
@@ -105,15 +107,55 @@ void t.test('a killed late roll-forward is finished by a repetition', async (t) 
   t.strictSame([kills > 5, bad], [true, []]);
 });
 
-void t.test('a last archived version that comes back online gets a copy of its own', async (t) => {
-  const s = await Scene.start(ONE.replace(']}', '], release: never}') + KEEP);
+/** A dump whose only file lacks a copy, under a policy that restores it online. */
+async function withoutCopy() {
+  const s = await Scene.start(NEVER_RELEASED);
   await put(s.mount, { edited: 'ARCHIVED' });
   await archive(s);
   await put(s.mount, { edited: 'never copied' });
-  const mount = loadDump(dumpOf(s.mount), { offline: true }).mount();
+  return { s, mount: loadDump(dumpOf(s.mount), { offline: true }).mount() };
+}
+
+const copiesOf = ({ near }: Scene, text: string): number =>
+  [...near.objects.values()].filter(({ bytes }) => bytes.includes(text)).length;
+
+void t.test('a last archived version that comes back online gets a copy of its own', async (t) => {
+  const { s, mount } = await withoutCopy();
 
   t.match(await adoptIn(s, mount, FORWARD), { named: ['replaced edited'] });
-  t.equal([...s.near.objects.values()].filter(({ bytes }) => bytes.includes('ARCHIVED')).length, 2);
+  t.equal(copiesOf(s, 'ARCHIVED'), 2);
+});
+
+void t.test('a repetition makes the copy that a killed adopt has not made', async (t) => {
+  const bad: number[] = [];
+  const kills = await withKills(23, async (killAt, survive) => {
+    const { s, mount } = await withoutCopy();
+    await survive(adoptIn(s, mount, { ...FORWARD, killAt }));
+    const again = await adoptIn(s, mount, FORWARD);
+    if (again.status !== 0 || copiesOf(s, 'ARCHIVED') < 2) bad.push(killAt);
+  });
+  t.strictSame([kills > 5, bad], [true, []]);
+});
+
+void t.test('a tip stays open until a full target has accepted the restored files', async (t) => {
+  const s = await Scene.start(NEVER_RELEASED);
+  await put(s.mount, OLD);
+  await archive(s);
+  const mount = loadDump(dumpOf(s.mount), { offline: true }).mount();
+  await put(s.mount, { thesis: 'ONLY-COPY' });
+  await archive(s);
+
+  s.near.onStep = ({ op, key }) => {
+    if (op === 'put' && key.endsWith('.tar')) throw new TargetError('full', 'near', 'no space');
+  };
+  for (const attempt of ['first', 'second']) {
+    const { status, openTips } = await adoptIn(s, mount, FORWARD);
+    t.strictSame([status, openTips.length], [1, 1], `${attempt} attempt`);
+  }
+
+  s.near.onStep = null;
+  const { status, openTips } = await adoptIn(s, mount, FORWARD);
+  t.strictSame([status, openTips.length, copiesOf(s, 'ONLY-COPY')], [0, 0, 2]);
 });
 
 void t.test('an append before adopt hides no reused blocks', async (t) => {
