@@ -40,6 +40,7 @@ export { STAGE_FILES_PARALLEL, StageJob, stageByReading, stagingAsRoot }
   from './archiver/commands/stage_named.js';
 export type { ArchiveStatus, TargetStatus } from './archiver/commands/status.js';
 export { StatusReader } from './archiver/commands/status.js';
+export { recoveryPointSec } from './archiver/commands/status_recovery_point.js';
 export type { PurgeLine, Purged } from './archiver/commands/purge.js';
 export { purge } from './archiver/commands/purge.js';
 export type { SweepLine } from './archiver/commands/sweep_now.js';

@@ -18,6 +18,7 @@ import { asScoutfsError, errnoError } from '../observe/errors.js';
 import type { BlockPaths } from '../tools/check.js';
 import { pathsBehind } from '../tools/check.js';
 import { printable } from '../util/text.js';
+import { recordRun } from './health_records.js';
 import type { ToolIo } from './io.js';
 import { rateLimit } from './pacing.js';
 
@@ -124,6 +125,9 @@ export async function scrub({ devices, mounts }: Target, limits: ScrubOptions, b
     const tookMs = clock.monotonicMs() - beganMs;
     if (limits.vitalBlocksMax === undefined) {
       await notify(mounts, scrubResultText(tookMs, report.bad), io);
+      // An unmounted device may be a copy of the volume, with the same fsid.
+      const id = mounts[0]?.fsid.toString(16);
+      if (id !== undefined) recordRun(io, 'scrub', id, report.bad.length === 0);
     }
     return {
       device: meta.path, blocks: report.blocks, restarts: report.restarts,

@@ -10,6 +10,7 @@ import { REPORT_FILE, parseReport } from '../observe/archive/agent_report.js';
 export const mountUnitOf = (dir: string): string => `${unitNameOf(dir)}.mount`;
 export const supervisorUnitOf = (dir: string): string =>
   `scoutfs-supervisor@${unitNameOf(dir)}.service`;
+export const setupUnitOf = (dir: string): string => `scoutfs-setup@${unitNameOf(dir)}.service`;
 export const agentUnitOf = (dir: string): string => `scoutfs-archive@${unitNameOf(dir)}.service`;
 export const retryUnitOf = (dir: string): string =>
   `scoutfs-mount-retry@${unitNameOf(dir)}.service`;

@@ -501,7 +501,7 @@ export class Filesystem extends Descriptor {
 
   /** stat(2) by inode number. It does not open a device or follow a symlink. */
   async statInode(ino: bigint): Promise<BigIntStats> {
-    return statInode(this.sys, this.fd, ino);
+    return statInode(this.sys, this, ino);
   }
 
   /**
@@ -511,7 +511,7 @@ export class Filesystem extends Descriptor {
    */
   async openFile(what: string | Buffer | bigint, mode: OpenMode = 'r'): Promise<ArchiveFile> {
     return typeof what === 'bigint'
-      ? openInode(this.sys, this.fd, what, mode) : openFile(what, mode, this.sys);
+      ? openInode(this.sys, this, what, mode) : openFile(what, mode, this.sys);
   }
 
   /**

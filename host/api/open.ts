@@ -7,6 +7,7 @@
  */
 import * as fs from 'node:fs';
 import { OPEN_OFFLINE, O_PATH } from '../env/arch.js';
+import { isInitialUserNamespace } from '../env/os/caps.js';
 import type { Syscalls } from '../env/os/syscalls.js';
 import { realSyscalls } from '../env/os/syscalls.js';
 import { IOCTLS } from '../fs/ioctl/table.js';
@@ -15,6 +16,8 @@ import { O_TMPFILE } from '../env/os/tree_calls.js';
 import { manage, openPath } from './descriptor.js';
 import { ArchiveFile } from './file.js';
 import type { OpenMode } from './file.js';
+import { openByName } from './open_by_name.js';
+import type { InodeSource } from './open_by_name.js';
 
 const { O_NOATIME, O_NOFOLLOW, O_NONBLOCK, O_RDONLY, O_RDWR } = fs.constants;
 const TEMPORARY_FILE_MODE = 0o600;
@@ -70,16 +73,25 @@ export async function openFile(path: string | Buffer, mode: OpenMode = 'r',
   return openAs(sys, path.toString(), mode, (flags) => openPath(path, flags));
 }
 
+async function openByNumber(sys: Syscalls, mount: InodeSource, ino: bigint, flags: number):
+Promise<number> {
+  try {
+    return await sys.openInode(mount.fd, ino, flags);
+  } catch (e) {
+    const errno = errnoOf(e);
+    if (ino === ROOT_INO && errno === 'ESTALE') return sys.openInode(mount.fd, ROOT_HANDLE, flags);
+    if (errno !== 'EPERM' || isInitialUserNamespace()) throw e;
+
+    return openByName(mount, ino, flags);
+  }
+}
+
 /** Opens an inode by number. Use `path` if it may be a device, whose open has side effects. */
-export async function openInode(sys: Syscalls, mountFd: number, ino: bigint, mode: OpenMode):
+export async function openInode(sys: Syscalls, mount: InodeSource, ino: bigint, mode: OpenMode):
 Promise<ArchiveFile> {
   const name = `inode ${ino}`;
   try {
-    return await openAs(sys, name, mode, (flags) =>
-      sys.openInode(mountFd, ino, flags).catch((e: unknown) => {
-        if (ino !== ROOT_INO || errnoOf(e) !== 'ESTALE') throw e;
-        return sys.openInode(mountFd, ROOT_HANDLE, flags);
-      }));
+    return await openAs(sys, name, mode, (flags) => openByNumber(sys, mount, ino, flags));
   } catch (e) {
     const { code, errno, message } = asScoutfsError(e);
     throw new ScoutfsError(code, errno, { message: `${name}: ${message}`, cause: e });
@@ -87,9 +99,9 @@ Promise<ArchiveFile> {
 }
 
 /** stat(2) of an inode of any type. */
-export async function statInode(sys: Syscalls, mountFd: number, ino: bigint):
+export async function statInode(sys: Syscalls, mount: InodeSource, ino: bigint):
 Promise<fs.BigIntStats> {
-  await using node = await openInode(sys, mountFd, ino, 'path');
+  await using node = await openInode(sys, mount, ino, 'path');
   return await node.inode();
 }
 

@@ -15,14 +15,14 @@ export type { Args } from '../admin/args.js';
 export { UsageError } from '../admin/args.js';
 
 /** The groups of upstream's commands, which keep upstream's titles and error format. */
-const UPSTREAM_GROUPS = [
+export const UPSTREAM_GROUPS = [
   'Core admin', 'Additional Information', 'Search Acceleration', 'Archival Agent Support',
   'Debugging commands',
 ] as const;
 /** Titles of the usage text in their order. Our own commands are grouped by task. */
 export const GROUPS = [
-  ...UPSTREAM_GROUPS, 'Mounting', 'Backup and repair', 'Archive and quotas', 'Monitoring',
-  'Cluster key and fencing', 'Setup',
+  'Setup', 'Monitoring', 'Archive and quotas', 'Mounting', 'Backup and repair',
+  'Cluster key and fencing', ...UPSTREAM_GROUPS,
 ] as const;
 export type Group = (typeof GROUPS)[number];
 

@@ -1,5 +1,5 @@
 /**
- * All subcommands, in the order of the usage text. A new command is a file that
+ * All subcommands; each group of the usage text has this order. A new command is a file that
  * exports a CommandSpec and a line here; then `npm run man` writes the manual page.
  */
 import type { CommandSpec } from './command.js';

@@ -62,7 +62,8 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
   if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !fs.existsSync(target)) {
     if (!create) return '';
     const policy = join(baseDir, 'policy.yaml');
-    fs.writeFileSync(policy, `targets:\n  demo: {folder: ${JSON.stringify(target)}}\nafter: 10s\n`);
+    // With a shorter delay, the agent can get ahead of the example's `archive copy`.
+    fs.writeFileSync(policy, `targets:\n  demo: {folder: ${JSON.stringify(target)}}\nafter: 1m\n`);
     const { status, stderr } = await runCommand(
       [process.execPath, SCOUTFS, 'archive', 'init', '-p', first.mountPoint, policy]);
     if (status !== 0) {

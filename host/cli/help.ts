@@ -5,14 +5,16 @@
  * Spec: cli.md 1.1.
  */
 import { FORMAT_VERSION_MAX, FORMAT_VERSION_MIN } from '../core/format.js';
-import { GROUPS, lastWord, withSubcommands } from './command.js';
+import { GROUPS, UPSTREAM_GROUPS, lastWord, withSubcommands } from './command.js';
 import type { CommandSpec, Example, OptionSpec } from './command.js';
 
 const OPTION_COLUMN = 32;
 
 /** The commands that the help starts with, by title. Each is shown as its first example. */
 export const EVERYDAY: Readonly<Record<string, readonly string[]>> = {
-  'Everyday commands for administrators': ['setup', 'archive status', 'df', 'doctor'],
+  'Everyday commands for administrators': [
+    'setup', 'doctor', 'archive status', 'restart', 'recover',
+  ],
   'Everyday commands for your own files': [
     'archive ls', 'archive stage', 'archive queue', 'archive cancel', 'archive release',
     'archive pin', 'archive diff', 'archive versions', 'archive restore',
@@ -52,6 +54,7 @@ export function usageText(commands: readonly CommandSpec[]): string {
   for (const group of GROUPS) {
     const members = commands.filter((c) => c.group === group);
     if (members.length === 0) continue;
+    if (group === UPSTREAM_GROUPS[0]) lines.push('', "Low-level commands of upstream's scoutfs");
     lines.push('', `${group}:`);
     for (const c of members) {
       lines.push(`  ${c.name.padStart(width)} ${synopsis(c)}`.trimEnd());

@@ -2,12 +2,10 @@
  * What the command line provides to `scoutfs setup` and `scoutfs recover`: other commands, the
  * targets of a kit, and questions on a terminal.
  */
-import { hash } from 'node:crypto';
-import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { isatty } from 'node:tty';
 import type { CommandCall, CommandOutput, Setup } from '../admin/setup/plan.js';
-import { refuse } from '../admin/setup/plan.js';
+import { configDirOf, refuse } from '../admin/setup/plan.js';
 import { Recovery } from '../archiver.js';
 import { recoveryEffects } from './archive/recovery.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from './command.js';
@@ -25,12 +23,6 @@ export function checkPrintable(args: Args, names: readonly string[],
   for (const [name, text = ''] of [...positional, ...values]) {
     if (/^$|[\p{Cc}\p{Cs}]/u.test(text)) throw new UsageError(`${name} must be printable text`);
   }
-}
-
-/** A hash keeps /mnt/a-b and /mnt/a/b apart. */
-function configDirOf(dir: string): string {
-  const suffix = /[^\w./]/.test(dir) ? `-${hash('sha256', dir).slice(0, 6)}` : '';
-  return join('/etc/scoutfs', dir.slice(1).replace(/[^\w.]/g, '-') + suffix);
 }
 
 export const isInteractive = (io: CommandIo): boolean => !io.json && isatty(0) && isatty(1);

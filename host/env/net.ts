@@ -245,6 +245,17 @@ class RealSocket implements TcpSocket {
   }
 }
 
+/** The address from which this host connects to `addr`; null without a route. Sends nothing. */
+export function sourceAddrFor(addr: number): Promise<number | null> {
+  const anyPort = 9;
+  const socket = dgram.createSocket({ type: 'udp4' });
+  return new Promise<number | null>((resolve) => {
+    socket.once('error', () => { resolve(null); });
+    socket.once('connect', () => { resolve(parseIpv4(socket.address().address)); });
+    socket.connect(anyPort, ipv4String(addr));
+  }).finally(() => { socket.close(); });
+}
+
 function connect(to: Endpoint, opts: ConnectOptions): Promise<TcpSocket> {
   return new Promise((resolve, reject) => {
     const socket = net.connect({ host: ipv4String(to.addr), port: to.port, family: 4 });

@@ -59,7 +59,7 @@ function aclPermits(acl: Acl, ownGid: number, uid: number, isIn: (gid: number) =
 
 /** Caller credentials other than uid and gid. */
 export interface Callers {
-  /** Whether the caller has the capability, in the initial user namespace. */
+  /** Whether the caller has the capability, in the daemon's user namespace. */
   capable(caller: Caller, capability: number): boolean;
   groups(caller: Caller): readonly number[];
   /** Judged by the process name, so the result must grant no access. */

@@ -33,9 +33,15 @@ export function tagOf(source: string): { name: string; value: string; link: stri
   return { name, value, link: `/dev/disk/by-${name.toLowerCase()}/${encoded}` };
 }
 
+/** The value that takes effect for a mount option. */
+export function optionOf(entry: Pick<FstabEntry, 'options'> | undefined, name: string):
+string | null {
+  return entry?.options.map(splitElement).findLast((o) => o.name === name)?.value ?? null;
+}
+
 /** Empty for another file system. */
-export function metaDeviceOf({ options }: FstabEntry): string {
-  return options.map(splitElement).findLast(({ name }) => name === 'metadev_path')?.value ?? '';
+export function metaDeviceOf(entry: FstabEntry): string {
+  return optionOf(entry, 'metadev_path') ?? '';
 }
 
 function escapeField(field: string): string {

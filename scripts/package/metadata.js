@@ -49,9 +49,12 @@ ${PRINT_RESTARTS}`,
   beforeRemoval: `${REFUSE_IF_MOUNTED}
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
+  systemctl disable --now scoutfs-doctor.timer || true
+  systemctl stop scoutfs-doctor.service || true
+  systemctl reset-failed scoutfs-doctor.service 2>/dev/null || true
   systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*' 'scoutfs-mount-retry@*' || true
   systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true
-  systemctl disable scoutfs-mount-retry@.service || true
+  systemctl disable scoutfs-mount-retry@.service scoutfs-setup@.service || true
 fi
 rm -rf ${INSTALLATIONS}`,
   /** The replaced package runs this. It cleans up after a downgrade to 0.4.0 or earlier. */

@@ -31,7 +31,7 @@ const UPSTREAM = {
 };
 
 t.test('every command of upstream is there', async (t) => {
-  for (const group of GROUPS.slice(0, 5)) {
+  for (const group of GROUPS.slice(-5)) {
     const want = UPSTREAM[group as keyof typeof UPSTREAM].split(' ');
     t.strictSame(COMMANDS.filter((c) => c.group === group).map((c) => c.name), want, group);
   }

@@ -11,7 +11,7 @@ const helpOf = (name: string): string => withSubcommands(COMMANDS)
   .filter((spec) => spec.name === name).map((spec) => helpText(spec, spec.options)).join('');
 
 t.test('everyday commands come first, with examples', async (t) => {
-  const [overview = ''] = usageText(COMMANDS).split('Core admin:');
+  const [overview = ''] = usageText(COMMANDS).split('\nSetup:');
   const [archive = ''] = helpOf('archive').split('Options:');
   for (const name of Object.values(EVERYDAY).flat()) {
     const example = new RegExp(`^  # [A-Z].*\n  scoutfs ${name} `, 'm');
@@ -20,4 +20,12 @@ t.test('everyday commands come first, with examples', async (t) => {
     t.equal(example.test(archive), name.startsWith('archive '), 'and in that of its parent');
   }
   t.strictSame(overview.split('\n').filter((line) => line.length > 80), [], 'no line wraps');
+});
+
+t.test("the five commands of a site come first, and upstream's last", async (t) => {
+  const text = usageText(COMMANDS);
+  t.strictSame(text.match(/(?<=^ {2}scoutfs )(archive )?\S+/gm)?.slice(0, 5),
+    ['setup', 'doctor', 'archive status', 'restart', 'recover']);
+  t.strictSame(text.match(/^\S.*(?=:$)/gm)?.slice(-5), ['Core admin', 'Additional Information',
+    'Search Acceleration', 'Archival Agent Support', 'Debugging commands']);
 });

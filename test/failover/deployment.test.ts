@@ -9,35 +9,31 @@
  *
  * Nightly only. In CI, `setup` boots systemd, `ipmi` fences, and `cluster_key` captures traffic.
  */
-import { exec, execFileSync } from 'node:child_process';
+import { exec } from 'node:child_process';
 import * as fs from 'node:fs';
-import { basename, join } from 'node:path';
+import { join } from 'node:path';
 import { promisify } from 'node:util';
 import type { Test } from 'tap';
 import t from 'tap';
 import { KEYED_MAGIC } from '../../host/net/key/cluster_key.js';
 import type { Captured } from '../lib/capture.js';
 import { Capture, packetsIn } from '../lib/capture.js';
+import type { Site } from '../lib/cluster_site.js';
+import { LOG, backgroundSetup, leaderOf, makeSite, skipWithoutSite, textOn }
+  from '../lib/cluster_site.js';
 import { parseExamples } from '../lib/doc_examples.js';
-import type { Bmc } from '../lib/ipmi.js';
-import { skipWithoutIpmi, startBmc } from '../lib/ipmi.js';
 import type { Machine } from '../lib/machines.js';
-import { endMachines, makeMachines } from '../lib/machines.js';
 import { skipUnlessNightly, skipWithout } from '../lib/mounted.js';
-import { NetHosts, havePacketFilter, skipWithoutNetns } from '../lib/netns.js';
-import { buildPackage } from '../lib/packages.js';
-import { fixturesDir, repoDir, tempDir } from '../lib/shared.js';
-import { skipWithoutSystemd } from '../lib/systemd.js';
+import { fixturesDir, repoDir } from '../lib/shared.js';
 import { wantsSyncLog } from '../lib/sync_log_mode.js';
 import { until } from '../lib/until.js';
 
 const MEMBERS = 3;
-const DEVICE_BYTES = 64 * 1024 ** 3;
-const IPMI_PORT = 623;
 const FAILOVER_LIMIT_MS = 120_000;
 /** Each writer syncs this many more files before the drill continues. */
 const FILES_PER_STEP = 3;
-const LOG = '/var/log/scoutfs/scoutfs.log';
+/** As the page says, `setup` exits with 5 until its command has run on the other hosts. */
+const ACCEPT_WAITING = 'scoutfs() { command scoutfs "$@" || [ $?$1 = 5setup ]; }\n';
 /** The unencrypted start of a keyed datagram: magic, two sessions, counter and length. */
 const DATAGRAM_HEADER_BYTES = 50;
 const TLS_HANDSHAKE = Buffer.from([22, 3]);
@@ -58,7 +54,7 @@ class Page {
     .map((name) => fs.readFileSync(join(repoDir, 'docs', name), 'utf8')).join('\n'));
 
   readonly blocks = this.examples.steps.map((step) => (wantsSyncLog()
-    ? step.shell.replace('scoutfs mkfs', '$& --sync-log') : step.shell));
+    ? step.shell : step.shell.replace('--encrypt', '$& --no-sync-log')));
 
   readonly errors = this.examples.errors;
 
@@ -66,7 +62,7 @@ class Page {
   next(hosts: string): string {
     const block = this.blocks.shift() ?? '';
     if (!block.startsWith(`# On ${hosts}\n`)) throw new Error(`not for ${hosts}: ${block}`);
-    return block;
+    return ACCEPT_WAITING + block;
   }
 
   /** Runs the next block on all `machines` at once. @returns their outputs */
@@ -74,10 +70,6 @@ class Page {
     const block = this.next(hosts);
     return Promise.all(machines.map((m) => m.run(block)));
   }
-}
-
-function textOn(m: Machine, path: string): string {
-  return fs.existsSync(join(m.root, path)) ? fs.readFileSync(join(m.root, path), 'utf8') : '';
 }
 
 function isMounted(m: Machine): boolean {
@@ -99,66 +91,14 @@ async function writersProgress(machines: readonly Machine[]): Promise<void> {
   }));
 }
 
-async function leaderOf(members: readonly Machine[]): Promise<Machine> {
-  const flags =
-    await Promise.all(members.map((m) => m.run('cat /run/scoutfs/f.*/quorum/is_leader')));
-  const [leader, ...more] = members.filter((_, i) => flags[i]?.trim() === '1');
-  if (leader === undefined || more.length > 0) throw new Error(`leaders: ${flags.join(' ')}`);
-  return leader;
-}
-
-/** Four hosts that have the package in /root, their BMCs, and blank shared devices. */
-async function makeSite(t: Test) {
-  const { dir, remove } = tempDir('scoutfs-deployment');
-  const [devices, disks] = [join(dir, 'devices'), join(dir, 'disks')];
-  const net = new NetHosts(dir, MEMBERS + 1, '10.0.0');
-  const services: { stop(): Promise<void> }[] = [];
-  let machines: Machine[] = [];
-  t.teardown(async () => {
-    if (!t.passing()) for (const m of machines) console.error(`${m.name}:\n${textOn(m, LOG)}`);
-    endMachines(disks, machines);
-    await Promise.all(services.map((s) => s.stop()));
-    net.end();
-    remove();
-  });
-  fs.mkdirSync(devices);
-  execFileSync('truncate', ['-s', String(DEVICE_BYTES), 'scoutfs-meta', 'scoutfs-data'],
-    { cwd: devices });
-  const deb = buildPackage(devices, 'deb');
-  machines = makeMachines(disks, devices, net);
-  const addAddress = ([enter = '', ...words]: readonly string[], address: string, device: string) =>
-    execFileSync(enter, [...words, 'ip', 'address', 'add', `${address}/24`, 'dev', device]);
-  /** Boots a machine that has only the package file, with a BMC at this address. */
-  const deliver = async (m: Machine, address: string): Promise<Bmc> => {
-    fs.mkdirSync(join(m.root, 'root', 'new'));
-    for (const place of ['root', 'root/new']) {
-      fs.symlinkSync(`/dev/mapper/${basename(deb)}`, join(m.root, place, basename(deb)));
-    }
-    addAddress(net.hubPrefix, address, 'br0');
-    const bmc = await startBmc({ dir, address, port: IPMI_PORT, prefix: net.hubPrefix,
-      onPowerOff: m.powerOffCommand });
-    services.push(bmc);
-    await m.boot();
-    return bmc;
-  };
-  const bmcs = await Promise.all(machines.map((m) => {
-    addAddress(net.hosts[m.nr]?.prefix ?? [], `10.0.1.${m.nr + 101}`, 'eth');
-    return deliver(m, `10.0.1.${m.nr + 1}`);
-  }));
-  const capture = await Capture.start(join(dir, 'pcap'), net.hubPrefix, 'br0');
-  services.push(capture);
-  return { machines, bmcs, capture, deliver };
-}
-
-type Site = Awaited<ReturnType<typeof makeSite>>;
-
 /** Starts with a stopped cluster, and ends with the members mounted. */
 async function changeAddress(t: Test, page: Page, members: readonly Machine[]): Promise<void> {
   await members[2]?.run('ip address del 10.0.0.3/24 dev eth; ip address add 10.0.0.13/24 dev eth');
   await page.run('node1', members.slice(0, 1));
-  for (const out of await page.run('node1, node2, node3', members)) {
+  for (const out of await page.run('node2, node3', members.slice(1))) {
     t.match(out, '10.0.0.13: power is on', 'the new address can be fenced');
   }
+  await backgroundSetup(members);
 }
 
 async function replaceHost(t: Test, page: Page, site: Site, install: string): Promise<void> {
@@ -178,9 +118,7 @@ async function replaceHost(t: Test, page: Page, site: Site, install: string): Pr
   t.ok(site.machines.every((m) => m.isOn), 'no other host was fenced');
 }
 
-const skip = skipUnlessNightly() || skipWithoutNetns() || skipWithoutSystemd() ||
-  skipWithoutIpmi() || skipWithout('tcpdump') || skipWithout('apt-get') ||
-  (havePacketFilter() ? false : 'no nftables in this kernel');
+const skip = skipUnlessNightly() || skipWithoutSite() || skipWithout('tcpdump');
 
 t.test('plaintext is detected', async (t) => {
   const recorded = packetsIn(join(fixturesDir, 'wire-two-nodes', 'capture.pcap'));
@@ -191,8 +129,10 @@ t.test('plaintext is detected', async (t) => {
 t.test('deployment.md', { skip }, async (t) => {
   const page = new Page();
   t.strictSame(page.errors, [], 'follows the convention for examples');
-  const site = await makeSite(t);
-  const { machines, bmcs, capture } = site;
+  const site = await makeSite(t, MEMBERS + 1);
+  const { machines, bmcs } = site;
+  const capture = await Capture.start(join(site.dir, 'pcap'), site.net.hubPrefix, 'br0');
+  site.services.push(capture);
   const [members, node1, node4] =
     [machines.slice(0, MEMBERS), machines.slice(0, 1), machines.slice(MEMBERS)];
   const powerOn = (hosts: readonly Machine[]): Promise<unknown> => Promise.all(hosts.map((m) => {
@@ -203,13 +143,12 @@ t.test('deployment.md', { skip }, async (t) => {
   const [install = ''] = page.blocks;
   t.equal(await members[0]?.run('echo $HOSTNAME'), 'node1.example.com\n');
   await page.run('every host', members); // package
-  await page.run('node1', node1); // key
-  await page.run('every host', members); // fencing
-  await page.run('node1', node1); // mkfs
-  await page.run('every host', members); // mount
+  await page.run('node1', node1); // fence table
+  await page.run('node1', node1); // setup
+  await page.run('node2, node3', members.slice(1)); // join
+  await backgroundSetup(members);
   for (const out of await page.run('every host', members)) t.match(out, '3 of 3 members are up');
   t.equal(await members[0]?.run('cat /run/scoutfs/f.*/sync_log'), `${Number(wantsSyncLog())}\n`);
-  await page.run('node1', node1); // scrub
 
   await page.run('every host', members); // writers
   await writersProgress(members);
@@ -239,9 +178,12 @@ t.test('deployment.md', { skip }, async (t) => {
   await powerOn(members.filter((m) => !m.isOn));
   await verify('when all hosts lose power');
 
-  await page.run('node4', node4); // package and key
-  await page.run('node1, node2, node3', members); // fencing
-  await page.run('node4', node4); // mount
+  const fencing = page.next('node1, node2, node3');
+  for (const m of members) {
+    t.match(await m.run(fencing), m.nr === MEMBERS - 1 ? '/mnt/archive is ready'
+      : /fencing of 10.0.0.4 is not verified on .*10.0.0.3/, 'every member needs the new table');
+  }
+  t.match(await page.run('node4', node4), [/mnt.archive is ready/], 'a host without a slot joins');
   for (const m of node4) {
     await t.rejects(m.run('dpkg -r scoutfs'), /unmount all volumes of this host first: \/mnt/);
   }

@@ -1,7 +1,7 @@
 /**
  * Follows docs/setup.md on a host that boots systemd, with the installed .deb and an encrypted
  * Garage bucket: one `setup`, a killed daemon, a reboot whose first mount fails, and a blank host
- * that has only the kit.
+ * that has only the kit. setup_cluster.test.ts runs the blocks for a cluster.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -35,9 +35,11 @@ t.test('setup.md', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, asy
   const page = parseExamples(fs.readFileSync(join(repoDir, 'docs/setup.md'), 'utf8')
     .replace('https://s3.example.org/bucket', `${garage.endpoint}/${garage.bucket}`)
     .replace('eu-1', garage.region).replace('= ID', `= ${GARAGE_KEY_ID}`)
-    .replace('= SECRET', `= ${GARAGE_SECRET}`));
+    .replace('= SECRET', `= ${GARAGE_SECRET}`)
+    .replace('aws_access_key_id', '[default]\naws_access_key_id = UNUSED\n[archive]\n$&')
+    .replace('--s3-keys s3.keys', '$& --profile archive'));
   const [setup = '', images = '', again = '', recover = '', takeover = '', undo = '', ...rest] =
-    page.steps.map((step) => step.shell);
+    page.steps.map((step) => step.shell).filter((shell) => !shell.startsWith('# On '));
   t.strictSame([...page.errors, ...rest], [], 'every block runs');
 
   await host.install();
@@ -49,10 +51,14 @@ t.test('setup.md', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, asy
   t.match(output, '/mnt/archive is ready');
   t.match(await host.run('findmnt --fstab -no OPTIONS /mnt/archive'), ',data_wait=hard,');
   t.notMatch(await host.run(setup), '[1/', 'a second run has nothing to do');
+  t.match(await host.run('scoutfs doctor || :'), /^ok +setup /m, 'doctor agrees');
+  // The faults below would fail its service on a slow machine.
+  await host.run('systemctl mask --now scoutfs-doctor.timer');
   t.notMatch(output + await host.run('journalctl; cat /var/log/scoutfs/*'), new RegExp(SECRETS));
   t.equal(await host.run(`rm s3.keys; grep -rlE '${SECRETS}' /etc/{scoutfs,systemd,fstab} ${KIT} |
     xargs stat -c %a`), '600\n600\n600', 'secrets are in three private files');
   const kit = await host.run(`cat ${KIT}; rm ${KIT}`);
+  t.notMatch(kit, 'UNUSED', 'the kit has only the keys of the profile');
 
   const sums = await host.run(`mkdir /mnt/archive/dir; cd /mnt/archive/dir; seq 500000 >numbers
     head -c 3M /dev/urandom >random; chown 1234:56 random; chmod 640 random; ${READ}`);

@@ -156,6 +156,6 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
       'the agent starts with the mount');
     t.match(await outcome(`${/scoutfs archive takeover[^'\n]*/.exec(summary)?.[0]} &&
       echo new >/mnt/t/new && scoutfs archive copy /mnt/t/new && ${recover}`),
-    /copied 1 file[^]*is ready.*\nstatus 0$/, 'the suggested takeover works');
+    /copied 1 file[^]*is ready[^]*\nstatus 0$/, 'the suggested takeover works');
   });
 });

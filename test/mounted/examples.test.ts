@@ -78,6 +78,8 @@ t.test('scoutfs --help', { skip: skip || skipWithout('faketime') }, async (t) =>
   const examples = (usageText(COMMANDS).match(/^ {2}scoutfs .*/gm) ?? []).map((line) => line
     // This host has no systemd, and its findings depend on the machine.
     .replace(/.* setup .*/, '$& --dry-run').replace(/.* doctor .*/, '$& || [ $? -le 2 ]')
+    // It has no spare devices either; recover.test.ts covers that command.
+    .replace(/.* recover .*/, '$& --help')
     .replace(/.* restore (.*)/, 'rm $1\n$&\nseq 10000 | cmp - $1'));
   const [setup = '', ...others] = examples;
   const { status, output } = runPage([setup, PROJECT, ...others].map(block).join(''));

@@ -181,7 +181,7 @@ t.test('a drill passes only if a recovery would work', { skip }, async (t) => {
       kill -$1 $! || :; wait $! || :
     }
     is_clean() {
-      [ "$(ls /var/lib/scoutfs)" = dumps ]; [ $(grep -c '/[.]recover/' /proc/mounts) = 0 ]
+      [ "$(ls -I health /var/lib/scoutfs)" = dumps ]; [ $(grep -c '/[.]recover/' /proc/mounts) = 0 ]
     }
     interrupt TERM; is_clean
     interrupt KILL; recover 0 --drill $KIT; is_clean`);

@@ -9,7 +9,8 @@ import type { PageArchive } from './state.js';
 const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a + b, 0);
 
 /** @param replies of one volume. @returns null if no agent has run on any of its local mounts */
-export function archiveOf(replies: readonly MountReply[]): PageArchive | null {
+export function archiveOf(replies: readonly MountReply[], copyBytesPerSec: number | null = null):
+PageArchive | null {
   const mounts = replies.filter(({ files }) => files !== null)
     .map(({ mount, files }) => ({ mountPoint: mount.mountPoint, report: reportIn(files) }))
     .sort((a, b) => a.mountPoint.localeCompare(b.mountPoint));
@@ -22,6 +23,7 @@ export function archiveOf(replies: readonly MountReply[]): PageArchive | null {
   let below = 0;
   return {
     volume: newest?.volume ?? null,
+    copyBytesPerSec,
     stages: {
       count: stages,
       meanSecs: sum(live.map((r) => r.stageLatency.sumMs)) / 1000 / Math.max(1, stages),

@@ -16,6 +16,7 @@ import type { MetricValues } from '../../super/metrics/table.js';
 import type { MountReply, Cluster } from '../cluster_view.js';
 import { clustersOf } from '../cluster_view.js';
 import { archiveOf } from './archive.js';
+import { CopyRates } from './copy_rates.js';
 import { mergeFindings } from './findings.js';
 import { Queues } from './queue.js';
 import type { PageFinding, PageState, PageVolume } from './state.js';
@@ -66,6 +67,7 @@ export class Feed {
   private examining = false;
   private readonly tracks = new Map<string, TrackLog>();
   private readonly readings = new Map<string, LastReading>();
+  private readonly copyRates = new CopyRates();
   private watchedMs = -Infinity;
   private polledMs = -Infinity;
   private alive = '';
@@ -157,6 +159,7 @@ export class Feed {
     }));
     const { sec, nsec } = this.s.clock.now();
     this.draw(replies, sec + nsec / 1e9);
+    this.copyRates.add(replies, this.s.clock.monotonicMs());
     this.show(replies);
     this.examine();
     if (!this.isWatched) return;
@@ -190,8 +193,8 @@ export class Feed {
   private show(replies: readonly MountReply[]): void {
     this.replies = replies;
     const current = replies.filter((a) => !replies.some((b) => replaces(b.mount, a.mount)));
-    this.volumes = clustersOf(current)
-      .map((c) => ({ ...volumeOf(c, replies, this.readings), queue: this.queues.of(c.fsid) }));
+    this.volumes = clustersOf(current).map((c) =>
+      ({ ...volumeOf(c, replies, this.readings, this.copyRates), queue: this.queues.of(c.fsid) }));
     this.seq += 1;
     for (const wake of this.waiting) wake();
     this.waiting.clear();
@@ -286,7 +289,8 @@ function bytes(values: MetricValues, name: string, kind: string): number {
 }
 
 function volumeOf(c: Cluster, replies: readonly MountReply[],
-  readings: ReadonlyMap<string, Reading>): PageVolume {
+  readings: ReadonlyMap<string, Reading>, copyRates: CopyRates): PageVolume {
+  const local = replies.filter((a) => c.here.some((h) => h.ident === a.mount.ident));
   // Only the leader knows the whole metadata reserve.
   const reported = c.here.toSorted((a, b) => Number(b.role === 'leader') -
     Number(a.role === 'leader')).map((h) => readings.get(h.ident)?.values)
@@ -299,7 +303,7 @@ function volumeOf(c: Cluster, replies: readonly MountReply[],
   return {
     fsid: c.fsid, leader: c.leader, members: c.members, mounts: c.mounts, waiting: c.waiting,
     events: c.events,
-    archive: archiveOf(replies.filter((a) => c.here.some((h) => h.ident === a.mount.ident))),
+    archive: archiveOf(local, copyRates.bytesPerSec(local)),
     here: c.here.map((h) => ({
       ident: h.ident, rid: h.rid, mountPoint: h.mountPoint, slot: h.slot, role: h.role,
       answers: h.answers,

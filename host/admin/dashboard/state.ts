@@ -56,6 +56,8 @@ export interface PageArchive {
   volume: Record<'agents' | 'archivedBytes' | 'containers' | 'uncopiedFiles' | 'uncopiedBytes' |
     'uncopiedAgeSec' | 'lostContainers' | 'lostBytes' | 'failedFiles' | 'queued' |
     'unrecoverableAgeSec', number> & { complete: boolean; estimated?: true } | null;
+  /** Of the local agents, over the last minute; null while it is unknown. */
+  copyBytesPerSec: number | null;
   /** Since the local agents started. */
   stages: { count: number; meanSecs: number; p99BelowSecs: number | null };
   targets: readonly (Record<'name' | 'kind' | 'state', string> &

@@ -12,13 +12,14 @@ import { STATE_DIR, stateDirFault } from '../../observe/archive/state_dir.js';
 import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import { ageText, bytesText, counted } from '../../util/text.js';
 import type { Check, Facts, Finding, MountFacts, StateDirFacts } from './finding.js';
-import { note, problem, warning } from './finding.js';
+import { following, note, problem, warning } from './finding.js';
 
 /** A copy is overdue this long after the policy's `after`. The alert rules use the same values. */
-const OVERDUE_SEC = 3600;
+export const OVERDUE_SEC = 3600;
 const STALE_SEC = 900;
 const DETAILS = "run 'scoutfs archive status' on this mount for details";
 const START_AGENT = "start 'scoutfs archive run', or enable the unit scoutfs-archive@.service";
+const SETUP_AGENT = "see 'journalctl -t scoutfs-archive', then run scoutfs setup MOUNT";
 
 const TARGET_TEXTS: Readonly<Record<Exclude<TargetReport['state'], 'up'>, string>> = {
   down: 'is unreachable', full: 'is full', refused: 'refuses access',
@@ -85,20 +86,24 @@ function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts):
 
   const noStage = note(dir, 'staging is off: opening a released file fails with ENODATA');
   if (report?.running !== true) {
+    const advice = f.setups?.some((s) => s.dir === dir) === true ? SETUP_AGENT : START_AGENT;
     if (!showsNoStage(files?.get('options'))) {
       return [warning(dir, 'no archive agent is running: reads of released files on this mount ' +
-        'block, and quota usage needs an agent on some mount', START_AGENT)];
+        'block, and quota usage needs an agent on some mount', advice)];
     }
     if (report === null || isReadOnly(f, dir)) return [noStage];
     return [warning(dir, 'no archive agent is running: copying and quota usage need an agent on ' +
-      'some mount', START_AGENT), noStage];
+      'some mount', advice), noStage];
   }
   const ageSec = report.volume?.ageSec ?? 0;
-  return [
+  const tasks = [
     ...report.failingLoops === 0 ? [] : [warning(dir,
       `the agent has ${counted(report.failingLoops, 'failing task')}`, DETAILS)],
     ...report.tasks.filter((task) => task.overdue)
       .map(({ name }) => warning(dir, `the agent's task ${name} is overdue`, DETAILS)),
+  ];
+  return [
+    ...tasks.map((finding) => following(['archive targets'], finding)),
     ...report.passes.filter((pass) => pass.tooSlow)
       .map((pass) => warning(dir, tooSlowText(pass), PASS_REMEDIES[pass.name])),
     ...ageSec < STALE_SEC ? [] : [warning(dir,
@@ -157,6 +162,17 @@ function tapeText({ name, tape }: Tape): string {
 
 function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[] {
   if (v === null) return [];
+
+  const overdue = [
+    ...Math.max(v.copyOverdueSec, v.uncopiedAgeSec - v.afterSec) < OVERDUE_SEC ? [] : [warning(dir,
+      `${precisionText(v)}${counted(v.uncopiedFiles, 'file')} (${
+        bytesText(v.uncopiedBytes)}) without a copy, the oldest for ${
+        ageText(v.uncopiedAgeSec * 1000)}`,
+      `${DETAILS}; a file that keeps changing is copied after the policy's 'max_delay'`)],
+    ...v.recoveryOverdueSec < OVERDUE_SEC &&
+      v.unrecoverableAgeSec < Math.max(v.afterSec, v.maxDelaySec) + OVERDUE_SEC ? []
+      : [warning(dir, recoveryText(v.unrecoverableAgeSec * 1000, v.complete), DETAILS)],
+  ];
   return [
     ...v.lostContainers === 0 ? [] : [problem(dir,
       `${bytesText(v.lostBytes)} in ${counted(v.lostContainers, 'container')} has no good copy`,
@@ -174,14 +190,7 @@ function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[]
         'the agent replaces them from another target; check this target\'s storage')]
       : missingCopies > 0
         ? [note(dir, `target ${name} still lacks ${counted(missingCopies, 'container')}`)] : []),
-    ...Math.max(v.copyOverdueSec, v.uncopiedAgeSec - v.afterSec) < OVERDUE_SEC ? [] : [warning(dir,
-      `${precisionText(v)}${counted(v.uncopiedFiles, 'file')} (${
-        bytesText(v.uncopiedBytes)}) without a copy, the oldest for ${
-        ageText(v.uncopiedAgeSec * 1000)}`,
-      `${DETAILS}; a file that keeps changing is copied after the policy's 'max_delay'`)],
-    ...v.recoveryOverdueSec < OVERDUE_SEC &&
-      v.unrecoverableAgeSec < Math.max(v.afterSec, v.maxDelaySec) + OVERDUE_SEC ? []
-      : [warning(dir, recoveryText(v.unrecoverableAgeSec * 1000, v.complete), DETAILS)],
+    ...overdue.map((finding) => following(['archive targets'], finding)),
     ...v.failedFiles === 0 ? []
       : [warning(dir, `${counted(v.failedFiles, 'file')} could not be copied or staged`, DETAILS)],
   ];

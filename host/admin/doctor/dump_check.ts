@@ -8,8 +8,8 @@
 import { join } from 'node:path';
 import { recordOf } from '../../env/os/rundir.js';
 import { bytesText } from '../../util/text.js';
-import type { Check, Facts, Finding } from './finding.js';
-import { problem, warning } from './finding.js';
+import type { Check, Facts, Finding, MountFacts } from './finding.js';
+import { following, problem, warning } from './finding.js';
 
 export interface DumpSpace {
   dir: string;
@@ -29,6 +29,9 @@ export interface DumpRecords {
 
 export const dumpRecordPath = (ident: string, name: keyof DumpRecords): string =>
   join(recordOf(ident), name);
+
+export const hasUploadRecord = ({ system }: Facts, { mount }: MountFacts): boolean =>
+  system.exists(dumpRecordPath(mount.ident, 'dump_upload'));
 
 function recorded<K extends keyof DumpRecords>(f: Facts, name: K): DumpRecords[K][] {
   const texts = new Set(f.mounts.map((m) => f.system.read(dumpRecordPath(m.mount.ident, name))));
@@ -55,8 +58,9 @@ function shortage({ dir, keep, dumpBytes, roomBytes }: DumpSpace): Finding[] {
 
 function failedUploads({ device, failed }: DumpRecords['dump_upload']): Finding[] {
   return (failed?.map((name) => `target ${name}`) ?? ['any target']).map((where) =>
-    warning(device, `the last metadata dump was not uploaded to ${where}`,
-      "see the output of the dump; for the timer, run 'journalctl -t scoutfs-dump'"));
+    following(['archive targets'],
+      warning(device, `the last metadata dump was not uploaded to ${where}`,
+        "see the output of the dump; for the timer, run 'journalctl -t scoutfs-dump'")));
 }
 
 export const DUMP_CHECK: Check = {

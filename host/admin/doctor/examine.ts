@@ -13,6 +13,7 @@ import type { Facts, Finding } from './finding.js';
 import { HOST_CHECKS } from './host_checks.js';
 import { OUTDATED_CHECK } from './outdated_check.js';
 import { PERMISSIONS_CHECK } from './readable_files.js';
+import { SETUP_CHECKS } from './setup_checks.js';
 import { SYNC_LOG_CHECK } from './sync_log_check.js';
 import { UPDATEDB_CHECK } from './updatedb_check.js';
 import { VOLUME_CHECKS } from './volume_checks.js';
@@ -20,19 +21,22 @@ import { VOLUME_CHECKS } from './volume_checks.js';
 const CHECKS = [
   ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
   SYNC_LOG_CHECK, HOLD_CHECK, DUMP_CHECK, PERMISSIONS_CHECK, UPDATEDB_CHECK, ...ARCHIVE_CHECKS,
-  OUTDATED_CHECK,
+  OUTDATED_CHECK, ...SETUP_CHECKS,
 ];
+export const CHECK_NAMES = CHECKS.map(({ name }) => name);
 
 export interface CheckedFinding extends Finding {
   check: string;
 }
 
 /** The mount point and the devices of the volume that a finding is about. */
-function contextOf({ mounts, volumes }: Facts, subject: string): SuggestionContext {
+function contextOf({ mounts, volumes, setups = [] }: Facts, subject: string): SuggestionContext {
   const own = mounts.find(({ mount }) => mount.mountPoint === subject)?.mount;
   if (own !== undefined) {
     return { mount: subject, metaDevice: own.metaDevice, dataDevice: own.dataDevice };
   }
+  if (setups.some(({ dir }) => dir === subject)) return { mount: subject };
+
   const volume = volumes.find(({ meta, data }) => [meta.path, data?.path].includes(subject));
   return { mount: volume?.mounts[0]?.mount.mountPoint ?? 'MOUNT',
     metaDevice: volume?.meta.path, dataDevice: volume?.data?.path };

@@ -4,6 +4,7 @@
  *   system         files in /proc, /sys and /etc, read on demand
  *   mounts         their control trees and the tail of their logs, read by child processes
  *   volumes        the first blocks of both devices, read by child processes
+ *   setups         the units and health records of the volumes that `setup` has configured
  *
  * A timeout is recorded as a fact. Data that this user may not read stays empty.
  */
@@ -30,9 +31,11 @@ import { CORRUPTION_FILE, isSmallBlock, parseCorruptions } from '../../observe/c
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import { FILE_LOCK_FILES } from '../file_lock_view.js';
+import { isPrivateMount } from '../recover/private_mount.js';
 import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './finding.js';
 import { findReadableFiles } from './readable_files.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
+import { probeSetup, setupEntries } from './setup_probe.js';
 import { probeModuleMounts, probeStateDir } from './state_probe.js';
 import { isStopped, pidPath } from '../../env/os/proc.js';
 
@@ -182,10 +185,10 @@ function visibleMounts(): MountInfo[] {
 async function wantedOf({ dir, devices }: Target, all: readonly MountInfo[]): Promise<MountInfo[]> {
   if (dir !== undefined) {
     const minor = mountEntry(dir)?.minor;
-    return all.filter((m) => m.alive && m.connection?.minor === minor);
+    return all.filter((m) => m.alive && minor !== undefined && m.connection?.minor === minor);
   }
   const [path] = devices ?? [];
-  if (path === undefined) return [...all];
+  if (path === undefined) return all.filter((m) => !isPrivateMount(m.mountPoint));
   // deviceId() accesses the image's backing file system, which may hang, so probe first.
   const { state } = await probeDevice(path, DEVICE_TIMEOUT_MS);
   const id = state === 'silent' ? null : deviceId(path);
@@ -248,8 +251,11 @@ export async function gather(env: Env, target: Target, withPaths = false): Promi
 
   const volumes = probed.filter((v) => v.meta.kind !== 'folder');
   await Promise.all(volumes.map((v) => probeMetadata(v, withPaths)));
+  const setups = await Promise.all(setupEntries(system)
+    .filter(({ dir }) => isHost || dir === target.dir || wanted.some((m) => m.mountPoint === dir))
+    .map((entry) => probeSetup(system, entry, mounts)));
   const facts: Facts = {
-    nowSec, isRoot: process.getuid?.() === 0, system, mounts, volumes, moduleMounts,
+    nowSec, isRoot: process.getuid?.() === 0, system, mounts, volumes, moduleMounts, setups,
     dead: await deadMounts(target, all),
     clusters: clustersOf(mounts), logs: await readLogs(mounts, isHost, nowSec),
   };
@@ -264,6 +270,7 @@ export async function restricted(f: Facts, shown: readonly MountInfo[]): Promise
     clusters: f.clusters.filter((c) => c.here.some(isShown)),
     volumes: f.volumes.filter((v) => shown.some((m) => m.metaDevice === v.meta.path)),
     dead: f.dead.filter((dir) => shown.some((m) => m.mountPoint === dir)),
+    setups: (f.setups ?? []).filter(({ dir }) => shown.some((m) => m.mountPoint === dir)),
   };
 
   const logs = f.logs.filter(({ path }) => facts.mounts.some((m) => m.logPath === path));

@@ -9,22 +9,30 @@ import type { SystemFiles } from '../../env/os/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { StateDirStat } from '../../observe/archive/state_dir.js';
 import type { MountReply, Cluster } from '../cluster_view.js';
+import type { Job, RunRecord, SetupRecord } from '../health_records.js';
 import type { ScrubResult } from '../scrub.js';
+import type { VolumeUnits } from '../setup/wanted_units.js';
+
+/** The exit status if the checks cannot run, or a notification was not delivered. */
+export const CANNOT_RUN_STATUS = 3;
 
 /**
  * In increasing severity. A note is informational. A warning means that a failure is likely later.
  * `trouble` means a problem now, or at the next failure.
  */
-export const LEVELS = ['ok', 'note', 'warning', 'trouble'] as const;
+const LEVELS = ['ok', 'note', 'warning', 'trouble'] as const;
 export type Level = (typeof LEVELS)[number];
 
 export interface Finding {
   level: Level;
   /** The affected device, mount point or address; '' for the host. */
   subject: string;
+  /** Its first clause identifies the fault for notifications (watch/alerts.ts). */
   text: string;
   /** What to do; '' when nothing is to be done. */
   advice: string;
+  /** The checks whose findings would explain this one. */
+  follows?: readonly string[];
 }
 
 /** An `error` or `warn` log line from the last 24 hours. */
@@ -88,6 +96,22 @@ export interface VolumeFacts {
   syncLogs?: { records: number | null; corruption: string | null } | null;
 }
 
+/** A volume that `setup` or `recover` has configured on this host. */
+export interface SetupFacts {
+  dir: string;
+  /** From /etc/fstab. */
+  options: readonly string[];
+  mount: MountFacts | null;
+  record: SetupRecord | null;
+  runs: Record<Job, RunRecord | null>;
+  /** Null without systemd; `unknown` if it does not reply. */
+  units: VolumeUnits | 'unknown' | null;
+  /** The directory beneath the mount; null if this user may not examine it. */
+  mountPoint: { isImmutable: boolean; hasFiles: boolean } | null;
+  /** If `setup` has made this host a member: why scoutfs-fenced cannot load its configuration. */
+  fencing?: { error: string | null };
+}
+
 export interface Facts {
   nowSec: number;
   isRoot: boolean;
@@ -100,6 +124,7 @@ export interface Facts {
   logs: readonly LogFacts[];
   moduleMounts?: readonly ModuleMount[];
   readableFiles?: readonly ReadableFile[];
+  setups?: readonly SetupFacts[];
 }
 
 export interface Check {
@@ -115,6 +140,12 @@ const atLevel = (level: Level): MakeFinding => (subject, text, advice = '') =>
 export const note = atLevel('note');
 export const warning = atLevel('warning');
 export const problem = atLevel('trouble');
+
+export const following = (checks: readonly string[], finding: Finding): Finding =>
+  ({ ...finding, follows: checks });
+
+export const needsAttention = ({ level }: Finding): boolean =>
+  level === 'warning' || level === 'trouble';
 
 /** The highest level among the findings. */
 export function worstOf(findings: readonly Finding[]): Level {

@@ -11,8 +11,9 @@ import { presentSlots } from '../../server/quorum/quorum_block.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { NOT_REQUESTED, STARTING } from '../../super/host_sync.js';
-import { bytesText } from '../../util/text.js';
-import type { Check, Facts, Finding } from './finding.js';
+import { bytesText, shellWord } from '../../util/text.js';
+import { isLoopback } from '../setup/members.js';
+import type { Check, Facts, Finding, SetupFacts } from './finding.js';
 import { note, problem, warning } from './finding.js';
 import { pidPath, procRoot } from '../../env/os/proc.js';
 
@@ -162,14 +163,28 @@ function hasOtherHosts(f: Facts): boolean {
     v.sb !== null && presentSlots(v.sb.qconf).some((s) => !isLocalAddr(s.at.addr)));
 }
 
+/** The clusters of `setup` in which this host is a member. Even a sole member has to fence. */
+function setupClusters({ setups = [], volumes }: Facts): SetupFacts[] {
+  return setups.filter(({ dir, fencing }) => fencing !== undefined && volumes.some((v) =>
+    v.mounts.some(({ mount }) => mount.mountPoint === dir && mount.quorumSlotNr !== null) &&
+    v.sb !== null && presentSlots(v.sb.qconf).some((s) => !isLoopback(s.at.addr))));
+}
+
+const needsFencing = (f: Facts): boolean => hasOtherHosts(f) || setupClusters(f).length > 0;
+
 const agent: Check = {
   name: 'fence agent',
-  okText: (f) => hasOtherHosts(f) ? 'scoutfs-fenced is running'
+  okText: (f) => needsFencing(f) ? 'scoutfs-fenced is running'
     : f.mounts.length > 0 ? 'not needed: all quorum slots are on this host' : '',
-  find: (f) => !hasOtherHosts(f) || hasFenceAgent(f.system) ? [] : [warning('',
-    'scoutfs-fenced is not running: if another host fails while the leader is on this host, ' +
-      'mounts that need its locks will block',
-    'write /etc/scoutfs/scoutfs-fenced.conf and run systemctl enable --now scoutfs-fenced')],
+  find(f) {
+    const found = setupClusters(f).flatMap(({ dir, fencing }) => fencing?.error == null ? []
+      : [warning(dir, `scoutfs-fenced cannot load its configuration: ${fencing.error}`,
+        `correct that file, or run scoutfs setup --fence FILE ${shellWord(dir)}`)]);
+    return !needsFencing(f) || hasFenceAgent(f.system) ? found : [...found, warning('',
+      'scoutfs-fenced is not running: if another host fails while the leader is on this host, ' +
+        'mounts that need its locks will block',
+      'write /etc/scoutfs/scoutfs-fenced.conf and run systemctl enable --now scoutfs-fenced')];
+  },
 };
 
 const memory: Check = {

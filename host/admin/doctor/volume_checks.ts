@@ -4,6 +4,7 @@
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE } from '../../core/constants.js';
 import { badBlockText } from '../../disk/scrub.js';
+import { reportIn } from '../../observe/archive/agent_report.js';
 import type { Corruption } from '../../observe/corruption_log.js';
 import { CORRUPTION_FILE, REPAIR_ADVICE, blockName, isSmallBlock, parseCorruptions } from
   '../../observe/corruption_log.js';
@@ -84,17 +85,27 @@ function forecast(s: Space): number {
   return perSec <= 0 ? Infinity : s.free / perSec / DAY_SEC;
 }
 
-function shortage(subject: string, s: Space): Finding[] {
+function isArchiving({ mounts }: Facts, fsid: bigint): boolean {
+  return mounts.filter(({ mount }) => mount.fsid === fsid).map(({ files }) => reportIn(files))
+    .some((report) => report?.running === true && report.targets.length > 0);
+}
+
+/** @param isReleased an agent frees this space, so its growth predicts no shortage */
+function shortage(subject: string, s: Space, isReleased: boolean): Finding[] {
   const text = `${bytesText(s.free * s.blockBytes)} of ${bytesText(s.total * s.blockBytes)} are ` +
     `left for ${s.kind}`;
   if (s.free <= s.total * FULL_PART) return [problem(subject, text, ADVICE[s.kind])];
+
   const days = forecast(s);
-  if (days < FORECAST_DAYS) {
-    return [warning(subject, `${text}, enough for ${days < 2 ? `${Math.round(days * 24)} hours`
-      : `${Math.round(days)} days`} at the rate of the last ${
-      Math.round((s.before?.secs ?? 0) / HOUR_SEC)} hours`, ADVICE[s.kind])];
-  }
-  return s.free <= s.total * TIGHT_PART ? [warning(subject, text, ADVICE[s.kind])] : [];
+  const outlook = days >= FORECAST_DAYS ? '' : `, enough for ${
+    days < 2 ? `${Math.round(days * 24)} hours` : `${Math.round(days)} days`
+  } at the rate of the last ${Math.round((s.before?.secs ?? 0) / HOUR_SEC)} hours`;
+  if (s.free <= s.total * TIGHT_PART) return [warning(subject, text + outlook, ADVICE[s.kind])];
+  if (outlook === '') return [];
+
+  // Its own first clause makes the forecast a different alert than the shortage.
+  const growth = `${s.kind} usage is growing: ${text}${outlook}`;
+  return [isReleased ? note(subject, growth) : warning(subject, growth, ADVICE[s.kind])];
 }
 
 const space: Check = {
@@ -102,7 +113,7 @@ const space: Check = {
   okText: (f) => reporters(f).flatMap((m) => spacesOf(m).map((s) =>
     `${bytesText(s.free * s.blockBytes)} left for ${s.kind}`)).join(', '),
   find: (f) => reporters(f).flatMap((m) => spacesOf(m).flatMap((s) =>
-    shortage(m.mount.mountPoint, s))),
+    shortage(m.mount.mountPoint, s, s.kind === 'data' && isArchiving(f, m.mount.fsid)))),
 };
 
 const backlog: Check = {

@@ -88,8 +88,8 @@ function parametersOf(words: readonly string[]): Map<string, string> {
 }
 
 /** @throws a one-line error that names the file and the line */
-export async function readAgentTable(path: string): Promise<FenceDevice[]> {
-  const devices = (await readSecretFile(path)).split('\n').flatMap((line, i) => {
+export function parseAgentTable(text: string, path: string): FenceDevice[] {
+  const devices = text.split('\n').flatMap((line, i) => {
     const where = `${path}: line ${i + 1}`;
     try {
       const [addrs, agent = '', ...parameters] = wordsOf(line.trim());
@@ -104,4 +104,8 @@ export async function readAgentTable(path: string): Promise<FenceDevice[]> {
   });
   if (devices.length === 0) throw invalid(`${path}: lists no host`);
   return devices;
+}
+
+export async function readAgentTable(path: string): Promise<FenceDevice[]> {
+  return parseAgentTable(await readSecretFile(path), path);
 }

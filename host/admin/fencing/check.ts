@@ -6,6 +6,7 @@ import { basename } from 'node:path';
 import { ipv4String, parseIpv4 } from '../../env/net.js';
 import { readControl } from '../../env/os/control_access.js';
 import { controlDirOf, listMounts } from '../../env/os/rundir.js';
+import { hasFailed, linesOf, memberStates } from '../../super/member_states.js';
 import type { ToolIo } from '../io.js';
 import { powerStatus } from './agent.js';
 import type { FenceDevice } from './agent_table.js';
@@ -14,15 +15,35 @@ import type { ChildContext } from './child.js';
 /** The list of members is read from the metadata device, which may be slow. */
 const MOUNT_TIMEOUT_MS = 20_000;
 
+export interface CheckFailure {
+  text: string;
+  /** A device or a mount has given no status, which does not show that the table is wrong. */
+  isUnknown: boolean;
+}
+
+/** The addresses of the mounts that are connected to the leader. */
+function connectedAddrs(files: ReadonlyMap<string, string>): number[] {
+  const members = memberStates(files.get('debug/members'))
+    .filter((m) => m.link === 'up' && !hasFailed(m)).map((m) => m.address);
+  const mounts = linesOf(files.get('debug/mounts'))
+    .filter((f) => f.get('state') === 'connected').map((f) => f.get('addr') ?? '');
+  return [...members, ...mounts].flatMap((text) => /^[\d.]+/.exec(text)?.[0] ?? []).map(parseIpv4);
+}
+
 /** The addresses of all quorum slots and, on a leader, of all mounts. */
-async function clusterAddrs(unresponsive: (ident: string) => void): Promise<number[]> {
-  const texts = await Promise.all(listMounts().filter((m) => m.alive).map(async ({ ident }) => {
+async function clusterAddrs(skippedFsid: bigint | null, unresponsive: (ident: string) => void):
+Promise<{ all: number[]; connected: number[] }> {
+  const mounts = listMounts().filter((m) => m.alive && m.fsid !== skippedFsid);
+  const replies = await Promise.all(mounts.map(async ({ ident }) => {
     const files =
       await readControl(controlDirOf(ident), ['debug/members', 'debug/mounts'], MOUNT_TIMEOUT_MS);
     if (files === null) unresponsive(ident);
-    return [...files?.values() ?? []];
+    return files ?? new Map<string, string>();
   }));
-  return [...new Set(texts.flat().join('\n').match(/(?<= addr )[\d.]+/g))].map(parseIpv4);
+
+  const text = replies.flatMap((files) => [...files.values()]).join('\n');
+  return { all: [...new Set(text.match(/(?<= addr )[\d.]+/g))].map(parseIpv4),
+    connected: replies.flatMap(connectedAddrs) };
 }
 
 /** What identifies a device, whatever the order of its parameters. */
@@ -30,25 +51,36 @@ function deviceKey({ agent, parameters }: FenceDevice): string {
   return JSON.stringify([agent, [...parameters].sort()]);
 }
 
-/** Prints a line for each device and each missing host. @returns whether nothing failed */
+/**
+ * Prints a line for each device and each missing host.
+ * @param skippedFsid a volume whose hosts need no line
+ * @returns the failures
+ */
 export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c: ChildContext,
-  parallelMax: number): Promise<boolean> {
-  let isGood = true;
-  const fail = (subject: string, why: string): void => {
-    isGood = false;
+  parallelMax: number, skippedFsid: bigint | null = null): Promise<CheckFailure[]> {
+  const failures: CheckFailure[] = [];
+  const fail = (subject: string, why: string, isUnknown = false): void => {
+    failures.push({ text: `${subject}: ${why}`, isUnknown });
     io.out(`${subject}: FAILED: ${why}`);
   };
   const isLocal = (addr: number): boolean => io.env.net.isLocal?.(addr) === true;
+  const { all, connected } = await clusterAddrs(skippedFsid, (ident) => {
+    fail(`mount ${ident}`, 'it is not responding, so the hosts of its cluster are unknown', true);
+  });
+
   for (let at = 0; at < table.length; at += parallelMax) {
     const results = await Promise.all(table.slice(at, at + parallelMax)
       .map(async (device) => ({ device, ...await powerStatus(device, c) })));
     for (const { device, power, text } of results) {
       const [host, agent] = [device.addrs.map(ipv4String).join(), basename(device.agent)];
       if (power === 'unknown') {
-        fail(host, `${device.where}: ${text}`);
+        fail(host, `${device.where}: ${text}`, true);
       } else if (power === 'off' && device.addrs.some(isLocal)) {
         fail(host, `${device.where}: ${agent} reports that this host is off: check that the line ` +
           'names the device of this host');
+      } else if (power === 'off' && device.addrs.some((addr) => connected.includes(addr))) {
+        fail(host, `${device.where}: ${agent} reports that the host is off, but it is connected ` +
+          'to the cluster: check that the line names the device of that host');
       } else {
         io.out(`${host}: power is ${power} (${agent})${text && `: ${text}`}`);
       }
@@ -64,12 +96,9 @@ export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c:
     fail(host, `${device.where}: ${other} has the same agent and parameters: correct them, or ` +
       'list all addresses of one host on one line');
   }
-  const addrs = await clusterAddrs((ident) => {
-    fail(`mount ${ident}`, 'it is not responding, so the hosts of its cluster are unknown');
-  });
-  for (const addr of addrs) {
+  for (const addr of all) {
     if (table.some((d) => d.addrs.includes(addr)) || isLocal(addr)) continue;
     fail(ipv4String(addr), 'this host of the cluster has no line in the table');
   }
-  return isGood;
+  return failures;
 }

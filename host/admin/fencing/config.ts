@@ -45,6 +45,8 @@ const DURATIONS = {
   DELAY: { defaultSec: 2, minSec: 0.1, maxSec: 3600 },
   TIMEOUT: { defaultSec: 60, minSec: 1, maxSec: 3600 },
 };
+/** What systemd gives a service. */
+const SERVICE_PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
 const PARALLEL_DEFAULT = 32;
 const PARALLEL_MAX = 1024;
 const FILE_BYTES_MAX = 1024 * 1024;
@@ -224,6 +226,15 @@ export function loadFencedConfig(path: string, limitMs = SOURCE_TIMEOUT_MS): Fen
     timeoutMs: durationMs(path, variables, 'TIMEOUT'), parallelMax: parallelOf(path, variables),
     runArgs: (variables.get(`${PREFIX}RUN_ARGS`) ?? '').split(/\s+/).filter((w) => w !== ''),
     variables, exported,
+  };
+}
+
+/** What an empty file would configure. */
+export function defaultFencedConfig(): FencedConfig {
+  return {
+    agentsPath: '', run: '', runArgs: [], delayMs: DURATIONS.DELAY.defaultSec * 1000,
+    timeoutMs: DURATIONS.TIMEOUT.defaultSec * 1000, parallelMax: PARALLEL_DEFAULT,
+    variables: new Map(), exported: { PATH: SERVICE_PATH },
   };
 }
 

@@ -180,6 +180,14 @@ function checkContents({ policy, files }: Kit): string[] {
   });
 }
 
+/** What another host of the cluster needs: this host's files, and no spare identity. */
+export async function hostKit({ policy, text }: PolicyFile, archiveId: string | null):
+Promise<Kit> {
+  const kit = { policy, text, files: await hostFiles(policy), createdMs: 0, archiveId, spare: [] };
+  checkContents(kit);
+  return kit;
+}
+
 /** A credentials file of the AWS CLI can have keys with far more privileges than the archive's. */
 function unusedKeysWarnings({ policy: { targets }, files }: Kit): string[] {
   return files.filter(({ kind }) => kind === 'keys').flatMap(({ name, text }) => {

@@ -20,6 +20,7 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { errnoError } from '../../observe/errors.js';
 import { randomFsid } from '../../tools/mkfs.js';
 import { counted } from '../../util/text.js';
+import { recordRun } from '../health_records.js';
 import { imagesIn } from '../setup/images.js';
 import type { Devices } from '../setup/plan.js';
 import { call, futurePath } from '../setup/plan.js';
@@ -47,6 +48,7 @@ interface Drill extends Site {
   dir: string;
   images: Devices;
   slot: SlotConfig;
+  isInterrupted?: true;
 }
 
 function createImages({ dir, images }: Drill): void {
@@ -67,6 +69,7 @@ async function cleanUp({ s, mount, dir, images }: Drill): Promise<void> {
 /** The daemon would otherwise outlive the command. @returns a function that cancels this */
 function cleanUpOnSignal(drill: Drill): () => void {
   const stop = (signal: NodeJS.Signals): void => {
+    drill.isInterrupted = true;
     // This process has files open in the mount.
     void call(drill.s, 'umount', [drill.mount], { force: true }).catch(() => undefined)
       .then(() => cleanUp(drill))
@@ -135,6 +138,7 @@ Promise<void> {
   const cancel = cleanUpOnSignal(drill);
 
   const io = { ...s.io, err: (line: string): void => { report.add('detail', line); } };
+  let hasPassed = false;
   await keepingAlive(async () => {
     await using recovery = await s.openTargets(s.kit, io, { atMs: s.atMs ?? undefined });
     const archive = await examineArchive(s, recovery);
@@ -154,5 +158,12 @@ Promise<void> {
       // Each target alone must be enough.
       for (const error of (await verifyCatalogue(ctx)).errors) report.add('failure', error);
     }, { openTarget: (spec) => recovery.effects.openTarget(spec), ...codec && { codec } });
-  }).finally(() => cleanUp(drill)).finally(cancel);
+    hasPassed = !report.hasFailures;
+  }).finally(() => {
+    // A drill of an earlier time, or an interrupted one, shows nothing about the present archive.
+    const { archiveId } = s.kit;
+    const isConclusive = s.atMs === null && drill.isInterrupted !== true;
+    if (archiveId !== null && isConclusive) recordRun(s.io, 'drill', archiveId, hasPassed);
+    return cleanUp(drill);
+  }).finally(cancel);
 }

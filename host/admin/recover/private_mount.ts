@@ -17,8 +17,12 @@ import { call, refuse } from '../setup/plan.js';
 const SETTLE_MS = 120_000;
 const POLL_MS = 100;
 
+const privateRoot = (): string => join(runRoot(), '.recover');
+
 /** @param name identifies the recovery on this host */
-export const privateMountOf = (name: string): string => join(runRoot(), '.recover', name, 'mnt');
+export const privateMountOf = (name: string): string => join(privateRoot(), name, 'mnt');
+
+export const isPrivateMount = (dir: string): boolean => dir.startsWith(`${privateRoot()}/`);
 
 /** The daemon of a killed command can still be mounting or unmounting. */
 export async function waitUntilSettled({ io: { env: { clock } } }: Setup, mount: string):

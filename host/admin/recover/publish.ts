@@ -55,7 +55,9 @@ export async function publish(run: Run): Promise<string[]> {
   if (!isSingleHost(journal.finalSlots)) {
     s.notes.push(`The volume is unmounted, and has the quorum slots ${
       journal.finalSlots.map(slotText).join(' ')}. Run "scoutfs archive kit --install ${
-      shellWord(s.kitPath)}" on each host that lacks the keys, and mount it on all hosts.`);
+      shellWord(s.kitPath)}" on each host that lacks the keys, and mount it on all hosts.`,
+    `If setup has made the cluster, run "scoutfs setup ${shellWord(s.dir)}" on each host instead. `
+      + 'For new hosts or devices, see "Recover a cluster" in setup.md of the manual.');
     return [];
   }
 

@@ -18,7 +18,7 @@ import { installKitStep } from '../setup/archive.js';
 import { planImages } from '../setup/images.js';
 import type { Setup, Step } from '../setup/plan.js';
 import { call } from '../setup/plan.js';
-import { dumpStemOf } from '../setup/services.js';
+import { dumpStemOf } from '../setup/wanted_units.js';
 import { mountUnitOf, retryUnitOf } from '../units.js';
 import { SITUATIONS, overwrittenBy } from './decision.js';
 import { adoptFiles, noteOpenTips, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';

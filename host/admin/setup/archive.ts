@@ -29,6 +29,7 @@ import { callArchive } from '../recover/file_steps.js';
 import { replaceDurably } from '../recover/journal.js';
 import { LossReport } from '../recover/loss_report.js';
 import { SAMPLED_CONTAINERS, verifyTargets, withContextAt } from '../recover/verify.js';
+import { warnOfLocalTargets } from './cluster_storage.js';
 import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
 import {
@@ -37,7 +38,7 @@ import {
 import type { WantedPolicy } from './policy.js';
 import {
   differenceFromWanted, generatePolicy, identityPathOf, policyDifference, policyPathOf,
-  withOwnComment,
+  withOptionAdvice, withOwnComment,
 } from './policy.js';
 import type { VolumePlan } from './volume.js';
 
@@ -54,7 +55,7 @@ interface Stored {
 }
 
 /** The archive of the mounted volume; null also while a rebuild is incomplete. */
-async function storedArchive({ dir }: Setup): Promise<Stored | null> {
+export async function storedArchive({ dir }: Setup): Promise<Stored | null> {
   await using volume = await openMountedVolume(dir);
   await using state = await unless(State.open(volume), 'ENOENT');
   const identity = await state?.get('id');
@@ -65,10 +66,13 @@ async function storedArchive({ dir }: Setup): Promise<Stored | null> {
     policyText: await state.policyText(), hasKit: await state.get('kit') !== null };
 }
 
-function targetEffects({ io }: Setup): TargetEffects {
+/** @param givenFiles the contents of key files that are not installed yet, by their paths */
+export function targetEffects({ io }: Setup, givenFiles = new Map<string, string>()):
+TargetEffects {
   const { clock, random } = io.env;
   return { clock, random, log: warningLog(io), codec: realCodecIo,
-    openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }) };
+    openTarget: (spec) =>
+      openTarget(spec, { clock, random, io: { ...realTargetIo, givenFiles } }) };
 }
 
 const namesOf = ({ targets }: Policy): string => targets.map(({ name }) => name).join(', ');
@@ -163,18 +167,19 @@ function checkStoredPolicy(s: Setup, stored: Stored, wanted: WantedPolicy): void
 }
 
 /** Reads only. */
-async function checkUnclaimed(s: Setup, v: VolumePlan, { testable }: WantedPolicy): Promise<void> {
+async function checkUnclaimed(s: Setup, v: VolumePlan, { testable, givenFiles }: WantedPolicy):
+Promise<void> {
+  const effects = targetEffects(s, givenFiles);
   for (const spec of testable) {
     checkNotNested(spec, testable);
     if (spec.kind === 'folder' && !fs.existsSync(spec.folder)) {
       if (fs.existsSync(dirname(spec.folder))) continue;
       refuse(`target ${spec.name}: ${dirname(spec.folder)} does not exist: mount its storage`);
     }
-    const archive = await archiveOn(targetEffects(s), spec).catch((e: unknown) => {
+    const archive = await archiveOn(effects, spec).catch((e: unknown) => {
       if (!s.args.flag('target')) throw e;
-      // The administrator has given options, not the keys of a policy.
       const { errno, message } = asScoutfsError(e);
-      throw errnoError(errno, message.replace("'ca: FILE' in the target", '--ca FILE'));
+      throw errnoError(errno, withOptionAdvice(message));
     });
     if (archive === null) continue;
     refuse(`target ${spec.name} already holds an archive: give this one its own directory or `
@@ -202,6 +207,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
     refuse(`${path} ${difference}: repeat the earlier options, or move that file away`);
   }
   await checkLocations(s, v, file.policy);
+  if (s.args.flag('members')) warnOfLocalTargets(s, file.policy);
   if (v.isNew || !isWritten) await checkUnclaimed(s, v, wanted);
   if (stored === null && isKnown) check();
   const ifNew = isKnown ? '' : ', unless the volume has an archive';
@@ -211,7 +217,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
       run: async () => {
         if (found !== null) return;
         createFolders(testable);
-        await testNewTargets(targetEffects(s), testable);
+        await testNewTargets(targetEffects(s, wanted.givenFiles), testable);
       } },
     ...wanted.steps,
     { name: 'policy', isDone: isWritten,

@@ -111,7 +111,7 @@ async function reserve(s: Setup, path: string, bytes: number, isNew: boolean): P
 }
 
 /** Without device options, the names in fstab show whether `--images` has made the volume. */
-function usesImages(s: Setup, d: Devices): boolean {
+export function usesImages(s: Setup, d: Devices): boolean {
   if (s.args.flag('images')) return true;
   const { meta, data } = imagesIn(dirname(d.data));
   return !s.args.flag('meta') && d.meta === meta && d.data === data &&

@@ -2,7 +2,7 @@
  * The mount of `scoutfs setup`: helpers, cluster key, the line in fstab, and mounting.
  *
  * Invariant: an existing line in fstab keeps the administrator's options. Only device names that
- * can move, and the dependency on the metadata device, are changed.
+ * can move, the dependency on the metadata device, and a cluster's slot number are changed.
  */
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -16,13 +16,14 @@ import { readSafe } from '../../env/os/proc.js';
 import { listMounts, mountAt } from '../../env/os/rundir.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import type { FstabEntry } from '../../mount/fstab.js';
-import { FSTAB, changedLine, fstabLine, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
+import { FSTAB, changedLine, fstabLine, metaDeviceOf, optionOf, parseFstab }
+  from '../../mount/fstab.js';
 import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { checkNoLiveMount } from '../../tools/liveness.js';
 import { withPair } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
-import { mountUnitOf, retryUnitOf, supervisorUnitOf } from '../units.js';
+import { mountUnitOf, retryUnitOf, setupUnitOf, supervisorUnitOf } from '../units.js';
 import { isBlockDevice } from './device_names.js';
 import { planMountPoint } from './mount_point.js';
 import type { Devices, Setup, Step } from './plan.js';
@@ -34,7 +35,7 @@ import { endPendingMkfs, takenPortAdvice } from './volume.js';
 const FIXED_OPTIONS = ['metadev_path', 'quorum_slot_nr', 'ro', 'norecovery'];
 
 const nameOf = (option: string): string => splitElement(option).name;
-const keyPathOf = (s: Setup): string => join(s.configDir, 'cluster.key');
+export const keyPathOf = (s: Setup): string => join(s.configDir, 'cluster.key');
 
 /** @returns whether the volume is mounted there @throws if anything else is in the way */
 export async function checkMountPoint({ dir }: Setup, d: Devices, isListed: boolean):
@@ -57,7 +58,16 @@ Promise<boolean> {
   return false;
 }
 
-function optionsOf(s: Setup, v: VolumePlan, entry: FstabEntry | undefined): readonly string[] {
+function withSlot(options: readonly string[], slotNr: number | null): readonly string[] {
+  const wanted = slotNr === null ? null : String(slotNr);
+  if (optionOf({ options }, 'quorum_slot_nr') === wanted) return options;
+
+  const others = options.filter((option) => nameOf(option) !== 'quorum_slot_nr');
+  return wanted === null ? others : [...others, `quorum_slot_nr=${wanted}`];
+}
+
+export function optionsOf(s: Setup, v: VolumePlan, entry: FstabEntry | undefined):
+readonly string[] {
   const given = s.args.values('options').flatMap(splitOptions);
   const fixed = given.find((option) => FIXED_OPTIONS.includes(nameOf(option)));
   if (fixed !== undefined) refuse(`setup cannot use the mount option ${fixed}: omit it`);
@@ -69,15 +79,17 @@ function optionsOf(s: Setup, v: VolumePlan, entry: FstabEntry | undefined): read
     }
     // That dependency expires 90 s into the boot. The mount helper waits for the device instead.
     const oldMeta = metaDeviceOf(entry);
-    return entry.options.filter((o) => o !== `x-systemd.requires=${oldMeta}` || given.includes(o))
+    const kept = entry.options
+      .filter((o) => o !== `x-systemd.requires=${oldMeta}` || given.includes(o))
       .map((o) => (nameOf(o) === 'metadev_path' ? `metadev_path=${v.meta}` : o));
+    return v.cluster === undefined ? kept : withSlot(kept, v.slotNr);
   }
   // Without a key, every local user could connect to the server's port.
   const defaults = [`cluster_key=${keyPathOf(s)}`, 'data_wait=hard', 'syncfs', '_netdev', 'nofail',
     'x-systemd.mount-timeout=10min'].filter((o) => !given.map(nameOf).includes(nameOf(o)));
   const needs = [v.meta, v.data].filter((path) => !isBlockDevice(path))
     .map((path) => `x-systemd.requires-mounts-for=${dirname(path)}`);
-  const options = [`metadev_path=${v.meta}`, `quorum_slot_nr=${v.slotNr}`, ...defaults,
+  const options = [...withSlot([`metadev_path=${v.meta}`], v.slotNr), ...defaults,
     ...new Set(needs), ...given];
   parseOptions(options.join());
   return options;
@@ -86,8 +98,10 @@ function optionsOf(s: Setup, v: VolumePlan, entry: FstabEntry | undefined): read
 async function addToFstab(s: Setup, v: VolumePlan, line: string): Promise<void> {
   const { io } = s;
   // A loopback address does not show which host an existing volume belongs to.
-  await withPair(io.env, { path: v.meta, opts: {} }, { path: v.data, opts: {} }, (...devices) =>
-    checkNoLiveMount(devices, io.env, (text) => { io.err(text); }));
+  if (v.cluster === undefined) {
+    await withPair(io.env, { path: v.meta, opts: {} }, { path: v.data, opts: {} }, (...devices) =>
+      checkNoLiveMount(devices, io.env, (text) => { io.err(text); }));
+  }
   endPendingMkfs(s);
   const separator = /[^\n]$/.test(readSafe(FSTAB)) ? '\n' : '';
   fs.appendFileSync(FSTAB, `${separator}${line}\n`, { flush: true });
@@ -136,7 +150,7 @@ async function hasHelpers({ dir, hasSystemd }: Setup): Promise<boolean> {
   if (!fs.existsSync('/sbin/mount.scoutfs')) return false;
   if (!hasSystemd) return true;
 
-  for (const unit of [supervisorUnitOf(dir), retryUnitOf(dir)]) {
+  for (const unit of [supervisorUnitOf(dir), retryUnitOf(dir), setupUnitOf(dir)]) {
     if (await unitProperty(unit, 'LoadState') === 'not-found') return false;
   }
   return ['/etc', '/usr/lib'].some((top) => fs.existsSync(join(top, UDEV_RULES)));

@@ -18,6 +18,9 @@ import { shellWord } from '../../util/text.js';
 import type { Setup, Step } from './plan.js';
 import { syncPath } from './plan.js';
 
+/** `doctor` plans this step too. */
+type Site = Pick<Setup, 'dir' | 'warn'>;
+
 /** Runs `fn` with a path to the directory itself, without any mount on it or below it. */
 async function withBare<T>(dir: string, fn: (path: string) => Promise<T>): Promise<T> {
   if (!mountTable().some((e) => `${e.dir}/`.startsWith(`${dir}/`))) return fn(dir);
@@ -43,7 +46,7 @@ async function protectTree(path: string): Promise<void> {
   }
 }
 
-function reportHidden(s: Setup, bare: string): void {
+function reportHidden(s: Site, bare: string): void {
   const [first] = namesSafe(bare).sort();
   if (first === undefined) return;
   s.warn(`the mount hides files in the directory ${s.dir}, such as ${first}, and they are not `
@@ -51,7 +54,7 @@ function reportHidden(s: Setup, bare: string): void {
     + 'run setup again');
 }
 
-async function protect(s: Setup): Promise<void> {
+async function protect(s: Site): Promise<void> {
   if (mountOn(s.dir) === null) fs.mkdirSync(s.dir, { recursive: true });
 
   await withBare(s.dir, async (bare) => {
@@ -67,7 +70,7 @@ async function protect(s: Setup): Promise<void> {
   });
 }
 
-export async function planMountPoint(s: Setup): Promise<Step> {
+export async function planMountPoint(s: Site): Promise<Step> {
   // If the directory cannot be examined, the step reports why.
   const isDone = await withBare(s.dir, (bare) => {
     reportHidden(s, bare);

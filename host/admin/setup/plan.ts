@@ -5,15 +5,19 @@
  *   - planning changes nothing, and derives the steps from the host's present state
  *   - a file gets its name only when it is complete and durable, and never replaces another
  */
+import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import type { Recovery, RecoveryOptions } from '../../archiver.js';
 import { realPath } from '../../env/os/path_bytes.js';
+import { readSecretFile } from '../../env/os/secret_file.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
 import type { Args } from '../args.js';
 import type { OutputIo } from '../io.js';
 import type { Kit } from '../kit/kit_format.js';
+
+const POLL_MS = 500;
 
 export interface CommandCall {
   name: string;
@@ -57,7 +61,15 @@ export interface Step {
   name: string;
   text: string;
   isDone: boolean;
+  /** Whether the step is left to a later run. It is asked when the earlier steps have run. */
+  isDeferred?: () => boolean;
   run(): unknown;
+}
+
+/** A hash keeps /mnt/a-b and /mnt/a/b apart. */
+export function configDirOf(dir: string): string {
+  const suffix = /[^\w./]/.test(dir) ? `-${hash('sha256', dir).slice(0, 6)}` : '';
+  return join('/etc/scoutfs', dir.slice(1).replace(/[^\w.]/g, '-') + suffix);
 }
 
 /** The problems of a volume's rebuild. Every run reports them while this file exists. */
@@ -129,6 +141,22 @@ export async function createFileWith(path: string, fill: (partial: string) => Pr
 /** @throws EEXIST */
 export function createFile(path: string, text: string, mode?: number): Promise<void> {
   return createFileWith(path, (partial) => fs.promises.writeFile(partial, text), mode);
+}
+
+/** For a file that is only copied. The user who has run sudo may own it. */
+export function readGivenSecret(path: string): Promise<string> {
+  return readSecretFile(path, Number(process.env['SUDO_UID'] ?? 0));
+}
+
+/** @returns whether the condition has become true in time */
+export async function waitUntil({ io: { env: { clock } } }: Setup, limitMs: number,
+  condition: () => Promise<boolean>): Promise<boolean> {
+  const endMs = clock.monotonicMs() + limitMs;
+  while (!await condition()) {
+    if (clock.monotonicMs() > endMs) return false;
+    await clock.sleep(POLL_MS);
+  }
+  return true;
 }
 
 /** Runs another scoutfs command in this process. Only its warnings are printed. */

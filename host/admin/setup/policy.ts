@@ -8,20 +8,22 @@
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
 import type { PolicyFile, TargetSpec } from '../../archiver.js';
-import { newIdentity, parseIdentities, readPolicy } from '../../archiver.js';
-import { decodeSavedText } from '../../env/os/saved_text.js';
+import { newIdentity, parseIdentities, parseKeys, readCa, readPolicy } from '../../archiver.js';
+import { realTargetIo } from '../../env/archive_io.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { readPolicyFile } from '../archive/policy_file.js';
 import { UsageError } from '../args.js';
 import type { Setup, Step } from './plan.js';
-import { createFile, refuse } from './plan.js';
+import { createFile, readGivenSecret, refuse } from './plan.js';
 
 export interface WantedPolicy {
   file: PolicyFile;
   /** The targets as they can be reached before `steps` have run. */
   testable: readonly TargetSpec[];
+  /** The contents of their keys files, which an agent would refuse if a user owns them. */
+  givenFiles?: Map<string, string>;
   /** Create the files that the policy names. */
   steps: Step[];
   /** Identities for the recovery kit only. */
@@ -34,7 +36,7 @@ export interface WantedPolicy {
 
 type Fields = Record<string, string | readonly string[] | undefined>;
 
-const S3_OPTIONS = ['s3-keys', 'region', 'ca', 'billed-egress'];
+const S3_OPTIONS = ['s3-keys', 'profile', 'region', 'ca', 'billed-egress'];
 export const TARGET_OPTIONS = [...S3_OPTIONS, 'encrypt', 'compress'];
 
 /** Stated in the policy, so that the choice is in the plan and not in a warning after it. */
@@ -62,9 +64,32 @@ function targetsOf({ args }: Setup): { name: string; isS3: boolean; location: st
   });
 }
 
-/** The original may be deleted once it has been copied. @returns both paths */
+/** For an administrator who has given options, not the keys of a policy. */
+export function withOptionAdvice(message: string): string {
+  return message.replace("'ca: FILE' in the target", '--ca FILE')
+    .replace('set region: ', 'give --region ')
+    .replace("'profile: NAME' in the policy", '--profile NAME')
+    .replace('profile in the policy', '--profile');
+}
+
+/** With a profile, only its keys: the others must not reach the kit and the other hosts. */
+async function readAccessKeys(path: string, profile: string | undefined): Promise<string> {
+  const text = await readGivenSecret(path);
+  const keys = parseKeys(Buffer.from(text), profile);
+  if (typeof keys === 'string') refuse(`keys file ${path}: ${withOptionAdvice(keys)}`);
+  if (profile === undefined) return text;
+
+  const lines = 'command' in keys
+    ? [`credential_process = ${keys.command.map((word) => shellWord(word)).join(' ')}`]
+    : [`aws_access_key_id = ${keys.accessKeyId}`, `aws_secret_access_key = ${keys.secretAccessKey}`,
+      ...keys.sessionToken === undefined ? [] : [`aws_session_token = ${keys.sessionToken}`]];
+  return [`[${profile}]`, ...lines, ''].join('\n');
+}
+
+/** The original may be deleted once it has been copied. @returns both paths, and the contents */
 async function planCopy(s: Setup, option: string, name: string, steps: Step[],
-  read: (path: string) => Promise<string>): Promise<{ now: string; later: string } | undefined> {
+  read: (path: string) => Promise<string>):
+Promise<{ now: string; later: string; text: string } | undefined> {
   const given = s.args.value(option);
   if (given === undefined) return undefined;
   const [from, to] = [resolve(given), join(s.configDir, name)];
@@ -75,7 +100,7 @@ async function planCopy(s: Setup, option: string, name: string, steps: Step[],
   }
   steps.push({ name: 'copy', text: `Copy ${from} to ${to}`, isDone,
     run: () => createFile(to, text) });
-  return { now: isDone ? to : from, later: to };
+  return { now: isDone ? to : from, later: to, text };
 }
 
 async function planEncryption(s: Setup, { steps, spare }: Pick<WantedPolicy, 'steps' | 'spare'>):
@@ -122,7 +147,8 @@ function policyOf(s: Setup, s3: Fields, common: Fields): PolicyFile {
 
 export async function generatePolicy(s: Setup): Promise<WantedPolicy> {
   const { args } = s;
-  const hasS3 = targetsOf(s).some(({ isS3 }) => isS3);
+  const bucket = targetsOf(s).find(({ isS3 }) => isS3);
+  const hasS3 = bucket !== undefined;
   const stray = S3_OPTIONS.find((name) => args.flag(name));
   if (!hasS3 && stray !== undefined) throw new UsageError(`--${stray} needs an S3 target`);
   if (hasS3 && !args.flag('s3-keys')) {
@@ -133,17 +159,20 @@ export async function generatePolicy(s: Setup): Promise<WantedPolicy> {
     s.warn('without --encrypt the bucket gets plain text, and it cannot be encrypted later');
   }
   const made: Pick<WantedPolicy, 'steps' | 'spare'> = { steps: [], spare: [] };
-  const keys = await planCopy(s, 's3-keys', 's3.keys', made.steps, readSecretFile);
+  const profile = args.value('profile');
+  const keys = await planCopy(s, 's3-keys', 's3.keys', made.steps,
+    (path) => readAccessKeys(path, profile));
   const ca = await planCopy(s, 'ca', 'ca.pem', made.steps,
-    async (path) => decodeSavedText(await fs.promises.readFile(path)));
+    (path) => readCa(bucket?.name ?? '', path, realTargetIo));
   const region = args.value('region');
   const common = { ...args.flag('compress') && { compress: 'gzip' },
     ...args.flag('encrypt') && await planEncryption(s, made) };
   const reads = args.flag('billed-egress') ? SAMPLED_READS : FULL_READS;
-  const file = policyOf(s, { region, keys: keys?.later, ca: ca?.later, ...reads }, common);
+  const file = policyOf(s, { region, keys: keys?.later, profile, ca: ca?.later, ...reads }, common);
   return { ...made, ...hasS3 && reads === FULL_READS && { remark: FULL_READS_TEXT },
     file, textWithoutRecall: file.text.replace(`\n${RECALL_LINE}\n`, '\n'),
-    testable: policyOf(s, { region, keys: keys?.now, ca: ca?.now }, {}).policy.targets };
+    givenFiles: new Map(keys === undefined ? [] : [[keys.now, keys.text]]),
+    testable: policyOf(s, { region, keys: keys?.now, profile, ca: ca?.now }, {}).policy.targets };
 }
 
 /** The first difference outside comments; null if there is none. */

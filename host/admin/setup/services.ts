@@ -1,29 +1,33 @@
 /**
- * The services of `scoutfs setup`: mount retry, supervisor, archive agent and metadata dumps.
+ * The services of `scoutfs setup`: mount retry, supervisor, archive agent, metadata dumps, scrub
+ * and health check. wanted_units.ts defines when each unit is in order.
  *
  * Invariant: a step is done only on evidence. The agent has reported to its mount, and the first
  * dump is made by the unit that the timer starts, with that unit's environment.
  */
 import * as fs from 'node:fs';
-import { StateFiles, awaitsTakeover, openMountedVolume } from '../../archiver.js';
+import { resolve } from 'node:path';
+import { State, StateFiles, awaitsTakeover, openMountedVolume } from '../../archiver.js';
 import { namesSafe } from '../../env/os/proc.js';
-import { systemctl, unitNameOf, unitProperty } from '../../env/os/systemd.js';
+import { realSystem } from '../../env/os/system_files.js';
+import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
-import { agentReportAt, agentUnitOf, mountUnitOf, retryUnitOf, supervisorUnitOf }
-  from '../units.js';
+import { isOverdue, lastRun, readSetupRecord, writeSetupRecord } from '../health_records.js';
+import { agentReportAt, mountUnitOf } from '../units.js';
+import { planNotify } from './notify.js';
 import type { Setup, Step } from './plan.js';
 import { call, createFile, refuse } from './plan.js';
 import { isDegraded } from './summary.js';
 import type { VolumePlan } from './volume.js';
+import type { VolumeUnits, WantedUnit } from './wanted_units.js';
+import { NOT_UPLOADED_STATUS, dropInOf, dumpStemOf, readUnits } from './wanted_units.js';
 
 /** As in scoutfs-dump@.service. */
 export const DUMP_DIR = '/var/lib/scoutfs/dumps';
 const DUMPS_KEPT = '24';
 const DUMP_OPTIONS = `--keep=${DUMPS_KEPT} --upload`;
 const DUMP_TEXT = `Dump the metadata to ${DUMP_DIR} and the targets`;
-/** The exit status of `dump-metadata` if only an upload has failed. */
-const NOT_UPLOADED_STATUS = 3;
 const AGENT_WAIT_MS = 60_000;
 const POLL_MS = 200;
 
@@ -35,16 +39,29 @@ export async function unitCommand(verb: string, unit: string): Promise<void> {
   await systemctl(verb, unit).catch((e: unknown) => unitFailed(unit, asScoutfsError(e).message));
 }
 
-async function isActive(unit: string): Promise<boolean> {
-  return await unitProperty(unit, 'ActiveState') === 'active';
+async function unitsOf({ dir }: Setup, v: VolumePlan): Promise<VolumeUnits> {
+  return await readUnits(dir, v.meta) ??
+    refuse('systemd does not report the state of the units: check "systemctl status"');
 }
 
-async function isEnabledAndActive(unit: string): Promise<boolean> {
-  return await unitProperty(unit, 'UnitFileState') === 'enabled' && await isActive(unit);
+async function activate(s: Setup, { unit, verbs }: WantedUnit): Promise<void> {
+  // An upgrade with npm installs no new units.
+  if (await unitProperty(unit, 'LoadState') === 'not-found') {
+    await call(s, 'install-helpers', []);
+    await systemctl('daemon-reload');
+  }
+
+  for (const verb of verbs) await unitCommand(verb, unit);
 }
 
-async function enable(unit: string): Promise<void> {
-  for (const verb of ['enable', 'start']) await unitCommand(verb, unit);
+function unitSteps(s: Setup, wanted: WantedUnit): Step[] {
+  const { name, unit, action, lack, isDone, isMasked } = wanted;
+  if (isMasked) {
+    s.warn(`${unit} is masked, so ${lack}`);
+    return [];
+  }
+
+  return [{ name, text: `${action} (${unit})`, isDone, run: () => activate(s, wanted) }];
 }
 
 async function checkRecovered(dir: string): Promise<void> {
@@ -56,16 +73,15 @@ async function checkRecovered(dir: string): Promise<void> {
     + `lost files, and run "scoutfs archive takeover -p ${shellWord(dir)}"`);
 }
 
-/** The supervisor starts the agent at boot. An enabled unit would also start during a recovery. */
-async function agentStep({ dir, io: { env: { clock } } }: Setup, isSupervised: boolean):
-Promise<Step> {
-  const unit = agentUnitOf(dir);
+async function agentStep(s: Setup, v: VolumePlan, agent: WantedUnit): Promise<Step> {
+  const { dir, io: { env: { clock } } } = s;
+  const { name, unit, action } = agent;
   const isRunning = async (): Promise<boolean> => (await agentReportAt(dir))?.running === true &&
-    await (isSupervised ? isActive(unit) : isEnabledAndActive(unit));
-  return { name: 'agent', text: `Start the archive agent (${unit})`, isDone: await isRunning(),
+    (await unitsOf(s, v)).wanted.agent.isDone;
+  return { name, text: `${action} (${unit})`, isDone: await isRunning(),
     run: async () => {
       await checkRecovered(dir);
-      await (isSupervised ? unitCommand('start', unit) : enable(unit));
+      await activate(s, agent);
       for (const endMs = clock.monotonicMs() + AGENT_WAIT_MS; !await isRunning();) {
         if (clock.monotonicMs() > endMs) unitFailed(unit, 'the archive agent does not run');
         await clock.sleep(POLL_MS);
@@ -78,8 +94,6 @@ async function isDumpUsable(s: Setup, status: number): Promise<boolean> {
   return status === 0 || (status === NOT_UPLOADED_STATUS && await isDegraded(s));
 }
 
-export const dumpStemOf = (meta: string): string => `scoutfs-dump@${unitNameOf(meta)}`;
-
 /** The dump units are named after the metadata device. The administrator's drop-ins follow it. */
 export async function renameDumpUnits(oldMeta: string, meta: string): Promise<void> {
   for (const type of ['service', 'timer']) {
@@ -90,16 +104,22 @@ export async function renameDumpUnits(oldMeta: string, meta: string): Promise<vo
   await systemctl('disable', '--now', `${dumpStemOf(oldMeta)}.timer`);
 }
 
-async function dumpSteps(s: Setup, v: VolumePlan): Promise<Step[]> {
-  const stem = dumpStemOf(v.meta);
-  const [service, timer] = [`${stem}.service`, `${stem}.timer`];
-  // `systemctl edit` writes override.conf, which sorts later and so takes precedence.
-  const dropIn = `/etc/systemd/system/${service}.d/10-setup.conf`;
+function hasRecentDump({ io }: Setup, v: VolumePlan): boolean {
+  const fsid = v.fsid.toString(16);
+  const last = lastRun(realSystem, 'dump', fsid);
+  return last !== null && !isOverdue('dump', last.sec, io.env.clock.now().sec) &&
+    namesSafe(DUMP_DIR).some((name) => name.startsWith(`${fsid}-`));
+}
+
+function dumpSteps(s: Setup, v: VolumePlan, units: VolumeUnits): Step[] {
+  const { timer } = units.wanted;
+  if (timer.isMasked) return unitSteps(s, timer);
+
+  const service = `${dumpStemOf(v.meta)}.service`;
+  const dropIn = dropInOf(service);
   // The timer is enabled last, after the first dump has ended.
-  const isTimed = await isEnabledAndActive(timer);
-  const isDone = isTimed && fs.existsSync(dropIn) &&
-    await unitProperty(service, 'Result') === 'success' &&
-    namesSafe(DUMP_DIR).some((name) => name.startsWith(`${v.fsid.toString(16)}-`));
+  const isDone = timer.isDone && fs.existsSync(dropIn) && !units.dumpService.hasFailed &&
+    hasRecentDump(s, v);
   return [
     { name: 'dump', text: `${DUMP_TEXT}\nThe options go to ${dropIn}`, isDone,
       run: async () => {
@@ -110,14 +130,13 @@ async function dumpSteps(s: Setup, v: VolumePlan): Promise<Step[]> {
         await systemctl('daemon-reload');
         await unitCommand('start', service).catch(async (e: unknown) => {
           // A failing target must not prevent the local dumps, or those on other targets.
-          await enable(timer);
+          await activate(s, timer);
           const status = Number(await unitProperty(service, 'ExecMainStatus'));
           if (status === 0 || !await isDumpUsable(s, status)) throw e;
           s.warn(`the dump is not on all targets; see "journalctl -e -u ${shellWord(service)}"`);
         });
       } },
-    { name: 'timer', text: `Repeat the dump hourly (${timer})`, isDone: isTimed,
-      run: () => enable(timer) },
+    ...unitSteps(s, timer),
   ];
 }
 
@@ -130,36 +149,47 @@ async function dumpOnce(s: Setup, v: VolumePlan): Promise<void> {
   if (!await isDumpUsable(s, status)) refuse('the dump has the problem that is reported above');
 }
 
-async function retrySteps({ dir }: Setup): Promise<Step[]> {
-  const unit = retryUnitOf(dir);
-  if (await unitProperty(unit, 'LoadState') === 'masked') return [];
-  return [{ name: 'mount_retry', text: `Retry the mount if it fails at boot (${unit})`,
-    isDone: await unitProperty(unit, 'UnitFileState') === 'enabled',
-    run: () => unitCommand('enable', unit) }];
+function recordStep({ dir, io }: Setup, v: VolumePlan): Step {
+  const fsid = v.fsid.toString(16);
+  return { name: 'health_records', text: 'Record the times of dumps, scrubs and drills for doctor',
+    isDone: readSetupRecord(realSystem, dir)?.fsid === fsid,
+    run: async () => {
+      await using volume = await openMountedVolume(dir);
+      await using state = await State.open(volume);
+      const id = (await state.get('id'))?.['id'];
+
+      writeSetupRecord(dir,
+        { sec: io.env.clock.now().sec, fsid, archiveId: typeof id === 'string' ? id : '' });
+    } };
 }
 
 export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
   if (!s.hasSystemd) {
-    return [{ name: 'dump', text: DUMP_TEXT, isDone: false, run: () => dumpOnce(s, v) }];
+    const dump = { name: 'dump', text: DUMP_TEXT, isDone: false, run: () => dumpOnce(s, v) };
+    return [recordStep(s, v), ...await planNotify(s, false), dump];
   }
-  const supervisor = supervisorUnitOf(s.dir);
-  const isSupervised = await unitProperty(supervisor, 'LoadState') !== 'masked';
-  const steps =
-    [...await retrySteps(s), await agentStep(s, isSupervised), ...await dumpSteps(s, v)];
-  if (!isSupervised) {
-    s.warn(`${supervisor} is masked, so the volume will not be mounted again after a crash`);
-    return steps;
-  }
-  return [{ name: 'supervisor', text: `Start the supervisor of the mount (${supervisor})`,
-    isDone: await isActive(supervisor), run: () => unitCommand('start', supervisor) }, ...steps];
+
+  const units = await unitsOf(s, v);
+  const { wanted } = units;
+  return [
+    ...unitSteps(s, wanted.supervisor), ...unitSteps(s, wanted.mount_retry),
+    await agentStep(s, v, wanted.agent), recordStep(s, v),
+    // A dump that fails must not leave the host unmonitored.
+    ...unitSteps(s, wanted.scrub_timer), ...unitSteps(s, wanted.doctor_timer),
+    ...await planNotify(s, wanted.doctor_timer.isMasked), ...dumpSteps(s, v, units),
+  ];
 }
 
 /** What the administrator has to arrange on a host without systemd. */
-export function omittedServices({ dir, hasSystemd }: Setup, v: VolumePlan): string[] {
+export function omittedServices({ args, dir, hasSystemd }: Setup, v: VolumePlan): string[] {
+  const program = args.value('notify');
   return hasSystemd ? [] : [
     `Mount at boot and after a crash: mount ${shellWord(dir)}`,
     `Keep the archive agent running: scoutfs archive run -p ${shellWord(dir)}`,
     `Dump hourly: scoutfs dump-metadata --online --keep=24 --upload ${
       shellWord(v.meta)} ${DUMP_DIR}`,
+    `Scrub weekly: scoutfs scrub ${shellWord(dir)}`,
+    `Check the health every five minutes: scoutfs doctor --quiet --notify ${
+      program === undefined ? 'PROGRAM' : shellWord(resolve(program))}`,
   ];
 }

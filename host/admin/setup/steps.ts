@@ -39,6 +39,7 @@ export function printPlan({ io, dir }: Setup, steps: readonly Step[]): void {
 /** @param afterFailure what the administrator should do once the cause is removed */
 export async function apply(s: Setup, steps: readonly Step[], afterFailure: string): Promise<void> {
   for (const [i, step] of steps.entries()) {
+    if (step.isDeferred?.() === true) continue;
     s.io.out(`[${i + 1}/${steps.length}] ${linesOf(step)[0]}`);
     try {
       await step.run();

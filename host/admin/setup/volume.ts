@@ -17,12 +17,12 @@ import { join } from 'node:path';
 import type { SuperBlock } from '../../core/format.js';
 import { metaSizeAdvice } from '../../disk/advice.js';
 import { deviceBlocks } from '../../disk/block.js';
+import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { configuredSlots } from '../../disk/quorum_slots.js';
 import { hasSuperMagic, isMetaSuper, readOfflineSuper } from '../../disk/super.js';
 import type { Device } from '../../env/device.js';
 import { alignedMemory } from '../../env/device.js';
 import { isSameDevice } from '../../env/device/writers.js';
-import { isLocalAddr } from '../../env/host_addr.js';
 import { ipv4String } from '../../env/net.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { readSafe } from '../../env/os/proc.js';
@@ -37,6 +37,7 @@ import { shellWord } from '../../util/text.js';
 import { UsageError } from '../args.js';
 import { UNSAFE, bestLink, canMove, stableName, usesDevice } from './device_names.js';
 import { DEVICE_BYTES_MIN, imagesIn, planImages } from './images.js';
+import { isClusterVolume, ownSlotNr } from './members.js';
 import type { Devices, Setup, Step } from './plan.js';
 import { checkOutside, createFile, futurePath, refuse, syncPath } from './plan.js';
 
@@ -55,7 +56,10 @@ interface Examined {
 export interface VolumePlan extends Devices {
   isNew: boolean;
   fsid: bigint;
-  slotNr: number;
+  /** Null on a host that is not a member of its cluster. */
+  slotNr: number | null;
+  /** The quorum slots; absent for the volume of a single host. */
+  cluster?: readonly SlotConfig[];
   steps: Step[];
 }
 
@@ -141,7 +145,7 @@ export function endPendingMkfs(s: Setup): void {
   syncPath(s.configDir);
 }
 
-async function superOf(dev: Device): Promise<SuperBlock | null> {
+export async function superOf(dev: Device): Promise<SuperBlock | null> {
   return await hasSuperMagic(dev) ? (await readOfflineSuper(dev)).sb : null;
 }
 
@@ -260,22 +264,28 @@ async function format(s: Setup, d: Devices, examined: ReadonlyMap<string, Examin
 const syncLogOffCommand = (d: Devices): string =>
   `scoutfs sync-log off ${shellWord(d.meta)} ${shellWord(d.data)}`;
 
-async function existingVolume({ args, io: { env } }: Setup, d: Devices):
-Promise<{ fsid: bigint; slotNr: number } | null> {
+async function existingVolume(s: Setup, d: Devices, entry: FstabEntry | undefined):
+Promise<Pick<VolumePlan, 'fsid' | 'slotNr' | 'cluster'> | null> {
+  const { args, io: { env } } = s;
   if (!fs.existsSync(d.meta) || !fs.existsSync(d.data)) return null;
   const [meta, data] = await withPair(env, forReading(d.meta), forReading(d.data),
     async (m, o) => [await superOf(m), await superOf(o)] as const);
   if (meta === null || !isMetaSuper(meta) || meta.hdr.fsid !== data?.hdr.fsid) return null;
-  const [slot, ...more] = configuredSlots(meta.qconf.slots);
-  if (slot === undefined || more.length > 0 || !isLocalAddr(slot.addr)) {
-    refuse(`${d.meta} has the volume of a cluster or another host, and setup is for a single `
-      + 'host: check the device names, or follow deployment.md of the manual');
-  }
   if (args.flag('no-sync-log') && meta.syncLog === true) {
     refuse(`${d.meta} has a volume with the sync log: omit --no-sync-log, or unmount it and run `
       + `"${syncLogOffCommand(d)}"`);
   }
-  return { fsid: meta.hdr.fsid, slotNr: slot.nr };
+
+  const { fsid } = meta.hdr;
+  const slots = configuredSlots(meta.qconf.slots);
+  if (!isClusterVolume(s, slots)) return { fsid, slotNr: slots[0]?.nr ?? 0 };
+
+  const isExpected = entry !== undefined || args.flag('join') || args.flag('members');
+  if (!isExpected || args.flag('from-kit')) {
+    refuse(`${d.meta} has the volume of a cluster or another host: check the device names, or `
+      + 'copy the join file from a member and run "scoutfs setup --join FILE"');
+  }
+  return { fsid, slotNr: ownSlotNr(s, slots, entry), cluster: slots };
 }
 
 /** For devices without a volume: only the administrator can tell if they are the right ones. */
@@ -306,7 +316,7 @@ Promise<VolumePlan> {
   if (pending === null) await checkNoLostDevice(s, d);
 
   const steps = planImages(s, d);
-  const existing = await existingVolume(s, d);
+  const existing = await existingVolume(s, d, fstab.find((e) => e.dir === s.dir));
   if (existing === null) checkNotMoved(s, fstab);
 
   const examined = new Map<string, Examined>();
@@ -333,5 +343,5 @@ Promise<VolumePlan> {
   const fsid = existing?.fsid ?? pending ?? randomFsid(s.io.env.random);
   steps.push({ name: 'mkfs', text, isDone: existing !== null,
     run: async () => format(s, d, examined, fsid, await freePort(s, fstab)) });
-  return { ...d, isNew: existing === null, fsid, slotNr: existing?.slotNr ?? 0, steps };
+  return { ...d, isNew: existing === null, fsid, slotNr: 0, ...existing, steps };
 }

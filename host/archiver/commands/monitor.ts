@@ -25,6 +25,7 @@ import { MarkerCache } from '../targets/marker_cache.js';
 import { MINUTE_MS, SECOND_MS } from '../tuning.js';
 import type { ArchiveStatus } from './status.js';
 import { StatusReader } from './status.js';
+import { recoveryPointSec } from './status_recovery_point.js';
 
 /** Per status read. The walk is incremental and starts with the oldest change. */
 const INODES_MAX = 5000;
@@ -39,6 +40,7 @@ interface Reading {
   atMs: number;
   /** Quota limits, if the policy does not count usage. */
   limits: number;
+  kitSec: number | null;
 }
 
 export class Monitor {
@@ -90,11 +92,13 @@ export class Monitor {
     const { last, stats } = this;
     const tasks = stats.tasks.ages(this.effects.clock.monotonicMs());
     const undone = tasks.filter((task) => task.undone !== null && !stats.errors.has(task.name));
+    const pointSec = last && recoveryPointSec(last.status);
     return {
       startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
       failingLoops: stats.errors.size + undone.length, counters: stats.counters,
       stageLatency: stats.stageLatency, ...this.kitOutdated && { kitOutdated: true },
-      ...last !== null && { openTips: last.status.openTips.length },
+      ...last !== null && { openTips: last.status.openTips.length, kitSec: last.kitSec },
+      ...pointSec !== null && { recoveryPointSec: pointSec },
       tasks: tasks.map((task) => ({
         name: task.name, overdue: task.isOverdue,
         successAgeSec: task.successAgeMs === null ? null : task.successAgeMs / SECOND_MS,
@@ -163,7 +167,10 @@ export class Monitor {
       while (!ctx.stop.stopped && await ctx.state.policyText() === ctx.policyText) {
         const atMs = clock.monotonicMs();
         const limits = await unmaintainedLimits(ctx.volume, ctx.policy);
-        this.last = { status: await reader.read({ inodesMax: INODES_MAX }), ctx, atMs, limits };
+        const kitMs = (await ctx.state.get('kit'))?.['at'];
+        const kitSec = typeof kitMs === 'number' ? Math.floor(kitMs / SECOND_MS) : null;
+        const status = await reader.read({ inodesMax: INODES_MAX });
+        this.last = { status, ctx, atMs, limits, kitSec };
         const pauseMs = PAUSE_FACTOR * (clock.monotonicMs() - atMs);
         await this.publish();
         await ctx.stop.sleep(Math.min(PAUSE_MAX_MS, Math.max(REPORT_EVERY_MS, pauseMs)));

@@ -61,6 +61,8 @@ const OLDEST_INODES = 16;
 /** The marked containers per reading of the totals, in `tuning.statusFiles`. */
 const CONTAINERS_FACTOR = 10;
 const FAILED_READ_MAX = 1000;
+/** Without a probe, so many containers whose copies all have gaps are searched for their files. */
+const PARTIAL_CONTAINERS_MAX = 16;
 /** Of the files whose first change is known, so many of the oldest are read on every call. */
 const CHANGED_READ_MAX = 1000;
 /** So many of those are looked up by path if they are gone, as after a save by rename. */
@@ -107,7 +109,7 @@ export interface ArchiveStatus {
   unrecoverableAgeMs: number;
   /** The most by which a file's age exceeds the `after`, and the `max_delay`, of its own rule. */
   overdue: { copyMs: number; recoveryMs: number };
-  /** Offline files without a good copy on any target of the policy. Needs a probe. */
+  /** Offline files without a good copy on any target of the policy. A minimum without a probe. */
   noData: { files: number; examples: { ino: bigint; path: Buffer }[] };
   /** Containers that files need and that have no good copy on any target. */
   lost: { containers: number; bytes: number };
@@ -204,7 +206,7 @@ export class StatusReader {
     const containersMax = options.probe === true && options.isThorough !== true
       ? ctx.tuning.statusContainers : Infinity;
     const { noData, ...containers } = await this.containers(targets, containersMax,
-      options.probe === true ? Math.max(FAILED_READ_MAX, examplesMax) : 0);
+      options.probe === true ? Math.max(FAILED_READ_MAX, examplesMax) : null);
     const catalogue = await ctx.catalogue.status();
     const flawed = [...new Set([...catalogue.failed, ...catalogue.incomplete])].map(BigInt);
     let queued = 0;
@@ -293,22 +295,31 @@ export class StatusReader {
     }));
   }
 
-  /** Also adds the copies that `targets` lack. */
-  private async containers(targets: readonly TargetStatus[], markedMax: number, noDataMax: number):
+  /**
+   * Also adds the copies that `targets` lack.
+   * @param noDataMax null to find only whether a file has no data although no container is lost
+   */
+  private async containers(targets: readonly TargetStatus[], markedMax: number,
+    noDataMax: number | null):
   Promise<Pick<ArchiveStatus, 'archived' | 'lost' | 'uninspectedContainers'> &
   { noData: bigint[] }> {
     const [{ ctx }, degraded] = [this, new DegradedContainers(this.ctx, markedMax)];
     const [lost, noData] = [{ containers: 0, bytes: 0 }, new Set<bigint>()];
     let read: Totals | undefined;
+    let searchesLeft = noDataMax === null ? PARTIAL_CONTAINERS_MAX : Infinity;
     const idsMax = CONTAINERS_FACTOR * ctx.tuning.statusFiles;
     for await (const batch of inBatches(degraded.read(this.withoutData), idsMax)) {
       read = await this.totals.read(batch.map(({ id }) => id));
       this.countCorrupt(targets, batch, read.totals, lost);
-      const ids = batch.flatMap(({ id, hasWholeCopy }) => (hasWholeCopy ? [] : id));
-      for (const ino of await filesWithoutData(ctx, ids, noDataMax - noData.size)) noData.add(ino);
+
+      const suspects = batch.filter((c) => !c.hasWholeCopy && (c.hasCopy || noDataMax !== null));
+      const ids = suspects.slice(0, Math.max(0, searchesLeft)).map(({ id }) => id);
+      const filesMax = (noDataMax ?? 1) - noData.size;
+      searchesLeft -= suspects.length;
+      for (const ino of await filesWithoutData(ctx, ids, filesMax)) noData.add(ino);
     }
     return { archived: (read ?? await this.totals.read([])).archived, lost, noData: [...noData],
-      uninspectedContainers: degraded.uninspected };
+      uninspectedContainers: degraded.uninspected + Math.max(0, -searchesLeft) };
   }
 
   private countCorrupt(targets: readonly TargetStatus[], degraded: readonly Degraded[],

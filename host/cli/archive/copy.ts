@@ -24,6 +24,7 @@ export const copyCommand = archiveCommand({
       const { stats } = ctx;
       const totalBytes = await progressTotal(io, named, volume, pendingOnline(ctx, 'uncopied'));
       let exempt = 0;
+      let total = 0;
       await ctx.checkOwner();
       await ctx.state.settle(ctx.clock);
       await withProgress(io, (progress) => {
@@ -32,12 +33,18 @@ export const copyCommand = archiveCommand({
         showBytes(progress, 'copying', doneBytes, totalBytes);
       }, () => FileCommands.run(ctx, async (commands) => {
         for await (const batch of inBatches(named.files(volume.root.dev), ctx.tuning.batchFiles)) {
+          total += batch.length;
           exempt += await commands.copy(batch, (file, why) => { named.fail(file.path, why); });
         }
       }));
       await ctx.volume.sync();
       const { copiedFiles: files, copiedBytes: bytes } = stats.counters;
-      io.out(`copied ${amountText({ files, bytes })}${
+      const wasArchived = files === 0 && total > exempt && named.status === 0;
+      // Scripts parse the amounts.
+      const summary = wasArchived && process.stdout.isTTY
+        ? `${counted(total - exempt, 'file')} already archived`
+        : `copied ${amountText({ files, bytes })}`;
+      io.out(`${summary}${
         exempt === 0 ? '' : `; the policy makes no copy of ${counted(exempt, 'file')}`}`);
       io.result({ files, bytes, exempt, ...named.result });
       return named.status;

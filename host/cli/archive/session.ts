@@ -5,6 +5,7 @@
 import { effectsOf } from '../../admin/archive/effects.js';
 import type { Effects, Mode, MountedVolume } from '../../archiver.js';
 import { Context, openMountedVolume } from '../../archiver.js';
+import { isInitialUserNamespace } from '../../env/os/caps.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { bytesText, counted, printable } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
@@ -29,10 +30,22 @@ export function isRoot(): boolean {
   return process.geteuid?.() === 0;
 }
 
+/** Makes a call that needs CAP_SYS_ADMIN in the daemon's user namespace. */
+function isAdministrator(volume: MountedVolume): Promise<boolean> {
+  return volume.allocatedInos(0n)
+    .then(() => true, (e: unknown) => asScoutfsError(e).errno !== 'EPERM');
+}
+
 /** Opens the volume of `-p PATH`, or of `path`. @throws unless the caller is root */
 export async function openVolume(args: Args, path = pathOf(args)): Promise<MountedVolume> {
   if (!isRoot()) throw errnoError('EPERM', 'this needs root: use sudo, or ask an administrator');
-  return openMountedVolume(path);
+
+  const volume = await openMountedVolume(path);
+  if (isInitialUserNamespace() || await isAdministrator(volume)) return volume;
+
+  await volume[Symbol.asyncDispose]();
+  throw errnoError('EPERM', 'root of this user namespace has no privileges on the mount: run the '
+    + 'command outside the rootless container');
 }
 
 /** Deletions go to standard error too, although they are no warnings. */

@@ -1,6 +1,7 @@
 /**
  * `scoutfs archive status`: what has no copy, what is corrupt, and the state of targets and
  * agents. The exit status is 0 whenever the status could be read; `problems` lists what is wrong.
+ * A terminal gets the verdict first, and the details only with --verbose.
  */
 import { outdatedKitText } from '../../admin/kit/kit_file.js';
 import { DIFFERS, StatusReader, jumpText } from '../../archiver.js';
@@ -15,9 +16,11 @@ import { pathText } from './files.js';
 import { holdText } from './keep_text.js';
 import { openTipText } from './recovery.js';
 import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
+import { LABEL_WIDTH, hasStalledFeed, verdictLines } from './status_verdict.js';
 
 const EXAMPLES_MAX = 100;
 const TEXT_COLUMNS = 87;
+const BRIEF_LABELS = ['owner', 'keep', 'data device', 'archived', 'no copy yet', 'target'];
 
 const percent = (fraction: number): string => `${Math.round(fraction * 100)}%`;
 
@@ -153,13 +156,25 @@ function lines(s: ArchiveStatus): [label: string, text: string][] {
   ];
 }
 
+function briefLines(s: ArchiveStatus): [label: string, text: string][] {
+  const hosts = new Set(s.agents.filter(({ alive }) => alive).map(({ host }) => printable(host)));
+  const labels = [...BRIEF_LABELS, ...s.waiters + s.queued > 0 ? ['staging'] : [],
+    ...s.catalogue.baseMs === null ? ['catalogue'] : [], ...hosts.size === 0 ? ['agent'] : []];
+
+  const brief = lines(s).filter(([label]) => labels.includes(label));
+  if (hosts.size > 0) brief.push(['agent', `running on ${[...hosts].sort().join(', ')}`]);
+  return brief;
+}
+
 export const statusCommand = archiveCommand({
   name: 'status',
   args: [],
   description: 'Show data without a copy, bad copies, waiters, targets and agents',
   options: [{ long: 'all',
     description: `Name every file with a problem, not only ${EXAMPLES_MAX}, and inspect all `
-      + 'containers and a large backlog in place of a sample' }],
+      + 'containers and a large backlog in place of a sample' },
+  { short: 'v', long: 'verbose',
+    description: 'On a terminal, show the catalogue, keys and tasks too' }],
   printsAdvice: true,
   examples: [
     ['See whether everything is archived', 'scoutfs archive status -p /mnt/archive'],
@@ -174,9 +189,21 @@ export const statusCommand = archiveCommand({
     const problems = problemsOf(status);
     const outdatedKit = await outdatedKitText(ctx, volume.root.path);
     if (outdatedKit !== null) problems.push(outdatedKit);
-    for (const [label, text] of lines(status)) io.out(`${label.padEnd(12)} ${text}`);
-    if (ctx.policy.quotas === true) io.out(`${'quotas'.padEnd(12)} on; see 'scoutfs quota report'`);
-    for (const problem of problems) io.out(`${io.style('red', 'problem'.padEnd(12))} ${problem}`);
+
+    const isTerminal = process.stdout.isTTY;
+    if (isTerminal) {
+      const facts = { status, problems, isKitOutdated: outdatedKit !== null,
+        isFeedStalled: await hasStalledFeed(volume.root.path) };
+      for (const line of [...verdictLines(facts, io), '']) io.out(line);
+    }
+
+    const rows = isTerminal && !args.flag('verbose') ? briefLines(status) : lines(status);
+    if (ctx.policy.quotas === true) rows.push(['quotas', "on; see 'scoutfs quota report'"]);
+    for (const [label, text] of rows) io.out(`${label.padEnd(LABEL_WIDTH)} ${text}`);
+    for (const problem of isTerminal ? [] : problems) {
+      io.out(`${'problem'.padEnd(LABEL_WIDTH)} ${problem}`);
+    }
+
     const keys = ['failed', 'conflicts', 'uncatalogued', 'noData'] as const;
     const lists = keys.map((key): [string, object] =>
       [key, { ...status[key],

@@ -3,12 +3,14 @@
  *
  * A later run mounts the same volume again. All files are in one directory, which can be deleted
  * after unmounting. With --nodes it runs a cluster (demo_cluster.ts), and with --archive the
- * archive manager (demo_archive.ts).
+ * archive manager (demo_archive.ts). Without root, it runs in a user namespace and opens a shell
+ * there (demo_session.ts).
  */
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
 import { openDevice } from '../../env/device.js';
 import { mountAt } from '../../env/os/rundir.js';
+import { execInUserNamespace, hasEnteredUserNamespace } from '../../env/os/user_namespace.js';
 import { WARNING, slotAdvice } from '../../disk/advice.js';
 import { mkfs } from '../../tools/mkfs.js';
 import { addrText, configuredSlots } from '../../disk/quorum_slots.js';
@@ -19,7 +21,8 @@ import { shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { startDemoArchive } from '../demo_archive.js';
 import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
-import { checkHost, mountVolume } from '../mounting/mount_volume.js';
+import { DemoSession } from '../demo_session.js';
+import { checkHost, checkPlatform, mountVolume } from '../mounting/mount_volume.js';
 import { parseInRange } from '../values.js';
 
 const GIB = 1024 ** 3;
@@ -87,22 +90,8 @@ Promise<SlotConfig[]> {
   return slots;
 }
 
-async function run(args: Args, io: CommandIo): Promise<number> {
-  const nodes = args.value('nodes');
-  if (nodes !== undefined) {
-    const count = parseInRange(nodes, 'nodes', 1, NODES_MAX);
-    checkHost();
-    const baseDir = resolve(args.optional(0) ?? join('demo', `nodes-${count}`));
-    const slots = await makeVolume(io, baseDir, count, args);
-    const advice = slotAdvice(count);
-    if (advice !== null) io.err(WARNING + advice);
-    await runDemoCluster(io, baseDir, slots, args.flag('archive'));
-    return 0;
-  }
-  checkHost();
-  const baseDir = resolve(args.optional(0) ?? 'demo');
+async function startSingleNode(args: Args, io: CommandIo, baseDir: string): Promise<void> {
   const dir = join(baseDir, 'mnt');
-  await makeVolume(io, baseDir, 1, args);
   fs.mkdirSync(dir, { recursive: true });
   if (mountAt(dir) === undefined) {
     await mountVolume(io.env.clock, {
@@ -119,14 +108,52 @@ A scoutfs volume is mounted at
 
     ${dir}
 
-Try:    cp -a /usr/share/doc ${word('mnt/')} && du -sh ${word('mnt/doc')}
+Try:    cp -r /usr/share/doc ${word('mnt/')} && du -sh ${word('mnt/doc')}
         df -h ${word('mnt')}
         tail -f ${word('scoutfs.log')}
 
-${archive}Stop:   npx scoutfs umount ${word('mnt')}
+${archive}Stop:   ${hasEnteredUserNamespace() ? 'exit' : `npx scoutfs umount ${word('mnt')}`}
 Check:  npx scoutfs check ${word('meta.img')} ${word('data.img')}
 `);
   io.result({ dir, folder: baseDir });
+}
+
+/** @throws EACCES if, for example, an earlier demo ran with sudo */
+function checkOwnImages(baseDir: string): void {
+  const owner = fs.statSync(join(baseDir, 'meta.img'), { throwIfNoEntry: false })?.uid;
+  if (owner === undefined || owner === process.getuid?.()) return;
+
+  throw errnoError('EACCES', `${baseDir}: the volume belongs to uid ${owner}: run it with sudo, `
+    + 'or name another directory');
+}
+
+async function run(args: Args, io: CommandIo): Promise<number> {
+  const nodes = args.value('nodes');
+  const count = parseInRange(nodes ?? '1', 'nodes', 1, NODES_MAX);
+  const givenDir =
+    resolve(args.optional(0) ?? (nodes === undefined ? 'demo' : join('demo', `nodes-${count}`)));
+
+  if (process.getuid?.() !== 0) {
+    checkPlatform();
+    checkOwnImages(givenDir);
+    return execInUserNamespace({ SCOUTFS_RUN_DIR: join(givenDir, 'run') });
+  }
+
+  checkHost();
+  const slots = await makeVolume(io, givenDir, count, args);
+  // Mounts are recorded under their real paths.
+  const baseDir = fs.realpathSync(givenDir);
+
+  if (nodes !== undefined) {
+    const advice = slotAdvice(count);
+    if (advice !== null) io.err(WARNING + advice);
+    return runDemoCluster(io, baseDir, slots, args.flag('archive'));
+  }
+
+  const start = (): Promise<void> => startSingleNode(args, io, baseDir);
+  if (hasEnteredUserNamespace()) return new DemoSession(io, [join(baseDir, 'mnt')]).run(start);
+
+  await start();
   return 0;
 }
 

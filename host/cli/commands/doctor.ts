@@ -5,31 +5,27 @@
  * if a device or daemon hangs. The checks are in doctor/. The exit status follows the convention of
  * monitoring plugins: 0 healthy, 1 warnings, 2 findings of level `trouble`, 3 the checks could not
  * run. --json prints { "worst", "findings": [{ "check", "level", "subject", "text", "advice" }] }.
- * Fields may be added, but not removed or changed.
+ * Fields may be added, but not removed or changed. Only a terminal gets the verdict first.
+ *
+ * With --notify it also keeps a state, and runs a program when the findings change (admin/watch/).
  */
+import { resolve } from 'node:path';
 import type { CheckedFinding } from '../../admin/doctor/examine.js';
-import { examine } from '../../admin/doctor/examine.js';
-import { findingLines } from '../../admin/doctor/lines.js';
-import { isInMount } from '../../env/fuse/mount.js';
-import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { UsageError } from '../command.js';
 import type { Target } from '../../admin/doctor/facts.js';
 import { gather } from '../../admin/doctor/facts.js';
-import type { Level } from '../../admin/doctor/finding.js';
-import { LEVELS, worstOf } from '../../admin/doctor/finding.js';
+import type { Facts, Level } from '../../admin/doctor/finding.js';
+import { CANNOT_RUN_STATUS, needsAttention, worstOf } from '../../admin/doctor/finding.js';
+import { findingLines } from '../../admin/doctor/lines.js';
+import type { Verdict } from '../../admin/doctor/verdict.js';
+import { summaryText, verdictOf, volumeLines } from '../../admin/doctor/verdict.js';
+import { watchHost } from '../../admin/watch/watch.js';
+import { isInMount } from '../../env/fuse/mount.js';
+import { counted } from '../../util/text.js';
+import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
 
 const STATUS: Readonly<Record<Level, number>> = { ok: 0, note: 0, warning: 1, trouble: 2 };
-const CANNOT_RUN_STATUS = 3;
-
-function summary(findings: readonly CheckedFinding[]): string {
-  const count = (level: Level): string[] => {
-    const nr = findings.filter((f) => f.level === level).length;
-    const noun = level === 'trouble' ? 'problem' : level;
-    return nr === 0 ? [] : [`${nr} ${noun}${nr === 1 ? '' : 's'}`];
-  };
-  const bad = [...count('trouble'), ...count('warning')];
-  return bad.length === 0 ? 'No problems found.' : `${bad.join(', ')}.`;
-}
+const NOT_ROOT = 'Run as root to check all devices, logs and processes.';
 
 /** Interprets the arguments as a directory in a mount, or as devices. */
 function targetOf(words: readonly string[]): Target {
@@ -39,21 +35,57 @@ function targetOf(words: readonly string[]): Target {
   return words.length === 1 && isInMount(first) ? { dir: first } : { devices: words };
 }
 
+function linesOf(findings: readonly CheckedFinding[], io: CommandIo): string[] {
+  return findings.flatMap((f) => findingLines(f, io, io.columns === 0 ? Infinity : io.columns));
+}
+
+function terminalLines(facts: Facts, { findings, volumes }: Verdict, isVerbose: boolean,
+  io: CommandIo): string[] {
+  const rest = findings.filter((f) => !needsAttention(f));
+  const notes = rest.filter(({ level }) => level === 'note').length;
+  const hint = `--verbose shows all checks${notes === 0 ? '' : ` and ${counted(notes, 'note')}`}.`;
+
+  return [
+    summaryText(findings), ...facts.isRoot ? [] : [NOT_ROOT],
+    ...linesOf(findings.filter(needsAttention), io),
+    ...volumes.flatMap((volume) => ['', ...volumeLines(volume, facts.nowSec)]),
+    '', ...isVerbose ? linesOf(rest, io) : [hint],
+  ];
+}
+
+function outputLines(facts: Facts, verdict: Verdict, args: Args, io: CommandIo): string[] {
+  const { findings } = verdict;
+  if (args.flag('quiet')) return linesOf(findings.filter(needsAttention), io);
+  // `io.columns` is 0 also on a serial console.
+  if (process.stdout.isTTY) return terminalLines(facts, verdict, args.flag('verbose'), io);
+
+  return [...linesOf(findings, io), '', ...facts.isRoot ? [] : [NOT_ROOT], summaryText(findings)];
+}
+
+async function notify(program: string, args: Args, io: CommandIo): Promise<number> {
+  if (args.rest().length > 0) {
+    throw new UsageError('--notify checks the whole host: omit DIR and DEVICE');
+  }
+  if (io.json || args.flag('verbose')) {
+    throw new UsageError('--notify cannot be used with --json or --verbose');
+  }
+
+  return STATUS[worstOf(await watchHost(io, resolve(program), args.flag('quiet')))];
+}
+
 async function run(args: Args, io: CommandIo): Promise<number> {
+  if (args.flag('quiet') && args.flag('verbose')) {
+    throw new UsageError('--quiet and --verbose exclude each other');
+  }
+  const program = args.value('notify');
+  if (program !== undefined) return notify(program, args, io);
+
   const facts = await gather(io.env, targetOf(args.rest()), true);
-  const findings = examine(facts);
-  const columns = io.columns === 0 ? Infinity : io.columns;
-  const least = args.flag('quiet') ? LEVELS.indexOf('warning') : 0;
-  for (const f of findings.filter(({ level }) => LEVELS.indexOf(level) >= least)) {
-    for (const line of findingLines(f, io, columns)) io.out(line);
-  }
-  if (!args.flag('quiet')) {
-    io.out('');
-    if (!facts.isRoot) io.out('Run as root to check all devices, logs and processes.');
-    io.out(summary(findings));
-  }
-  const worst = worstOf(findings);
-  io.result({ worst, complete: facts.isRoot, findings });
+  const verdict = verdictOf(facts);
+  for (const line of outputLines(facts, verdict, args, io)) io.out(line);
+
+  const worst = worstOf(verdict.findings);
+  io.result({ worst, complete: facts.isRoot, ...verdict });
   return STATUS[worst];
 }
 
@@ -65,10 +97,15 @@ export const doctorCommand: CommandSpec = {
     '0 if healthy, 1 for warnings, 2 for problems (level trouble), 3 if the checks cannot run',
   options: [
     { short: 'q', long: 'quiet', description: 'Show only warnings and problems' },
+    { short: 'v', long: 'verbose', description: 'On a terminal, show all checks and notes too' },
+    { long: 'notify', value: 'PROGRAM', description: 'If a warning or problem has appeared or ' +
+      'ended since the last such run, run PROGRAM with the findings on standard input' },
   ],
   json: true,
   usageStatus: CANNOT_RUN_STATUS,
   failureStatus: CANNOT_RUN_STATUS,
+  // A log on a full disk must not prevent the notification.
+  logsTo: (args) => (args.flag('notify') ? ['out', 'err'] : []),
   examples: [
     ['Look for problems, and get advice', 'scoutfs doctor /mnt/archive'],
   ],

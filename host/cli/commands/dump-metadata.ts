@@ -7,6 +7,7 @@
  */
 import * as fs from 'node:fs';
 import { join, resolve } from 'node:path';
+import { recordRun } from '../../admin/health_records.js';
 import { rateLimited } from '../../admin/pacing.js';
 import type { DumpUpload } from '../../archiver.js';
 import { BLOCK_LG_SIZE } from '../../core/format.js';
@@ -209,6 +210,7 @@ async function finish(args: Args, io: CommandIo, meta: Device, saved: Saved): Pr
   }
   const corruption = corruptionText(metaPath, dumped);
   if (corruption !== null) io.err(corruption);
+  else if (isOnline && !head.anonymous) recordRun(io, 'dump', head.fsid, true);
   const uploads =
     args.flag('upload') && corruption === null ? await upload(args, io, meta, saved) : [];
   const failed = uploads?.flatMap(({ state, target }) => state === 'failed' ? target : []) ?? null;

@@ -10,6 +10,7 @@ import { requireSupportedArch } from '../../env/arch.js';
 import type { Clock } from '../../env/clock.js';
 import { isSameDevice } from '../../env/device/writers.js';
 import { FUSE_DEVICE_PATH, mountServed } from '../../env/fuse/mount.js';
+import { CAP_SYS_ADMIN, hasOwnCapability } from '../../env/os/caps.js';
 import { makeDefaultLog } from '../../env/os/log_dir.js';
 import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { encodePath, realPath } from '../../env/os/path_bytes.js';
@@ -55,17 +56,28 @@ function absolute(path: string): string {
   }
 }
 
-/** Checks the host's prerequisites for mounting. @throws EOPNOTSUPP, EPERM, ENODEV */
-export function checkHost(): void {
+/** Checks the prerequisites that do not depend on the user. @throws EOPNOTSUPP, ENODEV */
+export function checkPlatform(): void {
   requireSupportedArch();
-  if (process.getuid?.() !== 0) {
-    throw errnoError('EPERM', 'mounting needs root: run it with sudo');
-  }
   if (!fs.existsSync(FUSE_DEVICE_PATH)) {
     throw errnoError('ENODEV', `${FUSE_DEVICE_PATH} is missing: load the fuse module ` +
       '(modprobe fuse), or pass the device to the container');
   }
   requireProcfs();
+}
+
+/** Checks the host's prerequisites for mounting. @throws EOPNOTSUPP, EPERM, ENODEV */
+export function checkHost(): void {
+  if (process.getuid?.() !== 0) {
+    throw errnoError('EPERM', 'mounting needs root: run it with sudo');
+  }
+
+  checkPlatform();
+
+  if (!hasOwnCapability(CAP_SYS_ADMIN)) {
+    throw errnoError('EPERM', 'mounting needs CAP_SYS_ADMIN, which root lacks here: grant it to '
+      + 'the container or service (docker run --cap-add SYS_ADMIN), or run it on the host');
+  }
 }
 
 /** The option list with absolute paths. A key file may be a symlink that rotation replaces. */

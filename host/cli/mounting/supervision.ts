@@ -9,14 +9,15 @@
  * Decision: docs/decisions/0047-supervision-reloads-the-mount-unit.md.
  */
 import * as fs from 'node:fs';
-import { dirname, join, resolve } from 'node:path';
+import { dirname, resolve } from 'node:path';
+import { refusalPathOf, requestPathOf } from '../../admin/mount_records.js';
 import { mountUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import type { Clock } from '../../env/clock.js';
 import { isDeadVolume, realMountPoint } from '../../env/fuse/mount.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { linkSafe, pidPath } from '../../env/os/proc.js';
 import { listMounts, makePublicDir, runRoot } from '../../env/os/rundir.js';
-import { hasSystemd, systemctl, unitNameOf, unitProperty } from '../../env/os/systemd.js';
+import { hasSystemd, systemctl, unitProperty } from '../../env/os/systemd.js';
 import { removeFile, replaceFile } from '../../env/os/whole_file.js';
 import { isOption } from '../../mount/options.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -24,9 +25,6 @@ import { FinalRefusal } from './daemon.js';
 import type { StartedMount } from './daemon.js';
 import type { MountRequest } from './mount_volume.js';
 import { absoluteOptions, mountVolume } from './mount_volume.js';
-
-const requestPathOf = (dir: string): string => join(runRoot(), '.requests', unitNameOf(dir));
-const refusalPathOf = (dir: string): string => join(runRoot(), '.refused', unitNameOf(dir));
 
 /** Whether a mount on this directory has succeeded since the boot. */
 export const wasMounted = (dir: string): boolean => fs.existsSync(requestPathOf(dir));

@@ -33,7 +33,7 @@ export interface Peer {
 
 export interface LocalConnection {
   readonly peer: Peer;
-  /** The peer may have one of the many subordinate uids of a user; see subuid(5). */
+  /** The peer may have a subordinate uid (subuid(5)), or is root only of another namespace. */
   readonly isRootless?: boolean;
   /** Ends or throws once either side has closed. */
   readonly chunks: AsyncIterator<Uint8Array, unknown>;
@@ -59,11 +59,12 @@ function readOption(fd: number, name: number, words: number): number[] {
 
 /**
  * Whether a process is in a user namespace that does not map root, as is every namespace that a
- * user can create. One that has exited or changed its uid counts too, because it cannot be checked.
+ * user can create. Uid 0 must be in our own namespace, because it may act on every user's files.
+ * A process that has exited or changed its uid counts too, because it cannot be checked.
  */
 function isRootless(pid: number, uid: number): boolean {
   // An agent in a container does not see the processes outside it.
-  if (uid === 0 || pid === 0 || linkSafe(pidPath('self')) !== String(process.pid)) return false;
+  if (pid === 0 || linkSafe(pidPath('self')) !== String(process.pid)) return false;
   let fd: number;
   try {
     // Both files are then of one process, even if its pid is reused.
@@ -73,10 +74,16 @@ function isRootless(pid: number, uid: number): boolean {
   }
   const read = (name: string): string => readSafe(`/proc/self/fd/${fd}/${name}`);
   const [map, effective] = [read('uid_map'), /^Uid:\s+\d+\s+(\d+)/m.exec(read('status'))?.[1]];
+  // Empty without ptrace access to the process.
+  const namespace = linkSafe(`/proc/self/fd/${fd}/ns/user`);
   fs.closeSync(fd);
+  if (effective !== String(uid)) return true;
+
+  const hasOtherMap = map !== readSafe('/proc/self/uid_map');
+  if (uid === 0) return hasOtherMap || !['', linkSafe('/proc/self/ns/user')].includes(namespace);
+
   // For another namespace, the second column has the reader's uids; see user_namespaces(7).
-  return effective !== String(uid) ||
-    (map !== readSafe('/proc/self/uid_map') && !/^ *\d+ +0 /m.test(map));
+  return hasOtherMap && !/^ *\d+ +0 /m.test(map);
 }
 
 /** Closes the socket on failure. */

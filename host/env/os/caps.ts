@@ -8,7 +8,7 @@
  * have dropped capabilities. Source: ioctl.md 5.4, xattr.md 10.
  */
 import * as fs from 'node:fs';
-import { pidPath, procRoot } from './proc.js';
+import { linkSafe, pidPath, procRoot, readSafe } from './proc.js';
 
 /** The bit of signal 9 in a mask of pending signals. */
 const SIGKILL_BIT = 8n;
@@ -18,6 +18,23 @@ export const CAP_DAC_OVERRIDE = 1;
 export const CAP_DAC_READ_SEARCH = 2;
 export const CAP_FSETID = 4;
 export const CAP_SYS_ADMIN = 21;
+
+/** The kernel gives it a fixed inode number, PROC_USER_INIT_INO. */
+const INITIAL_NAMESPACE = 'user:[4026531837]';
+
+/** Whether this process is in it. A kernel without user namespaces has no such link. */
+export function isInitialUserNamespace(): boolean {
+  return [INITIAL_NAMESPACE, ''].includes(linkSafe('/proc/self/ns/user'));
+}
+
+function isEffective(status: string, capability: number): boolean {
+  const caps = /^CapEff:\s*([0-9a-fA-F]+)$/m.exec(status)?.[1] ?? '0';
+  return ((BigInt(`0x${caps}`) >> BigInt(capability)) & 1n) === 1n;
+}
+
+export function hasOwnCapability(capability: number): boolean {
+  return isEffective(readSafe('/proc/self/status'), capability);
+}
 
 /** A process with threads cannot change its user namespace. */
 let own: { procDir: string; namespace: string } | null = null;
@@ -30,10 +47,7 @@ export function hasCapability(pid: number, capability: number, procDir = procRoo
   if (pid === 0) return false;
   try {
     const status = fs.readFileSync(`${procDir}/${pid}/status`, 'utf8');
-    const caps = /^CapEff:\s*([0-9a-fA-F]+)$/m.exec(status)?.[1];
-    if (caps === undefined || ((BigInt(`0x${caps}`) >> BigInt(capability)) & 1n) === 0n) {
-      return false;
-    }
+    if (!isEffective(status, capability)) return false;
     if (own?.procDir !== procDir) {
       own = { procDir, namespace: fs.readlinkSync(`${procDir}/self/ns/user`) };
     }

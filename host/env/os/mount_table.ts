@@ -27,6 +27,8 @@ export interface MountEntry {
   flags: readonly string[];
   /** of the file system, whatever the flags of this mount */
   isReadOnly: boolean;
+  /** it receives no mount or unmount events from other mounts */
+  isPrivate: boolean;
 }
 
 /** A FUSE connection, distinguishable from later ones with the same number. */
@@ -86,7 +88,7 @@ export function parseMountTable(text: string): MountEntry[] {
       id: Number(id), parent: Number(parent), minor: isNumbered ? major * MINORS + minor : -1,
       root: unescapePath(root), dir: unescapePath(dir), type,
       source: unescapePath(source ?? ''), flags: flags.split(','),
-      isReadOnly: options.startsWith('ro'),
+      isReadOnly: options.startsWith('ro'), isPrivate: !/ (shared|master):/.test(front ?? ''),
     }];
   });
 }

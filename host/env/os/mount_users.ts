@@ -52,6 +52,25 @@ export function otherMounts(minor: number, dir: string): string[] {
   return [...here, ...elsewhere];
 }
 
+/**
+ * The mounts of a connection in other namespaces that an unmount here would leave, one phrase each.
+ * An unmount propagates to the copies of its parent mount, such as those of sandboxed services.
+ */
+export function independentMounts(minor: number): string[] {
+  const parentsIn = (table: readonly MountEntry[]): MountEntry[] =>
+    table.filter((p) => table.some((e) => e.minor === minor && e.parent === p.id));
+  const tables = new Tables();
+  const own = parentsIn(tables.of(process.pid).table);
+  const propagates = (p: MountEntry): boolean =>
+    !p.isPrivate && own.some((o) => o.minor === p.minor && o.source === p.source);
+
+  return processes().flatMap((pid) => {
+    const { table, first } = tables.of(pid);
+    return first && !parentsIn(table).every(propagates)
+      ? [`mounted in the mount namespace of ${processName(pid)}`] : [];
+  });
+}
+
 /** Descriptions of the mounts on files and directories of a connection, in any mount namespace. */
 export function mountsInside(minor: number): string[] {
   const tables = new Tables();

@@ -13,7 +13,7 @@ import { decodeSavedText } from './saved_text.js';
 const FILE_BYTES_MAX = 4 * 1024 * 1024;
 const GROUP_AND_OTHERS = 0o077;
 
-async function read(path: string): Promise<string> {
+async function read(path: string, trustedUid: number): Promise<string> {
   // Without O_NONBLOCK, opening a FIFO waits for a writer.
   const file = await open(path, constants.O_RDONLY | constants.O_NONBLOCK);
   try {
@@ -23,7 +23,7 @@ async function read(path: string): Promise<string> {
       throw errnoError('EACCES', `mode ${(st.mode & 0o777).toString(8).padStart(4, '0')
       } gives other users access to its secrets: run chmod 600 on it`);
     }
-    if (st.uid !== 0 && st.uid !== process.geteuid?.()) {
+    if (![0, trustedUid, process.geteuid?.()].includes(st.uid)) {
       throw errnoError('EACCES', `belongs to user ${st.uid}, who can read and change its ` +
         'secrets: run chown root on it');
     }
@@ -36,11 +36,12 @@ async function read(path: string): Promise<string> {
 
 /**
  * The text of a file with LF line endings, however an editor saved it.
+ * @param trustedUid may own the file, besides root and this process's user
  * @throws a one-line error with the path if the file is unreadable or other users have access
  */
-export async function readSecretFile(path: string): Promise<string> {
+export async function readSecretFile(path: string, trustedUid = 0): Promise<string> {
   try {
-    return await read(path);
+    return await read(path, trustedUid);
   } catch (e) {
     const { errno, message } = asScoutfsError(e);
     throw errnoError(errno, `${path}: ${e instanceof ScoutfsError ? message : strerror(errno)}`);

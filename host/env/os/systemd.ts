@@ -5,6 +5,21 @@ import { execFile } from 'node:child_process';
 import * as fs from 'node:fs';
 import { errnoError } from '../../observe/errors.js';
 import { encodePath } from './path_bytes.js';
+import { runBounded } from './run_with_timeout.js';
+
+const QUERY_TIMEOUT_MS = 20_000;
+const STATE_QUERY = 'exec systemctl show '
+  + '-p LoadState,UnitFileState,ActiveState,Result,ExecMainCode,ExecMainStatus -- "$@"';
+
+export interface UnitState {
+  isMasked: boolean;
+  isEnabled: boolean;
+  isActive: boolean;
+  /** Its last run has failed. */
+  hasFailed: boolean;
+  /** Or the signal that killed a service; null while it runs, and before its first run. */
+  exitStatus: number | null;
+}
 
 /** Whether systemd is process 1: sd_booted(3). */
 export function hasSystemd(): boolean {
@@ -30,6 +45,22 @@ export function systemctl(...words: string[]): Promise<string> {
 
 export async function unitProperty(unit: string, name: string): Promise<string> {
   return (await systemctl('show', '--value', '-p', name, '--', unit)).trim();
+}
+
+function parseUnitState(text: string): UnitState {
+  const value = (name: string): string => new RegExp(`^${name}=(.*)`, 'm').exec(text)?.[1] ?? '';
+  return {
+    isMasked: value('LoadState') === 'masked', isEnabled: value('UnitFileState') === 'enabled',
+    isActive: value('ActiveState') === 'active', hasFailed: value('Result') !== 'success',
+    exitStatus: Number(value('ExecMainCode')) === 0 ? null : Number(value('ExecMainStatus')),
+  };
+}
+
+/** @returns the states in the order of `units`; null if systemd fails or does not reply in time */
+export async function unitStates(units: readonly string[]): Promise<UnitState[] | null> {
+  const out = await runBounded(STATE_QUERY, units, QUERY_TIMEOUT_MS);
+  const states = out?.toString().trim().split('\n\n').map(parseUnitState);
+  return states?.length === units.length ? states : null;
 }
 
 /** The units that systemd restarts together with this one. */

@@ -58,7 +58,7 @@ export type Handlers = { readonly [N in IoctlName]?: Handler<N> };
 
 export interface FrameDeps extends Pick<CallerDescriptors, 'checkWritableMount'> {
   memory: Pick<CallerMemory, 'read' | 'write'>;
-  /** Whether the caller has the capability, in the initial user namespace. */
+  /** Whether the caller has the capability, in the daemon's user namespace. */
   capable(caller: Caller, capability: number): boolean;
 }
 

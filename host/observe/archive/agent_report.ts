@@ -6,6 +6,7 @@
  * user can read control files, and `scoutfs report` collects them, so error messages, file names
  * and target locations stay out. `parseReport` drops everything else.
  */
+import { timeText } from '../../env/clock.js';
 import { ageText } from '../../util/text.js';
 import { errnoError } from '../errors.js';
 import type { Counters, Latency } from './counters.js';
@@ -72,6 +73,10 @@ export interface AgentReport {
   failingLoops: number;
   /** The policy, or a key file on this host, has changed since the latest recovery kit. */
   kitOutdated?: true;
+  /** When the latest recovery kit was written; null if there is none, and absent if unknown. */
+  kitSec?: number | null;
+  /** Every change before this time is recoverable. Absent if no such time is confirmed. */
+  recoveryPointSec?: number;
   /** The histories of the archive that the volume lacks. Absent until the agent has read that. */
   openTips?: number;
   /** Those that this agent runs. Empty for an agent of an earlier release. */
@@ -156,6 +161,9 @@ export function parseReport(text: string): AgentReport {
     ...numbersOf(f, ['startedMs', 'failingLoops']),
     running: f['running'] === true, stages: f['stages'] === true,
     ...f['kitOutdated'] === true && { kitOutdated: true },
+    ...f['kitSec'] !== undefined &&
+      { kitSec: f['kitSec'] === null ? null : numberOf(f['kitSec'], 'kitSec') },
+    ...f['recoveryPointSec'] !== undefined && numbersOf(f, ['recoveryPointSec']),
     ...f['openTips'] !== undefined && { openTips: numberOf(f['openTips'], 'openTips') },
     counters: numbersOf(fieldsOf(f['counters'], 'counters'), COUNTERS),
     stageLatency: { counts, ...numbersOf(latency, ['sumMs']) },
@@ -175,6 +183,12 @@ export function reportIn(files: ReadonlyMap<string, string> | null): AgentReport
   } catch {
     return null;
   }
+}
+
+export function recoveryPointText(sec: number | null, nowSec: number): string {
+  return sec === null ? 'No recovery point is confirmed at present.'
+    : `Everything that the policy archives is recoverable up to ${
+      timeText({ sec, nsec: 0 })} UTC (${ageText((nowSec - sec) * 1000)} ago).`;
 }
 
 /** @param isComplete all changes were inspected */

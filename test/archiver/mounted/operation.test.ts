@@ -44,7 +44,7 @@ function tryDemo(rig: Rig, printed: string, count = Infinity): string[] {
       { encoding: 'utf8', env: rig.env, timeout: WAIT_MS }));
 }
 
-const ROUND_TRIP = [/^copied /, /^released 1 file, 6\.6 MiB\noffline +copied /,
+const ROUND_TRIP = [/^copied 1 file/, /^released 1 file, 6\.6 MiB\noffline +copied /,
   /^1000000\nonline +copied /, /^$/, /\n[\d.]+ \w+ +[\d.]+ MiB .* 21 +\//];
 
 void t.test('the demo', how, async (tt) => {
@@ -170,6 +170,7 @@ esac\n`, { mode: 0o755 });
     await page.open(/http:\S+/.exec(dashboard.out)?.[0] ?? '');
     const panel = 'document.querySelector(".archive")?.textContent';
     await page.until(`${panel}?.includes("No copy yet2.9 KiB1 file")`);
+    await page.until(`/Copy rate[0-9. KMi]+B.s/.test(${panel})`);
     t3.match(await page.value(panel), rig.mnt, 'text stays text');
     t3.match(await page.value('document.querySelector("#status").textContent'), 'tape: refused');
     t3.ok(await page.value('document.documentElement.scrollWidth <= 390'), 'fits a phone');

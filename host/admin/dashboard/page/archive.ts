@@ -11,7 +11,7 @@ function counted(n: number, noun: string): string {
   return `${units.count(n)} ${noun}${n === 1 ? '' : 's'}`;
 }
 
-function tilesOf({ volume: v, stages, targets }: PageArchive): Tile[] {
+function tilesOf({ volume: v, stages, targets, copyBytesPerSec }: PageArchive): Tile[] {
   if (v === null) return [];
   const bad = targets.reduce((sum, t) => sum + t.badCopies, 0);
   const sign = v.complete ? '' : v.estimated === true ? '≈ ' : '≥ ';
@@ -20,7 +20,9 @@ function tilesOf({ volume: v, stages, targets }: PageArchive): Tile[] {
     ['No copy yet', sign + units.bytes(v.uncopiedBytes),
       sign + counted(v.uncopiedFiles, 'file')
         + (v.uncopiedFiles === 0 ? '' : `, oldest ${units.seconds(v.uncopiedAgeSec)}`)],
-    ['Not recoverable yet',
+    ['Copy rate', copyBytesPerSec === null ? '–' : units.bytesPerSec(copyBytesPerSec),
+      'this host, last minute'],
+    ['Waiting for the archive',
       v.unrecoverableAgeSec === 0 ? '–' : units.seconds(v.unrecoverableAgeSec), 'oldest change'],
     ['Bad copies', units.count(bad),
       v.lostContainers === 0 ? '' : `${units.bytes(v.lostBytes)} has no good copy`,

@@ -1,0 +1,106 @@
+/**
+ * The result of `doctor`: its findings, and for each archived volume the recovery point and the
+ * times of the last dump, scrub, recovery kit and drill.
+ *
+ * Invariant: a recovery point comes only from an agent that is running, on a mount without a
+ * problem and with all targets up. A missing kit or a failed drill leaves none.
+ */
+import type { AgentReport } from '../../observe/archive/agent_report.js';
+import { recoveryPointText, reportIn } from '../../observe/archive/agent_report.js';
+import { ageText, counted, printable } from '../../util/text.js';
+import { ARCHIVE_CHECKS } from './archive_checks.js';
+import type { CheckedFinding } from './examine.js';
+import { CHECK_NAMES, examine } from './examine.js';
+import type { Facts, Finding, Level } from './finding.js';
+import { hasUnrecordedUploadFailure, isInUse, unitsOf } from './setup_checks.js';
+
+/** As in `doctor --json`. Times are in seconds since 1970, or null if absent or unknown. */
+export interface VolumeSummary {
+  mount_point: string;
+  recovery_point_sec: number | null;
+  /** Null unless `setup` has configured the volume. */
+  last: Record<'dump_sec' | 'scrub_sec' | 'kit_sec' | 'drill_sec', number | null> | null;
+}
+
+export interface Verdict {
+  findings: readonly CheckedFinding[];
+  volumes: readonly VolumeSummary[];
+  /** The checks that lack some of their input, so that a missing finding shows no repair. */
+  undecided: readonly string[];
+}
+
+/** These report why other checks lack their input. */
+const ALWAYS_DECIDED = ['fstab', 'daemons'];
+
+function reportAt({ mounts }: Facts, dir: string): AgentReport | null {
+  return reportIn(mounts.find(({ mount }) => mount.mountPoint === dir)?.files ?? null);
+}
+
+function summaryOf(f: Facts, findings: readonly Finding[], dir: string): VolumeSummary {
+  const report = reportAt(f, dir);
+  const fsid = f.mounts.find(({ mount }) => mount.mountPoint === dir)?.mount.fsid;
+  // A problem of the volume is reported for only one of its mounts.
+  const dirs = f.mounts.filter((m) => m.mount.fsid === fsid).map((m) => m.mount.mountPoint);
+  const hasFailedDrill =
+    (f.setups ?? []).some((s) => dirs.includes(s.dir) && s.runs.drill?.passed === false);
+  const isConfirmed = report?.running === true && report.kitOutdated !== true &&
+    report.kitSec !== null && !hasFailedDrill &&
+    report.targets.every(({ state }) => state === 'up') &&
+    !findings.some(({ level, subject }) => level === 'trouble' && dirs.includes(subject));
+  const runs = f.setups?.find((s) => s.dir === dir)?.runs;
+
+  return {
+    mount_point: dir, recovery_point_sec: isConfirmed ? report.recoveryPointSec ?? null : null,
+    last: runs === undefined ? null : { dump_sec: runs.dump?.sec ?? null,
+      scrub_sec: runs.scrub?.sec ?? null, kit_sec: report?.kitSec ?? null,
+      drill_sec: runs.drill?.sec ?? null },
+  };
+}
+
+function undecidedChecks(f: Facts, dirs: readonly string[]): string[] {
+  const { setups = [] } = f;
+  const isUnreachable = f.dead.length > 0 || f.mounts.some(({ files }) => files === null) ||
+    setups.some((s) => s.mount === null && isInUse(s));
+  if (isUnreachable) return CHECK_NAMES.filter((name) => !ALWAYS_DECIDED.includes(name));
+
+  const lacksReading = dirs.filter((dir) => f.mounts.some((m) => m.mount.mountPoint === dir))
+    .map((dir) => reportAt(f, dir)).some((r) => r?.running !== true || r.volume === null);
+  // A boot, and the start of the next dump, clear the result of the last one.
+  const lacksDumpResult = setups.map(unitsOf)
+    .some((units) => units?.wanted.timer.isDone === true && units.dumpService.exitStatus === null);
+  return [...lacksReading ? ARCHIVE_CHECKS.map(({ name }) => name) : [],
+    ...lacksDumpResult ? ['dumps', 'last dump'] : [],
+    ...setups.some((s) => hasUnrecordedUploadFailure(f, s)) ? ['dumps'] : []];
+}
+
+export function verdictOf(f: Facts): Verdict {
+  const findings = examine(f);
+  const archived = f.mounts.filter(({ files }) => reportIn(files) !== null);
+  const dirs = [...new Set([...(f.setups ?? []).map(({ dir }) => dir),
+    ...archived.map(({ mount }) => mount.mountPoint)])];
+
+  return { findings, volumes: dirs.map((dir) => summaryOf(f, findings, dir)),
+    undecided: undecidedChecks(f, dirs) };
+}
+
+export function summaryText(findings: readonly Pick<Finding, 'level'>[]): string {
+  const count = (level: Level, noun: string): string[] => {
+    const nr = findings.filter((f) => f.level === level).length;
+    return nr === 0 ? [] : [counted(nr, noun)];
+  };
+
+  const bad = [...count('trouble', 'problem'), ...count('warning', 'warning')];
+  return bad.length === 0 ? 'No problems found.' : `${bad.join(', ')}.`;
+}
+
+export function volumeLines(volume: VolumeSummary, nowSec: number): string[] {
+  const { last } = volume;
+  const ago = (sec: number | null, otherwise = 'none yet'): string =>
+    (sec === null ? otherwise : `${ageText((nowSec - sec) * 1000)} ago`);
+
+  return [
+    printable(volume.mount_point), `  ${recoveryPointText(volume.recovery_point_sec, nowSec)}`,
+    ...last === null ? [] : [`  Last dump: ${ago(last.dump_sec)}; scrub: ${ago(last.scrub_sec)}; `
+      + `recovery kit: ${ago(last.kit_sec, 'unknown')}; drill: ${ago(last.drill_sec)}.`],
+  ];
+}

@@ -1,0 +1,121 @@
+/**
+ * Decides whether `scoutfs setup` may call a cluster ready.
+ *
+ *   state: arc.fence.ADDRESS   {hosts, digest}   what this member could fence in its last test
+ *
+ * Any member can become the leader, and no host can read another's table of fence devices. The
+ * records show a member that was left out when a host was added or replaced.
+ *
+ * Invariant: a cluster is ready only if all members are mounted, and each can fence every host.
+ */
+import { State, openMountedVolume } from '../../archiver.js';
+import { isLocalAddr } from '../../env/host_addr.js';
+import { ipv4String, parseIpv4 } from '../../env/net.js';
+import { mountAt } from '../../env/os/rundir.js';
+import type { MemberState } from '../../super/member_states.js';
+import { hasFailed } from '../../super/member_states.js';
+import { shellWord } from '../../util/text.js';
+import { mountUnitOf } from '../units.js';
+import { lacksQuorum, membersAt } from './cluster_mount.js';
+import type { FencingPlan } from './fencing.js';
+import { addrsText, sourceAddrs } from './members.js';
+import type { Setup, Step } from './plan.js';
+import { waitUntil } from './plan.js';
+
+/** A member that has waited for this host is still mounting, and then tests its fence devices. */
+const SETTLE_MS = 45_000;
+
+type FenceRecord = Pick<FencingPlan, 'hosts' | 'digest'>;
+
+const recordNameOf = (member: number): string => `fence.${ipv4String(member)}`;
+const addrOf = ({ address }: MemberState): number => parseIpv4(address.replace(/:.*/, ''));
+const isAbsent = ({ state }: MemberState): boolean => state === 'absent';
+const isUp = (m: MemberState): boolean =>
+  !isAbsent(m) && m.state !== 'unreadable' && m.standing !== 'joining' && !hasFailed(m);
+
+/** By member. One that has never completed `setup` has no entry. */
+async function fenceRecords({ dir }: Setup, members: readonly number[]):
+Promise<Map<number, FenceRecord>> {
+  await using volume = await openMountedVolume(dir);
+  await using state = await State.open(volume);
+
+  const records = new Map<number, FenceRecord>();
+  for (const member of members) {
+    const record = await state.get(recordNameOf(member));
+    const hosts = record?.['hosts'];
+    const digest = record?.['digest'];
+    if (!Array.isArray(hosts) || typeof digest !== 'string') continue;
+    records.set(member, { hosts: hosts.map(Number), digest });
+  }
+  return records;
+}
+
+/** @param isReadable the volume is mounted, and has an archive */
+export async function fenceRecordStep(s: Setup, own: number, fencing: FencingPlan,
+  isReadable: boolean): Promise<Step> {
+  const hosts = fencing.failure === null ? fencing.hosts : [];
+  const recorded = isReadable ? (await fenceRecords(s, [own])).get(own) : undefined;
+
+  return { name: 'fence_record', text: 'Record in the volume which hosts this member can fence',
+    isDone: recorded?.digest === fencing.digest && recorded.hosts.join() === hosts.join(),
+    run: async () => {
+      await using volume = await openMountedVolume(s.dir);
+      await using state = await State.open(volume);
+      await state.set(recordNameOf(own), { hosts, digest: fencing.digest });
+    } };
+}
+
+function absenceText({ dir }: Setup, absent: readonly MemberState[]): string {
+  return `waiting for ${addrsText(absent.map(addrOf))}. Run "scoutfs setup --join FILE" there, or `
+    + `"scoutfs setup ${shellWord(dir)}" on a host that has joined before`;
+}
+
+/** Why this host's mount is still waiting. */
+export async function waitingText(s: Setup): Promise<string> {
+  const members = await membersAt(s.dir);
+  const cause = lacksQuorum(members, mountAt(s.dir)?.quorumSlotNr ?? null)
+    ? absenceText(s, members.filter(isAbsent))
+    : 'no leader has responded. Check that the firewalls allow TCP and UDP to the ports that '
+      + `"scoutfs cluster" lists, and read "journalctl -e -u ${shellWord(mountUnitOf(s.dir))}"`;
+  return `${s.dir} is not mounted yet: ${cause}.\n`
+    + 'This host mounts it and starts its services by itself once the cluster has a quorum.';
+}
+
+/** For a mounted volume. @returns what other hosts lack; null if nothing */
+export async function whyNotReady(s: Setup): Promise<string | null> {
+  await waitUntil(s, SETTLE_MS, async () => {
+    const now = await membersAt(s.dir);
+    return now.some((m) => isAbsent(m) || m.standing === 'gone') ||
+      (now.every(isUp) && (await fenceRecords(s, now.map(addrOf))).size === now.length);
+  });
+
+  const states = await membersAt(s.dir);
+  if (states.length === 0) return 'its daemon does not list the members. Run "scoutfs doctor"';
+  if (states.some(isAbsent)) return absenceText(s, states.filter(isAbsent));
+  if (!states.every(isUp)) return absenceText(s, states.filter((m) => !isUp(m)));
+
+  const members = [...new Set(states.map(addrOf))];
+  const records = await fenceRecords(s, members);
+  const hosts = [...members, ...[...records.values()].flatMap((record) => record.hosts)];
+  const command = `"scoutfs setup --fence FILE ${shellWord(s.dir)}"`;
+  if (!hosts.some(isLocalAddr)) {
+    return `no member can fence this host. Add its line to the table, and run ${command} on each`;
+  }
+  const unlisted = (await sourceAddrs(members)).filter((addr) => !hosts.includes(addr));
+  if (unlisted.length > 0) {
+    return `this host connects from ${addrsText(unlisted)}, which no member can fence. Add that `
+      + `address to its line in the table, and run ${command} on every member`;
+  }
+
+  const unfenced = (member: number): number[] =>
+    hosts.filter((host) => records.get(member)?.hosts.includes(host) !== true);
+  const lacking = members.filter((member) => unfenced(member).length > 0);
+  const remedy = `Run ${command} with the same table on every member`;
+  if (lacking.length > 0) {
+    return `fencing of ${addrsText([...new Set(lacking.flatMap(unfenced))])} is not verified on ${
+      addrsText(lacking)}. ${remedy}`;
+  }
+
+  const digests = new Set([...records.values()].map(({ digest }) => digest));
+  return digests.size === 1 ? null : `the members' tables name different fence devices. ${remedy}`;
+}

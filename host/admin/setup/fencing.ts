@@ -1,0 +1,156 @@
+/**
+ * The fencing of `scoutfs setup` on a member: the table of fence devices, its test, and the daemon.
+ *
+ * Invariants
+ *   - every run asks every device for its power status, and changes no power state
+ *   - a table is installed only after it has passed that test
+ *   - only `--fence` replaces a table, so an old join file cannot bring back an old one
+ */
+import { hash } from 'node:crypto';
+import * as fs from 'node:fs';
+import { basename, resolve } from 'node:path';
+import { pidPath, readSafe } from '../../env/os/proc.js';
+import { decodeSavedText } from '../../env/os/saved_text.js';
+import { readSecretFile } from '../../env/os/secret_file.js';
+import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import type { FenceDevice } from '../fencing/agent_table.js';
+import { parseAgentTable } from '../fencing/agent_table.js';
+import { checkDevices } from '../fencing/check.js';
+import type { FencedConfig } from '../fencing/config.js';
+import { FENCED_CONFIG_DEFAULT, defaultFencedConfig, loadFencedConfig } from '../fencing/config.js';
+import { replaceDurably } from '../recover/journal.js';
+import type { JoinFile } from './join_file.js';
+import { addrsText } from './members.js';
+import type { Setup, Step } from './plan.js';
+import { readGivenSecret, refuse, waitUntil } from './plan.js';
+import { unitCommand } from './services.js';
+
+const TABLE_PATH = '/etc/scoutfs/fence-agents.conf';
+const UNIT = 'scoutfs-fenced.service';
+const START_WAIT_MS = 60_000;
+/** The parameters that select a device. Any other one could be a secret. */
+const DEVICE_PARAMETERS = ['ip', 'ipaddr', 'ipport', 'plug', 'port', 'systems_uri', 'target'];
+
+export interface FencingPlan {
+  table: string;
+  /** The addresses in the table. */
+  hosts: number[];
+  /** Of the devices that the table assigns to them. */
+  digest: string;
+  /** Why this host cannot fence; null if it can. */
+  failure: string | null;
+  /** The test has shown an error in the table, so the daemon must not reload it. */
+  isWrong: boolean;
+  steps: Step[];
+}
+
+interface FencingRequest {
+  members: readonly number[];
+  join: JoinFile | null;
+  /** The volume whose present members are being replaced. */
+  changingFsid: bigint | null;
+}
+
+/** The daemon catches SIGHUP, the lowest bit, once it has loaded its configuration. */
+async function isDaemonReady(): Promise<boolean> {
+  const status = readSafe(pidPath(Number(await unitProperty(UNIT, 'MainPID')), 'status'));
+  return /^SigCgt:\s*\w*[13579bdf]$/m.test(status);
+}
+
+async function startDaemon(s: Setup): Promise<void> {
+  await systemctl('reset-failed', UNIT).catch(() => undefined);
+  for (const verb of ['enable', 'start']) await unitCommand(verb, UNIT);
+  if (await waitUntil(s, START_WAIT_MS, isDaemonReady)) return;
+  refuse(`the fencing daemon does not run; the cause is in "journalctl -e -u ${UNIT}"`);
+}
+
+/** Makes the daemon use the table that was tested, which may have been edited since it started. */
+export async function reloadFencing(): Promise<void> {
+  if (await isDaemonReady()) await unitCommand('reload', UNIT);
+}
+
+async function chooseTable(s: Setup, path: string, installed: string | null, join: JoinFile | null):
+Promise<{ table: string; source: string }> {
+  const given = s.args.value('fence');
+  if (given !== undefined) return { table: await readGivenSecret(given), source: resolve(given) };
+
+  if (installed !== null) {
+    if (join !== null && join.fenceTable !== installed) {
+      s.warn(`${path} differs from the table in the join file, and is kept: to replace it, give `
+        + '--fence FILE');
+    }
+    return { table: installed, source: path };
+  }
+
+  if (join !== null) return { table: join.fenceTable, source: 'the table in the join file' };
+  return refuse('a cluster must be able to power off a failed host: give --fence FILE, with a line '
+    + "for each host, such as '10.0.0.1 fence_ipmilan ip=BMC lanplus=1 username=U password=P'");
+}
+
+function digestOf(devices: readonly FenceDevice[]): string {
+  const lines = devices.flatMap(({ addrs, agent, parameters }) => addrs.map((addr) =>
+    JSON.stringify([addr, basename(agent), DEVICE_PARAMETERS.map((n) => parameters.get(n))])));
+  return hash('sha256', lines.sort().join());
+}
+
+async function testTable(s: Setup, table: string, source: string, config: FencedConfig,
+  { members, changingFsid }: FencingRequest): Promise<Omit<FencingPlan, 'table' | 'steps'>> {
+  const devices = parseAgentTable(table, source);
+  const hosts = [...new Set(devices.flatMap(({ addrs }) => addrs))].sort((a, b) => a - b);
+  const digest = digestOf(devices);
+
+  const missing = members.filter((addr) => !hosts.includes(addr));
+  if (missing.length > 0) {
+    return { hosts, digest, isWrong: true,
+      failure: `${source} has no line for ${addrsText(missing)}` };
+  }
+  const shared = devices.find(({ addrs }) => addrs.filter((a) => members.includes(a)).length > 1);
+  if (shared !== undefined) {
+    return { hosts, digest, isWrong: true,
+      failure: `${shared.where}: several members have one fence device` };
+  }
+
+  s.io.out('Testing the fence devices:');
+  const io = { ...s.io, out: (line: string) => { s.io.out(`  ${line}`); } };
+  const context = { clock: io.env.clock, env: config.exported, timeoutMs: config.timeoutMs };
+  const failures = await checkDevices(io, devices, context, config.parallelMax, changingFsid);
+  const wrong = failures.find(({ isUnknown }) => !isUnknown);
+  return { hosts, digest, isWrong: wrong !== undefined,
+    failure: (wrong ?? failures[0])?.text ?? null };
+}
+
+/** Keeps the administrator's other settings, such as a fence program. */
+function nameTableInConfig(): void {
+  const path = FENCED_CONFIG_DEFAULT;
+  const kept = fs.existsSync(path) ? `${decodeSavedText(fs.readFileSync(path)).trimEnd()}\n` : '';
+  replaceDurably(path, `${kept}SCOUTFS_FENCED_AGENTS=${TABLE_PATH}\n`);
+}
+
+/** A failed test stops a change of the cluster, but not the repair of a configured host. */
+export async function planFencing(s: Setup, request: FencingRequest): Promise<FencingPlan> {
+  const config = fs.existsSync(FENCED_CONFIG_DEFAULT) ? loadFencedConfig(FENCED_CONFIG_DEFAULT)
+    : defaultFencedConfig();
+  const path = config.agentsPath || TABLE_PATH;
+  const installed = fs.existsSync(path) ? await readSecretFile(path) : null;
+  const { table, source } = await chooseTable(s, path, installed, request.join);
+
+  const { failure, ...tested } = await testTable(s, table, source, config, request);
+  if (failure !== null && ['members', 'join', 'fence'].some((name) => s.args.flag(name))) {
+    refuse(`this host cannot fence, so nothing was changed: ${failure}; repair the fence device, `
+      + 'or give a corrected table with --fence FILE');
+  }
+
+  const isRunning = s.hasSystemd && await isDaemonReady() &&
+    await unitProperty(UNIT, 'UnitFileState') === 'enabled';
+  return { ...tested, table, failure, steps: [
+    { name: 'fence_table', text: `Install the table of fence devices as ${path}`,
+      isDone: table === installed && config.agentsPath !== '',
+      run: async () => {
+        replaceDurably(path, table);
+        if (config.agentsPath === '') nameTableInConfig();
+        await reloadFencing();
+      } },
+    { name: 'fenced', text: `Start the fencing daemon (${UNIT})`, isDone: isRunning,
+      run: () => startDaemon(s) },
+  ] };
+}

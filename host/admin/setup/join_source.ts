@@ -1,0 +1,70 @@
+/**
+ * Keeps the join file of a member current, and checks that a host has the keys of all targets.
+ *
+ * Invariant: a member can write the file without a quorum, because the hosts that would make up the
+ * quorum may need it first.
+ */
+import * as fs from 'node:fs';
+import { readPolicy } from '../../archiver.js';
+import { readSafe } from '../../env/os/proc.js';
+import { readSecretFile } from '../../env/os/secret_file.js';
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { shellWord } from '../../util/text.js';
+import { readPolicyFile } from '../archive/policy_file.js';
+import { hostKit } from '../kit/kit_file.js';
+import type { Kit } from '../kit/kit_format.js';
+import { decodeKit, encodeKit } from '../kit/kit_format.js';
+import { replaceDurably } from '../recover/journal.js';
+import { storedArchive } from './archive.js';
+import { isMountedAt } from './cluster_mount.js';
+import type { FencingPlan } from './fencing.js';
+import { decodeJoinFile, encodeJoinFile } from './join_file.js';
+import { joinPathOf } from './members.js';
+import type { Setup, Step } from './plan.js';
+import { refuse } from './plan.js';
+import { policyPathOf } from './policy.js';
+import type { VolumePlan } from './volume.js';
+
+/** Mount options that name a device, a file or an address of one host. */
+const HOST_OPTION = new RegExp('^((metadev_path|quorum_slot_nr|cluster_key)='
+  + '|x-systemd\\.(?!mount-timeout=)|metrics=(?!(0\\.0\\.0\\.0|127\\.0\\.0\\.1):).*:)');
+
+/** The stored policy, or else the host's latest copy, with this host's key files. */
+export async function currentKit(s: Setup): Promise<Kit> {
+  const stored = isMountedAt(s.dir) ? await storedArchive(s) : null;
+  if (stored !== null) {
+    return hostKit(readPolicy(Buffer.from(stored.policyText), 'the stored policy'),
+      typeof stored.id === 'string' ? stored.id : null);
+  }
+
+  const path = joinPathOf(s);
+  if (!fs.existsSync(path)) return hostKit(readPolicyFile(policyPathOf(s)), null);
+  const last = decodeKit(decodeJoinFile(readSafe(path), path).kit, path);
+  return hostKit(last, last.archiveId);
+}
+
+/** The policy may have gained a target or a key since this host's join file was written. */
+export async function targetKeysStep(s: Setup): Promise<Step> {
+  return { name: 'target_keys', text: 'Verify that this host has the keys of all targets',
+    isDone: isMountedAt(s.dir) && await currentKit(s).then(() => true, () => false),
+    run: () => currentKit(s).catch((e: unknown) => refuse(`${asScoutfsError(e).message}; copy that `
+      + `file from the host that has changed the policy of ${shellWord(s.dir)}`)) };
+}
+
+export async function joinFileStep(s: Setup, v: VolumePlan, keyPath: string, fencing: FencingPlan):
+Promise<Step> {
+  const path = joinPathOf(s);
+  const contents = async (): Promise<string> => {
+    const options = parseFstab(readSafe(FSTAB)).find(({ dir }) => dir === s.dir)?.options ?? [];
+    return encodeJoinFile({ fsid: v.fsid.toString(16), dir: s.dir, meta: v.meta, data: v.data,
+      options: options.filter((option) => !HOST_OPTION.test(option)),
+      clusterKey: await readSecretFile(keyPath), fenceTable: fencing.table, hosts: fencing.hosts,
+      kit: encodeKit(await currentKit(s)) });
+  };
+
+  // Earlier steps may have to create the files. If they stay missing, this step reports it.
+  const isDone = isMountedAt(s.dir) && await contents().catch(() => null) === readSafe(path);
+  return { name: 'join_file', text: `Write the join file ${path}`, isDone,
+    run: async () => { replaceDurably(path, await contents()); } };
+}

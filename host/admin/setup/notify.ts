@@ -1,0 +1,70 @@
+/**
+ * `scoutfs setup --notify PROGRAM`: names the program in a drop-in of scoutfs-doctor.service.
+ *
+ * Invariant: a program replaces the previous one only after it has accepted a test message.
+ */
+import * as fs from 'node:fs';
+import { hostname, userInfo } from 'node:os';
+import { dirname, resolve } from 'node:path';
+import { readSafe } from '../../env/os/proc.js';
+import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import { shellWord } from '../../util/text.js';
+import { checkProgram, deliver } from '../watch/program.js';
+import type { Setup, Step } from './plan.js';
+import { checkOutside, partialPathOf, refuse, syncPath } from './plan.js';
+import { DOCTOR_SERVICE, dropInOf } from './wanted_units.js';
+
+const DROP_IN = dropInOf(DOCTOR_SERVICE);
+/** As systemd sets it for services. */
+const SERVICE_PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
+
+/** Source: systemd.syntax(7), "Quoting". `$` has no meaning in Environment=. */
+function dropInText(program: string): string {
+  const quoted = program.replace(/["\\]/g, '\\$&').replaceAll('%', '%%');
+  return `[Service]\nEnvironment="SCOUTFS_NOTIFY=${quoted}"\n`;
+}
+
+/** A program that needs the variables of this shell would fail in the service. */
+async function sendTest({ io }: Setup, program: string): Promise<void> {
+  const { homedir, username } = userInfo();
+  const text = `scoutfs on ${hostname()}: Test message.\n\n`
+    + 'This host will send a message when a problem appears or ends.\n';
+
+  await deliver(io.env.clock, program, text,
+    { PATH: SERVICE_PATH, HOME: homedir, USER: username, LOGNAME: username });
+}
+
+async function configure(program: string): Promise<void> {
+  fs.mkdirSync(dirname(DROP_IN), { recursive: true });
+  fs.writeFileSync(partialPathOf(DROP_IN), dropInText(program), { flush: true });
+  fs.renameSync(partialPathOf(DROP_IN), DROP_IN);
+  syncPath(dirname(DROP_IN));
+
+  await systemctl('daemon-reload');
+}
+
+/** @param isMasked the timer of the health check is masked */
+export async function planNotify(s: Setup, isMasked: boolean): Promise<Step[]> {
+  const given = s.args.value('notify');
+  if (given === undefined) {
+    if (s.hasSystemd && !isMasked && !fs.existsSync(dirname(DROP_IN))) {
+      s.notes.push('To be notified of problems, run: '
+        + `scoutfs setup --notify PROGRAM ${shellWord(s.dir)}`);
+    }
+    return [];
+  }
+
+  const program = resolve(given);
+  checkProgram(program);
+  checkOutside(s, 'the notification program', program);
+  if (isMasked) refuse('scoutfs-doctor.timer is masked: unmask it, or omit --notify');
+
+  const isDone = s.hasSystemd && readSafe(DROP_IN) === dropInText(program) &&
+    await unitProperty(DOCTOR_SERVICE, 'NeedDaemonReload') === 'no';
+  return [{ name: 'notify', isDone,
+    text: `Send a test message${s.hasSystemd ? ', and later notifications,' : ''} to ${program}`,
+    run: async () => {
+      await sendTest(s, program);
+      if (s.hasSystemd) await configure(program);
+    } }];
+}

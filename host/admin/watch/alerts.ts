@@ -1,0 +1,98 @@
+/**
+ * Decides which findings of `doctor` are the same from one run to the next. An *alert* is a warning
+ * or problem from its first run to its last.
+ *
+ * Invariants
+ *   - ages, sizes and counts are not part of an alert's key; its level and the names in it are
+ *   - an alert does not end while its check lacks evidence
+ *   - one that is no longer found stands for its consequences for at most `HELD_RUNS_MAX` runs, so
+ *     that it cannot hide another fault for long
+ */
+import type { CheckedFinding } from '../doctor/examine.js';
+import { needsAttention } from '../doctor/finding.js';
+import type { Verdict } from '../doctor/verdict.js';
+
+/** Two hours of the timer, which include the next hourly dump. */
+const HELD_RUNS_MAX = 24;
+/** An idle agent notices an outage within so many runs of the timer. */
+const RECENT_RUNS_MAX = 3;
+
+/** The wording of these checks keeps changing during one fault. */
+const KEYED_BY_SUBJECT = ['logs', 'upgrade', 'waits', 'holds', 'members'];
+/** A name, which is captured, or an amount with its unit. */
+const NAME_OR_AMOUNT =
+  /\b((?:target|path|slot) \S+)|(?:about |at least )?\S*\d\S*(?: (?:s|min|h|d|(?:\wi)?B)\b)?/g;
+
+export interface Alert {
+  key: string;
+  finding: CheckedFinding;
+  /** The runs since it was last found. */
+  heldRuns: number;
+  /** The runs since it was first found. Both counts stop above their limits, to save writes. */
+  ageRuns: number;
+}
+
+/** A finding's first clause names the fault, and the rest has details. */
+function keyOf({ check, level, subject, text }: CheckedFinding): string {
+  const fault = KEYED_BY_SUBJECT.includes(check) ? '' : text.replace(/[:;,] .*/s, '')
+    .replace(NAME_OR_AMOUNT, '$1').replace('may not be', 'is not')
+    .replace(/(?<!(?:target|path) \S*)(?:y|ies|s)\b/g, '');
+  return JSON.stringify([check, level, subject, fault]);
+}
+
+export function lackingIn(others: readonly Alert[], alerts: readonly Alert[]): Alert[] {
+  return alerts.filter(({ key }) => !others.some((other) => other.key === key));
+}
+
+const targetOf = ({ finding }: Alert): string | undefined =>
+  /\btarget (\S+)/.exec(finding.text)?.[1];
+
+/** The subject of a failed upload is a device, which cannot be compared with a mount point. */
+function follows({ finding: effect }: Alert, { finding: cause }: Alert): boolean {
+  return effect.follows?.includes(cause.check) === true &&
+    (effect.subject === cause.subject || [effect.check, cause.check].includes('dumps'));
+}
+
+function isSameOutage(effect: Alert, cause: Alert): boolean {
+  return follows(effect, cause) && effect.finding.level === cause.finding.level &&
+    targetOf(effect) !== undefined && targetOf(effect) === targetOf(cause);
+}
+
+/** The undelivered alerts that only give the cause of a recently delivered one. */
+export function impliedAlerts(delivered: readonly Alert[], open: readonly Alert[]): Alert[] {
+  const added = lackingIn(delivered, open);
+  const recent = lackingIn(added, open).filter(({ ageRuns }) => ageRuns <= RECENT_RUNS_MAX);
+  return added.filter((cause) => recent.some((effect) => isSameOutage(effect, cause)));
+}
+
+/** The alerts after a run of the checks. */
+export function nextAlerts(before: readonly Alert[], { findings, undecided }: Verdict): Alert[] {
+  const byKey = new Map(findings.filter(needsAttention).map((f) => [keyOf(f), f]));
+  const ageOf = (key: string): number =>
+    Math.min(before.find((alert) => alert.key === key)?.ageRuns ?? -1, RECENT_RUNS_MAX) + 1;
+  const found = [...byKey]
+    .map(([key, finding]) => ({ key, finding, heldRuns: 0, ageRuns: ageOf(key) }));
+  const added = lackingIn(before, found);
+  const unexplained = found.filter((alert) => !found.some((cause) => follows(alert, cause)));
+  const hasConsequences = (cause: Alert): boolean => unexplained.some((effect) =>
+    (added.includes(effect) ? follows(effect, cause) : isSameOutage(effect, cause)));
+
+  const held = lackingIn(found, before)
+    .filter((alert) => undecided.includes(alert.finding.check) ||
+      (alert.heldRuns < HELD_RUNS_MAX && hasConsequences(alert)))
+    .map((alert) => ({ ...alert, ageRuns: ageOf(alert.key),
+      heldRuns: Math.min(alert.heldRuns, HELD_RUNS_MAX) + 1 }));
+
+  const all = [...found, ...held];
+  const causes = all.filter(({ heldRuns }) => heldRuns <= HELD_RUNS_MAX);
+  const consequences = added.filter((alert) => causes.some((cause) => follows(alert, cause)));
+  return lackingIn(consequences, all);
+}
+
+/** An alert starts or ends only if both runs agree. */
+export function agreedAlerts(before: readonly Alert[], first: readonly Alert[],
+  second: readonly Alert[]): Alert[] {
+  const onlySecond = lackingIn([...before, ...first], second);
+  const onlyFirst = lackingIn([...before, ...second], first);
+  return lackingIn([...onlyFirst, ...onlySecond], [...second, ...lackingIn(second, first)]);
+}

@@ -1,0 +1,326 @@
+/**
+ * The promises of docs/monitoring.md, on a fake host with the real checks: the checks after
+ * `setup`, the recovery point, and which changes cause a notification. Under real systemd:
+ * test/failover/watch.test.ts.
+ */
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import { clustersOf } from '../../host/admin/cluster_view.js';
+import { dumpRecordPath } from '../../host/admin/doctor/dump_check.js';
+import type { MountFacts, SetupFacts } from '../../host/admin/doctor/finding.js';
+import { needsAttention } from '../../host/admin/doctor/finding.js';
+import { setupEntries } from '../../host/admin/doctor/setup_probe.js';
+import type { Verdict } from '../../host/admin/doctor/verdict.js';
+import { verdictOf } from '../../host/admin/doctor/verdict.js';
+import type { ToolIo } from '../../host/admin/io.js';
+import { readUnits } from '../../host/admin/setup/wanted_units.js';
+import { checkProgram, deliver } from '../../host/admin/watch/program.js';
+import { watchOnce } from '../../host/admin/watch/watch.js';
+import type { ArchiveStatus } from '../../host/archiver.js';
+import type { StatusFacts } from '../../host/cli/archive/status_verdict.js';
+import { verdictLines } from '../../host/cli/archive/status_verdict.js';
+import type { Clock } from '../../host/env/clock.js';
+import { realClock } from '../../host/env/clock.js';
+import { realEnv } from '../../host/env/env.js';
+import type { MountInfo } from '../../host/env/os/rundir.js';
+import type { SystemFiles } from '../../host/env/os/system_files.js';
+import type { UnitState } from '../../host/env/os/systemd.js';
+import type { AgentReport, VolumeReport } from '../../host/observe/archive/agent_report.js';
+import { REPORT_FILE } from '../../host/observe/archive/agent_report.js';
+import { sampleReport } from '../archiver/sample_report.js';
+import { tempDir } from '../lib/shared.js';
+
+const NOW_SEC = 1_800_000_000;
+const DAY_SEC = 86_400;
+const DUMP_TIMER = 'scoutfs-dump@dev-m.timer';
+const DUMP_SERVICE = 'scoutfs-dump@dev-m.service';
+const HEALTHY = /^scoutfs on \S+: No problems found\.\n/;
+
+const { dir, remove } = tempDir('scoutfs-watch');
+t.teardown(remove);
+delete process.env['SCOUTFS_RUN_DIR'];
+
+const io: ToolIo = { env: { ...realEnv, clock: { ...realClock, sleep: () => Promise.resolve() } },
+  style: (_, text) => text, out: () => undefined, err: () => undefined };
+
+/** How a host differs from one that `setup` has just configured. */
+interface Host {
+  units?: Record<string, Partial<UnitState>>;
+  files?: Record<string, string>;
+  report?: Partial<AgentReport>;
+  volume?: Partial<VolumeReport>;
+  runs?: Partial<SetupFacts['runs']>;
+  setup?: Partial<SetupFacts>;
+  days?: number;
+  /** The control file debug/volume. */
+  space?: string;
+}
+
+const DUMPS_OFF: Host = { units: { [DUMP_TIMER]: { isActive: false } } };
+const DUMP_FAILED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStatus: 2 } } };
+const NO_AGENT: Host = { report: { running: false } };
+const NOT_UPLOADED: Host =
+  { files: { [dumpRecordPath('f', 'dump_upload')]: '{"device":"/dev/m","failed":["t-1"]}' } };
+const REMOUNTED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStatus: 3 } } };
+
+function down(...names: string[]): Host {
+  return { report: { targets: ['t-1', 't-2', 't-3'].map((name) => ({ name, kind: 'folder',
+    state: names.includes(name) ? 'down' : 'up', errors: 0, missingCopies: 0, badCopies: 0 })) } };
+}
+
+function systemOf(files: Record<string, string> = {}): SystemFiles {
+  return { read: (path) => files[path] ?? '', names: () => [], link: () => '',
+    exists: (path) => path in files || path === '/dev/fuse' };
+}
+
+async function check(h: Host): Promise<Verdict> {
+  const report = sampleReport({ kitSec: NOW_SEC, recoveryPointSec: 77, ...h.report }, h.volume);
+  const mount: MountFacts = { stopped: false, logPath: null,
+    mount: { ident: 'f', mountPoint: '/mnt/a', fsid: 1n, rid: 1n, pid: 7 } as MountInfo,
+    files: new Map([[REPORT_FILE, JSON.stringify(report)], ['debug/volume', h.space ?? '']]) };
+  const units = await readUnits('/mnt/a', '/dev/m', async (names) => names.map((name) => ({
+    isMasked: false, isEnabled: true, isActive: true, hasFailed: false, exitStatus: 0,
+    ...h.units?.[name] })));
+  const setup: SetupFacts = { dir: '/mnt/a', options: [], mount, units, mountPoint: null,
+    record: { sec: NOW_SEC - (h.days ?? 0) * DAY_SEC, fsid: '1', archiveId: 'a' },
+    runs: { dump: { sec: NOW_SEC, passed: true }, scrub: null, drill: null, ...h.runs },
+    ...h.setup };
+
+  return verdictOf({ nowSec: NOW_SEC, isRoot: true, system: systemOf(h.files), setups: [setup],
+    mounts: setup.mount === null ? [] : [mount], dead: [], volumes: [], logs: [],
+    clusters: h.space === undefined ? [] : clustersOf([mount]) });
+}
+
+class Timer {
+  readonly root = fs.mkdtempSync(join(dir, 'host'));
+  isProgramBroken = false;
+
+  /** @param later the host at a second check @returns the message; empty without one */
+  async run(host: Host, later = host): Promise<string> {
+    const hosts = [host];
+    let sent = '';
+    await watchOnce({ io, statePaths: ['run', 'var'].map((top) => join(this.root, top, 'state')),
+      check: () => check(hosts.pop() ?? later),
+      send: async (message) => {
+        if (this.isProgramBroken) throw new Error('not delivered');
+        sent += message;
+      } }, true);
+    return sent;
+  }
+
+  reboot(): void {
+    fs.rmSync(join(this.root, 'run'), { recursive: true });
+  }
+}
+
+t.test('the checks after setup', async (t) => {
+  const ran = (days: number, passed = true): SetupFacts['runs']['dump'] =>
+    ({ sec: NOW_SEC - days * DAY_SEC, passed });
+  const masked = { isMasked: true, isActive: false };
+  const rows: [Host, RegExp][] = [
+    [{}, /^$/],
+    [{ days: 400, runs: { dump: ran(1), scrub: ran(14) } }, /^$/],
+    [{ days: 400, runs: { dump: null },
+      units: { [DUMP_TIMER]: masked, 'scoutfs-scrub.timer': masked } }, /^$/],
+    [DUMPS_OFF, /^the hourly metadata dumps are off.* scoutfs setup \/mnt\/a$/],
+    [{ ...DUMPS_OFF, setup: { mount: null } }, /^the hourly.* scoutfs setup \/mnt\/a$/],
+    [{ units: { 'scoutfs-doctor.timer': { isEnabled: false } } }, /^the regular health check/],
+    [{ units: { 'scoutfs-supervisor@mnt-a.service': { isActive: false } } }, /after a crash/],
+    [{ units: { 'scoutfs-doctor.service': { exitStatus: 3 } } }, /^notifications are not/],
+    [{ units: { 'scoutfs-fenced.service': { isEnabled: false } } }, /at the next boot/],
+    [{ setup: { units: 'unknown' } }, /not checked/],
+    [{ setup: { options: ['cluster_key=/etc/key'] } }, /next mount will fail/],
+    [{ setup: { record: null }, units: { 'scoutfs-doctor.timer': { isEnabled: false } } }, /^$/],
+    [{ ...DUMPS_OFF, setup: { record: null } }, /^the hourly/],
+    [REMOUNTED, /not uploaded to all targets/],
+    [{ ...REMOUNTED, ...NOT_UPLOADED }, /^.*not uploaded to target t-1.*$/],
+    [DUMP_FAILED, /^the last metadata dump has failed/],
+    [{ runs: { dump: ran(1.1) } }, /^a dump is overdue.*26\.4 h/],
+    [{ runs: { dump: ran(-30) } }, /^a dump is overdue: the clock/],
+    [{ days: 15 }, /^a scrub is overdue/],
+    [{ runs: { scrub: ran(1, false) } }, /bad blocks/],
+    [{ runs: { drill: ran(180) } }, /^a drill is overdue/],
+    [{ runs: { drill: ran(1, false) } }, /drill has failed/],
+    [{ report: { kitSec: null } }, /no recovery kit/],
+  ];
+
+  for (const [host, expected] of rows) {
+    const found = (await check(host)).findings.filter(needsAttention);
+    t.match(found.map((f) => `${f.text} ${f.advice}`).join('\n'), expected, JSON.stringify(host));
+  }
+});
+
+t.test('the forecast for data space', async (t) => {
+  const level = async (free: number, host: Host = {}): Promise<string | undefined> => {
+    const space = `data total 100 free ${free}\nbefore secs_since ${DAY_SEC} data 90\n`;
+    return (await check({ ...host, space })).findings.find((f) => f.check === 'space')?.level;
+  };
+
+  t.equal(await level(50), 'note');
+  t.equal(await level(50, NO_AGENT), 'warning');
+  t.equal(await level(10), 'warning');
+});
+
+t.test('only volumes of setup get these checks', async (t) => {
+  const count = (files: Record<string, string>): number => setupEntries(systemOf(
+    { '/etc/fstab': '/dev/d /mnt/a scoutfs metadev_path=/dev/m 0 0\n', ...files })).length;
+  const dropIn = { [`/etc/systemd/system/${DUMP_SERVICE}.d/10-setup.conf`]: '' };
+
+  t.equal(count({}), 0, 'a line that the administrator has written');
+  t.equal(count(dropIn), 1, 'the setup of release 0.4.0');
+  t.equal(count({ ...dropIn, '/etc/fstab': '' }), 0, 'an undone setup');
+});
+
+t.test("doctor's recovery point needs present evidence", async (t) => {
+  t.equal((await check({})).volumes[0]?.recovery_point_sec, 77);
+  for (const host of [NO_AGENT, down('t-1'), { volume: { lostContainers: 1 } },
+    { report: { kitSec: null } }, { runs: { drill: { sec: NOW_SEC, passed: false } } },
+    { report: { kitOutdated: true as const } }, { setup: { mount: null } }]) {
+    t.equal((await check(host)).volumes[0]?.recovery_point_sec, null, JSON.stringify(host));
+  }
+});
+
+t.test('the verdict of archive status', async (t) => {
+  const healthy = { at: 3_600_000, unrecoverableAgeMs: 600_000, uncopied: { complete: true },
+    lost: { containers: 0 }, noData: { files: 0 }, failed: { files: 0 }, conflicts: { files: 0 },
+    uncatalogued: { inodes: 0 }, uninspectedContainers: 0, catalogue: { baseMs: 1 },
+    targets: [{ reachable: true, problems: [] }], agents: [{ alive: true }], lastOnce: null,
+    overdue: { copyMs: 0, recoveryMs: 0 } };
+  const text = (change: object, more: Partial<StatusFacts> = {}): string => verdictLines({
+    status: { ...healthy, ...change } as unknown as ArchiveStatus, problems: [],
+    isKitOutdated: false, isFeedStalled: false, ...more }, io).join('\n');
+
+  t.match(text({}), /^No problems found\.\n.* up to 1970-01-01 00:50:00 UTC \(10 min ago\)\.$/);
+  t.match(text({ agents: [] }), /^1 warning\.\n.*no agent[^]*No recovery point/);
+  t.match(text({ agents: [], unrecoverableAgeMs: 0 }), 'recoverable up to');
+  t.match(text({ overdue: { copyMs: 7_200_000, recoveryMs: 0 } }), /^1 warning/);
+  t.match(text({}, { isFeedStalled: true }), /^1 warning[^]*No recovery point/);
+  for (const change of [{ targets: [] }, { targets: [{ reachable: false, problems: [] }] },
+    { lost: { containers: 1 } }, { catalogue: { baseMs: null } }, { uninspectedContainers: 1 },
+    { unrecoverableAgeMs: 0, uncopied: { complete: false } }]) {
+    t.match(text(change), 'No recovery point', JSON.stringify(change));
+  }
+});
+
+t.test('one message for a fault, and one for its repair', async (t) => {
+  const timer = new Timer();
+  for (const host of [DUMPS_OFF, NO_AGENT, down('t-1')]) {
+    t.equal(await timer.run({}), '');
+    t.equal(await timer.run(host, {}), '', 'a brief fault');
+    t.equal(await timer.run(DUMP_FAILED, host), '', 'two brief faults');
+    t.match(await timer.run(host), /: 1 warning\.\n\nNew:\n/);
+
+    timer.reboot();
+    t.equal(await timer.run(host), '');
+    t.equal(await timer.run({}, host), '', 'a brief repair');
+    t.match(await timer.run({}), HEALTHY);
+  }
+});
+
+t.test('ages and counts are no news, but a second fault is', async (t) => {
+  const timer = new Timer();
+  const late = (n: number, complete: boolean): Host => ({ days: 15 * n, volume: { complete,
+    failedFiles: n, lostContainers: n, lostBytes: n ** 5, uncopiedFiles: n, uncopiedBytes: n ** 6,
+    uncopiedAgeSec: 4000 * n, unrecoverableAgeSec: 100_000 * n, ageSec: 1000 * n } });
+
+  t.match(await timer.run(late(1, true)), '1 problem, 5 warnings');
+  t.equal(await timer.run(late(500, false)), '');
+  t.match(await timer.run(down('t-1')), /New:\n.*t-1/);
+  t.match(await timer.run(down('t-1', 't-2')), /New:\n.*t-2[^]*Still present:\n.*t-1/);
+  t.match(await timer.run(down('t-1', 't-2', 't-3')), '3 problems');
+});
+
+t.test('the consequences of a failed target', async (t) => {
+  const timer = new Timer();
+  await timer.run(down('t-1'));
+  t.equal(await timer.run({ ...NOT_UPLOADED, report: { ...down('t-1').report, failingLoops: 2 } }),
+    '');
+  t.equal(await timer.run(NOT_UPLOADED), '', 'the repair waits for the next dump');
+  t.match(await timer.run({}), HEALTHY);
+
+  await timer.run(down('t-1'));
+  let sent = '';
+  for (let minutes = 0; minutes <= 120; minutes += 5) sent += await timer.run(NOT_UPLOADED);
+  t.match(sent, /New:\n.*not uploaded/, 'one that lasts is a fault of its own');
+});
+
+t.test('an upload fails before the agent notices the outage', async (t) => {
+  const timer = new Timer();
+  const outage = { ...NOT_UPLOADED, ...down('t-1') };
+  t.match(await timer.run(NOT_UPLOADED), 'New:');
+  for (const host of [REMOUNTED, outage, { ...outage, volume: { copyOverdueSec: DAY_SEC } },
+    outage, NOT_UPLOADED]) t.equal(await timer.run(host), '');
+  t.match(await timer.run({}), HEALTHY);
+
+  await timer.run(NOT_UPLOADED);
+  t.match(await timer.run({ ...outage, ...down('t-2') }), /New:\n.*t-2/, 'another target');
+  for (let minutes = 0; minutes < 15; minutes += 5) await timer.run(NOT_UPLOADED);
+  t.match(await timer.run(outage), /New:\n.*t-1 is unreachable/, 'a later outage');
+});
+
+t.test('a lack of evidence is no repair', async (t) => {
+  const timer = new Timer();
+  await timer.run(DUMP_FAILED);
+  t.equal(await timer.run({ units: { [DUMP_SERVICE]: { exitStatus: null } } }), '', 'a dump runs');
+
+  await timer.run(down('t-1'));
+  t.equal(await timer.run({ report: { volume: null, targets: [] } }), '', 'the agent starts');
+  t.match(await timer.run(NO_AGENT), /no archive agent[^]*Not confirmed as repaired:\n.*t-1/);
+
+  let sent = '';
+  for (let minutes = 0; minutes <= 180; minutes += 5) sent += await timer.run(NO_AGENT);
+  t.equal(sent, '', 'however long it lasts');
+});
+
+t.test('an undelivered message', async (t) => {
+  const timer = new Timer();
+  timer.isProgramBroken = true;
+  for (const host of [DUMPS_OFF, DUMPS_OFF, {}]) await t.rejects(timer.run(host), /not delivered/);
+
+  timer.reboot();
+  timer.isProgramBroken = false;
+  t.match(await timer.run({}), /No longer found:\n.*dumps are off/);
+  t.equal(await timer.run({}), '');
+});
+
+t.test('a state that is corrupt, or cannot be written', async (t) => {
+  const timer = new Timer();
+  fs.writeFileSync(join(timer.root, 'var'), '');
+  t.match(await timer.run(DUMPS_OFF), 'New:');
+  t.equal(await timer.run(DUMPS_OFF), '');
+
+  fs.truncateSync(join(timer.root, 'run/state'), 20);
+  t.match(await timer.run(DUMPS_OFF), 'New:');
+});
+
+t.test('the program', async (t) => {
+  const path = join(dir, 'a b; $c');
+  const write = (text: string, mode = 0o755): string => {
+    fs.writeFileSync(path, text);
+    fs.chmodSync(path, mode);
+    return path;
+  };
+  const send = (script: string, clock = realClock): Promise<void> =>
+    deliver(clock, write(`#!/bin/sh\n${script}\n`), 'text\n', { PATH: '/usr/bin:/bin' });
+  const fast: Clock = { ...realClock, after: (ms, fn) => realClock.after(ms / 500, fn) };
+
+  t.throws(() => { checkProgram(path); }, /without arguments/);
+  t.throws(() => { checkProgram(write('', 0o644)); }, /chmod \+x/);
+  t.throws(() => { checkProgram(write('', 0o777)); }, /other users/);
+  t.throws(() => { checkProgram(write('#!/bin/sh\r\n')); }, /line ends/);
+
+  const shared = fs.mkdtempSync(join(dir, 'shared'));
+  fs.symlinkSync(write(''), join(shared, 'link'));
+  fs.symlinkSync(join(shared, 'link'), join(dir, 'link'));
+  t.doesNotThrow(() => { checkProgram(join(dir, 'link')); });
+  fs.chmodSync(shared, 0o777);
+  for (const parent of [shared, dir]) {
+    t.throws(() => { checkProgram(join(parent, 'link')); }, /who can change .*shared/);
+  }
+
+  await send('cat >"$0.out"');
+  t.equal(fs.readFileSync(`${path}.out`, 'utf8'), 'text\n');
+  await t.rejects(send('echo no route >&2; exit 7'), /status 7 \(no route\)/);
+  await t.rejects(send('sleep 100', fast), /within 60 s and was killed/);
+});

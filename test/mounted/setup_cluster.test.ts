@@ -1,0 +1,101 @@
+/**
+ * What `scoutfs setup` refuses before it changes a host: members, fence tables, joins and the files
+ * of an S3 target. The host has no systemd; failover/setup_cluster.test.ts builds real clusters.
+ */
+import type { Test } from 'tap';
+import t from 'tap';
+import { encodeKit } from '../../host/admin/kit/kit_format.js';
+import { encodeJoinFile } from '../../host/admin/setup/join_file.js';
+import { readPolicy } from '../../host/archiver.js';
+import { parseIpv4 } from '../../host/env/net.js';
+import { block, runPage, skipWithoutHost } from '../lib/example_host.js';
+
+const skip = skipWithoutHost();
+
+const PRELUDE = String.raw`
+umask 077; rm -rf /etc/scoutfs; for n in 2 3; do ip address del 10.0.0.$n/32 dev lo; done
+DEVICES='--meta /dev/meta --data /dev/data'
+# Arguments: a pattern for the error, and those of setup.
+refuses() {
+  local pattern=$1 status=0; shift
+  scoutfs setup "$@" >out 2>&1 || status=$?; cat out
+  [ $status = 1 ] && grep -qE -- "setup: .*$pattern" out && [ ! -e /etc/scoutfs -a ! -s /etc/fstab ]
+}
+`;
+
+/** An S3 server that wants another region, and records the signature's key. */
+const S3_SERVER = `http.createServer((request, response) => {
+  fs.appendFileSync("requests", request.headers.authorization);
+  response.writeHead(400)
+    .end("<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-9</Region></Error>");
+}).listen(9000, "127.0.0.1", () => fs.writeFileSync("requests", ""))`;
+
+function passes(t: Test, script: string): void {
+  const { status, output } = runPage(block(PRELUDE + script));
+  t.equal(status, 0, 'the script succeeds', { output });
+}
+
+t.test('--members', { skip }, async (t) => {
+  passes(t, String.raw`
+    NEW='--target /backup/near --members 10.0.0.1,10.0.0.2,10.0.0.3 /mnt/archive'
+    printf '#!/bin/sh\n! tee -a /root/calls | grep -q password=wrong\n' >/root/agent
+    chmod +x /root/agent; for n in 1 2 3; do echo "10.0.0.$n /root/agent plug=$n"; done >table
+
+    refuses 'none of the addresses' $DEVICES --members 10.0.0.9 /mnt/archive
+    refuses 'file on a local disk' --images /archive $NEW --fence table
+    truncate -s 9G /scratch/small; refuses '3 hosts need 12' $DEVICES --meta /scratch/small $NEW
+    refuses 'give --fence FILE' $DEVICES $NEW
+    sed 3d table >short; refuses 'no line for 10.0.0.3' $DEVICES $NEW --fence short
+    sed '2s/$/ password=wrong/' table >bad
+    refuses 'cannot fence.*10.0.0.2: .*bad: line 2' $DEVICES $NEW --fence bad
+    refuses 'systemd is not running' $DEVICES $NEW --fence table
+    [ $(grep action= /root/calls | sort -u) = action=status ]; [ $(stat -Lc %b /dev/meta) = 0 ]`);
+});
+
+t.test('--join', { skip }, async (t) => {
+  const policy = readPolicy(Buffer.from('targets: {near: {folder: /backup/near}}\n'), 'policy');
+  const file = encodeJoinFile({ fsid: 'abc', dir: '/mnt/archive', meta: '/dev/meta',
+    data: '/dev/elsewhere', options: [], clusterKey: '', fenceTable: '',
+    hosts: [parseIpv4('10.0.0.2')],
+    kit: encodeKit({ ...policy, archiveId: null, createdMs: 0, files: [], spare: [] }) });
+
+  passes(t, String.raw`
+    echo '${file}' >join
+    refuses 'none of the addresses that the cluster can fence' --join join
+    ip address add 10.0.0.2/32 dev lo
+    refuses 'is not the metadata device' --join join --force; [ $(stat -Lc %b /dev/meta) = 0 ]
+
+    fsid=$(scoutfs mkfs -Q 0,10.0.0.2,1 -Q 1,10.0.0.3,1 -Q 2,10.0.0.4,1 /dev/meta /dev/data |
+      sed -n 's/^ *fsid: *0*//p')
+    refuses 'if the volume has been replaced' --join join
+    payload=$(grep -v ' ' join | base64 -d | sed "1s/abc/$fsid/" | base64 -w 0)
+    echo "scoutfs join file 1 $payload sha256: $(printf %s $payload | sha256sum)" >join
+
+    refuses 'elsewhere does not exist.* --data' --join join
+    refuses 'mount the same storage at /backup/near' --join join --data /dev/data
+    refuses 'volume of a cluster.* --join FILE' $DEVICES /mnt/archive
+
+    ip route add 10.0.0.3 dev lo src 10.0.0.1
+    refuses 'connects from 10.0.0.1, which the cluster cannot' --join join --data /dev/data
+    ip route del 10.0.0.3
+
+    # A line in fstab supplies the other device, and does not show that the host has joined.
+    echo /dev/data /mnt/archive scoutfs metadev_path=/dev/meta,cluster_key=/root/key >/etc/fstab
+    scoutfs setup --join join --data /dev/data >out 2>&1 || cat out
+    grep 'mount the same storage' out`);
+});
+
+t.test('the files and the region of an S3 target', { skip }, async (t) => {
+  passes(t, String.raw`
+    S3="$DEVICES --target http://127.0.0.1:9000/bucket --s3-keys keys /mnt/archive"
+    printf '[%s]\naws_access_key_id = %s\naws_secret_access_key = dummy\n' a ADMIN b BACKUP >keys
+    chown 1234 keys; node -e '${S3_SERVER}' &
+
+    SUDO_UID=99 refuses 'belongs to user 1234' $S3
+    export SUDO_UID=1234
+    refuses 'select one with --profile NAME' $S3
+    truncate -s 8G big; refuses 'ca file .*at most 1 MiB' $S3 --profile b --ca big
+
+    until [ -e requests ]; do sleep 0.1; done
+    refuses 'give --region eu-9' $S3 --profile b; grep Credential=BACKUP/ requests`);
+});
