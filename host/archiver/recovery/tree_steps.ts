@@ -8,12 +8,10 @@
  *   - each step can be repeated after a kill
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { inBatches } from '../../util/async.js';
 import type { Chain } from '../catalogue/chain.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import { mergeFrom } from '../catalogue/tips.js';
-import { copyNow } from '../copy/copy_now.js';
 import { Pins } from '../restore/copy_references.js';
 import { Holdings } from '../restore/holdings.js';
 import type { Recovery } from '../restore/recovery.js';
@@ -28,6 +26,7 @@ import { forkTo } from './fork.js';
 import { restoreLastArchived } from './last_archived.js';
 import type { Newer } from './newer.js';
 import { TipComparison, closeTips, loadIfListed, publish } from './open_tips.js';
+import { copyRestoredFiles } from './own_copies.js';
 import { Quarantine } from './quarantine.js';
 import type { Suspect } from './reused_blocks.js';
 import { BlockCheck, unverifiedFiles } from './reused_blocks.js';
@@ -214,30 +213,16 @@ export class TreeSteps {
     if (isDue || this.hasChanges || closable.length > 0) await this.writeCatalogue();
   }
 
-  /**
-   * A file that was created online does not refer to the copy from which it came, and that can
-   * expire as soon as its tip is closed.
-   * @returns whether all such files have copies of their own
-   */
+  /** @returns whether the files that were restored online have copies of their own */
   private async copyOnlineFiles(): Promise<boolean> {
     const { ctx, examined: { state }, tree: { recovery } } = this;
-    // An interrupted run can have created such files, even if this one has created none.
+    // An interrupted run can have restored files, even if this one has restored none.
     if (!this.rollsForward && state.checkSeq === 0n) return true;
 
-    recovery.progress.print('copying the files that are online');
-    const lastSeq = await ctx.state.settle(ctx.clock);
     const seq = state.fork.lastSharedSeq < state.seq ? state.fork.lastSharedSeq : state.seq;
-    const changed = ctx.volume.inodes({ seq, ino: 0n }, lastSeq);
-    for await (const batch of inBatches(changed, ctx.tuning.batchFiles)) {
-      const failing = await copyNow(ctx, batch.map(({ ino }) => ino));
-      if (failing.size === 0) continue;
-
-      recovery.warn(`cannot copy the restored files to target ${[...failing].join(', ')}; run the `
-        + 'same command again when it is available');
-      this.problems++;
-      return false;
-    }
-    return true;
+    const isCopied = await copyRestoredFiles(ctx, recovery, seq);
+    if (!isCopied) this.problems++;
+    return isCopied;
   }
 
   private async writeCatalogue(): Promise<boolean> {

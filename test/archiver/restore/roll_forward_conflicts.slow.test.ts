@@ -6,6 +6,7 @@ import t from 'tap';
 import { adoptArchive, restoreIdentity } from '../../../host/archiver/recovery/adopt.js';
 import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
+import { errnoError } from '../../../host/observe/errors.js';
 import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimMount } from '../sim_cluster.js';
@@ -137,17 +138,28 @@ void t.test('a repetition makes the copy that a killed adopt has not made', asyn
   t.strictSame([kills > 5, bad], [true, []]);
 });
 
-void t.test('a tip stays open until a full target has accepted the restored files', async (t) => {
-  const s = await Scene.start(NEVER_RELEASED);
+/** A loaded dump that lacks one archived file. */
+async function lackingThesis(policy: string) {
+  const s = await Scene.start(policy);
   await put(s.mount, OLD);
   await archive(s);
   const mount = loadDump(dumpOf(s.mount), { offline: true }).mount();
-  await put(s.mount, { thesis: 'ONLY-COPY' });
+  // Too large for a batch call, so that it is read through its inode.
+  await put(s.mount, { thesis: 'ONLY-COPY'.repeat(3000) });
   await archive(s);
+  return { s, mount };
+}
 
-  s.near.onStep = ({ op, key }) => {
+function refuseContainers({ near }: Scene): void {
+  near.onStep = ({ op, key }) => {
     if (op === 'put' && key.endsWith('.tar')) throw new TargetError('full', 'near', 'no space');
   };
+}
+
+void t.test('a tip stays open until a full target has accepted the restored files', async (t) => {
+  const { s, mount } = await lackingThesis(NEVER_RELEASED);
+
+  refuseContainers(s);
   for (const attempt of ['first', 'second']) {
     const { status, openTips } = await adoptIn(s, mount, FORWARD);
     t.strictSame([status, openTips.length], [1, 1], `${attempt} attempt`);
@@ -156,6 +168,29 @@ void t.test('a tip stays open until a full target has accepted the restored file
   s.near.onStep = null;
   const { status, openTips } = await adoptIn(s, mount, FORWARD);
   t.strictSame([status, openTips.length, copiesOf(s, 'ONLY-COPY')], [0, 0, 2]);
+});
+
+void t.test("a user's new file without a copy keeps no tip open", async (t) => {
+  const { s, mount } = await lackingThesis(ONE + KEEP);
+  await put(mount, { mine: 'new' });
+  refuseContainers(s);
+
+  const { status, openTips } = await adoptIn(s, mount, FORWARD);
+  t.strictSame([status, openTips.length], [0, 0]);
+});
+
+void t.test('a tip stays open if a restored file cannot be read', async (t) => {
+  const { s, mount } = await lackingThesis(NEVER_RELEASED);
+  const inode = Object.getPrototypeOf(await s.clock.until(mount.volume().openPath('draft')));
+  const { read } = inode;
+  t.teardown(() => { inode.read = read; });
+  inode.read = function (...args: unknown[]) {
+    const isThesis = mount.lookup('thesis') !== undefined && this.ino === mount.find('thesis').ino;
+    return isThesis ? Promise.reject(errnoError('EIO', 'read error')) : read.apply(this, args);
+  };
+
+  const { status, openTips } = await adoptIn(s, mount, FORWARD);
+  t.strictSame([status, openTips.length, copiesOf(s, 'ONLY-COPY')], [1, 1, 1]);
 });
 
 void t.test('an append before adopt hides no reused blocks', async (t) => {
