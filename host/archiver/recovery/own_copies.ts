@@ -3,7 +3,7 @@
  * which it came, and that can expire as soon as its tip is closed.
  *
  * Invariants
- *   - it relies on no record of what was restored, because an earlier run can have done that
+ *   - an earlier run can have restored a file, so every new file without a record is taken for one
  *   - only a file's own record proves its copy
  */
 import { inBatches, mapAhead } from '../../util/async.js';
@@ -14,22 +14,21 @@ import { describeFile, inspect } from '../store/inspect.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode } from '../volume/volume.js';
 
-/** A file that was created after the archive's last part is the agent's concern. */
-async function lacksCopy(ctx: Context, file: Inode, lastPartMs: number): Promise<boolean> {
+/** A file that was written after `lastSeq` no longer has the restored contents. */
+async function lacksCopy(ctx: Context, file: Inode, lastSeq: bigint): Promise<boolean> {
   if (file.posix.type !== 'file') return false;
   const stat = await file.stat();
-  if (stat.size === 0 || stat.offlineBlocks > 0) return false;
-  if (stat.crtimeNs / 1_000_000n > lastPartMs) return false;
+  if (stat.size === 0 || stat.offlineBlocks > 0 || stat.dataSeq > lastSeq) return false;
 
   const view = await inspect(ctx, file, stat);
-  return view?.record === null && !view.isUnverified && view.placement.copies.length > 0;
+  return view?.records.length === 0 && !view.isUnverified && view.placement.copies.length > 0;
 }
 
-async function firstWithoutCopy(ctx: Context, inos: readonly bigint[], lastPartMs: number):
+async function firstWithoutCopy(ctx: Context, inos: readonly bigint[], lastSeq: bigint):
 Promise<bigint | null> {
   const batch = new InodeBatch(ctx);
   const checked = mapAhead(inos, batch.parallel, (ino) =>
-    batch.use(ino, async (file) => (await lacksCopy(ctx, file, lastPartMs) ? ino : null)));
+    batch.use(ino, async (file) => (await lacksCopy(ctx, file, lastSeq) ? ino : null)));
 
   for await (const ino of checked) if (ino !== null) return ino;
   return null;
@@ -42,20 +41,21 @@ Promise<bigint | null> {
 export async function copyRestoredFiles(ctx: Context, recovery: Recovery, seq: bigint):
 Promise<boolean> {
   recovery.progress.print('copying the files that are online');
-  const lastPartMs = recovery.store.parts.reduce((max, { timeMs }) => Math.max(max, timeMs), 0);
-  const changed = ctx.volume.inodes({ seq, ino: 0n }, await ctx.state.settle(ctx.clock));
+  const lastSeq = await ctx.state.settle(ctx.clock);
+  const changed = ctx.volume.inodes({ seq, ino: 0n }, lastSeq);
 
   for await (const batch of inBatches(changed, ctx.tuning.batchFiles)) {
     const inos = batch.map(({ ino }) => ino);
     const failing = await copyNow(ctx, inos);
-    const uncopied = await firstWithoutCopy(ctx, inos, lastPartMs);
+    const uncopied = await firstWithoutCopy(ctx, inos, lastSeq);
     if (uncopied === null) continue;
 
+    const name = await describeFile(ctx.volume, uncopied);
     recovery.warn(failing.size > 0
-      ? `cannot copy the restored files to target ${[...failing].join(', ')}; run the same `
-        + 'command again when it is available'
-      : `cannot copy ${await describeFile(ctx.volume, uncopied)}; fix the cause that 'scoutfs `
-        + "archive ls PATH' shows, and run the same command again");
+      ? `cannot copy ${name} to target ${[...failing].join(', ')}; run the same command again `
+        + 'when it accepts data'
+      : `cannot copy ${name}; fix the cause that 'scoutfs archive ls PATH' shows, and run the same `
+        + 'command again');
     return false;
   }
   return true;

@@ -170,9 +170,19 @@ void t.test('a tip stays open until a full target has accepted the restored file
   t.strictSame([status, openTips.length, copiesOf(s, 'ONLY-COPY')], [0, 0, 2]);
 });
 
-void t.test("a user's new file without a copy keeps no tip open", async (t) => {
+void t.test('a file that is written all the time keeps no tip open', async (t) => {
   const { s, mount } = await lackingThesis(ONE + KEEP);
-  await put(mount, { mine: 'new' });
+  await put(mount, { log: 'first line' });
+  s.near.onStep = async () => { await mount.write('log', Buffer.from('another line'), 10); };
+
+  const { status, openTips } = await adoptIn(s, mount, FORWARD);
+  t.strictSame([status, openTips.length], [0, 0]);
+});
+
+void t.test("a user's edit of an archived file keeps no tip open", async (t) => {
+  const { s, mount } = await lackingThesis(ONE + KEEP);
+  await adoptIn(s, mount);
+  await put(mount, { draft: 'edited' });
   refuseContainers(s);
 
   const { status, openTips } = await adoptIn(s, mount, FORWARD);
