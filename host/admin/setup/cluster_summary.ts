@@ -95,13 +95,22 @@ export async function whyNotReady(s: Setup): Promise<string | null> {
   if (!states.every(isUp)) return absenceText(s, states.filter((m) => !isUp(m)));
 
   const members = [...new Set(states.map(addrOf))];
-  const records = await fenceRecords(s, members);
+  return fencingGap(s.dir, members, await fenceRecords(s, members), await sourceAddrs(members));
+}
+
+/**
+ * For a cluster whose members are all mounted.
+ * @param sources the addresses from which this host connects to them
+ * @returns why it could fail to fence a host; null if the records show no reason
+ */
+export function fencingGap(dir: string, members: readonly number[],
+  records: ReadonlyMap<number, FenceRecord>, sources: readonly number[]): string | null {
   const hosts = [...members, ...[...records.values()].flatMap((record) => record.hosts)];
-  const command = `"scoutfs setup --fence FILE ${shellWord(s.dir)}"`;
+  const command = `"scoutfs setup --fence FILE ${shellWord(dir)}"`;
   if (!hosts.some(isLocalAddr)) {
     return `no member can fence this host. Add its line to the table, and run ${command} on each`;
   }
-  const unlisted = (await sourceAddrs(members)).filter((addr) => !hosts.includes(addr));
+  const unlisted = sources.filter((addr) => !hosts.includes(addr));
   if (unlisted.length > 0) {
     return `this host connects from ${addrsText(unlisted)}, which no member can fence. Add that `
       + `address to its line in the table, and run ${command} on every member`;
