@@ -1,10 +1,21 @@
 /**
- * The inputs of `scoutfs setup` for clusters: the list of members, the join file and control files.
+ * The inputs of `scoutfs setup` for clusters: the list of members, the join file, control files,
+ * fence devices and their records, and the shared devices.
  */
+import * as fs from 'node:fs';
+import { join } from 'node:path';
 import t from 'tap';
+import { parseAgentTable } from '../../host/admin/fencing/agent_table.js';
+import { deviceKey } from '../../host/admin/fencing/check.js';
 import { blockingCause } from '../../host/admin/setup/cluster_blocked.js';
+import { sharedDevicesStep } from '../../host/admin/setup/cluster_storage.js';
+import { fencingGap } from '../../host/admin/setup/cluster_summary.js';
 import { decodeJoinFile, encodeJoinFile } from '../../host/admin/setup/join_file.js';
 import { addrsText, givenMembers, slotsFor } from '../../host/admin/setup/members.js';
+import type { Setup } from '../../host/admin/setup/plan.js';
+import { realEnv } from '../../host/env/env.js';
+import { parseIpv4 } from '../../host/env/net.js';
+import { tempDir } from '../lib/shared.js';
 
 const parse = (...lists: string[]): number[] => givenMembers({ values: () => lists }) ?? [];
 
@@ -62,4 +73,55 @@ t.test('a blocked cluster is detected in the control files', async (t) => {
   t.equal(waiting('lock secs_since 1.0 key'), null);
   t.match(member('standing joined link down'), 'not fenced');
   t.equal(member('standing gone link down'), null, 'a fenced member blocks nothing');
+});
+
+t.test('only the parameters that select a fence device distinguish two lines', async (t) => {
+  const keyOf = (parameters: string): string =>
+    parseAgentTable(`10.0.0.1 /bin/true ${parameters}`, 'table').map(deviceKey).join();
+
+  for (const same of ['plug=1 ip=a', 'ipaddr=a port=1', ...[
+    'delay=5', 'power_timeout=9 login-timeout=9 power_wait=1', 'retry_on=2', 'method=cycle',
+    'username=u password=p', 'login=u passwd_script=/p', 'lanplus=1 cipher=3', 'verbose=1',
+    'ssl_insecure=1', 'snmp_priv_passwd=p', 'ipmitool_path=/i',
+  ].map((option) => `ip=a plug=1 ${option}`)]) {
+    t.equal(keyOf(same), keyOf('ip=a plug=1'), same);
+  }
+  t.equal(keyOf('plug=a port_as_ip=1'), keyOf('ip=a'));
+
+  for (const name of ['plug', 'ipport', 'target', 'uuid', 'nodename', 'managed', 'key', 'other']) {
+    t.not(keyOf(`ip=a ${name}=1`), keyOf(`ip=a ${name}=2`), name);
+  }
+});
+
+t.test('the fence records of the members', async (t) => {
+  const [a = 0, b = 0, c = 0, d = 0] = parse('203.0.113.1,203.0.113.2,203.0.113.3,203.0.113.4');
+  const [own, alias] = [parseIpv4('127.0.0.1'), parseIpv4('127.0.0.2')];
+  /** @param off for each member, the hosts that were off in its test */
+  const gap = (members: number[], off: number[][], sources = [own]) =>
+    fencingGap('/mnt', members, new Map(members.map((member, i) =>
+      [member, { hosts: [a, b, c, own, alias], off: off[i] ?? [], digest: '' }])), sources);
+
+  t.equal(gap([a, b, c], []), null);
+  t.match(gap([a, b, c], [], [d]), 'connects from 203.0.113.4, which no member can fence');
+  t.match(gap([a, b, c], [[own], [], [own]]),
+    /this host as off.*"scoutfs setup \/mnt" on 203.0.113.1, 203.0.113.3\b/,
+    'a host that is not a member relies on the tests of the members');
+  t.equal(gap([a, b, c], [[b, c]]), null, 'other hosts were off');
+  t.equal(gap([a, b, own], [[own, alias]]), null, 'a member has since tested its own device');
+});
+
+t.test('a join needs --force if no host responds through either device', async (t) => {
+  const { dir, remove } = tempDir('scoutfs-join');
+  t.teardown(remove);
+  const devices = { meta: join(dir, 'meta'), data: join(dir, 'data') };
+  for (const path of Object.values(devices)) fs.writeFileSync(path, Buffer.alloc(2 ** 20));
+
+  let nowMs = 0;
+  const clock = { monotonicMs: () => nowMs, sleep: async (ms: number) => { nowMs += 10 * ms; } };
+  const check = async (...flags: string[]): Promise<unknown> => sharedDevicesStep({
+    io: { env: { ...realEnv, clock } }, args: { flag: (name: string) => flags.includes(name) },
+  } as unknown as Setup, devices, false).run();
+
+  await t.rejects(check(), /no other host responds through .*meta or .*data.* --force/);
+  await t.resolves(check('force'));
 });

@@ -1,6 +1,7 @@
 /**
  * What `scoutfs setup` refuses before it changes a host: members, fence tables, joins and the files
- * of an S3 target. The host has no systemd; failover/setup_cluster.test.ts builds real clusters.
+ * of an S3 target; and how a member records and repairs its fencing. The host has no systemd, or a
+ * mock of it; failover/setup_cluster.test.ts builds real clusters.
  */
 import type { Test } from 'tap';
 import t from 'tap';
@@ -30,6 +31,20 @@ const S3_SERVER = `http.createServer((request, response) => {
     .end("<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-9</Region></Error>");
 }).listen(9000, "127.0.0.1", () => fs.writeFileSync("requests", ""))`;
 
+/** Every unit is active, but a dump fails. The test's shell stands for the fencing daemon. */
+const SYSTEMCTL = String.raw`#!/bin/bash
+case "$*" in
+  *LoadState,*) shift 4; for unit; do
+    printf '%s\n' LoadState=loaded UnitFileState=enabled ActiveState=active Result=success ''
+  done;;
+  *MainPID*fenced*) cat /run/fenced.pid;;
+  show*fenced*) echo enabled;;
+  reload*fenced*) cp /etc/scoutfs/fence-agents.conf /run/loaded;;
+  start*dump@*service) exit 1;;
+  *ExecMainStatus*) echo 1;;
+  *LoadState*) echo loaded;;
+esac`;
+
 function passes(t: Test, script: string): void {
   const { status, output } = runPage(block(PRELUDE + script));
   t.equal(status, 0, 'the script succeeds', { output });
@@ -48,6 +63,9 @@ t.test('--members', { skip }, async (t) => {
     sed 3d table >short; refuses 'no line for 10.0.0.3' $DEVICES $NEW --fence short
     sed '2s/$/ password=wrong/' table >bad
     refuses 'cannot fence.*10.0.0.2: .*bad: line 2' $DEVICES $NEW --fence bad
+    ip address add 10.0.0.7/32 dev lo; ip route add 10.0.0.3 dev lo src 10.0.0.7
+    refuses 'connects from 10.0.0.7, which' $DEVICES $NEW --fence table
+    sed -i '1s/ /,10.0.0.7 /' table
     refuses 'systemd is not running' $DEVICES $NEW --fence table
     [ $(grep action= /root/calls | sort -u) = action=status ]; [ $(stat -Lc %b /dev/meta) = 0 ]`);
 });
@@ -83,6 +101,36 @@ t.test('--join', { skip }, async (t) => {
     echo /dev/data /mnt/archive scoutfs metadev_path=/dev/meta,cluster_key=/root/key >/etc/fstab
     scoutfs setup --join join --data /dev/data >out 2>&1 || cat out
     grep 'mount the same storage' out`);
+});
+
+t.test('the fencing of a mounted member', { skip }, async (t) => {
+  passes(t, String.raw`
+    setup() { scoutfs setup "$@" /mnt/archive >out 2>&1 || echo "status $?" >>out; cat out; }
+    scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/meta /dev/data
+    setup $DEVICES --target /backup/near; grep 'status 3' out
+    scoutfs archive run -p /mnt/archive >/dev/null 2>&1 &
+
+    TABLE=/etc/scoutfs/fence-agents.conf
+    echo SCOUTFS_FENCED_AGENTS=$TABLE >/etc/scoutfs/scoutfs-fenced.conf
+    touch /etc/scoutfs/mnt-archive/cluster.join
+    mkdir -p /run/systemd/system; trap : HUP; echo $$ >/run/fenced.pid
+    echo ${btoa(SYSTEMCTL)} | base64 -d >/.bin/systemctl
+    printf '#!/bin/sh\n! grep -qxFf /root/off || exit 2\n' >/root/agent
+    chmod +x /root/agent /.bin/systemctl
+    for n in 1 4; do echo "10.0.0.$n /root/agent plug=$n"; done >$TABLE
+
+    # The daemon has the table that was recorded, although a later step fails.
+    echo plug=4 >/root/off
+    setup; grep '^\[.*Record in the volume' out; grep 'setup: step' out; cmp $TABLE /run/loaded
+
+    # The record has the hosts that were off, so it is renewed once they are on.
+    setup -n; grep 'done Record in the volume' out
+    : >/root/off; setup -n; grep '[0-9]\. Record in the volume' out
+
+    # A blocked cluster gets the new table, and nothing else.
+    echo 'fence secs_since 1.0 rid 0a' >pending; mount --bind pending /run/scoutfs/f.*/debug/pending
+    sed s/plug=4/plug=5/ $TABLE >new; setup --fence new
+    grep 'was blocked' out; grep 'status 5' out; grep '^\[1/1\] Install' out; cmp new /run/loaded`);
 });
 
 t.test('the files and the region of an S3 target', { skip }, async (t) => {

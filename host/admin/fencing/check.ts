@@ -15,7 +15,28 @@ import type { ChildContext } from './child.js';
 /** The list of members is read from the metadata device, which may be slow. */
 const MOUNT_TIMEOUT_MS = 20_000;
 
-export interface CheckFailure {
+/**
+ * Parameters that say how to use a device, and not which one. Any other parameter may select a
+ * device, as `uuid`, `managed` and the `key` of fence_scsi do.
+ */
+const NOT_SELECTING = new RegExp(`^(${[
+  'delay|random_sleep_range|power_wait|stonith_status_sleep|.*timeout|retry.*|.*retries',
+  'username|login|.*passw(or)?d(_script)?|identity_file|community|token(_file)?|hexadecimal_kg',
+  'auth|cipher|privlvl|lanplus|ssh|secure|ssl(_secure|_insecure)?|notls|inet[46]_only',
+  'snmp_(version|sec_level|auth_prot|priv_prot)|cmd_prompt|command_prompt',
+  'method|missing_as_off|port_as_ip|(plug_)?separator|(use_)?sudo',
+  '(ipmitool|sudo|ssh|telnet|gnutlscli|snmp(get|set|walk))_path',
+  'quiet|verbose(_level)?|debug(_file)?',
+].join('|')})$`);
+const DEPRECATED_NAMES = new Map([['ipaddr', 'ip'], ['port', 'plug']]);
+
+interface CheckResult {
+  failures: CheckFailure[];
+  /** The addresses for which a device has reported that the power is off. */
+  off: number[];
+}
+
+interface CheckFailure {
   text: string;
   /** A device or a mount has given no status, which does not show that the table is wrong. */
   isUnknown: boolean;
@@ -46,19 +67,24 @@ Promise<{ all: number[]; connected: number[] }> {
     connected: replies.flatMap(connectedAddrs) };
 }
 
-/** What identifies a device, whatever the order of its parameters. */
-function deviceKey({ agent, parameters }: FenceDevice): string {
-  return JSON.stringify([agent, [...parameters].sort()]);
+/** What identifies a device, whatever the order and the spelling of its parameters. */
+export function deviceKey({ agent, parameters }: FenceDevice): string {
+  const given = [...parameters].map(([name, value]) =>
+    [DEPRECATED_NAMES.get(name) ?? name.replaceAll('-', '_'), value] as const);
+  const isPlugAnIp = given.some(([name]) => name === 'port_as_ip');
+  const selecting = given.filter(([name]) => !NOT_SELECTING.test(name))
+    .map(([name, value]) => `${isPlugAnIp && name === 'plug' ? 'ip' : name}=${value}`);
+  return JSON.stringify([agent, selecting.sort()]);
 }
 
 /**
  * Prints a line for each device and each missing host.
  * @param skippedFsid a volume whose hosts need no line
- * @returns the failures
  */
 export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c: ChildContext,
-  parallelMax: number, skippedFsid: bigint | null = null): Promise<CheckFailure[]> {
+  parallelMax: number, skippedFsid: bigint | null = null): Promise<CheckResult> {
   const failures: CheckFailure[] = [];
+  const off = new Set<number>();
   const fail = (subject: string, why: string, isUnknown = false): void => {
     failures.push({ text: `${subject}: ${why}`, isUnknown });
     io.out(`${subject}: FAILED: ${why}`);
@@ -73,6 +99,7 @@ export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c:
       .map(async (device) => ({ device, ...await powerStatus(device, c) })));
     for (const { device, power, text } of results) {
       const [host, agent] = [device.addrs.map(ipv4String).join(), basename(device.agent)];
+      if (power === 'off') for (const addr of device.addrs) off.add(addr);
       if (power === 'unknown') {
         fail(host, `${device.where}: ${text}`, true);
       } else if (power === 'off' && device.addrs.some(isLocal)) {
@@ -93,12 +120,13 @@ export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c:
     const other = hostOf.get(deviceKey(device)) ?? host;
     hostOf.set(deviceKey(device), other);
     if (other === host) continue;
-    fail(host, `${device.where}: ${other} has the same agent and parameters: correct them, or ` +
-      'list all addresses of one host on one line');
+    fail(host, `${device.where}: ${other} has the same agent and parameters, apart from ` +
+      'options such as delays and credentials: correct them, or list all addresses of one host ' +
+      'on one line');
   }
   for (const addr of all) {
     if (table.some((d) => d.addrs.includes(addr)) || isLocal(addr)) continue;
     fail(ipv4String(addr), 'this host of the cluster has no line in the table');
   }
-  return failures;
+  return { failures, off: [...off].sort((a, b) => a - b) };
 }

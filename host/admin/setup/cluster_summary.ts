@@ -1,12 +1,14 @@
 /**
  * Decides whether `scoutfs setup` may call a cluster ready.
  *
- *   state: arc.fence.ADDRESS   {hosts, digest}   what this member could fence in its last test
+ *   state: arc.fence.ADDRESS   {hosts, off, digest}   this member's last test of the fence devices
  *
  * Any member can become the leader, and no host can read another's table of fence devices. The
  * records show a member that was left out when a host was added or replaced.
  *
- * Invariant: a cluster is ready only if all members are mounted, and each can fence every host.
+ * Invariants
+ *   - a cluster is ready only if all members are mounted, and each can fence every host
+ *   - a record lists hosts only after the member's daemon has been told to load the tested table
  */
 import { State, openMountedVolume } from '../../archiver.js';
 import { isLocalAddr } from '../../env/host_addr.js';
@@ -18,6 +20,7 @@ import { shellWord } from '../../util/text.js';
 import { mountUnitOf } from '../units.js';
 import { lacksQuorum, membersAt } from './cluster_mount.js';
 import type { FencingPlan } from './fencing.js';
+import { reloadFencing } from './fencing.js';
 import { addrsText, sourceAddrs } from './members.js';
 import type { Setup, Step } from './plan.js';
 import { waitUntil } from './plan.js';
@@ -25,7 +28,7 @@ import { waitUntil } from './plan.js';
 /** A member that has waited for this host is still mounting, and then tests its fence devices. */
 const SETTLE_MS = 45_000;
 
-type FenceRecord = Pick<FencingPlan, 'hosts' | 'digest'>;
+type FenceRecord = Pick<FencingPlan, 'hosts' | 'off' | 'digest'>;
 
 const recordNameOf = (member: number): string => `fence.${ipv4String(member)}`;
 const addrOf = ({ address }: MemberState): number => parseIpv4(address.replace(/:.*/, ''));
@@ -43,9 +46,11 @@ Promise<Map<number, FenceRecord>> {
   for (const member of members) {
     const record = await state.get(recordNameOf(member));
     const hosts = record?.['hosts'];
+    const off = record?.['off'];
     const digest = record?.['digest'];
     if (!Array.isArray(hosts) || typeof digest !== 'string') continue;
-    records.set(member, { hosts: hosts.map(Number), digest });
+    records.set(member,
+      { hosts: hosts.map(Number), off: Array.isArray(off) ? off.map(Number) : [], digest });
   }
   return records;
 }
@@ -53,15 +58,19 @@ Promise<Map<number, FenceRecord>> {
 /** @param isReadable the volume is mounted, and has an archive */
 export async function fenceRecordStep(s: Setup, own: number, fencing: FencingPlan,
   isReadable: boolean): Promise<Step> {
+  const { off, digest } = fencing;
   const hosts = fencing.failure === null ? fencing.hosts : [];
   const recorded = isReadable ? (await fenceRecords(s, [own])).get(own) : undefined;
 
   return { name: 'fence_record', text: 'Record in the volume which hosts this member can fence',
-    isDone: recorded?.digest === fencing.digest && recorded.hosts.join() === hosts.join(),
+    isDone: recorded?.digest === digest && recorded.hosts.join() === hosts.join() &&
+      recorded.off.join() === off.join(),
     run: async () => {
+      if (!fencing.isWrong) await reloadFencing();
+
       await using volume = await openMountedVolume(s.dir);
       await using state = await State.open(volume);
-      await state.set(recordNameOf(own), { hosts, digest: fencing.digest });
+      await state.set(recordNameOf(own), { hosts, off, digest });
     } };
 }
 
@@ -114,6 +123,16 @@ export function fencingGap(dir: string, members: readonly number[],
   if (unlisted.length > 0) {
     return `this host connects from ${addrsText(unlisted)}, which no member can fence. Add that `
       + `address to its line in the table, and run ${command} on every member`;
+  }
+
+  // Fencing through the device of a machine that is off succeeds while this host still writes. A
+  // member has just tested its own device, which overrides tests from a time when it was off.
+  const testers = members.some(isLocalAddr) ? members.filter(isLocalAddr) : members;
+  const sawOff = testers.filter((member) => records.get(member)?.off.some(isLocalAddr) === true);
+  if (sawOff.length > 0) {
+    return 'a fence device has reported this host as off. If the host was off during that test, '
+      + `run "scoutfs setup ${shellWord(dir)}" on ${addrsText(sawOff)}. Otherwise its line names `
+      + `another machine's device: correct the table, and run ${command} on every member`;
   }
 
   const unfenced = (member: number): number[] =>

@@ -20,7 +20,7 @@ import type { FencedConfig } from '../fencing/config.js';
 import { FENCED_CONFIG_DEFAULT, defaultFencedConfig, loadFencedConfig } from '../fencing/config.js';
 import { replaceDurably } from '../recover/journal.js';
 import type { JoinFile } from './join_file.js';
-import { addrsText } from './members.js';
+import { addrsText, sourceAddrs } from './members.js';
 import type { Setup, Step } from './plan.js';
 import { readGivenSecret, refuse, waitUntil } from './plan.js';
 import { unitCommand } from './services.js';
@@ -35,7 +35,9 @@ export interface FencingPlan {
   table: string;
   /** The addresses in the table. */
   hosts: number[];
-  /** Of the devices that the table assigns to them. */
+  /** Those of them for which a device has reported that the power is off. */
+  off: number[];
+  /** Of the devices that the table assigns to the hosts. */
   digest: string;
   /** Why this host cannot fence; null if it can. */
   failure: string | null;
@@ -101,22 +103,33 @@ async function testTable(s: Setup, table: string, source: string, config: Fenced
 
   const missing = members.filter((addr) => !hosts.includes(addr));
   if (missing.length > 0) {
-    return { hosts, digest, isWrong: true,
+    return { hosts, off: [], digest, isWrong: true,
       failure: `${source} has no line for ${addrsText(missing)}` };
   }
   const shared = devices.find(({ addrs }) => addrs.filter((a) => members.includes(a)).length > 1);
   if (shared !== undefined) {
-    return { hosts, digest, isWrong: true,
+    return { hosts, off: [], digest, isWrong: true,
       failure: `${shared.where}: several members have one fence device` };
   }
 
   s.io.out('Testing the fence devices:');
   const io = { ...s.io, out: (line: string) => { s.io.out(`  ${line}`); } };
   const context = { clock: io.env.clock, env: config.exported, timeoutMs: config.timeoutMs };
-  const failures = await checkDevices(io, devices, context, config.parallelMax, changingFsid);
+  const { failures, off } =
+    await checkDevices(io, devices, context, config.parallelMax, changingFsid);
   const wrong = failures.find(({ isUnknown }) => !isUnknown);
-  return { hosts, digest, isWrong: wrong !== undefined,
+  return { hosts, off, digest, isWrong: wrong !== undefined,
     failure: (wrong ?? failures[0])?.text ?? null };
+}
+
+/** The other members get this table, and fence this host by the address that it connects from. */
+async function checkSourcesListed(members: readonly number[], hosts: readonly number[],
+  source: string): Promise<void> {
+  const unlisted = (await sourceAddrs(members)).filter((addr) => !hosts.includes(addr));
+  if (unlisted.length === 0) return;
+
+  refuse(`this host connects from ${addrsText(unlisted)}, which the cluster could not fence, so `
+    + `nothing was changed: add that address to this host's line in ${source}`);
 }
 
 /** Keeps the administrator's other settings, such as a fence program. */
@@ -139,6 +152,7 @@ export async function planFencing(s: Setup, request: FencingRequest): Promise<Fe
     refuse(`this host cannot fence, so nothing was changed: ${failure}; repair the fence device, `
       + 'or give a corrected table with --fence FILE');
   }
+  if (s.args.flag('members')) await checkSourcesListed(request.members, tested.hosts, source);
 
   const isRunning = s.hasSystemd && await isDaemonReady() &&
     await unitProperty(UNIT, 'UnitFileState') === 'enabled';

@@ -42,7 +42,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
         'fence device to check; --dry-run validates a fence program');
     }
     const context = { clock: io.env.clock, env: config.exported, timeoutMs: config.timeoutMs };
-    const failures = await checkDevices(io, config.devices, context, config.parallelMax);
+    const { failures } = await checkDevices(io, config.devices, context, config.parallelMax);
     return failures.length === 0 ? 0 : 1;
   }
   if (args.flag('dry-run')) await dryRun(io, path, config);
