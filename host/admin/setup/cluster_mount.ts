@@ -113,8 +113,10 @@ async function changeMembers(s: Setup, v: VolumePlan, members: readonly number[]
     });
   } catch (e) {
     const state = wasStarted ? await mountAgain(s, v) : '';
-    refuse(`the members were not changed: ${asScoutfsError(e).message
-      .replace('--crashed', '"scoutfs change-quorum-config --crashed"')}${state}`);
+    const command =
+      '"scoutfs change-quorum-config --offline --crashed -Q NR,ADDR,PORT META-DEVICE"';
+    refuse(`the members were not changed: ${
+      asScoutfsError(e).message.replace('--crashed', command)}${state}`);
   }
 }
 

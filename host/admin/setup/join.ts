@@ -80,8 +80,8 @@ export async function checkJoinable(s: Setup, d: Devices, file: JoinFile): Promi
         + `volume has been replaced, ${renewalOf(file)}`);
     }
     if (isMetaSuper(sb) && addrsOf(configuredSlots(sb.qconf.slots)).some(isLoopback)) {
-      refuse(`${path} has the volume of a single host: complete "scoutfs setup --members" on that `
-        + 'host first');
+      refuse(`${path} has the volume of a single host: complete "scoutfs setup --members A,B,C `
+        + 'MOUNT-POINT" on that host first');
     }
   }
 }
