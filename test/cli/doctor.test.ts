@@ -370,6 +370,36 @@ t.test('a report has no part of a mount point name', async (t) => {
   t.match(shown(texts.log), /mount failed: <path>: not a directory\n/);
 });
 
+t.test('only the fencing daemon counts as one', async (t) => {
+  const level = (command: string): Level | undefined => examine(factsOf(t.testdir(),
+    { host: { '/proc/8/cmdline': `${command.replaceAll(' ', '\0')}\0` } }))
+    .find((f) => f.check === 'fence agent')?.level;
+
+  for (const command of ['/usr/libexec/scoutfs/node /lib/scoutfs-fenced.js -c /etc/my.conf',
+    'node /usr/bin/scoutfs-fenced', 'node --no-warnings /lib/scoutfs.js fenced --config=/etc/n',
+    '/usr/bin/bash /usr/libexec/scoutfs-fenced/scoutfs-fenced']) {
+    t.equal(level(command), 'ok', command);
+  }
+  for (const command of ['journalctl -fu scoutfs-fenced', 'tail -f scoutfs-fenced.conf',
+    'man scoutfs-fenced', 'node /lib/scoutfs.js fenced --check', 'node /lib/scoutfs-fenced.js -n',
+    'node /lib/scoutfs.js help fenced']) {
+    t.equal(level(command), 'warning', command);
+  }
+});
+
+t.test('a member without a fence device', async (t) => {
+  const facts = factsOf(t.testdir(), {});
+  const text = (hosts: number[] | null): string => examine({ ...facts, setups: [{ dir: '/mnt/a',
+    options: [], mount: null, record: null, units: null, mountPoint: null,
+    runs: { dump: null, scrub: null, drill: null },
+    fencing: { error: null, addrs: hosts?.map((nr) => 0x0a090000 + nr) ?? null } }] })
+    .filter((f) => f.check === 'fence agent').map((f) => `${f.level} ${f.text}`).join('\n');
+
+  t.match(text([1, 2]), /^warning .*no line for 10\.9\.0\.3$/);
+  t.match(text([1, 2, 3]), /^ok /);
+  t.match(text(null), /^ok /, 'a fence program needs no table');
+});
+
 t.test('the advice for the corrupt sync log of a fenced mount', async (t) => {
   const rid = '2'.padStart(16, '0');
   const facts = factsOf(t.testdir(), { control: {

@@ -8,7 +8,8 @@ import { join } from 'node:path';
 import t from 'tap';
 import { clustersOf } from '../../host/admin/cluster_view.js';
 import { dumpRecordPath } from '../../host/admin/doctor/dump_check.js';
-import type { MountFacts, SetupFacts } from '../../host/admin/doctor/finding.js';
+import type { Facts, MountFacts, SetupFacts, VolumeFacts } from
+  '../../host/admin/doctor/finding.js';
 import { needsAttention } from '../../host/admin/doctor/finding.js';
 import { setupEntries } from '../../host/admin/doctor/setup_probe.js';
 import type { Verdict } from '../../host/admin/doctor/verdict.js';
@@ -22,12 +23,14 @@ import type { StatusFacts } from '../../host/cli/archive/status_verdict.js';
 import { verdictLines } from '../../host/cli/archive/status_verdict.js';
 import type { Clock } from '../../host/env/clock.js';
 import { realClock } from '../../host/env/clock.js';
+import type { DeviceProbe } from '../../host/env/device/probe.js';
 import { realEnv } from '../../host/env/env.js';
 import type { MountInfo } from '../../host/env/os/rundir.js';
 import type { SystemFiles } from '../../host/env/os/system_files.js';
 import type { UnitState } from '../../host/env/os/systemd.js';
 import type { AgentReport, VolumeReport } from '../../host/observe/archive/agent_report.js';
 import { REPORT_FILE } from '../../host/observe/archive/agent_report.js';
+import { STARTING } from '../../host/super/host_sync.js';
 import { sampleReport } from '../archiver/sample_report.js';
 import { tempDir } from '../lib/shared.js';
 
@@ -55,13 +58,20 @@ interface Host {
   days?: number;
   /** The control file debug/volume. */
   space?: string;
+  control?: Record<string, string>;
+  mount?: Partial<MountFacts>;
+  devices?: Partial<VolumeFacts>;
+  logs?: Facts['logs'];
+  /** A second volume, on /mnt/b. */
+  second?: Host;
 }
 
 const DUMPS_OFF: Host = { units: { [DUMP_TIMER]: { isActive: false } } };
 const DUMP_FAILED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStatus: 2 } } };
 const NO_AGENT: Host = { report: { running: false } };
 const NOT_UPLOADED: Host =
-  { files: { [dumpRecordPath('f', 'dump_upload')]: '{"device":"/dev/m","failed":["t-1"]}' } };
+  { files: { [dumpRecordPath('a', 'dump_upload')]: '{"device":"/dev/m","failed":["t-1"]}' } };
+const UNMOUNTED: Host = { setup: { mount: null } };
 const REMOUNTED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStatus: 3 } } };
 
 function down(...names: string[]): Host {
@@ -69,27 +79,46 @@ function down(...names: string[]): Host {
     state: names.includes(name) ? 'down' : 'up', errors: 0, missingCopies: 0, badCopies: 0 })) } };
 }
 
+function members(last: string): Host {
+  return { control: { 'debug/members': ['leader', 'begun', last].map((state, nr) =>
+    `slot ${nr} addr 10.0.0.${nr + 1}:1 state ${state} rid ${nr} term 1\n`).join('') } };
+}
+
 function systemOf(files: Record<string, string> = {}): SystemFiles {
   return { read: (path) => files[path] ?? '', names: () => [], link: () => '',
     exists: (path) => path in files || path === '/dev/fuse' };
 }
 
-async function check(h: Host): Promise<Verdict> {
+async function setupOf(h: Host, name: string, fsid: bigint): Promise<SetupFacts> {
+  const mountPoint = `/mnt/${name}`;
   const report = sampleReport({ kitSec: NOW_SEC, recoveryPointSec: 77, ...h.report }, h.volume);
   const mount: MountFacts = { stopped: false, logPath: null,
-    mount: { ident: 'f', mountPoint: '/mnt/a', fsid: 1n, rid: 1n, pid: 7 } as MountInfo,
-    files: new Map([[REPORT_FILE, JSON.stringify(report)], ['debug/volume', h.space ?? '']]) };
-  const units = await readUnits('/mnt/a', '/dev/m', async (names) => names.map((name) => ({
+    mount: { ident: name, mountPoint, fsid, rid: 1n, pid: 7 } as MountInfo,
+    files: new Map(Object.entries(
+      { [REPORT_FILE]: JSON.stringify(report), 'debug/volume': h.space ?? '', ...h.control })),
+    ...h.mount };
+  const units = await readUnits(mountPoint, '/dev/m', async (names) => names.map((unit) => ({
     isMasked: false, isEnabled: true, isActive: true, hasFailed: false, exitStatus: 0,
-    ...h.units?.[name] })));
-  const setup: SetupFacts = { dir: '/mnt/a', options: [], mount, units, mountPoint: null,
+    ...h.units?.[unit] })));
+  return { dir: mountPoint, options: [], mount, units, mountPoint: null,
     record: { sec: NOW_SEC - (h.days ?? 0) * DAY_SEC, fsid: '1', archiveId: 'a' },
     runs: { dump: { sec: NOW_SEC, passed: true }, scrub: null, drill: null, ...h.runs },
     ...h.setup };
+}
 
-  return verdictOf({ nowSec: NOW_SEC, isRoot: true, system: systemOf(h.files), setups: [setup],
-    mounts: setup.mount === null ? [] : [mount], dead: [], volumes: [], logs: [],
-    clusters: h.space === undefined ? [] : clustersOf([mount]) });
+const device = (state: DeviceProbe['state'], unallocatedBytes = 0): DeviceProbe => ({
+  path: '/m.img', state, kind: 'file', majMin: '', sizeBytes: 0, unallocatedBytes,
+  belowFreeBytes: 0, blocks: new Uint8Array(0) });
+
+async function check(h: Host): Promise<Verdict> {
+  const setups = [await setupOf(h, 'a', 1n),
+    ...h.second === undefined ? [] : [await setupOf(h.second, 'b', 2n)]];
+  const mounts = setups.flatMap(({ mount }) => mount ?? []);
+  const volumes = h.devices === undefined ? [] : [{ meta: device('read'), data: null, sb: null,
+    fault: null, mounts: mounts.slice(0, 1), writers: [], latestEvent: null, ...h.devices }];
+
+  return verdictOf({ nowSec: NOW_SEC, isRoot: true, system: systemOf(h.files), setups, mounts,
+    dead: [], volumes, logs: h.logs ?? [], clusters: clustersOf(mounts) });
 }
 
 class Timer {
@@ -143,6 +172,7 @@ t.test('the checks after setup', async (t) => {
     [{ runs: { drill: ran(180) } }, /^a drill is overdue/],
     [{ runs: { drill: ran(1, false) } }, /drill has failed/],
     [{ report: { kitSec: null } }, /no recovery kit/],
+    [{ setup: { record: null, hasFailedSetup: true } }, /^its background setup has failed.*t\/a$/],
   ];
 
   for (const [host, expected] of rows) {
@@ -170,6 +200,8 @@ t.test('only volumes of setup get these checks', async (t) => {
   t.equal(count({}), 0, 'a line that the administrator has written');
   t.equal(count(dropIn), 1, 'the setup of release 0.4.0');
   t.equal(count({ ...dropIn, '/etc/fstab': '' }), 0, 'an undone setup');
+  t.equal(count({ '/etc/systemd/system/mnt-a.mount.wants/scoutfs-setup@mnt-a.service': '' }), 1,
+    'a setup that continues in the background');
 });
 
 t.test("doctor's recovery point needs present evidence", async (t) => {
@@ -245,6 +277,50 @@ t.test('the consequences of a failed target', async (t) => {
   t.match(sent, /New:\n.*not uploaded/, 'one that lasts is a fault of its own');
 });
 
+t.test('an open alert hides no unrelated fault', async (t) => {
+  const record = (name: 'dump_upload' | 'dump_space', fields: object): Host =>
+    ({ files: { [dumpRecordPath('a', name)]: JSON.stringify(fields) } });
+  const failed = (names: string[] | null): Host =>
+    record('dump_upload', { device: '/dev/m', failed: names });
+  const rows: [Host, Host, RegExp][] = [
+    [down('t-1'), failed(['t-1', 't-2']), /New:\n.*not uploaded to target t-2/],
+    [down('t-1'), failed(null), /New:\n.*not uploaded to any target/],
+    [{ second: down('t-1') }, NOT_UPLOADED, /New:\n.*not uploaded to target t-1/],
+    [{ files: { '/etc/fstab': '/dev/d /mnt/a scoutfs noauto 0 0\n', '/sbin/mount.scoutfs': '' } },
+      DUMP_FAILED, /New:\n.*dump has failed/],
+    [{ files: { '/proc/7/cmdline': 'node\0/gone.js\0' } }, DUMP_FAILED, /New:\n.*dump has failed/],
+    [record('dump_space', { dir: '/dumps', keep: 9, dumpBytes: 1, roomBytes: 5 }), REMOUNTED,
+      /New:\n.*not uploaded to all targets/],
+  ];
+
+  for (const [open, fault, expected] of rows) {
+    const timer = new Timer();
+    t.match(await timer.run(open), 'New:');
+    t.match(await timer.run({ ...open, ...fault }), expected);
+  }
+});
+
+t.test('the dump of a mount that does not respond', async (t) => {
+  const timer = new Timer();
+  const hung = { mount: { files: null } };
+  t.match(await timer.run(hung), 'not responding');
+  t.equal(await timer.run({ ...hung, ...DUMP_FAILED }), '');
+  t.equal(await timer.run(DUMP_FAILED), '', 'the repair waits for the next dump');
+  t.match(await timer.run({}), HEALTHY);
+});
+
+t.test('an alert without evidence hides its consequences for two hours at most', async (t) => {
+  const timer = new Timer();
+  await timer.run(down('t-1'));
+  await timer.run(NO_AGENT);
+
+  const host = { ...NO_AGENT, ...NOT_UPLOADED };
+  t.equal(await timer.run(host), '');
+  let sent = '';
+  for (let minutes = 0; minutes <= 120; minutes += 5) sent += await timer.run(host);
+  t.match(sent, /New:\n.*not uploaded[^]*Not confirmed as repaired:\n.*t-1/);
+});
+
 t.test('an upload fails before the agent notices the outage', async (t) => {
   const timer = new Timer();
   const outage = { ...NOT_UPLOADED, ...down('t-1') };
@@ -271,6 +347,53 @@ t.test('a lack of evidence is no repair', async (t) => {
   let sent = '';
   for (let minutes = 0; minutes <= 180; minutes += 5) sent += await timer.run(NO_AGENT);
   t.equal(sent, '', 'however long it lasts');
+});
+
+t.test('a probe that fails ends no alert', async (t) => {
+  const logged = { mount: { logPath: '/log' } };
+  const rows: Record<string, [fault: Host, unknown: Host]> = {
+    'quorum blocks': [members('absent'), {}],
+    'systemd': [DUMPS_OFF, { setup: { units: 'unknown' } }],
+    'result of the dump': [DUMP_FAILED, { setup: { units: 'unknown' } }],
+    'health record': [{ days: 15 }, { setup: { record: null } }],
+    'free space': [{ space: 'data total 100 free 5\n' }, {}],
+    'state directory': [{ mount: { stateDir: 'lost' } }, { mount: { stateDir: 'busy' } }],
+    'recovery kit': [{ report: { kitSec: null } }, { control: { [REPORT_FILE]: '' } }],
+    'sync': [{ control: { 'debug/sync': 'sync no: no loop device\n' } },
+      { control: { 'debug/sync': `sync no: ${STARTING}\n` } }],
+    'device': [{ devices: { meta: device('read', 1) } }, { devices: { meta: device('silent') } }],
+    'sync logs': [{ devices: { syncLogs: { records: null, corruption: 'corrupt' } } },
+      { devices: { syncLogs: null } }],
+    'log': [{ ...logged, logs: [{ path: '/log', sizeBytes: 2 ** 40, text: '', lines: [] }] },
+      logged],
+  };
+
+  for (const [name, [fault, unknown]] of Object.entries(rows)) {
+    const timer = new Timer();
+    t.match(await timer.run(fault), 'New:', name);
+    t.notMatch(await timer.run(unknown), 'No longer found', name);
+  }
+});
+
+t.test('a volume without evidence holds only its own alerts', async (t) => {
+  const rows: [fault: Host, repaired: Host][] = [[down('t-1'), {}], [NOT_UPLOADED, {}],
+    [members('absent'), members('begun')], [{ units: { 'scoutfs-fenced.service':
+      { isEnabled: false } } }, {}], [{ files: { '/proc/meminfo': 'MemAvailable: 1 kB' } }, {}]];
+
+  for (const second of [UNMOUNTED, NO_AGENT]) {
+    for (const [fault, repaired] of rows) {
+      const timer = new Timer();
+      t.match(await timer.run({ ...fault, second }), 'New:');
+      t.match(await timer.run({ ...repaired, second }), 'No longer found');
+      t.match(await timer.run({ ...fault, second }), 'New:');
+    }
+  }
+
+  for (const fault of [down('t-1'), NOT_UPLOADED, members('absent')]) {
+    const timer = new Timer();
+    await timer.run({ ...fault, second: {} });
+    t.equal(await timer.run({ ...UNMOUNTED, second: {} }), '', 'its own');
+  }
 });
 
 t.test('an undelivered message', async (t) => {
@@ -323,4 +446,19 @@ t.test('the program', async (t) => {
   t.equal(fs.readFileSync(`${path}.out`, 'utf8'), 'text\n');
   await t.rejects(send('echo no route >&2; exit 7'), /status 7 \(no route\)/);
   await t.rejects(send('sleep 100', fast), /within 60 s and was killed/);
+});
+
+const AS_ROOT = { skip: process.geteuid?.() !== 0 && 'needs root' };
+
+t.test('a program of another user', AS_ROOT, async (t) => {
+  const parent = fs.mkdtempSync(join(dir, 'owned'));
+  const path = join(parent, 'notify');
+  fs.writeFileSync(path, '', { mode: 0o755 });
+  t.doesNotThrow(() => { checkProgram(path); });
+
+  fs.chownSync(path, 1234, 0);
+  t.throws(() => { checkProgram(path); }, /can be changed by other users/);
+  fs.chownSync(path, 0, 0);
+  fs.chownSync(parent, 1234, 0);
+  t.throws(() => { checkProgram(path); }, /who can change .*owned/);
 });

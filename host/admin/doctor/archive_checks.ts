@@ -12,7 +12,7 @@ import { STATE_DIR, stateDirFault } from '../../observe/archive/state_dir.js';
 import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import { ageText, bytesText, counted } from '../../util/text.js';
 import type { Check, Facts, Finding, MountFacts, StateDirFacts } from './finding.js';
-import { following, note, problem, warning } from './finding.js';
+import { asCause, following, note, problem, warning } from './finding.js';
 
 /** A copy is overdue this long after the policy's `after`. The alert rules use the same values. */
 export const OVERDUE_SEC = 3600;
@@ -115,7 +115,7 @@ function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts):
 function targetFindings({ dir, report }: Agent): Finding[] {
   const level = report.targets.some(({ state }) => state === 'up') ? warning : problem;
   return report.targets.flatMap(({ name, state }) => state === 'up' ? []
-    : [level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS)]);
+    : [asCause(level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS))]);
 }
 
 interface Tape {

@@ -13,8 +13,8 @@ import type { Cluster, ClusterMember, ClusterWait } from '../cluster_view.js';
 import { isMissing, mayReconnect, quorumText } from '../cluster_view.js';
 import { controlDirOf } from '../../env/os/rundir.js';
 import { openRequests } from '../fencing/requests.js';
-import type { Check, Finding, VolumeFacts } from './finding.js';
-import { note, problem, warning } from './finding.js';
+import type { Check, Facts, Finding, VolumeFacts } from './finding.js';
+import { asCause, note, problem, warning } from './finding.js';
 import { hasFenceAgent } from './host_checks.js';
 import { pidPath } from '../../env/os/proc.js';
 import { SYNC_LOG_ADVICE } from '../../disk/sync_log/read.js';
@@ -127,7 +127,7 @@ const members: Check = {
   find: ({ clusters }) => clusters.flatMap((c) => [
     ...(c.members ?? []).flatMap((m) => [...unreachable(c, m), ...unfenced(m)]),
     ...disconnected(c), ...withoutSpare(c), ...unread(c),
-  ]),
+  ].map((finding) => ({ ...finding, mount_points: c.here.map((h) => h.mountPoint) }))),
 };
 
 interface Connection {
@@ -167,10 +167,8 @@ const packets: Check = {
   },
 };
 
-const daemons: Check = {
-  name: 'daemons',
-  okText: (f) => f.mounts.length > 0 ? 'all are responding' : '',
-  find: (f) => [
+function unresponsive(f: Facts): Finding[] {
+  return [
     ...f.dead.map((dir) => problem(dir, 'its daemon has died: processes get "Transport endpoint ' +
       'is not connected"', 'mount it again; see its log for the cause')),
     ...f.mounts.flatMap(({ mount: m, files, stopped }) => stopped
@@ -179,6 +177,14 @@ const daemons: Check = {
       : files !== null ? [] : [problem(m.mountPoint,
         `its daemon (process ${m.pid}) is not responding`, 
         'see its log; if this persists, run scoutfs umount -f MOUNT and mount again')]),
+  ];
+}
+
+const daemons: Check = {
+  name: 'daemons',
+  okText: (f) => f.mounts.length > 0 ? 'all are responding' : '',
+  find: (f) => [
+    ...unresponsive(f).map(asCause),
     ...f.mounts.flatMap(({ mount: m }) => {
       const program = f.system.read(pidPath(m.pid, 'cmdline')).split('\0')[1] ?? '';
       return program === '' || f.system.exists(program) ? [] : [warning(m.mountPoint,

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { recordOf } from '../../env/os/rundir.js';
 import { bytesText } from '../../util/text.js';
 import type { Check, Facts, Finding, MountFacts } from './finding.js';
-import { following, problem, warning } from './finding.js';
+import { asCause, following, problem, warning } from './finding.js';
 
 export interface DumpSpace {
   dir: string;
@@ -33,11 +33,18 @@ export const dumpRecordPath = (ident: string, name: keyof DumpRecords): string =
 export const hasUploadRecord = ({ system }: Facts, { mount }: MountFacts): boolean =>
   system.exists(dumpRecordPath(mount.ident, 'dump_upload'));
 
-function recorded<K extends keyof DumpRecords>(f: Facts, name: K): DumpRecords[K][] {
-  const texts = new Set(f.mounts.map((m) => f.system.read(dumpRecordPath(m.mount.ident, name))));
-  return [...texts].flatMap((text) => {
+/** Each record once, with the mounts that have it. */
+function recorded<K extends keyof DumpRecords>(f: Facts, name: K):
+{ record: DumpRecords[K]; dirs: string[] }[] {
+  const dirsByText = new Map<string, string[]>();
+  for (const { mount } of f.mounts) {
+    const text = f.system.read(dumpRecordPath(mount.ident, name));
+    dirsByText.set(text, [...dirsByText.get(text) ?? [], mount.mountPoint]);
+  }
+
+  return [...dirsByText].flatMap(([text, dirs]) => {
     try {
-      return [JSON.parse(text) as DumpRecords[K]];
+      return [{ record: JSON.parse(text) as DumpRecords[K], dirs }];
     } catch {
       return [];
     }
@@ -57,16 +64,23 @@ function shortage({ dir, keep, dumpBytes, roomBytes }: DumpSpace): Finding[] {
 }
 
 function failedUploads({ device, failed }: DumpRecords['dump_upload']): Finding[] {
-  return (failed?.map((name) => `target ${name}`) ?? ['any target']).map((where) =>
-    following(['archive targets'],
-      warning(device, `the last metadata dump was not uploaded to ${where}`,
-        "see the output of the dump; for the timer, run 'journalctl -t scoutfs-dump'")));
+  const failure = (where: string): Finding =>
+    asCause(warning(device, `the last metadata dump was not uploaded to ${where}`,
+      "see the output of the dump; for the timer, run 'journalctl -t scoutfs-dump'"));
+  return failed?.map((name) => following(['archive targets'], failure(`target ${name}`))) ??
+    [failure('any target')];
+}
+
+function findingsOf<K extends keyof DumpRecords>(f: Facts, name: K,
+  find: (record: DumpRecords[K]) => Finding[]): Finding[] {
+  return recorded(f, name).flatMap(({ record, dirs }) =>
+    find(record).map((finding) => ({ ...finding, mount_points: dirs })));
 }
 
 export const DUMP_CHECK: Check = {
   name: 'dumps',
   okText: (f) => recorded(f, 'dump_space').length > 0
     ? 'the metadata dumps fit into their directory' : '',
-  find: (f) => [...recorded(f, 'dump_space').flatMap(shortage),
-    ...recorded(f, 'dump_upload').flatMap(failedUploads)],
+  find: (f) => [...findingsOf(f, 'dump_space', shortage),
+    ...findingsOf(f, 'dump_upload', failedUploads)],
 };

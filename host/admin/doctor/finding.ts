@@ -33,6 +33,10 @@ export interface Finding {
   advice: string;
   /** The checks whose findings would explain this one. */
   follows?: readonly string[];
+  /** An outage or a failed upload. No other finding explains those that follow its check. */
+  is_cause?: true;
+  /** The mounts that it was found on. `verdictOf` adds them if the check has not. */
+  mount_points?: readonly string[];
 }
 
 /** An `error` or `warn` log line from the last 24 hours. */
@@ -108,8 +112,15 @@ export interface SetupFacts {
   units: VolumeUnits | 'unknown' | null;
   /** The directory beneath the mount; null if this user may not examine it. */
   mountPoint: { isImmutable: boolean; hasFiles: boolean } | null;
-  /** If `setup` has made this host a member: why scoutfs-fenced cannot load its configuration. */
-  fencing?: { error: string | null };
+  /** If `setup` has made this host a member. */
+  fencing?: {
+    /** Why scoutfs-fenced cannot load its configuration. */
+    error: string | null;
+    /** The hosts in its table; null if that was not read, or a fence program runs first. */
+    addrs: readonly number[] | null;
+  };
+  /** scoutfs-setup@.service is enabled, and its last run has failed. */
+  hasFailedSetup?: boolean;
 }
 
 export interface Facts {
@@ -143,6 +154,8 @@ export const problem = atLevel('trouble');
 
 export const following = (checks: readonly string[], finding: Finding): Finding =>
   ({ ...finding, follows: checks });
+
+export const asCause = (finding: Finding): Finding => ({ ...finding, is_cause: true });
 
 export const needsAttention = ({ level }: Finding): boolean =>
   level === 'warning' || level === 'trouble';

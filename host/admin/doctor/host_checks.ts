@@ -4,6 +4,7 @@
  * platform.md lists what each kernel version lacks. Vendors backport features, so a missing
  * feature is only a note, unless the version cannot mount at all.
  */
+import { basename } from 'node:path';
 import { isLocalAddr } from '../../env/host_addr.js';
 import { deviceOf, mountTable } from '../../env/os/mount_table.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
@@ -12,9 +13,9 @@ import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { NOT_REQUESTED, STARTING } from '../../super/host_sync.js';
 import { bytesText, shellWord } from '../../util/text.js';
-import { isLoopback } from '../setup/members.js';
-import type { Check, Facts, Finding, SetupFacts } from './finding.js';
-import { note, problem, warning } from './finding.js';
+import { addrsText, isLoopback } from '../setup/members.js';
+import type { Check, Facts, Finding, MountFacts, SetupFacts } from './finding.js';
+import { asCause, note, problem, warning } from './finding.js';
 import { pidPath, procRoot } from '../../env/os/proc.js';
 
 /** The first Linux version with each feature, and the effect on earlier versions. */
@@ -29,6 +30,9 @@ const LEAST_AVAILABLE_BYTES = 256 * 1024 * 1024;
 /** Hosts with time synchronization differ by less than this. */
 const CLOCK_MAX_SEC = 10;
 const SBIN = '/sbin';
+const INTERPRETER = /^(node|(ba)?sh$)/;
+/** --check and --dry-run of `scoutfs fenced`, which can be abbreviated. */
+const ONE_SHOT_OPTION = /^(--ch|--dr|-n)/;
 
 function release(system: SystemFiles): string {
   return system.read('/proc/sys/kernel/osrelease').trim();
@@ -75,6 +79,13 @@ const fuse: Check = {
   },
 };
 
+function whyNoCommit(files: MountFacts['files'], call: 'sync' | 'syncfs'): string | undefined {
+  return new RegExp(`^${call} no: (.*)`, 'm').exec(files?.get('debug/sync') ?? '')?.[1];
+}
+
+export const isSyncStarting = (files: MountFacts['files']): boolean =>
+  [whyNoCommit(files, 'sync'), whyNoCommit(files, 'syncfs')].includes(STARTING);
+
 const sync: Check = {
   name: 'sync',
   okText: ({ mounts }) => mounts.some((m) => m.files?.has('debug/sync')) ? 'sync(2) commits' : '',
@@ -84,10 +95,8 @@ const sync: Check = {
       return [problem(mount.mountPoint, 'every sync(2) on this host blocks while the daemon is ' +
         'stopped, because the mount has the option syncfs', `kill -CONT ${mount.pid}`)];
     }
-    const whyNot = (call: string): string | undefined =>
-      new RegExp(`^${call} no: (.*)`, 'm').exec(files?.get('debug/sync') ?? '')?.[1];
-    const [noSync, noSyncfs] = [whyNot('sync'), whyNot('syncfs')];
-    if (noSync === STARTING || noSyncfs === STARTING) return [];
+    if (isSyncStarting(files)) return [];
+    const [noSync, noSyncfs] = [whyNoCommit(files, 'sync'), whyNoCommit(files, 'syncfs')];
     if (noSync !== undefined) {
       return [warning(mount.mountPoint, `sync(2) does not commit, so a crash after it loses up ` +
         `to 10 s of changes: ${noSync}`, 'provide what is missing (modprobe loop, or pass loop ' +
@@ -130,31 +139,48 @@ const helpers: Check = {
   },
 };
 
+/** The volumes in /etc/fstab that should be mounted, and are not. */
+export function unmountedDirs({ system }: Facts): string[] {
+  const mounted = new Set(mountTable().map((e) => e.dir));
+  return fstabEntries(system)
+    .flatMap(({ dir, options }) => (options.includes('noauto') || mounted.has(dir) ? [] : dir));
+}
+
 const fstab: Check = {
   name: 'fstab',
   okText: ({ system }) => fstabEntries(system).length === 0 ? ''
     : 'volumes in /etc/fstab are mounted and have _netdev',
-  find({ system }) {
-    const mounted = new Set(mountTable().map((e) => e.dir));
-    return fstabEntries(system).flatMap(({ dir, options }) => {
+  find(f) {
+    const unmounted = unmountedDirs(f);
+    return fstabEntries(f.system).flatMap(({ dir, options }) => {
       const found: Finding[] = [];
       if (!options.includes('_netdev')) {
         found.push(warning(dir, 'has no _netdev in /etc/fstab: it is mounted before the network ' +
           'is up, and unmounted after the network is down', 'add _netdev to its options'));
       }
-      if (!options.includes('noauto') && !mounted.has(dir)) {
-        found.push(warning(dir, 'is in /etc/fstab and not mounted',
-          `mount ${dir}, and check why it was not mounted`));
+      if (unmounted.includes(dir)) {
+        found.push(asCause(warning(dir, 'is in /etc/fstab and not mounted',
+          `mount ${dir}, and check why it was not mounted`)));
       }
       return found;
     });
   },
 };
 
+/** Upstream's daemon is a shell script. */
+function isFenceDaemon(cmdline: string): boolean {
+  const [interpreter = '', ...words] = cmdline.split('\0');
+  const [script = '', command] = words.filter((word) => !word.startsWith('-'));
+  const name = basename(script, '.js');
+  return INTERPRETER.test(basename(interpreter)) &&
+    (name === 'scoutfs-fenced' || (name === 'scoutfs' && command === 'fenced')) &&
+    !words.some((word) => ONE_SHOT_OPTION.test(word));
+}
+
 /** Whether a fence agent is running on this host. */
 export function hasFenceAgent(system: SystemFiles): boolean {
   return system.names(procRoot()).some((pid) => /^\d+$/.test(pid) &&
-    /scoutfs-fenced|scoutfs(\.js)?\0fenced\0/.test(system.read(pidPath(+pid, 'cmdline'))));
+    isFenceDaemon(system.read(pidPath(+pid, 'cmdline'))));
 }
 
 /** Whether a local quorum member's volume has slots on other hosts. */
@@ -172,14 +198,28 @@ function setupClusters({ setups = [], volumes }: Facts): SetupFacts[] {
 
 const needsFencing = (f: Facts): boolean => hasOtherHosts(f) || setupClusters(f).length > 0;
 
+/** The leader fences the mounts of its own host without a device. */
+function tableFindings({ volumes }: Facts, { dir, fencing }: SetupFacts): Finding[] {
+  const command = `scoutfs setup --fence FILE ${shellWord(dir)}`;
+  if (fencing?.error != null) {
+    return [warning(dir, `scoutfs-fenced cannot load its configuration: ${fencing.error}`,
+      `correct that file, or run ${command}`)];
+  }
+
+  const sb = volumes.find((v) => v.mounts.some(({ mount }) => mount.mountPoint === dir))?.sb;
+  const missing = (sb == null ? [] : presentSlots(sb.qconf)).map(({ at }) => at.addr)
+    .filter((addr) => fencing?.addrs?.includes(addr) === false && !isLocalAddr(addr));
+  return missing.length === 0 ? [] : [warning(dir, 'this host cannot fence all members: the table '
+    + `of fence devices has no line for ${addrsText(missing)}`,
+  `add the missing lines, and run ${command}`)];
+}
+
 const agent: Check = {
   name: 'fence agent',
   okText: (f) => needsFencing(f) ? 'scoutfs-fenced is running'
     : f.mounts.length > 0 ? 'not needed: all quorum slots are on this host' : '',
   find(f) {
-    const found = setupClusters(f).flatMap(({ dir, fencing }) => fencing?.error == null ? []
-      : [warning(dir, `scoutfs-fenced cannot load its configuration: ${fencing.error}`,
-        `correct that file, or run scoutfs setup --fence FILE ${shellWord(dir)}`)]);
+    const found = setupClusters(f).flatMap((s) => tableFindings(f, s));
     return !needsFencing(f) || hasFenceAgent(f.system) ? found : [...found, warning('',
       'scoutfs-fenced is not running: if another host fails while the leader is on this host, ' +
         'mounts that need its locks will block',

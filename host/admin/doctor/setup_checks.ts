@@ -55,6 +55,11 @@ function unitFindings(f: Facts, s: SetupFacts): Finding[] {
     });
 }
 
+function backgroundFindings({ dir, hasFailedSetup }: SetupFacts): Finding[] {
+  return hasFailedSetup !== true ? [] : [warning(dir, 'its background setup has failed',
+    `see 'journalctl -t scoutfs-setup', then run ${SETUP}`)];
+}
+
 function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts): Finding[] {
   const found: Finding[] = [];
   if (record === null) found.push(note(dir, 'its dumps and scrubs are not monitored', SETUP));
@@ -156,7 +161,8 @@ export const SETUP_CHECKS: readonly Check[] = [
   { name: 'setup',
     okText: ({ setups = [] }) => (setups.length === 0 ? '' : 'its services and files are in place'),
     find: (f) => [...notifyFindings(f), ...fenceFindings(f), ...(f.setups ?? [])
-      .flatMap((s) => [...unitFindings(f, s), ...fileFindings(f, s), ...kitFindings(s)])] },
+      .flatMap((s) => [...backgroundFindings(s), ...unitFindings(f, s), ...fileFindings(f, s)])] },
+  { name: 'recovery kit', okText: () => '', find: (f) => (f.setups ?? []).flatMap(kitFindings) },
   jobCheck('dump', dumpFindings), jobCheck('scrub', scrubFindings),
   jobCheck('drill', drillFindings),
 ];

@@ -5,7 +5,7 @@
  * Invariant: nothing here accesses a volume, so it works while one is unmounted or hangs.
  */
 import type { SystemFiles } from '../../env/os/system_files.js';
-import { hasSystemd } from '../../env/os/systemd.js';
+import { hasSystemd, unitStates } from '../../env/os/systemd.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -16,7 +16,12 @@ import { joinPathOf } from '../setup/members.js';
 import { planMountPoint } from '../setup/mount_point.js';
 import { configDirOf } from '../setup/plan.js';
 import { dropInOf, dumpStemOf, readUnits } from '../setup/wanted_units.js';
+import { mountUnitOf, setupUnitOf } from '../units.js';
 import type { MountFacts, SetupFacts } from './finding.js';
+
+/** `systemctl enable` creates this link, which `setup` removes when all steps are done. */
+const isSetupPending = (system: SystemFiles, dir: string): boolean =>
+  system.exists(`/etc/systemd/system/${mountUnitOf(dir)}.wants/${setupUnitOf(dir)}`);
 
 /** The drop-in identifies a volume of a release without health records. */
 export function setupEntries(system: SystemFiles): FstabEntry[] {
@@ -24,7 +29,7 @@ export function setupEntries(system: SystemFiles): FstabEntry[] {
   if (process.env['SCOUTFS_RUN_DIR'] !== undefined) return [];
 
   return parseFstab(system.read(FSTAB)).filter((entry) => entry.isScoutfs &&
-    (readSetupRecord(system, entry.dir) !== null ||
+    (readSetupRecord(system, entry.dir) !== null || isSetupPending(system, entry.dir) ||
       system.exists(dropInOf(`${dumpStemOf(metaDeviceOf(entry))}.service`))));
 }
 
@@ -42,9 +47,25 @@ async function probeFencing(system: SystemFiles, dir: string):
 Promise<Pick<SetupFacts, 'fencing'>> {
   if (!system.exists(joinPathOf({ configDir: configDirOf(dir) }))) return {};
 
-  const error = process.getuid?.() !== 0 ? null : await loadSetup(FENCED_CONFIG_DEFAULT)
-    .then(() => null, (e: unknown) => asScoutfsError(e).message);
-  return { fencing: { error } };
+  if (process.getuid?.() !== 0) return { fencing: { error: null, addrs: null } };
+
+  try {
+    const { run, devices } = await loadSetup(FENCED_CONFIG_DEFAULT);
+    return { fencing: { error: null, addrs: run === '' ? devices.flatMap((d) => d.addrs) : null } };
+  } catch (e) {
+    return { fencing: { error: asScoutfsError(e).message, addrs: null } };
+  }
+}
+
+async function probeUnits(system: SystemFiles, entry: FstabEntry):
+Promise<Pick<SetupFacts, 'units' | 'hasFailedSetup'>> {
+  if (!hasSystemd()) return { units: null };
+
+  const { dir } = entry;
+  const [units, pending] = await Promise.all([readUnits(dir, metaDeviceOf(entry)),
+    isSetupPending(system, dir) ? unitStates([setupUnitOf(dir)]) : []]);
+  return units === null || pending === null ? { units: 'unknown' }
+    : { units, hasFailedSetup: pending.some((state) => state.hasFailed) };
 }
 
 export async function probeSetup(system: SystemFiles, entry: FstabEntry,
@@ -56,8 +77,7 @@ export async function probeSetup(system: SystemFiles, entry: FstabEntry,
 
   return {
     dir, options, mount, record, mountPoint: await probeMountPoint(dir),
-    ...await probeFencing(system, dir),
-    units: hasSystemd() ? await readUnits(dir, metaDeviceOf(entry)) ?? 'unknown' : null,
+    ...await probeFencing(system, dir), ...await probeUnits(system, entry),
     runs: {
       dump: record && lastRun(system, 'dump', record.fsid),
       scrub: record && lastRun(system, 'scrub', record.fsid),

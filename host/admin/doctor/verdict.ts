@@ -8,11 +8,11 @@
 import type { AgentReport } from '../../observe/archive/agent_report.js';
 import { recoveryPointText, reportIn } from '../../observe/archive/agent_report.js';
 import { ageText, counted, printable } from '../../util/text.js';
-import { ARCHIVE_CHECKS } from './archive_checks.js';
+import { mountPointsOf, undecidedChecks } from './evidence.js';
 import type { CheckedFinding } from './examine.js';
-import { CHECK_NAMES, examine } from './examine.js';
+import { examine } from './examine.js';
 import type { Facts, Finding, Level } from './finding.js';
-import { hasUnrecordedUploadFailure, isInUse, unitsOf } from './setup_checks.js';
+import { needsAttention } from './finding.js';
 
 /** As in `doctor --json`. Times are in seconds since 1970, or null if absent or unknown. */
 export interface VolumeSummary {
@@ -27,10 +27,9 @@ export interface Verdict {
   volumes: readonly VolumeSummary[];
   /** The checks that lack some of their input, so that a missing finding shows no repair. */
   undecided: readonly string[];
+  /** Absent if the checks have not run. */
+  undecided_by_mount?: readonly { mount_point: string; checks: readonly string[] }[];
 }
-
-/** These report why other checks lack their input. */
-const ALWAYS_DECIDED = ['fstab', 'daemons'];
 
 function reportAt({ mounts }: Facts, dir: string): AgentReport | null {
   return reportIn(mounts.find(({ mount }) => mount.mountPoint === dir)?.files ?? null);
@@ -57,30 +56,17 @@ function summaryOf(f: Facts, findings: readonly Finding[], dir: string): VolumeS
   };
 }
 
-function undecidedChecks(f: Facts, dirs: readonly string[]): string[] {
-  const { setups = [] } = f;
-  const isUnreachable = f.dead.length > 0 || f.mounts.some(({ files }) => files === null) ||
-    setups.some((s) => s.mount === null && isInUse(s));
-  if (isUnreachable) return CHECK_NAMES.filter((name) => !ALWAYS_DECIDED.includes(name));
-
-  const lacksReading = dirs.filter((dir) => f.mounts.some((m) => m.mount.mountPoint === dir))
-    .map((dir) => reportAt(f, dir)).some((r) => r?.running !== true || r.volume === null);
-  // A boot, and the start of the next dump, clear the result of the last one.
-  const lacksDumpResult = setups.map(unitsOf)
-    .some((units) => units?.wanted.timer.isDone === true && units.dumpService.exitStatus === null);
-  return [...lacksReading ? ARCHIVE_CHECKS.map(({ name }) => name) : [],
-    ...lacksDumpResult ? ['dumps', 'last dump'] : [],
-    ...setups.some((s) => hasUnrecordedUploadFailure(f, s)) ? ['dumps'] : []];
-}
-
 export function verdictOf(f: Facts): Verdict {
-  const findings = examine(f);
+  const undecided = undecidedChecks(f);
+  const findings = examine(f).map((one) =>
+    (needsAttention(one) ? { ...one, mount_points: mountPointsOf(f, undecided, one) } : one));
   const archived = f.mounts.filter(({ files }) => reportIn(files) !== null);
   const dirs = [...new Set([...(f.setups ?? []).map(({ dir }) => dir),
     ...archived.map(({ mount }) => mount.mountPoint)])];
 
   return { findings, volumes: dirs.map((dir) => summaryOf(f, findings, dir)),
-    undecided: undecidedChecks(f, dirs) };
+    undecided: [...new Set([...undecided.values()].flat())],
+    undecided_by_mount: [...undecided].map(([dir, checks]) => ({ mount_point: dir, checks })) };
 }
 
 export function summaryText(findings: readonly Pick<Finding, 'level'>[]): string {

@@ -4,7 +4,7 @@
  *
  * Invariants
  *   - ages, sizes and counts are not part of an alert's key; its level and the names in it are
- *   - an alert does not end while its check lacks evidence
+ *   - an alert does not end while its check lacks evidence on one of the alert's mounts
  *   - one that is no longer found stands for its consequences for at most `HELD_RUNS_MAX` runs, so
  *     that it cannot hide another fault for long
  */
@@ -47,15 +47,23 @@ export function lackingIn(others: readonly Alert[], alerts: readonly Alert[]): A
 const targetOf = ({ finding }: Alert): string | undefined =>
   /\btarget (\S+)/.exec(finding.text)?.[1];
 
-/** The subject of a failed upload is a device, which cannot be compared with a mount point. */
-function follows({ finding: effect }: Alert, { finding: cause }: Alert): boolean {
-  return effect.follows?.includes(cause.check) === true &&
-    (effect.subject === cause.subject || [effect.check, cause.check].includes('dumps'));
+/** An effect that names a target follows only from a fault of that target. */
+function follows(effect: Alert, cause: Alert): boolean {
+  const { check, is_cause: isCause, mount_points: dirs = [] } = cause.finding;
+  return isCause === true && effect.finding.follows?.includes(check) === true &&
+    dirs.some((dir) => effect.finding.mount_points?.includes(dir)) &&
+    [undefined, targetOf(cause)].includes(targetOf(effect));
 }
 
 function isSameOutage(effect: Alert, cause: Alert): boolean {
   return follows(effect, cause) && effect.finding.level === cause.finding.level &&
-    targetOf(effect) !== undefined && targetOf(effect) === targetOf(cause);
+    targetOf(effect) !== undefined;
+}
+
+function lacksEvidence({ finding: { check, mount_points: dirs } }: Alert,
+  { undecided, undecided_by_mount: byMount }: Verdict): boolean {
+  return byMount === undefined || dirs === undefined ? undecided.includes(check)
+    : byMount.some(({ mount_point: dir, checks }) => dirs.includes(dir) && checks.includes(check));
 }
 
 /** The undelivered alerts that only give the cause of a recently delivered one. */
@@ -66,8 +74,8 @@ export function impliedAlerts(delivered: readonly Alert[], open: readonly Alert[
 }
 
 /** The alerts after a run of the checks. */
-export function nextAlerts(before: readonly Alert[], { findings, undecided }: Verdict): Alert[] {
-  const byKey = new Map(findings.filter(needsAttention).map((f) => [keyOf(f), f]));
+export function nextAlerts(before: readonly Alert[], verdict: Verdict): Alert[] {
+  const byKey = new Map(verdict.findings.filter(needsAttention).map((f) => [keyOf(f), f]));
   const ageOf = (key: string): number =>
     Math.min(before.find((alert) => alert.key === key)?.ageRuns ?? -1, RECENT_RUNS_MAX) + 1;
   const found = [...byKey]
@@ -78,7 +86,7 @@ export function nextAlerts(before: readonly Alert[], { findings, undecided }: Ve
     (added.includes(effect) ? follows(effect, cause) : isSameOutage(effect, cause)));
 
   const held = lackingIn(found, before)
-    .filter((alert) => undecided.includes(alert.finding.check) ||
+    .filter((alert) => lacksEvidence(alert, verdict) ||
       (alert.heldRuns < HELD_RUNS_MAX && hasConsequences(alert)))
     .map((alert) => ({ ...alert, ageRuns: ageOf(alert.key),
       heldRuns: Math.min(alert.heldRuns, HELD_RUNS_MAX) + 1 }));
