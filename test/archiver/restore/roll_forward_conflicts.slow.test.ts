@@ -6,6 +6,7 @@ import t from 'tap';
 import { adoptArchive, restoreIdentity } from '../../../host/archiver/recovery/adopt.js';
 import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
 import { TargetError } from '../../../host/archiver/targets/target.js';
+import type { Inode } from '../../../host/archiver/volume/volume.js';
 import { errnoError } from '../../../host/observe/errors.js';
 import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
 import { runDays } from '../scene_steps.js';
@@ -191,10 +192,11 @@ void t.test("a user's edit of an archived file keeps no tip open", async (t) => 
 
 void t.test('a tip stays open if a restored file cannot be read', async (t) => {
   const { s, mount } = await lackingThesis(NEVER_RELEASED);
-  const inode = Object.getPrototypeOf(await s.clock.until(mount.volume().openPath('draft')));
-  const { read } = inode;
+  const draft = await s.clock.until(mount.volume().openPath('draft'));
+  const inode = Object.getPrototypeOf(draft) as Inode;
+  const read = Reflect.get(inode, 'read');
   t.teardown(() => { inode.read = read; });
-  inode.read = function (...args: unknown[]) {
+  inode.read = function (this: Inode, ...args) {
     const isThesis = mount.lookup('thesis') !== undefined && this.ino === mount.find('thesis').ino;
     return isThesis ? Promise.reject(errnoError('EIO', 'read error')) : read.apply(this, args);
   };
