@@ -14,7 +14,7 @@ import { describeFile, inspect } from '../store/inspect.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode } from '../volume/volume.js';
 
-/** A file that was written after `lastSeq` no longer has the restored contents. */
+/** A file that is written after `lastSeq` may never stand still, so it is left to the agent. */
 async function lacksCopy(ctx: Context, file: Inode, lastSeq: bigint): Promise<boolean> {
   if (file.posix.type !== 'file') return false;
   const stat = await file.stat();
