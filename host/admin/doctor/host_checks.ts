@@ -96,7 +96,8 @@ const sync: Check = {
         'stopped, because the mount has the option syncfs', `kill -CONT ${mount.pid}`)];
     }
     if (isSyncStarting(files)) return [];
-    const [noSync, noSyncfs] = [whyNoCommit(files, 'sync'), whyNoCommit(files, 'syncfs')];
+    const noSync = whyNoCommit(files, 'sync');
+    const noSyncfs = whyNoCommit(files, 'syncfs');
     if (noSync !== undefined) {
       return [warning(mount.mountPoint, `sync(2) does not commit, so a crash after it loses up ` +
         `to 10 s of changes: ${noSync}`, 'provide what is missing (modprobe loop, or pass loop ' +
