@@ -8,8 +8,8 @@
  * Unlike upstream, members that are recorded but not connected do not count as remaining voters.
  * They may be dead, and counting them could leave the last live member without a majority, waiting
  * for a leader indefinitely. They still have to be gone before the last members leave. The last
- * members also leave only when none of them still has to report its locks; otherwise that one would
- * be held back and left waiting alone. Source: server.md 8.2; vectors `farewell_decisions`.
+ * members also leave only when no mount still has to report its locks; otherwise that one would be
+ * held back and left waiting alone. Source: server.md 8.2; vectors `farewell_decisions`.
  */
 
 export interface MountedClient {
@@ -46,8 +46,8 @@ export function mayLeave(requests: readonly bigint[], mounted: readonly MountedC
     }
   }
   let left = waiting.length;
-  // The last members leave together: one that had to stay to report its locks would be alone.
-  const together = !waiting.some((rid) => recovering(rid));
+  // The last members leave together: a mount that had to stay to report its locks would be alone.
+  const together = !mounted.some((m) => recovering(m.rid));
   for (const rid of waiting) {
     const remaining = electors - (connected(rid) ? 1 : 0);
     if (remaining >= needed || (together && left === members && others === 0)) {

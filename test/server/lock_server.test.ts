@@ -237,6 +237,37 @@ t.test('the last members leave together, and not during recovery', async (t) => 
   t.strictSame(go([]), [1n, 2n]);
 });
 
+t.test('the last members wait for a leaving non-member in lock recovery', async (t) => {
+  const mounted = [1n, 2n, 101n].map((rid) => ({ rid, quorum: rid < 100n }));
+  const go = (recovering: bigint[]): bigint[] =>
+    mayLeave([1n, 2n, 101n], mounted, 2, (rid) => recovering.includes(rid), () => true);
+  t.strictSame(go([101n]), [], 'it would have no server');
+  t.strictSame(go([]), [101n, 1n, 2n]);
+});
+
+t.test('no combination of farewells leaves a mount without a quorum', async (t) => {
+  const mounted = [1n, 2n, 3n, 101n, 102n].map((rid) => ({ rid, quorum: rid < 100n }));
+  const subsets = Array.from({ length: 2 ** mounted.length }, (_, bits) =>
+    mounted.filter((_mount, i) => (bits >> i & 1) === 1).map((m) => m.rid));
+
+  const stranded = [];
+  for (const requests of subsets) {
+    for (const recovering of subsets) {
+      for (const dead of subsets) {
+        const gone = mayLeave(requests, mounted, 2, (rid) => recovering.includes(rid),
+          (rid) => !dead.includes(rid));
+        const staying = mounted.filter((m) => !gone.includes(m.rid));
+        const voters = staying.filter((m) => m.quorum && !dead.includes(m.rid));
+        const hasMemberLeft = gone.some((rid) => rid < 100n);
+        if (hasMemberLeft && staying.length > 0 && voters.length < 2) {
+          stranded.push({ requests, recovering, dead });
+        }
+      }
+    }
+  }
+  t.strictSame(stranded.slice(0, 3), []);
+});
+
 t.test('disconnected members do not count toward the remaining quorum', async (t) => {
   const mounted = [1n, 2n, 3n, 4n].map((rid) => ({ rid, quorum: true }));
   const go = (requests: bigint[], dead: bigint[]): bigint[] =>
