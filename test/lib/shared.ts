@@ -9,7 +9,8 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { gunzipSync } from 'node:zlib';
 
-const RM_RETRIES = 10;
+const RM_ATTEMPTS = 10;
+const RMDIR_RETRIES = 3;
 
 /** The checkout: the compiled helper lives in dist/test/lib. */
 export const repoDir = join(dirname(fileURLToPath(import.meta.url)), '..', '..', '..');
@@ -38,9 +39,22 @@ export function vectors(name: string): unknown {
 /** A fresh temporary directory and its removal. */
 export function tempDir(prefix: string): { dir: string; remove: () => void } {
   const dir = mkdtempSync(join(tmpdir(), `${prefix}-`));
-  // Processes that are just ending may still put files there.
-  const options = { recursive: true, force: true, maxRetries: RM_RETRIES } as const;
-  return { dir, remove: () => { rmSync(dir, options); } };
+  return { dir, remove: () => { removeTree(dir); } };
+}
+
+/**
+ * Processes that are just ending may still create files. Node's own retries only wait and repeat
+ * rmdir(2), without listing the directory again.
+ */
+function removeTree(dir: string): void {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      rmSync(dir, { recursive: true, force: true, maxRetries: RMDIR_RETRIES });
+      return;
+    } catch (e) {
+      if (attempt === RM_ATTEMPTS) throw e;
+    }
+  }
 }
 
 /** Unpacks the images of an upstream volume (sparse) into `dir`. */
