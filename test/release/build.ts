@@ -30,7 +30,13 @@ export async function buildRelease(commit: string): Promise<string> {
       'assembly/index.ts', '--target', 'debug', '--outFile', 'build/core.wasm'], { cwd: work });
     await build({ absWorkingDir: work, entryPoints: ['host/**/*.ts'], outdir: 'dist/host',
       target: 'node20', logLevel: 'error' });
-    fs.renameSync(work, dir);
+    try {
+      fs.renameSync(work, dir);
+    } catch (e) {
+      // Another test may have built the same release meanwhile.
+      if (!fs.existsSync(dir)) throw e;
+      fs.rmSync(work, { recursive: true });
+    }
   }
   return join(dir, 'dist', 'host', 'cli', 'scoutfs.js');
 }
