@@ -23,6 +23,7 @@ const NODE_OPTIONS = [
 const TIMEOUT_S = 900;
 /** How long a process that could not be killed may keep the output pipe open. */
 const OUTPUT_TIMEOUT_MS = 2000;
+const STDERR_TAIL_CHARS = 2000;
 /** `useTest` lets batch_main.js give each file a subtest as its `t`. */
 const TAP_ENTRY = `export * from 'tap';
   import { t as root } from 'tap';
@@ -101,7 +102,7 @@ export async function launch(file, signal, args = [join(ROOT, file.path)]) {
 
   const startMs = performance.now();
   const child = spawn(process.execPath, [join(import.meta.dirname, 'supervisor.js'), ...command],
-    { cwd: ROOT, env, stdio: ['ignore', 'pipe', 'inherit', 'ipc'] });
+    { cwd: ROOT, env, stdio: ['ignore', 'pipe', 'pipe', 'ipc'] });
 
   const chunks = [];
   let tapBeforeStop;
@@ -113,12 +114,22 @@ export async function launch(file, signal, args = [join(ROOT, file.path)]) {
   // node-tap's timeout cannot interrupt a synchronous loop or a blocked system call.
   const watchdog = setTimeout(stop, 2 * Number(env.TAP_TIMEOUT) * 1000);
 
+  let stderrTail = '';
+  child.stderr.setEncoding('utf8').on('data', (text) => {
+    process.stderr.write(text);
+    stderrTail = (stderrTail + text).slice(-STDERR_TAIL_CHARS);
+  });
+  const closePipes = () => {
+    child.stdout.destroy();
+    child.stderr.destroy();
+  };
+
   let report = { exit: 'a failure of its supervisor', cpuS: 0 };
   child.stdout.on('data', (bytes) => chunks.push(bytes));
   child.on('message', (message) => { report = message; });
   child.on('exit', () => {
     // The immediate lets a busy runner read what is still in the pipe.
-    setTimeout(() => setImmediate(() => child.stdout.destroy()), OUTPUT_TIMEOUT_MS).unref();
+    setTimeout(() => setImmediate(closePipes), OUTPUT_TIMEOUT_MS).unref();
   });
   await once(child, 'close');
   clearTimeout(watchdog);
@@ -126,5 +137,6 @@ export async function launch(file, signal, args = [join(ROOT, file.path)]) {
 
   const wallS = (performance.now() - startMs) / 1000;
   const leaks = takeLeaks();
-  return { ...report, leaks, wallS, tapBeforeStop, tap: Buffer.concat(chunks).toString() };
+  const tap = Buffer.concat(chunks).toString();
+  return { ...report, leaks, wallS, tapBeforeStop, tap, stderrTail };
 }

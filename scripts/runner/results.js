@@ -57,7 +57,7 @@ export function addProblem(result, problem) {
  * @param ignoredSkip the reason of skips that do not count
  */
 export function resultOf(name, run, isStrict, ignoredSkip) {
-  const { tap, exit, wallS, cpuS, leaks = [], totals = totalsOf(tap) } = run;
+  const { tap, exit, wallS, cpuS, leaks = [], stderrTail = '', totals = totalsOf(tap) } = run;
   const passed = totals?.pass ?? 0;
   const failed = totals?.fail ?? 0;
   const skips = skipsOf(name, tap).filter((skip) => skip.reason !== ignoredSkip);
@@ -73,8 +73,9 @@ export function resultOf(name, run, isStrict, ignoredSkip) {
   }
 
   if (failed === 0 && exit !== 'status 0') {
-    // A crash outside every assertion shows only in the exit status.
-    addProblem(result, `exited with ${exit} before the last test`);
+    // A crash outside every assertion shows only in the exit status and on standard error.
+    const cause = stderrTail.split('\n').filter(Boolean).map((line) => `\n    ${line}`).join('');
+    addProblem(result, `exited with ${exit} before the last test${cause}`);
   } else if (totals === undefined && skips.length > 0) {
     addProblem(result, 'exited before the last test');
   } else if (passed + failed + skips.length === 0) {

@@ -16,6 +16,7 @@ const TESTS = {
   'bad/fails': "t.pass('one'); t.equal(1, 2, 'wrong');",
   'bad/crashes': "t.pass('one'); process.kill(process.pid, 'SIGKILL');",
   'bad/registers_nothing': '',
+  'teardown/throws': "t.pass(); t.teardown(async () => { throw new Error('the cause'); });",
   'handles/closes': "await (await fs.promises.open('/dev/null')).close(); t.pass();",
   'handles/leaks': "import { open } from 'fs/promises'; void open('/dev/null'); t.pass();",
   'handles/child_leaks': `import { spawnSync } from 'child_process';
@@ -66,6 +67,11 @@ t.test('failures, crashes and files without tests', async (t) => {
     'failed: bad/fails: wrong',
     'failed: bad/registers_nothing: neither ran nor skipped a test',
   ]);
+});
+
+t.test('the summary shows an error outside the assertions', async (t) => {
+  t.equal(checkout.quick('teardown/').status, 1);
+  t.match(checkout.output, /^failed: teardown.throws: exited.*(\n {4}.*)*Error: the cause$/m);
 });
 
 t.test('--strict-skips accepts only the listed skips', async (t) => {
