@@ -35,10 +35,12 @@ const S3_SERVER = `http.createServer((request, response) => {
 const SYSTEMCTL = String.raw`#!/bin/bash
 case "$*" in
   *LoadState,*) shift 4; for unit; do
+    [[ $unit = *dump@*timer && -e /run/no-dumps ]] && echo LoadState=masked
     printf '%s\n' LoadState=loaded UnitFileState=enabled ActiveState=active Result=success ''
   done;;
   *MainPID*fenced*) cat /run/fenced.pid;;
-  show*fenced*) echo enabled;;
+  show*fenced*|*UnitFileState*setup@*) echo enabled;;
+  disable*setup@*) touch /run/setup-disabled;;
   reload*fenced*) cp /etc/scoutfs/fence-agents.conf /run/loaded;;
   start*dump@*service) exit 1;;
   *ExecMainStatus*) echo 1;;
@@ -126,6 +128,11 @@ t.test('the fencing of a mounted member', { skip }, async (t) => {
     # The record has the hosts that were off, so it is renewed once they are on.
     setup -n; grep 'done Record in the volume' out
     : >/root/off; setup -n; grep '[0-9]\. Record in the volume' out
+
+    # doctor reports a failed background setup only while its unit is enabled.
+    touch /run/no-dumps; echo 10.0.0.5 /bin/false >>$TABLE
+    setup; grep 'this host cannot fence' out; [ ! -e /run/setup-disabled ]
+    sed -i 3d $TABLE; setup; grep 'is ready' out; [ -e /run/setup-disabled ]
 
     # A blocked cluster gets the new table, and nothing else.
     echo 'fence secs_since 1.0 rid 0a' >pending; mount --bind pending /run/scoutfs/f.*/debug/pending

@@ -104,7 +104,6 @@ async function conclude(s: Setup, plan: HostPlan): Promise<Outcome> {
   if (fencing?.isWrong === false) await reloadFencing();
 
   const isUsable = !mount.isWaiting && blocked === undefined;
-  if (isUsable) await endBackgroundSetup(s);
   const notArchived = isUsable ? await inspectArchive(s) : null;
 
   if (fencing !== null) {
@@ -123,6 +122,9 @@ async function conclude(s: Setup, plan: HostPlan): Promise<Outcome> {
       + 'every member. Run it here again when the volume responds.');
   }
   if (mount.isWaiting) return warning(OTHER_HOSTS_STATUS, await waitingText(s));
+
+  // Not before a failure: doctor reports that only while the unit is enabled.
+  await endBackgroundSetup(s);
 
   const cause = isCluster ? await whyNotReady(s) : null;
   if (cause !== null) {
