@@ -76,17 +76,20 @@ t.test('a blocked cluster is detected in the control files', async (t) => {
 });
 
 t.test('only the parameters that select a fence device distinguish two lines', async (t) => {
-  const keyOf = (parameters: string): string =>
-    parseAgentTable(`10.0.0.1 /bin/true ${parameters}`, 'table').map(deviceKey).join();
+  const keyOf = (parameters: string, agent = '/bin/true'): string =>
+    parseAgentTable(`10.0.0.1 ${agent} ${parameters}`, 'table').map(deviceKey).join();
 
-  for (const same of ['plug=1 ip=a', 'ipaddr=a port=1', ...[
+  for (const same of ['plug=1 ip=a', 'ipaddr=a port=1', 'ip=A plug=1', ...[
     'delay=5', 'power_timeout=9 login-timeout=9 power_wait=1', 'retry_on=2', 'method=cycle',
     'username=u password=p', 'login=u passwd_script=/p', 'lanplus=1 cipher=3', 'verbose=1',
-    'ssl_insecure=1', 'snmp_priv_passwd=p', 'ipmitool_path=/i',
+    'ssl_insecure=1', 'snmp_priv_passwd=p', 'ipmitool_path=/i', 'ipport=623', 'ipport=443',
   ].map((option) => `ip=a plug=1 ${option}`)]) {
     t.equal(keyOf(same), keyOf('ip=a plug=1'), same);
   }
   t.equal(keyOf('plug=a port_as_ip=1'), keyOf('ip=a'));
+  t.equal(keyOf('ip=a', '/bin/false'), keyOf('ip=a'), 'two agents for one BMC');
+  t.not(keyOf('plug=1', '/bin/false'), keyOf('plug=1'), 'two agents without an address');
+  t.not(keyOf('ip=a plug=vm'), keyOf('ip=a plug=VM'));
 
   for (const name of ['plug', 'ipport', 'target', 'uuid', 'nodename', 'managed', 'key', 'other']) {
     t.not(keyOf(`ip=a ${name}=1`), keyOf(`ip=a ${name}=2`), name);

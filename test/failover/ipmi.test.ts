@@ -75,7 +75,7 @@ t.test('a hung leader is powered off through IPMI', { skip }, async (t) => {
   const copied = await check(`${line}\n${bmc.tableLine(survivor.host.addr)}`);
   t.match([copied.status, ...copied.out.split('\n')], [1, '10.77.0.1: power is off',
     /^10\.77\.0\.2: FAILED: .*line 2: fence_ipmilan reports that this host is off/,
-    /^10\.77\.0\.2: FAILED: .*line 2: 10\.77\.0\.1 has the same agent and parameters/,
+    /^10\.77\.0\.2: FAILED: .*line 2: 10\.77\.0\.1 has the same fence device/,
   ], 'a line that names the device of another host');
 
   // The host has rebooted and has a new mount. Fencing its old rid must harm nothing.

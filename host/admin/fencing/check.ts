@@ -29,6 +29,8 @@ const NOT_SELECTING = new RegExp(`^(${[
   'quiet|verbose(_level)?|debug(_file)?',
 ].join('|')})$`);
 const DEPRECATED_NAMES = new Map([['ipaddr', 'ip'], ['port', 'plug']]);
+/** Of SSH, SNMP, HTTPS and IPMI. A line without `ipport` reaches the same device. */
+const STANDARD_PORTS = ['22', '161', '443', '623'];
 
 interface CheckResult {
   failures: CheckFailure[];
@@ -72,9 +74,15 @@ export function deviceKey({ agent, parameters }: FenceDevice): string {
   const given = [...parameters].map(([name, value]) =>
     [DEPRECATED_NAMES.get(name) ?? name.replaceAll('-', '_'), value] as const);
   const isPlugAnIp = given.some(([name]) => name === 'port_as_ip');
-  const selecting = given.filter(([name]) => !NOT_SELECTING.test(name))
-    .map(([name, value]) => `${isPlugAnIp && name === 'plug' ? 'ip' : name}=${value}`);
-  return JSON.stringify([agent, selecting.sort()]);
+  const selecting = given.flatMap(([name, value]) => {
+    if (name === 'ip' || (isPlugAnIp && name === 'plug')) return `ip=${value.toLowerCase()}`;
+    if (name === 'ipport' && STANDARD_PORTS.includes(value)) return [];
+    return NOT_SELECTING.test(name) ? [] : `${name}=${value}`;
+  });
+
+  // Several agents reach one BMC, such as fence_ipmilan, fence_idrac and fence_redfish.
+  const hasAddress = selecting.some((text) => text.startsWith('ip='));
+  return JSON.stringify([hasAddress ? '' : agent, selecting.sort()]);
 }
 
 /**
@@ -120,9 +128,8 @@ export async function checkDevices(io: ToolIo, table: readonly FenceDevice[], c:
     const other = hostOf.get(deviceKey(device)) ?? host;
     hostOf.set(deviceKey(device), other);
     if (other === host) continue;
-    fail(host, `${device.where}: ${other} has the same agent and parameters, apart from ` +
-      'options such as delays and credentials: correct them, or list all addresses of one host ' +
-      'on one line');
+    fail(host, `${device.where}: ${other} has the same fence device: correct the parameters ` +
+      'that select it, such as ip and plug, or list all addresses of one host on one line');
   }
   for (const addr of all) {
     if (table.some((d) => d.addrs.includes(addr)) || isLocal(addr)) continue;
