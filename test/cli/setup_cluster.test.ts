@@ -100,9 +100,9 @@ t.test('the fence records of the members', async (t) => {
   const [a = 0, b = 0, c = 0, d = 0] = parse('203.0.113.1,203.0.113.2,203.0.113.3,203.0.113.4');
   const [own, alias] = [parseIpv4('127.0.0.1'), parseIpv4('127.0.0.2')];
   /** @param off for each member, the hosts that were off in its test */
-  const gap = (members: number[], off: number[][], sources = [own]) =>
+  const gap = (members: number[], off: number[][], sources = [own], others: number[] = []) =>
     fencingGap('/mnt', members, new Map(members.map((member, i) =>
-      [member, { hosts: [a, b, c, own, alias], off: off[i] ?? [], digest: '' }])), sources);
+      [member, { hosts: [a, b, c, own, alias], off: off[i] ?? [], digest: '' }])), sources, others);
 
   t.equal(gap([a, b, c], []), null);
   t.match(gap([a, b, c], [], [d]), 'connects from 203.0.113.4, which no member can fence');
@@ -111,6 +111,11 @@ t.test('the fence records of the members', async (t) => {
     'a host that is not a member relies on the tests of the members');
   t.equal(gap([a, b, c], [[b, c]]), null, 'other hosts were off');
   t.equal(gap([a, b, own], [[own, alias]]), null, 'a member has since tested its own device');
+
+  t.match(gap([a, b, own], [[], [], [c]], [own], [c]), '203.0.113.3 as off, although');
+  t.equal(gap([a, b, own], [[], [], [c]]), null, 'a host that is off has no mount');
+  t.equal(gap([a, b, own], [[c]], [own], [c]), null, 'this member has since found it on');
+  t.match(gap([a, b, own], [], [own], [c, d]), 'mounted on 203.0.113.4, which no member can');
 });
 
 t.test('a join needs --force if no host responds through either device', async (t) => {

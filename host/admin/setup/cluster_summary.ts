@@ -11,11 +11,15 @@
  *   - a record lists hosts only after the member's daemon has been told to load the tested table
  */
 import { State, openMountedVolume } from '../../archiver.js';
+import { Core } from '../../core/core.js';
+import { readOfflineSuper } from '../../disk/super.js';
 import { isLocalAddr } from '../../env/host_addr.js';
 import { ipv4String, parseIpv4 } from '../../env/net.js';
 import { mountAt } from '../../env/os/rundir.js';
+import { readMountedClients } from '../../server/mounted_clients.js';
 import type { MemberState } from '../../super/member_states.js';
 import { hasFailed } from '../../super/member_states.js';
+import { forReading, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
 import { mountUnitOf } from '../units.js';
 import { lacksQuorum, membersAt } from './cluster_mount.js';
@@ -27,6 +31,7 @@ import { waitUntil } from './plan.js';
 
 /** A member that has waited for this host is still mounting, and then tests its fence devices. */
 const SETTLE_MS = 45_000;
+const CORE_MEMORY_BYTES = 16 * 1024 * 1024;
 
 type FenceRecord = Pick<FencingPlan, 'hosts' | 'off' | 'digest'>;
 
@@ -90,8 +95,20 @@ export async function waitingText(s: Setup): Promise<string> {
     + 'This host mounts it and starts its services by itself once the cluster has a quorum.';
 }
 
+/** Reads the metadata device, because only the leader lists these mounts in a control file. */
+function addrsWithoutSlot({ io: { env } }: Setup, meta: string): Promise<number[]> {
+  return withDevice(env, forReading(meta), async (device) => {
+    const core = new Core(env.random, { memoryBytes: CORE_MEMORY_BYTES });
+    const { sb } = await readOfflineSuper(device);
+    core.setVolume(device, sb.hdr.fsid, sb.totalMetaBlocks);
+
+    const mounts = await readMountedClients(core, sb.mountedClients);
+    return [...new Set(mounts.filter(({ quorum }) => !quorum).map(({ addr }) => addr.addr))];
+  });
+}
+
 /** For a mounted volume. @returns what other hosts lack; null if nothing */
-export async function whyNotReady(s: Setup): Promise<string | null> {
+export async function whyNotReady(s: Setup, meta: string): Promise<string | null> {
   await waitUntil(s, SETTLE_MS, async () => {
     const now = await membersAt(s.dir);
     return now.some((m) => isAbsent(m) || m.standing === 'gone') ||
@@ -104,16 +121,19 @@ export async function whyNotReady(s: Setup): Promise<string | null> {
   if (!states.every(isUp)) return absenceText(s, states.filter((m) => !isUp(m)));
 
   const members = [...new Set(states.map(addrOf))];
-  return fencingGap(s.dir, members, await fenceRecords(s, members), await sourceAddrs(members));
+  return fencingGap(s.dir, members, await fenceRecords(s, members), await sourceAddrs(members),
+    await addrsWithoutSlot(s, meta));
 }
 
 /**
  * For a cluster whose members are all mounted.
  * @param sources the addresses from which this host connects to them
+ * @param withoutSlot the addresses of the mounts that have no quorum slot
  * @returns why it could fail to fence a host; null if the records show no reason
  */
 export function fencingGap(dir: string, members: readonly number[],
-  records: ReadonlyMap<number, FenceRecord>, sources: readonly number[]): string | null {
+  records: ReadonlyMap<number, FenceRecord>, sources: readonly number[],
+  withoutSlot: readonly number[]): string | null {
   const hosts = [...members, ...[...records.values()].flatMap((record) => record.hosts)];
   const command = `"scoutfs setup --fence FILE ${shellWord(dir)}"`;
   if (!hosts.some(isLocalAddr)) {
@@ -142,6 +162,19 @@ export function fencingGap(dir: string, members: readonly number[],
   if (lacking.length > 0) {
     return `fencing of ${addrsText([...new Set(lacking.flatMap(unfenced))])} is not verified on ${
       addrsText(lacking)}. ${remedy}`;
+  }
+
+  const unknown = withoutSlot.filter((addr) => !hosts.includes(addr));
+  if (unknown.length > 0) {
+    return `the volume is mounted on ${addrsText(unknown)}, which no member can fence. Complete `
+      + `the table, and run ${command} on every member`;
+  }
+  const reportedOff = withoutSlot.filter((addr) =>
+    testers.some((member) => records.get(member)?.off.includes(addr) === true));
+  if (reportedOff.length > 0) {
+    return `a fence device has reported ${addrsText(reportedOff)} as off, although the volume is `
+      + `mounted there. Check that the table names the right device, and run ${command} on every `
+      + 'member';
   }
 
   const digests = new Set([...records.values()].map(({ digest }) => digest));

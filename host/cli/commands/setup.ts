@@ -126,7 +126,7 @@ async function conclude(s: Setup, plan: HostPlan): Promise<Outcome> {
   // Not before a failure: doctor reports that only while the unit is enabled.
   await endBackgroundSetup(s);
 
-  const cause = isCluster ? await whyNotReady(s) : null;
+  const cause = isCluster ? await whyNotReady(s, plan.volume.meta) : null;
   if (cause !== null) {
     if (notArchived !== null) s.warn(notArchived);
     return warning(OTHER_HOSTS_STATUS,
