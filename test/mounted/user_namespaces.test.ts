@@ -96,6 +96,12 @@ for (const daemon of ["the host's root", 'root of a user namespace']) {
       await allowed(command);
     }
 
+    // Reading a hidden xattr needs only read permission on the file (spec/xattr.md).
+    await allowed(python("os.setxattr('public', 'scoutfs.hide.note', b'x')"));
+    for (const caller of [asUser(2), USERS_NAMESPACE, ROOTS_NAMESPACE]) {
+      await allowed(`${caller} ${python("os.getxattr('public', 'scoutfs.hide.note')")}`);
+    }
+
     // As in sysfs, the owner and mode of a control file decide.
     const control = 'sh -c "echo 8 >$(echo ../../run/f.*)/mount_options/data_prealloc_blocks"';
     await refused(`${USERS_NAMESPACE} ${control}`);
