@@ -76,17 +76,20 @@ t.test('a blocked cluster is detected in the control files', async (t) => {
 });
 
 t.test('only the parameters that select a fence device distinguish two lines', async (t) => {
-  const keyOf = (parameters: string): string =>
-    parseAgentTable(`10.0.0.1 /bin/true ${parameters}`, 'table').map(deviceKey).join();
+  const keyOf = (parameters: string, agent = '/bin/true'): string =>
+    parseAgentTable(`10.0.0.1 ${agent} ${parameters}`, 'table').map(deviceKey).join();
 
-  for (const same of ['plug=1 ip=a', 'ipaddr=a port=1', ...[
+  for (const same of ['plug=1 ip=a', 'ipaddr=a port=1', 'ip=A plug=1', ...[
     'delay=5', 'power_timeout=9 login-timeout=9 power_wait=1', 'retry_on=2', 'method=cycle',
     'username=u password=p', 'login=u passwd_script=/p', 'lanplus=1 cipher=3', 'verbose=1',
-    'ssl_insecure=1', 'snmp_priv_passwd=p', 'ipmitool_path=/i',
+    'ssl_insecure=1', 'snmp_priv_passwd=p', 'ipmitool_path=/i', 'ipport=623', 'ipport=443',
   ].map((option) => `ip=a plug=1 ${option}`)]) {
     t.equal(keyOf(same), keyOf('ip=a plug=1'), same);
   }
   t.equal(keyOf('plug=a port_as_ip=1'), keyOf('ip=a'));
+  t.equal(keyOf('ip=a', '/bin/false'), keyOf('ip=a'), 'two agents for one BMC');
+  t.not(keyOf('plug=1', '/bin/false'), keyOf('plug=1'), 'two agents without an address');
+  t.not(keyOf('ip=a plug=vm'), keyOf('ip=a plug=VM'));
 
   for (const name of ['plug', 'ipport', 'target', 'uuid', 'nodename', 'managed', 'key', 'other']) {
     t.not(keyOf(`ip=a ${name}=1`), keyOf(`ip=a ${name}=2`), name);
@@ -97,9 +100,9 @@ t.test('the fence records of the members', async (t) => {
   const [a = 0, b = 0, c = 0, d = 0] = parse('203.0.113.1,203.0.113.2,203.0.113.3,203.0.113.4');
   const [own, alias] = [parseIpv4('127.0.0.1'), parseIpv4('127.0.0.2')];
   /** @param off for each member, the hosts that were off in its test */
-  const gap = (members: number[], off: number[][], sources = [own]) =>
+  const gap = (members: number[], off: number[][], sources = [own], others: number[] = []) =>
     fencingGap('/mnt', members, new Map(members.map((member, i) =>
-      [member, { hosts: [a, b, c, own, alias], off: off[i] ?? [], digest: '' }])), sources);
+      [member, { hosts: [a, b, c, own, alias], off: off[i] ?? [], digest: '' }])), sources, others);
 
   t.equal(gap([a, b, c], []), null);
   t.match(gap([a, b, c], [], [d]), 'connects from 203.0.113.4, which no member can fence');
@@ -108,6 +111,11 @@ t.test('the fence records of the members', async (t) => {
     'a host that is not a member relies on the tests of the members');
   t.equal(gap([a, b, c], [[b, c]]), null, 'other hosts were off');
   t.equal(gap([a, b, own], [[own, alias]]), null, 'a member has since tested its own device');
+
+  t.match(gap([a, b, own], [[], [], [c]], [own], [c]), '203.0.113.3 as off, although');
+  t.equal(gap([a, b, own], [[], [], [c]]), null, 'a host that is off has no mount');
+  t.equal(gap([a, b, own], [[c]], [own], [c]), null, 'this member has since found it on');
+  t.match(gap([a, b, own], [], [own], [c, d]), 'mounted on 203.0.113.4, which no member can');
 });
 
 t.test('a join needs --force if no host responds through either device', async (t) => {

@@ -104,7 +104,6 @@ async function conclude(s: Setup, plan: HostPlan): Promise<Outcome> {
   if (fencing?.isWrong === false) await reloadFencing();
 
   const isUsable = !mount.isWaiting && blocked === undefined;
-  if (isUsable) await endBackgroundSetup(s);
   const notArchived = isUsable ? await inspectArchive(s) : null;
 
   if (fencing !== null) {
@@ -124,7 +123,10 @@ async function conclude(s: Setup, plan: HostPlan): Promise<Outcome> {
   }
   if (mount.isWaiting) return warning(OTHER_HOSTS_STATUS, await waitingText(s));
 
-  const cause = isCluster ? await whyNotReady(s) : null;
+  // Not before a failure: doctor reports that only while the unit is enabled.
+  await endBackgroundSetup(s);
+
+  const cause = isCluster ? await whyNotReady(s, plan.volume.meta) : null;
   if (cause !== null) {
     if (notArchived !== null) s.warn(notArchived);
     return warning(OTHER_HOSTS_STATUS,
