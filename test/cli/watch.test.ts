@@ -181,6 +181,18 @@ t.test('the checks after setup', async (t) => {
   }
 });
 
+t.test("a kit that was written after the agent's report", async (t) => {
+  const outdated = { kitSec: 5, kitOutdated: true as const };
+  for (const report of [{ kitSec: null }, outdated]) {
+    const { findings, volumes } = await check({ report, mount: { kitSec: 9 } });
+    t.strictSame(findings.filter(needsAttention), []);
+    t.hasStrict(volumes, [{ recovery_point_sec: 77, last: { kit_sec: 9 } }]);
+  }
+
+  const { findings } = await check({ report: outdated, mount: { kitSec: 5 } });
+  t.match(findings.filter(needsAttention), [{ text: /kit is outdated/ }], 'the same kit');
+});
+
 t.test('the forecast for data space', async (t) => {
   const level = async (free: number, host: Host = {}): Promise<string | undefined> => {
     const space = `data total 100 free ${free}\nbefore secs_since ${DAY_SEC} data 90\n`;

@@ -32,9 +32,19 @@ interface Agent {
   report: AgentReport;
 }
 
+/** The agent's report, corrected for a recovery kit that was written after it. */
+export function currentReport({ files, kitSec = null }: MountFacts): AgentReport | null {
+  const report = reportIn(files);
+  if (report?.kitSec === undefined || kitSec === null || kitSec === report.kitSec) return report;
+
+  delete report.kitOutdated;
+  return { ...report, kitSec };
+}
+
 function agents(f: Facts): Agent[] {
-  return f.mounts.flatMap(({ mount, files }) => {
-    const report = reportIn(files);
+  return f.mounts.flatMap((m) => {
+    const { mount } = m;
+    const report = currentReport(m);
     return report?.running === true ? [{ dir: mount.mountPoint, fsid: mount.fsid, report }] : [];
   });
 }

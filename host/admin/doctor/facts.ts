@@ -36,7 +36,7 @@ import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './findin
 import { findReadableFiles } from './readable_files.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
 import { probeSetup, setupEntries } from './setup_probe.js';
-import { probeModuleMounts, probeStateDir } from './state_probe.js';
+import { probeKitSec, probeModuleMounts, probeStateDir } from './state_probe.js';
 import { isStopped, pidPath } from '../../env/os/proc.js';
 
 const DEVICE_TIMEOUT_MS = 5000;
@@ -117,7 +117,8 @@ async function probeMount(system: SystemFiles, mount: MountInfo): Promise<MountF
   const files = stopped ? null
     : await readControl(controlDirOf(mount.ident), MOUNT_FILES, TREE_TIMEOUT_MS);
   const log = system.link(pidPath(mount.pid, `fd/${STDERR}`));
-  return { mount, files, stopped, stateDir: await probeStateDir(mount, files),
+  const stateDir = await probeStateDir(mount, files);
+  return { mount, files, stopped, stateDir, kitSec: await probeKitSec(mount, files, stateDir),
     logPath: log.startsWith('/') && !isDevicePath(log) ? log : null };
 }
 

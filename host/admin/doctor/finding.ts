@@ -59,6 +59,8 @@ export interface MountFacts extends MountReply {
   /** Null if the log cannot be located. */
   logPath: string | null;
   stateDir?: StateDirFacts;
+  /** The time of the latest recovery kit in the volume; null if absent or not read. */
+  kitSec?: number | null;
 }
 
 /**

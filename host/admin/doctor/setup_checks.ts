@@ -11,6 +11,7 @@ import type { Job } from '../health_records.js';
 import { isOverdue, runRecordPath } from '../health_records.js';
 import type { VolumeUnits } from '../setup/wanted_units.js';
 import { NOT_UPLOADED_STATUS } from '../setup/wanted_units.js';
+import { currentReport } from './archive_checks.js';
 import { hasUploadRecord } from './dump_check.js';
 import type { Check, Facts, Finding, SetupFacts } from './finding.js';
 import { CANNOT_RUN_STATUS, following, note, problem, warning } from './finding.js';
@@ -83,7 +84,7 @@ function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts
 
 /** The agent's own check reports an outdated kit. */
 function kitFindings({ dir, mount }: SetupFacts): Finding[] {
-  return reportIn(mount?.files ?? null)?.kitSec !== null ? []
+  return mount === null || currentReport(mount)?.kitSec !== null ? []
     : [warning(dir, 'its archive has no recovery kit', 'scoutfs archive kit FILE')];
 }
 

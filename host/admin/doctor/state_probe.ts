@@ -11,12 +11,12 @@ import { runBounded } from '../../env/os/run_with_timeout.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import { programUrl } from '../../env/paths.js';
-import { reportIn } from '../../observe/archive/agent_report.js';
+import { lacksCurrentKit, reportIn } from '../../observe/archive/agent_report.js';
 import type { StateDirStat } from '../../observe/archive/state_dir.js';
 import { STATE_DIR } from '../../observe/archive/state_dir.js';
 import { parsePending } from '../../observe/pending.js';
 import type { ModuleMount, MountFacts, StateDirFacts } from './finding.js';
-import type { StateQuery } from './state_probe_main.js';
+import type { StateQuery, StateReply } from './state_probe_main.js';
 
 /** Includes the start of Node on a busy host. */
 const QUERY_TIMEOUT_MS = 30_000;
@@ -35,11 +35,11 @@ async function statStateDir(dir: string): Promise<StateDirStat | 'absent' | null
 }
 
 /** @returns null if the mount does not respond, or this user is not root */
-async function query(name: StateQuery, dir: string): Promise<boolean | null> {
+async function query<Q extends StateQuery>(name: Q, dir: string): Promise<StateReply<Q> | null> {
   const program = fileURLToPath(programUrl('admin/doctor/state_probe_main.js'));
   const out = await runBounded('unset NODE_OPTIONS NODE_EXTRA_CA_CERTS; exec "$@"',
     [process.execPath, program, name, dir], QUERY_TIMEOUT_MS);
-  return out === null ? null : out.toString() === 'true';
+  return out === null || out.length === 0 ? null : JSON.parse(out.toString()) as StateReply<Q>;
 }
 
 /** @param agent the mount's latest agent, if it has had one */
@@ -70,6 +70,15 @@ Promise<StateDirFacts> {
   }
 
   return inspectStateDir(mount.mountPoint, reportIn(files));
+}
+
+/** An agent's report of a missing or outdated kit can predate the latest kit. */
+export async function probeKitSec({ mountPoint }: MountInfo, files: MountFacts['files'],
+  stateDir: StateDirFacts): Promise<number | null> {
+  const isReadable = stateDir !== null && typeof stateDir === 'object';
+  if (!isReadable || !lacksCurrentKit(reportIn(files) ?? {})) return null;
+
+  return query('kitSec', mountPoint);
 }
 
 /** @param path selects the mount that contains this directory; by default, all are probed */

@@ -1,13 +1,13 @@
 /**
  * The child process of state_probe.ts, for the queries that a shell cannot make.
  *
- * Arguments: a `StateQuery` and a mount point. It prints `true` or `false`, and fails if it cannot
+ * Arguments: a `StateQuery` and a mount point. It prints the result as JSON, and fails if it cannot
  * tell. It only reads, with calls that upstream's module has too.
  */
 import { openFilesystem } from '../../api/filesystem.js';
 import { openFile } from '../../api/open.js';
-import { SPARE_DIR, STATE_FILE, VITAL } from '../../observe/archive/state_dir.js';
-import { TOTALS_ID } from '../../observe/archive/stored.js';
+import { SPARE_DIR, STATE_FILE, VITAL, kitSecOf } from '../../observe/archive/state_dir.js';
+import { ARC, TOTALS_ID, decodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 
 /** Whether any file refers to a container. */
@@ -37,8 +37,15 @@ async function hasIdAndPolicy(dir: string): Promise<boolean> {
   return true;
 }
 
-const QUERIES = { hasArchivedFiles, hasIdAndPolicy };
+async function kitSec(dir: string): Promise<number | null> {
+  await using file = await openFile(`${dir}/${STATE_FILE}`, 'path');
+  const value = await file.getXattr(`${ARC}kit`);
+  return kitSecOf(value && decodeJson(value, 'arc.kit'));
+}
+
+const QUERIES = { hasArchivedFiles, hasIdAndPolicy, kitSec };
 export type StateQuery = keyof typeof QUERIES;
+export type StateReply<Q extends StateQuery> = Awaited<ReturnType<(typeof QUERIES)[Q]>>;
 
 const [query, mountPoint] = process.argv.slice(2) as [StateQuery, string];
 process.stdout.write(String(await QUERIES[query](mountPoint)));

@@ -6,8 +6,10 @@
  * problem and with all targets up. A missing kit or a failed drill leaves none.
  */
 import type { AgentReport } from '../../observe/archive/agent_report.js';
-import { recoveryPointText, reportIn } from '../../observe/archive/agent_report.js';
+import { lacksCurrentKit, recoveryPointText, reportIn }
+  from '../../observe/archive/agent_report.js';
 import { ageText, counted, printable } from '../../util/text.js';
+import { currentReport } from './archive_checks.js';
 import { mountPointsOf, undecidedChecks } from './evidence.js';
 import type { CheckedFinding } from './examine.js';
 import { examine } from './examine.js';
@@ -32,7 +34,8 @@ export interface Verdict {
 }
 
 function reportAt({ mounts }: Facts, dir: string): AgentReport | null {
-  return reportIn(mounts.find(({ mount }) => mount.mountPoint === dir)?.files ?? null);
+  const found = mounts.find(({ mount }) => mount.mountPoint === dir);
+  return found === undefined ? null : currentReport(found);
 }
 
 function summaryOf(f: Facts, findings: readonly Finding[], dir: string): VolumeSummary {
@@ -42,8 +45,7 @@ function summaryOf(f: Facts, findings: readonly Finding[], dir: string): VolumeS
   const dirs = f.mounts.filter((m) => m.mount.fsid === fsid).map((m) => m.mount.mountPoint);
   const hasFailedDrill =
     (f.setups ?? []).some((s) => dirs.includes(s.dir) && s.runs.drill?.passed === false);
-  const isConfirmed = report?.running === true && report.kitOutdated !== true &&
-    report.kitSec !== null && !hasFailedDrill &&
+  const isConfirmed = report?.running === true && !lacksCurrentKit(report) && !hasFailedDrill &&
     report.targets.every(({ state }) => state === 'up') &&
     !findings.some(({ level, subject }) => level === 'trouble' && dirs.includes(subject));
   const runs = f.setups?.find((s) => s.dir === dir)?.runs;

@@ -5,9 +5,10 @@
  * figures: publishing, reading the archive's status, and probing each target. The monitor has its
  * own context and changes nothing in the volume or on a target.
  */
-import type { AgentReport, TargetReport, VolumeReport }
+import type { AgentReport, KitReport, TargetReport, VolumeReport }
   from '../../observe/archive/agent_report.js';
-import { REPORT_EVERY_MS } from '../../observe/archive/agent_report.js';
+import { REPORT_EVERY_MS, lacksCurrentKit } from '../../observe/archive/agent_report.js';
+import { kitSecOf } from '../../observe/archive/state_dir.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -40,7 +41,6 @@ interface Reading {
   atMs: number;
   /** Quota limits, if the policy does not count usage. */
   limits: number;
-  kitSec: number | null;
 }
 
 export class Monitor {
@@ -54,7 +54,7 @@ export class Monitor {
   private readonly tapes = new WeakMap<PooledTarget, TapeHealth | null>();
   private publishing = Promise.resolve();
   private lastError = '';
-  private kitOutdated = false;
+  private kit: KitReport = {};
 
   constructor(private readonly effects: Effects, private readonly stats: Stats,
     private readonly stages: boolean, private readonly write: (text: string) => Promise<void>,
@@ -96,8 +96,8 @@ export class Monitor {
     return {
       startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
       failingLoops: stats.errors.size + undone.length, counters: stats.counters,
-      stageLatency: stats.stageLatency, ...this.kitOutdated && { kitOutdated: true },
-      ...last !== null && { openTips: last.status.openTips.length, kitSec: last.kitSec },
+      stageLatency: stats.stageLatency, ...this.kit,
+      ...last !== null && { openTips: last.status.openTips.length },
       ...pointSec !== null && { recoveryPointSec: pointSec },
       tasks: tasks.map((task) => ({
         name: task.name, overdue: task.isOverdue,
@@ -130,11 +130,18 @@ export class Monitor {
     }
   }
 
+  /** The time is read first, so that a new kit never gets the verdict on its predecessor. */
+  private async readKit(ctx: Context): Promise<void> {
+    const kitSec = kitSecOf(await ctx.state.get('kit'));
+    const isOutdated = await this.isKitOutdated?.(ctx) === true;
+    this.kit = { kitSec, ...isOutdated && { kitOutdated: true } };
+  }
+
   private async watchKit(ctx: Context): Promise<void> {
-    while (!ctx.stop.stopped && this.isKitOutdated !== undefined) {
+    while (!ctx.stop.stopped) {
       // The status read reports a volume that fails.
-      this.kitOutdated = await this.isKitOutdated(ctx).catch(() => this.kitOutdated);
-      await ctx.stop.sleep(PROBE_MS);
+      await this.readKit(ctx).catch(() => undefined);
+      await ctx.stop.sleep(lacksCurrentKit(this.kit) ? REPORT_EVERY_MS : PROBE_MS);
     }
   }
 
@@ -167,10 +174,8 @@ export class Monitor {
       while (!ctx.stop.stopped && await ctx.state.policyText() === ctx.policyText) {
         const atMs = clock.monotonicMs();
         const limits = await unmaintainedLimits(ctx.volume, ctx.policy);
-        const kitMs = (await ctx.state.get('kit'))?.['at'];
-        const kitSec = typeof kitMs === 'number' ? Math.floor(kitMs / SECOND_MS) : null;
         const status = await reader.read({ inodesMax: INODES_MAX });
-        this.last = { status, ctx, atMs, limits, kitSec };
+        this.last = { status, ctx, atMs, limits };
         const pauseMs = PAUSE_FACTOR * (clock.monotonicMs() - atMs);
         await this.publish();
         await ctx.stop.sleep(Math.min(PAUSE_MAX_MS, Math.max(REPORT_EVERY_MS, pauseMs)));

@@ -89,6 +89,12 @@ export interface AgentReport {
   volume: VolumeReport | null;
 }
 
+export type KitReport = Pick<AgentReport, 'kitSec' | 'kitOutdated'>;
+
+export function lacksCurrentKit({ kitSec, kitOutdated }: KitReport): boolean {
+  return kitSec === null || kitOutdated === true;
+}
+
 function invalid(what: string): Error {
   return errnoError('EINVAL', `${REPORT_FILE}: invalid ${what}`);
 }

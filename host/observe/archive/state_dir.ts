@@ -4,6 +4,7 @@
  * Invariant: the agent and `doctor` judge the directory by the same rule, and no remedy removes it.
  */
 import { shellWord } from '../../util/text.js';
+import type { Fields } from './stored.js';
 import { ARC } from './stored.js';
 
 /** Its name in the root directory. */
@@ -13,6 +14,12 @@ export const SPARE_DIR = `${STATE_DIR}/spare`;
 export const QUARANTINE_NAME = 'quarantine';
 /** The xattrs of `STATE_FILE` that cannot be derived again. `SPARE_DIR` has copies. */
 export const VITAL = [`${ARC}policy`, `${ARC}id`];
+
+/** @param record the xattr `arc.kit` @returns when the latest recovery kit was written */
+export function kitSecOf(record: Fields | null): number | null {
+  const atMs = record?.['at'];
+  return typeof atMs === 'number' ? Math.floor(atMs / 1000) : null;
+}
 
 export interface StateDirStat {
   isDirectory: boolean;

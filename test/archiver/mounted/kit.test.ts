@@ -12,6 +12,7 @@ import { skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
 import { KEYS } from '../codec_rig.js';
 import { SafetyRig, TIMEOUT_MS, numbers } from '../safety_rig.js';
+import { sampleReport } from '../sample_report.js';
 
 const skip = skipWithoutFuse() || skipWithoutGarage();
 const [NODE, OFFLINE] = KEYS;
@@ -41,6 +42,10 @@ async function protect(t: Test, rig: SafetyRig, kit: string): Promise<void> {
   t.match(rig.archive('policy', rig.policy).err, /recovery kit is outdated, because the policy/);
   rig.mustArchive('kit', kit);
   t.strictSame(rig.problems(), []);
+  const stale = JSON.stringify(sampleReport({ kitSec: null, recoveryPointSec: 77 }));
+  rig.sh(`echo '${stale}' | tee '${rig.env['SCOUTFS_RUN_DIR'] ?? ''}'/f.*/archive_agent`);
+  t.match(rig.scoutfs('doctor', '--json', rig.mnt).out, /"recovery_point_sec": ?77/,
+    "doctor finds a kit that the agent's report lacks");
   fs.appendFileSync(rig.path('etc/id'), `\n${KEYS[2].identity}\n`);
   t.match(rig.problems(), [/recovery kit is outdated, because a target's key/]);
   const full = fs.openSync('/dev/full', 'w');
@@ -48,9 +53,11 @@ async function protect(t: Test, rig: SafetyRig, kit: string): Promise<void> {
     { env: rig.env, stdio: ['ignore', full, 'ignore'] }).status, 0);
   fs.closeSync(full);
   t.match(rig.problems(), [/recovery kit is outdated/], 'a failed write is not recorded');
-  await rig.withAgent(() =>
-    until(() => doctor(rig).includes('recovery kit is outdated'), "doctor's warning"));
-  rig.mustArchive('kit', kit);
+  await rig.withAgent(async () => {
+    await until(() => doctor(rig).includes('recovery kit is outdated'), "doctor's warning");
+    rig.mustArchive('kit', kit);
+    t.notMatch(doctor(rig), 'recovery kit is outdated', 'a new kit ends the warning at once');
+  });
   t.strictSame(dump(rig), { status: 0, states: ['stored', 'stored'] });
   t.notMatch(doctor(rig), /not uploaded/);
   // The name of a dump has whole seconds.
