@@ -79,6 +79,11 @@ function down(...names: string[]): Host {
     state: names.includes(name) ? 'down' : 'up', errors: 0, missingCopies: 0, badCopies: 0 })) } };
 }
 
+/** The agent has not read the archive's status since its start. */
+function withoutStatus(uptimeSec: number): Host {
+  return { report: { volume: null, targets: [], startedMs: (NOW_SEC - uptimeSec) * 1000 } };
+}
+
 function members(last: string): Host {
   return { control: { 'debug/members': ['leader', 'begun', last].map((state, nr) =>
     `slot ${nr} addr 10.0.0.${nr + 1}:1 state ${state} rid ${nr} term 1\n`).join('') } };
@@ -172,6 +177,8 @@ t.test('the checks after setup', async (t) => {
     [{ runs: { drill: ran(180) } }, /^a drill is overdue/],
     [{ runs: { drill: ran(1, false) } }, /drill has failed/],
     [{ report: { kitSec: null } }, /no recovery kit/],
+    [withoutStatus(60), /^$/],
+    [withoutStatus(1200), /^the agent has not read the archive's status for 20 min/],
     [{ setup: { record: null, hasFailedSetup: true } }, /^its background setup has failed.*t\/a$/],
   ];
 
@@ -353,7 +360,7 @@ t.test('a lack of evidence is no repair', async (t) => {
   t.equal(await timer.run({ units: { [DUMP_SERVICE]: { exitStatus: null } } }), '', 'a dump runs');
 
   await timer.run(down('t-1'));
-  t.equal(await timer.run({ report: { volume: null, targets: [] } }), '', 'the agent starts');
+  t.equal(await timer.run(withoutStatus(1)), '', 'the agent starts');
   t.match(await timer.run(NO_AGENT), /no archive agent[^]*Not confirmed as repaired:\n.*t-1/);
 
   let sent = '';

@@ -105,7 +105,7 @@ function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts):
     return [warning(dir, 'no archive agent is running: copying and quota usage need an agent on ' +
       'some mount', advice), noStage];
   }
-  const ageSec = report.volume?.ageSec ?? 0;
+  const ageSec = report.volume?.ageSec ?? f.nowSec - report.startedMs / 1000;
   const tasks = [
     ...report.failingLoops === 0 ? [] : [warning(dir,
       `the agent has ${counted(report.failingLoops, 'failing task')}`, DETAILS)],
