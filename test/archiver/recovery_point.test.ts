@@ -1,9 +1,11 @@
-/** The agent's status, which probes no target, finds files whose only copy has a gap there. */
+/** The agent's status probes no target, but finds the faults that leave no recovery point. */
 import t from 'tap';
 import type { ArchiveStatus } from '../../host/archiver/commands/status.js';
 import { StatusReader } from '../../host/archiver/commands/status.js';
+import { recoveryPointSec } from '../../host/archiver/commands/status_recovery_point.js';
 import { REPAIR, encodeCopy, ledgerIds, ledgerPath, objectName, readLedger }
   from '../../host/archiver/state/ledger.js';
+import { readTenure, writeTenure } from '../../host/archiver/state/tenure.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
 import type { Scene } from './scene.js';
 import { AT_ONCE, ONE, ON_DEMAND } from './scene.js';
@@ -46,4 +48,18 @@ void t.test('only 16 partial containers are searched, and the rest is counted', 
 
   await addGaps(s);
   t.hasStrict(await statusOf(s), { noData: { files: 0 }, uninspectedContainers: 2 });
+});
+
+void t.test('a volume that does not own the archive', async (t) => {
+  for (const isDrill of [false, true]) {
+    const s = await archived(ONE + ON_DEMAND);
+    await s.with(async ({ volume }) => {
+      const tenure = await readTenure(volume);
+      if (tenure !== null && isDrill) await writeTenure(volume, { ...tenure, isDrill });
+    });
+
+    s.agent();
+    await s.clock.advance(60_000);
+    t.equal(recoveryPointSec(await statusOf(s)) === null, isDrill);
+  }
 });

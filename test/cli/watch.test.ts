@@ -237,7 +237,7 @@ t.test('the verdict of archive status', async (t) => {
     lost: { containers: 0 }, noData: { files: 0 }, failed: { files: 0 }, conflicts: { files: 0 },
     uncatalogued: { inodes: 0 }, uninspectedContainers: 0, catalogue: { baseMs: 1 },
     targets: [{ reachable: true, problems: [] }], agents: [{ alive: true }], lastOnce: null,
-    overdue: { copyMs: 0, recoveryMs: 0 } };
+    owner: { owned: true }, overdue: { copyMs: 0, recoveryMs: 0 } };
   const text = (change: object, more: Partial<StatusFacts> = {}): string => verdictLines({
     status: { ...healthy, ...change } as unknown as ArchiveStatus, problems: [],
     isKitOutdated: false, isFeedStalled: false, ...more }, io).join('\n');

@@ -13,6 +13,11 @@ function isUsable({ reachable, problems, keys }: TargetStatus): boolean {
   return reachable !== false && problems.length === 0 && (keys?.problems.length ?? 0) === 0;
 }
 
+/** Without a probe, the evidence is the lease, which only the owner's agents can renew. */
+function isOwner({ owner, agents }: ArchiveStatus): boolean {
+  return owner?.owned ?? !agents.some(({ alive, errors }) => alive && 'lease' in errors);
+}
+
 /** @returns seconds since 1970; null if the status confirms no such time */
 export function recoveryPointSec(s: ArchiveStatus): number | null {
   const faults = s.lost.containers + s.noData.files + s.failed.files + s.conflicts.files +
@@ -21,7 +26,7 @@ export function recoveryPointSec(s: ArchiveStatus): number | null {
   const isAgeKnown = s.unrecoverableAgeMs === 0
     ? s.uncopied.complete : s.agents.some(({ alive }) => alive);
   const isConfirmed = faults === 0 && s.targets.length > 0 && s.targets.every(isUsable) &&
-    s.catalogue.baseMs !== null && s.owner?.owned !== false && isAgeKnown;
+    s.catalogue.baseMs !== null && isOwner(s) && isAgeKnown;
   if (!isConfirmed) return null;
 
   return Math.max(0, Math.floor((s.at - Math.max(s.unrecoverableAgeMs, COMMIT_DELAY_MS)) / 1000));
