@@ -1,11 +1,13 @@
 /** The agent's status probes no target, but finds the faults that leave no recovery point. */
 import t from 'tap';
+import { Monitor, Stats } from '../../host/archiver.js';
 import type { ArchiveStatus } from '../../host/archiver/commands/status.js';
 import { StatusReader } from '../../host/archiver/commands/status.js';
 import { recoveryPointSec } from '../../host/archiver/commands/status_recovery_point.js';
 import { REPAIR, encodeCopy, ledgerIds, ledgerPath, objectName, readLedger }
   from '../../host/archiver/state/ledger.js';
 import { readTenure, writeTenure } from '../../host/archiver/state/tenure.js';
+import { parseReport } from '../../host/observe/archive/agent_report.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
 import type { Scene } from './scene.js';
 import { AT_ONCE, ONE, ON_DEMAND } from './scene.js';
@@ -62,4 +64,22 @@ void t.test('a volume that does not own the archive', async (t) => {
     await s.clock.advance(60_000);
     t.equal(recoveryPointSec(await statusOf(s)) === null, isDrill);
   }
+});
+
+void t.test('a target that has not responded since the start of the agent', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  const response = s.clock.sleep(15_000);
+  s.near.onStep = () => response;
+  let report = '';
+  const monitor = new Monitor(s.effects(), new Stats(), true, async (text) => { report = text; });
+
+  monitor.start();
+  await s.clock.advance(10_000);
+  t.equal(parseReport(report).targets[0]?.unprobed, true);
+  t.equal(parseReport(report).recoveryPointSec, undefined);
+
+  await s.clock.advance(20_000);
+  t.equal(parseReport(report).targets[0]?.unprobed, undefined);
+  t.type(parseReport(report).recoveryPointSec, 'number');
+  await monitor.end();
 });

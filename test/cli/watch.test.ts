@@ -361,6 +361,9 @@ t.test('a lack of evidence is no repair', async (t) => {
 
   await timer.run(down('t-1'));
   t.equal(await timer.run(withoutStatus(1)), '', 'the agent starts');
+  const targets = (down().report?.targets ?? [])
+    .map((target) => ({ ...target, unprobed: true as const }));
+  t.equal(await timer.run({ report: { targets } }), '', 'its first probe hangs');
   t.match(await timer.run(NO_AGENT), /no archive agent[^]*Not confirmed as repaired:\n.*t-1/);
 
   let sent = '';

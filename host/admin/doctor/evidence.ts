@@ -50,6 +50,7 @@ function ofMount(f: Facts, m: MountFacts): string[] {
   return [
     ...state, ...f.volumes.filter((v) => v.mounts.includes(m)).flatMap(ofDevices),
     ...when(mayHaveAgent && (report?.running !== true || report.volume === null), ...NEED_AGENT),
+    ...when(report?.targets.some(({ unprobed }) => unprobed) === true, 'archive targets'),
     ...when(cluster?.members === null, 'members'),
     ...when((files.get('debug/volume') ?? '') === '', 'space', 'work left over', 'change feed'),
     ...when(isSyncStarting(files), 'sync'),

@@ -52,6 +52,7 @@ export class Monitor {
   private readonly startedMs: number;
   private last: Reading | null = null;
   private readonly tapes = new WeakMap<PooledTarget, TapeHealth | null>();
+  private readonly probed = new WeakSet<PooledTarget>();
   private publishing = Promise.resolve();
   private lastError = '';
   private kit: KitReport = {};
@@ -92,7 +93,10 @@ export class Monitor {
     const { last, stats } = this;
     const tasks = stats.tasks.ages(this.effects.clock.monotonicMs());
     const undone = tasks.filter((task) => task.undone !== null && !stats.errors.has(task.name));
-    const pointSec = last && recoveryPointSec(last.status);
+    const targets = last?.ctx.targets.all.map((target) => this.targetReport(target, last)) ?? [];
+    const isProbing = targets.some(({ unprobed }) => unprobed);
+    const pointSec = last === null || isProbing ? null : recoveryPointSec(last.status);
+
     return {
       startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
       failingLoops: stats.errors.size + undone.length, counters: stats.counters,
@@ -104,7 +108,7 @@ export class Monitor {
         successAgeSec: task.successAgeMs === null ? null : task.successAgeMs / SECOND_MS,
       })),
       passes: describePasses(stats.passes),
-      targets: last === null ? [] : last.ctx.targets.all.map((t) => this.targetReport(t, last)),
+      targets,
       volume: last && volumeReport(last, this.effects.clock.monotonicMs()),
     };
   }
@@ -120,7 +124,18 @@ export class Monitor {
     return {
       name, kind: target.spec.kind, state, missingCopies, badCopies,
       errors: own?.targetErrors[name] ?? 0, ...tape && { tape },
+      ...!this.probed.has(target) && { unprobed: true },
     };
+  }
+
+  /** An idle agent may not use its targets, and would then not notice an outage. */
+  private async probe(ctx: Context, target: PooledTarget): Promise<void> {
+    while (!ctx.stop.stopped) {
+      const isKnownUp = target.markerCheck.isValid && target.problem('read') === null;
+      const isUp = isKnownUp || await target.isReachable('read');
+      this.probed.add(target);
+      await ctx.stop.sleep(isUp ? PROBE_MS : REPORT_EVERY_MS);
+    }
   }
 
   private async watchTape(ctx: Context, target: PooledTarget): Promise<void> {
@@ -166,7 +181,7 @@ export class Monitor {
     const forget = this.stop.onStop(() => { ctx.stop.stop(); });
     try {
       for (const target of ctx.targets.all) {
-        void probe(ctx, target);
+        void this.probe(ctx, target);
         if (target.spec.sequential) void this.watchTape(ctx, target);
       }
       void this.watchKit(ctx);
@@ -183,15 +198,6 @@ export class Monitor {
     } finally {
       forget();
     }
-  }
-}
-
-/** An idle agent may not use its targets, and would then not notice an outage. */
-async function probe(ctx: Context, target: PooledTarget): Promise<void> {
-  while (!ctx.stop.stopped) {
-    const isKnownUp = target.markerCheck.isValid && target.problem('read') === null;
-    const isUp = isKnownUp || await target.isReachable('read');
-    await ctx.stop.sleep(isUp ? PROBE_MS : REPORT_EVERY_MS);
   }
 }
 

@@ -41,6 +41,8 @@ export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
   name: string;
   kind: (typeof TARGET_KINDS)[number];
   state: (typeof TARGET_STATES)[number];
+  /** The agent's first probe has not finished, so the state `up` proves nothing. */
+  unprobed?: true;
   tape?: TapeHealth;
 };
 
@@ -127,7 +129,8 @@ function targetOf(value: unknown): TargetReport {
   if (typeof name !== 'string' || !TARGET_NAME.test(name) || kind === undefined ||
     state === undefined) throw invalid('target');
   const tape = tapeHealthOf(f['tape']);
-  return { name, kind, state, ...numbersOf(f, TARGET_NUMBERS), ...tape && { tape } };
+  return { name, kind, state, ...numbersOf(f, TARGET_NUMBERS), ...tape && { tape },
+    ...f['unprobed'] === true && { unprobed: true } };
 }
 
 /** A task of a later release is left out. */
