@@ -1,26 +1,22 @@
 /**
  * Decides whether `scoutfs setup` may call a cluster ready.
  *
- *   state: arc.fence.ADDRESS   {hosts, off, digest}   this member's last test of the fence devices
- *
  * Any member can become the leader, and no host can read another's table of fence devices. The
- * records show a member that was left out when a host was added or replaced.
+ * records (fencing/records.ts) show a member that was left out when a host was added or replaced.
  *
  * Invariants
  *   - a cluster is ready only if all members are mounted, and each can fence every host
  *   - a record lists hosts only after the member's daemon has been told to load the tested table
  */
 import { State, openMountedVolume } from '../../archiver.js';
-import { Core } from '../../core/core.js';
-import { readOfflineSuper } from '../../disk/super.js';
 import { isLocalAddr } from '../../env/host_addr.js';
-import { ipv4String, parseIpv4 } from '../../env/net.js';
+import { parseIpv4 } from '../../env/net.js';
 import { mountAt } from '../../env/os/rundir.js';
-import { readMountedClients } from '../../server/mounted_clients.js';
 import type { MemberState } from '../../super/member_states.js';
 import { hasFailed } from '../../super/member_states.js';
-import { forReading, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
+import type { FenceRecord } from '../fencing/records.js';
+import { addrsWithoutSlot, fenceRecords, recordNameOf } from '../fencing/records.js';
 import { mountUnitOf } from '../units.js';
 import { lacksQuorum, membersAt } from './cluster_mount.js';
 import type { FencingPlan } from './fencing.js';
@@ -31,41 +27,18 @@ import { waitUntil } from './plan.js';
 
 /** A member that has waited for this host is still mounting, and then tests its fence devices. */
 const SETTLE_MS = 45_000;
-const CORE_MEMORY_BYTES = 16 * 1024 * 1024;
 
-type FenceRecord = Pick<FencingPlan, 'hosts' | 'off' | 'digest'>;
-
-const recordNameOf = (member: number): string => `fence.${ipv4String(member)}`;
 const addrOf = ({ address }: MemberState): number => parseIpv4(address.replace(/:.*/, ''));
 const isAbsent = ({ state }: MemberState): boolean => state === 'absent';
 const isUp = (m: MemberState): boolean =>
   !isAbsent(m) && m.state !== 'unreadable' && m.standing !== 'joining' && !hasFailed(m);
-
-/** By member. One that has never completed `setup` has no entry. */
-async function fenceRecords({ dir }: Setup, members: readonly number[]):
-Promise<Map<number, FenceRecord>> {
-  await using volume = await openMountedVolume(dir);
-  await using state = await State.open(volume);
-
-  const records = new Map<number, FenceRecord>();
-  for (const member of members) {
-    const record = await state.get(recordNameOf(member));
-    const hosts = record?.['hosts'];
-    const off = record?.['off'];
-    const digest = record?.['digest'];
-    if (!Array.isArray(hosts) || typeof digest !== 'string') continue;
-    records.set(member,
-      { hosts: hosts.map(Number), off: Array.isArray(off) ? off.map(Number) : [], digest });
-  }
-  return records;
-}
 
 /** @param isReadable the volume is mounted, and has an archive */
 export async function fenceRecordStep(s: Setup, own: number, fencing: FencingPlan,
   isReadable: boolean): Promise<Step> {
   const { off, digest } = fencing;
   const hosts = fencing.failure === null ? fencing.hosts : [];
-  const recorded = isReadable ? (await fenceRecords(s, [own])).get(own) : undefined;
+  const recorded = isReadable ? (await fenceRecords(s.dir, [own])).get(own) : undefined;
 
   return { name: 'fence_record', text: 'Record in the volume which hosts this member can fence',
     isDone: recorded?.digest === digest && recorded.hosts.join() === hosts.join() &&
@@ -95,24 +68,12 @@ export async function waitingText(s: Setup): Promise<string> {
     + 'This host mounts it and starts its services by itself once the cluster has a quorum.';
 }
 
-/** Reads the metadata device, because only the leader lists these mounts in a control file. */
-function addrsWithoutSlot({ io: { env } }: Setup, meta: string): Promise<number[]> {
-  return withDevice(env, forReading(meta), async (device) => {
-    const core = new Core(env.random, { memoryBytes: CORE_MEMORY_BYTES });
-    const { sb } = await readOfflineSuper(device);
-    core.setVolume(device, sb.hdr.fsid, sb.totalMetaBlocks);
-
-    const mounts = await readMountedClients(core, sb.mountedClients);
-    return [...new Set(mounts.filter(({ quorum }) => !quorum).map(({ addr }) => addr.addr))];
-  });
-}
-
 /** For a mounted volume. @returns what other hosts lack; null if nothing */
 export async function whyNotReady(s: Setup, meta: string): Promise<string | null> {
   await waitUntil(s, SETTLE_MS, async () => {
     const now = await membersAt(s.dir);
     return now.some((m) => isAbsent(m) || m.standing === 'gone') ||
-      (now.every(isUp) && (await fenceRecords(s, now.map(addrOf))).size === now.length);
+      (now.every(isUp) && (await fenceRecords(s.dir, now.map(addrOf))).size === now.length);
   });
 
   const states = await membersAt(s.dir);
@@ -121,8 +82,8 @@ export async function whyNotReady(s: Setup, meta: string): Promise<string | null
   if (!states.every(isUp)) return absenceText(s, states.filter((m) => !isUp(m)));
 
   const members = [...new Set(states.map(addrOf))];
-  return fencingGap(s.dir, members, await fenceRecords(s, members), await sourceAddrs(members),
-    await addrsWithoutSlot(s, meta));
+  return fencingGap(s.dir, members, await fenceRecords(s.dir, members), await sourceAddrs(members),
+    await addrsWithoutSlot(s.io.env, meta));
 }
 
 /**

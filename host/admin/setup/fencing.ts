@@ -18,6 +18,7 @@ import { parseAgentTable } from '../fencing/agent_table.js';
 import { checkDevices } from '../fencing/check.js';
 import type { FencedConfig } from '../fencing/config.js';
 import { FENCED_CONFIG_DEFAULT, defaultFencedConfig, loadFencedConfig } from '../fencing/config.js';
+import type { FenceRecord } from '../fencing/records.js';
 import { replaceDurably } from '../recover/journal.js';
 import type { JoinFile } from './join_file.js';
 import { addrsText, sourceAddrs } from './members.js';
@@ -31,14 +32,8 @@ const START_WAIT_MS = 60_000;
 /** The parameters that select a device. Any other one could be a secret. */
 const DEVICE_PARAMETERS = ['ip', 'ipaddr', 'ipport', 'plug', 'port', 'systems_uri', 'target'];
 
-export interface FencingPlan {
+export interface FencingPlan extends FenceRecord {
   table: string;
-  /** The addresses in the table. */
-  hosts: number[];
-  /** Those of them for which a device has reported that the power is off. */
-  off: number[];
-  /** Of the devices that the table assigns to the hosts. */
-  digest: string;
   /** Why this host cannot fence; null if it can. */
   failure: string | null;
   /** The test has shown an error in the table, so the daemon must not reload it. */

@@ -1,0 +1,61 @@
+/**
+ * What a volume stores about fencing, for `setup` and `doctor`: each member's last test of the
+ * fence devices, and the mounts that may have to be fenced.
+ *
+ *   state: arc.fence.ADDRESS   {hosts, off, digest}
+ *
+ * Invariant: a record lists no host if its test has failed.
+ */
+import { openFile } from '../../api/open.js';
+import { Core } from '../../core/core.js';
+import { readOfflineSuper } from '../../disk/super.js';
+import type { Env } from '../../env/env.js';
+import { ipv4String } from '../../env/net.js';
+import { STATE_FILE } from '../../observe/archive/state_dir.js';
+import { ARC, decodeJson } from '../../observe/archive/stored.js';
+import { readMountedClients } from '../../server/mounted_clients.js';
+import { forReading, withDevice } from '../../tools/with_devices.js';
+
+const CORE_MEMORY_BYTES = 16 * 1024 * 1024;
+
+export interface FenceRecord {
+  /** The addresses in the table. */
+  hosts: number[];
+  /** Those of them for which a device has reported that the power is off. */
+  off: number[];
+  /** Of the devices that the table assigns to the hosts. */
+  digest: string;
+}
+
+export const recordNameOf = (member: number): string => `fence.${ipv4String(member)}`;
+
+/** By member. One that has never completed `setup` has no entry. */
+export async function fenceRecords(dir: string, members: readonly number[]):
+Promise<Map<number, FenceRecord>> {
+  await using file = await openFile(`${dir}/${STATE_FILE}`, 'path');
+
+  const records = new Map<number, FenceRecord>();
+  for (const member of members) {
+    const name = ARC + recordNameOf(member);
+    const value = await file.getXattr(name);
+    if (value === null) continue;
+
+    const { hosts, off, digest } = decodeJson(value, name);
+    if (!Array.isArray(hosts) || typeof digest !== 'string') continue;
+    records.set(member,
+      { hosts: hosts.map(Number), off: Array.isArray(off) ? off.map(Number) : [], digest });
+  }
+  return records;
+}
+
+/** Reads the metadata device, because only the leader lists these mounts in a control file. */
+export function addrsWithoutSlot(env: Env, meta: string): Promise<number[]> {
+  return withDevice(env, forReading(meta), async (device) => {
+    const core = new Core(env.random, { memoryBytes: CORE_MEMORY_BYTES });
+    const { sb } = await readOfflineSuper(device);
+    core.setVolume(device, sb.hdr.fsid, sb.totalMetaBlocks);
+
+    const mounts = await readMountedClients(core, sb.mountedClients);
+    return [...new Set(mounts.filter(({ quorum }) => !quorum).map(({ addr }) => addr.addr))];
+  });
+}
