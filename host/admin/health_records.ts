@@ -80,6 +80,10 @@ export function writeSetupRecord(dir: string, record: SetupRecord): void {
   writeRecord(setupRecordPath(dir), record);
 }
 
+export function removeSetupRecord(dir: string): void {
+  fs.rmSync(setupRecordPath(dir), { force: true });
+}
+
 export function lastRun(system: SystemFiles, job: Job, id: string): RunRecord | null {
   const { sec, passed } = recordFields(system.read(runRecordPath(job, id)));
   return typeof sec === 'number' ? { sec, passed: passed === true } : null;

@@ -200,6 +200,19 @@ t.test("a kit that was written after the agent's report", async (t) => {
   t.match(findings.filter(needsAttention), [{ text: /kit is outdated/ }], 'the same kit');
 });
 
+t.test('a join that the background setup has cancelled', async (t) => {
+  const wants = 'mnt-a.mount.wants';
+  const link = { [`/etc/systemd/system/${wants}/scoutfs-setup@mnt-a.service`]: '' };
+  const found = (files: Record<string, string>): string => verdictOf({
+    nowSec: NOW_SEC, isRoot: true, mounts: [], dead: [], volumes: [], logs: [], clusters: [],
+    system: { ...systemOf(files), names: () => [wants] },
+  }).findings.filter((f) => f.check === 'setup').map((f) => f.text).join();
+
+  t.match(found(link), 'has not joined its cluster');
+  t.equal(found({ ...link, '/etc/fstab': '/dev/d /mnt/a scoutfs _netdev' }), '', 'still waiting');
+  t.equal(found({}), '');
+});
+
 t.test('the forecast for data space', async (t) => {
   const level = async (free: number, host: Host = {}): Promise<string | undefined> => {
     const space = `data total 100 free ${free}\nbefore secs_since ${DAY_SEC} data 90\n`;

@@ -3,6 +3,7 @@
  *
  * The first case follows "Make a cluster" in docs/setup.md: a host with files grows to three, and
  * survives the loss of its leader. The second has the mistakes and interruptions, and a recovery.
+ * The third has a host that the members cannot fence.
  * Nightly only. In CI, `cli/setup_cluster` and `mounted/setup_cluster` have parsing and refusals.
  */
 import * as fs from 'node:fs';
@@ -50,8 +51,8 @@ const killedAtEachStep = (command: string): string => String.raw`: >seen; rm -f 
     status=0; wait $! || status=$?; [ $status = 137 ] || exit $status
   done`;
 
-async function installedSite(t: Test) {
-  const site = await makeSite(t, 3);
+async function installedSite(t: Test, hostsNr = 3) {
+  const site = await makeSite(t, hostsNr);
   await Promise.all(site.machines.map((m) => m.run('dpkg -i scoutfs_*.deb')));
   return { ...site, machines: site.machines as [Machine, Machine, Machine] };
 }
@@ -155,4 +156,36 @@ t.test('mistakes, kills and a recovery', { skip }, async (t) => {
   t.match(await node3.run(`rm ${CONFIG}/cluster.key\n${JOIN}`), READY, 'the cluster is back');
   await t.resolves(node3.run(READ_RELEASED));
   t.ok(machines.every((m) => m.isOn), 'no host was fenced');
+});
+
+t.test('a host that the members cannot fence', { skip }, async (t) => {
+  const { machines } = await installedSite(t, 4);
+  const [node1, node2, node3] = machines;
+  const members = [node1, node2, node3];
+  const node4 = machines.at(3) as Machine;
+  const oldJoin = 'scoutfs setup --join cluster.join';
+  const table = '/etc/scoutfs/fence-agents.conf';
+  const addLine = `sed -i '3{p;s/\\.3 /.4 /g}' ${table}; ${AGAIN} || [ $? = 5 ]`;
+  const dropLine = `sed -i 4d ${table}; ${AGAIN} || :`;
+  const hasLeft = `! grep ' ${DIR} ' /etc/fstab /proc/mounts`;
+
+  await exits(node1, 5, `${GROW} ${DEVICES} --target /backup/near`);
+  await node1.run(addLine);
+  await node4.run(`scp -p node1:${CONFIG}/cluster.join .`);
+  await node1.run(dropLine);
+
+  t.match(await exits(node4, 5, oldJoin), 'only if every member can fence it');
+  await exits(node2, 5, JOIN);
+  await node4.run(`until ${hasLeft}; do sleep 1; done`);
+  t.match(await node4.run('journalctl -t scoutfs-setup'), '(10.0.0.4) is not verified');
+  t.match(await node4.run('scoutfs doctor || :'), 'has not joined its cluster');
+  await node4.run('systemctl disable scoutfs-setup@mnt-archive');
+
+  await node3.run(JOIN);
+  await backgroundSetup(members);
+  t.match(await exits(node4, 1, oldJoin), /is not verified.*was unmounted/);
+  await t.resolves(node4.run(hasLeft), 'with a quorum, the join itself fails');
+
+  for (const m of members) await m.run(addLine);
+  t.match(await node4.run(oldJoin), READY);
 });

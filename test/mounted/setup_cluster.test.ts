@@ -22,6 +22,7 @@ refuses() {
   scoutfs setup "$@" >out 2>&1 || status=$?; cat out
   [ $status = 1 ] && grep -qE -- "setup: .*$pattern" out && [ ! -e /etc/scoutfs -a ! -s /etc/fstab ]
 }
+setup() { scoutfs setup "$@" /mnt/archive >out 2>&1 || echo "status $?" >>out; cat out; }
 `;
 
 /** An S3 server that wants another region, and records the signature's key. */
@@ -43,9 +44,39 @@ case "$*" in
   disable*setup@*) touch /run/setup-disabled;;
   reload*fenced*) cp /etc/scoutfs/fence-agents.conf /run/loaded;;
   start*dump@*service) exit 1;;
+  start*archive.mount) mount /mnt/archive &>/run/mount.log;;
+  stop*archive.mount) scoutfs umount /mnt/archive;;
   *ExecMainStatus*) echo 1;;
   *LoadState*) echo loaded;;
 esac`;
+
+/** The only member of a cluster, whose table also lists 10.0.0.4. */
+const MEMBER = String.raw`
+scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/meta /dev/data
+setup $DEVICES --target /backup/near; grep 'status 3' out
+scoutfs archive run -p /mnt/archive >/dev/null 2>&1 &
+
+TABLE=/etc/scoutfs/fence-agents.conf
+echo SCOUTFS_FENCED_AGENTS=$TABLE >/etc/scoutfs/scoutfs-fenced.conf
+touch /etc/scoutfs/mnt-archive/cluster.join
+mkdir -p /run/systemd/system; trap : HUP; echo $$ >/run/fenced.pid
+echo ${btoa(SYSTEMCTL)} | base64 -d >/.bin/systemctl
+printf '#!/bin/sh\n! grep -qxFf /root/off || exit 2\n' >/root/agent
+chmod +x /root/agent /.bin/systemctl
+for n in 1 4; do echo "10.0.0.$n /root/agent plug=$n"; done >$TABLE
+`;
+
+/** `node4 SCRIPT` runs on a blank host at 10.0.0.4, with the same devices and working directory. */
+const NODE4 = String.raw`
+mkdir -p /run/netns /scratch/node4/{run,var}; cp -a /etc /scratch/node4; ip netns add node4
+ip link add eth type veth peer eth netns node4; ip link set eth up; ip route add 10.0.0.4 dev eth
+ip -n node4 address add 10.0.0.4/24 dev eth; for l in lo eth; do ip -n node4 link set $l up; done
+export -f refuses setup; export DEVICES
+node4() {
+  nsenter --net=/run/netns/node4 unshare -mpf --mount-proc bash -ec "umount -il /mnt/archive
+    for d in etc run var; do mount --bind /scratch/node4/\$d /\$d; done; $1"
+}
+`;
 
 function passes(t: Test, script: string): void {
   const { status, output } = runPage(block(PRELUDE + script));
@@ -106,21 +137,7 @@ t.test('--join', { skip }, async (t) => {
 });
 
 t.test('the fencing of a mounted member', { skip }, async (t) => {
-  passes(t, String.raw`
-    setup() { scoutfs setup "$@" /mnt/archive >out 2>&1 || echo "status $?" >>out; cat out; }
-    scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/meta /dev/data
-    setup $DEVICES --target /backup/near; grep 'status 3' out
-    scoutfs archive run -p /mnt/archive >/dev/null 2>&1 &
-
-    TABLE=/etc/scoutfs/fence-agents.conf
-    echo SCOUTFS_FENCED_AGENTS=$TABLE >/etc/scoutfs/scoutfs-fenced.conf
-    touch /etc/scoutfs/mnt-archive/cluster.join
-    mkdir -p /run/systemd/system; trap : HUP; echo $$ >/run/fenced.pid
-    echo ${btoa(SYSTEMCTL)} | base64 -d >/.bin/systemctl
-    printf '#!/bin/sh\n! grep -qxFf /root/off || exit 2\n' >/root/agent
-    chmod +x /root/agent /.bin/systemctl
-    for n in 1 4; do echo "10.0.0.$n /root/agent plug=$n"; done >$TABLE
-
+  passes(t, MEMBER + String.raw`
     # The daemon has the table that was recorded, although a later step fails.
     echo plug=4 >/root/off
     setup; grep '^\[.*Record in the volume' out; grep 'setup: step' out; cmp $TABLE /run/loaded
@@ -138,6 +155,16 @@ t.test('the fencing of a mounted member', { skip }, async (t) => {
     echo 'fence secs_since 1.0 rid 0a' >pending; mount --bind pending /run/scoutfs/f.*/debug/pending
     sed s/plug=4/plug=5/ $TABLE >new; setup --fence new
     grep 'was blocked' out; grep 'status 5' out; grep '^\[1/1\] Install' out; cmp new /run/loaded`);
+});
+
+t.test('a new host that a member cannot fence does not stay mounted', { skip }, async (t) => {
+  passes(t, NODE4 + MEMBER + String.raw`
+    touch /root/off /run/no-dumps; setup; cp /etc/scoutfs/mnt-archive/cluster.join old.join
+    sed -i 2d $TABLE; setup; grep 'is ready' out
+
+    node4 'mkdir -p /run/systemd/system; setup --join old.join
+      grep "fencing of this host (10.0.0.4) is not verified on 10.0.0.1.*was unmounted" out
+      grep "status 1" out; [ ! -s /etc/fstab ]; [ -z "$(findmnt /mnt/archive)" ]'`);
 });
 
 t.test('the files and the region of an S3 target', { skip }, async (t) => {

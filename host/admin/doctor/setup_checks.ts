@@ -15,6 +15,7 @@ import { currentReport } from './archive_checks.js';
 import { hasUploadRecord } from './dump_check.js';
 import type { Check, Facts, Finding, SetupFacts } from './finding.js';
 import { CANNOT_RUN_STATUS, following, note, problem, warning } from './finding.js';
+import { cancelledSetupUnits } from './setup_probe.js';
 
 const KEY_OPTION = 'cluster_key=';
 const SETUP = 'scoutfs setup MOUNT';
@@ -59,6 +60,12 @@ function unitFindings(f: Facts, s: SetupFacts): Finding[] {
 function backgroundFindings({ dir, hasFailedSetup }: SetupFacts): Finding[] {
   return hasFailedSetup !== true ? [] : [warning(dir, 'its background setup has failed',
     `see 'journalctl -t scoutfs-setup', then run ${SETUP}`)];
+}
+
+function joinFindings({ system }: Facts): Finding[] {
+  return cancelledSetupUnits(system).map((unit) => warning('',
+    'this host has not joined its cluster: the volume was removed from /etc/fstab during its setup',
+    `see 'journalctl -t scoutfs-setup', then join again; or systemctl disable ${shellWord(unit)}`));
 }
 
 function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts): Finding[] {
@@ -161,7 +168,7 @@ function jobCheck(job: Job, find: (f: Facts, s: SetupFacts) => Finding[]): Check
 export const SETUP_CHECKS: readonly Check[] = [
   { name: 'setup',
     okText: ({ setups = [] }) => (setups.length === 0 ? '' : 'its services and files are in place'),
-    find: (f) => [...notifyFindings(f), ...fenceFindings(f), ...(f.setups ?? [])
+    find: (f) => [...notifyFindings(f), ...fenceFindings(f), ...joinFindings(f), ...(f.setups ?? [])
       .flatMap((s) => [...backgroundFindings(s), ...unitFindings(f, s), ...fileFindings(f, s)])] },
   { name: 'recovery kit', okText: () => '', find: (f) => (f.setups ?? []).flatMap(kitFindings) },
   jobCheck('dump', dumpFindings), jobCheck('scrub', scrubFindings),

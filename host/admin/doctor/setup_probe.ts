@@ -19,9 +19,21 @@ import { dropInOf, dumpStemOf, readUnits } from '../setup/wanted_units.js';
 import { mountUnitOf, setupUnitOf } from '../units.js';
 import type { MountFacts, SetupFacts } from './finding.js';
 
+const UNIT_DIR = '/etc/systemd/system';
+
 /** `systemctl enable` creates this link, which `setup` removes when all steps are done. */
 const isSetupPending = (system: SystemFiles, dir: string): boolean =>
-  system.exists(`/etc/systemd/system/${mountUnitOf(dir)}.wants/${setupUnitOf(dir)}`);
+  system.exists(`${UNIT_DIR}/${mountUnitOf(dir)}.wants/${setupUnitOf(dir)}`);
+
+/** The enabled units of background setups without a line in fstab (setup/admission.ts). */
+export function cancelledSetupUnits(system: SystemFiles): string[] {
+  const listed = parseFstab(system.read(FSTAB)).map(({ dir }) => setupUnitOf(dir));
+
+  return system.names(UNIT_DIR).filter((name) => name.endsWith('.mount.wants')).flatMap((name) => {
+    const unit = `scoutfs-setup@${name.replace(/\.mount\.wants$/, '')}.service`;
+    return system.exists(`${UNIT_DIR}/${name}/${unit}`) && !listed.includes(unit) ? [unit] : [];
+  });
+}
 
 /** The drop-in identifies a volume of a release without health records. */
 export function setupEntries(system: SystemFiles): FstabEntry[] {

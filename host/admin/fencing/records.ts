@@ -13,6 +13,7 @@ import type { Env } from '../../env/env.js';
 import { ipv4String } from '../../env/net.js';
 import { STATE_FILE } from '../../observe/archive/state_dir.js';
 import { ARC, decodeJson } from '../../observe/archive/stored.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import { readMountedClients } from '../../server/mounted_clients.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
 
@@ -32,13 +33,16 @@ export const recordNameOf = (member: number): string => `fence.${ipv4String(memb
 /** By member. One that has never completed `setup` has no entry. */
 export async function fenceRecords(dir: string, members: readonly number[]):
 Promise<Map<number, FenceRecord>> {
-  await using file = await openFile(`${dir}/${STATE_FILE}`, 'path');
+  await using file = await openFile(`${dir}/${STATE_FILE}`, 'path').catch((e: unknown) => {
+    if (asScoutfsError(e).errno !== 'ENOENT') throw e;
+    return null;
+  });
 
   const records = new Map<number, FenceRecord>();
   for (const member of members) {
     const name = ARC + recordNameOf(member);
-    const value = await file.getXattr(name);
-    if (value === null) continue;
+    const value = await file?.getXattr(name);
+    if (value == null) continue;
 
     const { hosts, off, digest } = decodeJson(value, name);
     if (!Array.isArray(hosts) || typeof digest !== 'string') continue;

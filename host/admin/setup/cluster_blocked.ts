@@ -40,14 +40,17 @@ async function causeAt(dir: string): Promise<string | null> {
   return files === null ? 'its daemon does not respond' : blockingCause(files);
 }
 
+export async function isBackgroundSetup({ dir, hasSystemd }: Setup): Promise<boolean> {
+  return hasSystemd && Number(await unitProperty(setupUnitOf(dir), 'MainPID')) === process.pid;
+}
+
 /** For a mounted volume. @returns null if it can be used */
 export async function whyBlocked(s: Setup): Promise<string | null> {
   if (await waitUntil(s, SETTLE_MS, async () => await causeAt(s.dir) === null)) return null;
   const cause = await causeAt(s.dir);
 
   // systemd repeats the background setup only after a failure.
-  if (cause !== null && s.hasSystemd &&
-    Number(await unitProperty(setupUnitOf(s.dir), 'MainPID')) === process.pid) {
+  if (cause !== null && await isBackgroundSetup(s)) {
     refuse(`${s.dir} is blocked, because ${cause}: see "scoutfs cluster"`);
   }
   return cause;

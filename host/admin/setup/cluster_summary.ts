@@ -33,6 +33,18 @@ const isAbsent = ({ state }: MemberState): boolean => state === 'absent';
 const isUp = (m: MemberState): boolean =>
   !isAbsent(m) && m.state !== 'unreadable' && m.standing !== 'joining' && !hasFailed(m);
 
+/** Gives the members that have just mounted time to write their first records. */
+export async function settledRecords(s: Setup, members: readonly number[]):
+Promise<Map<number, FenceRecord>> {
+  await waitUntil(s, SETTLE_MS, async () => {
+    const records = await fenceRecords(s.dir, members);
+    return (await membersAt(s.dir))
+      .every((m) => isAbsent(m) || hasFailed(m) || records.has(addrOf(m)));
+  });
+
+  return fenceRecords(s.dir, members);
+}
+
 /** @param isReadable the volume is mounted, and has an archive */
 export async function fenceRecordStep(s: Setup, own: number, fencing: FencingPlan,
   isReadable: boolean): Promise<Step> {

@@ -23,6 +23,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { checkNotInUse } from '../../tools/in_use.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
+import { admissionSteps } from './admission.js';
 import { planArchive, storedArchive } from './archive.js';
 import { whyBlocked } from './cluster_blocked.js';
 import { checkNotBusy, membersStep, startMount } from './cluster_mount.js';
@@ -187,7 +188,8 @@ async function planClusterHost(found: Host, slots: readonly SlotConfig[],
     ...fencing?.steps ?? [], ...given === null ? [] : [membersStep(s, v, given)],
     ...named('fstab', 'mount_point'),
     ...services.filter(({ name }) => EARLY_SERVICES.includes(name))];
-  const after = [...archive, ...services.filter((step) => !before.includes(step)),
+  const admission = own === undefined ? admissionSteps(s, members) : [];
+  const after = [...admission, ...archive, ...services.filter((step) => !before.includes(step)),
     await targetKeysStep(s)];
 
   if (own !== undefined && fencing !== null) {

@@ -23,6 +23,7 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { checkNoLiveMount } from '../../tools/liveness.js';
 import { withPair } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
+import { removeSetupRecord } from '../health_records.js';
 import { mountUnitOf, retryUnitOf, setupUnitOf, supervisorUnitOf } from '../units.js';
 import { isBlockDevice } from './device_names.js';
 import { planMountPoint } from './mount_point.js';
@@ -103,6 +104,9 @@ async function addToFstab(s: Setup, v: VolumePlan, line: string): Promise<void> 
       checkNoLiveMount(devices, io.env, (text) => { io.err(text); }));
   }
   endPendingMkfs(s);
+  // A host whose setup was undone counts as new, also for the background setup.
+  removeSetupRecord(s.dir);
+
   const separator = /[^\n]$/.test(readSafe(FSTAB)) ? '\n' : '';
   fs.appendFileSync(FSTAB, `${separator}${line}\n`, { flush: true });
 }
@@ -118,6 +122,11 @@ function replaceFstab(text: string): void {
     fs.rmSync(partial, { force: true });
   }
   syncPath(dirname(path));
+}
+
+export function removeFromFstab(dir: string): void {
+  const lines = decodePath(fs.readFileSync(FSTAB)).split('\n');
+  replaceFstab(lines.filter((line) => parseFstab(line)[0]?.dir !== dir).join('\n'));
 }
 
 async function updateFstab(s: Setup, v: VolumePlan, entry: FstabEntry, options: readonly string[]):

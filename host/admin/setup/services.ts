@@ -11,6 +11,7 @@ import { State, StateFiles, awaitsTakeover, openMountedVolume } from '../../arch
 import { namesSafe } from '../../env/os/proc.js';
 import { realSystem } from '../../env/os/system_files.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { isOverdue, lastRun, readSetupRecord, writeSetupRecord } from '../health_records.js';
@@ -149,10 +150,17 @@ async function dumpOnce(s: Setup, v: VolumePlan): Promise<void> {
   if (!await isDumpUsable(s, status)) refuse('the dump has the problem that is reported above');
 }
 
-function recordStep({ dir, io }: Setup, v: VolumePlan): Step {
+/** Whether an earlier run has started this host's services, and was not undone. */
+export function isSetUp({ dir }: Setup): boolean {
+  return readSetupRecord(realSystem, dir) !== null &&
+    parseFstab(realSystem.read(FSTAB)).some((entry) => entry.dir === dir);
+}
+
+function recordStep(s: Setup, v: VolumePlan): Step {
+  const { dir, io } = s;
   const fsid = v.fsid.toString(16);
   return { name: 'health_records', text: 'Record the times of dumps, scrubs and drills for doctor',
-    isDone: readSetupRecord(realSystem, dir)?.fsid === fsid,
+    isDone: isSetUp(s) && readSetupRecord(realSystem, dir)?.fsid === fsid,
     run: async () => {
       await using volume = await openMountedVolume(dir);
       await using state = await State.open(volume);
