@@ -7,10 +7,12 @@ import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import t from 'tap';
 import { clustersOf } from '../../host/admin/cluster_view.js';
+import { undecidedChecks } from '../../host/admin/doctor/evidence.js';
 import { examine } from '../../host/admin/doctor/examine.js';
 import { findingLines } from '../../host/admin/doctor/lines.js';
 import { gather, problemLines, restricted } from '../../host/admin/doctor/facts.js';
-import type { Facts, Level, MountFacts, VolumeFacts } from '../../host/admin/doctor/finding.js';
+import type { Facts, Level, MountFacts, SetupFacts, VolumeFacts }
+  from '../../host/admin/doctor/finding.js';
 import { findReadableFiles } from '../../host/admin/doctor/readable_files.js';
 import { redactor } from '../../host/admin/doctor/redact.js';
 import { inspectStateDir, probeModuleMounts } from '../../host/admin/doctor/state_probe.js';
@@ -398,6 +400,32 @@ t.test('a member without a fence device', async (t) => {
   t.match(text([1, 2]), /^warning .*no line for 10\.9\.0\.3$/);
   t.match(text([1, 2, 3]), /^ok /);
   t.match(text(null), /^ok /, 'a fence program needs no table');
+});
+
+t.test('a mounted host that cannot be fenced', async (t) => {
+  const addr = (nr: number): number => 0x0a090000 + nr;
+  const [three, four] = [[1, 2, 3].map(addr), [1, 2, 3, 4].map(addr)];
+  const factsWith = (setup: Partial<SetupFacts>, prepared: Prepared = {}): Facts => {
+    const facts = factsOf(t.testdir(), prepared);
+    return { ...facts, setups: [{ dir: '/mnt/a', options: [], mount: facts.mounts[0] ?? null,
+      record: null, units: null, mountPoint: null, runs: { dump: null, scrub: null, drill: null },
+      ...setup }] };
+  };
+  const recorded = (...tables: number[][]): Facts => factsWith({ cluster: { withoutSlot: [addr(4)],
+    records: tables.map((hosts, i) => ({ member: addr(i + 1), hosts })) } });
+  const text = (facts: Facts, check = 'fence agent'): string => examine(facts)
+    .filter((f) => f.check === check).map((f) => `${f.level} ${f.text}`).join('\n');
+
+  t.match(text(recorded(four, four, four)), /^ok /);
+  t.match(text(recorded(four, three)), /^warning .*10.9.0.4 is not verified on 10.9.0.2$/);
+  t.match(text(recorded(four, four, [])), /^warning .*has failed on 10.9.0.3$/);
+
+  const blocked = factsWith(
+    { fencing: { error: null, addrs: three }, cluster: { withoutSlot: [addr(4)], records: null } },
+    { control: { 'debug/pending': 'lock secs_since 40.0 start 16.0.0.0.0.0\n' } });
+  t.match(text(blocked), /^warning .*no line for 10.9.0.4$/);
+  t.match(text(blocked, 'waits'), /10.9.0.4.*no line in the table.*start 16/);
+  t.ok(undecidedChecks(blocked).get('/mnt/a')?.includes('fence agent'), 'unread is not repaired');
 });
 
 t.test('the advice for the corrupt sync log of a fenced mount', async (t) => {

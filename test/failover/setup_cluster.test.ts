@@ -188,4 +188,10 @@ t.test('a host that the members cannot fence', { skip }, async (t) => {
 
   for (const m of members) await m.run(addLine);
   t.match(await node4.run(oldJoin), READY);
+
+  for (const m of members) await m.run(dropLine);
+  for (const m of members) t.match(await m.run('scoutfs doctor || :'), 'no line for 10.0.0.4');
+  await exits(node4, 5, AGAIN);
+  t.match(await node4.run('scoutfs doctor || :'), /fence devices has failed|is not verified/,
+    'a host that has joined stays mounted, and reports the fault');
 });

@@ -149,6 +149,7 @@ t.test('the fencing of a mounted member', { skip }, async (t) => {
     # doctor reports a failed background setup only while its unit is enabled.
     touch /run/no-dumps; echo 10.0.0.5 /bin/false >>$TABLE
     setup; grep 'this host cannot fence' out; [ ! -e /run/setup-disabled ]
+    scoutfs doctor -q >out || cat out; grep 'test of the fence devices has failed on 10.0.0.1' out
     sed -i 3d $TABLE; setup; grep 'is ready' out; [ -e /run/setup-disabled ]
 
     # A blocked cluster gets the new table, and nothing else.
@@ -164,7 +165,13 @@ t.test('a new host that a member cannot fence does not stay mounted', { skip }, 
 
     node4 'mkdir -p /run/systemd/system; setup --join old.join
       grep "fencing of this host (10.0.0.4) is not verified on 10.0.0.1.*was unmounted" out
-      grep "status 1" out; [ ! -s /etc/fstab ]; [ -z "$(findmnt /mnt/archive)" ]'`);
+      grep "status 1" out; [ ! -s /etc/fstab ]; [ -z "$(findmnt /mnt/archive)" ]'
+
+    # doctor finds such a host if it has mounted the volume without setup.
+    node4 'OPTIONS=metadev_path=/dev/meta,cluster_key=/etc/scoutfs/mnt-archive/cluster.key
+      scoutfs mount -o $OPTIONS /dev/data /mnt/archive; touch mounted; sleep infinity' &
+    until [ -e mounted ]; do kill -0 $!; sleep 0.2; done
+    scoutfs doctor -q >out || cat out; grep 'has no line for 10.0.0.4' out`);
 });
 
 t.test('the files and the region of an S3 target', { skip }, async (t) => {

@@ -13,9 +13,10 @@ import type { Cluster, ClusterMember, ClusterWait } from '../cluster_view.js';
 import { isMissing, mayReconnect, quorumText } from '../cluster_view.js';
 import { controlDirOf } from '../../env/os/rundir.js';
 import { openRequests } from '../fencing/requests.js';
+import { addrsText } from '../setup/members.js';
 import type { Check, Facts, Finding, VolumeFacts } from './finding.js';
 import { asCause, note, problem, warning } from './finding.js';
-import { hasFenceAgent } from './host_checks.js';
+import { hasFenceAgent, missingLineAdvice, unlistedHosts } from './host_checks.js';
 import { pidPath } from '../../env/os/proc.js';
 import { SYNC_LOG_ADVICE } from '../../disk/sync_log/read.js';
 
@@ -211,6 +212,9 @@ const WAIT_ADVICE: Readonly<Record<string, string>> = {
   farewell: 'unmount the other members too, or leave them mounted',
 };
 
+/** The kinds of waits that a failed host prolongs until it is fenced. */
+const WAITS_FOR_FENCING = ['lock', 'request', 'server'];
+
 /** A lock holder that has failed can be neither resumed nor unmounted. */
 function waitAdvice(clusters: readonly Cluster[], { kind, text }: ClusterWait): string | undefined {
   const holders = / waits_for ([\w,]+)$/.exec(text)?.[1]?.split(',') ?? [];
@@ -218,6 +222,20 @@ function waitAdvice(clusters: readonly Cluster[], { kind, text }: ClusterWait): 
     .find((m) => holders.includes(m.rid) && m.state === 'fencing');
   return failed === undefined ? WAIT_ADVICE[kind] : `mount ${failed.rid} has failed, and holds ` +
     'the lock until it is fenced and reclaimed; see the other findings';
+}
+
+/** A follower cannot tell whether a host without a slot has failed, so it names the candidates. */
+function longWait(f: Facts, wait: ClusterWait): Finding {
+  const { mountPoint, kind, secs, text } = wait;
+  const waited = `has waited for ${kind.replace('_', ' ')} for ${Math.floor(secs)} s`;
+  const advice = waitAdvice(f.clusters, wait) ?? '';
+
+  const unlisted = WAITS_FOR_FENCING.includes(kind) ? unlistedHosts(f, mountPoint) : [];
+  if (unlisted.length === 0) return problem(mountPoint, `${waited}: ${text}`, advice);
+
+  return problem(mountPoint, `${waited}, possibly for a failed host that cannot be fenced (${
+    addrsText(unlisted)}: no line in the table of fence devices): ${text}`,
+  `${missingLineAdvice(mountPoint)}; if the wait continues, ${advice}`);
 }
 
 /** Waiting for offline data is normal while an agent is staging it. */
@@ -238,12 +256,11 @@ function spaceWait({ mountPoint, secs, text }: ClusterWait): Finding {
 const waits: Check = {
   name: 'waits',
   okText: (f) => f.mounts.length > 0 ? `nothing has waited for ${WAIT_SEC} s` : '',
-  find({ clusters }) {
-    const all = clusters.flatMap((c) => c.waiting);
+  find(f) {
+    const all = f.clusters.flatMap((c) => c.waiting);
     return [
       ...all.filter((w) => w.secs >= WAIT_SEC && WAIT_ADVICE[w.kind] !== undefined)
-        .map((w) => problem(w.mountPoint, `has waited for ${w.kind.replace('_', ' ')} for ${
-          Math.floor(w.secs)} s: ${w.text}`, waitAdvice(clusters, w))),
+        .map((w) => longWait(f, w)),
       ...all.filter((w) => w.kind === 'offline').map(offlineWait),
       ...all.filter((w) => w.kind === 'space').map(spaceWait),
     ];

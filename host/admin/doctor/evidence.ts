@@ -67,6 +67,7 @@ function ofSetup(f: Facts, s: SetupFacts): string[] {
     units?.wanted.timer.isDone === true && units.dumpService.exitStatus === null;
   return [
     ...when(s.units === 'unknown', 'setup', 'dumps', 'last dump'),
+    ...when(s.cluster?.records === null || s.cluster?.withoutSlot === null, 'fence agent'),
     ...when(lacksDumpResult, 'dumps', 'last dump'),
     ...when(hasUnrecordedUploadFailure(f, s), 'dumps'),
     ...when(s.record === null, 'last scrub', 'last drill'),

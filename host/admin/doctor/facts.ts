@@ -36,7 +36,7 @@ import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './findin
 import { findReadableFiles } from './readable_files.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
 import { probeSetup, setupEntries } from './setup_probe.js';
-import { probeKitSec, probeModuleMounts, probeStateDir } from './state_probe.js';
+import { probeCluster, probeKitSec, probeModuleMounts, probeStateDir } from './state_probe.js';
 import { isStopped, pidPath } from '../../env/os/proc.js';
 
 const DEVICE_TIMEOUT_MS = 5000;
@@ -254,7 +254,10 @@ export async function gather(env: Env, target: Target, withPaths = false): Promi
   await Promise.all(volumes.map((v) => probeMetadata(v, withPaths)));
   const setups = await Promise.all(setupEntries(system)
     .filter(({ dir }) => isHost || dir === target.dir || wanted.some((m) => m.mountPoint === dir))
-    .map((entry) => probeSetup(system, entry, mounts)));
+    .map(async (entry) => {
+      const setup = await probeSetup(system, entry, mounts);
+      return { ...setup, ...await probeCluster(setup, volumes) };
+    }));
   const facts: Facts = {
     nowSec, isRoot: process.getuid?.() === 0, system, mounts, volumes, moduleMounts, setups,
     dead: await deadMounts(target, all),

@@ -121,6 +121,13 @@ export interface SetupFacts {
     /** The hosts in its table; null if that was not read, or a fence program runs first. */
     addrs: readonly number[] | null;
   };
+  /** If the volume is mounted, and other hosts can join it. Null where reading has failed. */
+  cluster?: {
+    /** The addresses of the mounts without a quorum slot, including failed ones not fenced yet. */
+    withoutSlot: readonly number[] | null;
+    /** The hosts that each member could fence in its last test; none if that has failed. */
+    records: readonly { member: number; hosts: readonly number[] }[] | null;
+  };
   /** scoutfs-setup@.service is enabled, and its last run has failed. */
   hasFailedSetup?: boolean;
 }

@@ -199,20 +199,58 @@ function setupClusters({ setups = [], volumes }: Facts): SetupFacts[] {
 
 const needsFencing = (f: Facts): boolean => hasOtherHosts(f) || setupClusters(f).length > 0;
 
-/** The leader fences the mounts of its own host without a device. */
-function tableFindings({ volumes }: Facts, { dir, fencing }: SetupFacts): Finding[] {
-  const command = `scoutfs setup --fence FILE ${shellWord(dir)}`;
+/** The members, and the other hosts that have mounted the volume. */
+function hostsOf({ volumes }: Facts, { dir, cluster }: SetupFacts): number[] {
+  const sb = volumes.find((v) => v.mounts.some(({ mount }) => mount.mountPoint === dir))?.sb;
+  const members = (sb == null ? [] : presentSlots(sb.qconf)).map(({ at }) => at.addr);
+  return [...new Set([...members, ...cluster?.withoutSlot ?? []])];
+}
+
+/** Those that this member's table lacks. A leader fences its own host's mounts without a device. */
+export function unlistedHosts(f: Facts, dir: string): number[] {
+  return setupClusters(f).filter((s) => s.dir === dir).flatMap((s) => hostsOf(f, s)
+    .filter((addr) => s.fencing?.addrs?.includes(addr) === false && !isLocalAddr(addr)));
+}
+
+const fenceCommand = (dir: string): string => `scoutfs setup --fence FILE ${shellWord(dir)}`;
+
+export const missingLineAdvice = (dir: string): string =>
+  `add the missing lines to the table, and run ${fenceCommand(dir)} on every member`;
+
+function tableFindings(f: Facts, { dir, fencing }: SetupFacts): Finding[] {
   if (fencing?.error != null) {
     return [warning(dir, `scoutfs-fenced cannot load its configuration: ${fencing.error}`,
-      `correct that file, or run ${command}`)];
+      `correct that file, or run ${fenceCommand(dir)}`)];
   }
 
-  const sb = volumes.find((v) => v.mounts.some(({ mount }) => mount.mountPoint === dir))?.sb;
-  const missing = (sb == null ? [] : presentSlots(sb.qconf)).map(({ at }) => at.addr)
-    .filter((addr) => fencing?.addrs?.includes(addr) === false && !isLocalAddr(addr));
-  return missing.length === 0 ? [] : [warning(dir, 'this host cannot fence all members: the table '
-    + `of fence devices has no line for ${addrsText(missing)}`,
-  `add the missing lines, and run ${command}`)];
+  const missing = unlistedHosts(f, dir);
+  return missing.length === 0 ? [] : [warning(dir, 'this host cannot fence all hosts: the table '
+    + `of fence devices has no line for ${addrsText(missing)}`, missingLineAdvice(dir))];
+}
+
+/** Any member can become the leader, so every host reports the tests of all members. */
+function recordFindings(f: Facts, s: SetupFacts): Finding[] {
+  const { dir } = s;
+  const records = s.cluster?.records ?? [];
+  const found: Finding[] = [];
+
+  const failed = records.filter(({ hosts }) => hosts.length === 0).map(({ member }) => member);
+  if (failed.length > 0) {
+    found.push(warning(dir,
+      `the last test of the fence devices has failed on ${addrsText(failed)}`,
+      `run scoutfs setup ${shellWord(dir)} there; it repeats the test, and names the cause`));
+  }
+
+  const reported = unlistedHosts(f, dir);
+  for (const addr of hostsOf(f, s).filter((host) => !reported.includes(host))) {
+    const lacking = records.filter(({ hosts }) => hosts.length > 0 && !hosts.includes(addr));
+    if (lacking.length === 0) continue;
+
+    found.push(warning(dir, `a host failure can block the cluster: fencing of ${
+      addrsText([addr])} is not verified on ${addrsText(lacking.map(({ member }) => member))}`,
+    missingLineAdvice(dir)));
+  }
+  return found;
 }
 
 const agent: Check = {
@@ -220,7 +258,8 @@ const agent: Check = {
   okText: (f) => needsFencing(f) ? 'scoutfs-fenced is running'
     : f.mounts.length > 0 ? 'not needed: all quorum slots are on this host' : '',
   find(f) {
-    const found = setupClusters(f).flatMap((s) => tableFindings(f, s));
+    const found = [...setupClusters(f).flatMap((s) => tableFindings(f, s)),
+      ...(f.setups ?? []).flatMap((s) => recordFindings(f, s))];
     return !needsFencing(f) || hasFenceAgent(f.system) ? found : [...found, warning('',
       'scoutfs-fenced is not running: if another host fails while the leader is on this host, ' +
         'mounts that need its locks will block',

@@ -1,5 +1,6 @@
 /**
  * Looks up the archive manager's state directory, on our mounts and on those of the kernel module.
+ * For a cluster, it also reads what the volume stores about fencing.
  *
  * Invariant: a child process accesses the volume, so a hung mount cannot block `doctor`.
  */
@@ -15,7 +16,9 @@ import { lacksCurrentKit, reportIn } from '../../observe/archive/agent_report.js
 import type { StateDirStat } from '../../observe/archive/state_dir.js';
 import { STATE_DIR } from '../../observe/archive/state_dir.js';
 import { parsePending } from '../../observe/pending.js';
-import type { ModuleMount, MountFacts, StateDirFacts } from './finding.js';
+import { presentSlots } from '../../server/quorum/quorum_block.js';
+import { isLoopback } from '../setup/members.js';
+import type { ModuleMount, MountFacts, SetupFacts, StateDirFacts, VolumeFacts } from './finding.js';
 import type { StateQuery, StateReply } from './state_probe_main.js';
 
 /** Includes the start of Node on a busy host. */
@@ -35,10 +38,11 @@ async function statStateDir(dir: string): Promise<StateDirStat | 'absent' | null
 }
 
 /** @returns null if the mount does not respond, or this user is not root */
-async function query<Q extends StateQuery>(name: Q, dir: string): Promise<StateReply<Q> | null> {
+async function query<Q extends StateQuery>(name: Q, ...args: string[]):
+Promise<StateReply<Q> | null> {
   const program = fileURLToPath(programUrl('admin/doctor/state_probe_main.js'));
   const out = await runBounded('unset NODE_OPTIONS NODE_EXTRA_CA_CERTS; exec "$@"',
-    [process.execPath, program, name, dir], QUERY_TIMEOUT_MS);
+    [process.execPath, program, name, ...args], QUERY_TIMEOUT_MS);
   return out === null || out.length === 0 ? null : JSON.parse(out.toString()) as StateReply<Q>;
 }
 
@@ -79,6 +83,21 @@ export async function probeKitSec({ mountPoint }: MountInfo, files: MountFacts['
   if (!isReadable || !lacksCurrentKit(reportIn(files) ?? {})) return null;
 
   return query('kitSec', mountPoint);
+}
+
+/** The list of mounts comes from the device, so it is available while the cluster is blocked. */
+export async function probeCluster({ dir, mount }: SetupFacts, volumes: readonly VolumeFacts[]):
+Promise<Pick<SetupFacts, 'cluster'>> {
+  const volume = volumes.find((v) => v.mounts.some((m) => m === mount));
+  if (mount === null || volume?.sb == null) return {};
+
+  const members = presentSlots(volume.sb.qconf).map(({ at }) => at.addr);
+  if (members.every(isLoopback)) return {};
+
+  const isReadable = mount.stateDir !== null && typeof mount.stateDir === 'object';
+  const [withoutSlot, records] = await Promise.all([query('withoutSlot', volume.meta.path),
+    isReadable ? query('fenceTests', dir, ...members.map(String)) : null]);
+  return { cluster: { withoutSlot, records } };
 }
 
 /** @param path selects the mount that contains this directory; by default, all are probed */

@@ -1,8 +1,8 @@
 /**
  * The child process of state_probe.ts, for the queries that a shell cannot make.
  *
- * Arguments: a `StateQuery` and a mount point. It prints the result as JSON, and fails if it cannot
- * tell. It only reads, with calls that upstream's module has too.
+ * Arguments: a `StateQuery` and its parameters. It prints the result as JSON, and fails if it
+ * cannot tell. It only reads, with calls that upstream's module has too.
  */
 import { openFilesystem } from '../../api/filesystem.js';
 import { openFile } from '../../api/open.js';
@@ -43,9 +43,24 @@ async function kitSec(dir: string): Promise<number | null> {
   return kitSecOf(value && decodeJson(value, 'arc.kit'));
 }
 
-const QUERIES = { hasArchivedFiles, hasIdAndPolicy, kitSec };
+// Only a cluster needs the next two queries, so their modules are loaded on demand.
+async function fenceTests(dir: string, ...members: string[]):
+Promise<{ member: number; hosts: number[] }[]> {
+  const { fenceRecords } = await import('../fencing/records.js');
+  const records = await fenceRecords(dir, members.map(Number));
+  return [...records].map(([member, { hosts }]) => ({ member, hosts }));
+}
+
+async function withoutSlot(meta: string): Promise<number[]> {
+  const { realEnv } = await import('../../env/env.js');
+  const { addrsWithoutSlot } = await import('../fencing/records.js');
+  return addrsWithoutSlot(realEnv, meta);
+}
+
+const QUERIES = { hasArchivedFiles, hasIdAndPolicy, kitSec, fenceTests, withoutSlot };
 export type StateQuery = keyof typeof QUERIES;
 export type StateReply<Q extends StateQuery> = Awaited<ReturnType<(typeof QUERIES)[Q]>>;
 
-const [query, mountPoint] = process.argv.slice(2) as [StateQuery, string];
-process.stdout.write(String(await QUERIES[query](mountPoint)));
+const [name, path, ...more] = process.argv.slice(2) as [StateQuery, string, ...string[]];
+const query: (path: string, ...more: string[]) => Promise<unknown> = QUERIES[name];
+process.stdout.write(JSON.stringify(await query(path, ...more)));
