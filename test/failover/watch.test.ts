@@ -53,7 +53,8 @@ t.test('monitoring', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, a
     scoutfs setup ${sparseDevices('a')} --target=/backup/{near,other} --notify ${PROGRAM} /mnt/a`);
   t.match(await takeMessages(), [/^Test message/]);
   t.equal(await outcome('scoutfs doctor -q'), 'status 0', 'a new host is healthy');
-  t.notMatch(await host.run(`${SETUP} --notify ${PROGRAM}`), '[1/');
+  t.match(await host.run(`${SETUP} --notify ${PROGRAM}`), '[1/1] Send a test message');
+  t.match(await takeMessages(), [/^Test message/]);
   t.match(await outcome(`${SETUP} --notify /bin/false`), /exited with status 1.*\nstatus 1$/);
 
   await host.run(`seq 1000 >/mnt/a/file; scoutfs archive copy /mnt/a/file

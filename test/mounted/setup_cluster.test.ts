@@ -47,6 +47,7 @@ case "$*" in
   start*archive.mount) mount /mnt/archive &>/run/mount.log;;
   stop*archive.mount) scoutfs umount /mnt/archive;;
   *ExecMainStatus*) echo 1;;
+  *NeedDaemonReload*) echo no;;
   *LoadState*) echo loaded;;
 esac`;
 
@@ -172,6 +173,16 @@ t.test('a new host that a member cannot fence does not stay mounted', { skip }, 
       scoutfs mount -o $OPTIONS /dev/data /mnt/archive; touch mounted; sleep infinity' &
     until [ -e mounted ]; do kill -0 $!; sleep 0.2; done
     scoutfs doctor -q >out || cat out; grep 'has no line for 10.0.0.4' out`);
+});
+
+t.test('a stored notification program that no longer works', { skip }, async (t) => {
+  passes(t, MEMBER + String.raw`
+    touch /root/off /run/no-dumps; PROGRAM='/root/a "%n"'
+    install /bin/true "$PROGRAM"; setup --notify "$PROGRAM"; grep 'is ready' out
+    install /bin/false "$PROGRAM"; setup --notify "$PROGRAM"; grep 'exited with status 1' out
+
+    rm "$PROGRAM"; setup; grep "$PROGRAM is missing" out
+    scoutfs doctor -q >out || cat out; grep "$PROGRAM is missing" out`);
 });
 
 t.test('the files and the region of an S3 target', { skip }, async (t) => {

@@ -130,6 +130,8 @@ export interface SetupFacts {
   };
   /** scoutfs-setup@.service is enabled, and its last run has failed. */
   hasFailedSetup?: boolean;
+  /** Why the stored notification program cannot be run. Only root can tell. */
+  notifyFault?: string | null;
 }
 
 export interface Facts {

@@ -97,6 +97,12 @@ function kitFindings({ dir, mount }: SetupFacts): Finding[] {
 
 /** systemd clears the status when the service starts, so the service never reports itself. */
 function notifyFindings({ setups = [] }: Facts): Finding[] {
+  const monitored = setups.find((s) => unitsOf(s)?.wanted.doctor_timer.isMasked === false);
+  if (monitored?.notifyFault != null) {
+    return [warning('', `notifications are not being delivered: ${monitored.notifyFault}`,
+      `scoutfs setup --notify PROGRAM ${shellWord(monitored.dir)}`)];
+  }
+
   return !setups.some((s) => unitsOf(s)?.doctorService.exitStatus === CANNOT_RUN_STATUS) ? []
     : [warning('', 'notifications are not being delivered',
       "see 'journalctl -t scoutfs-doctor'; the next regular check tries again")];

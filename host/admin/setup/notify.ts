@@ -7,7 +7,8 @@ import * as fs from 'node:fs';
 import { hostname, userInfo } from 'node:os';
 import { dirname, resolve } from 'node:path';
 import { readSafe } from '../../env/os/proc.js';
-import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import { systemctl } from '../../env/os/systemd.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { checkProgram, deliver } from '../watch/program.js';
 import type { Setup, Step } from './plan.js';
@@ -22,6 +23,19 @@ const SERVICE_PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/b
 function dropInText(program: string): string {
   const quoted = program.replace(/["\\]/g, '\\$&').replaceAll('%', '%%');
   return `[Service]\nEnvironment="SCOUTFS_NOTIFY=${quoted}"\n`;
+}
+
+/** Does not run the stored program. @returns null if it can be run, or there is none */
+export function storedProgramFault(): string | null {
+  const quoted = /^Environment="SCOUTFS_NOTIFY=(.*)"$/m.exec(readSafe(DROP_IN))?.[1];
+  if (quoted === undefined) return null;
+
+  try {
+    checkProgram(quoted.replaceAll('%%', '%').replace(/\\(.)/g, '$1'));
+    return null;
+  } catch (e) {
+    return asScoutfsError(e).message;
+  }
 }
 
 /** A program that needs the variables of this shell would fail in the service. */
@@ -43,14 +57,19 @@ async function configure(program: string): Promise<void> {
   await systemctl('daemon-reload');
 }
 
+function reportStoredProgram(s: Setup): void {
+  const command = `scoutfs setup --notify PROGRAM ${shellWord(s.dir)}`;
+  if (!fs.existsSync(dirname(DROP_IN))) s.notes.push(`To be notified of problems, run: ${command}`);
+
+  const fault = storedProgramFault();
+  if (fault !== null) s.warn(`${fault}; to set and test a program, run "${command}"`);
+}
+
 /** @param isMasked the timer of the health check is masked */
-export async function planNotify(s: Setup, isMasked: boolean): Promise<Step[]> {
+export function planNotify(s: Setup, isMasked: boolean): Step[] {
   const given = s.args.value('notify');
   if (given === undefined) {
-    if (s.hasSystemd && !isMasked && !fs.existsSync(dirname(DROP_IN))) {
-      s.notes.push('To be notified of problems, run: '
-        + `scoutfs setup --notify PROGRAM ${shellWord(s.dir)}`);
-    }
+    if (s.hasSystemd && !isMasked) reportStoredProgram(s);
     return [];
   }
 
@@ -59,9 +78,8 @@ export async function planNotify(s: Setup, isMasked: boolean): Promise<Step[]> {
   checkOutside(s, 'the notification program', program);
   if (isMasked) refuse('scoutfs-doctor.timer is masked: unmask it, or omit --notify');
 
-  const isDone = s.hasSystemd && readSafe(DROP_IN) === dropInText(program) &&
-    await unitProperty(DOCTOR_SERVICE, 'NeedDaemonReload') === 'no';
-  return [{ name: 'notify', isDone,
+  // An earlier test does not show that the program still works.
+  return [{ name: 'notify', isDone: false,
     text: `Send a test message${s.hasSystemd ? ', and later notifications,' : ''} to ${program}`,
     run: async () => {
       await sendTest(s, program);

@@ -174,7 +174,7 @@ function recordStep(s: Setup, v: VolumePlan): Step {
 export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
   if (!s.hasSystemd) {
     const dump = { name: 'dump', text: DUMP_TEXT, isDone: false, run: () => dumpOnce(s, v) };
-    return [recordStep(s, v), ...await planNotify(s, false), dump];
+    return [recordStep(s, v), ...planNotify(s, false), dump];
   }
 
   const units = await unitsOf(s, v);
@@ -184,7 +184,7 @@ export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
     await agentStep(s, v, wanted.agent), recordStep(s, v),
     // A dump that fails must not leave the host unmonitored.
     ...unitSteps(s, wanted.scrub_timer), ...unitSteps(s, wanted.doctor_timer),
-    ...await planNotify(s, wanted.doctor_timer.isMasked), ...dumpSteps(s, v, units),
+    ...planNotify(s, wanted.doctor_timer.isMasked), ...dumpSteps(s, v, units),
   ];
 }
 
