@@ -185,6 +185,18 @@ t.test('a stored notification program that no longer works', { skip }, async (t)
     scoutfs doctor -q >out || cat out; grep "$PROGRAM is missing" out`);
 });
 
+t.test('the volume of another single host', { skip }, async (t) => {
+  passes(t, NODE4 + String.raw`
+    setup --members 10.0.0.1; grep 'setup --join FILE' out; grep 'status 2' out
+
+    setup $DEVICES --target /backup/near; grep 'status 3' out
+    node4 'refuses "in use by another host.* --join FILE" $DEVICES /mnt/archive'
+
+    # The line of a former member.
+    sed s/slot_nr=0/slot_nr=1/ /etc/fstab >/scratch/node4/etc/fstab
+    node4 'setup; grep "volume of a single host.*Undo" out; [ ! -e /etc/scoutfs ]'`);
+});
+
 t.test('the files and the region of an S3 target', { skip }, async (t) => {
   passes(t, String.raw`
     S3="$DEVICES --target http://127.0.0.1:9000/bucket --s3-keys keys /mnt/archive"

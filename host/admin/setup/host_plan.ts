@@ -38,6 +38,7 @@ import {
   addrsOf, addrsText, checkIsMember, givenMembers, isLoopback, joinPathOf, slotsFor,
 } from './members.js';
 import { checkMountPoint, keyPathOf, optionsOf, planMount } from './mount.js';
+import { planOtherHostCheck } from './other_host.js';
 import type { Setup, Step } from './plan.js';
 import { checkOutside, refuse } from './plan.js';
 import { policyPathOf } from './policy.js';
@@ -93,9 +94,11 @@ Pick<HostPlan, 'steps' | 'mount'> {
 }
 
 async function singleHostSteps({ s, v, entry, isMounted }: Host): Promise<Step[]> {
+  const checks = isMounted ? [] : planOtherHostCheck(s, v, entry);
   const mount = await planMount(s, v, entry, isMounted);
   const { beforeVolume, afterMount } = await planArchive(s, v, isMounted);
-  return [...beforeVolume, ...v.steps, ...mount, ...afterMount, ...await planServices(s, v)];
+  return [...checks, ...beforeVolume, ...v.steps, ...mount, ...afterMount,
+    ...await planServices(s, v)];
 }
 
 async function planGrowth(host: Host, members: readonly number[]): Promise<HostPlan> {

@@ -20,8 +20,6 @@ import { FSTAB, changedLine, fstabLine, metaDeviceOf, optionOf, parseFstab }
   from '../../mount/fstab.js';
 import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { checkNoLiveMount } from '../../tools/liveness.js';
-import { withPair } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
 import { removeSetupRecord } from '../health_records.js';
 import { mountUnitOf, retryUnitOf, setupUnitOf, supervisorUnitOf } from '../units.js';
@@ -96,13 +94,7 @@ readonly string[] {
   return options;
 }
 
-async function addToFstab(s: Setup, v: VolumePlan, line: string): Promise<void> {
-  const { io } = s;
-  // A loopback address does not show which host an existing volume belongs to.
-  if (v.cluster === undefined) {
-    await withPair(io.env, { path: v.meta, opts: {} }, { path: v.data, opts: {} }, (...devices) =>
-      checkNoLiveMount(devices, io.env, (text) => { io.err(text); }));
-  }
+function addToFstab(s: Setup, line: string): void {
   endPendingMkfs(s);
   // A host whose setup was undone counts as new, also for the background setup.
   removeSetupRecord(s.dir);
@@ -152,7 +144,7 @@ function fstabStep(s: Setup, v: VolumePlan, entry: FstabEntry | undefined,
       run: () => updateFstab(s, v, entry, options) };
   }
   return { name: 'fstab', text: `Add a line to ${FSTAB}\n${line}`, isDone: entry !== undefined,
-    run: () => addToFstab(s, v, line) };
+    run: () => { addToFstab(s, line); } };
 }
 
 async function hasHelpers({ dir, hasSystemd }: Setup): Promise<boolean> {

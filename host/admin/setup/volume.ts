@@ -115,6 +115,11 @@ export function chooseDevices(s: Setup, fstab: readonly FstabEntry[]): Devices {
   const given = givenDevices(s);
   const listed = entry && listedDevices(s, entry, given);
   const devices = given ?? listed;
+  if (devices === undefined && s.args.flag('members')) {
+    throw new UsageError(`${s.dir} is not set up on this host: give --members on the host that has `
+      + 'the volume, and then run "scoutfs setup --join FILE" here; for a new volume, give --meta '
+      + 'and --data');
+  }
   if (devices === undefined) throw new UsageError('give --meta and --data, or --images');
   if (isSameDevice(devices.meta, devices.data)) {
     refuse(`${devices.data} cannot be both the metadata and the data device: name two devices`);
