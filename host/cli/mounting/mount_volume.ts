@@ -168,7 +168,9 @@ export async function mountVolume(clock: Clock, r: MountRequest): Promise<Starte
   await waitForLeaving(clock, quorumSlotNr, metadevPath ?? '', r.print);
   const kept = await mountKept(quorumSlotNr, metadevPath ?? '', dir, parsed);
   if (kept !== null) return kept;
-  const logPath = r.logPath ?? (r.foreground ? null : makeDefaultLog());
+  // The daemon reopens its log from another working directory.
+  const givenLog = r.logPath === null ? null : resolve(r.logPath);
+  const logPath = givenLog ?? (r.foreground ? null : makeDefaultLog());
   if (logPath !== null) checkLogPath(logPath, dir);
   const { logLevel, deadRid } = r;
   return startDaemon(clock, { dataDevice, dir, options, logPath, logLevel, deadRid }, r.print);
