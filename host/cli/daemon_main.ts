@@ -112,7 +112,9 @@ class MountDaemon implements Daemon {
         waiting: (line) => { parent.progress({ waiting: line }); } });
     } catch (e) {
       const err = asScoutfsError(e);
-      this.log.error(`mount failed: ${err.stack ?? err.message}`);
+      // `doctor` warns of every logged error for a day, and a requested stop is none.
+      if (this.isStopping() && err.errno === 'EINTR') this.log.warn(`mount ${err.message}`);
+      else this.log.error(`mount failed: ${err.stack ?? err.message}`);
       parent.report({ error: err.message, errno: err.errno, isFinal: needsAdministrator(err) });
       return 1;
     }

@@ -197,6 +197,16 @@ t.test('the volume of another single host', { skip }, async (t) => {
     node4 'setup; grep "volume of a single host.*Undo" out; [ ! -e /etc/scoutfs ]'`);
 });
 
+t.test('a mount that is cancelled without a quorum logs no error', { skip }, async (t) => {
+  passes(t, String.raw`
+    scoutfs mkfs -Q 0,127.0.0.1,7000 -Q 1,127.0.0.2,7000 -Q 2,127.0.0.3,7000 /dev/meta /dev/data
+    scoutfs mount --log log -o metadev_path=/dev/meta,quorum_slot_nr=0 /dev/data /mnt/archive &
+    until grep -s ^server /run/scoutfs/f.*/debug/pending; do sleep 0.2; done
+
+    kill $!; wait $! || cat log
+    grep 'cancelled by SIGTERM' log; [ $(grep -c ' error ' log) = 0 ]`);
+});
+
 t.test('the files and the region of an S3 target', { skip }, async (t) => {
   passes(t, String.raw`
     S3="$DEVICES --target http://127.0.0.1:9000/bucket --s3-keys keys /mnt/archive"
