@@ -19,6 +19,7 @@ import { controlDirOf } from '../env/os/rundir.js';
 import { programUrl } from '../env/paths.js';
 import { bytesText, hex16, shellWord } from '../util/text.js';
 import type { CommandIo } from './command.js';
+import { programCommand } from './demo_command.js';
 
 const SCOUTFS = fileURLToPath(programUrl('cli/scoutfs.js'));
 const OVERFLOW_FILE_BYTES = 16 << 20;
@@ -75,12 +76,13 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
   const deviceBytes = fs.statSync(join(baseDir, 'data.img')).size;
   const overflowFiles = Math.ceil(1.25 * deviceBytes / OVERFLOW_FILE_BYTES);
   const [file, same] = [first, last].map((m) => shellWord(join(m.mountPoint, 'numbers')));
+  const scoutfs = programCommand();
   return `An archive agent copies new files to ${target}.
 Watch a file leave the volume and come back when it is read:
 
-    seq 1000000 > ${file ?? ''} && npx scoutfs archive copy ${file ?? ''}
-    npx scoutfs archive release ${file ?? ''} && npx scoutfs archive ls ${file ?? ''}
-    tail -n 1 ${same ?? ''} && npx scoutfs archive ls ${same ?? ''}
+    seq 1000000 > ${file ?? ''} && ${scoutfs} archive copy ${file ?? ''}
+    ${scoutfs} archive release ${file ?? ''} && ${scoutfs} archive ls ${file ?? ''}
+    tail -n 1 ${same ?? ''} && ${scoutfs} archive ls ${same ?? ''}
 
 Write ${bytesText(overflowFiles * OVERFLOW_FILE_BYTES)} to a data device of ${
   bytesText(deviceBytes)}. The writer waits while the agent
@@ -88,7 +90,7 @@ frees space; only a file that is still being written has to fit:
 
     for i in $(seq ${overflowFiles}); do dd if=/dev/zero bs=1M count=${
   OVERFLOW_FILE_BYTES >> 20} status=none > ${file ?? ''}.$i; done
-    npx scoutfs archive du ${shellWord(first.mountPoint)}
+    ${scoutfs} archive du ${shellWord(first.mountPoint)}
 
 `;
 }

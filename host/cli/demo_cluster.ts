@@ -10,6 +10,7 @@ import type { SlotConfig } from '../disk/quorum_slots.js';
 import { shellWord } from '../util/text.js';
 import type { CommandIo } from './command.js';
 import { startDemoArchive } from './demo_archive.js';
+import { programCommand } from './demo_command.js';
 import { DemoSession } from './demo_session.js';
 import { mountVolume } from './mounting/mount_volume.js';
 
@@ -82,6 +83,7 @@ class DemoCluster {
     if (first === undefined || last === undefined) return;
     const lines = this.nodes.map((n) =>
       `    ${n.dir}   slot ${n.nr} at ${n.address}, process ${pidOf(n)}`);
+    const scoutfs = programCommand();
     const hasShell = hasEnteredUserNamespace();
     this.io.out(`
 ${this.nodes.length} nodes have mounted one volume:
@@ -90,8 +92,8 @@ ${lines.join('\n')}
 
 Try${hasShell ? '' : ' in another terminal, as root'}:
 
-    npx scoutfs cluster                            # members, leader, waits
-    npx scoutfs dashboard                          # the same and more on a web page
+    ${scoutfs} cluster                            # members, leader, waits
+    ${scoutfs} dashboard                          # the same and more on a web page
     echo hello > ${shellWord(first.dir)}/file; cat ${shellWord((second ?? first).dir)}/file
     kill -9 ${pidOf(last)}                                  # node ${last.nr} dies; others continue
     tail -f ${shellWord(this.baseDir)}/node*.log

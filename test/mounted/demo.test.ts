@@ -8,6 +8,7 @@ import t from 'tap';
 import type { Cluster } from '../../host/admin/cluster_view.js';
 import { ArchiveRig } from '../archiver/catalogue/rig.js';
 import { Background } from '../lib/background.js';
+import { block, runPage, skipWithoutHost } from '../lib/example_host.js';
 import { Rig, freePort, nightly, processesOf, skipWithoutFuse } from '../lib/mounted.js';
 import type { Result } from '../lib/mounted.js';
 import { programPath } from '../lib/shared.js';
@@ -172,4 +173,11 @@ void t.test('invalid arguments are rejected', { skip }, async (tt) => {
   refused(rig.scoutfs('demo', '--nodes', '2', rig.dir), 1,
     /the existing volume has quorum slots 127\.0\.0\.1:7000: use the same node count/);
   refused(rig.scoutfs('demo', '--nodes', '1', '-P', '7001', rig.dir), 1, /slots 127\.0\.0\.1:7000/);
+});
+
+void t.test('two demos of an installed program', { skip: skipWithoutHost() }, async (tt) => {
+  const { status, output } = runPage(block(`
+    scoutfs demo first >out; grep 'Stop: *scoutfs umount' out
+    scoutfs demo second 2>out || cat out; grep 'port 19700 .*--port' out; [ ! -e second ]`));
+  tt.equal(status, 0, 'the script succeeds', { output });
 });

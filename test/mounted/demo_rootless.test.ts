@@ -28,7 +28,7 @@ for (const options of nightly() ? ['--archive', '--archive --nodes 3'] : ['--arc
     await printed(demo, 'There is no terminal');
     await printed(demo, 'archive du');
 
-    const example = demo.out.split('\n').filter((line) => /npx scoutfs archive|for i/.test(line));
+    const example = demo.out.split('\n').filter((line) => /scoutfs archive|for i/.test(line));
     const overflows = nightly() && options === '--archive';
     demo.out = '';
     demo.child.stdin?.end(`set -e

@@ -16,11 +16,12 @@ import { mkfs } from '../../tools/mkfs.js';
 import { addrText, configuredSlots } from '../../disk/quorum_slots.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { readOfflineSuper } from '../../disk/super.js';
-import { errnoError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { startDemoArchive } from '../demo_archive.js';
 import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
+import { programCommand } from '../demo_command.js';
 import { DemoSession } from '../demo_session.js';
 import { checkHost, checkPlatform, mountVolume } from '../mounting/mount_volume.js';
 import { parseInRange } from '../values.js';
@@ -49,6 +50,18 @@ async function slotsIn(baseDir: string): Promise<SlotConfig[] | null> {
   }
 }
 
+/** The volume stores its port, so --port helps only before the volume exists. */
+async function checkPortFree({ env: { net } }: CommandIo, at: SlotConfig): Promise<void> {
+  try {
+    const socket = await net.bindUdp(at, () => undefined, () => undefined);
+    await socket.close();
+  } catch (e) {
+    if (asScoutfsError(e).errno !== 'EADDRINUSE') throw e;
+    throw errnoError('EADDRINUSE',
+      `port ${at.port} is in use, probably by another demo: choose another one with --port`);
+  }
+}
+
 /**
  * Creates the images and the volume unless they exist. @returns the quorum slots
  * @throws EINVAL if the existing volume has different slots
@@ -67,6 +80,8 @@ Promise<SlotConfig[]> {
     return there;
   }
   const slots = demoSlots(nodes, port);
+  for (const slot of slots) await checkPortFree(io, slot);
+
   const [metaPath, dataPath] = [join(baseDir, 'meta.img'), join(baseDir, 'data.img')];
   fs.mkdirSync(baseDir, { recursive: true });
   const more = slots.length - 1;
@@ -103,6 +118,7 @@ async function startSingleNode(args: Args, io: CommandIo, baseDir: string): Prom
   const archive =
     await startDemoArchive(io, baseDir, [mountAt(dir) ?? []].flat(), args.flag('archive'));
   const word = (name: string): string => shellWord(join(baseDir, name));
+  const scoutfs = programCommand();
   io.out(`
 A scoutfs volume is mounted at
 
@@ -112,8 +128,8 @@ Try:    cp -r /usr/share/doc ${word('mnt/')} && du -sh ${word('mnt/doc')}
         df -h ${word('mnt')}
         tail -f ${word('scoutfs.log')}
 
-${archive}Stop:   ${hasEnteredUserNamespace() ? 'exit' : `npx scoutfs umount ${word('mnt')}`}
-Check:  npx scoutfs check ${word('meta.img')} ${word('data.img')}
+${archive}Stop:   ${hasEnteredUserNamespace() ? 'exit' : `${scoutfs} umount ${word('mnt')}`}
+Check:  ${scoutfs} check ${word('meta.img')} ${word('data.img')}
 `);
   io.result({ dir, folder: baseDir });
 }

@@ -37,10 +37,10 @@ function agentsOf(rig: Rig): string[] {
 
 /** Runs the first `count` archive commands that the demo has printed. @returns their outputs */
 function tryDemo(rig: Rig, printed: string, count = Infinity): string[] {
-  const npx = `npx() { shift; "${process.execPath}" "${programPath('scoutfs')}" "$@"; }`;
-  const lines = printed.split('\n').filter((line) => /npx scoutfs archive|for i/.test(line));
+  const scoutfs = `scoutfs() { "${process.execPath}" "${programPath('scoutfs')}" "$@"; }`;
+  const lines = printed.split('\n').filter((line) => /scoutfs archive|for i/.test(line));
   return lines.slice(0, count).map((line) =>
-    execFileSync('bash', ['-ec', `${npx}; ${line}`],
+    execFileSync('bash', ['-ec', `${scoutfs}; npx() { "$@"; }; ${line}`],
       { encoding: 'utf8', env: rig.env, timeout: WAIT_MS }));
 }
 
