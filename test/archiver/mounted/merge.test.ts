@@ -1,7 +1,9 @@
 /** A trickle of released files ends in one container, which serves readers and a rebuild. */
+import * as fs from 'node:fs';
 import t from 'tap';
+import { openFile } from '../../../host/api/open.js';
 import { SHORT_KEEP, SafetyRig, TIMEOUT_MS } from '../safety_rig.js';
-import { skipWithoutFuse } from '../../lib/mounted.js';
+import { nightly, skipWithoutFuse } from '../../lib/mounted.js';
 
 const NAMES = Array.from({ length: 16 }, (_, nr) => `f${nr}`);
 
@@ -17,7 +19,10 @@ void t.test('container merging', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS 
   t.equal(rig.containersWith('near', 'member').length, NAMES.length);
   await rig.passKeep();
   t.equal(rig.containersWith('near', 'member').length, 1);
-  t.strictSame(NAMES.filter((name) => rig.isOffline(name)), NAMES);
+  for (const name of NAMES) {
+    await using file = await openFile(rig.file(name), 'scan');
+    t.not((await file.stat()).offlineBlocks, 0n, `${name} is still released`);
+  }
   rig.umount();
   rig.mount();
   t.equal(rig.sh('stat -c %z f*'), ctimes);
@@ -27,7 +32,10 @@ void t.test('container merging', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS 
   rig.mount();
   rig.mustArchive('rebuild', rig.policy);
   await rig.withAgent(() => {
-    t.strictSame(NAMES.map((name) => rig.read(name).trim()), NAMES.map((name) => `member ${name}`));
+    const batches = nightly() ? NAMES.map((name) => [name]) : [NAMES];
+    for (const names of batches) rig.mustArchive('stage', ...names.map((name) => rig.file(name)));
+    t.strictSame(NAMES.map((name) => fs.readFileSync(rig.file(name), 'utf8').trim()),
+      NAMES.map((name) => `member ${name}`));
     return Promise.resolve();
   });
 });

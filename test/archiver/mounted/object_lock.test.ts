@@ -1,6 +1,6 @@
 /**
  * Object Lock on MinIO. Every object is deleted and overwritten with the agent's own key, and
- * `rebuild` must return every file from each target alone.
+ * `rebuild` must return every file from each target alone. CI rebuilds from the encrypted one.
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -16,7 +16,7 @@ import { KEYS } from '../codec_rig.js';
 import { MIB, listed, outcome, targetOf, toArray } from '../conformance.js';
 import type { Minio } from '../../lib/minio.js';
 import { MINIO_KMS_KEY, skipWithoutMinio, startMinio } from '../../lib/minio.js';
-import { skipWithoutFuse } from '../../lib/mounted.js';
+import { nightly, skipWithoutFuse } from '../../lib/mounted.js';
 
 const JUNK = [Buffer.from('junk')];
 
@@ -72,6 +72,8 @@ t.test('Object Lock', { skip: skipWithoutFuse() || skipWithoutMinio() }, async (
 
     for (const [name, last] of [['plain', 'DELETE'], ['secret', 'PUT']] as const) {
       t.strictSame(await wipe(minio, `${name}/`, last), [], `every object of ${name} is locked`);
+      if (name === 'plain' && !nightly()) continue;
+
       await rig.wipe();
       rig.writePolicy({ [name]: targets[name].replace('lock: 30d,', '') });
       t.match(rig.archive('rebuild', rig.policy).err, /no archive found.*lock/);

@@ -9,12 +9,13 @@ import t from 'tap';
 import type { CheckedFinding } from '../../../host/admin/doctor/examine.js';
 import { Background } from '../../lib/background.js';
 import { Browser, skipWithoutBrowser } from '../../lib/browser.js';
-import { Rig, freePort, nightly, skipWithoutFuse } from '../../lib/mounted.js';
+import { Rig, freePort, nightly, skipUnlessNightly, skipWithoutFuse } from '../../lib/mounted.js';
 import { programPath } from '../../lib/shared.js';
 import { boot, skipWithoutSystemd } from '../../lib/systemd.js';
 import { until } from '../../lib/until.js';
 
 const how = { skip: skipWithoutFuse(), timeout: 600_000 };
+const nightlyOnly = { ...how, skip: how.skip || skipUnlessNightly() };
 const WAIT_MS = 180_000;
 const SECRET = 'wJalrXUtnFEMIK7MDENGbPxRfiCYDUMMYKEY';
 t.setTimeout(1_800_000);
@@ -56,10 +57,17 @@ void t.test('the demo', how, async (tt) => {
     rig.end();
   });
   const printed = rig.must('demo', '--archive', '-P', String(await freePort()), folder);
-  tt.match(tryDemo(rig, printed), ROUND_TRIP);
-  const sizeOf = (path: string): number => fs.statSync(path).size;
-  const written = fs.readdirSync(mnt).reduce((sum, name) => sum + sizeOf(join(mnt, name)), 0);
-  tt.ok(written > sizeOf(join(folder, 'data.img')) && written < 2 ** 30, 'a small overflow');
+  if (nightly()) {
+    tt.match(tryDemo(rig, printed), ROUND_TRIP);
+    const sizeOf = (path: string): number => fs.statSync(path).size;
+    const written = fs.readdirSync(mnt).reduce((sum, name) => sum + sizeOf(join(mnt, name)), 0);
+    tt.ok(written > sizeOf(join(folder, 'data.img')) && written < 2 ** 30, 'a small overflow');
+  } else {
+    // The last two commands overflow the device, which `never_full` covers.
+    const expected = ROUND_TRIP.slice(0, -2);
+    tt.match(tryDemo(rig, printed, expected.length), expected);
+  }
+
   rig.must('demo', '--archive', folder);
   tt.equal(agentsOf(rig).length, 1, 'a second run starts no second agent');
 
@@ -72,7 +80,7 @@ void t.test('the demo', how, async (tt) => {
   tt.strictSame(agentsOf(rig), []);
 });
 
-void t.test('the demo of three nodes', how, async (tt) => {
+void t.test('the demo of three nodes', nightlyOnly, async (tt) => {
   const rig = new Rig('archive-demo3');
   const demo = start(rig, 'demo', '--archive', '--nodes', '3', '-P', String(await freePort()),
     join(rig.dir, 'demo'));
@@ -83,9 +91,7 @@ void t.test('the demo of three nodes', how, async (tt) => {
   });
   await until(() => demo.out.includes('Ctrl-C unmounts'), 'the demo', WAIT_MS);
   tt.equal(agentsOf(rig).length, 3);
-  // The last two commands overflow the device, which `never_full` covers for a cluster.
-  const expected = nightly() ? ROUND_TRIP : ROUND_TRIP.slice(0, -2);
-  tt.match(tryDemo(rig, demo.out, expected.length), expected, 'released on one node, read on another');
+  tt.match(tryDemo(rig, demo.out), ROUND_TRIP, 'released on one node, read on another');
   demo.child.kill('SIGINT');
   tt.equal(await demo.ended, 0, demo.err);
   tt.notMatch(demo.out, /cannot unmount cleanly/);

@@ -1,7 +1,8 @@
 /**
  * A two-mount cluster holds more than its data device: real files are written through both
  * mounts and read back through the other, while agents are killed at random and the first target is
- * corrupted. The nightly form has a 1 GiB data device and 3 GiB of files.
+ * corrupted. The nightly form has a 1 GiB data device and 3 GiB of files. The small form runs only
+ * with the sync log; CI has `never_full.test.ts`.
  *
  * Kills are triggered by progress rather than by time, so that a loaded machine can finish.
  */
@@ -15,8 +16,9 @@ import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.
 import type { Background } from '../../lib/background.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';
-import { nightly, skipWithoutFuse } from '../../lib/mounted.js';
+import { nightly, skipUnlessNightly, skipWithoutFuse } from '../../lib/mounted.js';
 import { repoDir } from '../../lib/shared.js';
+import { wantsSyncLog } from '../../lib/sync_log_mode.js';
 
 const MIB = 1 << 20;
 const DEVICE_BYTES = (nightly() ? 1024 : 64) * MIB;
@@ -28,6 +30,7 @@ const PAUSE_LEVEL = 0.6;
 const READERS = 3;
 const TIMEOUT_MS = nightly() ? 3_600_000 : 600_000;
 const SEED = process.env['SCOUTFS_SEED'] ?? '1';
+const skip = skipWithoutFuse() || (!wantsSyncLog() && skipUnlessNightly());
 t.setTimeout(TIMEOUT_MS);
 
 const sha256 = (data: Buffer | string): string => createHash('sha256').update(data).digest('hex');
@@ -157,7 +160,7 @@ Promise<string[]> {
 }
 
 void t.test(`${TOTAL_BYTES / MIB} MiB on a device of ${DEVICE_BYTES / MIB} MiB, seed ${SEED}`,
-  { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (tt) => {
+  { skip, timeout: TIMEOUT_MS }, async (tt) => {
     const cluster = await ClusterMounts.make('archive-overflow',
       { members: 1, clients: 1, dataBytes: DEVICE_BYTES });
     const { nodes } = cluster;

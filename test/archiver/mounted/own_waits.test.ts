@@ -16,7 +16,7 @@ import { FUSE_MINOR_VARIABLE } from '../../../host/env/fuse/older_kernel.js';
 import { realSyscalls } from '../../../host/env/os/syscalls.js';
 import type { ClusterNode } from '../../lib/clustermounts.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';
-import { skipWithoutFuse } from '../../lib/mounted.js';
+import { nightly, skipWithoutFuse } from '../../lib/mounted.js';
 import { repoDir } from '../../lib/shared.js';
 import { until } from '../../lib/until.js';
 import { TIMEOUT_MS, numbers } from '../safety_rig.js';
@@ -83,7 +83,7 @@ async function isOffline(path: string): Promise<boolean> {
   return (await file.stat()).offlineBlocks > 0n;
 }
 
-for (const minor of ['', '37']) {
+for (const minor of nightly() ? ['', '37'] : ['']) {
   t.test(`a writer waits in open(2)${minor && ', as on Linux 6.1'}`, HOW, async (tt) => {
     if (minor !== '') process.env[FUSE_MINOR_VARIABLE] = minor;
     const { cluster, a, b, released, startAgent } = await site(tt);

@@ -114,7 +114,7 @@ for (const isEncoded of [false, true]) {
     });
 
   void t.test(`slices after a rebuild, and then a whole read: ${target}`,
-    options(!isEncoded && skipUnlessNightly()), async (t) => {
+    options(skipUnlessNightly()), async (t) => {
       const rig = await released(t, isEncoded);
       await rig.wipe();
       rig.mustArchive('rebuild', rig.policy);
@@ -147,16 +147,17 @@ for (const isEncoded of [false, true]) {
     });
 }
 
-void t.test('restore compares a partly online file without an agent', options(), async (t) => {
-  const rig = await released(t, false);
-  await rig.startAgent();
-  await headAndTail(t, rig);
-  await rig.stopAgent('SIGTERM');
+void t.test('restore compares a partly online file without an agent', options(skipUnlessNightly()),
+  async (t) => {
+    const rig = await released(t, false);
+    await rig.startAgent();
+    await headAndTail(t, rig);
+    await rig.stopAgent('SIGTERM');
 
-  const before = await bytesOf(rig);
-  rig.must('archive', 'restore', '--overwrite', rig.file(FILE));
-  t.strictSame(await bytesOf(rig), before);
-});
+    const before = await bytesOf(rig);
+    rig.must('archive', 'restore', '--overwrite', rig.file(FILE));
+    t.strictSame(await bytesOf(rig), before);
+  });
 
 void t.test("the progress of a user's stage counts only online data", options(), async (t) => {
   const rig = await released(t, false);

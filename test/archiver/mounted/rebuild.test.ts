@@ -17,7 +17,7 @@ import { realEnv } from '../../../host/env/env.js';
 import { ArchiveRig } from '../catalogue/rig.js';
 import { ODD_NAMES, below, bytesOf, describeTree, makeTree } from '../catalogue/tree.js';
 import { skipWithoutGarage, startGarage } from '../../lib/garage.js';
-import { sh, skipWithoutFuse } from '../../lib/mounted.js';
+import { sh, skipUnlessNightly, skipWithoutFuse } from '../../lib/mounted.js';
 import { fixturesDir, repoDir } from '../../lib/shared.js';
 
 const skip = skipWithoutFuse();
@@ -48,7 +48,7 @@ async function extractWithTar(rig: ArchiveRig): Promise<string> {
 }
 
 t.test('both devices are wiped; Garage alone gives the same tree',
-  { skip: skip || skipWithoutGarage() }, async (t) => {
+  { skip: skip || skipUnlessNightly() || skipWithoutGarage() }, async (t) => {
     const rig = await newRig(t);
     const garage = await startGarage();
     t.teardown(() => garage.stop());

@@ -6,9 +6,10 @@ import * as fs from 'node:fs';
 import t from 'tap';
 import { SHORT_KEEP, SafetyRig, TIMEOUT_MS, numbers } from '../safety_rig.js';
 import { SECTOR_BYTES, flipBit, zeroMetadata } from '../../lib/image_faults.js';
-import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
+import { skipUnlessNightly, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 
 const OPTIONS = { skip: skipWithoutFuse() || skipWithout('setfattr'), timeout: TIMEOUT_MS };
+const NIGHTLY = { ...OPTIONS, skip: OPTIONS.skip || skipUnlessNightly() };
 t.setTimeout(TIMEOUT_MS);
 
 t.test('release requires a copy that is currently available', OPTIONS, async (t) => {
@@ -31,7 +32,7 @@ t.test('release requires a copy that is currently available', OPTIONS, async (t)
   }
 });
 
-t.test('release waits until every target lists the file', OPTIONS, async (t) => {
+t.test('release waits until every target lists the file', NIGHTLY, async (t) => {
   const rig = await SafetyRig.start(t, ['near', 'far']);
   rig.sh('seq 1000 >older');
   rig.mustArchive('run', '--once');
@@ -46,7 +47,7 @@ t.test('release waits until every target lists the file', OPTIONS, async (t) => 
   t.equal(fs.readFileSync(rig.path('drill', 'file'), 'utf8'), numbers(100_000));
 });
 
-t.test('files keep their path if their directory has too many xattrs', OPTIONS,
+t.test('files keep their path if their directory has too many xattrs', NIGHTLY,
   async (t) => {
     const rig = await SafetyRig.start(t, ['near']);
     rig.sh(`mkdir shared; seq 1000 >shared/file
@@ -65,7 +66,7 @@ t.test('files keep their path if their directory has too many xattrs', OPTIONS,
     t.equal(rig.isOffline('shared/file'), true, 'it is released once the directory fits');
   });
 
-t.test('corruption on the data device does not replace the good copy', OPTIONS, async (t) => {
+t.test('corruption on the data device does not replace the good copy', NIGHTLY, async (t) => {
   const rig = await SafetyRig.start(t, ['near'], SHORT_KEEP);
   const original = `start-of-the-file\n${numbers(100_000)}`;
   fs.writeFileSync(rig.file('rotten'), original);
@@ -86,7 +87,7 @@ t.test('corruption on the data device does not replace the good copy', OPTIONS, 
   t.strictSame(rig.problems(), []);
 });
 
-t.test('a released file whose record is lost in a repair keeps its copy', OPTIONS, async (t) => {
+t.test('a released file whose record is lost in a repair keeps its copy', NIGHTLY, async (t) => {
   const rig = await SafetyRig.start(t, ['near'], SHORT_KEEP);
   // The empty files put the ledger's inode in another leaf.
   rig.sh('{ echo the only copy; seq 5000; } >victim; touch empty{1..300}');

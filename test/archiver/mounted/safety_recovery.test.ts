@@ -7,17 +7,18 @@ import { join } from 'node:path';
 import t from 'tap';
 import { describeTree } from '../catalogue/tree.js';
 import { SafetyRig, TIMEOUT_MS, numbers } from '../safety_rig.js';
-import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
+import { skipUnlessNightly, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { repoDir } from '../../lib/shared.js';
 
 const OPTIONS = { skip: skipWithoutFuse(), timeout: TIMEOUT_MS };
+const NIGHTLY = { ...OPTIONS, skip: OPTIONS.skip || skipUnlessNightly() };
 t.setTimeout(TIMEOUT_MS);
 
 function pathsOf(list: unknown): string[] {
   return (list as { path: string }[]).map(({ path }) => path).sort();
 }
 
-t.test('rebuild returns the last copied version of an edited file', OPTIONS, async (t) => {
+t.test('rebuild returns the last copied version of an edited file', NIGHTLY, async (t) => {
   const rig = await SafetyRig.start(t, ['near'], 'after: 5m');
   rig.sh('seq 100000 >appended; seq 2000 >saved-by-rename; seq 3000 >unchanged');
   rig.mustArchive('copy', rig.mnt);
@@ -72,7 +73,7 @@ t.test('restore --at after one run with a wrong clock',
     t.match(rig.problems().join('\n'), /clock/, 'status reports the jump');
   });
 
-t.test('restore obeys the parallel limit, and reads a container once', OPTIONS, async (t) => {
+t.test('restore obeys the parallel limit, and reads a container once', NIGHTLY, async (t) => {
   const rig = await SafetyRig.mounted(t);
   const [tape, reads] = [rig.path('tape'), rig.path('reads')];
   fs.mkdirSync(rig.path('store', 'tape'), { recursive: true });

@@ -1,6 +1,6 @@
 /**
- * The archive manager with `scoutfs tape` on a fake library: encrypted copies on three cartridges,
- * the order of a recall, an absent cartridge, and a rebuild from the tapes alone.
+ * The archive manager with `scoutfs tape` on a fake library: encrypted copies on several
+ * cartridges, the order of a recall, an absent cartridge, and a rebuild from the tapes alone.
  */
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
@@ -13,10 +13,15 @@ import { until } from '../../lib/until.js';
 import { bundleProgram, cacheMarker } from '../tape/bundle.js';
 import { TapeRig } from '../tape/rig.js';
 
-const CONTAINERS = 6;
-const FILES = nightly() ? 2000 : 400;
+const CARTRIDGES = nightly() ? 3 : 2;
+const CONTAINERS = 2 * CARTRIDGES;
+const FILES = nightly() ? 2000 : 80;
+/** The first recall alternately takes and omits this many files. */
+const RUN_FILES = nightly() ? 100 : 20;
+/** Two files that the first recall omits, on the first and the second cartridge. */
+const [ON_FIRST, ON_SECOND] = nightly() ? ['f0102', 'f0105'] : ['f0020', 'f0023'];
 /** Two containers fit on a cartridge. */
-const FILE_BYTES = 6_000_000 / FILES;
+const FILE_BYTES = CONTAINERS * 1_000_000 / FILES;
 t.setTimeout(TIMEOUT_MS);
 
 const contentsOf = (name: string): Buffer =>
@@ -43,26 +48,26 @@ t.test('an archive on tape', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, a
   rig.mustArchive('release', rig.mnt);
   const wrong = (some: string[]): string[] =>
     some.filter((name) => !fs.readFileSync(rig.file(name)).equals(contentsOf(name)));
-  const wanted = names.filter((_, i) => Math.floor(i / 100) % 2 === 0);
+  const wanted = names.filter((_, i) => Math.floor(i / RUN_FILES) % 2 === 0);
 
   await t.test('scattered files are recalled in the order of the tapes', async (t) => {
     tape.unload();
     tape.resetCounters();
     rig.mustArchive('stage', ...wanted.toReversed().map((name) => rig.file(name)));
-    t.hasStrict(tape.counters(), { loads: 3, backwardMotions: 0 });
+    t.hasStrict(tape.counters(), { loads: CARTRIDGES, backwardMotions: 0 });
     t.strictSame([wanted.length, wrong(wanted)], [FILES / 2, []]);
   });
 
   await t.test('a missing cartridge is reported, and delays only its own files', async (t) => {
     tape.remove('A00001');
-    const exited = once(rig.start('stage', rig.file('f0102'), rig.file('f0105')), 'exit');
-    await until(() => !rig.isOffline('f0105'), 'the other file is staged', TIMEOUT_MS);
-    t.ok(rig.isOffline('f0102'));
+    const exited = once(rig.start('stage', rig.file(ON_FIRST), rig.file(ON_SECOND)), 'exit');
+    await until(() => !rig.isOffline(ON_SECOND), 'the other file is staged', TIMEOUT_MS);
+    t.ok(rig.isOffline(ON_FIRST));
     t.match((await tape.run(['status'])).stdout.toString(), /wait.*A00001|A00001.*wait/i);
     t.match(rig.mustArchive('status'), { targets: [{ bad_copies: 0 }] });
     tape.insert('A00001');
     t.strictSame(await exited, [0, null]);
-    t.strictSame(wrong(['f0102', 'f0105']), []);
+    t.strictSame(wrong([ON_FIRST, ON_SECOND]), []);
   });
 
   await t.test('the tapes and the second identity rebuild the volume', async (t) => {

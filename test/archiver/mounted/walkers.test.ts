@@ -15,7 +15,7 @@ import { O_NOATIME, O_NONBLOCK, O_PATH } from '../../../host/env/arch.js';
 import { realSyscalls } from '../../../host/env/os/syscalls.js';
 import { realSystem } from '../../../host/env/os/system_files.js';
 import { openFilesystem } from '../../../host/index.js';
-import { commit, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
+import { commit, nightly, skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
 import { SafetyRig, TIMEOUT_MS, numbers } from '../safety_rig.js';
 
@@ -123,7 +123,9 @@ t.test('programs that walk the tree', HOW, async (t) => {
       const before = state();
       rig.sh(walker);
       t.equal(state(), before);
-      await checkNewAgent(t, rig, `file${i}`);
+
+      // The first agent adds state for the later walkers, and the last one follows all of them.
+      if (nightly() || i === 0 || i === WALKERS.length - 1) await checkNewAgent(t, rig, `file${i}`);
     });
   }
 
