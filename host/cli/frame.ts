@@ -127,7 +127,7 @@ function suggestCommand(word: string, commands: readonly CommandSpec[]): string 
 }
 
 /** commander's error in getopt's wording. */
-function complaint(e: CommanderError): string {
+function complaint(e: CommanderError, spec: CommandSpec): string {
   const quoted = /'(.*)'/s.exec(e.message)?.[1] ?? '';
   const long = /(--[\w-]+)/.exec(quoted)?.[1];
   switch (e.code) {
@@ -140,7 +140,8 @@ function complaint(e: CommanderError): string {
     case 'commander.missingArgument':
       return `must provide the ${quoted} argument`;
     case 'commander.excessArguments':
-      return 'too many arguments';
+      return spec.options.some((o) => o.short === 'p' && o.long === 'path')
+        ? 'too many arguments: give the mount point with -p PATH' : 'too many arguments';
     default:
       return e.message.replace(/^error: /, '');
   }
@@ -167,7 +168,7 @@ function parse(spec: CommandSpec, argv: readonly string[]): Args {
   try {
     c.parse(expandPrefixes(argv, spec), { from: 'user' });
   } catch (e) {
-    if (e instanceof CommanderError) throw new UsageError(complaint(e));
+    if (e instanceof CommanderError) throw new UsageError(complaint(e, spec));
     throw e;
   }
   return {

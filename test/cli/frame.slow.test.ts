@@ -91,6 +91,8 @@ t.test('argument errors', async (t) => {
     t.ok([text, complaint].some((c) => r.stderr === `mkfs: ${c}\n${hint}`), r.stderr);
     t.equal(r.stdout, '');
   }
+  t.match(await scoutfs(dir, 'archive', 'status', '/mnt/archive'),
+    { status: 2, stderr: 'too many arguments: give the mount point with -p PATH' });
   const long = await scoutfs(dir, 'change-format-version');
   t.match(long.stderr, /--usage' for more\ninformation\.\n$/, 'the hint is wrapped');
   const ours = await scoutfs(dir, 'check', 'a');
