@@ -14,7 +14,7 @@ import { lowerBound } from '../../util/lower_bound.js';
 import { totalLength } from '../format/segments.js';
 import { groupAdjacent, runOf, storedPieces } from '../state/piece_hashes.js';
 import type { FileRecord, RecordId, Segment } from '../state/record.js';
-import { readRecords, recordFor, recordIds } from '../state/record.js';
+import { FAILED, readRecords, recordFor, recordIds } from '../state/record.js';
 import type { Range } from '../targets/target.js';
 import type { Tuning } from '../tuning.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
@@ -42,6 +42,8 @@ export interface Need {
   record: RecordId;
   /** The record comes from the catalogue, because the file has lost it. */
   isRecovered: boolean;
+  /** The file has a failure mark. */
+  hasFailed: boolean;
   segment: Segment;
   /** The record's segment, if `segment` is only a part of it. */
   within?: Range | undefined;
@@ -167,7 +169,8 @@ export async function planStage(ctx: { volume: Volume; tuning: Tuning }, file: I
   const stat = await file.stat();
   const version = stat.dataVersion;
   if (stat.offlineBlocks === 0) return { version, needs: [], zeros: [] };
-  const own = recordFor(await readRecords(file), stat);
+  const names = await file.hiddenXattrNames();
+  const own = recordFor(await readRecords(file, names), stat);
   const record = own ?? recover(stat);
   if (record === null) return { version, needs: null, zeros: [] };
 
@@ -192,7 +195,7 @@ export async function planStage(ctx: { volume: Volume; tuning: Tuning }, file: I
     ino: file.ino, version, record: { version: record.version, generation: record.generation },
     owner: file.posix.uid, fileSize: stat.size, isRecovered: own === null, segment,
     metaSeq: stat.metaSeq, ctimeNs: file.posix.ctimeNs, was: record.was, window,
-    within: whole === segment ? undefined : whole,
+    within: whole === segment ? undefined : whole, hasFailed: names.includes(FAILED),
     offlineBytes: totalLength(offlineIn(extents, segment, stat.size)),
   });
   const needs: Need[] = [];
