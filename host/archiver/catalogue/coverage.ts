@@ -8,7 +8,7 @@
  * Invariant: a listing overrides the stored number, which serves only while the target is down.
  */
 import { ARC, countOf, encodeJson } from '../../observe/archive/stored.js';
-import type { Volume } from '../volume/volume.js';
+import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { numberOfId } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
@@ -25,6 +25,23 @@ export interface TargetCoverage {
 }
 
 const FULL = `${ARC}full.`;
+const SEEN = `${ARC}target.`;
+
+async function readSeenPart(file: Inode, name: string): Promise<number> {
+  return countOf((await getJson(file, SEEN + name))?.['part'] ?? 0, SEEN + name);
+}
+
+/** The newest part whose whole chain a target was seen with; 0 if there is none. */
+export async function lastSeenPart(volume: Volume, name: string): Promise<number> {
+  await using file = await openStateFile(volume, 'catalogue');
+  return await readSeenPart(file, name);
+}
+
+/** For a new target, which can have the name of an earlier one. */
+export async function forgetSeenPart(volume: Volume, name: string): Promise<void> {
+  await using file = await openStateFile(volume, 'catalogue');
+  await file.removeXattr(SEEN + name);
+}
 
 export async function markFull(volume: Volume, name: string, isFull: boolean): Promise<void> {
   await using file = await openStateFile(volume, 'catalogue');
@@ -91,11 +108,10 @@ Promise<Map<string, TargetCoverage>> {
   await using file = await openStateFile(volume, 'catalogue');
   const coverage = new Map<string, TargetCoverage>();
   for (const name of names) {
-    const xattr = `${ARC}target.${name}`;
-    const stored = countOf((await getJson(file, xattr))?.['part'] ?? 0, xattr);
+    const stored = await readSeenPart(file, name);
     const isListed = store.reachable.some((target) => target.name === name);
     const part = isListed ? await newestComplete(entryOf, state, store, name) : stored;
-    if (part !== stored) await file.setXattr(xattr, encodeJson({ part }));
+    if (part !== stored) await file.setXattr(SEEN + name, encodeJson({ part }));
     const covers = firstNeeded(state) === null ? undefined : (await entryOf(part))?.covers;
     coverage.set(name, { seq: covers?.seq ?? 0n, failed: covers?.failed ?? [],
       base: isListed ? covers?.base ?? 0 : 0 });

@@ -12,6 +12,7 @@
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { encodeJson, nowMs, textOf } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { forgetSeenPart } from '../catalogue/coverage.js';
 import { DRILL_TEXT } from '../catalogue/ownership.js';
 import { PART_PREFIX } from '../catalogue/part.js';
 import { startAtPresent } from '../catalogue/scan.js';
@@ -304,6 +305,7 @@ async function prepareTargets(ctx: Context, permit: Permit, next: Policy,
   await checkUnclaimed(ctx.effects, added, ctx.archive.id);
   await proveSse(ctx, next);
   await claim(ctx.effects, added, ctx.archive.id);
+  for (const { name } of added) await forgetSeenPart(ctx.volume, name);
   const locked = changedTargets(ctx, next).filter((spec) => 'lock' in spec);
   if (locked.length > 0 && (await readTenure(ctx.volume))?.isDrill !== true) {
     await proveLocks(ctx.effects, locked);

@@ -50,6 +50,7 @@ import { estimateBacklog, nextChangeMs } from './status_backlog.js';
 import { CatalogueLag } from './status_catalogue.js';
 import type { Degraded } from './status_containers.js';
 import { DegradedContainers, countLostLedgers } from './status_containers.js';
+import { missingObjects } from './status_objects.js';
 import type { Totals } from './status_totals.js';
 import { TotalsReader } from './status_totals.js';
 
@@ -216,9 +217,13 @@ export class StatusReader {
     const [{ high, low }, { hold }] = [ctx.policy.release, await keepInForce(ctx)];
     const uncataloguedAgeMs = now - await this.lag.sinceMs(committedSeq);
     const catalogueLateMs = uncataloguedAgeMs - recoveryDelayMs(shortestDelays(ctx.policy));
+
+    const owner = options.probe === true ? await ctx.catalogue.ownership() : null;
+    // Another owner may have deleted objects that this volume records.
+    if (owner?.owned === true) await this.addMissingObjects(targets);
+
     return {
-      id: ctx.archive.id, at: now,
-      owner: options.probe === true ? await ctx.catalogue.ownership() : null,
+      id: ctx.archive.id, at: now, owner,
       openTips: openTipsOf(await readTenure(ctx.volume)).map(nameOfId)
         .map(({ number, timeMs }) => ({ part: number, timeMs })),
       keepHold: hold && { keepMs: hold.keepMs, leftMs: hold.leftMs },
@@ -235,6 +240,15 @@ export class StatusReader {
         ? await countLostLedgers(ctx, containers.archived.containers > containersMax) : null,
       clockJump: (await readElapsed(ctx)).jump,
     };
+  }
+
+  private async addMissingObjects(targets: readonly TargetStatus[]): Promise<void> {
+    const { ctx } = this;
+    const up = targets.filter(({ reachable }) => reachable === true);
+    const found = await missingObjects(ctx, up.map(({ name }) => ctx.targets.get(name)));
+    for (const { name, problems } of up) {
+      problems.push(...found.filter(({ target }) => target === name));
+    }
   }
 
   private async files(committedSeq: bigint, now: number, options: StatusOptions):

@@ -136,7 +136,7 @@ export interface TargetProblem {
   access: Access;
   /**
    * `corrupt`: an object that was just written did not read back correctly.
-   * `unavailable`: the target works, but some objects need another key or cartridge.
+   * `unavailable`: the target works, but some objects are missing or need a key or a cartridge.
    */
   kind: 'down' | 'full' | 'refused' | 'corrupt' | 'unavailable';
   message: string;

@@ -1,0 +1,117 @@
+/**
+ * Confirms for `status` that the targets have objects that the volume records there: the newest
+ * catalogue part, and one recent container. An intact marker does not show that.
+ *
+ * Invariants
+ *   - each target gets one listing and one stat, and no tape is loaded
+ *   - an object is missing only if the volume records it both before and after the request
+ *   - a lagging or new target is asked only for what it is known to have received
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { lastSeenPart } from '../catalogue/coverage.js';
+import { numberOfId } from '../catalogue/part.js';
+import { PartStore } from '../catalogue/part_store.js';
+import { StateFiles, firstNeeded } from '../catalogue/state.js';
+import type { PooledTarget, TargetProblem } from '../pool/target_pool.js';
+import type { Copy, Ledger } from '../state/ledger.js';
+import { countsForPolicy, isSameObject, ledgerEntries, readLedger } from '../state/ledger.js';
+import type { LedgerEntry } from '../state/ledger_dirs.js';
+import type { Context } from '../store/context.js';
+import { walkLedgers } from '../store/ledger_walk.js';
+import { failureOf } from '../targets/target.js';
+
+/** The most ledgers that are read to find a copy on each target. */
+const LEDGERS_MAX = 256;
+
+function problemOf(ctx: Context, target: string, message: string): TargetProblem {
+  return { target, access: 'read', kind: 'unavailable', message, since: ctx.now() };
+}
+
+function missing(ctx: Context, { name, spec }: PooledTarget, what: string): TargetProblem {
+  const sharing = spec.kind === 'folder'
+    ? `check that ${spec.folder} is the same storage on every host, and ` : '';
+  return problemOf(ctx, name, `target ${name}: ${what} is missing; ${sharing}put the object back, `
+    + "or if it is lost, run 'scoutfs archive verify'");
+}
+
+async function missingParts(ctx: Context, targets: readonly PooledTarget[]):
+Promise<TargetProblem[]> {
+  await using files = await StateFiles.open(ctx.volume);
+  const state = await files.read();
+  const first = firstNeeded(state);
+  if (state.head === null || first === null) return [];
+
+  const head = numberOfId(state.head);
+  const seen = await Promise.all(targets.map(({ name }) => lastSeenPart(ctx.volume, name)));
+  const from = Math.min(head, ...seen.filter((number) => number >= first));
+  const store = await PartStore.list(targets.map(({ io }) => io), ctx.archive.id, from);
+
+  // The volume records only that some target has accepted the newest part.
+  const isHeadLost =
+    store.reachable.length === ctx.targets.all.length && store.find(state.head) === undefined;
+  const neededFrom = Math.max(from, firstNeeded(await files.read()) ?? Infinity);
+
+  return targets.flatMap((target, i) => {
+    const { io, name } = target;
+    if (!store.reachable.includes(io)) {
+      return store.unreachable.filter((message) => message.startsWith(`target ${name}:`))
+        .map((message) => problemOf(ctx, name, message));
+    }
+
+    const number = isHeadLost ? head : seen[i] ?? 0;
+    const isListed = !isHeadLost && store.parts.some((part) =>
+      part.number === number && part.replicas.some((replica) => replica.target === io));
+    return isListed || number < neededFrom ? [] : missing(ctx, target, `catalogue part ${number}`);
+  });
+}
+
+/** The copies that no sweep may be deleting, and that are not already reported as bad. */
+function liveCopies(ledger: Ledger | null): Copy[] {
+  return ledger?.dead === null ? ledger.copies.filter(countsForPolicy) : [];
+}
+
+/** Newest first. In a large archive, they are the newest of a sample. */
+async function recentLedgers({ tuning, volume }: Context): Promise<LedgerEntry[]> {
+  const entries: LedgerEntry[] = [];
+  for await (const entry of ledgerEntries(volume)) {
+    if (entries.push(entry) >= tuning.statusContainers) break;
+  }
+  return entries.sort((a, b) => Number(b.id - a.id)).slice(0, LEDGERS_MAX);
+}
+
+async function checkCopy(ctx: Context, id: bigint, copy: Copy): Promise<TargetProblem[]> {
+  const target = ctx.targets.get(copy.target);
+  try {
+    await target.io.stat(copy.key);
+    return [];
+  } catch (e) {
+    if (failureOf(e) === null) throw e;
+    if (failureOf(e) !== 'missing') return [problemOf(ctx, target.name, asScoutfsError(e).message)];
+  }
+
+  const recorded = liveCopies(await readLedger(ctx.volume, id));
+  return recorded.some((each) => isSameObject(each, copy))
+    ? [missing(ctx, target, `container ${copy.key}`)] : [];
+}
+
+async function missingContainers(ctx: Context, targets: readonly PooledTarget[]):
+Promise<TargetProblem[]> {
+  const unchecked = new Set(targets.flatMap(({ name, spec }) => (spec.sequential ? [] : name)));
+  if (unchecked.size === 0) return [];
+
+  const samples: { id: bigint; copy: Copy }[] = [];
+  for await (const { id, ledger } of walkLedgers(ctx, await recentLedgers(ctx))) {
+    for (const copy of liveCopies(ledger)) {
+      if (unchecked.delete(copy.target)) samples.push({ id, copy });
+    }
+    if (unchecked.size === 0) break;
+  }
+
+  return (await Promise.all(samples.map(({ id, copy }) => checkCopy(ctx, id, copy)))).flat();
+}
+
+/** @param targets those whose marker has just been read */
+export async function missingObjects(ctx: Context, targets: readonly PooledTarget[]):
+Promise<TargetProblem[]> {
+  return [...await missingParts(ctx, targets), ...await missingContainers(ctx, targets)];
+}

@@ -1,0 +1,87 @@
+/** `status` confirms that the targets have objects that the volume records there. */
+import t from 'tap';
+import { forgetTarget } from '../../host/archiver/commands/setup.js';
+import { recoveryPointSec } from '../../host/archiver/commands/status_recovery_point.js';
+import { DEAD } from '../../host/archiver/state/ledger.js';
+import { problemsOf } from '../../host/cli/archive/status.js';
+import { encodeJson } from '../../host/observe/archive/stored.js';
+import { KEYS } from './codec_rig.js';
+import { MemoryTarget } from './memory_target.js';
+import { ONE, ON_DEMAND, Scene, TAPE, TWO } from './scene.js';
+import { archived, firstLedger } from './scene_steps.js';
+
+const ENCRYPTED =
+  ONE.replace('/n}', `/n, encrypt: [${KEYS[0].recipient}], recipients: 1, identity: /id}`);
+
+/** @returns a function that puts the objects back */
+function moveAway({ objects }: MemoryTarget, isMoved: (key: string) => boolean): () => void {
+  const moved = [...objects].filter(([key]) => isMoved(key));
+  for (const [key] of moved) objects.delete(key);
+  return () => { for (const [key, object] of moved) objects.set(key, object); };
+}
+
+const targetProblems = async (s: Scene): Promise<string[]> =>
+  (await s.status()).targets.flatMap(({ problems }) => problems.map(({ message }) => message));
+
+void t.test('a target without its catalogue or its containers', async (t) => {
+  for (const policy of [ENCRYPTED, TWO]) {
+    for (const [prefix, what] of [['n/', 'catalogue part'], ['c/', 'container']] as const) {
+      const s = await archived(policy + ON_DEMAND);
+      const putBack = moveAway(s.near, (key) => key.startsWith(prefix));
+      const status = await s.status();
+      t.match(problemsOf(status), [`target near: ${what}`]);
+      t.equal(recoveryPointSec(status), null);
+
+      putBack();
+      t.type(recoveryPointSec(await s.status()), 'number');
+    }
+  }
+});
+
+void t.test('another host has written to a copy of the target', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  const shared = new Set(s.near.objects.keys());
+  await s.clock.advance(1000);
+  await s.write('split');
+  await s.once();
+
+  moveAway(s.near, (key) => !shared.has(key));
+  t.match(await targetProblems(s), [/catalogue part \d+ is missing/, /container c\/.* is missing/]);
+});
+
+void t.test('a lagging target and a new one are not reported', async (t) => {
+  const s = await archived(TWO + ON_DEMAND);
+  s.far.failing = 'down';
+  await s.write('b');
+  await s.once();
+  s.far.failing = null;
+  t.strictSame(await targetProblems(s), [], 'after an outage');
+
+  await s.setPolicy(ONE + ON_DEMAND, true);
+  await s.with((ctx) => forgetTarget(ctx, 'far'));
+  s.far = new MemoryTarget('far');
+  await s.setPolicy(TWO + ON_DEMAND);
+  t.strictSame(await targetProblems(s), [], 'an empty target with an earlier name');
+});
+
+void t.test('a container that expires during the check is not reported', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  const ledger = firstLedger(s);
+  s.near.onStep = ({ key }) => {
+    if (!key.startsWith('c/')) return;
+    s.mount.setXattr(ledger, DEAD, encodeJson({ since: 1 }));
+    s.near.objects.delete(key);
+  };
+
+  t.strictSame(await targetProblems(s), []);
+  t.strictSame(s.containers(), []);
+});
+
+void t.test('a tape library gets no request for a container', async (t) => {
+  const { s, tape } = await Scene.withTape(TAPE + ON_DEMAND);
+  await s.write('a');
+  await s.once();
+
+  tape.onStep = ({ key }) => { if (key.startsWith('c/')) t.fail(key); };
+  t.strictSame(await targetProblems(s), []);
+});
