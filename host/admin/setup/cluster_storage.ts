@@ -23,7 +23,7 @@ const META_SHARE_BYTES = 3 * 2 ** 30;
 /** Longer than the pause between two attempts of a host that waits for a quorum. */
 const REPLY_WAIT_MS = 75_000;
 
-const isOnLocalDisk = (path: string): boolean => !isBlockDevice(path) &&
+export const isOnLocalDisk = (path: string): boolean => !isBlockDevice(path) &&
   LOCAL_TYPES.test(mountOf(futurePath(path), mountTable())?.type ?? '');
 
 /** Only a joining host can tell for certain, but by then this one has lost its quorum. */
@@ -41,8 +41,8 @@ export function checkShareable(s: Setup, d: Devices): void {
 export function warnOfLocalTargets(s: Setup, { targets }: Policy): void {
   for (const spec of targets) {
     if (spec.kind !== 'folder' || !isOnLocalDisk(spec.folder)) continue;
-    s.warn(`target ${spec.name} is on a local disk: the other hosts can join only if they have `
-      + `it at ${spec.folder} too, and cannot read from it while this host is down`);
+    s.warn(`target ${spec.name} is on a local disk: every host must mount the same shared storage `
+      + `at ${spec.folder}, not a copy; an NFS export from this host fails while the host is down`);
   }
 }
 

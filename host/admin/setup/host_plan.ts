@@ -94,7 +94,10 @@ Pick<HostPlan, 'steps' | 'mount'> {
 async function singleHostSteps({ s, v, entry, isMounted }: Host): Promise<Step[]> {
   const mount = await planMount(s, v, entry, isMounted);
   const { beforeVolume, afterMount } = await planArchive(s, v, isMounted);
-  return [...beforeVolume, ...v.steps, ...mount, ...afterMount, ...await planServices(s, v)];
+  // In these two cases, earlier steps create or install the keys.
+  const keys = v.isNew || s.args.flag('from-kit') ? [] : [await targetKeysStep(s)];
+  return [...beforeVolume, ...v.steps, ...mount, ...afterMount, ...await planServices(s, v),
+    ...keys];
 }
 
 async function planGrowth(host: Host, members: readonly number[]): Promise<HostPlan> {

@@ -32,6 +32,7 @@ import type { JoinFile } from './join_file.js';
 import { addrsOf, addrsText, isLoopback, sourceAddrs } from './members.js';
 import type { Devices, Setup, Step } from './plan.js';
 import { createFile, refuse } from './plan.js';
+import { checkSharedDirectories } from './shared_targets.js';
 import type { VolumePlan } from './volume.js';
 import { superOf } from './volume.js';
 
@@ -126,6 +127,7 @@ export async function planJoin(s: Setup, v: VolumePlan, entry: FstabEntry | unde
     await checkSourceAddrs(file, addrsOf(v.cluster ?? []));
     if (v.slotNr === null) await checkRoomForMounts(s, v.meta, (v.cluster?.length ?? 0) + 1);
     if (!s.args.flag('force')) await checkTargets(s, file, kit);
+    await checkSharedDirectories(s, kit.policy, file.directories ?? [], renewalOf(file));
   }
 
   const install = installKitStep(s, kit);

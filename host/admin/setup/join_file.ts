@@ -15,6 +15,7 @@ import { hash } from 'node:crypto';
 import { isKit } from '../kit/kit_format.js';
 import type { Devices } from './plan.js';
 import { refuse } from './plan.js';
+import type { DirectoryIdentity } from './shared_targets.js';
 
 const FORMAT = '1';
 const COMMENT = `# Copy this file to another host, and run there: scoutfs setup --join FILE
@@ -34,6 +35,8 @@ export interface JoinFile extends Devices {
   hosts: number[];
   /** The policy and the files that it names, in the format of a recovery kit. */
   kit: string;
+  /** The directory targets that the member could read. */
+  directories?: DirectoryIdentity[];
 }
 
 export function encodeJoinFile(file: JoinFile): string {

@@ -10,7 +10,6 @@ import { readSafe } from '../../env/os/proc.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { shellWord } from '../../util/text.js';
 import { readPolicyFile } from '../archive/policy_file.js';
 import { hostKit } from '../kit/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
@@ -24,6 +23,7 @@ import { joinPathOf } from './members.js';
 import type { Setup, Step } from './plan.js';
 import { refuse } from './plan.js';
 import { policyPathOf } from './policy.js';
+import { identifyDirectories } from './shared_targets.js';
 import type { VolumePlan } from './volume.js';
 
 /** Mount options that name a device, a file or an address of one host. */
@@ -48,8 +48,8 @@ export async function currentKit(s: Setup): Promise<Kit> {
 export async function targetKeysStep(s: Setup): Promise<Step> {
   return { name: 'target_keys', text: 'Verify that this host has the keys of all targets',
     isDone: isMountedAt(s.dir) && await currentKit(s).then(() => true, () => false),
-    run: () => currentKit(s).catch((e: unknown) => refuse(`${asScoutfsError(e).message}; copy that `
-      + `file from the host that has changed the policy of ${shellWord(s.dir)}`)) };
+    run: () => currentKit(s).catch((e: unknown) => refuse(`${asScoutfsError(e).message}; restore `
+      + 'that file with "scoutfs archive kit --install KIT", or copy it from another host')) };
 }
 
 export async function joinFileStep(s: Setup, v: VolumePlan, keyPath: string, fencing: FencingPlan):
@@ -57,10 +57,11 @@ Promise<Step> {
   const path = joinPathOf(s);
   const contents = async (): Promise<string> => {
     const options = parseFstab(readSafe(FSTAB)).find(({ dir }) => dir === s.dir)?.options ?? [];
+    const kit = await currentKit(s);
     return encodeJoinFile({ fsid: v.fsid.toString(16), dir: s.dir, meta: v.meta, data: v.data,
       options: options.filter((option) => !HOST_OPTION.test(option)),
       clusterKey: await readSecretFile(keyPath), fenceTable: fencing.table, hosts: fencing.hosts,
-      kit: encodeKit(await currentKit(s)) });
+      kit: encodeKit(kit), directories: await identifyDirectories(s, kit.policy) });
   };
 
   // Earlier steps may have to create the files. If they stay missing, this step reports it.

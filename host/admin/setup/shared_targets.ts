@@ -1,0 +1,89 @@
+/**
+ * Checks for `scoutfs setup --join` that each directory target is the storage that the cluster
+ * uses. A copy has the same contents, but no other host could read what this one archives there.
+ *
+ * The first host joins while no agent runs, so nothing could reply to a probe. The join file
+ * therefore has the ctime of each target's marker. No copy of files can preserve a ctime, and
+ * network file systems report the server's. The marker is written once, so caches are harmless.
+ *
+ * A cloned disk does preserve it. That is detected only if both directories are on local disks.
+ */
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import type { Policy } from '../../archiver.js';
+import { MARKER_KEY } from '../../archiver.js';
+import { readSafe } from '../../env/os/proc.js';
+import { withTimeout } from '../../util/async.js';
+import { isOnLocalDisk } from './cluster_storage.js';
+import type { Setup } from './plan.js';
+import { refuse } from './plan.js';
+
+/** Some network file systems round timestamps to seconds. */
+const CTIME_TOLERANCE_MS = 2000;
+const STAT_WAIT_MS = 30_000;
+
+/** A directory target as one host sees it. */
+export interface DirectoryIdentity {
+  name: string;
+  folder: string;
+  markerCtimeMs: number;
+  /** The boot ID of the host, if the directory is on its local disk. */
+  localTo: string | null;
+}
+
+/** Unlike stat(2), open(2) makes an NFS client revalidate its cached attributes. */
+async function ctimeMsOf(path: string): Promise<number> {
+  const file = await fs.promises.open(path, 'r');
+  const { ctimeMs } = await file.stat().finally(() => file.close());
+  return Math.floor(ctimeMs);
+}
+
+/** Leaves out the targets that are down. */
+export async function identifyDirectories({ io }: Setup, { targets }: Policy):
+Promise<DirectoryIdentity[]> {
+  const identities: DirectoryIdentity[] = [];
+  for (const spec of targets) {
+    if (spec.kind !== 'folder') continue;
+
+    const { name, folder } = spec;
+    const markerCtimeMs = await withTimeout(io.env.clock, STAT_WAIT_MS,
+      ctimeMsOf(join(folder, MARKER_KEY)).catch(() => null));
+    if (markerCtimeMs === null) continue;
+
+    const localTo =
+      isOnLocalDisk(folder) ? readSafe('/proc/sys/kernel/random/boot_id').trim() : null;
+    identities.push({ name, folder, markerCtimeMs, localTo });
+  }
+  return identities;
+}
+
+function whyCopy(own: DirectoryIdentity, member: DirectoryIdentity): string | null {
+  if (Math.abs(own.markerCtimeMs - member.markerCtimeMs) >= CTIME_TOLERANCE_MS) {
+    return `${MARKER_KEY} has a different ctime`;
+  }
+
+  const areBothLocal = own.localTo !== null && member.localTo !== null;
+  return areBothLocal && own.localTo !== member.localTo ? 'each is on a local disk' : null;
+}
+
+/**
+ * @param expected from the join file
+ * @param renewal how to get a new join file
+ * @throws also with --force, which only accepts a target that this host cannot reach
+ */
+export async function checkSharedDirectories(s: Setup, policy: Policy,
+  expected: readonly DirectoryIdentity[], renewal: string): Promise<void> {
+  for (const own of await identifyDirectories(s, policy)) {
+    const { name, folder } = own;
+    const member = expected.find((each) => each.name === name);
+    if (member === undefined) {
+      refuse(`target ${name}: ${folder} may be a copy, because the member could not read the `
+        + `target when it wrote the join file: ${renewal}`);
+    }
+
+    const cause = whyCopy(own, member);
+    if (cause === null) continue;
+    refuse(`target ${name}: ${folder} is a copy of the cluster's directory (${cause}): mount the `
+      + `same shared storage there on every host, or if you have done that, ${renewal}`);
+  }
+}
