@@ -97,8 +97,11 @@ async function singleHostSteps({ s, v, entry, isMounted }: Host): Promise<Step[]
   const checks = isMounted ? [] : planOtherHostCheck(s, v, entry);
   const mount = await planMount(s, v, entry, isMounted);
   const { beforeVolume, afterMount } = await planArchive(s, v, isMounted);
+  // In these two cases, earlier steps create or install the keys.
+  const keys = v.isNew || s.args.flag('from-kit') ? [] : [await targetKeysStep(s)];
+
   return [...checks, ...beforeVolume, ...v.steps, ...mount, ...afterMount,
-    ...await planServices(s, v)];
+    ...await planServices(s, v), ...keys];
 }
 
 async function planGrowth(host: Host, members: readonly number[]): Promise<HostPlan> {
