@@ -9,12 +9,15 @@ import { MarkerCheck } from '../../host/archiver/targets/marker_cache.js';
 import type { Target } from '../../host/archiver/targets/target.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import type { AgentReport } from '../../host/observe/archive/agent_report.js';
+import { nightly } from '../lib/mounted.js';
 import { SimClock } from '../lib/simclock.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { MemoryTarget } from './memory_target.js';
 import { ONE, Scene } from './scene.js';
 
 const ROUTINE = { isRoutine: true };
+/** CI measures the request rate over four hours. */
+const MEASURED_MS = nightly() ? DAY_MS : 4 * HOUR_MS;
 
 /** An agent with its monitor, as `archive run` starts them, an hour after the last change. */
 async function idleAgent(): Promise<{ s: Scene; targetState: () => string | undefined }> {
@@ -58,8 +61,8 @@ await t.test('an idle agent makes at most 1,500 requests a day to a target', asy
   let requests = 0;
   s.near.onStep = ({ phase }) => { if (phase === 'begin') requests++; };
 
-  await s.clock.advance(DAY_MS);
-  t.ok(requests <= 1500, `${requests} requests`);
+  await s.clock.advance(MEASURED_MS);
+  t.ok(requests <= 1500 * MEASURED_MS / DAY_MS, `${requests} requests`);
   t.equal(targetState(), 'up');
 });
 

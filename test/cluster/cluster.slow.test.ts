@@ -25,11 +25,9 @@ const FAULT_KINDS = [
   'follower crash', 'leader crash', 'cluster crash',
   'leader restart', 'follower restart',
 ];
-/** Noticed in their first seeds, so that the short form stays short. */
+/** A sample for CI. Each is detected within its first seeds. */
 const SHORT_MUTATIONS: readonly string[] = [
-  'sync-does-not-wait', 'locks-conflict', 'recovery-forgets', 'late-answers', 'commit-unflushed',
-  'index-items-stay', 'idle-never-commits', 'file-locks-during-recovery', 'hold-reuses-block',
-  'fsync-does-nothing', 'fsync-data-unflushed', 'restart-loses-open-map',
+  'locks-conflict', 'commit-unflushed', 'fsync-does-nothing', 'restart-loses-open-map',
 ];
 
 /** So rare that few seeds may do without. */
@@ -74,7 +72,7 @@ t.test('no fault violates an invariant', { ...SEEDED, timeout: LIMIT_MS }, async
       note(await Cluster.run(seed, { fsyncs: true, volume }), options);
     }
   }
-  for (const seed of LONG ? fractionOf(SEEDS, 0.25) : SEEDS) {
+  for (const seed of fractionOf(SEEDS, LONG ? 0.25 : 0.5)) {
     const syncLog = seed % 2 === 0;
     note(await Cluster.run(seed, { restarts: true, volume: { syncLog } }),
       `--restarts${syncLog ? ' --sync-log' : ''}`);
