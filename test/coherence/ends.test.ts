@@ -3,9 +3,10 @@
  * EOF must reach neither readers nor the file (docs/decisions/0024).
  */
 import * as fs from 'node:fs';
+import { wantsSyncLog } from '../lib/sync_log_mode.js';
 import * as c from '../lib/syscalls.js';
 import type { CaseFn } from './kit.js';
-import { getFile, putFile, runShape, size } from './kit.js';
+import { NIGHTLY, getFile, putFile, runShape, size } from './kit.js';
 
 const RACE_MS = size(1500, 40_000);
 const READERS = 3;
@@ -53,8 +54,11 @@ const RACES: Record<string, Writer[]> = {
   'appended to on both, read-write': [appender(HERE, c.O.RDWR), appender(THERE, c.O.RDWR)],
   'a log that another mount truncates': [appender(HERE), rewriter(THERE, 50)],
 };
-const races = (pageCache: boolean) => Object.fromEntries(
-  Object.entries(RACES).map(([name, writers]) => [name, readBeside(writers, pageCache)]));
+/** The races that CI repeats without the page cache. */
+const SAMPLE = ['rewritten on both', 'appended to on both, read-write'];
+const races = (pageCache: boolean) => Object.fromEntries(Object.entries(RACES)
+  .filter(([name]) => pageCache || NIGHTLY || wantsSyncLog() || SAMPLE.includes(name))
+  .map(([name, writers]) => [name, readBeside(writers, pageCache)]));
 
 const OLD = 'a'.repeat(100);
 const APPENDED = 'b'.repeat(100);

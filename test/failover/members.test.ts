@@ -8,7 +8,7 @@
  * | lock-recover-invalidate | the leader leaves repeatedly under load |
  *
  * There is always one spare member. No node dies, so none may be fenced, and no daemon may log an
- * error. The default run has a few rounds; scripts/nightly has as many as upstream.
+ * error. CI runs a few rounds of the last two tests; scripts/nightly runs as many as upstream.
  */
 import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -18,7 +18,8 @@ import { Actor } from '../coherence/actors.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { seeded } from '../lib/core.js';
-import { nightly, skipWithoutFuse } from '../lib/mounted.js';
+import { nightly, skipUnlessNightly, skipWithoutFuse } from '../lib/mounted.js';
+import { wantsSyncLog } from '../lib/sync_log_mode.js';
 import { until } from '../lib/until.js';
 import { contentsOf } from './load.js';
 import { remains } from './many.js';
@@ -100,7 +101,10 @@ class Race {
   }
 }
 
-void t.test('all nodes mount and unmount at random, with dirty data', how(), async (tt) => {
+/** The nightly run with the sync log has this test too. */
+const soak = { ...how(), skip: skipWithoutFuse() || (!wantsSyncLog() && skipUnlessNightly()) };
+
+void t.test('all nodes mount and unmount at random, with dirty data', soak, async (tt) => {
   const cluster = await ClusterMounts.start('race', SPARE);
   tt.teardown(() => cluster.end());
   const first = cluster.node(0);

@@ -25,6 +25,8 @@ const TYPES: Record<string, number> = {
   file: 0o100000, dir: 0o040000, symlink: 0o120000, char: 0o020000, block: 0o060000,
   fifo: 0o010000, socket: 0o140000,
 };
+/** The fixtures' directories that have 8,000 or more similar entries. */
+const IN_LARGE_DIRECTORY = /"path": "(bigdir|cm0|cm1)\//;
 /** JSON.parse rounds large integers: these fields are read as text. */
 const BIG_FIELD = /"(atime_ns|mtime_ns|ctime_ns|size|ino)": (-?\d+)/g;
 const BIG_SEGMENT = /\[\[(\d+), (\d+), "([0-9a-f]+)"\]\]/g;
@@ -128,14 +130,16 @@ class Comparison {
 }
 
 /**
- * Compares the mount at `root` with a fixture's manifest, or one of `every` entries of it.
+ * Compares the mount at `root` with a fixture's manifest. In the large directories, only one of
+ * `every` entries is compared.
  * @returns entries and differences
  */
 export function compareManifest(fixture: string, file: string, root: string, every = 1):
 { entries: number; differences: string[] } {
   const c = new Comparison(root);
   for (const [i, line] of fixtureText(fixture, file).split('\n').entries()) {
-    if (line !== '' && i % every === 0) c.entry(parse(line));
+    const isOmitted = i % every !== 0 && IN_LARGE_DIRECTORY.test(line);
+    if (line !== '' && !isOmitted) c.entry(parse(line));
   }
   return { entries: c.entries, differences: c.differences };
 }

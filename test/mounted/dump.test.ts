@@ -15,7 +15,7 @@ import { skipWithoutZstd, unpackFixture } from '../lib/shared.js';
 const skip = skipWithoutFuse() === false ? skipWithoutZstd() : skipWithoutFuse();
 const GIB = 2 ** 30;
 const SHOWN = 20;
-/** One of so many entries is compared. */
+/** In the large directories, one of so many entries is compared. */
 const EVERY = nightly() ? 1 : 5;
 
 /** Dumps the rig's volume and loads it into a larger metadata device. */

@@ -25,6 +25,8 @@ const META_ROUNDS = nightly() ? 10 : 1;
 const DATA_ROUNDS = nightly() ? 10 : 1;
 /** About 5 GiB are reserved for the server and one client (alloc.md 8); the rest is filled. */
 const META_BYTES = nightly() ? 6.25 * GIB : 5.375 * GIB;
+/** Without reuse, as on block devices, far fewer files fill the metadata device. */
+const META_OPTIONS = `orphan_scan_delay_ms=500,meta_reuse=${nightly() ? 1 : 0}`;
 const DATA_BYTES = nightly() ? GIB : 192 * MIB;
 const XATTR_BYTES = 60_000;
 const XATTRS_PER_FILE = 8;
@@ -122,7 +124,7 @@ void t.test('a full metadata device', { skip, timeout: 3_000_000 }, async (tt) =
   const value = Buffer.alloc(XATTR_BYTES, 'v');
   for (let round = 1; round <= META_ROUNDS; round++) {
     const p = (...parts: string[]): string => join(rig.mnt, ...parts);
-    rig.mount('orphan_scan_delay_ms=500');
+    rig.mount(META_OPTIONS);
     fs.mkdirSync(p('full'));
     fs.writeFileSync(p('data'), Buffer.alloc(5 * 4096, 'd'));
     const { nr, names, outcomes } = fillAndTry(p('full'), value);
@@ -135,7 +137,7 @@ void t.test('a full metadata device', { skip, timeout: 3_000_000 }, async (tt) =
     rig.umount();
     tt.strictSame(rig.check(), [], 'the full volume is consistent');
 
-    rig.mount('orphan_scan_delay_ms=500');
+    rig.mount(META_OPTIONS);
     fs.rmSync(p('full'), { recursive: true });
     fs.unlinkSync(p('data'));
     const backMs = await waitForSpace(p('again'));

@@ -1,7 +1,7 @@
 /**
  * Mounts volumes written by upstream's kernel module and compares each entry with upstream's
- * manifest: read-only, read-write, and after a crash. The default run compares only a sample in the
- * read-write mount.
+ * manifest: read-only, read-write, and after a crash. The default run compares only a sample of the
+ * large directories.
  */
 import t from 'tap';
 import { compareManifest } from '../lib/manifest.js';
@@ -10,8 +10,8 @@ import { skipWithoutZstd, unpackFixture } from '../lib/shared.js';
 
 const skip = skipWithoutFuse() === false ? skipWithoutZstd() : skipWithoutFuse();
 const SHOWN = 20;
-/** Read-write, one of so many entries is compared: read-only, all have been. */
-const EVERY = nightly() ? 1 : 5;
+/** In the large directories, one of so many entries is compared. */
+const EVERY = nightly() ? 1 : 20;
 
 for (const name of ['small-tree', 'two-mounts']) {
   void t.test(`${name}: read-only, then read-write`, { skip }, (tt) => {
@@ -20,8 +20,7 @@ for (const name of ['small-tree', 'two-mounts']) {
     unpackFixture(name, rig.dir);
     for (const options of ['ro', '']) {
       rig.mount(options);
-      const { entries, differences } = compareManifest(name, 'manifest.jsonl.zst', rig.mnt,
-        options === '' ? EVERY : 1);
+      const { entries, differences } = compareManifest(name, 'manifest.jsonl.zst', rig.mnt, EVERY);
       tt.strictSame(differences.slice(0, SHOWN), [],
         `${entries} entries equal (${options || 'rw'})`);
       tt.ok(entries > 100);

@@ -84,7 +84,8 @@ async function namesIn(dump: string, program?: string): Promise<Set<string>> {
   }
 }
 
-for (const reuse of [1, 0]) {
+// In CI, server/holds covers meta_reuse=0.
+for (const reuse of nightly() ? [1, 0] : [1]) {
   void t.test(`under writes and merges, meta_reuse=${reuse}`, { skip }, async (t) => {
     const c = await ClusterMounts.start('online', { members: 3, options: `meta_reuse=${reuse}` });
     const writers = c.nodes.map(startWriter);
