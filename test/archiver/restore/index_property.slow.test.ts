@@ -11,13 +11,12 @@ import { typeOf } from '../../../host/archiver/volume/file_type.js';
 import { decodePath, encodePath } from '../../../host/env/os/path_bytes.js';
 import { asScoutfsError } from '../../../host/observe/errors.js';
 import { seeded } from '../../lib/core.js';
-import { nightly } from '../../lib/mounted.js';
 import type { Options } from './archive.js';
 import { Archive } from './archive.js';
 import { diff, listAt, listDeleted, pathOf } from './browsing.js';
 import { History } from './history.js';
 
-const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? (nightly() ? 4 : 2));
+const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? 4);
 const PARTS = 20;
 
 /** One line for each name below a directory. Hard links name their first path. */

@@ -9,17 +9,11 @@ import { join } from 'node:path';
 import t from 'tap';
 import { realClock } from '../../../host/env/clock.js';
 import { withLock } from '../../../host/tape/files.js';
-import { nightly } from '../../lib/mounted.js';
 import { TapeRig } from './rig.js';
 import type { TapeStatus } from './store_steps.js';
 import {
   KIB, MARKER, fails, keys, labelled, newDir, ok, place, put, reads, rescan, root, statusOf,
 } from './store_steps.js';
-
-const RANGES_PER_OBJECT = nightly() ? 100 : 11;
-/** In CI, crashes.slow.test.ts covers kills. */
-const INTERRUPTIONS: ('kill' | 'power-loss')[] =
-  nightly() ? ['kill', 'power-loss'] : ['power-loss'];
 
 t.test('an object is one tape file, and the index can be rebuilt', async (t) => {
   const rig = await labelled({ capacityBytes: 1000 * KIB });
@@ -58,7 +52,7 @@ t.test('an object is one tape file, and the index can be rebuilt', async (t) => 
   fails(t, await rig.run(['get', 'c/4']), 66, /not found/);
 });
 
-t.test('many ranges on three cartridges take three loads and no backward motion', async (t) => {
+t.test('1,000 ranges on three cartridges take three loads and no backward motion', async (t) => {
   const rig = await labelled({ capacityBytes: 4000 * KIB });
   const objects: [string, Buffer][] = [];
   for (let i = 0; i < 15; i++) objects.push([`c/${i}`, await put(rig, `c/${i}`, 700 * KIB)]);
@@ -66,7 +60,7 @@ t.test('many ranges on three cartridges take three loads and no backward motion'
   rig.resetCounters();
   let wrong = 0;
   for (const [key, data] of objects.filter((_, i) => i % 3 !== 1)) {
-    for (let i = 0; i < RANGES_PER_OBJECT; i++) {
+    for (let i = 0; i < 100; i++) {
       const [offset, length] = [i * 4001, i % 10 === 0 ? 300 * KIB : 4096];
       const got = await ok(rig, ['get', key, String(offset), String(length)]);
       if (!got.equals(data.subarray(offset, offset + length))) wrong++;
@@ -81,7 +75,7 @@ t.test('many ranges on three cartridges take three loads and no backward motion'
 });
 
 t.test('a write that is interrupted at any point does not count or harm', async (t) => {
-  for (const how of INTERRUPTIONS) {
+  for (const how of ['kill', 'power-loss'] as const) {
     const rig = await labelled({ cartridges: 1 });
     const objects = new Map([['c/first', await put(rig, 'c/first')]]);
     // Header, mark, two blocks, mark, trailer, mark.
