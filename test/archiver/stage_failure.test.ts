@@ -13,6 +13,13 @@ async function failedFiles(s: Scene): Promise<number> {
   return (await s.status()).failed.files;
 }
 
+function ctimeNsOf(s: Scene, name: string): Promise<bigint | undefined> {
+  return s.with(async ({ volume }) => {
+    await using file = await volume.open(s.mount.find(name).ino);
+    return file?.posix.ctimeNs;
+  });
+}
+
 void t.test('a read after the missing object has returned', async (t) => {
   const s = await archived(ONE + AT_ONCE);
   const objects = [...s.near.objects].filter(([key]) => key.startsWith('c/'));
@@ -22,8 +29,10 @@ void t.test('a read after the missing object has returned', async (t) => {
   t.equal(await failedFiles(s), 1);
 
   for (const [key, object] of objects) s.near.objects.set(key, object);
+  const ctimeNs = await ctimeNsOf(s, 'a');
   t.ok((await s.read('a')).equals(bytesOf('a')));
   t.equal(await failedFiles(s), 0);
+  t.equal(await ctimeNsOf(s, 'a'), ctimeNs, 'tar would report a changed file');
 });
 
 void t.test('a command removes only the mark of a stage', async (t) => {

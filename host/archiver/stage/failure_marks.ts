@@ -2,44 +2,39 @@
  * Removes the mark of a failed stage after a successful one.
  *
  * Invariants
- *   - the mark stays while the file is partly offline and one of its segments has no good copy
- *   - staging never depends on the removal. A writer that waits for other blocks of the file
- *     blocks the change of its xattrs, and the hourly retry handles a mark that is left.
+ *   - a partly offline file keeps its mark. The mark is in the file's catalogue line, so its
+ *     removal would delay the releases of a streaming read until every target has a new part
+ *   - the removal never waits for a user, and does not change the ctime under a reader
+ *   - the hourly retry handles a mark that is left, as on mounts without batch calls
  */
-import { forEachLimit, withTimeout } from '../../util/async.js';
+import { forEachLimit } from '../../util/async.js';
 import { FAILED } from '../state/record.js';
+import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
-import { LedgerCache, inspect, protectionOf } from '../store/inspect.js';
+import { readFailure } from '../store/inspect.js';
+import { InodeBatch } from '../volume/inode_batch.js';
 
-export class FailureMarks {
-  private readonly removing = new Set<bigint>();
+async function clearMark(ctx: Context, batch: InodeBatch, ino: bigint): Promise<void> {
+  await using file = await ctx.volume.open(ino);
+  if (file === null) return;
 
-  constructor(private readonly ctx: Context) {}
+  const { offlineBlocks, dataVersion } = await file.stat();
+  if (offlineBlocks > 0) return;
 
-  /** @param inos marked files whose stage has just succeeded */
-  async clear(inos: readonly bigint[]): Promise<void> {
-    const { clock, tuning } = this.ctx;
-    await forEachLimit(inos, tuning.fileParallel, async (ino) => {
-      await withTimeout(clock, tuning.pollMs, this.clearOne(ino).catch(() => undefined));
+  // A mark with `invalid` also records a conflict.
+  const failure = await readFailure(file);
+  if (failure?.step !== 'stage' || failure.invalid !== undefined) return;
+
+  const { ctimeNs } = file.posix;
+  await batch.record({ ino, dataVersion, ctimeNs, keepCtime: true, remove: [FAILED] });
+}
+
+/** @param inos marked files for which a stage has just ended */
+export async function clearStageFailures(ctx: Context, inos: readonly bigint[]): Promise<void> {
+  const batch = new InodeBatch(ctx);
+  await forEachLimit(inos, ctx.tuning.fileParallel, async (ino) => {
+    await clearMark(ctx, batch, ino).catch((e: unknown) => {
+      if (isFatal(e)) throw e;
     });
-  }
-
-  private async clearOne(ino: bigint): Promise<void> {
-    const { ctx, removing } = this;
-    await using file = await ctx.volume.open(ino);
-    const view = file && await inspect(ctx, file);
-    if (file === null || view?.failure?.step !== 'stage') return;
-    // Such a mark also records a conflict.
-    if (view.failure.invalid !== undefined) return;
-
-    const isReadable = view.stat.offlineBlocks === 0 ||
-      (await protectionOf(ctx, view, new LedgerCache(ctx))).unusable === null;
-    if (!isReadable) return;
-
-    // Many blocked removals would take the threads that staging needs.
-    if (view.stat.offlineBlocks > 0 && removing.size > 0) return;
-
-    removing.add(ino);
-    await file.removeXattr(FAILED).finally(() => removing.delete(ino));
-  }
+  });
 }

@@ -22,7 +22,7 @@ import { InodeBatch } from '../volume/inode_batch.js';
 import type { Inode } from '../volume/volume.js';
 import { BLOCK_BYTES, METADATA_FULL } from '../volume/volume.js';
 import { FetchClaims } from './claims.js';
-import { FailureMarks } from './failure_marks.js';
+import { clearStageFailures } from './failure_marks.js';
 import { KnownLines } from './known_lines.js';
 import { Pieces } from './pieces.js';
 import { ReleaseTurns } from './release_turns.js';
@@ -84,7 +84,6 @@ export class StageService {
   private readonly inFlight = new Map<string, Promise<unknown>>();
   private readonly recalls = new Set<bigint>();
   private readonly claims: FetchClaims;
-  private readonly failureMarks: FailureMarks;
 
   /** @param options `remembersLines`: the process releases files again that it has staged */
   constructor(private readonly ctx: Context,
@@ -95,7 +94,6 @@ export class StageService {
     this.claims = new FetchClaims(ctx, this.remote.caller, this.fetcher.transfers);
     this.lines = new KnownLines(ctx);
     this.room = new Room(ctx);
-    this.failureMarks = new FailureMarks(ctx);
   }
 
   /** Free space that staging is waiting for; the release pass provides it. */
@@ -225,10 +223,8 @@ export class StageService {
     const isServed = starved.length > 0 && starved.every((need) => results.get(need) === DONE);
     if (isServed && options.speculative !== true) this.room.endDemand();
 
-    const marked = needs.filter((need) => need.hasFailed);
-    const staged = new Set(marked.map((need) => need.ino));
-    for (const need of marked) if (results.get(need) !== DONE) staged.delete(need.ino);
-    if (staged.size > 0) await this.failureMarks.clear([...staged]);
+    const marked = new Set(needs.filter((need) => need.hasFailed).map((need) => need.ino));
+    if (marked.size > 0) await clearStageFailures(this.ctx, [...marked]);
     return results;
   }
 

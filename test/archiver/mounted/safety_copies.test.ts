@@ -21,6 +21,12 @@ t.test('release requires a copy that is currently available', OPTIONS, async (t)
   rig.mustArchive('release', rig.file('down'));
   t.equal(rig.isOffline('down'), true, 'it is released once the target is back');
 
+  const mark = JSON.stringify({ step: 'stage', reason: 'down', at: Date.now(), version: '1' });
+  rig.sh(`setfattr -n scoutfs.hide.srch.arc.failed -v '${mark}' down`);
+  rig.mustArchive('stage', rig.file('down'));
+  t.match(rig.sh('getfattr -n scoutfs.hide.srch.arc.failed down 2>&1 || :'), 'No such attribute',
+    'a stage clears an earlier stage failure');
+
   for (const name of ['deleted', 'truncated']) {
     rig.sh(`echo contents of ${name} >${name}`);
     rig.mustArchive('copy', rig.file(name));
