@@ -3,6 +3,7 @@ import t from 'tap';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';
 import { recoveryPointSec } from '../../host/archiver/commands/status_recovery_point.js';
 import { DEAD } from '../../host/archiver/state/ledger.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
 import { KEYS } from './codec_rig.js';
@@ -36,6 +37,26 @@ void t.test('a target without its catalogue or its containers', async (t) => {
       t.type(recoveryPointSec(await s.status()), 'number');
     }
   }
+});
+
+void t.test('truncated objects', async (t) => {
+  for (const [prefix, what] of [['n/', 'catalogue part'], ['c/', 'container']] as const) {
+    const s = await archived(ONE + ON_DEMAND);
+    for (const [key, object] of s.near.objects) {
+      if (key.startsWith(prefix)) object.bytes = object.bytes.subarray(0, -1);
+    }
+
+    t.match(await targetProblems(s), [`target near: ${what}`]);
+  }
+});
+
+void t.test('a target that fails after the read of its marker is not up', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  s.near.onStep = ({ key }) => {
+    if (key.startsWith('c/')) throw new TargetError('refused', 'near', 'access denied');
+  };
+
+  t.match((await s.status()).targets[0]?.problems, [{ kind: 'refused' }]);
 });
 
 void t.test('another host has written to a copy of the target', async (t) => {

@@ -8,13 +8,14 @@
  *   - a lagging or new target is asked only for what it is known to have received
  */
 import { asScoutfsError } from '../../observe/errors.js';
-import { lastSeenPart } from '../catalogue/coverage.js';
+import { isOnTarget, lastSeenPart } from '../catalogue/coverage.js';
 import { numberOfId } from '../catalogue/part.js';
 import { PartStore } from '../catalogue/part_store.js';
 import { StateFiles, firstNeeded } from '../catalogue/state.js';
 import type { PooledTarget, TargetProblem } from '../pool/target_pool.js';
 import type { Copy, Ledger } from '../state/ledger.js';
-import { countsForPolicy, isSameObject, ledgerEntries, readLedger } from '../state/ledger.js';
+import { countsForPolicy, isSameObject, ledgerEntries, readLedger, storedOf }
+  from '../state/ledger.js';
 import type { LedgerEntry } from '../state/ledger_dirs.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
@@ -23,15 +24,16 @@ import { failureOf } from '../targets/target.js';
 /** The most ledgers that are read to find a copy on each target. */
 const LEDGERS_MAX = 256;
 
-function problemOf(ctx: Context, target: string, message: string): TargetProblem {
-  return { target, access: 'read', kind: 'unavailable', message, since: ctx.now() };
+function problemOf(ctx: Context, target: string, kind: TargetProblem['kind'], message: string):
+TargetProblem {
+  return { target, access: 'read', kind, message, since: ctx.now() };
 }
 
 function missing(ctx: Context, { name, spec }: PooledTarget, what: string): TargetProblem {
   const sharing = spec.kind === 'folder'
     ? `check that ${spec.folder} is the same storage on every host, and ` : '';
-  return problemOf(ctx, name, `target ${name}: ${what} is missing; ${sharing}put the object back, `
-    + "or if it is lost, run 'scoutfs archive verify'");
+  return problemOf(ctx, name, 'unavailable', `target ${name}: ${what} is missing or incomplete; `
+    + `${sharing}put the object back, or if it is lost, run 'scoutfs archive verify'`);
 }
 
 async function missingParts(ctx: Context, targets: readonly PooledTarget[]):
@@ -44,23 +46,26 @@ Promise<TargetProblem[]> {
   const head = numberOfId(state.head);
   const seen = await Promise.all(targets.map(({ name }) => lastSeenPart(ctx.volume, name)));
   const from = Math.min(head, ...seen.filter((number) => number >= first));
+  const headEntry = await files.part(head);
+  const seenEntries = await Promise.all(seen.map((number) => files.part(number)));
   const store = await PartStore.list(targets.map(({ io }) => io), ctx.archive.id, from);
 
   // The volume records only that some target has accepted the newest part.
-  const isHeadLost =
-    store.reachable.length === ctx.targets.all.length && store.find(state.head) === undefined;
+  const headPart = store.find(state.head);
+  const isHeadLost = store.reachable.length === ctx.targets.all.length &&
+    !targets.some(({ name }) => isOnTarget(headPart, headEntry, name));
   const neededFrom = Math.max(from, firstNeeded(await files.read()) ?? Infinity);
 
   return targets.flatMap((target, i) => {
     const { io, name } = target;
     if (!store.reachable.includes(io)) {
       return store.unreachable.filter((message) => message.startsWith(`target ${name}:`))
-        .map((message) => problemOf(ctx, name, message));
+        .map((message) => problemOf(ctx, name, 'down', message));
     }
 
     const number = isHeadLost ? head : seen[i] ?? 0;
     const isListed = !isHeadLost && store.parts.some((part) =>
-      part.number === number && part.replicas.some((replica) => replica.target === io));
+      part.number === number && isOnTarget(part, seenEntries[i] ?? null, name));
     return isListed || number < neededFrom ? [] : missing(ctx, target, `catalogue part ${number}`);
   });
 }
@@ -82,11 +87,15 @@ async function recentLedgers({ tuning, volume }: Context): Promise<LedgerEntry[]
 async function checkCopy(ctx: Context, id: bigint, copy: Copy): Promise<TargetProblem[]> {
   const target = ctx.targets.get(copy.target);
   try {
-    await target.io.stat(copy.key);
-    return [];
+    const { size } = await target.io.stat(copy.key);
+    if (size === storedOf(copy).size) return [];
   } catch (e) {
-    if (failureOf(e) === null) throw e;
-    if (failureOf(e) !== 'missing') return [problemOf(ctx, target.name, asScoutfsError(e).message)];
+    const failure = failureOf(e);
+    if (failure === null) throw e;
+    if (failure !== 'missing') {
+      const kind = failure === 'refused' ? failure : 'down';
+      return [problemOf(ctx, target.name, kind, asScoutfsError(e).message)];
+    }
   }
 
   const recorded = liveCopies(await readLedger(ctx.volume, id));
