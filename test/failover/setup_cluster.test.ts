@@ -167,7 +167,7 @@ t.test('a host that the members cannot fence', { skip }, async (t) => {
   const table = '/etc/scoutfs/fence-agents.conf';
   const addLine = `sed -i '3{p;s/\\.3 /.4 /g}' ${table}; ${AGAIN} || [ $? = 5 ]`;
   const dropLine = `sed -i 4d ${table}; ${AGAIN} || :`;
-  const hasLeft = `! grep ' ${DIR} ' /etc/fstab /proc/mounts`;
+  const hasLeft = `! grep '^[^#]* ${DIR} ' /etc/fstab /proc/mounts`;
 
   await exits(node1, 5, `${GROW} ${DEVICES} --target /backup/near`);
   await node1.run(addLine);
@@ -175,14 +175,16 @@ t.test('a host that the members cannot fence', { skip }, async (t) => {
   await node1.run(dropLine);
 
   t.match(await exits(node4, 5, oldJoin), 'only if every member can fence it');
-  await exits(node2, 5, JOIN);
+  // The leader's fence test fails, with status 1, if it runs while node4 is mounted.
+  await node2.run(`! { ${JOIN}\n}`);
   await node4.run(`until ${hasLeft}; do sleep 1; done`);
   t.match(await node4.run('journalctl -t scoutfs-setup'), '(10.0.0.4) is not verified');
   t.match(await node4.run('scoutfs doctor || :'), 'has not joined its cluster');
   await node4.run('systemctl disable scoutfs-setup@mnt-archive');
 
-  await node3.run(JOIN);
-  await backgroundSetup(members);
+  await backgroundSetup([node1, node2]);
+  await exits(node2, 5, AGAIN);
+  t.match(await node3.run(JOIN), READY);
   t.match(await exits(node4, 1, oldJoin), /is not verified.*was unmounted/);
   await t.resolves(node4.run(hasLeft), 'with a quorum, the join itself fails');
 

@@ -166,11 +166,12 @@ t.test('a new host that a member cannot fence does not stay mounted', { skip }, 
 
     node4 'mkdir -p /run/systemd/system; setup --join old.join
       grep "fencing of this host (10.0.0.4) is not verified on 10.0.0.1.*was unmounted" out
-      grep "status 1" out; [ ! -s /etc/fstab ]; [ -z "$(findmnt /mnt/archive)" ]'
+      grep "status 1" out; grep "^#.* /mnt/archive " /etc/fstab; [ -z "$(findmnt /mnt/archive)" ]'
 
-    # doctor finds such a host if it has mounted the volume without setup.
-    node4 'OPTIONS=metadev_path=/dev/meta,cluster_key=/etc/scoutfs/mnt-archive/cluster.key
-      scoutfs mount -o $OPTIONS /dev/data /mnt/archive; touch mounted; sleep infinity' &
+    # A host that was mounted by hand stays mounted, and doctor finds it.
+    node4 'sed -i "s/^#//" /etc/fstab; mount /mnt/archive
+      scoutfs setup --dry-run /mnt/archive >plan; grep "done Mount" plan
+      [ -z "$(grep "members can fence" plan)" ]; touch mounted; sleep infinity' &
     until [ -e mounted ]; do kill -0 $!; sleep 0.2; done
     scoutfs doctor -q >out || cat out; grep 'has no line for 10.0.0.4' out`);
 });

@@ -64,7 +64,7 @@ function backgroundFindings({ dir, hasFailedSetup }: SetupFacts): Finding[] {
 
 function joinFindings({ system }: Facts): Finding[] {
   return cancelledSetupUnits(system).map((unit) => warning('',
-    'this host has not joined its cluster: the volume was removed from /etc/fstab during its setup',
+    'this host has not joined its cluster: the volume was disabled in /etc/fstab during its setup',
     `see 'journalctl -t scoutfs-setup', then join again; or systemctl disable ${shellWord(unit)}`));
 }
 

@@ -3,7 +3,7 @@
  * would block the cluster. A join file can be outdated, and only a mount can read the members'
  * records, so this is the first step after the mount.
  *
- * Invariant: a host that has completed its setup is never unmounted. `doctor` reports it instead.
+ * Invariant: a mount that may be in service is never unmounted. `doctor` reports it instead.
  */
 import { systemctl } from '../../env/os/systemd.js';
 import { FSTAB } from '../../mount/fstab.js';
@@ -13,7 +13,7 @@ import { isBackgroundSetup } from './cluster_blocked.js';
 import { isMountedAt } from './cluster_mount.js';
 import { settledRecords } from './cluster_summary.js';
 import { addrsText, sourceAddrs } from './members.js';
-import { removeFromFstab } from './mount.js';
+import { disableInFstab } from './mount.js';
 import type { Setup, Step } from './plan.js';
 import { conflict } from './plan.js';
 import { isSetUp, unitCommand } from './services.js';
@@ -23,7 +23,7 @@ async function cancelJoin(s: Setup, cause: string): Promise<never> {
   const remedy = 'give every member a table with this host\'s line, using "scoutfs setup --fence '
     + `FILE ${shellWord(dir)}", and join again`;
 
-  removeFromFstab(dir);
+  disableInFstab(dir);
   // This also reloads systemd, so that no service can start the mount again.
   await unitCommand('disable', retryUnitOf(dir));
 
@@ -33,7 +33,7 @@ async function cancelJoin(s: Setup, cause: string): Promise<never> {
 
   return conflict(isMountedAt(dir)
     ? `${cause}, and ${dir} could NOT be unmounted: unmount it now, ${remedy}`
-    : `${cause}, so ${dir} was unmounted and removed from ${FSTAB}: ${remedy}`);
+    : `${cause}, so ${dir} was unmounted and disabled in ${FSTAB}: ${remedy}`);
 }
 
 async function checkFenceable(s: Setup, members: readonly number[]): Promise<void> {
@@ -47,8 +47,12 @@ async function checkFenceable(s: Setup, members: readonly number[]): Promise<voi
     `fencing of this host (${addrsText(sources)}) is not verified on ${addrsText(lacking)}`);
 }
 
-export function admissionSteps(s: Setup, members: readonly number[]): Step[] {
+/** @param isMounted before this run */
+export async function admissionSteps(s: Setup, members: readonly number[], isMounted: boolean):
+Promise<Step[]> {
   if (isSetUp(s)) return [];
+  // The background setup starts with the mount. Any other run finds one that may have users.
+  if (isMounted && !await isBackgroundSetup(s)) return [];
 
   return [{ name: 'fenceable', isDone: false, run: () => checkFenceable(s, members),
     text: 'Verify that the members can fence this host\n'

@@ -194,7 +194,7 @@ async function planClusterHost(found: Host, slots: readonly SlotConfig[],
     ...fencing?.steps ?? [], ...given === null ? [] : [membersStep(s, v, given)],
     ...named('fstab', 'mount_point'),
     ...services.filter(({ name }) => EARLY_SERVICES.includes(name))];
-  const admission = own === undefined ? admissionSteps(s, members) : [];
+  const admission = own === undefined ? await admissionSteps(s, members, isMounted) : [];
   const after = [...admission, ...archive, ...services.filter((step) => !before.includes(step)),
     await targetKeysStep(s)];
 

@@ -116,9 +116,11 @@ function replaceFstab(text: string): void {
   syncPath(dirname(path));
 }
 
-export function removeFromFstab(dir: string): void {
+/** Keeps the line as a comment, because an administrator may have written it. */
+export function disableInFstab(dir: string): void {
   const lines = decodePath(fs.readFileSync(FSTAB)).split('\n');
-  replaceFstab(lines.filter((line) => parseFstab(line)[0]?.dir !== dir).join('\n'));
+  const changed = lines.map((line) => (parseFstab(line)[0]?.dir === dir ? `#${line}` : line));
+  replaceFstab(changed.join('\n'));
 }
 
 async function updateFstab(s: Setup, v: VolumePlan, entry: FstabEntry, options: readonly string[]):
