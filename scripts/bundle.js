@@ -35,7 +35,7 @@ const LAZY = ['env/archive_libs.js'];
 /** Started for every mount, or repeatedly from scripts; see scripts/precompile.js. */
 const OFTEN = ['cli/scoutfs.js', 'cli/mount.scoutfs.js', 'cli/scoutfs-fenced.js',
   'cli/scoutfs-tape.js', 'cli/daemon_main.js', 'server/quorum/worker.js',
-  'cli/scoutfs_archive.js', 'cli/scoutfs_frequent.js'];
+  'cli/scoutfs_archive.js', 'cli/scoutfs_frequent.js', 'admin/doctor/state_probe_main.js'];
 /** Smaller programs that run instead of `scoutfs`, with the commands that select them. */
 const SUBSETS = {
   scoutfs: { scoutfs_archive: ['archive'], scoutfs_frequent: [...FREQUENT_COMMANDS.keys()] },

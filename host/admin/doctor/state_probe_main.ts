@@ -6,9 +6,11 @@
  */
 import { openFilesystem } from '../../api/filesystem.js';
 import { openFile } from '../../api/open.js';
+import { realEnv } from '../../env/env.js';
 import { SPARE_DIR, STATE_FILE, VITAL, kitSecOf } from '../../observe/archive/state_dir.js';
 import { ARC, TOTALS_ID, decodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { addrsWithoutSlot, fenceRecords } from '../fencing/records.js';
 
 /** Whether any file refers to a container. */
 async function hasArchivedFiles(dir: string): Promise<boolean> {
@@ -43,17 +45,13 @@ async function kitSec(dir: string): Promise<number | null> {
   return kitSecOf(value && decodeJson(value, 'arc.kit'));
 }
 
-// Only a cluster needs the next two queries, so their modules are loaded on demand.
 async function fenceTests(dir: string, ...members: string[]):
 Promise<{ member: number; hosts: number[] }[]> {
-  const { fenceRecords } = await import('../fencing/records.js');
   const records = await fenceRecords(dir, members.map(Number));
   return [...records].map(([member, { hosts }]) => ({ member, hosts }));
 }
 
-async function withoutSlot(meta: string): Promise<number[]> {
-  const { realEnv } = await import('../../env/env.js');
-  const { addrsWithoutSlot } = await import('../fencing/records.js');
+function withoutSlot(meta: string): Promise<number[]> {
   return addrsWithoutSlot(realEnv, meta);
 }
 
