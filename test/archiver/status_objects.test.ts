@@ -39,6 +39,30 @@ void t.test('a target without its catalogue or its containers', async (t) => {
   }
 });
 
+void t.test('a target without the oldest part of its catalogue', async (t) => {
+  const withoutOldestPart = async (policy: string): Promise<Scene> => {
+    const s = await archived(policy + ON_DEMAND);
+    await s.write('b');
+    await s.once();
+
+    const [oldest] = [...s.near.objects.keys()].filter((key) => /^n\/\d/.test(key)).sort();
+    moveAway(s.near, (key) => key === oldest);
+    return s;
+  };
+  const reported = [/^target near: catalogue part 1 is missing/];
+
+  t.match(await targetProblems(await withoutOldestPart(TWO)), reported);
+
+  const s = await withoutOldestPart(ONE);
+  t.match(await targetProblems(s), reported);
+  await s.with((ctx) => ctx.catalogue.survey());
+  t.equal(recoveryPointSec(await s.status()), null, 'also after the agent has seen the gap');
+
+  await s.with((ctx) => ctx.catalogue.maintain({ keepMs: null, verify: true }));
+  await s.once();
+  t.type(recoveryPointSec(await s.status()), 'number', 'a new base repairs it');
+});
+
 void t.test('truncated objects', async (t) => {
   for (const [prefix, what] of [['n/', 'catalogue part'], ['c/', 'container']] as const) {
     const s = await archived(ONE + ON_DEMAND);

@@ -1,6 +1,6 @@
 /**
- * Confirms for `status` that the targets have objects that the volume records there: the newest
- * catalogue part, and one recent container. An intact marker does not show that.
+ * Confirms for `status` that the targets have objects that the volume records there: the catalogue
+ * parts that a rebuild needs, and one recent container. An intact marker does not show that.
  *
  * Invariants
  *   - each target gets one listing and one stat, and no tape is loaded
@@ -36,6 +36,21 @@ function missing(ctx: Context, { name, spec }: PooledTarget, what: string): Targ
     + `${sharing}put the object back, or if it is lost, run 'scoutfs archive verify'`);
 }
 
+/** The confirmed parts in a range of numbers, each with the listed targets that have it. */
+async function holdersOfParts(files: StateFiles, store: PartStore, first: number, last: number):
+Promise<{ number: number; holders: string[] }[]> {
+  const names = store.reachable.map(({ name }) => name);
+  const parts = [];
+  for (let number = first; number <= last; number++) {
+    const entry = await files.part(number);
+    if (entry?.confirmed !== true) continue;
+
+    const listed = store.find(entry.ids[0] ?? '');
+    parts.push({ number, holders: names.filter((name) => isOnTarget(listed, entry, name)) });
+  }
+  return parts;
+}
+
 async function missingParts(ctx: Context, targets: readonly PooledTarget[]):
 Promise<TargetProblem[]> {
   await using files = await StateFiles.open(ctx.volume);
@@ -43,18 +58,12 @@ Promise<TargetProblem[]> {
   const first = firstNeeded(state);
   if (state.head === null || first === null) return [];
 
-  const head = numberOfId(state.head);
   const seen = await Promise.all(targets.map(({ name }) => lastSeenPart(ctx.volume, name)));
-  const from = Math.min(head, ...seen.filter((number) => number >= first));
-  const headEntry = await files.part(head);
-  const seenEntries = await Promise.all(seen.map((number) => files.part(number)));
-  const store = await PartStore.list(targets.map(({ io }) => io), ctx.archive.id, from);
-
-  // The volume records only that some target has accepted the newest part.
-  const headPart = store.find(state.head);
-  const isHeadLost = store.reachable.length === ctx.targets.all.length &&
-    !targets.some(({ name }) => isOnTarget(headPart, headEntry, name));
-  const neededFrom = Math.max(from, firstNeeded(await files.read()) ?? Infinity);
+  const store = await PartStore.list(targets.map(({ io }) => io), ctx.archive.id, first);
+  const parts = await holdersOfParts(files, store, first, numberOfId(state.head));
+  const neededFrom = firstNeeded(await files.read()) ?? Infinity;
+  const needed = parts.filter(({ number }) => number >= neededFrom);
+  const areAllListed = store.reachable.length === ctx.targets.all.length;
 
   return targets.flatMap((target, i) => {
     const { io, name } = target;
@@ -63,10 +72,10 @@ Promise<TargetProblem[]> {
         .map((message) => problemOf(ctx, name, 'down', message));
     }
 
-    const number = isHeadLost ? head : seen[i] ?? 0;
-    const isListed = !isHeadLost && store.parts.some((part) =>
-      part.number === number && isOnTarget(part, seenEntries[i] ?? null, name));
-    return isListed || number < neededFrom ? [] : missing(ctx, target, `catalogue part ${number}`);
+    // Of a later part, the volume records only that some target has accepted it.
+    const lacking = needed.find(({ number, holders }) => (number <= (seen[i] ?? 0)
+      ? !holders.includes(name) : areAllListed && holders.length === 0));
+    return lacking === undefined ? [] : missing(ctx, target, `catalogue part ${lacking.number}`);
   });
 }
 
