@@ -2,6 +2,7 @@
  * `scoutfs fenced --check`: runs the status action of every fence device, and looks for devices of
  * two hosts, and for hosts of the local mounts' clusters that have none. It changes no power state.
  */
+import { hash } from 'node:crypto';
 import { basename } from 'node:path';
 import { ipv4String, parseIpv4 } from '../../env/net.js';
 import { readControl } from '../../env/os/control_access.js';
@@ -28,6 +29,8 @@ const NOT_SELECTING = new RegExp(`^(${[
   '(ipmitool|sudo|ssh|telnet|gnutlscli|snmp(get|set|walk))_path',
   'quiet|verbose(_level)?|debug(_file)?',
 ].join('|')})$`);
+/** The parameters that are known to select a device. Any other one could be a secret. */
+const PUBLIC_SELECTING = /^(ip|ipport|plug|systems_uri|target|uuid|managed|key|nodename)=/;
 const DEPRECATED_NAMES = new Map([['ipaddr', 'ip'], ['port', 'plug']]);
 /** Of SSH, SNMP, HTTPS and IPMI. A line without `ipport` reaches the same device. */
 const STANDARD_PORTS = ['22', '161', '443', '623'];
@@ -69,20 +72,34 @@ Promise<{ all: number[]; connected: number[] }> {
     connected: replies.flatMap(connectedAddrs) };
 }
 
-/** What identifies a device, whatever the order and the spelling of its parameters. */
-export function deviceKey({ agent, parameters }: FenceDevice): string {
+/** The parameters that may select a device, as sorted `NAME=VALUE` in one spelling. */
+function selectingParameters({ parameters }: FenceDevice): string[] {
   const given = [...parameters].map(([name, value]) =>
     [DEPRECATED_NAMES.get(name) ?? name.replaceAll('-', '_'), value] as const);
   const isPlugAnIp = given.some(([name]) => name === 'port_as_ip');
-  const selecting = given.flatMap(([name, value]) => {
+  return given.flatMap(([name, value]) => {
     if (name === 'ip' || (isPlugAnIp && name === 'plug')) return `ip=${value.toLowerCase()}`;
     if (name === 'ipport' && STANDARD_PORTS.includes(value)) return [];
     return NOT_SELECTING.test(name) ? [] : `${name}=${value}`;
-  });
+  }).sort();
+}
+
+/** What identifies a device, whatever the order and the spelling of its parameters. */
+export function deviceKey(device: FenceDevice): string {
+  const selecting = selectingParameters(device);
 
   // Several agents reach one BMC, such as fence_ipmilan, fence_idrac and fence_redfish.
   const hasAddress = selecting.some((text) => text.startsWith('ip='));
-  return JSON.stringify([hasAddress ? '' : agent, selecting.sort()]);
+  return JSON.stringify([hasAddress ? '' : device.agent, selecting]);
+}
+
+/** Equal for tables that select the same device for each host. It depends on no secret. */
+export function tableDigest(table: readonly FenceDevice[]): string {
+  const lines = table.flatMap((device) => {
+    const selecting = selectingParameters(device).filter((text) => PUBLIC_SELECTING.test(text));
+    return device.addrs.map((addr) => JSON.stringify([addr, basename(device.agent), selecting]));
+  });
+  return hash('sha256', lines.sort().join());
 }
 
 /**

@@ -18,6 +18,7 @@ import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { parseTimeMs } from '../../util/duration.js';
 import { decodeSavedText, isSpoiledScript } from '../../env/os/saved_text.js';
+import { SERVICE_PATH } from '../../env/os/systemd.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
 
@@ -45,8 +46,6 @@ const DURATIONS = {
   DELAY: { defaultSec: 2, minSec: 0.1, maxSec: 3600 },
   TIMEOUT: { defaultSec: 60, minSec: 1, maxSec: 3600 },
 };
-/** What systemd gives a service. */
-const SERVICE_PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
 const PARALLEL_DEFAULT = 32;
 const PARALLEL_MAX = 1024;
 const FILE_BYTES_MAX = 1024 * 1024;

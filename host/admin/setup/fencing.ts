@@ -6,16 +6,14 @@
  *   - a table is installed only after it has passed that test
  *   - only `--fence` replaces a table, so an old join file cannot bring back an old one
  */
-import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
-import { basename, resolve } from 'node:path';
+import { resolve } from 'node:path';
 import { pidPath, readSafe } from '../../env/os/proc.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
-import type { FenceDevice } from '../fencing/agent_table.js';
 import { parseAgentTable } from '../fencing/agent_table.js';
-import { checkDevices } from '../fencing/check.js';
+import { checkDevices, tableDigest } from '../fencing/check.js';
 import type { FencedConfig } from '../fencing/config.js';
 import { FENCED_CONFIG_DEFAULT, defaultFencedConfig, loadFencedConfig } from '../fencing/config.js';
 import type { FenceRecord } from '../fencing/records.js';
@@ -29,8 +27,6 @@ import { unitCommand } from './services.js';
 const TABLE_PATH = '/etc/scoutfs/fence-agents.conf';
 const UNIT = 'scoutfs-fenced.service';
 const START_WAIT_MS = 60_000;
-/** The parameters that select a device. Any other one could be a secret. */
-const DEVICE_PARAMETERS = ['ip', 'ipaddr', 'ipport', 'plug', 'port', 'systems_uri', 'target'];
 
 export interface FencingPlan extends FenceRecord {
   table: string;
@@ -84,17 +80,11 @@ Promise<{ table: string; source: string }> {
     + "for each host, such as '10.0.0.1 fence_ipmilan ip=BMC lanplus=1 username=U password=P'");
 }
 
-function digestOf(devices: readonly FenceDevice[]): string {
-  const lines = devices.flatMap(({ addrs, agent, parameters }) => addrs.map((addr) =>
-    JSON.stringify([addr, basename(agent), DEVICE_PARAMETERS.map((n) => parameters.get(n))])));
-  return hash('sha256', lines.sort().join());
-}
-
 async function testTable(s: Setup, table: string, source: string, config: FencedConfig,
   { members, changingFsid }: FencingRequest): Promise<Omit<FencingPlan, 'table' | 'steps'>> {
   const devices = parseAgentTable(table, source);
   const hosts = [...new Set(devices.flatMap(({ addrs }) => addrs))].sort((a, b) => a - b);
-  const digest = digestOf(devices);
+  const digest = tableDigest(devices);
 
   const missing = members.filter((addr) => !hosts.includes(addr));
   if (missing.length > 0) {

@@ -7,7 +7,7 @@ import * as fs from 'node:fs';
 import { hostname, userInfo } from 'node:os';
 import { dirname, resolve } from 'node:path';
 import { readSafe } from '../../env/os/proc.js';
-import { systemctl } from '../../env/os/systemd.js';
+import { SERVICE_PATH, systemctl } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { checkProgram, deliver } from '../watch/program.js';
@@ -16,8 +16,6 @@ import { checkOutside, partialPathOf, refuse, syncPath } from './plan.js';
 import { DOCTOR_SERVICE, dropInOf } from './wanted_units.js';
 
 const DROP_IN = dropInOf(DOCTOR_SERVICE);
-/** As systemd sets it for services. */
-const SERVICE_PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
 
 /** Source: systemd.syntax(7), "Quoting". `$` has no meaning in Environment=. */
 function dropInText(program: string): string {

@@ -7,6 +7,9 @@ import { errnoError } from '../../observe/errors.js';
 import { encodePath } from './path_bytes.js';
 import { runBounded } from './run_with_timeout.js';
 
+/** The PATH that systemd gives a service. */
+export const SERVICE_PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
+
 const QUERY_TIMEOUT_MS = 20_000;
 const STATE_QUERY = 'exec systemctl show '
   + '-p LoadState,UnitFileState,ActiveState,Result,ExecMainCode,ExecMainStatus -- "$@"';
