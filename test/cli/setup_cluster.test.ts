@@ -1,20 +1,25 @@
 /**
  * The inputs of `scoutfs setup` for clusters: the list of members, the join file, control files,
- * fence devices and their records, and the shared devices.
+ * fence devices and their records, the shared devices, and directory targets.
  */
+import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { parseAgentTable } from '../../host/admin/fencing/agent_table.js';
-import { deviceKey } from '../../host/admin/fencing/check.js';
+import { deviceKey, tableDigest } from '../../host/admin/fencing/check.js';
 import { blockingCause } from '../../host/admin/setup/cluster_blocked.js';
 import { sharedDevicesStep } from '../../host/admin/setup/cluster_storage.js';
 import { fencingGap } from '../../host/admin/setup/cluster_summary.js';
 import { decodeJoinFile, encodeJoinFile } from '../../host/admin/setup/join_file.js';
 import { addrsText, givenMembers, slotsFor } from '../../host/admin/setup/members.js';
 import type { Setup } from '../../host/admin/setup/plan.js';
+import { identifyDirectories } from '../../host/admin/setup/shared_targets.js';
+import type { Policy } from '../../host/archiver.js';
+import { MARKER_KEY } from '../../host/archiver.js';
 import { realEnv } from '../../host/env/env.js';
 import { parseIpv4 } from '../../host/env/net.js';
+import { skipUnlessNightly } from '../lib/mounted.js';
 import { tempDir } from '../lib/shared.js';
 
 const parse = (...lists: string[]): number[] => givenMembers({ values: () => lists }) ?? [];
@@ -96,6 +101,18 @@ t.test('only the parameters that select a fence device distinguish two lines', a
   }
 });
 
+t.test('members compare the devices of their tables, and no secrets', async (t) => {
+  const digestOf = (parameters: string): string =>
+    tableDigest(parseAgentTable(`10.0.0.1 /bin/true ${parameters}`, 'table'));
+
+  for (const same of ['ipaddr=A port=1', 'plug=1 ip=a password=p', 'ip=a plug=1 api_secret=s']) {
+    t.equal(digestOf(same), digestOf('ip=a plug=1'), same);
+  }
+  for (const name of ['ip', 'plug', 'ipport', 'target', 'uuid', 'nodename', 'managed', 'key']) {
+    t.not(digestOf(`${name}=1`), digestOf(`${name}=2`), name);
+  }
+});
+
 t.test('the fence records of the members', async (t) => {
   const [a = 0, b = 0, c = 0, d = 0] = parse('203.0.113.1,203.0.113.2,203.0.113.3,203.0.113.4');
   const [own, alias] = [parseIpv4('127.0.0.1'), parseIpv4('127.0.0.2')];
@@ -132,4 +149,16 @@ t.test('a join needs --force if no host responds through either device', async (
 
   await t.rejects(check(), /no other host responds through .*meta or .*data.* --force/);
   await t.resolves(check('force'));
+});
+
+t.test('hung directory targets block no other file', { skip: skipUnlessNightly() }, async (t) => {
+  const { dir, remove } = tempDir('scoutfs-join');
+  t.teardown(remove);
+  // The open of a FIFO waits like that of a file on a dead NFS server.
+  execFileSync('mkfifo', [join(dir, MARKER_KEY)]);
+  const targets = ['a', 'b', 'c', 'd'].map((name) => ({ kind: 'folder', name, folder: dir }));
+  const earlier = [{ name: 'b', folder: dir, markerCtimeMs: 1, localTo: null }];
+
+  t.strictSame(await identifyDirectories({ targets } as unknown as Policy, earlier), earlier);
+  await t.resolves(fs.promises.stat(dir), 'the thread pool is free');
 });

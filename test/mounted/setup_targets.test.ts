@@ -42,6 +42,9 @@ t.test('a join with a copy of a directory target', { skip }, async (t) => {
     printf '#!/bin/sh\ncat >/dev/null\n' >/root/agent; chmod +x /root/agent
     echo 10.0.0.1 /root/agent plug=1 >table; touch $CONFIG/cluster.join
     setup --fence table; grep 'is ready' out; cp $CONFIG/cluster.join join
+
+    # An outage of the target does not spoil the join file.
+    mv /backup/{near,away}; setup; cmp $CONFIG/cluster.join join; mv /backup/{away,near}
     scoutfs umount /mnt/archive; : >/etc/fstab; sleep 2
 
     mv /backup/{near,original}; cp -a /backup/{original,near}

@@ -127,7 +127,7 @@ export async function planJoin(s: Setup, v: VolumePlan, entry: FstabEntry | unde
     await checkSourceAddrs(file, addrsOf(v.cluster ?? []));
     if (v.slotNr === null) await checkRoomForMounts(s, v.meta, (v.cluster?.length ?? 0) + 1);
     if (!s.args.flag('force')) await checkTargets(s, file, kit);
-    await checkSharedDirectories(s, kit.policy, file.directories ?? [], renewalOf(file));
+    await checkSharedDirectories(kit.policy, file.directories ?? [], renewalOf(file));
   }
 
   const install = installKitStep(s, kit);

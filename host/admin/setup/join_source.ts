@@ -23,6 +23,7 @@ import { joinPathOf } from './members.js';
 import type { Setup, Step } from './plan.js';
 import { refuse } from './plan.js';
 import { policyPathOf } from './policy.js';
+import type { DirectoryIdentity } from './shared_targets.js';
 import { identifyDirectories } from './shared_targets.js';
 import type { VolumePlan } from './volume.js';
 
@@ -52,16 +53,26 @@ export async function targetKeysStep(s: Setup): Promise<Step> {
       + 'that file with "scoutfs archive kit --install KIT", or copy it from another host')) };
 }
 
+/** A missing or damaged join file has none, and is replaced. */
+function directoriesIn(path: string): DirectoryIdentity[] {
+  try {
+    return decodeJoinFile(readSafe(path), path).directories ?? [];
+  } catch {
+    return [];
+  }
+}
+
 export async function joinFileStep(s: Setup, v: VolumePlan, keyPath: string, fencing: FencingPlan):
 Promise<Step> {
   const path = joinPathOf(s);
   const contents = async (): Promise<string> => {
     const options = parseFstab(readSafe(FSTAB)).find(({ dir }) => dir === s.dir)?.options ?? [];
     const kit = await currentKit(s);
+    const directories = await identifyDirectories(kit.policy, directoriesIn(path));
     return encodeJoinFile({ fsid: v.fsid.toString(16), dir: s.dir, meta: v.meta, data: v.data,
       options: options.filter((option) => !HOST_OPTION.test(option)),
       clusterKey: await readSecretFile(keyPath), fenceTable: fencing.table, hosts: fencing.hosts,
-      kit: encodeKit(kit), directories: await identifyDirectories(s, kit.policy) });
+      kit: encodeKit(kit), directories });
   };
 
   // Earlier steps may have to create the files. If they stay missing, this step reports it.

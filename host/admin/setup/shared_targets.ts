@@ -8,14 +8,12 @@
  *
  * A cloned disk does preserve it. That is detected only if both directories are on local disks.
  */
-import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Policy } from '../../archiver.js';
 import { MARKER_KEY } from '../../archiver.js';
 import { readSafe } from '../../env/os/proc.js';
-import { withTimeout } from '../../util/async.js';
+import { runBounded } from '../../env/os/run_with_timeout.js';
 import { isOnLocalDisk } from './cluster_storage.js';
-import type { Setup } from './plan.js';
 import { refuse } from './plan.js';
 
 /** Some network file systems round timestamps to seconds. */
@@ -31,30 +29,30 @@ export interface DirectoryIdentity {
   localTo: string | null;
 }
 
-/** Unlike stat(2), open(2) makes an NFS client revalidate its cached attributes. */
-async function ctimeMsOf(path: string): Promise<number> {
-  const file = await fs.promises.open(path, 'r');
-  const { ctimeMs } = await file.stat().finally(() => file.close());
-  return Math.floor(ctimeMs);
+/**
+ * A child process reads it, because a dead NFS server would hold a thread of this one indefinitely.
+ * Unlike stat(2), open(2) makes an NFS client revalidate its cached attributes.
+ */
+async function ctimeMsOf(path: string): Promise<number | null> {
+  const out = await runBounded('LC_ALL=C stat -c %.3Z - <"$1"', [path], STAT_WAIT_MS);
+  return out === null ? null : Math.round(Number(out.toString()) * 1000);
 }
 
-/** Leaves out the targets that are down. */
-export async function identifyDirectories({ io }: Setup, { targets }: Policy):
-Promise<DirectoryIdentity[]> {
-  const identities: DirectoryIdentity[] = [];
-  for (const spec of targets) {
-    if (spec.kind !== 'folder') continue;
-
-    const { name, folder } = spec;
-    const markerCtimeMs = await withTimeout(io.env.clock, STAT_WAIT_MS,
-      ctimeMsOf(join(folder, MARKER_KEY)).catch(() => null));
-    if (markerCtimeMs === null) continue;
+/** @param earlier stands in for the targets that are down; without an entry, they are left out */
+export async function identifyDirectories({ targets }: Policy,
+  earlier: readonly DirectoryIdentity[] = []): Promise<DirectoryIdentity[]> {
+  const directories = targets.filter((spec) => spec.kind === 'folder');
+  const identities = await Promise.all(directories.map(async ({ name, folder }) => {
+    const markerCtimeMs = await ctimeMsOf(join(folder, MARKER_KEY));
+    if (markerCtimeMs === null) {
+      return earlier.filter((each) => each.name === name && each.folder === folder);
+    }
 
     const localTo =
       isOnLocalDisk(folder) ? readSafe('/proc/sys/kernel/random/boot_id').trim() : null;
-    identities.push({ name, folder, markerCtimeMs, localTo });
-  }
-  return identities;
+    return [{ name, folder, markerCtimeMs, localTo }];
+  }));
+  return identities.flat();
 }
 
 function whyCopy(own: DirectoryIdentity, member: DirectoryIdentity): string | null {
@@ -71,9 +69,9 @@ function whyCopy(own: DirectoryIdentity, member: DirectoryIdentity): string | nu
  * @param renewal how to get a new join file
  * @throws also with --force, which only accepts a target that this host cannot reach
  */
-export async function checkSharedDirectories(s: Setup, policy: Policy,
-  expected: readonly DirectoryIdentity[], renewal: string): Promise<void> {
-  for (const own of await identifyDirectories(s, policy)) {
+export async function checkSharedDirectories(policy: Policy, expected: readonly DirectoryIdentity[],
+  renewal: string): Promise<void> {
+  for (const own of await identifyDirectories(policy)) {
     const { name, folder } = own;
     const member = expected.find((each) => each.name === name);
     if (member === undefined) {
