@@ -1,4 +1,5 @@
-/** The agent's status probes no target, but finds the faults that leave no recovery point. */
+/** The agent's status and its hourly check of the targets find what leaves no recovery point. */
+import type { Test } from 'tap';
 import t from 'tap';
 import { Monitor, Stats } from '../../host/archiver.js';
 import type { ArchiveStatus } from '../../host/archiver/commands/status.js';
@@ -7,6 +8,8 @@ import { recoveryPointSec } from '../../host/archiver/commands/status_recovery_p
 import { REPAIR, encodeCopy, ledgerIds, ledgerPath, objectName, readLedger }
   from '../../host/archiver/state/ledger.js';
 import { readTenure, writeTenure } from '../../host/archiver/state/tenure.js';
+import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
+import type { AgentReport } from '../../host/observe/archive/agent_report.js';
 import { parseReport } from '../../host/observe/archive/agent_report.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
 import type { Scene } from './scene.js';
@@ -30,6 +33,19 @@ function addGaps(s: Scene): Promise<void> {
 function statusOf(s: Scene): Promise<ArchiveStatus> {
   s.cluster.commitAll();
   return s.with((ctx) => new StatusReader(ctx).read({}));
+}
+
+/** @returns a function that waits, and then returns the latest report */
+function startMonitor(t: Test, s: Scene): (waitMs: number) => Promise<AgentReport> {
+  let report = '';
+  const monitor = new Monitor(s.effects(), new Stats(), true, async (text) => { report = text; });
+  monitor.start();
+  t.teardown(() => monitor.end());
+
+  return async (waitMs) => {
+    await s.clock.advance(waitMs);
+    return parseReport(report);
+  };
 }
 
 void t.test('a released file in a gap of its only copy', async (t) => {
@@ -70,16 +86,38 @@ void t.test('a target that has not responded since the start of the agent', asyn
   const s = await archived(ONE + ON_DEMAND);
   const response = s.clock.sleep(15_000);
   s.near.onStep = () => response;
-  let report = '';
-  const monitor = new Monitor(s.effects(), new Stats(), true, async (text) => { report = text; });
+  const reportAfter = startMonitor(t, s);
 
-  monitor.start();
-  await s.clock.advance(10_000);
-  t.equal(parseReport(report).targets[0]?.unprobed, true);
-  t.equal(parseReport(report).recoveryPointSec, undefined);
+  const waiting = await reportAfter(10_000);
+  t.equal(waiting.targets[0]?.unprobed, true);
+  t.equal(waiting.recoveryPointSec, undefined);
 
-  await s.clock.advance(20_000);
-  t.equal(parseReport(report).targets[0]?.unprobed, undefined);
-  t.type(parseReport(report).recoveryPointSec, 'number');
-  await monitor.end();
+  const probed = await reportAfter(20_000);
+  t.equal(probed.targets[0]?.unprobed, undefined);
+  t.type(probed.recoveryPointSec, 'number');
+});
+
+void t.test('the agent notices within an hour that a target has lost its objects', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  const reportAfter = startMonitor(t, s);
+  t.type((await reportAfter(10_000)).recoveryPointSec, 'number');
+
+  const containers = [...s.near.objects].filter(([key]) => key.startsWith('c/'));
+  for (const [key] of containers) s.near.objects.delete(key);
+  const lost = await reportAfter(HOUR_MS);
+  t.equal(lost.targets[0]?.lacksObjects, true);
+  t.equal(lost.recoveryPointSec, undefined);
+
+  for (const [key, object] of containers) s.near.objects.set(key, object);
+  t.type((await reportAfter(2 * MINUTE_MS)).recoveryPointSec, 'number', 'and their return');
+});
+
+void t.test('a new agent claims no recovery point for an archive of another volume', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  const [key = '', record] = [...s.near.objects].find(([each]) => each.includes('/owner.')) ?? [];
+  if (record !== undefined) s.near.objects.set(key.replace(/owner\.\d+/, 'owner.99'), record);
+
+  const report = await startMonitor(t, s)(10_000);
+  t.equal(report.lacksOwnership, true);
+  t.equal(report.recoveryPointSec, undefined);
 });

@@ -63,6 +63,17 @@ void t.test('a target without the oldest part of its catalogue', async (t) => {
   t.type(recoveryPointSec(await s.status()), 'number', 'a new base repairs it');
 });
 
+void t.test('a target without its oldest container', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  const [oldest] = s.containers();
+  await s.clock.advance(1000);
+  await s.write('b');
+  await s.once();
+
+  moveAway(s.near, (key) => key === oldest);
+  t.match(await targetProblems(s), [`container ${oldest} is missing`]);
+});
+
 void t.test('truncated objects', async (t) => {
   for (const [prefix, what] of [['n/', 'catalogue part'], ['c/', 'container']] as const) {
     const s = await archived(ONE + ON_DEMAND);

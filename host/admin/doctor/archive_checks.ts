@@ -124,8 +124,14 @@ function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts):
 
 function targetFindings({ dir, report }: Agent): Finding[] {
   const level = report.targets.some(({ state }) => state === 'up') ? warning : problem;
-  return report.targets.flatMap(({ name, state }) => state === 'up' ? []
-    : [asCause(level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS))]);
+  const failing = report.targets.flatMap(({ name, state, lacksObjects }) => {
+    if (state !== 'up') return level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS);
+    return lacksObjects ? warning(dir, `target ${name} lacks archived objects`, DETAILS) : [];
+  });
+  const unowned = report.lacksOwnership !== true ? []
+    : [warning(dir, 'the volume does not own its archive: new files are not archived', DETAILS)];
+
+  return [...failing, ...unowned].map(asCause);
 }
 
 interface Tape {

@@ -38,7 +38,7 @@ import { Maintenance, isUploading } from './maintain.js';
 import type { Needs, NeedsOptions } from './needs.js';
 import { needsOf } from './needs.js';
 import type { JudgeDeps } from './ownership.js';
-import { DRILL_TEXT, OWNERSHIP_PARTS, judgeOwnership } from './ownership.js';
+import { DRILL_TEXT, OWNERSHIP_PARTS, judgeByTargets, judgeOwnership } from './ownership.js';
 import { numberOfId, parsePartKey, partKey } from './part.js';
 import type { ListedPart, ReadFailure } from './part_store.js';
 import { PartStore } from './part_store.js';
@@ -326,6 +326,15 @@ export class Catalogue {
     const owned = refusal === null;
     const interim = owned && tenure.inheritedMs > 0 && tenure.isTakenOver !== true;
     return { owned, reason: refusal ?? '', interim };
+  }
+
+  /** Whether the targets show another owner; null if none replies. It stores nothing. */
+  async isContradicted(): Promise<boolean | null> {
+    const store = await this.list();
+    if (store.reachable.length === 0) return null;
+
+    await using files = await StateFiles.open(this.d.volume);
+    return (await judgeByTargets(this.d, files, store)).refusal !== null;
   }
 
   /** Whether the next use would drop the catalogue's state and start a new base. */

@@ -284,9 +284,9 @@ Promise<Pick<Judgement, 'refusal' | 'tenure'>> {
   return { refusal, tenure: refusal === null ? await openAdoptedTip(d, files, tenure) : tenure };
 }
 
-/** @param isAdopting for the `adopt` that an unfinished recovery waits for */
-export async function judgeOwnership(d: JudgeDeps, files: StateFiles, store: PartStore,
-  isAdopting: boolean): Promise<Judgement> {
+/** Whether the records and parts on the targets contradict this volume. It stores nothing. */
+export async function judgeByTargets(d: JudgeDeps, files: StateFiles, store: PartStore):
+Promise<Judgement> {
   const { refusal, tenure } = await judgeRecords(d, store);
   if (refusal !== null && (await files.read()).rebuilding === null) {
     return { tenure, refusal, hasLostState: false };
@@ -295,14 +295,21 @@ export async function judgeOwnership(d: JudgeDeps, files: StateFiles, store: Par
   const byParts = { tenure, ...await judgeParts(files, store) };
   byParts.refusal ??= whyRetired(store, d.policyRevision?.()) ??
     await whyUnseen(files, store, tenure);
-  if (byParts.refusal !== null) return byParts;
+  return byParts;
+}
 
-  const byVolume = await judgeVolume(d, files, store, tenure).catch((e: unknown) => {
+/** @param isAdopting for the `adopt` that an unfinished recovery waits for */
+export async function judgeOwnership(d: JudgeDeps, files: StateFiles, store: PartStore,
+  isAdopting: boolean): Promise<Judgement> {
+  const byTargets = await judgeByTargets(d, files, store);
+  if (byTargets.refusal !== null) return byTargets;
+
+  const byVolume = await judgeVolume(d, files, store, byTargets.tenure).catch((e: unknown) => {
     // A read-only mount cannot delete anything either.
     if (asScoutfsError(e).errno !== 'EROFS') throw e;
     return {};
   });
-  const judgement = { ...byParts, ...byVolume };
+  const judgement = { ...byTargets, ...byVolume };
   if (!isAdopting && await awaitsAdoption(d.volume)) judgement.refusal = UNADOPTED_TEXT;
   return judgement;
 }

@@ -1,9 +1,10 @@
 /**
- * Confirms for `status` that the targets have objects that the volume records there: the catalogue
- * parts that a rebuild needs, and one recent container. An intact marker does not show that.
+ * Confirms for `status` and the agent's report that the targets have objects that the volume
+ * records there: the catalogue parts that a rebuild needs, a recent container and an old one. An
+ * intact marker does not show that, and a clean-up by age removes the oldest objects first.
  *
  * Invariants
- *   - each target gets one listing and one stat, and no tape is loaded
+ *   - each target gets one listing and two stats, and no tape is loaded
  *   - an object is missing only if the volume records it both before and after the request
  *   - a lagging or new target is asked only for what it is known to have received
  */
@@ -84,13 +85,13 @@ function liveCopies(ledger: Ledger | null): Copy[] {
   return ledger?.dead === null ? ledger.copies.filter(countsForPolicy) : [];
 }
 
-/** Newest first. In a large archive, they are the newest of a sample. */
-async function recentLedgers({ tuning, volume }: Context): Promise<LedgerEntry[]> {
+/** Newest first. In a large archive, they are a sample. */
+async function ledgersByAge({ tuning, volume }: Context): Promise<LedgerEntry[]> {
   const entries: LedgerEntry[] = [];
   for await (const entry of ledgerEntries(volume)) {
     if (entries.push(entry) >= tuning.statusContainers) break;
   }
-  return entries.sort((a, b) => Number(b.id - a.id)).slice(0, LEDGERS_MAX);
+  return entries.sort((a, b) => Number(b.id - a.id));
 }
 
 async function checkCopy(ctx: Context, id: bigint, copy: Copy): Promise<TargetProblem[]> {
@@ -112,20 +113,35 @@ async function checkCopy(ctx: Context, id: bigint, copy: Copy): Promise<TargetPr
     ? [missing(ctx, target, `container ${copy.key}`)] : [];
 }
 
-async function missingContainers(ctx: Context, targets: readonly PooledTarget[]):
-Promise<TargetProblem[]> {
-  const unchecked = new Set(targets.flatMap(({ name, spec }) => (spec.sequential ? [] : name)));
-  if (unchecked.size === 0) return [];
-
-  const samples: { id: bigint; copy: Copy }[] = [];
-  for await (const { id, ledger } of walkLedgers(ctx, await recentLedgers(ctx))) {
+/** For each of the targets, its copy in the first ledger that has one. */
+async function firstCopies(ctx: Context, names: readonly string[], entries: readonly LedgerEntry[]):
+Promise<{ id: bigint; copy: Copy }[]> {
+  const unchecked = new Set(names);
+  const samples = [];
+  for await (const { id, ledger } of walkLedgers(ctx, entries.slice(0, LEDGERS_MAX))) {
     for (const copy of liveCopies(ledger)) {
       if (unchecked.delete(copy.target)) samples.push({ id, copy });
     }
     if (unchecked.size === 0) break;
   }
+  return samples;
+}
 
-  return (await Promise.all(samples.map(({ id, copy }) => checkCopy(ctx, id, copy)))).flat();
+async function missingContainers(ctx: Context, targets: readonly PooledTarget[]):
+Promise<TargetProblem[]> {
+  const names = targets.flatMap(({ name, spec }) => (spec.sequential ? [] : name));
+  if (names.length === 0) return [];
+
+  const entries = await ledgersByAge(ctx);
+  const newest = await firstCopies(ctx, names, entries);
+  const oldest = await firstCopies(ctx, names, entries.toReversed());
+
+  const problems = await Promise.all(newest.map(async ({ id, copy }) => {
+    const found = await checkCopy(ctx, id, copy);
+    const old = oldest.find((each) => each.copy.target === copy.target && each.id !== id);
+    return found.length > 0 || old === undefined ? found : checkCopy(ctx, old.id, old.copy);
+  }));
+  return problems.flat();
 }
 
 /** @param targets those whose marker has just been read */

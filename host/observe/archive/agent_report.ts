@@ -41,8 +41,10 @@ export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
   name: string;
   kind: (typeof TARGET_KINDS)[number];
   state: (typeof TARGET_STATES)[number];
-  /** The agent's first probe has not finished, so the state `up` proves nothing. */
+  /** The agent has not checked the target yet, so the state `up` proves nothing. */
   unprobed?: true;
+  /** A sampled object that the volume records there is missing. */
+  lacksObjects?: true;
   tape?: TapeHealth;
 };
 
@@ -79,6 +81,8 @@ export interface AgentReport {
   kitSec?: number | null;
   /** Every change before this time is recoverable. Absent if no such time is confirmed. */
   recoveryPointSec?: number;
+  /** The targets show that this volume may not write to them. */
+  lacksOwnership?: true;
   /** The histories of the archive that the volume lacks. Absent until the agent has read that. */
   openTips?: number;
   /** Those that this agent runs. Empty for an agent of an earlier release. */
@@ -130,7 +134,8 @@ function targetOf(value: unknown): TargetReport {
     state === undefined) throw invalid('target');
   const tape = tapeHealthOf(f['tape']);
   return { name, kind, state, ...numbersOf(f, TARGET_NUMBERS), ...tape && { tape },
-    ...f['unprobed'] === true && { unprobed: true } };
+    ...f['unprobed'] === true && { unprobed: true },
+    ...f['lacksObjects'] === true && { lacksObjects: true } };
 }
 
 /** A task of a later release is left out. */
@@ -173,6 +178,7 @@ export function parseReport(text: string): AgentReport {
     ...f['kitSec'] !== undefined &&
       { kitSec: f['kitSec'] === null ? null : numberOf(f['kitSec'], 'kitSec') },
     ...f['recoveryPointSec'] !== undefined && numbersOf(f, ['recoveryPointSec']),
+    ...f['lacksOwnership'] === true && { lacksOwnership: true },
     ...f['openTips'] !== undefined && { openTips: numberOf(f['openTips'], 'openTips') },
     counters: numbersOf(fieldsOf(f['counters'], 'counters'), COUNTERS),
     stageLatency: { counts, ...numbersOf(latency, ['sumMs']) },
