@@ -71,6 +71,8 @@ const DUMP_FAILED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStat
 const NO_AGENT: Host = { report: { running: false } };
 const NOT_UPLOADED: Host =
   { files: { [dumpRecordPath('a', 'dump_upload')]: '{"device":"/dev/m","failed":["t-1"]}' } };
+const EMPTIED: Host = { report: { targets: [{ name: 't-1', kind: 'folder', state: 'up', errors: 0,
+  missingCopies: 0, badCopies: 0, lacksObjects: true }] } };
 const UNMOUNTED: Host = { setup: { mount: null } };
 const REMOUNTED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStatus: 3 } } };
 
@@ -177,6 +179,8 @@ t.test('the checks after setup', async (t) => {
     [{ runs: { drill: ran(180) } }, /^a drill is overdue/],
     [{ runs: { drill: ran(1, false) } }, /drill has failed/],
     [{ report: { kitSec: null } }, /no recovery kit/],
+    [{ report: { lacksOwnership: true } }, /^the volume does not own its archive/],
+    [EMPTIED, /^target t-1 lacks archived objects/],
     [withoutStatus(60), /^$/],
     [withoutStatus(1200), /^the agent has not read the archive's status for 20 min/],
     [{ setup: { record: null, hasFailedSetup: true } }, /^its background setup has failed.*t\/a$/],
@@ -213,6 +217,18 @@ t.test('a join that the background setup has cancelled', async (t) => {
   t.equal(found({}), '');
 });
 
+t.test('a mounted volume of setup without its line in fstab', async (t) => {
+  const record = { '/var/lib/scoutfs/health/mnt-a.setup': '{"sec":1,"fsid":"1","archiveId":"a"}' };
+  const line = '/dev/d /mnt/a scoutfs _netdev';
+  const found = async (files: Record<string, string>): Promise<string> =>
+    (await check({ files })).findings.filter((f) => f.check === 'setup').filter(needsAttention)
+      .map((f) => f.text).join();
+
+  t.match(await found({ ...record, '/etc/fstab': `#${line}` }), 'will not be mounted at boot');
+  t.equal(await found({ ...record, '/etc/fstab': line }), '');
+  t.equal(await found({}), '', 'another volume');
+});
+
 t.test('the forecast for data space', async (t) => {
   const level = async (free: number, host: Host = {}): Promise<string | undefined> => {
     const space = `data total 100 free ${free}\nbefore secs_since ${DAY_SEC} data 90\n`;
@@ -231,6 +247,7 @@ t.test('only volumes of setup get these checks', async (t) => {
 
   t.equal(count({}), 0, 'a line that the administrator has written');
   t.equal(count(dropIn), 1, 'the setup of release 0.4.0');
+  t.equal(count({ '/etc/scoutfs/mnt-a/policy.yaml': '' }), 1, 'an interrupted setup');
   t.equal(count({ ...dropIn, '/etc/fstab': '' }), 0, 'an undone setup');
   t.equal(count({ '/etc/systemd/system/mnt-a.mount.wants/scoutfs-setup@mnt-a.service': '' }), 1,
     'a setup that continues in the background');
@@ -243,6 +260,12 @@ t.test("doctor's recovery point needs present evidence", async (t) => {
     { report: { kitOutdated: true as const } }, { setup: { mount: null } }]) {
     t.equal((await check(host)).volumes[0]?.recovery_point_sec, null, JSON.stringify(host));
   }
+});
+
+t.test('the loss of the archive is reported although tasks were already failing', async (t) => {
+  const timer = new Timer();
+  t.match(await timer.run({ report: { failingLoops: 2 } }), '2 failing tasks');
+  t.match(await timer.run({ report: { failingLoops: 2, lacksOwnership: true } }), 'does not own');
 });
 
 t.test('the verdict of archive status', async (t) => {

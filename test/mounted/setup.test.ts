@@ -341,3 +341,20 @@ t.test('a new policy selects range reads, and an existing one is kept', { skip }
     scoutfs archive policy -p $DIR $CONFIG/policy.yaml
     setup 3 $USUAL; fails grep recall $CONFIG/policy.yaml`);
 });
+
+t.test('unsafe directory targets are refused before any change', { skip }, async (t) => {
+  passes(t, String.raw`
+    refuses() {
+      local text=$1; shift
+      setup 1 --meta /dev/meta --data /dev/data "$@" $DIR; says "$text"
+      cmp -n 1M /dev/meta /dev/zero; absent $CONFIG/policy.yaml
+    }
+    mkdir /ram /nfs; mount -t tmpfs none /ram; ln -s /backup /alias
+    [ $(stat -fc %T /scratch) = tmpfs ] ||
+      for dir in /ram /var/tmp; do refuses 'is temporary storage' --target $dir/near; done
+    refuses 'are the same directory' --target /backup/near --target /alias/near
+
+    echo 'server:/export /nfs nfs defaults' >>/etc/fstab
+    refuses '/nfs is not mounted' --target /nfs/near
+    mount --bind /backup /nfs; setup 0 -n --meta /dev/meta --data /dev/data --target /nfs/near $DIR`);
+});

@@ -11,7 +11,10 @@ import {
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
+import { isBelow, mountOn } from '../../env/os/mount_table.js';
+import { readSafe } from '../../env/os/proc.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { counted, printable } from '../../util/text.js';
@@ -98,16 +101,30 @@ Promise<string[]> {
   return warnings;
 }
 
+const hasMarker = (dir: string): boolean => fs.existsSync(join(dir, MARKER_KEY));
+const realOf = (path: string): string =>
+  (fs.existsSync(path) ? fs.realpathSync(path) : realOf(dirname(path)));
+
+/** The next mount would hide the archive. */
+function checkMounted(name: string, folder: string): void {
+  const real = realOf(folder);
+  const unmounted = parseFstab(readSafe(FSTAB)).find(({ dir }) =>
+    dir !== '/' && isBelow(real, dir) && mountOn(dir) === null);
+  if (unmounted === undefined) return;
+
+  throw errnoError('EINVAL', `target ${name}: ${printable(unmounted.dir)} is not mounted, although `
+    + `${FSTAB} lists it: mount it first`);
+}
+
 /**
- * Removing or moving the outer archive would also remove or move the inner one.
  * @param all the targets of the same archive
- * @throws if a directory target without a marker is inside another archive
+ * @throws if a directory target without a marker is beneath a missing mount, or inside another
+ *   archive, whose removal or move would take it along
  */
-export function checkNotNested(spec: TargetSpec, all: readonly TargetSpec[]): void {
-  const hasMarker = (dir: string): boolean => fs.existsSync(join(dir, MARKER_KEY));
+export function checkNewFolder(spec: TargetSpec, all: readonly TargetSpec[]): void {
   if (spec.kind !== 'folder' || hasMarker(spec.folder)) return;
-  const realOf = (path: string): string =>
-    (fs.existsSync(path) ? fs.realpathSync(path) : realOf(dirname(path)));
+  checkMounted(spec.name, spec.folder);
+
   const isOwn = (dir: string): boolean => all.some((each) =>
     each.kind === 'folder' && hasMarker(each.folder) && realOf(each.folder) === dir);
   for (let dir = realOf(spec.folder); dir !== '/'; dir = dirname(dir)) {
@@ -119,7 +136,7 @@ export function checkNotNested(spec: TargetSpec, all: readonly TargetSpec[]): vo
 
 /** Creates the directories of new targets. A missing parent is more likely a typo or unmounted. */
 export function createFolders(specs: readonly TargetSpec[], all = specs): void {
-  for (const spec of specs) checkNotNested(spec, all);
+  for (const spec of specs) checkNewFolder(spec, all);
   for (const spec of specs) {
     if (spec.kind !== 'folder' || fs.existsSync(spec.folder)) continue;
     try {

@@ -5,10 +5,11 @@
  *   - a volume that `setup` has not configured gets no finding
  *   - a job that has never run is as old as the setup, so a new host is healthy
  */
+import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { reportIn } from '../../observe/archive/agent_report.js';
 import { ageText, shellWord } from '../../util/text.js';
 import type { Job } from '../health_records.js';
-import { isOverdue, runRecordPath } from '../health_records.js';
+import { isOverdue, readSetupRecord, runRecordPath } from '../health_records.js';
 import type { VolumeUnits } from '../setup/wanted_units.js';
 import { NOT_UPLOADED_STATUS } from '../setup/wanted_units.js';
 import { currentReport } from './archive_checks.js';
@@ -66,6 +67,14 @@ function joinFindings({ system }: Facts): Finding[] {
   return cancelledSetupUnits(system).map((unit) => warning('',
     'this host has not joined its cluster: the volume was disabled in /etc/fstab during its setup',
     `see 'journalctl -t scoutfs-setup', then join again; or systemctl disable ${shellWord(unit)}`));
+}
+
+function fstabFindings({ system, mounts }: Facts): Finding[] {
+  const listed = parseFstab(system.read(FSTAB)).map(({ dir }) => dir);
+  return mounts.flatMap(({ mount: { mountPoint: dir, fsid } }) =>
+    (listed.includes(dir) || readSetupRecord(system, dir)?.fsid !== fsid.toString(16) ? []
+      : warning(dir, `it has no line in ${FSTAB}, so it will not be mounted at boot`,
+        'restore the line, or run the first scoutfs setup command again')));
 }
 
 function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts): Finding[] {
@@ -174,8 +183,10 @@ function jobCheck(job: Job, find: (f: Facts, s: SetupFacts) => Finding[]): Check
 export const SETUP_CHECKS: readonly Check[] = [
   { name: 'setup',
     okText: ({ setups = [] }) => (setups.length === 0 ? '' : 'its services and files are in place'),
-    find: (f) => [...notifyFindings(f), ...fenceFindings(f), ...joinFindings(f), ...(f.setups ?? [])
-      .flatMap((s) => [...backgroundFindings(s), ...unitFindings(f, s), ...fileFindings(f, s)])] },
+    find: (f) => [...notifyFindings(f), ...fenceFindings(f), ...joinFindings(f),
+      ...fstabFindings(f), ...(f.setups ?? [])
+        .flatMap((s) => [...backgroundFindings(s), ...unitFindings(f, s), ...fileFindings(f, s)]),
+    ] },
   { name: 'recovery kit', okText: () => '', find: (f) => (f.setups ?? []).flatMap(kitFindings) },
   jobCheck('dump', dumpFindings), jobCheck('scrub', scrubFindings),
   jobCheck('drill', drillFindings),

@@ -15,7 +15,7 @@ import { lastRun, readSetupRecord } from '../health_records.js';
 import { joinPathOf } from '../setup/members.js';
 import { planMountPoint } from '../setup/mount_point.js';
 import { storedProgramFault } from '../setup/notify.js';
-import { configDirOf } from '../setup/plan.js';
+import { configDirOf, policyPathOf } from '../setup/plan.js';
 import { dropInOf, dumpStemOf, readUnits } from '../setup/wanted_units.js';
 import { mountUnitOf, setupUnitOf } from '../units.js';
 import type { MountFacts, SetupFacts } from './finding.js';
@@ -36,14 +36,18 @@ export function cancelledSetupUnits(system: SystemFiles): string[] {
   });
 }
 
-/** The drop-in identifies a volume of a release without health records. */
+/**
+ * The drop-in identifies a volume of a release without health records, and the policy file one
+ * whose setup has stopped before it wrote either.
+ */
 export function setupEntries(system: SystemFiles): FstabEntry[] {
   // The host's own mounts are not in another run directory.
   if (process.env['SCOUTFS_RUN_DIR'] !== undefined) return [];
 
   return parseFstab(system.read(FSTAB)).filter((entry) => entry.isScoutfs &&
     (readSetupRecord(system, entry.dir) !== null || isSetupPending(system, entry.dir) ||
-      system.exists(dropInOf(`${dumpStemOf(metaDeviceOf(entry))}.service`))));
+      system.exists(dropInOf(`${dumpStemOf(metaDeviceOf(entry))}.service`)) ||
+      system.exists(policyPathOf({ configDir: configDirOf(entry.dir) }))));
 }
 
 /** Only root can look beneath a mount. */

@@ -18,10 +18,11 @@ import {
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
+import { mountOf, mountTable } from '../../env/os/mount_table.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { warningLog } from '../archive/effects.js';
-import { checkNotNested, createFolders, readPolicyFile } from '../archive/policy_file.js';
+import { checkNewFolder, createFolders, readPolicyFile } from '../archive/policy_file.js';
 import { targetPaths } from '../archive/target_paths.js';
 import { installKit, planInstall, readKit, recipientsIn, writeKit } from '../kit/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
@@ -33,14 +34,17 @@ import { warnOfLocalTargets } from './cluster_storage.js';
 import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
 import {
-  call, checkOutside, conflict, createFile, isInside, nearestExisting, rebuildLogOf, refuse,
+  call, checkOutside, conflict, createFile, futurePath, isInside, nearestExisting, policyPathOf,
+  rebuildLogOf, refuse,
 } from './plan.js';
 import type { WantedPolicy } from './policy.js';
 import {
-  differenceFromWanted, generatePolicy, identityPathOf, policyDifference, policyPathOf,
-  withOptionAdvice, withOwnComment,
+  differenceFromWanted, generatePolicy, identityPathOf, policyDifference, withOptionAdvice,
+  withOwnComment,
 } from './policy.js';
 import type { VolumePlan } from './volume.js';
+
+const TEMPORARY_DIRS = ['/tmp', '/var/tmp'];
 
 export interface ArchivePlan {
   beforeVolume: Step[];
@@ -166,12 +170,34 @@ function checkStoredPolicy(s: Setup, stored: Stored, wanted: WantedPolicy): void
     + `or change it with "scoutfs archive policy -p ${dir} FILE"`);
 }
 
+/** Whether a reboot or systemd-tmpfiles can delete it. */
+function isTemporary(path: string): boolean {
+  return !isBlockDevice(path) && (TEMPORARY_DIRS.some((dir) => isInside(path, dir)) ||
+    /^(tmpfs|ramfs)$/.test(mountOf(futurePath(path), mountTable())?.type ?? ''));
+}
+
+function checkNewLocations(v: VolumePlan, specs: WantedPolicy['testable']): void {
+  const directories = specs.filter((spec) => spec.kind === 'folder');
+  for (const { name, folder } of directories) {
+    // A volume that is temporary itself is only a trial.
+    if (isTemporary(folder) && !isTemporary(v.data)) {
+      refuse(`target ${name}: ${folder} is temporary storage, so released files would be lost: `
+        + 'choose a permanent directory');
+    }
+
+    const first = directories.find((each) => futurePath(each.folder) === futurePath(folder));
+    if (first?.name !== name) {
+      refuse(`targets ${first?.name ?? ''} and ${name} are the same directory: give each its own`);
+    }
+  }
+}
+
 /** Reads only. */
 async function checkUnclaimed(s: Setup, v: VolumePlan, { testable, givenFiles }: WantedPolicy):
 Promise<void> {
   const effects = targetEffects(s, givenFiles);
   for (const spec of testable) {
-    checkNotNested(spec, testable);
+    checkNewFolder(spec, testable);
     if (spec.kind === 'folder' && !fs.existsSync(spec.folder)) {
       if (fs.existsSync(dirname(spec.folder))) continue;
       refuse(`target ${spec.name}: ${dirname(spec.folder)} does not exist: mount its storage`);
@@ -208,7 +234,10 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
   }
   await checkLocations(s, v, file.policy);
   if (s.args.flag('members')) warnOfLocalTargets(s, file.policy);
-  if (v.isNew || !isWritten) await checkUnclaimed(s, v, wanted);
+  if (v.isNew || !isWritten) {
+    await checkUnclaimed(s, v, wanted);
+    checkNewLocations(v, testable);
+  }
   if (stored === null && isKnown) check();
   const ifNew = isKnown ? '' : ', unless the volume has an archive';
   const prepare: Step[] = [

@@ -40,8 +40,7 @@ import {
 import { checkMountPoint, keyPathOf, optionsOf, planMount } from './mount.js';
 import { planOtherHostCheck } from './other_host.js';
 import type { Setup, Step } from './plan.js';
-import { checkOutside, refuse } from './plan.js';
-import { policyPathOf } from './policy.js';
+import { checkOutside, policyPathOf, refuse } from './plan.js';
 import { DUMP_DIR, planServices } from './services.js';
 import type { VolumePlan } from './volume.js';
 import { chooseDevices, planVolume } from './volume.js';

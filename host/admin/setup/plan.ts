@@ -72,6 +72,9 @@ export function configDirOf(dir: string): string {
   return join('/etc/scoutfs', dir.slice(1).replace(/[^\w.]/g, '-') + suffix);
 }
 
+export const policyPathOf = (s: Pick<Setup, 'configDir'>): string =>
+  join(s.configDir, 'policy.yaml');
+
 /** The problems of a volume's rebuild. Every run reports them while this file exists. */
 export const rebuildLogOf = ({ configDir }: Setup, fsid: bigint): string =>
   join(configDir, `rebuild-${fsid.toString(16)}.log`);

@@ -16,7 +16,7 @@ import { shellWord } from '../../util/text.js';
 import { readPolicyFile } from '../archive/policy_file.js';
 import { UsageError } from '../args.js';
 import type { Setup, Step } from './plan.js';
-import { createFile, readGivenSecret, refuse } from './plan.js';
+import { createFile, policyPathOf, readGivenSecret, refuse } from './plan.js';
 
 export interface WantedPolicy {
   file: PolicyFile;
@@ -47,7 +47,6 @@ const FULL_READS_TEXT = 'Every S3 object is downloaded after its upload and ever
 
 const RECALL_LINE = 'recall: range';
 
-export const policyPathOf = (s: Setup): string => join(s.configDir, 'policy.yaml');
 export const identityPathOf = (s: Setup): string => join(s.configDir, 'archive.age');
 
 function targetsOf({ args }: Setup): { name: string; isS3: boolean; location: string }[] {

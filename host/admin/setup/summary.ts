@@ -13,7 +13,8 @@ import { printable, shellWord } from '../../util/text.js';
 import { effectsOf } from '../archive/effects.js';
 import { outdatedKitText } from '../kit/kit_file.js';
 import type { Setup } from './plan.js';
-import { policyDifference, policyPathOf } from './policy.js';
+import { policyPathOf } from './plan.js';
+import { policyDifference } from './policy.js';
 
 function withContext<T>(s: Setup, use: (ctx: Context) => Promise<T>): Promise<T> {
   return keepingAlive(async () => {
