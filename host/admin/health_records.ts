@@ -41,7 +41,8 @@ export interface SetupRecord {
 
 export const runRecordPath = (job: Job, id: string): string =>
   join(HEALTH_DIR, `${encodeURIComponent(id)}.${job}`);
-const setupRecordPath = (dir: string): string => join(HEALTH_DIR, `${unitNameOf(dir)}.setup`);
+export const setupRecordPath = (dir: string): string =>
+  join(HEALTH_DIR, `${unitNameOf(dir)}.setup`);
 
 /** A time far in the future comes from a wrong clock, and shows no recent run. */
 export function isOverdue(job: Job, lastSec: number, nowSec: number): boolean {

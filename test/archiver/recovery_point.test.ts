@@ -8,12 +8,13 @@ import { recoveryPointSec } from '../../host/archiver/commands/status_recovery_p
 import { REPAIR, encodeCopy, ledgerIds, ledgerPath, objectName, readLedger }
   from '../../host/archiver/state/ledger.js';
 import { readTenure, writeTenure } from '../../host/archiver/state/tenure.js';
+import { TargetError } from '../../host/archiver/targets/target.js';
 import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import type { AgentReport } from '../../host/observe/archive/agent_report.js';
 import { parseReport } from '../../host/observe/archive/agent_report.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
 import type { Scene } from './scene.js';
-import { AT_ONCE, ONE, ON_DEMAND } from './scene.js';
+import { AT_ONCE, ONE, ON_DEMAND, TWO } from './scene.js';
 import { archived } from './scene_steps.js';
 
 /** Records that each copy lacks all its members, and marks the containers for repair. */
@@ -110,6 +111,38 @@ void t.test('the agent notices within an hour that a target has lost its objects
 
   for (const [key, object] of containers) s.near.objects.set(key, object);
   t.type((await reportAfter(2 * MINUTE_MS)).recoveryPointSec, 'number', 'and their return');
+});
+
+void t.test('an outage neither ends that finding nor replaces the check', async (t) => {
+  const s = await archived(TWO + ON_DEMAND);
+  for (const key of s.containers(s.far)) s.far.objects.delete(key);
+  s.far.failing = 'down';
+  const reportAfter = startMonitor(t, s);
+  const farOf = ({ targets }: AgentReport) => targets.find(({ name }) => name === 'far');
+
+  for (const round of ['at the start', 'after the finding']) {
+    s.far.failing = 'down';
+    t.equal((await reportAfter(20 * MINUTE_MS)).recoveryPointSec, undefined);
+
+    s.far.failing = null;
+    const report = await reportAfter(2 * MINUTE_MS);
+    t.hasStrict(farOf(report), { state: 'up', lacksObjects: true }, `an outage ${round}`);
+    t.equal(report.recoveryPointSec, undefined);
+  }
+
+  let requests = 0;
+  s.near.onStep = ({ phase }) => { if (phase === 'begin') requests++; };
+  await reportAfter(HOUR_MS);
+  t.ok(requests <= 60, `a lasting fault causes few requests: ${requests} in an hour`);
+});
+
+void t.test('a target that refuses the sample leaves no recovery point', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  s.near.onStep = ({ key }) => {
+    if (key.startsWith('c/')) throw new TargetError('refused', 'near', 'access denied');
+  };
+
+  t.equal((await startMonitor(t, s)(MINUTE_MS)).recoveryPointSec, undefined);
 });
 
 void t.test('a new agent claims no recovery point for an archive of another volume', async (t) => {

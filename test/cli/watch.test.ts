@@ -224,7 +224,7 @@ t.test('a mounted volume of setup without its line in fstab', async (t) => {
     (await check({ files })).findings.filter((f) => f.check === 'setup').filter(needsAttention)
       .map((f) => f.text).join();
 
-  t.match(await found({ ...record, '/etc/fstab': `#${line}` }), 'will not be mounted at boot');
+  t.match(await found({ ...record, '/etc/fstab': `#${line}` }), 'may not be mounted at boot');
   t.equal(await found({ ...record, '/etc/fstab': line }), '');
   t.equal(await found({}), '', 'another volume');
 });
@@ -266,6 +266,12 @@ t.test('the loss of the archive is reported although tasks were already failing'
   const timer = new Timer();
   t.match(await timer.run({ report: { failingLoops: 2 } }), '2 failing tasks');
   t.match(await timer.run({ report: { failingLoops: 2, lacksOwnership: true } }), 'does not own');
+});
+
+t.test('a missing object hides no later fault', async (t) => {
+  const timer = new Timer();
+  t.match(await timer.run(EMPTIED), 'lacks archived objects');
+  t.match(await timer.run({ report: { ...EMPTIED.report, failingLoops: 1 } }), 'failing task');
 });
 
 t.test('the verdict of archive status', async (t) => {

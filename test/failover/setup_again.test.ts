@@ -61,7 +61,7 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
   });
 
   await t.test('an unwritable target, and a failed mkfs', async (t) => {
-    await t.rejects(host.run(`mkdir /backup/ro; mount -t tmpfs -o ro none /backup/ro
+    await t.rejects(host.run(`mkdir /backup/ro; mount --bind -o ro /backup/ro /backup/ro
       scoutfs setup -f ${DEVICES} --target /backup/ro ${DIR}`), /step 1: target near/);
     t.equal(await host.run('ls /etc/scoutfs; stat -c %b /dev/mapper/meta'), '0');
     await t.rejects(host.run(`ulimit -f 1024; scoutfs setup -f ${USUAL}`), /step 4: .*meta/);

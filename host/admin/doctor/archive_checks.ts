@@ -124,14 +124,15 @@ function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts):
 
 function targetFindings({ dir, report }: Agent): Finding[] {
   const level = report.targets.some(({ state }) => state === 'up') ? warning : problem;
-  const failing = report.targets.flatMap(({ name, state, lacksObjects }) => {
-    if (state !== 'up') return level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS);
-    return lacksObjects ? warning(dir, `target ${name} lacks archived objects`, DETAILS) : [];
-  });
+  const failing = report.targets.flatMap(({ name, state }) => state === 'up' ? []
+    : level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS));
   const unowned = report.lacksOwnership !== true ? []
     : [warning(dir, 'the volume does not own its archive: new files are not archived', DETAILS)];
+  // A missing object does not stop the archiving, so it explains no other finding.
+  const incomplete = report.targets.filter(({ lacksObjects }) => lacksObjects)
+    .map(({ name }) => warning(dir, `target ${name} lacks archived objects`, DETAILS));
 
-  return [...failing, ...unowned].map(asCause);
+  return [...[...failing, ...unowned].map(asCause), ...incomplete];
 }
 
 interface Tape {

@@ -9,7 +9,7 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { reportIn } from '../../observe/archive/agent_report.js';
 import { ageText, shellWord } from '../../util/text.js';
 import type { Job } from '../health_records.js';
-import { isOverdue, readSetupRecord, runRecordPath } from '../health_records.js';
+import { isOverdue, readSetupRecord, runRecordPath, setupRecordPath } from '../health_records.js';
 import type { VolumeUnits } from '../setup/wanted_units.js';
 import { NOT_UPLOADED_STATUS } from '../setup/wanted_units.js';
 import { currentReport } from './archive_checks.js';
@@ -73,8 +73,9 @@ function fstabFindings({ system, mounts }: Facts): Finding[] {
   const listed = parseFstab(system.read(FSTAB)).map(({ dir }) => dir);
   return mounts.flatMap(({ mount: { mountPoint: dir, fsid } }) =>
     (listed.includes(dir) || readSetupRecord(system, dir)?.fsid !== fsid.toString(16) ? []
-      : warning(dir, `it has no line in ${FSTAB}, so it will not be mounted at boot`,
-        'restore the line, or run the first scoutfs setup command again')));
+      : warning(dir, `it has no line in ${FSTAB}, so it may not be mounted at boot`,
+        `restore the line; if you have undone the setup, delete ${
+          shellWord(setupRecordPath(dir))}`)));
 }
 
 function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts): Finding[] {

@@ -330,10 +330,10 @@ export class Catalogue {
 
   /** Whether the targets show another owner; null if none replies. It stores nothing. */
   async isContradicted(): Promise<boolean | null> {
-    const store = await this.list();
+    await using files = await StateFiles.open(this.d.volume);
+    const { store } = await this.listFrom(await files.read(), Infinity);
     if (store.reachable.length === 0) return null;
 
-    await using files = await StateFiles.open(this.d.volume);
     return (await judgeByTargets(this.d, files, store)).refusal !== null;
   }
 
@@ -504,14 +504,24 @@ export class Catalogue {
     return true;
   }
 
-  /** @param firstOf the first part that the caller needs; the cost does not depend on older ones */
-  private async listAsOwner(files: StateFiles, firstOf?: (state: CatalogueState) => number,
-    options?: CallOptions): Promise<Listing> {
-    const state = await files.read();
-    const first = Math.min(firstOf?.(state) ?? 0, numberOfId(state.head ?? '0') - OWNERSHIP_PARTS);
+  /**
+   * Also lists the newest parts and the owner records, which decide the ownership.
+   * @param needed the first part that the caller needs; the cost does not depend on older ones
+   */
+  private async listFrom(state: CatalogueState, needed: number, options?: CallOptions):
+  Promise<Pick<Listing, 'store' | 'isWhole'>> {
+    const first = Math.min(needed, numberOfId(state.head ?? '0') - OWNERSHIP_PARTS);
     const isWhole = first <= state.floor;
     const store =
       await PartStore.list(this.d.targets, this.d.archiveId, isWhole ? 0 : first, options);
+    return { store, isWhole };
+  }
+
+  /** @param firstOf as `needed` of `listFrom` */
+  private async listAsOwner(files: StateFiles, firstOf?: (state: CatalogueState) => number,
+    options?: CallOptions): Promise<Listing> {
+    const state = await files.read();
+    const { store, isWhole } = await this.listFrom(state, firstOf?.(state) ?? 0, options);
     if (!isWhole && store.parts.length < OWNERSHIP_PARTS) return this.listAsOwner(files);
     const { refusal, tenure, hasLostState } =
       await judgeOwnership(this.d, files, store, this.isAdopting);

@@ -23,10 +23,10 @@ import type { Effects } from '../store/context.js';
 import { Context } from '../store/context.js';
 import { AgentWatch } from '../store/heartbeat.js';
 import { MarkerCache } from '../targets/marker_cache.js';
-import { HOUR_MS, MINUTE_MS, SECOND_MS } from '../tuning.js';
+import { MINUTE_MS, SECOND_MS } from '../tuning.js';
+import { ContentsWatch } from './contents_watch.js';
 import type { ArchiveStatus } from './status.js';
 import { StatusReader } from './status.js';
-import { missingObjects } from './status_objects.js';
 import { recoveryPointSec } from './status_recovery_point.js';
 
 /** Per status read. The walk is incremental and starts with the oldest change. */
@@ -39,32 +39,10 @@ const PROBE_MS = MINUTE_MS;
 interface Reading {
   status: ArchiveStatus;
   ctx: Context;
+  contents: ContentsWatch;
   atMs: number;
   /** Quota limits, if the policy does not count usage. */
   limits: number;
-}
-
-/** What the targets hold, compared with the volume's records. */
-interface Contents {
-  lacksOwnership: boolean;
-  /** The targets that lack a sampled object. */
-  incomplete: string[];
-}
-
-function hasFault({ lacksOwnership, incomplete }: Contents): boolean {
-  return lacksOwnership || incomplete.length > 0;
-}
-
-/** @returns null if no target has replied */
-async function checkContents(ctx: Context): Promise<Contents | null> {
-  const lacksOwnership = await ctx.catalogue.isContradicted();
-  if (lacksOwnership === null) return null;
-  // Another owner may have deleted objects that this volume records.
-  if (lacksOwnership) return { lacksOwnership, incomplete: [] };
-
-  const up = ctx.targets.all.filter((target) => target.problem('read') === null);
-  const missing = (await missingObjects(ctx, up)).filter(({ kind }) => kind === 'unavailable');
-  return { lacksOwnership, incomplete: missing.map(({ target }) => target) };
 }
 
 export class Monitor {
@@ -77,7 +55,6 @@ export class Monitor {
   private last: Reading | null = null;
   private readonly tapes = new WeakMap<PooledTarget, TapeHealth | null>();
   private readonly probed = new WeakSet<PooledTarget>();
-  private readonly contents = new WeakMap<Context, Contents | null>();
   private publishing = Promise.resolve();
   private lastError = '';
   private kit: KitReport = {};
@@ -119,10 +96,9 @@ export class Monitor {
     const tasks = stats.tasks.ages(this.effects.clock.monotonicMs());
     const undone = tasks.filter((task) => task.undone !== null && !stats.errors.has(task.name));
     const targets = last?.ctx.targets.all.map((target) => this.targetReport(target, last)) ?? [];
-    const contents = last && this.contents.get(last.ctx);
-    const isConfirmed =
-      contents != null && !hasFault(contents) && !targets.some(({ unprobed }) => unprobed);
-    const pointSec = last !== null && isConfirmed ? recoveryPointSec(last.status) : null;
+    const isProbing = targets.some(({ unprobed }) => unprobed);
+    const pointSec =
+      last?.contents.isConfirmed !== true || isProbing ? null : recoveryPointSec(last.status);
 
     return {
       startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
@@ -130,7 +106,7 @@ export class Monitor {
       stageLatency: stats.stageLatency, ...this.kit,
       ...last !== null && { openTips: last.status.openTips.length },
       ...pointSec !== null && { recoveryPointSec: pointSec },
-      ...contents?.lacksOwnership === true && { lacksOwnership: true },
+      ...last?.contents.lacksOwnership === true && { lacksOwnership: true },
       tasks: tasks.map((task) => ({
         name: task.name, overdue: task.isOverdue,
         successAgeSec: task.successAgeMs === null ? null : task.successAgeMs / SECOND_MS,
@@ -142,19 +118,18 @@ export class Monitor {
   }
 
   /** The state as seen from this host: by this agent's transfers, or else by the probe. */
-  private targetReport(target: PooledTarget, { status, ctx }: Reading): TargetReport {
+  private targetReport(target: PooledTarget, { status, contents }: Reading): TargetReport {
     const { name } = target;
     const own = status.agents.find((a) => a.here && a.alive && a.pid === this.effects.process.pid);
     const [state = 'up'] = [...own?.problems ?? [], target.problem('read')]
       .flatMap((p) => (p?.target === name && p.kind !== 'unavailable' ? p.kind : []));
     const { missingCopies = 0, badCopies = 0 } = status.targets.find((t) => t.name === name) ?? {};
     const tape = this.tapes.get(target);
-    const contents = this.contents.get(ctx);
     return {
       name, kind: target.spec.kind, state, missingCopies, badCopies,
       errors: own?.targetErrors[name] ?? 0, ...tape && { tape },
-      ...(!this.probed.has(target) || contents == null) && { unprobed: true },
-      ...contents?.incomplete.includes(name) === true && { lacksObjects: true },
+      ...(!this.probed.has(target) || contents.isPending(target)) && { unprobed: true },
+      ...contents.lacksObjects(target) && { lacksObjects: true },
     };
   }
 
@@ -165,15 +140,6 @@ export class Monitor {
       const isUp = isKnownUp || await target.isReachable('read');
       this.probed.add(target);
       await ctx.stop.sleep(isUp ? PROBE_MS : REPORT_EVERY_MS);
-    }
-  }
-
-  private async watchContents(ctx: Context): Promise<void> {
-    while (!ctx.stop.stopped) {
-      // The status read reports a volume that fails, and the probes a target.
-      const contents = await checkContents(ctx).catch(() => null);
-      this.contents.set(ctx, contents);
-      await ctx.stop.sleep(contents === null || hasFault(contents) ? PROBE_MS : HOUR_MS);
     }
   }
 
@@ -224,13 +190,15 @@ export class Monitor {
         if (target.spec.sequential) void this.watchTape(ctx, target);
       }
       void this.watchKit(ctx);
-      void this.watchContents(ctx);
+      const contents = new ContentsWatch(ctx, this.effects.log);
+      void contents.run();
+
       const reader = new StatusReader(ctx);
       while (!ctx.stop.stopped && await ctx.state.policyText() === ctx.policyText) {
         const atMs = clock.monotonicMs();
         const limits = await unmaintainedLimits(ctx.volume, ctx.policy);
         const status = await reader.read({ inodesMax: INODES_MAX });
-        this.last = { status, ctx, atMs, limits };
+        this.last = { status, ctx, contents, atMs, limits };
         const pauseMs = PAUSE_FACTOR * (clock.monotonicMs() - atMs);
         await this.publish();
         await ctx.stop.sleep(Math.min(PAUSE_MAX_MS, Math.max(REPORT_EVERY_MS, pauseMs)));

@@ -1,0 +1,110 @@
+/**
+ * Compares what the targets hold with the volume's records, for the agent's report: the owner of
+ * the archive, and the sample of `status_objects.ts`.
+ *
+ * Invariants
+ *   - only a complete sample of a target shows that it has its objects, or ends a finding
+ *   - a target is sampled again when it returns from an outage
+ *   - it changes nothing in the volume or on a target
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Log } from '../../observe/log.js';
+import type { PooledTarget } from '../pool/target_pool.js';
+import type { Context } from '../store/context.js';
+import { HOUR_MS, MINUTE_MS } from '../tuning.js';
+import { missingObjects } from './status_objects.js';
+
+const POLL_MS = 10_000;
+/** While a fault lasts, the pause doubles from a minute up to this. */
+const RETRY_MAX_MS = 16 * MINUTE_MS;
+
+export class ContentsWatch {
+  /** The targets show that this volume may not write to them. */
+  lacksOwnership = false;
+  /** A target has no entry while nothing is known about it. */
+  private readonly hasObjects = new Map<PooledTarget, boolean>();
+  private lastError = '';
+
+  constructor(private readonly ctx: Context, private readonly log: Log) {}
+
+  get isConfirmed(): boolean {
+    return !this.lacksOwnership &&
+      this.ctx.targets.all.every((target) => this.hasObjects.get(target) === true);
+  }
+
+  lacksObjects(target: PooledTarget): boolean {
+    return this.hasObjects.get(target) === false;
+  }
+
+  /** Whether a sample of the target is possible, and still missing. */
+  isPending(target: PooledTarget): boolean {
+    return !this.lacksOwnership && !this.hasObjects.has(target) && target.problem('read') === null;
+  }
+
+  async run(): Promise<void> {
+    const { stop } = this.ctx;
+    let retryMs = MINUTE_MS;
+    while (!stop.stopped) {
+      await this.check().catch((e: unknown) => { this.fail(e); });
+
+      const pauseMs = this.isConfirmed ? HOUR_MS : retryMs;
+      retryMs = this.isConfirmed ? MINUTE_MS : Math.min(2 * retryMs, RETRY_MAX_MS);
+      await this.pause(pauseMs);
+    }
+  }
+
+  private upTargets(): PooledTarget[] {
+    return this.ctx.targets.all.filter((target) => target.problem('read') === null);
+  }
+
+  /** Ends early if a target returns. */
+  private async pause(ms: number): Promise<void> {
+    const { stop } = this.ctx;
+    let up = this.upTargets();
+    for (let leftMs = ms; leftMs > 0 && !stop.stopped; leftMs -= POLL_MS) {
+      await stop.sleep(POLL_MS);
+
+      const before = up;
+      up = this.upTargets();
+      if (up.some((target) => !before.includes(target))) return;
+    }
+  }
+
+  private async check(): Promise<void> {
+    const { ctx } = this;
+    const isContradicted = await ctx.catalogue.isContradicted();
+    if (isContradicted === null) {
+      this.forgetConfirmations(ctx.targets.all);
+      return;
+    }
+
+    // Another owner may have deleted objects that this volume records.
+    this.lacksOwnership = isContradicted;
+    if (isContradicted) return;
+
+    const up = this.upTargets();
+    const problems = await missingObjects(ctx, up);
+    for (const target of ctx.targets.all) {
+      const kinds = problems.filter((p) => p.target === target.name).map(({ kind }) => kind);
+      if (kinds.includes('unavailable')) this.hasObjects.set(target, false);
+      else if (kinds.length === 0 && up.includes(target)) this.hasObjects.set(target, true);
+      else this.forgetConfirmations([target]);
+    }
+  }
+
+  /** For targets that could not be sampled. An earlier finding stays. */
+  private forgetConfirmations(targets: readonly PooledTarget[]): void {
+    for (const target of targets) {
+      if (!this.lacksObjects(target)) this.hasObjects.delete(target);
+    }
+  }
+
+  private fail(e: unknown): void {
+    this.forgetConfirmations(this.ctx.targets.all);
+
+    const { message } = asScoutfsError(e);
+    if (message === this.lastError || this.ctx.stop.stopped) return;
+    this.lastError = message;
+    this.log.warn(`check of the targets for monitoring: ${message}`);
+  }
+}
