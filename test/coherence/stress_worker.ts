@@ -306,13 +306,17 @@ class Worker {
   /** A name that moves through three directories. */
   private readonly moves: Kind = {
     name: 'move',
-    change: (o, seq, unsure) => {
-      const [from, to] = [(seq - 1) % DIRS, seq % DIRS];
-      const r = c.rename(this.p(`dir${from}/move${o}`), this.p(`dir${to}/move${o}`));
-      if (r === 0) return;
-      if (!unsure || r !== 'ENOENT') throw new Error(`rename move${o}: ${r}`);
-      // the change before was not made: the name is still one further back
-      c.ok(c.rename(this.p(`dir${(seq + 1) % DIRS}/move${o}`), this.p(`dir${to}/move${o}`)));
+    change: (o, seq) => {
+      const pathAfter = (s: number): string => this.p(`dir${s % DIRS}/move${o}`);
+      // Several writers in a row can be killed, so any change since the last finished one may be
+      // the latest that was made.
+      const done = this.table.done(o);
+      for (let made = seq - 1; made >= done; made--) {
+        const r = c.rename(pathAfter(made), pathAfter(seq));
+        if (r === 0) return;
+        if (r !== 'ENOENT') throw new Error(`rename move${o}: ${r}`);
+      }
+      throw new Error(`move${o} is in no directory of changes ${done}..${seq - 1}`);
     },
     look: (o) => (lo, hi) => {
       const d = this.rnd(DIRS);
