@@ -13,8 +13,8 @@ import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import type { AgentReport } from '../../host/observe/archive/agent_report.js';
 import { parseReport } from '../../host/observe/archive/agent_report.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
-import type { Scene } from './scene.js';
-import { AT_ONCE, ONE, ON_DEMAND, TWO } from './scene.js';
+import { archive, put, rebuildIn, takeover } from './restore/site.js';
+import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO } from './scene.js';
 import { archived } from './scene_steps.js';
 
 /** Records that each copy lacks all its members, and marks the containers for repair. */
@@ -37,9 +37,10 @@ function statusOf(s: Scene): Promise<ArchiveStatus> {
 }
 
 /** @returns a function that waits, and then returns the latest report */
-function startMonitor(t: Test, s: Scene): (waitMs: number) => Promise<AgentReport> {
+function startMonitor(t: Test, s: Scene, effects = s.effects()):
+(waitMs: number) => Promise<AgentReport> {
   let report = '';
-  const monitor = new Monitor(s.effects(), new Stats(), true, async (text) => { report = text; });
+  const monitor = new Monitor(effects, new Stats(), true, async (text) => { report = text; });
   monitor.start();
   t.teardown(() => monitor.end());
 
@@ -122,7 +123,8 @@ void t.test('an outage neither ends that finding nor replaces the check', async 
 
   for (const round of ['at the start', 'after the finding']) {
     s.far.failing = 'down';
-    t.equal((await reportAfter(20 * MINUTE_MS)).recoveryPointSec, undefined);
+    const outage = farOf(await reportAfter(20 * MINUTE_MS));
+    t.equal(outage?.lacksObjects, round === 'at the start' ? undefined : true);
 
     s.far.failing = null;
     const report = await reportAfter(2 * MINUTE_MS);
@@ -142,7 +144,16 @@ void t.test('a target that refuses the sample leaves no recovery point', async (
     if (key.startsWith('c/')) throw new TargetError('refused', 'near', 'access denied');
   };
 
-  t.equal((await startMonitor(t, s)(MINUTE_MS)).recoveryPointSec, undefined);
+  const { recoveryPointSec, targets } = await startMonitor(t, s)(MINUTE_MS);
+  t.equal(recoveryPointSec, undefined);
+  t.strictSame([targets[0]?.state, targets[0]?.unprobed], ['refused', undefined]);
+});
+
+void t.test('an agent that starts during an outage knows nothing about the objects', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  s.near.failing = 'down';
+
+  t.hasStrict((await startMonitor(t, s)(MINUTE_MS)).targets, [{ state: 'down', unprobed: true }]);
 });
 
 void t.test('a new agent claims no recovery point for an archive of another volume', async (t) => {
@@ -153,4 +164,26 @@ void t.test('a new agent claims no recovery point for an archive of another volu
   const report = await startMonitor(t, s)(10_000);
   t.equal(report.lacksOwnership, true);
   t.equal(report.recoveryPointSec, undefined);
+});
+
+void t.test('nor if a target has old parts of another history', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await put(s.mount, { old: 'old' });
+  await archive(s);
+  const shared = new Set(s.near.objects.keys());
+  await put(s.mount, { dead: 'dead' });
+  await archive(s);
+  const away = [...s.near.objects].filter(([key]) => !shared.has(key) && !key.includes('/owner.'));
+  for (const [key] of away) s.near.objects.delete(key);
+
+  const { mount } = await rebuildIn(s);
+  await takeover(s, mount.volume());
+  for (let nr = 0; nr < 14; nr++) {
+    await put(mount, { work: `version ${nr}` });
+    await archive(s, mount);
+  }
+  for (const [key, object] of away) s.near.objects.set(key, object);
+
+  const report = await startMonitor(t, s, s.effects(mount.volume()))(4 * MINUTE_MS);
+  t.equal(report.lacksOwnership, true, 'also after several checks');
 });

@@ -328,10 +328,13 @@ export class Catalogue {
     return { owned, reason: refusal ?? '', interim };
   }
 
-  /** Whether the targets show another owner; null if none replies. It stores nothing. */
-  async isContradicted(): Promise<boolean | null> {
+  /**
+   * Whether the targets show another owner; null if none replies. It stores nothing.
+   * @param withOldParts also finds another history that has ended long ago
+   */
+  async isContradicted(withOldParts: boolean): Promise<boolean | null> {
     await using files = await StateFiles.open(this.d.volume);
-    const { store } = await this.listFrom(await files.read(), Infinity);
+    const { store } = await this.listFrom(await files.read(), withOldParts ? 0 : Infinity);
     if (store.reachable.length === 0) return null;
 
     return (await judgeByTargets(this.d, files, store)).refusal !== null;

@@ -9,7 +9,7 @@
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
-import type { PooledTarget } from '../pool/target_pool.js';
+import type { PooledTarget, TargetProblem } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
 import { HOUR_MS, MINUTE_MS } from '../tuning.js';
 import { missingObjects } from './status_objects.js';
@@ -23,6 +23,11 @@ export class ContentsWatch {
   lacksOwnership = false;
   /** A target has no entry while nothing is known about it. */
   private readonly hasObjects = new Map<PooledTarget, boolean>();
+  /** Why the last sample of a target has failed. */
+  private failures: TargetProblem[] = [];
+  private hasReachedTarget = false;
+  /** Until a check has listed all parts, because a target can come back with other ones. */
+  private needsOldParts = true;
   private lastError = '';
 
   constructor(private readonly ctx: Context, private readonly log: Log) {}
@@ -36,20 +41,28 @@ export class ContentsWatch {
     return this.hasObjects.get(target) === false;
   }
 
-  /** Whether a sample of the target is possible, and still missing. */
+  failureOf({ name }: PooledTarget): TargetProblem | null {
+    return this.failures.find(({ target }) => target === name) ?? null;
+  }
+
+  /** Whether the target has neither a result nor a problem that explains its lack. */
   isPending(target: PooledTarget): boolean {
-    return !this.lacksOwnership && !this.hasObjects.has(target) && target.problem('read') === null;
+    if (!this.hasReachedTarget) return true;
+
+    const hasProblem = (target.problem('read') ?? this.failureOf(target)) !== null;
+    return !this.lacksOwnership && !this.hasObjects.has(target) && !hasProblem;
   }
 
   async run(): Promise<void> {
     const { stop } = this.ctx;
     let retryMs = MINUTE_MS;
     while (!stop.stopped) {
+      const up = this.upTargets();
       await this.check().catch((e: unknown) => { this.fail(e); });
 
       const pauseMs = this.isConfirmed ? HOUR_MS : retryMs;
       retryMs = this.isConfirmed ? MINUTE_MS : Math.min(2 * retryMs, RETRY_MAX_MS);
-      await this.pause(pauseMs);
+      if (await this.awaitReturn(up, pauseMs)) this.needsOldParts = true;
     }
   }
 
@@ -57,33 +70,46 @@ export class ContentsWatch {
     return this.ctx.targets.all.filter((target) => target.problem('read') === null);
   }
 
-  /** Ends early if a target returns. */
-  private async pause(ms: number): Promise<void> {
+  /** @returns whether a target has returned from an outage within that time */
+  private async awaitReturn(upAtFirst: readonly PooledTarget[], ms: number): Promise<boolean> {
     const { stop } = this.ctx;
-    let up = this.upTargets();
+    let before = upAtFirst;
     for (let leftMs = ms; leftMs > 0 && !stop.stopped; leftMs -= POLL_MS) {
       await stop.sleep(POLL_MS);
 
-      const before = up;
-      up = this.upTargets();
-      if (up.some((target) => !before.includes(target))) return;
+      const up = this.upTargets();
+      if (up.some((target) => !before.includes(target))) return true;
+      before = up;
     }
+    return false;
+  }
+
+  /** A drill or a clone never owns the archive, and must not list all parts each time. */
+  private async isContradicted(): Promise<boolean | null> {
+    const { catalogue } = this.ctx;
+    const byNewestParts = await catalogue.isContradicted(false);
+    if (byNewestParts !== false || !this.needsOldParts) return byNewestParts;
+
+    const byAllParts = await catalogue.isContradicted(true);
+    this.needsOldParts = byAllParts !== false;
+    return byAllParts;
   }
 
   private async check(): Promise<void> {
     const { ctx } = this;
-    const isContradicted = await ctx.catalogue.isContradicted();
+    const isContradicted = await this.isContradicted();
     if (isContradicted === null) {
       this.forgetConfirmations(ctx.targets.all);
       return;
     }
 
     // Another owner may have deleted objects that this volume records.
+    const up = isContradicted ? [] : this.upTargets();
+    const problems = isContradicted ? [] : await missingObjects(ctx, up);
     this.lacksOwnership = isContradicted;
-    if (isContradicted) return;
+    this.hasReachedTarget = true;
+    this.failures = problems.filter(({ kind }) => kind !== 'unavailable');
 
-    const up = this.upTargets();
-    const problems = await missingObjects(ctx, up);
     for (const target of ctx.targets.all) {
       const kinds = problems.filter((p) => p.target === target.name).map(({ kind }) => kind);
       if (kinds.includes('unavailable')) this.hasObjects.set(target, false);

@@ -121,7 +121,8 @@ export class Monitor {
   private targetReport(target: PooledTarget, { status, contents }: Reading): TargetReport {
     const { name } = target;
     const own = status.agents.find((a) => a.here && a.alive && a.pid === this.effects.process.pid);
-    const [state = 'up'] = [...own?.problems ?? [], target.problem('read')]
+    const problems = [...own?.problems ?? [], target.problem('read'), contents.failureOf(target)];
+    const [state = 'up'] = problems
       .flatMap((p) => (p?.target === name && p.kind !== 'unavailable' ? p.kind : []));
     const { missingCopies = 0, badCopies = 0 } = status.targets.find((t) => t.name === name) ?? {};
     const tape = this.tapes.get(target);
