@@ -18,6 +18,7 @@ import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { realEnv } from '../env/env.js';
+import { limitLargeHeap } from '../env/heap.js';
 import { Parent } from '../env/os/parent.js';
 import { redirectOutput } from '../env/os/descriptors.js';
 import { readMemoryFile } from '../env/os/exec_self.js';
@@ -80,6 +81,7 @@ class MountDaemon implements Daemon {
 
     this.handleSignals();
     protectFromOomKill();
+    limitLargeHeap();
     if (this.countCrossings) {
       createHook({ init: (_id, type) => { if (type === 'PROMISE') promises += 1; } }).enable();
     }

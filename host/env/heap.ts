@@ -1,15 +1,17 @@
 /**
- * Avoids needless full garbage collections in a process that streams data.
+ * Sets how far the JavaScript heap may grow between two full garbage collections.
  *
  * V8 counts buffers against the limit of its heap, which it keeps close to the size of the live
- * objects. With a small heap, every few MiB of short-lived buffers then start a full collection.
+ * objects. With a small heap, every few MiB of short-lived buffers then start a full collection. A
+ * large heap, in contrast, can reach four times the size of its live objects.
  *
- * Invariant: a large heap keeps V8's own limits, so the extra memory does not grow with it.
+ * Invariant: a process uses only one of the two settings, until it exits.
  */
 import { getHeapStatistics, setFlagsFromString } from 'node:v8';
 
 const SMALL_BYTES_MAX = 40 << 20;
-const GROWTH_PERCENT = 300;
+const FAST_PERCENT = 300;
+const SLOW_PERCENT = 100;
 /** Leaves the choice to V8. */
 const DEFAULT_PERCENT = 0;
 const CHECK_INTERVAL_MS = 1000;
@@ -17,15 +19,24 @@ const CHECK_INTERVAL_MS = 1000;
 let percent = DEFAULT_PERCENT;
 let timer: NodeJS.Timeout | undefined;
 
-function adjust(): void {
-  const isSmall = getHeapStatistics().used_heap_size <= SMALL_BYTES_MAX;
-  const wanted = isSmall ? GROWTH_PERCENT : DEFAULT_PERCENT;
-  if (wanted !== percent) setFlagsFromString(`--heap-growing-percent=${wanted}`);
-  percent = wanted;
-}
+function setGrowth(smallPercent: number, largePercent: number): void {
+  const adjust = (): void => {
+    const isSmall = getHeapStatistics().used_heap_size <= SMALL_BYTES_MAX;
+    const wanted = isSmall ? smallPercent : largePercent;
+    if (wanted !== percent) setFlagsFromString(`--heap-growing-percent=${wanted}`);
+    percent = wanted;
+  };
 
-/** Applies until the process exits. */
-export function letSmallHeapGrow(): void {
   timer ??= setInterval(adjust, CHECK_INTERVAL_MS).unref();
   adjust();
+}
+
+/** For a process that streams data. The extra memory does not grow with a large heap. */
+export function letSmallHeapGrow(): void {
+  setGrowth(FAST_PERCENT, DEFAULT_PERCENT);
+}
+
+/** For the daemon, whose heap has an object for each inode that the kernel caches. */
+export function limitLargeHeap(): void {
+  setGrowth(DEFAULT_PERCENT, SLOW_PERCENT);
 }
