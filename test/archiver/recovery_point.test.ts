@@ -187,3 +187,17 @@ void t.test('nor if a target has old parts of another history', async (t) => {
   const report = await startMonitor(t, s, s.effects(mount.volume()))(4 * MINUTE_MS);
   t.equal(report.lacksOwnership, true, 'also after several checks');
 });
+
+void t.test('nor while a target has failed every listing of all parts', async (t) => {
+  const s = await archived(TWO + ON_DEMAND);
+  const reportAfter = startMonitor(t, s);
+  let listings = 0;
+  // The first listing has the newest parts, and the second one all.
+  s.far.onStep = ({ op, phase }) => {
+    const isSecond = op === 'list' && phase === 'begin' && ++listings === 2;
+    if (isSecond) throw new TargetError('down', 'far', 'connection reset');
+  };
+
+  t.equal((await reportAfter(9000)).recoveryPointSec, undefined);
+  t.type((await reportAfter(2 * MINUTE_MS)).recoveryPointSec, 'number', 'the retry succeeds');
+});

@@ -332,12 +332,14 @@ export class Catalogue {
    * Whether the targets show another owner; null if none replies. It stores nothing.
    * @param withOldParts also finds another history that has ended long ago
    */
-  async isContradicted(withOldParts: boolean): Promise<boolean | null> {
+  async contradiction(withOldParts: boolean):
+  Promise<{ isFound: boolean; hasAllTargets: boolean } | null> {
     await using files = await StateFiles.open(this.d.volume);
     const { store } = await this.listFrom(await files.read(), withOldParts ? 0 : Infinity);
     if (store.reachable.length === 0) return null;
 
-    return (await judgeByTargets(this.d, files, store)).refusal !== null;
+    const { refusal } = await judgeByTargets(this.d, files, store);
+    return { isFound: refusal !== null, hasAllTargets: store.unreachable.length === 0 };
   }
 
   /** Whether the next use would drop the catalogue's state and start a new base. */

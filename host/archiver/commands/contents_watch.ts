@@ -26,14 +26,14 @@ export class ContentsWatch {
   /** Why the last sample of a target has failed. */
   private failures: TargetProblem[] = [];
   private hasReachedTarget = false;
-  /** Until a check has listed all parts, because a target can come back with other ones. */
+  /** Until all parts of all targets have been listed. A target can come back with other ones. */
   private needsOldParts = true;
   private lastError = '';
 
   constructor(private readonly ctx: Context, private readonly log: Log) {}
 
   get isConfirmed(): boolean {
-    return !this.lacksOwnership &&
+    return !this.lacksOwnership && !this.needsOldParts &&
       this.ctx.targets.all.every((target) => this.hasObjects.get(target) === true);
   }
 
@@ -87,12 +87,15 @@ export class ContentsWatch {
   /** A drill or a clone never owns the archive, and must not list all parts each time. */
   private async isContradicted(): Promise<boolean | null> {
     const { catalogue } = this.ctx;
-    const byNewestParts = await catalogue.isContradicted(false);
-    if (byNewestParts !== false || !this.needsOldParts) return byNewestParts;
+    const byNewestParts = await catalogue.contradiction(false);
+    if (byNewestParts === null) return null;
+    if (byNewestParts.isFound || !this.needsOldParts) return byNewestParts.isFound;
 
-    const byAllParts = await catalogue.isContradicted(true);
-    this.needsOldParts = byAllParts !== false;
-    return byAllParts;
+    const byAllParts = await catalogue.contradiction(true);
+    if (byAllParts === null) return null;
+
+    this.needsOldParts = byAllParts.isFound || !byAllParts.hasAllTargets;
+    return byAllParts.isFound;
   }
 
   private async check(): Promise<void> {
