@@ -13,6 +13,7 @@ import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import type { AgentReport } from '../../host/observe/archive/agent_report.js';
 import { parseReport } from '../../host/observe/archive/agent_report.js';
 import { encodeJson } from '../../host/observe/archive/stored.js';
+import { KEYS } from './codec_rig.js';
 import { archive, put, rebuildIn, takeover } from './restore/site.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO } from './scene.js';
 import { archived } from './scene_steps.js';
@@ -111,7 +112,9 @@ void t.test('the agent notices within an hour that a target has lost its objects
   t.equal(lost.recoveryPointSec, undefined);
 
   for (const [key, object] of containers) s.near.objects.set(key, object);
-  t.type((await reportAfter(2 * MINUTE_MS)).recoveryPointSec, 'number', 'and their return');
+  const returned = await reportAfter(2 * MINUTE_MS);
+  t.equal(returned.targets[0]?.lacksObjects, false, 'and their return');
+  t.type(returned.recoveryPointSec, 'number');
 });
 
 void t.test('an outage neither ends that finding nor replaces the check', async (t) => {
@@ -136,6 +139,26 @@ void t.test('an outage neither ends that finding nor replaces the check', async 
   s.near.onStep = ({ phase }) => { if (phase === 'begin') requests++; };
   await reportAfter(HOUR_MS);
   t.ok(requests <= 60, `a lasting fault causes few requests: ${requests} in an hour`);
+});
+
+void t.test('an idle agent notices a lost or replaced identity file', async (t) => {
+  const [own, offline, other] = KEYS;
+  const s = await archived('targets: {near: {folder: /near, identity: /id, '
+    + `encrypt: [${own.recipient}, ${offline.recipient}]}}\n${ON_DEMAND}`);
+  const reportAfter = startMonitor(t, s);
+  await reportAfter(10_000);
+
+  for (const spoil of [() => s.secrets.delete('/id'), () => s.secrets.set('/id', other.identity)]) {
+    spoil();
+    const lost = await reportAfter(2 * MINUTE_MS);
+    t.equal(lost.targets[0]?.lacksIdentity, true);
+    t.equal(lost.recoveryPointSec, undefined);
+
+    s.secrets.set('/id', own.identity);
+    const restored = await reportAfter(15_000);
+    t.equal(restored.targets[0]?.lacksIdentity, undefined);
+    t.type(restored.recoveryPointSec, 'number');
+  }
 });
 
 void t.test('a target that refuses the sample leaves no recovery point', async (t) => {

@@ -28,7 +28,8 @@ import { realEnv } from '../../host/env/env.js';
 import type { MountInfo } from '../../host/env/os/rundir.js';
 import type { SystemFiles } from '../../host/env/os/system_files.js';
 import type { UnitState } from '../../host/env/os/systemd.js';
-import type { AgentReport, VolumeReport } from '../../host/observe/archive/agent_report.js';
+import type { AgentReport, TargetReport, VolumeReport } from
+  '../../host/observe/archive/agent_report.js';
 import { REPORT_FILE } from '../../host/observe/archive/agent_report.js';
 import { STARTING } from '../../host/super/host_sync.js';
 import { sampleReport } from '../archiver/sample_report.js';
@@ -71,10 +72,14 @@ const DUMP_FAILED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStat
 const NO_AGENT: Host = { report: { running: false } };
 const NOT_UPLOADED: Host =
   { files: { [dumpRecordPath('a', 'dump_upload')]: '{"device":"/dev/m","failed":["t-1"]}' } };
-const EMPTIED: Host = { report: { targets: [{ name: 't-1', kind: 'folder', state: 'up', errors: 0,
-  missingCopies: 0, badCopies: 0, lacksObjects: true }] } };
+const EMPTIED = withTarget({ lacksObjects: true });
 const UNMOUNTED: Host = { setup: { mount: null } };
 const REMOUNTED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStatus: 3 } } };
+
+function withTarget(more: Partial<TargetReport>): Host {
+  return { report: { targets: [{ name: 't-1', kind: 'folder', state: 'up', errors: 0,
+    missingCopies: 0, badCopies: 0, ...more }] } };
+}
 
 function down(...names: string[]): Host {
   return { report: { targets: ['t-1', 't-2', 't-3'].map((name) => ({ name, kind: 'folder',
@@ -272,6 +277,24 @@ t.test('a missing object hides no later fault', async (t) => {
   const timer = new Timer();
   t.match(await timer.run(EMPTIED), 'lacks archived objects');
   t.match(await timer.run({ report: { ...EMPTIED.report, failingLoops: 1 } }), 'failing task');
+});
+
+t.test('only a new sample ends the alert on missing objects', async (t) => {
+  const timer = new Timer();
+  await timer.run(EMPTIED);
+
+  t.match(await timer.run(down('t-1')), /Not confirmed as repaired:\n.*lacks archived objects/,
+    'the agent restarts during an outage');
+  t.match(await timer.run(withTarget({ lacksObjects: false })), HEALTHY);
+});
+
+t.test('a lost identity file', async (t) => {
+  const timer = new Timer();
+  const lost = withTarget({ lacksIdentity: true });
+
+  t.match(await timer.run(lost), /New:\n.*t-1 cannot be decrypted[^]*kit .*--install/);
+  t.equal(await timer.run({ ...NOT_UPLOADED, report: { ...lost.report, failingLoops: 1 } }), '');
+  t.match(await timer.run({}), HEALTHY);
 });
 
 t.test('the verdict of archive status', async (t) => {

@@ -123,16 +123,24 @@ function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts):
 }
 
 function targetFindings({ dir, report }: Agent): Finding[] {
-  const level = report.targets.some(({ state }) => state === 'up') ? warning : problem;
+  const hasUsable = report.targets.some((t) => t.state === 'up' && t.lacksIdentity !== true);
+  const level = hasUsable ? warning : problem;
   const failing = report.targets.flatMap(({ name, state }) => state === 'up' ? []
     : level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS));
   const unowned = report.lacksOwnership !== true ? []
     : [warning(dir, 'the volume does not own its archive: new files are not archived', DETAILS)];
-  // A missing object does not stop the archiving, so it explains no other finding.
-  const incomplete = report.targets.filter(({ lacksObjects }) => lacksObjects)
-    .map(({ name }) => warning(dir, `target ${name} lacks archived objects`, DETAILS));
+  const undecryptable = report.targets.filter(({ lacksIdentity }) => lacksIdentity)
+    .map(({ name }) => level(dir,
+      `target ${name} cannot be decrypted: this host's identity file is missing or unusable`,
+      `${DETAILS}; 'scoutfs archive kit --install KIT' restores a missing file`));
 
-  return [...[...failing, ...unowned].map(asCause), ...incomplete];
+  return [...failing, ...undecryptable, ...unowned].map(asCause);
+}
+
+/** A missing object does not stop the archiving, so it explains no other finding. */
+function objectFindings({ dir, report }: Agent): Finding[] {
+  return report.targets.filter(({ lacksObjects }) => lacksObjects)
+    .map(({ name }) => warning(dir, `target ${name} lacks archived objects`, DETAILS));
 }
 
 interface Tape {
@@ -254,6 +262,7 @@ export const ARCHIVE_CHECKS: readonly Check[] = [
       : `running on ${counted(agents(f).length, 'mount')}${runningText(agents(f))}` },
   { name: 'archive targets', find: (f) => agents(f).flatMap(targetFindings),
     okText: (f) => oneAgentPerVolume(f).length === 0 ? '' : 'no target errors' },
+  { name: 'archive objects', find: (f) => agents(f).flatMap(objectFindings), okText: () => '' },
   { name: 'tape libraries', find: (f) => tapes(f).flatMap(tapeFindings),
     okText: (f) => tapes(f).map(tapeText).join('; ') },
   { name: 'archive copies', find: (f) => oneAgentPerVolume(f).flatMap(copyFindings),

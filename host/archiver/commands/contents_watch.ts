@@ -22,7 +22,7 @@ export class ContentsWatch {
   /** The targets show that this volume may not write to them. */
   lacksOwnership = false;
   /** A target has no entry while nothing is known about it. */
-  private readonly hasObjects = new Map<PooledTarget, boolean>();
+  readonly lacksObjects = new Map<PooledTarget, boolean>();
   /** Why the last sample of a target has failed. */
   private failures: TargetProblem[] = [];
   private hasReachedTarget = false;
@@ -34,11 +34,7 @@ export class ContentsWatch {
 
   get isConfirmed(): boolean {
     return !this.lacksOwnership && !this.needsOldParts &&
-      this.ctx.targets.all.every((target) => this.hasObjects.get(target) === true);
-  }
-
-  lacksObjects(target: PooledTarget): boolean {
-    return this.hasObjects.get(target) === false;
+      this.ctx.targets.all.every((target) => this.lacksObjects.get(target) === false);
   }
 
   failureOf({ name }: PooledTarget): TargetProblem | null {
@@ -50,7 +46,7 @@ export class ContentsWatch {
     if (!this.hasReachedTarget) return true;
 
     const hasProblem = (target.problem('read') ?? this.failureOf(target)) !== null;
-    return !this.lacksOwnership && !this.hasObjects.has(target) && !hasProblem;
+    return !this.lacksOwnership && !this.lacksObjects.has(target) && !hasProblem;
   }
 
   async run(): Promise<void> {
@@ -115,8 +111,8 @@ export class ContentsWatch {
 
     for (const target of ctx.targets.all) {
       const kinds = problems.filter((p) => p.target === target.name).map(({ kind }) => kind);
-      if (kinds.includes('unavailable')) this.hasObjects.set(target, false);
-      else if (kinds.length === 0 && up.includes(target)) this.hasObjects.set(target, true);
+      if (kinds.includes('unavailable')) this.lacksObjects.set(target, true);
+      else if (kinds.length === 0 && up.includes(target)) this.lacksObjects.set(target, false);
       else this.forgetConfirmations([target]);
     }
   }
@@ -124,7 +120,7 @@ export class ContentsWatch {
   /** For targets that could not be sampled. An earlier finding stays. */
   private forgetConfirmations(targets: readonly PooledTarget[]): void {
     for (const target of targets) {
-      if (!this.lacksObjects(target)) this.hasObjects.delete(target);
+      if (this.lacksObjects.get(target) === false) this.lacksObjects.delete(target);
     }
   }
 

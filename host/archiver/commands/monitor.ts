@@ -55,6 +55,7 @@ export class Monitor {
   private last: Reading | null = null;
   private readonly tapes = new WeakMap<PooledTarget, TapeHealth | null>();
   private readonly probed = new WeakSet<PooledTarget>();
+  private readonly withoutIdentity = new WeakSet<PooledTarget>();
   private publishing = Promise.resolve();
   private lastError = '';
   private kit: KitReport = {};
@@ -96,9 +97,9 @@ export class Monitor {
     const tasks = stats.tasks.ages(this.effects.clock.monotonicMs());
     const undone = tasks.filter((task) => task.undone !== null && !stats.errors.has(task.name));
     const targets = last?.ctx.targets.all.map((target) => this.targetReport(target, last)) ?? [];
-    const isProbing = targets.some(({ unprobed }) => unprobed);
+    const isInDoubt = targets.some((t) => t.unprobed === true || t.lacksIdentity === true);
     const pointSec =
-      last?.contents.isConfirmed !== true || isProbing ? null : recoveryPointSec(last.status);
+      last?.contents.isConfirmed !== true || isInDoubt ? null : recoveryPointSec(last.status);
 
     return {
       startedMs: this.startedMs, running: !this.stop.stopped, stages: this.stages,
@@ -126,21 +127,27 @@ export class Monitor {
       .flatMap((p) => (p?.target === name && p.kind !== 'unavailable' ? p.kind : []));
     const { missingCopies = 0, badCopies = 0 } = status.targets.find((t) => t.name === name) ?? {};
     const tape = this.tapes.get(target);
+    const lacksObjects = contents.lacksObjects.get(target);
     return {
       name, kind: target.spec.kind, state, missingCopies, badCopies,
       errors: own?.targetErrors[name] ?? 0, ...tape && { tape },
       ...(!this.probed.has(target) || contents.isPending(target)) && { unprobed: true },
-      ...contents.lacksObjects(target) && { lacksObjects: true },
+      ...lacksObjects !== undefined && { lacksObjects },
+      ...this.withoutIdentity.has(target) && { lacksIdentity: true },
     };
   }
 
-  /** An idle agent may not use its targets, and would then not notice an outage. */
+  /** An idle agent may not use its targets, and would then not notice an outage or a lost key. */
   private async probe(ctx: Context, target: PooledTarget): Promise<void> {
     while (!ctx.stop.stopped) {
+      const hasIdentity = await hasIdentityFor(target);
+      if (hasIdentity) this.withoutIdentity.delete(target);
+      else this.withoutIdentity.add(target);
+
       const isKnownUp = target.markerCheck.isValid && target.problem('read') === null;
       const isUp = isKnownUp || await target.isReachable('read');
       this.probed.add(target);
-      await ctx.stop.sleep(isUp ? PROBE_MS : REPORT_EVERY_MS);
+      await ctx.stop.sleep(isUp && hasIdentity ? PROBE_MS : REPORT_EVERY_MS);
     }
   }
 
@@ -207,6 +214,16 @@ export class Monitor {
     } finally {
       forget();
     }
+  }
+}
+
+/** A target without encryption needs none. `archive status` shows the error. */
+async function hasIdentityFor({ codec }: PooledTarget): Promise<boolean> {
+  try {
+    await codec?.keys?.writer();
+    return true;
+  } catch {
+    return false;
   }
 }
 

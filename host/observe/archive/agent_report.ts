@@ -43,8 +43,10 @@ export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
   state: (typeof TARGET_STATES)[number];
   /** The agent has not checked the target yet, so the state `up` proves nothing. */
   unprobed?: true;
-  /** A sampled object that the volume records there is missing. */
-  lacksObjects?: true;
+  /** Whether a sampled object that the volume records there is missing. Absent if unknown. */
+  lacksObjects?: boolean;
+  /** The target is encrypted, and this host has the identity of none of its recipients. */
+  lacksIdentity?: true;
   tape?: TapeHealth;
 };
 
@@ -127,7 +129,7 @@ Record<K, number> {
 
 function targetOf(value: unknown): TargetReport {
   const f = fieldsOf(value, 'target');
-  const { name } = f;
+  const { name, lacksObjects } = f;
   const kind = TARGET_KINDS.find((k) => k === f['kind']);
   const state = TARGET_STATES.find((s) => s === f['state']);
   if (typeof name !== 'string' || !TARGET_NAME.test(name) || kind === undefined ||
@@ -135,7 +137,8 @@ function targetOf(value: unknown): TargetReport {
   const tape = tapeHealthOf(f['tape']);
   return { name, kind, state, ...numbersOf(f, TARGET_NUMBERS), ...tape && { tape },
     ...f['unprobed'] === true && { unprobed: true },
-    ...f['lacksObjects'] === true && { lacksObjects: true } };
+    ...typeof lacksObjects === 'boolean' && { lacksObjects },
+    ...f['lacksIdentity'] === true && { lacksIdentity: true } };
 }
 
 /** A task of a later release is left out. */
