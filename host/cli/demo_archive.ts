@@ -5,9 +5,9 @@
  */
 import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
-import { join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { STATE_DIR } from '../archiver.js';
+import { STATE_DIR, readPolicy } from '../archiver.js';
 import { REPORT_FILE, reportIn } from '../observe/archive/agent_report.js';
 import { WARNING } from '../disk/advice.js';
 import { isAgent } from '../env/os/archive_agents.js';
@@ -17,6 +17,7 @@ import { runCommand } from '../env/os/run_command.js';
 import type { MountInfo } from '../env/os/rundir.js';
 import { controlDirOf } from '../env/os/rundir.js';
 import { programUrl } from '../env/paths.js';
+import { errnoError } from '../observe/errors.js';
 import { bytesText, hex16, shellWord } from '../util/text.js';
 import type { CommandIo } from './command.js';
 import { programCommand } from './demo_command.js';
@@ -25,6 +26,32 @@ const SCOUTFS = fileURLToPath(programUrl('cli/scoutfs.js'));
 const OVERFLOW_FILE_BYTES = 16 << 20;
 const POLL_MS = 100;
 const START_LIMIT_MS = 30_000;
+
+const policyPathIn = (baseDir: string): string => join(baseDir, 'policy.yaml');
+
+/** A target belongs to one volume, and the images can be deleted and created again. */
+const targetNameOf = (fsid: bigint): string => `archive-${hex16(fsid).slice(0, 6)}`;
+
+/**
+ * The volume stores the path of its target. After a move, reads of released files would block, and
+ * a copy would write to the target of its original.
+ * @throws EINVAL
+ */
+export function checkNotMoved(baseDir: string, fsid: bigint): void {
+  const path = policyPathIn(baseDir);
+  if (!fs.existsSync(path)) return;
+
+  const target = readPolicy(fs.readFileSync(path), path).policy.targets
+    .flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []))
+    .find((folder) => basename(folder) === targetNameOf(fsid));
+  if (target === undefined) return;
+
+  const original = dirname(target);
+  if (fs.existsSync(original) && fs.realpathSync(original) === fs.realpathSync(baseDir)) return;
+
+  throw errnoError('EINVAL', `${baseDir}: this demo was created in ${original}, and its archive `
+    + 'works only there: move it back, or name a new directory');
+}
 
 export function agentsOf({ connection }: MountInfo): number[] {
   return connection === null ? [] : usersOf(connection).map((u) => u.pid).filter(isAgent);
@@ -58,11 +85,10 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
   create: boolean): Promise<string> {
   const [first, last] = [mounts[0], mounts.at(-1)];
   if (first === undefined || last === undefined) return '';
-  // A target belongs to one volume, and the images can be deleted and created again.
-  const target = join(baseDir, `archive-${hex16(first.fsid).slice(0, 6)}`);
+  const target = join(baseDir, targetNameOf(first.fsid));
   if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !fs.existsSync(target)) {
     if (!create) return '';
-    const policy = join(baseDir, 'policy.yaml');
+    const policy = policyPathIn(baseDir);
     // With a shorter delay, the agent can get ahead of the example's `archive copy`.
     fs.writeFileSync(policy, `targets:\n  demo: {folder: ${JSON.stringify(target)}}\nafter: 1m\n`);
     const { status, stderr } = await runCommand(

@@ -78,6 +78,12 @@ void t.test('the demo', how, async (tt) => {
   tt.match(rig.scoutfs('umount', mnt),
     { status: 0, err: /stopped the archive agent\n(.*: waiting: .*\n)*$/ });
   tt.strictSame(agentsOf(rig), []);
+
+  const moved = join(rig.dir, 'moved');
+  fs.renameSync(folder, moved);
+  tt.match(rig.scoutfs('demo', moved),
+    { status: 1, out: '', err: /^scoutfs: demo: .*moved: .* was created in .*it's a demo.*\n$/ });
+  tt.strictSame(rig.idents, [], 'a moved demo is not mounted');
 });
 
 void t.test('the demo of three nodes', nightlyOnly, async (tt) => {
