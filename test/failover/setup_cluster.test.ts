@@ -67,6 +67,7 @@ t.test('one host with files grows to three', { skip }, async (t) => {
   t.match(await exits(node2, 0, JOIN), READY);
   await backgroundSetup(machines);
   for (const m of machines) {
+    t.equal(await m.run('scoutfs doctor -q || echo "status $?"'), '', `${m.name} is healthy`);
     t.notMatch(await m.run(AGAIN), '[1/', `${m.name} needed no second command`);
   }
   t.notMatch(await node2.run(JOIN), '[1/', 'a second join has nothing to do');

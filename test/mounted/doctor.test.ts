@@ -220,7 +220,8 @@ void t.test('three hosts', { skip: skipUnlessNightly() || skipWithoutNetns(),
     ['its packets get lost', 'packets', 'warning', /unacknowledged after \d+ retransmissions/],
   ]);
   net.reconnect(follower.nr);
-  await until(async () => (await ask(follower)).length === 1, 'the host is back');
+  await until(async () => (await ask(follower)).length === 1, 'the host is back')
+    .catch(async (e: unknown) => { tt.fail(String(e), { findings: await ask(follower) }); });
   await leader.kill();
   const next = await cluster.newLeader(leader);
   await until(() => /^fence /m.test(next.show('debug', 'pending')), 'a fence request');

@@ -49,7 +49,7 @@ t.test('a join with a copy of a directory target', { skip }, async (t) => {
 
     mv /backup/{near,original}; cp -a /backup/{original,near}
     setup -n --join join; grep 'target near: .* is a copy' out; grep 'status 1' out
-    setup -n --join join --force; grep 'is a copy' out
+    setup -n --join join --force; grep 'is a copy' out; grep 'status 1' out
 
     rm -r /backup/near
     setup -n --join join --force; grep 'Dry run' out
