@@ -3,10 +3,11 @@
  *
  * Agents run in their own sessions, like the daemons, and exit when their mount is unmounted.
  */
-import { spawn } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
 import * as fs from 'node:fs';
-import { basename, dirname, join } from 'node:path';
+import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
 import { STATE_DIR, readPolicy } from '../archiver.js';
 import { REPORT_FILE, reportIn } from '../observe/archive/agent_report.js';
 import { WARNING } from '../disk/advice.js';
@@ -17,8 +18,8 @@ import { runCommand } from '../env/os/run_command.js';
 import type { MountInfo } from '../env/os/rundir.js';
 import { controlDirOf } from '../env/os/rundir.js';
 import { programUrl } from '../env/paths.js';
-import { errnoError } from '../observe/errors.js';
 import { bytesText, hex16, shellWord } from '../util/text.js';
+import { messageOf } from './archive/session.js';
 import type { CommandIo } from './command.js';
 import { programCommand } from './demo_command.js';
 
@@ -26,32 +27,6 @@ const SCOUTFS = fileURLToPath(programUrl('cli/scoutfs.js'));
 const OVERFLOW_FILE_BYTES = 16 << 20;
 const POLL_MS = 100;
 const START_LIMIT_MS = 30_000;
-
-const policyPathIn = (baseDir: string): string => join(baseDir, 'policy.yaml');
-
-/** A target belongs to one volume, and the images can be deleted and created again. */
-const targetNameOf = (fsid: bigint): string => `archive-${hex16(fsid).slice(0, 6)}`;
-
-/**
- * The volume stores the path of its target. After a move, reads of released files would block, and
- * a copy would write to the target of its original.
- * @throws EINVAL
- */
-export function checkNotMoved(baseDir: string, fsid: bigint): void {
-  const path = policyPathIn(baseDir);
-  if (!fs.existsSync(path)) return;
-
-  const target = readPolicy(fs.readFileSync(path), path).policy.targets
-    .flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []))
-    .find((folder) => basename(folder) === targetNameOf(fsid));
-  if (target === undefined) return;
-
-  const original = dirname(target);
-  if (fs.existsSync(original) && fs.realpathSync(original) === fs.realpathSync(baseDir)) return;
-
-  throw errnoError('EINVAL', `${baseDir}: this demo was created in ${original}, and its archive `
-    + 'works only there: move it back, or name a new directory');
-}
 
 export function agentsOf({ connection }: MountInfo): number[] {
   return connection === null ? [] : usersOf(connection).map((u) => u.pid).filter(isAgent);
@@ -77,6 +52,28 @@ async function startAgent(io: CommandIo, mount: MountInfo, logPath: string): Pro
 }
 
 /**
+ * The volume stores the path of its target. If the demo's directory was moved, reads of released
+ * files would block, so this stores the new path.
+ * @returns the path that the volume uses
+ */
+async function followMove(mountPoint: string, target: string): Promise<string> {
+  const command = [SCOUTFS, 'archive', 'policy', '-p', mountPoint];
+  const { stdout: text } = await promisify(execFile)(process.execPath, command);
+  const stored = readPolicy(Buffer.from(text), 'the stored policy').policy.targets
+    .flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []))
+    .find((folder) => basename(folder) === basename(target)) ?? target;
+  if (fs.existsSync(stored)) return stored;
+
+  // policy.yaml may have edits that were never stored.
+  const policy = `${target}.yaml`;
+  fs.writeFileSync(policy, text.replace(JSON.stringify(stored), () => JSON.stringify(target)));
+  const { status, stderr } = await runCommand([process.execPath, ...command, policy]);
+  fs.rmSync(policy);
+  if (status !== 0) throw new Error(stderr.trim());
+  return target;
+}
+
+/**
  * Starts the agents if the volume has an archive, and creates one first if `create` is set.
  * A failure is a warning: the volume is usable without an archive.
  * @returns the text that introduces the archive; '' if there is none
@@ -85,10 +82,11 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
   create: boolean): Promise<string> {
   const [first, last] = [mounts[0], mounts.at(-1)];
   if (first === undefined || last === undefined) return '';
-  const target = join(baseDir, targetNameOf(first.fsid));
+  // A target belongs to one volume, and the images can be deleted and created again.
+  let target = join(baseDir, `archive-${hex16(first.fsid).slice(0, 6)}`);
   if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !fs.existsSync(target)) {
     if (!create) return '';
-    const policy = policyPathIn(baseDir);
+    const policy = join(baseDir, 'policy.yaml');
     // With a shorter delay, the agent can get ahead of the example's `archive copy`.
     fs.writeFileSync(policy, `targets:\n  demo: {folder: ${JSON.stringify(target)}}\nafter: 1m\n`);
     const { status, stderr } = await runCommand(
@@ -97,7 +95,14 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
       io.err(`${WARNING}the demo runs without an archive: ${stderr.trim()}`);
       return '';
     }
+  } else {
+    try {
+      target = await followMove(first.mountPoint, target);
+    } catch (e) {
+      io.err(`${WARNING}the demo may not find its archive in ${target}: ${messageOf(e)}`);
+    }
   }
+
   await Promise.all(mounts.map((m) => startAgent(io, m, join(baseDir, 'archive.log'))));
   const deviceBytes = fs.statSync(join(baseDir, 'data.img')).size;
   const overflowFiles = Math.ceil(1.25 * deviceBytes / OVERFLOW_FILE_BYTES);

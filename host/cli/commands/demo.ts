@@ -19,7 +19,7 @@ import { readOfflineSuper } from '../../disk/super.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
-import { checkNotMoved, startDemoArchive } from '../demo_archive.js';
+import { startDemoArchive } from '../demo_archive.js';
 import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
 import { programCommand } from '../demo_command.js';
 import { DemoSession } from '../demo_session.js';
@@ -38,14 +38,13 @@ const ARCHIVE_DATA_BYTES = GIB / 4;
 const DEFAULT_PORT = 19700;
 const PORT_MAX = 65535;
 
-/** The volume in a directory; null without images. @throws EIO if not a volume */
-async function volumeIn(baseDir: string): Promise<{ fsid: bigint; slots: SlotConfig[] } | null> {
+/** The slots of the volume in a directory; null without images. @throws EIO if not a volume */
+async function slotsIn(baseDir: string): Promise<SlotConfig[] | null> {
   const [metaPath, dataPath] = [join(baseDir, 'meta.img'), join(baseDir, 'data.img')];
   if (!fs.existsSync(metaPath) || !fs.existsSync(dataPath)) return null;
   const meta = await openDevice(metaPath, { readOnly: true });
   try {
-    const { sb } = await readOfflineSuper(meta);
-    return { fsid: sb.hdr.fsid, slots: configuredSlots(sb.qconf.slots) };
+    return configuredSlots((await readOfflineSuper(meta)).sb.qconf.slots);
   } finally {
     await meta.close();
   }
@@ -65,17 +64,14 @@ async function checkPortFree({ env: { net } }: CommandIo, at: SlotConfig): Promi
 
 /**
  * Creates the images and the volume unless they exist. @returns the quorum slots
- * @throws EINVAL if the existing volume has different slots, or was moved
+ * @throws EINVAL if the existing volume has different slots
  */
 async function makeVolume(io: CommandIo, baseDir: string, nodes: number, args: Args):
 Promise<SlotConfig[]> {
   const portText = args.value('port');
   const port = parseInRange(portText ?? String(DEFAULT_PORT), 'port', 1, PORT_MAX);
-  const existing = await volumeIn(baseDir);
-  if (existing !== null) {
-    checkNotMoved(baseDir, existing.fsid);
-
-    const there = existing.slots;
+  const there = await slotsIn(baseDir);
+  if (there !== null) {
     const text = there.map((s) => `${addrText(s.addr)}:${s.port}`).join(', ');
     if (there.length !== nodes || (portText !== undefined && there[0]?.port !== port)) {
       throw errnoError('EINVAL', `${baseDir}: the existing volume has quorum slots ${text}: ` +

@@ -52,8 +52,9 @@ void t.test('the demo', how, async (tt) => {
   const rig = new Rig('archive-demo');
   const folder = join(rig.dir, "it's a demo");
   const mnt = join(folder, 'mnt');
+  const moved = join(rig.dir, 'moved');
   tt.teardown(() => {
-    rig.scoutfs('umount', '-l', '-t', '20', mnt);
+    for (const dir of [mnt, join(moved, 'mnt')]) rig.scoutfs('umount', '-l', '-t', '20', dir);
     rig.end();
   });
   const printed = rig.must('demo', '--archive', '-P', String(await freePort()), folder);
@@ -70,6 +71,7 @@ void t.test('the demo', how, async (tt) => {
 
   rig.must('demo', '--archive', folder);
   tt.equal(agentsOf(rig).length, 1, 'a second run starts no second agent');
+  rig.must('archive', 'release', join(mnt, 'numbers'));
 
   const fd = fs.openSync(join(mnt, 'numbers'), 'r');
   tt.match(rig.scoutfs('umount', mnt), { status: 1, err: /is in use: .*numbers/ });
@@ -79,11 +81,12 @@ void t.test('the demo', how, async (tt) => {
     { status: 0, err: /stopped the archive agent\n(.*: waiting: .*\n)*$/ });
   tt.strictSame(agentsOf(rig), []);
 
-  const moved = join(rig.dir, 'moved');
   fs.renameSync(folder, moved);
-  tt.match(rig.scoutfs('demo', moved),
-    { status: 1, out: '', err: /^scoutfs: demo: .*moved: .* was created in .*it's a demo.*\n$/ });
-  tt.strictSame(rig.idents, [], 'a moved demo is not mounted');
+  fs.writeFileSync(join(moved, 'policy.yaml'), 'a draft that was never stored');
+  tt.match(rig.must('demo', moved), `copies new files to ${moved}/archive-`);
+  const read = spawnSync('tail', ['-n', '1', join(moved, 'mnt/numbers')],
+    { encoding: 'utf8', timeout: 60_000, killSignal: 'SIGKILL' });
+  tt.equal(read.stdout, '1000000\n', 'a moved demo stages its released files');
 });
 
 void t.test('the demo of three nodes', nightlyOnly, async (tt) => {
