@@ -18,6 +18,9 @@ import { archive, put, rebuildIn, takeover } from './restore/site.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO } from './scene.js';
 import { archived } from './scene_steps.js';
 
+const encrypted = (keys: string): string =>
+  `targets: {near: {folder: /n, identity: /id, ${keys}}}\n${ON_DEMAND}`;
+
 /** Records that each copy lacks all its members, and marks the containers for repair. */
 function addGaps(s: Scene): Promise<void> {
   return s.with(async ({ volume }) => {
@@ -143,8 +146,7 @@ void t.test('an outage neither ends that finding nor replaces the check', async 
 
 void t.test('an idle agent notices a lost or replaced identity file', async (t) => {
   const [own, offline, other] = KEYS;
-  const s = await archived('targets: {near: {folder: /near, identity: /id, '
-    + `encrypt: [${own.recipient}, ${offline.recipient}]}}\n${ON_DEMAND}`);
+  const s = await archived(encrypted(`encrypt: [${own.recipient}, ${offline.recipient}]`));
   const reportAfter = startMonitor(t, s);
   await reportAfter(10_000);
 
@@ -159,6 +161,23 @@ void t.test('an idle agent notices a lost or replaced identity file', async (t) 
     t.equal(restored.targets[0]?.lacksIdentity, undefined);
     t.type(restored.recoveryPointSec, 'number');
   }
+});
+
+void t.test('and the loss of the identity from before a key change', async (t) => {
+  const [old, offline, current] = KEYS;
+  const s = await archived(encrypted(`encrypt: [${old.recipient}, ${offline.recipient}]`));
+  s.secrets.set('/id', `${old.identity}\n${current.identity}`);
+  await s.setPolicy(
+    encrypted(`encrypt: [${current.recipient}, ${offline.recipient}], trust: ${old.recipient}`));
+  await s.write('new');
+  await s.once();
+  const reportAfter = startMonitor(t, s);
+  t.type((await reportAfter(10_000)).recoveryPointSec, 'number');
+
+  s.secrets.set('/id', current.identity);
+  const lost = await reportAfter(2 * MINUTE_MS);
+  t.equal(lost.targets[0]?.lacksIdentity, true);
+  t.equal(lost.recoveryPointSec, undefined);
 });
 
 void t.test('a target that refuses the sample leaves no recovery point', async (t) => {

@@ -285,7 +285,11 @@ t.test('only a new sample ends the alert on missing objects', async (t) => {
 
   t.match(await timer.run(down('t-1')), /Not confirmed as repaired:\n.*lacks archived objects/,
     'the agent restarts during an outage');
-  t.match(await timer.run(withTarget({ lacksObjects: false })), HEALTHY);
+
+  const targets = (down('t-2').report?.targets ?? [])
+    .map((target) => (target.state === 'up' ? { ...target, lacksObjects: false } : target));
+  t.match(await timer.run({ report: { targets } }), /No longer found:\n[^]*lacks archived objects/,
+    'the outage of another target does not matter');
 });
 
 t.test('a lost identity file', async (t) => {

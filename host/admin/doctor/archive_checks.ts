@@ -16,6 +16,7 @@ import { asCause, following, note, problem, warning } from './finding.js';
 
 /** A copy is overdue this long after the policy's `after`. The alert rules use the same values. */
 export const OVERDUE_SEC = 3600;
+export const OBJECT_CHECK = 'archive objects';
 const STALE_SEC = 900;
 const DETAILS = "run 'scoutfs archive status' on this mount for details";
 const START_AGENT = "start 'scoutfs archive run', or enable the unit scoutfs-archive@.service";
@@ -131,7 +132,8 @@ function targetFindings({ dir, report }: Agent): Finding[] {
     : [warning(dir, 'the volume does not own its archive: new files are not archived', DETAILS)];
   const undecryptable = report.targets.filter(({ lacksIdentity }) => lacksIdentity)
     .map(({ name }) => level(dir,
-      `target ${name} cannot be decrypted: this host's identity file is missing or unusable`,
+      `target ${name} cannot be decrypted: this host's identity file is missing, unusable `
+        + 'or incomplete',
       `${DETAILS}; 'scoutfs archive kit --install KIT' restores a missing file`));
 
   return [...failing, ...undecryptable, ...unowned].map(asCause);
@@ -262,7 +264,7 @@ export const ARCHIVE_CHECKS: readonly Check[] = [
       : `running on ${counted(agents(f).length, 'mount')}${runningText(agents(f))}` },
   { name: 'archive targets', find: (f) => agents(f).flatMap(targetFindings),
     okText: (f) => oneAgentPerVolume(f).length === 0 ? '' : 'no target errors' },
-  { name: 'archive objects', find: (f) => agents(f).flatMap(objectFindings), okText: () => '' },
+  { name: OBJECT_CHECK, find: (f) => agents(f).flatMap(objectFindings), okText: () => '' },
   { name: 'tape libraries', find: (f) => tapes(f).flatMap(tapeFindings),
     okText: (f) => tapes(f).map(tapeText).join('; ') },
   { name: 'archive copies', find: (f) => oneAgentPerVolume(f).flatMap(copyFindings),

@@ -42,7 +42,6 @@ function ofMount(f: Facts, m: MountFacts): string[] {
   if (files === null) return NEED_MOUNT;
 
   const report = reportIn(files);
-  const targets = report?.targets ?? [];
   const state = ofStateDir(m.stateDir);
   const mayHaveAgent = report !== null || state.length > 0 ||
     (f.setups ?? []).some(({ dir }) => dir === mount.mountPoint);
@@ -51,8 +50,7 @@ function ofMount(f: Facts, m: MountFacts): string[] {
   return [
     ...state, ...f.volumes.filter((v) => v.mounts.includes(m)).flatMap(ofDevices),
     ...when(mayHaveAgent && (report?.running !== true || report.volume === null), ...NEED_AGENT),
-    ...when(targets.some(({ unprobed }) => unprobed), 'archive targets'),
-    ...when(targets.some(({ lacksObjects }) => lacksObjects === undefined), 'archive objects'),
+    ...when(report?.targets.some(({ unprobed }) => unprobed) === true, 'archive targets'),
     ...when(cluster?.members === null, 'members'),
     ...when((files.get('debug/volume') ?? '') === '', 'space', 'work left over', 'change feed'),
     ...when(isSyncStarting(files), 'sync'),

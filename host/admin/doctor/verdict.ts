@@ -24,18 +24,30 @@ export interface VolumeSummary {
   last: Record<'dump_sec' | 'scrub_sec' | 'kit_sec' | 'drill_sec', number | null> | null;
 }
 
+interface UndecidedMount {
+  mount_point: string;
+  checks: readonly string[];
+  /** The check of a target's objects lacks its input for these. */
+  unsampled_targets: readonly string[];
+}
+
 export interface Verdict {
   findings: readonly CheckedFinding[];
   volumes: readonly VolumeSummary[];
   /** The checks that lack some of their input, so that a missing finding shows no repair. */
   undecided: readonly string[];
   /** Absent if the checks have not run. */
-  undecided_by_mount?: readonly { mount_point: string; checks: readonly string[] }[];
+  undecided_by_mount?: readonly UndecidedMount[];
 }
 
 function reportAt({ mounts }: Facts, dir: string): AgentReport | null {
   const found = mounts.find(({ mount }) => mount.mountPoint === dir);
   return found === undefined ? null : currentReport(found);
+}
+
+function unsampledTargets(f: Facts, dir: string): string[] {
+  return (reportAt(f, dir)?.targets ?? [])
+    .flatMap(({ name, lacksObjects }) => (lacksObjects === undefined ? name : []));
 }
 
 function summaryOf(f: Facts, findings: readonly Finding[], dir: string): VolumeSummary {
@@ -68,7 +80,8 @@ export function verdictOf(f: Facts): Verdict {
 
   return { findings, volumes: dirs.map((dir) => summaryOf(f, findings, dir)),
     undecided: [...new Set([...undecided.values()].flat())],
-    undecided_by_mount: [...undecided].map(([dir, checks]) => ({ mount_point: dir, checks })) };
+    undecided_by_mount: [...undecided].map(([dir, checks]) =>
+      ({ mount_point: dir, checks, unsampled_targets: unsampledTargets(f, dir) })) };
 }
 
 export function summaryText(findings: readonly Pick<Finding, 'level'>[]): string {

@@ -8,6 +8,7 @@
  *   - one that is no longer found stands for its consequences for at most `HELD_RUNS_MAX` runs, so
  *     that it cannot hide another fault for long
  */
+import { OBJECT_CHECK } from '../doctor/archive_checks.js';
 import type { CheckedFinding } from '../doctor/examine.js';
 import { needsAttention } from '../doctor/finding.js';
 import type { Verdict } from '../doctor/verdict.js';
@@ -60,10 +61,13 @@ function isSameOutage(effect: Alert, cause: Alert): boolean {
     targetOf(effect) !== undefined;
 }
 
-function lacksEvidence({ finding: { check, mount_points: dirs } }: Alert,
-  { undecided, undecided_by_mount: byMount }: Verdict): boolean {
-  return byMount === undefined || dirs === undefined ? undecided.includes(check)
-    : byMount.some(({ mount_point: dir, checks }) => dirs.includes(dir) && checks.includes(check));
+function lacksEvidence(alert: Alert, { undecided, undecided_by_mount: byMount }: Verdict): boolean {
+  const { check, mount_points: dirs } = alert.finding;
+  if (byMount === undefined || dirs === undefined) return undecided.includes(check);
+
+  return byMount.filter(({ mount_point: dir }) => dirs.includes(dir))
+    .some(({ checks, unsampled_targets: unsampled }) => checks.includes(check) ||
+      (check === OBJECT_CHECK && unsampled.includes(targetOf(alert) ?? '')));
 }
 
 /** The undelivered alerts that only give the cause of a recently delivered one. */

@@ -25,6 +25,7 @@ import { AgentWatch } from '../store/heartbeat.js';
 import { MarkerCache } from '../targets/marker_cache.js';
 import { MINUTE_MS, SECOND_MS } from '../tuning.js';
 import { ContentsWatch } from './contents_watch.js';
+import { IdentityWatch } from './identity_watch.js';
 import type { ArchiveStatus } from './status.js';
 import { StatusReader } from './status.js';
 import { recoveryPointSec } from './status_recovery_point.js';
@@ -40,6 +41,7 @@ interface Reading {
   status: ArchiveStatus;
   ctx: Context;
   contents: ContentsWatch;
+  identities: IdentityWatch;
   atMs: number;
   /** Quota limits, if the policy does not count usage. */
   limits: number;
@@ -55,7 +57,6 @@ export class Monitor {
   private last: Reading | null = null;
   private readonly tapes = new WeakMap<PooledTarget, TapeHealth | null>();
   private readonly probed = new WeakSet<PooledTarget>();
-  private readonly withoutIdentity = new WeakSet<PooledTarget>();
   private publishing = Promise.resolve();
   private lastError = '';
   private kit: KitReport = {};
@@ -119,7 +120,8 @@ export class Monitor {
   }
 
   /** The state as seen from this host: by this agent's transfers, or else by the probe. */
-  private targetReport(target: PooledTarget, { status, contents }: Reading): TargetReport {
+  private targetReport(target: PooledTarget, { status, contents, identities }: Reading):
+  TargetReport {
     const { name } = target;
     const own = status.agents.find((a) => a.here && a.alive && a.pid === this.effects.process.pid);
     const problems = [...own?.problems ?? [], target.problem('read'), contents.failureOf(target)];
@@ -128,26 +130,26 @@ export class Monitor {
     const { missingCopies = 0, badCopies = 0 } = status.targets.find((t) => t.name === name) ?? {};
     const tape = this.tapes.get(target);
     const lacksObjects = contents.lacksObjects.get(target);
+    const lacksIdentity = identities.lacksIdentity.get(target);
+    const isPending =
+      !this.probed.has(target) || contents.isPending(target) || lacksIdentity === undefined;
+
     return {
       name, kind: target.spec.kind, state, missingCopies, badCopies,
       errors: own?.targetErrors[name] ?? 0, ...tape && { tape },
-      ...(!this.probed.has(target) || contents.isPending(target)) && { unprobed: true },
+      ...isPending && { unprobed: true },
       ...lacksObjects !== undefined && { lacksObjects },
-      ...this.withoutIdentity.has(target) && { lacksIdentity: true },
+      ...lacksIdentity === true && { lacksIdentity },
     };
   }
 
-  /** An idle agent may not use its targets, and would then not notice an outage or a lost key. */
+  /** An idle agent may not use its targets, and would then not notice an outage. */
   private async probe(ctx: Context, target: PooledTarget): Promise<void> {
     while (!ctx.stop.stopped) {
-      const hasIdentity = await hasIdentityFor(target);
-      if (hasIdentity) this.withoutIdentity.delete(target);
-      else this.withoutIdentity.add(target);
-
       const isKnownUp = target.markerCheck.isValid && target.problem('read') === null;
       const isUp = isKnownUp || await target.isReachable('read');
       this.probed.add(target);
-      await ctx.stop.sleep(isUp && hasIdentity ? PROBE_MS : REPORT_EVERY_MS);
+      await ctx.stop.sleep(isUp ? PROBE_MS : REPORT_EVERY_MS);
     }
   }
 
@@ -193,8 +195,10 @@ export class Monitor {
       await Context.open({ ...this.effects, log: silentLog }, { agentWatch, markers });
     const forget = this.stop.onStop(() => { ctx.stop.stop(); });
     try {
+      const identities = new IdentityWatch(ctx);
       for (const target of ctx.targets.all) {
         void this.probe(ctx, target);
+        void identities.run(target);
         if (target.spec.sequential) void this.watchTape(ctx, target);
       }
       void this.watchKit(ctx);
@@ -206,7 +210,7 @@ export class Monitor {
         const atMs = clock.monotonicMs();
         const limits = await unmaintainedLimits(ctx.volume, ctx.policy);
         const status = await reader.read({ inodesMax: INODES_MAX });
-        this.last = { status, ctx, contents, atMs, limits };
+        this.last = { status, ctx, contents, identities, atMs, limits };
         const pauseMs = PAUSE_FACTOR * (clock.monotonicMs() - atMs);
         await this.publish();
         await ctx.stop.sleep(Math.min(PAUSE_MAX_MS, Math.max(REPORT_EVERY_MS, pauseMs)));
@@ -214,16 +218,6 @@ export class Monitor {
     } finally {
       forget();
     }
-  }
-}
-
-/** A target without encryption needs none. `archive status` shows the error. */
-async function hasIdentityFor({ codec }: PooledTarget): Promise<boolean> {
-  try {
-    await codec?.keys?.writer();
-    return true;
-  } catch {
-    return false;
   }
 }
 

@@ -25,6 +25,11 @@ import { failureOf } from '../targets/target.js';
 /** The most ledgers that are read to find a copy on each target. */
 const LEDGERS_MAX = 256;
 
+interface SampledCopy {
+  id: bigint;
+  copy: Copy;
+}
+
 function problemOf(ctx: Context, target: string, kind: TargetProblem['kind'], message: string):
 TargetProblem {
   return { target, access: 'read', kind, message, since: ctx.now() };
@@ -115,7 +120,7 @@ async function checkCopy(ctx: Context, id: bigint, copy: Copy): Promise<TargetPr
 
 /** For each of the targets, its copy in the first ledger that has one. */
 async function firstCopies(ctx: Context, names: readonly string[], entries: readonly LedgerEntry[]):
-Promise<{ id: bigint; copy: Copy }[]> {
+Promise<SampledCopy[]> {
   const unchecked = new Set(names);
   const samples = [];
   for await (const { id, ledger } of walkLedgers(ctx, entries.slice(0, LEDGERS_MAX))) {
@@ -127,15 +132,21 @@ Promise<{ id: bigint; copy: Copy }[]> {
   return samples;
 }
 
+/** A recent and an old copy on each of the targets. It reads only the volume. */
+export async function sampledCopies(ctx: Context, names: readonly string[]):
+Promise<Record<'newest' | 'oldest', SampledCopy[]>> {
+  const entries = await ledgersByAge(ctx);
+  const newest = await firstCopies(ctx, names, entries);
+  const oldest = await firstCopies(ctx, names, entries.toReversed());
+  return { newest, oldest };
+}
+
 async function missingContainers(ctx: Context, targets: readonly PooledTarget[]):
 Promise<TargetProblem[]> {
   const names = targets.flatMap(({ name, spec }) => (spec.sequential ? [] : name));
   if (names.length === 0) return [];
 
-  const entries = await ledgersByAge(ctx);
-  const newest = await firstCopies(ctx, names, entries);
-  const oldest = await firstCopies(ctx, names, entries.toReversed());
-
+  const { newest, oldest } = await sampledCopies(ctx, names);
   const problems = await Promise.all(newest.map(async ({ id, copy }) => {
     const found = await checkCopy(ctx, id, copy);
     const old = oldest.find((each) => each.copy.target === copy.target && each.id !== id);

@@ -45,7 +45,7 @@ export type TargetReport = Record<(typeof TARGET_NUMBERS)[number], number> & {
   unprobed?: true;
   /** Whether a sampled object that the volume records there is missing. Absent if unknown. */
   lacksObjects?: boolean;
-  /** The target is encrypted, and this host has the identity of none of its recipients. */
+  /** This host lacks an identity that new objects or a sampled container need. */
   lacksIdentity?: true;
   tape?: TapeHealth;
 };
