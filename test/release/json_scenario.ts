@@ -223,6 +223,7 @@ function kitCommands(r: Recorder): void {
   const upload = (): unknown => r.json('dump-metadata', '--online', '--upload', r.meta, `${kit}.dump`);
   r.json('archive kit', kit);
   upload();
+  r.json('recover', '--drill', kit);
   sh('truncate -s 1 third/d/*.dump', r.dir);
   r.json('archive dumps', '--verify');
   fs.renameSync(r.path('third'), r.path('gone'));
@@ -299,9 +300,14 @@ function archiveFaults(r: Recorder): void {
 
 async function recoveryCommands(r: Recorder): Promise<void> {
   const dump = r.path('dump');
+  const kit = r.path('recover.kit');
   r.json('print', r.meta);
   r.json('restart', r.mnt);
+  r.json('archive kit', kit);
   r.json('umount', r.mnt);
+  // A real run would change the host.
+  r.json('recover', '--dry-run', kit, '--images', r.path('images'), '--size', '5G',
+    r.path('recover-mnt'));
   r.json('check', r.meta, r.data);
   r.json('print', r.meta);
   r.json('repair', r.meta, r.data);
@@ -314,6 +320,7 @@ async function recoveryCommands(r: Recorder): Promise<void> {
   r.mount();
   r.json('archive adopt');
   r.json('archive takeover');
+  r.json('recover', '--discard', '--dry-run', r.mnt);
   r.umount();
   await r.mkfs();
   r.mount();

@@ -12,8 +12,9 @@ import { recordJsonKeys } from './json_scenario.js';
 import { SNAPSHOT_DIR } from './snapshots.js';
 import { describeRelease } from './surface.js';
 
-/** Whether these lists have entries depends on the host or on timing. */
-const UNSTABLE = /^setup --json \.(omitted|warnings|notes)\[\]|\.passes\[\]/;
+/** Whether these lists have entries, and `doctor` a warning, depends on the host or on timing. */
+const UNSTABLE =
+  /^(setup|recover) --json \.(omitted|warnings|notes)\[\]|\.passes\[\]|\[\]\.mount_points/;
 
 const [dir, name] = process.argv.slice(2);
 if (dir === undefined || name === undefined) {
