@@ -223,7 +223,7 @@ function kitCommands(r: Recorder): void {
   const upload = (): unknown => r.json('dump-metadata', '--online', '--upload', r.meta, `${kit}.dump`);
   r.json('archive kit', kit);
   upload();
-  r.json('recover', '--drill', kit);
+  r.json('recover', '--drill', kit, '--images', r.dir);
   sh('truncate -s 1 third/d/*.dump', r.dir);
   r.json('archive dumps', '--verify');
   fs.renameSync(r.path('third'), r.path('gone'));
@@ -306,7 +306,7 @@ async function recoveryCommands(r: Recorder): Promise<void> {
   r.json('archive kit', kit);
   r.json('umount', r.mnt);
   // A real run would change the host.
-  r.json('recover', '--dry-run', kit, '--images', r.path('images'), '--size', '5G',
+  r.json('recover', '--dry-run', kit, '--images', r.path('images'), '--size', '1G',
     r.path('recover-mnt'));
   r.json('check', r.meta, r.data);
   r.json('print', r.meta);
