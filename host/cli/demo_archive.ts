@@ -52,25 +52,30 @@ async function startAgent(io: CommandIo, mount: MountInfo, logPath: string): Pro
 }
 
 /**
- * The volume stores the path of its target. If the demo's directory was moved, reads of released
- * files would block, so this stores the new path.
- * @returns the path that the volume uses
+ * Corrects the path of the target in the stored policy. Otherwise a moved demo could not read its
+ * released files.
+ * @throws for a copy of a demo, because the change would retire the target of its original
  */
-async function followMove(mountPoint: string, target: string): Promise<string> {
+async function followMove(mountPoint: string, target: string): Promise<void> {
   const command = [SCOUTFS, 'archive', 'policy', '-p', mountPoint];
   const { stdout: text } = await promisify(execFile)(process.execPath, command);
   const stored = readPolicy(Buffer.from(text), 'the stored policy').policy.targets
     .flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []))
     .find((folder) => basename(folder) === basename(target)) ?? target;
-  if (fs.existsSync(stored)) return stored;
+  if (fs.existsSync(stored)) {
+    if (fs.realpathSync(stored) === fs.realpathSync(target)) return;
+    throw new Error(`it is a copy that still uses ${stored}; rename the original, and start again`);
+  }
+
+  const corrected = text.replace(JSON.stringify(stored), () => JSON.stringify(target));
+  if (corrected === text) throw new Error(`change ${stored} with 'scoutfs archive policy FILE'`);
 
   // policy.yaml may have edits that were never stored.
   const policy = `${target}.yaml`;
-  fs.writeFileSync(policy, text.replace(JSON.stringify(stored), () => JSON.stringify(target)));
+  fs.writeFileSync(policy, corrected);
   const { status, stderr } = await runCommand([process.execPath, ...command, policy]);
   fs.rmSync(policy);
   if (status !== 0) throw new Error(stderr.trim());
-  return target;
 }
 
 /**
@@ -83,7 +88,7 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
   const [first, last] = [mounts[0], mounts.at(-1)];
   if (first === undefined || last === undefined) return '';
   // A target belongs to one volume, and the images can be deleted and created again.
-  let target = join(baseDir, `archive-${hex16(first.fsid).slice(0, 6)}`);
+  const target = join(baseDir, `archive-${hex16(first.fsid).slice(0, 6)}`);
   if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !fs.existsSync(target)) {
     if (!create) return '';
     const policy = join(baseDir, 'policy.yaml');
@@ -97,9 +102,11 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     }
   } else {
     try {
-      target = await followMove(first.mountPoint, target);
+      await followMove(first.mountPoint, target);
     } catch (e) {
-      io.err(`${WARNING}the demo may not find its archive in ${target}: ${messageOf(e)}`);
+      io.err(`${WARNING}the demo starts no agent, so reads of released files block: ${
+        messageOf(e)}`);
+      return '';
     }
   }
 

@@ -81,7 +81,11 @@ void t.test('the demo', how, async (tt) => {
     { status: 0, err: /stopped the archive agent\n(.*: waiting: .*\n)*$/ });
   tt.strictSame(agentsOf(rig), []);
 
-  fs.renameSync(folder, moved);
+  spawnSync('cp', ['-a', folder, moved]);
+  tt.match(rig.scoutfs('demo', moved), { status: 0, err: /is a copy that still uses/ });
+  tt.strictSame(agentsOf(rig), [], 'a copy does not write to the target of its original');
+
+  fs.rmSync(folder, { recursive: true });
   fs.writeFileSync(join(moved, 'policy.yaml'), 'a draft that was never stored');
   tt.match(rig.must('demo', moved), `copies new files to ${moved}/archive-`);
   const read = spawnSync('tail', ['-n', '1', join(moved, 'mnt/numbers')],
