@@ -285,6 +285,7 @@ t.test('only a new sample ends the alert on missing objects', async (t) => {
 
   t.match(await timer.run(down('t-1')), /Not confirmed as repaired:\n.*lacks archived objects/,
     'the agent restarts during an outage');
+  t.ok((await check(down('t-1'))).undecided.includes('archive objects'));
 
   const targets = (down('t-2').report?.targets ?? [])
     .map((target) => (target.state === 'up' ? { ...target, lacksObjects: false } : target));
@@ -297,7 +298,7 @@ t.test('a lost identity file', async (t) => {
   const lost = withTarget({ lacksIdentity: true });
 
   t.match(await timer.run(lost), /New:\n.*t-1 cannot be decrypted[^]*kit .*--install/);
-  t.equal(await timer.run({ ...NOT_UPLOADED, report: { ...lost.report, failingLoops: 1 } }), '');
+  t.match(await timer.run({ report: { ...lost.report, failingLoops: 1 } }), /New:\n.*failing task/);
   t.match(await timer.run({}), HEALTHY);
 });
 

@@ -136,7 +136,8 @@ function targetFindings({ dir, report }: Agent): Finding[] {
         + 'or incomplete',
       `${DETAILS}; 'scoutfs archive kit --install KIT' restores a missing file`));
 
-  return [...failing, ...undecryptable, ...unowned].map(asCause);
+  // Without an older identity, the archiving continues, so that finding explains no other.
+  return [...[...failing, ...unowned].map(asCause), ...undecryptable];
 }
 
 /** A missing object does not stop the archiving, so it explains no other finding. */

@@ -9,7 +9,7 @@ import type { AgentReport } from '../../observe/archive/agent_report.js';
 import { lacksCurrentKit, recoveryPointText, reportIn }
   from '../../observe/archive/agent_report.js';
 import { ageText, counted, printable } from '../../util/text.js';
-import { currentReport } from './archive_checks.js';
+import { OBJECT_CHECK, currentReport } from './archive_checks.js';
 import { mountPointsOf, undecidedChecks } from './evidence.js';
 import type { CheckedFinding } from './examine.js';
 import { examine } from './examine.js';
@@ -78,10 +78,13 @@ export function verdictOf(f: Facts): Verdict {
   const dirs = [...new Set([...(f.setups ?? []).map(({ dir }) => dir),
     ...archived.map(({ mount }) => mount.mountPoint)])];
 
+  const byMount = [...undecided].map(([dir, checks]) =>
+    ({ mount_point: dir, checks, unsampled_targets: unsampledTargets(f, dir) }));
+  const anywhere = byMount.flatMap(({ checks, unsampled_targets: unsampled }) =>
+    (unsampled.length === 0 ? checks : [...checks, OBJECT_CHECK]));
+
   return { findings, volumes: dirs.map((dir) => summaryOf(f, findings, dir)),
-    undecided: [...new Set([...undecided.values()].flat())],
-    undecided_by_mount: [...undecided].map(([dir, checks]) =>
-      ({ mount_point: dir, checks, unsampled_targets: unsampledTargets(f, dir) })) };
+    undecided: [...new Set(anywhere)], undecided_by_mount: byMount };
 }
 
 export function summaryText(findings: readonly Pick<Finding, 'level'>[]): string {

@@ -4,18 +4,15 @@
  *
  * Invariants
  *   - it sends no request to a target
- *   - it reads ledgers only at its start, when the identities change, and until a check passes
+ *   - it reads ledgers only hourly, when the identities change, and while it has no result
  */
 import { REPORT_EVERY_MS } from '../../observe/archive/agent_report.js';
 import type { Keyring } from '../codec/keyring.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
 import { UnavailableError } from '../targets/target.js';
-import { MINUTE_MS } from '../tuning.js';
+import { HOUR_MS, MINUTE_MS } from '../tuning.js';
 import { sampledCopies } from './status_objects.js';
-
-/** The last container that needs a lacking identity can expire. */
-const RETRY_MS = 16 * MINUTE_MS;
 
 /** The public keys of this host's identities, as one string. */
 async function recipientsOf(keys: Keyring): Promise<string> {
@@ -38,16 +35,16 @@ export class IdentityWatch {
     }
 
     let checked: { recipients: string; atMs: number } | undefined;
-    const isFine = (): boolean => this.lacksIdentity.get(target) === false;
     while (!stop.stopped) {
       const recipients = await recipientsOf(keys);
       const atMs = clock.monotonicMs();
-      if (checked?.recipients !== recipients || (!isFine() && atMs - checked.atMs >= RETRY_MS)) {
+      const isCurrent = checked?.recipients === recipients && atMs - checked.atMs < HOUR_MS;
+      if (!isCurrent || !this.lacksIdentity.has(target)) {
         await this.check(target, keys);
         checked = { recipients, atMs };
       }
 
-      await stop.sleep(isFine() ? MINUTE_MS : REPORT_EVERY_MS);
+      await stop.sleep(this.lacksIdentity.get(target) === true ? REPORT_EVERY_MS : MINUTE_MS);
     }
   }
 
@@ -59,7 +56,7 @@ export class IdentityWatch {
       for (const { copy } of [...newest, ...oldest]) await target.codec?.checkKeyFor(copy.encoding);
       this.lacksIdentity.set(target, false);
     } catch (e) {
-      // The monitor's status read reports a volume that fails.
+      // Any other error is one of the volume, and proves nothing about the identities.
       if (e instanceof UnavailableError) this.lacksIdentity.set(target, true);
       else this.lacksIdentity.delete(target);
     }
