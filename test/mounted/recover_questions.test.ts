@@ -181,6 +181,7 @@ t.test('a drill passes only if a recovery would work', { skip }, async (t) => {
       kill -$1 $! || :; wait $! || :
     }
     is_clean() {
+      cat out; ls /var/lib/scoutfs; grep '/[.]recover/' /proc/mounts || :
       [ "$(ls -I health /var/lib/scoutfs)" = dumps ]; [ $(grep -c '/[.]recover/' /proc/mounts) = 0 ]
     }
     interrupt TERM; is_clean

@@ -13,11 +13,12 @@ import { constants } from 'node:os';
 import { join } from 'node:path';
 import type { Recovery } from '../../archiver.js';
 import { Directory, openMountedVolume, rebuild, utcText, verifyCatalogue } from '../../archiver.js';
+import { WARNING } from '../../disk/advice.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { readSafe } from '../../env/os/proc.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
-import { errnoError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { randomFsid } from '../../tools/mkfs.js';
 import { counted } from '../../util/text.js';
 import { recordRun } from '../health_records.js';
@@ -49,6 +50,8 @@ interface Drill extends Site {
   images: Devices;
   slot: SlotConfig;
   isInterrupted?: true;
+  /** The final clean-up. A second one at the same time could fail, and end the process early. */
+  ending?: Promise<void>;
 }
 
 function createImages({ dir, images }: Drill): void {
@@ -71,9 +74,12 @@ function cleanUpOnSignal(drill: Drill): () => void {
   const stop = (signal: NodeJS.Signals): void => {
     drill.isInterrupted = true;
     // This process has files open in the mount.
-    void call(drill.s, 'umount', [drill.mount], { force: true }).catch(() => undefined)
-      .then(() => cleanUp(drill))
-      .finally(() => process.exit(SIGNAL_STATUS + constants.signals[signal]));
+    drill.ending ??= call(drill.s, 'umount', [drill.mount], { force: true })
+      .catch(() => undefined).then(() => cleanUp(drill));
+    void drill.ending.catch((e: unknown) => {
+      drill.s.io.err(`${WARNING}${drill.dir} stays until the next drill: ${
+        asScoutfsError(e).message}`);
+    }).finally(() => process.exit(SIGNAL_STATUS + constants.signals[signal]));
   };
 
   for (const signal of SIGNALS) process.once(signal, stop);
@@ -164,6 +170,8 @@ Promise<void> {
     const { archiveId } = s.kit;
     const isConclusive = s.atMs === null && drill.isInterrupted !== true;
     if (archiveId !== null && isConclusive) recordRun(s.io, 'drill', archiveId, hasPassed);
-    return cleanUp(drill);
+
+    drill.ending ??= cleanUp(drill);
+    return drill.ending;
   }).finally(cancel);
 }
