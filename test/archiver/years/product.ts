@@ -187,8 +187,9 @@ export class Product {
     });
   }
 
-  async forget(target: string): Promise<void> {
-    await this.command(`forget ${target}`, (ctx) => archiver.forgetTarget(ctx, target));
+  async forget(target: string, confirm = false): Promise<void> {
+    await this.command(`forget ${confirm ? '--confirm ' : ''}${target}`,
+      (ctx) => archiver.forgetTarget(ctx, target, { confirm }));
   }
 
   /** `purge --confirm PATH`, killed after so many writes. */

@@ -113,6 +113,10 @@ export class Host {
   constructor(readonly name: string, readonly cluster: SimCluster) {
     this.mount = cluster.mount();
   }
+
+  get isFromDump(): boolean {
+    return this.versionMin > 0n;
+  }
 }
 
 export class Site {

@@ -10,15 +10,16 @@ import type { Routine } from './routine.js';
 import { accepted } from './routine.js';
 import type { TargetEntry } from './site.js';
 
-/** Repeats a step on the following days if it refuses. */
-async function patiently(r: Routine, step: () => Promise<unknown>): Promise<void> {
+/** Repeats a step on the following days if it refuses. Only the last attempt may confirm it. */
+async function patiently(r: Routine, step: (confirm: boolean) => Promise<unknown>,
+  mayConfirm = false): Promise<void> {
   for (let days = 0; days < 3; days++) {
-    if (await accepted(step())) return;
+    if (await accepted(step(false))) return;
     r.site.count('refusals');
     await r.wait(DAY_MS);
     await r.run();
   }
-  await step();
+  await step(mayConfirm);
 }
 
 /** Runs the manager until `status` shows no incomplete target. */
@@ -53,8 +54,13 @@ async function replace(r: Routine, old: TargetEntry): Promise<void> {
   await r.setPolicy({ targets: [...targets, added], copies: copies.map(swap),
     homeCopies: homeCopies?.map(swap) ?? null });
   await fill(r);
-  await patiently(r, () => r.product.forget(old.name));
-  await patiently(r, () => r.setPolicy({ targets: targets.map((t) => (t === old ? added : t)) }));
+
+  // A dump records objects that have expired since, and a lost target cannot show that it lacks
+  // them (reference/archive-commands.md). The oracle still requires every version afterwards.
+  const mayConfirm = old.storage.isScrapped && site.production.isFromDump;
+  const remaining = targets.map((t) => (t === old ? added : t));
+  await patiently(r, (confirm) => r.product.forget(old.name, confirm), mayConfirm);
+  await patiently(r, (confirm) => r.setPolicy({ targets: remaining }, confirm), mayConfirm);
   old.storage.isScrapped = true;
   await r.run();
 }
