@@ -74,6 +74,7 @@ export async function makeSite(t: Test, hostsNr: number): Promise<Site> {
 
   fs.mkdirSync(join(devices, 'backup'), { recursive: true });
   execFileSync('truncate', ['-s', '64G', 'scoutfs-meta', 'scoutfs-data'], { cwd: devices });
+  execFileSync('chmod', ['600', 'scoutfs-meta', 'scoutfs-data'], { cwd: devices });
   const deb = basename(buildPackage(devices, 'deb'));
   machines = makeMachines(disks, devices, net);
 
