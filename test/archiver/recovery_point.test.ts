@@ -240,6 +240,29 @@ void t.test('nor while a target has failed every listing of all parts', async (t
     if (isSecond) throw new TargetError('down', 'far', 'connection reset');
   };
 
-  t.equal((await reportAfter(9000)).recoveryPointSec, undefined);
+  const failed = await reportAfter(9000);
+  t.equal(failed.recoveryPointSec, undefined);
+  t.equal(failed.targets.find(({ name }) => name === 'far')?.state, 'down', 'with its cause');
   t.type((await reportAfter(2 * MINUTE_MS)).recoveryPointSec, 'number', 'the retry succeeds');
+});
+
+void t.test('a target that can be read but not listed is reported as failing', async (t) => {
+  const s = await archived(ONE + ON_DEMAND);
+  const reportAfter = startMonitor(t, s);
+  await reportAfter(10_000);
+
+  let isDenied = true;
+  s.near.onStep = ({ op }) => {
+    if (isDenied && op === 'list') throw new TargetError('refused', 'near', 'access denied');
+  };
+  await reportAfter(HOUR_MS);
+
+  const states = new Set();
+  for (let nr = 0; nr < 40; nr++) states.add((await reportAfter(MINUTE_MS)).targets[0]?.state);
+  t.strictSame([...states], ['down']);
+
+  isDenied = false;
+  const repaired = await reportAfter(17 * MINUTE_MS);
+  t.equal(repaired.targets[0]?.state, 'up');
+  t.type(repaired.recoveryPointSec, 'number');
 });

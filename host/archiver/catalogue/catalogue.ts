@@ -125,6 +125,13 @@ interface Listing {
   tenure: Tenure;
 }
 
+export interface Contradiction {
+  /** Null if no target could be listed. */
+  isFound: boolean | null;
+  /** The error message for each target that could not be listed. */
+  unreachable: readonly string[];
+}
+
 export class Catalogue {
   /** This process is the `adopt` for which all others wait (`state/recovery.ts`). */
   isAdopting = false;
@@ -329,17 +336,17 @@ export class Catalogue {
   }
 
   /**
-   * Whether the targets show another owner; null if none replies. It stores nothing.
+   * Whether the targets show another owner. It stores nothing.
    * @param withOldParts also finds another history that has ended long ago
    */
-  async contradiction(withOldParts: boolean):
-  Promise<{ isFound: boolean; hasAllTargets: boolean } | null> {
+  async contradiction(withOldParts: boolean): Promise<Contradiction> {
     await using files = await StateFiles.open(this.d.volume);
     const { store } = await this.listFrom(await files.read(), withOldParts ? 0 : Infinity);
-    if (store.reachable.length === 0) return null;
+    const { reachable, unreachable } = store;
+    if (reachable.length === 0) return { isFound: null, unreachable };
 
     const { refusal } = await judgeByTargets(this.d, files, store);
-    return { isFound: refusal !== null, hasAllTargets: store.unreachable.length === 0 };
+    return { isFound: refusal !== null, unreachable };
   }
 
   /** Whether the next use would drop the catalogue's state and start a new base. */

@@ -9,10 +9,11 @@
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
+import type { Contradiction } from '../catalogue/catalogue.js';
 import type { PooledTarget, TargetProblem } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
 import { HOUR_MS, MINUTE_MS } from '../tuning.js';
-import { missingObjects } from './status_objects.js';
+import { listingProblems, missingObjects } from './status_objects.js';
 
 const POLL_MS = 10_000;
 /** While a fault lasts, the pause doubles from a minute up to this. */
@@ -81,30 +82,31 @@ export class ContentsWatch {
   }
 
   /** A drill or a clone never owns the archive, and must not list all parts each time. */
-  private async isContradicted(): Promise<boolean | null> {
+  private async contradiction(): Promise<Contradiction> {
     const { catalogue } = this.ctx;
     const byNewestParts = await catalogue.contradiction(false);
-    if (byNewestParts === null) return null;
-    if (byNewestParts.isFound || !this.needsOldParts) return byNewestParts.isFound;
+    if (byNewestParts.isFound !== false || !this.needsOldParts) return byNewestParts;
 
     const byAllParts = await catalogue.contradiction(true);
-    if (byAllParts === null) return null;
-
-    this.needsOldParts = byAllParts.isFound || !byAllParts.hasAllTargets;
-    return byAllParts.isFound;
+    this.needsOldParts = byAllParts.isFound !== false || byAllParts.unreachable.length > 0;
+    return byAllParts;
   }
 
   private async check(): Promise<void> {
     const { ctx } = this;
-    const isContradicted = await this.isContradicted();
+    const { isFound: isContradicted, unreachable } = await this.contradiction();
+    // The probe reads only the marker, so it misses a target that cannot be listed.
+    const unlisted =
+      this.upTargets().flatMap(({ name }) => listingProblems(ctx, name, unreachable));
     if (isContradicted === null) {
+      this.failures = unlisted;
       this.forgetConfirmations(ctx.targets.all);
       return;
     }
 
     // Another owner may have deleted objects that this volume records.
     const up = isContradicted ? [] : this.upTargets();
-    const problems = isContradicted ? [] : await missingObjects(ctx, up);
+    const problems = isContradicted ? unlisted : [...await missingObjects(ctx, up), ...unlisted];
     this.lacksOwnership = isContradicted;
     this.hasReachedTarget = true;
     this.failures = problems.filter(({ kind }) => kind !== 'unavailable');

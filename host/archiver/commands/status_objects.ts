@@ -42,6 +42,13 @@ function missing(ctx: Context, { name, spec }: PooledTarget, what: string): Targ
     + `${sharing}put the object back, or if it is lost, run 'scoutfs archive verify'`);
 }
 
+/** @param unreachable the errors of a listing of several targets */
+export function listingProblems(ctx: Context, name: string, unreachable: readonly string[]):
+TargetProblem[] {
+  return unreachable.filter((message) => message.startsWith(`target ${name}:`))
+    .map((message) => problemOf(ctx, name, 'down', message));
+}
+
 /** The confirmed parts in a range of numbers, each with the listed targets that have it. */
 async function holdersOfParts(files: StateFiles, store: PartStore, first: number, last: number):
 Promise<{ number: number; holders: string[] }[]> {
@@ -73,10 +80,7 @@ Promise<TargetProblem[]> {
 
   return targets.flatMap((target, i) => {
     const { io, name } = target;
-    if (!store.reachable.includes(io)) {
-      return store.unreachable.filter((message) => message.startsWith(`target ${name}:`))
-        .map((message) => problemOf(ctx, name, 'down', message));
-    }
+    if (!store.reachable.includes(io)) return listingProblems(ctx, name, store.unreachable);
 
     // Of a later part, the volume records only that some target has accepted it.
     const lacking = needed.find(({ number, holders }) => (number <= (seen[i] ?? 0)
