@@ -127,6 +127,22 @@ t.test('release 0.4.0 reads a new kit', { skip: skipWithoutCommit(RELEASE_0_4_0)
   t.strictSame([read(host.id), read(host.keys)], [`${A.identity}\n`, KEYS_TEXT]);
 });
 
+t.test('an installation fails if the agent would refuse a key file of the host', async (t) => {
+  const host = new Host();
+  await host.write();
+  const install = () => scoutfs(dir, 'archive', 'kit', '--install', host.kit);
+
+  for (const path of [host.id, host.keys]) {
+    fs.chmodSync(path, 0o644);
+    const { status, stdout, stderr } = await install();
+    t.strictSame([status, stdout], [1, '']);
+    t.match(stderr, `${path}: mode 0644 gives other users access`);
+
+    fs.chmodSync(path, 0o600);
+    t.match(await install(), { status: 0, stdout: 'This host has all files of the kit.' });
+  }
+});
+
 t.test('a kit survives no-break spaces in a Windows code page', async (t) => {
   const text = read(`${FIXTURE}/encoded-copy.kit`);
 

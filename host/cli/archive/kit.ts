@@ -6,6 +6,9 @@ import { installKit, readIdentities, readKit, saveKit, withSpareAdvice }
   from '../../admin/kit/kit_file.js';
 import type { Kit } from '../../admin/kit/kit_format.js';
 import { checkAccess, utcText } from '../../archiver.js';
+import { WARNING } from '../../disk/advice.js';
+import { readSecretFile } from '../../env/os/secret_file.js';
+import { asScoutfsError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
@@ -32,10 +35,25 @@ async function check(args: Args, io: CommandIo, kit: Kit): Promise<number> {
   return targets.every(({ partMs, problem }) => problem === null && partMs !== null) ? 0 : 1;
 }
 
-function install(io: CommandIo, kit: Kit): number {
+/** The reasons why the agent would refuse this host's key files, such as their mode or owner. */
+async function keyFileFaults({ files }: Kit): Promise<string[]> {
+  const faults: string[] = [];
+  for (const { kind, name } of files) {
+    if (kind !== 'identity' && kind !== 'keys') continue;
+    await readSecretFile(name).catch((e: unknown) => faults.push(asScoutfsError(e).message));
+  }
+  return faults;
+}
+
+async function install(io: CommandIo, kit: Kit): Promise<number> {
   const files = installKit(kit, io);
-  if (files.every(({ action }) => action === 'same')) io.out('This host has all files of the kit.');
   io.result({ files });
+
+  const faults = await keyFileFaults(kit);
+  for (const fault of faults) io.err(`${WARNING}the agent cannot use ${printable(fault)}`);
+  if (faults.length > 0) return 1;
+
+  if (files.every(({ action }) => action === 'same')) io.out('This host has all files of the kit.');
   return files.some(({ action }) => action === 'keep') ? 1 : 0;
 }
 
