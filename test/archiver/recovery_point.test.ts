@@ -35,6 +35,14 @@ function addGaps(s: Scene): Promise<void> {
   });
 }
 
+/** @returns the key of an owner record that is newer than the volume's */
+function addForeignOwner({ objects }: Scene['near']): string {
+  const [key = '', record] = [...objects].find(([each]) => each.includes('/owner.')) ?? [];
+  const foreign = key.replace(/owner\.\d+/, 'owner.99');
+  if (record !== undefined) objects.set(foreign, record);
+  return foreign;
+}
+
 function statusOf(s: Scene): Promise<ArchiveStatus> {
   s.cluster.commitAll();
   return s.with((ctx) => new StatusReader(ctx).read({}));
@@ -200,15 +208,32 @@ void t.test('an agent that starts during an outage knows nothing about the objec
 
 void t.test('a new agent claims no recovery point for an archive of another volume', async (t) => {
   const s = await archived(ONE + ON_DEMAND);
-  const [key = '', record] = [...s.near.objects].find(([each]) => each.includes('/owner.')) ?? [];
-  if (record !== undefined) s.near.objects.set(key.replace(/owner\.\d+/, 'owner.99'), record);
+  addForeignOwner(s.near);
 
   const report = await startMonitor(t, s)(10_000);
   t.equal(report.lacksOwnership, true);
   t.equal(report.recoveryPointSec, undefined);
 });
 
-void t.test('nor if a target has old parts of another history', async (t) => {
+void t.test('an outage of the target that shows the other owner is no repair', async (t) => {
+  const s = await archived(TWO + ON_DEMAND);
+  const foreign = addForeignOwner(s.far);
+  const reportAfter = startMonitor(t, s);
+  t.equal((await reportAfter(10_000)).lacksOwnership, true);
+
+  s.far.failing = 'down';
+  t.equal((await reportAfter(20 * MINUTE_MS)).lacksOwnership, true);
+
+  s.far.failing = null;
+  s.near.failing = 'down';
+  t.equal((await reportAfter(20 * MINUTE_MS)).lacksOwnership, true);
+
+  s.far.objects.delete(foreign);
+  t.equal((await reportAfter(20 * MINUTE_MS)).lacksOwnership, undefined,
+    'the outage of another target does not hide the repair');
+});
+
+void t.test('no recovery point if a target has old parts of another history', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);
   await put(s.mount, { old: 'old' });
   await archive(s);
@@ -230,7 +255,7 @@ void t.test('nor if a target has old parts of another history', async (t) => {
   t.equal(report.lacksOwnership, true, 'also after several checks');
 });
 
-void t.test('nor while a target has failed every listing of all parts', async (t) => {
+void t.test('nor before all parts of every target have been listed', async (t) => {
   const s = await archived(TWO + ON_DEMAND);
   const reportAfter = startMonitor(t, s);
   let listings = 0;
@@ -259,7 +284,7 @@ void t.test('a target that can be read but not listed is reported as failing', a
 
   const states = new Set();
   for (let nr = 0; nr < 40; nr++) states.add((await reportAfter(MINUTE_MS)).targets[0]?.state);
-  t.strictSame([...states], ['down']);
+  t.strictSame([...states], ['refused']);
 
   isDenied = false;
   const repaired = await reportAfter(17 * MINUTE_MS);

@@ -128,8 +128,7 @@ interface Listing {
 export interface Contradiction {
   /** Null if no target could be listed. */
   isFound: boolean | null;
-  /** The error message for each target that could not be listed. */
-  unreachable: readonly string[];
+  listErrors: PartStore['listErrors'];
 }
 
 export class Catalogue {
@@ -342,11 +341,11 @@ export class Catalogue {
   async contradiction(withOldParts: boolean): Promise<Contradiction> {
     await using files = await StateFiles.open(this.d.volume);
     const { store } = await this.listFrom(await files.read(), withOldParts ? 0 : Infinity);
-    const { reachable, unreachable } = store;
-    if (reachable.length === 0) return { isFound: null, unreachable };
+    const { reachable, listErrors } = store;
+    if (reachable.length === 0) return { isFound: null, listErrors };
 
     const { refusal } = await judgeByTargets(this.d, files, store);
-    return { isFound: refusal !== null, unreachable };
+    return { isFound: refusal !== null, listErrors };
   }
 
   /** Whether the next use would drop the catalogue's state and start a new base. */

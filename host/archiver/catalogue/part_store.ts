@@ -8,7 +8,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { StallError } from '../targets/stall.js';
 import type { CallOptions, ObjectEntry, Target } from '../targets/target.js';
-import { UnavailableError, collect, failureOf } from '../targets/target.js';
+import { TargetError, UnavailableError, collect, failureOf } from '../targets/target.js';
 import type { PartContents, PartName } from './part.js';
 import { PART_BYTES_MAX, PART_PREFIX, Part, keysFrom, parsePartKey } from './part.js';
 
@@ -40,8 +40,8 @@ export class PartStore {
   /** Ascending by number. */
   readonly parts: ListedPart[] = [];
   readonly reachable: Target[] = [];
-  /** The error message for each target that could not be listed. */
-  readonly unreachable: string[] = [];
+  /** One for each target that could not be listed. */
+  readonly listErrors: TargetError[] = [];
   /** The objects that are not parts, such as the index. */
   readonly others: ListedObject[] = [];
   /** Why a part that was read could not be decrypted or trusted. */
@@ -67,11 +67,16 @@ export class PartStore {
     }));
     for (const listing of listings) {
       if (listing.status === 'fulfilled') store.add(listing.value.target, listing.value.entries);
-      else if (failureOf(listing.reason) === null) throw listing.reason;
-      else store.unreachable.push(asScoutfsError(listing.reason).message);
+      else if (listing.reason instanceof TargetError) store.listErrors.push(listing.reason);
+      else throw listing.reason;
     }
     store.parts.sort((a, b) => a.id < b.id ? -1 : 1);
     return store;
+  }
+
+  /** The messages of `listErrors`. */
+  get unreachable(): string[] {
+    return this.listErrors.map(({ message }) => message);
   }
 
   find(id: string): ListedPart | undefined {

@@ -4,6 +4,7 @@
  *
  * Invariants
  *   - only a complete sample of a target shows that it has its objects, or ends a finding
+ *   - a lack of ownership ends only when the targets that have shown it are listed again
  *   - a target is sampled again when it returns from an outage
  *   - it changes nothing in the volume or on a target
  */
@@ -20,18 +21,23 @@ const POLL_MS = 10_000;
 const RETRY_MAX_MS = 16 * MINUTE_MS;
 
 export class ContentsWatch {
-  /** The targets show that this volume may not write to them. */
-  lacksOwnership = false;
   /** A target has no entry while nothing is known about it. */
   readonly lacksObjects = new Map<PooledTarget, boolean>();
   /** Why the last sample of a target has failed. */
   private failures: TargetProblem[] = [];
+  /** The targets whose last listing has shown another owner. */
+  private contradicting: string[] = [];
   private hasReachedTarget = false;
   /** Until all parts of all targets have been listed. A target can come back with other ones. */
   private needsOldParts = true;
   private lastError = '';
 
   constructor(private readonly ctx: Context, private readonly log: Log) {}
+
+  /** The targets show that this volume may not write to them. */
+  get lacksOwnership(): boolean {
+    return this.contradicting.length > 0;
+  }
 
   get isConfirmed(): boolean {
     return !this.lacksOwnership && !this.needsOldParts &&
@@ -88,26 +94,30 @@ export class ContentsWatch {
     if (byNewestParts.isFound !== false || !this.needsOldParts) return byNewestParts;
 
     const byAllParts = await catalogue.contradiction(true);
-    this.needsOldParts = byAllParts.isFound !== false || byAllParts.unreachable.length > 0;
+    this.needsOldParts = byAllParts.isFound !== false || byAllParts.listErrors.length > 0;
     return byAllParts;
   }
 
   private async check(): Promise<void> {
     const { ctx } = this;
-    const { isFound: isContradicted, unreachable } = await this.contradiction();
+    const { isFound, listErrors } = await this.contradiction();
     // The probe reads only the marker, so it misses a target that cannot be listed.
-    const unlisted =
-      this.upTargets().flatMap(({ name }) => listingProblems(ctx, name, unreachable));
-    if (isContradicted === null) {
+    const unlisted = this.upTargets().flatMap(({ name }) => listingProblems(ctx, name, listErrors));
+    if (isFound === null) {
       this.failures = unlisted;
       this.forgetConfirmations(ctx.targets.all);
       return;
     }
 
+    const isListed = (name: string): boolean => !listErrors.some(({ target }) => target === name);
+    const contradicting = isFound ? ctx.targets.all.map(({ name }) => name).filter(isListed)
+      : this.contradicting.filter((name) => !isListed(name));
+    const isContradicted = contradicting.length > 0;
+
     // Another owner may have deleted objects that this volume records.
     const up = isContradicted ? [] : this.upTargets();
     const problems = isContradicted ? unlisted : [...await missingObjects(ctx, up), ...unlisted];
-    this.lacksOwnership = isContradicted;
+    this.contradicting = contradicting;
     this.hasReachedTarget = true;
     this.failures = problems.filter(({ kind }) => kind !== 'unavailable');
 

@@ -7,6 +7,8 @@
  *   - it reads ledgers only hourly, when the identities change, and while it has no result
  */
 import { REPORT_EVERY_MS } from '../../observe/archive/agent_report.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { Log } from '../../observe/log.js';
 import type { Keyring } from '../codec/keyring.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
@@ -23,8 +25,9 @@ async function recipientsOf(keys: Keyring): Promise<string> {
 export class IdentityWatch {
   /** A target has no entry while nothing is known about it. */
   readonly lacksIdentity = new Map<PooledTarget, boolean>();
+  private lastError = '';
 
-  constructor(private readonly ctx: Context) {}
+  constructor(private readonly ctx: Context, private readonly log: Log) {}
 
   async run(target: PooledTarget): Promise<void> {
     const { stop, effects: { clock } } = this.ctx;
@@ -56,9 +59,18 @@ export class IdentityWatch {
       for (const { copy } of [...newest, ...oldest]) await target.codec?.checkKeyFor(copy.encoding);
       this.lacksIdentity.set(target, false);
     } catch (e) {
-      // Any other error is one of the volume, and proves nothing about the identities.
       if (e instanceof UnavailableError) this.lacksIdentity.set(target, true);
-      else this.lacksIdentity.delete(target);
+      else this.fail(target, e);
     }
+  }
+
+  /** An error of the volume proves nothing about the identities. */
+  private fail(target: PooledTarget, e: unknown): void {
+    this.lacksIdentity.delete(target);
+
+    const { message } = asScoutfsError(e);
+    if (message === this.lastError || this.ctx.stop.stopped) return;
+    this.lastError = message;
+    this.log.warn(`check of the identities for monitoring: ${message}`);
   }
 }

@@ -195,7 +195,7 @@ export class Monitor {
       await Context.open({ ...this.effects, log: silentLog }, { agentWatch, markers });
     const forget = this.stop.onStop(() => { ctx.stop.stop(); });
     try {
-      const identities = new IdentityWatch(ctx);
+      const identities = new IdentityWatch(ctx, this.effects.log);
       for (const target of ctx.targets.all) {
         void this.probe(ctx, target);
         void identities.run(target);

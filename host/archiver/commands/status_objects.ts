@@ -8,7 +8,6 @@
  *   - an object is missing only if the volume records it both before and after the request
  *   - a lagging or new target is asked only for what it is known to have received
  */
-import { asScoutfsError } from '../../observe/errors.js';
 import { isOnTarget, lastSeenPart } from '../catalogue/coverage.js';
 import { numberOfId } from '../catalogue/part.js';
 import { PartStore } from '../catalogue/part_store.js';
@@ -20,7 +19,7 @@ import { countsForPolicy, isSameObject, ledgerEntries, readLedger, storedOf }
 import type { LedgerEntry } from '../state/ledger_dirs.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
-import { failureOf } from '../targets/target.js';
+import { TargetError } from '../targets/target.js';
 
 /** The most ledgers that are read to find a copy on each target. */
 const LEDGERS_MAX = 256;
@@ -42,11 +41,14 @@ function missing(ctx: Context, { name, spec }: PooledTarget, what: string): Targ
     + `${sharing}put the object back, or if it is lost, run 'scoutfs archive verify'`);
 }
 
-/** @param unreachable the errors of a listing of several targets */
-export function listingProblems(ctx: Context, name: string, unreachable: readonly string[]):
+function failedRequest(ctx: Context, name: string, { kind, message }: TargetError): TargetProblem {
+  return problemOf(ctx, name, kind === 'refused' ? kind : 'down', message);
+}
+
+/** @param errors those of a listing of several targets */
+export function listingProblems(ctx: Context, name: string, errors: readonly TargetError[]):
 TargetProblem[] {
-  return unreachable.filter((message) => message.startsWith(`target ${name}:`))
-    .map((message) => problemOf(ctx, name, 'down', message));
+  return errors.filter(({ target }) => target === name).map((e) => failedRequest(ctx, name, e));
 }
 
 /** The confirmed parts in a range of numbers, each with the listed targets that have it. */
@@ -80,7 +82,7 @@ Promise<TargetProblem[]> {
 
   return targets.flatMap((target, i) => {
     const { io, name } = target;
-    if (!store.reachable.includes(io)) return listingProblems(ctx, name, store.unreachable);
+    if (!store.reachable.includes(io)) return listingProblems(ctx, name, store.listErrors);
 
     // Of a later part, the volume records only that some target has accepted it.
     const lacking = needed.find(({ number, holders }) => (number <= (seen[i] ?? 0)
@@ -109,12 +111,8 @@ async function checkCopy(ctx: Context, id: bigint, copy: Copy): Promise<TargetPr
     const { size } = await target.io.stat(copy.key);
     if (size === storedOf(copy).size) return [];
   } catch (e) {
-    const failure = failureOf(e);
-    if (failure === null) throw e;
-    if (failure !== 'missing') {
-      const kind = failure === 'refused' ? failure : 'down';
-      return [problemOf(ctx, target.name, kind, asScoutfsError(e).message)];
-    }
+    if (!(e instanceof TargetError)) throw e;
+    if (e.kind !== 'missing') return [failedRequest(ctx, target.name, e)];
   }
 
   const recorded = liveCopies(await readLedger(ctx.volume, id));
