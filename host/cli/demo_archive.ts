@@ -5,7 +5,7 @@
  */
 import { execFile, spawn } from 'node:child_process';
 import * as fs from 'node:fs';
-import { basename, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { STATE_DIR, readPolicy } from '../archiver.js';
@@ -51,24 +51,36 @@ async function startAgent(io: CommandIo, mount: MountInfo, logPath: string): Pro
   io.err(`${WARNING}the archive agent of ${mount.mountPoint} has not started: see ${logPath}`);
 }
 
+/** Identifies the demo whose directory contains the target; null if there is none. */
+function demoAround(target: string): string | null {
+  const image = fs.statSync(join(dirname(target), 'meta.img'), { throwIfNoEntry: false });
+  return image === undefined ? null : `${image.dev}:${image.ino}`;
+}
+
 /**
  * Corrects the path of the target in the stored policy. Otherwise a moved demo could not read its
  * released files.
+ * @returns the path in use; the user may have moved the target out of the demo
  * @throws for a copy of a demo, because the change would retire the target of its original
  */
-async function followMove(mountPoint: string, target: string): Promise<void> {
+async function followMove(mountPoint: string, target: string): Promise<string> {
   const command = [SCOUTFS, 'archive', 'policy', '-p', mountPoint];
   const { stdout: text } = await promisify(execFile)(process.execPath, command);
   const stored = readPolicy(Buffer.from(text), 'the stored policy').policy.targets
     .flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []))
     .find((folder) => basename(folder) === basename(target)) ?? target;
   if (fs.existsSync(stored)) {
-    if (fs.realpathSync(stored) === fs.realpathSync(target)) return;
-    throw new Error(`it is a copy that still uses ${stored}; rename the original, and start again`);
+    const owner = demoAround(stored);
+    if (owner === null || owner === demoAround(target)) return stored;
+    throw new Error(`this demo is a copy that still uses ${stored}; before any archive command, `
+      + `rename ${dirname(stored)} and start this demo again`);
   }
 
   const corrected = text.replace(JSON.stringify(stored), () => JSON.stringify(target));
-  if (corrected === text) throw new Error(`change ${stored} with 'scoutfs archive policy FILE'`);
+  if (corrected === text) {
+    throw new Error(
+      `change the target from ${stored} to ${target} with 'scoutfs archive policy FILE'`);
+  }
 
   // policy.yaml may have edits that were never stored.
   const policy = `${target}.yaml`;
@@ -76,6 +88,7 @@ async function followMove(mountPoint: string, target: string): Promise<void> {
   const { status, stderr } = await runCommand([process.execPath, ...command, policy]);
   fs.rmSync(policy);
   if (status !== 0) throw new Error(stderr.trim());
+  return target;
 }
 
 /**
@@ -88,7 +101,7 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
   const [first, last] = [mounts[0], mounts.at(-1)];
   if (first === undefined || last === undefined) return '';
   // A target belongs to one volume, and the images can be deleted and created again.
-  const target = join(baseDir, `archive-${hex16(first.fsid).slice(0, 6)}`);
+  let target = join(baseDir, `archive-${hex16(first.fsid).slice(0, 6)}`);
   if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !fs.existsSync(target)) {
     if (!create) return '';
     const policy = join(baseDir, 'policy.yaml');
@@ -102,7 +115,7 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     }
   } else {
     try {
-      await followMove(first.mountPoint, target);
+      target = await followMove(first.mountPoint, target);
     } catch (e) {
       io.err(`${WARNING}the demo starts no agent, so reads of released files block: ${
         messageOf(e)}`);

@@ -83,7 +83,7 @@ void t.test('the demo', how, async (tt) => {
 
   spawnSync('cp', ['-a', folder, moved]);
   tt.match(rig.scoutfs('demo', moved), { status: 0, err: /is a copy that still uses/ });
-  tt.strictSame(agentsOf(rig), [], 'a copy does not write to the target of its original');
+  tt.strictSame(agentsOf(rig), [], 'a copy starts no agent');
 
   fs.rmSync(folder, { recursive: true });
   fs.writeFileSync(join(moved, 'policy.yaml'), 'a draft that was never stored');
@@ -91,6 +91,14 @@ void t.test('the demo', how, async (tt) => {
   const read = spawnSync('tail', ['-n', '1', join(moved, 'mnt/numbers')],
     { encoding: 'utf8', timeout: 60_000, killSignal: 'SIGKILL' });
   tt.equal(read.stdout, '1000000\n', 'a moved demo stages its released files');
+
+  const [target = ''] = fs.readdirSync(moved).filter((name) => name.startsWith('archive-'));
+  const policy = join(moved, 'policy.yaml');
+  spawnSync('cp', ['-a', join(moved, target), rig.dir]);
+  fs.writeFileSync(policy, `targets: {demo: {folder: ${join(rig.dir, target)}}}`);
+  rig.must('archive', 'policy', '-p', join(moved, 'mnt'), policy);
+  tt.match(rig.must('demo', moved), `copies new files to ${join(rig.dir, target)}.`,
+    'a demo whose target has moved is not a copy');
 });
 
 void t.test('the demo of three nodes', nightlyOnly, async (tt) => {
