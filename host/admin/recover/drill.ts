@@ -77,8 +77,8 @@ function cleanUpOnSignal(drill: Drill): () => void {
     drill.ending ??= call(drill.s, 'umount', [drill.mount], { force: true })
       .catch(() => undefined).then(() => cleanUp(drill));
     void drill.ending.catch((e: unknown) => {
-      drill.s.io.err(`${WARNING}${drill.dir} stays until the next drill: ${
-        asScoutfsError(e).message}`);
+      drill.s.io.err(`${WARNING}the next drill removes what is left of ${drill.mount} and ${
+        drill.dir}: ${asScoutfsError(e).message}`);
     }).finally(() => process.exit(SIGNAL_STATUS + constants.signals[signal]));
   };
 
