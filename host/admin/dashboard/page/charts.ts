@@ -54,7 +54,6 @@ const WINDOW_MIN_SECS = 60;
 const TIME_STEPS = [60, 120, 300];
 const LEAST_SECS = 1e-5;
 // The enum has no values at run time.
-// eslint-disable-next-line @typescript-eslint/no-unsafe-enum-assignment
 const LOG: uPlot.Scale.Distr = 3;
 
 function powersOfTen(min: number, max: number): number[] {
