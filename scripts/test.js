@@ -8,7 +8,8 @@
  *   unmounted        `npm run check`: `quick` and `slow` without the package test
  *   mounted          tests on real mounts
  *   sync-log         most of those, on volumes with the sync log
- *   long             the nightly variants
+ *   ci               `.ci/run`: `slow` and `mounted` without test/nightly-files.txt
+ *   long             the nightly variants, and the files of that list
  *   coverage         scripts/coverage.js: `quick` and `slow`
  *
  *   WORD             only the files whose path contains one of the words

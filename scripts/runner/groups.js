@@ -1,8 +1,9 @@
 /**
  * The test files, the groups that select them, and the conditions under which each file runs.
  *
- * Every file is in exactly one of `quick`, `slow` and `mounted`. Apart from `unmounted`, the other
- * groups are variants: they run some of the same files with another environment.
+ * Every file is in exactly one of `quick`, `slow` and `mounted`. Apart from `unmounted` and `ci`,
+ * the other groups are variants: they run some of the same files with another environment. A slow
+ * or mounted file that `ci` leaves out is in `long`.
  */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -18,6 +19,8 @@ export const END_TO_END = 'mounted/package';
  * log. Neither has the generator of large volumes.
  */
 const WITHOUT_SYNC_LOG = /^(mounted\/(?!restart$)|failover\/upgrade|archiver\/mounted\/large$)/;
+/** The first word of each line that is not a comment. */
+const NIGHTLY_FILES = new Set(readIfExists('test/nightly-files.txt')?.match(/^[^#\s]+/gm));
 const LONG_TIMEOUT_S = 30_000;
 /** A short test ends before most optimized code pays off. V8's options differ between versions. */
 const OPTIMIZE_LATE = process.version.startsWith('v20.') ? ['--interrupt-budget=1000000'] : [];
@@ -44,7 +47,7 @@ const VARIANTS = {
   },
   long: {
     // The tests in coherence/ call nightly() through their kit.
-    has: (file) => file.name.startsWith('coherence/') ||
+    has: (file) => file.name.startsWith('coherence/') || NIGHTLY_FILES.has(file.name) ||
       /[nN]ightly\(\)/.test(readIfExists(file.path)),
     conditions: (file) => ({
       env: { SCOUTFS_NIGHTLY: '1', TAP_TIMEOUT: `${LONG_TIMEOUT_S}` },
@@ -59,7 +62,7 @@ const VARIANTS = {
 };
 
 export const SUITE_NAMES = Object.keys(SUITES);
-export const GROUP_NAMES = [...SUITE_NAMES, 'unmounted', ...Object.keys(VARIANTS)];
+export const GROUP_NAMES = [...SUITE_NAMES, 'unmounted', 'ci', ...Object.keys(VARIANTS)];
 
 function describeFile(path) {
   const name = path.replace(/(\.slow)?\.test\.js$/, '');
@@ -81,6 +84,9 @@ export function filesOf(group, words = []) {
     .map(describeFile);
 
   if (group === 'unmounted') return files.filter((file) => !file.isMounted);
+  if (group === 'ci') {
+    return files.filter((file) => file.suite !== 'quick' && !NIGHTLY_FILES.has(file.name));
+  }
 
   const variant = VARIANTS[group];
   if (variant === undefined) return files.filter((file) => file.suite === group);
