@@ -60,7 +60,7 @@ function demoAround(target: string): string | null {
 /**
  * Corrects the path of the target in the stored policy. Otherwise a moved demo could not read its
  * released files.
- * @returns the path in use; the user may have moved the target out of the demo
+ * @returns where new files go; the user may have moved or replaced the target
  * @throws for a copy of a demo, because the change would retire the target of its original
  */
 async function followMove(mountPoint: string, target: string): Promise<string> {
@@ -68,12 +68,17 @@ async function followMove(mountPoint: string, target: string): Promise<string> {
   const { stdout: text } = await promisify(execFile)(process.execPath, command);
   const stored = readPolicy(Buffer.from(text), 'the stored policy').policy.targets
     .flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []))
-    .find((folder) => basename(folder) === basename(target)) ?? target;
+    .find((folder) => basename(folder) === basename(target));
+  if (stored === undefined) return 'the targets of the stored policy';
+
   if (fs.existsSync(stored)) {
     const owner = demoAround(stored);
     if (owner === null || owner === demoAround(target)) return stored;
     throw new Error(`this demo is a copy that still uses ${stored}; before any archive command, `
       + `rename ${dirname(stored)} and start this demo again`);
+  }
+  if (!fs.existsSync(target)) {
+    throw new Error(`the target ${stored} is missing; put it back, and start this demo again`);
   }
 
   const corrected = text.replace(JSON.stringify(stored), () => JSON.stringify(target));
@@ -101,8 +106,12 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
   const [first, last] = [mounts[0], mounts.at(-1)];
   if (first === undefined || last === undefined) return '';
   // A target belongs to one volume, and the images can be deleted and created again.
-  let target = join(baseDir, `archive-${hex16(first.fsid).slice(0, 6)}`);
-  if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !fs.existsSync(target)) {
+  const target = join(baseDir, `archive-${hex16(first.fsid).slice(0, 6)}`);
+  const logPath = join(baseDir, 'archive.log');
+  // The agents' log remains when the user moves the target away.
+  const isDemoArchive = fs.existsSync(target) || fs.existsSync(logPath);
+  let destination = target;
+  if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !isDemoArchive) {
     if (!create) return '';
     const policy = join(baseDir, 'policy.yaml');
     // With a shorter delay, the agent can get ahead of the example's `archive copy`.
@@ -115,7 +124,7 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     }
   } else {
     try {
-      target = await followMove(first.mountPoint, target);
+      destination = await followMove(first.mountPoint, target);
     } catch (e) {
       io.err(`${WARNING}the demo starts no agent, so reads of released files block: ${
         messageOf(e)}`);
@@ -123,12 +132,12 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     }
   }
 
-  await Promise.all(mounts.map((m) => startAgent(io, m, join(baseDir, 'archive.log'))));
+  await Promise.all(mounts.map((m) => startAgent(io, m, logPath)));
   const deviceBytes = fs.statSync(join(baseDir, 'data.img')).size;
   const overflowFiles = Math.ceil(1.25 * deviceBytes / OVERFLOW_FILE_BYTES);
   const [file, same] = [first, last].map((m) => shellWord(join(m.mountPoint, 'numbers')));
   const scoutfs = programCommand();
-  return `An archive agent copies new files to ${target}.
+  return `An archive agent copies new files to ${destination}.
 Watch a file leave the volume and come back when it is read:
 
     seq 1000000 > ${file ?? ''} && ${scoutfs} archive copy ${file ?? ''}

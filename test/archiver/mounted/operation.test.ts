@@ -92,13 +92,24 @@ void t.test('the demo', how, async (tt) => {
     { encoding: 'utf8', timeout: 60_000, killSignal: 'SIGKILL' });
   tt.equal(read.stdout, '1000000\n', 'a moved demo stages its released files');
 
-  const [target = ''] = fs.readdirSync(moved).filter((name) => name.startsWith('archive-'));
-  const policy = join(moved, 'policy.yaml');
-  spawnSync('cp', ['-a', join(moved, target), rig.dir]);
-  fs.writeFileSync(policy, `targets: {demo: {folder: ${join(rig.dir, target)}}}`);
-  rig.must('archive', 'policy', '-p', join(moved, 'mnt'), policy);
-  tt.match(rig.must('demo', moved), `copies new files to ${join(rig.dir, target)}.`,
+  const [name = ''] = fs.readdirSync(moved).filter((each) => each.startsWith('archive-'));
+  const moveTarget = (from: string, to: string): void => {
+    const policy = join(moved, 'policy.yaml');
+    spawnSync('cp', ['-a', from, to]);
+    fs.writeFileSync(policy, `targets: {demo: {folder: ${to}}}`);
+    rig.must('archive', 'policy', '-p', join(moved, 'mnt'), policy);
+  };
+
+  const outside = join(rig.dir, name);
+  moveTarget(join(moved, name), outside);
+  tt.match(rig.must('demo', moved), `copies new files to ${outside}.`,
     'a demo whose target has moved is not a copy');
+
+  moveTarget(outside, join(rig.dir, 'renamed'));
+  rig.must('umount', join(moved, 'mnt'));
+  fs.rmSync(join(moved, name), { recursive: true });
+  tt.match(rig.must('demo', moved), 'copies new files to the targets of the stored policy');
+  tt.equal(agentsOf(rig).length, 1, 'the agent starts without the old directory');
 });
 
 void t.test('the demo of three nodes', nightlyOnly, async (tt) => {
