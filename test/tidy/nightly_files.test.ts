@@ -16,7 +16,7 @@ const without = (names: string[], others: string[]): string[] =>
 
 t.test('the files that CI leaves to the nightly run', async (t) => {
   const rows = readFileSync(join(repoDir, 'test/nightly-files.txt'), 'utf8').split('\n')
-    .filter((line) => /^[^#]/.test(line)).map((line) => line.split(/[ |]+/));
+    .filter((line) => /^[^#]/.test(line)).map((line) => line.split(/[ |]+/).filter(Boolean));
   const listed = rows.map(([name = '']) => name).sort();
   const related = rows.flatMap((row) => row.slice(1));
   const inCi = filesOf('quick', 'ci');

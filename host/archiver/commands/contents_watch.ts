@@ -4,7 +4,7 @@
  *
  * Invariants
  *   - only a complete sample of a target shows that it has its objects, or ends a finding
- *   - a lack of ownership ends only when the targets that have shown it are listed again
+ *   - a lack of ownership ends only when each target of the last such finding is listed again
  *   - a target is sampled again when it returns from an outage
  *   - it changes nothing in the volume or on a target
  */
@@ -25,7 +25,7 @@ export class ContentsWatch {
   readonly lacksObjects = new Map<PooledTarget, boolean>();
   /** Why the last sample of a target has failed. */
   private failures: TargetProblem[] = [];
-  /** The targets whose last listing has shown another owner. */
+  /** The targets that were listed when another owner was last found. Any of them may show it. */
   private contradicting: string[] = [];
   private hasReachedTarget = false;
   /** Until all parts of all targets have been listed. A target can come back with other ones. */

@@ -1,6 +1,7 @@
 /**
  * Object Lock on MinIO. Every object is deleted and overwritten with the agent's own key, and
- * `rebuild` must return every file from each target alone. CI rebuilds from the encrypted one.
+ * `rebuild` must return every file from each target alone. The default run rebuilds only from
+ * the encrypted one.
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';

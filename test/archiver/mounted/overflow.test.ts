@@ -2,7 +2,7 @@
  * A two-mount cluster holds more than its data device: real files are written through both
  * mounts and read back through the other, while agents are killed at random and the first target is
  * corrupted. The nightly form has a 1 GiB data device and 3 GiB of files. The small form runs only
- * with the sync log; CI has `never_full.test.ts`.
+ * with the sync log; the mounted suite has `never_full.test.ts`.
  *
  * Kills are triggered by progress rather than by time, so that a loaded machine can finish.
  */

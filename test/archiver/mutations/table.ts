@@ -2,8 +2,9 @@
  * Deliberate bugs of the archive manager that the tests must detect: at least one for each oracle,
  * each class of fault, and each route to a release or deletion.
  *
- * No entry stores a seed, because any change to the manager changes the course of a seed. CI runs
- * the scripted case (`test`), and the nightly run searches the simulators (`sim`, `years`).
+ * No entry stores a seed, because any change to the manager changes the course of a seed. The slow
+ * suite runs the scripted case (`test`), and the nightly run searches the simulators (`sim`,
+ * `years`).
  */
 import type { Fault } from '../sim/faults.js';
 import type { Check } from '../sim/site.js';
