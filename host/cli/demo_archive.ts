@@ -66,19 +66,25 @@ function demoAround(target: string): string | null {
 async function followMove(mountPoint: string, target: string): Promise<string> {
   const command = [SCOUTFS, 'archive', 'policy', '-p', mountPoint];
   const { stdout: text } = await promisify(execFile)(process.execPath, command);
-  const stored = readPolicy(Buffer.from(text), 'the stored policy').policy.targets
-    .flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []))
-    .find((folder) => basename(folder) === basename(target));
-  if (stored === undefined) return 'the targets of the stored policy';
+  const { targets } = readPolicy(Buffer.from(text), 'the stored policy').policy;
+  const folders = targets.flatMap((spec) => (spec.kind === 'folder' ? spec.folder : []));
+  const missing = folders.filter((folder) => !fs.existsSync(folder));
 
-  if (fs.existsSync(stored)) {
-    const owner = demoAround(stored);
-    if (owner === null || owner === demoAround(target)) return stored;
-    throw new Error(`this demo is a copy that still uses ${stored}; before any archive command, `
-      + `rename ${dirname(stored)} and start this demo again`);
+  const foreign = folders.find((folder) =>
+    !missing.includes(folder) && ![null, demoAround(target)].includes(demoAround(folder)));
+  if (foreign !== undefined) {
+    throw new Error(`this demo is a copy that still uses ${foreign}; before any archive command, `
+      + `rename ${dirname(foreign)} and start this demo again`);
   }
-  if (!fs.existsSync(target)) {
-    throw new Error(`the target ${stored} is missing; put it back, and start this demo again`);
+
+  const stored = folders.find((folder) => basename(folder) === basename(target));
+  if (stored !== undefined && !missing.includes(stored)) return stored;
+  if (stored === undefined || !fs.existsSync(target)) {
+    if (missing.length === 0 || missing.length < targets.length) {
+      return 'the targets of the stored policy';
+    }
+    throw new Error(`no target exists at ${missing.join(' or ')}; put it back, or store its new `
+      + "path with 'scoutfs archive policy FILE', and start this demo again");
   }
 
   const corrected = text.replace(JSON.stringify(stored), () => JSON.stringify(target));

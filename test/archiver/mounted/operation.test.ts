@@ -110,6 +110,9 @@ void t.test('the demo', how, async (tt) => {
   fs.rmSync(join(moved, name), { recursive: true });
   tt.match(rig.must('demo', moved), 'copies new files to the targets of the stored policy');
   tt.equal(agentsOf(rig).length, 1, 'the agent starts without the old directory');
+
+  fs.renameSync(join(rig.dir, 'renamed'), join(rig.dir, 'lost'));
+  tt.match(rig.scoutfs('demo', moved).err, `no target exists at ${join(rig.dir, 'renamed')}`);
 });
 
 void t.test('the demo of three nodes', nightlyOnly, async (tt) => {
