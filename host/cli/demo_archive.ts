@@ -77,7 +77,9 @@ async function followMove(mountPoint: string, target: string): Promise<string> {
       + `rename ${dirname(foreign)} and start this demo again`);
   }
 
-  const stored = folders.find((folder) => basename(folder) === basename(target));
+  // A second target can have the same directory name.
+  const stored = folders.includes(target) ? target
+    : [...missing, ...folders].find((folder) => basename(folder) === basename(target));
   if (stored !== undefined && !missing.includes(stored)) return stored;
   if (stored === undefined || !fs.existsSync(target)) {
     if (missing.length === 0 || missing.length < targets.length) {

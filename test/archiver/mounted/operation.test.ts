@@ -93,7 +93,10 @@ void t.test('the demo', how, async (tt) => {
   tt.equal(read.stdout, '1000000\n', 'a moved demo stages its released files');
 
   const [name = ''] = fs.readdirSync(moved).filter((each) => each.startsWith('archive-'));
-  const moveTarget = (from: string, to: string): void => {
+  const moveTarget = async (from: string, to: string): Promise<void> => {
+    for (const pid of agentsOf(rig)) process.kill(Number(pid));
+    await until(() => agentsOf(rig).length === 0, 'the exit of the agent', WAIT_MS);
+
     const policy = join(moved, 'policy.yaml');
     spawnSync('cp', ['-a', from, to]);
     fs.writeFileSync(policy, `targets: {demo: {folder: ${to}}}`);
@@ -101,11 +104,11 @@ void t.test('the demo', how, async (tt) => {
   };
 
   const outside = join(rig.dir, name);
-  moveTarget(join(moved, name), outside);
+  await moveTarget(join(moved, name), outside);
   tt.match(rig.must('demo', moved), `copies new files to ${outside}.`,
     'a demo whose target has moved is not a copy');
 
-  moveTarget(outside, join(rig.dir, 'renamed'));
+  await moveTarget(outside, join(rig.dir, 'renamed'));
   rig.must('umount', join(moved, 'mnt'));
   fs.rmSync(join(moved, name), { recursive: true });
   tt.match(rig.must('demo', moved), 'copies new files to the targets of the stored policy');
