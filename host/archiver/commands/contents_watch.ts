@@ -8,8 +8,6 @@
  *   - a target is sampled again when it returns from an outage
  *   - it changes nothing in the volume or on a target
  */
-import { asScoutfsError } from '../../observe/errors.js';
-import type { Log } from '../../observe/log.js';
 import type { Contradiction } from '../catalogue/catalogue.js';
 import type { PooledTarget, TargetProblem } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
@@ -30,9 +28,8 @@ export class ContentsWatch {
   private hasReachedTarget = false;
   /** Until all parts of all targets have been listed. A target can come back with other ones. */
   private needsOldParts = true;
-  private lastError = '';
 
-  constructor(private readonly ctx: Context, private readonly log: Log) {}
+  constructor(private readonly ctx: Context, private readonly onError: (e: unknown) => void) {}
 
   /** The targets show that this volume may not write to them. */
   get lacksOwnership(): boolean {
@@ -138,10 +135,6 @@ export class ContentsWatch {
 
   private fail(e: unknown): void {
     this.forgetConfirmations(this.ctx.targets.all);
-
-    const { message } = asScoutfsError(e);
-    if (message === this.lastError || this.ctx.stop.stopped) return;
-    this.lastError = message;
-    this.log.warn(`check of the targets for monitoring: ${message}`);
+    this.onError(e);
   }
 }

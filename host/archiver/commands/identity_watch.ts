@@ -7,8 +7,6 @@
  *   - it reads ledgers only hourly, when the identities change, and while it has no result
  */
 import { REPORT_EVERY_MS } from '../../observe/archive/agent_report.js';
-import { asScoutfsError } from '../../observe/errors.js';
-import type { Log } from '../../observe/log.js';
 import type { Keyring } from '../codec/keyring.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import type { Context } from '../store/context.js';
@@ -25,9 +23,8 @@ async function recipientsOf(keys: Keyring): Promise<string> {
 export class IdentityWatch {
   /** A target has no entry while nothing is known about it. */
   readonly lacksIdentity = new Map<PooledTarget, boolean>();
-  private lastError = '';
 
-  constructor(private readonly ctx: Context, private readonly log: Log) {}
+  constructor(private readonly ctx: Context, private readonly onError: (e: unknown) => void) {}
 
   async run(target: PooledTarget): Promise<void> {
     const { stop, effects: { clock } } = this.ctx;
@@ -67,10 +64,6 @@ export class IdentityWatch {
   /** An error of the volume proves nothing about the identities. */
   private fail(target: PooledTarget, e: unknown): void {
     this.lacksIdentity.delete(target);
-
-    const { message } = asScoutfsError(e);
-    if (message === this.lastError || this.ctx.stop.stopped) return;
-    this.lastError = message;
-    this.log.warn(`check of the identities for monitoring: ${message}`);
+    this.onError(e);
   }
 }

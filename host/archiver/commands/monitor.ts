@@ -175,6 +175,18 @@ export class Monitor {
     }
   }
 
+  /** For a periodic check: an error that repeats is logged once. */
+  private errorLogger({ stop }: Context, subject: string): (e: unknown) => void {
+    let lastMessage = '';
+    return (e) => {
+      const { message } = asScoutfsError(e);
+      if (message === lastMessage || stop.stopped) return;
+
+      lastMessage = message;
+      this.effects.log.warn(`check of ${subject} for monitoring: ${message}`);
+    };
+  }
+
   private async readStatus(): Promise<void> {
     while (!this.stop.stopped) {
       try {
@@ -195,14 +207,14 @@ export class Monitor {
       await Context.open({ ...this.effects, log: silentLog }, { agentWatch, markers });
     const forget = this.stop.onStop(() => { ctx.stop.stop(); });
     try {
-      const identities = new IdentityWatch(ctx, this.effects.log);
+      const identities = new IdentityWatch(ctx, this.errorLogger(ctx, 'the identities'));
       for (const target of ctx.targets.all) {
         void this.probe(ctx, target);
         void identities.run(target);
         if (target.spec.sequential) void this.watchTape(ctx, target);
       }
       void this.watchKit(ctx);
-      const contents = new ContentsWatch(ctx, this.effects.log);
+      const contents = new ContentsWatch(ctx, this.errorLogger(ctx, 'the targets'));
       void contents.run();
 
       const reader = new StatusReader(ctx);
