@@ -24,6 +24,7 @@ import type { CommandIo } from './command.js';
 import { programCommand } from './demo_command.js';
 
 const SCOUTFS = fileURLToPath(programUrl('cli/scoutfs.js'));
+const TARGET_NAME = 'demo';
 const OVERFLOW_FILE_BYTES = 16 << 20;
 const POLL_MS = 100;
 const START_LIMIT_MS = 30_000;
@@ -77,11 +78,13 @@ async function followMove(mountPoint: string, target: string): Promise<string> {
       + `rename ${dirname(foreign)} and start this demo again`);
   }
 
-  // A second target can have the same directory name.
-  const stored = folders.includes(target) ? target
-    : [...missing, ...folders].find((folder) => basename(folder) === basename(target));
-  if (stored !== undefined && !missing.includes(stored)) return stored;
-  if (stored === undefined || !fs.existsSync(target)) {
+  const own = targets.find(({ name }) => name === TARGET_NAME);
+  const stored = own?.kind === 'folder' ? own.folder : null;
+  if (stored !== null && !missing.includes(stored)) return stored;
+
+  const hasMoved =
+    stored !== null && basename(stored) === basename(target) && fs.existsSync(target);
+  if (!hasMoved) {
     if (missing.length === 0 || missing.length < targets.length) {
       return 'the targets of the stored policy';
     }
@@ -123,7 +126,8 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     if (!create) return '';
     const policy = join(baseDir, 'policy.yaml');
     // With a shorter delay, the agent can get ahead of the example's `archive copy`.
-    fs.writeFileSync(policy, `targets:\n  demo: {folder: ${JSON.stringify(target)}}\nafter: 1m\n`);
+    fs.writeFileSync(policy,
+      `targets:\n  ${TARGET_NAME}: {folder: ${JSON.stringify(target)}}\nafter: 1m\n`);
     const { status, stderr } = await runCommand(
       [process.execPath, SCOUTFS, 'archive', 'init', '-p', first.mountPoint, policy]);
     if (status !== 0) {

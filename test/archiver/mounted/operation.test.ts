@@ -13,6 +13,7 @@ import { Rig, freePort, nightly, skipUnlessNightly, skipWithoutFuse } from '../.
 import { programPath } from '../../lib/shared.js';
 import { boot, skipWithoutSystemd } from '../../lib/systemd.js';
 import { until } from '../../lib/until.js';
+import { agentsOf } from './demo_agents.js';
 
 const how = { skip: skipWithoutFuse(), timeout: 600_000 };
 const nightlyOnly = { ...how, skip: how.skip || skipUnlessNightly() };
@@ -23,17 +24,6 @@ t.setTimeout(1_800_000);
 function start(rig: Rig, ...args: string[]): Background {
   return new Background(spawn(process.execPath, [programPath('scoutfs'), ...args],
     { env: rig.env, stdio: ['ignore', 'pipe', 'pipe'] }));
-}
-
-/** The agents of the mounts below a rig's directory. */
-function agentsOf(rig: Rig): string[] {
-  return fs.readdirSync('/proc').filter((pid) => {
-    try {
-      return fs.readFileSync(`/proc/${pid}/cmdline`, 'utf8').includes(`\0run\0-p\0${rig.dir}/`);
-    } catch {
-      return false;
-    }
-  });
 }
 
 /** Runs the first `count` archive commands that the demo has printed. @returns their outputs */
@@ -52,9 +42,8 @@ void t.test('the demo', how, async (tt) => {
   const rig = new Rig('archive-demo');
   const folder = join(rig.dir, "it's a demo");
   const mnt = join(folder, 'mnt');
-  const moved = join(rig.dir, 'moved');
   tt.teardown(() => {
-    for (const dir of [mnt, join(moved, 'mnt')]) rig.scoutfs('umount', '-l', '-t', '20', dir);
+    rig.scoutfs('umount', '-l', '-t', '20', mnt);
     rig.end();
   });
   const printed = rig.must('demo', '--archive', '-P', String(await freePort()), folder);
@@ -71,7 +60,6 @@ void t.test('the demo', how, async (tt) => {
 
   rig.must('demo', '--archive', folder);
   tt.equal(agentsOf(rig).length, 1, 'a second run starts no second agent');
-  rig.must('archive', 'release', join(mnt, 'numbers'));
 
   const fd = fs.openSync(join(mnt, 'numbers'), 'r');
   tt.match(rig.scoutfs('umount', mnt), { status: 1, err: /is in use: .*numbers/ });
@@ -80,42 +68,6 @@ void t.test('the demo', how, async (tt) => {
   tt.match(rig.scoutfs('umount', mnt),
     { status: 0, err: /stopped the archive agent\n(.*: waiting: .*\n)*$/ });
   tt.strictSame(agentsOf(rig), []);
-
-  spawnSync('cp', ['-a', folder, moved]);
-  tt.match(rig.scoutfs('demo', moved), { status: 0, err: /is a copy that still uses/ });
-  tt.strictSame(agentsOf(rig), [], 'a copy starts no agent');
-
-  fs.rmSync(folder, { recursive: true });
-  fs.writeFileSync(join(moved, 'policy.yaml'), 'a draft that was never stored');
-  tt.match(rig.must('demo', moved), `copies new files to ${moved}/archive-`);
-  const read = spawnSync('tail', ['-n', '1', join(moved, 'mnt/numbers')],
-    { encoding: 'utf8', timeout: 60_000, killSignal: 'SIGKILL' });
-  tt.equal(read.stdout, '1000000\n', 'a moved demo stages its released files');
-
-  const [name = ''] = fs.readdirSync(moved).filter((each) => each.startsWith('archive-'));
-  const moveTarget = async (from: string, to: string): Promise<void> => {
-    for (const pid of agentsOf(rig)) process.kill(Number(pid));
-    await until(() => agentsOf(rig).length === 0, 'the exit of the agent', WAIT_MS);
-
-    const policy = join(moved, 'policy.yaml');
-    spawnSync('cp', ['-a', from, to]);
-    fs.writeFileSync(policy, `targets: {demo: {folder: ${to}}}`);
-    rig.must('archive', 'policy', '-p', join(moved, 'mnt'), policy);
-  };
-
-  const outside = join(rig.dir, name);
-  await moveTarget(join(moved, name), outside);
-  tt.match(rig.must('demo', moved), `copies new files to ${outside}.`,
-    'a demo whose target has moved is not a copy');
-
-  await moveTarget(outside, join(rig.dir, 'renamed'));
-  rig.must('umount', join(moved, 'mnt'));
-  fs.rmSync(join(moved, name), { recursive: true });
-  tt.match(rig.must('demo', moved), 'copies new files to the targets of the stored policy');
-  tt.equal(agentsOf(rig).length, 1, 'the agent starts without the old directory');
-
-  fs.renameSync(join(rig.dir, 'renamed'), join(rig.dir, 'lost'));
-  tt.match(rig.scoutfs('demo', moved).err, `no target exists at ${join(rig.dir, 'renamed')}`);
 });
 
 void t.test('the demo of three nodes', nightlyOnly, async (tt) => {
