@@ -69,6 +69,19 @@ async function settle(run: Run): Promise<void> {
 /** For work that is not worth giving up the run for. */
 const settleFor = (name: TaskName): Step => (run) => run.attempt(name, () => settle(run));
 
+/** A part counts as written once one target has it, so no task reports the others. */
+async function reportLaggingTargets({ w: { ctx }, undone }: Run): Promise<void> {
+  if (ctx.policy.targets.length < 2) return;
+
+  const { targets } = await ctx.catalogue.survey();
+  for (const [name, { seq }] of targets) {
+    // A lost target that is being retired never catches up.
+    const isUsed = ctx.policy.rules.some(({ copies }) => copies.includes(name));
+    const lags = [...targets.values()].some((other) => other.seq > seq);
+    if (isUsed && lags) undone.add(`the catalogue on target ${name} is not up to date`);
+  }
+}
+
 const when = (isDue: (run: Run) => boolean, ...steps: Step[]): Step =>
   (run) => (isDue(run) ? run.all(steps) : Promise.resolve());
 
@@ -100,7 +113,8 @@ const ORDER: readonly Step[] = [
     ({ w }) => w.timeline.save(),
     'base', 'expiry', 'locks',
     when((run) => run.unfinished.has('online'), 'online'),
-    'index'),
+    'index',
+    (run) => run.attempt('catalogue', () => reportLaggingTargets(run))),
 ];
 
 /**
