@@ -45,7 +45,7 @@ const MAY_USE_FILES = ['host/api/', 'host/tape/', 'host/admin/', 'host/cli/',
 /** Fence programs and their bash configuration, tar, the daemon, umount and the demo's agents. */
 const MAY_SPAWN = ['host/admin/fencing/child.ts', 'host/admin/fencing/config.ts',
   'host/admin/report.ts', 'host/cli/mounting/daemon.ts', 'host/cli/mounting/unmounting.ts',
-  'host/cli/demo_archive.ts'];
+  'host/cli/demo_archive.ts', 'host/cli/demo_targets.ts'];
 /** Methods that destroy data, and the folder of host/archiver that declares and wraps them. */
 const DESTRUCTIVE = new Map([['release', 'volume/'], ['punch', 'volume/'], ['delete', 'targets/'],
   ['erase', 'targets/']]);

@@ -50,7 +50,7 @@ async function stopAgent(rig: Rig): Promise<void> {
 
 function storeTargets(rig: Rig, demo: string, folders: Record<string, string>): void {
   const policy = join(rig.dir, 'policy.yaml');
-  const targets = Object.entries(folders).map(([name, folder]) => `${name}: {folder: "${folder}"}`);
+  const targets = Object.entries(folders).map(([name, folder]) => `${name}: {folder: ${folder}}`);
   fs.writeFileSync(policy, `targets: {${targets.join(', ')}}`);
   rig.must('archive', 'policy', '-p', join(demo, 'mnt'), policy);
 }
@@ -87,7 +87,12 @@ t.test('a moved target', HOW, async (t) => {
   t.equal(readFile(first), CONTENTS, 'the agent starts without the old directory');
 
   fs.renameSync(renamed, join(rig.dir, 'lost'));
-  t.match(rig.scoutfs('demo', first).err, `no target exists at ${renamed}`);
+  t.match(rig.scoutfs('demo', first).err, `target demo is not at ${renamed}`);
+
+  fs.mkdirSync(renamed);
+  const { out, err } = rig.scoutfs('demo', first);
+  t.match(err, `target demo is not at ${renamed}`, 'an empty mount point is no target');
+  t.notMatch(out, 'copies new files');
 });
 
 t.test('an absent second target with the same directory name', HOW, async (t) => {
@@ -113,4 +118,18 @@ t.test('an absent second target with the same directory name', HOW, async (t) =>
   t.match(rig.must('demo', moved), `copies new files to ${outside}.`);
   t.match(storedPolicy(), second, "and when the demo's target has moved");
   t.equal(readFile(moved), CONTENTS);
+});
+
+t.test('a second target serves reads while the first is absent', HOW, async (t) => {
+  const { rig, first, name } = await startDemo(t);
+  const [own, second] = [join(first, name), join(rig.dir, 'second')];
+  storeTargets(rig, first, { demo: own, second });
+  await stopAgent(rig);
+  rig.must('archive', 'run', '--once', '-p', join(first, 'mnt'));
+  rig.must('archive', 'release', join(first, 'mnt/file'));
+
+  fs.renameSync(own, join(rig.dir, 'lost'));
+  t.match(rig.scoutfs('demo', first), { status: 0, err: `target demo is not at ${own}`,
+    out: 'copies new files to the targets of the stored policy' });
+  t.equal(readFile(first), CONTENTS);
 });

@@ -1,0 +1,89 @@
+/**
+ * Finds the directory targets of an existing demo, which the user may have moved or copied.
+ *
+ * Invariants
+ *   - only the path of the demo's own target is changed, and only through `archive policy`, which
+ *     refuses a change that would lose an object
+ *   - each directory target that is absent gets a warning
+ */
+import { execFile } from 'node:child_process';
+import * as fs from 'node:fs';
+import { basename, dirname, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
+import { MARKER_KEY, readPolicy } from '../archiver.js';
+import { WARNING } from '../disk/advice.js';
+import { runCommand } from '../env/os/run_command.js';
+import { programUrl } from '../env/paths.js';
+import type { CommandIo } from './command.js';
+
+export const SCOUTFS = fileURLToPath(programUrl('cli/scoutfs.js'));
+export const TARGET_NAME = 'demo';
+
+function policyCommand(mountPoint: string): string[] {
+  return [SCOUTFS, 'archive', 'policy', '-p', mountPoint];
+}
+
+/** An empty mount point is no target. */
+function isPresent(folder: string): boolean {
+  return fs.existsSync(join(folder, MARKER_KEY));
+}
+
+/** Identifies the demo whose directory contains the target; null if there is none. */
+function demoAround(target: string): string | null {
+  const image = fs.statSync(join(dirname(target), 'meta.img'), { throwIfNoEntry: false });
+  return image === undefined ? null : `${image.dev}:${image.ino}`;
+}
+
+/** Replaces a path in the stored policy `text`. @returns whether that has succeeded */
+async function storePath(mountPoint: string, text: string, from: string, to: string):
+Promise<boolean> {
+  const spelling = [JSON.stringify(from), `'${from}'`, from].find((each) => text.includes(each));
+  const pieces = text.split(spelling ?? from);
+  if (pieces.length !== 2 || text.split(from).length > 2) return false;
+
+  // policy.yaml may have edits that were never stored.
+  const policy = `${to}.yaml`;
+  fs.writeFileSync(policy, pieces.join(JSON.stringify(to)));
+  const { status } = await runCommand([process.execPath, ...policyCommand(mountPoint), policy]);
+  fs.rmSync(policy);
+  return status === 0;
+}
+
+/**
+ * Corrects the path of a moved demo's target, so that its released files stay readable.
+ * @param target the default location of the target, inside the demo's directory
+ * @returns where new files go; null if every target is absent
+ * @throws for a copy of a demo, whose agent would write to the target of its original
+ */
+export async function locateTargets(io: CommandIo, mountPoint: string, target: string):
+Promise<string | null> {
+  const { stdout: text } = await promisify(execFile)(process.execPath, policyCommand(mountPoint));
+  const { targets } = readPolicy(Buffer.from(text), 'the stored policy').policy;
+  const folders = new Map(targets.flatMap((spec) =>
+    (spec.kind === 'folder' ? [[spec.name, spec.folder] as const] : [])));
+
+  const foreign = [...folders.values()].find((folder) =>
+    fs.existsSync(folder) && ![null, demoAround(target)].includes(demoAround(folder)));
+  if (foreign !== undefined) {
+    throw new Error(`this demo is a copy that still uses ${foreign}; before any archive command, `
+      + `rename ${dirname(foreign)} and start this demo again`);
+  }
+
+  const stored = folders.get(TARGET_NAME);
+  const hasMoved = stored !== undefined && !fs.existsSync(stored) &&
+    basename(stored) === basename(target) && isPresent(target);
+  if (hasMoved && await storePath(mountPoint, text, stored, target)) {
+    folders.set(TARGET_NAME, target);
+  }
+
+  const absent = [...folders].filter(([, folder]) => !isPresent(folder));
+  for (const [name, folder] of absent) {
+    io.err(`${WARNING}target ${name} is not at ${folder}, so reads of files that only it has `
+      + "block; put it back, or store its new path with 'scoutfs archive policy FILE'");
+  }
+  if (absent.length === targets.length) return null;
+
+  const own = folders.get(TARGET_NAME);
+  return own !== undefined && isPresent(own) ? own : 'the targets of the stored policy';
+}
