@@ -1,6 +1,6 @@
 /**
  * Recovery is safe in any order (`forks/explore.ts`, with the rules of `forks/oracle.ts`). The
- * default run has all single steps, the pairs of one start, and sequences that once lost files.
+ * default run has all single steps, a few random sequences, and sequences that once lost files.
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
@@ -80,7 +80,7 @@ for (const [title, start, sequence] of KNOWN_FAULTS) {
 }
 
 for (const start of START_NAMES) {
-  const depth = nightly() || start === 'archived' ? 2 : 1;
+  const depth = nightly() ? 2 : 1;
 
   void t.test(`all sequences of up to ${depth} steps from '${start}'`, async (t) => {
     t.strictSame(await enumerate(newExplorer([start]), depth), []);

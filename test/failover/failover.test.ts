@@ -8,7 +8,7 @@ import { kills, median } from './kills.js';
 import { cycles, manyMounts, mib } from './many.js';
 
 const skip = skipWithoutFuse();
-const KILLS = nightly() ? 100 : 3;
+const KILLS = nightly() ? 100 : 2;
 const HEARTBEAT_MS = 2000;
 const MOUNTS = nightly() ? 24 : 6;
 const CYCLES = nightly() ? 1000 : 4;

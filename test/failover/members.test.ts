@@ -8,7 +8,7 @@
  * | lock-recover-invalidate | the leader leaves repeatedly under load |
  *
  * There is always one spare member. No node dies, so none may be fenced, and no daemon may log an
- * error. CI runs a few rounds of the last two tests; scripts/nightly runs as many as upstream.
+ * error. The last two tests have a few rounds; scripts/nightly runs as many as upstream.
  */
 import * as fs from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -4,7 +4,7 @@
  * The first case follows "Make a cluster" in docs/setup.md: a host with files grows to three, and
  * survives the loss of its leader. The second has the mistakes and interruptions, and a recovery.
  * The third has a host that the members cannot fence.
- * Nightly only. In CI, `cli/setup_cluster` and `mounted/setup_cluster` have parsing and refusals.
+ * Nightly only. `cli/setup_cluster` and `mounted/setup_cluster` have parsing and refusals.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';

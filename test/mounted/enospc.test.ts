@@ -6,7 +6,7 @@
  * need no space (removal, truncation, unmounting, overwriting) still work. After each round, every
  * block that was free is free again. `check` runs on the full and on the emptied volume.
  *
- * One round in CI, 10 in scripts/nightly and on a larger device. Spec: trans.md 9, alloc.md
+ * One round by default, 10 in scripts/nightly and on a larger device. Spec: trans.md 9, alloc.md
  * 7, 8; data.md 2, 5; acceptance.md 6 (enospc).
  */
 import * as fs from 'node:fs';

@@ -10,7 +10,7 @@ import { programPath, repoDir } from '../lib/shared.js';
 
 const LIMIT_SECS = 800;
 const MISSING = 77;
-/** Nightly only. In CI, `kernels.test.ts` runs it with the fallbacks for Linux 6.12. */
+/** Nightly only. `kernels.test.ts` also runs it with the fallbacks for Linux 6.12. */
 const INODE_LIMIT =
   `python3 ${repoDir}/test/lib/inode_limit.py /tmp/v/mnt /run/scoutfs/f.* 1000 1300`;
 

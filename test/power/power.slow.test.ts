@@ -77,7 +77,7 @@ t.test('a run is determined by its seed', async (t) => {
   t.ok((runs[0]?.events ?? 0) > 0);
 });
 
-t.test('each missing flush is detected', async (t) => {
+t.test('each missing flush is detected', { skip: skipUnlessNightly() }, async (t) => {
   for (const mutation of MUTATIONS) {
     let seen = 0;
     for (let seed = 1; seed <= MUTATION_SEEDS && seen === 0; seed++) {

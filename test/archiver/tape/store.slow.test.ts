@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import t from 'tap';
 import { realClock } from '../../../host/env/clock.js';
 import { withLock } from '../../../host/tape/files.js';
+import { skipUnlessNightly } from '../../lib/mounted.js';
 import { TapeRig } from './rig.js';
 import type { TapeStatus } from './store_steps.js';
 import {
@@ -74,7 +75,10 @@ t.test('1,000 ranges on three cartridges take three loads and no backward motion
   fails(t, await rig.run(['get', 'c/14']), 66, /c\/14 in file \d+ of cartridge A00003 is unreadable/);
 });
 
-t.test('a write that is interrupted at any point does not count or harm', async (t) => {
+// crashes.slow.test.ts interrupts writes in CI, without starting a process for each.
+const NIGHTLY = { skip: skipUnlessNightly() };
+
+t.test('a write that is interrupted at any point does not count or harm', NIGHTLY, async (t) => {
   for (const how of ['kill', 'power-loss'] as const) {
     const rig = await labelled({ cartridges: 1 });
     const objects = new Map([['c/first', await put(rig, 'c/first')]]);
