@@ -89,7 +89,8 @@ void t.test('a target that has lost its catalogue gets it again before a release
   await s.clock.advance(2 * HOUR_MS);
   for (const key of [...s.far.objects.keys()]) if (key.startsWith('n/0')) s.far.objects.delete(key);
   s.far.capacityBytes = 0;
-  t.match(await s.once(), { length: 1, 0: /the catalogue on far/ });
+  t.match(await s.once(),
+    { length: 2, 0: /target far has the current catalogue/, 1: /the catalogue on far/ });
   t.strictSame(s.offline('a'), []);
   s.far.capacityBytes = Infinity;
   await s.once();

@@ -4,7 +4,7 @@ import type { Scene } from './scene.js';
 import { ON_DEMAND, TWO } from './scene.js';
 import { archived } from './scene_steps.js';
 
-const LAGS = 'the catalogue on target far is not up to date';
+const LAGS = 'cannot confirm that target far has the current catalogue: target';
 
 const FAULTS: Record<string, (s: Scene) => void> = {
   down: ({ far }) => { far.failing = 'down'; },
@@ -34,4 +34,18 @@ void t.test('a lost target that no rule uses leaves no work', async (t) => {
   s.far.failing = 'down';
   s.mount.setXattr('a', 'user.note', Buffer.from('new'));
   t.strictSame(await s.once(), []);
+});
+
+void t.test('the only target with a part is lost', async (t) => {
+  const s = await archived(TWO + ON_DEMAND);
+  await s.once();
+
+  s.far.failing = 'down';
+  s.mount.setXattr('a', 'user.note', Buffer.from('new'));
+  s.cluster.commitAll();
+  await s.with((ctx) => ctx.catalogue.write());
+
+  s.far.failing = null;
+  s.near.failing = 'down';
+  t.match((await s.once()).join(), `${LAGS} near`);
 });

@@ -70,15 +70,22 @@ async function settle(run: Run): Promise<void> {
 const settleFor = (name: TaskName): Step => (run) => run.attempt(name, () => settle(run));
 
 /** A part counts as written once one target has it, so no task reports the others. */
-async function reportLaggingTargets({ w: { ctx }, undone }: Run): Promise<void> {
-  if (ctx.policy.targets.length < 2) return;
+async function catchUpTargets({ w: { ctx: { catalogue, policy } }, undone }: Run): Promise<void> {
+  if (policy.targets.length < 2) return;
 
-  const { targets } = await ctx.catalogue.survey();
-  for (const [name, { seq }] of targets) {
-    // A lost target that is being retired never catches up.
-    const isUsed = ctx.policy.rules.some(({ copies }) => copies.includes(name));
-    const lags = [...targets.values()].some((other) => other.seq > seq);
-    if (isUsed && lags) undone.add(`the catalogue on target ${name} is not up to date`);
+  // A target that no rule uses can be a lost one that is being retired.
+  const used = [...new Set(policy.rules.flatMap(({ copies }) => copies))];
+  const seq = await catalogue.coveredFor(0);
+  const lagging = async (): Promise<string[]> => {
+    const { targets } = await catalogue.survey();
+    return used.filter((name) => (targets.get(name)?.seq ?? 0n) < seq);
+  };
+  if ((await lagging()).length === 0) return;
+
+  const { errors } = await catalogue.maintain({ keepMs: null });
+  const cause = errors[0] ?? "see 'scoutfs archive status'";
+  for (const name of await lagging()) {
+    undone.add(`cannot confirm that target ${name} has the current catalogue: ${cause}`);
   }
 }
 
@@ -114,7 +121,7 @@ const ORDER: readonly Step[] = [
     'base', 'expiry', 'locks',
     when((run) => run.unfinished.has('online'), 'online'),
     'index',
-    (run) => run.attempt('catalogue', () => reportLaggingTargets(run))),
+    (run) => run.attempt('catalogue', () => catchUpTargets(run))),
 ];
 
 /**
