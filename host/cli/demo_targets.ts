@@ -35,26 +35,31 @@ function demoAround(target: string): string | null {
   return image === undefined ? null : `${image.dev}:${image.ino}`;
 }
 
-/** Replaces a path in the stored policy `text`. @returns whether that has succeeded */
+/** Replaces a path in the stored policy `text`. @throws if that is ambiguous or refused */
 async function storePath(mountPoint: string, text: string, from: string, to: string):
-Promise<boolean> {
-  const spelling = [JSON.stringify(from), `'${from}'`, from].find((each) => text.includes(each));
-  const pieces = text.split(spelling ?? from);
-  if (pieces.length !== 2 || text.split(from).length > 2) return false;
+Promise<void> {
+  const quoted = [JSON.stringify(from), `'${from}'`].find((each) => text.includes(each));
+  const pieces = text.split(quoted ?? from);
+  if (pieces.length !== 2) {
+    throw new Error(`change the target from ${from} to ${to} with 'scoutfs archive policy FILE', `
+      + 'and start this demo again');
+  }
 
   // policy.yaml may have edits that were never stored.
   const policy = `${to}.yaml`;
   fs.writeFileSync(policy, pieces.join(JSON.stringify(to)));
-  const { status } = await runCommand([process.execPath, ...policyCommand(mountPoint), policy]);
+  const { status, stderr } =
+    await runCommand([process.execPath, ...policyCommand(mountPoint), policy]);
   fs.rmSync(policy);
-  return status === 0;
+  if (status !== 0) throw new Error(stderr.trim());
 }
 
 /**
  * Corrects the path of a moved demo's target, so that its released files stay readable.
  * @param target the default location of the target, inside the demo's directory
  * @returns where new files go; null if every target is absent
- * @throws for a copy of a demo, whose agent would write to the target of its original
+ * @throws for a copy of a demo, whose agent would write to the target of its original; and if the
+ *   correction fails, because an original could return to the old path
  */
 export async function locateTargets(io: CommandIo, mountPoint: string, target: string):
 Promise<string | null> {
@@ -72,8 +77,9 @@ Promise<string | null> {
 
   const stored = folders.get(TARGET_NAME);
   const hasMoved = stored !== undefined && !fs.existsSync(stored) &&
-    basename(stored) === basename(target) && isPresent(target);
-  if (hasMoved && await storePath(mountPoint, text, stored, target)) {
+    basename(stored) === basename(target) && fs.existsSync(target);
+  if (hasMoved) {
+    await storePath(mountPoint, text, stored, target);
     folders.set(TARGET_NAME, target);
   }
 

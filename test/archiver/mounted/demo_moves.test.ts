@@ -7,11 +7,12 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
-import { Rig, freePort, skipWithoutFuse } from '../../lib/mounted.js';
+import { Rig, freePort, skipUnlessNightly, skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
 import { agentsOf } from './demo_agents.js';
 
 const HOW = { skip: skipWithoutFuse(), timeout: 600_000 };
+const NIGHTLY = { ...HOW, skip: HOW.skip || skipUnlessNightly() };
 const WAIT_MS = 60_000;
 const CONTENTS = 'archived data\n';
 
@@ -64,12 +65,18 @@ t.test('a copied and a moved demo', HOW, async (t) => {
   t.strictSame(agentsOf(rig), [], 'a copy starts no agent');
 
   fs.rmSync(first, { recursive: true });
+  const [containers, aside] = [join(moved, name, 'c'), join(rig.dir, 'aside')];
+  fs.renameSync(containers, aside);
+  t.match(rig.scoutfs('demo', moved).err, /starts no agent.* lacks c\//s);
+  t.strictSame(agentsOf(rig), [], 'nor does an incomplete one, whose original could return');
+
+  fs.renameSync(aside, containers);
   fs.writeFileSync(join(moved, 'policy.yaml'), 'a draft that was never stored');
   t.match(rig.must('demo', moved), `copies new files to ${join(moved, name)}.`);
   t.equal(readFile(moved), CONTENTS, 'a moved demo stages its released files');
 });
 
-t.test('a moved target', HOW, async (t) => {
+t.test('a moved target', NIGHTLY, async (t) => {
   const { rig, first, name } = await startDemo(t);
   const [outside, renamed] = [join(rig.dir, name), join(rig.dir, 'renamed')];
 
@@ -95,7 +102,7 @@ t.test('a moved target', HOW, async (t) => {
   t.notMatch(out, 'copies new files');
 });
 
-t.test('an absent second target with the same directory name', HOW, async (t) => {
+t.test('an absent second target with the same directory name', NIGHTLY, async (t) => {
   const { rig, first, moved, name } = await startDemo(t);
   const [disk, unplugged] = [join(rig.dir, 'disk'), join(rig.dir, 'unplugged')];
   const second = join(disk, name);
@@ -120,7 +127,7 @@ t.test('an absent second target with the same directory name', HOW, async (t) =>
   t.equal(readFile(moved), CONTENTS);
 });
 
-t.test('a second target serves reads while the first is absent', HOW, async (t) => {
+t.test('a second target serves reads while the first is absent', NIGHTLY, async (t) => {
   const { rig, first, name } = await startDemo(t);
   const [own, second] = [join(first, name), join(rig.dir, 'second')];
   storeTargets(rig, first, { demo: own, second });
