@@ -24,6 +24,14 @@ function policyCommand(mountPoint: string): string[] {
   return [SCOUTFS, 'archive', 'policy', '-p', mountPoint];
 }
 
+/** The number of all targets, and the paths of the directory targets by name. */
+function targetsIn(text: string): { count: number; folders: Map<string, string> } {
+  const { targets } = readPolicy(Buffer.from(text), 'the stored policy').policy;
+  const folders = new Map(targets.flatMap((spec) =>
+    (spec.kind === 'folder' ? [[spec.name, spec.folder] as const] : [])));
+  return { count: targets.length, folders };
+}
+
 /** An empty mount point is no target. */
 function isPresent(folder: string): boolean {
   return fs.existsSync(join(folder, MARKER_KEY));
@@ -40,18 +48,22 @@ async function storePath(mountPoint: string, text: string, from: string, to: str
 Promise<void> {
   const quoted = [JSON.stringify(from), `'${from}'`].find((each) => text.includes(each));
   const pieces = text.split(quoted ?? from);
-  if (pieces.length !== 2) {
+  const corrected = pieces.join(JSON.stringify(to));
+  if (pieces.length !== 2 || targetsIn(corrected).folders.get(TARGET_NAME) !== to) {
     throw new Error(`change the target from ${from} to ${to} with 'scoutfs archive policy FILE', `
       + 'and start this demo again');
   }
 
   // policy.yaml may have edits that were never stored.
   const policy = `${to}.yaml`;
-  fs.writeFileSync(policy, pieces.join(JSON.stringify(to)));
+  fs.writeFileSync(policy, corrected);
   const { status, stderr } =
     await runCommand([process.execPath, ...policyCommand(mountPoint), policy]);
   fs.rmSync(policy);
-  if (status !== 0) throw new Error(stderr.trim());
+  if (status !== 0) {
+    throw new Error(`make all targets available, and start this demo again; ${from} is absent, `
+      + `and ${to} cannot replace it: ${stderr.trim()}`);
+  }
 }
 
 /**
@@ -64,9 +76,7 @@ Promise<void> {
 export async function locateTargets(io: CommandIo, mountPoint: string, target: string):
 Promise<string | null> {
   const { stdout: text } = await promisify(execFile)(process.execPath, policyCommand(mountPoint));
-  const { targets } = readPolicy(Buffer.from(text), 'the stored policy').policy;
-  const folders = new Map(targets.flatMap((spec) =>
-    (spec.kind === 'folder' ? [[spec.name, spec.folder] as const] : [])));
+  const { count, folders } = targetsIn(text);
 
   const foreign = [...folders.values()].find((folder) =>
     fs.existsSync(folder) && ![null, demoAround(target)].includes(demoAround(folder)));
@@ -88,7 +98,7 @@ Promise<string | null> {
     io.err(`${WARNING}target ${name} is not at ${folder}, so reads of files that only it has `
       + "block; put it back, or store its new path with 'scoutfs archive policy FILE'");
   }
-  if (absent.length === targets.length) return null;
+  if (absent.length === count) return null;
 
   const own = folders.get(TARGET_NAME);
   return own !== undefined && isPresent(own) ? own : 'the targets of the stored policy';

@@ -140,3 +140,14 @@ t.test('a second target serves reads while the first is absent', NIGHTLY, async 
     out: 'copies new files to the targets of the stored policy' });
   t.equal(readFile(first), CONTENTS);
 });
+
+t.test('a comment with the old path is not taken for the target', NIGHTLY, async (t) => {
+  const { rig, first, moved, name } = await startDemo(t);
+  const [old, policy] = [join(first, name), join(rig.dir, 'policy.yaml')];
+  fs.writeFileSync(policy, `# "${old}"\ntargets: {demo: {folder: ${old}}}`);
+  rig.must('archive', 'policy', '-p', join(first, 'mnt'), policy);
+  rig.must('umount', join(first, 'mnt'));
+
+  fs.renameSync(first, moved);
+  t.match(rig.scoutfs('demo', moved).err, `change the target from ${old} to`);
+});
