@@ -162,7 +162,8 @@ void t.test('scoutfs archive', { skip: skipWithoutFuse() }, async (t) => {
     t.match(status, /^problem +target near: 1 bad copy$/m);
     t.match(status, /^problem +target far: .*check that the storage is mounted/m);
     t.match(archive('release', 'large').err, /it has no copy on near/);
-    must('run', '--once');
+    t.match(archive('run', '--once'),
+      { status: 1, err: /not all work is done: cannot confirm that target far has the current/ });
     t.notMatch(must('status'), /bad copy/, 'the online files have repaired it');
     t.strictSame(fs.readdirSync(far), [], 'nothing is written to an unmounted target');
     fs.rmdirSync(far);
