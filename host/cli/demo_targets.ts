@@ -32,6 +32,15 @@ function targetsIn(text: string): { count: number; folders: Map<string, string> 
   return { count: targets.length, folders };
 }
 
+/** A replacement of text can hit a comment, or break the syntax. */
+function hasOwnTargetAt(text: string, folder: string): boolean {
+  try {
+    return targetsIn(text).folders.get(TARGET_NAME) === folder;
+  } catch {
+    return false;
+  }
+}
+
 /** An empty mount point is no target. */
 function isPresent(folder: string): boolean {
   return fs.existsSync(join(folder, MARKER_KEY));
@@ -49,7 +58,7 @@ Promise<void> {
   const quoted = [JSON.stringify(from), `'${from}'`].find((each) => text.includes(each));
   const pieces = text.split(quoted ?? from);
   const corrected = pieces.join(JSON.stringify(to));
-  if (pieces.length !== 2 || targetsIn(corrected).folders.get(TARGET_NAME) !== to) {
+  if (pieces.length !== 2 || !hasOwnTargetAt(corrected, to)) {
     throw new Error(`change the target from ${from} to ${to} with 'scoutfs archive policy FILE', `
       + 'and start this demo again');
   }
@@ -61,8 +70,8 @@ Promise<void> {
     await runCommand([process.execPath, ...policyCommand(mountPoint), policy]);
   fs.rmSync(policy);
   if (status !== 0) {
-    throw new Error(`make all targets available, and start this demo again; ${from} is absent, `
-      + `and ${to} cannot replace it: ${stderr.trim()}`);
+    throw new Error(`${to} cannot replace the absent ${from} (${stderr.trim()}); copy the `
+      + 'missing objects or mount the absent targets, and start this demo again');
   }
 }
 

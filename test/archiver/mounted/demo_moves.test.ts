@@ -141,13 +141,20 @@ t.test('a second target serves reads while the first is absent', NIGHTLY, async 
   t.equal(readFile(first), CONTENTS);
 });
 
-t.test('a comment with the old path is not taken for the target', NIGHTLY, async (t) => {
-  const { rig, first, moved, name } = await startDemo(t);
-  const [old, policy] = [join(first, name), join(rig.dir, 'policy.yaml')];
-  fs.writeFileSync(policy, `# "${old}"\ntargets: {demo: {folder: ${old}}}`);
-  rig.must('archive', 'policy', '-p', join(first, 'mnt'), policy);
-  rig.must('umount', join(first, 'mnt'));
+const UNUSUAL_POLICIES: Record<string, (path: string) => string> = {
+  'the path in a comment': (path) => `# "${path}"\ntargets: {demo: {folder: ${path}}}`,
+  'a trailing slash': (path) => `targets: {demo: {folder: ${path}/}}`,
+};
 
-  fs.renameSync(first, moved);
-  t.match(rig.scoutfs('demo', moved).err, `change the target from ${old} to`);
-});
+for (const [what, policyWith] of Object.entries(UNUSUAL_POLICIES)) {
+  t.test(`a policy with ${what} is left to the user`, NIGHTLY, async (t) => {
+    const { rig, first, moved, name } = await startDemo(t);
+    const [old, policy] = [join(first, name), join(rig.dir, 'policy.yaml')];
+    fs.writeFileSync(policy, policyWith(old));
+    rig.must('archive', 'policy', '-p', join(first, 'mnt'), policy);
+    rig.must('umount', join(first, 'mnt'));
+
+    fs.renameSync(first, moved);
+    t.match(rig.scoutfs('demo', moved).err, `change the target from ${old} to`);
+  });
+}
