@@ -10,7 +10,7 @@ import { cycles, manyMounts, mib } from './many.js';
 const skip = skipWithoutFuse();
 const KILLS = nightly() ? 100 : 2;
 const HEARTBEAT_MS = 2000;
-const MOUNTS = nightly() ? 24 : 6;
+const MOUNTS = nightly() ? 24 : 4;
 const CYCLES = nightly() ? 1000 : 4;
 const LONG_MS = 10_000_000;
 

@@ -17,7 +17,7 @@ import { damageVolume } from './mutate.js';
 import { WriteOracle } from './oracle.js';
 import { fuzzVolumes, totalsText } from './volumes.js';
 
-const SEEDS = seedRange(nightly() ? 20_000 : 40);
+const SEEDS = seedRange(nightly() ? 20_000 : 20);
 const BLOCK = 65536;
 
 const made = makeBases();

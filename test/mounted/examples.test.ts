@@ -12,7 +12,7 @@ import { usageText } from '../../host/cli/help.js';
 import { MAN_EXAMPLES } from '../../host/cli/man.js';
 import { parseExamples } from '../lib/doc_examples.js';
 import { block, runPage, skipWithoutHost } from '../lib/example_host.js';
-import { skipWithout } from '../lib/mounted.js';
+import { skipUnlessNightly, skipWithout } from '../lib/mounted.js';
 import { repoDir } from '../lib/shared.js';
 
 /**
@@ -21,6 +21,9 @@ import { repoDir } from '../lib/shared.js';
  */
 const NOT_HOW_TO = new Set(['architecture.md', 'dependencies.md', 'deployment.md',
   'host-failure.md', 'metrics.md', 'performance.md', 'setup.md', 'testing.md']);
+
+/** Slow pages whose main commands mounted/recover and archiver/mounted/rebuild also run. */
+const NIGHTLY = new Set(['docs/recover.md', 'docs/reference/recovery-steps.md']);
 
 const skip = skipWithoutHost();
 // The pages run one after another.
@@ -53,8 +56,11 @@ for (const page of pages) {
     const { errors, blocks } = parseExamples(markdown);
     t.strictSame(errors, [], 'follows the convention');
     if (blocks === 0) return;
-    const { status, output } = runPage(markdown);
-    t.equal(status, 0, `${blocks} examples succeed`, { output });
+
+    await t.test('its examples', { skip: NIGHTLY.has(page) && skipUnlessNightly() }, async (t) => {
+      const { status, output } = runPage(markdown);
+      t.equal(status, 0, `${blocks} examples succeed`, { output });
+    });
   });
 }
 
