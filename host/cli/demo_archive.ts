@@ -62,7 +62,7 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
   const logPath = join(baseDir, 'archive.log');
   // The agents' log remains when the user moves the target away.
   const isDemoArchive = fs.existsSync(target) || fs.existsSync(logPath);
-  let destination: string | null = target;
+  let destination = target;
   if (!fs.existsSync(join(first.mountPoint, STATE_DIR)) || !isDemoArchive) {
     if (!create) return '';
     const policy = join(baseDir, 'policy.yaml');
@@ -86,7 +86,6 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
   }
 
   await Promise.all(mounts.map((m) => startAgent(io, m, logPath)));
-  if (destination === null) return '';
 
   const deviceBytes = fs.statSync(join(baseDir, 'data.img')).size;
   const overflowFiles = Math.ceil(1.25 * deviceBytes / OVERFLOW_FILE_BYTES);

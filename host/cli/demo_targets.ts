@@ -78,12 +78,12 @@ Promise<void> {
 /**
  * Corrects the path of a moved demo's target, so that its released files stay readable.
  * @param target the default location of the target, inside the demo's directory
- * @returns where new files go; null if every target is absent
+ * @returns where new files go
  * @throws for a copy of a demo, whose agent would write to the target of its original; and if the
- *   correction fails, because an original could return to the old path
+ *   correction fails or no target is present, because an original could return to the old path
  */
 export async function locateTargets(io: CommandIo, mountPoint: string, target: string):
-Promise<string | null> {
+Promise<string> {
   const { stdout: text } = await promisify(execFile)(process.execPath, policyCommand(mountPoint));
   const { count, folders } = targetsIn(text);
 
@@ -107,7 +107,9 @@ Promise<string | null> {
     io.err(`${WARNING}target ${name} is not at ${folder}, so reads of files that only it has `
       + "block; put it back, or store its new path with 'scoutfs archive policy FILE'");
   }
-  if (absent.length === count) return null;
+  if (count > 0 && absent.length === count) {
+    throw new Error('no target is available; start this demo again when one is');
+  }
 
   const own = folders.get(TARGET_NAME);
   return own !== undefined && isPresent(own) ? own : 'the targets of the stored policy';

@@ -1,4 +1,4 @@
-/** `run --once` reports success only when every target of a rule has the current catalogue. */
+/** `run --once` fails while a target of a rule has not been seen with the current catalogue. */
 import t from 'tap';
 import type { Scene } from './scene.js';
 import { ON_DEMAND, TWO } from './scene.js';
@@ -48,4 +48,7 @@ void t.test('the only target with a part is lost', async (t) => {
   s.far.failing = null;
   s.near.failing = 'down';
   t.match((await s.once()).join(), `${LAGS} near`);
+
+  s.far.failing = 'down';
+  t.match((await s.once()).join(), `${LAGS} far`, "a target's own error comes first");
 });

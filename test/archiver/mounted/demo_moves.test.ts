@@ -66,6 +66,11 @@ t.test('a copied and a moved demo', HOW, async (t) => {
 
   fs.rmSync(first, { recursive: true });
   const [containers, aside] = [join(moved, name, 'c'), join(rig.dir, 'aside')];
+  fs.renameSync(join(moved, name), aside);
+  t.match(rig.scoutfs('demo', moved).err, /starts no agent.* no target is available/);
+  t.strictSame(agentsOf(rig), [], 'nor does one without a target');
+
+  fs.renameSync(aside, join(moved, name));
   fs.renameSync(containers, aside);
   t.match(rig.scoutfs('demo', moved).err, /starts no agent.* lacks c\//s);
   t.strictSame(agentsOf(rig), [], 'nor does an incomplete one, whose original could return');
