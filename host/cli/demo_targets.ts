@@ -96,8 +96,13 @@ Promise<string> {
 
   const stored = folders.get(TARGET_NAME);
   const hasMoved = stored !== undefined && !fs.existsSync(stored) &&
-    basename(stored) === basename(target) && fs.existsSync(target);
+    basename(stored) === basename(target) && stored !== target;
   if (hasMoved) {
+    if (!fs.existsSync(target)) {
+      throw new Error(`${stored} is absent: mount it, or move the target to ${target}, and start `
+        + 'this demo again');
+    }
+
     await storePath(mountPoint, text, stored, target);
     folders.set(TARGET_NAME, target);
   }

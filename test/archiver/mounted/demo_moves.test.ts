@@ -67,13 +67,13 @@ t.test('a copied and a moved demo', HOW, async (t) => {
   fs.rmSync(first, { recursive: true });
   const [containers, aside] = [join(moved, name, 'c'), join(rig.dir, 'aside')];
   fs.renameSync(join(moved, name), aside);
-  t.match(rig.scoutfs('demo', moved).err, /starts no agent.* no target is available/);
-  t.strictSame(agentsOf(rig), [], 'nor does one without a target');
+  t.match(rig.scoutfs('demo', moved).err, /starts no agent.* move the target/);
+  t.strictSame(agentsOf(rig), [], 'a demo without a target starts no agent');
 
   fs.renameSync(aside, join(moved, name));
   fs.renameSync(containers, aside);
   t.match(rig.scoutfs('demo', moved).err, /starts no agent.* lacks c\//s);
-  t.strictSame(agentsOf(rig), [], 'nor does an incomplete one, whose original could return');
+  t.strictSame(agentsOf(rig), [], 'a demo with an incomplete target starts no agent');
 
   fs.renameSync(aside, containers);
   fs.writeFileSync(join(moved, 'policy.yaml'), 'a draft that was never stored');
@@ -104,6 +104,7 @@ t.test('a moved target', NIGHTLY, async (t) => {
   fs.mkdirSync(renamed);
   const { out, err } = rig.scoutfs('demo', first);
   t.match(err, `target demo is not at ${renamed}`, 'an empty mount point is no target');
+  t.match(err, /starts no agent.* no target is available/);
   t.notMatch(out, 'copies new files');
 });
 
@@ -144,6 +145,18 @@ t.test('a second target serves reads while the first is absent', NIGHTLY, async 
   t.match(rig.scoutfs('demo', first), { status: 0, err: `target demo is not at ${own}`,
     out: 'copies new files to the targets of the stored policy' });
   t.equal(readFile(first), CONTENTS);
+});
+
+t.test('a copy with a second target, but without its own', NIGHTLY, async (t) => {
+  const { rig, first, moved, name } = await startDemo(t);
+  storeTargets(rig, first, { demo: join(first, name), second: join(rig.dir, 'second') });
+  rig.must('umount', join(first, 'mnt'));
+
+  copy(first, moved);
+  fs.rmSync(join(moved, name), { recursive: true });
+  fs.renameSync(first, join(rig.dir, 'original'));
+  t.match(rig.scoutfs('demo', moved).err, /starts no agent.* move the target/);
+  t.strictSame(agentsOf(rig), [], 'no agent waits for the original to return');
 });
 
 const UNUSUAL_POLICIES: Record<string, (path: string) => string> = {
