@@ -84,7 +84,7 @@ async function catchUpTargets({ w: { ctx: { catalogue, policy } }, undone }: Run
 
   const { errors } = await catalogue.maintain({ keepMs: null });
   for (const name of await lagging()) {
-    // Without an error of its own, it lacks a part that only a failed target has.
+    // A target without an error of its own lacks a part that only a failed target has.
     const own = errors.find((error) => error.startsWith(`target ${name}:`));
     const cause = own ?? errors[0] ?? "see 'scoutfs archive status'";
     undone.add(`cannot confirm that target ${name} has the current catalogue: ${cause}`);
