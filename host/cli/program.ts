@@ -11,7 +11,7 @@ import { main } from './frame.js';
 import { clearStatusLine, writeAboveStatusLine } from './status_line.js';
 
 /** These abandon calls to a target that does not respond. */
-const USING_TARGETS = ['archive', 'dump-metadata', 'setup'];
+const USING_TARGETS = ['archive', 'dump-metadata', 'recover', 'setup'];
 
 /** @param load gets the program's arguments; its failure is reported as a failure to start */
 export async function runProgram(

@@ -9,10 +9,12 @@ import * as fs from 'node:fs';
 import { createRequire } from 'node:module';
 import { promisify } from 'node:util';
 import { OPEN_OFFLINE } from './arch.js';
-import { lazyBindings } from './ffi.js';
 import type { HttpClient } from './http_client.js';
 import { threadedHttpClient } from './http_threads.js';
-import type { DirectoryWatch } from './os/directory_watch.js';
+import type { DirectoryIo, LocalFiles } from './os/directory_io.js';
+import { localDirectoryIo } from './os/directory_io.js';
+import { isolateFuse } from './os/directory_isolation.js';
+import { DirectoryThreads } from './os/directory_threads.js';
 import { watchDirectory } from './os/directory_watch.js';
 import { sendSignal } from './os/signal.js';
 import type { Pipeline } from './pipeline.js';
@@ -31,15 +33,10 @@ export interface Child {
   kill(): void;
 }
 
-export interface TargetIo {
-  files: Pick<typeof fs.promises,
-    'open' | 'mkdir' | 'rename' | 'unlink' | 'stat' | 'opendir' | 'realpath'>;
-  /** The size of the thread pool that runs the calls of `files`. */
-  threads?: number;
-  /** Evicts the clean pages of a file, so that the next read comes from the medium. */
-  dropCache(fd: number): Promise<void>;
-  /** @returns null if the directory can change without a notification */
-  watchDirectory(path: string): Promise<DirectoryWatch | null>;
+export interface TargetIo extends LocalFiles {
+  threads: DirectoryThreads;
+  /** The calls of the directory target at `root`. */
+  directoryAt(root: string): DirectoryIo;
   /** Runs a program without a shell, in a process group of its own. */
   spawn(program: string, args: readonly string[], env: Record<string, string>): Child;
   pipeline: Pipeline;
@@ -54,7 +51,6 @@ export interface TargetIo {
 const STDERR_CHARS_MAX = 400;
 /** How long stderr may stay open after the exit: a daemon that the program started inherits it. */
 const STDERR_WAIT_MS = 200;
-const POSIX_FADV_DONTNEED = 4;
 
 function spawn(program: string, args: readonly string[], env: Record<string, string>): Child {
   const child = (createRequire(import.meta.url)('node:child_process') as typeof ChildProcess)
@@ -114,19 +110,6 @@ export function readSmallFile(path: string, bytesMax: number): Buffer {
   }
 }
 
-const libc = lazyBindings((ffi) => ({
-  fadvise: ffi.func('int posix_fadvise(int fd, int64_t offset, int64_t length, int advice)'),
-}));
-
-/** Evicts a file's clean pages from the thread pool, because a FUSE mount can make it wait. */
-export function dropCachedPages(fd: number): Promise<void> {
-  return new Promise((resolve) => {
-    const call = libc()?.fadvise;
-    if (call === undefined) resolve();
-    else call.async(fd, 0, 0, POSIX_FADV_DONTNEED, () => { resolve(); });
-  });
-}
-
 export type DirectFile = Pick<fs.promises.FileHandle, 'fd' | 'close'>;
 
 /** Opens a file again, for reads with O_DIRECT. @returns null if that is not possible */
@@ -149,9 +132,9 @@ export async function readFully(fd: number, buffer: Uint8Array, offset: number):
 
 export const realTargetIo: TargetIo = {
   files: fs.promises,
-  threads: Number(process.env['UV_THREADPOOL_SIZE']) || 4,
-  dropCache: dropCachedPages,
+  threads: new DirectoryThreads(Number(process.env['UV_THREADPOOL_SIZE']) || 4),
   watchDirectory,
+  directoryAt(root) { return isolateFuse(root, localDirectoryIo(this)); },
   spawn,
   pipeline: realPipeline,
   httpClient: (ca) => threadedHttpClient(realPipeline, ca),

@@ -78,7 +78,12 @@ export class Gate {
   private first: Waiter | null = null;
   private last: Waiter | null = null;
 
-  constructor(private readonly max: number) {}
+  constructor(private max: number) {}
+
+  /** Never raises the limit. Calls that have started continue. */
+  lowerTo(max: number): void {
+    this.max = Math.min(this.max, max);
+  }
 
   get hasQueue(): boolean {
     return this.first !== null;
@@ -105,7 +110,7 @@ export class Gate {
 
   private leave(): void {
     const waiter = this.first;
-    if (waiter === null) {
+    if (waiter === null || this.active > this.max) {
       this.active--;
       return;
     }

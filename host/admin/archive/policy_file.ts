@@ -20,6 +20,7 @@ import { strerrorNr } from '../../observe/strerror.js';
 import { counted, printable } from '../../util/text.js';
 import type { ToolIo } from '../io.js';
 import { isKit } from '../kit/kit_format.js';
+import { checkFoldersRespond } from './hung_folders.js';
 import { targetPaths } from './target_paths.js';
 import { fsidAt, possibleMountsOf } from './volume_mounts.js';
 
@@ -88,6 +89,7 @@ async function checkFolders(policy: Policy, fsid: bigint): Promise<void> {
 export async function checkPolicyFile(file: PolicyFile, volume: MountedVolume, io: ToolIo):
 Promise<string[]> {
   const { fsid } = await volume.stat();
+  await checkFoldersRespond(file.policy);
   await checkFolders(file.policy, fsid);
   const warnings = [...await checkTargetFiles(file.policy, volume, fsid),
     ...await keyFileWarnings(file.policy, realTargetIo, realCodecIo),

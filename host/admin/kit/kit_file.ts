@@ -22,6 +22,7 @@ import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { hex16, printable, shellWord } from '../../util/text.js';
+import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { tapeConfigPath } from '../archive/target_paths.js';
 import { fsidAt } from '../archive/volume_mounts.js';
 import type { OutputIo } from '../io.js';
@@ -254,9 +255,11 @@ function writePrivate(path: string, text: string, io: Io,
 
 const realOf = (path: string): string => (fs.existsSync(path) ? fs.realpathSync(path) : path);
 
-function checkOutsideTargets(path: string, { targets }: Policy): void {
+async function checkOutsideTargets(path: string, policy: Policy): Promise<void> {
+  await checkFoldersRespond(policy);
+
   const dir = `${realOf(dirname(realOf(resolve(path))))}/`;
-  const holder = targets.find((spec) =>
+  const holder = policy.targets.find((spec) =>
     spec.kind === 'folder' && dir.startsWith(`${realOf(spec.folder)}/`));
   if (holder === undefined) return;
   throw errnoError('EINVAL', `${printable(path)} is inside target ${holder.name}, whose readers `
@@ -267,7 +270,7 @@ function checkOutsideTargets(path: string, { targets }: Policy): void {
 export async function writeKit(path: string, source: KitSource,
   io: Io & Pick<OutputIo, 'write'>): Promise<WrittenKit> {
   const { policy, text } = source.policy;
-  if (path !== PIPE) checkOutsideTargets(path, policy);
+  if (path !== PIPE) await checkOutsideTargets(path, policy);
   const old = path === PIPE ? null : replacedKit(path, source);
   const files = (await hostFiles(policy)).map((file) => withEarlierIdentities(file, policy, old));
   const used = identitiesIn({ files, spare: [] });

@@ -21,6 +21,7 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { randomFsid } from '../../tools/mkfs.js';
 import { counted } from '../../util/text.js';
+import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { recordRun } from '../health_records.js';
 import { imagesIn } from '../setup/images.js';
 import type { Devices } from '../setup/plan.js';
@@ -146,6 +147,7 @@ Promise<void> {
   const io = { ...s.io, err: (line: string): void => { report.add('detail', line); } };
   let hasPassed = false;
   await keepingAlive(async () => {
+    await checkFoldersRespond(s.kit.policy);
     await using recovery = await s.openTargets(s.kit, io, { atMs: s.atMs ?? undefined });
     const archive = await examineArchive(s, recovery);
     for (const name of archive.unreachable) report.add('failure', `target ${name} is unreachable`);

@@ -19,6 +19,7 @@ import { nowMs } from '../../observe/archive/stored.js';
 import { randomFsid } from '../../tools/mkfs.js';
 import type { RepairReport } from '../../tools/repair.js';
 import { hex16, shellWord } from '../../util/text.js';
+import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { DEVICE_BYTES_MIN } from '../setup/images.js';
 import { checkMountPoint } from '../setup/mount.js';
 import type { Devices } from '../setup/plan.js';
@@ -249,6 +250,7 @@ export async function survey(s: Request): Promise<Survey> {
   }
 
   return keepingAlive(async () => {
+    await checkFoldersRespond(s.kit.policy);
     await using recovery = await s.openTargets(s.kit, s.io,
       { atMs: earlier?.at?.ms ?? s.atMs ?? undefined, allowGaps: s.args.flag('allow-gaps') });
     const archive = await examineArchive(s, recovery);

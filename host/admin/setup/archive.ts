@@ -22,6 +22,7 @@ import { mountOf, mountTable } from '../../env/os/mount_table.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { warningLog } from '../archive/effects.js';
+import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { checkNewFolder, createFolders, readPolicyFile } from '../archive/policy_file.js';
 import { targetPaths } from '../archive/target_paths.js';
 import { installKit, planInstall, readKit, recipientsIn, writeKit } from '../kit/kit_file.js';
@@ -82,6 +83,8 @@ TargetEffects {
 const namesOf = ({ targets }: Policy): string => targets.map(({ name }) => name).join(', ');
 
 async function checkLocations(s: Setup, v: VolumePlan, policy: Policy): Promise<void> {
+  await checkFoldersRespond(policy);
+
   for (const { path } of await targetPaths(policy)) checkOutside(s, 'the file', path);
   if (policy.targets.every((spec) => dumpSettingsOf(spec) === null)) {
     s.warn('no target receives metadata dumps, so they stay on this host: give one a key such as '

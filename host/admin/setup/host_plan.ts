@@ -23,6 +23,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { checkNotInUse } from '../../tools/in_use.js';
 import { forReading, withDevice } from '../../tools/with_devices.js';
 import { shellWord } from '../../util/text.js';
+import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { admissionSteps } from './admission.js';
 import { planArchive, storedArchive } from './archive.js';
 import { whyBlocked } from './cluster_blocked.js';
@@ -111,7 +112,12 @@ async function planGrowth(host: Host, members: readonly number[]): Promise<HostP
 
   const single = await singleHostSteps(host);
   const stored = isMounted ? await storedArchive(s) : null;
-  if (stored !== null) warnOfLocalTargets(s, (await currentKit(s)).policy);
+  if (stored !== null) {
+    const { policy } = await currentKit(s);
+    await checkFoldersRespond(policy);
+    warnOfLocalTargets(s, policy);
+  }
+
   const fencing = await planFencing(s, { members, join: null, changingFsid: v.fsid });
   requireSystemd(s);
 

@@ -11,13 +11,12 @@
  *     directory can only be read whole, so a listing with a start key reuses the names of an
  *     earlier one if the kernel reports all additions (`Tail`).
  */
-import type { Dir, Dirent } from 'node:fs';
-import type { FileHandle } from 'node:fs/promises';
 import { posix } from 'node:path';
-import type { TargetIo } from '../../env/archive_io.js';
+import type { DirectoryEntry, DirectoryIo, OpenFile } from '../../env/os/directory_io.js';
+import { DIR_ENTRIES } from '../../env/os/directory_io.js';
 import type { DirectoryWatch } from '../../env/os/directory_watch.js';
 import { piecesOf, recycle } from '../../env/pipeline.js';
-import { Gate } from '../../util/async.js';
+import type { Gate } from '../../util/async.js';
 import type { FolderSpec } from '../policy/policy.js';
 import type {
   Chunks, ObjectEntry, ObjectStat, Range, Target, TargetEnv, TargetFailure, Upload,
@@ -26,7 +25,6 @@ import { TargetError, checkKey, checkPrefix, checkRange, isKey, unlessMissing } 
 import { Watchdog } from './watchdog.js';
 
 const READS_AHEAD = 3;
-const DIR_ENTRIES = 1024;
 /** An upload has at most twice this much unsynced data. */
 const SYNC_BYTES = 32 << 20;
 /** For one system call; the longest is an fsync of SYNC_BYTES. */
@@ -58,20 +56,11 @@ function ignoring(call: Promise<unknown>, ...codes: string[]): Promise<unknown> 
   return call.catch((e: unknown) => { if (!codes.includes(codeOf(e))) throw e; });
 }
 
-/** @returns fewer than `DIR_ENTRIES` only at the end */
-async function readEntries(dir: Dir): Promise<Dirent[]> {
-  const entries: Dirent[] = [];
-  for (let entry; entries.length < DIR_ENTRIES && (entry = await dir.read()) !== null;) {
-    entries.push(entry);
-  }
-  return entries;
-}
-
 export class FolderTarget implements Target {
   readonly name: string;
   readonly cold = false;
   private readonly root: string;
-  private readonly files: TargetIo['files'];
+  private readonly files: DirectoryIo;
   private readonly watchdog: Watchdog;
   private readonly threads: Gate;
   private tail: Tail | null = null;
@@ -79,9 +68,9 @@ export class FolderTarget implements Target {
   constructor(spec: FolderSpec, private readonly env: TargetEnv) {
     this.name = spec.name;
     this.root = spec.folder;
-    this.files = env.io.files;
+    this.files = env.io.directoryAt(spec.folder);
     this.watchdog = new Watchdog(spec.name, env.clock, TIMEOUT_MS);
-    this.threads = new Gate(Math.max(1, Math.floor((env.io.threads ?? Infinity) / 2)));
+    this.threads = env.io.threads.gateOf(spec.folder);
   }
 
   async put(key: string, data: Chunks): Promise<void> {
@@ -116,7 +105,7 @@ export class FolderTarget implements Target {
     const file = await this.call(path, () => this.files.open(path, 'r'));
     try {
       const { offset, length } = range ??
-        { offset: 0, length: (await this.call(path, () => file.stat())).size };
+        { offset: 0, length: await this.call(path, () => file.size()) };
       const { pipeline } = this.env.io;
       // One read at a time keeps the access sequential, and leaves threads for other transfers.
       let last = Promise.resolve<Buffer>(Buffer.alloc(0));
@@ -131,7 +120,7 @@ export class FolderTarget implements Target {
   async stat(key: string): Promise<ObjectStat> {
     const path = this.pathOf(key);
     const stats = await this.call(path, () => this.files.stat(path));
-    if (!stats.isFile()) throw new TargetError('missing', this.name, `${path} is not a file`);
+    if (!stats.isFile) throw new TargetError('missing', this.name, `${path} is not a file`);
     return { size: stats.size, state: 'warm' };
   }
 
@@ -213,7 +202,7 @@ export class FolderTarget implements Target {
   private async checkRoot(): Promise<void> {
     const stats = await this.watchdog.wait(this.root,
       this.threads.run(() => this.files.stat(this.root)).catch(() => null));
-    if (stats?.isDirectory() !== true) {
+    if (stats?.isDirectory !== true) {
       throw new TargetError('down', this.name, `${this.root} ${
         stats === null ? 'does not exist; mount or create it' : 'is not a directory'}`);
     }
@@ -223,17 +212,17 @@ export class FolderTarget implements Target {
    * Syncs as it goes, so that neither dirty pages nor the time of one fsync grow with the size. One
    * write and one fsync run while the source encodes the next chunk.
    */
-  private async write(path: string, file: FileHandle, data: Chunks): Promise<void> {
+  private async write(path: string, file: OpenFile, data: Chunks): Promise<void> {
     const call = <T>(start: () => Promise<T>): Promise<T> => this.call(path, start, 'down');
     const sync = async (): Promise<void> => {
       await call(() => file.sync());
       // The read-back that confirms a copy must come from the medium, not from the page cache.
-      await call(() => this.env.io.dropCache(file.fd));
+      await call(() => file.dropCache());
     };
     let [writing, syncing, unsynced] = [Promise.resolve(), Promise.resolve(), 0];
     const append = async (chunk: Uint8Array): Promise<void> => {
       for (let at = 0; at < chunk.length;) {
-        at += (await call(() => file.write(chunk, at))).bytesWritten;
+        at += await call(() => file.write(chunk.subarray(at)));
       }
       unsynced += chunk.length;
       recycle(chunk);
@@ -258,21 +247,21 @@ export class FolderTarget implements Target {
   }
 
   /** A range that fails twice with a media error counts as missing, so that the copy is healed. */
-  private async read(path: string, file: FileHandle, { offset, length }: Range): Promise<Buffer> {
+  private async read(path: string, file: OpenFile, { offset, length }: Range): Promise<Buffer> {
     const buffer = this.env.io.pipeline.buffers.take(length);
     let at = 0;
-    const attempt = (): Promise<{ bytesRead: number } | null> => this.call(path,
-      () => file.read(buffer, at, length - at, offset + at).catch((e: unknown) => {
+    const attempt = (): Promise<number | null> => this.call(path,
+      () => file.read(buffer.subarray(at, length), offset + at).catch((e: unknown) => {
         if (codeOf(e) === 'EIO') return null;
         throw e;
       }));
     while (at < length) {
       const result = await attempt() ?? await attempt();
-      if (result === null || result.bytesRead === 0) {
+      if (result === null || result === 0) {
         throw new TargetError('missing', this.name,
           `${path}: ${result === null ? 'I/O error' : 'unexpected EOF'} at offset ${offset + at}`);
       }
-      at += result.bytesRead;
+      at += result;
     }
     return buffer;
   }
@@ -311,14 +300,14 @@ export class FolderTarget implements Target {
   private async readTail(prefix: string, after: string): Promise<Tail | null> {
     const path = posix.join(this.root, prefix);
     const readAtMs = this.env.clock.monotonicMs();
-    const watch = await this.call(path, () => this.env.io.watchDirectory(path));
+    const watch = await this.call(path, () => this.files.watch(path));
     if (watch === null) return null;
     let tail: Tail | null = null;
     try {
       const paths = new Set<string>();
       for await (const entries of this.entriesOf(prefix)) {
         for (const entry of entries) {
-          if (entry.isDirectory()) return null;
+          if (entry.isDirectory) return null;
           if (prefix + entry.name > after) paths.add(prefix + entry.name);
         }
       }
@@ -336,7 +325,7 @@ export class FolderTarget implements Target {
     for await (const entries of this.entriesOf(below)) {
       for (const entry of entries) {
         const name = below + entry.name;
-        if (!entry.isDirectory()) {
+        if (!entry.isDirectory) {
           if (name > after) yield name;
         } else if (isKey(name) && (name.startsWith(prefix) || prefix.startsWith(`${name}/`))) {
           yield* this.walk(prefix, after, `${name}/`);
@@ -346,15 +335,14 @@ export class FolderTarget implements Target {
   }
 
   /** The entries of a directory, in batches; none if it does not exist. */
-  private async *entriesOf(below: string): AsyncGenerator<Dirent[]> {
+  private async *entriesOf(below: string): AsyncGenerator<DirectoryEntry[]> {
     this.checkResponsive();
     const path = posix.join(this.root, below);
-    const dir = await this.call(path, () => this.files.opendir(path, { bufferSize: DIR_ENTRIES }))
-      .catch(unlessMissing);
+    const dir = await this.call(path, () => this.files.opendir(path)).catch(unlessMissing);
     if (dir === null) return;
     try {
       for (let isAtEnd = false; !isAtEnd;) {
-        const entries = await this.call(path, () => readEntries(dir), 'down');
+        const entries = await this.call(path, () => dir.entries(), 'down');
         isAtEnd = entries.length < DIR_ENTRIES;
         yield entries;
       }

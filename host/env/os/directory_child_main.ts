@@ -1,0 +1,86 @@
+/**
+ * The child process that makes the system calls of one directory target (directory_child.ts).
+ *
+ * Invariant: it ends with its parent, and no earlier, because a parent that has been told to stop
+ * still writes to its targets.
+ */
+import * as fs from 'node:fs';
+import type { OpenDirectory, OpenFile } from './directory_io.js';
+import { localDirectoryIo } from './directory_io.js';
+
+const io = localDirectoryIo({ files: fs.promises, watchDirectory: () => Promise.resolve(null) });
+const handles = new Map<number, OpenFile | OpenDirectory>();
+let lastHandle = 0;
+
+function register(opened: OpenFile | OpenDirectory): number {
+  handles.set(++lastHandle, opened);
+  return lastHandle;
+}
+
+function find(handle: number): OpenFile | OpenDirectory {
+  const opened = handles.get(handle);
+  if (opened === undefined) throw new Error('the file is closed');
+  return opened;
+}
+
+const fileOf = (handle: number): OpenFile => find(handle) as OpenFile;
+
+const CALLS = {
+  open: (path: string, flags: string, mode?: number) => io.open(path, flags, mode).then(register),
+  opendir: (path: string) => io.opendir(path).then(register),
+  stat: (path: string) => io.stat(path),
+  mkdir: (path: string, mode: number) => io.mkdir(path, mode),
+  rename: (from: string, to: string) => io.rename(from, to),
+  unlink: (path: string) => io.unlink(path),
+  entries: (handle: number) => (find(handle) as OpenDirectory).entries(),
+  size: (handle: number) => fileOf(handle).size(),
+  write: (handle: number, bytes: Uint8Array) => fileOf(handle).write(bytes),
+  sync: (handle: number) => fileOf(handle).sync(),
+  dropCache: (handle: number) => fileOf(handle).dropCache(),
+  read: async (handle: number, offset: number, length: number) => {
+    const buffer = Buffer.allocUnsafe(length);
+    return buffer.subarray(0, await fileOf(handle).read(buffer, offset));
+  },
+  close: async (handle: number) => {
+    const opened = handles.get(handle);
+    handles.delete(handle);
+    await opened?.close();
+  },
+};
+
+export type Calls = typeof CALLS;
+
+export interface CallRequest {
+  id: number;
+  name: keyof Calls;
+  args: unknown[];
+}
+
+export interface CallReply {
+  id: number;
+  result?: unknown;
+  error?: { message: string; code: string | undefined };
+}
+
+async function serve({ id, name, args }: CallRequest): Promise<CallReply> {
+  const call = CALLS[name] as (...args: unknown[]) => Promise<unknown>;
+  try {
+    return { id, result: await call(...args) };
+  } catch (e) {
+    const { message, code } = e as NodeJS.ErrnoException;
+    return { id, error: { message, code } };
+  }
+}
+
+/** `process.exit` would wait for the blocked threads. */
+function end(): void {
+  process.kill(process.pid, 'SIGKILL');
+}
+
+for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.on(signal, () => undefined);
+process.on('disconnect', end).on('error', end);
+if (!process.connected) end();
+
+process.on('message', (request: CallRequest) => {
+  void serve(request).then((reply) => process.send?.(reply));
+});

@@ -1,0 +1,70 @@
+/** Commands and agents exit, and name the target, although its file system never replies. */
+import { fileURLToPath } from 'node:url';
+import t from 'tap';
+import { skipUnlessNightly } from '../lib/mounted.js';
+import { passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
+
+const HUNG_FUSE = fileURLToPath(new URL('../lib/hung_fuse.js', import.meta.url));
+
+const FUNCTIONS = String.raw`
+# timeout(1) would wait for a process that cannot be killed. The pipe has to be closed too.
+start() {
+  local name=$1; shift
+  {
+    { set +e; scoutfs "$@" 2>&1 & echo $! >$name.pid; wait $!; echo status $?; } |
+      cat >$name.partial
+    mv $name.partial $name.out
+  } </dev/null &>/dev/null &
+}
+ends() {
+  timeout 420 sh -c "until [ -e $1.out ]; do sleep 0.2; done" ||
+    { cat $1.partial; echo "$1 has not exited"; return 1; }
+  tee out <$1.out; says "^status $2"
+}
+# Without a daemon, the wait ends with the process, as on a hard NFS mount with cached dentries.
+hang_like_nfs() {
+  exec 9<>/dev/fuse
+  mount -i -t fuse -o fd=9,rootmode=100000,user_id=0,group_id=0 none $1/scoutfs-archive.json
+}
+`;
+
+const skip = skipWithoutRecoverHost();
+
+t.test('two of three directory targets hang', { skip }, async (t) => {
+  passes(t, FUNCTIONS + String.raw`
+    mkdir -p /backup/remote; ln -s remote /backup/link
+    TARGETS="--target /backup/link/store --target /backup/nfs --target /backup/good"
+    create; sha256sum $DIR/link >sum; scoutfs archive release $DIR/link
+
+    node ${HUNG_FUSE} /backup/remote &>/dev/null &
+    until grep -q fuse.hung /proc/mounts; do kill -0 $!; sleep 0.1; done
+    hang_like_nfs /backup/nfs
+
+    start agent archive run -p $DIR
+    start status archive status -p $DIR
+    start drill recover --drill $KIT
+    start policy archive policy -p $DIR $CONFIG/policy.yaml
+    start kit archive kit -p $DIR /root/new.kit
+    start setup setup --policy $CONFIG/policy.yaml $DIR
+
+    ends status 0; says 'target near: .*does not respond'
+    for name in drill policy kit setup; do
+      ends $name 1; says 'target near: /backup/link/store does not respond'
+    done
+
+    timeout 150 sha256sum -c sum
+    kill $(cat agent.pid); ends agent 0
+
+    # The way out that the refusals name.
+    umount -lc /backup/remote
+    start detached archive kit -p $DIR /root/new.kit; ends detached 0
+    scoutfs umount $DIR`);
+});
+
+t.test('recover exits after the timeout of a target', { skip: skip || skipUnlessNightly() },
+  async (t) => {
+    passes(t, FUNCTIONS + String.raw`
+      create; hang_like_nfs /backup/near
+      start drill recover --drill $KIT
+      ends drill 1; says 'target near: .*no progress for 300 s'`);
+  });
