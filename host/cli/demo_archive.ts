@@ -79,7 +79,7 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     try {
       destination = await locateTargets(io, first.mountPoint, target);
     } catch (e) {
-      io.err(`${WARNING}the demo starts no agent, and without one reads of released files block: ${
+      io.err(`${WARNING}the demo starts no agent, which reads of released files need: ${
         messageOf(e)}`);
       return '';
     }

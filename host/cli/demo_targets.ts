@@ -11,6 +11,8 @@ import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
+import { checkFoldersRespond } from '../admin/archive/hung_folders.js';
+import type { Policy } from '../archiver.js';
 import { MARKER_KEY, readPolicy } from '../archiver.js';
 import { WARNING } from '../disk/advice.js';
 import { runCommand } from '../env/os/run_command.js';
@@ -24,9 +26,13 @@ function policyCommand(mountPoint: string): string[] {
   return [SCOUTFS, 'archive', 'policy', '-p', mountPoint];
 }
 
+function policyIn(text: string): Policy {
+  return readPolicy(Buffer.from(text), 'the stored policy').policy;
+}
+
 /** The number of all targets, and the paths of the directory targets by name. */
 function targetsIn(text: string): { count: number; folders: Map<string, string> } {
-  const { targets } = readPolicy(Buffer.from(text), 'the stored policy').policy;
+  const { targets } = policyIn(text);
   const folders = new Map(targets.flatMap((spec) =>
     (spec.kind === 'folder' ? [[spec.name, spec.folder] as const] : [])));
   return { count: targets.length, folders };
@@ -85,6 +91,7 @@ Promise<void> {
 export async function locateTargets(io: CommandIo, mountPoint: string, target: string):
 Promise<string> {
   const { stdout: text } = await promisify(execFile)(process.execPath, policyCommand(mountPoint));
+  await checkFoldersRespond(policyIn(text));
   const { count, folders } = targetsIn(text);
 
   const foreign = [...folders.values()].find((folder) =>
@@ -99,7 +106,7 @@ Promise<string> {
     basename(stored) === basename(target) && stored !== target;
   if (hasMoved) {
     if (!fs.existsSync(target)) {
-      throw new Error(`${stored} is absent: mount it, or move the target to ${target}, and start `
+      throw new Error(`${stored} is absent: mount it, or copy the target to ${target}, and start `
         + 'this demo again');
     }
 

@@ -78,12 +78,7 @@ export class Gate {
   private first: Waiter | null = null;
   private last: Waiter | null = null;
 
-  constructor(private max: number) {}
-
-  /** Never raises the limit. Calls that have started continue. */
-  lowerTo(max: number): void {
-    this.max = Math.min(this.max, max);
-  }
+  constructor(private readonly max: number) {}
 
   get hasQueue(): boolean {
     return this.first !== null;
@@ -110,7 +105,7 @@ export class Gate {
 
   private leave(): void {
     const waiter = this.first;
-    if (waiter === null || this.active > this.max) {
+    if (waiter === null) {
       this.active--;
       return;
     }

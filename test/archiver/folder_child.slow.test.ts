@@ -6,7 +6,7 @@ import type { Test } from 'tap';
 import t from 'tap';
 import { collect } from '../../host/archiver/targets/target.js';
 import { realTargetIo } from '../../host/env/archive_io.js';
-import { childFor } from '../../host/env/os/directory_isolation.js';
+import { DirectoryChild } from '../../host/env/os/directory_child.js';
 import { tempDir } from '../lib/shared.js';
 import { MIB, conformance, noise, outcome, targetOf } from './conformance.js';
 
@@ -14,16 +14,16 @@ function start(t: Test) {
   const { dir, remove } = tempDir('child');
   t.teardown(remove);
 
-  const io = { ...realTargetIo, directoryAt: childFor };
+  const io = { ...realTargetIo, directoryAt: () => new DirectoryChild(dir) };
   const open = () => targetOf(`{folder: ${dir}}`, { io });
   const kill = (signal: string) =>
-    process.kill(Number(execFileSync('pgrep', ['-P', String(process.pid), '-f', dir])), signal);
+    process.kill(Number(execFileSync('pgrep', ['-nP', String(process.pid), '-f', dir])), signal);
   return { dir, open, kill };
 }
 
 t.test('conformance', (t) => conformance(t, start(t).open()));
 
-t.test('the death of the child condemns no copy, and a new child takes over', async (t) => {
+t.test('the death of the child condemns no copy', async (t) => {
   const { open, kill } = start(t);
   const target = open();
   const bytes = noise(64 * MIB);

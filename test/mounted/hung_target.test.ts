@@ -1,25 +1,26 @@
 /** Commands and agents exit, and name the target, although its file system never replies. */
 import { fileURLToPath } from 'node:url';
 import t from 'tap';
-import { skipUnlessNightly } from '../lib/mounted.js';
+import { skipUnlessNightly, skipWithout } from '../lib/mounted.js';
 import { passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
 
 const HUNG_FUSE = fileURLToPath(new URL('../lib/hung_fuse.js', import.meta.url));
 
 const FUNCTIONS = String.raw`
-# timeout(1) would wait for a process that cannot be killed. The pipe has to be closed too.
+WAIT_S=150
+# timeout(1) would wait for a process that cannot be killed. It has to release its pipe and lock too.
 start() {
   local name=$1; shift
   {
-    { set +e; scoutfs "$@" 2>&1 & echo $! >$name.pid; wait $!; echo status $?; } |
-      cat >$name.partial
+    { set +e; flock 200; scoutfs "$@" 2>&1 & echo $! >$name.pid; wait $!; echo status $?
+    } 200>$name.lock | cat >$name.partial
     mv $name.partial $name.out
   } </dev/null &>/dev/null &
 }
 ends() {
-  timeout 420 sh -c "until [ -e $1.out ]; do sleep 0.2; done" ||
+  timeout $WAIT_S sh -c "until [ -e $1.out ]; do sleep 0.2; done" ||
     { cat $1.partial; echo "$1 has not exited"; return 1; }
-  tee out <$1.out; says "^status $2"
+  tee out <$1.out; says "^status $2"; flock -n $1.lock true
 }
 # Without a daemon, the wait ends with the process, as on a hard NFS mount with cached dentries.
 hang_like_nfs() {
@@ -61,10 +62,36 @@ t.test('two of three directory targets hang', { skip }, async (t) => {
     scoutfs umount $DIR`);
 });
 
+t.test('a FUSE mount hangs while in use, and is replaced', { skip: skip || skipWithout('bindfs') },
+  async (t) => {
+    passes(t, FUNCTIONS + String.raw`
+      mount_remote() {
+        bindfs -f -o attr_timeout=600,entry_timeout=600 /backup/{disk,remote} &>/dev/null &
+        daemon=$!
+        until grep -q /backup/remote /proc/mounts; do kill -0 $daemon; sleep 0.1; done
+      }
+
+      mkdir -p /backup/{disk,remote}; mount_remote
+      TARGETS="--target /backup/remote/store"
+      create; sha256sum $DIR/link >sum; scoutfs archive release $DIR/link
+      start agent archive run -p $DIR
+
+      stat /backup/remote/store; kill -STOP $daemon
+      timeout 300 sha256sum -c sum & reader=$!
+      start kit archive kit -p $DIR /root/new.kit
+      ends kit 1; says 'does not respond'
+
+      kill -0 $reader; umount -lc /backup/remote; mount_remote
+      wait $reader
+
+      pgrep -f directory_child_main; kill -9 $(cat agent.pid)
+      timeout $WAIT_S sh -c 'while pgrep -f "directory_child_mai[n]"; do sleep 0.2; done'`);
+  });
+
 t.test('recover exits after the timeout of a target', { skip: skip || skipUnlessNightly() },
   async (t) => {
     passes(t, FUNCTIONS + String.raw`
       create; hang_like_nfs /backup/near
       start drill recover --drill $KIT
-      ends drill 1; says 'target near: .*no progress for 300 s'`);
+      WAIT_S=420 ends drill 1; says 'target near: .*no progress for 300 s'`);
   });

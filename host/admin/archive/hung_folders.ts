@@ -7,17 +7,21 @@
  * Invariant: only a child process accesses the directory.
  */
 import type { Policy } from '../../archiver.js';
+import { closeInheritedOnExec } from '../../env/os/descriptors.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
 
 /** Long enough for an automount, or for a disk to spin up. */
 const WAIT_MS = 30_000;
+/** The kernel can have cached the directory's attributes, but not the lookup of a new name. */
+const PROBE_SCRIPT = 'test -e "$1"; test -e "$1/.probe.$(date +%s%N)"; exit 0';
 
 /** An absent directory passes. @throws ETIMEDOUT */
 export async function checkFoldersRespond({ targets }: Policy): Promise<void> {
   for (const { name, folder } of targets.filter((spec) => spec.kind === 'folder')) {
-    if (await runBounded('test -e "$1"; exit 0', [folder], WAIT_MS) !== null) continue;
+    closeInheritedOnExec();
+    if (await runBounded(PROBE_SCRIPT, [folder], WAIT_MS) !== null) continue;
 
     throw errnoError('ETIMEDOUT', `target ${name}: ${printable(folder)} does not respond: repair `
       + "its storage, or detach it with 'umount -lc MOUNT-POINT', and try again");

@@ -11,6 +11,7 @@ import type * as ChildProcess from 'node:child_process';
 import { createRequire } from 'node:module';
 import { fileURLToPath } from 'node:url';
 import { programUrl } from '../paths.js';
+import { closeInheritedOnExec } from './descriptors.js';
 import type { CallReply, CallRequest, Calls } from './directory_child_main.js';
 import type { DirectoryIo, OpenDirectory, OpenFile } from './directory_io.js';
 
@@ -27,6 +28,7 @@ export class DirectoryChild implements DirectoryIo {
     const { spawn } = createRequire(import.meta.url)('node:child_process') as typeof ChildProcess;
     const main = fileURLToPath(programUrl('env/os/directory_child_main.js'));
     try {
+      closeInheritedOnExec();
       this.child = spawn(process.execPath, [main, root], { cwd: '/', detached: true,
         stdio: ['ignore', 'ignore', 'ignore', 'ipc'], serialization: 'advanced' });
     } catch (e) {
@@ -91,7 +93,8 @@ export class DirectoryChild implements DirectoryIo {
     this.updateKeepAlive();
   }
 
-  private end(message: string): void {
+  /** Fails all calls with this message, also if the child cannot die yet. */
+  end(message: string): void {
     this.hasEnded = true;
     this.child.kill('SIGKILL');
     for (const id of this.pending.keys()) this.deliver({ id, error: { message, code: undefined } });

@@ -55,7 +55,7 @@ const libc = lazyBindings((ffi) => ({
   fadvise: ffi.func('int posix_fadvise(int fd, int64_t offset, int64_t length, int advice)'),
 }));
 
-/** Evicts a file's clean pages from the thread pool, because a FUSE mount can make it wait. */
+/** Evicts a file's clean pages. It runs in the thread pool, because it can wait for FUSE. */
 export function dropCachedPages(fd: number): Promise<void> {
   return new Promise((resolve) => {
     const call = libc()?.fadvise;

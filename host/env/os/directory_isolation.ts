@@ -19,11 +19,8 @@ const RECHECK_MS = 2000;
 const SYMLINKS_MAX = 40;
 const FUSE_TYPE = /^(fuse|fuseblk|virtiofs)(\.|$)/;
 
-/** By directory. A child serves every context that this process opens. */
-const children = new Map<string, DirectoryChild>();
-
-/** Whether the lookup of an absolute path enters a FUSE mount below the root directory. */
-async function leadsIntoFuse(path: string): Promise<boolean> {
+/** The ID of the first FUSE mount below `/` that an absolute path enters, or may enter. */
+async function fuseMountOf(path: string): Promise<number | null> {
   const table = mountTable();
   const names = path.split('/');
   let dir = '/';
@@ -34,7 +31,10 @@ async function leadsIntoFuse(path: string): Promise<boolean> {
     if (next === dir) continue;
 
     const mount = mountOf(next, table);
-    if (mount?.dir === next && FUSE_TYPE.test(mount.type)) return true;
+    if (mount?.dir === next && FUSE_TYPE.test(mount.type)) return mount.id;
+
+    // The type of an automount is unknown until a lookup has triggered it.
+    if (mount?.type === 'autofs' && mountOf(join(next, ...names), table) === mount) return mount.id;
 
     const link = await fs.promises.readlink(next).catch(() => null);
     if (link === null) {
@@ -45,31 +45,61 @@ async function leadsIntoFuse(path: string): Promise<boolean> {
       if (isAbsolute(link)) dir = '/';
     }
   }
-  return false;
+  return null;
 }
 
-export function childFor(root: string): DirectoryChild {
-  const known = children.get(root);
-  if (known?.hasEnded === false) return known;
+/** The child of one directory. It serves every context that this process opens. */
+class Isolation {
+  private child: DirectoryChild | null = null;
+  private mountId: number | null = null;
+  private lookup = Promise.resolve();
+  private dueMs = -Infinity;
 
-  const child = new DirectoryChild(root);
-  children.set(root, child);
-  return child;
+  constructor(private readonly root: string) {}
+
+  /** @returns null unless the directory is on a FUSE mount */
+  async currentChild(): Promise<DirectoryChild | null> {
+    if (performance.now() >= this.dueMs) {
+      this.dueMs = performance.now() + RECHECK_MS;
+      this.lookup = fuseMountOf(this.root).then((mountId) => {
+        if (mountId !== this.mountId) this.endIfUnmounted();
+        this.mountId = mountId;
+      });
+    }
+    await this.lookup;
+    if (this.mountId === null) return null;
+
+    if (this.child?.hasEnded !== false) this.child = this.startChild();
+    return this.child;
+  }
+
+  private startChild(): DirectoryChild {
+    const child = new DirectoryChild(this.root);
+    // A hung target makes no new calls, so only a timer can notice the unmount.
+    const timer = setInterval(() => {
+      if (child.hasEnded) clearInterval(timer);
+      else this.endIfUnmounted();
+    }, RECHECK_MS).unref();
+    return child;
+  }
+
+  /** A lazy unmount ends no call, and the target stays down for as long as one is pending. */
+  private endIfUnmounted(): void {
+    if (this.mountId === null || mountTable().some(({ id }) => id === this.mountId)) return;
+
+    this.child?.end('its file system was unmounted');
+    this.dueMs = -Infinity;
+  }
 }
+
+const isolations = new Map<string, Isolation>();
 
 /** The calls below `root`, which are those of `local` unless it is on a FUSE mount. */
 export function isolateFuse(root: string, local: DirectoryIo): DirectoryIo {
-  let isOnFuse = Promise.resolve(false);
-  let dueMs = -Infinity;
+  const isolation = isolations.get(root) ?? new Isolation(root);
+  isolations.set(root, isolation);
 
-  const choose = async (): Promise<DirectoryIo> => {
-    if (performance.now() >= dueMs) {
-      dueMs = performance.now() + RECHECK_MS;
-      isOnFuse = leadsIntoFuse(root);
-    }
-    return await isOnFuse ? childFor(root) : local;
-  };
-
+  const choose = async (): Promise<DirectoryIo> => await isolation.currentChild() ?? local;
   return {
     open: async (path, flags, mode) => (await choose()).open(path, flags, mode),
     opendir: async (path) => (await choose()).opendir(path),

@@ -67,7 +67,7 @@ t.test('a copied and a moved demo', HOW, async (t) => {
   fs.rmSync(first, { recursive: true });
   const [containers, aside] = [join(moved, name, 'c'), join(rig.dir, 'aside')];
   fs.renameSync(join(moved, name), aside);
-  t.match(rig.scoutfs('demo', moved).err, /starts no agent.* move the target/);
+  t.match(rig.scoutfs('demo', moved).err, /starts no agent.* copy the target/);
   t.strictSame(agentsOf(rig), [], 'a demo without a target starts no agent');
 
   fs.renameSync(aside, join(moved, name));
@@ -155,7 +155,7 @@ t.test('a copy with a second target, but without its own', NIGHTLY, async (t) =>
   copy(first, moved);
   fs.rmSync(join(moved, name), { recursive: true });
   fs.renameSync(first, join(rig.dir, 'original'));
-  t.match(rig.scoutfs('demo', moved).err, /starts no agent.* move the target/);
+  t.match(rig.scoutfs('demo', moved).err, /starts no agent.* copy the target/);
   t.strictSame(agentsOf(rig), [], 'no agent waits for the original to return');
 });
 
