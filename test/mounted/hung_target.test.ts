@@ -1,4 +1,4 @@
-/** Commands and agents exit, and name the target, although its file system never replies. */
+/** Directory targets on file systems that never reply, or that acknowledge writes too early. */
 import { fileURLToPath } from 'node:url';
 import t from 'tap';
 import { skipUnlessNightly, skipWithout } from '../lib/mounted.js';
@@ -95,3 +95,10 @@ t.test('recover exits after the timeout of a target', { skip: skip || skipUnless
       start drill recover --drill $KIT
       WAIT_S=420 ends drill 1; says 'target near: .*no progress for 300 s'`);
   });
+
+t.test('a target on rclone gets a warning', { skip: skip || skipWithout('bindfs') }, async (t) => {
+  passes(t, String.raw`
+    mkdir -p /backup/{disk,remote}; bindfs -o subtype=rclone /backup/{disk,remote}
+    exits 3 scoutfs setup $OLD --target /backup/remote/store --target /backup/good $DIR
+    says 'warning: target near is on an rclone mount'; omits 'near2 is on an rclone'`);
+});
