@@ -79,7 +79,7 @@ export async function startDemoArchive(io: CommandIo, baseDir: string, mounts: r
     try {
       destination = await locateTargets(io, first.mountPoint, target);
     } catch (e) {
-      io.err(`${WARNING}the demo starts no agent, which reads of released files need: ${
+      io.err(`${WARNING}the demo starts no agent, so reads of released files can block: ${
         messageOf(e)}`);
       return '';
     }

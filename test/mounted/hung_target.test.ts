@@ -71,13 +71,19 @@ t.test('a FUSE mount hangs while in use, and is replaced', { skip: skip || skipW
         until grep -q /backup/remote /proc/mounts; do kill -0 $daemon; sleep 0.1; done
       }
 
-      mkdir -p /backup/{disk,remote}; mount_remote
+      # Like an automount, the outer mount stays.
+      mkdir -p /backup /scratch/outer/{disk,remote}; bindfs /scratch/outer /backup; mount_remote
       TARGETS="--target /backup/remote/store"
-      create; sha256sum $DIR/link >sum; scoutfs archive release $DIR/link
+      create; sha256sum $DIR/link >sum
       start agent archive run -p $DIR
 
+      scoutfs archive release $DIR/link; timeout $WAIT_S sha256sum -c sum
+      kill -9 $(pgrep -P $(cat agent.pid) -f directory_child_main)
+      scoutfs archive release $DIR/link; timeout $WAIT_S sha256sum -c sum
+      scoutfs archive release $DIR/link
+
       stat /backup/remote/store; kill -STOP $daemon
-      timeout 300 sha256sum -c sum & reader=$!
+      timeout 200 sha256sum -c sum & reader=$!
       start kit archive kit -p $DIR /root/new.kit
       ends kit 1; says 'does not respond'
 

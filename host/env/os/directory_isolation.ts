@@ -11,6 +11,7 @@ import * as fs from 'node:fs';
 import { isAbsolute, join } from 'node:path';
 import { DirectoryChild } from './directory_child.js';
 import type { DirectoryIo } from './directory_io.js';
+import type { MountEntry } from './mount_table.js';
 import { mountOf, mountTable } from './mount_table.js';
 
 /** A target's storage can be mounted after the agent has started. */
@@ -19,9 +20,11 @@ const RECHECK_MS = 2000;
 const SYMLINKS_MAX = 40;
 const FUSE_TYPE = /^(fuse|fuseblk|virtiofs)(\.|$)/;
 
-/** The ID of the first FUSE mount below `/` that an absolute path enters, or may enter. */
-async function fuseMountOf(path: string): Promise<number | null> {
-  const table = mountTable();
+/**
+ * Resolves the symlinks of an absolute path, up to the first FUSE mount below `/`.
+ * @returns null if the path enters none
+ */
+async function resolveToFuse(path: string, table: readonly MountEntry[]): Promise<string | null> {
   const names = path.split('/');
   let dir = '/';
   let symlinks = 0;
@@ -30,11 +33,12 @@ async function fuseMountOf(path: string): Promise<number | null> {
     const next = join(dir, name);
     if (next === dir) continue;
 
+    const resolved = join(next, ...names);
     const mount = mountOf(next, table);
-    if (mount?.dir === next && FUSE_TYPE.test(mount.type)) return mount.id;
+    if (mount?.dir === next && FUSE_TYPE.test(mount.type)) return resolved;
 
     // The type of an automount is unknown until a lookup has triggered it.
-    if (mount?.type === 'autofs' && mountOf(join(next, ...names), table) === mount) return mount.id;
+    if (mount?.type === 'autofs' && mountOf(resolved, table) === mount) return resolved;
 
     const link = await fs.promises.readlink(next).catch(() => null);
     if (link === null) {
@@ -51,6 +55,8 @@ async function fuseMountOf(path: string): Promise<number | null> {
 /** The child of one directory. It serves every context that this process opens. */
 class Isolation {
   private child: DirectoryChild | null = null;
+  private fusePath: string | null = null;
+  /** The innermost mount of `fusePath`, as last seen. */
   private mountId: number | null = null;
   private lookup = Promise.resolve();
   private dueMs = -Infinity;
@@ -61,16 +67,22 @@ class Isolation {
   async currentChild(): Promise<DirectoryChild | null> {
     if (performance.now() >= this.dueMs) {
       this.dueMs = performance.now() + RECHECK_MS;
-      this.lookup = fuseMountOf(this.root).then((mountId) => {
-        if (mountId !== this.mountId) this.endIfUnmounted();
-        this.mountId = mountId;
-      });
+      this.lookup = this.resolve();
     }
     await this.lookup;
-    if (this.mountId === null) return null;
+    if (this.fusePath === null) return null;
 
     if (this.child?.hasEnded !== false) this.child = this.startChild();
     return this.child;
+  }
+
+  private async resolve(): Promise<void> {
+    // The table is empty if it cannot be read, as after EMFILE.
+    const table = mountTable();
+    if (table.length === 0) return;
+
+    this.fusePath = await resolveToFuse(this.root, table);
+    if (this.fusePath !== null) this.followMount();
   }
 
   private startChild(): DirectoryChild {
@@ -78,17 +90,21 @@ class Isolation {
     // A hung target makes no new calls, so only a timer can notice the unmount.
     const timer = setInterval(() => {
       if (child.hasEnded) clearInterval(timer);
-      else this.endIfUnmounted();
+      else this.followMount();
     }, RECHECK_MS).unref();
     return child;
   }
 
   /** A lazy unmount ends no call, and the target stays down for as long as one is pending. */
-  private endIfUnmounted(): void {
-    if (this.mountId === null || mountTable().some(({ id }) => id === this.mountId)) return;
+  private followMount(): void {
+    const table = mountTable();
+    if (table.length === 0) return;
 
-    this.child?.end('its file system was unmounted');
-    this.dueMs = -Infinity;
+    if (this.mountId !== null && !table.some(({ id }) => id === this.mountId)) {
+      this.child?.end('its file system was unmounted');
+      this.dueMs = -Infinity;
+    }
+    if (this.fusePath !== null) this.mountId = mountOf(this.fusePath, table)?.id ?? null;
   }
 }
 

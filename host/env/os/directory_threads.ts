@@ -6,7 +6,7 @@
  */
 import { Gate } from '../../util/async.js';
 
-/** Of an agent's 16 threads, that is more than four uploads need, and two hung targets leave 4. */
+/** 6 of 16 threads: four uploads in fsync cannot take them all, and two hung targets leave 4. */
 const POOL_FRACTION = 3 / 8;
 
 export class DirectoryThreads {
