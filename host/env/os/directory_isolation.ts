@@ -79,7 +79,10 @@ class Isolation {
   private async resolve(): Promise<void> {
     // The table is empty if it cannot be read, as after EMFILE.
     const table = mountTable();
-    if (table.length === 0) return;
+    if (table.length === 0) {
+      this.dueMs = -Infinity;
+      return;
+    }
 
     this.fusePath = await resolveToFuse(this.root, table);
     if (this.fusePath !== null) this.followMount();
