@@ -1,14 +1,12 @@
 /**
  * The effects that archive targets need: files, child processes and HTTP.
  *
- * Node's modules for processes and HTTP are loaded on first use, because every command of the
- * program imports this file.
+ * Node's modules for processes and HTTP are loaded on first use, because most commands that import
+ * this file need neither.
  */
 import type * as ChildProcess from 'node:child_process';
 import * as fs from 'node:fs';
 import { createRequire } from 'node:module';
-import { promisify } from 'node:util';
-import { OPEN_OFFLINE } from './arch.js';
 import type { HttpClient } from './http_client.js';
 import { threadedHttpClient } from './http_threads.js';
 import type { DirectoryIo, LocalFiles } from './os/directory_io.js';
@@ -108,26 +106,6 @@ export function readSmallFile(path: string, bytesMax: number): Buffer {
   } finally {
     fs.closeSync(fd);
   }
-}
-
-export type DirectFile = Pick<fs.promises.FileHandle, 'fd' | 'close'>;
-
-/** Opens a file again, for reads with O_DIRECT. @returns null if that is not possible */
-export function reopenDirect(fd: number): Promise<DirectFile | null> {
-  const { O_DIRECT, O_NOATIME } = fs.constants;
-  return fs.promises.open(`/proc/self/fd/${fd}`, O_DIRECT | O_NOATIME | OPEN_OFFLINE)
-    .catch(() => null);
-}
-
-const read = promisify(fs.read);
-
-/** @returns the bytes read, which fill the buffer except at EOF */
-export async function readFully(fd: number, buffer: Uint8Array, offset: number): Promise<number> {
-  let length = 0;
-  for (let n = 1; n > 0 && length < buffer.length; length += n) {
-    n = (await read(fd, buffer, length, buffer.length - length, offset + length)).bytesRead;
-  }
-  return length;
 }
 
 export const realTargetIo: TargetIo = {

@@ -6,7 +6,7 @@ import { effectsOf } from '../../admin/archive/effects.js';
 import type { DumpUpload, LocalDump } from '../../archiver.js';
 import { Context, openMountedVolume, uploadDump } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
-import { readFully } from '../../env/archive_io.js';
+import { readFully } from '../../env/os/file_reads.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
