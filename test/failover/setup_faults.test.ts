@@ -144,6 +144,8 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
       scoutfs setup ${sparseDevices('old')} --policy policy --kit ${KIT} /mnt/t`),
     'not archived');
     await host.run('echo old >/mnt/t/old; scoutfs archive copy /mnt/t/old');
+    // The agent writes its lease in the background. The ninth field is its length.
+    await host.until(`${TAPE}/scoutfs-tape list n/ | grep owner | cut -d. -f9 | grep '^[1-9]'`);
     execSync(host.machine.powerOffCommand);
     host.machine.replaceDisk();
     await host.install();
