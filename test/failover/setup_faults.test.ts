@@ -149,6 +149,8 @@ t.test('setup', { skip: skipUnlessNightly() || skipWithoutSingleHost() }, async 
     execSync(host.machine.powerOffCommand);
     host.machine.replaceDisk();
     await host.install();
+    // A real reboot changes it. Otherwise the agent can count as a dead process of this boot.
+    await host.run('echo other >boot_id; mount --bind boot_id /proc/sys/kernel/random/boot_id');
 
     t.match(await outcome(recover), `scoutfs archive kit --install ${KIT}`);
     const summary = (await host.run(`scoutfs archive kit --install ${KIT}; ${TAPE}/scoutfs-tape scan
