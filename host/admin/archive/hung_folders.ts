@@ -7,7 +7,7 @@
  * Invariant: only a child process accesses the directory.
  */
 import type { Policy } from '../../archiver.js';
-import { closeInheritedOnExec } from '../../env/os/descriptors.js';
+import { closeInheritedOnExec } from '../../env/os/exec_self.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';

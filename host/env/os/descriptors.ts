@@ -3,31 +3,18 @@
  * copying a descriptor from another process (pidfd_getfd(2), since Linux 5.6; the caller must be
  * allowed to trace that process).
  */
-import * as fs from 'node:fs';
 import { Socket } from 'node:net';
 import { HOST_ARCH, O_CLOEXEC } from '../arch.js';
 import { lazyBindings, restarting } from '../ffi.js';
 
 const [STDOUT, STDERR] = [1, 2] as const;
-const [F_SETFD, FD_CLOEXEC] = [2, 1];
 
 const load = lazyBindings((ffi) => ({
   dup2: restarting(ffi, ffi.func('int dup2(int from, int to)')),
   syscall: restarting(ffi, ffi.func('long syscall(long nr, long a, long b, long c)')),
   pipe: ffi.func('int pipe2(void *ends, int flags)'),
   close: ffi.func('int close(int fd)'),
-  fcntl: ffi.func('int fcntl(int fd, int cmd, int arg)'),
 }));
-
-/**
- * Node sets close-on-exec only on inherited descriptors with low numbers. A child that cannot exit
- * would keep the others, such as that of a script's `flock 200`.
- */
-export function closeInheritedOnExec(): void {
-  for (const fd of fs.readdirSync('/proc/self/fd').map(Number)) {
-    if (fd > STDERR) load()?.fcntl(fd, F_SETFD, FD_CLOEXEC);
-  }
-}
 
 /** Redirects standard output and standard error to `fd`. @returns whether it succeeded */
 export function redirectOutput(fd: number, streams: readonly number[] = [STDOUT, STDERR]):

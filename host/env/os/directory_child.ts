@@ -11,7 +11,7 @@ import type * as ChildProcess from 'node:child_process';
 import { createRequire } from 'node:module';
 import { fileURLToPath } from 'node:url';
 import { programUrl } from '../paths.js';
-import { closeInheritedOnExec } from './descriptors.js';
+import { closeInheritedOnExec } from './exec_self.js';
 import type { CallReply, CallRequest, Calls } from './directory_child_main.js';
 import type { DirectoryIo, OpenDirectory, OpenFile } from './directory_io.js';
 

@@ -1,8 +1,8 @@
 /**
  * The child process that makes the system calls of one directory target (directory_child.ts).
  *
- * Invariant: it ends with its parent, and no earlier, because a parent that has been told to stop
- * still writes to its targets.
+ * Invariant: it ends with its parent, but ignores the signals of a shutdown, during which the
+ * parent still writes to its targets.
  */
 import * as fs from 'node:fs';
 import type { OpenDirectory, OpenFile } from './directory_io.js';

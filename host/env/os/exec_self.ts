@@ -40,6 +40,17 @@ export function setCloseOnExec(fds: readonly number[], isClosed = true): void {
   for (const fd of fds) libc().fcntl(fd, F_SETFD, isClosed ? FD_CLOEXEC : 0);
 }
 
+/**
+ * Node sets close-on-exec only on inherited descriptors with low numbers. A child that cannot exit
+ * would keep the others, such as that of a script's `flock 200`. Does nothing without koffi.
+ */
+export function closeInheritedOnExec(): void {
+  if (load() === null) return;
+
+  const fds = fs.readdirSync('/proc/self/fd').map(Number);
+  setCloseOnExec(fds.filter((fd) => !STANDARD_FDS.includes(fd)));
+}
+
 /** @returns the descriptor of an unnamed file in memory */
 export function writeMemoryFile(text: string): number {
   const fd = libc().memfdCreate('scoutfs-restart', MFD_CLOEXEC);
