@@ -7,6 +7,7 @@ import { unitNameOf } from '../env/os/systemd.js';
 import type { AgentReport } from '../observe/archive/agent_report.js';
 import { REPORT_FILE, parseReport } from '../observe/archive/agent_report.js';
 
+export const SHUTDOWN_UNIT = 'scoutfs-shutdown.service';
 export const mountUnitOf = (dir: string): string => `${unitNameOf(dir)}.mount`;
 export const supervisorUnitOf = (dir: string): string =>
   `scoutfs-supervisor@${unitNameOf(dir)}.service`;

@@ -44,13 +44,14 @@ fi`,
   afterInstall: `${INSTALLATIONS_SCRIPT} add ${pkg.version} || exit 1
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload && systemctl try-restart scoutfs-fenced.service || true
+  ! ${MOUNTS} >/dev/null || /usr/bin/scoutfs supervise --prepare-shutdown || true
 fi
 ${PRINT_RESTARTS}`,
   beforeRemoval: `${REFUSE_IF_MOUNTED}
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
   systemctl disable --now scoutfs-doctor.timer || true
-  systemctl stop scoutfs-doctor.service || true
+  systemctl stop scoutfs-doctor.service scoutfs-shutdown.service || true
   systemctl reset-failed scoutfs-doctor.service 2>/dev/null || true
   systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*' 'scoutfs-mount-retry@*' || true
   systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true

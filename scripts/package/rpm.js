@@ -8,7 +8,8 @@ export function buildRpm({ work, root, out, node, configs }) {
   const name = `scoutfs-${pkg.version}-1.${arch}.rpm`;
   const files = [
     // A package also owns the directories of optional programs that it puts files into.
-    ...pathsIn(root, '-type', 'd').filter((path) => /\/(scoutfs|fish|zsh|logrotate)/.test(path))
+    ...pathsIn(root, '-type', 'd')
+      .filter((path) => /\/(scoutfs|fish|zsh|logrotate|mount\.d)/.test(path))
       .map((path) => `%dir "${path}"`),
     ...pathsIn(root, '!', '-type', 'd')
       .map((path) => `${configs.includes(path) ? '%config(noreplace) ' : ''}"${path}"`)];

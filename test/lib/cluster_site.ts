@@ -8,7 +8,7 @@ import { basename, join } from 'node:path';
 import type { Test } from 'tap';
 import type { Bmc } from './ipmi.js';
 import { skipWithoutIpmi, startBmc } from './ipmi.js';
-import type { Machine } from './machines.js';
+import type { Machine, SystemMaker } from './machines.js';
 import { endMachines, makeMachines } from './machines.js';
 import { NetHosts } from './netns.js';
 import { buildPackage } from './packages.js';
@@ -54,7 +54,7 @@ void {
   execFileSync(enter, [...words, 'ip', 'address', 'add', `${address}/24`, 'dev', link]);
 }
 
-export async function makeSite(t: Test, hostsNr: number): Promise<Site> {
+export async function makeSite(t: Test, hostsNr: number, makeSystem?: SystemMaker): Promise<Site> {
   const { dir, remove } = tempDir('scoutfs-site');
   const devices = join(dir, 'devices');
   const disks = join(dir, 'disks');
@@ -76,7 +76,7 @@ export async function makeSite(t: Test, hostsNr: number): Promise<Site> {
   execFileSync('truncate', ['-s', '64G', 'scoutfs-meta', 'scoutfs-data'], { cwd: devices });
   execFileSync('chmod', ['600', 'scoutfs-meta', 'scoutfs-data'], { cwd: devices });
   const deb = basename(buildPackage(devices, 'deb'));
-  machines = makeMachines(disks, devices, net);
+  machines = makeMachines(disks, devices, net, makeSystem?.(dir, net));
 
   const deliver = async (m: Machine, address: string): Promise<Bmc> => {
     fs.mkdirSync(join(m.root, 'root', 'new'));

@@ -1,6 +1,7 @@
 /**
  * A disposable host for shell examples: private mount, network and PID namespaces, and a root
  * directory in which /etc, /usr and /var are overlays and the example devices are sparse files.
+ * As under systemd, its mounts are shared, and a sandboxed process has copies of them.
  * Nothing that an example installs, mounts or starts outlives its page.
  */
 import { spawnSync } from 'node:child_process';
@@ -46,6 +47,7 @@ printf '#!/bin/sh\\nexec node "%s" "$@"\\n' "$program" > .bin/scoutfs; chmod +x 
 ip link set lo up
 for n in 1 2 3; do ip address add "10.0.0.$n/32" dev lo; done
 pivot_root . .old; umount -i -l /.old
+mount --make-rshared /; setsid -f unshare --mount --propagation slave tail -f /dev/null
 rm -f /etc/fstab; touch /etc/fstab
 grep -lsZ 'scoutfs install-helpers' /sbin/{,u}mount.* | xargs -0 rm -f
 mkdir /scratch/cwd; cd /scratch/cwd

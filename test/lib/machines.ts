@@ -1,10 +1,12 @@
 /**
  * Hosts that boot, lose power and boot again: node1.example.com, node2.example.com and so on.
  *
- * Each runs systemd as process 1 in namespaces of its own, on the network of `NetHosts`. Its disk
- * is an overlay of this machine's root file system, without Node, and survives a power cut; /run,
- * /tmp and /dev do not. Only journald and the units that a test enables are started. /sys and
- * /proc/sys are read-only, so a host cannot reconfigure the machine.
+ * Each runs systemd as process 1 in namespaces of its own, on the network of `NetHosts`, with shared
+ * mount propagation. Its disk is an overlay, and survives a power cut; /run, /tmp and /dev do not.
+ * /sys and /proc/sys are read-only, so a host cannot reconfigure the machine.
+ *
+ * The default system is this machine's, without Node. It starts only journald, a sandboxed service
+ * and the units that a test enables. stock.ts has a whole distribution.
  *
  * Three things are substitutes: the shared devices are image files; there is no udev, so
  * dependencies on device units are dropped; and `scp` copies between the hosts' /etc directly.
@@ -21,19 +23,37 @@ import { until } from './until.js';
 const PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
 const COMMAND_TIMEOUT_MS = 240_000;
 
-/** Runs chrooted into a new disk. $1 is the host name. */
-const PREPARE = String.raw`set -e
+/** The operating system of a machine. */
+export interface System {
+  tree: string;
+  /** Runs chrooted into a new disk. $1 is the host name, and $2 the address. */
+  prepare: string;
+  /** The words that run one command line in a login. Without them, tests enter the namespaces. */
+  login?: (address: string) => string[];
+}
+
+/** @param dir a temporary directory */
+export type SystemMaker = (dir: string, net: NetHosts) => System;
+
+const MINIMAL: System = { tree: '/', prepare: String.raw`set -e
 rm -rf /{etc,lib}/systemd/system/*.wants /var/lib/apt/lists/* /etc/apt/sources.list{,.d/*} \
   /var/lib/man-db/auto-update /usr/{,local/}bin/node /etc/scoutfs /var/log/scoutfs
-mkdir -p /etc/systemd/system{/multi-user.target.wants,-generators} /.hosts /.old
-ln -s /lib/systemd/system/{remote-fs.target,systemd-journald.service} \
+mkdir -p /etc/systemd/system{/multi-user.target.wants,-generators}
+printf '[Service]\nPrivateMounts=yes\nExecStart=tail -f /dev/null\n' \
+  >/lib/systemd/system/sandboxed.service
+ln -s /lib/systemd/system/{remote-fs.target,systemd-journald.service,sandboxed.service} \
   /etc/systemd/system/multi-user.target.wants
+cd /etc/systemd/system-generators
+for g in /lib/systemd/system-generators/*; do ln -sf /dev/null "$(basename "$g")"; done` };
+
+/** Runs after `System.prepare`, in the same way. */
+const PREPARE = String.raw`set -e
+mkdir -p /etc/systemd/system-generators /.hosts /.old
 printf '[Journal]\nReadKMsg=no\nAudit=\n' >/etc/systemd/journald.conf
 echo "$1.example.com" >/etc/hostname; echo "$1" | md5sum | cut -c -32 >/etc/machine-id
 : >/etc/fstab
 cd /etc/systemd/system-generators
-for g in /lib/systemd/system-generators/*; do ln -sf /dev/null "$(basename "$g")"; done
-rm systemd-fstab-generator
+rm -f systemd-fstab-generator
 cat >systemd-fstab-generator <<'E'
 #!/bin/sh
 # The generator skips all devices if /sys is read-only.
@@ -59,7 +79,26 @@ for h in $(ls ../..); do mkdir -p .hosts/$h/etc; mount --bind ../../$h/root/etc 
 mount -t proc none proc; mount --bind -o ro proc/sys proc/sys
 mount -t sysfs -o ro none sys; mount -t cgroup2 none sys/fs/cgroup
 pivot_root . .old; umount -i -l /.old
+# systemd does this only outside a container.
+mount --make-rshared /
 exec env -i container=test PATH=${PATH} ${SYSTEMD} --system --log-target=journal --show-status=no`;
+
+/**
+ * Runs a script as root in /root, and stops at the first failure.
+ * @param shell the words that run one command line on the host
+ * @returns its output
+ */
+export async function runScript(name: string, [program = '', ...words]: readonly string[],
+  script: string, timeoutMs = COMMAND_TIMEOUT_MS): Promise<string> {
+  const line = 'cd /root; DEBIAN_FRONTEND=noninteractive exec bash -e -o pipefail -c '
+    + `'${script.replaceAll("'", String.raw`'\''`)}'`;
+  const shell = new Background(spawn(program, [...words, line],
+    { stdio: ['ignore', 'pipe', 'pipe'], timeout: timeoutMs, env: { PATH, HOME: '/root' } }));
+
+  const status = await shell.ended;
+  if (status === 0) return shell.out;
+  throw new Error(`${name}: status ${status}: ${script}\n${shell.out}${shell.err}`);
+}
 
 export class Machine {
   readonly name: string;
@@ -75,7 +114,7 @@ export class Machine {
    * @param devices the directory of the shared devices
    */
   constructor(private readonly dir: string, private readonly devices: string,
-    private readonly net: NetHosts, readonly nr: number) {
+    private readonly net: NetHosts, readonly nr: number, private readonly system: System) {
     this.name = `node${nr + 1}`;
     this.root = join(dir, this.name, 'root');
     fs.mkdirSync(this.root, { recursive: true });
@@ -93,9 +132,16 @@ export class Machine {
     const layers = fs.mkdtempSync(join(this.dir, this.name, 'layers'));
     const [upper, work] = [join(layers, 'upper'), join(layers, 'work')];
     for (const path of [upper, work]) fs.mkdirSync(path);
-    execFileSync('mount',
-      ['-t', 'overlay', '-o', `lowerdir=/,upperdir=${upper},workdir=${work}`, 'none', this.root]);
-    execFileSync('chroot', [this.root, 'bash', '-c', PREPARE, 'bash', this.name]);
+    const options = `lowerdir=${this.system.tree},upperdir=${upper},workdir=${work}`;
+    execFileSync('mount', ['-t', 'overlay', '-o', options, 'none', this.root]);
+
+    for (const script of [this.system.prepare, PREPARE]) {
+      execFileSync('chroot', [this.root, 'bash', '-c', script, 'bash', this.name, this.address]);
+    }
+  }
+
+  private get address(): string {
+    return this.net.hosts[this.nr]?.addr ?? '';
   }
 
   /** Gives a host that is powered off a newly installed disk. */
@@ -127,6 +173,14 @@ export class Machine {
         Number(spawnSync('pgrep', ['-xP', String(init.child.pid), 'systemd']).stdout);
       return fs.existsSync(this.path('/run/systemd/private'));
     }, `${this.name} has booted`);
+    await until(() => this.run(':').then(() => true, () => false), `${this.name} runs commands`);
+  }
+
+  /** An ordinary shutdown. */
+  async shutDown(): Promise<void> {
+    // SIGRTMIN+4 starts poweroff.target irreversibly, as `systemctl poweroff` does.
+    execFileSync('bash', ['-c', `kill -RTMIN+4 ${this.initPid}`]);
+    await until(() => !this.isOn, `${this.name} has shut down`, COMMAND_TIMEOUT_MS);
   }
 
   /** A path as the running host sees it. */
@@ -134,17 +188,11 @@ export class Machine {
     return `/proc/${this.initPid}/root${path}`;
   }
 
-  /** Runs commands as root in /root, and stops at the first failure. @returns their output */
-  async run(script: string): Promise<string> {
-    const shell = new Background(spawn('nsenter', ['-t', String(this.initPid), '--mount', '--pid',
-      '--net', '--uts', '--ipc', 'bash', '-e', '-o', 'pipefail', '-c', `cd /root\n${script}`], {
-      stdio: ['ignore', 'pipe', 'pipe'], timeout: COMMAND_TIMEOUT_MS,
-      env: { PATH, HOME: '/root', DEBIAN_FRONTEND: 'noninteractive' } }));
-    const status = await shell.ended;
-    if (status !== 0) {
-      throw new Error(`${this.name}: status ${status}: ${script}\n${shell.out}${shell.err}`);
-    }
-    return shell.out;
+  /** See `runScript`. */
+  run(script: string): Promise<string> {
+    const shell = this.system.login?.(this.address) ?? ['nsenter', '-t', String(this.initPid),
+      '--mount', '--pid', '--net', '--uts', '--ipc', 'bash', '-c'];
+    return runScript(this.name, shell, script);
   }
 
   private removeGroup(): void {
@@ -159,10 +207,11 @@ export class Machine {
 }
 
 /** Creates a machine for each host of `net`, all powered off. Their disks are in memory. */
-export function makeMachines(dir: string, devices: string, net: NetHosts): Machine[] {
+export function makeMachines(dir: string, devices: string, net: NetHosts, system = MINIMAL):
+Machine[] {
   fs.mkdirSync(dir);
   execFileSync('mount', ['-t', 'tmpfs', 'none', dir]);
-  const machines = net.hosts.map((_, nr) => new Machine(dir, devices, net, nr));
+  const machines = net.hosts.map((_, nr) => new Machine(dir, devices, net, nr, system));
   // Before the handlers of `net`, which terminate this process.
   for (const event of ['SIGTERM', 'SIGINT', 'SIGHUP', 'exit']) {
     process.prependOnceListener(event as NodeJS.Signals, () => { endMachines(dir, machines); });

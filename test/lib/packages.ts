@@ -2,9 +2,10 @@
  * Builds the distribution packages from the compiled checkout, as `npm run package` does.
  */
 import type { SpawnSyncReturns } from 'node:child_process';
-import { spawnSync } from 'node:child_process';
+import { execFileSync, spawnSync } from 'node:child_process';
+import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { repoDir } from './shared.js';
+import { repoDir, tempDir } from './shared.js';
 
 /** The executable of the newest LTS release of Node. */
 export const LTS_NODE = process.env['SCOUTFS_TEST_NODE'];
@@ -20,4 +21,17 @@ export function buildPackage(out: string, format: 'deb' | 'rpm', ...options: str
   const { status, stdout, stderr } = runPackager('--out', out, ...options, format);
   if (status !== 0) throw new Error(stderr);
   return stdout.trim();
+}
+
+/** Builds the .deb of an earlier release from the history, with today's dependencies. */
+export function buildReleasePackage(commit: string, out: string): void {
+  const { dir, remove } = tempDir('scoutfs-release');
+  try {
+    fs.symlinkSync(join(repoDir, 'node_modules'), join(dir, 'node_modules'));
+    execFileSync('bash', ['-e', '-o', 'pipefail', '-c', `git -C "$1" archive "$2" | tar -x
+      "$0" scripts/build.js product; "$0" scripts/package.js --out "$3" deb`,
+    process.execPath, repoDir, commit, out], { cwd: dir, stdio: 'pipe' });
+  } finally {
+    remove();
+  }
 }

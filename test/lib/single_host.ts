@@ -9,14 +9,13 @@ import { connect, createServer } from 'node:net';
 import { basename, join } from 'node:path';
 import { pipeline } from 'node:stream';
 import type { Test } from 'tap';
-import type { Machine } from './machines.js';
+import type { Machine, SystemMaker } from './machines.js';
 import { endMachines, makeMachines } from './machines.js';
 import { skipWithout } from './mounted.js';
 import { NetHosts, havePacketFilter, skipWithoutNetns } from './netns.js';
 import { buildPackage } from './packages.js';
 import { tempDir } from './shared.js';
 import { skipWithoutSystemd } from './systemd.js';
-import { until } from './until.js';
 
 const WAIT_SEC = 90;
 const RELAY = `const [path, port] = process.argv.slice(1);
@@ -36,18 +35,22 @@ export function sparseDevices(name: string): string {
 
 export class SingleHost {
   readonly machine: Machine;
+  /** The host's /dev/mapper. */
+  readonly devices: string;
   private readonly dir: string;
   private readonly net: NetHosts;
   private readonly deb: string;
 
-  constructor(private readonly t: Test) {
+  constructor(private readonly t: Test, makeSystem?: SystemMaker) {
     const { dir, remove } = tempDir('scoutfs-host');
     const [devices, disks] = [join(dir, 'devices'), join(dir, 'disks')];
     this.dir = dir;
+    this.devices = devices;
     fs.mkdirSync(devices);
     this.deb = basename(buildPackage(devices, 'deb'));
     this.net = new NetHosts(dir, 1, '10.0.0');
-    this.machine = makeMachines(disks, devices, this.net)[0] as Machine;
+    const system = makeSystem?.(dir, this.net);
+    this.machine = makeMachines(disks, devices, this.net, system)[0] as Machine;
     t.teardown(async () => {
       if (!t.passing()) {
         console.error(await this.run('journalctl -n 60; tail -n 30 /var/log/scoutfs/*.log')
@@ -70,10 +73,8 @@ export class SingleHost {
       ((SECONDS < ${WAIT_SEC})) || exit 1; sleep 0.2; done`);
   }
 
-  async boot(): Promise<void> {
-    await this.machine.boot();
-    // As systemd does outside a container.
-    await this.run('mount --make-rshared /');
+  boot(): Promise<void> {
+    return this.machine.boot();
   }
 
   async install(): Promise<void> {
@@ -81,9 +82,8 @@ export class SingleHost {
     await this.run(`dpkg -i /dev/mapper/${this.deb}`);
   }
 
-  async shutDown(): Promise<void> {
-    await this.run('systemctl start --no-block --job-mode=replace-irreversibly poweroff.target');
-    await until(() => !this.machine.isOn, 'the host has shut down');
+  shutDown(): Promise<void> {
+    return this.machine.shutDown();
   }
 
   /** Makes a port of this process's loopback interface reachable on the host's. */

@@ -25,6 +25,7 @@ mkdir -p "$R/$W"; mount --bind "$W" "$R/$W"
 rm -f "$R"/etc/systemd/system/*.wants/*; : >"$R/etc/fstab"
 cp "$W"/units/* "$R/etc/systemd/system/"; chroot "$R" bash "$W/prepare"
 cd "$R"; mkdir -p old; pivot_root . old; umount -l /old
+mount --make-rshared /; setsid -f unshare --mount --propagation slave tail -f /dev/null
 exec env -i container=test PATH=/usr/sbin:/usr/bin:/sbin:/bin ${SYSTEMD} --system \\
   --unit=test.target --log-target=console </dev/null`;
 

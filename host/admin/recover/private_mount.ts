@@ -9,10 +9,10 @@ import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { mountOn } from '../../env/os/mount_table.js';
-import { listMounts, makePublicDir, mountAt, runRoot } from '../../env/os/rundir.js';
+import { daemonRuns, listMounts, makePublicDir, mountAt, runRoot } from '../../env/os/rundir.js';
 import { joinElement } from '../../mount/options.js';
 import type { Devices, Setup } from '../setup/plan.js';
-import { call, refuse } from '../setup/plan.js';
+import { call, refuse, waitUntil } from '../setup/plan.js';
 
 const SETTLE_MS = 120_000;
 const POLL_MS = 100;
@@ -42,11 +42,17 @@ Promise<void> {
 
 export async function unmountPrivately(s: Setup, mount: string): Promise<void> {
   await waitUntilSettled(s, mount);
+  const daemon = mountAt(mount);
   if (mountOn(mount) !== null) await call(s, 'umount', [mount]);
 
   // Not recursively, so that no mistake can reach the files of a volume.
   fs.rmSync(join(dirname(mount), 'cluster.key'), { force: true });
   for (const dir of [mount, dirname(mount)]) if (fs.existsSync(dir)) fs.rmdirSync(dir);
+
+  // A private mount namespace keeps its copy of the mount until the mount point is removed.
+  if (daemon === undefined || await waitUntil(s, SETTLE_MS, () => !daemonRuns(daemon))) return;
+  refuse(`process ${daemon.pid} still serves ${mount} after its unmount: end the processes and `
+    + 'containers that use it');
 }
 
 /** @param slot null for a `norecovery` mount, which writes nothing */

@@ -14,9 +14,9 @@ import { identifyAgain } from '../../env/device/udev.js';
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { areAgents } from '../../env/os/archive_agents.js';
 import { readControl } from '../../env/os/control_access.js';
-import { mountOn, mountTable } from '../../env/os/mount_table.js';
-import { independentMounts, listed, mountsInside, usersOf } from '../../env/os/mount_users.js';
-import { controlDirOf, listMounts, mountAt } from '../../env/os/rundir.js';
+import { mountOn } from '../../env/os/mount_table.js';
+import { listed, mountsInside, otherMounts, usersOf } from '../../env/os/mount_users.js';
+import { controlDirOf, mountAt } from '../../env/os/rundir.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { votesNeeded } from '../../server/quorum/quorum_agent.js';
@@ -66,11 +66,10 @@ export function checkNotBusy({ dir }: Setup): void {
 
   const users = usersOf(connection);
   const agents = users.map(({ pid }) => pid).filter((pid) => areAgents([pid]));
-  const binds = mountTable().filter((e) => e.minor === connection.minor && e.dir !== dir);
+  const others = otherMounts(connection.minor, dir).filter(({ isPropagated }) => !isPropagated);
   const uses = [
     ...users.filter(({ pid }) => !areAgents([...agents, pid])).map(({ text }) => text),
-    ...binds.map((e) => `it is also mounted on ${e.dir}`),
-    ...independentMounts(connection.minor).map((text) => `it is ${text}`),
+    ...others.map(({ text }) => `it is ${text}`),
     ...mountsInside(connection.minor).map((place) => `a file system is mounted on ${place}`),
   ];
   if (uses.length === 0) return;
@@ -84,9 +83,9 @@ async function unmount(s: Setup): Promise<void> {
   if (mountOn(s.dir) !== null) await call(s, 'umount', [s.dir]);
   else if (await unitProperty(unit, 'LoadState') === 'loaded') await unitCommand('stop', unit);
 
-  await waitUntil(s, STOP_WAIT_MS, async () =>
-    !listMounts().some((m) => m.alive && m.mountPoint === s.dir) &&
-    await unitProperty(unit, 'ActiveState') !== 'active');
+  // Until systemd has noticed the unmount, it would ignore a start of the unit.
+  await waitUntil(s, STOP_WAIT_MS,
+    async () => await unitProperty(unit, 'ActiveState') !== 'active');
 }
 
 /** @returns what to add to the error message if the volume stays unmounted */

@@ -22,7 +22,8 @@ import { parseOptions, splitElement, splitOptions } from '../../mount/options.js
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { removeSetupRecord } from '../health_records.js';
-import { mountUnitOf, retryUnitOf, setupUnitOf, supervisorUnitOf } from '../units.js';
+import { SHUTDOWN_UNIT, mountUnitOf, retryUnitOf, setupUnitOf, supervisorUnitOf }
+  from '../units.js';
 import { isBlockDevice } from './device_names.js';
 import { planMountPoint } from './mount_point.js';
 import type { Devices, Setup, Step } from './plan.js';
@@ -153,7 +154,7 @@ async function hasHelpers({ dir, hasSystemd }: Setup): Promise<boolean> {
   if (!fs.existsSync('/sbin/mount.scoutfs')) return false;
   if (!hasSystemd) return true;
 
-  for (const unit of [supervisorUnitOf(dir), retryUnitOf(dir), setupUnitOf(dir)]) {
+  for (const unit of [supervisorUnitOf(dir), retryUnitOf(dir), setupUnitOf(dir), SHUTDOWN_UNIT]) {
     if (await unitProperty(unit, 'LoadState') === 'not-found') return false;
   }
   return ['/etc', '/usr/lib'].some((top) => fs.existsSync(join(top, UDEV_RULES)));

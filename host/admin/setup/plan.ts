@@ -153,7 +153,7 @@ export function readGivenSecret(path: string): Promise<string> {
 
 /** @returns whether the condition has become true in time */
 export async function waitUntil({ io: { env: { clock } } }: Setup, limitMs: number,
-  condition: () => Promise<boolean>): Promise<boolean> {
+  condition: () => boolean | Promise<boolean>): Promise<boolean> {
   const endMs = clock.monotonicMs() + limitMs;
   while (!await condition()) {
     if (clock.monotonicMs() > endMs) return false;

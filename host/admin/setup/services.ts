@@ -1,6 +1,6 @@
 /**
- * The services of `scoutfs setup`: mount retry, supervisor, archive agent, metadata dumps, scrub
- * and health check. wanted_units.ts defines when each unit is in order.
+ * The services of `scoutfs setup`: mount retry, supervisor, shutdown, archive agent, metadata
+ * dumps, scrub and health check. wanted_units.ts defines when each unit is in order.
  *
  * Invariant: a step is done only on evidence. The agent has reported to its mount, and the first
  * dump is made by the unit that the timer starts, with that unit's environment.
@@ -15,7 +15,8 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { isOverdue, lastRun, readSetupRecord, writeSetupRecord } from '../health_records.js';
-import { agentReportAt, mountUnitOf } from '../units.js';
+import { startShutdownUnit } from '../shutdown_guard.js';
+import { SHUTDOWN_UNIT, agentReportAt, mountUnitOf } from '../units.js';
 import { planNotify } from './notify.js';
 import type { Setup, Step } from './plan.js';
 import { call, createFile, refuse } from './plan.js';
@@ -52,7 +53,8 @@ async function activate(s: Setup, { unit, verbs }: WantedUnit): Promise<void> {
     await systemctl('daemon-reload');
   }
 
-  for (const verb of verbs) await unitCommand(verb, unit);
+  if (unit === SHUTDOWN_UNIT) await startShutdownUnit();
+  else for (const verb of verbs) await unitCommand(verb, unit);
 }
 
 function unitSteps(s: Setup, wanted: WantedUnit): Step[] {
@@ -180,7 +182,8 @@ export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
   const units = await unitsOf(s, v);
   const { wanted } = units;
   return [
-    ...unitSteps(s, wanted.supervisor), ...unitSteps(s, wanted.mount_retry),
+    ...unitSteps(s, wanted.supervisor), ...unitSteps(s, wanted.shutdown),
+    ...unitSteps(s, wanted.mount_retry),
     await agentStep(s, v, wanted.agent), recordStep(s, v),
     // A dump that fails must not leave the host unmonitored.
     ...unitSteps(s, wanted.scrub_timer), ...unitSteps(s, wanted.doctor_timer),

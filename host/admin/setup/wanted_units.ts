@@ -7,7 +7,7 @@
  */
 import type { UnitState } from '../../env/os/systemd.js';
 import { unitNameOf, unitStates } from '../../env/os/systemd.js';
-import { agentUnitOf, retryUnitOf, supervisorUnitOf } from '../units.js';
+import { SHUTDOWN_UNIT, agentUnitOf, retryUnitOf, supervisorUnitOf } from '../units.js';
 
 export const DOCTOR_SERVICE = 'scoutfs-doctor.service';
 const FENCE_SERVICE = 'scoutfs-fenced.service';
@@ -20,7 +20,8 @@ export const dumpStemOf = (meta: string): string => `scoutfs-dump@${unitNameOf(m
 export const dropInOf = (unit: string): string => `/etc/systemd/system/${unit}.d/10-setup.conf`;
 
 /** As in `setup --json`. */
-type StepName = 'supervisor' | 'mount_retry' | 'agent' | 'timer' | 'scrub_timer' | 'doctor_timer';
+type StepName =
+  'supervisor' | 'shutdown' | 'mount_retry' | 'agent' | 'timer' | 'scrub_timer' | 'doctor_timer';
 
 interface UnitSpec {
   name: StepName;
@@ -31,7 +32,7 @@ interface UnitSpec {
   action: string;
   /** What the host lacks without the unit. */
   lack: string;
-  /** It stops with the mount. */
+  /** It need not run while the volume is unmounted. */
   needsMount?: true;
 }
 
@@ -53,6 +54,9 @@ function specsOf(dir: string, meta: string, isSupervised: boolean): UnitSpec[] {
     { name: 'supervisor', unit: supervisorUnitOf(dir), verbs: ['start'], needsMount: true,
       action: 'Start the supervisor of the mount',
       lack: 'the volume will not be mounted again after a crash' },
+    { name: 'shutdown', unit: SHUTDOWN_UNIT, verbs: ['start'], needsMount: true,
+      action: 'Unmount after the applications at shutdown',
+      lack: 'a shutdown can lose recent changes' },
     { name: 'mount_retry', unit: retryUnitOf(dir), verbs: ['enable'],
       action: 'Retry the mount if it fails at boot',
       lack: 'a mount that fails at boot will not be retried' },

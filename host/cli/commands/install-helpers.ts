@@ -41,6 +41,7 @@ const COMPLETIONS: Readonly<Record<Shell, string>> = {
 /** Where the .deb and the .rpm install the package. They own their helpers. */
 export const PACKAGED_ROOT = '/usr/lib/scoutfs';
 const UNIT_FILE = /\.(service|timer)$/;
+const MOUNT_DROP_IN = 'mount.d/scoutfs.conf';
 /** A unit's command line that starts one of our programs; the group is its name. */
 const UNIT_PROGRAM = /(?<=^Exec\w+=)\/\S*\/(scoutfs[\w-]*)(?= |$)/gm;
 
@@ -119,6 +120,7 @@ export function helperFiles(p: Places, r: Runtime, commands: readonly CommandSpe
         starter(r, 'umount.fuse.scoutfs', withoutMounts(type) + WITHOUT_NODE)),
     ]),
     ...names('packaging').filter((name) => UNIT_FILE.test(name)).map(unit),
+    unit(MOUNT_DROP_IN),
     { path: join(p.lib ?? p.etc, UDEV_RULES), mode: 0o644,
       text: `# ${r.mark}\n${read(`packaging/${basename(UDEV_RULES)}`)}` },
     { path: join(p.etc, 'logrotate.d/scoutfs'), mode: 0o644, isConfig: true,
@@ -214,7 +216,7 @@ function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]): numbe
   install(files);
   if (prefix === undefined) fs.mkdirSync(LOG_DIR, { recursive: true });
   for (const f of files) io.out(`installed ${f.path}`);
-  io.out(`\nmount -t scoutfs, /etc/fstab and umount now work. For the fence agent, run ` +
+  io.out(`\nmount -t scoutfs, /etc/fstab and umount now work. For the systemd units, run ` +
     'systemctl daemon-reload');
   io.result({ made: files.map((f) => f.path) });
   return 0;

@@ -8,6 +8,7 @@
  *
  * Spec: cli.md 2.1.
  */
+import { prepareShutdown } from '../../admin/shutdown_guard.js';
 import { WARNING } from '../../disk/advice.js';
 import { LOG_LEVELS, isLogLevel } from '../../observe/log.js';
 import { isOption, parseOptions, splitElement, splitOptions } from '../../mount/options.js';
@@ -15,7 +16,7 @@ import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { waitForMetaDevice } from '../mounting/device_wait.js';
 import { isRemount, remount } from '../mounting/remount.js';
-import { mountRecordingRefusal, replaceDeadDaemon, startSupervision }
+import { isUnderSystemd, mountRecordingRefusal, replaceDeadDaemon, startSupervision }
   from '../mounting/supervision.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
@@ -46,8 +47,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   };
   await waitForMetaDevice(io.env.clock, options, print);
   const { ident, warnings, wasMounted } = await mountRecordingRefusal(io.env.clock, request);
+  const unordered = isUnderSystemd() ? await prepareShutdown(ident) : [];
   const unsupervised = wasMounted === true ? [] : await startSupervision(request, ident);
-  for (const line of [...warnings, ...unsupervised]) io.err(WARNING + line);
+  for (const line of [...warnings, ...unordered, ...unsupervised]) io.err(WARNING + line);
   if (args.flag('verbose')) {
     io.out(`${args.positional(0)} mounted on ${args.positional(1)} (${ident})`);
   }

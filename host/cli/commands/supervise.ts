@@ -5,13 +5,15 @@
  * It fails when the daemon dies, so that systemd records and limits the crashes. Started on a dead
  * mount, it has the daemon replaced (mounting/supervision.ts) and restarts the mount's dependents.
  * It also starts the archive agent of a volume that needs one (archive/agent_unit.ts).
- * With --retry-mount it is another service instead (mounting/boot_retry.ts).
+ * With --retry-mount or --shutdown it is another service instead (mounting/boot_retry.ts and
+ * mounting/shutdown.ts).
  *
  * Invariants
  *   - it acts only on a mount that is in the mount table, so an unmounted volume stays unmounted
  *   - it holds no file of the mount, and never signals a daemon that serves it
  */
 import { fileURLToPath } from 'node:url';
+import { prepareShutdown } from '../../admin/shutdown_guard.js';
 import { agentReportAt, mountUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
@@ -27,7 +29,10 @@ import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { backoffMs } from '../../util/async.js';
 import { ageText, shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
+import { UsageError } from '../command.js';
 import { retryBootMount } from '../mounting/boot_retry.js';
+import { unmountAtShutdown } from '../mounting/shutdown.js';
+import { waitForDependents } from '../mounting/stop_jobs.js';
 import { isUnderSystemd, wasRefused } from '../mounting/supervision.js';
 import { cancelReplacement, pathOf } from '../mounting/unmounting.js';
 
@@ -75,6 +80,8 @@ class Supervisor {
       this.io.err(`${this.dir}: the daemon has died; its log may have the cause`);
       return CRASHED_STATUS;
     }
+
+    if (this.isStopping) await waitForDependents(this.io.env.clock, this.dir);
     return 0;
   }
 
@@ -170,8 +177,21 @@ async function startAgent(io: CommandIo, dir: string): Promise<number> {
   return 0;
 }
 
+async function prepare(io: CommandIo): Promise<number> {
+  const warnings = await prepareShutdown();
+  for (const line of warnings) io.err(line);
+  return warnings.length === 0 ? 0 : 1;
+}
+
 async function run(args: Args, io: CommandIo): Promise<number> {
+  const isForHost = args.flag('shutdown') || args.flag('prepare-shutdown');
+  if (isForHost !== (args.optional(0) === undefined)) {
+    throw new UsageError('give either DIR, or one of --shutdown and --prepare-shutdown');
+  }
+
   if (!isUnderSystemd()) throw errnoError('ENOSYS', 'this needs root, and systemd as process 1');
+  if (isForHost) return args.flag('shutdown') ? unmountAtShutdown(io) : prepare(io);
+
   const dir = pathOf(args.positional(0));
   if (args.flag('start-agent')) return startAgent(io, dir);
   if (args.flag('retry-mount')) {
@@ -186,12 +206,16 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 export const superviseCommand: CommandSpec = {
   name: 'supervise',
   group: 'Mounting',
-  args: ['DIR'],
+  args: ['[DIR]'],
   description: 'Replace the daemon of a mount after a crash; systemd runs this',
   options: [
     { long: 'start-agent', description: 'Only start the archive agent, if the volume needs one' },
     { long: 'retry-mount', description: 'Only retry a mount that has failed at boot' },
+    { long: 'prepare-shutdown',
+      description: 'Only prepare the mounted volumes for a shutdown, as the mount command does' },
+    { long: 'shutdown', description: 'Only unmount all volumes, if the host is shutting down' },
   ],
+  abbreviations: { s: 'start-agent' },
   examples: [['What scoutfs-supervisor@.service runs', 'scoutfs supervise /mnt/archive']],
   usageStatus: 2,
   logsTo: () => ['err'],

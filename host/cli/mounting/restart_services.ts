@@ -4,6 +4,7 @@
  *
  * Invariant: a unit that is not running is not started.
  */
+import { prepareShutdown } from '../../admin/shutdown_guard.js';
 import { agentUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import { isAgent } from '../../env/os/archive_agents.js';
 import { usersOf } from '../../env/os/mount_users.js';
@@ -15,7 +16,7 @@ import { isUnderSystemd } from './supervision.js';
 
 interface RestartedServices {
   units: string[];
-  /** One line for each service that still runs the old program. */
+  /** Such as one line for each service that still runs the old program. */
   warnings: string[];
 }
 
@@ -34,6 +35,9 @@ export async function restartServices(m: MountInfo, dir: string): Promise<Restar
   const result: RestartedServices = { units: [], warnings: [] };
   const agents = m.connection === null ? []
     : usersOf(m.connection).map(({ pid }) => pid).filter(isAgent);
+
+  // An upgrade with npm runs no script that does this.
+  if (isUnderSystemd()) result.warnings.push(...await prepareShutdown(m.ident));
 
   for (const unit of isUnderSystemd() ? [agentUnitOf(dir), supervisorUnitOf(dir)] : []) {
     try {

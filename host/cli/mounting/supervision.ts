@@ -11,6 +11,7 @@
 import * as fs from 'node:fs';
 import { dirname, resolve } from 'node:path';
 import { refusalPathOf, requestPathOf } from '../../admin/mount_records.js';
+import { prepareShutdown } from '../../admin/shutdown_guard.js';
 import { mountUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import type { Clock } from '../../env/clock.js';
 import { isDeadVolume, realMountPoint } from '../../env/fuse/mount.js';
@@ -94,5 +95,5 @@ export async function replaceDeadDaemon(clock: Clock, path: string,
   const options = [saved.options, ...dead.flags.filter(isOption)].join(',');
   const { ident, warnings } = await mountRecordingRefusal(clock, { ...saved, options, print });
   saveRequest(saved, ident);
-  return warnings;
+  return [...warnings, ...isUnderSystemd() ? await prepareShutdown(ident) : []];
 }

@@ -6,7 +6,8 @@
  *
  * The kernel keeps the file system if it is also mounted elsewhere (bind mounts, containers' mount
  * namespaces), or if files are open after a lazy unmount. The daemon then keeps running. Everything
- * is committed first, so that durability does not depend on its exit.
+ * is committed first, so that durability does not depend on its exit. Only the state after the
+ * unmount shows which case applies, because an unmount also removes the copies in other namespaces.
  */
 import { spawn } from 'node:child_process';
 import type { Clock } from '../../env/clock.js';
@@ -55,7 +56,7 @@ export interface Unmounting {
  */
 const COMMIT_SCRIPT = `for type in -d -f; do for p; do
   d=$(printf "$p/"); d=\${d%/}; [ $type "$d" ] || continue
-  sync -f "$d"; status=$?; sync "$d" && exit $status; exit 1
+  sync -f "$d"; status=$?; sync -d "$d" && exit $status; exit 1
 done; done; exit 1`;
 
 /** The mount point, and the others of its file system that are not covered by another mount. */
@@ -67,7 +68,8 @@ function pathsTo(dir: string): string[] {
 }
 
 /**
- * Writes back the kernel's dirty pages and commits: sync(1) -f, then fsync.
+ * Writes back the kernel's dirty pages and commits: syncfs(2), then fdatasync(2). Without an
+ * option, the sync(1) of uutils calls sync(2), which reports no error.
  * @param dir a mount point, which may be a file
  * @returns whether both succeeded in time
  */
@@ -129,6 +131,22 @@ Promise<void> {
   }
 }
 
+/** @returns what keeps the file system after an unmount; null if the caller waits for the daemon */
+async function remainingUse(clock: Clock, { connection }: MountInfo, u: Unmounting):
+Promise<string[] | null> {
+  for (let retries = 0; connection !== null && isHeld(connection); retries++) {
+    const others = otherMounts(connection.minor, null).map(({ text }) => text);
+    // The number of a connection that has just ended can belong to another mount.
+    if (others.length > 0 && isHeld(connection)) return others;
+
+    if (u.untilUnused) break;
+    if (u.lazy) return [];
+    if (retries === RETRIES) return ['held by an overlay, a detached mount or a hidden namespace'];
+    await clock.sleep(RETRY_MS);
+  }
+  return null;
+}
+
 /**
  * Unmounts `m` from one directory.
  * @returns whether the daemon has exited; if not, everything is committed and the mount is still in
@@ -152,21 +170,23 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   // A lazy unmount is the way to detach an unresponsive mount, so it succeeds anyway.
   if (hasFailed && u.lazy) u.print(`${u.dir}: not everything could be committed before unmounting`);
   await detachStoppingAgents(clock, m, u, wait);
+
+  const remaining = await remainingUse(clock, m, u);
+  if (remaining === null) {
+    await wait.until(() => !daemonRuns(m), () => {
+      const names = connection === null || !isHeld(connection) ? []
+        : users.filter((x) => isRunning(x.pid)).map((x) => x.text);
+      return names.length === 0 ? `process ${m.pid} ${COMMITS}` : `in use: ${listed(names)}`;
+    });
+  }
+
+  const rest = remaining?.length ? `the volume is still ${listed(remaining)}` : null;
   if (hasFailed && !u.lazy) {
     throw errnoError('EIO', `${u.dir}: unmounted, but not everything could be committed: see the ` +
-      `daemon's log, and unmount the rest; the volume is still ${listed(others)}`);
+      `daemon's log${rest === null ? '' : `, and unmount the rest; ${rest}`}`);
   }
-  if (others.length > 0) {
-    u.print(`${u.dir}: unmounted here; the volume is still ${listed(others)}`);
-    return false;
-  }
-  if (!u.untilUnused && connection !== null && isHeld(connection)) return false;
-  await wait.until(() => !daemonRuns(m), () => {
-    const names = connection === null || !isHeld(connection) ? []
-      : users.filter((x) => isRunning(x.pid)).map((x) => x.text);
-    return names.length === 0 ? `process ${m.pid} ${COMMITS}` : `in use: ${listed(names)}`;
-  });
-  return true;
+  if (rest !== null) u.print(`${u.dir}: unmounted here; ${rest}`);
+  return remaining === null;
 }
 
 function isRunning(pid: number): boolean {

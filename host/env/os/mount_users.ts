@@ -39,36 +39,33 @@ class Tables {
   }
 }
 
-/** Other places where the connection `minor` is mounted, one phrase each. */
-export function otherMounts(minor: number, dir: string): string[] {
-  const tables = new Tables();
-  const here = tables.of(process.pid).table
-    .filter((e) => e.minor === minor && e.dir !== dir).map((e) => `mounted on ${e.dir} too`);
-  const elsewhere = processes().flatMap((pid) => {
-    const { table, first } = tables.of(pid);
-    return first && table.some((e) => e.minor === minor)
-      ? [`mounted in the mount namespace of ${processName(pid)}`] : [];
-  });
-  return [...here, ...elsewhere];
+interface OtherMount {
+  text: string;
+  /** An unmount here is expected to remove it, as it does the copy of a sandboxed service. */
+  isPropagated: boolean;
 }
 
-/**
- * The mounts of a connection in other namespaces that an unmount here would leave, one phrase each.
- * An unmount propagates to the copies of its parent mount, such as those of sandboxed services.
- */
-export function independentMounts(minor: number): string[] {
-  const parentsIn = (table: readonly MountEntry[]): MountEntry[] =>
-    table.filter((p) => table.some((e) => e.minor === minor && e.parent === p.id));
+/** The mounts of the connection `minor` apart from that on `dir`, one for each other namespace. */
+export function otherMounts(minor: number, dir: string | null): OtherMount[] {
   const tables = new Tables();
-  const own = parentsIn(tables.of(process.pid).table);
-  const propagates = (p: MountEntry): boolean =>
-    !p.isPrivate && own.some((o) => o.minor === p.minor && o.source === p.source);
+  const own = tables.of(process.pid).table;
+  const here = own.filter((e) => e.minor === minor && e.dir !== dir)
+    .map((e) => ({ text: `mounted on ${e.dir} too`, isPropagated: false }));
 
-  return processes().flatMap((pid) => {
+  // An unmount propagates to the copies of its parent mount.
+  const parentsIn = (table: readonly MountEntry[]): MountEntry[] =>
+    table.filter((e) => e.minor === minor).flatMap((e) => table.filter((p) => p.id === e.parent));
+  const propagates = (p: MountEntry): boolean =>
+    !p.isPrivate && parentsIn(own).some((o) => o.minor === p.minor && o.source === p.source);
+
+  const elsewhere = processes().flatMap((pid) => {
     const { table, first } = tables.of(pid);
-    return first && !parentsIn(table).every(propagates)
-      ? [`mounted in the mount namespace of ${processName(pid)}`] : [];
+    if (!first || !table.some((e) => e.minor === minor)) return [];
+
+    return { text: `mounted in the mount namespace of ${processName(pid)}`,
+      isPropagated: parentsIn(table).every(propagates) };
   });
+  return [...here, ...elsewhere];
 }
 
 /** Descriptions of the mounts on files and directories of a connection, in any mount namespace. */

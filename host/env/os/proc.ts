@@ -96,6 +96,12 @@ export function statFields(pid: number): string[] {
   return stat === '' ? [] : stat.slice(stat.lastIndexOf(')') + 2).split(' ');
 }
 
+/** Whether a process has a controlling terminal. */
+export function hasTerminal(pid: number): boolean {
+  const [, , , , ttyNr = '0'] = statFields(pid);
+  return ttyNr !== '0';
+}
+
 /** @returns null unless the thread has this file system uid: its number may have been reused */
 export function processOfThread(tid: number, uid: number): { pid: number; command: string } | null {
   const [, pid, fsuid] =

@@ -78,3 +78,17 @@ export async function unitsIn(unit: string, properties: string): Promise<string[
   return [...new Set(words.map((word) =>
     (word.startsWith('"') ? word.slice(1, -1).replaceAll('\\\\', '\\') : word)))];
 }
+
+export interface Job {
+  unit: string;
+  /** Such as `start` or `stop`. */
+  type: string;
+  /** Otherwise it waits for other jobs. */
+  isRunning: boolean;
+}
+
+export async function listJobs(): Promise<Job[]> {
+  const text = await systemctl('list-jobs', '--no-legend', '--full');
+  return [...text.matchAll(/^ *\d+ +(\S+) +(\S+) +(\S+)/gm)]
+    .map(([, unit = '', type = '', state]) => ({ unit, type, isRunning: state === 'running' }));
+}

@@ -1,0 +1,213 @@
+/**
+ * The stop command of scoutfs-shutdown.service. While it runs, systemd holds back the stop jobs of
+ * the agents, all mounts, the network and the devices.
+ *
+ *   applications -> processes that outlive their unit -> agents -> volumes
+ *
+ * Invariants
+ *   - it does nothing unless the host is shutting down
+ *   - every wait has a time limit, and a step that fails does not prevent the next
+ *   - this process never accesses a volume or a target, which can hang
+ *
+ * Decision: docs/decisions/0058-one-unit-orders-the-shutdown.md.
+ */
+import { SHUTDOWN_UNIT, agentUnitOf, mountUnitOf } from '../../admin/units.js';
+import type { Clock } from '../../env/clock.js';
+import { areAgents, isAgent, stopAgents } from '../../env/os/archive_agents.js';
+import { isBelow, isHeld, mountTable } from '../../env/os/mount_table.js';
+import type { MountUser } from '../../env/os/mount_users.js';
+import { listed, usersOf } from '../../env/os/mount_users.js';
+import { hasTerminal, processes } from '../../env/os/proc.js';
+import type { MountInfo } from '../../env/os/rundir.js';
+import { daemonRuns, killMount, listMounts } from '../../env/os/rundir.js';
+import { sendSignal } from '../../env/os/signal.js';
+import { dependentsOf, listJobs, systemctl } from '../../env/os/systemd.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import type { CommandIo } from '../command.js';
+import { isQueuedToStop, isShutdown, waitForApplications } from './stop_jobs.js';
+import { commitAll } from './unmounting.js';
+
+const POLL_MS = 100;
+/** As systemd's default for the stop of a unit. */
+const STOP_WAIT_MS = 90_000;
+/** As the mount timeout of `setup`. The last members of a cluster wait for all other mounts. */
+const UNMOUNT_WAIT_MS = 600_000;
+const INIT_PID = 1;
+
+const liveMounts = (): MountInfo[] => listMounts().filter(({ alive }) => alive);
+
+const usersOfMount = ({ connection }: MountInfo): MountUser[] =>
+  (connection === null ? [] : usersOf(connection));
+
+/** The processes that use a volume, apart from agents and daemons. */
+function applications(): MountUser[] {
+  const mounts = liveMounts();
+  const agents = processes().filter(isAgent);
+
+  return mounts.flatMap(usersOfMount).filter(({ pid }) =>
+    pid !== INIT_PID && !mounts.some((m) => m.pid === pid) && !areAgents([...agents, pid]));
+}
+
+/** Bind mounts come first. */
+function mountPointsOf({ connection }: MountInfo): string[] {
+  if (connection === null || !isHeld(connection)) return [];
+  return mountTable().filter((e) => e.minor === connection.minor).map(({ dir }) => dir).reverse();
+}
+
+/** Whether a volume has its mount point or an image file on another one. */
+function isStackedOn(upper: MountInfo, lower: MountInfo): boolean {
+  return [upper.mountPoint, upper.metaDevice, upper.dataDevice]
+    .some((path) => path !== lower.mountPoint && isBelow(path, lower.mountPoint));
+}
+
+class Shutdown {
+  private readonly clock: Clock;
+  /** The time limit of the current step. */
+  private endMs = 0;
+  hasFailed = false;
+
+  constructor(private readonly io: CommandIo) {
+    this.clock = io.env.clock;
+  }
+
+  async run(): Promise<void> {
+    const late = await waitForApplications(this.clock);
+    if (late.length > 0) this.fail(`not waiting any longer for ${listed(late)}`);
+
+    await this.step(STOP_WAIT_MS, () => this.stopHeldServices());
+    await this.step(STOP_WAIT_MS, () => this.terminateApplications());
+    await this.step(STOP_WAIT_MS, () => stopAgents(this.clock,
+      liveMounts().flatMap(usersOfMount).map(({ pid }) => pid)));
+
+    // In parallel, because the last members of a cluster leave together.
+    const mounts = liveMounts();
+    await this.step(UNMOUNT_WAIT_MS, () => Promise.all(mounts.map((m) => this.unmount(m, mounts))));
+  }
+
+  private fail(message: string): void {
+    this.io.err(message);
+    this.hasFailed = true;
+  }
+
+  private async attempt(work: () => Promise<unknown>): Promise<void> {
+    try {
+      await work();
+    } catch (e) {
+      this.fail(asScoutfsError(e).message);
+    }
+  }
+
+  private step(limitMs: number, work: () => Promise<unknown>): Promise<void> {
+    this.endMs = this.clock.monotonicMs() + limitMs;
+    return this.attempt(work);
+  }
+
+  /** @returns false at the time limit of the step */
+  private async until(condition: () => boolean | Promise<boolean>): Promise<boolean> {
+    while (!await condition()) {
+      if (this.clock.monotonicMs() > this.endMs) return false;
+      await this.clock.sleep(POLL_MS);
+    }
+    return true;
+  }
+
+  /**
+   * Lets systemd run the stop job of a unit now, after those of the units that require it.
+   * @param skipped gains each unit that is visited
+   */
+  private async stopUnit(unit: string, skipped: Set<string>): Promise<void> {
+    if (skipped.has(unit)) return;
+    skipped.add(unit);
+
+    // Everything requires a target such as local-fs.target.
+    const dependents = (await dependentsOf(unit)).filter((name) => !name.endsWith('.target'));
+    for (const dependent of dependents) await this.stopUnit(dependent, skipped);
+
+    const isQueued = async (): Promise<boolean> => isQueuedToStop(await listJobs(), unit);
+    if (unit.endsWith('.device') || !await isQueued()) return;
+
+    await systemctl('stop', '--no-block', '--job-mode=ignore-dependencies', '--', unit);
+    await this.until(async () => !await isQueued());
+  }
+
+  /** A service that is ordered before some mount, as an NFS server can be, is held back with it. */
+  private async stopHeldServices(): Promise<void> {
+    const dirs = liveMounts().flatMap(mountPointsOf);
+    const skipped = new Set([SHUTDOWN_UNIT, ...dirs.map(agentUnitOf), ...dirs.map(mountUnitOf)]);
+
+    for (const dir of dirs) {
+      const units = await dependentsOf(mountUnitOf(dir));
+      const services = units.filter((unit) => unit.endsWith('.service'));
+      for (const service of services) await this.stopUnit(service, skipped);
+    }
+  }
+
+  /**
+   * Some processes outlive their unit, such as the jobs of cron. They get the signals that systemd
+   * would send after the network has stopped. A command that they start while they exit gets none.
+   */
+  private async terminateApplications(): Promise<void> {
+    const users = applications();
+    if (users.length === 0) return;
+
+    this.io.err(`sending SIGTERM: ${listed(users.map(({ text }) => text))}`);
+    for (const pid of new Set(users.map((user) => user.pid))) {
+      sendSignal(pid, 'SIGTERM');
+      if (hasTerminal(pid)) sendSignal(pid, 'SIGHUP');
+      sendSignal(pid, 'SIGCONT');
+    }
+    if (await this.until(() => applications().length === 0)) return;
+
+    const remaining = applications();
+    this.io.err(`sending SIGKILL: ${listed(remaining.map(({ text }) => text))}`);
+    for (const { pid } of remaining) sendSignal(pid, 'SIGKILL');
+  }
+
+  private async unmount(m: MountInfo, all: readonly MountInfo[]): Promise<void> {
+    const stacked = all.filter((other) => isStackedOn(other, m) && !isStackedOn(m, other));
+    await this.until(() => !stacked.some(daemonRuns));
+
+    // Until the stop job of a mount unit ends, the units that fstab orders before it keep running.
+    // The agent's unit can take long to stop if a child is blocked on a dead target.
+    const skipped = new Set([SHUTDOWN_UNIT, agentUnitOf(m.mountPoint)]);
+    for (const dir of mountPointsOf(m)) {
+      await this.attempt(() => this.stopUnit(mountUnitOf(dir), skipped));
+    }
+
+    // Without an unmount helper, the daemon may only be committing.
+    if (daemonRuns(m) && (m.connection === null || isHeld(m.connection))) {
+      await this.attempt(() => this.flushBeforeDetach(m));
+      sendSignal(m.pid, 'SIGTERM');
+    }
+    if (await this.until(() => !daemonRuns(m))) return;
+
+    // Otherwise the mount unit would wait for it once more.
+    this.fail(`${m.mountPoint}: the daemon has not left the cluster, and is killed; for the cause, `
+      + 'see its log; the next mount of the volume recovers');
+    await killMount(m);
+  }
+
+  /** The volume is still in use, possibly by a file system in one of its files. */
+  private async flushBeforeDetach(m: MountInfo): Promise<void> {
+    const onImages = mountTable().filter((e) =>
+      e.minor === -1 && !e.isReadOnly && /^\/dev\/(loop|mapper\/)/.test(e.source));
+    await Promise.all(onImages.map(({ dir }) => commitAll(dir, STOP_WAIT_MS, this.clock)));
+
+    const [dir] = mountPointsOf(m);
+    if (dir !== undefined) await commitAll(dir, STOP_WAIT_MS, this.clock);
+  }
+}
+
+/** @returns the exit status */
+export async function unmountAtShutdown(io: CommandIo): Promise<number> {
+  if (liveMounts().length === 0) return 0;
+
+  if (!isShutdown(await listJobs())) {
+    io.err('the host is not shutting down, so the volumes stay mounted');
+    return 0;
+  }
+
+  const shutdown = new Shutdown(io);
+  await shutdown.run();
+  return shutdown.hasFailed ? 1 : 0;
+}

@@ -1,0 +1,114 @@
+/**
+ * The less common cases of docs/mounting.md, "Shutdown", in a stock Debian container. Release 0.5.0
+ * sets the host up and mounts the volume. stock_guide.ts has the common cases.
+ */
+import { join } from 'node:path';
+import t from 'tap';
+import { skipUnlessNightly } from '../lib/mounted.js';
+import { buildReleasePackage } from '../lib/packages.js';
+import { SingleHost, sparseDevices } from '../lib/single_host.js';
+import { skipWithoutFullStock, stockContainer } from '../lib/stock.js';
+import { skipWithoutCommit } from '../release/build.js';
+import { FAILURES, MOUNTED, compareSaved, release, saveFiles, startJob } from './stock_jobs.js';
+
+const RELEASE = '1daa6a82';
+const READ_RELEASED = 'seq 100000 | cmp - cold';
+const FORGET_LOGS = 'journalctl -q --rotate --vacuum-size=1; : >/var/log/scoutfs/scoutfs.log';
+const OTHER = '/dev/mapper/other';
+const OTHER_OPTIONS = `metadev_path=${OTHER}.meta,quorum_slot_nr=0`;
+
+/** The target is a FUSE mount whose daemon belongs to its mount unit. */
+const SET_UP = `apt-get install -y ./old/*.deb; mkdir /nas /backup /mnt/{other,client,bound,image}
+echo /nas /backup fuse.bindfs _netdev,nofail >>/etc/fstab
+systemctl daemon-reload; systemctl start backup.mount
+scoutfs setup ${sparseDevices('volume')} --target /backup/near /mnt/archive
+systemctl mask --now scoutfs-doctor.timer
+seq 100000 >/mnt/archive/cold
+truncate -s 64G ${OTHER}.{meta,data}; scoutfs mkfs -Q 0,127.0.0.1,12400 ${OTHER}.{meta,data}`;
+
+/** A local mount, which systemd would stop after the network, and a client that fstab lacks. */
+const MORE_MOUNTS = `echo ${OTHER}.data /mnt/other scoutfs ${OTHER_OPTIONS},noauto >>/etc/fstab
+systemctl daemon-reload; systemctl start mnt-other.mount
+scoutfs mount -o metadev_path=${OTHER}.meta ${OTHER}.data /mnt/client
+mkdir /mnt/archive/inner; mount -t tmpfs none /mnt/archive/inner
+mount --bind /mnt/archive /mnt/bound`;
+
+const skip = skipUnlessNightly() || skipWithoutFullStock() || skipWithoutCommit(RELEASE);
+
+t.test('shutdown', { skip }, async (t) => {
+  const host = new SingleHost(t, stockContainer);
+  buildReleasePackage(RELEASE, join(host.machine.root, 'root/old'));
+  await host.boot();
+  await host.run(SET_UP);
+
+  const reboot = async (): Promise<void> => {
+    await host.run(FORGET_LOGS);
+    await host.shutDown();
+    await host.boot();
+    await host.run(MOUNTED);
+  };
+  const startReader = (kind: 'login' | 'ordered', stem: string): Promise<string> =>
+    host.run(`${release('cold')}\n${startJob(kind, `${READ_RELEASED}; ${saveFiles(stem)}`)}`);
+
+  await t.test('the package upgrade alone protects a mount that was made by hand', async (t) => {
+    await host.run(`umount /mnt/archive; mount /mnt/archive; ${MOUNTED}`);
+    await host.run('dpkg -i /dev/mapper/*.deb');
+    await startReader('login', 'upgraded');
+    await reboot();
+
+    await t.resolves(host.run(compareSaved('upgraded')));
+    t.equal(await host.run(FAILURES), '');
+  });
+
+  await t.test('a stop of the mount unit keeps the agent for its dependents', async (t) => {
+    await startReader('ordered', 'stopped');
+    await host.run(`systemctl stop mnt-archive.mount; systemctl start mnt-archive.mount
+      ${MOUNTED}`);
+
+    await t.resolves(host.run(compareSaved('stopped')));
+  });
+
+  await t.test('a stop of the shutdown unit unmounts nothing', async (t) => {
+    await host.run('systemctl stop scoutfs-shutdown');
+    await t.resolves(host.run(`cd /mnt/archive; ${READ_RELEASED}`));
+
+    t.match(await host.run('scoutfs doctor || :'), 'a shutdown can lose recent changes');
+    t.equal(await host.run('scoutfs setup /mnt/archive >&2; systemctl is-active scoutfs-shutdown'),
+      'active');
+  });
+
+  await t.test('a forking service keeps its daemon', async (t) => {
+    await host.run(`systemd-run -u own -p Type=forking \\
+      scoutfs mount -o ${OTHER_OPTIONS} ${OTHER}.data /mnt/other; mountpoint /mnt/other`);
+
+    t.equal(await host.run('systemctl stop own; findmnt /mnt/other || :'), '');
+  });
+
+  await t.test('several volumes, a bind mount and an inner mount', async (t) => {
+    await host.run(`${MORE_MOUNTS}
+      ${startJob('unordered', `${saveFiles('/mnt/bound/bound')}; echo last >/mnt/client/file`)}`);
+    await reboot();
+
+    await t.resolves(host.run(compareSaved('bound')));
+    t.equal(await host.run('mount /mnt/other; cat /mnt/other/file; umount /mnt/other'), 'last');
+    t.equal(await host.run(FAILURES), '');
+  });
+
+  await t.test('a file system in a file of the volume', async (t) => {
+    const mount = 'mount -o loop /mnt/archive/image /mnt/image';
+    await host.run(`mkfs.ext4 -q /mnt/archive/image 16M; ${mount}
+      ${startJob('unordered', 'echo last >/mnt/image/file')}`);
+    await reboot();
+
+    t.equal(await host.run(`${mount}; cat /mnt/image/file; umount /mnt/image`), 'last');
+    t.notMatch(await host.run(FAILURES), /fenc/);
+  });
+
+  await t.test('a dead target', async (t) => {
+    await host.run(`${startJob('login', saveFiles('dead'))}; pkill -STOP -x bindfs`);
+    await reboot();
+
+    await t.resolves(host.run(compareSaved('dead')));
+    t.notMatch(await host.run(FAILURES), /fenc|still busy|mnt-archive\.mount|scoutfs-shutdown/);
+  });
+});
