@@ -33,6 +33,11 @@ const MANIFEST = String.raw`cd /mnt/archive
   list() { find . -path ./.scoutfs-archive -prune -o "$@"; }
   list -type d -printf '%p %U:%G %m\n' -o -printf '%p %y %U:%G %m %n %s %T@ %l\n'
   list -type f -exec sha256sum {} +`;
+const TIMED_JOBS = String.raw`timers=$(systemctl list-timers | grep -oE 'scoutfs-dump\S*service')
+  systemctl start $timers scoutfs-scrub plocate-updatedb logrotate fstrim systemd-tmpfiles-clean`;
+/** No unmount reaches the copy of recover's own mount that this namespace gets. */
+const LATE_CONTAINER = `systemd-run -u late sh -c '
+  until grep -q "/[.]recover/.* rw," /proc/mounts; do sleep 0.2; done; exec unshare -m sleep inf'`;
 const READ_RELEASED = 'seq 100000 | cmp - cold/$name';
 const WRITE = 'echo $round >>/mnt/archive/$name.log';
 
@@ -80,7 +85,7 @@ export async function followGuide(t: Test, host: Host, storage: Storage): Promis
     mkdir /backup; ${storage.makeTarget}; systemctl daemon-reload; mount /backup`);
   t.match(await host.run(`scoutfs setup ${devices} --encrypt --target /backup/near /mnt/archive`),
     '/mnt/archive is ready');
-  await host.run(`${FILL}; ${release('cold')}`);
+  await host.run(`${FILL}; ${release('cold')}; ${TIMED_JOBS}`);
 
   await rebootUnderJobs(t, host);
   await upgrade(t, host, deb);
@@ -93,12 +98,13 @@ export async function followGuide(t: Test, host: Host, storage: Storage): Promis
 
   storage.loseDevices();
   await host.boot();
-  await host.run(`${makeDevices}
+  await host.run(`${makeDevices}; ${LATE_CONTAINER}
     scoutfs recover --yes scoutfs-mnt-archive.kit ${devices} /mnt/archive`);
 
   t.strictSame(sortedLines(await host.run(MANIFEST)),
     sortedLines(manifest.replaceAll('./cold', './renamed')),
     'every file is back, with the rename that was made during the shutdown');
-  t.equal(await host.run('systemctl start scoutfs-doctor; systemctl --failed --no-legend'), '',
-    'no unit is failed after the recovery');
+  t.equal(await host.run('systemctl --failed --no-legend'), '', 'no unit is failed');
+  t.notMatch(await host.run('scoutfs doctor --quiet || [ $? = 1 ]'), /^warning +(?! |logs )/m,
+    'doctor warns at most of the errors that the disaster has logged');
 }

@@ -2,7 +2,8 @@
  * An unmodified Debian as the system of a test host. `scripts/stock-debian` installs the tree.
  *
  * It gets only what an installer would configure: a name, an address and root's ssh key. Each
- * command of a test is an ssh login, and ifupdown takes the network down at shutdown.
+ * command of a test is an ssh login, and ifupdown takes the network down at shutdown. A test
+ * starts our dump and scrub itself, so that its course does not depend on the time of day.
  */
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
@@ -43,6 +44,10 @@ export function stockSystem(dir: string, net: NetHosts, link: string): Required<
     printf '127.0.0.1 localhost\n%s %s.example.com %s\n' "$2" "$1" "$1" >/etc/hosts
     printf 'auto ${link}\niface ${link} inet static\naddress %s/24\n' "$2" \
       >/etc/network/interfaces.d/${link}
+    for timer in scoutfs-dump@ scoutfs-scrub; do
+      dir=/etc/systemd/system/$timer.timer.d; mkdir $dir
+      printf '[Timer]\nOnCalendar=\nOnCalendar=2199-01-01\n' >$dir/test.conf
+    done
     install -d -m 700 /root/.ssh
     echo '${fs.readFileSync(`${key}.pub`, 'utf8')}' >/root/.ssh/authorized_keys`;
   const login = (address: string): string[] => [...net.hubPrefix, 'ssh', '-F', 'none', '-i', key,
