@@ -91,7 +91,8 @@ t.test('shutdown', { skip }, async (t) => {
 
     await t.resolves(host.run(compareSaved('bound')));
     t.equal(await host.run('mount /mnt/other; cat /mnt/other/file; umount /mnt/other'), 'last');
-    t.equal(await host.run(FAILURES), '');
+    // systemd reports a cycle for any local mount inside a network mount.
+    t.equal(await host.run(`{ ${FAILURES}; } | sed '/ordering cycle/d'`), '');
   });
 
   await t.test('a file system in a file of the volume', async (t) => {
