@@ -35,7 +35,9 @@ async function detachFromCaller(m: MountInfo): Promise<string[]> {
   const isOnHost = linkSafe(pidPath(m.pid, 'ns/mnt')) === linkSafe(pidPath(1, 'ns/mnt'));
   if (unit === '' || unit === scope || !isOnHost || await isDaemonsUnit(unit)) return [];
 
-  if (await moveToScope(m.pid, scope, 'scoutfs mount daemon') || !daemonRuns(m)) return [];
+  const isMoved = await moveToScope(m.pid, scope, 'Mount daemon of scoutfs');
+  if (isMoved || !daemonRuns(m)) return [];
+
   return [`${m.mountPoint} will be unmounted when ${unit} stops, because systemd-run cannot `
     + 'create a scope for its daemon: mount it with systemctl instead'];
 }
@@ -54,7 +56,8 @@ export async function prepareShutdown(ident?: string): Promise<string[]> {
     if (mounts.length > 0) await startShutdownUnit();
   } catch (e) {
     warnings.push(`a shutdown can lose recent changes: ${asScoutfsError(e).message}; run `
-      + 'scoutfs install-helpers, systemctl daemon-reload and scoutfs supervise --prepare-shutdown');
+      + 'scoutfs install-helpers, systemctl daemon-reload and '
+      + 'scoutfs supervise --prepare-shutdown');
   }
   return warnings;
 }
