@@ -9,7 +9,7 @@
  *   - every wait has a time limit, and a step that fails does not prevent the next
  *   - this process never accesses a volume or a target, which can hang
  *
- * Decision: docs/decisions/0058-one-unit-orders-the-shutdown.md.
+ * Decision: docs/decisions/0059-one-unit-orders-the-shutdown.md.
  */
 import { SHUTDOWN_UNIT, agentUnitOf, mountUnitOf } from '../../admin/units.js';
 import type { Clock } from '../../env/clock.js';
