@@ -45,8 +45,6 @@ const ACL_NAMES = new TextEncoder().encode('system.posix_acl_');
 type Handler = (r: Request) => Done;
 
 export interface DispatchOptions {
-  /** Give dentries long timeouts when their lock allows it. */
-  nameCaching: boolean;
   /** Null if the kernel keeps the file locks. */
   fileLocks: FileLockParts | null;
   openWaits: OpenWaits;
@@ -313,7 +311,7 @@ export class Dispatcher {
 
   /** Returns the timeout for the request's dentry, and records that the kernel may cache it. */
   private entrySec(r: Request): number {
-    if (!this.opts.nameCaching || !this.drain.kernel.dropsNames || !r.entry.entryCacheable
+    if (!this.drain.kernel.dropsNames || !r.entry.entryCacheable
       || !this.mayCache(r, r.nodeid)) return 0;
     this.drain.noteDentrySent(r.nodeid);
     return LONG_SEC;

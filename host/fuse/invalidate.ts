@@ -5,6 +5,8 @@
  * or page that was read under the old grant is in the kernel or can still arrive there:
  *
  *   dentries    INC_EPOCH invalidates every dentry of the mount, including replies in transit.
+ *               That detaches nested mounts and breaks overlays, so a mount that caches no
+ *               dentries never sends it, not even as a probe.
  *   attributes  INVAL_INODE(-1) for each inode whose attributes were sent. ENOENT while the kernel
  *               holds references means that the reply that creates the inode is still in transit,
  *               so the notification is repeated until that reply has arrived.
@@ -26,6 +28,7 @@ import { MODE_NULL, MODE_WRITE } from '../mount/op.js';
 import { ERRNO, assert, errnoError } from '../observe/errors.js';
 import { DrainCounters } from './drain.js';
 import type { DrainHost } from './drain.js';
+import type { Probed } from './kernel_features.js';
 import { KernelFeatures } from './kernel_features.js';
 import type { Node, NodeTable } from './nodes.js';
 import { groupOf } from './nodes.js';
@@ -73,12 +76,14 @@ export class Invalidator implements KernelDrain, KernelWaits {
   }
 
   /** Detects the kernel's features. Call after the reply to INIT. */
-  async probe(directIoAllowMmap: boolean): Promise<void> {
+  async probe(init: Pick<Probed, 'directIoAllowMmap' | 'minor'>, nameCaching: boolean):
+  Promise<void> {
     const { release } = this.device;
-    const incEpoch = this.device.notifySync(P.incEpochMessage()) === 0;
+    const incEpoch = nameCaching && this.device.notifySync(P.incEpochMessage()) === 0;
+
     // Requests arrive while PRUNE is probed.
-    this.kernel.set({ directIoAllowMmap, incEpoch, prune: false, release });
-    this.kernel.set({ directIoAllowMmap, incEpoch, prune: await this.pruner.probe(), release });
+    this.kernel.set({ ...init, incEpoch, prune: false, release });
+    this.kernel.set({ ...init, incEpoch, prune: await this.pruner.probe(), release });
   }
 
   /** Records that the kernel may cache a dentry of this directory. */

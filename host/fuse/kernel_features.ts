@@ -8,10 +8,15 @@
  */
 import { isLinuxAtLeast } from '../env/fuse/device.js';
 
+/** The protocol minor of Linux 6.16. */
+const WRITEBACK_WAIT_MINOR = 44;
+
 /** The results of INIT and the probes. */
 export interface Probed {
   directIoAllowMmap: boolean;
+  /** False if the mount caches no dentries, because INC_EPOCH is then not probed. */
   incEpoch: boolean;
+  minor: number;
   prune: boolean;
   /** As uname(2) reports it; undefined for a simulated kernel, where the probes decide. */
   release: string | undefined;
@@ -20,7 +25,7 @@ export interface Probed {
 export class KernelFeatures {
   /** Direct I/O handles can be mapped MAP_SHARED (Linux 6.6). Otherwise see `page_cache.ts`. */
   mapsDirectHandles = false;
-  /** INC_EPOCH invalidates all dentries (Linux 6.16), so they may be cached. */
+  /** Dentries are cached, and INC_EPOCH invalidates all of them (Linux 6.16). */
   dropsNames = false;
   /** Invalidating a dirty page waits for its WRITE (Linux 6.16); see `cached_file.ts`. */
   waitsForWriteback = false;
@@ -29,10 +34,10 @@ export class KernelFeatures {
   /** Cached pages are dropped after a direct write, not only before it (Linux 6.19). */
   dropsPagesAfterDirectWrite = false;
 
-  set({ directIoAllowMmap, incEpoch, prune, release }: Probed): void {
+  set({ directIoAllowMmap, incEpoch, minor, prune, release }: Probed): void {
     this.mapsDirectHandles = directIoAllowMmap;
     this.dropsNames = incEpoch;
-    this.waitsForWriteback = incEpoch && isAtLeast(release, 6, 16);
+    this.waitsForWriteback = minor >= WRITEBACK_WAIT_MINOR && isAtLeast(release, 6, 16);
     this.prunes = prune;
     this.dropsPagesAfterDirectWrite = prune && isAtLeast(release, 6, 19);
   }

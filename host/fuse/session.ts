@@ -98,6 +98,7 @@ export class FuseSession {
   private readonly channel: Channel;
   private readonly nodes: NodeTable;
   private readonly dispatcher: Dispatcher;
+  private readonly nameCaching: boolean;
   private agree!: (refusal: ScoutfsError | null) => void;
   private readonly agreement = new Promise<ScoutfsError | null>((done) => { this.agree = done; });
 
@@ -151,9 +152,10 @@ export class FuseSession {
     const eof = new EofReads(vfs, sizes, parts.clock);
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, eof,
       new SizeGrowth(vfs, drain, eof, sizes, parts.clock),
-      { nameCaching: opts.nameCaching ?? true, fileLocks,
+      { fileLocks,
         openWaits: new OpenWaits(vfs, clock, parts.openCallOf ?? (() => 'unknown'),
           parts.programKindOf ?? (() => 'other')) });
+    this.nameCaching = opts.nameCaching ?? true;
     this.drain = drain;
     this.dispatcher = dispatcher;
     this.counters = this.channel.counters;
@@ -169,7 +171,8 @@ export class FuseSession {
 
   /** Detects the kernel's features. After `restore`, call it before `start`. */
   async probe(): Promise<void> {
-    await this.drain.probe(this.channel.agreed('DIRECT_IO_ALLOW_MMAP'));
+    const directIoAllowMmap = this.channel.agreed('DIRECT_IO_ALLOW_MMAP');
+    await this.drain.probe({ directIoAllowMmap, minor: this.channel.minor }, this.nameCaching);
     this.agree(null);
   }
 
@@ -230,7 +233,8 @@ export class FuseSession {
   fallBacks(): string[] {
     const { kernel, pages } = this.drain;
     return [
-      ...(kernel.dropsNames ? [] : ['dentries are not cached (no INC_EPOCH, Linux 6.16)']),
+      ...(kernel.dropsNames || !this.nameCaching ? []
+        : ['dentries are not cached (no INC_EPOCH, Linux 6.16)']),
       ...(kernel.prunes ? []
         : ['cached inodes that are not open are presumed unused (no PRUNE, Linux 6.18)']),
       ...(kernel.mapsDirectHandles ? []

@@ -35,7 +35,7 @@ export interface MountOptions {
   tcpKeepaliveTimeoutMs: number;
   /** Memory of the core, MiB. */
   coreMemoryMb: number;
-  /** Whether the kernel may cache dentries and attributes while the lock is held. */
+  /** Whether the kernel may cache dentries while their directory's lock is held. */
   kernelCache: number;
   pageCache: number;
   /** Inodes that the kernel may keep in its caches. */
@@ -115,8 +115,8 @@ const NUMBER_TABLE = [
     help: 'time without a response before a connection is closed' },
   { name: 'core_memory_mb', key: 'coreMemoryMb', min: 64, max: 4000, def: 256, live: false,
     own: true, help: 'memory for metadata blocks and items, MiB' },
-  { name: 'kernel_cache', key: 'kernelCache', min: 0, max: 1, def: 1, live: false, own: true,
-    help: 'let the kernel cache dentries and attributes while their lock is held' },
+  { name: 'kernel_cache', key: 'kernelCache', min: 0, max: 1, def: 0, live: false, own: true,
+    help: 'let the kernel cache dentries; unsafe with nested mounts and overlays on the volume' },
   { name: 'page_cache', key: 'pageCache', min: 0, max: 1, def: 1, live: false, own: true,
     help: 'let read(2) use the kernel\'s page cache and readahead' },
   { name: 'kernel_inodes_max', key: 'kernelInodesMax', min: 1000, max: 100_000_000,
@@ -377,7 +377,10 @@ function applyText(o: MountOptions, spec: TextSpec, element: string, value: stri
   }
 }
 
-/** The options in effect as upstream's mount table lists them, and ours that were given. */
+/**
+ * The options in effect as upstream's mount table lists them, and ours that were given.
+ * `kernel_cache` is always listed, because its default depends on the release.
+ */
 export function shownOptions(o: Readonly<MountOptions>): string {
   return [
     ...(o.acl ? ['acl'] : []),
@@ -386,7 +389,7 @@ export function shownOptions(o: Readonly<MountOptions>): string {
     `data_prealloc_contig_only=${o.dataPreallocContigOnly}`,
     ...(o.dataWait === 'hard' ? ['data_wait=hard'] : []),
     `ino_alloc_per_lock=${o.inoAllocPerLock}`,
-    ...(o.kernelCache === 0 ? ['kernel_cache=0'] : []),
+    `kernel_cache=${o.kernelCache}`,
     ...(o.locks === 'local' ? ['locks=local'] : []),
     `metadev_path=${o.metadevPath ?? ''}`,
     ...(o.metrics === null ? [] : [`metrics=${httpAddressText(o.metrics)}`]),

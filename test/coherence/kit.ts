@@ -112,7 +112,8 @@ export function runShape(name: string, shape: ClusterShape, cases: Record<string
   const count = shape.members + (shape.clients ?? 0);
   const how = { skip: skipWithoutFuse(), timeout: TIMEOUT_MS };
   void t.test(`${name} on ${count} mounts`, how, async (tt) => {
-    const cluster = await ClusterMounts.start(`${name}-${count}`, shape);
+    const cluster = await ClusterMounts.start(`${name}-${count}`,
+      { mixesKernelCache: true, ...shape });
     tt.teardown(() => cluster.end());
     const umask = process.umask(0);
     for (const [what, run] of Object.entries(cases)) {

@@ -143,7 +143,7 @@ class Stress {
 export async function stress(args: StressArgs): Promise<StressResult> {
   const members = args.mounts >= 3 ? 3 : 1;
   const cluster = await ClusterMounts.start(`stress-${args.mounts}`,
-    { members, clients: args.mounts - members, options: OPTIONS });
+    { members, clients: args.mounts - members, options: OPTIONS, mixesKernelCache: true });
   try {
     fs.mkdirSync(cluster.node(0).p('stress'));
     for (const n of cluster.nodes) prepareStress(n.p('stress'), n.nr);

@@ -6,7 +6,8 @@ import { KernelFeatures } from '../../host/fuse/kernel_features.js';
 
 function assumed(release: string, probed: boolean): boolean[] {
   const k = new KernelFeatures();
-  k.set({ directIoAllowMmap: probed, incEpoch: probed, prune: probed, release });
+  const minor = probed ? 45 : 37;
+  k.set({ directIoAllowMmap: probed, incEpoch: probed, minor, prune: probed, release });
   t.strictSame([k.mapsDirectHandles, k.dropsNames, k.prunes], [probed, probed, probed], release);
   return [k.waitsForWriteback, k.dropsPagesAfterDirectWrite];
 }
@@ -16,3 +17,8 @@ t.strictSame(assumed('6.18.0', true), [true, false]);
 t.strictSame(assumed('6.19-rc1', true), [true, true]);
 t.strictSame(assumed('7.0.1', true), [true, true]);
 t.strictSame(assumed('7.0.1', false), [false, false]);
+
+const uncached = new KernelFeatures();
+uncached.set(
+  { directIoAllowMmap: true, incEpoch: false, minor: 44, prune: false, release: '6.16.0' });
+t.ok(uncached.waitsForWriteback, 'Linux 6.16 waits for writeback, also without the dentry cache');

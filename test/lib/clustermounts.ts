@@ -56,6 +56,8 @@ export interface ClusterShape {
   clients?: number;
   /** Mount options of every node. */
   options?: string;
+  /** The nodes with odd numbers get `kernel_cache=1`, so that one run covers both settings. */
+  mixesKernelCache?: boolean;
   metaBytes?: number;
   dataBytes?: number;
   /** One per node; default: this machine. */
@@ -116,11 +118,13 @@ export class ClusterNode {
 
   /** Arguments of its mount command. */
   mountArgs(options = ''): string[] {
-    const { options: common } = this.cluster;
+    const { options: common, shape } = this.cluster;
     const { meta, data } = this.devices ?? this.cluster;
     const slot = this.slot === null ? [] : [`quorum_slot_nr=${this.slot}`];
     const extra = process.env['SCOUTFS_TEST_MOUNT_OPTIONS'] ?? '';
-    const all = [`metadev_path=${meta}`, ...slot, extra, common, options].filter((o) => o !== '');
+    const cache = shape.mixesKernelCache === true && this.nr % 2 === 1 ? 'kernel_cache=1' : '';
+    const all = [`metadev_path=${meta}`, ...slot, cache, extra, common, options]
+      .filter((o) => o !== '');
     return ['mount', '--log', this.log, '-o', all.join(','), data, this.mnt];
   }
 
@@ -254,7 +258,7 @@ export class ClusterMounts {
   readonly options: string;
   private readonly remove: () => void;
 
-  private constructor(name: string, private readonly shape: ClusterShape) {
+  private constructor(name: string, readonly shape: ClusterShape) {
     const { dir, remove } = tempDir(`scoutfs-${name}`);
     this.dir = dir;
     this.remove = remove;

@@ -65,8 +65,8 @@ void t.test('changing options of a mount, and showing them', (tt) => {
   tt.throws(() => changeOption(o, 'quorum_slot_nr', '1'), { code: 'EACCES' });
   tt.throws(() => changeOption(o, 'none', '1'), { code: 'MOUNT_OPTION' });
   tt.equal(shownOptions(o), 'acl,data_prealloc_blocks=2048,data_prealloc_contig_only=1,' +
-    'ino_alloc_per_lock=1024,metadev_path=/dev/a,orphan_scan_delay_ms=10000,quorum_slot_nr=3,' +
-    'tcp_keepalive_timeout_ms=24000');
+    'ino_alloc_per_lock=1024,kernel_cache=0,metadev_path=/dev/a,orphan_scan_delay_ms=10000,' +
+    'quorum_slot_nr=3,tcp_keepalive_timeout_ms=24000');
   tt.match(shownOptions(parseOptions('metadev_path=/m,noacl')),
     /^data_prealloc_blocks=.*,metadev_path=\/m,noacl,orphan_scan_delay_ms=10000,tcp_keep/);
   tt.end();

@@ -266,7 +266,7 @@ t.test('the root\'s ACL is cached, until another mount changes it', { skip }, as
   });
   fs.chmodSync(rig.dir, 0o755);
   await rig.mkfs(16 * 1024 ** 3);
-  rig.mount();
+  rig.mount('kernel_cache=1');
   sh('mkdir dir; touch dir/file; mv dir/file file', rig.mnt);
   const walk = (): string => as(2001, [2001], `for i in {1..100}; do [ -e ${rig.mnt}/file ]; done`);
   const requests = (): number => rig.counters().requests['GETXATTR'] ?? 0;

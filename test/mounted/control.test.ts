@@ -76,7 +76,7 @@ function shapes(tt: Test, tree: Tree, rig: Rig): void {
   tt.equal(tree.read('mount_options/quorum_slot_nr'), '0\n', 'but one here');
   tt.equal(tree.read('mount_options/metadev_path'), rig.meta);
   tt.match(tree.read('options'), new RegExp('^acl,data_prealloc_blocks=2048,' +
-    'data_prealloc_contig_only=1,ino_alloc_per_lock=1024,metadev_path=.*,' +
+    'data_prealloc_contig_only=1,ino_alloc_per_lock=1024,kernel_cache=0,metadev_path=.*,' +
     'orphan_scan_delay_ms=10000,quorum_slot_nr=0,tcp_keepalive_timeout_ms=24000\n$'));
   tt.equal(tree.read('quorum/is_leader'), '1', 'no line break');
   const status = tree.read('quorum/status').trimEnd().split('\n');

@@ -54,7 +54,7 @@ void t.test('requests per system call', { skip }, async (tt) => {
   const rig = new Rig('requests');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
-  rig.mount();
+  rig.mount('kernel_cache=1');
   const p = (...parts: string[]): string => join(rig.mnt, ...parts);
   const stat = (path: string) => (): void => { fs.statSync(path, { throwIfNoEntry: false }); };
   const costs = (what: string, want: string | RegExp, fn: () => void): void => {
@@ -121,6 +121,9 @@ void t.test('requests per system call', { skip }, async (tt) => {
   fs.writeFileSync(p('large'), Buffer.alloc(16 << 20, 7));
   rig.umount();
   rig.mount();
+  stat(p('x', 'y', 'z'))();
+  costs('stat, 3 levels, with default options', '3 L', stat(p('x', 'y', 'z')));
+
   const large = Buffer.alloc(1 << 20);
   const fd2 = fs.openSync(p('large'), 'r');
   costs('reading 16 MiB', /^(1[6-9]|20) READ$/, () => {
@@ -183,8 +186,8 @@ void t.test('cached operations wait for nothing', { skip }, async (tt) => {
   const rig = new Rig('crossings');
   tt.teardown(() => { rig.end(); });
   await rig.mkfs();
-  // with the kernel's caches off every call reaches the daemon
-  rig.mount('kernel_cache=0');
+  // without the dentry cache every call reaches the daemon
+  rig.mount();
   const p = (...parts: string[]): string => join(rig.mnt, ...parts);
   fs.mkdirSync(p('d'));
   fs.mkdirSync(p('new'));

@@ -8,7 +8,6 @@ import { spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { isLinuxAtLeast } from '../../host/env/fuse/device.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { nightly, sh, skipWithoutFuse } from '../lib/mounted.js';
 import { restartFaults, startUser } from '../lib/restarts.js';
@@ -48,12 +47,6 @@ t.test('applications see only a pause', HOW, async (t) => {
   const hold = fs.openSync(node.control('hold'), 'r+');
   await fails(/an online dump or check is running/, 'a hold');
   fs.closeSync(hold);
-
-  if (isLinuxAtLeast(6, 16)) {
-    sh('mkdir below && mount -t tmpfs none below', node.mnt);
-    await fails(/would detach the mount on .*below/, 'a mount inside the volume');
-    sh('umount below', node.mnt);
-  }
 
   fs.copyFileSync(process.execPath, node.p('node'));
   t.match(restartWith(node.p('node')), { status: 1, stderr: /node is stored on this volume/ });

@@ -33,7 +33,7 @@ Request: +opcode +unique +nodeid +uid +gid +pid +suppGid +bytes +signalled -op -
   -withdrawnTo view off end state replied beganMs turn onSignal signalsPolled waitsForData
   uninterruptible abandon hold openWaits replyIgnored sizeRaised sizePolls hasRun name name2 entry
   open set statfs ioctl slot kept lent
-FuseSession: +channel +nodes +dispatcher drain counters drainCounters agree agreement
+FuseSession: nameCaching +channel +nodes +dispatcher drain counters drainCounters agree agreement
 
 AccessTimes: +notes inode timer storing
 BatchChanges: releases stages e
