@@ -19,6 +19,7 @@
  */
 import { REPORT_FILE } from './observe/archive/agent_report.js';
 import { isDying, isExiting } from './env/os/caps.js';
+import { DENTRY_CACHE_FILE } from './env/os/dependent_mounts.js';
 import { openCallOf, programKindOf } from './env/os/open_call.js';
 import { endsDataWait } from './env/os/pending_signals.js';
 import { mayAwaitReply, requireProcfs } from './env/os/proc.js';
@@ -371,6 +372,8 @@ export class Mount {
     addClientFiles(tree, client);
     const hostSync = this.startHostSync(client);
     tree.add('debug/sync', { read: () => hostSync.text() });
+    tree.add(DENTRY_CACHE_FILE,
+      { read: () => `${Number(this.session?.drain.kernel.dropsNames === true)}\n` });
     const metrics = new MountMetrics(env.clock, client, shown);
     tree.add('debug/metrics', { read: () => metrics.text() });
     tree.add(REPORT_FILE, metrics.agentFile);

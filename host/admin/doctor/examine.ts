@@ -11,6 +11,7 @@ import { DUMP_CHECK } from './dump_check.js';
 import { FILE_LOCK_CHECK } from './file_lock_checks.js';
 import type { Facts, Finding } from './finding.js';
 import { HOST_CHECKS } from './host_checks.js';
+import { NESTED_MOUNTS_CHECK } from './nested_mounts_check.js';
 import { OUTDATED_CHECK } from './outdated_check.js';
 import { PERMISSIONS_CHECK } from './readable_files.js';
 import { SETUP_CHECKS } from './setup_checks.js';
@@ -21,7 +22,7 @@ import { VOLUME_CHECKS } from './volume_checks.js';
 const CHECKS = [
   ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
   SYNC_LOG_CHECK, HOLD_CHECK, DUMP_CHECK, PERMISSIONS_CHECK, UPDATEDB_CHECK, ...ARCHIVE_CHECKS,
-  OUTDATED_CHECK, ...SETUP_CHECKS,
+  NESTED_MOUNTS_CHECK, OUTDATED_CHECK, ...SETUP_CHECKS,
 ];
 export const CHECK_NAMES = CHECKS.map(({ name }) => name);
 

@@ -14,6 +14,7 @@ import type { DeviceProbe } from '../../env/device/probe.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { timeText } from '../../env/clock.js';
 import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js';
+import { DENTRY_CACHE_FILE, mountsAtRisk } from '../../env/os/dependent_mounts.js';
 import { processText } from '../../env/device/users.js';
 import { deviceId, deviceWriters } from '../../env/device/writers.js';
 import type { Env } from '../../env/env.js';
@@ -55,7 +56,7 @@ const MOUNT_FILES = [
   ...CLUSTER_FILES, 'fence/*/*', 'debug/volume', 'debug/sync', 'log_level', 'cluster_key',
   'mount_options/quorum_heartbeat_timeout_ms', 'debug/trigger/*', 'debug/holds', 'options',
   'counters/net_recv_invalid_message', 'counters/quorum_recv_invalid', 'counters/corrupt_*',
-  'counters/quorum_read_invalid_block', CORRUPTION_FILE,
+  'counters/quorum_read_invalid_block', CORRUPTION_FILE, DENTRY_CACHE_FILE,
   'counters/srch_compact_error', 'counters/quorum_fence_error', REPORT_FILE, ...FILE_LOCK_FILES,
 ] as const;
 
@@ -119,6 +120,7 @@ async function probeMount(system: SystemFiles, mount: MountInfo): Promise<MountF
   const log = system.link(pidPath(mount.pid, `fd/${STDERR}`));
   const stateDir = await probeStateDir(mount, files);
   return { mount, files, stopped, stateDir, kitSec: await probeKitSec(mount, files, stateDir),
+    mountsAtRisk: files === null ? [] : await mountsAtRisk(mount, files),
     logPath: log.startsWith('/') && !isDevicePath(log) ? log : null };
 }
 

@@ -61,6 +61,8 @@ export interface MountFacts extends MountReply {
   stateDir?: StateDirFacts;
   /** The time of the latest recovery kit in the volume; null if absent or not read. */
   kitSec?: number | null;
+  /** The nested mounts and overlays that its daemon can break, one phrase each. */
+  mountsAtRisk?: readonly string[];
 }
 
 /**

@@ -8,12 +8,12 @@
 import { statSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Clock } from '../../env/clock.js';
-import { isLinuxAtLeast } from '../../env/fuse/device.js';
 import { isDeadVolume } from '../../env/fuse/mount.js';
 import { readControl, writeControl } from '../../env/os/control_access.js';
+import { DENTRY_CACHE_FILE, mountsAtRisk } from '../../env/os/dependent_mounts.js';
 import { removeUnusedInstallations } from '../../env/os/installations.js';
 import { deviceOf, isVolume, mountOf, mountTable, splitDev } from '../../env/os/mount_table.js';
-import { listed, mountsInside } from '../../env/os/mount_users.js';
+import { listed } from '../../env/os/mount_users.js';
 import type { RestartProgress, RestartRequest } from '../../env/os/restart_record.js';
 import {
   RESTART_FILE, RESTART_TIMEOUT_MAX_MS, isUnderWay, lastRestart,
@@ -21,7 +21,6 @@ import {
 import type { MountInfo } from '../../env/os/rundir.js';
 import { controlDirOf, daemonRuns, mountAt } from '../../env/os/rundir.js';
 import { packageVersion } from '../../env/paths.js';
-import { splitOptions } from '../../mount/options.js';
 import { errnoError } from '../../observe/errors.js';
 import { hex16 } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
@@ -37,15 +36,15 @@ const CONTROL_MAX_MS = 20_000;
 /** What a step may take beyond the timeout: shedding a full cache, or an election. */
 const STEP_MAX_MS = 300_000;
 
-/** The kernel detaches a mount when a cached dentry on the way to it is invalidated. */
-function requireNoMountsInside({ connection }: MountInfo, dir: string, options: string): void {
-  const cachesNames = isLinuxAtLeast(6, 16) &&
-    !splitOptions(options.trim()).includes('kernel_cache=0');
-  const inside = connection !== null && cachesNames ? mountsInside(connection.minor) : [];
-  if (inside.length === 0) return;
+/** The old program releases all its locks, and invalidates the dentries that they cover. */
+async function requireNoMountsAtRisk(m: MountInfo, dir: string,
+  controlFiles: ReadonlyMap<string, string>): Promise<void> {
+  const atRisk = await mountsAtRisk(m, controlFiles);
+  if (atRisk.length === 0) return;
 
-  throw errnoError('EBUSY', `${dir}: not restarted: that would detach the mount on ${
-    listed(inside)}; unmount it first`);
+  const daemon = controlFiles.has(DENTRY_CACHE_FILE) ? 'with kernel_cache=1' : 'of release 0.5.0';
+  throw errnoError('EBUSY', `${dir}: not restarted: a daemon ${daemon} would break ${
+    listed(atRisk)}; unmount each, or stop its container, first`);
 }
 
 /** The daemon would wait for itself while it loads the program. */
@@ -65,7 +64,7 @@ async function submit(m: MountInfo, dir: string, request: RestartRequest): Promi
   };
   requireIdle();
 
-  const files = await readControl(control, [RESTART_FILE, 'options'], CONTROL_MAX_MS);
+  const files = await readControl(control, [RESTART_FILE, DENTRY_CACHE_FILE], CONTROL_MAX_MS);
   if (files === null) {
     throw errnoError('ETIMEDOUT', `${dir}: the daemon does not respond; run scoutfs doctor`);
   }
@@ -74,7 +73,7 @@ async function submit(m: MountInfo, dir: string, request: RestartRequest): Promi
       + 'of another program; unmount the volume and mount it again');
   }
 
-  requireNoMountsInside(m, dir, files.get('options') ?? '');
+  await requireNoMountsAtRisk(m, dir, files);
   for (const path of [request.node, request.main]) requireStoredElsewhere(m, dir, path);
 
   await writeControl(join(control, RESTART_FILE), JSON.stringify(request), CONTROL_MAX_MS);

@@ -25,6 +25,8 @@ export interface MountEntry {
   source: string;
   /** per-mount options, such as `noatime` */
   flags: readonly string[];
+  /** the file system's options, still with their octal escapes */
+  superOptions: string;
   /** of the file system, whatever the flags of this mount */
   isReadOnly: boolean;
   /** it receives no mount or unmount events from other mounts */
@@ -87,7 +89,7 @@ export function parseMountTable(text: string): MountEntry[] {
     return [{
       id: Number(id), parent: Number(parent), minor: isNumbered ? major * MINORS + minor : -1,
       root: unescapePath(root), dir: unescapePath(dir), type,
-      source: unescapePath(source ?? ''), flags: flags.split(','),
+      source: unescapePath(source ?? ''), flags: flags.split(','), superOptions: options,
       isReadOnly: options.startsWith('ro'), isPrivate: !/ (shared|master):/.test(front ?? ''),
     }];
   });

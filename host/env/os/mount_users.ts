@@ -71,16 +71,23 @@ export function independentMounts(minor: number): string[] {
   });
 }
 
-/** Descriptions of the mounts on files and directories of a connection, in any mount namespace. */
-export function mountsInside(minor: number): string[] {
+/** The table of each mount namespace, ours first. `where` follows a mount point in a message. */
+export function mountNamespaces(): { table: MountEntry[]; where: string }[] {
   const tables = new Tables();
   return [process.pid, ...processes()].flatMap((pid) => {
     const { table, first } = tables.of(pid);
     if (!first) return [];
 
+    const where = pid === process.pid ? '' : ` in the mount namespace of ${processName(pid)}`;
+    return [{ table, where }];
+  });
+}
+
+/** Descriptions of the mounts on files and directories of a connection, in any mount namespace. */
+export function mountsInside(minor: number): string[] {
+  return mountNamespaces().flatMap(({ table, where }) => {
     const own = table.filter((e) => e.minor === minor);
     const inside = table.filter((e) => own.some((m) => m.id === e.parent && m.dir !== e.dir));
-    const where = pid === process.pid ? '' : ` in the mount namespace of ${processName(pid)}`;
     return inside.map((e) => `${printable(e.dir)}${where}`);
   });
 }
