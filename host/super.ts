@@ -20,6 +20,7 @@
 import { REPORT_FILE } from './observe/archive/agent_report.js';
 import { isDying, isExiting } from './env/os/caps.js';
 import { DENTRY_CACHE_FILE } from './env/os/dependent_mounts.js';
+import { lookupCallOf } from './env/os/lookup_call.js';
 import { openCallOf, programKindOf } from './env/os/open_call.js';
 import { endsDataWait } from './env/os/pending_signals.js';
 import { mayAwaitReply, requireProcfs } from './env/os/proc.js';
@@ -507,7 +508,7 @@ export class Mount {
         caching: client.caching, sizes: kernelSizes(device), isDying, openCallOf, programKindOf,
         endsDataWait: (pid, fills) =>
           endsDataWait(pid, fills, this.vol.options.dataWait === 'hard'),
-        fileLocks: client.fileLocks, isExiting, mayAwaitReply,
+        fileLocks: client.fileLocks, isExiting, mayAwaitReply, lookupCallOf,
         shrinkCache: (userPid) => shrinkCache(fuse.connection, userPid),
         syncfs: () => hostSync.syncfs() },
       {

@@ -174,25 +174,27 @@ export class MemFs implements VfsOps {
   }
 
   rename(_op: Op, _call: Call, dir: number, name: Name, newDir: number, newName: Name,
-    flags: number): void {
+    flags: number): number {
     if ((flags & V.RENAME_WHITEOUT) !== 0) throw errnoError('EINVAL');
     const from = this.dir(dir);
     const to = this.dir(newDir);
     const entry = this.entry(dir, name);
+    const { ino } = entry;
     const target = to.names.get(keyOf(newName));
     if ((flags & V.RENAME_EXCHANGE) !== 0) {
       if (target === undefined) throw errnoError('ENOENT');
       this.exchange(from, entry, to, target);
-      return;
+      return ino;
     }
     if (target !== undefined) {
       if ((flags & V.RENAME_NOREPLACE) !== 0) throw errnoError('EEXIST');
-      if (target.ino === entry.ino) return;
+      if (target.ino === ino) return ino;
       this.replaceTarget(this.inode(entry.ino), to, target);
     }
     this.removeEntry(from, entry);
     this.addEntry(to, keyOf(newName), bytesOf(newName), entry.ino);
     this.moved(this.inode(entry.ino), from, to);
+    return ino;
   }
 
   link(_op: Op, _call: Call, ino: number, newDir: number, newName: Name, out: EntryOut): void {

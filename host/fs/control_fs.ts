@@ -110,7 +110,7 @@ export class ControlFs implements VfsOps {
   tmpfile(): void { refuse(); }
   unlink(): void { refuse(); }
   rmdir(): void { refuse(); }
-  rename(): void { refuse(); }
+  rename(): number { return refuse(); }
   link(): void { refuse(); }
 
   open(_op: Op, _call: Call, ino: number, flags: number, out: OpenOut): void {

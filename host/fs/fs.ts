@@ -350,9 +350,10 @@ export class FileSystem implements VfsOps {
   }
 
   rename(op: Op, _call: Call, dir: number, name: Name, newDir: number, newName: Name,
-    flags: number): void {
-    const replaced = this.renames.rename(op, dir, name, newDir, newName, flags);
+    flags: number): number {
+    const { ino, replaced } = this.renames.rename(op, dir, name, newDir, newName, flags);
     if (replaced !== null) this.removals.dropped(replaced);
+    return ino;
   }
 
   link(op: Op, _call: Call, ino: number, newDir: number, newName: Name, out: EntryOut): void {

@@ -59,11 +59,11 @@ export class Renames {
   ) {}
 
   /**
-   * @returns the replaced inode, or null
+   * @returns the number of the renamed inode, and the inode that it has replaced
    * @throws Wait, EINVAL, ENAMETOOLONG, ENOENT, EEXIST, EISDIR, ENOTDIR, ENOTEMPTY, EPERM, ENOSPC
    */
   rename(op: Op, oldIno: number, oldName: Name, newIno: number, newName: Name, flags: number):
-  InodeRec | null {
+  { ino: number; replaced: InodeRec | null } {
     if (flags !== RENAME_EXCHANGE && (flags & ~RENAME_NOREPLACE) !== 0) throw errnoError('EINVAL');
     checkName(oldName);
     checkName(newName);
@@ -76,17 +76,18 @@ export class Renames {
     const newEntry = entries.find(to.lock, newIno, newName);
     if (newEntry !== null && (flags & RENAME_NOREPLACE) !== 0) throw errnoError('EEXIST');
     if (newEntry === null && flags === RENAME_EXCHANGE) throw errnoError('ENOENT');
-    if (newEntry?.ino === oldEntry.ino) return null;
+    const { ino } = oldEntry;
+    if (newEntry?.ino === ino) return { ino, replaced: null };
 
     const [moved, replaced] = this.lockEntries(op, oldIno, oldEntry, newIno, newEntry);
     if (!same) this.checkAncestors(op, oldIno, newIno, moved.inode, replaced?.inode ?? null);
     if (replaced !== null && flags === RENAME_EXCHANGE) {
       this.exchange(op, from, to, moved, replaced);
-      return null;
+      return { ino, replaced: null };
     }
     if (replaced !== null) checkReplace(moved.inode, replaced.inode);
     if (moved.inode.retained) throw errnoError('EPERM');
-    return this.change(op, from, to, moved, replaced);
+    return { ino, replaced: this.change(op, from, to, moved, replaced) };
   }
 
   private change(op: Op, from: Side, to: Side, moved: Linked, replaced: Linked | null):

@@ -278,8 +278,9 @@ export interface VfsOps {
     out: EntryOut, open: OpenOut): void;
   unlink(op: Op, call: Call, dir: number, name: Name): void;
   rmdir(op: Op, call: Call, dir: number, name: Name): void;
+  /** @returns the inode that had `name` */
   rename(op: Op, call: Call, dir: number, name: Name, newDir: number, newName: Name,
-    flags: number): void;
+    flags: number): number;
   link(op: Op, call: Call, ino: number, newDir: number, newName: Name, out: EntryOut): void;
 
   /** O_RDWR (flags & 3 = 2) needs I(ino) W. Never O_TRUNC or O_CREAT. */

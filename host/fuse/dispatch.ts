@@ -15,7 +15,7 @@
  */
 import { isPos, setPos } from '../core/bytepos.js';
 import type { KernelCaching, Name, VfsOps } from '../fs/vfs.js';
-import { SET_FH } from '../fs/vfs.js';
+import { RENAME_EXCHANGE, SET_FH } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
 import { ERRNO, asScoutfsError, errnoError } from '../observe/errors.js';
 import type { Done } from './arguments.js';
@@ -31,6 +31,7 @@ import type { OpenWaits } from './open_wait.js';
 import * as P from './protocol.js';
 import { OP, OUT_HEADER_BYTES as BODY } from './protocol.js';
 import { DirHandles, DirPacker, FIRST_POS } from './readdir.js';
+import type { RecentRenames } from './recent_renames.js';
 import type { Request } from './request.js';
 import type { SizeGrowth } from './size_growth.js';
 import { requireNoStore } from './size_growth.js';
@@ -48,6 +49,7 @@ export interface DispatchOptions {
   /** Null if the kernel keeps the file locks. */
   fileLocks: FileLockParts | null;
   openWaits: OpenWaits;
+  renames: RecentRenames;
 }
 
 export class Dispatcher {
@@ -238,9 +240,17 @@ export class Dispatcher {
       r.entry.entryCacheable = false;
     } else {
       this.vfs.lookup(op(r), r, dir, name, r.entry);
-      if (r.entry.ino === 0) return this.replyNegative(r);
+      if (r.entry.ino === 0) return this.replyMissing(r);
     }
     return this.growth.beforeReply(r, this.nodes.get(r.entry.ino)) ?? this.replyEntry(r);
+  }
+
+  private replyMissing(r: Request): Done {
+    const renamed = this.opts.renames.revalidatedBy(r);
+    if (renamed === null) return this.replyNegative(r);
+
+    this.vfs.byNumber(op(r), r, renamed, r.entry);
+    return this.growth.beforeReply(r, this.nodes.get(renamed)) ?? this.replyInode(r);
   }
 
   private replyNegative(r: Request): Done {
@@ -266,6 +276,8 @@ export class Dispatcher {
       const opens = (flags & P.O_EXCL) === 0 && !(e instanceof Wait);
       throw opens && asScoutfsError(e).errno === 'EEXIST' ? errnoError('ESTALE') : e;
     }
+
+    this.opts.renames.noteDentry(r.nodeid, r.name);
     return this.replyCreatedOpen(r, flags);
   }
 
@@ -278,14 +290,24 @@ export class Dispatcher {
   private rename(r: Request, namesAt: number, flags: number): Done {
     const newDir = r.node(P.RENAME_IN.NEW_DIR);
     takeNames(r, namesAt);
-    this.vfs.rename(op(r), r, r.nodeid, r.name, newDir, r.name2, flags);
+    const ino = this.vfs.rename(op(r), r, r.nodeid, r.name, newDir, r.name2, flags);
+    if (!this.drain.kernel.dropsNames && flags !== RENAME_EXCHANGE) {
+      this.opts.renames.noteRename(r, newDir, ino);
+    }
+
     // The kernel moves cached dentries together with their remaining timeout.
     this.drain.noteDentrySent(r.nodeid);
     this.drain.noteDentrySent(newDir);
     return this.replyEmpty(r);
   }
 
+  /** Replies with the inode that has the request's name. */
   private replyEntry(r: Request): Done {
+    this.opts.renames.noteDentry(r.nodeid, r.name);
+    return this.replyInode(r);
+  }
+
+  private replyInode(r: Request): Done {
     const bodyBytes = this.putEntry(r);
     const node = this.nodes.obtain(r.entry.ino);
     if (this.channel.reply(r, bodyBytes)) this.drain.pruner.noteLookup(node);

@@ -13,6 +13,7 @@ import type { FuseDevice, FuseEnd } from '../env/fuse/connection.js';
 import { linuxRelease } from '../env/fuse/device.js';
 import type { KernelSizes } from '../env/fuse/kernel_size.js';
 import { isOwnThread } from '../env/os/caller_mem.js';
+import type { LookupCall } from '../env/os/lookup_call.js';
 import type { OpenCall, ProgramKind } from '../env/os/open_call.js';
 import type { KernelCaching, OpSource, VfsOps, OpenHandles } from '../fs/vfs.js';
 import type { FileLockClient } from '../mount/file_locks.js';
@@ -29,6 +30,7 @@ import { NodeTable } from './nodes.js';
 import { OpenWaits } from './open_wait.js';
 import { fillsCache, isWriteBack } from './page_cache.js';
 import { ReadaheadLimit } from './readahead_limit.js';
+import { RecentRenames } from './recent_renames.js';
 import { SizeGrowth } from './size_growth.js';
 import { OP, OP_NAMES } from './protocol.js';
 import type { Saved } from '../util/saved.js';
@@ -72,6 +74,8 @@ export interface SessionParts {
   openCallOf?: (pid: number) => OpenCall;
   /** As in `env/os/open_call.ts`. Default: other. */
   programKindOf?: (pid: number, uid: number) => ProgramKind;
+  /** As in `env/os/lookup_call.ts`. Default: other. */
+  lookupCallOf?: (tid: number) => LookupCall;
   /** As in `env/os/proc.ts`. Default: every thread may. */
   mayAwaitReply?(tid: number): boolean;
   /** Commits for syncfs(2). */
@@ -152,7 +156,7 @@ export class FuseSession {
     const eof = new EofReads(vfs, sizes, parts.clock);
     const dispatcher = new Dispatcher(this.channel, vfs, this.nodes, parts.caching, drain, eof,
       new SizeGrowth(vfs, drain, eof, sizes, parts.clock),
-      { fileLocks,
+      { fileLocks, renames: new RecentRenames(clock, parts.lookupCallOf ?? (() => 'other')),
         openWaits: new OpenWaits(vfs, clock, parts.openCallOf ?? (() => 'unknown'),
           parts.programKindOf ?? (() => 'other')) });
     this.nameCaching = opts.nameCaching ?? true;

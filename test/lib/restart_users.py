@@ -2,8 +2,9 @@
 
     python3 restart_users.py holder DIRECTORY CONTROL-FILE
     python3 restart_users.py counter FILE
+    python3 restart_users.py service DIRECTORY
 """
-import fcntl, mmap, os, select, sys
+import ctypes, fcntl, mmap, os, select, sys
 from agent import child, content, same, until, waiting
 from offline_waits import finish, get, put, release, stage_part
 
@@ -87,6 +88,25 @@ def counter(path):
         fcntl.lockf(fd, fcntl.LOCK_UN)
         count += 1
     print(count)
+
+
+def service(directory):
+    """Depends on the paths of its working directory and of its open log."""
+    IN_MODIFY, IN_EXCL_UNLINK = 2, 0x4000000
+    os.chdir(directory)
+    log = new('log')
+    libc = ctypes.CDLL(None)
+    events = libc.inotify_init()
+    libc.inotify_add_watch(events, directory.encode(), IN_MODIFY | IN_EXCL_UNLINK)
+
+    for _ in rounds():
+        os.stat(directory + '/log')
+        same(os.getcwd(), directory, 'the working directory')
+
+    os.stat(directory + '/log')
+    os.write(log, b'line')
+    same(os.readlink('/proc/self/fd/%d' % log), directory + '/log', 'the path of the open log')
+    same(select.select([events], [], [], 0)[0], [events], 'the inotify event')
 
 
 globals()[sys.argv[1]](*sys.argv[2:])

@@ -9,7 +9,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { ClusterMounts } from '../lib/clustermounts.js';
-import { nightly, sh, skipWithoutFuse } from '../lib/mounted.js';
+import { nightly, skipWithoutFuse } from '../lib/mounted.js';
 import { restartFaults, startUser } from '../lib/restarts.js';
 import { programPath } from '../lib/shared.js';
 import { until } from '../lib/until.js';

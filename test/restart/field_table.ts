@@ -26,6 +26,7 @@ Notifier: -waits gates lastId
 PageCache: settling
 Pruner: idle
 ReadaheadLimit: parks isPolling
+RecentRenames: newer older isActive
 DirPacker: *
 DirHandles: +listings +last
 MutableName: *

@@ -1,0 +1,18 @@
+/**
+ * Finds out whether the thread behind a LOOKUP request is revalidating a dentry that it has found
+ * in the cache. The request is the same as for an unknown name, so the answer comes from the
+ * thread's kernel stack. Source: proc_pid_stack(5); Linux, fs/fuse/dir.c.
+ *
+ * Invariant: only the stack of a sleeping thread is read. That of a running one can be outdated.
+ */
+import { pidPath, readSafe, statFields } from './proc.js';
+
+/** `running`: the thread has not gone to sleep yet. `other` includes an unreadable stack. */
+export type LookupCall = 'revalidates' | 'running' | 'other';
+
+export function lookupCallOf(tid: number): LookupCall {
+  if (statFields(tid)[0] === 'R') return 'running';
+
+  const stack = readSafe(pidPath(tid, 'stack'));
+  return stack.includes(' fuse_dentry_revalidate') ? 'revalidates' : 'other';
+}

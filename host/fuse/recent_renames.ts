@@ -1,0 +1,83 @@
+/**
+ * Keeps a dentry valid if a path walk overlaps its rename on this mount.
+ *
+ * The kernel revalidates a dentry without the directory's lock, so a LOOKUP of the old name can
+ * follow the RENAME. After ENOENT it would invalidate the dentry, which by then has the new name.
+ * That detaches the mounts below it, and makes its open files appear deleted. Such a LOOKUP gets
+ * the renamed inode instead. That is correct, because the walk began before rename(2) returned.
+ *
+ * Invariants
+ *   - only a revalidation gets the inode. Any other LOOKUP would bring the old name back.
+ *   - a record ends when the kernel gets another dentry with the old name
+ *
+ * Spec: fuse.md 5.6.
+ */
+import type { Clock } from '../env/clock.js';
+import type { LookupCall } from '../env/os/lookup_call.js';
+import type { Name } from '../fs/vfs.js';
+import { Wait } from '../mount/op.js';
+import type { Request } from './request.js';
+
+/** Ample time for a thread that has found a dentry to send its LOOKUP. */
+const KEEP_MS = 2000;
+const CALLER_POLL_MS = 1;
+
+interface Rename {
+  ino: number;
+  tid: number;
+}
+
+function keyOf(dir: number, { bytes, off, len }: Name): string {
+  return `${dir}/${Buffer.from(bytes.buffer, bytes.byteOffset + off, len).toString('latin1')}`;
+}
+
+export class RecentRenames {
+  /** Two generations by old name, so that expiry needs no scan. */
+  private newer = new Map<string, Rename>();
+  private older = new Map<string, Rename>();
+  /** A timer runs while there may be records. */
+  private isActive = false;
+
+  constructor(private readonly clock: Clock,
+    private readonly lookupCallOf: (tid: number) => LookupCall) {}
+
+  /** Records a RENAME that has moved `ino` to `newDir`. */
+  noteRename(r: Request, newDir: number, ino: number): void {
+    this.noteDentry(newDir, r.name2);
+    this.newer.set(keyOf(r.nodeid, r.name), { ino, tid: r.pid });
+    if (!this.isActive) this.age();
+  }
+
+  /** Records that the kernel gets a dentry with this name. */
+  noteDentry(dir: number, name: Name): void {
+    if (!this.isActive) return;
+
+    const key = keyOf(dir, name);
+    this.newer.delete(key);
+    this.older.delete(key);
+  }
+
+  /**
+   * For a LOOKUP of a missing name: the renamed inode whose dentry it revalidates, or null.
+   * @throws Wait until the caller sleeps
+   */
+  revalidatedBy(r: Request): number | null {
+    if (!this.isActive) return null;
+
+    const key = keyOf(r.nodeid, r.name);
+    const rename = this.newer.get(key) ?? this.older.get(key);
+    if (rename === undefined || rename.tid === r.pid) return null;
+
+    const call = this.lookupCallOf(r.pid);
+    if (call === 'running') throw new Wait(this.clock.sleep(CALLER_POLL_MS), { unlock: true });
+    return call === 'revalidates' ? rename.ino : null;
+  }
+
+  private age(): void {
+    this.older = this.newer;
+    this.newer = new Map();
+
+    this.isActive = this.older.size > 0;
+    if (this.isActive) this.clock.after(KEEP_MS, () => { this.age(); });
+  }
+}

@@ -1,0 +1,50 @@
+/**
+ * After a rename, only the revalidation of the moved dentry still finds the old name. A session
+ * without the dentry cache never sends INC_EPOCH.
+ */
+import t from 'tap';
+import type { LookupCall } from '../../host/env/os/lookup_call.js';
+import { NOTIFY, OP } from '../../host/fuse/protocol.js';
+import { ROOT, simSession } from './simsession.js';
+
+const [RENAMER, WALKER] = [100, 200];
+
+/** `f` has become `g`. @param calls what the next inspections of the walker find */
+async function renamed(...calls: LookupCall[]) {
+  const sim = await simSession({ probe: () => Promise.resolve(null) }, false,
+    { nameCaching: false, lookupCallOf: () => calls.shift() ?? 'revalidates' });
+  sim.send(RENAMER, OP.RENAME, ROOT, 1n, 'f', 'g');
+
+  const findsOldName = async () => (await sim.send(WALKER, OP.LOOKUP, ROOT, 'f')(10))?.error === 0;
+  return { findsOldName, ...sim };
+}
+
+t.test('only revalidations find the old name', async (t) => {
+  const { findsOldName, clock } = await renamed('running', 'other', 'running');
+  t.notOk(await findsOldName(), 'a new lookup');
+  t.ok(await findsOldName(), 'a revalidation');
+  t.ok(await findsOldName(), 'a second one');
+
+  await clock.advance(5000);
+  t.notOk(await findsOldName(), 'the record expires');
+});
+
+t.test('a name that has returned can be removed again', async (t) => {
+  for (const opcode of [OP.RENAME, OP.LINK]) {
+    const { findsOldName, send, ino } = await renamed();
+    const nodeId = BigInt(ino) << 32n;
+    send(RENAMER, OP.LINK, ROOT, nodeId, 'spare');
+
+    send(RENAMER, opcode, ROOT, ...opcode === OP.LINK ? [nodeId] : [1n, 'g'], 'f');
+    t.equal((await send(RENAMER, OP.UNLINK, ROOT, 'f')(0))?.error, 0);
+    t.notOk(await findsOldName());
+  }
+});
+
+t.test('neither the probe nor a drain sends INC_EPOCH', async (t) => {
+  const { device, session, loseLock } = await renamed();
+  await loseLock();
+
+  t.notOk(device.notifications.some(({ code }) => code === NOTIFY.INC_EPOCH));
+  t.strictSame(session.fallBacks(), [], 'the log reports no missing feature');
+});

@@ -1,0 +1,206 @@
+/**
+ * Nested mounts, overlays, containers and the paths of open files (docs/mounting.md). With default
+ * options they survive other mounts' changes, a restart and a local rename. Where a daemon would
+ * break them, `restart` refuses and `doctor` warns.
+ */
+import { spawn } from 'node:child_process';
+import * as fs from 'node:fs';
+import { basename, join } from 'node:path';
+import t from 'tap';
+import type { Test } from 'tap';
+import { isLinuxAtLeast } from '../../host/env/fuse/device.js';
+import { Background } from '../lib/background.js';
+import type { ClusterNode } from '../lib/clustermounts.js';
+import { ClusterMounts } from '../lib/clustermounts.js';
+import { nightly, sh, skipUnlessNightly, skipWithout, skipWithoutFuse } from '../lib/mounted.js';
+import { restartFaults, startUser } from '../lib/restarts.js';
+import { repoDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
+import { RELEASE_0_5_0, buildRelease, skipWithoutCommit } from '../release/build.js';
+
+const timeout = 600_000;
+const skip = skipWithoutFuse();
+const skipWithoutCache = skip || (!isLinuxAtLeast(6, 16) && 'no dentry cache before Linux 6.16');
+
+/** Appends to its log, and tries to delete a protected file, until its input ends. */
+const JOB = `echo ready
+  until read -t 0.02; (($? == 1)); do
+    echo line >>/data/log
+    rm /data/originals/photo 2>&1 | grep -q 'Read-only file system' || exit 1
+  done
+  cat /data/originals/photo`;
+
+/** Starts a program that prints when it is ready. @returns a function that ends its input */
+async function start(t: Test, cwd: string, program: string, ...args: string[]) {
+  const running = new Background(spawn(program, args, { cwd }));
+  const end = async () => {
+    running.child.stdin?.end();
+    return { status: await running.ended, output: running.out + running.err };
+  };
+  t.teardown(end);
+
+  await until(() => running.out + running.err !== '', `${program} is ready`);
+  if (running.err !== '') throw new Error(`${program}: ${running.err}`);
+  return end;
+}
+
+/** An OCI bundle with the host's programs, `dir` on /data, and its `originals` read-only. */
+function writeBundle(bundle: string, dir: string): void {
+  const bind = (source: string, destination: string, mode: string) =>
+    ({ source, destination, type: 'bind', options: ['bind', mode] });
+  const system = ['/usr', '/bin', '/lib', '/lib64'].filter((path) => fs.existsSync(path));
+
+  fs.mkdirSync(join(bundle, 'rootfs'), { recursive: true });
+  fs.writeFileSync(join(bundle, 'config.json'), JSON.stringify({
+    ociVersion: '1.0.2',
+    root: { path: 'rootfs' },
+    process: {
+      args: ['bash', '-c', JOB], cwd: '/data', env: ['PATH=/usr/bin:/bin'],
+      user: { uid: 0, gid: 0 },
+    },
+    mounts: [
+      { source: 'proc', destination: '/proc', type: 'proc' },
+      { source: 'tmpfs', destination: '/dev', type: 'tmpfs' },
+      ...system.map((path) => bind(path, path, 'ro')),
+      bind(dir, '/data', 'rw'),
+      bind(join(dir, 'originals'), '/data/originals', 'ro'),
+    ],
+    linux: { namespaces: ['mount', 'pid', 'network'].map((type) => ({ type })) },
+  }));
+}
+
+/** Saves a file by rename on each mount, so that the root's lock changes hands. */
+function changeRoot({ nodes }: ClusterMounts): void {
+  for (const node of nodes) sh('echo notes >notes.new; mv notes.new notes', node.mnt);
+}
+
+async function doctorsWarning(node: ClusterNode): Promise<string | undefined> {
+  const { out } = await node.scoutfs('doctor', '--json', node.mnt);
+  const { findings } = JSON.parse(out) as { findings: { check: string; text: string }[] };
+  return findings.find(({ check }) => check === 'nested mounts')?.text;
+}
+
+t.setTimeout(timeout);
+
+t.test('with default options', { skip, timeout }, async (t) => {
+  const cluster = await ClusterMounts.start('nested', { members: 1, clients: 1 });
+  t.teardown(() => cluster.end());
+  const [node, other] = [cluster.node(0), cluster.node(1)];
+
+  await t.test('mounts, overlays and paths stay valid', { timeout }, async (t) => {
+    sh(`set -e; mkdir -p scratch raw service image/etc ../root ../empty
+      echo measured >raw/data; echo hello >image/etc/motd; touch image/etc/held
+      mount -t tmpfs none scratch; touch scratch/result
+      mount -o bind,ro raw raw
+      mount -t overlay -o lowerdir=$PWD/image:../empty none ../root`, node.mnt);
+    await start(t, cluster.dir, 'sh', '-c', 'echo ready; exec cat 3<root/etc/held');
+    const endService = await startUser('service', node.p('service'));
+    t.teardown(endService);
+
+    const verify = (when: string): void => {
+      t.ok(fs.existsSync(node.p('scratch/result')), `${when}: the nested file system`);
+      t.throws(() => { fs.unlinkSync(node.p('raw/data')); }, { code: 'EROFS' },
+        `${when}: the read-only bind mount`);
+      t.equal(sh('cat root/etc/motd 2>&1; true', cluster.dir), 'hello\n', `${when}: the overlay`);
+    };
+    verify('at first');
+
+    changeRoot(cluster);
+    verify("after another mount's change");
+
+    await node.must('restart', node.mnt);
+    verify('after a restart');
+
+    t.equal(await endService(), '', 'the paths of open files');
+    t.equal(await doctorsWarning(node), undefined);
+  });
+
+  await t.test('a container keeps its read-only mount', { skip: skipWithout('runc'), timeout },
+    async (t) => {
+      const bundle = join(cluster.dir, 'bundle');
+      sh('mkdir -p app/originals; echo photo >app/originals/photo; touch app/log', node.mnt);
+      writeBundle(bundle, node.p('app'));
+
+      const endJob = await start(t, bundle,
+        'runc', '--root', join(bundle, 'state'), 'run', basename(cluster.dir));
+      const endWriter = await start(t, other.p('app'), 'bash', '-c',
+        'touch 0; echo ready; until read -t 0.05; (($? == 1)); do echo data >$((++nr)); done');
+
+      await node.must('restart', node.mnt);
+
+      const { size } = fs.statSync(node.p('app/log'));
+      const files = fs.readdirSync(node.p('app')).length;
+      await until(() => fs.readdirSync(node.p('app')).length > files + 5, 'the writer continues');
+      await until(() => fs.statSync(node.p('app/log')).size > size, 'the job continues');
+
+      t.strictSame(await endWriter(), { status: 0, output: 'ready\n' });
+      t.strictSame(await endJob(), { status: 0, output: 'ready\nphoto\n' });
+    });
+
+  await t.test('a mount moves with its renamed parent',
+    { skip: !fs.existsSync('/proc/self/stack') && 'no kernel stacks', timeout }, async (t) => {
+      const script = join(repoDir, 'test/lib/rename_race.py');
+      t.equal(sh(`mkdir race; python3 '${script}' race ${nightly() ? 5000 : 300}`, node.mnt),
+        '0 detached, 0 stale\n');
+    });
+});
+
+t.test('with kernel_cache=1', { skip: skipWithoutCache, timeout }, async (t) => {
+  const cluster = await ClusterMounts.start('nested', { members: 1, options: 'kernel_cache=1' });
+  t.teardown(() => cluster.end());
+  const node = cluster.node(0);
+
+  sh(`set -e; mkdir -p mnt0/{scratch,'an: image',app/originals} box empty local root{1,2,3}
+    ln -s 'mnt0/an: image' link
+    mount -t tmpfs none mnt0/scratch
+    mount -t overlay -o "lowerdir=$PWD/empty:$PWD/link" none root1
+    mount -t overlay -o "lowerdir=$PWD/empty:$PWD/local" none root3`, cluster.dir);
+  const endContainer = await start(t, cluster.dir, 'unshare', '-m', 'sh', '-ec',
+    `mount --bind mnt0/app box; mount -o bind,ro box/originals box/originals
+    mount -t overlay -o "lowerdir=$PWD/mnt0/an\\: image:$PWD/empty" none root2
+    umount -i -l mnt0; echo ready; read line`);
+
+  const elsewhere = 'in the mount namespace of sh \\(process \\d+\\)';
+  const all = `the mount on \\S+/scratch, the overlay on \\S+/root1, the mount on \\S+/originals ${
+    elsewhere}, the overlay on \\S+/root2 ${elsewhere}`;
+  t.match(await node.scoutfs('restart', node.mnt),
+    { status: 1, err: new RegExp(`a daemon with kernel_cache=1 would break ${all};`) });
+  t.match(await doctorsWarning(node), new RegExp(`^kernel_cache=1 .*: ${all}$`));
+
+  await endContainer();
+  sh('umount mnt0/scratch root1', cluster.dir);
+  await node.must('restart', node.mnt);
+  t.match(node.show('options'), ',kernel_cache=1,', 'a restart keeps the option');
+  t.equal(node.show('debug/dentry_cache'), '1\n');
+});
+
+for (const [given, expected] of [['kernel_cache=0', 0], ['', 0], ['kernel_cache=1', 1]] as const) {
+  const reason = skipWithoutCache || skipWithoutCommit(RELEASE_0_5_0) ||
+    (given !== '' && skipUnlessNightly());
+
+  t.test(`an upgrade from 0.5.0 with '${given}'`, { skip: reason, timeout }, async (t) => {
+    const cluster = await ClusterMounts.make('nested', { members: 1 });
+    t.teardown(() => cluster.end());
+    const arm = restartFaults(cluster);
+    const node = cluster.node(0);
+
+    node.host.program = await buildRelease(RELEASE_0_5_0);
+    await node.mount(given);
+    delete node.host.program;
+
+    const options = node.show('options');
+    arm('restore', 'throw');
+    t.match(await node.scoutfs('restart', node.mnt), { status: 1, err: 'the old one continues' });
+    t.equal(node.show('options'), options, 'a fallback keeps the options');
+
+    sh('mkdir scratch; mount -t tmpfs none scratch', node.mnt);
+    t.match(await node.scoutfs('restart', node.mnt),
+      { status: 1, err: /a daemon of release 0.5.0 would break the mount on \S+scratch;/ });
+    t.match(await doctorsWarning(node), /release 0.5.0 .*scratch$/);
+
+    sh('umount scratch', node.mnt);
+    await node.must('restart', node.mnt);
+    t.match(node.show('options'), `,kernel_cache=${expected},`);
+    t.equal(node.show('debug/dentry_cache'), `${expected}\n`);
+  });
+}
