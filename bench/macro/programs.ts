@@ -12,15 +12,15 @@ import { promisify } from 'node:util';
 import type { Phase } from './results.js';
 
 const DIRS = 40;
-const FILES = 1000;
+export const FILES = 1000;
 const SIZES = [500, 2000, 3000, 6000, 9000, 14_000, 30_000, 65_536];
 
 const run = promisify(execFile);
 
 export class Tree {
   private readonly tree: string;
-  private readonly archive: string;
-  private readonly repository: string;
+  readonly archive: string;
+  readonly repository: string;
   private readonly hasGit: boolean;
 
   constructor(scratch: string) {
