@@ -136,7 +136,7 @@ t.test('the agent works behind a writer and a rename that hold kernel locks', HO
   };
 
   // Nothing of the state directory is cached when the agent starts.
-  await a.remount();
+  await a.remount('kernel_cache=1');
   fs.renameSync(path('vault'), path('away'));
   const reader = await fs.promises.open(a.p('first'));
   const blocked = await block('log.v');
