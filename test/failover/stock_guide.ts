@@ -104,7 +104,6 @@ export async function followGuide(t: Test, host: Host, storage: Storage): Promis
   t.strictSame(sortedLines(await host.run(MANIFEST)),
     sortedLines(manifest.replaceAll('./cold', './renamed')),
     'every file is back, with the rename that was made during the shutdown');
-  t.equal(await host.run('systemctl --failed --no-legend'), '', 'no unit is failed');
-  t.notMatch(await host.run('scoutfs doctor --quiet || [ $? = 1 ]'), /^warning +(?! |logs )/m,
-    'doctor warns at most of the errors that the disaster has logged');
+  t.equal(await host.run('systemctl start scoutfs-doctor; systemctl --failed --no-legend'), '',
+    'no unit is failed after the recovery');
 }

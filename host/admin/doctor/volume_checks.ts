@@ -275,12 +275,20 @@ function corruptionAdvice(message: string): string {
     : `run scoutfs scrub; if it finds bad blocks, ${REPAIR_ADVICE}`;
 }
 
+/** systemd tries to mount the blank devices that replace lost ones, until `recover` starts. */
+function isAboutFormerBlank({ mounts }: Facts, { text }: LogLine): boolean {
+  const device =
+    /^mount failed: \w+: (.+): no scoutfs super block: magic is 0x0+\b/.exec(text)?.[1];
+  return device !== undefined && mounts.some(({ mount }) =>
+    mount.connection !== null && [mount.metaDevice, mount.dataDevice].includes(device));
+}
+
 const logs: Check = {
   name: 'logs',
   okText: (f) => f.logs.length > 0 ? 'no errors in the last 24 hours' : '',
   find: (f) => f.logs.flatMap(({ path, sizeBytes, lines }) => {
     const found: Finding[] = [];
-    const kinds = kindsOf(lines.filter((l) => l.level === 'error'));
+    const kinds = kindsOf(lines.filter((l) => l.level === 'error' && !isAboutFormerBlank(f, l)));
     for (const { last, nr } of kinds.slice(0, MESSAGES_MAX)) {
       const isCorrupt = CORRUPTION.test(last.text);
       found.push((isCorrupt ? problem : warning)(path, `${nr === 1 ? '' : `${nr} times, last `}${

@@ -14,7 +14,7 @@ import type { Clock } from '../../env/clock.js';
 import { isDeadVolume, realMountPoint, unmountFuse } from '../../env/fuse/mount.js';
 import { areAgents, isAgent, stopAgents } from '../../env/os/archive_agents.js';
 import { listed, otherMounts, usersOf } from '../../env/os/mount_users.js';
-import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
+import { isHeld, mountOn, mountTable, unescapePath } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { isUnderWay, lastRestart } from '../../env/os/restart_record.js';
 import type { MountInfo } from '../../env/os/rundir.js';
@@ -164,7 +164,10 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   const others = connection === null ? [] : otherMounts(connection.minor, u.dir);
   // Users of the mount can be identified only before a lazy unmount.
   const users = connection === null || !u.lazy ? [] : usersOf(connection);
-  const needsCommit = !(u.abort ?? false) && (others.length > 0 || users.length > 0);
+  // An overlay holds its layers through mounts that no table shows.
+  const hasOverlay =
+    mountTable().some((e) => e.type === 'overlay' && unescapePath(e.superOptions).includes(u.dir));
+  const needsCommit = u.abort !== true && (others.length > 0 || users.length > 0 || hasOverlay);
   const hasFailed = needsCommit && !await wait.during(
     commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
   // A lazy unmount is the way to detach an unresponsive mount, so it succeeds anyway.
