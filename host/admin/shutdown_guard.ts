@@ -8,9 +8,9 @@ import { moveToScope, unitOfProcess } from '../env/os/cgroup.js';
 import { linkSafe, pidPath } from '../env/os/proc.js';
 import type { MountInfo } from '../env/os/rundir.js';
 import { daemonRuns, listMounts } from '../env/os/rundir.js';
-import { systemctl, unitProperty } from '../env/os/systemd.js';
+import { systemctl, unitProperty, unitsIn } from '../env/os/systemd.js';
 import { asScoutfsError } from '../observe/errors.js';
-import { SHUTDOWN_UNIT } from './units.js';
+import { SHUTDOWN_UNIT, mountUnitOf } from './units.js';
 
 /** Does nothing if the unit is masked. */
 export async function startShutdownUnit(): Promise<void> {
@@ -19,6 +19,17 @@ export async function startShutdownUnit(): Promise<void> {
   if (/^(masked|active|deactivating)$/m.test(state)) return;
 
   await systemctl('start', '--job-mode=ignore-dependencies', SHUTDOWN_UNIT);
+}
+
+/** Makes the shutdown unit hold back the units that fstab orders before the mount. */
+async function keepPrerequisites({ mountPoint }: MountInfo): Promise<void> {
+  const held = await unitsIn(SHUTDOWN_UNIT, 'After');
+  const keepers = (await unitsIn(mountUnitOf(mountPoint), 'After'))
+    .filter((unit) => /\.(service|target)$/.test(unit) && !held.includes(unit))
+    .filter((unit) => !/^(blockdev@|local-fs-pre\.)/.test(unit))
+    .map((unit) => `scoutfs-keep@${unit}.target`);
+
+  if (keepers.length > 0) await systemctl('start', '--job-mode=ignore-dependencies', ...keepers);
 }
 
 /** Whether the unit exists for the daemon. A forking service would end if the daemon left it. */
@@ -54,6 +65,7 @@ export async function prepareShutdown(ident?: string): Promise<string[]> {
   try {
     for (const m of mounts) warnings.push(...await detachFromCaller(m));
     if (mounts.length > 0) await startShutdownUnit();
+    for (const m of mounts) await keepPrerequisites(m);
   } catch (e) {
     warnings.push(`a shutdown can lose recent changes: ${asScoutfsError(e).message}; run `
       + 'scoutfs install-helpers, systemctl daemon-reload and '

@@ -51,7 +51,7 @@ ${PRINT_RESTARTS}`,
 if [ -d /run/systemd/system ]; then
   systemctl disable --now scoutfs-fenced.service scoutfs-scrub.timer || true
   systemctl disable --now scoutfs-doctor.timer || true
-  systemctl stop scoutfs-doctor.service scoutfs-shutdown.service || true
+  systemctl stop scoutfs-doctor.service scoutfs-shutdown.service 'scoutfs-keep@*' || true
   systemctl reset-failed scoutfs-doctor.service 2>/dev/null || true
   systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*' 'scoutfs-mount-retry@*' || true
   systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true

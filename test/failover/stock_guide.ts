@@ -74,6 +74,8 @@ async function mountByHand(t: Test, host: Host): Promise<void> {
     'umount: /mnt/archive: stopped the archive agent', 'umount waits for the daemon');
 
   const session = await host.run(`mount /mnt/archive; ${MOUNTED}; echo $XDG_SESSION_ID`);
+  t.match(session, /^\w+$/, 'the login is a session of logind');
+  // The scope has ended already if no process is left in it.
   await host.run(`systemctl stop session-${session}.scope || :`);
   await t.resolves(host.run('cat /mnt/archive/open'), 'a mount outlives its login');
 }

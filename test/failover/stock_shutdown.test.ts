@@ -33,6 +33,20 @@ scoutfs mount -o metadev_path=${OTHER}.meta ${OTHER}.data /mnt/client
 mkdir /mnt/archive/inner; mount -t tmpfs none /mnt/archive/inner
 mount --bind /mnt/archive /mnt/bound`;
 
+/** Each records the mounted volumes when it stops. Like an NFS server, `share` precedes a mount. */
+const SERVICES = `service() {
+  systemd-run -u "$@" -p ExecStop="sh -c 'ls /run/scoutfs/.mounts >/root/$1.saw'" sleep inf
+}
+service vpn; service store -p Before=scoutfs-shutdown.service
+service share -p Before=backup.mount -p RequiresMountsFor=/mnt/archive \\
+  -p ExecStop='cp /mnt/archive/cold /root/share.read'
+sed -i '/archive scoutfs/s/nofail/&,x-systemd.after=vpn.service/' /etc/fstab
+systemctl daemon-reload; systemctl restart mnt-archive.mount; ${MOUNTED}; rm share.read`;
+
+const STACKED = `cd /mnt/archive; mkdir -p stacked; [ -e up.meta ] ||
+  { truncate -s 9G up.{meta,data}; scoutfs mkfs -A -Q 0,127.0.0.1,12500 up.{meta,data} >&2; }
+scoutfs mount -o metadev_path=up.meta,quorum_slot_nr=0 up.data stacked`;
+
 const skip = skipUnlessNightly() || skipWithoutFullStock() || skipWithoutCommit(RELEASE);
 
 t.test('shutdown', { skip }, async (t) => {
@@ -95,7 +109,17 @@ t.test('shutdown', { skip }, async (t) => {
     t.equal(await host.run(`{ ${FAILURES}; } | sed '/ordering cycle/d'`), '');
   });
 
-  await t.test('a file system in a file of the volume', async (t) => {
+  await t.test('a volume in files of another', async (t) => {
+    await host.run(`${STACKED}\n${startJob('login', saveFiles('stacked/file'))}`);
+    await reboot();
+
+    await t.resolves(host.run(`${STACKED}; ${compareSaved('stacked/file')}
+      umount stacked; rm up.{meta,data}`));
+    t.notMatch(await host.run(FAILURES), /fenc|still busy|Failed/);
+  });
+
+  await t.test('services that are held back, and an image that keeps it busy', async (t) => {
+    await host.run(`${SERVICES}; ${release('cold')}`);
     const mount = 'mount -o loop /mnt/archive/image /mnt/image';
     await host.run(`mkfs.ext4 -q /mnt/archive/image 16M; ${mount}
       ${startJob('unordered', 'echo last >/mnt/image/file')}`);
@@ -103,13 +127,17 @@ t.test('shutdown', { skip }, async (t) => {
 
     t.equal(await host.run(`${mount}; cat /mnt/image/file; umount /mnt/image`), 'last');
     t.notMatch(await host.run(FAILURES), /fenc/);
+    t.equal(await host.run('cat vpn.saw store.saw'), '', 'what it needs stops after the volume');
+    await t.resolves(host.run('seq 100000 | cmp - share.read'), 'a dependent has had the agent');
   });
 
   await t.test('a dead target', async (t) => {
-    await host.run(`${startJob('login', saveFiles('dead'))}; pkill -STOP -x bindfs`);
+    await host.run(`${startJob('login', `${saveFiles('dead')}; mv cold moved`)}
+      pkill -STOP -x bindfs`);
     await reboot();
 
     await t.resolves(host.run(compareSaved('dead')));
+    t.match(await host.run('journalctl -t scoutfs-archive'), 'cannot write the last catalogue');
     t.notMatch(await host.run(FAILURES), /fenc|still busy|mnt-archive\.mount|scoutfs-shutdown/);
   });
 });

@@ -71,7 +71,7 @@ chmod +x systemd-fstab-generator /usr/local/bin/scp`;
 /** Process 1 of a host. $1 is its root directory, $2 the directory that becomes /dev/mapper. */
 const BOOT = String.raw`set -e; cd "$1"
 for d in dev run tmp; do mount -t tmpfs -o mode=755 none $d; done; chmod 1777 tmp
-cp -a /dev/{null,zero,full,random,urandom,fuse} dev
+cp -a /dev/{null,zero,full,random,urandom,tty,fuse} dev; ln -s pts/ptmx dev/ptmx
 [ ! -e /dev/loop-control ] || cp -a /dev/loop-control dev
 for n in {0..127}; do mknod dev/loop$n b 7 $n; done
 mkdir dev/mapper; mount --bind "$2" dev/mapper

@@ -77,6 +77,20 @@ t.test('mounting again while another namespace keeps a copy', { skip }, async (t
   tt.equal(rig.daemonPid, pid, 'by the same daemon');
 });
 
+t.test('an unmount commits while an overlay holds the volume', { skip }, async (tt) => {
+  const { rig, host } = await volumeOnHost(tt, 'overlay');
+  const merged = join(rig.dir, 'merged');
+  host.mount();
+  host.must('mkdir "$2" "$1"/{a,b}; mount -t overlay -o "lowerdir=$1/a:$1/b" none "$2"',
+    rig.mnt, merged);
+
+  tt.match(host.sh('echo text >"$1/file"; umount "$1" && kill -KILL "$2"', rig.mnt,
+    String(rig.daemonPid)), { status: 0, err: /still held by an overlay/ });
+  host.must('umount -l "$1"', merged);
+  host.mount();
+  tt.equal(host.must('cat "$1/file"', rig.mnt), 'text\n');
+});
+
 t.test('signals', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'signals');
   for (const [nr, signal] of (['SIGTERM', 'SIGINT'] as const).entries()) {

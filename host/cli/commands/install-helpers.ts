@@ -40,7 +40,7 @@ const COMPLETIONS: Readonly<Record<Shell, string>> = {
 
 /** Where the .deb and the .rpm install the package. They own their helpers. */
 export const PACKAGED_ROOT = '/usr/lib/scoutfs';
-const UNIT_FILE = /\.(service|timer)$/;
+const UNIT_FILE = /\.(service|timer|target)$/;
 const MOUNT_DROP_IN = 'mount.d/scoutfs.conf';
 /** A unit's command line that starts one of our programs; the group is its name. */
 const UNIT_PROGRAM = /(?<=^Exec\w+=)\/\S*\/(scoutfs[\w-]*)(?= |$)/gm;

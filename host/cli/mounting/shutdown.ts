@@ -7,11 +7,11 @@
  * Invariants
  *   - it does nothing unless the host is shutting down
  *   - every wait has a time limit, and a step that fails does not prevent the next
- *   - this process never accesses a volume or a target, which can hang
+ *   - this process leaves each access to a volume or a target, which can hang, to a child
  *
  * Decision: docs/decisions/0059-one-unit-orders-the-shutdown.md.
  */
-import { SHUTDOWN_UNIT, agentUnitOf, mountUnitOf } from '../../admin/units.js';
+import { agentUnitOf, mountUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import type { Clock } from '../../env/clock.js';
 import { areAgents, isAgent, stopAgents } from '../../env/os/archive_agents.js';
 import { isBelow, isHeld, mountTable } from '../../env/os/mount_table.js';
@@ -21,10 +21,10 @@ import { hasTerminal, processes } from '../../env/os/proc.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { daemonRuns, killMount, listMounts } from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
-import { dependentsOf, listJobs, systemctl } from '../../env/os/systemd.js';
+import { dependentsOf, systemctl } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { CommandIo } from '../command.js';
-import { isQueuedToStop, isShutdown, waitForApplications } from './stop_jobs.js';
+import { isQueuedToStop, isShutdown, queuedJobs, waitForApplications } from './stop_jobs.js';
 import { commitAll } from './unmounting.js';
 
 const POLL_MS = 100;
@@ -32,6 +32,8 @@ const POLL_MS = 100;
 const STOP_WAIT_MS = 90_000;
 /** As the mount timeout of `setup`. The last members of a cluster wait for all other mounts. */
 const UNMOUNT_WAIT_MS = 600_000;
+/** The least that a daemon gets after SIGTERM. */
+const DETACH_WAIT_MS = 30_000;
 const INIT_PID = 1;
 
 const liveMounts = (): MountInfo[] => listMounts().filter(({ alive }) => alive);
@@ -74,10 +76,12 @@ class Shutdown {
     const late = await waitForApplications(this.clock);
     if (late.length > 0) this.fail(`not waiting any longer for ${listed(late)}`);
 
-    await this.step(STOP_WAIT_MS, () => this.stopHeldServices());
+    // A service that is ordered before some mount, as an NFS server can be, is held back with it.
+    await this.step(STOP_WAIT_MS, () => this.stopDependents('.service', late));
     await this.step(STOP_WAIT_MS, () => this.terminateApplications());
     await this.step(STOP_WAIT_MS, () => stopAgents(this.clock,
       liveMounts().flatMap(usersOfMount).map(({ pid }) => pid)));
+    await this.step(STOP_WAIT_MS, () => this.stopDependents('.mount', late));
 
     // In parallel, because the last members of a cluster leave together.
     const mounts = liveMounts();
@@ -111,34 +115,35 @@ class Shutdown {
     return true;
   }
 
-  /**
-   * Lets systemd run the stop job of a unit now, after those of the units that require it.
-   * @param skipped gains each unit that is visited
-   */
-  private async stopUnit(unit: string, skipped: Set<string>): Promise<void> {
-    if (skipped.has(unit)) return;
-    skipped.add(unit);
-
-    // Everything requires a target such as local-fs.target.
-    const dependents = (await dependentsOf(unit)).filter((name) => !name.endsWith('.target'));
-    for (const dependent of dependents) await this.stopUnit(dependent, skipped);
-
-    const isQueued = async (): Promise<boolean> => isQueuedToStop(await listJobs(), unit);
-    if (unit.endsWith('.device') || !await isQueued()) return;
+  /** Lets systemd run the queued stop job of a unit now, and waits for it. */
+  private async stopUnit(unit: string): Promise<void> {
+    const isQueued = async (): Promise<boolean> =>
+      isQueuedToStop(await queuedJobs(this.clock), unit);
+    if (!await isQueued()) return;
 
     await systemctl('stop', '--no-block', '--job-mode=ignore-dependencies', '--', unit);
     await this.until(async () => !await isQueued());
   }
 
-  /** A service that is ordered before some mount, as an NFS server can be, is held back with it. */
-  private async stopHeldServices(): Promise<void> {
+  /** Stops a unit after those that require it. */
+  private async stopTree(unit: string, visited: Set<string>): Promise<void> {
+    // Everything requires a target such as local-fs.target.
+    if (visited.has(unit) || unit.endsWith('.target')) return;
+    visited.add(unit);
+
+    for (const dependent of await dependentsOf(unit)) await this.stopTree(dependent, visited);
+    if (!unit.endsWith('.device')) await this.stopUnit(unit);
+  }
+
+  /** Stops the units of one type that require a volume, apart from our own and the `late` ones. */
+  private async stopDependents(type: string, late: readonly string[]): Promise<void> {
     const dirs = liveMounts().flatMap(mountPointsOf);
-    const skipped = new Set([SHUTDOWN_UNIT, ...dirs.map(agentUnitOf), ...dirs.map(mountUnitOf)]);
+    const own = dirs.flatMap((dir) => [mountUnitOf(dir), agentUnitOf(dir), supervisorUnitOf(dir)]);
+    const visited = new Set([...own, ...late]);
 
     for (const dir of dirs) {
-      const units = await dependentsOf(mountUnitOf(dir));
-      const services = units.filter((unit) => unit.endsWith('.service'));
-      for (const service of services) await this.stopUnit(service, skipped);
+      const units = (await dependentsOf(mountUnitOf(dir))).filter((unit) => unit.endsWith(type));
+      for (const unit of units) await this.stopTree(unit, visited);
     }
   }
 
@@ -167,17 +172,13 @@ class Shutdown {
     const stacked = all.filter((other) => isStackedOn(other, m) && !isStackedOn(m, other));
     await this.until(() => !stacked.some(daemonRuns));
 
-    // Until the stop job of a mount unit ends, the units that fstab orders before it keep running.
-    // The agent's unit can take long to stop if a child is blocked on a dead target.
-    const skipped = new Set([SHUTDOWN_UNIT, agentUnitOf(m.mountPoint)]);
-    for (const dir of mountPointsOf(m)) {
-      await this.attempt(() => this.stopUnit(mountUnitOf(dir), skipped));
-    }
+    for (const dir of mountPointsOf(m)) await this.attempt(() => this.stopUnit(mountUnitOf(dir)));
 
     // Without an unmount helper, the daemon may only be committing.
     if (daemonRuns(m) && (m.connection === null || isHeld(m.connection))) {
       await this.attempt(() => this.flushBeforeDetach(m));
       sendSignal(m.pid, 'SIGTERM');
+      this.endMs = Math.max(this.endMs, this.clock.monotonicMs() + DETACH_WAIT_MS);
     }
     if (await this.until(() => !daemonRuns(m))) return;
 
@@ -202,7 +203,7 @@ class Shutdown {
 export async function unmountAtShutdown(io: CommandIo): Promise<number> {
   if (liveMounts().length === 0) return 0;
 
-  if (!isShutdown(await listJobs())) {
+  if (!isShutdown(await queuedJobs(io.env.clock))) {
     io.err('the host is not shutting down, so the volumes stay mounted');
     return 0;
   }

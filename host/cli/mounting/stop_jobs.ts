@@ -10,12 +10,17 @@ import type { Job } from '../../env/os/systemd.js';
 import { dependentsOf, listJobs } from '../../env/os/systemd.js';
 
 const POLL_MS = 100;
+const QUERY_ATTEMPTS = 10;
 /** systemd can reply between the end of one job and the start of the next. */
 const QUIET_POLLS = 4;
-/** systemd forces the power off 30 minutes into a shutdown. */
-const APPLICATIONS_WAIT_MS = 25 * 60_000;
+/** systemd forces the power off 30 minutes into a shutdown, and the unmount can take 10. */
+const APPLICATIONS_WAIT_MS = 15 * 60_000;
 
 const isStop = ({ type }: Job): boolean => type === 'stop' || type === 'restart';
+
+/** These call this module themselves, and must not wait for each other. */
+const isWaiter = ({ unit }: Job): boolean =>
+  unit === SHUTDOWN_UNIT || unit.startsWith('scoutfs-supervisor@');
 
 export const isShutdown = (jobs: readonly Job[]): boolean =>
   jobs.some(({ unit, type }) => unit === 'shutdown.target' && type === 'start');
@@ -23,9 +28,19 @@ export const isShutdown = (jobs: readonly Job[]): boolean =>
 export const isQueuedToStop = (jobs: readonly Job[], unit: string): boolean =>
   jobs.some((job) => job.unit === unit && isStop(job));
 
+/** systemd is busiest at the start of a shutdown, so a failed query is repeated. */
+export async function queuedJobs(clock: Clock): Promise<Job[]> {
+  for (let attempt = 1; attempt < QUERY_ATTEMPTS; attempt++) {
+    const jobs = await listJobs().catch(() => null);
+    if (jobs !== null) return jobs;
+    await clock.sleep(attempt * POLL_MS);
+  }
+  return listJobs();
+}
+
 /** @returns the units that are still stopping at the time limit */
-async function waitUntilQuiet(clock: Clock, isIgnored: (unit: string) => boolean,
-  isOver: (jobs: readonly Job[]) => boolean): Promise<string[]> {
+async function waitUntilQuiet(clock: Clock, isOver: (jobs: readonly Job[]) => boolean):
+Promise<string[]> {
   const endMs = clock.monotonicMs() + APPLICATIONS_WAIT_MS;
 
   for (let quietPolls = 0, previousNr = -1; quietPolls < QUIET_POLLS;) {
@@ -33,7 +48,7 @@ async function waitUntilQuiet(clock: Clock, isIgnored: (unit: string) => boolean
     const jobs = await listJobs().catch(() => null);
     if (jobs !== null && isOver(jobs)) break;
 
-    const stops = jobs?.filter((job) => isStop(job) && !isIgnored(job.unit));
+    const stops = jobs?.filter((job) => isStop(job) && !isWaiter(job));
     const running = stops?.filter(({ isRunning }) => isRunning).map(({ unit }) => unit) ?? [];
     if (clock.monotonicMs() > endMs) return running;
 
@@ -49,7 +64,7 @@ async function waitUntilQuiet(clock: Clock, isIgnored: (unit: string) => boolean
  * @returns the units that are still stopping at the time limit
  */
 export function waitForApplications(clock: Clock): Promise<string[]> {
-  return waitUntilQuiet(clock, (unit) => unit === SHUTDOWN_UNIT, () => false);
+  return waitUntilQuiet(clock, () => false);
 }
 
 /**
@@ -61,8 +76,7 @@ export async function waitForDependents(clock: Clock, dir: string): Promise<void
   const dependents = (await dependentsOf(mount))
     .filter((unit) => unit !== agentUnitOf(dir) && unit !== supervisorUnitOf(dir));
 
-  // Two supervisors must not wait for each other. At shutdown, the shutdown unit keeps the agent.
-  await waitUntilQuiet(clock, (unit) => unit.startsWith('scoutfs-supervisor@'),
-    (jobs) => isShutdown(jobs) || !isQueuedToStop(jobs, mount) ||
-      !dependents.some((unit) => isQueuedToStop(jobs, unit)));
+  // At shutdown, the shutdown unit keeps the agent.
+  await waitUntilQuiet(clock, (jobs) => isShutdown(jobs) || !isQueuedToStop(jobs, mount) ||
+    !dependents.some((unit) => isQueuedToStop(jobs, unit)));
 }

@@ -184,7 +184,8 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   }
 
   const rest = remaining?.length ? `the volume is still ${listed(remaining)}` : null;
-  if (hasFailed && !u.lazy) {
+  const isUnexpectedlyHeld = remaining !== null && !needsCommit && u.abort !== true;
+  if ((hasFailed || isUnexpectedlyHeld) && !u.lazy) {
     throw errnoError('EIO', `${u.dir}: unmounted, but not everything could be committed: see the ` +
       `daemon's log${rest === null ? '' : `, and unmount the rest; ${rest}`}`);
   }
