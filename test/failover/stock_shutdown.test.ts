@@ -8,10 +8,9 @@ import { skipUnlessNightly } from '../lib/mounted.js';
 import { buildReleasePackage } from '../lib/packages.js';
 import { SingleHost, sparseDevices } from '../lib/single_host.js';
 import { skipWithoutFullStock, stockContainer } from '../lib/stock.js';
-import { skipWithoutCommit } from '../release/build.js';
+import { RELEASE_0_5_0, skipWithoutCommit } from '../release/build.js';
 import { FAILURES, MOUNTED, compareSaved, release, saveFiles, startJob } from './stock_jobs.js';
 
-const RELEASE = '1daa6a82';
 const READ_RELEASED = 'seq 100000 | cmp - cold';
 const FORGET_LOGS = 'journalctl -q --rotate --vacuum-size=1; : >/var/log/scoutfs/scoutfs.log';
 const OTHER = '/dev/mapper/other';
@@ -47,11 +46,11 @@ const STACKED = `cd /mnt/archive; mkdir -p stacked; [ -e up.meta ] ||
   { truncate -s 9G up.{meta,data}; scoutfs mkfs -A -Q 0,127.0.0.1,12500 up.{meta,data} >&2; }
 scoutfs mount -o metadev_path=up.meta,quorum_slot_nr=0 up.data stacked`;
 
-const skip = skipUnlessNightly() || skipWithoutFullStock() || skipWithoutCommit(RELEASE);
+const skip = skipUnlessNightly() || skipWithoutFullStock() || skipWithoutCommit(RELEASE_0_5_0);
 
 t.test('shutdown', { skip }, async (t) => {
   const host = new SingleHost(t, stockContainer);
-  buildReleasePackage(RELEASE, join(host.machine.root, 'root/old'));
+  buildReleasePackage(RELEASE_0_5_0, join(host.machine.root, 'root/old'));
   await host.boot();
   await host.run(SET_UP);
 

@@ -115,7 +115,7 @@ t.test('in a debootstrap tree', { skip }, async (t) => {
   for (const unit of fs.readdirSync(join(repoDir, 'packaging'))
     .filter((name) => /\.(service|timer)$/.test(name))) {
     const text = fs.readFileSync(join(tree, 'usr/lib/systemd/system', unit), 'utf8');
-    const paths = (text.match(/^ExecStart=.*/gm) ?? []).flatMap((l) => l.match(/\/[^" ]+/g) ?? []);
+    const paths = (text.match(/^Exec\w+=.*/gm) ?? []).flatMap((l) => l.match(/\/[^" ]+/g) ?? []);
     t.strictSame(paths.filter((path) => !installed.includes(path)), [], `${unit} is complete`);
   }
   // A browser resolves links from the path that was opened, other viewers from the real path.

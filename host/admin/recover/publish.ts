@@ -10,6 +10,7 @@ import { planMount } from '../setup/mount.js';
 import type { Setup, Step } from '../setup/plan.js';
 import { call } from '../setup/plan.js';
 import { omittedServices, planServices } from '../setup/services.js';
+import { planUpdatedb } from '../setup/updatedb.js';
 import type { VolumePlan } from '../setup/volume.js';
 import { examineDevice } from './devices.js';
 import type { Journal } from './journal.js';
@@ -62,7 +63,8 @@ export async function publish(run: Run): Promise<string[]> {
   }
 
   const volume = volumePlanOf(journal);
-  const steps = [...await mountSteps(s, journal, isMounted), ...await planServices(s, volume)];
+  const steps = [...await mountSteps(s, journal, isMounted), ...planUpdatedb(s),
+    ...await planServices(s, volume)];
   for (const step of steps.filter(({ isDone }) => !isDone)) {
     s.io.out(`        ${printable(step.text.replace(/\n.*/s, ''))}`);
     await step.run();
