@@ -41,8 +41,10 @@ import { PreVote } from './quorum/prevote.js';
 import type { Action, QuorumMsg, ServerStatus } from './quorum/quorum_agent.js';
 import { QuorumAgent, votesNeeded } from './quorum/quorum_agent.js';
 import type { Slot } from './quorum/quorum_block.js';
-import { decodeQuorumMessage, encodeQuorumMessage, readStartState } from
-  './quorum/quorum_block.js';
+import {
+  UNFENCED_STOP_TERM, decodeQuorumMessage, encodeQuorumMessage, latestElection, leadersToFence,
+  quorumEvent, readStartState,
+} from './quorum/quorum_block.js';
 import { QuorumTraffic, statusText } from './quorum/quorum_status.js';
 
 /** Datagrams waiting for the agent; more are dropped like any lost datagram. */
@@ -60,6 +62,8 @@ export interface ServerControl {
   status(): ServerStatus;
   start(term: number): void;
   stop(): void;
+  /** Whether a server of this mount has had that earlier leader fenced. */
+  hasFenced(rid: bigint): boolean;
   /** Monotonic time before which this member must not stand for election; 0 for none. */
   standAtMs(): number;
   /** Called with a function to call whenever the status changes. */
@@ -538,12 +542,32 @@ export class Quorum {
   private async record(event: number, term: number): Promise<void> {
     const { clock } = this.d;
     const beganMs = clock.monotonicMs();
-    await this.beating(this.block.record(event, term, clock.now()));
+    await this.beating(event === QUORUM_EVENT_STOP ? this.recordStop(term)
+      : this.block.record(event, term, clock.now()));
     if (event === QUORUM_EVENT_TERM && !this.isLeader) {
       this.agent.deadlineMs += this.pace.putOffMs(clock.monotonicMs() - beganMs);
     }
     if (event === QUORUM_EVENT_ELECT || event === QUORUM_EVENT_FENCE
       || event === QUORUM_EVENT_STOP) this.lastServerEvent = event;
+  }
+
+  private async recordStop(serverTerm: number): Promise<void> {
+    const term = await this.hasUnfencedPredecessor() ? UNFENCED_STOP_TERM : serverTerm;
+    await this.block.record(QUORUM_EVENT_STOP, term, this.d.clock.now());
+  }
+
+  /** Whether the next leader still has to fence an earlier leader of our slot. */
+  private async hasUnfencedPredecessor(): Promise<boolean> {
+    const { device, fsid, rid, server, slotNr, slots } = this.d;
+    if (this.lastServerEvent === QUORUM_EVENT_FENCE) return false;
+
+    const block = await this.block.read();
+    if (block === null) return false;
+    const earlier = leadersToFence([{ slot: slotNr, block }], Infinity, rid);
+    if (earlier.every((old) => server.hasFenced(old.rid))) return false;
+
+    const established = await latestElection(device, slots, fsid, slotNr, QUORUM_EVENT_FENCE);
+    return quorumEvent(block, QUORUM_EVENT_FENCE).term >= (established?.term ?? 0);
   }
 
   private async serverDown(): Promise<void> {

@@ -46,7 +46,7 @@ import type { ServerView } from './quorum/member_protocol.js';
 import { MountedClients } from './mounted_clients.js';
 import { votesNeeded, type ServerStatus } from './quorum/quorum_agent.js';
 import { readOldLeaders, type FenceTarget } from './quorum/old_leaders.js';
-import { latestElection, type OldLeader, type Slot } from './quorum/quorum_block.js';
+import { latestElection, type Slot } from './quorum/quorum_block.js';
 import { reclaimMount } from './reclaim.js';
 import { RECOV_GREETING, RECOV_LOCKS, Recovery } from './recov.js';
 import { Requests } from './requests.js';
@@ -282,7 +282,7 @@ export class Server {
    * and it is about to learn of our term. Clock skew can shorten or lengthen this wait, but never
    * affects safety.
    */
-  private isJustElected({ slot, since }: OldLeader): boolean {
+  private isJustElected({ slot, since }: FenceTarget): boolean {
     const { env, slotNr, heartbeatTimeoutMs = 0 } = this.deps;
     const now = env.clock.now();
     const agoMs = (now.sec - since.sec) * 1000 + (now.nsec - since.nsec) / 1e6;

@@ -22,7 +22,7 @@ import type { MemberConnection } from '../net/member_messages.js';
 import { errnoError } from '../observe/errors.js';
 import type { MountedClient } from '../server/mounted_clients.js';
 import { readMountedClients } from '../server/mounted_clients.js';
-import { presentSlots, readQuorumBlock } from '../server/quorum/quorum_block.js';
+import { presentSlots, readQuorumBlock, servedTerm } from '../server/quorum/quorum_block.js';
 import type { Slot } from '../server/quorum/quorum_block.js';
 import { withTimeout } from '../util/async.js';
 import { hex16 } from '../util/text.js';
@@ -51,11 +51,11 @@ export function memberLine(slot: Slot, block: F.QuorumBlock | null, facts?: Slot
   if (block === null) return `${head} state unreadable rid ${hex16(0n)} term 0`;
   const event = (kind: number): F.QuorumBlockEvent | undefined => block.events[kind];
   const [begin, end] = [event(F.QUORUM_EVENT_BEGIN), event(F.QUORUM_EVENT_END)];
-  const [elect, stop] = [event(F.QUORUM_EVENT_ELECT), event(F.QUORUM_EVENT_STOP)];
+  const elect = event(F.QUORUM_EVENT_ELECT);
   const rid = begin?.rid ?? 0n;
   const term = Math.max(0, ...block.events.filter((e) => e.rid !== 0n).map((e) => e.term));
   // The election of a leader that died stays in the block when the slot is mounted again.
-  const isLeader = elect?.rid === rid && elect.term > (stop?.term ?? 0);
+  const isLeader = elect?.rid === rid && servedTerm(block) > 0;
   if (!isLeader && (begin?.writeNr ?? 0) <= (end?.writeNr ?? 0)) {
     return `${head} state absent rid ${hex16(0n)} term ${term}`;
   }

@@ -5,6 +5,7 @@
  *     gets one for writing gets a greater write seq than all that living mounts have
  *   - a term has one leader, and only one server writes: after a write of a server none of
  *     an earlier term may begin
+ *   - a server writes only after the earlier leaders have stopped or were fenced (fence_oracle.ts)
  *   - a message is handled once, and answers are for what this server has asked
  *   - the roots that readers get are those of a super block on the device
  *   - nothing is written by a mount that was fenced, or that was forced down
@@ -26,6 +27,7 @@ import type { SimProcess } from '../lib/simworld.js';
 import type { SyncLogChecks } from '../lib/sync_log_oracle.js';
 import { noSyncLogChecks } from '../lib/sync_log_oracle.js';
 import type { FeedChecks } from './feed.js';
+import { forgetLeaders, unfencedTerms } from './fence_oracle.js';
 import type { FileLockChecks } from './file_locks.js';
 import { noFileLockChecks } from './file_locks.js';
 import type { HoldChecks } from './holds.js';
@@ -142,6 +144,7 @@ export class WriterOracle {
     private readonly journal: Journal, locks: LockOracle, private readonly checks: Checks) {
     world.onWrite = (p, device, io, done): void => { this.wrote(p, device, io, done); };
     world.onFenced = (rid): void => { this.fenced.add(rid); };
+    forgetLeaders();
     watched = {
       serverStarted: (term, p) => { this.started(term, p); },
       granted: (term, rid, seq) => {
@@ -197,6 +200,9 @@ export class WriterOracle {
     const term = this.terms.get(p.name);
     if (term === undefined) throw new Error(`${p.name} writes and has not started`);
     this.checks.serverWrites += 1;
+    for (const earlier of unfencedTerms(top.rid, term)) {
+      this.model.violated(`the server of term ${term} writes before that of ${earlier} is fenced`);
+    }
     if (term < this.last.term && p.name !== this.last.name) {
       this.model.violated(`the server of term ${term} (${p.name}) writes at ${io.offset
       } after that of term ${this.last.term} (${this.last.name})`);

@@ -51,6 +51,10 @@ class FakeServer implements ServerControl {
     this.changed();
   }
 
+  hasFenced(): boolean {
+    return false;
+  }
+
   standAtMs(): number {
     return 0;
   }

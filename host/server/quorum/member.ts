@@ -77,6 +77,7 @@ class ServerRunner implements ServerControl {
   private run: ServerRun | null = null;
   private changed: () => void = () => undefined;
   private readonly backoff = new StandBackoff();
+  private readonly fencedLeaders = new Set<bigint>();
   private failure = '';
   private failedMs = 0;
 
@@ -84,6 +85,10 @@ class ServerRunner implements ServerControl {
 
   status(): ServerStatus {
     return this.now;
+  }
+
+  hasFenced(rid: bigint): boolean {
+    return this.fencedLeaders.has(rid);
   }
 
   standAtMs(): number {
@@ -116,6 +121,9 @@ class ServerRunner implements ServerControl {
         this.stop();
       },
       fences: (requests) => {
+        for (const { rid, reason, fenced } of requests) {
+          if (fenced && reason === 'quorum_block_leader') this.fencedLeaders.add(rid);
+        }
         if (this.run === run) this.d.fencesChanged(requests);
       },
     });

@@ -32,7 +32,7 @@ export interface NewLeader {
   rid: bigint;
 }
 
-export interface FenceTarget extends OldLeader {
+export interface FenceTarget extends Omit<OldLeader, 'term'> {
   addr: number;
   /** Why the slot's block is unreadable, for a mount that is only presumed to have led. */
   cause?: ScoutfsError;

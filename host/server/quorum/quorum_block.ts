@@ -34,6 +34,12 @@ const READS_MAX = 3;
 /** The error code of a block that was read but is invalid. */
 export const BAD_QUORUM_BLOCK = 'QUORUM_BLOCK';
 
+/**
+ * The term in the STOP of a server that has not fenced the previous leader of its own slot. Its
+ * real term would tell all implementations that this leader has stopped too.
+ */
+export const UNFENCED_STOP_TERM = 0;
+
 export interface Slot {
   nr: number;
   at: Endpoint;
@@ -173,8 +179,11 @@ export async function readStartState(device: Device, others: readonly Slot[], fs
 
 /** The term of a server that is not known to have stopped, or 0. */
 export function servedTerm(block: F.QuorumBlock): number {
-  const { term } = quorumEvent(block, F.QUORUM_EVENT_ELECT);
-  return term > quorumEvent(block, F.QUORUM_EVENT_STOP).term ? term : 0;
+  const elect = quorumEvent(block, F.QUORUM_EVENT_ELECT);
+  const stop = quorumEvent(block, F.QUORUM_EVENT_STOP);
+  const hasGivenUp =
+    stop.term === UNFENCED_STOP_TERM && stop.rid === elect.rid && stop.writeNr > elect.writeNr;
+  return elect.term > stop.term && !hasGivenUp ? elect.term : 0;
 }
 
 /** The slot with the latest server that is not known to have stopped, or null. */
@@ -236,6 +245,7 @@ Promise<{ slot: number; term: number; rid: bigint } | null> {
 export interface OldLeader {
   slot: number;
   rid: bigint;
+  term: number;
   /** It knows of a later term: its server is being stopped, and will be recorded as such. */
   isLeaving: boolean;
   /** When it began to lead, by the clock of its host. */
@@ -254,12 +264,12 @@ OldLeader[] {
     const stop = quorumEvent(block, F.QUORUM_EVENT_STOP);
     const last = quorumEvent(block, F.QUORUM_EVENT_TERM);
     const records: F.QuorumBlockEvent[] = [];
-    if (elect.term > stop.term) records.push(elect);
+    if (servedTerm(block) > 0) records.push(elect);
     if (fence.term > stop.term && fence.term < elect.term) records.push(fence);
     for (const e of records) {
       if (e.term !== 0 && e.term >= fenced && e.term <= term && e.rid !== rid) {
         out.push({
-          slot, rid: e.rid, isLeaving: last.rid === e.rid && last.term > elect.term,
+          slot, rid: e.rid, term: e.term, isLeaving: last.rid === e.rid && last.term > elect.term,
           since: { sec: Number(e.ts.sec), nsec: e.ts.nsec },
         });
       }

@@ -51,6 +51,7 @@ class QuickServer implements ServerControl {
   private now: ServerStatus = 'down';
   private changed: () => void = () => undefined;
 
+  hasFenced(): boolean { return false; }
   standAtMs(): number { return 0; }
 
   status(): ServerStatus { return this.now; }
