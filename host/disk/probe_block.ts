@@ -22,6 +22,11 @@ import { newBlock } from './block.js';
 export const PROBE_OFFSET = (SUPER_BLKNO - 1) * BLOCK_SM_SIZE;
 /** A mount reads the block at least this often. */
 export const PROBE_POLL_MS = 1000;
+/**
+ * Upstream's module ignores probes, but rewrites the super block about every 10 s. Heavy write-back
+ * delays that, so the wait covers two rewrites.
+ */
+export const MODULE_SILENCE_MS = 24_000;
 /** Out of step with a mount of 0.4.0, which could otherwise erase every question just before. */
 const REPLY_POLL_MS = 870;
 const MAGIC = Buffer.from('scoutfs liveness probe 1');

@@ -13,6 +13,7 @@
  */
 import * as F from '../core/format.js';
 import { MountProbe } from '../disk/mount_probe.js';
+import { MODULE_SILENCE_MS } from '../disk/probe_block.js';
 import { readOfflineSuper } from '../disk/super.js';
 import type { Env } from '../env/env.js';
 import { isMarkedRid } from '../net/rid_mark.js';
@@ -20,7 +21,7 @@ import { ScoutfsError, errnoError } from '../observe/errors.js';
 import type { MountedClient } from '../server/mounted_clients.js';
 import type { SlotClaim } from '../server/quorum/own_block.js';
 import { votesNeeded } from '../server/quorum/quorum_agent.js';
-import type { Slot, SlotBlock } from '../server/quorum/quorum_block.js';
+import type { OldLeader, Slot, SlotBlock } from '../server/quorum/quorum_block.js';
 import { latestElection, leadersToFence, presentSlots, quorumEvent, serverSlot } from
   '../server/quorum/quorum_block.js';
 import { SlotPoller } from '../server/quorum/slot_poller.js';
@@ -31,8 +32,8 @@ import type { Volume } from './volume.js';
 
 /** Our mounts look for a probe once per second. */
 const REPLY_WAIT_MS = 5000;
-/** Upstream's module does not reply, but commits every 10 s. */
-const COMMIT_WAIT_MS = 12_000;
+/** A new server can commit shortly before its FENCE event is written. */
+const FENCE_EVENT_WAIT_MS = 5000;
 
 export interface TakeoverDeps {
   env: Env;
@@ -48,16 +49,19 @@ class Survey {
   readonly own: F.QuorumBlock | undefined;
   /** The block of the latest leader that has not stopped. */
   readonly leader: SlotBlock | undefined;
+  /** The leaders that have neither stopped nor been fenced. */
+  readonly unfenced: readonly OldLeader[];
   private readonly slotNr: number | null;
   private readonly host: ReturnType<Env['localMounts']>;
   private mounted: Promise<MountedClient[] | null> | null = null;
 
   constructor(private readonly d: TakeoverDeps, private readonly slots: readonly Slot[],
-    private readonly blocks: readonly SlotBlock[]) {
+    blocks: readonly SlotBlock[]) {
     this.slotNr = d.vol.options.quorumSlotNr;
     this.host = d.env.localMounts(d.vol.metaDevice.path);
     this.own = blocks.find((b) => b.slot === this.slotNr)?.block;
     this.leader = blocks.find((b) => b.slot === serverSlot(blocks));
+    this.unfenced = leadersToFence(blocks, Infinity, d.vol.rid);
   }
 
   get leaderRid(): bigint {
@@ -76,8 +80,7 @@ class Survey {
     const { own } = this;
     if (own === undefined) return [];
 
-    const leaders = leadersToFence(this.blocks, Infinity, this.d.vol.rid);
-    const rids = leaders.filter((old) => old.slot === this.slotNr).map((old) => old.rid);
+    const rids = this.unfenced.filter((old) => old.slot === this.slotNr).map((old) => old.rid);
     const strangers = rids.filter((rid) => this.isUnrecorded(rid));
 
     const begin = quorumEvent(own, F.QUORUM_EVENT_BEGIN);
@@ -169,20 +172,21 @@ Promise<void> {
   // only if no other mount can have written it.
   const mounts = await survey.mounts() ?? [];
   const areAlone = mounts.every((m) => strangers.includes(m.rid));
-  const isLeading = strangers.includes(survey.leaderRid);
+  const leaders = survey.unfenced.filter((old) => strangers.includes(old.rid));
   const hasOtherSign = async (): Promise<boolean> => {
     if (d.givingUp?.aborted === true) {
       throw errnoError('EINTR', `cancelled ${String(d.givingUp.reason)}`);
     }
-    if (!isLeading) return false;
+    if (leaders.length === 0) return false;
 
     const found = await readOfflineSuper(metaDevice).catch(() => null);
-    const hasCommitted = found !== null && found.sb.seq !== metaSuper.seq;
+    // The seq stays the same until a transaction opens, which write-back can delay for long.
+    const hasCommitted = found !== null && found.sb.hdr.crc !== metaSuper.hdr.crc;
     const hasErased = areAlone && probe.wasErased;
-    return (hasCommitted || hasErased) && await isStillLeader(d.vol, survey.leaderRid);
+    return (hasCommitted || hasErased) && !await hasSuccessor(d, leaders);
   };
 
-  const waitMs = isLeading && !isMarkedRid(survey.leaderRid) ? COMMIT_WAIT_MS : REPLY_WAIT_MS;
+  const waitMs = leaders.every((old) => isMarkedRid(old.rid)) ? REPLY_WAIT_MS : MODULE_SILENCE_MS;
   if (await probe.staysSilent(waitMs, hasOtherSign)) return;
   throw new ScoutfsError('SLOT_IN_USE', 'EBUSY', {
     message: `${metaDevice.path}: the volume is in use by another host or container with the ` +
@@ -191,9 +195,19 @@ Promise<void> {
   });
 }
 
-/** Whether no other member has been elected since. */
-async function isStillLeader({ metaDevice, metaSuper }: Volume, rid: bigint): Promise<boolean> {
-  const slots = presentSlots(metaSuper.qconf);
-  const latest = await latestElection(metaDevice, slots, metaSuper.hdr.fsid, null);
-  return latest?.rid === rid;
+/** Whether a server that has fenced the `leaders` can have written what was just read. */
+async function hasSuccessor({ env, vol }: TakeoverDeps, leaders: readonly OldLeader[]):
+Promise<boolean> {
+  const { qconf, hdr: { fsid } } = vol.metaSuper;
+  const hasLater = async (event: number): Promise<boolean> => {
+    const latest = await latestElection(vol.metaDevice, presentSlots(qconf), fsid, null, event);
+    return latest !== null &&
+      leaders.every((old) => latest.term > old.term && latest.rid !== old.rid);
+  };
+  if (await hasLater(F.QUORUM_EVENT_FENCE)) return true;
+  if (!await hasLater(F.QUORUM_EVENT_ELECT)) return false;
+
+  // An election alone proves nothing, because its fence request may be failing.
+  await env.clock.sleep(FENCE_EVENT_WAIT_MS);
+  return hasLater(F.QUORUM_EVENT_FENCE);
 }

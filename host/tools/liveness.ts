@@ -14,7 +14,7 @@
 import type { SuperBlock } from '../core/format.js';
 import { newBlock } from '../disk/block.js';
 import { BroadcastProbe } from '../disk/broadcast_probe.js';
-import { PROBE_OFFSET, PROBE_POLL_MS, isProbe } from '../disk/probe_block.js';
+import { MODULE_SILENCE_MS, PROBE_OFFSET, PROBE_POLL_MS, isProbe } from '../disk/probe_block.js';
 import { isMetaSuper, readOfflineSuper } from '../disk/super.js';
 import type { Device } from '../env/device.js';
 import { isMarkedRid } from '../net/rid_mark.js';
@@ -31,10 +31,11 @@ const CHECK_MS = 100;
 /** How long the mounts that a metadata device records may be silent; 0 if it records none. */
 async function silenceMsOf(meta: Device, sb: SuperBlock): Promise<number> {
   if (await checkNotInUse(meta, sb).then(() => true, () => false)) return 0;
-  if (meta.isBlockDevice) return COMMIT_WAIT_MS;
-  // Our mounts of all releases lock an image file that they use. Upstream's module does not.
+
   const areOurs = await recordedMembers(meta, sb).then((r) => r.every(isMarkedRid), () => false);
-  return areOurs ? REPLY_WAIT_MS : COMMIT_WAIT_MS;
+  if (!areOurs) return MODULE_SILENCE_MS;
+  // Our mounts of all releases lock an image file that they use.
+  return meta.isBlockDevice ? COMMIT_WAIT_MS : REPLY_WAIT_MS;
 }
 
 /** The devices that may be mounted, and how long to wait for a sign of life. */

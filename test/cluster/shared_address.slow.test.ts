@@ -3,9 +3,13 @@
  * mutations that the cases must detect.
  */
 import t from 'tap';
-import { BLOCK_SM_SIZE, QUORUM_BLKNO, ROOT_INO } from '../../host/core/constants.js';
+import {
+  BLOCK_SM_SIZE, QUORUM_BLKNO, QUORUM_EVENT_BEGIN, QUORUM_EVENT_ELECT, QUORUM_EVENT_FENCE, ROOT_INO,
+} from '../../host/core/constants.js';
+import { newBlock } from '../../host/disk/block.js';
 import { MountProbe } from '../../host/disk/mount_probe.js';
 import { PROBE_OFFSET, probeBlock } from '../../host/disk/probe_block.js';
+import { readOfflineSuper, writeSuper } from '../../host/disk/super.js';
 import { LogMergeWorker } from '../../host/mount/log_merge.js';
 import { OwnQuorumBlock } from '../../host/server/quorum/own_block.js';
 import { WriteLease } from '../../host/server/quorum/write_lease.js';
@@ -127,6 +131,33 @@ async function startWithLateBegin(delayMs: number): Promise<string[]> {
   return hosts.finish();
 }
 
+/**
+ * Host 1 leads like upstream's module during write-back: it answers no probe, and rewrites the
+ * super block late and with the same seq.
+ * @param events what the member of a second slot records meanwhile, in a later term
+ */
+async function mountBesideBusyModule(events: readonly number[]): Promise<string> {
+  const hosts = await TwinHosts.make(1, { slots: events.length === 0 ? 1 : 2 });
+  const { world, volume: { meta } } = hosts;
+  await world.run(hosts.mount(1, { isOld: true }));
+  hosts.pause(1);
+  const { sb } = await world.run(readOfflineSuper(meta));
+
+  let outcome = 'waiting';
+  world.onWrite = (_, device, { offset }) => {
+    if (device === 'meta' && offset === SLOT_OFFSET) outcome = 'took the slot';
+  };
+  hosts.mount(2).catch((e: unknown) => { outcome = String(e); });
+  await world.clock.advance(20_000);
+
+  sb.hdr.seq += 1n;
+  await world.run(writeSuper(meta, newBlock('small'), sb));
+  const other = new OwnQuorumBlock(meta, sb.hdr.fsid, 1n, 1);
+  for (const event of events) await world.run(other.record(event, 9, world.clock.now()));
+  await world.clock.advance(8000);
+  return outcome;
+}
+
 t.test('a second host is refused, and writes only its probe', async (t) => {
   for (const [slots, options] of [
     [1, {}], [1, { options: 'ro' }], [1, { slotNr: null }], [2, { slotNr: 1 }],
@@ -170,6 +201,14 @@ t.test('a mount that answers no question is recognized by what it writes', async
   hosts.volume.meta.faults = ({ kind, user, offset }) =>
     kind === 'write' && offset === PROBE_OFFSET && user.includes('@1') ? 'ignore' : 'do';
   await t.rejects(hosts.world.run(hosts.mount(2)), IN_USE, 'upstream commits every 10 s');
+});
+
+t.test('a leader that rewrites the super block is alive, whatever its seq', async (t) => {
+  const elected = [QUORUM_EVENT_BEGIN, QUORUM_EVENT_ELECT];
+  t.match(await mountBesideBusyModule([]), IN_USE.message);
+  t.match(await mountBesideBusyModule(elected), IN_USE.message, 'while it awaits fencing');
+  t.equal(await mountBesideBusyModule([...elected, QUORUM_EVENT_FENCE]), 'took the slot',
+    'unless the writer is its successor');
 });
 
 t.test('only a mount after a reboot waits', async (t) => {

@@ -71,10 +71,13 @@ void t.test('an idle mount is detected through either device, but not a copy', a
 });
 
 void t.test('a mount that ignores probes is detected by its next commit', async (t) => {
-  for (const { meta, data, commit } of [await volume(UPSTREAM), await volume(OURS, true)]) {
-    clock.after(10_500, commit);
+  for (const [{ meta, data, commit }, waitSecs] of [
+    [await volume(UPSTREAM), 24], [await volume(UPSTREAM, true), 24],
+    [await volume(OURS, true), 12],
+  ] as const) {
+    clock.after(waitSecs * 1000 - 1500, commit);
     t.match(await verdict(meta, data), /^meta: in use/);
-    t.equal(await verdict(meta, data), 'unused after 12 s', 'it has crashed');
+    t.equal(await verdict(meta, data), `unused after ${waitSecs} s`, 'it has crashed');
   }
 });
 
