@@ -5,7 +5,7 @@
 import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { Core } from '../core/core.js';
-import type { SuperBlock } from '../core/format.js';
+import type { BlockRef, SuperBlock } from '../core/format.js';
 import { readMetaSuper } from '../disk/super.js';
 import type { FoundServer } from '../mount/client.js';
 import { isMarkedRid } from '../net/rid_mark.js';
@@ -33,11 +33,12 @@ Promise<FoundServer | null> {
 }
 
 /**
- * Looks up whether the volume still records a mount as a client. It is polled while there is no
- * server, so the core that reads the tree is created once.
+ * Looks up whether the volume still records a mount as a client. That can happen for each fsync, so
+ * the core that reads the tree is created once, and an unchanged tree is not read again.
  */
 export class MountedLookup {
   private core: Core | null = null;
+  private last: { ref: BlockRef; mounts: MountedClient[] } | null = null;
 
   constructor(private readonly env: Env, private readonly vol: Volume) {}
 
@@ -48,14 +49,19 @@ export class MountedLookup {
 
   /** The mounts in the last commit. @throws when they cannot be read */
   async list(): Promise<MountedClient[]> {
-    const { vol } = this;
+    const { vol, last } = this;
     const sb = await readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper);
     if (sb.mountedClients.height === 0) return [];
+
+    const { ref } = sb.mountedClients;
+    if (last?.ref.blkno === ref.blkno && last.ref.seq === ref.seq) return last.mounts;
 
     this.core ??= new Core(this.env.random, { memoryBytes: LOOKUP_MEMORY_BYTES });
     // The volume can grow.
     this.core.setVolume(vol.metaDevice, sb.hdr.fsid, sb.totalMetaBlocks);
-    return readMountedClients(this.core, sb.mountedClients);
+    const mounts = await readMountedClients(this.core, sb.mountedClients);
+    this.last = { ref, mounts };
+    return mounts;
   }
 }
 

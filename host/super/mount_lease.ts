@@ -11,7 +11,7 @@ import { presentSlots } from '../server/quorum/quorum_block.js';
 import { WriteLease } from '../server/quorum/write_lease.js';
 import { withTimeout } from '../util/async.js';
 import type { MountedLookup } from './lookup.js';
-import { SYNC_LOG_OUTDATED, whyOutdated } from './sync_log_guard.js';
+import { SYNC_LOG_OUTDATED, isOnlyMember, whyOutdated } from './sync_log_guard.js';
 import type { Volume } from './volume.js';
 
 const POLL_MS = 1000;
@@ -29,26 +29,64 @@ export interface MountLeaseDeps {
   lost(error: ScoutfsError): void;
 }
 
-export function mountLease(d: MountLeaseDeps): WriteLease {
-  const { client, vol } = d;
+/** A fenced mount has no trace of that in its slot, but its mounted client item is deleted. */
+class FencingWatch {
+  /** A copy of the metadata device never lists the mount. same_volume.ts reports that. */
+  private wasListed = false;
+  private polling: Promise<void> | null = null;
 
-  // A mount that was fenced while it could not run has no trace of that in its slot.
-  const checkMounted = async (isExpired: boolean): Promise<void> => {
-    const isInDoubt = lease.remainingMs <= 0 || !client.isConnected;
-    if (!isInDoubt || !client.isJoined()) return;
+  constructor(private readonly d: MountLeaseDeps,
+    private readonly fenced: (error: ScoutfsError) => void) {}
 
-    // A read can fail because a commit has replaced the blocks.
-    const lookUp = (): Promise<boolean> => d.lookup.isMounted();
-    const isMounted = await lookUp().catch(lookUp).catch(lookUp).catch((e: unknown) => {
+  /** For a mount that is disconnected or has no valid lease. */
+  async checkInDoubt(isExpired: boolean): Promise<void> {
+    const isGone = await this.isGone().catch((e: unknown) => {
       // A mount that has run without a break needs no proof.
       if (isExpired) throw e;
-      return true;
+      return false;
     });
-    if (isMounted || !client.isJoined()) return;
-    lease.lose(new ScoutfsError('FENCED', 'EIO', {
-      message: `${vol.metaDevice.path}: this mount has been fenced or replaced by another host`,
+    if (isGone) this.report();
+  }
+
+  /** For a mount that has noticed no break, like a virtual machine that was saved and resumed. */
+  async check(): Promise<void> {
+    const { wasListed } = this;
+    if (await this.isGone().catch(() => false) && wasListed) this.report();
+  }
+
+  /** Checks in the background, so that a bad sector cannot delay the lease. */
+  poll(): void {
+    this.polling ??= this.check().finally(() => { this.polling = null; });
+  }
+
+  private async isGone(): Promise<boolean> {
+    const { client, lookup } = this.d;
+    if (!client.isJoined()) return false;
+
+    // A read can fail because a commit has replaced the blocks.
+    const lookUp = (): Promise<boolean> => lookup.isMounted();
+    const isMounted = await lookUp().catch(lookUp).catch(lookUp);
+    this.wasListed ||= isMounted;
+    return !isMounted && client.isJoined();
+  }
+
+  private report(): void {
+    const { path } = this.d.vol.metaDevice;
+    this.fenced(new ScoutfsError('FENCED', 'EIO', {
+      message: `${path}: this mount has been fenced or replaced by another host`,
     }));
-  };
+  }
+}
+
+export function mountLease(d: MountLeaseDeps): WriteLease {
+  const { client, vol } = d;
+  const watch = new FencingWatch(d, (error) => { lease.lose(error); });
+  // Whatever replaces the only member shows in its quorum block.
+  const needsWatch = !isOnlyMember(vol);
+
+  // Without the sync log, the server confirms each fsync under its own lease.
+  const checkFlush = (): Promise<void> | null =>
+    vol.metaSuper.syncLog === true ? watch.check() : null;
 
   // A paused mount answers no probe, so a copy of its metadata device may have been mounted.
   const checkDataDevice = async (): Promise<void> => {
@@ -59,13 +97,16 @@ export function mountLease(d: MountLeaseDeps): WriteLease {
     }));
   };
 
-  const lease = new WriteLease({
+  const lease: WriteLease = new WriteLease({
     clock: d.clock, metaDevice: vol.metaDevice, fsid: vol.metaSuper.hdr.fsid,
     slots: presentSlots(vol.metaSuper.qconf), slotNr: vol.options.quorumSlotNr, rid: vol.rid,
     pollMs: POLL_MS, flushTrustMs: vol.options.syncLogData === 1 ? LOGGED_DATA_TRUST_MS : 0,
+    checkFlush: needsWatch ? checkFlush : undefined,
     term: () => client.serverTerm,
     check: async (isExpired) => {
-      await checkMounted(isExpired);
+      if (lease.remainingMs <= 0 || !client.isConnected) await watch.checkInDoubt(isExpired);
+      else if (needsWatch) watch.poll();
+
       if (!isExpired || !client.isJoined() || vol.metaSuper.syncLog !== true) return;
       await withTimeout(d.clock, STAMP_WAIT_MS, checkDataDevice());
     },

@@ -51,7 +51,7 @@ async function currentSuper({ metaDevice }: OpenVolume): Promise<SuperBlock> {
   return (await readOfflineSuper(metaDevice)).sb;
 }
 
-function isOnlyMember({ options, metaSuper }: OpenVolume): boolean {
+export function isOnlyMember({ options, metaSuper }: OpenVolume): boolean {
   return options.quorumSlotNr !== null && presentSlots(metaSuper.qconf).length === 1;
 }
 

@@ -52,8 +52,10 @@ export interface LeaderTerms {
 export interface WriteLeaseDeps extends PolledVolume {
   rid: bigint;
   pollMs: number;
-  /** See `duringFlush`: a flush needs no reading of its own if the last one is younger. */
+  /** See `duringFlush`: a flush needs no check of its own if the last one is younger. */
   flushTrustMs: number;
+  /** Replaces the reading in `duringFlush`. It may call `lose`. */
+  checkFlush?: (() => Promise<void> | null) | undefined;
   /** The term of the holder's server. */
   term(): number;
   /** A further check, as part of each reading. It may call `lose`, or fail the reading. */
@@ -70,6 +72,8 @@ export class WriteLease implements DeviceLease {
   private readonly poller: SlotPoller;
   /** Started with the last successful reading. */
   private age: Stopwatch | null = null;
+  /** Started with the last check of a flush. */
+  private flushAge: Stopwatch | null = null;
   /** A reading has failed, so `age` alone is not trusted. */
   private isRevoked = false;
   private terms: LeaderTerms = { established: 0, latest: 0 };
@@ -127,11 +131,14 @@ export class WriteLease implements DeviceLease {
 
   /**
    * A hypervisor can stop a guest's clocks along with the guest, so that its lease seems valid. A
-   * reading keeps it from completing a commit or an fsync. Volumes with more slots have fencing.
+   * reading keeps it from completing a commit or an fsync. Fencing does not, because fence agents
+   * report a saved guest as off.
    */
   duringFlush(): Promise<void> | null {
-    if (this.d.slots.length > 1) return null;
-    if (this.age !== null && this.age.elapsedMs < this.d.flushTrustMs) return null;
+    const { checkFlush, clock, flushTrustMs } = this.d;
+    if (this.flushAge !== null && this.flushAge.elapsedMs < flushTrustMs) return null;
+    this.flushAge = new Stopwatch(clock);
+    if (checkFlush !== undefined) return checkFlush();
 
     const renew = (): Promise<void> => this.renew().catch(() => { this.isRevoked = true; });
     // A reading in progress may predate the pause.
