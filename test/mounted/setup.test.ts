@@ -97,6 +97,16 @@ t.test('a bind mount in fstab whose source is inaccessible', { skip }, async (t)
     setup 3 $DIR; ls $DIR`);
 });
 
+t.test('updatedb is kept out of the volume', { skip }, async (t) => {
+  passes(t, String.raw`
+    config() { printf '# PRUNEFS="\xe9"\nPRUNEFS = "NFS ScoutFS%s"\nPRUNEPATHS="/tmp"\n' "$1"; }
+    config >/etc/updatedb.conf; chmod 644 /etc/updatedb.conf
+    setup 3 $USUAL
+    config ' fuse.scoutfs fuseblk.scoutfs' | cmp - /etc/updatedb.conf
+    [ $(stat -c %a /etc/updatedb.conf) = 644 ]
+    setup 0 -n $DIR; says 'done Exclude scoutfs from updatedb'`);
+});
+
 t.test('block devices', { skip: skipLoop }, async (t) => {
   passes(t, String.raw`
     m=$(losetup -f --show /scratch/meta); trap 'losetup -d $m $d' EXIT

@@ -7,15 +7,25 @@ import { isBelow, parseMountTable } from '../../env/os/mount_table.js';
 import type { Check, Facts, Finding } from './finding.js';
 import { warning } from './finding.js';
 
-const CONFIG = '/etc/updatedb.conf';
+export const UPDATEDB_CONFIG = '/etc/updatedb.conf';
+export const PRUNED_TYPES = ['scoutfs', 'fuse.scoutfs', 'fuseblk.scoutfs'];
+
+/** Matches up to the closing quote, and captures the value. */
+export function settingPattern(name: string): RegExp {
+  return new RegExp(`^\\s*${name}\\s*=\\s*"([^"]*)"`, 'm');
+}
 
 function valuesOf(config: string, name: string): string[] {
-  const [, value = ''] = new RegExp(`^\\s*${name}\\s*=\\s*"([^"]*)"`, 'm').exec(config) ?? [];
+  const [, value = ''] = settingPattern(name).exec(config) ?? [];
   return value.match(/\S+/g) ?? [];
 }
 
+export function prunedTypes(config: string): string[] {
+  return valuesOf(config, 'PRUNEFS').map((type) => type.toLowerCase());
+}
+
 function isPruned(config: string, dir: string, table: readonly MountEntry[]): boolean {
-  const types = valuesOf(config, 'PRUNEFS').map((type) => type.toLowerCase());
+  const types = prunedTypes(config);
   // The initial rootfs can be listed below the real root.
   const prunedMounts = table.filter((e) => e.dir !== '/' && types.includes(e.type.toLowerCase()));
   const prunedDirs = [...valuesOf(config, 'PRUNEPATHS'), ...prunedMounts.map((e) => e.dir)];
@@ -25,14 +35,14 @@ function isPruned(config: string, dir: string, table: readonly MountEntry[]): bo
 }
 
 function find({ system, mounts, moduleMounts = [] }: Facts): Finding[] {
-  if (!system.exists(CONFIG)) return [];
+  if (!system.exists(UPDATEDB_CONFIG)) return [];
 
-  const config = system.read(CONFIG);
+  const config = system.read(UPDATEDB_CONFIG);
   const table = parseMountTable(system.read('/proc/self/mountinfo'));
   return [...mounts.map((m) => m.mount.mountPoint), ...moduleMounts.map((m) => m.dir)]
     .filter((dir) => !isPruned(config, dir, table))
     .map((dir) => warning(dir, 'updatedb would walk the whole volume on each run',
-      `add "scoutfs fuse.scoutfs fuseblk.scoutfs" to PRUNEFS in ${CONFIG}`));
+      `add "${PRUNED_TYPES.join(' ')}" to PRUNEFS in ${UPDATEDB_CONFIG}`));
 }
 
 export const UPDATEDB_CHECK: Check = { name: 'updatedb', okText: () => '', find };

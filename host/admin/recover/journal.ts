@@ -65,10 +65,10 @@ export interface Journal extends Devices {
 export const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');
 
 /** Atomically and durably. Only root can read the file. */
-export function replaceDurably(path: string, contents: string | Buffer): void {
+export function replaceDurably(path: string, contents: string | Buffer, mode = 0o600): void {
   const partial = partialPathOf(path);
   fs.mkdirSync(dirname(path), { recursive: true });
-  fs.writeFileSync(partial, contents, { mode: 0o600, flush: true });
+  fs.writeFileSync(partial, contents, { mode, flush: true });
   fs.renameSync(partial, path);
 
   syncPath(dirname(path));

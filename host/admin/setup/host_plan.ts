@@ -43,6 +43,7 @@ import { planOtherHostCheck } from './other_host.js';
 import type { Setup, Step } from './plan.js';
 import { checkOutside, policyPathOf, refuse } from './plan.js';
 import { DUMP_DIR, planServices } from './services.js';
+import { planUpdatedb } from './updatedb.js';
 import type { VolumePlan } from './volume.js';
 import { chooseDevices, planVolume } from './volume.js';
 
@@ -100,7 +101,7 @@ async function singleHostSteps({ s, v, entry, isMounted }: Host): Promise<Step[]
   // In these two cases, earlier steps create or install the keys.
   const keys = v.isNew || s.args.flag('from-kit') ? [] : [await targetKeysStep(s)];
 
-  return [...checks, ...beforeVolume, ...v.steps, ...mount, ...afterMount,
+  return [...checks, ...beforeVolume, ...v.steps, ...planUpdatedb(s), ...mount, ...afterMount,
     ...await planServices(s, v), ...keys];
 }
 
@@ -197,7 +198,7 @@ async function planClusterHost(found: Host, slots: readonly SlotConfig[],
   const services = await planServices(s, v);
   const before = [...joining, ...named('helpers'), ...join === null ? named('cluster_key') : [],
     ...fencing?.steps ?? [], ...given === null ? [] : [membersStep(s, v, given)],
-    ...named('fstab', 'mount_point'),
+    ...planUpdatedb(s), ...named('fstab', 'mount_point'),
     ...services.filter(({ name }) => EARLY_SERVICES.includes(name))];
   const admission = own === undefined ? await admissionSteps(s, members, isMounted) : [];
   const after = [...admission, ...archive, ...services.filter((step) => !before.includes(step)),
