@@ -117,6 +117,11 @@ t.test('block devices', { skip: skipLoop }, async (t) => {
     setup 0 -n $USUAL --meta $m --data /dev/disk/by-uuid/d
     says 'Format /dev/disk/by-id/wwn-m for metadata and /dev/disk/by-id/wwn-d for data'
 
+    mkdir -p /dev/mapper; ln -s $m /dev/mapper/alias; ln -s $d /dev/mapper/mpatha
+    ln -s $m /dev/disk/by-id/dm-uuid-mpath-m; ln -s $d /dev/disk/by-id/dm-uuid-mpath-d
+    setup 0 -n $USUAL --meta $m --data /dev/mapper/mpatha
+    says 'Format /dev/mapper/alias for metadata and /dev/disk/by-id/dm-uuid-mpath-d for data'
+
     # An MBR with one partition of 1 MiB.
     { printf '\x83\0\0\0\0\x08\0\0\0\x08'; head -c 50 /dev/zero; printf '\x55\xaa'; } |
       dd of=$d bs=1 seek=450 conv=fsync

@@ -16,6 +16,9 @@ import type { Setup } from './plan.js';
 import { futurePath, refuse } from './plan.js';
 
 const LINK_DIRS = ['/dev/mapper', '/dev/disk/by-id', '/dev/disk/by-path', '/dev/disk/by-partuuid'];
+/** With `user_friendly_names`, each host numbers its multipath devices by itself. */
+const FRIENDLY_NAME = /\/(mapper\/|dm-name-)mpath[a-z]+((-part)?\d+)?$/;
+const MULTIPATH_ID = /\/by-id\/dm-uuid-(part\d+-)?mpath-/;
 /** Names that survive a reboot, best first. */
 const PREFERENCE = [/\/mapper\//, /\/by-id\/(wwn-|nvme-(eui|uuid)\.|(dm|md)-uuid-)/,
   /\/by-id\/(?!scsi-[01S])/, /\/by-id\//, /\/by-path\//, /\/by-partuuid\//];
@@ -54,11 +57,12 @@ function isSharedNvmeLink(path: string): boolean {
 
 const isUnusable = (link: string): boolean => SIGNATURE_LINK.test(link) || isSharedNvmeLink(link);
 
-/** Whether the name can lead to another device after a udev event or a reboot. */
+/** Whether the name can lead to another device later, or on another host. */
 export function canMove(path: string): boolean {
   const chain = linkChain(path);
   if (chain.some((link) => isUnusable(link) || AMBIGUOUS_LINK.test(link))) return true;
   if (!isBlockDevice(path)) return false;
+  if (FRIENDLY_NAME.test(path)) return true;
   if (chain.length === 1) return !path.startsWith('/dev/mapper/');
 
   const isMapped = basename(sysfsDirOf(path) ?? '').startsWith('dm-');
@@ -69,7 +73,9 @@ export function canMove(path: string): boolean {
 export function bestLink(device: string): string | undefined {
   const links = LINK_DIRS.flatMap((dir) => namesSafe(dir).sort().map((name) => join(dir, name)))
     .filter((link) => !UNSAFE.test(link) && !isUnusable(link) && isSameDevice(link, device));
-  return PREFERENCE.flatMap((kind) => links.filter((link) => kind.test(link)))[0];
+  const best = PREFERENCE.flatMap((kind) => links.filter((link) => kind.test(link))).at(0);
+  if (best === undefined || !FRIENDLY_NAME.test(best)) return best;
+  return links.find((link) => MULTIPATH_ID.test(link)) ?? best;
 }
 
 function checkNotOnePath(path: string): void {
