@@ -16,6 +16,8 @@ import { LITERAL_OPTION, resolverFor, volumePathOf } from './sources.js';
 
 /** For each action, so that a long plan does not displace the `remain` lines. */
 const JSON_LINES_MAX = 10_000;
+const UNSEEN_COPIES = "A target's storage may keep copies that purge cannot see, such as snapshots "
+  + "or Google Cloud Storage's soft-deleted objects.";
 
 function textOf(line: PurgeLine): string {
   const action = line.action.padEnd(6);
@@ -68,6 +70,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     io.out(namesText(result));
     if (erased) {
       io.out(`No target has the data of ${escapePath(path)}.`);
+      io.out(UNSEEN_COPIES);
     } else {
       io.err(`scoutfs: archive purge: ${escapePath(path)}: ${isPlan
         ? 'nothing was erased; add --confirm to carry out this plan, which cannot be undone'

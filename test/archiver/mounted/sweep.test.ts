@@ -51,4 +51,5 @@ void t.test('sweep', { skip: skipWithoutFuse(), timeout: TIMEOUT_MS }, async (t)
     lines: [{ action: 'erase', path: 'leaver/file' }, { action: 'repack', target: 'near' }] });
   t.strictSame(rig.containersWith('near', 'a personal record'), []);
   t.equal(rig.containersWith('near', '19999\n20000').length, 1);
+  t.match(rig.must('archive', 'purge', rig.file('leaver')), /No target has.*\n.*soft-deleted/);
 });
