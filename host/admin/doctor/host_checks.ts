@@ -101,7 +101,7 @@ const sync: Check = {
     if (noSync !== undefined) {
       return [warning(mount.mountPoint, `sync(2) does not commit, so a crash after it loses up ` +
         `to 10 s of changes: ${noSync}`, 'provide what is missing (modprobe loop, or pass loop ' +
-        'devices to the container) and mount again; until then use sync FILE')];
+        'devices to the container) and mount again; until then use sync -d FILE')];
     }
     return noSyncfs === undefined || noSyncfs === NOT_REQUESTED ? []
       : [note(mount.mountPoint,
