@@ -6,9 +6,11 @@
 import t from 'tap';
 import type { LocalMounts } from '../../host/env/os/local_mounts.js';
 import { errnoError } from '../../host/observe/errors.js';
+import { Quorum } from '../../host/server/quorum.js';
 import { Server } from '../../host/server/server.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import type { SimProcess } from '../lib/simworld.js';
+import { forgetLeaders, unfencedTerms } from './fence_oracle.js';
 import { nothing, patch } from './mutation_kit.js';
 import { isStored } from './shared_address.js';
 import { ClusterWorld } from './world.js';
@@ -34,6 +36,7 @@ class FencingWorld extends ClusterWorld {
 }
 
 async function afterLeaderCrash(slots: number) {
+  forgetLeaders();
   const world = new FencingWorld(1);
   const volume = await simVolume(world, { slots });
   const mount = (slotNr: number): Promise<SimMount> =>
@@ -56,7 +59,8 @@ t.test('the same mount repeats the request', async (t) => {
   t.equal(writes.length, 0);
 
   world.canFence = true;
-  await t.resolves(world.run(mounting), 'and mounts once fencing works');
+  const { rid } = await world.run(mounting);
+  t.strictSame(unfencedTerms(rid, Infinity), [], 'and mounts once fencing works');
 });
 
 t.test('a later mount repeats the request of one that has given up', async (t) => {
@@ -92,4 +96,18 @@ t.test('a successful request is not repeated because the server then fails', asy
 
   await t.rejects(world.run(mount(0)), /bad block/);
   t.strictSame(world.requested, [old.rid]);
+});
+
+t.test("mutation: the simulator's oracle detects a forgotten request", async (t) => {
+  t.teardown(patch(Quorum, 'hasUnfencedPredecessor', () => () => false));
+  const { world, mount } = await afterLeaderCrash(1);
+  const missed = new Set<number>();
+  world.onWrite = (p, device, { offset }) => {
+    if (!isStored(device, offset)) return;
+    for (const term of unfencedTerms((p.parent ?? p).rid, Infinity)) missed.add(term);
+  };
+
+  mount(0).catch(nothing);
+  await world.clock.advance(FAILURE_MS + 5000);
+  t.strictSame([...missed], [1]);
 });

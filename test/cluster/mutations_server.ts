@@ -8,7 +8,6 @@ import { FenceRequests } from '../../host/server/fence.js';
 import { LockServer } from '../../host/server/lock_server.js';
 import { LogTreesService } from '../../host/server/log_trees.js';
 import { OmapServer } from '../../host/server/omap.js';
-import { Quorum } from '../../host/server/quorum.js';
 import type { NewLeader } from '../../host/server/quorum/old_leaders.js';
 import { readOldLeaders } from '../../host/server/quorum/old_leaders.js';
 import { QuorumAgent } from '../../host/server/quorum/quorum_agent.js';
@@ -55,11 +54,6 @@ export const SERVER_MUTATIONS: readonly Mutation[] = [
     name: 'fence-not-awaited',
     rule: 'a server reads nothing before earlier leaders are fenced (quorum.md 7)',
     apply: () => patch(FenceRequests, 'allFenced', () => done),
-  },
-  {
-    name: 'fence-forgotten',
-    rule: 'the STOP of a server that never came up hides no unfenced leader (quorum.md 6)',
-    apply: () => patch(Quorum, 'hasUnfencedPredecessor', () => () => false),
   },
   {
     name: 'fence-never-done',

@@ -71,7 +71,7 @@ t.test('device I/O for one fsync on a follower', async (t) => {
     'mount data write': 1, 'mount data flush': 1,
     'mount meta write': 1, 'mount meta flush': 1,
     'server meta read': 4, 'server meta write': 3, 'server meta flush': 2,
-    'mount slot read': 1, 'server slot read': 2,
+    'server slot read': 2,
   }, 'one commit of the server ends the transaction and opens the next');
 });
 

@@ -39,22 +39,22 @@ t.test('a full data device closes the log only below 1 GiB, and only for frees',
 });
 
 t.test('a replaced leader grants no lease, and stops once its successor has fenced', async (t) => {
-  const w = new SimWorld(1, { latencyMaxMs: 1 });
-  const v = await simVolume(w, { syncLog: true, slots: 3 });
-  const start = (nr: number) => SimMount.start(w.host(nr), v, { background: false });
-  const [{ kernel, client }] = await w.run(Promise.all([start(1), start(2)]));
-  const { ino } = await w.run(kernel.create(ROOT_INO, 'file'));
-  const block = await w.run(readQuorumBlock(v.meta, 2, client.vol.metaSuper.hdr.fsid));
   for (const event of [QUORUM_EVENT_ELECT, QUORUM_EVENT_FENCE]) {
+    const w = new SimWorld(1, { latencyMaxMs: 1 });
+    const v = await simVolume(w, { syncLog: true, slots: 3 });
+    const start = (nr: number) => SimMount.start(w.host(nr), v, { background: false });
+    const [{ kernel, client }] = await w.run(Promise.all([start(1), start(2)]));
+    const { ino } = await w.run(kernel.create(ROOT_INO, 'file'));
+    const block = await w.run(readQuorumBlock(v.meta, 2, client.vol.metaSuper.hdr.fsid));
     await w.run(kernel.write(ino, 0, new Uint8Array(4096)));
-    quorumEvent(block, event).term = 100;
+    for (const kind of [QUORUM_EVENT_ELECT, event]) quorumEvent(block, kind).term = 100;
     v.meta.writeSync((QUORUM_BLKNO + 2) * BLOCK_SM_SIZE, encodeQuorumBlock(block));
     kernel.fsync(ino).catch(() => null);
     await w.run(w.clock.sleep(50));
     t.equal(client.counters.get('sync_log_fsyncs'), 0);
     t.equal(client.client.isConnected, event === QUORUM_EVENT_ELECT);
+    t.equal(client.counters.get('sync_log_records'), 1);
   }
-  t.equal(client.counters.get('sync_log_records'), 2);
 });
 
 for (const [name, detectedBy, symptom, apply] of MUTATIONS) {
