@@ -10,6 +10,9 @@ import { join } from 'node:path';
 import { build } from 'esbuild';
 import { repoDir } from '../lib/shared.js';
 
+/** The last commit of release 0.5.0, the first release that restarts in place. */
+export const RELEASE_0_5_0 = '1daa6a82';
+
 /** For tap's `skip`: false when the history has the commit, which a shallow clone may not. */
 export function skipWithoutCommit(commit: string): false | string {
   const found = spawnSync('git', ['-C', repoDir, 'cat-file', '-e', `${commit}^{commit}`]);
