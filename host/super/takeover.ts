@@ -82,8 +82,12 @@ class Survey {
 
     const begin = quorumEvent(own, F.QUORUM_EVENT_BEGIN);
     const hasEnded = quorumEvent(own, F.QUORUM_EVENT_END).writeNr >= begin.writeNr;
-    if (hasEnded || !this.isUnrecorded(begin.rid) || await this.wasFenced(begin)) return strangers;
-    return [begin.rid, ...strangers];
+    if (!this.isUnrecorded(begin.rid)) return strangers;
+
+    // A daemon that restarts records an END too, but stays mounted.
+    const isGone = hasEnded ? !(await this.mounts() ?? []).some((m) => m.rid === begin.rid)
+      : await this.wasFenced(begin);
+    return isGone ? strangers : [begin.rid, ...strangers];
   }
 
   /** The mounts that a leader on this host would take for dead because of their address. */

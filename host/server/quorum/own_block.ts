@@ -9,6 +9,9 @@
  * writer wins. A member whose write was slow may have overwritten a winner, and waits until that
  * one's write lease has expired (decision 48).
  *
+ * A restarted daemon finds its own BEGIN. Any rival is then making a takeover, and waits longer
+ * than a lease before it reads again. So that daemon's write is slow only if it outlasts a lease.
+ *
  * Invariants
  *   - reads and writes are serialized
  *   - a valid block in which another mount has begun is overwritten only by our first BEGIN, and
@@ -92,6 +95,7 @@ export class OwnQuorumBlock {
       const block = found instanceof ScoutfsError ? this.copy ?? this.empty() : found;
       if (isFirst) this.checkClaim(block);
       else this.checkOwned(block);
+      const isOurs = quorumEvent(block, F.QUORUM_EVENT_BEGIN).rid === this.rid;
 
       block.writeNr += 1;
       block.events[kind] = {
@@ -100,7 +104,7 @@ export class OwnQuorumBlock {
       };
       this.copy = block;
       await this.write(block);
-      const wasSlow = (age?.elapsedMs ?? 0) > CLAIM_MS;
+      const wasSlow = (age?.elapsedMs ?? 0) > (isOurs ? LEASE_MS : CLAIM_MS);
       await this.finishWrite(found);
 
       if (isFirst) await this.settleClaim(wasSlow);
