@@ -23,6 +23,7 @@ import { controlDirOf, daemonRuns, mountAt } from '../../env/os/rundir.js';
 import { packageVersion } from '../../env/paths.js';
 import { splitOptions } from '../../mount/options.js';
 import { errnoError } from '../../observe/errors.js';
+import { lockScopeRisk } from '../../super/restart/lock_scope.js';
 import { hex16 } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
@@ -32,6 +33,7 @@ import { pathOf } from '../mounting/unmounting.js';
 import { parseDurationMs } from '../values.js';
 
 const DEFAULT_TIMEOUT = '30';
+const LOCK_VIEWS = ['debug/mounts', 'debug/server_file_locks'];
 const POLL_MS = 20;
 const CONTROL_MAX_MS = 20_000;
 /** What a step may take beyond the timeout: shedding a full cache, or an election. */
@@ -57,7 +59,8 @@ function requireStoredElsewhere({ connection }: MountInfo, dir: string, path: st
     `${dir}: not restarted: ${path} is stored on this volume; install it elsewhere`);
 }
 
-async function submit(m: MountInfo, dir: string, request: RestartRequest): Promise<void> {
+/** @returns warnings */
+async function submit(m: MountInfo, dir: string, request: RestartRequest): Promise<string[]> {
   const control = controlDirOf(m.ident);
   const requireIdle = (): void => {
     if (!isUnderWay(lastRestart(m.ident))) return;
@@ -65,7 +68,7 @@ async function submit(m: MountInfo, dir: string, request: RestartRequest): Promi
   };
   requireIdle();
 
-  const files = await readControl(control, [RESTART_FILE, 'options'], CONTROL_MAX_MS);
+  const files = await readControl(control, [RESTART_FILE, 'options', ...LOCK_VIEWS], CONTROL_MAX_MS);
   if (files === null) {
     throw errnoError('ETIMEDOUT', `${dir}: the daemon does not respond; run scoutfs doctor`);
   }
@@ -77,8 +80,11 @@ async function submit(m: MountInfo, dir: string, request: RestartRequest): Promi
   requireNoMountsInside(m, dir, files.get('options') ?? '');
   for (const path of [request.node, request.main]) requireStoredElsewhere(m, dir, path);
 
+  const risk = lockScopeRisk(...LOCK_VIEWS.map((name) => files.get(name)));
+  if (risk?.isRefusal === true) throw errnoError('EBUSY', `${dir}: not restarted: ${risk.text}`);
+
   await writeControl(join(control, RESTART_FILE), JSON.stringify(request), CONTROL_MAX_MS);
-  if (lastRestart(m.ident)?.id === request.id) return;
+  if (lastRestart(m.ident)?.id === request.id) return risk === null ? [] : [risk.text];
 
   requireIdle();
   throw errnoError('EIO', `${dir}: the daemon has not accepted the request; it must have finished `
@@ -137,7 +143,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (m === undefined) throw errnoError('EINVAL', `${dir}: ${await whyNoDaemon(dir)}`);
 
   const request = { ...daemonProgram(), id: hex16(io.env.random.u64()), timeoutMs };
-  await submit(m, dir, request);
+  const lockWarnings = await submit(m, dir, request);
   const result = await resultOf(io.env.clock, m, dir, request);
   if (result.step !== 'done') throw errnoError('EIO', `${dir}: ${failureText(result)}`);
 
@@ -147,6 +153,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     pauseSec.toFixed(1)} s`);
 
   const { units, warnings } = await restartServices(m, dir);
+  warnings.push(...lockWarnings);
   for (const unit of units) io.out(`restarted ${unit}`);
   for (const text of warnings) io.err(`scoutfs: restart: warning: ${dir}: ${text}`);
   await removeUnusedInstallations();

@@ -17,6 +17,7 @@ import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { withTimeout } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
 import type { MountClient } from '../mount_client.js';
+import { lockScopeRisk } from './lock_scope.js';
 
 const POLL_MS = 2;
 /** Longer than the delay after which the inodes of a released lock are pruned. */
@@ -61,6 +62,8 @@ export class Pause {
       refuse('too few quorum members are mounted to elect a leader again; mount another one first');
     }
 
+    await this.requireLockScope();
+
     if (!c.client.serverHasHolds) return;
     const { holds } = await this.fromLeader(c.holds.list());
     if (holds.length > 0) refuse('an online dump or check is running; wait until it has ended');
@@ -92,7 +95,13 @@ export class Pause {
     const endMs = clock.monotonicMs() + timeoutMs;
 
     for (;;) {
-      const obstacle = this.quieten();
+      let obstacle = this.quieten();
+      if (obstacle === null) {
+        // Other mounts can take file locks throughout the pause.
+        await this.requireLockScope();
+        obstacle = this.quieten();
+      }
+
       this.requireRunning();
       if (obstacle === null) break;
       if (clock.monotonicMs() >= endMs) throw this.timedOut(obstacle);
@@ -143,6 +152,15 @@ export class Pause {
 
     const reason = this.d.refusal();
     if (reason !== null) refuse(reason);
+  }
+
+  private async requireLockScope(): Promise<void> {
+    const { member } = this.d.client;
+    if (member?.isLeader !== true) return;
+
+    const views = Promise.all([member.view('mounts'), member.view('server_file_locks')]);
+    const risk = lockScopeRisk(...await this.awaiting('the leader', views));
+    if (risk?.isRefusal === true) refuse(risk.text);
   }
 
   /** These requests fail if the leader is lost or replaced. */
