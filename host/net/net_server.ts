@@ -11,6 +11,10 @@
  *   - as soon as its socket closes after the farewell response was sent
  *   - when the server stops, without calling `lost`
  *
+ * A client is *reclaimed* once the server has begun to free what it held, or if it greets without a
+ * mounted client item. Its connection then serves only its farewell: it gets no request, its other
+ * messages are dropped, and its greetings are not reported, so it joins no service.
+ *
  * This server avoids these upstream bugs (the numbers refer to net.md 10):
  *   - a socket that never greets is closed without fencing anything (4)
  *   - a client that missed its first greeting response is found by rid, although it greets again
@@ -102,8 +106,8 @@ interface Client {
   /** a greeting response has been sent to it */
   hasGreeted: boolean;
   timer: TimerHandle | null;
-  /** It has sent its farewell: all other requests are refused. */
-  leaving: boolean;
+  /** `leaving`: it has sent its farewell, so any other request violates the protocol. */
+  state: 'joined' | 'leaving' | 'reclaimed';
 }
 
 interface Incoming {
@@ -162,18 +166,21 @@ export class NetServer {
     framed.start();
   }
 
-  /** Sends a request to a client. @throws ENOTCONN when no connection has that rid */
+  /** Sends a request to a client. @throws ENOTCONN if it is unknown or reclaimed */
   send(rid: bigint, cmd: number, payload: Uint8Array, done: ResponseFn): void {
     const client = this.clients.get(rid);
-    if (client === undefined) {
+    if (client === undefined || client.state === 'reclaimed') {
       throw errnoError('ENOTCONN', `client ${hex16(rid)} is not connected`);
     }
-    client.peer.request(cmd, payload, done);
+    client.peer.request(cmd, payload, (errno, response) => {
+      done(client.state === 'reclaimed' ? 'ENOTCONN' : errno, response);
+    });
   }
 
-  /** Whether requests can be sent to `rid`. */
-  isKnown(rid: bigint): boolean {
-    return this.clients.has(rid);
+  /** Call before the services forget a client. Its outstanding requests will get ENOTCONN. */
+  reclaim(rid: bigint): void {
+    const client = this.clients.get(rid);
+    if (client !== undefined) client.state = 'reclaimed';
   }
 
   /** Whether a client has a socket now. */
@@ -300,7 +307,7 @@ export class NetServer {
       throw protocolError(`client ${hex16(g.rid)} was evicted and must be fenced`);
     }
     const client = old ?? this.newClient(g.rid, framed.remote);
-    if (old === undefined && !mounted) client.leaving = true;
+    if (old === undefined && !mounted) client.state = 'reclaimed';
     if (old === undefined && g.serverTerm === this.me.term) {
       client.peer.nextSeq = Math.max(client.peer.nextSeq, header.recvSeq + 1);
     }
@@ -325,6 +332,8 @@ export class NetServer {
       fsid: this.me.fsid, fmtVers: this.me.fmtVers, serverTerm: this.me.term, rid: g.rid, flags,
     })));
     client.peer.attach(framed);
+    if (client.state === 'reclaimed') return;
+
     const firstContact = !client.hasGreeted;
     client.hasGreeted = true;
     this.hooks.greeted({
@@ -338,7 +347,7 @@ export class NetServer {
     // The greeting response uses seq 1.
     peer.nextSeq = 2;
     const client: Client = {
-      peer, rid, from, greetingId: 0, hasGreeted: false, timer: null, leaving: false,
+      peer, rid, from, greetingId: 0, hasGreeted: false, timer: null, state: 'joined',
     };
     this.clients.set(rid, client);
     return client;
@@ -359,7 +368,10 @@ export class NetServer {
 
   private dispatch(client: Client, request: NetRequest): void {
     const command = commandOf(request.cmd);
-    if (client.leaving && request.cmd !== F.NET_CMD_FAREWELL) {
+    const isFarewell = request.cmd === F.NET_CMD_FAREWELL;
+    // A client resends its unanswered requests to a new server, ahead of its farewell.
+    if (client.state === 'reclaimed' && !isFarewell) return;
+    if (client.state === 'leaving' && !isFarewell) {
       throw protocolError(`${commandName(request.cmd)} request after the farewell`);
     }
     if (command?.fromClient !== true) {
@@ -376,7 +388,7 @@ export class NetServer {
       request.respond('EINVAL');
       return;
     }
-    if (request.cmd === F.NET_CMD_FAREWELL) client.leaving = true;
+    if (isFarewell && client.state === 'joined') client.state = 'leaving';
     this.hooks.request(client.rid, request);
   }
 

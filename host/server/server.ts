@@ -522,6 +522,7 @@ export class Server {
     const { running } = this;
     if (running === null) return;
     const { services, srch, merges, trees, context } = running;
+    running.net.reclaim(rid);
     trees.evicted.add(rid);
     await reclaimMount(context, {
       locks: services.locks, omap: services.omap, finalizer: trees.finalizer, srch, merges,
