@@ -38,6 +38,7 @@ import { decodeState } from '../super/restart/state.js';
 import type { Daemon, DaemonOptions, Handover } from '../super/restart/succession.js';
 import { REHEARSED, Succession } from '../super/restart/succession.js';
 import { withTimeout } from '../util/async.js';
+import { forceExit } from './forced_exit.js';
 import type { DaemonConfig } from './mounting/daemon.js';
 import { REPORT_FD } from './mounting/daemon.js';
 import { SignalUnmount } from './mounting/signal_unmount.js';
@@ -58,6 +59,10 @@ function dump(mount: Mount | null): void {
   const file = join(c.runDir, 'debug_counters');
   fs.writeFileSync(`${file}.new`, `${JSON.stringify({ nr: dumps, promises, ...c.counters })}\n`);
   fs.renameSync(`${file}.new`, file);
+}
+
+function stackOf(e: unknown): string {
+  return e instanceof Error ? e.stack ?? e.message : String(e);
 }
 
 class MountDaemon implements Daemon {
@@ -86,7 +91,12 @@ class MountDaemon implements Daemon {
       createHook({ init: (_id, type) => { if (type === 'PROMISE') promises += 1; } }).enable();
     }
     process.on('unhandledRejection', (e) => {
-      this.log.error(`unhandled: ${e instanceof Error ? e.stack ?? e.message : String(e)}`);
+      this.log.error(`unhandled: ${stackOf(e)}`);
+    });
+    // Node's own handling would wait for blocked threads.
+    process.on('uncaughtException', (e) => {
+      this.log.error(`uncaught: ${stackOf(e)}`);
+      this.crash();
     });
   }
 
@@ -95,7 +105,7 @@ class MountDaemon implements Daemon {
   }
 
   crash(): never {
-    process.exit(1);
+    forceExit(1);
   }
 
   /** @returns the exit status */
@@ -141,7 +151,7 @@ class MountDaemon implements Daemon {
     const fail = (e: unknown): never => succession.fail(e);
     // A forced unmount must also end a successor that waits for a leader.
     const abort = (): never => this.crash();
-    process.on('uncaughtException', fail).on('SIGUSR1', abort);
+    process.prependListener('uncaughtException', fail).on('SIGUSR1', abort);
     const starting = this.start({ succession }).catch(fail);
     void this.limitAfterSignal(starting);
     const mount = await starting;
@@ -205,7 +215,7 @@ async function main(): Promise<number> {
   return 0;
 }
 
-main().then((status) => { process.exit(status); }, (e: unknown) => {
+main().then(forceExit, (e: unknown) => {
   process.stderr.write(`${asScoutfsError(e).message}\n`);
-  process.exit(1);
+  forceExit(1);
 });

@@ -222,7 +222,7 @@ export class ClusterNode {
     this.signal('SIGCONT');
   }
 
-  private signal(name: NodeJS.Signals): void {
+  signal(name: NodeJS.Signals): void {
     const { pid } = this;
     // To kill(2), pid 0 means the test's own process group.
     if (pid !== 0) sendSignal(pid, name);
