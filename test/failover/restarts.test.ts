@@ -1,21 +1,25 @@
 /**
  * Restarts of leaders and followers on real mounts, under the exercisers, contended file locks and
- * a busy archive agent. No call fails, and no mount is fenced.
+ * a busy archive agent. No call fails, and no mount is fenced. The same holds for a rolling
+ * upgrade from release 0.5.0, whose agent keeps running.
  */
 import { exec } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
+import type { Test } from 'tap';
 import t from 'tap';
 import { Worker } from '../exercise/drive.js';
 import type { ClusterNode } from '../lib/clustermounts.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { nightly, skipWithoutFuse } from '../lib/mounted.js';
-import { startUser } from '../lib/restarts.js';
+import { runsRelease, startUser } from '../lib/restarts.js';
 import { until } from '../lib/until.js';
+import { RELEASE_0_5_0, buildRelease, skipWithoutCommit } from '../release/build.js';
 
 const RESTARTS = nightly() ? 50 : 2;
+const HOW = { skip: skipWithoutFuse(), timeout: 3_600_000 };
 const run = promisify(exec);
 
 /** An overloaded test host is refused, as it should be. */
@@ -54,9 +58,11 @@ async function archiveRound(node: ClusterNode): Promise<void> {
   await run(`cmp ${original} ${path}`);
 }
 
-t.test('restarts under load', { skip: skipWithoutFuse(), timeout: 3_600_000 }, async (t) => {
-  const cluster = await ClusterMounts.start('restarts', { members: 3 });
+/** Mounts the cluster, and calls `restarts` while it is under load. */
+async function underLoad(t: Test, cluster: ClusterMounts, restarts: () => Promise<void>):
+Promise<void> {
   t.teardown(() => cluster.end());
+  await cluster.mountAll();
   const first = cluster.node(0);
   const rids = cluster.nodes.map((n) => n.rid);
 
@@ -78,10 +84,7 @@ t.test('restarts under load', { skip: skipWithoutFuse(), timeout: 3_600_000 }, a
   loads.push(repeat(() => archiveRound(first)));
   const counters = await Promise.all(cluster.nodes.map((n) => startUser('counter', n.p('count'))));
 
-  for (let i = 0; i < RESTARTS; i++) {
-    const leader = await cluster.newLeader();
-    await restart(i % 2 === 0 ? leader : cluster.node((leader.nr + 1 + (i >> 1) % 2) % 3));
-  }
+  await restarts();
 
   for (const error of await Promise.all(loads.map((end) => end()))) t.equal(error, '');
   const counts = await Promise.all(counters.map((end) => end()));
@@ -101,4 +104,32 @@ t.test('restarts under load', { skip: skipWithoutFuse(), timeout: 3_600_000 }, a
   t.notMatch(cluster.nodes.map((n) => n.logText()).join(), /fencing|fenced/);
   t.strictSame(cluster.loggedErrors(), []);
   t.strictSame(await cluster.check(), []);
+}
+
+t.test('restarts under load', HOW, async (t) => {
+  const cluster = await ClusterMounts.make('restarts', { members: 3 });
+  await underLoad(t, cluster, async () => {
+    for (let i = 0; i < RESTARTS; i++) {
+      const leader = await cluster.newLeader();
+      await restart(i % 2 === 0 ? leader : cluster.node((leader.nr + 1 + (i >> 1) % 2) % 3));
+    }
+  });
 });
+
+t.test(`a rolling upgrade from ${RELEASE_0_5_0} under load`,
+  { ...HOW, skip: HOW.skip || skipWithoutCommit(RELEASE_0_5_0) }, async (t) => {
+    const program = await buildRelease(RELEASE_0_5_0);
+    const cluster = await ClusterMounts.make('restarts', { members: 3 });
+    for (const { host } of cluster.nodes) host.program = program;
+
+    await underLoad(t, cluster, async () => {
+      // An old leader serves a new mount, and then both releases take part in an election.
+      const leader = await cluster.newLeader();
+      for (const node of [1, 0, 2].map((offset) => cluster.node((leader.nr + offset) % 3))) {
+        t.ok(runsRelease(node, RELEASE_0_5_0), `node ${node.nr} runs the release`);
+        delete node.host.program;
+        await restart(node);
+        t.notOk(runsRelease(node, RELEASE_0_5_0), `node ${node.nr} is upgraded`);
+      }
+    });
+  });

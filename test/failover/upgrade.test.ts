@@ -14,6 +14,7 @@ import t from 'tap';
 import type { ClusterNode, Host } from '../lib/clustermounts.js';
 import { ClusterMounts } from '../lib/clustermounts.js';
 import { skipWithoutFuse } from '../lib/mounted.js';
+import { runsRelease } from '../lib/restarts.js';
 import { tempDir } from '../lib/shared.js';
 import { buildRelease, skipWithoutCommit } from '../release/build.js';
 import { Load, Promised } from './load.js';
@@ -37,8 +38,7 @@ t.test(`upgrade from ${RELEASE}`, { skip }, async (t) => {
     await cluster.end();
     remove();
   });
-  const isOld = (n: ClusterNode): boolean =>
-    fs.readFileSync(`/proc/${n.pid}/cmdline`, 'utf8').includes(`/releases/${RELEASE}/`);
+  const isOld = (n: ClusterNode): boolean => runsRelease(n, RELEASE);
   const stopLoad = async (n: ClusterNode): Promise<void> => {
     await loads[n.nr]?.stop();
     t.equal(loads[n.nr]?.error, null, `node ${n.nr}: no write failed`);

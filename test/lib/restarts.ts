@@ -3,7 +3,7 @@ import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Background } from './background.js';
-import type { ClusterMounts } from './clustermounts.js';
+import type { ClusterMounts, ClusterNode } from './clustermounts.js';
 import { repoDir } from './shared.js';
 import { until } from './until.js';
 
@@ -18,6 +18,11 @@ export async function startUser(...args: string[]): Promise<() => Promise<string
     const status = await user.ended;
     return `${user.out.replace('ready\n', '')}${user.err}${status === 0 ? '' : 'failed'}`;
   };
+}
+
+/** Whether the node's daemon is a program of `buildRelease`. */
+export function runsRelease({ pid }: ClusterNode, commit: string): boolean {
+  return fs.readFileSync(`/proc/${pid}/cmdline`, 'utf8').includes(`/releases/${commit}/`);
 }
 
 /** Call before mounting. @returns a function that arms a fault of restart_faults.cjs */

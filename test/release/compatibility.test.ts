@@ -2,12 +2,19 @@
  * The package keeps everything that its releases offered (test/fixtures/releases), and the
  * comparison itself accepts additions and reports each kind of incompatible change.
  * The `--json` keys need a mount, so mounted/json_keys.test.ts compares them.
+ *
+ * 0.5.0.json is the interface of commit 1daa6a82. Its restart state and its timelines need a mount
+ * too: see mounted/restart_release.test.ts.
  */
-import { writeFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { decodeKit } from '../../host/admin/kit/kit_format.js';
+import { decodeJoinFile } from '../../host/admin/setup/join_file.js';
 import type { CommandSpec } from '../../host/cli/command.js';
-import { repoDir, tempDir } from '../lib/shared.js';
+import { ipv4String } from '../../host/env/net.js';
+import { parseKeys } from '../../host/net/key/cluster_key.js';
+import { fixturesDir, repoDir, tempDir } from '../lib/shared.js';
 import type { JsonKeys } from './json_keys.js';
 import { addKeys, jsonBreaks } from './json_keys.js';
 import { readSnapshots } from './snapshots.js';
@@ -30,6 +37,21 @@ t.test('nothing that a release offered is removed or changed incompatibly', asyn
   for (const [name, was] of snapshots) {
     t.strictSame(releaseBreaks(was, now), SUPERSEDED[name] ?? [], name);
   }
+});
+
+t.test('a join file of 1daa6a82 opens, with its key and its kit', async (t) => {
+  const path = join(fixturesDir, 'join-1/cluster.join');
+  const file = decodeJoinFile(readFileSync(path, 'utf8'), path);
+
+  t.strictSame([file.fsid, file.dir, file.meta, file.data],
+    ['84bc0974bba0d9d5', '/mnt/archive', '/scratch/meta', '/scratch/data']);
+  t.strictSame(file.hosts.map(ipv4String), ['10.0.0.1', '10.0.0.4']);
+  t.match(file.fenceTable, '10.0.0.4 /root/agent plug=4');
+  t.ok(file.options.includes('data_wait=hard'));
+  t.has(file.directories, [{ name: 'near', folder: '/backup/near' }]);
+
+  t.equal(parseKeys(path, file.clusterKey).length, 1);
+  t.equal(decodeKit(file.kit, path).archiveId, 'c33a2b6a5f7b0d7b9a6b18e7cf904fe1');
 });
 
 const DECLARATIONS = `

@@ -68,7 +68,8 @@ async function submit(m: MountInfo, dir: string, request: RestartRequest): Promi
   };
   requireIdle();
 
-  const files = await readControl(control, [RESTART_FILE, 'options', ...LOCK_VIEWS], CONTROL_MAX_MS);
+  const names = [RESTART_FILE, 'options', ...LOCK_VIEWS];
+  const files = await readControl(control, names, CONTROL_MAX_MS);
   if (files === null) {
     throw errnoError('ETIMEDOUT', `${dir}: the daemon does not respond; run scoutfs doctor`);
   }
