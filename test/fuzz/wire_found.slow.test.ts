@@ -148,7 +148,8 @@ t.test('a reconnect from a mount without an on-disk record is rejected', async (
   const leaving = await greet(net, NODE, 2, { serverTerm: TERM - 1, flags: 1n });
   t.notOk(leaving.closed, 'except for a farewell');
   await send(leaving, request(F.NET_CMD_GET_ROOTS, NONE, true), 3);
-  t.ok(leaving.closed, 'and nothing else');
+  await send(leaving, request(F.NET_CMD_FAREWELL, NONE, true), 4);
+  t.strictSame(events.slice(1), [`request ${F.NET_CMD_FAREWELL}`], 'and nothing else');
 });
 
 t.test('no request is accepted after the farewell', async (t) => {
