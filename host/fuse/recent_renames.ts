@@ -24,7 +24,8 @@ const CALLER_POLL_MS = 1;
 
 interface Rename {
   ino: number;
-  tid: number;
+  /** The threads that have seen the rename complete, and so cannot find the old dentry. */
+  informedTids: number[];
 }
 
 function keyOf(dir: number, { bytes, off, len }: Name): string {
@@ -44,7 +45,7 @@ export class RecentRenames {
   /** Records a RENAME that has moved `ino` to `newDir`. */
   noteRename(r: Request, newDir: number, ino: number): void {
     this.noteDentry(newDir, r.name2);
-    this.newer.set(keyOf(r.nodeid, r.name), { ino, tid: r.pid });
+    this.newer.set(keyOf(r.nodeid, r.name), { ino, informedTids: [r.pid] });
     if (!this.isActive) this.age();
   }
 
@@ -66,11 +67,14 @@ export class RecentRenames {
 
     const key = keyOf(r.nodeid, r.name);
     const rename = this.newer.get(key) ?? this.older.get(key);
-    if (rename === undefined || rename.tid === r.pid) return null;
+    if (rename === undefined || rename.informedTids.includes(r.pid)) return null;
 
     const call = this.lookupCallOf(r.pid);
     if (call === 'running') throw new Wait(this.clock.sleep(CALLER_POLL_MS), { unlock: true });
-    return call === 'revalidates' ? rename.ino : null;
+    if (call === 'revalidates') return rename.ino;
+
+    rename.informedTids.push(r.pid);
+    return null;
   }
 
   private age(): void {

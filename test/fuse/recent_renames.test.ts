@@ -7,7 +7,7 @@ import type { LookupCall } from '../../host/env/os/lookup_call.js';
 import { NOTIFY, OP } from '../../host/fuse/protocol.js';
 import { ROOT, simSession } from './simsession.js';
 
-const [RENAMER, WALKER] = [100, 200];
+const [RENAMER, WALKER, POLLER] = [100, 200, 300];
 
 /** `f` has become `g`. @param calls what the next inspections of the walker find */
 async function renamed(...calls: LookupCall[]) {
@@ -15,13 +15,15 @@ async function renamed(...calls: LookupCall[]) {
     { nameCaching: false, lookupCallOf: () => calls.shift() ?? 'revalidates' });
   sim.send(RENAMER, OP.RENAME, ROOT, 1n, 'f', 'g');
 
-  const findsOldName = async () => (await sim.send(WALKER, OP.LOOKUP, ROOT, 'f')(10))?.error === 0;
+  const findsOldName = async (tid = WALKER) =>
+    (await sim.send(tid, OP.LOOKUP, ROOT, 'f')(10))?.error === 0;
   return { findsOldName, ...sim };
 }
 
 t.test('only revalidations find the old name', async (t) => {
   const { findsOldName, clock } = await renamed('running', 'other', 'running');
-  t.notOk(await findsOldName(), 'a new lookup');
+  t.notOk(await findsOldName(POLLER), 'a new lookup');
+  t.notOk(await findsOldName(POLLER), 'the stack of its thread is not read again');
   t.ok(await findsOldName(), 'a revalidation');
   t.ok(await findsOldName(), 'a second one');
 
