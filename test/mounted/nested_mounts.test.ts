@@ -21,6 +21,8 @@ import { RELEASE_0_5_0, buildRelease, skipWithoutCommit } from '../release/build
 const timeout = 600_000;
 const skip = skipWithoutFuse();
 const skipWithoutCache = skip || (!isLinuxAtLeast(6, 16) && 'no dentry cache before Linux 6.16');
+const skipRenameRace = !(isLinuxAtLeast(6, 14) && fs.existsSync('/proc/self/stack')) &&
+  'needs Linux 6.14 and kernel stacks';
 
 /** Appends to its log, and tries to delete a protected file, until its input ends. */
 const JOB = `echo ready
@@ -138,7 +140,7 @@ t.test('with default options', { skip, timeout }, async (t) => {
     });
 
   await t.test('a mount moves with its renamed parent',
-    { skip: !fs.existsSync('/proc/self/stack') && 'no kernel stacks', timeout }, async (t) => {
+    { skip: skipRenameRace, timeout }, async (t) => {
       const script = join(repoDir, 'test/lib/rename_race.py');
       t.equal(sh(`mkdir race; python3 '${script}' race ${nightly() ? 5000 : 300}`, node.mnt),
         '0 detached, 0 stale\n');
