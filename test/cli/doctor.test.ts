@@ -114,7 +114,7 @@ const connection = (resent: string): string => 'head\n' +
   `   0: 0100090A:9C40 0200090A:1388 01 00000800:00000000 01:00000014 ${resent} 0 0 1\n`;
 
 const PROBLEMS: readonly [what: string, check: string, Level, RegExp, Prepared][] = [
-  ['an old kernel', 'kernel', 'note', /Linux 6\.12.* dentries are not cached/,
+  ['an old kernel', 'kernel', 'note', /Linux 6\.12.* kernel_cache=1 has no effect/,
     { host: { '/proc/sys/kernel/osrelease': '6.12.3\n' } }],
   ['no FUSE', 'fuse', 'trouble', /dev\/fuse: is missing/, { host: { '/dev/fuse': '' } }],
   ['a FUSE request timeout', 'fuse', 'warning', /default_request_timeout is 60 s/,
