@@ -21,11 +21,14 @@ import type { Request } from './request.js';
 /** Ample time for a thread that has found a dentry to send its LOOKUP. */
 const KEEP_MS = 2000;
 const CALLER_POLL_MS = 1;
+/** Limits the delay per rename on a kernel whose stacks never show the lookup. */
+const UNKNOWN_STACKS_MAX = 10;
 
 interface Rename {
   ino: number;
   /** The threads that have seen the rename complete, and so cannot find the old dentry. */
   informedTids: number[];
+  unknownStacks: number;
 }
 
 function keyOf(dir: number, { bytes, off, len }: Name): string {
@@ -45,7 +48,7 @@ export class RecentRenames {
   /** Records a RENAME that has moved `ino` to `newDir`. */
   noteRename(r: Request, newDir: number, ino: number): void {
     this.noteDentry(newDir, r.name2);
-    this.newer.set(keyOf(r.nodeid, r.name), { ino, informedTids: [r.pid] });
+    this.newer.set(keyOf(r.nodeid, r.name), { ino, informedTids: [r.pid], unknownStacks: 0 });
     if (!this.isActive) this.age();
   }
 
@@ -70,8 +73,10 @@ export class RecentRenames {
     if (rename === undefined || rename.informedTids.includes(r.pid)) return null;
 
     const call = this.lookupCallOf(r.pid);
-    if (call === 'running') throw new Wait(this.clock.sleep(CALLER_POLL_MS), { unlock: true });
     if (call === 'revalidates') return rename.ino;
+    if (call === 'running' || (call === 'unknown' && rename.unknownStacks++ < UNKNOWN_STACKS_MAX)) {
+      throw new Wait(this.clock.sleep(CALLER_POLL_MS), { unlock: true });
+    }
 
     rename.informedTids.push(r.pid);
     return null;

@@ -16,12 +16,12 @@ async function renamed(...calls: LookupCall[]) {
   sim.send(RENAMER, OP.RENAME, ROOT, 1n, 'f', 'g');
 
   const findsOldName = async (tid = WALKER) =>
-    (await sim.send(tid, OP.LOOKUP, ROOT, 'f')(10))?.error === 0;
+    (await sim.send(tid, OP.LOOKUP, ROOT, 'f')(20))?.error === 0;
   return { findsOldName, ...sim };
 }
 
 t.test('only revalidations find the old name', async (t) => {
-  const { findsOldName, clock } = await renamed('running', 'other', 'running');
+  const { findsOldName, clock } = await renamed('running', 'other', 'running', 'unknown');
   t.notOk(await findsOldName(POLLER), 'a new lookup');
   t.notOk(await findsOldName(POLLER), 'the stack of its thread is not read again');
   t.ok(await findsOldName(), 'a revalidation');
@@ -29,6 +29,11 @@ t.test('only revalidations find the old name', async (t) => {
 
   await clock.advance(5000);
   t.notOk(await findsOldName(), 'the record expires');
+});
+
+t.test('stacks that never show the lookup delay it only briefly', async (t) => {
+  const { send } = await renamed(...Array<LookupCall>(100).fill('unknown'));
+  t.ok((await send(WALKER, OP.LOOKUP, ROOT, 'f')(20))?.error);
 });
 
 t.test('a name that has returned can be removed again', async (t) => {

@@ -4,9 +4,10 @@
 
 Prints how often the mount was detached, and how often the old name outlived the rename.
 """
-import ctypes, mmap, os, sys
+import ctypes, mmap, os, signal, sys
 
 WALKERS = 3
+SIGNAL_INTERVAL_SEC = 0.0005
 libc = ctypes.CDLL(None)
 os.chdir(sys.argv[1])
 rounds = int(sys.argv[2])
@@ -15,6 +16,10 @@ stale = ctypes.c_int.from_buffer(mmap.mmap(-1, 4))
 
 
 def walk():
+    # A signal wakes a thread that waits for its LOOKUP, and its stack is then unavailable.
+    signal.signal(signal.SIGALRM, lambda *_: None)
+    signal.setitimer(signal.ITIMER_REAL, SIGNAL_INTERVAL_SEC, SIGNAL_INTERVAL_SEC)
+
     while (nr := finished.value) < rounds:
         os.path.exists('%d/inner' % nr)
         if finished.value > nr and os.path.exists(str(nr)):

@@ -5,14 +5,23 @@
  *
  * Invariant: only the stack of a sleeping thread is read. That of a running one can be outdated.
  */
-import { pidPath, readSafe, statFields } from './proc.js';
+import { readFileSync } from 'node:fs';
+import { pidPath, statFields } from './proc.js';
 
-/** `running`: the thread has not gone to sleep yet. `other` includes an unreadable stack. */
-export type LookupCall = 'revalidates' | 'running' | 'other';
+/**
+ * `running`: the thread has not gone to sleep yet. `unknown`: the stack shows no lookup, as when a
+ * signal has just woken the thread. `other` includes an unreadable stack.
+ */
+export type LookupCall = 'revalidates' | 'running' | 'unknown' | 'other';
 
 export function lookupCallOf(tid: number): LookupCall {
   if (statFields(tid)[0] === 'R') return 'running';
 
-  const stack = readSafe(pidPath(tid, 'stack'));
-  return stack.includes(' fuse_dentry_revalidate') ? 'revalidates' : 'other';
+  try {
+    const stack = readFileSync(pidPath(tid, 'stack'), 'utf8');
+    if (stack.includes(' fuse_dentry_revalidate')) return 'revalidates';
+    return stack.includes(' fuse_lookup') ? 'other' : 'unknown';
+  } catch {
+    return 'other';
+  }
 }
