@@ -4,6 +4,7 @@
  */
 import t from 'tap';
 import { FileLockMode } from '../../host/net/file_lock_messages.js';
+import { errnoOf } from '../lib/server.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
 import { simRestart } from '../lib/simrestart.js';
 import { SimWorld } from '../lib/simworld.js';
@@ -33,7 +34,7 @@ t.test('the lock of any mount stops a restart of the leader, until it is release
   for (const [holder, other] of [[leader, follower], [follower, leader]] as const) {
     await w.run(flock(holder));
     await t.rejects(w.run(simRestart(leader)), REFUSED);
-    await t.rejects(w.run(flock(other)), { errno: 'EAGAIN' }, 'the lock still excludes');
+    t.equal(await w.run(errnoOf(flock(other))), 'EAGAIN', 'the lock still excludes');
     await w.run(flock(holder, FileLockMode.none));
   }
   await t.resolves(w.run(simRestart(leader)));
@@ -55,12 +56,12 @@ t.test('a follower restarts, and so does the leader once the module has unmounte
 
   await w.run(module.unmount());
   await w.run(simRestart(leader));
-  await t.rejects(w.run(flock(leader)), { errno: 'EAGAIN' });
+  t.equal(await w.run(errnoOf(flock(leader))), 'EAGAIN');
 });
 
 t.test('the module is no obstacle without a quorum slot', async (t) => {
   const { w, leader, follower } = await mixedCluster(null);
   await w.run(flock(follower));
   await w.run(simRestart(leader));
-  await t.rejects(w.run(flock(leader)), { errno: 'EAGAIN' });
+  t.equal(await w.run(errnoOf(flock(leader))), 'EAGAIN');
 });
