@@ -16,7 +16,7 @@ import { areAgents } from '../../env/os/archive_agents.js';
 import { readControl } from '../../env/os/control_access.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { listed, mountsInside, otherMounts, usersOf } from '../../env/os/mount_users.js';
-import { controlDirOf, mountAt } from '../../env/os/rundir.js';
+import { controlDirOf, daemonRuns, listMounts, mountAt } from '../../env/os/rundir.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { votesNeeded } from '../../server/quorum/quorum_agent.js';
@@ -79,13 +79,16 @@ export function checkNotBusy({ dir }: Setup): void {
 
 async function unmount(s: Setup): Promise<void> {
   const unit = mountUnitOf(s.dir);
+  const daemons = listMounts().filter((m) => m.alive && m.mountPoint === s.dir);
+
   // Stopping the unit of a mounted volume would also stop the services that require it.
   if (mountOn(s.dir) !== null) await call(s, 'umount', [s.dir]);
   else if (await unitProperty(unit, 'LoadState') === 'loaded') await unitCommand('stop', unit);
 
-  // Until systemd has noticed the unmount, it would ignore a start of the unit.
+  // A daemon that has waited for a quorum outlives the stop of its unit. And until systemd has
+  // noticed an unmount, it would ignore a start of the unit.
   await waitUntil(s, STOP_WAIT_MS,
-    async () => await unitProperty(unit, 'ActiveState') !== 'active');
+    async () => !daemons.some(daemonRuns) && await unitProperty(unit, 'ActiveState') !== 'active');
 }
 
 /** @returns what to add to the error message if the volume stays unmounted */
