@@ -4,7 +4,7 @@
  * Source: docs/fencing.md.
  */
 import t from 'tap';
-import { BLOCK_SM_SIZE, ROOT_INO, SUPER_BLKNO } from '../../host/core/constants.js';
+import { BLOCK_SM_SIZE, QUORUM_BLKNO, ROOT_INO, SUPER_BLKNO } from '../../host/core/constants.js';
 import type { Clock, TimerHandle } from '../../host/env/clock.js';
 import type { LocalMounts } from '../../host/env/os/local_mounts.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
@@ -100,3 +100,19 @@ for (const role of ['leader', 'client']) {
     t.match(guest.broken, { message: /has been fenced/ });
   });
 }
+
+t.test('a resumed leader completes no commit although a quorum block is corrupt', async (t) => {
+  const world = new Hypervisor(1);
+  const volume = await simVolume(world, { slots: 5 });
+  const members = await world.run(Promise.all([0, 1, 2, 3].map((slotNr) =>
+    SimMount.start(world.host(slotNr + 1), volume, { slotNr }))));
+  const guest = members.find((m) => m.client.member?.isLeader === true);
+  if (guest === undefined) throw new Error('no leader');
+  volume.meta.writeSync((QUORUM_BLKNO + 4) * BLOCK_SM_SIZE, new Uint8Array(BLOCK_SM_SIZE));
+  await world.clock.advance(2500);
+
+  const { ino } = await world.run(guest.kernel.create(ROOT_INO, 'file'));
+  const others = members.filter((m) => m !== guest).map((m) => m.process.host);
+  await world.saveAndResume(guest.process, others);
+  await t.rejects(world.clock.until(guest.kernel.fsync(ino), 5000));
+});

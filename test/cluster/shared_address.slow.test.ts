@@ -369,6 +369,23 @@ t.test('bad sectors stop neither writes nor a takeover', async (t) => {
   t.strictSame(await hosts.finish(), [], 'an error during the probe');
 });
 
+t.test("commits do not wait for the bad sector of an absent member's block", async (t) => {
+  const { hosts, world, first } = await mounted({ slots: 2 });
+  const { meta } = hosts.volume;
+  const readFor = meta.readFor.bind(meta);
+  meta.readFor = async (user, offset, buf) => {
+    if (offset !== SLOT_OFFSET + BLOCK_SM_SIZE) return readFor(user, offset, buf);
+    await world.clock.sleep(400);
+    throw new Error('medium error');
+  };
+  await world.clock.advance(5000);
+
+  const startMs = world.clock.monotonicMs();
+  await world.run(hosts.writeFile(first));
+  const tookMs = world.clock.monotonicMs() - startMs;
+  t.ok(tookMs < 400, `an fsync took ${tookMs} ms`);
+});
+
 t.test('a paused host stops if its slot was removed', async (t) => {
   const { hosts, world, first } = await mounted();
   hosts.pause(1);

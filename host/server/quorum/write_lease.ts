@@ -25,7 +25,7 @@ import { Stopwatch } from '../../env/stopwatch.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Pending } from '../../observe/pending.js';
 import { hex16 } from '../../util/text.js';
-import type { SlotBlock } from './quorum_block.js';
+import type { Slot, SlotBlock } from './quorum_block.js';
 import { presentSlots, quorumEvent, servedTerm } from './quorum_block.js';
 import type { PolledVolume } from './slot_poller.js';
 import { REFORMATTED, SlotPoller } from './slot_poller.js';
@@ -140,6 +140,12 @@ export class WriteLease implements DeviceLease {
     this.flushAge = new Stopwatch(clock);
     if (checkFlush !== undefined) return checkFlush();
 
+    // A bad sector can be slow to fail, so only the periodic readings wait for it.
+    const slots = this.d.slots.filter((s) => this.readable.includes(s.nr));
+    if (slots.length > 0 && slots.length < this.d.slots.length) {
+      return this.lookForSuccessor(slots).catch(() => { this.isRevoked = true; });
+    }
+
     const renew = (): Promise<void> => this.renew().catch(() => { this.isRevoked = true; });
     // A reading in progress may predate the pause.
     return this.reading?.then(renew, renew) ?? renew();
@@ -227,6 +233,13 @@ export class WriteLease implements DeviceLease {
     this.doubtMs = 0;
     this.isRevoked = false;
     this.readError = null;
+  }
+
+  /** Reads only some of the slots, and therefore does not renew the lease. */
+  private async lookForSuccessor(slots: readonly Slot[]): Promise<void> {
+    const blocks = await new SlotPoller({ ...this.d, slots }).read();
+    this.checkSlot(blocks);
+    this.noteTerms(blocks);
   }
 
   /** After `change-quorum-config --crashed`, a successor can use a slot that is not polled. */
