@@ -58,7 +58,10 @@ async function readRawSuper(dev: Device, errno: 'EINVAL' | 'EIO'): Promise<RawSu
   if (deviceBlocks(dev, 'small') <= SUPER_BLKNO) {
     throw bad(dev, `too small for a super block (${dev.sizeBytes} bytes)`, errno);
   }
-  const block = await readBlock(dev, 'small', SUPER_BLKNO);
+  return decodeRawSuper(dev, await readBlock(dev, 'small', SUPER_BLKNO), errno);
+}
+
+function decodeRawSuper(dev: Device, block: Uint8Array, errno: 'EINVAL' | 'EIO'): RawSuper {
   const magic = viewOf(block).getUint32(MAGIC_OFFSET, true);
   if (magic !== BLOCK_MAGIC_SUPER) {
     throw bad(dev,
@@ -137,7 +140,13 @@ export function checkRoles(meta: Device, metaSuper: SuperBlock, data: Device,
  */
 export async function readMetaSuper(meta: Device, data: Device,
   known: Pick<SuperBlock, 'fmtVers' | 'syncLog'>): Promise<SuperBlock> {
-  const { sb } = await readRawSuper(meta, 'EINVAL');
+  return decodeMetaSuper(meta, data, known, await readBlock(meta, 'small', SUPER_BLKNO));
+}
+
+/** The same for a block that was already read. It removes a lock mark from `block`. */
+export function decodeMetaSuper(meta: Device, data: Device,
+  known: Pick<SuperBlock, 'fmtVers' | 'syncLog'>, block: Uint8Array): SuperBlock {
+  const { sb } = decodeRawSuper(meta, block, 'EINVAL');
   checkVersion(meta, sb);
   if (storedVersion(sb) !== storedVersion(known)) {
     throw bad(meta, `format version changed from ${storedVersion(known)} to ${storedVersion(sb)}`);

@@ -6,7 +6,9 @@ import type { Device } from '../env/device.js';
 import type { Env } from '../env/env.js';
 import { Core } from '../core/core.js';
 import type { BlockRef, SuperBlock } from '../core/format.js';
-import { readMetaSuper } from '../disk/super.js';
+import { BLOCK_SM_SIZE, SUPER_BLKNO } from '../core/format.js';
+import { newBlock } from '../disk/block.js';
+import { decodeMetaSuper, readMetaSuper } from '../disk/super.js';
 import type { FoundServer } from '../mount/client.js';
 import { isMarkedRid } from '../net/rid_mark.js';
 import { errnoError } from '../observe/errors.js';
@@ -39,6 +41,10 @@ Promise<FoundServer | null> {
 export class MountedLookup {
   private core: Core | null = null;
   private last: { ref: BlockRef; mounts: MountedClient[] } | null = null;
+  /** A logged fsync does not change the super block, and comparing it is faster than decoding. */
+  private lastSuper: { bytes: Uint8Array; sb: SuperBlock } | null = null;
+  /** Null while a read uses it. */
+  private buffer: Uint8Array | null = null;
 
   constructor(private readonly env: Env, private readonly vol: Volume) {}
 
@@ -50,7 +56,7 @@ export class MountedLookup {
   /** The mounts in the last commit. @throws when they cannot be read */
   async list(): Promise<MountedClient[]> {
     const { vol, last } = this;
-    const sb = await readMetaSuper(vol.metaDevice, vol.dataDevice, vol.metaSuper);
+    const sb = await this.readSuper();
     if (sb.mountedClients.height === 0) return [];
 
     const { ref } = sb.mountedClients;
@@ -62,6 +68,20 @@ export class MountedLookup {
     const mounts = await readMountedClients(this.core, sb.mountedClients);
     this.last = { ref, mounts };
     return mounts;
+  }
+
+  private async readSuper(): Promise<SuperBlock> {
+    const { metaDevice, dataDevice, metaSuper } = this.vol;
+    const buffer = this.buffer ?? newBlock('small');
+    this.buffer = null;
+    await metaDevice.read(SUPER_BLKNO * BLOCK_SM_SIZE, buffer);
+    this.buffer = buffer;
+
+    if (this.lastSuper === null || Buffer.compare(buffer, this.lastSuper.bytes) !== 0) {
+      const bytes = buffer.slice();
+      this.lastSuper = { bytes, sb: decodeMetaSuper(metaDevice, dataDevice, metaSuper, buffer) };
+    }
+    return this.lastSuper.sb;
   }
 }
 

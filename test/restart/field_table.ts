@@ -141,7 +141,7 @@ HoldHandle: *
 HoldFiles: +dumpSec lines asking
 HostSync: connection via noSync noSyncfs overdue openedMs failures retry isMounted isStopped
 JobBackoff: counts most
-MountedLookup: core last
+MountedLookup: core last lastSuper buffer
 FencingWatch: wasListed polling
 MemberLinks: reported
 MembersView: membership links unansweredMs reading askingLeader items
