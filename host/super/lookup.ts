@@ -55,8 +55,20 @@ export class MountedLookup {
 
   /** The mounts in the last commit. @throws when they cannot be read */
   async list(): Promise<MountedClient[]> {
-    const { vol, last } = this;
+    return this.listIn(await this.readSuper());
+  }
+
+  /**
+   * Whether the last commit has reached `seqMin` and does not list our mount.
+   * @throws when it cannot be read
+   */
+  async isRemoved(seqMin: number): Promise<boolean> {
     const sb = await this.readSuper();
+    return sb.seq >= seqMin && !(await this.listIn(sb)).some((m) => m.rid === this.vol.rid);
+  }
+
+  private async listIn(sb: SuperBlock): Promise<MountedClient[]> {
+    const { vol, last } = this;
     if (sb.mountedClients.height === 0) return [];
 
     const { ref } = sb.mountedClients;

@@ -185,6 +185,7 @@ export class MountClient {
     this.client = this.makeClient(this.clientDeps(keys));
     this.lease = mountLease({
       clock: env.clock, vol, client: this.client, lookup: this.lookup,
+      transSeq: () => this.trans.seq,
       lost: (error) => { (this.failStart ?? broken)(error); },
     });
     this.presence = new MountPresence({

@@ -25,14 +25,14 @@ export interface MountLeaseDeps {
   vol: Volume;
   client: Client;
   lookup: MountedLookup;
+  /** The seq of the mount's latest transaction; 0 before the first. */
+  transSeq(): number;
   /** Must abort the mount. */
   lost(error: ScoutfsError): void;
 }
 
 /** A fenced mount has no trace of that in its slot, but its mounted client item is deleted. */
 class FencingWatch {
-  /** A copy of the metadata device never lists the mount. same_volume.ts reports that. */
-  private wasListed = false;
   private polling: Promise<void> | null = null;
 
   constructor(private readonly d: MountLeaseDeps,
@@ -50,8 +50,9 @@ class FencingWatch {
 
   /** For a mount that has noticed no break, like a virtual machine that was saved and resumed. */
   async check(): Promise<void> {
-    const { wasListed } = this;
-    if (await this.isGone().catch(() => false) && wasListed) this.report();
+    // A copy of the metadata device lacks both the item and this seq. same_volume.ts reports that.
+    const seq = this.d.transSeq();
+    if (seq > 0 && await this.isGone(seq).catch(() => false)) this.report();
   }
 
   /** Checks in the background, so that a bad sector cannot delay the lease. */
@@ -59,15 +60,13 @@ class FencingWatch {
     this.polling ??= this.check().finally(() => { this.polling = null; });
   }
 
-  private async isGone(): Promise<boolean> {
+  private async isGone(seqMin = 0): Promise<boolean> {
     const { client, lookup } = this.d;
     if (!client.isJoined()) return false;
 
     // A read can fail because a commit has replaced the blocks.
-    const lookUp = (): Promise<boolean> => lookup.isMounted();
-    const isMounted = await lookUp().catch(lookUp).catch(lookUp);
-    this.wasListed ||= isMounted;
-    return !isMounted && client.isJoined();
+    const lookUp = (): Promise<boolean> => lookup.isRemoved(seqMin);
+    return await lookUp().catch(lookUp).catch(lookUp) && client.isJoined();
   }
 
   private report(): void {

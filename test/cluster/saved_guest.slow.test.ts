@@ -116,3 +116,15 @@ t.test('a resumed leader completes no commit although a quorum block is corrupt'
   await world.saveAndResume(guest.process, others);
   await t.rejects(world.clock.until(guest.kernel.fsync(ino), 5000));
 });
+
+t.test('a client that was saved just after mounting stops too', async (t) => {
+  const world = new Hypervisor(1);
+  const volume = await simVolume(world, { slots: 1 });
+  await world.run(SimMount.start(world.host(1), volume, { slotNr: 0 }));
+  const guest = await world.run(SimMount.start(world.host(2), volume,
+    { slotNr: null, options: `tcp_keepalive_timeout_ms=${10 * SAVED_MS}` }));
+
+  await world.saveAndResume(guest.process, [world.host(1)]);
+  await world.clock.advance(1100);
+  t.match(guest.broken, { message: /has been fenced/ });
+});

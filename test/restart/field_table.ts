@@ -142,7 +142,7 @@ HoldFiles: +dumpSec lines asking
 HostSync: connection via noSync noSyncfs overdue openedMs failures retry isMounted isStopped
 JobBackoff: counts most
 MountedLookup: core last lastSuper buffer
-FencingWatch: wasListed polling
+FencingWatch: polling
 MemberLinks: reported
 MembersView: membership links unansweredMs reading askingLeader items
 Membership: events mounted standings times
