@@ -64,7 +64,7 @@ export interface Journal extends Devices {
 
 export const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');
 
-/** Atomically and durably. Only root can read the file. */
+/** Atomically and durably. By default, only root can read the file. */
 export function replaceDurably(path: string, contents: string | Buffer, mode = 0o600): void {
   const partial = partialPathOf(path);
   fs.mkdirSync(dirname(path), { recursive: true });
