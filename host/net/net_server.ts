@@ -120,6 +120,8 @@ interface Incoming {
 export class NetServer {
   private readonly clients = new Map<bigint, Client>();
   private readonly ungreeted = new Set<Incoming>();
+  /** Mounts that had no peer when their reclaim began. Their items may still exist. */
+  private readonly reclaiming = new Set<bigint>();
   private stopped = false;
 
   constructor(private readonly clock: Clock, private readonly me: ServerIdentity,
@@ -180,7 +182,8 @@ export class NetServer {
   /** Call before the services forget a client. Its outstanding requests will get ENOTCONN. */
   reclaim(rid: bigint): void {
     const client = this.clients.get(rid);
-    if (client !== undefined) client.state = 'reclaimed';
+    if (client === undefined) this.reclaiming.add(rid);
+    else client.state = 'reclaimed';
   }
 
   /** Whether a client has a socket now. */
@@ -201,6 +204,7 @@ export class NetServer {
 
   /** Forgets a client that was reclaimed; its socket is closed, it will be refused. */
   forget(rid: bigint): void {
+    this.reclaiming.delete(rid);
     const client = this.clients.get(rid);
     if (client !== undefined) this.drop(client);
   }
@@ -266,7 +270,7 @@ export class NetServer {
       return;
     }
     this.checkReplacement(framed, header, g.rid);
-    this.join(incoming, header, g, { quorum, mounted });
+    this.join(incoming, header, g, { quorum, mounted: mounted && !this.reclaiming.has(g.rid) });
   }
 
   /** The socket closed while its mount was being recorded. The client reconnects or is fenced. */

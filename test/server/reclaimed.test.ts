@@ -8,7 +8,7 @@ import * as F from '../../host/core/format.js';
 import { inodeLockRange } from '../../host/core/keys.js';
 import { encode, encodeMessage } from '../../host/net/messages.js';
 import { makeLog } from '../../host/observe/log.js';
-import { ADDR, connect, makeVolume, startServer } from '../lib/server.js';
+import { ADDR, connect, makeVolume, partsOf, startServer } from '../lib/server.js';
 import { SHORT_WAIT_MS, until } from '../lib/until.js';
 
 const LOCK = {
@@ -16,6 +16,7 @@ const LOCK = {
 };
 const LEAVING_RID = 0x51n;
 const TERM = 7;
+const SLOW_FLUSH_MS = 100;
 
 /** A server with one mount that stays. */
 async function serve(test: Test) {
@@ -76,3 +77,31 @@ for (const [title, resent] of [['nothing', []], ['a request', [F.NET_CMD_GET_ROO
     t.strictSame(warnings, []);
   });
 }
+
+t.test('a fenced mount whose greeting overlaps its reclaim keeps no lock', async (t) => {
+  const volume = await makeVolume();
+  const first = await startServer(volume, { term: TERM - 1 });
+  const { net, deps: { env } } = first;
+  const fenced = connect(net, volume, LEAVING_RID);
+  await fenced.client.getRoots();
+  fenced.held.push({ ...LOCK, oldMode: F.LOCK_WRITE });
+  await first.server.stop();
+
+  const next = await startServer(volume, { env, term: TERM,
+    fenceAgent: { fence: () => Promise.resolve('fenced'), reclaimed: () => undefined } });
+  const { context, trees, net: netServer } = partsOf(next);
+  t.teardown(() => fenced.client.stop().then(() => next.server.stop()));
+
+  const flush = volume.meta.flush.bind(volume.meta);
+  volume.meta.flush = () => env.clock.sleep(SLOW_FLUSH_MS).then(flush);
+
+  // The lookup of its mounted client item waits, as it does for a commit.
+  await context.commits.inspect(async () => {
+    await until(() => [...netServer['ungreeted']].some((s) => s.framed.greeted), 'the greeting');
+    next.fences.create(LEAVING_RID, ADDR, 'client_recovery');
+    await until(() => trees.evicted.has(LEAVING_RID), 'the start of the reclaim');
+  });
+
+  await until(() => !next.fences.has(LEAVING_RID), 'the end of the reclaim');
+  t.strictSame([...next.server.view('server_locks')], []);
+});
