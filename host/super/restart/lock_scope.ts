@@ -32,6 +32,6 @@ export function lockScopeRisk(mountsView = '', fileLocksView = ''): LockScopeRis
       + `${member} became the leader; release the locks that scoutfs cluster lists, or unmount `
       + 'that member first' };
   }
-  return { isRefusal: false, text: `file locks are now local to each mount if ${member} has become `
-    + 'the leader; run scoutfs doctor' };
+  return { isRefusal: false, text: `file locks may now be local to each mount, because ${member} `
+    + 'may have become the leader; run scoutfs doctor to find out' };
 }
