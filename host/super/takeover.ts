@@ -85,11 +85,10 @@ class Survey {
 
     const begin = quorumEvent(own, F.QUORUM_EVENT_BEGIN);
     const hasEnded = quorumEvent(own, F.QUORUM_EVENT_END).writeNr >= begin.writeNr;
-    if (!this.isUnrecorded(begin.rid)) return strangers;
+    if (begin.rid === 0n || !this.isUnrecorded(begin.rid)) return strangers;
 
     // A daemon that restarts records an END too, but stays mounted.
-    const isGone = hasEnded ? !(await this.mounts() ?? []).some((m) => m.rid === begin.rid)
-      : await this.wasFenced(begin);
+    const isGone = hasEnded ? await this.isUnlisted(begin.rid) : await this.wasFenced(begin);
     return isGone ? strangers : [begin.rid, ...strangers];
   }
 
@@ -130,7 +129,11 @@ class Survey {
 
     const { term } = quorumEvent(leader.block, F.QUORUM_EVENT_FENCE);
     if (own.events.some((e) => e.term > term)) return false;
+    return this.isUnlisted(rid);
+  }
 
+  /** An unreadable list proves nothing. */
+  private async isUnlisted(rid: bigint): Promise<boolean> {
     const mounts = await this.mounts();
     return mounts !== null && !mounts.some((m) => m.rid === rid);
   }

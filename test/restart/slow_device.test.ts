@@ -4,7 +4,9 @@
  */
 import t from 'tap';
 import { BLOCK_SM_SIZE, QUORUM_BLKNO, ROOT_INO } from '../../host/core/constants.js';
+import { errnoError } from '../../host/observe/errors.js';
 import { TAKEOVER_WAIT_MS } from '../../host/server/quorum/write_lease.js';
+import { MountedLookup } from '../../host/super/lookup.js';
 import { TwinHosts } from '../cluster/shared_address.js';
 import type { SimDevice } from '../lib/sim_device.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
@@ -75,3 +77,21 @@ for (const writeMs of [1000, 3500, 7000]) {
     t.strictSame(await hosts.finish(), []);
   });
 }
+
+t.test('a standby that cannot read the list of mounts probes for the successor', async (t) => {
+  const hosts = await TwinHosts.make(1);
+  const { world } = hosts;
+  const first = await world.run(hosts.mount(1));
+
+  const restarted = t.resolves(simRestart(first, { execMs: 2000 }), 'the mount keeps its slot');
+  await world.clock.advance(1000);
+
+  const list = t.capture(MountedLookup.prototype, 'list', () => {
+    list.restore();
+    return Promise.reject(errnoError('EIO'));
+  });
+  await t.rejects(world.run(hosts.mount(2)), { errno: 'EBUSY' });
+
+  await world.run(restarted);
+  t.strictSame(await hosts.finish(), []);
+});
