@@ -11,7 +11,7 @@ const STARTERS = {
   unordered: 'systemd-run -q -p KillMode=mixed $job',
   login: 'setsid -f nohup $job &>/dev/null',
   /** Like a job of cron, it outlives its service. */
-  leftover: 'systemd-run -q -p KillMode=process -p WorkingDirectory=/mnt/archive setsid -fw $job',
+  leftover: 'systemd-run -q -p KillMode=process setsid -fw $job',
 };
 
 type JobKind = keyof typeof STARTERS;

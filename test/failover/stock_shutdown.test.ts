@@ -108,6 +108,17 @@ t.test('shutdown', { skip }, async (t) => {
     t.equal(await host.run(`{ ${FAILURES}; } | sed '/ordering cycle/d'`), '');
   });
 
+  await t.test('a mount point that is too long for the name of a unit', async (t) => {
+    const dir = `/mnt/${'é'.repeat(40)}`;
+    const mount = `mkdir -p ${dir}; scoutfs mount -o ${OTHER_OPTIONS} ${OTHER}.data ${dir}`;
+    t.notMatch(await host.run(`${mount} 2>&1`), 'shutdown');
+    await host.run(startJob('leftover', `echo long >${dir}/file`));
+    await reboot();
+
+    t.equal(await host.run(`${mount}; cat ${dir}/file; umount ${dir}`), 'long');
+    t.equal(await host.run(FAILURES), '');
+  });
+
   await t.test('a volume in files of another', async (t) => {
     await host.run(`${STACKED}\n${startJob('login', saveFiles('stacked/file'))}`);
     await reboot();
@@ -121,7 +132,7 @@ t.test('shutdown', { skip }, async (t) => {
     await host.run(`${SERVICES}; ${release('cold')}`);
     const mount = 'mount -o loop /mnt/archive/image /mnt/image';
     await host.run(`mkfs.ext4 -q /mnt/archive/image 16M; ${mount}
-      ${startJob('unordered', 'echo last >/mnt/image/file')}`);
+      ${startJob('leftover', 'echo last >/mnt/image/file')}`);
     await reboot();
 
     t.equal(await host.run(`${mount}; cat /mnt/image/file; umount /mnt/image`), 'last');

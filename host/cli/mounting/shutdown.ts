@@ -13,17 +13,16 @@
  */
 import { agentUnitOf, mountUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import type { Clock } from '../../env/clock.js';
-import { areAgents, isAgent, stopAgents } from '../../env/os/archive_agents.js';
+import { stopAgents } from '../../env/os/archive_agents.js';
 import { isBelow, isHeld, mountTable } from '../../env/os/mount_table.js';
-import type { MountUser } from '../../env/os/mount_users.js';
-import { listed, usersOf } from '../../env/os/mount_users.js';
-import { hasTerminal, processes } from '../../env/os/proc.js';
+import { listed, processName } from '../../env/os/mount_users.js';
 import type { MountInfo } from '../../env/os/rundir.js';
-import { daemonRuns, killMount, listMounts } from '../../env/os/rundir.js';
+import { daemonRuns, killMount } from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
 import { dependentsOf, systemctl } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { CommandIo } from '../command.js';
+import { leftovers, liveMounts, stoppedUnits, terminate, volumeUsers } from './leftovers.js';
 import { isQueuedToStop, isShutdown, queuedJobs, waitForApplications } from './stop_jobs.js';
 import { commitAll } from './unmounting.js';
 
@@ -34,21 +33,6 @@ const STOP_WAIT_MS = 90_000;
 const UNMOUNT_WAIT_MS = 600_000;
 /** The least that a daemon gets after SIGTERM. */
 const DETACH_WAIT_MS = 30_000;
-const INIT_PID = 1;
-
-const liveMounts = (): MountInfo[] => listMounts().filter(({ alive }) => alive);
-
-const usersOfMount = ({ connection }: MountInfo): MountUser[] =>
-  (connection === null ? [] : usersOf(connection));
-
-/** The processes that use a volume, apart from agents and daemons. */
-function applications(): MountUser[] {
-  const mounts = liveMounts();
-  const agents = processes().filter(isAgent);
-
-  return mounts.flatMap(usersOfMount).filter(({ pid }) =>
-    pid !== INIT_PID && !mounts.some((m) => m.pid === pid) && !areAgents([...agents, pid]));
-}
 
 /** Bind mounts come first. */
 function mountPointsOf({ connection }: MountInfo): string[] {
@@ -78,9 +62,8 @@ class Shutdown {
 
     // A service that is ordered before some mount, as an NFS server can be, is held back with it.
     await this.step(STOP_WAIT_MS, () => this.stopDependents('.service', late));
-    await this.step(STOP_WAIT_MS, () => this.terminateApplications());
-    await this.step(STOP_WAIT_MS, () => stopAgents(this.clock,
-      liveMounts().flatMap(usersOfMount).map(({ pid }) => pid)));
+    await this.step(STOP_WAIT_MS, () => this.terminateLeftovers());
+    await this.step(STOP_WAIT_MS, () => stopAgents(this.clock, volumeUsers()));
     await this.step(STOP_WAIT_MS, () => this.stopDependents('.mount', late));
 
     // In parallel, because the last members of a cluster leave together.
@@ -147,25 +130,19 @@ class Shutdown {
     }
   }
 
-  /**
-   * Some processes outlive their unit, such as the jobs of cron. They get the signals that systemd
-   * would send after the network has stopped. A command that they start while they exit gets none.
-   */
-  private async terminateApplications(): Promise<void> {
-    const users = applications();
-    if (users.length === 0) return;
+  /** A command that they start while they exit gets no SIGTERM, because it may save their state. */
+  private async terminateLeftovers(): Promise<void> {
+    const units = await stoppedUnits();
+    const pids = leftovers(units);
+    if (pids.length === 0) return;
 
-    this.io.err(`sending SIGTERM: ${listed(users.map(({ text }) => text))}`);
-    for (const pid of new Set(users.map((user) => user.pid))) {
-      sendSignal(pid, 'SIGTERM');
-      if (hasTerminal(pid)) sendSignal(pid, 'SIGHUP');
-      sendSignal(pid, 'SIGCONT');
-    }
-    if (await this.until(() => applications().length === 0)) return;
+    this.io.err(`sending SIGTERM to ${listed(pids.map(processName))}`);
+    pids.forEach(terminate);
+    if (await this.until(() => leftovers(units).length === 0)) return;
 
-    const remaining = applications();
-    this.io.err(`sending SIGKILL: ${listed(remaining.map(({ text }) => text))}`);
-    for (const { pid } of remaining) sendSignal(pid, 'SIGKILL');
+    const remaining = leftovers(units);
+    this.io.err(`sending SIGKILL to ${listed(remaining.map(processName))}`);
+    for (const pid of remaining) sendSignal(pid, 'SIGKILL');
   }
 
   private async unmount(m: MountInfo, all: readonly MountInfo[]): Promise<void> {
@@ -176,6 +153,7 @@ class Shutdown {
 
     // Without an unmount helper, the daemon may only be committing.
     if (daemonRuns(m) && (m.connection === null || isHeld(m.connection))) {
+      this.io.err(`${m.mountPoint}: systemd has not unmounted it; sending SIGTERM to its daemon`);
       await this.attempt(() => this.flushBeforeDetach(m));
       sendSignal(m.pid, 'SIGTERM');
       this.endMs = Math.max(this.endMs, this.clock.monotonicMs() + DETACH_WAIT_MS);

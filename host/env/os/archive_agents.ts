@@ -24,7 +24,7 @@ export function isAgent(pid: number): boolean {
 }
 
 /** The process and its ancestors; none if it has exited. */
-function lineageOf(pid: number): number[] {
+export function lineageOf(pid: number): number[] {
   const parent = statFields(pid)[1];
   return parent === undefined ? [] : [pid, ...lineageOf(Number(parent))];
 }

@@ -27,7 +27,10 @@ export function unitOfProcess(pid: number): string {
   // Either hierarchy can exist without being the one that systemd uses.
   const paths = readSafe(pidPath(pid, 'cgroup')).match(/(?<=^(\d+:name=systemd|0:):).*/gm) ?? [];
   const names = paths.reverse().flatMap((path) => path.split('/'));
-  return names.find((name) => /\.(service|scope|mount)$/.test(name)) ?? '';
+  const unit = names.find((name) => /\.(service|scope|mount)$/.test(name)) ?? '';
+
+  // systemd adds an underscore to a name that could be taken for a file of the kernel.
+  return unit.replace(/^_/, '');
 }
 
 function childrenOf(pid: number): string[] {

@@ -17,7 +17,7 @@ const NAMED_MAX = 5;
 const ACCESS_MODE = 3;
 
 /** `bash (process 12)`. The name is untrusted, so it is sanitized. */
-function processName(pid: number): string {
+export function processName(pid: number): string {
   const name = readSafe(pidPath(pid, 'comm')).trim().replace(/[^\x20-\x7e]/g, '?');
   return name === '' ? `process ${pid}` : `${name} (process ${pid})`;
 }

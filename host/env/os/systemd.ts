@@ -10,6 +10,7 @@ import { runBounded } from './run_with_timeout.js';
 /** The PATH that systemd gives a service. */
 export const SERVICE_PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
 
+const UNIT_NAME_MAX = 255;
 const QUERY_TIMEOUT_MS = 20_000;
 const STATE_QUERY = 'exec systemctl show '
   + '-p LoadState,UnitFileState,ActiveState,Result,ExecMainCode,ExecMainStatus -- "$@"';
@@ -73,6 +74,9 @@ export function dependentsOf(unit: string): Promise<string[]> {
 
 /** The units that the comma-separated properties of a unit list. */
 export async function unitsIn(unit: string, properties: string): Promise<string[]> {
+  // systemd has another name for such a unit, or ignores its mount.
+  if (unit.length > UNIT_NAME_MAX) return [];
+
   const words = (await unitProperty(unit, properties)).match(/\S+/g) ?? [];
   // systemctl quotes a name that has a backslash.
   return [...new Set(words.map((word) =>
