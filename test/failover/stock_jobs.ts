@@ -12,6 +12,8 @@ const STARTERS = {
   login: 'setsid -f nohup $job &>/dev/null',
   /** Like a job of cron, it outlives its service. */
   leftover: 'systemd-run -q -p KillMode=process setsid -fw $job',
+  /** As with runc, a shutdown does not stop its scope. */
+  container: 'setsid -f systemd-run --scope -p DefaultDependencies=no unshare -m $job &>/dev/null',
 };
 
 type JobKind = keyof typeof STARTERS;

@@ -9,12 +9,16 @@
 import { SHUTDOWN_UNIT } from '../../admin/units.js';
 import { areAgents, isAgent, lineageOf } from '../../env/os/archive_agents.js';
 import { unitOfProcess } from '../../env/os/cgroup.js';
+import { isVolume, mountTable } from '../../env/os/mount_table.js';
 import { usersOf } from '../../env/os/mount_users.js';
-import { hasTerminal, pidPath, processes, readSafe } from '../../env/os/proc.js';
+import { hasTerminal, linkSafe, pidPath, processes, readSafe } from '../../env/os/proc.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { listMounts } from '../../env/os/rundir.js';
 import { sendSignal } from '../../env/os/signal.js';
+import type { Job } from '../../env/os/systemd.js';
 import { unitProperty } from '../../env/os/systemd.js';
+import { groupBy } from '../../util/async.js';
+import { isQueuedToStop } from './stop_jobs.js';
 
 const INIT_PID = 1;
 
@@ -26,19 +30,26 @@ export function volumeUsers(): number[] {
     .map(({ pid }) => pid);
 }
 
-/** The services and scopes that have stopped, and still have processes. */
-export async function stoppedUnits(): Promise<Set<string>> {
-  const stopped = new Set<string>();
+function isContainerWithVolume(pid: number): boolean {
+  return linkSafe(pidPath(pid, 'ns/mnt')) !== linkSafe(pidPath(INIT_PID, 'ns/mnt')) &&
+    mountTable(pid).some(isVolume);
+}
+
+/** The services and scopes that still have applications, and that systemd will not stop. */
+export async function abandonedUnits(jobs: readonly Job[]): Promise<Set<string>> {
+  const abandoned = new Set<string>();
   // In a container without a cgroup namespace, all processes seem to be in one unit of its host.
-  if (unitOfProcess(process.pid) !== SHUTDOWN_UNIT) return stopped;
+  if (unitOfProcess(process.pid) !== SHUTDOWN_UNIT) return abandoned;
 
-  for (const unit of new Set(processes().map(unitOfProcess))) {
-    if (!/\.(service|scope)$/.test(unit)) continue;
+  for (const [unit, pids] of groupBy(processes(), unitOfProcess)) {
+    if (!/\.(service|scope)$/.test(unit) || isQueuedToStop(jobs, unit)) continue;
 
+    // The scope of a container that outlives its engine stays active.
+    const isContainer = unit.endsWith('.scope') && pids.some(isContainerWithVolume);
     const state = await unitProperty(unit, 'ActiveState').catch(() => 'unknown');
-    if (state === 'inactive' || state === 'failed') stopped.add(unit);
+    if (isContainer || state === 'inactive' || state === 'failed') abandoned.add(unit);
   }
-  return stopped;
+  return abandoned;
 }
 
 /** With an `@`, a storage daemon of the root file system asks to survive the shutdown. */

@@ -14,7 +14,7 @@
 import { agentUnitOf, mountUnitOf, supervisorUnitOf } from '../../admin/units.js';
 import type { Clock } from '../../env/clock.js';
 import { stopAgents } from '../../env/os/archive_agents.js';
-import { isBelow, isHeld, mountTable } from '../../env/os/mount_table.js';
+import { isBelow, isHeld, isVolume, mountTable } from '../../env/os/mount_table.js';
 import { listed, processName } from '../../env/os/mount_users.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { daemonRuns, killMount } from '../../env/os/rundir.js';
@@ -22,7 +22,7 @@ import { sendSignal } from '../../env/os/signal.js';
 import { dependentsOf, systemctl } from '../../env/os/systemd.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { CommandIo } from '../command.js';
-import { leftovers, liveMounts, stoppedUnits, terminate, volumeUsers } from './leftovers.js';
+import { abandonedUnits, leftovers, liveMounts, terminate, volumeUsers } from './leftovers.js';
 import { isQueuedToStop, isShutdown, queuedJobs, waitForApplications } from './stop_jobs.js';
 import { commitAll } from './unmounting.js';
 
@@ -61,7 +61,10 @@ class Shutdown {
     if (late.length > 0) this.fail(`not waiting any longer for ${listed(late)}`);
 
     // A service that is ordered before some mount, as an NFS server can be, is held back with it.
-    await this.step(STOP_WAIT_MS, () => this.stopDependents('.service', late));
+    await this.step(STOP_WAIT_MS, async () => {
+      await this.stopDependents('.service', late);
+      await waitForApplications(this.clock, this.endMs - this.clock.monotonicMs());
+    });
     await this.step(STOP_WAIT_MS, () => this.terminateLeftovers());
     await this.step(STOP_WAIT_MS, () => stopAgents(this.clock, volumeUsers()));
     await this.step(STOP_WAIT_MS, () => this.stopDependents('.mount', late));
@@ -132,7 +135,7 @@ class Shutdown {
 
   /** A command that they start while they exit gets no SIGTERM, because it may save their state. */
   private async terminateLeftovers(): Promise<void> {
-    const units = await stoppedUnits();
+    const units = await abandonedUnits(await queuedJobs(this.clock));
     const pids = leftovers(units);
     if (pids.length === 0) return;
 
@@ -169,7 +172,7 @@ class Shutdown {
   /** The volume is still in use, possibly by a file system in one of its files. */
   private async flushBeforeDetach(m: MountInfo): Promise<void> {
     const onImages = mountTable().filter((e) =>
-      e.minor === -1 && !e.isReadOnly && /^\/dev\/(loop|mapper\/)/.test(e.source));
+      !isVolume(e) && !e.isReadOnly && /^\/dev\/(loop|mapper\/)/.test(e.source));
     await Promise.all(onImages.map(({ dir }) => commitAll(dir, STOP_WAIT_MS, this.clock)));
 
     const [dir] = mountPointsOf(m);

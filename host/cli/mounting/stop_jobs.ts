@@ -39,9 +39,9 @@ export async function queuedJobs(clock: Clock): Promise<Job[]> {
 }
 
 /** @returns the units that are still stopping at the time limit */
-async function waitUntilQuiet(clock: Clock, isOver: (jobs: readonly Job[]) => boolean):
-Promise<string[]> {
-  const endMs = clock.monotonicMs() + APPLICATIONS_WAIT_MS;
+async function waitUntilQuiet(clock: Clock, limitMs: number,
+  isOver: (jobs: readonly Job[]) => boolean): Promise<string[]> {
+  const endMs = clock.monotonicMs() + limitMs;
 
   for (let quietPolls = 0, previousNr = -1; quietPolls < QUIET_POLLS;) {
     // A failed query does not show that the applications have stopped.
@@ -63,8 +63,9 @@ Promise<string[]> {
  * For the shutdown unit. Any service or login may still use a volume, so it waits for all.
  * @returns the units that are still stopping at the time limit
  */
-export function waitForApplications(clock: Clock): Promise<string[]> {
-  return waitUntilQuiet(clock, () => false);
+export function waitForApplications(clock: Clock, limitMs = APPLICATIONS_WAIT_MS):
+Promise<string[]> {
+  return waitUntilQuiet(clock, limitMs, () => false);
 }
 
 /**
@@ -77,6 +78,6 @@ export async function waitForDependents(clock: Clock, dir: string): Promise<void
     .filter((unit) => unit !== agentUnitOf(dir) && unit !== supervisorUnitOf(dir));
 
   // At shutdown, the shutdown unit keeps the agent.
-  await waitUntilQuiet(clock, (jobs) => isShutdown(jobs) || !isQueuedToStop(jobs, mount) ||
-    !dependents.some((unit) => isQueuedToStop(jobs, unit)));
+  await waitUntilQuiet(clock, APPLICATIONS_WAIT_MS, (jobs) => isShutdown(jobs) ||
+    !isQueuedToStop(jobs, mount) || !dependents.some((unit) => isQueuedToStop(jobs, unit)));
 }

@@ -7,6 +7,8 @@ import { namesSafe, pidPath, readSafe } from './proc.js';
 import { runBounded } from './run_with_timeout.js';
 
 const MOVE_TIMEOUT_MS = 30_000;
+/** Below any other parent than slices, a unit belongs to a user's manager or to a guest. */
+const UNIT_PATH = /^(?:\/[^/]+\.slice)*\/([^/]+\.(?:service|scope|mount))(?:\/|$)/;
 
 /**
  * Arguments: the scope, its description, and the pids. systemd-run takes no existing process, so a
@@ -26,8 +28,7 @@ END`;
 export function unitOfProcess(pid: number): string {
   // Either hierarchy can exist without being the one that systemd uses.
   const paths = readSafe(pidPath(pid, 'cgroup')).match(/(?<=^(\d+:name=systemd|0:):).*/gm) ?? [];
-  const names = paths.reverse().flatMap((path) => path.split('/'));
-  const unit = names.find((name) => /\.(service|scope|mount)$/.test(name)) ?? '';
+  const [unit = ''] = paths.reverse().flatMap((path) => UNIT_PATH.exec(path)?.[1] ?? []);
 
   // systemd adds an underscore to a name that could be taken for a file of the kernel.
   return unit.replace(/^_/, '');
