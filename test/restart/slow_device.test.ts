@@ -90,7 +90,7 @@ t.test('a standby that cannot read the list of mounts probes for the successor',
     list.restore();
     return Promise.reject(errnoError('EIO'));
   });
-  await t.rejects(world.run(hosts.mount(2)), { errno: 'EBUSY' });
+  t.has(await world.run(hosts.mount(2)).catch((e: unknown) => e), { errno: 'EBUSY' });
 
   await world.run(restarted);
   t.strictSame(await hosts.finish(), []);

@@ -172,7 +172,7 @@ class Shutdown {
   /** The volume is still in use, possibly by a file system in one of its files. */
   private async flushBeforeDetach(m: MountInfo): Promise<void> {
     const onImages = mountTable().filter((e) =>
-      !isVolume(e) && !e.isReadOnly && /^\/dev\/(loop|mapper\/)/.test(e.source));
+      !e.isReadOnly && /^\/dev\/(loop|mapper\/)/.test(e.source) && !isVolume(e));
     await Promise.all(onImages.map(({ dir }) => commitAll(dir, STOP_WAIT_MS, this.clock)));
 
     const [dir] = mountPointsOf(m);
