@@ -42,7 +42,7 @@ void t.test('a reader gets 7/8 of the limit, although uploads hold all slots', a
   s.near.chunkBytes = 50;
   await s.with(async (ctx) => {
     const uploads = Promise.all([roundTrip(ctx, 'c/a', 50), roundTrip(ctx, 'c/b', 50)]);
-    const read = new StageService(ctx).stageFiles([s.mount.find('a').ino], { urgent: true });
+    const read = new StageService(ctx).stageFiles([s.mount.find('a').ino], { purpose: 'waiter' });
     t.strictSame(await Promise.all([secondsOf(ctx, read), secondsOf(ctx, uploads)]), [32, 128]);
   }, undefined, 'agent');
 });

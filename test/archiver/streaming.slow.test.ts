@@ -133,7 +133,7 @@ void t.test('only a line that the catalogue has spares a part', async (t) => {
         if (when === 'before') change(s);
         await stager.lines.remember([ino]);
         const needs = await stager.plan(ino);
-        if (Array.isArray(needs)) await stager.stage(needs.slice(0, 1), {});
+        if (Array.isArray(needs)) await stager.stage(needs.slice(0, 1), { purpose: 'command' });
         if (when === 'after') change(s);
         return await releaseFile(ctx, stager, ino, await Evidence.gather(ctx));
       });

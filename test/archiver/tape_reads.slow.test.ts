@@ -276,7 +276,7 @@ void t.test('verification pauses for a recall', async (t) => {
   await s.with(async (ctx) => {
     const verified = verifyDueCopies(ctx, ALL_SHARES);
     await s.clock.sleep(MINUTE_MS);
-    await new StageService(ctx).stageFiles([s.mount.find('a/x2').ino], { urgent: true });
+    await new StageService(ctx).stageFiles([s.mount.find('a/x2').ino], { purpose: 'waiter' });
     t.equal(tape.counts.reads, 4 + 1, 'only the queued reads precede it');
     t.equal(await verified, 0);
   });

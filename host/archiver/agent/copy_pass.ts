@@ -236,7 +236,7 @@ export class CopyPass {
         if ((await verifyOnline(ctx, this.stager, ino)).outcome === 'failed') unverified.add(ino);
       }
       if (due.size === 0) continue;
-      const staged = await this.stager.stageFiles([...due.keys()], { speculative: true });
+      const staged = await this.stager.stageFiles([...due.keys()], { purpose: 'prefetch' });
       if ((await copyNow(ctx, [...due.keys()])).size > 0) continue;
       for (const [ino, at] of due) {
         if (unverified.has(ino)) continue;

@@ -157,7 +157,7 @@ export class ReadAhead {
 
     let onAdmitted = (): void => undefined;
     const started = new Promise<void>((resolve) => { onAdmitted = resolve; });
-    const options = { speculative: true, isReadAhead: true, user, onAdmitted };
+    const options = { purpose: 'readAhead', user, onAdmitted } as const;
     const work = plan().then(async (needs) => {
       const results = needs.length === 0 ? [] : [...await this.stager.stage(needs, options)];
       return new Set(results.flatMap(([{ ino }, { outcome }]) => (outcome === 'done' ? ino : [])));

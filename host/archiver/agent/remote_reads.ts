@@ -8,6 +8,7 @@
 import type { Fields } from '../../observe/archive/stored.js';
 import { countOf, encodeJson, fieldsOf, listOf, u64Of } from '../../observe/archive/stored.js';
 import { forEachLimit, groupBy } from '../../util/async.js';
+import { decodePurpose } from '../stage/purpose.js';
 import type { StageResult, StageService } from '../stage/stage.js';
 import type { Need } from '../stage/stage_plan.js';
 import { piecesOfRun, runsOf } from '../state/piece_hashes.js';
@@ -70,11 +71,9 @@ export async function serveStage(ctx: Context, stager: StageService, request: Fi
     planned[i] = await needsOf(ctx, stager, item,
       plans.get(item.ino) ?? await stager.plan(item.ino, item.offset));
   });
-  const { isReadAhead, isRepair, keptFree, urgent, speculative, user } = request;
+  const { user } = request;
   const results = await stager.stageHere(planned.filter((each) => Array.isArray(each)).flat(), {
-    urgent: urgent === true, speculative: speculative === true, isReadAhead: isReadAhead === true,
-    isRepair: isRepair === true,
-    ...typeof keptFree === 'number' && { keptFreeOf: () => keptFree },
+    ...decodePurpose(request),
     ...typeof user === 'number' && { user }, isWanted: () => !withdrawn.stopped,
   });
   return replyOf(planned.map((each) => (!Array.isArray(each) ? each

@@ -258,7 +258,7 @@ export class Requests {
 
   private async stageWanted(inos: readonly bigint[]): Promise<void> {
     const { isWanted, stager, userOf, waits: { keptFreeOf } } = this;
-    const options = { isWanted, keptFreeOf, userOf };
+    const options = { purpose: 'request', isWanted, keptFreeOf, userOf } as const;
     await this.finishAll(await stager.stageFiles(inos.filter(isWanted), options));
   }
 

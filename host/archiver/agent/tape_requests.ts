@@ -128,7 +128,8 @@ export class TapeRequests {
     // One at a time, so that the requests start in tape order.
     const needs = await this.turns.run(() =>
       stager.needsIn(containerOfKey(key) ?? 0n, [...new Set(inos)].filter(isWanted)));
-    const results = await stager.stage(needs, { position, isWanted, keptFreeOf });
+    const options = { purpose: 'request', position, isWanted, keptFreeOf } as const;
+    const results = await stager.stage(needs, options);
     for (const [{ ino }, result] of results) {
       const file = inPass.get(ino);
       if (file !== undefined && result.outcome !== 'done') file.failure = result;

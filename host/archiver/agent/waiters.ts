@@ -346,7 +346,7 @@ export class WaiterService {
       return { need };
     }
 
-    const options = { urgent: true, user, isWanted: () => !wait.isGone };
+    const options = { purpose: 'waiter', user, isWanted: () => !wait.isGone } as const;
     const result = this.mode === 'serve' && step === null && !plan.isRanged
       ? await this.recalls.stage(need, options, () => wait.isAbandoned === true)
       : (await stager.stage([need], options)).get(need);
@@ -406,7 +406,7 @@ export class WaiterService {
     this.startOnce(`program ${ino}`, async () => {
       for (let attempt = 0; attempt < PROGRAM_ATTEMPTS && !ctx.stop.stopped; attempt++) {
         await ctx.stop.sleep(backoffMs(ctx.tuning.waiterBusyPollMs, attempt, Infinity));
-        const result = (await stager.stageFiles([ino], { urgent: true })).get(ino);
+        const result = (await stager.stageFiles([ino], { purpose: 'waiter' })).get(ino);
         if (result?.outcome !== 'retry') return;
       }
     });
@@ -435,7 +435,7 @@ export class WaiterService {
     this.startOnce(`file ${need.ino}`, () => this.rest.run(need.ino, async (isWanted) => {
       const all = needs ?? await stager.plan(need.ino);
       if ('outcome' in all) return;
-      await stager.stage(all.filter(isLater), { speculative: true, isWanted });
+      await stager.stage(all.filter(isLater), { purpose: 'prefetch', isWanted });
     }));
   }
 }

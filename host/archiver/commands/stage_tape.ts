@@ -123,7 +123,7 @@ export class TapeStage<F extends File> implements AsyncDisposable {
     for (let attempt = 0; attempt < ATTEMPTS_MAX && inos.length > 0; attempt++) {
       // One at a time, so that the requests start in tape order.
       const needs = await this.turns.run(() => this.prepare(object, inos));
-      const results = await stager.stage(needs, { position: object.position })
+      const results = await stager.stage(needs, { purpose: 'command', position: object.position })
         .finally(() => { this.activeBytes -= offlineBytesOf(needs); });
       const full = new Set<bigint>();
       for (const [{ ino }, result] of results) {

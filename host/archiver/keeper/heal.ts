@@ -382,8 +382,8 @@ export class Healer {
     noteTime(ctx, this.rescuedMs, id, nowMs);
     if (inos.length > 0) {
       ctx.log.error(`container ${id} has no good copy; rescuing its ${inos.length} files`);
-      const isRepair = this.ctx.mode === 'agent';
-      for (const [ino, result] of await this.stager.stageFiles(inos, { isRepair })) {
+      const purpose = ctx.mode === 'agent' ? 'repair' : 'command';
+      for (const [ino, result] of await this.stager.stageFiles(inos, { purpose })) {
         if (result.outcome !== 'lost') continue;
         await markFailed(ctx, ino, 'stage', new Error(result.reason), { isLost: true });
       }

@@ -59,7 +59,7 @@ async function unitsOfPartial(ctx: Context, stager: StageService, file: Inode, s
   const planned = await stager.plan(file.ino, { offset: segment.offset, inPiecesBytes: 1 });
   if (!Array.isArray(planned)) return [];
   const results = await stager.stage(planned.filter(({ segment: { offset } }) =>
-    offset >= segment.offset && offset < segment.offset + segment.length), {});
+    offset >= segment.offset && offset < segment.offset + segment.length), { purpose: 'command' });
   return [...results.values()].every(({ outcome }) => outcome === 'done')
     ? [{ ...unitOf(extents, segment), stagedBytes: offlineBytes }] : [];
 }

@@ -83,7 +83,7 @@ export class ContainerRecalls {
       const isApart = queue > 0 &&
         others.filter(({ segment }) => segment.at < at).length > MEMBERS_BEFORE_MAX;
       const results = (await Promise.all((isApart ? [[own], others] : [[own, ...others]])
-        .map((needs) => stager.stage(needs, { ...options, speculative: true }))))
+        .map((needs) => stager.stage(needs, { ...options, purpose: 'container' }))))
         .flatMap((some) => [...some]);
       const isCancelled = options.isWanted?.(own.ino) === false;
       if (!isCancelled && results.some(([, { outcome }]) => outcome !== 'done')) {

@@ -7,6 +7,8 @@
  *   - a queued request never demands space here; `agent/request_room.ts` provides it
  */
 import type { Context } from '../store/context.js';
+import type { StagePurpose } from './purpose.js';
+import { PURPOSES, isSpeculative } from './purpose.js';
 import { RoomTurns } from './room_turns.js';
 
 const SPACE_WANTED_MS = 30_000;
@@ -23,15 +25,7 @@ export interface Refusal {
 }
 
 /** The part of `StageOptions` that decides the admission. */
-interface RoomOptions {
-  urgent?: boolean;
-  user?: number;
-  speculative?: boolean;
-  isReadAhead?: boolean;
-  isRepair?: boolean;
-  keptFreeOf?: ((ino: bigint) => number) | undefined;
-  isWanted?: (ino: bigint) => boolean;
-}
+type RoomOptions = StagePurpose & { user?: number; isWanted?: (ino: bigint) => boolean };
 
 export class Room {
   private reservedBytes = 0;
@@ -65,33 +59,35 @@ export class Room {
     this.wanted.untilMs = 0;
   }
 
-  waitFor(ino: bigint, bytes: number, options: RoomOptions = {}): Refusal {
-    if (options.keptFreeOf !== undefined) return FULL;
+  waitFor(ino: bigint, bytes: number, options: RoomOptions = { purpose: 'command' }): Refusal {
+    const { claim } = PURPOSES[options.purpose];
+    if (claim === 'queued') return FULL;
 
-    const [user, { isWanted }] = [this.blockedUser(ino, options), options];
+    const { isWanted } = options;
+    const user = this.blockedUser(ino, options);
     if (user !== null && isWanted !== undefined) {
       this.turns.noteRefused(user, { bytes, isWanted: () => isWanted(ino) });
     }
 
     const untilMs = this.ctx.clock.monotonicMs() + SPACE_WANTED_MS;
-    if (options.isRepair === true) this.forRepair = { bytes, untilMs };
+    if (claim === 'idle') this.forRepair = { bytes, untilMs };
     else if (bytes >= this.blockedBytes) this.wanted = { ino, bytes, untilMs };
     return FULL;
   }
 
   /** @returns why there is no room, or null */
   async check(ino: bigint, bytes: number, options: RoomOptions): Promise<Refusal | null> {
-    if (options.speculative === true) return this.checkSpeculative(bytes, options);
+    if (isSpeculative(options)) return this.checkSpeculative(bytes, options);
 
-    if (options.keptFreeOf !== undefined) {
+    if (options.purpose === 'request') {
       const { leftBytes } = await this.spaceAfter(bytes);
       return leftBytes < Math.max(options.keptFreeOf(ino), this.wantedBytes) ? FULL : null;
     }
 
-    // A small urgent stage just tries: that is faster than querying the free space. On a full
+    // A waiter's small stage just tries: that is faster than querying the free space. On a full
     // device, each attempt would download its data again.
     const user = this.blockedUser(ino, options);
-    const isSmall = options.urgent === true && bytes <= this.ctx.tuning.smallBytes;
+    const isSmall = options.purpose === 'waiter' && bytes <= this.ctx.tuning.smallBytes;
     if (!isSmall || this.wantedBytes > 0 || this.bytesBefore(user) > 0) {
       const { freeBytes } = await this.ctx.volume.space();
       const leftBytes = freeBytes - this.reservedBytes - bytes - this.bytesBefore(user);
@@ -111,7 +107,7 @@ export class Room {
     const { totalBytes, leftBytes } = await this.spaceAfter(bytes);
 
     // Above the high watermark, the release pass frees idle files in exchange.
-    const mayExceed = options.isReadAhead === true &&
+    const mayExceed = PURPOSES[options.purpose].claim === 'exchange' &&
       leftBytes >= Math.max(bytes, totalBytes * UNREAD_FREE_SHARE);
     return mayExceed || 1 - leftBytes / totalBytes < this.ctx.policy.release.high ? null
       : { outcome: 'retry', reason: 'the data device is above the high watermark' };
@@ -129,8 +125,8 @@ export class Room {
   }
 
   /** @returns null for the stages of this process itself, which may be freeing the space */
-  private blockedUser(ino: bigint, { speculative, urgent, user }: RoomOptions): number | null {
-    const isBlocked = urgent === true && speculative !== true && !this.ctx.reading.has(ino);
+  private blockedUser(ino: bigint, { purpose, user }: RoomOptions): number | null {
+    const isBlocked = purpose === 'waiter' && !this.ctx.reading.has(ino);
     return isBlocked ? user ?? null : null;
   }
 }

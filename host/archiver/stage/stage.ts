@@ -25,6 +25,8 @@ import { FetchClaims } from './claims.js';
 import { clearStageFailures } from './failure_marks.js';
 import { KnownLines } from './known_lines.js';
 import { Pieces } from './pieces.js';
+import type { StagePurpose } from './purpose.js';
+import { PURPOSES, encodePurpose, isSpeculative } from './purpose.js';
 import { ReleaseTurns } from './release_turns.js';
 import { Remote } from './remote.js';
 import { Room } from './room.js';
@@ -52,20 +54,12 @@ export type StageResult =
 
 type Planned = Need[] | StageResult;
 
-export interface StageOptions extends FetchOptions {
-  /** No process is waiting for the data, so stop at the high watermark. */
-  speculative?: boolean;
-  /** With `speculative`: a reader is about to need it, so it may exceed that watermark. */
-  isReadAhead?: boolean;
-  /** An agent needs the data for a new copy. It gets the room of idle files only. */
-  isRepair?: boolean;
+export type StageOptions = StagePurpose & Omit<FetchOptions, 'urgent'> & {
   /** Called when a transfer has its slot and its room. */
   onAdmitted?: () => void;
-  /** For a queued request: the free space that a file must leave. It never demands space. */
-  keptFreeOf?: ((ino: bigint) => number) | undefined;
   /** Polled until the stage ends. The result for a file that is no longer wanted is "retry". */
   isWanted?: (ino: bigint) => boolean;
-}
+};
 
 const DONE: StageResult = { outcome: 'done' };
 const CATALOGUE_UNREAD: StageResult = { outcome: 'retry', reason: UNREACHABLE_TEXT };
@@ -102,7 +96,7 @@ export class StageService {
   }
 
   /** Stages files, sorted by container and offset. */
-  async stageFiles(inos: readonly bigint[], options: StageOptions = {}):
+  async stageFiles(inos: readonly bigint[], options: StageOptions = { purpose: 'command' }):
   Promise<Map<bigint, StageResult>> {
     const results = new Map<bigint, StageResult>();
     const needs: Need[] = [];
@@ -150,7 +144,7 @@ export class StageService {
       if (!Array.isArray(needs) || await this.exceedsDevice(ino, needs)) return;
       let result = DONE;
       for (const need of needs) {
-        result = (await this.stage([need], { isRepair: true })).get(need) ?? DONE;
+        result = (await this.stage([need], { purpose: 'repair' })).get(need) ?? DONE;
         if (result.outcome !== 'done') break;
         polls = 0;
       }
@@ -174,23 +168,22 @@ export class StageService {
 
   /** Whether so much can be staged below the high watermark. */
   async hasSpareRoom(bytes: number): Promise<boolean> {
-    return await this.room.check(0n, bytes, { speculative: true }) === null;
+    return await this.room.check(0n, bytes, { purpose: 'prefetch' }) === null;
   }
 
   /** Stages on this host, or through one that has the drive. */
   stage(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
-    const { isReadAhead, isRepair, isWanted, keptFreeOf, speculative, urgent, user } = options;
+    const { isWanted, user } = options;
     return this.remote.read<Need, StageResult>(needs, {
       isWanted: isWanted && (() => needs.some(({ ino }) => isWanted(ino))),
       here: (some) => this.stageHere(some, options),
       request: async (some) => {
         await this.rememberLines([...new Map(some.map((need) => [need.ino, need])).values()]);
-        const keptFree = keptFreeOf && some.reduce((max, n) => Math.max(max, keptFreeOf(n.ino)), 0);
+        const purpose = encodePurpose(options, some.map(({ ino }) => ino));
         const ranges = some.map((need) =>
           [need.ino, need.segment.offset, need.segment.length, need.window ? 1 : 0]);
         options.onAdmitted?.();
-        return {
-          kind: 'stage', isReadAhead, isRepair, keptFree, speculative, urgent, user, ranges };
+        return { kind: 'stage', ...purpose, user, ranges };
       },
       received: (need, result) => this.noteRemote(need, result),
     });
@@ -210,7 +203,7 @@ export class StageService {
 
   async stageHere(needs: readonly Need[], options: StageOptions): Promise<Map<Need, StageResult>> {
     const results = new Map<Need, StageResult>();
-    const unfetched = await this.fetcher.fetch(needs, this.sink(options, results), options);
+    const unfetched = await this.fetch(needs, options, results);
     await this.stageFromBeforeMerge(unfetched, results, options);
     // Another agent may have made the only copy on a target that a newer policy has added.
     if ([...unfetched.values()].some(({ outcome }) => outcome === 'lost')) {
@@ -221,11 +214,17 @@ export class StageService {
     }
     const starved = needs.filter((need) => need.ino === this.room.wantedIno);
     const isServed = starved.length > 0 && starved.every((need) => results.get(need) === DONE);
-    if (isServed && options.speculative !== true) this.room.endDemand();
+    if (isServed && !isSpeculative(options)) this.room.endDemand();
 
     const marked = new Set(needs.filter((need) => need.hasFailed).map((need) => need.ino));
     if (marked.size > 0) await clearStageFailures(this.ctx, [...marked]);
     return results;
+  }
+
+  private fetch(needs: readonly Need[], options: StageOptions, results: Map<Need, StageResult>):
+  Promise<Map<Need, Unfetched>> {
+    const urgent = PURPOSES[options.purpose].isUrgent;
+    return this.fetcher.fetch(needs, this.sink(options, results), { urgent, ...options });
   }
 
   /** Tries the earlier container of lost segments, and moves those with another outcome. */
@@ -240,8 +239,7 @@ export class StageService {
     }
     if (originals.size === 0) return;
     const staged = new Map<Need, StageResult>();
-    const sink = this.sink(options, staged);
-    const left = await this.fetcher.fetch([...originals.keys()], sink, options);
+    const left = await this.fetch([...originals.keys()], options, staged);
     for (const [earlier, need] of originals) {
       const result = left.get(earlier) ?? staged.get(earlier);
       if (result === undefined || result.outcome === 'lost') continue;
@@ -315,7 +313,7 @@ export class StageService {
   }
 
   /** As `volumeFailure`, but finds out which device an ENOSPC is about. */
-  private async writeFailure(e: unknown, ino: bigint, bytes: number, options: StageOptions = {}):
+  private async writeFailure(e: unknown, ino: bigint, bytes: number, options?: StageOptions):
   Promise<StageResult> {
     const { volume } = this.ctx;
     if (!isNoSpace(e)) return this.volumeFailure(e);
@@ -388,7 +386,7 @@ export class StageService {
       options.onAdmitted?.();
 
       // The end of a request changes the file's line.
-      const unchanged = options.keptFreeOf === undefined ? run : [];
+      const unchanged = options.purpose === 'request' ? [] : run;
       await this.room.reserving(bytes, () => this.rememberLines(unchanged).then(transfer));
     })();
     if (first.segment.length > this.ctx.tuning.smallBytes) {

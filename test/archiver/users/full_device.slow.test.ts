@@ -92,7 +92,7 @@ void t.test('two partly staged files do not block each other', async (t) => {
     const stager = new StageService(ctx);
     for (const name of ['a', 'b']) {
       const needs = await stager.plan(s.mount.find(name).ino);
-      if (Array.isArray(needs)) await stager.stage(needs.slice(0, 7), {});
+      if (Array.isArray(needs)) await stager.stage(needs.slice(0, 7), { purpose: 'command' });
     }
   });
   await ask(ALICE, 'stage', 'a', 'b');
