@@ -15,6 +15,7 @@ import { WARNING } from '../disk/advice.js';
 import { makePublicDir } from '../env/os/rundir.js';
 import type { SystemFiles } from '../env/os/system_files.js';
 import { unitNameOf } from '../env/os/systemd.js';
+import { replaceFile } from '../env/os/whole_file.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { ToolIo } from './io.js';
 
@@ -58,16 +59,9 @@ export function recordFields(text: string): Record<string, unknown> {
   }
 }
 
-/** Atomically, also across a power failure. */
+/** A timer and an administrator can write the same record at once. */
 export function writeRecord(path: string, record: object, mode = 0o644): void {
-  const partial = `${path}.${process.pid}.partial`;
-  try {
-    fs.writeFileSync(partial, JSON.stringify(record), { mode, flush: true });
-    fs.chmodSync(partial, mode);
-    fs.renameSync(partial, path);
-  } finally {
-    fs.rmSync(partial, { force: true });
-  }
+  replaceFile(path, JSON.stringify(record), { mode, partial: `${path}.${process.pid}.partial` });
 }
 
 export function readSetupRecord(system: SystemFiles, dir: string): SetupRecord | null {

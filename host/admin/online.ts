@@ -23,7 +23,7 @@ import { readControl, writeControl } from '../env/os/control_access.js';
 import { runInBackground } from '../env/os/priority.js';
 import type { MountInfo } from '../env/os/rundir.js';
 import { controlDirOf, listMounts } from '../env/os/rundir.js';
-import { replaceFile } from '../env/os/whole_file.js';
+import { PUBLIC_VOLATILE, replaceFile } from '../env/os/whole_file.js';
 import { decode } from '../net/messages.js';
 import { ScoutfsError, asScoutfsError } from '../observe/errors.js';
 import { DUMPED, HOLDS_FILE, HOLD_FILE } from '../observe/hold_lines.js';
@@ -193,7 +193,7 @@ export async function recordForDoctor<K extends keyof DumpRecords>(io: ToolIo, m
   name: K, record: DumpRecords[K]): Promise<void> {
   try {
     for (const { ident } of (await mountsOf(meta)).responsive) {
-      replaceFile(dumpRecordPath(ident, name), JSON.stringify(record));
+      replaceFile(dumpRecordPath(ident, name), JSON.stringify(record), PUBLIC_VOLATILE);
     }
   } catch (e) {
     io.err(`${WARNING}doctor will not know about this dump: ${asScoutfsError(e).message}`);

@@ -28,6 +28,7 @@ import { protectFromOomKill } from '../env/os/priority.js';
 import { listMounts } from '../env/os/rundir.js';
 import type { Log, LogLevel } from '../observe/log.js';
 import { openLog } from '../env/open_log.js';
+import { PUBLIC_VOLATILE, replaceFile } from '../env/os/whole_file.js';
 import { LogFile } from '../observe/log_file.js';
 import { asScoutfsError } from '../observe/errors.js';
 import type { StartOptions } from '../super.js';
@@ -56,9 +57,8 @@ function dump(mount: Mount | null): void {
   const c = mount?.counters() ?? null;
   if (c === null) return;
   dumps += 1;
-  const file = join(c.runDir, 'debug_counters');
-  fs.writeFileSync(`${file}.new`, `${JSON.stringify({ nr: dumps, promises, ...c.counters })}\n`);
-  fs.renameSync(`${file}.new`, file);
+  const text = `${JSON.stringify({ nr: dumps, promises, ...c.counters })}\n`;
+  replaceFile(join(c.runDir, 'debug_counters'), text, PUBLIC_VOLATILE);
 }
 
 function stackOf(e: unknown): string {

@@ -10,6 +10,7 @@ import { dirname } from 'node:path';
 import type { Clock } from '../env/clock.js';
 import { timeText } from '../env/clock.js';
 import { lazyBindings, restarting } from '../env/ffi.js';
+import { syncPath } from '../env/os/whole_file.js';
 import { ERRNO, asScoutfsError, errnoName } from '../observe/errors.js';
 import { Failure, InUse } from './errors.js';
 
@@ -58,15 +59,6 @@ export function ifPresentNow<T>(root: string, path: string, read: (path: string)
 
 export function namesIn(dir: string): string[] {
   return (ifPresent(() => fs.readdirSync(dir)) ?? []).filter((name) => !name.startsWith('.'));
-}
-
-export function syncPath(path: string): void {
-  const fd = fs.openSync(path, 'r');
-  try {
-    fs.fsyncSync(fd);
-  } finally {
-    fs.closeSync(fd);
-  }
 }
 
 /** Creates one level only: a deleted index must not come back in part. */

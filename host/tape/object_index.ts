@@ -21,10 +21,11 @@
 import * as fs from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { Clock } from '../env/clock.js';
+import { syncPath } from '../env/os/whole_file.js';
 import type { TapeConfig } from './config.js';
 import { Failure } from './errors.js';
 import {
-  ifPresent, ifPresentNow, makeDirectory, namesIn, saveFile, syncPath, withLock,
+  ifPresent, ifPresentNow, makeDirectory, namesIn, saveFile, withLock,
 } from './files.js';
 import type { Journal } from './format.js';
 import { isName } from './format.js';

@@ -7,8 +7,9 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import type { Range } from '../archiver.js';
+import { syncPath } from '../env/os/whole_file.js';
 import type { TapeContext } from './context.js';
-import { ifPresent, namesIn, syncPath } from './files.js';
+import { ifPresent, namesIn } from './files.js';
 import type { Entry } from './object_index.js';
 import { openCopy, shareFile } from './spool.js';
 

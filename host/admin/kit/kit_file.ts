@@ -18,6 +18,7 @@ import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
+import { createFile, replaceFile } from '../../env/os/whole_file.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
@@ -228,29 +229,10 @@ function replacedKit(path: string, { archiveId, policy }: KitSource): Kit | null
   throw refuse(`is the recovery kit of another archive (${printable(old.archiveId)})`);
 }
 
-function syncPath(path: string): void {
-  const fd = fs.openSync(path, 'r');
-  try {
-    fs.fsyncSync(fd);
-  } finally {
-    fs.closeSync(fd);
-  }
-}
-
-/** @param publish `linkSync` fails if the file exists, and `renameSync` replaces it */
-function writePrivate(path: string, text: string, io: Io,
-  publish: (from: string, to: string) => void): void {
+/** Other hosts may write to the same directory. */
+function writePrivate(path: string, text: string, io: Io, write: typeof replaceFile): void {
   const partial = join(dirname(path), `.scoutfs-kit.${hex16(io.env.random.u64())}.partial`);
-  attempt('write', path, () => {
-    try {
-      fs.writeFileSync(partial, text, { flag: 'wx', mode: 0o600 });
-      syncPath(partial);
-      publish(partial, path);
-    } finally {
-      fs.rmSync(partial, { force: true });
-    }
-    syncPath(dirname(path));
-  });
+  attempt('write', path, () => { write(path, text, { partial }); });
 }
 
 const realOf = (path: string): string => (fs.existsSync(path) ? fs.realpathSync(path) : path);
@@ -286,7 +268,7 @@ export async function writeKit(path: string, source: KitSource,
   decodeKit(encoded.slice(0, KIT_BYTES_MAX), 'the new recovery kit');
   if (path === PIPE) io.write(encoded);
   else if (changed || readText(path) !== encoded || (fs.statSync(path).mode & 0o077) !== 0) {
-    writePrivate(realOf(path), encoded, io, fs.renameSync);
+    writePrivate(realOf(path), encoded, io, replaceFile);
   }
   for (const warning of warnings) io.err(WARNING + warning);
   return { kit, changed, warnings };
@@ -393,7 +375,7 @@ export function installKit(kit: Kit, io: Io & Pick<OutputIo, 'out'>): InstallSte
     } else if (action === 'create') {
       attempt('create', dirname(path),
         () => fs.mkdirSync(dirname(path), { recursive: true, mode: 0o755 }));
-      writePrivate(path, file.text, io, fs.linkSync);
+      writePrivate(path, file.text, io, createFile);
       io.out(`Installed ${printable(path)}.`);
     }
     return { path, action };

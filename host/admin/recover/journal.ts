@@ -11,12 +11,13 @@
  *     its plan was allowed to destroy, or what a new plan would overwrite too
  */
 import * as fs from 'node:fs';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { isSameDevice } from '../../env/device/writers.js';
+import { replaceFile } from '../../env/os/whole_file.js';
 import type { Devices, Setup } from '../setup/plan.js';
-import { partialPathOf, refuse, syncPath } from '../setup/plan.js';
+import { refuse } from '../setup/plan.js';
 import type { ArchiveFacts } from './archive.js';
 import type { Answers, Route } from './decision.js';
 import { occupiedText, overwrittenBy } from './decision.js';
@@ -64,19 +65,9 @@ export interface Journal extends Devices {
 
 export const journalPathOf = ({ configDir }: Setup): string => join(configDir, 'recovery.json');
 
-/** Atomically and durably. By default, only root can read the file. */
-export function replaceDurably(path: string, contents: string | Buffer, mode = 0o600): void {
-  const partial = partialPathOf(path);
-  fs.mkdirSync(dirname(path), { recursive: true });
-  fs.writeFileSync(partial, contents, { mode, flush: true });
-  fs.renameSync(partial, path);
-
-  syncPath(dirname(path));
-  syncPath(dirname(dirname(path)));
-}
-
 export function saveJournal(s: Setup, journal: Journal): void {
-  replaceDurably(journalPathOf(s), `${JSON.stringify({ format: FORMAT, ...journal })}\n`);
+  const text = `${JSON.stringify({ format: FORMAT, ...journal })}\n`;
+  replaceFile(journalPathOf(s), text, { withParents: true });
 }
 
 export function removeJournal(s: Setup): void {

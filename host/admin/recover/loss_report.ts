@@ -11,9 +11,9 @@
  */
 import * as fs from 'node:fs';
 import { dirname } from 'node:path';
+import { syncPath } from '../../env/os/whole_file.js';
 import { printable } from '../../util/text.js';
 import type { ToolIo } from '../io.js';
-import { syncPath } from '../setup/plan.js';
 
 /** Beyond this, a line can appear twice. */
 const REMEMBERED_LINES_MAX = 100_000;

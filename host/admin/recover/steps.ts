@@ -12,6 +12,7 @@ import { timeText } from '../../env/clock.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { escapePath } from '../../env/os/path_bytes.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import { replaceFile } from '../../env/os/whole_file.js';
 import { counted } from '../../util/text.js';
 import { recordKit } from '../kit/kit_file.js';
 import { installKitStep } from '../setup/archive.js';
@@ -23,7 +24,7 @@ import { mountUnitOf, retryUnitOf } from '../units.js';
 import { SITUATIONS, overwrittenBy } from './decision.js';
 import { adoptFiles, noteOpenTips, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';
 import type { Journal } from './journal.js';
-import { removeJournal, replaceDurably, saveJournal } from './journal.js';
+import { removeJournal, saveJournal } from './journal.js';
 import { mountPrivately } from './private_mount.js';
 import { publish } from './publish.js';
 import { repairReportOf, repairReports } from './repair_losses.js';
@@ -142,7 +143,9 @@ function beginJournal(run: Run, found: Survey): void {
 
   // The files that the earlier run's repair has lost may not have been restored yet.
   if (!journal.isRestarted) removeJournal(s);
-  if (losses !== null) replaceDurably(repairReportOf(s, journal.startedMs, 'given'), losses);
+  if (losses !== null) {
+    replaceFile(repairReportOf(s, journal.startedMs, 'given'), losses, { withParents: true });
+  }
   saveJournal(s, journal);
 
   report.add('note', `Recovery of ${s.dir}, begun at ${utcText(journal.startedMs)}.`);

@@ -11,6 +11,7 @@ import * as fs from 'node:fs';
 import { isDeepStrictEqual } from 'node:util';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import type { Device } from '../../env/device.js';
+import { replaceFile } from '../../env/os/whole_file.js';
 import { changeQuorumConfig } from '../../tools/change_quorum_config.js';
 import { checkNoLiveMount } from '../../tools/liveness.js';
 import { mkfs } from '../../tools/mkfs.js';
@@ -27,7 +28,7 @@ import { writeClaim } from './claim.js';
 import { overwrittenBy } from './decision.js';
 import type { Examined } from './devices.js';
 import { examineDevice, runRepair } from './devices.js';
-import { hasOnlySlot, replaceDurably } from './journal.js';
+import { hasOnlySlot } from './journal.js';
 import { mountPrivately, unmountPrivately } from './private_mount.js';
 import { repairReportOf } from './repair_losses.js';
 import type { Run } from './session.js';
@@ -84,7 +85,7 @@ function saveLosses({ s, journal, report }: Run, { losses, notes }: RepairReport
   report.sync();
 
   const path = repairReportOf(s, journal.startedMs, 'json');
-  if (losses.length > 0 && !fs.existsSync(path)) replaceDurably(path, toJson({ losses }));
+  if (losses.length > 0 && !fs.existsSync(path)) replaceFile(path, toJson({ losses }));
 }
 
 async function repair(run: Run): Promise<void> {

@@ -19,6 +19,7 @@ import {
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
+import { createFile, replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { warningLog } from '../archive/effects.js';
@@ -28,14 +29,13 @@ import { targetPaths } from '../archive/target_paths.js';
 import { installKit, planInstall, readKit, recipientsIn, writeKit } from '../kit/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import { callArchive } from '../recover/file_steps.js';
-import { replaceDurably } from '../recover/journal.js';
 import { LossReport } from '../recover/loss_report.js';
 import { SAMPLED_CONTAINERS, verifyTargets, withContextAt } from '../recover/verify.js';
 import { warnOfLocalTargets } from './cluster_storage.js';
 import { isBlockDevice } from './device_names.js';
 import type { Setup, Step } from './plan.js';
 import {
-  call, checkOutside, conflict, createFile, futurePath, isInside, nearestExisting, policyPathOf,
+  call, checkOutside, conflict, futurePath, isInside, nearestExisting, policyPathOf,
   rebuildLogOf, refuse,
 } from './plan.js';
 import type { WantedPolicy } from './policy.js';
@@ -258,7 +258,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
       run: async () => {
         if (found !== null) return;
         await writeKit(kit, { policy: file, archiveId: null, spare }, s.io);
-        await createFile(path, file.text);
+        createFile(path, file.text);
       } },
   ];
   const create: Step[] = [
@@ -300,7 +300,7 @@ async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Prom
   const report = new LossReport(null, s.io);
   const site = { s: { ...s, kit, kitPath }, mount: s.dir, report };
   const saveLog = (): void => {
-    replaceDurably(rebuildLogOf(s, v.fsid), [...report.lines, ''].join('\n'));
+    replaceFile(rebuildLogOf(s, v.fsid), [...report.lines, ''].join('\n'), { withParents: true });
   };
 
   const { status, lines } = await callArchive(site, 'rebuild', [kitPath], { drill })
@@ -338,7 +338,7 @@ export function installKitStep(s: Setup, kit: Kit): Step {
     text: ['Install the keys and the policy of the recovery kit', ...missing].join('\n'),
     run: async () => {
       installKit(kit, { ...s.io, out: () => undefined });
-      if (!fs.existsSync(path)) await createFile(path, withOwnComment(s, kit.text));
+      if (!fs.existsSync(path)) createFile(path, withOwnComment(s, kit.text));
     } };
 }
 

@@ -12,13 +12,13 @@ import { pidPath, readSafe } from '../../env/os/proc.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import { replaceFile } from '../../env/os/whole_file.js';
 import type { FenceDevice } from '../fencing/agent_table.js';
 import { parseAgentTable } from '../fencing/agent_table.js';
 import { checkDevices, tableDigest } from '../fencing/check.js';
 import type { FencedConfig } from '../fencing/config.js';
 import { FENCED_CONFIG_DEFAULT, defaultFencedConfig, loadFencedConfig } from '../fencing/config.js';
 import type { FenceRecord } from '../fencing/records.js';
-import { replaceDurably } from '../recover/journal.js';
 import type { JoinFile } from './join_file.js';
 import { addrsText, sourceAddrs } from './members.js';
 import type { Setup, Step } from './plan.js';
@@ -138,7 +138,7 @@ async function checkSourcesListed(members: readonly number[], hosts: readonly nu
 function nameTableInConfig(): void {
   const path = FENCED_CONFIG_DEFAULT;
   const kept = fs.existsSync(path) ? `${decodeSavedText(fs.readFileSync(path)).trimEnd()}\n` : '';
-  replaceDurably(path, `${kept}SCOUTFS_FENCED_AGENTS=${TABLE_PATH}\n`);
+  replaceFile(path, `${kept}SCOUTFS_FENCED_AGENTS=${TABLE_PATH}\n`, { withParents: true });
 }
 
 /** A failed test stops a change of the cluster, but not the repair of a configured host. */
@@ -162,7 +162,7 @@ export async function planFencing(s: Setup, request: FencingRequest): Promise<Fe
     { name: 'fence_table', text: `Install the table of fence devices as ${path}`,
       isDone: table === installed && config.agentsPath !== '',
       run: async () => {
-        replaceDurably(path, table);
+        replaceFile(path, table, { withParents: true });
         if (config.agentsPath === '') nameTableInConfig();
         await reloadFencing();
       } },

@@ -11,11 +11,12 @@ import { dirname, join } from 'node:path';
 import { META_ADVISED_BYTES } from '../../disk/advice.js';
 import { allocateImage, allocatedBytes, fillHoles } from '../../env/device/reserve.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
+import { createFileWith } from '../../env/os/whole_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
 import { bytesText } from '../../util/text.js';
 import type { Devices, Setup, Step } from './plan.js';
-import { createFileWith, nearestExisting, partialPathOf, refuse } from './plan.js';
+import { nearestExisting, refuse } from './plan.js';
 
 const GIB = 2 ** 30;
 export const DEVICE_BYTES_MIN = 64 * 2 ** 20;
@@ -38,6 +39,8 @@ function freeBytes(path: string): number {
   const { bavail, bsize } = fs.statfsSync(nearestExisting(path));
   return bavail * bsize;
 }
+
+const partialPathOf = (path: string): string => `${path}.setup-partial`;
 
 /** An image can be a symlink to another file system, so the fuller one counts. */
 function roomBytes({ meta, data }: Devices): number {
@@ -97,7 +100,8 @@ function warnSparse(s: Setup, path: string, cause: string): void {
 
 async function reserve(s: Setup, path: string, bytes: number, isNew: boolean): Promise<void> {
   try {
-    if (isNew) await createFileWith(path, (partial) => allocateImage(partial, bytes));
+    const partial = partialPathOf(path);
+    if (isNew) await createFileWith(path, (empty) => allocateImage(empty, bytes), { partial });
     else await fillHoles(path, bytes);
   } catch (e) {
     const cause = strerror(asScoutfsError(e).errno);

@@ -15,6 +15,7 @@ import { isLocalAddr } from '../../env/host_addr.js';
 import { mountAt } from '../../env/os/rundir.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { realSystem } from '../../env/os/system_files.js';
+import { createFile } from '../../env/os/whole_file.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { metaDeviceOf } from '../../mount/fstab.js';
 import { splitElement, splitOptions } from '../../mount/options.js';
@@ -31,7 +32,7 @@ import { checkRoomForMounts, sharedDevicesStep } from './cluster_storage.js';
 import type { JoinFile } from './join_file.js';
 import { addrsOf, addrsText, isLoopback, sourceAddrs } from './members.js';
 import type { Devices, Setup, Step } from './plan.js';
-import { createFile, refuse } from './plan.js';
+import { refuse } from './plan.js';
 import { checkSharedDirectories } from './shared_targets.js';
 import type { VolumePlan } from './volume.js';
 import { superOf } from './volume.js';
@@ -115,7 +116,7 @@ async function keyStep(s: Setup, path: string, text: string): Promise<Step> {
       + `newer, or else run "scoutfs setup ${shellWord(s.dir)}" without --join`);
   }
   return { name: 'cluster_key', text: `Install the cluster key ${path}`, isDone,
-    run: () => createFile(path, text) };
+    run: () => { createFile(path, text); } };
 }
 
 export async function planJoin(s: Setup, v: VolumePlan, entry: FstabEntry | undefined,

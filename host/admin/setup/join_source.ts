@@ -8,13 +8,13 @@ import * as fs from 'node:fs';
 import { readPolicy } from '../../archiver.js';
 import { readSafe } from '../../env/os/proc.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
+import { replaceFile } from '../../env/os/whole_file.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { readPolicyFile } from '../archive/policy_file.js';
 import { hostKit } from '../kit/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import { decodeKit, encodeKit } from '../kit/kit_format.js';
-import { replaceDurably } from '../recover/journal.js';
 import { storedArchive } from './archive.js';
 import { isMountedAt } from './cluster_mount.js';
 import type { FencingPlan } from './fencing.js';
@@ -77,5 +77,5 @@ Promise<Step> {
   // Earlier steps may have to create the files. If they stay missing, this step reports it.
   const isDone = isMountedAt(s.dir) && await contents().catch(() => null) === readSafe(path);
   return { name: 'join_file', text: `Write the join file ${path}`, isDone,
-    run: async () => { replaceDurably(path, await contents()); } };
+    run: async () => { replaceFile(path, await contents(), { withParents: true }); } };
 }

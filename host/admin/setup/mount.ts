@@ -15,6 +15,7 @@ import { decodePath, encodePath } from '../../env/os/path_bytes.js';
 import { readSafe } from '../../env/os/proc.js';
 import { listMounts, mountAt } from '../../env/os/rundir.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import { replaceFile } from '../../env/os/whole_file.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, changedLine, fstabLine, metaDeviceOf, optionOf, parseFstab }
   from '../../mount/fstab.js';
@@ -27,7 +28,7 @@ import { SHUTDOWN_UNIT, mountUnitOf, retryUnitOf, setupUnitOf, supervisorUnitOf 
 import { isBlockDevice } from './device_names.js';
 import { planMountPoint } from './mount_point.js';
 import type { Devices, Setup, Step } from './plan.js';
-import { call, partialPathOf, refuse, syncPath } from './plan.js';
+import { call, refuse } from './plan.js';
 import { renameDumpUnits, unitCommand } from './services.js';
 import type { VolumePlan } from './volume.js';
 import { endPendingMkfs, takenPortAdvice } from './volume.js';
@@ -107,14 +108,7 @@ function addToFstab(s: Setup, line: string): void {
 /** Atomically, because a host with half an fstab does not boot. */
 function replaceFstab(text: string): void {
   const path = fs.realpathSync(FSTAB);
-  const partial = partialPathOf(path);
-  try {
-    fs.writeFileSync(partial, encodePath(text), { mode: fs.statSync(path).mode, flush: true });
-    fs.renameSync(partial, path);
-  } finally {
-    fs.rmSync(partial, { force: true });
-  }
-  syncPath(dirname(path));
+  replaceFile(path, encodePath(text), { mode: fs.statSync(path).mode });
 }
 
 /** Keeps the line as a comment, because an administrator may have written it. */

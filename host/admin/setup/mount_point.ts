@@ -12,11 +12,11 @@ import { FS_IMMUTABLE_FL, addInodeFlag, hasInodeFlag } from '../../env/os/inode_
 import { mountOn, mountTable } from '../../env/os/mount_table.js';
 import { decodePath, encodePath } from '../../env/os/path_bytes.js';
 import { namesSafe } from '../../env/os/proc.js';
+import { syncPath } from '../../env/os/whole_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
 import { shellWord } from '../../util/text.js';
 import type { Setup, Step } from './plan.js';
-import { syncPath } from './plan.js';
 
 /** `doctor` plans this step too. */
 type Site = Pick<Setup, 'dir' | 'warn'>;

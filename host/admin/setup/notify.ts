@@ -8,11 +8,12 @@ import { hostname, userInfo } from 'node:os';
 import { dirname, resolve } from 'node:path';
 import { readSafe } from '../../env/os/proc.js';
 import { SERVICE_PATH, systemctl } from '../../env/os/systemd.js';
+import { replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { checkProgram, deliver } from '../watch/program.js';
 import type { Setup, Step } from './plan.js';
-import { checkOutside, partialPathOf, refuse, syncPath } from './plan.js';
+import { checkOutside, refuse } from './plan.js';
 import { DOCTOR_SERVICE, dropInOf } from './wanted_units.js';
 
 const DROP_IN = dropInOf(DOCTOR_SERVICE);
@@ -47,11 +48,7 @@ async function sendTest({ io }: Setup, program: string): Promise<void> {
 }
 
 async function configure(program: string): Promise<void> {
-  fs.mkdirSync(dirname(DROP_IN), { recursive: true });
-  fs.writeFileSync(partialPathOf(DROP_IN), dropInText(program), { flush: true });
-  fs.renameSync(partialPathOf(DROP_IN), DROP_IN);
-  syncPath(dirname(DROP_IN));
-
+  replaceFile(DROP_IN, dropInText(program), { mode: 0o644, withParents: true });
   await systemctl('daemon-reload');
 }
 

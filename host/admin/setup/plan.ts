@@ -1,9 +1,7 @@
 /**
  * What the parts of `scoutfs setup` share: the request, the steps, and the means to carry them out.
  *
- * Invariants
- *   - planning changes nothing, and derives the steps from the host's present state
- *   - a file gets its name only when it is complete and durable, and never replaces another
+ * Invariant: planning changes nothing, and derives the steps from the host's present state.
  */
 import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
@@ -110,40 +108,6 @@ export function checkOutside({ dir }: Setup, what: string, path: string): void {
 
 export function nearestExisting(path: string): string {
   return fs.existsSync(path) ? path : nearestExisting(dirname(path));
-}
-
-export function syncPath(path: string): void {
-  const fd = fs.openSync(path, 'r');
-  try {
-    fs.fsyncSync(fd);
-  } finally {
-    fs.closeSync(fd);
-  }
-}
-
-export const partialPathOf = (path: string): string => `${path}.setup-partial`;
-
-/** @param fill gets the path of the empty file @throws EEXIST */
-export async function createFileWith(path: string, fill: (partial: string) => Promise<void>,
-  mode = 0o600): Promise<void> {
-  const partial = partialPathOf(path);
-  const top = nearestExisting(dirname(path));
-  fs.mkdirSync(dirname(path), { recursive: true });
-  fs.rmSync(partial, { force: true });
-  try {
-    fs.writeFileSync(partial, '', { flag: 'wx', mode });
-    await fill(partial);
-    syncPath(partial);
-    fs.linkSync(partial, path);
-  } finally {
-    fs.rmSync(partial, { force: true });
-  }
-  for (let at = path; at !== top; at = dirname(at)) syncPath(dirname(at));
-}
-
-/** @throws EEXIST */
-export function createFile(path: string, text: string, mode?: number): Promise<void> {
-  return createFileWith(path, (partial) => fs.promises.writeFile(partial, text), mode);
 }
 
 /** For a file that is only copied. The user who has run sudo may own it. */

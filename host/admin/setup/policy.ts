@@ -11,12 +11,13 @@ import type { PolicyFile, TargetSpec } from '../../archiver.js';
 import { newIdentity, parseIdentities, parseKeys, readCa, readPolicy } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
+import { createFile } from '../../env/os/whole_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { readPolicyFile } from '../archive/policy_file.js';
 import { UsageError } from '../args.js';
 import type { Setup, Step } from './plan.js';
-import { createFile, policyPathOf, readGivenSecret, refuse } from './plan.js';
+import { policyPathOf, readGivenSecret, refuse } from './plan.js';
 
 export interface WantedPolicy {
   file: PolicyFile;
@@ -98,7 +99,7 @@ Promise<{ now: string; later: string; text: string } | undefined> {
     refuse(`${from} differs from ${to}, which is in use: to change that, copy the file over it`);
   }
   steps.push({ name: 'copy', text: `Copy ${from} to ${to}`, isDone,
-    run: () => createFile(to, text) });
+    run: () => { createFile(to, text); } });
   return { now: isDone ? to : from, later: to, text };
 }
 
@@ -108,7 +109,7 @@ Promise<Fields> {
   const isDone = fs.existsSync(identity);
   const [own, recovery] = [newIdentity(s.io.env.random), newIdentity(s.io.env.random)];
   steps.push({ name: 'identity', text: `Create the encryption key ${identity}`, isDone,
-    run: () => createFile(identity, `# public key: ${own.recipient}\n${own.secret}\n`) });
+    run: () => { createFile(identity, `# public key: ${own.recipient}\n${own.secret}\n`); } });
   const earlier = fs.existsSync(policyPathOf(s))
     ? readPolicyFile(policyPathOf(s)).policy.targets[0]?.encrypt?.recipients : undefined;
   if (earlier !== undefined) {

@@ -11,6 +11,7 @@ import { State, StateFiles, awaitsTakeover, openMountedVolume } from '../../arch
 import { namesSafe } from '../../env/os/proc.js';
 import { realSystem } from '../../env/os/system_files.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
+import { createFile } from '../../env/os/whole_file.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
@@ -19,7 +20,7 @@ import { startShutdownUnit } from '../shutdown_guard.js';
 import { SHUTDOWN_UNIT, agentReportAt, mountUnitOf } from '../units.js';
 import { planNotify } from './notify.js';
 import type { Setup, Step } from './plan.js';
-import { call, createFile, refuse } from './plan.js';
+import { call, refuse } from './plan.js';
 import { isDegraded } from './summary.js';
 import type { VolumePlan } from './volume.js';
 import type { VolumeUnits, WantedUnit } from './wanted_units.js';
@@ -129,7 +130,7 @@ function dumpSteps(s: Setup, v: VolumePlan, units: VolumeUnits): Step[] {
         // A `nofail` mount is not ordered before remote-fs.target.
         const text = `[Unit]\nAfter=${mountUnitOf(s.dir)}\n\n`
           + `[Service]\nEnvironment="SCOUTFS_DUMP_OPTIONS=${DUMP_OPTIONS}"\n`;
-        if (!fs.existsSync(dropIn)) await createFile(dropIn, text, 0o644);
+        if (!fs.existsSync(dropIn)) createFile(dropIn, text, { mode: 0o644 });
         await systemctl('daemon-reload');
         await unitCommand('start', service).catch(async (e: unknown) => {
           // A failing target must not prevent the local dumps, or those on other targets.

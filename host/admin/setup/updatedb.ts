@@ -5,10 +5,10 @@
  */
 import * as fs from 'node:fs';
 import { readSafe } from '../../env/os/proc.js';
+import { replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { PRUNED_TYPES, UPDATEDB_CONFIG, prunedTypes, settingPattern } from
   '../doctor/updatedb_check.js';
-import { replaceDurably } from '../recover/journal.js';
 import type { Setup, Step } from './plan.js';
 
 const PRUNEFS = settingPattern('PRUNEFS');
@@ -24,7 +24,7 @@ function extendList(): void {
   const extended = config.replace(PRUNEFS,
     (setting) => `${[setting.slice(0, -1), ...missingTypes(config)].join(' ')}"`);
 
-  replaceDurably(path, Buffer.from(extended, 'latin1'), fs.statSync(path).mode);
+  replaceFile(path, Buffer.from(extended, 'latin1'), { mode: fs.statSync(path).mode });
 }
 
 export function planUpdatedb(s: Setup): Step[] {

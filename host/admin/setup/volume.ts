@@ -27,6 +27,7 @@ import { ipv4String } from '../../env/net.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { readSafe } from '../../env/os/proc.js';
 import { mountAt } from '../../env/os/rundir.js';
+import { createFile, syncPath } from '../../env/os/whole_file.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, metaDeviceOf, parseFstab } from '../../mount/fstab.js';
 import { mkfs, randomFsid, retireVolume } from '../../tools/mkfs.js';
@@ -39,7 +40,7 @@ import { UNSAFE, bestLink, canMove, stableName, usesDevice } from './device_name
 import { DEVICE_BYTES_MIN, imagesIn, planImages } from './images.js';
 import { isClusterVolume, ownSlotNr } from './members.js';
 import type { Devices, Setup, Step } from './plan.js';
-import { checkOutside, createFile, futurePath, refuse, syncPath } from './plan.js';
+import { checkOutside, futurePath, refuse } from './plan.js';
 
 const MIB = 2 ** 20;
 export const LOOPBACK = 0x7f000001;
@@ -254,7 +255,7 @@ async function format(s: Setup, d: Devices, examined: ReadonlyMap<string, Examin
     await retireVolume(meta, data);
     if (pending === null) {
       endPendingMkfs(s);
-      await createFile(pendingPathOf(s), `${fsid} ${d.meta} ${d.data}`);
+      createFile(pendingPathOf(s), `${fsid} ${d.meta} ${d.data}`);
     }
     if (s.args.flag('force') || pending !== null) {
       for (const dev of [meta, data]) await eraseSignatures(s, dev);

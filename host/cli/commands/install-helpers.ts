@@ -21,6 +21,7 @@ import { fileURLToPath } from 'node:url';
 import { UDEV_RULES } from '../../env/device/udev.js';
 import { ownInstallation, stablePath } from '../../env/os/installations.js';
 import { LOG_DIR } from '../../env/os/log_dir.js';
+import { replaceFile } from '../../env/os/whole_file.js';
 import { packageUrl, programUrl } from '../../env/paths.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
@@ -161,12 +162,9 @@ function install(files: readonly Made[]): void {
   for (const f of files) {
     const isNew = ownerOf(f.path) === 'none';
     try {
-      fs.mkdirSync(dirname(f.path), { recursive: true });
-      fs.writeFileSync(`${f.path}.new`, f.text, { mode: f.mode });
-      fs.chmodSync(`${f.path}.new`, f.mode);
-      fs.renameSync(`${f.path}.new`, f.path);
+      replaceFile(f.path, f.text, { mode: f.mode, withParents: true });
     } catch (e) {
-      for (const path of [...made, `${f.path}.new`]) fs.rmSync(path, { force: true });
+      for (const path of made) fs.rmSync(path, { force: true });
       throw failed(f.path, e);
     }
     if (isNew) made.push(f.path);

@@ -5,8 +5,8 @@
  * cuts the power. Creating never overwrites a file. Only key ids are printed.
  */
 import * as fs from 'node:fs';
-import { dirname } from 'node:path';
 import { readSecretFile } from '../../env/os/secret_file.js';
+import { createFile, replaceFile } from '../../env/os/whole_file.js';
 import { ClusterKey, KEYS_MAX, KEY_BYTES, parseKeys } from '../../net/key/cluster_key.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerror } from '../../observe/strerror.js';
@@ -18,21 +18,14 @@ const ACTIONS = ['add', 'retire', 'list'] as const;
 
 function save(path: string, text: string, how: 'create' | 'replace'): void {
   const target = how === 'replace' ? fs.realpathSync(path) : path;
-  const temporary = `${target}.${process.pid}.new`;
+  const partial = `${target}.${process.pid}.new`;
   try {
-    fs.mkdirSync(dirname(target), { recursive: true });
-    fs.writeFileSync(temporary, text, { mode: 0o600, flag: 'wx', flush: true });
-    if (how === 'create') fs.linkSync(temporary, target);
-    else fs.renameSync(temporary, target);
-    const dir = fs.openSync(dirname(target), 'r');
-    fs.fsyncSync(dir);
-    fs.closeSync(dir);
+    if (how === 'create') createFile(target, text, { partial });
+    else replaceFile(target, text, { partial });
   } catch (e) {
     const { errno } = asScoutfsError(e);
     throw errnoError(errno, errno === 'EEXIST' && fs.existsSync(path)
       ? `${path}: exists; to rotate its key, use --add` : `${path}: ${strerror(errno)}`);
-  } finally {
-    if (fs.existsSync(temporary)) fs.unlinkSync(temporary);
   }
 }
 

@@ -43,7 +43,7 @@ export function isUnderSystemd(): boolean {
 function saveRequest(r: MountRequest, ident: string): void {
   const [path, rid] = [requestPathOf(r.dir), listMounts().find((m) => m.ident === ident)?.rid];
   fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
-  replaceFile(path, JSON.stringify({ ...r, deadRid: String(rid ?? 0) }));
+  replaceFile(path, JSON.stringify({ ...r, deadRid: String(rid ?? 0) }), { isVolatile: true });
   removeFile(refusalPathOf(r.dir));
 }
 

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { errnoError } from '../../observe/errors.js';
 import { readSafe } from './proc.js';
 import { recordOf } from './rundir.js';
-import { replaceFile } from './whole_file.js';
+import { PUBLIC_VOLATILE, replaceFile } from './whole_file.js';
 
 /** The name of both files. */
 export const RESTART_FILE = 'restart';
@@ -60,7 +60,8 @@ function parseObject(text: string): object {
 }
 
 export function recordRestart(ident: string, progress: RestartProgress): void {
-  replaceFile(join(recordOf(ident), RESTART_FILE), `${JSON.stringify(progress)}\n`);
+  const text = `${JSON.stringify(progress)}\n`;
+  replaceFile(join(recordOf(ident), RESTART_FILE), text, PUBLIC_VOLATILE);
 }
 
 /** Null if the mount was never restarted. */

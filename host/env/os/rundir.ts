@@ -36,6 +36,7 @@ import { takeDevice } from '../device/locks.js';
 import { lifelongFds } from './exec_self.js';
 import { sendSignal } from './signal.js';
 import { decodePath, encodePath } from './path_bytes.js';
+import { PUBLIC_VOLATILE, replaceFile } from './whole_file.js';
 
 const DEFAULT_ROOT = '/run/scoutfs';
 /** The records' directory; hidden, so that scans for mounts skip it. */
@@ -179,9 +180,8 @@ export function holdsLife(m: MountInfo): boolean | null {
 /** Records a mount's FUSE connection. */
 export function recordConnection(recordDir: string, fuse: FuseMount, isNested: boolean): void {
   const { identity: { minor, mark }, fd } = fuse;
-  writePublicFile(join(recordDir, 'connection.new'),
-    `${minor} ${mark} ${fd}${isNested ? ' nested' : ''}\n`);
-  fs.renameSync(join(recordDir, 'connection.new'), join(recordDir, 'connection'));
+  const text = `${minor} ${mark} ${fd}${isNested ? ' nested' : ''}\n`;
+  replaceFile(join(recordDir, 'connection'), text, PUBLIC_VOLATILE);
 }
 
 /** Makes the directory that a control tree is mounted on. */

@@ -11,9 +11,9 @@ import type { HttpAddress } from '../../env/http_address.js';
 import { httpAddressText } from '../../env/http_address.js';
 import type { HttpReply, HttpServer } from '../../env/http_server.js';
 import { plainReply, serveHttp } from '../../env/http_server.js';
+import { PUBLIC_VOLATILE, removeFile, replaceFile } from '../../env/os/whole_file.js';
 import type { ThreadSelf } from '../../env/thread.js';
 import { threadSelf } from '../../env/thread.js';
-import { removeFile, replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Exposition } from './exposition.js';
 import type { MetricValues } from './table.js';
@@ -121,7 +121,7 @@ class MetricsThread {
   /** Replaces the file atomically. */
   private async writeFiles(file: string): Promise<void> {
     try {
-      replaceFile(file, await this.text());
+      replaceFile(file, await this.text(), PUBLIC_VOLATILE);
       this.fileFails = false;
     } catch (e) {
       if (!this.fileFails) {

@@ -16,6 +16,7 @@ import { hasSuperMagic } from '../../disk/super.js';
 import type { Device } from '../../env/device.js';
 import type { Env } from '../../env/env.js';
 import { O_TMPFILE, canLinkOpenFiles, linkOpenFile } from '../../env/os/tree_calls.js';
+import { syncPath } from '../../env/os/whole_file.js';
 import { scratchDir } from '../../env/scratch.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
@@ -122,15 +123,6 @@ function removeOnSignal(path: string): () => void {
   return () => { for (const s of SIGNALS) process.off(s, stop); };
 }
 
-function syncDirectory(path: string): void {
-  const fd = fs.openSync(path, 'r');
-  try {
-    fs.fsyncSync(fd);
-  } finally {
-    fs.closeSync(fd);
-  }
-}
-
 /** @returns a new file without a name, or -1 if it cannot be created or could not be linked */
 function openUnnamed(dir: string): number {
   try {
@@ -190,7 +182,7 @@ class NewFile {
       // Only a rename replaces an older dump atomically.
       if (this.isUnnamed) await linkOpenFile(this.fd, Buffer.from(this.partial));
       fs.renameSync(this.partial, join(this.dir, name));
-      syncDirectory(this.dir);
+      syncPath(this.dir);
     } catch (e) {
       throw failed(this.shown, 'writing', e);
     }

@@ -1,0 +1,55 @@
+/**
+ * A host file is published whole, with its mode, and only after it has been flushed.
+ */
+import { execFileSync } from 'node:child_process';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import t from 'tap';
+import { createFile, createFileWith, replaceFile } from '../../host/env/os/whole_file.js';
+import { skipWithout } from '../lib/mounted.js';
+import { tempDir } from '../lib/shared.js';
+
+const { dir, remove } = tempDir('whole-file');
+t.teardown(remove);
+
+const MODULE = new URL('../../host/env/os/whole_file.js', import.meta.url).href;
+const modeOf = (path: string): number => fs.statSync(path).mode & 0o777;
+
+/** The flushes and the new names of a call in `dir`, under a strict umask. */
+function trace(call: string): string[] {
+  const script = `process.umask(0o077); (await import('${MODULE}')).${call}`;
+  const output = execFileSync('strace', ['-yqq', '-o', '|cat', '-e', 'trace=/^(fsync|link|rename)',
+    process.execPath, '--input-type=module', '-e', script], { cwd: dir, encoding: 'utf8' });
+
+  return output.trim().split('\n').map((line) => line.replaceAll(fs.realpathSync(dir), '.')
+    .replace(/^fsync\(\d+<(.*)>.*/, 'fsync $1').replace(/^(link|rename).*"(.*)".*/, '$1 $2'));
+}
+
+t.test('flushes and modes', { skip: skipWithout('strace') }, async (t) => {
+  t.strictSame(trace("createFile('a/b/key', 'secret')"),
+    ['fsync .', 'fsync ./a', 'fsync ./a/b/key.scoutfs-partial', 'link a/b/key', 'fsync ./a/b']);
+  t.equal(modeOf(join(dir, 'a/b/key')), 0o600);
+
+  t.strictSame(trace("replaceFile('fstab', 'line', { mode: 0o644 })"),
+    ['fsync ./fstab.scoutfs-partial', 'rename fstab', 'fsync .']);
+  t.equal(modeOf(join(dir, 'fstab')), 0o644, 'the umask does not hide a public file');
+
+  t.strictSame(trace("replaceFile('record', '{}', { isVolatile: true })"), ['rename record']);
+});
+
+t.test('failures and leftovers', async (t) => {
+  const path = join(dir, 'failures/file');
+  t.throws(() => { replaceFile(path, 'first'); }, { code: 'ENOENT' }, 'no directory is made');
+
+  createFile(path, 'first');
+  t.throws(() => { createFile(path, 'second'); }, { code: 'EEXIST' });
+  await t.rejects(createFileWith(`${path}2`, () => Promise.reject(new Error('full'))), /full/);
+  t.equal(fs.readFileSync(path, 'utf8'), 'first');
+  t.strictSame(fs.readdirSync(join(path, '..')), ['file']);
+
+  fs.writeFileSync(`${path}.scoutfs-partial`, 'from a killed run', { mode: 0o644 });
+  replaceFile(path, 'third');
+  t.equal(fs.readFileSync(path, 'utf8'), 'third');
+  t.equal(modeOf(path), 0o600, 'a leftover does not pass on its mode');
+  t.strictSame(fs.readdirSync(join(path, '..')), ['file']);
+});
