@@ -1,9 +1,9 @@
 /**
  * Hosts that boot, lose power and boot again: node1.example.com, node2.example.com and so on.
  *
- * Each runs systemd as process 1 in namespaces of its own, on the network of `NetHosts`, with shared
- * mount propagation. Its disk is an overlay, and survives a power cut; /run, /tmp and /dev do not.
- * /sys and /proc/sys are read-only, so a host cannot reconfigure the machine.
+ * Each runs systemd as process 1 in namespaces of its own, on the network of `NetHosts`, with
+ * shared mount propagation. Its disk is an overlay, and survives a power cut; /run, /tmp and /dev
+ * do not. /sys and /proc/sys are read-only, so a host cannot reconfigure the machine.
  *
  * The default system is this machine's, without Node. It starts only journald, a sandboxed service
  * and the units that a test enables. stock.ts has a whole distribution.
@@ -178,6 +178,9 @@ export class Machine {
 
   /** An ordinary shutdown. */
   async shutDown(): Promise<void> {
+    // Pid 0 means the test's own process group, and the pid of an earlier boot may be in use again.
+    if (!this.isOn || this.initPid === 0) throw new Error(`${this.name} is not running`);
+
     // SIGRTMIN+4 starts poweroff.target irreversibly, as `systemctl poweroff` does.
     execFileSync('bash', ['-c', `kill -RTMIN+4 ${this.initPid}`]);
     await until(() => !this.isOn, `${this.name} has shut down`, COMMAND_TIMEOUT_MS);
