@@ -42,7 +42,8 @@ async function isDaemonsUnit(unit: string): Promise<boolean> {
 
 /** @returns warnings */
 async function detachFromCaller(m: MountInfo): Promise<string[]> {
-  const [unit, scope] = [unitOfProcess(m.pid), `scoutfs-${m.ident}.scope`];
+  const unit = unitOfProcess(m.pid);
+  const scope = `scoutfs-${m.ident}.scope`;
   const isOnHost = linkSafe(pidPath(m.pid, 'ns/mnt')) === linkSafe(pidPath(1, 'ns/mnt'));
   if (unit === '' || unit === scope || !isOnHost || await isDaemonsUnit(unit)) return [];
 
