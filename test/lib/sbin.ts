@@ -1,6 +1,7 @@
 /**
  * A private host for tests of mount(8) and umount(8): a mount namespace with our helpers installed
- * in /sbin, and a private utab. Everything disappears with the namespace.
+ * in /sbin, and a private utab. As under systemd, its mounts are shared, and a sandboxed process
+ * has copies of them. Everything disappears with the namespace.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import type { ChildProcess } from 'node:child_process';
@@ -20,11 +21,13 @@ mkdir -p /run/mount; mount -t tmpfs none /run/mount
 umount -a -c -i -l -t fuse.scoutfs,fuseblk.scoutfs,fuse.scoutfs-control 2>/dev/null || true
 mount -t tmpfs none "$1"; mkdir "$1/new" "$1/work"
 mount -t overlay -o "lowerdir=$sbin,upperdir=$1/new,workdir=$1/work" none "$sbin"
-shift; while [ $# -gt 0 ]; do ln -sf "$2" "$sbin/$1"; shift 2; done`;
+shift; while [ $# -gt 0 ]; do ln -sf "$2" "$sbin/$1"; shift 2; done
+mount --make-rshared /`;
 
 export class PrivateHost {
   private readonly holder: ChildProcess;
   private readonly holderPid: number;
+  private readonly sandboxed: ChildProcess;
 
   constructor(private readonly rig: Rig) {
     this.holder = spawn('unshare', ['-m', '--propagation', 'private', 'sleep', '3600'],
@@ -43,6 +46,10 @@ export class PrivateHost {
       .flatMap(([name, path]) =>
         [name, name.replace('.fuse.', '.fuseblk.')].flatMap((n) => [n, join(repoDir, path)])));
     if (r.status !== 0) throw new Error(`no private /sbin: ${r.err}`);
+
+    this.sandboxed = spawn('nsenter', ['-t', String(this.holderPid), '-m',
+      'unshare', '-m', '--propagation', 'slave', 'sleep', '3600'], { stdio: 'ignore' });
+    this.sandboxed.unref();
   }
 
   /** Runs a script in the namespace. */
@@ -76,6 +83,7 @@ export class PrivateHost {
 
   end(): void {
     this.rig.kill();
+    this.sandboxed.kill('SIGKILL');
     this.holder.kill('SIGKILL');
   }
 }

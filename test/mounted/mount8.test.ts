@@ -171,7 +171,8 @@ t.test('stacked and multiple mount points', { skip }, async (tt) => {
   tt.equal(host.must('ls "$1" "$2"', rig.mnt, other).includes('below'), true, 'what was below');
   const pid = rig.daemonPid;
   tt.not(pid, 0, 'the other place is served on');
-  host.must('mount --move "$1" "$2"', other, moved);
+  // The kernel moves no mount out of a shared one.
+  host.must('mount --make-rprivate /; mount --move "$1" "$2"', other, moved);
   tt.match(host.sh('exec 5<"$1/file"; umount "$1"; exit $?', moved),
     { status: 32, err: /is in use: bash \(process \d+\) has .*moved\/file open/ });
   host.must('umount "$1"', moved);
