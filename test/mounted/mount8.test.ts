@@ -160,8 +160,10 @@ t.test('atime', { skip }, async (tt) => {
 
 t.test('stacked and multiple mount points', { skip }, async (tt) => {
   const { rig, host } = await volumeOnHost(tt, 'places');
-  const [other, moved] = [join(rig.dir, 'other'), join(rig.dir, 'moved')];
-  for (const dir of [other, moved]) fs.mkdirSync(dir);
+  const [other, moved] = [join(rig.dir, 'private/other'), join(rig.dir, 'private/moved')];
+  for (const dir of [other, moved]) fs.mkdirSync(dir, { recursive: true });
+  // The kernel moves no mount out of a shared one.
+  host.must('mount --bind --make-private "$1" "$1"', join(rig.dir, 'private'));
   host.must('touch "$1/below"; mount --bind "$1" "$1"', rig.mnt);
   host.mount();
   tt.equal(host.must('ls "$1"', rig.mnt), '', 'on top of another mount');
@@ -171,8 +173,7 @@ t.test('stacked and multiple mount points', { skip }, async (tt) => {
   tt.equal(host.must('ls "$1" "$2"', rig.mnt, other).includes('below'), true, 'what was below');
   const pid = rig.daemonPid;
   tt.not(pid, 0, 'the other place is served on');
-  // The kernel moves no mount out of a shared one.
-  host.must('mount --make-rprivate /; mount --move "$1" "$2"', other, moved);
+  host.must('mount --move "$1" "$2"', other, moved);
   tt.match(host.sh('exec 5<"$1/file"; umount "$1"; exit $?', moved),
     { status: 32, err: /is in use: bash \(process \d+\) has .*moved\/file open/ });
   host.must('umount "$1"', moved);

@@ -57,7 +57,7 @@ export async function remount(clock: Clock, source: string, path: string, option
     if (users.length === 0) throw e;
     throw errnoError('EBUSY', `${path} is open for writing: ${listed(users)}`);
   }
-  const warnings = !wanted.readOnly || await commitAll(dir, null, clock) ? []
+  const warnings = !wanted.readOnly || await commitAll(dir, null, clock) === 'done' ? []
     : [`${path} is read-only, but not everything could be committed: see the daemon's log`];
   if (wanted.noStage === true) {
     const shown = await readControl(controlDirOf(m.ident), ['options']);

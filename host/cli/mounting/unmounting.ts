@@ -49,6 +49,9 @@ export interface Unmounting {
   print(line: string): void;
 }
 
+/** The sync(1) of GNU and of uutils exits with 0 or 1. */
+const NO_PATH_STATUS = 3;
+
 /**
  * Syncs through the first directory among its arguments, or else the first regular file. A
  * bind-mounted socket, FIFO or device cannot be fsynced, and the fsync of a file would consume a
@@ -57,7 +60,7 @@ export interface Unmounting {
 const COMMIT_SCRIPT = `for type in -d -f; do for p; do
   d=$(printf "$p/"); d=\${d%/}; [ $type "$d" ] || continue
   sync -f "$d"; status=$?; sync -d "$d" && exit $status; exit 1
-done; done; exit 1`;
+done; done; exit ${NO_PATH_STATUS}`;
 
 /** The mount point, and the others of its file system that are not covered by another mount. */
 function pathsTo(dir: string): string[] {
@@ -71,9 +74,10 @@ function pathsTo(dir: string): string[] {
  * Writes back the kernel's dirty pages and commits: syncfs(2), then fdatasync(2). Without an
  * option, the sync(1) of uutils calls sync(2), which reports no error.
  * @param dir a mount point, which may be a file
- * @returns whether both succeeded in time
+ * @returns 'done' if both succeeded in time; 'no path' if only special files are mounted
  */
-export function commitAll(dir: string, limitMs: number | null, clock: Clock): Promise<boolean> {
+export function commitAll(dir: string, limitMs: number | null, clock: Clock):
+Promise<'done' | 'failed' | 'no path'> {
   // Node passes only UTF-8 as arguments, so printf restores the path from octal escapes.
   const escaped = pathsTo(dir)
     .map((path) => [...encodePath(path)].map((byte) => `\\${byte.toString(8)}`).join(''));
@@ -84,12 +88,13 @@ export function commitAll(dir: string, limitMs: number | null, clock: Clock): Pr
     const timer = limitMs === null ? null : clock.after(limitMs, () => {
       if (child.pid !== undefined) sendSignal(-child.pid, 'SIGKILL');
       child.unref();
-      resolve(false);
+      resolve('failed');
     });
-    child.on('error', () => { resolve(false); });
+    child.on('error', () => { resolve('failed'); });
     child.on('close', (status) => {
       timer?.cancel();
-      resolve(status === 0);
+      if (status === NO_PATH_STATUS) resolve('no path');
+      else resolve(status === 0 ? 'done' : 'failed');
     });
   });
 }
@@ -168,10 +173,12 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   const hasOverlay =
     mountTable().some((e) => e.type === 'overlay' && unescapePath(e.superOptions).includes(u.dir));
   const needsCommit = u.abort !== true && (others.length > 0 || users.length > 0 || hasOverlay);
-  const hasFailed = needsCommit && !await wait.during(
+  const commit = !needsCommit ? 'skipped' : await wait.during(
     commitAll(u.dir, u.lazy ? HURRIED_COMMIT_MS : u.timeoutMs, clock), COMMITS, () => undefined);
   // A lazy unmount is the way to detach an unresponsive mount, so it succeeds anyway.
-  if (hasFailed && u.lazy) u.print(`${u.dir}: not everything could be committed before unmounting`);
+  if (u.lazy && needsCommit && commit !== 'done') {
+    u.print(`${u.dir}: not everything could be committed before unmounting`);
+  }
   await detachStoppingAgents(clock, m, u, wait);
 
   const remaining = await remainingUse(clock, m, u);
@@ -184,8 +191,8 @@ export async function unmountVolume(clock: Clock, m: MountInfo, u: Unmounting): 
   }
 
   const rest = remaining?.length ? `the volume is still ${listed(remaining)}` : null;
-  const isUnexpectedlyHeld = remaining !== null && !needsCommit && u.abort !== true;
-  if ((hasFailed || isUnexpectedlyHeld) && !u.lazy) {
+  const isUncommitted = remaining === null ? commit === 'failed' : commit !== 'done';
+  if (isUncommitted && !u.lazy && u.abort !== true) {
     throw errnoError('EIO', `${u.dir}: unmounted, but not everything could be committed: see the ` +
       `daemon's log${rest === null ? '' : `, and unmount the rest; ${rest}`}`);
   }
