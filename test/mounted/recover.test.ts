@@ -30,7 +30,12 @@ t.test('the data device is lost, with a file that had no copy', { skip }, async 
     echo uncopied >$DIR/uncopied; echo more >>$DIR/private/key
     chmod 600 $DIR/private/key; chown 5 $DIR/private/key; ln $DIR/private/key $DIR/keylink
     rm $DIR/project/deleted; echo other >$DIR/project/deleted; chown 7 $DIR/project/deleted
-    scoutfs umount $DIR; blank data
+    unshare --mount sleep 900 & container=$!
+    until [ $(cat /proc/$container/comm) = sleep ]; do sleep 0.1; done
+    umount $DIR
+    recover 1 $KIT $DIR; says "still mounted in the mount namespace of sleep"
+    kill $container; while [ -n "$(ls /run/scoutfs/.mounts)" ]; do sleep 0.1; done
+    blank data
 
     recover 4 $KIT $DIR; says 'What will be lost'
     reports '^loss: /uncopied'

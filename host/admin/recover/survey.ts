@@ -11,7 +11,9 @@ import { BLOCK_LG_SIZE } from '../../core/format.js';
 import { isSameDevice } from '../../env/device/writers.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { mountOn } from '../../env/os/mount_table.js';
+import { listed, otherMounts } from '../../env/os/mount_users.js';
 import { readSafe } from '../../env/os/proc.js';
+import type { MountInfo } from '../../env/os/rundir.js';
 import { listMounts, mountAt } from '../../env/os/rundir.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
@@ -84,6 +86,18 @@ function answersOf({ args }: Request, earlier: Answers | undefined): Answers {
   };
 }
 
+function refuseMounted({ connection, dataDevice, ident, mountPoint }: MountInfo): never {
+  if (connection === null || mountAt(mountPoint)?.ident === ident) {
+    refuse(`${dataDevice} is mounted on ${mountPoint}: to recover it, first run "scoutfs umount ${
+      shellWord(mountPoint)}"`);
+  }
+
+  const others = otherMounts(connection.minor, null).map(({ text }) => text);
+  const use = others.length > 0 ? listed(others) : 'in use';
+  refuse(`${dataDevice} has left ${mountPoint}, but is still ${use}: to recover it, first end the `
+    + 'processes and containers that use it');
+}
+
 /** @returns whether the volume is mounted on its mount point */
 async function checkMounts(s: Request, d: Devices, { fstab, mount }: Pick<Found, 'fstab' | 'mount'>,
   journal: Journal | null): Promise<boolean> {
@@ -94,10 +108,7 @@ async function checkMounts(s: Request, d: Devices, { fstab, mount }: Pick<Found,
   const user = listMounts().find((m) => m.alive && m.mountPoint !== mount &&
     (m.mountPoint === s.dir || isSameDevice(m.metaDevice, d.meta) ||
       isSameDevice(m.dataDevice, d.data)));
-  if (user !== undefined) {
-    refuse(`${user.dataDevice} is mounted on ${user.mountPoint}: to recover it, first run "scoutfs `
-      + `umount ${shellWord(user.mountPoint)}"`);
-  }
+  if (user !== undefined) refuseMounted(user);
 
   if (mountOn(mount) === null) await checkMountPoint(s, d, fstab.some(({ dir }) => dir === s.dir));
   return false;
