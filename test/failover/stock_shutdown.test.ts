@@ -15,6 +15,7 @@ const READ_RELEASED = 'seq 100000 | cmp - cold';
 const FORGET_LOGS = 'journalctl -q --rotate --vacuum-size=1; : >/var/log/scoutfs/scoutfs.log';
 const OTHER = '/dev/mapper/other';
 const OTHER_OPTIONS = `metadev_path=${OTHER}.meta,quorum_slot_nr=0`;
+const DEPENDENT_OPTIONS = '_netdev,nofail,x-systemd.requires-mounts-for=/mnt/archive';
 
 /** The target is a FUSE mount whose daemon belongs to its mount unit. */
 const SET_UP = `apt-get install -y ./old/*.deb; mkdir /nas /backup /mnt/{other,client,bound,image}
@@ -90,6 +91,14 @@ t.test('shutdown', { skip }, async (t) => {
       'active');
   });
 
+  await t.test('a change of the runlevel keeps the agent and the supervisor', async (t) => {
+    await host.run(`${release('cold')}; systemctl isolate multi-user.target`);
+
+    const states = 'systemctl is-active scoutfs-{archive,supervisor}@mnt-archive || :';
+    t.equal(await host.run(states), 'active\nactive');
+    await t.resolves(host.run('seq 100000 | timeout 60 cmp - /mnt/archive/cold'));
+  });
+
   await t.test('a forking service keeps its daemon', async (t) => {
     await host.run(`systemd-run -u own -p Type=forking \\
       scoutfs mount -o ${OTHER_OPTIONS} ${OTHER}.data /mnt/other; mountpoint /mnt/other`);
@@ -139,6 +148,19 @@ t.test('shutdown', { skip }, async (t) => {
     t.notMatch(await host.run(FAILURES), /fenc/);
     t.equal(await host.run('cat vpn.saw store.saw'), '', 'what it needs stops after the volume');
     await t.resolves(host.run('seq 100000 | cmp - share.read'), 'a dependent has had the agent');
+  });
+
+  await t.test('an image in fstab, with the options that the manual gives', async (t) => {
+    await host.run(`echo /mnt/archive/listed /mnt/image ext4 loop,${DEPENDENT_OPTIONS} >>/etc/fstab
+      mkfs.ext4 -q /mnt/archive/listed 16M; systemctl daemon-reload; systemctl start mnt-image.mount
+      ${startJob('login', 'echo last >/mnt/image/file')}`);
+    await reboot();
+
+    await host.until('mountpoint /mnt/image');
+    t.equal(await host.run('cat /mnt/image/file'), 'last');
+    t.equal(await host.run(FAILURES), '');
+    await host.run(`systemctl stop mnt-image.mount
+      sed -i /listed/d /etc/fstab; systemctl daemon-reload`);
   });
 
   await t.test('a dead target', async (t) => {
