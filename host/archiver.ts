@@ -107,10 +107,12 @@ export { UserAccess } from './archiver/restore/user/user_access.js';
 export { DIFFERS } from './archiver/stage/conflict.js';
 export { jumpText } from './archiver/state/elapsed.js';
 export { PIN_REVOKED, readPins, unexpired, whyPinned } from './archiver/state/file_pins.js';
+export { STATE } from './archiver/state/keys.js';
 export { CONFLICT, FAILED, readConflict, readRecords, recordFor, recordName }
   from './archiver/state/record.js';
 export { NOT_INITIALIZED, State } from './archiver/state/state.js';
 export { openTipsOf, readTenure, writeTenure } from './archiver/state/tenure.js';
+export { ON_ROOT } from './archiver/state/xattrs.js';
 export { Stats } from './archiver/stats.js';
 export { Stop, isFatal } from './archiver/stop.js';
 export type { Effects, Mode } from './archiver/store/context.js';

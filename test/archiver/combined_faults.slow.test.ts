@@ -2,6 +2,7 @@
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { findEarlier } from '../../host/archiver/catalogue/earlier.js';
+import { STATE } from '../../host/archiver/state/keys.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { verifyOnline } from '../../host/archiver/stage/conflict.js';
@@ -479,11 +480,12 @@ void t.test("rescans continue after another agent's save has moved the cursor ba
   const tuning = { ...effects.tuning, rescanMs: 3 * MINUTE_MS };
   void runAgent({ ...effects, tuning }, new Stop(s.clock));
   const started = (): Promise<unknown> =>
-    s.with(async ({ state }) => (await state.get('rescan'))?.['started']);
+    s.with(async ({ state }) => (await state.get(STATE.rescan))?.started);
   await s.clock.advance(MINUTE_MS);
   const first = await started();
+  const cursor = STATE.cursor.of('rescan');
   await s.with(async ({ state }) =>
-    state.set('cursor.rescan', { ...await state.get('cursor.rescan'), shares: [] }));
+    state.set(cursor, { ...await state.get(cursor), shares: [] }));
   await s.clock.advance(3 * MINUTE_MS);
   t.not(await started(), first);
 });

@@ -192,12 +192,12 @@ t.test('the keys of unrelated profiles do not enter a kit unnoticed', async (t) 
 
 t.test('new access keys outdate a kit, unless they are temporary', async (t) => {
   for (const token of ['', 'session_token=t']) {
-    const [host, state] = [new Host(), new Map<string, object>()];
+    const [host, state] = [new Host(), new Map<object, object>()];
     put(host.keys, `key_id=a\nsecret_key=b\n${token}`);
     const { kit } = await host.write();
     const ctx = { policy: kit.policy, effects: { process: { host: 'h' } }, state: {
-      get: async (key: string) => state.get(key),
-      set: async (key: string, value: object) => state.set(key, value),
+      get: async (key: object) => state.get(key),
+      set: async (key: object, value: object) => state.set(key, value),
     } } as unknown as Context;
     await recordKit(ctx, kit);
     put(host.keys, `key_id=c\nsecret_key=d\n${token}`);

@@ -4,6 +4,7 @@ import { checkPolicyChange, forgetTarget, storePolicy }
   from '../../host/archiver/commands/setup.js';
 import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import { permitWithoutChange } from '../../host/archiver/policy/permit.js';
+import { STATE } from '../../host/archiver/state/keys.js';
 import { DEAD } from '../../host/archiver/state/ledger.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import type { MemoryTarget } from './memory_target.js';
@@ -43,7 +44,8 @@ void t.test('no call replaces a policy without a survey', async (t) => {
   const permit = permitWithoutChange(ONE);
   await t.rejects(s.with(({ state }) => state.setPolicy(permit)), /different policy/);
   await t.rejects(s.with((ctx) => ctx.state.initialize(ctx.archive, permit)), /different policy/);
-  await t.rejects(s.with(({ state }) => state.set('policy', { text: ONE })), /needs a permit/);
+  await t.rejects(s.with(({ state }) => state.set(STATE.policy, { text: ONE })),
+    /needs a permit/);
   t.equal(await s.with(({ state }) => state.policyText()), TWO);
 });
 
@@ -214,7 +216,7 @@ void t.test('a target that was adopted under a wrong name can get its name back'
   s.effects = (volume) => ({ ...effects(volume), openTarget: ({ name }) =>
     Object.assign(Object.create(s.near) as MemoryTarget, { name }) });
   await s.with(async ({ state }) => {
-    await state.remove('policy');
+    await state.remove(STATE.policy);
     await state.setPolicy(permitWithoutChange(ONE.replaceAll('near', 'wrong')));
   });
 

@@ -3,6 +3,7 @@ import t from 'tap';
 import { FileCommands } from '../../host/archiver/commands/file_commands.js';
 import { keepChange } from '../../host/archiver/commands/keep_change.js';
 import { forgetTarget } from '../../host/archiver/commands/setup.js';
+import { STATE } from '../../host/archiver/state/keys.js';
 import { LedgerCache, inspect, protectionOf } from '../../host/archiver/store/inspect.js';
 import { copiesOn, verifyCopy } from '../../host/archiver/store/verify.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
@@ -126,7 +127,7 @@ void t.test('so does one whose ledger is lost, or whose forget was interrupted',
     await forget(s);
     await runEvery(s, DAY_MS, 1);
     if (fault === 'ledger') s.mount.unlink(firstLedger(s));
-    else await s.with(({ state }) => state.remove('forgotten.near'));
+    else await s.with(({ state }) => state.remove(STATE.forgotten.of('near')));
     for (const key of s.containers(s.far)) s.far.objects.delete(key);
 
     await t.rejects(s.setPolicy(ONLY_FAR + FOREVER), /only copy of 1 version/, fault);

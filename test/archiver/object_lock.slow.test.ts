@@ -4,6 +4,7 @@ import { initArchive, readPolicy } from '../../host/archiver/commands/setup.js';
 import { recordOwner } from '../../host/archiver/keeper/owner_renewal.js';
 import { policyWarnings } from '../../host/archiver/policy/warnings.js';
 import { extendDueLocks } from '../../host/archiver/reclaim/object_lock.js';
+import { STATE } from '../../host/archiver/state/keys.js';
 import type { Effects } from '../../host/archiver/store/context.js';
 import { openTarget } from '../../host/archiver/targets/open.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
@@ -212,8 +213,8 @@ t.test('the first pass after an upgrade locks what 0.4.0 has left unlocked', asy
     Object.assign(version, { mode: '', untilMs: 0 });
   }
   const terms = JSON.stringify(['http://127.0.0.1/bucket', { periodMs: 8 * DAY_MS, mode: 'COMPLIANCE' }]);
-  await s.with((ctx) =>
-    ctx.state.set('locks.near', { terms, at: ctx.now(), after: null, failed: [], skipped: 0 }));
+  await s.with((ctx) => ctx.state.set(STATE.locks.of('near'),
+    { terms, at: ctx.now(), after: null, failed: [], skipped: 0 }));
 
   await s.once();
   s.bucket.wipe();

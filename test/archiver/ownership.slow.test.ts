@@ -6,10 +6,11 @@ import { StateFiles } from '../../host/archiver/catalogue/state.js';
 import { readPolicy } from '../../host/archiver/commands/setup.js';
 import { rebuild } from '../../host/archiver/recovery/rebuild.js';
 import { Recovery } from '../../host/archiver/restore/recovery.js';
+import { STATE } from '../../host/archiver/state/keys.js';
 import { Stop } from '../../host/archiver/stop.js';
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { SPARE_DIR, STATE_FILE } from '../../host/archiver/volume/state_paths.js';
-import { ARC } from '../../host/observe/archive/stored.js';
+import { ARC, encodeJson } from '../../host/observe/archive/stored.js';
 import { memoryScratch } from './catalogue/oracle.js';
 import { adoptIn, takeover, treeOf } from './restore/site.js';
 import type { Scene } from './scene.js';
@@ -180,7 +181,8 @@ void t.test('a policy that a running older agent cannot follow is refused', asyn
   await t.rejects(s.setPolicy(`${POLICY}max_delay: 1h`), /agent on h2.*'max_delay'/);
   await t.rejects(s.setPolicy(POLICY.replace('1h', '1m')), /shorter 'keep' at once/);
   await s.clock.advance(2 * MINUTE_MS);
-  await s.with((ctx) => ctx.state.set('once', { host: 'h3', at: ctx.now() }));
+  await s.with((ctx) =>
+    ctx.state.file.setXattr(STATE.once.xattr, encodeJson({ host: 'h3', at: ctx.now() })));
   await t.rejects(s.setPolicy(POLICY.replace('1h', '1m')), /'run --once', on h3/);
   await s.setPolicy(`${POLICY}max_delay: 1h`);
   await s.once();

@@ -1,6 +1,7 @@
 /** The release pass on a volume where few inodes can be released. A batch has 20 inodes here. */
 import t from 'tap';
 import { initArchive, readPolicy } from '../../host/archiver/commands/setup.js';
+import { STATE } from '../../host/archiver/state/keys.js';
 import { ReleaseGaps } from '../../host/archiver/state/release_gaps.js';
 import { HOUR_MS, MINUTE_MS, SECOND_MS } from '../../host/archiver/tuning.js';
 import { errnoOf } from '../lib/server.js';
@@ -65,7 +66,8 @@ async function writeWhenFull(s: Scene, volume: SimVolume, limitMs: number): Prom
 }
 
 /** As in a volume of an earlier release. */
-const forgetGaps = (s: Scene): Promise<boolean> => s.with((ctx) => ctx.state.remove('gaps'));
+const forgetGaps = (s: Scene): Promise<boolean> =>
+  s.with((ctx) => ctx.state.remove(STATE.gaps));
 
 void t.test('the oldest file is found between long runs of others', async (t) => {
   const s = await start();
@@ -135,7 +137,7 @@ void t.test('the largest gaps are kept, and fit into their xattr', async (t) => 
       gaps.add(at(2 * nr + 1), nr === 700 ? 7e9 : 1e9);
     }
     await gaps.save(ctx.state);
-    return ctx.state.get('gaps');
+    return ctx.state.file.getXattr(STATE.gaps.xattr);
   });
-  t.match(JSON.stringify(stored), ',7000000000]');
+  t.match(String(stored), ',7000000000]');
 });

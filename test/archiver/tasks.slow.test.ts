@@ -2,7 +2,7 @@
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { Stop } from '../../host/archiver/stop.js';
-import type { TaskTimes } from '../../host/archiver/store/heartbeat.js';
+import type { TaskTimes } from '../../host/archiver/state/heartbeat.js';
 import { HOUR_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { problemsOf } from '../../host/cli/archive/status.js';
 import { TASK_NAMES } from '../../host/observe/archive/tasks.js';

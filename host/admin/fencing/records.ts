@@ -11,7 +11,8 @@ import { Core } from '../../core/core.js';
 import { readOfflineSuper } from '../../disk/super.js';
 import type { Env } from '../../env/env.js';
 import { ipv4String } from '../../env/net.js';
-import { STATE_FILE } from '../../observe/archive/state_dir.js';
+import type { FenceRecord } from '../../observe/archive/state_dir.js';
+import { STATE_FILE, fenceRecordOf } from '../../observe/archive/state_dir.js';
 import { ARC, decodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { readMountedClients } from '../../server/mounted_clients.js';
@@ -19,16 +20,7 @@ import { forReading, withDevice } from '../../tools/with_devices.js';
 
 const CORE_MEMORY_BYTES = 16 * 1024 * 1024;
 
-export interface FenceRecord {
-  /** The addresses in the table. */
-  hosts: number[];
-  /** Those of them for which a device has reported that the power is off. */
-  off: number[];
-  /** Of the devices that the table assigns to the hosts. */
-  digest: string;
-}
-
-export const recordNameOf = (member: number): string => `fence.${ipv4String(member)}`;
+export type { FenceRecord };
 
 /** By member. One that has never completed `setup` has no entry. */
 export async function fenceRecords(dir: string, members: readonly number[]):
@@ -40,14 +32,12 @@ Promise<Map<number, FenceRecord>> {
 
   const records = new Map<number, FenceRecord>();
   for (const member of members) {
-    const name = ARC + recordNameOf(member);
+    const name = `${ARC}fence.${ipv4String(member)}`;
     const value = await file?.getXattr(name);
     if (value == null) continue;
 
-    const { hosts, off, digest } = decodeJson(value, name);
-    if (!Array.isArray(hosts) || typeof digest !== 'string') continue;
-    records.set(member,
-      { hosts: hosts.map(Number), off: Array.isArray(off) ? off.map(Number) : [], digest });
+    const record = fenceRecordOf(decodeJson(value, name));
+    if (record !== undefined) records.set(member, record);
   }
   return records;
 }

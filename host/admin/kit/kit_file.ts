@@ -13,7 +13,8 @@ import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import type { Context, Policy, PolicyFile, TargetSpec } from '../../archiver.js';
-import { parseIdentities, parseKeys, profilesIn, readCa, readPolicy } from '../../archiver.js';
+import { STATE, parseIdentities, parseKeys, profilesIn, readCa, readPolicy }
+  from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
@@ -309,9 +310,9 @@ function digestOf({ targets }: Policy, files: readonly KitFile[]): string {
  */
 export async function recordKit(ctx: Context, kit: Kit, files = kit.files): Promise<string[]> {
   const own = recipientsIn(kit);
-  const known = [own, (await ctx.state.get('kit'))?.['keys']].flat();
+  const known = [own, (await ctx.state.get(STATE.kit))?.keys].flat();
   const keys = [...new Set(ctx.policy.targets.flatMap(keysOf))].filter((k) => known.includes(k));
-  await ctx.state.set('kit', { at: kit.createdMs, host: ctx.effects.process.host,
+  await ctx.state.set(STATE.kit, { at: kit.createdMs, host: ctx.effects.process.host,
     policy: ctx.policyId, files: digestOf(ctx.policy, files), keys }).catch((e: unknown) => {
     if (asScoutfsError(e).errno !== 'EROFS') throw e;
   });
@@ -344,16 +345,16 @@ export async function saveKit(ctx: Context, path: string, io: OutputIo,
 
 /** @returns a warning with the remedy; null if the latest kit is current, or there is none */
 export async function outdatedKitText(ctx: Context, mountPath: string): Promise<string | null> {
-  const last = await ctx.state.get('kit');
+  const last = await ctx.state.get(STATE.kit);
   if (last === null) return null;
   const text = (what: string): string => `the recovery kit is outdated, because ${what} has `
     + `changed: run "scoutfs archive kit -p ${shellWord(mountPath)} FILE"`;
-  if (last['policy'] !== ctx.policyId) return text('the policy');
+  if (last.policy !== ctx.policyId) return text('the policy');
   // Each host can have its own keys. An unreadable file is reported as a problem of its target.
-  if (last['host'] !== ctx.effects.process.host) return null;
+  if (last.host !== ctx.effects.process.host) return null;
   const digest = await hostFiles(ctx.policy)
-    .then((files) => digestOf(ctx.policy, files), () => last['files']);
-  return digest === last['files'] ? null : text("a target's key or configuration file");
+    .then((files) => digestOf(ctx.policy, files), () => last.files);
+  return digest === last.files ? null : text("a target's key or configuration file");
 }
 
 function stepFor(file: KitFile): InstallStep {

@@ -13,7 +13,7 @@ import * as fs from 'node:fs';
 import { basename, dirname, resolve } from 'node:path';
 import type { Policy, TargetEffects } from '../../archiver.js';
 import {
-  State, StateFiles, archiveOn, dumpSettingsOf, openMountedVolume, openTarget, readTenure,
+  STATE, State, StateFiles, archiveOn, dumpSettingsOf, openMountedVolume, openTarget, readTenure,
   testNewTargets, unless, writeTenure,
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
@@ -53,7 +53,7 @@ export interface ArchivePlan {
 }
 
 interface Stored {
-  id: unknown;
+  id: string;
   policyText: string;
   hasKit: boolean;
   isDrill: boolean;
@@ -63,12 +63,12 @@ interface Stored {
 export async function storedArchive({ dir }: Setup): Promise<Stored | null> {
   await using volume = await openMountedVolume(dir);
   await using state = await unless(State.open(volume), 'ENOENT');
-  const identity = await state?.get('id');
+  const identity = await state?.get(STATE.id);
   if (state === null || identity == null) return null;
   await using files = await unless(StateFiles.open(volume), 'ENOENT');
-  return (await files?.read())?.rebuilding != null ? null : { id: identity['id'],
+  return (await files?.read())?.rebuilding != null ? null : { id: identity.id,
     isDrill: (await readTenure(volume))?.isDrill === true,
-    policyText: await state.policyText(), hasKit: await state.get('kit') !== null };
+    policyText: await state.policyText(), hasKit: await state.has(STATE.kit) };
 }
 
 /** @param givenFiles the contents of key files that are not installed yet, by their paths */

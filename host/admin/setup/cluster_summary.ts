@@ -8,15 +8,15 @@
  *   - a cluster is ready only if all members are mounted, and each can fence every host
  *   - a record lists hosts only after the member's daemon has been told to load the tested table
  */
-import { State, openMountedVolume } from '../../archiver.js';
+import { STATE, State, openMountedVolume } from '../../archiver.js';
 import { isLocalAddr } from '../../env/host_addr.js';
-import { parseIpv4 } from '../../env/net.js';
+import { ipv4String, parseIpv4 } from '../../env/net.js';
 import { mountAt } from '../../env/os/rundir.js';
 import type { MemberState } from '../../super/member_states.js';
 import { hasFailed } from '../../super/member_states.js';
 import { shellWord } from '../../util/text.js';
 import type { FenceRecord } from '../fencing/records.js';
-import { addrsWithoutSlot, fenceRecords, recordNameOf } from '../fencing/records.js';
+import { addrsWithoutSlot, fenceRecords } from '../fencing/records.js';
 import { mountUnitOf } from '../units.js';
 import { lacksQuorum, membersAt } from './cluster_mount.js';
 import type { FencingPlan } from './fencing.js';
@@ -60,7 +60,7 @@ export async function fenceRecordStep(s: Setup, own: number, fencing: FencingPla
 
       await using volume = await openMountedVolume(s.dir);
       await using state = await State.open(volume);
-      await state.set(recordNameOf(own), { hosts, off, digest });
+      await state.set(STATE.fence.of(ipv4String(own)), { hosts, off, digest });
     } };
 }
 

@@ -7,7 +7,7 @@
  */
 import * as fs from 'node:fs';
 import { resolve } from 'node:path';
-import { State, StateFiles, awaitsTakeover, openMountedVolume } from '../../archiver.js';
+import { STATE, State, StateFiles, awaitsTakeover, openMountedVolume } from '../../archiver.js';
 import { namesSafe } from '../../env/os/proc.js';
 import { realSystem } from '../../env/os/system_files.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
@@ -166,10 +166,9 @@ function recordStep(s: Setup, v: VolumePlan): Step {
     run: async () => {
       await using volume = await openMountedVolume(dir);
       await using state = await State.open(volume);
-      const id = (await state.get('id'))?.['id'];
+      const archiveId = (await state.get(STATE.id))?.id ?? '';
 
-      writeSetupRecord(dir,
-        { sec: io.env.clock.now().sec, fsid, archiveId: typeof id === 'string' ? id : '' });
+      writeSetupRecord(dir, { sec: io.env.clock.now().sec, fsid, archiveId });
     } };
 }
 

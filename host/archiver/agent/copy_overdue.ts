@@ -21,6 +21,7 @@ import { START, earliest, endOf, later, shareOf } from '../state/cursor.js';
 import type { FirstChange, FirstChanges } from '../state/first_changes.js';
 import { changedGroups, firstChangeOf, groupStart, successorOf, updateFirstChanges }
   from '../state/first_changes.js';
+import { STATE } from '../state/keys.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { FileView } from '../store/inspect.js';
@@ -75,7 +76,7 @@ export class OverdueCopies {
    */
   async run(shares: readonly number[], cursor: Cursor | null): Promise<boolean> {
     const { ctx, ctx: { clock, tuning } } = this;
-    this.watchedMs ??= Number((await ctx.state.get('once'))?.['at'] ?? ctx.archive.created);
+    this.watchedMs ??= (await ctx.state.get(STATE.once))?.at ?? ctx.archive.created;
     await this.noteOutcomes();
     const more = cursor !== null && await this.scan(shares, cursor);
     const startMs = clock.monotonicMs();

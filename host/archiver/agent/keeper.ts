@@ -2,11 +2,9 @@
  * The schedule of the work that only one agent needs to do. The times of the last sweep and audit
  * are in the volume, so that restarts, takeovers and `run --once` keep to the schedule.
  *
- *   state: arc.verifying   `Checkpoint` of an audit that has reached the catalogue's parts
- *
  * Invariant: `writeCatalogue`, for which releases wait, waits for no base, audit or expiry.
  */
-import { countOf, fieldsOf, isOlder } from '../../observe/archive/stored.js';
+import { isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Gate } from '../../util/async.js';
 import { BASE_INTERVAL_MS } from '../catalogue/base_schedule.js';
@@ -22,7 +20,8 @@ import { endPass, reportPass } from '../passes.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { sweep } from '../reclaim/sweep.js';
 import { catalogueNeeds } from '../reclaim/witness.js';
-import { auditRequestName } from '../state/audit_requests.js';
+import type { StateKey, ValueOf } from '../state/family.js';
+import { STATE } from '../state/keys.js';
 import { placementIdOf } from '../state/rescan.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
@@ -36,14 +35,8 @@ const IDLE_PARTS = 500;
 /** In `tuning.retryMs`. A check of the index reads every table, and a lost one costs only time. */
 const IDLE_INDEX_RETRIES = 6;
 
-interface Checkpoint {
-  placement: string;
-  at: number;
-  /** The parts below this number are verified. */
-  next: number;
-  /** Of the comparison that came first. */
-  findings: Audit['findings'];
-}
+type Checkpoint = ValueOf<typeof STATE.verifying>;
+type Stamp = ValueOf<typeof STATE.swept>;
 
 export class Keeper {
   /** The latest of a sweep. */
@@ -149,7 +142,7 @@ export class Keeper {
   /** @returns the number of containers with work that could not be done; null if not due */
   async sweepIfDue(): Promise<number | null> {
     const { ctx } = this;
-    if (!await this.isDue('swept', this.sweepIntervalMs)) return null;
+    if (!await this.isDue(STATE.swept, this.sweepIntervalMs)) return null;
     const at = ctx.now();
     const { deletedObjects } = ctx.stats.counters;
     const merger = new Merger(ctx, () => this.writeCatalogue(0));
@@ -159,7 +152,7 @@ export class Keeper {
     if (ctx.stats.counters.deletedObjects > deletedObjects) await this.catchUpFullTargets();
     // After a failure, the next sweep comes as early as the retry of a file.
     const earlyMs = failures > 0 ? Math.max(0, this.sweepIntervalMs - ctx.tuning.retryMs) : 0;
-    await ctx.state.set('swept', { at: at - earlyMs, policy: ctx.policyId });
+    await ctx.state.set(STATE.swept, { at: at - earlyMs, policy: ctx.policyId });
     await merger.run();
     return failures;
   }
@@ -191,7 +184,7 @@ export class Keeper {
       if (!checkpoint || ctx.clock.monotonicMs() - savedMs < POLLS.checkpoint * ctx.tuning.pollMs) {
         return;
       }
-      await ctx.state.set('verifying', { ...checkpoint, at: ctx.now(), next });
+      await ctx.state.set(STATE.verifying, { ...checkpoint, at: ctx.now(), next });
       savedMs = ctx.clock.monotonicMs();
     };
     await this.reading.run(async () => {
@@ -217,24 +210,23 @@ export class Keeper {
     const { ctx, ctx: { effects: { index }, tuning } } = this;
     if (index === undefined) return true;
     try {
-      const verify = await this.isDue('index', tuning.rescanMs);
+      const verify = await this.isDue(STATE.index, tuning.rescanMs);
       // In the volume, so that `run --once` backs off too. A new policy ends the pause.
-      const last = await ctx.state.get('index.paused');
-      const paused = new Map(Object.entries(
-        last?.['policy'] === ctx.policyId ? fieldsOf(last['since'], 'arc.index.paused') : {})
-        .filter(([, at]) => !isOlder(countOf(at, 'arc.index.paused'), ctx.now(), DAY_MS)));
+      const last = await ctx.state.get(STATE.indexPaused);
+      const paused = new Map(Object.entries(last?.policy === ctx.policyId ? last.since : {})
+        .filter(([, at]) => !isOlder(at, ctx.now(), DAY_MS)));
       await using files = await StateFiles.open(ctx.volume);
       const outcome = await updateIndex({
         random: ctx.random, log: ctx.log, stop: ctx.stop, catalogue: ctx.catalogue,
         now: () => ctx.now(), checkOwner: () => ctx.checkOwner(),
         knows: (part) => files.knows(part),
-        onVerified: () => ctx.state.set('index', this.stamp()),
+        onVerified: () => ctx.state.set(STATE.index, this.stamp()),
         // Tables are replaced often, and a tape never frees their space.
         isPaused: (name) => paused.has(name) || ctx.targets.get(name).problem('write') !== null ||
           ctx.targets.get(name).spec.sequential === true,
         async pause(name) {
           paused.set(name, ctx.now());
-          await ctx.state.set('index.paused',
+          await ctx.state.set(STATE.indexPaused,
             { since: Object.fromEntries(paused), policy: ctx.policyId });
         },
       }, index.scratch, verify, index.limits);
@@ -270,7 +262,7 @@ export class Keeper {
     const { ctx, ctx: { clock, state } } = this;
     const startMs = clock.monotonicMs();
     if (startMs < this.nextAuditMs) return null;
-    const isWeekly = await this.isDue('audit', ctx.tuning.rescanMs);
+    const isWeekly = await this.isDue(STATE.audit, ctx.tuning.rescanMs);
     const targets = isWeekly ? ctx.targets.all : await this.requestedAudits();
     if (!isWeekly && targets.length === 0) return null;
     await ctx.checkOwner();
@@ -285,17 +277,17 @@ export class Keeper {
       this.nextAuditMs = clock.monotonicMs() +
         Math.min(ctx.tuning.retryMs, AUDIT_PAUSE_FACTOR * (clock.monotonicMs() - startMs));
     }
-    const last = isWeekly ? null : await state.get('audit');
-    await state.remove('verifying');
-    await state.set('audit', { ...this.stamp(), ...last,
-      unknown: { ...fieldsOf(last?.['unknown'] ?? {}, 'arc.audit'), ...audit.unknown } });
+    const last = isWeekly ? null : await state.get(STATE.audit);
+    await state.remove(STATE.verifying);
+    await state.set(STATE.audit, { ...this.stamp(), ...last,
+      unknown: { ...last?.unknown, ...audit.unknown } });
     return audit;
   }
 
   /** The comparison is first, because reading the catalogue takes much longer than a listing. */
   private async compareAndVerify(audit: Audit): Promise<void> {
     const [{ ctx }, { at, placement }] = [this, this.stamp()];
-    const saved = await ctx.state.get('verifying') as Checkpoint | null;
+    const saved = await ctx.state.get(STATE.verifying);
     const isResumed = saved?.placement === placement && !isOlder(saved.at, at, ctx.tuning.rescanMs);
     if (isResumed && (await this.requestedAudits()).length === 0) audit.findings = saved.findings;
     else await audit.compare(ctx.targets.all);
@@ -307,7 +299,7 @@ export class Keeper {
     const { state, targets } = this.ctx;
     const requested: PooledTarget[] = [];
     for (const target of targets.all) {
-      if (await state.get(auditRequestName(target.name)) === null) continue;
+      if (!await state.has(STATE.auditRequest.of(target.name))) continue;
       if (await target.isReachable('read')) requested.push(target);
     }
     return requested;
@@ -333,10 +325,10 @@ export class Keeper {
     return { at: ctx.now(), policy: ctx.policyId, placement: placementIdOf(ctx.policy) };
   }
 
-  private async isDue(name: string, intervalMs: number): Promise<boolean> {
-    const last = await this.ctx.state.get(name);
+  private async isDue(key: StateKey<Stamp>, intervalMs: number): Promise<boolean> {
+    const last = await this.ctx.state.get(key);
     const { at, policy, placement } = this.stamp();
-    return last === null || (last['policy'] !== policy && last['placement'] !== placement) ||
-      isOlder(countOf(last['at'], `arc.${name}`), at, intervalMs);
+    return last === null || (last.policy !== policy && last.placement !== placement) ||
+      isOlder(last.at, at, intervalMs);
   }
 }

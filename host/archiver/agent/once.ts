@@ -4,6 +4,7 @@
  */
 import type { TaskName } from '../../observe/archive/tasks.js';
 import { asScoutfsError } from '../../observe/errors.js';
+import { STATE } from '../state/keys.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import type { Heartbeat } from '../store/heartbeat.js';
@@ -143,7 +144,7 @@ Promise<{ summary: Heartbeat; undone: string[] }> {
     ...failedFiles > 0 ? [`${failedFiles} files failed`] : [],
   ];
   const summary = w.roster.describe(ctx, w.activity);
-  await ctx.state.set('once', summary);
+  await ctx.state.set(STATE.once, summary);
   await ctx.volume.sync();
   return { summary, undone: [...new Set(undone)] };
 }

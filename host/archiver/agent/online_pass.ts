@@ -12,7 +12,7 @@
  *   - no share starts again before the other due ones have ended, however long that takes
  *   - a snapshot can only show that a file is good; any other file is opened and read again
  */
-import { countOf, isOlder } from '../../observe/archive/stored.js';
+import { isOlder } from '../../observe/archive/stored.js';
 import { inBatches } from '../../util/async.js';
 import { firstOfGroup, groupOf } from '../catalogue/ino_set.js';
 import { endPass, forecastPass, reportPass } from '../passes.js';
@@ -20,6 +20,7 @@ import { verifyOnlineOf } from '../policy/policy.js';
 import { matches, verifyOnline } from '../stage/conflict.js';
 import type { StageService } from '../stage/stage.js';
 import { SHARES, START, shareOf } from '../state/cursor.js';
+import { STATE } from '../state/keys.js';
 import { TOTALS_ID } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { inspect } from '../store/inspect.js';
@@ -72,7 +73,7 @@ export class OnlinePass {
       const ino = await this.walk(share, last.ino ?? 1, untilMs);
       // The same start makes the shares due together again.
       const { started } = last.ino === null ? round : last;
-      await ctx.state.set(`online.${share}`, { started, ino });
+      await ctx.state.set(STATE.online.of(share), { started, ino });
       if (ino !== null) return true;
       round.left.shift();
     }
@@ -86,10 +87,8 @@ export class OnlinePass {
   }
 
   private async readShare(share: number): Promise<{ started: number; ino: number | null }> {
-    const name = `online.${share}`;
-    const stored = await this.ctx.state.get(name);
-    return { started: countOf(stored?.['started'] ?? this.ctx.archive.created, name),
-      ino: stored?.['ino'] == null ? null : countOf(stored['ino'], name) };
+    const stored = await this.ctx.state.get(STATE.online.of(share));
+    return { started: stored?.started ?? this.ctx.archive.created, ino: stored?.ino ?? null };
   }
 
   /** Interrupted ones first, and then those that have waited longest. */

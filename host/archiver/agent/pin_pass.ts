@@ -218,7 +218,7 @@ class Review {
   }
 
   /** Corrects a user's entry, unless a request has changed it since `before`. */
-  private async record(uid: number, before: Usage & { serial: unknown } | null, now: PinAmount):
+  private async record(uid: number, before: Usage & { serial?: unknown } | null, now: PinAmount):
   Promise<void> {
     const { ctx } = this;
     if (before === null) return;

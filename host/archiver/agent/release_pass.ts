@@ -14,7 +14,6 @@
  * go first, before anybody's working set.
  */
 import { ALL_SEQS } from '../../observe/archive/space_protocol.js';
-import { countOf } from '../../observe/archive/stored.js';
 import { backoffMs, forEachLimit, mapAhead } from '../../util/async.js';
 import { hex16 } from '../../util/text.js';
 import { OPEN_FOR_WRITING, releaseFile } from '../reclaim/release.js';
@@ -22,6 +21,7 @@ import { Evidence } from '../reclaim/release_evidence.js';
 import type { StageService } from '../stage/stage.js';
 import { isBusy, markBusy } from '../state/busy.js';
 import { Cursor, endOf } from '../state/cursor.js';
+import { STATE } from '../state/keys.js';
 import { recordIds } from '../state/record.js';
 import { ReleaseGaps } from '../state/release_gaps.js';
 import { isFatal } from '../stop.js';
@@ -290,8 +290,8 @@ export class ReleasePass {
 export async function touchReadFiles(ctx: Context, listing: 'periodic' | 'extra'): Promise<void> {
   // `arc.reads` has the last serial number that was handled for each recent mount.
   const mount = `r${hex16((await ctx.volume.stat()).rid)}`;
-  const stored = await ctx.state.get('reads');
-  const lastSerial = countOf(stored?.[mount] ?? 0, 'arc.reads');
+  const stored = await ctx.state.get(STATE.reads);
+  const lastSerial = stored?.[mount] ?? 0;
   const opened = await ctx.volume.openedInodes(lastSerial, { peek: listing === 'extra' });
   if (opened.length === 0) return;
   await forEachLimit(opened, ctx.tuning.fileParallel, async ({ ino }) => {
@@ -304,7 +304,8 @@ export async function touchReadFiles(ctx: Context, listing: 'periodic' | 'extra'
       if (isFatal(e)) throw e;
     }
   });
-  const others = Object.entries(await ctx.state.get('reads') ?? {}).filter(([m]) => m !== mount);
-  await ctx.state.set('reads',
+  const latest = await ctx.state.get(STATE.reads);
+  const others = Object.entries(latest ?? {}).filter(([m]) => m !== mount);
+  await ctx.state.set(STATE.reads,
     Object.fromEntries([...others.slice(-MOUNTS_MAX), [mount, opened.at(-1)?.serial]]));
 }

@@ -15,10 +15,10 @@ import type { StageResult, StageService } from '../stage/stage.js';
 import { FULL } from '../stage/room.js';
 import { ALL_SHARES, Cursor, endOf, readCursor, shareOf } from '../state/cursor.js';
 import { readPins, unexpired } from '../state/file_pins.js';
+import { STATE } from '../state/keys.js';
 import { QUEUED } from '../state/record.js';
-import {
-  CANCELLED, isRequested, latestRequest, markUnread, readUnread, removeRequests,
-} from '../state/stage_requests.js';
+import { isRequested, latestRequest, markUnread, readUnread, removeRequests }
+  from '../state/stage_requests.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { markFailed } from '../store/inspect.js';
@@ -266,7 +266,7 @@ export class Requests {
   private async dropCancelled(): Promise<void> {
     const { ctx, queue } = this;
     if (queue.size === 0) return;
-    const cancelled = JSON.stringify(await ctx.state.get(CANCELLED));
+    const cancelled = JSON.stringify(await ctx.state.get(STATE.cancelled));
     if (cancelled === this.cancelled) return;
     await this.search([]);
     this.cancelled = cancelled;

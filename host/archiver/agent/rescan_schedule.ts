@@ -8,6 +8,7 @@ import { isOlder } from '../../observe/archive/stored.js';
 import { endPass, forecastPass, reportPass } from '../passes.js';
 import type { Cursor } from '../state/cursor.js';
 import { START, earliest, endOf, later, readCursor, shareOf } from '../state/cursor.js';
+import { STATE } from '../state/keys.js';
 import type { Rescan } from '../state/rescan.js';
 import { epochOf, placementIdOf, readRescan } from '../state/rescan.js';
 import type { Context } from '../store/context.js';
@@ -30,14 +31,14 @@ export class RescanSchedule {
     const [last, placement] = [await readRescan(ctx), placementIdOf(ctx.policy)];
     if (last !== null &&
       (!isOlder(last.started, ctx.now(), this.intervalMs) || await this.isUnfinished(last))) {
-      if (last.placement === null) await state.set('rescan', { ...last, placement }, 'replace');
+      if (last.placement === null) await state.set(STATE.rescan, { ...last, placement }, 'replace');
       return last;
     }
     await ctx.checkPolicy();
     const endSeq = (await readCursor(state, 'copy')).reduce(later).seq;
     const next: Rescan =
       { policy: ctx.policyId, placement, started: ctx.now(), endSeq, periodic: last !== null };
-    await state.set('rescan', next);
+    await state.set(STATE.rescan, next);
     return next;
   }
 

@@ -4,7 +4,7 @@
  * A pair [time, seq] means that every change up to seq was made before that time. Pairs are stored
  * in `arc.clock` and thinned with age; a missing pair only makes a file look younger than it is.
  */
-import { countOf, listOf, u64Of } from '../../observe/archive/stored.js';
+import { STATE } from '../state/keys.js';
 import type { Context } from '../store/context.js';
 
 /** Neighbouring pairs are at most this fraction of their age apart, which leaves about 300. */
@@ -21,13 +21,11 @@ export class Timeline {
   constructor(private readonly ctx: Context) {}
 
   async load(): Promise<void> {
-    const stored = listOf((await this.ctx.state.get('clock'))?.['pairs'] ?? [], 'arc.clock');
+    const stored = (await this.ctx.state.get(STATE.clock))?.pairs ?? [];
     const now = this.ctx.now();
     // Pairs from the future come from a host with a wrong clock.
-    const all = [...this.pairs, ...stored.map((entry): Pair => {
-      const [timeMs, seq] = listOf(entry, 'arc.clock');
-      return [Math.min(now, countOf(timeMs, 'arc.clock')), u64Of(seq, 'arc.clock')];
-    })].sort((a, b) => a[0] - b[0]);
+    const past = stored.map(([timeMs, seq]): Pair => [Math.min(now, timeMs), seq]);
+    const all = [...this.pairs, ...past].sort((a, b) => a[0] - b[0]);
     this.pairs = [];
     for (const pair of all) this.add(pair);
   }
@@ -51,7 +49,7 @@ export class Timeline {
     await this.load();
     this.thin();
     this.isDirty = false;
-    await this.ctx.state.set('clock', { pairs: this.pairs });
+    await this.ctx.state.set(STATE.clock, { pairs: this.pairs });
   }
 
   /** The highest sequence number whose changes are all at least this old. */

@@ -14,6 +14,7 @@ import { shortestDelays } from '../policy/delays.js';
 import { verifyOnlineOf } from '../policy/policy.js';
 import { updateExceededRules } from '../quota/exceeded.js';
 import { extendDueLocks } from '../reclaim/object_lock.js';
+import { STATE } from '../state/keys.js';
 import { BUSY } from '../state/record.js';
 import { State } from '../state/state.js';
 import type { Context } from '../store/context.js';
@@ -106,7 +107,7 @@ async function help(w: Workers): Promise<Outcome> {
 async function checkState(ctx: Context): Promise<void> {
   if (await ctx.state.isIntact()) return;
   await using state = await State.create(ctx.volume);
-  if (await state.get('id') === null) {
+  if (!await state.has(STATE.id)) {
     await state.initialize(ctx.archive, permitWithoutChange(ctx.policyText), ctx.keepHold,
       ctx.policyRevision);
   }

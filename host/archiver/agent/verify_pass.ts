@@ -11,11 +11,12 @@
  * Invariant: two agents that save at the same time can move each other's times back, which only
  * repeats a walk over ledgers.
  */
-import { countOf, isOlder, listOf } from '../../observe/archive/stored.js';
+import { isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { endPass, reportPass } from '../passes.js';
 import type { TargetSpec } from '../policy/policy.js';
 import { ALL_SHARES, SHARES } from '../state/cursor.js';
+import { STATE } from '../state/keys.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isReadable, isRetained, readLedger } from '../state/ledger.js';
 import { ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
@@ -33,10 +34,10 @@ const intervalsOf = ({ policy }: Context): string =>
   policy.targets.map(({ name, verifyMs }) => `${name} ${verifyMs}`).sort().join();
 
 async function readTimes(ctx: Context): Promise<number[]> {
-  const stored = await ctx.state.get('verified');
-  const isValid = stored?.['policy'] === ctx.policyId || stored?.['intervals'] === intervalsOf(ctx);
-  const times = isValid ? listOf(stored['at'], 'arc.verified') : [];
-  return ALL_SHARES.map((share) => countOf(times[share] ?? 0, 'arc.verified'));
+  const stored = await ctx.state.get(STATE.verified);
+  const isValid = stored?.policy === ctx.policyId || stored?.intervals === intervalsOf(ctx);
+  const times = isValid ? stored.at : [];
+  return ALL_SHARES.map((share) => times[share] ?? 0);
 }
 
 function dueCopies(ctx: Context, ledger: Ledger | null): Copy[] {
@@ -111,7 +112,7 @@ async function verifyShares(ctx: Context, shares: readonly number[]): Promise<nu
       times.set(share, startMs - earlyMs);
       if (times.size < due.length &&
         ctx.clock.monotonicMs() - savedMs < POLLS.checkpoint * ctx.tuning.pollMs) continue;
-      await ctx.state.set('verified', { policy: ctx.policyId, intervals: intervalsOf(ctx),
+      await ctx.state.set(STATE.verified, { policy: ctx.policyId, intervals: intervalsOf(ctx),
         at: (await readTimes(ctx)).map((saved, each) => times.get(each) ?? saved) });
       savedMs = ctx.clock.monotonicMs();
     }

@@ -13,6 +13,8 @@ import { isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { endPass, reportPass } from '../passes.js';
 import type { PooledTarget } from '../pool/target_pool.js';
+import type { StateKey, ValueOf } from '../state/family.js';
+import { STATE } from '../state/keys.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isReadable, isRetained, readLedger } from '../state/ledger.js';
 import { isFatal } from '../stop.js';
@@ -32,27 +34,28 @@ class TapePass {
   private done = 0;
   private total = 0;
   private isUnfinished = false;
-  private readonly stateName: string;
+  private readonly key: StateKey<ValueOf<typeof STATE.tapeVerified>>;
   private readonly startMs: number;
 
   constructor(private readonly ctx: Context, private readonly target: PooledTarget,
     private readonly verifyMs: number, private readonly agent: string) {
-    [this.stateName, this.startMs] = [`verified.${target.name}`, ctx.now()];
+    this.key = STATE.tapeVerified.of(target.name);
+    this.startMs = ctx.now();
   }
 
   async runIfDue(hasShares: boolean): Promise<number | null> {
     const { ctx, ctx: { state, tuning }, startMs, verifyMs } = this;
     const intervalMs = Math.min(DAY_MS, verifyMs / 4);
-    const saved = await state.get(this.stateName) ?? {};
-    if (saved['verifyMs'] === verifyMs && !isOlder(Number(saved['at']), startMs, intervalMs)) {
+    const saved = await state.get(this.key) ?? {};
+    if (saved.verifyMs === verifyMs && !isOlder(saved.at ?? 0, startMs, intervalMs)) {
       return null;
     }
     // An agent that cannot reach a target has no shares.
     if (((await this.target.features()).drives ?? Number(hasShares)) === 0) return null;
     const live = await liveAgents(ctx);
-    if (live.some(({ id }) => id === saved['agent'] && id !== this.agent)) return null;
+    if (live.some(({ id }) => id === saved.agent && id !== this.agent)) return null;
     await ctx.checkOwner();
-    const from = typeof saved['medium'] === 'string' ? saved['medium'] : undefined;
+    const from = saved.medium;
     await this.claim(from);
     try {
       await using order = new TapeOrder(ctx, ctx.spill);
@@ -62,26 +65,26 @@ class TapePass {
       }
       // After a failure, the next pass comes as early as the retry of a file.
       const earlyMs = this.failures > 0 ? Math.max(0, intervalMs - tuning.retryMs) : 0;
-      if (!this.isUnfinished) await state.set(this.stateName, { verifyMs, at: startMs - earlyMs });
+      if (!this.isUnfinished) await state.set(this.key, { verifyMs, at: startMs - earlyMs });
       return this.failures;
     } finally {
       endPass(ctx, 'verify');
       // This host may lose its drive before the next step.
-      const left = ctx.stop.stopped ? null : await state.get(this.stateName);
-      if (left?.['agent'] === this.agent) {
-        await state.set(this.stateName, { ...left, agent: undefined });
+      const left = ctx.stop.stopped ? null : await state.get(this.key);
+      if (left?.agent === this.agent) {
+        await state.set(this.key, { ...left, agent: undefined });
       }
     }
   }
 
   private async claim(medium: string | undefined): Promise<void> {
     const { agent, verifyMs } = this;
-    await this.ctx.state.set(this.stateName, { verifyMs, at: 0, agent, medium });
+    await this.ctx.state.set(this.key, { verifyMs, at: 0, agent, medium });
   }
 
   /** Of two agents that have started together, the one with the later claim continues. */
   private async hasClaim(): Promise<boolean> {
-    const isMine = (await this.ctx.state.get(this.stateName))?.['agent'] === this.agent;
+    const isMine = (await this.ctx.state.get(this.key))?.agent === this.agent;
     this.isUnfinished ||= !isMine;
     return isMine;
   }

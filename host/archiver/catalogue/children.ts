@@ -30,7 +30,8 @@
  *     Losing the whole file starts a base.
  */
 import type { Random } from '../../env/random.js';
-import { ARC, countOf, encodeJson } from '../../observe/archive/stored.js';
+import { countOf, encodeJson } from '../../observe/archive/stored.js';
+import { ON_CHILDREN } from '../state/xattrs.js';
 import type { Inode } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import type { Page } from './child_pages.js';
@@ -43,7 +44,7 @@ const INDEXED_PAGES_MAX = 3500;
 /** Bounds what one removal adds to a part. */
 export const LINKED_MAX = 64;
 const READ_ATTEMPTS = 3;
-const SINCE = `${ARC}since`;
+const SINCE = ON_CHILDREN.since.xattr;
 
 /** Where a listing ended, and the sum of the lengths of its names. */
 export interface Tail {
@@ -87,7 +88,7 @@ interface Loaded extends Known {
   head: Head;
 }
 
-const headName = (dir: number): string => `${ARC}dir.${dir}`;
+const headName = (dir: number): string => `${ON_CHILDREN.dir.xattr}${dir}`;
 const indexName = (dir: number): string => `${headName(dir)}.index`;
 const linkedName = (dir: number): string => `${headName(dir)}.linked`;
 const nameIn = (dir: number, generation: number, page: number | 'lock'): string =>

@@ -7,7 +7,8 @@
  *
  * Invariant: a listing overrides the stored number, which serves only while the target is down.
  */
-import { ARC, countOf, encodeJson } from '../../observe/archive/stored.js';
+import { countOf, encodeJson } from '../../observe/archive/stored.js';
+import { ON_CATALOGUE } from '../state/xattrs.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { numberOfId } from './part.js';
@@ -24,8 +25,8 @@ export interface TargetCoverage {
   base: number;
 }
 
-const FULL = `${ARC}full.`;
-const SEEN = `${ARC}target.`;
+const FULL = ON_CATALOGUE.full.xattr;
+const SEEN = ON_CATALOGUE.target.xattr;
 
 async function readSeenPart(file: Inode, name: string): Promise<number> {
   return countOf((await getJson(file, SEEN + name))?.['part'] ?? 0, SEEN + name);

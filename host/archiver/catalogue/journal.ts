@@ -12,8 +12,9 @@
  *   - a batch is removed only after a target has returned parts with all its versions
  */
 import { gunzipSync, gzipSync } from 'node:zlib';
-import { ARC, isOlder } from '../../observe/archive/stored.js';
+import { isOlder } from '../../observe/archive/stored.js';
 import { JOURNAL_FILE, openJournalToWrite } from '../state/journal_file.js';
+import { ON_JOURNAL } from '../state/xattrs.js';
 import { DAY_MS } from '../tuning.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import type { PartLimits } from './collector.js';
@@ -45,7 +46,8 @@ export async function storeBatch(volume: Volume, id: bigint, timeMs: number, sin
   const pages = Math.ceil(bytes.length / PAGE_BYTES);
   await using file = await openJournalToWrite(volume);
   for (let page = 0; page < pages; page++) {
-    await file.setXattr(`${ARC}copied.${timeMs}.${Math.max(0, sinceMs)}.${id}.${pages}.${page}`,
+    const suffix = `${timeMs}.${Math.max(0, sinceMs)}.${id}.${pages}.${page}`;
+    await file.setXattr(ON_JOURNAL.copied.xattr + suffix,
       bytes.subarray(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
   }
 }

@@ -12,10 +12,10 @@
  *   - earlier releases drop `sinceInit`, `tally` and `deferred`; the rest is valid without them
  */
 import type { Fields } from '../../observe/archive/stored.js';
-import {
-  ARC, countOf, encodeJson, fieldsOf, isOlder, listOf, malformed, textOf, u64Of,
-} from '../../observe/archive/stored.js';
+import { countOf, encodeJson, fieldsOf, isOlder, listOf, malformed, textOf, u64Of }
+  from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
+import { ON_CATALOGUE, ON_PARTS, ON_SPARE } from '../state/xattrs.js';
 import { SPARE_DIR, STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Position, Volume } from '../volume/volume.js';
 import { INO_MAX, getJson } from '../volume/volume.js';
@@ -23,8 +23,8 @@ import { InoSet } from './ino_set.js';
 import type { Deferred } from './lister.js';
 
 const STATE_FORMAT = 1;
-const HEAD = `${ARC}head`;
-const REVISION = `${ARC}state.`;
+const HEAD = ON_SPARE.head.xattr;
+const REVISION = ON_CATALOGUE.state.xattr;
 
 /** What decides on the next base (`base_schedule.ts`). */
 export interface Tally {
@@ -208,7 +208,7 @@ export class StateFiles implements AsyncDisposable {
   }
 
   async part(number: number): Promise<PartEntry | null> {
-    const f = await getJson(this.parts, `${ARC}part.${number}`);
+    const f = await getJson(this.parts, `${ON_PARTS.part.xattr}${number}`);
     if (f === null) return null;
     const what = `catalogue part ${number}`;
     const covers = f['covers'] === undefined ? null : fieldsOf(f['covers'], what);
@@ -233,7 +233,7 @@ export class StateFiles implements AsyncDisposable {
 
   /** @returns false when the condition `only` does not hold */
   setPart(number: number, entry: PartEntry, only?: 'create'): Promise<boolean> {
-    return this.parts.setXattr(`${ARC}part.${number}`, encodeJson(entry), only);
+    return this.parts.setXattr(`${ON_PARTS.part.xattr}${number}`, encodeJson(entry), only);
   }
 
   /** The id of the newest part that this volume has started to write or has adopted. */
@@ -249,7 +249,7 @@ export class StateFiles implements AsyncDisposable {
   }
 
   async removePart(number: number): Promise<void> {
-    await this.parts.removeXattr(`${ARC}part.${number}`);
+    await this.parts.removeXattr(`${ON_PARTS.part.xattr}${number}`);
   }
 
   /** What the newest confirmed part covers that is `ageMs` old by the clock and by the count. */

@@ -14,9 +14,9 @@
 import type { Clock } from '../../env/clock.js';
 import type { Random } from '../../env/random.js';
 import { LeaseObserver } from '../../observe/archive/lease_observer.js';
-import { ARC } from '../../observe/archive/stored.js';
 import type { Log } from '../../observe/log.js';
 import { hold } from '../state/lease.js';
+import { ON_CATALOGUE } from '../state/xattrs.js';
 import type { Stop } from '../stop.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { openStateFile } from './state.js';
@@ -48,11 +48,11 @@ export class WriterQueue {
   private beat = 0;
   private lastTurnMs = 0;
 
-  constructor(private readonly d: QueueDeps, private readonly prefix = `${ARC}writer.`) {}
+  constructor(private readonly d: QueueDeps, private readonly prefix = ON_CATALOGUE.writer.xattr) {}
 
   /** A second queue, for which writers do not wait. A turn lasts as long as the parts take. */
   forFilling(): WriterQueue {
-    return new WriterQueue({ ...this.d, turnLimitMs: () => Infinity }, `${ARC}filler.`);
+    return new WriterQueue({ ...this.d, turnLimitMs: () => Infinity }, ON_CATALOGUE.filler.xattr);
   }
 
   /** Runs `work` after the writers that came earlier. @throws the stop error while waiting */

@@ -9,7 +9,8 @@ import { forEachLimit, inBatches } from '../../util/async.js';
 import { counted } from '../../util/text.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import { isBusy } from '../state/busy.js';
-import { CANCELLED, withdrawRequest } from '../state/stage_requests.js';
+import { STATE } from '../state/keys.js';
+import { withdrawRequest } from '../state/stage_requests.js';
 import type { Context } from '../store/context.js';
 import type { UserCall } from '../users/call.js';
 import { MESSAGE_INODES_MAX, inosOf, userError } from '../users/call.js';
@@ -47,7 +48,7 @@ export async function cancelRequests(ctx: Context, uid: number | null,
   } finally {
     if (files > 0) {
       await volume.sync();
-      await state.set(CANCELLED, { id: Buffer.from(random.bytes(8)).toString('hex') });
+      await state.set(STATE.cancelled, { id: Buffer.from(random.bytes(8)).toString('hex') });
     }
   }
   if (busy === 0) return files;

@@ -17,6 +17,7 @@ import { describePasses } from '../passes.js';
 import { longestDelays } from '../policy/delays.js';
 import type { PooledTarget } from '../pool/target_pool.js';
 import { unmaintainedLimits } from '../quota/status.js';
+import { STATE } from '../state/keys.js';
 import type { Stats } from '../stats.js';
 import { Stop } from '../stop.js';
 import type { Effects } from '../store/context.js';
@@ -162,7 +163,7 @@ export class Monitor {
 
   /** The time is read first, so that a new kit never gets the verdict on its predecessor. */
   private async readKit(ctx: Context): Promise<void> {
-    const kitSec = kitSecOf(await ctx.state.get('kit'));
+    const kitSec = kitSecOf(await ctx.state.get(STATE.kit));
     const isOutdated = await this.isKitOutdated?.(ctx) === true;
     this.kit = { kitSec, ...isOutdated && { kitOutdated: true } };
   }

@@ -8,8 +8,8 @@ import { printable } from '../../util/text.js';
 import { agentWithoutPins } from '../agent/pin_pass.js';
 import { GUARDED_VERSION, featuresOf } from '../policy/agent_version.js';
 import type { Policy } from '../policy/policy.js';
+import { STATE } from '../state/keys.js';
 import type { Context } from '../store/context.js';
-import type { Heartbeat } from '../store/heartbeat.js';
 import { agentVersionOf, liveAgents } from '../store/heartbeat.js';
 import { HOLD_MS, isShorter, keepInForce } from '../store/keep.js';
 import { userError } from '../users/call.js';
@@ -18,7 +18,7 @@ import { userError } from '../users/call.js';
 export async function checkAgentsFollow(ctx: Context, next: Policy, confirm: boolean):
 Promise<void> {
   const isHeld = !confirm && isShorter(next.keepMs, (await keepInForce(ctx)).keepMs);
-  const once = isHeld ? await ctx.state.get('once') as Heartbeat | null : null;
+  const once = isHeld ? await ctx.state.get(STATE.once) : null;
   // It may be a cron job.
   if (once !== null && agentVersionOf(once) < GUARDED_VERSION && ctx.now() - once.at < HOLD_MS) {
     throw errnoError('EBUSY', `the last 'run --once', on ${printable(once.host)}, was of an `

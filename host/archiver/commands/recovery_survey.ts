@@ -18,6 +18,7 @@ import { unless } from '../restore/directory.js';
 import type { Recovery } from '../restore/recovery.js';
 import { pathOf } from '../restore/report.js';
 import { allSteps } from '../restore/steps.js';
+import { STATE } from '../state/keys.js';
 import { readAdopted, readRecovery } from '../state/recovery.js';
 import { State } from '../state/state.js';
 import { readTenure } from '../state/tenure.js';
@@ -79,9 +80,9 @@ export async function standingOf(volume: Volume, { store }: Recovery): Promise<S
   if ((await files?.read())?.rebuilding != null) return 'rebuilding';
 
   await using state = await unless(State.open(volume), 'ENOENT');
-  const identity = await state?.get('id');
+  const identity = await state?.get(STATE.id);
   if (files === null || identity == null) return await hasFiles(volume) ? 'stateless' : 'empty';
-  if (identity['id'] !== store.archive) return 'other_archive';
+  if (identity.id !== store.archive) return 'other_archive';
 
   const { origin } = await positionOf(volume, files, tenure);
   const isBehind = origin.open.length > 0 || (await foreignParts(files, store)).length > 0;

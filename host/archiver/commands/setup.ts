@@ -27,6 +27,7 @@ import { nextRevision, stampOf } from '../policy/revision.js';
 import { probeNewTarget, probeWrite } from '../reclaim/write_probe.js';
 import { verifyOnline } from '../stage/conflict.js';
 import { StageService } from '../stage/stage.js';
+import { STATE } from '../state/keys.js';
 import { ledgerIds, moreName, objectName, openForChange, readLedgerOf, wantName }
   from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
@@ -45,7 +46,6 @@ import { failureOf } from '../targets/target.js';
 import { holdFor } from './keep_change.js';
 import { keyChangeWarnings } from './key_warnings.js';
 import { targetsWithCopies } from './losses/evidence.js';
-import { forgottenName } from './losses/versions.js';
 import { permitChange } from './losses/survey.js';
 import { checkAgentsFollow } from './older_agents.js';
 import { revisionOfChange } from './policy_revision.js';
@@ -204,12 +204,11 @@ async function claim(effects: Effects, specs: readonly TargetSpec[], id: string)
 export async function checkUninitialized(effects: Effects): Promise<string | null> {
   try {
     await using state = await State.open(effects.volume);
-    if (await state.get('id') !== null) {
+    if (await state.has(STATE.id)) {
       throw errnoError('EEXIST', 'this volume has an archive already: change its policy with '
         + "'scoutfs archive policy FILE'");
     }
-    const pending = await state.get('init');
-    return pending === null ? null : textOf(pending['id'], 'arc.init');
+    return (await state.get(STATE.init))?.id ?? null;
   } catch (e) {
     if (asScoutfsError(e).code === NOT_INITIALIZED) return null;
     throw e;
@@ -222,8 +221,9 @@ export async function initArchive(effects: Effects, { policy, text }: PolicyFile
   await checkLockable(effects, policy.targets);
   await checkUnclaimed(effects, policy.targets, await checkUninitialized(effects));
   await using state = await State.create(effects.volume);
-  await state.set('init', { id: Buffer.from(effects.random.bytes(16)).toString('hex') }, 'create');
-  const id = textOf((await state.get('init'))?.['id'], 'arc.init');
+  const newId = Buffer.from(effects.random.bytes(16)).toString('hex');
+  await state.set(STATE.init, { id: newId }, 'create');
+  const id = textOf((await state.get(STATE.init))?.id, STATE.init.name);
   await effects.volume.sync();
   await claim(effects, policy.targets, id);
   await proveLocks(effects, policy.targets);
@@ -232,7 +232,7 @@ export async function initArchive(effects: Effects, { policy, text }: PolicyFile
   const created = nowMs(effects.clock);
   const revision = nextRevision(0, created);
   await state.initialize({ id, created }, permitWithoutChange(text), null, revision);
-  await state.remove('init');
+  await state.remove(STATE.init);
   return id;
 }
 
@@ -311,7 +311,7 @@ async function prepareTargets(ctx: Context, permit: Permit, next: Policy,
     await proveLocks(ctx.effects, locked);
   }
   for (const name of new Set(next.rules.flatMap((rule) => rule.copies))) {
-    await ctx.state.remove(forgottenName(name));
+    await ctx.state.remove(STATE.forgotten.of(name));
   }
 }
 
@@ -325,7 +325,7 @@ export async function storePolicy(ctx: Context, permit: Permit, added: readonly 
   await retireTargets(ctx, targetsOnlyIn(ctx.policy, next), stampOf(next, revision), async () => {
     await ctx.state.setPolicy(permit, confirm ? null : await holdFor(ctx, next.keepMs), revision);
     // The same policy can be stored again, to confirm its `keep`.
-    if (confirm) await ctx.state.remove('swept');
+    if (confirm) await ctx.state.remove(STATE.swept);
   });
 }
 
@@ -372,7 +372,7 @@ export async function forgetTarget(ctx: Context, name: string,
   await ctx.state.checkPermit(permit);
 
   // The same rules can return with an empty target of this name before any agent has run.
-  await ctx.state.remove('history');
+  await ctx.state.remove(STATE.history);
   let forgotten = 0;
   for await (const id of ledgerIds(ctx.volume)) {
     await using file = await openForChange(ctx.volume, id);
@@ -390,7 +390,7 @@ export async function forgetTarget(ctx: Context, name: string,
     const targets = new Set(ledger.copies.map(({ target }) => target));
     if (targets.size === 1 && targets.has(name)) await dropExemptRecords(ctx, id);
   }
-  if (ctx.targets.find(name) !== undefined) await ctx.state.set(forgottenName(name), {});
+  if (ctx.targets.find(name) !== undefined) await ctx.state.set(STATE.forgotten.of(name), {});
   await ctx.volume.sync();
   if (forgotten === 0 && ctx.targets.find(name) === undefined) {
     throw errnoError('ENOENT', `the archive has no target ${JSON.stringify(name)}; it has `

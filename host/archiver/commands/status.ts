@@ -27,6 +27,7 @@ import { readElapsed } from '../state/elapsed.js';
 import type { FirstChange, FirstChanges } from '../state/first_changes.js';
 import { changedGroups, firstChangeOf, groupStart, readFirstChanges, successorOf }
   from '../state/first_changes.js';
+import { STATE } from '../state/keys.js';
 import { lackingTargets } from '../state/ledger.js';
 import { BUSY, CONFLICT, FAILED, QUEUED, readConflict } from '../state/record.js';
 import { isFatal } from '../stop.js';
@@ -191,7 +192,7 @@ export class StatusReader {
     const agents = (await watchedAgents(ctx)).map(({ heartbeat, isAlive }) => ({
       ...heartbeat, alive: isAlive, here: heartbeat.id.startsWith(hex16(rid)),
     }));
-    const lastOnce = await ctx.state.get('once') as Heartbeat | null;
+    const lastOnce = await ctx.state.get(STATE.once);
     const alive = agents.filter((agent) => agent.alive);
     const reporters = alive.length > 0 || lastOnce === null ? alive : [lastOnce];
     const targets = await this.targets(reporters.flatMap((r) => r.problems), options);
@@ -287,8 +288,7 @@ export class StatusReader {
 
   private async targets(reported: readonly TargetProblem[], { probe }: StatusOptions):
   Promise<TargetStatus[]> {
-    const unknown = (await this.ctx.state.get('audit'))?.['unknown'] as
-      Record<string, number> | undefined;
+    const unknown = (await this.ctx.state.get(STATE.audit))?.unknown;
     assert(probe !== true || this.ctx.mode === 'probe', 'a probe does not wait for a hung target');
     const needs = await keyNeeds(this.ctx, probe === true ? this.ctx.targets.all : [], true);
     return Promise.all(this.ctx.targets.all.map(async (target) => {

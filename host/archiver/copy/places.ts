@@ -10,18 +10,19 @@
  * Invariant: the ancestors of a file have a place before its paths are read for the copy pass, so a
  * directory without a place has no file that was judged.
  */
-import { ARC } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { readCursor } from '../state/cursor.js';
+import { STATE } from '../state/keys.js';
 import { readRescan } from '../state/rescan.js';
+import { ON_PLACES } from '../state/xattrs.js';
 import type { Context } from '../store/context.js';
 import type { InodeBatch } from '../volume/inode_batch.js';
 import { PLACES_FILE } from '../volume/state_paths.js';
 import type { DirEntry, Inode, Link, Position, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 
-const PREFIX = `${ARC}at.`;
+const PREFIX = ON_PLACES.at.xattr;
 const ENTERED_MAX = 100_000;
 /** A listing pauses until so many of its subdirectories are done. */
 const SUBDIRS_MAX = 1000;
@@ -124,7 +125,7 @@ export class Places implements AsyncDisposable {
  */
 export async function movesCursor(ctx: Context):
 Promise<{ positions: Position[]; isStored: boolean }> {
-  const epoch = (await ctx.state.get('cursor.moves'))?.['epoch'];
+  const epoch = (await ctx.state.get(STATE.cursor.of('moves')))?.epoch;
   const isStored = epoch === ctx.policyId;
   const continues = typeof epoch === 'string' && (isStored || await readRescan(ctx) !== null);
   return { isStored, positions: continues ? await readCursor(ctx.state, 'moves', epoch)

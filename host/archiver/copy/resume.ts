@@ -13,12 +13,12 @@
  * abandoned, and a target has just shown the object, to this agent or to the one that helps it.
  */
 import { createHash } from 'node:crypto';
-import { ARC_SEARCHABLE, countOf, encodeJson, isOlder, sha256Of }
-  from '../../observe/archive/stored.js';
+import { countOf, encodeJson, isOlder, sha256Of } from '../../observe/archive/stored.js';
 import type { Copy } from '../state/ledger.js';
 import { containerOfInode, containerTimeMs, countsForPolicy, ledgerPath, readLedgerOf }
   from '../state/ledger.js';
 import type { Segment } from '../state/record.js';
+import { ON_LEDGER } from '../state/xattrs.js';
 import { isFatal } from '../stop.js';
 import type { Context } from '../store/context.js';
 import { probeCopy } from '../store/objects.js';
@@ -40,7 +40,7 @@ Promise<string> {
   const identity = encodeJson({ fsid, ino, version, generation, dataSeq, size, ranges,
     path: path.toString('latin1'), copies: [...c.copies].sort() });
   const hash = createHash('sha256').update(identity).digest('hex').slice(0, 32);
-  return `${ARC_SEARCHABLE}resume.${hash}`;
+  return `${ON_LEDGER.resume.xattr}${hash}`;
 }
 
 export function encodeNote({ offset, length, at, sha256 }: Segment): Buffer {

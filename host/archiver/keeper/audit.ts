@@ -2,10 +2,6 @@
  * Compares the ledgers with the targets' listings in both directions, and with the versions that
  * the catalogue has (`needed_versions.ts`). It only marks: the healer makes the copies.
  *
- *   state: arc.history    {rules}          the rules for which all earlier versions were requested
- *          arc.auditing   `Progress`       of a long comparison, for a restart
- *          arc.searched   {TARGET:DIGEST}  of the unknown objects without a ledger in the catalogue
- *
  * Invariants
  *   - a copy is marked bad only after its target has just denied it, not by a listing alone
  *   - a target that fails stays requested, and holds up no other
@@ -17,14 +13,15 @@ import { inBatches } from '../../util/async.js';
 import { Inventory } from '../catalogue/inventory.js';
 import { endPass, reportPass } from '../passes.js';
 import type { PooledTarget } from '../pool/target_pool.js';
-import { auditRequestName, requestAudit } from '../state/audit_requests.js';
+import { requestAudit } from '../state/audit_requests.js';
+import type { ValueOf } from '../state/family.js';
+import { STATE } from '../state/keys.js';
 import type { Ledger } from '../state/ledger.js';
 import { containerOfKey, containerTimeMs, isRetained, lackingTargets, readLedger }
   from '../state/ledger.js';
 import { LEDGER_DIRS, ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
 import { placementIdOf } from '../state/rescan.js';
 import type { Context } from '../store/context.js';
-import type { KeyCount } from '../store/key_needs.js';
 import { countKeys, saveKeyCounts } from '../store/key_needs.js';
 import { walkLedgers } from '../store/ledger_walk.js';
 import { LEDGERS_PER_SEARCH } from '../store/mender.js';
@@ -40,20 +37,7 @@ const UNKNOWN_LOGGED_MAX = 10;
 const withKey = (digest: number, key: string): number =>
   (digest + parseInt(hash('sha256', key).slice(0, 12), 16)) % 2 ** 48;
 
-interface Progress {
-  placement: string;
-  /** When the comparison began. */
-  at: number;
-  /** The ledger directories below this number are done. */
-  next: number;
-  /** By target that was listed and has not failed: the objects that the volume does not know. */
-  unknown: Record<string, number>;
-  /** By target: of the keys of those objects. */
-  digests: Record<string, number>;
-  /** Some container is not whole on all targets of the rules, or on any. */
-  found: { partial: boolean; stranded: boolean };
-  keys: KeyCount[];
-}
+type Progress = ValueOf<typeof STATE.auditing>;
 
 export class Audit {
   /** Containers that have just turned out to have no copy left. */
@@ -93,7 +77,7 @@ export class Audit {
     }
     const isResumed = await this.resume();
     await this.walk().finally(() => { endPass(ctx, 'inventory'); });
-    await ctx.state.remove('auditing');
+    await ctx.state.remove(STATE.auditing);
     await saveKeyCounts(ctx, this.progress.at, this.progress.keys);
     for (const name of inventory.targets.filter((each) => this.ruled.includes(each))) {
       await this.attempt(name, () => this.restoreLedgers(name));
@@ -101,7 +85,7 @@ export class Audit {
     for (const { name } of targets) {
       if (!inventory.targets.includes(name)) await requestAudit(ctx.volume, name);
       // A request can be newer than the comparison before the restart.
-      else if (!isResumed) await ctx.state.remove(auditRequestName(name));
+      else if (!isResumed) await ctx.state.remove(STATE.auditRequest.of(name));
     }
   }
 
@@ -109,7 +93,7 @@ export class Audit {
   async placeHistory(isWeekly: boolean, writeCatalogue: () => Promise<void>): Promise<void> {
     const { ctx, progress: { found } } = this;
     const rules = hash('sha256', JSON.stringify(ctx.policy.rules)).slice(0, 16);
-    const isNew = (await ctx.state.get('history'))?.['rules'] !== rules;
+    const isNew = (await ctx.state.get(STATE.history))?.rules !== rules;
     if (isNew ? found.partial : isWeekly && found.stranded) {
       await writeCatalogue();
       const { requests, isComplete } = await requestHistory(ctx);
@@ -117,13 +101,13 @@ export class Audit {
       // The audit that follows the target's return tries again.
       if (!isComplete) return;
     }
-    if (isNew) await ctx.state.set('history', { rules });
+    if (isNew) await ctx.state.set(STATE.history, { rules });
   }
 
   /** @returns whether it continues an interrupted comparison of the listed targets */
   private async resume(): Promise<boolean> {
     const { ctx, inventory: { targets } } = this;
-    const saved = await ctx.state.get('auditing') as Progress | null;
+    const saved = await ctx.state.get(STATE.auditing);
     const isResumed = saved?.placement === this.progress.placement &&
       !isOlder(saved.at, ctx.now(), ctx.tuning.rescanMs) &&
       targets.every((name) => Object.hasOwn(saved.unknown, name));
@@ -140,7 +124,7 @@ export class Audit {
       const [dirNr, known] = [progress.next, new Set<string>()];
       reportPass(ctx, 'inventory', dirNr, LEDGER_DIRS, tuning.rescanMs);
       if (clock.monotonicMs() - savedMs >= POLLS.checkpoint * tuning.pollMs) {
-        await ctx.state.set('auditing', progress);
+        await ctx.state.set(STATE.auditing, progress);
         savedMs = clock.monotonicMs();
       }
       const ledgers = dirs.includes(dirNr) ? walkLedgers(ctx, await ledgersIn(ctx.volume, dirNr))
@@ -173,7 +157,7 @@ export class Audit {
   /** No file refers to a container with only earlier versions, so only its objects show a loss. */
   private async restoreLedgers(name: string): Promise<void> {
     const { ctx, progress: { unknown, digests } } = this;
-    const searched = await ctx.state.get('searched');
+    const searched = await ctx.state.get(STATE.searched);
     // Foreign objects must not cause a reading of the catalogue in every audit.
     if ((digests[name] ?? 0) === (searched?.[name] ?? 0)) return;
     const objects = unknown[name] === 0 ? [] : unknownObjects(ctx, ctx.targets.get(name));
@@ -189,7 +173,7 @@ export class Audit {
       this.hasMarked ||= left.length < batch.length;
     }
     unknown[name] = count;
-    if (isCertain) await ctx.state.set('searched', { ...searched, [name]: digest });
+    if (isCertain) await ctx.state.set(STATE.searched, { ...searched, [name]: digest });
   }
 
   private async attempt(target: string, work: () => Promise<void>): Promise<void> {

@@ -7,17 +7,18 @@
  * The marks outlive the process, and pass to another agent with the container's share. They are
  * only hints: the target is asked for an object's state before each request.
  */
-import { ARC_SEARCHABLE, encodeJson, isOlder } from '../../observe/archive/stored.js';
+import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { DEFAULT_THAW } from '../policy/thaw.js';
 import type { Copy } from '../state/ledger.js';
 import { REPAIR, containerOfInode, fixDeadSeq } from '../state/ledger.js';
+import { ON_LEDGER } from '../state/xattrs.js';
 import type { Context } from '../store/context.js';
 import { thawWindowBytes } from '../store/thaw_ahead.js';
 import { DAY_MS, MINUTE_MS } from '../tuning.js';
 import type { Inode } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 
-const THAW = `${ARC_SEARCHABLE}thaw`;
+const THAW = ON_LEDGER.thaw.xattr;
 /** Each container in the window is polled. */
 const CONTAINERS_MAX = 20_000;
 /** The slowest tier takes two days, and S3 rounds the expiry up to midnight. */

@@ -40,6 +40,7 @@ import type { MarkerCheck } from '../targets/marker_cache.js';
 import { MarkerCache } from '../targets/marker_cache.js';
 import type { Locks } from '../targets/object_lock.js';
 import { locksOf } from '../targets/object_lock.js';
+import type { Access, TargetProblem } from '../targets/problem.js';
 import { BACKGROUND_SHARE_MIN, RateLimit } from '../targets/rate_limit.js';
 import type { RetryBudget } from '../targets/retry.js';
 import { withRetries } from '../targets/retry.js';
@@ -129,19 +130,7 @@ interface Slot {
   release: () => void;
 }
 
-export type Access = 'read' | 'write';
-
-export interface TargetProblem {
-  target: string;
-  access: Access;
-  /**
-   * `corrupt`: an object that was just written did not read back correctly.
-   * `unavailable`: the target works, but some objects are missing or need a key or a cartridge.
-   */
-  kind: 'down' | 'full' | 'refused' | 'corrupt' | 'unavailable';
-  message: string;
-  since: number;
-}
+export type { TargetProblem };
 
 export class PooledTarget {
   readonly name: string;

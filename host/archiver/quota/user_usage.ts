@@ -11,14 +11,15 @@
  *   - it is too low only after growth or a broken lock, until the keeper's next review
  */
 import { LeaseObserver } from '../../observe/archive/lease_observer.js';
-import { ARC, countOf } from '../../observe/archive/stored.js';
 import { backoffMs } from '../../util/async.js';
+import type { ValueOf } from '../state/family.js';
+import { STATE } from '../state/keys.js';
 import type { HeldLease } from '../state/lease.js';
 import { hold } from '../state/lease.js';
+import { ON_STATE } from '../state/xattrs.js';
 import type { Stop } from '../stop.js';
 import type { Context } from '../store/context.js';
 
-const USAGE = 'usage.';
 const POLL_FIRST_MS = 10;
 /** A lock that has not been renewed for so many heartbeats is broken. */
 export const LOCK_BEATS = 3;
@@ -41,23 +42,21 @@ const newSerial = ({ random }: Context): string => Buffer.from(random.bytes(8)).
 
 /** The users that have an entry, ascending. */
 export async function usageUids({ state }: Context): Promise<number[]> {
-  return (await state.file.hiddenXattrNames()).filter((name) => name.startsWith(ARC + USAGE))
-    .map((name) => Number(name.slice((ARC + USAGE).length))).sort((a, b) => a - b);
+  const prefix = STATE.usage.xattr;
+  return (await state.file.hiddenXattrNames()).filter((name) => name.startsWith(prefix))
+    .map((name) => Number(name.slice(prefix.length))).sort((a, b) => a - b);
 }
 
 /** `serial` changes with every write. */
-export async function loadUsage({ state }: Context, uid: number):
-Promise<Usage & { serial: unknown } | null> {
-  const f = await state.get(`${USAGE}${uid}`);
-  const count = (key: keyof Usage): number => countOf(f?.[key], `arc.${USAGE}${uid}`);
-  return f && { files: count('files'), bytes: count('bytes'), requests: count('requests'),
-    serial: f['serial'] };
+export function loadUsage({ state }: Context, uid: number):
+Promise<ValueOf<typeof STATE.usage> | null> {
+  return state.get(STATE.usage.of(uid));
 }
 
 /** The caller holds the lock. @param usage null removes the entry */
 export async function saveUsage(ctx: Context, uid: number, usage: Usage | null): Promise<void> {
-  await (usage === null ? ctx.state.remove(`${USAGE}${uid}`)
-    : ctx.state.set(`${USAGE}${uid}`, { ...usage, serial: newSerial(ctx) }));
+  await (usage === null ? ctx.state.remove(STATE.usage.of(uid))
+    : ctx.state.set(STATE.usage.of(uid), { ...usage, serial: newSerial(ctx) }));
 }
 
 async function acquire(ctx: Context, name: string, stop: Stop): Promise<HeldLease> {
@@ -81,7 +80,7 @@ async function acquire(ctx: Context, name: string, stop: Stop): Promise<HeldLeas
 /** Excludes the same user's requests on all hosts. @param stop ends the wait for the lock */
 export async function withUsageLock<T>(ctx: Context, uid: number, stop: Stop,
   work: () => Promise<T>): Promise<T> {
-  const lock = await acquire(ctx, `${ARC}usage_lock.${uid}`, stop);
+  const lock = await acquire(ctx, `${ON_STATE.usageLock.xattr}${uid}`, stop);
   try {
     return await work();
   } finally {

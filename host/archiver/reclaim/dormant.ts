@@ -11,6 +11,8 @@
 import { hash } from 'node:crypto';
 import { U64Set } from '../../util/u64_set.js';
 import { endOf } from '../state/cursor.js';
+import type { ValueOf } from '../state/family.js';
+import { STATE } from '../state/keys.js';
 import { containerTimeMs } from '../state/ledger.js';
 import type { LedgerEntry } from '../state/ledger_dirs.js';
 import { LEDGER_DIRS } from '../state/ledger_dirs.js';
@@ -30,18 +32,8 @@ const CHANGES_MAX = 1 << 22;
 type Totals = ReadonlyMap<bigint, Live>;
 
 /** When a sweep began at `at` and `seq`, all ledgers of a directory but `active` were dormant. */
-interface Entry {
-  /** Includes the mount: a repair or rollback changes ledgers without a trace in the meta index. */
-  terms: string;
-  seq: string;
-  at: number;
-  /** By bucket, of the totals of the containers from before `at`. */
-  digests: Record<number, string>;
-  /** Inode numbers in base 36, separated by commas. */
-  active: string;
-}
+type Entry = ValueOf<typeof STATE.dormant>;
 
-const nameOf = (dirNr: number): string => `dormant.${dirNr}`;
 const bucketOf = (id: bigint): number => Number(id / BigInt(LEDGER_DIRS) % BUCKETS);
 
 function digestsOf(totals: Totals, beforeMs: number): Entry['digests'] {
@@ -73,10 +65,10 @@ export class Dormant {
     const dormant = new Dormant(ctx, `${rid} ${terms}`, committedSeq);
     let first = committedSeq;
     for (const dirNr of dirs) {
-      const entry = await ctx.state.get(nameOf(dirNr)) as Entry | null;
+      const entry = await ctx.state.get(STATE.dormant.of(dirNr));
       if (entry?.terms !== dormant.termsOf(dirNr)) continue;
       dormant.entries.set(dirNr, entry);
-      if (BigInt(entry.seq) < first) first = BigInt(entry.seq);
+      if (entry.seq < first) first = entry.seq;
     }
     let left = Math.min(CHANGES_MAX, CHANGES_PER_LEDGER_MAX * containers);
     for await (const { ino } of ctx.volume.inodes(endOf(first), committedSeq)) {
@@ -100,10 +92,10 @@ export class Dormant {
   /** @param active the inodes of the selected ledgers that are not dormant */
   async note(dirNr: number, active: readonly bigint[], totals: Totals): Promise<void> {
     const { ctx: { state }, startMs } = this;
-    const entry: Entry = { terms: this.termsOf(dirNr), seq: String(this.seq), at: startMs,
+    const entry: Entry = { terms: this.termsOf(dirNr), seq: this.seq, at: startMs,
       digests: digestsOf(totals, startMs), active: active.map((ino) => ino.toString(36)).join() };
-    if (entry.active.length > ACTIVE_CHARS_MAX) await state.remove(nameOf(dirNr));
-    else await state.set(nameOf(dirNr), entry);
+    if (entry.active.length > ACTIVE_CHARS_MAX) await state.remove(STATE.dormant.of(dirNr));
+    else await state.set(STATE.dormant.of(dirNr), entry);
   }
 
   private termsOf(dirNr: number): string {

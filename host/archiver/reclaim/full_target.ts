@@ -13,16 +13,16 @@
  *     under its name, keeps what the target's own catalogue has of it.
  *   - `keep` passes, by the clock and by uptime, between two such findings
  */
-import { ARC } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { U64Set } from '../../util/u64_set.js';
 import type { Need, Needs } from '../catalogue/needs.js';
+import { ON_LEDGER } from '../state/xattrs.js';
 import type { Context } from '../store/context.js';
 import type { Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 import { catalogueNeeds } from './witness.js';
 
-export const UNNEEDED = `${ARC}unneeded`;
+export const UNNEEDED = ON_LEDGER.unneeded.xattr;
 
 async function exists(volume: Volume, path: Buffer): Promise<boolean> {
   await using file = await volume.openPath(path).catch((e: unknown) => {

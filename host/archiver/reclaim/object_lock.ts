@@ -21,6 +21,8 @@ import { PART_PREFIX, parsePartKey } from '../catalogue/part.js';
 import { StateFiles } from '../catalogue/state.js';
 import { plainKey } from '../codec/sealed_catalogue.js';
 import type { PooledTarget } from '../pool/target_pool.js';
+import type { ValueOf } from '../state/family.js';
+import { STATE } from '../state/keys.js';
 import type { ObjectId } from '../state/ledger.js';
 import { containerOfKey, countsForPolicy, isRetained, lockOn, readLedger }
   from '../state/ledger.js';
@@ -43,19 +45,7 @@ const CONFIRM_INTERVAL_MS = HOUR_MS;
 /** Allows for the server's clock, and for uploads that were running during the last listing. */
 const OVERLAP_MS = HOUR_MS;
 
-interface Progress {
-  /** The location and the lock that it is for. */
-  terms: string;
-  /** When the pass began. */
-  at: number;
-  /** The last key that it has visited; null once it has visited all. */
-  after: string | null;
-  failed: string[];
-  /** The number of further failures. Only the next pass repeats those. */
-  skipped: number;
-  /** When the last successful `confirmNew` began. */
-  confirmed?: number;
-}
+type Progress = ValueOf<typeof STATE.locks>;
 
 class LockPass {
   private error: string | null = null;
@@ -75,9 +65,9 @@ class LockPass {
     for await (const batch of inBatches(originals, ctx.tuning.batchFiles / 10)) {
       await this.visit(batch);
       progress.after = batch.at(-1)?.key ?? null;
-      await ctx.state.set(`locks.${name}`, progress);
+      await ctx.state.set(STATE.locks.of(name), progress);
     }
-    await ctx.state.set(`locks.${name}`, { ...progress, after: null });
+    await ctx.state.set(STATE.locks.of(name), { ...progress, after: null });
     if (this.hidden > 0) {
       ctx.log.warn(`target ${name}: delete markers or later versions hide ${
         counted(this.hidden, 'object')}; the originals are used, but check the bucket's lifecycle `
@@ -105,7 +95,7 @@ class LockPass {
     await this.confirmSince(DUMP_PREFIX, confirmed, (dump) => !dump.isHidden && kept.has(dump.key));
     if (this.error !== null) return `new objects: ${this.error}`;
 
-    await ctx.state.set(`locks.${target.name}`, { ...progress, confirmed: startMs });
+    await ctx.state.set(STATE.locks.of(target.name), { ...progress, confirmed: startMs });
     return null;
   }
 
@@ -202,7 +192,7 @@ async function dueProgress(ctx: Context, { name, spec }: PooledTarget): Promise<
   if (spec.kind !== 's3' || spec.lock === undefined) return null;
   // The last term starts a pass after a keeper of 0.4.0, whose uploads may have no lock.
   const terms = JSON.stringify([spec.url, spec.lock, 'confirmed']);
-  const last = await ctx.state.get(`locks.${name}`) as Progress | null;
+  const last = await ctx.state.get(STATE.locks.of(name));
   const next = { terms, at: ctx.now(), after: '', failed: [], skipped: 0 };
   if (last?.terms !== terms) return next;
   if (last.after !== null) return last;
@@ -221,7 +211,7 @@ async function extendIfDue(ctx: Context, target: PooledTarget): Promise<(string 
 /** @returns the result of `confirmNew`, if that is due */
 async function confirmIfDue(ctx: Context, target: PooledTarget): Promise<(string | null)[]> {
   const { locks, name } = target;
-  const progress = await ctx.state.get(`locks.${name}`) as Progress | null;
+  const progress = await ctx.state.get(STATE.locks.of(name));
   if (locks === null || progress === null) return [];
   const isDue = isOlder(progress.confirmed ?? 0, ctx.now(), CONFIRM_INTERVAL_MS);
   if (!isDue && !locks.needsConfirmation) return [];

@@ -12,6 +12,7 @@ import { Snapshot } from '../catalogue/snapshot.js';
 import { mergeFrom } from '../catalogue/tips.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
 import type { Recovery } from '../restore/recovery.js';
+import { STATE } from '../state/keys.js';
 import { openTipsOf, readTenure, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { STATE_DIR } from '../volume/state_paths.js';
@@ -102,7 +103,7 @@ Promise<void> {
   await directory?.touch();
 
   const mayDelete = origin.open.length === 0 && tenure.isTakenOver === true;
-  if (mayDelete) await ctx.state.remove('swept');
+  if (mayDelete) await ctx.state.remove(STATE.swept);
   await writeTenure(volume, { ...tenure, timeline: { ...tenure.timeline, origin },
     ...mayDelete && { inheritedMs: 0, isTakenOver: false } });
   await directory?.touch();

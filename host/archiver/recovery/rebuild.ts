@@ -34,6 +34,7 @@ import { syncTree } from '../restore/sync_tree.js';
 import type { TreeDirectory } from '../restore/tree.js';
 import { UNFINISHED_MODE } from '../restore/tree.js';
 import { containerPrefix } from '../spill/spill_table.js';
+import { STATE } from '../state/keys.js';
 import { decodeLedger } from '../state/ledger.js';
 import type { Origin } from '../state/origin.js';
 import { State } from '../state/state.js';
@@ -59,7 +60,7 @@ export async function checkVolume(volume: Volume): Promise<string | null> {
   const rebuilding = (await files?.read())?.rebuilding ?? null;
   if (rebuilding !== null) return rebuilding;
   await using state = await unless(State.open(volume), 'ENOENT');
-  if (await state?.get('id') != null) {
+  if (await state?.has(STATE.id) === true) {
     throw errnoError('EEXIST', 'this volume already has an archive; rebuild needs a new, empty '
       + "volume (for single files use 'scoutfs archive restore PATH')");
   }

@@ -18,6 +18,7 @@ import { confirmPolicy } from '../commands/policy_revision.js';
 import { recordOwner } from '../keeper/owner_renewal.js';
 import { permitWithoutChange } from '../policy/permit.js';
 import type { Recovery } from '../restore/recovery.js';
+import { STATE } from '../state/keys.js';
 import { awaitsAdoption } from '../state/recovery.js';
 import { inheritAll, openTipsOf, readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
@@ -84,7 +85,7 @@ Promise<TakenOver> {
     if (isShorter((await keepInForce(ctx)).keepMs, formerMs)) {
       await ctx.state.setPolicy(permitWithoutChange(ctx.policyText), await newHold(ctx, formerMs));
     }
-    await ctx.state.remove('swept');
+    await ctx.state.remove(STATE.swept);
     await beginTenure(ctx, recovery, owned || adopts);
   }
 

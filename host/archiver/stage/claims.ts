@@ -9,9 +9,10 @@
  *   - only a transfer that advances renews its claim, so a dead or stuck process loses it
  */
 import { LeaseObserver } from '../../observe/archive/lease_observer.js';
-import { ARC, decodeJson } from '../../observe/archive/stored.js';
+import { decodeJson } from '../../observe/archive/stored.js';
 import type { HeldLease } from '../state/lease.js';
 import { hold } from '../state/lease.js';
+import { ON_AGENTS } from '../state/xattrs.js';
 import { isFatal } from '../stop.js';
 import type { Caller } from '../store/caller.js';
 import type { Context } from '../store/context.js';
@@ -19,7 +20,7 @@ import type { Claims } from '../store/fetch.js';
 import type { Transfer, Transfers, Wanted } from '../store/transfers.js';
 import { HOUR_MS } from '../tuning.js';
 
-const FETCH = `${ARC}fetch.`;
+const FETCH = ON_AGENTS.fetch.xattr;
 /** In units of `tuning.heartbeatMs`, which is also the interval of renewals. */
 const VALID_BEATS = 3;
 /** In units of `tuning.smallBytes`. A claim moves a cluster lock, which costs about as much. */

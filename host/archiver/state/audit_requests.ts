@@ -4,14 +4,12 @@
  *
  *   state: arc.audit.TARGET   {}
  */
-import { ARC, encodeJson } from '../../observe/archive/stored.js';
+import { encodeJson } from '../../observe/archive/stored.js';
 import { STATE_FILE } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
-
-/** For `State.get` and `State.remove`. */
-export const auditRequestName = (target: string): string => `audit.${target}`;
+import { STATE } from './keys.js';
 
 export async function requestAudit(volume: Volume, target: string): Promise<void> {
   await using file = await volume.openPath(STATE_FILE);
-  await file?.setXattr(ARC + auditRequestName(target), encodeJson({}), 'create');
+  await file?.setXattr(STATE.auditRequest.of(target).xattr, encodeJson({}), 'create');
 }

@@ -13,8 +13,9 @@
 import type { Fields } from '../../observe/archive/stored.js';
 import { ARC, decodeJson, encodeJson } from '../../observe/archive/stored.js';
 import type { Inode } from '../volume/volume.js';
+import { ON_AGENTS } from './xattrs.js';
 
-export const CALLER = `${ARC}caller.`;
+export const CALLER = ON_AGENTS.caller.xattr;
 const PAGE = /^scoutfs\.hide\.arc\.(?:call|reply)\.((\w+)\.\d+\.(\w+\.\w+))\.\d+$/;
 const PAGE_BYTES = 65_535;
 

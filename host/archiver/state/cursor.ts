@@ -7,9 +7,9 @@
  * Invariant: a saved position never passes an inode whose work is not done. Changes of one mount
  * become durable in order, so saving needs no commit.
  */
-import { listOf, u64Of } from '../../observe/archive/stored.js';
 import type { Position, Volume } from '../volume/volume.js';
 import { INO_MAX, isBefore } from '../volume/volume.js';
+import { STATE } from './keys.js';
 import type { State } from './state.js';
 
 export const SHARES = 16;
@@ -35,12 +35,11 @@ export function earliest(positions: readonly Position[]): Position {
 
 /** The saved position of each share. One that was saved under another epoch is at the start. */
 export async function readCursor(state: State, name: string, epoch = ''): Promise<Position[]> {
-  const what = `arc.cursor.${name}`;
-  const stored = await state.get(`cursor.${name}`);
-  const shares = stored?.['epoch'] === epoch ? listOf(stored['shares'], what) : [];
+  const stored = await state.get(STATE.cursor.of(name));
+  const shares = stored?.epoch === epoch ? stored.shares : [];
   return ALL_SHARES.map((share) => {
-    const [seq, ino] = listOf(shares[share] ?? ['0', '0'], what);
-    return { seq: u64Of(seq, what), ino: u64Of(ino, what) };
+    const [seq, ino] = shares[share] ?? [0n, 0n];
+    return { seq, ino };
   });
 }
 
@@ -128,7 +127,7 @@ export class Cursor {
 
   /** Sets the saved positions of all shares. */
   async store(positions: readonly Position[]): Promise<void> {
-    await this.state.set(`cursor.${this.name}`,
-      { epoch: this.epoch, shares: positions.map(({ seq, ino }) => [seq, ino]) });
+    await this.state.set(STATE.cursor.of(this.name),
+      { epoch: this.epoch, shares: positions.map(({ seq, ino }) => [seq, ino] as const) });
   }
 }

@@ -11,14 +11,15 @@
  */
 import type { Clock } from '../../env/clock.js';
 import type { Fields } from '../../observe/archive/stored.js';
-import { ARC, countOf, encodeJson, fieldsOf, listOf, nowMs, textOf }
+import { countOf, encodeJson, fieldsOf, listOf, nowMs, textOf }
   from '../../observe/archive/stored.js';
 import type { Log } from '../../observe/log.js';
 import { STATE_FILE } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
+import { ON_STATE } from './xattrs.js';
 
-const NAME = `${ARC}elapsed`;
+const NAME = ON_STATE.elapsed.xattr;
 const BOOTS_MAX = 64;
 const DAY_MS = 86_400_000;
 /** Smaller differences between clocks are normal. */

@@ -7,13 +7,13 @@
  *   - a user's pin on a file holds only while that user owns the file
  *   - removing a pin moves the file in the meta index, so the release cursor visits it again
  */
-import { ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, textOf }
-  from '../../observe/archive/stored.js';
+import { countOf, decodeJson, encodeJson, textOf } from '../../observe/archive/stored.js';
 import type { Inode } from '../volume/volume.js';
+import { ON_FILE } from './xattrs.js';
 
-const PIN = `${ARC_SEARCHABLE}pin.`;
+const PIN = ON_FILE.pin.xattr;
 /** The keeper has removed a pin, or has not passed it on, because it exceeded a limit. */
-export const PIN_REVOKED = `${ARC}pin_revoked`;
+export const PIN_REVOKED = ON_FILE.pinRevoked.xattr;
 
 export interface FilePin {
   uid: number;

@@ -7,15 +7,16 @@
  * Invariant: an entry counts only while VERSION is that of the file's latest record, so a copy
  * by any process ends it. A lost entry only delays a copy.
  */
-import { ARC, encodeJson } from '../../observe/archive/stored.js';
+import { encodeJson } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { isFatal } from '../stop.js';
 import type { InodeStat, PosixStat, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { CHANGES_FILE, openJournalToWrite } from './journal_file.js';
 import type { FileRecord } from './record.js';
+import { ON_CHANGES } from './xattrs.js';
 
-const PREFIX = `${ARC}changed.`;
+const PREFIX = ON_CHANGES.changed.xattr;
 const GROUP_INODES = 256n;
 /** Paths are left out of a group beyond this, so that it fits into an xattr. */
 const PATHS_BYTES_MAX = 48_000;

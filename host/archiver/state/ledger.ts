@@ -29,27 +29,27 @@
  */
 import type { Random } from '../../env/random.js';
 import type { Fields } from '../../observe/archive/stored.js';
-import {
-  ARC, ARC_SEARCHABLE, countOf, decodeJson, encodeJson, fieldsOf, listOf, sha256Of, textOf, u64Of,
-} from '../../observe/archive/stored.js';
+import { ARC, countOf, decodeJson, encodeJson, fieldsOf, listOf, sha256Of, textOf, u64Of }
+  from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { Gap } from '../format/container_repack.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
+import { ON_LEDGER } from './xattrs.js';
 
 export const CONTAINERS_DIR = `${STATE_DIR}/containers`;
-export const DONE = `${ARC}done`;
-export const DEAD = `${ARC}dead`;
-const DIED = `${ARC}died`;
-export const EXPIRED = `${ARC}expired`;
-export const PIECES = `${ARC}pieces.`;
-export const REPAIR = `${ARC_SEARCHABLE}repair`;
+export const DONE = ON_LEDGER.done.xattr;
+export const DEAD = ON_LEDGER.dead.xattr;
+const DIED = ON_LEDGER.died.xattr;
+export const EXPIRED = ON_LEDGER.expired.xattr;
+export const PIECES = ON_LEDGER.pieces.xattr;
+export const REPAIR = ON_LEDGER.repair.xattr;
 
 const ID_RANDOM_BITS = 20n;
 const OBJECT_XATTR = /^scoutfs\.hide\.arc\.(put|copy|bad|old|locked)\.(.+):([^:]+)$/s;
-const WANT = `${ARC}want.`;
-const MORE = `${ARC}more.`;
+const WANT = ON_LEDGER.want.xattr;
+const MORE = ON_LEDGER.more.xattr;
 const INTO = /^scoutfs\.hide\.arc\.into\.(\d{1,20})$/;
 
 export interface ObjectId {
@@ -184,7 +184,7 @@ export function moreName(target: string): string {
 }
 
 export function intoName(id: bigint): string {
-  return `${ARC}into.${id}`;
+  return `${ON_LEDGER.into.xattr}${id}`;
 }
 
 export function objectName(fact: 'put' | 'copy' | 'bad' | 'old' | 'locked', o: ObjectId): string {
@@ -213,7 +213,7 @@ export function storedOf(copy: Pick<CopyInfo, 'size' | 'sha256' | 'encoding'>):
   return copy.encoding ?? copy;
 }
 
-function encodingOf(f: Fields, what: string): Encoding {
+export function encodingOf(f: Fields, what: string): Encoding {
   const age = f['age'] === undefined ? null : fieldsOf(f['age'], what);
   return {
     size: countOf(f['size'], what), sha256: sha256Of(f['sha256'], what),

@@ -21,20 +21,21 @@ import {
 } from '../../observe/archive/stored.js';
 import type { Inode, InodeStat, XattrChange } from '../volume/volume.js';
 import { isQuotaXattr } from './charge_names.js';
+import { ON_FILE } from './xattrs.js';
 
 export { TOTALS_ID };
 /** Earlier records that a file keeps while its latest one lacks a copy. */
 const EARLIER_MAX = 3;
 /** Why the last copy or stage failed: {"step","reason","at"}. */
-export const FAILED = `${ARC_SEARCHABLE}failed`;
+export const FAILED = ON_FILE.failed.xattr;
 /** The file's bytes differed from a copy of the same version: {"since","kept":[RECORD,...]}. */
-export const CONFLICT = `${ARC_SEARCHABLE}conflict`;
+export const CONFLICT = ON_FILE.conflict.xattr;
 /** The file was leased when a cursor came to it. */
-export const BUSY = `${ARC_SEARCHABLE}busy`;
+export const BUSY = ON_FILE.busy.xattr;
 /** A batch stage is pending. */
-export const QUEUED = `${ARC_SEARCHABLE}queued`;
+export const QUEUED = ON_FILE.queued.xattr;
 
-const REFERENCE = `scoutfs.hide.srch.totl.arc.${TOTALS_ID}.`;
+const REFERENCE = ON_FILE.reference.xattr;
 const RECORD = /^scoutfs\.hide\.arc\.(\d{1,20})(?:\.([1-9]\d{0,8}))?$/;
 
 /** A range of a file, stored contiguously in a container. */

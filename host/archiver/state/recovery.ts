@@ -12,13 +12,14 @@
  *   - no agent moves it towards `done`
  */
 import type { Fields } from '../../observe/archive/stored.js';
-import { ARC, countOf, fieldsOf, listOf, textOf, u64Of } from '../../observe/archive/stored.js';
+import { countOf, fieldsOf, listOf, textOf, u64Of } from '../../observe/archive/stored.js';
 import type { Volume } from '../volume/volume.js';
 import { getMirrored, setMirrored } from './mirrored.js';
+import { ON_STATE } from './xattrs.js';
 
-const NAME = `${ARC}recovery`;
+const NAME = ON_STATE.recovery.xattr;
 /** Release 0.4.0 stores the catalogue that it has adopted, until it has rolled forward to that. */
-const ADOPTED = `${ARC}adopted`;
+const ADOPTED = ON_STATE.adopted.xattr;
 
 /** The state of the volume at the fork. */
 export interface ForkPoint {

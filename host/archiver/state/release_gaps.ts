@@ -8,15 +8,14 @@
  * Invariant: a gap stays one, because a file that gets a record or online data moves to the end of
  * the index. Forgetting a gap only costs time.
  */
-import { countOf, listOf, u64Of } from '../../observe/archive/stored.js';
 import type { Position, Volume } from '../volume/volume.js';
 import { isBefore } from '../volume/volume.js';
 import { START, later } from './cursor.js';
+import { STATE } from './keys.js';
 import type { State } from './state.js';
 
 /** More would not fit into an xattr value. The largest are kept. */
 const GAPS_MAX = 500;
-const WHAT = 'arc.gaps';
 
 interface Gap {
   after: Position;
@@ -24,10 +23,9 @@ interface Gap {
   inodes: number;
 }
 
-function positionOf(value: unknown): Position {
-  const [seq, ino] = listOf(value, WHAT);
-  return { seq: u64Of(seq, WHAT), ino: u64Of(ino, WHAT) };
-}
+type Pair = readonly [seq: bigint, ino: bigint];
+
+const positionOf = ([seq, ino]: Pair): Position => ({ seq, ino });
 
 export class ReleaseGaps {
   /** @param end how far the index has been searched */
@@ -35,18 +33,17 @@ export class ReleaseGaps {
     private gaps: Gap[]) {}
 
   static async read({ state, volume }: { state: State; volume: Volume }): Promise<ReleaseGaps> {
-    const stored = await state.get('gaps');
-    const gaps = listOf(stored?.['gaps'] ?? [], WHAT).map((gap) => {
-      const [after, last, inodes] = listOf(gap, WHAT);
-      return { after: positionOf(after), last: positionOf(last), inodes: countOf(inodes, WHAT) };
-    });
-    return new ReleaseGaps(volume, stored === null ? START : positionOf(stored['end']), gaps);
+    const stored = await state.get(STATE.gaps);
+    const gaps = (stored?.gaps ?? []).map(([after, last, inodes]) =>
+      ({ after: positionOf(after), last: positionOf(last), inodes }));
+    return new ReleaseGaps(volume, stored === null ? START : positionOf(stored.end), gaps);
   }
 
   async save(state: State): Promise<void> {
-    const pair = ({ seq, ino }: Position): bigint[] => [seq, ino];
-    await state.set('gaps', { end: pair(this.end),
-      gaps: this.gaps.map(({ after, last, inodes }) => [pair(after), pair(last), inodes]) });
+    const pair = ({ seq, ino }: Position): Pair => [seq, ino];
+    const gaps = this.gaps.map(({ after, last, inodes }) =>
+      [pair(after), pair(last), inodes] as const);
+    await state.set(STATE.gaps, { end: pair(this.end), gaps });
   }
 
   /** Forgets what the release cursor has passed. */

@@ -7,11 +7,9 @@
  * only `policy`, and replace it after any change of the policy; the others then follow them.
  */
 import { createHash } from 'node:crypto';
-import { countOf, textOf, u64Of } from '../../observe/archive/stored.js';
 import type { Policy } from '../policy/policy.js';
+import { STATE } from './keys.js';
 import type { State } from './state.js';
-
-const WHAT = 'arc.rescan';
 
 export interface Rescan {
   /** The id of the policy under which it started. */
@@ -41,11 +39,12 @@ export const epochOf = ({ policy, started }: Rescan): string => `${policy}.${sta
 /** @returns null if none has started under the present rules and targets */
 export async function readRescan(ctx: { state: State; policy: Policy; policyId: string }):
 Promise<Rescan | null> {
-  const [f, placement] = [await ctx.state.get('rescan'), placementIdOf(ctx.policy)];
-  if (f === null || (f['policy'] !== ctx.policyId && f['placement'] !== placement)) return null;
-  return {
-    policy: textOf(f['policy'], WHAT), placement: f['placement'] === placement ? placement : null,
-    started: countOf(f['started'], WHAT), endSeq: u64Of(f['endSeq'], WHAT),
-    periodic: f['periodic'] === true,
-  };
+  const stored = await ctx.state.get(STATE.rescan);
+  if (stored === null) return null;
+
+  const { policy, placement, started, endSeq, periodic = false, ...unknown } = stored;
+  const isSamePlacement = placement === placementIdOf(ctx.policy);
+  if (policy !== ctx.policyId && !isSamePlacement) return null;
+  return { policy, placement: isSamePlacement ? placement : null, started, endSeq, periodic,
+    ...unknown };
 }

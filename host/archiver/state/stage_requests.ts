@@ -7,7 +7,7 @@
  *   - a request writes its xattr before the flag, and a withdrawal lists the xattrs again after it
  *     has cleared the flag, so that it does not lose another user's concurrent request
  */
-import { ARC, ARC_SEARCHABLE, encodeJson, u64Of } from '../../observe/archive/stored.js';
+import { encodeJson, u64Of } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import { MINUTE_MS } from '../tuning.js';
 import { SAM_FLAGS, STAGE_FAILED, STAGE_REQUESTED, changeFlags, readFlags }
@@ -16,16 +16,15 @@ import { InodeSnapshot } from '../volume/inode_snapshot.js';
 import type { Inode } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
 import { QUEUED } from './record.js';
+import { ON_FILE } from './xattrs.js';
 
-const REQUEST = `${ARC_SEARCHABLE}request.`;
-/** In `State`. It changes after withdrawals, so that agents check the requests in their memory. */
-export const CANCELLED = 'cancelled';
+const REQUEST = ON_FILE.request.xattr;
 
 /** An agent of an earlier release has failed the last request, because the file did not fit. */
-export const NO_ROOM = `${ARC}no_room`;
+export const NO_ROOM = ON_FILE.noRoom.xattr;
 
 /** A served file has not been used while its `metaSeq` is the one in this xattr. */
-const UNREAD = `${ARC}unread`;
+const UNREAD = ON_FILE.unread.xattr;
 /** A commit can come between reading that number and storing it. */
 const MARK_ATTEMPTS = 3;
 

@@ -2,7 +2,7 @@
  * The manager's state in the volume: `.scoutfs-archive/`, whose files have xattrs and no data.
  * Those change atomically, also when the data device is full.
  *
- *   state             arc.id {id,created}, arc.policy {text,hold?,revision?}, arc.cursor.NAME, ...
+ *   state             id, policy, and the progress of the agents' work (`keys.ts`)
  *   agents            arc.agent.ID: heartbeats (`agent/roster.ts`)
  *   places            where each directory was when its files were judged (`copy/places.ts`)
  *   catalogue, children, parts   the catalogue's own state (`catalogue/`)
@@ -19,13 +19,15 @@ import type { Clock } from '../../env/clock.js';
 import { AGENTS_FILE } from '../../observe/archive/space_protocol.js';
 import { VITAL, stateDirFault } from '../../observe/archive/state_dir.js';
 import type { Fields } from '../../observe/archive/stored.js';
-import { ARC, countOf, encodeJson, fieldsOf, textOf } from '../../observe/archive/stored.js';
+import { countOf, encodeJson } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError, assert, errnoError } from '../../observe/errors.js';
 import { backoffMs } from '../../util/async.js';
 import type { Permit } from '../policy/permit.js';
 import { PLACES_FILE, SPARE_DIR, STATE_DIR, STATE_FILE } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
+import type { StateKey } from './family.js';
+import { STATE } from './keys.js';
 
 /** `state` is last: the others exist once it does. */
 const FILES = ['catalogue', 'children', 'parts', 'places', 'spare/anchor', 'agents', 'state']
@@ -58,11 +60,6 @@ export interface StoredPolicy {
   revision: number;
 }
 
-function holdOf({ keepMs, since, elapsedMs }: Fields): KeepHold {
-  return { keepMs: keepMs === null ? null : countOf(keepMs, 'arc.policy'),
-    since: countOf(since, 'arc.policy'), elapsedMs: countOf(elapsedMs, 'arc.policy') };
-}
-
 function notInitialized(): ScoutfsError {
   return new ScoutfsError(NOT_INITIALIZED, 'ENOENT',
     { message: "this volume has no archive: run 'scoutfs archive init POLICY', or "
@@ -87,7 +84,7 @@ async function createFiles(volume: Volume): Promise<void> {
       // A directory without a place counts as never judged, so all files are judged again. An
       // archive without this file can also have empty ledgers, which the sweep pads.
       await using state = await volume.openPath(STATE_FILE);
-      for (const name of ['rescan', 'swept']) await state?.removeXattr(ARC + name);
+      for (const key of [STATE.rescan, STATE.swept]) await state?.removeXattr(key.xattr);
     }
     if (file === null) await volume.create(path, 'file');
     if (file === null || file.posix.size === 0) await volume.pad(path);
@@ -154,26 +151,36 @@ export class State implements AsyncDisposable {
     return ino === this.file.ino || ino === this.agentsFile.ino;
   }
 
-  /** The value of `arc.NAME`. */
-  get(name: string): Promise<Fields | null> {
-    return getJson(this.file, ARC + name);
+  /** @returns null if it is absent @throws EUCLEAN */
+  async get<T>(key: StateKey<T>): Promise<T | null> {
+    const fields = await this.fields(key);
+    return fields === null ? null : key.decode(fields, key.name) ?? null;
+  }
+
+  /** Whether it exists, also if its decoder would reject it. @throws EUCLEAN if it is not JSON */
+  async has(key: StateKey<unknown>): Promise<boolean> {
+    return await this.fields(key) !== null;
   }
 
   /** BigInts become strings. @returns false when the condition `only` does not hold */
-  set(name: string, value: object, only?: 'create' | 'replace'): Promise<boolean> {
-    assert(name !== 'policy', 'a policy needs a permit');
-    return this.file.setXattr(ARC + name, encodeJson(value), only);
+  set<T>(key: StateKey<T>, value: NoInfer<T>, only?: 'create' | 'replace'): Promise<boolean> {
+    assert(key.name !== STATE.policy.name, 'a policy needs a permit');
+    return this.file.setXattr(key.xattr, encodeJson(value), only);
   }
 
-  remove(name: string): Promise<boolean> {
-    return this.file.removeXattr(ARC + name);
+  remove(key: StateKey<unknown>): Promise<boolean> {
+    return this.file.removeXattr(key.xattr);
+  }
+
+  private fields(key: StateKey<unknown>): Promise<Fields | null> {
+    return getJson(this.file, key.xattr);
   }
 
   /** @throws NOT_INITIALIZED */
   async archiveId(): Promise<ArchiveId> {
-    const f = await this.get('id');
-    if (f === null) throw notInitialized();
-    return { id: textOf(f['id'], 'arc.id'), created: countOf(f['created'], 'arc.id') };
+    const stored = await this.get(STATE.id);
+    if (stored === null) throw notInitialized();
+    return { id: stored.id, created: stored.created };
   }
 
   /** @throws NOT_INITIALIZED */
@@ -183,11 +190,9 @@ export class State implements AsyncDisposable {
 
   /** @throws NOT_INITIALIZED */
   async policy(): Promise<StoredPolicy> {
-    const f = await this.get('policy');
-    if (f === null) throw notInitialized();
-    return { text: textOf(f['text'], 'arc.policy'),
-      revision: countOf(f['revision'] ?? 0, 'arc.policy'),
-      hold: f['hold'] == null ? null : holdOf(fieldsOf(f['hold'], 'arc.policy')) };
+    const stored = await this.get(STATE.policy);
+    if (stored === null) throw notInitialized();
+    return { text: stored.text, revision: stored.revision ?? 0, hold: stored.hold ?? null };
   }
 
   /** Whether this is still the state that the directory has, with its id and policy. */
@@ -199,14 +204,15 @@ export class State implements AsyncDisposable {
     }
     if (inos.get(STATE_FILE) !== this.file.ino || inos.get(AGENTS_FILE) !== this.agentsFile.ino ||
       !FILES.every((path) => inos.has(path.startsWith(SPARE_DIR) ? SPARE_DIR : path))) return false;
-    return await this.get('id') !== null && await this.get('policy') !== null;
+    return await this.has(STATE.id) && await this.has(STATE.policy);
   }
 
   /** @param revision by default, the same text keeps its revision, and another has none */
   async setPolicy(permit: Permit, hold?: KeepHold | null, revision?: number): Promise<void> {
-    const stored = await this.get('policy');
+    // It is not decoded, so that a malformed policy can be replaced.
+    const stored = await this.fields(STATE.policy);
     const kept = stored?.['text'] === permit.text ? stored['revision'] : 0;
-    await this.writePolicy(permit, hold, revision ?? countOf(kept ?? 0, 'arc.policy'));
+    await this.writePolicy(permit, hold, revision ?? countOf(kept ?? 0, STATE.policy.name));
     await restoreFiles(this.volume);
     await this.volume.sync();
   }
@@ -215,7 +221,7 @@ export class State implements AsyncDisposable {
   async initialize(id: ArchiveId, permit: Permit, hold?: KeepHold | null, revision = 0):
   Promise<void> {
     await this.writePolicy(permit, hold, revision);
-    await this.set('id', id);
+    await this.set(STATE.id, id);
     await restoreFiles(this.volume);
     await this.volume.sync();
   }
@@ -223,7 +229,7 @@ export class State implements AsyncDisposable {
   /** @throws EBUSY if the policy has changed since the survey for this permit */
   async checkPermit({ text, replaces }: Permit): Promise<void> {
     // A policy without an id is left from an interrupted `initialize`, and was never in force.
-    const stored = await this.get('id') === null ? null : await this.get('policy');
+    const stored = await this.has(STATE.id) ? await this.fields(STATE.policy) : null;
     if (stored !== null && stored['text'] !== replaces && stored['text'] !== text) {
       throw errnoError('EBUSY', 'another command has stored a different policy: compare yours '
         + "with the one that 'scoutfs archive policy' prints, and try again");
@@ -234,7 +240,7 @@ export class State implements AsyncDisposable {
   Promise<void> {
     const { text } = permit;
     await this.checkPermit(permit);
-    await this.file.setXattr(`${ARC}policy`,
+    await this.file.setXattr(STATE.policy.xattr,
       encodeJson({ text, ...hold && { hold }, ...revision > 0 && { revision } }));
   }
 

@@ -8,7 +8,7 @@
  *
  * Invariant: a tenure is durable before a target gets an owner record with its epoch.
  */
-import { ARC, countOf, fieldsOf, textOf, u64Of } from '../../observe/archive/stored.js';
+import { countOf, fieldsOf, textOf, u64Of } from '../../observe/archive/stored.js';
 import { hex16 } from '../../util/text.js';
 import type { Volume } from '../volume/volume.js';
 import type { Counters } from './counters.js';
@@ -17,10 +17,11 @@ import { containerTimeMs, ledgerIds } from './ledger.js';
 import { getMirrored, setMirrored } from './mirrored.js';
 import type { Origin } from './origin.js';
 import { decodeOrigin } from './origin.js';
+import { ON_STATE } from './xattrs.js';
 
-const NAME = `${ARC}tenure`;
+const NAME = ON_STATE.tenure.xattr;
 /** Not a field of the tenure, so that an agent which removes it cannot undo a takeover. */
-const RECOVERING = `${ARC}recovering`;
+const RECOVERING = ON_STATE.recovering.xattr;
 
 /** The history that a recovered volume writes (`catalogue/tips.ts`). */
 export interface Timeline {

@@ -5,11 +5,12 @@
  *
  * Invariant: the marked data version is not archived until an administrator has accepted it.
  */
-import { ARC_SEARCHABLE, encodeJson, u64Of } from '../../observe/archive/stored.js';
+import { encodeJson, u64Of } from '../../observe/archive/stored.js';
 import type { Inode } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
+import { ON_FILE } from './xattrs.js';
 
-export const UNVERIFIED = `${ARC_SEARCHABLE}unverified`;
+export const UNVERIFIED = ON_FILE.unverified.xattr;
 
 export const UNVERIFIED_TEXT = 'its blocks may have been reused, and it has no copy to compare '
   + "with; check it, then accept it with 'scoutfs archive resolve --keep disk PATH' or delete it";

@@ -2,76 +2,19 @@
  * The heartbeat that each agent stores in the volume (`agent/roster.ts`), and how to read them.
  */
 import type { Clock } from '../../env/clock.js';
-import type { Counters, Latency } from '../../observe/archive/counters.js';
 import { LeaseObserver } from '../../observe/archive/lease_observer.js';
-import type { PassReport } from '../../observe/archive/passes.js';
-import { ARC, nowMs } from '../../observe/archive/stored.js';
-import type { TargetProblem } from '../pool/target_pool.js';
+import { nowMs } from '../../observe/archive/stored.js';
+import type { Heartbeat } from '../state/heartbeat.js';
+import { decodeHeartbeat } from '../state/heartbeat.js';
 import type { State } from '../state/state.js';
+import { ON_AGENTS } from '../state/xattrs.js';
 import type { Tuning } from '../tuning.js';
 import { getJson } from '../volume/volume.js';
 
-export const AGENT = `${ARC}agent.`;
+export const AGENT = ON_AGENTS.agent.xattr;
 export const MISSED_BEATS_MAX = 6;
 
-export interface TaskTimes {
-  name: string;
-  started: number;
-  /** null until a step of this process has had work and succeeded */
-  succeeded: number | null;
-  overdue: boolean;
-  /** Why its last attempt was no success. */
-  error: string | null;
-}
-
-export interface Heartbeat {
-  /** `RID.RANDOM` */
-  id: string;
-  host: string;
-  pid: number;
-  started: number;
-  /** the time of this heartbeat, by the agent's clock */
-  at: number;
-  beat: number;
-  /** false for `run --no-stage` */
-  stages: boolean;
-  keeper: boolean;
-  shares: number;
-  /** Absent in agents that leave the verification of copies to the keeper. */
-  verifies?: true;
-  /** Absent in agents that leave healing to the keeper. */
-  heals?: true;
-  /** The results of write probes (`agent/reach.ts`). Absent in agents that take no jobs. */
-  reached?: string[];
-  unreached?: string[];
-  /** The targets whose program announces `drives 0`. Absent in agents that take no calls. */
-  driveless?: string[];
-  /** It leaves its shares and roles to agents that reach more targets. */
-  standby?: boolean;
-  /** See `agentVersionOf`. */
-  version?: number;
-  /** Blocks that processes on the agent's mount are waiting for, and the longest wait. */
-  waiters: number;
-  waitMs: number;
-  /** It may have entries for `archive queue`. Absent in agents that do not take that call. */
-  hasQueue?: boolean;
-  /** Free space that staging is waiting for. */
-  wantedBytes: number;
-  /** Its users with pending stage requests (`agent/request_room.ts`). Absent in earlier agents. */
-  backlogs?: { uid: number; sinceMs: number; wantedBytes: number }[];
-  /** With a sequential target: its shares, and former ones whose copies are still in a run. */
-  copying?: number[] | undefined;
-  counters: Counters;
-  stageLatency: Latency;
-  /** failed operations by target */
-  targetErrors: Record<string, number>;
-  problems: TargetProblem[];
-  /** the last error of each failing loop */
-  errors: Record<string, string>;
-  /** Absent in agents of earlier releases. */
-  tasks?: TaskTimes[];
-  passes?: PassReport[];
-}
+export type { Heartbeat };
 
 /** See `policy/agent_version.ts`. The first two versions do not state theirs. */
 export function agentVersionOf({ version, verifies }: Heartbeat): number {
@@ -85,7 +28,7 @@ export async function readHeartbeats(state: State): Promise<Heartbeat[]> {
     if (!name.startsWith(AGENT)) continue;
     const f = await getJson(state.agentsFile, name).catch(() => null);
     if (f?.['id'] === name.slice(AGENT.length) && typeof f['at'] === 'number') {
-      beats.push(f as unknown as Heartbeat);
+      beats.push(decodeHeartbeat(f, name));
     }
   }
   return beats.sort((a, b) => (a.id < b.id ? -1 : 1));

@@ -12,6 +12,7 @@ import { ContainerCodec } from '../codec/container_codec.js';
 import type { SealedCatalogue } from '../codec/sealed_catalogue.js';
 import type { TargetSpec } from '../policy/policy.js';
 import type { PooledTarget } from '../pool/target_pool.js';
+import { STATE } from '../state/keys.js';
 import type { Encoding, Ledger } from '../state/ledger.js';
 import { containerTimeMs, isReadable } from '../state/ledger.js';
 import { ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
@@ -54,14 +55,13 @@ export function countKeys(counts: KeyCount[], { copies }: Ledger): void {
 /** Only a large archive keeps them. @param counts of the containers from before `at` */
 export async function saveKeyCounts(ctx: Context, at: number, counts: KeyCount[]): Promise<void> {
   const total = counts.reduce((sum, { containers }) => sum + containers, 0);
-  if (total < ctx.tuning.manyContainers) await ctx.state.remove('keys');
-  else await ctx.state.set('keys', { policy: ctx.policyId, at, counts });
+  if (total < ctx.tuning.manyContainers) await ctx.state.remove(STATE.keys);
+  else await ctx.state.set(STATE.keys, { policy: ctx.policyId, at, counts });
 }
 
 async function keyCounts(ctx: Context, mayBeOld: boolean): Promise<KeyCount[]> {
-  const saved = mayBeOld ? await ctx.state.get('keys') : null;
-  const { at, counts } = saved?.['policy'] === ctx.policyId
-    ? saved as { at: number; counts: KeyCount[] } : { at: 0, counts: [] };
+  const saved = mayBeOld ? await ctx.state.get(STATE.keys) : null;
+  const { at, counts } = saved?.policy === ctx.policyId ? saved : { at: 0, counts: [] };
   for (const dirNr of await ledgerDirs(ctx.volume)) {
     const all = await ledgersIn(ctx.volume, dirNr);
     const newer = all.filter(({ id }) => containerTimeMs(id) >= at);

@@ -4,9 +4,10 @@
  *
  *   state: arc.ledgers   {at,host,pid,dirs}   directories that lacked a ledger at the last check
  */
-import { countOf, isOlder, listOf } from '../../observe/archive/stored.js';
+import { isOlder } from '../../observe/archive/stored.js';
 import { U64Set } from '../../util/u64_set.js';
 import { SpillTable, directoryPrefix } from '../spill/spill_table.js';
+import { STATE } from '../state/keys.js';
 import { ledgerDir, ledgerPath } from '../state/ledger.js';
 import { LEDGER_DIRS, dirNrOf, ledgerDirs, ledgersIn } from '../state/ledger_dirs.js';
 import { referencedContainers } from '../state/members.js';
@@ -82,15 +83,13 @@ Promise<U64Set> {
 
 /** As `missingLedgers`, without the directories that a recent periodic check has found complete. */
 export async function knownMissingLedgers(ctx: Store): Promise<U64Set> {
-  const last = await ctx.state.get('ledgers');
+  const last = await ctx.state.get(STATE.ledgers);
   if (last === null) return missingLedgers(ctx);
-  const atMs = countOf(last['at'], 'arc.ledgers');
   // Once that keeper has exited, the volume may have been unmounted and repaired.
   const isWatched = (await liveAgents(ctx))
-    .some(({ host, pid, started }) =>
-      host === last['host'] && pid === last['pid'] && started <= atMs);
-  if (!isWatched || isOlder(atMs, ctx.now(), DAY_MS)) return missingLedgers(ctx);
-  const dirs = new Set(listOf(last['dirs'], 'arc.ledgers'));
+    .some(({ host, pid, started }) => host === last.host && pid === last.pid && started <= last.at);
+  if (!isWatched || isOlder(last.at, ctx.now(), DAY_MS)) return missingLedgers(ctx);
+  const dirs = new Set(last.dirs);
   return dirs.size === 0 ? new U64Set() : missingLedgers(ctx, (dirNr) => dirs.has(dirNr));
 }
 
@@ -125,8 +124,8 @@ export class LedgerWatch {
     for (const dirNr of dirs) stamps.delete(dirNr);
     this.stamps = stamps;
     // Only `status` reads it, so a full metadata device must not fail the check.
-    await ctx.state.set('ledgers', { at: ctx.now(), ...ctx.effects.process, dirs: [...dirs] })
-      .catch((e: unknown) => { if (isFatal(e)) throw e; });
+    const result = { at: ctx.now(), ...ctx.effects.process, dirs: [...dirs] };
+    await ctx.state.set(STATE.ledgers, result).catch((e: unknown) => { if (isFatal(e)) throw e; });
     return missing;
   }
 }

@@ -6,15 +6,16 @@
  *
  * Invariant: the mark is only a hint. Every report checks the ledger and the files again.
  */
-import { ARC_SEARCHABLE, encodeJson } from '../../observe/archive/stored.js';
+import { encodeJson } from '../../observe/archive/stored.js';
 import { containerOfInode, countsForPolicy, ledgerPath, readLedger } from '../state/ledger.js';
 import { membersOf } from '../state/members.js';
+import { ON_LEDGER } from '../state/xattrs.js';
 import { isFatal } from '../stop.js';
 import type { Volume } from '../volume/volume.js';
 import { holds } from './inspect.js';
 import type { Store } from './store.js';
 
-const NO_DATA = `${ARC_SEARCHABLE}nodata`;
+const NO_DATA = ON_LEDGER.noData.xattr;
 
 export async function markNoData(volume: Volume, id: bigint): Promise<void> {
   await using ledger = await volume.openPath(ledgerPath(id));

@@ -7,7 +7,8 @@
  *     `setup` has rebuilt it
  */
 import { agentReportAt, agentUnitOf, supervisorUnitOf } from '../../admin/units.js';
-import { State, StateFiles, awaitsTakeover, openMountedVolume, unless } from '../../archiver.js';
+import { STATE, State, StateFiles, awaitsTakeover, openMountedVolume, unless }
+  from '../../archiver.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { listMounts } from '../../env/os/rundir.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
@@ -25,7 +26,7 @@ async function start(dir: string): Promise<string | null> {
   }
   await using volume = await openMountedVolume(dir);
   await using state = await unless(State.open(volume), 'ENOENT');
-  if (await state?.get('id') == null) return null;
+  if (state === null || !await state.has(STATE.id)) return null;
   await using files = await StateFiles.open(volume);
   if (await awaitsTakeover(volume, files)) {
     return 'No archive agent was started, because the volume was rebuilt, loaded or repaired. '

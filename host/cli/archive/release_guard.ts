@@ -12,20 +12,20 @@ import type { ArchiveFile } from '../../api/file.js';
 import { openFile } from '../../api/open.js';
 import type { Inode, MountedVolume } from '../../archiver.js';
 import {
-  LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, inspect, protectionOf,
+  LedgerCache, MountedInode, NOT_INITIALIZED, ON_ROOT, ROOT_INO, STATE_DIR, inspect, protectionOf,
   readConflict, readPins, readRecords, recordName, whyPinned,
 } from '../../archiver.js';
 import type { MountEntry } from '../../env/os/mount_table.js';
 import { isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
 import { encodePath } from '../../env/os/path_bytes.js';
-import { ARC, nowMs } from '../../observe/archive/stored.js';
+import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable, shellWord } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { userView } from './ls.js';
 import { isRoot, messageOf, withArchive } from './session.js';
 
-const NO_TARGETS = `${ARC}no_targets`;
+const NO_TARGETS = ON_ROOT.noTargets.xattr;
 
 /** Runs `store`, which stores a policy. `NO_TARGETS` is never set while the policy has targets. */
 export async function publishingTargets<T>(volume: MountedVolume, targets: readonly unknown[],

@@ -21,6 +21,22 @@ export function kitSecOf(record: Fields | null): number | null {
   return typeof atMs === 'number' ? Math.floor(atMs / 1000) : null;
 }
 
+/** The xattr `arc.fence.ADDRESS`: a member's last test of the fence devices. */
+export interface FenceRecord {
+  /** The addresses in the table. */
+  hosts: number[];
+  /** Those of them for which a device has reported that the power is off. */
+  off: number[];
+  /** Of the devices that the table assigns to the hosts. */
+  digest: string;
+}
+
+/** @returns undefined for a malformed record, which shows no tested device */
+export function fenceRecordOf({ hosts, off, digest }: Fields): FenceRecord | undefined {
+  if (!Array.isArray(hosts) || typeof digest !== 'string') return undefined;
+  return { hosts: hosts.map(Number), off: Array.isArray(off) ? off.map(Number) : [], digest };
+}
+
 export interface StateDirStat {
   isDirectory: boolean;
   uid: number;

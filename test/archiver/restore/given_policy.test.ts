@@ -4,6 +4,7 @@ import { NO_CHAIN, StateFiles } from '../../../host/archiver/catalogue/state.js'
 import { forgetTarget, readPolicy } from '../../../host/archiver/commands/setup.js';
 import { applyGivenPolicy } from '../../../host/archiver/recovery/adopt_policy.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
+import { STATE } from '../../../host/archiver/state/keys.js';
 import { DEAD } from '../../../host/archiver/state/ledger.js';
 import { DAY_MS } from '../../../host/archiver/tuning.js';
 import { SPARE_DIR } from '../../../host/archiver/volume/state_paths.js';
@@ -202,8 +203,8 @@ for (const name of ['x', 'copied']) {
     await archive(s);
     await s.with(async ({ state }) => {
       s.mount.find(SPARE_DIR).xattrs.clear();
-      await state.remove('id');
-      await state.remove('policy');
+      await state.remove(STATE.id);
+      await state.remove(STATE.policy);
     });
 
     const { hasLosses, log } = await apply(s, s.mount, KIT);

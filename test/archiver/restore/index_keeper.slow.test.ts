@@ -9,6 +9,7 @@ import { listedTables, openTable } from '../../../host/archiver/catalogue/index/
 import { TABLE_PREFIX } from '../../../host/archiver/catalogue/index/table.js';
 import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/part.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
+import { STATE } from '../../../host/archiver/state/keys.js';
 import { HOUR_MS } from '../../../host/archiver/tuning.js';
 import { Keeper } from '../../../host/archiver/agent/keeper.js';
 import { parsePolicy } from '../../../host/archiver/policy/parser.js';
@@ -163,7 +164,7 @@ t.test('the weekly verification is recorded before any table is written', async 
   const { s, update } = await sceneOf();
   s.near.onStep = ({ op }) => { if (op === 'put') throw new Error('unexpected failure'); };
   await update();
-  t.match(await s.with((ctx) => ctx.state.get('index')), { at: Number });
+  t.match(await s.with((ctx) => ctx.state.get(STATE.index)), { at: Number });
 });
 
 t.test('a merge ends at the final size', async (t) => {

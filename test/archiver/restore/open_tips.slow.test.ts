@@ -9,9 +9,10 @@ import { takeOver } from '../../../host/archiver/catalogue/adopt.js';
 import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
 import { StatusReader } from '../../../host/archiver/commands/status.js';
 import { writeTenure } from '../../../host/archiver/state/tenure.js';
+import { ON_STATE } from '../../../host/archiver/state/xattrs.js';
 import { SPARE_DIR, STATE_FILE } from '../../../host/archiver/volume/state_paths.js';
 import { problemsOf } from '../../../host/cli/archive/status.js';
-import { ARC } from '../../../host/observe/archive/stored.js';
+import { ARC, encodeJson } from '../../../host/observe/archive/stored.js';
 import { ONE, ON_DEMAND, Scene, TWO } from '../scene.js';
 import { runDays } from '../scene_steps.js';
 import type { SimCluster, SimMount } from '../sim_cluster.js';
@@ -334,8 +335,9 @@ for (const inheritedMs of [1, 0]) {
     await command(s, { volume: mount.volume() }, async (recovery, { volume, state, catalogue }) => {
       await using files = await StateFiles.open(volume);
       const { partMs, coveredSeq } = await catalogue.status();
-      await state.set('adopted', { part: recovery.store.parts.at(-1)?.id, coveredSeq,
-        coveredMs: partMs, lastSharedSeq: coveredSeq + 2n ** 35n, isLoaded: true });
+      const adopted = { part: recovery.store.parts.at(-1)?.id, coveredSeq,
+        coveredMs: partMs, lastSharedSeq: coveredSeq + 2n ** 35n, isLoaded: true };
+      await state.file.setXattr(ON_STATE.adopted.xattr, encodeJson(adopted));
       await writeTenure(volume, { volume: '0000000000000001', epoch: 2, inheritedMs });
       await takeOver(recovery.deps(volume), recovery.store);
       t.equal((await files.read()).head, null);

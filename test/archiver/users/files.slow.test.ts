@@ -6,6 +6,7 @@ import type { BatchReply } from '../../../host/archiver/commands/user_files.js';
 import { UserFiles } from '../../../host/archiver/commands/user_files.js';
 import { parsePolicy } from '../../../host/archiver/policy/parser.js';
 import { usersOf } from '../../../host/archiver/policy/users.js';
+import { ON_STATE } from '../../../host/archiver/state/xattrs.js';
 import { HOUR_MS, MINUTE_MS } from '../../../host/archiver/tuning.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
 import { encodeJson, nowMs } from '../../../host/observe/archive/stored.js';
@@ -218,7 +219,8 @@ void t.test('two hosts share the limit, also after a crash', async (t) => {
   const { s } = site;
   const other = TestServer.withAgent(s.effects(s.cluster.mount().volume()));
   await site.online();
-  await s.with((ctx) => ctx.state.set(`usage_lock.${ALICE.uid}`, { holder: 'dead' }));
+  const lock = `${ON_STATE.usageLock.xattr}${ALICE.uid}`;
+  await s.with((ctx) => ctx.state.file.setXattr(lock, encodeJson({ holder: 'dead' })));
   t.equal((await site.ask(ALICE, 'pin', ['a1'])).refusal, undefined);
   const replies = await s.clock.until(Promise.all(names.map((name, i) =>
     site.send(ALICE, 'pin', [name], {}, i % 2 === 0 ? other : site.server))));

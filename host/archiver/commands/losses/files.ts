@@ -4,6 +4,7 @@
  */
 import { U64Set } from '../../../util/u64_set.js';
 import type { Loss } from '../../policy/permit.js';
+import { STATE } from '../../state/keys.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
 import { countsForPolicy } from '../../state/ledger.js';
 import type { Member } from '../../state/members.js';
@@ -14,7 +15,6 @@ import type { Context } from '../../store/context.js';
 import { describeFile, holds } from '../../store/inspect.js';
 import { FileCommands } from '../file_commands.js';
 import type { Evidence } from './evidence.js';
-import { forgottenName } from './versions.js';
 
 /** Online files that are collected before they are compared; bounds memory. */
 const UNVERIFIED_MAX = 100_000;
@@ -105,7 +105,7 @@ async function unknownContainers(evidence: Evidence): Promise<bigint[]> {
 export async function* lostIfForgotten(evidence: Evidence): AsyncGenerator<Loss> {
   const { ctx, leaving } = evidence;
   for (const name of leaving) {
-    if (await ctx.state.get(forgottenName(name)) === null) continue;
+    if (!await ctx.state.has(STATE.forgotten.of(name))) continue;
     if (await evidence.listing(name) !== null) continue;
 
     const lost = new LostFiles(evidence);

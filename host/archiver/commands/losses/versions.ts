@@ -15,6 +15,7 @@ import type { Version } from '../../keeper/needed_versions.js';
 import { containersWithoutLedger, readVersions, targetsWithout, versionsIn }
   from '../../keeper/needed_versions.js';
 import type { Loss } from '../../policy/permit.js';
+import { STATE } from '../../state/keys.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
 import { containerOfKey, isReadable, isRetained, isUnused } from '../../state/ledger.js';
 import type { Context } from '../../store/context.js';
@@ -33,8 +34,6 @@ export const COPY_OR_CONFIRM =
 /** The agent cannot copy from an object that no ledger names, but `restore` finds it. */
 const RESTORE_OR_CONFIRM = 'try again when all targets are reachable; or restore those that you '
   + 'need, and give up the rest with --confirm';
-
-export const forgottenName = (target: string): string => `forgotten.${target}`;
 
 /** @throws EAGAIN */
 async function ledgersIn({ store }: RetainedParts, ids: readonly bigint[]):
@@ -106,7 +105,7 @@ class LostVersions {
     const { ctx, evidence } = this;
     for (const name of evidence.searched) {
       const listing = await evidence.listing(name);
-      if (listing === null && await ctx.state.get(forgottenName(name)) === null) continue;
+      if (listing === null && !await ctx.state.has(STATE.forgotten.of(name))) continue;
       this.listings.push(listing);
     }
   }
@@ -136,7 +135,7 @@ class LostVersions {
     // All objects of a target that was forgotten are unknown.
     const named = await targetsWithCopies(ctx, leaving);
     for (const name of leaving.filter((each) => !named.has(each))) {
-      if (await ctx.state.get(forgottenName(name)) === null) {
+      if (!await ctx.state.has(STATE.forgotten.of(name))) {
         await this.restoreUnlisted([name]);
       } else if ((await this.evidence.retainedParts()).isComplete) {
         // `forget` has relied on the remaining targets. `parts.ts` reports missing parts.
