@@ -19,6 +19,7 @@ const NIGHTLY_ONLY = /\bskipUnlessNightly\(/;
 const MARKS_SEEDED_CASES = /\bSEEDED\b/;
 /** The seeds that take one or two minutes, where that is not `RANGE_SEEDS_DEFAULT`. */
 const RANGE_SEEDS = {
+  'archiver/restore/timelines': 8,
   'archiver/sim': 5,
   'archiver/space': 20,
   'archiver/tape/crashes': 12,

@@ -1,0 +1,139 @@
+/**
+ * Builds an archive with two timelines whose part and inode numbers overlap, with the product's own
+ * agent and recovery commands. It records what it has written, as the oracle for the readers.
+ *
+ *   shared      1 - 2 - 3
+ *   abandoned            \- 4 - 5 - 6      on a target that is away during the recovery
+ *   current               \- 4 - 5 ...     of a rebuilt volume or a loaded dump
+ */
+import assert from 'node:assert/strict';
+import { parsePartKey } from '../../../host/archiver/catalogue/part.js';
+import { ON_DEMAND, Scene, TWO } from '../scene.js';
+import type { SimMount } from '../sim_cluster.js';
+import { loadDump } from '../sim_tree.js';
+import { archive, discard, put, rebuildIn, takeover } from './site.js';
+
+export const PATHS = ['a', 'b', 'd/a', 'd/b', 'e/a', 'e/b'];
+
+export interface Version {
+  /** No two versions have the same text, or the same length. */
+  text: string;
+  /** The same for all versions of one file, until it is deleted or replaced. */
+  fileId: number;
+  isPrivate: boolean;
+}
+
+/** The files at one time. */
+export interface Moment {
+  atMs: number;
+  files: ReadonlyMap<string, Version>;
+}
+
+export type Recovered = 'rebuild' | 'dump';
+
+export class ForkedSite {
+  readonly shared: Moment[] = [];
+  readonly abandoned: Moment[] = [];
+  readonly current: Moment[] = [];
+  mount: SimMount;
+  private files = new Map<string, Version>();
+  private versionCount = 0;
+
+  private constructor(readonly s: Scene, private readonly below: (n: number) => number) {
+    this.mount = s.mount;
+  }
+
+  /** Ends when the target has returned, and the volume has not yet looked at its parts. */
+  static async build(recovered: Recovered, below: (n: number) => number,
+    beforeReturn?: (site: ForkedSite) => Promise<void>): Promise<ForkedSite> {
+    const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 30d\n`);
+    const site = new ForkedSite(s, below);
+    await site.work(site.shared, 2);
+
+    s.cluster.commitAll();
+    const dump = s.cluster.clone();
+    const sharedFiles = new Map(site.files);
+    const sharedKeys = new Set([...s.near.objects.keys(), ...s.far.objects.keys()]);
+    await site.work(site.abandoned, 4 + below(4));
+
+    const away = [...s.near.objects].filter(([key]) => !sharedKeys.has(key));
+    for (const { objects } of [s.near, s.far]) {
+      for (const key of objects.keys()) if (!sharedKeys.has(key)) objects.delete(key);
+    }
+
+    site.files = sharedFiles;
+    site.mount = recovered === 'dump' ? loadDump(dump).mount() : (await rebuildIn(s)).mount;
+    await takeover(s, site.mount.volume(), true);
+    // A dump continues its chain, so it writes no part until a file changes.
+    if (recovered === 'rebuild') await site.record(site.current);
+    await site.work(site.current, 2 + below(3));
+    await beforeReturn?.(site);
+
+    for (const [key, object] of away) s.near.objects.set(key, object);
+    const numbers = [...s.near.objects.keys()].flatMap((key) => parsePartKey(key)?.number ?? []);
+    assert(new Set(numbers).size < numbers.length, 'the part numbers overlap');
+    return site;
+  }
+
+  /** Oldest first. */
+  get moments(): Moment[] {
+    return [...this.shared, ...this.abandoned, ...this.current];
+  }
+
+  exists(path: string): boolean {
+    return this.files.has(path);
+  }
+
+  /** The texts that a path has had, oldest first. */
+  textsOf(path: string): string[] {
+    return [...new Set(this.moments.flatMap(({ files }) => files.get(path)?.text ?? []))];
+  }
+
+  /** What an administrator does after the target has returned. Then users continue. */
+  async discardAbandoned(): Promise<void> {
+    await takeover(this.s, this.mount.volume(), true);
+    await discard(this.s, this.mount);
+    await this.record(this.current);
+    await this.work(this.current, this.below(2));
+  }
+
+  private async work(moments: Moment[], count: number): Promise<void> {
+    for (let i = 0; i < count; i++) {
+      const first = this.below(PATHS.length);
+      for (const step of [0, 1, 3]) await this.change(PATHS[(first + step) % PATHS.length] ?? '');
+      await this.record(moments);
+    }
+  }
+
+  private async record(moments: Moment[]): Promise<void> {
+    moments.push({ atMs: await archive(this.s, this.mount), files: new Map(this.files) });
+  }
+
+  private async change(path: string): Promise<void> {
+    const { files, mount } = this;
+    const before = files.get(path);
+    if (before === undefined) {
+      await this.write(path);
+      return;
+    }
+
+    const action = (['delete', 'delete', 'chmod', 'overwrite', 'replace'] as const)[this.below(5)];
+    if (action === 'chmod') {
+      mount.dirty(mount.find(path).ino).mode = 0o100600;
+      files.set(path, { ...before, isPrivate: true });
+    } else if (action === 'overwrite') {
+      await this.write(path);
+    } else {
+      mount.unlink(path);
+      files.delete(path);
+      if (action === 'replace') await this.write(path);
+    }
+  }
+
+  private async write(path: string): Promise<void> {
+    const nr = ++this.versionCount;
+    const text = `<version ${nr}>`.padEnd(20 + nr, '.');
+    await put(this.mount, { [path]: text });
+    this.files.set(path, { fileId: nr, isPrivate: false, ...this.files.get(path), text });
+  }
+}
