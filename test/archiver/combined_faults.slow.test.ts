@@ -2,6 +2,7 @@
 import t from 'tap';
 import { runAgent } from '../../host/archiver/agent/agent.js';
 import { findEarlier } from '../../host/archiver/catalogue/earlier.js';
+import { Lineage } from '../../host/archiver/catalogue/lineage.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { Context } from '../../host/archiver/store/context.js';
 import { verifyOnline } from '../../host/archiver/stage/conflict.js';
@@ -105,7 +106,8 @@ void t.test('an earlier version is not taken from a directory that had the name'
   const wanted = { path: Buffer.from('b/doc'),
     inode: { ino: Number(node.ino), crtime: node.crtimeNs, links } };
   let found = 0;
-  await s.with(async (ctx) => findEarlier(await ctx.catalogue.list(), [wanted],
+  await s.with(async (ctx) => findEarlier(
+    await Lineage.allTimelines(await ctx.catalogue.list()), [wanted],
     { warn() { t.fail(); } }, (_, { inode }) => (found = inode.ino) > 0));
   t.equal(found, Number(ino));
 });

@@ -17,7 +17,7 @@ export interface Access {
    * Judges one inode, without the directories above it.
    * @param inode with its xattrs, which hold the ACL
    * @param path its names from the root at the time of that line; empty for the root
-   * @param part the number of the part in which it has that path, and whose entries are used
+   * @param part the position of the part in which it has that path, and whose entries are used
    */
   allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part: number):
   Promise<boolean>;

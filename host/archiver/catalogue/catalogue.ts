@@ -6,7 +6,8 @@
  *             coverage.ts, writer_queue.ts, scan.ts, base_schedule.ts, lister.ts
  *   owner     ownership.ts, owner_record.ts, tips.ts, volume_origin.ts
  *   format    part.ts, line.ts
- *   reading   part_store.ts, replay.ts, chain.ts, snapshot.ts, earlier.ts, needs.ts, adopt.ts
+ *   reading   part_store.ts, lineage.ts, replay.ts, chain.ts, snapshot.ts, earlier.ts, needs.ts,
+ *             adopt.ts
  *   index     index/, written by `index/indexer.ts`
  *
  * Invariants

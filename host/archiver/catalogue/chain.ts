@@ -13,10 +13,12 @@
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { PartLines } from './earlier.js';
 import { ROOT_INO } from './line.js';
+import { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
 import { numberOfId, parsePartKey, partKey, timelineOf } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { hasOrderedTimes, partsUpTo } from './part_times.js';
+import { offsetOf } from './positions.js';
 import { replay } from './replay.js';
 import { inHistoryOrder } from './tips.js';
 
@@ -84,7 +86,8 @@ async function candidatesOf(store: PartStore, o: ChainOptions, read: Read): Prom
  */
 async function checkSuccessor(store: PartStore, last: ListedPart, atMs: number, read: Read,
   gaps: string[], warn: ChainOptions['warn']): Promise<boolean> {
-  const next = store.parts[store.parts.indexOf(last) + 1];
+  const later = store.parts.slice(store.parts.indexOf(last) + 1);
+  const next = later.find((part) => offsetOf(part) === offsetOf(last));
   if (next === undefined) return false;
   if (next.number <= last.number + 1) return next.timeMs > atMs;
   const previous = (await read(next))?.header.previous ?? null;
@@ -103,8 +106,8 @@ async function findHead(store: PartStore, o: ChainOptions, candidates: readonly 
   gaps: string[]): Promise<[ListedPart, PartContents]> {
   let incomplete: [ListedPart, PartContents] | undefined;
   let firstFailure = '';
-  const parts = replay(store, {
-    order: 'newestFirst', parts: candidates, warn: o.warn,
+  const parts = replay(Lineage.unordered(store, candidates), {
+    order: 'newestFirst', warn: o.warn,
     onUnreadable({ listed, failures: [failure] }) {
       gaps.push(listed.id);
       if (failure !== undefined) firstFailure ||= `: ${failure.message}`;
@@ -176,16 +179,17 @@ export async function readChain(store: PartStore, o: ChainOptions,
   return { head, parts, complete, gaps, isFinal, ...partial && { partial } };
 }
 
-/** The first part after `number` whose whole chain is listed, and which is not left over alone. */
-export async function firstCompleteAfter(store: PartStore, number: number,
+/** The first part after `position` whose whole chain is listed, and that is not left alone. */
+export async function firstCompleteAfter(store: PartStore, position: number,
   warn: (message: string) => void): Promise<ListedPart | null> {
   let found: ListedPart | null = null;
-  const parts = replay(store, { order: 'oldestFirst', onUnreadable: 'skip', warn });
+  const parts = replay(Lineage.eachOnce(store),
+    { order: 'oldestFirst', onUnreadable: 'skip', warn });
   for await (const { listed, contents, gap } of parts) {
     const { previous, base } = contents.header;
     const followsGap = previous !== null && gap === numberOfId(previous);
     if (found !== null && !followsGap) return found;
-    found = listed.number > number && base !== null && gap < base ? listed : null;
+    found = listed.position > position && base !== null && gap < base ? listed : null;
   }
   return found;
 }

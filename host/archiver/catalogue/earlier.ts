@@ -19,6 +19,7 @@ import { decodeLedger, ledgerPath } from '../state/ledger.js';
 import { typeOf } from '../volume/file_type.js';
 import type { InodeLine, Link } from './line.js';
 import { ROOT_INO, decodeLine } from './line.js';
+import { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { recordsOf, xattrMap } from './records.js';
@@ -47,8 +48,6 @@ export interface Earlier {
 }
 
 export interface SearchOptions {
-  /** Parts with a higher number are left out. */
-  lastNumber?: number | undefined;
   warn: (message: string) => void;
   /** Required for `followsRenames`. It gets each part that shows a former name of a file. */
   onFormerName?: (file: Wanted, part: ListedPart) => void;
@@ -204,16 +203,14 @@ class Search<W extends Wanted> {
   }
 }
 
-async function search<W extends Wanted>(store: PartStore, wanted: readonly W[], o: SearchOptions,
+async function search<W extends Wanted>(lineage: Lineage, wanted: readonly W[], o: SearchOptions,
   accept: (wanted: W, inode: InodeLine, part: ListedPart) => Promise<boolean> | boolean):
 Promise<Searched> {
   const state = new Search(wanted);
   const deferred = new Map<W, [InodeLine, ListedPart][]>();
   let isAllRead = true as boolean;
-  const { lastNumber = Infinity } = o;
-  const parts = replay(store, {
+  const parts = replay(wanted.length === 0 ? lineage.slice(0, 0) : lineage, {
     ...o, order: 'newestFirst',
-    parts: wanted.length === 0 ? [] : store.parts.filter(({ number }) => number <= lastNumber),
     onUnreadable({ mayBeIntact }) { isAllRead &&= !mayBeIntact; },
   });
 
@@ -241,19 +238,19 @@ Promise<Searched> {
       if (await accept(each, inode, part)) break;
     }
   }
-  return { isAllRead, isCertain: isAllRead && store.unreachable.length === 0 };
+  return { isAllRead, isCertain: isAllRead && lineage.store.unreachable.length === 0 };
 }
 
 /**
  * Offers each file the lines that have a record, its own newest one included, until `accept`
  * returns true. If that was for another inode, the file's own lines are still offered until one is
- * accepted. Reads every part at most once. Memory is linear in `wanted`.
+ * accepted. It makes at most one pass. Memory is linear in `wanted`.
  */
-export function findEarlier<W extends Wanted>(store: PartStore, wanted: readonly W[],
+export function findEarlier<W extends Wanted>(lineage: Lineage, wanted: readonly W[],
   o: SearchOptions, accept: (wanted: W, earlier: Earlier) => Promise<boolean> | boolean):
 Promise<Searched> {
   const isAccepted = new Set<W>();
-  return search(store, wanted, o, async (each, inode, part) => {
+  return search(lineage, wanted, o, async (each, inode, part) => {
     const isSameInode = inode.ino === each.inode.ino && inode.crtime === each.inode.crtime;
     if (recordsOf(inode).length === 0 || (isAccepted.has(each) && !isSameInode)) return false;
     if (!await accept(each, { inode, part, isSameInode })) return false;
@@ -274,7 +271,7 @@ Promise<Searched & { found: Map<bigint, FoundLedger> }> {
   const found = new Map<bigint, FoundLedger>();
   const wanted = [...ids].map((id) =>
     ({ id, inode: { ino: 0, crtime: 0n, links: [] }, path: Buffer.from(ledgerPath(id)) }));
-  const searched = await search(store, wanted, o, ({ id }, inode, part) => {
+  const searched = await search(Lineage.eachOnce(store), wanted, o, ({ id }, inode, part) => {
     try {
       const ledger = decodeLedger(id, xattrMap(inode));
       if (ledger.copies.length > 0) found.set(id, { ledger, inode, part });
@@ -286,12 +283,13 @@ Promise<Searched & { found: Map<bigint, FoundLedger> }> {
   return { ...searched, found };
 }
 
-/** The ledgers of each part after `head`, newest part first. */
+/** The ledgers of each part after `head`, by position or by number. Newest part first. */
 export async function* ledgersAfter(store: PartStore, head: ListedPart,
   warn: SearchOptions['warn']): AsyncGenerator<Map<bigint, InodeLine>> {
-  const later = store.parts.filter(({ number }) => number > head.number);
+  const later = Lineage.eachOnce(store)
+    .filter(({ position, number }) => position > head.position || number > head.number);
   // The selection of `head` has reported the parts that cannot be read.
-  const parts = replay(store, { order: 'newestFirst', parts: later, onUnreadable: 'skip' });
+  const parts = replay(later, { order: 'newestFirst', onUnreadable: 'skip' });
   for await (const { listed, contents } of parts) {
     const lines = linesOf(contents, listed, warn);
     if (lines === null) continue;

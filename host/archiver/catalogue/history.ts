@@ -14,7 +14,8 @@ import { decoded } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, inoOfLine } from './line.js';
-import type { ListedPart, PartStore } from './part_store.js';
+import type { Lineage } from './lineage.js';
+import type { ListedPart } from './part_store.js';
 import { replay, validLines } from './replay.js';
 import type { Entry } from './snapshot.js';
 
@@ -95,14 +96,14 @@ class Tracker {
  * A path that never existed has no entry in the result.
  * @param isIgnored whether a state with these inodes along the path does not count
  */
-export async function lastStates(store: PartStore, paths: readonly Path[], o: SearchOptions,
+export async function lastStates(lineage: Lineage, paths: readonly Path[], o: SearchOptions,
   isIgnored: (inodes: readonly InodeLine[]) => boolean = () => false):
 Promise<Map<Path, LastState>> {
   const texts = new Map(paths.map((path) => [path, path.map((name) => name.toString('latin1'))]));
   const tracker = new Tracker(new Set([...texts.values()].flat()));
   const [found, populated] = [new Map<Path, Found>(), new Map<Path, Found>()];
 
-  const parts = replay(store, { ...o, order: 'oldestFirst', onUnreadable: 'skip' });
+  const parts = replay(lineage, { ...o, order: 'oldestFirst', onUnreadable: 'skip' });
   for await (const { listed, contents, startsChain } of parts) {
     if (startsChain) tracker.startChain();
     const warn = (why: string): void => { o.warn(`catalogue part ${listed.number}: ${why}`); };

@@ -18,6 +18,7 @@ import { PartLines, decoded, findEarlier } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
 import type { InodeLine } from './line.js';
 import { decodeLine, encodeLine, inoOfLine } from './line.js';
+import { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
 import type { PartStore } from './part_store.js';
 import { hasData, recordsOf } from './records.js';
@@ -155,7 +156,7 @@ class Witness {
     return complete.some(isConsistent);
   }
 
-  private async searchHistory(files: readonly WantedFile[], store: PartStore): Promise<void> {
+  private async searchHistory(files: readonly WantedFile[], lineage: Lineage): Promise<void> {
     const wanted = files.map((file) => {
       const path = file.names[0]?.path ?? null;
       return { ...file, inode: { ino: file.ino, crtime: file.crtime, links: [...file.names] },
@@ -168,7 +169,7 @@ class Witness {
       renames.set(file, [...renames.get(file) ?? [], number]);
     } };
     const checked = new Set<number>();
-    const { isAllRead } = await findEarlier(store, all, o, async (file, earlier) => {
+    const { isAllRead } = await findEarlier(lineage, all, o, async (file, earlier) => {
       const { ino } = file.inode;
       if (!checked.has(ino) && (await this.o.exemptAmong([ino])).has(ino)) return true;
       checked.add(ino);
@@ -181,7 +182,7 @@ class Witness {
   }
 }
 
-/** Reads the current chain, and then each part at most once. @throws EAGAIN, NO_CATALOGUE */
+/** Reads the current chain, and then the history at most once. @throws EAGAIN, NO_CATALOGUE */
 export async function needsOf(listing: PartStore, o: NeedsOptions): Promise<Needs> {
   const store = listing.withReader((part, onFailure) => {
     o.onPart();
@@ -189,7 +190,7 @@ export async function needsOf(listing: PartStore, o: NeedsOptions): Promise<Need
   });
   const table = new SpillTable(o.spill);
   const needs = new Needs(table, o.containers);
-  await using wanted = new WantedFiles(store, o);
+  await using wanted = new WantedFiles(await Lineage.allTimelines(store), o);
   await table.filledBy(() => new Witness(store, o, needs, wanted).run());
   return needs;
 }

@@ -9,8 +9,10 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { StallError } from '../targets/stall.js';
 import type { CallOptions, ObjectEntry, Target } from '../targets/target.js';
 import { TargetError, UnavailableError, collect, failureOf } from '../targets/target.js';
-import type { PartContents, PartName } from './part.js';
+import type { PartContents } from './part.js';
 import { PART_BYTES_MAX, PART_PREFIX, Part, keysFrom, parsePartKey } from './part.js';
+import type { PlacedPart } from './positions.js';
+import { assignPositions } from './positions.js';
 
 export interface Replica {
   target: Target;
@@ -21,9 +23,11 @@ export interface ListedObject extends Replica {
   size: number;
 }
 
-export interface ListedPart extends PartName {
+export interface ListedPart extends PlacedPart {
   /** In the order of the targets. */
   replicas: ListedObject[];
+  /** A later timeline continues it, and this is its position there (`lineage.ts`). */
+  isRepeated?: true;
 }
 
 /** Why a replica could not be read. `corrupt` includes an object that has disappeared. */
@@ -37,7 +41,7 @@ export interface ReadFailure {
 }
 
 export class PartStore {
-  /** Ascending by number. */
+  /** Ascending by number, so timelines can interleave. Readers use a `Lineage`. */
   readonly parts: ListedPart[] = [];
   readonly reachable: Target[] = [];
   /** One for each target that could not be listed. */
@@ -71,6 +75,7 @@ export class PartStore {
       else throw listing.reason;
     }
     store.parts.sort((a, b) => a.id < b.id ? -1 : 1);
+    assignPositions(store.parts);
     return store;
   }
 
@@ -110,7 +115,7 @@ export class PartStore {
       }
       let part = this.byId.get(name.id);
       if (part === undefined) {
-        part = { ...name, replicas: [] };
+        part = { ...name, position: name.number, replicas: [] };
         this.byId.set(name.id, part);
         this.parts.push(part);
       }

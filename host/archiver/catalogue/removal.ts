@@ -18,6 +18,7 @@ import type { Chain } from './chain.js';
 import { InoBitmap } from './ino_set.js';
 import { ROOT_INO } from './line.js';
 import type { ListedPart } from './part_store.js';
+import { comesAfter } from './positions.js';
 import type { Entry, Namespace } from './snapshot.js';
 import type { Timeline } from './timeline.js';
 import { entryOf } from './timeline.js';
@@ -130,7 +131,7 @@ export class RemovedTree implements Namespace {
   private constructor(private readonly history: NameHistory, private readonly snapshot: Namespace) {
     const { parts, chainStarts } = history.timeline;
     this.chain = snapshot.chain;
-    this.end = parts.findLastIndex(({ id }) => id <= snapshot.chain.head.id) + 1;
+    this.end = parts.findLastIndex((part) => !comesAfter(part, snapshot.chain.head)) + 1;
     this.start = chainStarts[this.end - 1] ?? 0;
     this.last = chainStarts[this.end] === this.start ? this.end : this.end - 1;
   }
@@ -145,7 +146,7 @@ export class RemovedTree implements Namespace {
     const { tallies, left, visited } = await tree.survey(path.at(-1) ?? ROOT_INO);
     for (const dir of [ROOT_INO, ...path]) visited.add(dir);
     // An unreadable part may have ended the removal, long before the next readable one.
-    const next = history.timeline.listed.find(({ id }) => id > snapshot.chain.head.id);
+    const next = history.timeline.listed.find((part) => comesAfter(part, snapshot.chain.head));
     const timesMs = history.timesMs(tree.end, next?.timeMs ?? nowMs, visited);
     tree.start = startOf(tallies, timesMs, left);
     for (const [part, { added, deleted, moved }] of tallies) {

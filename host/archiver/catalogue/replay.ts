@@ -1,5 +1,5 @@
 /**
- * The one reader of the catalogue's history: every pass over the listed parts is a `replay`.
+ * The one reader of the catalogue's history: every pass over a `Lineage` is a `replay`.
  * `chain.ts` instead follows the links from one part, for the namespace at one time.
  *
  *   part     1 <-- 2 <-- (3 is missing) <-- 4 <-- 5     6 <-- 7      6 follows a rebuild
@@ -8,14 +8,17 @@
  *   gap      -     -                        3     3     -     -
  *
  * Invariants
+ *   - no chain or branch has parts of two timelines with overlapping numbers
  *   - each part is either yielded or passed to `onUnreadable`, which has no default
  *   - a part is read only when the caller requests it, so leaving the loop saves the other reads
  *   - memory holds one part, and a few numbers for each earlier one
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import type { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
 import { numberOfId } from './part.js';
-import type { ListedPart, PartStore, ReadFailure } from './part_store.js';
+import type { ListedPart, ReadFailure } from './part_store.js';
+import { offsetOf } from './positions.js';
 
 /** Less than every part number and every base. */
 export const NO_GAP = -1;
@@ -38,10 +41,11 @@ interface ReadPart extends Attempt {
 /** How a part relates to those that were yielded before it. */
 interface Ancestry {
   /**
-   * The number of the latest part without a predecessor; 0 if none was read. Such a part follows a
-   * rebuild, which reuses inode numbers.
+   * The number of the latest part without a predecessor; 0 if none was read in this numbering
+   * (`positions.ts`). Such a part follows a rebuild, which reuses inode numbers.
    */
   chain: number;
+  /** It has no predecessor, or begins another numbering: no earlier line holds for it. */
   startsChain: boolean;
   /**
    * Counts the runs of linked parts. A branch also ends at a missing part, which may have started
@@ -58,8 +62,6 @@ interface ReplayOptions {
   order: 'oldestFirst' | 'newestFirst';
   /** For a part without a usable replica. The replay continues unless the function throws. */
   onUnreadable: 'skip' | ((part: UnreadablePart) => void);
-  /** Ascending; by default all listed parts. */
-  parts?: readonly ListedPart[] | undefined;
   /** Reports each replica that could not be used, even if another one could. */
   warn?: (message: string) => void;
   /** Called after each part, readable or not. */
@@ -68,13 +70,18 @@ interface ReplayOptions {
 
 class AncestryTracker {
   private chain = 0;
+  private offset: number | null = null;
   private branch = -1;
   private branchIds = new Set<string | null>();
   private readonly gaps = new Map<string, number>();
 
-  add({ id, number }: ListedPart, previous: string | null): Ancestry {
-    const startsChain = previous === null;
-    if (startsChain) this.chain = number;
+  add(listed: ListedPart, previous: string | null): Ancestry {
+    const { id, number } = listed;
+    const startsNumbering = this.offset !== null && this.offset !== offsetOf(listed);
+    this.offset = offsetOf(listed);
+
+    const startsChain = previous === null || startsNumbering;
+    if (startsChain) this.chain = previous === null ? number : 0;
 
     if (startsChain || !this.branchIds.has(previous)) {
       this.branch++;
@@ -83,7 +90,7 @@ class AncestryTracker {
     }
     this.branchIds.add(id);
 
-    const gap = startsChain ? NO_GAP : this.gaps.get(previous) ?? numberOfId(previous);
+    const gap = previous === null ? NO_GAP : this.gaps.get(previous) ?? numberOfId(previous);
     this.gaps.set(id, gap);
     return { chain: this.chain, startsChain, branch: this.branch, gap };
   }
@@ -93,11 +100,12 @@ class AncestryTracker {
  * Reads each part once. Only `oldestFirst` gives the ancestry, which depends on the earlier parts.
  * @throws CATALOGUE_FORMAT
  */
-export function replay(store: PartStore, o: ReplayOptions & { order: 'oldestFirst' }):
+export function replay(lineage: Lineage, o: ReplayOptions & { order: 'oldestFirst' }):
 AsyncIterable<ReplayedPart>;
-export function replay(store: PartStore, o: ReplayOptions): AsyncIterable<ReadPart>;
-export async function* replay(store: PartStore, o: ReplayOptions): AsyncIterable<ReadPart> {
-  const { parts = store.parts, onUnreadable } = o;
+export function replay(lineage: Lineage, o: ReplayOptions): AsyncIterable<ReadPart>;
+export async function* replay(lineage: Lineage, o: ReplayOptions): AsyncIterable<ReadPart> {
+  const { store, parts } = lineage;
+  const { onUnreadable } = o;
   const ordered = o.order === 'oldestFirst' ? parts : parts.toReversed();
   const ancestry = o.order === 'oldestFirst' ? new AncestryTracker() : null;
 

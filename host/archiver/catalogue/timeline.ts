@@ -24,9 +24,11 @@ import { decoded } from './earlier.js';
 import type { LastState } from './history.js';
 import type { InodeLine } from './line.js';
 import { ROOT_INO, decodeLine, encodeLine, inoOfLine, isSafeName } from './line.js';
+import type { Lineage } from './lineage.js';
 import type { PartHeader } from './part.js';
 import { numberOfId } from './part.js';
-import type { ListedPart, PartStore } from './part_store.js';
+import type { ListedPart } from './part_store.js';
+import { offsetOf } from './positions.js';
 import { replay, validLines } from './replay.js';
 import type { Entry, SnapshotView } from './snapshot.js';
 
@@ -181,11 +183,11 @@ export class Timeline implements AsyncDisposable {
     this.spans = SpillTable.onDisk(scratch, (line) => line.slice(0, line.indexOf('{')));
   }
 
-  static async load(store: PartStore, scratch: Scratch, o: SearchOptions): Promise<Timeline> {
-    const timeline = new Timeline(store.parts, scratch, o);
+  static async load(lineage: Lineage, scratch: Scratch, o: SearchOptions): Promise<Timeline> {
+    const timeline = new Timeline(lineage.parts, scratch, o);
     await using byInode = new Sorter(scratch);
     await timeline.spans.filledBy(async () => {
-      await timeline.readParts(store, byInode);
+      await timeline.readParts(lineage, byInode);
       timeline.findExpiries();
       await timeline.findSpans(byInode);
       await byInode.close();
@@ -221,6 +223,19 @@ export class Timeline implements AsyncDisposable {
   spansIn(dir: number, only?: Buffer): AsyncGenerator<Span, void, undefined> {
     const suffix = only === undefined ? '' : `${only.toString('hex')} `;
     return this.spans.scanAs(`${hex(dir)} ${suffix}`, parseSpan);
+  }
+
+  /** When a span with this `to` has ended; null if it lasts to the last part. */
+  endMs(to: number): number | null {
+    const before = this.parts[to - 1];
+    const next = this.parts[to];
+    if (next === undefined) return null;
+    if (before === undefined || offsetOf(before) === offsetOf(next)) return next.timeMs;
+
+    // The next timeline can begin with repeated parts, or have been written side by side.
+    let own = to;
+    while (this.parts[own]?.isRepeated === true) own++;
+    return Math.max(before.timeMs, this.parts[own]?.timeMs ?? 0);
   }
 
   /** What a snapshot of the part would have. Null if its chain has gaps or unconfirmed parts. */
@@ -303,8 +318,8 @@ export class Timeline implements AsyncDisposable {
     this.o.warn(`catalogue part ${this.parts[part]?.number}: ${message}`);
   }
 
-  private async readParts(store: PartStore, byInode: Sorter): Promise<void> {
-    const parts = replay(store,
+  private async readParts(lineage: Lineage, byInode: Sorter): Promise<void> {
+    const parts = replay(lineage,
       { ...this.o, order: 'oldestFirst', onUnreadable: () => { this.isComplete = false; } });
     for await (const { listed, contents, startsChain, branch } of parts) {
       const i = this.parts.push(listed) - 1;

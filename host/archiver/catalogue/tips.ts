@@ -18,11 +18,11 @@ import { NO_ORIGIN } from '../state/origin.js';
 import type { PartHeader, PartName } from './part.js';
 import { ORIGINAL, numberOfId, timelineOf } from './part.js';
 import type { PartStore } from './part_store.js';
+import { timelinesOf } from './positions.js';
 
 /** By timeline, and within one by number. The last part is the newest of the current history. */
 export function inHistoryOrder<P extends PartName>(parts: readonly P[]): P[] {
-  const timelines = [...byTimeline(parts)].sort(([a], [b]) => (a < b ? -1 : 1));
-  return timelines.flatMap(([, each]) => each);
+  return timelinesOf(parts).flat();
 }
 
 function byTimeline<P extends PartName>(parts: readonly P[]): Map<string, P[]> {

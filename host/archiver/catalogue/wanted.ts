@@ -19,8 +19,9 @@ import { PartLines, decoded } from './earlier.js';
 import { InoBitmap } from './ino_set.js';
 import type { InodeLine, Link } from './line.js';
 import { encodeLine } from './line.js';
+import type { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
-import type { ListedPart, PartStore } from './part_store.js';
+import type { ListedPart } from './part_store.js';
 import { SORTABLE_DIGITS as DIGITS, sortable } from '../spill/sorter.js';
 import type { Spill } from '../spill/spill_table.js';
 import { SpillTable } from '../spill/spill_table.js';
@@ -126,7 +127,7 @@ class Excerpts implements AsyncDisposable {
   /** The parts that have added a line. */
   private readonly parts = new Map<ListedPart, Omit<PartContents, 'batches'> & { key: string }>();
 
-  constructor(private readonly store: PartStore, private readonly files: number,
+  constructor(private readonly lineage: Lineage, private readonly files: number,
     private readonly o: WantedOptions) {
     this.filter = new BloomFilter(files);
     this.names = new SpillTable(o.spill);
@@ -151,8 +152,8 @@ class Excerpts implements AsyncDisposable {
 
   /** Newest first, because a former name matches only in its own part and in older ones. */
   async read(): Promise<void> {
-    const { store, o: { warn } } = this;
-    const parts = replay(store, {
+    const { lineage, o: { warn } } = this;
+    const parts = replay(lineage, {
       order: 'newestFirst', warn,
       onUnreadable({ mayBeIntact }) { if (mayBeIntact) throw unreadable(); },
     });
@@ -174,8 +175,8 @@ class Excerpts implements AsyncDisposable {
     }
   }
 
-  storeFor(batch: string): PartStore {
-    return this.store.withReader(async (listed) => {
+  lineageFor(batch: string): Lineage {
+    const excerpt = this.lineage.store.withReader(async (listed) => {
       const part = this.parts.get(listed);
       if (part === undefined) return null;
       const lines = new Set<string>();
@@ -184,6 +185,7 @@ class Excerpts implements AsyncDisposable {
       }
       return { ...part, batches: () => [[...lines].reverse()] };
     });
+    return this.lineage.readFrom(excerpt);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -228,7 +230,7 @@ class Excerpts implements AsyncDisposable {
 export class WantedFiles implements AsyncDisposable {
   private readonly table: SpillTable;
 
-  constructor(private readonly store: PartStore, private readonly o: WantedOptions) {
+  constructor(private readonly lineage: Lineage, private readonly o: WantedOptions) {
     this.table = new SpillTable(o.spill);
   }
 
@@ -238,26 +240,26 @@ export class WantedFiles implements AsyncDisposable {
   }
 
   /** The files, with the parts to search. It can omit files without any match. @throws EAGAIN */
-  async *batches(): AsyncGenerator<[WantedFile[], PartStore], void, undefined> {
-    const { store, o, table: { count } } = this;
+  async *batches(): AsyncGenerator<[WantedFile[], Lineage], void, undefined> {
+    const { lineage, o, table: { count } } = this;
     let files: WantedFile[] = [];
     if (count <= o.searchFiles) {
       for await (const file of this.files()) files.push(file);
-      yield [files, store];
+      yield [files, lineage];
       return;
     }
-    await using excerpts = new Excerpts(store, count, o);
+    await using excerpts = new Excerpts(lineage, count, o);
     for await (const { ino, names } of this.files()) await excerpts.want(ino, names);
     await excerpts.read();
     let batch = '';
     for await (const file of this.files()) {
       if (excerpts.batchOf(file.ino) !== batch) {
-        if (files.length > 0) yield [files, excerpts.storeFor(batch)];
+        if (files.length > 0) yield [files, excerpts.lineageFor(batch)];
         [batch, files] = [excerpts.batchOf(file.ino), []];
       }
       if (excerpts.matched.has(batch)) files.push(file);
     }
-    if (files.length > 0) yield [files, excerpts.storeFor(batch)];
+    if (files.length > 0) yield [files, excerpts.lineageFor(batch)];
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -15,6 +15,7 @@ import { Gate } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
 import type { RetainedParts } from '../catalogue/catalogue.js';
 import { PartLines, decoded } from '../catalogue/earlier.js';
+import { Lineage } from '../catalogue/lineage.js';
 import { recordsOf } from '../catalogue/records.js';
 import { replay } from '../catalogue/replay.js';
 import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
@@ -58,8 +59,8 @@ async function partsForRepair({ catalogue }: Context): Promise<RetainedParts> {
 async function* retainedVersions(ctx: Context, { store, parts }: RetainedParts,
   isWanted: (id: bigint) => boolean): AsyncGenerator<Version, void, undefined> {
   ctx.stop.check();
-  const retained = replay(store, {
-    order: 'newestFirst', parts,
+  const retained = replay(Lineage.eachOnce(store, parts), {
+    order: 'newestFirst',
     progress() { ctx.stop.check(); },
     onUnreadable({ failures }) {
       const outages = failures.filter(({ corrupt }) => !corrupt).map(({ message }) => message);

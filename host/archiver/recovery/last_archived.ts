@@ -54,13 +54,14 @@ async function* lostFiles({ pins: { ctx } }: AdoptedTree): AsyncGenerator<Lost> 
 export async function restoreLastArchived(tree: AdoptedTree, onSuspect: (suspect: Suspect) => void):
 Promise<number> {
   const { recovery, root, holdings, pins, pins: { ctx: { volume } } } = tree;
-  const [report, lastNumber] = [new Report(recovery.err), recovery.store.parts.at(-1)?.number ?? 0];
+  const report = new Report(recovery.err);
+  const position = recovery.history.parts.at(-1)?.position ?? 0;
   for await (const files of inBatches(lostFiles(tree), BATCH_FILES)) {
     const replaced = new Set<number>();
     await syncTree(recovery, {
       top: root, holdings, report, data: pins, overwrite: 'always', isReplica: true,
       steps: () => files.flatMap((file) =>
-        [...stepsFor({ ...file, later: { inode: file.own } }, lastNumber)]),
+        [...stepsFor({ ...file, later: { inode: file.own } }, position)]),
       async mayReplace(old, { newest, refusal, awaitsTarget }) {
         if (refusal !== null || awaitsTarget) return false;
         const isLost = (await lostFile(volume, (await old.inode()).ino))?.own.ino === newest.ino;

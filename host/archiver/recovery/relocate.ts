@@ -8,6 +8,7 @@
 import { asScoutfsError } from '../../observe/errors.js';
 import { forEachLimit } from '../../util/async.js';
 import { findEarlier } from '../catalogue/earlier.js';
+import { Lineage } from '../catalogue/lineage.js';
 import { recordsOf } from '../catalogue/records.js';
 import type { Copy } from '../state/ledger.js';
 import { readLedger } from '../state/ledger.js';
@@ -61,7 +62,8 @@ Promise<void> {
 async function searchCatalogue(ctx: Context, shown: Shown, files: readonly Stranded[]):
 Promise<void> {
   const warn = (message: string): void => { ctx.stop.check(); ctx.log.warn(message); };
-  await findEarlier(await ctx.catalogue.list(), files, { warn }, async (each, { inode }) => {
+  const history = await Lineage.allTimelines(await ctx.catalogue.list());
+  await findEarlier(history, files, { warn }, async (each, { inode }) => {
     for (const other of each.found === undefined ? recordsOf(inode) : []) {
       if (hasSameBytes(other, each.record) && await shown.hasAll(other.segments)) {
         each.found = other.segments;

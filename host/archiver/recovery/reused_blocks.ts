@@ -75,13 +75,13 @@ function isWrittenAfter({ crtime, ctime, mtime }: InodeLine, timeMs: number): bo
 }
 
 /** The steps that put the later version at each path of the file. */
-export function* stepsFor({ later, own, paths }: Wrong, lastNumber: number): Generator<Step> {
+export function* stepsFor({ later, own, paths }: Wrong, position: number): Generator<Step> {
   if (later === undefined) return;
   for (const path of paths) {
     const items: Item[] = [];
     for (const name of splitPath(path)) {
       const entry = { ...later, name, nlink: paths.length };
-      items.push(childItem(items.at(-1) ?? null, entry, lastNumber));
+      items.push(childItem(items.at(-1) ?? null, entry, position));
     }
     const leaf = items.pop() as Item;
     const dir = own.links.find(({ name }) => name.equals(leaf.name))?.dir ?? 0;
@@ -223,7 +223,7 @@ export class BlockCheck {
     await syncTree(recovery, {
       top: root, holdings, data: pins, overwrite: 'always', isReplica: true,
       report: new Report(recovery.err),
-      steps: () => files.flatMap((each) => [...stepsFor(each, snapshot?.chain.head.number ?? 0)]),
+      steps: () => files.flatMap((each) => [...stepsFor(each, snapshot?.chain.head.position ?? 0)]),
       async mayReplace(old, { refusal }) {
         const file = byIno.get(Number((await old.inode()).ino));
         if (file === undefined || refusal !== null) return false;

@@ -66,7 +66,7 @@ export interface HistoryRow extends Row {
 
 export type DiffRow = Row & Difference;
 
-type Spooled = [source: number, removal: Removal | null, isDenied: boolean];
+type Spooled = [source: number, removal: Removal | null, isDenied: boolean, part: number];
 type Finder = (path: Path) => Promise<AsyncIterable<Found> | null>;
 
 function stateOf({ refusal, inode, newest, isSuspect }: Leaf): HistoryRow['state'] {
@@ -111,10 +111,10 @@ export class Browser {
   async *listDeleted(): AsyncGenerator<HistoryRow, void, undefined> {
     const { recovery } = this;
     await this.narrow({ readsHistory: true });
-    const { store } = recovery;
+    const { history, store } = recovery;
     await using snapshot = await this.load(undefined);
     await this.checkSymlinks(snapshot, true);
-    await using timeline = await Timeline.load(store, recovery.effects.scratch, recovery.search);
+    await using timeline = await Timeline.load(history, recovery.effects.scratch, recovery.search);
     // A target that is down can have old parts that the others lack.
     recovery.hasGaps ||= !timeline.isComplete || store.unreachable.length > 0;
     const deleted = new DeletedPaths(timeline, snapshot, this.mount, this.scope);
@@ -177,14 +177,14 @@ export class Browser {
       const found = await find(source.names);
       if (found === null) this.missing.push(source);
       for await (const { path, entry, part, removal } of found ?? []) {
-        const item = childItem(null, entry, part.number);
+        const item = childItem(null, entry, part.position);
         item.dir = entry.dir;
         item.path = path.map((name) => name.toString('latin1')).join('/');
         if (path.length === source.names.length) item.role = 'named';
         const type = typeOf(entry.inode);
         const isDenied = (type === 'file' || type === 'directory') && await this.scope.access
-          ?.allows(type === 'file' ? 'read' : 'list', entry.inode, path, part.number) === false;
-        const facts: Spooled = [i, removal, isDenied];
+          ?.allows(type === 'file' ? 'read' : 'list', entry.inode, path, part.position) === false;
+        const facts: Spooled = [i, removal, isDenied, part.number];
         if (file.add(`${JSON.stringify(facts)} ${encodeItem(item)}`)) await file.flush();
         this.recovery.progress.count('names found', ++count);
       }
@@ -223,12 +223,11 @@ export class Browser {
       await this.spool(find, file);
       await versions.plan(steps());
       recovery.progress.stop();
-      for await (const [item, source, removal, isDenied] of spooled()) {
+      for await (const [item, source, removal, isDenied, part] of spooled()) {
         const leaf = isDenied ? null : await versions.leafOf(item);
         yield { source: this.sources[source] as Source, path: namesOf(item.place), removal,
           inode: (leaf ?? item).inode, state: leaf === null ? 'denied' : stateOf(leaf),
-          isInconsistent: leaf?.contents?.record.inconsistentMs !== undefined,
-          part: item.lastNumber };
+          isInconsistent: leaf?.contents?.record.inconsistentMs !== undefined, part };
       }
     } finally {
       await file.close();

@@ -41,9 +41,9 @@ export interface LaterCopy {
 }
 
 interface Entry extends LaterCopy {
-  /** The number of its part. */
+  /** The position of its part. */
   part: number;
-  /** No rebuild, missing part or split brain lies between the part with this number and its own. */
+  /** No rebuild, missing part or split brain lies between this position and its part. */
   unbrokenSince: number;
 }
 
@@ -58,48 +58,48 @@ const inodeKey = ({ ino, crtime }: InodeLine, dataSeq: bigint): string =>
 const bytesKey = ({ crtime }: InodeLine, { version, segments }: FileRecord): string =>
   hashOf(`bytes ${crtime} ${version} ${segments[0]?.sha256 ?? ''}`);
 
-/** Whether an entry of the same inode has the contents that it had in the part `partNumber`. */
-function hasContentsOf(inode: InodeLine, partNumber: number, entry: Entry): boolean {
+/** Whether an entry of the same inode has the contents that it had in the part at `position`. */
+function hasContentsOf(inode: InodeLine, position: number, entry: Entry): boolean {
   const { line, record } = entry;
   // An inconsistent copy has bytes that were written after that part.
-  if (entry.part < partNumber || record.inconsistentMs !== undefined) return false;
+  if (entry.part < position || record.inconsistentMs !== undefined) return false;
 
   const version = { dataVersion: inode.version, dataSeq: inode.dataSeq };
   if (recordFor([record], version) === null || record.size > inode.size) return false;
 
-  return entry.unbrokenSince <= partNumber || (record.mtimeNs ?? line.mtime) === inode.mtime;
+  return entry.unbrokenSince <= position || (record.mtimeNs ?? line.mtime) === inode.mtime;
 }
 
 export class LaterCopies {
   /** False if a part that was needed may be readable later. */
   isAllRead = true;
   private readonly uncopied = new InoBitmap();
-  private firstNumber = Infinity;
+  private firstPosition = Infinity;
   /** `KEY ORDER ENTRY <tab> LINE`, so that the oldest entry of a key comes first. */
   private table: Promise<SpillTable> | null = null;
 
   constructor(private readonly recovery: Recovery) {}
 
-  /** Whether the catalogue has any other part with this number or a higher one. */
-  mayExistAfter(partNumber: number): boolean {
-    const { parts } = this.recovery.store;
-    return (parts.at(-1)?.number ?? 0) > partNumber || parts.at(-2)?.number === partNumber;
+  /** Whether the catalogue has any other part at this position or a later one. */
+  mayExistAfter(position: number): boolean {
+    const { parts } = this.recovery.history;
+    return (parts.at(-1)?.position ?? 0) > position || parts.at(-2)?.position === position;
   }
 
   /** Announces a file as of a part. All files are announced before the first lookup. */
-  announce(inode: InodeLine, partNumber: number, hasRecord: boolean): void {
-    if (!this.mayExistAfter(partNumber)) return;
+  announce(inode: InodeLine, position: number, hasRecord: boolean): void {
+    if (!this.mayExistAfter(position)) return;
 
-    const isKnown = partNumber >= this.firstNumber && (hasRecord || this.uncopied.has(inode.ino));
+    const isKnown = position >= this.firstPosition && (hasRecord || this.uncopied.has(inode.ino));
     assert(isKnown || this.table === null, 'files are announced before the parts are read');
-    this.firstNumber = Math.min(this.firstNumber, partNumber);
+    this.firstPosition = Math.min(this.firstPosition, position);
     if (!hasRecord) this.uncopied.add(inode.ino);
   }
 
-  /** The copies of a version that had none in the part `partNumber`, oldest first. */
-  async firstCopies(inode: InodeLine, partNumber: number): Promise<LaterCopy[]> {
+  /** The copies of a version that had none in the part at `position`, oldest first. */
+  async firstCopies(inode: InodeLine, position: number): Promise<LaterCopy[]> {
     for await (const entry of this.entries(inodeKey(inode, inode.dataSeq))) {
-      if (!hasContentsOf(inode, partNumber, entry)) continue;
+      if (!hasContentsOf(inode, position, entry)) continue;
       return [entry, ...await this.recopies(inode, entry.record)];
     }
     return [];
@@ -117,7 +117,7 @@ export class LaterCopies {
   }
 
   private async *entries(key: string): AsyncGenerator<Entry, void, undefined> {
-    if (this.firstNumber === Infinity) return;
+    if (this.firstPosition === Infinity) return;
 
     this.table ??= this.read();
     for await (const text of (await this.table).scan(key)) {
@@ -131,27 +131,27 @@ export class LaterCopies {
   }
 
   private async read(): Promise<SpillTable> {
-    const { store, search } = this.recovery;
+    const { history, search } = this.recovery;
     const table = this.recovery.newTable();
-    const listed = store.parts.filter(({ number }) => number >= this.firstNumber);
-    const repeatedNumbers = new Set(
-      listed.map(({ number }) => number).filter((number, i) => number === listed[i - 1]?.number));
-    const parts = replay(store, {
-      ...search, order: 'oldestFirst', parts: listed,
+    const later = history.filter(({ position }) => position >= this.firstPosition);
+    const positions = later.parts.map(({ position }) => position);
+    const duplicates = new Set(positions.filter((position, i) => position === positions[i - 1]));
+    const parts = replay(later, {
+      ...search, order: 'oldestFirst',
       onUnreadable: ({ mayBeIntact }) => { this.isAllRead &&= !mayBeIntact; },
     });
 
     let lastBranch = -1;
     let unbrokenSince = 0;
-    for await (const { listed: { number }, contents, branch } of parts) {
-      if (branch !== lastBranch) unbrokenSince = number;
-      if (repeatedNumbers.has(number)) unbrokenSince = number + 1;
+    for await (const { listed: { number, position }, contents, branch } of parts) {
+      if (branch !== lastBranch) unbrokenSince = position;
+      if (duplicates.has(position)) unbrokenSince = position + 1;
       lastBranch = branch;
 
       const warn = (why: string): void => { search.warn(`catalogue part ${number}: ${why}`); };
       for (const text of validLines(contents, warn)) {
         for (const [key, record] of this.keysOf(text)) {
-          const entry: StoredEntry = [recordName(record), number, unbrokenSince];
+          const entry: StoredEntry = [recordName(record), position, unbrokenSince];
           await table.add(`${key}${sortable(table.count)}${JSON.stringify(entry)}\t${text}`);
         }
       }

@@ -55,7 +55,7 @@ export class SourceList implements AsyncIterable<Source>, AsyncDisposable {
 
 const isDirectory = ({ inode }: Item): boolean => typeOf(inode) === 'directory';
 
-const newestFirst = (item: Item): string => sortable(Number.MAX_SAFE_INTEGER - item.lastNumber);
+const newestFirst = (item: Item): string => sortable(Number.MAX_SAFE_INTEGER - item.position);
 
 /** Of several items for one path, the lowest is used. */
 function rankOf(item: Item): string {

@@ -63,12 +63,12 @@ function isVersionOf({ mtime, size }: InodeLine, line: InodeLine): boolean {
   return recordsOf(line).some((record) => record.mtimeNs === mtime && BigInt(record.size) === size);
 }
 
-/** Whether a file equals a version that its path has had up to that part. */
-async function isArchivedVersion(timeline: Timeline, file: LastState, lastPart: number):
+/** Whether a file equals a version that its path has had up to that position. */
+async function isArchivedVersion(timeline: Timeline, file: LastState, lastPosition: number):
 Promise<boolean> {
   const history = await timeline.lookup(namesAlong(file));
   return history !== null && history.spans
-    .filter(({ from }) => (timeline.parts[from]?.number ?? Infinity) <= lastPart)
+    .filter(({ from }) => (timeline.parts[from]?.position ?? Infinity) <= lastPosition)
     .map(({ from }) => history.entryAt(from).inode)
     .some((earlier) => isVersionOf(inodeOf(file), earlier));
 }
@@ -84,7 +84,7 @@ export async function hasNewContents(timeline: Timeline, unfinished: TreeState, 
     // A file can have got an older version. Other types get their name before their mtime.
     const isRestored = typeOf(inode) === 'file'
       ? isVersionOf(inode, counterpart) ||
-        await isArchivedVersion(timeline, state, deleted.part.number)
+        await isArchivedVersion(timeline, state, deleted.part.position)
       : inode.target.equals(counterpart.target);
     if (!isRestored) return true;
   }
@@ -109,7 +109,7 @@ async function laterInodes(timeline: Timeline, state: LastState): Promise<InodeL
   if (history === null) return [];
 
   return history.spans
-    .filter(({ to }) => (timeline.parts[to - 1]?.number ?? 0) > state.part.number)
+    .filter(({ to }) => (timeline.parts[to - 1]?.position ?? 0) > state.part.position)
     .filter(({ to }) => !history.entriesAt(to - 1).some(({ inode }) => looksUnfinished(inode)))
     .map(({ to }) => history.entryAt(to - 1).inode);
 }
@@ -117,7 +117,7 @@ async function laterInodes(timeline: Timeline, state: LastState): Promise<InodeL
 /** Whether a directory was deleted, not moved, and then restored in place. */
 async function wasRestored(timeline: Timeline, earlier: TreeState): Promise<boolean> {
   const history = await timeline.lookup(namesAlong(earlier));
-  const last = history?.spans.find(({ to }) => timeline.parts[to - 1]?.id === earlier.part.id);
+  const last = history?.spans.find(({ to }) => timeline.parts[to - 1] === earlier.part);
   if (last?.ending !== 'deleted') return false;
 
   const hasReturned = async (state: LastState): Promise<boolean> => {

@@ -19,6 +19,7 @@ import { decoded, findLedgers } from '../catalogue/earlier.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../catalogue/line.js';
+import { Lineage } from '../catalogue/lineage.js';
 import type { PartContents } from '../catalogue/part.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
@@ -84,7 +85,7 @@ function stateAfter(before: State, part: PartContents, path: Path): State {
 }
 
 /** As in a snapshot, the latest line gets a name, and a directory has only its first. */
-function resolve({ lines }: State, path: Path, lastNumber: number):
+function resolve({ lines }: State, path: Path, position: number):
 { item: Item; text: string; entries: Item[] } | null {
   const entries: Item[] = [];
   let found = null as { item: Item; text: string } | null;
@@ -96,7 +97,7 @@ function resolve({ lines }: State, path: Path, lastNumber: number):
       .some((link) => link.dir === (parent?.inode.ino ?? ROOT_INO) && link.name.equals(name)));
     if (line === undefined) return null;
     const entry = { name, nlink: line.inode.links.length, inode: { ...line.inode, links: [] } };
-    found = { item: { ...childItem(parent, entry, lastNumber), role: 'named' }, text: line.text };
+    found = { item: { ...childItem(parent, entry, position), role: 'named' }, text: line.text };
     entries.push(found.item);
   }
   return found && { ...found, entries };
@@ -129,8 +130,8 @@ class Lister {
       warn(`catalogue part ${number} has invalid lines`);
       this.isComplete = false;
     }
-    const parts = replay(store, {
-      order: 'oldestFirst', parts: store.parts.filter((part) => !excerpt.isFlawed(part)), warn,
+    const parts = replay(Lineage.eachOnce(store).filter((part) => !excerpt.isFlawed(part)), {
+      order: 'oldestFirst', warn,
       onUnreadable: () => { this.isComplete = false; },
     });
 
@@ -143,8 +144,8 @@ class Lister {
       const state = stateAfter(before, part, path);
       states.set(listed.id, state);
 
-      let found = base === null || gap >= base ? null : resolve(state, path, listed.number);
-      if (found && await access?.mayRestore(state.root, found.entries, listed.number) === false) {
+      let found = base === null || gap >= base ? null : resolve(state, path, listed.position);
+      if (found && await access?.mayRestore(state.root, found.entries, listed.position) === false) {
         found = null;
       }
       // A file without a copy gets the data of another line.
@@ -155,7 +156,7 @@ class Lister {
       if (found === null) continue;
 
       this.found.set(listed, { item: found.item, epoch });
-      this.later.announce(found.item.inode, listed.number, false);
+      this.later.announce(found.item.inode, listed.position, false);
     }
   }
 

@@ -20,6 +20,7 @@ import { firstCompleteAfter } from '../catalogue/chain.js';
 import type { SearchOptions } from '../catalogue/earlier.js';
 import type { ExcerptOptions } from '../catalogue/index/excerpt.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
+import { Lineage } from '../catalogue/lineage.js';
 import { currentRecords } from '../catalogue/owner_record.js';
 import type { PartName } from '../catalogue/part.js';
 import { nameOfId, numberOfId } from '../catalogue/part.js';
@@ -137,6 +138,7 @@ export class Recovery implements AsyncDisposable {
   readonly atMs: number | undefined;
   readonly onlyConsistent: boolean;
   readonly progress: RecoveryProgress;
+  private allTimelines!: Lineage;
   private excerpt: Excerpt | null = null;
   private readonly log: Log;
   private readonly tables: SpillTable[] = [];
@@ -171,6 +173,7 @@ export class Recovery implements AsyncDisposable {
       for (const message of recovery.store.unreachable) recovery.warn(message);
       if (o.forUser !== undefined) recovery.store.unreachable.fill('a target is unreachable');
       recovery.checkRevision(o.revision ?? 0);
+      recovery.allTimelines = await Lineage.allTimelines(recovery.store);
       return recovery;
     } catch (e) {
       await recovery[Symbol.asyncDispose]();
@@ -207,6 +210,11 @@ export class Recovery implements AsyncDisposable {
   get recoveredRevision(): number {
     return recoveredRevision(stampOf(this.policy, this.o.revision ?? 0),
       newestStamp(currentRecords(this.store)), nowMs(this.effects.clock));
+  }
+
+  /** All timelines, as `store` has them. */
+  get history(): Lineage {
+    return this.allTimelines.readFrom(this.store);
   }
 
   /** For searches through the catalogue's history. */
@@ -356,7 +364,7 @@ export class Recovery implements AsyncDisposable {
     // Single parts outlive their chain if they have the last archived version of a file.
     const mayBeExpired = atMs !== undefined && this.store.unreachable.length === 0 &&
       gaps.every((id) => this.store.find(id) === undefined);
-    const beginning = mayBeExpired ? await this.beginningAfter(head.number, atMs) : null;
+    const beginning = mayBeExpired ? await this.beginningAfter(head.position, atMs) : null;
     if (this.access !== undefined) {
       throw publicError('EIO', beginning !== null ? `${beginning}; give a later time`
         : `${flaws}: choose another time, or ask root`, 'CATALOGUE_GAP');
@@ -368,8 +376,8 @@ export class Recovery implements AsyncDisposable {
         + 'those that remain with --allow-gaps' });
   }
 
-  private async beginningAfter(number: number, atMs: number): Promise<string | null> {
-    const first = await firstCompleteAfter(this.store, number, this.warn);
+  private async beginningAfter(position: number, atMs: number): Promise<string | null> {
+    const first = await firstCompleteAfter(this.store, position, this.warn);
     return first === null || first.timeMs <= atMs ? null
       : `the catalogue begins at ${utcText(first.timeMs)}`;
   }

@@ -24,6 +24,7 @@ import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
+import { offsetOf } from '../catalogue/positions.js';
 import { NameHistory, RemovedTree } from '../catalogue/removal.js';
 import type { Entry, Namespace, Snapshot, SnapshotView } from '../catalogue/snapshot.js';
 import { Timeline } from '../catalogue/timeline.js';
@@ -84,7 +85,7 @@ interface Node {
   entry: Entry | null;
   /** The directory that had the entry. The parent node can be another one with the same path. */
   dir: number;
-  lastNumber: number;
+  position: number;
   isNamed: boolean;
   /** The directory was root's until this user restored it with this mode. */
   restoredAs?: Pick<InodeLine, 'uid' | 'mode'>;
@@ -95,7 +96,7 @@ interface Node {
 }
 
 const newNode = (): Node =>
-  ({ entry: null, dir: 0, lastNumber: 0, isNamed: false, snapshot: null, children: new Map() });
+  ({ entry: null, dir: 0, position: 0, isNamed: false, snapshot: null, children: new Map() });
 const isDirectory = ({ entry }: Pick<Node, 'entry'>): boolean =>
   entry === null || typeOf(entry.inode) === 'directory';
 
@@ -221,7 +222,7 @@ export class Selection implements AsyncDisposable {
         if (!missing.has(path)) await this.add(path, entries, head, newest);
         else if (hasEntries) await this.addRemoved(path, state);
         else await this.add(path, entries, part, null);
-        if (part.number > (latest?.number ?? 0)) latest = part;
+        if (part.position > (latest?.position ?? 0)) latest = part;
       } catch (e) {
         const isOnly = paths.length === 1 && !this.isBatched;
         if (isOnly || asScoutfsError(e).code !== 'CATALOGUE_GAP') throw e;
@@ -307,7 +308,7 @@ export class Selection implements AsyncDisposable {
     let [node, item]: [Node | undefined, Item | null] = [this.root, null];
     for (const name of top) {
       node = node?.children.get(name.toString('latin1'));
-      if (node?.entry != null) item = childItem(item, node.entry, node.lastNumber);
+      if (node?.entry != null) item = childItem(item, node.entry, node.position);
     }
     if (node === undefined) return;
     yield* this.below(node, item, (child) => {
@@ -367,12 +368,14 @@ export class Selection implements AsyncDisposable {
     if (first?.ino !== second?.ino || first?.crtime !== second?.crtime) return false;
     const [name, other] = [a, b].map(({ entries }) => entries.at(-1)?.name.toString('latin1'));
     if (name !== other) return false;
-    const [earlier, later] = a.part.number < b.part.number ? [a, b] : [b, a];
+    const [earlier, later] = a.part.position < b.part.position ? [a, b] : [b, a];
     return await this.isOneChain(earlier.part, later.part);
   }
 
   /** False also if a part between the two is missing or unreadable: it may have started a chain. */
   private async isOneChain(first: ListedPart, last: ListedPart): Promise<boolean> {
+    if (offsetOf(first) !== offsetOf(last)) return false;
+
     const { ancestors, recovery: { store } } = this;
     const visited: string[] = [];
     let { id } = last;
@@ -422,9 +425,9 @@ export class Selection implements AsyncDisposable {
   /** Batches share a timeline, so that the history is not read again for each. */
   private async search(paths: readonly Path[],
     isIgnored: (inodes: readonly InodeLine[]) => boolean): Promise<Map<Path, LastState>> {
-    const { store, search } = this.recovery;
-    if (!this.isBatched && paths.length * store.parts.length <= RESOLUTIONS_MAX) {
-      return lastStates(store, paths, search, isIgnored);
+    const { history, search } = this.recovery;
+    if (!this.isBatched && paths.length * history.parts.length <= RESOLUTIONS_MAX) {
+      return lastStates(history, paths, search, isIgnored);
     }
     const sorted = paths.map((path) => ({ path, key: encodeNames(path) }))
       .sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)).map(({ path }) => path);
@@ -441,7 +444,7 @@ export class Selection implements AsyncDisposable {
     for await (const entry of snapshot?.children(parent?.inode.ino ?? ROOT_INO) ?? []) {
       const name = entry.name.toString('latin1');
       if (snapshot === null || (parent === null && name === STATE_DIR)) continue;
-      const item = relocate(childItem(parent, entry, snapshot.chain.head.number));
+      const item = relocate(childItem(parent, entry, snapshot.chain.head.position));
       const child = named.get(name);
       if (child === undefined) {
         yield* stepsOf(snapshot, item, visited);
@@ -451,9 +454,9 @@ export class Selection implements AsyncDisposable {
       }
     }
     const sorted = [...named]
-      .sort(([x, a], [y, b]) => b.lastNumber - a.lastNumber || (x < y ? -1 : 1));
+      .sort(([x, a], [y, b]) => b.position - a.position || (x < y ? -1 : 1));
     for (const [, child] of sorted) {
-      const item = relocate(childItem(parent, child.entry as Entry, child.lastNumber));
+      const item = relocate(childItem(parent, child.entry as Entry, child.position));
       item.dir = child.dir;
       item.role = child.isNamed ? 'named' : 'ancestor';
       yield* this.at(child, item);
@@ -475,7 +478,7 @@ export class Selection implements AsyncDisposable {
   }
 
   private async isAllowed({ part, root, entries }: LastState): Promise<boolean> {
-    return await this.recovery.access?.mayRestore(root, entries, part.number) ?? true;
+    return await this.recovery.access?.mayRestore(root, entries, part.position) ?? true;
   }
 
   /** One entry for each name of the path. */
@@ -494,8 +497,8 @@ export class Selection implements AsyncDisposable {
   }
 
   private async loadTimeline(): Promise<Timeline> {
-    const { store, search, effects: { scratch } } = this.recovery;
-    return this.timeline ??= await Timeline.load(store, scratch, search);
+    const { history, search, effects: { scratch } } = this.recovery;
+    return this.timeline ??= await Timeline.load(history, scratch, search);
   }
 
   private async snapshotAt(part: ListedPart): Promise<SnapshotView> {
@@ -600,8 +603,8 @@ export class Selection implements AsyncDisposable {
     for (const entry of entries) {
       const name = entry.name.toString('latin1');
       const child = node.children.get(name) ?? newNode();
-      if (!child.isNamed && part.number > child.lastNumber) {
-        Object.assign(child, { entry, dir, lastNumber: part.number });
+      if (!child.isNamed && part.position > child.position) {
+        Object.assign(child, { entry, dir, position: part.position });
       }
       node.children.set(name, child);
       [node, dir] = [child, entry.inode.ino];

@@ -21,8 +21,8 @@ export interface Item extends Entry {
   path: string | null;
   /** The inode number of its directory. */
   dir: number;
-  /** The newest catalogue part that may describe it. */
-  lastNumber: number;
+  /** Of the newest catalogue part that may describe it. */
+  position: number;
   /**
    * `named`: the user gave its path. `ancestor`: it only leads to such a path. `existing`: the same
    * for a directory of the destination, which `inode` does not describe.
@@ -38,12 +38,12 @@ export interface Step {
 export type Steps = AsyncGenerator<Step, void, undefined>;
 
 /** @param parent null for the root */
-export function childItem(parent: Item | null, entry: Entry, lastNumber: number): Item {
+export function childItem(parent: Item | null, entry: Entry, position: number): Item {
   const name = entry.name.toString('latin1');
   const path = parent === null ? name : parent.path === null ? null : `${parent.path}/${name}`;
   // A spread that is followed by other properties takes microseconds.
   return { place: { parent: parent?.place ?? null, name }, path, dir: parent?.inode.ino ?? ROOT_INO,
-    lastNumber, name: entry.name, inode: entry.inode, nlink: entry.nlink };
+    position, name: entry.name, inode: entry.inode, nlink: entry.nlink };
 }
 
 /** An item and everything below it. */
@@ -61,7 +61,7 @@ export async function* stepsOf(snapshot: Namespace, top: Item, visited: InoBitma
     const level = open.at(-1);
     if (level === undefined) return;
     const next = await level.children.next();
-    item = next.done === true ? null : childItem(level.item, next.value, top.lastNumber);
+    item = next.done === true ? null : childItem(level.item, next.value, top.position);
     if (item !== null) continue;
     open.pop();
     yield { kind: 'leave', item: level.item };
@@ -89,23 +89,23 @@ function isStrayLedger({ name, inode }: Entry): boolean {
 /** The whole tree, and then lost+found with the entries that have no valid path. */
 export async function* allSteps(snapshot: Snapshot, root: InodeLine,
   onStray?: (count: number) => void): Steps {
-  const { number } = snapshot.chain.head;
+  const { position } = snapshot.chain.head;
   const visited = new InoBitmap();
   visited.add(ROOT_INO);
   for await (const entry of snapshot.children(ROOT_INO)) {
     if (entry.name.toString() === STATE_DIR) await snapshot.skip(entry, visited);
-    else yield* stepsOf(snapshot, childItem(null, entry, number), visited);
+    else yield* stepsOf(snapshot, childItem(null, entry, position), visited);
   }
   let item: Item | null = null;
   let strays = 0;
   for await (const stray of snapshot.strays(visited)) {
     if (isStrayLedger(stray)) continue;
     if (item === null) {
-      item = { ...childItem(null, await lostAndFound(snapshot, root), number), path: null };
+      item = { ...childItem(null, await lostAndFound(snapshot, root), position), path: null };
       yield { kind: 'enter', item };
     }
     onStray?.(++strays);
-    yield* stepsOf(snapshot, childItem(item, stray, number), visited);
+    yield* stepsOf(snapshot, childItem(item, stray, position), visited);
   }
   if (item !== null) yield { kind: 'leave', item };
 }

@@ -78,7 +78,7 @@ interface Choice extends Candidate {
 type StoredChoice = [facts: Omit<Choice, 'line' | 'record'>, record: string, line: string];
 
 /** A name of a file whose line has no record within reach. */
-interface Doubtful extends Pick<Item, 'inode' | 'dir' | 'name' | 'path' | 'lastNumber'> {
+interface Doubtful extends Pick<Item, 'inode' | 'dir' | 'name' | 'path' | 'position'> {
   /** Its rule has no copies, so no earlier line has any. */
   isScratch: boolean;
 }
@@ -197,14 +197,14 @@ export class Versions implements AsyncDisposable {
       bytes += fileBytes(item.inode);
       if (kind !== 'leaf' || typeOf(item.inode) !== 'file' || !hasData(item.inode)) continue;
 
-      const { inode, dir, name, path, lastNumber } = item;
+      const { inode, dir, name, path, position } = item;
       const record = this.usableRecord(inode);
-      this.later.announce(inode, lastNumber, record !== null);
+      this.later.announce(inode, position, record !== null);
       if (record !== null && await this.isReachable(record)) continue;
 
       const isScratch = record === null && this.isNeverCopied(item);
-      const file = { inode, dir, name, path, lastNumber, isScratch };
-      if (this.later.mayExistAfter(lastNumber)) {
+      const file = { inode, dir, name, path, position, isScratch };
+      if (this.later.mayExistAfter(position)) {
         await waiting.add(sortable(waiting.count) + encodeDoubtful(file));
       } else if (!isScratch && batch.push(file) === BATCH_FILES) {
         await this.settle(batch);
@@ -311,13 +311,13 @@ export class Versions implements AsyncDisposable {
   /** By `idOf`. */
   private async laterCopiesOf(files: readonly Doubtful[]): Promise<Map<string, LaterCopy[]>> {
     const found = new Map<string, LaterCopy[]>();
-    for (const { inode, lastNumber } of files) {
-      if (found.has(idOf(inode)) || !this.later.mayExistAfter(lastNumber)) continue;
+    for (const { inode, position } of files) {
+      if (found.has(idOf(inode)) || !this.later.mayExistAfter(position)) continue;
 
       const own = this.usableRecord(inode);
       if (own !== null && await this.isReachable(own)) continue;
 
-      const copies = own === null ? await this.later.firstCopies(inode, lastNumber)
+      const copies = own === null ? await this.later.firstCopies(inode, position)
         : await this.later.recopies(inode, own);
       found.set(idOf(inode), copies.filter(({ record }) => this.isAllowed(record)));
     }
@@ -331,8 +331,8 @@ export class Versions implements AsyncDisposable {
     await this.holdings.examine([...laterCopies.values()].flat().map(({ record }) => record));
 
     const doubts = new Map<string, Doubt>();
-    const wanted: (Wanted & { doubt: Doubt; lastNumber: number })[] = [];
-    for (const { inode, dir, name, path, lastNumber, isScratch } of files) {
+    const wanted: (Wanted & { doubt: Doubt; position: number })[] = [];
+    for (const { inode, dir, name, path, position, isScratch } of files) {
       if (await this.choices.get(idOf(inode)) !== undefined) continue;
       let doubt = doubts.get(idOf(inode));
       if (doubt === undefined) {
@@ -345,13 +345,13 @@ export class Versions implements AsyncDisposable {
       const bytes = path === null ? null : Buffer.from(path, 'latin1');
       // A file in a stray directory has no path, but still has its entry there.
       const links = [{ dir, name: bytes?.subarray(bytes.lastIndexOf('/') + 1) ?? name }];
-      wanted.push({ doubt, lastNumber, path: bytes, inode: { ...inode, links } });
+      wanted.push({ doubt, position, path: bytes, inode: { ...inode, links } });
     }
-    const { store, search } = this.recovery;
-    const lastNumber = wanted.reduce((max, each) => Math.max(max, each.lastNumber), 0);
-    const { isCertain } = await findEarlier(store, wanted, { ...search, lastNumber },
+    const { history, search } = this.recovery;
+    const lastPosition = wanted.reduce((max, each) => Math.max(max, each.position), 0);
+    const { isCertain } = await findEarlier(history.leadingTo(lastPosition), wanted, search,
       (each, { inode, part, isSameInode }) =>
-        part.number <= each.lastNumber && this.offer(each.doubt, inode, isSameInode, part));
+        part.position <= each.position && this.offer(each.doubt, inode, isSameInode, part));
     const lacksVersion = [...doubts.values()].some(({ choice }) => choice?.isOlder !== false);
     if ((!isCertain && wanted.length > 0) || (!this.later.isAllRead && lacksVersion)) {
       this.recovery.warn('some catalogue parts are unreachable; they may have later versions');

@@ -15,6 +15,7 @@ import { importLedger } from '../catalogue/adopt.js';
 import type { SearchOptions, Wanted } from '../catalogue/earlier.js';
 import { findEarlier, findLedgers } from '../catalogue/earlier.js';
 import type { InodeLine } from '../catalogue/line.js';
+import { Lineage } from '../catalogue/lineage.js';
 import { currentRecord, recordsOf, xattrMap } from '../catalogue/records.js';
 import type { Ledger } from '../state/ledger.js';
 import { readLedger } from '../state/ledger.js';
@@ -246,7 +247,8 @@ export class Mender {
     });
     if (wanted.length === 0) return;
     const found = new Map<bigint, InodeLine>();
-    const { isCertain } = await findEarlier(await catalogue.list(), wanted, this.options,
+    const history = await Lineage.allTimelines(await catalogue.list());
+    const { isCertain } = await findEarlier(history, wanted, this.options,
       (file, { inode }) => file.isLine(inode) && found.set(file.ino, inode).has(file.ino));
     for (const { ino } of wanted) {
       this.lines.set(ino, found.get(ino) ?? (isCertain ? 'absent' : 'unknown'));

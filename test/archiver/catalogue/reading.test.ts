@@ -9,6 +9,7 @@ import { LINE_BYTES_MAX, decodeLine, encodeLine } from '../../../host/archiver/c
 import { Part, PartBuilder } from '../../../host/archiver/catalogue/part.js';
 import type { PartHeader } from '../../../host/archiver/catalogue/part.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
+import { Lineage } from '../../../host/archiver/catalogue/lineage.js';
 import type { UnreadablePart } from '../../../host/archiver/catalogue/replay.js';
 import { NO_GAP, replay } from '../../../host/archiver/catalogue/replay.js';
 import { Snapshot } from '../../../host/archiver/catalogue/snapshot.js';
@@ -138,7 +139,8 @@ t.test('the latest line counts, at any time', async (t) => {
 
   const store = await PartStore.list(targets, ARCHIVE);
   const paths = ['d/a', 'd/b', 'b'].map((path) => path.split('/').map((name) => Buffer.from(name)));
-  const states = await lastStates(store, paths, { warn: () => undefined });
+  const lineage = await Lineage.allTimelines(store);
+  const states = await lastStates(lineage, paths, { warn: () => undefined });
   t.strictSame(paths.map((path) => states.get(path)?.part.id), [idOf(1), idOf(3), undefined]);
 });
 
@@ -147,19 +149,19 @@ t.test('a replay yields or reports each part, with its chain, branch and gap', a
   const target = targetWith({ 1: part(1, []), 2: part(2, []), 4: part(4, []),
     5: part(5, [], { previous: 3 }), 6: part(6, [], { previous: 0 }), 7: Buffer.from('corrupt'),
     8: part(8, []), 9: part(9, []) });
-  const store = await PartStore.list([target], ARCHIVE);
+  const lineage = await Lineage.allTimelines(await PartStore.list([target], ARCHIVE));
   const seen: unknown[] = [];
   const onUnreadable = ({ listed, mayBeIntact }: UnreadablePart): void => {
     seen.push([listed.number, mayBeIntact]);
   };
 
-  for await (const each of replay(store, { order: 'oldestFirst', onUnreadable })) {
+  for await (const each of replay(lineage, { order: 'oldestFirst', onUnreadable })) {
     seen.push([each.listed.number, each.chain, each.branch, each.gap]);
   }
   t.strictSame(seen.splice(0), [[1, 1, 0, NO_GAP], [2, 1, 0, NO_GAP], [4, 1, 1, 3], [5, 1, 1, 3],
     [6, 6, 2, NO_GAP], [7, false], [8, 6, 3, 7], [9, 6, 3, 7]]);
 
-  for await (const { listed } of replay(store, { order: 'newestFirst', onUnreadable })) {
+  for await (const { listed } of replay(lineage, { order: 'newestFirst', onUnreadable })) {
     seen.push(listed.number);
   }
   t.strictSame(seen, [9, 8, [7, false], 6, 5, 4, 2, 1]);

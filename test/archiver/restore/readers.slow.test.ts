@@ -10,6 +10,7 @@ import { lastStates } from '../../../host/archiver/catalogue/history.js';
 import { Excerpt } from '../../../host/archiver/catalogue/index/excerpt.js';
 import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import { encodeLine, inoOfLine } from '../../../host/archiver/catalogue/line.js';
+import { Lineage } from '../../../host/archiver/catalogue/lineage.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
 import { NameHistory } from '../../../host/archiver/catalogue/removal.js';
 import type { Entry, Namespace } from '../../../host/archiver/catalogue/snapshot.js';
@@ -32,6 +33,7 @@ interface Sample {
   seed: number;
   a: Archive;
   store: PartStore;
+  lineage: Lineage;
   paths: (readonly Buffer[])[];
   timeline: Timeline;
   /** One for each readable part. */
@@ -55,11 +57,12 @@ async function sampleOf(seed: number): Promise<Sample> {
   if (seed % 4 === 3) for (const each of [a.near, a.far]) each.objects.get(keyOf(victim))?.bytes.fill(0);
 
   const store = await PartStore.list([a.near], ARCHIVE);
-  const timeline = await Timeline.load(store, memoryScratch, OPTIONS);
+  const lineage = await Lineage.allTimelines(store);
+  const timeline = await Timeline.load(lineage, memoryScratch, OPTIONS);
   const snapshots = await Promise.all(
     timeline.parts.map(({ id }) => Snapshot.load(store, { ...OPTIONS, headId: id })));
   const paths = [...history.paths].map((path) => sourceOf(path).names);
-  return { seed, a, store, paths, timeline, snapshots, hasAllParts: seed % 4 === 0 };
+  return { seed, a, store, lineage, paths, timeline, snapshots, hasAllParts: seed % 4 === 0 };
 }
 
 const samples: Sample[] = [];
@@ -94,8 +97,8 @@ Promise<(Entry & { path: Buffer[] })[]> {
 const isWhole = ({ chain }: Snapshot): boolean => chain.complete && chain.gaps.length === 0;
 
 onEachSample('a timeline finds the same last states as a pass over the parts', async (s) => {
-  const results =
-    [await s.timeline.lastStates(s.paths, () => false), await lastStates(s.store, s.paths, OPTIONS)];
+  const results = [await s.timeline.lastStates(s.paths, () => false),
+    await lastStates(s.lineage, s.paths, OPTIONS)];
   const [found, wanted] = results.map((states) => s.paths.map((path) => {
     const state = states.get(path);
     return [path.join('/'), state?.part.number, state?.populated?.part.number,
@@ -142,7 +145,7 @@ onEachSample('the search for earlier versions offers each copy that a snapshot h
   const entries = (await Promise.all(s.snapshots.map((snapshot) => walkOf(snapshot)))).flat();
   const files = entries.filter(({ inode }) => inode.mode === FILE && inode.xattrs.length > 0);
   const missed = new Set(files.map(({ inode }) => ({ inode, path: null })));
-  await findEarlier(s.store, [...missed], OPTIONS, (wanted, { inode }) =>
+  await findEarlier(s.lineage, [...missed], OPTIONS, (wanted, { inode }) =>
     encodeLine({ ...inode, links: [] }) === encodeLine(wanted.inode) && missed.delete(wanted));
   assert.deepEqual([...missed], []);
   return files.length;

@@ -20,6 +20,7 @@ import { componentsOf } from '../adopt.js';
 import { decoded } from '../earlier.js';
 import { InoBitmap } from '../ino_set.js';
 import { ROOT_INO } from '../line.js';
+import { Lineage } from '../lineage.js';
 import type { PartContents } from '../part.js';
 import { decodeBase } from '../part.js';
 import type { ListedPart, ReadFailure } from '../part_store.js';
@@ -330,8 +331,9 @@ export class Excerpt implements AsyncDisposable {
   private async indexOthers(writer: TableWriter): Promise<Share> {
     const { whole, o } = this;
     await using builder = new TableBuilder(o.scratch, SORT_CHARS);
-    const others = replay(whole, {
-      order: 'oldestFirst', parts: whole.parts.filter(({ id }) => !this.indexed.has(id)),
+    const unindexed = whole.parts.filter(({ id }) => !this.indexed.has(id));
+    const others = replay(Lineage.unordered(whole, unindexed), {
+      order: 'oldestFirst',
       onUnreadable: ({ listed, failures }) => { this.failures.set(listed.id, failures); },
       progress: (done, total) => o.progress?.('reading the catalogue', done, total, 'parts'),
     });

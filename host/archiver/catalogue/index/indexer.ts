@@ -19,6 +19,7 @@ import { asScoutfsError } from '../../../observe/errors.js';
 import { groupBy } from '../../../util/async.js';
 import { isFatal } from '../../stop.js';
 import type { Catalogue } from '../catalogue.js';
+import { Lineage } from '../lineage.js';
 import { numberOfId } from '../part.js';
 import type { ListedPart, PartStore } from '../part_store.js';
 import { replay } from '../replay.js';
@@ -129,7 +130,7 @@ class Pass {
     });
     return this.write('index new parts', async (writer) => {
       await using builder = new TableBuilder(this.scratch);
-      const parts = replay(known, { order: 'oldestFirst', parts: pending,
+      const parts = replay(Lineage.unordered(known, pending), { order: 'oldestFirst',
         onUnreadable: ({ listed }) => { this.skipped.add(listed.id); } });
       for await (const { contents } of parts) {
         await builder.add(contents);

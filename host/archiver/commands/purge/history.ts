@@ -21,6 +21,7 @@ import { groupBy } from '../../../util/async.js';
 import { joinSorted } from '../../../util/join.js';
 import { U64Set } from '../../../util/u64_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
+import { Lineage } from '../../catalogue/lineage.js';
 import type { PartStore, ReadFailure } from '../../catalogue/part_store.js';
 import { recordsOf } from '../../catalogue/records.js';
 import type { PathHistory } from '../../catalogue/timeline.js';
@@ -124,11 +125,11 @@ async function retainedStore(ctx: Context): Promise<PartStore> {
     `the catalogue cannot be read completely: ${why}; try again when that is fixed`);
   if (!isComplete) throw unreadable(store.unreachable.join('; '));
 
-  const retained = new Set(parts);
+  const retained = new Set(parts.map(({ id }) => id));
   const reader = ctx.catalogue.skippingUnreadable(store);
   return store.withReader(async (part, onFailure) => {
     ctx.stop.check();
-    if (!retained.has(part)) return null;
+    if (!retained.has(part.id)) return null;
     const failures: ReadFailure[] = [];
     const contents = await reader.read(part, (failure) => failures.push(failure));
     const outage = failures.find(({ corrupt }) => !corrupt);
@@ -139,7 +140,7 @@ async function retainedStore(ctx: Context): Promise<PartStore> {
 }
 
 export class PurgeHistory implements AsyncDisposable {
-  /** The number of the newest part that has the path; null if none has. */
+  /** The highest number of a part that has the path, in any timeline; null if none has. */
   lastPart: number | null = null;
   /** Those with a member of a purged file. */
   readonly containers = new U64Set();
@@ -167,11 +168,12 @@ export class PurgeHistory implements AsyncDisposable {
   /** @throws EAGAIN */
   async read(scratch: Scratch): Promise<void> {
     const { ctx } = this;
-    await using timeline = await Timeline.load(await retainedStore(ctx), scratch,
+    const lineage = await Lineage.allTimelines(await retainedStore(ctx));
+    await using timeline = await Timeline.load(lineage, scratch,
       { warn: (message) => { ctx.log.warn(message); } });
     await using file = new SpillTable(ctx.spill);
     await using directory = new SpillTable(ctx.spill);
-    this.goneMs = this.timeOf(timeline, 0);
+    this.goneMs = this.endMs(timeline, 0);
     const root = await timeline.lookup([]);
     if (root !== null) await this.walk(timeline, root, '', { file, directory });
 
@@ -238,11 +240,7 @@ export class PurgeHistory implements AsyncDisposable {
     for await (const child of timeline.children(parent)) {
       this.ctx.stop.check();
       const path = prefix + latin1(child.name);
-      if (path === this.path) {
-        this.lastPart = timeline.parts[child.last.to - 1]?.number ?? null;
-        this.goneMs = this.timeOf(timeline, child.last.to);
-        this.gonePart = child.last.to;
-      }
+      if (path === this.path) this.noteEnd(timeline, child);
 
       const ledgerId = containerOfPath(path);
       for (const span of child.spans) {
@@ -273,16 +271,32 @@ export class PurgeHistory implements AsyncDisposable {
     }
   }
 
-  private timeOf({ parts }: Timeline, part: number): number {
-    return parts[part]?.timeMs ?? this.ctx.now();
+  /** An abandoned timeline can have the path in parts with later numbers and times. */
+  private noteEnd(timeline: Timeline, { spans, last }: PathHistory): void {
+    this.gonePart = last.to;
+    this.goneMs = 0;
+    for (const { to } of spans) {
+      this.lastPart = Math.max(this.lastPart ?? 0, timeline.parts[to - 1]?.number ?? 0);
+      this.goneMs = Math.max(this.goneMs, this.endMs(timeline, to));
+    }
+  }
+
+  private endMs(timeline: Timeline, to: number): number {
+    return timeline.endMs(to) ?? this.ctx.now();
+  }
+
+  /** The earliest time of a change that a part shows. The part before it can be a later one. */
+  private startMs({ parts }: Timeline, from: number): number {
+    const nowMs = this.ctx.now();
+    return Math.min(parts[from - 1]?.timeMs ?? nowMs, parts[from]?.timeMs ?? nowMs);
   }
 
   /** @param start the first part with the file, which can have had that name since its creation */
   private periodOf(timeline: Timeline, { from, end, isSplitOff }: Sighting, start: number,
     crtimeNs: bigint): [firstMs: number, lastMs: number] {
     const isFirst = from === start && isSplitOff !== true;
-    const firstMs = isFirst ? msOf(crtimeNs) : this.timeOf(timeline, from - 1);
-    return [firstMs, this.timeOf(timeline, end)];
+    const firstMs = isFirst ? msOf(crtimeNs) : this.startMs(timeline, from);
+    return [firstMs, this.endMs(timeline, end)];
   }
 
   private async addDirectory(timeline: Timeline, dir: readonly Sighting[], crtimeNs: bigint):

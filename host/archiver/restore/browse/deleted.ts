@@ -84,8 +84,8 @@ export class DeletedPaths {
     const { access } = this.scope;
     if (access === undefined || history.last.directory === 0) return true;
     for (const { to } of history.spans.filter(({ directory }) => directory !== 0).reverse()) {
-      const { number } = this.timeline.parts[to - 1] as ListedPart;
-      if (await access.allows('list', history.entryAt(to - 1).inode, path, number)) return true;
+      const { position } = this.timeline.parts[to - 1] as ListedPart;
+      if (await access.allows('list', history.entryAt(to - 1).inode, path, position)) return true;
     }
     return false;
   }
@@ -137,10 +137,10 @@ export class DeletedPaths {
   private async isVisible(history: PathHistory, path: Path, given: number): Promise<boolean> {
     const { access } = this.scope;
     if (access === undefined) return true;
-    const { number } = this.timeline.parts[history.last.to - 1] as ListedPart;
+    const { position } = this.timeline.parts[history.last.to - 1] as ListedPart;
     for (const [i, { inode }] of (history.parent?.entriesAt(history.last.to - 1) ?? []).entries()) {
       const permission = i < given ? 'search' : 'list';
-      if (!await access.allows(permission, inode, path.slice(0, i), number)) return false;
+      if (!await access.allows(permission, inode, path.slice(0, i), position)) return false;
     }
     return true;
   }
@@ -154,7 +154,7 @@ export class DeletedPaths {
     if (how === 'carried' && node.isInMoved) return null;
     const isMoved = node.isInMoved = how === 'moved' || how === 'carried';
     const part = newest === null ? parts[to - 1] as ListedPart : this.snapshot.chain.head;
-    const noticedMs = newest === null ? parts[to]?.timeMs ?? null : null;
+    const noticedMs = newest === null ? this.timeline.endMs(to) : null;
     return { path, entry: { dir, ...entry }, part,
       removal: { isMoved, lastSeenMs: part.timeMs, noticedMs } };
   }

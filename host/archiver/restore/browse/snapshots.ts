@@ -48,7 +48,7 @@ async function allowsAll(access: Access | undefined, permission: Permission,
   inodes: readonly (InodeLine | null)[], path: Path, snapshots: readonly Snapshot[]):
 Promise<boolean> {
   for (const [i, inode] of inodes.entries()) {
-    const part = snapshots[i]?.chain.head.number ?? 0;
+    const part = snapshots[i]?.chain.head.position ?? 0;
     if (inode && await access?.allows(permission, inode, path, part) === false) return false;
   }
   return true;

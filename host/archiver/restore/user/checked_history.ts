@@ -10,10 +10,13 @@
  *   - the result depends on no path, so reporting it reveals nothing about hidden files
  */
 import { errnoError } from '../../../observe/errors.js';
+import { groupBy } from '../../../util/async.js';
 import { lowerBound } from '../../../util/lower_bound.js';
 import type { Excerpt } from '../../catalogue/index/excerpt.js';
+import type { Lineage } from '../../catalogue/lineage.js';
 import { numberOfId } from '../../catalogue/part.js';
 import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
+import { offsetOf } from '../../catalogue/positions.js';
 import type { ReplayedPart } from '../../catalogue/replay.js';
 import { NO_GAP, replay } from '../../catalogue/replay.js';
 import { isExpected } from '../../catalogue/state.js';
@@ -28,7 +31,7 @@ interface Link {
   gap: number;
 }
 
-/** Finds the corrupt and missing parts that may hide a change. Its results are part numbers. */
+/** Finds the numbers of the corrupt and missing parts that may hide a change, in one numbering. */
 class Gaps {
   /** For each link, the oldest predecessor of it and of all later ones. */
   private readonly oldestPrevious: number[];
@@ -59,13 +62,19 @@ class Gaps {
     return NO_GAP;
   }
 
-  /** The newest unexpired part that the volume has written or adopted, and no target lists. */
-  async lastUnlisted(): Promise<number> {
+  /**
+   * The newest unexpired part that the volume has written or adopted, and no target lists.
+   * @param own the listed parts of this numbering
+   */
+  async lastUnlisted(own: readonly ListedPart[]): Promise<number> {
     const { known, store } = this;
+    const ownNumbers = new Set(own.map(({ number }) => number));
     const listed = new Set(store.parts.map(({ number }) => number));
     const first = Math.max(known.floor, store.parts[0]?.number ?? Infinity);
     for (let number = known.last; number >= first; number--) {
-      if (listed.has(number)) continue;
+      if (ownNumbers.has(number)) continue;
+      // Another timeline's part with the same number does not replace the volume's.
+      if (listed.has(number) && !await this.lacksConfirmed(number)) continue;
       if (number === known.written) return number;
 
       const entry = await known.entry(number);
@@ -76,10 +85,9 @@ class Gaps {
   }
 
   /** The newest missing ancestor whose absence expiry does not explain. */
-  async lastLostAncestor(): Promise<number> {
-    const { known, links, store } = this;
+  async lastLostAncestor(newestBase: number): Promise<number> {
+    const { known, store } = this;
     // A rebuilt volume has no entry for a part that was already missing.
-    const newestBase = links.findLast(({ base }) => base !== null)?.base ?? 0;
     const expiredBefore = store.unreachable.length === 0 ? newestBase : 0;
 
     for (const number of [...this.ancestors].sort((a, b) => b - a)) {
@@ -91,6 +99,11 @@ class Gaps {
     return NO_GAP;
   }
 
+  private async lacksConfirmed(number: number): Promise<boolean> {
+    const entry = await this.known.entry(number);
+    return entry?.confirmed === true && this.store.find(entry.ids[0] ?? '') === undefined;
+  }
+
   /** Whether a later part continues an earlier one, as after an interim part or a failed upload. */
   private isBypassed(number: number): boolean {
     const later = lowerBound(this.links, ({ listed }) => listed.number <= number);
@@ -98,50 +111,79 @@ class Gaps {
   }
 }
 
-export class CheckedHistory {
-  /** The number of the newest part for which permissions are unknown; 0 if there is none. */
-  readonly lastUnverified: number;
-  private readonly parts: readonly ListedPart[];
+/** A part that may hide a change. */
+type Gap = Pick<ListedPart, 'number' | 'position'>;
 
-  /** @param gap the number of the newest part that may hide a change, or `NO_GAP` */
-  private constructor(private readonly store: PartStore, links: readonly Link[],
-    readonly gap: number) {
-    this.parts = links.map(({ listed }) => listed);
-    const last = links.findLast(({ base, chain }) => Math.max(base ?? 0, chain) <= gap);
-    this.lastUnverified = last?.listed.number ?? 0;
+/** Timelines with overlapping numbers are examined separately. */
+async function findGaps({ store, parts }: Lineage, links: readonly Link[],
+  corrupt: readonly ListedPart[], known: KnownParts): Promise<Gap[]> {
+  const numberings = [...groupBy(parts, offsetOf)];
+  const newestBase = links.findLast(({ base }) => base !== null)?.base ?? 0;
+
+  const found: Gap[] = [];
+  for (const [i, [offset, listed]] of numberings.entries()) {
+    const isOwn = (part: ListedPart): boolean => offsetOf(part) === offset;
+    const gaps = new Gaps(store, links.filter((link) => isOwn(link.listed)), known);
+    const number = Math.max(
+      await gaps.lastCorrupt(corrupt.filter(isOwn).map((part) => part.number)),
+      await gaps.lastLostAncestor(newestBase),
+      i === numberings.length - 1 ? await gaps.lastUnlisted(listed) : NO_GAP);
+    if (number !== NO_GAP) found.push({ number, position: offset + number });
+  }
+  return found;
+}
+
+export class CheckedHistory {
+  /** The number of the newest part that may hide a change, or `NO_GAP`. */
+  readonly gap: number;
+  /** The position of the newest part for which permissions are unknown; 0 if there is none. */
+  readonly lastUnverified: number;
+
+  private constructor(private readonly readable: Lineage, links: readonly Link[], gap?: Gap) {
+    this.gap = gap?.number ?? NO_GAP;
+    const last = links.findLast(({ listed, base, chain }) =>
+      offsetOf(listed) + Math.max(base ?? 0, chain) <= (gap?.position ?? NO_GAP));
+    this.lastUnverified = last?.listed.position ?? 0;
   }
 
-  static async load(excerpt: Excerpt, known: KnownParts, warn: (message: string) => void):
-  Promise<CheckedHistory> {
-    const { store } = excerpt;
+  /** @param history all timelines: `--at` can select any, and the later ones can revoke access */
+  static async load(history: Lineage, excerpt: Excerpt, known: KnownParts,
+    warn: (message: string) => void): Promise<CheckedHistory> {
+    const lineage = history.readFrom(excerpt.store);
     const links: Link[] = [];
-    const unreadable: number[] = [];
-    const corrupt: number[] = [];
-    const parts = replay(store, {
+    const unreadable: ListedPart[] = [];
+    const corrupt: ListedPart[] = [];
+    const parts = replay(lineage, {
       order: 'oldestFirst', warn,
       onUnreadable({ listed, mayBeIntact }) {
-        if (mayBeIntact) unreadable.push(listed.number);
-        else corrupt.push(listed.number);
+        if (mayBeIntact) unreadable.push(listed);
+        else corrupt.push(listed);
       },
     });
     for await (const { listed, contents: { header }, chain, gap } of parts) {
       const previous = header.previous === null ? null : numberOfId(header.previous);
       links.push({ listed, previous, base: header.base, chain, gap });
-      if (excerpt.isFlawed(listed)) unreadable.push(listed.number);
+      if (excerpt.isFlawed(listed)) unreadable.push(listed);
     }
 
-    const gaps = new Gaps(store, links, known);
-    const gap = Math.max(unreadable.at(-1) ?? NO_GAP, await gaps.lastCorrupt(corrupt),
-      await gaps.lastUnlisted(), await gaps.lastLostAncestor());
     // Before the oldest readable part, there is no version that a change could protect.
-    const oldest = links[0]?.listed.number ?? Infinity;
-    return new CheckedHistory(store, links, gap < oldest ? NO_GAP : gap);
+    const oldest = links[0]?.listed.position ?? Infinity;
+    const gaps = [...unreadable, ...await findGaps(lineage, links, corrupt, known)]
+      .filter(({ position }) => position >= oldest)
+      .sort((a, b) => a.position - b.position);
+
+    const readable = new Set(links.map(({ listed }) => listed));
+    return new CheckedHistory(lineage.filter((part) => readable.has(part)), links, gaps.at(-1));
   }
 
-  /** Oldest first. @param parts from an earlier replay */
-  replay(parts = this.parts): AsyncIterable<ReplayedPart> {
-    return replay(this.store, {
-      order: 'oldestFirst', parts,
+  get parts(): readonly ListedPart[] {
+    return this.readable.parts;
+  }
+
+  /** Oldest first. @param end exclusive; both are indexes in `parts` */
+  replay(start = 0, end = Infinity): AsyncIterable<ReplayedPart> {
+    return replay(this.readable.slice(start, end), {
+      order: 'oldestFirst',
       onUnreadable({ listed }) {
         throw errnoError('EIO', `catalogue part ${listed.number} has become unreadable; try again`);
       },

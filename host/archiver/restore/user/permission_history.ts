@@ -61,7 +61,7 @@ export class PermissionHistory {
   private readonly ownNames = new NameFilter();
   /** The `placeKey` of unreadable files that may have replaced one of the user. */
   private readonly contested = new Set<string>();
-  /** The number of the first part of the chain that is being read. */
+  /** The position of the first part of the chain that is being read. */
   private chain = 0;
   private readonly revocations: Revocations;
 
@@ -74,10 +74,12 @@ export class PermissionHistory {
     for await (const { listed, contents, startsChain } of history.replay()) {
       if (startsChain) {
         this.owned = new InoBitmap();
-        this.chain = listed.number;
+        this.chain = listed.position;
       }
       for (const lines of contents.batches()) {
-        for (const inode of lines.map(decoded)) if (inode !== null) this.add(inode, listed.number);
+        for (const inode of lines.map(decoded)) {
+          if (inode !== null) this.add(inode, listed.position);
+        }
       }
       this.noteDeferred(listed, contents.header.deferred ?? []);
       this.opened.clear();
@@ -93,14 +95,14 @@ export class PermissionHistory {
   }
 
   /** Whether a directory may have hidden its entries in that part or a later one. */
-  wasOpenedAfter(directory: InodeLine, number: number): boolean {
-    return (this.last.get(keyOf(directory))?.openedIn ?? Infinity) > number;
+  wasOpenedAfter(directory: InodeLine, position: number): boolean {
+    return (this.last.get(keyOf(directory))?.openedIn ?? Infinity) > position;
   }
 
   /** After `rm d/secret; chmod 755 d`, a part can have the new mode and still lack the deletion. */
-  isUnsettled({ ino }: InodeLine, number: number): boolean {
-    return this.unsettled.get(ino)?.some(({ from, to }) => from.number <= number && number < to) ??
-      false;
+  isUnsettled({ ino }: InodeLine, position: number): boolean {
+    const periods = this.unsettled.get(ino) ?? [];
+    return periods.some(({ from, to }) => from.position <= position && position < to);
   }
 
   /** Whether a directory has had another mode than that of an unfinished restore. */
@@ -142,11 +144,11 @@ export class PermissionHistory {
     const chains = deferred.map((dir) => this.withAncestors(dir));
     for (const each of this.ongoing) {
       const { dir, from } = each;
-      (this.directories.get(dir) as Last).openedIn = part.number;
+      (this.directories.get(dir) as Last).openedIn = part.position;
       const isOld =
-        part.timeMs > from.timeMs + SETTLE_MS && part.number > from.number + SETTLE_PARTS;
+        part.timeMs > from.timeMs + SETTLE_MS && part.position > from.position + SETTLE_PARTS;
       if (!isOld && (isAll || chains.some((chain) => chain.includes(dir)))) continue;
-      each.to = part.number;
+      each.to = part.position;
       this.ongoing.delete(each);
     }
     const exposed = isAll ? this.opened
@@ -172,7 +174,7 @@ export class PermissionHistory {
     for await (const { listed, contents, startsChain } of history.replay()) {
       if (startsChain) {
         ownPlaces.clear();
-        this.chain = listed.number;
+        this.chain = listed.position;
       }
 
       const held = new Set([...ownPlaces.values()].flat());
@@ -214,15 +216,15 @@ export class PermissionHistory {
     if (!isOwn) for (const place of this.placesOf(inode)) this.transferred.add(place);
   }
 
-  private add(inode: InodeLine, number: number): void {
+  private add(inode: InodeLine, position: number): void {
     const [key, rights] = [keyOf(inode), rightsTo(this.user, inode)];
     const [before, parent] = [this.last.get(key), inode.links[0]?.dir ?? 0];
     this.revocations.survey(inode, rights);
     this.noteOwner(inode, rights);
     if (typeOf(inode) === 'directory') {
       const isOpened = before && (before.parent !== parent || (rights & ~before.rights) !== 0);
-      const last = { rights, parent, openedIn: isOpened ? number : before?.openedIn ?? 0,
-        finishedIn: before?.finishedIn ?? (looksUnfinished(inode) ? undefined : number) };
+      const last = { rights, parent, openedIn: isOpened ? position : before?.openedIn ?? 0,
+        finishedIn: before?.finishedIn ?? (looksUnfinished(inode) ? undefined : position) };
       this.last.set(key, last);
       this.directories.set(inode.ino, last);
       for (const place of this.placesOf(inode)) {

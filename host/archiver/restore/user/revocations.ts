@@ -129,15 +129,15 @@ export class Revocations {
       // A rebuild reuses inode numbers.
       if (startsChain) this.endChain();
       for (const lines of contents.batches()) {
-        for (const text of lines) this.add(inoOfLine(text) ?? 0, decoded(text), listed.number);
+        for (const text of lines) this.add(inoOfLine(text) ?? 0, decoded(text), listed.position);
       }
       // The order of the changes within a part is unknown.
       for (const inode of this.ended) {
-        this.settle(inode, listed.number);
+        this.settle(inode, listed.position);
         this.settle(inode);
       }
       this.ended = [];
-      this.settleCarried(listed.number);
+      this.settleCarried(listed.position);
     }
     this.endChain();
   }
@@ -226,7 +226,7 @@ export class Revocations {
     this.moved = [];
   }
 
-  /** @param before the number of a part whose changes to directories do not count */
+  /** @param before the position of a part whose changes to directories do not count */
   private settle(inode: Watched, before?: number): void {
     let isHidden = inode.mayBeHidden;
     for (const { dir, name } of inode.places) {

@@ -22,7 +22,6 @@ import { decoded } from '../../catalogue/earlier.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
-import type { ListedPart } from '../../catalogue/part_store.js';
 import { SORTABLE_DIGITS, sortable } from '../../spill/sorter.js';
 import type { SpillTable } from '../../spill/spill_table.js';
 import { typeOf } from '../../volume/file_type.js';
@@ -61,6 +60,12 @@ interface Life extends Omit<State, 'places'> {
 interface Pending extends Pick<Life, 'ino' | 'chain' | 'first' | 'last'> {
   state: State;
   everPaths: Set<string>;
+}
+
+/** The parts of one chain, as indexes in `CheckedHistory.parts`. `end` is exclusive. */
+interface PartRange {
+  start: number;
+  end: number;
 }
 
 interface DirectoryState {
@@ -133,7 +138,8 @@ export class Successors {
     const { chains, stateDir, hasRestarted } = await this.survey(history);
     // A rebuilt volume has a new state directory, also before its first part and in a drill.
     if (stateDir !== null && await this.current.ofInode(stateDir) !== null) {
-      this.own = { chain: chains.length - 1, from: chains.at(-1)?.[0]?.number ?? 0 };
+      const first = history.parts[chains.at(-1)?.start ?? 0];
+      this.own = { chain: chains.length - 1, from: first?.position ?? 0 };
       if (chains.length === 1 && !hasRestarted) return;
     }
     this.table = newTable();
@@ -179,16 +185,17 @@ export class Successors {
 
   /** `stateDir` is that of the last chain. `hasRestarted`: a chain may have a roll-forward. */
   private async survey(history: CheckedHistory):
-  Promise<{ chains: ListedPart[][]; stateDir: InodeLine | null; hasRestarted: boolean }> {
-    const chains: ListedPart[][] = [];
+  Promise<{ chains: PartRange[]; stateDir: InodeLine | null; hasRestarted: boolean }> {
+    const chains: PartRange[] = [];
     let stateDir: InodeLine | null = null;
     let hasRestarted = false;
     for await (const { listed, contents, branch, startsChain } of history.replay()) {
       if (branch === chains.length) {
-        chains.push([]);
+        const start = chains.at(-1)?.end ?? 0;
+        chains.push({ start, end: start });
         stateDir = null;
       }
-      chains[branch]?.push(listed);
+      (chains[branch] as PartRange).end++;
       hasRestarted ||= startsChain && listed.number > 1;
 
       for (const lines of contents.batches()) {
@@ -201,10 +208,10 @@ export class Successors {
     return { chains, stateDir, hasRestarted };
   }
 
-  private async readChain(history: CheckedHistory, parts: readonly ListedPart[], lines: SpillTable):
+  private async readChain(history: CheckedHistory, parts: PartRange, lines: SpillTable):
   Promise<Directories> {
     const directories = new Directories();
-    for await (const { listed, contents } of history.replay(parts)) {
+    for await (const { listed, contents } of history.replay(parts.start, parts.end)) {
       for (const batch of contents.batches()) {
         for (const text of batch) {
           const [ino, inode] = [inoOfLine(text) ?? 0, decoded(text)];
@@ -212,9 +219,9 @@ export class Successors {
           const state: State | null = inode && { crtime: String(inode.crtime), uid: inode.uid,
             isDirectory: typeOf(inode) === 'directory', rights: rightsTo(this.user, inode),
             places: inode.links.map(({ dir, name }) => [dir, name.toString('latin1')]) };
-          if (state?.isDirectory === true) directories.add(ino, state, listed.number);
+          if (state?.isDirectory === true) directories.add(ino, state, listed.position);
           await lines.add(
-            sortable(ino) + sortable(lines.count) + JSON.stringify([ino, listed.number, state]));
+            sortable(ino) + sortable(lines.count) + JSON.stringify([ino, listed.position, state]));
         }
       }
     }

@@ -1,6 +1,8 @@
 /**
  * Decides what an unprivileged user may see and restore (docs/reference/user-restore.md).
  *
+ * Here and in the modules that it uses, a part is given by its position (`catalogue/positions.ts`).
+ *
  * Invariants
  *   - an inode of another user needs the permission in the line that is shown, in its last state
  *     (`permission_history.ts`), after each rebuild (`successors.ts`), and in the volume now. So a
@@ -19,6 +21,7 @@ import type { Excerpt } from '../../catalogue/index/excerpt.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine, Link } from '../../catalogue/line.js';
 import { ROOT_INO } from '../../catalogue/line.js';
+import type { Lineage } from '../../catalogue/lineage.js';
 import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
 import type { RemovedTree } from '../../catalogue/removal.js';
 import type { Entry, Namespace, SnapshotView } from '../../catalogue/snapshot.js';
@@ -45,6 +48,7 @@ const toRestore = (inode: InodeLine): Permission =>
   (typeOf(inode) === 'directory' ? 'list' : 'read');
 
 interface ReadOptions {
+  history: Lineage;
   warn: (message: string) => void;
   warnAnyUser: (message: string) => void;
   newTable(): SpillTable;
@@ -68,7 +72,7 @@ export class UserAccess implements Access {
 
   /** Call it once, before the other methods. @param excerpt loaded `withAncestors` */
   async read(excerpt: Excerpt, o: ReadOptions): Promise<void> {
-    const checked = await CheckedHistory.load(excerpt, this.known, o.warn);
+    const checked = await CheckedHistory.load(o.history, excerpt, this.known, o.warn);
     this.lastUnverified = checked.lastUnverified;
     if (checked.lastUnverified > 0) {
       o.warnAnyUser(`catalogue part ${checked.gap} is missing or unreadable, so permissions cannot `
@@ -97,7 +101,7 @@ export class UserAccess implements Access {
       (await this.successors.rights(inode, part) & needed) === needed;
   }
 
-  /** @param entries one for each name of a path, all from the part with that number */
+  /** @param entries one for each name of a path, all from the part at that position */
   async mayRestore(root: InodeLine | null, entries: readonly Named[], part: number):
   Promise<boolean> {
     if (root === null) return false;
@@ -124,7 +128,7 @@ export class UserAccess implements Access {
         at = directory.links[0] as Link;
         entries.unshift({ name: at.name, inode: directory });
       }
-      if (await this.mayRestore(lines.directory(ROOT_INO), entries, part.number)) return true;
+      if (await this.mayRestore(lines.directory(ROOT_INO), entries, part.position)) return true;
     }
     return false;
   }
@@ -168,7 +172,7 @@ export class UserAccess implements Access {
       } else {
         const path = splitPath(Buffer.from(item.path ?? '', 'latin1'));
         const isAllowed =
-          await this.allows(toRestore(item.inode), item.inode, path, item.lastNumber);
+          await this.allows(toRestore(item.inode), item.inode, path, item.position);
         if (!isAllowed && item.role !== 'ancestor') {
           onDenied(item);
           hiddenLevels = Number(kind === 'enter');
@@ -191,12 +195,13 @@ export class UserAccess implements Access {
     onRestricted: (warning: string) => void): Namespace {
     if (tree.before.id === snapshot.chain.head.id) return tree;
     const [{ history }, doubtful, own] = [this, new InoBitmap(), new InoBitmap()];
-    const wasOpened = (dir: InodeLine): boolean => history.wasOpenedAfter(dir, tree.before.number);
+    const { position } = tree.before;
+    const wasOpened = (dir: InodeLine): boolean => history.wasOpenedAfter(dir, position);
     const note = (dir: InodeLine, isInherited: boolean): void => {
       if (isInherited || wasOpened(dir)) doubtful.add(dir.ino);
       if (history.wasAlwaysOwn(dir)) own.add(dir.ino);
     };
-    const isUnverified = tree.before.number <= this.lastUnverified;
+    const isUnverified = position <= this.lastUnverified;
     note(path.at(-1) as InodeLine, isUnverified || path.some(wasOpened));
     const warning = isUnverified
       ? "permissions cannot be checked for the start of a directory's removal, so files may be "

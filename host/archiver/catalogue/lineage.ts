@@ -1,0 +1,99 @@
+/**
+ * The parts that a reader replays, in the order of the history (`positions.ts`).
+ *
+ * A loaded dump can continue the chain of its original. If the original has later parts, they must
+ * not count for the dump's timeline, so that timeline begins with its ancestors again:
+ *
+ *   links          1 <-- 2 <-- 3 <-- 4          the original
+ *                         \
+ *                          `-- 3' <-- 4'        the dump
+ *   allTimelines   1 2 3 4 | 1 2 3' 4'          `replay` starts a chain at the bar
+ *
+ * Invariants
+ *   - the parts of a timeline are contiguous, and the current timeline is the last
+ *   - a repeated part has the id of the listed one, and a position of its own
+ *   - a catalogue whose timelines do not overlap costs no read
+ */
+import { groupBy } from '../../util/async.js';
+import type { PartHeader } from './part.js';
+import { numberOfId, timelineOf } from './part.js';
+import type { ListedPart, PartStore } from './part_store.js';
+import { offsetOf, timelinesOf } from './positions.js';
+
+/** An unreadable part is reported by the replay that needs it. */
+async function firstHeader(store: PartStore, parts: readonly ListedPart[]):
+Promise<PartHeader | null> {
+  for (const part of parts) {
+    const contents = await store.read(part, () => undefined);
+    if (contents !== null) return contents.header;
+  }
+  return null;
+}
+
+/**
+ * The parts of earlier timelines that the first chain of a timeline needs, as parts of that chain.
+ * @param earlier by timeline, all parts of its numbering
+ */
+async function repeatedAncestors(store: PartStore, timeline: readonly ListedPart[],
+  earlier: ReadonlyMap<string, readonly ListedPart[]>): Promise<ListedPart[]> {
+  const [first] = timeline;
+  if (first === undefined || offsetOf(first) === 0) return [];
+
+  const header = await firstHeader(store, timeline);
+  if (header?.previous == null) return [];
+
+  const { previous, base } = header;
+  const isAncestor = ({ id, number }: ListedPart): boolean =>
+    number >= (base ?? 0) && number < first.number &&
+    (id === previous || number < numberOfId(previous));
+  return (earlier.get(timelineOf(previous)) ?? []).filter(isAncestor)
+    .map((part) => ({ ...part, position: offsetOf(first) + part.number, isRepeated: true }));
+}
+
+export class Lineage {
+  private constructor(readonly store: PartStore, readonly parts: readonly ListedPart[]) {}
+
+  /** For readers that carry state from one part to the next. @throws CATALOGUE_FORMAT */
+  static async allTimelines(store: PartStore): Promise<Lineage> {
+    const numberings: ListedPart[][] = [];
+    const byTimeline = new Map<string, ListedPart[]>();
+    for (const own of groupBy(Lineage.eachOnce(store).parts, offsetOf).values()) {
+      const parts = [...await repeatedAncestors(store, own, byTimeline), ...own];
+      numberings.push(parts);
+      for (const { id } of own) byTimeline.set(timelineOf(id), parts);
+    }
+    return new Lineage(store, numberings.flat());
+  }
+
+  /**
+   * For readers that take each part by itself, or follow its link: no part is repeated.
+   * @param parts ascending by number
+   */
+  static eachOnce(store: PartStore, parts: readonly ListedPart[] = store.parts): Lineage {
+    return new Lineage(store, timelinesOf(parts).flat());
+  }
+
+  /** In the caller's order, for the index and for the selection of a part by its time. */
+  static unordered(store: PartStore, parts: readonly ListedPart[]): Lineage {
+    return new Lineage(store, parts);
+  }
+
+  /** Leaves out the parts after a position, and so all later timelines. */
+  leadingTo(position: number): Lineage {
+    return this.filter((part) => part.position <= position);
+  }
+
+  filter(isKept: (part: ListedPart) => boolean): Lineage {
+    return new Lineage(this.store, this.parts.filter(isKept));
+  }
+
+  /** @param end exclusive; both are indexes in `parts` */
+  slice(start: number, end: number): Lineage {
+    return new Lineage(this.store, this.parts.slice(start, end));
+  }
+
+  /** The same parts, with the contents from another reader of the listing, such as an excerpt. */
+  readFrom(store: PartStore): Lineage {
+    return new Lineage(store, this.parts);
+  }
+}
