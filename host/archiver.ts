@@ -103,6 +103,7 @@ export { expect } from './archiver/restore/user/replies.js';
 export { maySearch } from './archiver/restore/user/rights.js';
 export { ServedTree } from './archiver/restore/user/served_tree.js';
 export { readKnownParts } from './archiver/restore/user/known_parts.js';
+export { UserRedaction } from './archiver/restore/user/redaction.js';
 export { UserAccess } from './archiver/restore/user/user_access.js';
 export { DIFFERS } from './archiver/stage/conflict.js';
 export { jumpText } from './archiver/state/elapsed.js';

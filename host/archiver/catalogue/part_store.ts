@@ -93,6 +93,13 @@ export class PartStore {
     return Object.assign(new PartStore(this.archive), this, { read });
   }
 
+  /** The same listing, with this text in place of the name and message of each failed target. */
+  withListErrorText(message: string): PartStore {
+    const listErrors =
+      this.listErrors.map(({ kind }) => Object.assign(new TargetError(kind, '', ''), { message }));
+    return Object.assign(new PartStore(this.archive), this, { listErrors });
+  }
+
   /** Null if no replica verifies. @throws CATALOGUE_FORMAT */
   async read(part: ListedPart, onFailure: (failure: ReadFailure) => void):
   Promise<PartContents | null> {

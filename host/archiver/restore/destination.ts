@@ -16,6 +16,7 @@ import { Problem, pathOf, reasonOf } from './report.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
 import type { Level, TreeOptions } from './tree_rules.js';
 import type { Leaf } from './versions.js';
+import { isPublic } from './user/redaction.js';
 
 export class Destination {
   readonly isScoutfs: boolean;
@@ -76,9 +77,9 @@ export class Destination {
     }
     const { report, holdings: { recovery }, userUid } = this.o;
     rethrowIfFatal(e, userUid === undefined ? FATAL : FATAL_FOR_USER);
-    const isPublic = e instanceof Problem || asScoutfsError(e).data['isPublic'] === true;
+    const isShown = e instanceof Problem || isPublic(asScoutfsError(e));
     report.problem(place, e instanceof Problem ? e.kind : 'failed',
-      isPublic ? reasonOf(e) : recovery.redact(reasonOf(e)));
+      isShown ? reasonOf(e) : recovery.redaction.reason(reasonOf(e)));
   }
 
   attempt(place: Place | null): Attempt {

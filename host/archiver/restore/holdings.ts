@@ -292,7 +292,9 @@ export class Holdings {
     const listed = c.listed.find((o) => isSame(o, copy));
     if (listed === undefined) return { reach: 'gone', reason: `${where} is missing` };
     const locked = c.locked.get(copy);
-    if (locked !== undefined) return { reach: 'down', reason: this.recovery.redact(locked) };
+    if (locked !== undefined) {
+      return { reach: 'down', reason: this.recovery.redaction.reason(locked) };
+    }
     if (isReadable(copy) && listed.size === storedOf(copy).size) return REACHABLE;
     if (c.tested.get(segment.at) === false) return { reach: 'gone', reason: `${where} is corrupt` };
     return { reach: 'suspect',

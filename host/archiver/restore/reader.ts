@@ -84,7 +84,8 @@ export class Reader {
         : await this.fillSegment(file, inode, segment, fetched === undefined);
       if (why === undefined) continue;
       if (why.isThawing !== true) {
-        throw new Problem('failed', `no readable copy: ${this.recovery.redact(why.reason)}`);
+        const reason = this.recovery.redaction.reason(why.reason);
+        throw new Problem('failed', `no readable copy: ${reason}`);
       }
       // The other segments are requested, too.
       isCold = true;

@@ -45,13 +45,14 @@ import { DEFAULT_TUNING } from '../tuning.js';
 import type { Volume } from '../volume/volume.js';
 import type { Outdated } from './outdated_policy.js';
 import { findOutdated } from './outdated_policy.js';
+import type { Redaction } from './user/redaction.js';
+import { NO_REDACTION, UserRedaction } from './user/redaction.js';
 import type { UserAccess } from './user/user_access.js';
 
 const BUDGET: RetryBudget = { transferMs: 30_000, probeMs: 1500 };
 /** A target that has failed a read and then the probe is left alone for this long. */
 const DEAD_MS = 300_000;
 const WARNINGS_MAX = 1000;
-const ASK_ROOT = "ask root to check the archive agent's log";
 
 export interface RecoveryProgress {
   update(what: string, done: number, total: number, unit: string): void;
@@ -82,7 +83,7 @@ export interface RecoveryOptions {
   /** Passes over the copies that were made while their file was changing. */
   onlyConsistent?: boolean;
   /** Acts for a user. Messages about the targets go to `log` instead. */
-  forUser?: { access: UserAccess; log(message: string): void };
+  forUser?: { access: UserAccess; log: (message: string) => void };
 }
 
 const ignore = (): void => undefined;
@@ -135,6 +136,7 @@ export class Recovery implements AsyncDisposable {
   outdated: Outdated | null = null;
   /** Limits a command that acts for a user. */
   readonly access: UserAccess | undefined;
+  readonly redaction: Redaction;
   readonly atMs: number | undefined;
   readonly onlyConsistent: boolean;
   readonly progress: RecoveryProgress;
@@ -149,6 +151,7 @@ export class Recovery implements AsyncDisposable {
     private readonly o: RecoveryOptions, private readonly opened: ReadonlyMap<TargetSpec, Target>) {
     this.atMs = o.atMs;
     this.access = o.forUser?.access;
+    this.redaction = o.forUser === undefined ? NO_REDACTION : new UserRedaction(o.forUser.log);
     this.onlyConsistent = o.onlyConsistent === true;
     this.progress = effects.progress ?? NO_PROGRESS;
     this.log = makeLog('warn', (_, text) => { this.warn(text); });
@@ -168,10 +171,10 @@ export class Recovery implements AsyncDisposable {
       recovery.pool = new TargetPool(policy.targets, (spec) => opened.get(spec) as Target, id,
         clock, recovery.log, { retries: { single: BUDGET, held: BUDGET }, pipeline,
           ...codec && { codec: { io: codec, random } } });
-      recovery.store = await PartStore.list(recovery.pool.all.map((target) => target.io), id);
+      const listing = await PartStore.list(recovery.pool.all.map((target) => target.io), id);
+      for (const message of listing.unreachable) recovery.warn(message);
+      recovery.store = recovery.redaction.listing(listing);
       recovery.tips = new Tips(recovery.store, recovery.warn);
-      for (const message of recovery.store.unreachable) recovery.warn(message);
-      if (o.forUser !== undefined) recovery.store.unreachable.fill('a target is unreachable');
       recovery.checkRevision(o.revision ?? 0);
       recovery.allTimelines = await Lineage.allTimelines(recovery.store);
       return recovery;
@@ -184,14 +187,8 @@ export class Recovery implements AsyncDisposable {
   readonly err = (line: string): void => { this.effects.err(line); };
 
   readonly warn = (message: string): void => {
-    this.warnAnyUser(this.redact(message, `a target or the catalogue has a problem; ${ASK_ROOT}`));
+    this.warnAnyUser(this.redaction.warning(message));
   };
-
-  /** A text that can name the location or the credentials of a target, as the caller may see it. */
-  redact(text: string, replacement = ASK_ROOT): string {
-    this.o.forUser?.log(text);
-    return this.o.forUser === undefined ? text : replacement;
-  }
 
   /** Prints each message once. */
   readonly warnAnyUser = (message: string): void => {

@@ -10,8 +10,8 @@
 import { dirname } from 'node:path';
 import type { Call, RecoveryEffects, ServedTree, Source } from '../../archiver.js';
 import {
-  CurrentPermissions, Directory, Frames, REQUEST_BYTES_MAX, Recovery, State,
-  UserAccess, caller, expect, maySearch, openMountedVolume, readKnownParts, remoteFileSystem,
+  CurrentPermissions, Directory, Frames, REQUEST_BYTES_MAX, Recovery, State, UserAccess,
+  UserRedaction, caller, expect, maySearch, openMountedVolume, readKnownParts, remoteFileSystem,
 } from '../../archiver.js';
 import type { Env } from '../../env/env.js';
 import type { Peer } from '../../env/os/agent_socket.js';
@@ -243,11 +243,9 @@ export async function runHistoryWorker(env: Env): Promise<never> {
   } catch (e) {
     const error = asScoutfsError(e);
     logged.clear();
-    if (error.data['isPublic'] !== true) log(error.message);
+    const shown = new UserRedaction(log).failure(error);
     await logRequest(`${name} failed with ${error.errno}`).catch(ignore);
-    await fail(error.data['isPublic'] === true ? error : { errno: 'EIO', message: `${
-      error.code === 'NO_CATALOGUE' ? 'the catalogue is not available'
-        : 'the request failed'}; ask root to check the archive agent's log` });
+    await fail(shown);
   }
   return process.exit(0);
 }

@@ -16,6 +16,9 @@ import { ServedTree } from '../../../host/archiver/restore/user/served_tree.js';
 import { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
 import { State } from '../../../host/archiver/state/state.js';
 import { MARKER_KEY } from '../../../host/archiver/targets/marker.js';
+import { catalogueJson } from '../../../host/cli/archive/recovery.js';
+import { printVersions } from '../../../host/cli/archive/versions.js';
+import type { Args, CommandIo } from '../../../host/cli/command.js';
 import { asScoutfsError, errnoError, publicError } from '../../../host/observe/errors.js';
 import { DIR, deleted, idOf, inode, keyOf, line } from '../catalogue/crafted.js';
 import type { Options } from '../restore/archive.js';
@@ -530,6 +533,25 @@ t.test('a malformed ACL grants nothing', async (t) => {
   const a = new Archive(t);
   a.part([dir(DIR, { xattrs: [xattr('system.posix_acl_access', 'bad')] })]);
   await t.rejects(a.restore('d', asBob()), REFUSED);
+});
+
+t.test('the JSON for a user lacks the error of a target that cannot be listed', async (t) => {
+  const [a, log] = [new Archive(t), [] as string[]];
+  const [segment] = await a.pack([a.near], 'data');
+  a.part([archived(2, [[1, 'f']], segment)]);
+  a.far.failing = 'refused';
+
+  const results: unknown[] = [];
+  const io = { out: () => undefined, result: (value: unknown) => results.push(value) };
+  await using recovery = await a.open(asBob({}, log));
+  await printVersions({} as Args, io as unknown as CommandIo, recovery, [sourceOf('f')], null);
+  await using snapshot = await recovery.load();
+  results.push(catalogueJson(recovery, snapshot));
+
+  const redacted = { unreachable: ['a target is unreachable'] };
+  t.match(results, [redacted, redacted]);
+  t.notMatch(JSON.stringify(results) + a.err, /injected failure/);
+  t.match(log.join(), /target far: .*injected failure/);
 });
 
 t.test("a target's error goes to the log only", async (t) => {
