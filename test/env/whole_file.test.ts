@@ -15,10 +15,13 @@ t.teardown(remove);
 const MODULE = new URL('../../host/env/os/whole_file.js', import.meta.url).href;
 const modeOf = (path: string): number => fs.statSync(path).mode & 0o777;
 
-/** The flushes and the new names of a call in `dir`, under a strict umask. */
+/** Another user may own the directory, and replace a name with a symlink before a chmod(2). */
+const TRACED = 'trace=/^(fsync|link|rename|chmod|fchmodat)';
+
+/** The flushes and the changes by name of a call in `dir`, under a strict umask. */
 function trace(call: string): string[] {
   const script = `process.umask(0o077); (await import('${MODULE}')).${call}`;
-  const output = execFileSync('strace', ['-yqq', '-o', '|cat', '-e', 'trace=/^(fsync|link|rename)',
+  const output = execFileSync('strace', ['-yqq', '-o', '|cat', '-e', TRACED,
     process.execPath, '--input-type=module', '-e', script], { cwd: dir, encoding: 'utf8' });
 
   return output.trim().split('\n').map((line) => line.replaceAll(fs.realpathSync(dir), '.')

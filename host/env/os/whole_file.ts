@@ -60,10 +60,16 @@ class PartialFile implements Disposable {
 
   write(contents: string | Uint8Array): void {
     const { mode = PRIVATE_MODE } = this.options;
-    fs.writeFileSync(this.path, contents, { flag: 'wx', mode });
 
-    // FAT, which can hold a recovery kit, refuses chmod(2).
-    if (mode !== PRIVATE_MODE) fs.chmodSync(this.path, mode);
+    // The directory's owner, such as a metrics collector, can replace the name with a symlink.
+    const fd = fs.openSync(this.path, 'wx', mode);
+    try {
+      fs.writeFileSync(fd, contents);
+      // FAT, which can hold a recovery kit, refuses to change a mode.
+      if (mode !== PRIVATE_MODE) fs.fchmodSync(fd, mode);
+    } finally {
+      fs.closeSync(fd);
+    }
   }
 
   /** @param name `linkSync` fails if the target exists, and `renameSync` replaces it */
