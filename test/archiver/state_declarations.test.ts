@@ -8,6 +8,7 @@ import { withStateTables } from '../../host/archiver/state/reference.js';
 import { State } from '../../host/archiver/state/state.js';
 import { repoDir } from '../lib/shared.js';
 import { SimClock } from '../lib/simclock.js';
+import { AT_ONCE, ONE, Scene } from './scene.js';
 import { SimCluster } from './sim_cluster.js';
 import { DECLARED, HIDDEN, RELEASED, familiesOf } from './stored_state.js';
 
@@ -102,8 +103,25 @@ t.test('only a checkpoint or a cache of the wrong shape counts as absent', async
       (e: unknown) => t.match(e, { errno: 'EUCLEAN', message: name }));
   }
 
-  t.strictSame([...absent], ['arc.dormant.3', 'arc.auditing', 'arc.verifying', 'arc.keys',
-    'arc.locks.near', 'arc.fence.10.0.0.1']);
-  t.strictSame([...accepted], ['arc.audit.near', 'arc.history', 'arc.searched', 'arc.verified.far',
-    'arc.cancelled', 'arc.forgotten.far', 'arc.kit'], 'these are marks, or are only compared');
+  t.strictSame([...absent], ['arc.rescan', 'arc.once', 'arc.swept', 'arc.dormant.3', 'arc.ledgers',
+    'arc.audit', 'arc.auditing', 'arc.verifying', 'arc.keys', 'arc.index', 'arc.index.paused',
+    'arc.verified', 'arc.locks.near', 'arc.fence.10.0.0.1']);
+  t.strictSame([...accepted], ['arc.cursor.copy', 'arc.reads', 'arc.audit.near', 'arc.history',
+    'arc.searched', 'arc.verified.far', 'arc.cancelled', 'arc.forgotten.far', 'arc.kit'],
+  'these are marks, are only compared, or lose only the malformed field');
+});
+
+t.test('a malformed record of earlier work does not stop the agent or status', async (t) => {
+  const names = ['cursor.copy', 'cursor.rescan', 'rescan', 'reads', 'once', 'swept', 'audit',
+    'verified'];
+  for (const name of names) {
+    const s = await Scene.start(ONE + AT_ONCE);
+    const { xattr } = keyOf(`arc.${name}`);
+    const foreign = Buffer.from(JSON.stringify({ policy: 'other', epoch: 'other', unknown: 1 }));
+    await s.with(({ state }) => state.file.setXattr(xattr, foreign));
+    await s.mount.write('file', Buffer.from('contents'));
+
+    await t.resolves(s.status(), name);
+    t.strictSame([await s.once(), s.offline('file')], [[], ['file']], name);
+  }
 });

@@ -36,7 +36,7 @@ export function earliest(positions: readonly Position[]): Position {
 /** The saved position of each share. One that was saved under another epoch is at the start. */
 export async function readCursor(state: State, name: string, epoch = ''): Promise<Position[]> {
   const stored = await state.get(STATE.cursor.of(name));
-  const shares = stored?.epoch === epoch ? stored.shares : [];
+  const shares = stored?.epoch === epoch ? stored.shares ?? [] : [];
   return ALL_SHARES.map((share) => {
     const [seq, ino] = shares[share] ?? [0n, 0n];
     return { seq, ino };

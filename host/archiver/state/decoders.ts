@@ -67,7 +67,7 @@ export function optional<T>(decode: Decoder<T>): Decoder<T | null | undefined> {
 
 /**
  * A malformed value counts as absent. Use it only where absence permits no release or deletion:
- * for checkpoints, and for fields that are only compared with an expected value.
+ * for checkpoints and stamps, and for fields that are only compared with an expected value.
  */
 export function advisory<T>(decode: Decoder<T>): Decoder<T | undefined> {
   return (value, what) => {

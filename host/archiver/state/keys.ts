@@ -2,7 +2,9 @@
  * The xattrs of the file `state` that `State` reads and writes. `xattrs.ts` has all others.
  * Run `npm run man` after a change.
  *
- * Invariant: a decoder accepts what any release has written, so a new field is `optional`.
+ * Invariants
+ *   - a decoder accepts what any release has written, so a new field is `optional`
+ *   - a stamp or a cursor is `advisory`, because the work that replaces it has to read it first
  */
 import { fenceRecordOf } from '../../observe/archive/state_dir.js';
 import { countOf, fieldsOf, textOf, u64Of } from '../../observe/archive/stored.js';
@@ -58,13 +60,13 @@ export const STATE = {
     ifLost: gone('`init` refuses the targets that it has already marked'),
   }),
   cursor: stateKeys('arc.cursor.NAME', {
-    decode: object({ epoch: tag, shares: list(optional(position)) }),
+    decode: object({ epoch: tag, shares: advisory(list(optional(position))) }),
     meaning: 'a position in the meta index for each of the 16 shares of the inodes',
     ifLost: rewritten('the walk starts again'),
   }),
   rescan: stateKey('arc.rescan', {
-    decode: object({ policy: textOf, placement: advisory(nullable(textOf)), started: countOf,
-      endSeq: u64Of, periodic: advisory(booleanOf) }),
+    decode: advisory(object({ policy: textOf, placement: advisory(nullable(textOf)),
+      started: countOf, endSeq: u64Of, periodic: advisory(booleanOf) })),
     meaning: 'the latest rescan, which applies the rules again to all files up to `endSeq`',
     ifLost: rewritten('a rescan starts'),
   }),
@@ -80,19 +82,19 @@ export const STATE = {
     ifLost: rewritten('earlier changes count as new, which can delay copies and releases'),
   }),
   reads: stateKey('arc.reads', {
-    decode: dictionary(optional(countOf)),
+    decode: dictionary(advisory(countOf)),
     meaning: 'for each recent mount, the serial number of the last read that has moved its file in '
       + 'the release order',
     ifLost: gone('recently read files move once more'),
   }),
   once: stateKey('arc.once', {
-    decode: decodeHeartbeat,
+    decode: advisory(decodeHeartbeat),
     meaning: 'the summary of the last `run --once`, in the form of a heartbeat',
     ifLost: rewritten('`status` omits that run, and `policy` cannot tell that it was of an earlier '
       + 'release'),
   }),
   swept: stateKey('arc.swept', {
-    decode: object(STAMP),
+    decode: advisory(object(STAMP)),
     meaning: 'the time of the last sweep',
     ifLost: rewritten('a sweep is due'),
   }),
@@ -112,12 +114,13 @@ export const STATE = {
     ifLost: gone('the sweep reads all ledgers of the directory'),
   }),
   ledgers: stateKey('arc.ledgers', {
-    decode: object({ at: countOf, host: tag, pid: advisory(numberOf), dirs: list(countOf) }),
+    decode: advisory(object({ at: countOf, host: tag, pid: advisory(numberOf),
+      dirs: list(countOf) })),
     meaning: "the directories that lacked a ledger at the keeper's last check",
     ifLost: rewritten('`status` checks all directories'),
   }),
   audit: stateKey('arc.audit', {
-    decode: object({ ...STAMP, unknown: optional(FINDINGS.unknown) }),
+    decode: advisory(object({ ...STAMP, unknown: optional(FINDINGS.unknown) })),
     meaning: 'the time of the last weekly audit, and the number of `unknown` objects by target',
     ifLost: rewritten('an audit is due'),
   }),
@@ -170,17 +173,17 @@ export const STATE = {
     ifLost: gone('`status` reads all ledgers until the next audit'),
   }),
   index: stateKey('arc.index', {
-    decode: object(STAMP),
+    decode: advisory(object(STAMP)),
     meaning: 'the time of the weekly pass over the [index](#index)',
     ifLost: gone('that pass is due'),
   }),
   indexPaused: stateKey('arc.index.paused', {
-    decode: object({ since: dictionary(countOf), policy: tag }),
+    decode: advisory(object({ since: dictionary(countOf), policy: tag })),
     meaning: 'the time at which indexing was paused on each target',
     ifLost: gone('indexing is tried again'),
   }),
   verified: stateKey('arc.verified', {
-    decode: object({ policy: tag, intervals: tag, at: list(optional(countOf)) }),
+    decode: advisory(object({ policy: tag, intervals: tag, at: list(optional(countOf)) })),
     meaning: 'for each share, the start of the last complete verification of its copies',
     ifLost: rewritten('the ledgers are searched for copies that are due'),
   }),

@@ -2,8 +2,8 @@
  * JSON values in hidden xattrs: reading, writing and validating their fields.
  *
  * 64-bit numbers are decimal strings. Times are milliseconds since 1970. Readers ignore unknown
- * fields, so that later releases can add some. A malformed value is an error (EUCLEAN) and is
- * never treated as absent: absence can make the manager delete an object.
+ * fields, so that later releases can add some. A malformed value is an error (EUCLEAN), because
+ * absence can make the manager delete an object. `archiver/state/keys.ts` declares the exceptions.
  */
 import type { Clock } from '../../env/clock.js';
 import { ScoutfsError } from '../errors.js';
