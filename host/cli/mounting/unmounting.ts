@@ -60,7 +60,8 @@ const NO_PATH_STATUS = 3;
 const COMMIT_SCRIPT = `for type in -d -f; do for p; do
   d=$(printf "$p/"); d=\${d%/}; [ $type "$d" ] || continue
   sync -f "$d"; status=$?; sync -d "$d" && exit $status; exit 1
-done; done; exit ${NO_PATH_STATUS}`;
+done; done
+[ -e "$d" ] && exit ${NO_PATH_STATUS}; exit 1`;
 
 /** The mount point, and the others of its file system that are not covered by another mount. */
 function pathsTo(dir: string): string[] {
