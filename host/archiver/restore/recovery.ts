@@ -20,6 +20,7 @@ import { firstCompleteAfter } from '../catalogue/chain.js';
 import type { SearchOptions } from '../catalogue/earlier.js';
 import type { ExcerptOptions } from '../catalogue/index/excerpt.js';
 import { Excerpt } from '../catalogue/index/excerpt.js';
+import { Lineage } from '../catalogue/lineage.js';
 import { currentRecords } from '../catalogue/owner_record.js';
 import type { PartName } from '../catalogue/part.js';
 import { nameOfId, numberOfId } from '../catalogue/part.js';
@@ -44,13 +45,14 @@ import { DEFAULT_TUNING } from '../tuning.js';
 import type { Volume } from '../volume/volume.js';
 import type { Outdated } from './outdated_policy.js';
 import { findOutdated } from './outdated_policy.js';
+import type { Redaction } from './user/redaction.js';
+import { NO_REDACTION, UserRedaction } from './user/redaction.js';
 import type { UserAccess } from './user/user_access.js';
 
 const BUDGET: RetryBudget = { transferMs: 30_000, probeMs: 1500 };
 /** A target that has failed a read and then the probe is left alone for this long. */
 const DEAD_MS = 300_000;
 const WARNINGS_MAX = 1000;
-const ASK_ROOT = "ask root to check the archive agent's log";
 
 export interface RecoveryProgress {
   update(what: string, done: number, total: number, unit: string): void;
@@ -81,7 +83,7 @@ export interface RecoveryOptions {
   /** Passes over the copies that were made while their file was changing. */
   onlyConsistent?: boolean;
   /** Acts for a user. Messages about the targets go to `log` instead. */
-  forUser?: { access: UserAccess; log(message: string): void };
+  forUser?: { access: UserAccess; log: (message: string) => void };
 }
 
 const ignore = (): void => undefined;
@@ -134,9 +136,11 @@ export class Recovery implements AsyncDisposable {
   outdated: Outdated | null = null;
   /** Limits a command that acts for a user. */
   readonly access: UserAccess | undefined;
+  readonly redaction: Redaction;
   readonly atMs: number | undefined;
   readonly onlyConsistent: boolean;
   readonly progress: RecoveryProgress;
+  private allTimelines!: Lineage;
   private excerpt: Excerpt | null = null;
   private readonly log: Log;
   private readonly tables: SpillTable[] = [];
@@ -147,6 +151,7 @@ export class Recovery implements AsyncDisposable {
     private readonly o: RecoveryOptions, private readonly opened: ReadonlyMap<TargetSpec, Target>) {
     this.atMs = o.atMs;
     this.access = o.forUser?.access;
+    this.redaction = o.forUser === undefined ? NO_REDACTION : new UserRedaction(o.forUser.log);
     this.onlyConsistent = o.onlyConsistent === true;
     this.progress = effects.progress ?? NO_PROGRESS;
     this.log = makeLog('warn', (_, text) => { this.warn(text); });
@@ -166,11 +171,12 @@ export class Recovery implements AsyncDisposable {
       recovery.pool = new TargetPool(policy.targets, (spec) => opened.get(spec) as Target, id,
         clock, recovery.log, { retries: { single: BUDGET, held: BUDGET }, pipeline,
           ...codec && { codec: { io: codec, random } } });
-      recovery.store = await PartStore.list(recovery.pool.all.map((target) => target.io), id);
+      const listing = await PartStore.list(recovery.pool.all.map((target) => target.io), id);
+      for (const message of listing.unreachable) recovery.warn(message);
+      recovery.store = recovery.redaction.listing(listing);
       recovery.tips = new Tips(recovery.store, recovery.warn);
-      for (const message of recovery.store.unreachable) recovery.warn(message);
-      if (o.forUser !== undefined) recovery.store.unreachable.fill('a target is unreachable');
       recovery.checkRevision(o.revision ?? 0);
+      recovery.allTimelines = await Lineage.allTimelines(recovery.store);
       return recovery;
     } catch (e) {
       await recovery[Symbol.asyncDispose]();
@@ -181,14 +187,8 @@ export class Recovery implements AsyncDisposable {
   readonly err = (line: string): void => { this.effects.err(line); };
 
   readonly warn = (message: string): void => {
-    this.warnAnyUser(this.redact(message, `a target or the catalogue has a problem; ${ASK_ROOT}`));
+    this.warnAnyUser(this.redaction.warning(message));
   };
-
-  /** A text that can name the location or the credentials of a target, as the caller may see it. */
-  redact(text: string, replacement = ASK_ROOT): string {
-    this.o.forUser?.log(text);
-    return this.o.forUser === undefined ? text : replacement;
-  }
 
   /** Prints each message once. */
   readonly warnAnyUser = (message: string): void => {
@@ -207,6 +207,11 @@ export class Recovery implements AsyncDisposable {
   get recoveredRevision(): number {
     return recoveredRevision(stampOf(this.policy, this.o.revision ?? 0),
       newestStamp(currentRecords(this.store)), nowMs(this.effects.clock));
+  }
+
+  /** All timelines, as `store` has them. */
+  get history(): Lineage {
+    return this.allTimelines.readFrom(this.store);
   }
 
   /** For searches through the catalogue's history. */
@@ -356,7 +361,7 @@ export class Recovery implements AsyncDisposable {
     // Single parts outlive their chain if they have the last archived version of a file.
     const mayBeExpired = atMs !== undefined && this.store.unreachable.length === 0 &&
       gaps.every((id) => this.store.find(id) === undefined);
-    const beginning = mayBeExpired ? await this.beginningAfter(head.number, atMs) : null;
+    const beginning = mayBeExpired ? await this.beginningAfter(head.position, atMs) : null;
     if (this.access !== undefined) {
       throw publicError('EIO', beginning !== null ? `${beginning}; give a later time`
         : `${flaws}: choose another time, or ask root`, 'CATALOGUE_GAP');
@@ -368,8 +373,8 @@ export class Recovery implements AsyncDisposable {
         + 'those that remain with --allow-gaps' });
   }
 
-  private async beginningAfter(number: number, atMs: number): Promise<string | null> {
-    const first = await firstCompleteAfter(this.store, number, this.warn);
+  private async beginningAfter(position: number, atMs: number): Promise<string | null> {
+    const first = await firstCompleteAfter(this.store, position, this.warn);
     return first === null || first.timeMs <= atMs ? null
       : `the catalogue begins at ${utcText(first.timeMs)}`;
   }
