@@ -233,8 +233,8 @@ export class Timeline implements AsyncDisposable {
     if (before === undefined || offsetOf(before) === offsetOf(next)) return next.timeMs;
 
     // The next timeline can begin with repeated parts, or have been written side by side.
-    let own = to;
-    while (this.parts[own]?.isRepeated === true) own++;
+    const own = lowerBound(this.parts, (part) => part.position < next.position ||
+      (part.isRepeated === true && offsetOf(part) === offsetOf(next)));
     return Math.max(before.timeMs, this.parts[own]?.timeMs ?? 0);
   }
 

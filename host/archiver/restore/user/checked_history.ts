@@ -118,14 +118,16 @@ type Gap = Pick<ListedPart, 'number' | 'position'>;
 async function findGaps({ store, parts }: Lineage, links: readonly Link[],
   corrupt: readonly ListedPart[], known: KnownParts): Promise<Gap[]> {
   const numberings = [...groupBy(parts, offsetOf)];
+  const linksByOffset = groupBy(links, ({ listed }) => offsetOf(listed));
+  const corruptByOffset = groupBy(corrupt, offsetOf);
   const newestBase = links.findLast(({ base }) => base !== null)?.base ?? 0;
 
   const found: Gap[] = [];
   for (const [i, [offset, listed]] of numberings.entries()) {
-    const isOwn = (part: ListedPart): boolean => offsetOf(part) === offset;
-    const gaps = new Gaps(store, links.filter((link) => isOwn(link.listed)), known);
+    const gaps = new Gaps(store, linksByOffset.get(offset) ?? [], known);
+    const ownCorrupt = corruptByOffset.get(offset) ?? [];
     const number = Math.max(
-      await gaps.lastCorrupt(corrupt.filter(isOwn).map((part) => part.number)),
+      await gaps.lastCorrupt(ownCorrupt.map((part) => part.number)),
       await gaps.lastLostAncestor(newestBase),
       i === numberings.length - 1 ? await gaps.lastUnlisted(listed) : NO_GAP);
     if (number !== NO_GAP) found.push({ number, position: offset + number });
