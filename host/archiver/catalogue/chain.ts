@@ -87,8 +87,10 @@ async function candidatesOf(store: PartStore, o: ChainOptions, read: Read): Prom
 async function checkSuccessor(store: PartStore, last: ListedPart, atMs: number, read: Read,
   gaps: string[], warn: ChainOptions['warn']): Promise<boolean> {
   const later = store.parts.slice(store.parts.indexOf(last) + 1);
-  const next = later.find((part) => offsetOf(part) === offsetOf(last));
-  if (next === undefined) return false;
+  // At the end of a numbering, only a later timeline can show that parts are missing.
+  const next = later.find((part) => offsetOf(part) === offsetOf(last)) ??
+    later.find(({ number }) => number > last.number);
+  if (next === undefined || next.position < last.position) return false;
   if (next.number <= last.number + 1) return next.timeMs > atMs;
   const previous = (await read(next))?.header.previous ?? null;
   if (previous === null) {

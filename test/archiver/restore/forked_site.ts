@@ -31,6 +31,13 @@ export interface Moment {
 
 export type Recovered = 'rebuild' | 'dump';
 
+/** Further changes at the end of each history. `ForkedSite` does not record them. */
+interface Hooks {
+  beforeFork?: (site: ForkedSite) => Promise<void>;
+  beforeRecovery?: (site: ForkedSite) => Promise<void>;
+  beforeReturn?: (site: ForkedSite) => Promise<void>;
+}
+
 export class ForkedSite {
   readonly shared: Moment[] = [];
   readonly abandoned: Moment[] = [];
@@ -45,16 +52,18 @@ export class ForkedSite {
 
   /** Ends when the target has returned, and the volume has not yet looked at its parts. */
   static async build(recovered: Recovered, below: (n: number) => number,
-    beforeReturn?: (site: ForkedSite) => Promise<void>): Promise<ForkedSite> {
+    hooks: Hooks = {}): Promise<ForkedSite> {
     const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 30d\n`);
     const site = new ForkedSite(s, below);
     await site.work(site.shared, 2);
+    await hooks.beforeFork?.(site);
 
     s.cluster.commitAll();
     const dump = s.cluster.clone();
     const sharedFiles = new Map(site.files);
     const sharedKeys = new Set([...s.near.objects.keys(), ...s.far.objects.keys()]);
     await site.work(site.abandoned, 4 + below(4));
+    await hooks.beforeRecovery?.(site);
 
     const away = [...s.near.objects].filter(([key]) => !sharedKeys.has(key));
     for (const { objects } of [s.near, s.far]) {
@@ -67,7 +76,7 @@ export class ForkedSite {
     // A dump continues its chain, so it writes no part until a file changes.
     if (recovered === 'rebuild') await site.record(site.current);
     await site.work(site.current, 2 + below(3));
-    await beforeReturn?.(site);
+    await hooks.beforeReturn?.(site);
 
     for (const [key, object] of away) s.near.objects.set(key, object);
     const numbers = [...s.near.objects.keys()].flatMap((key) => parsePartKey(key)?.number ?? []);

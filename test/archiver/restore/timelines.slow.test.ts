@@ -6,7 +6,7 @@
 import t from 'tap';
 import type { Test } from 'tap';
 import { updateIndex } from '../../../host/archiver/catalogue/index/indexer.js';
-import { parsePartKey } from '../../../host/archiver/catalogue/part.js';
+import { parsePartKey, timelineOf } from '../../../host/archiver/catalogue/part.js';
 import { publish } from '../../../host/archiver/recovery/open_tips.js';
 import type { HistoryRow } from '../../../host/archiver/restore/browse.js';
 import { Browser } from '../../../host/archiver/restore/browse.js';
@@ -31,23 +31,24 @@ import { EAGER_INDEX, sourceOf } from './archive.js';
 import { pathOf } from './browsing.js';
 import type { Moment, Recovered, Version } from './forked_site.js';
 import { ForkedSite, PATHS } from './forked_site.js';
-import { put } from './site.js';
+import { archive, put } from './site.js';
 
 interface Request {
   atMs?: number;
   user?: Peer;
+  err?: (line: string) => void;
 }
 
 type Mount = NonNullable<RestoreOptions['mount']>;
 
-function read<T>({ s, mount }: ForkedSite, { atMs, user }: Request,
+function read<T>({ s, mount }: ForkedSite, { atMs, user, err = () => undefined }: Request,
   run: (recovery: Recovery, mount: Mount) => Promise<T>): Promise<T> {
   const volume = mount.volume();
   return s.with(async (ctx) => {
     const known = await readKnownParts(volume);
     const access =
       user && new UserAccess(user, new CurrentPermissions(user, volume, simRoot(volume)), known);
-    const effects = { ...ctx.effects, scratch: memoryScratch, err: () => undefined };
+    const effects = { ...ctx.effects, scratch: memoryScratch, err };
     await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id,
       { atMs, ...access && { forUser: { access, log: () => undefined } } });
     return await run(recovery, { volume, path: '/', written: known.written });
@@ -211,19 +212,74 @@ for (const seed of seedRange(nightly() ? 80 : 2)) {
 
 for (const recovered of ['rebuild', 'dump'] as const) {
   void t.test(`after a ${recovered}, an uncopied file gets a version of its history`, async (t) => {
-    const site = await ForkedSite.build(recovered, seeded(2), async ({ s, mount, current }) => {
+    const beforeReturn = async ({ s, mount, current }: ForkedSite): Promise<void> => {
       for (const path of current.at(-1)?.files.keys() ?? []) {
         mount.unlink(path);
         await put(mount, { [path]: 'uncopied' });
       }
       await s.with(publish, mount.volume());
-    });
+    };
+    const site = await ForkedSite.build(recovered, seeded(2), { beforeReturn });
 
     const { files } = site.current.at(-1) as Moment;
     t.not(files.size, 0);
     for (const [path, { text }] of files) t.equal(await restored(site, path, {}), text, path);
   });
 }
+
+for (const recovered of ['rebuild', 'dump'] as const) {
+  void t.test(`after a ${recovered}, an abandoned rename does not undo a chmod`, async (t) => {
+    const names = ['private', 'public'];
+    let atMs = 0;
+    const site = await ForkedSite.build(recovered, seeded(2), {
+      async beforeFork({ s, mount }) {
+        for (const name of names) await put(mount, { [name]: name });
+        atMs = await archive(s, mount);
+      },
+      async beforeRecovery({ s, mount }) {
+        for (const name of names) mount.rename(name, `${name}.old`);
+        await archive(s, mount);
+        for (const name of names) mount.unlink(`${name}.old`);
+        await archive(s, mount);
+      },
+      async beforeReturn({ s, mount }) {
+        mount.rename('private', 'moved');
+        mount.dirty(mount.find('moved').ino).mode = 0o100600;
+        await archive(s, mount);
+      },
+    });
+
+    t.equal(await restored(site, 'private', { atMs, user: BOB }), null);
+    t.equal(await restored(site, 'public', { atMs, user: BOB }), 'public');
+  });
+}
+
+void t.test('--at warns if the end of an overlapping timeline has expired', async (t) => {
+  const site = await ForkedSite.build('rebuild', seeded(1));
+  const { near, far } = site.s;
+  const [first, second] = site.current as [Moment, Moment];
+  const parts = [...near.objects.keys()].flatMap((key) => parsePartKey(key) ?? []);
+  const timelines = new Set(parts.map(({ id }) => timelineOf(id)));
+  await site.discardAbandoned();
+
+  const warnings: string[] = [];
+  const request = { atMs: second.atMs, err: (line: string) => warnings.push(line) };
+  await list(site, request);
+  t.notMatch(warnings.join(), /may have expired/);
+
+  // Retention keeps single parts by their number, and so in both timelines.
+  const lastKept = parts.filter(({ timeMs }) => timeMs <= first.atMs)
+    .reduce((a, b) => (a.timeMs > b.timeMs ? a : b));
+  for (const { objects } of [near, far]) {
+    for (const key of objects.keys()) {
+      const part = parsePartKey(key);
+      if (part === null || !timelines.has(timelineOf(part.id))) continue;
+      if (part.number > lastKept.number) objects.delete(key);
+    }
+  }
+  await list(site, request);
+  t.match(warnings.join(), /may have expired/);
+});
 
 void t.test("another timeline's part does not stand in for a lost one", async (t) => {
   const site = await ForkedSite.build('rebuild', seeded(1));

@@ -53,6 +53,7 @@ interface Life extends Omit<State, 'places'> {
   first: number;
   last: number;
   isDeleted: boolean;
+  /** Where a successor can be. */
   paths: string[];
 }
 
@@ -254,8 +255,13 @@ export class Successors {
     const ends = [...new Set([end - 1, end])].map((part) => directories.resolve(places, part));
     const isHidden = places.length > 0 &&
       ends.some((names) => !names.some(({ isReachable }) => isReachable));
-    const life: Life = { ...rest, ...state, rights: isHidden ? 0 : state.rights,
-      isDeleted: end !== Infinity, paths: [...new Set(ends.flat().map(({ path }) => path))] };
+
+    // A recovery from an earlier part brings a deleted inode back, at the path that it had then.
+    const isDeleted = end !== Infinity;
+    const lastPaths = ends.flat().map(({ path }) => path);
+    const paths = [...new Set(isDeleted ? [...everPaths, ...lastPaths] : lastPaths)];
+
+    const life: Life = { ...rest, ...state, rights: isHidden ? 0 : state.rights, isDeleted, paths };
     const { ino, chain, first } = life;
     if (!life.isDeleted && chain === this.own?.chain) this.existing.add(ino);
     await table.add(lifePrefix(ino) + sortable(first) + JSON.stringify(life));
