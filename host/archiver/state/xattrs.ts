@@ -73,7 +73,7 @@ export const ON_ROOT = {
   noTargets: family('arc.no_targets', 'cli/archive/release_guard.ts', {
     meaning: 'shows users that the policy has no targets. Its value is the inode number of '
       + '`.scoutfs-archive`',
-    ifLost: gone('`scoutfs release` refuses users a file without a copy'),
+    ifLost: gone('the low-level `release` refuses users a file without a copy'),
   }),
 };
 
