@@ -336,7 +336,7 @@ export function installKitStep(s: Setup, kit: Kit): Step {
 
   return { name: 'install_kit', isDone: missing.length === 0,
     text: ['Install the keys and the policy of the recovery kit', ...missing].join('\n'),
-    run: async () => {
+    run: () => {
       installKit(kit, { ...s.io, out: () => undefined });
       if (!fs.existsSync(path)) createFile(path, withOwnComment(s, kit.text));
     } };
