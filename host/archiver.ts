@@ -4,7 +4,9 @@
  */
 export { runAgent } from './archiver/agent/agent.js';
 export { runOnce } from './archiver/agent/once.js';
+export type { Ownership } from './archiver/catalogue/catalogue.js';
 export type { Chain } from './archiver/catalogue/chain.js';
+export type { PartName } from './archiver/catalogue/part.js';
 export { numberOfId } from './archiver/catalogue/part.js';
 export { awaitsTakeover } from './archiver/catalogue/ownership.js';
 export { StateFiles } from './archiver/catalogue/state.js';
@@ -18,11 +20,6 @@ export type { PendingBytes } from './archiver/commands/pending_bytes.js';
 export { pendingOffline, pendingOnline } from './archiver/commands/pending_bytes.js';
 export { Monitor } from './archiver/commands/monitor.js';
 export { listQueue } from './archiver/commands/queue.js';
-export { checkCopies, checkOnlineData, compareTree, decodeSample }
-  from './archiver/commands/recovery_checks.js';
-export type { Owners, Standing } from './archiver/commands/recovery_survey.js';
-export { ownersOf, pendingTipOf, standingOf, uncopiedFiles }
-  from './archiver/commands/recovery_survey.js';
 export type { PinUsage } from './archiver/commands/pins.js';
 export { PIN_MS_MAX, allPinUsage, allPinnedFiles } from './archiver/commands/pins.js';
 export type { Side } from './archiver/commands/resolve.js';
@@ -72,15 +69,23 @@ export type { AdoptOptions, Adopted } from './archiver/recovery/adopt.js';
 export { adoptArchive } from './archiver/recovery/adopt.js';
 export type { GivenPolicy } from './archiver/recovery/adopt_policy.js';
 export { applyGivenPolicy } from './archiver/recovery/adopt_policy.js';
+export { checkCopies, checkOnlineData, compareTree, decodeSample }
+  from './archiver/recovery/checks.js';
+export type { Owners, Standing } from './archiver/recovery/survey.js';
+export { ownersOf, pendingTipOf, standingOf, uncopiedFiles }
+  from './archiver/recovery/survey.js';
 export { takeOverArchive } from './archiver/recovery/takeover.js';
 export type { Discarded } from './archiver/recovery/open_tips.js';
 export { discardTips } from './archiver/recovery/open_tips.js';
 export { UNVERIFIED } from './archiver/state/unverified.js';
-export { atText, tipText } from './archiver/restore/recovery.js';
+export { tipText } from './archiver/restore/recovery.js';
+export type { Suspect } from './archiver/recovery/reused_blocks.js';
 export type { Newer } from './archiver/recovery/newer.js';
+export type { Rebuilt } from './archiver/recovery/rebuild.js';
 export { checkVolume, rebuild } from './archiver/recovery/rebuild.js';
 export type { DiffRow, HistoryRow } from './archiver/restore/browse.js';
 export { Browser } from './archiver/restore/browse.js';
+export type { TargetAccess } from './archiver/restore/check_access.js';
 export { checkAccess } from './archiver/restore/check_access.js';
 export { Directory, isDirectory, realFileSystem, unless } from './archiver/restore/directory.js';
 export type { ListedDump } from './archiver/restore/dumps.js';
@@ -92,9 +97,9 @@ export { listVersions } from './archiver/restore/path_versions.js';
 export type { RecoveryEffects, RecoveryOptions } from './archiver/restore/recovery.js';
 export { Recovery, catalogueText, utcText } from './archiver/restore/recovery.js';
 export { Report, cannot } from './archiver/restore/report.js';
-export type { RestoreOptions, Source } from './archiver/restore/restore.js';
+export type { RestoreOptions, Restored, Source } from './archiver/restore/restore.js';
 export { restore } from './archiver/restore/restore.js';
-export type { TreeFileSystem } from './archiver/restore/tree.js';
+export type { TreeDirectory, TreeFileSystem } from './archiver/restore/tree.js';
 export type { Call } from './archiver/restore/user/calls.js';
 export { caller, serveCalls } from './archiver/restore/user/calls.js';
 export { CurrentPermissions } from './archiver/restore/user/current_permissions.js';
@@ -148,5 +153,5 @@ export { MountedInode } from './archiver/volume/mounted_inode.js';
 export { MountedVolume, openMountedVolume, openVolumeAsUser }
   from './archiver/volume/mounted_volume.js';
 export { QUARANTINE_DIR, STATE_DIR, STATE_FILE } from './archiver/volume/state_paths.js';
-export type { Inode } from './archiver/volume/volume.js';
+export type { Inode, Volume } from './archiver/volume/volume.js';
 export { BLOCK_BYTES, ROOT_INO } from './archiver/volume/volume.js';

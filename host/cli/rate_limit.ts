@@ -6,6 +6,7 @@ import { parseSize } from './values.js';
 
 /** The checker and the compression need about half a core for this. */
 const ONLINE_RATE = '32M';
+export const ONLINE_BYTES_PER_SEC = parseSize(ONLINE_RATE);
 
 export const RATE_OPTION: OptionSpec = {
   short: 'r', long: 'rate', value: 'SIZE',

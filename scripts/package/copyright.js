@@ -7,7 +7,7 @@
  */
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { PACKAGED_ROOT } from '../../dist/host/cli/commands/install-helpers.js';
+import { PACKAGED_ROOT } from '../../dist/host/cli/helper_files.js';
 import { bundledPackages, licenceFiles } from '../licences.js';
 import { NODE_LICENCE, NODE_PATH, pkg } from './metadata.js';
 

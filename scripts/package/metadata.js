@@ -1,6 +1,6 @@
 /** What the .deb and the .rpm have in common: paths, description and maintainer scripts. */
 import { readFileSync } from 'node:fs';
-import { PACKAGED_ROOT } from '../../dist/host/cli/commands/install-helpers.js';
+import { PACKAGED_ROOT } from '../../dist/host/cli/helper_files.js';
 import { INSTALLATIONS, INSTALLATIONS_SCRIPT } from '../../dist/host/env/os/installations.js';
 
 export const pkg = JSON.parse(readFileSync(new URL('../../package.json', import.meta.url), 'utf8'));

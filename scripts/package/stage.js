@@ -10,7 +10,7 @@ import * as fs from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { COMMANDS } from '../../dist/host/cli/commands.js';
 import { PACKAGED_ROOT, helperFiles, starter }
-  from '../../dist/host/cli/commands/install-helpers.js';
+  from '../../dist/host/cli/helper_files.js';
 import { CURRENT_INSTALLATION, INSTALLATIONS_SCRIPT }
   from '../../dist/host/env/os/installations.js';
 import { LOG_DIR } from '../../dist/host/env/os/log_dir.js';

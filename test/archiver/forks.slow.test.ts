@@ -14,7 +14,7 @@ const RANDOM_LENGTH = 8;
 
 /** The steps whose order matters most. The nightly run has all their triples. */
 const MAIN_STEPS = ['load', 'rollback-both', 'rebuild', 'agent', 'work', 'adopt', 'roll-forward',
-  'takeover', 'takeover-other'];
+  'takeover', 'takeover-other', 'recover', 'recover-both'];
 
 const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] = [
   ['takeover expires nothing that the dump lacks', 'archived', 'load,adopt,takeover'],
@@ -22,7 +22,9 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['a first attempt does not spoil the second', 'archived', 'load,adopt,rebuild'],
   ['an early agent hides no reused blocks', 'unarchived', 'load,agent,adopt'],
   ["adopt uses the newest kit's keys", 'rekeyed', 'load,roll-forward-gaps,policy,roll-forward'],
+  ['also those of release 0.4.0', 'rekeyed-0.4', 'load,roll-forward-gaps,policy,roll-forward'],
   ['an old kit is noticed', 'moved', 'rebuild-old-kit'],
+  ['also one of release 0.4.0', 'moved-0.4', 'rebuild-old-kit'],
   ["rebuild follows the owner's history", 'lagging', 'rebuild-edited-kit,takeover,work'],
   ["a late roll-forward keeps users' work", 'archived', 'load,takeover,work,roll-forward'],
   ['a file that was overwritten in place gets its new version', 'archived', 'load,roll-forward'],
@@ -79,7 +81,8 @@ for (const [title, start, sequence] of KNOWN_FAULTS) {
   });
 }
 
-for (const start of START_NAMES) {
+// A kit's revision matters only after a load or a rollback, and so not for a single step.
+for (const start of START_NAMES.filter((name) => nightly() || !name.endsWith('-0.4'))) {
   const depth = nightly() ? 2 : 1;
 
   void t.test(`all sequences of up to ${depth} steps from '${start}'`, async (t) => {

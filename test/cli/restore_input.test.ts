@@ -3,9 +3,9 @@
  */
 import { writeFileSync } from 'node:fs';
 import t from 'tap';
+import { jsonElements, splitRecords } from '../../host/admin/input_records.js';
+import { lossLine, parseLosses } from '../../host/admin/loss_lines.js';
 import { readPaths } from '../../host/cli/archive/restore_input.js';
-import { jsonElements, splitRecords } from '../../host/cli/input_records.js';
-import { lossLine, parseLosses } from '../../host/cli/loss_lines.js';
 import type { Loss } from '../../host/tools/repair/losses.js';
 import { tempDir } from '../lib/shared.js';
 

@@ -21,7 +21,7 @@ import { targetFilesOn } from './target_paths.js';
 const DESCRIPTOR_SHARE = 5;
 
 /** Writes warnings and errors to standard error. */
-export function warningLog(io: ToolIo): Log {
+export function warningLog(io: Pick<ToolIo, 'err'>): Log {
   return makeLog('warn', (_, text) => { io.err(`scoutfs: archive: ${printable(text)}`); });
 }
 

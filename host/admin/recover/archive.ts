@@ -4,20 +4,21 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import type { ListedDump, Owners, Recovery } from '../../archiver.js';
+import type { Effects, ListedDump, Owners, Recovery } from '../../archiver.js';
 import { checkAccess, fetchDump, listDumps, ownersOf, uncopiedFiles } from '../../archiver.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { configuredSlots } from '../../disk/quorum_slots.js';
 import { readOfflineSuper } from '../../disk/super.js';
 import { namesSafe } from '../../env/os/proc.js';
-import { hostProcesses } from '../../env/os/process_id.js';
 import { scratchDir } from '../../env/scratch.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { openDumpInput } from '../../tools/dump/file.js';
 import type { DumpHead } from '../../tools/dump/head.js';
 import { openDump } from '../../tools/dump/reader.js';
-import { hex16, shellWord } from '../../util/text.js';
-import { planInstall, withSpareAdvice } from '../kit/kit_file.js';
+import { hex16 } from '../../util/text.js';
+import { withSpareAdvice } from '../kit/kit_file.js';
+import type { Kit } from '../kit/kit_format.js';
+import { refuseWithoutCatalogue } from '../setup/from_kit.js';
 import { refuse } from '../setup/plan.js';
 import { DUMP_DIR } from '../setup/services.js';
 import type { Request } from './session.js';
@@ -41,6 +42,13 @@ export interface ArchiveFacts extends Owners {
   dumps: ListedDump[];
 }
 
+interface Examination extends Pick<Effects, 'processes'> {
+  kit: Kit;
+  kitPath: string;
+  allowGaps: boolean;
+  isDrill?: boolean;
+}
+
 export interface FoundDump {
   /** Valid until this process exits. */
   path: string;
@@ -50,23 +58,11 @@ export interface FoundDump {
   slots: SlotConfig[];
 }
 
-function explainNoCatalogue({ kit, kitPath }: Request, problems: readonly string[]): never {
-  const files = planInstall(kit);
-  const tape = kit.files.find(({ kind }, i) => kind === 'tape' && files[i]?.action === 'create');
-  if (tape !== undefined) {
-    refuse('no target has a readable catalogue: install the tape configuration with "scoutfs '
-      + `archive kit --install ${shellWord(kitPath)}", and run "scoutfs tape scan --target ${
-        tape.name}" if the tape index is lost`);
-  }
-  return refuse(`no target has a readable catalogue: ${
-    problems.join('; ') || 'check the locations in the kit, and that their storage is mounted'}`);
-}
-
-async function readCatalogue(s: Request, recovery: Recovery):
+async function readCatalogue(kit: Kit, recovery: Recovery):
 Promise<Pick<ArchiveFacts, 'head' | 'hasOpenTips' | 'uncopied'>> {
   await using snapshot = await recovery.load().catch((e: unknown) => {
     const { errno, message } = asScoutfsError(e);
-    throw errnoError(errno, withSpareAdvice(s.kit, message));
+    throw errnoError(errno, withSpareAdvice(kit, message));
   });
 
   const uncopied = { count: 0, examples: [] as string[] };
@@ -80,17 +76,21 @@ Promise<Pick<ArchiveFacts, 'head' | 'hasOpenTips' | 'uncopied'>> {
   return { head: { id, number, timeMs }, hasOpenTips: tips.length > 0, uncopied };
 }
 
-export async function examineArchive(s: Request, recovery: Recovery): Promise<ArchiveFacts> {
+export async function examineArchive(recovery: Recovery,
+  { kit, kitPath, allowGaps, isDrill = false, processes }: Examination): Promise<ArchiveFacts> {
   const { store, pool, outdated } = recovery;
-  if (outdated?.mayHideFiles === true && !s.args.flag('allow-gaps')) {
-    refuse(`${s.kitPath} is outdated, and may lack a target with newer files: use the newest kit${
-      s.args.flag('drill') ? '' : ', or accept that loss with --allow-gaps'}`);
+  if (outdated?.mayHideFiles === true && !allowGaps) {
+    refuse(`${kitPath} is outdated, and may lack a target with newer files: use the newest kit${
+      isDrill ? '' : ', or accept that loss with --allow-gaps'}`);
   }
 
   const access = await checkAccess(recovery);
   const problems = access.flatMap(({ problem }) => problem ?? [])
-    .map((problem) => withSpareAdvice(s.kit, problem));
-  if (access.every(({ partMs }) => partMs === null)) explainNoCatalogue(s, problems);
+    .map((problem) => withSpareAdvice(kit, problem));
+  if (access.every(({ partMs }) => partMs === null)) {
+    refuseWithoutCatalogue(kit, kitPath,
+      problems.join('; ') || 'check the locations in the kit, and that their storage is mounted');
+  }
 
   const reachable = store.reachable.map(({ name }) => name);
   return {
@@ -99,8 +99,8 @@ export async function examineArchive(s: Request, recovery: Recovery): Promise<Ar
     empty: access.filter((each) => each.partMs === null && each.problem === null)
       .map(({ target }) => target),
     unreachable: pool.all.map(({ name }) => name).filter((name) => !reachable.includes(name)),
-    ...ownersOf(recovery, hostProcesses),
-    ...await readCatalogue(s, recovery),
+    ...ownersOf(recovery, processes),
+    ...await readCatalogue(kit, recovery),
     dumps: (await listDumps(recovery)).dumps,
   };
 }

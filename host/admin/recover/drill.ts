@@ -17,25 +17,28 @@ import { WARNING } from '../../disk/advice.js';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { keepingAlive } from '../../env/keep_alive.js';
 import { readSafe } from '../../env/os/proc.js';
+import { hostProcesses } from '../../env/os/process_id.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { checkVolume } from '../../tools/check.js';
 import { randomFsid } from '../../tools/mkfs.js';
+import { forReading, withPair } from '../../tools/with_devices.js';
 import { counted } from '../../util/text.js';
 import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { recordRun } from '../health_records.js';
+import type { LossReport } from '../operations/loss_report.js';
+import type { Site } from '../operations/site.js';
+import { verifyTargets, verifyTree, withContextAt } from '../operations/verify.js';
 import { imagesIn } from '../setup/images.js';
 import type { Devices } from '../setup/plan.js';
-import { call, futurePath } from '../setup/plan.js';
+import { futurePath, openTargets, siteOf } from '../setup/plan.js';
 import { takeLock } from '../setup/steps.js';
 import { freePort } from '../setup/volume.js';
 import type { ArchiveFacts } from './archive.js';
 import { examineArchive, findDump } from './archive.js';
-import type { Site } from './file_steps.js';
-import type { LossReport } from './loss_report.js';
 import { mountPrivately, privateMountOf, unmountPrivately } from './private_mount.js';
 import type { Request } from './session.js';
 import { loopbackSlot } from './slots.js';
-import { verifyTargets, verifyTree, withContextAt } from './verify.js';
 import { format, load } from './volume_steps.js';
 
 const DEFAULT_PARENT = '/var/lib/scoutfs';
@@ -47,7 +50,7 @@ const SIGNAL_STATUS = 128;
 
 interface Drill extends Site {
   s: Request;
-  dir: string;
+  imageDir: string;
   images: Devices;
   slot: SlotConfig;
   isInterrupted?: true;
@@ -55,8 +58,8 @@ interface Drill extends Site {
   ending?: Promise<void>;
 }
 
-function createImages({ dir, images }: Drill): void {
-  fs.mkdirSync(dir, { recursive: true, mode: 0o700 });
+function createImages({ imageDir, images }: Drill): void {
+  fs.mkdirSync(imageDir, { recursive: true, mode: 0o700 });
   for (const kind of ['meta', 'data'] as const) {
     fs.rmSync(images[kind], { force: true });
     fs.writeFileSync(images[kind], '', { flag: 'wx', mode: 0o600 });
@@ -64,10 +67,10 @@ function createImages({ dir, images }: Drill): void {
   }
 }
 
-async function cleanUp({ s, mount, dir, images }: Drill): Promise<void> {
+async function cleanUp({ s, mount, imageDir, images }: Drill): Promise<void> {
   await unmountPrivately(s, mount);
   for (const path of [images.meta, images.data]) fs.rmSync(path, { force: true });
-  if (fs.existsSync(dir)) fs.rmdirSync(dir);
+  if (fs.existsSync(imageDir)) fs.rmdirSync(imageDir);
 }
 
 /** The daemon would otherwise outlive the command. @returns a function that cancels this */
@@ -75,11 +78,11 @@ function cleanUpOnSignal(drill: Drill): () => void {
   const stop = (signal: NodeJS.Signals): void => {
     drill.isInterrupted = true;
     // This process has files open in the mount.
-    drill.ending ??= call(drill.s, 'umount', [drill.mount], { force: true })
+    drill.ending ??= drill.s.host.unmount(drill.mount, { force: true })
       .catch(() => undefined).then(() => cleanUp(drill));
     void drill.ending.catch((e: unknown) => {
       drill.s.io.err(`${WARNING}the next drill removes what is left of ${drill.mount} and ${
-        drill.dir}: ${asScoutfsError(e).message}`);
+        drill.imageDir}: ${asScoutfsError(e).message}`);
     }).finally(() => process.exit(SIGNAL_STATUS + constants.signals[signal]));
   };
 
@@ -102,8 +105,9 @@ async function testDump(drill: Drill, recovery: Recovery, archive: ArchiveFacts)
   createImages(drill);
   await load(s, images, dump, drill.slot, true);
 
-  const { status } = await call(s, 'check', [images.meta, images.data], { quiet: true });
-  if (status === 0) report.add('note', `Loaded and checked the dump ${dump.source}.`);
+  const { findings } = await withPair(s.io.env, forReading(images.meta), forReading(images.data),
+    (meta, data) => checkVolume(meta, data, { maxFindings: 1, readsFreeBlocks: true }));
+  if (findings.length === 0) report.add('note', `Loaded and checked the dump ${dump.source}.`);
   else report.add('failure', `the dump ${dump.source} gives a corrupt volume`);
 }
 
@@ -140,7 +144,8 @@ Promise<void> {
 
   const dir = join(futurePath(s.args.value('images') ?? DEFAULT_PARENT), name);
   const slot = loopbackSlot(await freePort(s, parseFstab(readSafe(FSTAB))));
-  const drill: Drill = { s, report, dir, slot, images: imagesIn(dir), mount: privateMountOf(name) };
+  const site = siteOf(s, s.kit, privateMountOf(name), report);
+  const drill: Drill = { ...site, s, slot, imageDir: dir, images: imagesIn(dir) };
   await cleanUp(drill);
   const cancel = cleanUpOnSignal(drill);
 
@@ -148,8 +153,9 @@ Promise<void> {
   let hasPassed = false;
   await keepingAlive(async () => {
     await checkFoldersRespond(s.kit.policy);
-    await using recovery = await s.openTargets(s.kit, io, { atMs: s.atMs ?? undefined });
-    const archive = await examineArchive(s, recovery);
+    await using recovery = await openTargets(s, s.kit, io, { atMs: s.atMs ?? undefined });
+    const archive = await examineArchive(recovery,
+      { ...s, allowGaps: false, isDrill: true, processes: hostProcesses });
     for (const name of archive.unreachable) report.add('failure', `target ${name} is unreachable`);
     for (const name of archive.empty) report.add('failure', `target ${name} has no catalogue`);
     for (const problem of archive.problems) report.add('failure', problem);
@@ -160,8 +166,8 @@ Promise<void> {
 
     s.io.out('Reading the archived data');
     const { codec } = recovery.effects;
+    await verifyTree(drill, archive.head.id);
     await withContextAt(drill, async (ctx) => {
-      await verifyTree(drill, ctx, archive.head.id);
       await verifyTargets(drill, ctx, perTarget);
       // Each target alone must be enough.
       for (const error of (await verifyCatalogue(ctx)).errors) report.add('failure', error);

@@ -1,170 +1,155 @@
 /**
- * Brings the files back on the private mount of `scoutfs recover`, with the commands `rebuild`,
- * `restore`, `adopt` and `takeover`. Each of them can be repeated after a kill.
+ * The steps of `scoutfs recover` on its private mount: they bring the files back, verify them, and
+ * take the archive over. Each of them can be repeated after a kill.
  *
  * Invariants
- *   - every message of these commands goes to the loss report, and a status other than 0 is a loss
+ *   - all effects come from the `FileRun`, so that a simulation can run these steps
  *   - a volume that survived is rolled forward only on the administrator's word
  */
+import { isDeepStrictEqual } from 'node:util';
 import type { Standing } from '../../archiver.js';
-import { QUARANTINE_DIR, atText, openMountedVolume, pendingTipOf, standingOf }
+import { QUARANTINE_DIR, openTipsOf, pendingTipOf, readTenure, standingOf, utcText }
   from '../../archiver.js';
-import { keepingAlive } from '../../env/keep_alive.js';
-import { namesSafe } from '../../env/os/proc.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
-import { completeSuggestions } from '../../util/suggestions.js';
-import { counted, shellWord } from '../../util/text.js';
-import { withSpareAdvice } from '../kit/kit_file.js';
-import type { Kit } from '../kit/kit_format.js';
-import type { CommandCall, CommandOutput, Setup } from '../setup/plan.js';
+import { asScoutfsError } from '../../observe/errors.js';
+import { shellWord } from '../../util/text.js';
+import { recordKit } from '../kit/kit_file.js';
+import type { AdoptedVolume } from '../operations/adopt.js';
+import type { Site } from '../operations/site.js';
+import { NO_OUTPUT } from '../operations/site.js';
+import {
+  SAMPLED_CONTAINERS, verifyOnline, verifyTargets, verifyTree, withContextAt, withKitTargets,
+} from '../operations/verify.js';
+import type { Step } from '../setup/plan.js';
 import { conflict } from '../setup/plan.js';
+import type { Question } from './decision.js';
 import { ROLLBACK_QUESTION } from './decision.js';
-import { saveJournal } from './journal.js';
-import type { LossReport } from './loss_report.js';
-import { reapplyMetadata, repairReports } from './repair_losses.js';
-import type { Run } from './session.js';
+import type { Journal } from './journal.js';
+import type { Repair } from './repair_losses.js';
+import { runAdopt, runRebuild, runRestore, runTakeover } from './reported_operations.js';
 
-/** The keys that the JSON results of the commands share. */
-interface Outcome {
-  problem_count?: number;
-  older_count?: number;
-  inconsistent_count?: number;
-  open_tips?: unknown[];
-  rolled_forward?: Outcome;
+export type FileJournal = Pick<Journal, 'meta' | 'route' | 'phase' | 'isRestarted' | 'startedMs' |
+  'head' | 'hasOpenTips' | 'at' | 'answers' | 'doubtsData'>;
+
+export interface FileRun extends Site {
+  journal: FileJournal;
+  /** The option `--allow-gaps`. */
+  allowGaps: boolean;
+  /** Makes the journal durable. */
+  saveJournal(): void;
+  /** Adds the answer to the journal's. @throws if it is not given, naming the option */
+  ask(question: Question): Promise<void>;
+  /** Those that belong to this recovery, the oldest first. */
+  repairs(): Repair[];
 }
 
-/** A mounted volume that is being recovered from a kit. */
-export interface Site {
-  s: Setup & { kit: Kit; kitPath: string };
-  mount: string;
-  report: LossReport;
+export function advance(run: FileRun, phase: Journal['phase']): void {
+  run.report.sync();
+  run.journal.phase = phase;
+  run.saveJournal();
 }
 
-export function standingAt(s: Site['s'], mount: string): Promise<Standing> {
-  return keepingAlive(async () => {
-    await using recovery = await s.openTargets(s.kit, { ...s.io, err: () => undefined });
-    await using volume = await openMountedVolume(mount);
-    return await standingOf(volume, recovery);
-  });
+export function standingAt(site: Site): Promise<Standing> {
+  return withKitTargets(site, {}, standingOf);
 }
 
-/** Runs `scoutfs archive NAME` on the mount. */
-export async function callArchive({ s, mount, report }: Site, name: string,
-  positional: readonly string[], options: CommandCall['options']): Promise<CommandOutput> {
-  const err = (line: string): void => {
-    // The last step says that once, if it still holds.
-    if (line.includes('scoutfs recover --discard')) return;
-    report.add('detail', completeSuggestions(line.replaceAll(mount, s.dir), { mount: s.dir }));
-  };
-  const command = { name: `archive ${name}`, positional, options: { ...options, path: mount } };
+const mayLackParts = ({ allowGaps, journal }: FileRun): boolean =>
+  allowGaps || journal.answers.lostTargets.length > 0;
 
-  return s.runCommand(command, { ...s.io, err }).catch((e: unknown) => {
-    const { errno, message } = asScoutfsError(e);
-    throw errnoError(errno, withSpareAdvice(s.kit, completeSuggestions(message, { mount })));
-  });
-}
+/** Whether the administrator wants the changes that an earlier recovery has left out. */
+const wantsEarlierTips = ({ hasOpenTips, answers }: FileJournal): boolean =>
+  hasOpenTips && answers.rollback === 'catch-up';
 
-function noteOutcome({ report }: Site, name: string, { status, result, lines }: CommandOutput):
-void {
-  // Later steps do what the commands advise.
-  for (const line of lines) if (!/scoutfs |no live owner/.test(line)) report.add('note', line);
-
-  const outcome = (result as Outcome).rolled_forward ?? result as Outcome;
-  const { older_count: older = 0, inconsistent_count: inconsistent = 0 } = outcome;
-  if (older > 0) report.add('loss', `${counted(older, 'file')} came back in an older version`);
-  if (inconsistent > 0) {
-    report.add('loss', `${counted(inconsistent, 'file')} came from a copy made during a change`);
-  }
-  if (status !== 0) report.add('loss', `${name} has reported the problems above`);
-  report.sync();
-}
-
-const allowsGaps = ({ s, journal }: Run): boolean =>
-  s.args.flag('allow-gaps') || journal.answers.lostTargets.length > 0;
-
-export async function rebuildFiles(run: Run): Promise<void> {
-  const { s, mount, journal: { at, head, hasOpenTips } } = run;
-  const standing = await standingAt(s, mount);
+async function rebuildFiles(run: FileRun): Promise<void> {
+  const { allowGaps, journal: { at, head, hasOpenTips } } = run;
+  const standing = await standingAt(run);
   if (standing !== 'empty' && standing !== 'rebuilding') return;
 
   // With a time, the open tips that the administrator has decided about are no problem.
-  const timeMs = at?.ms ?? (hasOpenTips ? head.timeMs : null);
-  const options = { 'allow-gaps': s.args.flag('allow-gaps'),
-    ...timeMs !== null && { at: atText({ timeMs }) } };
-  noteOutcome(run, 'the rebuild', await callArchive(run, 'rebuild', [s.kitPath], options));
+  const atMs = at?.ms ?? (hasOpenTips ? head.timeMs : undefined);
+  await runRebuild(run, { allowGaps, atMs });
 }
 
-async function adopt(run: Run, rollsForward: boolean): Promise<void> {
-  const options = { 'roll-forward': rollsForward, 'allow-gaps': allowsGaps(run) };
-  const call = (): Promise<CommandOutput> => callArchive(run, 'adopt', [run.s.kitPath], options);
-  const output = await call().catch(async (e: unknown) => {
+/** @returns whether the volume has open tips */
+async function takeOver(run: FileRun): Promise<boolean> {
+  const options = { force: run.journal.answers.isOriginalGone, allowGaps: mayLackParts(run) };
+  const { openTips } = await runTakeover(run, options);
+  return openTips.length > 0;
+}
+
+async function adopt(run: FileRun, rollForward: boolean): Promise<void> {
+  const options = { rollForward, allowGaps: mayLackParts(run) };
+
+  // The first roll-forward leaves out the tips that were open before, and has status 1 for that.
+  const needsSecond = ({ openTips }: AdoptedVolume): boolean =>
+    rollForward && wantsEarlierTips(run.journal) && openTips.length > 0;
+  const runFirst = (): Promise<AdoptedVolume> => runAdopt(run, options, (adopted) =>
+    (needsSecond(adopted) ? adopted.rolledForward?.report.problemCount ?? 0 : adopted.status));
+
+  const first = await runFirst().catch(async (e: unknown) => {
     // Only `takeover` overrides the lease of a volume with another fsid.
     if (asScoutfsError(e).errno !== 'EBUSY' || !run.journal.answers.isOriginalGone) throw e;
     await takeOver(run);
-    return await call();
+    return await runFirst();
   });
 
-  const { open_tips: tips = [], rolled_forward: first } = output.result as Outcome;
-  const wantsEarlierTips = run.journal.hasOpenTips && run.journal.answers.rollback === 'catch-up';
-  if (!rollsForward || !wantsEarlierTips || tips.length === 0) {
-    noteOutcome(run, 'adopt', output);
-    return;
-  }
-
-  // The first roll-forward leaves out the tips that were open before, and exits with 1 for that.
-  noteOutcome(run, 'adopt', { ...output, status: Math.sign(first?.problem_count ?? 0) });
-  noteOutcome(run, 'adopt', await call());
+  if (needsSecond(first)) await runAdopt(run, options);
 }
 
 /** A repaired volume could not be examined before the plan. */
-async function examineKept({ s, journal, mount }: Run): Promise<Standing> {
-  const standing = await standingAt(s, mount);
+async function examineKept(run: FileRun): Promise<Standing> {
+  const { journal } = run;
+  const standing = await standingAt(run);
   if (standing === 'drill' || standing === 'other_archive') {
     conflict(`${journal.meta} has a drill, or the volume of another archive: use blank devices`);
   }
 
   if (standing === 'behind' && journal.answers.rollback === null) {
-    await s.ask(ROLLBACK_QUESTION, journal.answers);
-    saveJournal(s, journal);
+    await run.ask(ROLLBACK_QUESTION);
+    run.saveJournal();
   }
   return standing;
 }
 
-export async function restoreLosses(run: Run): Promise<void> {
-  const { s, mount, report, journal: { head, hasOpenTips } } = run;
-  const paths = repairReports(s);
-  if (paths.length === 0) return;
+async function restoreLosses(run: FileRun): Promise<void> {
+  const { allowGaps, report, journal: { head, hasOpenTips } } = run;
+  const repairs = run.repairs();
+  if (repairs.length === 0) return;
 
   // Without its policy the volume restores nothing, and adopt records the lost files as deleted.
   const isStateless = await examineKept(run) === 'stateless';
   if (isStateless) await adopt(run, false);
 
-  for (const path of paths) {
-    const options = { 'from-report': path, 'allow-gaps': s.args.flag('allow-gaps'),
-      ...(isStateless || hasOpenTips) && { at: atText(head) } };
-    noteOutcome(run, 'the restore', await callArchive(run, 'restore', [], options));
+  const atMs = isStateless || hasOpenTips ? head.timeMs : undefined;
+  for (const repair of repairs) {
+    await runRestore(run, repair.losses(), { allowGaps, atMs });
 
-    await keepingAlive(() => reapplyMetadata(mount, path, (loss, e) => {
+    await repair.reapplyMetadata((loss, e) => {
       report.add('loss', `${loss.paths.join(', ')}: cannot set its last owner, mode and names: ${
         asScoutfsError(e).message}`);
-    }));
+    });
   }
 }
 
 /** The verification must not expect the files that the roll-forward is going to delete. */
-async function endAtPendingTip({ s, journal, mount }: Run): Promise<void> {
-  const tip = await keepingAlive(async () => {
-    await using volume = await openMountedVolume(mount);
-    return await pendingTipOf(volume, journal.head.id);
-  });
+async function endAtPendingTip(run: FileRun): Promise<void> {
+  const { journal } = run;
+  const tip = await run.withHost(NO_OUTPUT, ({ volume }) => pendingTipOf(volume, journal.head.id));
   if (tip === null) return;
 
   journal.head = tip;
-  saveJournal(s, journal);
+  run.saveJournal();
 }
 
-export async function adoptFiles(run: Run): Promise<void> {
-  const { s, journal, mount, report } = run;
+function hasQuarantinedFiles(run: FileRun): Promise<boolean> {
+  return run.withHost(NO_OUTPUT, async ({ volume }) => {
+    await using directory = await volume.openPath(QUARANTINE_DIR);
+    for await (const _ of directory?.entries() ?? []) return true;
+    return false;
+  });
+}
+
+async function adoptFiles(run: FileRun): Promise<void> {
+  const { dir, journal, notes, report } = run;
   const isLoaded = journal.route.volume === 'load';
   const isBehind = !isLoaded && await examineKept(run) === 'behind';
   const catchesUp = journal.answers.rollback === 'catch-up';
@@ -172,29 +157,90 @@ export async function adoptFiles(run: Run): Promise<void> {
   if (isBehind && catchesUp) await endAtPendingTip(run);
   await adopt(run, isLoaded || catchesUp);
 
-  if (namesSafe(`${mount}/${QUARANTINE_DIR}`).length === 0) return;
-  const note = `${s.dir}/${QUARANTINE_DIR} has displaced data that no target has. Look through it, `
+  if (!await hasQuarantinedFiles(run)) return;
+  const note = `${dir}/${QUARANTINE_DIR} has displaced data that no target has. Look through it, `
     + 'and delete it to free the space.';
   report.add('note', note);
-  s.notes.push(note);
+  notes.push(note);
 }
 
-/** @returns whether the volume has open tips */
-export async function takeOver(run: Run): Promise<boolean> {
-  const options = { 'force': run.journal.answers.isOriginalGone, 'allow-gaps': allowsGaps(run) };
-  const { status, result } = await callArchive(run, 'takeover', [], options);
-  if (status !== 0) run.report.add('loss', 'the takeover has reported the problems above');
+function verify(run: FileRun): Promise<void> {
+  const { kit, journal, journal: { route, answers, head, isRestarted } } = run;
 
-  return ((result as Outcome).open_tips ?? []).length > 0;
+  return withContextAt(run, async (ctx) => {
+    // Such a volume differs from the catalogue because its users or its administrator wanted that.
+    const isAhead = route.situation === 'intact' && !isRestarted;
+    const isKeptBehind = answers.rollback === 'keep-state' &&
+      openTipsOf(await readTenure(ctx.volume)).includes(head.id);
+    if (!isAhead && !isKeptBehind) await verifyTree(run, head.id);
+
+    if (route.situation !== 'both_lost') await verifyOnline(run, ctx, journal);
+    await verifyTargets(run, ctx, SAMPLED_CONTAINERS);
+
+    // The dump knows only the kits before it.
+    if (route.volume === 'load' && isDeepStrictEqual(kit.policy, ctx.policy)) {
+      await recordKit(ctx, kit);
+    }
+  });
 }
 
-export function noteOpenTips({ s, journal: { answers, at }, report }: Run): void {
+function noteOpenTips({ dir, journal: { answers, at }, notes, report }: FileRun): void {
   const isWanted = answers.rollback === 'keep-state' || at !== null;
-  const dir = shellWord(s.dir);
+  const mount = shellWord(dir);
   const apply = isWanted ? ''
-    : `add them with "scoutfs archive adopt --roll-forward -p ${dir}", or `;
+    : `add them with "scoutfs archive adopt --roll-forward -p ${mount}", or `;
   const text = `the archive has changes that this volume lacks; nothing old expires until you ${
-    apply}give them up with "scoutfs recover --discard ${dir}"`;
+    apply}give them up with "scoutfs recover --discard ${mount}"`;
+
   report.add(isWanted ? 'note' : 'loss', text);
-  s.notes.push(`Note: ${text}.`);
+  notes.push(`Note: ${text}.`);
+}
+
+function adoptText({ route, answers, head }: FileJournal): string {
+  const catchUp = `Roll forward to the catalogue of ${utcText(head.timeMs)}`;
+  if (route.situation === 'metadata_lost') return `${catchUp}, and check for reused blocks`;
+  if (route.volume === 'load' || answers.rollback === 'catch-up') return catchUp;
+  if (route.situation !== 'behind') return "Check the archive's state in the volume";
+  return answers.rollback === null ? `${catchUp}, or keep this state`
+    : 'Keep this state, and leave the later changes on the targets';
+}
+
+/** @param hasRepairs whether `repairs` has any by the time that the steps run */
+export function planFileSteps(run: FileRun, hasRepairs: boolean): Step[] {
+  const { journal, journal: { route, phase, head } } = run;
+  const steps: Step[] = [];
+  const add = (name: string, text: string, work: () => Promise<void>, isDone = false): void => {
+    steps.push({ name, text, isDone, run: work });
+  };
+
+  if (hasRepairs) {
+    add('restore', 'Restore the files that the repair has lost', async () => {
+      await restoreLosses(run);
+      advance(run, 'files');
+    }, phase === 'files' || phase === 'publish');
+  }
+
+  if (route.files === 'rebuild') {
+    add('rebuild', `Rebuild the files from the catalogue of ${utcText(head.timeMs)}`,
+      () => rebuildFiles(run));
+  } else {
+    add('adopt', adoptText(journal), () => adoptFiles(run));
+  }
+
+  if (route.files === 'rebuild' && wantsEarlierTips(journal)) {
+    add('adopt', 'Add the changes that were left out earlier', async () => {
+      // A rebuilt volume adopts nothing while the original has a lease.
+      await takeOver(run);
+      await adoptFiles(run);
+    });
+  }
+
+  add('verify', 'Verify the tree, the online data, and samples from each target',
+    () => verify(run));
+
+  add('takeover', 'Make the volume the owner of the archive', async () => {
+    if (await takeOver(run)) noteOpenTips(run);
+    advance(run, 'publish');
+  });
+  return steps;
 }

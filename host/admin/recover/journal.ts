@@ -17,7 +17,7 @@ import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { isSameDevice } from '../../env/device/writers.js';
 import { replaceFile } from '../../env/os/whole_file.js';
 import type { Devices, Setup } from '../setup/plan.js';
-import { refuse } from '../setup/plan.js';
+import { conflict, refuse } from '../setup/plan.js';
 import type { ArchiveFacts } from './archive.js';
 import type { Answers, Route } from './decision.js';
 import { occupiedText, overwrittenBy } from './decision.js';
@@ -87,6 +87,14 @@ export function readJournal(s: Setup): Journal | null {
     // The refusal below has the way out.
   }
   return refuse(`${path} is corrupt or from another release: delete it, and run recover again`);
+}
+
+/** The answers of an interrupted recovery do not apply to a later lease. */
+export function checkStillUnused(earlier: Pick<Journal, 'lease' | 'phase'>,
+  { lease }: ArchiveFacts): void {
+  if (lease === null || lease === earlier.lease || earlier.phase === 'publish') return;
+  conflict(`the archive is in use again (${lease}): leave it to that volume, or stop that one, and `
+    + 'run recover again when its lease has ended');
 }
 
 export const hasOnlySlot = ({ slots }: Examined, slot: SlotConfig): boolean =>

@@ -11,8 +11,9 @@ import type { SlotConfig } from '../../disk/quorum_slots.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { daemonRuns, listMounts, makePublicDir, mountAt, runRoot } from '../../env/os/rundir.js';
 import { joinElement } from '../../mount/options.js';
+import { useKeyFile } from '../cluster_key_file.js';
 import type { Devices, Setup } from '../setup/plan.js';
-import { call, refuse, waitUntil } from '../setup/plan.js';
+import { refuse, waitUntil } from '../setup/plan.js';
 
 const SETTLE_MS = 120_000;
 const POLL_MS = 100;
@@ -43,7 +44,7 @@ Promise<void> {
 export async function unmountPrivately(s: Setup, mount: string): Promise<void> {
   await waitUntilSettled(s, mount);
   const daemon = mountAt(mount);
-  if (mountOn(mount) !== null) await call(s, 'umount', [mount]);
+  if (mountOn(mount) !== null) await s.host.unmount(mount);
 
   // Not recursively, so that no mistake can reach the files of a volume.
   fs.rmSync(join(dirname(mount), 'cluster.key'), { force: true });
@@ -70,8 +71,8 @@ Promise<void> {
     options.push('norecovery');
   } else {
     const key = join(dirname(mount), 'cluster.key');
-    await call(s, 'keygen', [key]);
+    await useKeyFile(key, 'create', s.io.env.random);
     options.push(`quorum_slot_nr=${slot.nr}`, joinElement('cluster_key', key));
   }
-  await call(s, 'mount', [d.data, mount], { options: options.join() });
+  await s.host.mount(d.data, mount, options);
 }

@@ -8,7 +8,6 @@ import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { printable, shellWord } from '../../util/text.js';
 import { planMount } from '../setup/mount.js';
 import type { Setup, Step } from '../setup/plan.js';
-import { call } from '../setup/plan.js';
 import { omittedServices, planServices } from '../setup/services.js';
 import { planUpdatedb } from '../setup/updatedb.js';
 import type { VolumePlan } from '../setup/volume.js';
@@ -18,7 +17,7 @@ import { saveJournal } from './journal.js';
 import { unmountPrivately } from './private_mount.js';
 import type { Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
-import { setSlots } from './volume_steps.js';
+import { setSlots, turnSyncLogOn } from './volume_steps.js';
 
 function volumePlanOf({ meta, data, fsid, finalSlots }: Journal): VolumePlan {
   return { meta, data, isNew: false, fsid: BigInt(`0x${fsid}`), slotNr: finalSlots[0]?.nr ?? 0,
@@ -40,7 +39,7 @@ async function release(run: Run): Promise<void> {
   const { s, journal, mount } = run;
   await unmountPrivately(s, mount);
 
-  if (journal.needsSyncLog) await call(s, 'sync-log', ['on', journal.meta, journal.data]);
+  if (journal.needsSyncLog) await turnSyncLogOn(s, journal);
 
   journal.publicSeq = (await examineDevice(s, journal.meta)).sb?.seq ?? null;
   saveJournal(s, journal);

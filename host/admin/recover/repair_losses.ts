@@ -6,14 +6,23 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import type { Context } from '../../archiver.js';
+import type { Context, ListedLoss } from '../../archiver.js';
 import { openMountedVolume } from '../../archiver.js';
+import { keepingAlive } from '../../env/keep_alive.js';
 import { namesSafe } from '../../env/os/proc.js';
 import type { Loss } from '../../tools/repair/losses.js';
+import { readLosses } from '../loss_lines.js';
 import type { Setup } from '../setup/plan.js';
 
 const REPORT = /^recovery-repair-\d+\.(json|given)$/;
 const SET_ID_BITS = 0o6000;
+
+/** What one repair has lost. */
+export interface Repair {
+  losses(): AsyncIterable<ListedLoss>;
+  /** To be called after the restore of the losses. */
+  reapplyMetadata(onError: (loss: Loss, error: unknown) => void): Promise<void>;
+}
 
 /** @param kind `given` is a copy of the file of `--repair-report` */
 export const repairReportOf = ({ configDir }: Setup, startedMs: number, kind: 'json' | 'given'):
@@ -59,7 +68,7 @@ async function reapply(volume: Context['volume'], mount: string, loss: Loss): Pr
  * The catalogue can be older than the inode that a repair has removed for its lost data. This gives
  * the restored file the owner, mode and names of that inode. No user has had the volume since.
  */
-export async function reapplyMetadata(mount: string, reportPath: string,
+async function reapplyMetadata(mount: string, reportPath: string,
   onError: (loss: Loss, error: unknown) => void): Promise<void> {
   if (!reportPath.endsWith('.json')) return;
 
@@ -68,4 +77,12 @@ export async function reapplyMetadata(mount: string, reportPath: string,
   for (const loss of losses.filter(({ permissions }) => permissions !== undefined)) {
     await reapply(volume, mount, loss).catch((e: unknown) => { onError(loss, e); });
   }
+}
+
+/** The oldest is first. */
+export function repairsOf(s: Setup, mount: string): Repair[] {
+  return repairReports(s).map((path) => ({
+    losses: () => readLosses(path),
+    reapplyMetadata: (onError) => keepingAlive(() => reapplyMetadata(mount, path, onError)),
+  }));
 }

@@ -6,23 +6,20 @@
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import { isDeepStrictEqual } from 'node:util';
-import { openTipsOf, readTenure, utcText } from '../../archiver.js';
+import { utcText } from '../../archiver.js';
 import { timeText } from '../../env/clock.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { escapePath } from '../../env/os/path_bytes.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { replaceFile } from '../../env/os/whole_file.js';
 import { counted } from '../../util/text.js';
-import { recordKit } from '../kit/kit_file.js';
-import { installKitStep } from '../setup/archive.js';
+import { installKitStep } from '../setup/from_kit.js';
 import { planImages } from '../setup/images.js';
 import type { Setup, Step } from '../setup/plan.js';
-import { call } from '../setup/plan.js';
 import { dumpStemOf } from '../setup/wanted_units.js';
 import { mountUnitOf, retryUnitOf } from '../units.js';
 import { SITUATIONS, overwrittenBy } from './decision.js';
-import { adoptFiles, noteOpenTips, rebuildFiles, restoreLosses, takeOver } from './file_steps.js';
+import { advance, planFileSteps } from './file_steps.js';
 import type { Journal } from './journal.js';
 import { removeJournal, saveJournal } from './journal.js';
 import { mountPrivately } from './private_mount.js';
@@ -31,8 +28,6 @@ import { repairReportOf, repairReports } from './repair_losses.js';
 import type { Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
 import type { Survey } from './survey.js';
-import { SAMPLED_CONTAINERS, verifyOnline, verifyTargets, verifyTree, withContextAt }
-  from './verify.js';
 import { checkUnchanged, createVolume, lossText, realLosses, setSlots } from './volume_steps.js';
 
 const EXAMPLE_LOSSES = 10;
@@ -100,26 +95,11 @@ function volumeText(found: Survey): string {
   return [title, ...destroyed].join('\n');
 }
 
-function adoptText({ route, answers, head }: Journal): string {
-  const catchUp = `Roll forward to the catalogue of ${utcText(head.timeMs)}`;
-  if (route.situation === 'metadata_lost') return `${catchUp}, and check for reused blocks`;
-  if (route.volume === 'load' || answers.rollback === 'catch-up') return catchUp;
-  if (route.situation !== 'behind') return "Check the archive's state in the volume";
-  return answers.rollback === null ? `${catchUp}, or keep this state`
-    : 'Keep this state, and leave the later changes on the targets';
-}
-
 function publishText({ s, journal: { finalSlots } }: Run): string {
   const slots = `Quorum slots: ${finalSlots.map(slotText).join(' ')}`;
   return isSingleHost(finalSlots)
     ? `Mount ${s.dir} through /etc/fstab, and start its services\n${slots}`
     : `Unmount the volume, so that its hosts can mount it\n${slots}`;
-}
-
-function advance({ s, journal, report }: Run, phase: Journal['phase']): void {
-  report.sync();
-  journal.phase = phase;
-  saveJournal(s, journal);
 }
 
 /**
@@ -133,7 +113,7 @@ async function stopServices({ s, journal }: Run): Promise<void> {
   for (const unit of s.hasSystemd ? units : []) {
     if (await unitProperty(unit, 'LoadState') === 'loaded') await systemctl('stop', unit);
   }
-  if (mountOn(s.dir) !== null) await call(s, 'umount', [s.dir]);
+  if (mountOn(s.dir) !== null) await s.host.unmount(s.dir);
 }
 
 function beginJournal(run: Run, found: Survey): void {
@@ -180,66 +160,24 @@ async function mountAgain(run: Run): Promise<void> {
   await mountPrivately(s, mount, journal, journal.slot);
 }
 
-function verify(run: Run): Promise<void> {
-  const { route, answers, head, isRestarted } = run.journal;
-  return withContextAt(run, async (ctx) => {
-    // Such a volume differs from the catalogue because its users or its administrator wanted that.
-    const isAhead = route.situation === 'intact' && !isRestarted;
-    const isKeptBehind = answers.rollback === 'keep-state' &&
-      openTipsOf(await readTenure(ctx.volume)).includes(head.id);
-    if (!isAhead && !isKeptBehind) await verifyTree(run, ctx, head.id);
-
-    if (route.situation !== 'both_lost') await verifyOnline(run, ctx, run.journal);
-    await verifyTargets(run, ctx, SAMPLED_CONTAINERS);
-
-    // The dump knows only the kits before it.
-    const { kit } = run.s;
-    if (route.volume === 'load' && isDeepStrictEqual(kit.policy, ctx.policy)) {
-      await recordKit(ctx, kit);
-    }
-  });
-}
-
 /** @param omitted receives what a host without systemd does not get */
 export function planSteps(run: Run, found: Survey, omitted: string[]): Step[] {
-  const { s, journal, journal: { route, phase, head } } = run;
-  const step = (name: string, text: string, work: () => unknown, isDone = false): Step =>
-    ({ name, text, isDone: isDone || found.isPublic, run: work });
-
-  const restore = step('restore', 'Restore the files that the repair has lost', async () => {
-    await restoreLosses(run);
-    advance(run, 'files');
-  }, phase === 'files' || phase === 'publish');
-  const hasReport = route.volume === 'repair' || s.args.flag('repair-report') ||
+  const { s, journal, journal: { route, phase } } = run;
+  const hasRepairs = route.volume === 'repair' || s.args.flag('repair-report') ||
     ((found.isResumed || journal.isRestarted) && repairReports(s).length > 0);
 
-  const files = route.files === 'rebuild'
-    ? step('rebuild', `Rebuild the files from the catalogue of ${utcText(head.timeMs)}`,
-      () => rebuildFiles(run))
-    : step('adopt', adoptText(journal), () => adoptFiles(run));
-
-  const isExtended = route.files === 'rebuild' && journal.hasOpenTips &&
-    journal.answers.rollback === 'catch-up';
-  const extend = step('adopt', 'Add the changes that were left out earlier', async () => {
-    // A rebuilt volume adopts nothing while the original has a lease.
-    await takeOver(run);
-    await adoptFiles(run);
-  });
+  const privateSteps: Step[] = [
+    { name: route.volume, text: volumeText(found), isDone: phase !== 'volume',
+      run: () => prepareVolume(run, found) },
+    { name: 'private_mount', text: 'Mount it where only root can reach it', isDone: false,
+      run: () => mountAgain(run) },
+    ...planFileSteps(run, hasRepairs),
+  ];
 
   return [
     installKitStep(s, s.kit),
     ...phase === 'volume' ? planImages(s, journal) : [],
-    step(route.volume, volumeText(found), () => prepareVolume(run, found), phase !== 'volume'),
-    step('private_mount', 'Mount it where only root can reach it', () => mountAgain(run)),
-    ...hasReport ? [restore] : [],
-    files,
-    ...isExtended ? [extend] : [],
-    step('verify', 'Verify the tree, the online data, and samples from each target',
-      () => verify(run)),
-    step('takeover', 'Make the volume the owner of the archive', async () => {
-      if (await takeOver(run)) noteOpenTips(run);
-      advance(run, 'publish');
-    }),
+    ...privateSteps.map((step) => ({ ...step, isDone: step.isDone || found.isPublic })),
     { name: 'publish', text: publishText(run), isDone: false,
       run: async () => { omitted.push(...await publish(run)); } },
   ];

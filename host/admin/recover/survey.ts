@@ -13,6 +13,7 @@ import { keepingAlive } from '../../env/keep_alive.js';
 import { mountOn } from '../../env/os/mount_table.js';
 import { listed, otherMounts } from '../../env/os/mount_users.js';
 import { readSafe } from '../../env/os/proc.js';
+import { hostProcesses } from '../../env/os/process_id.js';
 import type { MountInfo } from '../../env/os/rundir.js';
 import { listMounts, mountAt } from '../../env/os/rundir.js';
 import type { FstabEntry } from '../../mount/fstab.js';
@@ -22,10 +23,11 @@ import { randomFsid } from '../../tools/mkfs.js';
 import type { RepairReport } from '../../tools/repair.js';
 import { hex16, shellWord } from '../../util/text.js';
 import { checkFoldersRespond } from '../archive/hung_folders.js';
+import { LossReport } from '../operations/loss_report.js';
 import { DEVICE_BYTES_MIN } from '../setup/images.js';
 import { checkMountPoint } from '../setup/mount.js';
 import type { Devices } from '../setup/plan.js';
-import { conflict, refuse } from '../setup/plan.js';
+import { conflict, openTargets, refuse, siteOf } from '../setup/plan.js';
 import { chooseDevices } from '../setup/volume.js';
 import type { ArchiveFacts, FoundDump } from './archive.js';
 import { examineArchive, findDump, fsidOfDump } from './archive.js';
@@ -35,7 +37,8 @@ import type { Examined } from './devices.js';
 import { doubtsData, examineDevice, tryRepair } from './devices.js';
 import { standingAt } from './file_steps.js';
 import type { Journal } from './journal.js';
-import { checkNotMixed, forcedContents, isJournalOf, readJournal } from './journal.js';
+import { checkNotMixed, checkStillUnused, forcedContents, isJournalOf, readJournal }
+  from './journal.js';
 import { mountPrivately, privateMountOf, unmountPrivately, waitUntilSettled }
   from './private_mount.js';
 import { checkPublishable } from './publish.js';
@@ -133,7 +136,7 @@ function checkOwnerElsewhere({ fsids: [owner] }: ArchiveFacts, mount: string): v
 async function probeStanding(s: Request, { meta, data, mount }: Found): Promise<Standing> {
   await mountPrivately(s, mount, { meta: meta.path, data: data.path }, null);
   try {
-    return await standingAt(s, mount);
+    return await standingAt(siteOf(s, s.kit, mount, new LossReport(null, s.io)));
   } finally {
     await unmountPrivately(s, mount);
   }
@@ -207,10 +210,7 @@ Promise<Planned> {
       + 'again on blank devices');
   }
 
-  if (archive.lease !== null && archive.lease !== earlier.lease && earlier.phase !== 'publish') {
-    conflict(`the archive is in use again (${archive.lease}): leave it to that volume, or stop `
-      + 'that one, and run recover again when its lease has ended');
-  }
+  checkStillUnused(earlier, archive);
   if (s.args.flag('no-dump') && earlier.route.volume === 'load') {
     conflict(`the interrupted recovery of ${s.dir} loads a dump: omit --no-dump, or start again `
       + 'on blank devices');
@@ -262,9 +262,10 @@ export async function survey(s: Request): Promise<Survey> {
 
   return keepingAlive(async () => {
     await checkFoldersRespond(s.kit.policy);
-    await using recovery = await s.openTargets(s.kit, s.io,
-      { atMs: earlier?.at?.ms ?? s.atMs ?? undefined, allowGaps: s.args.flag('allow-gaps') });
-    const archive = await examineArchive(s, recovery);
+    const allowGaps = s.args.flag('allow-gaps');
+    await using recovery = await openTargets(s, s.kit, s.io,
+      { atMs: earlier?.at?.ms ?? s.atMs ?? undefined, allowGaps });
+    const archive = await examineArchive(recovery, { ...s, allowGaps, processes: hostProcesses });
     if (!isPublic) checkOwnerElsewhere(archive, mount);
 
     const found = { fstab, mount, meta, data, archive };

@@ -12,7 +12,11 @@ import { isDeepStrictEqual } from 'node:util';
 import type { SlotConfig } from '../../disk/quorum_slots.js';
 import type { Device } from '../../env/device.js';
 import { replaceFile } from '../../env/os/whole_file.js';
+import { changeSyncLog } from '../../tools/change_format_version.js';
 import { changeQuorumConfig } from '../../tools/change_quorum_config.js';
+import { openDumpInput } from '../../tools/dump/file.js';
+import { loadDump } from '../../tools/dump/load.js';
+import { openDump } from '../../tools/dump/reader.js';
 import { checkNoLiveMount } from '../../tools/liveness.js';
 import { mkfs } from '../../tools/mkfs.js';
 import type { RepairReport } from '../../tools/repair.js';
@@ -31,8 +35,7 @@ import { examineDevice, runRepair } from './devices.js';
 import { hasOnlySlot } from './journal.js';
 import { mountPrivately, unmountPrivately } from './private_mount.js';
 import { repairReportOf } from './repair_losses.js';
-import type { Run } from './session.js';
-import { slotText } from './slots.js';
+import type { Request, Run } from './session.js';
 
 function withDevicesOf<T>(s: Setup, d: Devices, use: (meta: Device, data: Device) => Promise<T>):
 Promise<T> {
@@ -61,11 +64,28 @@ export async function format(s: Setup, d: Devices, fsid: bigint, slot: SlotConfi
 }
 
 /** The caller has checked what the devices contain, and reports what the dump lacks. */
-export async function load(s: Setup, d: Devices, dump: FoundDump, slot: SlotConfig,
+export async function load(s: Request, d: Devices, { path }: FoundDump, slot: SlotConfig,
   isOffline: boolean): Promise<void> {
-  const options = { 'force': true, 'offline': isOffline, 'quorum-slot': slotText(slot) };
-  await s.runCommand({ name: 'load-metadata', positional: [dump.path, d.meta, d.data], options },
-    { ...s.io, err: () => undefined });
+  const { env } = s.io;
+  const progress = s.startProgress();
+  const file = await openDumpInput(env, path);
+
+  try {
+    const dump =
+      await openDump(file, (done, total) => { progress.update('verifying', done, total); });
+    await withDevicesOf(s, d, (meta, data) => loadDump(dump, meta, data, {
+      force: true, offline: isOffline, slots: [slot], random: env.random, clock: env.clock,
+      onProgress: (step, done, total) => { progress.update(step, done, total); },
+      checkUnused: () => checkNoLiveMount([meta, data], env, () => undefined),
+    }));
+  } finally {
+    progress.stop();
+    await file.close();
+  }
+}
+
+export async function turnSyncLogOn(s: Setup, d: Devices): Promise<void> {
+  await withDevicesOf(s, d, (meta, data) => changeSyncLog(meta, data, true));
 }
 
 /** An offline file has lost nothing. */

@@ -13,63 +13,35 @@ import * as fs from 'node:fs';
 import { basename, dirname, resolve } from 'node:path';
 import type { Policy, TargetEffects } from '../../archiver.js';
 import {
-  STATE, State, StateFiles, archiveOn, dumpSettingsOf, openMountedVolume, openTarget, readTenure,
-  testNewTargets, unless, writeTenure,
+  Context, archiveOn, dumpSettingsOf, openMountedVolume, openTarget, testNewTargets,
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
-import { createFile, replaceFile } from '../../env/os/whole_file.js';
+import { createFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
-import { warningLog } from '../archive/effects.js';
+import { effectsOf, warningLog } from '../archive/effects.js';
 import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { checkNewFolder, createFolders, readPolicyFile } from '../archive/policy_file.js';
 import { targetPaths } from '../archive/target_paths.js';
-import { installKit, planInstall, readKit, recipientsIn, writeKit } from '../kit/kit_file.js';
+import { readKit, recipientsIn, saveKit, writeKit } from '../kit/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
-import { callArchive } from '../recover/file_steps.js';
-import { LossReport } from '../recover/loss_report.js';
-import { SAMPLED_CONTAINERS, verifyTargets, withContextAt } from '../recover/verify.js';
+import { initVolume } from '../operations/init.js';
 import { warnOfLocalTargets } from './cluster_storage.js';
 import { isBlockDevice } from './device_names.js';
+import { planRebuild, readGivenKit } from './from_kit.js';
 import type { Setup, Step } from './plan.js';
-import {
-  call, checkOutside, conflict, futurePath, isInside, nearestExisting, policyPathOf,
-  rebuildLogOf, refuse,
-} from './plan.js';
+import { checkOutside, conflict, futurePath, isInside, nearestExisting, policyPathOf, refuse }
+  from './plan.js';
 import type { WantedPolicy } from './policy.js';
-import {
-  differenceFromWanted, generatePolicy, identityPathOf, policyDifference, withOptionAdvice,
-  withOwnComment,
-} from './policy.js';
+import { differenceFromWanted, generatePolicy, identityPathOf, withOptionAdvice }
+  from './policy.js';
+import type { ArchivePlan, Stored } from './stored_archive.js';
+import { namesOf, storedArchive } from './stored_archive.js';
 import type { VolumePlan } from './volume.js';
 
 const TEMPORARY_DIRS = ['/tmp', '/var/tmp'];
-
-export interface ArchivePlan {
-  beforeVolume: Step[];
-  afterMount: Step[];
-}
-
-interface Stored {
-  id: string;
-  policyText: string;
-  hasKit: boolean;
-  isDrill: boolean;
-}
-
-/** The archive of the mounted volume; null also while a rebuild is incomplete. */
-export async function storedArchive({ dir }: Setup): Promise<Stored | null> {
-  await using volume = await openMountedVolume(dir);
-  await using state = await unless(State.open(volume), 'ENOENT');
-  const identity = await state?.get(STATE.id);
-  if (state === null || identity == null) return null;
-  await using files = await unless(StateFiles.open(volume), 'ENOENT');
-  return (await files?.read())?.rebuilding != null ? null : { id: identity.id,
-    isDrill: (await readTenure(volume))?.isDrill === true,
-    policyText: await state.policyText(), hasKit: await state.has(STATE.kit) };
-}
 
 /** @param givenFiles the contents of key files that are not installed yet, by their paths */
 export function targetEffects({ io }: Setup, givenFiles = new Map<string, string>()):
@@ -79,8 +51,6 @@ TargetEffects {
     openTarget: (spec) =>
       openTarget(spec, { clock, random, io: { ...realTargetIo, givenFiles } }) };
 }
-
-const namesOf = ({ targets }: Policy): string => targets.map(({ name }) => name).join(', ');
 
 async function checkLocations(s: Setup, v: VolumePlan, policy: Policy): Promise<void> {
   await checkFoldersRespond(policy);
@@ -137,6 +107,12 @@ function checkOfflineIdentity(s: Setup, stored: Stored | null, kit: Kit | null):
       : `do without it and run "scoutfs archive kit -p ${shellWord(s.dir)} FILE"`}`);
 }
 
+async function recordArchiveInKit({ dir, io }: Setup, path: string): Promise<void> {
+  await using volume = await openMountedVolume(dir);
+  await using ctx = await Context.open(effectsOf(volume, io), { mode: 'command' });
+  await saveKit(ctx, path, io);
+}
+
 /** A kit that the administrator has moved away is written again only on request. */
 function kitStep(s: Setup, stored: Stored | null): Step {
   const path = kitPathOf(s);
@@ -157,7 +133,7 @@ function kitStep(s: Setup, stored: Stored | null): Step {
     isDone: isDone(stored),
     run: async () => {
       if (isDone(await storedArchive(s))) return;
-      await call(s, 'archive kit', [path], { path: s.dir });
+      await recordArchiveInKit(s, path);
       s.notes.push(note);
     } };
 }
@@ -217,6 +193,13 @@ Promise<void> {
   }
 }
 
+async function createArchive({ dir, host, io }: Setup, policyPath: string): Promise<void> {
+  const file = readPolicyFile(policyPath);
+  await using volume = await openMountedVolume(dir);
+  await initVolume(host.archiveHost(volume, io), file);
+  await host.startAgent(volume.ident);
+}
+
 /** @param isKnown false for a volume that is not mounted, and so may have an archive */
 async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: boolean,
   wanted: WantedPolicy): Promise<ArchivePlan> {
@@ -266,7 +249,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
       isDone: stored !== null,
       run: async () => {
         const now = await storedArchive(s);
-        if (now === null) await call(s, 'archive init', [path], { path: s.dir });
+        if (now === null) await createArchive(s, path);
         else checkStoredPolicy(s, now, wanted);
       } },
     kitStep(s, stored),
@@ -281,116 +264,16 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
   return { beforeVolume: [], afterMount: [compare, ...prepare, ...create] };
 }
 
-function checkDrill(s: Setup, { isDrill }: Stored): void {
-  if (isDrill === s.args.flag('drill')) return;
-  conflict(isDrill
-    ? `${s.dir} was rebuilt as a drill, and never archives: for a real recovery, use new devices`
-    : `${s.dir} is not a drill, and can write to the targets: use new devices`);
-}
-
-async function startAgentWithMount(dir: string): Promise<void> {
-  await using volume = await openMountedVolume(dir);
-  const tenure = await readTenure(volume);
-  if (tenure !== null) await writeTenure(volume, { ...tenure, startsAgent: true });
-}
-
-/** The rebuild and the verification of `scoutfs recover`, without its takeover. */
-async function rebuild(s: Setup, v: VolumePlan, kit: Kit, kitPath: string): Promise<void> {
-  const drill = s.args.flag('drill');
-  const report = new LossReport(null, s.io);
-  const site = { s: { ...s, kit, kitPath }, mount: s.dir, report };
-  const saveLog = (): void => {
-    replaceFile(rebuildLogOf(s, v.fsid), [...report.lines, ''].join('\n'), { withParents: true });
-  };
-
-  const { status, lines } = await callArchive(site, 'rebuild', [kitPath], { drill })
-    .catch((e: unknown) => {
-      const { errno, message } = asScoutfsError(e);
-      // This is not an option of setup.
-      const command = `"scoutfs archive rebuild --allow-gaps -p ${shellWord(s.dir)} ${
-        shellWord(kitPath)}${drill ? ' --drill' : ''}"`;
-      throw errnoError(errno, message.replace('--allow-gaps', () => command));
-    });
-
-  // A later step starts the agent, and the summary names the owner.
-  for (const line of lines.filter((each) => !/scoutfs archive (run|takeover)/.test(each))) {
-    s.io.out(line);
-    report.add('note', line);
-  }
-  if (status !== 0) saveLog();
-
-  // An interrupted drill stays one if it is continued without the option.
-  const rebuilt = await storedArchive(s);
-  if (rebuilt !== null) checkDrill(s, rebuilt);
-  if (!drill) await startAgentWithMount(s.dir);
-
-  // A sample could wait for a cartridge that is not in the library.
-  if (kit.policy.targets.some(({ sequential }) => sequential === true)) return;
-  if (await withContextAt(site, (ctx) => verifyTargets(site, ctx, SAMPLED_CONTAINERS))) saveLog();
-}
-
-export function installKitStep(s: Setup, kit: Kit): Step {
-  const path = policyPathOf(s);
-  const missing = planInstall(kit).filter(({ action }) => action === 'create').map((f) => f.path);
-  if (!fs.existsSync(path)) missing.push(path);
-
-  return { name: 'install_kit', isDone: missing.length === 0,
-    text: ['Install the keys and the policy of the recovery kit', ...missing].join('\n'),
-    run: () => {
-      installKit(kit, { ...s.io, out: () => undefined });
-      if (!fs.existsSync(path)) createFile(path, withOwnComment(s, kit.text));
-    } };
-}
-
-async function planRebuild(s: Setup, v: VolumePlan, stored: Stored | null, kitPath: string):
-Promise<ArchivePlan> {
-  if (fs.statSync(kitPath, { throwIfNoEntry: false })?.isFile() !== true) {
-    refuse(`${kitPath} is not a regular file: give --from-kit the path of the recovery kit`);
-  }
-  const kit = readKit(kitPath, s.io);
-  const isRebuilt = (now: Stored | null): boolean => {
-    if (now === null) return false;
-    if ((kit.archiveId ?? now.id) !== now.id) {
-      conflict(`${s.dir} has another archive than ${kitPath}: use new devices`);
-    }
-    checkDrill(s, now);
-    const difference = policyDifference(now.policyText, kit.text);
-    if (difference !== null) {
-      s.warn(`${s.dir} is not rebuilt again and keeps its policy, which ${difference}, unlike ${
-        kitPath}: to change it, run "scoutfs archive policy -p ${shellWord(s.dir)} POLICY-FILE"`);
-    }
-    return true;
-  };
-  await checkLocations(s, v, kit.policy);
-  const files = planInstall(kit);
-  if (v.isNew) {
-    const { result, lines } = await call(s, 'archive kit', [kitPath], { check: true });
-    const { targets } = result as { targets: { part_ms: number | null }[] };
-    if (targets.every((target) => target.part_ms === null)) {
-      const tape = kit.files.find((f, i) => f.kind === 'tape' && files[i]?.action === 'create');
-      refuse(`no target has a readable catalogue: ${tape === undefined ? lines.slice(1).join('; ')
-        : `install the tape configuration with "scoutfs archive kit --install ${shellWord(kitPath)
-        }", and run "scoutfs tape scan --target ${tape.name}" if the tape index is lost`}`);
-    }
-    for (const line of lines) s.io.out(line);
-  }
-  return {
-    beforeVolume: [installKitStep(s, kit)],
-    afterMount: [{ name: 'rebuild', isDone: isRebuilt(stored),
-      text: `Rebuild the files from ${namesOf(kit.policy)}`
-        + (s.args.flag('drill') ? ' as a drill' : '')
-        + (v.isNew ? '' : ', unless the volume has them'),
-      run: async () => {
-        if (!isRebuilt(await storedArchive(s))) await rebuild(s, v, kit, kitPath);
-      } }],
-  };
-}
-
 export async function planArchive(s: Setup, v: VolumePlan, isMounted: boolean):
 Promise<ArchivePlan> {
   const [kitPath, policyPath] = [s.args.value('from-kit'), s.args.value('policy')];
   const stored = isMounted ? await storedArchive(s) : null;
-  if (kitPath !== undefined) return planRebuild(s, v, stored, resolve(kitPath));
+  if (kitPath !== undefined) {
+    const kit = readGivenKit(s, resolve(kitPath));
+    await checkLocations(s, v, kit.policy);
+    return planRebuild(s, v, stored, kit, resolve(kitPath));
+  }
+
   const isKnown = isMounted || v.isNew;
   if (s.args.flag('target')) return planNew(s, v, stored, isKnown, await generatePolicy(s));
   if (policyPath !== undefined) {

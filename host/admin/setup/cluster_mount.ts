@@ -31,7 +31,7 @@ import { checkRoomForMounts } from './cluster_storage.js';
 import { isBlockDevice } from './device_names.js';
 import { addrsText, slotsFor } from './members.js';
 import type { Setup, Step } from './plan.js';
-import { call, refuse, waitUntil } from './plan.js';
+import { refuse, waitUntil } from './plan.js';
 import { unitCommand } from './services.js';
 import type { VolumePlan } from './volume.js';
 import { superOf } from './volume.js';
@@ -82,7 +82,7 @@ async function unmount(s: Setup): Promise<void> {
   const daemons = listMounts().filter((m) => m.alive && m.mountPoint === s.dir);
 
   // Stopping the unit of a mounted volume would also stop the services that require it.
-  if (mountOn(s.dir) !== null) await call(s, 'umount', [s.dir]);
+  if (mountOn(s.dir) !== null) await s.host.unmount(s.dir);
   else if (await unitProperty(unit, 'LoadState') === 'loaded') await unitCommand('stop', unit);
 
   // A daemon that has waited for a quorum outlives the stop of its unit. And until systemd has

@@ -15,7 +15,6 @@ import { readPolicyFile } from '../archive/policy_file.js';
 import { hostKit } from '../kit/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import { decodeKit, encodeKit } from '../kit/kit_format.js';
-import { storedArchive } from './archive.js';
 import { isMountedAt } from './cluster_mount.js';
 import type { FencingPlan } from './fencing.js';
 import { decodeJoinFile, encodeJoinFile } from './join_file.js';
@@ -24,6 +23,7 @@ import type { Setup, Step } from './plan.js';
 import { policyPathOf, refuse } from './plan.js';
 import type { DirectoryIdentity } from './shared_targets.js';
 import { identifyDirectories } from './shared_targets.js';
+import { storedArchive } from './stored_archive.js';
 import type { VolumePlan } from './volume.js';
 
 /** Mount options that name a device, a file or an address of one host. */

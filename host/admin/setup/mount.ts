@@ -22,13 +22,14 @@ import { FSTAB, changedLine, fstabLine, metaDeviceOf, optionOf, parseFstab }
 import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
+import { useKeyFile } from '../cluster_key_file.js';
 import { removeSetupRecord } from '../health_records.js';
 import { SHUTDOWN_UNIT, mountUnitOf, retryUnitOf, setupUnitOf, supervisorUnitOf }
   from '../units.js';
 import { isBlockDevice } from './device_names.js';
 import { planMountPoint } from './mount_point.js';
 import type { Devices, Setup, Step } from './plan.js';
-import { call, refuse } from './plan.js';
+import { refuse } from './plan.js';
 import { renameDumpUnits, unitCommand } from './services.js';
 import type { VolumePlan } from './volume.js';
 import { endPendingMkfs, takenPortAdvice } from './volume.js';
@@ -163,7 +164,7 @@ async function mount(s: Setup, v: VolumePlan, options: readonly string[]): Promi
     await systemctl('daemon-reload');
     await unitCommand(await isDeadVolume(dir) ? 'restart' : 'start', mountUnitOf(dir));
   } else {
-    await call(s, 'mount', [v.data, dir], { options: options.join() });
+    await s.host.mount(v.data, dir, options);
   }
   if (mountAt(dir)?.fsid === v.fsid) return;
   refuse(`${dir} does not have this volume; look for a unit that overrides ${FSTAB} with: `
@@ -187,9 +188,10 @@ export async function planMount(s: Setup, v: VolumePlan, entry: FstabEntry | und
   return [
     ...await hasHelpers(s) ? [] : [{ name: 'helpers', isDone: false,
       text: 'Install the mount helpers, systemd units and udev rules',
-      run: () => call(s, 'install-helpers', []) }],
+      run: () => s.host.installHelpers() }],
     ...options.includes(`cluster_key=${key}`) ? [{ name: 'cluster_key', isDone: fs.existsSync(key),
-      text: `Create the cluster key ${key}`, run: () => call(s, 'keygen', [key]) }] : [],
+      text: `Create the cluster key ${key}`,
+      run: () => useKeyFile(key, 'create', s.io.env.random) }] : [],
     fstabStep(s, v, entry, options),
     await planMountPoint(s),
     { name: 'mount', text: `Mount ${s.dir}`, isDone: isMounted,

@@ -6,39 +6,42 @@
 import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
-import type { Recovery, RecoveryOptions } from '../../archiver.js';
+import type { MountedVolume, Recovery, RecoveryEffects, RecoveryOptions } from '../../archiver.js';
+import { openMountedVolume } from '../../archiver.js';
+import { keepingAlive } from '../../env/keep_alive.js';
 import { realPath } from '../../env/os/path_bytes.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable } from '../../util/text.js';
 import type { Args } from '../args.js';
-import type { OutputIo } from '../io.js';
+import type { OutputIo, ToolIo } from '../io.js';
 import type { Kit } from '../kit/kit_format.js';
+import type { ArchiveHost } from '../operations/host.js';
+import { openKitTargets } from '../operations/host.js';
+import type { LossReport } from '../operations/loss_report.js';
+import type { Site } from '../operations/site.js';
 
 const POLL_MS = 500;
 
-export interface CommandCall {
-  name: string;
-  positional: readonly string[];
-  /** By their long names. */
-  options: Readonly<Record<string, string | boolean>>;
-}
-
-export interface CommandOutput {
-  status: number;
-  /** What `--json` would print. */
-  result: unknown;
-  lines: string[];
+/** The operations that the command line provides. They print only warnings. */
+export interface HostOperations {
+  archiveHost(volume: MountedVolume, io: ToolIo): ArchiveHost;
+  /** Uses the kit's keys in memory. */
+  recoveryEffects(io: ToolIo, kit: Kit): RecoveryEffects;
+  mount(dataDevice: string, dir: string, options: readonly string[]): Promise<unknown>;
+  unmount(dir: string, options?: { force: boolean }): Promise<unknown>;
+  installHelpers(): unknown;
+  /** Does nothing unless systemd supervises the mount. */
+  startAgent(ident: string): Promise<unknown>;
+  /** Adds a dump to the directory, and uploads it. @returns the status of `dump-metadata` */
+  dumpOnline(metaDevice: string, dir: string, keep: number): Promise<number>;
 }
 
 export interface Setup {
   args: Args;
   io: OutputIo;
-  /** Commands and their syntax belong to the command line, which provides these functions. */
-  runCommand(command: CommandCall, io: OutputIo): Promise<CommandOutput>;
+  host: HostOperations;
   parseSize(text: string): number;
-  /** Uses the kit's keys in memory. */
-  openTargets(kit: Kit, io: OutputIo, options?: RecoveryOptions): Promise<Recovery>;
   /** The real path of the mount point. */
   dir: string;
   /** Has this volume's policy and keys. */
@@ -126,8 +129,19 @@ export async function waitUntil({ io: { env: { clock } } }: Setup, limitMs: numb
   return true;
 }
 
-/** Runs another scoutfs command in this process. Only its warnings are printed. */
-export function call(s: Setup, name: string, positional: readonly string[],
-  options: CommandCall['options'] = {}): Promise<CommandOutput> {
-  return s.runCommand({ name, positional, options }, s.io);
+/** Uses the kit's keys in memory, and changes nothing on this host. */
+export function openTargets({ host }: Setup, kit: Kit, io: ToolIo, options?: RecoveryOptions):
+Promise<Recovery> {
+  return openKitTargets(host.recoveryEffects(io, kit), kit, options);
+}
+
+/** @param mount where the volume is mounted during its recovery */
+export function siteOf(s: Setup, kit: Kit, mount: string, report: LossReport): Site {
+  return {
+    kit, mount, report, dir: s.dir, notes: s.notes,
+    withHost: (output, use) => keepingAlive(async () => {
+      await using volume = await openMountedVolume(mount);
+      return await use(s.host.archiveHost(volume, { ...s.io, ...output }));
+    }),
+  };
 }

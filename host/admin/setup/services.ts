@@ -20,7 +20,7 @@ import { startShutdownUnit } from '../shutdown_guard.js';
 import { SHUTDOWN_UNIT, agentReportAt, mountUnitOf } from '../units.js';
 import { planNotify } from './notify.js';
 import type { Setup, Step } from './plan.js';
-import { call, refuse } from './plan.js';
+import { refuse } from './plan.js';
 import { isDegraded } from './summary.js';
 import type { VolumePlan } from './volume.js';
 import type { VolumeUnits, WantedUnit } from './wanted_units.js';
@@ -28,7 +28,7 @@ import { NOT_UPLOADED_STATUS, dropInOf, dumpStemOf, readUnits } from './wanted_u
 
 /** As in scoutfs-dump@.service. */
 export const DUMP_DIR = '/var/lib/scoutfs/dumps';
-const DUMPS_KEPT = '24';
+const DUMPS_KEPT = 24;
 const DUMP_OPTIONS = `--keep=${DUMPS_KEPT} --upload`;
 const DUMP_TEXT = `Dump the metadata to ${DUMP_DIR} and the targets`;
 const AGENT_WAIT_MS = 60_000;
@@ -50,7 +50,7 @@ async function unitsOf({ dir }: Setup, v: VolumePlan): Promise<VolumeUnits> {
 async function activate(s: Setup, { unit, verbs }: WantedUnit): Promise<void> {
   // An upgrade with npm installs no new units.
   if (await unitProperty(unit, 'LoadState') === 'not-found') {
-    await call(s, 'install-helpers', []);
+    s.host.installHelpers();
     await systemctl('daemon-reload');
   }
 
@@ -148,8 +148,7 @@ async function dumpOnce(s: Setup, v: VolumePlan): Promise<void> {
   // There is no step for the agent, but the summary tells the administrator to start one.
   await checkRecovered(s.dir);
   fs.mkdirSync(DUMP_DIR, { recursive: true, mode: 0o700 });
-  const { status } = await call(s, 'dump-metadata', [v.meta, DUMP_DIR],
-    { online: true, keep: DUMPS_KEPT, upload: true });
+  const status = await s.host.dumpOnline(v.meta, DUMP_DIR, DUMPS_KEPT);
   if (!await isDumpUsable(s, status)) refuse('the dump has the problem that is reported above');
 }
 

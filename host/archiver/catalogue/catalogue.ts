@@ -23,7 +23,6 @@ import type { Elapsed } from '../state/elapsed.js';
 import type { Tenure } from '../state/tenure.js';
 import { isFatal } from '../stop.js';
 import type { CallOptions, Target } from '../targets/target.js';
-import { takeOver } from './adopt.js';
 import { Children } from './children.js';
 import type { PartLimits } from './collector.js';
 import { PART_LIMITS } from './collector.js';
@@ -31,6 +30,7 @@ import type { TargetCoverage } from './coverage.js';
 import {
   PartEntries, coverageOfTargets, fullTargets, isOnTarget, newestComplete,
 } from './coverage.js';
+import { takeOver } from './enter_parts.js';
 import type { InoSet } from './ino_set.js';
 import type { Listing as Names, Prepared } from './lister.js';
 import { prepareListing } from './lister.js';

@@ -1,8 +1,8 @@
 /**
  * `adopt`: restores the manager's state in a volume from the targets, and makes the volume the
  * owner of the archive. It serves a volume that was loaded from an older dump, and one that has
- * lost ledgers, records or all of `.scoutfs-archive`. `catalogue/adopt.ts` has the steps that
- * `rebuild` shares.
+ * lost ledgers, records or all of `.scoutfs-archive`. `ledgers.ts` has the steps that `rebuild`
+ * shares.
  *
  * Invariants
  *   - from its first change until the tree is finished and checked, agents only stage
@@ -12,7 +12,6 @@
  *     file is in doubt, no history has diverged, and no unreachable target can have newer parts
  */
 import { errnoError } from '../../observe/errors.js';
-import { importNewestLedgers, markMissingCopies } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { findLedgers } from '../catalogue/earlier.js';
 import type { PartName } from '../catalogue/part.js';
@@ -34,6 +33,7 @@ import { checkFiles, knownContainers } from './check_files.js';
 import { recordForgottenCopies, recreateLedgers } from './discovered.js';
 import type { Examination } from './fork.js';
 import { examine } from './fork.js';
+import { importNewestLedgers, markMissingCopies } from './ledgers.js';
 import { checkNotRetired, checkSuccession, succeedAsAdopted } from './succession.js';
 import type { RolledForward, TreeOptions } from './tree_steps.js';
 import { TreeSteps } from './tree_steps.js';

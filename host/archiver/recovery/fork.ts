@@ -7,7 +7,7 @@
  *   - a stored fork is used again, because a recovery erases the evidence for it
  */
 import { LOAD_GAP } from '../../core/load_gap.js';
-import { componentsOf } from '../catalogue/adopt.js';
+import { componentsOf } from '../catalogue/ledger_lines.js';
 import { ownerRecords } from '../catalogue/owner_record.js';
 import { ORIGINAL, numberOfId, timelineOf } from '../catalogue/part.js';
 import type { ListedPart, PartStore } from '../catalogue/part_store.js';

@@ -12,9 +12,9 @@
 import { hash } from 'node:crypto';
 import { mapAhead } from '../../util/async.js';
 import { U64Set } from '../../util/u64_set.js';
-import { ledgerIn } from '../catalogue/adopt.js';
 import { describe } from '../catalogue/describe.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
+import { ledgerIn } from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { currentRecord, hasData } from '../catalogue/records.js';

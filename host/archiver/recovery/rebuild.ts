@@ -12,8 +12,6 @@
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
-import { importLedgers, importNewestLedgers, mapLedgers, markMissingCopies }
-  from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import type { PartName } from '../catalogue/part.js';
@@ -41,6 +39,7 @@ import { State } from '../state/state.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { recordDiscovered } from './discovered.js';
+import { importLedgers, importNewestLedgers, mapLedgers, markMissingCopies } from './ledgers.js';
 import { beginDrill, succeedAsRebuilt } from './succession.js';
 
 export interface Rebuilt {

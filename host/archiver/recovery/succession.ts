@@ -9,8 +9,8 @@
  */
 import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
-import type { AdoptDeps } from '../catalogue/adopt.js';
-import { takeOver } from '../catalogue/adopt.js';
+import type { AdoptDeps } from '../catalogue/enter_parts.js';
+import { takeOver } from '../catalogue/enter_parts.js';
 import { hasLease, ownerRecords } from '../catalogue/owner_record.js';
 import type { OwnerDeps } from '../catalogue/ownership.js';
 import { DRILL_TEXT, judgeParts, leaseText, noteRecovery, upgradeText, whyMountedHere, whyRetired }

@@ -11,10 +11,10 @@
 import { escapePath } from '../../env/os/path_bytes.js';
 import { publicError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
-import { ledgerIn } from '../catalogue/adopt.js';
 import { inHistoryOrder } from '../catalogue/tips.js';
 import type { Chain } from '../catalogue/chain.js';
 import type { ExcerptOptions } from '../catalogue/index/excerpt.js';
+import { ledgerIn } from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { currentRecord } from '../catalogue/records.js';
 import { Snapshot } from '../catalogue/snapshot.js';

@@ -18,7 +18,7 @@
  *     only if its ctime is the current one, if the inode has none of its own, or with `overwrite`.
  *     That is decided here, because restoring an entry changes the ctime of its directory
  */
-import { decodePath, encodePath } from '../../env/os/path_bytes.js';
+import { decodePath } from '../../env/os/path_bytes.js';
 import { joinSorted } from '../../util/join.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine, Link } from '../catalogue/line.js';
@@ -29,13 +29,13 @@ import type { SpillTable } from '../spill/spill_table.js';
 import { typeOf } from '../volume/file_type.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
-import { Directory, unless } from './directory.js';
+import { unless } from './directory.js';
 import { decodeNames, encodeNames } from './item_text.js';
 import type { SourceList } from './long_list.js';
 import type { Recovery } from './recovery.js';
 import type { Path } from './selection.js';
 import { SpillMap } from '../spill/spill_map.js';
-import type { TreeStat } from './tree.js';
+import type { TreeDirectory, TreeFileSystem, TreeStat } from './tree.js';
 import { inParent, splitPath as split } from './tree.js';
 
 const SLASH = Buffer.from('/');
@@ -90,6 +90,7 @@ interface SelectOptions {
   /** The repaired one, and its mount point. */
   volume: Volume;
   path: string;
+  fs: TreeFileSystem;
   overwrite: boolean;
   /** Gets the paths to restore. */
   sources: SourceList;
@@ -185,7 +186,7 @@ class Selector {
   private readonly moves: SpillTable;
 
   constructor(recovery: Recovery, private readonly snapshot: Snapshot,
-    private readonly root: Directory, private readonly inodes: Inodes,
+    private readonly root: TreeDirectory, private readonly inodes: Inodes,
     private readonly o: SelectOptions) {
     [this.existing, this.moves] = [recovery.newTable(), recovery.newTable()];
     this.result = { existing: readExisting(this.existing), moves: readMoves(this.moves),
@@ -308,7 +309,7 @@ class Selector {
 
 export async function selectListed(recovery: Recovery, snapshot: Snapshot,
   { inos, table }: SortedLosses, o: SelectOptions): Promise<Listed> {
-  await using root = await Directory.open(encodePath(o.path));
+  await using root = await o.fs.open(o.path);
   await using directories = new SpillMap<StoredLink>(recovery.spill);
   const [inodes, lines] = [new Inodes(inos, directories), recovery.newTable()];
   await inodes.read(snapshot, lines);

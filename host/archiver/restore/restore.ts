@@ -13,8 +13,8 @@ import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
 import type { Submounts } from '../../env/os/submounts.js';
 import { errnoError, publicError } from '../../observe/errors.js';
 import { inBatches } from '../../util/async.js';
-import { ledgerIn } from '../catalogue/adopt.js';
 import type { Chain } from '../catalogue/chain.js';
+import { ledgerIn } from '../catalogue/ledger_lines.js';
 import { isSafeName } from '../catalogue/line.js';
 import type { RemovedTree } from '../catalogue/removal.js';
 import { readLedger } from '../state/ledger.js';
@@ -281,8 +281,9 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   }
   await using selection = new Selection(recovery, snapshot, o.overwrite);
   await using lost = new SourceList(recovery.spill);
+  const { fileSystem: fs = realFileSystem } = o;
   const listed = losses === undefined || o.mount === null ? undefined : await selectListed(
-    recovery, snapshot, losses, { ...o.mount, overwrite: o.overwrite, sources: lost });
+    recovery, snapshot, losses, { ...o.mount, fs, overwrite: o.overwrite, sources: lost });
   const sources = listed === undefined ? o.sources : lost;
   await using merged =
     sources.length > (o.batchPaths ?? BATCH_PATHS) ? new MergedSteps(recovery) : null;
@@ -290,7 +291,6 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const { removed, common } =
     await selectAll(recovery, { ...o, sources }, selection, merged, report);
   recovery.isPartial &&= selection.hasTrees || listed !== undefined;
-  const { fileSystem: fs = realFileSystem } = o;
   const destination = await destinationOf(o, fs, selection, common);
   const { directory, top: above, rename } = destination;
   await using top = await fs.open(directory).catch(cannot('open', directory));

@@ -11,9 +11,9 @@
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { Gate, forEachLimit, inBatches } from '../../util/async.js';
 import type { U64Set } from '../../util/u64_set.js';
-import { importLedger } from '../catalogue/adopt.js';
 import type { SearchOptions, Wanted } from '../catalogue/earlier.js';
 import { findEarlier, findLedgers } from '../catalogue/earlier.js';
+import { importLedger } from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { Lineage } from '../catalogue/lineage.js';
 import { currentRecord, recordsOf, xattrMap } from '../catalogue/records.js';

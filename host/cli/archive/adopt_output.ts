@@ -1,107 +1,69 @@
 /**
  * What `adopt` and `takeover` print about an adoption, as text and as JSON.
  */
-import type { AdoptOptions, Adopted, MountedVolume, Newer, Recovery } from '../../archiver.js';
-import { QUARANTINE_DIR, catalogueText } from '../../archiver.js';
-import { counted } from '../../util/text.js';
+import type { AdoptListeners, Adoption } from '../../admin/operations/adopt.js';
+import { NEWER_TITLE, adoptionSummary, divergenceWarning, newerText, openTipWarning }
+  from '../../admin/operations/summaries.js';
+import type { Newer, Suspect } from '../../archiver.js';
+import { pathText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { bytesJson } from '../mounted.js';
-import { pathText } from './files.js';
-import { catalogueJson, countsText, openTipText, printFindings, tipsJson } from './recovery.js';
+import { catalogueJson, tipsJson } from './recovery.js';
 
-/** The JSON result lists at most this many files. */
-const PROBLEMS_MAX = 10_000;
+/** Each list of the JSON result has at most this many files. */
+const LISTED_FILES_MAX = 10_000;
 
-function summary({ chain, parts, containers, records, openTips }: Adopted): string {
-  if (chain !== null) {
-    return `Adopted the archive up to ${catalogueText({ chain })}: ${counted(parts, 'newer part')}`
-      + `, ${counted(containers, 'newer container')}, `
-      + `copies of ${counted(records, 'file')}.`;
-  }
-  if (containers + records > 0) {
-    return `Restored ${counted(containers, 'ledger')} and ${counted(records, 'record')}.`;
-  }
-  return `This volume owns its archive${openTips.length > 0 ? '' : '; there is nothing to adopt'}.`;
-}
-
-/** Prints all differences, and keeps the first for the JSON result. */
-class NewerList {
-  readonly counts = { created: 0, changed: 0, renamed: 0, deleted: 0 };
-  readonly first: object[] = [];
-
-  constructor(private readonly io: CommandIo) {}
-
-  readonly add = ({ kind, path, from }: Newer): void => {
-    if (this.first.length === 0) this.io.out('Newer in the archive than in this volume:');
-    this.io.out(`  ${kind}  ${from === undefined ? '' : `${pathText(from)} -> `}${pathText(path)}`);
-    this.counts[kind]++;
-    if (this.first.length >= PROBLEMS_MAX) return;
-    this.first.push({ kind, ...bytesJson('path', path), ...from && bytesJson('from', from) });
-  };
-}
-
-export class AdoptOutput {
-  readonly listeners: Pick<AdoptOptions, 'onNewer' | 'onSuspect' | 'onLoss'>;
+/** Prints all files, and keeps the first for the JSON result. */
+export class AdoptOutput implements AdoptListeners {
   private readonly problems: object[] = [];
   private readonly suspects: object[] = [];
   private suspectCount = 0;
-  private readonly newer: NewerList;
+  private readonly newer: object[] = [];
+  private readonly newerCounts = { created: 0, changed: 0, renamed: 0, deleted: 0 };
 
-  constructor(private readonly io: CommandIo, volume: MountedVolume,
-    private readonly recovery: Recovery) {
-    const { problems, suspects } = this;
-    this.newer = new NewerList(io);
-    this.listeners = {
-      onNewer: this.newer.add,
-      onSuspect: ({ path, ...rest }) => {
-        this.suspectCount++;
-        if (suspects.length < PROBLEMS_MAX) suspects.push({ ...bytesJson('path', path), ...rest });
-        recovery.err(`${pathText(path)}: ${rest.reason}`);
-      },
-      onLoss: async (ino, reason) => {
-        const [path = Buffer.from(`inode ${ino}`)] = await volume.paths(ino, 1);
-        if (problems.length < PROBLEMS_MAX) problems.push({ ...bytesJson('path', path), reason });
-        recovery.err(`${pathText(path)}: ${reason}`);
-      },
-    };
+  constructor(private readonly io: Pick<CommandIo, 'out' | 'err'>) {}
+
+  onNewer(newer: Newer): void {
+    const { kind, path, from } = newer;
+    if (this.newer.length === 0) this.io.out(NEWER_TITLE);
+    this.io.out(newerText(newer));
+
+    this.newerCounts[kind]++;
+    if (this.newer.length >= LISTED_FILES_MAX) return;
+    this.newer.push({ kind, ...bytesJson('path', path), ...from && bytesJson('from', from) });
+  }
+
+  onSuspect({ path, ...rest }: Suspect): void {
+    this.suspectCount++;
+    this.printProblem(this.suspects, path, rest);
+  }
+
+  onLoss(path: Buffer, reason: string): void {
+    this.printProblem(this.problems, path, { reason });
   }
 
   /** Prints the summary. @returns the JSON result */
-  finish(result: Adopted, rollForward: boolean): object {
-    const { io, newer, problems, recovery, suspectCount, suspects } = this;
-    const { chain, parts, containers, records, missingCopies, withoutData, rolledForward } = result;
-    if (chain !== null || rolledForward === null) io.out(summary(result));
-    if (missingCopies > 0) {
-      io.out(`Missing on the targets: ${counted(missingCopies, 'container object')}.`);
-    }
-    if (withoutData > 0) io.out(`Without data: ${counted(withoutData, 'offline file')}.`);
-    if (result.quarantined > 0) {
-      io.out(`In ${QUARANTINE_DIR}: ${counted(result.quarantined, 'file')}. `
-        + 'Delete that directory to free their space.');
-    }
-    if (rolledForward !== null) {
-      const { report } = rolledForward;
-      io.out(`Rolled forward to ${catalogueText(rolledForward)}: ${countsText(report)}.`);
-      if (rolledForward.isLate) {
-        io.out('This volume has a history of its own, so nothing was deleted or renamed.');
-      }
-      printFindings(io, recovery, report);
-    } else {
-      if (recovery.mayBeStale) io.out('Possibly outdated: newer catalogue parts may exist.');
-      if (rollForward) io.out('Nothing was rolled forward.');
-    }
-    for (const { number } of result.diverged) {
-      recovery.warn(`the histories have diverged: another volume wrote up to catalogue part ${
-        number} without this volume's changes`);
-    }
-    for (const tip of result.openTips) recovery.warn(openTipText(tip));
+  finish(adoption: Adoption, wantsRollForward: boolean): object {
+    const { io, newer, newerCounts, problems, suspectCount, suspects } = this;
+    const { chain, parts, containers, records, diverged, openTips, rolledForward } = adoption;
+
+    for (const line of adoptionSummary(adoption, wantsRollForward)) io.out(line);
+    for (const tip of diverged) io.err(divergenceWarning(tip));
+    for (const tip of openTips) io.err(openTipWarning(tip));
+
     return {
-      adopted: chain !== null, ...chain && { catalogue: catalogueJson(recovery, { chain }) }, parts,
-      containers, records, missing_copies: missingCopies, problem_count: withoutData, problems,
-      newer_counts: newer.counts, newer: newer.first, suspect_count: suspectCount, suspects,
-      diverged: tipsJson(result.diverged), open_tips: tipsJson(result.openTips),
-      quarantined: result.quarantined, ...rolledForward && { rolled_forward: {
-        catalogue: catalogueJson(recovery, rolledForward), ...rolledForward.report.toJson() } },
+      adopted: chain !== null, ...chain && { catalogue: catalogueJson(adoption, { chain }) }, parts,
+      containers, records, missing_copies: adoption.missingCopies,
+      problem_count: adoption.withoutData, problems, newer_counts: newerCounts, newer,
+      suspect_count: suspectCount, suspects, diverged: tipsJson(diverged),
+      open_tips: tipsJson(openTips), quarantined: adoption.quarantined,
+      ...rolledForward && { rolled_forward: {
+        catalogue: catalogueJson(adoption, rolledForward), ...rolledForward.report.toJson() } },
     };
+  }
+
+  private printProblem(list: object[], path: Buffer, facts: { reason: string }): void {
+    if (list.length < LISTED_FILES_MAX) list.push({ ...bytesJson('path', path), ...facts });
+    this.io.err(`${pathText(path)}: ${printable(facts.reason)}`);
   }
 }

@@ -13,9 +13,9 @@ import type { NamedFile } from '../../archiver.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
-import { bytesText, tableLines } from '../../util/text.js';
+import { bytesText, pathText, tableLines } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
-import { FileArguments, pathText } from './files.js';
+import { FileArguments } from './files.js';
 import { readAsUser, userView } from './ls.js';
 import { archiveCommand, isRoot, messageOf } from './session.js';
 

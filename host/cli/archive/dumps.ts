@@ -2,15 +2,16 @@
  * `scoutfs archive dumps`: lists or verifies the metadata dumps on the targets, or downloads one.
  */
 import * as fs from 'node:fs';
-import type { ListedDump, Recovery } from '../../archiver.js';
-import { State, fetchDump, listDumps, utcText, verifyDumps } from '../../archiver.js';
+import { storedPolicy } from '../../admin/operations/restore.js';
+import type { ListedDump } from '../../archiver.js';
+import { Recovery, State, fetchDump, listDumps, utcText, verifyDumps } from '../../archiver.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { errnoError } from '../../observe/errors.js';
 import { withDumpOutput } from '../../tools/dump/file.js';
 import { bytesText, counted, printable, tableLines } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
-import { openRecovery, openRecoveryFrom, storedPolicy } from './recovery.js';
+import { openRecoveryFrom, recoveryEffects, recoveryOptions } from './recovery.js';
 import { archiveCommand, openVolume } from './session.js';
 
 const LATEST = 'latest';
@@ -21,7 +22,8 @@ async function open(args: Args, io: CommandIo): Promise<Recovery> {
   if (path !== undefined) return openRecoveryFrom(args, io, path);
   await using volume = await openVolume(args);
   await using state = await State.open(volume);
-  return await openRecovery(args, io, await storedPolicy(state), (await state.archiveId()).id);
+  return await Recovery.open(recoveryEffects(io), await storedPolicy(state),
+    (await state.archiveId()).id, recoveryOptions(args, io));
 }
 
 const targetsOf = ({ copies }: ListedDump): string[] => copies.map(({ target }) => target.name);

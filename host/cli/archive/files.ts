@@ -13,7 +13,7 @@ import { Submounts } from '../../env/os/submounts.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { mapAhead } from '../../util/async.js';
-import { printable } from '../../util/text.js';
+import { pathText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { bytesJson, pathOf } from '../mounted.js';
 import type { Attributes, DirectoryReader } from './directory_reader.js';
@@ -30,10 +30,6 @@ interface Walk {
 
 function namedFile(path: Buffer, { ino, size, nlink }: Attributes, argument: number): NamedFile {
   return { path, ino, size, nlink, argument };
-}
-
-export function pathText(path: Buffer): string {
-  return printable(path.toString());
 }
 
 export class FileArguments {

@@ -8,6 +8,7 @@
  *   - the user sees no error that is not marked as public, and no count that includes hidden files
  */
 import { dirname } from 'node:path';
+import { storedPolicy } from '../../admin/operations/restore.js';
 import type { Call, RecoveryEffects, ServedTree, Source } from '../../archiver.js';
 import {
   CurrentPermissions, Directory, Frames, REQUEST_BYTES_MAX, Recovery, State, UserAccess,
@@ -28,7 +29,7 @@ import type { Args, CommandIo } from '../command.js';
 import { printDiff, printHistory } from './browse.js';
 import type { HistoryCommand, HistoryRequest, Terminal } from './history_client.js';
 import { USER_OPTIONS, USER_PATHS_MAX } from './history_client.js';
-import { recoveryEffects, storedPolicy } from './recovery.js';
+import { recoveryEffects } from './recovery.js';
 import { restoreAndPrint } from './restore.js';
 import { namesIn } from './sources.js';
 import { printVersions } from './versions.js';

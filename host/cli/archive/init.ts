@@ -1,12 +1,10 @@
 /**
- * `scoutfs archive init POLICY`: tests the targets, marks them as this archive's, and stores the
- * policy in the volume.
+ * `scoutfs archive init POLICY`: the options and the output of `admin/operations/init.ts`.
  */
-import { effectsOf } from '../../admin/archive/effects.js';
-import { checkPolicyFile, createFolders, readPolicyFile } from '../../admin/archive/policy_file.js';
-import { checkUninitialized, checksumWarnings, initArchive } from '../../archiver.js';
+import { readPolicyFile } from '../../admin/archive/policy_file.js';
+import { initVolume } from '../../admin/operations/init.js';
 import { startAgentUnit } from './agent_unit.js';
-import { publishingTargets } from './release_guard.js';
+import { hostOf } from './host.js';
 import { archiveCommand, openVolume } from './session.js';
 
 export const initCommand = archiveCommand({
@@ -17,19 +15,14 @@ export const initCommand = archiveCommand({
   run: async (args, io) => {
     const file = readPolicyFile(args.positional(0));
     await using volume = await openVolume(args);
-    const effects = effectsOf(volume, io);
-    await checkUninitialized(effects);
-    const warnings = await checkPolicyFile(file, volume, io);
-    createFolders(file.policy.targets);
+    const { archiveId: id, warnings } = await initVolume(hostOf(volume, io), file);
+
     const targets = file.policy.targets.map((target) => target.name);
-    const id = await publishingTargets(volume, targets, () => initArchive(effects, file));
-    const notes = await checksumWarnings(effects, file.policy);
-    for (const note of notes) effects.log.warn(note);
     io.out(targets.length === 0 ? 'Stored the policy. It has no targets, so nothing is archived.'
       : `Created archive ${id} on ${targets.join(', ')}.`);
     io.out(await startAgentUnit(volume.ident) ?? `Run 'scoutfs archive run' beside each mount to ${
       targets.length === 0 ? 'count quota usage' : 'copy, release and stage files'}.`);
-    io.result({ id, targets, warnings: [...warnings, ...notes] });
+    io.result({ id, targets, warnings });
     return 0;
   },
 });

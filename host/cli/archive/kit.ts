@@ -2,10 +2,11 @@
  * `scoutfs archive kit`: writes a recovery kit, tests one against the targets, or installs its
  * files on this host.
  */
-import { installKit, readIdentities, readKit, saveKit, withSpareAdvice }
-  from '../../admin/kit/kit_file.js';
+import { installKit, readIdentities, readKit, saveKit } from '../../admin/kit/kit_file.js';
 import type { Kit } from '../../admin/kit/kit_format.js';
-import { checkAccess, utcText } from '../../archiver.js';
+import { openKitTargets } from '../../admin/operations/host.js';
+import { accessText, kitTitle } from '../../admin/operations/summaries.js';
+import { checkAccess } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -13,21 +14,17 @@ import { printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { snakeCase } from '../json_keys.js';
-import { openRecovery } from './recovery.js';
+import { recoveryEffects } from './recovery.js';
 import { archiveCommand, withArchive } from './session.js';
 
-async function check(args: Args, io: CommandIo, kit: Kit): Promise<number> {
-  await using recovery = await openRecovery(args, io, kit.policy, kit.archiveId, kit);
+async function check(io: CommandIo, kit: Kit): Promise<number> {
+  await using recovery = await openKitTargets(recoveryEffects(io, kit), kit);
   const targets = await checkAccess(recovery);
   recovery.progress.stop();
+
   const { archive } = recovery.store;
-  io.out(`Recovery kit of archive ${printable(archive)}, written ${utcText(kit.createdMs)}.`);
-  for (const { target, partMs, problem } of targets) {
-    io.out(printable(problem !== null ? withSpareAdvice(kit, problem) : `target ${target}: ${
-      partMs === null ? 'reachable, but it has no catalogue yet; check again once the agent has '
-        + 'written its first part'
-        : `the kit reads its catalogue of ${utcText(partMs)}`}`));
-  }
+  io.out(kitTitle(kit, archive));
+  for (const access of targets) io.out(accessText(kit, access));
 
   const outdated = recovery.outdated !== null;
   io.result(snakeCase({ archive, createdMs: kit.createdMs, targets, outdated }) as object);
@@ -64,7 +61,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   if (modes.filter(Boolean).length > 1) {
     throw new UsageError('give only one of --check, --install and --identity');
   }
-  if (args.flag('check')) return check(args, io, readKit(path, io));
+  if (args.flag('check')) return check(io, readKit(path, io));
   if (args.flag('install')) return install(io, readKit(path, io));
   if (path === '-' && io.json) throw new UsageError('--json cannot be used with FILE -');
   const spare = identities.flatMap((each) => readIdentities(each, io));

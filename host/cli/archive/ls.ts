@@ -14,12 +14,12 @@ import {
 } from '../../archiver.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { mapAhead } from '../../util/async.js';
-import { bytesText, printable } from '../../util/text.js';
+import { bytesText, pathText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { bytesJson, printAll } from '../mounted.js';
 import { HISTORY_OPTIONS, listHistory, wantsHistory } from './browse.js';
-import { FileArguments, pathText } from './files.js';
+import { FileArguments } from './files.js';
 import { untilText } from './pin.js';
 import { archiveCommand, isRoot, messageOf, withArchive } from './session.js';
 

@@ -12,7 +12,7 @@ import { lookUpIds } from '../../env/os/id_names.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { errnoError } from '../../observe/errors.js';
 import { inBatches } from '../../util/async.js';
-import { bytesText, counted, printable, tableLines } from '../../util/text.js';
+import { bytesText, counted, pathText, printable, tableLines } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { snakeCase } from '../json_keys.js';
@@ -20,7 +20,7 @@ import { bytesJson, pathOf, printAll } from '../mounted.js';
 import { callAgent } from './agent_call.js';
 import type { SendBatch } from './file_batches.js';
 import { applyToFiles, batchesOf, runInAgent, runOnFiles, toAgent } from './file_batches.js';
-import { FileArguments, pathText } from './files.js';
+import { FileArguments } from './files.js';
 import { amountText, archiveCommand, isRoot, withArchive, withProgress } from './session.js';
 
 const ROOT = { uid: 0, gid: 0, groups: [0] };

@@ -5,6 +5,8 @@
 import { effectsOf } from '../../admin/archive/effects.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from '../../admin/archive/policy_file.js';
 import { outdatedKitText } from '../../admin/kit/kit_file.js';
+import { holdText, keepChangeText } from '../../admin/operations/keep_text.js';
+import { publishingTargets } from '../../admin/operations/no_targets.js';
 import {
   Context, NOT_INITIALIZED, checkPolicyChange, checksumWarnings, dryRun, keepChange, keepInForce,
   newTargets, storePolicy,
@@ -14,8 +16,6 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { bytesText, printable } from '../../util/text.js';
 import type { CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
-import { holdText, keepChangeText } from './keep_text.js';
-import { publishingTargets } from './release_guard.js';
 import { amountText, archiveCommand, openVolume, withArchive, withProgress } from './session.js';
 
 function ruleText({ copies, release, ...conditions }: Rule): string {

@@ -2,18 +2,20 @@
  * What the commands `restore`, `rebuild` and `adopt` share: their options, the real effects of a
  * `Recovery`, and the parts of their output.
  */
+import type { ToolIo } from '../../admin/io.js';
 import { readPolicyOrKit } from '../../admin/kit/kit_file.js';
 import type { Kit } from '../../admin/kit/kit_format.js';
-import type { Chain, Policy, RecoveryEffects, Report, State } from '../../archiver.js';
-import { Recovery, numberOfId, openTarget, parseDuration, parsePolicy, tipText }
-  from '../../archiver.js';
+import type { CatalogueFacts } from '../../admin/operations/catalogue_facts.js';
+import { openKitTargets } from '../../admin/operations/host.js';
+import type { Chain, PartName, RecoveryEffects, RecoveryOptions } from '../../archiver.js';
+import { Recovery, numberOfId, openTarget, parseDuration } from '../../archiver.js';
 import { realPipeline } from '../../env/pipeline/real.js';
 import { nowMs } from '../../observe/archive/stored.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
 import { parseDate } from '../../env/calendar.js';
 import { realScratch } from '../../env/scratch.js';
-import { bytesText, counted, printable } from '../../util/text.js';
+import { printable } from '../../util/text.js';
 import type { Args, CommandIo, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { startProgress } from '../progress.js';
@@ -31,18 +33,7 @@ export const ADOPT_GAPS_OPTION: OptionSpec = { ...GAPS_OPTION,
 export const INTERIM_ADVICE = 'Nothing that this volume has inherited is deleted. If the original '
   + "volume is gone for good, run 'scoutfs archive takeover'.";
 
-export interface Tip {
-  number: number;
-  timeMs: number;
-}
-
-export function openTipText(tip: Tip): string {
-  return `this volume lacks changes of ${tipText(tip)}, so nothing old expires: add them with `
-    + "'scoutfs archive adopt --roll-forward', or give them up with "
-    + "'scoutfs recover --discard MOUNT'";
-}
-
-export function tipsJson(tips: readonly Tip[]): object[] {
+export function tipsJson(tips: readonly PartName[]): object[] {
   return tips.map(({ number, timeMs }) => ({ part: number, time_ms: timeMs }));
 }
 
@@ -59,12 +50,8 @@ export function parseAt(text: string, now: number, name = '--at'): number {
     + '2026-01-31T12:00:00Z), seconds since 1970 (@1769860800) or an age (2h, 3d)');
 }
 
-export async function storedPolicy(state: State): Promise<Policy> {
-  return parsePolicy(Buffer.from(await state.policyText()), 'the stored policy');
-}
-
 /** @param kit its keys are used in place of the host's, and stay in memory */
-export function recoveryEffects(io: CommandIo, kit: Kit | null = null): RecoveryEffects {
+export function recoveryEffects(io: ToolIo, kit?: Kit): RecoveryEffects {
   const givenFiles = new Map(kit?.files.map(({ name, text }) => [name, text]));
   const readSecret = async (path: string): Promise<string> =>
     givenFiles.get(path) ?? await realCodecIo.readSecret(path);
@@ -77,50 +64,27 @@ export function recoveryEffects(io: CommandIo, kit: Kit | null = null): Recovery
   };
 }
 
-/**
- * @param archiveId null to take it from the targets
- * @param revision for a kit whose installed files are used
- */
-export async function openRecovery(args: Args, io: CommandIo, policy: Policy,
-  archiveId: string | null, kit: Kit | null = null, revision = kit?.revision): Promise<Recovery> {
+export function recoveryOptions(args: Args, io: CommandIo):
+Pick<RecoveryOptions, 'atMs' | 'allowGaps' | 'onlyConsistent'> {
   const at = args.value('at');
-  const atMs = at === undefined ? undefined : parseAt(at, nowMs(io.env.clock));
-  const allowGaps = args.flag('allow-gaps');
-  return Recovery.open(recoveryEffects(io, kit), policy, archiveId,
-    { atMs, revision, allowGaps, onlyConsistent: args.flag('consistent') });
+  return {
+    atMs: at === undefined ? undefined : parseAt(at, nowMs(io.env.clock)),
+    allowGaps: args.flag('allow-gaps'),
+    onlyConsistent: args.flag('consistent'),
+  };
 }
 
 /** Opens the targets of a policy file or a recovery kit. It changes nothing on this host. */
 export function openRecoveryFrom(args: Args, io: CommandIo, path: string): Promise<Recovery> {
   const { policy, kit } = readPolicyOrKit(path, io);
-  return openRecovery(args, io, policy, kit?.archiveId ?? null, kit);
+  const options = recoveryOptions(args, io);
+
+  return kit === null ? Recovery.open(recoveryEffects(io), policy, null, options)
+    : openKitTargets(recoveryEffects(io, kit), kit, options);
 }
 
-export function catalogueJson({ store, mayBeStale }: Recovery, { chain }: { chain: Chain }):
-object {
+export function catalogueJson({ unreachable, mayBeStale }: CatalogueFacts,
+  { chain }: { chain: Chain }): object {
   return { part: chain.head.number, time_ms: chain.head.timeMs, gaps: chain.gaps.map(numberOfId),
-    complete: chain.complete, unreachable: store.unreachable, may_be_stale: mayBeStale };
-}
-
-/** The last lines of the output; the files are named on standard error. */
-export function printFindings(io: CommandIo, recovery: Recovery, report: Report): void {
-  const { inconsistentCount, olderCount, problemCount } = report;
-  if (olderCount > 0) io.out(`Older than their last change: ${counted(olderCount, 'file')}.`);
-  if (inconsistentCount > 0) {
-    io.out(`Possibly inconsistent: ${counted(inconsistentCount, 'file')}.`);
-  }
-  if (problemCount > 0) io.out(`Incomplete: ${counted(problemCount, 'problem')}.`);
-  if (recovery.mayBeStale) io.out('Possibly outdated: newer catalogue parts may exist.');
-}
-
-export function countsText({ counts }: Report): string {
-  const { files, directories, other, hard_links: links, unchanged, bytes, corrected } = counts;
-  return [
-    `${counted(files, 'file')} (${bytesText(Number(bytes))})`,
-    ...directories > 0 ? [counted(directories, 'directory', 'directories')] : [],
-    ...other > 0 ? [counted(other, 'symlink or special file', 'symlinks or special files')] : [],
-    ...links > 0 ? [counted(links, 'hard link')] : [],
-    ...unchanged > 0 ? [`${unchanged} already there`] : [],
-    ...corrected > 0 ? [`attributes of ${corrected} corrected`] : [],
-  ].join(', ');
+    complete: chain.complete, unreachable, may_be_stale: mayBeStale };
 }

@@ -2,17 +2,14 @@
  * Keeps `scoutfs release` from freeing the only copy of a file on a volume that `scoutfs archive`
  * manages. It judges a file as `archive ls` does: by its record, and for root also by the ledgers.
  * It contacts no target.
- *
- * A policy without targets leaves archiving to another agent. Only root can read the policy, so
- * the xattr `NO_TARGETS` of the root directory shows that to other users. Its value is the inode
- * number of the state directory, so that it does not apply to a later archive.
  */
 import { lstat, readlink } from 'node:fs/promises';
+import { NO_TARGETS } from '../../admin/operations/no_targets.js';
 import type { ArchiveFile } from '../../api/file.js';
 import { openFile } from '../../api/open.js';
-import type { Inode, MountedVolume } from '../../archiver.js';
+import type { Inode } from '../../archiver.js';
 import {
-  LedgerCache, MountedInode, NOT_INITIALIZED, ON_ROOT, ROOT_INO, STATE_DIR, inspect, protectionOf,
+  LedgerCache, MountedInode, NOT_INITIALIZED, ROOT_INO, STATE_DIR, inspect, protectionOf,
   readConflict, readPins, readRecords, recordName, whyPinned,
 } from '../../archiver.js';
 import type { MountEntry } from '../../env/os/mount_table.js';
@@ -24,21 +21,6 @@ import { printable, shellWord } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { userView } from './ls.js';
 import { isRoot, messageOf, withArchive } from './session.js';
-
-const NO_TARGETS = ON_ROOT.noTargets.xattr;
-
-/** Runs `store`, which stores a policy. `NO_TARGETS` is never set while the policy has targets. */
-export async function publishingTargets<T>(volume: MountedVolume, targets: readonly unknown[],
-  store: () => Promise<T>): Promise<T> {
-  await using root = await volume.open(ROOT_INO);
-  if (targets.length > 0 && await root?.getXattr(NO_TARGETS)) await root?.removeXattr(NO_TARGETS);
-  const result = await store();
-  if (targets.length > 0) return result;
-  await using state = await volume.openPath(STATE_DIR);
-  if (state !== null) await root?.setXattr(NO_TARGETS, Buffer.from(`${state.ino}`));
-  await volume.sync();
-  return result;
-}
 
 /** The caller keeps `file` open, and closes it. */
 function inodeOf(file: ArchiveFile): Promise<Inode> {

@@ -8,10 +8,10 @@ import type { Context, NamedFile, Side } from '../../archiver.js';
 import { encodePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
-import { counted, printable } from '../../util/text.js';
+import { counted, pathText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
-import { FileArguments, pathText } from './files.js';
+import { FileArguments } from './files.js';
 import { archiveCommand, messageOf, withArchive } from './session.js';
 
 /** The new file is private, and is removed unless all of it was checked. */

@@ -1,23 +1,23 @@
 /**
- * `scoutfs archive restore`: writes files and directory trees from the targets. This file has
- * the options and the output; the rest is in `archiver/restore/restore.ts`.
+ * `scoutfs archive restore`: the options and the output of `admin/operations/restore.ts`.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
-import type { ListedLoss, Recovery, RestoreOptions } from '../../archiver.js';
-import {
-  AgentWatch, Context, DEFAULT_TUNING, State, catalogueText, missingDrives, restore, utcText,
-  withDrives,
-} from '../../archiver.js';
+import { readLosses } from '../../admin/loss_lines.js';
+import type { RestoredFiles } from '../../admin/operations/restore.js';
+import { restoreFiles, restoreLosses } from '../../admin/operations/restore.js';
+import { countsText, lossSummary, restoreDetails } from '../../admin/operations/summaries.js';
+import type { Recovery, RestoreOptions } from '../../archiver.js';
+import { catalogueText } from '../../archiver.js';
 import { escapePath } from '../../env/os/path_bytes.js';
 import { counted } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { UsageError } from '../command.js';
 import { needsAgent, runThroughAgent } from './history_client.js';
-import {
-  AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, catalogueJson, countsText, printFindings,
-} from './recovery.js';
-import { readLosses, readPaths } from './restore_input.js';
-import { archiveCommand } from './session.js';
+import { hostOf } from './host.js';
+import { AT_OPTION, CONSISTENT_OPTION, GAPS_OPTION, catalogueJson, recoveryOptions }
+  from './recovery.js';
+import { readPaths } from './restore_input.js';
+import { archiveCommand, openVolume } from './session.js';
 import type { Mount } from './sources.js';
 import { LITERAL_OPTION, POLICY_OPTION, withSourceList, withSources } from './sources.js';
 
@@ -40,51 +40,25 @@ function pathsOf(args: Args): string[] | AsyncGenerator<string, void> {
   })();
 }
 
-type Restored = Awaited<ReturnType<typeof restore>>;
+function placeOf(mount: Mount | null): Pick<RestoreOptions, 'mount'> & Partial<RestoreOptions> {
+  if (mount?.remote === undefined) return { mount };
 
-async function checkDrives({ effects: { clock }, pool, warnAnyUser }: Recovery,
-  mount: Mount | null): Promise<void> {
-  await using state = mount && await State.open(mount.volume);
-  const agentWatch = new AgentWatch(clock);
-  const ctx = mount && state && { volume: mount.volume, state, agentWatch, tuning: DEFAULT_TUNING };
-  withDrives(pool.all, await missingDrives(pool, ctx), warnAnyUser);
-}
-
-async function restoreWithFlags(args: Args, io: CommandIo, recovery: Recovery, mount: Mount | null,
-  o: Pick<RestoreOptions, 'sources' | 'losses' | 'isList'>): Promise<Restored> {
-  if (!args.flag('released')) await checkDrives(recovery, mount);
-  await using released = mount !== null && args.flag('released')
-    ? await Context.open(effectsOf(mount.volume, io)) : undefined;
+  const { fileSystem, path, subtree } = mount.remote;
   // A user's list is bounded, and merging batches would combine directories of different times.
-  const where = mount?.remote === undefined ? { mount } : { fileSystem: mount.remote.fileSystem,
-    mount: { ...mount, path: mount.remote.path }, subtree: mount.remote.subtree,
-    batchPaths: Infinity };
-  const result = await restore(recovery,
-    { ...o, ...where, released, to: args.value('to'), overwrite: args.flag('overwrite') });
-  recovery.progress.stop();
-  return result;
-}
-
-function printDetails(args: Args, io: CommandIo, { removed, report: { counts } }: Restored): void {
-  if (args.flag('released') && counts.files > 0) {
-    io.out(`Created as released: ${counts.released} of ${counted(counts.files, 'file')}.`);
-  }
-  for (const { path, before, leftOut } of removed) {
-    const { deleted = 0, moved = 0 } = leftOut ?? {};
-    io.out(`${escapePath(path)} includes what was deleted after ${utcText(before.timeMs)}, `
-      + 'when its removal began.');
-    if (deleted + moved === 0) continue;
-    io.out(`Left out: ${counted(deleted, 'name')} deleted earlier, ${moved} moved elsewhere; `
-      + 'choose another time with --at.');
-  }
+  return { mount: { ...mount, path }, fileSystem, subtree, batchPaths: Infinity };
 }
 
 export async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recovery,
   sources: RestoreOptions['sources'], mount: Mount | null,
-  onRestored?: (result: Restored) => void): Promise<number> {
+  onRestored?: (result: RestoredFiles) => void): Promise<number> {
   const isList = sources.length !== 1 || args.value('files-from') !== undefined;
-  const result = await restoreWithFlags(args, io, recovery, mount, { sources, isList });
+  const isReleased = args.flag('released');
+  const result = await restoreFiles(recovery, {
+    ...placeOf(mount), sources, isList, to: args.value('to'), overwrite: args.flag('overwrite'),
+    released: mount !== null && isReleased ? effectsOf(mount.volume, io) : undefined,
+  });
   onRestored?.(result);
+
   const { destination, report } = result;
   io.out(`Restored ${isList ? `${counted(sources.length, 'path')} below ` : ''}${
     escapePath(destination)} from ${catalogueText(result)}: ${countsText(report)}.`);
@@ -92,39 +66,31 @@ export async function restoreAndPrint(args: Args, io: CommandIo, recovery: Recov
     io.out('Note: a directory that still exists, or was created again, is restored without the '
       + 'files that were deleted from it; name those files, or choose a time with --at.');
   }
-  printDetails(args, io, result);
-  printFindings(io, recovery, report);
-  io.result({ destination, catalogue: catalogueJson(recovery, result), ...report.toJson(),
+  for (const line of restoreDetails(result, isReleased)) io.out(line);
+
+  io.result({ destination, catalogue: catalogueJson(result, result), ...report.toJson(),
     deleted_directories: result.removed.map(({ path, before, leftOut }) => ({ path,
       part: before.number, time_ms: before.timeMs, deleted_earlier: leftOut?.deleted,
       moved: leftOut?.moved })) });
   return result.status;
 }
 
-function lossesOf(args: Args, path: string): AsyncIterable<ListedLoss> {
+async function restoreFromReport(args: Args, io: CommandIo, path: string): Promise<number> {
   if (args.rest().length > 0
     || ['files-from', 'to', 'policy'].some((option) => args.value(option) !== undefined)) {
     throw new UsageError('--from-report restores in place; omit PATH, --files-from, --to and '
       + '--policy');
   }
-  return readLosses(path);
-}
 
-async function restoreLosses(args: Args, io: CommandIo, recovery: Recovery,
-  losses: AsyncIterable<ListedLoss>, mount: Mount | null): Promise<number> {
-  const result =
-    await restoreWithFlags(args, io, recovery, mount, { sources: [], losses, isList: true });
+  await using volume = await openVolume(args);
+  const options = { ...recoveryOptions(args, io), overwrite: args.flag('overwrite'),
+    isReleased: args.flag('released') };
+  const result = await restoreLosses(hostOf(volume, io), readLosses(path), options);
+
   const { destination, report, listed: { updated, left } = { updated: 0, left: [] } } = result;
-  io.out(`Restored from ${catalogueText(result)}: ${countsText(report)}${
-    updated === 0 ? '' : `, attributes or names of ${counted(updated, 'inode')}`}.`);
-  if (left.length > 0) {
-    io.out(`Left as they are: ${counted(left.length, 'listed inode')}; --json has their numbers.${
-      args.flag('overwrite') ? '' : ' --overwrite replaces the outdated and unverified ones.'}`);
-  }
-  printDetails(args, io, result);
-  printFindings(io, recovery, report);
+  for (const line of lossSummary(result, options)) io.out(line);
   io.result({
-    destination, catalogue: catalogueJson(recovery, result), ...report.toJson(), updated, left,
+    destination, catalogue: catalogueJson(result, result), ...report.toJson(), updated, left,
   });
   return result.status;
 }
@@ -132,11 +98,8 @@ async function restoreLosses(args: Args, io: CommandIo, recovery: Recovery,
 async function run(args: Args, io: CommandIo): Promise<number> {
   if (needsAgent(args)) return runThroughAgent('restore', args, io, pathsOf(args));
   const reportPath = args.value('from-report');
-  if (reportPath !== undefined) {
-    const losses = lossesOf(args, reportPath);
-    return withSources(args, io, [],
-      (recovery, _, mount) => restoreLosses(args, io, recovery, losses, mount));
-  }
+  if (reportPath !== undefined) return restoreFromReport(args, io, reportPath);
+
   if (args.value('policy') !== undefined && args.flag('released')) {
     throw new UsageError('--released needs the mounted volume; omit --policy');
   }

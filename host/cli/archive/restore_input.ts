@@ -1,18 +1,14 @@
 /**
- * Streams the inputs of `restore --files-from` and `--from-report`, from a file or standard input.
+ * Streams the paths of `restore --files-from`, from a file or standard input.
  *
  * Invariant: a list of paths with a NUL is split only there, so its paths can contain any newline.
  * Only a list without one, or UTF-16 text, is split into lines.
  */
-import { createReadStream } from 'node:fs';
-import type { ListedLoss } from '../../archiver.js';
-import { cannot } from '../../archiver.js';
-import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
+import type { Chunks } from '../../admin/input_records.js';
+import { BAD_INPUT, badInput, readInput, splitRecords } from '../../admin/input_records.js';
+import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { UsageError } from '../command.js';
-import type { Chunks } from '../input_records.js';
-import { BAD_INPUT, badInput, splitRecords } from '../input_records.js';
-import { parseLosses } from '../loss_lines.js';
 
 const NUL = 0;
 const NEWLINE = 0x0a;
@@ -22,15 +18,6 @@ const UTF16_BY_BOM = new Map([['fffe', 'utf-16le'], ['feff', 'utf-16be']]);
 const PATH_BYTES_MAX = 1 << 20;
 /** More consecutive empty entries are a hole in the file, or /dev/zero. */
 const EMPTY_ENTRIES_MAX = 4096;
-
-async function* readInput(path: string): AsyncGenerator<Buffer, void> {
-  try {
-    const stream = path === '-' ? process.stdin : createReadStream(encodePath(path));
-    yield* stream as AsyncIterable<Buffer>;
-  } catch (e) {
-    cannot('read', path)(e);
-  }
-}
 
 /** @returns at least the bytes up to the first NUL, unless no path can be that long */
 async function readHead(input: AsyncIterator<Buffer, void>): Promise<Buffer> {
@@ -122,16 +109,5 @@ export async function* readPaths(list: string): AsyncGenerator<string, void> {
       + 'give one path per line, or end each path with one NUL');
   } finally {
     await input.return();
-  }
-}
-
-export async function* readLosses(path: string): AsyncGenerator<ListedLoss> {
-  try {
-    yield* parseLosses(readInput(path));
-  } catch (e) {
-    const { code, message } = asScoutfsError(e);
-    if (code !== BAD_INPUT) throw e;
-    throw new UsageError(
-      `${escapePath(path)} is not a report: ${message}; give the whole output of the repair`);
   }
 }

@@ -53,6 +53,18 @@ export function deletionLog(io: CommandIo): (line: string) => void {
   return (line) => { io.err(`scoutfs: archive: ${printable(line)}`); };
 }
 
+function adviseOnReadOnly(e: unknown): never {
+  const { errno, message } = asScoutfsError(e);
+  throw errno === 'EROFS' ? errnoError(errno, `${message}: use a read-write mount`) : e;
+}
+
+/** Opens the volume of `-p PATH` or of `path`, runs `fn`, and closes it. */
+export async function withVolume<T>(args: Args, fn: (volume: MountedVolume) => Promise<T>,
+  path?: string): Promise<T> {
+  await using volume = await openVolume(args, path);
+  return await fn(volume).catch(adviseOnReadOnly);
+}
+
 /** Opens volume and archive, runs `fn`, and closes them. */
 export async function withArchive<T>(args: Args, io: CommandIo,
   fn: (ctx: Context, volume: MountedVolume) => Promise<T>,
@@ -62,10 +74,7 @@ Promise<T> {
   const { log, logDeletion, mode = 'command' } = o;
   await using ctx = await Context.open(
     { ...effectsOf(volume, io, log), ...logDeletion && { logDeletion } }, { mode });
-  return await fn(ctx, volume).catch((e: unknown) => {
-    const { errno, message } = asScoutfsError(e);
-    throw errno === 'EROFS' ? errnoError(errno, `${message}: use a read-write mount`) : e;
-  });
+  return await fn(ctx, volume).catch(adviseOnReadOnly);
 }
 
 /** Runs `work` with a progress line on a terminal; `show` is called a few times per second. */

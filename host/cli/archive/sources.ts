@@ -4,21 +4,20 @@
  */
 import * as fs from 'node:fs/promises';
 import { basename, dirname, isAbsolute, join, relative, resolve as absolute } from 'node:path';
-import {
-  DEFAULT_TUNING, SourceList, State, StateFiles, endsInSlash, isDirectory, numberOfId, unless,
-} from '../../archiver.js';
+import { withStoredTargets } from '../../admin/operations/restore.js';
+import { DEFAULT_TUNING, SourceList, endsInSlash, isDirectory, unless } from '../../archiver.js';
 import type {
   MountedVolume, Recovery, RestoreOptions, Source, TreeFileSystem,
 } from '../../archiver.js';
 import { isScoutfs, mountOf, mountTable } from '../../env/os/mount_table.js';
 import { decodePath, encodePath, escapePath, realPath } from '../../env/os/path_bytes.js';
-import { Submounts } from '../../env/os/submounts.js';
 import { realScratch } from '../../env/scratch.js';
 import { errnoError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import type { Args, CommandIo, OptionSpec } from '../command.js';
 import { pathOf } from '../mounted.js';
-import { openRecovery, openRecoveryFrom, storedPolicy } from './recovery.js';
+import { hostOf } from './host.js';
+import { openRecoveryFrom, recoveryOptions } from './recovery.js';
 import { openVolume } from './session.js';
 
 const PATHS_PARALLEL = 16;
@@ -105,13 +104,6 @@ Promise<Source> {
   return { ...source, literal: written.names, symlinkDepth: written.existing + 1 };
 }
 
-/** The number of the newest catalogue part that the volume has written. */
-async function writtenPart(volume: MountedVolume): Promise<number | null> {
-  await using files = await unless(StateFiles.open(volume), 'ENOENT');
-  const state = files && await unless(files.read(), 'EUCLEAN');
-  return state?.head == null ? null : numberOfId(state.head);
-}
-
 /** @param first the path that selects the volume, without `-p` */
 export async function volumePathOf(args: Args, first: string | undefined): Promise<string> {
   if (args.flag('path') || first === undefined) return pathOf(args);
@@ -162,10 +154,7 @@ async function withResolved<S, T>(args: Args, io: CommandIo, first: string | und
   }
   await using volume = await openVolume(args, await volumePathOf(args, first));
   const sources = await collect(await resolverFor(args, volume.root));
-  await using state = await State.open(volume);
-  const mount = { volume, path: volume.root.path, written: await writtenPart(volume),
-    submounts: Submounts.below(volume.root.path) };
-  await using recovery =
-    await openRecovery(args, io, await storedPolicy(state), (await state.archiveId()).id);
-  return await use(recovery, sources, mount);
+  const host = hostOf(volume, io);
+  return await withStoredTargets(host, recoveryOptions(args, io),
+    (recovery, written) => use(recovery, sources, { ...host.tree(), volume, written }));
 }

@@ -4,17 +4,16 @@
  * A terminal gets the verdict first, and the details only with --verbose.
  */
 import { outdatedKitText } from '../../admin/kit/kit_file.js';
+import { holdText } from '../../admin/operations/keep_text.js';
+import { openTipAdvice } from '../../admin/operations/summaries.js';
 import { DIFFERS, StatusReader, jumpText } from '../../archiver.js';
 import type { ArchiveStatus, Heartbeat, TargetStatus } from '../../archiver.js';
 import { precisionText, recoveryText } from '../../observe/archive/agent_report.js';
 import { PASS_REMEDIES, progressText, tooSlowText } from '../../observe/archive/passes.js';
 import { silentLog } from '../../observe/log.js';
-import { ageText, bytesText, counted, printable } from '../../util/text.js';
+import { ageText, bytesText, counted, pathText, printable } from '../../util/text.js';
 import { bytesJson } from '../mounted.js';
 import { snakeCase } from '../json_keys.js';
-import { pathText } from './files.js';
-import { holdText } from './keep_text.js';
-import { openTipText } from './recovery.js';
 import { amountText, archiveCommand, withArchive, withProgress } from './session.js';
 import { LABEL_WIDTH, hasStalledFeed, verdictLines } from './status_verdict.js';
 
@@ -65,7 +64,7 @@ export function problemsOf(s: ArchiveStatus): string[] {
   const reporters = alive.length > 0 || s.lastOnce === null ? alive : [s.lastOnce];
   return [...new Set([
     ...s.owner?.owned === false ? [s.owner.reason] : [],
-    ...s.openTips.map(({ part, timeMs }) => openTipText({ number: part, timeMs })),
+    ...s.openTips.map(({ part, timeMs }) => openTipAdvice({ number: part, timeMs })),
     ...s.lost.containers === 0 ? [] : [`${counted(s.lost.containers, 'container')} (${
       bytesText(s.lost.bytes)}) without any good copy: find the files with 'scoutfs archive ls'`],
     ...fileProblems(s.noData.files, s.noData.examples, (path) => `${path} has no data: it is `

@@ -1,13 +1,34 @@
 /**
- * `scoutfs archive takeover`: makes this volume the owner of its archive, with the right to delete.
- * The steps are in `archiver/recovery/takeover.ts`.
+ * `scoutfs archive takeover`: the options and the output of `admin/operations/takeover.ts`.
  */
-import { Directory, keepChange, keepInForce, takeOverArchive } from '../../archiver.js';
+import { openTipWarning } from '../../admin/operations/summaries.js';
+import { takeOverVolume } from '../../admin/operations/takeover.js';
+import type { MountedVolume } from '../../archiver.js';
+import type { Args, CommandIo } from '../command.js';
 import { AdoptOutput } from './adopt_output.js';
 import { startAgentUnit } from './agent_unit.js';
-import { holdText, keepChangeText } from './keep_text.js';
-import { ADOPT_GAPS_OPTION, openRecovery, openTipText, tipsJson } from './recovery.js';
-import { archiveCommand, withArchive } from './session.js';
+import { hostOf } from './host.js';
+import { ADOPT_GAPS_OPTION, tipsJson } from './recovery.js';
+import { archiveCommand, withVolume } from './session.js';
+
+async function run(args: Args, io: CommandIo, volume: MountedVolume): Promise<number> {
+  const options = { force: args.flag('force'), allowGaps: args.flag('allow-gaps') };
+  const output = new AdoptOutput(io);
+  const { status, isChanged, adoption, openTips } =
+    await takeOverVolume(hostOf(volume, io), options, output);
+
+  const json = adoption && output.finish(adoption, false);
+  const deletion = openTips.length > 0 ? 'All other volumes only read and stage.'
+    : "What it does not need is deleted after 'keep', and all other volumes only read and stage.";
+  io.out(isChanged ? `This volume now owns the archive. ${deletion}`
+    : 'This volume owns its archive.');
+  for (const tip of adoption === null ? openTips : []) io.err(openTipWarning(tip));
+
+  const agent = await startAgentUnit(volume.ident);
+  if (agent !== null) io.out(agent);
+  io.result({ changed: isChanged, adoption: json, open_tips: tipsJson(openTips) });
+  return status;
+}
 
 export const takeoverCommand = archiveCommand({
   name: 'takeover',
@@ -18,25 +39,5 @@ export const takeoverCommand = archiveCommand({
     ADOPT_GAPS_OPTION,
   ],
   printsAdvice: true,
-  run: (args, io) => withArchive(args, io, async (ctx, volume) => {
-    await using recovery = await openRecovery(args, io, ctx.policy, ctx.archive.id);
-    await using root = await Directory.open(volume.root.self);
-    const output = new AdoptOutput(io, volume, recovery);
-    const { isChanged, adopted, openTips } = await takeOverArchive(ctx, recovery,
-      { ...output.listeners, root, allowGaps: args.flag('allow-gaps'), force: args.flag('force') });
-    recovery.progress.stop();
-    const adoption = adopted && output.finish(adopted, false);
-    const deletion = openTips.length > 0 ? 'All other volumes only read and stage.'
-      : "What it does not need is deleted after 'keep', and all other volumes only read and stage.";
-    io.out(isChanged ? `This volume now owns the archive. ${deletion}`
-      : 'This volume owns its archive.');
-    for (const tip of adopted === null ? openTips : []) recovery.warn(openTipText(tip));
-    const [change, { hold }] = [await keepChange(ctx, ctx.policy.keepMs), await keepInForce(ctx)];
-    if (change !== null) ctx.log.warn(keepChangeText(change, ctx.now()));
-    if (hold !== null) ctx.log.warn(holdText(hold));
-    const agent = await startAgentUnit(volume.ident);
-    if (agent !== null) io.out(agent);
-    io.result({ changed: isChanged, adoption, open_tips: tipsJson(openTips) });
-    return adopted?.status ?? 0;
-  }),
+  run: (args, io) => withVolume(args, (volume) => run(args, io, volume)),
 });

@@ -8,16 +8,14 @@
  *
  * Spec: cli.md 2.1.
  */
-import { prepareShutdown } from '../../admin/shutdown_guard.js';
 import { WARNING } from '../../disk/advice.js';
 import { LOG_LEVELS, isLogLevel } from '../../observe/log.js';
 import { isOption, parseOptions, splitElement, splitOptions } from '../../mount/options.js';
 import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
-import { waitForMetaDevice } from '../mounting/device_wait.js';
 import { isRemount, remount } from '../mounting/remount.js';
-import { isUnderSystemd, mountRecordingRefusal, replaceDeadDaemon, startSupervision }
-  from '../mounting/supervision.js';
+import { mountSupervised } from '../mounting/supervised_mount.js';
+import { replaceDeadDaemon } from '../mounting/supervision.js';
 
 async function run(args: Args, io: CommandIo): Promise<number> {
   const logLevel = args.value('log-level') ?? 'info';
@@ -40,16 +38,10 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     parseOptions(options);
     return 0;
   }
-  const request = {
+  const ident = await mountSupervised(io, {
     dataDevice: args.positional(0), dir: args.positional(1), options,
-    foreground: false,
-    logPath: args.value('log') ?? null, logLevel, print,
-  };
-  await waitForMetaDevice(io.env.clock, options, print);
-  const { ident, warnings, wasMounted } = await mountRecordingRefusal(io.env.clock, request);
-  const unordered = isUnderSystemd() ? await prepareShutdown(ident) : [];
-  const unsupervised = wasMounted === true ? [] : await startSupervision(request, ident);
-  for (const line of [...warnings, ...unordered, ...unsupervised]) io.err(WARNING + line);
+    logPath: args.value('log') ?? null, logLevel,
+  });
   if (args.flag('verbose')) {
     io.out(`${args.positional(0)} mounted on ${args.positional(1)} (${ident})`);
   }

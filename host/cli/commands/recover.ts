@@ -7,12 +7,13 @@
 import * as fs from 'node:fs';
 import { resolve } from 'node:path';
 import { readKit } from '../../admin/kit/kit_file.js';
+import { LossReport } from '../../admin/operations/loss_report.js';
 import type { Answers, Question } from '../../admin/recover/decision.js';
 import { SITUATIONS, checkAnswers, openQuestions } from '../../admin/recover/decision.js';
 import { runDrill } from '../../admin/recover/drill.js';
 import { removeJournal } from '../../admin/recover/journal.js';
-import { LossReport } from '../../admin/recover/loss_report.js';
 import type { Request } from '../../admin/recover/session.js';
+import { newRun } from '../../admin/recover/session.js';
 import { isSingleHost } from '../../admin/recover/slots.js';
 import { expectedLosses, planSteps, reportPathOf } from '../../admin/recover/steps.js';
 import type { Survey } from '../../admin/recover/survey.js';
@@ -29,7 +30,8 @@ import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { checkHost } from '../mounting/mount_volume.js';
 import { toolProgress } from '../progress.js';
-import { checkPrintable, confirm, isInteractive, newSetup, prompt } from '../setup_session.js';
+import { confirm, isInteractive, prompt } from '../questions.js';
+import { checkPrintable, newSetup } from '../setup_session.js';
 import { parseInRange, parseSlots } from '../values.js';
 
 const NO_SYSTEMD_STATUS = 3;
@@ -159,7 +161,7 @@ async function drill(s: Request, io: CommandIo, warnings: string[]): Promise<num
   await runDrill(s, report, perTarget);
 
   warningPrinter(io, warnings)();
-  for (const line of report.lines) if (line.startsWith('note: ')) io.out(line.slice(6));
+  for (const note of report.notes) io.out(note);
 
   const { hasFailures, hasLosses, lines } = report;
   if (hasFailures) io.err('scoutfs: recover: the drill has failed, for the reasons above');
@@ -206,7 +208,7 @@ async function recover(s: Request, io: CommandIo, warnings: string[]): Promise<n
 
   const report = new LossReport(reportPathOf(s, journal), io);
   const omitted: string[] = [];
-  const steps = planSteps({ s, journal, report, mount: found.mount }, found, omitted);
+  const steps = planSteps(newRun(s, journal, report, found.mount), found, omitted);
   const losses = expectedLosses(found);
   printPlan(s, steps);
   printLosses(io, losses);
@@ -247,7 +249,7 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
   return (args.flag('drill') ? drill : recover)(s, io, warnings);
 }
 
-/** @param commands returns all commands, some of which this one runs */
+/** @param commands returns all commands, for the shell completion that this one installs */
 export function recoverCommand(commands: () => readonly CommandSpec[]): CommandSpec {
   return {
     name: 'recover',

@@ -5,6 +5,7 @@
  * `--json` the result comes last, and the losses also go to standard error beforehand.
  */
 import { existsSync, rmSync } from 'node:fs';
+import { inodeText, lossLine } from '../../admin/loss_lines.js';
 import { readOnlyDevice } from '../../disk/read_only.js';
 import { LOSSES, repairVolume } from '../../tools/repair.js';
 import type { RepairOptions, RepairReport } from '../../tools/repair.js';
@@ -17,7 +18,6 @@ import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { flushOutput, setCrashExit } from '../crash.js';
 import { withNewImages } from '../../tools/dump/file.js';
-import { inodeText, lossLine } from '../loss_lines.js';
 import { toolProgress } from '../progress.js';
 import { parseSize, parseSlots } from '../values.js';
 import { forChange, forReadingAlone, withDevice, withPair } from '../../tools/with_devices.js';

@@ -25,7 +25,8 @@ import { printable, shellWord } from '../../util/text.js';
 import type { Args, CommandIo, CommandSpec, OptionSpec } from '../command.js';
 import { UsageError } from '../command.js';
 import { checkHost } from '../mounting/mount_volume.js';
-import { checkPrintable, confirm, newSetup } from '../setup_session.js';
+import { confirm } from '../questions.js';
+import { checkPrintable, newSetup } from '../setup_session.js';
 
 const FAILED_STATUS = 1;
 const NO_SYSTEMD_STATUS = 3;
@@ -193,7 +194,7 @@ async function run(args: Args, io: CommandIo, commands: readonly CommandSpec[]):
   return hasProblems && outcome.status !== FAILED_STATUS ? PROBLEMS_STATUS : outcome.status;
 }
 
-/** @param commands returns all commands, some of which this one runs */
+/** @param commands returns all commands, for the shell completion that this one installs */
 export function setupCommand(commands: () => readonly CommandSpec[]): CommandSpec {
   return {
     name: 'setup',

@@ -5,8 +5,8 @@
  * the volume. It works on a copy, so it triggers no fault and no step of a simulation.
  */
 import { createHash } from 'node:crypto';
-import { ledgerIn } from '../../../host/archiver/catalogue/adopt.js';
 import { InoBitmap } from '../../../host/archiver/catalogue/ino_set.js';
+import { ledgerIn } from '../../../host/archiver/catalogue/ledger_lines.js';
 import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import { ROOT_INO } from '../../../host/archiver/catalogue/line.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';

@@ -3,15 +3,14 @@
  * `SCOUTFS_SEED=n SCOUTFS_SEEDS=1` runs one random history.
  */
 import t from 'tap';
-import {
-  importLedgers, markMissingCopies, takeOver,
-} from '../../../host/archiver/catalogue/adopt.js';
 import type { CatalogueDeps } from '../../../host/archiver/catalogue/catalogue.js';
 import { Catalogue } from '../../../host/archiver/catalogue/catalogue.js';
 import { Children } from '../../../host/archiver/catalogue/children.js';
 import { describeOpen } from '../../../host/archiver/catalogue/describe.js';
+import { takeOver } from '../../../host/archiver/catalogue/enter_parts.js';
 import { InoSet } from '../../../host/archiver/catalogue/ino_set.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
+import { importLedgers, markMissingCopies } from '../../../host/archiver/recovery/ledgers.js';
 import {
   DEAD, createLedgerFile, ledgerPath, objectName, readLedger,
 } from '../../../host/archiver/state/ledger.js';

@@ -1,9 +1,12 @@
 /** What an administrator does with devices: backups, loads, rollbacks and new volumes. */
+import { recordVersion } from '../../../host/tools/repair/archived.js';
+import { userFiles } from '../sim/history.js';
+import { countBlocks } from '../sim_cluster.js';
 import { loadDump } from '../sim_tree.js';
 import type { DataDevice } from './data_device.js';
 import { readBlocks } from './data_device.js';
 import { readVolume, treeText } from './observe.js';
-import type { Volume, World } from './world.js';
+import type { Recovering, Volume, World } from './world.js';
 
 /** The volume that is on the devices from which a backup was taken. */
 export function backupSource(world: World, backup = world.backup): Volume | undefined {
@@ -85,4 +88,24 @@ export async function rollBack(world: World, what: 'both' | 'meta' | 'data'): Pr
     present.cluster.committedSeq !== snapshot.cluster.committedSeq;
   if (isDetected) metadata.cluster = loadDump(metadata.cluster, { clock: world.clock });
   await mountWith(world, metadata, device);
+}
+
+/**
+ * `repair` with a blank data device. A file with a record of its contents goes offline, and any
+ * other with online data is removed. @returns those
+ */
+export async function repairWithoutData(world: World): Promise<Recovering['removed']> {
+  const { volume } = world;
+  const removed = userFiles(volume.cluster).filter(({ node }) =>
+    countBlocks(node, 'online') > 0 &&
+    ![...node.xattrs.keys()].map(recordVersion).includes(Number(node.dataVersion)));
+
+  for (const { path } of removed) world.mount.unlink(path);
+  world.commit();
+
+  const cluster = loadDump(volume.cluster, { offline: true, clock: world.clock });
+  const { device } = world.newVolume('repaired');
+  world.volume = { ...volume, device };
+  await mountWith(world, { ...volume, cluster }, device);
+  return removed.map(({ path, node }) => ({ path, ino: Number(node.ino) }));
 }

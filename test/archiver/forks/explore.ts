@@ -15,7 +15,7 @@ import { fingerprintsOf } from './fingerprint.js';
 import { startWorld } from './starts.js';
 import type { Step } from './steps.js';
 import { STEPS } from './steps.js';
-import type { World } from './world.js';
+import type { Violation, World } from './world.js';
 
 export interface Options {
   starts: readonly string[];
@@ -90,6 +90,34 @@ export class Explorer {
     return world;
   }
 
+  /**
+   * Runs a sequence, and then repeats its last step with each kill, followed by `again`.
+   * @param hasEndings the endings take most of the time
+   * @returns the worlds without a kill and with one
+   */
+  async runKilled(start: string, steps: readonly string[], again: string, hasEndings: boolean):
+  Promise<{ whole: World; continued: Map<number, World> }> {
+    const name = steps.at(-1) as string;
+    let before = await startWorld(start);
+    for (const earlier of steps.slice(0, -1)) before = await runStep(before, earlier);
+
+    const whole = await runStep(before, name);
+    this.findings.add(start, steps, whole.violations);
+
+    const continued = new Map<number, World>();
+    for (const point of killPoints(whole.writes, this.o.kills)) {
+      const killed = await runStep(before, name, point);
+      if (stepOf(again).applies?.(killed) === false) continue;
+
+      const world = await runStep(killed, again);
+      const later = hasEndings ? await this.newEnding(world) : [];
+      this.findings.add(start, [...steps, `kill:${point}`, again],
+        [...killed.violations, ...world.violations, ...later]);
+      continued.set(point, world);
+    }
+    return { whole, continued };
+  }
+
   /** One in four commands is killed. */
   async runRandom(seed: number, length: number): Promise<void> {
     const below = seeded(Math.imul(seed, 0x9e3779b1));
@@ -116,6 +144,13 @@ export class Explorer {
     this.findings.add(start, steps, await runEnding(world));
   }
 
+  /** An ending that an earlier sequence has had is not run again. */
+  private async newEnding(world: World, { ending } = fingerprintsOf(world)): Promise<Violation[]> {
+    if (this.endings.has(ending)) return [];
+    this.endings.add(ending);
+    return await runEnding(world);
+  }
+
   private applicable(world: World): string[] {
     return this.o.steps.filter((name) => stepOf(name).applies?.(world) ?? true);
   }
@@ -129,8 +164,7 @@ export class Explorer {
     const isFirst = this.firsts.get(state) === path.join();
 
     if (path.length === pathLength) {
-      const later = this.endings.has(ending) ? [] : await runEnding(world);
-      this.endings.add(ending);
+      const later = await this.newEnding(world, { state, ending });
       this.findings.add(start, steps, [...world.violations, ...later]);
 
       counts.sequences++;

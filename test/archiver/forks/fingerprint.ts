@@ -36,7 +36,8 @@ function describeVolume(volume: Readonly<Volume> | null): unknown {
   const { name, cluster, addresses, device, damaged, changes, isUsed, rebuilding } = volume;
 
   return [
-    name, isUsed, volume.editedKit, rebuilding, changes, [...damaged], [...addresses],
+    name, isUsed, volume.editedKit, rebuilding, volume.recovering, changes, [...damaged],
+    [...addresses],
     device.name, device.blocks.map(digestOf),
     [...cluster.nodes.values()].map((node) =>
       describeNode(node, cluster.pathsOf(node.ino).join() || '.')),

@@ -1,4 +1,8 @@
-/** A recovery kit, reduced to the settings of its policy. */
+/** A recovery kit, reduced to the settings of its policy and what the volume has added. */
+import type { Kit as RealKit } from '../../../host/admin/kit/kit_format.js';
+import type { PolicyOrKit } from '../../../host/admin/operations/host.js';
+import { policyOfKit } from '../../../host/admin/operations/host.js';
+import { readPolicy } from '../../../host/archiver.js';
 import { DAY_MS } from '../../../host/archiver/tuning.js';
 
 export const KEEP_MS = 2 * DAY_MS;
@@ -9,9 +13,12 @@ export interface Kit {
   readonly copies?: readonly string[];
   /** The encryption settings of each target, with a leading comma. */
   readonly keys: string;
+  readonly archiveId?: string;
+  /** A kit of release 0.4.0 has none. */
+  readonly revision?: number;
 }
 
-export function policyText({ targets, copies = targets, keys }: Kit): string {
+function policyText({ targets, copies = targets, keys }: Kit): string {
   return [
     'targets:',
     ...targets.map((name) => `  ${name}: {folder: /${name}${keys}}`),
@@ -20,3 +27,11 @@ export function policyText({ targets, copies = targets, keys }: Kit): string {
     `keep: ${KEEP_MS}ms`,
   ].join('\n');
 }
+
+export function realKit(kit: Kit): RealKit {
+  const { archiveId = null, revision } = kit;
+  const file = readPolicy(Buffer.from(policyText(kit)), 'policy');
+  return { ...file, archiveId, revision, createdMs: 0, files: [], spare: [] };
+}
+
+export const fileOf = (kit: Kit): PolicyOrKit => policyOfKit(realKit(kit));

@@ -1,27 +1,32 @@
 /**
- * The commands of `scoutfs archive`, on the current volume of a world. Each function makes the
- * calls of its file in `host/cli/archive`, and prints the paths and times that this file prints.
+ * The commands of `scoutfs archive`, on the current volume of a world. The recovery commands are
+ * the product's own operations (`host/admin/operations`), with the lines in which the command line
+ * names files and times.
  *
- * Invariant: no other file of this simulation calls the archive manager.
+ * Invariant: only this file and `recover.ts` call the archive manager.
  */
+import { adoptVolume } from '../../../host/admin/operations/adopt.js';
+import { openKitTargets } from '../../../host/admin/operations/host.js';
+import { initVolume } from '../../../host/admin/operations/init.js';
+import { rebuildVolume } from '../../../host/admin/operations/rebuild.js';
+import { restoreFiles } from '../../../host/admin/operations/restore.js';
+import { discardChanges, takeOverVolume } from '../../../host/admin/operations/takeover.js';
 import * as archiver from '../../../host/archiver.js';
 import { StageService } from '../../../host/archiver/stage/stage.js';
-import { openTipText } from '../../../host/cli/archive/recovery.js';
+import { AdoptOutput } from '../../../host/cli/archive/adopt_output.js';
 import { problemsOf } from '../../../host/cli/archive/status.js';
 import { SimClock } from '../../lib/simclock.js';
 import { userFiles } from '../sim/history.js';
 import { SimCluster } from '../sim_cluster.js';
-import { simFileSystem, simRoot } from '../sim_tree.js';
+import { simFileSystem } from '../sim_tree.js';
+import { hostOf } from './host.js';
 import type { Kit } from './kit.js';
-import { policyText } from './kit.js';
+import { fileOf, realKit } from './kit.js';
 import type { Effects, Outcome } from './process.js';
 import { runProcess } from './process.js';
 import type { World } from './world.js';
 
-const { Context, FileCommands, Recovery } = archiver;
-
-const policyFile = (kit: Kit): archiver.PolicyFile =>
-  archiver.readPolicy(Buffer.from(policyText(kit)), 'policy');
+const { Context, FileCommands } = archiver;
 
 const atOption = (atMs: number | undefined): string =>
   (atMs === undefined ? '' : ` --at @${(atMs / 1000).toFixed(3)}`);
@@ -37,19 +42,28 @@ function withArchive(world: World, commandLine: string,
 
 export function init(world: World): Promise<Outcome> {
   return runProcess(world, 'init', async (effects) => {
-    await archiver.initArchive(effects, policyFile(world.kit));
+    await initVolume(hostOf(effects), realKit(world.kit));
     return 0;
   });
 }
 
 /** `policy FILE`, with the policy of the newest kit. */
 export function storePolicy(world: World): Promise<Outcome> {
-  const { policy, text } = policyFile(world.kit);
+  const { policy, text } = realKit(world.kit);
 
   return withArchive(world, 'policy FILE', async (ctx) => {
     const added = await archiver.newTargets(ctx, policy);
     const { permit } = await archiver.checkPolicyChange(ctx, text, added, { confirm: false });
     await archiver.storePolicy(ctx, permit, added, { confirm: false });
+    return 0;
+  });
+}
+
+/** `kit FILE`, for the policy of the newest kit. */
+export function writeKit(world: World): Promise<Outcome> {
+  return withArchive(world, 'kit FILE', async ({ archive, policyRevision }) => {
+    const revision = world.hasOldRelease ? {} : { revision: policyRevision };
+    world.kit = { ...world.kit, ...revision, archiveId: archive.id };
     return 0;
   });
 }
@@ -129,18 +143,8 @@ export function status(world: World): Promise<Outcome> {
 }
 
 export function rebuild(world: World, kit: Kit, atMs?: number): Promise<Outcome> {
-  return runProcess(world, `rebuild KIT${atOption(atMs)}`, async (effects) => {
-    const { volume } = effects;
-    const { policy, text } = policyFile(kit);
-
-    await archiver.checkVolume(volume);
-    await using recovery = await Recovery.open(effects, policy, null, { atMs });
-    const result = await archiver.rebuild(recovery, volume, text, simRoot(volume), {});
-
-    await using ctx = await Context.open(effects, { mode: 'probe' });
-    await ctx.catalogue.ownership();
-    return result.status;
-  });
+  return runProcess(world, `rebuild KIT${atOption(atMs)}`, async (effects) =>
+    (await rebuildVolume(hostOf(effects), fileOf(kit), { atMs })).status);
 }
 
 /** `restore --policy KIT / --to to`. The directory `to` is in the returned file system. */
@@ -149,9 +153,8 @@ Promise<Outcome & { destination: SimCluster }> {
   const destination = new SimCluster(new SimClock());
 
   const outcome = await runProcess(world, `restore /${atOption(atMs)}`, async (effects) => {
-    const { policy } = policyFile(world.kit);
-    await using recovery = await Recovery.open(effects, policy, null, { atMs });
-    const result = await archiver.restore(recovery, {
+    await using recovery = await openKitTargets(effects, realKit(world.kit), { atMs });
+    const result = await restoreFiles(recovery, {
       sources: [{ shown: '/', existing: 0, names: [] }], isList: true, to: 'to', overwrite: false,
       mount: null, fileSystem: simFileSystem(destination.mount().volume()),
     });
@@ -161,34 +164,7 @@ Promise<Outcome & { destination: SimCluster }> {
   return { ...outcome, destination };
 }
 
-/** As `AdoptOutput.listeners`. */
-function adoptListeners(world: World, { err }: Effects):
-Pick<archiver.AdoptOptions, 'onNewer' | 'onSuspect' | 'onLoss'> {
-  return {
-    onNewer: ({ path, kind }) => { err(`  ${kind}  ${path.toString()}`); },
-    onSuspect: ({ path, reason }) => { err(`${path.toString()}: ${reason}`); },
-    onLoss: (ino, reason) => { err(`${world.volume.cluster.pathsOf(ino)[0]}: ${reason}`); },
-  };
-}
-
-/** As `AdoptOutput.finish`. */
-function printAdopted({ err }: Effects, result: archiver.Adopted): void {
-  for (const tip of result.openTips) err(openTipText(tip));
-}
-
-function givenKit(world: World, effects: Effects, allowGaps: boolean): archiver.GivenPolicy {
-  const file = policyFile(world.kit);
-
-  return {
-    ...file,
-    archiveId: null,
-    matches: (text) => text === file.text,
-    checkHost: () => Promise.resolve(),
-    installKeys: () => undefined,
-    openTargets: (archiveId) => Recovery.open(effects, file.policy, archiveId, { allowGaps }),
-    publishing: (store) => store(),
-  };
-}
+const outputOf = ({ err }: Effects): AdoptOutput => new AdoptOutput({ out: err, err });
 
 export function adopt(world: World, o: { rollForward: boolean; allowGaps: boolean }):
 Promise<Outcome> {
@@ -196,45 +172,31 @@ Promise<Outcome> {
   const options = `${rollForward ? ' --roll-forward' : ''}${allowGaps ? ' --allow-gaps' : ''}`;
 
   return runProcess(world, `adopt KIT${options}`, async (effects) => {
-    const choice = await archiver.applyGivenPolicy(effects, givenKit(world, effects, allowGaps), o);
-
-    await using ctx = await Context.open(effects);
-    await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id, { allowGaps });
-    recovery.mayBeStale = choice.mayBeStale;
-
-    const result = await archiver.adoptArchive(ctx, recovery,
-      { ...adoptListeners(world, effects), allowGaps, rollForward, root: simRoot(effects.volume) });
-    printAdopted(effects, result);
-
-    await ctx.catalogue.ownership();
-    return choice.losses.length > 0 ? 1 : result.status;
+    const output = outputOf(effects);
+    const adopted = await adoptVolume(hostOf(effects), fileOf(world.kit), o, output);
+    output.finish(adopted, rollForward);
+    return adopted.status;
   });
 }
 
 export function takeover(world: World, o: { force: boolean; allowGaps: boolean }):
 Promise<Outcome> {
-  const { force, allowGaps } = o;
-  const options = `${force ? ' --force' : ''}${allowGaps ? ' --allow-gaps' : ''}`;
+  const options = `${o.force ? ' --force' : ''}${o.allowGaps ? ' --allow-gaps' : ''}`;
 
-  return withArchive(world, `takeover${options}`, async (ctx, effects) => {
-    await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id, { allowGaps });
-
-    const { adopted } = await archiver.takeOverArchive(ctx, recovery,
-      { ...adoptListeners(world, effects), allowGaps, force, root: simRoot(effects.volume) });
-    if (adopted !== null) printAdopted(effects, adopted);
-
-    return adopted?.status ?? 0;
+  return runProcess(world, `takeover${options}`, async (effects) => {
+    const output = outputOf(effects);
+    const { adoption, status } = await takeOverVolume(hostOf(effects), o, output);
+    if (adoption !== null) output.finish(adoption, false);
+    return status;
   });
 }
 
 export function discard(world: World): Promise<Outcome> {
-  return withArchive(world, 'recover --discard --yes', async (ctx, effects) => {
-    await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id, {});
-    const onFile = (path: Buffer, bytes: number): void => {
-      effects.err(`  ${bytes}  ${path.toString()}`);
-    };
-
-    await archiver.discardTips(ctx, recovery, { confirm: true, onFile });
+  return runProcess(world, 'recover --discard --yes', async (effects) => {
+    await discardChanges(hostOf(effects), {
+      onFile: (path, bytes) => { effects.err(`  ${bytes}  ${path.toString()}`); },
+      agree: async ({ tips }) => tips.length > 0,
+    });
     return 0;
   });
 }

@@ -36,6 +36,7 @@ const REKEYED: Kit = { ...FAR,
 async function install(world: World, kit: Kit): Promise<void> {
   world.kit = kit;
   assert.equal((await product.init(world)).status, 0);
+  await product.writeKit(world);
 
   world.mount.mkdir('staff');
   for (const path of ['public', 'draft', 'erased', 'db', 'accounts', 'released']) {
@@ -73,6 +74,7 @@ const changingPolicy = (kit: Kit): Action => async (world) => {
   world.oldKit ??= world.kit;
   world.kit = kit;
   assert.equal((await product.storePolicy(world)).status, 0);
+  await product.writeKit(world);
 };
 
 async function forgetNear(world: World): Promise<void> {
@@ -83,6 +85,12 @@ function upToBackup(kit: Kit): Action[] {
   return [(world) => install(world, kit), runAgent, workBeforeBackup, takeBackup];
 }
 
+const MOVED = [...upToBackup(NEAR), runAgent, changingPolicy(MOVING), runAgent, forgetNear,
+  changingPolicy(FAR), workAfterBackup, runAgent];
+const NEW_KEY = [...upToBackup(ENCRYPTED), changingPolicy(REKEYED), workAfterBackup, runAgent];
+
+const useOldRelease: Action = (world) => { world.hasOldRelease = true; };
+
 const STARTS: Readonly<Record<string, readonly Action[]>> = {
   /** The archive is newer than the backup. */
   archived: [...upToBackup(BOTH), workAfterBackup, runAgent],
@@ -92,10 +100,12 @@ const STARTS: Readonly<Record<string, readonly Action[]>> = {
   lagging: [...upToBackup(BOTH), losing('far'), workAfterBackup, runAgent, writing('db'), runAgent,
     writing('db'), runAgent, losing('near')],
   /** After the backup, the archive has moved from `near` to `far`. */
-  moved: [...upToBackup(NEAR), runAgent, changingPolicy(MOVING), runAgent, forgetNear,
-    changingPolicy(FAR), workAfterBackup, runAgent],
+  moved: MOVED,
   /** After the backup, the nodes have got a new key. */
-  rekeyed: [...upToBackup(ENCRYPTED), changingPolicy(REKEYED), workAfterBackup, runAgent],
+  rekeyed: NEW_KEY,
+  /** The same, with kits that have no revision. */
+  'moved-0.4': [useOldRelease, ...MOVED],
+  'rekeyed-0.4': [useOldRelease, ...NEW_KEY],
 };
 
 export const START_NAMES = Object.keys(STARTS);

@@ -8,8 +8,10 @@ import {
   checkAdoption, checkCommand, checkRecovery, noteCopied, noteDiscarded, noteRestorable,
 } from './oracle.js';
 import * as product from './product.js';
+import type { Request } from './recover.js';
+import { beginRecovery, continueRecovery } from './recover.js';
 import { changeFiles } from './users.js';
-import type { Rebuilding, World } from './world.js';
+import type { Rebuilding, Recovering, World } from './world.js';
 
 /** Long enough for the daemon to take its lease and copy files. */
 const DAEMON_MS = 20_000;
@@ -90,10 +92,41 @@ async function discard(world: World): Promise<void> {
   await checkCommand(world, outcome);
 }
 
+/** Runs or continues the recovery that the current volume was prepared for. */
+async function finishRecovery(world: World): Promise<void> {
+  const { past, volume } = world;
+  const { route, answers, at } = (volume.recovering as Recovering).journal;
+  const catchesUp = route.volume === 'load' || answers.rollback === 'catch-up';
+
+  const outcome = await continueRecovery(world);
+  if (typeof outcome.status === 'number') volume.rebuilding = null;
+  await checkCommand(world, outcome, catchesUp);
+  await checkAdoption(world, outcome, reachableVersions(world));
+  world.status = outcome.status;
+
+  if (answers.rollback === 'keep-state') return;
+  const owed = reachableVersions(world).filter((each) => at === null || past.versions.includes(each));
+  const hasAllTargets = answers.lostTargets.length === 0 && !world.hasLostTarget;
+  await checkRecovery(world, 'recover', { ...outcome, tree: volume.tree }, owed, hasAllTargets);
+}
+
+function recover(request: Request, applies: Step['applies'] = () => true): Step {
+  return {
+    applies,
+    async run(world) {
+      if (await beginRecovery(world, request)) await finishRecovery(world);
+    },
+  };
+}
+
 const hasSource = (world: World): boolean => backupSource(world) !== undefined;
 const hasOther = (world: World): boolean => world.other !== null;
 const hasOldKit = (world: World): boolean => world.oldKit !== null;
-const isFinished = (world: World): boolean => world.volume.rebuilding === null;
+const hasDumpSource = (world: World): boolean =>
+  backupSource(world, newestDump(world)) !== undefined;
+const isRebuilding = (world: World): boolean => world.volume.rebuilding !== null;
+const isRecovering = (world: World): boolean => world.volume.recovering !== null;
+const isFinished = (world: World): boolean => !isRebuilding(world) && !isRecovering(world);
 
 /** One of two targets becomes unreachable. */
 function lose(name: string): Step {
@@ -104,10 +137,7 @@ function lose(name: string): Step {
 }
 
 export const STEPS: Readonly<Record<string, Step>> = {
-  'load': {
-    applies: (world) => backupSource(world, newestDump(world)) !== undefined,
-    run: (world) => load(world, false),
-  },
+  'load': { applies: hasDumpSource, run: (world) => load(world, false) },
   'load-offline': { run: (world) => load(world, true) },
   'rollback-both': { applies: hasSource, run: (world) => rollBack(world, 'both') },
   'rollback-meta': { applies: hasSource, run: (world) => rollBack(world, 'meta') },
@@ -117,7 +147,16 @@ export const STEPS: Readonly<Record<string, Step>> = {
   'rebuild-at': { run: (world) => rebuild(world, world.kit, true) },
   'rebuild-old-kit': { applies: hasOldKit, run: (world) => rebuild(world, world.oldKit as Kit) },
   'rebuild-edited-kit': { applies: (world) => world.hasLostTarget, run: rebuildWithEditedKit },
-  'rebuild-again': { applies: (world) => !isFinished(world), run: fill },
+  'rebuild-again': { applies: isRebuilding, run: fill },
+
+  'recover': recover({ lost: 'none', rollback: 'catch-up' }, (world) => !isRecovering(world)),
+  'recover-keep': recover({ lost: 'none', rollback: 'keep-state' }, isFinished),
+  'recover-meta': recover({ lost: 'meta', rollback: 'catch-up' }, hasDumpSource),
+  'recover-data': recover({ lost: 'data', rollback: 'catch-up' }, isFinished),
+  'recover-both': recover({ lost: 'both', rollback: 'catch-up' }),
+  'recover-no-dump': recover({ lost: 'both', rollback: 'catch-up', ignoresDump: true }),
+  'recover-at': recover({ lost: 'both', rollback: 'catch-up', isPast: true }),
+  'recover-again': { applies: isRecovering, run: finishRecovery },
 
   'agent': { run: runAgent },
   'daemon': { run: runDaemon },

@@ -5,6 +5,8 @@
  * No process runs between steps, so the state is plain data. A step works on a copy with a clock
  * of its own, which lets all sequences with the same prefix share that prefix.
  */
+import type { FileJournal } from '../../../host/admin/recover/file_steps.js';
+import type { Journal } from '../../../host/admin/recover/journal.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
 import { nowMs } from '../../../host/observe/archive/stored.js';
 import { SimClock } from '../../lib/simclock.js';
@@ -32,6 +34,14 @@ export interface Rebuilding {
   readonly isPast: boolean;
 }
 
+/** The files that an unfinished `recover` keeps on its host. */
+export interface Recovering {
+  readonly journal: FileJournal & Pick<Journal, 'lease'>;
+  readonly report: readonly string[];
+  /** The files that its repair has removed. */
+  readonly removed: readonly { ino: number; path: string }[];
+}
+
 /** A volume with one mount, on a host of its own. Only `cluster` is changed in place. */
 export interface Volume {
   name: string;
@@ -51,6 +61,8 @@ export interface Volume {
   hasKilledRollForward?: boolean;
   /** Stays set if the rebuild was killed or has refused. */
   rebuilding: Rebuilding | null;
+  /** Stays set if `recover` was killed or has refused. */
+  recovering: Recovering | null;
 }
 
 export interface Violation {
@@ -76,6 +88,8 @@ export class World {
   kit: Kit = { targets: [], keys: '' };
   /** The kit from before the last change of the policy. */
   oldKit: Kit | null = null;
+  /** The kits are those of release 0.4.0, which has no policy revisions. */
+  hasOldRelease = false;
 
   /** The following fields describe only the step that has produced this state. */
   readonly violations: Violation[] = [];
@@ -84,6 +98,8 @@ export class World {
   /** Its command is killed after so many changes. */
   killAfter = Infinity;
   processes = 0;
+  /** Of its `recover`. */
+  status: number | 'refused' | 'killed' | null = null;
 
   constructor(readonly print?: (line: string) => void, startMs = START_MS) {
     this.clock = new SimClock(startMs / 1000);
@@ -129,7 +145,7 @@ export class World {
     return {
       name, rid: BigInt(serial), cluster: new SimCluster(this.clock, BigInt(serial)),
       addresses: new Map(), device: { name, blocks: [] }, tree: new Map(), damaged: new Map(),
-      changes: [], isUsed: false, editedKit: null, rebuilding: null,
+      changes: [], isUsed: false, editedKit: null, rebuilding: null, recovering: null,
     };
   }
 
@@ -173,9 +189,9 @@ export class World {
       into.storage(name).isScrapped = storage.isScrapped;
     }
 
-    const { backup, laterDump, past, kit, oldKit } = this;
+    const { backup, laterDump, past, kit, oldKit, hasOldRelease } = this;
     return Object.assign(into, {
-      backup, laterDump, past, kit, oldKit,
+      backup, laterDump, past, kit, oldKit, hasOldRelease,
       versions: this.versions.clone(),
       volume: into.copyOf(this.volume),
       other: this.other && into.copyOf(this.other),

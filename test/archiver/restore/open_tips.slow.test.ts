@@ -3,9 +3,9 @@
  * recovery publishes last, and a roll-forward undoes nothing that a user has done.
  */
 import t from 'tap';
+import { takeOver } from '../../../host/archiver/catalogue/enter_parts.js';
 import { ownerRecords } from '../../../host/archiver/catalogue/owner_record.js';
 import { StateFiles } from '../../../host/archiver/catalogue/state.js';
-import { takeOver } from '../../../host/archiver/catalogue/adopt.js';
 import { FileCommands } from '../../../host/archiver/commands/file_commands.js';
 import { StatusReader } from '../../../host/archiver/commands/status.js';
 import { writeTenure } from '../../../host/archiver/state/tenure.js';

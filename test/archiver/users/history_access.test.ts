@@ -1,5 +1,6 @@
 /** What a user gets from catalogues in which permissions change. No volume restricts it further. */
 import t from 'tap';
+import { catalogueFacts } from '../../../host/admin/operations/catalogue_facts.js';
 import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import type { PartEntry } from '../../../host/archiver/catalogue/state.js';
 import { StateFiles } from '../../../host/archiver/catalogue/state.js';
@@ -546,7 +547,7 @@ t.test('the JSON for a user lacks the error of a target that cannot be listed', 
   await using recovery = await a.open(asBob({}, log));
   await printVersions({} as Args, io as unknown as CommandIo, recovery, [sourceOf('f')], null);
   await using snapshot = await recovery.load();
-  results.push(catalogueJson(recovery, snapshot));
+  results.push(catalogueJson(catalogueFacts(recovery), snapshot));
 
   const redacted = { unreachable: ['a target is unreachable'] };
   t.match(results, [redacted, redacted]);

@@ -7,8 +7,8 @@
  *   - online data proves nothing, because its blocks may have been reused
  */
 import { U64Set } from '../../../util/u64_set.js';
-import { ledgerIn, ledgerLines } from '../../catalogue/adopt.js';
 import type { RetainedParts } from '../../catalogue/catalogue.js';
+import { ledgerIn, ledgerLines } from '../../catalogue/ledger_lines.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { containersOf, currentRecord, hasData } from '../../catalogue/records.js';
 import type { Snapshot } from '../../catalogue/snapshot.js';

@@ -1,6 +1,9 @@
 /**
  * Splits an input of any size into records. Memory holds one chunk and one record.
  */
+import { createReadStream } from 'node:fs';
+import { cannot } from '../archiver.js';
+import { encodePath } from '../env/os/path_bytes.js';
 import { ScoutfsError } from '../observe/errors.js';
 
 export type Chunks = AsyncIterable<Buffer> | Iterable<Buffer>;
@@ -79,4 +82,14 @@ AsyncGenerator<unknown, void, undefined> {
   }
   const object = parse(array === null ? outline + pending : '') as Record<string, unknown> | null;
   if (!Array.isArray(object?.[key])) throw badInput(`its JSON has no array "${key}"`);
+}
+
+/** @param path `-` is standard input */
+export async function* readInput(path: string): AsyncGenerator<Buffer, void> {
+  try {
+    const stream = path === '-' ? process.stdin : createReadStream(encodePath(path));
+    yield* stream as AsyncIterable<Buffer>;
+  } catch (e) {
+    cannot('read', path)(e);
+  }
 }

@@ -10,6 +10,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { currentRecord, hasData } from '../catalogue/records.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
+import { FileCommands } from '../commands/file_commands.js';
 import { hasType } from '../restore/compare.js';
 import { unless } from '../restore/directory.js';
 import { pathOf } from '../restore/report.js';
@@ -27,7 +28,6 @@ import { copiesOn, verifyCopies, verifyCopy } from '../store/verify.js';
 import { typeOf } from '../volume/file_type.js';
 import { isStatePath } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
-import { FileCommands } from './file_commands.js';
 
 const PATHS_PARALLEL = 16;
 /** The files that are decoded, which proves the keys and the positions in the containers. */

@@ -43,6 +43,13 @@ export class LossReport {
     return [...this.remembered];
   }
 
+  /** Those of `lines` that are notes, without their kind. */
+  get notes(): string[] {
+    const prefix = 'note: ';
+    return this.lines.filter((line) => line.startsWith(prefix))
+      .map((line) => line.slice(prefix.length));
+  }
+
   add(kind: Kind, text: string): void {
     const line = `${kind}: ${printable(text)}`;
     if (this.remembered.has(line)) return;

@@ -1,35 +1,41 @@
 /**
  * The verification of a recovered volume, for `scoutfs recover`, its drill and `setup --from-kit`.
- * The checks are in `archiver/commands/recovery_checks.ts`; this file reports their findings.
+ * The checks are in `archiver/recovery/checks.ts`; this file reports their findings.
  *
  * Invariant: online data is replaced only if it has failed its checksum during this recovery, and
  * its copy was read correctly.
  */
-import type { Effects } from '../../archiver.js';
+import type { Effects, Recovery, RecoveryOptions, Volume } from '../../archiver.js';
 import {
-  Context, FileCommands, checkCopies, checkOnlineData, compareTree, decodeSample, isFatal,
-  openMountedVolume, utcText,
+  Context, FileCommands, checkCopies, checkOnlineData, compareTree, decodeSample, isFatal, utcText,
 } from '../../archiver.js';
-import { keepingAlive } from '../../env/keep_alive.js';
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { silentLog } from '../../observe/log.js';
 import { bytesText, counted } from '../../util/text.js';
-import { effectsOf } from '../archive/effects.js';
-import type { Site } from './file_steps.js';
-import type { Journal } from './journal.js';
+import { openKitTargets } from './host.js';
+import type { Site } from './site.js';
+import { NO_OUTPUT } from './site.js';
 
 /** How many containers a real recovery reads from each target. */
 export const SAMPLED_CONTAINERS = 3;
 
 /** @param replaced effects to use in place of this host's */
-export function withContextAt<T>({ s, mount }: Site, use: (ctx: Context) => Promise<T>,
+export function withContextAt<T>(site: Site, use: (ctx: Context) => Promise<T>,
   replaced: Partial<Effects> = {}): Promise<T> {
-  return keepingAlive(async () => {
-    await using volume = await openMountedVolume(mount);
-    await using ctx = await Context.open({ ...effectsOf(volume, s.io, silentLog), ...replaced },
-      { mode: 'command' });
+  return site.withHost(NO_OUTPUT, async (host) => {
+    await using ctx =
+      await Context.open({ ...host.effects(silentLog), ...replaced }, { mode: 'command' });
     return await use(ctx);
+  });
+}
+
+/** Opens the targets with the kit's keys in memory. Their warnings have been reported before. */
+export function withKitTargets<T>(site: Site, options: RecoveryOptions,
+  use: (volume: Volume, recovery: Recovery) => Promise<T>): Promise<T> {
+  return site.withHost(NO_OUTPUT, async (host) => {
+    await using recovery = await openKitTargets(host.recoveryEffects(site.kit), site.kit, options);
+    return await use(host.volume, recovery);
   });
 }
 
@@ -38,11 +44,8 @@ async function nameOf({ volume }: Context, ino: bigint): Promise<string> {
   return path === undefined ? `inode ${ino}` : escapePath(decodePath(path));
 }
 
-/** @param headId the catalogue part that the volume should include; by default the newest */
-export async function verifyTree({ s, report }: Site, ctx: Context, headId?: string):
-Promise<void> {
-  const quiet = { ...s.io, err: () => undefined };
-  await using recovery = await s.openTargets(s.kit, quiet, { allowGaps: true });
+async function reportDifferences({ report }: Site, volume: Volume, recovery: Recovery,
+  headId: string): Promise<void> {
   await using snapshot = await recovery.load(headId);
   const time = utcText(snapshot.chain.head.timeMs);
 
@@ -54,10 +57,16 @@ Promise<void> {
   };
 
   // The step that has met a file without a copy can have been killed before it reported a loss.
-  for await (const { path, kind, isUncopied } of compareTree(ctx.volume, snapshot)) {
+  for await (const { path, kind, isUncopied } of compareTree(volume, snapshot)) {
     report.add('loss', `${escapePath(path)}: ${texts[isUncopied ? 'uncopied' : kind]}`);
   }
   report.add('note', `Compared ${counted(snapshot.size, 'name')} with the catalogue of ${time}.`);
+}
+
+/** @param headId the catalogue part that the volume should include */
+export function verifyTree(site: Site, headId: string): Promise<void> {
+  return withKitTargets(site, { allowGaps: true },
+    (volume, recovery) => reportDifferences(site, volume, recovery, headId));
 }
 
 async function replaceFromCopies({ report }: Site, ctx: Context, inos: readonly bigint[]):
@@ -78,7 +87,7 @@ Promise<void> {
 
 /** A data device that was rolled back alone passes every other check. */
 export async function verifyOnline(site: Site, ctx: Context,
-  { startedMs, doubtsData }: Pick<Journal, 'startedMs' | 'doubtsData'>): Promise<void> {
+  { startedMs, doubtsData }: { startedMs: number; doubtsData: boolean }): Promise<void> {
   const { report } = site;
   const differing: bigint[] = [];
   const unchecked: bigint[] = [];
@@ -99,7 +108,7 @@ export async function verifyOnline(site: Site, ctx: Context,
 
   await replaceFromCopies(site, ctx, differing);
   if (differing.length > 0) {
-    site.s.notes.push(`The data of ${counted(differing.length, 'file')} did not match the `
+    site.notes.push(`The data of ${counted(differing.length, 'file')} did not match the `
       + 'checksum. The report names each file, and says whether it was replaced.');
   }
 }

@@ -8,8 +8,10 @@ import type { ListedLoss } from '../archiver.js';
 import { LOSSES } from '../tools/repair/losses.js';
 import type { ArchivePart, Loss, NamedInode } from '../tools/repair/losses.js';
 import { decodePath, encodePath, escapePath } from '../env/os/path_bytes.js';
+import { asScoutfsError } from '../observe/errors.js';
+import { UsageError } from './args.js';
 import type { Chunks } from './input_records.js';
-import { badInput, jsonElements, splitRecords } from './input_records.js';
+import { BAD_INPUT, badInput, jsonElements, readInput, splitRecords } from './input_records.js';
 
 /** A loss has all names of its inode. */
 const LOSS_BYTES_MAX = 128 << 20;
@@ -99,5 +101,16 @@ AsyncGenerator<ListedLoss> {
   for await (const element of jsonElements(chunks, 'losses', LOSS_BYTES_MAX)) {
     const loss = lossOfJson(element as Loss);
     if (loss.ino !== 0) yield loss;
+  }
+}
+
+export async function* readLosses(path: string): AsyncGenerator<ListedLoss> {
+  try {
+    yield* parseLosses(readInput(path));
+  } catch (e) {
+    const { code, message } = asScoutfsError(e);
+    if (code !== BAD_INPUT) throw e;
+    throw new UsageError(
+      `${escapePath(path)} is not a report: ${message}; give the whole output of the repair`);
   }
 }

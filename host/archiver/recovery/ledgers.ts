@@ -1,57 +1,31 @@
 /**
- * Makes a volume the owner of an archive that another volume has written to: after an older
- * metadata dump was loaded, and at the end of a rebuild.
+ * Brings the ledgers of another volume's history into this one, for `adopt` and `rebuild`.
  *
  * Invariants
- *   - facts are only added to the volume's ledgers, so no object becomes unknown
- *   - every grace period of an imported fact starts again, and no container is imported as dead
+ *   - facts are only added, as in `catalogue/ledger_lines.ts`, so every step can be repeated
  *   - a copy that a reachable target does not list is marked bad, so it cannot justify a release
- *   - the volume becomes the owner in the last step; all earlier steps can be repeated
  */
-import type { Scratch } from '../../env/scratch.js';
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
 import { Coalescer } from '../../util/coalescer.js';
+import { ledgersAfter } from '../catalogue/earlier.js';
+import type { AdoptDeps } from '../catalogue/enter_parts.js';
+import { Inventory } from '../catalogue/inventory.js';
+import type { ImportDeps } from '../catalogue/ledger_lines.js';
+import { addFacts, factsOf, importLedger, ledgerLines } from '../catalogue/ledger_lines.js';
+import type { InodeLine } from '../catalogue/line.js';
+import type { PartStore } from '../catalogue/part_store.js';
+import type { Snapshot } from '../catalogue/snapshot.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
-  CONTAINERS_DIR, DEAD, REPAIR, createLedgerFile, decodeLedger, isReadable, ledgerDir,
-  ledgerEntries, ledgerPath, objectName, readLedgerOf, storedOf,
+  REPAIR, isReadable, ledgerDir, ledgerEntries, ledgerPath, objectName, readLedgerOf, storedOf,
 } from '../state/ledger.js';
 import type { Target } from '../targets/target.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
 import { InodeBatch } from '../volume/inode_batch.js';
 import type { Created, Inode, NewFile, Volume } from '../volume/volume.js';
-import { ledgersAfter } from './earlier.js';
-import { Inventory } from './inventory.js';
-import type { InodeLine } from './line.js';
-import { numberOfId } from './part.js';
-import type { PartStore } from './part_store.js';
-import { xattrMap } from './records.js';
-import type { Snapshot } from './snapshot.js';
-import { NO_CHAIN, StateFiles } from './state.js';
-import type { CatalogueDeps } from './writer.js';
-
-export type AdoptDeps = Omit<CatalogueDeps, 'uptime'> & { scratch?: Scratch };
-
-export const componentsOf = (path: string): Buffer[] => path.split('/').map((c) => Buffer.from(c));
-
-/** The ledger of a container as a snapshot has it; null if it has none. @throws EUCLEAN */
-export async function ledgerIn(snapshot: Snapshot, id: bigint): Promise<Ledger | null> {
-  const entry = await snapshot.lookup(componentsOf(ledgerPath(id)));
-  return entry === null ? null : decodeLedger(id, xattrMap(entry.inode));
-}
-
-export async function* ledgerLines(snapshot: Snapshot): AsyncGenerator<[bigint, InodeLine]> {
-  const top = await snapshot.lookup(componentsOf(CONTAINERS_DIR));
-  if (top === null) return;
-  for await (const dir of snapshot.children(top.inode.ino)) {
-    for await (const { name, inode } of snapshot.children(dir.inode.ino)) {
-      if (/^\d{1,20}$/.test(name.toString())) yield [BigInt(name.toString()), inode];
-    }
-  }
-}
 
 /** The results of a repeatable task for each ledger, one directory after another. */
 export async function* mapLedgers<T>(volume: Volume, task: (file: Inode, id: bigint) => Promise<T>):
@@ -60,48 +34,6 @@ AsyncGenerator<T, void, undefined> {
   const results = mapAhead(ledgerEntries(volume), batch.parallel,
     ({ id, ino }) => batch.use(ino, (file) => task(file, id)));
   for await (const result of results) if (result !== null) yield result;
-}
-
-type ImportDeps = Pick<CatalogueDeps, 'volume' | 'clock'>;
-
-/** Another volume's ledger, and the xattrs that this volume takes from it. */
-interface Facts {
-  theirs: Ledger;
-  xattrs: Map<string, Buffer>;
-}
-
-function factsOf(d: ImportDeps, id: bigint, line: InodeLine): Facts {
-  const xattrs = xattrMap(line);
-  const theirs = decodeLedger(id, xattrs);
-  xattrs.delete(DEAD);
-  // Their sequence numbers mean nothing in this volume.
-  for (const old of theirs.old) {
-    xattrs.set(objectName('old', old), encodeJson({ since: nowMs(d.clock) }));
-  }
-  return { theirs, xattrs };
-}
-
-async function addFacts(d: ImportDeps, file: Inode, { theirs, xattrs }: Facts): Promise<void> {
-  for (const [name, value] of xattrs) await file.setXattr(name, value, 'create');
-  const { uploads, copies, old, dead } = await readLedgerOf(file, theirs.id);
-  // The other volume may have restored files from the container since this one marked it.
-  if (dead !== null && dead.needed !== true && dead.since !== theirs.dead?.since) {
-    await file.setXattr(DEAD, encodeJson({ since: nowMs(d.clock) }));
-  }
-  for (const upload of uploads) {
-    const isDecided = [...copies, ...old].some((o) =>
-      o.target === upload.target && o.key === upload.key);
-    if (isDecided) await file.removeXattr(objectName('put', upload));
-  }
-}
-
-/** @returns whether the volume had no ledger for the container */
-export async function importLedger(d: ImportDeps, id: bigint, line: InodeLine): Promise<boolean> {
-  const facts = factsOf(d, id, line);
-  const isNew = await createLedgerFile(d.volume, id);
-  await using file = await d.volume.openPath(ledgerPath(id));
-  if (file !== null) await addFacts(d, file, facts);
-  return isNew;
 }
 
 /** `importLedger` with batch calls. An archive of large files has a ledger for each of them. */
@@ -220,34 +152,4 @@ Promise<number> {
     }
   }
   return marked;
-}
-
-/**
- * Enters all listed parts in the volume and starts a new chain after them. They expire like the
- * volume's own parts, `keep` after its first base.
- * @returns how many parts were not known
- */
-export async function takeOver(d: AdoptDeps, store: PartStore): Promise<number> {
-  await using files = await StateFiles.open(d.volume);
-  const timeMs = store.parts.reduce((max, part) => Math.max(max, part.timeMs), 0);
-  const entered = numberOfId(await files.lastEntered() ?? '0');
-  const [first, newest] = [store.parts[0]?.number ?? 1, store.parts.at(-1)];
-  const last = Math.max(entered, newest?.number ?? 0);
-  // From here on the volume's own chain must not continue: the newest parts are not in it.
-  await files.update((state) => ({
-    ...NO_CHAIN, next: Math.max(state.next, last + 1), timeMs: Math.max(state.timeMs, timeMs),
-    floor: state.next === 1 ? first : Math.min(state.floor, first),
-  }));
-  let added = 0;
-  for (const part of store.parts) {
-    const entry = await files.part(part.number)
-      ?? { ids: [], timeMs: part.timeMs, confirmed: false };
-    if (entry.ids.includes(part.id)) continue;
-    await files.setPart(part.number, { ...entry, ids: [...entry.ids, part.id] });
-    added++;
-  }
-  if (newest !== undefined && newest.number > entered) await files.setLastEntered(newest.id);
-  await files.update(() => ({ rebuilding: null }));
-  await d.volume.sync();
-  return added;
 }

@@ -1,0 +1,83 @@
+/**
+ * Writes files and directory trees from the targets. The steps and their invariants are in
+ * `archiver/restore/restore.ts`.
+ */
+import type {
+  Effects, ListedLoss, Policy, RecoveryOptions, RestoreOptions, Restored, Volume,
+} from '../../archiver.js';
+import {
+  AgentWatch, Context, DEFAULT_TUNING, Recovery, State, StateFiles, missingDrives, numberOfId,
+  parsePolicy, restore, unless, withDrives,
+} from '../../archiver.js';
+import type { CatalogueFacts } from './catalogue_facts.js';
+import { catalogueFacts } from './catalogue_facts.js';
+import type { ArchiveHost } from './host.js';
+
+export type RestoredFiles = Restored & CatalogueFacts;
+
+export interface RestoreRequest extends Omit<RestoreOptions, 'released'> {
+  /** The effects of the mount, to create files as released. */
+  released?: Effects | undefined;
+}
+
+export interface LossOptions
+  extends Pick<RecoveryOptions, 'atMs' | 'allowGaps' | 'onlyConsistent'> {
+  overwrite?: boolean;
+  isReleased?: boolean;
+}
+
+export async function storedPolicy(state: State): Promise<Policy> {
+  return parsePolicy(Buffer.from(await state.policyText()), 'the stored policy');
+}
+
+/** The number of the newest catalogue part that the volume has written. */
+async function writtenPart(volume: Volume): Promise<number | null> {
+  await using files = await unless(StateFiles.open(volume), 'ENOENT');
+  const state = files && await unless(files.read(), 'EUCLEAN');
+  return state?.head == null ? null : numberOfId(state.head);
+}
+
+/** Opens the targets of the volume. It needs only its id and policy, not the other state. */
+export async function withStoredTargets<T>(host: ArchiveHost, options: RecoveryOptions,
+  use: (recovery: Recovery, written: number | null) => Promise<T>): Promise<T> {
+  await using state = await State.open(host.volume);
+  // Before the listing, which then has this part unless its target is unreachable.
+  const written = await writtenPart(host.volume);
+
+  const policy = await storedPolicy(state);
+  const { id } = await state.archiveId();
+  await using recovery = await Recovery.open(host.recoveryEffects(), policy, id, options);
+  return await use(recovery, written);
+}
+
+async function checkDrives({ effects: { clock }, pool, warnAnyUser }: Recovery,
+  mount: RestoreOptions['mount']): Promise<void> {
+  await using state = mount && await State.open(mount.volume);
+  const agentWatch = new AgentWatch(clock);
+  const ctx = mount && state && { volume: mount.volume, state, agentWatch, tuning: DEFAULT_TUNING };
+  withDrives(pool.all, await missingDrives(pool, ctx), warnAnyUser);
+}
+
+export async function restoreFiles(recovery: Recovery, request: RestoreRequest):
+Promise<RestoredFiles> {
+  const effects = request.released;
+  if (effects === undefined) await checkDrives(recovery, request.mount);
+
+  await using released = effects && await Context.open(effects);
+  const restored = await restore(recovery, { ...request, released });
+  recovery.progress.stop();
+  return { ...restored, ...catalogueFacts(recovery) };
+}
+
+/** Restores in place what the report of a repair lists. */
+export function restoreLosses(host: ArchiveHost, losses: AsyncIterable<ListedLoss>,
+  { overwrite = false, isReleased = false, ...options }: LossOptions): Promise<RestoredFiles> {
+  const { fileSystem, ...tree } = host.tree();
+
+  return withStoredTargets(host, options, (recovery, written) => restoreFiles(recovery, {
+    sources: [], losses, isList: true, to: undefined, overwrite,
+    released: isReleased ? host.effects() : undefined,
+    mount: { ...tree, volume: host.volume, written },
+    ...fileSystem && { fileSystem },
+  }));
+}

@@ -1,0 +1,46 @@
+/**
+ * A mounted volume that `scoutfs recover` or `scoutfs setup` recovers from a kit.
+ *
+ * Invariant: every warning of an operation, and every file that it names, goes to the loss report.
+ */
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { completeSuggestions } from '../../util/suggestions.js';
+import type { ToolIo } from '../io.js';
+import { withSpareAdvice } from '../kit/kit_file.js';
+import type { Kit } from '../kit/kit_format.js';
+import type { ArchiveHost } from './host.js';
+import type { LossReport } from './loss_report.js';
+
+export type Output = Pick<ToolIo, 'out' | 'err'>;
+
+export const NO_OUTPUT: Output = { out: () => undefined, err: () => undefined };
+
+export interface Site {
+  kit: Kit;
+  /** Where the volume is mounted now, and where its users will find it. */
+  mount: string;
+  dir: string;
+  report: LossReport;
+  /** What the administrator should know or do afterwards. */
+  notes: string[];
+  /** Opens the volume for the time of `use`. */
+  withHost<T>(output: Output, use: (host: ArchiveHost) => Promise<T>): Promise<T>;
+}
+
+export function addDetail({ mount, dir, report }: Site, line: string): void {
+  report.add('detail', completeSuggestions(line.replaceAll(mount, dir), { mount: dir }));
+}
+
+/** Runs an operation, and reports its messages. */
+export function operate<T>(site: Site, operation: (host: ArchiveHost) => Promise<T>): Promise<T> {
+  const { kit, mount, report } = site;
+  const output: Output = {
+    out: (line) => { report.add('note', line); },
+    err: (line) => { addDetail(site, line); },
+  };
+
+  return site.withHost(output, operation).catch((e: unknown) => {
+    const { errno, message } = asScoutfsError(e);
+    throw errnoError(errno, withSpareAdvice(kit, completeSuggestions(message, { mount })));
+  });
+}

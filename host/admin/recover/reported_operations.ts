@@ -1,0 +1,101 @@
+/**
+ * Runs the archive's operations for `scoutfs recover`, and puts their results into its report.
+ *
+ * Invariants
+ *   - a status other than 0 is a loss
+ *   - no advice is reported, because later steps follow it. The last one reports the open tips
+ */
+import type { ListedLoss, Report } from '../../archiver.js';
+import { counted, pathText } from '../../util/text.js';
+import type { AdoptListeners, AdoptedVolume, Adoption } from '../operations/adopt.js';
+import { adoptVolume } from '../operations/adopt.js';
+import { policyOfKit } from '../operations/host.js';
+import type { RebuildOptions } from '../operations/rebuild.js';
+import { rebuildVolume } from '../operations/rebuild.js';
+import type { LossOptions } from '../operations/restore.js';
+import { restoreLosses } from '../operations/restore.js';
+import type { Site } from '../operations/site.js';
+import { addDetail, operate } from '../operations/site.js';
+import { NEWER_TITLE, adoptionSummary, divergenceWarning, lossSummary, newerText, rebuildSummary }
+  from '../operations/summaries.js';
+import type { TakenOverVolume } from '../operations/takeover.js';
+import { takeOverVolume } from '../operations/takeover.js';
+
+interface Outcome {
+  status: number;
+  /** Of the files that the operation has written. */
+  report: Report | undefined;
+}
+
+function reportOutcome({ report }: Site, name: string, summary: readonly string[],
+  { status, report: files }: Outcome): void {
+  for (const line of summary) report.add('note', line);
+
+  const { olderCount = 0, inconsistentCount = 0 } = files ?? {};
+  if (olderCount > 0) {
+    report.add('loss', `${counted(olderCount, 'file')} came back in an older version`);
+  }
+  if (inconsistentCount > 0) {
+    report.add('loss',
+      `${counted(inconsistentCount, 'file')} came from a copy made during a change`);
+  }
+
+  if (status !== 0) report.add('loss', `${name} has reported the problems above`);
+  report.sync();
+}
+
+function listenersOf(site: Site): AdoptListeners {
+  let hasTitle = false;
+  const onLoss = (path: Buffer, reason: string): void => {
+    addDetail(site, `${pathText(path)}: ${reason}`);
+  };
+
+  return {
+    onLoss,
+    onSuspect: ({ path, reason }) => { onLoss(path, reason); },
+    onNewer: (newer) => {
+      if (!hasTitle) site.report.add('note', NEWER_TITLE);
+      hasTitle = true;
+      site.report.add('note', newerText(newer));
+    },
+  };
+}
+
+function reportDivergence(site: Site, adoption: Adoption | null): void {
+  for (const tip of adoption?.diverged ?? []) addDetail(site, divergenceWarning(tip));
+}
+
+export async function runRebuild(site: Site, options: RebuildOptions): Promise<void> {
+  const rebuilt =
+    await operate(site, (host) => rebuildVolume(host, policyOfKit(site.kit), options));
+  reportOutcome(site, 'the rebuild', rebuildSummary(rebuilt), rebuilt);
+}
+
+export async function runRestore(site: Site, losses: AsyncIterable<ListedLoss>,
+  options: LossOptions): Promise<void> {
+  const restored = await operate(site, (host) => restoreLosses(host, losses, options));
+  reportOutcome(site, 'the restore', lossSummary(restored), restored);
+}
+
+/** @param statusOf the status to report */
+export async function runAdopt(site: Site, options: { rollForward: boolean; allowGaps: boolean },
+  statusOf = (adopted: AdoptedVolume): number => adopted.status): Promise<AdoptedVolume> {
+  const adopted = await operate(site,
+    (host) => adoptVolume(host, policyOfKit(site.kit), options, listenersOf(site)));
+
+  reportDivergence(site, adopted);
+  reportOutcome(site, 'adopt', adoptionSummary(adopted, options.rollForward),
+    { status: statusOf(adopted), report: adopted.rolledForward?.report });
+  return adopted;
+}
+
+export async function runTakeover(site: Site, options: { force: boolean; allowGaps: boolean }):
+Promise<TakenOverVolume> {
+  // The step before it has listed what is newer in the archive.
+  const listeners = { ...listenersOf(site), onNewer: () => undefined };
+  const result = await operate(site, (host) => takeOverVolume(host, options, listeners));
+
+  reportDivergence(site, result.adoption);
+  if (result.status !== 0) site.report.add('loss', 'the takeover has reported the problems above');
+  return result;
+}

@@ -1,0 +1,78 @@
+/**
+ * Reads the ledgers in a snapshot of the catalogue, and adds their facts to a volume.
+ *
+ * Invariants
+ *   - facts are only added to the volume's ledgers, so no object becomes unknown
+ *   - every grace period of an imported fact starts again, and no container is imported as dead
+ */
+import { encodeJson, nowMs } from '../../observe/archive/stored.js';
+import type { Ledger } from '../state/ledger.js';
+import {
+  CONTAINERS_DIR, DEAD, createLedgerFile, decodeLedger, ledgerPath, objectName, readLedgerOf,
+} from '../state/ledger.js';
+import type { Inode } from '../volume/volume.js';
+import type { InodeLine } from './line.js';
+import { xattrMap } from './records.js';
+import type { Snapshot } from './snapshot.js';
+import type { CatalogueDeps } from './writer.js';
+
+export const componentsOf = (path: string): Buffer[] => path.split('/').map((c) => Buffer.from(c));
+
+/** The ledger of a container as a snapshot has it; null if it has none. @throws EUCLEAN */
+export async function ledgerIn(snapshot: Snapshot, id: bigint): Promise<Ledger | null> {
+  const entry = await snapshot.lookup(componentsOf(ledgerPath(id)));
+  return entry === null ? null : decodeLedger(id, xattrMap(entry.inode));
+}
+
+export async function* ledgerLines(snapshot: Snapshot): AsyncGenerator<[bigint, InodeLine]> {
+  const top = await snapshot.lookup(componentsOf(CONTAINERS_DIR));
+  if (top === null) return;
+  for await (const dir of snapshot.children(top.inode.ino)) {
+    for await (const { name, inode } of snapshot.children(dir.inode.ino)) {
+      if (/^\d{1,20}$/.test(name.toString())) yield [BigInt(name.toString()), inode];
+    }
+  }
+}
+
+export type ImportDeps = Pick<CatalogueDeps, 'volume' | 'clock'>;
+
+/** Another volume's ledger, and the xattrs that this volume takes from it. */
+interface Facts {
+  theirs: Ledger;
+  xattrs: Map<string, Buffer>;
+}
+
+export function factsOf(d: ImportDeps, id: bigint, line: InodeLine): Facts {
+  const xattrs = xattrMap(line);
+  const theirs = decodeLedger(id, xattrs);
+  xattrs.delete(DEAD);
+  // Their sequence numbers mean nothing in this volume.
+  for (const old of theirs.old) {
+    xattrs.set(objectName('old', old), encodeJson({ since: nowMs(d.clock) }));
+  }
+  return { theirs, xattrs };
+}
+
+export async function addFacts(d: ImportDeps, file: Inode, { theirs, xattrs }: Facts):
+Promise<void> {
+  for (const [name, value] of xattrs) await file.setXattr(name, value, 'create');
+  const { uploads, copies, old, dead } = await readLedgerOf(file, theirs.id);
+  // The other volume may have restored files from the container since this one marked it.
+  if (dead !== null && dead.needed !== true && dead.since !== theirs.dead?.since) {
+    await file.setXattr(DEAD, encodeJson({ since: nowMs(d.clock) }));
+  }
+  for (const upload of uploads) {
+    const isDecided = [...copies, ...old].some((o) =>
+      o.target === upload.target && o.key === upload.key);
+    if (isDecided) await file.removeXattr(objectName('put', upload));
+  }
+}
+
+/** @returns whether the volume had no ledger for the container */
+export async function importLedger(d: ImportDeps, id: bigint, line: InodeLine): Promise<boolean> {
+  const facts = factsOf(d, id, line);
+  const isNew = await createLedgerFile(d.volume, id);
+  await using file = await d.volume.openPath(ledgerPath(id));
+  if (file !== null) await addFacts(d, file, facts);
+  return isNew;
+}
