@@ -39,7 +39,7 @@ function hostOperations(io: CommandIo, commands: readonly CommandSpec[]): HostOp
     startAgent: startAgentUnit,
 
     async dumpOnline(metaPath, path, keep) {
-      const { status } = await dumpMetadata({ ...io, out: () => undefined },
+      const { status } = await dumpMetadata({ ...io, json: false, out: () => undefined },
         { metaPath, path, keep, isOnline: true, uploads: true, bytesPerSec: ONLINE_BYTES_PER_SEC });
       return status;
     },

@@ -22,9 +22,9 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
   ['a first attempt does not spoil the second', 'archived', 'load,adopt,rebuild'],
   ['an early agent hides no reused blocks', 'unarchived', 'load,agent,adopt'],
   ["adopt uses the newest kit's keys", 'rekeyed', 'load,roll-forward-gaps,policy,roll-forward'],
-  ['also those of release 0.4.0', 'rekeyed-0.4', 'load,roll-forward-gaps,policy,roll-forward'],
+  ['also with a policy file', 'rekeyed-policy', 'load,roll-forward-gaps,policy,roll-forward'],
   ['an old kit is noticed', 'moved', 'rebuild-old-kit'],
-  ['also one of release 0.4.0', 'moved-0.4', 'rebuild-old-kit'],
+  ['so is an old policy file', 'moved-policy', 'rebuild-old-kit'],
   ["rebuild follows the owner's history", 'lagging', 'rebuild-edited-kit,takeover,work'],
   ["a late roll-forward keeps users' work", 'archived', 'load,takeover,work,roll-forward'],
   ['a file that was overwritten in place gets its new version', 'archived', 'load,roll-forward'],
@@ -81,8 +81,8 @@ for (const [title, start, sequence] of KNOWN_FAULTS) {
   });
 }
 
-// A kit's revision matters only after a load or a rollback, and so not for a single step.
-for (const start of START_NAMES.filter((name) => nightly() || !name.endsWith('-0.4'))) {
+// To save time, the default run has only the known faults of the starts with policy files.
+for (const start of START_NAMES.filter((name) => nightly() || !name.endsWith('-policy'))) {
   const depth = nightly() ? 2 : 1;
 
   void t.test(`all sequences of up to ${depth} steps from '${start}'`, async (t) => {

@@ -1,7 +1,7 @@
 /**
- * `scoutfs recover` can be killed at any point and run again: it then ends with the same files and
- * the same exit status, and breaks no rule of `forks/oracle.ts`. The nightly run kills it after
- * every write.
+ * `scoutfs recover` can be killed at any point and run again: it then ends with the expected files
+ * and exit status, and breaks no rule of `forks/oracle.ts`. The nightly run kills it after every
+ * write.
  */
 import t from 'tap';
 import { nightly } from '../lib/mounted.js';
@@ -15,32 +15,55 @@ import { write } from './forks/users.js';
 
 const KILLS = nightly() ? Infinity : 6;
 
-/** The manual gives status 4 if contents had no copy, as two files of the snapshot (`starts.ts`). */
-const RECOVERIES: readonly [title: string, start: string, sequence: string, status: number][] = [
-  ['a rebuild', 'archived', 'recover-no-dump', 0],
-  ['a rebuild of an earlier time', 'archived', 'recover-at', 0],
-  ['a dump on two blank devices', 'archived', 'recover-both', 0],
-  ['a dump beside the old data device', 'archived', 'recover-meta', 0],
-  ['a repair without the data device', 'archived', 'change,recover-data', 4],
-  ['a rollback that catches up', 'archived', 'rollback-both,recover', 0],
-  ['a rollback that keeps its state', 'archived', 'rollback-both,recover-keep', 4],
-  ['a rebuild beside an open tip', 'archived', 'rollback-both,takeover,work,recover-both', 4],
-  ['a dump from before a new key', 'rekeyed', 'recover-both', 0],
+/** The archived versions of `forks/starts.ts`: at `--at`, at the snapshot, and at the end. */
+const PAST = ['accounts=accounts.1', 'db=db.1', 'draft=draft.1', 'erased=erased.1',
+  'public=public.1', 'released=released.1'];
+const SNAPSHOT = [...without(PAST, 'accounts'), 'accounts=accounts.2', 'notes=notes.1',
+  'scratch=scratch.1'];
+const NEWEST = [...without(PAST, 'accounts', 'db', 'public'), 'accounts=accounts.3', 'db=db.2',
+  'notes=notes.1', 'private=private.1', 'thesis=thesis.1'];
+
+/** The step `change` has deleted and renamed a file, and its writes are lost. */
+const REPAIRED = [...without(NEWEST, 'erased', 'draft'), 'final=draft.1'];
+/** Both histories have written `db`. Only one has deleted `public`, so it stays. */
+const MERGED = [...without(REPAIRED, 'db'), 'db=db.3', 'public=public.1',
+  'staff/new13=staff-new13.1'];
+
+function without(files: readonly string[], ...paths: string[]): string[] {
+  return files.filter((file) => !paths.some((path) => file.startsWith(`${path}=`)));
+}
+
+/** The status is 4 if the volume had contents without a copy. The snapshot has two such files. */
+const RECOVERIES: readonly [
+  title: string, start: string, sequence: string, status: number, files: string[],
+][] = [
+  ['a rebuild', 'archived', 'recover-no-dump', 0, NEWEST],
+  ['a rebuild of an earlier time', 'archived', 'recover-at', 0, PAST],
+  ['a dump on two blank devices', 'archived', 'recover-both', 0, NEWEST],
+  ['a dump from before a new key', 'rekeyed', 'recover-both', 0, NEWEST],
+  ['a dump beside the old data device', 'archived', 'recover-meta', 0, NEWEST],
+  ['a lost data device', 'archived', 'recover-data', 0, NEWEST],
+  ['a lost data device with new writes', 'archived', 'change,recover-data', 4, REPAIRED],
+  ['a rollback that catches up', 'archived', 'rollback-both,recover', 0, NEWEST],
+  ['a rollback that keeps its state', 'archived', 'rollback-both,recover-keep', 4, SNAPSHOT],
+  ['a rebuild beside an open tip', 'archived', 'rollback-both,takeover,work,recover-both', 4,
+    MERGED],
 ];
 
-for (const [title, start, sequence, status] of RECOVERIES) {
+for (const [title, start, sequence, status, files] of RECOVERIES) {
   void t.test(title, async (t) => {
     const explorer = new Explorer({ starts: [start], steps: [], kills: KILLS });
     const { whole, continued } =
       await explorer.runKilled(start, sequence.split(','), 'recover-again', nightly());
 
+    const expected = [status, files.toSorted().join(' ')];
     t.strictSame(explorer.findings.lines(), []);
-    t.equal(whole.status, status);
+    t.strictSame([whole.status, treeText(whole.volume.tree)], expected);
     t.ok(continued.size >= 3, 'the kills have interrupted it');
 
     for (const [point, world] of continued) {
-      t.strictSame([world.status, treeText(world.volume.tree)],
-        [status, treeText(whole.volume.tree)], `killed after ${point} of ${whole.writes} writes`);
+      t.strictSame([world.status, treeText(world.volume.tree)], expected,
+        `killed after ${point} of ${whole.writes} writes`);
     }
   });
 }

@@ -2,7 +2,7 @@
  * The one report of a recovery. Each line begins with its kind:
  *
  *   note      what was done, or what the administrator should know
- *   detail    a message of a command, usually about one file
+ *   detail    a message of an operation, usually about one file
  *   loss      something did not come back exactly
  *   failure   archived data cannot be read
  *

@@ -42,7 +42,8 @@ export interface ArchiveFacts extends Owners {
   dumps: ListedDump[];
 }
 
-interface Examination extends Pick<Effects, 'processes'> {
+interface Examination {
+  processes: Effects['processes'];
   kit: Kit;
   kitPath: string;
   allowGaps: boolean;

@@ -23,7 +23,8 @@ export interface Request extends Setup {
   atMs: number | null;
   /** Those of `-Q`. */
   slots: SlotConfig[] | null;
-  startProgress(): Progress;
+  /** @param isLogged without a terminal it prints a line per minute, and otherwise nothing */
+  startProgress(isLogged?: boolean): Progress;
   /** Asks on a terminal, and adds the answer. @throws if it is not given, naming the option */
   ask(question: Question, answers: Answers): Promise<void>;
 }

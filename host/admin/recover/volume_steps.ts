@@ -67,7 +67,7 @@ export async function format(s: Setup, d: Devices, fsid: bigint, slot: SlotConfi
 export async function load(s: Request, d: Devices, { path }: FoundDump, slot: SlotConfig,
   isOffline: boolean): Promise<void> {
   const { env } = s.io;
-  const progress = s.startProgress();
+  const progress = s.startProgress(true);
   const file = await openDumpInput(env, path);
 
   try {
@@ -152,7 +152,7 @@ export async function createVolume(run: Run, dump: FoundDump | null): Promise<vo
   await claimDevices(run);
   if (route.volume === 'repair') return repair(run);
 
-  // Both commands write the metadata device's super block last.
+  // Formatting and loading write the metadata device's super block last.
   if (hasOnlySlot(await examineDevice(s, journal.meta), slot)) return;
   if (route.volume === 'mkfs') return format(s, journal, BigInt(`0x${journal.fsid}`), slot);
 

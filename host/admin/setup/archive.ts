@@ -17,6 +17,7 @@ import {
 } from '../../archiver.js';
 import { realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
+import { keepingAlive } from '../../env/keep_alive.js';
 import { mountOf, mountTable } from '../../env/os/mount_table.js';
 import { createFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
@@ -133,7 +134,7 @@ function kitStep(s: Setup, stored: Stored | null): Step {
     isDone: isDone(stored),
     run: async () => {
       if (isDone(await storedArchive(s))) return;
-      await recordArchiveInKit(s, path);
+      await keepingAlive(() => recordArchiveInKit(s, path));
       s.notes.push(note);
     } };
 }
@@ -249,7 +250,7 @@ async function planNew(s: Setup, v: VolumePlan, stored: Stored | null, isKnown: 
       isDone: stored !== null,
       run: async () => {
         const now = await storedArchive(s);
-        if (now === null) await createArchive(s, path);
+        if (now === null) await keepingAlive(() => createArchive(s, path));
         else checkStoredPolicy(s, now, wanted);
       } },
     kitStep(s, stored),

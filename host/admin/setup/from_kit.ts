@@ -5,6 +5,7 @@
  */
 import * as fs from 'node:fs';
 import { checkAccess, openMountedVolume, readTenure, writeTenure } from '../../archiver.js';
+import { keepingAlive } from '../../env/keep_alive.js';
 import { createFile, replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable, shellWord } from '../../util/text.js';
@@ -132,9 +133,11 @@ export async function planRebuild(s: Setup, v: VolumePlan, stored: Stored | null
     return true;
   };
 
-  if (v.isNew) await checkKitReads(s, kit, kitPath);
+  const install = installKitStep(s, kit);
+  if (v.isNew) await keepingAlive(() => checkKitReads(s, kit, kitPath));
+
   return {
-    beforeVolume: [installKitStep(s, kit)],
+    beforeVolume: [install],
     afterMount: [{ name: 'rebuild', isDone: isRebuilt(stored),
       text: `Rebuild the files from ${namesOf(kit.policy)}`
         + (s.args.flag('drill') ? ' as a drill' : '')

@@ -44,7 +44,7 @@ export interface Owners {
 export type Standing =
   'current' | 'behind' | 'rebuilding' | 'empty' | 'stateless' | 'drill' | 'other_archive';
 
-export function ownersOf({ store, effects }: Recovery, processes?: Processes): Owners {
+export function ownersOf({ store, effects }: Recovery, processes: Processes | undefined): Owners {
   const records = ownerRecords(store);
   const fsids = records.map(({ volume }) => BigInt(`0x${volume.slice(0, 16)}`));
 

@@ -140,7 +140,8 @@ function requestOf(args: Args, io: CommandIo, commands: readonly CommandSpec[],
     kitPath,
     atMs: at === undefined ? null : parseAt(at, nowMs(io.env.clock)),
     slots: slots.length === 0 ? null : parseSlots(slots),
-    startProgress: () => toolProgress(io, !process.stderr.isTTY),
+    startProgress: (isLogged = false) =>
+      toolProgress({ ...io, json: false }, !isLogged && !process.stderr.isTTY),
     ask: (question, answers) => ask(io, question, answers),
   };
 }

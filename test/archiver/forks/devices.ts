@@ -92,20 +92,22 @@ export async function rollBack(world: World, what: 'both' | 'meta' | 'data'): Pr
 
 /**
  * `repair` with a blank data device. A file with a record of its contents goes offline, and any
- * other with online data is removed. @returns those
+ * other with online data is removed.
  */
-export async function repairWithoutData(world: World): Promise<Recovering['removed']> {
+export async function repairWithoutData(world: World): Promise<Recovering['losses']> {
   const { volume } = world;
-  const removed = userFiles(volume.cluster).filter(({ node }) =>
-    countBlocks(node, 'online') > 0 &&
-    ![...node.xattrs.keys()].map(recordVersion).includes(Number(node.dataVersion)));
+  const online = userFiles(volume.cluster).filter(({ node }) => countBlocks(node, 'online') > 0);
+  const losses = online.map(({ path, node: { ino, xattrs, dataVersion } }) => {
+    const hasRecord = [...xattrs.keys()].map(recordVersion).includes(Number(dataVersion));
+    return { kind: hasRecord ? 'offline' : 'removed', ino: Number(ino), path } as const;
+  });
 
-  for (const { path } of removed) world.mount.unlink(path);
+  for (const { kind, path } of losses) if (kind === 'removed') world.mount.unlink(path);
   world.commit();
 
   const cluster = loadDump(volume.cluster, { offline: true, clock: world.clock });
   const { device } = world.newVolume('repaired');
   world.volume = { ...volume, device };
   await mountWith(world, { ...volume, cluster }, device);
-  return removed.map(({ path, node }) => ({ path, ino: Number(node.ino) }));
+  return losses;
 }

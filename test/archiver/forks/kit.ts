@@ -13,8 +13,8 @@ export interface Kit {
   readonly copies?: readonly string[];
   /** The encryption settings of each target, with a leading comma. */
   readonly keys: string;
+  /** A policy file has neither of these. */
   readonly archiveId?: string;
-  /** A kit of release 0.4.0 has none. */
   readonly revision?: number;
 }
 
@@ -34,4 +34,7 @@ export function realKit(kit: Kit): RealKit {
   return { ...file, archiveId, revision, createdMs: 0, files: [], spare: [] };
 }
 
-export const fileOf = (kit: Kit): PolicyOrKit => policyOfKit(realKit(kit));
+export function fileOf(kit: Kit): PolicyOrKit {
+  const real = realKit(kit);
+  return kit.archiveId === undefined ? { ...real, kit: null } : policyOfKit(real);
+}

@@ -5,6 +5,7 @@
  *
  * Invariant: only this file and `recover.ts` call the archive manager.
  */
+import assert from 'node:assert/strict';
 import { adoptVolume } from '../../../host/admin/operations/adopt.js';
 import { openKitTargets } from '../../../host/admin/operations/host.js';
 import { initVolume } from '../../../host/admin/operations/init.js';
@@ -59,11 +60,13 @@ export function storePolicy(world: World): Promise<Outcome> {
   });
 }
 
-/** `kit FILE`, for the policy of the newest kit. */
+/** `kit FILE`, for the newest policy. */
 export function writeKit(world: World): Promise<Outcome> {
   return withArchive(world, 'kit FILE', async ({ archive, policyRevision }) => {
-    const revision = world.hasOldRelease ? {} : { revision: policyRevision };
-    world.kit = { ...world.kit, ...revision, archiveId: archive.id };
+    if (world.hasOnlyPolicies) return 0;
+
+    assert(policyRevision > 0);
+    world.kit = { ...world.kit, revision: policyRevision, archiveId: archive.id };
     return 0;
   });
 }

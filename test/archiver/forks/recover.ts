@@ -49,7 +49,8 @@ function siteOf(world: World, effects: Effects, report: LossReport): Site {
 async function examine(world: World, effects: Effects, atMs?: number): Promise<ArchiveFacts> {
   const kit = realKit(world.kit);
   await using recovery = await openKitTargets(effects, kit, { atMs });
-  return await examineArchive(recovery, { kit, kitPath: 'KIT', allowGaps: false });
+  return await examineArchive(recovery,
+    { kit, kitPath: 'KIT', allowGaps: false, processes: undefined });
 }
 
 function deviceFacts(role: 'metadata' | 'data', volume: Readonly<Volume> | undefined): DeviceFacts {
@@ -91,9 +92,9 @@ Promise<Recovering['journal']> {
   };
 }
 
-/** @returns the files that a repair has removed */
+/** @returns the losses of a repair */
 async function createVolume(world: World, { route }: Recovering['journal']):
-Promise<Recovering['removed']> {
+Promise<Recovering['losses']> {
   if (route.volume === 'repair') return repairWithoutData(world);
 
   if (route.volume === 'mkfs') moveTo(world, world.newVolume('rebuilt'));
@@ -101,12 +102,12 @@ Promise<Recovering['removed']> {
   return [];
 }
 
-function repairOf(removed: Recovering['removed']): Repair {
+function repairOf(losses: Recovering['losses']): Repair {
   return {
     async *losses() {
-      for (const { ino, path } of removed) {
+      for (const { kind, ino, path } of losses) {
         const paths = [Buffer.from(`/${path}`)];
-        yield { kind: 'removed', ino, paths, newPath: null, inodeRanges: [] };
+        yield { kind, ino, paths, newPath: null, inodeRanges: [] };
       }
     },
     // It uses the host's own file system calls, and mounted tests cover it.
@@ -139,7 +140,7 @@ export async function continueRecovery(world: World): Promise<Outcome> {
       ...siteOf(world, effects, report), journal, allowGaps: false,
       saveJournal: () => { saved = structuredClone(journal); },
       ask: () => Promise.reject(new Error('simulation: the request has every answer')),
-      repairs: () => (stored.removed.length === 0 ? [] : [repairOf(stored.removed)]),
+      repairs: () => (stored.losses.length === 0 ? [] : [repairOf(stored.losses)]),
     };
     if (journal.phase === 'volume') advance(run, 'restore');
 
@@ -169,10 +170,11 @@ export async function beginRecovery(world: World, request: Request): Promise<boo
   const [journal] = planned;
   if (journal === undefined) return false;
 
-  const removed = await createVolume(world, journal);
+  const losses = await createVolume(world, journal);
   // The line names no file, because the oracle would then not expect its archived version.
-  const report = removed.length === 0 ? [] : ['loss: the repair has removed files'];
-  world.volume.recovering = { journal, removed, report };
+  const hasRemoved = losses.some(({ kind }) => kind === 'removed');
+  const report = hasRemoved ? ['loss: the repair has removed files'] : [];
+  world.volume.recovering = { journal, losses, report };
   world.killAfter = killAfter;
   return true;
 }

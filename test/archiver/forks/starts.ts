@@ -89,7 +89,7 @@ const MOVED = [...upToBackup(NEAR), runAgent, changingPolicy(MOVING), runAgent, 
   changingPolicy(FAR), workAfterBackup, runAgent];
 const NEW_KEY = [...upToBackup(ENCRYPTED), changingPolicy(REKEYED), workAfterBackup, runAgent];
 
-const useOldRelease: Action = (world) => { world.hasOldRelease = true; };
+const usePolicyFiles: Action = (world) => { world.hasOnlyPolicies = true; };
 
 const STARTS: Readonly<Record<string, readonly Action[]>> = {
   /** The archive is newer than the backup. */
@@ -103,9 +103,9 @@ const STARTS: Readonly<Record<string, readonly Action[]>> = {
   moved: MOVED,
   /** After the backup, the nodes have got a new key. */
   rekeyed: NEW_KEY,
-  /** The same, with kits that have no revision. */
-  'moved-0.4': [useOldRelease, ...MOVED],
-  'rekeyed-0.4': [useOldRelease, ...NEW_KEY],
+  /** The same, with policy files. Like the kits of release 0.4.0, they have no revision. */
+  'moved-policy': [usePolicyFiles, ...MOVED],
+  'rekeyed-policy': [usePolicyFiles, ...NEW_KEY],
 };
 
 export const START_NAMES = Object.keys(STARTS);

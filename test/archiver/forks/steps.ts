@@ -105,7 +105,8 @@ async function finishRecovery(world: World): Promise<void> {
   world.status = outcome.status;
 
   if (answers.rollback === 'keep-state') return;
-  const owed = reachableVersions(world).filter((each) => at === null || past.versions.includes(each));
+  const owed =
+    reachableVersions(world).filter((each) => at === null || past.versions.includes(each));
   const hasAllTargets = answers.lostTargets.length === 0 && !world.hasLostTarget;
   await checkRecovery(world, 'recover', { ...outcome, tree: volume.tree }, owed, hasAllTargets);
 }

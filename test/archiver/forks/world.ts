@@ -38,8 +38,8 @@ export interface Rebuilding {
 export interface Recovering {
   readonly journal: FileJournal & Pick<Journal, 'lease'>;
   readonly report: readonly string[];
-  /** The files that its repair has removed. */
-  readonly removed: readonly { ino: number; path: string }[];
+  /** Of its repair. */
+  readonly losses: readonly { kind: 'removed' | 'offline'; ino: number; path: string }[];
 }
 
 /** A volume with one mount, on a host of its own. Only `cluster` is changed in place. */
@@ -88,8 +88,8 @@ export class World {
   kit: Kit = { targets: [], keys: '' };
   /** The kit from before the last change of the policy. */
   oldKit: Kit | null = null;
-  /** The kits are those of release 0.4.0, which has no policy revisions. */
-  hasOldRelease = false;
+  /** The administrator keeps policy files in place of kits. */
+  hasOnlyPolicies = false;
 
   /** The following fields describe only the step that has produced this state. */
   readonly violations: Violation[] = [];
@@ -189,9 +189,9 @@ export class World {
       into.storage(name).isScrapped = storage.isScrapped;
     }
 
-    const { backup, laterDump, past, kit, oldKit, hasOldRelease } = this;
+    const { backup, laterDump, past, kit, oldKit, hasOnlyPolicies } = this;
     return Object.assign(into, {
-      backup, laterDump, past, kit, oldKit, hasOldRelease,
+      backup, laterDump, past, kit, oldKit, hasOnlyPolicies,
       versions: this.versions.clone(),
       volume: into.copyOf(this.volume),
       other: this.other && into.copyOf(this.other),
