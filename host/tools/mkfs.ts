@@ -92,15 +92,19 @@ function refuse(code: string, message: string): never {
   throw new ScoutfsError(code, 'EINVAL', { message });
 }
 
-/** Refuses a device with recognised contents. @throws EXISTING_CONTENTS (EINVAL) */
-export async function checkEmpty(dev: Device): Promise<void> {
+/**
+ * Refuses a device with recognised contents.
+ * @param superAdvice follows the message about a scoutfs super block, which has none in mkfs
+ * @throws EXISTING_CONTENTS (EINVAL)
+ */
+export async function checkEmpty(dev: Device, superAdvice = ''): Promise<void> {
   const found = await probeDevice(dev);
   if (found !== null) {
     refuse('EXISTING_CONTENTS', `${dev.path}: appears to contain ${found}, use -f to overwrite`);
   }
   if (await hasSuperMagic(dev)) {
     refuse('EXISTING_CONTENTS',
-      `${dev.path}: appears to contain an existing ScoutFS superblock`);
+      `${dev.path}: appears to contain an existing ScoutFS superblock${superAdvice}`);
   }
 }
 

@@ -55,13 +55,14 @@ import { formerVolume } from './repair/reformatted.js';
 import { RootFinder } from './repair/roots.js';
 import { Scanner, taggedSeq } from './repair/scan.js';
 import type { NextData } from './repair/scan.js';
-import { badQuorumBlocks, correctedSuper, identify, quorumFor, readSuperOrNull, refusal,
+import { badQuorumBlocks, correctedSuper, identify, quorumFor, readSuperOrNull,
   refuseForeign, refuseMounted, scannedSuper, tagOfSuper, withoutTrees } from './repair/supers.js';
 import { Survey } from './repair/survey.js';
 import type { BlockRange } from './repair/survey.js';
 import { FileData } from './repair/sync_log/file_data.js';
 import { SyncLogs } from './repair/sync_logs.js';
 import { Trees } from './repair/trees.js';
+import { WrongDeviceError } from './repair/wrong_device.js';
 import type { RawSuper } from '../disk/super.js';
 import { counted } from '../util/text.js';
 
@@ -121,6 +122,8 @@ export interface RepairReport {
   recovered: NamedInode[];
   /** Settings to verify afterwards. */
   notes: string[];
+  /** The files whose data looks erased or foreign in the samples. Not a key of `--json`. */
+  doubtfulFileCount: number;
 }
 
 /**
@@ -183,7 +186,7 @@ async function readSupers(meta: Device, data: Device, opts: RepairOptions): Prom
 
 class Repair {
   readonly report: RepairReport =
-    { status: 'consistent', damage: [], losses: [], recovered: [], notes: [] };
+    { status: 'consistent', damage: [], losses: [], recovered: [], notes: [], doubtfulFileCount: 0 };
 
   isWriting = false;
   /** Null if it is lost or outdated, so that the roots come from a scan. */
@@ -317,7 +320,7 @@ class Repair {
     const finder = new RootFinder(scanner, deviceBlocks(meta, 'large'), memory);
     this.lastBlkno = finder.lastBlkno;
     if (this.lastBlkno === 0) {
-      throw refusal('WRONG_DEVICE', `${meta.path}: has no super block and no metadata of the `
+      throw new WrongDeviceError(meta, 'no_metadata', 'has no super block and no metadata of the '
         + `volume on ${data.path}; check the device name, or restore a dump with load-metadata`);
     }
     scanner.tag = finder.deriveTag();
@@ -364,6 +367,7 @@ class Repair {
     const { files, count } =
       filesIn(trees, verdict.doubtful, verdict.doubt, survey.walk.fs.parents);
     if (verdict.refusal === undefined) {
+      report.doubtfulFileCount = count;
       report.notes = [...report.notes, ...verdict.notes,
         ...files.map(({ message, path = '?' }) => `Verify '${path}': ${message}.`)];
       if (count > files.length) {
@@ -377,7 +381,7 @@ class Repair {
       await opts.onPlan?.({ ...report, status: 'not-repaired', damage: files, notes: [] });
     }
     const affected = count === 0 ? '' : ` (affected files: ${count})`;
-    throw refusal('WRONG_DEVICE', `${dev.path}: ${verdict.refusal}${affected}`);
+    throw new WrongDeviceError(dev, verdict.refusal.id, verdict.refusal.text + affected);
   }
 
   private async plan(plan: Plan, survey: Survey, evidence: Evidence,

@@ -19,8 +19,8 @@ import { checkNotInUse } from '../../tools/in_use.js';
 import { probeDevice } from '../../tools/probe.js';
 import type { RepairOptions, RepairReport } from '../../tools/repair.js';
 import { repairVolume } from '../../tools/repair.js';
-import { BLANK_TEXT } from '../../tools/repair/data_device.js';
 import { readSuperOrNull } from '../../tools/repair/supers.js';
+import { WrongDeviceError } from '../../tools/repair/wrong_device.js';
 import { forReading, forReadingAlone, withDevice } from '../../tools/with_devices.js';
 import { refuse } from '../setup/plan.js';
 import { headOf } from '../setup/volume.js';
@@ -87,7 +87,7 @@ export async function examineDevice(s: Request, path: string): Promise<Examined>
 
 /** Whether the repair's samples of file data look erased or foreign. */
 export const doubtsData = (report: RepairReport | null): boolean =>
-  report?.notes.some((note) => note.startsWith("Verify '")) === true;
+  report !== null && report.doubtfulFileCount > 0;
 
 /** The caller has made sure that no host has the volume mounted. */
 export async function runRepair(s: Request, meta: Device, data: Device, isDataLost: boolean,
@@ -138,13 +138,12 @@ function isReplacement(meta: Examined, data: Examined): boolean {
 
 /** Whether a refusal of the repair means that one device has nothing of the volume. */
 function showsAbsence(meta: Examined, data: Examined, e: unknown): boolean {
-  const { code, message } = asScoutfsError(e);
-  if (code !== 'WRONG_DEVICE') return false;
-  if (meta.sb === null) return message.startsWith(`${meta.path}: `);
+  if (!(e instanceof WrongDeviceError)) return false;
+  if (meta.sb === null) return e.path === meta.path;
   if (data.sb !== null) return false;
 
   const isSmaller = (data.sizeBytes ?? 0) < meta.sb.totalDataBlocks * BLOCK_SM_SIZE;
-  return message.includes(BLANK_TEXT) || (isSmaller && data.contents.kind === 'blank');
+  return e.id === 'blank' || (isSmaller && data.contents.kind === 'blank');
 }
 
 function trialOf(report: RepairReport, outcome: 'repairable' | 'absent'): RepairTrial {

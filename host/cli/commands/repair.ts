@@ -55,6 +55,10 @@ function optionLines({ losses }: RepairReport): string[] {
   ];
 }
 
+function jsonOf({ status, damage, losses, recovered, notes, reason }: RepairReport): object {
+  return { status, damage, losses, recovered, notes, ...reason !== undefined && { reason } };
+}
+
 function verdict({ status, reason = '' }: RepairReport, isDryRun: boolean, output?: string):
     string {
   if (status === 'not-repaired') return `The volume was not repaired: ${printable(reason)}`;
@@ -135,13 +139,14 @@ async function run(args: Args, io: CommandIo): Promise<number> {
     progress.stop();
     if (state.shown === null) for (const f of report.damage) io.out(findingLine(f));
     io.out(verdict(report, dryRun, output));
-    io.result({ ...report, dryRun });
+    io.result({ ...jsonOf(report), dryRun });
     return STATUS[report.status];
   } catch (e) {
     if (!state.isWriting) throw e;
     const { message } = asScoutfsError(e);
     io.err(`scoutfs: repair: ${message}; ${AFTER_FIRST_WRITE.advice}`);
-    io.result({ ...state.shown, status: 'not-repaired', reason: message, dryRun });
+    const shown = state.shown && jsonOf(state.shown);
+    io.result({ ...shown, status: 'not-repaired', reason: message, dryRun });
     return AFTER_FIRST_WRITE.status;
   } finally {
     progress.stop();

@@ -10,7 +10,7 @@
  */
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DATA_DEV_START_BLKNO } from '../../core/format.js';
 import type { Device } from '../../env/device.js';
-import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
+import { ScoutfsError } from '../../observe/errors.js';
 import { deviceBlocks } from '../../disk/block.js';
 import { checkEmpty } from '../mkfs.js';
 import { blocksText } from '../../disk/sizes.js';
@@ -66,15 +66,9 @@ function refuse(code: string, message: string): never {
   throw new ScoutfsError(code, 'EINVAL', { message });
 }
 
-/** mkfs's check, with a hint added if its error lacks one. @throws EXISTING_CONTENTS (EINVAL) */
-export async function refuseContents(dev: Device): Promise<void> {
-  try {
-    await checkEmpty(dev);
-  } catch (e) {
-    const { code, message } = asScoutfsError(e);
-    if (code !== 'EXISTING_CONTENTS' || message.includes('use -f')) throw e;
-    refuse(code, `${message}, use -f to overwrite`);
-  }
+/** @throws EXISTING_CONTENTS (EINVAL) */
+export function refuseContents(dev: Device): Promise<void> {
+  return checkEmpty(dev, ', use -f to overwrite');
 }
 
 /**

@@ -31,6 +31,7 @@ import { Plan } from './plan.js';
 import type { NextData } from './scan.js';
 import type { BlockRange } from './survey.js';
 import type { Trees } from './trees.js';
+import type { WrongDeviceId } from './wrong_device.js';
 
 /** A crash or a write through mmap can leave bytes past EOF, and some files are zeros. */
 const ODD_SHARE_MAX = 0.1;
@@ -39,8 +40,6 @@ const ODD_FILES_LEAST = 3;
 const HOLE_SAMPLES = 256;
 /** On an erased device, every file of the volume is in doubt. */
 const NAMED_FILES_MAX = 100_000;
-/** Part of the refusal of a data device that has only zeros where the files were. */
-export const BLANK_TEXT = 'appears to be blank';
 const STATE_START = 'if it is the right device, state how much of its start was overwritten, for '
   + 'example --data-overwritten 1M (0 if no file data was)';
 
@@ -63,7 +62,7 @@ export interface DataVerdict {
   /** What is wrong with a file that has one of them. */
   doubt: string;
   /** Why the repair must not continue, and the way out. */
-  refusal?: string;
+  refusal?: { id: WrongDeviceId; text: string };
   notes: string[];
 }
 
@@ -105,10 +104,11 @@ export function judgeDataDevice(d: DataDevice, opts: DataOptions): DataVerdict {
     const doubtful = runsOf(written, [has, total]);
     const wayOut = doubtful.length > 0 ? 'copy it again; to give up the files past its end, use'
       : 'enlarge the device; no file has data past its end, so the volume can also shrink, with';
+    const text = `has ${has} blocks, but the volume has ${total}; check the device name, or `
+      + `${wayOut} --data-truncated ${has * BLOCK_SM_SIZE}`;
     return {
       ...NO_DOUBT, doubtful, doubt: 'has data past the end of the data device',
-      refusal: `has ${has} blocks, but the volume has ${total}; check the device name, or ${wayOut
-      } --data-truncated ${has * BLOCK_SM_SIZE}`,
+      refusal: { id: 'too_small', text },
     };
   }
   const first = Math.ceil((overwritten ?? 0) / BLOCK_SM_SIZE);
@@ -144,14 +144,14 @@ class Examination {
 
   private withoutSuper(): DataVerdict {
     const { samples, d: { written, claimed } } = this;
-    const refuse = (problem: string): DataVerdict => ({
-      ...NO_DOUBT,
-      refusal: `has no super block of this volume and ${problem}; check the device name; `
-        + STATE_START,
-    });
+    const refuse = (problem: string, id: WrongDeviceId = 'doubtful_data'): DataVerdict => {
+      const text = `has no super block of this volume and ${problem}; check the device name; `
+        + STATE_START;
+      return { ...NO_DOUBT, refusal: { id, text } };
+    };
     const zeros = samples.zerosAt('start');
     if (samples.blocks === 0 || zeros?.[1] === samples.blockAt(samples.blocks - 1)) {
-      return refuse(BLANK_TEXT);
+      return refuse('appears to be blank', 'blank');
     }
     const from = (zeros?.[1] ?? 0) + 1;
     const count = (...verdicts: TailVerdict[]): number => this.tails(from, ...verdicts).length;
@@ -194,14 +194,16 @@ class Examination {
     if (this.opts.acceptsData === true) return verdict;
     if (zeros !== null && this.isErased(zeros, blank, isSparse)) {
       const offset = zeros[0] * BLOCK_SM_SIZE;
-      verdict.refusal = `has only zeros where files have data from byte ${offset} on, so it was `
+      const text = `has only zeros where files have data from byte ${offset} on, so it was `
         + 'erased or copied in part; check the device name, or copy it again; to give up those '
         + `files, use --data-truncated ${offset}; if they do contain zeros, --accept-data`;
+      verdict.refusal = { id: 'doubtful_data', text };
     } else if (isMany(blank, ODD_SHARE_MAX) || isMany(foreign, 1 / 2)) {
       const end = (Math.max(...[...blank, ...foreign].map((t) => t.blkno)) + 1) * BLOCK_SM_SIZE;
-      verdict.refusal = `has zeros or other data in ${blank.length + foreign.length} of ${sampled} `
+      const text = `has zeros or other data in ${blank.length + foreign.length} of ${sampled} `
         + `sampled files, up to byte ${end}; check the device name, or copy it again; to give up `
         + `all files before it, use --data-overwritten ${end}; if they are intact, --accept-data`;
+      verdict.refusal = { id: 'doubtful_data', text };
     }
     return verdict;
   }

@@ -22,6 +22,7 @@ import { SYNC_LOG_MISMATCH, checkRoles, readOfflineSuper, uuidText } from '../..
 import type { RawSuper } from '../../disk/super.js';
 import type { Roots } from './roots.js';
 import { correctBit } from './torn.js';
+import { WrongDeviceError } from './wrong_device.js';
 
 export function refusal(code: string, message: string): ScoutfsError {
   return new ScoutfsError(code, 'EINVAL', { message });
@@ -61,8 +62,8 @@ export const tagOfSuper = ({ block }: RawSuper): number => crc32c(CRC_INIT, bloc
 export async function refuseForeign(dev: Device, wayOut: string): Promise<void> {
   const found = await probeDevice(dev).catch(() => null);
   if (found === null) return;
-  throw refusal('WRONG_DEVICE', `${dev.path}: has no scoutfs super block and appears to contain `
-    + `${found}; ${wayOut}`);
+  throw new WrongDeviceError(dev, 'foreign',
+    `has no scoutfs super block and appears to contain ${found}; ${wayOut}`);
 }
 
 /**
@@ -104,7 +105,7 @@ export function identify(meta: Device, metaSb: SuperBlock | undefined, data: Dev
   for (const [dev, unit, total, least] of [[meta, 'large', sb.totalMetaBlocks, sb.totalMetaBlocks],
     [data, 'small', sb.totalDataBlocks, DATA_DEV_START_BLKNO + 1]] as const) {
     if (deviceBlocks(dev, unit) >= least) continue;
-    throw refusal('WRONG_DEVICE', `${dev.path}: has ${deviceBlocks(dev, unit)} blocks, but the `
+    throw new WrongDeviceError(dev, 'too_small', `has ${deviceBlocks(dev, unit)} blocks, but the `
       + `volume has ${total}; check the device name, or enlarge the device`);
   }
   return sb;

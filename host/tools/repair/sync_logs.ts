@@ -81,6 +81,8 @@ interface Verdict {
   kept: SyncLog;
   changes: SyncLogChanges;
   problem: string | null;
+  /** The problem is that the data device may be newer, which --replay-sync-log overrides. */
+  isMismatch?: boolean;
 }
 
 function keep(log: SyncLog, records: number, problem: string | null): Verdict {
@@ -162,9 +164,9 @@ export class SyncLogs {
     if (log.state === 'torn') this.notes.push(`The incomplete last record of ${name} is ignored.`);
     const own = trees.logs.find((l) => l.lt.getTransSeq === transSeq)?.lt;
     const consistent = consistentRecords(trees, trees.scannedAtSeq === null ? own : undefined, log);
-    const { kept, changes, problem } = await this.judge(rid, log, consistent);
+    const { kept, changes, problem, isMismatch } = await this.judge(rid, log, consistent);
     if (problem !== null) {
-      const items = this.discard(problem);
+      const items = this.discard(problem, isMismatch);
       const ends = kept.recordEnds;
       const pages = ends.reduce((n, end, i) => n + recordPages(end - (ends[i - 1] ?? 0)), 0);
       if (isUnproven !== true) readDiscarded(trees, location, pages, items);
@@ -205,7 +207,9 @@ export class SyncLogs {
     const verdict = differing.size === 0 ? valid
       : keep(valid.kept, recordsBeforeData(valid.kept, differing), obstacle);
     verdict.changes.data.clear();
-    return verdict;
+
+    const isMismatch = differing.size > 0 && this.mismatch !== null && !this.o.forcesReplay;
+    return { ...verdict, isMismatch };
   }
 
   /** What keeps the repair from writing a log's file data; null if nothing does. */
@@ -238,9 +242,9 @@ export class SyncLogs {
       ? 'a lost or unfinished commit has changed the same files' : null;
   }
 
-  private discard(message: string): Map<Id, Version> {
+  private discard(message: string, isMismatch = false): Map<Id, Version> {
     if (!this.o.mayDiscard) {
-      const alternative = this.mismatch === null || !message.endsWith(this.mismatch) ? ''
+      const alternative = !isMismatch ? ''
         : '; if both devices were copied at the same moment, use --replay-sync-log';
       throw refusal('SYNC_LOG_LOSS', `${this.trees.meta.path}: ${message}; to continue without the `
         + `affected fsyncs, use --discard-sync-log, first with -n to list the files${alternative}`);
