@@ -60,6 +60,8 @@ void t.test('repair and mount', { skip: skipWithoutFuse() }, async (t) => {
     { status: 3, out: /removed: inode \d+ '\/dir\/file\\x1b399'/ });
   const ran = rig.scoutfs('repair', '--json', output, rig.data);
   t.equal(ran.status, 3);
+  t.strictSame(Object.keys(JSON.parse(ran.out) as object),
+    ['status', 'damage', 'losses', 'recovered', 'notes', 'dryRun']);
   const { losses } = JSON.parse(ran.out) as RepairReport;
   const removed = losses.filter((l) => l.kind === 'removed').flatMap((l) => l.paths);
   t.ok(removed.length > 0 && removed.length < FILES / 2, `${removed.length} files are removed`);

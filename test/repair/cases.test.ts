@@ -173,6 +173,19 @@ void t.test('repair', { skip: skipWithoutZstd(), jobs: 1 }, async (t) => {
       'IN_USE', /--crashed/, { isCrashed: false });
   });
 
+  await t.test('a refusal identifies the device and the cause', async (t) => {
+    const { meta, data } = damaged(loseAllocator);
+    const noData = blank(data);
+    const noMeta = blank(meta);
+    const refusalOf = (pair: Pair): Promise<unknown> => pair.repair().catch((e: unknown) => e);
+
+    t.has(await refusalOf(new Pair(meta, noData)), { id: 'blank', path: noData.path });
+    t.has(await refusalOf(new Pair(noMeta, data)), { id: 'no_metadata', path: noMeta.path });
+
+    data.poke(0, new Uint8Array(1 << 18).fill(7));
+    t.has(await refusalOf(new Pair(meta, data)), { id: 'doubtful_data', path: data.path });
+  });
+
   await t.test('a data device that starts with other data', async (t) => {
     const pair = damaged((_, { data }) => { data.poke(0, new Uint8Array(1 << 18).fill(7)); });
     await refused(pair, 'WRONG_DEVICE', /--data-overwritten/);

@@ -171,7 +171,9 @@ await t.test('preallocated blocks past the end are no loss', async (t) => {
 
 await t.test('files of zeros are kept', async (t) => {
   const { pair } = await volume((i) => (i < FILES - 1 ? text(i) : aligned(i).fill(0)));
-  t.match(await pair.fork().repair(), { status: 'consistent', notes: [/f11/] });
+  t.match(await pair.fork().repair(),
+    { status: 'consistent', notes: [/f11/], doubtfulFileCount: 1 });
+  t.equal((await base.pair.fork().repair()).doubtfulFileCount, 0);
   const last = await volume((i) => text(i).fill(i < FILES - 1 ? 65 : 0));
   t.match(await last.pair.repair(), { status: 'consistent', notes: [/f11/] });
   const odd = (await volume((i) => text(i).fill(0))).pair;
