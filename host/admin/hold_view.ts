@@ -6,11 +6,6 @@ import type { ShownHold } from '../observe/hold_lines.js';
 import { HOLDS_FILE, parseHolds } from '../observe/hold_lines.js';
 import { bytesText, hex16 } from '../util/text.js';
 import type { MountReply } from './cluster_view.js';
-import type { Check } from './doctor/finding.js';
-import { note, warning } from './doctor/finding.js';
-
-/** An older hold probably belongs to a command that is stopped, or blocked on its output. */
-const OLD_HOLD_SECS = 6 * 3600;
 
 /** Every mount lists the holds of the whole volume, unless it has no leader. */
 export function holdsOf(replies: readonly MountReply[], fsid: string): ShownHold[] {
@@ -18,7 +13,7 @@ export function holdsOf(replies: readonly MountReply[], fsid: string): ShownHold
     .map((r) => parseHolds(r.files?.get(HOLDS_FILE) ?? '')).find((all) => all.length > 0) ?? [];
 }
 
-function holdText({ rid, addr, seconds, roomBlocks }: ShownHold): string {
+export function holdText({ rid, addr, seconds, roomBlocks }: ShownHold): string {
   return `an online dump or check on ${addr} (mount ${rid}) has held a commit for ${seconds} s; ` +
     `it fails if ${bytesText(roomBlocks * BLOCK_LG_SIZE)} more metadata space is used`;
 }
@@ -26,11 +21,3 @@ function holdText({ rid, addr, seconds, roomBlocks }: ShownHold): string {
 export function holdSection(holds: readonly ShownHold[]): string[] {
   return holds.length === 0 ? [] : ['', 'Holds:', ...holds.map((h) => `  ${holdText(h)}`)];
 }
-
-export const HOLD_CHECK: Check = {
-  name: 'holds',
-  okText: () => '',
-  find: (f) => f.clusters.flatMap((c) => holdsOf(f.mounts, c.fsid).map((h) =>
-    h.seconds < OLD_HOLD_SECS ? note(`volume ${c.fsid}`, holdText(h))
-      : warning(`volume ${c.fsid}`, holdText(h), 'if that command is stuck, kill it'))),
-};

@@ -26,7 +26,7 @@ import { asScoutfsError, errnoError } from '../observe/errors.js';
 import { strerror } from '../observe/strerror.js';
 import { toJson } from '../util/text.js';
 import { diskOf } from './doctor/device_checks.js';
-import { examine } from './doctor/examine.js';
+import { examine, shownFinding } from './doctor/examine.js';
 import { sizeOf } from './doctor/facts.js';
 import type { Facts } from './doctor/finding.js';
 import { findingLines } from './doctor/lines.js';
@@ -92,7 +92,7 @@ async function addMounts(facts: Facts, files: Files): Promise<void> {
 }
 
 async function addAll(facts: Facts, files: Files): Promise<void> {
-  const findings = examine(facts);
+  const findings = examine(facts).map(shownFinding);
   const plain = { style: (_: string, text: string): string => text };
   // Redacts first, because formatting replaces the control characters of a name.
   const { shown } = files;

@@ -13,6 +13,11 @@ if (process.argv[2] === '--history-worker') {
   await (await import('./archive/history_worker.js')).runHistoryWorker(realEnv);
 }
 
+// `doctor --notify` starts this for its checks; it is not a command either.
+if (process.argv[2] === '--doctor-worker') {
+  await (await import('../admin/watch/worker.js')).runDoctorWorker(realEnv);
+}
+
 await runProgram(async (words) => {
   // What a repair knows about the damage is on the heap, and may use the whole memory budget.
   if (words[0] === 'repair' || words[0] === 'recover') {

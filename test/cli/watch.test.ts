@@ -6,154 +6,23 @@
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
-import { clustersOf } from '../../host/admin/cluster_view.js';
 import { dumpRecordPath } from '../../host/admin/doctor/dump_check.js';
-import type { Facts, MountFacts, SetupFacts, VolumeFacts } from
-  '../../host/admin/doctor/finding.js';
+import type { SetupFacts } from '../../host/admin/doctor/finding.js';
 import { needsAttention } from '../../host/admin/doctor/finding.js';
 import { setupEntries } from '../../host/admin/doctor/setup_probe.js';
-import type { Verdict } from '../../host/admin/doctor/verdict.js';
 import { verdictOf } from '../../host/admin/doctor/verdict.js';
-import type { ToolIo } from '../../host/admin/io.js';
-import { readUnits } from '../../host/admin/setup/wanted_units.js';
 import { checkProgram, deliver } from '../../host/admin/watch/program.js';
-import { watchOnce } from '../../host/admin/watch/watch.js';
 import type { ArchiveStatus } from '../../host/archiver.js';
 import type { StatusFacts } from '../../host/cli/archive/status_verdict.js';
 import { verdictLines } from '../../host/cli/archive/status_verdict.js';
 import type { Clock } from '../../host/env/clock.js';
 import { realClock } from '../../host/env/clock.js';
-import type { DeviceProbe } from '../../host/env/device/probe.js';
-import { realEnv } from '../../host/env/env.js';
-import type { MountInfo } from '../../host/env/os/rundir.js';
-import type { SystemFiles } from '../../host/env/os/system_files.js';
-import type { UnitState } from '../../host/env/os/systemd.js';
-import type { AgentReport, TargetReport, VolumeReport } from
-  '../../host/observe/archive/agent_report.js';
 import { REPORT_FILE } from '../../host/observe/archive/agent_report.js';
 import { STARTING } from '../../host/super/host_sync.js';
-import { sampleReport } from '../archiver/sample_report.js';
-import { tempDir } from '../lib/shared.js';
-
-const NOW_SEC = 1_800_000_000;
-const DAY_SEC = 86_400;
-const DUMP_TIMER = 'scoutfs-dump@dev-m.timer';
-const DUMP_SERVICE = 'scoutfs-dump@dev-m.service';
-const HEALTHY = /^scoutfs on \S+: No problems found\.\n/;
-
-const { dir, remove } = tempDir('scoutfs-watch');
-t.teardown(remove);
-delete process.env['SCOUTFS_RUN_DIR'];
-
-const io: ToolIo = { env: { ...realEnv, clock: { ...realClock, sleep: () => Promise.resolve() } },
-  style: (_, text) => text, out: () => undefined, err: () => undefined };
-
-/** How a host differs from one that `setup` has just configured. */
-interface Host {
-  units?: Record<string, Partial<UnitState>>;
-  files?: Record<string, string>;
-  report?: Partial<AgentReport>;
-  volume?: Partial<VolumeReport>;
-  runs?: Partial<SetupFacts['runs']>;
-  setup?: Partial<SetupFacts>;
-  days?: number;
-  /** The control file debug/volume. */
-  space?: string;
-  control?: Record<string, string>;
-  mount?: Partial<MountFacts>;
-  devices?: Partial<VolumeFacts>;
-  logs?: Facts['logs'];
-  /** A second volume, on /mnt/b. */
-  second?: Host;
-}
-
-const DUMPS_OFF: Host = { units: { [DUMP_TIMER]: { isActive: false } } };
-const DUMP_FAILED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStatus: 2 } } };
-const NO_AGENT: Host = { report: { running: false } };
-const NOT_UPLOADED: Host =
-  { files: { [dumpRecordPath('a', 'dump_upload')]: '{"device":"/dev/m","failed":["t-1"]}' } };
-const EMPTIED = withTarget({ lacksObjects: true });
-const UNMOUNTED: Host = { setup: { mount: null } };
-const REMOUNTED: Host = { units: { [DUMP_SERVICE]: { hasFailed: true, exitStatus: 3 } } };
-
-function withTarget(more: Partial<TargetReport>): Host {
-  return { report: { targets: [{ name: 't-1', kind: 'folder', state: 'up', errors: 0,
-    missingCopies: 0, badCopies: 0, ...more }] } };
-}
-
-function down(...names: string[]): Host {
-  return { report: { targets: ['t-1', 't-2', 't-3'].map((name) => ({ name, kind: 'folder',
-    state: names.includes(name) ? 'down' : 'up', errors: 0, missingCopies: 0, badCopies: 0 })) } };
-}
-
-/** The agent has not read the archive's status since its start. */
-function withoutStatus(uptimeSec: number): Host {
-  return { report: { volume: null, targets: [], startedMs: (NOW_SEC - uptimeSec) * 1000 } };
-}
-
-function members(last: string): Host {
-  return { control: { 'debug/members': ['leader', 'begun', last].map((state, nr) =>
-    `slot ${nr} addr 10.0.0.${nr + 1}:1 state ${state} rid ${nr} term 1\n`).join('') } };
-}
-
-function systemOf(files: Record<string, string> = {}): SystemFiles {
-  return { read: (path) => files[path] ?? '', names: () => [], link: () => '',
-    exists: (path) => path in files || path === '/dev/fuse' };
-}
-
-async function setupOf(h: Host, name: string, fsid: bigint): Promise<SetupFacts> {
-  const mountPoint = `/mnt/${name}`;
-  const report = sampleReport({ kitSec: NOW_SEC, recoveryPointSec: 77, ...h.report }, h.volume);
-  const mount: MountFacts = { stopped: false, logPath: null,
-    mount: { ident: name, mountPoint, fsid, rid: 1n, pid: 7 } as MountInfo,
-    files: new Map(Object.entries(
-      { [REPORT_FILE]: JSON.stringify(report), 'debug/volume': h.space ?? '', ...h.control })),
-    ...h.mount };
-  const units = await readUnits(mountPoint, '/dev/m', async (names) => names.map((unit) => ({
-    isMasked: false, isEnabled: true, isActive: true, hasFailed: false, exitStatus: 0,
-    ...h.units?.[unit] })));
-  return { dir: mountPoint, options: [], mount, units, mountPoint: null,
-    record: { sec: NOW_SEC - (h.days ?? 0) * DAY_SEC, fsid: '1', archiveId: 'a' },
-    runs: { dump: { sec: NOW_SEC, passed: true }, scrub: null, drill: null, ...h.runs },
-    ...h.setup };
-}
-
-const device = (state: DeviceProbe['state'], unallocatedBytes = 0): DeviceProbe => ({
-  path: '/m.img', state, kind: 'file', majMin: '', sizeBytes: 0, unallocatedBytes,
-  belowFreeBytes: 0, blocks: new Uint8Array(0) });
-
-async function check(h: Host): Promise<Verdict> {
-  const setups = [await setupOf(h, 'a', 1n),
-    ...h.second === undefined ? [] : [await setupOf(h.second, 'b', 2n)]];
-  const mounts = setups.flatMap(({ mount }) => mount ?? []);
-  const volumes = h.devices === undefined ? [] : [{ meta: device('read'), data: null, sb: null,
-    fault: null, mounts: mounts.slice(0, 1), writers: [], latestEvent: null, ...h.devices }];
-
-  return verdictOf({ nowSec: NOW_SEC, isRoot: true, system: systemOf(h.files), setups, mounts,
-    dead: [], volumes, logs: h.logs ?? [], clusters: clustersOf(mounts) });
-}
-
-class Timer {
-  readonly root = fs.mkdtempSync(join(dir, 'host'));
-  isProgramBroken = false;
-
-  /** @param later the host at a second check @returns the message; empty without one */
-  async run(host: Host, later = host): Promise<string> {
-    const hosts = [host];
-    let sent = '';
-    await watchOnce({ io, statePaths: ['run', 'var'].map((top) => join(this.root, top, 'state')),
-      check: () => check(hosts.pop() ?? later),
-      send: async (message) => {
-        if (this.isProgramBroken) throw new Error('not delivered');
-        sent += message;
-      } }, true);
-    return sent;
-  }
-
-  reboot(): void {
-    fs.rmSync(join(this.root, 'run'), { recursive: true });
-  }
-}
+import type { Host } from './watch_host.js';
+import { DAY_SEC, DUMPS_OFF, DUMP_FAILED, DUMP_SERVICE, DUMP_TIMER, EMPTIED, HEALTHY, NOT_UPLOADED,
+  NOW_SEC, NO_AGENT, REMOUNTED, REWORDED, Timer, UNMOUNTED, check, device, dir, down, io, members,
+  systemOf, withTarget, withoutStatus } from './watch_host.js';
 
 t.test('the checks after setup', async (t) => {
   const ran = (days: number, passed = true): SetupFacts['runs']['dump'] =>
@@ -350,6 +219,41 @@ t.test('ages and counts are no news, but a second fault is', async (t) => {
   t.match(await timer.run(down('t-1')), /New:\n.*t-1/);
   t.match(await timer.run(down('t-1', 't-2')), /New:\n.*t-2[^]*Still present:\n.*t-1/);
   t.match(await timer.run(down('t-1', 't-2', 't-3')), '3 problems');
+});
+
+t.test('a reworded finding is no news, and still explains its consequences', async (t) => {
+  const timer = new Timer();
+  t.match(await timer.run(down('t-1')), 'New:');
+
+  timer.release = REWORDED;
+  t.equal(await timer.run(down('t-1')), '');
+  t.equal(await timer.run({ ...NOT_UPLOADED, ...down('t-1') }), '');
+  t.match(await timer.run({ ...NOT_UPLOADED, ...down('t-2') }), 'New:', 'another target');
+});
+
+t.test('different faults of one check and subject are different alerts', async (t) => {
+  const overdue = (name: 'copy' | 'heal'): Host =>
+    ({ report: { tasks: [{ name, successAgeSec: null, overdue: true }] } });
+  const writing = (program: string, pid: number): Host =>
+    ({ devices: { writers: [{ path: '/m.img', writer: `${program} (${pid})`, program }] } });
+  const rows: [Host, Host][] = [
+    [overdue('copy'), overdue('heal')],
+    [DUMPS_OFF, { units: { 'scoutfs-scrub.timer': { isActive: false } } }],
+    [withTarget({ state: 'down' }), withTarget({ state: 'full' })],
+    [{ space: 'data total 100 free 5\n' }, { space: 'data total 9 free 9\nmeta total 100 free 5' }],
+    [{ runs: { drill: { sec: 1, passed: true } } }, { runs: { drill: { sec: 1, passed: false } } }],
+    [writing('dd', 1), writing('mkfs.xfs', 2)],
+  ];
+
+  for (const [first, second] of rows) {
+    const timer = new Timer();
+    t.match(await timer.run(first), 'New:');
+    t.match(await timer.run(second), 'New:', JSON.stringify(second));
+  }
+
+  const timer = new Timer();
+  await timer.run(writing('dd', 1));
+  t.equal(await timer.run(writing('dd', 2)), '', 'another process of the same program');
 });
 
 t.test('the consequences of a failed target', async (t) => {

@@ -106,6 +106,7 @@ void t.test('a cluster of three', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const healthy = await doctor(cluster.run, leader.mnt);
   tt.strictSame([healthy.status, healthy.bad], [0, []], 'a healthy mount has no findings');
   // Beside this test others may let daemons die.
+  tt.strictSame(healthy.said.findings.filter((f) => 'id' in f), [], 'ids are internal');
   const { bad: ofHost } = await doctor(cluster.run);
   tt.strictSame(ofHost.filter((f) => !f.text.startsWith('its daemon has died')), [],
     'nor of all three');
@@ -183,6 +184,7 @@ function reports(tt: Pick<typeof t, 'match' | 'notMatch' | 'equal'>, rig: Rig): 
       /"quorumSlots"/]) tt.match(text, part);
   }
   tt.match(open, /in use: .*secret plan: a\.txt open/);
+  tt.match(open, /"check": ?"quorum",\s*"level"/, 'the id of a finding is internal');
   tt.match(open, rig.meta);
   tt.notMatch(shown, /secret|scoutfs-doctor|data\.img/, 'names are taken out');
   tt.match(shown, /mounted <data device \d+> at <mount point \d+>/, 'and can be distinguished');

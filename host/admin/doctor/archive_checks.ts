@@ -12,7 +12,7 @@ import { STATE_DIR, stateDirFault } from '../../observe/archive/state_dir.js';
 import type { TapeHealth } from '../../observe/archive/tape_health.js';
 import { ageText, bytesText, counted } from '../../util/text.js';
 import type { Check, Facts, Finding, MountFacts, StateDirFacts } from './finding.js';
-import { asCause, following, note, problem, warning } from './finding.js';
+import { asCause, following, note, ofTarget, problem, warning } from './finding.js';
 
 /** A copy is overdue this long after the policy's `after`. The alert rules use the same values. */
 export const OVERDUE_SEC = 3600;
@@ -60,25 +60,26 @@ function oneAgentPerVolume(f: Facts): Agent[] {
 function stateFindings(f: Facts, dir: string, stateDir: StateDirFacts = null): Finding[] {
   if (stateDir === null) return [];
 
-  const unchecked = !f.isRoot ? [] : [warning(dir,
+  const unchecked = !f.isRoot ? [] : [warning('unchecked', dir,
     "the archive's state could not be checked: the probe failed or timed out",
     "check that the mount responds; if the volume has an archive, run 'scoutfs archive status'")];
   if (stateDir === 'unknown') return unchecked;
   if (stateDir === 'busy') {
-    return !f.isRoot ? [] : [note(dir, "the archive's state was not checked: the mount is waiting "
+    return !f.isRoot ? [] : [note('busy', dir,
+      "the archive's state was not checked: the mount is waiting "
       + 'for a device or the cluster; run doctor again')];
   }
   if (stateDir === 'lost') {
-    return [problem(dir, `${STATE_DIR} is missing, so no archive agent can start`,
+    return [problem('missing', dir, `${STATE_DIR} is missing, so no archive agent can start`,
       "move it back if it was renamed; otherwise run 'scoutfs archive adopt POLICY'")];
   }
 
   const fault = stateDirFault(stateDir, `${dir}/${STATE_DIR}`);
   return [
     ...fault === null ? []
-      : [problem(dir, `${fault.cause}, so no archive agent can start`, fault.remedy)],
+      : [problem('untrusted', dir, `${fault.cause}, so no archive agent can start`, fault.remedy)],
     ...stateDir.lacksIdOrPolicy === null ? unchecked : [],
-    ...stateDir.lacksIdOrPolicy !== true ? [] : [problem(dir,
+    ...stateDir.lacksIdOrPolicy !== true ? [] : [problem('incomplete', dir,
       `${STATE_DIR} lacks the archive's id or policy, so no archive agent can start`,
       "run 'scoutfs archive adopt POLICY'; if an init or rebuild is unfinished, complete that "
         + 'instead')],
@@ -95,29 +96,34 @@ function agentFindings(f: Facts, { mount, files, stateDir = null }: MountFacts):
   const isArchiveUnseen = stateDir === null || stateDir === 'unknown' || stateDir === 'busy';
   if (report === null && isArchiveUnseen) return [];
 
-  const noStage = note(dir, 'staging is off: opening a released file fails with ENODATA');
+  const noStage = note('no_stage', dir,
+    'staging is off: opening a released file fails with ENODATA');
   if (report?.running !== true) {
     const advice = f.setups?.some((s) => s.dir === dir) === true ? SETUP_AGENT : START_AGENT;
     if (!showsNoStage(files?.get('options'))) {
-      return [warning(dir, 'no archive agent is running: reads of released files on this mount ' +
+      return [warning('no_agent', dir,
+        'no archive agent is running: reads of released files on this mount ' +
         'block, and quota usage needs an agent on some mount', advice)];
     }
     if (report === null || isReadOnly(f, dir)) return [noStage];
-    return [warning(dir, 'no archive agent is running: copying and quota usage need an agent on ' +
+    return [warning('no_agent', dir,
+      'no archive agent is running: copying and quota usage need an agent on ' +
       'some mount', advice), noStage];
   }
   const ageSec = report.volume?.ageSec ?? f.nowSec - report.startedMs / 1000;
   const tasks = [
-    ...report.failingLoops === 0 ? [] : [warning(dir,
+    ...report.failingLoops === 0 ? [] : [warning('failing_tasks', dir,
       `the agent has ${counted(report.failingLoops, 'failing task')}`, DETAILS)],
     ...report.tasks.filter((task) => task.overdue)
-      .map(({ name }) => warning(dir, `the agent's task ${name} is overdue`, DETAILS)),
+      .map(({ name }) => warning(`overdue:${name}`, dir, `the agent's task ${name} is overdue`,
+        DETAILS)),
   ];
   return [
     ...tasks.map((finding) => following(['archive targets'], finding)),
     ...report.passes.filter((pass) => pass.tooSlow)
-      .map((pass) => warning(dir, tooSlowText(pass), PASS_REMEDIES[pass.name])),
-    ...ageSec < STALE_SEC ? [] : [warning(dir,
+      .map((pass) => warning(`slow:${pass.name}`, dir, tooSlowText(pass),
+        PASS_REMEDIES[pass.name])),
+    ...ageSec < STALE_SEC ? [] : [warning('stale_status', dir,
       `the agent has not read the archive's status for ${ageText(ageSec * 1000)}`, 'see its log')],
     ...report.stages ? [] : [noStage],
   ];
@@ -127,14 +133,15 @@ function targetFindings({ dir, report }: Agent): Finding[] {
   const hasUsable = report.targets.some((t) => t.state === 'up' && t.lacksIdentity !== true);
   const level = hasUsable ? warning : problem;
   const failing = report.targets.flatMap(({ name, state }) => state === 'up' ? []
-    : level(dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS));
+    : ofTarget(name, level(state, dir, `target ${name} ${TARGET_TEXTS[state]}`, DETAILS)));
   const unowned = report.lacksOwnership !== true ? []
-    : [warning(dir, 'the volume does not own its archive: new files are not archived', DETAILS)];
+    : [warning('unowned', dir, 'the volume does not own its archive: new files are not archived',
+      DETAILS)];
   const undecryptable = report.targets.filter(({ lacksIdentity }) => lacksIdentity)
-    .map(({ name }) => level(dir,
+    .map(({ name }) => ofTarget(name, level('no_identity', dir,
       `target ${name} cannot be decrypted: this host's identity file is missing, unusable `
         + 'or incomplete',
-      `${DETAILS}; 'scoutfs archive kit --install KIT' restores a missing file`));
+      `${DETAILS}; 'scoutfs archive kit --install KIT' restores a missing file`)));
 
   // Without an older identity, the archiving continues, so that finding explains no other.
   return [...[...failing, ...unowned].map(asCause), ...undecryptable];
@@ -143,7 +150,8 @@ function targetFindings({ dir, report }: Agent): Finding[] {
 /** A missing object does not stop the archiving, so it explains no other finding. */
 function objectFindings({ dir, report }: Agent): Finding[] {
   return report.targets.filter(({ lacksObjects }) => lacksObjects)
-    .map(({ name }) => warning(dir, `target ${name} lacks archived objects`, DETAILS));
+    .map(({ name }) => ofTarget(name,
+      warning('missing_objects', dir, `target ${name} lacks archived objects`, DETAILS)));
 }
 
 interface Tape {
@@ -160,24 +168,26 @@ function tapes(f: Facts): Tape[] {
 function tapeFindings({ dir, name, tape }: Tape): Finding[] {
   const { faultyDrives = 0, wantedCartridges = 0, writableCartridges = Infinity, wanted } = tape;
   const command = (verb: string): string => `'scoutfs tape ${verb} --target ${name}'`;
-  const ifAny = (count: number | undefined, noun: string, text: string, level = warning,
-    advice = `run ${command('status')} for details`): Finding[] => (count ?? 0) === 0 ? []
-    : [level(dir, `target ${name} has ${counted(count ?? 0, noun)} ${text}`, advice)];
+  const ifAny = (id: string, count: number | undefined, noun: string, text: string,
+    level = warning, advice = `run ${command('status')} for details`): Finding[] =>
+    (count ?? 0) === 0 ? []
+      : [level(id, dir, `target ${name} has ${counted(count ?? 0, noun)} ${text}`, advice)];
   const names = wanted.length === 0 ? ''
     : `: ${wanted.join(', ')}${wantedCartridges > wanted.length ? ' and others' : ''}`;
+  const fewLevel = writableCartridges === 0 ? warning : note;
   return [
-    ...ifAny(faultyDrives, 'drive', 'with a fault',
+    ...ifAny('drive_fault', faultyDrives, 'drive', 'with a fault',
       faultyDrives === tape.drives ? problem : warning),
-    ...ifAny(tape.faultyChangers, 'changer', 'with a fault'),
-    ...ifAny(tape.cleaningRequests, 'drive', 'with a cleaning request'),
-    ...ifAny(tape.rejectedCartridges, 'cartridge', 'that a drive has rejected'),
-    ...ifAny(wantedCartridges, 'absent cartridge', `that readers wait for${names}`, warning,
-      `put each into a mail slot and run ${command('import')}, or insert it by hand`),
-    ...writableCartridges > 1 ? [] : [(writableCartridges === 0 ? warning : note)(dir,
+    ...ifAny('changer_fault', tape.faultyChangers, 'changer', 'with a fault'),
+    ...ifAny('cleaning', tape.cleaningRequests, 'drive', 'with a cleaning request'),
+    ...ifAny('rejected', tape.rejectedCartridges, 'cartridge', 'that a drive has rejected'),
+    ...ifAny('absent', wantedCartridges, 'absent cartridge', `that readers wait for${names}`,
+      warning, `put each into a mail slot and run ${command('import')}, or insert it by hand`),
+    ...writableCartridges > 1 ? [] : [fewLevel('few_cartridges', dir,
       `target ${name} has ${counted(writableCartridges, 'writable cartridge')} left`,
       `add cartridges with 'scoutfs tape label --target ${name} CARTRIDGE', or run ${
         command('reclaim')}`)],
-  ];
+  ].map((finding) => ofTarget(name, finding));
 }
 
 function tapeText({ name, tape }: Tape): string {
@@ -188,57 +198,66 @@ function tapeText({ name, tape }: Tape): string {
     .flatMap(([noun, count]) => count === undefined ? [] : counted(count, noun))].join(', ')}`;
 }
 
+function targetCopyFindings(dir: string, { name, badCopies, missingCopies }: TargetReport):
+Finding[] {
+  if (badCopies > 0) {
+    return [ofTarget(name, warning('bad_copies', dir,
+      `target ${name} has ${counted(badCopies, 'bad copy', 'bad copies')}`,
+      'the agent replaces them from another target; check this target\'s storage'))];
+  }
+  return missingCopies === 0 ? [] : [ofTarget(name, note('missing_copies', dir,
+    `target ${name} still lacks ${counted(missingCopies, 'container')}`))];
+}
+
 function copyFindings({ dir, report: { volume: v, targets } }: Agent): Finding[] {
   if (v === null) return [];
 
   const overdue = [
-    ...Math.max(v.copyOverdueSec, v.uncopiedAgeSec - v.afterSec) < OVERDUE_SEC ? [] : [warning(dir,
-      `${precisionText(v)}${counted(v.uncopiedFiles, 'file')} (${
+    ...Math.max(v.copyOverdueSec, v.uncopiedAgeSec - v.afterSec) < OVERDUE_SEC ? []
+      : [warning('uncopied', dir, `${precisionText(v)}${counted(v.uncopiedFiles, 'file')} (${
         bytesText(v.uncopiedBytes)}) without a copy, the oldest for ${
         ageText(v.uncopiedAgeSec * 1000)}`,
       `${DETAILS}; a file that keeps changing is copied after the policy's 'max_delay'`)],
     ...v.recoveryOverdueSec < OVERDUE_SEC &&
       v.unrecoverableAgeSec < Math.max(v.afterSec, v.maxDelaySec) + OVERDUE_SEC ? []
-      : [warning(dir, recoveryText(v.unrecoverableAgeSec * 1000, v.complete), DETAILS)],
+      : [warning('unrecoverable', dir, recoveryText(v.unrecoverableAgeSec * 1000, v.complete),
+        DETAILS)],
   ];
   return [
-    ...v.lostContainers === 0 ? [] : [problem(dir,
+    ...v.lostContainers === 0 ? [] : [problem('lost', dir,
       `${bytesText(v.lostBytes)} in ${counted(v.lostContainers, 'container')} has no good copy`,
       "find the files with 'scoutfs archive ls'; if the objects can be recovered, put them back "
         + "and run 'scoutfs archive verify'")],
-    ...v.conflicts === 0 ? [] : [problem(dir,
+    ...v.conflicts === 0 ? [] : [problem('conflicts', dir,
       `the contents of ${counted(v.conflicts, 'file')} differ from their copy; both are kept`,
       "list them with 'scoutfs archive status', check the data device, and decide with "
         + "'scoutfs archive resolve --keep SIDE PATH'")],
-    ...v.clockJumpSec === 0 ? [] : [warning(dir,
+    ...v.clockJumpSec === 0 ? [] : [warning('clock_jump', dir,
       `a host's clock has jumped by ${ageText(v.clockJumpSec * 1000)} within the last day`,
       "check the time on all hosts; the jump does not count towards 'keep'")],
-    ...targets.flatMap(({ name, badCopies, missingCopies }) => badCopies > 0
-      ? [warning(dir, `target ${name} has ${counted(badCopies, 'bad copy', 'bad copies')}`,
-        'the agent replaces them from another target; check this target\'s storage')]
-      : missingCopies > 0
-        ? [note(dir, `target ${name} still lacks ${counted(missingCopies, 'container')}`)] : []),
+    ...targets.flatMap((target) => targetCopyFindings(dir, target)),
     ...overdue.map((finding) => following(['archive targets'], finding)),
     ...v.failedFiles === 0 ? []
-      : [warning(dir, `${counted(v.failedFiles, 'file')} could not be copied or staged`, DETAILS)],
+      : [warning('failed_files', dir,
+        `${counted(v.failedFiles, 'file')} could not be copied or staged`, DETAILS)],
   ];
 }
 
 function quotaFindings({ dir, report: { volume } }: Agent): Finding[] {
   const limits = volume?.unmaintainedLimits ?? 0;
-  return limits === 0 ? [] : [warning(dir,
+  return limits === 0 ? [] : [warning('uncounted', dir,
     `the volume has ${counted(limits, 'quota limit')}, but nothing counts usage`,
     "add 'quotas: on' to the policy with 'scoutfs archive policy FILE'")];
 }
 
 function kitFindings({ dir, report }: Agent): Finding[] {
-  return report.kitOutdated !== true ? [] : [warning(dir,
+  return report.kitOutdated !== true ? [] : [warning('outdated', dir,
     "the recovery kit is outdated: the policy, or a target's key or configuration, has changed",
     "update it with 'scoutfs archive kit FILE'")];
 }
 
 function tipFindings({ dir, report }: Agent): Finding[] {
-  return (report.openTips ?? 0) === 0 ? [] : [warning(dir,
+  return (report.openTips ?? 0) === 0 ? [] : [warning('open_tips', dir,
     'the archive has files that a recovery has left out of the volume, so nothing old expires',
     "add them with 'scoutfs archive adopt --roll-forward', or give them up with "
       + "'scoutfs recover --discard MOUNT'")];

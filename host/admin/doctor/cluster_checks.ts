@@ -45,22 +45,24 @@ const quorum: Check = {
     const found: Finding[] = [];
     const advice = slotAdvice(slots.length);
     if (advice !== null) {
-      found.push(warning(v.meta.path, advice,
+      found.push(warning('two_slots', v.meta.path, advice,
         CHANGE_SLOTS));
     }
     const local = slots.filter((s) => s.at.addr >>> 24 === LOOPBACK);
     if (local.length > 0 && local.length < slots.length) {
-      found.push(problem(v.meta.path, `quorum slot ${local[0]?.nr} has the loopback address ${
+      found.push(problem('loopback', v.meta.path,
+        `quorum slot ${local[0]?.nr} has the loopback address ${
         ipv4String(local[0]?.at.addr ?? 0)}, which other hosts cannot reach`,
-      `${CHANGE_SLOTS} and addresses that all members can reach`));
+        `${CHANGE_SLOTS} and addresses that all members can reach`));
     }
     const [first = 0, last = 0] = f.system.read(EPHEMERAL_PORTS).split(/\s+/).map(Number);
     const taken = slots.filter((s) => s.at.port >= first && s.at.port <= last &&
       (v.mounts.length === 0 || v.mounts.some((m) => m.mount.quorumSlotNr === s.nr)));
     if (taken.length > 0) {
-      found.push(note(v.meta.path, `${taken.map((s) => endpointString(s.at)).join(', ')}: the `  +
+      found.push(note('ephemeral_port', v.meta.path,
+        `${taken.map((s) => endpointString(s.at)).join(', ')}: the `  +
         'port is in the ephemeral range; an outgoing connection may take it and block a mount',
-      `sysctl -w net.ipv4.ip_local_reserved_ports=${
+        `sysctl -w net.ipv4.ip_local_reserved_ports=${
         [...new Set(taken.map((s) => s.at.port))].join(',')}`));
     }
     return found;
@@ -73,37 +75,40 @@ function unreachable(c: Cluster, m: ClusterMember): Finding[] {
   const isHere = c.here.some((h) => h.rid === m.rid);
   if (isHere || m.state === 'absent') return [];
   if (m.state === 'unreadable') {
-    return [problem(place, 'its quorum block is corrupt or unreadable',
+    return [problem('unreadable', place, 'its quorum block is corrupt or unreadable',
       'mount its member, which rewrites the block')];
   }
   if (m.state === 'leader' && m.heardSecs !== null && m.heardSecs >= NO_HEARTBEAT_SEC) {
-    return [problem(place, `no heartbeat from the leader for ${Math.floor(m.heardSecs)} s`,
+    return [problem('no_heartbeat', place,
+      `no heartbeat from the leader for ${Math.floor(m.heardSecs)} s`,
       `check that its host is up and that firewalls allow UDP and TCP port ${port} in both ` +
       'directions')];
   }
   if (m.alive === false && m.standing === 'gone') {
-    return [warning(place, 'this member is down: it was fenced, or has never reached the leader',
+    return [warning('down', place,
+      'this member is down: it was fenced, or has never reached the leader',
       'repair its host and mount it again')];
   }
   if (m.alive === false && mayReconnect(c, m)) {
-    return [note(place, 'the leader is waiting for this member to reconnect',
+    return [note('reconnecting', place, 'the leader is waiting for this member to reconnect',
       'check again in 5 s')];
   }
-  return m.alive !== false ? [] : [problem(place, 'this member is unreachable, and not fenced yet',
+  return m.alive !== false ? [] : [problem('unreachable', place,
+    'this member is unreachable, and not fenced yet',
     `check that its host is up and can reach port ${port} on the others, or it will be fenced`)];
 }
 
 /** A mount without a slot receives no heartbeats; it only knows whether it is connected. */
 function disconnected(c: Cluster): Finding[] {
   const wait = c.waiting.find((w) => w.kind === 'server' && w.secs >= NO_HEARTBEAT_SEC);
-  return wait === undefined ? [] : [problem(wait.mountPoint,
+  return wait === undefined ? [] : [problem('no_leader', wait.mountPoint,
     `no connection to a leader for ${Math.floor(wait.secs)} s`,
     'run scoutfs cluster on the hosts of the quorum members')];
 }
 
 /** The slot is up again, but operations still wait for its previous mount. */
 function unfenced({ slot, address, unfenced: rid }: ClusterMember): Finding[] {
-  return rid === null ? [] : [warning(`slot ${slot} at ${address}`,
+  return rid === null ? [] : [warning('unfenced', `slot ${slot} at ${address}`,
     `its previous mount ${rid} has failed and is not fenced yet; its locks stay held`,
     'if this persists, run scoutfs doctor on the leader\'s host')];
 }
@@ -112,14 +117,15 @@ function withoutSpare(c: Cluster): Finding[] {
   const { quorum: q } = c;
   if (q === null || q.slots <= 2 || q.up > q.needed) return [];
   const missing = (c.members ?? []).filter((m) => isMissing(c, m)).map((m) => m.slot);
-  return [(q.up < q.needed ? problem : warning)(`volume ${c.fsid}`, quorumText(c),
+  return [(q.up < q.needed ? problem : warning)('no_spare', `volume ${c.fsid}`, quorumText(c),
     `mount slot ${missing.join(', ')} again, or repair the network to it`)];
 }
 
 /** A slow device is no fault yet, but the report must not look complete. */
 function unread(c: Cluster): Finding[] {
-  return c.members !== null || !c.here.some((h) => h.answers) ? [] : [note(`volume ${c.fsid}`,
-    'the members were not checked: reading the quorum blocks timed out', 'run doctor again')];
+  return c.members !== null || !c.here.some((h) => h.answers) ? []
+    : [note('unchecked', `volume ${c.fsid}`,
+      'the members were not checked: reading the quorum blocks timed out', 'run doctor again')];
 }
 
 const members: Check = {
@@ -161,21 +167,24 @@ const packets: Check = {
     return parseConnections(f.system.read(pidPath(pid ?? 'self', 'net/tcp')))
       .filter((c) => c.resent >= RESENT_MIN && c.unsent > 0 &&
         (ports.has(c.remote) || ports.has(c.local)))
-      .map((c) => warning(c.remote, `${c.unsent} bytes are unacknowledged after ${c.resent} ` +
+      .map((c) => warning('retransmissions', c.remote,
+        `${c.unsent} bytes are unacknowledged after ${c.resent} ` +
         'retransmissions: the host is down, or large packets are dropped (MTU mismatch)',
-      `ping -M do -s 1472 ${c.remote.split(':')[0] ?? ''}; all interfaces and switches of the ` +
+        `ping -M do -s 1472 ${c.remote.split(':')[0] ?? ''}; all interfaces and switches of the ` +
         'cluster need the same MTU'));
   },
 };
 
 function unresponsive(f: Facts): Finding[] {
   return [
-    ...f.dead.map((dir) => problem(dir, 'its daemon has died: processes get "Transport endpoint ' +
-      'is not connected"', 'mount it again; see its log for the cause')),
+    ...f.dead.map((dir) => problem('dead', dir,
+      'its daemon has died: processes get "Transport endpoint is not connected"',
+      'mount it again; see its log for the cause')),
     ...f.mounts.flatMap(({ mount: m, files, stopped }) => stopped
-      ? [problem(m.mountPoint, `its daemon (process ${m.pid}) is stopped: mounts that need its ` +
-        'locks are blocked', `kill -CONT ${m.pid}`)]
-      : files !== null ? [] : [problem(m.mountPoint,
+      ? [problem('stopped', m.mountPoint,
+        `its daemon (process ${m.pid}) is stopped: mounts that need its locks are blocked`,
+        `kill -CONT ${m.pid}`)]
+      : files !== null ? [] : [problem('hung', m.mountPoint,
         `its daemon (process ${m.pid}) is not responding`, 
         'see its log; if this persists, run scoutfs umount -f MOUNT and mount again')]),
   ];
@@ -188,9 +197,10 @@ const daemons: Check = {
     ...unresponsive(f).map(asCause),
     ...f.mounts.flatMap(({ mount: m }) => {
       const program = f.system.read(pidPath(m.pid, 'cmdline')).split('\0')[1] ?? '';
-      return program === '' || f.system.exists(program) ? [] : [warning(m.mountPoint,
-        `its program ${program} no longer exists: the daemon cannot start new threads`,
-        'run scoutfs restart MOUNT soon')];
+      return program === '' || f.system.exists(program) ? []
+        : [warning('program_gone', m.mountPoint,
+          `its program ${program} no longer exists: the daemon cannot start new threads`,
+          'run scoutfs restart MOUNT soon')];
     }),
   ],
 };
@@ -231,16 +241,17 @@ function longWait(f: Facts, wait: ClusterWait): Finding {
   const advice = waitAdvice(f.clusters, wait) ?? '';
 
   const unlisted = WAITS_FOR_FENCING.includes(kind) ? unlistedHosts(f, mountPoint) : [];
-  if (unlisted.length === 0) return problem(mountPoint, `${waited}: ${text}`, advice);
+  if (unlisted.length === 0) return problem('long_wait', mountPoint, `${waited}: ${text}`, advice);
 
-  return problem(mountPoint, `${waited}, possibly for a failed host that cannot be fenced (${
+  return problem('long_wait', mountPoint,
+    `${waited}, possibly for a failed host that cannot be fenced (${
     addrsText(unlisted)}: no line in the table of fence devices): ${text}`,
-  `${missingLineAdvice(mountPoint)}; if the wait continues, ${advice}`);
+    `${missingLineAdvice(mountPoint)}; if the wait continues, ${advice}`);
 }
 
 /** Waiting for offline data is normal while an agent is staging it. */
 function offlineWait({ mountPoint, secs, text }: ClusterWait): Finding {
-  return (secs < RECALL_SEC ? note : warning)(mountPoint,
+  return (secs < RECALL_SEC ? note : warning)('offline', mountPoint,
     `requests have waited ${Math.floor(secs)} s for offline data: ${text}`,
     'check that an archive agent is running and can read the archive; scoutfs archive queue ' +
     'shows the files and why they wait, and scoutfs data-waiting lists the blocks');
@@ -248,7 +259,7 @@ function offlineWait({ mountPoint, secs, text }: ClusterWait): Finding {
 
 /** Waiting for space is normal while writers are faster than the agents. */
 function spaceWait({ mountPoint, secs, text }: ClusterWait): Finding {
-  return (secs < WAIT_SEC ? note : warning)(mountPoint,
+  return (secs < WAIT_SEC ? note : warning)('space', mountPoint,
     `writers have waited ${Math.floor(secs)} s for space on the data device: ${text}`,
     'the archive agents are freeing space; scoutfs archive status shows what delays them');
 }
@@ -271,7 +282,7 @@ const waits: Check = {
 function unreclaimed(mountPoint: string, files: ReadonlyMap<string, string>): Finding[] {
   return [...files].flatMap(([path, value]) => {
     const rid = /^fence\/(\w+)\/fenced$/.exec(path)?.[1];
-    return rid === undefined || value.trim() !== '1' ? [] : [note(mountPoint,
+    return rid === undefined || value.trim() !== '1' ? [] : [note('unreclaimed', mountPoint,
       `mount ${rid} is fenced, but not reclaimed yet; its locks stay held`,
       'if this persists, scoutfs cluster shows what the leader is waiting for')];
   });
@@ -288,8 +299,9 @@ const fences: Check = {
       const text = `a request to fence mount ${r.rid} at ${r.ipv4Addr} has been pending for ` +
         `${secs} s; its locks stay held until it is fenced`;
       return hasFenceAgent(f.system)
-        ? warning(m.mountPoint, `${text}; scoutfs-fenced is running`, 'check the fence program')
-        : problem(m.mountPoint, `${text}; scoutfs-fenced is not running on this host`,
+        ? warning('pending', m.mountPoint, `${text}; scoutfs-fenced is running`,
+          'check the fence program')
+        : problem('pending', m.mountPoint, `${text}; scoutfs-fenced is not running on this host`,
           `make sure that the mount is dead, then echo 1 > ${r.dir}/fenced; and run scoutfs ` +
           'fenced');
     }).concat(unreclaimed(m.mountPoint, files));
@@ -305,8 +317,9 @@ const timeouts: Check = {
     const members = f.mounts.filter((m) => m.mount.quorumSlotNr !== null && m.files !== null &&
       c.here.some((h) => h.ident === m.mount.ident));
     const values = new Set(members.map((m) => m.files?.get(HEARTBEAT)?.trim()));
-    return values.size < 2 ? [] : [warning(`volume ${c.fsid}`, 'members have different ' +
-      `quorum_heartbeat_timeout_ms (${[...values].join(', ')}): the shortest can trigger an ` +
+    return values.size < 2 ? [] : [warning('different', `volume ${c.fsid}`,
+      `members have different quorum_heartbeat_timeout_ms (${[...values].join(', ')}): the ` +
+      'shortest can trigger an ' +
       'election while the others still reach the leader', 'use the same value on all members')];
   }),
 };

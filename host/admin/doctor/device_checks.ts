@@ -38,11 +38,12 @@ export function diskOf(system: SystemFiles, majMin: string): string {
 
 function responds({ path, state, kind }: DeviceProbe): Finding[] {
   switch (state) {
-    case 'missing': return [problem(path, 'does not exist', 'check the path to the device')];
-    case 'silent': return [problem(path, 'is not responding: reads and writes block',
+    case 'missing': return [problem('missing', path, 'does not exist',
+      'check the path to the device')];
+    case 'silent': return [problem('hung', path, 'is not responding: reads and writes block',
       'repair the path to the device; mounts resume when it is back')];
     case 'denied': return [];
-    case 'unreadable': return [problem(path, kind === 'block' || kind === 'file'
+    case 'unreadable': return [problem('unreadable', path, kind === 'block' || kind === 'file'
       ? 'cannot be read' : 'is neither a block device nor an image file',
     'see the kernel log: dmesg')];
     case 'read': return [];
@@ -58,9 +59,10 @@ function brokenDisks(system: SystemFiles, path: string, majMin: string): Finding
   const paths = system.names(`${own}/slaves`).filter((name) =>
     isBroken(stateOf(`/sys/block/${name}`)));
   return [
-    ...isBroken(stateOf(own)) ? [problem(path, `the kernel reports it as ${stateOf(own)}`,
+    ...isBroken(stateOf(own)) ? [problem(`state:${stateOf(own)}`, path,
+      `the kernel reports it as ${stateOf(own)}`,
       'repair the path to the device')] : [],
-    ...paths.map((name) => warning(path, `the path ${name} to it is ${
+    ...paths.map((name) => warning(`path:${name}`, path, `the path ${name} to it is ${
       stateOf(`/sys/block/${name}`)}`, 'repair it before the next one fails')),
   ];
 }
@@ -72,9 +74,10 @@ const devices: Check = {
   okText: (f) => whole(f) ? 'the devices respond and belong to the same volume' : '',
   find: (f) => [
     ...everyDevice(f, responds),
-    ...f.volumes.flatMap(({ fault }) => fault === null ? [] : [problem('', fault,
-      'specify the metadata device first; if these are the right devices, unmount everywhere and ' +
-      'run scoutfs repair META-DEVICE DATA-DEVICE')]),
+    ...f.volumes.flatMap(({ meta, fault }) => fault === null ? []
+      : [problem(`bad_super:${meta.path}`, '', fault,
+        'specify the metadata device first; if these are the right devices, unmount everywhere ' +
+        'and run scoutfs repair META-DEVICE DATA-DEVICE')]),
     ...everyDevice(f, ({ path, majMin }) => brokenDisks(f.system, path, majMin)),
   ],
 };
@@ -84,7 +87,8 @@ const protection: Check = {
   okText: (f) => whole(f) ? 'the devices are writable' : '',
   find: (f) => everyDevice(f, ({ path, majMin }, { meta }) =>
     majMin === '' || f.system.read(`/sys/dev/block/${majMin}/ro`).trim() !== '1' ? []
-      : [problem(path, `the ${path === meta.path ? 'metadata' : 'data'} device is write-protected`,
+      : [problem('read_only', path,
+        `the ${path === meta.path ? 'metadata' : 'data'} device is write-protected`,
         `blockdev --setrw ${shellWord(path)}`)]),
 };
 
@@ -107,10 +111,11 @@ const sizes: Check = {
     const sizeOfBlocks = (nr: number): string => bytesText(nr * UNITS.large.bytes);
     if (sb.totalMetaBlocks < reserve * RESERVE_SHARE) {
       const finding = sb.totalMetaBlocks <= reserve ? problem : warning;
-      found.push(finding(meta.path, `of ${sizeOfBlocks(sb.totalMetaBlocks)} of metadata ${
+      found.push(finding('small_meta', meta.path,
+        `of ${sizeOfBlocks(sb.totalMetaBlocks)} of metadata ${
         sizeOfBlocks(reserve)} are reserved for ${mounts} mount${mounts === 1 ? '' : 's'}: new ` +
         'files fail with ENOSPC while much of the device is free',
-      'grow the metadata device, then run scoutfs resize-devices -m SIZE'));
+        'grow the metadata device, then run scoutfs resize-devices -m SIZE'));
     }
     const unused = [
       [meta, sb.totalMetaBlocks * UNITS.large.bytes, 'scoutfs resize-devices -m SIZE'],
@@ -118,7 +123,8 @@ const sizes: Check = {
     for (const [probe, used, advice] of unused) {
       const left = probe?.state === 'read' ? sizeOf(f.system, probe) - used : 0;
       if (probe !== null && left >= BACKING_FREE_MIN_BYTES) {
-        found.push(note(probe.path, `${bytesText(left)} past the end of the volume are unused`,
+        found.push(note('unused', probe.path,
+          `${bytesText(left)} past the end of the volume are unused`,
           advice));
       }
     }
@@ -131,8 +137,8 @@ const below: Check = {
   okText: (f) => f.volumes.some((v) => devicesOf(v).some((d) => d.kind === 'file'))
     ? 'their backing file systems have free space' : '',
   find: (f) => everyDevice(f, (d) => d.unallocatedBytes <= d.belowFreeBytes ||
-    d.belowFreeBytes >= BACKING_FREE_MIN_BYTES ? [] : [warning(d.path, `may still grow by ${
-      bytesText(d.unallocatedBytes)}, and its backing file system has ${
+    d.belowFreeBytes >= BACKING_FREE_MIN_BYTES ? [] : [warning('backing_full', d.path,
+      `may still grow by ${bytesText(d.unallocatedBytes)}, and its backing file system has ${
       bytesText(d.belowFreeBytes)} left: writes block when that is full`, 'free space there')]),
 };
 
@@ -150,12 +156,14 @@ const caches: Check = {
     const type = f.system.read(`${scsi}/${f.system.names(scsi)[0] ?? ''}/cache_type`).trim();
     if (type.startsWith('write back') &&
       f.system.read(`${disk}/queue/write_cache`).trim() === 'write through') {
-      return [problem(path, 'has a write-back cache that the kernel is set not to flush: synced ' +
-        'data is lost on power failure', `echo "write back" > ${disk}/queue/write_cache`)];
+      return [problem('unflushed', path,
+        'has a write-back cache that the kernel is set not to flush: synced data is lost on ' +
+        'power failure', `echo "write back" > ${disk}/queue/write_cache`)];
     }
     const isShared = sb !== null && presentSlots(sb.qconf).length > 1;
-    return isShared && f.system.exists(`${disk}/bcache`) ? [problem(path, 'is a host-local cache ' +
-      '(bcache): other hosts read stale blocks', 'mount the backing device')] : [];
+    return isShared && f.system.exists(`${disk}/bcache`) ? [problem('bcache', path,
+      'is a host-local cache (bcache): other hosts read stale blocks',
+      'mount the backing device')] : [];
   }),
 };
 
@@ -167,7 +175,8 @@ const schedulers: Check = {
     const queue = `${diskOf(f.system, majMin)}/queue`;
     const isFast = f.system.read(`${queue}/rotational`).trim() === '0';
     return !isFast || !f.system.read(`${queue}/scheduler`).includes('[bfq]') ? []
-      : [warning(path, 'uses the bfq I/O scheduler, which slows down fast devices considerably',
+      : [warning('bfq', path,
+        'uses the bfq I/O scheduler, which slows down fast devices considerably',
         `echo none > ${queue}/scheduler`)];
   }),
 };
@@ -176,13 +185,15 @@ const others: Check = {
   name: 'other users',
   okText: (f) => whole(f) ? 'no other process is writing to the devices' : '',
   find: (f) => [
-    ...f.volumes.flatMap(({ writers, mounts }) => writers.map(({ path, writer }) =>
-      (mounts.length > 0 ? problem : note)(path, `${writer} has it open for writing`,
+    ...f.volumes.flatMap(({ writers, mounts }) => writers.map(({ path, writer, program }) =>
+      (mounts.length > 0 ? problem : note)(`writer:${program}`, path,
+        `${writer} has it open for writing`,
         mounts.length > 0 ? 'stop that process: its writes corrupt the volume' : ''))),
     ...everyDevice(f, ({ path, majMin }) => {
       const [holder] = majMin === '' ? [] : f.system.names(`/sys/dev/block/${majMin}/holders`);
-      return holder === undefined ? [] : [warning(path, `is a component of ${basename(holder)}, ` +
-        'which may use other paths to it', `use /dev/${basename(holder)} instead`)];
+      return holder === undefined ? [] : [warning('component', path,
+        `is a component of ${basename(holder)}, which may use other paths to it`,
+        `use /dev/${basename(holder)} instead`)];
     }),
   ],
 };

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { recordOf } from '../../env/os/rundir.js';
 import { bytesText } from '../../util/text.js';
 import type { Check, Facts, Finding, MountFacts } from './finding.js';
-import { asCause, following, problem, warning } from './finding.js';
+import { asCause, following, ofTarget, problem, warning } from './finding.js';
 
 export interface DumpSpace {
   dir: string;
@@ -53,22 +53,27 @@ function recorded<K extends keyof DumpRecords>(f: Facts, name: K):
 
 function shortage({ dir, keep, dumpBytes, roomBytes }: DumpSpace): Finding[] {
   const advice = 'free space there, or write the dumps to a larger file system';
-  if (dumpBytes === null) return [problem(dir, 'the last metadata dump did not fit', advice)];
+  if (dumpBytes === null) return [problem('full', dir, 'the last metadata dump did not fit',
+    advice)];
   // A new dump is complete before the oldest one is removed.
   const neededBytes = (keep + 1) * dumpBytes;
   if (neededBytes <= roomBytes) return [];
   const text = `metadata dumps will not fit: --keep ${keep} needs ${bytesText(neededBytes)}, but ` +
     `${bytesText(roomBytes)} were available at the last dump`;
-  return [roomBytes < 2 * dumpBytes ? warning(dir, `${text}; the next one will fail`, advice)
-    : warning(dir, `${text}; the oldest are removed early`, `reduce --keep, ${advice}`)];
+  return [roomBytes < 2 * dumpBytes ? warning('too_small', dir, `${text}; the next one will fail`,
+    advice)
+    : warning('too_small', dir, `${text}; the oldest are removed early`,
+      `reduce --keep, ${advice}`)];
 }
 
 function failedUploads({ device, failed }: DumpRecords['dump_upload']): Finding[] {
   const failure = (where: string): Finding =>
-    asCause(warning(device, `the last metadata dump was not uploaded to ${where}`,
+    asCause(warning('not_uploaded', device, `the last metadata dump was not uploaded to ${where}`,
       "see the output of the dump; for the timer, run 'journalctl -t scoutfs-dump'"));
-  return failed?.map((name) => following(['archive targets'], failure(`target ${name}`))) ??
-    [failure('any target')];
+  if (failed == null) return [failure('any target')];
+
+  return failed.map((name) =>
+    following(['archive targets'], ofTarget(name, failure(`target ${name}`))));
 }
 
 function findingsOf<K extends keyof DumpRecords>(f: Facts, name: K,

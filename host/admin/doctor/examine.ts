@@ -3,13 +3,13 @@
  */
 import type { SuggestionContext } from '../../util/suggestions.js';
 import { completeSuggestions } from '../../util/suggestions.js';
-import { HOLD_CHECK } from '../hold_view.js';
 import { ARCHIVE_CHECKS } from './archive_checks.js';
 import { CLUSTER_CHECKS } from './cluster_checks.js';
 import { DEVICE_CHECKS } from './device_checks.js';
 import { DUMP_CHECK } from './dump_check.js';
 import { FILE_LOCK_CHECK } from './file_lock_checks.js';
 import type { Facts, Finding } from './finding.js';
+import { HOLD_CHECK } from './hold_check.js';
 import { HOST_CHECKS } from './host_checks.js';
 import { NESTED_MOUNTS_CHECK } from './nested_mounts_check.js';
 import { OUTDATED_CHECK } from './outdated_check.js';
@@ -28,6 +28,16 @@ export const CHECK_NAMES = CHECKS.map(({ name }) => name);
 
 export interface CheckedFinding extends Finding {
   check: string;
+}
+
+export type ShownFinding = Omit<CheckedFinding, 'id' | 'target'>;
+
+/** As in `doctor --json`, the support bundle and the dashboard. */
+export function shownFinding(finding: CheckedFinding): ShownFinding {
+  const shown: ShownFinding & Partial<CheckedFinding> = { ...finding };
+  delete shown.id;
+  delete shown.target;
+  return shown;
 }
 
 /** The mount point and the devices of the volume that a finding is about. */
@@ -50,6 +60,7 @@ export function examine(f: Facts): CheckedFinding[] {
       ({ ...one, advice: completeSuggestions(one.advice, contextOf(f, one.subject)) }));
     const text = found.length === 0 ? okText(f) : '';
     return found.length > 0 ? found.map((one) => ({ check: name, ...one }))
-      : text === '' ? [] : [{ check: name, level: 'ok' as const, subject: '', text, advice: '' }];
+      : text === '' ? []
+        : [{ check: name, id: 'ok', level: 'ok' as const, subject: '', text, advice: '' }];
   });
 }

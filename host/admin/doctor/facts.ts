@@ -15,7 +15,7 @@ import { runBounded } from '../../env/os/run_with_timeout.js';
 import { timeText } from '../../env/clock.js';
 import { CONTROL_TIMEOUT_MS, readControl } from '../../env/os/control_access.js';
 import { DENTRY_CACHE_FILE, mountsAtRisk } from '../../env/os/dependent_mounts.js';
-import { processText } from '../../env/device/users.js';
+import { describeProcess } from '../../env/device/users.js';
 import { deviceId, deviceWriters } from '../../env/device/writers.js';
 import type { Env } from '../../env/env.js';
 import { mountEntry } from '../../env/fuse/mount.js';
@@ -135,9 +135,10 @@ VolumeFacts['writers'] {
   if (probe?.state !== 'read') return [];
   const known = new Set(mounts.map((m) => m.pid));
   return deviceWriters(probe.path).filter((pid) => !known.has(pid))
-    .map((pid) => ({ path: probe.path, writer: processText(pid) }))
+    .map(describeProcess)
     // Skip daemons in containers that have their own run directory.
-    .filter(({ writer }) => !writer.startsWith('the mount at '));
+    .filter(({ isMount }) => !isMount)
+    .map(({ text, program }) => ({ path: probe.path, writer: text, program }));
 }
 
 async function latestEvent(meta: ProbedDevice, sb: SuperBlock):

@@ -11,11 +11,13 @@ const CONSEQUENCE = 'so they do not exclude processes on other mounts';
 function findingOf({ rid, mountPoint, reason }: LocalLockMount): Finding {
   const subject = mountPoint ?? `mount ${rid}`;
   if (reason === 'leader') {
-    return warning(subject, 'file locks are local because the leader runs upstream\'s module or ' +
+    return warning('old_leader', subject,
+      'file locks are local because the leader runs upstream\'s module or ' +
       `an older release, ${CONSEQUENCE}`,
-    'upgrade the quorum members; until then, lock each file through one mount only');
+      'upgrade the quorum members; until then, lock each file through one mount only');
   }
-  return note(subject, `file locks are local (${reason === 'option' ? 'locks=local or norecovery'
+  return note('local', subject,
+    `file locks are local (${reason === 'option' ? 'locks=local or norecovery'
     : 'locks=local, upstream\'s module or an older release'}), ${CONSEQUENCE}`);
 }
 

@@ -24,10 +24,17 @@ const LEVELS = ['ok', 'note', 'warning', 'trouble'] as const;
 export type Level = (typeof LEVELS)[number];
 
 export interface Finding {
+  /**
+   * Identifies the fault among those of its check, subject and target, for notifications
+   * (watch/alerts.ts). It can contain a name, but no age, size or count. It is stored, so a changed
+   * id repeats a notification. No output has the id or the target (`shownFinding`).
+   */
+  id: string;
+  /** The archive target that it is about. */
+  target?: string;
   level: Level;
   /** The affected device, mount point or address; '' for the host. */
   subject: string;
-  /** Its first clause identifies the fault for notifications (watch/alerts.ts). */
   text: string;
   /** What to do; '' when nothing is to be done. */
   advice: string;
@@ -95,7 +102,7 @@ export interface VolumeFacts {
   /** Mounts of this host that use it. */
   mounts: readonly MountFacts[];
   /** Other processes that have a device open for writing, e.g. `bash (process 12)`. */
-  writers: readonly { path: string; writer: string }[];
+  writers: readonly { path: string; writer: string; program: string }[];
   /** Latest time in a quorum block, in seconds since 1970, and its slot. */
   latestEvent: { sec: number; slot: number } | null;
   /** Bad blocks among those that mounting needs or a mount has reported; null if that failed. */
@@ -158,9 +165,9 @@ export interface Check {
   readonly find: (f: Facts) => Finding[];
 }
 
-type MakeFinding = (subject: string, text: string, advice?: string) => Finding;
-const atLevel = (level: Level): MakeFinding => (subject, text, advice = '') =>
-  ({ level, subject, text, advice });
+type MakeFinding = (id: string, subject: string, text: string, advice?: string) => Finding;
+const atLevel = (level: Level): MakeFinding => (id, subject, text, advice = '') =>
+  ({ id, level, subject, text, advice });
 export const note = atLevel('note');
 export const warning = atLevel('warning');
 export const problem = atLevel('trouble');
@@ -168,12 +175,14 @@ export const problem = atLevel('trouble');
 export const following = (checks: readonly string[], finding: Finding): Finding =>
   ({ ...finding, follows: checks });
 
+export const ofTarget = (target: string, finding: Finding): Finding => ({ ...finding, target });
+
 export const asCause = (finding: Finding): Finding => ({ ...finding, is_cause: true });
 
-export const needsAttention = ({ level }: Finding): boolean =>
+export const needsAttention = ({ level }: Pick<Finding, 'level'>): boolean =>
   level === 'warning' || level === 'trouble';
 
 /** The highest level among the findings. */
-export function worstOf(findings: readonly Finding[]): Level {
+export function worstOf(findings: readonly Pick<Finding, 'level'>[]): Level {
   return LEVELS[Math.max(0, ...findings.map((f) => LEVELS.indexOf(f.level)))] ?? 'ok';
 }

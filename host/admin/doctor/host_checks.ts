@@ -49,11 +49,13 @@ const kernel: Check = {
   find({ system, mounts }) {
     const version = release(system);
     if (isBefore(version, OLDEST) && mounts.length === 0) {
-      return [problem('', `Linux ${version} is too old to mount unless its vendor has backported ` +
-        'FUSE features', `use Linux ${OLDEST.join('.')} or later, preferably 6.18`)];
+      return [problem('too_old', '',
+        `Linux ${version} is too old to mount unless its vendor has backported FUSE features`,
+        `use Linux ${OLDEST.join('.')} or later, preferably 6.18`)];
     }
     const without = FEATURES.filter(([major, minor]) => isBefore(version, [major, minor]));
-    return without.length === 0 ? [] : [note('', `Linux ${version} uses fallbacks, unless its ` +
+    return without.length === 0 ? [] : [note('fallbacks', '',
+      `Linux ${version} uses fallbacks, unless its ` +
       `vendor has backported FUSE features: ${without.map(([, , what]) => what).join('; ')}`)];
   },
 };
@@ -64,15 +66,16 @@ const fuse: Check = {
   find({ system }) {
     const found: Finding[] = [];
     if (!system.exists('/dev/fuse')) {
-      found.push(problem('/dev/fuse', 'is missing: nothing can be mounted',
+      found.push(problem('missing', '/dev/fuse', 'is missing: nothing can be mounted',
         'modprobe fuse, or pass the device to the container'));
     }
     for (const name of ['default_request_timeout', 'max_request_timeout']) {
       const sec = Number(system.read(`/proc/sys/fs/fuse/${name}`));
       if (sec > 0) {
-        found.push(warning('', `fs.fuse.${name} is ${sec} s: the kernel aborts a mount when a ` +
+        found.push(warning(name, '',
+          `fs.fuse.${name} is ${sec} s: the kernel aborts a mount when a ` +
           'request waits that long for a lock or for offline data',
-        `sysctl -w fs.fuse.${name}=0, then mount again`));
+          `sysctl -w fs.fuse.${name}=0, then mount again`));
       }
     }
     return found;
@@ -92,19 +95,21 @@ const sync: Check = {
   find: ({ mounts }) => mounts.flatMap(({ mount, files, stopped }) => {
     const isFuseblk = deviceOf(mount.connection?.minor ?? 0)[0] !== 0;
     if (stopped && isFuseblk) {
-      return [problem(mount.mountPoint, 'every sync(2) on this host blocks while the daemon is ' +
+      return [problem('blocked', mount.mountPoint,
+        'every sync(2) on this host blocks while the daemon is ' +
         'stopped, because the mount has the option syncfs', `kill -CONT ${mount.pid}`)];
     }
     if (isSyncStarting(files)) return [];
     const noSync = whyNoCommit(files, 'sync');
     const noSyncfs = whyNoCommit(files, 'syncfs');
     if (noSync !== undefined) {
-      return [warning(mount.mountPoint, `sync(2) does not commit, so a crash after it loses up ` +
+      return [warning('no_sync', mount.mountPoint,
+        `sync(2) does not commit, so a crash after it loses up ` +
         `to 10 s of changes: ${noSync}`, 'provide what is missing (modprobe loop, or pass loop ' +
         'devices to the container) and mount again; until then use sync -d FILE')];
     }
     return noSyncfs === undefined || noSyncfs === NOT_REQUESTED ? []
-      : [note(mount.mountPoint,
+      : [note('no_syncfs', mount.mountPoint,
         `syncfs(2) does not commit; the option syncfs has no effect: ${noSyncfs}`)];
   }),
 };
@@ -130,12 +135,13 @@ const helpers: Check = {
       const text = `not installed: ${missing.join(', ')}; umount(8) returns before everything ` +
         'is committed, and mount(8) does not know the file system type';
       const finding = fstabEntries(system).length > 0 ? problem : note;
-      return [finding('', text, 'scoutfs install-helpers')];
+      return [finding('missing', '', text, 'scoutfs install-helpers')];
     }
     return paths.flatMap((path) => {
       const gone = missingProgram(system, path);
       return gone === undefined ? []
-        : [problem(path, `runs ${gone}, which no longer exists`, 'scoutfs install-helpers')];
+        : [problem('program_gone', path, `runs ${gone}, which no longer exists`,
+          'scoutfs install-helpers')];
     });
   },
 };
@@ -156,11 +162,12 @@ const fstab: Check = {
     return fstabEntries(f.system).flatMap(({ dir, options }) => {
       const found: Finding[] = [];
       if (!options.includes('_netdev')) {
-        found.push(warning(dir, 'has no _netdev in /etc/fstab: it is mounted before the network ' +
+        found.push(warning('no_netdev', dir,
+          'has no _netdev in /etc/fstab: it is mounted before the network ' +
           'is up, and unmounted after the network is down', 'add _netdev to its options'));
       }
       if (unmounted.includes(dir)) {
-        found.push(asCause(warning(dir, 'is in /etc/fstab and not mounted',
+        found.push(asCause(warning('unmounted', dir, 'is in /etc/fstab and not mounted',
           `mount ${dir}, and check why it was not mounted`)));
       }
       return found;
@@ -219,13 +226,15 @@ export const missingLineAdvice = (dir: string): string =>
 
 function tableFindings(f: Facts, { dir, fencing }: SetupFacts): Finding[] {
   if (fencing?.error != null) {
-    return [warning(dir, `scoutfs-fenced cannot load its configuration: ${fencing.error}`,
+    return [warning('bad_config', dir,
+      `scoutfs-fenced cannot load its configuration: ${fencing.error}`,
       `correct that file, or run ${fenceCommand(dir)}`)];
   }
 
   const missing = unlistedHosts(f, dir);
-  return missing.length === 0 ? [] : [warning(dir, 'this host cannot fence all hosts: the table '
-    + `of fence devices has no line for ${addrsText(missing)}`, missingLineAdvice(dir))];
+  return missing.length === 0 ? [] : [warning('unlisted', dir,
+    'this host cannot fence all hosts: the table of fence devices has no line for ' +
+    `${addrsText(missing)}`, missingLineAdvice(dir))];
 }
 
 /** Any member can become the leader, so every host reports the tests of all members. */
@@ -236,7 +245,7 @@ function recordFindings(f: Facts, s: SetupFacts): Finding[] {
 
   const failed = records.filter(({ hosts }) => hosts.length === 0).map(({ member }) => member);
   if (failed.length > 0) {
-    found.push(warning(dir,
+    found.push(warning('test_failed', dir,
       `the last test of the fence devices has failed on ${addrsText(failed)}`,
       `run scoutfs setup ${shellWord(dir)} there; it repeats the test, and names the cause`));
   }
@@ -246,7 +255,7 @@ function recordFindings(f: Facts, s: SetupFacts): Finding[] {
     const lacking = records.filter(({ hosts }) => hosts.length > 0 && !hosts.includes(addr));
     if (lacking.length === 0) continue;
 
-    found.push(warning(dir, `a host failure can block the cluster: fencing of ${
+    found.push(warning('unverified', dir, `a host failure can block the cluster: fencing of ${
       addrsText([addr])} is not verified on ${addrsText(lacking.map(({ member }) => member))}`,
     missingLineAdvice(dir)));
   }
@@ -260,7 +269,9 @@ const agent: Check = {
   find(f) {
     const found = [...setupClusters(f).flatMap((s) => tableFindings(f, s)),
       ...(f.setups ?? []).flatMap((s) => recordFindings(f, s))];
-    return !needsFencing(f) || hasFenceAgent(f.system) ? found : [...found, warning('',
+    if (!needsFencing(f) || hasFenceAgent(f.system)) return found;
+
+    return [...found, warning('not_running', '',
       'scoutfs-fenced is not running: if another host fails while the leader is on this host, ' +
         'mounts that need its locks will block',
       'write /etc/scoutfs/scoutfs-fenced.conf and run systemctl enable --now scoutfs-fenced')];
@@ -275,7 +286,7 @@ const memory: Check = {
     const bytes = (name: string): number =>
       1024 * Number(new RegExp(`^${name}: +(\\d+) kB`, 'm').exec(info)?.[1] ?? NaN);
     const available = bytes('MemAvailable');
-    return available >= LEAST_AVAILABLE_BYTES || Number.isNaN(available) ? [] : [warning('',
+    return available >= LEAST_AVAILABLE_BYTES || Number.isNaN(available) ? [] : [warning('low', '',
       `only ${bytesText(available)} of ${bytesText(bytes('MemTotal'))} of memory is available: ` +
         'the OOM killer may kill a mount\'s daemon',
       'free memory, or mount with lower core_memory_mb and kernel_inodes_max')];
@@ -288,7 +299,7 @@ const clock: Check = {
     ? 'no member\'s clock is ahead of this host\'s' : '',
   find: ({ volumes, nowSec }) => volumes.flatMap(({ latestEvent, meta }) => {
     const aheadSec = (latestEvent?.sec ?? 0) - nowSec;
-    return latestEvent === null || aheadSec <= CLOCK_MAX_SEC ? [] : [warning(meta.path,
+    return latestEvent === null || aheadSec <= CLOCK_MAX_SEC ? [] : [warning('ahead', meta.path,
       `quorum slot ${latestEvent.slot} wrote a timestamp ${aheadSec} s in the future: its clock ` +
       'or this host\'s is wrong, and files get wrong timestamps', 'run NTP on all hosts ' +
       '(chrony, systemd-timesyncd)')];

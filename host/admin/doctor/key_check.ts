@@ -11,15 +11,16 @@ function findingsOf({ mount: { mountPoint }, files }: MountFacts): Finding[] {
   const keys = text.match(/^key /gm)?.length ?? 0;
   const error = /^error (.*)/m.exec(text)?.[1];
   if (keys === 0) {
-    return [note(mountPoint, 'cluster traffic is not authenticated or encrypted: any process ' +
+    return [note('no_key', mountPoint,
+      'cluster traffic is not authenticated or encrypted: any process ' +
       'that can reach the leader\'s port can join',
-    'run scoutfs keygen FILE, and mount with cluster_key=FILE on every host')];
+      'run scoutfs keygen FILE, and mount with cluster_key=FILE on every host')];
   }
   if (error !== undefined) {
-    return [warning(mountPoint, `the key file cannot be used: ${error}`,
+    return [warning('bad_file', mountPoint, `the key file cannot be used: ${error}`,
       'fix it before the next mount; this mount keeps the keys that it has loaded')];
   }
-  return keys === 1 ? [] : [note(mountPoint, `accepts ${keys} cluster keys`,
+  return keys === 1 ? [] : [note('several_keys', mountPoint, `accepts ${keys} cluster keys`,
     'when every host has the newest, run scoutfs keygen --retire FILE and copy the file again')];
 }
 

@@ -3,7 +3,7 @@
  */
 import { printable, wrapped } from '../../util/text.js';
 import type { ToolIo } from '../io.js';
-import type { CheckedFinding } from './examine.js';
+import type { ShownFinding } from './examine.js';
 
 const COLORS = { ok: 'green', note: 'blue', warning: 'yellow', trouble: 'red' } as const;
 const LEVEL_WIDTH = 9;
@@ -23,7 +23,7 @@ function adviceLines(advice: string, width: number): string[] {
 }
 
 /** @param columns terminal width */
-export function findingLines(f: CheckedFinding, io: Pick<ToolIo, 'style'>, columns = Infinity):
+export function findingLines(f: ShownFinding, io: Pick<ToolIo, 'style'>, columns = Infinity):
 string[] {
   const level = io.style(COLORS[f.level], f.level) + ' '.repeat(LEVEL_WIDTH - f.level.length);
   const subject = f.subject === '' ? '' : `${f.subject}: `;

@@ -12,11 +12,11 @@ function findingsOf({ mount: { mountPoint }, files, mountsAtRisk = [] }: MountFa
 
   const risk = `can detach nested mounts and break overlays at any time: ${listed(mountsAtRisk)}`;
   if (files?.has(DENTRY_CACHE_FILE) === true) {
-    return [warning(mountPoint, `kernel_cache=1 ${risk}`,
+    return [warning('kernel_cache', mountPoint, `kernel_cache=1 ${risk}`,
       'unmount the volume, and mount it without kernel_cache=1')];
   }
 
-  return [warning(mountPoint, `a daemon of release 0.5.0 or earlier ${risk}`,
+  return [warning('old_daemon', mountPoint, `a daemon of release 0.5.0 or earlier ${risk}`,
     `unmount them or stop their containers, then run scoutfs restart ${shellWord(mountPoint)}`)];
 }
 

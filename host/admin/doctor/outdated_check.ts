@@ -39,7 +39,7 @@ function otherProcess(system: SystemFiles, pid: number): Finding[] {
   const name = program.endsWith('/scoutfs.js') ? `scoutfs ${command}` : basename(program, '.js');
   const unit = /\/(scoutfs-(?:archive|supervisor|fenced)[^/\n]*\.service)$/m
     .exec(system.read(pidPath(pid, 'cgroup')))?.[1];
-  return [warning('', `${name} (process ${pid}) runs an outdated installation`,
+  return [warning('process', '', `${name} (process ${pid}) runs an outdated installation`,
     unit === undefined ? 'let it finish, or stop it and start it again'
       : `systemctl restart ${shellWord(unit)}`)];
 }
@@ -54,7 +54,7 @@ export const OUTDATED_CHECK: Check = {
       ? system.names(procRoot()).map(Number).filter(Number.isInteger) : [];
 
     return [
-      ...daemons.map(({ mountPoint, pid }) => warning(mountPoint,
+      ...daemons.map(({ mountPoint, pid }) => warning('daemon', mountPoint,
         `its daemon (process ${pid}) runs an outdated installation`,
         `scoutfs restart ${shellWord(mountPoint)}`)),
       ...pids.filter((pid) => hasOldInstallation(system, pid))

@@ -66,6 +66,6 @@ export const PERMISSIONS_CHECK: Check = {
   name: 'permissions',
   okText: () => '',
   find: (f) => (f.readableFiles ?? []).map(({ path, kind }) =>
-    warning(path, `is readable by all users, which exposes ${EXPOSED[kind]}`,
+    warning('readable', path, `is readable by all users, which exposes ${EXPOSED[kind]}`,
       `chmod o= ${shellWord(path)}`)),
 };

@@ -41,7 +41,7 @@ export function hasUnrecordedUploadFailure(f: Facts, s: SetupFacts): boolean {
 function unitFindings(f: Facts, s: SetupFacts): Finding[] {
   if (s.units === null) return [];
   if (s.units === 'unknown') {
-    return [(f.isRoot ? warning : note)(s.dir,
+    return [(f.isRoot ? warning : note)('unchecked', s.dir,
       'its services were not checked: systemd does not reply', "run 'systemctl status'")];
   }
 
@@ -51,20 +51,21 @@ function unitFindings(f: Facts, s: SetupFacts): Finding[] {
     .filter((unit) => !unit.isDone && (unit.needsMount !== true || s.mount !== null))
     .filter((unit) => unit.name !== 'agent' || hasAgent)
     .map(({ name, isMasked, lack }) => {
-      if (isMasked) return note(s.dir, `${lack}: the unit is masked`);
+      if (isMasked) return note(`masked:${name}`, s.dir, `${lack}: the unit is masked`);
 
       const level = s.record === null && NEWER_UNITS.includes(name) ? note : warning;
-      return level(s.dir, `${lack}: the unit is stopped or disabled`, SETUP);
+      return level(`off:${name}`, s.dir, `${lack}: the unit is stopped or disabled`, SETUP);
     });
 }
 
 function backgroundFindings({ dir, hasFailedSetup }: SetupFacts): Finding[] {
-  return hasFailedSetup !== true ? [] : [warning(dir, 'its background setup has failed',
+  return hasFailedSetup !== true ? [] : [warning('background_failed', dir,
+    'its background setup has failed',
     `see 'journalctl -t scoutfs-setup', then run ${SETUP}`)];
 }
 
 function joinFindings({ system }: Facts): Finding[] {
-  return cancelledSetupUnits(system).map((unit) => warning('',
+  return cancelledSetupUnits(system).map((unit) => warning('not_joined', '',
     'this host has not joined its cluster: the volume was disabled in /etc/fstab during its setup',
     `see 'journalctl -t scoutfs-setup', then join again; or systemctl disable ${shellWord(unit)}`));
 }
@@ -73,28 +74,32 @@ function fstabFindings({ system, mounts }: Facts): Finding[] {
   const listed = parseFstab(system.read(FSTAB)).map(({ dir }) => dir);
   return mounts.flatMap(({ mount: { mountPoint: dir, fsid } }) =>
     (listed.includes(dir) || readSetupRecord(system, dir)?.fsid !== fsid.toString(16) ? []
-      : warning(dir, `it has no line in ${FSTAB}, so it may not be mounted at boot`,
+      : warning('not_in_fstab', dir, `it has no line in ${FSTAB}, so it may not be mounted at boot`,
         `restore the line; if you have undone the setup, delete ${
           shellWord(setupRecordPath(dir))}`)));
 }
 
 function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts): Finding[] {
   const found: Finding[] = [];
-  if (record === null) found.push(note(dir, 'its dumps and scrubs are not monitored', SETUP));
+  if (record === null) found.push(note('unmonitored', dir, 'its dumps and scrubs are not monitored',
+    SETUP));
 
   const key = options.find((option) => option.startsWith(KEY_OPTION))?.slice(KEY_OPTION.length);
   if (key !== undefined && f.isRoot && !f.system.exists(key)) {
-    found.push(problem(dir, 'its cluster_key file is missing, so the next mount will fail',
+    found.push(problem('no_cluster_key', dir,
+      'its cluster_key file is missing, so the next mount will fail',
       `copy it from another host of the cluster; on a single host, run ${SETUP}`));
   }
 
   if (mountPoint?.hasFiles === true) {
-    found.push(warning(dir, 'the directory beneath the mount has files, which are not archived',
+    found.push(warning('hidden_files', dir,
+      'the directory beneath the mount has files, which are not archived',
       `${SETUP} shows how to move them`));
   }
   // Only a note, because some file systems lack the flag.
   if (mountPoint?.isImmutable === false) {
-    found.push(note(dir, 'programs can write there while the volume is unmounted', SETUP));
+    found.push(note('writable_dir', dir, 'programs can write there while the volume is unmounted',
+      SETUP));
   }
   return found;
 }
@@ -102,19 +107,20 @@ function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts
 /** The agent's own check reports an outdated kit. */
 function kitFindings({ dir, mount }: SetupFacts): Finding[] {
   return mount === null || currentReport(mount)?.kitSec !== null ? []
-    : [warning(dir, 'its archive has no recovery kit', 'scoutfs archive kit FILE')];
+    : [warning('missing', dir, 'its archive has no recovery kit', 'scoutfs archive kit FILE')];
 }
 
 /** systemd clears the status when the service starts, so the service never reports itself. */
 function notifyFindings({ setups = [] }: Facts): Finding[] {
   const monitored = setups.find((s) => unitsOf(s)?.wanted.doctor_timer.isMasked === false);
   if (monitored?.notifyFault != null) {
-    return [warning('', `notifications are not being delivered: ${monitored.notifyFault}`,
+    return [warning('undelivered', '',
+      `notifications are not being delivered: ${monitored.notifyFault}`,
       `scoutfs setup --notify PROGRAM ${shellWord(monitored.dir)}`)];
   }
 
   return !setups.some((s) => unitsOf(s)?.doctorService.exitStatus === CANNOT_RUN_STATUS) ? []
-    : [warning('', 'notifications are not being delivered',
+    : [warning('undelivered', '', 'notifications are not being delivered',
       "see 'journalctl -t scoutfs-doctor'; the next regular check tries again")];
 }
 
@@ -122,7 +128,8 @@ function notifyFindings({ setups = [] }: Facts): Finding[] {
 function fenceFindings({ setups = [] }: Facts): Finding[] {
   const isDisabled = setups.map((s) => unitsOf(s)?.fenceService)
     .some((state) => state?.isActive === true && !state.isEnabled);
-  return !isDisabled ? [] : [warning('', 'scoutfs-fenced will not start at the next boot',
+  return !isDisabled ? [] : [warning('fenced_disabled', '',
+    'scoutfs-fenced will not start at the next boot',
     'systemctl enable scoutfs-fenced')];
 }
 
@@ -144,23 +151,24 @@ function dumpFindings(f: Facts, s: SetupFacts): Finding[] {
   const hasFailed = units?.dumpService.hasFailed === true &&
     units.dumpService.exitStatus !== NOT_UPLOADED_STATUS;
   return [
-    ...overdue === null ? [] : [warning(s.dir, overdue, DUMP_ADVICE)],
+    ...overdue === null ? [] : [warning('overdue', s.dir, overdue, DUMP_ADVICE)],
     ...!hasFailed ? [] : [following(['fstab', 'daemons'],
-      warning(s.dir, 'the last metadata dump has failed', DUMP_ADVICE))],
+      warning('failed', s.dir, 'the last metadata dump has failed', DUMP_ADVICE))],
     ...!hasUnrecordedUploadFailure(f, s) ? [] : [following(['archive targets', 'dumps'],
-      warning(s.dir, 'the last metadata dump was not uploaded to all targets', DUMP_ADVICE))],
+      warning('not_uploaded', s.dir, 'the last metadata dump was not uploaded to all targets',
+        DUMP_ADVICE))],
   ];
 }
 
 function scrubFindings(f: Facts, s: SetupFacts): Finding[] {
   if (s.runs.scrub?.passed === false) {
-    return [problem(s.dir, 'the last scrub has found bad blocks',
+    return [problem('failed', s.dir, 'the last scrub has found bad blocks',
       'scoutfs scrub MOUNT lists them; after a repair, it ends this finding')];
   }
 
   const overdue = overdueText(f, s, 'scrub');
   return overdue === null || !isInUse(s) || unitsOf(s)?.wanted.scrub_timer.isMasked === true ? []
-    : [warning(s.dir, overdue, 'scoutfs scrub MOUNT')];
+    : [warning('overdue', s.dir, overdue, 'scoutfs scrub MOUNT')];
 }
 
 /** A drill writes to no target, so one on another host leaves no trace here. */
@@ -170,9 +178,10 @@ function drillFindings(f: Facts, s: SetupFacts): Finding[] {
     : overdueText(f, s, 'drill');
   if (text === null || s.record === null) return [];
 
+  const id = drill?.passed === false ? 'failed' : 'overdue';
   const advice = 'scoutfs recover --drill KIT';
-  return drill === null ? [note(s.dir, text, advice)]
-    : [warning(s.dir, text, `${advice}; if another host runs the drills, delete ${
+  return drill === null ? [note(id, s.dir, text, advice)]
+    : [warning(id, s.dir, text, `${advice}; if another host runs the drills, delete ${
       shellWord(runRecordPath('drill', s.record.archiveId))}`)];
 }
 

@@ -12,13 +12,15 @@ export const SYNC_LOG_CHECK: Check = {
   find: (f) => f.volumes.flatMap(({ meta: { path }, mounts, syncLogs }) => {
     if (syncLogs === undefined) return [];
     if (syncLogs?.corruption != null) {
-      return [problem(path, syncLogs.corruption, SYNC_LOG_ADVICE)];
+      return [problem('corrupt', path, syncLogs.corruption, SYNC_LOG_ADVICE)];
     }
     // The logs of running mounts have records, and change while they are read.
     if (mounts.length > 0 || syncLogs?.records === 0) return [];
     return [syncLogs?.records == null
-      ? note(path, 'the sync logs could not be read', 'run scoutfs check META-DEVICE DATA-DEVICE')
-      : note(path, `the fsynced changes in ${counted(syncLogs.records, 'sync log record')} are ` +
+      ? note('unreadable', path, 'the sync logs could not be read',
+        'run scoutfs check META-DEVICE DATA-DEVICE')
+      : note('uncommitted', path,
+        `the fsynced changes in ${counted(syncLogs.records, 'sync log record')} are ` +
         'not committed yet', 'if no host has the volume mounted, mount it to replay them')];
   }),
 };

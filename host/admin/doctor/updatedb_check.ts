@@ -41,7 +41,7 @@ function find({ system, mounts, moduleMounts = [] }: Facts): Finding[] {
   const table = parseMountTable(system.read('/proc/self/mountinfo'));
   return [...mounts.map((m) => m.mount.mountPoint), ...moduleMounts.map((m) => m.dir)]
     .filter((dir) => !isPruned(config, dir, table))
-    .map((dir) => warning(dir, 'updatedb would walk the whole volume on each run',
+    .map((dir) => warning('not_pruned', dir, 'updatedb would walk the whole volume on each run',
       `add "${PRUNED_TYPES.join(' ')}" to PRUNEFS in ${UPDATEDB_CONFIG}`));
 }
 

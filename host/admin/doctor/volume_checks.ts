@@ -94,18 +94,22 @@ function isArchiving({ mounts }: Facts, fsid: bigint): boolean {
 function shortage(subject: string, s: Space, isReleased: boolean): Finding[] {
   const text = `${bytesText(s.free * s.blockBytes)} of ${bytesText(s.total * s.blockBytes)} are ` +
     `left for ${s.kind}`;
-  if (s.free <= s.total * FULL_PART) return [problem(subject, text, ADVICE[s.kind])];
+  const lowId = `low:${s.kind}`;
+  if (s.free <= s.total * FULL_PART) return [problem(lowId, subject, text, ADVICE[s.kind])];
 
   const days = forecast(s);
   const outlook = days >= FORECAST_DAYS ? '' : `, enough for ${
     days < 2 ? `${Math.round(days * 24)} hours` : `${Math.round(days)} days`
   } at the rate of the last ${Math.round((s.before?.secs ?? 0) / HOUR_SEC)} hours`;
-  if (s.free <= s.total * TIGHT_PART) return [warning(subject, text + outlook, ADVICE[s.kind])];
+  if (s.free <= s.total * TIGHT_PART) {
+    return [warning(lowId, subject, text + outlook, ADVICE[s.kind])];
+  }
   if (outlook === '') return [];
 
-  // Its own first clause makes the forecast a different alert than the shortage.
+  const growthId = `growing:${s.kind}`;
   const growth = `${s.kind} usage is growing: ${text}${outlook}`;
-  return [isReleased ? note(subject, growth) : warning(subject, growth, ADVICE[s.kind])];
+  return [isReleased ? note(growthId, subject, growth)
+    : warning(growthId, subject, growth, ADVICE[s.kind])];
 }
 
 const space: Check = {
@@ -124,19 +128,22 @@ const backlog: Check = {
     const found: Finding[] = [];
     const mergeSec = Math.floor(Number(linesOf(m, 'log_merge')[0]?.get('secs_since') ?? 0));
     if (mergeSec >= MERGE_MAX_SEC) {
-      found.push(problem(mountPoint, `a log merge has been running for ${mergeSec} s: reads slow ` +
+      found.push(problem('slow_merge', mountPoint,
+        `a log merge has been running for ${mergeSec} s: reads slow ` +
         'down and metadata usage grows until it completes', 'check the logs of all mounts; ' +
         'unmount any mount that holds a merge request and is not responding'));
     }
     const logs = Number(linesOf(m, 'srch')[0]?.get('logs') ?? 0);
     if (logs >= SRCH_LOGS_MAX) {
-      found.push(warning(mountPoint, `${logs} srch files are waiting for compaction: xattr ` +
+      found.push(warning('srch_logs', mountPoint,
+        `${logs} srch files are waiting for compaction: xattr ` +
         'searches slow down', 'check the logs of all mounts for compaction errors; temporarily ' +
         'set their srch/compact_delay_ms to 1000'));
     }
     const orphans = Number(/^orphans (\d+)$/m.exec(m.files?.get('debug/volume') ?? '')?.[1] ?? 0);
     if (orphans >= ORPHANS_MANY) {
-      found.push(warning(mountPoint, `${orphans} or more unlinked files still use space: they ` +
+      found.push(warning('orphans', mountPoint,
+        `${orphans} or more unlinked files still use space: they ` +
         'are still open, or the orphan scan has not reached them', 'stop processes that hold ' +
         'unlinked files open (lsof +L1); reduce orphan_scan_delay_ms'));
     }
@@ -152,7 +159,7 @@ const feed: Check = {
     if (secs * 1000 < FEED_LATE_MS) return [];
     const rid = line.get('rid') ?? '';
     const here = f.mounts.find(({ mount }) => hex16(mount.rid) === rid)?.mount.mountPoint;
-    return [problem(m.mount.mountPoint, `mount ${rid} at ${line.get('addr') ?? ''}${
+    return [problem('held', m.mount.mountPoint, `mount ${rid} at ${line.get('addr') ?? ''}${
       here === undefined ? '' : ` (${here})`} has held back the change feed for ${secs} s: ` +
       `watch and walk-inodes list nothing from seq ${line.get('seq') ?? ''} on`,
     'run scoutfs doctor on that host; the feed continues when the mount commits or is fenced')];
@@ -165,8 +172,9 @@ function counterOf(m: MountFacts, name: string): number {
 
 /** A block that a mount has found corrupt, with the files behind it if they were looked up. */
 function corruptBlock(f: Facts, m: MountFacts, c: Corruption): Finding {
+  const id = `block:${c.id}`;
   if (c.id === SYNC_LOG_CORRUPT) {
-    return problem(m.mount.mountPoint, `${c.id}: a sync log is corrupt at ${blockName(c)}`,
+    return problem(id, m.mount.mountPoint, `${c.id}: a sync log is corrupt at ${blockName(c)}`,
       SYNC_LOG_ADVICE);
   }
   const bad = f.volumes.find((v) => v.mounts.includes(m))?.badBlocks
@@ -175,7 +183,7 @@ function corruptBlock(f: Facts, m: MountFacts, c: Corruption): Finding {
   const hasMore = paths.length > PATHS_MAX || bad?.hasMore === true;
   const affects = paths.length === 0 ? '' : `; it affects ${
     paths.slice(0, PATHS_MAX).map((p) => `'${p}'`).join(', ')}${hasMore ? ' and more' : ''}`;
-  return problem(m.mount.mountPoint, `${c.id}: ${blockName(c)} is corrupt${
+  return problem(id, m.mount.mountPoint, `${c.id}: ${blockName(c)} is corrupt${
     c.isVital ? ' and prevents mounting read-write' : ''}${affects}`,
   `${bad === undefined || hasMore ? 'scoutfs scrub lists the affected files; ' : ''}${
     REPAIR_ADVICE}`);
@@ -183,12 +191,13 @@ function corruptBlock(f: Facts, m: MountFacts, c: Corruption): Finding {
 
 function probedBlocks({ meta, badBlocks = [] }: VolumeFacts): Finding[] {
   if (badBlocks === null) {
-    return [warning(meta.path, 'the blocks that mounting needs could not be verified',
+    return [warning('unverified', meta.path, 'the blocks that mounting needs could not be verified',
       'run scoutfs scrub --quick META-DEVICE for the reason')];
   }
-  return badBlocks.filter((b) => b.isVital || b.unit === 'small').map((b) => problem(meta.path,
-    `${b.isVital ? 'the volume cannot be mounted read-write: ' : ''}${badBlockText(b)}`,
-    b.isVital ? REPAIR_ADVICE : `mount the slot's member, or ${REPAIR_ADVICE}`));
+  return badBlocks.filter((b) => b.isVital || b.unit === 'small').map((b) =>
+    problem(b.isVital ? 'unmountable' : `block:${b.id}`, meta.path,
+      `${b.isVital ? 'the volume cannot be mounted read-write: ' : ''}${badBlockText(b)}`,
+      b.isVital ? REPAIR_ADVICE : `mount the slot's member, or ${REPAIR_ADVICE}`));
 }
 
 const corruption: Check = {
@@ -202,10 +211,11 @@ const corruption: Check = {
       const rewritten = counterOf(m, 'quorum_read_invalid_block');
       return [
         ...parseCorruptions(m.files?.get(CORRUPTION_FILE) ?? '').map((c) => corruptBlock(f, m, c)),
-        ...names.length === 0 ? [] : [problem(m.mount.mountPoint,
+        ...names.length === 0 ? [] : [problem('counters', m.mount.mountPoint,
           `detected corrupt metadata: ${names.join(', ')}`, REPAIR_ADVICE)],
-        ...rewritten === 0 ? [] : [problem(m.mount.mountPoint, 'its quorum block was corrupt, ' +
-          'and has been rewritten', 'check the metadata device and run scoutfs scrub')],
+        ...rewritten === 0 ? [] : [problem('quorum_block', m.mount.mountPoint,
+          'its quorum block was corrupt, and has been rewritten',
+          'check the metadata device and run scoutfs scrub')],
       ];
     }),
   ],
@@ -216,9 +226,9 @@ const merges: Check = {
   okText: () => '',
   find: (f) => f.mounts.flatMap((m) => {
     const secs = /^merge_stalled secs_since (\d+)/m.exec(m.files?.get(CORRUPTION_FILE) ?? '')?.[1];
-    return secs === undefined ? [] : [problem(m.mount.mountPoint, 'log merges have kept failing ' +
-      `for ${secs} s: reads slow down and metadata usage grows`,
-    `see the log; for a corrupt block, ${REPAIR_ADVICE}`)];
+    return secs === undefined ? [] : [problem('failing', m.mount.mountPoint,
+      `log merges have kept failing for ${secs} s: reads slow down and metadata usage grows`,
+      `see the log; for a corrupt block, ${REPAIR_ADVICE}`)];
   }),
 };
 
@@ -227,8 +237,9 @@ const peers: Check = {
   okText: (f) => f.mounts.some((m) => m.files !== null) ? 'no invalid messages received' : '',
   find: (f) => f.mounts.flatMap((m) => {
     const nr = counterOf(m, 'net_recv_invalid_message') + counterOf(m, 'quorum_recv_invalid');
-    return nr === 0 ? [] : [warning(m.mount.mountPoint, `rejected ${nr} invalid messages: ` +
-      'another program is sending to its port', 'see the log for the source addresses; restrict ' +
+    return nr === 0 ? [] : [warning('invalid_messages', m.mount.mountPoint,
+      `rejected ${nr} invalid messages: another program is sending to its port`,
+      'see the log for the source addresses; restrict ' +
       'peers with peer_networks=ADDRESS/BITS')];
   }),
 };
@@ -242,10 +253,11 @@ const settings: Check = {
       name.startsWith('debug/trigger/') && text.trim() === '1').map(([name]) => name);
     const control = `/run/scoutfs/${m.mount.ident}`;
     return [
-      ...level !== 'debug' && level !== 'trace' ? [] : [warning(m.mount.mountPoint,
+      ...level !== 'debug' && level !== 'trace' ? [] : [warning('log_level', m.mount.mountPoint,
         `the log level is ${level}: the log grows quickly and the mount is slower`,
         `echo info > ${control}/log_level`)],
-      ...armed.map((name) => warning(m.mount.mountPoint, `test trigger ${name} is armed`,
+      ...armed.map((name) => warning(`trigger:${name}`, m.mount.mountPoint,
+        `test trigger ${name} is armed`,
         `echo 0 > ${control}/${name}`)),
     ];
   }),
@@ -291,18 +303,21 @@ const logs: Check = {
     const kinds = kindsOf(lines.filter((l) => l.level === 'error' && !isAboutFormerBlank(f, l)));
     for (const { last, nr } of kinds.slice(0, MESSAGES_MAX)) {
       const isCorrupt = CORRUPTION.test(last.text);
-      found.push((isCorrupt ? problem : warning)(path, `${nr === 1 ? '' : `${nr} times, last `}${
+      found.push((isCorrupt ? problem : warning)('error', path,
+        `${nr === 1 ? '' : `${nr} times, last `}${
         last.time}: ${firstLine(last.text).slice(0, MESSAGE_CHARS)}`,
-      isCorrupt ? corruptionAdvice(last.text) : ''));
+        isCorrupt ? corruptionAdvice(last.text) : ''));
     }
     const more = kinds.length - MESSAGES_MAX;
-    if (more > 0) found.push(warning(path, `${more} more kinds of errors in the last 24 hours`));
+    if (more > 0) found.push(warning('more_errors', path,
+      `${more} more kinds of errors in the last 24 hours`));
     const warnings = lines.filter((l) => l.level === 'warn').length;
     if (warnings > 0) {
-      found.push(note(path, `${counted(warnings, 'warning')} in the last 24 hours`));
+      found.push(note('warnings', path, `${counted(warnings, 'warning')} in the last 24 hours`));
     }
     if (sizeBytes >= LOG_MAX_BYTES) {
-      found.push(warning(path, `has grown to ${bytesText(sizeBytes)}`, 'rotate it with logrotate'));
+      found.push(warning('large', path, `has grown to ${bytesText(sizeBytes)}`,
+        'rotate it with logrotate'));
     }
     return found;
   }),

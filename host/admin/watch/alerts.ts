@@ -3,7 +3,7 @@
  * or problem from its first run to its last.
  *
  * Invariants
- *   - ages, sizes and counts are not part of an alert's key; its level and the names in it are
+ *   - an alert's key has the finding's level, id and target, and nothing of its text
  *   - an alert does not end while its check lacks evidence on one of the alert's mounts
  *   - one that is no longer found stands for its consequences for at most `HELD_RUNS_MAX` runs, so
  *     that it cannot hide another fault for long
@@ -18,11 +18,8 @@ const HELD_RUNS_MAX = 24;
 /** An idle agent notices an outage within so many runs of the timer. */
 const RECENT_RUNS_MAX = 3;
 
-/** The wording of these checks keeps changing during one fault. */
+/** The findings of these checks replace each other during one fault. */
 const KEYED_BY_SUBJECT = ['logs', 'upgrade', 'waits', 'holds', 'members'];
-/** A name, which is captured, or an amount with its unit. */
-const NAME_OR_AMOUNT =
-  /\b((?:target|path|slot) \S+)|(?:about |at least )?\S*\d\S*(?: (?:s|min|h|d|(?:\wi)?B)\b)?/g;
 
 export interface Alert {
   key: string;
@@ -33,11 +30,8 @@ export interface Alert {
   ageRuns: number;
 }
 
-/** A finding's first clause names the fault, and the rest has details. */
-function keyOf({ check, level, subject, text }: CheckedFinding): string {
-  const fault = KEYED_BY_SUBJECT.includes(check) ? '' : text.replace(/[:;,] .*/s, '')
-    .replace(NAME_OR_AMOUNT, '$1').replace('may not be', 'is not')
-    .replace(/(?<!(?:target|path) \S*)(?:y|ies|s)\b/g, '');
+export function keyOf({ check, level, subject, id, target }: CheckedFinding): string {
+  const fault = KEYED_BY_SUBJECT.includes(check) ? [] : [id, target ?? null];
   return JSON.stringify([check, level, subject, fault]);
 }
 
@@ -45,8 +39,7 @@ export function lackingIn(others: readonly Alert[], alerts: readonly Alert[]): A
   return alerts.filter(({ key }) => !others.some((other) => other.key === key));
 }
 
-const targetOf = ({ finding }: Alert): string | undefined =>
-  /\btarget (\S+)/.exec(finding.text)?.[1];
+const targetOf = ({ finding }: Alert): string | undefined => finding.target;
 
 /** An effect that names a target follows only from a fault of that target. */
 function follows(effect: Alert, cause: Alert): boolean {

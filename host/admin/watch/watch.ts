@@ -30,7 +30,7 @@ import type { Alert } from './alerts.js';
 import { agreedAlerts, impliedAlerts, lackingIn, nextAlerts } from './alerts.js';
 import { checkProgram, deliver } from './program.js';
 import type { WatchState } from './state.js';
-import { loadState, saveState } from './state.js';
+import { loadState, saveState, withIds } from './state.js';
 
 /** Longer than the restart of a daemon or an agent usually takes. */
 const CONFIRM_MS = 30_000;
@@ -68,17 +68,22 @@ string[] {
   ];
 }
 
-async function observe(w: Watcher, before: readonly Alert[]):
-Promise<{ open: Alert[]; verdict: Verdict }> {
-  const verdict = await w.check();
-  const open = nextAlerts(before, verdict);
-  const isSame = open.length === before.length && lackingIn(before, open).length === 0;
-  if (isSame) return { open, verdict };
+async function observe(w: Watcher):
+Promise<{ before: WatchState; open: Alert[]; verdict: Verdict }> {
+  const stored = loadState(w.statePaths);
+  const first = await w.check();
+  let before = withIds(stored, first.findings);
+  const open = nextAlerts(before.open, first);
+  const isSame = open.length === before.open.length && lackingIn(before.open, open).length === 0;
+  if (isSame) return { before, open, verdict: first };
 
   w.io.err(`The findings have changed; checking again in ${CONFIRM_MS / 1000} s.`);
   await w.io.env.clock.sleep(CONFIRM_MS);
   const second = await w.check();
-  return { open: agreedAlerts(before, open, nextAlerts(before, second)), verdict: second };
+  before = withIds(before, second.findings);
+  const agreed =
+    agreedAlerts(before.open, nextAlerts(before.open, first), nextAlerts(before.open, second));
+  return { before, open: agreed, verdict: second };
 }
 
 function save({ io, statePaths }: Watcher, state: WatchState): void {
@@ -89,8 +94,7 @@ function save({ io, statePaths }: Watcher, state: WatchState): void {
 
 /** @returns the findings of the open alerts @throws if a message was not delivered */
 export async function watchOnce(w: Watcher, isQuiet: boolean): Promise<CheckedFinding[]> {
-  const before = loadState(w.statePaths);
-  const { open, verdict } = await observe(w, before.open);
+  const { before, open, verdict } = await observe(w);
   const ended = lackingIn(open, [...before.ended, ...before.open]).slice(-ENDED_MAX);
   const delivered = [...before.delivered, ...impliedAlerts(before.delivered, open)];
   const state = { open, delivered, ended };
@@ -109,11 +113,11 @@ export async function watchOnce(w: Watcher, isQuiet: boolean): Promise<CheckedFi
 
 async function checkInChild(): Promise<Verdict> {
   const command = [process.execPath, fileURLToPath(programUrl('cli/scoutfs.js'))];
-  const out = await runBounded('"$@" doctor --json; [ $? -le 2 ]', command, CHECKS_TIMEOUT_MS);
+  const out = await runBounded('"$@" --doctor-worker', command, CHECKS_TIMEOUT_MS);
   const result = recordFields(out?.toString() ?? '');
   if (Array.isArray(result['findings'])) return result as unknown as Verdict;
 
-  const finding = problem('', 'the checks have failed or timed out',
+  const finding = problem('failed', '', 'the checks have failed or timed out',
     "run 'scoutfs doctor' for the cause");
   return { findings: [{ check: 'doctor', ...finding }], volumes: [], undecided: CHECK_NAMES };
 }

@@ -5,7 +5,7 @@
  * page and its assets come from the package (dashboard/page/, built by scripts/bundle.js), so it
  * works without network access.
  */
-import { examine } from '../../admin/doctor/examine.js';
+import { examine, shownFinding } from '../../admin/doctor/examine.js';
 import { isStopped } from '../../env/os/proc.js';
 import { runBounded } from '../../env/os/run_with_timeout.js';
 import { readControl } from '../../env/os/control_access.js';
@@ -76,7 +76,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
       .askQueue(io, mount, { limit: QUEUE_ENTRIES_MAX, scope: 'busy' }),
     doctor: async () => {
       const facts = await gather(env, {});
-      return examine(dir === undefined ? facts : await restricted(facts, mounts()));
+      const shownFacts = dir === undefined ? facts : await restricted(facts, mounts());
+      return examine(shownFacts).map(shownFinding);
     },
   });
   const pages = new Pages(PAGE_DIR, newToken(env.random), feed);

@@ -11,6 +11,7 @@
  */
 import { resolve } from 'node:path';
 import type { CheckedFinding } from '../../admin/doctor/examine.js';
+import { shownFinding } from '../../admin/doctor/examine.js';
 import type { Target } from '../../admin/doctor/facts.js';
 import { gather } from '../../admin/doctor/facts.js';
 import type { Facts, Level } from '../../admin/doctor/finding.js';
@@ -85,7 +86,8 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   for (const line of outputLines(facts, verdict, args, io)) io.out(line);
 
   const worst = worstOf(verdict.findings);
-  io.result({ worst, complete: facts.isRoot, ...verdict });
+  const findings = verdict.findings.map(shownFinding);
+  io.result({ worst, complete: facts.isRoot, ...verdict, findings });
   return STATUS[worst];
 }
 

@@ -42,21 +42,32 @@ export function descriptors(wanted: (name: string) => boolean): Descriptor[] {
   return found;
 }
 
-/** `the mount at /mnt (process 12)`, `scoutfs mkfs (process 12)`, `mkfs.ext4 (process 12)` */
-export function processText(pid: number): string {
-  const at = `(process ${pid})`;
+interface ProcessDescription {
+  /** `the mount at /mnt (process 12)`, `scoutfs mkfs (process 12)`, `mkfs.ext4 (process 12)` */
+  text: string;
+  /** The same without the process id; '' if unknown. */
+  program: string;
+  isMount: boolean;
+}
+
+export function describeProcess(pid: number): ProcessDescription {
+  const running = (program: string, isMount = false): ProcessDescription =>
+    ({ text: `${program} (process ${pid})`, program, isMount });
+
   try {
     const args = fs.readFileSync(pidPath(pid, 'cmdline'), 'utf8').split('\0');
     const config = args.find((a) => a.startsWith('{'));
     const { dir } = JSON.parse(config ?? '{}') as { dir?: unknown };
-    if (typeof dir === 'string') return `the mount at ${dir} ${at}`;
+    if (typeof dir === 'string') return running(`the mount at ${dir}`, true);
     const own = args.findIndex((a) => /^scoutfs(\.js)?$/.test(basename(a)));
-    if (own >= 0) return `scoutfs ${args[own + 1] ?? ''} ${at}`;
-    return `${fs.readFileSync(pidPath(pid, 'comm'), 'utf8').trim()} ${at}`;
+    if (own >= 0) return running(`scoutfs ${args[own + 1] ?? ''}`);
+    return running(fs.readFileSync(pidPath(pid, 'comm'), 'utf8').trim());
   } catch {
-    return `process ${pid}`;
+    return { text: `process ${pid}`, program: '', isMount: false };
   }
 }
+
+export const processText = (pid: number): string => describeProcess(pid).text;
 
 /** The kernel's use of block device `major:minor`; null if none is listed. */
 function kernelUse(path: string, majMin: string): string | null {
