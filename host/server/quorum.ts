@@ -26,7 +26,7 @@ import {
   QUORUM_EVENT_TERM, QUORUM_HB_IVAL_MS, QUORUM_MSG_HEARTBEAT,
   QUORUM_MSG_REQUEST_VOTE, QUORUM_MSG_RESIGNATION, QUORUM_MSG_VOTE,
 } from '../core/constants.js';
-import { PEER_HAS_KEY, isKeyed, namesKeyMismatch } from '../net/key/cluster_key.js';
+import { PEER_HAS_KEY, isKeyed } from '../net/key/cluster_key.js';
 import { C, Counters } from '../observe/counters.js';
 import type { Log } from '../observe/log.js';
 import type { Pending } from '../observe/pending.js';
@@ -204,16 +204,20 @@ export class Quorum {
 
   /** What prevents the member from standing for election, or from leading. */
   pending(): Pending[] {
-    const other = this.agent.role === 'candidate' ? this.other?.pending() ?? [] : [];
     const nowMs = this.d.clock.monotonicMs();
     // Beside a leader, a mismatch is the other member's problem.
     const keys = this.isLeader || this.prevote.hasLeader(nowMs) ? []
       : this.mismatches.pending(nowMs);
-    return [...keys, ...this.prevote.pending(this.isOnline()), ...other];
+    return [...keys, ...this.electionWaits()];
   }
 
-  /** Traffic from `from` was refused, here or by the cluster key's socket. */
-  noteRefusal(from: Endpoint, why: string): void {
+  private electionWaits(): Pending[] {
+    const other = this.agent.role === 'candidate' ? this.other?.pending() ?? [] : [];
+    return [...this.prevote.pending(this.isOnline()), ...other];
+  }
+
+  /** A datagram from `from` was refused for its key, here or by the cluster key's socket. */
+  noteKeyMismatch(from: Endpoint, why: string): void {
     this.mismatches.refused(from, why, this.d.clock.monotonicMs());
   }
 
@@ -267,7 +271,7 @@ export class Quorum {
       this.counters.inc(C.quorum_recv_invalid);
       const why = isKeyed(bytes) ? PEER_HAS_KEY : fault ?? '';
       this.refusals.note(endpointString(from), why);
-      this.noteRefusal(from, why);
+      if (isKeyed(bytes)) this.noteKeyMismatch(from, why);
       return;
     }
     if (this.received.length >= RECEIVED_MAX) return;
@@ -365,7 +369,7 @@ export class Quorum {
 
   private notePause(): void {
     // Refusals have a rate-limited log of their own.
-    const text = this.pending().map((p) => p.text).filter((t) => !namesKeyMismatch(t)).join();
+    const text = this.electionWaits().map((p) => p.text).join();
     if (text !== '' && text !== this.notedPause) this.d.log.warn(`quorum: ${text}`);
     this.notedPause = text;
   }

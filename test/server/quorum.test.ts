@@ -215,7 +215,7 @@ t.test('a member that is elected without pre-votes stops reporting no leader', a
 t.test('a key mismatch is reported while it is current and there is no leader', async (t) => {
   const c = new Cluster(3);
   const q = await c.join(0);
-  const refuse = (port: number): void => { q.noteRefusal({ addr: 2, port }, PEER_HAS_KEY); };
+  const refuse = (port: number): void => { q.noteKeyMismatch({ addr: 2, port }, PEER_HAS_KEY); };
   const named = (): number => q.pending().filter((p) => p.text.includes('key mismatch')).length;
   refuse(1);
   t.equal(named(), 0, 'not from a slot');

@@ -92,7 +92,7 @@ export function isKeyed(bytes: Uint8Array): boolean {
 
 const MISMATCH_TEXT = 'cluster key mismatch';
 
-/** Whether a refusal or a pending wait is about a key mismatch. */
+/** Whether a line of the control file of pending waits is about a key mismatch. */
 export function namesKeyMismatch(text: string): boolean {
   return text.includes(MISMATCH_TEXT);
 }

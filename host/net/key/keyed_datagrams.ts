@@ -22,7 +22,7 @@ import { createCipheriv, createDecipheriv, createHmac } from 'node:crypto';
 import type { Endpoint, UdpSocket } from '../../env/net.js';
 import { endpointString } from '../../env/net.js';
 import type { Random } from '../../env/random.js';
-import type { ScoutfsError } from '../../observe/errors.js';
+import { ScoutfsError } from '../../observe/errors.js';
 import type { VolumeKey } from './cluster_key.js';
 import {
   KEYED_MAGIC, KEYS_MAX, KEY_ID_BYTES, isKeyed, keyMismatch, noCommonKey,
@@ -54,7 +54,7 @@ export interface DatagramDeps {
   /** The quorum slots. */
   peers: readonly Endpoint[];
   received(bytes: Uint8Array, from: Endpoint): void;
-  refused(from: Endpoint, why: string): void;
+  refused(from: Endpoint, why: string, isKeyMismatch?: boolean): void;
 }
 
 /** The AES key and the nonce for a datagram with this header. */
@@ -110,6 +110,7 @@ export class KeyedDatagrams implements UdpSocket {
     const message = peer === undefined ? 'not the address of another quorum slot'
       : this.open(datagram, from);
     if (typeof message === 'string') this.d.refused(from, message);
+    else if (message instanceof ScoutfsError) this.d.refused(from, message.message, true);
     else if (peer !== undefined) this.accept(peer, datagram, message);
   }
 
@@ -147,18 +148,18 @@ export class KeyedDatagrams implements UdpSocket {
     })]);
   }
 
-  /** The message of an authentic datagram, or why it is refused. */
-  private open(datagram: Buffer, from: Endpoint): Buffer | string {
+  /** The message of an authentic datagram, or why it is refused: an error for a key mismatch. */
+  private open(datagram: Buffer, from: Endpoint): Buffer | ScoutfsError | string {
     const { ring } = this.d;
     if (!isKeyed(datagram)) {
-      return keyMismatch('this mount uses a cluster key, and the datagram has none').message;
+      return keyMismatch('this mount uses a cluster key, and the datagram has none');
     }
     const records = recordsOf(datagram);
     if (records.length === 0) return `an invalid datagram of ${datagram.length} bytes`;
     const ids = records.map((record) => record.toString('hex', 0, KEY_ID_BYTES));
     const key = ring.keys.findLast(({ id }) => ids.includes(id));
     const record = records[ids.indexOf(key?.id ?? '')];
-    if (key === undefined || record === undefined) return noCommonKey(ids, ring.ids).message;
+    if (key === undefined || record === undefined) return noCommonKey(ids, ring.ids);
     const header = datagram.subarray(0, HEADER_BYTES);
     const decipher = createDecipheriv(CIPHER, ...cipherInput(key, header));
     decipher.setAAD(associatedData(header, from, this.local));
@@ -169,7 +170,7 @@ export class KeyedDatagrams implements UdpSocket {
       return message;
     } catch {
       return keyMismatch(`a datagram failed authentication with key ${key.id
-      }: it belongs to another volume or was altered`).message;
+      }: it belongs to another volume or was altered`);
     }
   }
 }

@@ -23,8 +23,11 @@ export interface KeyedNetDeps {
   ring: KeyRing;
   /** The quorum slots: the only endpoints that exchange datagrams. */
   peers: readonly Endpoint[];
-  /** Called for every incoming connection or datagram that is rejected. */
-  refused(from: Endpoint, why: string): void;
+  /**
+   * Called for every incoming connection or datagram that is rejected.
+   * @param isKeyMismatch given only for datagrams, whose source identifies a slot
+   */
+  refused(from: Endpoint, why: string, isKeyMismatch?: boolean): void;
 }
 
 /** The unauthenticated connections of one listener. */

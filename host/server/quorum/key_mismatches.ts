@@ -6,7 +6,6 @@
  */
 import type { Endpoint } from '../../env/net.js';
 import { endpointString } from '../../env/net.js';
-import { namesKeyMismatch } from '../../net/key/cluster_key.js';
 import type { Pending } from '../../observe/pending.js';
 import type { Slot } from './quorum_block.js';
 
@@ -20,7 +19,7 @@ export class KeyMismatches {
 
   refused(from: Endpoint, why: string, nowMs: number): void {
     const slot = this.slots.find(({ at }) => at.addr === from.addr && at.port === from.port);
-    if (slot === undefined || !namesKeyMismatch(why)) return;
+    if (slot === undefined) return;
     const last = this.bySlot.get(slot.nr);
     this.bySlot.set(slot.nr, {
       sinceMs: last !== undefined && nowMs - last.lastMs < FRESH_MS ? last.sinceMs : nowMs,

@@ -270,9 +270,9 @@ export class Member {
     this.runner.current?.noteFenceProgress(rid);
   }
 
-  /** Traffic from `from` was refused before it reached the agent. */
-  noteRefusal(from: Endpoint, why: string): void {
-    this.quorum.noteRefusal(from, why);
+  /** A datagram from `from` was refused for its key before it reached the agent. */
+  noteKeyMismatch(from: Endpoint, why: string): void {
+    this.quorum.noteKeyMismatch(from, why);
   }
 
   /** Our mount cannot connect to the leader at `at`. */

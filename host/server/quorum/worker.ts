@@ -140,10 +140,11 @@ class MemberThread {
     const { env: { clock, random, net }, counters } = this;
     const { peerNetworks, clusterKeys = null } = this.self.data;
     const refusals = new Refusals(this.log, 'network', () => clock.monotonicMs());
-    const refused = (from: Endpoint, why = 'outside of peer_networks'): void => {
+    const refused = (from: Endpoint, why = 'outside of peer_networks', isKeyMismatch = false):
+    void => {
       counters.inc(C.net_refused_peers);
       refusals.note(endpointString(from), why);
-      this.member?.noteRefusal(from, why);
+      if (isKeyMismatch) this.member?.noteKeyMismatch(from, why);
     };
     const restricted = restrictToNetworks(net, peerNetworks, refused);
     if (clusterKeys === null) return restricted;
