@@ -11,7 +11,7 @@ import type { SetupFacts } from '../../host/admin/doctor/finding.js';
 import { needsAttention } from '../../host/admin/doctor/finding.js';
 import { setupEntries } from '../../host/admin/doctor/setup_probe.js';
 import { verdictOf } from '../../host/admin/doctor/verdict.js';
-import { checkProgram, deliver } from '../../host/admin/watch/program.js';
+import { checkProgram, deliver } from '../../host/admin/notify_program.js';
 import type { ArchiveStatus } from '../../host/archiver.js';
 import type { StatusFacts } from '../../host/cli/archive/status_verdict.js';
 import { verdictLines } from '../../host/cli/archive/status_verdict.js';

@@ -2,7 +2,7 @@
  * When the FUSE thread busy-polls for requests, and when it backs off.
  */
 import t from 'tap';
-import { POLL_MAX_MS, BusyPoll, SKIP_MAX } from '../../host/env/fuse/busy_poll.js';
+import { POLL_MAX_MS, BusyPoll, SKIP_MAX } from '../../host/env/os/busy_poll.js';
 
 /** A clock that moves by a fifth of the longest poll each time it is read. */
 function world(): { poller: BusyPoll; polls: () => number; comesAt: (poll: number) => void } {

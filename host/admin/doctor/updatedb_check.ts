@@ -1,28 +1,12 @@
 /**
  * Warns if updatedb, the nightly indexer of locate(1), would walk a mount. That reads every
- * directory of the volume, and takes their locks from other mounts. Source: updatedb.conf(5).
+ * directory of the volume, and takes their locks from other mounts.
  */
 import type { MountEntry } from '../../env/os/mount_table.js';
 import { isBelow, parseMountTable } from '../../env/os/mount_table.js';
+import { PRUNED_TYPES, UPDATEDB_CONFIG, prunedTypes, valuesOf } from '../updatedb_config.js';
 import type { Check, Facts, Finding } from './finding.js';
 import { warning } from './finding.js';
-
-export const UPDATEDB_CONFIG = '/etc/updatedb.conf';
-export const PRUNED_TYPES = ['scoutfs', 'fuse.scoutfs', 'fuseblk.scoutfs'];
-
-/** Matches up to the closing quote, and captures the value. */
-export function settingPattern(name: string): RegExp {
-  return new RegExp(`^\\s*${name}\\s*=\\s*"([^"]*)"`, 'm');
-}
-
-function valuesOf(config: string, name: string): string[] {
-  const [, value = ''] = settingPattern(name).exec(config) ?? [];
-  return value.match(/\S+/g) ?? [];
-}
-
-export function prunedTypes(config: string): string[] {
-  return valuesOf(config, 'PRUNEFS').map((type) => type.toLowerCase());
-}
 
 function isPruned(config: string, dir: string, table: readonly MountEntry[]): boolean {
   const types = prunedTypes(config);

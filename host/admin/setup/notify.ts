@@ -11,7 +11,7 @@ import { SERVICE_PATH, systemctl } from '../../env/os/systemd.js';
 import { replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
-import { checkProgram, deliver } from '../watch/program.js';
+import { checkProgram, deliver } from '../notify_program.js';
 import type { Setup, Step } from './plan.js';
 import { checkOutside, refuse } from './plan.js';
 import { DOCTOR_SERVICE, dropInOf } from './wanted_units.js';

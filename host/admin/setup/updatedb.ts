@@ -8,7 +8,7 @@ import { readSafe } from '../../env/os/proc.js';
 import { replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { PRUNED_TYPES, UPDATEDB_CONFIG, prunedTypes, settingPattern } from
-  '../doctor/updatedb_check.js';
+  '../updatedb_config.js';
 import type { Setup, Step } from './plan.js';
 
 const PRUNEFS = settingPattern('PRUNEFS');

@@ -28,7 +28,7 @@ import type { ToolIo } from '../io.js';
 import { takeLock } from '../setup/steps.js';
 import type { Alert } from './alerts.js';
 import { agreedAlerts, impliedAlerts, lackingIn, nextAlerts } from './alerts.js';
-import { checkProgram, deliver } from './program.js';
+import { checkProgram, deliver } from '../notify_program.js';
 import type { WatchState } from './state.js';
 import { loadState, saveState, withIds } from './state.js';
 

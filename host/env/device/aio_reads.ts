@@ -17,9 +17,9 @@
 import { assert } from '../../observe/errors.js';
 import { HOST_ARCH } from '../arch.js';
 import { loadFfi, restarting } from '../ffi.js';
-import { BusyPoll, eventLoopReady } from '../fuse/busy_poll.js';
-import type { PipeHandle } from '../fuse/pipe_handle.js';
-import { pipeMaker, readInLoop } from '../fuse/pipe_handle.js';
+import { BusyPoll, eventLoopReady } from '../os/busy_poll.js';
+import type { PipeHandle } from '../os/pipe_handle.js';
+import { pipeMaker, readInLoop } from '../os/pipe_handle.js';
 
 /** Further concurrent reads go to the thread pool. */
 const READS_MAX = 128;

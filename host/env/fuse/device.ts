@@ -6,7 +6,7 @@
  *   loop   a libuv pipe handle wakes us when a request is there; up to DRAIN_REQUESTS_MAX are
  *          then read by plain read(2) calls through FFI. Replies are synchronous write(2) or
  *          writev(2) calls in the same tick. Then it busy-polls for the next request before it
- *          sleeps (`busy_poll.ts`).
+ *          sleeps (`os/busy_poll.ts`).
  *   pool   without FFI or the pipe handle: a few asynchronous fs.reads stay outstanding,
  *          replies go by fs.writevSync. Three times slower, and complete.
  *
@@ -27,12 +27,12 @@ import { lazyBindings, restarting } from '../ffi.js';
 import { programUrl } from '../paths.js';
 import { startThread } from '../thread.js';
 import type { DeviceHandover, FuseDevice, FuseEnd, FuseHandlers } from './connection.js';
-import { BusyPoll, eventLoopReady } from './busy_poll.js';
+import { BusyPoll, eventLoopReady } from '../os/busy_poll.js';
 import { REQUEST_BYTES_MAX, REQUEST_OFF, SlotPool } from './slots.js';
 import type { Slot } from './slots.js';
 import { asTested } from './older_kernel.js';
-import type { PipeHandle } from './pipe_handle.js';
-import { pipeMaker, watchInLoop } from './pipe_handle.js';
+import type { PipeHandle } from '../os/pipe_handle.js';
+import { pipeMaker, watchInLoop } from '../os/pipe_handle.js';
 import { newReaderState } from './reader_state.js';
 import { RequestReaders } from './request_readers.js';
 

@@ -26,7 +26,7 @@ import { mountDetached } from '../os/detached_mount.js';
 import { isLinuxAtLeast } from './device.js';
 import { attachEmptyLoop } from './loop_device.js';
 import { FUSE_DEVICE_PATH } from './mount.js';
-import { pipeMaker, readInLoop } from './pipe_handle.js';
+import { pipeMaker, readInLoop } from '../os/pipe_handle.js';
 import { HEARTBEAT, REDIRTY } from './sync_helper.js';
 
 const NAME = 'scoutfs-sync';

@@ -24,7 +24,7 @@ import type { Dirs } from '../dir.js';
 import { BLOCK_BYTES, BLOCK_MAX, newExt } from '../ext.js';
 import { fillAttr } from '../inode.js';
 import type { InodeRec } from '../inode_item.js';
-import { refsOf } from '../ioctl/paths.js';
+import { refsOf } from '../backrefs.js';
 import type { Attr } from '../vfs.js';
 import { parseTags } from '../xattr_tags.js';
 import type { Handles } from './changes.js';

@@ -9,12 +9,11 @@
  *
  * Spec: ioctl.md 3.
  */
-import { FS_ZONE, LINK_BACKREF_TYPE, ROOT_INO } from '../../core/constants.js';
-import type { Items, Refs, WideKey } from '../../core/items.js';
+import { ROOT_INO } from '../../core/constants.js';
+import type { Items } from '../../core/items.js';
 import type { Op } from '../../mount/op.js';
-import { MODE_READ } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
-import { U64_MAX } from '../../util/bytes.js';
+import { refsOf } from '../backrefs.js';
 import type { Handlers, Step } from './frame.js';
 import type { Values } from './struct.js';
 import { Dirent, InoPathResult } from './table.js';
@@ -65,17 +64,6 @@ export function pathIoctls(d: PathDeps): Handlers {
       };
     },
   };
-}
-
-/** Links of an inode from a position on; none for invalid inode numbers. @throws Wait */
-export function refsOf(items: Items, op: Op, ino: bigint, dirIno: bigint, dirPos: bigint,
-  roomBytes: number): Refs | null {
-  const number = Number(ino);
-  if (!Number.isSafeInteger(number)) return { nr: 0, bytes: new Uint8Array(0), next: null };
-  const key: WideKey = { zone: FS_ZONE, first: ino, type: LINK_BACKREF_TYPE, second: dirIno,
-    third: dirPos, fourth: 0 };
-  const last = { ...key, second: U64_MAX, third: U64_MAX, fourth: 255 };
-  return items.refs(op.lockInode(number, MODE_READ), key, last, roomBytes);
 }
 
 function linkOf(items: Items, op: Op, ino: bigint, dirIno: bigint, dirPos: bigint): Link | null {

@@ -5,11 +5,11 @@
  */
 import * as fs from 'node:fs';
 import { dirname, isAbsolute } from 'node:path';
-import type { Clock } from '../../env/clock.js';
-import { isSpoiledScript } from '../../env/os/saved_text.js';
-import { errnoError } from '../../observe/errors.js';
-import { printable } from '../../util/text.js';
-import { runChild } from '../fencing/child.js';
+import type { Clock } from '../env/clock.js';
+import { isSpoiledScript } from '../env/os/saved_text.js';
+import { errnoError } from '../observe/errors.js';
+import { printable } from '../util/text.js';
+import { runChild } from './fencing/child.js';
 
 const TIMEOUT_MS = 60_000;
 const STDERR_MAX_CHARS = 300;
