@@ -122,14 +122,53 @@ export function unusedExports(graph: Graph, entries: readonly string[]): string[
 
 /** At least one cycle of each group of modules that load each other, as `A -> B -> A`. */
 export function importCycles(graph: Graph, edges: 'loads' | 'imports' = 'loads'): string[] {
+  return cyclesOf([...graph].map(([path, module]) => [path, module[edges]]));
+}
+
+function cyclesOf(entries: readonly (readonly [from: string, to: readonly string[]])[]): string[] {
+  const graph = new Map(entries);
   const cycles: string[] = [];
   const visited = new Set<string>();
   const visit = (path: string, above: string[]): void => {
     if (above.includes(path)) cycles.push([...above.slice(above.indexOf(path)), path].join(' -> '));
     if (visited.has(path)) return;
     visited.add(path);
-    for (const next of graph.get(path)?.[edges] ?? []) visit(next, [...above, path]);
+    for (const next of graph.get(path) ?? []) visit(next, [...above, path]);
   };
   for (const path of graph.keys()) visit(path, []);
   return cycles;
+}
+
+/**
+ * The imports between directories that have the same parent, as `A -> B`, including those of types.
+ * A directory counts with everything below it, and with the entry module of its name beside it.
+ */
+export function directoryImports(graph: Graph): string[] {
+  const directories = new Set([...graph.keys()].flatMap((path) => ancestorsOf(path).slice(0, -1)));
+  const edges = new Set<string>();
+
+  for (const [path, { imports }] of graph) {
+    const sources = ancestorsOf(path);
+    for (const targets of imports.map(ancestorsOf)) {
+      const depth = sources.findIndex((source, i) => source !== targets[i]);
+      const pair = [sources[depth] ?? '', targets[depth] ?? ''];
+      if (pair.every((name) => directories.has(name))) edges.add(pair.join(' -> '));
+    }
+  }
+  return [...edges];
+}
+
+/** `a`, `a/b` and `a/b/c` for `a/b/c.ts`. */
+function ancestorsOf(path: string): string[] {
+  const names = path.replace(/\.[jt]s$/, '').split('/');
+  return names.map((_, i) => names.slice(0, i + 1).join('/'));
+}
+
+/** @param edges from `directoryImports` */
+export function directoryCycles(edges: readonly string[]): string[] {
+  const targetsOf = new Map<string, string[]>();
+  for (const [from = '', to = ''] of edges.map((edge) => edge.split(' -> '))) {
+    targetsOf.set(from, [...targetsOf.get(from) ?? [], to]);
+  }
+  return cyclesOf([...targetsOf]);
 }

@@ -3,12 +3,31 @@ import { readFileSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { repoDir } from '../lib/shared.js';
-import { graphOf, importCycles, unusedExports } from './module_graph.js';
+import { directoryCycles, directoryImports, graphOf, importCycles, unusedExports } from
+  './module_graph.js';
 
 /** The public library, and the modules that are loaded by a computed path. */
 const ENTRIES = ['host/index.ts', 'host/env/archive_libs.ts'];
 const HAS_CHECKED_EXPORTS = /^(host|test\/lib)\//;
 const IMPORTS_WHOLE_MODULE = /\bimport\(|\* as \w+ from\s+'\./;
+
+/** The imports that close the remaining cycles between directories. */
+const BACKWARD_IMPORTS = [
+  // `setup --from-kit` runs steps of `recover`.
+  'host/admin/setup -> host/admin/recover',
+  // The policy reader rejects a kit, and the kit's files depend on the policy's targets.
+  'host/admin/archive -> host/admin/kit',
+  // The errors are in observe/, whose logs and reports take the time from env/.
+  'host/observe -> host/env',
+  // The run directory locks devices and unmounts the FUSE mounts of dead daemons, and both of those
+  // directories read /proc and the mount table.
+  'host/env/os -> host/env/device',
+  'host/env/os -> host/env/fuse',
+  // Mounts, `check` and `load-metadata` look for later commits with the scanner of `repair`.
+  'host/super -> host/tools',
+  'host/tools/check -> host/tools/repair',
+  'host/tools/dump -> host/tools/repair',
+];
 
 /** Parsing takes most of the time, so a file whose body cannot matter ends at its last import. */
 function relevantText(path: string): string {
@@ -35,6 +54,28 @@ t.test('the archive manager has none through types either', async (t) => {
   const own = new Map([...graph].filter(([path]) => path.startsWith('host/archiver/')));
   t.ok(own.size > 100);
   t.strictSame(importCycles(own, 'imports'), []);
+});
+
+t.test('the directories of the program have no further cycles, even through types', async (t) => {
+  const edges = directoryImports(graph).filter((edge) => edge.startsWith('host/'));
+  const forward = edges.filter((edge) => !BACKWARD_IMPORTS.includes(edge));
+  t.strictSame(directoryCycles(forward), [], 'move what these directories share');
+
+  const needless = BACKWARD_IMPORTS.filter((edge) =>
+    !edges.includes(edge) || directoryCycles([...forward, edge]).length === 0);
+  t.strictSame(needless, [], 'remove these from BACKWARD_IMPORTS');
+});
+
+t.test('cycles between directories are detected', async (t) => {
+  const edges = directoryImports(graphOf({
+    'a.ts': "import './a/deep/x.js'; import './b/x.js';",
+    'a/deep/x.ts': "import '../../a.js'; import '../../loose.js';",
+    'b/x.ts': "import './y.js';",
+    'b/y.ts': "import type { X } from '../a/deep/x.js';",
+    'loose.ts': '',
+  }));
+  t.strictSame(edges, ['a -> b', 'b -> a']);
+  t.strictSame(directoryCycles(edges), ['a -> b -> a']);
 });
 
 t.test('unused exports are detected', async (t) => {
