@@ -4,7 +4,7 @@ import { hash } from 'node:crypto';
 import * as fs from 'node:fs';
 import t from 'tap';
 import { installKit, outdatedKitText, readKit, recordKit, writeKit }
-  from '../../host/admin/kit/kit_file.js';
+  from '../../host/admin/archive/kit_file.js';
 import type { Context } from '../../host/archiver.js';
 import { newIdentity, readPolicy } from '../../host/archiver.js';
 import { writeMarker } from '../../host/archiver/targets/marker.js';

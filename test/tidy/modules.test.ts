@@ -15,8 +15,6 @@ const IMPORTS_WHOLE_MODULE = /\bimport\(|\* as \w+ from\s+'\./;
 const BACKWARD_IMPORTS = [
   // `setup --from-kit` runs steps of `recover`.
   'host/admin/setup -> host/admin/recover',
-  // The policy reader rejects a kit, and the kit's files depend on the policy's targets.
-  'host/admin/archive -> host/admin/kit',
   // The errors are in observe/, whose logs and reports take the time from env/.
   'host/observe -> host/env',
   // The run directory locks devices and unmounts the FUSE mounts of dead daemons, and both of those

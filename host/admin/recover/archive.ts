@@ -17,7 +17,7 @@ import { openDumpInput } from '../../tools/dump/file.js';
 import type { DumpHead } from '../../tools/dump/head.js';
 import { openDump } from '../../tools/dump/reader.js';
 import { hex16, shellWord } from '../../util/text.js';
-import { planInstall, withSpareAdvice } from '../kit/kit_file.js';
+import { planInstall, withSpareAdvice } from '../archive/kit_file.js';
 import { refuse } from '../setup/plan.js';
 import { DUMP_DIR } from '../setup/services.js';
 import type { Request } from './session.js';

@@ -14,7 +14,7 @@ import { namesSafe } from '../../env/os/proc.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { completeSuggestions } from '../../util/suggestions.js';
 import { counted, shellWord } from '../../util/text.js';
-import { withSpareAdvice } from '../kit/kit_file.js';
+import { withSpareAdvice } from '../archive/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import type { CommandCall, CommandOutput, Setup } from '../setup/plan.js';
 import { conflict } from '../setup/plan.js';

@@ -14,7 +14,7 @@ import { escapePath } from '../../env/os/path_bytes.js';
 import { systemctl, unitProperty } from '../../env/os/systemd.js';
 import { replaceFile } from '../../env/os/whole_file.js';
 import { counted } from '../../util/text.js';
-import { recordKit } from '../kit/kit_file.js';
+import { recordKit } from '../archive/kit_file.js';
 import { installKitStep } from '../setup/archive.js';
 import { planImages } from '../setup/images.js';
 import type { Setup, Step } from '../setup/plan.js';

@@ -26,7 +26,7 @@ import { warningLog } from '../archive/effects.js';
 import { checkFoldersRespond } from '../archive/hung_folders.js';
 import { checkNewFolder, createFolders, readPolicyFile } from '../archive/policy_file.js';
 import { targetPaths } from '../archive/target_paths.js';
-import { installKit, planInstall, readKit, recipientsIn, writeKit } from '../kit/kit_file.js';
+import { installKit, planInstall, readKit, recipientsIn, writeKit } from '../archive/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import { callArchive } from '../recover/file_steps.js';
 import { LossReport } from '../recover/loss_report.js';

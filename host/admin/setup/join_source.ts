@@ -12,7 +12,7 @@ import { replaceFile } from '../../env/os/whole_file.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { readPolicyFile } from '../archive/policy_file.js';
-import { hostKit } from '../kit/kit_file.js';
+import { hostKit } from '../archive/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import { decodeKit, encodeKit } from '../kit/kit_format.js';
 import { storedArchive } from './archive.js';

@@ -11,7 +11,7 @@ import { silentLog } from '../../observe/log.js';
 import { completeSuggestions } from '../../util/suggestions.js';
 import { printable, shellWord } from '../../util/text.js';
 import { effectsOf } from '../archive/effects.js';
-import { outdatedKitText } from '../kit/kit_file.js';
+import { outdatedKitText } from '../archive/kit_file.js';
 import type { Setup } from './plan.js';
 import { policyPathOf } from './plan.js';
 import { policyDifference } from './policy.js';

@@ -4,7 +4,7 @@
  */
 import { effectsOf } from '../../admin/archive/effects.js';
 import { checkPolicyFile } from '../../admin/archive/policy_file.js';
-import { installKit, readPolicyOrKit } from '../../admin/kit/kit_file.js';
+import { installKit, readPolicyOrKit } from '../../admin/archive/kit_file.js';
 import { normalized } from '../../admin/kit/kit_format.js';
 import type { GivenPolicy, MountedVolume } from '../../archiver.js';
 import { Context, Directory, adoptArchive, applyGivenPolicy } from '../../archiver.js';

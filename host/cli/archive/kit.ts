@@ -3,7 +3,7 @@
  * files on this host.
  */
 import { installKit, readIdentities, readKit, saveKit, withSpareAdvice }
-  from '../../admin/kit/kit_file.js';
+  from '../../admin/archive/kit_file.js';
 import type { Kit } from '../../admin/kit/kit_format.js';
 import { checkAccess, utcText } from '../../archiver.js';
 import { WARNING } from '../../disk/advice.js';

@@ -4,7 +4,7 @@
  */
 import { effectsOf } from '../../admin/archive/effects.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from '../../admin/archive/policy_file.js';
-import { outdatedKitText } from '../../admin/kit/kit_file.js';
+import { outdatedKitText } from '../../admin/archive/kit_file.js';
 import {
   Context, NOT_INITIALIZED, checkPolicyChange, checksumWarnings, dryRun, keepChange, keepInForce,
   newTargets, storePolicy,

@@ -4,7 +4,7 @@
  */
 import { effectsOf } from '../../admin/archive/effects.js';
 import { checkPolicyFile } from '../../admin/archive/policy_file.js';
-import { installKit, readPolicyOrKit, recordKit } from '../../admin/kit/kit_file.js';
+import { installKit, readPolicyOrKit, recordKit } from '../../admin/archive/kit_file.js';
 import { Context, Directory, catalogueText, checkVolume, rebuild } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
 import { counted, printable } from '../../util/text.js';

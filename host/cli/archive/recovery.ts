@@ -2,7 +2,7 @@
  * What the commands `restore`, `rebuild` and `adopt` share: their options, the real effects of a
  * `Recovery`, and the parts of their output.
  */
-import { readPolicyOrKit } from '../../admin/kit/kit_file.js';
+import { readPolicyOrKit } from '../../admin/archive/kit_file.js';
 import type { Kit } from '../../admin/kit/kit_format.js';
 import type { Chain, Policy, RecoveryEffects, Report, State } from '../../archiver.js';
 import { Recovery, numberOfId, openTarget, parseDuration, parsePolicy, tipText }

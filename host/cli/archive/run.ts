@@ -4,7 +4,7 @@
  * which is safe at any step.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
-import { outdatedKitText } from '../../admin/kit/kit_file.js';
+import { outdatedKitText } from '../../admin/archive/kit_file.js';
 import type { MountedVolume } from '../../archiver.js';
 import {
   Context, HistoryService, Monitor, Stats, Stop, UserServer, runAgent, runOnce, userHandlers,

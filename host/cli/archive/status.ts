@@ -3,7 +3,7 @@
  * agents. The exit status is 0 whenever the status could be read; `problems` lists what is wrong.
  * A terminal gets the verdict first, and the details only with --verbose.
  */
-import { outdatedKitText } from '../../admin/kit/kit_file.js';
+import { outdatedKitText } from '../../admin/archive/kit_file.js';
 import { DIFFERS, StatusReader, jumpText } from '../../archiver.js';
 import type { ArchiveStatus, Heartbeat, TargetStatus } from '../../archiver.js';
 import { precisionText, recoveryText } from '../../observe/archive/agent_report.js';

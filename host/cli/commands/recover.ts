@@ -6,7 +6,7 @@
  */
 import * as fs from 'node:fs';
 import { resolve } from 'node:path';
-import { readKit } from '../../admin/kit/kit_file.js';
+import { readKit } from '../../admin/archive/kit_file.js';
 import type { Answers, Question } from '../../admin/recover/decision.js';
 import { SITUATIONS, checkAnswers, openQuestions } from '../../admin/recover/decision.js';
 import { runDrill } from '../../admin/recover/drill.js';

@@ -24,15 +24,16 @@ import { nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
 import { hex16, printable, shellWord } from '../../util/text.js';
-import { checkFoldersRespond } from '../archive/hung_folders.js';
-import { tapeConfigPath } from '../archive/target_paths.js';
-import { fsidAt } from '../archive/volume_mounts.js';
+import { checkFoldersRespond } from './hung_folders.js';
+import { tapeConfigPath } from './target_paths.js';
+import { fsidAt } from './volume_mounts.js';
 import type { OutputIo } from '../io.js';
-import { compact } from './compact_text.js';
-import { hasEncodedCopy } from './encoded_copy.js';
-import { recipientOf } from './kit_checksum.js';
-import type { Kit, KitFile } from './kit_format.js';
-import { decodeKit, encodeKit, filesOf, identityLines, isKit, normalized } from './kit_format.js';
+import { compact } from '../kit/compact_text.js';
+import { hasEncodedCopy } from '../kit/encoded_copy.js';
+import { recipientOf } from '../kit/kit_checksum.js';
+import type { Kit, KitFile } from '../kit/kit_format.js';
+import { decodeKit, encodeKit, filesOf, identityLines, isKit, normalized } from
+  '../kit/kit_format.js';
 
 const KIT_BYTES_MAX = 16 << 20;
 const PIPE = '-';
