@@ -185,8 +185,9 @@ async function readSupers(meta: Device, data: Device, opts: RepairOptions): Prom
 }
 
 class Repair {
-  readonly report: RepairReport =
-    { status: 'consistent', damage: [], losses: [], recovered: [], notes: [], doubtfulFileCount: 0 };
+  readonly report: RepairReport = {
+    status: 'consistent', damage: [], losses: [], recovered: [], notes: [], doubtfulFileCount: 0,
+  };
 
   isWriting = false;
   /** Null if it is lost or outdated, so that the roots come from a scan. */

@@ -36,8 +36,10 @@ t.teardown(temp.remove);
 export const dir = temp.dir;
 delete process.env['SCOUTFS_RUN_DIR'];
 
-export const io: ToolIo = { env: { ...realEnv, clock: { ...realClock, sleep: () => Promise.resolve() } },
-  style: (_, text) => text, out: () => undefined, err: () => undefined };
+export const io: ToolIo = {
+  env: { ...realEnv, clock: { ...realClock, sleep: () => Promise.resolve() } },
+  style: (_, text) => text, out: () => undefined, err: () => undefined,
+};
 
 /** How a host differs from one that `setup` has just configured. */
 export interface Host {

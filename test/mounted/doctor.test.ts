@@ -177,6 +177,8 @@ function reports(tt: Pick<typeof t, 'match' | 'notMatch' | 'equal'>, rig: Rig): 
     tt.equal(fs.statSync(path).mode & 0o777, 0o600, 'for its owner only');
     return sh(`tar -tzf '${path}'; tar -xzOf '${path}'`);
   });
+  const worker = JSON.parse(rig.must('--doctor-worker')) as Said;
+  tt.ok(worker.findings.some((f) => f.id === 'two_slots'), 'the worker of --notify has the ids');
   const [open = '', shown = ''] = texts;
   for (const text of texts) {
     for (const part of [/^scoutfs-report-[\d-]+\/README$/m, /\/mounts\/f\.\w+\.r\.\w+\/options$/m,
