@@ -178,7 +178,7 @@ function reports(tt: Pick<typeof t, 'match' | 'notMatch' | 'equal'>, rig: Rig): 
     return sh(`tar -tzf '${path}'; tar -xzOf '${path}'`);
   });
   const worker = JSON.parse(rig.must('--doctor-worker')) as Said;
-  tt.ok(worker.findings.some((f) => f.id === 'two_slots'), 'the worker of --notify has the ids');
+  tt.match(worker.findings.map((f) => f.id).join(), 'two_slots', 'the worker of --notify has ids');
   const [open = '', shown = ''] = texts;
   for (const text of texts) {
     for (const part of [/^scoutfs-report-[\d-]+\/README$/m, /\/mounts\/f\.\w+\.r\.\w+\/options$/m,

@@ -234,7 +234,7 @@ function tableFindings(f: Facts, { dir, fencing }: SetupFacts): Finding[] {
   const missing = unlistedHosts(f, dir);
   return missing.length === 0 ? [] : [warning('unlisted', dir,
     'this host cannot fence all hosts: the table of fence devices has no line for ' +
-    `${addrsText(missing)}`, missingLineAdvice(dir))];
+    addrsText(missing), missingLineAdvice(dir))];
 }
 
 /** Any member can become the leader, so every host reports the tests of all members. */

@@ -37,7 +37,7 @@ WatchState {
 }
 
 function loadedAlert(stored: Alert): Alert {
-  const { id = UNKNOWN_ID }: Partial<CheckedFinding> = stored.finding;
+  const id = (stored.finding as Partial<CheckedFinding>).id ?? UNKNOWN_ID;
   if (id !== UNKNOWN_ID) return { ...stored, key: keyOf(stored.finding) };
 
   const target = targetInText(stored.finding);
