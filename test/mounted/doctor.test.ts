@@ -106,6 +106,7 @@ void t.test('a cluster of three', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   const healthy = await doctor(cluster.run, leader.mnt);
   tt.strictSame([healthy.status, healthy.bad], [0, []], 'a healthy mount has no findings');
   // Beside this test others may let daemons die.
+  tt.strictSame(healthy.said.findings.filter((f) => 'id' in f), [], 'ids are internal');
   const { bad: ofHost } = await doctor(cluster.run);
   tt.strictSame(ofHost.filter((f) => !f.text.startsWith('its daemon has died')), [],
     'nor of all three');
@@ -176,6 +177,8 @@ function reports(tt: Pick<typeof t, 'match' | 'notMatch' | 'equal'>, rig: Rig): 
     tt.equal(fs.statSync(path).mode & 0o777, 0o600, 'for its owner only');
     return sh(`tar -tzf '${path}'; tar -xzOf '${path}'`);
   });
+  const worker = JSON.parse(rig.must('--doctor-worker')) as Said;
+  tt.match(worker.findings.map((f) => f.id).join(), 'two_slots', 'the worker of --notify has ids');
   const [open = '', shown = ''] = texts;
   for (const text of texts) {
     for (const part of [/^scoutfs-report-[\d-]+\/README$/m, /\/mounts\/f\.\w+\.r\.\w+\/options$/m,
@@ -183,6 +186,7 @@ function reports(tt: Pick<typeof t, 'match' | 'notMatch' | 'equal'>, rig: Rig): 
       /"quorumSlots"/]) tt.match(text, part);
   }
   tt.match(open, /in use: .*secret plan: a\.txt open/);
+  tt.match(open, /"check": ?"quorum",\s*"level"/, 'the id of a finding is internal');
   tt.match(open, rig.meta);
   tt.notMatch(shown, /secret|scoutfs-doctor|data\.img/, 'names are taken out');
   tt.match(shown, /mounted <data device \d+> at <mount point \d+>/, 'and can be distinguished');

@@ -5,7 +5,7 @@
 import type { Ownership, Rebuilt, RecoveryOptions } from '../../archiver.js';
 import { Context, Recovery, checkVolume, rebuild } from '../../archiver.js';
 import { silentLog } from '../../observe/log.js';
-import { recordKit } from '../kit/kit_file.js';
+import { recordKit } from '../archive/kit_file.js';
 import type { CatalogueFacts } from './catalogue_facts.js';
 import { catalogueFacts } from './catalogue_facts.js';
 import type { ArchiveHost, PolicyOrKit } from './host.js';

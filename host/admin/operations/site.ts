@@ -5,8 +5,8 @@
  */
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { completeSuggestions } from '../../util/suggestions.js';
+import { withSpareAdvice } from '../archive/kit_file.js';
 import type { ToolIo } from '../io.js';
-import { withSpareAdvice } from '../kit/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import type { ArchiveHost } from './host.js';
 import type { LossReport } from './loss_report.js';

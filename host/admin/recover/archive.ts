@@ -16,7 +16,7 @@ import { openDumpInput } from '../../tools/dump/file.js';
 import type { DumpHead } from '../../tools/dump/head.js';
 import { openDump } from '../../tools/dump/reader.js';
 import { hex16 } from '../../util/text.js';
-import { withSpareAdvice } from '../kit/kit_file.js';
+import { withSpareAdvice } from '../archive/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import { refuseWithoutCatalogue } from '../setup/from_kit.js';
 import { refuse } from '../setup/plan.js';

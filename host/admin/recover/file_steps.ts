@@ -12,7 +12,7 @@ import { QUARANTINE_DIR, openTipsOf, pendingTipOf, readTenure, standingOf, utcTe
   from '../../archiver.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
-import { recordKit } from '../kit/kit_file.js';
+import { recordKit } from '../archive/kit_file.js';
 import type { AdoptedVolume } from '../operations/adopt.js';
 import type { Site } from '../operations/site.js';
 import { NO_OUTPUT } from '../operations/site.js';

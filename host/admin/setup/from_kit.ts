@@ -9,7 +9,7 @@ import { keepingAlive } from '../../env/keep_alive.js';
 import { createFile, replaceFile } from '../../env/os/whole_file.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { printable, shellWord } from '../../util/text.js';
-import { installKit, planInstall, readKit } from '../kit/kit_file.js';
+import { installKit, planInstall, readKit } from '../archive/kit_file.js';
 import type { Kit } from '../kit/kit_format.js';
 import { policyOfKit } from '../operations/host.js';
 import { LossReport } from '../operations/loss_report.js';

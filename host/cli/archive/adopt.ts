@@ -1,7 +1,7 @@
 /**
  * `scoutfs archive adopt [POLICY]`: the options and the output of `admin/operations/adopt.ts`.
  */
-import { readPolicyOrKit } from '../../admin/kit/kit_file.js';
+import { readPolicyOrKit } from '../../admin/archive/kit_file.js';
 import { adoptVolume } from '../../admin/operations/adopt.js';
 import type { Args, CommandIo } from '../command.js';
 import { AdoptOutput } from './adopt_output.js';

@@ -2,9 +2,9 @@
  * The real effects of the operations in `admin/operations`: a mounted volume, and this host.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
+import { installKit } from '../../admin/archive/kit_file.js';
 import { checkPolicyFile, createFolders } from '../../admin/archive/policy_file.js';
 import type { ToolIo } from '../../admin/io.js';
-import { installKit } from '../../admin/kit/kit_file.js';
 import type { ArchiveHost } from '../../admin/operations/host.js';
 import type { MountedVolume } from '../../archiver.js';
 import { Directory } from '../../archiver.js';

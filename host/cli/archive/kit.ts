@@ -2,7 +2,7 @@
  * `scoutfs archive kit`: writes a recovery kit, tests one against the targets, or installs its
  * files on this host.
  */
-import { installKit, readIdentities, readKit, saveKit } from '../../admin/kit/kit_file.js';
+import { installKit, readIdentities, readKit, saveKit } from '../../admin/archive/kit_file.js';
 import type { Kit } from '../../admin/kit/kit_format.js';
 import { openKitTargets } from '../../admin/operations/host.js';
 import { accessText, kitTitle } from '../../admin/operations/summaries.js';

@@ -3,8 +3,8 @@
  * of a file needs no archive, so a policy can be tried before `init`.
  */
 import { effectsOf } from '../../admin/archive/effects.js';
+import { outdatedKitText } from '../../admin/archive/kit_file.js';
 import { checkPolicyFile, createFolders, readPolicyFile } from '../../admin/archive/policy_file.js';
-import { outdatedKitText } from '../../admin/kit/kit_file.js';
 import { holdText, keepChangeText } from '../../admin/operations/keep_text.js';
 import { publishingTargets } from '../../admin/operations/no_targets.js';
 import {

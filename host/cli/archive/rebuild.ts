@@ -1,7 +1,7 @@
 /**
  * `scoutfs archive rebuild`: the options and the output of `admin/operations/rebuild.ts`.
  */
-import { readPolicyOrKit } from '../../admin/kit/kit_file.js';
+import { readPolicyOrKit } from '../../admin/archive/kit_file.js';
 import { rebuildVolume } from '../../admin/operations/rebuild.js';
 import { openTipAdvice, rebuildSummary } from '../../admin/operations/summaries.js';
 import { printable } from '../../util/text.js';

@@ -2,8 +2,8 @@
  * What the commands `restore`, `rebuild` and `adopt` share: their options, the real effects of a
  * `Recovery`, and the parts of their output.
  */
+import { readPolicyOrKit } from '../../admin/archive/kit_file.js';
 import type { ToolIo } from '../../admin/io.js';
-import { readPolicyOrKit } from '../../admin/kit/kit_file.js';
 import type { Kit } from '../../admin/kit/kit_format.js';
 import type { CatalogueFacts } from '../../admin/operations/catalogue_facts.js';
 import { openKitTargets } from '../../admin/operations/host.js';
