@@ -26,6 +26,11 @@ const DATA = Buffer.from(randomBytes(SIZE / 2).toString('hex'));
 const QUIET_MS = nightly() ? 2000 : 300;
 const RELEASE_0_4_0 = '9e52927';
 const FILE = 'alice/large';
+/** On a busy host, `stage` reports a wait for a healthy target (docs/users.md). */
+const DELAYS = ['waiting for an agent to start it', 'queued for target near',
+  'waiting for target near to send data'];
+const ONLY_DELAY_HINTS = new RegExp(String.raw`^(scoutfs: archive: still waiting ` +
+  String.raw`\(Ctrl-C is safe\): (${DELAYS.join('|')})(, position \d+)?(, about .+ left)?\n)*$`);
 const MAP = `import mmap, os, sys
 path, offset, length = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 pages = mmap.mmap(os.open(path, os.O_RDONLY), 0, prot=mmap.PROT_READ)
@@ -108,7 +113,7 @@ for (const isEncoded of [false, true]) {
       await readsLittle(t, rig, ['python3', '-c', MAP, FILE, String(offset), '200'], offset, 200);
 
       t.ok((await bytesOf(rig)).offline > 0, 'the file is partly online');
-      t.match(rig.archiveAs(ALICE, 'stage', FILE), { status: 0, err: /^$/ });
+      t.match(rig.archiveAs(ALICE, 'stage', FILE), { status: 0, err: ONLY_DELAY_HINTS });
       t.equal((await bytesOf(rig)).offline, 0, 'and then wholly');
       t.ok(isIntact(rig));
     });
