@@ -1,31 +1,13 @@
 /**
- * `scoutfs setup` with what earlier uses have left: signatures, lines in fstab, kits and policies.
- * Each case has a disposable host without systemd; test/failover/setup*.test.ts have the services.
+ * `scoutfs setup` destroys nothing that earlier uses have left: devices in use, lines in fstab, kits
+ * and policies. It accepts no setup in which data would be lost. setup_host.test.ts has the other
+ * cases without systemd, and test/failover/setup*.test.ts the services.
  */
-import { spawnSync } from 'node:child_process';
-import type { Test } from 'tap';
 import t from 'tap';
-import { block, runPage, skipWithoutHost } from '../lib/example_host.js';
 import { skipWithout } from '../lib/mounted.js';
+import { DISK, passes, skip, skipDisk, skipLoop } from './setup_script.js';
 
-const skip = skipWithoutHost();
 const skipDevices = skip || skipWithout('blkid') || skipWithout('mkswap');
-const skipLoop = skip || (spawnSync('losetup', ['-f']).status !== 0 && 'no loop devices');
-const skipDisk = skipLoop || skipWithout('mkfs.ext4');
-
-const PRELUDE = String.raw`
-DIR=/mnt/archive CONFIG=/etc/scoutfs/mnt-archive KIT=/root/scoutfs-mnt-archive.kit
-USUAL="--meta /dev/meta --data /dev/data --target /backup/near $DIR"
-# Arguments: the expected exit status, and those of setup.
-setup() {
-  local want=$1 status=0; shift
-  scoutfs setup "$@" >out 2>&1 || status=$?; cat out; [ $status = $want ]
-}
-says() { grep -qE -- "$1" out || { echo "missing: $1"; false; }; }
-omits() { ! grep -qE -- "$1" out || { echo "unexpected: $1"; false; }; }
-fails() { ! "$@" || { echo "succeeded: $*"; false; }; }
-absent() { for path; do [ ! -e $path ] || { echo "exists: $path"; return 1; }; done; }
-`;
 
 /** Three namespaces of one NVMe drive, with udev's links. The last has a swap area. */
 const NVME = String.raw`
@@ -34,19 +16,6 @@ m=$(losetup -f --show /scratch/meta); d=$(losetup -f --show /scratch/data)
 other=$(losetup -f --show /scratch/newdata); mkswap $other 1024
 ln -s $m $ID/nvme-eui.1; ln -s $d $ID/nvme-eui.2; ln -s $other $ID/nvme-eui.3; ln -s $d $SHARED
 `;
-
-/** A file system of 12 GiB on /disk. Its reservations take no space from this machine. */
-const DISK = String.raw`
-truncate -s 12G /scratch/disk; mkfs.ext4 -q -m 0 -N 1000 -J size=8 /scratch/disk
-mkdir /disk; mount -o loop /scratch/disk /disk
-IMAGES="--images /disk --target /backup/near $DIR"
-reserved() { (($(stat -c %b $1) * 512 >= $(numfmt --from=iec $2))); }
-`;
-
-function passes(t: Test, script: string): void {
-  const { status, output } = runPage(block(PRELUDE + script));
-  t.equal(status, 0, 'the script succeeds', { output });
-}
 
 t.test('--force erases old signatures, also when it is resumed', { skip: skipDevices }, async (t) => {
   passes(t, String.raw`
@@ -83,28 +52,6 @@ t.test('a line for the mount point does not override another use', { skip }, asy
     setup 0 -n -f $USUAL
     echo '/dev/data /old ext4 noauto' >>/etc/fstab
     setup 1 -n -f $USUAL; says 'fstab uses .* for /old'`);
-});
-
-t.test('a bind mount in fstab whose source is inaccessible', { skip }, async (t) => {
-  passes(t, String.raw`
-    ln -s loop /scratch/loop; echo '/scratch/loop/home /home none bind' >/etc/fstab
-    setup 0 -n $USUAL
-
-    echo "$DIR/home /home none bind" >/etc/fstab
-    setup 3 $USUAL
-    read -r pid _ </run/scoutfs/.mounts/*/pid; kill -9 $pid
-    while stat $DIR/home 2>&1 | grep -q 'No such file'; do sleep 0.1; done
-    setup 3 $DIR; ls $DIR`);
-});
-
-t.test('updatedb is kept out of the volume', { skip }, async (t) => {
-  passes(t, String.raw`
-    config() { printf '# PRUNEFS="\xe9"\nPRUNEFS = "NFS ScoutFS%s"\nPRUNEPATHS="/tmp"\n' "$1"; }
-    config >/etc/updatedb.conf; chmod 644 /etc/updatedb.conf
-    setup 3 $USUAL
-    config ' fuse.scoutfs fuseblk.scoutfs' | cmp - /etc/updatedb.conf
-    [ $(stat -c %a /etc/updatedb.conf) = 644 ]
-    setup 0 -n $DIR; says 'done Exclude scoutfs from updatedb'`);
 });
 
 t.test('block devices', { skip: skipLoop }, async (t) => {
@@ -199,15 +146,6 @@ t.test('a repaired volume', { skip }, async (t) => {
     scoutfs archive takeover -p $DIR; setup 3 $DIR`);
 });
 
-t.test('the quorum port of an existing volume is in use', { skip }, async (t) => {
-  passes(t, String.raw`
-    mounted; scoutfs mkfs -Q 0,10.0.0.1,12345 /dev/newmeta /dev/newdata
-    OTHER='--meta /dev/newmeta --data /dev/newdata --target /backup/near /mnt/other'
-    setup 1 $OTHER; says change-quorum-config
-    grep -o '"scoutfs [^"]*"' out | tr -d '"' | bash -ex
-    setup 3 $OTHER`);
-});
-
 t.test('an existing volume without an archive gets one', { skip }, async (t) => {
   passes(t, String.raw`
     scoutfs mkfs -Q 0,127.0.0.1,12345 /dev/meta /dev/data
@@ -279,24 +217,6 @@ t.test('a full disk under the images blocks nothing', { skip: skipDisk }, async 
     mv /disk/data.img /disk/away; setup 1 $IMAGES; says 'data.img is missing'; omits erase`);
 });
 
-t.test('sparse images are reserved as far as they fit', { skip: skipDisk }, async (t) => {
-  passes(t, DISK + String.raw`
-    truncate -s 64G /disk/meta.img; truncate -s 1G /disk/data.img
-    setup 3 $USUAL --meta /disk/meta.img --data /disk/data.img; fails reserved /disk/data.img 1G
-    echo text >$DIR/file; sync $DIR
-
-    setup 3 $DIR; says 'meta.img is not fully reserved'
-    reserved /disk/meta.img 8G; reserved /disk/data.img 1G
-    umount $DIR; setup 3 $DIR; omits '] Reserve'; grep text $DIR/file`);
-});
-
-t.test('an image that is a symlink does not fill its disk', { skip: skipDisk }, async (t) => {
-  passes(t, DISK + String.raw`
-    mkdir /small; mount -t tmpfs -o size=2G none /small; ln -s /small/meta.img /disk
-    truncate -s 64G /small/meta.img; truncate -s 64M /disk/data.img
-    setup 0 -n $IMAGES; says 'Reserve.*data.img'; omits 'Reserve.*meta.img'`);
-});
-
 t.test('the bare mount point takes no files', { skip: skipDisk }, async (t) => {
   passes(t, DISK + String.raw`
     mount --bind /disk /mnt
@@ -310,51 +230,6 @@ t.test('the bare mount point takes no files', { skip: skipDisk }, async (t) => {
     mv $DIR/incoming .; grep text incoming/file
 
     mount -t ramfs none /mnt; setup 3 $DIR; says 'warning: cannot make .* immutable'`);
-});
-
-t.test('the sync log is on for new volumes', { skip }, async (t) => {
-  passes(t, String.raw`
-    setup 3 $USUAL; says 'kernel module.*sync-log off'; grep -o 'scoutfs sync-log off.*' out >off
-    setup 1 --no-sync-log $DIR; says 'has a volume with the sync log'
-    umount $DIR; bash -e off; setup 3 $DIR; setup 0 -n --no-sync-log $DIR
-
-    setup 3 --no-sync-log --meta /dev/newmeta --data /dev/newdata --target /backup/b /mnt/b
-    omits 'sync-log off'; setup 0 -n --no-sync-log /mnt/b`);
-});
-
-t.test('a late metadata device, and the OOM score of the daemon', { skip }, async (t) => {
-  passes(t, String.raw`
-    setup 3 $USUAL; umount $DIR; mv /scratch/{meta,late}
-    fails mount -t scoutfs -o metadev_path=/dev/typo /dev/data $DIR 2>out; omits waiting
-
-    : >out; choom -n 1000 mount $DIR 2>out &
-    until [ -s out ]; do sleep 0.1; done; says 'waiting for the metadata device'
-    mv /scratch/{late,meta}; wait $!; mountpoint $DIR
-
-    # A container may not allow negative scores.
-    lowest=$(choom -n -999 echo -- -999 || choom -n 0 echo 0 || echo 1000)
-    read -r pid _ </run/scoutfs/.mounts/*/pid; [ $(</proc/$pid/oom_score_adj) = $lowest ]`);
-});
-
-t.test('spills go to a disk', { skip }, async (t) => {
-  passes(t, String.raw`
-    spill() {
-      node -e 'import("${new URL('../../host/env/scratch.js', import.meta.url).href}").then(
-        async ({ realScratch }) => { global.file = await realScratch.create();
-          child_process.execSync("ls -l /proc/$PPID/fd >out"); })'
-    }
-    spill; says ' /var/tmp/scoutfs-'
-    TMPDIR=/backup spill; says ' /backup/scoutfs-'
-    mount --bind -o ro /var/tmp /var/tmp; spill; says ' /tmp/scoutfs-'`);
-});
-
-t.test('a new policy selects range reads, and an existing one is kept', { skip }, async (t) => {
-  passes(t, String.raw`
-    setup 3 $USUAL; grep -x 'recall: range' $CONFIG/policy.yaml
-
-    sed -i /^recall:/d $CONFIG/policy.yaml
-    scoutfs archive policy -p $DIR $CONFIG/policy.yaml
-    setup 3 $USUAL; fails grep recall $CONFIG/policy.yaml`);
 });
 
 t.test('unsafe directory targets are refused before any change', { skip }, async (t) => {
