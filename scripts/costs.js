@@ -25,8 +25,8 @@ function measuredCosts(logs) {
 }
 
 const args = process.argv.slice(2);
-const files = SUITE_NAMES.flatMap((suite) => filesOf(suite));
-const suiteOf = new Map(files.map((file) => [file.name, file.suite]));
+const suiteOf =
+  new Map(SUITE_NAMES.flatMap((suite) => filesOf(suite).map((file) => [file.name, suite])));
 const exists = ([name]) => suiteOf.has(name);
 
 const measured = measuredCosts(args.filter((arg) => arg !== '--update')).filter(exists);
@@ -45,5 +45,5 @@ for (const suite of SUITE_NAMES) {
 
 if (args.includes('--update')) {
   writeCosts(new Map([...readCosts(), ...measured].filter(exists)));
-  console.log(`${COST_TABLE}: updated ${measured.length} of ${files.length} files`);
+  console.log(`${COST_TABLE}: updated ${measured.length} of ${suiteOf.size} files`);
 }

@@ -4,12 +4,13 @@
  *   node scripts/test.js GROUP[,GROUP...] [OPTION...] [WORD...]
  *
  *   quick            `npm test`: fast tests that need no mount, and one that installs the package
- *   slow             `*.slow.test.ts`: simulators, fuzzers, property tests
+ *   slow             `*.slow.test.ts`, such as simulators and fuzzers, and the costly quick files
  *   unmounted        `npm run check`: `quick` and `slow` without the package test
  *   mounted          tests on real mounts
  *   sync-log         most of those, on volumes with the sync log
- *   ci               `.ci/run`: `slow` and `mounted` without test/nightly-files.txt
- *   long             the nightly variants, and the files of that list
+ *   rotation         the files of test/rotating-files.txt
+ *   ci               `.ci/run`: the rest of `slow` and `mounted`, and this commit's shard of those
+ *   long             the nightly variants, and the rotating files
  *   coverage         scripts/coverage.js: `quick` and `slow`
  *
  *   WORD             only the files whose path contains one of the words
@@ -27,22 +28,37 @@
 import { parseArguments } from './runner/arguments.js';
 import { batchesOf, runBatch } from './runner/batches.js';
 import { changesSince, exitWithUsageError } from './runner/checkout.js';
-import { expectedWallS, printProgress, readCosts, shardOf } from './runner/cost_table.js';
+import { expectedCost, printProgress, readCosts, shardOf } from './runner/cost_table.js';
 import { GROUP_NAMES, filesOf } from './runner/groups.js';
 import { abortOnSignals, bundleTap } from './runner/launch.js';
 import { printSummary, statusOf } from './runner/results.js';
+import { rotate } from './runner/rotation.js';
 import { schedule } from './runner/schedule.js';
 import { outdatedFiles, recordName, recordResult, withKeys } from './runner/selection.js';
 
 const USAGE = `usage: node scripts/test.js ${GROUP_NAMES.join('|')}[,...] [--resume] [--changed] ` +
   '[--since=COMMIT] [--shard=I/N] [--strict-skips] [--list] [WORD...]';
 
+/** Words do not change which rotating files a commit selects. */
+function rotatingFiles(words, costs, args) {
+  const { chosen, report } = rotate(filesOf('rotation'), costs);
+  if (!args.list) console.log(report);
+
+  const names = new Set(chosen.map((file) => file.name));
+  return filesOf('rotation', words).filter((file) => names.has(file.name));
+}
+
 function requestedFiles(args, costs) {
   const [groupList = '', ...words] = args.words;
   const groups = [...new Set(groupList.split(','))];
   if (!groups.every((group) => GROUP_NAMES.includes(group))) exitWithUsageError(USAGE);
 
-  const files = shardOf(groups.flatMap((group) => filesOf(group, words)), costs, args.shard);
+  const all = groups.flatMap((group) => filesOf(group, words));
+  if (groups.includes('ci') && !groups.includes('rotation')) {
+    all.push(...rotatingFiles(words, costs, args));
+  }
+
+  const files = shardOf(all, costs, args.shard);
   if (files.length === 0) exitWithUsageError(`${args.words.join(' ')}: no such test; ${USAGE}`);
   if (process.env.SCOUTFS_TEST_SYNC_LOG === '1' && !files.some((file) => file.isMounted)) {
     exitWithUsageError(
@@ -69,7 +85,7 @@ function jobsOf(files, costs) {
   return batchesOf(files).map((batch) => ({
     batch,
     slots: batch[0].slots,
-    wallS: batch.reduce((sum, file) => sum + expectedWallS(costs, file), 0),
+    wallS: batch.reduce((sum, file) => sum + expectedCost(costs, file).wallS, 0),
   })).sort((a, b) => b.wallS - a.wallS);
 }
 

@@ -2,7 +2,8 @@
  * The committed table of each test file's wall and CPU time, and the progress lines that report
  * those times.
  *
- * The table only orders files and divides them among shards, so an outdated row never loses a test.
+ * The table orders files, and divides them among groups and shards. Every file stays in one of
+ * each, so an outdated row never loses a test.
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -11,7 +12,11 @@ import { ROOT, exitWithUsageError, readIfExists } from './checkout.js';
 export const COST_TABLE = 'test/costs.tsv';
 const HEADER = '# File, wall seconds, and CPU seconds with daemons. `npm run costs -- --update`.\n';
 /** For a file without a row. */
-const TYPICAL_WALL_S = { quick: 2, slow: 15, mounted: 30 };
+const TYPICAL = {
+  quick: { wallS: 2, cpuS: 2 },
+  slow: { wallS: 15, cpuS: 15 },
+  mounted: { wallS: 30, cpuS: 20 },
+};
 const PASSED_LINE = / \d+\/\d+ +([\d.]+) s +([\d.]+) s CPU {2}(\S+)$/gm;
 
 export function readCosts() {
@@ -33,17 +38,22 @@ export function writeCosts(costs) {
   writeFileSync(join(ROOT, COST_TABLE), HEADER + rows.sort().join(''));
 }
 
-export function expectedWallS(costs, file) {
-  return costs.get(file.name)?.wallS ?? TYPICAL_WALL_S[file.suite];
+export function expectedCost(costs, file) {
+  return costs.get(file.name) ?? TYPICAL[file.suite];
 }
 
-/** The files of one shard. Each file, the longest first, goes to the shard with the least work. */
+export function totalCpuS(costs, files) {
+  return files.reduce((sum, file) => sum + expectedCost(costs, file).cpuS, 0);
+}
+
+/** The files of one shard. Each file, the costliest first, goes to the shard with the least work. */
 export function shardOf(files, costs, { index, count }) {
+  const cpuS = (file) => expectedCost(costs, file).cpuS;
   const loadsS = new Array(Math.min(count, files.length)).fill(0);
   const chosen = new Set();
-  for (const file of files.toSorted((a, b) => expectedWallS(costs, b) - expectedWallS(costs, a))) {
+  for (const file of files.toSorted((a, b) => cpuS(b) - cpuS(a))) {
     const lightest = loadsS.indexOf(Math.min(...loadsS));
-    loadsS[lightest] += expectedWallS(costs, file);
+    loadsS[lightest] += cpuS(file);
     if (lightest === index) chosen.add(file);
   }
   return files.filter((file) => chosen.has(file));

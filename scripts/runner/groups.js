@@ -1,13 +1,14 @@
 /**
  * The test files, the groups that select them, and the conditions under which each file runs.
  *
- * Every file is in exactly one of `quick`, `slow` and `mounted`. Apart from `unmounted` and `ci`,
- * the other groups are variants: they run some of the same files with another environment. A slow
- * or mounted file that `ci` leaves out is in `long`.
+ * Every file is in exactly one of `quick`, `slow` and `mounted`, and in exactly one of `quick`, `ci`
+ * and `rotation`. Apart from `unmounted`, the other groups are variants: they run some of the same
+ * files with another environment. The files of `rotation` are also in `long`.
  */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { ROOT, readIfExists } from './checkout.js';
+import { expectedCost, readCosts } from './cost_table.js';
 import { SLOTS } from './schedule.js';
 
 /** Directories whose tests use real mounts. */
@@ -19,8 +20,9 @@ export const END_TO_END = 'mounted/package';
  * log. Neither has the generator of large volumes.
  */
 const WITHOUT_SYNC_LOG = /^(mounted\/(?!restart$)|failover\/upgrade|archiver\/mounted\/large$)/;
-/** The first word of each line that is not a comment. */
-const NIGHTLY_FILES = new Set(readIfExists('test/nightly-files.txt')?.match(/^[^#\s]+/gm));
+const ROTATING_FILES = new Set(readIfExists('test/rotating-files.txt')?.match(/^[^#\s]+/gm));
+/** A quick file that costs this much runs with `slow`, so that `npm test` keeps its budget. */
+const QUICK_FILE_CPU_S = 4;
 const LONG_TIMEOUT_S = 30_000;
 /** A short test ends before most optimized code pays off. V8's options differ between versions. */
 const OPTIMIZE_LATE = process.version.startsWith('v20.') ? ['--interrupt-budget=1000000'] : [];
@@ -47,7 +49,7 @@ const VARIANTS = {
   },
   long: {
     // The tests in coherence/ call nightly() through their kit.
-    has: (file) => file.name.startsWith('coherence/') || NIGHTLY_FILES.has(file.name) ||
+    has: (file) => file.name.startsWith('coherence/') || ROTATING_FILES.has(file.name) ||
       /[nN]ightly\(\)/.test(readIfExists(file.path)),
     conditions: (file) => ({
       env: { SCOUTFS_NIGHTLY: '1', TAP_TIMEOUT: `${LONG_TIMEOUT_S}` },
@@ -62,7 +64,8 @@ const VARIANTS = {
 };
 
 export const SUITE_NAMES = Object.keys(SUITES);
-export const GROUP_NAMES = [...SUITE_NAMES, 'unmounted', 'ci', ...Object.keys(VARIANTS)];
+export const GROUP_NAMES =
+  [...SUITE_NAMES, 'unmounted', 'ci', 'rotation', ...Object.keys(VARIANTS)];
 
 function describeFile(path) {
   const name = path.replace(/(\.slow)?\.test\.js$/, '');
@@ -75,6 +78,11 @@ function describeFile(path) {
   return { name, path: `dist/test/${path}`, suite, isMounted, ...SUITES[suite] };
 }
 
+function exceedsQuickCost(file, costs) {
+  if (file.suite !== 'quick' || file.name === END_TO_END) return false;
+  return !file.name.startsWith('tidy/') && expectedCost(costs, file).cpuS >= QUICK_FILE_CPU_S;
+}
+
 /** The files of a group whose path contains one of the words, or all of them. */
 export function filesOf(group, words = []) {
   const files = readdirSync(join(ROOT, 'dist/test'), { recursive: true })
@@ -83,13 +91,19 @@ export function filesOf(group, words = []) {
     .sort()
     .map(describeFile);
 
-  if (group === 'unmounted') return files.filter((file) => !file.isMounted);
-  if (group === 'ci') {
-    return files.filter((file) => file.suite !== 'quick' && !NIGHTLY_FILES.has(file.name));
-  }
-
   const variant = VARIANTS[group];
-  if (variant === undefined) return files.filter((file) => file.suite === group);
-  return files.filter(variant.has)
-    .map((file) => ({ ...file, ...variant.conditions(file), variant: group }));
+  if (variant !== undefined) {
+    return files.filter(variant.has)
+      .map((file) => ({ ...file, ...variant.conditions(file), variant: group }));
+  }
+  if (group === 'unmounted') return files.filter((file) => !file.isMounted);
+
+  // `npm test -- WORD` must find a quick file whatever it costs.
+  const costs = readCosts();
+  const groupOf = (file) =>
+    (words.length === 0 && exceedsQuickCost(file, costs) ? 'slow' : file.suite);
+  if (SUITE_NAMES.includes(group)) return files.filter((file) => groupOf(file) === group);
+
+  return files.filter((file) => groupOf(file) !== 'quick')
+    .filter((file) => ROTATING_FILES.has(file.name) === (group === 'rotation'));
 }

@@ -5,7 +5,7 @@
  * the running tests wait, one more job starts per sample. The decision uses measured idle time
  * rather than recorded CPU shares: load lowers those shares, which would admit yet more load.
  */
-import { availableParallelism, cpus } from 'node:os';
+import { availableParallelism, cpus, getPriority } from 'node:os';
 import { readIfExists } from './checkout.js';
 
 /** The slots that keep two cores busy. A job that needs more than there are runs alone. */
@@ -20,8 +20,10 @@ const QUOTA_FILES = ['/sys/fs/cgroup/cpu.max', '/sys/fs/cgroup/cpu/cpu.cfs_quota
 const IS_CONFINED = availableParallelism() < cpus().length ||
   QUOTA_FILES.some((path) => /^\d/.test(readIfExists(path) ?? ''));
 
+/** Work of a low priority, such as lint in `.ci/run`, yields to tests that have the normal one. */
 function hostIdleMs() {
-  return cpus().reduce((sum, cpu) => sum + cpu.times.idle, 0);
+  const isNiceIdle = getPriority() <= 0;
+  return cpus().reduce((sum, { times }) => sum + times.idle + (isNiceIdle ? times.nice : 0), 0);
 }
 
 /**
