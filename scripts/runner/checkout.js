@@ -68,6 +68,11 @@ export function changesSince(since) {
   return { base, paths: [...modified, ...added] };
 }
 
+/** The paths that differ from the commit that is `count` first parents back. */
+export function pathsChangedIn(count) {
+  return gitPaths('diff', '--name-only', '--no-renames', `HEAD~${count}`, '--');
+}
+
 /** A table of local state. Losing one only makes tests run again. */
 export function readState(table) {
   const path = join(STATE_DIR, `${table}.json`);

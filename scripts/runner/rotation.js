@@ -12,15 +12,24 @@ import { shardOf, totalCpuS } from './cost_table.js';
 const SHARD_CPU_S = 200;
 const HASH_DIGITS = 12;
 
+function commitHash() {
+  return currentCommit()?.slice(0, HASH_DIGITS);
+}
+
+/** From 0 to `count - 1`. A tree without git gets 0. */
+export function shardIndexOfCommit(count) {
+  return parseInt(commitHash() ?? '0', 16) % count;
+}
+
 /** @returns the `chosen` files, and the `report` for the log */
 export function rotate(files, costs) {
-  const commit = currentCommit()?.slice(0, HASH_DIGITS);
   const count = Math.max(1, Math.ceil(totalCpuS(costs, files) / SHARD_CPU_S));
-  const index = commit === undefined ? 0 : parseInt(commit, 16) % count;
+  const index = shardIndexOfCommit(count);
 
   const chosen = shardOf(files, costs, { index, count });
   const omitted = files.filter((file) => !chosen.includes(file));
 
+  const commit = commitHash();
   const origin = commit === undefined ? 'a tree without git' : `commit ${commit}`;
   const names = (some) => some.map((file) => file.name).join(' ') || 'nothing';
   const report = [

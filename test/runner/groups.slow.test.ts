@@ -1,8 +1,9 @@
 /**
- * Which files `npm test` and a whole CI run select, by recorded cost and by commit.
+ * Which files `npm test` and a whole CI run test and lint, by recorded cost and by commit.
  */
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
+import { ESLint } from 'eslint';
 import type { Test } from 'tap';
 import t from 'tap';
 import { skipWithout } from '../lib/mounted.js';
@@ -84,4 +85,28 @@ t.test('a selection can be repeated', { skip }, async (t) => {
   rmSync(join(clone.dir, '.git'), { recursive: true });
   t.match(clone.run('test', 'ci'), { status: 0, lines: [/without git selects: .*--shard=1\/3$/] });
   t.strictSame(clone.finished, ['mounted/a', 'mounted/guard']);
+});
+
+t.test('lint omits only older tests', { skip }, async (t) => {
+  const older = Array.from({ length: 16 }, (_, i) => `test/older/${i}.ts`);
+  const others = ['bench/recent.ts', 'host/older.ts', 'host/test/older.ts', 'test/fs/recent.ts'];
+  const checkout = new Checkout(t, {});
+  const linted = async (paths: string[]): Promise<string[]> => {
+    const ignorePatterns = checkout.run('lint_rotation').lines
+      .map((line) => line.replace('--ignore-pattern=', ''));
+    const eslint = new ESLint({ cwd: checkout.dir, ignorePatterns, overrideConfigFile: true,
+      overrideConfig: { files: ['**/*.ts'] } });
+    const isIgnored = await Promise.all(paths.map((path) => eslint.isPathIgnored(path)));
+    return paths.filter((_, i) => isIgnored[i] === false);
+  };
+
+  for (const path of [...older, ...others]) checkout.write(path, '');
+  t.strictSame(await linted(older), older, 'nothing without git');
+  checkout.commit();
+  t.strictSame(await linted(older), older, 'nothing in a short history');
+
+  for (const path of others.filter((name) => name.includes('recent'))) checkout.write(path, '1');
+  for (let i = 0; i < 50; i++) checkout.commit();
+  t.strictSame(await linted(others), others);
+  t.equal((await linted(older)).length, older.length / 8);
 });
