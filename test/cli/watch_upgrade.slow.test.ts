@@ -78,6 +78,16 @@ t.test('alerts that release 0.5.0 shares with this one', { skip }, async (t) => 
     t.equal(await unsampled.run(withTarget({})), '', 'the agent has taken no sample yet');
   });
 
+  await t.test('the first run after a second upgrade lacks evidence', async (t) => {
+    const timer = new Timer();
+    t.match(await timer.run(down('t-1')), 'New:');
+    timer.release = released;
+    t.equal(await timer.run(down('t-1')), '');
+
+    timer.release = CURRENT;
+    t.equal(await timer.run(withoutStatus(1)), '');
+  });
+
   await t.test('an undelivered message stays due', async (t) => {
     const timer = new Timer();
     timer.release = released;

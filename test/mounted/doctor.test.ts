@@ -105,8 +105,8 @@ void t.test('a cluster of three', { skip, timeout: TIMEOUT_MS }, async (tt) => {
   await new Promise((resolve) => { writer.once('exit', resolve); });
   const healthy = await doctor(cluster.run, leader.mnt);
   tt.strictSame([healthy.status, healthy.bad], [0, []], 'a healthy mount has no findings');
-  // Beside this test others may let daemons die.
   tt.strictSame(healthy.said.findings.filter((f) => 'id' in f), [], 'ids are internal');
+  // Beside this test others may let daemons die.
   const { bad: ofHost } = await doctor(cluster.run);
   tt.strictSame(ofHost.filter((f) => !f.text.startsWith('its daemon has died')), [],
     'nor of all three');

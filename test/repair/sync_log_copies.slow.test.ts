@@ -3,6 +3,8 @@
  * the commands that replay them in memory. Spec: sync-log.md 9, 10.
  */
 import t from 'tap';
+import type { Examined } from '../../host/admin/recover/devices.js';
+import { showsAbsence } from '../../host/admin/recover/devices.js';
 import { BLOCK_SM_SIZE, DATA_DEV_START_BLKNO, ROOT_INO } from '../../host/core/format.js';
 import { readOfflineSuper } from '../../host/disk/super.js';
 import { ReplayedView } from '../../host/server/sync_log_view.js';
@@ -17,6 +19,7 @@ import { SimWorld } from '../lib/simworld.js';
 import { ENV, copyOf, mountAndRead, repair } from './sync_log_scene.js';
 
 const OUTDATED = { code: 'SYNC_LOG_OUTDATED' };
+const SUPER_OFFSET = 16 * BLOCK_SM_SIZE;
 const STAMP_OFFSET = 17 * BLOCK_SM_SIZE;
 
 /** A running mount. Its files are those that `mountAndRead` shows. */
@@ -203,6 +206,22 @@ t.test('by default, an outdated snapshot is mounted only after a repair', async 
   await t.rejects(repair(snapshot), /newer metadata.*--keep-super/);
   t.match(await repair(snapshot, { keepsSuper: true }), { status: 'repaired-with-loss' });
   t.equal(await mountAndRead(snapshot), 'ka');
+});
+
+t.test('recover does not overwrite an outdated device with a corrupt super block', async (t) => {
+  const s = await Site.logged(false);
+  const meta = s.v.meta.copy({});
+  await s.fsync('b', 'b');
+  await s.commit();
+
+  const { block, sb } = await readOfflineSuper(meta);
+  meta.writeSync(SUPER_OFFSET, block.map((byte, i) => (i === block.length - 1 ? byte ^ 1 : byte)));
+  const snapshot = copyOf({ meta, data: s.v.data });
+  const error = await repair(snapshot).catch((e: unknown) => e);
+  t.match(error, { message: /newer metadata/ });
+
+  const examined = (path: string, valid: unknown) => ({ path, sb: valid }) as Examined;
+  t.notOk(showsAbsence(examined(snapshot.meta.path, null), examined('data', sb), error));
 });
 
 t.test('by default, a read-only mount does not write to the data device', async (t) => {

@@ -75,9 +75,10 @@ function stateFindings(f: Facts, dir: string, stateDir: StateDirFacts = null): F
   }
 
   const fault = stateDirFault(stateDir, `${dir}/${STATE_DIR}`);
+  const id = stateDir.isDirectory ? 'untrusted' : 'not_directory';
   return [
     ...fault === null ? []
-      : [problem('untrusted', dir, `${fault.cause}, so no archive agent can start`, fault.remedy)],
+      : [problem(id, dir, `${fault.cause}, so no archive agent can start`, fault.remedy)],
     ...stateDir.lacksIdOrPolicy === null ? unchecked : [],
     ...stateDir.lacksIdOrPolicy !== true ? [] : [problem('incomplete', dir,
       `${STATE_DIR} lacks the archive's id or policy, so no archive agent can start`,

@@ -20,6 +20,7 @@ import { probeDevice } from '../../tools/probe.js';
 import type { RepairOptions, RepairReport } from '../../tools/repair.js';
 import { repairVolume } from '../../tools/repair.js';
 import { readSuperOrNull } from '../../tools/repair/supers.js';
+import type { WrongDeviceId } from '../../tools/repair/wrong_device.js';
 import { WrongDeviceError } from '../../tools/repair/wrong_device.js';
 import { forReading, forReadingAlone, withDevice } from '../../tools/with_devices.js';
 import { refuse } from '../setup/plan.js';
@@ -136,10 +137,15 @@ function isReplacement(meta: Examined, data: Examined): boolean {
   return data.sb === null && (data.hasSignature || data.sizeBytes === null);
 }
 
-/** Whether a refusal of the repair means that one device has nothing of the volume. */
-function showsAbsence(meta: Examined, data: Examined, e: unknown): boolean {
+const ABSENT_METADATA: readonly WrongDeviceId[] = ['foreign', 'too_small', 'no_metadata'];
+
+/**
+ * Whether a refusal of the repair means that one device has nothing of the volume. A recovery
+ * overwrites such a device.
+ */
+export function showsAbsence(meta: Examined, data: Examined, e: unknown): boolean {
   if (!(e instanceof WrongDeviceError)) return false;
-  if (meta.sb === null) return e.path === meta.path;
+  if (meta.sb === null) return e.path === meta.path && ABSENT_METADATA.includes(e.id);
   if (data.sb !== null) return false;
 
   const isSmaller = (data.sizeBytes ?? 0) < meta.sb.totalDataBlocks * BLOCK_SM_SIZE;

@@ -61,7 +61,11 @@ export function loadState(paths: readonly string[]): WatchState {
   const stored = paths.map((path) => recordFields(readSafe(path)))
     .find(({ format }) => format === FORMAT);
   const state = stored?.['state'] as WatchState | undefined;
-  return mapAlerts(state ?? { open: [], delivered: [], ended: [] }, loadedAlert);
+  const loaded = mapAlerts(state ?? { open: [], delivered: [], ended: [] }, loadedAlert);
+
+  // Release 0.5.0 rewrites some of the alerts without their ids, and keeps the others.
+  const findings = [...loaded.open, ...loaded.delivered, ...loaded.ended].map((a) => a.finding);
+  return withIds(loaded, findings.filter(({ id }) => id !== UNKNOWN_ID));
 }
 
 /** Findings can name users' files, so the copies are private. @returns the errors */

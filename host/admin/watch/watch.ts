@@ -25,10 +25,10 @@ import type { Verdict } from '../doctor/verdict.js';
 import { summaryText, volumeLines } from '../doctor/verdict.js';
 import { HEALTH_DIR, recordFields } from '../health_records.js';
 import type { ToolIo } from '../io.js';
+import { checkProgram, deliver } from '../notify_program.js';
 import { takeLock } from '../setup/steps.js';
 import type { Alert } from './alerts.js';
 import { agreedAlerts, impliedAlerts, lackingIn, nextAlerts } from './alerts.js';
-import { checkProgram, deliver } from '../notify_program.js';
 import type { WatchState } from './state.js';
 import { loadState, saveState, withIds } from './state.js';
 

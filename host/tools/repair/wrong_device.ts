@@ -1,6 +1,8 @@
 /**
  * The refusal of a device that does not seem to hold the volume. Its id lets `recover` tell a
  * replaced device from a damaged one. Neither the id nor the path is a key of `--json`.
+ *
+ * Invariant: a device that is outdated, or holds another volume, is refused with a plain error.
  */
 import type { Device } from '../../env/device.js';
 import { ScoutfsError } from '../../observe/errors.js';
