@@ -19,7 +19,7 @@ import { numberOfId, parsePartKey, partKey, timelineOf } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
 import { hasOrderedTimes, partsUpTo } from './part_times.js';
 import { offsetOf } from './positions.js';
-import { replay } from './replay.js';
+import { readEach, replay } from './replay.js';
 import { inHistoryOrder } from './tips.js';
 
 const CLOCK_SKEW_MS = 600_000;
@@ -108,8 +108,8 @@ async function findHead(store: PartStore, o: ChainOptions, candidates: readonly 
   gaps: string[]): Promise<[ListedPart, PartContents]> {
   let incomplete: [ListedPart, PartContents] | undefined;
   let firstFailure = '';
-  const parts = replay(Lineage.unordered(store, candidates), {
-    order: 'newestFirst', warn: o.warn,
+  const parts = readEach(store, candidates.toReversed(), {
+    warn: o.warn,
     onUnreadable({ listed, failures: [failure] }) {
       gaps.push(listed.id);
       if (failure !== undefined) firstFailure ||= `: ${failure.message}`;

@@ -73,11 +73,6 @@ export class Lineage {
     return new Lineage(store, timelinesOf(parts).flat());
   }
 
-  /** In the caller's order, for the index and for the selection of a part by its time. */
-  static unordered(store: PartStore, parts: readonly ListedPart[]): Lineage {
-    return new Lineage(store, parts);
-  }
-
   /** Leaves out the parts after a position, and so all later timelines. */
   leadingTo(position: number): Lineage {
     return this.filter((part) => part.position <= position);

@@ -17,7 +17,7 @@ import { asScoutfsError } from '../../observe/errors.js';
 import type { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
 import { numberOfId } from './part.js';
-import type { ListedPart, ReadFailure } from './part_store.js';
+import type { ListedPart, PartStore, ReadFailure } from './part_store.js';
 import { offsetOf } from './positions.js';
 
 /** Less than every part number and every base. */
@@ -58,14 +58,17 @@ interface Ancestry {
 
 export type ReplayedPart = ReadPart & Ancestry;
 
-interface ReplayOptions {
-  order: 'oldestFirst' | 'newestFirst';
+interface ReadOptions {
   /** For a part without a usable replica. The replay continues unless the function throws. */
   onUnreadable: 'skip' | ((part: UnreadablePart) => void);
   /** Reports each replica that could not be used, even if another one could. */
   warn?: (message: string) => void;
   /** Called after each part, readable or not. */
   progress?: (done: number, total: number) => void;
+}
+
+interface ReplayOptions extends ReadOptions {
+  order: 'oldestFirst' | 'newestFirst';
 }
 
 class AncestryTracker {
@@ -97,19 +100,13 @@ class AncestryTracker {
 }
 
 /**
- * Reads each part once. Only `oldestFirst` gives the ancestry, which depends on the earlier parts.
- * @throws CATALOGUE_FORMAT
+ * Reads parts in the caller's order, and so without their ancestry. It is for callers that carry
+ * nothing from one part to the next. @throws CATALOGUE_FORMAT
  */
-export function replay(lineage: Lineage, o: ReplayOptions & { order: 'oldestFirst' }):
-AsyncIterable<ReplayedPart>;
-export function replay(lineage: Lineage, o: ReplayOptions): AsyncIterable<ReadPart>;
-export async function* replay(lineage: Lineage, o: ReplayOptions): AsyncIterable<ReadPart> {
-  const { store, parts } = lineage;
+export async function* readEach(store: PartStore, parts: readonly ListedPart[], o: ReadOptions):
+AsyncIterable<ReadPart> {
   const { onUnreadable } = o;
-  const ordered = o.order === 'oldestFirst' ? parts : parts.toReversed();
-  const ancestry = o.order === 'oldestFirst' ? new AncestryTracker() : null;
-
-  for (const [i, listed] of ordered.entries()) {
+  for (const [i, listed] of parts.entries()) {
     const failures: ReadFailure[] = [];
     const contents = await store.read(listed, (failure) => {
       failures.push(failure);
@@ -117,11 +114,31 @@ export async function* replay(lineage: Lineage, o: ReplayOptions): AsyncIterable
     });
 
     if (contents !== null) {
-      yield { listed, failures, contents, ...ancestry?.add(listed, contents.header.previous) };
+      yield { listed, failures, contents };
     } else if (onUnreadable !== 'skip') {
       onUnreadable({ listed, failures, mayBeIntact: failures.some(({ corrupt }) => !corrupt) });
     }
-    o.progress?.(i + 1, ordered.length);
+    o.progress?.(i + 1, parts.length);
+  }
+}
+
+/**
+ * Reads each part once. Only `oldestFirst` gives the ancestry, which depends on the earlier parts.
+ * @throws CATALOGUE_FORMAT
+ */
+export function replay(lineage: Lineage, o: ReplayOptions & { order: 'oldestFirst' }):
+AsyncIterable<ReplayedPart>;
+export function replay(lineage: Lineage, o: ReplayOptions): AsyncIterable<ReadPart>;
+export async function* replay({ store, parts }: Lineage, o: ReplayOptions):
+AsyncIterable<ReadPart> {
+  if (o.order === 'newestFirst') {
+    yield* readEach(store, parts.toReversed(), o);
+    return;
+  }
+
+  const ancestry = new AncestryTracker();
+  for await (const part of readEach(store, parts, o)) {
+    yield { ...part, ...ancestry.add(part.listed, part.contents.header.previous) };
   }
 }
 

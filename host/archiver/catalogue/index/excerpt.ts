@@ -20,14 +20,13 @@ import { componentsOf } from '../adopt.js';
 import { decoded } from '../earlier.js';
 import { InoBitmap } from '../ino_set.js';
 import { ROOT_INO } from '../line.js';
-import { Lineage } from '../lineage.js';
 import type { PartContents } from '../part.js';
 import { decodeBase } from '../part.js';
 import type { ListedPart, ReadFailure } from '../part_store.js';
 import { PartStore } from '../part_store.js';
 import { containersOf } from '../records.js';
 import { LineFile, Sorter } from '../../spill/sorter.js';
-import { replay } from '../replay.js';
+import { readEach } from '../replay.js';
 import { bytesOf, isUnreadable, listedTables, openTable, sharesOf } from './listing.js';
 import type { Share } from './records.js';
 import {
@@ -332,8 +331,7 @@ export class Excerpt implements AsyncDisposable {
     const { whole, o } = this;
     await using builder = new TableBuilder(o.scratch, SORT_CHARS);
     const unindexed = whole.parts.filter(({ id }) => !this.indexed.has(id));
-    const others = replay(Lineage.unordered(whole, unindexed), {
-      order: 'oldestFirst',
+    const others = readEach(whole, unindexed, {
       onUnreadable: ({ listed, failures }) => { this.failures.set(listed.id, failures); },
       progress: (done, total) => o.progress?.('reading the catalogue', done, total, 'parts'),
     });

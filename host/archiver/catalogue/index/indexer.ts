@@ -19,10 +19,9 @@ import { asScoutfsError } from '../../../observe/errors.js';
 import { groupBy } from '../../../util/async.js';
 import { isFatal } from '../../stop.js';
 import type { Catalogue } from '../catalogue.js';
-import { Lineage } from '../lineage.js';
 import { numberOfId } from '../part.js';
 import type { ListedPart, PartStore } from '../part_store.js';
-import { replay } from '../replay.js';
+import { readEach } from '../replay.js';
 import type { ReplicaDeps } from './index_replicas.js';
 import { IndexReplicas, isCorrupt } from './index_replicas.js';
 import { bytesOf, listedTables, sharesOf } from './listing.js';
@@ -130,8 +129,8 @@ class Pass {
     });
     return this.write('index new parts', async (writer) => {
       await using builder = new TableBuilder(this.scratch);
-      const parts = replay(Lineage.unordered(known, pending), { order: 'oldestFirst',
-        onUnreadable: ({ listed }) => { this.skipped.add(listed.id); } });
+      const parts = readEach(known, pending,
+        { onUnreadable: ({ listed }) => { this.skipped.add(listed.id); } });
       for await (const { contents } of parts) {
         await builder.add(contents);
         if (builder.chars >= limits.sortChars && isEnough(builder.parts)) break;
