@@ -30,23 +30,43 @@ Promise<PartHeader | null> {
   return null;
 }
 
+type Numberings = ReadonlyMap<string, readonly ListedPart[]>;
+
+/**
+ * The parts that a timeline continues, from its first readable header. If that links to a lost part
+ * of the same timeline, the origin shows where the timeline has forked.
+ */
+function continuedParts({ id, previous, base, origin }: PartHeader, earlier: Numberings):
+readonly ListedPart[] {
+  if (previous === null) return [];
+
+  const number = numberOfId(previous);
+  if (timelineOf(previous) !== timelineOf(id)) {
+    const parts = earlier.get(timelineOf(previous)) ?? [];
+    return parts.filter((part) => part.id === previous || part.number < number);
+  }
+
+  // Without a base, the lost part has started a chain.
+  if (base === null || origin === undefined) return [];
+  const parent = Object.keys(origin.from).sort().findLast((each) => earlier.has(each)) ?? '';
+  const last = Math.min(origin.from[parent] ?? 0, number - 1);
+  return earlier.get(parent)?.filter((part) => part.number <= last) ?? [];
+}
+
 /**
  * The parts of earlier timelines that the first chain of a timeline needs, as parts of that chain.
  * @param earlier by timeline, all parts of its numbering
  */
 async function repeatedAncestors(store: PartStore, timeline: readonly ListedPart[],
-  earlier: ReadonlyMap<string, readonly ListedPart[]>): Promise<ListedPart[]> {
+  earlier: Numberings): Promise<ListedPart[]> {
   const [first] = timeline;
   if (first === undefined || offsetOf(first) === 0) return [];
 
   const header = await firstHeader(store, timeline);
-  if (header?.previous == null) return [];
+  if (header === null) return [];
 
-  const { previous, base } = header;
-  const isAncestor = ({ id, number }: ListedPart): boolean =>
-    number >= (base ?? 0) && number < first.number &&
-    (id === previous || number < numberOfId(previous));
-  return (earlier.get(timelineOf(previous)) ?? []).filter(isAncestor)
+  return continuedParts(header, earlier)
+    .filter(({ number }) => number >= (header.base ?? 0) && number < first.number)
     .map((part) => ({ ...part, position: offsetOf(first) + part.number, isRepeated: true }));
 }
 
