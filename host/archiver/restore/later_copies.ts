@@ -11,6 +11,9 @@
  * A rollback, a dump or a split brain can reuse all of the latter numbers for other contents. So
  * the mtime must match too, unless one unbroken line of parts leads to the later record.
  *
+ * After a dump was loaded, only the abandoned timeline may have copied a version that both had. Its
+ * parts precede those of the dump in the history, but count as later ones here.
+ *
  * Invariants
  *   - the parts are read at most once, and only when a lookup needs them
  *   - all results for one version have the same bytes
@@ -18,10 +21,13 @@
  */
 import { createHash } from 'node:crypto';
 import { assert } from '../../observe/errors.js';
+import { groupBy } from '../../util/async.js';
 import { decoded } from '../catalogue/earlier.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { inoOfLine } from '../catalogue/line.js';
+import type { ListedPart } from '../catalogue/part_store.js';
+import { offsetOf } from '../catalogue/positions.js';
 import { recordsOf } from '../catalogue/records.js';
 import { replay, validLines } from '../catalogue/replay.js';
 import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
@@ -58,16 +64,33 @@ const inodeKey = ({ ino, crtime }: InodeLine, dataSeq: bigint): string =>
 const bytesKey = ({ crtime }: InodeLine, { version, segments }: FileRecord): string =>
   hashOf(`bytes ${crtime} ${version} ${segments[0]?.sha256 ?? ''}`);
 
+/** A numbering whose part numbers earlier timelines have used too. The fields are positions. */
+interface Overlap {
+  offset: number;
+  /** The first part of those timelines after the fork. */
+  abandonedFrom: number;
+}
+
+function overlapsOf(parts: readonly ListedPart[]): Overlap[] {
+  const own = parts.filter(({ isRepeated }) => isRepeated !== true);
+  return [...groupBy(own, offsetOf)].map(([offset, [first]]) => {
+    const abandoned = own.find(({ number }) => number >= (first?.number ?? 0));
+    const isEarlier = abandoned !== undefined && abandoned.position < offset;
+    return { offset, abandonedFrom: isEarlier ? abandoned.position : Infinity };
+  });
+}
+
 /** Whether an entry of the same inode has the contents that it had in the part at `position`. */
 function hasContentsOf(inode: InodeLine, position: number, entry: Entry): boolean {
   const { line, record } = entry;
   // An inconsistent copy has bytes that were written after that part.
-  if (entry.part < position || record.inconsistentMs !== undefined) return false;
+  if (record.inconsistentMs !== undefined) return false;
 
   const version = { dataVersion: inode.version, dataSeq: inode.dataSeq };
   if (recordFor([record], version) === null || record.size > inode.size) return false;
 
-  return entry.unbrokenSince <= position || (record.mtimeNs ?? line.mtime) === inode.mtime;
+  const isUnbroken = entry.unbrokenSince <= position && position <= entry.part;
+  return isUnbroken || (record.mtimeNs ?? line.mtime) === inode.mtime;
 }
 
 export class LaterCopies {
@@ -75,13 +98,16 @@ export class LaterCopies {
   isAllRead = true;
   private readonly uncopied = new InoBitmap();
   private firstPosition = Infinity;
+  private overlaps: Overlap[] | undefined;
   /** `KEY ORDER ENTRY <tab> LINE`, so that the oldest entry of a key comes first. */
   private table: Promise<SpillTable> | null = null;
 
   constructor(private readonly recovery: Recovery) {}
 
-  /** Whether the catalogue has any other part at this position or a later one. */
+  /** Whether the catalogue has any other part that counts as later. */
   mayExistAfter(position: number): boolean {
+    if (this.overlapAt(position).abandonedFrom < position) return true;
+
     const { parts } = this.recovery.history;
     return (parts.at(-1)?.position ?? 0) > position || parts.at(-2)?.position === position;
   }
@@ -90,15 +116,19 @@ export class LaterCopies {
   announce(inode: InodeLine, position: number, hasRecord: boolean): void {
     if (!this.mayExistAfter(position)) return;
 
-    const isKnown = position >= this.firstPosition && (hasRecord || this.uncopied.has(inode.ino));
+    const from = Math.min(position, this.overlapAt(position).abandonedFrom);
+    const isKnown = from >= this.firstPosition && (hasRecord || this.uncopied.has(inode.ino));
     assert(isKnown || this.table === null, 'files are announced before the parts are read');
-    this.firstPosition = Math.min(this.firstPosition, position);
+    this.firstPosition = Math.min(this.firstPosition, from);
     if (!hasRecord) this.uncopied.add(inode.ino);
   }
 
   /** The copies of a version that had none in the part at `position`, oldest first. */
   async firstCopies(inode: InodeLine, position: number): Promise<LaterCopy[]> {
+    const { offset, abandonedFrom } = this.overlapAt(position);
     for await (const entry of this.entries(inodeKey(inode, inode.dataSeq))) {
+      const isAbandoned = abandonedFrom <= entry.part && entry.part < offset;
+      if (entry.part < position && !isAbandoned) continue;
       if (!hasContentsOf(inode, position, entry)) continue;
       return [entry, ...await this.recopies(inode, entry.record)];
     }
@@ -114,6 +144,12 @@ export class LaterCopies {
       byGeneration.set(generation, entry);
     }
     return [...byGeneration.values()];
+  }
+
+  private overlapAt(position: number): Overlap {
+    this.overlaps ??= overlapsOf(this.recovery.history.parts);
+    return this.overlaps.findLast(({ offset }) => offset <= position) ??
+      { offset: 0, abandonedFrom: Infinity };
   }
 
   private async *entries(key: string): AsyncGenerator<Entry, void, undefined> {
