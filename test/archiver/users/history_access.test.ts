@@ -258,6 +258,18 @@ t.test('a file with the number and crtime of a hidden one does not reveal it', a
   t.strictSame(a.files(), { 'd/open': 'text' });
 });
 
+t.test('a file that takes the path of a hidden one in a rebuild does not reveal it', async (t) => {
+  const a = new Archive(t);
+  const [secret, open] = await a.pack([a.near], 'secret', 'open');
+  const together = { crtime: 7n };
+  a.part([dir(DIR), archived(3, [[2, 'x']], secret, together),
+    archived(4, [[2, 'y']], open, together)]);
+  a.part([dir(DIR), line(9, PRIVATE_DIR, [[2, 'priv']]), archived(5, [[9, 'x']], secret, together),
+    archived(6, [[2, 'x']], open, together)], newChain(2));
+  await a.restore('d', asBob({ atMs: 1000 }));
+  t.notOk('d/x' in a.files());
+});
+
 t.test('a file that a roll-forward has replaced protects its earlier versions', async (t) => {
   const a = new Archive(t);
   const [text] = await a.pack([a.near], 'text');

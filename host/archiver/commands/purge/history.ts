@@ -6,7 +6,7 @@
  * Invariants
  *   - a file is purged if it no longer exists, and one of its last names was at or below the path.
  *     That includes its versions under earlier names.
- *   - an inode number or a name identifies a file only for a period (see also `identity.ts`)
+ *   - an inode number or a name identifies a file only for a period (`catalogue/identity.ts`)
  *   - what may be the history of an existing file is kept. What only may be that of a purged file
  *     is kept too, and reported under the name that purges it.
  *   - files share a member after `restore --released`. It is purged only with the file that had it
@@ -18,12 +18,14 @@ import { hash } from 'node:crypto';
 import type { Scratch } from '../../../env/scratch.js';
 import { errnoError } from '../../../observe/errors.js';
 import { groupBy } from '../../../util/async.js';
-import { joinSorted } from '../../../util/join.js';
 import { U64Set } from '../../../util/u64_set.js';
+import type { Identities, Sighting } from '../../catalogue/identity.js';
+import {
+  byCrtime, contentsOf, endOf, identify, lastNamesOf, startOf,
+} from '../../catalogue/identity.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { Lineage } from '../../catalogue/lineage.js';
 import type { PartStore, ReadFailure } from '../../catalogue/part_store.js';
-import { recordsOf } from '../../catalogue/records.js';
 import type { PathHistory } from '../../catalogue/timeline.js';
 import { Timeline, entryOf } from '../../catalogue/timeline.js';
 import type { FoundMember } from '../../format/container_repack.js';
@@ -31,12 +33,10 @@ import { segmentPath } from '../../format/container.js';
 import { latin1 } from '../../format/tar.js';
 import { SpillTable, containerPrefix } from '../../spill/spill_table.js';
 import { containerOfPath, containerTimeMs, targetOfCopyName } from '../../state/ledger.js';
-import type { MemberRange, Segment } from '../../state/record.js';
+import type { MemberRange } from '../../state/record.js';
 import type { Context } from '../../store/context.js';
 import { typeOf } from '../../volume/file_type.js';
 import { STATE_DIR } from '../../volume/state_paths.js';
-import type { Identities, Sighting } from './identity.js';
-import { endOf, identify, lastNamesOf, startOf } from './identity.js';
 import { PurgeWarnings } from './warnings.js';
 
 /** `moved`: it is related to the path, but is the history of another one. */
@@ -69,12 +69,6 @@ interface Verdict {
 /** `formerTarget` had a copy of the container, and is not in the policy. */
 type Entry = Claim | { formerTarget: string };
 
-/** Also where they were before a merge. */
-function segmentsOf(inode: InodeLine): Segment[] {
-  return recordsOf(inode).flatMap(({ segments, was }) =>
-    segments.flatMap((segment) => (was ? [segment, { ...segment, ...was }] : segment)));
-}
-
 const msOf = (timeNs: bigint): number => Number(timeNs / 1_000_000n);
 
 /** @param claims all on one member */
@@ -86,17 +80,6 @@ function decide(claims: readonly Claim[]): ListedMember {
 
   const paths = new Set((fate === 'purged' ? claims : keeping).map(({ path }) => path));
   return { at, length, sha256, fate, paths: [...paths] };
-}
-
-/** @param table has lines of the form `CRTIME SIGHTING` */
-async function* filesIn(table: SpillTable, volumes: ReadonlyMap<number, number>):
-AsyncGenerator<[found: Identities, crtimeNs: bigint]> {
-  const keyOf = (line: string): string => line.slice(0, line.indexOf('{'));
-  for await (const [lines = []] of joinSorted([table.drain()], keyOf)) {
-    const key = keyOf(lines[0] ?? '');
-    const sightings = lines.map((line) => JSON.parse(line.slice(key.length)) as Sighting);
-    yield [identify(sightings, volumes), BigInt(key)];
-  }
 }
 
 /** A table has only short prefixes. */
@@ -177,11 +160,12 @@ export class PurgeHistory implements AsyncDisposable {
     const root = await timeline.lookup([]);
     if (root !== null) await this.walk(timeline, root, '', { file, directory });
 
-    for await (const [{ files }, crtimeNs] of filesIn(directory, this.volumeSinceMs)) {
-      for (const each of files) await this.addDirectory(timeline, each, crtimeNs);
+    for await (const [sightings, crtime] of byCrtime<Sighting>(directory)) {
+      const { files } = identify(sightings, this.volumeSinceMs);
+      for (const each of files) await this.addDirectory(timeline, each, BigInt(crtime));
     }
-    for await (const each of filesIn(file, this.volumeSinceMs)) {
-      await this.addFiles(timeline, ...each);
+    for await (const [sightings, crtime] of byCrtime<Sighting>(file)) {
+      await this.addFiles(timeline, identify(sightings, this.volumeSinceMs), BigInt(crtime));
     }
   }
 
@@ -256,8 +240,7 @@ export class PurgeHistory implements AsyncDisposable {
         const sighting: Sighting = { branch, ino: inode.ino, path, from: span.from, end: span.to,
           chain: timeline.chainStarts[span.from] ?? 0,
           isOpenEnded: timeline.branches[span.to] !== branch && span.change !== 'deleted',
-          mtime: type === 'file' ? String(inode.mtime) : null,
-          segments: segmentsOf(inode).map((s) => [String(s.container), s.at, s.length, s.sha256]) };
+          ...contentsOf(inode) };
         await sightings[type].add(`${inode.crtime} ${JSON.stringify(sighting)}`);
       }
       if (child.directories.length > 0) await this.walk(timeline, child, `${path}/`, sightings);

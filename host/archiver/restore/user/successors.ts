@@ -2,23 +2,26 @@
  * Follows an archived file or directory across the events that give it another inode number, so
  * that its later permissions also protect its earlier versions.
  *
- * `rebuild` and `adopt` start a new chain, and keep the type, crtime and path of a file. Files that
- * were created together share a crtime, so a *successor* is a later inode with all three.
+ * The *successors* of an inode are the next one that is the same file (`catalogue/identity.ts`),
+ * and in doubt also the later ones that have its type, crtime and path.
  *
- *   the lines of a chain --sort by inode--> one `Life` per inode, by number and by its paths
+ *   the lines of a chain --sort by inode--> one `Life` per inode --sort by crtime--> successors
  *
  * Invariants
- *   - an inode that existed at the end of its chain and has no successor, in a later chain or in
- *     the volume, grants nothing: it may have been moved to a private directory
+ *   - an inode that existed at the end of its chain grants nothing, unless a later chain or the
+ *     volume has a successor at its path: it may have been moved to a private directory. A match
+ *     elsewhere only restricts, because an excerpt can lack the inodes that would contradict it.
  *   - a missing part ends a chain, because it may have started the next one
  *   - memory is linear in the directories of one chain; files are in scratch space
  *   - a catalogue with one chain, which describes this volume, needs no table
  */
-import { createHash } from 'node:crypto';
 import type { Peer } from '../../../env/os/agent_socket.js';
+import { groupBy } from '../../../util/async.js';
 import { BoundedCache } from '../../../util/bounded_cache.js';
 import { lowerBound } from '../../../util/lower_bound.js';
 import { decoded } from '../../catalogue/earlier.js';
+import type { Contents, Sighting } from '../../catalogue/identity.js';
+import { byCrtime, contentsOf, identify } from '../../catalogue/identity.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
@@ -43,10 +46,11 @@ interface State {
   uid: number;
   rights: number;
   places: Place[];
+  contents: Contents;
 }
 
 /** One inode in one chain, in its last state. */
-interface Life extends Omit<State, 'places'> {
+interface Life extends Omit<State, 'places' | 'contents'> {
   ino: number;
   chain: number;
   /** The parts with its first and its last line. */
@@ -57,10 +61,22 @@ interface Life extends Omit<State, 'places'> {
   paths: string[];
 }
 
+/** A line of an inode under one of its paths. */
+type Trace = Contents & { path: string };
+type TracedLife = Life & { traces: Trace[] };
+type LifeId = Pick<Life, 'ino' | 'chain' | 'first'>;
+
+interface LinkedLife extends Life {
+  successors: LifeId[];
+  /** A later chain has a successor at one of its `paths`. */
+  isContinued: boolean;
+}
+
 /** An inode whose lines are being read. */
 interface Pending extends Pick<Life, 'ino' | 'chain' | 'first' | 'last'> {
   state: State;
-  everPaths: Set<string>;
+  /** By their JSON, because most lines repeat one. */
+  traces: Map<string, Trace>;
 }
 
 /** The parts of one chain, as indexes in `CheckedHistory.parts`. `end` is exclusive. */
@@ -80,10 +96,52 @@ const isFollowed = (inode: InodeLine): boolean =>
 
 const lifePrefix = (ino: number): string => `i${sortable(ino)}`;
 
-/** The crtime comes first, so that the lookups for the files of one directory share their reads. */
-function pathPrefix({ crtime, isDirectory }: Omit<State, 'places'>, path: string): string {
-  const hash = createHash('sha256').update(`${crtime} ${isDirectory} ${path}`).digest('base64');
-  return `p${crtime.slice(0, 19)} ${hash.slice(0, 18)}`;
+const pathsOf = (names: readonly { path: string }[]): string[] =>
+  [...new Set(names.map(({ path }) => path))];
+
+function addTraces({ traces, state }: Pending, names: readonly { path: string }[]): void {
+  for (const { path } of names) {
+    const trace = { path, ...state.contents };
+    traces.set(JSON.stringify(trace), trace);
+  }
+}
+
+/** By `CHAIN INO`: the inode of the same file in the next chain that has one. */
+function nextOfSameFile(lives: readonly TracedLife[]): Map<string, LifeId> {
+  const sightings = lives.flatMap(({ chain, ino, first, last, isDeleted, traces }) =>
+    traces.map((trace): Sighting => ({ ino, chain, branch: chain, from: first, end: last + 1,
+      isOpenEnded: !isDeleted, ...trace })));
+
+  const next = new Map<string, LifeId>();
+  for (const file of identify(sightings).files) {
+    for (const [i, { chain, ino, from }] of file.entries()) {
+      const before = file[i - 1];
+      if (before === undefined || before.chain === chain) continue;
+      next.set(`${before.chain} ${before.ino}`, { ino, chain, first: from });
+    }
+  }
+  return next;
+}
+
+/** @param lives all with one crtime and type */
+function* withSuccessors(lives: TracedLife[]): Generator<LinkedLife> {
+  lives.sort((a, b) => a.chain - b.chain || a.first - b.first);
+  const same = nextOfSameFile(lives);
+  const named = lives.flatMap(({ ino, chain, first, traces }) =>
+    pathsOf(traces).map((path) => ({ path, id: { ino, chain, first } })));
+  const byPath = groupBy(named, ({ path }) => path);
+
+  for (const { traces: _, ...life } of lives) {
+    // From the first later chain with a match, and its own chain: a roll-forward replaces files.
+    const namesakes = life.paths.flatMap((path) => {
+      const ids = byPath.get(path)?.map(({ id }) => id) ?? [];
+      const next = ids.find(({ chain }) => chain > life.chain)?.chain;
+      return ids.filter(({ chain, first }) =>
+        (chain === life.chain ? first > life.last : chain === next));
+    });
+    const successors = [same.get(`${life.chain} ${life.ino}`) ?? [], namesakes].flat();
+    yield { successors, isContinued: namesakes.some(({ chain }) => chain > life.chain), ...life };
+  }
 }
 
 /** The changes of the directories in one chain. */
@@ -122,6 +180,43 @@ class Directories {
   }
 }
 
+/** @param end the part with its deletion, or Infinity */
+function finish(pending: Pending, end: number, directories: Directories): TracedLife {
+  const { ino, chain, first, last, state: { crtime, isDirectory, uid, rights, places } } = pending;
+  // The order of the changes within a part is unknown.
+  const ends = [...new Set([end - 1, end])].map((part) => directories.resolve(places, part));
+  const isHidden = places.length > 0 &&
+    ends.some((names) => !names.some(({ isReachable }) => isReachable));
+  addTraces(pending, ends.flat());
+
+  // A recovery from an earlier part brings a deleted inode back, at the path that it had then.
+  const isDeleted = end !== Infinity;
+  const traces = [...pending.traces.values()];
+  const paths = pathsOf(isDeleted ? traces : ends.flat());
+  return { ino, chain, first, last, crtime, isDirectory, uid, rights: isHidden ? 0 : rights,
+    isDeleted, paths, traces };
+}
+
+async function* livesIn(chain: number, lines: SpillTable, directories: Directories):
+AsyncGenerator<TracedLife> {
+  let pending = null as Pending | null;
+  for await (const text of lines.drain()) {
+    const [ino, part, state] =
+      JSON.parse(text.slice(2 * SORTABLE_DIGITS)) as [number, number, State | null];
+    if (pending !== null && (pending.ino !== ino || pending.state.crtime !== state?.crtime)) {
+      yield finish(pending, pending.ino === ino ? part : Infinity, directories);
+      pending = null;
+    }
+    if (state === null) continue;
+
+    pending ??= { ino, chain, first: part, last: part, state, traces: new Map() };
+    pending.last = part;
+    pending.state = state;
+    addTraces(pending, directories.resolve(state.places, part));
+  }
+  if (pending !== null) yield finish(pending, Infinity, directories);
+}
+
 export class Successors {
   /** Null if no inode can have a successor. */
   private table: SpillTable | null = null;
@@ -143,10 +238,22 @@ export class Successors {
       this.own = { chain: chains.length - 1, from: first?.position ?? 0 };
       if (chains.length === 1 && !hasRestarted) return;
     }
-    this.table = newTable();
+
+    await using lives = newTable();
     for (const [chain, parts] of chains.entries()) {
       await using lines = newTable();
-      await this.addLives(chain, lines, await this.readChain(history, parts, lines));
+      const directories = await this.readChain(history, parts, lines);
+      for await (const life of livesIn(chain, lines, directories)) {
+        await lives.add(`${life.crtime} ${life.isDirectory} ${JSON.stringify(life)}`);
+      }
+    }
+
+    this.table = newTable();
+    for await (const [group] of byCrtime<TracedLife>(lives)) {
+      for (const life of withSuccessors(group)) {
+        if (!life.isDeleted && life.chain === this.own?.chain) this.existing.add(life.ino);
+        await this.table.add(lifePrefix(life.ino) + sortable(life.first) + JSON.stringify(life));
+      }
     }
   }
 
@@ -172,14 +279,11 @@ export class Successors {
     if (this.table === null) return null;
     if (part >= (this.own?.from ?? Infinity) && this.existing.has(ino)) return null;
 
-    let life = (await this.livesOf(ino))
+    let last = (await this.livesOf(ino))
       .findLast((each) => each.crtime === String(crtime) && each.first <= part);
-    let last: Life | undefined;
-    while (life !== undefined) {
-      last = life;
-      life = (await this.successorsOf(life)).at(-1);
-    }
     if (last === undefined) return null;
+
+    while (last.successors.length > 0) last = await this.lifeOf(last.successors.at(-1) as LifeId);
     if (last.chain !== this.own?.chain) return last.uid;
     return await this.current.ownerOf({ ino: last.ino, crtime }) ?? last.uid;
   }
@@ -219,7 +323,8 @@ export class Successors {
           if (inode !== null && !isFollowed(inode)) continue;
           const state: State | null = inode && { crtime: String(inode.crtime), uid: inode.uid,
             isDirectory: typeOf(inode) === 'directory', rights: rightsTo(this.user, inode),
-            places: inode.links.map(({ dir, name }) => [dir, name.toString('latin1')]) };
+            places: inode.links.map(({ dir, name }) => [dir, name.toString('latin1')]),
+            contents: contentsOf(inode) };
           if (state?.isDirectory === true) directories.add(ino, state, listed.position);
           await lines.add(
             sortable(ino) + sortable(lines.count) + JSON.stringify([ino, listed.position, state]));
@@ -229,83 +334,27 @@ export class Successors {
     return directories;
   }
 
-  private async addLives(chain: number, lines: SpillTable, directories: Directories):
-  Promise<void> {
-    let pending = null as Pending | null;
-    for await (const text of lines.drain()) {
-      const [ino, part, state] =
-        JSON.parse(text.slice(2 * SORTABLE_DIGITS)) as [number, number, State | null];
-      if (pending !== null && (pending.ino !== ino || pending.state.crtime !== state?.crtime)) {
-        await this.addLife(pending, pending.ino === ino ? part : Infinity, directories);
-        pending = null;
-      }
-      if (state === null) continue;
-      pending ??= { ino, chain, first: part, last: part, state, everPaths: new Set() };
-      [pending.last, pending.state] = [part, state];
-      for (const { path } of directories.resolve(state.places, part)) pending.everPaths.add(path);
-    }
-    if (pending !== null) await this.addLife(pending, Infinity, directories);
-  }
-
-  /** @param end the part with its deletion, or Infinity */
-  private async addLife({ state: { places, ...state }, everPaths, ...rest }: Pending, end: number,
-    directories: Directories): Promise<void> {
-    const table = this.table as SpillTable;
-    // The order of the changes within a part is unknown.
-    const ends = [...new Set([end - 1, end])].map((part) => directories.resolve(places, part));
-    const isHidden = places.length > 0 &&
-      ends.some((names) => !names.some(({ isReachable }) => isReachable));
-
-    // A recovery from an earlier part brings a deleted inode back, at the path that it had then.
-    const isDeleted = end !== Infinity;
-    const lastPaths = ends.flat().map(({ path }) => path);
-    const paths = [...new Set(isDeleted ? [...everPaths, ...lastPaths] : lastPaths)];
-
-    const life: Life = { ...rest, ...state, rights: isHidden ? 0 : state.rights, isDeleted, paths };
-    const { ino, chain, first } = life;
-    if (!life.isDeleted && chain === this.own?.chain) this.existing.add(ino);
-    await table.add(lifePrefix(ino) + sortable(first) + JSON.stringify(life));
-    for (const path of new Set([...everPaths, ...life.paths])) {
-      await table.add([pathPrefix(life, path), sortable(chain), sortable(first), ino].join(' '));
-    }
-  }
-
-  private async livesOf(ino: number): Promise<Life[]> {
-    const lives: Life[] = [];
+  private async livesOf(ino: number): Promise<LinkedLife[]> {
+    const lives: LinkedLife[] = [];
     for await (const text of this.table?.scan(lifePrefix(ino)) ?? []) {
-      lives.push(JSON.parse(text.slice(SORTABLE_DIGITS)) as Life);
+      lives.push(JSON.parse(text.slice(SORTABLE_DIGITS)) as LinkedLife);
     }
     return lives;
   }
 
-  /** From the first later chain with a match, and its own chain: a roll-forward replaces files. */
-  private async successorsOf(life: Life): Promise<Life[]> {
-    const found = new Map<string, Life>();
-    for (const path of life.paths) {
-      let lastChain = Infinity;
-      for await (const text of this.table?.scan(pathPrefix(life, path)) ?? []) {
-        const [, chainText = '', firstText = '', ino] = text.split(' ');
-        const [chain, first] = [parseInt(chainText, 16), parseInt(firstText, 16)];
-        if (chain > lastChain) break;
-        if (chain < life.chain || (chain === life.chain && first <= life.last)) continue;
-        if (chain > life.chain) lastChain = chain;
-        if (found.has(text)) continue;
-        const lives = await this.livesOf(Number(ino));
-        found.set(text, lives.find((each) => each.chain === chain && each.first === first) as Life);
-      }
-    }
-    return [...found.values()];
+  private async lifeOf({ ino, chain, first }: LifeId): Promise<LinkedLife> {
+    const lives = await this.livesOf(ino);
+    return lives.find((each) => each.chain === chain && each.first === first) as LinkedLife;
   }
 
   /** From its last state, its successors and the volume. */
-  private async rightsOf(life: Life): Promise<number> {
-    const successors = await this.successorsOf(life);
+  private async rightsOf(life: LinkedLife): Promise<number> {
     let { rights } = life;
-    for (const next of successors) {
-      const key = `${next.chain}/${next.ino}/${next.first}`;
-      rights &= await this.verdicts.getOrCompute(key, () => this.rightsOf(next));
+    for (const next of life.successors) {
+      rights &= await this.verdicts.getOrCompute(`${next.chain}/${next.ino}/${next.first}`,
+        async () => await this.rightsOf(await this.lifeOf(next)));
     }
-    if (life.isDeleted || successors.some(({ chain }) => chain > life.chain)) return rights;
+    if (life.isDeleted || life.isContinued) return rights;
     const crtime = BigInt(life.crtime);
     if (life.chain === this.own?.chain) {
       return rights & (await this.current.ofInode({ ino: life.ino, crtime }) ?? ALL);

@@ -4,14 +4,22 @@
  * A rebuild, a loaded dump and a missing part each start a branch. A file keeps its crtime there,
  * but can get another inode number, and files that were created together share a crtime.
  *
+ * Two inodes are the *same* if they are in one of `files`, *uncertain* if their files are the two
+ * sides of an `UncertainMatch`, and otherwise *different*. Each caller has its own rule for doubt:
+ * `commands/purge/history.ts` keeps the data, and `restore/user/successors.ts` denies it.
+ *
  * Invariants
  *   - a file has at most one inode in each branch, so a restored copy is another file
- *   - inodes are joined only by a match that is unique on both sides. Otherwise they stay separate
- *     files, and are returned as an `UncertainMatch`.
+ *   - inodes are joined only by a match that is unique on both sides.
  */
-import { groupBy } from '../../../util/async.js';
+import { groupBy } from '../../util/async.js';
+import { joinSorted } from '../../util/join.js';
+import type { SpillTable } from '../spill/spill_table.js';
+import { typeOf } from '../volume/file_type.js';
+import type { InodeLine } from './line.js';
+import { recordsOf } from './records.js';
 
-/** An inode under one name. `from` and `end` are indexes of parts; `end` is exclusive. */
+/** An inode under one name. `from` and `end` count parts; `end` is exclusive. */
 export interface Sighting {
   branch: number;
   /** The index of the first part of its chain. */
@@ -26,6 +34,7 @@ export interface Sighting {
   mtime: string | null;
   /** Its file was split off another one, which has the earlier names. */
   isSplitOff?: true;
+  /** Also where they were before a merge. */
   segments: [container: string, at: number, length: number, sha256: string][];
 }
 
@@ -41,6 +50,24 @@ interface UncertainMatch {
 export interface Identities {
   files: File[];
   uncertain: UncertainMatch[];
+}
+
+export type Contents = Pick<Sighting, 'mtime' | 'segments'>;
+
+export function contentsOf(inode: InodeLine): Contents {
+  const segments = recordsOf(inode).flatMap(({ segments, was }) =>
+    segments.flatMap((segment) => (was ? [segment, { ...segment, ...was }] : segment)));
+  return { mtime: typeOf(inode) === 'file' ? String(inode.mtime) : null,
+    segments: segments.map((s) => [String(s.container), s.at, s.length, s.sha256]) };
+}
+
+/** Drains a table with lines of the form `KEY OBJECT`, whose keys have the crtime. */
+export async function* byCrtime<T>(table: SpillTable): AsyncGenerator<[group: T[], key: string]> {
+  const keyOf = (line: string): string => line.slice(0, line.indexOf('{'));
+  for await (const [lines = []] of joinSorted([table.drain()], keyOf)) {
+    const key = keyOf(lines[0] ?? '');
+    yield [lines.map((line) => JSON.parse(line.slice(key.length)) as T), key];
+  }
 }
 
 export function startOf(file: readonly Sighting[]): number {
@@ -132,8 +159,8 @@ function addBranch({ files, uncertain }: Identities, inodes: Set<File>, chain: n
 }
 
 /** @param sightings all with one crtime @param volumes by branch, a value unique to its volume */
-export function identify(sightings: readonly Sighting[], volumes: ReadonlyMap<number, number>):
-Identities {
+export function identify(sightings: readonly Sighting[],
+  volumes: ReadonlyMap<number, number> = new Map()): Identities {
   const found: Identities = { files: [], uncertain: [] };
   const abandoned: File[][] = [];
   const sorted = sightings.toSorted((a, b) => a.from - b.from);
