@@ -107,16 +107,18 @@ function uniquePairs(files: Iterable<File>, inodes: Iterable<File>,
 }
 
 /** Removes and returns the versions that `inode` may not descend from, as after loading a dump. */
-function splitOffAbandoned(file: File, inode: File): File {
+function splitOffAbandoned(file: File, inode: File, hasSameNumber: boolean): File {
   const hashes = new Set(inode.flatMap(hashesOf));
   // An append leaves the first segments unchanged.
   const shared = file.findLastIndex((each) =>
     each.segments.length > 0 && hashesOf(each).every((hash) => hashes.has(hash)));
   if (file.slice(shared + 1).every(({ segments }) => segments.length === 0)) return [];
-  if (shared >= 0) return file.splice(shared + 1).map((each) => ({ ...each, isSplitOff: true }));
 
   const names = new Set(inode.map(({ path }) => path));
-  return lastNamesOf(file).some(({ path }) => names.has(path)) ? [] : file.splice(0);
+  const hasSameName = lastNamesOf(file).some(({ path }) => names.has(path));
+  if (shared < 0) return hasSameName ? [] : file.splice(0);
+  if (hasSameName && hasSameNumber) return [];
+  return file.splice(shared + 1).map((each) => ({ ...each, isSplitOff: true }));
 }
 
 /**
@@ -129,9 +131,9 @@ function addBranch({ files, uncertain }: Identities, inodes: Set<File>, chain: n
   // Within one volume, a file changes its inode number only in a roll-forward, which ends a chain.
   const keepsNumber = (each: Sighting): boolean => isInVolume(each) && each.chain === chain;
   const unmatched = new Set(files.filter((file) => !file.some(keepsNumber)));
-  const join = (pairs: [File, File][]): void => {
+  const join = (pairs: [File, File][], haveSameNumber = false): void => {
     for (const [file, inode] of pairs) {
-      const versions = splitOffAbandoned(file, inode);
+      const versions = splitOffAbandoned(file, inode, haveSameNumber);
       if (versions.length > 0) {
         abandoned.push(versions);
         uncertain.push({ earlier: [versions], later: [file] });
@@ -142,7 +144,7 @@ function addBranch({ files, uncertain }: Identities, inodes: Set<File>, chain: n
     }
   };
 
-  join(uniquePairs(files, inodes, (s) => (isInVolume(s) ? [String(s.ino)] : [])));
+  join(uniquePairs(files, inodes, (s) => (isInVolume(s) ? [String(s.ino)] : [])), true);
   // A deleted file can return in `rebuild --at`, but only under its own name.
   join(uniquePairs(unmatched, inodes, (s) => membersOf(s).map((member) => `${member} ${s.path}`)));
   join(uniquePairs([...unmatched].filter(isOpenEnded), inodes, membersOf));
