@@ -258,6 +258,22 @@ t.test('a file with the number and crtime of a hidden one does not reveal it', a
   t.strictSame(a.files(), { 'd/open': 'text' });
 });
 
+t.test('the volume protects the later name of a file that a rebuild has brought back', async (t) => {
+  const a = new Archive(t);
+  const [text] = await a.pack([a.near], 'text');
+  const files = (suffix: string): string[] =>
+    ['closed', 'open'].map((name, i) => archived(3 + i, [[2, name + suffix]], text));
+  a.part([dir(DIR), ...files('')]);
+  a.part(files('.new'));
+  a.part([3, 4].map(deleted));
+
+  const ofSuccessor = (_: bigint, path: readonly Buffer[]): Promise<number | null> =>
+    Promise.resolve({ 'd': ALL, 'd/open': ALL, 'd/closed': 0 }[path.join('/')] ?? null);
+  await a.restore('d',
+    asBob({ atMs: 2000 }, [], { ofInode: () => Promise.resolve(null), ofSuccessor }));
+  t.strictSame(a.files(), { 'd/open.new': 'text' });
+});
+
 t.test('a file that takes the path of a hidden one in a rebuild does not reveal it', async (t) => {
   const a = new Archive(t);
   const [secret, open] = await a.pack([a.near], 'secret', 'open');

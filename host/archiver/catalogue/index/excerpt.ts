@@ -270,6 +270,18 @@ export class Excerpt implements AsyncDisposable {
       await Excerpt.from(store, o, [], Infinity);
   }
 
+  /** Another excerpt, with further paths. */
+  widened(more: () => AsyncIterable<Path>): Promise<Excerpt> {
+    const { whole, o } = this;
+    const paths = {
+      async *[Symbol.asyncIterator](): AsyncGenerator<Path> {
+        yield* o.paths;
+        yield* more();
+      },
+    };
+    return Excerpt.load(whole, { ...o, paths });
+  }
+
   /** Whether a part has invalid lines, which the excerpt lacks. */
   isFlawed({ id }: ListedPart): boolean {
     return this.indexed.get(id)?.flawed === true;

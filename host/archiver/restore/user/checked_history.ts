@@ -141,10 +141,11 @@ export class CheckedHistory {
   /** The position of the newest part for which permissions are unknown; 0 if there is none. */
   readonly lastUnverified: number;
 
-  private constructor(private readonly readable: Lineage, links: readonly Link[], gap?: Gap) {
-    this.gap = gap?.number ?? NO_GAP;
+  private constructor(private readonly readable: Lineage, private readonly links: readonly Link[],
+    private readonly lastGap?: Gap) {
+    this.gap = lastGap?.number ?? NO_GAP;
     const last = links.findLast(({ listed, base, chain }) =>
-      offsetOf(listed) + Math.max(base ?? 0, chain) <= (gap?.position ?? NO_GAP));
+      offsetOf(listed) + Math.max(base ?? 0, chain) <= (lastGap?.position ?? NO_GAP));
     this.lastUnverified = last?.listed.position ?? 0;
   }
 
@@ -176,6 +177,11 @@ export class CheckedHistory {
 
     const readable = new Set(links.map(({ listed }) => listed));
     return new CheckedHistory(lineage.filter((part) => readable.has(part)), links, gaps.at(-1));
+  }
+
+  /** The same parts, with the lines of another excerpt. */
+  readFrom({ store }: Excerpt): CheckedHistory {
+    return new CheckedHistory(this.readable.readFrom(store), this.links, this.lastGap);
   }
 
   get parts(): readonly ListedPart[] {

@@ -22,6 +22,7 @@ import { lowerBound } from '../../../util/lower_bound.js';
 import { decoded } from '../../catalogue/earlier.js';
 import type { Contents, Sighting } from '../../catalogue/identity.js';
 import { byCrtime, contentsOf, identify } from '../../catalogue/identity.js';
+import type { Excerpt } from '../../catalogue/index/excerpt.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
@@ -217,6 +218,8 @@ AsyncGenerator<TracedLife> {
   if (pending !== null) yield finish(pending, Infinity, directories);
 }
 
+const namesOf = (path: string): Buffer[] => splitPath(Buffer.from(path, 'latin1'));
+
 export class Successors {
   /** Null if no inode can have a successor. */
   private table: SpillTable | null = null;
@@ -229,8 +232,8 @@ export class Successors {
   constructor(private readonly user: Peer,
     private readonly current: Pick<CurrentPermissions, 'ofInode' | 'ofSuccessor' | 'ownerOf'>) {}
 
-  /** @param newTable the caller disposes of the tables */
-  async read(history: CheckedHistory, newTable: () => SpillTable): Promise<void> {
+  /** @param excerpt that of `history` @param newTable the caller disposes of the tables */
+  async read(history: CheckedHistory, excerpt: Excerpt, newTable: () => SpillTable): Promise<void> {
     const { chains, stateDir, hasRestarted } = await this.survey(history);
     // A rebuilt volume has a new state directory, also before its first part and in a drill.
     if (stateDir !== null && await this.current.ofInode(stateDir) !== null) {
@@ -239,21 +242,13 @@ export class Successors {
       if (chains.length === 1 && !hasRestarted) return;
     }
 
-    await using lives = newTable();
-    for (const [chain, parts] of chains.entries()) {
-      await using lines = newTable();
-      const directories = await this.readChain(history, parts, lines);
-      for await (const life of livesIn(chain, lines, directories)) {
-        await lives.add(`${life.crtime} ${life.isDirectory} ${JSON.stringify(life)}`);
-      }
-    }
-
-    this.table = newTable();
-    for await (const [group] of byCrtime<TracedLife>(lives)) {
-      for (const life of withSuccessors(group)) {
-        if (!life.isDeleted && life.chain === this.own?.chain) this.existing.add(life.ino);
-        await this.table.add(lifePrefix(life.ino) + sortable(life.first) + JSON.stringify(life));
-      }
+    // A successor can be at an earlier path, outside the excerpt, and may have been moved in turn.
+    let paths = await this.link(history, chains, newTable);
+    for (let round = 1, count = 0; round < chains.length && paths.count > count; round++) {
+      count = paths.count;
+      await using wider = await excerpt.widened(
+        () => paths.scanAs('', (line) => namesOf(JSON.parse(line) as string)));
+      paths = await this.link(history.readFrom(wider), chains, newTable);
     }
   }
 
@@ -313,6 +308,33 @@ export class Successors {
     return { chains, stateDir, hasRestarted };
   }
 
+  /** Fills the table. @returns the paths of the moved and deleted inodes of earlier chains */
+  private async link(history: CheckedHistory, chains: readonly PartRange[],
+    newTable: () => SpillTable): Promise<SpillTable> {
+    const paths = newTable();
+    await using lives = newTable();
+    for (const [chain, parts] of chains.entries()) {
+      await using lines = newTable();
+      const directories = await this.readChain(history, parts, lines);
+      for await (const life of livesIn(chain, lines, directories)) {
+        await lives.add(`${life.crtime} ${life.isDirectory} ${JSON.stringify(life)}`);
+
+        const hasMoved = life.isDeleted && life.paths.length > 1 && chain < chains.length - 1;
+        if (hasMoved) await paths.addAll(life.paths.map((path) => JSON.stringify(path)));
+      }
+    }
+
+    await this.table?.[Symbol.asyncDispose]();
+    this.table = newTable();
+    for await (const [group] of byCrtime<TracedLife>(lives)) {
+      for (const life of withSuccessors(group)) {
+        if (!life.isDeleted && life.chain === this.own?.chain) this.existing.add(life.ino);
+        await this.table.add(lifePrefix(life.ino) + sortable(life.first) + JSON.stringify(life));
+      }
+    }
+    return paths;
+  }
+
   private async readChain(history: CheckedHistory, parts: PartRange, lines: SpillTable):
   Promise<Directories> {
     const directories = new Directories();
@@ -354,16 +376,17 @@ export class Successors {
       rights &= await this.verdicts.getOrCompute(`${next.chain}/${next.ino}/${next.first}`,
         async () => await this.rightsOf(await this.lifeOf(next)));
     }
-    if (life.isDeleted || life.isContinued) return rights;
+    const isOwn = life.chain === this.own?.chain;
+    if (life.isContinued || (isOwn && life.isDeleted)) return rights;
+
     const crtime = BigInt(life.crtime);
-    if (life.chain === this.own?.chain) {
-      return rights & (await this.current.ofInode({ ino: life.ino, crtime }) ?? ALL);
-    }
+    if (isOwn) return rights & (await this.current.ofInode({ ino: life.ino, crtime }) ?? ALL);
+
     // The volume has no part yet, or the path is outside the excerpt.
     for (const path of life.paths) {
-      const live = await this.current.ofSuccessor(crtime, splitPath(Buffer.from(path, 'latin1')));
+      const live = await this.current.ofSuccessor(crtime, namesOf(path));
       if (live !== null) return rights & live;
     }
-    return 0;
+    return life.isDeleted ? rights : 0;
   }
 }

@@ -80,7 +80,7 @@ export class UserAccess implements Access {
     }
 
     await this.history.read(checked);
-    await this.successors.read(checked, () => o.newTable());
+    await this.successors.read(checked, excerpt, () => o.newTable());
   }
 
   async allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part: number):
