@@ -31,11 +31,15 @@ export interface Moment {
 
 export type Recovered = 'rebuild' | 'dump';
 
-/** Further changes at the end of each history. `ForkedSite` does not record them. */
-interface Hooks {
-  beforeFork?: (site: ForkedSite) => Promise<void>;
-  beforeRecovery?: (site: ForkedSite) => Promise<void>;
-  beforeReturn?: (site: ForkedSite) => Promise<void>;
+type Hook = (site: ForkedSite) => Promise<unknown>;
+
+/** Further changes at the start or the end of a history. `ForkedSite` does not record them. */
+export interface Hooks {
+  beforeFork?: Hook;
+  afterFork?: Hook;
+  beforeRecovery?: Hook;
+  afterRecovery?: Hook;
+  beforeReturn?: Hook;
 }
 
 export class ForkedSite {
@@ -62,6 +66,7 @@ export class ForkedSite {
     const dump = s.cluster.clone();
     const sharedFiles = new Map(site.files);
     const sharedKeys = new Set([...s.near.objects.keys(), ...s.far.objects.keys()]);
+    await hooks.afterFork?.(site);
     await site.work(site.abandoned, 4 + below(4));
     await hooks.beforeRecovery?.(site);
 
@@ -73,6 +78,7 @@ export class ForkedSite {
     site.files = sharedFiles;
     site.mount = recovered === 'dump' ? loadDump(dump).mount() : (await rebuildIn(s)).mount;
     await takeover(s, site.mount.volume(), true);
+    await hooks.afterRecovery?.(site);
     // A dump continues its chain, so it writes no part until a file changes.
     if (recovered === 'rebuild') await site.record(site.current);
     await site.work(site.current, 2 + below(3));

@@ -8,83 +8,21 @@ import type { Test } from 'tap';
 import { updateIndex } from '../../../host/archiver/catalogue/index/indexer.js';
 import { parsePartKey, timelineOf } from '../../../host/archiver/catalogue/part.js';
 import { publish } from '../../../host/archiver/recovery/open_tips.js';
-import type { HistoryRow } from '../../../host/archiver/restore/browse.js';
-import { Browser } from '../../../host/archiver/restore/browse.js';
 import { listVersions } from '../../../host/archiver/restore/path_versions.js';
-import { Recovery } from '../../../host/archiver/restore/recovery.js';
-import type { RestoreOptions } from '../../../host/archiver/restore/restore.js';
-import { restore } from '../../../host/archiver/restore/restore.js';
-import { CurrentPermissions } from '../../../host/archiver/restore/user/current_permissions.js';
-import { readKnownParts } from '../../../host/archiver/restore/user/known_parts.js';
-import { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
-import { typeOf } from '../../../host/archiver/volume/file_type.js';
-import type { Peer } from '../../../host/env/os/agent_socket.js';
 import { seeded } from '../../lib/core.js';
 import { nightly } from '../../lib/mounted.js';
 import { SEEDED, seedRange } from '../../lib/seeds.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import { purgeIn } from '../purge_scene.js';
-import { SimCluster, contentsOf } from '../sim_cluster.js';
-import { simFileSystem, simRoot } from '../sim_tree.js';
 import { BOB } from '../users/in_process.js';
 import { EAGER_INDEX, sourceOf } from './archive.js';
-import { pathOf } from './browsing.js';
+import { isStored, list, read, restored } from './forked_readers.js';
 import type { Moment, Recovered, Version } from './forked_site.js';
 import { ForkedSite, PATHS } from './forked_site.js';
-import { archive, put } from './site.js';
-
-interface Request {
-  atMs?: number;
-  user?: Peer;
-  err?: (line: string) => void;
-}
-
-type Mount = NonNullable<RestoreOptions['mount']>;
-
-function read<T>({ s, mount }: ForkedSite, { atMs, user, err = () => undefined }: Request,
-  run: (recovery: Recovery, mount: Mount) => Promise<T>): Promise<T> {
-  const volume = mount.volume();
-  return s.with(async (ctx) => {
-    const known = await readKnownParts(volume);
-    const access =
-      user && new UserAccess(user, new CurrentPermissions(user, volume, simRoot(volume)), known);
-    const effects = { ...ctx.effects, scratch: memoryScratch, err };
-    await using recovery = await Recovery.open(effects, ctx.policy, ctx.archive.id,
-      { atMs, ...access && { forUser: { access, log: () => undefined } } });
-    return await run(recovery, { volume, path: '/', written: known.written });
-  }, volume);
-}
-
-/** The size and state of each listed file, by path. */
-function list(site: ForkedSite, request: Request): Promise<Map<string, [number, string]>> {
-  return read(site, request, async (recovery) => {
-    const browser = new Browser(recovery, [sourceOf('')], null);
-    const rows: HistoryRow[] = [];
-    for await (const row of request.atMs === undefined ? browser.listDeleted() : browser.listAt()) {
-      if (typeOf(row.inode) === 'file') rows.push(row);
-    }
-    return new Map(rows.map((row) => [pathOf(row), [Number(row.inode.size), row.state]]));
-  });
-}
+import { put } from './site.js';
 
 const listingOf = (files: Iterable<[string, Version]>): Map<string, [number, string]> =>
   new Map([...files].map(([path, { text }]) => [path, [text.length, 'restorable']]));
-
-/** Restores to another file system. @returns the text, or null if the path is refused */
-function restored(site: ForkedSite, path: string, request: Request): Promise<string | null> {
-  const destination = new SimCluster(site.s.clock, 3n).mount();
-  destination.mkdir('to');
-  return read(site, request, async (recovery, mount) => {
-    try {
-      await restore(recovery, { sources: [sourceOf(path)], isList: false, to: 'to/file',
-        overwrite: false, mount, fileSystem: simFileSystem(destination.volume()) });
-    } catch (e) {
-      if (!/not in catalogue part/.test((e as Error).message)) throw e;
-      return null;
-    }
-    return contentsOf(destination.find('to/file')).toString();
-  });
-}
 
 /**
  * The last version of each deleted path: from the current history if that has had the path.
@@ -170,16 +108,13 @@ async function checkUser(t: Test, site: ForkedSite, deleted: Map<string, Version
 
 async function checkPurge(t: Test, site: ForkedSite, paths: readonly string[]): Promise<void> {
   const { s } = site;
-  const isStored = (text: string): boolean => [s.near, s.far]
-    .some(({ objects }) => [...objects.values()].some(({ bytes }) => bytes.includes(text)));
-
   let kept = PATHS;
   for (const path of paths) {
     const { isComplete } = await s.with((ctx) => purgeIn(ctx, path), site.mount.volume());
     kept = kept.filter((each) => each !== path);
 
-    const remaining = site.textsOf(path).filter(isStored);
-    const lost = kept.flatMap((each) => site.textsOf(each)).filter((text) => !isStored(text));
+    const remaining = site.textsOf(path).filter((text) => isStored(site, text));
+    const lost = kept.flatMap((each) => site.textsOf(each)).filter((text) => !isStored(site, text));
     t.strictSame({ isComplete, remaining, lost }, { isComplete: true, remaining: [], lost: [] },
       `purge ${path}`);
   }
@@ -224,33 +159,6 @@ for (const recovered of ['rebuild', 'dump'] as const) {
     const { files } = site.current.at(-1) as Moment;
     t.not(files.size, 0);
     for (const [path, { text }] of files) t.equal(await restored(site, path, {}), text, path);
-  });
-}
-
-for (const recovered of ['rebuild', 'dump'] as const) {
-  void t.test(`after a ${recovered}, an abandoned rename does not undo a chmod`, async (t) => {
-    const names = ['private', 'public'];
-    let atMs = 0;
-    const site = await ForkedSite.build(recovered, seeded(2), {
-      async beforeFork({ s, mount }) {
-        for (const name of names) await put(mount, { [name]: name });
-        atMs = await archive(s, mount);
-      },
-      async beforeRecovery({ s, mount }) {
-        for (const name of names) mount.rename(name, `${name}.old`);
-        await archive(s, mount);
-        for (const name of names) mount.unlink(`${name}.old`);
-        await archive(s, mount);
-      },
-      async beforeReturn({ s, mount }) {
-        mount.rename('private', 'moved');
-        mount.dirty(mount.find('moved').ino).mode = 0o100600;
-        await archive(s, mount);
-      },
-    });
-
-    t.equal(await restored(site, 'private', { atMs, user: BOB }), null);
-    t.equal(await restored(site, 'public', { atMs, user: BOB }), 'public');
   });
 }
 

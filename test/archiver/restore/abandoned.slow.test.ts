@@ -1,0 +1,140 @@
+/**
+ * Single files whose history continues in an abandoned timeline and in the current one, with
+ * overlapping part numbers. `timelines.slow.test.ts` has the seeded histories.
+ */
+import t from 'tap';
+import { parsePartKey, timelineOf } from '../../../host/archiver/catalogue/part.js';
+import { publish } from '../../../host/archiver/recovery/open_tips.js';
+import { seeded } from '../../lib/core.js';
+import { purgeIn } from '../purge_scene.js';
+import { BOB } from '../users/in_process.js';
+import { isStored, restored } from './forked_readers.js';
+import type { Hooks, Recovered } from './forked_site.js';
+import { ForkedSite } from './forked_site.js';
+import { archive, put, removeTree } from './site.js';
+
+const build = (recovered: Recovered, hooks: Hooks): Promise<ForkedSite> =>
+  ForkedSite.build(recovered, seeded(2), hooks);
+
+async function write({ s, mount }: ForkedSite, files: Record<string, string>): Promise<number> {
+  await put(mount, files);
+  return await archive(s, mount);
+}
+
+void t.test('after a dump, a purge by the new name erases the abandoned version', async (t) => {
+  const site = await build('dump', {
+    beforeFork: (site) => write(site, { old: '<shared>' }),
+    beforeRecovery: (site) => write(site, { old: '<abandoned>' }),
+    async beforeReturn({ s, mount }) {
+      mount.rename('old', 'new');
+      await archive(s, mount);
+    },
+  });
+  await site.discardAbandoned();
+  const purge = async (path: string): Promise<[boolean, string[]]> => {
+    const { isComplete } = await site.s.with((ctx) => purgeIn(ctx, path), site.mount.volume());
+    return [isComplete, ['<shared>', '<abandoned>'].filter((text) => isStored(site, text))];
+  };
+
+  t.strictSame(await purge('old'), [false, ['<shared>', '<abandoned>']], 'the file exists');
+  site.mount.unlink('new');
+  t.strictSame(await purge('new'), [true, []]);
+});
+
+void t.test('a file that was uncopied in a dump gets the copy of that version', async (t) => {
+  let atMs = 0;
+  const site = await build('dump', {
+    async beforeFork(site) {
+      await write(site, { same: 'older', other: 'older' });
+      await put(site.mount, { same: 'in the dump', other: 'in the dump' });
+      await site.s.with(publish, site.mount.volume());
+    },
+    async afterFork({ s, mount }) {
+      await s.clock.advance(1000);
+      await put(mount, { other: 'abandoned!!' });
+      await archive(s, mount);
+    },
+    async afterRecovery({ s, mount }) {
+      await s.clock.advance(1000);
+      await put(mount, { unrelated: 'uncopied' });
+      await s.with(publish, mount.volume());
+      atMs = Number(s.cluster.nowNs() / 1_000_000n);
+      for (const name of ['same', 'other']) mount.unlink(name);
+    },
+  });
+
+  for (const request of [{}, { atMs }]) {
+    t.equal(await restored(site, 'same', request), 'in the dump');
+    t.equal(await restored(site, 'other', request), 'older');
+  }
+});
+
+for (const recovered of ['rebuild', 'dump'] as const) {
+  void t.test(`after a ${recovered}, a chmod also protects an abandoned name`, async (t) => {
+    const names = ['closed', 'moved', 'deleted', 'public'];
+    const paths = [...names, ...names.map((name) => `dir/${name}`)];
+    const renamed = (path: string): string => path.replace(/^[a-z]+/, '$&.new');
+    const times: number[] = [];
+    const site = await build(recovered, {
+      async beforeFork({ s, mount }) {
+        for (const path of paths) {
+          // Each file gets a crtime of its own.
+          await s.clock.advance(1);
+          await put(mount, { [path]: path });
+        }
+        times.push(await archive(s, mount));
+      },
+      async beforeRecovery({ s, mount }) {
+        for (const name of [...names, 'dir']) mount.rename(name, renamed(name));
+        times.push(await archive(s, mount));
+        for (const name of [...names, 'dir']) removeTree(mount, renamed(name));
+        await archive(s, mount);
+      },
+      async beforeReturn({ s, mount }) {
+        for (const path of paths.filter((each) => !each.endsWith('public'))) {
+          mount.dirty(mount.find(path).ino).mode = 0o100600;
+          if (path.endsWith('moved')) mount.rename(path, `${path}.away`);
+        }
+        await archive(s, mount);
+        for (const path of ['deleted', 'dir/deleted']) mount.unlink(path);
+        await archive(s, mount);
+      },
+    });
+
+    const [sharedMs = 0, renamedMs = 0] = times;
+    for (const path of paths) {
+      const text = path.endsWith('public') ? path : null;
+      t.equal(await restored(site, renamed(path), { user: BOB }), text, renamed(path));
+      if (!path.endsWith('moved') && text === null) continue;
+
+      t.equal(await restored(site, renamed(path), { atMs: renamedMs, user: BOB }), text);
+      t.equal(await restored(site, path, { atMs: sharedMs, user: BOB }), text);
+    }
+  });
+}
+
+for (const fault of ['corrupt', 'missing']) {
+  void t.test(`a dump whose first part is ${fault} still has its own last version`, async (t) => {
+    const site = await build('dump', {
+      beforeFork: (site) => write(site, { file: 'shared' }),
+      beforeRecovery: (site) => write(site, { file: 'abandoned' }),
+      async beforeReturn({ s, mount }) {
+        mount.unlink('file');
+        await archive(s, mount);
+      },
+    });
+    const { near, far } = site.s;
+    const parts = [...far.objects.keys()].sort().flatMap((key) => parsePartKey(key) ?? []);
+    const current = timelineOf(parts.at(-1)?.id ?? '');
+    const first = parts.find(({ id }) => timelineOf(id) === current);
+    for (const { objects } of [near, far]) {
+      for (const [key, { bytes }] of objects) {
+        if (parsePartKey(key)?.id !== first?.id) continue;
+        if (fault === 'corrupt') bytes.fill(0);
+        else objects.delete(key);
+      }
+    }
+
+    t.equal(await restored(site, 'file', { allowGaps: true }), 'shared');
+  });
+}
