@@ -14,12 +14,14 @@ import { loadDump } from '../sim_tree.js';
 import { archive, discard, put, rebuildIn, takeover } from './site.js';
 
 export const PATHS = ['a', 'b', 'd/a', 'd/b', 'e/a', 'e/b'];
+const ACTIONS = ['delete', 'delete', 'rename', 'rename', 'chmod', 'overwrite', 'replace'] as const;
 
 export interface Version {
   /** No two versions have the same text, or the same length. */
   text: string;
   /** The same for all versions of one file, until it is deleted or replaced. */
   fileId: number;
+  ino: number;
   isPrivate: boolean;
 }
 
@@ -47,10 +49,11 @@ export class ForkedSite {
   readonly abandoned: Moment[] = [];
   readonly current: Moment[] = [];
   mount: SimMount;
-  private files = new Map<string, Version>();
+  private files = new Map<string, Omit<Version, 'ino'>>();
   private versionCount = 0;
 
-  private constructor(readonly s: Scene, private readonly below: (n: number) => number) {
+  private constructor(readonly s: Scene, readonly recovered: Recovered,
+    private readonly below: (n: number) => number) {
     this.mount = s.mount;
   }
 
@@ -58,7 +61,8 @@ export class ForkedSite {
   static async build(recovered: Recovered, below: (n: number) => number,
     hooks: Hooks = {}): Promise<ForkedSite> {
     const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 30d\n`);
-    const site = new ForkedSite(s, below);
+    const site = new ForkedSite(s, recovered, below);
+    for (const dir of ['d', 'e']) site.mount.mkdir(dir);
     await site.work(site.shared, 2);
     await hooks.beforeFork?.(site);
 
@@ -121,7 +125,9 @@ export class ForkedSite {
   }
 
   private async record(moments: Moment[]): Promise<void> {
-    moments.push({ atMs: await archive(this.s, this.mount), files: new Map(this.files) });
+    const files = new Map([...this.files].map(([path, version]) =>
+      [path, { ino: Number(this.mount.find(path).ino), ...version }]));
+    moments.push({ atMs: await archive(this.s, this.mount), files });
   }
 
   private async change(path: string): Promise<void> {
@@ -132,8 +138,14 @@ export class ForkedSite {
       return;
     }
 
-    const action = (['delete', 'delete', 'chmod', 'overwrite', 'replace'] as const)[this.below(5)];
-    if (action === 'chmod') {
+    const action = ACTIONS[this.below(ACTIONS.length)];
+    if (action === 'rename') {
+      const others = PATHS.filter((other) => other !== path);
+      const to = others[this.below(others.length)] ?? '';
+      mount.rename(path, to);
+      files.delete(path);
+      files.set(to, before);
+    } else if (action === 'chmod') {
       mount.dirty(mount.find(path).ino).mode = 0o100600;
       files.set(path, { ...before, isPrivate: true });
     } else if (action === 'overwrite') {
@@ -148,6 +160,8 @@ export class ForkedSite {
   private async write(path: string): Promise<void> {
     const nr = ++this.versionCount;
     const text = `<version ${nr}>`.padEnd(20 + nr, '.');
+    // Files with one crtime can swap their inode numbers in a rebuild, which denies users both.
+    await this.s.clock.advance(1);
     await put(this.mount, { [path]: text });
     this.files.set(path, { fileId: nr, isPrivate: false, ...this.files.get(path), text });
   }

@@ -16,24 +16,15 @@ import { memoryScratch } from '../catalogue/oracle.js';
 import { purgeIn } from '../purge_scene.js';
 import { BOB } from '../users/in_process.js';
 import { EAGER_INDEX, sourceOf } from './archive.js';
+import type { Seen } from './forked_oracle.js';
+import { lastVersions, mayUserRead, purgeOf, seenAt } from './forked_oracle.js';
 import { isStored, list, read, restored } from './forked_readers.js';
-import type { Moment, Recovered, Version } from './forked_site.js';
+import type { Moment, Version } from './forked_site.js';
 import { ForkedSite, PATHS } from './forked_site.js';
 import { put } from './site.js';
 
 const listingOf = (files: Iterable<[string, Version]>): Map<string, [number, string]> =>
   new Map([...files].map(([path, { text }]) => [path, [text.length, 'restorable']]));
-
-/**
- * The last version of each deleted path: from the current history if that has had the path.
- * A dump continues the shared history, and a rebuilt volume begins with the files that it got.
- */
-function lastVersions(site: ForkedSite, recovered: Recovered): Map<string, Version> {
-  const { abandoned, current, shared } = site;
-  const moments = recovered === 'dump' ? [...abandoned, ...shared, ...current] : site.moments;
-  const versions = moments.flatMap(({ files }) => [...files]);
-  return new Map(versions.filter(([path]) => !site.exists(path)));
-}
 
 async function checkRoot(t: Test, site: ForkedSite, deleted: Map<string, Version>): Promise<void> {
   for (const { atMs, files } of site.moments) {
@@ -53,70 +44,33 @@ async function checkRoot(t: Test, site: ForkedSite, deleted: Map<string, Version
   }
 }
 
-function privateVersions(path: string, moments: readonly Moment[]): Version[] {
-  return moments.flatMap(({ files }) => files.get(path) ?? []).filter((each) => each.isPrivate);
-}
-
-/**
- * Whether a user may read a version, by docs/reference/user-restore.md. Access can also be revoked
- * by a later file at the path, or by the file's last state before a recovery.
- * @param later the current history, from a moment with that version
- */
-function accessTo(site: ForkedSite, path: string, { fileId }: Version, later: readonly Moment[]):
-'granted' | 'denied' | 'either' {
-  const isSameFile = (other: Version): boolean => other.fileId === fileId;
-  const revoking = privateVersions(path, later);
-  if (revoking.some(isSameFile)) return 'denied';
-
-  const wasPrivate = privateVersions(path, site.abandoned).some(isSameFile);
-  return wasPrivate || revoking.length > 0 ? 'either' : 'granted';
-}
-
-/** All files are root's. A chmod in the current history also protects the earlier versions. */
-async function checkUser(t: Test, site: ForkedSite, deleted: Map<string, Version>): Promise<void> {
-  const { abandoned, current, shared } = site;
-  const history = [...shared, ...current];
-  for (const [i, moment] of history.entries()) {
-    const { atMs, files } = moment;
+async function checkUser(t: Test, site: ForkedSite, deleted: Map<string, Seen>): Promise<void> {
+  for (const moment of site.moments) {
+    const { atMs } = moment;
     const listed = await list(site, { atMs, user: BOB });
-    for (const [path, version] of files) {
-      const access = accessTo(site, path, version, history.slice(i));
-      const state = listed.get(path)?.[1];
-      if (access === 'denied') t.equal(state, 'denied', `${path} at ${atMs} is private`);
-      if (access === 'granted' && current.includes(moment)) {
-        t.equal(state, 'restorable', `${path} at ${atMs} is public`);
-      }
-    }
+    const expected = seenAt(site, moment)
+      .map((seen) => [seen.path, mayUserRead(site, seen) ? 'restorable' : 'denied'] as const);
+    t.strictSame(new Map([...listed].map(([path, [, state]]) => [path, state])), new Map(expected),
+      `a user's ls --at ${atMs}`);
   }
 
-  for (const { atMs, files } of abandoned) {
-    const listed = await list(site, { atMs, user: BOB });
-    for (const [path] of [...files].filter(([, { isPrivate }]) => isPrivate)) {
-      t.equal(listed.get(path)?.[1], 'denied', `${path} at ${atMs} was private`);
-    }
-  }
-
-  for (const [path, version] of deleted) {
-    const last = current.findLast(({ files }) => files.has(path));
-    const access = last === undefined ? 'either' : accessTo(site, path, version, [last]);
-    const text = await restored(site, path, { user: BOB });
-
-    const isRefused = version.isPrivate || (access === 'either' && text === null);
-    t.equal(text, isRefused ? null : version.text, `a user restores ${path}`);
+  for (const [path, seen] of deleted) {
+    t.equal(await restored(site, path, { user: BOB }), mayUserRead(site, seen) ? seen.text : null,
+      `a user restores ${path}`);
   }
 }
 
 async function checkPurge(t: Test, site: ForkedSite, paths: readonly string[]): Promise<void> {
-  const { s } = site;
-  let kept = PATHS;
+  const all = [...new Set(PATHS.flatMap((path) => site.textsOf(path)))];
+  let kept = all;
   for (const path of paths) {
-    const { isComplete } = await s.with((ctx) => purgeIn(ctx, path), site.mount.volume());
-    kept = kept.filter((each) => each !== path);
+    const { isComplete } = await site.s.with((ctx) => purgeIn(ctx, path), site.mount.volume());
+    const stored = all.filter((text) => isStored(site, text));
 
-    const remaining = site.textsOf(path).filter((text) => isStored(site, text));
-    const lost = kept.flatMap((each) => site.textsOf(each)).filter((text) => !isStored(site, text));
-    t.strictSame({ isComplete, remaining, lost }, { isComplete: true, remaining: [], lost: [] },
-      `purge ${path}`);
+    const { erased, reported } = purgeOf(site, path);
+    kept = kept.filter((text) => !erased.includes(text));
+    t.strictSame({ isComplete, stored },
+      { isComplete: !kept.some((text) => reported.includes(text)), stored: kept }, `purge ${path}`);
   }
 }
 
@@ -134,11 +88,11 @@ for (const seed of seedRange(nightly() ? 80 : 2)) {
   void t.test(`seed ${seed}: after a ${recovered}, index: ${hasIndex}`, SEEDED, async (t) => {
     const site = await ForkedSite.build(recovered, seeded(seed));
     if (hasIndex) await index(site);
-    await checkRoot(t, site, lastVersions(site, recovered));
-    await checkUser(t, site, lastVersions(site, recovered));
+    await checkRoot(t, site, lastVersions(site));
+    await checkUser(t, site, lastVersions(site));
 
     await site.discardAbandoned();
-    const deleted = lastVersions(site, recovered);
+    const deleted = lastVersions(site);
     await checkRoot(t, site, deleted);
     await checkUser(t, site, deleted);
     await checkPurge(t, site, [...deleted.keys()]);
