@@ -64,8 +64,12 @@ interface Life extends Omit<State, 'places' | 'contents'> {
 
 /** A line of an inode under one of its paths. */
 type Trace = Contents & { path: string };
-type TracedLife = Life & { traces: Trace[] };
 type LifeId = Pick<Life, 'ino' | 'chain' | 'first'>;
+
+interface TracedLife {
+  life: Life;
+  traces: Trace[];
+}
 
 interface LinkedLife extends Life {
   successors: LifeId[];
@@ -86,6 +90,13 @@ interface PartRange {
   end: number;
 }
 
+interface Resolved {
+  path: string;
+  isReachable: boolean;
+  /** The next part that changes a directory above it. */
+  until: number;
+}
+
 interface DirectoryState {
   part: number;
   place: Place;
@@ -100,16 +111,9 @@ const lifePrefix = (ino: number): string => `i${sortable(ino)}`;
 const pathsOf = (names: readonly { path: string }[]): string[] =>
   [...new Set(names.map(({ path }) => path))];
 
-function addTraces({ traces, state }: Pending, names: readonly { path: string }[]): void {
-  for (const { path } of names) {
-    const trace = { path, ...state.contents };
-    traces.set(JSON.stringify(trace), trace);
-  }
-}
-
 /** By `CHAIN INO`: the inode of the same file in the next chain that has one. */
 function nextOfSameFile(lives: readonly TracedLife[]): Map<string, LifeId> {
-  const sightings = lives.flatMap(({ chain, ino, first, last, isDeleted, traces }) =>
+  const sightings = lives.flatMap(({ life: { chain, ino, first, last, isDeleted }, traces }) =>
     traces.map((trace): Sighting => ({ ino, chain, branch: chain, from: first, end: last + 1,
       isOpenEnded: !isDeleted, ...trace })));
 
@@ -126,13 +130,13 @@ function nextOfSameFile(lives: readonly TracedLife[]): Map<string, LifeId> {
 
 /** @param lives all with one crtime and type */
 function* withSuccessors(lives: TracedLife[]): Generator<LinkedLife> {
-  lives.sort((a, b) => a.chain - b.chain || a.first - b.first);
+  lives.sort(({ life: a }, { life: b }) => a.chain - b.chain || a.first - b.first);
   const same = nextOfSameFile(lives);
-  const named = lives.flatMap(({ ino, chain, first, traces }) =>
+  const named = lives.flatMap(({ life: { ino, chain, first }, traces }) =>
     pathsOf(traces).map((path) => ({ path, id: { ino, chain, first } })));
   const byPath = groupBy(named, ({ path }) => path);
 
-  for (const { traces: _, ...life } of lives) {
+  for (const { life } of lives) {
     // From the first later chain with a match, and its own chain: a roll-forward replaces files.
     const namesakes = life.paths.flatMap((path) => {
       const ids = byPath.get(path)?.map(({ id }) => id) ?? [];
@@ -158,27 +162,40 @@ class Directories {
   }
 
   /** Leaves out the places below an unknown directory or a cycle. */
-  resolve(places: readonly Place[], part: number): { path: string; isReachable: boolean }[] {
+  resolve(places: readonly Place[], part: number): Resolved[] {
     return places.flatMap(([dir, name]) => {
       const [names, seen] = [[name], new Set<number>()];
+      let until = Infinity;
       for (let [ino, isReachable] = [dir, true]; !seen.has(ino);) {
         seen.add(ino);
-        const state = this.stateAt(ino, part);
+        const states = this.states.get(ino) ?? [];
+        const later = Math.max(1, lowerBound(states, (state) => state.part <= part));
+        const state = states[later - 1];
         if (state === undefined) break;
+
         isReachable &&= state.isOpen;
-        if (ino === ROOT_INO) return { path: names.reverse().join('/'), isReachable };
+        until = Math.min(until, states[later]?.part ?? Infinity);
+        if (ino === ROOT_INO) return { path: names.reverse().join('/'), isReachable, until };
         ino = state.place[0];
         names.push(state.place[1]);
       }
       return [];
     });
   }
+}
 
-  private stateAt(ino: number, part: number): DirectoryState | undefined {
-    const states = this.states.get(ino) ?? [];
-    const later = lowerBound(states, (state) => state.part <= part);
-    return states[Math.max(0, later - 1)];
-  }
+/** Adds the paths that the last line has had before part `end`: a moved directory carries it. */
+function addTraces({ traces, state, last }: Pending, end: number, directories: Directories): void {
+  let part = last;
+  do {
+    const names = directories.resolve(state.places, part);
+    part = Infinity;
+    for (const { path, until } of names) {
+      const trace = { path, ...state.contents };
+      traces.set(JSON.stringify(trace), trace);
+      part = Math.min(part, until);
+    }
+  } while (part < end);
 }
 
 /** @param end the part with its deletion, or Infinity */
@@ -188,14 +205,14 @@ function finish(pending: Pending, end: number, directories: Directories): Traced
   const ends = [...new Set([end - 1, end])].map((part) => directories.resolve(places, part));
   const isHidden = places.length > 0 &&
     ends.some((names) => !names.some(({ isReachable }) => isReachable));
-  addTraces(pending, ends.flat());
+  addTraces(pending, end + 1, directories);
 
   // A recovery from an earlier part brings a deleted inode back, at the path that it had then.
   const isDeleted = end !== Infinity;
   const traces = [...pending.traces.values()];
-  const paths = pathsOf(isDeleted ? traces : ends.flat());
-  return { ino, chain, first, last, crtime, isDirectory, uid, rights: isHidden ? 0 : rights,
-    isDeleted, paths, traces };
+  const paths = pathsOf(isDeleted ? [...traces, ...ends.flat()] : ends.flat());
+  return { traces, life: { ino, chain, first, last, crtime, isDirectory, uid, isDeleted, paths,
+    rights: isHidden ? 0 : rights } };
 }
 
 async function* livesIn(chain: number, lines: SpillTable, directories: Directories):
@@ -210,10 +227,10 @@ AsyncGenerator<TracedLife> {
     }
     if (state === null) continue;
 
+    if (pending !== null) addTraces(pending, part, directories);
     pending ??= { ino, chain, first: part, last: part, state, traces: new Map() };
     pending.last = part;
     pending.state = state;
-    addTraces(pending, directories.resolve(state.places, part));
   }
   if (pending !== null) yield finish(pending, Infinity, directories);
 }
@@ -316,8 +333,9 @@ export class Successors {
     for (const [chain, parts] of chains.entries()) {
       await using lines = newTable();
       const directories = await this.readChain(history, parts, lines);
-      for await (const life of livesIn(chain, lines, directories)) {
-        await lives.add(`${life.crtime} ${life.isDirectory} ${JSON.stringify(life)}`);
+      for await (const traced of livesIn(chain, lines, directories)) {
+        const { life } = traced;
+        await lives.add(`${life.crtime} ${life.isDirectory} ${JSON.stringify(traced)}`);
 
         const hasMoved = life.isDeleted && life.paths.length > 1 && chain < chains.length - 1;
         if (hasMoved) await paths.addAll(life.paths.map((path) => JSON.stringify(path)));
