@@ -131,6 +131,13 @@ export class Revocations {
       for (const lines of contents.batches()) {
         for (const text of lines) this.add(inoOfLine(text) ?? 0, decoded(text), listed.position);
       }
+      // A repeated part has protected these paths at its first position. Here it would also
+      // cover the files that took them afterwards.
+      if (listed.isRepeated === true) {
+        this.ended = this.ended.map((inode) => ({ ...inode, denied: 0 }));
+        this.moved = [];
+      }
+
       // The order of the changes within a part is unknown.
       for (const inode of this.ended) {
         this.settle(inode, listed.position);
