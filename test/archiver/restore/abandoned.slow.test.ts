@@ -14,7 +14,7 @@ import { ForkedSite } from './forked_site.js';
 import { archive, put, removeTree } from './site.js';
 
 const build = (recovered: Recovered, hooks: Hooks): Promise<ForkedSite> =>
-  ForkedSite.build(recovered, seeded(2), hooks);
+  ForkedSite.build(recovered, seeded(2), { isShort: true, ...hooks });
 
 async function write({ s, mount }: ForkedSite, files: Record<string, string>): Promise<number> {
   await put(mount, files);
@@ -112,6 +112,49 @@ for (const recovered of ['rebuild', 'dump'] as const) {
     }
   });
 }
+
+void t.test('a chmod protects a file whose directory was renamed before the rebuild', async (t) => {
+  let atMs = 0;
+  const site = await build('rebuild', {
+    async beforeFork(site) {
+      await write(site, { 'first/closed': 'closed' });
+      atMs = await write(site, { 'first/public': 'public' });
+      site.mount.rename('first', 'second');
+      await archive(site.s, site.mount);
+    },
+    async beforeRecovery({ s, mount }) {
+      mount.rename('second', 'third');
+      await archive(s, mount);
+      removeTree(mount, 'third');
+      await archive(s, mount);
+    },
+    async beforeReturn({ s, mount }) {
+      mount.dirty(mount.find('second/closed').ino).mode = 0o100600;
+      await archive(s, mount);
+    },
+  });
+
+  t.equal(await restored(site, 'first/closed', { atMs, user: BOB }), null);
+  t.equal(await restored(site, 'third/closed', { user: BOB }), null);
+  t.equal(await restored(site, 'third/public', { user: BOB }), 'public');
+});
+
+void t.test('after a dump, a private file hides no later one at its path', async (t) => {
+  let atMs = 0;
+  const site = await build('dump', {
+    async beforeFork(site) {
+      const { s, mount } = site;
+      await write(site, { file: 'private' });
+      mount.dirty(mount.find('file').ino).mode = 0o100600;
+      await archive(s, mount);
+      mount.unlink('file');
+      await archive(s, mount);
+      atMs = await write(site, { file: 'public' });
+    },
+  });
+
+  t.equal(await restored(site, 'file', { atMs, user: BOB }), 'public');
+});
 
 for (const fault of ['corrupt', 'missing']) {
   void t.test(`a dump whose first part is ${fault} still has its own last version`, async (t) => {

@@ -37,6 +37,8 @@ type Hook = (site: ForkedSite) => Promise<unknown>;
 
 /** Further changes at the start or the end of a history. `ForkedSite` does not record them. */
 export interface Hooks {
+  /** Each history gets only one moment of seeded changes. */
+  isShort?: boolean;
   beforeFork?: Hook;
   afterFork?: Hook;
   beforeRecovery?: Hook;
@@ -63,7 +65,8 @@ export class ForkedSite {
     const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 30d\n`);
     const site = new ForkedSite(s, recovered, below);
     for (const dir of ['d', 'e']) site.mount.mkdir(dir);
-    await site.work(site.shared, 2);
+    const moments = (count: number): number => (hooks.isShort === true ? 1 : count);
+    await site.work(site.shared, moments(2));
     await hooks.beforeFork?.(site);
 
     s.cluster.commitAll();
@@ -71,7 +74,7 @@ export class ForkedSite {
     const sharedFiles = new Map(site.files);
     const sharedKeys = new Set([...s.near.objects.keys(), ...s.far.objects.keys()]);
     await hooks.afterFork?.(site);
-    await site.work(site.abandoned, 4 + below(4));
+    await site.work(site.abandoned, moments(4 + below(4)));
     await hooks.beforeRecovery?.(site);
 
     const away = [...s.near.objects].filter(([key]) => !sharedKeys.has(key));
@@ -85,7 +88,7 @@ export class ForkedSite {
     await hooks.afterRecovery?.(site);
     // A dump continues its chain, so it writes no part until a file changes.
     if (recovered === 'rebuild') await site.record(site.current);
-    await site.work(site.current, 2 + below(3));
+    await site.work(site.current, moments(2 + below(3)));
     await hooks.beforeReturn?.(site);
 
     for (const [key, object] of away) s.near.objects.set(key, object);

@@ -1,13 +1,13 @@
 /** A user's requests on crafted catalogues. By default, the volume restricts nothing. */
 import type { InodeLine } from '../../../host/archiver/catalogue/line.js';
 import { Browser } from '../../../host/archiver/restore/browse.js';
-import { CurrentPermissions } from '../../../host/archiver/restore/user/current_permissions.js';
+import type { CurrentPermissions } from '../../../host/archiver/restore/user/current_permissions.js';
 import type { KnownParts } from '../../../host/archiver/restore/user/known_parts.js';
 import { ALL } from '../../../host/archiver/restore/user/rights.js';
 import { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
 import { line } from '../catalogue/crafted.js';
-import type { Options } from '../restore/archive.js';
-import { Archive, sourceOf } from '../restore/archive.js';
+import type { Archive, Options } from '../restore/archive.js';
+import { sourceOf } from '../restore/archive.js';
 import { BOB } from './in_process.js';
 
 export const PRIVATE_DIR = 0o40700;

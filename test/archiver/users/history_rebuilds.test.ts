@@ -1,6 +1,6 @@
 /** A user's permissions follow a file across `rebuild` and `adopt`, which change inode numbers. */
 import t from 'tap';
-import { CurrentPermissions } from '../../../host/archiver/restore/user/current_permissions.js';
+import type { CurrentPermissions } from '../../../host/archiver/restore/user/current_permissions.js';
 import { ALL } from '../../../host/archiver/restore/user/rights.js';
 import { DIR, deleted, line } from '../catalogue/crafted.js';
 import { Archive, archived } from '../restore/archive.js';
