@@ -19,7 +19,6 @@ import { STATE_DIR } from '../../volume/state_paths.js';
 import { decoded } from '../earlier.js';
 import { InoBitmap } from '../ino_set.js';
 import { ROOT_INO } from '../line.js';
-import { Lineage } from '../lineage.js';
 import type { PartContents } from '../part.js';
 import { decodeBase } from '../part.js';
 import type { ListedPart, ReadFailure } from '../part_store.js';
@@ -27,7 +26,7 @@ import { PartStore } from '../part_store.js';
 import { containersOf } from '../records.js';
 import { LineFile, Sorter } from '../../spill/sorter.js';
 import { componentsOf } from '../ledger_lines.js';
-import { replay } from '../replay.js';
+import { readEach } from '../replay.js';
 import { bytesOf, isUnreadable, listedTables, openTable, sharesOf } from './listing.js';
 import type { Share } from './records.js';
 import {
@@ -271,6 +270,18 @@ export class Excerpt implements AsyncDisposable {
       await Excerpt.from(store, o, [], Infinity);
   }
 
+  /** Another excerpt, with further paths. */
+  widened(more: () => AsyncIterable<Path>): Promise<Excerpt> {
+    const { whole, o } = this;
+    const paths = {
+      async *[Symbol.asyncIterator](): AsyncGenerator<Path> {
+        yield* o.paths;
+        yield* more();
+      },
+    };
+    return Excerpt.load(whole, { ...o, paths });
+  }
+
   /** Whether a part has invalid lines, which the excerpt lacks. */
   isFlawed({ id }: ListedPart): boolean {
     return this.indexed.get(id)?.flawed === true;
@@ -332,8 +343,7 @@ export class Excerpt implements AsyncDisposable {
     const { whole, o } = this;
     await using builder = new TableBuilder(o.scratch, SORT_CHARS);
     const unindexed = whole.parts.filter(({ id }) => !this.indexed.has(id));
-    const others = replay(Lineage.unordered(whole, unindexed), {
-      order: 'oldestFirst',
+    const others = readEach(whole, unindexed, {
       onUnreadable: ({ listed, failures }) => { this.failures.set(listed.id, failures); },
       progress: (done, total) => o.progress?.('reading the catalogue', done, total, 'parts'),
     });

@@ -2,23 +2,27 @@
  * Follows an archived file or directory across the events that give it another inode number, so
  * that its later permissions also protect its earlier versions.
  *
- * `rebuild` and `adopt` start a new chain, and keep the type, crtime and path of a file. Files that
- * were created together share a crtime, so a *successor* is a later inode with all three.
+ * The *successors* of an inode are the next one that is the same file (`catalogue/identity.ts`),
+ * and in doubt also the later ones that have its type, crtime and path.
  *
- *   the lines of a chain --sort by inode--> one `Life` per inode, by number and by its paths
+ *   the lines of a chain --sort by inode--> one `Life` per inode --sort by crtime--> successors
  *
  * Invariants
- *   - an inode that existed at the end of its chain and has no successor, in a later chain or in
- *     the volume, grants nothing: it may have been moved to a private directory
+ *   - an inode that existed at the end of its chain grants nothing, unless a later chain or the
+ *     volume has a successor at its path: it may have been moved to a private directory. A match
+ *     elsewhere only restricts, because an excerpt can lack the inodes that would contradict it.
  *   - a missing part ends a chain, because it may have started the next one
  *   - memory is linear in the directories of one chain; files are in scratch space
  *   - a catalogue with one chain, which describes this volume, needs no table
  */
-import { createHash } from 'node:crypto';
 import type { Peer } from '../../../env/os/agent_socket.js';
+import { groupBy } from '../../../util/async.js';
 import { BoundedCache } from '../../../util/bounded_cache.js';
 import { lowerBound } from '../../../util/lower_bound.js';
 import { decoded } from '../../catalogue/earlier.js';
+import type { Contents, Sighting } from '../../catalogue/identity.js';
+import { byCrtime, contentsOf, identify } from '../../catalogue/identity.js';
+import type { Excerpt } from '../../catalogue/index/excerpt.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
@@ -43,10 +47,11 @@ interface State {
   uid: number;
   rights: number;
   places: Place[];
+  contents: Contents;
 }
 
 /** One inode in one chain, in its last state. */
-interface Life extends Omit<State, 'places'> {
+interface Life extends Omit<State, 'places' | 'contents'> {
   ino: number;
   chain: number;
   /** The parts with its first and its last line. */
@@ -57,16 +62,39 @@ interface Life extends Omit<State, 'places'> {
   paths: string[];
 }
 
+/** A line of an inode under one of its paths. */
+type Trace = Contents & { path: string };
+type LifeId = Pick<Life, 'ino' | 'chain' | 'first'>;
+
+interface TracedLife {
+  life: Life;
+  traces: Trace[];
+}
+
+interface LinkedLife extends Life {
+  successors: LifeId[];
+  /** A later chain has a successor at one of its `paths`. */
+  isContinued: boolean;
+}
+
 /** An inode whose lines are being read. */
 interface Pending extends Pick<Life, 'ino' | 'chain' | 'first' | 'last'> {
   state: State;
-  everPaths: Set<string>;
+  /** By their JSON, because most lines repeat one. */
+  traces: Map<string, Trace>;
 }
 
 /** The parts of one chain, as indexes in `CheckedHistory.parts`. `end` is exclusive. */
 interface PartRange {
   start: number;
   end: number;
+}
+
+interface Resolved {
+  path: string;
+  isReachable: boolean;
+  /** The next part that changes a directory above it. */
+  until: number;
 }
 
 interface DirectoryState {
@@ -80,10 +108,45 @@ const isFollowed = (inode: InodeLine): boolean =>
 
 const lifePrefix = (ino: number): string => `i${sortable(ino)}`;
 
-/** The crtime comes first, so that the lookups for the files of one directory share their reads. */
-function pathPrefix({ crtime, isDirectory }: Omit<State, 'places'>, path: string): string {
-  const hash = createHash('sha256').update(`${crtime} ${isDirectory} ${path}`).digest('base64');
-  return `p${crtime.slice(0, 19)} ${hash.slice(0, 18)}`;
+const pathsOf = (names: readonly { path: string }[]): string[] =>
+  [...new Set(names.map(({ path }) => path))];
+
+/** By `CHAIN INO`: the inode of the same file in the next chain that has one. */
+function nextOfSameFile(lives: readonly TracedLife[]): Map<string, LifeId> {
+  const sightings = lives.flatMap(({ life: { chain, ino, first, last, isDeleted }, traces }) =>
+    traces.map((trace): Sighting => ({ ino, chain, branch: chain, from: first, end: last + 1,
+      isOpenEnded: !isDeleted, ...trace })));
+
+  const next = new Map<string, LifeId>();
+  for (const file of identify(sightings).files) {
+    for (const [i, { chain, ino, from }] of file.entries()) {
+      const before = file[i - 1];
+      if (before === undefined || before.chain === chain) continue;
+      next.set(`${before.chain} ${before.ino}`, { ino, chain, first: from });
+    }
+  }
+  return next;
+}
+
+/** @param lives all with one crtime and type */
+function* withSuccessors(lives: TracedLife[]): Generator<LinkedLife> {
+  lives.sort(({ life: a }, { life: b }) => a.chain - b.chain || a.first - b.first);
+  const same = nextOfSameFile(lives);
+  const named = lives.flatMap(({ life: { ino, chain, first }, traces }) =>
+    pathsOf(traces).map((path) => ({ path, id: { ino, chain, first } })));
+  const byPath = groupBy(named, ({ path }) => path);
+
+  for (const { life } of lives) {
+    // From the first later chain with a match, and its own chain: a roll-forward replaces files.
+    const namesakes = life.paths.flatMap((path) => {
+      const ids = byPath.get(path)?.map(({ id }) => id) ?? [];
+      const next = ids.find(({ chain }) => chain > life.chain)?.chain;
+      return ids.filter(({ chain, first }) =>
+        (chain === life.chain ? first > life.last : chain === next));
+    });
+    const successors = [same.get(`${life.chain} ${life.ino}`) ?? [], namesakes].flat();
+    yield { successors, isContinued: namesakes.some(({ chain }) => chain > life.chain), ...life };
+  }
 }
 
 /** The changes of the directories in one chain. */
@@ -99,28 +162,80 @@ class Directories {
   }
 
   /** Leaves out the places below an unknown directory or a cycle. */
-  resolve(places: readonly Place[], part: number): { path: string; isReachable: boolean }[] {
+  resolve(places: readonly Place[], part: number): Resolved[] {
     return places.flatMap(([dir, name]) => {
       const [names, seen] = [[name], new Set<number>()];
+      let until = Infinity;
       for (let [ino, isReachable] = [dir, true]; !seen.has(ino);) {
         seen.add(ino);
-        const state = this.stateAt(ino, part);
+        const states = this.states.get(ino) ?? [];
+        const later = Math.max(1, lowerBound(states, (state) => state.part <= part));
+        const state = states[later - 1];
         if (state === undefined) break;
+
         isReachable &&= state.isOpen;
-        if (ino === ROOT_INO) return { path: names.reverse().join('/'), isReachable };
+        until = Math.min(until, states[later]?.part ?? Infinity);
+        if (ino === ROOT_INO) return { path: names.reverse().join('/'), isReachable, until };
         ino = state.place[0];
         names.push(state.place[1]);
       }
       return [];
     });
   }
-
-  private stateAt(ino: number, part: number): DirectoryState | undefined {
-    const states = this.states.get(ino) ?? [];
-    const later = lowerBound(states, (state) => state.part <= part);
-    return states[Math.max(0, later - 1)];
-  }
 }
+
+/** Adds the paths that the last line has had before part `end`: a moved directory carries it. */
+function addTraces({ traces, state, last }: Pending, end: number, directories: Directories): void {
+  let part = last;
+  do {
+    const names = directories.resolve(state.places, part);
+    part = Infinity;
+    for (const { path, until } of names) {
+      const trace = { path, ...state.contents };
+      traces.set(JSON.stringify(trace), trace);
+      part = Math.min(part, until);
+    }
+  } while (part < end);
+}
+
+/** @param end the part with its deletion, or Infinity */
+function finish(pending: Pending, end: number, directories: Directories): TracedLife {
+  const { ino, chain, first, last, state: { crtime, isDirectory, uid, rights, places } } = pending;
+  // The order of the changes within a part is unknown.
+  const ends = [...new Set([end - 1, end])].map((part) => directories.resolve(places, part));
+  const isHidden = places.length > 0 &&
+    ends.some((names) => !names.some(({ isReachable }) => isReachable));
+  addTraces(pending, end + 1, directories);
+
+  // A recovery from an earlier part brings a deleted inode back, at the path that it had then.
+  const isDeleted = end !== Infinity;
+  const traces = [...pending.traces.values()];
+  const paths = pathsOf(isDeleted ? [...traces, ...ends.flat()] : ends.flat());
+  return { traces, life: { ino, chain, first, last, crtime, isDirectory, uid, isDeleted, paths,
+    rights: isHidden ? 0 : rights } };
+}
+
+async function* livesIn(chain: number, lines: SpillTable, directories: Directories):
+AsyncGenerator<TracedLife> {
+  let pending = null as Pending | null;
+  for await (const text of lines.drain()) {
+    const [ino, part, state] =
+      JSON.parse(text.slice(2 * SORTABLE_DIGITS)) as [number, number, State | null];
+    if (pending !== null && (pending.ino !== ino || pending.state.crtime !== state?.crtime)) {
+      yield finish(pending, pending.ino === ino ? part : Infinity, directories);
+      pending = null;
+    }
+    if (state === null) continue;
+
+    if (pending !== null) addTraces(pending, part, directories);
+    pending ??= { ino, chain, first: part, last: part, state, traces: new Map() };
+    pending.last = part;
+    pending.state = state;
+  }
+  if (pending !== null) yield finish(pending, Infinity, directories);
+}
+
+const namesOf = (path: string): Buffer[] => splitPath(Buffer.from(path, 'latin1'));
 
 export class Successors {
   /** Null if no inode can have a successor. */
@@ -134,8 +249,8 @@ export class Successors {
   constructor(private readonly user: Peer,
     private readonly current: Pick<CurrentPermissions, 'ofInode' | 'ofSuccessor' | 'ownerOf'>) {}
 
-  /** @param newTable the caller disposes of the tables */
-  async read(history: CheckedHistory, newTable: () => SpillTable): Promise<void> {
+  /** @param excerpt that of `history` @param newTable the caller disposes of the tables */
+  async read(history: CheckedHistory, excerpt: Excerpt, newTable: () => SpillTable): Promise<void> {
     const { chains, stateDir, hasRestarted } = await this.survey(history);
     // A rebuilt volume has a new state directory, also before its first part and in a drill.
     if (stateDir !== null && await this.current.ofInode(stateDir) !== null) {
@@ -143,10 +258,14 @@ export class Successors {
       this.own = { chain: chains.length - 1, from: first?.position ?? 0 };
       if (chains.length === 1 && !hasRestarted) return;
     }
-    this.table = newTable();
-    for (const [chain, parts] of chains.entries()) {
-      await using lines = newTable();
-      await this.addLives(chain, lines, await this.readChain(history, parts, lines));
+
+    // A successor can be at an earlier path, outside the excerpt, and may have been moved in turn.
+    let paths = await this.link(history, chains, newTable);
+    for (let round = 1, count = 0; round < chains.length && paths.count > count; round++) {
+      count = paths.count;
+      await using wider = await excerpt.widened(
+        () => paths.scanAs('', (line) => namesOf(JSON.parse(line) as string)));
+      paths = await this.link(history.readFrom(wider), chains, newTable);
     }
   }
 
@@ -172,14 +291,11 @@ export class Successors {
     if (this.table === null) return null;
     if (part >= (this.own?.from ?? Infinity) && this.existing.has(ino)) return null;
 
-    let life = (await this.livesOf(ino))
+    let last = (await this.livesOf(ino))
       .findLast((each) => each.crtime === String(crtime) && each.first <= part);
-    let last: Life | undefined;
-    while (life !== undefined) {
-      last = life;
-      life = (await this.successorsOf(life)).at(-1);
-    }
     if (last === undefined) return null;
+
+    while (last.successors.length > 0) last = await this.lifeOf(last.successors.at(-1) as LifeId);
     if (last.chain !== this.own?.chain) return last.uid;
     return await this.current.ownerOf({ ino: last.ino, crtime }) ?? last.uid;
   }
@@ -209,6 +325,34 @@ export class Successors {
     return { chains, stateDir, hasRestarted };
   }
 
+  /** Fills the table. @returns the paths of the moved and deleted inodes of earlier chains */
+  private async link(history: CheckedHistory, chains: readonly PartRange[],
+    newTable: () => SpillTable): Promise<SpillTable> {
+    const paths = newTable();
+    await using lives = newTable();
+    for (const [chain, parts] of chains.entries()) {
+      await using lines = newTable();
+      const directories = await this.readChain(history, parts, lines);
+      for await (const traced of livesIn(chain, lines, directories)) {
+        const { life } = traced;
+        await lives.add(`${life.crtime} ${life.isDirectory} ${JSON.stringify(traced)}`);
+
+        const hasMoved = life.isDeleted && life.paths.length > 1 && chain < chains.length - 1;
+        if (hasMoved) await paths.addAll(life.paths.map((path) => JSON.stringify(path)));
+      }
+    }
+
+    await this.table?.[Symbol.asyncDispose]();
+    this.table = newTable();
+    for await (const [group] of byCrtime<TracedLife>(lives)) {
+      for (const life of withSuccessors(group)) {
+        if (!life.isDeleted && life.chain === this.own?.chain) this.existing.add(life.ino);
+        await this.table.add(lifePrefix(life.ino) + sortable(life.first) + JSON.stringify(life));
+      }
+    }
+    return paths;
+  }
+
   private async readChain(history: CheckedHistory, parts: PartRange, lines: SpillTable):
   Promise<Directories> {
     const directories = new Directories();
@@ -219,7 +363,8 @@ export class Successors {
           if (inode !== null && !isFollowed(inode)) continue;
           const state: State | null = inode && { crtime: String(inode.crtime), uid: inode.uid,
             isDirectory: typeOf(inode) === 'directory', rights: rightsTo(this.user, inode),
-            places: inode.links.map(({ dir, name }) => [dir, name.toString('latin1')]) };
+            places: inode.links.map(({ dir, name }) => [dir, name.toString('latin1')]),
+            contents: contentsOf(inode) };
           if (state?.isDirectory === true) directories.add(ino, state, listed.position);
           await lines.add(
             sortable(ino) + sortable(lines.count) + JSON.stringify([ino, listed.position, state]));
@@ -229,92 +374,37 @@ export class Successors {
     return directories;
   }
 
-  private async addLives(chain: number, lines: SpillTable, directories: Directories):
-  Promise<void> {
-    let pending = null as Pending | null;
-    for await (const text of lines.drain()) {
-      const [ino, part, state] =
-        JSON.parse(text.slice(2 * SORTABLE_DIGITS)) as [number, number, State | null];
-      if (pending !== null && (pending.ino !== ino || pending.state.crtime !== state?.crtime)) {
-        await this.addLife(pending, pending.ino === ino ? part : Infinity, directories);
-        pending = null;
-      }
-      if (state === null) continue;
-      pending ??= { ino, chain, first: part, last: part, state, everPaths: new Set() };
-      [pending.last, pending.state] = [part, state];
-      for (const { path } of directories.resolve(state.places, part)) pending.everPaths.add(path);
-    }
-    if (pending !== null) await this.addLife(pending, Infinity, directories);
-  }
-
-  /** @param end the part with its deletion, or Infinity */
-  private async addLife({ state: { places, ...state }, everPaths, ...rest }: Pending, end: number,
-    directories: Directories): Promise<void> {
-    const table = this.table as SpillTable;
-    // The order of the changes within a part is unknown.
-    const ends = [...new Set([end - 1, end])].map((part) => directories.resolve(places, part));
-    const isHidden = places.length > 0 &&
-      ends.some((names) => !names.some(({ isReachable }) => isReachable));
-
-    // A recovery from an earlier part brings a deleted inode back, at the path that it had then.
-    const isDeleted = end !== Infinity;
-    const lastPaths = ends.flat().map(({ path }) => path);
-    const paths = [...new Set(isDeleted ? [...everPaths, ...lastPaths] : lastPaths)];
-
-    const life: Life = { ...rest, ...state, rights: isHidden ? 0 : state.rights, isDeleted, paths };
-    const { ino, chain, first } = life;
-    if (!life.isDeleted && chain === this.own?.chain) this.existing.add(ino);
-    await table.add(lifePrefix(ino) + sortable(first) + JSON.stringify(life));
-    for (const path of new Set([...everPaths, ...life.paths])) {
-      await table.add([pathPrefix(life, path), sortable(chain), sortable(first), ino].join(' '));
-    }
-  }
-
-  private async livesOf(ino: number): Promise<Life[]> {
-    const lives: Life[] = [];
+  private async livesOf(ino: number): Promise<LinkedLife[]> {
+    const lives: LinkedLife[] = [];
     for await (const text of this.table?.scan(lifePrefix(ino)) ?? []) {
-      lives.push(JSON.parse(text.slice(SORTABLE_DIGITS)) as Life);
+      lives.push(JSON.parse(text.slice(SORTABLE_DIGITS)) as LinkedLife);
     }
     return lives;
   }
 
-  /** From the first later chain with a match, and its own chain: a roll-forward replaces files. */
-  private async successorsOf(life: Life): Promise<Life[]> {
-    const found = new Map<string, Life>();
-    for (const path of life.paths) {
-      let lastChain = Infinity;
-      for await (const text of this.table?.scan(pathPrefix(life, path)) ?? []) {
-        const [, chainText = '', firstText = '', ino] = text.split(' ');
-        const [chain, first] = [parseInt(chainText, 16), parseInt(firstText, 16)];
-        if (chain > lastChain) break;
-        if (chain < life.chain || (chain === life.chain && first <= life.last)) continue;
-        if (chain > life.chain) lastChain = chain;
-        if (found.has(text)) continue;
-        const lives = await this.livesOf(Number(ino));
-        found.set(text, lives.find((each) => each.chain === chain && each.first === first) as Life);
-      }
-    }
-    return [...found.values()];
+  private async lifeOf({ ino, chain, first }: LifeId): Promise<LinkedLife> {
+    const lives = await this.livesOf(ino);
+    return lives.find((each) => each.chain === chain && each.first === first) as LinkedLife;
   }
 
   /** From its last state, its successors and the volume. */
-  private async rightsOf(life: Life): Promise<number> {
-    const successors = await this.successorsOf(life);
+  private async rightsOf(life: LinkedLife): Promise<number> {
     let { rights } = life;
-    for (const next of successors) {
-      const key = `${next.chain}/${next.ino}/${next.first}`;
-      rights &= await this.verdicts.getOrCompute(key, () => this.rightsOf(next));
+    for (const next of life.successors) {
+      rights &= await this.verdicts.getOrCompute(`${next.chain}/${next.ino}/${next.first}`,
+        async () => await this.rightsOf(await this.lifeOf(next)));
     }
-    if (life.isDeleted || successors.some(({ chain }) => chain > life.chain)) return rights;
+    const isOwn = life.chain === this.own?.chain;
+    if (life.isContinued || (isOwn && life.isDeleted)) return rights;
+
     const crtime = BigInt(life.crtime);
-    if (life.chain === this.own?.chain) {
-      return rights & (await this.current.ofInode({ ino: life.ino, crtime }) ?? ALL);
-    }
+    if (isOwn) return rights & (await this.current.ofInode({ ino: life.ino, crtime }) ?? ALL);
+
     // The volume has no part yet, or the path is outside the excerpt.
     for (const path of life.paths) {
-      const live = await this.current.ofSuccessor(crtime, splitPath(Buffer.from(path, 'latin1')));
+      const live = await this.current.ofSuccessor(crtime, namesOf(path));
       if (live !== null) return rights & live;
     }
-    return 0;
+    return life.isDeleted ? rights : 0;
   }
 }
