@@ -10,7 +10,7 @@ import { shardIndexOfCommit } from './runner/rotation.js';
 
 const DIRECTORIES = ['test', 'bench'];
 /** Several times as many as one submission has. Only first parents count. */
-const RECENT_COMMITS = 50;
+const RECENT_COMMITS = 100;
 const SHARDS = 8;
 
 const recent = pathsChangedIn(RECENT_COMMITS);

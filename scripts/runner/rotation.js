@@ -9,7 +9,7 @@ import { currentCommit } from './checkout.js';
 import { shardOf, totalCpuS } from './cost_table.js';
 
 /** The most that a shard costs on average. */
-const SHARD_CPU_S = 200;
+const SHARD_CPU_S = 150;
 const HASH_DIGITS = 12;
 
 function commitHash() {

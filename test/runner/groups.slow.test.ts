@@ -23,7 +23,7 @@ function withRotation(t: Test): Checkout {
   const checkout = new Checkout(t, {});
   for (const name of [...ROTATING, 'mounted/guard']) checkout.writeTest(name, 't.pass();');
   checkout.write('test/rotating-files.txt', `# comment\n${ROTATING.join('\n')}\n`);
-  checkout.write('test/costs.tsv', ROTATING.map((name) => `${name}\t1\t190\n`).join(''));
+  checkout.write('test/costs.tsv', ROTATING.map((name) => `${name}\t1\t140\n`).join(''));
   return checkout;
 }
 
@@ -106,7 +106,7 @@ t.test('lint omits only older tests', { skip }, async (t) => {
   t.strictSame(await linted(older), older, 'nothing in a short history');
 
   for (const path of others.filter((name) => name.includes('recent'))) checkout.write(path, '1');
-  for (let i = 0; i < 50; i++) checkout.commit();
+  for (let i = 0; i < 100; i++) checkout.commit();
   t.strictSame(await linted(others), others);
   t.equal((await linted(older)).length, older.length / 8);
 });
