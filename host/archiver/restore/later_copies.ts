@@ -126,13 +126,18 @@ export class LaterCopies {
   /** The copies of a version that had none in the part at `position`, oldest first. */
   async firstCopies(inode: InodeLine, position: number): Promise<LaterCopy[]> {
     const { offset, abandonedFrom } = this.overlapAt(position);
+    let found: Entry | undefined;
     for await (const entry of this.entries(inodeKey(inode, inode.dataSeq))) {
-      const isAbandoned = abandonedFrom <= entry.part && entry.part < offset;
-      if (entry.part < position && !isAbandoned) continue;
       if (!hasContentsOf(inode, position, entry)) continue;
-      return [entry, ...await this.recopies(inode, entry.record)];
+
+      // The volume's own copy is more certain than that of an abandoned timeline.
+      if (entry.part >= position) {
+        found = entry;
+        break;
+      }
+      if (abandonedFrom <= entry.part && entry.part < offset) found ??= entry;
     }
-    return [];
+    return found === undefined ? [] : [found, ...await this.recopies(inode, found.record)];
   }
 
   /** The further copies of the bytes of a record, oldest first. */

@@ -7,7 +7,7 @@ import { parsePartKey, timelineOf } from '../../../host/archiver/catalogue/part.
 import { publish } from '../../../host/archiver/recovery/open_tips.js';
 import { seeded } from '../../lib/core.js';
 import { purgeIn } from '../purge_scene.js';
-import { BOB } from '../users/in_process.js';
+import { ALICE, BOB } from '../users/in_process.js';
 import { isStored, restored } from './forked_readers.js';
 import type { Hooks, Recovered } from './forked_site.js';
 import { ForkedSite } from './forked_site.js';
@@ -154,6 +154,100 @@ void t.test('after a dump, a private file hides no later one at its path', async
   });
 
   t.equal(await restored(site, 'file', { atMs, user: BOB }), 'public');
+});
+
+void t.test('after a dump, a private file still hides an earlier one at its path', async (t) => {
+  const site = await build('dump', {
+    async beforeFork(site) {
+      const { s, mount } = site;
+      await write(site, { 'dir/file': 'was public' });
+      mount.unlink('dir/file');
+      await put(mount, { 'dir/file': 'private' });
+      mount.dirty(mount.find('dir/file').ino).mode = 0o100600;
+      await archive(s, mount);
+      mount.unlink('dir/file');
+      await archive(s, mount);
+
+      // A restore of this file falls back to the last archived one of its path.
+      await put(mount, { 'dir/file': 'uncopied' });
+      await s.with(publish, mount.volume());
+      mount.unlink('dir/file');
+      await archive(s, mount);
+    },
+  });
+
+  t.not(await restored(site, 'dir/file', { user: BOB }).catch(() => null), 'was public');
+  t.equal(await restored(site, 'dir/file', {}), 'private');
+});
+
+for (const recovered of ['rebuild', 'dump'] as const) {
+  void t.test(`a ${recovered} does not undo a chown for the abandoned version`, async (t) => {
+    let atMs = 0;
+    const site = await build(recovered, {
+      async beforeFork({ s, mount }) {
+        await put(mount, { file: 'shared' });
+        Object.assign(mount.dirty(mount.find('file').ino), { uid: BOB.uid, mode: 0o100600 });
+        await archive(s, mount);
+      },
+      async beforeRecovery(site) {
+        const { s, mount } = site;
+        atMs = await write(site, { file: 'abandoned' });
+        mount.rename('file', 'given');
+        mount.dirty(mount.find('given').ino).uid = ALICE.uid;
+        await archive(s, mount);
+      },
+    });
+
+    t.equal(await restored(site, 'file', { atMs }), 'abandoned');
+    t.equal(await restored(site, 'file', { atMs, user: BOB }), null);
+  });
+}
+
+void t.test('a move hides a file that only the abandoned history has deleted', async (t) => {
+  let atMs = 0;
+  const site = await build('rebuild', {
+    async beforeFork(site) {
+      const { s, mount } = site;
+      mount.mkdir('private');
+      mount.dirty(mount.find('private').ino).mode = 0o40700;
+      for (const name of ['hidden', 'public', 'gone']) {
+        await s.clock.advance(5);
+        atMs = await write(site, { [name]: name });
+      }
+      mount.unlink('gone');
+      await archive(s, mount);
+    },
+    async beforeRecovery({ s, mount }) {
+      for (const name of ['hidden', 'public']) mount.unlink(name);
+      await archive(s, mount);
+    },
+    async afterRecovery({ mount }) {
+      mount.rename('hidden', 'private/hidden');
+    },
+  });
+
+  t.equal(await restored(site, 'hidden', { atMs, user: BOB }), null);
+  t.equal(await restored(site, 'public', { atMs, user: BOB }), 'public');
+  t.equal(await restored(site, 'gone', { atMs, user: BOB }), 'gone');
+});
+
+void t.test('a purge keeps an abandoned version that has a hard link of its own', async (t) => {
+  const site = await build('dump', {
+    beforeFork: (site) => write(site, { old: '<shared>' }),
+    async beforeRecovery(site) {
+      site.mount.link('old', 'kept');
+      await write(site, { old: '<abandoned>' });
+    },
+    async beforeReturn({ s, mount }) {
+      mount.rename('old', 'new');
+      await archive(s, mount);
+    },
+  });
+  await site.discardAbandoned();
+  site.mount.unlink('new');
+
+  const { isComplete } = await site.s.with((ctx) => purgeIn(ctx, 'new'), site.mount.volume());
+  t.strictSame([isComplete, isStored(site, '<abandoned>')], [false, true]);
 });
 
 for (const fault of ['corrupt', 'missing']) {

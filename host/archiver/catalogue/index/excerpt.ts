@@ -57,6 +57,8 @@ export interface ExcerptOptions {
   paths: Iterable<Path> | AsyncIterable<Path>;
   /** Include everything below the paths. */
   withTrees: boolean;
+  /** Further paths, always without their trees. */
+  singlePaths?: () => AsyncIterable<Path>;
   /**
    * Include the directories that were ever above an inode, also outside the paths, and the state
    * directory, which identifies the volume.
@@ -91,6 +93,15 @@ function treeOf(paths: readonly Path[], withTrees: boolean): Node {
     node.hasTree = withTrees;
   }
   return root;
+}
+
+function covers(root: Node, path: Path): boolean {
+  let node: Node | undefined = root;
+  for (const name of path) {
+    if (node === undefined || node.hasTree) break;
+    node = node.children.get(name.toString('latin1'));
+  }
+  return node !== undefined;
 }
 
 function prefixesOf(dir: number, nodes: readonly Node[]): string[] {
@@ -270,16 +281,18 @@ export class Excerpt implements AsyncDisposable {
       await Excerpt.from(store, o, [], Infinity);
   }
 
-  /** Another excerpt, with further paths. */
-  widened(more: () => AsyncIterable<Path>): Promise<Excerpt> {
+  /** Another excerpt with further paths, but not their trees. Null if this one has them all. */
+  async widened(more: () => AsyncIterable<Path>): Promise<Excerpt | null> {
     const { whole, o } = this;
-    const paths = {
-      async *[Symbol.asyncIterator](): AsyncGenerator<Path> {
-        yield* o.paths;
-        yield* more();
-      },
-    };
-    return Excerpt.load(whole, { ...o, paths });
+    const own: Path[] = [];
+    for await (const path of o.paths) own.push(path);
+    const root = treeOf(own, o.withTrees && o.depth === undefined);
+
+    for await (const path of more()) {
+      if (covers(root, path)) continue;
+      return await Excerpt.load(whole, { ...o, singlePaths: more });
+    }
+    return null;
   }
 
   /** Whether a part has invalid lines, which the excerpt lacks. */
@@ -319,6 +332,9 @@ export class Excerpt implements AsyncDisposable {
       const search = new Search([...shares, await excerpt.indexOthers(writer)], linesMax);
       for await (const paths of inBatches(o.paths, BATCH_KEYS)) {
         await search.follow(treeOf(paths, o.withTrees));
+      }
+      for await (const paths of inBatches(o.singlePaths?.() ?? [], BATCH_KEYS)) {
+        await search.follow(treeOf(paths, false));
       }
       await search.expand(o.depth ?? Infinity);
       await search.readLines(byPart, o.withAncestors);

@@ -14,6 +14,7 @@ import { decoded } from '../../catalogue/earlier.js';
 import { InoBitmap } from '../../catalogue/ino_set.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, inoOfLine } from '../../catalogue/line.js';
+import { offsetOf } from '../../catalogue/positions.js';
 import { typeOf } from '../../volume/file_type.js';
 import type { CheckedHistory } from './checked_history.js';
 import { ALL, READ, SEARCH, rightsTo } from './rights.js';
@@ -81,8 +82,10 @@ export class NameFilter {
 export class Revocations {
   /** Inodes that had no name which the user could reach. */
   private readonly hidden = new Set<string>();
-  /** By `pathKey`: that right is denied in the parts before this one. */
-  private readonly deniedBefore = new Map<string, number>();
+  /** By a first position and `pathKey`: that right is denied from there until before this part. */
+  private readonly deniedBefore = new Map<number, Map<string, number>>();
+  /** The first position that a denial now applies to. */
+  private from = 0;
 
   /** The directories that were ever in a directory. */
   private readonly children = new Map<number, Set<number>>();
@@ -131,12 +134,10 @@ export class Revocations {
       for (const lines of contents.batches()) {
         for (const text of lines) this.add(inoOfLine(text) ?? 0, decoded(text), listed.position);
       }
-      // A repeated part has protected these paths at its first position. Here it would also
-      // cover the files that took them afterwards.
-      if (listed.isRepeated === true) {
-        this.ended = this.ended.map((inode) => ({ ...inode, denied: 0 }));
-        this.moved = [];
-      }
+
+      // A repeated part has protected these paths at its first position. From here it must not
+      // reach the earlier timeline, in which other files took them afterwards.
+      this.from = listed.isRepeated === true ? offsetOf(listed) : 0;
 
       // The order of the changes within a part is unknown.
       for (const inode of this.ended) {
@@ -145,6 +146,7 @@ export class Revocations {
       }
       this.ended = [];
       this.settleCarried(listed.position);
+      this.from = 0;
     }
     this.endChain();
   }
@@ -154,8 +156,12 @@ export class Revocations {
     if (this.hidden.has(inodeKey(inode))) return 0;
     if (this.deniedBefore.size === 0) return ALL;
     const names = path.map((name) => name.toString('latin1'));
-    const ifGranted = (right: number): number =>
-      (part < (this.deniedBefore.get(pathKey(inode, right, names)) ?? 0) ? 0 : right);
+    const ifGranted = (right: number): number => {
+      const key = pathKey(inode, right, names);
+      const isDenied = [...this.deniedBefore]
+        .some(([from, before]) => from <= part && part < (before.get(key) ?? 0));
+      return isDenied ? 0 : right;
+    };
     return ifGranted(READ) | ifGranted(SEARCH);
   }
 
@@ -246,7 +252,8 @@ export class Revocations {
       const part = above.reduce((last, { movedIn }) => Math.max(last, movedIn), inode.part);
       for (const right of [READ, SEARCH].filter((each) => (inode.denied & each) !== 0)) {
         const key = pathKey(inode, right, names);
-        this.deniedBefore.set(key, Math.max(part, this.deniedBefore.get(key) ?? 0));
+        const denied = this.deniedBefore.get(this.from) ?? new Map<string, number>();
+        this.deniedBefore.set(this.from, denied.set(key, Math.max(part, denied.get(key) ?? 0)));
       }
     }
     if (isHidden) this.hidden.add(inodeKey(inode));

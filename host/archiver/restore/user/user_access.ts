@@ -25,6 +25,7 @@ import type { Lineage } from '../../catalogue/lineage.js';
 import type { ListedPart, PartStore } from '../../catalogue/part_store.js';
 import type { RemovedTree } from '../../catalogue/removal.js';
 import type { Entry, Namespace, SnapshotView } from '../../catalogue/snapshot.js';
+import type { Tips } from '../../catalogue/tips.js';
 import type { SpillTable } from '../../spill/spill_table.js';
 import { CONFLICT, parseRecordName } from '../../state/record.js';
 import { typeOf } from '../../volume/file_type.js';
@@ -49,6 +50,7 @@ const toRestore = (inode: InodeLine): Permission =>
 
 interface ReadOptions {
   history: Lineage;
+  tips: Tips;
   warn: (message: string) => void;
   warnAnyUser: (message: string) => void;
   newTable(): SpillTable;
@@ -80,7 +82,7 @@ export class UserAccess implements Access {
     }
 
     await this.history.read(checked);
-    await this.successors.read(checked, excerpt, () => o.newTable());
+    await this.successors.read(checked, excerpt, o.tips, () => o.newTable());
   }
 
   async allows(permission: Permission, inode: InodeLine, path: readonly Buffer[], part: number):
