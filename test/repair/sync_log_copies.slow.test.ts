@@ -11,6 +11,7 @@ import { ReplayedView } from '../../host/server/sync_log_view.js';
 import { changeSyncLog } from '../../host/tools/change_format_version.js';
 import { changeQuorumConfig } from '../../host/tools/change_quorum_config.js';
 import { checkVolume } from '../../host/tools/check.js';
+import { WrongDeviceError } from '../../host/tools/repair/wrong_device.js';
 import { dumpTo, loadFrom } from '../lib/dumps.js';
 import { SimDevice } from '../lib/sim_device.js';
 import { SIM_CHECK, SimMount, simVolume } from '../lib/simmount.js';
@@ -221,7 +222,11 @@ t.test('recover does not overwrite an outdated device with a corrupt super block
   t.match(error, { message: /newer metadata/ });
 
   const examined = (path: string, valid: unknown) => ({ path, sb: valid }) as Examined;
-  t.notOk(showsAbsence(examined(snapshot.meta.path, null), examined('data', sb), error));
+  const isLost = (e: unknown): boolean =>
+    showsAbsence(examined(snapshot.meta.path, null), examined('data', sb), e);
+  t.notOk(isLost(error));
+  t.notOk(isLost(new WrongDeviceError(snapshot.meta, 'doubtful_data', '')), 'nor for another id');
+  t.ok(isLost(new WrongDeviceError(snapshot.meta, 'no_metadata', '')));
 });
 
 t.test('by default, a read-only mount does not write to the data device', async (t) => {

@@ -115,9 +115,9 @@ function splitOffAbandoned(file: File, inode: File, hasSameNumber: boolean): Fil
   if (file.slice(shared + 1).every(({ segments }) => segments.length === 0)) return [];
 
   const names = new Set(inode.map(({ path }) => path));
-  const isShared = lastNamesOf(file).map(({ path }) => names.has(path));
-  if (shared < 0) return isShared.includes(true) ? [] : file.splice(0);
-  if (hasSameNumber && !isShared.includes(false)) return [];
+  const hasSameNames = lastNamesOf(file).every(({ path }) => names.has(path));
+  if (shared < 0) return hasSameNames ? [] : file.splice(0);
+  if (hasSameNames && hasSameNumber) return [];
   return file.splice(shared + 1).map((each) => ({ ...each, isSplitOff: true }));
 }
 

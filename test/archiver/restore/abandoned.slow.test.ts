@@ -7,16 +7,19 @@ import { parsePartKey, timelineOf } from '../../../host/archiver/catalogue/part.
 import { publish } from '../../../host/archiver/recovery/open_tips.js';
 import { seeded } from '../../lib/core.js';
 import { purgeIn } from '../purge_scene.js';
+import { ON_DEMAND, Scene, TWO } from '../scene.js';
+import type { SimMount } from '../sim_cluster.js';
 import { ALICE, BOB } from '../users/in_process.js';
 import { isStored, restored } from './forked_readers.js';
 import type { Hooks, Recovered } from './forked_site.js';
 import { ForkedSite } from './forked_site.js';
-import { archive, put, removeTree } from './site.js';
+import { archive, put, rebuildIn, removeTree, takeover } from './site.js';
 
 const build = (recovered: Recovered, hooks: Hooks): Promise<ForkedSite> =>
   ForkedSite.build(recovered, seeded(2), { isShort: true, ...hooks });
 
-async function write({ s, mount }: ForkedSite, files: Record<string, string>): Promise<number> {
+async function write({ s, mount }: Pick<ForkedSite, 's' | 'mount'>, files: Record<string, string>):
+Promise<number> {
   await put(mount, files);
   return await archive(s, mount);
 }
@@ -176,12 +179,14 @@ void t.test('after a dump, a private file still hides an earlier one at its path
     },
   });
 
-  t.not(await restored(site, 'dir/file', { user: BOB }).catch(() => null), 'was public');
+  await t.rejects(restored(site, 'dir/file', { user: BOB }), /to\/file not found/, 'gets no file');
   t.equal(await restored(site, 'dir/file', {}), 'private');
 });
 
-for (const recovered of ['rebuild', 'dump'] as const) {
-  void t.test(`a ${recovered} does not undo a chown for the abandoned version`, async (t) => {
+const CHOWNS = [['rebuild', 'given'], ['dump', 'given'], ['dump', 'file']] as const;
+
+for (const [recovered, name] of CHOWNS) {
+  void t.test(`a ${recovered} does not undo the chown of the abandoned '${name}'`, async (t) => {
     let atMs = 0;
     const site = await build(recovered, {
       async beforeFork({ s, mount }) {
@@ -192,8 +197,8 @@ for (const recovered of ['rebuild', 'dump'] as const) {
       async beforeRecovery(site) {
         const { s, mount } = site;
         atMs = await write(site, { file: 'abandoned' });
-        mount.rename('file', 'given');
-        mount.dirty(mount.find('given').ino).uid = ALICE.uid;
+        if (name !== 'file') mount.rename('file', name);
+        mount.dirty(mount.find(name).ino).uid = ALICE.uid;
         await archive(s, mount);
       },
     });
@@ -231,23 +236,78 @@ void t.test('a move hides a file that only the abandoned history has deleted', a
   t.equal(await restored(site, 'gone', { atMs, user: BOB }), 'gone');
 });
 
-void t.test('a purge keeps an abandoned version that has a hard link of its own', async (t) => {
+void t.test('also if a whole timeline was abandoned', async (t) => {
+  const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 30d\n`);
+  const rebuilt = async (options = {}): Promise<SimMount> => {
+    const { mount } = await rebuildIn(s, options);
+    await takeover(s, mount.volume(), true);
+    return mount;
+  };
+  await write({ s, mount: s.mount }, { hidden: 'hidden' });
+  const atMs = await write({ s, mount: s.mount }, { public: 'public' });
+
+  const abandoned = await rebuilt();
+  await archive(s, abandoned);
+  for (const name of ['hidden', 'public']) abandoned.unlink(name);
+  await archive(s, abandoned);
+
+  const mount = await rebuilt({ atMs });
+  mount.mkdir('private');
+  mount.dirty(mount.find('private').ino).mode = 0o40700;
+  mount.rename('hidden', 'private/hidden');
+  await archive(s, mount);
+
+  t.equal(await restored({ s, mount }, 'hidden', { atMs, user: BOB }), null);
+  t.equal(await restored({ s, mount }, 'public', { atMs, user: BOB }), 'public');
+});
+
+for (const isShared of [true, false]) {
+  const what = isShared ? 'an archived version' : 'no copy';
+
+  void t.test(`a purge keeps an abandoned hard link; the dump has ${what}`, async (t) => {
+    const site = await build('dump', {
+      beforeFork: (site) => (isShared ? write(site, { old: '1' }) : put(site.mount, { old: '1' })),
+      async beforeRecovery(site) {
+        site.mount.link('old', 'kept');
+        await write(site, { old: '<abandoned>' });
+      },
+      async beforeReturn(site) {
+        if (!isShared) await write(site, { old: '<current>' });
+        site.mount.rename('old', 'new');
+        await archive(site.s, site.mount);
+      },
+    });
+    await site.discardAbandoned();
+    site.mount.unlink('new');
+
+    const { isComplete } = await site.s.with((ctx) => purgeIn(ctx, 'new'), site.mount.volume());
+    t.strictSame([isComplete, isStored(site, '<abandoned>')], [false, true]);
+  });
+}
+
+void t.test("the volume's own copy precedes an abandoned one with equal numbers", async (t) => {
+  const mtimeNs = 1_600_000_000_000_000_000n;
+  let dataSeq = 0n;
+  let atMs = 0;
   const site = await build('dump', {
-    beforeFork: (site) => write(site, { old: '<shared>' }),
-    async beforeRecovery(site) {
-      site.mount.link('old', 'kept');
-      await write(site, { old: '<abandoned>' });
+    beforeFork: (site) => write(site, { file: 'shared' }),
+    async afterFork({ s, mount }) {
+      await put(mount, { file: 'abandoned' });
+      ({ dataSeq } = Object.assign(mount.dirty(mount.find('file').ino), { mtimeNs }));
+      await archive(s, mount);
     },
-    async beforeReturn({ s, mount }) {
-      mount.rename('old', 'new');
+    async afterRecovery({ s, mount }) {
+      await put(mount, { file: 'current!!' });
+      Object.assign(mount.dirty(mount.find('file').ino), { mtimeNs, dataSeq });
+      await s.clock.advance(1000);
+      await s.with(publish, mount.volume());
+      await s.clock.advance(500);
+      atMs = Number(s.cluster.nowNs() / 1_000_000n);
       await archive(s, mount);
     },
   });
-  await site.discardAbandoned();
-  site.mount.unlink('new');
 
-  const { isComplete } = await site.s.with((ctx) => purgeIn(ctx, 'new'), site.mount.volume());
-  t.strictSame([isComplete, isStored(site, '<abandoned>')], [false, true]);
+  t.equal(await restored(site, 'file', { atMs }), 'current!!');
 });
 
 for (const fault of ['corrupt', 'missing']) {

@@ -25,7 +25,9 @@ interface Request {
 
 type Mount = NonNullable<RestoreOptions['mount']>;
 
-export function read<T>({ s, mount }: ForkedSite, request: Request,
+type Mounted = Pick<ForkedSite, 's' | 'mount'>;
+
+export function read<T>({ s, mount }: Mounted, request: Request,
   run: (recovery: Recovery, mount: Mount) => Promise<T>): Promise<T> {
   const { atMs, user, allowGaps = false, err = () => undefined } = request;
   const volume = mount.volume();
@@ -53,7 +55,7 @@ export function list(site: ForkedSite, request: Request): Promise<Map<string, [n
 }
 
 /** Restores to another file system. @returns the text, or null if the path is refused */
-export function restored(site: ForkedSite, path: string, request: Request):
+export function restored(site: Mounted, path: string, request: Request):
 Promise<string | null> {
   const destination = new SimCluster(site.s.clock, 3n).mount();
   destination.mkdir('to');

@@ -1,8 +1,9 @@
 /**
  * Finds the successors of each `Life` (`successors.ts`) among those with its type and crtime.
  *
- * Invariant: memory is bounded, although a migrated tree can have one crtime for all its files.
- * The lives of such a large group are compared only with those of the same path.
+ * Invariant: memory does not grow with the files of a migrated tree, which can all have one crtime.
+ * The lives of such a large group are compared only with those of the same path, and only those
+ * are in memory together.
  */
 import { hash } from 'node:crypto';
 import { groupBy } from '../../../util/async.js';
@@ -67,16 +68,20 @@ function* withSuccessors(lives: TracedLife[], isWholeGroup: boolean): Generator<
   }
 }
 
-/** Adds the life once for each of its paths, with only the traces of that path. */
+/** Adds the life once for each of its paths, with only that path. */
 async function addByPath(byPath: SpillTable, line: string): Promise<void> {
   const start = line.indexOf('{');
   const { life, traces } = JSON.parse(line.slice(start)) as TracedLife;
-  const paths = new Set([...pathsOf(traces), ...life.paths]);
+  const tracesByPath = groupBy(traces, ({ path }) => path);
+  const lastPaths = new Set(life.paths);
+  const paths = new Set([...tracesByPath.keys(), ...lastPaths]);
 
   for (const path of paths.size === 0 ? [`/${life.ino}`] : paths) {
-    const own = traces.filter((trace) => trace.path === path).slice(0, 1);
-    const key = hash('sha256', line.slice(0, start) + path);
-    await byPath.add(`${key} ${JSON.stringify({ life, traces: own })}`);
+    const own: TracedLife = {
+      life: { ...life, paths: lastPaths.has(path) ? [path] : [] },
+      traces: tracesByPath.get(path)?.slice(0, 1) ?? [],
+    };
+    await byPath.add(`${hash('sha256', line.slice(0, start) + path)} ${JSON.stringify(own)}`);
   }
 }
 
@@ -108,7 +113,7 @@ AsyncGenerator<TracedLife[]> {
 }
 
 /**
- * A life of a large group comes once for each of its paths, with the namesakes of that path.
+ * A life of a large group comes once for each of its paths, with that path and its namesakes.
  * @param lives has a `groupLine` for each
  */
 export async function* linkLives(lives: SpillTable, newTable: () => SpillTable,

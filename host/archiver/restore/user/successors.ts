@@ -64,9 +64,12 @@ async function abandonedParts(parts: readonly ListedPart[], tips: Tips): Promise
   for (const [i, [first]] of timelines.entries()) {
     if (i === 0 || first === undefined) continue;
 
+    // A timeline of an earlier release has no origin.
     const { from } = await tips.originOf(first.id);
+    if (Object.keys(from).length === 0) continue;
+
     for (const { id, number, position } of timelines.slice(0, i).flat()) {
-      if (number > (from[timelineOf(id)] ?? Infinity)) abandoned.add(position);
+      if (number > (from[timelineOf(id)] ?? 0)) abandoned.add(position);
     }
   }
   return abandoned;
@@ -139,9 +142,11 @@ export class Successors {
     if (last === undefined) return null;
 
     for (;;) {
-      // A match at another path can take a file from the user, but does not give one back.
-      const next: LifeId | null =
-        last.namesakes.at(-1) ?? (last.uid === this.user.uid ? last.same : null);
+      // A recovery gives no abandoned version back, and neither does a match at another path.
+      const isOwn: boolean = last.uid === this.user.uid;
+      if (!isOwn && this.abandoned.has(part)) break;
+
+      const next: LifeId | null = last.namesakes.at(-1) ?? (isOwn ? last.same : null);
       if (next === null) break;
       last = await this.lifeOf(next);
     }
@@ -230,7 +235,8 @@ export class Successors {
         chain === life.chain && first === life.first && crtime === life.crtime);
 
       if (known === undefined) lives.push(life);
-      else known.namesakes.push(...life.namesakes);
+      known?.paths.push(...life.paths);
+      known?.namesakes.push(...life.namesakes);
     }
     return lives;
   }
@@ -238,6 +244,15 @@ export class Successors {
   private async lifeOf({ ino, chain, first }: LifeId): Promise<LinkedLife> {
     const lives = await this.livesOf(ino);
     return lives.find((each) => each.chain === chain && each.first === first) as LinkedLife;
+  }
+
+  /** Whether a later chain that was not abandoned has a successor at one of its paths. */
+  private async isContinued(life: LinkedLife): Promise<boolean> {
+    for (const next of life.namesakes.filter(({ chain }) => chain > life.chain)) {
+      if (!this.abandoned.has(next.first)) return true;
+      if (await this.isContinued(await this.lifeOf(next))) return true;
+    }
+    return false;
   }
 
   /** From its last state, its successors and the volume. */
@@ -248,8 +263,7 @@ export class Successors {
         async () => await this.rightsOf(await this.lifeOf(next)));
     }
     const isOwn = life.chain === this.own?.chain;
-    const isContinued = life.namesakes.some(({ chain }) => chain > life.chain);
-    if (isContinued || (isOwn && life.isDeleted)) return rights;
+    if (await this.isContinued(life) || (isOwn && life.isDeleted)) return rights;
 
     const crtime = BigInt(life.crtime);
     if (isOwn) return rights & (await this.current.ofInode({ ino: life.ino, crtime }) ?? ALL);
