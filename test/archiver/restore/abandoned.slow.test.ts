@@ -236,29 +236,54 @@ void t.test('a move hides a file that only the abandoned history has deleted', a
   t.equal(await restored(site, 'gone', { atMs, user: BOB }), 'gone');
 });
 
+async function rebuilt(s: Scene, options = {}): Promise<SimMount> {
+  const { mount } = await rebuildIn(s, options);
+  await takeover(s, mount.volume(), true);
+  return mount;
+}
+
+function hide(mount: SimMount, name: string): void {
+  mount.mkdir('private');
+  mount.dirty(mount.find('private').ino).mode = 0o40700;
+  mount.rename(name, `private/${name}`);
+}
+
 void t.test('also if a whole timeline was abandoned', async (t) => {
   const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 30d\n`);
-  const rebuilt = async (options = {}): Promise<SimMount> => {
-    const { mount } = await rebuildIn(s, options);
-    await takeover(s, mount.volume(), true);
-    return mount;
-  };
   await write({ s, mount: s.mount }, { hidden: 'hidden' });
   const atMs = await write({ s, mount: s.mount }, { public: 'public' });
 
-  const abandoned = await rebuilt();
+  const abandoned = await rebuilt(s);
   await archive(s, abandoned);
   for (const name of ['hidden', 'public']) abandoned.unlink(name);
   await archive(s, abandoned);
 
-  const mount = await rebuilt({ atMs });
-  mount.mkdir('private');
-  mount.dirty(mount.find('private').ino).mode = 0o40700;
-  mount.rename('hidden', 'private/hidden');
+  const mount = await rebuilt(s, { atMs });
+  hide(mount, 'hidden');
   await archive(s, mount);
 
   t.equal(await restored({ s, mount }, 'hidden', { atMs, user: BOB }), null);
   t.equal(await restored({ s, mount }, 'public', { atMs, user: BOB }), 'public');
+});
+
+void t.test('a further rebuild does not reveal that file', async (t) => {
+  const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 30d\n`);
+  const originalMs = await write({ s, mount: s.mount }, { other: 'other' });
+
+  let mount = await rebuilt(s);
+  const atMs = await write({ s, mount }, { hidden: 'hidden' });
+  mount.unlink('hidden');
+  await archive(s, mount);
+
+  mount = await rebuilt(s, { atMs });
+  hide(mount, 'hidden');
+  await archive(s, mount);
+
+  mount = await rebuilt(s, { atMs: originalMs });
+  await archive(s, mount);
+
+  t.equal(await restored({ s, mount }, 'hidden', { atMs }), 'hidden');
+  t.equal(await restored({ s, mount }, 'hidden', { atMs, user: BOB }), null);
 });
 
 for (const isShared of [true, false]) {

@@ -23,9 +23,10 @@ const LIVES = [
 ];
 
 /** For each inode of the first chain: its successors at its paths, and then those elsewhere. */
-async function links(groupCharsMax?: number): Promise<Record<number, [number[], number[]]>> {
+async function links(all: TracedLife[], groupCharsMax?: number):
+Promise<Record<number, [number[], number[]]>> {
   await using lives = newTable();
-  await lives.addAll(LIVES.map(groupLine));
+  await lives.addAll(all.map(groupLine));
 
   const found: Record<number, [number[], number[]]> = {};
   for await (const { ino, chain, namesakes, same } of linkLives(lives, newTable, groupCharsMax)) {
@@ -38,9 +39,16 @@ async function links(groupCharsMax?: number): Promise<Record<number, [number[], 
 }
 
 t.test('a small group is matched by path and by copy', async (t) => {
-  t.strictSame(await links(), { 2: [[12], []], 3: [[13], []], 4: [[], [14]], 5: [[], []] });
+  t.strictSame(await links(LIVES), { 2: [[12], []], 3: [[13], []], 4: [[], [14]], 5: [[], []] });
 });
 
 t.test('a group that does not fit into memory is matched by path', async (t) => {
-  t.strictSame(await links(600), { 2: [[12], []], 3: [[13], []], 4: [[], []], 5: [[], []] });
+  t.strictSame(await links(LIVES, 600),
+    { 2: [[12], []], 3: [[13], []], 4: [[], []], 5: [[], []] });
+});
+
+t.test('a renamed file without a shared copy is linked by its earlier path', async (t) => {
+  const renamed = lifeOf(0, 2, 100, 'a', 'b');
+  renamed.life.paths = ['b'];
+  t.strictSame(await links([renamed, lifeOf(1, 12, 200, 'a')]), { 2: [[], [12]] });
 });

@@ -38,7 +38,14 @@ function nextOfSameFile(lives: readonly TracedLife[]): Map<string, LifeId> {
       isOpenEnded: !isDeleted, ...trace })));
 
   const next = new Map<string, LifeId>();
-  for (const file of identify(sightings).files) {
+  const { files, uncertain } = identify(sightings);
+
+  // The link only restricts, so it also leads from versions that a purge counts as another file.
+  const pairs = uncertain.filter(({ earlier, later }) => earlier.length === 1 && later.length === 1)
+    .map(({ earlier: [versions = []], later: [file = []] }) =>
+      [...versions, ...file.filter(({ chain }) => chain > (versions.at(-1)?.chain ?? Infinity))]);
+
+  for (const file of [...pairs, ...files]) {
     for (const [i, { chain, ino, from }] of file.entries()) {
       const before = file[i - 1];
       if (before === undefined || before.chain === chain) continue;

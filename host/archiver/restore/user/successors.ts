@@ -54,23 +54,27 @@ const isFollowed = (inode: InodeLine): boolean =>
 
 const lifePrefix = (ino: number): string => `i${sortable(ino)}`;
 
+const keyOf = ({ chain, ino, first }: LifeId): string => `${chain}/${ino}/${first}`;
+
 const namesOf = (path: string): Buffer[] => splitPath(Buffer.from(path, 'latin1'));
 
-/** The positions of the parts that a later timeline has left out. An excerpt has no origins. */
-async function abandonedParts(parts: readonly ListedPart[], tips: Tips): Promise<Set<number>> {
+/** For each timeline, the positions of the earlier parts that it has left out. */
+async function abandonedParts(parts: readonly ListedPart[], tips: Tips): Promise<Set<number>[]> {
   const timelines = timelinesOf(parts.filter(({ isRepeated }) => isRepeated !== true));
-  const abandoned = new Set<number>();
+  const abandoned: Set<number>[] = [];
+  // No origin can name the timelines before one that has lost its own, or has never had one.
+  let firstKnown = 0;
 
   for (const [i, [first]] of timelines.entries()) {
     if (i === 0 || first === undefined) continue;
 
-    // A timeline of an earlier release has no origin.
+    // The headers of an excerpt have no origin.
     const { from } = await tips.originOf(first.id);
-    if (Object.keys(from).length === 0) continue;
+    if (Object.keys(from).length === 0) firstKnown = i;
 
-    for (const { id, number, position } of timelines.slice(0, i).flat()) {
-      if (number > (from[timelineOf(id)] ?? 0)) abandoned.add(position);
-    }
+    const leftOut = timelines.slice(0, i).flatMap((earlier, k) => earlier.filter(({ id, number }) =>
+      number > (from[timelineOf(id)] ?? (k < firstKnown ? Infinity : 0))));
+    abandoned.push(new Set(leftOut.map(({ position }) => position)));
   }
   return abandoned;
 }
@@ -82,8 +86,9 @@ export class Successors {
   private own: { chain: number; from: number } | null = null;
   /** The inodes that exist at the end of that chain. */
   private readonly existing = new InoBitmap();
-  private abandoned = new Set<number>();
+  private abandoned: readonly Set<number>[] = [];
   private readonly verdicts = new BoundedCache<string, Promise<number>>(CACHED_LIVES);
+  private readonly continued = new BoundedCache<string, Promise<boolean>>(CACHED_LIVES);
 
   constructor(private readonly user: Peer,
     private readonly current: Pick<CurrentPermissions, 'ofInode' | 'ofSuccessor' | 'ownerOf'>) {}
@@ -144,7 +149,7 @@ export class Successors {
     for (;;) {
       // A recovery gives no abandoned version back, and neither does a match at another path.
       const isOwn: boolean = last.uid === this.user.uid;
-      if (!isOwn && this.abandoned.has(part)) break;
+      if (!isOwn && this.isAbandoned(part)) break;
 
       const next: LifeId | null = last.namesakes.at(-1) ?? (isOwn ? last.same : null);
       if (next === null) break;
@@ -246,11 +251,18 @@ export class Successors {
     return lives.find((each) => each.chain === chain && each.first === first) as LinkedLife;
   }
 
+  private isAbandoned(part: number): boolean {
+    return this.abandoned.some((parts) => parts.has(part));
+  }
+
   /** Whether a later chain that was not abandoned has a successor at one of its paths. */
   private async isContinued(life: LinkedLife): Promise<boolean> {
     for (const next of life.namesakes.filter(({ chain }) => chain > life.chain)) {
-      if (!this.abandoned.has(next.first)) return true;
-      if (await this.isContinued(await this.lifeOf(next))) return true;
+      if (!this.isAbandoned(next.first)) return true;
+
+      const isContinued = await this.continued.getOrCompute(keyOf(next),
+        async () => await this.isContinued(await this.lifeOf(next)));
+      if (isContinued) return true;
     }
     return false;
   }
@@ -259,7 +271,7 @@ export class Successors {
   private async rightsOf(life: LinkedLife): Promise<number> {
     let { rights } = life;
     for (const next of [life.same ?? [], life.namesakes].flat()) {
-      rights &= await this.verdicts.getOrCompute(`${next.chain}/${next.ino}/${next.first}`,
+      rights &= await this.verdicts.getOrCompute(keyOf(next),
         async () => await this.rightsOf(await this.lifeOf(next)));
     }
     const isOwn = life.chain === this.own?.chain;
@@ -276,6 +288,6 @@ export class Successors {
 
     const { first, deletedIn } = life;
     if (deletedIn === null) return 0;
-    return this.abandoned.has(deletedIn) && !this.abandoned.has(first) ? 0 : rights;
+    return this.abandoned.some((parts) => parts.has(deletedIn) && !parts.has(first)) ? 0 : rights;
   }
 }
