@@ -62,18 +62,19 @@ const namesOf = (path: string): Buffer[] => splitPath(Buffer.from(path, 'latin1'
 async function abandonedParts(parts: readonly ListedPart[], tips: Tips): Promise<Set<number>[]> {
   const timelines = timelinesOf(parts.filter(({ isRepeated }) => isRepeated !== true));
   const abandoned: Set<number>[] = [];
-  // No origin can name the timelines before one that has lost its own, or has never had one.
-  let firstKnown = 0;
 
   for (const [i, [first]] of timelines.entries()) {
     if (i === 0 || first === undefined) continue;
 
     // The headers of an excerpt have no origin.
     const { from } = await tips.originOf(first.id);
-    if (Object.keys(from).length === 0) firstKnown = i;
 
-    const leftOut = timelines.slice(0, i).flatMap((earlier, k) => earlier.filter(({ id, number }) =>
-      number > (from[timelineOf(id)] ?? (k < firstKnown ? Infinity : 0))));
+    // It says nothing about the time before its oldest timeline, whose origin may be lost.
+    const [oldest] = Object.keys(from).sort();
+    if (oldest === undefined) continue;
+
+    const leftOut = timelines.slice(0, i).flat().filter(({ id, number }) =>
+      timelineOf(id) >= oldest && number > (from[timelineOf(id)] ?? 0));
     abandoned.push(new Set(leftOut.map(({ position }) => position)));
   }
   return abandoned;
