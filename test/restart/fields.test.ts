@@ -17,7 +17,8 @@ import { FIELD_TABLE } from './field_table.js';
 
 const HOST_DIR = join(repoDir, 'host');
 const SOURCES = /^(fuse|fs|mount|net|super|observe|env\/fuse)(\/.*)?\.ts$/;
-const OTHER_SOURCES = ['disk/data_buffer.ts', 'disk/held_blocks.ts', 'env/device/claim.ts'];
+const OTHER_SOURCES = ['disk/data_buffer.ts', 'disk/held_blocks.ts', 'env/device/claim.ts',
+  'env/os/busy_poll.ts'];
 /** Carried fields that a simulated mount lacks, and that no `save` method of their class names. */
 const SAVED_INDIRECTLY = ['Channel.waiting', 'MountMetrics.agentFile', 'Mount.fuse', 'Mount.client',
   'Mount.session', 'Mount.vol'];
