@@ -69,13 +69,13 @@ for n in 1 4; do echo "10.0.0.$n /root/agent plug=$n"; done >$TABLE
 
 /** `node4 SCRIPT` runs on a blank host at 10.0.0.4, with the same devices and working directory. */
 const NODE4 = String.raw`
-mkdir -p /run/netns /scratch/node4/{run,var}; cp -a /etc /scratch/node4; ip netns add node4
+mkdir -p /run/netns /scratch/node4/{run,var/lib}; cp -a /etc /scratch/node4; ip netns add node4
 ip link add eth type veth peer eth netns node4; ip link set eth up; ip route add 10.0.0.4 dev eth
 ip -n node4 address add 10.0.0.4/24 dev eth; for l in lo eth; do ip -n node4 link set $l up; done
 export -f refuses setup; export DEVICES
 node4() {
   nsenter --net=/run/netns/node4 unshare -mpf --mount-proc bash -ec "umount -il /mnt/archive
-    for d in etc run var; do mount --bind /scratch/node4/\$d /\$d; done; $1"
+    for d in etc run var/lib; do mount --bind /scratch/node4/\$d /\$d; done; $1"
 }
 `;
 

@@ -143,8 +143,10 @@ async function endAtPendingTip(run: FileRun): Promise<void> {
 function hasQuarantinedFiles(run: FileRun): Promise<boolean> {
   return run.withHost(NO_OUTPUT, async ({ volume }) => {
     await using directory = await volume.openPath(QUARANTINE_DIR);
-    for await (const _ of directory?.entries() ?? []) return true;
-    return false;
+    const entries = directory?.entries()[Symbol.asyncIterator]();
+    const first = await entries?.next();
+    await entries?.return?.();
+    return first !== undefined && first.done !== true;
   });
 }
 
