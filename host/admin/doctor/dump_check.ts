@@ -53,8 +53,9 @@ function recorded<K extends keyof DumpRecords>(f: Facts, name: K):
 
 function shortage({ dir, keep, dumpBytes, roomBytes }: DumpSpace): Finding[] {
   const advice = 'free space there, or write the dumps to a larger file system';
-  if (dumpBytes === null) return [problem('full', dir, 'the last metadata dump did not fit',
-    advice)];
+  if (dumpBytes === null) {
+    return [problem('full', dir, 'the last metadata dump did not fit', advice)];
+  }
   // A new dump is complete before the oldest one is removed.
   const neededBytes = (keep + 1) * dumpBytes;
   if (neededBytes <= roomBytes) return [];

@@ -81,8 +81,9 @@ function fstabFindings({ system, mounts }: Facts): Finding[] {
 
 function fileFindings(f: Facts, { dir, options, record, mountPoint }: SetupFacts): Finding[] {
   const found: Finding[] = [];
-  if (record === null) found.push(note('unmonitored', dir, 'its dumps and scrubs are not monitored',
-    SETUP));
+  if (record === null) {
+    found.push(note('unmonitored', dir, 'its dumps and scrubs are not monitored', SETUP));
+  }
 
   const key = options.find((option) => option.startsWith(KEY_OPTION))?.slice(KEY_OPTION.length);
   if (key !== undefined && f.isRoot && !f.system.exists(key)) {

@@ -309,8 +309,9 @@ const logs: Check = {
         isCorrupt ? corruptionAdvice(last.text) : ''));
     }
     const more = kinds.length - MESSAGES_MAX;
-    if (more > 0) found.push(warning('more_errors', path,
-      `${more} more kinds of errors in the last 24 hours`));
+    if (more > 0) {
+      found.push(warning('more_errors', path, `${more} more kinds of errors in the last 24 hours`));
+    }
     const warnings = lines.filter((l) => l.level === 'warn').length;
     if (warnings > 0) {
       found.push(note('warnings', path, `${counted(warnings, 'warning')} in the last 24 hours`));

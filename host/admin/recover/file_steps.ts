@@ -207,7 +207,7 @@ function adoptText({ route, answers, head }: FileJournal): string {
     : 'Keep this state, and leave the later changes on the targets';
 }
 
-/** @param hasRepairs whether `repairs` has any by the time that the steps run */
+/** @param hasRepairs whether a repair precedes these steps; the plan is made before it runs */
 export function planFileSteps(run: FileRun, hasRepairs: boolean): Step[] {
   const { journal, journal: { route, phase, head } } = run;
   const steps: Step[] = [];

@@ -21,7 +21,8 @@ export async function takeOver(d: AdoptDeps, store: PartStore): Promise<number> 
   await using files = await StateFiles.open(d.volume);
   const timeMs = store.parts.reduce((max, part) => Math.max(max, part.timeMs), 0);
   const entered = numberOfId(await files.lastEntered() ?? '0');
-  const [first, newest] = [store.parts[0]?.number ?? 1, store.parts.at(-1)];
+  const first = store.parts[0]?.number ?? 1;
+  const newest = store.parts.at(-1);
   const last = Math.max(entered, newest?.number ?? 0);
   // From here on the volume's own chain must not continue: the newest parts are not in it.
   await files.update((state) => ({

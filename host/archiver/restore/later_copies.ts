@@ -104,7 +104,7 @@ export class LaterCopies {
 
   constructor(private readonly recovery: Recovery) {}
 
-  /** Whether the catalogue has any other part that counts as later. */
+  /** Whether another part follows this position, shares it, or is in an abandoned timeline. */
   mayExistAfter(position: number): boolean {
     if (this.overlapAt(position).abandonedFrom < position) return true;
 

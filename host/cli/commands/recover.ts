@@ -119,7 +119,7 @@ function requestOf(args: Args, io: CommandIo, commands: readonly CommandSpec[],
   warnings: string[]): Request {
   const kitPath = resolve(args.positional(0));
   for (const path of [kitPath, ...args.values('dump'), ...args.values('repair-report')]) {
-    // The steps read these files again.
+    // A continued run, or a later step, reads these files again.
     if (fs.statSync(path, { throwIfNoEntry: false })?.isFile() === true) continue;
     refuse(`${path} is missing or not a regular file: check the name`);
   }

@@ -73,7 +73,8 @@ export class Directories {
   private readonly states = new Map<number, DirectoryState[]>();
 
   add(ino: number, { places: [place = [0, '']], rights }: State, part: number): void {
-    const [states, isOpen] = [this.states.get(ino) ?? [], (rights & SEARCH) !== 0];
+    const states = this.states.get(ino) ?? [];
+    const isOpen = (rights & SEARCH) !== 0;
     const last = states.at(-1);
     if (last?.isOpen === isOpen && last.place[0] === place[0] && last.place[1] === place[1]) return;
     states.push({ part, place, isOpen });
@@ -83,9 +84,12 @@ export class Directories {
   /** Leaves out the places below an unknown directory or a cycle. */
   resolve(places: readonly Place[], part: number): Resolved[] {
     return places.flatMap(([dir, name]) => {
-      const [names, seen] = [[name], new Set<number>()];
+      const names = [name];
+      const seen = new Set<number>();
+      let isReachable = true;
       let until = Infinity;
-      for (let [ino, isReachable] = [dir, true]; !seen.has(ino);) {
+
+      for (let ino = dir; !seen.has(ino);) {
         seen.add(ino);
         const states = this.states.get(ino) ?? [];
         const later = Math.max(1, lowerBound(states, (state) => state.part <= part));
