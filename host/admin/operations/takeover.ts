@@ -20,6 +20,8 @@ export interface TakenOverVolume {
   adoption: Adoption | null;
   /** The last parts of the histories that the tree lacks. */
   openTips: PartName[];
+  /** With `mayDeferWrites`: why no target has accepted the owner record. Null if one has. */
+  writeError: string | null;
 }
 
 export interface DiscardListeners {
@@ -38,19 +40,19 @@ async function warnOfShorterKeep(ctx: Context): Promise<void> {
 
 /** @param options `force` takes the archive although its owner has a lease */
 export async function takeOverVolume(host: ArchiveHost,
-  options: { force: boolean; allowGaps: boolean }, listeners: AdoptListeners):
-Promise<TakenOverVolume> {
+  options: { force: boolean; allowGaps: boolean; mayDeferWrites?: boolean },
+  listeners: AdoptListeners): Promise<TakenOverVolume> {
   await using ctx = await Context.open(host.effects(), { mode: 'command' });
   await using recovery = await openOwnTargets(host, ctx, options.allowGaps);
   await using root = await host.openRoot();
 
-  const { isChanged, adopted, openTips } =
+  const { isChanged, adopted, openTips, writeError } =
     await takeOverArchive(ctx, recovery, { ...withPaths(host, listeners), ...options, root });
   recovery.progress.stop();
   await warnOfShorterKeep(ctx);
 
   const adoption = adopted === null ? null : { ...adopted, ...catalogueFacts(recovery) };
-  return { status: adopted?.status ?? 0, isChanged, adoption, openTips };
+  return { status: adopted?.status ?? 0, isChanged, adoption, openTips, writeError };
 }
 
 export async function discardChanges(host: ArchiveHost, { onFile, agree }: DiscardListeners):

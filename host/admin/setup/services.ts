@@ -93,10 +93,8 @@ async function agentStep(s: Setup, v: VolumePlan, agent: WantedUnit): Promise<St
     } };
 }
 
-/** One surviving target is enough to complete a setup. The summary names the others. */
-async function isDumpUsable(s: Setup, status: number): Promise<boolean> {
-  return status === 0 || (status === NOT_UPLOADED_STATUS && await isDegraded(s));
-}
+/** Called if the first dump has not reached all targets. @returns whether to continue */
+type OnNotUploaded = () => Promise<boolean> | boolean;
 
 /** The dump units are named after the metadata device. The administrator's drop-ins follow it. */
 export async function renameDumpUnits(oldMeta: string, meta: string): Promise<void> {
@@ -115,7 +113,8 @@ function hasRecentDump({ io }: Setup, v: VolumePlan): boolean {
     namesSafe(DUMP_DIR).some((name) => name.startsWith(`${fsid}-`));
 }
 
-function dumpSteps(s: Setup, v: VolumePlan, units: VolumeUnits): Step[] {
+function dumpSteps(s: Setup, v: VolumePlan, units: VolumeUnits, onNotUploaded: OnNotUploaded):
+Step[] {
   const { timer } = units.wanted;
   if (timer.isMasked) return unitSteps(s, timer);
 
@@ -136,7 +135,7 @@ function dumpSteps(s: Setup, v: VolumePlan, units: VolumeUnits): Step[] {
           // A failing target must not prevent the local dumps, or those on other targets.
           await activate(s, timer);
           const status = Number(await unitProperty(service, 'ExecMainStatus'));
-          if (status === 0 || !await isDumpUsable(s, status)) throw e;
+          if (status !== NOT_UPLOADED_STATUS || !await onNotUploaded()) throw e;
           s.warn(`the dump is not on all targets; see "journalctl -e -u ${shellWord(service)}"`);
         });
       } },
@@ -144,12 +143,13 @@ function dumpSteps(s: Setup, v: VolumePlan, units: VolumeUnits): Step[] {
   ];
 }
 
-async function dumpOnce(s: Setup, v: VolumePlan): Promise<void> {
+async function dumpOnce(s: Setup, v: VolumePlan, onNotUploaded: OnNotUploaded): Promise<void> {
   // There is no step for the agent, but the summary tells the administrator to start one.
   await checkRecovered(s.dir);
   fs.mkdirSync(DUMP_DIR, { recursive: true, mode: 0o700 });
   const status = await s.host.dumpOnline(v.meta, DUMP_DIR, DUMPS_KEPT);
-  if (!await isDumpUsable(s, status)) refuse('the dump has the problem that is reported above');
+  const isUsable = status === 0 || (status === NOT_UPLOADED_STATUS && await onNotUploaded());
+  if (!isUsable) refuse('the dump has the problem that is reported above');
 }
 
 /** Whether an earlier run has started this host's services, and was not undone. */
@@ -172,9 +172,12 @@ function recordStep(s: Setup, v: VolumePlan): Step {
     } };
 }
 
-export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
+/** By default, one surviving target is enough for the dump. The summary names the others. */
+export async function planServices(s: Setup, v: VolumePlan,
+  onNotUploaded: OnNotUploaded = () => isDegraded(s)): Promise<Step[]> {
   if (!s.hasSystemd) {
-    const dump = { name: 'dump', text: DUMP_TEXT, isDone: false, run: () => dumpOnce(s, v) };
+    const dump = { name: 'dump', text: DUMP_TEXT, isDone: false,
+      run: () => dumpOnce(s, v, onNotUploaded) };
     return [recordStep(s, v), ...planNotify(s, false), dump];
   }
 
@@ -186,7 +189,7 @@ export async function planServices(s: Setup, v: VolumePlan): Promise<Step[]> {
     await agentStep(s, v, wanted.agent), recordStep(s, v),
     // A dump that fails must not leave the host unmonitored.
     ...unitSteps(s, wanted.scrub_timer), ...unitSteps(s, wanted.doctor_timer),
-    ...planNotify(s, wanted.doctor_timer.isMasked), ...dumpSteps(s, v, units),
+    ...planNotify(s, wanted.doctor_timer.isMasked), ...dumpSteps(s, v, units, onNotUploaded),
   ];
 }
 

@@ -43,10 +43,14 @@ function removalAdvice(s: Setup, { policyText }: Context, name: string): string 
     + `"scoutfs archive forget -p ${dir} ${name}"`;
 }
 
-/** Adds warnings and notes. @returns a sentence if the volume may not write to its targets */
-export function inspectArchive(s: Setup): Promise<string | null> {
+/**
+ * Adds warnings and notes.
+ * @param isTakingOver accepts a takeover that the agent still has to record on a target
+ * @returns a sentence if the volume may not write to its targets
+ */
+export function inspectArchive(s: Setup, isTakingOver = false): Promise<string | null> {
   return withContext(s, async (ctx) => {
-    const { owned, reason, interim } = await ctx.catalogue.ownership();
+    const { owned, reason, interim } = await ctx.catalogue.ownership({ isTakingOver });
     const { reachable, unreachable } = await ctx.catalogue.list();
     const advice = reachable.length === 0 ? [] : ctx.policy.targets
       .filter(({ name }) => !reachable.some((target) => target.name === name))

@@ -126,6 +126,11 @@ interface Listing {
   tenure: Tenure;
 }
 
+interface OwnerCheck extends CallOptions {
+  /** The caller is going to write the owner record, so a pending takeover counts as ownership. */
+  isTakingOver?: boolean;
+}
+
 export interface Contradiction {
   /** Null if no target could be listed. */
   isFound: boolean | null;
@@ -326,10 +331,11 @@ export class Catalogue {
   }
 
   /** Whether this volume may write to the targets and delete from them. Lists each target once. */
-  async ownership(): Promise<Ownership> {
+  async ownership({ isTakingOver }: Pick<OwnerCheck, 'isTakingOver'> = {}): Promise<Ownership> {
     const store = await this.list();
     await using files = await StateFiles.open(this.d.volume);
-    const { refusal, tenure } = await judgeOwnership(this.d, files, store, this.isAdopting);
+    const { refusal, tenure } =
+      await judgeOwnership(this.d, files, store, this.isAdopting, isTakingOver);
     const owned = refusal === null;
     const interim = owned && tenure.inheritedMs > 0 && tenure.isTakenOver !== true;
     return { owned, reason: refusal ?? '', interim };
@@ -357,7 +363,7 @@ export class Catalogue {
   }
 
   /** @returns a listing with the newest parts and the owner records @throws NOT_OWNER */
-  async checkOwner(options?: CallOptions): Promise<Pick<Listing, 'store' | 'tenure'>> {
+  async checkOwner(options?: OwnerCheck): Promise<Pick<Listing, 'store' | 'tenure'>> {
     await using files = await StateFiles.open(this.d.volume);
     return await this.listAsOwner(files, ({ next }) => next, options);
   }
@@ -531,12 +537,13 @@ export class Catalogue {
 
   /** @param firstOf as `needed` of `listFrom` */
   private async listAsOwner(files: StateFiles, firstOf?: (state: CatalogueState) => number,
-    options?: CallOptions): Promise<Listing> {
+    { isTakingOver = false, ...options }: OwnerCheck = {}): Promise<Listing> {
+    const listAll = (): Promise<Listing> => this.listAsOwner(files, undefined, { isTakingOver });
     const state = await files.read();
     const { store, isWhole } = await this.listFrom(state, firstOf?.(state) ?? 0, options);
-    if (!isWhole && store.parts.length < OWNERSHIP_PARTS) return this.listAsOwner(files);
+    if (!isWhole && store.parts.length < OWNERSHIP_PARTS) return listAll();
     const { refusal, tenure, hasLostState } =
-      await judgeOwnership(this.d, files, store, this.isAdopting);
+      await judgeOwnership(this.d, files, store, this.isAdopting, isTakingOver);
     // The other refusals can name the address of a target.
     if (refusal === DRILL_TEXT) throw publicError('EPERM', refusal, NOT_OWNER);
     if (refusal !== null) throw new ScoutfsError(NOT_OWNER, 'EPERM', { message: refusal });
@@ -544,7 +551,7 @@ export class Catalogue {
       await confirmHead(this.d, files, state);
       return { state, store, isWhole, tenure };
     }
-    if (!isWhole) return this.listAsOwner(files);
+    if (!isWhole) return listAll();
     this.d.log.warn('catalogue: its state in the volume was lost; starting a new base');
     await takeOver(this.d, store);
     return { state: await files.read(), store, isWhole, tenure };

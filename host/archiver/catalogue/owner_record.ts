@@ -90,6 +90,11 @@ export function currentRecords(store: PartStore): (OwnerRecord & Replica)[] {
   return store.reachable.flatMap((each) => records.find(({ target }) => target === each) ?? []);
 }
 
+/** Whether a listed target has a record of the tenure. */
+export function hasRecordOf(store: PartStore, { volume, epoch }: Tenure): boolean {
+  return ownerRecords(store).some((record) => record.volume === volume && record.epoch === epoch);
+}
+
 /** A listing without the parts. */
 export function listOwnerRecords(targets: readonly Target[], archive: string): Promise<PartStore> {
   return PartStore.list(targets, archive, LAST_PART);

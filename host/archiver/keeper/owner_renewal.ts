@@ -20,6 +20,7 @@ import { GUARDED_VERSION, TIMELINE_VERSION, featuresOf } from '../policy/agent_v
 import type { PolicyStamp } from '../policy/revision.js';
 import { NO_STAMP, newestStamp, stampOf } from '../policy/revision.js';
 import { hasJumped } from '../state/counters.js';
+import { readPendingTakeover, writePendingTakeover } from '../state/pending_recovery.js';
 import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { keepInForce, longerOf } from '../store/keep.js';
@@ -36,8 +37,11 @@ const RECORDS_MAX = 3;
 const TERMS = ['volume', 'epoch', 'inheritedMs', 'agentMin', 'keepMs', 'revision', 'policyDigest',
   'targetsDigest', 'isRetired'] as const;
 
-/** `sole` and `shared` renew the lease, for the only agent or for one of several. */
-export type LeaseAction = 'sole' | 'shared' | 'end' | 'leave';
+/**
+ * `sole` and `shared` renew the lease, for the only agent or for one of several. `rewrite` leaves
+ * it too, but also replaces a current record, which shows whether the targets accept writes.
+ */
+export type LeaseAction = 'sole' | 'shared' | 'end' | 'leave' | 'rewrite';
 
 type Terms = Pick<OwnerRecord, (typeof TERMS)[number] | 'serial'>;
 
@@ -47,8 +51,9 @@ function nextRecord(ctx: Context, terms: Terms, action: LeaseAction, leaseMs: nu
   const isCurrent = last !== undefined && TERMS.every((name) => last[name] === terms[name]);
   const ended = { ...terms, timeMs: ctx.now(), leaseMs: 0, process: NO_PROCESS };
   if (action === 'end') return isCurrent && last.leaseMs === 0 ? null : ended;
-  if (action === 'leave') {
-    return isCurrent ? null : newest?.volume === terms.volume ? { ...newest, ...terms } : ended;
+  if (action === 'leave' && isCurrent) return null;
+  if (action === 'leave' || action === 'rewrite') {
+    return newest?.volume === terms.volume ? { ...newest, ...terms } : ended;
   }
   const process = (action === 'sole' ? ctx.effects.processes?.self : null) ?? NO_PROCESS;
   const isFresh = isCurrent && last.process === process &&
@@ -94,7 +99,7 @@ Promise<string | null> {
 export async function recordOwner(ctx: Context, action: LeaseAction): Promise<string | null> {
   const isRenewal = action === 'sole' || action === 'shared';
   const options = { isRoutine: isRenewal };
-  const { store, tenure } = await ctx.catalogue.checkOwner(options);
+  const { store, tenure } = await ctx.catalogue.checkOwner({ ...options, isTakingOver: true });
   const [records, { keepMs, hold }] = [ownerRecords(store), await keepInForce(ctx)];
   await ctx.checkPolicy();
   if (store.reachable.length > 0 && await readTenure(ctx.volume) === null) {
@@ -135,6 +140,13 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
     ctx.log.warn('this volume is now the interim owner of the archive: the former owner only '
       + "stages, and nothing inherited is deleted until 'scoutfs archive takeover'");
   }
-  return errors.includes(null) ? null
-    : `no target has recorded the owner: ${[...store.unreachable, ...errors].join('; ')}`;
+  if (!errors.includes(null)) {
+    return `no target has recorded the owner: ${[...store.unreachable, ...errors].join('; ')}`;
+  }
+
+  if (await readPendingTakeover(ctx.volume, tenure) !== null) {
+    await writePendingTakeover(ctx.volume, tenure, null);
+    ctx.log.info('a target has recorded the takeover, so this volume now owns the archive');
+  }
+  return null;
 }

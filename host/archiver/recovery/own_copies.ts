@@ -6,33 +6,12 @@
  *   - an earlier run can have restored a file, so every new file without a record is taken for one
  *   - only a file's own record proves its copy
  */
-import { inBatches, mapAhead } from '../../util/async.js';
+import { inBatches } from '../../util/async.js';
 import { copyNow } from '../copy/copy_now.js';
+import { withoutCopy } from '../keeper/restored_files.js';
 import type { Recovery } from '../restore/recovery.js';
 import type { Context } from '../store/context.js';
-import { describeFile, inspect } from '../store/inspect.js';
-import { InodeBatch } from '../volume/inode_batch.js';
-import type { Inode } from '../volume/volume.js';
-
-/** A file that is written after `lastSeq` may never stand still, so it is left to the agent. */
-async function lacksCopy(ctx: Context, file: Inode, lastSeq: bigint): Promise<boolean> {
-  if (file.posix.type !== 'file') return false;
-  const stat = await file.stat();
-  if (stat.size === 0 || stat.offlineBlocks > 0 || stat.dataSeq > lastSeq) return false;
-
-  const view = await inspect(ctx, file, stat);
-  return view?.records.length === 0 && !view.isUnverified && view.placement.copies.length > 0;
-}
-
-async function firstWithoutCopy(ctx: Context, inos: readonly bigint[], lastSeq: bigint):
-Promise<bigint | null> {
-  const batch = new InodeBatch(ctx);
-  const checked = mapAhead(inos, batch.parallel, (ino) =>
-    batch.use(ino, async (file) => (await lacksCopy(ctx, file, lastSeq) ? ino : null)));
-
-  for await (const ino of checked) if (ino !== null) return ino;
-  return null;
-}
+import { describeFile } from '../store/inspect.js';
 
 /**
  * Copies the online files that have changed since `seq`.
@@ -47,8 +26,8 @@ Promise<boolean> {
   for await (const batch of inBatches(changed, ctx.tuning.batchFiles)) {
     const inos = batch.map(({ ino }) => ino);
     const failing = await copyNow(ctx, inos);
-    const uncopied = await firstWithoutCopy(ctx, inos, lastSeq);
-    if (uncopied === null) continue;
+    const [uncopied] = await withoutCopy(ctx, inos, lastSeq);
+    if (uncopied === undefined) continue;
 
     const name = await describeFile(ctx.volume, uncopied);
     recovery.warn(failing.size > 0

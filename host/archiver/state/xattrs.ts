@@ -182,6 +182,16 @@ export const ON_STATE = {
       + 'since; also on `spare`',
     ifLost: gone('the copy on `spare` is used'),
   }),
+  takeover: family('arc.takeover', 'archiver/state/pending_recovery.ts', {
+    meaning: 'no target has recorded the takeover yet; the newest owner record at its time; also '
+      + 'on `spare`',
+    ifLost: gone('the copy on `spare` is used'),
+  }),
+  applied: family('arc.applied', 'archiver/state/pending_recovery.ts', {
+    meaning: 'the open tips that `recover` has applied, and that the agent closes when a target '
+      + 'accepts writes; also on `spare`',
+    ifLost: gone('the copy on `spare` is used'),
+  }),
   recovery: family('arc.recovery', 'archiver/state/recovery.ts', {
     meaning: "the `step` that `adopt` has reached, and where the volume left the archive's "
       + 'history; also on `spare`. Agents only stage until the step is `done`',

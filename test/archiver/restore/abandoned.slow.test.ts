@@ -4,7 +4,7 @@
  */
 import t from 'tap';
 import { parsePartKey, timelineOf } from '../../../host/archiver/catalogue/part.js';
-import { publish } from '../../../host/archiver/recovery/open_tips.js';
+import { publish } from '../../../host/archiver/keeper/close_tips.js';
 import { seeded } from '../../lib/core.js';
 import { purgeIn } from '../purge_scene.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';

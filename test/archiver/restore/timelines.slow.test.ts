@@ -7,7 +7,7 @@ import t from 'tap';
 import type { Test } from 'tap';
 import { updateIndex } from '../../../host/archiver/catalogue/index/indexer.js';
 import { parsePartKey, timelineOf } from '../../../host/archiver/catalogue/part.js';
-import { publish } from '../../../host/archiver/recovery/open_tips.js';
+import { publish } from '../../../host/archiver/keeper/close_tips.js';
 import { listVersions } from '../../../host/archiver/restore/path_versions.js';
 import { seeded } from '../../lib/core.js';
 import { nightly } from '../../lib/mounted.js';

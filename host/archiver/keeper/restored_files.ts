@@ -1,0 +1,43 @@
+/**
+ * Finds the files that a recovery has restored online, and that have no copy of their own yet.
+ *
+ * Invariant: only a file's own record proves its copy.
+ */
+import { inBatches, mapAhead } from '../../util/async.js';
+import type { RestoredRange } from '../state/pending_recovery.js';
+import type { Context } from '../store/context.js';
+import { inspect } from '../store/inspect.js';
+import { InodeBatch } from '../volume/inode_batch.js';
+import type { Inode } from '../volume/volume.js';
+
+/** A file that is written after `lastSeq` may never stand still, so it is left to the agent. */
+async function lacksCopy(ctx: Context, file: Inode, lastSeq: bigint): Promise<boolean> {
+  if (file.posix.type !== 'file') return false;
+  const stat = await file.stat();
+  if (stat.size === 0 || stat.offlineBlocks > 0 || stat.dataSeq > lastSeq) return false;
+
+  const view = await inspect(ctx, file, stat);
+  return view?.records.length === 0 && !view.isUnverified && view.placement.copies.length > 0;
+}
+
+export async function withoutCopy(ctx: Context, inos: readonly bigint[], lastSeq: bigint):
+Promise<bigint[]> {
+  const batch = new InodeBatch(ctx);
+  const checked = mapAhead(inos, batch.parallel, (ino) =>
+    batch.use(ino, async (file) => (await lacksCopy(ctx, file, lastSeq) ? ino : null)));
+
+  const uncopied: bigint[] = [];
+  for await (const ino of checked) if (ino !== null) uncopied.push(ino);
+  return uncopied;
+}
+
+/** In batches, none of them empty. It also finds the files that users have renamed since. */
+export async function* restoredWithoutCopy(ctx: Context, { firstSeq, lastSeq }: RestoredRange):
+AsyncGenerator<bigint[], void, undefined> {
+  const changed = ctx.volume.inodes({ seq: firstSeq, ino: 0n }, await ctx.state.settle(ctx.clock));
+
+  for await (const batch of inBatches(changed, ctx.tuning.batchFiles)) {
+    const uncopied = await withoutCopy(ctx, batch.map(({ ino }) => ino), lastSeq);
+    if (uncopied.length > 0) yield uncopied;
+  }
+}
