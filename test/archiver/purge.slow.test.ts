@@ -14,13 +14,13 @@ import { nightly } from '../lib/mounted.js';
 import { KEYS } from './codec_rig.js';
 import { LockedBucket } from './locked_bucket.js';
 import {
-  OTHER, SECRET, assertErased, fill, holders, purgeIn, purged, recoveryOf, runAfter, sourceOf,
-  staged,
+  OTHER, SECRET, assertErased, fill, holders, purgeIn, purged, recoveryOf, restored, runAfter,
+  sourceOf, staged,
 } from './purge_scene.js';
 import { killedAfter } from './purge_steps.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import { stage } from './scene_steps.js';
-import { SimCluster, contentsOf } from './sim_cluster.js';
+import { SimCluster } from './sim_cluster.js';
 import { simFileSystem, simRoot, simRootOf } from './sim_tree.js';
 import type { SimVolume } from './sim_volume.js';
 
@@ -29,18 +29,6 @@ async function afterDeletion(policy: string, isCold = false): Promise<Scene> {
   await fill(s);
   s.mount.unlink('x');
   return s;
-}
-
-/** `restore --policy`, which has only the targets. */
-function restored(s: Scene, path: string, atMs?: number): Promise<string | undefined> {
-  return s.with(async (ctx) => {
-    const mount = new SimCluster(s.clock).mount();
-    await using recovery = await recoveryOf(ctx, atMs);
-    await restore(recovery, { sources: [sourceOf(path)], isList: true, to: 'to', overwrite: false,
-      mount: null, fileSystem: simFileSystem(mount.volume()) });
-    const node = mount.lookup(`to/${path}`);
-    return node && contentsOf(node).toString();
-  });
 }
 
 const ENCODED = 'targets: {near: {folder: /n, compress: true}, far: {folder: /f, identity: /id, '

@@ -1,7 +1,7 @@
 /** The files, steps and checks that the scripted tests of `archive purge` share. */
 import type { Test } from 'tap';
 import type { Context, PurgeLine, Source } from '../../host/archiver.js';
-import { Recovery, purge } from '../../host/archiver.js';
+import { Recovery, purge, restore } from '../../host/archiver.js';
 import { StageService } from '../../host/archiver/stage/stage.js';
 import { DAY_MS, MINUTE_MS } from '../../host/archiver/tuning.js';
 import { nowMs } from '../../host/observe/archive/stored.js';
@@ -10,7 +10,8 @@ import { decodedContainers } from './purge_steps.js';
 import type { Scene } from './scene.js';
 import { bytesOf } from './scene.js';
 import type { SimMount } from './sim_cluster.js';
-import { contentsOf } from './sim_cluster.js';
+import { SimCluster, contentsOf } from './sim_cluster.js';
+import { simFileSystem } from './sim_tree.js';
 
 export const SECRET = bytesOf('secret');
 /** It keeps its container more than half in use. Its name begins with the purged one. */
@@ -65,4 +66,16 @@ export const recoveryOf = (ctx: Context, atMs?: number): Promise<Recovery> => Re
 export async function staged(s: Scene, mount: SimMount, path: string): Promise<string> {
   await s.with((ctx) => new StageService(ctx).stageFiles([mount.find(path).ino]), mount.volume());
   return contentsOf(mount.find(path)).toString();
+}
+
+/** `restore --policy`, which has only the targets. */
+export function restored(s: Scene, path: string, atMs?: number): Promise<string | undefined> {
+  return s.with(async (ctx) => {
+    const mount = new SimCluster(s.clock).mount();
+    await using recovery = await recoveryOf(ctx, atMs);
+    await restore(recovery, { sources: [sourceOf(path)], isList: true, to: 'to', overwrite: false,
+      mount: null, fileSystem: simFileSystem(mount.volume()) });
+    const node = mount.lookup(`to/${path}`);
+    return node && contentsOf(node).toString();
+  });
 }

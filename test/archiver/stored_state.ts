@@ -91,6 +91,7 @@ export const LEFTOVERS: readonly (readonly [name: string, value: object])[] = [
   ['arc.locked.near:KEY', { since: 1, until: 2 }],
   ['arc.died', { dead: 1, seq: '1' }],
   ['arc.expired', { dead: 1 }],
+  ['arc.purged.1.1536', { members: [1536] }],
   ['srch.arc.nodata', {}],
   ['arc.into.1', { since: 1 }],
   ['arc.unneeded', { since: 1, elapsed: 0, dead: 1 }],

@@ -3,13 +3,16 @@
  *
  * Invariants
  *   - facts are only added to the volume's ledgers, so no object becomes unknown
- *   - every grace period of an imported fact starts again, and no container is imported as dead
+ *   - every grace period of an imported fact starts again, and no container is imported as dead,
+ *     unless a purge has deleted all its objects
  */
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import type { Ledger } from '../state/ledger.js';
 import {
-  CONTAINERS_DIR, DEAD, createLedgerFile, decodeLedger, ledgerPath, objectName, readLedgerOf,
+  CONTAINERS_DIR, DEAD, createLedgerFile, decodeLedger, isRetained, isSameObject, ledgerPath,
+  markExpired, objectName, readLedgerOf,
 } from '../state/ledger.js';
+import { hasPurgedMember } from '../state/purge_marks.js';
 import type { Inode } from '../volume/volume.js';
 import type { InodeLine } from './line.js';
 import { xattrMap } from './records.js';
@@ -53,14 +56,29 @@ export function factsOf(d: ImportDeps, id: bigint, line: InodeLine): Facts {
   return { theirs, xattrs };
 }
 
+/** Retires the copies that the other volume's purge has deleted, or has begun to delete. */
+async function retirePurged(d: ImportDeps, file: Inode, own: Ledger, theirs: Ledger):
+Promise<void> {
+  const since = nowMs(d.clock);
+  for (const copy of own.copies.filter((each) => hasPurgedMember(theirs, each))) {
+    const isKept = isRetained(theirs) && theirs.copies.some((each) => isSameObject(each, copy));
+    if (!isKept) await file.setXattr(objectName('old', copy), encodeJson({ since }), 'create');
+  }
+
+  const isErased = !isRetained(theirs) && theirs.copies.length === 0;
+  if (isErased && own.dead?.needed !== true) await markExpired(file, since);
+}
+
 export async function addFacts(d: ImportDeps, file: Inode, { theirs, xattrs }: Facts):
 Promise<void> {
   for (const [name, value] of xattrs) await file.setXattr(name, value, 'create');
-  const { uploads, copies, old, dead } = await readLedgerOf(file, theirs.id);
+  const own = await readLedgerOf(file, theirs.id);
+  const { uploads, copies, old, dead } = own;
   // The other volume may have restored files from the container since this one marked it.
   if (dead !== null && dead.needed !== true && dead.since !== theirs.dead?.since) {
     await file.setXattr(DEAD, encodeJson({ since: nowMs(d.clock) }));
   }
+  if (theirs.purged !== undefined) await retirePurged(d, file, own, theirs);
   for (const upload of uploads) {
     const isDecided = [...copies, ...old].some((o) =>
       o.target === upload.target && o.key === upload.key);

@@ -39,3 +39,8 @@ export function currentRecord(inode: InodeLine): FileRecord | null {
 export function hasData({ size, holes: [first] }: InodeLine): boolean {
   return size > 0n && !(first?.[0] === 0n && first[1] >= size);
 }
+
+export function isWrittenAfter({ crtime, ctime, mtime }: InodeLine, timeMs: number): boolean {
+  const isAfter = (ns: bigint): boolean => ns / 1_000_000n > timeMs;
+  return isAfter(crtime) || (isAfter(mtime) && isAfter(ctime));
+}

@@ -177,7 +177,7 @@ export class RemovedTree implements Namespace {
       if (found === undefined) continue;
       const isMoved = !this.renamed.has(found.inode.ino) && same.some(({ kind, part, ino }) =>
         kind === 'moved' && part === this.end && ino === found.inode.ino);
-      if (!isMoved) yield this.asBefore(found, same);
+      if (!isMoved) yield { isDeleted: !isOwn, ...this.asBefore(found, same) };
     }
   }
 

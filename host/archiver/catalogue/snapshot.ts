@@ -34,6 +34,8 @@ export interface Entry {
   inode: InodeLine;
   /** How many names the inode has. */
   nlink: number;
+  /** The name was deleted before the part that it is listed with (`removal.ts`). */
+  isDeleted?: boolean | undefined;
 }
 
 /** What a walk needs. */

@@ -2,12 +2,13 @@
  * Erases the history of a deleted path from the targets.
  *
  *   1. find its members (`purge/history.ts`) and the objects that have them (`purge/search.ts`)
- *   2. let the sweep replace those objects, and write the catalogue (`reclaim/erasure.ts`)
+ *   2. let the sweep mark the members and replace the objects, and write the catalogue
+ *      (`reclaim/erasure.ts`)
  *   3. let the sweep delete them, and write the catalogue
  *   4. search again: an agent may have made another copy meanwhile
  *
  * Invariants
- *   - it has no state of its own, so a second run continues after a kill
+ *   - the search does not depend on the marks, so a second run continues after a kill
  *   - the result comes from the last search, not from what was deleted
  */
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
@@ -75,7 +76,7 @@ class Round implements AsyncDisposable {
   async add({ id, holders, erasure }: Finding): Promise<void> {
     this.concerned.add(id);
     for (const holder of holders) await this.holders.add(JSON.stringify([String(id), holder]));
-    if (erasure.objects.length === 0) return;
+    if (erasure.objects.length + erasure.purged.length === 0) return;
     this.containers.add(id);
     this.hasErasable ||= holders.some(({ obstacle }) => obstacle === null);
     await this.erasures.set(String(id), erasure);
@@ -95,9 +96,13 @@ class Purger {
   private readonly refusals = new Map<string, string>();
   /** A target that any search has missed may have containers that later ones leave out. */
   private readonly unsearched = new Map<string, Holder>();
+  private readonly timeMs: number;
 
   constructor(private readonly ctx: Context, private readonly history: PurgeHistory,
-    private readonly o: PurgeOptions) {}
+    private readonly o: PurgeOptions) {
+    // The host that has written the last part with the path may have a later clock.
+    this.timeMs = Math.max(ctx.now(), history.goneMs);
+  }
 
   async run(): Promise<void> {
     let only: U64Set | null = null;
@@ -182,8 +187,9 @@ class Purger {
       assert(erasure !== undefined, 'the sweep visits only the containers of the purge');
       return erasure;
     };
+    const request = { step, timeMs: this.timeMs, containers, erasureOf };
     let changes = 0;
-    await sweep(this.ctx, { purge: { step, containers, erasureOf }, onVerdict: ({ id }, v) => {
+    await sweep(this.ctx, { purge: request, onVerdict: ({ id }, v) => {
       if (v.action !== 'keep') {
         changes++;
         return;

@@ -5,7 +5,7 @@
  * Invariant: a target is sent a member only if the member's own rule names the target, or if it
  * was sent that member before. The members that no file refers to all go to an added target if
  * every rule with copies names it. Otherwise their lines in the catalogue decide
- * (`needed_versions.ts`).
+ * (`needed_versions.ts`). A purged member is sent nowhere, unless a file refers to it.
  */
 import { mapAhead } from '../../util/async.js';
 import { GAPS_MAX } from '../format/container_repack.js';
@@ -15,6 +15,7 @@ import type { Ledger } from '../state/ledger.js';
 import { countsForPolicy, isReadable } from '../state/ledger.js';
 import type { Member, Members } from '../state/members.js';
 import { membersOf } from '../state/members.js';
+import { hasPurgedMember } from '../state/purge_marks.js';
 import type { MemberRange, Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { holds, inspect } from '../store/inspect.js';
@@ -25,7 +26,7 @@ const MEMBER_DISTANCE_MIN = 7 * BLOCK;
 
 export interface Placed extends Members {
   files: (Member & { targets: readonly string[] })[];
-  /** The versions within `keep` that some copy still has and that no file refers to. */
+  /** The versions within `keep` that some copy still has, unless referenced or purged. */
   history: readonly Version[];
 }
 
@@ -60,9 +61,10 @@ Allotment {
   // A replaced copy stays for `keep`, which is as long as its earlier versions are needed.
   const earlier = members.history.filter((version) => (mayHaveDeleted || isAllowed(version)) &&
     !copies.some((copy) => isReadable(copy) && holds(copy, version.segment)));
+  const mayHaveAll = copies.some((copy) => copy.gaps.length === 0) ||
+    (mayHaveDeleted && allowed.length === members.files.length);
   return {
-    isWhole: copies.some((copy) => copy.gaps.length === 0) ||
-      (mayHaveDeleted && allowed.length === members.files.length),
+    isWhole: mayHaveAll && !ledger.copies.some((copy) => hasPurgedMember(ledger, copy)),
     missing: distinct([...allowed, ...earlier].map(({ segment }) => segment))
       .filter((segment) => !copies.some((copy) => countsForPolicy(copy) && holds(copy, segment))),
   };

@@ -29,6 +29,7 @@ import {
   openForChange, readLedgerOf, wantName,
 } from '../state/ledger.js';
 import { isNeeded, membersOf } from '../state/members.js';
+import { isPurged } from '../state/purge_marks.js';
 import type { Segment } from '../state/record.js';
 import { isFatal } from '../stop.js';
 import { resolveAssumedHash } from '../store/assumed_hash.js';
@@ -162,7 +163,8 @@ export class Healer {
     const referenced = new Set(members.files.map(({ segment }) => segment.at));
     try {
       members.history = (await this.history.of(ledger.id, group)).filter(({ segment }) =>
-        !referenced.has(segment.at) && usable.some((copy) => holds(copy, segment)));
+        !referenced.has(segment.at) && !isPurged(ledger, segment) &&
+        usable.some((copy) => holds(copy, segment)));
       return true;
     } catch (e) {
       if (isFatal(e)) throw e;

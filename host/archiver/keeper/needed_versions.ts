@@ -3,8 +3,8 @@
  * all take it from here.
  *
  * A version is needed while an unexpired catalogue part has its record, and the sweep has not begun
- * to delete its container (`isRetained`). It belongs on the targets that the present policy gives
- * to the name and attributes in its line.
+ * to delete its container (`isRetained`), unless it is purged. It belongs on the targets that the
+ * present policy gives to the name and attributes in its line.
  *
  * Invariant: a listed part that may be intact and cannot be read is an error. Repairs continue
  * without the parts that only an unreachable target has, or that keep failing; `forget` does not.
@@ -23,6 +23,7 @@ import { SpillTable, containerPrefix } from '../spill/spill_table.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import { isReadable, isRetained, ledgerIds } from '../state/ledger.js';
 import { markedContainers } from '../state/members.js';
+import { isPurged } from '../state/purge_marks.js';
 import type { Segment } from '../state/record.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, holds } from '../store/inspect.js';
@@ -130,6 +131,8 @@ export function usableCopies({ targets }: Context, { copies }: Ledger): Copy[] {
 
 /** The targets that should have a version, lack it, and can get it from another. */
 export function targetsWithout(ctx: Context, ledger: Ledger, version: Version): string[] {
+  if (isPurged(ledger, version.segment)) return [];
+
   const holders = usableCopies(ctx, ledger).filter((copy) => holds(copy, version.segment));
   return holders.length === 0 ? []
     : version.targets.filter((name) => !holders.some(({ target }) => target === name));

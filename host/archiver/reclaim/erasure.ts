@@ -6,6 +6,8 @@
  *   delete    the old copies are deleted              all copies are deleted
  *
  * Invariants
+ *   - `replace` first marks the purged members (`state/purge_marks.ts`), and a target loses a copy
+ *     only when its catalogue has those marks. An emptied ledger keeps them until `keep` ends.
  *   - a purge waives `keep` and nothing else. A target therefore has all other members of an object
  *     in another one before it is deleted, whether or not a file refers to them.
  *   - an old copy replaces only one that was marked before it, so two never replace each other
@@ -32,6 +34,8 @@ export interface Erasure {
 
 export interface Purge {
   step: 'replace' | 'delete';
+  /** Of its marks. No later catalogue part has a purged file. */
+  timeMs: number;
   containers: U64Set;
   erasureOf(id: bigint): Promise<Erasure>;
 }

@@ -14,9 +14,10 @@ import type { HeldTarget } from '../pool/target_pool.js';
 import type { Ledger } from '../state/ledger.js';
 import {
   DEAD, DONE, EXPIRED, REPAIR, fixDeadSeq, isRetained, isSameObject, isUnused, ledgerPath,
-  objectName, readLedgerOf, storedOf,
+  markExpired, objectName, readLedgerOf, storedOf,
 } from '../state/ledger.js';
 import { isNeeded } from '../state/members.js';
+import { isPurged, writeMarks } from '../state/purge_marks.js';
 import type { Context } from '../store/context.js';
 import type { Written } from '../store/objects.js';
 import {
@@ -53,6 +54,7 @@ function assertPurged(objects: readonly Doomed[], ledger: Ledger, f: Facts): voi
   const { members, catalogue, purge } = f;
   assert(purge?.step === 'delete' && members?.isUncertain === false && catalogue !== undefined,
     'both witnesses were asked');
+  assert(purge.erasure.purged.every((member) => isPurged(ledger, member)), 'the marks are set');
   const needed = [...members.files, ...catalogue].map(({ segment }) => segment);
 
   for (const o of objects) {
@@ -147,7 +149,6 @@ async function remove(ctx: Context, file: Inode, deletion: Deletion, grounds: Gr
   }
   if (errors.length > 0) throw errors[0];
   if (!deletion.isLast || locked.size > 0) return;
-  if ((grounds.facts.purge?.erasure.pending.length ?? 0) > 0) return;
   // The healer may have begun a copy just before the container expired.
   const { copies, uploads } = await readLedgerOf(file, id);
   if (copies.length + uploads.length === 0) await ctx.volume.unlink(ledgerPath(id));
@@ -166,11 +167,10 @@ async function setMark(ctx: Context, file: Inode, ledger: Ledger, m: Mark): Prom
       return file.setXattr(UNNEEDED,
         encodeJson({ since: ctx.now(), elapsed, dead: ledger.dead?.since }));
     }
-    case 'expired': {
-      const since = ctx.now();
-      await file.setXattr(DEAD, encodeJson({ since }));
-      return file.setXattr(EXPIRED, encodeJson({ dead: since }));
-    }
+    case 'expired': return markExpired(file, ctx.now());
+    case 'purged':
+      await fixDeadSeq(file);
+      return writeMarks(file, m.offsets, m.timeMs);
     case 'abandoned': return abandon(ctx, file, m.object, m.started);
     case 'catalogued':
       return file.setXattr(objectName('old', m.object),

@@ -146,7 +146,8 @@ Verdicts {
     yield overdue(`a copy of the container that it was merged into is ${f.successors}`);
   } else {
     const doomed = yield* permitted(ledger, objects, seq, f);
-    const isLast = doomed?.length === objectsOf(ledger).length && ledger.uploads.length === 0;
+    const isLast = rule !== 'purge' &&
+      doomed?.length === objectsOf(ledger).length && ledger.uploads.length === 0;
     if (doomed !== null && (doomed.length > 0 || isLast)) {
       yield { action: 'delete', rule, objects: doomed, isLast };
     }
@@ -337,8 +338,22 @@ function* purgeRepacks(copies: readonly Copy[], erasure: Erasure, needed: readon
   }
 }
 
-function* purgeRule(ledger: Ledger, { step, erasure }: NonNullable<Facts['purge']>, f: Facts):
-Verdicts {
+/** @returns whether the step may change the container's objects */
+function* purgeMarks(ledger: Ledger, { step, timeMs, erasure }: NonNullable<Facts['purge']>):
+Verdicts<boolean> {
+  const offsets = erasure.purged.map(({ at }) => at)
+    .filter((at) => (ledger.purged?.get(at) ?? -1) < timeMs);
+  if (offsets.length > 0 && step === 'delete') {
+    yield keep('its ledger has not recorded the purge: run the command again');
+    return false;
+  }
+
+  if (offsets.length > 0) yield mark({ mark: 'purged', offsets, timeMs }, 'it has purged members');
+  return erasure.objects.length > 0;
+}
+
+function* purgeRule(ledger: Ledger, purge: NonNullable<Facts['purge']>, f: Facts): Verdicts {
+  const { step, erasure } = purge;
   if (f.catalogue === undefined || f.members === undefined) {
     yield ask({ fact: f.catalogue === undefined ? 'catalogue' : 'members' });
     return;
@@ -357,6 +372,8 @@ Verdicts {
     yield ask({ fact: 'replacements', target: unasked.target });
     return;
   }
+
+  if (!(yield* purgeMarks(ledger, purge))) return;
 
   if (step === 'replace') {
     for (const object of ledger.uploads.filter((o) => isSelected(o, erasure))) {

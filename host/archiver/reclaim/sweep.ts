@@ -223,7 +223,10 @@ class Sweep {
       await this.guarded(`container ${ledger.id}`, async () => {
         const facts: Facts = { ...gatherer.plainFacts(ledger.id, live), metaSeq,
           replacements: new Map(), targets: new Map() };
-        if (purge) facts.purge = { step: purge.step, erasure: await purge.erasureOf(ledger.id) };
+        if (purge) {
+          const { step, timeMs } = purge;
+          facts.purge = { step, timeMs, erasure: await purge.erasureOf(ledger.id) };
+        }
         const verdicts = await this.decide(ledger, facts, ({ fact }) => fact !== 'targets');
         if (!questionsOf(verdicts).some(({ fact }) => fact === 'targets')) {
           await this.conclude(entry, verdicts);

@@ -57,7 +57,7 @@ export interface Facts extends PlainFacts {
   /** Of the ledger, when it was read. */
   metaSeq: bigint;
   /** With it, only the rule `purge` applies. */
-  purge?: { step: Purge['step']; erasure: Erasure };
+  purge?: Pick<Purge, 'step' | 'timeMs'> & { erasure: Erasure };
   unneededMark?: UnneededMark | null;
   /** The first witness: the files with a reference, after all mounts have committed. */
   members?: Members;
@@ -80,6 +80,7 @@ export type Question =
 export type Mark =
   | { mark: 'done' | 'repair' | 'dead' | 'dead again' | 'needed' | 'unneeded' | 'not unneeded' }
   | { mark: 'expired' }
+  | { mark: 'purged'; offsets: readonly number[]; timeMs: number }
   | { mark: 'abandoned'; object: ObjectId; started?: number }
   | { mark: 'catalogued'; object: ObjectId; since: number; seq: bigint }
   | { mark: 'records'; needs: readonly Need[] };

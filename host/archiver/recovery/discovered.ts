@@ -94,6 +94,7 @@ export async function recordForgottenCopies(recovery: Recovery, volume: Volume):
   };
   const holdings = new Holdings(recovery, [(id) => readLedger(volume, id)], record);
   for await (const batch of inBatches(withoutGoodCopy(recovery, volume), EXAMINED_CONTAINERS)) {
+    for (const each of batch) await holdings.noteInUse(each, Infinity);
     await holdings.examine(batch);
   }
   for (const found of holdings.discovered()) await record(found);

@@ -4,6 +4,7 @@
  * Invariants
  *   - facts are only added, as in `catalogue/ledger_lines.ts`, so every step can be repeated
  *   - a copy that a reachable target does not list is marked bad, so it cannot justify a release
+ *   - if a purge has retired that copy, it is no failure, and only loses its entry
  */
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -21,6 +22,7 @@ import type { Copy, Ledger } from '../state/ledger.js';
 import {
   REPAIR, isReadable, ledgerDir, ledgerEntries, ledgerPath, objectName, readLedgerOf, storedOf,
 } from '../state/ledger.js';
+import { hasPurgedMember } from '../state/purge_marks.js';
 import type { Target } from '../targets/target.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
@@ -116,6 +118,12 @@ export async function importNewestLedgers(d: AdoptDeps, store: PartStore, newest
   return added;
 }
 
+async function removeEntry(ledger: Inode, copy: Copy): Promise<void> {
+  for (const fact of ['copy', 'locked', 'old'] as const) {
+    await ledger.removeXattr(objectName(fact, copy));
+  }
+}
+
 /** Marks the copies that a target does not have with their size. @returns how many */
 export async function markMissingCopies(d: AdoptDeps, targets: readonly Target[]):
 Promise<number> {
@@ -144,6 +152,10 @@ Promise<number> {
         // A running agent may have written the object since the listing.
         const size = (await target.stat(copy.key).catch(unlessMissing))?.size;
         if (size === storedOf(copy).size) continue;
+        if (size === undefined && copy.old !== null && hasPurgedMember(ledger, copy)) {
+          await removeEntry(file, copy);
+          continue;
+        }
         await file.setXattr(REPAIR, encodeJson({ since }));
         await file.setXattr(objectName('bad', copy), encodeJson({ since,
           reason: size === undefined ? 'not found on the target' : 'has the wrong size' }));

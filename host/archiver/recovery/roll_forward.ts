@@ -10,8 +10,8 @@
  *
  * Invariants
  *   - what was created or written here since the fork is neither replaced nor removed
- *   - data goes only if a target has just shown its copy, or if it exists nowhere. Other data
- *     goes to the quarantine.
+ *   - data goes only if a target has just shown its copy, if it exists nowhere, or if its file
+ *     was purged. Other data goes to the quarantine.
  *   - nothing is pruned by a catalogue with gaps. One that may lack files prunes only the former
  *     names of those that it has.
  *   - each walk can be repeated after a kill
@@ -19,7 +19,9 @@
 import { decodePath, escapePath } from '../../env/os/path_bytes.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
-import { currentRecord, hasData, xattrMap } from '../catalogue/records.js';
+import {
+  currentRecord, hasData, isWrittenAfter, recordsOf, xattrMap,
+} from '../catalogue/records.js';
 import type { Pins } from '../restore/copy_references.js';
 import { unless } from '../restore/directory.js';
 import type { Holdings } from '../restore/holdings.js';
@@ -190,9 +192,28 @@ class RollForward {
         if (below !== null) await this.prune(below, entry?.inode.ino, place);
         const isKnown =
           provesDeletions(snapshot, fork) || (dir !== undefined && shared.has(Number(ino)));
-        if (entry === null && isKnown) await this.remove(directory, name, place);
+        const isGone = entry === null || (isFile && await this.isPurgedBefore(ino, entry.inode));
+        if (isGone && isKnown) await this.remove(directory, name, place);
       });
     }
+  }
+
+  /** The third walk would leave a purged file in place if its successor has no copy. */
+  private async isPurgedBefore(ino: bigint, successor: InodeLine): Promise<boolean> {
+    const { difference } = this;
+    if (difference.shared.has(Number(ino)) || !difference.outdated.has(successor.ino)) return false;
+
+    const own = await difference.lineOf(ino);
+    return own !== null && own.crtime !== successor.crtime && await this.isPurged(own);
+  }
+
+  /** A purge covers all versions of a file, so an earlier record shows it too. */
+  private async isPurged(own: InodeLine): Promise<boolean> {
+    for (const record of recordsOf(own)) {
+      const purgedMs = await this.tree.holdings.purgedMs(record);
+      if (purgedMs !== null && !isWrittenAfter(own, purgedMs)) return true;
+    }
+    return false;
   }
 
   private async remove(directory: TreeDirectory, name: Buffer, place: Place): Promise<void> {
@@ -268,7 +289,7 @@ class RollForward {
 
   private async preserve(file: TreeFile, own: InodeLine, place: Place): Promise<void> {
     const [{ pins, quarantine, recovery }, record] = [this.tree, currentRecord(own)];
-    if (typeOf(own) !== 'file' || !hasData(own)) return;
+    if (typeOf(own) !== 'file' || !hasData(own) || await this.isPurged(own)) return;
     const isCopied = record !== null && !xattrMap(own).has(CONFLICT) && await pins.canPin(record);
     if ((isCopied && !await this.hasOtherBytes(own, record)) || await this.isLost(own)) return;
 

@@ -8,6 +8,7 @@
  * Invariants
  *   - `reachable` needs an object that is listed now with its size, is not marked bad, holds
  *     the segment and can be decrypted
+ *   - a purged member is never `reachable`, unless `noteInUse` has shown a later file with it
  *   - a target that cannot be listed is down, never empty
  *   - nothing is written, and nothing is thawed
  */
@@ -22,6 +23,8 @@ import type { Scan } from '../format/container_repack.js';
 import { gapsOfScan, scanContainer } from '../format/container_repack.js';
 import type { Copy, CopyInfo, ObjectId } from '../state/ledger.js';
 import { containerOfKey, containerTimeMs, isReadable, storedOf } from '../state/ledger.js';
+import type { Marked } from '../state/purge_marks.js';
+import { addMarks, hasPurgedMember, isPurged } from '../state/purge_marks.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import type { Copies } from '../store/fetch.js';
 import { Fetcher, rangeIn } from '../store/fetch.js';
@@ -42,8 +45,9 @@ const SINGLE_LISTINGS_MAX = 8;
  * - `dropped`: on a target that is not in the policy
  * - `gone`: its copies are missing or corrupt
  * - `unknown`: no ledger names a copy with it
+ * - `purged`: it has a purge mark, whether or not a target still has it
  */
-const REACHES = ['reachable', 'suspect', 'down', 'dropped', 'gone', 'unknown'] as const;
+const REACHES = ['reachable', 'suspect', 'down', 'dropped', 'gone', 'unknown', 'purged'] as const;
 export type Reach = (typeof REACHES)[number];
 
 export interface Availability {
@@ -52,13 +56,13 @@ export interface Availability {
   reason: string;
 }
 
-export type LedgerSource = (id: bigint) => Promise<Copies | null>;
+export type LedgerSource = (id: bigint) => Promise<(Copies & Marked) | null>;
 
 interface Listed extends ObjectId {
   size: number;
 }
 
-interface Container extends Copies {
+interface Container extends Copies, Marked {
   id: bigint;
   listed: Listed[];
   /** Those of `copies` that the ledger sources do not have. */
@@ -77,6 +81,7 @@ interface Container extends Copies {
 }
 
 const REACHABLE: Availability = { reach: 'reachable', reason: '' };
+const PURGED: Availability = { reach: 'purged', reason: 'it was purged' };
 const rankOf = ({ reach }: Availability): number => REACHES.indexOf(reach);
 const isSame = (a: ObjectId, b: ObjectId): boolean => a.target === b.target && a.key === b.key;
 const unnamedOf = (c: Container): Listed[] =>
@@ -92,6 +97,8 @@ export class Holdings {
   private readonly cache = new BoundedCache<bigint, Promise<Container>>(CACHED_CONTAINERS);
   /** Containers with facts that cannot be loaded again. */
   private readonly pinned = new Map<bigint, Container>();
+  /** By container: the offsets of the members that a file has had after their purge. */
+  private readonly inUse = new Map<bigint, Set<number>>();
   private readonly listings = new Map<string, Promise<SpillTable | null>>();
   private readonly up: Set<string>;
   private readonly searching = new Gate(1);
@@ -111,7 +118,10 @@ export class Holdings {
   /** It reads no object, so it never waits for a tape, and lists only what `stat` leaves open. */
   static forBrowsing(recovery: Recovery, sources: LedgerSource[]): Holdings {
     const holdings = new Holdings(recovery, sources);
-    holdings.check = new CopyCheck(recovery, async (id) => (await holdings.ledgerOf(id)).copies);
+    holdings.check = new CopyCheck(recovery, async (id) => {
+      const ledger = await holdings.ledgerOf(id);
+      return ledger.copies.filter((copy) => !hasPurgedMember(ledger, copy));
+    });
     return holdings;
   }
 
@@ -130,6 +140,23 @@ export class Holdings {
       if (rankOf(each) > rankOf(worst)) worst = each;
     }
     return worst;
+  }
+
+  /** The time of the record's purge mark; null if it has none. */
+  async purgedMs({ segments }: FileRecord): Promise<number | null> {
+    for (const { container, at } of segments) {
+      const timeMs = (await this.container(container)).purged?.get(at);
+      if (timeMs !== undefined) return timeMs;
+    }
+    return null;
+  }
+
+  /** Notes that an existing file had this record at that time. Earlier purges do not apply. */
+  async noteInUse({ segments }: Pick<FileRecord, 'segments'>, timeMs: number): Promise<void> {
+    for (const { container: id, at } of segments) {
+      const purgedMs = (await this.container(id)).purged?.get(at) ?? Infinity;
+      if (purgedMs < timeMs) this.inUse.set(id, (this.inUse.get(id) ?? new Set<number>()).add(at));
+    }
   }
 
   /** Looks harder for the segments that are not `reachable`. It may read parts and objects. */
@@ -256,7 +283,7 @@ export class Holdings {
 
   private lacking(c: Container, segments: readonly Segment[]): Segment[] {
     for (const segment of segments) this.ask(c, segment);
-    return segments.filter((segment) => this.ofSegment(c, segment).reach !== 'reachable');
+    return segments.filter((segment) => ![REACHABLE, PURGED].includes(this.ofSegment(c, segment)));
   }
 
   private ask(c: Container, segment: Segment): void {
@@ -268,6 +295,8 @@ export class Holdings {
 
   private ofSegment(c: Container, segment: Segment): Availability {
     this.ask(c, segment);
+    if (isPurged(c, segment) && this.inUse.get(c.id)?.has(segment.at) !== true) return PURGED;
+
     const [best] = c.copies.filter((copy) => rangeIn(copy, segment) !== null)
       .map((copy) => this.ofCopy(c, copy, segment)).sort((a, b) => rankOf(a) - rankOf(b));
     if (best === REACHABLE || this.isScanned(c, segment)) return REACHABLE;
@@ -323,8 +352,8 @@ export class Holdings {
     return c;
   }
 
-  private async ledgerOf(id: bigint): Promise<Copies> {
-    const c: Copies = { wants: [], copies: [] };
+  private async ledgerOf(id: bigint): Promise<Copies & Marked> {
+    const c: Copies & Marked = { wants: [], copies: [] };
     for (const source of this.sources) {
       const ledger = await source(id).catch((e: unknown) => {
         if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
@@ -332,6 +361,7 @@ export class Holdings {
         return null;
       });
       if (ledger === null) continue;
+      addMarks(c, ledger.purged);
       c.wants = ledger.wants;
       c.copies = [...c.copies.filter((a) => !ledger.copies.some((b) => isSame(a, b))),
         ...ledger.copies];
@@ -404,7 +434,8 @@ export class Holdings {
     const { found } = await findLedgers(store, wanted.map((c) => c.id), search);
     for (const c of wanted) {
       c.isSearched = true;
-      const { wants = [], copies = [] } = found.get(c.id)?.ledger ?? {};
+      const { wants = [], copies = [], purged } = found.get(c.id)?.ledger ?? {};
+      addMarks(c, purged);
       if (c.wants.length === 0) c.wants = wants;
       for (const copy of copies) {
         if (!c.copies.some((known) => isSame(known, copy))) this.learn(c, copy);

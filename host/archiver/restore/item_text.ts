@@ -9,19 +9,20 @@ import type { Item } from './steps.js';
 import { splitPath } from './tree.js';
 
 type Fields = [path: string, dir: number, position: number, nlink: number,
-  role: NonNullable<Item['role']> | null];
+  role: NonNullable<Item['role']> | null, isDeleted: boolean | null];
 
 /** The item must have a path. Its place becomes that path. */
-export const encodeItem = ({ path, dir, position, nlink, role, inode }: Item): string =>
-  `${JSON.stringify([path, dir, position, nlink, role])}\t${encodeLine(inode)}`;
+export const encodeItem = ({ path, dir, position, nlink, role, isDeleted, inode }: Item): string =>
+  `${JSON.stringify([path, dir, position, nlink, role, isDeleted])}\t${encodeLine(inode)}`;
 
 export function decodeItem(text: string): Item {
   const tab = text.indexOf('\t');
-  const [path, dir, position, nlink, role] = JSON.parse(text.slice(0, tab)) as Fields;
+  const [path, dir, position, nlink, role, isDeleted] = JSON.parse(text.slice(0, tab)) as Fields;
   const names = splitPath(Buffer.from(path, 'latin1'));
   const item: Item = { path, dir, position, nlink, name: names.at(-1) as Buffer,
     place: placeOf(names) as Place, inode: decodeLine(text.slice(tab + 1)) as InodeLine };
   if (role !== null) item.role = role;
+  if (isDeleted === true) item.isDeleted = true;
   return item;
 }
 

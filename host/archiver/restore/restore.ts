@@ -27,6 +27,7 @@ import { realFileSystem, unless } from './directory.js';
 import type { LedgerSource } from './holdings.js';
 import { Holdings } from './holdings.js';
 import { moveRestored, restoreInPlace } from './in_place.js';
+import { purgesAfter } from './later_purges.js';
 import type { Listed, ListedLoss } from './listed.js';
 import { joinPath, selectListed, sortLosses } from './listed.js';
 import { MergedSteps, SourceList } from './long_list.js';
@@ -296,8 +297,9 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   await using top = await fs.open(directory).catch(cannot('open', directory));
   const isInPlace = await isOriginalPlace(recovery, o, destination, top);
 
+  const purges = o.mount === null ? [purgesAfter(recovery, snapshot.chain.head)] : [];
   const holdings =
-    new Holdings(recovery, [(id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
+    new Holdings(recovery, [...purges, (id) => ledgerIn(snapshot, id), ...volumeLedgers(o.mount)]);
   const volume = o.mount?.volume;
   const tuning = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
   await syncTree(recovery, {

@@ -43,7 +43,8 @@ export function childItem(parent: Item | null, entry: Entry, position: number): 
   const path = parent === null ? name : parent.path === null ? null : `${parent.path}/${name}`;
   // A spread that is followed by other properties takes microseconds.
   return { place: { parent: parent?.place ?? null, name }, path, dir: parent?.inode.ino ?? ROOT_INO,
-    position, name: entry.name, inode: entry.inode, nlink: entry.nlink };
+    position, name: entry.name, inode: entry.inode, nlink: entry.nlink,
+    isDeleted: entry.isDeleted };
 }
 
 /** An item and everything below it. */

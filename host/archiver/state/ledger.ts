@@ -14,6 +14,7 @@
  *   arc.dead              {since,seq?,needed?,revived?}   no file refers to the container
  *   arc.died              {dead,seq}          the ledger's sequence number under that dead mark
  *   arc.expired           {dead}              the sweep has begun to delete it under that mark
+ *   arc.purged.TIME.AT    {members}           these members were purged (`purge_marks.ts`)
  *   arc.into.ID           {since}             members were merged into that container
  *   arc.pieces.AT                             hashes within a large segment (`piece_hashes.ts`)
  *   srch.arc.resume.HASH                      a segment of an unfinished copy (`copy/resume.ts`)
@@ -36,6 +37,8 @@ import type { Gap } from '../format/container_repack.js';
 import { STATE_DIR } from '../volume/state_paths.js';
 import type { Inode, Volume } from '../volume/volume.js';
 import { getJson } from '../volume/volume.js';
+import type { Marked } from './purge_marks.js';
+import { addMarks, decodeMarks } from './purge_marks.js';
 import { ON_LEDGER } from './xattrs.js';
 
 export const CONTAINERS_DIR = `${STATE_DIR}/containers`;
@@ -117,7 +120,7 @@ export interface Lock extends ObjectId {
   until: number;
 }
 
-export interface Ledger {
+export interface Ledger extends Marked {
   id: bigint;
   wants: string[];
   /** Those of `wants` that the container was not written for. */
@@ -266,6 +269,7 @@ export function decodeLedger(id: bigint, xattrs: ReadonlyMap<string, Uint8Array>
   if (dead !== null && died?.['dead'] === dead.since) dead.seq = u64Of(died['seq'], what);
   if (dead !== null && expired?.['dead'] === dead.since) dead.expired = true;
   for (const [name, value] of xattrs) {
+    addMarks(ledger, decodeMarks(name, value, what));
     if (name.startsWith(MORE)) ledger.more.push(name.slice(MORE.length));
     if (name.startsWith(WANT)) {
       ledger.wants.push(name.slice(WANT.length));
@@ -320,6 +324,12 @@ export async function fixDeadSeq(file: Inode): Promise<void> {
   const dead = (await getJson(file, DEAD))?.['since'];
   if (dead === undefined || (await getJson(file, DIED))?.['dead'] === dead) return;
   await file.setXattr(DIED, encodeJson({ dead, seq: (await file.stat()).metaSeq }));
+}
+
+/** Marks a container as dead, and its deletion as begun. */
+export async function markExpired(file: Inode, since: number): Promise<void> {
+  await file.setXattr(DEAD, encodeJson({ since }));
+  await file.setXattr(EXPIRED, encodeJson({ dead: since }));
 }
 
 /** Opens a ledger for a change that must not prolong `keep`. @returns null if there is none */

@@ -132,6 +132,12 @@ export const ON_LEDGER = {
     meaning: 'the deletion for that mark has begun',
     ifLost: gone('the sweep decides again'),
   }),
+  purged: family('arc.purged.TIME.AT', 'archiver/state/purge_marks.ts', {
+    meaning: 'a [purge mark](archive-purge.md#purge-marks): `members` has the offsets of up to '
+      + '2,000 members that were purged at that time, in milliseconds. `AT` is the first of them',
+    ifLost: gone('purged data that a target still has can be restored and copied to other targets, '
+      + 'until the next purge'),
+  }),
   noData: family('srch.arc.nodata', 'archiver/store/no_data.ts', {
     meaning: 'an offline file may have no good copy here; a hint for `status`',
     ifLost: gone('`status` can omit those files until the next rescan'),

@@ -18,6 +18,7 @@ import type { Loss } from '../../policy/permit.js';
 import { STATE } from '../../state/keys.js';
 import type { Copy, Ledger } from '../../state/ledger.js';
 import { containerOfKey, isReadable, isRetained, isUnused } from '../../state/ledger.js';
+import { isPurged } from '../../state/purge_marks.js';
 import type { Context } from '../../store/context.js';
 import { holds } from '../../store/inspect.js';
 import { openTipsOf, readTenure } from '../../state/tenure.js';
@@ -95,7 +96,8 @@ class LostVersions {
     await using versions = await readVersions(ctx, await this.retainedParts(), ids);
     for (const id of ids) {
       const ledger = await evidence.ledger(id);
-      const members = await versionsIn(versions, id);
+      const members = (await versionsIn(versions, id))
+        .filter(({ segment }) => ledger === null || !isPurged(ledger, segment));
       if (ledger === null || isLost(ledger)) await this.checkAllCurrent(id, members);
       else await this.examine(ledger, members);
     }

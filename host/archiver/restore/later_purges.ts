@@ -1,0 +1,46 @@
+/**
+ * Finds the purge marks in the catalogue parts after a snapshot, for a restore without a volume.
+ *
+ * Invariant: the parts are read at most once, and only when a file with data is restored.
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { ledgersAfter } from '../catalogue/earlier.js';
+import type { ListedPart } from '../catalogue/part_store.js';
+import { xattrMap } from '../catalogue/records.js';
+import type { SpillTable } from '../spill/spill_table.js';
+import { containerPrefix } from '../spill/spill_table.js';
+import { decodeLedger } from '../state/ledger.js';
+import type { Marked } from '../state/purge_marks.js';
+import { addMarks } from '../state/purge_marks.js';
+import type { LedgerSource } from './holdings.js';
+import type { Recovery } from './recovery.js';
+
+async function readMarks(recovery: Recovery, head: ListedPart): Promise<SpillTable> {
+  const table = recovery.newTable();
+  for await (const ledgers of ledgersAfter(recovery.store, head, recovery.warn)) {
+    for (const [id, line] of ledgers) {
+      try {
+        const { purged } = decodeLedger(id, xattrMap(line));
+        if (purged) await table.add(containerPrefix(id) + JSON.stringify([...purged]));
+      } catch (e) {
+        if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
+        recovery.warn(asScoutfsError(e).message);
+      }
+    }
+  }
+  return table;
+}
+
+/** Its ledgers have only marks, so it goes before the other sources. */
+export function purgesAfter(recovery: Recovery, head: ListedPart): LedgerSource {
+  let table: Promise<SpillTable> | undefined;
+  return async (id) => {
+    table ??= readMarks(recovery, head);
+
+    const marked: Marked = {};
+    for await (const line of (await table).scan(containerPrefix(id))) {
+      addMarks(marked, JSON.parse(line) as [number, number][]);
+    }
+    return { wants: [], copies: [], ...marked };
+  };
+}
