@@ -106,3 +106,15 @@ await t.test('a file is overdue by the delay of its rule', async (t) => {
   await s.clock.advance(26 * HOUR_MS);
   t.strictSame(await hoursLate(), [26, 2]);
 });
+
+await t.test('the periodic rescan leaves a file to the delay of its rule', async (t) => {
+  const s = await started(policyWith('90d'));
+  // The copy cursor stops within the commit of these two.
+  s.mount.mkdir('directory');
+  await s.write('db');
+  for (let week = 0; week < 3; week++) await runAfter(s, 8 * DAY_MS);
+  t.strictSame(s.copied('db'), []);
+
+  await runAfter(s, 70 * DAY_MS);
+  t.strictSame(s.copied('db'), ['db']);
+});
