@@ -13,9 +13,12 @@ import { readVolume, restored, treeText } from './forks/observe.js';
 import * as product from './forks/product.js';
 import { startWorld } from './forks/starts.js';
 import { STEPS } from './forks/steps.js';
+import { write } from './forks/users.js';
 import type { World } from './forks/world.js';
 import { MemoryTarget } from './memory_target.js';
 import { countBlocks } from './sim_cluster.js';
+
+const ALL_STEPS: typeof STEPS = { ...STEPS, create: { run: (world) => write(world, 'created') } };
 
 /** For one step. Deletions still succeed, so that a test sees them. */
 function denyUploads(world: World, names = ['near', 'far']): World {
@@ -40,7 +43,7 @@ async function run(from: World, steps: readonly string[], prepare = (world: Worl
 Promise<World> {
   let world = from;
   for (const name of steps) {
-    const step = STEPS[name];
+    const step = ALL_STEPS[name];
     assert(step !== undefined);
 
     world = prepare(world.next());
@@ -77,7 +80,8 @@ const ROUTES: readonly [title: string, before: string[], recovery: string][] = [
   ['intact devices', [], 'recover'],
   ['a rollback that catches up', ['rollback-both'], 'recover'],
   ['a rollback that keeps its state', ['rollback-both'], 'recover-keep'],
-  ['an owner that catches up late', ['recover-at', 'work'], 'recover'],
+  ['an owner that catches up late', ['recover-at', 'agent'], 'recover'],
+  ['a rollback with a file that needs a copy', ['rollback-both', 'create'], 'recover'],
   ['a dump beside an open tip', ['rollback-both', 'takeover', 'work'], 'recover-both'],
 ];
 
