@@ -2,8 +2,9 @@
  * The objects that name the owner of an archive. All fields are in the key, so the listing of the
  * catalogue, which precedes every write and deletion, shows them without another request.
  *
- *   n/owner.EPOCH.SERIAL.VOLUME.AGENT.INHERITED.KEEP.TIME.LEASE.PROCESS[.POLICY].RANDOM
+ *   n/owner.EPOCH.SERIAL.VOLUME.AGENT.INHERITED.KEEP.TIME.LEASE.PROCESS[.POLICY][.FORMAT].RANDOM
  *   POLICY = REVISION.DIGEST.TARGETS.USE, if the policy has a revision (`policy/revision.ts`)
+ *   FORMAT = vVERSION, or vVERSION-log for a volume with the sync log
  *
  * Invariant: every reader of the same listing takes the same record for the newest.
  */
@@ -11,6 +12,7 @@ import type { PolicyStamp } from '../policy/revision.js';
 import type { Tenure } from '../state/tenure.js';
 import type { Target } from '../targets/target.js';
 import { DAY_MS } from '../tuning.js';
+import type { VolumeFormat } from '../volume/volume.js';
 import { PART_PREFIX } from './part.js';
 import type { Replica } from './part_store.js';
 import { PartStore } from './part_store.js';
@@ -18,9 +20,11 @@ import { PartStore } from './part_store.js';
 const OWNER_PREFIX = `${PART_PREFIX}owner.`;
 const COUNT = '(\\d{1,15})';
 const POLICY_FIELDS = `${COUNT}\\.([0-9a-f]{8})\\.([0-9a-f]{8})\\.(active|retired)\\.`;
+const FORMAT_FIELD = '(v\\d{1,4}(?:-log)?)\\.';
 /** Later releases can add fields before the last. */
 const FIELDS = new RegExp(`^${[COUNT, COUNT, '([0-9a-f]{16}[\\w-]*)', COUNT, COUNT,
-  '(\\d{1,16}|forever)', COUNT, COUNT, '([\\w-]+)'].join('\\.')}\\.(?:${POLICY_FIELDS})?`);
+  '(\\d{1,16}|forever)', COUNT, COUNT, '([\\w-]+)'].join('\\.')}\\.(?:${POLICY_FIELDS})?`
+  + `(?:${FORMAT_FIELD})?`);
 /** Owner records are listed after the part with this number. */
 const LAST_PART = 999_999_999_999;
 /** The `process` of a lease that several agents keep up, and of a record without a lease. */
@@ -38,6 +42,8 @@ export interface OwnerRecord extends Pick<Tenure, 'volume' | 'epoch' | 'inherite
   process: string;
   /** The target has left the policy with that revision. */
   isRetired: boolean;
+  /** The on-disk format of the volume, as `encodeFormat` returns it. */
+  format?: string | undefined;
 }
 
 /** What a host sees of an owner that it runs itself, which is more than a lease shows. */
@@ -49,11 +55,21 @@ export interface Processes {
   isMounted(fsid: bigint): boolean;
 }
 
+export function encodeFormat({ version, hasSyncLog }: VolumeFormat): string {
+  return `v${version}${hasSyncLog ? '-log' : ''}`;
+}
+
+export function decodeFormat(field: string | undefined): VolumeFormat | null {
+  if (field === undefined) return null;
+  return { version: parseInt(field.slice(1), 10), hasSyncLog: field.endsWith('-log') };
+}
+
 export function ownerKey(r: OwnerRecord, random: Uint8Array): string {
   const policy = r.revision === 0 ? []
     : [r.revision, r.policyDigest, r.targetsDigest, r.isRetired ? 'retired' : 'active'];
+  const format = r.format === undefined ? [] : [r.format];
   return OWNER_PREFIX + [r.epoch, r.serial, r.volume, r.agentMin, r.inheritedMs,
-    r.keepMs ?? 'forever', r.timeMs, r.leaseMs, r.process, ...policy,
+    r.keepMs ?? 'forever', r.timeMs, r.leaseMs, r.process, ...policy, ...format,
     Buffer.from(random).toString('hex')].join('.');
 }
 
@@ -62,10 +78,10 @@ function parseOwnerKey(key: string): OwnerRecord | null {
   if (fields === null) return null;
   const [, epoch, serial, volume = '', agentMin, inherited, keep, time, lease, process = ''] =
     fields;
-  const [revision = 0, policyDigest = '', targetsDigest = '', use] = fields.slice(10);
+  const [revision = 0, policyDigest = '', targetsDigest = '', use, format] = fields.slice(10);
   return { epoch: Number(epoch), serial: Number(serial), volume, agentMin: Number(agentMin),
     inheritedMs: Number(inherited), keepMs: keep === 'forever' ? null : Number(keep),
-    timeMs: Number(time), leaseMs: Number(lease), process,
+    timeMs: Number(time), leaseMs: Number(lease), process, format,
     revision: Number(revision), policyDigest, targetsDigest, isRetired: use === 'retired' };
 }
 

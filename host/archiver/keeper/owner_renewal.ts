@@ -13,7 +13,8 @@
 import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { OwnerRecord } from '../catalogue/owner_record.js';
-import { NO_PROCESS, currentRecords, ownerKey, ownerRecords } from '../catalogue/owner_record.js';
+import { NO_PROCESS, currentRecords, encodeFormat, ownerKey, ownerRecords }
+  from '../catalogue/owner_record.js';
 import type { Replica } from '../catalogue/part_store.js';
 import { storedKey } from '../codec/sealed_catalogue.js';
 import { GUARDED_VERSION, TIMELINE_VERSION, featuresOf } from '../policy/agent_version.js';
@@ -21,7 +22,7 @@ import type { PolicyStamp } from '../policy/revision.js';
 import { NO_STAMP, newestStamp, stampOf } from '../policy/revision.js';
 import { hasJumped } from '../state/counters.js';
 import { readPendingTakeover, writePendingTakeover } from '../state/pending_recovery.js';
-import { readTenure, setRecovering, writeTenure } from '../state/tenure.js';
+import { isRecovering, readTenure, setRecovering, writeTenure } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { keepInForce, longerOf } from '../store/keep.js';
 import { unlessLocked } from '../targets/object_lock.js';
@@ -35,7 +36,7 @@ const RENEWAL_SHARE = 1 / 4;
 /** More records of one volume show that a target refuses deletions. */
 const RECORDS_MAX = 3;
 const TERMS = ['volume', 'epoch', 'inheritedMs', 'agentMin', 'keepMs', 'revision', 'policyDigest',
-  'targetsDigest', 'isRetired'] as const;
+  'targetsDigest', 'isRetired', 'format'] as const;
 
 /**
  * `sole` and `shared` renew the lease, for the only agent or for one of several. `rewrite` leaves
@@ -63,6 +64,16 @@ function nextRecord(ctx: Context, terms: Terms, action: LeaseAction, leaseMs: nu
 
 function ownStamp({ policy, policyRevision }: Context): PolicyStamp {
   return policyRevision === 0 ? NO_STAMP : stampOf(policy, policyRevision);
+}
+
+/** A load turns the sync log off until the recovery ends, so a recovery repeats the last format. */
+async function formatField({ catalogue, volume }: Context, action: LeaseAction,
+  newest: OwnerRecord | undefined): Promise<string | undefined> {
+  const isRecoveryStep = action === 'rewrite' || catalogue.isAdopting;
+  if (isRecoveryStep && await isRecovering(volume)) return newest?.format;
+
+  const format = await volume.format?.() ?? null;
+  return format === null ? undefined : encodeFormat(format);
 }
 
 async function extendLock(ctx: Context, { target, key }: Replica): Promise<void> {
@@ -114,6 +125,7 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
   const common = {
     ...newestStamp([ownStamp(ctx), ...isInterim ? currentRecords(store) : []]),
     volume, epoch, inheritedMs, keepMs: longerOf(keepMs, tenure.formerKeepMs),
+    format: await formatField(ctx, action, records[0]),
     serial: records.reduce((max, { serial }) => Math.max(max, serial), 0) + 1,
     agentMin: Math.max(hold !== null || inheritedMs > 0 ? GUARDED_VERSION : 1,
       tenure.timeline === undefined ? 1 : TIMELINE_VERSION,

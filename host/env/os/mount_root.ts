@@ -14,7 +14,7 @@ import type { MountEntry } from './mount_table.js';
 import { isScoutfs, mountOf, mountTable } from './mount_table.js';
 import { encodePath, realPath } from './path_bytes.js';
 import { readSafe } from './proc.js';
-import { controlDirOf } from './rundir.js';
+import { KERNEL_ROOT, controlDirOf } from './rundir.js';
 
 const ROOT_INO = 1n;
 const THREADS_DEFAULT = 4;
@@ -77,6 +77,11 @@ export class MountRoot {
       if (asScoutfsError(e).errno === 'ENOENT') return '';
       throw e;
     }
+  }
+
+  /** The sysfs file of a mount of upstream's module; empty if it cannot be read. */
+  readModuleFile(ident: string, name: string): Promise<string> {
+    return fs.promises.readFile(join(KERNEL_ROOT, ident, name), 'latin1').catch(() => '');
   }
 
   /** @throws ENOENT where the mount has no such file */

@@ -44,7 +44,7 @@ const RECORDS = '.mounts';
 /** A file of a record that its daemon keeps locked as long as it lives. */
 const LIFE = 'life';
 /** Where upstream's kernel module shows its mounts. */
-const KERNEL_ROOT = '/sys/fs/scoutfs';
+export const KERNEL_ROOT = '/sys/fs/scoutfs';
 const SYSFS_MAGIC = 0x62656572;
 /** Field of /proc/<pid>/stat, counted after the command name, that is the start time. */
 const STAT_START_FIELD = 19;
