@@ -81,7 +81,7 @@ const ROUTES: readonly [title: string, before: string[], recovery: string][] = [
   ['a rollback that catches up', ['rollback-both'], 'recover'],
   ['a rollback that keeps its state', ['rollback-both'], 'recover-keep'],
   ['an owner that catches up late', ['recover-at', 'agent'], 'recover'],
-  ['a rollback with a file that needs a copy', ['rollback-both', 'create'], 'recover'],
+  ['a loaded dump with a file that needs a copy', ['load-offline', 'create'], 'recover'],
   ['a dump beside an open tip', ['rollback-both', 'takeover', 'work'], 'recover-both'],
 ];
 

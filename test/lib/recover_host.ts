@@ -142,6 +142,20 @@ read -r url region keys </scratch/garage
 TARGETS="$TARGETS --target $url --region $region --s3-keys $keys --encrypt"
 `;
 
+/** Replaces the directory with a bucket that is read-only while /scratch/deny-writes exists. */
+export const WITH_MOCK_BUCKET = String.raw`
+node --input-type=module -e 'import * as fs from "node:fs";
+  const mock = ${moduleAt('../archiver/mock_s3.js')};
+  const s3 = await new mock.MockS3().start();
+  s3.fault = ({ op }, serve) => /^(Get|Head|List)/.test(op) ||
+    !fs.existsSync("/scratch/deny-writes") ? serve() : mock.errorReply(403, "AccessDenied");
+  fs.writeFileSync("/scratch/keys", "aws_access_key_id = " + mock.MOCK_KEY_ID +
+    "\naws_secret_access_key = " + mock.MOCK_SECRET + "\n", { mode: 0o600 });
+  console.log("http://127.0.0.1:" + s3.port + "/bucket")' >/scratch/url &
+until [ -s /scratch/url ]; do kill -0 $!; sleep 0.1; done
+TARGETS="--target $(cat /scratch/url) --region test --s3-keys /scratch/keys"
+`;
+
 /** Replaces the directory with a fake tape library, whose program is $TAPE. */
 export const WITH_TAPE = String.raw`
 TAPE=/scratch/tape/scoutfs-tape; mkdir -p /scratch/tape /etc/scoutfs/tape

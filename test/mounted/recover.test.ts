@@ -1,9 +1,9 @@
 /**
- * `scoutfs recover` as docs/recover.md describes it: the two cheapest situations. The nightly
+ * `scoutfs recover` as docs/recover.md describes it: the cheapest situations. The nightly
  * recover_situations and recover_questions have the rest.
  */
 import t from 'tap';
-import { passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
+import { WITH_MOCK_BUCKET, passes, skipWithoutRecoverHost } from '../lib/recover_host.js';
 
 const skip = skipWithoutRecoverHost();
 
@@ -44,4 +44,37 @@ t.test('the data device is lost, with a file that had no copy', { skip }, async 
     rm $DIR/keylink; chmod 644 $DIR/private/key; chown 0 $DIR/private/key
     same_files
     works /dev/meta /dev/data`);
+});
+
+t.test('a read-only target, and a volume that upstream can mount', { skip }, async (t) => {
+  passes(t, String.raw`
+    scoutfs mkfs --format-version 1 -Q 0,127.0.0.1,12345 /dev/meta /dev/data
+    create; manifest >/scratch/manifest; lose_host
+    mount -o bind,ro /backup/near /backup/near
+
+    recover 4 --no-dump $KIT $NEW $DIR; says 'Format version 1, without the sync log'
+    reports '^loss: nothing is being archived'
+    [ "$(cat /run/scoutfs/f.*/{format_version,sync_log} | xargs)" = '1 0' ]
+    same_files
+    exits 1 scoutfs archive release $DIR/link
+
+    umount /backup/near; scoutfs archive run --once -p $DIR
+    works /dev/newmeta /dev/newdata`);
+});
+
+t.test('a bucket that denies writes, before any agent has run', { skip }, async (t) => {
+  passes(t, String.raw`${WITH_MOCK_BUCKET}
+    exits 3 scoutfs setup $OLD $TARGETS $DIR
+    early_files; scoutfs archive copy $DIR; manifest >/scratch/manifest; lose_host
+    touch /scratch/deny-writes
+
+    recover 0 -n --no-dump $KIT $NEW $DIR; says 'without the sync log'; says 'does not record'
+    recover 4 $KIT $NEW $DIR; says 'Load the dump'; says 'nothing is being archived'
+    [ $(grep -c '^loss' $CONFIG/recovery-*.txt) = 1 ]
+    [ $(cat /run/scoutfs/f.*/sync_log) = 1 ]
+    same_files
+
+    rm /scratch/deny-writes; scoutfs archive run --once -p $DIR
+    works /dev/newmeta /dev/newdata
+    blank meta data; recover 0 -n --no-dump $KIT $OLD $DIR; says 'with the sync log'`);
 });

@@ -28,6 +28,7 @@ import { repairReportOf, repairReports } from './repair_losses.js';
 import type { Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
 import type { Survey } from './survey.js';
+import { chooseFormat, formatLines } from './volume_format.js';
 import { checkUnchanged, createVolume, lossText, realLosses, setSlots } from './volume_steps.js';
 
 const EXAMPLE_LOSSES = 10;
@@ -92,7 +93,10 @@ function volumeText(found: Survey): string {
     const { path, contents } = found[kind];
     return contents.kind === 'foreign' ? `This DESTROYS ${contents.what} on ${path}` : [];
   });
-  return [title, ...destroyed].join('\n');
+
+  const isNew = route.volume === 'mkfs' || dump !== null;
+  const format = isNew ? formatLines({ meta, data }, found.archive.volumeFormat, dump?.head) : [];
+  return [title, ...format, ...destroyed].join('\n');
 }
 
 function publishText({ s, journal: { finalSlots } }: Run): string {
@@ -145,7 +149,7 @@ async function prepareVolume(run: Run, found: Survey): Promise<void> {
   await checkUnchanged(run, [found.meta, found.data]);
   if (!found.isResumed) beginJournal(run, found);
 
-  await createVolume(run, found.dump);
+  await createVolume(run, found.dump, chooseFormat(found.archive.volumeFormat));
   advance(run, 'restore');
 }
 

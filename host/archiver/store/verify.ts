@@ -60,7 +60,8 @@ async function copiesOf(ctx: Context, id: bigint, errors: string[]): Promise<Cop
 
 /** Verifies what `copiesOn` yields: those on sequential targets last, and in tape order. */
 export async function verifyCopies(ctx: Context, targets: readonly PooledTarget[],
-  errors: string[], onVerdict: (copy: Copy, verdict: Health) => void): Promise<void> {
+  errors: string[], onVerdict: (copy: Copy, verdict: Health) => Promise<void> | void):
+Promise<void> {
   await using order = new TapeOrder(ctx, ctx.spill);
   async function* others(): ReturnType<typeof copiesOn> {
     for await (const { id, copy } of copiesOn(ctx, targets, errors)) {
@@ -70,13 +71,14 @@ export async function verifyCopies(ctx: Context, targets: readonly PooledTarget[
   }
   const verdicts = mapAhead(others(), COPIES_PARALLEL,
     async ({ id, copy }) => ({ copy, verdict: await verifyCopy(ctx, id, copy) }));
-  for await (const { copy, verdict } of verdicts) onVerdict(copy, verdict);
+  for await (const { copy, verdict } of verdicts) await onVerdict(copy, verdict);
   await order.forEachMedium((medium) => {
     const verify = verifierOn(ctx, medium);
     return medium.read(async ({ target, key, items: [item = ''] }) => {
       const id = BigInt(item);
       for (const copy of await copiesOf(ctx, id, errors)) {
-        if (copy.target === target && copy.key === key) onVerdict(copy, await verify(id, copy));
+        if (copy.target !== target || copy.key !== key) continue;
+        await onVerdict(copy, await verify(id, copy));
       }
     });
   });
