@@ -6,7 +6,7 @@
  */
 import type { ListedLoss } from '../archiver.js';
 import { LOSSES } from '../tools/repair/losses.js';
-import type { ArchivePart, Loss, NamedInode } from '../tools/repair/losses.js';
+import type { ArchivePart, Loss, NamedInode, RemovedInode } from '../tools/repair/losses.js';
 import { decodePath, encodePath, escapePath } from '../env/os/path_bytes.js';
 import { asScoutfsError } from '../observe/errors.js';
 import { UsageError } from './args.js';
@@ -69,12 +69,20 @@ async function* lossesOfText(chunks: Chunks): AsyncGenerator<ListedLoss> {
   if (!isReport) throw badInput('it has neither a loss nor a verdict');
 }
 
+/** The report of an earlier release has only the creation time, and no size. */
+function removedOf(inode: RemovedInode): NonNullable<ListedLoss['removed']> {
+  const { uid, gid, crtime, mtime = crtime, ctime = crtime, size = 1, project = 0 } = inode;
+  return { uid, gid, size: BigInt(size), project: BigInt(project), crtime: BigInt(crtime),
+    mtime: BigInt(mtime), ctime: BigInt(ctime) };
+}
+
 function lossOfJson(loss: Loss): ListedLoss {
   try {
     return {
       kind: loss.kind, ino: inoOf(loss.ino), paths: bytesOf(loss),
       newPath: loss.newPath === undefined ? null : Buffer.from(loss.newPath),
       inodeRanges: [...loss.inodeRanges ?? []].map(([first, last]) => [first, last]),
+      ...loss.permissions && { removed: removedOf(loss.permissions) },
     };
   } catch {
     throw badInput('a loss has an invalid inode number, path or range');

@@ -27,8 +27,20 @@ export interface Site {
   withHost<T>(output: Output, use: (host: ArchiveHost) => Promise<T>): Promise<T>;
 }
 
-export function addDetail({ mount, dir, report }: Site, line: string): void {
-  report.add('detail', completeSuggestions(line.replaceAll(mount, dir), { mount: dir }));
+const publicText = ({ mount, dir }: Site, line: string): string =>
+  completeSuggestions(line.replaceAll(mount, dir), { mount: dir });
+
+export function addDetail(site: Site, line: string): void {
+  site.report.add('detail', publicText(site, line));
+}
+
+export function addLoss(site: Site, line: string): void {
+  site.report.add('loss', publicText(site, line));
+}
+
+function reportingLosses(site: Site, host: ArchiveHost): ArchiveHost {
+  const loss = (line: string): void => { addLoss(site, line); };
+  return { ...host, recoveryEffects: (kit) => ({ ...host.recoveryEffects(kit), loss }) };
 }
 
 /** Runs an operation, and reports its messages. */
@@ -39,7 +51,8 @@ export function operate<T>(site: Site, operation: (host: ArchiveHost) => Promise
     err: (line) => { addDetail(site, line); },
   };
 
-  return site.withHost(output, operation).catch((e: unknown) => {
+  const result = site.withHost(output, (host) => operation(reportingLosses(site, host)));
+  return result.catch((e: unknown) => {
     const { errno, message } = asScoutfsError(e);
     throw errnoError(errno, withSpareAdvice(kit, completeSuggestions(message, { mount })));
   });

@@ -12,8 +12,10 @@ type Fields = [path: string, dir: number, position: number, nlink: number,
   role: NonNullable<Item['role']> | null, isDeleted: boolean | null];
 
 /** The item must have a path. Its place becomes that path. */
-export const encodeItem = ({ path, dir, position, nlink, role, isDeleted, inode }: Item): string =>
-  `${JSON.stringify([path, dir, position, nlink, role, isDeleted])}\t${encodeLine(inode)}`;
+export function encodeItem(item: Omit<Item, 'name' | 'place'>): string {
+  const { path, dir, position, nlink, role, isDeleted, inode } = item;
+  return `${JSON.stringify([path, dir, position, nlink, role, isDeleted])}\t${encodeLine(inode)}`;
+}
 
 export function decodeItem(text: string): Item {
   const tab = text.indexOf('\t');

@@ -42,6 +42,10 @@ const SLASH = Buffer.from('/');
 /** The mode that a repair gives a directory whose inode is lost. */
 const INVENTED_MODE = 0o040700;
 
+/** What is known of a file whose data is lost. */
+export type LostInode =
+  Pick<InodeLine, 'uid' | 'gid' | 'size' | 'project' | 'crtime' | 'mtime' | 'ctime'>;
+
 export interface ListedLoss {
   kind: string;
   ino: number;
@@ -49,6 +53,8 @@ export interface ListedLoss {
   paths: Buffer[];
   newPath: Buffer | null;
   inodeRanges: [first: number, last: number][];
+  /** For an intact inode that was removed for its data. Only a JSON report has it. */
+  removed?: LostInode;
 }
 
 /** An inode that exists, with its state and its paths in the catalogue. */

@@ -33,7 +33,8 @@ import { joinPath, selectListed, sortLosses } from './listed.js';
 import { MergedSteps, SourceList } from './long_list.js';
 import { Pins } from './copy_references.js';
 import type { Recovery } from './recovery.js';
-import { Problem, Report, cannot, placeOf } from './report.js';
+import type { Report } from './report.js';
+import { Problem, cannot, placeOf, reportOf } from './report.js';
 import type { Path, Source } from './selection.js';
 import { Selection } from './selection.js';
 import { syncTree } from './sync_tree.js';
@@ -288,7 +289,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const sources = listed === undefined ? o.sources : lost;
   await using merged =
     sources.length > (o.batchPaths ?? BATCH_PATHS) ? new MergedSteps(recovery) : null;
-  const report = new Report(recovery.err);
+  const report = reportOf(recovery);
   const { removed, common } =
     await selectAll(recovery, { ...o, sources }, selection, merged, report);
   recovery.isPartial &&= selection.hasTrees || listed !== undefined;

@@ -27,7 +27,7 @@ import type { Recovery } from './recovery.js';
 import type { Place, Report } from './report.js';
 import { Problem, namesOf } from './report.js';
 import { SpillMap } from '../spill/spill_map.js';
-import type { Step, Steps } from './steps.js';
+import type { Item, Step, Steps } from './steps.js';
 import { Levels } from './steps.js';
 import { SyncProgress } from './sync_progress.js';
 import { TapeFiles } from './tape_files.js';
@@ -70,12 +70,17 @@ export interface SyncOptions extends TreeRules {
   batch?: BatchFiles;
   /** Runs when the versions are chosen, before the first change. */
   onPlanned?(): Promise<void>;
+  /** Gets each name of a file that is refused, or is created in another version than its line's. */
+  onInexact?(item: Item): Promise<void>;
 }
 
 interface Batch {
   entries: { step: Step; leaf: Leaf | null }[];
   segments: Segment[];
 }
+
+const isInexact = ({ inode, newest, refusal }: Leaf): boolean =>
+  refusal !== null || inode !== newest;
 
 const isUnreadable = (e: unknown): boolean => e instanceof Problem && e.kind === 'failed';
 
@@ -116,6 +121,7 @@ class TreeSync {
     if (topInode !== undefined) await writer.setTopProject(topInode);
     for await (const { step, leaf } of this.entries()) {
       if (leaf === null) await levels.follow(step);
+      else if (isInexact(leaf)) await this.o.onInexact?.(step.item);
       if (levels.current === null) continue;
       if (leaf !== null) await writer.leaf(levels.current, leaf);
       else if (step.kind === 'enter' && levels.current.isOurs) {

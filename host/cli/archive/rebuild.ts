@@ -29,7 +29,7 @@ async function run(args: Args, io: CommandIo): Promise<number> {
 
   io.result({ catalogue: catalogueJson(rebuilt, rebuilt), ...report.toJson(),
     lost_and_found: strays, missing_copies: missingCopies, open_tips: tipsJson(openTips),
-    owner, warnings });
+    returned_count: report.returnedCount, owner, warnings });
   return rebuilt.status;
 }
 

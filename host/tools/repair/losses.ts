@@ -1,6 +1,7 @@
 /**
  * What a repair reports: every file that is not exactly what it was, by inode number and path.
  */
+import type { Inode, Timespec } from '../../core/format.js';
 import { ScoutfsError } from '../../observe/errors.js';
 
 /** Every kind of loss, with what it means. */
@@ -39,6 +40,19 @@ export interface Permissions {
 export interface RemovedInode extends Permissions {
   /** In nanoseconds. It tells the inode from another file that has had its name. */
   crtime: string;
+  /** With these, a recovery finds what the file may have replaced. Release 0.5.0 omits them. */
+  mtime?: string;
+  ctime?: string;
+  size?: string;
+  project?: string;
+}
+
+const nsText = ({ sec, nsec }: Timespec): string => String(sec * 1_000_000_000n + BigInt(nsec));
+
+export function removedInode({ uid, gid, mode, crtime, mtime, ctime, size, proj }: Inode):
+RemovedInode {
+  return { uid, gid, mode: mode & 0o7777, crtime: nsText(crtime), mtime: nsText(mtime),
+    ctime: nsText(ctime), size: String(size), project: String(proj) };
 }
 
 /** A part of the archive manager's state: a file's record, a container's ledger, or another. */

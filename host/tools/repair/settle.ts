@@ -20,7 +20,7 @@ import { currentRecords, hasArchivedBytes, isLedger } from './archived.js';
 import { blocksOfSize, countBlocks, isArchived, judgeData } from './file_data.js';
 import type { DataFacts } from './file_data.js';
 import { extentOf, inodeId, inodeValue } from './inode.js';
-import { ambiguous } from './losses.js';
+import { ambiguous, removedInode } from './losses.js';
 import { pathsOf } from './names.js';
 import { loadNodes } from './node.js';
 import type { Node } from './node.js';
@@ -133,9 +133,7 @@ export class Settler {
     const fields = this.contents(node, inode, dt);
     if (fields === null) {
       if (node.inode != null && !plan.damaged.has(ino)) {
-        const { uid, gid, mode, crtime: { sec, nsec } } = inode;
-        const crtime = String(sec * 1_000_000_000n + BigInt(nsec));
-        plan.losses.permissions.set(ino, { uid, gid, mode: mode & 0o7777, crtime });
+        plan.losses.permissions.set(ino, removedInode(inode));
       }
       this.remove(node, true);
       return;

@@ -25,14 +25,16 @@ export interface Options {
   allowGaps?: boolean;
   /** Kills the command before this call to the volume; it then fails with `KILLED`. */
   killAt?: number;
+  /** Gets the lines of standard error. */
+  err?: (line: string) => void;
 }
 
 export function command<T>(s: Scene,
-  { volume = s.mount.volume(), atMs, allowGaps = false, killAt }: Options,
+  { volume = s.mount.volume(), atMs, allowGaps = false, killAt, err = () => undefined }: Options,
   run: (recovery: Recovery, ctx: Context, volume: SimVolume) => Promise<T>): Promise<T> {
   return s.with(async (ctx) => {
     await using recovery = await Recovery.open(
-      { ...ctx.effects, scratch: memoryScratch, err: () => undefined }, ctx.policy, ctx.archive.id,
+      { ...ctx.effects, scratch: memoryScratch, err }, ctx.policy, ctx.archive.id,
       { atMs, allowGaps });
     let calls = 0;
     const killed = new Promise<never>((_, reject) => {
@@ -62,6 +64,7 @@ Promise<Adopted & { named: string[] }> {
   return command(s, { ...o, volume: mount.volume() }, async (recovery, ctx, volume) => ({
     ...await adoptArchive(ctx, recovery, {
       root: simRoot(volume), rollForward: o.rollForward ?? false,
+      allowGaps: o.allowGaps ?? false,
       onLoss: (ino) => { named.push(`lost ${mount.cluster.pathsOf(ino).join()}`); },
       onNewer: ({ kind, path }) => named.push(`${kind} ${path.toString()}`),
       onSuspect: ({ outcome, path }) => named.push(`${outcome} ${path.toString()}`),
@@ -70,7 +73,7 @@ Promise<Adopted & { named: string[] }> {
 }
 
 /** Rebuilds a new volume from the targets. */
-export function rebuildIn(s: Scene, o: Pick<Options, 'atMs'> = {}):
+export function rebuildIn(s: Scene, o: Pick<Options, 'atMs' | 'err'> = {}):
 Promise<{ mount: SimMount; status: number }> {
   const mount = new SimCluster(s.clock, 2n).mount();
   const volume = mount.volume();

@@ -59,6 +59,9 @@ export interface ExcerptOptions {
   withTrees: boolean;
   /** Further paths, always without their trees. */
   singlePaths?: () => AsyncIterable<Path>;
+  /** Further inodes, and directories whose entries are wanted. Both may be read more than once. */
+  inodes?: Iterable<number>;
+  entriesOf?: Iterable<number>;
   /**
    * Include the directories that were ever above an inode, also outside the paths, and the state
    * directory, which identifies the volume.
@@ -165,6 +168,13 @@ class Search {
         }
       });
       level = next;
+    }
+  }
+
+  async selectByNumber({ inodes = [], entriesOf = [] }: ExcerptOptions): Promise<void> {
+    for (const ino of inodes) this.select(ino);
+    for await (const dirs of inBatches(entriesOf, BATCH_KEYS)) {
+      await this.selectNames(dirs.map((dir) => namesPrefix(dir)), () => undefined);
     }
   }
 
@@ -336,6 +346,7 @@ export class Excerpt implements AsyncDisposable {
       for await (const paths of inBatches(o.singlePaths?.() ?? [], BATCH_KEYS)) {
         await search.follow(treeOf(paths, false));
       }
+      await search.selectByNumber(o);
       await search.expand(o.depth ?? Infinity);
       await search.readLines(byPart, o.withAncestors);
       excerpt.containers = search.containers;

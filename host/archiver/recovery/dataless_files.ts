@@ -1,0 +1,189 @@
+/**
+ * The files that have neither an online block nor a record of their data, because they had no copy
+ * when they were dumped for `load-metadata --offline`. As in a rebuild, such a file gets its last
+ * archived version, or is left out. With its name, size and mtime it would look complete to rsync.
+ *
+ * Invariants
+ *   - a file is replaced or removed only while it still lacks its data
+ *   - it is reported first, because a second run cannot tell what it was
+ */
+import { mapAhead } from '../../util/async.js';
+import { pathText } from '../../util/text.js';
+import { describeOpen } from '../catalogue/describe.js';
+import { InoBitmap } from '../catalogue/ino_set.js';
+import type { InodeLine } from '../catalogue/line.js';
+import { decodeLine, encodeLine } from '../catalogue/line.js';
+import { rethrowIfFatal } from '../restore/fatal_errors.js';
+import { decodeNames, encodeNames } from '../restore/item_text.js';
+import { reasonOf, reportOf } from '../restore/report.js';
+import type { Steps } from '../restore/steps.js';
+import { syncTree } from '../restore/sync_tree.js';
+import { inParent, splitPath } from '../restore/tree.js';
+import { Versions } from '../restore/versions.js';
+import { SpillMap } from '../spill/spill_map.js';
+import { SpillTable } from '../spill/spill_table.js';
+import { START } from '../state/cursor.js';
+import { readRecords, recordFor } from '../state/record.js';
+import { InodeBatch, withOpen } from '../volume/inode_batch.js';
+import { isStatePath } from '../volume/state_paths.js';
+import type { Inode, Volume } from '../volume/volume.js';
+import type { LossListener } from './check_files.js';
+import type { Suspect } from './reused_blocks.js';
+import { stepsFor } from './reused_blocks.js';
+import type { AdoptedTree } from './roll_forward.js';
+
+const REPLACED = "the dump's version had no copy; it gets its last archived version";
+const REMOVED = 'its data had no copy and is lost, so the file is removed';
+
+export interface Dataless {
+  own: InodeLine;
+  paths: Buffer[];
+}
+
+async function lacksData(file: Inode): Promise<boolean> {
+  if (file.posix.type !== 'file') return false;
+  const stat = await file.stat();
+  return stat.offlineBlocks > 0 && stat.onlineBlocks === 0 &&
+    recordFor(await readRecords(file), stat) === null;
+}
+
+async function datalessFile(volume: Volume, ino: bigint): Promise<Dataless | null> {
+  await using file = await volume.open(ino);
+  if (file === null || !await lacksData(file)) return null;
+  const own = (await describeOpen(volume, file))?.inode;
+  const paths = (await volume.paths(ino)).filter((path) => !isStatePath(path));
+  return own === undefined || paths.length === 0 ? null : { own, paths };
+}
+
+function parseRow(row: string): Dataless {
+  const end = row.indexOf(' ');
+  const own = decodeLine(row.slice(end + 1)) as InodeLine;
+  return { own, paths: decodeNames(row.slice(0, end)) };
+}
+
+export class DatalessFiles implements AsyncDisposable {
+  private readonly volume: Volume;
+  private readonly files: SpillTable;
+  /** The lines of their last archived versions, by inode number. */
+  private readonly replacements: SpillMap<string>;
+  private readonly replaceable = new InoBitmap();
+  /** Those for which the catalogue has no version at all. */
+  private readonly unarchived = new InoBitmap();
+
+  constructor(private readonly tree: AdoptedTree) {
+    this.volume = tree.pins.ctx.volume;
+    this.files = new SpillTable(tree.recovery.spill);
+    this.replacements = new SpillMap(tree.recovery.spill);
+  }
+
+  get isEmpty(): boolean {
+    return this.files.count === 0;
+  }
+
+  /** Finds the files and their last archived versions. It changes nothing. */
+  async find(): Promise<void> {
+    const { volume, tree: { recovery, holdings, pins: { ctx } } } = this;
+    const batch = new InodeBatch(ctx);
+    const positions = volume.inodes(START, await ctx.state.settle(ctx.clock));
+    const found = mapAhead(positions, batch.parallel,
+      ({ ino }) => batch.singleIf(ino, lacksData, () => datalessFile(volume, ino)));
+    for await (const file of found) {
+      if (file !== null) await this.files.add(`${encodeNames(file.paths)} ${encodeLine(file.own)}`);
+    }
+
+    await using versions = new Versions(recovery, holdings, 'restore');
+    await versions.plan(this.steps(() => true));
+    for await (const { own, paths } of this.all()) {
+      const { inode, refusal, awaitsTarget } =
+        await versions.leafOf({ name: paths[0] as Buffer, nlink: paths.length, inode: own });
+      if (refusal?.kind === 'not_archived') this.unarchived.add(own.ino);
+      if (refusal !== null || awaitsTarget || this.replaceable.has(own.ino)) continue;
+
+      this.replaceable.add(own.ino);
+      await this.replacements.set(String(own.ino), encodeLine(inode));
+    }
+  }
+
+  all(): AsyncGenerator<Dataless, void, undefined> {
+    return this.files.scanAs('', parseRow);
+  }
+
+  async replacementOf(ino: number): Promise<InodeLine | undefined> {
+    const line = await this.replacements.get(String(ino));
+    return line === undefined ? undefined : decodeLine(line) as InodeLine;
+  }
+
+  /**
+   * Removes the files without any archived version.
+   * @param lost those whose data nothing else can have
+   * @returns the number of files
+   */
+  async removeUnarchived(lost: InoBitmap, listener: LossListener): Promise<number> {
+    let count = 0;
+    for await (const { own: { ino, retention } } of this.all()) {
+      if (retention || !this.unarchived.has(ino) || !lost.has(ino)) continue;
+      if (await this.remove(BigInt(ino), listener)) count++;
+    }
+    return count;
+  }
+
+  /** Gives the files their last archived versions. @returns the number of problems */
+  async replace(onSuspect: (suspect: Suspect) => void): Promise<number> {
+    const { volume, replaceable, tree: { recovery, root, holdings, pins } } = this;
+    if (replaceable.size === 0) return 0;
+
+    const report = reportOf(recovery);
+    const reported = new InoBitmap();
+    await syncTree(recovery, {
+      top: root, holdings, report, data: pins, overwrite: 'always', isReplica: true,
+      steps: () => this.steps((ino) => replaceable.has(ino)),
+      async mayReplace(old, { newest, refusal, awaitsTarget }) {
+        const file = await datalessFile(volume, (await old.inode()).ino);
+        if (refusal !== null || awaitsTarget || file?.own.ino !== newest.ino) return false;
+
+        if (!reported.has(newest.ino) && !file.own.retention) {
+          onSuspect({ path: file.paths[0] as Buffer, outcome: 'replaced', reason: REPLACED });
+        }
+        reported.add(newest.ino);
+        return true;
+      },
+    });
+    return report.problemCount;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.files[Symbol.asyncDispose]();
+    await this.replacements[Symbol.asyncDispose]();
+  }
+
+  private async *steps(isWanted: (ino: number) => boolean): Steps {
+    const position = this.tree.recovery.history.parts.at(-1)?.position ?? 0;
+    for await (const file of this.all()) {
+      if (!isWanted(file.own.ino)) continue;
+      yield* stepsFor({ later: { inode: file.own }, ...file }, position);
+    }
+  }
+
+  /** @returns whether it has removed the file */
+  private async remove(ino: bigint, listener: LossListener): Promise<boolean> {
+    const { volume, tree: { recovery, root } } = this;
+    const file = await datalessFile(volume, ino);
+    if (file === null) return false;
+
+    await listener.onLoss(ino, REMOVED);
+    for (const path of file.paths.slice(1)) recovery.loss(`${pathText(path)}: ${REMOVED}`);
+
+    for (const path of file.paths) {
+      await inParent(root, splitPath(path), async (parent, name) => {
+        await using entry = await parent.openEntry(name);
+        const isUnchanged = (await entry.inode()).ino === ino &&
+          (await withOpen(volume, ino, lacksData)) === true;
+        if (isUnchanged) await parent.unlink(name);
+      }).catch((e: unknown) => {
+        rethrowIfFatal(e);
+        recovery.loss(`${pathText(path)}: cannot remove it: ${reasonOf(e)}; delete it yourself`);
+      });
+    }
+    return (await volume.paths(ino, 1)).length === 0;
+  }
+}

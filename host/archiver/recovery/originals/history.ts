@@ -1,0 +1,161 @@
+/**
+ * The states of some inodes, from the base before the first window up to the recovered tree.
+ *
+ * The lines come from the index if that is faster. Otherwise the parts are filtered as text, so
+ * only the lines of those inodes are sorted and decoded.
+ *
+ * Invariants
+ *   - a part is named by its index in `parts`; the index after the last stands for the volume
+ *   - only the last chain counts, because inode numbers are valid within one chain
+ */
+import { joinSorted } from '../../../util/join.js';
+import { decoded } from '../../catalogue/earlier.js';
+import type { ExcerptOptions } from '../../catalogue/index/excerpt.js';
+import { Excerpt } from '../../catalogue/index/excerpt.js';
+import type { InodeLine } from '../../catalogue/line.js';
+import { inoOfLine } from '../../catalogue/line.js';
+import type { Lineage } from '../../catalogue/lineage.js';
+import type { ListedPart } from '../../catalogue/part_store.js';
+import { replay, validLines } from '../../catalogue/replay.js';
+import type { Recovery } from '../../restore/recovery.js';
+import { SORTABLE_DIGITS as DIGITS, sortable } from '../../spill/sorter.js';
+import { SpillTable } from '../../spill/spill_table.js';
+import type { RecoveredTree } from './recovered_tree.js';
+import { lineOf } from './recovered_tree.js';
+
+export interface State {
+  part: number;
+  /** Null once it is deleted. */
+  inode: InodeLine | null;
+}
+
+interface PartFacts {
+  /** The part that it continues, or else the one before it. */
+  previous: number;
+  branch: number;
+  /** Deletions below these directories may be recorded only in a later part. */
+  deferred: readonly number[];
+}
+
+export interface Selection extends Pick<ExcerptOptions, 'inodes' | 'entriesOf' | 'withAncestors'> {
+  /** Called for the lines in their order. It must keep the lines that the other fields select. */
+  keeps(ino: number, line: string): boolean;
+}
+
+/** Without the part, the search can miss files. That must not look like a complete recovery. */
+export function noteUnreadable(recovery: Recovery, { number }: ListedPart): void {
+  recovery.warn(`catalogue part ${number} is unreadable, so files that a lost file has `
+    + 'replaced may stay deleted');
+  recovery.mayBeStale = true;
+}
+
+/** The stored rows are `INODE PART POSITION LINE`, without the spaces. */
+export class InodeStates implements AsyncDisposable {
+  /** @param regularParts for each interim part, the regular one that follows it */
+  constructor(private readonly table: SpillTable, private readonly firstPart: number,
+    private readonly regularParts: ReadonlyMap<number, number>) {}
+
+  async of(ino: number): Promise<State[]> {
+    const rows: string[] = [];
+    for await (const row of this.table.scanAs(sortable(ino), String)) rows.push(row);
+    return this.parse(rows);
+  }
+
+  /** The states of each inode, oldest first. */
+  async *all(isWanted: (ino: number) => boolean = () => true):
+  AsyncGenerator<State[], void, undefined> {
+    const keyOf = (row: string): string => row.slice(0, DIGITS);
+    for await (const [rows = []] of joinSorted([this.table.scan('')], keyOf)) {
+      const ino = parseInt(keyOf(rows[0] ?? ''), 16);
+      if (isWanted(ino)) yield this.parse(rows);
+    }
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.table[Symbol.asyncDispose]();
+  }
+
+  private parse(rows: readonly string[]): State[] {
+    const { firstPart, regularParts } = this;
+    const states = rows.flatMap((row) => {
+      const part = parseInt(row.slice(DIGITS, 2 * DIGITS), 16);
+      return part < firstPart ? [] : { part, inode: decoded(row.slice(3 * DIGITS)) };
+    });
+
+    // An inode that no regular part has had gets no tombstone.
+    const end = regularParts.get(states.at(-1)?.part ?? -1);
+    if (end !== undefined && states.every(({ part }) => regularParts.has(part))) {
+      states.push({ part: end, inode: null });
+    }
+    return states;
+  }
+}
+
+export class History {
+  readonly parts: readonly ListedPart[];
+  /** Of the parts that `read` could read. */
+  private readonly facts = new Map<number, PartFacts>();
+
+  constructor(private readonly recovery: Recovery, private readonly lineage: Lineage,
+    private readonly tree: RecoveredTree) {
+    this.parts = lineage.parts;
+  }
+
+  async read(selection: Selection): Promise<InodeStates> {
+    const { recovery, lineage, parts } = this;
+    await using excerpt = await Excerpt.ifFaster(lineage.store.withOnly(parts),
+      { ...recovery.reading, ...selection, paths: [], withTrees: false });
+    const replayed = replay(lineage.readFrom(excerpt?.store ?? lineage.store), {
+      ...recovery.search, order: 'oldestFirst',
+      onUnreadable: ({ listed }) => { noteUnreadable(recovery, listed); },
+    });
+
+    const indexes = new Map(parts.map(({ id }, i) => [id, i]));
+    const regularParts = new Map<number, number>();
+    let firstPart = 0;
+    const table = await new SpillTable(recovery.spill).filledBy(async (rows) => {
+      for await (const { listed, contents, startsChain, branch } of replayed) {
+        const part = indexes.get(listed.id) ?? 0;
+        const previous = indexes.get(contents.header.previous ?? '') ?? part - 1;
+        this.facts.set(part, { previous, branch, deferred: contents.header.deferred ?? [] });
+        for (let skipped = previous + 1; skipped < part; skipped++) regularParts.set(skipped, part);
+        if (startsChain) firstPart = part;
+
+        for (const line of validLines(contents, recovery.warn)) {
+          const ino = inoOfLine(line);
+          if (ino === null || !selection.keeps(ino, line)) continue;
+          await rows.add(sortable(ino) + sortable(part) + sortable(rows.count) + line);
+        }
+      }
+    });
+    return new InodeStates(table, firstPart, regularParts);
+  }
+
+  /** Adds the state in a volume that is ahead of its catalogue. */
+  async withPresent(states: readonly State[]): Promise<readonly State[]> {
+    const { ahead, volume } = this.tree;
+    const last = states.at(-1)?.inode;
+    if (ahead === null || last == null || ahead.repaired.has(last.ino)) return states;
+
+    return [...states, { part: this.parts.length, inode: await lineOf(volume, last.ino) }];
+  }
+
+  /**
+   * The last earlier part that would have shown a deletion below these directories; -1 if none.
+   * Interim parts show no deletions.
+   */
+  lastCertainBefore(part: number, directories: readonly number[]): number {
+    const previousOf = (i: number): number => Math.min(i - 1, this.facts.get(i)?.previous ?? i);
+    const defers = (i: number): boolean =>
+      this.facts.get(i)?.deferred.some((dir) => directories.includes(dir)) === true;
+
+    let earlier = previousOf(part);
+    while (defers(earlier)) earlier = previousOf(earlier);
+    return earlier;
+  }
+
+  hasGap(first: number, last: number): boolean {
+    const end = Math.min(last, this.parts.length - 1);
+    return this.facts.get(first)?.branch !== this.facts.get(end)?.branch;
+  }
+}
