@@ -5,6 +5,7 @@
  *   - facts are only added, as in `catalogue/ledger_lines.ts`, so every step can be repeated
  *   - a copy that a reachable target does not list is marked bad, so it cannot justify a release
  *   - if a purge has retired that copy, it is no failure, and only loses its entry
+ *   - nor does a retired copy count as missing if no file needs it, as after the end of `keep`
  */
 import { encodeJson, nowMs } from '../../observe/archive/stored.js';
 import { asScoutfsError } from '../../observe/errors.js';
@@ -14,15 +15,20 @@ import { ledgersAfter } from '../catalogue/earlier.js';
 import type { AdoptDeps } from '../catalogue/enter_parts.js';
 import { Inventory } from '../catalogue/inventory.js';
 import type { ImportDeps } from '../catalogue/ledger_lines.js';
-import { addFacts, factsOf, importLedger, ledgerLines } from '../catalogue/ledger_lines.js';
+import {
+  addFacts, factsOf, importLedger, ledgerIn, ledgerLines,
+} from '../catalogue/ledger_lines.js';
 import type { InodeLine } from '../catalogue/line.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import type { Snapshot } from '../catalogue/snapshot.js';
 import type { Copy, Ledger } from '../state/ledger.js';
 import {
-  REPAIR, isReadable, ledgerDir, ledgerEntries, ledgerPath, objectName, readLedgerOf, storedOf,
+  REPAIR, countsForPolicy, isReadable, isRetained, isSameObject, ledgerDir, ledgerEntries,
+  ledgerPath, objectName, readLedgerOf, storedOf,
 } from '../state/ledger.js';
+import { membersOf } from '../state/members.js';
 import { hasPurgedMember } from '../state/purge_marks.js';
+import { holds } from '../store/inspect.js';
 import type { Target } from '../targets/target.js';
 import { failureOf, unlessMissing } from '../targets/target.js';
 import { DEFAULT_TUNING } from '../tuning.js';
@@ -106,6 +112,52 @@ Promise<number> {
   return importLines(d, ledgerLines(snapshot), progress);
 }
 
+function unlessMalformed(e: unknown): undefined {
+  if (asScoutfsError(e).code !== 'ARCHIVE_MALFORMED') throw e;
+  return undefined;
+}
+
+/** Whether a copy may have data of a file that no other current copy on its target has. */
+async function isNeededCopy(volume: Volume, { id, copies }: Ledger, copy: Copy): Promise<boolean> {
+  const members = await membersOf(volume, id).catch(unlessMalformed);
+  if (members === undefined || members.isUncertain) return true;
+
+  const others = copies.filter((other) =>
+    other.target === copy.target && other.key !== copy.key && countsForPolicy(other));
+  return members.files.some(({ segment }) =>
+    holds(copy, segment) && !others.some((other) => holds(other, segment)));
+}
+
+/** The current copies of a ledger that have expired according to a later snapshot. */
+async function expiredCopies(own: Ledger, newest: Snapshot): Promise<Copy[]> {
+  const theirs = await ledgerIn(newest, own.id).catch(unlessMalformed);
+  if (theirs === undefined) return [];
+
+  const kept = theirs !== null && isRetained(theirs) ? theirs.copies : [];
+  return own.copies.filter((copy) =>
+    copy.old === null && !kept.some((each) => isSameObject(each, copy)));
+}
+
+/**
+ * Retires the copies that the owner has deleted since the state of this volume. An object that
+ * still exists stays current, because a dump can be newer than the catalogue.
+ */
+async function retireExpired({ volume, clock }: AdoptDeps, store: PartStore, newest: Snapshot):
+Promise<void> {
+  if (!newest.chain.complete || newest.chain.gaps.length > 0) return;
+
+  for await (const ledger of mapLedgers(volume, readLedgerOf)) {
+    for (const copy of await expiredCopies(ledger, newest)) {
+      const target = store.reachable.find(({ name }) => name === copy.target);
+      const failure = await target?.stat(copy.key).then(() => null, failureOf);
+      if (failure !== 'missing' || await isNeededCopy(volume, ledger, copy)) continue;
+
+      await using file = await volume.openPath(ledgerPath(ledger.id));
+      await file?.setXattr(objectName('old', copy), encodeJson({ since: nowMs(clock) }), 'create');
+    }
+  }
+}
+
 /**
  * `importLedgers` for the newest snapshot and for an unfinished base after it. Such a base can take
  * days, and is the only record of the copies that have replaced corrupt ones meanwhile.
@@ -114,6 +166,7 @@ export async function importNewestLedgers(d: AdoptDeps, store: PartStore, newest
   progress: Progress): Promise<number> {
   const later = ledgersAfter(store, newest.chain.head, (message) => { d.log.warn(message); });
   let added = await importLedgers(d, newest, progress);
+  await retireExpired(d, store, newest);
   for await (const ledgers of later) added += await importLines(d, ledgers);
   return added;
 }
@@ -124,10 +177,13 @@ async function removeEntry(ledger: Inode, copy: Copy): Promise<void> {
   }
 }
 
-/** Marks the copies that a target does not have with their size. @returns how many */
+/** Marks the copies that a target does not have with their size. @returns how many are lost */
 export async function markMissingCopies(d: AdoptDeps, targets: readonly Target[]):
 Promise<number> {
   const since = nowMs(d.clock);
+  // The search for a copy's files sees only committed references.
+  await d.volume.sync();
+
   let marked = 0;
   for (const target of targets) {
     await using inventory = new Inventory({ scratch: d.scratch, chars: DEFAULT_TUNING.spillChars });
@@ -159,7 +215,9 @@ Promise<number> {
         await file.setXattr(REPAIR, encodeJson({ since }));
         await file.setXattr(objectName('bad', copy), encodeJson({ since,
           reason: size === undefined ? 'not found on the target' : 'has the wrong size' }));
-        marked++;
+        const hasExpired =
+          size === undefined && copy.old !== null && !await isNeededCopy(d.volume, ledger, copy);
+        if (!hasExpired) marked++;
       }
     }
   }

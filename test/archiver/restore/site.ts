@@ -71,7 +71,7 @@ Promise<Adopted & { named: string[] }> {
 
 /** Rebuilds a new volume from the targets. */
 export function rebuildIn(s: Scene, o: Pick<Options, 'atMs'> = {}):
-Promise<{ mount: SimMount; status: number }> {
+Promise<{ mount: SimMount; status: number; missingCopies: number }> {
   const mount = new SimCluster(s.clock, 2n).mount();
   const volume = mount.volume();
   return command(s, o, async (recovery, { policyText }) =>
