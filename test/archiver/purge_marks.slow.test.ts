@@ -5,6 +5,7 @@ import { ledgerIds, ledgerPath, readLedgerOf } from '../../host/archiver/state/l
 import { writeMarks } from '../../host/archiver/state/purge_marks.js';
 import { newLedger } from '../../host/archiver/store/objects.js';
 import { DAY_MS } from '../../host/archiver/tuning.js';
+import { nowMs } from '../../host/observe/archive/stored.js';
 import { nightly } from '../lib/mounted.js';
 import {
   OTHER, SECRET, assertErased, fill, holders, purgeIn, purged, restored, runAfter, staged,
@@ -52,6 +53,14 @@ function filesWithSecret({ cluster }: SimMount): string[] {
     .filter((node) => isFile(node) && countBlocks(node, 'offline') === 0)
     .filter((node) => contentsOf(node).includes('<secret>'))
     .flatMap(({ ino }) => cluster.pathsOf(ino));
+}
+
+/** Runs `work` with a wall clock that is an hour ahead. */
+async function withFastClock({ clock }: Scene, work: () => Promise<unknown>): Promise<void> {
+  const now = clock.now.bind(clock);
+  clock.now = () => ({ ...now(), sec: now().sec + 3600 });
+  await work();
+  clock.now = now;
 }
 
 async function continueOn(s: Scene, mount: SimMount): Promise<void> {
@@ -202,6 +211,10 @@ for (const layout of ['shared', 'own'] as const) {
     t.ok(await restored(s, 'x') === SECRET.toString());
     t.ok(await staged(s, (await rebuildIn(s)).mount, 'x') === SECRET.toString());
 
+    await s.write('newest');
+    await archive(s);
+    t.ok(await restored(s, 'x', atMs) === SECRET.toString(), 'also from an earlier part');
+
     await discard(s);
     await purgeWithoutFar(s);
     t.notOk(await restored(s, 'x', atMs), 'until it is purged again');
@@ -228,6 +241,62 @@ for (const layout of ['shared', 'own'] as const) {
     t.ok(checks > 0);
   });
 }
+
+void t.test('a roll-forward keeps what was written to a restored copy of the file', async (t) => {
+  const s = await Scene.start(ONE + ON_DEMAND);
+  await fill(s);
+  s.mount.rename('x', 'original');
+  const atMs = nowMs(s.clock);
+  await archive(s);
+  await restoreIn(s, 'x', { atMs, released: true });
+  t.strictSame(s.offline('x'), ['x']);
+  await archive(s);
+
+  await staged(s, s.mount, 'x');
+  await s.mount.write('x', bytesOf('new work'));
+  await s.mount.write('original', Buffer.concat([SECRET, SECRET]));
+  const loaded = dumpOf(s);
+  for (const path of ['x', 'original']) s.mount.unlink(path);
+  await assertErased(t, s, 'original');
+
+  t.hasStrict(await adoptIn(s, loaded, { rollForward: true }), { quarantined: 1 });
+  t.strictSame(filesWithSecret(loaded), []);
+});
+
+void t.test('a purge with a fast clock spares a file that has returned', async (t) => {
+  const s = await Scene.start(TWO + AT_ONCE);
+  await fill(s);
+  const loaded = dumpOf(s);
+  await withFastClock(s, () => purgeWithoutFar(s));
+
+  await adoptIn(s, loaded);
+  await continueOn(s, loaded);
+  await s.write('later');
+  await archive(s);
+  t.ok(await restored(s, 'x') === SECRET.toString());
+  t.ok((await rebuildIn(s)).mount.lookup('x') !== undefined);
+});
+
+void t.test('a part from a host with a fast clock does not return a purged file', async (t) => {
+  const s = await Scene.start(TWO + ON_DEMAND);
+  await withFastClock(s, () => fill(s));
+  await purgeWithoutFar(s);
+  await s.write('x');
+  s.cluster.commitAll();
+  await s.with((ctx) => ctx.catalogue.write({ drain: true }));
+
+  t.ok(await restored(s, 'x') === undefined);
+});
+
+void t.test('the marks of the volume apply to the catalogue of a stale target', async (t) => {
+  const s = await Scene.start(TWO + ON_DEMAND);
+  await fill(s);
+  await purgeWithoutFar(s);
+
+  s.near.failing = 'down';
+  await restoreIn(s, 'x');
+  t.ok(s.mount.lookup('x') === undefined);
+});
 
 void t.test('the ledger of a deleted container raises no alarm, and expires', async (t) => {
   const s = await Scene.start(ONE + ON_DEMAND);

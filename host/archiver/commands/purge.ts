@@ -100,8 +100,8 @@ class Purger {
 
   constructor(private readonly ctx: Context, private readonly history: PurgeHistory,
     private readonly o: PurgeOptions) {
-    // The host that has written the last part with the path may have a later clock.
-    this.timeMs = Math.max(ctx.now(), history.goneMs);
+    // A host that has written a part with a purged file may have a fast clock.
+    this.timeMs = Math.max(ctx.now(), history.latestPartMs);
   }
 
   async run(): Promise<void> {

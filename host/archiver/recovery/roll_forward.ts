@@ -38,6 +38,7 @@ import { inParent, splitPath } from '../restore/tree.js';
 import { rethrowIfFatal } from '../restore/fatal_errors.js';
 import type { Leaf } from '../restore/versions.js';
 import { differsFrom } from '../stage/conflict.js';
+import { containerTimeMs } from '../state/ledger.js';
 import type { FileRecord } from '../state/record.js';
 import { CONFLICT } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
@@ -64,6 +65,15 @@ export interface AdoptedTree {
 const isDirectory = (inode: { mode: number }): boolean => typeOf(inode) === 'directory';
 
 const relativePath = (place: Place): Buffer => joinPath(namesOf(place)).subarray(1);
+
+/**
+ * False if the record may be another file's. After `restore --released`, its container is older
+ * than the file, and a merge hides that age.
+ */
+function wasCopiedFrom({ crtime }: InodeLine, { segments, was }: FileRecord): boolean {
+  return was === undefined &&
+    segments.every(({ container }) => containerTimeMs(container) >= crtime / 1_000_000n);
+}
 
 class RollForward {
   private readonly movedAside: { ino: number; place: Place }[] = [];
@@ -207,9 +217,11 @@ class RollForward {
     return own !== null && own.crtime !== successor.crtime && await this.isPurged(own);
   }
 
-  /** A purge covers all versions of a file, so an earlier record shows it too. */
+  /** A purge covers all versions of a file, so an earlier copy of that file shows it too. */
   private async isPurged(own: InodeLine): Promise<boolean> {
-    for (const record of recordsOf(own)) {
+    const current = currentRecord(own);
+    const made = recordsOf(own).filter((record) => wasCopiedFrom(own, record));
+    for (const record of current === null ? made : [current, ...made]) {
       const purgedMs = await this.tree.holdings.purgedMs(record);
       if (purgedMs !== null && !isWrittenAfter(own, purgedMs)) return true;
     }

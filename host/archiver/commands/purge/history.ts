@@ -130,6 +130,8 @@ export class PurgeHistory implements AsyncDisposable {
   private readonly entries: SpillTable;
   /** Since when the path is gone, according to the catalogue. */
   goneMs = 0;
+  /** The latest time of any part. With wrong clocks, that need not be the last part. */
+  latestPartMs = 0;
   readonly warnings = new PurgeWarnings();
   /** The index of the part that has recorded that. */
   private gonePart: number | null = null;
@@ -157,6 +159,7 @@ export class PurgeHistory implements AsyncDisposable {
     await using file = new SpillTable(ctx.spill);
     await using directory = new SpillTable(ctx.spill);
     this.goneMs = this.endMs(timeline, 0);
+    this.latestPartMs = timeline.parts.reduce((max, { timeMs }) => Math.max(max, timeMs), 0);
     const root = await timeline.lookup([]);
     if (root !== null) await this.walk(timeline, root, '', { file, directory });
 
