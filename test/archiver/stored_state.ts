@@ -99,6 +99,8 @@ export const LEFTOVERS: readonly (readonly [name: string, value: object])[] = [
   ['srch.arc.thaw', { since: 1, target: 'far', size: 1 }],
   ['srch.arc.repair', { since: 1 }],
   ['arc.recovering', {}],
+  ['arc.takeover', { epoch: 1, seenEpoch: 0, seenSerial: 0 }],
+  ['arc.applied', { tips: [], firstSeq: '1', lastSeq: '1' }],
   ['arc.recovery', { step: 'done', seq: '1', checkSeq: '0', continued: [] }],
   ['arc.adopted', { part: 'x', ...FORK }],
   ['arc.usage_lock.0', { holder: 'dead' }],
