@@ -5,11 +5,13 @@
 import assert from 'node:assert/strict';
 import t from 'tap';
 import { readTenure } from '../../host/archiver/state/tenure.js';
+import { Context } from '../../host/archiver/store/context.js';
 import { TargetError } from '../../host/archiver/targets/target.js';
 import { HOUR_MS } from '../../host/archiver/tuning.js';
 import { runEnding } from './forks/ending.js';
 import { KEEP_MS } from './forks/kit.js';
 import { readVolume, restored, treeText } from './forks/observe.js';
+import { runProcess } from './forks/process.js';
 import * as product from './forks/product.js';
 import { startWorld } from './forks/starts.js';
 import { STEPS } from './forks/steps.js';
@@ -21,8 +23,8 @@ import { countBlocks } from './sim_cluster.js';
 const ALL_STEPS: typeof STEPS = { ...STEPS, create: { run: (world) => write(world, 'created') } };
 
 /** For one step. Deletions still succeed, so that a test sees them. */
-function denyUploads(world: World, names = ['near', 'far']): World {
-  for (const storage of names.map((name) => world.storage(name))) {
+function denyUploads(world: World, isDenied: (key: string) => boolean = () => true): World {
+  for (const storage of ['near', 'far'].map((name) => world.storage(name))) {
     const open = storage.open.bind(storage);
     storage.open = (name, onChange) => {
       const target = open(name, onChange);
@@ -30,7 +32,9 @@ function denyUploads(world: World, names = ['near', 'far']): World {
 
       const { onStep } = target;
       target.onStep = async (step) => {
-        if (step.op === 'put') throw new TargetError('refused', name, 'access denied');
+        if (step.op === 'put' && isDenied(step.key)) {
+          throw new TargetError('refused', name, 'access denied');
+        }
         await onStep?.(step);
       };
       return target;
@@ -149,4 +153,42 @@ void t.test('a new target in the policy completes the takeover', async (t) => {
   for (const name of ['near', 'far']) world.storages.delete(name);
   world.kit = { ...world.kit, targets: ['new'] };
   t.equal(treeText((await restored(world)).tree), treeText(world.volume.tree));
+});
+
+void t.test('a takeover that is killed before its owner record gives no rights', async (t) => {
+  const rebuilt = await run(start, ['rebuild']);
+  const pending = await run(start, ['recover-no-dump'], denyUploads);
+  const elsewhere = pending.next();
+  elsewhere.switchVolumes();
+  const displaced = (await run(elsewhere, ['daemon'])).next(HOUR_MS);
+  displaced.volume = displaced.copyOf(pending.volume);
+
+  for (const [title, before] of Object.entries({ rebuilt, displaced })) {
+    for (let writes = 1, isKilled = true; isKilled; writes++) {
+      const world = denyUploads(before.next());
+      world.killAfter = writes;
+      const { status } = await product.takeover(world, { force: true, allowGaps: false });
+      isKilled = status === 'killed';
+
+      await runProcess(world, 'ownership', async (effects) => {
+        await using ctx = await Context.open(effects);
+        const { owned, interim } = await ctx.catalogue.ownership();
+        t.notOk(owned && !interim, `${title}, after ${writes} writes`);
+        return 0;
+      });
+    }
+  }
+});
+
+void t.test("a takeover does not mistake its adoption's record for a rival's", async (t) => {
+  const world = (await run(start, ['rollback-both'])).next();
+  // The adoption has epoch 2.
+  denyUploads(world, (key) => key.startsWith('n/owner.3.'));
+
+  const { lines } = await product.takeover(world, { force: true, allowGaps: false });
+  t.match(lines.join(), /the agent tries again/);
+
+  const later = world.next();
+  await product.runOnce(later);
+  t.match(keysOf(later).join(), 'n/owner.3.');
 });

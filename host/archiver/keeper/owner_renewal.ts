@@ -158,7 +158,9 @@ export async function recordOwner(ctx: Context, action: LeaseAction): Promise<st
 
   if (await readPendingTakeover(ctx.volume, tenure) !== null) {
     await writePendingTakeover(ctx.volume, tenure, null);
-    ctx.log.info('a target has recorded the takeover, so this volume now owns the archive');
+    if (ctx.mode !== 'command') {
+      ctx.log.info('a target has recorded the takeover, so this volume now owns the archive');
+    }
   }
   return null;
 }
