@@ -41,7 +41,7 @@ async function readNewestDump(recovery: Recovery, { dumps }: ArchiveFacts): Prom
 
 /** @param point when the targets change from `before` to `after` */
 async function drill(before: World, after = before, point: number | 'dump' | 'reading' = 'reading',
-  atMs?: number): Promise<Drilled> {
+  atMs?: number, perTarget: number | null = null): Promise<Drilled> {
   const world = after.next();
   const show = ({ storages }: World): void => {
     for (const [name, storage] of storages) world.storage(name).copyFrom(storage, 'mirror');
@@ -72,7 +72,7 @@ async function drill(before: World, after = before, point: number | 'dump' | 're
       async createVolume() { effects.volume = world.newVolume('drill').cluster.mount().volume(); },
       print() { if (point === 'reading') show(after); },
       isInterrupted: () => false,
-    }, null);
+    }, perTarget);
 
     if (report.hasFailures) return 1;
     return report.hasLosses ? 4 : 0;
@@ -139,12 +139,12 @@ const CHANGES: readonly [title: string, after: World, deletedPrefix: string][] =
 
 const { requests } = await drill(start);
 assert(requests > 0);
+const stride = Math.max(1, Math.floor(requests / POINTS));
 
 for (const [title, after, prefix] of CHANGES) {
   void t.test(`a drill passes while ${title}`, async (t) => {
     t.ok(keysOnlyIn(start, after, prefix).length > 0, 'the owner has deleted something');
 
-    const stride = Math.max(1, Math.floor(requests / POINTS));
     for (let point = 0; point < requests; point += stride) {
       const { status, text } = await drill(start, after, point);
       t.equal(status, 0, `before request ${point}`, { text });
@@ -181,9 +181,20 @@ void t.test('a drill fails for a copy that is lost while it runs', async (t) => 
   }
 });
 
+void t.test('no repetition of a step hides a lost copy', async (t) => {
+  const after = without(repacked, keysOnlyIn(start, archived, 'c/'));
+  const before = without(start, keysOnlyIn(start, archived, 'c/'));
+
+  for (let point = 0; point < requests; point += stride) {
+    t.match(await drill(before, after, point), { status: 1 }, `before request ${point}`);
+  }
+});
+
 void t.test('a drill of an earlier time needs only the files of that time', async (t) => {
   const purged = await changed(start, purging('alone'));
   t.match(await drill(start, purged, 'reading', start.nowMs), { status: 1 });
+  t.match(await drill(start, purged, 'reading', start.nowMs, 0), { status: 1, text: /alone/ },
+    'also if only the sample of files shows the loss');
 
   const justExpired = without(deleted.next(KEEP_MS), keysOnlyIn(start, archived, 'c/'));
   t.match(await drill(deleted, justExpired, 'reading', deleted.nowMs), { status: 0 });

@@ -57,8 +57,7 @@ export class ExpiredCopies {
     if (!await this.isGivenUp(ledger, object)) return false;
 
     const known = (await readLedger(ctx.volume, id))?.copies ?? [];
-    const current = (ledger === null || this.hasExpired(ledger) ? [] : ledger.copies)
-      .filter((copy) => copy.target === object.target && countsForPolicy(copy));
+    const current = this.currentCopies(ledger).filter(({ target }) => target === object.target);
     const former = known.find((copy) => isSameObject(copy, object));
     if (this.isPast && former !== undefined && await this.isNeeded(id, former, current)) {
       return false;
@@ -72,15 +71,24 @@ export class ExpiredCopies {
 
   /** Whether the owner has given up all copies in which the drill has looked for a segment. */
   async excusesFile({ segments }: FileRecord): Promise<boolean> {
+    let isExcused = false;
+
     for (const segment of segments) {
       const ledger = await ledgerIn(this.newest, segment.container);
+      const isHeld = this.currentCopies(ledger).some((copy) => holds(copy, segment));
+      if (this.isPast && !isHeld) return false;
+
       const known = (await readLedger(this.ctx.volume, segment.container))?.copies ?? [];
       const verdicts = await Promise.all(known.filter((copy) => holds(copy, segment))
         .map((copy) => this.isGivenUp(ledger, copy)));
 
-      if (verdicts.length > 0 && !verdicts.includes(false)) return true;
+      isExcused ||= verdicts.length > 0 && !verdicts.includes(false);
     }
-    return false;
+    return isExcused;
+  }
+
+  private currentCopies(ledger: Ledger | null): Copy[] {
+    return ledger === null || this.hasExpired(ledger) ? [] : ledger.copies.filter(countsForPolicy);
   }
 
   private async isGivenUp(ledger: Ledger | null, object: ObjectId): Promise<boolean> {
