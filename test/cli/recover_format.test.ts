@@ -14,3 +14,5 @@ t.strictSame(chooseFormat(WITH_LOG, { formatVersion: 2 }), WITHOUT_LOG);
 t.strictSame(chooseFormat(WITHOUT_LOG, DUMP_WITH_LOG), WITHOUT_LOG, 'turned off after the dump');
 t.match(formatLines({ meta: '/m', data: '/d' }, WITHOUT_LOG, DUMP_WITH_LOG).join(),
   /disagree.*scoutfs sync-log on \/m \/d/);
+
+t.strictSame(chooseFormat({ version: 99, hasSyncLog: true }), WITH_LOG, 'of a later release');

@@ -14,7 +14,11 @@ type Dumped = Pick<DumpHead, 'formatVersion' | 'sync_log'>;
 
 /** @param recorded by the archive's owner @param dump the one that the recovery loads */
 export function chooseFormat(recorded: VolumeFormat | null, dump?: Dumped): VolumeFormat {
-  if (dump === undefined) return recorded ?? { version: FORMAT_VERSION_MAX, hasSyncLog: false };
+  if (dump === undefined) {
+    // A later release can have recorded a version that this one cannot create.
+    const version = Math.min(recorded?.version ?? Infinity, FORMAT_VERSION_MAX);
+    return { version, hasSyncLog: recorded?.hasSyncLog === true };
+  }
 
   const hasSyncLog = dump.sync_log === true && recorded?.hasSyncLog !== false;
   return { version: dump.formatVersion, hasSyncLog };
@@ -34,7 +38,7 @@ export function formatLines(d: Devices, recorded: VolumeFormat | null, dump?: Du
   }
 
   if (recorded !== null && recorded.version > version) {
-    lines.push(`The original was upgraded to version ${recorded.version} after this dump`);
+    lines.push(`The original had been upgraded to version ${recorded.version}`);
   }
   return lines;
 }
