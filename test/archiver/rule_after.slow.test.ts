@@ -118,3 +118,24 @@ await t.test('the periodic rescan leaves a file to the delay of its rule', async
   await runAfter(s, 70 * DAY_MS);
   t.strictSame(s.copied('db'), ['db']);
 });
+
+await t.test('a new rule delays the first copy of a file, but no further one', async (t) => {
+  const policy = (db: string, other: string): string => `
+targets: {near: {folder: /n}, far: {folder: /f}}
+rules: [{match: "db*", ${db}}, {${other}}]\n`;
+
+  const s = await started(policy('copies: []', 'copies: [near]'));
+  await s.write('db-old');
+  await runAfter(s, 100 * DAY_MS);
+  await s.write('db-new', 'plain');
+  for (let run = 0; run < 2; run++) await runAfter(s, DAY_MS);
+
+  await s.setPolicy(policy('copies: [near], after: 90d', 'copies: [near, far], after: 90d'));
+  for (let run = 0; run < 2; run++) await runAfter(s, 8 * DAY_MS);
+  t.strictSame(s.copied('db-old', 'db-new'), ['db-old']);
+  t.equal(s.containers(s.far).length, 1);
+  t.hasStrict((await s.status()).uncopied, { files: 1 });
+
+  await runAfter(s, 83 * DAY_MS);
+  t.strictSame(s.copied('db-new'), ['db-new']);
+});
