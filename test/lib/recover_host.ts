@@ -142,13 +142,18 @@ read -r url region keys </scratch/garage
 TARGETS="$TARGETS --target $url --region $region --s3-keys $keys --encrypt"
 `;
 
-/** Replaces the directory with a bucket that is read-only while /scratch/deny-writes exists. */
+/**
+ * Replaces the directory with a bucket. While /scratch/deny-writes exists, the bucket denies writes
+ * to the keys that begin with that file's contents.
+ */
 export const WITH_MOCK_BUCKET = String.raw`
 node --input-type=module -e 'import * as fs from "node:fs";
   const mock = ${moduleAt('../archiver/mock_s3.js')};
   const s3 = await new mock.MockS3().start();
-  s3.fault = ({ op }, serve) => /^(Get|Head|List)/.test(op) ||
-    !fs.existsSync("/scratch/deny-writes") ? serve() : mock.errorReply(403, "AccessDenied");
+  const isDenied = (key) => fs.existsSync("/scratch/deny-writes") &&
+    key.startsWith(fs.readFileSync("/scratch/deny-writes", "utf8"));
+  s3.fault = ({ op, key }, serve) => /^(Get|Head|List)/.test(op) || !isDenied(key)
+    ? serve() : mock.errorReply(403, "AccessDenied");
   fs.writeFileSync("/scratch/keys", "aws_access_key_id = " + mock.MOCK_KEY_ID +
     "\naws_secret_access_key = " + mock.MOCK_SECRET + "\n", { mode: 0o600 });
   console.log("http://127.0.0.1:" + s3.port + "/bucket")' >/scratch/url &

@@ -78,3 +78,18 @@ t.test('a bucket that denies writes, before any agent has run', { skip }, async 
     works /dev/newmeta /dev/newdata
     blank meta data; recover 0 -n --no-dump $KIT $OLD $DIR; says 'with the sync log'`);
 });
+
+t.test('an earlier time, with a bucket that denies the final dump', { skip }, async (t) => {
+  passes(t, String.raw`${WITH_MOCK_BUCKET}
+    create; time=@$(date +%s.%3N)
+    echo encrypted >$DIR/link; archive; lose_host
+    printf d/ >/scratch/deny-writes
+
+    recover 4 --at $time $KIT $NEW $DIR; says 'is recovered'
+    reports '^loss: the new metadata dump is not on all targets'
+    [ $(grep -c '^loss' $CONFIG/recovery-*.txt) = 1 ]
+
+    # No agent has run since.
+    lose_host; blank meta data
+    recover 1 $KIT $OLD $DIR; says '--catch-up.*--keep-state'`);
+});
