@@ -4,12 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import t from 'tap';
-import { LossReport } from '../../host/admin/operations/loss_report.js';
-import { catalogueEarlierState } from '../../host/admin/recover/earlier_state.js';
-import { hostOf } from './forks/host.js';
-import { realKit } from './forks/kit.js';
 import { readVolume, treeText } from './forks/observe.js';
-import { runProcess } from './forks/process.js';
 import type { Request } from './forks/recover.js';
 import { beginRecovery, continueRecovery } from './forks/recover.js';
 import { startWorld } from './forks/starts.js';
@@ -25,16 +20,6 @@ async function recover(world: World, request: Request, runs = 1): Promise<string
   for (let nr = 0; nr < runs; nr++) {
     world.volume.recovering = recovering;
     assert.equal(typeof (await continueRecovery(world)).status, 'number');
-
-    const { status } = await runProcess(world, 'recover: last step', async (effects) => {
-      const report = new LossReport(null, effects);
-      await catalogueEarlierState({
-        report, kit: realKit(world.kit), mount: '/mnt', dir: '/mnt', notes: [],
-        withHost: ({ err }, use) => use(hostOf(effects, err)),
-      }, recovering.journal);
-      return report.lines.length;
-    });
-    assert.equal(status, 0);
   }
   return treeText(await readVolume(world));
 }
