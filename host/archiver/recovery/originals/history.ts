@@ -37,10 +37,7 @@ interface PartFacts {
   deferred: readonly number[];
 }
 
-export interface Selection extends Pick<ExcerptOptions, 'inodes' | 'entriesOf' | 'withAncestors'> {
-  /** Called for the lines in their order. It must keep the lines that the other fields select. */
-  keeps(ino: number, line: string): boolean;
-}
+type Selection = Pick<ExcerptOptions, 'inodes' | 'entriesOf' | 'withAncestors'>;
 
 /** Without the part, the search can miss files. That must not look like a complete recovery. */
 export function noteUnreadable(recovery: Recovery, { number }: ListedPart): void {
@@ -93,16 +90,19 @@ export class InodeStates implements AsyncDisposable {
 
 export class History {
   readonly parts: readonly ListedPart[];
-  /** Of the parts that `read` could read. */
+  /** These three are known after the first pass. */
   private readonly facts = new Map<number, PartFacts>();
+  private readonly regularParts = new Map<number, number>();
+  private firstPart = 0;
 
   constructor(private readonly recovery: Recovery, private readonly lineage: Lineage,
     private readonly tree: RecoveredTree) {
     this.parts = lineage.parts;
   }
 
-  async read(selection: Selection): Promise<InodeStates> {
-    const { recovery, lineage, parts } = this;
+  /** Each readable part, oldest first, with at least the lines of the selection. */
+  async *lines(selection: Selection): AsyncGenerator<{ part: number; lines: Iterable<string> }> {
+    const { recovery, lineage, parts, regularParts } = this;
     await using excerpt = await Excerpt.ifFaster(lineage.store.withOnly(parts),
       { ...recovery.reading, ...selection, paths: [], withTrees: false });
     const replayed = replay(lineage.readFrom(excerpt?.store ?? lineage.store), {
@@ -111,24 +111,30 @@ export class History {
     });
 
     const indexes = new Map(parts.map(({ id }, i) => [id, i]));
-    const regularParts = new Map<number, number>();
-    let firstPart = 0;
-    const table = await new SpillTable(recovery.spill).filledBy(async (rows) => {
-      for await (const { listed, contents, startsChain, branch } of replayed) {
-        const part = indexes.get(listed.id) ?? 0;
-        const previous = indexes.get(contents.header.previous ?? '') ?? part - 1;
-        this.facts.set(part, { previous, branch, deferred: contents.header.deferred ?? [] });
-        for (let skipped = previous + 1; skipped < part; skipped++) regularParts.set(skipped, part);
-        if (startsChain) firstPart = part;
+    for await (const { listed, contents, startsChain, branch } of replayed) {
+      const part = indexes.get(listed.id) ?? 0;
+      const previous = indexes.get(contents.header.previous ?? '') ?? part - 1;
+      this.facts.set(part, { previous, branch, deferred: contents.header.deferred ?? [] });
+      for (let skipped = previous + 1; skipped < part; skipped++) regularParts.set(skipped, part);
+      if (startsChain) this.firstPart = part;
 
-        for (const line of validLines(contents, recovery.warn)) {
+      yield { part, lines: validLines(contents, recovery.warn) };
+    }
+  }
+
+  /** @param keeps must accept the lines of the selection */
+  async read(selection: Selection, keeps: (ino: number, line: string) => boolean):
+  Promise<InodeStates> {
+    const table = await new SpillTable(this.recovery.spill).filledBy(async (rows) => {
+      for await (const { part, lines } of this.lines(selection)) {
+        for (const line of lines) {
           const ino = inoOfLine(line);
-          if (ino === null || !selection.keeps(ino, line)) continue;
+          if (ino === null || !keeps(ino, line)) continue;
           await rows.add(sortable(ino) + sortable(part) + sortable(rows.count) + line);
         }
       }
     });
-    return new InodeStates(table, firstPart, regularParts);
+    return new InodeStates(table, this.firstPart, this.regularParts);
   }
 
   /** Adds the state in a volume that is ahead of its catalogue. */
