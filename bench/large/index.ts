@@ -11,6 +11,7 @@ import { skipWithout, skipWithoutFuse } from '../../test/lib/mounted.js';
 import { repoDir } from '../../test/lib/shared.js';
 import { optionsOf, refuse } from '../options.js';
 import { huge, memory, release, status, wait } from './agent.js';
+import { rebuildLost } from './lost.js';
 import { check, dump, rebuild, rebuildSpeed, repair } from './offline.js';
 import { random, stat } from './random.js';
 import { printHeader, printNote } from './report.js';
@@ -19,7 +20,7 @@ import type { Settings } from './volumes.js';
 
 /** In this order, no row is affected by what earlier ones have done to a shared volume. */
 const ROWS = { check, dump, stat, status, random, release, repair, 'rebuild-speed': rebuildSpeed,
-  rebuild, wait, memory, huge };
+  rebuild, 'rebuild-lost': rebuildLost, wait, memory, huge };
 const NAMES = Object.keys(ROWS);
 const SIZE_UNIT = 10_000;
 
@@ -29,7 +30,7 @@ const USAGE = `node dist/bench/large/index.js [options]
   --files N,...    sizes of the volumes, in multiples of ${SIZE_UNIT} (default 1e6,1e7)
   --reference N    size of the small volume of release, and for rebuild-speed (default 1e5)
   --build DIR      measure another built source tree instead of this one
-  --against DIR    the built source tree that stat and rebuild-speed compare with
+  --against DIR    the built source tree that stat, rebuild-speed and rebuild-lost compare with
   --operations N   calls of each kind in stat and random (default 3000)
   --rounds N       of status and wait (default 3)
   --base FRACTION  of the files, after which memory stops the catalogue base (default 0.1)
