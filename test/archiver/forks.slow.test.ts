@@ -81,8 +81,10 @@ for (const [title, start, sequence] of KNOWN_FAULTS) {
   });
 }
 
-// To save time, the default run has only the known faults of the starts with policy files.
-for (const start of START_NAMES.filter((name) => nightly() || !name.endsWith('-policy'))) {
+// To save time, the default run has only chosen sequences from these starts.
+const NIGHTLY_STARTS = ['moved-policy', 'rekeyed-policy', 'unpacked', 'repacked'];
+
+for (const start of START_NAMES.filter((name) => nightly() || !NIGHTLY_STARTS.includes(name))) {
   const depth = nightly() ? 2 : 1;
 
   void t.test(`all sequences of up to ${depth} steps from '${start}'`, async (t) => {

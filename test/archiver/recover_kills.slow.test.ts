@@ -29,6 +29,13 @@ const REPAIRED = [...without(NEWEST, 'erased', 'draft'), 'final=draft.1'];
 const MERGED = [...without(REPAIRED, 'db'), 'db=db.3', 'public=public.1',
   'staff/new13=staff-new13.1'];
 
+/** The files of `forks/repacking.ts`. The write-ahead log returns only with its own database. */
+const ORIGINALS = ['lab/run/results=lab-run-results.1', 'lab/run/secret=lab-run-secret.1',
+  'repo/loose/a=repo-loose-a.1', 'repo/loose/b=repo-loose-b.1'];
+const WITH_NEW_DB = [...ORIGINALS, 'repo/db/main=repo-db-main.2'];
+const WITH_OLD_DB = [...ORIGINALS, 'repo/db/main=repo-db-main.1',
+  'repo/db/main-wal=repo-db-main-wal.1'];
+
 function without(files: readonly string[], ...paths: string[]): string[] {
   return files.filter((file) => !paths.some((path) => file.startsWith(`${path}=`)));
 }
@@ -48,6 +55,11 @@ const RECOVERIES: readonly [
   ['a rollback that keeps its state', 'archived', 'rollback-both,recover-keep', 4, SNAPSHOT],
   ['a rebuild beside an open tip', 'archived', 'rollback-both,takeover,work,recover-both', 4,
     MERGED],
+  ['a rebuild after a repack', 'repacked', 'recover-no-dump', 4, WITH_NEW_DB],
+  ['a repack that only the dump has', 'unpacked', 'repack,dump,recover-both', 4, WITH_OLD_DB],
+  ['a lost data device after a repack', 'unpacked', 'repack,recover-data', 4, WITH_OLD_DB],
+  ['a lost metadata device after a repack and a purge', 'unpacked',
+    'repack,purge,agent,recover-meta', 4, without(WITH_NEW_DB, 'lab/run/secret')],
 ];
 
 for (const [title, start, sequence, status, files] of RECOVERIES) {

@@ -30,6 +30,7 @@ export function moveTo(world: World, next: Volume): void {
   world.other = [world.volume, world.other].find((each) =>
     each !== null && each.isUsed && each.device.name !== next.device.name) ?? null;
   world.volume = next;
+  world.catalogued = null;
 }
 
 /** Reads the current volume after something other than its own commands may have damaged files. */
@@ -97,9 +98,13 @@ export async function rollBack(world: World, what: 'both' | 'meta' | 'data'): Pr
 export async function repairWithoutData(world: World): Promise<Recovering['losses']> {
   const { volume } = world;
   const online = userFiles(volume.cluster).filter(({ node }) => countBlocks(node, 'online') > 0);
-  const losses = online.map(({ path, node: { ino, xattrs, dataVersion } }) => {
+  const losses = online.map(({ path, node, node: { ino, uid, gid, xattrs, dataVersion } }) => {
     const hasRecord = [...xattrs.keys()].map(recordVersion).includes(Number(dataVersion));
-    return { kind: hasRecord ? 'offline' : 'removed', ino: Number(ino), path } as const;
+    if (hasRecord) return { kind: 'offline', ino: Number(ino), path };
+
+    const removed = { uid, gid, size: BigInt(node.size), project: 0n, crtime: node.crtimeNs,
+      mtime: node.mtimeNs, ctime: node.ctimeNs };
+    return { kind: 'removed', ino: Number(ino), path, removed };
   });
 
   for (const { kind, path } of losses) if (kind === 'removed') world.mount.unlink(path);

@@ -8,6 +8,7 @@ import { restored } from './observe.js';
 import { checkCommand, checkRecoverable, checkRecovery } from './oracle.js';
 import * as product from './product.js';
 import { runAgent } from './steps.js';
+import { checkExact, checkPurged } from './usable.js';
 import type { Violation, World } from './world.js';
 
 async function recoverAtOnce(world: World): Promise<void> {
@@ -22,7 +23,10 @@ async function recoverAtOnce(world: World): Promise<void> {
 /** Only the final recovery checks what these runs do. */
 async function runAgents(world: World): Promise<void> {
   world.trace('ending: the agents run');
-  await product.runOnce(world);
+  const { status } = await product.runOnce(world);
+
+  // The originals expire after `keep`, even if the agent reports that a replacement has no copy.
+  if (status !== 0) world.versions.replacements.clear();
   if (world.other === null) return;
 
   world.switchVolumes();
@@ -36,6 +40,8 @@ async function recoverAtLast(world: World): Promise<void> {
 
   const outcome = await product.rebuild(world, world.kit);
   await checkCommand(world, outcome);
+  checkExact(world);
+  checkPurged(world);
 
   const newest = { ...outcome, tree: world.volume.tree };
   await checkRecovery(world, "rebuild after 'keep'", newest);

@@ -21,7 +21,7 @@ export class Findings {
   }
 
   add(start: string, steps: readonly string[], violations: readonly Violation[]): void {
-    const disaster = steps.find((step) => /^(load|rollback|rebuild)/.test(step));
+    const disaster = steps.find((step) => /^(load|rollback|rebuild|recover)/.test(step));
     const key = `${start} ${disaster}`;
 
     for (const kind of new Set(violations.map((each) => each.kind))) {

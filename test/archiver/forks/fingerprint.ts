@@ -34,10 +34,12 @@ function describeNode(node: SimNode, path: string): unknown[] {
 function describeVolume(volume: Readonly<Volume> | null): unknown {
   if (volume === null) return null;
   const { name, cluster, addresses, device, damaged, changes, isUsed, rebuilding } = volume;
+  const recovering = JSON.stringify(volume.recovering,
+    (_, value: unknown) => (typeof value === 'bigint' ? String(value) : value));
 
   return [
-    name, isUsed, volume.editedKit, rebuilding, volume.recovering, changes, [...damaged],
-    [...addresses],
+    name, isUsed, volume.editedKit, rebuilding, recovering, changes, [...damaged],
+    [...addresses], volume.putBack,
     device.name, device.blocks.map(digestOf),
     [...cluster.nodes.values()].map((node) =>
       describeNode(node, cluster.pathsOf(node.ino).join() || '.')),
@@ -52,11 +54,12 @@ export function archiveFingerprint({ storages, kit }: World): string {
 
 /** `ending` leaves out what only further steps depend on: the backups, and lost targets. */
 export function fingerprintsOf(world: World): { state: string; ending: string } {
-  const { written, archived, superseded, reported } = world.versions;
+  const { written, archived, superseded, reported, replacements, purged } = world.versions;
 
   const ending = hashOf(JSON.stringify([
     [world.volume, world.other].map(describeVolume),
     [written.keys(), archived, superseded, reported].map((each) => [...each].sort()),
+    [...replacements], [...purged],
     archiveFingerprint(world),
   ]));
 

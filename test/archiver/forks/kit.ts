@@ -13,16 +13,21 @@ export interface Kit {
   readonly copies?: readonly string[];
   /** The encryption settings of each target, with a leading comma. */
   readonly keys: string;
+  /** Files named `*.pack` get their copies only after a day. */
+  readonly delaysPacks?: boolean;
   /** A policy file has neither of these. */
   readonly archiveId?: string;
   readonly revision?: number;
 }
 
-function policyText({ targets, copies = targets, keys }: Kit): string {
+function policyText({ targets, copies = targets, keys, delaysPacks = false }: Kit): string {
+  const rule = `copies: [${copies.join()}]`;
+  const packRule = delaysPacks ? `{match: "**/*.pack", after: 1d, ${rule}}, ` : '';
+
   return [
     'targets:',
     ...targets.map((name) => `  ${name}: {folder: /${name}${keys}}`),
-    `rules: [{copies: [${copies.join()}]}]`,
+    `rules: [${packRule}{${rule}}]`,
     'after: 0s',
     `keep: ${KEEP_MS}ms`,
   ].join('\n');

@@ -29,9 +29,12 @@
  *      `rebuild` and `restore` return: `wrong bytes in the archive`.
  *   5. Only a roll-forward replaces or removes an intact file: `intact file replaced`. No command
  *      undoes what a user has changed in this volume: `change undone`, `archived change undone`.
- *      Either is allowed if the command names the path and exits with 1.
+ *      Either is allowed if the command names the path and exits with 1. A deletion may also be
+ *      undone under rule 10.
  *   6. No command destroys the only bytes of a version that no user has replaced or deleted:
  *      `only bytes destroyed`.
+ *
+ * `usable.ts` has the rules for repacked, purged and lost files.
  */
 import type { Recovered } from './observe.js';
 import {
@@ -40,11 +43,12 @@ import {
 } from './observe.js';
 import type { Outcome } from './process.js';
 import * as product from './product.js';
+import { checkPutBack, isUndoneByPutBack } from './usable.js';
 import type { Tree } from './versions.js';
 import { UNREADABLE } from './versions.js';
 import type { Change, World } from './world.js';
 
-const hasEnded = ({ status }: Outcome): boolean => typeof status === 'number';
+export const hasEnded = ({ status }: Outcome): boolean => typeof status === 'number';
 
 const warnsOf = (outcome: Outcome, path: string): boolean =>
   outcome.status !== 0 && namesPath(outcome, path);
@@ -184,12 +188,20 @@ function isInEffect(world: World, change: Change, tree: Tree): boolean {
 /** The second half of rule 5. A change that is no longer in effect is forgotten. */
 function checkChanges(world: World, outcome: Outcome): void {
   const { versions, volume } = world;
-  const undone = volume.changes.filter((change) => !isInEffect(world, change, volume.tree));
+
+  // A killed roll-forward can have removed a renamed file's old name, and not yet made the new one.
+  const isPending = ({ kind, path, isArchived }: Change): boolean =>
+    volume.hasKilledRollForward === true && kind === 'write' && isArchived === true &&
+    !volume.tree.has(path);
+
+  const undone = volume.changes.filter((change) =>
+    !isPending(change) && !isInEffect(world, change, volume.tree));
   volume.changes = volume.changes.filter((change) => !undone.includes(change));
 
   for (const change of undone) {
     const isWritten = change.kind === 'write' || change.kind === 'rename';
     if (isWritten && versions.superseded.has(change.version)) continue;
+    if (isUndoneByPutBack(world, outcome, change)) continue;
     if (warnsOf(outcome, change.path)) continue;
 
     world.violate(change.isArchived === true ? 'archived change undone' : 'change undone',
@@ -197,7 +209,7 @@ function checkChanges(world: World, outcome: Outcome): void {
   }
 }
 
-/** Rules 5 and 6. It reads the volume again after a command. */
+/** Rules 5, 6 and 10. It reads the volume again after a command. */
 export async function checkCommand(world: World, outcome: Outcome, isRollForward = false):
 Promise<void> {
   const { versions, volume } = world;
@@ -231,5 +243,6 @@ Promise<void> {
     if (!isSuperseded && !isKept) world.violate('only bytes destroyed', `${version} of ${path}`);
   }
 
+  checkPutBack(world, outcome);
   checkChanges(world, outcome);
 }

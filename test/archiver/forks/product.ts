@@ -17,6 +17,7 @@ import { StageService } from '../../../host/archiver/stage/stage.js';
 import { AdoptOutput } from '../../../host/cli/archive/adopt_output.js';
 import { problemsOf } from '../../../host/cli/archive/status.js';
 import { SimClock } from '../../lib/simclock.js';
+import { memoryScratch } from '../catalogue/oracle.js';
 import { userFiles } from '../sim/history.js';
 import { SimCluster } from '../sim_cluster.js';
 import { simFileSystem } from '../sim_tree.js';
@@ -106,6 +107,16 @@ export function release(world: World, path: string): Promise<Outcome> {
       if ('reason' in result) status = 1;
     }));
     return status;
+  });
+}
+
+export function purge(world: World, path: string): Promise<Outcome> {
+  const names = path.split('/').map((name) => Buffer.from(name));
+
+  return withArchive(world, `purge --confirm ${path}`, async (ctx, { err }) => {
+    const { isComplete } = await archiver.purge(ctx, { shown: path, existing: 0, names },
+      { confirm: true, scratch: memoryScratch, onLine: (line) => { err(JSON.stringify(line)); } });
+    return isComplete ? 0 : 1;
   });
 }
 

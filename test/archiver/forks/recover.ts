@@ -21,6 +21,7 @@ import { hostOf } from './host.js';
 import { realKit } from './kit.js';
 import type { Effects, Outcome } from './process.js';
 import { runProcess } from './process.js';
+import { shownBy } from './usable.js';
 import type { Recovering, Volume, World } from './world.js';
 
 const MOUNT = '/mnt';
@@ -105,9 +106,9 @@ Promise<Recovering['losses']> {
 function repairOf(losses: Recovering['losses']): Repair {
   return {
     async *losses() {
-      for (const { kind, ino, path } of losses) {
+      for (const { path, ...loss } of losses) {
         const paths = [Buffer.from(`/${path}`)];
-        yield { kind, ino, paths, newPath: null, inodeRanges: [] };
+        yield { paths, newPath: null, inodeRanges: [], ...loss };
       }
     },
     // It uses the host's own file system calls, and mounted tests cover it.
@@ -120,8 +121,8 @@ function splitKind(line: string): [Kind, string] {
   return [line.slice(0, end) as Kind, line.slice(end + 2)];
 }
 
-/** Runs the file steps, or continues them. The result has the whole report, without its kinds. */
-export async function continueRecovery(world: World): Promise<Outcome> {
+/** Runs the file steps, or continues them. `lines` includes the report, without its kinds. */
+export async function continueRecovery(world: World): Promise<Outcome & { report: string[] }> {
   const { volume } = world;
   const stored = volume.recovering as Recovering;
   const journal = structuredClone(stored.journal);
@@ -155,7 +156,9 @@ export async function continueRecovery(world: World): Promise<Outcome> {
 
   const hasEnded = typeof outcome.status === 'number';
   volume.recovering = hasEnded ? null : { ...stored, journal: saved, report: lines };
-  return { ...outcome, lines: [...outcome.lines, ...lines.map((line) => splitKind(line)[1])] };
+
+  const texts = lines.map((line) => splitKind(line)[1]);
+  return { ...outcome, lines: [...outcome.lines, ...texts], report: lines };
 }
 
 /** Plans a recovery, and creates its volume. @returns false if the plan has refused */
@@ -170,11 +173,14 @@ export async function beginRecovery(world: World, request: Request): Promise<boo
   const [journal] = planned;
   if (journal === undefined) return false;
 
+  const metadata = journal.route.volume === 'load' ? newestDump(world) : world.volume;
+  const shown = shownBy(world, journal.route.volume === 'mkfs' ? null : metadata);
+
   const losses = await createVolume(world, journal);
-  // The line names no file, because the oracle would then not expect its archived version.
-  const hasRemoved = losses.some(({ kind }) => kind === 'removed');
-  const report = hasRemoved ? ['loss: the repair has removed files'] : [];
-  world.volume.recovering = { journal, losses, report };
+  // With the repair's leading slash, a line does not excuse a missing archived version.
+  const report = losses.filter(({ kind }) => kind === 'removed')
+    .map(({ path }) => `loss: /${path}: the repair has removed it`);
+  world.volume.recovering = { journal, losses, report, shown };
   world.killAfter = killAfter;
   return true;
 }

@@ -11,12 +11,15 @@
  *   accounts   changed since its copy   overwritten in place
  *   scratch    never copied             deleted; `thesis` gets its block
  *   notes      never copied             unchanged
+ *
+ * The starts `unpacked` and `repacked` have the files of `repacking.ts` instead.
  */
 import assert from 'node:assert/strict';
 import { KEYS } from '../codec_rig.js';
 import { takeBackup } from './devices.js';
 import type { Kit } from './kit.js';
 import * as product from './product.js';
+import { OBSOLETE, createDatabase, repack, writeOriginals } from './repacking.js';
 import { runAgent } from './steps.js';
 import { remove, write } from './users.js';
 import { World } from './world.js';
@@ -33,10 +36,14 @@ const ENCRYPTED: Kit = { ...FAR, keys: `, identity: /id, encrypt: [${FIRST_KEY},
 const REKEYED: Kit = { ...FAR,
   keys: `, identity: /id, encrypt: [${SECOND_KEY}, ${OFFLINE_KEY}], trust: [${FIRST_KEY}]` };
 
-async function install(world: World, kit: Kit): Promise<void> {
+async function createArchive(world: World, kit: Kit): Promise<void> {
   world.kit = kit;
   assert.equal((await product.init(world)).status, 0);
   await product.writeKit(world);
+}
+
+async function install(world: World, kit: Kit): Promise<void> {
+  await createArchive(world, kit);
 
   world.mount.mkdir('staff');
   for (const path of ['public', 'draft', 'erased', 'db', 'accounts', 'released']) {
@@ -44,8 +51,12 @@ async function install(world: World, kit: Kit): Promise<void> {
   }
 }
 
-async function workBeforeBackup(world: World): Promise<void> {
+function notePast(world: World): void {
   world.past = { atMs: world.nowMs, versions: world.versions.protected };
+}
+
+async function workBeforeBackup(world: World): Promise<void> {
+  notePast(world);
 
   assert.equal((await product.release(world, 'released')).status, 0);
   for (const path of ['accounts', 'scratch', 'notes']) await write(world, path);
@@ -89,6 +100,11 @@ const MOVED = [...upToBackup(NEAR), runAgent, changingPolicy(MOVING), runAgent, 
   changingPolicy(FAR), workAfterBackup, runAgent];
 const NEW_KEY = [...upToBackup(ENCRYPTED), changingPolicy(REKEYED), workAfterBackup, runAgent];
 
+const UNPACKED: Action[] = [
+  (world) => createArchive(world, { ...BOTH, delaysPacks: true }), createDatabase, writeOriginals,
+  runAgent, (world) => { remove(world, OBSOLETE); }, runAgent, notePast, takeBackup,
+];
+
 const usePolicyFiles: Action = (world) => { world.hasOnlyPolicies = true; };
 
 const STARTS: Readonly<Record<string, readonly Action[]>> = {
@@ -106,6 +122,10 @@ const STARTS: Readonly<Record<string, readonly Action[]>> = {
   /** The same, with policy files. Like the kits of release 0.4.0, they have no revision. */
   'moved-policy': [usePolicyFiles, ...MOVED],
   'rekeyed-policy': [usePolicyFiles, ...NEW_KEY],
+  /** The backup and the archive are up to date, and the steps `repack` and `purge` apply. */
+  unpacked: UNPACKED,
+  /** The catalogue has the deletions of the originals, and their replacements have no copy. */
+  repacked: [...UNPACKED, repack, runAgent],
 };
 
 export const START_NAMES = Object.keys(STARTS);

@@ -5,12 +5,15 @@ import {
 import type { Kit } from './kit.js';
 import { isCataloguedOn } from './observe.js';
 import {
-  checkAdoption, checkCommand, checkRecovery, noteCopied, noteDiscarded, noteRestorable,
+  checkAdoption, checkCommand, checkRecovery, hasEnded, noteCopied, noteDiscarded, noteRestorable,
 } from './oracle.js';
+import type { Outcome } from './process.js';
 import * as product from './product.js';
 import type { Request } from './recover.js';
 import { beginRecovery, continueRecovery } from './recover.js';
-import { changeFiles } from './users.js';
+import { SECRET, canRepack, repack } from './repacking.js';
+import { checkExact, checkPurged, checkReport, noteAccepted, noteCatalogued } from './usable.js';
+import { changeFiles, isIntact, remove } from './users.js';
 import type { Rebuilding, Recovering, World } from './world.js';
 
 /** Long enough for the daemon to take its lease and copy files. */
@@ -22,9 +25,24 @@ export interface Step {
   run(world: World): Promise<void> | void;
 }
 
+/** For a command that is no recovery, and may update the catalogue. */
+async function checkRoutine(world: World, outcome: Outcome, hasCatalogued = false): Promise<void> {
+  await checkCommand(world, outcome);
+  noteCatalogued(world, hasCatalogued);
+  noteAccepted(world);
+}
+
+/** For a command that replaces the volume's files with those of the archive. */
+function checkUsable(world: World, outcome: Outcome, isExact: boolean): void {
+  if (hasEnded(outcome)) checkPurged(world);
+
+  if (!isExact) noteAccepted(world);
+  else if (hasEnded(outcome)) checkExact(world);
+}
+
 export async function runAgent(world: World): Promise<void> {
   const outcome = await product.runOnce(world);
-  await checkCommand(world, outcome);
+  await checkRoutine(world, outcome, outcome.status === 0);
 
   if (outcome.status === 0) await noteCopied(world);
   else await noteRestorable(world);
@@ -32,8 +50,20 @@ export async function runAgent(world: World): Promise<void> {
 
 /** The daemon reports nothing as archived, but it takes a lease, which a kill leaves behind. */
 async function runDaemon(world: World): Promise<void> {
-  await checkCommand(world, await product.runDaemon(world, DAEMON_MS));
+  await checkRoutine(world, await product.runDaemon(world, DAEMON_MS));
   await noteRestorable(world);
+}
+
+async function purge(world: World): Promise<void> {
+  const version = world.volume.tree.get(SECRET) as string;
+  remove(world, SECRET);
+
+  const outcome = await product.purge(world, SECRET);
+  await checkRoutine(world, outcome, outcome.status === 0);
+  await noteRestorable(world);
+
+  const reached = world.kit.targets.filter((name) => !world.storage(name).isScrapped);
+  if (hasEnded(outcome)) world.versions.purged.set(version, reached);
 }
 
 /** The protected versions, without those that only a target outside the volume's kit has. */
@@ -55,6 +85,7 @@ async function fill(world: World): Promise<void> {
   const owed = reachableVersions(world).filter((each) => !isPast || past.versions.includes(each));
   const hasAllTargets = kit === world.kit && !world.hasLostTarget;
   await checkRecovery(world, 'rebuild', { ...outcome, tree: volume.tree }, owed, hasAllTargets);
+  checkUsable(world, outcome, hasAllTargets && !isPast);
 }
 
 async function rebuild(world: World, kit: Kit, isPast = false): Promise<void> {
@@ -75,27 +106,32 @@ async function rebuildWithEditedKit(world: World): Promise<void> {
 /** While a target is lost, the administrator gives `--allow-gaps`, as the refusal advises. */
 async function adopt(world: World, rollForward: boolean, allowGaps = world.hasLostTarget):
 Promise<void> {
+  const isFirstUse = !world.volume.isUsed && isFinished(world);
   const outcome = await product.adopt(world, { rollForward, allowGaps });
   await checkCommand(world, outcome, rollForward);
   await checkAdoption(world, outcome);
+
+  noteCatalogued(world, false);
+  if (rollForward && isFirstUse) checkUsable(world, outcome, !allowGaps);
+  else noteAccepted(world);
 }
 
 async function takeover(world: World): Promise<void> {
   const outcome = await product.takeover(world, { force: true, allowGaps: world.hasLostTarget });
-  await checkCommand(world, outcome);
+  await checkRoutine(world, outcome);
   await checkAdoption(world, outcome, reachableVersions(world));
 }
 
 async function discard(world: World): Promise<void> {
   const outcome = await product.discard(world);
   noteDiscarded(world, outcome);
-  await checkCommand(world, outcome);
+  await checkRoutine(world, outcome);
 }
 
 /** Runs or continues the recovery that the current volume was prepared for. */
 async function finishRecovery(world: World): Promise<void> {
   const { past, volume } = world;
-  const { route, answers, at } = (volume.recovering as Recovering).journal;
+  const { shown, journal: { route, answers, at } } = volume.recovering as Recovering;
   const catchesUp = route.volume === 'load' || answers.rollback === 'catch-up';
 
   const outcome = await continueRecovery(world);
@@ -104,10 +140,17 @@ async function finishRecovery(world: World): Promise<void> {
   await checkAdoption(world, outcome, reachableVersions(world));
   world.status = outcome.status;
 
+  const hasAllTargets = answers.lostTargets.length === 0 && !world.hasLostTarget;
+  const isExact = hasAllTargets && at === null;
+  noteCatalogued(world, false);
+
+  if (route.situation === 'intact' || answers.rollback === 'keep-state') noteAccepted(world);
+  else checkUsable(world, outcome, isExact);
+  if (isExact && hasEnded(outcome)) checkReport(world, shown, outcome.report);
+
   if (answers.rollback === 'keep-state') return;
   const owed =
     reachableVersions(world).filter((each) => at === null || past.versions.includes(each));
-  const hasAllTargets = answers.lostTargets.length === 0 && !world.hasLostTarget;
   await checkRecovery(world, 'recover', { ...outcome, tree: volume.tree }, owed, hasAllTargets);
 }
 
@@ -170,6 +213,8 @@ export const STEPS: Readonly<Record<string, Step>> = {
       await runAgent(world);
     },
   },
+  'repack': { applies: (world) => isFinished(world) && canRepack(world), run: repack },
+  'purge': { applies: (world) => isFinished(world) && isIntact(world, SECRET), run: purge },
   'backup': { applies: isFinished, run: takeBackup },
   'dump': { applies: isFinished, run: takeDump },
 

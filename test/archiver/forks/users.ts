@@ -1,4 +1,5 @@
 /** What users do in the current volume. Each change is recorded for the oracle. */
+import { dirname } from 'node:path';
 import { LOAD_GAP } from '../../../host/core/load_gap.js';
 import { countBlocks } from '../sim_cluster.js';
 import { bytesOf } from './versions.js';
@@ -31,7 +32,7 @@ function supersede({ versions, volume }: World, path: string): string {
 export async function write(world: World, path: string): Promise<void> {
   const { mount, volume } = world;
   supersede(world, path);
-  const version = world.versions.add(path);
+  const version = world.versions.add(path, world.nowMs);
 
   const old = mount.lookup(path);
   const oldSeq = old?.dataSeq;
@@ -48,8 +49,13 @@ export async function write(world: World, path: string): Promise<void> {
 }
 
 export function remove(world: World, path: string): void {
+  const { mount, versions, volume, volume: { tree } } = world;
   const version = supersede(world, path);
-  world.mount.unlink(path);
+  const directoryMode = mount.find(dirname(path)).mode;
+  versions.deletions.set(version, { path, tree, directoryMode, cataloguedMs: Infinity });
+  volume.putBack = volume.putBack.filter((each) => each !== path);
+
+  mount.unlink(path);
   record(world, { kind: 'delete', path, version });
 }
 
@@ -66,7 +72,7 @@ function rename(world: World, from: string, to: string): void {
   record(world, { kind: 'rename', path: to, version: volume.tree.get(to) ?? '' });
 }
 
-function chmod(world: World, path: string, mode: number): void {
+export function chmod(world: World, path: string, mode: number): void {
   const { mount } = world;
   const node = mount.dirty(mount.find(path).ino);
 
@@ -75,16 +81,18 @@ function chmod(world: World, path: string, mode: number): void {
   record(world, { kind: 'chmod', path, mode });
 }
 
+export function isIntact({ versions, volume }: World, path: string): boolean {
+  return versions.isOwn(path, volume.tree.get(path) ?? '') && !volume.damaged.has(path);
+}
+
 /** One change of each kind, as far as the volume has the files for it. */
 export async function changeFiles(world: World): Promise<void> {
   const { versions, volume } = world;
-  const isIntact = (path: string): boolean =>
-    versions.isOwn(path, volume.tree.get(path) ?? '') && !volume.damaged.has(path);
 
-  const victim = ['erased', 'thesis', 'released'].find(isIntact);
+  const victim = ['erased', 'thesis', 'released'].find((path) => isIntact(world, path));
   if (victim !== undefined) remove(world, victim);
 
-  if (isIntact('draft') && !volume.tree.has('final')) rename(world, 'draft', 'final');
+  if (isIntact(world, 'draft') && !volume.tree.has('final')) rename(world, 'draft', 'final');
 
   const hasDirectory = world.mount.lookup('staff') !== undefined;
   if (hasDirectory) chmod(world, 'staff', 0o700);

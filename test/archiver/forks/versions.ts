@@ -15,6 +15,15 @@ export const UNREADABLE = '(unreadable)';
 /** The version that each path shows. */
 export type Tree = ReadonlyMap<string, string>;
 
+export interface Deletion {
+  readonly path: string;
+  /** The volume's files, and the mode of the file's directory, just before the deletion. */
+  readonly tree: Tree;
+  readonly directoryMode: number;
+  /** When the catalogue had the deletion at the latest, or Infinity. */
+  readonly cataloguedMs: number;
+}
+
 export function bytesOf(version: string): Buffer {
   return Buffer.alloc(FILE_BYTES, `<${version}>`);
 }
@@ -34,6 +43,14 @@ export class Versions {
   readonly superseded = new Set<string>();
   /** `PATH VERSION` for wrong bytes that a command has named. */
   readonly reported = new Set<string>();
+  readonly writtenMs = new Map<string, number>();
+  readonly deletions = new Map<string, Deletion>();
+  /** The version into which each original was repacked. */
+  readonly replacements = new Map<string, string>();
+  /** The paths that a recovery of any volume has reported as put back. */
+  readonly putBack = new Set<string>();
+  /** The targets that were reachable during the purge of each version. */
+  readonly purged = new Map<string, readonly string[]>();
 
   clone(): Versions {
     return Object.assign(new Versions(), {
@@ -42,6 +59,11 @@ export class Versions {
       archived: new Set(this.archived),
       superseded: new Set(this.superseded),
       reported: new Set(this.reported),
+      writtenMs: new Map(this.writtenMs),
+      deletions: new Map(this.deletions),
+      replacements: new Map(this.replacements),
+      putBack: new Set(this.putBack),
+      purged: new Map(this.purged),
     });
   }
 
@@ -51,13 +73,14 @@ export class Versions {
   }
 
   /** @returns the name of a new version of the file at this path */
-  add(path: string): string {
+  add(path: string, nowMs: number): string {
     const file = this.paths.get(path) ?? path;
     const count = [...this.written.values()].filter((each) => each === file).length;
     const version = `${file.replaceAll('/', '-')}.${count + 1}`;
 
     this.paths.set(path, file);
     this.written.set(version, file);
+    this.writtenMs.set(version, nowMs);
     return version;
   }
 

@@ -7,6 +7,7 @@
  */
 import type { FileJournal } from '../../../host/admin/recover/file_steps.js';
 import type { Journal } from '../../../host/admin/recover/journal.js';
+import type { ListedLoss } from '../../../host/archiver.js';
 import { MINUTE_MS } from '../../../host/archiver/tuning.js';
 import { nowMs } from '../../../host/observe/archive/stored.js';
 import { SimClock } from '../../lib/simclock.js';
@@ -39,7 +40,9 @@ export interface Recovering {
   readonly journal: FileJournal & Pick<Journal, 'lease'>;
   readonly report: readonly string[];
   /** Of its repair. */
-  readonly losses: readonly { kind: 'removed' | 'offline'; ino: number; path: string }[];
+  readonly losses: readonly (Pick<ListedLoss, 'kind' | 'ino' | 'removed'> & { path: string })[];
+  /** For the oracle: the recovery's sources show one of these trees. */
+  readonly shown: readonly Tree[];
 }
 
 /** A volume with one mount, on a host of its own. Only `cluster` is changed in place. */
@@ -54,6 +57,10 @@ export interface Volume {
   /** For each path whose blocks were overwritten or reused: the version that it should have. */
   damaged: Tree;
   changes: readonly Change[];
+  /** The deleted paths that commands have reported as put back. */
+  putBack: readonly string[];
+  /** Those of an unfinished recovery. */
+  uncheckedPutBack: readonly string[];
   /** A user has changed it, or it has written to a target. */
   isUsed: boolean;
   /** The kit from which it was rebuilt, if the administrator had removed a lost target. */
@@ -85,6 +92,8 @@ export class World {
   laterDump: Readonly<Volume> | null = null;
   /** The time for `rebuild --at`, and the versions that were current and archived then. */
   past: { atMs: number; versions: readonly string[] } = { atMs: 0, versions: [] };
+  /** The catalogue shows one of these states of the volume. It is null after a disaster. */
+  catalogued: readonly { seq: bigint; tree: Tree }[] | null = [];
   kit: Kit = { targets: [], keys: '' };
   /** The kit from before the last change of the policy. */
   oldKit: Kit | null = null;
@@ -145,7 +154,8 @@ export class World {
     return {
       name, rid: BigInt(serial), cluster: new SimCluster(this.clock, BigInt(serial)),
       addresses: new Map(), device: { name, blocks: [] }, tree: new Map(), damaged: new Map(),
-      changes: [], isUsed: false, editedKit: null, rebuilding: null, recovering: null,
+      changes: [], putBack: [], uncheckedPutBack: [],
+      isUsed: false, editedKit: null, rebuilding: null, recovering: null,
     };
   }
 
@@ -189,9 +199,9 @@ export class World {
       into.storage(name).isScrapped = storage.isScrapped;
     }
 
-    const { backup, laterDump, past, kit, oldKit, hasOnlyPolicies } = this;
+    const { backup, laterDump, past, catalogued, kit, oldKit, hasOnlyPolicies } = this;
     return Object.assign(into, {
-      backup, laterDump, past, kit, oldKit, hasOnlyPolicies,
+      backup, laterDump, past, catalogued, kit, oldKit, hasOnlyPolicies,
       versions: this.versions.clone(),
       volume: into.copyOf(this.volume),
       other: this.other && into.copyOf(this.other),

@@ -1,0 +1,39 @@
+/**
+ * After a repack or a purge, each route of a recovery keeps the rules of `forks/usable.ts`. The
+ * nightly run has every route after every history. `recover_kills` interrupts such recoveries.
+ */
+import t from 'tap';
+import { nightly } from '../lib/mounted.js';
+import { Explorer } from './forks/explore.js';
+
+const ROUTES = ['rebuild', 'load,roll-forward', 'load-offline,roll-forward', 'recover-no-dump',
+  'recover-both', 'recover-meta', 'recover-data', 'recover-at', 'rollback-both,recover'];
+
+const HISTORIES: readonly [title: string, steps: string, defaultRoutes: string[]][] = [
+  ['only the volume has the repack', 'repack', ['recover-data']],
+  ['only the catalogue has the repack', 'repack,agent',
+    ['rebuild', 'recover-both', 'recover-meta', 'recover-data', 'rollback-both,recover']],
+  ['only a dump has the repack', 'repack,dump', ['load-offline,roll-forward', 'recover-both']],
+  ['a dump and a later part have the repack', 'repack,dump,agent', ['recover-both']],
+  ['a second disaster follows at once', 'repack,agent,recover-both', ['recover-no-dump']],
+  ['a purge follows the dump', 'purge', ['recover-meta']],
+  ['a target is down during a purge', 'repack,lose-near,purge,regain',
+    ['rebuild', 'recover-both', 'recover-data', 'recover-at']],
+];
+
+for (const [title, history, defaultRoutes] of HISTORIES) {
+  void t.test(title, async (t) => {
+    for (const route of nightly() ? ROUTES : defaultRoutes) {
+      const explorer = new Explorer({ starts: [], steps: [], kills: 0 });
+      const steps = `${history},${route}`.split(',');
+      const { versions, volume } = await explorer.runSequence('unpacked', steps);
+
+      t.strictSame(explorer.findings.lines(), [], route);
+
+      // The oracle accepts any refusal, and forgets what a volume was accepted without.
+      t.strictSame([volume.rebuilding, volume.recovering], [null, null], 'it has ended');
+      t.equal(versions.purged.size > 0, steps.includes('purge'), 'a purge was checked');
+      t.equal(versions.replacements.size > 0, steps.includes('repack'), 'a repack was checked');
+    }
+  });
+}
