@@ -37,3 +37,13 @@ for (const [title, history, defaultRoutes] of HISTORIES) {
     }
   });
 }
+
+void t.test("a repair just after a rebuild gives no file another's data", async (t) => {
+  const explorer = new Explorer({ starts: [], steps: [], kills: 0 });
+  const { volume } =
+    await explorer.runSequence('unpacked', ['recover-no-dump', 'repack', 'recover-data']);
+
+  // That the originals stay deleted there is a documented limit.
+  t.strictSame(explorer.findings.lines().filter((line) => line.includes(' shows ')), []);
+  t.equal(volume.recovering, null, 'it has ended');
+});

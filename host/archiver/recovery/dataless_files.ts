@@ -22,6 +22,7 @@ import { inParent, splitPath } from '../restore/tree.js';
 import { Versions } from '../restore/versions.js';
 import { SpillMap } from '../spill/spill_map.js';
 import { SpillTable } from '../spill/spill_table.js';
+import { hasJumped } from '../state/counters.js';
 import { START } from '../state/cursor.js';
 import { readRecords, recordFor } from '../state/record.js';
 import { InodeBatch, withOpen } from '../volume/inode_batch.js';
@@ -47,6 +48,15 @@ async function lacksData(file: Inode): Promise<boolean> {
     recordFor(await readRecords(file), stat) === null;
 }
 
+/** A file that was staged after the load has a later meta seq, and a record. */
+async function isOnlineSinceDump(file: Inode, seq: bigint): Promise<boolean> {
+  if (file.posix.type !== 'file') return false;
+  const stat = await file.stat();
+  if (stat.onlineBlocks === 0 || !hasJumped(stat.dataSeq, seq)) return false;
+
+  return hasJumped(stat.metaSeq, seq) || recordFor(await readRecords(file), stat) === null;
+}
+
 async function datalessFile(volume: Volume, ino: bigint): Promise<Dataless | null> {
   await using file = await volume.open(ino);
   if (file === null || !await lacksData(file)) return null;
@@ -62,6 +72,8 @@ function parseRow(row: string): Dataless {
 }
 
 export class DatalessFiles implements AsyncDisposable {
+  /** Some file has been online since before a load, so that load has taken no data. */
+  hasDumpedBlocks = false;
   private readonly volume: Volume;
   private readonly files: SpillTable;
   /** The lines of their last archived versions, by inode number. */
@@ -84,9 +96,14 @@ export class DatalessFiles implements AsyncDisposable {
   async find(): Promise<void> {
     const { volume, tree: { recovery, holdings, pins: { ctx } } } = this;
     const batch = new InodeBatch(ctx);
-    const positions = volume.inodes(START, await ctx.state.settle(ctx.clock));
-    const found = mapAhead(positions, batch.parallel,
-      ({ ino }) => batch.singleIf(ino, lacksData, () => datalessFile(volume, ino)));
+    const seq = await ctx.state.settle(ctx.clock);
+    const isDataless = async (file: Inode): Promise<boolean> => {
+      if (await isOnlineSinceDump(file, seq)) this.hasDumpedBlocks = true;
+      return await lacksData(file);
+    };
+    const found = mapAhead(volume.inodes(START, seq), batch.parallel, async ({ ino }) =>
+      (await batch.use(ino, isDataless) === true
+        ? await batch.single(() => datalessFile(volume, ino)) : null));
     for await (const file of found) {
       if (file !== null) await this.files.add(`${encodeNames(file.paths)} ${encodeLine(file.own)}`);
     }
@@ -119,11 +136,19 @@ export class DatalessFiles implements AsyncDisposable {
    * @returns the number of files
    */
   async removeUnarchived(lost: InoBitmap, listener: LossListener): Promise<number> {
-    let count = 0;
-    for await (const { own: { ino, retention } } of this.all()) {
+    const reported = new InoBitmap();
+    for await (const { own: { ino, retention }, paths } of this.all()) {
       if (retention || !this.unarchived.has(ino) || !lost.has(ino)) continue;
-      if (await this.remove(BigInt(ino), listener)) count++;
+      if (await withOpen(this.volume, BigInt(ino), lacksData) !== true) continue;
+
+      await listener.onLoss(BigInt(ino), REMOVED);
+      for (const path of paths.slice(1)) this.tree.recovery.loss(`${pathText(path)}: ${REMOVED}`);
+      reported.add(ino);
     }
+    if (reported.size > 0) listener.syncLosses?.();
+
+    let count = 0;
+    for (const ino of reported) if (await this.remove(BigInt(ino))) count++;
     return count;
   }
 
@@ -165,15 +190,9 @@ export class DatalessFiles implements AsyncDisposable {
   }
 
   /** @returns whether it has removed the file */
-  private async remove(ino: bigint, listener: LossListener): Promise<boolean> {
+  private async remove(ino: bigint): Promise<boolean> {
     const { volume, tree: { recovery, root } } = this;
-    const file = await datalessFile(volume, ino);
-    if (file === null) return false;
-
-    await listener.onLoss(ino, REMOVED);
-    for (const path of file.paths.slice(1)) recovery.loss(`${pathText(path)}: ${REMOVED}`);
-
-    for (const path of file.paths) {
+    for (const path of await volume.paths(ino)) {
       await inParent(root, splitPath(path), async (parent, name) => {
         await using entry = await parent.openEntry(name);
         const isUnchanged = (await entry.inode()).ino === ino &&

@@ -102,13 +102,15 @@ interface SelectOptions {
   sources: SourceList;
 }
 
-const encodeLoss = ({ kind, ino, paths, newPath, inodeRanges }: ListedLoss): string =>
-  JSON.stringify([kind, ino, encodeNames(paths), newPath?.toString('hex'), inodeRanges]);
+function encodeLoss({ kind, ino, paths, newPath, inodeRanges, removed }: ListedLoss): string {
+  return JSON.stringify([kind, ino, encodeNames(paths), newPath?.toString('hex'), inodeRanges,
+    removed?.crtime.toString()]);
+}
 
-function decodeLoss(text: string): ListedLoss {
-  const [kind, ino, paths, newPath, inodeRanges] =
-    JSON.parse(text) as [string, number, string, string | null, ListedLoss['inodeRanges']];
-  return { kind, ino, paths: decodeNames(paths), inodeRanges,
+function decodeLoss(text: string): ListedLoss & { crtime: string | null } {
+  const [kind, ino, paths, newPath, inodeRanges, crtime] = JSON.parse(text) as
+    [string, number, string, string | null, ListedLoss['inodeRanges'], string | null];
+  return { kind, ino, paths: decodeNames(paths), inodeRanges, crtime,
     newPath: newPath === null ? null : Buffer.from(newPath, 'hex') };
 }
 
@@ -325,7 +327,11 @@ export async function selectListed(recovery: Recovery, snapshot: Snapshot,
     const losses = reported.map((text) => decodeLoss(text.slice(2 * DIGITS)));
     const names = archived.map((text) => decodeLine(text.slice(2 * DIGITS)) as InodeLine);
     const inode = names[0] && { ...names[0], links: names.flatMap(({ links }) => links) };
-    if (losses[0] !== undefined) await selector.add(losses[0].ino, losses, inode);
+    if (losses[0] === undefined) continue;
+
+    // Until a rebuilt volume has its own catalogue, its inode numbers belong to other files there.
+    const isOther = losses.some(({ crtime }) => crtime !== null && crtime !== `${inode?.crtime}`);
+    await selector.add(losses[0].ino, losses, isOther ? undefined : inode);
   }
   return selector.result;
 }

@@ -58,13 +58,14 @@ export function restoreIn(s: Scene, path: string,
 }
 
 /** `named` has `KIND PATH` for everything that the command prints about a file. */
-export function adoptIn(s: Scene, mount: SimMount, o: Options & { rollForward?: boolean } = {}):
+export function adoptIn(s: Scene, mount: SimMount,
+  o: Options & { rollForward?: boolean; isJustLoaded?: boolean } = {}):
 Promise<Adopted & { named: string[] }> {
   const named: string[] = [];
   return command(s, { ...o, volume: mount.volume() }, async (recovery, ctx, volume) => ({
     ...await adoptArchive(ctx, recovery, {
       root: simRoot(volume), rollForward: o.rollForward ?? false,
-      allowGaps: o.allowGaps ?? false,
+      allowGaps: o.allowGaps ?? false, isJustLoaded: o.isJustLoaded ?? false,
       onLoss: (ino) => { named.push(`lost ${mount.cluster.pathsOf(ino).join()}`); },
       onNewer: ({ kind, path }) => named.push(`${kind} ${path.toString()}`),
       onSuspect: ({ outcome, path }) => named.push(`${outcome} ${path.toString()}`),

@@ -30,6 +30,8 @@ export interface Location {
   isUnfinished: boolean;
   /** The inode number of the highest deleted directory on its path. */
   deletedTree: number | null;
+  /** It cannot return, because a file has a name of its path. */
+  isBlocked?: true;
 }
 
 /** A directory at one catalogue part. */
@@ -87,7 +89,7 @@ export class Directories implements AsyncDisposable {
     return null;
   }
 
-  /** @returns null if no file can return into it */
+  /** @returns null if it has no path in the users' tree */
   async locate(dir: number, below = new Set<number>()): Promise<Location | null> {
     const cached = this.locations.get(dir);
     if (cached !== undefined) return cached;
@@ -118,8 +120,12 @@ export class Directories implements AsyncDisposable {
     const path = parent && childPath(parent.path, link.name);
     if (parent === null || path === null || path === STATE_DIR) return null;
 
-    const own = await lineAt(volume, path);
-    if (own === null ? !isDeleted : typeOf(own) !== 'directory') return null;
+    const own = parent.isBlocked ? null : await lineAt(volume, path);
+    const isDirectory = own !== null && typeOf(own) === 'directory';
+    if (!isDirectory && !isDeleted) return null;
+    if (parent.isBlocked || (own !== null && !isDirectory)) {
+      return { path, parent, inode: last, isUnfinished: true, deletedTree: null, isBlocked: true };
+    }
 
     const isUnfinished = own === null ||
       (isDeleted && hasUnfinishedMode(own.mode) && [0, last.uid].includes(own.uid));

@@ -17,6 +17,7 @@ import { DAY_MS, MINUTE_MS } from '../../tuning.js';
 import { typeOf } from '../../volume/file_type.js';
 
 const WINDOW_MS = 60 * MINUTE_MS;
+const EXTENSION = /(?<=[^/])\.[^./]+$/;
 
 /** Both ends are included. */
 export interface Period {
@@ -42,22 +43,27 @@ export interface DeletionFacts {
   period: Period;
   /** For each directory above it, the windows with that scope: ascending and disjoint. */
   windows: readonly (readonly Period[])[];
-  isNameFree: boolean;
+  /**
+   * - `same`: a file with its contents has the name
+   * - `blocked`: a file has the name of a directory above it
+   */
+  name: 'free' | 'same' | 'taken' | 'blocked';
   data: DataState;
   /** A directory above it was deleted too, and returns for the sake of a file with data. */
   isInReturningTree: boolean;
-  /** A lost file has its name with one more extension. */
+  /** It is one of the `stemsOf` a lost file, and was deleted in the window of that file. */
   isStemOfLostFile: boolean;
-  /** An older file of its directory is recovered with other contents than at its last line. */
+  /** A file that can be its database is recovered with other contents than at its last line. */
   hasChangedNeighbour: boolean;
   /** A catalogue part between its last line and its deletion is missing. */
   hasGap: boolean;
-  permissionsThen: PermissionChain;
+  /** At its last line, and at the parts around its deletion. */
+  permissionsThen: readonly PermissionChain[];
   permissionsNow: PermissionChain;
 }
 
 /** Why a file that may have been replaced is only reported. */
-export type Obstacle = 'unreachable' | 'older' | 'gap' | 'journal' | 'exposure';
+export type Obstacle = 'name' | 'unreachable' | 'older' | 'gap' | 'journal' | 'exposure';
 
 export type Verdict = 'return' | 'stay' | Obstacle;
 
@@ -65,8 +71,12 @@ export const msOf = (ns: bigint): number => Number(ns / 1_000_000n);
 
 export const parentOf = (path: string): string => path.slice(0, Math.max(0, path.lastIndexOf('/')));
 
-/** The path without its last extension, as before `gzip`. */
-export const stemOf = (path: string): string => path.replace(/\.[^./]+$/, '');
+/** The path without one and without two extensions: `log.1.gz` has come from `log.1` or `log`. */
+export function stemsOf(path: string): string[] {
+  const first = path.replace(EXTENSION, '');
+  const second = first.replace(EXTENSION, '');
+  return [...new Set([first, second])].filter((stem) => stem !== path);
+}
 
 export function permissionsOf(inode: InodeLine): string {
   const acl = xattrMap(inode).get('system.posix_acl_access');
@@ -106,7 +116,7 @@ boolean {
 }
 
 /** A directory may have moved, as long as a user must still pass each check of the former path. */
-function isExposed({ permissionsThen, permissionsNow }: DeletionFacts): boolean {
+function isExposed(permissionsThen: PermissionChain, permissionsNow: PermissionChain): boolean {
   const [file, directory, ...ancestors] = permissionsThen;
   if (file !== permissionsNow[0] || directory !== permissionsNow[1]) return true;
 
@@ -114,13 +124,16 @@ function isExposed({ permissionsThen, permissionsNow }: DeletionFacts): boolean 
 }
 
 export function decide(facts: DeletionFacts): Verdict {
-  const { data } = facts;
-  if (!isInWindow(facts) || !facts.isNameFree || data === 'gone') return 'stay';
+  const { data, name, permissionsThen, permissionsNow } = facts;
+  if (!isInWindow(facts) || name === 'same' || data === 'gone') return 'stay';
+  // Every save by rename deletes a file, but only a rotation makes a lost file with its stem.
+  if (name === 'taken' && !facts.isStemOfLostFile) return 'stay';
   // An empty file or a symlink is often a lock.
   if (data === 'none' && !facts.isInReturningTree) return 'stay';
 
+  if (name !== 'free') return 'name';
   if (data === 'unreachable' || data === 'older') return data;
   if (facts.hasGap) return 'gap';
   if (facts.hasChangedNeighbour && !facts.isStemOfLostFile) return 'journal';
-  return isExposed(facts) ? 'exposure' : 'return';
+  return permissionsThen.some((then) => isExposed(then, permissionsNow)) ? 'exposure' : 'return';
 }

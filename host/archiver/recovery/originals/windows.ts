@@ -1,6 +1,6 @@
 /**
- * The lost files of a recovery, reduced to what `rule.ts` needs: their windows by scope, and their
- * names.
+ * The lost files of a recovery, reduced to what `rule.ts` needs: their windows by scope and
+ * by stem.
  *
  * Invariants
  *   - all files are added before `seal`, and all queries come after it
@@ -17,7 +17,7 @@ import { SpillTable } from '../../spill/spill_table.js';
 import type { Volume } from '../../volume/volume.js';
 import { bytesOf, lineAt } from './recovered_tree.js';
 import type { Period } from './rule.js';
-import { parentOf, scopeOf, stemOf, windowOf } from './rule.js';
+import { parentOf, scopeOf, stemsOf, windowOf } from './rule.js';
 
 const CACHED_DIRECTORIES = 10_000;
 
@@ -35,21 +35,23 @@ const rowOf = (window: Period, path: string): string =>
 const parseRow = (row: string): [Period, string] =>
   JSON.parse(row.slice(row.indexOf('['))) as [Period, string];
 
+/** No scope ends with a slash. */
+const stemKey = (stem: string): string => `${stem}/`;
+
 export class Windows implements AsyncDisposable {
   /** The windows of all scopes: ascending and disjoint. */
   readonly all: Period[] = [];
   /** The scopes, by their inode numbers in the volume. */
   readonly scopes = new InoBitmap();
   private readonly added: SpillTable;
-  private readonly byScope: SpillMap<Period[]>;
-  private readonly stems: SpillMap<true>;
+  /** By scope, and by `stemKey`. */
+  private readonly byKey: SpillMap<Period[]>;
   private readonly cached = new BoundedCache<string, Promise<Period[]>>(CACHED_DIRECTORIES);
   private readonly place: ReturnType<typeof compileRules>;
 
   constructor(private readonly recovery: Recovery) {
     this.added = new SpillTable(recovery.spill);
-    this.byScope = new SpillMap(recovery.spill);
-    this.stems = new SpillMap(recovery.spill);
+    this.byKey = new SpillMap(recovery.spill);
     this.place = compileRules(recovery.policy);
   }
 
@@ -61,10 +63,7 @@ export class Windows implements AsyncDisposable {
   async add(inode: LostInode, path: string): Promise<void> {
     if (this.place({ paths: [bytesOf(path)], ...inode }).copies.length === 0) return;
 
-    await this.added.add(rowOf(windowOf(inode), parentOf(path)));
-
-    const stem = stemOf(path);
-    if (stem !== path && !await this.isStem(stem)) await this.stems.set(stem, true);
+    await this.added.add(rowOf(windowOf(inode), path));
   }
 
   /** @param volume has the directories of the lost files by now */
@@ -72,23 +71,26 @@ export class Windows implements AsyncDisposable {
     await using rows = new SpillTable(this.recovery.spill);
     const scopes = new BoundedCache<string, Promise<string>>(CACHED_DIRECTORIES);
     for await (const row of this.added.drain()) {
-      const [window, directory] = parseRow(row);
+      const [window, path] = parseRow(row);
       append(this.all, window);
 
+      const directory = parentOf(path);
       const scope = await scopes.getOrCompute(directory, () => this.findScope(volume, directory));
-      await rows.add(`${bytesOf(scope).toString('hex')} ${rowOf(window, scope)}`);
+      for (const key of [scope, ...stemsOf(path).map(stemKey)]) {
+        await rows.add(`${bytesOf(key).toString('hex')} ${rowOf(window, key)}`);
+      }
     }
 
-    let open: { scope: string; windows: Period[] } | undefined;
+    let open: { key: string; windows: Period[] } | undefined;
     for await (const row of rows.drain()) {
-      const [window, scope] = parseRow(row);
-      if (open?.scope !== scope) {
-        if (open !== undefined) await this.byScope.set(open.scope, open.windows);
-        open = { scope, windows: [] };
+      const [window, key] = parseRow(row);
+      if (open?.key !== key) {
+        if (open !== undefined) await this.byKey.set(open.key, open.windows);
+        open = { key, windows: [] };
       }
       append(open.windows, window);
     }
-    if (open !== undefined) await this.byScope.set(open.scope, open.windows);
+    if (open !== undefined) await this.byKey.set(open.key, open.windows);
   }
 
   /** The windows of a directory and of those above it. */
@@ -96,17 +98,19 @@ export class Windows implements AsyncDisposable {
     const found: Period[][] = [];
     for (let scope = directory; ; scope = parentOf(scope)) {
       found.push(
-        await this.cached.getOrCompute(scope, async () => await this.byScope.get(scope) ?? []));
+        await this.cached.getOrCompute(scope, async () => await this.byKey.get(scope) ?? []));
       if (scope === '') return found;
     }
   }
 
-  async isStem(path: string): Promise<boolean> {
-    return await this.stems.get(path) === true;
+  /** The windows of the lost files with this stem. */
+  async ofStem(path: string): Promise<Period[]> {
+    return await this.byKey.get(stemKey(path)) ?? [];
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const table of [this.added, this.byScope, this.stems]) await table[Symbol.asyncDispose]();
+    await this.added[Symbol.asyncDispose]();
+    await this.byKey[Symbol.asyncDispose]();
   }
 
   private async findScope(volume: Volume, directory: string): Promise<string> {
