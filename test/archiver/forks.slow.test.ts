@@ -41,6 +41,8 @@ const KNOWN_FAULTS: readonly [title: string, start: string, sequence: string][] 
     'rollback-both,change,rollback-data,roll-forward'],
   ['and those between a rollback and a dump', 'archived',
     'rollback-both,change,dump,load,roll-forward'],
+  ["a repeated roll-forward lists an open tip's file that it adds again", 'moved',
+    'load-offline,work,roll-forward,work,roll-forward'],
 ];
 
 function newExplorer(starts = START_NAMES, steps = Object.keys(STEPS)): Explorer {

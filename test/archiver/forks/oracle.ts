@@ -30,7 +30,8 @@
  *   5. Only a roll-forward replaces or removes an intact file: `intact file replaced`. No command
  *      undoes what a user has changed in this volume: `change undone`, `archived change undone`.
  *      Either is allowed if the command names the path and exits with 1. A deletion may also be
- *      undone under rule 10.
+ *      undone under rule 10, or by a roll-forward that lists the file, if an earlier one has
+ *      added that version and left its tip open.
  *   6. No command destroys the only bytes of a version that no user has replaced or deleted:
  *      `only bytes destroyed`.
  *
@@ -186,13 +187,16 @@ function isInEffect(world: World, change: Change, tree: Tree): boolean {
 }
 
 /** The second half of rule 5. A change that is no longer in effect is forgotten. */
-function checkChanges(world: World, outcome: Outcome): void {
+function checkChanges(world: World, outcome: Outcome, mayRollForward: boolean): void {
   const { versions, volume } = world;
 
   // A killed roll-forward can have removed a renamed file's old name, and not yet made the new one.
   const isPending = ({ kind, path, isArchived }: Change): boolean =>
     volume.hasKilledRollForward === true && kind === 'write' && isArchived === true &&
     !volume.tree.has(path);
+
+  const isAddedAgain = (change: Change): boolean => mayRollForward && change.kind === 'delete' &&
+    volume.fromOpenTip?.includes(change.version) === true && listsPath(outcome, change.path);
 
   const undone = volume.changes.filter((change) =>
     !isPending(change) && !isInEffect(world, change, volume.tree));
@@ -201,12 +205,19 @@ function checkChanges(world: World, outcome: Outcome): void {
   for (const change of undone) {
     const isWritten = change.kind === 'write' || change.kind === 'rename';
     if (isWritten && versions.superseded.has(change.version)) continue;
-    if (isUndoneByPutBack(world, outcome, change)) continue;
+    if (isUndoneByPutBack(world, outcome, change) || isAddedAgain(change)) continue;
     if (warnsOf(outcome, change.path)) continue;
 
     world.violate(change.isArchived === true ? 'archived change undone' : 'change undone',
       `${change.kind} ${change.path}`);
   }
+}
+
+function noteRolledForward({ versions, volume }: World, outcome: Outcome, before: Tree): void {
+  const added = [...volume.tree.values()].filter((version) => !versions.isIn(before, version));
+  const isOpen = !hasEnded(outcome) || namedTimes(outcome).length > 0;
+
+  volume.fromOpenTip = isOpen ? [...volume.fromOpenTip ?? [], ...added] : [];
 }
 
 /** Rules 5, 6 and 10. It reads the volume again after a command. */
@@ -244,5 +255,6 @@ Promise<void> {
   }
 
   checkPutBack(world, outcome);
-  checkChanges(world, outcome);
+  checkChanges(world, outcome, mayRollForward);
+  if (isRollForward) noteRolledForward(world, outcome, before);
 }

@@ -66,6 +66,8 @@ export interface Volume {
   /** The kit from which it was rebuilt, if the administrator had removed a lost target. */
   editedKit: Kit | null;
   hasKilledRollForward?: boolean;
+  /** The versions that roll-forwards have added from a tip that is still open. */
+  fromOpenTip?: readonly string[];
   /** Stays set if the rebuild was killed or has refused. */
   rebuilding: Rebuilding | null;
   /** Stays set if `recover` was killed or has refused. */
