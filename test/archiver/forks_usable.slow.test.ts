@@ -43,7 +43,17 @@ void t.test("a repair just after a rebuild gives no file another's data", async 
   const { volume } =
     await explorer.runSequence('unpacked', ['recover-no-dump', 'repack', 'recover-data']);
 
-  // That the originals stay deleted there is a documented limit.
-  t.strictSame(explorer.findings.lines().filter((line) => line.includes(' shows ')), []);
+  t.strictSame(explorer.findings.lines(), []);
   t.equal(volume.recovering, null, 'it has ended');
+});
+
+void t.test("originals are owed from a rebuilt volume's first base on", async (t) => {
+  for (const first of [[], ['agent']]) {
+    const explorer = new Explorer({ starts: [], steps: [], kills: 0 });
+    const { versions } = await explorer.runSequence('unpacked',
+      ['recover-no-dump', ...first, 'repack', 'agent', 'recover-no-dump']);
+
+    t.strictSame(explorer.findings.lines(), []);
+    t.equal(versions.replacements.size > 0, first.length > 0);
+  }
 });

@@ -52,11 +52,14 @@ export function canRepack(world: World): boolean {
 export async function repack(world: World): Promise<void> {
   const versionAt = (path: string): string => world.volume.tree.get(path) as string;
 
+  // Before the first base of a rebuilt volume, no catalogue part can record the deletions.
+  const isRecorded = world.volume.hasBase === true;
+
   for (const [pack, originals] of Object.entries(PACKS)) {
     await write(world, pack);
 
     for (const path of originals) {
-      world.versions.replacements.set(versionAt(path), versionAt(pack));
+      if (isRecorded) world.versions.replacements.set(versionAt(path), versionAt(pack));
       remove(world, path);
     }
   }

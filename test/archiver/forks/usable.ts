@@ -10,7 +10,8 @@
  *
  * Rules, with the kinds of violation
  *   7. An exact recovery returns a repacked file or its replacement: `neither file survives`. This
- *      ends when the administrator continues with a volume that has neither.
+ *      ends when the administrator continues with a volume that has neither. It does not apply to
+ *      a repack before a rebuilt volume's first catalogue base, which is a documented limit.
  *   8. After an exact recovery, every file can be read: `lost file keeps its name`.
  *   9. After a recovery that reaches a target which the purge has reached, a purged file has no
  *      name, and its bytes are in no inode, also not in the quarantine: `purged file returns`.

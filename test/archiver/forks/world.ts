@@ -63,6 +63,8 @@ export interface Volume {
   uncheckedPutBack: readonly string[];
   /** A user has changed it, or it has written to a target. */
   isUsed: boolean;
+  /** It, or the volume of its dump, has written a catalogue part. Here one part is a whole base. */
+  hasBase?: boolean;
   /** The kit from which it was rebuilt, if the administrator had removed a lost target. */
   editedKit: Kit | null;
   hasKilledRollForward?: boolean;
