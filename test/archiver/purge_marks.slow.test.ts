@@ -1,6 +1,6 @@
 /** The promises of docs/reference/archive-purge.md#purge-marks. */
 import t from 'tap';
-import { forgetTarget } from '../../host/archiver.js';
+import { forgetTarget, restore } from '../../host/archiver.js';
 import { ledgerIds, ledgerPath, readLedgerOf } from '../../host/archiver/state/ledger.js';
 import { writeMarks } from '../../host/archiver/state/purge_marks.js';
 import { newLedger } from '../../host/archiver/store/objects.js';
@@ -12,11 +12,12 @@ import {
 } from './purge_scene.js';
 import { killedAfter } from './purge_steps.js';
 import {
-  adoptIn, archive, discard, rebuildIn, removeTree, restoreIn, takeover,
+  adoptIn, archive, command, discard, rebuildIn, removeTree, restoreIn, takeover,
 } from './restore/site.js';
 import { AT_ONCE, ONE, ON_DEMAND, Scene, TWO, bytesOf } from './scene.js';
 import type { SimMount } from './sim_cluster.js';
 import { contentsOf, countBlocks, isFile } from './sim_cluster.js';
+import { simFileSystem } from './sim_tree.js';
 
 const LAYOUTS = ['shared', 'own', 'merged'] as const;
 
@@ -296,6 +297,26 @@ void t.test('the marks of the volume apply to the catalogue of a stale target', 
   s.near.failing = 'down';
   await restoreIn(s, 'x');
   t.ok(s.mount.lookup('x') === undefined);
+});
+
+void t.test('a restore of an earlier time warns if it cannot read later marks', async (t) => {
+  const s = await Scene.start(TWO + ON_DEMAND);
+  const atMs = await fill(s);
+  await purgeWithoutFar(s);
+
+  const warnings = async (to: string): Promise<string> => {
+    const lines: string[] = [];
+    await command(s, { atMs, err: (line) => lines.push(line) }, (recovery, _, volume) =>
+      restore(recovery, { sources: [{ shown: 'x', names: [Buffer.from('x')], existing: 0 }],
+        isList: true, to, overwrite: false, mount: null, fileSystem: simFileSystem(volume) }));
+    return lines.join('\n');
+  };
+  t.notMatch(await warnings('first'), /cannot be read/);
+
+  for (const key of s.near.objects.keys()) {
+    if (/^n\/\d/.test(key) && !s.far.objects.has(key)) s.near.corrupt(key, 20);
+  }
+  t.match(await warnings('second'), /part \d+ cannot be read, so .* purged/);
 });
 
 void t.test('the ledger of a deleted container raises no alarm, and expires', async (t) => {

@@ -283,16 +283,25 @@ Promise<Searched & { found: Map<bigint, FoundLedger> }> {
   return { ...searched, found };
 }
 
-/** The ledgers of each part after `head`, by position or by number. Newest part first. */
+/**
+ * The ledgers of each part after `head`, by position or by number. Newest part first.
+ * @param onUnreadable not needed for the newest snapshot, whose selection has reported such parts
+ */
 export async function* ledgersAfter(store: PartStore, head: ListedPart,
-  warn: SearchOptions['warn']): AsyncGenerator<Map<bigint, InodeLine>> {
+  warn: SearchOptions['warn'], onUnreadable?: (part: ListedPart) => void):
+AsyncGenerator<Map<bigint, InodeLine>> {
   const later = Lineage.eachOnce(store)
     .filter(({ position, number }) => position > head.position || number > head.number);
-  // The selection of `head` has reported the parts that cannot be read.
-  const parts = replay(later, { order: 'newestFirst', onUnreadable: 'skip' });
+  const parts =
+    replay(later, { order: 'newestFirst', onUnreadable({ listed }) { onUnreadable?.(listed); } });
+
   for await (const { listed, contents } of parts) {
     const lines = linesOf(contents, listed, warn);
-    if (lines === null) continue;
+    if (lines === null) {
+      onUnreadable?.(listed);
+      continue;
+    }
+
     const ledgers = new Map<bigint, InodeLine>();
     for (const { name, text } of lines.files) {
       if (name === null || !/^"\d{1,20}"$/.test(name)) continue;

@@ -16,8 +16,13 @@ import type { LedgerSource } from './holdings.js';
 import type { Recovery } from './recovery.js';
 
 async function readMarks(recovery: Recovery, head: ListedPart): Promise<SpillTable> {
+  const onUnreadable = ({ number }: ListedPart): void => {
+    recovery.warn(`catalogue part ${number} cannot be read, so files that were purged then may be `
+      + 'restored; check the restored files');
+  };
+
   const table = recovery.newTable();
-  for await (const ledgers of ledgersAfter(recovery.store, head, recovery.warn)) {
+  for await (const ledgers of ledgersAfter(recovery.store, head, recovery.warn, onUnreadable)) {
     for (const [id, line] of ledgers) {
       try {
         const { purged } = decodeLedger(id, xattrMap(line));
