@@ -16,6 +16,7 @@ const HISTORIES: readonly [title: string, steps: string, defaultRoutes: string[]
   ['only a dump has the repack', 'repack,dump', ['load-offline,roll-forward', 'recover-both']],
   ['a dump and a later part have the repack', 'repack,dump,agent', ['recover-both']],
   ['a second disaster follows at once', 'repack,agent,recover-both', ['recover-no-dump']],
+  ['a second recovery loads the same dump', 'repack,dump,recover-both', ['recover-both']],
   ['a purge follows the dump', 'purge', ['recover-meta']],
   ['a target is down during a purge', 'repack,lose-near,purge,regain',
     ['rebuild', 'recover-both', 'recover-data', 'recover-at']],

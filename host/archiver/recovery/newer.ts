@@ -335,7 +335,9 @@ export class Difference {
       own.mode !== atPath?.inode.mode) return false;
 
     if (isUnchangedSince(atPath, item)) {
-      if (own === null || this.isLate) return true;
+      // A new inode was put back after the deletion, as by an earlier recovery from this dump.
+      if (own === null) return this.isByPath || atPath?.inode.ino === item.inode.ino;
+      if (this.isLate) return true;
 
       // The archive can have undone a change that the dump has.
       const change = await this.changeOf(own);
