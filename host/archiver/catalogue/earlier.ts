@@ -22,7 +22,7 @@ import { ROOT_INO, decodeLine } from './line.js';
 import { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
-import { recordsOf, xattrMap } from './records.js';
+import { ACCESS_ACL, permissionsOf, recordsOf, xattrMap } from './records.js';
 import { replay } from './replay.js';
 
 /** Number, mode and, if it has exactly one that is text, the name of a line as JSON. */
@@ -30,6 +30,7 @@ const HEAD = /^\{"ino":(\d+),"mode":(\d+),(?:"uid":\d+,"gid":\d+,"links":\[\[\d+
 
 /** The lines that match only by path and are remembered for each file; bounds memory. */
 const DEFERRED_MAX = 8;
+const ALL_MAY_ENTER = 0o111;
 
 /** A file whose earlier states are wanted. */
 export interface Wanted {
@@ -45,7 +46,11 @@ export interface Earlier {
   part: ListedPart;
   /** False for another inode that had the file's name. */
   isSameInode: boolean;
+  /** See `PartLines.barriersOf`. */
+  barriers: string[];
 }
+
+type Match = Omit<Earlier, 'isSameInode'>;
 
 export interface SearchOptions {
   warn: (message: string) => void;
@@ -90,6 +95,22 @@ export class PartLines {
     const inode = decoded(found);
     this.directories.set(ino, inode);
     return inode;
+  }
+
+  /** The `permissionsOf` the directories above a file that not every user can enter. */
+  barriersOf({ links }: InodeLine): string[] {
+    const barriers = new Set<string>();
+    // A set visits the members that are added during the loop.
+    const dirs = new Set(links.map(({ dir }) => dir));
+    for (const dir of dirs) {
+      const inode = this.directory(dir);
+      if (inode === null) continue;
+
+      for (const link of inode.links) dirs.add(link.dir);
+      const isOpen = (inode.mode & ALL_MAY_ENTER) === ALL_MAY_ENTER;
+      if (!isOpen || xattrMap(inode).has(ACCESS_ACL)) barriers.add(permissionsOf(inode));
+    }
+    return [...barriers];
   }
 
   /** With one character per byte; null if it does not lead to the root. */
@@ -204,10 +225,9 @@ class Search<W extends Wanted> {
 }
 
 async function search<W extends Wanted>(lineage: Lineage, wanted: readonly W[], o: SearchOptions,
-  accept: (wanted: W, inode: InodeLine, part: ListedPart) => Promise<boolean> | boolean):
-Promise<Searched> {
+  accept: (wanted: W, match: Match) => Promise<boolean> | boolean): Promise<Searched> {
   const state = new Search(wanted);
-  const deferred = new Map<W, [InodeLine, ListedPart][]>();
+  const deferred = new Map<W, Match[]>();
   let isAllRead = true as boolean;
   const parts = replay(wanted.length === 0 ? lineage.slice(0, 0) : lineage, {
     ...o, order: 'newestFirst',
@@ -221,21 +241,22 @@ Promise<Searched> {
       for (const each of state.learnNames(lines)) o.onFormerName(each, listed);
     }
     for (const [each, inode, isByPath] of state.matches(lines)) {
+      const match = { inode, part: listed, barriers: lines.barriersOf(inode) };
       if (!isByPath || each.inode.links.length === 0) {
-        if (await accept(each, inode, listed)) state.open.delete(each);
+        if (await accept(each, match)) state.open.delete(each);
         continue;
       }
       const list = deferred.get(each) ?? [];
       const isNew = recordsOf(inode).length > 0 &&
-        !list.some(([{ ino, ctime }]) => ino === inode.ino && ctime === inode.ctime);
-      if (isNew && list.length < DEFERRED_MAX) deferred.set(each, [...list, [inode, listed]]);
+        !list.some(({ inode: { ino, ctime } }) => ino === inode.ino && ctime === inode.ctime);
+      if (isNew && list.length < DEFERRED_MAX) deferred.set(each, [...list, match]);
     }
     if (state.open.size === 0) break;
   }
 
   for (const each of state.open) {
-    for (const [inode, part] of deferred.get(each) ?? []) {
-      if (await accept(each, inode, part)) break;
+    for (const match of deferred.get(each) ?? []) {
+      if (await accept(each, match)) break;
     }
   }
   return { isAllRead, isCertain: isAllRead && lineage.store.unreachable.length === 0 };
@@ -250,10 +271,10 @@ export function findEarlier<W extends Wanted>(lineage: Lineage, wanted: readonly
   o: SearchOptions, accept: (wanted: W, earlier: Earlier) => Promise<boolean> | boolean):
 Promise<Searched> {
   const isAccepted = new Set<W>();
-  return search(lineage, wanted, o, async (each, inode, part) => {
+  return search(lineage, wanted, o, async (each, { inode, part, barriers }) => {
     const isSameInode = inode.ino === each.inode.ino && inode.crtime === each.inode.crtime;
     if (recordsOf(inode).length === 0 || (isAccepted.has(each) && !isSameInode)) return false;
-    if (!await accept(each, { inode, part, isSameInode })) return false;
+    if (!await accept(each, { inode, part, isSameInode, barriers })) return false;
     isAccepted.add(each);
     return isSameInode;
   });
@@ -271,7 +292,7 @@ Promise<Searched & { found: Map<bigint, FoundLedger> }> {
   const found = new Map<bigint, FoundLedger>();
   const wanted = [...ids].map((id) =>
     ({ id, inode: { ino: 0, crtime: 0n, links: [] }, path: Buffer.from(ledgerPath(id)) }));
-  const searched = await search(Lineage.eachOnce(store), wanted, o, ({ id }, inode, part) => {
+  const searched = await search(Lineage.eachOnce(store), wanted, o, ({ id }, { inode, part }) => {
     try {
       const ledger = decodeLedger(id, xattrMap(inode));
       if (ledger.copies.length > 0) found.set(id, { ledger, inode, part });

@@ -1,13 +1,21 @@
 /**
- * Interprets the manager's xattrs in a catalogue line: where the data of a file is.
+ * Interprets the xattrs in a catalogue line: where the data of a file is, and who has access.
  */
 import type { FileRecord, RecordId } from '../state/record.js';
 import { compareRecordIds, decodeRecord, parseRecordName, recordFor } from '../state/record.js';
 import type { InodeLine } from './line.js';
 
+export const ACCESS_ACL = 'system.posix_acl_access';
+
 /** By names with one character per byte. */
-export function xattrMap({ xattrs }: InodeLine): Map<string, Buffer> {
+export function xattrMap({ xattrs }: Pick<InodeLine, 'xattrs'>): Map<string, Buffer> {
   return new Map(xattrs.map(({ name, value }) => [name.toString('latin1'), value]));
+}
+
+/** What decides the access to an inode, as text for a comparison. */
+export function permissionsOf(inode: Pick<InodeLine, 'mode' | 'uid' | 'gid' | 'xattrs'>): string {
+  const acl = xattrMap(inode).get(ACCESS_ACL);
+  return [inode.mode, inode.uid, inode.gid, acl?.toString('hex')].join();
 }
 
 /**

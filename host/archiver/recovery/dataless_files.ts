@@ -41,7 +41,7 @@ export interface Dataless {
   paths: Buffer[];
 }
 
-async function lacksData(file: Inode): Promise<boolean> {
+export async function lacksData(file: Inode): Promise<boolean> {
   if (file.posix.type !== 'file') return false;
   const stat = await file.stat();
   return stat.offlineBlocks > 0 && stat.onlineBlocks === 0 &&
@@ -79,7 +79,7 @@ export class DatalessFiles implements AsyncDisposable {
   /** The lines of their last archived versions, by inode number. */
   private readonly replacements: SpillMap<string>;
   private readonly replaceable = new InoBitmap();
-  /** Those for which the catalogue has no version at all. */
+  /** Those for which the catalogue has no usable version at all. */
   private readonly unarchived = new InoBitmap();
 
   constructor(private readonly tree: AdoptedTree) {
@@ -130,6 +130,11 @@ export class DatalessFiles implements AsyncDisposable {
     return line === undefined ? undefined : decodeLine(line) as InodeLine;
   }
 
+  /** Treats a file as if it had no archived version. */
+  rejectReplacement(ino: number): void {
+    this.unarchived.add(ino);
+  }
+
   /**
    * Removes the files without any archived version.
    * @param lost those whose data nothing else can have
@@ -161,7 +166,7 @@ export class DatalessFiles implements AsyncDisposable {
     const reported = new InoBitmap();
     await syncTree(recovery, {
       top: root, holdings, report, data: pins, overwrite: 'always', isReplica: true,
-      steps: () => this.steps((ino) => replaceable.has(ino)),
+      steps: () => this.steps((ino) => replaceable.has(ino) && !this.unarchived.has(ino)),
       async mayReplace(old, { newest, refusal, awaitsTarget }) {
         const file = await datalessFile(volume, (await old.inode()).ino);
         if (refusal !== null || awaitsTarget || file?.own.ino !== newest.ino) return false;

@@ -19,6 +19,7 @@ import type { FileRecord, Segment } from '../state/record.js';
 import type { BatchFiles } from './batch_files.js';
 import type { Contents } from './contents.js';
 import { fillOffline } from './contents.js';
+import { withFormerAccess } from './former_access.js';
 import type { Holdings } from './holdings.js';
 import type { Pins } from './copy_references.js';
 import type { Fetched } from './reader.js';
@@ -33,7 +34,7 @@ import { SyncProgress } from './sync_progress.js';
 import { TapeFiles } from './tape_files.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
 import { splitPath } from './tree.js';
-import type { LinkSource, TreeRules } from './tree_rules.js';
+import type { Level, LinkSource, TreeRules } from './tree_rules.js';
 import { FillAgain } from './tree_rules.js';
 import { TreeWriter } from './tree_writer.js';
 import { OwnerRules } from './user/owner_rules.js';
@@ -119,12 +120,20 @@ class TreeSync {
     const { writer, o: { report, top, topInode } } = this;
     const levels = new Levels(writer.top, writer);
     if (topInode !== undefined) await writer.setTopProject(topInode);
+
+    const isRecovery = this.o.isReplica === true || this.o.isRepair === true;
+    const lines = new WeakMap<Level, InodeLine>(topInode ? [[writer.top, topInode]] : []);
     for await (const { step, leaf } of this.entries()) {
       if (leaf === null) await levels.follow(step);
       else if (isInexact(leaf)) await this.o.onInexact?.(step.item);
       if (levels.current === null) continue;
-      if (leaf !== null) await writer.leaf(levels.current, leaf);
-      else if (step.kind === 'enter' && levels.current.isOurs) {
+
+      if (leaf !== null) {
+        const mayBeExposed = isRecovery && leaf.barriers.length > 0;
+        await writer.leaf(levels.current,
+          mayBeExposed ? await withFormerAccess(leaf, levels.current, lines) : leaf);
+      } else if (step.kind === 'enter' && levels.current.isOurs) {
+        lines.set(levels.current, step.item.inode);
         reportIncomplete(report, step.item.place, step.item.inode);
       }
     }

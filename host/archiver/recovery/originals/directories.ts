@@ -9,6 +9,7 @@
 import { BoundedCache } from '../../../util/bounded_cache.js';
 import type { InodeLine } from '../../catalogue/line.js';
 import { ROOT_INO, decodeLine, encodeLine, isSafeName } from '../../catalogue/line.js';
+import { permissionsOf } from '../../catalogue/records.js';
 import { hasUnfinishedMode } from '../../restore/tree.js';
 import { SpillMap } from '../../spill/spill_map.js';
 import type { Spill } from '../../spill/spill_table.js';
@@ -17,7 +18,7 @@ import { STATE_DIR } from '../../volume/state_paths.js';
 import type { InodeStates } from './history.js';
 import type { RecoveredTree } from './recovered_tree.js';
 import { childPath, lineAt, lineOf } from './recovered_tree.js';
-import { msOf, permissionsOf } from './rule.js';
+import { msOf } from './rule.js';
 
 const CACHED_DIRECTORIES = 1000;
 

@@ -12,7 +12,7 @@
  */
 import { lowerBound } from '../../../util/lower_bound.js';
 import type { InodeLine } from '../../catalogue/line.js';
-import { hasData, recordsOf, xattrMap } from '../../catalogue/records.js';
+import { hasData, recordsOf } from '../../catalogue/records.js';
 import { DAY_MS, MINUTE_MS } from '../../tuning.js';
 import { typeOf } from '../../volume/file_type.js';
 
@@ -45,9 +45,11 @@ export interface DeletionFacts {
   windows: readonly (readonly Period[])[];
   /**
    * - `same`: a file with its contents has the name
+   * - `taken`: another file has it, as after every save by rename
+   * - `rotated`: the same, beside a lost file of its series, such as `log.2.gz` for `log.1`
    * - `blocked`: a file has the name of a directory above it
    */
-  name: 'free' | 'same' | 'taken' | 'blocked';
+  name: 'free' | 'same' | 'taken' | 'rotated' | 'blocked';
   data: DataState;
   /** A directory above it was deleted too, and returns for the sake of a file with data. */
   isInReturningTree: boolean;
@@ -76,11 +78,6 @@ export function stemsOf(path: string): string[] {
   const first = path.replace(EXTENSION, '');
   const second = first.replace(EXTENSION, '');
   return [...new Set([first, second])].filter((stem) => stem !== path);
-}
-
-export function permissionsOf(inode: InodeLine): string {
-  const acl = xattrMap(inode).get('system.posix_acl_access');
-  return [inode.mode, inode.uid, inode.gid, acl?.toString('hex')].join();
 }
 
 /** For a line of the catalogue. A file with an earlier copy, such as a log, replaces nothing. */
@@ -125,9 +122,7 @@ function isExposed(permissionsThen: PermissionChain, permissionsNow: PermissionC
 
 export function decide(facts: DeletionFacts): Verdict {
   const { data, name, permissionsThen, permissionsNow } = facts;
-  if (!isInWindow(facts) || name === 'same' || data === 'gone') return 'stay';
-  // Every save by rename deletes a file, but only a rotation makes a lost file with its stem.
-  if (name === 'taken' && !facts.isStemOfLostFile) return 'stay';
+  if (!isInWindow(facts) || name === 'same' || name === 'taken' || data === 'gone') return 'stay';
   // An empty file or a symlink is often a lock.
   if (data === 'none' && !facts.isInReturningTree) return 'stay';
 
