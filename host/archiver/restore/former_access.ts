@@ -41,8 +41,7 @@ export async function withFormerAccess(leaf: Leaf, level: Level,
     inode: { ...inode, mode: inode.mode & ~GROUP_AND_OTHERS, xattrs },
     report(report, place) {
       leaf.report(report, place);
-      report.problem(place, 'attribute', 'only its owner has access now, because this version was '
-        + 'in a directory with other permissions');
+      report.ownerOnly(place);
     },
   };
 }
