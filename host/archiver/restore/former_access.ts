@@ -32,12 +32,15 @@ export async function withFormerAccess(leaf: Leaf, level: Level,
   for (let at: Level | null = level; at !== null; at = at.parent) {
     present.add(await finalPermissions(at, lines.get(at)));
   }
-  if (leaf.barriers.every((permissions) => present.has(permissions))) return leaf;
+  return leaf.barriers.every((permissions) => present.has(permissions)) ? leaf : ownerOnly(leaf);
+}
 
+export function ownerOnly(leaf: Leaf): Leaf {
   const { inode } = leaf;
   const xattrs = inode.xattrs.filter(({ name }) => name.toString() !== ACCESS_ACL);
   return {
     ...leaf,
+    isOwnerOnly: true,
     inode: { ...inode, mode: inode.mode & ~GROUP_AND_OTHERS, xattrs },
     report(report, place) {
       leaf.report(report, place);

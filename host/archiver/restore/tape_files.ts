@@ -23,6 +23,7 @@ import { isReadError } from '../store/fetch.js';
 import type { Located } from '../store/tape_order.js';
 import { TapeOrder } from '../store/tape_order.js';
 import { rethrowIfFatal } from './fatal_errors.js';
+import { ownerOnly } from './former_access.js';
 import type { Fetched, Reader } from './reader.js';
 import type { Recovery } from './recovery.js';
 import { SpillMap } from '../spill/spill_map.js';
@@ -35,16 +36,18 @@ import type { Leaf, Versions } from './versions.js';
 const OPEN_FILES_MAX = 20_000;
 const SPARE_DESCRIPTORS = 512;
 
+type DeferredEntry = Entry & { isOwnerOnly: boolean };
+
 /** One of the `count` segments of a file that are on tape. */
 interface Part {
   nr: number;
   level: ClosedLevel;
-  entry: Entry;
+  entry: DeferredEntry;
   segment: Segment;
   count: number;
 }
 
-type Later = { level: ClosedLevel } & ({ entry: Entry } | { inode: InodeLine });
+type Later = { level: ClosedLevel } & ({ entry: DeferredEntry } | { inode: InodeLine });
 
 interface OpenFile {
   /** Null if the writer needs no data after all. */
@@ -98,8 +101,9 @@ export class TapeFiles implements AsyncDisposable {
 
   /** @returns false if it has no data on tape */
   async addFile(level: ClosedLevel, leaf: Leaf): Promise<boolean> {
-    const { id, name, nlink, newest } = leaf;
-    const [entry, parts] = [{ name, nlink, inode: newest }, await this.segmentsOnTape(leaf)];
+    const { id, name, nlink, newest, isOwnerOnly = false } = leaf;
+    const entry = { name, nlink, inode: newest, isOwnerOnly };
+    const parts = await this.segmentsOnTape(leaf);
     if (parts.length === 0) return false;
     if (nlink > 1 && await this.linked.get(id)) {
       await this.addLater({ level, entry });
@@ -119,7 +123,7 @@ export class TapeFiles implements AsyncDisposable {
   }
 
   async run(): Promise<void> {
-    const { recovery, d: { versions, writer } } = this;
+    const { recovery, d: { writer } } = this;
     while (!this.order.isEmpty) {
       this.openMax = recovery.effects.tuning?.openFiles ??
         Math.max(1, Math.min(OPEN_FILES_MAX, (descriptorLimit() - SPARE_DESCRIPTORS) / 2));
@@ -136,12 +140,17 @@ export class TapeFiles implements AsyncDisposable {
     for await (const line of this.later.drain()) {
       const later = decode(line.slice(SORTABLE_DIGITS)) as Later;
       await ('inode' in later ? writer.finishDeferred(later.level, later.inode)
-        : writer.createDeferred(later.level, await versions.leafOf(later.entry)));
+        : writer.createDeferred(later.level, await this.leafOf(later.entry)));
     }
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     for (const each of [this.order, this.later, this.linked]) await each[Symbol.asyncDispose]();
+  }
+
+  private async leafOf(entry: DeferredEntry): Promise<Leaf> {
+    const leaf = await this.d.versions.leafOf(entry);
+    return entry.isOwnerOnly ? ownerOnly(leaf) : leaf;
   }
 
   private admits({ nr, count }: Part): boolean {
@@ -205,7 +214,7 @@ export class TapeFiles implements AsyncDisposable {
     let [onOpened, onArrived] = [] as
       [((opened: Awaited<OpenFile['opened']>) => void)?, (() => void)?];
     const arrived = new Promise<void>((resolve) => { onArrived = resolve; });
-    const created = d.versions.leafOf(entry).then((leaf) =>
+    const created = this.leafOf(entry).then((leaf) =>
       d.writer.createDeferred(level, leaf, async (file) => {
         onOpened?.({ file, leaf });
         await arrived;
