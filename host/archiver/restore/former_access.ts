@@ -28,6 +28,9 @@ async function finalPermissions({ directory: { file }, isOurs }: Level,
 /** @param lines of the directories that the walk has entered */
 export async function withFormerAccess(leaf: Leaf, level: Level,
   lines: WeakMap<Level, InodeLine>): Promise<Leaf> {
+  // Its other names can be in any directory, and all of them share one mode.
+  if (leaf.nlink > 1) return ownerOnly(leaf);
+
   const present = new Set<string>();
   for (let at: Level | null = level; at !== null; at = at.parent) {
     present.add(await finalPermissions(at, lines.get(at)));
