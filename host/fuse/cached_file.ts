@@ -328,6 +328,14 @@ export class CachedFile {
     return mine;
   }
 
+  /** An admitted READ has filled nothing. Dropping its pages would admit READs further ahead. */
+  noteFailedRead({ start, end }: Range): void {
+    for (const { noted } of this.inFlight) {
+      const at = noted.findLastIndex((range) => range.start === start && range.end === end);
+      if (at >= 0) noted.splice(at, 1);
+    }
+  }
+
   endNotification(mine: InFlight): void {
     assert(this.inFlight.includes(mine), 'a notification ends once');
     this.inFlight = this.inFlight.filter((f) => f !== mine);

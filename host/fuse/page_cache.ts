@@ -6,7 +6,7 @@
  *   - a notification leaves out the pages of parked READs, which are empty
  *   - a request that blocks a notification runs at once, under the lock that the notification's
  *     issuer holds (`admits`), and its pages are dropped again
- *   - notifications cover only ranges that were filled, and so no offline blocks
+ *   - a notification covers no offline block, although the ranges that were filled may
  *   - the lock is not released while a notification is in flight (`detach`)
  *
  * Notifications have no timeout and may take minutes, because they write dirty pages to a device
@@ -29,8 +29,8 @@ import type { NotifyQueue } from './notifier.js';
 import * as P from './protocol.js';
 import type { Range } from './ranges.js';
 import {
-  PAGE_BYTES, WHOLE_FILE, intersect, merge, offsetInPage, overlaps, pagesOf, subtract, touches,
-  wholePagesOf,
+  PAGE_BYTES, WHOLE_FILE, innerPages, intersect, merge, offsetInPage, overlaps, pagesOf, subtract,
+  touches, wholePagesOf,
 } from './ranges.js';
 import type { Request } from './request.js';
 
@@ -42,12 +42,16 @@ const LOCKED_AFTER_MS = 250;
 const EVICTED_AFTER_MS = 3000;
 /** A notification that takes this long is presumed to wait for a parked truncate of its file. */
 const TRUNCATE_BLOCKS_AFTER_MS = 2000;
+/** A file can have very many online ranges, and each READ is compared with those in flight. */
+const IN_FLIGHT_RANGES_MAX = 64;
 /** Old kernels hold back writeback until the waiters for earlier writeback have woken up. */
 const HELD_BACK_MS = 5;
 
 export class PageCache {
   /** The node whose buffered WRITEs are being run at the end of a drain. */
   private settling: Node | null = null;
+  /** The end of each file's latest flush, which follows its earlier ones. */
+  private readonly flushes = new Map<Node, Promise<void>>();
 
   /** @param enabled false: all handles bypass the cache, and only mappings use it */
   constructor(private readonly drain: Drain, private readonly device: FuseDevice,
@@ -149,10 +153,29 @@ export class PageCache {
       refilled ? EVICTED_AFTER_MS : LOCKED_AFTER_MS);
   }
 
+  /** Writes back and drops pages whose contents stay the same. The caller must hold the lock. */
+  flush(node: Node, range: Range): Promise<void> {
+    // A READ that has caused the flush must have parked, so that its page is left out.
+    const dropped = Promise.resolve().then(async () => {
+      await this.drop(node, [range]);
+      if (!this.drain.kernel.waitsForWriteback) await this.writtenBack(node);
+    });
+
+    const ended: Promise<void> = Promise.allSettled([this.flushes.get(node), dropped]).then(() => {
+      if (this.flushes.get(node) === ended) this.flushes.delete(node);
+    });
+    this.flushes.set(node, ended);
+    this.detach(node, ended);
+    return dropped;
+  }
+
   /** Drops pages whose contents an ioctl changes. */
   async dropChanged(node: Node, range: Range): Promise<void> {
     const { file } = node;
     file.changes += 1;
+    // A flush admits READs, and its blocks must not become offline.
+    const flush = this.flushes.get(node);
+    if (flush !== undefined) await flush;
     if (file.pages.length === 0) return;
     const { fills } = file;
     await this.drop(node, this.cachedParts(node, range));
@@ -183,14 +206,28 @@ export class PageCache {
   /** Drops the pages of `first`, then those of requests that ran meanwhile, until none is left. */
   async drop(node: Node, first: readonly Range[], queue: NotifyQueue = 'blocking'): Promise<void> {
     for (let todo = first; todo.length > 0;) {
-      const empty = this.parked(node).filter((r) => r.waitsForData || r.opcode === P.OP.READ);
-      const ranges = subtract(todo, empty.map(rangeOf));
-      this.drain.counters.pages += ranges.length;
-      const sent = await Promise.all(ranges.map((range) => this.send(node, range,
-        P.invalInodeMessage(node.ino, range.start,
-          range.end === Infinity ? 0 : range.end - range.start), queue)));
-      todo = merge(sent.flatMap(({ noted }) => noted));
+      const finding = this.host.onlineParts?.(node.ino, todo) ?? null;
+      const online = finding === null ? todo : innerPages(await finding);
+
+      const noted: Range[] = [];
+      for (let at = 0; at < online.length; at += IN_FLIGHT_RANGES_MAX) {
+        const batch = online.slice(at, at + IN_FLIGHT_RANGES_MAX);
+        noted.push(...await this.dropOnce(node, batch, queue));
+      }
+      todo = merge(noted);
     }
+  }
+
+  /** @returns the pages of the requests that ran meanwhile */
+  private async dropOnce(node: Node, pages: readonly Range[], queue: NotifyQueue):
+  Promise<Range[]> {
+    const empty = this.parked(node).filter((r) => r.waitsForData || r.opcode === P.OP.READ);
+    const ranges = subtract(pages, empty.map(rangeOf));
+    this.drain.counters.pages += ranges.length;
+    const sent = await Promise.all(ranges.map((range) => this.send(node, range,
+      P.invalInodeMessage(node.ino, range.start,
+        range.end === Infinity ? 0 : range.end - range.start), queue)));
+    return merge(sent.flatMap(({ noted }) => noted));
   }
 
   /**

@@ -50,6 +50,14 @@ export function wholePagesOf(offset: BytePos, lenBytes: number): Range {
     end: start + Math.floor((from + lenBytes) / PAGE_BYTES) * PAGE_BYTES };
 }
 
+/** The pages that ranges of blocks cover completely. */
+export function innerPages(list: readonly Range[]): Range[] {
+  return merge(list).map(({ start, end }) => ({
+    start: Math.ceil(start / PAGE_BYTES) * PAGE_BYTES,
+    end: Math.floor(end / PAGE_BYTES) * PAGE_BYTES,
+  })).filter(({ start, end }) => start < end);
+}
+
 export function overlaps(list: readonly Range[], r: Range): boolean {
   return list.some((x) => touches(x, r));
 }

@@ -4,7 +4,8 @@
  * Writeback counts against the same limit. If READs that wait for a lock or for offline data filled
  * it, a drain would wait for writeback that the kernel cannot send. Readahead beyond half of the
  * limit therefore fails, and the kernel reads such a page synchronously when a process needs it.
- * So does readahead of offline data whose thread has exited, which would keep a recall running.
+ * So does readahead of offline data whose thread has exited, which would keep a recall running, or
+ * has a signal, which only a synchronous READ can return for.
  *
  * Invariant: a synchronous READ never fails here. The request does not say which kind it is, so a
  * READ counts as readahead only if
@@ -26,13 +27,14 @@ const PARKED_READS_MAX = BACKGROUND_MAX / 2;
 const SWEEP_PARKS = 64;
 /** Only the newest are inspected, each a few times, because a thread may still be running. */
 const SWEEP_READS_MAX = 4 * SWEEP_PARKS;
-const ORPHAN_POLL_MS = 2000;
+const ORPHAN_POLL_MS = 1000;
 
 /** As in `SessionParts`. */
 interface Threads {
   clock: Pick<Clock, 'after'>;
   mayAwaitReply?(tid: number): boolean;
   isExiting?: (tid: number) => boolean;
+  endsDataWait?(tid: number, fillsCache: boolean): boolean;
 }
 
 export class ReadaheadLimit {
@@ -61,9 +63,12 @@ export class ReadaheadLimit {
       this.isPolling = false;
       const reads = [...this.host.parked()].filter((r) => fillsCache(r) && r.waitsForData);
       for (const r of reads.slice(0, BACKGROUND_MAX)) {
-        const isOrphan = r.pid !== 0 && !r.duringDrain && isExiting(r.pid) &&
-          (r.u32(IO_IN.SIZE) > PAGE_BYTES || !this.mayAwaitReply(r.pid));
-        if (isOrphan) this.host.refuse(r, errnoError('EAGAIN'));
+        if (r.pid === 0 || r.duringDrain) continue;
+
+        const isReadahead = r.u32(IO_IN.SIZE) > PAGE_BYTES || !this.mayAwaitReply(r.pid);
+        const isUnwanted =
+          isReadahead && (isExiting(r.pid) || this.threads.endsDataWait?.(r.pid, true) === true);
+        if (isUnwanted) this.host.refuse(r, errnoError('EAGAIN'));
       }
       if (reads.length > 0) this.pollOrphans();
     });

@@ -109,6 +109,8 @@ const OWN = [
   'net_refused_peers', 'net_refused_greetings', 'net_refused_requests',
   // file data released and staged
   'data_released_blocks', 'data_staged_blocks',
+  // pages written through mmap that could not be stored
+  'data_dropped_pages',
   // logs and records of failed mounts that this mount's server has replayed
   'sync_log_replays', 'sync_log_replayed_records',
   // this mount's sync log

@@ -9,6 +9,7 @@
  *   unlinked_inodes                                  ours: likewise, fs/removals.ts
  *   clone_id                                         ours: likewise, disk/clone_id.ts
  *   waiting_users, waiting_threads                   ours: likewise, fs/data_waiters.ts
+ *   dropped_pages                                    ours: observe/dropped_pages.ts
  *   archive_agent                                    ours: agent reports, metrics/agent_file.ts
  *   hold debug/holds                                 ours: for --online, observe/hold_lines.ts
  *   counters/<name>                                  upstream's 202

@@ -14,7 +14,8 @@
  * which therefore enters the demand before it changes its file.
  *
  * Invariants
- *   - a waiting writer holds no cluster lock and no transaction
+ *   - a waiting writer holds no transaction, and no cluster lock except in writeback, whose wait
+ *     is short and does not depend on any other lock
  *   - the promises are never read on behalf of an operation that holds a lock
  *   - every wait ends: an agent gives up after a time without progress, and promises expire
  */
@@ -41,6 +42,10 @@ const DEMAND_VALID_MS = 30_000;
 const LINGER_MS = 2000;
 /** A writer that blocks the agent, and cannot finish, fails after this time. */
 const BLOCKING_MS = 30_000;
+/** Writeback may hold up the release that it waits for, so it gives up after this time. */
+const WRITEBACK_WAIT_MS = 30_000;
+/** Of the reserve. The rest is for other mounts, for staging, and for writers' overruns. */
+const WRITEBACK_SHARE = 1 / 8;
 /** Below 1, so that commits reach the reserve in a few steps. */
 const KEPT_SHARE = 0.75;
 /** An fallocate of up to this size is treated like a write request: it is not announced. */
@@ -102,6 +107,8 @@ export class SpaceWaits implements SpaceGate {
   private serving: Promise<void> | null = null;
   /** Inodes whose next allocation may use the reserve, because an agent is blocked on them. */
   private readonly exempt = new Set<number>();
+  /** While writeback gets no block: the blocks allocated before, its deadline, its last attempt. */
+  private stall = { allocatedBlocks: -1, untilMs: 0, triedMs: 0 };
   private isStopped = false;
 
   constructor(private readonly d: SpaceWaitDeps) {
@@ -159,6 +166,34 @@ export class SpaceWaits implements SpaceGate {
   whenFull(ino: number, hasData: boolean, needBlocks: number): Error {
     return this.promises.length === 0 && this.isFresh ? errnoError('ENOSPC')
       : this.wait({ ino, hasData, needBlocks, isEmpty: true });
+  }
+
+  whenFullForWriteback(ino: number): Wait | null {
+    const { clock, pool } = this.d;
+    const monotonicMs = clock.monotonicMs();
+    const allocatedBlocks = pool.spentBlocks + Math.max(0, pool.openedAvail - pool.totalAvail);
+    // The kernel sends one page after another, so they share a deadline.
+    if (allocatedBlocks !== this.stall.allocatedBlocks ||
+      monotonicMs - this.stall.triedMs >= WRITEBACK_WAIT_MS) {
+      this.stall = { allocatedBlocks, untilMs: monotonicMs + WRITEBACK_WAIT_MS, triedMs: 0 };
+    }
+    const { stall } = this;
+    stall.triedMs = monotonicMs;
+    if (this.promises.length === 0 || this.isStopped || monotonicMs >= stall.untilMs) return null;
+
+    const wait = this.wait({ ino, hasData: true, needBlocks: 1, isEmpty: true });
+    const judged = wait.ready.catch(() => { stall.untilMs = -Infinity; });
+    return new Wait(Promise.race([judged, clock.sleep(RENEW_MS)]).then(wait.abandon));
+  }
+
+  writebackBlocksMax(): number {
+    // Unlike write(2), writeback cannot look for promises once the device is full.
+    if (!this.isFresh && !this.isStopped) {
+      const refreshed = this.refresh().catch(() => undefined);
+      const isFirst = this.refreshedMs === -Infinity;
+      if (isFirst) throw new Wait(refreshed, { unlock: true, uninterruptible: true });
+    }
+    return this.reserveBlocks === 0 ? Infinity : this.reserveBlocks * WRITEBACK_SHARE;
   }
 
   announce(ino: number, hasData: boolean, maxBlocks: number, missingBlocks: () => number): void {

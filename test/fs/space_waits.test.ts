@@ -1,8 +1,10 @@
 /**
- * write(2) and fallocate(2) at the reserve, with the daemon's `SpaceWaits` on a simulated clock.
+ * write(2), fallocate(2) and mmap at the reserve, with `SpaceWaits` on a simulated clock.
  * The test plays the agent: it publishes the promise, reads the demand and frees blocks.
  */
 import t from 'tap';
+import type { Filler } from '../../host/fs/vfs.js';
+import { SET_SIZE } from '../../host/fs/vfs.js';
 import type { SpaceDemand } from '../../host/observe/archive/space_protocol.js';
 import { PROMISE, demandOf } from '../../host/observe/archive/space_protocol.js';
 import { decodeJson, encodeJson, nowMs } from '../../host/observe/archive/stored.js';
@@ -19,6 +21,7 @@ class Rig {
   readonly m: FakeMount;
   demand: SpaceDemand | null = null;
   blockedOn: bigint[] = [];
+  exhaustedSeq = 0n;
   /** What the agent's clock is ahead of the mount's. */
   skewMs = 0;
   /** When the agent was killed. */
@@ -85,7 +88,7 @@ class Rig {
         const ageMs = Math.max(clock.monotonicMs() % 10_000, clock.monotonicMs() - this.endedMs);
         return Promise.resolve(new Map([[PROMISE + agent, encodeJson({
           at: nowMs(clock) - ageMs + this.skewMs, validMs: 30_000, reserveBytes: RESERVE_BYTES,
-          exhaustedSeq: 0n, blockedOn: this.blockedOn })]]));
+          exhaustedSeq: this.exhaustedSeq, blockedOn: this.blockedOn })]]));
       },
       publish: (value) => Promise.resolve().then(() => {
         this.demand = value && demandOf(decodeJson(value, 'demand'));
@@ -204,4 +207,54 @@ void t.test('the promise of space expires when the agent dies, not on clock skew
   r.endedMs = -600_000;
   tt.equal(await r.start((await r.file()).fallocate(0, 0, 4 * MIB))(), 'ENOSPC',
     'the agent ended long ago');
+});
+
+const fill = (f: File, filler: Filler, offset = 0): Promise<Buffer> =>
+  f.read(offset, 16 * BLOCK, { direct: false, forWrite: true, filler });
+
+async function sparse(r: Rig): Promise<File> {
+  const f = await r.file();
+  await f.setattr({ valid: SET_SIZE, size: 8 * MIB });
+  return f;
+}
+
+void t.test('a page fault on a hole waits at the reserve, but a reader does not', async (tt) => {
+  const r = new Rig(RESERVE_BYTES, 'remote');
+  const f = await sparse(r);
+  const fault = r.start(fill(f, 'fault'));
+  tt.strictSame([await fault(), r.demand?.inos], ['waiting', [BigInt(f.ino)]]);
+  tt.equal(await r.start(fill(f, 'reader', MIB))(), 'ok');
+  r.release(MIB);
+  tt.equal(await fault(), 'ok');
+});
+
+void t.test('when the agents give up, only what is surely a page fault fails', async (tt) => {
+  const r = new Rig(RESERVE_BYTES, 'local');
+  r.exhaustedSeq = 1n << 40n;
+  const f = await sparse(r);
+  tt.equal(await r.start(fill(f, 'fault'))(), 'ENOSPC');
+  tt.equal(await r.start(fill(f, 'unknown'))(), 'ok');
+});
+
+void t.test('writeback that outlasts the reserve waits for a release', async (tt) => {
+  const data = Buffer.alloc(4 * BLOCK, 1);
+  for (const isReleased of [true, false]) {
+    const r = new Rig(4 * MIB, 'remote');
+    const f = await sparse(r);
+    await r.start(fill(f, 'fault'))();
+    await f.write(3 * BLOCK, Buffer.alloc(BLOCK, 2));
+    // Staging takes all blocks but one.
+    r.release(BLOCK - r.freeBytes);
+
+    const writeback = r.start(f.write(0, data, { cached: true }));
+    tt.strictSame([await writeback(20_000), r.demand?.inos], ['waiting', [BigInt(f.ino)]]);
+    if (isReleased) r.release(2 * BLOCK);
+    tt.equal(await writeback(12_000), 'ok', 'it holds up a drain for 30 s at most');
+
+    const stored = isReleased ? data : Buffer.from(data).fill(0, BLOCK, 3 * BLOCK);
+    tt.ok((await f.read(0, data.length)).equals(stored), 'each page with a block is stored');
+    tt.match(r.m.fs.droppedPages.save(), isReleased ? { length: 0 } : [{ ino: f.ino, pages: 2 }]);
+    tt.equal(await errno(Promise.resolve().then(() => { r.m.fs.flush(f.ino); })),
+      isReleased ? 'ok' : 'ENOSPC');
+  }
 });

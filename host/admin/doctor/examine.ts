@@ -6,6 +6,7 @@ import { completeSuggestions } from '../../util/suggestions.js';
 import { ARCHIVE_CHECKS } from './archive_checks.js';
 import { CLUSTER_CHECKS } from './cluster_checks.js';
 import { DEVICE_CHECKS } from './device_checks.js';
+import { DROPPED_PAGES_CHECK } from './dropped_pages_check.js';
 import { DUMP_CHECK } from './dump_check.js';
 import { FILE_LOCK_CHECK } from './file_lock_checks.js';
 import type { Facts, Finding } from './finding.js';
@@ -22,7 +23,7 @@ import { VOLUME_CHECKS } from './volume_checks.js';
 const CHECKS = [
   ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
   SYNC_LOG_CHECK, HOLD_CHECK, DUMP_CHECK, PERMISSIONS_CHECK, UPDATEDB_CHECK, ...ARCHIVE_CHECKS,
-  NESTED_MOUNTS_CHECK, OUTDATED_CHECK, ...SETUP_CHECKS,
+  DROPPED_PAGES_CHECK, NESTED_MOUNTS_CHECK, OUTDATED_CHECK, ...SETUP_CHECKS,
 ];
 export const CHECK_NAMES = CHECKS.map(({ name }) => name);
 

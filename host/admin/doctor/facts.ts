@@ -29,6 +29,7 @@ import type { SuperBlock } from '../../core/format.js';
 import { checkIsMeta, readOfflineSuper, readSupers } from '../../disk/super.js';
 import { presentSlots, readQuorumBlock } from '../../server/quorum/quorum_block.js';
 import { CORRUPTION_FILE, isSmallBlock, parseCorruptions } from '../../observe/corruption_log.js';
+import { DROPPED_PAGES_FILE } from '../../observe/dropped_pages.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { CLUSTER_FILES, clustersOf } from '../cluster_view.js';
 import { FILE_LOCK_FILES } from '../file_lock_view.js';
@@ -37,7 +38,9 @@ import type { Facts, LogLine, LogFacts, MountFacts, VolumeFacts } from './findin
 import { findReadableFiles } from './readable_files.js';
 import { probeBlocks, syncLogStatus } from './scrub_probe.js';
 import { probeSetup, setupEntries } from './setup_probe.js';
-import { probeCluster, probeKitSec, probeModuleMounts, probeStateDir } from './state_probe.js';
+import {
+  probeCluster, probeDamagedFiles, probeKitSec, probeModuleMounts, probeStateDir,
+} from './state_probe.js';
 import { isStopped, pidPath } from '../../env/os/proc.js';
 
 const DEVICE_TIMEOUT_MS = 5000;
@@ -56,7 +59,7 @@ const MOUNT_FILES = [
   ...CLUSTER_FILES, 'fence/*/*', 'debug/volume', 'debug/sync', 'log_level', 'cluster_key',
   'mount_options/quorum_heartbeat_timeout_ms', 'debug/trigger/*', 'debug/holds', 'options',
   'counters/net_recv_invalid_message', 'counters/quorum_recv_invalid', 'counters/corrupt_*',
-  'counters/quorum_read_invalid_block', CORRUPTION_FILE, DENTRY_CACHE_FILE,
+  'counters/quorum_read_invalid_block', CORRUPTION_FILE, DENTRY_CACHE_FILE, DROPPED_PAGES_FILE,
   'counters/srch_compact_error', 'counters/quorum_fence_error', REPORT_FILE, ...FILE_LOCK_FILES,
 ] as const;
 
@@ -121,6 +124,7 @@ async function probeMount(system: SystemFiles, mount: MountInfo): Promise<MountF
   const stateDir = await probeStateDir(mount, files);
   return { mount, files, stopped, stateDir, kitSec: await probeKitSec(mount, files, stateDir),
     mountsAtRisk: files === null ? [] : await mountsAtRisk(mount, files),
+    damagedFiles: await probeDamagedFiles(mount, files, stateDir),
     logPath: log.startsWith('/') && !isDevicePath(log) ? log : null };
 }
 

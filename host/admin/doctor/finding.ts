@@ -8,6 +8,7 @@ import type { DeviceProbe } from '../../env/device/probe.js';
 import type { SystemFiles } from '../../env/os/system_files.js';
 import type { SuperBlock } from '../../core/format.js';
 import type { StateDirStat } from '../../observe/archive/state_dir.js';
+import type { DroppedFile } from '../../observe/dropped_pages.js';
 import type { MountReply, Cluster } from '../cluster_view.js';
 import type { Job, RunRecord, SetupRecord } from '../health_records.js';
 import type { ScrubResult } from '../scrub.js';
@@ -70,6 +71,13 @@ export interface MountFacts extends MountReply {
   kitSec?: number | null;
   /** The nested mounts and overlays that its daemon can break, one phrase each. */
   mountsAtRisk?: readonly string[];
+  /** The files of `dropped_pages`, without those that are known to be deleted. */
+  damagedFiles?: readonly DamagedFile[];
+}
+
+export interface DamagedFile extends DroppedFile {
+  /** From the root of the volume. Only root can look it up. */
+  path?: string;
 }
 
 /**

@@ -1,6 +1,7 @@
 /**
  * Looks up the archive manager's state directory, on our mounts and on those of the kernel module.
- * For a cluster, it also reads what the volume stores about fencing.
+ * For a cluster, it also reads what the volume stores about fencing. It finds the paths of files
+ * that have lost data.
  *
  * Invariant: a child process accesses the volume, so a hung mount cannot block `doctor`.
  */
@@ -15,10 +16,13 @@ import { programUrl } from '../../env/paths.js';
 import { lacksCurrentKit, reportIn } from '../../observe/archive/agent_report.js';
 import type { StateDirStat } from '../../observe/archive/state_dir.js';
 import { STATE_DIR } from '../../observe/archive/state_dir.js';
+import { DROPPED_PAGES_FILE, parseDroppedPages } from '../../observe/dropped_pages.js';
 import { parsePending } from '../../observe/pending.js';
 import { presentSlots } from '../../server/quorum/quorum_block.js';
 import { isLoopback } from '../setup/members.js';
-import type { ModuleMount, MountFacts, SetupFacts, StateDirFacts, VolumeFacts } from './finding.js';
+import type {
+  DamagedFile, ModuleMount, MountFacts, SetupFacts, StateDirFacts, VolumeFacts,
+} from './finding.js';
 import type { StateQuery, StateReply } from './state_probe_main.js';
 
 /** Includes the start of Node on a busy host. */
@@ -63,11 +67,14 @@ Promise<StateDirFacts> {
   return { ...stat, lacksIdOrPolicy: isComplete === null ? null : !isComplete };
 }
 
+function isReachable({ connection, mountPoint }: MountInfo): boolean {
+  return connection !== null && mountOn(mountPoint)?.minor === connection.minor;
+}
+
 /** Skips a mount that does not respond, or that waits for anything but offline data and space. */
 export async function probeStateDir(mount: MountInfo, files: MountFacts['files']):
 Promise<StateDirFacts> {
-  if (files === null || mount.connection === null) return null;
-  if (mountOn(mount.mountPoint)?.minor !== mount.connection.minor) return null;
+  if (files === null || !isReachable(mount)) return null;
   const waits = parsePending(files.get('debug/pending') ?? '');
   if (waits.some(({ kind, secs }) => !['offline', 'space'].includes(kind) && secs >= 1)) {
     return 'busy';
@@ -83,6 +90,19 @@ export async function probeKitSec({ mountPoint }: MountInfo, files: MountFacts['
   if (!isReadable || !lacksCurrentKit(reportIn(files) ?? {})) return null;
 
   return query('kitSec', mountPoint);
+}
+
+export async function probeDamagedFiles(mount: MountInfo, files: MountFacts['files'],
+  stateDir: StateDirFacts): Promise<DamagedFile[]> {
+  const dropped = parseDroppedPages(files?.get(DROPPED_PAGES_FILE) ?? '');
+  if (dropped.length === 0 || stateDir === 'busy' || !isReachable(mount)) return dropped;
+
+  const paths = await query('paths', mount.mountPoint, ...dropped.map(({ ino }) => String(ino)));
+  if (paths === null) return dropped;
+  return dropped.flatMap((file, i) => {
+    const path = paths[i] ?? null;
+    return path === null ? [] : [{ ...file, path }];
+  });
 }
 
 /** The list of mounts comes from the device, so it is available while the cluster is blocked. */

@@ -51,11 +51,19 @@ Promise<{ member: number; hosts: number[] }[]> {
   return [...records].map(([member, { hosts }]) => ({ member, hosts }));
 }
 
+/** One path of each inode; null if it has none. */
+async function paths(dir: string, ...inos: string[]): Promise<(string | null)[]> {
+  await using volume = await openFilesystem(dir);
+  const found: (string | null)[] = [];
+  for (const ino of inos) found.push((await volume.paths(BigInt(ino)).next()).value ?? null);
+  return found;
+}
+
 function withoutSlot(meta: string): Promise<number[]> {
   return addrsWithoutSlot(realEnv, meta);
 }
 
-const QUERIES = { hasArchivedFiles, hasIdAndPolicy, kitSec, fenceTests, withoutSlot };
+const QUERIES = { hasArchivedFiles, hasIdAndPolicy, kitSec, fenceTests, paths, withoutSlot };
 export type StateQuery = keyof typeof QUERIES;
 export type StateReply<Q extends StateQuery> = Awaited<ReturnType<(typeof QUERIES)[Q]>>;
 
