@@ -22,6 +22,8 @@ export interface Arch {
   number>>;
   /** read, readv, pread64, preadv, preadv2, sendfile, splice and copy_file_range. */
   readonly readSyscalls: readonly number[];
+  /** The last three of those. */
+  readonly copySyscalls: readonly number[];
   /** By number: the argument that has the flags of open and openat; creat; open_by_handle_at. */
   readonly openSyscalls: Readonly<Record<number, number | 'truncates' | 'byHandle'>>;
   /** End of the user addresses that are accepted in ioctls. At most 2^53: they become numbers. */
@@ -40,6 +42,7 @@ export const ARCHITECTURES = {
     open: { ...COMMON_OPEN, O_DIRECT: 0o40000, O_NOFOLLOW: 0o400000 },
     syscall: { ...COMMON_SYSCALL, ioSetup: 206, ioGetevents: 208, ioSubmit: 209 },
     readSyscalls: [0, 19, 17, 295, 327, 40, 275, 326],
+    copySyscalls: [40, 275, 326],
     openSyscalls: { 2: 1, 257: 2, 85: 'truncates', 304: 'byHandle' },
     // With 5-level paging, mmap returns higher addresses only on explicit request.
     addressLimit: 2n ** 47n,
@@ -49,6 +52,7 @@ export const ARCHITECTURES = {
     open: { ...COMMON_OPEN, O_DIRECT: 0o200000, O_NOFOLLOW: 0o100000 },
     syscall: { ...COMMON_SYSCALL, ioSetup: 0, ioSubmit: 2, ioGetevents: 4 },
     readSyscalls: [63, 65, 67, 69, 286, 71, 76, 285],
+    copySyscalls: [71, 76, 285],
     openSyscalls: { 56: 2, 265: 'byHandle' },
     // Stack and heap usually lie just below 2^48; kernels with 52-bit addresses go further.
     addressLimit: 2n ** 52n,

@@ -3,76 +3,118 @@
  *
  * The kernel does not report when it dirties a page, and writeback cannot wait indefinitely: the
  * release that would make room may need the lock whose drain waits for it. But each page is read
- * before it is dirtied. A READ of a hole in a mapped file therefore waits at the reserve, as a
- * write does, and its pages count as blocks that writeback will need.
+ * before it is dirtied. A fault on a hole therefore waits at the reserve, as a write does, and the
+ * pages of holes count as blocks that writeback will need.
  *
  * Invariants
- *   - those pages fit in this mount's share of the reserve. Before they exceed it, they are written
- *     back and dropped, so the ones that were only read take no space
- *   - a READ that waits holds no lock. One that blocks a notification cannot wait, so it gets only
- *     the page that a process needs
+ *   - those pages exceed this mount's share of the reserve by at most one READ, and by the single
+ *     pages that are read during a notification. Then a flush writes back the dirty ones, and drops
+ *     those that were only read
+ *   - a flush drops no page that it has written: direct I/O may have pinned it, and would then put
+ *     its data into a page that belongs to no file
+ *   - only the READ of a single page waits, and it holds no lock
  *
  * Spec: fuse.md 5.12. Reasons: docs/decisions/0061.
  */
 import { posOfBlock } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
 import type { Clock } from '../env/clock.js';
+import { IO_MAX_BYTES } from '../env/fuse/slots.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
-import type { BlockMap, SpaceGate } from './block_map.js';
+import { withTimeout } from '../util/async.js';
+import type { SpaceGate } from './block_map.js';
 import { repeat } from './context.js';
+import type { DataContext } from './data_context.js';
 import type { BlockRange, KernelCache } from './exclusive.js';
+import { rangesWithout } from './exclusive.js';
 import { BLOCK_BYTES } from './ext.js';
-import type { DataGuard } from './guard.js';
 import type { InodeRec } from './inode_item.js';
-import type { Filler, OpSource } from './vfs.js';
+import type { Callers } from './permission.js';
+import type { Call, OpSource, ReadIn } from './vfs.js';
 
-/** After the agents have given up, READs that may come from read(2) do not wait for this long. */
-const NO_WAIT_MS = 10_000;
+/** A fault asks for the room of the readahead that follows it. */
+const FAULT_BLOCKS = IO_MAX_BYTES / BLOCK_BYTES;
+/** Beyond this many, a file's ranges are replaced with one that contains them. */
+const RANGES_MAX = 4096;
+/** Another file's truncate can hold back writeback while it waits for offline data. */
+const WRITEBACK_TIMEOUT_MS = 60_000;
+const CALLER_POLL_MS = 5;
 
-/** The pages over holes that one file may have. The range contains all of them. */
-interface Holes extends BlockRange {
+/** The pages over holes that one file may have. */
+interface Holes {
   blocks: number;
+  /** They contain those pages, and may overlap. */
+  ranges: BlockRange[];
 }
 
-export interface MappedHolesDeps {
-  map: BlockMap;
+export interface MappedHolesDeps extends Pick<DataContext, 'map' | 'extents' | 'guard'> {
   gate: SpaceGate;
-  guard: DataGuard;
   kernel: KernelCache;
+  callers: Callers;
   ops: OpSource;
   clock: Clock;
+  failed(what: string, error: unknown): void;
 }
 
 export class MappedHoles {
-  /** The files that may be mapped through a read-write handle. */
-  private readonly mapped = new Set<number>();
   private readonly holes = new Map<number, Holes>();
-  /** The sum over `holes`. */
+  /** The sum over `holes`, and over those that are being dropped. */
   private blocks = 0;
   private flushing: Promise<void> | null = null;
-  private refusedMs = -Infinity;
 
   constructor(private readonly d: MappedHolesDeps) {}
 
   /**
    * Call before a READ fills pages of a file that is open read-write.
-   * @returns the holes of `range` that a mapping could dirty @throws Wait
+   * @returns the holes that a mapping could dirty; 0 if there is no reserve @throws Wait
    */
-  count(lock: LockPtr, { ino, retained }: InodeRec, range: BlockRange, filler: Filler): number {
-    if (filler !== 'reader') this.mapped.add(ino);
-    if (!this.mapped.has(ino) || retained) return 0;
-
-    return this.d.map.unmappedBlocks(lock, ino, range.first, range.last);
+  count(op: Op, lock: LockPtr, { ino, retained }: InodeRec, { first, last }: BlockRange): number {
+    const blocks = retained ? 0 : this.d.map.unmappedBlocks(lock, ino, first, last);
+    if (blocks > 0 && op.duringDrain !== true) this.d.gate.requireReserveKnown();
+    return this.d.gate.writebackBlocksMax === Infinity ? 0 : blocks;
   }
 
-  noteFilled(ino: number, { first, last }: BlockRange, blocks: number): void {
-    const holes = this.holes.get(ino) ?? { first, last, blocks: 0 };
-    holes.first = Math.min(holes.first, first);
-    holes.last = Math.max(holes.last, last);
-    holes.blocks += blocks;
+  /** Whether a READ may fill holes without a wait. */
+  hasRoom(ino: number, r: ReadIn): boolean {
+    const { gate } = this.d;
+    if (this.blocks >= gate.writebackBlocksMax) return false;
+    return r.mappable === undefined || gate.roomBlocks(ino, FAULT_BLOCKS) > 0;
+  }
+
+  /** Returns if the READ of one page may fill a hole. @throws Wait */
+  requireRoom(call: Call, { ino, onlineBlocks }: InodeRec, r: ReadIn): void {
+    const { gate, callers, clock } = this.d;
+    if (this.blocks >= gate.writebackBlocksMax) {
+      this.flushing ??= this.flush().finally(() => { this.flushing = null; });
+      throw new Wait(this.flushing, { unlock: true, uninterruptible: true });
+    }
+    if (this.hasRoom(ino, r)) return;
+
+    const reason = callers.sleepReason?.(call) ?? 'unknown';
+    if (reason === 'running') {
+      throw new Wait(clock.sleep(CALLER_POLL_MS), { unlock: true, uninterruptible: true });
+    }
+
+    // read(2) of a direct handle fills no page, but a system call's buffer can be in the mapping.
+    const isFault = reason === 'fault' || (reason === 'call' && r.mappable === 'direct');
+    if (isFault) throw gate.waitForRoom(ino, onlineBlocks > 0, FAULT_BLOCKS);
+  }
+
+  noteFilled(ino: number, range: BlockRange, blocks: number): void {
+    const holes = this.holes.get(ino) ?? { blocks: 0, ranges: [] };
     this.holes.set(ino, holes);
+    holes.blocks += blocks;
     this.blocks += blocks;
+
+    const latest = holes.ranges.at(-1);
+    if (latest?.last === range.first - 1) latest.last = range.last;
+    else holes.ranges.push({ ...range });
+
+    if (holes.ranges.length <= RANGES_MAX) return;
+    const first = Math.min(...holes.ranges.map((one) => one.first));
+    const last = Math.max(...holes.ranges.map((one) => one.last));
+    holes.ranges = [{ first, last }];
   }
 
   /** Records that writeback has allocated blocks. */
@@ -83,75 +125,56 @@ export class MappedHoles {
     const counted = Math.min(blocks, holes.blocks);
     holes.blocks -= counted;
     this.blocks -= counted;
+    if (holes.blocks === 0) this.holes.delete(ino);
   }
 
-  /** Records that the `nr` inodes from `ino` on have no dirty or writable pages. */
-  noteDrained(ino: number, nr = 1): void {
+  /** Call when no page of the `nr` inodes from `ino` on can be dirtied without a READ. */
+  forget(ino: number, nr = 1): void {
     for (let at = ino; at < ino + nr && this.holes.size > 0; at++) {
       this.blocks -= this.holes.get(at)?.blocks ?? 0;
       this.holes.delete(at);
     }
   }
 
-  /** Call after the last writable handle is closed. A mapping keeps its handle open. */
-  forget(ino: number): void {
-    this.mapped.delete(ino);
-    this.noteDrained(ino);
-  }
-
-  /** Returns if a READ may fill that many holes now. @throws Wait */
-  requireRoom({ ino, onlineBlocks }: InodeRec, blocks: number, filler: Filler): void {
-    const { gate, clock } = this.d;
-    const blocksMax = gate.writebackBlocksMax();
-    if (this.flushing !== null || (this.blocks > 0 && this.blocks + blocks > blocksMax)) {
-      this.flushing ??= this.flush().finally(() => { this.flushing = null; });
-      throw new Wait(this.flushing, { unlock: true, uninterruptible: true });
-    }
-
-    const isExempt = filler === 'reader' ||
-      (filler === 'unknown' && clock.monotonicMs() - this.refusedMs < NO_WAIT_MS);
-    if (isExempt || gate.roomBlocks(ino, blocks) >= blocks) return;
-
-    const wait = gate.waitForRoom(ino, onlineBlocks > 0, blocks);
-    if (filler === 'fault') throw wait;
-    throw new Wait(wait.ready.catch(() => { this.refusedMs = clock.monotonicMs(); }), wait);
-  }
-
-  /** Writes back and drops the pages of the files that have the most, until half are left. */
+  /** Halves the count, beginning with the files that have the most. Never rejects. */
   private async flush(): Promise<void> {
-    const wantedBlocks = this.blocks / 2;
+    const { gate, kernel, clock } = this.d;
+    const failed = (e: unknown): void => { this.d.failed('flushing mapped pages', e); };
+    const written = kernel.writeBackAll?.().catch(failed) ?? Promise.resolve();
+    await withTimeout(clock, WRITEBACK_TIMEOUT_MS, written);
+
     const largestFirst = [...this.holes].sort(([, a], [, b]) => b.blocks - a.blocks);
     for (const [ino] of largestFirst) {
-      if (this.blocks <= wantedBlocks) return;
-      await this.flushFile(ino);
+      if (this.blocks <= gate.writebackBlocksMax / 2) return;
+      await this.dropHoles(ino).catch(failed);
     }
   }
 
-  private async flushFile(ino: number): Promise<void> {
-    const { ops, kernel } = this.d;
+  private async dropHoles(ino: number): Promise<void> {
+    const { ops, extents } = this.d;
+    const holes = this.holes.get(ino);
+    if (holes === undefined) return;
+
+    this.holes.delete(ino);
     const op = ops.begin(false);
     try {
-      await repeat(op, () => {
-        const holes = this.lockedHoles(op, ino);
-        if (holes === undefined) return undefined;
-
-        this.noteDrained(ino);
-        const lenBytes = (holes.last + 1 - holes.first) * BLOCK_BYTES;
-        return kernel.flushPages?.(ino, posOfBlock(holes.first), lenBytes);
-      });
+      for (const filled of holes.ranges) {
+        const left = await rangesWithout(extents, op, ino, filled, MODE_WRITE, () => true);
+        for (const range of left) await repeat(op, () => this.drop(op, ino, range));
+      }
     } finally {
+      this.blocks -= holes.blocks;
       ops.end(op);
     }
   }
 
-  /** @throws Wait for the lock, and for a release, which could make the blocks offline */
-  private lockedHoles(op: Op, ino: number): Holes | undefined {
-    const holes = this.holes.get(ino);
-    if (holes === undefined) return undefined;
-
+  /** @throws Wait for the lock, and for an operation that changes the blocks */
+  private drop(op: Op, ino: number, { first, last }: BlockRange): Promise<void> | undefined {
+    const { guard, kernel } = this.d;
     op.lockInode(ino, MODE_WRITE);
-    const busy = this.d.guard.reserved(ino, holes.first, holes.last);
+    const busy = guard.reserved(ino, first, last);
     if (busy !== null) throw new Wait(busy);
-    return holes;
+
+    return kernel.flushPages?.(ino, posOfBlock(first), (last + 1 - first) * BLOCK_BYTES);
   }
 }

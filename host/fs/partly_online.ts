@@ -16,8 +16,9 @@ import { asScoutfsError } from '../observe/errors.js';
 import { repeat } from './context.js';
 import type { DataContext } from './data_context.js';
 import type { BlockRange, KernelCache } from './exclusive.js';
-import { onlineRanges } from './exclusive.js';
+import { rangesWithout } from './exclusive.js';
 import { BLOCK_BYTES } from './ext.js';
+import { isOffline } from './extent_scan.js';
 import type { InodeRec } from './inode_item.js';
 import type { ByteRange, OpSource } from './vfs.js';
 
@@ -68,9 +69,19 @@ export class PartlyOnline {
     const lenBytes = (run.last + 1 - run.first) * BLOCK_BYTES;
     const dropped = this.kernel.flushPages?.(ino, posOfBlock(run.first), lenBytes);
 
-    // The pages of later blocks stay if those are still offline.
-    run.first = block + 1;
+    // The rest of the run stays, because the pages of offline blocks are not dropped.
+    this.noteFilled(ino, { first: block, last: block });
     if (dropped !== undefined) throw new Wait(dropped);
+  }
+
+  noteFilled(ino: number, filled: BlockRange): void {
+    const runs = this.failedRuns.get(ino)?.flatMap(({ first, last }) => [
+      { first, last: Math.min(last, filled.first - 1) },
+      { first: Math.max(first, filled.last + 1), last },
+    ]).filter(({ first, last }) => first <= last) ?? [];
+
+    if (runs.length === 0) this.failedRuns.delete(ino);
+    else this.failedRuns.set(ino, runs.slice(-FAILED_RUNS_MAX));
   }
 
   /** See `VfsOps.onlineParts`. */
@@ -109,7 +120,8 @@ export class PartlyOnline {
   Promise<ByteRange[]> {
     const first = start / BLOCK_BYTES;
     const last = Math.min(end / BLOCK_BYTES, eofBlock) - 1;
-    const online = await onlineRanges(this.d.extents, op, ino, { first, last }, MODE_READ);
+    const online =
+      await rangesWithout(this.d.extents, op, ino, { first, last }, MODE_READ, isOffline);
     const parts = online.map((blocks) =>
       ({ start: blocks.first * BLOCK_BYTES, end: (blocks.last + 1) * BLOCK_BYTES }));
 

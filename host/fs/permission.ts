@@ -7,6 +7,7 @@
  * override all of it. Source: ioctl.md 1 ("perm") and 5.4, xattr.md 7.
  */
 import { CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH } from '../env/os/caps.js';
+import type { SleepReason } from '../env/os/sleep_reason.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ } from '../mount/op.js';
 import type { Acl } from '../core/acl.js';
@@ -64,6 +65,7 @@ export interface Callers {
   groups(caller: Caller): readonly number[];
   /** Judged by the process name, so the result must grant no access. */
   isSamba?(caller: Caller): boolean;
+  sleepReason?(caller: Caller): SleepReason;
 }
 
 export class Permissions {

@@ -186,14 +186,17 @@ export class SpaceWaits implements SpaceGate {
     return new Wait(Promise.race([judged, clock.sleep(RENEW_MS)]).then(wait.abandon));
   }
 
-  writebackBlocksMax(): number {
-    // Unlike write(2), writeback cannot look for promises once the device is full.
-    if (!this.isFresh && !this.isStopped) {
-      const refreshed = this.refresh().catch(() => undefined);
-      const isFirst = this.refreshedMs === -Infinity;
-      if (isFirst) throw new Wait(refreshed, { unlock: true, uninterruptible: true });
-    }
+  get writebackBlocksMax(): number {
     return this.reserveBlocks === 0 ? Infinity : this.reserveBlocks * WRITEBACK_SHARE;
+  }
+
+  /** Unlike write(2), writeback cannot look for promises once the device is full. */
+  requireReserveKnown(): void {
+    if (this.isFresh || this.isStopped) return;
+
+    const refreshed = this.refresh().catch(() => undefined);
+    const isFirst = this.refreshedMs === -Infinity;
+    if (isFirst) throw new Wait(refreshed, { unlock: true, uninterruptible: true });
   }
 
   announce(ino: number, hasData: boolean, maxBlocks: number, missingBlocks: () => number): void {

@@ -3,7 +3,8 @@
  * The test plays the agent: it publishes the promise, reads the demand and frees blocks.
  */
 import t from 'tap';
-import type { Filler } from '../../host/fs/vfs.js';
+import type { SleepReason } from '../../host/env/os/sleep_reason.js';
+import type { ReadIn } from '../../host/fs/vfs.js';
 import { SET_SIZE } from '../../host/fs/vfs.js';
 import type { SpaceDemand } from '../../host/observe/archive/space_protocol.js';
 import { PROMISE, demandOf } from '../../host/observe/archive/space_protocol.js';
@@ -209,10 +210,12 @@ void t.test('the promise of space expires when the agent dies, not on clock skew
     'the agent ended long ago');
 });
 
-const fill = (f: File, filler: Filler, offset = 0): Promise<Buffer> =>
-  f.read(offset, 16 * BLOCK, { direct: false, forWrite: true, filler });
+/** A READ of a read-write handle that fills pages. */
+const fill = (f: File, pages = 1, more: Partial<ReadIn> = {}): Promise<Buffer> =>
+  f.read(0, pages * BLOCK, { direct: false, forWrite: true, mappable: 'direct', ...more });
 
-async function sparse(r: Rig): Promise<File> {
+async function sparse(r: Rig, reason: SleepReason = 'fault'): Promise<File> {
+  r.m.callers.sleepReason = () => reason;
   const f = await r.file();
   await f.setattr({ valid: SET_SIZE, size: 8 * MIB });
   return f;
@@ -221,19 +224,24 @@ async function sparse(r: Rig): Promise<File> {
 void t.test('a page fault on a hole waits at the reserve, but a reader does not', async (tt) => {
   const r = new Rig(RESERVE_BYTES, 'remote');
   const f = await sparse(r);
-  const fault = r.start(fill(f, 'fault'));
+  const fault = r.start(fill(f));
   tt.strictSame([await fault(), r.demand?.inos], ['waiting', [BigInt(f.ino)]]);
-  tt.equal(await r.start(fill(f, 'reader', MIB))(), 'ok');
-  r.release(MIB);
+  tt.equal(await r.start(fill(f, 16))(), 'EAGAIN', 'nor does readahead');
+  tt.equal(await r.start(fill(f, 16, { mappable: undefined }))(), 'ok');
+  r.release(2 * MIB);
   tt.equal(await fault(), 'ok');
 });
 
-void t.test('when the agents give up, only what is surely a page fault fails', async (tt) => {
-  const r = new Rig(RESERVE_BYTES, 'local');
-  r.exhaustedSeq = 1n << 40n;
-  const f = await sparse(r);
-  tt.equal(await r.start(fill(f, 'fault'))(), 'ENOSPC');
-  tt.equal(await r.start(fill(f, 'unknown'))(), 'ok');
+void t.test('when the agents give up, only a page fault fails', async (tt) => {
+  for (const [reason, mappable, expected] of [
+    ['fault', 'direct', 'ENOSPC'], ['fault', 'buffered', 'ENOSPC'], ['call', 'direct', 'ENOSPC'],
+    ['call', 'buffered', 'ok'], ['copy', 'direct', 'ok'], ['unknown', 'direct', 'ok'],
+  ] as const) {
+    const r = new Rig(RESERVE_BYTES, 'local');
+    r.exhaustedSeq = 1n << 40n;
+    const f = await sparse(r, reason);
+    tt.equal(await r.start(fill(f, 1, { mappable }))(), expected, `${reason}, ${mappable}`);
+  }
 });
 
 void t.test('writeback that outlasts the reserve waits for a release', async (tt) => {
@@ -241,7 +249,7 @@ void t.test('writeback that outlasts the reserve waits for a release', async (tt
   for (const isReleased of [true, false]) {
     const r = new Rig(4 * MIB, 'remote');
     const f = await sparse(r);
-    await r.start(fill(f, 'fault'))();
+    await r.start(fill(f))();
     await f.write(3 * BLOCK, Buffer.alloc(BLOCK, 2));
     // Staging takes all blocks but one.
     r.release(BLOCK - r.freeBytes);

@@ -10,7 +10,6 @@ import { promisify } from 'node:util';
 import t from 'tap';
 import { openMountedVolume } from '../../../host/archiver/volume/mounted_volume.js';
 import { AGENTS_FILE, PROMISE } from '../../../host/observe/archive/space_protocol.js';
-import type { ClusterNode } from '../../lib/clustermounts.js';
 import { ClusterMounts } from '../../lib/clustermounts.js';
 import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
@@ -44,6 +43,17 @@ for at in range(0, len(pages), 1 << 20):
     assert pages[at:at + (1 << 20)] == bytes(1 << 20)
     pages[at] = 1
 pages.flush()`;
+
+/**
+ * Arguments: a new file, and a source. A read-write descriptor bypasses the page cache, so the
+ * kernel pins the pages of the mapping that it reads into.
+ */
+const READ_INTO = `import mmap, os, sys
+source = os.open(sys.argv[2], os.O_RDWR)
+with open(sys.argv[1], 'w+b') as out:
+    out.truncate(os.fstat(source).st_size)
+    pages = memoryview(mmap.mmap(out.fileno(), 0))
+assert os.readv(source, [pages]) == len(pages)`;
 
 async function write(sizeMib: number, ...paths: string[]): Promise<void> {
   await run('python3', ['-c', WRITER, String(sizeMib), ...paths]);
@@ -85,6 +95,12 @@ void t.test('writers on two mounts wait for the agent', options, async (t) => {
   });
   await until(() => hasPromise(a.mnt), "the agent's promise");
 
+  fs.mkdirSync(b.p('source'));
+  await write(DEVICE_MIB / 4, b.p('source/pinned'));
+  await run('python3', ['-c', READ_INTO, b.p('pinned'), b.p('source/pinned')]);
+  t.strictSame(await wrongPages(DEVICE_MIB / 4, b.p('pinned')), [], 'direct I/O into a mapping');
+  await fs.promises.rm(b.p('source'), { recursive: true });
+
   // Each is several times the reserve, and together they are three times the device.
   const names = [a, b].map(({ nr }) => Array.from({ length: 6 }, (_, i) => `${nr}.${i}`));
   await Promise.all([a, b].map((node) =>
@@ -94,8 +110,8 @@ void t.test('writers on two mounts wait for the agent', options, async (t) => {
   t.ok(fs.statSync(b.p('sparse')).blocks * 512 <= DEVICE_MIB * MIB / 4,
     'holes that were only read take no space');
 
-  await t.rejects(write(2 * DEVICE_MIB, b.p('too large')), { signal: 'SIGBUS' },
-    'a file that cannot fit ends its writer');
+  const ended = await write(2 * DEVICE_MIB, b.p('too large')).catch((e: unknown) => e);
+  t.match(ended, { signal: 'SIGBUS' }, 'a file that cannot fit ends its writer');
   await fs.promises.rm(b.p('too large'));
   t.strictSame([a, b].map((node) => node.show('dropped_pages')), ['', '']);
 

@@ -83,7 +83,8 @@ void t.test('a partly online file', { skip, timeout: TIMEOUT_MS }, async (t) => 
   await rig.withAgent(async () => {
     release();
     const catReads = await readsOf(DATA, 'cat', file);
-    t.ok(catReads <= READS_MAX, `cat of 48 MiB takes ${catReads} READs`);
+    t.ok(catReads >= DATA.length / MIB && catReads <= READS_MAX,
+      `cat of 48 MiB takes ${catReads} READs`);
 
     // A mapping's readahead begins with half a window.
     release();
