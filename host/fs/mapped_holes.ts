@@ -18,10 +18,12 @@
  */
 import { posOfBlock } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
+import { PAGE_BYTES } from '../env/arch.js';
 import type { Clock } from '../env/clock.js';
 import { IO_MAX_BYTES } from '../env/fuse/slots.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
+import { errnoError } from '../observe/errors.js';
 import { withTimeout } from '../util/async.js';
 import type { SpaceGate } from './block_map.js';
 import { repeat } from './context.js';
@@ -33,8 +35,8 @@ import type { InodeRec } from './inode_item.js';
 import type { Callers } from './permission.js';
 import type { Call, OpSource, ReadIn } from './vfs.js';
 
-/** A fault asks for the room of the readahead that follows it. */
-const FAULT_BLOCKS = IO_MAX_BYTES / BLOCK_BYTES;
+/** A fault asks for the room of the readahead that follows it, and of another mount's. */
+const FAULT_BLOCKS = 2 * IO_MAX_BYTES / BLOCK_BYTES;
 /** Beyond this many, a file's ranges are replaced with one that contains them. */
 const RANGES_MAX = 4096;
 /** Another file's truncate can hold back writeback while it waits for offline data. */
@@ -67,12 +69,16 @@ export class MappedHoles {
 
   /**
    * Call before a READ fills pages of a file that is open read-write.
-   * @returns the holes that a mapping could dirty; 0 if there is no reserve @throws Wait
+   * @returns the holes that a mapping could dirty; 0 if there is no reserve
+   * @throws Wait; EAGAIN for readahead that alone exceeds the share, as on a very small device
    */
   count(op: Op, lock: LockPtr, { ino, retained }: InodeRec, { first, last }: BlockRange): number {
     const blocks = retained ? 0 : this.d.map.unmappedBlocks(lock, ino, first, last);
     if (blocks > 0 && op.duringDrain !== true) this.d.gate.requireReserveKnown();
-    return this.d.gate.writebackBlocksMax === Infinity ? 0 : blocks;
+
+    const blocksMax = this.d.gate.writebackBlocksMax;
+    if (blocks > Math.max(blocksMax, PAGE_BYTES / BLOCK_BYTES)) throw errnoError('EAGAIN');
+    return blocksMax === Infinity ? 0 : blocks;
   }
 
   /** Whether a READ may fill holes without a wait. */
@@ -142,6 +148,8 @@ export class MappedHoles {
     const failed = (e: unknown): void => { this.d.failed('flushing mapped pages', e); };
     const written = kernel.writeBackAll?.().catch(failed) ?? Promise.resolve();
     await withTimeout(clock, WRITEBACK_TIMEOUT_MS, written);
+    // That commit has refilled the pool, so the gate cannot tell from it what other mounts use.
+    await gate.measure().catch(failed);
 
     const largestFirst = [...this.holes].sort(([, a], [, b]) => b.blocks - a.blocks);
     for (const [ino] of largestFirst) {

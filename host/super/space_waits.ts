@@ -42,8 +42,8 @@ const DEMAND_VALID_MS = 30_000;
 const LINGER_MS = 2000;
 /** A writer that blocks the agent, and cannot finish, fails after this time. */
 const BLOCKING_MS = 30_000;
-/** Writeback may hold up the release that it waits for, so it gives up after this time. */
-const WRITEBACK_WAIT_MS = 30_000;
+/** Writeback may hold up the agent that it waits for, whose promise must not expire meanwhile. */
+const WRITEBACK_WAIT_MS = 10_000;
 /** Of the reserve. The rest is for other mounts, for staging, and for writers' overruns. */
 const WRITEBACK_SHARE = 1 / 8;
 /** Below 1, so that commits reach the reserve in a few steps. */
@@ -199,6 +199,11 @@ export class SpaceWaits implements SpaceGate {
     if (isFirst) throw new Wait(refreshed, { unlock: true, uninterruptible: true });
   }
 
+  async measure(): Promise<void> {
+    const { spentBlocks } = this.d.pool;
+    this.measured = { freeBlocks: await this.d.freeBlocks(), spentBlocks };
+  }
+
   announce(ino: number, hasData: boolean, maxBlocks: number, missingBlocks: () => number): void {
     if (maxBlocks <= UNANNOUNCED_BLOCKS || !this.hasAgent() || this.isStopped) return;
     if (!this.isFresh) {
@@ -232,11 +237,6 @@ export class SpaceWaits implements SpaceGate {
   private get freeBlocks(): number {
     const { freeBlocks, spentBlocks } = this.measured;
     return Math.max(0, freeBlocks - (this.d.pool.spentBlocks - spentBlocks));
-  }
-
-  private async measure(): Promise<void> {
-    const { spentBlocks } = this.d.pool;
-    this.measured = { freeBlocks: await this.d.freeBlocks(), spentBlocks };
   }
 
   /** The agents free at least twice the reserve, so a writer never waits for more than that. */

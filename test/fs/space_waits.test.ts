@@ -255,9 +255,9 @@ void t.test('writeback that outlasts the reserve waits for a release', async (tt
     r.release(BLOCK - r.freeBytes);
 
     const writeback = r.start(f.write(0, data, { cached: true }));
-    tt.strictSame([await writeback(20_000), r.demand?.inos], ['waiting', [BigInt(f.ino)]]);
+    tt.strictSame([await writeback(7000), r.demand?.inos], ['waiting', [BigInt(f.ino)]]);
     if (isReleased) r.release(2 * BLOCK);
-    tt.equal(await writeback(12_000), 'ok', 'it holds up a drain for 30 s at most');
+    tt.equal(await writeback(5000), 'ok', 'it holds up a drain for 10 s at most');
 
     const stored = isReleased ? data : Buffer.from(data).fill(0, BLOCK, 3 * BLOCK);
     tt.ok((await f.read(0, data.length)).equals(stored), 'each page with a block is stored');

@@ -19,8 +19,9 @@ function findingOf(mountPoint: string, { ino, pages, errno, atSec, path }: Damag
     `through mmap, last at ${timeText({ sec: atSec, nsec: 0 })}: ${REASONS[errno] ?? errno}`;
 
   // Retention has kept the file as it should be.
-  return errno === 'EPERM' ? warning(`inode ${ino}`, mountPoint, text, 'correct that program')
-    : problem(`inode ${ino}`, mountPoint, text, 'delete the file, or write it again from the start');
+  if (errno === 'EPERM') return warning(`inode ${ino}`, mountPoint, text, 'correct that program');
+  return problem(`inode ${ino}`, mountPoint, text,
+    'delete the file, or write it again from the start');
 }
 
 export const DROPPED_PAGES_CHECK: Check = {
