@@ -35,6 +35,7 @@ import type { SourceList } from './long_list.js';
 import type { Recovery } from './recovery.js';
 import type { Path } from './selection.js';
 import { SpillMap } from '../spill/spill_map.js';
+import type { Substitutes } from './substitutes.js';
 import type { TreeDirectory, TreeFileSystem, TreeStat } from './tree.js';
 import { inParent, splitPath as split } from './tree.js';
 
@@ -100,6 +101,8 @@ interface SelectOptions {
   overwrite: boolean;
   /** Gets the paths to restore. */
   sources: SourceList;
+  /** Gets those of them whose inode the catalogue lacks. */
+  substitutes: Substitutes;
 }
 
 function encodeLoss({ kind, ino, paths, newPath, inodeRanges, removed }: ListedLoss): string {
@@ -107,7 +110,9 @@ function encodeLoss({ kind, ino, paths, newPath, inodeRanges, removed }: ListedL
     removed?.crtime.toString()]);
 }
 
-function decodeLoss(text: string): ListedLoss & { crtime: string | null } {
+type DecodedLoss = ListedLoss & { crtime: string | null };
+
+function decodeLoss(text: string): DecodedLoss {
   const [kind, ino, paths, newPath, inodeRanges, crtime] = JSON.parse(text) as
     [string, number, string, string | null, ListedLoss['inodeRanges'], string | null];
   return { kind, ino, paths: decodeNames(paths), inodeRanges, crtime,
@@ -202,7 +207,7 @@ class Selector {
   }
 
   /** @param losses all of one inode */
-  async add(ino: number, losses: readonly ListedLoss[], inode: InodeLine | undefined):
+  async add(ino: number, losses: readonly DecodedLoss[], inode: InodeLine | undefined):
   Promise<void> {
     const { result, inodes } = this;
     const kinds = new Set(losses.map((loss) => loss.kind));
@@ -214,6 +219,11 @@ class Selector {
       result.left.push(ino);
     } else if (kinds.has('removed') || kinds.has('possibly-deleted')
       || (kinds.has('unverified') && newPath !== null)) {
+      const crtime = losses.find((loss) => loss.crtime !== null)?.crtime ?? null;
+      if (archived.length === 0) {
+        for (const path of reported) await this.o.substitutes.add(path, crtime);
+      }
+
       // The names of a possibly deleted file come from older metadata.
       await this.addGone(ino, inode, kinds.has('possibly-deleted') ? [] : reported, archived);
     } else {

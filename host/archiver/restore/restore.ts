@@ -37,6 +37,7 @@ import type { Report } from './report.js';
 import { Problem, cannot, placeOf, reportOf } from './report.js';
 import type { Path, Source } from './selection.js';
 import { Selection } from './selection.js';
+import { Substitutes } from './substitutes.js';
 import { syncTree } from './sync_tree.js';
 import type { TreeDirectory, TreeFileSystem } from './tree.js';
 import { hasUnfinishedMode, looksUnfinished } from './tree.js';
@@ -281,11 +282,14 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   if (recovery.access === undefined && recovery.atMs === undefined) {
     await recovery.checkTips(snapshot.chain);
   }
-  await using selection = new Selection(recovery, snapshot, o.overwrite);
+  await using substitutes = new Substitutes(recovery.spill);
+  await using selection = new Selection(recovery, snapshot, o.overwrite,
+    losses && ((path, state) => substitutes.noteSelected(path, state)));
   await using lost = new SourceList(recovery.spill);
   const { fileSystem: fs = realFileSystem } = o;
   const listed = losses === undefined || o.mount === null ? undefined : await selectListed(
-    recovery, snapshot, losses, { ...o.mount, fs, overwrite: o.overwrite, sources: lost });
+    recovery, snapshot, losses,
+    { ...o.mount, fs, overwrite: o.overwrite, sources: lost, substitutes });
   const sources = listed === undefined ? o.sources : lost;
   await using merged =
     sources.length > (o.batchPaths ?? BATCH_PATHS) ? new MergedSteps(recovery) : null;
@@ -308,6 +312,7 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
     steps: () => selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename)),
     data: await dataFor(recovery, o, fs, top), isRepair: listed !== undefined && isInPlace,
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
+    ...listed && { substitutes },
     ...volume && { piecesOf: (segment) => storedPieces({ volume, tuning }, segment) },
     // Without a time, the user asks for the last archived version.
     revertsUncopied: o.overwrite && recovery.atMs === undefined,

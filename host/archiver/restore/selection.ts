@@ -154,7 +154,8 @@ export class Selection implements AsyncDisposable {
   private earlierFile = '';
 
   constructor(private readonly recovery: Recovery, private readonly newest: Snapshot,
-    private readonly overwrites = false) {
+    private readonly overwrites = false,
+    private readonly onSelected?: (path: Path, state: LastState) => Promise<void>) {
     this.chain = newest.chain;
     this.links = new NamedLinks(recovery.spill);
     this.views.set(newest.chain.head, newest);
@@ -213,6 +214,7 @@ export class Selection implements AsyncDisposable {
           + 'check the path, or choose another time with --at'));
         continue;
       }
+      await this.onSelected?.(path, state);
       try {
         const { part, entries } = state;
         const hasEntries = isDirectory({ entry: entries.at(-1) ?? null });

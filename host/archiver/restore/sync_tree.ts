@@ -30,6 +30,7 @@ import { Problem, namesOf } from './report.js';
 import { SpillMap } from '../spill/spill_map.js';
 import type { Item, Step, Steps } from './steps.js';
 import { Levels } from './steps.js';
+import type { Substitutes } from './substitutes.js';
 import { SyncProgress } from './sync_progress.js';
 import { TapeFiles } from './tape_files.js';
 import type { TreeDirectory, TreeFile } from './tree.js';
@@ -73,6 +74,8 @@ export interface SyncOptions extends TreeRules {
   onPlanned?(): Promise<void>;
   /** Gets each name of a file that is refused, or is created in another version than its line's. */
   onInexact?(item: Item): Promise<void>;
+  /** With `isRepair`. */
+  substitutes?: Substitutes;
 }
 
 interface Batch {
@@ -117,7 +120,7 @@ class TreeSync {
 
   async run(): Promise<void> {
     await using tape = this.tape;
-    const { writer, o: { report, top, topInode } } = this;
+    const { writer, o: { report, substitutes, top, topInode } } = this;
     const levels = new Levels(writer.top, writer);
     if (topInode !== undefined) await writer.setTopProject(topInode);
 
@@ -129,9 +132,11 @@ class TreeSync {
       if (levels.current === null) continue;
 
       if (leaf !== null) {
-        const mayBeExposed = isRecovery && leaf.barriers.length > 0;
-        await writer.leaf(levels.current,
-          mayBeExposed ? await withFormerAccess(leaf, levels.current, lines) : leaf);
+        const barriers = substitutes === undefined ? leaf.barriers
+          : [...leaf.barriers, ...await substitutes.barriersOf(step.item.path ?? '')];
+        const mayBeExposed = isRecovery && barriers.length > 0;
+        await writer.leaf(levels.current, mayBeExposed
+          ? await withFormerAccess({ ...leaf, barriers }, levels.current, lines) : leaf);
       } else if (step.kind === 'enter' && levels.current.isOurs) {
         lines.set(levels.current, step.item.inode);
         reportIncomplete(report, step.item.place, step.item.inode);

@@ -1,0 +1,60 @@
+/**
+ * If the catalogue lacks an inode that a repair has removed, `restore` takes the last file with its
+ * path. This keeps what `former_access.ts` needs to know about that other file.
+ *
+ * Invariant: a path is added before it is selected, and is selected before it is restored.
+ */
+import type { LastState } from '../catalogue/history.js';
+import type { InodeLine } from '../catalogue/line.js';
+import { ACCESS_ACL, permissionsOf, xattrMap } from '../catalogue/records.js';
+import { SpillMap } from '../spill/spill_map.js';
+import type { Spill } from '../spill/spill_table.js';
+import type { Path } from './selection.js';
+
+const ALL_MAY_ENTER = 0o111;
+
+const keyOf = (path: Path): string => path.map((name) => name.toString('latin1')).join('/');
+
+const isBarrier = (directory: InodeLine): boolean =>
+  (directory.mode & ALL_MAY_ENTER) !== ALL_MAY_ENTER || xattrMap(directory).has(ACCESS_ACL);
+
+export class Substitutes implements AsyncDisposable {
+  /** Of the removed inodes, by path; null if the report lacks it. */
+  private readonly crtimes: SpillMap<string | null>;
+  private readonly barriers: SpillMap<string[]>;
+
+  constructor(spill: Spill) {
+    this.crtimes = new SpillMap(spill);
+    this.barriers = new SpillMap(spill);
+  }
+
+  async add(path: Path, crtime: string | null): Promise<void> {
+    const key = keyOf(path);
+    if (await this.crtimes.get(key) === undefined) await this.crtimes.set(key, crtime);
+  }
+
+  /** @param state what was selected for any path */
+  async noteSelected(path: Path, { root, entries }: LastState): Promise<void> {
+    const key = keyOf(path);
+    const crtime = await this.crtimes.get(key);
+    if (crtime === undefined || crtime === entries.at(-1)?.inode.crtime.toString()) return;
+
+    const directories = [root ?? [], entries.slice(0, -1).map(({ inode }) => inode)].flat();
+    const barriers = directories.filter(isBarrier).map(permissionsOf);
+    if (await this.barriers.get(key) === undefined) await this.barriers.set(key, barriers);
+  }
+
+  /** See `PartLines.barriersOf`. The substitute can also be a directory above the path. */
+  async barriersOf(path: string): Promise<string[]> {
+    for (let end = path.length; end > 0; end = path.lastIndexOf('/', end - 1)) {
+      const barriers = await this.barriers.get(path.slice(0, end));
+      if (barriers !== undefined) return barriers;
+    }
+    return [];
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.crtimes[Symbol.asyncDispose]();
+    await this.barriers[Symbol.asyncDispose]();
+  }
+}
