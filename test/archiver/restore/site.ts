@@ -1,5 +1,5 @@
 /** `restore` and `adopt` as whole commands, on the mounts of a `Scene`. */
-import type { Adopted } from '../../../host/archiver/recovery/adopt.js';
+import type { AdoptOptions, Adopted } from '../../../host/archiver/recovery/adopt.js';
 import { adoptArchive } from '../../../host/archiver/recovery/adopt.js';
 import { discardTips } from '../../../host/archiver/recovery/open_tips.js';
 import { rebuild } from '../../../host/archiver/recovery/rebuild.js';
@@ -59,13 +59,14 @@ export function restoreIn(s: Scene, path: string,
 
 /** `named` has `KIND PATH` for everything that the command prints about a file. */
 export function adoptIn(s: Scene, mount: SimMount,
-  o: Options & { rollForward?: boolean; isJustLoaded?: boolean } = {}):
+  o: Options & Pick<AdoptOptions, 'rollForward' | 'isJustLoaded' | 'repairLosses'> = {}):
 Promise<Adopted & { named: string[] }> {
   const named: string[] = [];
   return command(s, { ...o, volume: mount.volume() }, async (recovery, ctx, volume) => ({
     ...await adoptArchive(ctx, recovery, {
       root: simRoot(volume), rollForward: o.rollForward ?? false,
       allowGaps: o.allowGaps ?? false, isJustLoaded: o.isJustLoaded ?? false,
+      repairLosses: o.repairLosses,
       onLoss: (ino) => { named.push(`lost ${mount.cluster.pathsOf(ino).join()}`); },
       onNewer: ({ kind, path }) => named.push(`${kind} ${path.toString()}`),
       onSuspect: ({ outcome, path }) => named.push(`${outcome} ${path.toString()}`),
