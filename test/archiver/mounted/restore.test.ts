@@ -117,7 +117,7 @@ t.test('an older dump is loaded offline and adopts the archive', { skip }, async
   rig.mustArchive('run', '--once');
   t.strictSame(rig.mustArchive('adopt'), { adopted: false, parts: 0, containers: 0, records: 0,
     missing_copies: 0, problem_count: 0, problems: [], newer: [], suspect_count: 0, suspects: [],
-    diverged: [], losses: [],
+    diverged: [], losses: [], removed_count: 0, returned_count: 0,
     newer_counts: { created: 0, changed: 0, renamed: 0, deleted: 0 }, quarantined: 0, open_tips: [],
     owner: { owned: true, reason: '', interim: false } });
   sh('echo -n pending >copied-after-the-dump', rig.mnt);
