@@ -1,7 +1,7 @@
 /**
  * Selects what the archive can supply for the losses in the report of a repair.
  *
- *   removed, unverified (moved)      the file, under all its names
+ *   removed, unverified (moved)      the file, under all its last names (later_names.ts)
  *   possibly-deleted                 the same, if the newest catalogue still has the file
  *   unknown                          the catalogue's entries that the directory lacks
  *   outdated, unverified (in place)  with `overwrite`: the file, or a directory's attributes
@@ -19,6 +19,7 @@
  *     That is decided here, because restoring an entry changes the ctime of its directory
  */
 import { decodePath } from '../../env/os/path_bytes.js';
+import type { Submounts } from '../../env/os/submounts.js';
 import { joinSorted } from '../../util/join.js';
 import { InoBitmap } from '../catalogue/ino_set.js';
 import type { InodeLine, Link } from '../catalogue/line.js';
@@ -31,6 +32,7 @@ import { STATE_DIR } from '../volume/state_paths.js';
 import type { Volume } from '../volume/volume.js';
 import { unless } from './directory.js';
 import { decodeNames, encodeNames } from './item_text.js';
+import { LaterNames } from './later_names.js';
 import type { SourceList } from './long_list.js';
 import type { Recovery } from './recovery.js';
 import type { Path } from './selection.js';
@@ -70,7 +72,9 @@ export interface Existing {
 
 export interface Listed {
   existing: AsyncIterable<Existing>;
-  /** Restored files that have had a new name since the catalogue was written. */
+  /** To restore before the selected paths, so that no earlier file takes one of these names. */
+  renamed: LaterNames;
+  /** Renamed files whose new directory is missing. The restore may bring that back. */
   moves: AsyncIterable<{ from: Path; to: Path }>;
   /** Files that are gone, and that neither the report nor the catalogue can name. */
   nameless: number[];
@@ -97,6 +101,7 @@ interface SelectOptions {
   /** The repaired one, and its mount point. */
   volume: Volume;
   path: string;
+  submounts?: Submounts;
   fs: TreeFileSystem;
   overwrite: boolean;
   /** Gets the paths to restore. */
@@ -203,7 +208,7 @@ class Selector {
     private readonly o: SelectOptions) {
     [this.existing, this.moves] = [recovery.newTable(), recovery.newTable()];
     this.result = { existing: readExisting(this.existing), moves: readMoves(this.moves),
-      nameless: [], left: [] };
+      renamed: new LaterNames(recovery.newTable()), nameless: [], left: [] };
   }
 
   /** @param losses all of one inode */
@@ -225,7 +230,9 @@ class Selector {
       }
 
       // The names of a possibly deleted file come from older metadata.
-      await this.addGone(ino, inode, kinds.has('possibly-deleted') ? [] : reported, archived);
+      const names = kinds.has('possibly-deleted') ? [] : reported;
+      const hasAllNames = crtime !== null && names.length === losses[0]?.paths.length;
+      await this.addGone(ino, inode, names, archived, hasAllNames && names.length > 0);
     } else {
       const ranges = losses.flatMap((loss) => loss.inodeRanges);
       const at = newPath === null ? reported[0] : split(newPath);
@@ -260,28 +267,78 @@ class Selector {
     return inode !== null;
   }
 
-  /** A file that was renamed since the last catalogue part may now be in a private directory. */
-  private async addGone(ino: number, inode: InodeLine | undefined, reported: Path[],
-    archived: Path[]): Promise<void> {
-    const paths = [...archived.length === 0 ? reported : archived];
-    const renamed = inode === undefined || typeOf(inode) === 'directory' ? []
-      : reported.filter((path) => !includes(paths, path));
-    const former = archived.filter((path) => !includes(reported, path));
-    for (const [i, to] of renamed.entries()) {
-      const from = former[i];
-      if (from === undefined || await this.inoAt(from) !== null) continue;
-      if (await this.inoAt(to) === null) {
-        await this.moves.add(`${encodeNames(from)} ${encodeNames(to)}`);
-        continue;
-      }
-      // The name may be from an earlier run, or belong to another file.
-      paths.splice(paths.indexOf(from), 1);
-      if (this.result.left.at(-1) !== ino) this.result.left.push(ino);
+  private leave(ino: number): void {
+    if (this.result.left.at(-1) !== ino) this.result.left.push(ino);
+  }
+
+  /** The inode numbers of the directories above a path, as far as they exist. */
+  private async directoriesAbove(path: Path, directory = this.root): Promise<number[]> {
+    const [name, ...rest] = path;
+    if (name === undefined || rest.length === 0) return [];
+
+    await using next = await unless(directory.openDirectory(name), 'ENOENT', 'ENOTDIR', 'ELOOP');
+    if (next === null) return [];
+    return [Number((await next.file.inode()).ino), ...await this.directoriesAbove(rest, next)];
+  }
+
+  /** Whether an interrupted run has left a name that the file's other names must be linked to. */
+  private async isLinkSource(path: Path, { crtime }: InodeLine, nlink: number): Promise<boolean> {
+    if (nlink === 1 || this.o.overwrite) return false;
+
+    await using file = await unless(this.o.volume.openPath(joinPath(path).subarray(1)),
+      'ENAMETOOLONG');
+    return (await file?.stat())?.crtimeNs === crtime;
+  }
+
+  /** @returns false if the directory of `to` is missing */
+  private async addRenamed(inode: InodeLine, from: Path, to: Path, nlink: number):
+  Promise<boolean> {
+    // The name may be from an earlier run, or belong to another file.
+    const isUsable = to.every(isSafeName) && this.o.submounts?.covers(to) !== true &&
+      (await this.inoAt(to) === null || await this.isLinkSource(to, inode, nlink));
+    if (!isUsable) {
+      this.leave(inode.ino);
+      return true;
     }
+
+    const inos = await this.directoriesAbove(to);
+    if (inos.length < to.length - 1) return false;
+
+    const dir = (await this.snapshot.lookup(from.slice(0, -1)))?.inode.ino ?? ROOT_INO;
+    await this.result.renamed.add(to, inos, { inode, dir, nlink, role: 'named',
+      path: joinPath(from).toString('latin1', 1), position: this.snapshot.chain.head.position });
+    return true;
+  }
+
+  /**
+   * A file that was renamed since the last catalogue part may now be in a private directory.
+   * @param hasAllNames the report proves that the file had no other name
+   */
+  private async addGone(ino: number, inode: InodeLine | undefined, reported: Path[],
+    archived: Path[], hasAllNames: boolean): Promise<void> {
+    let paths = archived.length === 0 ? reported : archived;
+    if (inode !== undefined && typeOf(inode) !== 'directory' && archived[0] !== undefined) {
+      const renamed = reported.filter((path) => !includes(archived, path));
+      const former = archived.filter((path) => !includes(reported, path));
+      const obsolete = new Set(hasAllNames ? former : former.slice(0, renamed.length));
+      paths = archived.filter((path) => !obsolete.has(path));
+
+      const nlink = renamed.length + paths.length;
+      for (const [i, to] of renamed.entries()) {
+        const from = former[i];
+        const isAdded = await this.addRenamed(inode, from ?? archived[0], to, nlink);
+        if (isAdded || from === undefined) continue;
+
+        paths.push(from);
+        if (await this.inoAt(from) !== null) continue;
+        await this.moves.add(`${encodeNames(from)} ${encodeNames(to)}`);
+      }
+    }
+
     if (reported.length + archived.length === 0) this.result.nameless.push(ino);
     for (const path of paths) {
       if (!this.o.overwrite || await this.inoAt(path) === null) await this.addPath(path);
-      else if (this.result.left.at(-1) !== ino) this.result.left.push(ino);
+      else this.leave(ino);
     }
   }
 

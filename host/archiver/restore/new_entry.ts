@@ -5,6 +5,7 @@
  *   - a regular file gets its name only after its contents and POSIX attributes are complete
  *   - an existing entry is replaced atomically, and never a directory
  */
+import { timestampOf } from '../../api/file.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { typeOf } from '../volume/file_type.js';
@@ -78,6 +79,11 @@ Promise<TreeFile> {
         if (dest.isScoutfs) await setProject(file, inode, level.project, attempt);
         isReleased = await (level.fill ?? dest.o.fill)(file, leaf, place, isRetry);
         await setAttributes(file);
+
+        // After a kill, only this shows which removed inode the file stands for.
+        if (dest.isScoutfs && dest.o.isRepair === true) {
+          await attempt('crtime', file.setAttributes({ crtime: timestampOf(inode.crtime) }));
+        }
       });
     const file = await makeFile(false).catch((e: unknown) => {
       if (!(e instanceof FillAgain)) throw e;

@@ -309,7 +309,10 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const tuning = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
   await syncTree(recovery, {
     top, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
-    steps: () => selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename)),
+    async *steps() {
+      yield* listed?.renamed.steps() ?? [];
+      yield* selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename));
+    },
     data: await dataFor(recovery, o, fs, top), isRepair: listed !== undefined && isInPlace,
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
     ...listed && { substitutes },
