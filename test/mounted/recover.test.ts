@@ -29,6 +29,7 @@ t.test('the data device is lost, with a file that had no copy', { skip }, async 
     create; manifest >/scratch/manifest
     echo uncopied >$DIR/uncopied; echo more >>$DIR/private/key
     chmod 600 $DIR/private/key; chown 5 $DIR/private/key; ln $DIR/private/key $DIR/keylink
+    setfacl -m u:6:rw $DIR/private/key; getfacl -np $DIR/private/key >/scratch/acl
     rm $DIR/project/deleted; echo other >$DIR/project/deleted; chown 7 $DIR/project/deleted
     unshare --mount sleep 900 & container=$!
     until [ $(cat /proc/$container/comm) = sleep ]; do sleep 0.1; done
@@ -39,7 +40,8 @@ t.test('the data device is lost, with a file that had no copy', { skip }, async 
 
     recover 4 $KIT $DIR; says 'What will be lost'
     reports '^loss: /uncopied'
-    [ "$(stat -c '%a %u %h' $DIR/private/key)" = '600 5 2' ]
+    [ "$(stat -c '%a %u %h' $DIR/private/key)" = '660 5 2' ]
+    getfacl -np $DIR/private/key | diff /scratch/acl -; setfacl -b $DIR/private/key
     # The manifest has the owner of the earlier project/deleted.
     rm $DIR/keylink; chmod 644 $DIR/private/key; chown 0 $DIR/private/key
     same_files

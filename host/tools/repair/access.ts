@@ -21,7 +21,7 @@ import type { Stored } from './version.js';
 import { valueOfParts } from './xattrs.js';
 import type { Xattrs } from './xattrs.js';
 
-const ACCESS_ACL = 'system.posix_acl_access';
+export const ACCESS_ACL = 'system.posix_acl_access';
 const DEFAULT_ACL = 'system.posix_acl_default';
 const CAPABILITIES = 'security.capability';
 /** The permissions of the group and of others. */

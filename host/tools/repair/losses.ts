@@ -45,14 +45,16 @@ export interface RemovedInode extends Permissions {
   ctime?: string;
   size?: string;
   project?: string;
+  /** The access ACL in base64; empty without one. With one, the mode's group bits are its mask. */
+  acl?: string;
 }
 
 const nsText = ({ sec, nsec }: Timespec): string => String(sec * 1_000_000_000n + BigInt(nsec));
 
-export function removedInode({ uid, gid, mode, crtime, mtime, ctime, size, proj }: Inode):
-RemovedInode {
+export function removedInode({ uid, gid, mode, crtime, mtime, ctime, size, proj }: Inode,
+  acl: Buffer): RemovedInode {
   return { uid, gid, mode: mode & 0o7777, crtime: nsText(crtime), mtime: nsText(mtime),
-    ctime: nsText(ctime), size: String(size), project: String(proj) };
+    ctime: nsText(ctime), size: String(size), project: String(proj), acl: acl.toString('base64') };
 }
 
 /** A part of the archive manager's state: a file's record, a container's ledger, or another. */

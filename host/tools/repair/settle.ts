@@ -14,7 +14,7 @@ import { viewOf } from '../../util/bytes.js';
 import type { Parents } from '../check/dir.js';
 import { CHUNK_BYTES } from '../check/inode.js';
 import { num } from '../check/keys.js';
-import { OTHERS, restrictAccess } from './access.js';
+import { ACCESS_ACL, OTHERS, restrictAccess } from './access.js';
 import { STATE_DIR } from '../../observe/archive/state_dir.js';
 import { currentRecords, hasArchivedBytes, isLedger } from './archived.js';
 import { blocksOfSize, countBlocks, isArchived, judgeData } from './file_data.js';
@@ -27,7 +27,7 @@ import type { Node } from './node.js';
 import type { Plan } from './plan.js';
 import { dirOfId, linkIn, linkOf, makeId, secondOfId, typeRange } from './version.js';
 import type { Link, Stored } from './version.js';
-import { groupXattrs, settleXattrs } from './xattrs.js';
+import { groupXattrs, settleXattrs, valueOfParts } from './xattrs.js';
 import type { Xattrs } from './xattrs.js';
 
 const NEW_DIR_MODE = 0o040700;
@@ -133,7 +133,8 @@ export class Settler {
     const fields = this.contents(node, inode, dt);
     if (fields === null) {
       if (node.inode != null && !plan.damaged.has(ino)) {
-        plan.losses.permissions.set(ino, removedInode(inode));
+        const acl = groupXattrs(node.xattrs, plan.trees.sb.fmtVers).valid.get(ACCESS_ACL) ?? [];
+        plan.losses.permissions.set(ino, removedInode(inode, valueOfParts(acl)));
       }
       this.remove(node, true);
       return;
