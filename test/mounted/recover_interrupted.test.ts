@@ -27,6 +27,17 @@ t.test('the journal is lost after a repair', { skip }, async (t) => {
     works /dev/meta /dev/data`);
 });
 
+t.test('another host continues after the loss of the data device', { skip }, async (t) => {
+  passes(t, String.raw`${KILL_AT}
+    create; echo old >$DIR/edited; archive; echo more >>$DIR/edited; echo new >$DIR/uncopied
+    scoutfs umount $DIR; blank data
+    kill_at '^\[[0-9/]+\] Mount it' $KIT $DIR; rm -r $CONFIG; : >/etc/fstab
+
+    recover 4 -Q 0,127.0.0.1,12345 $KIT $OLD $DIR; reports '^loss: /uncopied'
+    [ $(cat $DIR/edited) = old ]
+    [ $(tail -c 4096 /dev/data | tr -d '\0' | wc -c) = 0 ]`);
+});
+
 t.test('the snapshot of a running host is reserved like any other volume', { skip }, async (t) => {
   passes(t, String.raw`${KILL_AT}
     create; sync $DIR; cp --sparse=always /scratch/{meta,data} .

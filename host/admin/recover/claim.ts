@@ -6,7 +6,7 @@
  *
  * Invariants
  *   - it lies in the first block, which neither a load, mkfs, a repair nor a mount writes
- *   - its id is random, so it means nothing once the journal with that id is gone
+ *   - its id is random, so it allows no overwriting once the journal with that id is gone
  */
 import { BLOCK_SM_SIZE } from '../../core/format.js';
 import { newBlock } from '../../disk/block.js';

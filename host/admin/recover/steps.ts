@@ -29,7 +29,8 @@ import type { Run } from './session.js';
 import { isSingleHost, slotText } from './slots.js';
 import type { Survey } from './survey.js';
 import { chooseFormat, formatLines } from './volume_format.js';
-import { checkUnchanged, createVolume, lossText, realLosses, setSlots } from './volume_steps.js';
+import { checkUnchanged, createVolume, lossText, realLosses, saveLosses, setSlots }
+  from './volume_steps.js';
 
 const EXAMPLE_LOSSES = 10;
 
@@ -45,7 +46,7 @@ function listed(title: string, count: number, examples: readonly string[]): stri
 }
 
 /** What the plan knows to be lost. The report has all files. */
-export function expectedLosses({ journal, archive, repair, dump }: Survey): string[] {
+export function expectedLosses({ journal, archive, repair, carried, dump }: Survey): string[] {
   const { route: { situation }, head, at, answers } = journal;
   const time = utcText(head.timeMs);
   const lines: string[] = [];
@@ -66,10 +67,13 @@ export function expectedLosses({ journal, archive, repair, dump }: Survey): stri
       examples.map(escapePath)));
   }
 
-  const losses = realLosses(repair ?? { losses: [] });
+  const losses = [repair, carried].flatMap((each) => (each === null ? [] : realLosses(each)));
   lines.push(...listed(`The repair reports ${counted(losses.length, 'loss', 'losses')}:`,
     losses.length, losses.slice(0, EXAMPLE_LOSSES).map(lossText)));
 
+  if (journal.isRestarted && carried === null) {
+    lines.push('If the unfinished recovery has run a repair, the files that it has not restored.');
+  }
   if (journal.doubtsData) {
     lines.push('The data device seems to have wrong data. Files without a copy keep that.');
   }
@@ -130,7 +134,6 @@ function beginJournal(run: Run, found: Survey): void {
   if (losses !== null) {
     replaceFile(repairReportOf(s, journal.startedMs, 'given'), losses, { withParents: true });
   }
-  saveJournal(s, journal);
 
   report.add('note', `Recovery of ${s.dir}, begun at ${utcText(journal.startedMs)}.`);
   report.add('note', `${SITUATIONS[journal.route.situation]}.`);
@@ -139,9 +142,13 @@ function beginJournal(run: Run, found: Survey): void {
   }
   if (given !== undefined) report.add('loss', `an earlier repair lists its losses in ${given}`);
   if (journal.isRestarted) {
-    report.add('loss', 'an unfinished recovery of this volume has its own report, on its host');
+    report.add('loss', 'an unfinished recovery of this volume has its own report, on its host; '
+      + 'get a file that it has not restored with "scoutfs archive restore PATH"');
     report.add('note', 'That recovery may have turned the sync log off.');
   }
+
+  if (found.carried !== null) saveLosses(run, found.carried);
+  saveJournal(s, journal);
 }
 
 async function prepareVolume(run: Run, found: Survey): Promise<void> {
@@ -168,6 +175,7 @@ async function mountAgain(run: Run): Promise<void> {
 export function planSteps(run: Run, found: Survey, omitted: string[]): Step[] {
   const { s, journal, journal: { route, phase } } = run;
   const hasRepairs = route.volume === 'repair' || s.args.flag('repair-report') ||
+    found.carried !== null ||
     ((found.isResumed || journal.isRestarted) && repairReports(s).length > 0);
 
   const privateSteps: Step[] = [
