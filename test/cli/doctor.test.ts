@@ -20,6 +20,7 @@ import * as F from '../../host/core/format.js';
 import { slotArray } from '../../host/disk/quorum_slots.js';
 import type { DeviceProbe } from '../../host/env/device/probe.js';
 import { realEnv } from '../../host/env/env.js';
+import type { AgentReport } from '../../host/observe/archive/agent_report.js';
 import { viewOf } from '../../host/util/bytes.js';
 import { sampleReport } from '../archiver/sample_report.js';
 import { tempDir } from '../lib/shared.js';
@@ -318,6 +319,26 @@ t.test('a dead agent on a mount with nostage is a warning, unless it is read-onl
     t.strictSame(found.map((f) => f.level), levels, mode);
     t.notMatch(found[0]?.text, /block/);
   }
+});
+
+t.test('capacity is suggested for an archive, and a filling one is reported', async (t) => {
+  const dir = t.testdir();
+  const archive = { isDirectory: true, uid: 0, mode: 0o700 };
+  const found = (options: string, stateDir: typeof archive | null, report?: AgentReport) => {
+    const agent = report === undefined ? {} : { archive_agent: JSON.stringify(report) };
+    const facts = factsOf(dir, { control: { options: `acl,${options}\n`, ...agent } });
+    return examine({ ...facts, mounts: facts.mounts.map((m) => ({ ...m, stateDir })) })
+      .filter((f) => f.check === 'capacity').map((f) => `${f.level} ${f.id}: ${f.advice}`).join();
+  };
+  const report = sampleReport({});
+  const volume = report.volume && { ...report.volume, archivedBytes: 600 * GIB };
+
+  t.match(found('', archive), /^note unset: add the option capacity=1P/);
+  t.match(found('', archive, report), /^note unset/);
+  t.equal(found('', null), '', 'no archive');
+  t.equal(found('', archive, { ...report, targets: [] }), '', 'an agent for quotas only');
+  t.equal(found('capacity=2T', archive, { ...report, volume }), '');
+  t.match(found('capacity=1T', archive, { ...report, volume }), /^note filling/);
 });
 
 t.test('human-readable output', async (t) => {

@@ -49,7 +49,7 @@ t.test('setup.md', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, asy
     'a wrong key leaves nothing behind');
   const output = await host.run(`exec 2>&1\n${setup}`);
   t.match(output, '/mnt/archive is ready');
-  t.match(await host.run('findmnt --fstab -no OPTIONS /mnt/archive'), ',data_wait=hard,');
+  t.match(await host.run('findmnt --fstab -no OPTIONS /mnt/archive'), ',capacity=1P,data_wait=hard,');
   t.notMatch(await host.run(setup), '[1/', 'a second run has nothing to do');
   t.match(await host.run('scoutfs doctor || :'), /^ok +setup /m, 'doctor agrees');
   // The faults below would fail its service on a slow machine.

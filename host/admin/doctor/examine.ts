@@ -4,6 +4,7 @@
 import type { SuggestionContext } from '../../util/suggestions.js';
 import { completeSuggestions } from '../../util/suggestions.js';
 import { ARCHIVE_CHECKS } from './archive_checks.js';
+import { CAPACITY_CHECK } from './capacity_check.js';
 import { CLUSTER_CHECKS } from './cluster_checks.js';
 import { DEVICE_CHECKS } from './device_checks.js';
 import { DUMP_CHECK } from './dump_check.js';
@@ -22,7 +23,7 @@ import { VOLUME_CHECKS } from './volume_checks.js';
 const CHECKS = [
   ...HOST_CHECKS, ...DEVICE_CHECKS, ...CLUSTER_CHECKS, FILE_LOCK_CHECK, ...VOLUME_CHECKS,
   SYNC_LOG_CHECK, HOLD_CHECK, DUMP_CHECK, PERMISSIONS_CHECK, UPDATEDB_CHECK, ...ARCHIVE_CHECKS,
-  NESTED_MOUNTS_CHECK, OUTDATED_CHECK, ...SETUP_CHECKS,
+  CAPACITY_CHECK, NESTED_MOUNTS_CHECK, OUTDATED_CHECK, ...SETUP_CHECKS,
 ];
 export const CHECK_NAMES = CHECKS.map(({ name }) => name);
 

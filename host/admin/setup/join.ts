@@ -46,7 +46,8 @@ export function withJoinDefaults(s: Setup, file: JoinFile, entry: FstabEntry | u
   if (entry !== undefined && !s.args.flag('meta') && !s.args.flag('data')) return s;
 
   const given = s.args.values('options').flatMap(splitOptions).map((o) => splitElement(o).name);
-  const { meta, data, options } = entry === undefined ? file
+  const { meta, data, options } = entry === undefined
+    ? { ...file, options: [...file.options, ...file.newerOptions ?? []] }
     : { meta: metaDeviceOf(entry), data: entry.source, options: new Array<string>() };
   const defaults = new Map([['meta', [meta]], ['data', [data]],
     ['options', options.filter((o) => !given.includes(splitElement(o).name))]]);

@@ -28,6 +28,8 @@ export interface JoinFile extends Devices {
   dir: string;
   /** The mount options that apply to every host. */
   options: string[];
+  /** More of them. Release 0.5.0 would refuse these, and ignores this field. */
+  newerOptions?: string[];
   /** The text of the key file. */
   clusterKey: string;
   fenceTable: string;

@@ -10,6 +10,7 @@ import { readSafe } from '../../env/os/proc.js';
 import { readSecretFile } from '../../env/os/secret_file.js';
 import { replaceFile } from '../../env/os/whole_file.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
+import { isCapacity } from '../../mount/options.js';
 import { asScoutfsError } from '../../observe/errors.js';
 import { readPolicyFile } from '../archive/policy_file.js';
 import { hostKit } from '../archive/kit_file.js';
@@ -66,10 +67,13 @@ Promise<Step> {
   const path = joinPathOf(s);
   const contents = async (): Promise<string> => {
     const options = parseFstab(readSafe(FSTAB)).find(({ dir }) => dir === s.dir)?.options ?? [];
+    const shared = options.filter((option) => !HOST_OPTION.test(option));
+    const newer = shared.filter(isCapacity);
     const kit = await currentKit(s);
     const directories = await identifyDirectories(kit.policy, directoriesIn(path));
     return encodeJoinFile({ fsid: v.fsid.toString(16), dir: s.dir, meta: v.meta, data: v.data,
-      options: options.filter((option) => !HOST_OPTION.test(option)),
+      options: shared.filter((option) => !newer.includes(option)),
+      ...newer.length > 0 && { newerOptions: newer },
       clusterKey: await readSecretFile(keyPath), fenceTable: fencing.table, hosts: fencing.hosts,
       kit: encodeKit(kit), directories });
   };

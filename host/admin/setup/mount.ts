@@ -19,7 +19,7 @@ import { replaceFile } from '../../env/os/whole_file.js';
 import type { FstabEntry } from '../../mount/fstab.js';
 import { FSTAB, changedLine, fstabLine, metaDeviceOf, optionOf, parseFstab }
   from '../../mount/fstab.js';
-import { parseOptions, splitElement, splitOptions } from '../../mount/options.js';
+import { AMPLE_CAPACITY, parseOptions, splitElement, splitOptions } from '../../mount/options.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { shellWord } from '../../util/text.js';
 import { useKeyFile } from '../cluster_key_file.js';
@@ -86,9 +86,12 @@ readonly string[] {
       .map((o) => (nameOf(o) === 'metadev_path' ? `metadev_path=${v.meta}` : o));
     return v.cluster === undefined ? kept : withSlot(kept, v.slotNr);
   }
+  // A host that joins gets the capacity of its cluster, which may have none.
+  const capacity = s.args.flag('join') ? [] : [`capacity=${AMPLE_CAPACITY}`];
   // Without a key, every local user could connect to the server's port.
-  const defaults = [`cluster_key=${keyPathOf(s)}`, 'data_wait=hard', 'syncfs', '_netdev', 'nofail',
-    'x-systemd.mount-timeout=10min'].filter((o) => !given.map(nameOf).includes(nameOf(o)));
+  const defaults = [`cluster_key=${keyPathOf(s)}`, ...capacity, 'data_wait=hard', 'syncfs',
+    '_netdev', 'nofail', 'x-systemd.mount-timeout=10min']
+    .filter((o) => !given.map(nameOf).includes(nameOf(o)));
   const needs = [v.meta, v.data].filter((path) => !isBlockDevice(path))
     .map((path) => `x-systemd.requires-mounts-for=${dirname(path)}`);
   const options = [...withSlot([`metadev_path=${v.meta}`], v.slotNr), ...defaults,

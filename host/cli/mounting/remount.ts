@@ -5,8 +5,8 @@
  * fails writes with EROFS. The daemon stays in its cluster. Remounting read-only also commits.
  * mount(8) passes the options from the mount table and fstab, so FUSE's options are accepted here.
  * Volume options can be changed only in the control tree. They are ignored here, as other file
- * systems ignore options that they cannot change. So is the atime mode. An ignored `cluster_key`
- * or `nostage` causes a warning, because the user would otherwise rely on its protection.
+ * systems ignore options that they cannot change. So is the atime mode. An ignored `cluster_key`,
+ * `nostage` or `capacity` causes a warning, because the user would otherwise rely on it.
  */
 import type { Clock } from '../../env/clock.js';
 import { onlyReads } from '../../env/device/writers.js';
@@ -16,8 +16,9 @@ import { mountOn } from '../../env/os/mount_table.js';
 import { listed, usersOf } from '../../env/os/mount_users.js';
 import { controlDirOf, mountAt } from '../../env/os/rundir.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import type { MountOptions } from '../../mount/options.js';
 import {
-  mountFlags, parseOptions, showsNoStage, splitElement, splitOptions,
+  mountFlags, parseOptions, shownCapacity, showsNoStage, splitElement, splitOptions,
 } from '../../mount/options.js';
 import { commitAll } from './unmounting.js';
 
@@ -29,6 +30,23 @@ const SHOWN = new Set([
 /** Whether an option list requests a remount. */
 export function isRemount(options: string): boolean {
   return splitOptions(options).includes('remount');
+}
+
+async function ignoredOptions(ident: string, path: string, { noStage, capacity }: MountOptions):
+Promise<string[]> {
+  if (noStage !== true && capacity === undefined) return [];
+  const shown = (await readControl(controlDirOf(ident), ['options']))?.get('options');
+  if (shown === undefined) return [];
+
+  const warnings: string[] = [];
+  const warn = (state: string, option: string): void => {
+    warnings.push(`${path} ${state}: unmount it, then mount with ${option}`);
+  };
+  if (noStage === true && !showsNoStage(shown)) warn('still stages released files', 'nostage');
+  if (capacity !== undefined && capacity.sizeBytes !== shownCapacity(shown)?.sizeBytes) {
+    warn('keeps its size in df', `capacity=${capacity.text}`);
+  }
+  return warnings;
 }
 
 /**
@@ -59,12 +77,7 @@ export async function remount(clock: Clock, source: string, path: string, option
   }
   const warnings = !wanted.readOnly || await commitAll(dir, null, clock) === 'done' ? []
     : [`${path} is read-only, but not everything could be committed: see the daemon's log`];
-  if (wanted.noStage === true) {
-    const shown = await readControl(controlDirOf(m.ident), ['options']);
-    if (shown !== null && !showsNoStage(shown.get('options'))) {
-      warnings.push(`${path} still stages released files: unmount it, then mount with nostage`);
-    }
-  }
+  warnings.push(...await ignoredOptions(m.ident, path, wanted));
   if (wanted.clusterKeyPath === null) return warnings;
   const files = await readControl(controlDirOf(m.ident), ['cluster_key']);
   return files === null || files.get('cluster_key')?.startsWith('key ') === true ? warnings
