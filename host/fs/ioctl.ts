@@ -14,6 +14,7 @@ import type { DataDeps } from './ioctl/data.js';
 import { dataIoctls } from './ioctl/data.js';
 import type { ExtentDeps } from './ioctl/extents.js';
 import { extentIoctls } from './ioctl/extents.js';
+import { fileFlagIoctls } from './ioctl/file_flags.js';
 import type { FrameDeps } from './ioctl/frame.js';
 import { IoctlFrame } from './ioctl/frame.js';
 import type { InodesDeps } from './ioctl/inodes.js';
@@ -51,6 +52,7 @@ export function makeIoctls(d: IoctlDeps): IoctlFrame {
     waiting: waitingIoctls(d),
     attrx: attrXIoctls(d),
     extents: extentIoctls(d),
+    fileFlags: fileFlagIoctls(d),
     batch: batchIoctls(d),
     byNumber: byNumberIoctls(d),
   });

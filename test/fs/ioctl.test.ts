@@ -41,7 +41,7 @@ function ours(s: Struct<Record<string, never>>): [string, number, number][] {
 }
 
 t.test('every ioctl of the vectors', async (t) => {
-  t.equal(Object.keys(table.IOCTLS).length, V.ioctls.length + 14, 'and FIEMAP, 13 of our own');
+  t.equal(Object.keys(table.IOCTLS).length, V.ioctls.length + 18, 'and 5 generic, 13 of our own');
   for (const v of V.ioctls) {
     const name = v.name.replace('SCOUTFS_IOC_', '');
     const io = (table.IOCTLS as Record<string, Ioctl>)[name];

@@ -226,7 +226,7 @@ t.test('the bare mount point takes no files', { skip: skipDisk }, async (t) => {
     chattr -i $DIR; mkdir $DIR/incoming; echo text >$DIR/incoming/file; mount $DIR
     setup 3 $DIR; says 'warning: the mount hides files.* incoming'
     umount $DIR; fails touch $DIR/file; fails touch $DIR/incoming/next
-    setup 0 -n $DIR; grep -o 'chattr [^"]*' out | bash -ex
+    setup 0 -n $DIR; grep -o 'find [^"]*' out | bash -ex
     mv $DIR/incoming .; grep text incoming/file
 
     mount -t ramfs none /mnt; setup 3 $DIR; says 'warning: cannot make .* immutable'`);

@@ -49,9 +49,11 @@ async function protectTree(path: string): Promise<void> {
 function reportHidden(s: Site, bare: string): void {
   const [first] = namesSafe(bare).sort();
   if (first === undefined) return;
+
+  // If the volume were still mounted, `chattr -R` would end the retention of all its files.
+  const unprotect = `find ${shellWord(s.dir)} -type d -exec chattr -i {} +`;
   s.warn(`the mount hides files in the directory ${s.dir}, such as ${first}, and they are not `
-    + `archived: unmount the volume, run "chattr -Rf -i ${shellWord(s.dir)}", move them away, and `
-    + 'run setup again');
+    + `archived: unmount the volume, run "${unprotect}", move them away, and run setup again`);
 }
 
 async function protect(s: Site): Promise<void> {
