@@ -6,6 +6,7 @@
  * class that the caller belongs to decides, even when a later one would allow it. Capabilities
  * override all of it. Source: ioctl.md 1 ("perm") and 5.4, xattr.md 7.
  */
+import { NO_ID } from '../env/os/caller_ids.js';
 import { CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH } from '../env/os/caps.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ } from '../mount/op.js';
@@ -64,6 +65,8 @@ export interface Callers {
   groups(caller: Caller): readonly number[];
   /** Judged by the process name, so the result must grant no access. */
   isSamba?(caller: Caller): boolean;
+  /** Whether it may be using an idmapped mount of the root. Undefined without `idmap=1`. */
+  mayUseMappedRoot?: ((caller: Caller) => boolean) | undefined;
 }
 
 export class Permissions {
@@ -72,6 +75,9 @@ export class Permissions {
 
   /** Whether the caller may do `want` (MAY_READ, MAY_WRITE) with an inode. @throws Wait, ENOENT */
   may(op: Op, caller: Caller, ino: number, want: number): boolean {
+    // The bits for others can allow what those of the unknown caller's class deny.
+    if (caller.uid === NO_ID) return false;
+
     const lock = op.lockInode(ino, MODE_READ);
     const creds = { uid: caller.uid, gid: caller.gid, groups: () => this.callers.groups(caller) };
     return permits(this.inodes.read(lock, ino), this.acls.access(lock, ino), creds, want)

@@ -14,6 +14,7 @@
  */
 import { O_NOATIME } from '../env/arch.js';
 import type { Clock } from '../env/clock.js';
+import { NO_ID } from '../env/os/caller_ids.js';
 import type { FileLockClient } from '../mount/file_locks.js';
 import { LEADER_WAIT_MS } from '../mount/file_locks.js';
 import type { FileLock } from '../net/file_lock_messages.js';
@@ -100,7 +101,11 @@ export class FileLockRequests {
   setlk(r: Request): Done {
     const handle = r.u32(LK_IN.FH + 4);
     if (handle === 0) throw errnoError('ENOLCK', 'too many open files');
-    return this.locks.set(lockOf(r), handle, r.opcode === OP.SETLKW, r)
+
+    // The caller's uid can cost a read of procfs, and only an owner's first lock needs it.
+    const lock = lockOf(r);
+    const uid = this.locks.uidOf(lock) ?? r.uid;
+    return this.locks.set({ ...lock, uid }, handle, r.opcode === OP.SETLKW, r)
       .then(() => { this.channel.reply(r, 0); });
   }
 
@@ -154,6 +159,6 @@ function lockOf(r: Request): FileLock {
     ino: r.nodeid, isFlock, mode, start: big(LK_IN.START), end: big(LK_IN.END),
     // The kernel can reuse an open file's owner before its RELEASE is sent, but not our number.
     owner: isFlock ? BigInt(r.u32(LK_IN.FH + 4)) : big(LK_IN.OWNER),
-    pid: r.u32(LK_IN.PID), uid: r.uid,
+    pid: r.u32(LK_IN.PID), uid: NO_ID,
   };
 }

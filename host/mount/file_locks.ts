@@ -204,6 +204,11 @@ export class FileLockClient {
     return this.files.has(ino);
   }
 
+  /** The user that the locks of this owner count for; undefined for a new owner. */
+  uidOf(lock: FileLock): number | undefined {
+    return this.files.get(lock.ino)?.owners.get(ownerKey(lock))?.uid;
+  }
+
   /**
    * Locks, converts or unlocks a range through the open file `handle`.
    * @throws EAGAIN, EDEADLK, EINTR, ENOLCK

@@ -2,13 +2,14 @@
  * write(2) and fallocate(2) at the reserve, with the daemon's `SpaceWaits` on a simulated clock.
  * The test plays the agent: it publishes the promise, reads the demand and frees blocks.
  */
+import { constants } from 'node:fs';
 import t from 'tap';
 import type { SpaceDemand } from '../../host/observe/archive/space_protocol.js';
 import { PROMISE, demandOf } from '../../host/observe/archive/space_protocol.js';
 import { decodeJson, encodeJson, nowMs } from '../../host/observe/archive/stored.js';
 import { SpaceWaits } from '../../host/super/space_waits.js';
 import { File, errno } from '../lib/fakefile.js';
-import { FakeMount } from '../lib/fakemount.js';
+import { FakeMount, newEntry, newOpen } from '../lib/fakemount.js';
 
 const BLOCK = 4096;
 const MIB = 1 << 20;
@@ -179,6 +180,23 @@ void t.test('large writes leave the reserve to writeback', async (tt) => {
       r.release(16 * MIB);
       tt.equal(await after(), 'ok');
     }
+  }
+});
+
+void t.test("with idmap=1, a container's root cannot use the reserve", async (tt) => {
+  for (const [isAdmin, expected] of [[true, 'ok'], [false, 'waiting']] as const) {
+    const r = new Rig(RESERVE_BYTES + MIB / 2, 'local');
+    const { m } = r;
+    m.callers.mayUseMappedRoot = () => false;
+    m.admin = isAdmin;
+    Object.assign(m.caller, { uid: 0, gid: 0 });
+
+    const [fh, entry] = [constants.O_RDWR | constants.O_NOATIME, newEntry()];
+    await m.run((op) => { m.fs.tmpfile(op, m.caller, 1, 0o600, 0, fh, entry, newOpen()); });
+    const file = new File(m, entry.ino);
+    // The first write makes the mount read the agent's promise.
+    await r.start(file.write(0, Buffer.alloc(1), { fh }))();
+    tt.equal(await r.start(file.write(BLOCK, Buffer.alloc(MIB), { fh }))(), expected);
   }
 });
 

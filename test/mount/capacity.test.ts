@@ -1,6 +1,6 @@
 /**
- * The mount option `capacity`: what statfs(2) reports on simulated mounts, and how long it waits for
- * the archive's size. With a kernel and an agent: mounted/linux_features.test.ts.
+ * The mount option `capacity`: what statfs(2) reports on simulated mounts, and how long it waits
+ * for the archive's size. With a kernel and an agent: mounted/capacity.test.ts.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';

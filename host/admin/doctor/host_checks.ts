@@ -22,6 +22,7 @@ import { pidPath, procRoot } from '../../env/os/proc.js';
 const FEATURES: readonly [major: number, minor: number, without: string][] = [
   [6, 1, 'O_TMPFILE is not supported'],
   [6, 6, 'files opened read-write use the page cache, and statx returns no birth time'],
+  [6, 12, 'idmap=1 has no effect'],
   [6, 16, 'kernel_cache=1 has no effect'],
   [6, 18, 'kernel_inodes_max evicts all unused inodes at once, and syncfs(2) does not commit'],
 ];

@@ -6,7 +6,7 @@
  * mount(8) passes the options from the mount table and fstab, so FUSE's options are accepted here.
  * Volume options can be changed only in the control tree. They are ignored here, as other file
  * systems ignore options that they cannot change. So is the atime mode. An ignored `cluster_key`,
- * `nostage` or `capacity` causes a warning, because the user would otherwise rely on it.
+ * `nostage`, `capacity` or `idmap` causes a warning, because the user would otherwise rely on it.
  */
 import type { Clock } from '../../env/clock.js';
 import { onlyReads } from '../../env/device/writers.js';
@@ -32,9 +32,10 @@ export function isRemount(options: string): boolean {
   return splitOptions(options).includes('remount');
 }
 
-async function ignoredOptions(ident: string, path: string, { noStage, capacity }: MountOptions):
+async function ignoredOptions(ident: string, path: string, wanted: MountOptions):
 Promise<string[]> {
-  if (noStage !== true && capacity === undefined) return [];
+  const { noStage, capacity, idmap } = wanted;
+  if (noStage !== true && capacity === undefined && idmap !== 1) return [];
   const shown = (await readControl(controlDirOf(ident), ['options']))?.get('options');
   if (shown === undefined) return [];
 
@@ -45,6 +46,9 @@ Promise<string[]> {
   if (noStage === true && !showsNoStage(shown)) warn('still stages released files', 'nostage');
   if (capacity !== undefined && capacity.sizeBytes !== shownCapacity(shown)?.sizeBytes) {
     warn('keeps its size in df', `capacity=${capacity.text}`);
+  }
+  if (idmap === 1 && !splitOptions(shown).includes('idmap=1')) {
+    warn('still refuses idmapped mounts', 'idmap=1');
   }
   return warnings;
 }

@@ -10,6 +10,7 @@
  * rules. The next create or write on any mount therefore uses the new ones. Spec: quota.md 5.
  */
 import { FORMAT_VERSION_FEAT_QUOTA, QuotaRuleVal } from '../../core/format.js';
+import { NO_ID } from '../../env/os/caller_ids.js';
 import { MODE_READ } from '../../mount/op.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Inodes } from '../inode.js';
@@ -73,6 +74,7 @@ export function quotaIoctls(d: QuotaDeps): Handlers {
     DEL_QUOTA_RULE: ({ arg }) => change(arg, false),
     GET_OWN_QUOTA: ({ arg: { index }, call, ino }) => {
       checkFormat();
+      if (call.uid === NO_ID) throw errnoError('EPERM');
       const gids = [call.gid, ...d.groups(call)].map(BigInt);
       return (op) => {
         const { projHi, projLo } = d.inodes.read(op.lockInode(ino, MODE_READ), ino);

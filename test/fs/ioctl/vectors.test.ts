@@ -141,8 +141,7 @@ t.test('requests as a kernel sent them', async (t) => {
     }).then(() => out.data.length <= r.out ? 'served' : 'too long',
       (e: unknown) => asScoutfsError(e).errno);
     // Where the struct is read at its address there is none.
-    const want = r.ioctl.startsWith('FS_IOC') ? 'ENOTTY'
-      : r.in === 0 && r.ioctl !== 'STAT_MORE' ? 'EFAULT' : 'served';
+    const want = r.in === 0 && !/^(STAT_MORE$|FS_IOC)/.test(r.ioctl) ? 'EFAULT' : 'served';
     t.equal(got, want, `${r.ioctl} ${r.flags}`);
   }
 });
