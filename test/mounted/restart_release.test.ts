@@ -38,6 +38,23 @@ t.test('applications see only a pause', HOW, async (t) => {
   t.strictSame(await cluster.check(), []);
 });
 
+t.test('a restart into 0.5.0 is refused with options that it lacks', HOW, async (t) => {
+  const cluster = await ClusterMounts.make('restart-release', { members: 1 });
+  t.teardown(() => cluster.end());
+  const node = cluster.node(0);
+
+  for (const option of ['capacity=1P', 'idmap=1']) {
+    await node.mount(option);
+    node.host.program = await buildRelease(RELEASE_0_5_0);
+    t.match(await node.scoutfs('restart', node.mnt), { status: 1, err: `"${option}": no such` });
+    delete node.host.program;
+
+    t.match(node.show('options'), option, 'the daemon continues');
+    fs.writeFileSync(node.p('file'), option);
+    await node.umount();
+  }
+});
+
 t.test('the command protects file locks, which that daemon does not', NIGHTLY, async (t) => {
   const cluster = await ClusterMounts.make('restart-release', { members: 2 });
   t.teardown(() => cluster.end());
