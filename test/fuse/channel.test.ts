@@ -118,9 +118,9 @@ t.test('INIT', async (t) => {
   const low = out.readUInt32LE(12);
   const high = out.readUInt32LE(32);
   const has = (bit: number): boolean => (bit < 32 ? low >>> bit : high >>> (bit - 32)) % 2 === 1;
-  // This session has no file locks, so the kernel keeps them, and no handler for SYNCFS.
+  // This session has no file locks, so the kernel keeps them, no handler for SYNCFS, and no idmap.
   for (const [name, bit] of Object.entries(INIT_BIT)) {
-    t.equal(has(bit), !/_LOCKS|SYNCFS/.test(name), name);
+    t.equal(has(bit), !/_LOCKS|SYNCFS|IDMAP/.test(name), name);
   }
   for (const never of [3, 12, 13, 14, 16, 17, 24, 42]) {
     t.notOk(has(never), `bit ${never} is not negotiated`);
