@@ -39,6 +39,27 @@ t.test('which processes have the capability', (t) => {
   t.end();
 });
 
+t.test('a process name is not a line of the status file', async (t) => {
+  const { dir, remove } = tempDir('scoutfs-caps');
+  t.teardown(remove);
+  for (const pid of ['self', '10']) {
+    mkdirSync(join(dir, pid, 'ns'), { recursive: true });
+    symlinkSync('user:[1]', join(dir, pid, 'ns', 'user'));
+  }
+  const setName = (name: string): void => {
+    writeFileSync(join(dir, '10', 'status'),
+      `Name:\t${name}\nGroups:\t7 8 \nCapEff:\t0000000000000000\n`);
+  };
+
+  // The kernel escapes none of these, and a regular expression takes each for a line break.
+  for (const separator of ['\r', '\u2028', '\u2029']) {
+    setName(`${separator}CapEff:ffffff`);
+    t.equal(hasCapability(10, CAP_SYS_ADMIN, dir), false);
+    setName(`${separator}Groups:0`);
+    t.strictSame(groupsOf(10, dir), [7, 8]);
+  }
+});
+
 t.test('this process', { skip: process.getuid?.() === 0 ? false : 'not root' }, (t) => {
   t.equal(hasCapability(process.pid, CAP_SYS_ADMIN), true);
   t.equal(hasCapability(0, CAP_SYS_ADMIN), false);

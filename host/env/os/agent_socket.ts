@@ -14,7 +14,7 @@ import * as net from 'node:net';
 import { join } from 'node:path';
 import { ERRNO, asScoutfsError, errnoError, errnoName } from '../../observe/errors.js';
 import { lazyBindings } from '../ffi.js';
-import { linkSafe, namesSafe, pidPath, readSafe } from './proc.js';
+import { linkSafe, namesSafe, pidPath, readSafe, statusField } from './proc.js';
 import { makePublicDir, runRoot } from './rundir.js';
 
 const SOL_SOCKET = 1;
@@ -73,7 +73,7 @@ function isRootless(pid: number, uid: number): boolean {
     return true;
   }
   const read = (name: string): string => readSafe(`/proc/self/fd/${fd}/${name}`);
-  const [map, effective] = [read('uid_map'), /^Uid:\s+\d+\s+(\d+)/m.exec(read('status'))?.[1]];
+  const [map, effective] = [read('uid_map'), statusField(read('status'), 'Uid').split('\t')[1]];
   // Empty without ptrace access to the process.
   const namespace = linkSafe(`/proc/self/fd/${fd}/ns/user`);
   fs.closeSync(fd);

@@ -13,7 +13,7 @@ export const NO_ID = 0xffffffff;
 /** A thread's file system ids, without the mapping of any mount; NO_ID if /proc lacks it. */
 export function fileSystemIdsOf(tid: number): [uid: number, gid: number] {
   const status = tid === 0 ? '' : readSafe(pidPath(tid, 'status'));
-  const ids = /^Uid:.*\t(\d+)\nGid:.*\t(\d+)$/m.exec(status);
+  const ids = /\nUid:.*\t(\d+)\nGid:.*\t(\d+)\n/.exec(status);
   return ids === null ? [NO_ID, NO_ID] : [Number(ids[1]), Number(ids[2])];
 }
 
@@ -27,6 +27,6 @@ export function mayUseMappedRoot(tid: number, device: string): boolean {
   if (mountinfo === '') return true;
   if (linkSafe(pidPath(tid, 'ns/user')) !== linkSafe(pidPath('self', 'ns/user'))) return true;
 
-  return new RegExp(`^\\d+ \\d+ ${device} /(${NESTED_ROOT})? \\S+ \\S*idmapped`, 'm')
+  return new RegExp(`^\\d+ \\d+ ${device} /(${NESTED_ROOT})? [^ ]+ \\S*idmapped`, 'm')
     .test(mountinfo);
 }

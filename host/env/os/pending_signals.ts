@@ -10,7 +10,7 @@
  */
 import { constants } from 'node:os';
 import { HOST_ARCH } from '../arch.js';
-import { pidPath, readSafe, statFields } from './proc.js';
+import { pidPath, readSafe, statFields, statusMask } from './proc.js';
 
 const { signals } = constants;
 
@@ -30,8 +30,7 @@ export type PendingSignal = 'fatal' | 'sigint' | 'handled' | 'none';
 
 /** @param status the text of a thread's `status` file in procfs */
 export function pendingSignal(status: string): PendingSignal {
-  const field = (name: string): bigint =>
-    BigInt(`0x${new RegExp(`^${name}:\\s*([0-9a-f]+)$`, 'm').exec(status)?.[1] ?? '0'}`);
+  const field = (name: string): bigint => statusMask(status, name);
   const pending = (field('SigPnd') | field('ShdPnd')) & ~field('SigBlk') & ~field('SigIgn')
     & ~NOTICES;
   const caught = field('SigCgt');

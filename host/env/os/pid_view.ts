@@ -10,7 +10,7 @@ import * as fs from 'node:fs';
 import type { ListedUse } from '../device/locks.js';
 import { listUses, usesIn } from '../device/locks.js';
 import { descriptors } from '../device/users.js';
-import { pidPath } from './proc.js';
+import { pidPath, statusField } from './proc.js';
 
 /** The PID namespace that the kernel starts with. */
 const INITIAL_PIDS = 'pid:[4026531836]';
@@ -47,7 +47,7 @@ export function hiddenMounts(): number {
 export function innermostPid(pid: number): number | null {
   try {
     const status = fs.readFileSync(pidPath(pid, 'status'), 'utf8');
-    return Number(/^NSpid:.*?(\d+)$/m.exec(status)?.[1] ?? pid);
+    return Number(/\d+$/.exec(statusField(status, 'NSpid'))?.[0] ?? pid);
   } catch {
     return null;
   }
