@@ -30,7 +30,10 @@ export function stagingFlags(callers: Callers, caller: Caller, openFlags: number
   return callers.capable(caller, CAP_SYS_ADMIN) ? openFlags : openFlags - O_NOATIME;
 }
 
-/** Every path to a name begins with its lookup, also one to create or replace it. @throws EACCES */
+/**
+ * Every path to a name begins with its lookup, also one to create or replace it. The kernel also
+ * caches the reply to MKDIR. @throws EACCES
+ */
 export function guardLookup(callers: Callers, caller: Caller, dir: number,
   { bytes, off, len }: Name, out: EntryOut): void {
   if (callers.mayUseMappedRoot === undefined || dir !== ROOT_INO) return;

@@ -7,8 +7,9 @@ import { SlotPool } from '../../host/env/fuse/slots.js';
 import { NO_ID } from '../../host/env/os/caller_ids.js';
 import { OP } from '../../host/fuse/protocol.js';
 import { Request } from '../../host/fuse/request.js';
+import { STATE_DIR } from '../../host/observe/archive/state_dir.js';
 import { ioctl } from '../lib/archive.js';
-import { FakeMount } from '../lib/fakemount.js';
+import { FakeMount, nameOf, newEntry } from '../lib/fakemount.js';
 
 const [RENAME_NOREPLACE, RENAME_WHITEOUT] = [1, 4];
 const slots = new SlotPool();
@@ -53,4 +54,15 @@ t.test('an unknown caller gets neither permissions nor a quota report', async (t
   ];
   t.strictSame(await results(7), [0, 0]);
   t.strictSame(await results(NO_ID), ['EACCES', 'EPERM']);
+});
+
+t.test('the kernel does not cache the name of a new state directory', async (t) => {
+  const m = new FakeMount();
+  m.callers.mayUseMappedRoot = () => false;
+
+  for (const [name, isCacheable] of [[STATE_DIR, false], ['other', true]] as const) {
+    const out = { ...newEntry(), entryCacheable: true };
+    await m.run((op) => { m.fs.mkdir(op, m.caller, 1, nameOf(name), 0o700, 0, out); });
+    t.equal(out.entryCacheable, isCacheable, name);
+  }
 });
