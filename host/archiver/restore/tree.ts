@@ -17,8 +17,11 @@ import type { Extent } from '../volume/volume.js';
  */
 export const UNFINISHED_MODE = 0o1700;
 
-/** The errors with which a file system refuses a hard link, although it would take a new file. */
-export const LINK_UNSUPPORTED = ['EPERM', 'EOPNOTSUPP', 'ENOSYS', 'EMLINK', 'EXDEV'];
+/**
+ * The errors with which a file system refuses a hard link, although it would take a new file.
+ * rclone 1.60 returns EIO. After a real I/O error, the call that replaces the link fails too.
+ */
+export const LINK_UNSUPPORTED = ['EPERM', 'EOPNOTSUPP', 'ENOSYS', 'EMLINK', 'EXDEV', 'EIO'];
 
 export type TreeStat = Pick<BigIntStats,
   'dev' | 'ino' | 'mode' | 'nlink' | 'uid' | 'gid' | 'rdev' | 'size' | 'mtimeNs' | 'ctimeNs'>;

@@ -30,7 +30,8 @@ function withoutHardLinks(t: Test, hasNoReplace: boolean): void {
   });
   t.teardown(() => { setOpen(open); });
 
-  t.capture(Directory.prototype, 'link', failWith('EPERM'));
+  // As on exFAT, or on rclone 1.60.
+  t.capture(Directory.prototype, 'link', failWith(hasNoReplace ? 'EPERM' : 'EIO'));
   if (!hasNoReplace) t.capture(Directory.prototype, 'renameNoReplace', failWith('EINVAL'));
 }
 
