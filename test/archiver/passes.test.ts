@@ -147,7 +147,7 @@ void t.test('many directories', async (t) => {
   await s.with(async (ctx) => {
     const listed: (number | null)[] = [];
     const files = filesBelow(new InodeBatch(ctx), top.ino, () => Promise.resolve(calls.described),
-      () => undefined, 2);
+      () => undefined, { subdirsMax: 2 });
     for await (const count of files) if (count !== null) listed.push(count);
     t.equal(listed.length, dirs.length, 'a walk visits each file once');
     t.ok((listed[0] ?? 0) < 20, 'and does not queue all directories first');

@@ -175,6 +175,8 @@ void t.test('writers leave a reserve for readers', async (tt) => {
   const s = await withAgent(PINNED);
   await s.clock.until(put(s, 'old', 8 * KIB));
   tt.equal((await fill(s, 'pin', 20)).result, 'ENOSPC');
+  // That file is too small to help the writer, whose ENOSPC therefore does not wait for it.
+  await s.clock.advance(2 * SECOND_MS);
   tt.strictSame(s.offline('old'), ['old']);
   tt.ok((await s.read('old')).equals(bytesOf('old', 8 * KIB)));
 });

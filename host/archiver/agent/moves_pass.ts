@@ -2,7 +2,8 @@
  * Finds renamed directories (`copy/places.ts`) with a cursor that has no delay, and brings those of
  * their files that need a copy in front of the copy cursor again.
  *
- * Invariant: a directory gets its new place only after all files below it were judged.
+ * Invariant: a directory gets its new place only after all files below it were judged, and that
+ * place was read before. A file with names in several such directories is then judged once.
  */
 import { inBatches } from '../../util/async.js';
 import { planCopy } from '../copy/copy.js';
@@ -13,7 +14,7 @@ import { Cursor, endOf, shareOf } from '../state/cursor.js';
 import type { Context } from '../store/context.js';
 import { LedgerCache, inspect, markFailed } from '../store/inspect.js';
 import { InodeBatch } from '../volume/inode_batch.js';
-import type { Position } from '../volume/volume.js';
+import type { Link, Position } from '../volume/volume.js';
 
 export class MovesPass {
   private readonly cursor: Cursor;
@@ -52,19 +53,23 @@ export class MovesPass {
 
   private async visit(places: Places, batch: readonly Position[]): Promise<number> {
     const { ctx } = this;
-    let found = 0;
+    const moved = new Map<bigint, Link>();
     for await (const { at: { ino }, link } of places.moves(new InodeBatch(ctx), batch)) {
       ctx.stop.check();
       if (link === null) continue;
       await places.enterAncestors(await ctx.volume.links(ino));
-      await this.judgeFiles(ino);
-      await places.settle(ino, link);
-      found++;
+      moved.set(ino, link);
     }
-    return found;
+
+    const judged = new Set<bigint>();
+    for (const [ino, link] of moved) {
+      await this.judgeFiles(ino, judged);
+      await places.settle(ino, link);
+    }
+    return moved.size;
   }
 
-  private async judgeFiles(dir: bigint): Promise<void> {
+  private async judgeFiles(dir: bigint, visited: Set<bigint>): Promise<void> {
     const { ctx } = this;
     const ledgers = new LedgerCache(ctx);
     const untouchable = filesBelow(new InodeBatch(ctx), dir, async (file) => {
@@ -75,7 +80,7 @@ export class MovesPass {
       if (view?.stat.retention === true) return file.ino;
       await file.touch();
       return null;
-    }, (ino, e) => markFailed(ctx, ino, 'copy', e, { once: true }));
+    }, (ino, e) => markFailed(ctx, ino, 'copy', e, { once: true }), { visited });
     for await (const batch of inBatches(untouchable, ctx.tuning.batchFiles)) {
       const inos = batch.filter((ino) => ino !== null);
       if (inos.length === 0 || (await copyNow(ctx, inos)).size === 0) continue;

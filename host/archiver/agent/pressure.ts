@@ -2,9 +2,10 @@
  * The agent's side of waiting for space (`../../observe/archive/space_protocol.ts`).
  *
  * Pressure begins when a writer on any mount, or a stager, waits for space; a queued request causes
- * none (`request_room.ts`). Copy and release then ignore `after` and `stay`, and aim at the low
- * watermark. Every condition of a safe release still applies. This file gathers the facts and
- * publishes the results; `pressure_decision.ts` has the states and the rules.
+ * none (`request_room.ts`). Release then ignores `stay` and aims at the low watermark, and files
+ * that it needs are copied before their `after` (`copy_early.ts`). Every condition of a safe
+ * release still applies. This file gathers the facts and publishes the results;
+ * `pressure_decision.ts` has the states and the rules.
  *
  * Invariants
  *   - the promise is renewed by a loop that never waits for a target or a user's file
@@ -105,6 +106,11 @@ export class Pressure {
     return neededBytesOf(this.facts());
   }
 
+  /** Under pressure, the space that releases still have to free. */
+  get missingBytes(): number {
+    return Math.max(this.neededBytes, this.goalBytes - this.space.freeBytes);
+  }
+
   /** Replaces `after` or `stay`. Files that are in use right now are still left alone. */
   restMs(policyMs: number): number {
     return this.isOn ? Math.min(policyMs, this.ctx.tuning.pollMs) : policyMs;
@@ -115,9 +121,9 @@ export class Pressure {
     if (!this.ctx.stop.stopped) await this.wakeup.sleep(delayMs);
   }
 
-  /** The release cursor has come this far. */
-  noteWalked(at: Position): void {
-    this.progress.backlog.noteCursor('walked', at);
+  /** A cursor that precedes the next release has come this far. */
+  noteWalked(at: Position, cursor: 'walked' | 'early' = 'walked'): void {
+    this.progress.backlog.noteCursor(cursor, at);
   }
 
   /** Reads the demands, and renews the promise. @returns the delay until the next poll */

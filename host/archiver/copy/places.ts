@@ -5,13 +5,14 @@
  *   places: arc.at.INODE   "PARENT POSITION": the directory's entry when its files were judged
  *
  * Every rename gives an entry a new position, so a directory that was moved away and back differs
- * too. None of this is needed, or stored, under a policy without patterns.
+ * too. None of this is needed, or stored, unless a pattern of the policy depends on directories.
  *
  * Invariant: the ancestors of a file have a place before its paths are read for the copy pass, so a
  * directory without a place has no file that was judged.
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { mapAhead } from '../../util/async.js';
+import { dependsOnDirectories } from '../policy/glob.js';
 import { readCursor } from '../state/cursor.js';
 import { STATE } from '../state/keys.js';
 import { readRescan } from '../state/rescan.js';
@@ -24,6 +25,8 @@ import { ROOT_INO } from '../volume/volume.js';
 
 const PREFIX = ON_PLACES.at.xattr;
 const ENTERED_MAX = 100_000;
+/** About 100 MB. Further files are visited once for each name. */
+const VISITED_MAX = 2_000_000;
 /** A listing pauses until so many of its subdirectories are done. */
 const SUBDIRS_MAX = 1000;
 /** Pruning is worth a pass over all places if this fraction of a sample is stale. */
@@ -38,10 +41,10 @@ export class Places implements AsyncDisposable {
 
   private constructor(private readonly volume: Volume, private readonly file: Inode) {}
 
-  /** @returns null if no rule depends on paths */
+  /** @returns null if no rule depends on a file's directory */
   static async open({ policy, volume }: Pick<Context, 'policy' | 'volume'>):
   Promise<Places | null> {
-    if (policy.rules.every((rule) => rule.match === undefined)) return null;
+    if (!policy.rules.some((rule) => rule.match?.some(dependsOnDirectories))) return null;
     const file = await volume.openPath(PLACES_FILE);
     return file && new Places(volume, file);
   }
@@ -145,10 +148,14 @@ AsyncGenerator<DirEntry> {
   }
 }
 
-/** Yields the result of `visit`, which can be repeated, for each regular file below `top`. */
+/**
+ * Yields the result of `visit`, which can be repeated, for each regular file below `top`.
+ * @param visited the files with several names that are left out; the walk adds to them
+ */
 export async function* filesBelow<T>(batch: InodeBatch, top: bigint,
   visit: (file: Inode) => Promise<T>, onError: (ino: bigint, e: unknown) => Promise<void> | void,
-  subdirsMax = SUBDIRS_MAX): AsyncGenerator<T | null, void, undefined> {
+  { visited = new Set<bigint>(), subdirsMax = SUBDIRS_MAX } = {}):
+AsyncGenerator<T | null, void, undefined> {
   const dirs = [{ ino: top, from: 0n }];
   for (let next = dirs.pop(); next !== undefined; next = dirs.pop()) {
     const [{ ino, from }, { length }] = [next, dirs];
@@ -159,10 +166,15 @@ export async function* filesBelow<T>(batch: InodeBatch, top: bigint,
       return isFull;
     });
     yield* mapAhead(entries, batch.parallel, async (entry) => {
+      if (visited.has(entry.ino)) return null;
       try {
         return await batch.use(entry.ino, async (file) => {
           if (file.posix.type === 'directory') dirs.push({ ino: entry.ino, from: 0n });
-          return file.posix.type === 'file' ? await visit(file) : null;
+          if (file.posix.type !== 'file') return null;
+
+          const result = await visit(file);
+          if (file.posix.nlink > 1 && visited.size < VISITED_MAX) visited.add(entry.ino);
+          return result;
         });
       } catch (e) {
         await batch.single(async () => { await onError(entry.ino, e); });

@@ -133,6 +133,13 @@ class Parser {
   }
 }
 
+/** Whether a pattern may match a file in one directory, and not the same name in another. */
+export function dependsOnDirectories(pattern: string): boolean {
+  const isAnyPath = pattern === '**';
+  const isAnyDirectory = pattern.startsWith('**/') && !/\/|\*\*/.test(pattern.slice('**/'.length));
+  return !isAnyPath && !isAnyDirectory;
+}
+
 /** Compiles a pattern for whole paths. @throws SyntaxError */
 export function globMatcher(pattern: string): (path: string) => boolean {
   const end = state(null);

@@ -351,8 +351,8 @@ export const ON_CHANGES = {
 
 export const ON_PLACES = {
   at: family('arc.at.INODE', 'archiver/copy/places.ts', {
-    meaning: "a directory's parent and entry position, which show a rename; only under rules with "
-      + '`match`',
+    meaning: "a directory's parent and entry position, which show a rename; only if a `match` "
+      + 'pattern depends on directories',
     ifLost: rewritten('a rename of the directory is not noticed until the next rescan'),
   }),
 };

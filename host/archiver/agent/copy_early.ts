@@ -1,0 +1,88 @@
+/**
+ * Chooses the files that are copied before their `after`, because a process waits for space. A
+ * cursor of `copy_pass.ts` offers them, oldest first.
+ *
+ * Invariants
+ *   - a file is copied early only if it could be released afterwards
+ *   - early copies that have not led to a release yet stay within the missing space, plus one file
+ *   - that limit never holds for long: it lapses when a target fails, or when no release follows
+ */
+import { forEachLimit } from '../../util/async.js';
+import type { Candidate } from '../copy/candidate.js';
+import { unexpired } from '../state/file_pins.js';
+import { isFatal } from '../stop.js';
+import type { Context } from '../store/context.js';
+import { isAiling } from '../store/context.js';
+import type { FileView } from '../store/inspect.js';
+import type { Pressure } from './pressure.js';
+
+/** In units of `tuning.pollMs`: the time for a catalogue part and the release after a copy. */
+const RELEASE_POLLS = 5;
+
+export class EarlyCopies {
+  /** The files that the cursor has passed because they were open for writing. */
+  private readonly open = new Set<bigint>();
+  /** Chosen, and not yet made up for by releases. */
+  private chosenBytes = 0;
+  private seenReleasedBytes = 0;
+  private runningBatches = 0;
+  private lastCopyMs = -Infinity;
+
+  constructor(private readonly ctx: Context, private readonly pressure: Pressure) {}
+
+  /** Whether the files that are chosen already will free the missing space. */
+  get hasEnough(): boolean {
+    return this.chosenBytes > 0 && this.chosenBytes >= this.pressure.missingBytes;
+  }
+
+  /** Call it before each round of walks. */
+  async update(): Promise<void> {
+    const { ctx, ctx: { clock, stats: { counters }, tuning } } = this;
+    const freedBytes = counters.releasedBytes - this.seenReleasedBytes;
+    this.seenReleasedBytes = counters.releasedBytes;
+
+    const isIdle = this.runningBatches === 0 &&
+      clock.monotonicMs() - this.lastCopyMs >= RELEASE_POLLS * tuning.pollMs;
+    const isHeldUp = isAiling(ctx) || ctx.targets.all.some((target) => target.hasStalledTransfer);
+    this.chosenBytes = isIdle || isHeldUp ? 0 : Math.max(0, this.chosenBytes - freedBytes);
+
+    await forEachLimit([...this.open], tuning.fileParallel, (ino) => this.offerIfClosed(ino));
+  }
+
+  async couldRelease({ ino, placement, pins }: FileView): Promise<boolean> {
+    const { ctx } = this;
+    if (!placement.release || unexpired(pins, ctx.now()).length > 0) return false;
+    if (await ctx.volume.openFor?.(ino) !== 'writing') return true;
+
+    this.open.add(ino);
+    return false;
+  }
+
+  choose({ dataBytes }: Candidate): void {
+    this.chosenBytes += dataBytes;
+  }
+
+  /** @param copies those of the files that one walk has chosen */
+  follow(copies: Promise<unknown>): void {
+    this.runningBatches++;
+    void copies.catch(() => undefined).then(() => {
+      this.runningBatches--;
+      this.lastCopyMs = this.ctx.clock.monotonicMs();
+    });
+  }
+
+  /** A close does not move a file in the index, so the cursor would not see it again. */
+  private async offerIfClosed(ino: bigint): Promise<void> {
+    const { volume } = this.ctx;
+    if (await volume.openFor?.(ino) === 'writing') return;
+
+    this.open.delete(ino);
+    try {
+      await using file = await volume.open(ino);
+      await file?.touch();
+    } catch (e) {
+      // The copy cursor reports such a file.
+      if (isFatal(e)) throw e;
+    }
+  }
+}
