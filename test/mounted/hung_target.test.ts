@@ -30,6 +30,7 @@ hang_like_nfs() {
 `;
 
 const skip = skipWithoutRecoverHost();
+const skipBindfs = skip || skipWithout('bindfs');
 
 t.test('two of three directory targets hang', { skip }, async (t) => {
   passes(t, FUNCTIONS + String.raw`
@@ -62,7 +63,7 @@ t.test('two of three directory targets hang', { skip }, async (t) => {
     scoutfs umount $DIR`);
 });
 
-t.test('a FUSE mount hangs while in use, and is replaced', { skip: skip || skipWithout('bindfs') },
+t.test('a FUSE mount hangs while in use, and is replaced', { skip: skipBindfs },
   async (t) => {
     passes(t, FUNCTIONS + String.raw`
       mount_remote() {
@@ -102,9 +103,36 @@ t.test('recover exits after the timeout of a target', { skip: skip || skipUnless
       WAIT_S=420 ends drill 1; says 'target near: .*no progress for 300 s'`);
   });
 
-t.test('a target on rclone gets a warning', { skip: skip || skipWithout('bindfs') }, async (t) => {
-  passes(t, String.raw`
-    mkdir -p /backup/{disk,remote}; bindfs -o subtype=rclone /backup/{disk,remote}
-    exits 3 scoutfs setup $OLD --target /backup/remote/store --target /backup/good $DIR
-    says 'warning: target near is on an rclone mount'; omits 'near2 is on an rclone'`);
+t.test('commands leave one process on a hung mount', { skip: skipBindfs }, async (t) => {
+  passes(t, FUNCTIONS + String.raw`
+    mkdir -p /backup/remote; TARGETS="--target /backup/remote/store"; create
+    node ${HUNG_FUSE} /backup/remote &>/dev/null &
+    until grep -q fuse.hung /proc/mounts; do kill -0 $!; sleep 0.1; done
+
+    for name in first second third; do
+      start $name archive status -p $DIR; ends $name 0; says 'target near: .*does not respond'
+    done
+    [ $(grep -lsa 'directory_child_mai[n]' /proc/[0-9]*/task/*/cmdline | cut -d/ -f3 | sort -u |
+      wc -l) = 1 ]
+
+    # That process is still blocked, but on a mount that is gone.
+    umount -lc /backup/remote; mv /backup/{remote,disk}; mkdir /backup/remote
+    bindfs /backup/{disk,remote}
+    scoutfs archive release $DIR/link`);
 });
+
+t.test('a write cache that cannot be observed', { skip: skipBindfs },
+  async (t) => {
+    passes(t, String.raw`
+      mkdir -p /backup/{disk,remote}; bindfs -o subtype=rclone /backup/{disk,remote}
+      TARGETS="--target /backup/remote/store"; create
+      exits 1 scoutfs archive release $DIR/link; says "mount it with '--vfs-cache-mode off'"
+
+      start_agent
+      timeout 100 sh -c 'until scoutfs doctor | grep "target near has an rclone write cache"
+        do sleep 1; done'
+      stop_agent
+
+      umount /backup/remote; bindfs /backup/{disk,remote}
+      scoutfs archive release $DIR/link`);
+  });

@@ -11,7 +11,7 @@ import {
 import { WARNING } from '../../disk/advice.js';
 import { readSmallFile, realTargetIo } from '../../env/archive_io.js';
 import { realCodecIo } from '../../env/codec_io.js';
-import { isBelow, mountOf, mountOn, mountTable } from '../../env/os/mount_table.js';
+import { isBelow, mountOn } from '../../env/os/mount_table.js';
 import { readSafe } from '../../env/os/proc.js';
 import { decodeSavedText } from '../../env/os/saved_text.js';
 import { FSTAB, parseFstab } from '../../mount/fstab.js';
@@ -81,17 +81,6 @@ async function checkFolders(policy: Policy, fsid: bigint): Promise<void> {
   }
 }
 
-/** The mount table does not show the cache mode, and the read-back would come from the cache. */
-function writeCacheWarnings({ targets }: Policy): string[] {
-  const table = mountTable();
-  const isOnRclone = (spec: TargetSpec): boolean =>
-    spec.kind === 'folder' && mountOf(realOf(spec.folder), table)?.type === 'fuse.rclone';
-
-  return targets.filter(isOnRclone).map(({ name }) => `target ${name} is on an rclone mount, whose `
-    + 'write cache reports success before the upload, so released files could be lost: make sure '
-    + "that it is mounted with '--vfs-cache-mode off'");
-}
-
 /**
  * Refuses targets that would not protect the volume, and prints warnings about likely
  * mistakes. It changes nothing.
@@ -103,7 +92,6 @@ Promise<string[]> {
   await checkFoldersRespond(file.policy);
   await checkFolders(file.policy, fsid);
   const warnings = [...await checkTargetFiles(file.policy, volume, fsid),
-    ...writeCacheWarnings(file.policy),
     ...await keyFileWarnings(file.policy, realTargetIo, realCodecIo),
     ...await policyWarnings(file, volume, possibleMountsOf(fsid))];
   const limits = await unmaintainedLimits(volume, file.policy);

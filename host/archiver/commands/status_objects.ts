@@ -19,6 +19,7 @@ import { countsForPolicy, isSameObject, ledgerEntries, readLedger, storedOf }
 import type { LedgerEntry } from '../state/ledger_dirs.js';
 import type { Context } from '../store/context.js';
 import { walkLedgers } from '../store/ledger_walk.js';
+import { copyErrorOf, isBadObject } from '../store/objects.js';
 import { TargetError } from '../targets/target.js';
 
 /** The most ledgers that are read to find a copy on each target. */
@@ -113,6 +114,7 @@ async function checkCopy(ctx: Context, id: bigint, copy: Copy): Promise<TargetPr
   } catch (e) {
     if (!(e instanceof TargetError)) throw e;
     if (e.kind !== 'missing') return [failedRequest(ctx, target.name, e)];
+    if (!isBadObject(copyErrorOf(ctx, copy, e))) return [];
   }
 
   const recorded = liveCopies(await readLedger(ctx.volume, id));

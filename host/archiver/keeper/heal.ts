@@ -36,7 +36,8 @@ import { resolveAssumedHash } from '../store/assumed_hash.js';
 import type { Context } from '../store/context.js';
 import { holds, markFailed } from '../store/inspect.js';
 import {
-  isBadObject, markBad, readChecked, requestRepair, retire, setFact, updateCopy, upload,
+  copyErrorOf, isBadObject, markBad, readChecked, requestRepair, retire, setFact, updateCopy,
+  upload,
 } from '../store/objects.js';
 import type { Uploaded } from '../store/upload_waits.js';
 import { verifyCopy } from '../store/verify.js';
@@ -354,8 +355,9 @@ export class Healer {
       ctx.stats.counters.healedCopies += confirmed.length;
       if (source.cold && confirmed.length > 0) this.window.noteCopied(source, startMs);
       return 'written';
-    } catch (e) {
+    } catch (thrown) {
       ctx.stop.check();
+      const e = copyErrorOf(ctx, source, thrown);
       if (e instanceof StallError) return 'unreadable';
       if (isBadObject(e)) {
         await markBad(ctx, id, source, e);

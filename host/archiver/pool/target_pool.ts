@@ -264,6 +264,16 @@ export class PooledTarget {
       watch.call(this.raw.locateAll?.(keys) ?? Promise.resolve(new Map<string, string>())));
   }
 
+  /** See `Target.checkUploaded`. */
+  async checkUploaded(key: string): Promise<void> {
+    const check = this.raw.checkUploaded?.bind(this.raw);
+    if (check !== undefined) await this.guard.call('other', 0, (watch) => watch.call(check(key)));
+  }
+
+  async hidesUploads(): Promise<boolean> {
+    return await this.raw.hidesUploads?.() ?? false;
+  }
+
   get isJammed(): boolean {
     return this.stalledSlots >= this.spec.parallel;
   }

@@ -21,7 +21,8 @@ import { isPurged, writeMarks } from '../state/purge_marks.js';
 import type { Context } from '../store/context.js';
 import type { Written } from '../store/objects.js';
 import {
-  abandon, deleteObject, isBadObject, markBad, readChecked, retire, setFact, updateCopy, upload,
+  abandon, copyErrorOf, deleteObject, isBadObject, markBad, readChecked, retire, setFact,
+  updateCopy, upload,
 } from '../store/objects.js';
 import { verifyCopy } from '../store/verify.js';
 import { LockedError } from '../targets/object_lock.js';
@@ -203,7 +204,8 @@ async function writeObject(ctx: Context, file: Inode, id: bigint, verdict: Repac
     const uploaded = await target.withSlot(
       (held) => upload(ctx, file, id, [held], source(held), copy.size, fields), { writes: true });
     if ((await uploaded.confirmed()).length === 0) return false;
-  } catch (e) {
+  } catch (thrown) {
+    const e = copyErrorOf(ctx, copy, thrown);
     if (failureOf(e) === 'cold') {
       await updateCopy(ctx, id, copy, { cold: true });
       return false;

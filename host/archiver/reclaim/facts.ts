@@ -18,7 +18,7 @@ import { isInherited } from '../state/tenure.js';
 import type { Context } from '../store/context.js';
 import { keepInForce } from '../store/keep.js';
 import type { Health } from '../store/objects.js';
-import { probeCopy } from '../store/objects.js';
+import { probeCopy, probeUpload } from '../store/objects.js';
 import { verifyCopy } from '../store/verify.js';
 import { getJson } from '../volume/volume.js';
 import { holdsPurged } from './erasure.js';
@@ -166,8 +166,9 @@ export class Gatherer implements AsyncDisposable {
       since: countOf(f['since'], UNNEEDED), elapsed: countOf(f['elapsed'], UNNEEDED) };
   }
 
-  private probe(id: bigint, copy: Copy): Promise<Health> {
-    return probeCopy(this.ctx, id, copy, { marksBad: !this.isDryRun });
+  private async probe(id: bigint, copy: Copy): Promise<Health> {
+    const health = await probeCopy(this.ctx, id, copy, { marksBad: !this.isDryRun });
+    return health === 'good' && !this.isDryRun ? probeUpload(this.ctx, copy) : health;
   }
 
   private async verify(id: bigint, copy: Copy): Promise<Health> {
@@ -175,8 +176,10 @@ export class Gatherer implements AsyncDisposable {
     if (this.isDryRun || this.verified.has(name)) return this.probe(id, copy);
     const health = await verifyCopy(this.ctx, id, copy);
     if (this.verified.size === VERIFIED_MAX) this.verified.clear();
-    if (health === 'good') this.verified.add(name);
-    return health;
+    if (health !== 'good') return health;
+
+    this.verified.add(name);
+    return probeUpload(this.ctx, copy);
   }
 
   private async replacements({ id, copies }: Ledger, target: string,

@@ -12,7 +12,7 @@
  */
 import type { GmacCheck, Pipeline } from '../../env/pipeline.js';
 import { recycle } from '../../env/pipeline.js';
-import { encodeJson } from '../../observe/archive/stored.js';
+import { encodeJson, isOlder } from '../../observe/archive/stored.js';
 import { ScoutfsError, asScoutfsError } from '../../observe/errors.js';
 import { isUndecodable } from '../codec/bytes.js';
 import type { Encoded } from '../codec/container_codec.js';
@@ -26,8 +26,9 @@ import {
   newContainerKey, objectName, openForChange, storedOf, wantName,
 } from '../state/ledger.js';
 import { startPuts } from '../targets/fan_out.js';
-import type { Range, Receipt, Target } from '../targets/target.js';
-import { failureOf } from '../targets/target.js';
+import type { Range, Receipt, Target, TargetError } from '../targets/target.js';
+import { UnavailableError, UnlistedError, detailOf, failureOf } from '../targets/target.js';
+import { MINUTE_MS } from '../tuning.js';
 import type { Inode } from '../volume/volume.js';
 import { isInConfirmSample } from './sampling.js';
 import type { Store } from './store.js';
@@ -35,6 +36,8 @@ import type { Uploaded } from './upload_waits.js';
 import { followUploads } from './upload_waits.js';
 
 const MISMATCH = 'ARCHIVE_MISMATCH';
+/** How old the listing of a network mount can be. rclone's default is 5 minutes, and NFS's 1. */
+export const LISTING_AGE_MS_MAX = 10 * MINUTE_MS;
 
 export type Health = 'good' | 'bad' | 'unreachable';
 
@@ -54,6 +57,15 @@ export function isMismatch(e: unknown): boolean {
 /** Whether an error shows that an object is missing or corrupt, as opposed to unreachable. */
 export function isBadObject(e: unknown): boolean {
   return failureOf(e) === 'missing' || isMismatch(e);
+}
+
+/** The error of a request for a copy. An absence that a stale listing explains is no loss. */
+export function copyErrorOf(ctx: Pick<Store, 'now'>, copy: Copy, e: unknown): unknown {
+  if (!(e instanceof UnlistedError) || isOlder(copy.written, ctx.now(), LISTING_AGE_MS_MAX)) {
+    return e;
+  }
+  return new UnavailableError(e.target,
+    `${detailOf(e)}; the object is new, and the mount's directory cache may not have it yet`);
 }
 
 export function setFact(ctx: Store, ledger: Inode, name: string, more: object = {}):
@@ -355,6 +367,8 @@ interface ProbeOptions {
   marksBad?: boolean;
   /** By default, those of the stored policy. */
   targets?: Store['targets'];
+  /** Called for a new copy that a network mount does not show. The result is `unreachable`. */
+  onUnlisted?: () => void;
 }
 
 /**
@@ -362,7 +376,7 @@ interface ProbeOptions {
  * this node cannot decrypt is unreachable, and so is one whose last read has failed.
  */
 export async function probeCopy(ctx: Store, id: bigint, copy: Copy,
-  { marksBad = true, targets = ctx.targets }: ProbeOptions = {}): Promise<Health> {
+  { marksBad = true, targets = ctx.targets, onUnlisted }: ProbeOptions = {}): Promise<Health> {
   const target = targets.find(copy.target);
   if (target?.isWorthTrying('read') !== true) return 'unreachable';
   try {
@@ -370,14 +384,34 @@ export async function probeCopy(ctx: Store, id: bigint, copy: Copy,
     if (size !== storedOf(copy).size) throw mismatch(copy, 'has the wrong size');
     await checkKeyFor(target, copy);
     return copy.failing === undefined ? 'good' : 'unreachable';
-  } catch (e) {
+  } catch (thrown) {
     ctx.stop.check();
+    const e = copyErrorOf(ctx, copy, thrown);
     if (isBadObject(e)) {
       if (marksBad) await markBad(ctx, id, copy, e);
       return 'bad';
     }
+    if (thrown instanceof UnlistedError) onUnlisted?.();
     if (failureOf(e) === null) throw e;
     target.failed('read', e);
+    return 'unreachable';
+  }
+}
+
+/**
+ * For a good copy that is to replace other data. One that may be only in a write cache is
+ * unreachable: it can be read, but is lost with the cache.
+ */
+export async function probeUpload(ctx: Store, copy: Copy): Promise<Health> {
+  const target = ctx.targets.get(copy.target);
+  try {
+    await target.checkUploaded(copy.key);
+    return 'good';
+  } catch (e) {
+    ctx.stop.check();
+    if (failureOf(e) === null) throw e;
+    // The first check writes to the target, whose reads may work although that fails.
+    target.failed('read', new UnavailableError(target.name, detailOf(e as TargetError)));
     return 'unreachable';
   }
 }

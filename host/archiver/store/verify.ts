@@ -21,7 +21,7 @@ import { UnavailableError, failureOf } from '../targets/target.js';
 import { resolveAssumedHash } from './assumed_hash.js';
 import type { Context } from './context.js';
 import type { Health } from './objects.js';
-import { checkObject, isBadObject, markBad, updateCopy } from './objects.js';
+import { checkObject, copyErrorOf, isBadObject, markBad, updateCopy } from './objects.js';
 import { isInVerifySample } from './sampling.js';
 import type { Medium } from './tape_order.js';
 import { TapeOrder } from './tape_order.js';
@@ -117,8 +117,9 @@ export async function verifyCopy(ctx: Context, id: bigint, copy: Copy,
       if (!skipsRead) held.succeeded('read');
       return isWarm;
     }, { hasAlternative: ctx.targets.skips.transfers });
-  } catch (e) {
+  } catch (thrown) {
     ctx.stop.check();
+    const e = copyErrorOf(ctx, copy, thrown);
     if (isBadObject(e)) {
       await markBad(ctx, id, copy, e);
       return 'bad';

@@ -2,7 +2,8 @@
  * The interface of a place that stores archive objects, and its errors.
  *
  * Invariants of every implementation
- *   - an object is visible completely or not at all, and is durable when `put` resolves
+ *   - an object is visible completely or not at all, and is durable when `put` resolves, unless a
+ *     write cache hides its upload (`checkUploaded`)
  *   - `get` delivers exactly the requested number of bytes or throws; it does not vouch for them
  *   - every failure of the target is a TargetError; an error of the caller's stream passes through
  *   - a chunk belongs to its receiver: the sender never changes it afterwards
@@ -44,6 +45,20 @@ export class TargetError extends ScoutfsError {
 export class UnavailableError extends TargetError {
   constructor(target: string, detail: string) {
     super('refused', target, detail);
+  }
+}
+
+/** A network mount does not show an object. Its listing can be older than the object. */
+export class UnlistedError extends TargetError {
+  constructor(target: string, detail: string) {
+    super('missing', target, detail);
+  }
+}
+
+/** A network mount fails a read with EIO, which it does for outages as well as for media errors. */
+export class NetworkReadError extends TargetError {
+  constructor(target: string, detail: string) {
+    super('down', target, detail);
   }
 }
 
@@ -161,6 +176,13 @@ export interface Target {
   /** Checks an encrypted catalogue part without a key. @throws missing if it is corrupt */
   checkStored?(key: string): Promise<void>;
   stat(key: string): Promise<ObjectStat>;
+  /**
+   * For an object that exists. This call and the next can write a temporary file.
+   * @throws UnavailableError if the object may be only in a write cache
+   */
+  checkUploaded?(key: string): Promise<void>;
+  /** Whether `checkUploaded` fails for every object. */
+  hidesUploads?(): Promise<boolean>;
   /**
    * The objects whose keys begin with `prefix`, in no particular order.
    * @param after keys up to this one may be left out

@@ -13,6 +13,7 @@ import { REPORT_FILE } from '../../observe/archive/agent_report.js';
 import { openLog } from '../../env/open_log.js';
 import { listenAsAgent } from '../../env/os/agent_socket.js';
 import { nameThisProcessAgent } from '../../env/os/archive_agents.js';
+import { ignoreBlockedChildren } from '../../env/os/directory_isolation.js';
 import { availableMemoryBytes, startHistoryWorker } from '../../env/os/history_worker.js';
 import { relayLogOnFuse } from '../../env/os/log_relay.js';
 import { showsNoStage } from '../../mount/options.js';
@@ -70,6 +71,7 @@ export const runCommand = archiveCommand({
   run: async (args, io) => {
     if (args.flag('once')) return once(args, io);
     nameThisProcessAgent();
+    ignoreBlockedChildren();
     relayLogOnFuse();
     await using volume = await openVolume(args);
     const log = openLog({ write: (line) => { io.err(line.trimEnd()); } });

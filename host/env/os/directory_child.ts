@@ -23,13 +23,13 @@ export class DirectoryChild implements DirectoryIo {
   private readonly pending = new Map<number, (reply: CallReply) => void>();
   private lastId = 0;
 
-  /** @param root only identifies the child in the process list */
-  constructor(root: string) {
+  /** @param label only identifies the child in the process list */
+  constructor(...label: string[]) {
     const { spawn } = createRequire(import.meta.url)('node:child_process') as typeof ChildProcess;
     const main = fileURLToPath(programUrl('env/os/directory_child_main.js'));
     try {
       closeInheritedOnExec();
-      this.child = spawn(process.execPath, [main, root], { cwd: '/', detached: true,
+      this.child = spawn(process.execPath, [main, ...label], { cwd: '/', detached: true,
         stdio: ['ignore', 'ignore', 'ignore', 'ipc'], serialization: 'advanced' });
     } catch (e) {
       throw new Error(`cannot start the I/O process: ${(e as Error).message}`, { cause: e });
@@ -53,6 +53,11 @@ export class DirectoryChild implements DirectoryIo {
       write: (bytes) => this.call('write', handle, bytes),
       sync: () => this.call('sync', handle),
       dropCache: () => this.call('dropCache', handle),
+      cachedUpload: async () => {
+        const upload = await this.call('cachedUpload', handle);
+        return upload === null ? null
+          : { poll: () => this.call('poll', upload), close: () => this.call('close', upload) };
+      },
       close: () => this.call('close', handle),
     };
   }
@@ -70,6 +75,11 @@ export class DirectoryChild implements DirectoryIo {
   readonly rename: DirectoryIo['rename'] = (from, to) => this.call('rename', from, to);
   readonly unlink: DirectoryIo['unlink'] = (path) => this.call('unlink', path);
   readonly watch: DirectoryIo['watch'] = () => Promise.resolve(null);
+  readonly isOnNetwork: DirectoryIo['isOnNetwork'] = (path) => this.call('isOnNetwork', path);
+  readonly cacheStateOf: DirectoryIo['cacheStateOf'] =
+    (dir, name) => this.call('cacheStateOf', dir, name);
+  readonly writeCacheOf: DirectoryIo['writeCacheOf'] =
+    (dir) => this.call('writeCacheOf', dir);
 
   private async call<Name extends keyof Calls>(name: Name, ...args: Parameters<Calls[Name]>):
   Promise<Awaited<ReturnType<Calls[Name]>>> {

@@ -7,17 +7,20 @@
 import * as fs from 'node:fs';
 import type { OpenDirectory, OpenFile } from './directory_io.js';
 import { localDirectoryIo } from './directory_io.js';
+import type { CachedUpload } from './rclone_cache.js';
+
+type Opened = OpenFile | OpenDirectory | CachedUpload;
 
 const io = localDirectoryIo({ files: fs.promises, watchDirectory: () => Promise.resolve(null) });
-const handles = new Map<number, OpenFile | OpenDirectory>();
+const handles = new Map<number, Opened>();
 let lastHandle = 0;
 
-function register(opened: OpenFile | OpenDirectory): number {
+function register(opened: Opened): number {
   handles.set(++lastHandle, opened);
   return lastHandle;
 }
 
-function find(handle: number): OpenFile | OpenDirectory {
+function find(handle: number): Opened {
   const opened = handles.get(handle);
   if (opened === undefined) throw new Error('the file is closed');
   return opened;
@@ -32,6 +35,12 @@ const CALLS = {
   mkdir: (path: string, mode: number) => io.mkdir(path, mode),
   rename: (from: string, to: string) => io.rename(from, to),
   unlink: (path: string) => io.unlink(path),
+  isOnNetwork: (path: string) => io.isOnNetwork(path),
+  cacheStateOf: (dir: string, name: string) => io.cacheStateOf(dir, name),
+  writeCacheOf: (dir: string) => io.writeCacheOf(dir),
+  cachedUpload: (handle: number) =>
+    fileOf(handle).cachedUpload().then((upload) => upload && register(upload)),
+  poll: (handle: number) => (find(handle) as CachedUpload).poll(),
   entries: (handle: number) => (find(handle) as OpenDirectory).entries(),
   size: (handle: number) => fileOf(handle).size(),
   write: (handle: number, bytes: Uint8Array) => fileOf(handle).write(bytes),

@@ -1,15 +1,20 @@
 /**
  * The system calls of a directory target.
  *
- * Invariant: apart from open files and watches, every result is plain data, so that a child process
- * can make the calls instead (directory_child.ts).
+ * Invariant: apart from open files, uploads and watches, every result is plain data, so that a
+ * child process can make the calls instead (directory_child.ts).
  */
 import type * as fs from 'node:fs';
 import { lazyBindings } from '../ffi.js';
 import type { DirectoryWatch } from './directory_watch.js';
+import { mountOf, mountTable } from './mount_table.js';
+import type { CachedUpload, WriteCache } from './rclone_cache.js';
+import { cacheStateOf, cachedUploadOf, writeCacheOf } from './rclone_cache.js';
 
 export const DIR_ENTRIES = 1024;
 const POSIX_FADV_DONTNEED = 4;
+/** `fuseblk` is a local disk. Any other FUSE daemon may have its data elsewhere. */
+const NETWORK_TYPE = /^(fuse|virtiofs|nfs4?|cifs|smb3|ceph|9p|afs|lustre|gpfs|beegfs)(\.|$)/;
 
 export interface DirectoryEntry {
   name: string;
@@ -25,6 +30,8 @@ export interface OpenFile {
   sync(): Promise<void>;
   /** Evicts the clean pages, so that the next read comes from the medium. */
   dropCache(): Promise<void>;
+  /** For a new file with all its data. @returns null unless it is in a visible write cache */
+  cachedUpload(): Promise<CachedUpload | null>;
   close(): Promise<void>;
 }
 
@@ -43,6 +50,10 @@ export interface DirectoryIo {
   unlink(path: string): Promise<void>;
   /** @returns null if the directory can change without a notification */
   watch(path: string): Promise<DirectoryWatch | null>;
+  isOnNetwork(path: string): Promise<boolean>;
+  /** These two are described in `rclone_cache.ts`. */
+  cacheStateOf(dir: string, name: string): ReturnType<typeof cacheStateOf>;
+  writeCacheOf(dir: string): Promise<WriteCache>;
 }
 
 export interface LocalFiles {
@@ -64,13 +75,14 @@ export function dropCachedPages(fd: number): Promise<void> {
   });
 }
 
-function fileOf(file: fs.promises.FileHandle): OpenFile {
+function fileOf(file: fs.promises.FileHandle, path: string): OpenFile {
   return {
     size: async () => (await file.stat()).size,
     read: async (into, offset) => (await file.read(into, 0, into.length, offset)).bytesRead,
     write: async (bytes) => (await file.write(bytes)).bytesWritten,
     sync: () => file.sync(),
     dropCache: () => dropCachedPages(file.fd),
+    cachedUpload: () => cachedUploadOf(file.fd, path),
     close: () => file.close(),
   };
 }
@@ -91,7 +103,7 @@ function directoryOf(dir: fs.Dir): OpenDirectory {
 /** Makes the calls in the thread pool of this process. */
 export function localDirectoryIo({ files, watchDirectory }: LocalFiles): DirectoryIo {
   return {
-    open: async (path, flags, mode) => fileOf(await files.open(path, flags, mode)),
+    open: async (path, flags, mode) => fileOf(await files.open(path, flags, mode), path),
     opendir: async (path) => directoryOf(await files.opendir(path, { bufferSize: DIR_ENTRIES })),
     async stat(path) {
       const stats = await files.stat(path);
@@ -101,5 +113,9 @@ export function localDirectoryIo({ files, watchDirectory }: LocalFiles): Directo
     rename: (from, to) => files.rename(from, to),
     unlink: (path) => files.unlink(path),
     watch: watchDirectory,
+    isOnNetwork: async (path) =>
+      NETWORK_TYPE.test(mountOf(await files.realpath(path), mountTable())?.type ?? ''),
+    cacheStateOf,
+    writeCacheOf,
   };
 }

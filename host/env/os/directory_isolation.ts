@@ -5,10 +5,14 @@
  * process with such a thread cannot exit, and keeps its descriptors. So a child process makes those
  * calls. Other file systems are spared that copy of the data; a wait for NFS ends with the process.
  *
- * Invariant: finding out where a directory is sends no request to a FUSE mount.
+ * Invariants
+ *   - finding out where a directory is sends no request to a FUSE mount
+ *   - a command starts no child while that of an earlier one is blocked on the same mount, so
+ *     repeated commands leave only one process behind
  */
 import * as fs from 'node:fs';
 import { isAbsolute, join } from 'node:path';
+import { blockedChild } from './blocked_children.js';
 import { DirectoryChild } from './directory_child.js';
 import type { DirectoryIo } from './directory_io.js';
 import type { MountEntry } from './mount_table.js';
@@ -52,12 +56,24 @@ async function resolveToFuse(path: string, table: readonly MountEntry[]): Promis
   return null;
 }
 
+let isAgent = false;
+
+/** For an agent: one request that a daemon has lost must not stop all staging from its mount. */
+export function ignoreBlockedChildren(): void {
+  isAgent = true;
+}
+
 /** The child of one directory. It serves every context that this process opens. */
 class Isolation {
   private child: DirectoryChild | null = null;
   private fusePath: string | null = null;
   /** The innermost mount of `fusePath`, as last seen. */
   private mountId: number | null = null;
+  /** The FUSE connection of that mount. Its number is not reused while a call to it is pending. */
+  private connection: number | null = null;
+  /** The child of an earlier process that has not been able to exit. */
+  private blockedPid: number | null = null;
+  private starting: Promise<DirectoryChild> | null = null;
   private lookup = Promise.resolve();
   private dueMs = -Infinity;
 
@@ -72,8 +88,8 @@ class Isolation {
     await this.lookup;
     if (this.fusePath === null) return null;
 
-    if (this.child?.hasEnded !== false) this.child = this.startChild();
-    return this.child;
+    if (this.child?.hasEnded === false) return this.child;
+    return this.starting ??= this.startChild().finally(() => { this.starting = null; });
   }
 
   private async resolve(): Promise<void> {
@@ -88,8 +104,16 @@ class Isolation {
     if (this.fusePath !== null) this.followMount();
   }
 
-  private startChild(): DirectoryChild {
-    const child = new DirectoryChild(this.root);
+  private async startChild(): Promise<DirectoryChild> {
+    const label = [this.root, `connection=${this.connection ?? 'unknown'}`];
+    this.blockedPid = isAgent || this.connection === null ? null
+      : await blockedChild(label, this.blockedPid);
+    if (this.blockedPid !== null) {
+      throw new Error(`its mount does not respond to process ${this.blockedPid} of an earlier `
+        + "command; repair the storage, or detach it with 'umount -lc MOUNT-POINT'");
+    }
+
+    const child = this.child = new DirectoryChild(...label);
     // A hung target makes no new calls, so only a timer can notice the unmount.
     const timer = setInterval(() => {
       if (child.hasEnded) clearInterval(timer);
@@ -107,7 +131,11 @@ class Isolation {
       this.child?.end('its file system was unmounted');
       this.dueMs = -Infinity;
     }
-    if (this.fusePath !== null) this.mountId = mountOf(this.fusePath, table)?.id ?? null;
+    if (this.fusePath === null) return;
+
+    const mount = mountOf(this.fusePath, table);
+    this.mountId = mount?.id ?? null;
+    this.connection = mount !== null && FUSE_TYPE.test(mount.type) ? mount.minor : null;
   }
 }
 
@@ -127,5 +155,8 @@ export function isolateFuse(root: string, local: DirectoryIo): DirectoryIo {
     rename: async (from, to) => (await choose()).rename(from, to),
     unlink: async (path) => (await choose()).unlink(path),
     watch: async (path) => (await choose()).watch(path),
+    isOnNetwork: async (path) => (await choose()).isOnNetwork(path),
+    cacheStateOf: async (dir, name) => (await choose()).cacheStateOf(dir, name),
+    writeCacheOf: async (dir) => (await choose()).writeCacheOf(dir),
   };
 }

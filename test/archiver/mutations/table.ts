@@ -130,7 +130,7 @@ export const MUTATIONS: readonly Mutation[] = [
 
   { name: 'release trusts the ledger',
     test: ['evidence.slow', 'a copy that has vanished'],
-    edits: [['reclaim/release_evidence.js', 'probeCopy(this.ctx, segment.container, copy)', "'good'"]] },
+    edits: [['reclaim/release_evidence.js', 'this.probe(segment.container, copy)', "'good'"]] },
   { name: 'release needs no reachable copy',
     test: ['evidence.slow', 'during an outage'],
     edits: [['reclaim/release_evidence.js', "found.includes('good')", 'true']] },
@@ -215,7 +215,7 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'renamed directories wait for the rescan',
     test: ['evidence.slow', 'moves under another rule'],
     sim: { check: 'placement', faults: [] },
-    edits: [['agent/moves_pass.js', 'await this.judgeFiles(ino)', SKIP]] },
+    edits: [['agent/moves_pass.js', 'await this.judgeFiles(ino, judged)', SKIP]] },
 
   { name: "catalogue writers void each other's parts",
     test: ['slow_targets.slow', 'two writers take turns'],

@@ -1,0 +1,128 @@
+/** A directory target on real rclone mounts. Their remote is a local directory. */
+import { spawn, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
+import * as fs from 'node:fs';
+import { join } from 'node:path';
+import type { Test } from 'tap';
+import t from 'tap';
+import { NetworkReadError, UnlistedError, collect } from '../../host/archiver/targets/target.js';
+import { mountOn } from '../../host/env/os/mount_table.js';
+import { cachedUploadOf } from '../../host/env/os/rclone_cache.js';
+import { realClock } from '../../host/env/clock.js';
+import { noise, outcome, targetOf } from '../archiver/conformance.js';
+import { skipWithout, skipWithoutFuse } from '../lib/mounted.js';
+import { tempDir } from '../lib/shared.js';
+import { until } from '../lib/until.js';
+
+const BYTES = noise(100_000);
+const WRITES = ['--vfs-cache-mode', 'writes'];
+const WAIT_MS = 60_000;
+const skip = skipWithoutFuse() || skipWithout('rclone') ||
+  (process.getuid?.() !== 0 && 'needs root');
+
+/** @param wrapper the command that starts rclone */
+async function mountRclone(t: Test, options: readonly string[], wrapper: readonly string[] = []) {
+  const { dir, remove } = tempDir('rclone');
+  // The path of the cache has the name of its own subdirectory in it.
+  const [remote, mount, cache] = [join(dir, 'remote'), join(dir, 'mount'), join(dir, 'vfs', 'c')];
+  for (const each of [remote, mount]) fs.mkdirSync(each);
+
+  const [program = '', ...args] = [...wrapper, 'rclone', '--config', '/dev/null', 'mount', remote,
+    mount, '--cache-dir', cache, ...options];
+  const rclone = spawn(program, args, { stdio: 'ignore' });
+  const exited = once(rclone, 'exit');
+  const target = targetOf(`{folder: ${mount}}`, { clock: realClock });
+  t.teardown(async () => {
+    target.close();
+    rclone.kill('SIGKILL');
+    await exited;
+    spawnSync('umount', ['-ilc', mount]);
+    remove();
+  });
+
+  await until(() => mountOn(mount) !== null, 'rclone has mounted', WAIT_MS);
+  const records = (): string[] => fs.readdirSync(join(cache, 'vfsMeta'), { recursive: true })
+    .map(String).filter((name) => name.endsWith('.partial'));
+  return { remote, mount, cache, rclone, target, records };
+}
+
+t.test('an object is on the remote when its put returns', { skip }, async (t) => {
+  for (const mode of ['off', 'writes', 'full']) {
+    const { remote, target } =
+      await mountRclone(t, ['--vfs-cache-mode', mode, '--vfs-write-back', '500ms']);
+    await target.put('c/x', [BYTES]);
+    t.ok(BYTES.equals(fs.readFileSync(join(remote, 'c/x'))), mode);
+
+    t.equal(await outcome(target.checkUploaded?.('c/x') as Promise<void>), 'ok');
+    t.equal(await target.hidesUploads?.(), false);
+    t.strictSame(fs.readdirSync(remote), ['c'], 'the probe leaves nothing behind');
+  }
+});
+
+t.test('an object that is only in the cache does not count', { skip }, async (t) => {
+  const { remote, mount, rclone, target, records } =
+    await mountRclone(t, [...WRITES, '--vfs-write-back', '1h']);
+
+  // As an earlier release has written it.
+  fs.writeFileSync(join(mount, 'old'), BYTES);
+  t.match(await outcome(target.checkUploaded?.('old') as Promise<void>), /still in rclone's write/);
+
+  let isWritten = false;
+  const put = outcome(target.put('x', (function* () {
+    yield BYTES;
+    isWritten = true;
+  })()));
+  await until(() => isWritten && records().length > 0, 'the object is in the cache', WAIT_MS);
+  t.equal(await Promise.race([put, realClock.sleep(1000).then(() => 'waits')]), 'waits');
+
+  rclone.kill('SIGKILL');
+  t.match(await put, /^down: /);
+  t.strictSame(fs.readdirSync(remote), []);
+});
+
+t.test('an evicted record is told from a lost cache', { skip }, async (t) => {
+  const { mount, cache, records } = await mountRclone(t, [...WRITES, '--vfs-write-back', '200ms',
+    '--vfs-cache-max-age', '1ms', '--vfs-cache-poll-interval', '100ms']);
+  const stateAfter = async (name: string, whileOpen: () => void): Promise<unknown> => {
+    const file = await fs.promises.open(join(mount, name), 'wx');
+    await file.write(BYTES);
+    const upload = await cachedUploadOf(file.fd, name);
+    whileOpen();
+    await file.close();
+
+    await until(async () => records().length === 0 && (await upload?.poll())?.state !== 'pending',
+      'the record is gone', WAIT_MS);
+    return (await upload?.poll().finally(() => upload.close()))?.state;
+  };
+
+  t.equal(await stateAfter('a.partial', () => undefined), 'uploaded');
+  t.equal(await stateAfter('b.partial', () => {
+    for (const name of records()) {
+      for (const dir of ['vfs', 'vfsMeta']) fs.rmSync(join(cache, dir, name));
+    }
+  }), 'lost');
+});
+
+t.test("the records of another user's process are not believed", { skip }, async (t) => {
+  // It mounts as root, but its real uid is another.
+  const { target } = await mountRclone(t, [...WRITES, '--vfs-write-back', '1h'],
+    ['setpriv', '--euid', '1234', '--inh-caps', '+dac_override', '--ambient-caps', '+dac_override']);
+  await target.put('x', [BYTES]);
+  t.ok(BYTES.equals(await collect(target.get('x'))));
+  t.match(await outcome(target.checkUploaded?.('x') as Promise<void>), /--vfs-cache-mode off/);
+  t.equal(await target.hidesUploads?.(), true);
+});
+
+t.test('a stale listing and a failed read are no proof of a loss', { skip }, async (t) => {
+  const { remote, target } = await mountRclone(t, ['--low-level-retries', '1']);
+  fs.writeFileSync(join(remote, 'listed'), BYTES);
+  await target.stat('listed');
+
+  fs.writeFileSync(join(remote, 'new'), BYTES);
+  t.type(await target.stat('new').catch((e: unknown) => e), UnlistedError);
+
+  // The remote fails to open it.
+  fs.rmSync(join(remote, 'listed'));
+  fs.symlinkSync('listed', join(remote, 'listed'));
+  t.type(await collect(target.get('listed')).catch((e: unknown) => e), NetworkReadError);
+});
