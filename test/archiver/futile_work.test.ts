@@ -62,7 +62,8 @@ void t.test('a short wait for space copies only the oldest files', async (t) => 
   await s.clock.advance(20 * SECOND_MS);
   const copied = s.copied(...names);
   t.strictSame(copied, names.slice(0, copied.length));
-  t.ok(copied.length > 0 && copied.length <= names.length / 2, `${copied.length} files`);
+  const released = s.offline(...names).length;
+  t.ok(released > 0 && copied.length <= 2 * released, `${copied.length} for ${released} releases`);
 });
 
 void t.test('a file that was open in one shortage makes room in the next', async (t) => {

@@ -92,7 +92,9 @@ t.test('an evicted record is told from a lost cache', { skip }, async (t) => {
 
     await until(async () => records().length === 0 && (await upload?.poll())?.state !== 'pending',
       'the record is gone', WAIT_MS);
-    return (await upload?.poll().finally(() => upload.close()))?.state;
+    const last = await upload?.poll();
+    await upload?.close();
+    return last?.state;
   };
 
   t.equal(await stateAfter('a.partial', () => undefined), 'uploaded');

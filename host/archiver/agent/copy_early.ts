@@ -4,7 +4,8 @@
  *
  * Invariants
  *   - a file is copied early only if it could be released afterwards
- *   - early copies that have not led to a release yet stay within the missing space, plus one file
+ *   - early copies that have not led to a release yet stay within the missing space, plus one file.
+ *     Writers that keep waiting add what they have used up, so that copying stays ahead of them.
  *   - that limit never holds for long: it lapses when a target fails, or when no release follows
  */
 import { forEachLimit } from '../../util/async.js';
@@ -18,6 +19,8 @@ import type { Pressure } from './pressure.js';
 
 /** In units of `tuning.pollMs`: the time for a catalogue part and the release after a copy. */
 const RELEASE_POLLS = 5;
+/** In the same units: a pause of this length ends a shortage. */
+const SHORTAGE_POLLS = 10;
 
 export class EarlyCopies {
   /** The files that the cursor has passed because they were open for writing. */
@@ -25,6 +28,11 @@ export class EarlyCopies {
   /** Chosen, and not yet made up for by releases. */
   private chosenBytes = 0;
   private seenReleasedBytes = 0;
+  /** What was released in this shortage, and when last. */
+  private freed = { bytes: 0, atMs: -Infinity };
+  /** The part of that after which writers have had to wait again. */
+  private usedBytes = 0;
+  private updatedMs = -Infinity;
   private runningBatches = 0;
   private lastCopyMs = -Infinity;
 
@@ -32,7 +40,7 @@ export class EarlyCopies {
 
   /** Whether the files that are chosen already will free the missing space. */
   get hasEnough(): boolean {
-    return this.chosenBytes > 0 && this.chosenBytes >= this.pressure.missingBytes;
+    return this.chosenBytes > 0 && this.chosenBytes >= this.pressure.missingBytes + this.usedBytes;
   }
 
   /** Call it before each round of walks. */
@@ -41,8 +49,11 @@ export class EarlyCopies {
     const freedBytes = counters.releasedBytes - this.seenReleasedBytes;
     this.seenReleasedBytes = counters.releasedBytes;
 
-    const isIdle = this.runningBatches === 0 &&
-      clock.monotonicMs() - this.lastCopyMs >= RELEASE_POLLS * tuning.pollMs;
+    const nowMs = clock.monotonicMs();
+    this.noteFreed(freedBytes, nowMs);
+
+    const isIdle =
+      this.runningBatches === 0 && nowMs - this.lastCopyMs >= RELEASE_POLLS * tuning.pollMs;
     const isHeldUp = isAiling(ctx) || ctx.targets.all.some((target) => target.hasStalledTransfer);
     this.chosenBytes = isIdle || isHeldUp ? 0 : Math.max(0, this.chosenBytes - freedBytes);
 
@@ -69,6 +80,21 @@ export class EarlyCopies {
       this.runningBatches--;
       this.lastCopyMs = this.ctx.clock.monotonicMs();
     });
+  }
+
+  private noteFreed(bytes: number, nowMs: number): void {
+    const { pollMs } = this.ctx.tuning;
+    if (nowMs - this.updatedMs >= SHORTAGE_POLLS * pollMs) {
+      this.freed = { bytes: 0, atMs: nowMs };
+      this.usedBytes = 0;
+    } else if (bytes > 0) {
+      this.freed = { bytes: this.freed.bytes + bytes, atMs: nowMs };
+    }
+    this.updatedMs = nowMs;
+
+    // A writer withdraws its demand only some time after the release that has met it.
+    const isWaitingAgain = this.pressure.state === 'writers' && nowMs - this.freed.atMs >= pollMs;
+    if (isWaitingAgain) this.usedBytes = this.freed.bytes;
   }
 
   /** A close does not move a file in the index, so the cursor would not see it again. */
