@@ -50,7 +50,7 @@ export function extEnd(e: Ext): number {
   return e.start + e.len;
 }
 
-function isOnline(e: Ext): boolean {
+export function isOnline(e: Ext): boolean {
   return e.blkno !== 0 && (e.flags & SEF_UNWRITTEN) === 0;
 }
 

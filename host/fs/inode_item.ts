@@ -26,6 +26,7 @@ import { ScoutfsError } from '../observe/errors.js';
 import { TWO32 } from '../util/bytes.js';
 
 export const S_IFMT = 0o170000;
+export const S_IFCHR = 0o020000;
 export const S_IFDIR = 0o040000;
 export const S_IFREG = 0o100000;
 export const S_IFLNK = 0o120000;

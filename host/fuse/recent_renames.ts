@@ -6,15 +6,20 @@
  * That detaches the mounts below it, and makes its open files appear deleted. Such a LOOKUP gets
  * the renamed inode instead. That is correct, because the walk began before rename(2) returned.
  *
+ * The same holds if a whiteout has taken the old name: overlayfs fails with ESTALE on a file whose
+ * upper dentry was invalidated. If the dentry was the whiteout's own, the kernel only looks it up
+ * again.
+ *
  * Invariants
  *   - only a revalidation gets the inode. Any other LOOKUP would bring the old name back.
- *   - a record ends when the kernel gets another dentry with the old name
+ *   - a record ends when the kernel gets another dentry with the old name, other than a whiteout's
  *
  * Spec: fuse.md 5.6.
  */
 import type { Clock } from '../env/clock.js';
 import type { LookupCall } from '../env/os/lookup_call.js';
-import type { Name } from '../fs/vfs.js';
+import { S_IFCHR, S_IFMT } from '../fs/inode_item.js';
+import type { EntryOut, Name } from '../fs/vfs.js';
 import { Wait } from '../mount/op.js';
 import type { Request } from './request.js';
 
@@ -33,6 +38,11 @@ interface Rename {
 
 function keyOf(dir: number, { bytes, off, len }: Name): string {
   return `${dir}/${Buffer.from(bytes.buffer, bytes.byteOffset + off, len).toString('latin1')}`;
+}
+
+/** Whether a LOOKUP has found what a rename leaves behind: nothing, or a whiteout. */
+export function isVacated({ ino, attr }: EntryOut): boolean {
+  return ino === 0 || ((attr.mode & S_IFMT) === S_IFCHR && attr.rdev === 0);
 }
 
 export class RecentRenames {
@@ -62,7 +72,7 @@ export class RecentRenames {
   }
 
   /**
-   * For a LOOKUP of a missing name: the renamed inode whose dentry it revalidates, or null.
+   * For a LOOKUP of a vacated name: the renamed inode whose dentry it revalidates, or null.
    * @throws Wait until the caller sleeps
    */
   revalidatedBy(r: Request): number | null {

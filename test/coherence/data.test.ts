@@ -10,7 +10,7 @@
  * | fallocate | reads racing with fallocate |
  * | cross-mount-data-free | space freed by another mount is reused |
  */
-import { statSync } from 'node:fs';
+import { statSync, writeFileSync } from 'node:fs';
 import * as c from '../lib/syscalls.js';
 import type { Actor } from './actors.js';
 import type { CaseFn } from './kit.js';
@@ -22,6 +22,8 @@ const STORES = size(150, 5000);
 const RACE_MS = size(1500, 10_000);
 const PAGE = 4096;
 const BIG = 300_000;
+/** Punch hole, and zero range without and with KEEP_SIZE. */
+const ZEROING_MODES = [3, 16, 17];
 const FILE_BYTES = 4 * 2 ** 30;
 
 /** Contents that identify where and when they were written. */
@@ -188,6 +190,22 @@ const CASES: Record<string, CaseFn> = {
     const got = await Promise.all(actors.map((a, n) => n < x.count
       ? a.run('readLoop', x.p(n, 'f'), RACE_MS) : a.run('fallocateLoop', x.p(n, 'f'), RACE_MS)));
     x.t.ok(got.every((g) => typeof g === 'number' && g > 0), got.join(', '));
+  },
+
+  'punched and zeroed ranges are visible on other mounts'(x) {
+    const want = Buffer.alloc(4 * PAGE);
+    c.ok(c.creat(x.p(0, 'f')));
+    for (let round = 0; round < ROUNDS; round++) {
+      writeFileSync(x.p(round, 'f'), want.fill(pattern(want.length, round)), { flag: 'r+' });
+      x.all(want.toString('latin1'), (nr) => getFile(x.p(nr, 'f')), 'the pages are cached');
+
+      const [at, len] = [(round * 1365) % PAGE, 2 * PAGE];
+      const fd = c.ok(c.open(x.p(round + 1, 'f'), c.O.RDWR));
+      c.ok(c.fallocate(fd, ZEROING_MODES[round % ZEROING_MODES.length] ?? 0, at, len));
+      want.fill(0, at, at + len);
+      x.all(want.toString('latin1'), (nr) => getFile(x.p(nr, 'f')), `round ${round}`);
+      c.close(fd);
+    }
   },
 
   'space freed by another mount is reused'(x) {

@@ -4,7 +4,7 @@
  * Each file is a window of bytes at a base offset: two at 0, one across 4 GiB, one across 2^53.
  * Each has several open handles (cached, direct, O_DIRECT, appending), and sometimes a long-lived
  * shared mapping. Every operation is applied to the file and to the model, and every kind of read
- * must match the model. Operations that must fail, such as punching holes, must change nothing.
+ * must match the model. Operations that must fail, such as collapsing a range, must change nothing.
  */
 import * as c from '../lib/syscalls.js';
 import { Journal, Random, Weighted } from './exerciser.js';
@@ -16,7 +16,9 @@ const IO_MAX_BYTES = 65_536;
 const BASES = [0n, 0n, 2n ** 32n - 64n * 4096n, 2n ** 53n - 32n * 4096n];
 const KEEP_SIZE = 1;
 /** fallocate modes that scoutfs does not have. */
-const REFUSED_MODES = [0x03, 0x08, 0x10, 0x11, 0x20, 0x40];
+const REFUSED_MODES = [0x02, 0x08, 0x20, 0x40];
+/** Punch hole, and zero range without and with KEEP_SIZE. */
+const ZEROING_MODES = [0x03, 0x03, 0x10, 0x11];
 const HANDLE_FLAGS = {
   cached: c.O.RDONLY, rw: c.O.RDWR, direct: c.O.RDWR | c.O.DIRECT,
   append: c.O.WRONLY | c.O.APPEND, sync: c.O.RDWR | c.O.SYNC,
@@ -24,13 +26,14 @@ const HANDLE_FLAGS = {
 type HandleKind = keyof typeof HANDLE_FLAGS;
 
 type OpName = 'read' | 'write' | 'append' | 'truncate' | 'mapRead' | 'mapWrite' | 'map' | 'unmap' |
-  'fallocate' | 'keepSize' | 'refused' | 'copy' | 'sync' | 'reopen' | 'seek' | 'stat' | 'trunc';
+  'fallocate' | 'keepSize' | 'refused' | 'copy' | 'sync' | 'reopen' | 'seek' | 'stat' | 'trunc' |
+  'zero';
 
 const OPS = new Weighted<OpName>([
   ['read', 260], ['write', 220], ['append', 40], ['truncate', 60], ['mapRead', 90],
   ['mapWrite', 80], ['map', 12], ['unmap', 8], ['fallocate', 30], ['keepSize', 30],
   ['refused', 20], ['copy', 40], ['sync', 1], ['reopen', 30], ['seek', 40], ['stat', 30],
-  ['trunc', 7],
+  ['trunc', 7], ['zero', 50],
 ]);
 
 /** A file, its model, and what is open of it. */
@@ -228,6 +231,18 @@ export class DataExerciser implements Exerciser {
     const len = this.length(FILE_MAX_BYTES - at);
     this.note('keepSize', s, `${at}+${len}`);
     this.expect(c.fallocate(this.fd(s, 'rw'), KEEP_SIZE, s.base + BigInt(at), len), 0);
+    this.maybeCheckSize(s);
+  }
+
+  private zero(s: Subject): void {
+    const mode = this.rnd.pick(ZEROING_MODES);
+    const at = this.offset(FILE_MAX_BYTES);
+    const len = this.length(FILE_MAX_BYTES - at);
+    this.note('zero', s, `mode ${mode}, ${at}+${len}`);
+    this.expect(c.fallocate(this.fd(s, 'rw'), mode, s.base + BigInt(at), len), 0);
+
+    s.bytes.fill(0, at, at + len);
+    if ((mode & KEEP_SIZE) === 0) s.size = Math.max(s.size, at + len);
     this.maybeCheckSize(s);
   }
 

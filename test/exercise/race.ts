@@ -155,7 +155,10 @@ export class RaceExerciser implements Exerciser {
   private truncate(path: string): void {
     this.withFile('truncate', path, c.O.RDWR, (fd) => {
       c.ok(c.ftruncate(fd, this.rnd.below(2 * DATA_MAX_BYTES)), 'ftruncate');
-      if (this.rnd.oneIn(3)) c.ok(c.fallocate(fd, this.rnd.below(2), 0, DATA_MAX_BYTES), 'falloc');
+      if (!this.rnd.oneIn(2)) return;
+
+      const mode = this.rnd.pick([0, 1, 3, 16, 17]);
+      c.ok(c.fallocate(fd, mode, this.rnd.below(DATA_MAX_BYTES), DATA_MAX_BYTES), 'fallocate');
     });
   }
 

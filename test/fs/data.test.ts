@@ -1,5 +1,5 @@
 /**
- * File data: random reads, writes, truncations and reservations against a model held in memory,
+ * File data: random reads, writes, truncations, reservations and punches against a model in memory,
  * with random waits, short allocations, exhausted pools and commits in between; and the rules that
  * the model does not cover.
  */
@@ -61,6 +61,14 @@ async function step(f: File, model: { data: Buffer }, rnd: () => number): Promis
     await f.fallocate(keep ? 1 : 0, offset, len);
     if (!keep) grow(offset + len);
     return `fallocate ${offset} ${len} ${keep}`;
+  }
+  if (what < 0.8) {
+    const mode = [3, 3, 16, 17][Math.floor(rnd() * 4)] ?? 0;
+    const end = rnd() < 0.5 ? offset + len : Math.ceil((offset + len) / BLOCK) * BLOCK;
+    await f.fallocate(mode, offset, end - offset);
+    if (mode === 16) grow(end);
+    model.data.subarray(offset, end).fill(0);
+    return `fallocate mode ${mode} ${offset} ${end - offset}`;
   }
   const got = await f.read(offset, len);
   const want = model.data.subarray(offset, offset + len);

@@ -311,7 +311,7 @@ t.test('errors', async (t) => {
   t.equal(await run((op) => {
     fs.rename(op, caller, 1, nameOf('f'), 1, nameOf(long), 0);
   }), 'ENAMETOOLONG');
-  for (const flags of [3, 4, 8]) {
+  for (const flags of [3, 6, 8]) {
     t.equal(await run((op) => {
       fs.rename(op, caller, 1, nameOf('f'), 1, nameOf('d'), flags);
     }), 'EINVAL', `rename flags ${flags}`);

@@ -6,7 +6,10 @@ import t from 'tap';
 import { QuotaRuleVal } from '../../host/core/format.js';
 import { compareRules, isOver, ruleKey, ruleMatches, ruleState, totalName }
   from '../../host/fs/quota_rule.js';
-import { SET_GID, SET_MODE, SET_SIZE, SET_UID } from '../../host/fs/vfs.js';
+import {
+  FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE, RENAME_WHITEOUT, SET_GID, SET_MODE,
+  SET_SIZE, SET_UID,
+} from '../../host/fs/vfs.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { File, errno } from '../lib/fakefile.js';
 import { wideString } from '../lib/fakeitems.js';
@@ -161,6 +164,17 @@ void t.test('the group of a set-gid directory, the project of the directory', as
   t.equal(await makeErrno(m, 'mine2'), 'ok');
 });
 
+void t.test('a whiteout counts as a new file', async (t) => {
+  const m = mountWith([`1 ${UID},U,S 0,L,- 0,L,- I 5 -`]);
+  t.equal(await makeErrno(m, 'old'), 'ok');
+  total(m, `${UID}.0.0`, 5);
+  await m.clock.advance(5000);
+
+  const rename = (flags: number): Promise<string> =>
+    errno(m.run((op) => m.fs.rename(op, m.caller, 1, nameOf('old'), 1, nameOf('new'), flags)));
+  t.strictSame([await rename(RENAME_WHITEOUT), await rename(0)], ['EDQUOT', 'ok']);
+});
+
 void t.test('write and fallocate', async (t) => {
   const m = mountWith([`1 ${UID},U,S ${GID},G,S 3,L,- D 4 C`]);
   const f = await File.make({}, m);
@@ -171,7 +185,9 @@ void t.test('write and fallocate', async (t) => {
   t.equal(await errno(f.write(0, Buffer.alloc(10))), 'EDQUOT');
   t.equal(await errno(f.write(9000, Buffer.alloc(10), { append: true })), 'EDQUOT');
   t.equal(await errno(f.fallocate(0, 0, 100_000)), 'EDQUOT');
+  t.equal(await errno(f.fallocate(FALLOC_ZERO_RANGE, 0, 100)), 'EDQUOT');
   t.strictSame(new Map(m.items.store), before);
+  t.equal(await errno(f.fallocate(FALLOC_PUNCH_HOLE | FALLOC_KEEP_SIZE, 0, 4096)), 'ok');
   await f.write(4096, Buffer.alloc(904, 7), { cached: true });
   t.pass('mmap writeback may change allocated blocks');
   await f.setattr({ valid: SET_SIZE, size: 100 });

@@ -4,7 +4,8 @@
  */
 import t from 'tap';
 import type { LookupCall } from '../../host/env/os/lookup_call.js';
-import { NOTIFY, OP } from '../../host/fuse/protocol.js';
+import { RENAME_EXCHANGE } from '../../host/fs/vfs.js';
+import { NOTIFY, OP, getNodeId } from '../../host/fuse/protocol.js';
 import { ROOT, simSession } from './simsession.js';
 
 const [RENAMER, WALKER, POLLER] = [100, 200, 300];
@@ -46,6 +47,19 @@ t.test('a name that has returned can be removed again', async (t) => {
     t.equal((await send(RENAMER, OP.UNLINK, ROOT, 'f')(0))?.error, 0);
     t.notOk(await findsOldName());
   }
+});
+
+t.test('revalidations find the renamed inode behind a whiteout', async (t) => {
+  const { send, ino } = await renamed('other');
+  const inoOf = async (tid: number) => {
+    const { body = Buffer.alloc(8) } = await send(tid, OP.LOOKUP, ROOT, 'g')(20) ?? {};
+    return getNodeId(new DataView(body.buffer, body.byteOffset), 0);
+  };
+  send(RENAMER, OP.MKNOD, ROOT, 0o020000, 0, 0, 0, 'whiteout');
+  send(RENAMER, OP.RENAME2, ROOT, 1n, RENAME_EXCHANGE, 0, 'g', 'whiteout');
+
+  t.notOk([0, ino].includes(await inoOf(POLLER)), 'a new lookup finds the whiteout');
+  t.equal(await inoOf(WALKER), ino);
 });
 
 t.test('neither the probe nor a drain sends INC_EPOCH', async (t) => {

@@ -1,6 +1,6 @@
 /**
- * fallocate(2) and lseek(2) with SEEK_DATA and SEEK_HOLE. Only modes 0 and KEEP_SIZE exist; all
- * others return EOPNOTSUPP and change nothing. As in upstream, st_blocks does not count unwritten
+ * fallocate(2) and lseek(2) with SEEK_DATA and SEEK_HOLE. Modes that FUSE does not forward
+ * return EOPNOTSUPP and change nothing. As in upstream, st_blocks does not count unwritten
  * blocks. data.md 7 and 9, inode.md 3.
  */
 import * as c from '../../lib/syscalls.js';
@@ -9,6 +9,7 @@ import type { Area } from './kit.js';
 
 const KEEP_SIZE = 1;
 const PUNCH_HOLE = 2;
+const ZERO_RANGE = 16;
 const { O, SEEK } = c;
 const MAX = 2n ** 63n - 1n;
 
@@ -49,11 +50,35 @@ export function fallocate(x: Area): void {
     c.close(fd);
   });
 
+  x.both('PUNCH_HOLE and ZERO_RANGE', (t, d) => {
+    const want = Buffer.alloc(30_000).fill('x', 0, 20_000);
+    put(`${d}/f`, 'x'.repeat(20_000));
+    const fd = fdOf(`${d}/f`, O.RDWR);
+    const was = c.fstat(fd);
+    t.equal(get(`${d}/f`).length, 20_000, 'the pages are cached');
+    tick();
+
+    t.equal(c.fallocate(fd, PUNCH_HOLE | KEEP_SIZE, 100, 12_200), 0);
+    t.equal(get(`${d}/f`), want.fill(0, 100, 12_300).toString('latin1', 0, 20_000));
+    t.strictSame([c.lseek(fd, 0, SEEK.HOLE), c.lseek(fd, 4096, SEEK.DATA)], [4096n, 12_288n]);
+    t.equal(c.fstat(fd).blocks, 24);
+    t.not(c.fstat(fd).mtime, was.mtime);
+
+    t.equal(c.fallocate(fd, ZERO_RANGE | KEEP_SIZE, 19_000, 5000), 0);
+    t.equal(c.fstat(fd).size, 20_000n);
+    t.equal(c.fallocate(fd, ZERO_RANGE, 16_000, 14_000), 0);
+    t.equal(get(`${d}/f`), want.fill(0, 16_000).toString('latin1'));
+
+    t.equal(c.fallocate(fd, PUNCH_HOLE | KEEP_SIZE, 0, MAX), 0);
+    t.strictSame([c.fstat(fd).size, c.fstat(fd).blocks], [30_000n, 0]);
+    c.close(fd);
+  });
+
   x.both('other modes', (t, d) => {
     put(`${d}/f`, 'x'.repeat(20_000));
     const fd = fdOf(`${d}/f`, O.RDWR);
     const before = c.fstat(fd);
-    for (const mode of [PUNCH_HOLE | KEEP_SIZE, 0x08, 0x10, 0x11, 0x20, 0x40, 0x41]) {
+    for (const mode of [0x08, 0x20, 0x40, 0x41]) {
       t.equal(c.fallocate(fd, mode, 4096, 8192), 'EOPNOTSUPP', `mode ${mode}`);
     }
     t.equal(c.fallocate(fd, PUNCH_HOLE, 4096, 8192), 'EOPNOTSUPP');

@@ -188,9 +188,6 @@ export function rename(x: Area): void {
       8, 0x80000000]) {
       t.equal(c.rename(`${d}/a`, `${d}/b`, flags), 'EINVAL', `flags ${flags}`);
     }
-    // The kernel asks for CAP_MKNOD before the file system is asked for whiteouts.
-    const whiteout = c.rename(`${d}/a`, `${d}/w`, RENAME.WHITEOUT);
-    t.ok(whiteout === 'EINVAL' || whiteout === 'EPERM', `WHITEOUT: ${whiteout}`);
     t.strictSame([get(`${d}/a`), get(`${d}/b`)], ['a', 'b']);
     t.equal(c.rename(`${d}/a`, `${d}/n`, RENAME.NOREPLACE), 0);
     t.equal(get(`${d}/n`), 'a');

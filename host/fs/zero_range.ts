@@ -1,0 +1,181 @@
+/**
+ * Implements fallocate(2) with FALLOC_FL_PUNCH_HOLE and FALLOC_FL_ZERO_RANGE.
+ *
+ * Both rewrite the blocks that the range covers partly. A punch frees the others. Zero range makes
+ * them unwritten in place, because freed blocks would be reusable only after a commit. Each
+ * transaction leaves a valid file, so a crash needs no recovery, and the call can start again.
+ *
+ * Invariants
+ *   - the whole file is online in each transaction: no copy has the new data version
+ *   - the data version and data seq change in exactly the transactions that change contents
+ *   - zero range destroys no data before it has allocated all its blocks
+ *
+ * Spec: data.md 7.
+ */
+import type { BytePos } from '../core/bytepos.js';
+import {
+  addPos, blockOf, blocksRoundUp, distance, isPos, maxPos, offsetInBlock, posOfBlock,
+} from '../core/bytepos.js';
+import type { LockPtr } from '../core/items.js';
+import type { Op } from '../mount/op.js';
+import { MODE_WRITE, Wait } from '../mount/op.js';
+import { errnoError } from '../observe/errors.js';
+import type { Stop } from './block_map.js';
+import { repeat } from './context.js';
+import type { DataContext } from './data_context.js';
+import { WAIT_WRITE } from './data_waiters.js';
+import type { Exclusive } from './exclusive.js';
+import { BLOCK_BYTES, isOnline, newExt } from './ext.js';
+import type { InodeRec } from './inode_item.js';
+import type { Space } from './space.js';
+import { TRUNCATE_BATCH_EXTENTS } from './space.js';
+import { FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE } from './vfs.js';
+import type { PartsChange } from './xattr.js';
+
+const PUNCH = FALLOC_PUNCH_HOLE | FALLOC_KEEP_SIZE;
+const MODES = [PUNCH, FALLOC_ZERO_RANGE, FALLOC_ZERO_RANGE | FALLOC_KEEP_SIZE];
+
+/** What stays the same over the transactions of a call. */
+interface Zeroing {
+  ino: number;
+  mode: number;
+  offset: BytePos;
+  end: BytePos;
+}
+
+/** The file in one transaction. */
+interface Target {
+  lock: LockPtr;
+  inode: InodeRec;
+  /** Removes the file capabilities. */
+  caps: PartsChange | null;
+}
+
+export class ZeroRanges {
+  private readonly e = newExt();
+
+  constructor(private readonly d: DataContext, private readonly space: Space,
+    private readonly exclusive: Exclusive) {}
+
+  /** @throws Wait, EOPNOTSUPP, EISDIR, EINVAL, EFBIG, EPERM, ENOSPC; EDQUOT unless it punches */
+  zero(op: Op, ino: number, mode: number, offset: BytePos, lenBytes: BytePos):
+  Promise<void> | undefined {
+    if (!MODES.includes(mode)) throw errnoError('EOPNOTSUPP');
+    if (lenBytes === 0) return undefined;
+    const end = addPos(offset, lenBytes);
+    if (!isPos(end)) throw errnoError('EFBIG');
+
+    const call: Zeroing = { ino, mode, offset, end };
+    this.target(op, call);
+    const allocating = mode === PUNCH ? undefined
+      : this.space.fallocate(op, ino, mode & FALLOC_KEEP_SIZE, offset, lenBytes);
+
+    // The kernel drops its pages only after success, and a failure can leave a part zeroed.
+    const claim = { ino, first: blockOf(offset), last: blocksRoundUp(end) - 1 };
+    const clear = (): Promise<void> => this.exclusive.run(op, [claim], () => this.clear(op, call));
+    return Promise.resolve(allocating).then(clear);
+  }
+
+  private async clear(op: Op, call: Zeroing): Promise<void> {
+    const { offset, end } = call;
+    const edges = [offset, end].filter((pos) => offsetInBlock(pos) !== 0).map(blockOf);
+    for (const block of new Set(edges)) await repeat(op, () => { this.zeroEdge(op, call, block); });
+
+    const last = blockOf(end) - 1;
+    for (let first = blocksRoundUp(offset); first <= last;) {
+      const { next, stop } = await repeat(op, () => this.zeroBlocks(op, call, first, last));
+      await this.space.ready(stop);
+      first = next ?? last + 1;
+    }
+  }
+
+  private zeroEdge(op: Op, call: Zeroing, block: number): void {
+    const { e, d: { extents, blocks, writer } } = this;
+    const target = this.target(op, call);
+    const { lock, inode } = target;
+    if (!extents.find(lock, inode.ino, block, e) || e.start > block || !isOnline(e)) {
+      this.enter(op, inode);
+      this.store(target, false);
+      return;
+    }
+
+    const blkno = e.blkno + (block - e.start);
+    const old = blocks.get(blkno, inode.ino, inode.version);
+    const full = writer.room();
+    if (full !== null) throw new Wait(full);
+
+    const inBlock = (pos: BytePos): number =>
+      Math.max(0, Math.min(BLOCK_BYTES, distance(posOfBlock(block), pos)));
+    const [from, to] = [inBlock(call.offset), inBlock(call.end)];
+    const hasData = old.subarray(from, Math.min(to, inBlock(inode.size))).some((b) => b !== 0);
+
+    // Zeros are written again: a mount that crashed may have left them unflushed.
+    this.enter(op, inode);
+    this.rewrite(inode.ino, blkno, old, from, to);
+    this.store(target, hasData);
+  }
+
+  private rewrite(ino: number, blkno: number, old: Uint8Array, from: number, to: number): void {
+    const { buffers, writer } = this.d;
+    const bytes = buffers.acquire(BLOCK_BYTES);
+    bytes.set(old);
+    bytes.fill(0, from, to);
+    void writer.send(ino, [{ offset: blkno * BLOCK_BYTES, bytes }]);
+    buffers.release(bytes);
+  }
+
+  /** Handles one batch of extents. @returns as `BlockMap.remove` */
+  private zeroBlocks(op: Op, call: Zeroing, first: number, last: number):
+  { next: number | null; stop: Stop | null } {
+    const { map, waiters } = this.d;
+    const target = this.target(op, call);
+    const { lock, inode } = target;
+    const { ino, onlineBlocks, offlineBlocks } = inode;
+    map.prefetchRange(lock, ino, first, last, TRUNCATE_BATCH_EXTENTS);
+
+    this.enter(op, inode);
+    const done = call.mode === PUNCH
+      ? map.remove(lock, ino, inode, first, last, false, TRUNCATE_BATCH_EXTENTS)
+      : { next: map.markUnwritten(lock, inode, first, last, TRUNCATE_BATCH_EXTENTS), stop: null };
+    this.store(target, inode.onlineBlocks < onlineBlocks);
+
+    // These blocks lay past EOF, and a size change may be waiting for them.
+    if (inode.offlineBlocks < offlineBlocks) waiters.changed(ino);
+    return done;
+  }
+
+  /** Validates the file, which can change between transactions. @throws as `zero` */
+  private target(op: Op, { ino, mode, end }: Zeroing): Target {
+    const { space, d: { inodes, xattrs } } = this;
+    const lock = op.lockInode(ino, MODE_WRITE);
+    const inode = inodes.read(lock, ino);
+    if (!inode.isReg) throw errnoError(inode.isDir ? 'EISDIR' : 'EINVAL');
+    if (inode.retained) throw errnoError('EPERM');
+    if (inode.truncating) throw new Wait(space.finishTruncate(op, ino));
+
+    const size = (mode & FALLOC_KEEP_SIZE) === 0 ? maxPos(inode.size, end) : inode.size;
+    space.requireOnline(op, lock, inode, 0, blocksRoundUp(size) - 1, WAIT_WRITE);
+    return { lock, inode, caps: xattrs.planNoFileCaps(lock, inode) };
+  }
+
+  /** Splitting an extent adds an item, so the metadata reserve is not available. */
+  private enter(op: Op, inode: InodeRec): void {
+    const { hold } = this.d.cx;
+    hold.begin(op);
+    hold.declareUpdate(inode, true);
+    hold.hold(op, true);
+  }
+
+  private store({ lock, inode, caps }: Target, hasNewContents: boolean): void {
+    const { xattrs, cx: { hold, clock } } = this.d;
+    if (hasNewContents) {
+      inode.newDataVersion(hold.transSeq);
+      // With the old data seq, the archive manager would take its copy for the current contents.
+      inode.dataSeq = hold.transSeq;
+    }
+
+    if (caps !== null) xattrs.applyParts(lock, caps);
+    inode.touch(clock.now(), true);
+    hold.update(lock, inode);
+  }
+}

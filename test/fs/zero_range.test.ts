@@ -1,0 +1,132 @@
+/**
+ * Punch hole and zero range: versions, space, offline data and refusals (data.md 7). Contents are
+ * also compared in `data.test.ts` and in the simulators.
+ */
+import t from 'tap';
+import { Archive, BLOCK } from '../lib/archive.js';
+import { File, errno } from '../lib/fakefile.js';
+import type { FakeOptions } from '../lib/fakemount.js';
+import { nameOf } from '../lib/fakemount.js';
+import { until } from '../lib/until.js';
+
+const [PUNCH, ZERO, ZERO_KEEP_SIZE] = [3, 16, 17];
+const MODES = [PUNCH, ZERO, ZERO_KEEP_SIZE];
+const RETENTION = 1n << 8n;
+
+async function filled(sizeBytes: number, o: FakeOptions = {}) {
+  const f = await File.make({ preallocBlocks: 1, ...o });
+  const bytes = Buffer.alloc(sizeBytes, 'x');
+  await f.write(0, bytes);
+  return { f, bytes, a: new Archive(f) };
+}
+
+/** Whether the data version and the data seq change if the call has a transaction of its own. */
+async function changes(f: File, mode: number, offset: number, len: number): Promise<boolean[]> {
+  const a = new Archive(f);
+  const before = await a.stat();
+  f.m.newSeq();
+  await f.fallocate(mode, offset, len);
+
+  const after = await a.stat();
+  return [after.dataVersion !== before.dataVersion, after.dataSeq !== before.dataSeq];
+}
+
+t.test('only new contents get a new data version and data seq', async (t) => {
+  for (const mode of [PUNCH, ZERO_KEEP_SIZE]) {
+    const { f } = await filled(8 * BLOCK + 100);
+    for (const [offset, len] of [[BLOCK, BLOCK], [10, 1], [3 * BLOCK - 1, BLOCK + 2]] as const) {
+      t.strictSame(await changes(f, mode, offset, len), [true, true], `${mode}: ${offset}+${len}`);
+      t.strictSame(await changes(f, mode, offset, len), [false, false], 'the same range again');
+    }
+
+    t.strictSame(await changes(f, mode, 8 * BLOCK + 100, 4 * BLOCK), [false, false], 'past EOF');
+  }
+});
+
+t.test('a punch frees blocks, and zero range keeps them', async (t) => {
+  const { f, a } = await filled(10 * BLOCK);
+  const { used } = f.m.alloc;
+
+  await f.fallocate(ZERO, BLOCK, 3 * BLOCK);
+  t.strictSame([used.size, await a.blocks()], [10, [7, 0]]);
+
+  await f.fallocate(PUNCH, 2 * BLOCK - 1, 5 * BLOCK + 2);
+  t.strictSame([used.size, await a.blocks()], [5, [4, 0]]);
+
+  await f.fallocate(ZERO_KEEP_SIZE, 0, 12 * BLOCK);
+  t.strictSame([used.size, await a.blocks(), (await f.attr()).size], [12, [0, 0], 10 * BLOCK]);
+  t.strictSame(f.bad(), []);
+});
+
+t.test('more extents than fit into a transaction', async (t) => {
+  for (const mode of MODES) {
+    const { f, a, bytes } = await filled(200 * BLOCK, { seed: mode, waitChance: 0.05 });
+    for (let b = 1; b < 200; b += 2) await f.fallocate(PUNCH, b * BLOCK, BLOCK);
+
+    await f.fallocate(mode, 5, 198 * BLOCK);
+    bytes.fill(0, 5, 198 * BLOCK + 5).fill(0, 199 * BLOCK);
+    t.ok(bytes.equals(await f.read(0, bytes.length)), `mode ${mode}`);
+    t.strictSame([await a.blocks(), f.bad()], [[2, 0], []]);
+  }
+});
+
+t.test('offsets above 2^53', async (t) => {
+  const f = await File.make({});
+  const base = 2n ** 62n;
+  await f.write(base, Buffer.alloc(3 * BLOCK, 'x'));
+
+  await f.fallocate(PUNCH, base + 1n, 2 * BLOCK + 2);
+  const want = Buffer.alloc(3 * BLOCK, 'x').fill(0, 1, 2 * BLOCK + 3);
+  t.ok(want.equals(await f.read(base, 3 * BLOCK)));
+  t.equal(await errno(f.fallocate(PUNCH, base, base)), 'EFBIG');
+});
+
+t.test('a call waits until the whole file is online', async (t) => {
+  for (const mode of MODES) {
+    const { f, a, bytes } = await filled(4 * BLOCK);
+    const { dataVersion } = await a.stat();
+    t.equal(await a.release(3, 1), 0);
+
+    const zeroing = f.fallocate(mode, 0, BLOCK);
+    await until(() => f.m.fs.waiters.of(f.ino).length === 1, 'the call waits');
+    t.equal(await a.stage(3 * BLOCK, bytes.subarray(3 * BLOCK), { dataVersion }), BLOCK);
+
+    await zeroing;
+    t.ok(bytes.fill(0, 0, BLOCK).equals(await f.read(0, bytes.length)), `mode ${mode}`);
+  }
+});
+
+t.test('a refused call changes no data', async (t) => {
+  const { f, a, bytes } = await filled(4 * BLOCK, { dataBlocks: 1010 });
+  const { dataVersion } = await a.stat();
+  const errnos = async (modes: number[]): Promise<string[]> => {
+    const found = [];
+    for (const mode of modes) found.push(await errno(f.fallocate(mode, 1, 3 * BLOCK)));
+    return [...new Set(found)];
+  };
+
+  t.strictSame(await errnos([2, 18, 19, 3 | 8]), ['EOPNOTSUPP']);
+
+  t.equal(await a.setAttrX({ xMask: RETENTION, bits: 1n }), 0);
+  t.strictSame(await errnos(MODES), ['EPERM'], 'retention');
+  t.equal(await a.setAttrX({ xMask: RETENTION, bits: 0n }), 0);
+
+  f.m.metaLow = true;
+  t.strictSame(await errnos(MODES), ['ENOSPC'], 'the metadata reserve');
+  f.m.metaLow = false;
+
+  t.equal(await errno(f.fallocate(ZERO_KEEP_SIZE, 0, 100 * BLOCK)), 'ENOSPC', 'the data device');
+  t.ok(bytes.equals(await f.read(0, bytes.length)));
+  t.equal((await a.stat()).dataVersion, dataVersion);
+
+  t.equal(await errno(f.fallocate(PUNCH, 0, 100 * BLOCK)), 'ok', 'a punch needs no data blocks');
+});
+
+t.test('a punch removes file capabilities', async (t) => {
+  const { f, f: { m } } = await filled(BLOCK);
+  const name = nameOf('security.capability');
+  await m.run((op) => { m.fs.setxattr(op, m.caller, f.ino, name, Buffer.alloc(20), 0); });
+
+  await f.fallocate(PUNCH, 0, 1);
+  t.equal(await errno(m.run((op) => m.fs.getxattr(op, m.caller, f.ino, name))), 'ENODATA');
+});
