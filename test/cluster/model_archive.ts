@@ -12,7 +12,7 @@ import { BLOCK_BYTES } from './model.js';
 
 type Undo = () => void;
 
-function together(undos: Undo[]): Undo {
+export function together(undos: Undo[]): Undo {
   return () => { for (const undo of undos.reverse()) undo(); };
 }
 
@@ -45,7 +45,7 @@ Undo {
   return together(undos);
 }
 
-function attributes(inode: ModelInode, version: ModelInode['version']): Undo {
+export function attributes(inode: ModelInode, version: ModelInode['version']): Undo {
   const { offline, version: before, crtimeSec } = inode;
   inode.version = version;
   return () => { Object.assign(inode, { offline, version: before, crtimeSec }); };
@@ -59,8 +59,12 @@ function stage(model: Model, inode: ModelInode, { first, last }: Blocks, bytes: 
   return model.setData(inode, data, at, end);
 }
 
-/** These blocks are zeros from now on. */
-function clear(model: Model, inode: ModelInode, blocks: readonly number[]): Undo {
+/**
+ * These blocks are zeros from now on.
+ * @param staysMapped later writes go to the same device blocks, and may outlast the undo
+ */
+export function clear(model: Model, inode: ModelInode, blocks: readonly number[],
+  staysMapped = false): Undo {
   const { data } = inode;
   const maybe = new Map(inode.maybe);
   const doubt = new Map(inode.doubt);
@@ -74,7 +78,8 @@ function clear(model: Model, inode: ModelInode, blocks: readonly number[]): Undo
   return () => {
     inode.data = data;
     for (const b of blocks) {
-      restore(inode.maybe, b, maybe.get(b));
+      const alts = [...maybe.get(b) ?? [], ...staysMapped ? inode.maybe.get(b) ?? [] : []];
+      restore(inode.maybe, b, alts.length > 0 ? alts : undefined);
       restore(inode.doubt, b, doubt.get(b));
     }
   };

@@ -16,13 +16,15 @@ import { FSYNC_MUTATIONS } from './mutations_fsync.js';
 import { HOLD_MUTATIONS } from './mutations_holds.js';
 import { RESTART_MUTATIONS } from './mutations_restart.js';
 import { SERVER_MUTATIONS } from './mutations_server.js';
+import { ZEROING_MUTATIONS } from './mutations_zeroing.js';
 
 /** Seeds within which each is noticed, unless it says otherwise. */
 const MUTATION_SEEDS = 200;
 
 export const MUTATIONS: readonly (Mutation & { seeds: number })[] =
   [...CLIENT_MUTATIONS, ...ARCHIVE_MUTATIONS, ...SERVER_MUTATIONS, ...FLUSH_MUTATIONS,
-    ...FILE_LOCK_MUTATIONS, ...HOLD_MUTATIONS, ...FSYNC_MUTATIONS, ...RESTART_MUTATIONS]
+    ...FILE_LOCK_MUTATIONS, ...HOLD_MUTATIONS, ...FSYNC_MUTATIONS, ...RESTART_MUTATIONS,
+    ...ZEROING_MUTATIONS]
     .map((m) => ({ seeds: MUTATION_SEEDS, ...m }));
 
 /** @throws when there is no such mutation */

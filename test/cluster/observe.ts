@@ -8,7 +8,7 @@
 import type { DataBuffer } from '../../host/disk/data_buffer.js';
 import type { InodeRec } from '../../host/fs/inode_item.js';
 import type { Attr, EntryOut, Name } from '../../host/fs/vfs.js';
-import { SET_SIZE } from '../../host/fs/vfs.js';
+import { FALLOC_KEEP_SIZE, FALLOC_ZEROING, SET_SIZE } from '../../host/fs/vfs.js';
 import type { ReadIn, SetAttr, WriteIn } from '../../host/fs/vfs.js';
 import { FIRST_POS } from '../../host/fuse/readdir.js';
 import type { Op } from '../../host/mount/op.js';
@@ -17,13 +17,14 @@ import type { ErrnoName } from '../../host/observe/errors.js';
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { indexHoldOf } from '../lib/archive_steps.js';
 import type { SimMount } from '../lib/simmount.js';
+import { watchZeroing } from '../lib/zero_steps.js';
 import type { Model, ModelMount } from './model.js';
 import { BLOCK_BYTES, ModelInode } from './model.js';
 import { grow } from './model_archive.js';
 import type { ArchiveChecks } from './observe_archive.js';
 import { ArchiveObserver } from './observe_archive.js';
+import { ZeroObserver } from './observe_zeroing.js';
 
-const FALLOC_KEEP_SIZE = 1;
 const S_IFMT = 0o170000;
 const TYPES = { file: 0o100000, dir: 0o040000, link: 0o120000 } as const;
 /** What a mount that cannot reach the cluster or its devices may say at any time. */
@@ -62,6 +63,7 @@ export class Observer {
     this.watchData();
     this.stampSteps();
     this.watchFallocate();
+    watchZeroing(m, new ZeroObserver(model, m, life, checks));
   }
 
   /**
@@ -93,6 +95,8 @@ export class Observer {
     let current: Allocation | undefined;
     const fallocate = fs.fallocate.bind(fs);
     fs.fallocate = (op, call, ino, fh, mode, offset, len) => {
+      if ((mode & FALLOC_ZEROING) !== 0) return fallocate(op, call, ino, fh, mode, offset, len);
+
       const from = Number(offset);
       calls.set(op, { from, to: from + Number(len), keepsSize: mode === FALLOC_KEEP_SIZE });
       let rest: Promise<void> | undefined;

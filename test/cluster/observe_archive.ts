@@ -26,12 +26,16 @@ export interface ArchiveChecks {
   punched: number;
   restored: number;
   refused: number;
+  /** transactions of a punch or zero range that discarded data */
+  zeroed: number;
   /** operations that found offline data where they need it */
   waited: number;
 }
 
 export function noArchiveChecks(): ArchiveChecks {
-  return { released: 0, staged: 0, moved: 0, punched: 0, restored: 0, refused: 0, waited: 0 };
+  return {
+    released: 0, staged: 0, moved: 0, punched: 0, restored: 0, refused: 0, zeroed: 0, waited: 0,
+  };
 }
 
 const KINDS = {

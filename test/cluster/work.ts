@@ -15,6 +15,7 @@ import { TAGS, probeIndex } from '../lib/fsync_indexes.js';
 import { numberBlocks, overwrite } from '../lib/fsync_load.js';
 import { SimArchive } from '../lib/simarchive.js';
 import type { SimMount } from '../lib/simmount.js';
+import { ZEROING_MODES } from '../lib/zero_steps.js';
 
 const NAMES = ['a', 'b', 'dd', 'eee'];
 const SHARED = ['s0', 's1'];
@@ -34,7 +35,7 @@ const FSYNC_KINDS = [
   'write', 'write', 'write', 'write', 'append', 'append', 'read', 'truncate', 'truncate', 'rmdir',
   'plainXattr', 'plainXattr', 'xattr', 'overwrite', 'overwrite', 'overwrite', 'fallocate',
   'fallocate', 'shortLived', 'shortLived', 'unlinkOpen', 'unlinkOpen', 'probe', 'release', 'stage',
-  'move', 'moveStaging', 'releaseAndPunch', 'releaseAndStage', 'restore',
+  'move', 'moveStaging', 'releaseAndPunch', 'releaseAndStage', 'restore', 'zero', 'zero', 'zero',
 ] as const;
 
 export interface WorkerDeps {
@@ -87,7 +88,7 @@ export class Worker {
     const kinds = [
       'create', 'create', 'mkdir', 'symlink', 'link', 'unlink', 'unlink', 'rename', 'rename',
       'write', 'write', 'append', 'append', 'read', 'read', 'truncate', 'xattr', 'xattr', 'xattr',
-      'readdir', 'fsync', 'keep', 'keep', 'keep', 'rmdir', 'mark', 'mark', 'mark',
+      'readdir', 'fsync', 'keep', 'keep', 'keep', 'rmdir', 'mark', 'mark', 'mark', 'zero', 'zero',
       ...ARCHIVE_KINDS,
     ] as const;
     const kind = this.pick<string>(d.fsyncs ? FSYNC_KINDS : kinds);
@@ -249,6 +250,9 @@ export class Worker {
       case 'fallocate':
         await k.fallocate(ino, d.below(2), at, 1 + d.below(FILE_MAX_BLOCKS * BLOCK));
         break;
+      case 'zero':
+        await this.zero(ino);
+        break;
       case 'mark':
         await k.setxattr(ino, this.pick(MARKS), Buffer.from('m'), 0);
         break;
@@ -333,6 +337,21 @@ export class Worker {
       k.release(from.ino);
       k.forget(from.ino);
     }
+  }
+
+  /** Punches or zeroes a range that mostly has data, in a file that may be partly offline. */
+  private async zero(ino: number): Promise<void> {
+    const { k, d } = this;
+    if (d.below(3) !== 0) await k.write(ino, 0, this.filled(3 * BLOCK + d.below(2 * BLOCK)));
+    if (d.below(4) === 0) {
+      const a = new SimArchive(d.mount);
+      await a.release(ino, d.below(3), 1, (await a.stat(ino)).dataVersion);
+    }
+
+    const at = d.below(2) === 0 ? BLOCK * d.below(3) : d.below(3 * BLOCK);
+    const len = d.below(2) === 0 ? BLOCK * (1 + d.below(3)) : 1 + d.below(3 * BLOCK);
+    await k.fallocate(ino, this.pick(ZEROING_MODES), at, len);
+    if (d.below(2) === 0) await k.read(ino, 0, FILE_MAX_BLOCKS * BLOCK);
   }
 
   /** Keeps a file open while others may delete it, and uses it. */

@@ -66,6 +66,8 @@ export interface ArchiveStep {
   source: Change | null;
   /** What was staged. */
   staged: { range: Blocks; bytes: Uint8Array } | null;
+  /** The call's transaction before this one. */
+  previous: ArchiveStep | null;
 }
 
 export interface ArchiveWatcher {
@@ -142,9 +144,13 @@ interface Inside {
   ioctl: FileSystem['ioctl'];
 }
 
+export function dataContextOf(m: SimMount): DataContext {
+  return (m.client.fs as unknown as Inside).data.d;
+}
+
 /** Every step of an operation that changes inodes calls `begin` on this, and stores them here. */
 export function indexHoldOf(m: SimMount): DataContext['cx']['hold'] {
-  return (m.client.fs as unknown as Inside).data.d.cx.hold;
+  return dataContextOf(m).cx.hold;
 }
 
 /** Reports all archive operations of a mount to `w`. */
@@ -260,7 +266,7 @@ class Watch {
     const file = change(call.ino);
     const source = call.name === 'MOVE_BLOCKS' ? change(call.from) : null;
     if (file === null || (call.name === 'MOVE_BLOCKS' && source === null)) return;
-    const step = { call, file, source, staged };
+    const step = { call, file, source, staged, previous: open.running.last };
     open.running.last = step;
     this.w.step(step);
   }
@@ -271,7 +277,7 @@ class Watch {
   }
 }
 
-function readLayout({ extents }: DataContext, lock: LockPtr, inode: InodeRec): Layout {
+export function readLayout({ extents }: DataContext, lock: LockPtr, inode: InodeRec): Layout {
   const blocks = new Map<number, Place>();
   const e = newExt();
   let more = extents.find(lock, inode.ino, 0, e);
@@ -285,7 +291,7 @@ function readLayout({ extents }: DataContext, lock: LockPtr, inode: InodeRec): L
 
 /** The file as a mount has it now. */
 export function layoutOf(m: SimMount, ino: number): Promise<Layout> {
-  const { d } = (m.client.fs as unknown as Inside).data;
+  const d = dataContextOf(m);
   return m.kernel.run((op) => {
     const lock = op.lockInode(ino, MODE_READ);
     return readLayout(d, lock, d.inodes.read(lock, ino));
@@ -302,14 +308,14 @@ function within(b: number, { first, last }: Blocks): boolean {
   return b >= first && b <= last;
 }
 
-function isOnline(p: Place): boolean {
+export function isOnline(p: Place): boolean {
   return p.blkno !== 0 && (p.flags & SEF_UNWRITTEN) === 0;
 }
 
 /** Whether a block may change from `was` to `is`. */
 type Rule = (b: number, was: Place, is: Place) => boolean;
 
-function wrongBlock({ before, after }: Change, rule: Rule): string | null {
+export function wrongBlock({ before, after }: Change, rule: Rule): string | null {
   for (const b of new Set([...before.blocks.keys(), ...after.blocks.keys()])) {
     const was = before.blocks.get(b) ?? HOLE;
     const is = after.blocks.get(b) ?? HOLE;
@@ -403,6 +409,16 @@ function wrongChange(s: ArchiveStep): string | null {
   }
 }
 
+/** An fallocate can reserve a block between two transactions of the release that has freed it. */
+function isReservedAgain(b: number, place: Place, last: ArchiveStep): boolean {
+  if (isOnline(place)) return false;
+
+  for (let s = last.previous; s !== null; s = s.previous) {
+    if ((s.file.after.blocks.get(b) ?? HOLE).blkno === 0) return true;
+  }
+  return false;
+}
+
 /** What a call has left undone that says it is done; null when that is nothing. */
 export function undone(call: ArchiveCall, result: number, last: ArchiveStep | null): string | null {
   if (call.name === 'STAGE') {
@@ -414,6 +430,7 @@ export function undone(call: ArchiveCall, result: number, last: ArchiveStep | nu
   // There is nothing to move past EOF.
   const end = call.name === 'MOVE_BLOCKS' ? Math.ceil(size / BLOCK) : Infinity;
   const left = [...blocks].filter(([b, p]) => within(b, call.range) && b < end
+    && !(call.name === 'RELEASE' && isReservedAgain(b, p, last))
     && (call.name === 'PUNCH_OFFLINE' ? (p.flags & SEF_OFFLINE) !== 0 : p.blkno !== 0));
   return left.length === 0 ? null : `blocks ${left.map(([b]) => b).join(' ')} are as they were`;
 }

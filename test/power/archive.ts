@@ -12,9 +12,11 @@ import type { ArchiveCall, ArchiveStep, ArchiveWatcher } from '../lib/archive_st
 import { offlineBlocks, undone, watchArchive, wrongIn } from '../lib/archive_steps.js';
 import { SimArchive } from '../lib/simarchive.js';
 import type { SimMount } from '../lib/simmount.js';
+import { watchZeroing } from '../lib/zero_steps.js';
 import type { Change, Model } from './model.js';
 import { BLOCK } from './model.js';
 import { countSteps } from './steps.js';
+import { zeroWatcher } from './zeroing.js';
 
 /** Between two attempts to bring a file back whose device fails. */
 const AGAIN_MS = 100;
@@ -31,6 +33,7 @@ export class Archive implements ArchiveWatcher {
     this.calls = new SimArchive(m);
     countSteps(m, model);
     watchArchive(m, this);
+    watchZeroing(m, zeroWatcher(model, this.wrong));
     const { waiters } = m.client.fs;
     const wait = waiters.wait.bind(waiters);
     waiters.wait = (ino, block, op) => {

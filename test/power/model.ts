@@ -9,8 +9,8 @@
  * As in upstream, one thing is not transactional: a committed file's blocks are overwritten in
  * place. For every block that existed at S, any whole 4 KiB version that a later step wrote
  * to it is therefore also acceptable (`Block.later`), until the file frees the block. A moved block
- * keeps its identity: data written to it in the other file is acceptable in the first. Source:
- * trans.md 8, data.md 5 and 8.
+ * keeps its identity: data written to it in the other file is acceptable in the first. So does a
+ * block that zero range makes unwritten. Source: trans.md 8, data.md 5, 7 and 8.
  */
 import type { U64 } from '../../host/core/u64.js';
 
@@ -31,6 +31,7 @@ export type Change =
   | { what: 'grow'; ino: number; size: number }
   | { what: 'version'; ino: number; version: U64 }
   | { what: 'release' | 'punch'; ino: number; blocks: readonly number[] }
+  | { what: 'unwrite'; ino: number; blocks: readonly number[] }
   | { what: 'stage'; ino: number; offset: number; bytes: Uint8Array }
   | { what: 'restore'; ino: number; size: number; blocks: readonly number[] }
   | { what: 'move'; ino: number; from: number; blocks: readonly number[]; shift: number;
@@ -207,6 +208,7 @@ export function apply(s: State, c: Change): void {
     case 'version': need(s, c.ino).version = c.version; break;
     case 'release': for (const nr of c.blocks) need(s, c.ino).offline.add(nr); break;
     case 'punch':
+    case 'unwrite':
       for (const nr of c.blocks) {
         need(s, c.ino).offline.delete(nr);
         need(s, c.ino).blocks.delete(nr);

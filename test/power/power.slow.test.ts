@@ -11,6 +11,7 @@ import { DataBuffer } from '../../host/disk/data_buffer.js';
 import type { Mutation as Rule } from '../cluster/mutation_kit.js';
 import { patch } from '../cluster/mutation_kit.js';
 import { ARCHIVE_MUTATIONS, EARLY_REUSE } from '../cluster/mutations_archive.js';
+import { ZEROING_MUTATIONS } from '../cluster/mutations_zeroing.js';
 import { nightly, skipUnlessNightly } from '../lib/mounted.js';
 import { SEEDED, fractionOf, seedRange } from '../lib/seeds.js';
 import { SimArchive } from '../lib/simarchive.js';
@@ -31,6 +32,7 @@ const MUTATION_SEEDS = 200;
 /** Few seeds detect `EARLY_REUSE`, so the default run has a scripted case for it. */
 const ARCHIVE_RULES: readonly Rule[] = [
   ...ARCHIVE_MUTATIONS.filter((m) => m.name === 'release-stays-online'),
+  ...ZEROING_MUTATIONS.filter((m) => LONG || m.name === 'punch-zeroes-whole-edges'),
   ...LONG ? [EARLY_REUSE] : [],
 ];
 

@@ -4,8 +4,10 @@
  *
  * A step changes inodes in one tick, and most operations have exactly one. A write, truncate or
  * fallocate that has to wait midway continues in further steps. The model has the whole operation
- * from the first, so it does not know the file's contents at a cut between them.
+ * from the first, so it does not know the file's contents at a cut between them. It has each step
+ * of a punch or a zero range separately.
  */
+import { FALLOC_ZEROING } from '../../host/fs/vfs.js';
 import type { Op } from '../../host/mount/op.js';
 import { indexHoldOf } from '../lib/archive_steps.js';
 import type { SimMount } from '../lib/simmount.js';
@@ -31,7 +33,8 @@ export function countSteps(m: SimMount, model: Model): void {
     const real = fs[name].bind(fs);
     fs[name] = (op, call, ino, ...rest) => {
       const result = real(op, call, ino, ...rest);
-      if (result instanceof Promise) {
+      const zeroes = name === 'fallocate' && (Number(rest[1]) & FALLOC_ZEROING) !== 0;
+      if (result instanceof Promise && !zeroes) {
         unfinished.set(op, { ino, firstStep: model.step });
         const ended = (): void => { unfinished.delete(op); };
         result.then(ended, ended);

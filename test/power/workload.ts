@@ -16,6 +16,7 @@ import {
 import { asScoutfsError } from '../../host/observe/errors.js';
 import { numberBlocks, overwrite } from '../lib/fsync_load.js';
 import type { SimMount } from '../lib/simmount.js';
+import { ZEROING_MODES } from '../lib/zero_steps.js';
 import { Archive } from './archive.js';
 import type { Change, Inode, Model } from './model.js';
 import { BLOCK } from './model.js';
@@ -57,14 +58,14 @@ const STEPS: readonly (readonly [weight: number, step: Step])[] = [
   [8, (w) => w.truncate()], [4, (w) => w.fallocate()], [4, (w) => w.setattr()],
   [8, (w) => w.xattr()], [3, (w) => w.tmpfile()], [7, (w) => w.sync()], [4, (w) => w.drop()],
   [8, (w) => w.release()], [3, (w) => w.stage()], [2, (w) => w.punch()], [4, (w) => w.move()],
-  [2, (w) => w.restore()],
+  [2, (w) => w.restore()], [9, (w) => w.zero()],
 ];
 const WEIGHTS = STEPS.reduce((sum, [weight]) => sum + weight, 0);
 export const FSYNC_STEPS: readonly Step[] = [
   ...STEPS.map(([, step]) => step),
   (w) => w.create(), (w) => w.write(), (w) => w.write(), (w) => w.xattr(['user.long']),
   (w) => w.overwrite(), (w) => w.shortLived(), (w) => w.unlinkOpen(), (w) => w.releaseAndPunch(),
-  (w) => w.xattr(HIDDEN_XATTRS), (w) => w.fallocate(false),
+  (w) => w.xattr(HIDDEN_XATTRS), (w) => w.fallocate(false), (w) => w.zero(true),
 ];
 
 export class Work {
@@ -257,6 +258,32 @@ export class Work {
       await this.k.fallocate(ino, keep ? FALLOC_KEEP_SIZE : 0, offset, len, () => {
         if (!keep) this.note('fallocate', { what: 'grow', ino, size: offset + len });
       });
+    });
+  }
+
+  /** @param reuses also writes to the range, before and after, with an fsync after each call */
+  async zero(reuses = false): Promise<void> {
+    const { calls } = this.archive;
+    await this.onFile(async (ino) => {
+      const at = this.below((this.model.now.get(ino)?.size ?? 0) + 1);
+      const offset = this.below(2) === 0 ? at : at - at % BLOCK;
+      const len = [1 + this.below(200), BLOCK * (1 + this.below(4)), 1 + this.below(100_000)][
+        this.below(3)] ?? 1;
+      const rewrite = async (): Promise<void> => {
+        await this.writeAt(ino, offset, this.bytes(3 * BLOCK + 1), false);
+        await this.sync(ino);
+      };
+
+      if (reuses) await rewrite();
+      if (this.below(3) === 0) await calls.release(ino, 0, 1, (await calls.stat(ino)).dataVersion);
+
+      const mode = ZEROING_MODES[this.below(ZEROING_MODES.length)] ?? 0;
+      await this.k.fallocate(ino, mode, offset, len);
+      this.count('zero');
+      if (!reuses) return;
+
+      await this.sync(ino);
+      await rewrite();
     });
   }
 
