@@ -62,6 +62,21 @@ t.test('revalidations find the renamed inode behind a whiteout', async (t) => {
   t.equal(await inoOf(WALKER), ino);
 });
 
+t.test('a whiteout that the kernel does not get is evicted', async (t) => {
+  const { send, vfs } = await renamed();
+  const { body = Buffer.alloc(8) } =
+    await send(RENAMER, OP.MKNOD, ROOT, 0o020000, 0, 0, 0, 'whiteout')(0) ?? {};
+  const whiteout = getNodeId(new DataView(body.buffer, body.byteOffset), 0);
+  send(RENAMER, OP.RENAME2, ROOT, 1n, RENAME_EXCHANGE, 0, 'g', 'whiteout');
+  send(RENAMER, OP.FORGET, whiteout, 1n);
+
+  // The lookup sets its bit in the open map, which keeps every mount from deleting it.
+  const evicted: number[] = [];
+  vfs.evict = (ino) => { evicted.push(ino); };
+  await send(WALKER, OP.LOOKUP, ROOT, 'g')(20);
+  t.strictSame(evicted, [whiteout]);
+});
+
 t.test('neither the probe nor a drain sends INC_EPOCH', async (t) => {
   const { device, session, loseLock } = await renamed();
   await loseLock();
