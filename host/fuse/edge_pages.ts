@@ -21,6 +21,7 @@ import type { PageCache } from './page_cache.js';
 import { fillsCache } from './page_cache.js';
 import type { Range } from './ranges.js';
 import { intersect, merge, offsetInPage, pagesOf } from './ranges.js';
+import type { Request } from './request.js';
 
 const POLL_MS = 1;
 /** A caller that has used this much CPU time since the reply is past the kernel's part. */
@@ -35,13 +36,13 @@ export class EdgePages {
     private readonly clock: Clock, private readonly threadStateOf: (tid: number) => ThreadState) {}
 
   /** Call right after the reply. The request must keep its lock until the result resolves. */
-  async settle(node: Node, tid: number, offset: BytePos, end: BytePos): Promise<void> {
+  async settle(node: Node, r: Request, offset: BytePos, end: BytePos): Promise<void> {
     const edges = [offset, end].filter((pos) => offsetInPage(pos) !== 0)
       .map((pos) => pagesOf(pos, 1));
     if (edges.length === 0) return;
 
     const range = { start: pagesOf(offset, 1).start, end: pagesOf(end, 0).end };
-    const admitted = await this.awaitReturn(node, tid, range);
+    const admitted = await this.awaitReturn(node, r, range);
 
     // Writeback may have taken a byte from a mapping before the caller zeroed it.
     const cached = edges.flatMap((page) => intersect(node.file.pages, page));
@@ -50,12 +51,13 @@ export class EdgePages {
   }
 
   /** @returns the pages of the READs that it has admitted */
-  private async awaitReturn(node: Node, tid: number, range: Range): Promise<Range[]> {
+  private async awaitReturn(node: Node, { pid: tid, unique }: Request, range: Range):
+  Promise<Range[]> {
     const { clock } = this;
     const { file } = node;
     const { changes } = file;
     const untilMs = clock.monotonicMs() + (tid === 0 ? INVISIBLE_RETURN_MS : RETURN_MAX_MS);
-    const hasReturned = tid === 0 ? (): boolean => false : this.watch(tid);
+    const hasReturned = tid === 0 ? (): boolean => false : this.watch(tid, unique);
 
     const admitted: Range[] = [];
     while (clock.monotonicMs() < untilMs) {
@@ -69,10 +71,13 @@ export class EdgePages {
     return admitted;
   }
 
-  private watch(tid: number): () => boolean {
+  private watch(tid: number, unique: number): () => boolean {
     const atReply = this.threadStateOf(tid);
     return () => {
       if (!atReply.isBusy) return true;
+
+      // Its next READ may wait for this very lock, and a wait for a page is uninterruptible.
+      if ([...this.channel.parked()].some((r) => r.pid === tid && r.unique > unique)) return true;
 
       const { isBusy, cpuMs } = this.threadStateOf(tid);
       return !isBusy || cpuMs - atReply.cpuMs >= RETURN_CPU_MS;

@@ -39,8 +39,8 @@ async function punched(offset: number, lenBytes: number, tid = PUNCHER) {
       await s.clock.advance(ms);
       return users.size > 0;
     },
-    read: (page: number) =>
-      s.send(READER, OP.READ, s.ino, 0n, BigInt(page * PAGE), PAGE, 0, 0n, 0, 0),
+    read: (page: number, reader = READER) =>
+      s.send(reader, OP.READ, s.ino, 0n, BigInt(page * PAGE), PAGE, 0, 0n, 0, 0),
     /** The offset and length of each page invalidation. */
     dropped: () => s.device.notifications.filter(({ code }) => code === NOTIFY.INVAL_INODE)
       .map(({ message }) => [24, 32].map((at) => Number(message.readBigInt64LE(at)))),
@@ -83,6 +83,17 @@ t.test('a READ that blocks the caller runs, although the lock is being revoked',
   f.caller.isBusy = false;
   await f.clock.advance(2);
   t.strictSame(f.dropped(), [[PAGE, PAGE]], 'its page is dropped again');
+});
+
+t.test('a caller that waits for its next READ has returned', async (t) => {
+  const f = await punched(100, 200);
+  f.vfs.read = () => { throw new Wait(new Promise(() => undefined), { unlock: true }); };
+
+  f.read(3);
+  t.ok(await f.isLockedAfter(10), 'the READ of another thread');
+
+  f.read(2, PUNCHER);
+  t.notOk(await f.isLockedAfter(2));
 });
 
 t.test('edge pages that were filled before the caller returned are dropped', async (t) => {
