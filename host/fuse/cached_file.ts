@@ -357,10 +357,10 @@ export class CachedFile {
 
   // --- writeback --------------------------------------------------------------
 
-  /** Records that copies of these pages may still arrive. `replaced`: all their bytes change. */
-  noteInTransit(pages: Range, replaced = false): void {
+  /** Records that copies of these pages may still arrive. `replaced`: the bytes that change. */
+  noteInTransit(pages: Range, replaced?: Range): void {
     this.inTransit = add(this.inTransit, pages, LATE_RANGES_MAX);
-    if (replaced) this.newer = merge([...this.newer, pages]);
+    if (replaced !== undefined) this.newer = merge([...this.newer, replaced]);
   }
 
   /** The pages of `range` that may lack a buffered WRITE's data. Their writeback cannot undo it. */

@@ -29,8 +29,8 @@ import type { NotifyQueue } from './notifier.js';
 import * as P from './protocol.js';
 import type { Range } from './ranges.js';
 import {
-  PAGE_BYTES, WHOLE_FILE, intersect, merge, offsetInPage, overlaps, pagesOf, subtract, touches,
-  wholePagesOf,
+  PAGE_BYTES, WHOLE_FILE, bytesOf, intersect, merge, offsetInPage, overlaps, pagesOf, subtract,
+  touches, wholePagesOf,
 } from './ranges.js';
 import type { Request } from './request.js';
 
@@ -149,16 +149,17 @@ export class PageCache {
       refilled ? EVICTED_AFTER_MS : LOCKED_AFTER_MS);
   }
 
-  /** Drops pages whose contents an ioctl changes. */
-  async dropChanged(node: Node, range: Range): Promise<void> {
+  /** Drops the pages of bytes that an ioctl or fallocate(2) changes. */
+  async dropChanged(node: Node, offset: BytePos, lenBytes: number): Promise<void> {
     const { file } = node;
+    const range = pagesOf(offset, lenBytes);
     file.changes += 1;
     if (file.pages.length === 0) return;
     const { fills } = file;
     await this.drop(node, this.cachedParts(node, range));
     if (!this.drain.kernel.waitsForWriteback && node.handles > 0) {
       await this.writtenBack(node);
-      file.noteInTransit(range, true);
+      file.noteInTransit(range, bytesOf(offset, lenBytes));
     }
     if (file.fills === fills) file.noteDropped(range);
   }

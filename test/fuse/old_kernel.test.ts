@@ -178,3 +178,14 @@ t.test('of many parked READs, only readahead fails', async (t) => {
   t.equal(await refused(() => 0, 2 * PAGE), 640, 'several pages');
   t.equal(await refused(() => TID, PAGE), 638, 'all but the last READs of one thread');
 });
+
+t.test('late writeback of an edge page keeps its bytes outside the changed range', async (t) => {
+  const f = await served();
+  f.appendDirectly('a'.repeat(PAGE));
+  await f.read()();
+  await f.session.drain.dropPages(f.ino, 100, 200);
+  await f.writeBack()();
+
+  const reply = await f.send(TID, OP.READ, f.ino, 0n, 0n, PAGE, 0, 0n, 0, 0)(0);
+  t.ok(Buffer.alloc(PAGE, 'x').fill('a', 100, 300).equals(reply?.body ?? Buffer.alloc(0)));
+});
