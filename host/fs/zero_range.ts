@@ -9,6 +9,7 @@
  *   - the whole file is online in each transaction: no copy has the new data version
  *   - the data version and data seq change in exactly the transactions that change contents
  *   - zero range destroys no data before it has allocated all its blocks
+ *   - no write that begins after the reply is zeroed, even if the caller was killed
  *
  * Spec: data.md 7.
  */
@@ -29,6 +30,7 @@ import { BLOCK_BYTES, isOnline, newExt } from './ext.js';
 import type { InodeRec } from './inode_item.js';
 import type { Space } from './space.js';
 import { TRUNCATE_BATCH_EXTENTS } from './space.js';
+import type { Call } from './vfs.js';
 import { FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE } from './vfs.js';
 import type { PartsChange } from './xattr.js';
 
@@ -58,7 +60,7 @@ export class ZeroRanges {
     private readonly exclusive: Exclusive) {}
 
   /** @throws Wait, EOPNOTSUPP, EISDIR, EINVAL, EFBIG, EPERM, ENOSPC; EDQUOT unless it punches */
-  zero(op: Op, ino: number, mode: number, offset: BytePos, lenBytes: BytePos):
+  zero(op: Op, caller: Call, ino: number, mode: number, offset: BytePos, lenBytes: BytePos):
   Promise<void> | undefined {
     if (!MODES.includes(mode)) throw errnoError('EOPNOTSUPP');
     if (lenBytes === 0) return undefined;
@@ -71,12 +73,15 @@ export class ZeroRanges {
       : this.space.fallocate(op, ino, mode & FALLOC_KEEP_SIZE, offset, lenBytes);
 
     // The kernel drops its pages only after success, and a failure can leave a part zeroed.
-    const claim = { ino, first: blockOf(offset), last: blocksRoundUp(end) - 1 };
-    const clear = (): Promise<void> => this.exclusive.run(op, [claim], () => this.clear(op, call));
-    return Promise.resolve(allocating).then(clear);
+    const claim = { ino, first: blockOf(offset), last: blocksRoundUp(end) - 1, bytes: call };
+    const clear = (): Promise<void> => this.clear(op, caller, call);
+    return Promise.resolve(allocating).then(() => this.exclusive.run(op, [claim], clear));
   }
 
-  private async clear(op: Op, call: Zeroing): Promise<void> {
+  private async clear(op: Op, caller: Call, call: Zeroing): Promise<void> {
+    // Writes wait only from here on. If the caller was killed earlier, one may have completed.
+    if (caller.replied === true) throw errnoError('EINTR');
+
     const { offset, end } = call;
     const edges = [offset, end].filter((pos) => offsetInBlock(pos) !== 0).map(blockOf);
     for (const block of new Set(edges)) await repeat(op, () => { this.zeroEdge(op, call, block); });

@@ -3,6 +3,7 @@
  * also compared in `data.test.ts` and in the simulators.
  */
 import t from 'tap';
+import { NO_CACHE } from '../../host/fs/exclusive.js';
 import { Archive, BLOCK } from '../lib/archive.js';
 import { File, errno } from '../lib/fakefile.js';
 import type { FakeOptions } from '../lib/fakemount.js';
@@ -120,6 +121,35 @@ t.test('a refused call changes no data', async (t) => {
   t.equal((await a.stat()).dataVersion, dataVersion);
 
   t.equal(await errno(f.fallocate(PUNCH, 0, 100 * BLOCK)), 'ok', 'a punch needs no data blocks');
+});
+
+t.test('a call whose caller was killed does not zero a later write', async (t) => {
+  const { f, f: { m }, bytes } = await filled(BLOCK);
+  const [call, lenBytes] = [{ ...m.caller, replied: false }, 200 * BLOCK];
+  // Many holes, so that the allocation takes several transactions.
+  for (let b = 2; b < 200; b += 2) await f.fallocate(ZERO_KEEP_SIZE, b * BLOCK, BLOCK);
+
+  const zeroing = errno(m.run((op) =>
+    m.fs.fallocate(op, call, f.ino, 0, ZERO_KEEP_SIZE, 0, lenBytes)));
+  await Promise.resolve();
+  call.replied = true;
+  await f.write(0, bytes.fill('y'));
+
+  t.equal(await zeroing, 'EINTR');
+  t.ok(bytes.equals(await f.read(0, BLOCK)));
+});
+
+t.test('the kernel is told exactly which bytes change', async (t) => {
+  const dropped: unknown[] = [];
+  const dropPages = (_ino: number, ...range: unknown[]): Promise<void> => {
+    dropped.push(range);
+    return Promise.resolve();
+  };
+  const { f } = await filled(4 * BLOCK, { kernel: { ...NO_CACHE, dropPages } });
+  await f.read(0, BLOCK, { direct: false });
+
+  await f.fallocate(PUNCH, 100, 2 * BLOCK);
+  t.strictSame(dropped, [[100, 2 * BLOCK]]);
 });
 
 t.test('a punch removes file capabilities', async (t) => {

@@ -15,6 +15,7 @@ import {
 import type { LockPtr } from '../../host/core/items.js';
 import type { DataAlloc, SpaceGate } from '../../host/fs/block_map.js';
 import type { OpenMap, RemoteOpen } from '../../host/fs/context.js';
+import type { KernelCache } from '../../host/fs/exclusive.js';
 import type { Callers } from '../../host/fs/permission.js';
 import type { FsDeps } from '../../host/fs/fs.js';
 import { FileSystem } from '../../host/fs/fs.js';
@@ -45,6 +46,7 @@ export interface FakeOptions {
   /** The ioctls refuse changes, as on a mount with `ro`. */
   readOnly?: boolean;
   spaceGate?: (m: FakeMount) => SpaceGate;
+  kernel?: KernelCache;
 }
 
 /** Data blocks, handed out ascending; freed ones come back with the next commit. */
@@ -242,8 +244,9 @@ export class FakeMount {
     this.prealloc = {
       preallocBlocks: o.preallocBlocks ?? 2048, contigOnly: o.contigOnly ?? true,
     };
-    const spaceGate = o.spaceGate?.(this);
-    this.fs = new FileSystem({ ...this.deps(o), ...spaceGate && { spaceGate } });
+    const [spaceGate, { kernel }] = [o.spaceGate?.(this), o];
+    this.fs = new FileSystem(
+      { ...this.deps(o), ...spaceGate && { spaceGate }, ...kernel && { kernel } });
     this.makeRoot(o.formatVersion ?? 2);
   }
 
