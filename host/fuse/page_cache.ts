@@ -29,8 +29,8 @@ import type { NotifyQueue } from './notifier.js';
 import * as P from './protocol.js';
 import type { Range } from './ranges.js';
 import {
-  PAGE_BYTES, WHOLE_FILE, innerPages, intersect, merge, offsetInPage, overlaps, pagesOf, subtract,
-  touches, wholePagesOf,
+  PAGE_BYTES, WHOLE_FILE, bytesOf, innerPages, intersect, merge, offsetInPage, overlaps, pagesOf,
+  subtract, touches, wholePagesOf,
 } from './ranges.js';
 import type { Request } from './request.js';
 
@@ -169,9 +169,10 @@ export class PageCache {
     return dropped;
   }
 
-  /** Drops pages whose contents an ioctl changes. */
-  async dropChanged(node: Node, range: Range): Promise<void> {
+  /** Drops the pages of bytes that an ioctl or fallocate(2) changes. */
+  async dropChanged(node: Node, offset: BytePos, lenBytes: number): Promise<void> {
     const { file } = node;
+    const range = pagesOf(offset, lenBytes);
     file.changes += 1;
     // A flush admits READs, and its blocks must not become offline.
     const flush = this.flushes.get(node);
@@ -181,7 +182,7 @@ export class PageCache {
     await this.drop(node, this.cachedParts(node, range));
     if (!this.drain.kernel.waitsForWriteback && node.handles > 0) {
       await this.writtenBack(node);
-      file.noteInTransit(range, true);
+      file.noteInTransit(range, bytesOf(offset, lenBytes));
     }
     if (file.fills === fills) file.noteDropped(range);
   }
