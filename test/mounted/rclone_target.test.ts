@@ -118,6 +118,7 @@ t.test("the records of another user's process are not believed", { skip }, async
 t.test('a stale listing and a failed read are no proof of a loss', { skip }, async (t) => {
   const { remote, target } = await mountRclone(t, ['--low-level-retries', '1']);
   fs.writeFileSync(join(remote, 'listed'), BYTES);
+  fs.mkdirSync(join(remote, 'c'));
   await target.stat('listed');
 
   fs.writeFileSync(join(remote, 'new'), BYTES);
@@ -127,4 +128,9 @@ t.test('a stale listing and a failed read are no proof of a loss', { skip }, asy
   fs.rmSync(join(remote, 'listed'));
   fs.symlinkSync('listed', join(remote, 'listed'));
   t.type(await collect(target.get('listed')).catch((e: unknown) => e), NetworkReadError);
+
+  // The remote fails to list a directory, and so the lookup fails.
+  fs.rmdirSync(join(remote, 'c'));
+  fs.writeFileSync(join(remote, 'c'), '');
+  t.type(await collect(target.get('c/x')).catch((e: unknown) => e), NetworkReadError);
 });
