@@ -3,7 +3,7 @@
  * about a container.
  *
  * Invariants
- *   - a copy stays only if a remaining target shows it now
+ *   - a copy stays only if a remaining target shows it now, and it has left any write cache
  *   - a leaving target that is unreachable counts as having what the ledgers say
  */
 import { U64Set } from '../../../util/u64_set.js';
@@ -18,7 +18,8 @@ import type { Context } from '../../store/context.js';
 import { walkLedgers } from '../../store/ledger_walk.js';
 import type { Search } from '../../store/mender.js';
 import type { Health } from '../../store/objects.js';
-import { confirmedCopies, probeCopy } from '../../store/objects.js';
+import { confirmedCopies, probeCopy, probeUpload } from '../../store/objects.js';
+import { trialTenure } from '../../store/trial_volume.js';
 import { failureOf } from '../../targets/target.js';
 
 export class Evidence {
@@ -28,6 +29,7 @@ export class Evidence {
   /** Whether the survey may trust the online data, and repair the manager's state. */
   readonly isLive: boolean = true;
   private readonly listings = new Map<string, Promise<U64Set | null>>();
+  private trial: ReturnType<typeof trialTenure> | null = null;
 
   constructor(readonly ctx: Context, readonly next: Policy, readonly leaving: readonly string[]) {
     this.remaining = next.targets.map(({ name }) => name).filter((name) => !leaving.includes(name));
@@ -95,9 +97,16 @@ export class Evidence {
     return probeCopy(this.ctx, id, copy);
   }
 
-  stayingCopies({ id, copies }: Ledger): Promise<Copy[]> {
+  async stayingCopies({ id, copies }: Ledger): Promise<Copy[]> {
+    const { ctx } = this;
     const staying = copies.filter(({ target }) => this.remaining.includes(target));
-    return confirmedCopies(this.ctx, id, staying);
+    const shown = await confirmedCopies(ctx, id, staying);
+    // A trial volume must not write to the target, which the check of the upload can do.
+    if (await (this.trial ??= trialTenure(ctx)) !== null) return shown;
+
+    const uploaded: Copy[] = [];
+    for (const copy of shown) if (await probeUpload(ctx, copy) === 'good') uploaded.push(copy);
+    return uploaded;
   }
 
   /**
