@@ -89,6 +89,43 @@ void t.test('EIO marks a copy bad only while other containers can be read', asyn
   t.equal(await isMarkedBad(s), true);
 });
 
+void t.test('on an idle site, a reader of an unreadable copy gets an error', async (t) => {
+  const s = await withFile(ONE + AT_ONCE);
+  await s.write('b');
+  await s.once();
+  t.strictSame(s.offline('a'), ['a']);
+  const error = new NetworkReadError('near', 'I/O error');
+
+  failReads(s.near, s.containers().slice(0, 1), error);
+  await s.with((ctx) => verifyCopies(ctx, ctx.targets.all, [], () => undefined));
+  await s.clock.advance(2 * HOUR_MS);
+
+  failReads(s.near, s.containers(), error);
+  // The interval at which a waiting reader has its copy judged.
+  s.tuning = { thawPollMs: MINUTE_MS / 4 };
+  s.agent();
+  let outcome = 'waits';
+  s.mount.read('a').then(() => { outcome = 'read'; }, (e: unknown) => { outcome = String(e); });
+  await s.clock.advance(MINUTE_MS);
+  t.equal(outcome, 'waits', 'not during an outage');
+
+  failReads(s.near, s.containers().slice(0, 1), error);
+  await s.clock.advance(MINUTE_MS);
+  t.hasStrict((await s.status()).targets, [{ badCopies: 1 }]);
+  t.match(outcome, /EIO|I\/O error/);
+});
+
+void t.test('a copy that may be in a write cache cannot replace a target', async (t) => {
+  const s = await withFile(TWO + AT_ONCE);
+  t.strictSame(s.offline('a'), ['a']);
+  let isHidden = true;
+  hideUploads(s.near, () => isHidden);
+  await t.rejects(s.setPolicy(ONE + AT_ONCE), /target far/);
+
+  isHidden = false;
+  await t.resolves(s.setPolicy(ONE + AT_ONCE));
+});
+
 void t.test('a copy that may be in a write cache permits no release alone', async (t) => {
   for (const [policy, offline] of [[ONE, []], [TWO, ['a']]] as const) {
     const s = await Scene.start(policy + AT_ONCE);

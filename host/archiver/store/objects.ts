@@ -26,8 +26,10 @@ import {
   newContainerKey, objectName, openForChange, storedOf, wantName,
 } from '../state/ledger.js';
 import { startPuts } from '../targets/fan_out.js';
-import type { Range, Receipt, Target, TargetError } from '../targets/target.js';
-import { UnavailableError, UnlistedError, detailOf, failureOf } from '../targets/target.js';
+import type { Range, Receipt, Target } from '../targets/target.js';
+import {
+  NetworkReadError, TargetError, UnavailableError, UnlistedError, detailOf, failureOf,
+} from '../targets/target.js';
 import { MINUTE_MS } from '../tuning.js';
 import type { Inode } from '../volume/volume.js';
 import { isInConfirmSample } from './sampling.js';
@@ -59,8 +61,15 @@ export function isBadObject(e: unknown): boolean {
   return failureOf(e) === 'missing' || isMismatch(e);
 }
 
-/** The error of a request for a copy. An absence that a stale listing explains is no loss. */
+/**
+ * The error of a request for a copy. An absence that a stale listing explains is no loss. An I/O
+ * error is one once it has made the copy bad (`unreadable.ts`), so that readers stop waiting.
+ */
 export function copyErrorOf(ctx: Pick<Store, 'now'>, copy: Copy, e: unknown): unknown {
+  if (e instanceof NetworkReadError && copy.failing !== undefined && !isReadable(copy)) {
+    return new TargetError('missing', e.target, detailOf(e));
+  }
+
   if (!(e instanceof UnlistedError) || isOlder(copy.written, ctx.now(), LISTING_AGE_MS_MAX)) {
     return e;
   }
