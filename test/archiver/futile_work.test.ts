@@ -78,6 +78,23 @@ void t.test('a file that was open in one shortage makes room in the next', async
   t.strictSame(s.offline('recording'), ['recording']);
 });
 
+void t.test('writers do not wait for the long upload of one early copy', async (t) => {
+  const s = await withSmallDevice(ONE);
+  await write(s, 'large', 256 * KIB);
+  s.cluster.commitAll();
+  for (const name of namesOf('f', 26)) await write(s, name, 8 * KIB);
+
+  let slowKey: string | undefined;
+  s.near.chunkBytes = KIB;
+  s.near.onStep = async ({ op, key }) => {
+    if (op === 'put' && key.startsWith('c/')) slowKey ??= key;
+    // Slow, but not stalled.
+    if (key === slowKey) await s.clock.sleep(2 * SECOND_MS);
+  };
+  await write(s, 'next', 64 * KIB);
+  t.strictSame([s.copied('large'), s.offline('f0')], [[], ['f0']]);
+});
+
 /** Ten snapshots share three files. @returns the inspections of those files after a rotation */
 async function rotate(pattern: string): Promise<{ s: Scene; inspections: number }> {
   const rules = `rules: [{match: '${pattern}', copies: []}, {copies: [near]}]\n`;

@@ -21,6 +21,8 @@ import type { Pressure } from './pressure.js';
 const RELEASE_POLLS = 5;
 /** In the same units: a pause of this length ends a shortage. */
 const SHORTAGE_POLLS = 10;
+/** In the same units: how long a process waits for running copies before more files are chosen. */
+const UPLOAD_POLLS = 30;
 
 export class EarlyCopies {
   /** The files that the cursor has passed because they were open for writing. */
@@ -35,6 +37,7 @@ export class EarlyCopies {
   private updatedMs = -Infinity;
   private runningBatches = 0;
   private lastCopyMs = -Infinity;
+  private lastChoiceMs = -Infinity;
 
   constructor(private readonly ctx: Context, private readonly pressure: Pressure) {}
 
@@ -55,7 +58,11 @@ export class EarlyCopies {
     const isIdle =
       this.runningBatches === 0 && nowMs - this.lastCopyMs >= RELEASE_POLLS * tuning.pollMs;
     const isHeldUp = isAiling(ctx) || ctx.targets.all.some((target) => target.hasStalledTransfer);
-    this.chosenBytes = isIdle || isHeldUp ? 0 : Math.max(0, this.chosenBytes - freedBytes);
+    // One huge file can take hours, in which smaller ones would make room.
+    const isSlow = this.pressure.state !== 'draining' &&
+      nowMs - Math.max(this.lastChoiceMs, this.freed.atMs) >= UPLOAD_POLLS * tuning.pollMs;
+    this.chosenBytes =
+      isIdle || isHeldUp || isSlow ? 0 : Math.max(0, this.chosenBytes - freedBytes);
 
     await forEachLimit([...this.open], tuning.fileParallel, (ino) => this.offerIfClosed(ino));
   }
@@ -71,6 +78,7 @@ export class EarlyCopies {
 
   choose({ dataBytes }: Candidate): void {
     this.chosenBytes += dataBytes;
+    this.lastChoiceMs = this.ctx.clock.monotonicMs();
   }
 
   /** @param copies those of the files that one walk has chosen */
