@@ -1,6 +1,6 @@
 /**
  * Unmodified programs on a volume in its normal state: made by `setup`, 80% full, half released,
- * with an agent and a second mount. Each program writes through one mount, has its files released,
+ * with two mounts and their agents. Each program writes through one mount, has its files released,
  * and continues through the other. Its own check is the oracle, after a new mount and after
  * `scoutfs recover` onto new devices.
  */
@@ -120,7 +120,10 @@ truncate -s 512M /scratch/data /scratch/newdata
 mount_second() {
   local key=$(grep -o 'cluster_key=[^, ]*' /etc/fstab)
   scoutfs mount -o metadev_path=/dev/meta,$key /dev/data $SECOND
+  scoutfs archive run -p $SECOND 2>>/scratch/agent.log &
+  second_agent=$!
 }
+unmount_second() { kill $second_agent; wait $second_agent || :; scoutfs umount $SECOND; }
 fill() {
   mkdir $DIR/$1
   for i in $(seq 50); do head -c 8M /dev/urandom >$DIR/$1/$i; done
@@ -144,12 +147,12 @@ write_all $DIR 1
 scoutfs archive copy $DIR/work >/dev/null; scoutfs archive release $DIR/work >/dev/null
 write_all $SECOND 2
 
-stop_agent; scoutfs umount $SECOND; scoutfs umount $DIR
+unmount_second; stop_agent; scoutfs umount $DIR
 scoutfs check -q /dev/meta /dev/data
 mount $DIR; mount_second; start_agent
 check_all $SECOND
 
-stop_agent; scoutfs umount $SECOND; archive; lose_host
+unmount_second; stop_agent; archive; lose_host
 recover 3 $KIT $NEW $DIR | tail -n 5
 start_agent; check_all $DIR; stop_agent
 `;
