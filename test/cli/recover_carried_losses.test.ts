@@ -38,3 +38,9 @@ void t.test('file data in their blocks is neither read as losses nor erased', as
     t.ok(block.equals(data));
   }
 });
+
+void t.test('a repeated repair does not replace the losses of the first one', async (t) => {
+  const dev = await written();
+  await writeCarried(dev, CLAIM, { ...CARRIED, losses: CARRIED.losses.slice(0, 1) });
+  t.equal((await readCarried(dev, CLAIM))?.losses.length, CARRIED.losses.length);
+});

@@ -38,9 +38,14 @@ Promise<{ startedMs: number; bytes: number } | null> {
   return id === claim ? { startedMs: Number(startedMs), bytes: Number(bytes) } : null;
 }
 
-/** Writes nothing if the losses would take half of the device. */
+/**
+ * Writes nothing if the losses would take half of the device, or if it has those of an earlier run.
+ * A repair that has taken effect does not list its losses again.
+ */
 export async function writeCarried(dev: Device, claim: string,
   { startedMs, losses }: CarriedLosses): Promise<void> {
+  if (await readCarried(dev, claim) !== null) return;
+
   const packed = gzipSync(toJson(losses));
   const bodyBytes = padded(packed.length);
   if (bodyBytes >= dev.sizeBytes / 2) return;
