@@ -72,7 +72,7 @@ export interface Existing {
 
 export interface Listed {
   existing: AsyncIterable<Existing>;
-  /** To restore before the selected paths, so that no earlier file takes one of these names. */
+  /** To restore before the selected paths, none of which is one of these names. */
   renamed: LaterNames;
   /** Renamed files whose new directory is missing. The restore may bring that back. */
   moves: AsyncIterable<{ from: Path; to: Path }>;
@@ -198,15 +198,21 @@ class Inodes {
   }
 }
 
-class Selector {
+class Selector implements AsyncDisposable {
   readonly result: Listed;
   private readonly existing: SpillTable;
   private readonly moves: SpillTable;
+  /** `INODE POSITION PATH LATER_PATH`, with a space only before the optional last field. */
+  private readonly wanted: SpillTable;
+  /** The paths of `result.renamed`. */
+  private readonly taken: SpillMap<true>;
 
   constructor(recovery: Recovery, private readonly snapshot: Snapshot,
     private readonly root: TreeDirectory, private readonly inodes: Inodes,
     private readonly o: SelectOptions) {
     [this.existing, this.moves] = [recovery.newTable(), recovery.newTable()];
+    this.wanted = recovery.newTable();
+    this.taken = new SpillMap(recovery.spill);
     this.result = { existing: readExisting(this.existing), moves: readMoves(this.moves),
       renamed: new LaterNames(recovery.newTable()), nameless: [], left: [] };
   }
@@ -244,8 +250,35 @@ class Selector {
     }
   }
 
-  private addPath(names: Path): Promise<void> {
-    return this.o.sources.add({ shown: decodePath(joinPath(names)), names, existing: 0 });
+  /** Selects the wanted paths, except those that a renamed file gets. Call it after all `add`. */
+  async finish(): Promise<void> {
+    const { result } = this;
+    for await (const row of this.wanted.drain()) {
+      const paths = row.slice(2 * DIGITS);
+      const [names = [], later] = paths.split(' ').map(decodeNames);
+      if (await this.isTaken(names)) {
+        this.leave(parseInt(row.slice(0, DIGITS), 16));
+        continue;
+      }
+
+      await this.o.sources.add({ shown: decodePath(joinPath(names)), names, existing: 0 });
+      if (later !== undefined) await this.moves.add(paths);
+    }
+    result.left = [...new Set(result.left)];
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.taken[Symbol.asyncDispose]();
+  }
+
+  private async isTaken(path: Path): Promise<boolean> {
+    return await this.taken.get(encodeNames(path)) !== undefined;
+  }
+
+  /** @param later where the restored file is moved */
+  private addPath(ino: number, path: Path, later?: Path): Promise<void> {
+    const paths = later === undefined ? [path] : [path, later];
+    return addByInode(this.wanted, ino, paths.map(encodeNames).join(' '));
   }
 
   private async statAt(path: Path): Promise<TreeStat | null> {
@@ -295,6 +328,7 @@ class Selector {
   Promise<boolean> {
     // The name may be from an earlier run, or belong to another file.
     const isUsable = to.every(isSafeName) && this.o.submounts?.covers(to) !== true &&
+      !await this.isTaken(to) &&
       (await this.inoAt(to) === null || await this.isLinkSource(to, inode, nlink));
     if (!isUsable) {
       this.leave(inode.ino);
@@ -307,6 +341,7 @@ class Selector {
     const dir = (await this.snapshot.lookup(from.slice(0, -1)))?.inode.ino ?? ROOT_INO;
     await this.result.renamed.add(to, inos, { inode, dir, nlink, role: 'named',
       path: joinPath(from).toString('latin1', 1), position: this.snapshot.chain.head.position });
+    await this.taken.set(encodeNames(to), true);
     return true;
   }
 
@@ -329,15 +364,14 @@ class Selector {
         const isAdded = await this.addRenamed(inode, from ?? archived[0], to, nlink);
         if (isAdded || from === undefined) continue;
 
-        paths.push(from);
-        if (await this.inoAt(from) !== null) continue;
-        await this.moves.add(`${encodeNames(from)} ${encodeNames(to)}`);
+        if (await this.inoAt(from) === null) await this.addPath(ino, from, to);
+        else paths.push(from);
       }
     }
 
     if (reported.length + archived.length === 0) this.result.nameless.push(ino);
     for (const path of paths) {
-      if (!this.o.overwrite || await this.inoAt(path) === null) await this.addPath(path);
+      if (!this.o.overwrite || await this.inoAt(path) === null) await this.addPath(ino, path);
       else this.leave(ino);
     }
   }
@@ -350,7 +384,7 @@ class Selector {
         && ranges.some(([first, last]) => first <= ino && ino <= last)
         && await this.inoAt([...at, name]) === null && await this.inoAt(path) === null
         && !await this.exists(ino)) {
-        await this.addPath(path);
+        await this.addPath(ino, path);
       }
     }
   }
@@ -370,7 +404,7 @@ class Selector {
     for (const path of reported) if (await this.inoAt(path) === ino) current.push(path);
     const known = current.filter((path) => includes(paths, path));
     if (isDoubtful && typeOf(inode) !== 'directory') {
-      for (const path of known) await this.addPath(path);
+      for (const path of known) await this.addPath(ino, path);
       if (known.length === 0 || known.length < current.length) result.left.push(ino);
     } else if (kinds.has('attributes') ? Number(stat.mode) === INVENTED_MODE && stat.uid === 0n
       : kinds.has('outdated') || stat.ctimeNs === inode.ctime) {
@@ -388,7 +422,7 @@ export async function selectListed(recovery: Recovery, snapshot: Snapshot,
   await using directories = new SpillMap<StoredLink>(recovery.spill);
   const [inodes, lines] = [new Inodes(inos, directories), recovery.newTable()];
   await inodes.read(snapshot, lines);
-  const selector = new Selector(recovery, snapshot, root, inodes, o);
+  await using selector = new Selector(recovery, snapshot, root, inodes, o);
   const joined = joinSorted([table.drain(), lines.drain()], (text) => text.slice(0, DIGITS));
   for await (const [reported = [], archived = []] of joined) {
     const losses = reported.map((text) => decodeLoss(text.slice(2 * DIGITS)));
@@ -400,5 +434,6 @@ export async function selectListed(recovery: Recovery, snapshot: Snapshot,
     const isOther = losses.some(({ crtime }) => crtime !== null && crtime !== `${inode?.crtime}`);
     await selector.add(losses[0].ino, losses, isOther ? undefined : inode);
   }
+  await selector.finish();
   return selector.result;
 }

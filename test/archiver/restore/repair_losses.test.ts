@@ -6,6 +6,7 @@ import t from 'tap';
 import { reapply } from '../../../host/admin/recover/repair_losses.js';
 import { ACCESS_ACL } from '../../../host/archiver/catalogue/records.js';
 import { compareTree } from '../../../host/archiver/recovery/checks.js';
+import type { ListedLoss } from '../../../host/archiver/restore/listed.js';
 import { restore } from '../../../host/archiver/restore/restore.js';
 import { ONE, ON_DEMAND, Scene } from '../scene.js';
 import { simFileSystem, simRoot } from '../sim_tree.js';
@@ -45,8 +46,12 @@ function restoreLosses(s: Scene, report: ReturnType<typeof repair>, killAt = 0) 
       removed: { uid, gid, size: 1n, project: 0n, crtime, mtime: crtime, ctime: crtime } };
   });
 
+  return restoreListed(s, losses, { killAt });
+}
+
+function restoreListed(s: Scene, losses: ListedLoss[], { killAt = 0, overwrite = false }) {
   return command(s, { killAt }, (recovery, _, volume) => restore(recovery, {
-    sources: [], isList: true, losses, to: undefined, overwrite: false,
+    sources: [], isList: true, losses, to: undefined, overwrite,
     mount: { volume, path: '/', written: null }, fileSystem: simFileSystem(volume),
   }));
 }
@@ -69,6 +74,33 @@ void t.test('each file gets its own contents under its last name', async (t) => 
   const { status } = await restoreLosses(s, repair(s, ['a', 'c', 'd', 'z/y/f', 'z/g']));
   t.strictSame([await filesOf(s), status],
     [{ 'a': 'B', 'b': 'A', 'c': 'D', 'd': 'C', 'z/y/f': 'F', 'z/g': 'G' }, 0]);
+});
+
+/** As in a text report, which does not prove that an inode had no other name. */
+const asListed = ({ kind, ino, paths }: ReturnType<typeof repair>[number]): ListedLoss =>
+  ({ kind, ino, paths: paths.map((path) => Buffer.from(path)), newPath: null, inodeRanges: [] });
+
+void t.test('a renamed file is not replaced by the earlier file with its name', async (t) => {
+  for (const overwrite of [false, true]) {
+    const s = await archived({ saved: 'old', temporary: 'new' },
+      (s) => { s.mount.link('saved', 'backup'); });
+    s.mount.unlink('saved');
+    s.mount.rename('temporary', 'saved');
+
+    await restoreListed(s, repair(s, ['backup', 'saved']).map(asListed), { overwrite });
+    t.strictSame(await filesOf(s), { backup: 'old', saved: 'new' }, `overwrite: ${overwrite}`);
+  }
+});
+
+void t.test('a renamed file does not get the last name of the earlier one', async (t) => {
+  const s = await archived({ 'a': 'A', 'b': 'B', 'x/other': 'X' });
+  s.mount.rename('a', 'x/a');
+  s.mount.rename('b', 'a');
+  const losses = repair(s, ['x/a', 'a', 'x/other']);
+  removeTree(s.mount, 'x');
+
+  const { listed } = await restoreListed(s, losses.map(asListed), {});
+  t.strictSame([await filesOf(s), listed?.left], [{ 'a': 'B', 'x/other': 'X' }, [losses[0]?.ino]]);
 });
 
 void t.test('a deleted hard link stays deleted, and the others are linked', async (t) => {
