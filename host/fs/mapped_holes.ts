@@ -21,6 +21,7 @@ import type { LockPtr } from '../core/items.js';
 import { PAGE_BYTES } from '../env/arch.js';
 import type { Clock } from '../env/clock.js';
 import { IO_MAX_BYTES } from '../env/fuse/slots.js';
+import type { SleepReason } from '../env/os/sleep_reason.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
 import { errnoError } from '../observe/errors.js';
@@ -41,7 +42,8 @@ const FAULT_BLOCKS = 2 * IO_MAX_BYTES / BLOCK_BYTES;
 const RANGES_MAX = 4096;
 /** Another file's truncate can hold back writeback while it waits for offline data. */
 const WRITEBACK_TIMEOUT_MS = 60_000;
-const CALLER_POLL_MS = 5;
+/** The READ that a reason was fetched for may have ended without using it. */
+const REASON_AGE_MAX_MS = 5000;
 
 /** The pages over holes that one file may have. */
 interface Holes {
@@ -64,6 +66,10 @@ export class MappedHoles {
   /** The sum over `holes`, and over those that are being dropped. */
   private blocks = 0;
   private flushing: Promise<void> | null = null;
+  /** It can outlast its flush. */
+  private writingBack: Promise<void> | null = null;
+  /** By thread, for READs that are about to run again. */
+  private readonly reasons = new Map<number, { reason: SleepReason; atMs: number }>();
 
   constructor(private readonly d: MappedHolesDeps) {}
 
@@ -89,21 +95,18 @@ export class MappedHoles {
   }
 
   /** Returns if the READ of one page may fill a hole. @throws Wait */
-  requireRoom(call: Call, { ino, onlineBlocks }: InodeRec, r: ReadIn): void {
-    const { gate, callers, clock } = this.d;
+  requireRoom(op: Op, call: Call, { ino, onlineBlocks }: InodeRec, r: ReadIn): void {
+    const { gate } = this.d;
     if (this.blocks >= gate.writebackBlocksMax) {
+      op.unlockAll();
       this.flushing ??= this.flush().finally(() => { this.flushing = null; });
-      throw new Wait(this.flushing, { unlock: true, uninterruptible: true });
+      throw new Wait(this.flushing);
     }
     if (this.hasRoom(ino, r)) return;
 
-    const reason = callers.sleepReason?.(call) ?? 'unknown';
-    if (reason === 'running') {
-      throw new Wait(clock.sleep(CALLER_POLL_MS), { unlock: true, uninterruptible: true });
-    }
-
     // read(2) of a direct handle fills no page, but a system call's buffer can be in the mapping.
-    const isFault = reason === 'fault' || (reason === 'call' && r.mappable === 'direct');
+    const reason = this.reasonOf(op, call);
+    const isFault = reason === 'fault' || (reason === 'other' && r.mappable === 'direct');
     if (isFault) throw gate.waitForRoom(ino, onlineBlocks > 0, FAULT_BLOCKS);
   }
 
@@ -142,12 +145,34 @@ export class MappedHoles {
     }
   }
 
+  /** @throws Wait while the caller is inspected */
+  private reasonOf(op: Op, call: Call): SleepReason {
+    const { callers, clock } = this.d;
+    if (callers.sleepReason === undefined) return 'other';
+
+    for (const [tid, { atMs }] of this.reasons) {
+      if (clock.monotonicMs() - atMs > REASON_AGE_MAX_MS) this.reasons.delete(tid);
+    }
+
+    const { pid } = call;
+    const known = this.reasons.get(pid);
+    this.reasons.delete(pid);
+    if (known !== undefined) return known.reason;
+
+    op.unlockAll();
+    throw new Wait(callers.sleepReason(call).then((reason) => {
+      this.reasons.set(pid, { reason, atMs: clock.monotonicMs() });
+    }));
+  }
+
   /** Halves the count, beginning with the files that have the most. Never rejects. */
   private async flush(): Promise<void> {
     const { gate, kernel, clock } = this.d;
     const failed = (e: unknown): void => { this.d.failed('flushing mapped pages', e); };
-    const written = kernel.writeBackAll?.().catch(failed) ?? Promise.resolve();
-    await withTimeout(clock, WRITEBACK_TIMEOUT_MS, written);
+    this.writingBack ??= Promise.resolve(kernel.writeBackAll?.()).catch(failed)
+      .finally(() => { this.writingBack = null; });
+    await withTimeout(clock, WRITEBACK_TIMEOUT_MS, this.writingBack);
+
     // That commit has refilled the pool, so the gate cannot tell from it what other mounts use.
     await gate.measure().catch(failed);
 

@@ -66,7 +66,7 @@ export interface Callers {
   groups(caller: Caller): readonly number[];
   /** Judged by the process name, so the result must grant no access. */
   isSamba?(caller: Caller): boolean;
-  sleepReason?(caller: Caller): SleepReason;
+  sleepReason?(caller: Caller): Promise<SleepReason>;
   /** Whether it may be using an idmapped mount of the root. Undefined without `idmap=1`. */
   mayUseMappedRoot?: ((caller: Caller) => boolean) | undefined;
 }

@@ -68,6 +68,12 @@ export class PageCache {
     return (r.u32(P.IO_IN.OPEN_FLAGS) & (P.O_ACCMODE | P.O_DIRECT)) === P.O_RDWR;
   }
 
+  /** Whether a READ is for a mapping. EINTR would make a read(2) into it fail with EFAULT. */
+  isMappingFault(r: Request): boolean {
+    if (this.buffered || !fillsCache(r)) return false;
+    return (r.u32(P.IO_IN.OPEN_FLAGS) & P.O_ACCMODE) === P.O_RDWR;
+  }
+
   /** Whether a notification may wait for a page that this request has locked. */
   blocksNotification(r: Request, node: Node): boolean {
     return this.locksPages(r) && overlaps(node.file.inFlight, rangeOf(r));

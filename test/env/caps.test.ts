@@ -5,6 +5,7 @@ import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
 import { CAP_SYS_ADMIN, groupsOf, hasCapability } from '../../host/env/os/caps.js';
+import { uidsOf } from '../../host/env/os/proc.js';
 import { tempDir } from '../lib/shared.js';
 
 t.test('which processes have the capability', (t) => {
@@ -58,6 +59,15 @@ t.test('a process name is not a line of the status file', async (t) => {
     setName(`${separator}Groups:0`);
     t.strictSame(groupsOf(10, dir), [7, 8]);
   }
+});
+
+t.test("a process name is not its owner's uid", (t) => {
+  const { title } = process;
+  process.title = '\rUid:\t4242';
+  const uids = uidsOf(process.pid);
+  process.title = title;
+  t.equal(uids?.[0], process.getuid?.());
+  t.end();
 });
 
 t.test('this process', { skip: process.getuid?.() === 0 ? false : 'not root' }, (t) => {

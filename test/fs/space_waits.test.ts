@@ -233,7 +233,7 @@ const fill = (f: File, pages = 1, more: Partial<ReadIn> = {}): Promise<Buffer> =
   f.read(0, pages * BLOCK, { direct: false, forWrite: true, mappable: 'direct', ...more });
 
 async function sparse(r: Rig, reason: SleepReason = 'fault'): Promise<File> {
-  r.m.callers.sleepReason = () => reason;
+  r.m.callers.sleepReason = () => Promise.resolve(reason);
   const f = await r.file();
   await f.setattr({ valid: SET_SIZE, size: 8 * MIB });
   return f;
@@ -252,8 +252,8 @@ void t.test('a page fault on a hole waits at the reserve, but a reader does not'
 
 void t.test('when the agents give up, only a page fault fails', async (tt) => {
   for (const [reason, mappable, expected] of [
-    ['fault', 'direct', 'ENOSPC'], ['fault', 'buffered', 'ENOSPC'], ['call', 'direct', 'ENOSPC'],
-    ['call', 'buffered', 'ok'], ['copy', 'direct', 'ok'], ['unknown', 'direct', 'ok'],
+    ['fault', 'direct', 'ENOSPC'], ['fault', 'buffered', 'ENOSPC'], ['other', 'direct', 'ENOSPC'],
+    ['other', 'buffered', 'ok'], ['copy', 'direct', 'ok'],
   ] as const) {
     const r = new Rig(RESERVE_BYTES, 'local');
     r.exhaustedSeq = 1n << 40n;

@@ -39,6 +39,12 @@ export function pendingSignal(status: string): PendingSignal {
   return (pending & caught) !== 0n ? 'handled' : 'none';
 }
 
+/** True also for a thread that cannot be inspected, which could not be killed otherwise. */
+export function hasFatalSignal(tid: number): boolean {
+  const status = tid === 0 ? '' : readSafe(pidPath(tid, 'status'));
+  return status === '' || pendingSignal(status) === 'fatal';
+}
+
 /** procfs does not show who sent a signal. A terminal sends them to this process group only. */
 function isInForeground(tid: number): boolean {
   const fields = statFields(tid);

@@ -1,32 +1,47 @@
 /**
  * Finds out why the thread behind a page cache READ needs its page. The request does not say.
  *
+ * Invariant: procfs is read in the thread pool. After readahead, the thread can be in an execve(2)
+ * that blocks those reads, and that waits for this daemon.
  * Source: proc_pid_syscall(5), proc_pid_stat(5); Linux, include/linux/sched.h.
  */
+import { promises as fsp } from 'node:fs';
 import { HOST_ARCH } from '../arch.js';
-import { pidPath, readSafe, statFields } from './proc.js';
+import { realClock } from '../clock.js';
+import { pidPath } from './proc.js';
 
 /**
  *   fault    a page fault outside any system call
- *   copy     sendfile, splice or copy_file_range, which use the page cache with any handle
- *   call     another system call
- *   running  the thread has not gone to sleep yet
- *   unknown  a kernel thread, or one that cannot be inspected
+ *   copy     sendfile, splice, copy_file_range or a kernel thread, which use the page cache with
+ *            any handle
+ *   other    another system call, or a thread that cannot be inspected
  */
-export type SleepReason = 'fault' | 'copy' | 'call' | 'running' | 'unknown';
+export type SleepReason = 'fault' | 'copy' | 'other';
 
+/** Among the fields after the command. */
 const STAT_FLAGS = 6;
-const PF_IO_WORKER = 0x10;
 const PF_KTHREAD = 0x200000;
+/** For a thread that has not gone to sleep yet. After readahead it may never do so. */
+const POLL_MS = 5;
+const POLLS_MAX = 200;
 
-export function sleepReasonOf(tid: number): SleepReason {
-  const [nr = ''] = readSafe(pidPath(tid, 'syscall')).trim().split(' ');
-  const flags = Number(statFields(tid)[STAT_FLAGS]);
-  if (nr === '' || HOST_ARCH === null || (flags & (PF_KTHREAD | PF_IO_WORKER)) !== 0) {
-    return 'unknown';
+const read = (tid: number, name: string): Promise<string> =>
+  fsp.readFile(pidPath(tid, name), 'latin1').catch(() => '');
+
+/** Never rejects. */
+export async function sleepReasonOf(tid: number): Promise<SleepReason> {
+  const stat = await read(tid, 'stat');
+  const flags = Number(stat.slice(stat.lastIndexOf(')') + 2).split(' ')[STAT_FLAGS]);
+  if ((flags & PF_KTHREAD) !== 0) return 'copy';
+
+  for (let polls = 0; polls < POLLS_MAX; polls++) {
+    const syscall = await read(tid, 'syscall');
+    const nr = parseInt(syscall, 10);
+    if (nr === -1) return 'fault';
+    if (HOST_ARCH?.copySyscalls.includes(nr) === true) return 'copy';
+    if (!syscall.startsWith('running')) break;
+
+    await realClock.sleep(POLL_MS);
   }
-
-  if (nr === 'running') return nr;
-  if (nr === '-1') return 'fault';
-  return HOST_ARCH.copySyscalls.includes(Number(nr)) ? 'copy' : 'call';
+  return 'other';
 }
