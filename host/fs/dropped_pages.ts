@@ -35,7 +35,7 @@ export class DroppedPages {
     const pages = Math.ceil(lenBytes / PAGE_BYTES);
     this.counters.add(C.data_dropped_pages, pages);
 
-    const atSec = Number(this.clock.now().sec);
+    const atSec = this.clock.now().sec;
     const before = this.files.get(ino);
     if (before === undefined || Math.abs(atSec - before.atSec) >= BURST_SEC) {
       this.log(`data written to inode ${ino} through mmap is lost`, error);
