@@ -17,7 +17,7 @@ import { DECLARED, HIDDEN, LEFTOVERS, RELEASED, familiesOf } from './stored_stat
 
 const DIR = '.scoutfs-archive';
 const POLICY = 'targets: {near: {folder: /n}, far: {folder: /f}}\n'
-  + "rules: [{match: '**/*.tmp', copies: []}, {copies: [near, far]}]\n"
+  + "rules: [{match: ['**/*.tmp', 'scratch/**'], copies: []}, {copies: [near, far]}]\n"
   + `${AT_ONCE}keep: 1d\n`;
 /** It has two segments. */
 const LARGE_BYTES = 70_000;

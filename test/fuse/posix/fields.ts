@@ -183,7 +183,7 @@ function dataRows(x: Area, t: Test, d: string): void {
   is('M', 'fallocate KEEP_SIZE', () => { c.ok(c.fallocate(fd, 1, 0, 9000)); });
   is('M1', 'fallocate that grows', () => { c.ok(c.fallocate(fd, 0, 0, 9000)); });
   is('M', 'fallocate within the size', () => { c.ok(c.fallocate(fd, 0, 0, 9000)); });
-  is('', 'fallocate refused', () => { t.equal(c.fallocate(fd, 3, 0, 4096), 'EOPNOTSUPP'); });
+  is('', 'fallocate refused', () => { t.equal(c.fallocate(fd, 8, 0, 4096), 'EOPNOTSUPP'); });
   is('', 'a refused write', () => { t.equal(c.pwrite(fd, 'x', -1), 'EINVAL'); });
   is('', 'fsync', () => { c.ok(c.fsync(fd)); });
   const at = c.mmap(fd, 4096, c.PROT.READ | c.PROT.WRITE, c.MAP.SHARED);
