@@ -37,6 +37,7 @@ import type { Report } from './report.js';
 import { Problem, cannot, placeOf, reportOf } from './report.js';
 import type { Path, Source } from './selection.js';
 import { Selection } from './selection.js';
+import type { Steps } from './steps.js';
 import { Substitutes } from './substitutes.js';
 import { syncTree } from './sync_tree.js';
 import type { TreeDirectory, TreeFileSystem } from './tree.js';
@@ -309,10 +310,8 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   const tuning = { ...DEFAULT_TUNING, ...recovery.effects.tuning };
   await syncTree(recovery, {
     top, holdings, report, isInPlace, submounts: isInPlace ? o.mount?.submounts : undefined,
-    async *steps() {
-      yield* listed?.renamed.steps() ?? [];
-      yield* selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename));
-    },
+    steps: () => joined(listed?.renamed.steps(),
+      selection.links.apply(merged?.steps(above) ?? selection.steps(above, rename))),
     data: await dataFor(recovery, o, fs, top), isRepair: listed !== undefined && isInPlace,
     overwrite: o.overwrite && listed !== undefined ? 'always' : o.overwrite,
     ...listed && { substitutes },
@@ -329,4 +328,9 @@ export async function restore(recovery: Recovery, o: RestoreOptions): Promise<Re
   return { status: recovery.status(report.problemCount), report, chain: selection.chain,
     destination: join(directory, ...names.map(decodePath)), removed,
     omitsDeleted: selection.omitsDeleted, ...finished };
+}
+
+async function* joined(first: Steps | undefined, second: Steps): Steps {
+  if (first !== undefined) yield* first;
+  yield* second;
 }
