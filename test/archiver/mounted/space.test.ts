@@ -86,10 +86,8 @@ void t.test('a mount without an agent waits for the agent of another', options, 
     new Background(spawn('dd', ['if=/dev/zero', `of=${join(b.mnt, 'waits')}`, 'bs=1M']));
   started.push(writer);
   await until(() => /^space secs_since [1-9]/m.test(control(b, 'debug/pending')), 'the wait');
-  const stored = run('python3', ['-c', MMAP_STORE, join(b.mnt, 'mapped')]);
   const [status, doctor] = [b.start(['cluster']), b.start(['doctor'])];
   tt.match(control(b, 'debug/metrics'), /"scoutfs_space_waiters":1,/);
-  await tt.resolves(stored, 'writeback uses the reserve');
   tt.ok((await fs.promises.stat(join(a.mnt, 'waits'))).size > 0, 'the writer holds no lock');
   await Promise.all([status.ended, doctor.ended]);
   tt.match(status.out, /space .*requests 1/);
@@ -97,7 +95,12 @@ void t.test('a mount without an agent waits for the agent of another', options, 
   writer.child.kill('SIGKILL');
   tt.equal(await writer.ended, null, 'it can be killed');
   await until(() => !control(b, 'debug/pending').includes('space'), 'the end of the wait');
+
+  const stored = run('python3', ['-c', MMAP_STORE, join(b.mnt, 'mapped')]);
+  await until(() => control(b, 'debug/pending').includes('space'), 'the wait of a page fault');
   agent.child.kill('SIGCONT');
+  await stored;
+  tt.equal(await fs.promises.readFile(join(b.mnt, 'mapped'), 'latin1'), 'm'.repeat(65536));
 
   await tt.rejects(run('dd', ['if=/dev/zero', `of=${join(a.mnt, 'huge')}`, 'bs=1M']),
     /No space left/, 'a file that is larger than the device');
