@@ -33,14 +33,21 @@ import { assert } from '../observe/errors.js';
 import type { KernelFeatures } from './kernel_features.js';
 import type { Range } from './ranges.js';
 import {
-  NONE, PAGE_BYTES, WHOLE_FILE, add, bytesOf, intersect, merge, overlaps, pagesOf, subtract,
-  touches,
+  NONE, PAGE_BYTES, WHOLE_FILE, add, bytesOf, intersect, merge, overlaps, pagesOf, remove,
+  subtract, touches,
 } from './ranges.js';
 
 /** Limit on ranges in a set of pages. Beyond it, ranges are merged across their gaps. */
 const RANGES_MAX = 64;
 /** The limit for late writeback, which is only briefly late; the lowest bytes are forgotten. */
 const LATE_RANGES_MAX = 256;
+/** Dropping the pages of one WRITE takes about as long as reading this much. */
+const CLEAN_COST_BYTES = 256 << 10;
+/** Bounds on such drops before all pages go. `pages` can be far larger than the host's memory. */
+const CLEANS_MIN = 64;
+const CLEANS_MAX = 65_536;
+/** A fill shows that the cache is in use, and so cancels this many of them. */
+const CLEANS_PER_FILL = 64;
 
 /** A notification that waits for the pages of its range. */
 export interface InFlight extends Range {
@@ -114,6 +121,8 @@ export class CachedFile {
   private mappable: readonly Range[] = NONE;
   private refilled: readonly Range[] = NONE;
   private everDropped = false;
+  /** WRITEs that have dropped their own pages, less those that fills have cancelled. */
+  private cleans = 0;
   private inTransit: readonly Range[] = NONE;
   private newer: readonly Range[] = NONE;
 
@@ -265,9 +274,10 @@ export class CachedFile {
     if (start < range.end) this.padded = add(this.padded, { ...range, start }, RANGES_MAX);
     this.pages = add(this.pages, range, RANGES_MAX);
     if (!admitted) this.fills += 1;
+    this.cleans = Math.max(0, this.cleans - CLEANS_PER_FILL);
     if (this.mayOutlast(kernel)) this.mappable = add(this.mappable, range, RANGES_MAX);
     if (!overlaps(this.inTransit, range)) return;
-    this.inTransit = subtract(this.inTransit, [range]);
+    this.inTransit = remove(this.inTransit, range, LATE_RANGES_MAX);
     this.newer = subtract(this.newer, [range]);
   }
 
@@ -291,17 +301,31 @@ export class CachedFile {
     return overlaps(this.mappable, range);
   }
 
+  /**
+   * Counts a WRITE that must drop the pages of `range`.
+   * @returns what it drops: all pages, once single drops have cost as much as reading them again
+   */
+  countClean(range: Range): Range {
+    const cachedBytes = this.pages.reduce((sum, { start, end }) => sum + end - start, 0);
+    const cleansMax = Math.min(Math.max(cachedBytes / CLEAN_COST_BYTES, CLEANS_MIN), CLEANS_MAX);
+    this.cleans += 1;
+    if (this.cleans < cleansMax) return range;
+
+    this.cleans = 0;
+    return WHOLE_FILE;
+  }
+
   /** Records that the pages of a hold were dropped. */
   noteCleaned(hold: Hold): void {
     assert(this.holds.includes(hold), 'no READ has filled the cleaned pages');
-    this.mappable = subtract(this.mappable, [hold]);
-    this.padded = subtract(this.padded, [hold]);
+    this.mappable = remove(this.mappable, hold, RANGES_MAX);
+    this.padded = remove(this.padded, hold, RANGES_MAX);
   }
 
   /** Records that the pages of `range` were dropped and not filled again. */
   noteDropped(range: Range): void {
-    this.pages = subtract(this.pages, [range]);
-    this.padded = subtract(this.padded, [range]);
+    this.pages = remove(this.pages, range, RANGES_MAX);
+    this.padded = remove(this.padded, range, RANGES_MAX);
   }
 
   /** After a drain, a reply may bring another mount's size, and the kernel then drops all pages. */
@@ -368,7 +392,7 @@ export class CachedFile {
   /** Records that copies of these pages may still arrive. `replaced`: the bytes that change. */
   noteInTransit(pages: Range, replaced?: Range): void {
     this.inTransit = add(this.inTransit, pages, LATE_RANGES_MAX);
-    if (replaced !== undefined) this.newer = merge([...this.newer, replaced]);
+    if (replaced !== undefined) this.noteNewer(replaced);
   }
 
   /** The pages of `range` that may lack a buffered WRITE's data. Their writeback cannot undo it. */
@@ -384,6 +408,10 @@ export class CachedFile {
     if (this.inTransit.length === 0) return;
     const bytes = bytesOf(offset, lenBytes);
     if (!overlaps(this.inTransit, bytes) || bytes.end > Number.MAX_SAFE_INTEGER) return;
+    this.noteNewer(bytes);
+  }
+
+  private noteNewer(bytes: Range): void {
     this.newer = merge([...this.newer, bytes]).slice(-LATE_RANGES_MAX);
   }
 

@@ -69,11 +69,34 @@ export function touches(a: Range, b: Range): boolean {
 /** Adds a range. If the list would exceed `maxNr` ranges, merges across the smallest gap. */
 export function add(list: readonly Range[], r: Range, maxNr: number): readonly Range[] {
   if (list.some((x) => x.start <= r.start && r.end <= x.end)) return list;
-  const all = merge([...list, r]);
-  if (all.length <= maxNr) return all;
-  const gaps = all.map((x, i) => (all[i + 1]?.start ?? Infinity) - x.end);
-  const at = gaps.indexOf(Math.min(...gaps));
-  return merge([...all, { start: all[at]?.start ?? 0, end: all[at + 1]?.end ?? Infinity }]);
+  return limited(merge([...list, r]), maxNr);
+}
+
+/** Removes a range. If the list is full, first merges across the smallest gap. */
+export function remove(list: readonly Range[], r: Range, maxNr: number): readonly Range[] {
+  if (!overlaps(list, r)) return list;
+
+  const left: Range[] = [];
+  for (const x of limited(list, maxNr - 1)) {
+    if (!touches(x, r)) {
+      left.push(x);
+      continue;
+    }
+    if (x.start < r.start) left.push({ start: x.start, end: r.start });
+    if (x.end > r.end) left.push({ start: r.end, end: x.end });
+  }
+  return left;
+}
+
+/** Closes the smallest gap of a list that has more than `maxNr` ranges. */
+function limited(list: readonly Range[], maxNr: number): readonly Range[] {
+  if (list.length <= maxNr) return list;
+
+  const gapAfter = (i: number): number => (list[i + 1]?.start ?? Infinity) - (list[i]?.end ?? 0);
+  let at = 0;
+  for (let i = 1; i < list.length - 1; i++) if (gapAfter(i) < gapAfter(at)) at = i;
+
+  return list.toSpliced(at, 2, { start: list[at]?.start ?? 0, end: list[at + 1]?.end ?? Infinity });
 }
 
 /** The same bytes as sorted ranges that neither overlap nor adjoin. */
