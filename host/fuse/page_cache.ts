@@ -26,6 +26,7 @@ import type { Hold, InFlight } from './cached_file.js';
 import type { Drain, DrainHost } from './drain.js';
 import type { Node } from './nodes.js';
 import type { NotifyQueue } from './notifier.js';
+import { PinnedPages } from './pinned_pages.js';
 import * as P from './protocol.js';
 import type { Range } from './ranges.js';
 import {
@@ -48,6 +49,7 @@ const IN_FLIGHT_RANGES_MAX = 64;
 const HELD_BACK_MS = 5;
 
 export class PageCache {
+  readonly pinned = new PinnedPages();
   /** The node whose buffered WRITEs are being run at the end of a drain. */
   private settling: Node | null = null;
   /** The end of each file's latest flush, which follows its earlier ones. */
@@ -126,14 +128,18 @@ export class PageCache {
     if (node.file.isClean(range)) return;
     // Hold the lock from here on: a READ that blocks the notification needs it.
     op(r).lockInode(node.ino, MODE_WRITE);
-    r.hold = node.file.hold('write', range);
-    throw new Wait(this.clean(node, r.hold));
+    const isWrite = r.opcode === P.OP.WRITE;
+    const pages = isWrite ? node.file.countClean(range) : range;
+    r.hold = node.file.hold('write', pages);
+    throw new Wait(this.clean(node, r.hold, isWrite && pages.end !== Infinity));
   }
 
-  private async clean(node: Node, hold: Hold): Promise<void> {
+  /** @param isWritten the kernel drops these pages anyway, even if they are pinned */
+  private async clean(node: Node, hold: Hold, isWritten: boolean): Promise<void> {
     const { file } = node;
     this.drain.counters.cleans++;
-    await this.drop(node, intersect(file.pages, hold));
+    const cached = intersect(file.pages, hold);
+    await (isWritten ? this.dropUntilGone(node, cached) : this.drop(node, cached));
     if (!this.drain.kernel.waitsForWriteback) {
       await this.writtenBack(node);
       file.noteInTransit(hold);
@@ -210,8 +216,16 @@ export class PageCache {
     if (node.file.detached.length === 0 && node.file.fills === fills) node.file.noteDrained();
   }
 
+  /** Writes back and drops pages. */
+  drop(node: Node, pages: readonly Range[], queue?: NotifyQueue): Promise<void> {
+    const drop = (): Promise<void> => this.dropUntilGone(node, pages, queue);
+    const mayBePinned = node.file.rdwrHandles > 0 && pages.length > 0;
+    return mayBePinned ? this.pinned.whileDropping(node, drop) : drop();
+  }
+
   /** Drops the pages of `first`, then those of requests that ran meanwhile, until none is left. */
-  async drop(node: Node, first: readonly Range[], queue: NotifyQueue = 'blocking'): Promise<void> {
+  private async dropUntilGone(node: Node, first: readonly Range[], queue: NotifyQueue = 'blocking'):
+  Promise<void> {
     for (let todo = first; todo.length > 0;) {
       const finding = this.host.onlineParts?.(node.ino, todo) ?? null;
       const online = finding === null ? todo : innerPages(await finding);

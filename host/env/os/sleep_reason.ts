@@ -34,14 +34,18 @@ export async function sleepReasonOf(tid: number): Promise<SleepReason> {
   const flags = Number(stat.slice(stat.lastIndexOf(')') + 2).split(' ')[STAT_FLAGS]);
   if ((flags & PF_KTHREAD) !== 0) return 'copy';
 
+  const { nr } = await sleepingCallOf(tid);
+  if (nr === -1) return 'fault';
+  return HOST_ARCH?.copySyscalls.includes(nr) === true ? 'copy' : 'other';
+}
+
+/** The system call in which a thread sleeps. `nr` is -1 outside any, and NaN if it is unknown. */
+export async function sleepingCallOf(tid: number): Promise<{ nr: number; args: bigint[] }> {
   for (let polls = 0; polls < POLLS_MAX; polls++) {
-    const syscall = await read(tid, 'syscall');
-    const nr = parseInt(syscall, 10);
-    if (nr === -1) return 'fault';
-    if (HOST_ARCH?.copySyscalls.includes(nr) === true) return 'copy';
-    if (!syscall.startsWith('running')) break;
+    const [nr = '', ...args] = (await read(tid, 'syscall')).split(' ');
+    if (!nr.startsWith('running')) return { nr: parseInt(nr, 10), args: args.map(BigInt) };
 
     await realClock.sleep(POLL_MS);
   }
-  return 'other';
+  return { nr: NaN, args: [] };
 }

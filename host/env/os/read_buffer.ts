@@ -1,0 +1,147 @@
+/**
+ * Finds the parts of a direct read's buffer that lie in shared mappings of the same file system.
+ *
+ * FUSE does not say where a READ's data goes, but procfs shows the arguments of the system call,
+ * and the caller's mappings. The caller is blocked in that call meanwhile.
+ *
+ * Invariants
+ *   - a part is reported only if the caller could write to it, and is reading the request's file
+ *   - the mappings are read in the thread pool: a page fault that waits for this daemon can block
+ *     that. Only a part of the pool may be used
+ *
+ * Source: proc_pid_syscall(5), proc_pid_maps(5), proc_pid_fdinfo(5), readv(2).
+ */
+import { promises as fsp } from 'node:fs';
+import { Gate } from '../../util/async.js';
+import { HOST_ARCH } from '../arch.js';
+import { callerFile } from './caller_file.js';
+import { CallerMemory } from './caller_mem.js';
+import { pidPath, readSafe } from './proc.js';
+import { sleepingCallOf } from './sleep_reason.js';
+
+const INSPECTIONS_MAX = 2;
+const IOVEC_BYTES = 16;
+const IOVECS_MAX = 1024;
+/** Six arguments, the stack pointer and the program counter follow the call's number. */
+const CALL_PC = 7;
+/** In the order of `Arch.readSyscalls`. */
+const READ_CALLS = [
+  { isVector: false, hasOffset: false }, { isVector: true, hasOffset: false },
+  { isVector: false, hasOffset: true }, { isVector: true, hasOffset: true },
+  { isVector: true, hasOffset: true },
+] as const;
+const SHARED_WRITABLE = /^(\w+)-(\w+) .w.s (\w+) (\w+):(\w+) (\d+)/gm;
+
+/** One READ request. A system call can consist of many. */
+export interface DirectRead {
+  tid: number;
+  ino: number;
+  offset: bigint;
+  lenBytes: number;
+}
+
+/** Bytes of a READ's data, from `dataOff` on, and their place in the mapped file. */
+export interface MappedPart {
+  dataOff: number;
+  lenBytes: number;
+  ino: number;
+  offset: bigint;
+}
+
+interface Span {
+  start: bigint;
+  end: bigint;
+}
+
+interface Mapping extends Span {
+  ino: number;
+  offset: bigint;
+}
+
+/** `offset` is the position of the buffer's first byte in the file that is read. */
+interface UserBuffer extends Span {
+  offset: bigint;
+}
+
+const max = (a: bigint, b: bigint): bigint => (a > b ? a : b);
+const min = (a: bigint, b: bigint): bigint => (a < b ? a : b);
+
+function mappingsIn(maps: string, device: string): Mapping[] {
+  return [...maps.matchAll(SHARED_WRITABLE)].flatMap((fields) => {
+    const [start = 0n, end = 0n, offset = 0n, major, minor] =
+      fields.slice(1, 6).map((hex) => BigInt(`0x${hex}`));
+    return `${major}:${minor}` === device ? { start, end, offset, ino: Number(fields[6]) } : [];
+  });
+}
+
+function partsOf(read: DirectRead, buffer: UserBuffer, mappings: readonly Mapping[]): MappedPart[] {
+  // The address that the request's first byte would have in this buffer.
+  const origin = buffer.start + read.offset - buffer.offset;
+
+  return mappings.flatMap((mapping) => {
+    const start = max(max(origin, buffer.start), mapping.start);
+    const end = min(min(origin + BigInt(read.lenBytes), buffer.end), mapping.end);
+    return start >= end ? [] : { dataOff: Number(start - origin), lenBytes: Number(end - start),
+      ino: mapping.ino, offset: mapping.offset + start - mapping.start };
+  });
+}
+
+export class ReadBuffers {
+  private readonly gate = new Gate(INSPECTIONS_MAX);
+  private readonly memory = new CallerMemory(() => undefined);
+
+  /** @param device the file system's `major:minor` */
+  constructor(private readonly device: string) {}
+
+  /** Finds nothing if the caller cannot be inspected. Never rejects. */
+  mappedParts(read: DirectRead): Promise<MappedPart[]> {
+    return this.gate.run(async () => {
+      const maps = await fsp.readFile(pidPath(read.tid, 'maps'), 'latin1');
+      const mappings = mappingsIn(maps, this.device);
+      if (mappings.length === 0) return [];
+
+      return (await this.buffersOf(read)).flatMap((buffer) => partsOf(read, buffer, mappings));
+    }).catch(() => []);
+  }
+
+  private async buffersOf({ tid, ino }: DirectRead): Promise<UserBuffer[]> {
+    const { nr, args } = await sleepingCallOf(tid);
+    const call = READ_CALLS[HOST_ARCH?.readSyscalls.indexOf(nr) ?? -1];
+    // The workers of io_uring inherit the registers of a call, except for its program counter.
+    if (call === undefined || args[CALL_PC] === 0n) return [];
+
+    const [descriptor = 0n, address = 0n, count = 0n, position = 0n] = args;
+    const fd = Number(BigInt.asIntN(32, descriptor));
+    const file = callerFile(tid, fd);
+    // A stacked file system reads other data, and into a buffer of its own.
+    if (file.ino !== ino || (file.device ?? this.device) !== this.device) return [];
+
+    const hasOffset = call.hasOffset && BigInt.asIntN(64, position) >= 0n;
+    let offset = hasOffset ? position : positionOf(tid, fd);
+    const spans = call.isVector ? await this.vectorAt(tid, address, Number(count))
+      : [{ start: address, end: address + count }];
+
+    return spans.map((span) => {
+      const buffer = { ...span, offset };
+      offset += span.end - span.start;
+      return buffer;
+    });
+  }
+
+  private async vectorAt(tid: number, address: bigint, count: number): Promise<Span[]> {
+    const bytes = await this.memory.read(tid, address, Math.min(count, IOVECS_MAX) * IOVEC_BYTES);
+    const words = new BigUint64Array(bytes.buffer);
+
+    return Array.from({ length: words.length / 2 }, (_, i) => {
+      const start = words[2 * i] ?? 0n;
+      return { start, end: start + (words[2 * i + 1] ?? 0n) };
+    });
+  }
+}
+
+/** The kernel advances the position only when the call returns. */
+function positionOf(tid: number, fd: number): bigint {
+  const position = /^pos:\s*(\d+)$/m.exec(readSafe(pidPath(tid, `fdinfo/${fd}`)))?.[1];
+  if (position === undefined) throw new Error(`descriptor ${fd} of thread ${tid} is closed`);
+  return BigInt(position);
+}
