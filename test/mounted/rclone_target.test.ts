@@ -1,8 +1,9 @@
 /** A directory target on real rclone mounts. Their remote is a local directory. */
+import assert from 'node:assert/strict';
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
-import { join } from 'node:path';
+import { basename, join } from 'node:path';
 import type { Test } from 'tap';
 import t from 'tap';
 import { NetworkReadError, UnlistedError, collect } from '../../host/archiver/targets/target.js';
@@ -19,6 +20,9 @@ const WRITES = ['--vfs-cache-mode', 'writes'];
 const WAIT_MS = 60_000;
 const skip = skipWithoutFuse() || skipWithout('rclone') ||
   (process.getuid?.() !== 0 && 'needs root');
+
+/** Has the data of cached files, or their records. */
+type CacheDir = 'vfs' | 'vfsMeta';
 
 /** @param wrapper the command that starts rclone */
 async function mountRclone(t: Test, options: readonly string[], wrapper: readonly string[] = []) {
@@ -41,9 +45,17 @@ async function mountRclone(t: Test, options: readonly string[], wrapper: readonl
   });
 
   await until(() => mountOn(mount) !== null, 'rclone has mounted', WAIT_MS);
-  const records = (): string[] => fs.readdirSync(join(cache, 'vfsMeta'), { recursive: true })
-    .map(String).filter((name) => name.endsWith('.partial'));
-  return { remote, mount, cache, rclone, target, records };
+
+  /** @param prefix of the file's name */
+  const cached = (kind: CacheDir, prefix: string): string[] =>
+    fs.readdirSync(join(cache, kind), { recursive: true })
+      .map((name) => join(cache, kind, String(name)))
+      .filter((path) => path.endsWith('.partial') && basename(path).startsWith(prefix));
+  const records = (prefix = ''): string[] => cached('vfsMeta', prefix);
+  const removeCached = (kind: CacheDir, prefix: string): void => {
+    for (const path of cached(kind, prefix)) fs.rmSync(path);
+  };
+  return { remote, mount, rclone, target, records, removeCached };
 }
 
 t.test('an object is on the remote when its put returns', { skip }, async (t) => {
@@ -72,7 +84,7 @@ t.test('an object that is only in the cache does not count', { skip }, async (t)
     yield BYTES;
     isWritten = true;
   })()));
-  await until(() => isWritten && records().length > 0, 'the object is in the cache', WAIT_MS);
+  await until(() => isWritten && records('.x.').length > 0, 'the object is cached', WAIT_MS);
   t.equal(await Promise.race([put, realClock.sleep(1000).then(() => 'waits')]), 'waits');
 
   rclone.kill('SIGKILL');
@@ -81,28 +93,48 @@ t.test('an object that is only in the cache does not count', { skip }, async (t)
 });
 
 t.test('an evicted record is told from a lost cache', { skip }, async (t) => {
-  const { mount, cache, records } = await mountRclone(t, [...WRITES, '--vfs-write-back', '200ms',
-    '--vfs-cache-max-age', '1ms', '--vfs-cache-poll-interval', '100ms']);
-  const stateAfter = async (name: string, whileOpen: () => void): Promise<unknown> => {
+  const { mount, records, removeCached } = await mountRclone(t, [...WRITES, '--vfs-write-back',
+    '200ms', '--vfs-cache-max-age', '1ms', '--vfs-cache-poll-interval', '100ms']);
+  const write = async (name: string) => {
     const file = await fs.promises.open(join(mount, name), 'wx');
     await file.write(BYTES);
-    const upload = await cachedUploadOf(file.fd, name);
-    whileOpen();
-    await file.close();
 
-    await until(async () => records().length === 0 && (await upload?.poll())?.state !== 'pending',
-      'the record is gone', WAIT_MS);
-    const last = await upload?.poll();
-    await upload?.close();
-    return last?.state;
+    const upload = await cachedUploadOf(file.fd, name, mount);
+    assert.ok(upload !== null);
+    t.teardown(() => upload.close());
+    return { file, state: async () => (await upload.poll()).state };
   };
 
-  t.equal(await stateAfter('a.partial', () => undefined), 'uploaded');
-  t.equal(await stateAfter('b.partial', () => {
-    for (const name of records()) {
-      for (const dir of ['vfs', 'vfsMeta']) fs.rmSync(join(cache, dir, name));
-    }
-  }), 'lost');
+  const uploaded = await write('a.partial');
+  const withoutData = await write('b.partial');
+  removeCached('vfs', 'b.partial');
+  await uploaded.file.close();
+  await withoutData.file.close();
+
+  await until(() => records().length === 0, 'both records are evicted', WAIT_MS);
+  t.equal(await uploaded.state(), 'uploaded');
+  t.equal(await withoutData.state(), 'lost');
+
+  // The file stays open. FUSE_RELEASE, which close(2) does not wait for, recreates the record.
+  const withoutRecord = await write('c.partial');
+  t.equal(await withoutRecord.state(), 'pending');
+  removeCached('vfsMeta', 'c.partial');
+  t.equal(await withoutRecord.state(), 'lost');
+  await withoutRecord.file.close();
+});
+
+t.test('a put fails if its cached data is deleted while it writes', { skip }, async (t) => {
+  const { remote, target, removeCached } =
+    await mountRclone(t, [...WRITES, '--vfs-write-back', '200ms']);
+
+  const put = target.put('x', (function* () {
+    removeCached('vfs', '.x.');
+    yield BYTES;
+  })());
+  t.match(await outcome(put), /^down: .*lost its write cache/);
+
+  await target.put('empty', []);
+  t.strictSame(fs.readdirSync(remote), ['empty']);
 });
 
 t.test("the records of another user's process are not believed", { skip }, async (t) => {

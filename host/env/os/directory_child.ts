@@ -53,8 +53,8 @@ export class DirectoryChild implements DirectoryIo {
       write: (bytes) => this.call('write', handle, bytes),
       sync: () => this.call('sync', handle),
       dropCache: () => this.call('dropCache', handle),
-      cachedUpload: async () => {
-        const upload = await this.call('cachedUpload', handle);
+      cachedUpload: async (dir) => {
+        const upload = await this.call('cachedUpload', handle, dir);
         return upload === null ? null
           : { poll: () => this.call('poll', upload), close: () => this.call('close', upload) };
       },

@@ -30,8 +30,8 @@ export interface OpenFile {
   sync(): Promise<void>;
   /** Evicts the clean pages, so that the next read comes from the medium. */
   dropCache(): Promise<void>;
-  /** For a new file with all its data. @returns null unless it is in a visible write cache */
-  cachedUpload(): Promise<CachedUpload | null>;
+  /** See `cachedUploadOf`. */
+  cachedUpload(dir: string): Promise<CachedUpload | null>;
   close(): Promise<void>;
 }
 
@@ -82,7 +82,7 @@ function fileOf(file: fs.promises.FileHandle, path: string): OpenFile {
     write: async (bytes) => (await file.write(bytes)).bytesWritten,
     sync: () => file.sync(),
     dropCache: () => dropCachedPages(file.fd),
-    cachedUpload: () => cachedUploadOf(file.fd, path),
+    cachedUpload: (dir) => cachedUploadOf(file.fd, path, dir),
     close: () => file.close(),
   };
 }

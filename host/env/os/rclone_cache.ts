@@ -9,6 +9,7 @@
  *
  * Invariants
  *   - that format is internal to rclone. A cache without such a record is `opaque`, never `none`.
+ *   - in a visible cache, a new file without a record is `lost`
  *   - only a process of root or of the mount's owner is believed
  */
 import { randomBytes } from 'node:crypto';
@@ -34,6 +35,7 @@ export interface UploadState {
 }
 
 export interface CachedUpload {
+  /** The first `lost` is the result. rclone can recreate a deleted record, as `pending`. */
   poll(): Promise<UploadState>;
   close(): Promise<void>;
 }
@@ -48,6 +50,11 @@ interface CacheRecord {
 
 /** What a probe has found. `records` corresponds to the probed directory. */
 type Probed = { cache: 'none' | 'opaque' } | { cache: 'visible'; records: string };
+
+const LOST_UPLOAD: CachedUpload = {
+  poll: () => Promise.resolve({ state: 'lost', offsets: [] }),
+  close: () => Promise.resolve(),
+};
 
 /** By directory. The id of a mount is reused, but not the mark of its connection. */
 const probes = new Map<string, { mark: number; result: Promise<Probed> }>();
@@ -207,10 +214,17 @@ Promise<'stored' | 'pending' | 'opaque'> {
 
 /**
  * @param path of a new file with a unique name, which is open as `fd` and has all its data
- * @returns null unless a visible cache holds the file
+ * @param dir a directory above it, for `writeCacheOf`
+ * @returns null unless the mount has a visible cache
  */
-export async function cachedUploadOf(fd: number, path: string): Promise<CachedUpload | null> {
+export async function cachedUploadOf(fd: number, path: string, dir: string):
+Promise<CachedUpload | null> {
   const mount = rcloneMountOf(fd);
-  const record = mount && await findRecord(mount, basename(path));
-  return record && await follow(record);
+  if (mount === null) return null;
+
+  const record = await findRecord(mount, basename(path));
+  if (record !== null) return await follow(record);
+
+  // After its cached data is deleted, rclone accepts writes, fsync and rename, and lists the file.
+  return await writeCacheOf(dir) === 'visible' ? LOST_UPLOAD : null;
 }
