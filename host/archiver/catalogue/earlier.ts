@@ -22,7 +22,7 @@ import { ROOT_INO, decodeLine } from './line.js';
 import { Lineage } from './lineage.js';
 import type { PartContents } from './part.js';
 import type { ListedPart, PartStore } from './part_store.js';
-import { ACCESS_ACL, permissionsOf, recordsOf, xattrMap } from './records.js';
+import { isBarrier, permissionsOf, recordsOf, xattrMap } from './records.js';
 import { replay } from './replay.js';
 
 /** Number, mode and, if it has exactly one that is text, the name of a line as JSON. */
@@ -30,7 +30,6 @@ const HEAD = /^\{"ino":(\d+),"mode":(\d+),(?:"uid":\d+,"gid":\d+,"links":\[\[\d+
 
 /** The lines that match only by path and are remembered for each file; bounds memory. */
 const DEFERRED_MAX = 8;
-const ALL_MAY_ENTER = 0o111;
 
 /** A file whose earlier states are wanted. */
 export interface Wanted {
@@ -107,8 +106,7 @@ export class PartLines {
       if (inode === null) continue;
 
       for (const link of inode.links) dirs.add(link.dir);
-      const isOpen = (inode.mode & ALL_MAY_ENTER) === ALL_MAY_ENTER;
-      if (!isOpen || xattrMap(inode).has(ACCESS_ACL)) barriers.add(permissionsOf(inode));
+      if (isBarrier(inode)) barriers.add(permissionsOf(inode));
     }
     return [...barriers];
   }

@@ -6,10 +6,17 @@ import { compareRecordIds, decodeRecord, parseRecordName, recordFor } from '../s
 import type { InodeLine } from './line.js';
 
 export const ACCESS_ACL = 'system.posix_acl_access';
+const ALL_MAY_ENTER = 0o111;
 
 /** By names with one character per byte. */
 export function xattrMap({ xattrs }: Pick<InodeLine, 'xattrs'>): Map<string, Buffer> {
   return new Map(xattrs.map(({ name, value }) => [name.toString('latin1'), value]));
+}
+
+/** Whether some user may be unable to enter a directory. */
+export function isBarrier(directory: Pick<InodeLine, 'mode' | 'xattrs'>): boolean {
+  const isOpen = (directory.mode & ALL_MAY_ENTER) === ALL_MAY_ENTER;
+  return !isOpen || xattrMap(directory).has(ACCESS_ACL);
 }
 
 /** What decides the access to an inode, as text for a comparison. */

@@ -5,18 +5,12 @@
  * Invariant: a path is added before it is selected, and is selected before it is restored.
  */
 import type { LastState } from '../catalogue/history.js';
-import type { InodeLine } from '../catalogue/line.js';
-import { ACCESS_ACL, permissionsOf, xattrMap } from '../catalogue/records.js';
+import { isBarrier, permissionsOf } from '../catalogue/records.js';
 import { SpillMap } from '../spill/spill_map.js';
 import type { Spill } from '../spill/spill_table.js';
 import type { Path } from './selection.js';
 
-const ALL_MAY_ENTER = 0o111;
-
 const keyOf = (path: Path): string => path.map((name) => name.toString('latin1')).join('/');
-
-const isBarrier = (directory: InodeLine): boolean =>
-  (directory.mode & ALL_MAY_ENTER) !== ALL_MAY_ENTER || xattrMap(directory).has(ACCESS_ACL);
 
 export class Substitutes implements AsyncDisposable {
   /** Of the removed inodes, by path; null if the report lacks it. */
