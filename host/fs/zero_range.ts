@@ -64,6 +64,7 @@ export class ZeroRanges {
   Promise<void> | undefined {
     if (!MODES.includes(mode)) throw errnoError('EOPNOTSUPP');
     if (lenBytes === 0) return undefined;
+
     const end = addPos(offset, lenBytes);
     if (!isPos(end)) throw errnoError('EFBIG');
 
@@ -84,7 +85,9 @@ export class ZeroRanges {
 
     const { offset, end } = call;
     const edges = [offset, end].filter((pos) => offsetInBlock(pos) !== 0).map(blockOf);
-    for (const block of new Set(edges)) await repeat(op, () => { this.zeroEdge(op, call, block); });
+    for (const block of new Set(edges)) {
+      await repeat(op, () => { this.zeroEdge(op, call, block); });
+    }
 
     const last = blockOf(end) - 1;
     for (let first = blocksRoundUp(offset); first <= last;) {
@@ -98,7 +101,8 @@ export class ZeroRanges {
     const { e, d: { extents, blocks, writer } } = this;
     const target = this.target(op, call);
     const { lock, inode } = target;
-    if (!extents.find(lock, inode.ino, block, e) || e.start > block || !isOnline(e)) {
+    const isMapped = extents.find(lock, inode.ino, block, e) && e.start <= block;
+    if (!isMapped || !isOnline(e)) {
       this.enter(op, inode);
       this.store(target, false);
       return;
@@ -111,8 +115,10 @@ export class ZeroRanges {
 
     const inBlock = (pos: BytePos): number =>
       Math.max(0, Math.min(BLOCK_BYTES, distance(posOfBlock(block), pos)));
-    const [from, to] = [inBlock(call.offset), inBlock(call.end)];
-    const hasData = old.subarray(from, Math.min(to, inBlock(inode.size))).some((b) => b !== 0);
+    const from = inBlock(call.offset);
+    const to = inBlock(call.end);
+    const beforeEof = old.subarray(from, Math.min(to, inBlock(inode.size)));
+    const hasData = beforeEof.some((byte) => byte !== 0);
 
     // Zeros are written again: a mount that crashed may have left them unflushed.
     this.enter(op, inode);
@@ -125,6 +131,7 @@ export class ZeroRanges {
     const bytes = buffers.acquire(BLOCK_BYTES);
     bytes.set(old);
     bytes.fill(0, from, to);
+
     void writer.send(ino, [{ offset: blkno * BLOCK_BYTES, bytes }]);
     buffers.release(bytes);
   }

@@ -13,22 +13,32 @@ import { note } from './finding.js';
 const USED_SHARE_MAX = 0.5;
 const THEN_MOUNT = `in ${FSTAB}, then unmount and mount again`;
 
-function findingsOf({ mount: { mountPoint: dir }, files, stateDir }: MountFacts): Finding[] {
+function hasArchive({ files, stateDir }: MountFacts): boolean {
+  const report = reportIn(files);
+  // An agent without targets only maintains quotas.
+  if (report?.running === true) return report.targets.length > 0;
+
+  return typeof stateDir === 'object' && stateDir !== null;
+}
+
+function findingsOf(facts: MountFacts): Finding[] {
+  const { mount: { mountPoint: dir }, files } = facts;
   const options = files?.get('options');
   if (options === undefined) return [];
 
-  const [capacity, report] = [shownCapacity(options), reportIn(files)];
+  const capacity = shownCapacity(options);
   if (capacity === undefined) {
-    // An agent without targets only maintains quotas.
-    const hasArchive = report?.running === true ? report.targets.length > 0
-      : typeof stateDir === 'object' && stateDir !== null;
-    return !hasArchive ? [] : [note('unset', dir,
+    if (!hasArchive(facts)) return [];
+
+    return [note('unset', dir,
       'df shows the data device, so programs that prune by free space can delete released files',
       `add the option capacity=${AMPLE_CAPACITY} ${THEN_MOUNT}`)];
   }
 
-  const archivedBytes = report?.volume?.archivedBytes ?? 0;
-  return archivedBytes <= USED_SHARE_MAX * capacity.sizeBytes ? [] : [note('filling', dir,
+  const archivedBytes = reportIn(files)?.volume?.archivedBytes ?? 0;
+  if (archivedBytes <= USED_SHARE_MAX * capacity.sizeBytes) return [];
+
+  return [note('filling', dir,
     `the archive has ${bytesText(archivedBytes)} of capacity=${capacity.text}, so programs that `
       + 'prune by free space may start deleting files',
     `unless that is intended, raise the option ${THEN_MOUNT}`)];

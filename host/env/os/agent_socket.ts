@@ -48,9 +48,12 @@ const bindings = lazyBindings((ffi) => ({ ffi,
 function readOption(fd: number, name: number, words: number): number[] {
   const calls = bindings();
   if (calls === null) throw errnoError('ENOSYS', 'getsockopt needs the module koffi');
+
   const value = new Uint32Array(words);
   const length = Uint32Array.of(value.byteLength);
-  const errno = calls.getsockopt(fd, SOL_SOCKET, name, value, length) === 0 ? 0 : calls.ffi.errno();
+  const hasFailed = calls.getsockopt(fd, SOL_SOCKET, name, value, length) !== 0;
+  const errno = hasFailed ? calls.ffi.errno() : 0;
+
   const needed = (length[0] ?? 0) / value.BYTES_PER_ELEMENT;
   if (errno === 0) return [...value.subarray(0, needed)];
   if (errno === ERRNO.ERANGE && needed > words) return readOption(fd, name, needed);
@@ -65,6 +68,7 @@ function readOption(fd: number, name: number, words: number): number[] {
 function isRootless(pid: number, uid: number): boolean {
   // An agent in a container does not see the processes outside it.
   if (pid === 0 || linkSafe(pidPath('self')) !== String(process.pid)) return false;
+
   let fd: number;
   try {
     // Both files are then of one process, even if its pid is reused.
@@ -72,18 +76,24 @@ function isRootless(pid: number, uid: number): boolean {
   } catch {
     return true;
   }
+
   const read = (name: string): string => readSafe(`/proc/self/fd/${fd}/${name}`);
-  const [map, effective] = [read('uid_map'), statusField(read('status'), 'Uid').split('\t')[1]];
+  const map = read('uid_map');
+  const effectiveUid = statusField(read('status'), 'Uid').split('\t')[1];
   // Empty without ptrace access to the process.
   const namespace = linkSafe(`/proc/self/fd/${fd}/ns/user`);
   fs.closeSync(fd);
-  if (effective !== String(uid)) return true;
+  if (effectiveUid !== String(uid)) return true;
 
   const hasOtherMap = map !== readSafe('/proc/self/uid_map');
-  if (uid === 0) return hasOtherMap || !['', linkSafe('/proc/self/ns/user')].includes(namespace);
+  if (uid === 0) {
+    const hasOtherNamespace = namespace !== '' && namespace !== linkSafe('/proc/self/ns/user');
+    return hasOtherMap || hasOtherNamespace;
+  }
 
   // For another namespace, the second column has the reader's uids; see user_namespaces(7).
-  return hasOtherMap && !/^ *\d+ +0 /m.test(map);
+  const mapsRoot = /^ *\d+ +0 /m.test(map);
+  return hasOtherMap && !mapsRoot;
 }
 
 /** Closes the socket on failure. */
@@ -93,9 +103,12 @@ function connectionOf(socket: net.Socket): LocalConnection {
   try {
     const { fd } = (socket as unknown as { _handle: { fd: number } })._handle;
     const [pid = 0, uid = -1, gid = -1] = readOption(fd, SO_PEERCRED, UCRED_WORDS);
-    const groups = [...new Set([gid, ...readOption(fd, SO_PEERGROUPS, GROUPS_FIRST)])];
+    const supplementary = readOption(fd, SO_PEERGROUPS, GROUPS_FIRST);
+    const groups = [...new Set([gid, ...supplementary])];
+
     return {
-      peer: { uid, gid, groups }, isRootless: isRootless(pid, uid),
+      peer: { uid, gid, groups },
+      isRootless: isRootless(pid, uid),
       close: () => { socket.destroy(); },
       chunks: (socket as AsyncIterable<Uint8Array>)[Symbol.asyncIterator](),
       write: (bytes) => new Promise((resolve, reject) => {
@@ -123,16 +136,20 @@ async function withAddress<T>(name: string, use: (address: string) => Promise<T>
 function connect(name: string): Promise<net.Socket | null> {
   return withAddress(name, async (address) => {
     const socket = net.connect(address);
-    return await once(socket, 'connect').then(() => socket, (e: unknown) => {
+    try {
+      await once(socket, 'connect');
+      return socket;
+    } catch (e) {
       if (['ECONNREFUSED', 'ENOENT'].includes(asScoutfsError(e).errno)) return null;
       throw e;
-    });
+    }
   });
 }
 
 /** @returns null if the mount has no agent @throws EAGAIN while its backlog is full */
 export async function connectToAgent(ident: string): Promise<LocalConnection | null> {
-  for (const name of namesSafe(socketDir()).filter((each) => each.startsWith(`${ident}.`))) {
+  const names = namesSafe(socketDir()).filter((name) => name.startsWith(`${ident}.`));
+  for (const name of names) {
     const socket = await connect(name);
     if (socket !== null) return connectionOf(socket);
   }
@@ -147,7 +164,8 @@ function addPermissions(dir: string, bits: number): void {
 async function prepareDirectory(): Promise<void> {
   makePublicDir(socketDir());
   const stats = fs.lstatSync(socketDir());
-  if (!stats.isDirectory() || stats.uid !== process.geteuid?.() || (stats.mode & 0o022) !== 0) {
+  const mayOthersWrite = stats.uid !== process.geteuid?.() || (stats.mode & 0o022) !== 0;
+  if (!stats.isDirectory() || mayOthersWrite) {
     throw errnoError('EPERM', `${socketDir()} must be a directory that only root can write to`);
   }
 
@@ -155,7 +173,8 @@ async function prepareDirectory(): Promise<void> {
   addPermissions(runRoot(), 0o011);
   addPermissions(socketDir(), 0o055);
 
-  for (const name of namesSafe(socketDir()).filter((each) => !each.startsWith('.'))) {
+  const names = namesSafe(socketDir()).filter((name) => !name.startsWith('.'));
+  for (const name of names) {
     const socket = await connect(name).catch(() => undefined);
     if (socket === null) fs.rmSync(join(socketDir(), name), { force: true });
     socket?.destroy();
@@ -166,6 +185,7 @@ async function prepareDirectory(): Promise<void> {
 export async function listenAsAgent(ident: string, accept: (connection: LocalConnection) => void,
   onError: (e: unknown) => void): Promise<() => void> {
   await prepareDirectory();
+
   const name = `${ident}.${randomBytes(8).toString('hex')}`;
   const server = net.createServer((socket) => {
     try {
@@ -177,6 +197,7 @@ export async function listenAsAgent(ident: string, accept: (connection: LocalCon
   await withAddress(`.${name}`, (path) =>
     once(server.listen({ path, readableAll: true, writableAll: true }), 'listening'));
   server.on('error', onError);
+
   const path = join(socketDir(), name);
   fs.renameSync(join(socketDir(), `.${name}`), path);
   return () => {

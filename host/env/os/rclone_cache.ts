@@ -82,7 +82,8 @@ function readIfPresent(path: string): Promise<string | null> {
 
 /** @returns null unless the descriptor is on an rclone mount */
 function rcloneMountOf(fd: number): MountEntry | null {
-  const id = /^mnt_id:\s+(\d+)/m.exec(readSafe(`/proc/self/fdinfo/${fd}`))?.[1];
+  const fdinfo = readSafe(`/proc/self/fdinfo/${fd}`);
+  const id = /^mnt_id:\s+(\d+)/m.exec(fdinfo)?.[1];
   const table = mountTable();
   if (id === undefined || table.length === 0) throw new Error('cannot read the mount table');
 
@@ -91,8 +92,11 @@ function rcloneMountOf(fd: number): MountEntry | null {
 
 function rcloneProcesses(mount: MountEntry): number[] {
   const owner = Number(/(?:^|,)user_id=(\d+)/.exec(mount.superOptions)?.[1] ?? 0);
-  return processes().filter((pid) => readSafe(pidPath(pid, 'comm')).includes('rclone') &&
-    uidsOf(pid)?.every((uid) => uid === 0 || uid === owner) === true);
+  const isRclone = (pid: number): boolean => readSafe(pidPath(pid, 'comm')).includes('rclone');
+  const isTrusted = (pid: number): boolean =>
+    uidsOf(pid)?.every((uid) => uid === 0 || uid === owner) === true;
+
+  return processes().filter(isRclone).filter(isTrusted);
 }
 
 function openFilesOf(pid: number): { fd: string; path: string }[] {
@@ -103,8 +107,9 @@ function openFilesOf(pid: number): { fd: string; path: string }[] {
 /** The possible records of a cached file. The cache's own path can contain `DATA_DIR` too. */
 function recordsOf(pid: number, data: string): CacheRecord[] {
   const records: CacheRecord[] = [];
-  for (let at = -1; (at = data.indexOf(DATA_DIR, at + 1)) >= 0;) {
-    const [cache, below] = [data.slice(0, at), data.slice(at + DATA_DIR.length)];
+  for (let at = data.indexOf(DATA_DIR); at >= 0; at = data.indexOf(DATA_DIR, at + 1)) {
+    const cache = data.slice(0, at);
+    const below = data.slice(at + DATA_DIR.length);
     const path = pidPath(pid, 'root') + cache + RECORD_DIR + below;
     records.push({ pid, dataDir: cache + DATA_DIR, path });
   }
@@ -124,8 +129,10 @@ async function findRecord(mount: MountEntry, name: string): Promise<CacheRecord 
 }
 
 function offsetsOf({ pid, dataDir }: CacheRecord): string[] {
-  return openFilesOf(pid).filter(({ path }) => path.startsWith(dataDir)).flatMap(({ fd, path }) => {
-    const offset = /^pos:\s+([1-9]\d*)/m.exec(readSafe(pidPath(pid, `fdinfo/${fd}`)))?.[1];
+  const cached = openFilesOf(pid).filter(({ path }) => path.startsWith(dataDir));
+  return cached.flatMap(({ fd, path }) => {
+    const fdinfo = readSafe(pidPath(pid, `fdinfo/${fd}`));
+    const offset = /^pos:\s+([1-9]\d*)/m.exec(fdinfo)?.[1];
     return offset === undefined ? [] : `${offset} ${path}`;
   });
 }
@@ -136,7 +143,8 @@ async function follow(record: CacheRecord): Promise<CachedUpload> {
   const lastState = async (): Promise<UploadState['state']> => {
     const { buffer, bytesRead } =
       await kept.read({ buffer: Buffer.alloc(RECORD_BYTES_MAX), position: 0 });
-    return stateOf(buffer.toString('utf8', 0, bytesRead)) === 'uploaded' ? 'uploaded' : 'lost';
+    const text = buffer.toString('utf8', 0, bytesRead);
+    return stateOf(text) === 'uploaded' ? 'uploaded' : 'lost';
   };
 
   return {
@@ -161,8 +169,8 @@ async function probe(mount: MountEntry, dir: string): Promise<Probed> {
     await file.write('1', 0);
 
     const record = await findRecord(mount, name);
-    return record === null ? { cache: 'opaque' }
-      : { cache: 'visible', records: record.path.slice(0, -name.length) };
+    if (record === null) return { cache: 'opaque' };
+    return { cache: 'visible', records: record.path.slice(0, -name.length) };
   } catch (e) {
     if ((e as NodeJS.ErrnoException).code === 'ESPIPE') return { cache: 'none' };
     throw e;
@@ -205,11 +213,12 @@ Promise<'stored' | 'pending' | 'opaque'> {
   const text = await readIfPresent(found.records + name);
   if (text !== null) return stateOf(text) === 'uploaded' ? 'stored' : 'pending';
 
-  // Only uploaded files are evicted. The directory is gone if rclone or its whole cache is.
-  return await fs.promises.access(found.records).then(() => 'stored' as const, async () => {
-    probes.delete(dir);
-    return await writeCacheOf(dir) === 'opaque' ? 'opaque' : 'stored';
-  });
+  // No dirty file is evicted. The directory is gone if rclone or its whole cache is.
+  const hasRecords = await fs.promises.access(found.records).then(() => true, () => false);
+  if (hasRecords) return 'stored';
+
+  probes.delete(dir);
+  return await writeCacheOf(dir) === 'opaque' ? 'opaque' : 'stored';
 }
 
 /**
