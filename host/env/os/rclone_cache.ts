@@ -9,6 +9,7 @@
  *
  * Invariants
  *   - that format is internal to rclone. A cache without such a record is `opaque`, never `none`.
+ *   - in a visible cache, a new file without a record is `lost`
  *   - only a process of root or of the mount's owner is believed
  */
 import { randomBytes } from 'node:crypto';
@@ -34,6 +35,7 @@ export interface UploadState {
 }
 
 export interface CachedUpload {
+  /** The first `lost` is the result. rclone can recreate a deleted record, as `pending`. */
   poll(): Promise<UploadState>;
   close(): Promise<void>;
 }
@@ -48,6 +50,11 @@ interface CacheRecord {
 
 /** What a probe has found. `records` corresponds to the probed directory. */
 type Probed = { cache: 'none' | 'opaque' } | { cache: 'visible'; records: string };
+
+const LOST_UPLOAD: CachedUpload = {
+  poll: () => Promise.resolve({ state: 'lost', offsets: [] }),
+  close: () => Promise.resolve(),
+};
 
 /** By directory. The id of a mount is reused, but not the mark of its connection. */
 const probes = new Map<string, { mark: number; result: Promise<Probed> }>();
@@ -75,7 +82,8 @@ function readIfPresent(path: string): Promise<string | null> {
 
 /** @returns null unless the descriptor is on an rclone mount */
 function rcloneMountOf(fd: number): MountEntry | null {
-  const id = /^mnt_id:\s+(\d+)/m.exec(readSafe(`/proc/self/fdinfo/${fd}`))?.[1];
+  const fdinfo = readSafe(`/proc/self/fdinfo/${fd}`);
+  const id = /^mnt_id:\s+(\d+)/m.exec(fdinfo)?.[1];
   const table = mountTable();
   if (id === undefined || table.length === 0) throw new Error('cannot read the mount table');
 
@@ -84,8 +92,11 @@ function rcloneMountOf(fd: number): MountEntry | null {
 
 function rcloneProcesses(mount: MountEntry): number[] {
   const owner = Number(/(?:^|,)user_id=(\d+)/.exec(mount.superOptions)?.[1] ?? 0);
-  return processes().filter((pid) => readSafe(pidPath(pid, 'comm')).includes('rclone') &&
-    uidsOf(pid)?.every((uid) => uid === 0 || uid === owner) === true);
+  const isRclone = (pid: number): boolean => readSafe(pidPath(pid, 'comm')).includes('rclone');
+  const isTrusted = (pid: number): boolean =>
+    uidsOf(pid)?.every((uid) => uid === 0 || uid === owner) === true;
+
+  return processes().filter(isRclone).filter(isTrusted);
 }
 
 function openFilesOf(pid: number): { fd: string; path: string }[] {
@@ -96,8 +107,9 @@ function openFilesOf(pid: number): { fd: string; path: string }[] {
 /** The possible records of a cached file. The cache's own path can contain `DATA_DIR` too. */
 function recordsOf(pid: number, data: string): CacheRecord[] {
   const records: CacheRecord[] = [];
-  for (let at = -1; (at = data.indexOf(DATA_DIR, at + 1)) >= 0;) {
-    const [cache, below] = [data.slice(0, at), data.slice(at + DATA_DIR.length)];
+  for (let at = data.indexOf(DATA_DIR); at >= 0; at = data.indexOf(DATA_DIR, at + 1)) {
+    const cache = data.slice(0, at);
+    const below = data.slice(at + DATA_DIR.length);
     const path = pidPath(pid, 'root') + cache + RECORD_DIR + below;
     records.push({ pid, dataDir: cache + DATA_DIR, path });
   }
@@ -117,8 +129,10 @@ async function findRecord(mount: MountEntry, name: string): Promise<CacheRecord 
 }
 
 function offsetsOf({ pid, dataDir }: CacheRecord): string[] {
-  return openFilesOf(pid).filter(({ path }) => path.startsWith(dataDir)).flatMap(({ fd, path }) => {
-    const offset = /^pos:\s+([1-9]\d*)/m.exec(readSafe(pidPath(pid, `fdinfo/${fd}`)))?.[1];
+  const cached = openFilesOf(pid).filter(({ path }) => path.startsWith(dataDir));
+  return cached.flatMap(({ fd, path }) => {
+    const fdinfo = readSafe(pidPath(pid, `fdinfo/${fd}`));
+    const offset = /^pos:\s+([1-9]\d*)/m.exec(fdinfo)?.[1];
     return offset === undefined ? [] : `${offset} ${path}`;
   });
 }
@@ -129,7 +143,8 @@ async function follow(record: CacheRecord): Promise<CachedUpload> {
   const lastState = async (): Promise<UploadState['state']> => {
     const { buffer, bytesRead } =
       await kept.read({ buffer: Buffer.alloc(RECORD_BYTES_MAX), position: 0 });
-    return stateOf(buffer.toString('utf8', 0, bytesRead)) === 'uploaded' ? 'uploaded' : 'lost';
+    const text = buffer.toString('utf8', 0, bytesRead);
+    return stateOf(text) === 'uploaded' ? 'uploaded' : 'lost';
   };
 
   return {
@@ -154,8 +169,8 @@ async function probe(mount: MountEntry, dir: string): Promise<Probed> {
     await file.write('1', 0);
 
     const record = await findRecord(mount, name);
-    return record === null ? { cache: 'opaque' }
-      : { cache: 'visible', records: record.path.slice(0, -name.length) };
+    if (record === null) return { cache: 'opaque' };
+    return { cache: 'visible', records: record.path.slice(0, -name.length) };
   } catch (e) {
     if ((e as NodeJS.ErrnoException).code === 'ESPIPE') return { cache: 'none' };
     throw e;
@@ -198,19 +213,27 @@ Promise<'stored' | 'pending' | 'opaque'> {
   const text = await readIfPresent(found.records + name);
   if (text !== null) return stateOf(text) === 'uploaded' ? 'stored' : 'pending';
 
-  // Only uploaded files are evicted. The directory is gone if rclone or its whole cache is.
-  return await fs.promises.access(found.records).then(() => 'stored' as const, async () => {
-    probes.delete(dir);
-    return await writeCacheOf(dir) === 'opaque' ? 'opaque' : 'stored';
-  });
+  // No dirty file is evicted. The directory is gone if rclone or its whole cache is.
+  const hasRecords = await fs.promises.access(found.records).then(() => true, () => false);
+  if (hasRecords) return 'stored';
+
+  probes.delete(dir);
+  return await writeCacheOf(dir) === 'opaque' ? 'opaque' : 'stored';
 }
 
 /**
  * @param path of a new file with a unique name, which is open as `fd` and has all its data
- * @returns null unless a visible cache holds the file
+ * @param dir a directory above it, for `writeCacheOf`
+ * @returns null unless the mount has a visible cache
  */
-export async function cachedUploadOf(fd: number, path: string): Promise<CachedUpload | null> {
+export async function cachedUploadOf(fd: number, path: string, dir: string):
+Promise<CachedUpload | null> {
   const mount = rcloneMountOf(fd);
-  const record = mount && await findRecord(mount, basename(path));
-  return record && await follow(record);
+  if (mount === null) return null;
+
+  const record = await findRecord(mount, basename(path));
+  if (record !== null) return await follow(record);
+
+  // After its cached data is deleted, rclone accepts writes, fsync and rename, and lists the file.
+  return await writeCacheOf(dir) === 'visible' ? LOST_UPLOAD : null;
 }
