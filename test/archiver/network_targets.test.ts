@@ -89,6 +89,23 @@ void t.test('EIO marks a copy bad only while other containers can be read', asyn
   t.equal(await isMarkedBad(s), true);
 });
 
+void t.test('a container from the read cache does not show that reads work', async (t) => {
+  const s = await withFile(ONE + ON_DEMAND);
+  await s.write('b');
+  await s.once();
+  const [uncached = '', ...cached] = s.containers();
+  Object.assign(s.near, { mayBeCached: (key: string) => Promise.resolve(cached.includes(key)) });
+
+  failReads(s.near, [uncached], new NetworkReadError('near', 'I/O error'));
+  for (const waitMs of [0, 2 * HOUR_MS]) {
+    await s.clock.advance(waitMs);
+    t.equal(await isMarkedBad(s), false, `an outage, ${waitMs} ms later`);
+  }
+
+  cached.length = 0;
+  t.equal(await isMarkedBad(s), true);
+});
+
 void t.test('on an idle site, a reader of an unreadable copy gets an error', async (t) => {
   const s = await withFile(ONE + AT_ONCE);
   await s.write('b');

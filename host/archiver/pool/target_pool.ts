@@ -270,6 +270,10 @@ export class PooledTarget {
     if (check !== undefined) await this.guard.call('other', 0, (watch) => watch.call(check(key)));
   }
 
+  async mayBeCached(key: string): Promise<boolean> {
+    return await this.raw.mayBeCached?.(key) ?? false;
+  }
+
   async hidesUploads(): Promise<boolean> {
     return await this.raw.hidesUploads?.() ?? false;
   }

@@ -203,15 +203,16 @@ export async function writeCacheOf(dir: string): Promise<WriteCache> {
 
 /**
  * Whether an existing file may be only in a write cache. It probes as `writeCacheOf` does.
+ * A `cached` file is stored, but reading it need not reach the remote.
  * @param name relative to `dir`
  */
 export async function cacheStateOf(dir: string, name: string):
-Promise<'stored' | 'pending' | 'opaque'> {
+Promise<'stored' | 'cached' | 'pending' | 'opaque'> {
   const found = await probed(dir);
   if (found.cache !== 'visible') return found.cache === 'none' ? 'stored' : 'opaque';
 
   const text = await readIfPresent(found.records + name);
-  if (text !== null) return stateOf(text) === 'uploaded' ? 'stored' : 'pending';
+  if (text !== null) return stateOf(text) === 'uploaded' ? 'cached' : 'pending';
 
   // No dirty file is evicted. The directory is gone if rclone or its whole cache is.
   const hasRecords = await fs.promises.access(found.records).then(() => true, () => false);
