@@ -88,7 +88,8 @@ export class MappedBuffers {
 
   private async inspect(r: Request, lenBytes: number): Promise<MappedPart[]> {
     const read = { tid: r.pid, ino: r.nodeid, offset: BigInt(r.pos(P.IO_IN.OFFSET)), lenBytes };
-    const parts = await withTimeout(this.d.clock, INSPECTION_TIMEOUT_MS, this.d.mappedPartsOf(read));
+    const finding = this.d.mappedPartsOf(read);
+    const parts = await withTimeout(this.d.clock, INSPECTION_TIMEOUT_MS, finding);
     if (parts !== null) return parts;
 
     this.d.log(`cannot inspect the mappings of thread ${read.tid}: if it reads inode ${read.ino} `

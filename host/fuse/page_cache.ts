@@ -70,9 +70,9 @@ export class PageCache {
     return (r.u32(P.IO_IN.OPEN_FLAGS) & (P.O_ACCMODE | P.O_DIRECT)) === P.O_RDWR;
   }
 
-  /** Whether a READ is for a mapping. EINTR would make a read(2) into it fail with EFAULT. */
-  isMappingFault(r: Request): boolean {
-    if (this.buffered || !fillsCache(r)) return false;
+  /** Whether the request is a READ of an O_RDWR handle whose read(2) bypasses the cache. */
+  hasDirectHandle(r: Request): boolean {
+    if (this.buffered || r.opcode !== P.OP.READ) return false;
     return (r.u32(P.IO_IN.OPEN_FLAGS) & P.O_ACCMODE) === P.O_RDWR;
   }
 

@@ -39,12 +39,6 @@ export function pendingSignal(status: string): PendingSignal {
   return (pending & caught) !== 0n ? 'handled' : 'none';
 }
 
-/** True also for a thread that cannot be inspected, which could not be killed otherwise. */
-export function hasFatalSignal(tid: number): boolean {
-  const status = tid === 0 ? '' : readSafe(pidPath(tid, 'status'));
-  return status === '' || pendingSignal(status) === 'fatal';
-}
-
 /** procfs does not show who sent a signal. A terminal sends them to this process group only. */
 function isInForeground(tid: number): boolean {
   const fields = statFields(tid);
@@ -57,8 +51,11 @@ function isInForeground(tid: number): boolean {
  *
  * @param fillsCache the request fills the page cache. It may then be a page fault, where any error
  *                   becomes SIGBUS, so a handled signal ends it only inside a read system call.
+ * @param isDirect   its handle bypasses the page cache. Within read(2), it is then a fault on the
+ *                   buffer, where any error becomes EFAULT.
  */
-export function endsDataWait(tid: number, fillsCache: boolean, isHard = false): boolean {
+export function endsDataWait(tid: number, fillsCache: boolean, isHard = false, isDirect = false):
+boolean {
   const status = tid === 0 ? '' : readSafe(pidPath(tid, 'status'));
   if (status === '') return true;
   const signal = pendingSignal(status);
@@ -66,5 +63,5 @@ export function endsDataWait(tid: number, fillsCache: boolean, isHard = false): 
   if (isHard && (signal !== 'sigint' || !isInForeground(tid))) return false;
   if (!fillsCache) return true;
   const nr = parseInt(readSafe(pidPath(tid, 'syscall')), 10);
-  return HOST_ARCH?.readSyscalls.includes(nr) ?? false;
+  return HOST_ARCH?.[isDirect ? 'copySyscalls' : 'readSyscalls'].includes(nr) ?? false;
 }
