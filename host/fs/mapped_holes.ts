@@ -20,7 +20,7 @@ import { posOfBlock } from '../core/bytepos.js';
 import type { LockPtr } from '../core/items.js';
 import { PAGE_BYTES } from '../env/arch.js';
 import type { Clock } from '../env/clock.js';
-import { IO_MAX_BYTES } from '../env/fuse/slots.js';
+import { IO_MAX_BYTES, READAHEAD_BYTES } from '../env/fuse/slots.js';
 import type { SleepReason } from '../env/os/sleep_reason.js';
 import type { Op } from '../mount/op.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
@@ -38,6 +38,12 @@ import type { Call, OpSource, ReadIn } from './vfs.js';
 
 /** A fault asks for the room of the readahead that follows it, and of another mount's. */
 const FAULT_BLOCKS = 2 * IO_MAX_BYTES / BLOCK_BYTES;
+/**
+ * The smallest share that permits readahead of holes. A flush can leave half of the share in use,
+ * and the next fault first reads the holes before its page again. If they used the rest, each page
+ * would need a flush.
+ */
+const READAHEAD_SHARE_MIN_BLOCKS = 2 * READAHEAD_BYTES / BLOCK_BYTES;
 /** Beyond this many, a file's ranges are replaced with one that contains them. */
 const RANGES_MAX = 4096;
 /** Another file's truncate can hold back writeback while it waits for offline data. */
@@ -76,14 +82,15 @@ export class MappedHoles {
   /**
    * Call before a READ fills pages of a file that is open read-write.
    * @returns the holes that a mapping could dirty; 0 if there is no reserve
-   * @throws Wait; EAGAIN for readahead that alone exceeds the share, as on a very small device
+   * @throws Wait; EAGAIN for readahead of holes if the share is small, as on a small device
    */
   count(op: Op, lock: LockPtr, { ino, retained }: InodeRec, { first, last }: BlockRange): number {
     const blocks = retained ? 0 : this.d.map.unmappedBlocks(lock, ino, first, last);
     if (blocks > 0 && op.duringDrain !== true) this.d.gate.requireReserveKnown();
 
     const blocksMax = this.d.gate.writebackBlocksMax;
-    if (blocks > Math.max(blocksMax, PAGE_BYTES / BLOCK_BYTES)) throw errnoError('EAGAIN');
+    const isReadahead = blocks > PAGE_BYTES / BLOCK_BYTES;
+    if (isReadahead && blocksMax < READAHEAD_SHARE_MIN_BLOCKS) throw errnoError('EAGAIN');
     return blocksMax === Infinity ? 0 : blocks;
   }
 

@@ -35,14 +35,13 @@ import { encodePath, realPath } from '../os/path_bytes.js';
 import { linkSafe } from '../os/proc.js';
 import { replaceMount } from '../os/replace_mount.js';
 import { runCommand } from '../os/run_command.js';
-import { IO_MAX_BYTES } from './slots.js';
+import { IO_MAX_BYTES, READAHEAD_BYTES } from './slots.js';
 import { lifelongFds } from '../os/exec_self.js';
 
 export const FUSE_DEVICE_PATH = '/dev/fuse';
 const CONNECTIONS_DIR = '/sys/fs/fuse/connections';
 /** A mount that has not replied to statfs by then is assumed to be alive but hung. */
 const PROBE_TIMEOUT_MS = 3000;
-const READ_AHEAD_KB = 4096;
 /** Recorded by mount(8), so that umount(8) runs the helper for our type. */
 const NOTED_OPTION = 'x-scoutfs';
 /** The mount point in a staging directory. */
@@ -290,7 +289,7 @@ export async function removeStaging(staging: string): Promise<void> {
  */
 export async function setReadAhead(fuse: FuseMount): Promise<void> {
   try {
-    await fsp.writeFile(`${bdiDirOf(fuse.connection)}/read_ahead_kb`, `${READ_AHEAD_KB}`);
+    await fsp.writeFile(`${bdiDirOf(fuse.connection)}/read_ahead_kb`, `${READAHEAD_BYTES / 1024}`);
   } catch {
     // a failure only costs speed
   }

@@ -26,6 +26,8 @@ export const REQUEST_OFF = 4096 - 80;
 export const PAYLOAD_OFF = 4096;
 /** Largest payload of a READ or WRITE. The kernel learns it from INIT and from `max_read`. */
 export const IO_MAX_BYTES = 1 << 20;
+/** The kernel's readahead window. A page fault reads half of it on each side of its page. */
+export const READAHEAD_BYTES = 4 << 20;
 /** Size of a slot: a 1 MiB payload, one page before it and room for unaligned ends. */
 const SLOT_BYTES = IO_MAX_BYTES + 65536;
 export const REQUEST_BYTES_MAX = SLOT_BYTES - REQUEST_OFF;

@@ -44,6 +44,13 @@ for at in range(0, len(pages), 1 << 20):
     pages[at] = 1
 pages.flush()`;
 
+/** Reads a sparse file through a writable mapping, and writes nothing. */
+const READ_HOLES = `import mmap, sys
+with open(sys.argv[1], 'w+b') as out:
+    out.truncate(int(sys.argv[2]) << 20)
+    pages = mmap.mmap(out.fileno(), 0)
+assert pages[:] == bytes(len(pages))`;
+
 /**
  * Arguments: a new file, and a source. A read-write descriptor bypasses the page cache, so the
  * kernel pins the pages of the mapping that it reads into.
@@ -72,6 +79,12 @@ async function wrongPages(sizeMib: number, path: string): Promise<string[]> {
     wrong.push(`${basename(path)} at ${at}: ${page.some(Boolean) ? 'other data' : 'zeros'}`);
   }
   return wrong;
+}
+
+function readRequests(metrics: string): number {
+  const all =
+    JSON.parse(metrics) as { scoutfs_operation_duration_seconds: { read: { buckets: number[] } } };
+  return all.scoutfs_operation_duration_seconds.read.buckets.reduce((a, b) => a + b, 0);
 }
 
 async function hasPromise(mnt: string): Promise<boolean> {
@@ -129,6 +142,30 @@ void t.test('writers on two mounts wait for the agent', options, async (t) => {
   for (let at = 0; at < sparse.length; at += MIB) sparse[at] = 1;
   t.ok((await fs.promises.readFile(a.p('sparse'))).equals(sparse), 'also of the sparse file');
 });
+
+void t.test('a reader of holes advances if one readahead would use the share', options,
+  async (t) => {
+    // The share is 1 MiB here.
+    const cluster =
+      await ClusterMounts.start('mapped-reader', { members: 1, dataBytes: 128 * MIB });
+    const node = cluster.node(0);
+    const policy = join(cluster.dir, 'policy');
+    fs.writeFileSync(policy, `targets: {near: {folder: ${join(cluster.dir, 'near')}}}\n`);
+    await node.must('archive', 'init', '-p', node.mnt, policy);
+
+    const agent = node.start(['archive', 'run', '-p', node.mnt]);
+    t.teardown(async () => {
+      agent.child.kill('SIGKILL');
+      await cluster.end();
+    });
+    await until(() => hasPromise(node.mnt), "the agent's promise");
+
+    const before = readRequests(node.show('debug/metrics'));
+    await run('python3', ['-c', READ_HOLES, node.p('sparse'), '2']);
+
+    const readsPerPage = (readRequests(node.show('debug/metrics')) - before) / (2 * MIB / BLOCK);
+    t.ok(readsPerPage < 2, `${readsPerPage} READ requests per page`);
+  });
 
 void t.test('without an agent, a full device drops pages and reports that', options, async (t) => {
   const cluster =
