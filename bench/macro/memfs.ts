@@ -578,7 +578,7 @@ export const memOps: OpSource = {
 };
 
 // the dispatcher takes a lock; the file system uses nothing of the Op
-const idleOp = Object.freeze({ lockInode: () => 0 }) as unknown as Op;
+const idleOp = Object.freeze({ lockInode: () => 0, unlockAll: () => undefined }) as unknown as Op;
 
 /** Everything may be cached: no other node changes this file system. */
 export const memCaching: KernelCaching = { mayCache: () => true };
