@@ -168,7 +168,7 @@ function stageStep(d: DataDeps, inv: Invocation<ArgOf<'STAGE'>>): Step {
     const first = Number(offset / BLOCK_BYTES) + staged / Number(BLOCK_BYTES);
     return d.stages.stage(op, ino, first, bytes, check).then(async (n) => {
       staged += n;
-      await d.stages.throttle(op, n);
+      await d.stages.throttle(op, ino, n);
       return { result: staged, more: n === bytes.length && staged < length };
     });
   };
