@@ -11,6 +11,7 @@ import type { DataWriter } from './data_writer.js';
 import type { Extents } from './ext.js';
 import type { DataGuard } from './guard.js';
 import type { Inodes } from './inode.js';
+import type { ReadAhead } from './read_ahead.js';
 import type { Xattrs } from './xattr.js';
 
 /** The dependencies of data operations, in addition to the file system context. */
@@ -25,6 +26,7 @@ export interface DataContext {
   readonly guard: DataGuard;
   readonly waiters: DataWaiters;
   readonly blocks: BlockCache;
+  readonly readAhead: ReadAhead;
   readonly buffers: Buffers;
   readonly device: DataBuffer;
   readonly writer: DataWriter;

@@ -132,7 +132,10 @@ export class Moves {
       inode.newDataVersion(hold.transSeq);
       inode.dataSeq = hold.transSeq;
     }
-    for (const ino of [m.from, m.to]) this.d.blocks.small.forget(ino);
+    for (const ino of [m.from, m.to]) {
+      this.d.blocks.small.forget(ino);
+      this.d.readAhead.forget(ino);
+    }
     const offlineBefore = to.offlineBlocks;
     let stop: Stop | null = null;
     let moved = at;

@@ -15,6 +15,12 @@ export interface Piece {
   blkno: number;
 }
 
+/** The part of `image`, which starts at block `first`, that holds a piece. */
+export function placeIn(image: Uint8Array, first: number, p: Piece): Uint8Array {
+  const at = (p.block - first) * BLOCK_BYTES;
+  return image.subarray(at, at + p.lenBlocks * BLOCK_BYTES);
+}
+
 const firstBlock = new Uint8Array(BLOCK_BYTES);
 const lastBlock = new Uint8Array(BLOCK_BYTES);
 

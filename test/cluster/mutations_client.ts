@@ -4,6 +4,7 @@
 import { DataBuffer } from '../../host/disk/data_buffer.js';
 import { IndexHold } from '../../host/fs/index_hold.js';
 import { Inodes } from '../../host/fs/inode.js';
+import { ReadAhead } from '../../host/fs/read_ahead.js';
 import { Xattrs } from '../../host/fs/xattr.js';
 import { Forest } from '../../host/mount/forest.js';
 import { LockClient } from '../../host/mount/lock.js';
@@ -138,6 +139,19 @@ export const CLIENT_MUTATIONS: readonly Mutation[] = [
     name: 'buffer-unread',
     rule: 'reads see buffered writes (data.md 4)',
     apply: () => patch(DataBuffer, 'newest', () => () => null),
+  },
+  {
+    name: 'readahead-unwritten',
+    rule: 'a write removes its blocks from readahead (data.md 5)',
+    apply: () => patch(ReadAhead, 'written', () => nothing),
+  },
+  {
+    name: 'readahead-stays',
+    rule: 'readahead is dropped with its lock (data.md 5)',
+    apply: () => patch(ReadAhead, 'forget', (real) => function f(this: Open, firstIno,
+      nr?: number) {
+      if (nr === undefined) real.call(this, firstIno);
+    }),
   },
   {
     name: 'open-map-unset',

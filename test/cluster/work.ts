@@ -89,7 +89,7 @@ export class Worker {
       'create', 'create', 'mkdir', 'symlink', 'link', 'unlink', 'unlink', 'rename', 'rename',
       'write', 'write', 'append', 'append', 'read', 'read', 'truncate', 'xattr', 'xattr', 'xattr',
       'readdir', 'fsync', 'keep', 'keep', 'keep', 'rmdir', 'mark', 'mark', 'mark', 'zero', 'zero',
-      ...ARCHIVE_KINDS,
+      'scan', 'scan', ...ARCHIVE_KINDS,
     ] as const;
     const kind = this.pick<string>(d.fsyncs ? FSYNC_KINDS : kinds);
     d.began(`${kind} in ${dirName}`);
@@ -215,7 +215,8 @@ export class Worker {
   private async onFile(kind: string, dir: number, name: string, known: number[]):
   Promise<string> {
     const { k, d } = this;
-    const ino = await this.file(dir, known);
+    // Scans share one name, so that they often change each other's file.
+    const ino = await this.file(dir, known, kind === 'scan' ? NAMES[0] : undefined);
     if (ino === null) return 'nothing there';
     const at = d.below(FILE_MAX_BLOCKS * BLOCK);
     switch (kind) {
@@ -231,6 +232,9 @@ export class Worker {
         break;
       case 'read':
         await k.read(ino, d.below(2) === 0 ? 0 : at, FILE_MAX_BLOCKS * BLOCK);
+        break;
+      case 'scan':
+        await this.scan(ino);
         break;
       case 'truncate':
         await k.setattr(ino, { valid: SET_SIZE, size: at });
@@ -352,6 +356,30 @@ export class Worker {
     const len = d.below(2) === 0 ? BLOCK * (1 + d.below(3)) : 1 + d.below(3 * BLOCK);
     await k.fallocate(ino, this.pick(ZEROING_MODES), at, len);
     if (d.below(2) === 0) await k.read(ino, 0, FILE_MAX_BLOCKS * BLOCK);
+  }
+
+  /** Reads an open file block by block, and pauses while readahead has the rest of it. */
+  private async scan(ino: number): Promise<void> {
+    const { k, d } = this;
+    await k.open(ino);
+    try {
+      await k.write(ino, 0, this.filled(FILE_MAX_BLOCKS * BLOCK));
+      await this.sync(ino);
+      for (let block = 0; block < 3; block++) await k.readRdwr(ino, block * BLOCK, BLOCK);
+
+      for (let block = 3; block < FILE_MAX_BLOCKS; block++) {
+        if (d.below(4) === 0) {
+          await k.write(ino, d.below(FILE_MAX_BLOCKS * BLOCK), this.bytes());
+          await this.sync(ino);
+        } else {
+          await d.sleep(d.below(3000));
+          await d.pass();
+        }
+        await k.readRdwr(ino, block * BLOCK, BLOCK);
+      }
+    } finally {
+      k.release(ino);
+    }
   }
 
   /** Keeps a file open while others may delete it, and uses it. */

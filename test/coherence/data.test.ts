@@ -100,6 +100,29 @@ const CASES: Record<string, CaseFn> = {
     }
   },
 
+  'a scan through a read-write descriptor'(x) {
+    const want = Buffer.from(pattern(32 * PAGE, 1));
+    putFile(x.p(0, 'f'), want.toString());
+    const fds = [0, 1].map((n) => c.ok(c.open(x.p(n, 'f'), c.O.RDWR)));
+    const [fd = -1] = fds;
+    const buf = Buffer.alloc(PAGE);
+
+    for (const writer of fds) {
+      c.ok(c.fsync(fd));
+      for (let page = 0; page < 32; page++) {
+        c.ok(c.pread(fd, buf, PAGE, page * PAGE));
+        x.t.ok(buf.equals(want.subarray(page * PAGE, (page + 1) * PAGE)), `page ${page}`);
+        if (page % 8 !== 3) continue;
+
+        const at = (page + 2) * PAGE;
+        want.write(`by ${writer}`, at);
+        c.ok(c.pwrite(writer, `by ${writer}`, at));
+        c.ok(c.fsync(writer));
+      }
+    }
+    for (const each of fds) c.close(each);
+  },
+
   'alternating appends'(x) {
     let want = '';
     const fds = x.nodes.map((_, n) => c.ok(c.open(x.p(n, 'log'),

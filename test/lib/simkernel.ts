@@ -15,8 +15,9 @@ import { ROOT_INO } from '../../host/core/constants.js';
 import { FIRST_POS } from '../../host/fuse/readdir.js';
 import { NodeTable } from '../../host/fuse/nodes.js';
 import { newAttr, newSetAttr } from '../../host/fuse/protocol.js';
-import type { Attr, Call, EntryOut, IoctlOut, Name, OpenHandles, SetAttr, StatfsOut, VfsOps } from
-  '../../host/fs/vfs.js';
+import type {
+  Attr, Call, EntryOut, IoctlOut, Name, OpenHandles, ReadIn, SetAttr, StatfsOut, VfsOps,
+} from '../../host/fs/vfs.js';
 import type { Op } from '../../host/mount/op.js';
 import { Wait, beforeRetry } from '../../host/mount/op.js';
 import { asScoutfsError, errnoError } from '../../host/observe/errors.js';
@@ -271,11 +272,16 @@ export class SimKernel implements KernelSide {
     }
   }
 
-  readBy(ino: number, offset: number | bigint, size: number, direct: boolean):
-  Promise<Uint8Array> {
+  /** As read(2) through an O_RDWR handle. */
+  readRdwr(ino: number, offset: number, size: number): Promise<Uint8Array> {
+    return this.readBy(ino, offset, size, true, { fh: O_RDWR, mayReadAhead: true });
+  }
+
+  readBy(ino: number, offset: number | bigint, size: number, direct: boolean,
+    handle: Pick<ReadIn, 'fh' | 'mayReadAhead'> = { fh: 0 }): Promise<Uint8Array> {
     return this.run(async (op, call) => {
       const r = this.client.fs.read(op, call, ino, {
-        fh: 0, offset: posOf(offset), size, direct, forWrite: false,
+        ...handle, offset: posOf(offset), size, direct, forWrite: false,
       });
       return (r instanceof Uint8Array ? r : await r).slice();
     });
