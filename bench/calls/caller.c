@@ -1,5 +1,5 @@
 /*
- * The system calls of the benchmark in index.ts.
+ * The system calls of the benchmarks in this directory. Prints their elapsed time in nanoseconds.
  *
  *   caller stat PATH TIMES     stat(2) as a user who does not own the root directory
  *   caller hidden FILE TIMES   LISTXATTR_HIDDEN, which writes through a pointer
@@ -15,6 +15,7 @@
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/stat.h>
+#include <time.h>
 #include <unistd.h>
 
 #define OTHER_UID 1001
@@ -42,6 +43,14 @@ static long must(long result, const char *what)
 	return result;
 }
 
+static long long now_ns(void)
+{
+	struct timespec t;
+
+	clock_gettime(CLOCK_MONOTONIC, &t);
+	return t.tv_sec * 1000000000LL + t.tv_nsec;
+}
+
 int main(int argc, char **argv)
 {
 	static char buf[4096];
@@ -55,6 +64,7 @@ int main(int argc, char **argv)
 	if (strcmp(mode, "stat") == 0)
 		must(setuid(OTHER_UID), "setuid");
 
+	long long start_ns = now_ns();
 	for (long i = 0, times = atol(argv[3]); i < times; i++) {
 		if (strcmp(mode, "stat") == 0) {
 			must(stat(argv[2], &st), "stat");
@@ -73,5 +83,6 @@ int main(int argc, char **argv)
 			must(mknodat(fd, buf, S_IFREG | 0644, 0), "mknod");
 		}
 	}
+	printf("%lld\n", now_ns() - start_ns);
 	return 0;
 }

@@ -1,7 +1,7 @@
 /**
  * Serves the in-memory file system on a directory until it is unmounted.
  *
- * Usage: node memfs-daemon.js DIR [--plain]
+ * Usage: node memfs-daemon.js DIR [--plain] [--no-dentry-cache]
  * Prints "ready" when mounted; a SIGTERM or SIGINT unmounts.
  */
 import { realClock } from '../../host/env/clock.js';
@@ -12,7 +12,7 @@ import { MemFs, memCaching, memOps } from './memfs.js';
 
 async function main(): Promise<void> {
   const [dir, ...flags] = process.argv.slice(2);
-  if (dir === undefined) throw new Error('usage: memfs-daemon DIR [--plain]');
+  if (dir === undefined) throw new Error('usage: memfs-daemon DIR [--plain] [--no-dentry-cache]');
   const mount = await mountFuse({ source: 'memfs', dir, subtype: 'memfs' });
   const device = openFuseDevice(mount.fd, flags.includes('--plain'));
   const session = new FuseSession(
@@ -29,7 +29,8 @@ async function main(): Promise<void> {
       log: (message, err) => {
         process.stderr.write(`memfs: ${message} ${err instanceof Error ? err.stack : ''}\n`);
       },
-    });
+    },
+    { nameCaching: !flags.includes('--no-dentry-cache') });
   session.start();
   const stop = (): void => { void unmountFuse(mount.dir, true); };
   process.on('SIGTERM', stop);

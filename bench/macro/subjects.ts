@@ -88,8 +88,15 @@ export class MemSubject implements Subject {
   readonly name = 'memfs';
   private child: ChildProcess | null = null;
 
+  /** @param flags of memfs-daemon.ts */
+  constructor(private readonly flags: readonly string[] = []) {}
+
+  get pid(): number {
+    return this.child?.pid ?? 0;
+  }
+
   start(dir: string): Promise<void> {
-    const child = spawn(process.execPath, [join(here, 'memfs-daemon.js'), dir], {
+    const child = spawn(process.execPath, [join(here, 'memfs-daemon.js'), dir, ...this.flags], {
       stdio: ['ignore', 'pipe', 'inherit'],
       env: { ...process.env, UV_THREADPOOL_SIZE: POOL_THREADS },
     });
