@@ -260,10 +260,8 @@ export class MemFs implements VfsOps {
     inode.changed(false);
   }
 
-  getxattr(_op: Op, _call: Call, ino: number, name: Name): Uint8Array {
-    const value = this.inode(ino).xattrs.get(keyOf(name));
-    if (value === undefined) throw errnoError('ENODATA');
-    return value;
+  getxattr(_op: Op, _call: Call, ino: number, name: Name): Uint8Array | null {
+    return this.inode(ino).xattrs.get(keyOf(name)) ?? null;
   }
 
   listxattr(_op: Op, _call: Call, ino: number): Uint8Array {

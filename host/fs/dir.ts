@@ -64,19 +64,19 @@ export class Dirs {
   }
 
   /**
-   * Resolves a name. @returns the inode's record and I(ino), or null when there is none
+   * Resolves a name and takes I(ino). @returns the inode in `into`, or null when there is none
    * @throws Wait, ENAMETOOLONG, ENOENT, ENOTDIR
    */
-  lookup(op: Op, dir: number, name: Name): InodeRec | null {
+  lookup(op: Op, dir: number, name: Name, into: InodeRec): InodeRec | null {
     checkName(name);
     const dirLock = op.lockInode(dir, MODE_READ);
     const entry = this.entries.find(dirLock, dir, name);
     if (entry === null) {
-      this.inodes.readDir(dirLock, dir);
+      this.inodes.readDir(dirLock, dir, into);
       return null;
     }
     const lock = op.lockInode(entry.ino, MODE_READ);
-    const inode = this.inodes.read(lock, entry.ino);
+    const inode = this.inodes.read(lock, entry.ino, into);
     this.cx.openMap.set(entry.ino);
     return inode;
   }

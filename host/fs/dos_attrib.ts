@@ -17,9 +17,9 @@
  */
 import type { LockMode, Op } from '../mount/op.js';
 import { MODE_READ, MODE_WRITE } from '../mount/op.js';
-import { errnoError } from '../observe/errors.js';
 import type { Inodes } from './inode.js';
 import type { Name } from './vfs.js';
+import { nameEquals } from './vfs.js';
 import type { Xattrs } from './xattr.js';
 
 const NAME = Buffer.from('user.DOSATTRIB');
@@ -81,21 +81,18 @@ export function withOfflineBit(value: Uint8Array, isOffline: boolean): Uint8Arra
   return parsed.encode((parsed.attributes ^ OFFLINE) >>> 0);
 }
 
-export function isDosAttribName({ bytes, off, len }: Name): boolean {
-  return len === NAME.length && NAME.equals(bytes.subarray(off, off + len));
+export function isDosAttribName(name: Name): boolean {
+  return nameEquals(name, NAME);
 }
 
 export class DosAttrib {
   constructor(private readonly inodes: Inodes, private readonly xattrs: Xattrs) {}
 
-  /** @param isSamba called only if its result matters @throws Wait, ENODATA, EIO */
-  get(op: Op, ino: number, isSamba: () => boolean): Uint8Array {
+  /** @param isSamba called only if its result matters @throws Wait, EIO */
+  get(op: Op, ino: number, isSamba: () => boolean): Uint8Array | null {
     const isOffline = this.isOffline(op, ino);
     const stored = this.xattrs.find(op.lockInode(ino, MODE_READ), ino, NAME)?.value;
-    if (stored === undefined) {
-      if (!isOffline) throw errnoError('ENODATA');
-      return Buffer.from(`${hexOf(OFFLINE)}\0`);
-    }
+    if (stored === undefined) return isOffline ? Buffer.from(`${hexOf(OFFLINE)}\0`) : null;
 
     const shown = withOfflineBit(stored, isOffline);
     return shown === stored || !isSamba() ? stored : shown;

@@ -7,6 +7,7 @@ import type { LockPtr } from '../core/items.js';
 import type { Op } from '../mount/op.js';
 import { MODE_READ } from '../mount/op.js';
 import { ARC } from '../observe/archive/stored.js';
+import { errnoError } from '../observe/errors.js';
 import type { Dirs } from './dir.js';
 import { latin1Name } from './dirent.js';
 import type { InodeRec } from './inode_item.js';
@@ -23,8 +24,14 @@ export class HiddenXattrs {
     const ino = this.resolve(op, path);
     if (ino === null) return new Map();
     const names = this.names(op.lockInode(ino, MODE_READ), ino);
-    return new Map(names.filter((name) => name.startsWith(prefix))
-      .map((name) => [name, Uint8Array.from(this.xattrs.get(op, ino, latin1Name(name)))]));
+
+    const values = new Map<string, Uint8Array>();
+    for (const name of names.filter((each) => each.startsWith(prefix))) {
+      const value = this.xattrs.get(op, ino, latin1Name(name));
+      if (value === null) throw errnoError('ENODATA');
+      values.set(name, Uint8Array.from(value));
+    }
+    return values;
   }
 
   /** Sets a value, or removes it for null. @throws Wait, ENOSPC */

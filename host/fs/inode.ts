@@ -35,8 +35,8 @@ export class Inodes {
   }
 
   /** `read`, for operations that need a directory. @throws ENOTDIR */
-  readDir(lock: LockPtr, ino: number): InodeRec {
-    const dir = this.read(lock, ino);
+  readDir(lock: LockPtr, ino: number, into?: InodeRec): InodeRec {
+    const dir = this.read(lock, ino, into);
     if (!dir.isDir) throw errnoError('ENOTDIR');
     return dir;
   }

@@ -19,6 +19,7 @@ import { STATE_DIR } from '../observe/archive/state_dir.js';
 import { errnoError } from '../observe/errors.js';
 import type { Callers } from './permission.js';
 import type { Caller, EntryOut, Name } from './vfs.js';
+import { nameEquals } from './vfs.js';
 
 const STATE_NAME = Buffer.from(STATE_DIR);
 
@@ -34,10 +35,10 @@ export function stagingFlags(callers: Callers, caller: Caller, openFlags: number
  * Every path to a name begins with its lookup, also one to create or replace it. The kernel also
  * caches the reply to MKDIR. @throws EACCES
  */
-export function guardLookup(callers: Callers, caller: Caller, dir: number,
-  { bytes, off, len }: Name, out: EntryOut): void {
+export function guardLookup(callers: Callers, caller: Caller, dir: number, name: Name,
+  out: EntryOut): void {
   if (callers.mayUseMappedRoot === undefined || dir !== ROOT_INO) return;
-  if (!STATE_NAME.equals(bytes.subarray(off, off + len))) return;
+  if (!nameEquals(name, STATE_NAME)) return;
 
   out.entryCacheable = false;
   if (caller.uid !== 0 && callers.mayUseMappedRoot(caller)) throw errnoError('EACCES');

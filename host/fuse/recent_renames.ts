@@ -36,8 +36,11 @@ interface Rename {
   unknownStacks: number;
 }
 
-function keyOf(dir: number, { bytes, off, len }: Name): string {
-  return `${dir}/${Buffer.from(bytes.buffer, bytes.byteOffset + off, len).toString('latin1')}`;
+/** By directory and old name. A LOOKUP in another directory then does not build a key. */
+type Renames = Map<number, Map<string, Rename>>;
+
+function keyOf({ bytes, off, len }: Name): string {
+  return Buffer.from(bytes.buffer, bytes.byteOffset + off, len).toString('latin1');
 }
 
 /** Whether a LOOKUP has found what a rename leaves behind: nothing, or a whiteout. */
@@ -46,9 +49,9 @@ export function isVacated({ ino, attr }: EntryOut): boolean {
 }
 
 export class RecentRenames {
-  /** Two generations by old name, so that expiry needs no scan. */
-  private newer = new Map<string, Rename>();
-  private older = new Map<string, Rename>();
+  /** Two generations, so that expiry needs no scan. */
+  private newer: Renames = new Map();
+  private older: Renames = new Map();
   /** A timer runs while there may be records. */
   private isActive = false;
 
@@ -58,7 +61,10 @@ export class RecentRenames {
   /** Records a RENAME that has moved `ino` to `newDir`. */
   noteRename(r: Request, newDir: number, ino: number): void {
     this.noteDentry(newDir, r.name2);
-    this.newer.set(keyOf(r.nodeid, r.name), { ino, informedTids: [r.pid], unknownStacks: 0 });
+
+    const names = this.newer.get(r.nodeid) ?? new Map<string, Rename>();
+    names.set(keyOf(r.name), { ino, informedTids: [r.pid], unknownStacks: 0 });
+    this.newer.set(r.nodeid, names);
     if (!this.isActive) this.age();
   }
 
@@ -66,9 +72,8 @@ export class RecentRenames {
   noteDentry(dir: number, name: Name): void {
     if (!this.isActive) return;
 
-    const key = keyOf(dir, name);
-    this.newer.delete(key);
-    this.older.delete(key);
+    this.newer.get(dir)?.delete(keyOf(name));
+    this.older.get(dir)?.delete(keyOf(name));
   }
 
   /**
@@ -78,8 +83,8 @@ export class RecentRenames {
   revalidatedBy(r: Request): number | null {
     if (!this.isActive) return null;
 
-    const key = keyOf(r.nodeid, r.name);
-    const rename = this.newer.get(key) ?? this.older.get(key);
+    const rename = this.newer.get(r.nodeid)?.get(keyOf(r.name))
+      ?? this.older.get(r.nodeid)?.get(keyOf(r.name));
     if (rename === undefined || rename.informedTids.includes(r.pid)) return null;
 
     const call = this.lookupCallOf(r.pid);

@@ -13,6 +13,8 @@ import { assert } from '../observe/errors.js';
 
 const WORD_BITS = 64;
 const HALF_BITS = 32;
+/** Faster than a floating-point remainder, and as exact: `&` keeps the low 32 bits of any ino. */
+const BIT_MASK = OPEN_INO_MAP_BITS - 1;
 /** Cached responses; one per lock in use for deletions. */
 const REMOTE_MAPS_MAX = 1024;
 
@@ -31,12 +33,12 @@ export class InoBits {
   }
 
   has(ino: number): boolean {
-    const bit = ino % OPEN_INO_MAP_BITS;
+    const bit = ino & BIT_MASK;
     return (((this.halves[bit >>> 5] ?? 0) >>> (bit & 31)) & 1) === 1;
   }
 
   flip(ino: number): void {
-    const bit = ino % OPEN_INO_MAP_BITS;
+    const bit = ino & BIT_MASK;
     this.halves[bit >>> 5] = (this.halves[bit >>> 5] ?? 0) ^ (1 << (bit & 31));
   }
 

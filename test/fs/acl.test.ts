@@ -153,11 +153,12 @@ class Tree {
   /** The ACL as text, or the error. */
   async get(ino: number, name: string): Promise<string> {
     const { fs, caller } = this.m;
-    let value = new Uint8Array(0);
+    let value = '';
     const e = await this.errno((op) => {
-      value = Uint8Array.from(fs.getxattr(op, caller, ino, nameOf(name)));
+      const bytes = fs.getxattr(op, caller, ino, nameOf(name));
+      value = bytes === null ? 'ENODATA' : text(decodeAcl(bytes) ?? []);
     });
-    return e === 'ok' ? text(decodeAcl(value) ?? []) : e;
+    return e === 'ok' ? value : e;
   }
 
   async list(ino: number): Promise<string[]> {

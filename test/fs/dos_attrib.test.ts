@@ -4,7 +4,6 @@ import { DosAttrib, withOfflineBit } from '../../host/fs/dos_attrib.js';
 import type { Inodes } from '../../host/fs/inode.js';
 import type { Xattrs } from '../../host/fs/xattr.js';
 import type { Op } from '../../host/mount/op.js';
-import { errnoError } from '../../host/observe/errors.js';
 
 const TIME = '665544332211d001';
 const zeros = (bytes: number): string => '00'.repeat(bytes);
@@ -50,7 +49,7 @@ t.test('the bit is never stored or copied', async (t) => {
   t.equal(hex(fileWith(1, online).get(op, 2, () => false)), online, 'only Samba gets it');
   t.equal(hex(fileWith(0, offline).get(op, 2, () => true)), online, 'a stale bit is hidden');
   t.equal(Buffer.from(fileWith(1).get(op, 2, () => false)).toString(), '0x1000\0');
-  t.throws(() => fileWith(0).get(op, 2, () => true), errnoError('ENODATA'));
+  t.equal(fileWith(0).get(op, 2, () => true), null);
 
   t.equal(hex(fileWith(1).valueToStore(op, 2, bytesOf(offline))), online);
   t.equal(hex(fileWith(0).valueToStore(op, 2, bytesOf(offline))), offline,

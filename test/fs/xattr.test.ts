@@ -99,7 +99,8 @@ class File {
     const { m, ino } = this;
     let value = '';
     const e = await this.errno((op) => {
-      value = Buffer.from(m.fs.getxattr(op, m.caller, ino, nameOf(name))).toString('latin1');
+      const bytes = m.fs.getxattr(op, m.caller, ino, nameOf(name));
+      value = bytes === null ? 'ENODATA' : Buffer.from(bytes).toString('latin1');
     });
     return e === 'ok' ? value : e;
   }

@@ -158,5 +158,5 @@ t.test('a punch removes file capabilities', async (t) => {
   await m.run((op) => { m.fs.setxattr(op, m.caller, f.ino, name, Buffer.alloc(20), 0); });
 
   await f.fallocate(PUNCH, 0, 1);
-  t.equal(await errno(m.run((op) => m.fs.getxattr(op, m.caller, f.ino, name))), 'ENODATA');
+  t.equal(await m.run((op) => m.fs.getxattr(op, m.caller, f.ino, name)), null);
 });

@@ -351,7 +351,11 @@ export class SimKernel implements KernelSide {
   }
 
   getxattr(ino: number, name: NameIn): Promise<Uint8Array> {
-    return this.run((op, call) => this.client.fs.getxattr(op, call, ino, nameOf(name)).slice());
+    return this.run((op, call) => {
+      const value = this.client.fs.getxattr(op, call, ino, nameOf(name));
+      if (value === null) throw errnoError('ENODATA');
+      return value.slice();
+    });
   }
 
   /** Visible names. */
