@@ -2,13 +2,14 @@
  * Compares a mount with default options and one with `kernel_cache=1`, on workloads that walk paths.
  *
  * The mounts take turns. The figures are medians per file or call: FUSE requests, and the CPU time
- * of the daemon and the program together. Needs root, git and a C compiler.
+ * of the daemon and the program together. The last row copies new files to a directory target,
+ * releases them and stages them. Needs root, git and a C compiler.
  */
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Rig, sh, skipWithoutFuse } from '../../test/lib/mounted.js';
-import { repoDir } from '../../test/lib/shared.js';
+import { programPath, repoDir } from '../../test/lib/shared.js';
 import { columns } from '../archive/volume.js';
 import { FILES, Tree } from '../macro/programs.js';
 import { optionsOf, refuse } from '../options.js';
@@ -34,19 +35,37 @@ function measure(rig: Rig, command: string, count: number): Cost {
   const pid = rig.daemonPid;
   const [requestsBefore, daemonBeforeNs] = [requests(), allThreadsNs(pid)];
 
-  const times = sh(`LC_ALL=C TIMEFORMAT='%U %S'; { time ${command} &>/dev/null; } 2>&1`, rig.mnt);
+  const times = sh(`LC_ALL=C TIMEFORMAT='%U %S'
+    export SCOUTFS_RUN_DIR='${rig.run}'; { time (${command}) &>/dev/null; } 2>&1`, rig.mnt);
 
   const daemonUs = (allThreadsNs(pid) - daemonBeforeNs) / 1000;
   const programUs = times.split(' ').reduce((sum, sec) => sum + Number(sec) * 1e6, 0);
   return { requests: (requests() - requestsBefore) / count, cpuUs: (daemonUs + programUs) / count };
 }
 
-function compare(rigs: readonly Rig[], command: string, count: number): string[] {
-  const rounds = Array.from({ length: WARM_UP_ROUNDS + Number(opts.rounds) },
-    () => rigs.map((rig) => measure(rig, command, count))).slice(WARM_UP_ROUNDS);
+/** @param prepare a command that runs before each measurement */
+function compare(rigs: readonly Rig[], command: string, count: number, prepare = ''): string[] {
+  const round = (): Cost[] => rigs.map((rig) => {
+    sh(prepare, rig.mnt);
+    return measure(rig, command, count);
+  });
+  const rounds = Array.from({ length: WARM_UP_ROUNDS + Number(opts.rounds) }, round)
+    .slice(WARM_UP_ROUNDS);
 
   return (['requests', 'cpuUs'] as const).flatMap((key) =>
     rigs.map((_, i) => median(rounds.map((costs) => costs[i]?.[key] ?? NaN)).toFixed(1)));
+}
+
+function compareArchives(rigs: readonly Rig[], tree: Tree): string[] {
+  for (const rig of rigs) {
+    sh(`set -e; rm -r ./*; mkdir ../target
+      echo "{targets: {t: {folder: ${rig.dir}/target}}, after: 0s}" >../policy`, rig.mnt);
+    rig.must('archive', 'init', '-p', rig.mnt, join(rig.dir, 'policy'));
+  }
+
+  const archive = `'${process.execPath}' '${programPath('scoutfs')}' archive`;
+  return compare(rigs, `${archive} run --once && ${archive} release new && ${archive} stage new`,
+    FILES, `set -e; rm -rf new; mkdir new; tar -C new -xf '${tree.archive}'; sync .`);
 }
 
 const missing = skipWithoutFuse();
@@ -77,6 +96,7 @@ try {
     ['stat, depth 1', ...stat('own')],
     ['stat, depth 8', ...stat('own/2/3/4/5/6/7/8')],
     ["stat, depth 8, another user's directories", ...stat('foreign/2/3/4/5/6/7/8')],
+    ['archive run, release, stage', ...compareArchives(rigs, tree)],
   ]));
 } finally {
   for (const rig of rigs) rig.end();
