@@ -11,6 +11,7 @@ import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { Rig, skipWithout, skipWithoutFuse } from '../../test/lib/mounted.js';
 import { columns } from '../archive/volume.js';
+import { failOnSignal } from '../archiver/tools.js';
 import { Ext4Subject, ScoutfsSubject, commandsOf } from '../macro/subjects.js';
 import { optionsOf, refuse } from '../options.js';
 import { allThreadsNs } from '../run_time.js';
@@ -72,8 +73,11 @@ function run(rig: Rig, dir: string, scale: number, { steps, cleanup = '' }: Work
   try {
     for (const { script, measured } of steps) {
       const work = (): void => { bash(script, place); };
-      if (measured === undefined) work();
-      else samples.push({ step: measured.name, dir, scale, cost: measure(rig, measured.ops, work) });
+      if (measured === undefined) {
+        work();
+      } else {
+        samples.push({ step: measured.name, dir, scale, cost: measure(rig, measured.ops, work) });
+      }
     }
   } finally {
     bash(cleanup, place);
@@ -99,7 +103,9 @@ function report(samples: readonly Sample[], ext4: string, scoutfs: string): stri
       cell(own, scoutfs, 'daemonUs'), cell(own, scoutfs, 'requests')];
   });
   return columns([
-    [`size 1 / size ${opts.scale}`, 'ext4 µs', 'scoutfs µs', 'daemon CPU µs', 'requests'], ...rows]);
+    [`size 1 / size ${opts.scale}`, 'ext4 µs', 'scoutfs µs', 'daemon CPU µs', 'requests'],
+    ...rows,
+  ]);
 }
 
 async function main(): Promise<void> {
@@ -139,6 +145,7 @@ if (Number(opts.scale) < 2) refuse('--scale must be at least 2');
 for (const missing of [skipWithoutFuse(), ...PROGRAMS.map(skipWithout)]) {
   if (missing !== false) refuse(missing);
 }
+failOnSignal();
 await main().catch((e: unknown) => {
   process.stderr.write(`bench: ${e instanceof Error ? e.message : String(e)}\n`);
   process.exitCode = 1;

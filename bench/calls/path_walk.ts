@@ -42,7 +42,8 @@ function measure(caller: string, { dir, pid }: Mount, path: string): Cost {
 
   const elapsedNs = Number(execFileSync(caller, ['stat', path, String(calls)], { cwd: dir }));
 
-  return { elapsedUs: elapsedNs / 1000 / calls, mainThreadUs: (runNs(pid) - beforeNs) / 1000 / calls };
+  const mainThreadNs = runNs(pid) - beforeNs;
+  return { elapsedUs: elapsedNs / 1000 / calls, mainThreadUs: mainThreadNs / 1000 / calls };
 }
 
 function compare(caller: string, memfs: Mount, scoutfs: Mount, path: string): string[] {
@@ -79,7 +80,7 @@ try {
 
   const stat = (path: string): string[] => compare(caller, memfs, scoutfs, path);
   console.log(columns([
-    ['µs per stat', 'elapsed: memfs', 'scoutfs', 'ratio', 'main thread: memfs', 'scoutfs', 'ratio'],
+    ['µs per stat', 'elapsed: memfs', 'scoutfs', 'ratio', 'thread: memfs', 'scoutfs', 'ratio'],
     ['1 component', ...stat('own')],
     ['8 components', ...stat(`own/${DEEP}`)],
     ["8 components, another user's directories", ...stat(`foreign/${DEEP}`)],

@@ -7,7 +7,8 @@ import type { Op } from '../../host/mount/op.js';
 
 const TIME = '665544332211d001';
 const zeros = (bytes: number): string => '00'.repeat(bytes);
-const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString('hex');
+const hex = (bytes: Uint8Array | null): string | null =>
+  bytes && Buffer.from(bytes).toString('hex');
 const bytesOf = (text: string): Buffer => Buffer.from(text, 'hex');
 
 /** Attributes 0x22 and 0x1022. The numbered versions are the output of Samba 4.17's encoder. */
@@ -48,7 +49,7 @@ t.test('the bit is never stored or copied', async (t) => {
   t.equal(hex(fileWith(1, online).get(op, 2, () => true)), offline);
   t.equal(hex(fileWith(1, online).get(op, 2, () => false)), online, 'only Samba gets it');
   t.equal(hex(fileWith(0, offline).get(op, 2, () => true)), online, 'a stale bit is hidden');
-  t.equal(Buffer.from(fileWith(1).get(op, 2, () => false)).toString(), '0x1000\0');
+  t.equal(Buffer.from(fileWith(1).get(op, 2, () => false) ?? []).toString(), '0x1000\0');
   t.equal(fileWith(0).get(op, 2, () => true), null);
 
   t.equal(hex(fileWith(1).valueToStore(op, 2, bytesOf(offline))), online);

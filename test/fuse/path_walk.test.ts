@@ -21,7 +21,8 @@ t.test('a warm path walk', async (t) => {
 
   const device = new SimDevice();
   const session = new FuseSession(
-    { device, clock, vfs: client.fs, ops: client.ops, caching: client.caching, isDying: () => false },
+    { device, clock, vfs: client.fs, ops: client.ops, caching: client.caching,
+      isDying: () => false },
     { end: () => undefined, fatal: (m) => { t.fail(m); }, log: (m) => { t.fail(m); } },
     { nameCaching: false });
   session.start();
