@@ -4,11 +4,11 @@ import { DosAttrib, withOfflineBit } from '../../host/fs/dos_attrib.js';
 import type { Inodes } from '../../host/fs/inode.js';
 import type { Xattrs } from '../../host/fs/xattr.js';
 import type { Op } from '../../host/mount/op.js';
-import { errnoError } from '../../host/observe/errors.js';
 
 const TIME = '665544332211d001';
 const zeros = (bytes: number): string => '00'.repeat(bytes);
-const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString('hex');
+const hex = (bytes: Uint8Array | null): string | null =>
+  bytes && Buffer.from(bytes).toString('hex');
 const bytesOf = (text: string): Buffer => Buffer.from(text, 'hex');
 
 /** Attributes 0x22 and 0x1022. The numbered versions are the output of Samba 4.17's encoder. */
@@ -49,8 +49,8 @@ t.test('the bit is never stored or copied', async (t) => {
   t.equal(hex(fileWith(1, online).get(op, 2, () => true)), offline);
   t.equal(hex(fileWith(1, online).get(op, 2, () => false)), online, 'only Samba gets it');
   t.equal(hex(fileWith(0, offline).get(op, 2, () => true)), online, 'a stale bit is hidden');
-  t.equal(Buffer.from(fileWith(1).get(op, 2, () => false)).toString(), '0x1000\0');
-  t.throws(() => fileWith(0).get(op, 2, () => true), errnoError('ENODATA'));
+  t.equal(Buffer.from(fileWith(1).get(op, 2, () => false) ?? []).toString(), '0x1000\0');
+  t.equal(fileWith(0).get(op, 2, () => true), null);
 
   t.equal(hex(fileWith(1).valueToStore(op, 2, bytesOf(offline))), online);
   t.equal(hex(fileWith(0).valueToStore(op, 2, bytesOf(offline))), offline,
