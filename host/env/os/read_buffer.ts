@@ -30,7 +30,8 @@ const READ_CALLS = [
   { isVector: false, hasOffset: true }, { isVector: true, hasOffset: true },
   { isVector: true, hasOffset: true },
 ] as const;
-const SHARED_WRITABLE = /^(\w+)-(\w+) .w.s (\w+) (\w+):(\w+) (\d+)/gm;
+/** Not `^` with the `m` flag: that matches after a carriage return, which a path can contain. */
+const SHARED_WRITABLE = /(?<![^\n])(\w+)-(\w+) .w.s (\w+) (\w+):(\w+) (\d+)/g;
 
 /** One READ request. A system call can consist of many. */
 export interface DirectRead {
