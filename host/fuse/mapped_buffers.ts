@@ -32,9 +32,8 @@ const INSPECTION_TIMEOUT_MS = 10_000;
 /** The data of a READ that waits for its reply. */
 export interface Delivery {
   readonly data: Uint8Array;
-  /** Those that the mapped files still lack. */
+  /** The parts that the mapped files still lack. */
   parts: MappedPart[];
-  isMapped: boolean;
 }
 
 export interface MappedBuffersDeps {
@@ -57,13 +56,10 @@ export class MappedBuffers {
     if (!pages.pinned.mayBeDropped(r.pid) || r.pid === 0 || pages.buffered) return;
     if (data.length === 0) return;
 
-    const delivery: Delivery = { data: new Uint8Array(data), parts: [], isMapped: false };
+    const delivery: Delivery = { data: new Uint8Array(data), parts: [] };
     r.delivery = delivery;
     op(r).unlockAll();
-    throw new Wait(this.inspect(r, data.length).then((parts) => {
-      delivery.parts = parts;
-      delivery.isMapped = parts.length > 0;
-    }));
+    throw new Wait(this.inspect(r, data.length).then((parts) => { delivery.parts = parts; }));
   }
 
   /** Writes the next part, or replies if none is left. @throws Wait */
@@ -73,7 +69,7 @@ export class MappedBuffers {
 
     const [part] = delivery.parts;
     if (part === undefined) {
-      if (!delivery.isMapped) pages.pinned.noteSafe(r.pid);
+      pages.pinned.noteSafe(r.pid);
       channel.replyData(r, delivery.data);
       return undefined;
     }
@@ -107,8 +103,8 @@ export class MappedBuffers {
     requireNoStore(node);
     pages.requireClean(r, node, range);
 
-    const writing = vfs.write(op(r), r, node.ino,
-      { fh: 0, offset, data, append: false, cached: true, killSuidgid: false, writtenAt: offset });
+    const writing = vfs.write(op(r), r, node.ino, { fh: 0, offset, data, append: false,
+      cached: true, needsOnline: true, killSuidgid: false, writtenAt: offset });
     node.file.noteWritten(offset, data.length);
 
     const hold = node.file.hold('write', range);

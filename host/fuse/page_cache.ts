@@ -265,6 +265,7 @@ export class PageCache {
     file.mayRaise(size);
     // An absent page becomes valid, and is padded, only if the store starts at its first byte.
     if (offsetInPage(offset) === 0) file.fill(page, this.drain.kernel, 1);
+    this.pinned.noteCached(node);
     // The READs that a store admits keep their pages.
     file.fills += 1;
     const sending = this.send(node, page, P.storeMessage(node.ino, offset, Uint8Array.of(byte)));

@@ -1,11 +1,11 @@
 /**
  * Reads through a read-write descriptor into a shared mapping, as h5py and numpy can. The kernel
- * pins the mapping's pages, and another mount makes the daemon drop them.
+ * pins the mapping's pages, and the daemon or the kernel drops them.
  */
 import { execFile } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import * as fs from 'node:fs';
-import { join } from 'node:path';
+import { basename, join } from 'node:path';
 import { promisify } from 'node:util';
 import t from 'tap';
 import { ClusterMounts } from '../lib/clustermounts.js';
@@ -38,6 +38,28 @@ if call == 'preadv': done = os.preadv(fd, vector, ${SOURCE_OFF})
 assert done == ${LENGTH}
 if call != 'read': view[${MIB}:${MIB + PRIVATE_BYTES}] = private`;
 
+const MAPPER = `import mmap, sys
+with open(sys.argv[1], 'r+b') as file: mmap.mmap(file.fileno(), 0)`;
+
+/** Reads into private memory, while the name of another mapping looks like a line of `maps`. */
+const ODD_NAME_READER = `import ctypes, mmap, os, sys
+source, other = sys.argv[1:]
+buffer = mmap.mmap(-1, ${PAGE})
+start = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
+stat = os.stat(other)
+named = os.memfd_create('\\r%x-%x rw-s 0 %x:%x %d '
+    % (start, start + ${PAGE}, os.major(stat.st_dev), os.minor(stat.st_dev), stat.st_ino))
+os.ftruncate(named, ${PAGE})
+pages = mmap.mmap(named, 0)
+with open(source, 'r+b') as file:
+    # Writeback makes the daemon inspect the read.
+    dirty = mmap.mmap(file.fileno(), 0)
+    dirty[0] = dirty[0]
+    dirty.flush()
+    os.readv(file.fileno(), [buffer])`;
+
+const python = (...args: string[]) => promisify(execFile)('python3', ['-c', ...args]);
+
 function wrongPages(found: Buffer, right: Buffer): number {
   let wrong = 0;
   for (let at = 0; at < Math.max(found.length, right.length); at += PAGE) {
@@ -46,34 +68,65 @@ function wrongPages(found: Buffer, right: Buffer): number {
   return wrong;
 }
 
-void t.test('a read into a mapping survives a stat on another mount', { skip }, async (t) => {
+void t.test('reads into a mapping', { skip }, async (t) => {
   const cluster = await ClusterMounts.start('mapped-buffers', { members: 1, clients: 1 });
   t.teardown(() => cluster.end());
   const [a, b] = [cluster.node(0), cluster.node(1)];
   const source = randomBytes(4 * MIB);
   await fs.promises.writeFile(b.p('source'), source);
-  const version = ['-V', (await b.must('stat', '-s', 'data_version', b.p('source'))).trim()];
 
-  // The reader waits at the released MiB, with its buffer pinned.
-  for (const [call, releasedMib] of [['read', 2], ['readv', 1], ['preadv', 0]] as const) {
-    const range = [...version, '-o', `${releasedMib}M`, '-l', '1M'];
-    const copy = join(cluster.dir, 'copy');
-    fs.writeFileSync(copy, source.subarray(releasedMib * MIB));
-    await b.must('release', '--force', ...range, b.p('source'));
+  const waits = async (): Promise<boolean> =>
+    await b.must('data-waiting', '-I', '0', '-B', '0', '-p', b.mnt) !== '';
 
-    const right = randomBytes(4 * MIB);
-    await fs.promises.writeFile(b.p(call), right);
+  /** @returns a function that stages the range again */
+  async function release(path: string, data: Buffer, offsetMib: number, lenMib: number):
+  Promise<() => Promise<unknown>> {
+    const version = (await b.must('stat', '-s', 'data_version', path)).trim();
+    const range = ['-V', version, '-o', `${offsetMib}M`, '-l', `${lenMib}M`];
+    const copy = join(cluster.dir, basename(path));
+    fs.writeFileSync(copy, data.subarray(offsetMib * MIB));
+
+    await b.must('release', '--force', ...range, path);
+    return () => b.must('stage', ...range, copy, path);
+  }
+
+  /** The reader waits at the released MiB, with its buffer pinned. `drop` runs then. */
+  async function check(name: string, call: string, releasedMib: number,
+    drop: (stageSource: () => Promise<unknown>, old: Buffer) => Promise<unknown>): Promise<void> {
+    const stageSource = await release(b.p('source'), source, releasedMib, 1);
+    const old = randomBytes(4 * MIB);
+    await fs.promises.writeFile(b.p(name), old);
+    const right = Buffer.from(old);
     source.copy(right, MAPPING_OFF + BUFFER_OFF, SOURCE_OFF, SOURCE_OFF + LENGTH);
 
-    const reading = promisify(execFile)('python3', ['-c', READER, call, b.p('source'), b.p(call)]);
-    await until(async () =>
-      await b.must('data-waiting', '-I', '0', '-B', '0', '-p', b.mnt) !== '', 'the reader waits');
-    await fs.promises.stat(a.p(call));
-    await b.must('stage', ...range, copy, b.p('source'));
+    const reading = python(READER, call, b.p('source'), b.p(name));
+    await until(waits, 'the reader waits');
+    await drop(stageSource, old);
     await reading;
 
     for (const node of [b, a]) {
-      t.equal(wrongPages(await fs.promises.readFile(node.p(call)), right), 0, call);
+      t.equal(wrongPages(await fs.promises.readFile(node.p(name)), right), 0, name);
     }
   }
+
+  for (const [call, releasedMib] of [['read', 2], ['readv', 1], ['preadv', 0]] as const) {
+    await check(call, call, releasedMib,
+      (stageSource) => fs.promises.stat(a.p(call)).then(stageSource));
+  }
+
+  await check('mapped again', 'read', 1,
+    (stageSource) => python(MAPPER, b.p('mapped again')).then(stageSource));
+
+  await fs.promises.writeFile(b.p('other'), 'unchanged');
+  await python(ODD_NAME_READER, b.p('source'), b.p('other'));
+  t.equal(await fs.promises.readFile(b.p('other'), 'latin1'), 'unchanged', 'a path is no mapping');
+
+  // Staging fails if the read has changed the released file.
+  await check('released', 'read', 0, async (stageSource, old) => {
+    await fs.promises.stat(a.p('released'));
+    const stageMapped = await release(b.p('released'), old, 0, 4);
+    await stageSource();
+    await until(waits, 'the reader waits for the mapped file');
+    await stageMapped();
+  });
 });
