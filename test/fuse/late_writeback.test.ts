@@ -6,8 +6,7 @@ import t from 'tap';
 import { realClock } from '../../host/env/clock.js';
 import { OP, READ_DIRECT, WRITE_CACHE, getNodeId } from '../../host/fuse/protocol.js';
 import { FuseSession } from '../../host/fuse/session.js';
-import type { Op } from '../../host/mount/op.js';
-import { MemFs, memCaching } from '../../bench/macro/memfs.js';
+import { MemFs, memCaching, memOps } from '../../bench/macro/memfs.js';
 import { seeded } from '../lib/core.js';
 import { SimDevice, body } from './simdevice.js';
 
@@ -15,8 +14,6 @@ const PAGE = 4096;
 const [O_RDWR, EINVAL] = [2, -22];
 const SEEDS = 60;
 const STEPS = 60;
-
-const op = Object.freeze({ lockInode: () => 0 }) as unknown as Op;
 
 class OldKernel {
   readonly device = new SimDevice();
@@ -32,7 +29,7 @@ class OldKernel {
     const { device } = this;
     device.onNotify = (code) => (code >= 8 ? EINVAL : this.drop());
     const session = new FuseSession({ device, clock: realClock, vfs: new MemFs(),
-      ops: { begin: () => op, end: () => undefined }, caching: memCaching,
+      ops: memOps, caching: memCaching,
       isDying: () => false }, { end: () => undefined,
       fatal: (m) => { throw new Error(m); }, log: () => undefined });
     session.start();
