@@ -65,7 +65,9 @@ export class MappedBuffers {
   /** Writes the next part, or replies if none is left. @throws Wait */
   deliver(r: Request, delivery: Delivery): Done {
     const { channel, nodes, pages } = this.d;
-    delivery.parts = delivery.parts.filter(({ ino }) => nodes.get(ino) !== undefined);
+    // A writable mapping keeps an O_RDWR handle open.
+    delivery.parts =
+      delivery.parts.filter(({ ino }) => (nodes.get(ino)?.file.rdwrHandles ?? 0) > 0);
 
     const [part] = delivery.parts;
     if (part === undefined) {
