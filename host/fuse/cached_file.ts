@@ -44,10 +44,12 @@ const LATE_RANGES_MAX = 256;
 /** Dropping the pages of one WRITE takes about as long as reading this much. */
 const CLEAN_COST_BYTES = 256 << 10;
 /** Bounds on such drops before all pages go. `pages` can be far larger than the host's memory. */
-const CLEANS_MIN = 64;
+const CLEANS_MIN = 256;
 const CLEANS_MAX = 65_536;
 /** A fill shows that the cache is in use, and so cancels this many of them. */
 const CLEANS_PER_FILL = 64;
+/** Cache hits are invisible. If the pages return after a drop, the next one waits longer. */
+const CLEANS_GROWTH = 8;
 
 /** A notification that waits for the pages of its range. */
 export interface InFlight extends Range {
@@ -123,6 +125,8 @@ export class CachedFile {
   private everDropped = false;
   /** WRITEs that have dropped their own pages, less those that fills have cancelled. */
   private cleans = 0;
+  /** Grows with each drop of all pages, while the file stays open read-write. */
+  private cleansMin = CLEANS_MIN;
   private inTransit: readonly Range[] = NONE;
   private newer: readonly Range[] = NONE;
 
@@ -252,6 +256,7 @@ export class CachedFile {
   countRdwr(step: 1 | -1, kernel: KernelFeatures): void {
     this.rdwrHandles += step;
     assert(this.rdwrHandles >= 0, 'no more O_RDWR handles are released than were opened');
+    if (this.rdwrHandles === 0) this.cleansMin = CLEANS_MIN;
     if (this.rdwrHandles !== (step > 0 ? 1 : 0) || !kernel.dropsPagesAfterDirectWrite) return;
     this.mappable = step > 0 && this.pages.length > 0 ? [WHOLE_FILE] : NONE;
   }
@@ -307,10 +312,11 @@ export class CachedFile {
    */
   countClean(range: Range): Range {
     const cachedBytes = this.pages.reduce((sum, { start, end }) => sum + end - start, 0);
-    const cleansMax = Math.min(Math.max(cachedBytes / CLEAN_COST_BYTES, CLEANS_MIN), CLEANS_MAX);
+    const cleansMax = Math.max(cachedBytes / CLEAN_COST_BYTES, this.cleansMin);
     this.cleans += 1;
-    if (this.cleans < cleansMax) return range;
+    if (this.cleans < Math.min(cleansMax, CLEANS_MAX)) return range;
 
+    this.cleansMin = this.cleans * CLEANS_GROWTH;
     this.cleans = 0;
     return WHOLE_FILE;
   }

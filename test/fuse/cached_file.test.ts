@@ -59,7 +59,7 @@ t.test('a bounded set of pages never loses a page', (t) => {
 
 t.test('writes stop paying for pages that nobody reads again', (t) => {
   t.strictSame(randomWrites(readFile(64 * MIB), 64 * MIB, 5000), { single: 255, whole: 1 });
-  t.strictSame(randomWrites(readFile(64 * MIB), 64 * MIB, 100), { single: 100, whole: 0 },
+  t.strictSame(randomWrites(readFile(16 * MIB), 16 * MIB, 100), { single: 100, whole: 0 },
     'a few writes keep the cache');
 
   const polled = readFile(64 * MIB);
@@ -75,6 +75,15 @@ t.test('a busy reader keeps its pages', (t) => {
   const file = readFile(64 * MIB);
   const read = (i: number): void => { if (i % 16 === 0) file.fill(pages(i), kernel); };
   t.equal(randomWrites(file, 64 * MIB, 5000, read).whole, 0);
+  t.end();
+});
+
+t.test('a reader that only hits the cache loses it less and less often', (t) => {
+  const file = readFile(16 * MIB);
+  const reread = (): void => {
+    if (file.isClean(WHOLE_FILE)) file.fill({ start: 0, end: 16 * MIB }, kernel);
+  };
+  t.equal(randomWrites(file, 16 * MIB, 10_000, reread).whole, 2);
   t.end();
 });
 
