@@ -12,7 +12,7 @@
  *   - large writes neither count nor wait, because the limit on bytes bounds their seeks
  *   - a write waits at most once. Each flush admits a window of the oldest waiters as it starts.
  *
- * Decision 63.
+ * Decision 65.
  */
 import type { Clock } from '../env/clock.js';
 import { DEVICE_UNIT_BYTES } from '../env/device.js';

@@ -7,7 +7,7 @@
  * of a few blocks.
  *
  * Invariant: the window grows only after a full one, and no further than the last two allow,
- * because a flush can include the work of the next window. Decision 63.
+ * because a flush can include the work of the next window. Decision 65.
  */
 import type { Clock } from '../env/clock.js';
 

@@ -1,15 +1,20 @@
 /**
- * Scattered writes to a disk that does 100 per second do not stall creates (decision 65). The time
- * is simulated.
+ * Scattered writes to a disk that does 100 per second do not stall creates (decision 65), and
+ * survive the end of their daemon. The time is simulated.
  */
 import t from 'tap';
 import { ROOT_INO } from '../../host/core/constants.js';
 import { DISK, NVME, SeekDisk } from '../lib/seek_disk.js';
+import type { SimVolume } from '../lib/simmount.js';
 import { SimMount, simVolume } from '../lib/simmount.js';
+import { simRestart } from '../lib/simrestart.js';
 import { SimWorld } from '../lib/simworld.js';
 
 const BLOCK = 4096;
+const MIB = 1 << 20;
 const WRITES = 1200;
+const WRITERS = 100;
+const COMMIT_PERIOD_MS = 10_000;
 const STALL_MAX_MS = 3000;
 /** Any fsync bounds the backlog for 30 s. */
 const UNBOUNDED_AFTER_MS = 31_000;
@@ -18,6 +23,7 @@ const SETTLE_MS = 30_000;
 
 interface Scene {
   w: SimWorld;
+  v: SimVolume;
   m: SimMount;
   disk: SeekDisk;
   ino: number;
@@ -35,7 +41,7 @@ async function scene(): Promise<Scene> {
 
   const { ino } = await w.run(m.kernel.create(ROOT_INO, 'f'));
   await w.run(m.kernel.fallocate(ino, 0, 0, 4 * WRITES * BLOCK));
-  return { w, m, disk, ino };
+  return { w, v, m, disk, ino };
 }
 
 function offsetOf(i: number): number {
@@ -125,3 +131,56 @@ void t.test('another file is synced beside a random writer', async (t) => {
   t.ok(tookMs <= STALL_MAX_MS, `${tookMs} ms`);
   await w.run(writing.then(() => s.m.unmount()));
 });
+
+/** Each fills the scattered blocks with 2, and then ends the mount. */
+const ENDINGS: Record<string, (s: Scene) => Promise<unknown>> = {
+  'a restart with throttled writers': async ({ w, m, ino }) => {
+    const data = Buffer.alloc(BLOCK, 2);
+    let written = 0;
+    const writing = Promise.all(Array.from({ length: WRITERS }, async (_, writer) => {
+      for (let i = writer; i < WRITES; i += WRITERS, written++) {
+        await m.kernel.write(ino, offsetOf(i), data);
+      }
+    }));
+    await w.clock.sleep(2000);
+    await simRestart(m);
+    if (written === WRITES) throw new Error('the writers have finished before the restart');
+
+    await writing;
+    await m.unmount();
+  },
+  'a restart during the flush before a commit': async (s) => {
+    await writeBack(s, 2);
+    await Promise.all([s.m.kernel.fsync(s.ino), simRestart(s.m)]);
+    await s.m.unmount();
+  },
+  'an unmount during the flush before a periodic commit': async (s) => {
+    await writeBack(s, 2);
+    await s.w.clock.sleep(COMMIT_PERIOD_MS);
+    await s.m.unmount();
+  },
+  'a crash after an fsync that began with a flush': async (s) => {
+    await writeBack(s, 2);
+    await s.m.kernel.fsync(s.ino);
+    s.m.crash();
+  },
+};
+
+for (const [name, run] of Object.entries(ENDINGS)) {
+  void t.test(`${name} loses no write`, async (t) => {
+    const s = await scene();
+    const { w, v, ino } = s;
+    s.disk.model = DISK;
+    await w.run(run(s));
+
+    const next = await w.run(SimMount.start(w.host(1), v));
+    const expected = Buffer.alloc(4 * WRITES * BLOCK);
+    for (let i = 0; i < WRITES; i++) expected.fill(2, offsetOf(i), offsetOf(i) + BLOCK);
+    const parts: Uint8Array[] = [];
+    for (let at = 0; at < expected.length; at += MIB) {
+      parts.push(await w.run(next.kernel.readBy(ino, at, MIB, true)));
+    }
+    t.ok(expected.equals(Buffer.concat(parts)));
+    await w.run(next.unmount());
+  });
+}
