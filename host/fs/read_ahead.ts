@@ -2,8 +2,8 @@
  * Readahead for handles that bypass the page cache, for which the kernel does none.
  *
  * When a sequential reader misses, its read is extended to a window of the device. The window may
- * span several extents and the gaps between them. It holds device blocks, not file blocks: every
- * read still looks up its extents, so holes, offline blocks and EOF need no invalidation.
+ * span several extents and short gaps between them. It holds device blocks, not file blocks:
+ * every read still looks up its extents, so holes, offline blocks and EOF need no invalidation.
  *
  * A block that the file maps equals its copy in one of the file's windows, because:
  *   - this mount writes only through `DataWriter.send`, which removes the blocks from the windows
@@ -34,6 +34,8 @@ const WINDOW_MAX_BYTES = WINDOW_MAX_BLOCKS * BLOCK_BYTES;
 const WINDOWS_MAX = 32;
 /** A window is at most this many times what its reader has read, which bounds the waste. */
 const GROWTH = 4;
+/** A longer gap between extents costs more to transfer than the reads that it saves. */
+const GAP_MAX_BLOCKS = 16;
 /** Only an idle window is taken from its reader. Otherwise many readers would evict each other. */
 const IDLE_MS = 1000;
 
@@ -154,7 +156,8 @@ export class ReadAhead {
     if (own !== undefined) return own.isLoading ? undefined : own;
 
     const idleSinceMs = this.clock.monotonicMs() - IDLE_MS;
-    return this.windows.find((w) => !w.isLoading && (w.ino === 0 || w.usedMs <= idleSinceMs));
+    return this.windows.find((w) => !w.isLoading &&
+      (w.stream === null || w.stream.isDisplaced || w.usedMs <= idleSinceMs));
   }
 
   /**
@@ -171,7 +174,9 @@ export class ReadAhead {
       let more = extents.find(lock, ino, from.block, e);
       for (; more && e.start < endBlock; more = extents.after(lock, ino, e, e)) {
         if (!isOnline(e)) continue;
-        if (e.start > from.block && (e.blkno < end || e.blkno >= limit)) break;
+
+        const isNear = end <= e.blkno && e.blkno <= end + GAP_MAX_BLOCKS && e.blkno < limit;
+        if (e.start > from.block && !isNear) break;
 
         end = Math.min(limit, e.blkno + Math.min(extEnd(e), endBlock) - e.start);
         if (extEnd(e) >= endBlock) break;

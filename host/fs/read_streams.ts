@@ -20,6 +20,8 @@ export interface ReadStream extends BlockRange {
   earlierBlocks: number;
   /** Readahead has failed for the blocks before this one. */
   failedEnd: number;
+  /** Newer streams of its file have displaced it, so no read continues it. */
+  isDisplaced: boolean;
 }
 
 export class ReadStreams {
@@ -32,12 +34,14 @@ export class ReadStreams {
     const at = streams.findLastIndex((s) =>
       s.first <= first && first <= s.last + 1 + SKIP_MAX_BLOCKS);
     const [found] = at === -1 ? [] : streams.splice(at, 1);
-    const stream = found ?? { first, last, earlierBlocks: 0, failedEnd: 0 };
+    const stream = found ?? { first, last, earlierBlocks: 0, failedEnd: 0, isDisplaced: false };
     stream.earlierBlocks += Math.min(first, stream.last + 1) - stream.first;
     stream.first = first;
     stream.last = last;
 
-    if (streams.length >= STREAMS_PER_FILE_MAX) streams.splice(leastUseful(streams), 1);
+    if (streams.length >= STREAMS_PER_FILE_MAX) {
+      for (const displaced of streams.splice(leastUseful(streams), 1)) displaced.isDisplaced = true;
+    }
     streams.push(stream);
     return stream;
   }

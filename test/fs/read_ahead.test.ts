@@ -169,6 +169,31 @@ test('random reads, O_DIRECT and agents read exactly their blocks', async (t) =>
   f.k.release(f.ino);
 });
 
+test('short scans in quick succession all get a window', async (t) => {
+  const [scans, strideBlocks] = [80, 20];
+  const f = await s.file(scans * strideBlocks);
+  const { reads } = await s.cost(async () => {
+    for (let i = scans - 1; i >= 0; i--) await f.scan(i * strideBlocks, i * strideBlocks + 10);
+  });
+  t.ok(reads <= 3 * scans, `${reads} device reads`);
+  f.k.release(f.ino);
+});
+
+test('a window does not span long gaps between extents', async (t) => {
+  const lenBlocks = 64;
+  const f = await s.file(20 * lenBlocks);
+  // One block in 20 moves to a file of its own, and keeps its place on the device.
+  const { ino } = await f.k.tmpfile(ROOT_INO);
+  const scattered = new File(s, ino, Buffer.alloc(lenBlocks * BLOCK));
+  for (let i = 0; i < lenBlocks; i++) {
+    await f.archive.move(f.ino, ino, { fromBlock: 20 * i, toBlock: i, lenBlocks: 1 });
+    f.bytes.copy(scattered.bytes, i * BLOCK, 20 * i * BLOCK, (20 * i + 1) * BLOCK);
+  }
+
+  t.equal((await s.cost(() => scattered.scan())).blocks, lenBlocks);
+  for (const each of [ino, f.ino]) f.k.release(each);
+});
+
 test('an unreadable block fails only its own read, and one window', async (t) => {
   const f = await s.file(2 * MIB_BLOCKS);
   let firstOffset = 0;
