@@ -94,7 +94,7 @@ void t.test('a container from the read cache does not show that reads work', asy
   await s.write('b');
   await s.once();
   const [uncached = '', ...cached] = s.containers();
-  Object.assign(s.near, { mayBeCached: (key: string) => Promise.resolve(cached.includes(key)) });
+  Object.assign(s.near, { isCached: (key: string) => Promise.resolve(cached.includes(key)) });
 
   failReads(s.near, [uncached], new NetworkReadError('near', 'I/O error'));
   for (const waitMs of [0, 2 * HOUR_MS]) {

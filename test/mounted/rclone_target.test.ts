@@ -67,7 +67,7 @@ t.test('an object is on the remote when its put returns', { skip }, async (t) =>
 
     t.equal(await outcome(target.checkUploaded?.('c/x') as Promise<void>), 'ok');
     t.equal(await target.hidesUploads?.(), false);
-    t.equal(await target.mayBeCached?.('c/x'), mode !== 'off');
+    t.equal(await target.isCached?.('c/x'), mode === 'off' ? null : true);
     t.strictSame(fs.readdirSync(remote), ['c'], 'the probe leaves nothing behind');
   }
 });

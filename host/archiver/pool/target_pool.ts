@@ -270,8 +270,8 @@ export class PooledTarget {
     if (check !== undefined) await this.guard.call('other', 0, (watch) => watch.call(check(key)));
   }
 
-  async mayBeCached(key: string): Promise<boolean> {
-    return await this.raw.mayBeCached?.(key) ?? false;
+  async isCached(key: string): Promise<boolean | null> {
+    return await this.raw.isCached?.(key) ?? null;
   }
 
   async hidesUploads(): Promise<boolean> {

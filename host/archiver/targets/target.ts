@@ -183,8 +183,8 @@ export interface Target {
   checkUploaded?(key: string): Promise<void>;
   /** Whether `checkUploaded` fails for every object. */
   hidesUploads?(): Promise<boolean>;
-  /** Whether a read of the object may succeed during an outage. */
-  mayBeCached?(key: string): Promise<boolean>;
+  /** Whether a read of the object may succeed during an outage; null if no cache is visible. */
+  isCached?(key: string): Promise<boolean | null>;
   /**
    * The objects whose keys begin with `prefix`, in no particular order.
    * @param after keys up to this one may be left out
