@@ -140,8 +140,8 @@ async function main(): Promise<void> {
   }
 }
 
-if (Number(opts.rounds) < 1) refuse('--rounds must be at least 1');
-if (Number(opts.scale) < 2) refuse('--scale must be at least 2');
+if (!(Number(opts.rounds) >= 1)) refuse('--rounds must be at least 1');
+if (!(Number(opts.scale) >= 2)) refuse('--scale must be at least 2');
 for (const missing of [skipWithoutFuse(), ...PROGRAMS.map(skipWithout)]) {
   if (missing !== false) refuse(missing);
 }

@@ -25,6 +25,7 @@ const CALLER_UID = 1001;
 
 const opts = optionsOf('node dist/bench/calls/path_walk.js [--rounds 31]',
   { rounds: { type: 'string', default: '31' } });
+if (!(Number(opts.rounds) >= 1)) refuse('--rounds must be at least 1');
 
 interface Mount {
   dir: string;

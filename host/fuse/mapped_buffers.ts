@@ -11,11 +11,9 @@
  * Spec: fuse.md 5.14. Reasons: docs/decisions/0063.
  */
 import { toPos } from '../core/bytepos.js';
-import type { Clock } from '../env/clock.js';
 import type { DirectRead, MappedPart } from '../env/os/read_buffer.js';
 import type { VfsOps } from '../fs/vfs.js';
 import { MODE_WRITE, Wait } from '../mount/op.js';
-import { withTimeout } from '../util/async.js';
 import type { Done } from './arguments.js';
 import { op } from './arguments.js';
 import type { Channel } from './channel.js';
@@ -25,9 +23,6 @@ import * as P from './protocol.js';
 import { pagesOf } from './ranges.js';
 import type { Request } from './request.js';
 import { requireNoStore } from './size_growth.js';
-
-/** Another thread of the caller can block the inspection while it waits for offline data. */
-const INSPECTION_TIMEOUT_MS = 10_000;
 
 /** The data of a READ that waits for its reply. */
 export interface Delivery {
@@ -41,9 +36,7 @@ export interface MappedBuffersDeps {
   vfs: VfsOps;
   nodes: NodeTable;
   pages: PageCache;
-  clock: Clock;
   mappedPartsOf(read: DirectRead): Promise<MappedPart[]>;
-  log(message: string): void;
 }
 
 export class MappedBuffers {
@@ -54,12 +47,15 @@ export class MappedBuffers {
     const { pages } = this.d;
     // With buffered handles, read(2) pins pages only for O_DIRECT.
     if (!pages.pinned.mayBeDropped(r.pid) || r.pid === 0 || pages.buffered) return;
-    if (data.length === 0) return;
+    if (data.length === 0 || r.replied) return;
 
     const delivery: Delivery = { data: new Uint8Array(data), parts: [] };
     r.delivery = delivery;
     op(r).unlockAll();
-    throw new Wait(this.inspect(r, data.length).then((parts) => { delivery.parts = parts; }));
+
+    const offset = BigInt(r.pos(P.IO_IN.OFFSET));
+    const read = { tid: r.pid, ino: r.nodeid, offset, lenBytes: data.length };
+    throw new Wait(this.d.mappedPartsOf(read).then((parts) => { delivery.parts = parts; }));
   }
 
   /** Writes the next part, or replies if none is left. @throws Wait */
@@ -84,18 +80,7 @@ export class MappedBuffers {
     });
   }
 
-  private async inspect(r: Request, lenBytes: number): Promise<MappedPart[]> {
-    const read = { tid: r.pid, ino: r.nodeid, offset: BigInt(r.pos(P.IO_IN.OFFSET)), lenBytes };
-    const finding = this.d.mappedPartsOf(read);
-    const parts = await withTimeout(this.d.clock, INSPECTION_TIMEOUT_MS, finding);
-    if (parts !== null) return parts;
-
-    this.d.log(`cannot inspect the mappings of thread ${read.tid}: if it reads inode ${read.ino} `
-      + 'into a shared mapping, that data may be lost');
-    return [];
-  }
-
-  /** Follows the rules of a direct WRITE. @throws Wait */
+  /** Drops the pages as a direct WRITE does, and then writes as writeback does. @throws Wait */
   private write(r: Request, node: Node, part: MappedPart, data: Uint8Array): Promise<unknown> {
     const { vfs, pages } = this.d;
     const offset = toPos(part.offset);

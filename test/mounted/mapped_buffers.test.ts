@@ -58,6 +58,15 @@ with open(source, 'r+b') as file:
     dirty.flush()
     os.readv(file.fileno(), [buffer])`;
 
+/** Through a read-write descriptor, sendfile fills the page cache as a page fault does. */
+const SENDER = `import os, signal, sys
+def interrupted(*_):
+    print('interrupted')
+    sys.exit()
+source, sink = os.open(sys.argv[1], os.O_RDWR), os.memfd_create('sink')
+signal.signal(signal.SIGUSR1, interrupted)
+os.sendfile(sink, source, 0, ${PAGE})`;
+
 const python = (...args: string[]) => promisify(execFile)('python3', ['-c', ...args]);
 
 function wrongPages(found: Buffer, right: Buffer): number {
@@ -118,7 +127,8 @@ void t.test('reads into a mapping', { skip }, async (t) => {
     (stageSource) => python(MAPPER, b.p('mapped again')).then(stageSource));
 
   await fs.promises.writeFile(b.p('other'), 'unchanged');
-  await python(ODD_NAME_READER, b.p('source'), b.p('other'));
+  const other = await fs.promises.open(b.p('other'), 'r+');
+  await python(ODD_NAME_READER, b.p('source'), b.p('other')).finally(() => other.close());
   t.equal(await fs.promises.readFile(b.p('other'), 'latin1'), 'unchanged', 'a path is no mapping');
 
   // Staging fails if the read has changed the released file.
@@ -129,4 +139,11 @@ void t.test('reads into a mapping', { skip }, async (t) => {
     await until(waits, 'the reader waits for the mapped file');
     await stageMapped();
   });
+
+  await release(b.p('source'), source, 0, 4);
+  const sending = python(SENDER, b.p('source'));
+  await until(waits, 'sendfile waits');
+  sending.child.kill('SIGUSR1');
+  await until(async () => !await waits(), 'the signal has ended the wait');
+  t.equal((await sending).stdout, 'interrupted\n', 'sendfile is no page fault');
 });

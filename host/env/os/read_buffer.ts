@@ -5,21 +5,26 @@
  * and the caller's mappings. The caller is blocked in that call meanwhile.
  *
  * Invariants
- *   - a part is reported only if the caller could write to it, and is reading the request's file
+ *   - a part is reported only if the caller could write to it
  *   - the mappings are read in the thread pool: a page fault that waits for this daemon can block
  *     that. Only a part of the pool may be used
  *
  * Source: proc_pid_syscall(5), proc_pid_maps(5), proc_pid_fdinfo(5), readv(2).
  */
 import { promises as fsp } from 'node:fs';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { Gate } from '../../util/async.js';
 import { HOST_ARCH } from '../arch.js';
+import { poolThreads } from '../fuse/device.js';
 import { callerFile } from './caller_file.js';
 import { CallerMemory } from './caller_mem.js';
-import { pidPath, readSafe } from './proc.js';
+import { pidPath, readSafe, statusField } from './proc.js';
 import { sleepingCallOf } from './sleep_reason.js';
 
-const INSPECTIONS_MAX = 2;
+/** One of this many pool threads may be reading mappings. */
+const POOL_SHARE = 3;
+const CHUNK_BYTES = 16 << 10;
+const NOT_INSPECTABLE: readonly string[] = ['ENOENT', 'ESRCH', 'EACCES', 'EPERM'];
 const IOVEC_BYTES = 16;
 const IOVECS_MAX = 1024;
 /** Six arguments, the stack pointer and the program counter follow the call's number. */
@@ -30,8 +35,7 @@ const READ_CALLS = [
   { isVector: false, hasOffset: true }, { isVector: true, hasOffset: true },
   { isVector: true, hasOffset: true },
 ] as const;
-/** Not `^` with the `m` flag: that matches after a carriage return, which a path can contain. */
-const SHARED_WRITABLE = /(?<![^\n])(\w+)-(\w+) .w.s (\w+) (\w+):(\w+) (\d+)/g;
+const SHARED_WRITABLE = /^(\w+)-(\w+) .w.s (\w+) (\w+):(\w+) (\d+)/;
 
 /** One READ request. A system call can consist of many. */
 export interface DirectRead {
@@ -67,12 +71,13 @@ interface UserBuffer extends Span {
 const max = (a: bigint, b: bigint): bigint => (a > b ? a : b);
 const min = (a: bigint, b: bigint): bigint => (a < b ? a : b);
 
-function mappingsIn(maps: string, device: string): Mapping[] {
-  return [...maps.matchAll(SHARED_WRITABLE)].flatMap((fields) => {
-    const [start = 0n, end = 0n, offset = 0n, major, minor] =
-      fields.slice(1, 6).map((hex) => BigInt(`0x${hex}`));
-    return `${major}:${minor}` === device ? { start, end, offset, ino: Number(fields[6]) } : [];
-  });
+function mappingIn(line: string, device: string): Mapping | [] {
+  const fields = SHARED_WRITABLE.exec(line);
+  if (fields === null) return [];
+
+  const [start = 0n, end = 0n, offset = 0n, major, minor] =
+    fields.slice(1, 6).map((hex) => BigInt(`0x${hex}`));
+  return `${major}:${minor}` === device ? { start, end, offset, ino: Number(fields[6]) } : [];
 }
 
 function partsOf(read: DirectRead, buffer: UserBuffer, mappings: readonly Mapping[]): MappedPart[] {
@@ -88,21 +93,59 @@ function partsOf(read: DirectRead, buffer: UserBuffer, mappings: readonly Mappin
 }
 
 export class ReadBuffers {
-  private readonly gate = new Gate(INSPECTIONS_MAX);
+  private readonly reads = new Gate(Math.max(1, Math.floor(poolThreads() / POOL_SHARE)));
+  /** The processes that are being inspected, by id. */
+  private readonly turns = new Map<string, { gate: Gate; users: number }>();
   private readonly memory = new CallerMemory(() => undefined);
 
   /** @param device the file system's `major:minor` */
   constructor(private readonly device: string) {}
 
-  /** Finds nothing if the caller cannot be inspected. Never rejects. */
-  mappedParts(read: DirectRead): Promise<MappedPart[]> {
-    return this.gate.run(async () => {
-      const maps = await fsp.readFile(pidPath(read.tid, 'maps'), 'latin1');
-      const mappings = mappingsIn(maps, this.device);
+  /**
+   * Finds nothing if the caller is gone, or if this process lacks the privilege.
+   * @throws EIO for any other failure, because the data could then be lost
+   */
+  async mappedParts(read: DirectRead): Promise<MappedPart[]> {
+    try {
+      const mappings = await this.inTurn(read.tid, () => this.mappingsOf(read.tid));
       if (mappings.length === 0) return [];
 
       return (await this.buffersOf(read)).flatMap((buffer) => partsOf(read, buffer, mappings));
-    }).catch(() => []);
+    } catch (e) {
+      const { errno, message } = asScoutfsError(e);
+      if (NOT_INSPECTABLE.includes(errno)) return [];
+      throw errnoError('EIO', `cannot inspect the buffer of thread ${read.tid}: ${message}`);
+    }
+  }
+
+  /** The threads of a process take turns, so that a blocked process occupies one pool thread. */
+  private async inTurn<T>(tid: number, inspect: () => Promise<T>): Promise<T> {
+    const pid = statusField(readSafe(pidPath(tid, 'status')), 'Tgid');
+    const turn = this.turns.get(pid) ?? { gate: new Gate(1), users: 0 };
+    this.turns.set(pid, turn);
+    turn.users += 1;
+    try {
+      return await turn.gate.run(inspect);
+    } finally {
+      turn.users -= 1;
+      if (turn.users === 0) this.turns.delete(pid);
+    }
+  }
+
+  /** The list can have hundreds of megabytes. Of the line ends, procfs escapes only a newline. */
+  private async mappingsOf(tid: number): Promise<Mapping[]> {
+    await using maps = await this.reads.run(() => fsp.open(pidPath(tid, 'maps')));
+    const chunk = Buffer.allocUnsafe(CHUNK_BYTES);
+    const mappings: Mapping[] = [];
+
+    for (let rest = ''; ;) {
+      const { bytesRead } = await this.reads.run(() => maps.read(chunk));
+      if (bytesRead === 0) return mappings;
+
+      const lines = (rest + chunk.toString('latin1', 0, bytesRead)).split('\n');
+      rest = lines.pop() ?? '';
+      mappings.push(...lines.flatMap((line) => mappingIn(line, this.device)));
+    }
   }
 
   private async buffersOf({ tid, ino }: DirectRead): Promise<UserBuffer[]> {

@@ -26,22 +26,26 @@ const POLL_MS = 5;
 const POLLS_MAX = 200;
 
 const read = (tid: number, name: string): Promise<string> =>
-  fsp.readFile(pidPath(tid, name), 'latin1').catch(() => '');
+  fsp.readFile(pidPath(tid, name), 'latin1');
 
 /** Never rejects. */
 export async function sleepReasonOf(tid: number): Promise<SleepReason> {
-  const stat = await read(tid, 'stat');
+  const stat = await read(tid, 'stat').catch(() => '');
   const flags = Number(stat.slice(stat.lastIndexOf(')') + 2).split(' ')[STAT_FLAGS]);
   if ((flags & PF_KTHREAD) !== 0) return 'copy';
 
-  const { nr } = await sleepingCallOf(tid);
+  const { nr } = await sleepingCallOf(tid, POLLS_MAX).catch(() => ({ nr: NaN }));
   if (nr === -1) return 'fault';
   return HOST_ARCH?.copySyscalls.includes(nr) === true ? 'copy' : 'other';
 }
 
-/** The system call in which a thread sleeps. `nr` is -1 outside any, and NaN if it is unknown. */
-export async function sleepingCallOf(tid: number): Promise<{ nr: number; args: bigint[] }> {
-  for (let polls = 0; polls < POLLS_MAX; polls++) {
+/**
+ * The system call in which a thread sleeps. `nr` is -1 outside any, and NaN if it keeps running.
+ * @throws the error of procfs
+ */
+export async function sleepingCallOf(tid: number, pollsMax = Infinity):
+Promise<{ nr: number; args: bigint[] }> {
+  for (let polls = 0; polls < pollsMax; polls++) {
     const [nr = '', ...args] = (await read(tid, 'syscall')).split(' ');
     if (!nr.startsWith('running')) return { nr: parseInt(nr, 10), args: args.map(BigInt) };
 
