@@ -2,6 +2,7 @@
 import t from 'tap';
 import { containerOfKey, readLedger } from '../../host/archiver/state/ledger.js';
 import { probeCopy } from '../../host/archiver/store/objects.js';
+import { Unreadable } from '../../host/archiver/store/unreadable.js';
 import { verifyCopies } from '../../host/archiver/store/verify.js';
 import type { TargetError } from '../../host/archiver/targets/target.js';
 import {
@@ -104,6 +105,33 @@ void t.test('a container from the read cache does not show that reads work', asy
 
   cached.length = 0;
   t.equal(await isMarkedBad(s), true);
+});
+
+void t.test('a recent transfer does not show that reads work', async (t) => {
+  const s = await withFile(ONE + ON_DEMAND);
+  await s.write('b');
+  await s.once();
+  const id = containerOfKey(s.containers()[0] ?? '') ?? 0n;
+  const error = new NetworkReadError('near', 'I/O error');
+  failReads(s.near, s.containers(), error);
+
+  /** A write cache accepts uploads during the outage. */
+  const judge = () => s.with(async (ctx) => {
+    ctx.targets.get('near').transferredMs = ctx.clock.monotonicMs();
+    const [copy] = (await readLedger(ctx.volume, id))?.copies ?? [];
+    return copy && await new Unreadable(ctx, true).note(id, copy, error);
+  });
+
+  await judge();
+  await s.clock.advance(2 * HOUR_MS);
+  t.equal(await judge(), 'unreachable');
+
+  failReads(s.near, s.containers().slice(0, 1), error);
+  Object.assign(s.near, { isCached: () => Promise.reject(new UnavailableError('near', 'down')) });
+  t.equal(await judge(), 'unreachable', 'nor does a failed look at the cache');
+
+  Object.assign(s.near, { isCached: undefined });
+  t.equal(await judge(), 'bad');
 });
 
 void t.test('on an idle site, a reader of an unreadable copy gets an error', async (t) => {

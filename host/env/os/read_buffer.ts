@@ -21,7 +21,7 @@ import { CallerMemory } from './caller_mem.js';
 import { pidPath, readSafe, statusField } from './proc.js';
 import { sleepingCallOf } from './sleep_reason.js';
 
-/** One of this many pool threads may be reading mappings. */
+/** One of this many pool threads may be inspecting callers. */
 const POOL_SHARE = 3;
 const CHUNK_BYTES = 16 << 10;
 const NOT_INSPECTABLE: readonly string[] = ['ENOENT', 'ESRCH', 'EACCES', 'EPERM'];
@@ -70,6 +70,7 @@ interface UserBuffer extends Span {
 
 const max = (a: bigint, b: bigint): bigint => (a > b ? a : b);
 const min = (a: bigint, b: bigint): bigint => (a < b ? a : b);
+const overlap = (a: Span, b: Span): boolean => a.start < b.end && b.start < a.end;
 
 function mappingIn(line: string, device: string): Mapping | [] {
   const fields = SHARED_WRITABLE.exec(line);
@@ -107,10 +108,7 @@ export class ReadBuffers {
    */
   async mappedParts(read: DirectRead): Promise<MappedPart[]> {
     try {
-      const mappings = await this.inTurn(read.tid, () => this.mappingsOf(read.tid));
-      if (mappings.length === 0) return [];
-
-      return (await this.buffersOf(read)).flatMap((buffer) => partsOf(read, buffer, mappings));
+      return await this.inTurn(read.tid, () => this.inspect(read));
     } catch (e) {
       const { errno, message } = asScoutfsError(e);
       if (NOT_INSPECTABLE.includes(errno)) return [];
@@ -148,7 +146,11 @@ export class ReadBuffers {
     }
   }
 
-  private async buffersOf({ tid, ino }: DirectRead): Promise<UserBuffer[]> {
+  private async inspect(read: DirectRead): Promise<MappedPart[]> {
+    const { tid, ino } = read;
+    const mappings = await this.mappingsOf(tid);
+    if (mappings.length === 0) return [];
+
     const { nr, args } = await sleepingCallOf(tid);
     const call = READ_CALLS[HOST_ARCH?.readSyscalls.indexOf(nr) ?? -1];
     // The workers of io_uring inherit the registers of a call, except for its program counter.
@@ -156,24 +158,31 @@ export class ReadBuffers {
 
     const [descriptor = 0n, address = 0n, count = 0n, position = 0n] = args;
     const fd = Number(BigInt.asIntN(32, descriptor));
+    // A 32-bit program has other calls with these numbers, such as openat.
+    if (fd < 0) return [];
+
+    const spans = call.isVector ? await this.vectorAt(tid, address, Number(count))
+      : [{ start: address, end: address + count }];
+    // Another thread may have closed the descriptor, which must not fail an ordinary read.
+    if (!spans.some((span) => mappings.some((mapping) => overlap(span, mapping)))) return [];
+
     const file = callerFile(tid, fd);
     // A stacked file system reads other data, and into a buffer of its own.
     if (file.ino !== ino || (file.device ?? this.device) !== this.device) return [];
 
     const hasOffset = call.hasOffset && BigInt.asIntN(64, position) >= 0n;
     let offset = hasOffset ? position : positionOf(tid, fd);
-    const spans = call.isVector ? await this.vectorAt(tid, address, Number(count))
-      : [{ start: address, end: address + count }];
 
-    return spans.map((span) => {
+    return spans.flatMap((span) => {
       const buffer = { ...span, offset };
       offset += span.end - span.start;
-      return buffer;
+      return partsOf(read, buffer, mappings);
     });
   }
 
   private async vectorAt(tid: number, address: bigint, count: number): Promise<Span[]> {
-    const bytes = await this.memory.read(tid, address, Math.min(count, IOVECS_MAX) * IOVEC_BYTES);
+    const lenBytes = Math.min(count, IOVECS_MAX) * IOVEC_BYTES;
+    const bytes = await this.reads.run(() => this.memory.read(tid, address, lenBytes));
     const words = new BigUint64Array(bytes.buffer);
 
     return Array.from({ length: words.length / 2 }, (_, i) => {
