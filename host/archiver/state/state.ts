@@ -120,6 +120,30 @@ async function restoreFiles(volume: Volume): Promise<void> {
   }
 }
 
+/**
+ * Unlike `State.open`, it repairs nothing.
+ * @throws NOT_INITIALIZED; EPERM when the directory is not private to root
+ */
+export async function readIdAndPolicy(volume: Volume):
+Promise<{ archiveId: ArchiveId; policyText: string }> {
+  await checkDirectory(volume);
+  await using file = await volume.openPath(STATE_FILE);
+  const read = async <T>(key: StateKey<T>): Promise<T> => {
+    let fields = file && await getJson(file, key.xattr);
+    if (fields === null) {
+      await using spare = await volume.openPath(SPARE_DIR);
+      fields = spare && await getJson(spare, key.xattr);
+    }
+
+    const value = fields === null ? null : key.decode(fields, key.name) ?? null;
+    if (value === null) throw notInitialized();
+    return value;
+  };
+
+  const { id, created } = await read(STATE.id);
+  return { archiveId: { id, created }, policyText: (await read(STATE.policy)).text };
+}
+
 export class State implements AsyncDisposable {
   private constructor(private readonly volume: Volume, readonly file: Inode,
     readonly agentsFile: Inode) {}

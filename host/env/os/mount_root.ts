@@ -10,8 +10,9 @@ import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { strerrorNr } from '../../observe/strerror.js';
+import { cloneDetached } from './detached_mount.js';
 import type { MountEntry } from './mount_table.js';
-import { isScoutfs, mountOf, mountTable } from './mount_table.js';
+import { isScoutfs, mountOf, mountOn, mountTable } from './mount_table.js';
 import { encodePath, realPath } from './path_bytes.js';
 import { readSafe } from './proc.js';
 import { KERNEL_ROOT, controlDirOf } from './rundir.js';
@@ -162,5 +163,42 @@ export async function findMountRoot(path: string): Promise<MountRoot> {
       throw errnoError('EINVAL', `${JSON.stringify(real)} is in a bind mount of a subdirectory: `
         + 'name the mount of the whole volume with -p PATH');
     }
+  }
+}
+
+async function openClone(dir: string): Promise<fs.promises.FileHandle> {
+  let clone: number;
+  try {
+    clone = cloneDetached(dir);
+  } catch {
+    // The mount is unbindable, or the caller may not mount.
+    return await fs.promises.open(encodePath(dir), fs.constants.O_DIRECTORY);
+  }
+
+  try {
+    return await fs.promises.open(`/proc/self/fd/${clone}/.`, fs.constants.O_DIRECTORY);
+  } finally {
+    await promisify(fs.close)(clone);
+  }
+}
+
+/**
+ * Opens a volume through a detached bind mount, so that its descriptors do not make umount(2) fail
+ * with EBUSY. An unresponsive volume blocks a thread of the pool, but not the event loop.
+ * @param dir the `path` of an earlier `MountRoot`
+ */
+export async function borrowMountRoot(dir: string): Promise<MountRoot> {
+  const notMounted = (): Error =>
+    errnoError('ENODEV', `no volume is mounted on ${JSON.stringify(dir)}`);
+  if (!isScoutfs(mountOn(encodePath(dir).toString()))) throw notMounted();
+
+  const handle = await openClone(dir);
+  try {
+    const { dev, ino } = await handle.stat({ bigint: true });
+    if (ino !== ROOT_INO) throw notMounted();
+    return new MountRoot(dir, dev, handle);
+  } catch (e) {
+    await handle.close();
+    throw e;
   }
 }
