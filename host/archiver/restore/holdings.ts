@@ -24,7 +24,7 @@ import { gapsOfScan, scanContainer } from '../format/container_repack.js';
 import type { Copy, CopyInfo, ObjectId } from '../state/ledger.js';
 import { containerOfKey, containerTimeMs, isReadable, storedOf } from '../state/ledger.js';
 import type { Marked } from '../state/purge_marks.js';
-import { addMarks, hasPurgedMember, isPurged } from '../state/purge_marks.js';
+import { addMarks, hasPurgedMember, isPurged, outlivesPurge } from '../state/purge_marks.js';
 import type { FileRecord, Segment } from '../state/record.js';
 import type { Copies } from '../store/fetch.js';
 import { Fetcher, rangeIn } from '../store/fetch.js';
@@ -154,8 +154,8 @@ export class Holdings {
   /** Notes that an existing file had this record at that time. Earlier purges do not apply. */
   async noteInUse({ segments }: Pick<FileRecord, 'segments'>, timeMs: number): Promise<void> {
     for (const { container: id, at } of segments) {
-      const purgedMs = (await this.container(id)).purged?.get(at) ?? Infinity;
-      if (purgedMs < timeMs) this.inUse.set(id, (this.inUse.get(id) ?? new Set<number>()).add(at));
+      if (!outlivesPurge(await this.container(id), { at }, timeMs)) continue;
+      this.inUse.set(id, (this.inUse.get(id) ?? new Set<number>()).add(at));
     }
   }
 

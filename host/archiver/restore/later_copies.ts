@@ -14,6 +14,8 @@
  * After a dump was loaded, only the abandoned timeline may have copied a version that both had. Its
  * parts precede those of the dump in the history, but count as later ones here.
  *
+ * `LaterCopies` applies these rules to a pass over the parts, and `view/` to lookups in the index.
+ *
  * Invariants
  *   - the parts are read at most once, and only when a lookup needs them
  *   - all results for one version have the same bytes
@@ -29,6 +31,7 @@ import { inoOfLine } from '../catalogue/line.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { offsetOf } from '../catalogue/positions.js';
 import { recordsOf } from '../catalogue/records.js';
+import type { ReplayedPart } from '../catalogue/replay.js';
 import { replay, validLines } from '../catalogue/replay.js';
 import { SORTABLE_DIGITS, sortable } from '../spill/sorter.js';
 import type { SpillTable } from '../spill/spill_table.js';
@@ -46,7 +49,7 @@ export interface LaterCopy {
   record: FileRecord;
 }
 
-interface Entry extends LaterCopy {
+export interface Entry extends LaterCopy {
   /** The position of its part. */
   part: number;
   /** No rebuild, missing part or split brain lies between this position and its part. */
@@ -65,13 +68,13 @@ const bytesKey = ({ crtime }: InodeLine, { version, segments }: FileRecord): str
   hashOf(`bytes ${crtime} ${version} ${segments[0]?.sha256 ?? ''}`);
 
 /** A numbering whose part numbers earlier timelines have used too. The fields are positions. */
-interface Overlap {
+export interface Overlap {
   offset: number;
   /** The first part of those timelines after the fork. */
   abandonedFrom: number;
 }
 
-function overlapsOf(parts: readonly ListedPart[]): Overlap[] {
+export function overlapsOf(parts: readonly ListedPart[]): Overlap[] {
   const own = parts.filter(({ isRepeated }) => isRepeated !== true);
   return [...groupBy(own, offsetOf)].map(([offset, [first]]) => {
     const abandoned = own.find(({ number }) => number >= (first?.number ?? 0));
@@ -80,17 +83,78 @@ function overlapsOf(parts: readonly ListedPart[]): Overlap[] {
   });
 }
 
-/** Whether an entry of the same inode has the contents that it had in the part at `position`. */
-function hasContentsOf(inode: InodeLine, position: number, entry: Entry): boolean {
+export function overlapAt(overlaps: readonly Overlap[], position: number): Overlap {
+  return overlaps.findLast(({ offset }) => offset <= position) ??
+    { offset: 0, abandonedFrom: Infinity };
+}
+
+/** Adds `Entry.unbrokenSince` to the parts of a replay. @param listed the parts that it reads */
+export async function* withUnbrokenSince(parts: AsyncIterable<ReplayedPart>,
+  listed: readonly ListedPart[]): AsyncGenerator<[part: ReplayedPart, unbrokenSince: number]> {
+  const positions = listed.map(({ position }) => position);
+  const duplicates = new Set(positions.filter((position, i) => position === positions[i - 1]));
+
+  let lastBranch = -1;
+  let unbrokenSince = 0;
+  for await (const part of parts) {
+    const { position } = part.listed;
+    if (part.branch !== lastBranch) unbrokenSince = position;
+    if (duplicates.has(position)) unbrokenSince = position + 1;
+    lastBranch = part.branch;
+    yield [part, unbrokenSince];
+  }
+}
+
+/** The records of a line that can serve another line, oldest first. */
+export function copiesIn(text: string): LaterCopy[] {
+  // The bytes of a file with a conflict may be corrupt.
+  const line = text.includes(CONFLICT) ? null : decoded(text);
+  return line === null ? [] : recordsOf(line).reverse().map((record) => ({ line, record }));
+}
+
+/** Whether an entry has the contents that an inode had in the part at `position`. */
+export function hasContentsOf(inode: InodeLine, position: number, entry: Entry): boolean {
   const { line, record } = entry;
+  if (line.ino !== inode.ino || line.crtime !== inode.crtime) return false;
   // An inconsistent copy has bytes that were written after that part.
-  if (record.inconsistentMs !== undefined) return false;
+  if (record.inconsistentMs !== undefined || record.dataSeq !== inode.dataSeq) return false;
 
   const version = { dataVersion: inode.version, dataSeq: inode.dataSeq };
   if (recordFor([record], version) === null || record.size > inode.size) return false;
 
   const isUnbroken = entry.unbrokenSince <= position && position <= entry.part;
   return isUnbroken || (record.mtimeNs ?? line.mtime) === inode.mtime;
+}
+
+/**
+ * The first copy of a version that had none in the part at `position`.
+ * @param entries ascending by position
+ */
+export async function firstCopyAmong(entries: AsyncIterable<Entry> | Iterable<Entry>,
+  inode: InodeLine, position: number, { offset, abandonedFrom }: Overlap):
+Promise<Entry | undefined> {
+  let abandoned: Entry | undefined;
+  for await (const entry of entries) {
+    if (!hasContentsOf(inode, position, entry)) continue;
+
+    // The volume's own copy is more certain than that of an abandoned timeline.
+    if (entry.part >= position) return entry;
+    if (abandonedFrom <= entry.part && entry.part < offset) abandoned ??= entry;
+  }
+  return abandoned;
+}
+
+/** The further copies of the bytes of a record, oldest first. */
+export async function recopiesAmong(entries: AsyncIterable<Entry> | Iterable<Entry>,
+  inode: InodeLine, original: FileRecord): Promise<LaterCopy[]> {
+  const byGeneration = new Map<number, LaterCopy>();
+  for await (const entry of entries) {
+    const { line, record } = entry;
+    const isLater = line.crtime === inode.crtime && record.version === original.version &&
+      record.generation > original.generation;
+    if (isLater && hasSameBytes(record, original)) byGeneration.set(record.generation, entry);
+  }
+  return [...byGeneration.values()];
 }
 
 export class LaterCopies {
@@ -125,36 +189,18 @@ export class LaterCopies {
 
   /** The copies of a version that had none in the part at `position`, oldest first. */
   async firstCopies(inode: InodeLine, position: number): Promise<LaterCopy[]> {
-    const { offset, abandonedFrom } = this.overlapAt(position);
-    let found: Entry | undefined;
-    for await (const entry of this.entries(inodeKey(inode, inode.dataSeq))) {
-      if (!hasContentsOf(inode, position, entry)) continue;
-
-      // The volume's own copy is more certain than that of an abandoned timeline.
-      if (entry.part >= position) {
-        found = entry;
-        break;
-      }
-      if (abandonedFrom <= entry.part && entry.part < offset) found ??= entry;
-    }
+    const entries = this.entries(inodeKey(inode, inode.dataSeq));
+    const found = await firstCopyAmong(entries, inode, position, this.overlapAt(position));
     return found === undefined ? [] : [found, ...await this.recopies(inode, found.record)];
   }
 
-  /** The further copies of the bytes of a record, oldest first. */
-  async recopies(inode: InodeLine, original: FileRecord): Promise<LaterCopy[]> {
-    const byGeneration = new Map<number, LaterCopy>();
-    for await (const entry of this.entries(bytesKey(inode, original))) {
-      const { generation } = entry.record;
-      if (generation <= original.generation || !hasSameBytes(entry.record, original)) continue;
-      byGeneration.set(generation, entry);
-    }
-    return [...byGeneration.values()];
+  recopies(inode: InodeLine, original: FileRecord): Promise<LaterCopy[]> {
+    return recopiesAmong(this.entries(bytesKey(inode, original)), inode, original);
   }
 
   private overlapAt(position: number): Overlap {
     this.overlaps ??= overlapsOf(this.recovery.history.parts);
-    return this.overlaps.findLast(({ offset }) => offset <= position) ??
-      { offset: 0, abandonedFrom: Infinity };
+    return overlapAt(this.overlaps, position);
   }
 
   private async *entries(key: string): AsyncGenerator<Entry, void, undefined> {
@@ -175,20 +221,13 @@ export class LaterCopies {
     const { history, search } = this.recovery;
     const table = this.recovery.newTable();
     const later = history.filter(({ position }) => position >= this.firstPosition);
-    const positions = later.parts.map(({ position }) => position);
-    const duplicates = new Set(positions.filter((position, i) => position === positions[i - 1]));
     const parts = replay(later, {
       ...search, order: 'oldestFirst',
       onUnreadable: ({ mayBeIntact }) => { this.isAllRead &&= !mayBeIntact; },
     });
 
-    let lastBranch = -1;
-    let unbrokenSince = 0;
-    for await (const { listed: { number, position }, contents, branch } of parts) {
-      if (branch !== lastBranch) unbrokenSince = position;
-      if (duplicates.has(position)) unbrokenSince = position + 1;
-      lastBranch = branch;
-
+    for await (const [part, unbrokenSince] of withUnbrokenSince(parts, later.parts)) {
+      const { listed: { number, position }, contents } = part;
       const warn = (why: string): void => { search.warn(`catalogue part ${number}: ${why}`); };
       for (const text of validLines(contents, warn)) {
         for (const [key, record] of this.keysOf(text)) {
@@ -205,11 +244,7 @@ export class LaterCopies {
     const isUncopied = this.uncopied.has(inoOfLine(text) ?? 0);
     if (!isUncopied && !RECOPY.test(text)) return;
 
-    // The bytes of a file with a conflict may be corrupt.
-    const line = text.includes(CONFLICT) ? null : decoded(text);
-    if (line === null) return;
-
-    for (const record of recordsOf(line).reverse()) {
+    for (const { line, record } of copiesIn(text)) {
       if (isUncopied) yield [inodeKey(line, record.dataSeq), record];
       if (record.generation > 0) yield [bytesKey(line, record), record];
     }

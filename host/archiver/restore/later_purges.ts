@@ -1,10 +1,12 @@
 /**
- * Finds the purge marks in the catalogue parts after a snapshot, for a restore without a volume.
+ * Finds the purge marks in the catalogue parts after a snapshot, for a restore without a volume,
+ * and gives the times of the parts that the marks are compared with.
  *
  * Invariant: the parts are read at most once, and only when a file with data is restored.
  */
 import { asScoutfsError } from '../../observe/errors.js';
 import { ledgersAfter } from '../catalogue/earlier.js';
+import type { Lineage } from '../catalogue/lineage.js';
 import type { ListedPart } from '../catalogue/part_store.js';
 import { xattrMap } from '../catalogue/records.js';
 import type { SpillTable } from '../spill/spill_table.js';
@@ -34,6 +36,17 @@ async function readMarks(recovery: Recovery, head: ListedPart): Promise<SpillTab
     }
   }
   return table;
+}
+
+/**
+ * The times to compare with purge marks, by position. A purge catalogues the deletion first, so a
+ * file in the newest part exists after every purge, whatever the clocks say.
+ */
+export function partTimesOf({ parts, store }: Lineage): Map<number, number> {
+  const timesMs = new Map(parts.map(({ position, timeMs }) => [position, timeMs]));
+  const newest = store.unreachable.length === 0 ? parts.at(-1) : undefined;
+  if (newest !== undefined) timesMs.set(newest.position, Number.MAX_SAFE_INTEGER);
+  return timesMs;
 }
 
 /** Its ledgers have only marks, so it goes before the other sources. */

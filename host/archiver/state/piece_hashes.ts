@@ -16,11 +16,10 @@ import { hash as hashOnce } from 'node:crypto';
 import type { Pipeline, StreamHash } from '../../env/pipeline.js';
 import type { Window } from '../../env/pipeline/budget.js';
 import { JOBS_AHEAD } from '../../env/pipeline/hash.js';
-import { encodeJson } from '../../observe/archive/stored.js';
+import { decodeJson, encodeJson } from '../../observe/archive/stored.js';
 import { isFatal } from '../stop.js';
 import type { Tuning } from '../tuning.js';
 import type { Volume } from '../volume/volume.js';
-import { getJson } from '../volume/volume.js';
 import { PIECES, ledgerPath, openForChange } from './ledger.js';
 import type { Segment } from './record.js';
 
@@ -130,13 +129,18 @@ export function hashFor(pipeline: Pipeline, segment: Segment, urgent = false): S
     : pipeline.hash(segment.length, urgent);
 }
 
-export function cutSegment({ container, at, offset, length }: Segment,
-  { pieceBytes, hashes }: PieceHashes): Segment[] {
-  return Array.from({ length: Math.ceil(length / pieceBytes) }, (_, nr) => ({
+export function pieceOf({ container, at, offset, length }: Segment,
+  { pieceBytes, hashes }: PieceHashes, nr: number): Segment {
+  return {
     container, at: at + nr * pieceBytes, offset: offset + nr * pieceBytes,
     length: Math.min(pieceBytes, length - nr * pieceBytes),
     sha256: hashes.toString('hex', nr * HASH_BYTES, (nr + 1) * HASH_BYTES),
-  }));
+  };
+}
+
+export function cutSegment(segment: Segment, pieces: PieceHashes): Segment[] {
+  const length = Math.ceil(segment.length / pieces.pieceBytes);
+  return Array.from({ length }, (_, nr) => pieceOf(segment, pieces, nr));
 }
 
 /** @returns the segment itself, unless it is a run */
@@ -157,14 +161,14 @@ export function runOf(pieces: readonly Segment[]): Segment {
 }
 
 /** Groups the items whose pieces can form a run. @param items ascending; of one file */
-export function groupAdjacent<T>(items: readonly T[], pieceOf: (item: T) => Segment,
+export function groupAdjacent<T>(items: readonly T[], segmentOf: (item: T) => Segment,
   runBytesMax: number): T[][] {
   const groups: T[][] = [];
   let first: Segment | undefined;
   let endAt = 0;
 
   for (const item of items) {
-    const piece = pieceOf(item);
+    const piece = segmentOf(item);
     const continues = piece.container === first?.container && piece.at === endAt &&
       piece.at + piece.length - first.at <= runBytesMax;
     if (continues) {
@@ -186,6 +190,24 @@ function checkOf({ sha256, length }: Segment, bytes: number, hashes: string): st
   return hashOnce('sha256', `${sha256} ${length} ${bytes} ${hashes}`);
 }
 
+/** The xattr of the container's ledger that has the hashes of a segment. */
+export function piecesName({ at }: Segment): string {
+  return `${PIECES}${at}`;
+}
+
+/** @returns null unless the value of that xattr has valid hashes for this segment */
+export function decodePieces(segment: Segment, value: Uint8Array | null | undefined):
+PieceHashes | null {
+  try {
+    const { bytes, hashes, check } = value ? decodeJson(value, piecesName(segment)) : {};
+    const isValid = typeof bytes === 'number' && typeof hashes === 'string' &&
+      check === checkOf(segment, bytes, hashes);
+    return isValid ? { pieceBytes: bytes, hashes: Buffer.from(hashes, 'base64') } : null;
+  } catch {
+    return null;
+  }
+}
+
 export async function storePieces(volume: Volume, segment: Segment, hasher: PieceHasher):
 Promise<void> {
   const pieces = await hasher.pieces();
@@ -193,7 +215,7 @@ Promise<void> {
   const hashes = pieces.hashes.toString('base64');
 
   await using ledger = await openForChange(volume, segment.container);
-  await ledger?.setXattr(`${PIECES}${segment.at}`,
+  await ledger?.setXattr(piecesName(segment),
     encodeJson({ bytes, hashes, check: checkOf(segment, bytes, hashes) }));
 }
 
@@ -203,12 +225,8 @@ export async function storedPieces({ volume, tuning }: { volume: Volume; tuning:
   if (!needsPieces(segment.length, tuning)) return [segment];
   try {
     await using ledger = await volume.openPath(ledgerPath(segment.container));
-    const { bytes, hashes, check } =
-      (ledger && await getJson(ledger, `${PIECES}${segment.at}`)) ?? {};
-    const isValid = typeof bytes === 'number' && typeof hashes === 'string' &&
-      check === checkOf(segment, bytes, hashes);
-    if (!isValid) return [segment];
-    return cutSegment(segment, { pieceBytes: bytes, hashes: Buffer.from(hashes, 'base64') });
+    const pieces = decodePieces(segment, await ledger?.getXattr(piecesName(segment)));
+    return pieces === null ? [segment] : cutSegment(segment, pieces);
   } catch (e) {
     if (isFatal(e)) throw e;
     return [segment];

@@ -29,6 +29,12 @@ export function isPurged({ purged }: Marked, { at }: { at: number }): boolean {
   return purged?.has(at) === true;
 }
 
+/** Whether a member has a mark that does not apply, because a file had it at this later time. */
+export function outlivesPurge({ purged }: Marked, { at }: { at: number }, existedMs: number):
+boolean {
+  return (purged?.get(at) ?? Infinity) < existedMs;
+}
+
 export function hasPurgedMember({ purged }: Marked, { gaps }: { gaps: readonly Gap[] }): boolean {
   return [...purged?.keys() ?? []]
     .some((offset) => storedRange(gaps, { offset, length: 1 }) !== null);

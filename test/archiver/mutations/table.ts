@@ -331,7 +331,7 @@ export const MUTATIONS: readonly Mutation[] = [
     edits: [['keeper/allotment.js', 'hasPurgedMember(ledger, copy)', 'false']] },
   { name: 'a purge mark applies to a later file',
     test: ['purge_marks.slow', 'a file that has returned'],
-    edits: [['restore/holdings.js', 'purgedMs < timeMs', 'false']] },
+    edits: [['state/purge_marks.js', '< existedMs', '< 0']] },
   { name: 'a recovery ignores purge marks',
     test: ['forks_usable.slow', 'a target is down during a purge'],
     edits: [['restore/holdings.js', 'isPurged(c, segment)', 'false']] },
