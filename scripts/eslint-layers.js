@@ -21,8 +21,8 @@ const DAEMON = ['core', 'disk', 'net', 'server', 'mount', 'fs', 'fuse', 'super']
 const LAYERS = [...DAEMON, 'tools', 'api', 'archiver', 'tape', 'admin', 'index', 'cli'];
 /** The folders of host/archiver from the bottom up. Its top level is below all of them. */
 const ARCHIVER = ['spill', 'volume', 'policy', 'users', 'targets', 'format', 'state', 'catalogue',
-  'codec', 'pool', 'store', 'stage', 'restore', 'quota', 'copy', 'keeper', 'reclaim', 'agent',
-  'commands', 'recovery'];
+  'codec', 'pool', 'store', 'stage', 'restore', 'view', 'quota', 'copy', 'keeper', 'reclaim',
+  'agent', 'commands', 'recovery'];
 const ARCHIVER_TOP = ['passes', 'stats', 'stop', 'tuning'];
 const SHARED = new Set(['util', 'env', 'observe']);
 

@@ -91,13 +91,16 @@ export const epochOfTimeline = (timeline: string): number => parseInt(timeline.s
 
 export const timelineOf = (id: string): string => TIMELINE.exec(id)?.[1] ?? ORIGINAL;
 
+/** How the ids of the parts with this number begin. */
+export const numberDigits = (number: number): string => String(number).padStart(12, '0');
+
 /** @param random 8 bytes */
 export function partId(number: number, timeMs: number, random: Uint8Array, timeline = ORIGINAL):
 string {
   const prefix = timeline === ORIGINAL ? '' : timeline;
   const time = String(timeMs).padStart(prefix === '' ? 13 : 16, '0');
   const suffix = Buffer.from(random).toString('hex').slice(prefix.length);
-  return `${String(number).padStart(12, '0')}.${time}-${prefix}${suffix}`;
+  return `${numberDigits(number)}.${time}-${prefix}${suffix}`;
 }
 
 export function partKey(id: string, replica?: Uint8Array): string {
@@ -107,7 +110,7 @@ export function partKey(id: string, replica?: Uint8Array): string {
 
 /** Sorts between the keys of the parts before a number and those of the others. */
 export function keysFrom(number: number): string {
-  return PART_PREFIX + String(number).padStart(12, '0');
+  return PART_PREFIX + numberDigits(number);
 }
 
 /** Null if the key is not that of a part. */

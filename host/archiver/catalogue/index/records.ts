@@ -17,7 +17,8 @@ import { decodeLine, isSafeName } from '../line.js';
 import type { PartContents } from '../part.js';
 import { encodeBase } from '../part.js';
 import { Sorter, merged, sortable } from '../../spill/sorter.js';
-import type { IndexedPart, Table, TableWriter } from './table.js';
+import type { IndexedPart, KeyRange, Table, TableWriter } from './table.js';
+import { prefixRange } from './table.js';
 
 /** The agent serves no waiter while it sorts this much. */
 const SORT_CHARS = 2 << 20;
@@ -45,7 +46,12 @@ export function parseNameRecord(record: string):
     isDirectory: value === 'd' };
 }
 
-const partOf = (record: string): string => fieldsOf(record).key[record[0] === 'i' ? 2 : 4] ?? '';
+/** The id of the part that a record of either kind comes from. */
+export function partOf(record: string): string {
+  const tab = record.indexOf('\t');
+  const end = record[0] === 'i' ? record.lastIndexOf(' ', tab) : tab;
+  return record.slice(record.lastIndexOf(' ', end - 1) + 1, end);
+}
 
 /** Null for a line that no volume writes. */
 function recordsOfLine(text: string, part: string, position: number): string[] | null {
@@ -74,6 +80,11 @@ export class TableBuilder implements AsyncDisposable {
 
   constructor(scratch: Scratch, sortChars = SORT_CHARS) {
     this.sorter = new Sorter(scratch, sortChars);
+  }
+
+  /** How many there are so far. */
+  get records(): number {
+    return this.sorter.count;
   }
 
   async add(part: PartContents): Promise<void> {
@@ -120,10 +131,16 @@ export interface Share {
 }
 
 /** The records of a share that begin with one of the prefixes; see `Table.scan`. */
-export async function* scanShare({ table, parts }: Share, prefixes?: readonly string[]):
+export function scanShare(share: Share, prefixes: readonly string[] = ['']):
+AsyncGenerator<string[], void, undefined> {
+  return scanShareRanges(share, prefixes.map(prefixRange));
+}
+
+/** See `Table.scanRanges`. */
+export async function* scanShareRanges({ table, parts }: Share, ranges: readonly KeyRange[]):
 AsyncGenerator<string[], void, undefined> {
   const isWhole = parts.size === table.parts.length;
-  for await (const batch of table.scan(prefixes)) {
+  for await (const batch of table.scanRanges(ranges)) {
     const records = isWhole ? batch : batch.filter((record) => parts.has(partOf(record)));
     if (records.length > 0) yield records;
   }

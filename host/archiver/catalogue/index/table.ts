@@ -9,7 +9,7 @@
  *
  * Invariants
  *   - no byte is used before its SHA-256 was compared with its pointer or with the key
- *   - memory is bounded by one block per level and one range request
+ *   - without a cache, memory is bounded by one block per level and one range request
  *
  * Format: docs/reference/archive-format.md.
  */
@@ -18,17 +18,22 @@ import { gunzipSync, gzipSync } from 'node:zlib';
 import type { Random } from '../../../env/random.js';
 import type { Scratch, ScratchFile } from '../../../env/scratch.js';
 import { ScoutfsError } from '../../../observe/errors.js';
+import { mapAhead } from '../../../util/async.js';
 import { lowerBound } from '../../../util/lower_bound.js';
 import type { Range } from '../../targets/target.js';
 import { LINE_BYTES_MAX } from '../line.js';
 import { PART_PREFIX } from '../part.js';
 import type { StoredBase } from '../part.js';
+import type { BlockCache } from './block_cache.js';
 
 /** A command target learns only from the key that an object must stay on disk. */
 export const TABLE_PREFIX = `${PART_PREFIX}index1.`;
 const BLOCK_CHARS = 32 << 10;
 const BLOCK_TEXT_BYTES_MAX = 2 * LINE_BYTES_MAX;
 const TRANSFER_BYTES = 1 << 20;
+/** A reader with a cache often needs only the first records of a range. */
+const CACHED_TRANSFER_BYTES = 256 << 10;
+const PARALLEL_REQUESTS = 16;
 const HASH_DIGITS = 32;
 const SALT_BYTES = 16;
 const KEY_TAIL = /^(\d{1,15})\.(\d{1,9})\.([0-9a-f]{32})\.[0-9a-f]{8}$/;
@@ -59,6 +64,19 @@ interface Footer {
   salt?: string;
 }
 
+/** The keys from `low` up to, but without, `high`. */
+export type KeyRange = readonly [low: string, high: string];
+
+/** The keys that begin with a prefix. */
+export const prefixRange = (prefix: string): KeyRange => [prefix, `${prefix}\x7f`];
+
+/** A block below an inner block, and the ranges that it may have keys of. */
+interface Child extends Pointer {
+  ranges: KeyRange[];
+  /** If the cache has them. */
+  records: readonly string[] | undefined;
+}
+
 /** Reads from one copy of a table. */
 export type Source = (range: Range) => Promise<Buffer>;
 
@@ -84,25 +102,61 @@ function pointerOf(record: string): Pointer {
   return { offset: Number(offset), length: Number(length), hash };
 }
 
-/** Reads adjacent blocks with one request, from the first source that has them intact. */
-async function readBlocks(sources: readonly Source[], blocks: readonly Pointer[]):
-Promise<Buffer[]> {
-  const start = blocks[0]?.offset ?? 0;
-  const range = { offset: start, length: blocks.reduce((sum, { length }) => sum + length, 0) };
-  let failure: unknown = corrupt('wrong size');
-  for (const source of sources) {
+function rangeOf(blocks: readonly Pointer[]): Range {
+  const offset = blocks[0]?.offset ?? 0;
+  return { offset, length: blocks.reduce((sum, { length }) => sum + length, 0) };
+}
+
+/** Reads adjacent blocks with one request. @throws BAD_INDEX, TargetError */
+async function readVerified(source: Source, blocks: readonly Pointer[]): Promise<Buffer[]> {
+  const range = rangeOf(blocks);
+  const bytes = await source(range);
+  return blocks.map(({ offset, length, hash }) => {
+    const block = bytes.subarray(offset - range.offset, offset - range.offset + length);
+    if (hashOf(block) !== hash) throw corrupt(`SHA-256 mismatch at offset ${offset}`);
+    return block;
+  });
+}
+
+/** The copies of a table. */
+class Replicas {
+  /** The source that has worked last. A target that is down takes long to fail. */
+  private preferred = 0;
+
+  constructor(readonly sources: readonly Source[], private readonly footer: Pointer,
+    readonly cache?: BlockCache) {}
+
+  /** Adjacent blocks, from the first source that has them intact. */
+  async read(blocks: readonly Pointer[]): Promise<Buffer[]> {
+    const { sources, preferred } = this;
+    let failure: unknown = corrupt('wrong size');
+    for (let tried = 0; tried < sources.length; tried++) {
+      const i = (preferred + tried) % sources.length;
+      try {
+        const read = await this.readFrom(i, blocks);
+        if (tried > 0) this.preferred = i;
+        return read;
+      } catch (e) {
+        failure = e;
+      }
+    }
+    throw failure;
+  }
+
+  private async readFrom(i: number, blocks: readonly Pointer[]): Promise<Buffer[]> {
+    const { cache, footer } = this;
+    const source = this.sources[i] as Source;
+    if (cache === undefined) return readVerified(source, blocks);
+
+    // No block lies behind the start of the footer.
+    const table = { key: `${footer.hash} ${i}`, size: footer.offset, read: source };
     try {
-      const bytes = await source(range);
-      return blocks.map(({ offset, length, hash }) => {
-        const block = bytes.subarray(offset - start, offset - start + length);
-        if (hashOf(block) !== hash) throw corrupt(`SHA-256 mismatch at offset ${offset}`);
-        return block;
-      });
+      return await readVerified((range) => cache.read(table, range), blocks);
     } catch (e) {
-      failure = e;
+      cache.forget(table, rangeOf(blocks));
+      throw e;
     }
   }
-  throw failure;
 }
 
 function inflate(block: Buffer): string {
@@ -113,27 +167,64 @@ function inflate(block: Buffer): string {
   }
 }
 
-/** Whether a prefix matches any key from `low` to `high`. */
-function overlaps(prefixes: readonly string[], low: string, high: string): boolean {
-  const last = prefixes[lowerBound(prefixes, (prefix) => prefix <= high) - 1];
-  return last !== undefined && (last >= low || low.startsWith(last));
+const indexOf = (records: readonly string[], key: string): number =>
+  lowerBound(records, (record) => record < key);
+
+/** The blocks below an inner block that may have keys of the ranges, in order. */
+function childrenOf(pointers: readonly string[], ranges: readonly KeyRange[], cache?: BlockCache):
+Child[] {
+  const children = new Map<number, Child>();
+  for (const range of ranges) {
+    const last = Math.min(indexOf(pointers, range[1]), pointers.length - 1);
+    for (let i = indexOf(pointers, range[0]); i <= last; i++) {
+      let child = children.get(i);
+      if (child === undefined) {
+        const pointer = pointerOf(pointers[i] as string);
+        child = { ...pointer, ranges: [], records: cache?.recordsOf(pointer.hash) };
+        children.set(i, child);
+      }
+      child.ranges.push(range);
+    }
+  }
+  return [...children.values()];
+}
+
+/** Groups adjacent blocks that must be read. A cached block is a group of its own. */
+function requestsOf(children: readonly Child[], bytesMax: number): Child[][] {
+  const requests: Child[][] = [];
+  for (const child of children) {
+    const request = requests.at(-1) ?? [];
+    const [first, last] = [request[0], request.at(-1)];
+    const isAdjacent = first !== undefined && last !== undefined &&
+      last.offset + last.length === child.offset && child.offset - first.offset < bytesMax;
+    if (isAdjacent && !first.records && !child.records) request.push(child);
+    else requests.push([child]);
+  }
+  return requests;
 }
 
 export class Table {
   private constructor(readonly pointer: Pointer, private readonly footer: Footer,
-    private readonly sources: readonly Source[]) {}
+    private readonly replicas: Replicas) {}
 
   /** @throws BAD_INDEX, TargetError */
   static async open(archive: string, pointer: Pointer, sources: readonly Source[]): Promise<Table> {
-    const [block] = await readBlocks(sources, [pointer]);
+    const replicas = new Replicas(sources, pointer);
+    const [block] = await replicas.read([pointer]);
     const footer = JSON.parse(inflate(block as Buffer)) as Footer;
     if (footer.archive !== archive) throw corrupt('it belongs to another archive');
-    return new Table(pointer, footer, sources);
+    return new Table(pointer, footer, replicas);
   }
 
   /** The same table, read from other copies. */
   withSources(sources: readonly Source[]): Table {
-    return new Table(this.pointer, this.footer, sources);
+    return new Table(this.pointer, this.footer, new Replicas(sources, this.pointer));
+  }
+
+  /** The same table, for many small scans. */
+  withCache(cache: BlockCache): Table {
+    const { pointer, footer, replicas } = this;
+    return new Table(pointer, footer, new Replicas(replicas.sources, pointer, cache));
   }
 
   get parts(): readonly IndexedPart[] {
@@ -150,7 +241,12 @@ export class Table {
    * @throws BAD_INDEX, TargetError
    */
   scan(prefixes: readonly string[] = ['']): AsyncGenerator<string[], void, undefined> {
-    return this.descend(this.footer.root, this.footer.depth, '', prefixes);
+    return this.scanRanges(prefixes.map(prefixRange));
+  }
+
+  /** As `scan`. @param ranges ascending and disjoint */
+  scanRanges(ranges: readonly KeyRange[]): AsyncGenerator<string[], void, undefined> {
+    return this.scanBlock(this.footer.root, this.footer.depth, ranges);
   }
 
   /** Reads every block. @throws BAD_INDEX, TargetError */
@@ -162,40 +258,46 @@ export class Table {
   async *bytes(): AsyncGenerator<Buffer, void, undefined> {
     for (let offset = 0; offset < this.size; offset += TRANSFER_BYTES) {
       const length = Math.min(TRANSFER_BYTES, this.size - offset);
-      yield await (this.sources[0] as Source)({ offset, length });
+      yield await (this.replicas.sources[0] as Source)({ offset, length });
     }
   }
 
-  /** @param low no key of `records` is lower */
-  private async *descend(records: readonly string[], depth: number, low: string,
-    prefixes: readonly string[]): AsyncGenerator<string[], void, undefined> {
+  private async *scanBlock(records: readonly string[], depth: number, ranges: readonly KeyRange[]):
+  AsyncGenerator<string[], void, undefined> {
     if (depth === 0) {
-      const found = records.filter((record) => overlaps(prefixes, record, record));
+      const found = ranges.flatMap(([low, high]) =>
+        records.slice(indexOf(records, low), indexOf(records, high)));
       if (found.length > 0) yield found;
       return;
     }
-    const requests: (Pointer & { low: string })[][] = [];
-    for (const [i, record] of records.entries()) {
-      const child = { ...pointerOf(record), low: i === 0 ? low : keyOf(records[i - 1] as string) };
-      if (!overlaps(prefixes, child.low, keyOf(record))) continue;
-      const request = requests.at(-1) ?? [];
-      const [first, last] = [request[0], request.at(-1)];
-      const isAdjacent = first !== undefined && last !== undefined &&
-        last.offset + last.length === child.offset && child.offset - first.offset < TRANSFER_BYTES;
-      if (isAdjacent) request.push(child);
-      else requests.push([child]);
-    }
-    for (const request of requests) {
-      for (const [i, block] of (await readBlocks(this.sources, request)).entries()) {
-        yield* this.descend(inflate(block).slice(0, -1).split('\n'), depth - 1,
-          request[i]?.low ?? '', prefixes);
+
+    const { cache } = this.replicas;
+    const requests = requestsOf(childrenOf(records, ranges, cache),
+      cache === undefined ? TRANSFER_BYTES : CACHED_TRANSFER_BYTES);
+    // The caller of a single range may stop early, so reading ahead could be wasted.
+    const parallel = cache !== undefined && ranges.length > 1 ? PARALLEL_REQUESTS : 1;
+    const replies = mapAhead(requests, parallel, async (children) =>
+      ({ children, blocks: children[0]?.records ? [] : await this.replicas.read(children) }));
+
+    for await (const { children, blocks } of replies) {
+      for (const [i, child] of children.entries()) {
+        const below = child.records ?? this.decode(child, blocks[i] as Buffer);
+        yield* this.scanBlock(below, depth - 1, child.ranges);
       }
     }
+  }
+
+  private decode({ hash }: Pointer, block: Buffer): string[] {
+    const records = inflate(block).slice(0, -1).split('\n');
+    this.replicas.cache?.keep(hash, records);
+    return records;
   }
 }
 
 /** Writes a table into a scratch file, which lives as long as the writer. */
 export class TableWriter implements AsyncDisposable {
+  /** How many were added. */
+  records = 0;
   /** The records that are not yet in a block; the leaves first. */
   private readonly levels: { records: string[]; chars: number }[] = [];
   private file: ScratchFile | null = null;
@@ -209,6 +311,7 @@ export class TableWriter implements AsyncDisposable {
   /** @param records ascending, also across calls */
   async add(records: readonly string[]): Promise<void> {
     for (const record of records) this.push(0, record);
+    this.records += records.length;
     await this.flush();
   }
 

@@ -1,0 +1,186 @@
+/**
+ * The history of an archive, for a process that stays: it keeps a current `Listing` of the targets.
+ *
+ * Invariants
+ *   - it only lists and reads the catalogue, which a sequential target keeps on disk
+ *   - one refresh runs at a time. If it fails, the listing before it remains.
+ *   - an unchanged catalogue keeps its `Listing`, so callers can attach caches to that
+ */
+import { errnoError } from '../../observe/errors.js';
+import { Coalescer } from '../../util/coalescer.js';
+import { isUnreadable } from '../catalogue/index/listing.js';
+import type { Share } from '../catalogue/index/records.js';
+import { PartStore } from '../catalogue/part_store.js';
+import type { Recovery } from '../restore/recovery.js';
+import { Shared } from './history_shared.js';
+import type { Progress } from './history_tables.js';
+import { Tables, isCorruption } from './history_tables.js';
+import type { Lasting } from './listing.js';
+import { Listing } from './listing.js';
+import { Slots } from './times_slots.js';
+import { TreeCaches } from './tree.js';
+
+/** For a table that was replaced, for its successor being corrupt, and for the result. */
+const ATTEMPTS = 3;
+/** Failing requests cause at most one listing in this time. */
+const RETRY_MS = 1000;
+
+export interface HistoryOptions {
+  /**
+   * Called before each later listing.
+   * @returns null if the policy is still that of `current`, or else a `Recovery` for the new one
+   */
+  reopen?: (current: Recovery) => Promise<Recovery | null>;
+  /** While parts without an index are read and sorted. */
+  progress?: Progress;
+}
+
+/** The state after a successful refresh. */
+interface Current {
+  listing: Listing;
+  shares: readonly Share[];
+  /** The hold on the listing. */
+  held: AsyncDisposable;
+}
+
+function hasSameParts(a: PartStore, b: PartStore): boolean {
+  return a.parts.length === b.parts.length && a.parts.every(({ id }, i) => id === b.parts[i]?.id) &&
+    a.unreachable.join() === b.unreachable.join();
+}
+
+function hasSameTables(a: readonly Share[], b: readonly Share[]): boolean {
+  return a.length === b.length &&
+    a.every(({ table, parts }, i) => table === b[i]?.table && parts.size === b[i].parts.size);
+}
+
+export class History implements AsyncDisposable {
+  private current: Current | undefined;
+  private targets: { recovery: Recovery; shared: Shared };
+  private readonly lasting: Lasting;
+  /** Each request is the time at or after which its listing must have begun. */
+  private readonly refreshes = new Coalescer<number, Listing>(Infinity, async (requests) => {
+    const listing = await this.listSince(requests.reduce((a, b) => Math.max(a, b)));
+    return requests.map(() => listing);
+  });
+  private last: { startMs: number; result: Promise<Listing> } | undefined;
+  private isClosed = false;
+
+  private constructor(recovery: Recovery, private readonly o: HistoryOptions) {
+    this.targets = { recovery, shared: new Shared(recovery) };
+    const tables = new Tables(o.progress ?? (() => undefined), () => { this.checkOpen(); });
+    this.lasting = { tables, slots: new Slots(), caches: new TreeCaches() };
+  }
+
+  /**
+   * Takes over the recovery, and those from `reopen`. It disposes of them, also if it fails.
+   * @throws NO_CATALOGUE, CATALOGUE_FORMAT
+   */
+  static async open(recovery: Recovery, o: HistoryOptions = {}): Promise<History> {
+    const history = new History(recovery, o);
+    try {
+      await history.refresh();
+      return history;
+    } catch (e) {
+      await history[Symbol.asyncDispose]();
+      throw e;
+    }
+  }
+
+  /** The result of the last successful refresh. */
+  get listing(): Listing {
+    return (this.current as Current).listing;
+  }
+
+  /** That of `listing`. It changes with the policy. */
+  get recovery(): Recovery {
+    return this.listing.recovery;
+  }
+
+  /**
+   * Lists the targets, unless a listing has begun less than `ageMs` ago. Its failure counts too.
+   * @throws EIO if no target is reachable
+   */
+  refresh(ageMs = 0): Promise<Listing> {
+    const sinceMs = ageMs === 0 ? Infinity : this.nowMs() - ageMs;
+    if (this.last !== undefined && this.last.startMs > sinceMs) return this.last.result;
+    return this.refreshes.request(sinceMs);
+  }
+
+  /** Runs a task again with a new listing if a table fails: the keeper replaces them at any time. */
+  async attempt<T>(task: (listing: Listing) => Promise<T> | T): Promise<T> {
+    for (let attempts = 1; ; attempts++) {
+      this.checkOpen();
+      const { listing } = this;
+      try {
+        await using _held = listing.hold();
+        return await task(listing);
+      } catch (e) {
+        if (attempts === ATTEMPTS || !isUnreadable(e)) throw e;
+        if (listing === this.listing) await this.refresh(isCorruption(e) ? 0 : RETRY_MS);
+        if (listing === this.listing) throw e;
+      }
+    }
+  }
+
+  /** Ends a running refresh. Tasks that still run keep their tables until they end. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    if (this.isClosed) return;
+    this.isClosed = true;
+    await this.last?.result.catch(() => undefined);
+
+    await this.current?.held[Symbol.asyncDispose]();
+    await this.lasting.tables[Symbol.asyncDispose]();
+    await this.targets.shared.release();
+  }
+
+  private nowMs(): number {
+    return this.targets.recovery.effects.clock.monotonicMs();
+  }
+
+  private checkOpen(): void {
+    if (this.isClosed) throw errnoError('ESHUTDOWN', 'the view is being unmounted');
+  }
+
+  private listSince(sinceMs: number): Promise<Listing> {
+    if (this.last === undefined || this.last.startMs <= sinceMs) {
+      this.last = { startMs: this.nowMs(), result: this.list() };
+    }
+    return this.last.result;
+  }
+
+  private async list(): Promise<Listing> {
+    this.checkOpen();
+    const store = await this.listParts();
+    const { recovery, shared } = this.targets;
+    for (const message of store.unreachable) recovery.warn(message);
+    if (store.reachable.length === 0) throw errnoError('EIO', store.unreachable.join('; '));
+
+    const { current, lasting } = this;
+    const shares = await lasting.tables.update(recovery, store);
+    const isUnchanged = current?.listing.recovery === recovery &&
+      hasSameParts(current.listing.store, store) && hasSameTables(current.shares, shares);
+    if (isUnchanged) return current.listing;
+
+    const resources = [shared, ...lasting.tables.filesOf(shares)];
+    const listing =
+      await Listing.survey({ recovery, store, shares, resources }, lasting, current?.listing);
+    this.current = { listing, shares, held: listing.hold() };
+    await current?.held[Symbol.asyncDispose]();
+    return listing;
+  }
+
+  private async listParts(): Promise<PartStore> {
+    const { recovery, shared } = this.targets;
+    // A recovery has just listed its targets.
+    if (this.current === undefined) return recovery.store;
+
+    const reopened = await this.o.reopen?.(recovery) ?? null;
+    if (reopened === null) {
+      return PartStore.list(recovery.pool.all.map(({ io }) => io), recovery.store.archive);
+    }
+
+    this.targets = { recovery: reopened, shared: new Shared(reopened) };
+    await shared.release();
+    return reopened.store;
+  }
+}
