@@ -65,7 +65,7 @@ export interface Effects {
   tuning?: Partial<Tuning>;
   catalogue?: Pick<CatalogueDeps, 'limits' | 'baseIntervalMs'>;
   /** Without it, the keeper writes no index of the catalogue. */
-  index?: { scratch: Scratch; limits?: Partial<IndexLimits> };
+  index?: { scratch: Scratch; freeBytes?: () => Promise<number>; limits?: Partial<IndexLimits> };
 }
 
 /**

@@ -5,7 +5,6 @@
 import { setImmediate } from 'node:timers/promises';
 import t from 'tap';
 import type { Test } from 'tap';
-import { listedTables, openTable } from '../../../host/archiver/catalogue/index/listing.js';
 import { TABLE_PREFIX } from '../../../host/archiver/catalogue/index/table.js';
 import { PartBuilder, partId, partKey } from '../../../host/archiver/catalogue/part.js';
 import { PartStore } from '../../../host/archiver/catalogue/part_store.js';
@@ -22,6 +21,7 @@ import { memoryScratch } from '../catalogue/oracle.js';
 import type { MemoryTarget } from '../memory_target.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
 import { Archive, EAGER_INDEX } from './archive.js';
+import { indexedOn, tablesOn } from './index_rig.js';
 
 const UNMERGED = { sortChars: 1, mergeTables: 100 };
 
@@ -30,15 +30,6 @@ function archiveOf(t: Test, parts: number): Archive {
   const a = new Archive(t);
   for (let n = 1; n <= parts; n++) a.part([line(10 + n, FILE, [[1, `f${n}`]])], { base: n });
   return a;
-}
-
-const tablesOn = (target: MemoryTarget): string[] =>
-  [...target.objects.keys()].filter((key) => key.startsWith(TABLE_PREFIX));
-
-/** The ids of the parts in each table. */
-async function indexedOn(target: MemoryTarget, archive = ARCHIVE): Promise<string[][]> {
-  return Promise.all(listedTables(await PartStore.list([target], archive)).map(async (listed) =>
-    (await openTable(archive, listed)).parts.map(({ id }) => id)));
 }
 
 const countOn = async (target: MemoryTarget): Promise<number> =>

@@ -7,6 +7,7 @@
  *   - every write and delete follows a check of the ownership
  *   - a put reads only from scratch space. It holds a transfer slot of its target, and waiting for
  *     a slot of another target would break the pool's lock order.
+ *   - a table can have gigabytes, so a stop ends its upload or verification
  *   - a target that has failed gets no further request in the pass, and a full target has no index
  */
 import type { Random } from '../../../env/random.js';
@@ -119,7 +120,7 @@ export class IndexReplicas {
     const key = tableKey(local.pointer, d.random.bytes(4));
     await d.checkOwner();
     try {
-      await target.put(key, local.bytes(), { warm: true, sizeHint: local.size });
+      await target.put(key, this.chunksOf(local), { warm: true, sizeHint: local.size });
     } catch (e) {
       if (failureOf(e) === 'full') await d.pause?.(target.name);
       throw e;
@@ -132,6 +133,15 @@ export class IndexReplicas {
     }
   }
 
+  private async *chunksOf(local: Table): AsyncGenerator<Buffer, void, undefined> {
+    for await (const chunk of local.bytes()) {
+      this.checkStop();
+      yield chunk;
+    }
+  }
+
+  private readonly checkStop = (): void => { this.d.stop.check(); };
+
   private async readBack(target: Target, key: string, pointer: Pointer): Promise<ListedObject> {
     // No later pass would find an object that is readable but not listed.
     const stat = await target.stat(key).catch(unlessMissing);
@@ -141,7 +151,8 @@ export class IndexReplicas {
         `${key} was stored but is not listed; the target must list all keys`);
     }
     const replica = { target, key, size: stat.size };
-    await (await openTable(this.store.archive, { pointer, replicas: [replica] })).verify();
+    const table = await openTable(this.store.archive, { pointer, replicas: [replica] });
+    await table.verify(this.checkStop);
     return replica;
   }
 
@@ -155,7 +166,7 @@ export class IndexReplicas {
         try {
           if (!this.full.includes(target.name) && !good.some((each) => each.target === target)) {
             const table = await openTable(this.store.archive, { pointer, replicas: [replica] });
-            if (verify) await table.verify();
+            if (verify) await table.verify(this.checkStop);
             good.push(replica);
             this.enter(table, good, verify);
             return;

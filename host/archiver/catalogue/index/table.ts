@@ -250,8 +250,8 @@ export class Table {
   }
 
   /** Reads every block. @throws BAD_INDEX, TargetError */
-  async verify(): Promise<void> {
-    for (const batches = this.scan(); (await batches.next()).done !== true;);
+  async verify(check?: () => void): Promise<void> {
+    for (const batches = this.scan(); (await batches.next()).done !== true;) check?.();
   }
 
   /** The object as its first source has it, unverified. */
@@ -334,7 +334,7 @@ export class TableWriter implements AsyncDisposable {
       await file.append(chunk);
     }
     const copy = table.withSources([({ offset, length }) => file.read(offset, length)]);
-    await copy.verify();
+    await copy.verify(check);
     return copy;
   }
 
