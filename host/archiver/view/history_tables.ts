@@ -86,6 +86,11 @@ export class Tables implements AsyncDisposable {
     return shares;
   }
 
+  /** Whether all replicas of a part were corrupt in the last update. */
+  isCorrupt(id: string): boolean {
+    return this.corruptParts.has(id);
+  }
+
   /** The scratch files of these shares. */
   filesOf(shares: readonly Share[]): Shared[] {
     return shares.flatMap(({ table }) => this.local.get(table) ?? []);

@@ -143,6 +143,11 @@ export class Listing {
     return this.complete.has(id);
   }
 
+  /** Whether a part lacks its header because it is corrupt, and so will never be readable. */
+  isCorrupt(id: string): boolean {
+    return this.lasting.tables.isCorrupt(id);
+  }
+
   /** The upper bits of the inode numbers in a part's tree (`times_slots.ts`). */
   slotOf({ id }: Pick<PartName, 'id'>): number {
     const slot = this.slots.get(id);

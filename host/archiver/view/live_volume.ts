@@ -10,14 +10,17 @@
  */
 import type { Clock } from '../../env/clock.js';
 import { Submounts } from '../../env/os/submounts.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import { BoundedCache } from '../../util/bounded_cache.js';
+import { numberOfId, timelineOf } from '../catalogue/part.js';
+import type { CatalogueState, PartEntry } from '../catalogue/state.js';
 import { StateFiles } from '../catalogue/state.js';
 import { parsePolicy } from '../policy/parser.js';
 import type { Policy } from '../policy/policy.js';
 import { usersOf } from '../policy/users.js';
 import { unless } from '../restore/directory.js';
 import { CLOSED_DIRECTORY } from '../restore/user/current_permissions.js';
+import type { KnownParts } from '../restore/user/known_parts.js';
 import type { Protection } from '../restore/user/rights.js';
 import { ACCESS_ACL } from '../restore/user/rights.js';
 import type { ArchiveId } from '../state/state.js';
@@ -28,6 +31,9 @@ import type { Link, PosixStat, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
 import type { OpenVolume } from './volume_visits.js';
 import { VolumeVisits } from './volume_visits.js';
+
+/** The `code` of the errors of the methods that need the volume. */
+export const VOLUME_UNAVAILABLE = 'VOLUME_UNAVAILABLE';
 
 const CACHE_MS = 1000;
 const CACHED_ANSWERS = 20_000;
@@ -44,12 +50,6 @@ export interface LiveOptions {
   clock: Clock;
   /** Gets one line when the volume becomes unavailable, and one when it is back. */
   warn(message: string): void;
-}
-
-interface Status {
-  policy: Policy;
-  /** The id of the newest part that the volume has written; null if it has no chain. */
-  head: string | null;
 }
 
 async function borrow(mountPoint: string): Promise<OpenVolume> {
@@ -93,16 +93,22 @@ Promise<LiveState | null> {
   return ino === null ? null : await readState(volume, ino);
 }
 
-async function readHead(volume: Volume): Promise<string | null> {
+async function readChainState(volume: Volume): Promise<CatalogueState | null> {
   await using files = await unless(StateFiles.open(volume), 'ENOENT');
-  const state = files && await unless(files.read(), 'EUCLEAN');
-  return state?.head ?? null;
+  return files && await unless(files.read(), 'EUCLEAN');
+}
+
+async function readPartEntry(volume: Volume, number: number): Promise<PartEntry | null> {
+  await using files = await StateFiles.open(volume);
+  return await unless(files.part(number), 'EUCLEAN');
 }
 
 export class LiveVolume implements AsyncDisposable {
   private readonly visits: VolumeVisits;
   private readonly answers = new BoundedCache<string, Promise<unknown>>(CACHED_ANSWERS);
   private answersSinceMs = -Infinity;
+  /** By timeline and number. These entries never change. */
+  private readonly expired = new BoundedCache<string, PartEntry | null>(CACHED_ANSWERS);
   private stored: { text: string; policy: Policy } | null = null;
   private isAvailable = true;
 
@@ -132,35 +138,49 @@ export class LiveVolume implements AsyncDisposable {
    * policy that was read.
    */
   async policy(): Promise<Policy> {
-    const policy = (await this.status())?.policy ?? this.stored?.policy;
+    const policy = await this.currentPolicy() ?? this.stored?.policy;
     if (policy === undefined) throw errnoError('EIO', 'the policy of the volume cannot be read');
     return policy;
   }
 
   /** Whether the volume has written a part that the listing lacks. False if it is unavailable. */
   async isAheadOf({ headers }: { headers: { has(id: string): boolean } }): Promise<boolean> {
-    const head = (await this.status())?.head ?? null;
+    const head = await this.head();
     return head !== null && !headers.has(head);
   }
 
   /**
-   * @param options `isFresh` bypasses the cache
+   * It is read again after each inode or name that was found missing.
    * @returns the id of the volume's newest part; null if there is none, if the volume is
    *   unavailable, or if its policy does not let users restore
    */
-  async headForUsers({ isFresh = false } = {}): Promise<string | null> {
-    if (isFresh) this.answers.delete('status');
-    const status = await this.status();
-    return status !== null && usersOf(status.policy)?.restore === true ? status.head : null;
+  async headForUsers(): Promise<string | null> {
+    const policy = await this.currentPolicy();
+    return policy !== null && usersOf(policy)?.restore === true ? await this.head() : null;
   }
 
-  /** @returns null if the volume lacks the inode @throws if the volume is unavailable */
+  /** @param head a result of `headForUsers` @throws VOLUME_UNAVAILABLE, also from `entry` */
+  async knownParts(head: string): Promise<KnownParts> {
+    const written = numberOfId(head);
+    const floor = (await this.chainState())?.floor ?? 1;
+    const entry = async (number: number): Promise<PartEntry | null> => {
+      const key = `${timelineOf(head)} ${number}`;
+      const known = this.expired.get(key);
+      if (known !== undefined) return known;
+
+      const found = await this.ask(({ volume }) => readPartEntry(volume, number));
+      if (found === null ? number < written : found.expired) this.expired.set(key, found);
+      return found;
+    };
+    return { written, floor, last: written, entry };
+  }
+
+  /** @returns null if the volume lacks the inode @throws VOLUME_UNAVAILABLE */
   inode(ino: number): Promise<LiveState | null> {
-    return this.cached(`inode ${ino}`, () =>
-      this.visits.run(({ volume }) => readState(volume, BigInt(ino))));
+    return this.find(`inode ${ino}`, ({ volume }) => readState(volume, BigInt(ino)));
   }
 
-  /** @returns null if the path does not exist @throws if the volume is unavailable */
+  /** @returns null if the path does not exist @throws VOLUME_UNAVAILABLE */
   async at(path: readonly Buffer[]): Promise<LiveState | null> {
     let state = await this.inode(Number(ROOT_INO));
     for (const [i, name] of path.entries()) {
@@ -168,8 +188,8 @@ export class LiveVolume implements AsyncDisposable {
       if (state.ino === CLOSED_DIRECTORY.ino) return state;
 
       const dir = state.ino;
-      state = await this.cached(`entry ${dir} ${name.toString('latin1')}`, () =>
-        this.visits.run((opened) => readEntry(opened, dir, path.slice(0, i + 1))));
+      state = await this.find(`entry ${dir} ${name.toString('latin1')}`,
+        (opened) => readEntry(opened, dir, path.slice(0, i + 1)));
     }
     return state;
   }
@@ -187,14 +207,42 @@ export class LiveVolume implements AsyncDisposable {
     return this.answers.getOrCompute(key, ask) as Promise<T>;
   }
 
+  private async ask<T>(task: (opened: OpenVolume) => Promise<T>): Promise<T> {
+    try {
+      return await this.visits.run(task);
+    } catch (e) {
+      const { errno, message } = asScoutfsError(e);
+      throw new ScoutfsError(VOLUME_UNAVAILABLE, errno, { message });
+    }
+  }
+
+  private find(key: string, read: (opened: OpenVolume) => Promise<LiveState | null>):
+  Promise<LiveState | null> {
+    return this.cached(key, async () => {
+      const state = await this.ask(read);
+      if (state === null) this.answers.delete('chain');
+      return state;
+    });
+  }
+
+  private chainState(): Promise<CatalogueState | null> {
+    return this.cached('chain', () => this.ask(({ volume }) => readChainState(volume)));
+  }
+
+  /** @returns null if there is no part, or the volume is unavailable */
+  private async head(): Promise<string | null> {
+    if (await this.currentPolicy() === null) return null;
+    return (await this.chainState().catch(() => null))?.head ?? null;
+  }
+
   /** @returns null if the volume is unavailable */
-  private status(): Promise<Status | null> {
-    return this.cached('status', async () => {
+  private currentPolicy(): Promise<Policy | null> {
+    return this.cached('policy', async () => {
       try {
-        const status = await this.visits.run(({ volume }) => this.readStatus(volume));
+        const policy = await this.ask(({ volume }) => this.readPolicy(volume));
         if (!this.isAvailable) this.o.warn('the volume is available again');
         this.isAvailable = true;
-        return status;
+        return policy;
       } catch (e) {
         const { message } = asScoutfsError(e);
         if (this.isAvailable) {
@@ -206,12 +254,12 @@ export class LiveVolume implements AsyncDisposable {
     });
   }
 
-  private async readStatus(volume: Volume): Promise<Status> {
+  private async readPolicy(volume: Volume): Promise<Policy> {
     const { archiveId, policyText } = await readIdAndPolicy(volume);
     if (archiveId.id !== this.id.id) {
       throw errnoError('ESTALE', `${JSON.stringify(this.mountPoint)} has another archive`);
     }
-    return { policy: this.parse(policyText), head: await readHead(volume) };
+    return this.parse(policyText);
   }
 
   private parse(text: string): Policy {

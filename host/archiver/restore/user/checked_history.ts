@@ -150,8 +150,8 @@ export class CheckedHistory {
   }
 
   /** @param history all timelines: `--at` can select any, and the later ones can revoke access */
-  static async load(history: Lineage, excerpt: Excerpt, known: KnownParts,
-    warn: (message: string) => void): Promise<CheckedHistory> {
+  static async load(history: Lineage, excerpt: Pick<Excerpt, 'store' | 'isFlawed'>,
+    known: KnownParts, warn: (message: string) => void): Promise<CheckedHistory> {
     const lineage = history.readFrom(excerpt.store);
     const links: Link[] = [];
     const unreadable: ListedPart[] = [];

@@ -38,6 +38,10 @@ interface Last {
   finishedIn?: number | undefined;
 }
 
+/** Whether a part has the deletions that an earlier one has deferred, whatever its header says. */
+export const hasSettled = (from: ListedPart, part: ListedPart): boolean =>
+  part.timeMs > from.timeMs + SETTLE_MS && part.position > from.position + SETTLE_PARTS;
+
 const placeKey = (dir: string, name: Buffer): string => `${dir}/${name.toString('latin1')}`;
 
 export class PermissionHistory {
@@ -145,9 +149,8 @@ export class PermissionHistory {
     for (const each of this.ongoing) {
       const { dir, from } = each;
       (this.directories.get(dir) as Last).openedIn = part.position;
-      const isOld =
-        part.timeMs > from.timeMs + SETTLE_MS && part.position > from.position + SETTLE_PARTS;
-      if (!isOld && (isAll || chains.some((chain) => chain.includes(dir)))) continue;
+      const isDeferred = isAll || chains.some((chain) => chain.includes(dir));
+      if (isDeferred && !hasSettled(from, part)) continue;
       each.to = part.position;
       this.ongoing.delete(each);
     }

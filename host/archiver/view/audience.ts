@@ -1,0 +1,231 @@
+/**
+ * The owner, mode and ACL that a view with `--users` shows, and that the kernel then enforces
+ * (docs/reference/user-restore.md).
+ *
+ * Invariants
+ *   - with the directories above it, an entry grants nothing that `UserAccess` denies
+ *   - a class of users keeps a right only if it has had it in every later line and has it in the
+ *     volume now: on the inode, on its heirs, and on the directories that it was moved into
+ *   - whatever is unknown is root's only
+ *   - the result depends on no caller, so no cache of a kernel or a client can leak it
+ *   - the result is at most `VERDICT_MS` older than the cache of `LiveVolume` allows
+ */
+import { asScoutfsError } from '../../observe/errors.js';
+import { WeightedCache } from '../../util/weighted_cache.js';
+import type { InodeLine } from '../catalogue/line.js';
+import { ROOT_INO } from '../catalogue/line.js';
+import { numberOfId } from '../catalogue/part.js';
+import { usersOf } from '../policy/users.js';
+import { NO_KNOWN_PARTS } from '../restore/user/known_parts.js';
+import type { Protection } from '../restore/user/rights.js';
+import { archivedProtection } from '../restore/user/rights.js';
+import { isDevice, typeOf } from '../volume/file_type.js';
+import type { History } from './history.js';
+import type { Listing } from './listing.js';
+import type { LiveState, LiveVolume } from './live_volume.js';
+import { VOLUME_UNAVAILABLE } from './live_volume.js';
+import { narrow, onlyOwner, onlyRoot } from './narrow.js';
+import type { Recorded } from './recorded_limits.js';
+import { RecordedLimits } from './recorded_limits.js';
+import { RecordedStates } from './recorded_states.js';
+import type { Tree } from './tree.js';
+import { linksOf } from './tree_records.js';
+import { VerifiedParts } from './verified_parts.js';
+
+/** With the volume's cache and the kernel's, of 1 s each, a chmod takes effect within 5 s. */
+const VERDICT_MS = 2500;
+const ATTEMPTS = 3;
+/** The targets are listed this often while users are active, to notice lost and foreign parts. */
+const RELIST_MS = 60_000;
+/** And this often while a part that the volume has announced is missing. */
+const CATCH_UP_MS = 2000;
+/** Each name costs a lookup in the volume for every verdict. */
+const NAMES_MAX = 1000;
+/** As the first part of a move: only the volume has it. */
+const NOW = Infinity;
+
+const SET_ID_BITS = 0o6000;
+const NO_ACCESS: Protection = { mode: 0, uid: 0, gid: 0, acl: null };
+
+/** The newest part of the volume, and the listing that was begun when it was noticed. */
+interface Announced {
+  head: string;
+  sinceMs: number;
+  listed: Promise<unknown>;
+}
+
+/** Interim parts have the numbers before their regular part, and are uploaded after it. */
+function lacksPartsUpTo({ headers, store }: Listing, head: string): boolean {
+  const previous = headers.get(head)?.previous;
+  if (previous === undefined) return true;
+  if (previous === null) return false;
+
+  const [from, to] = [numberOfId(previous), numberOfId(head)];
+  const between = (): number =>
+    store.parts.filter(({ number }) => number > from && number < to).length;
+  return to > from + 1 && between() < to - from - 1;
+}
+
+/** Mount options protect neither an NFS client nor a copy that root makes. */
+function harmless(line: InodeLine): Protection {
+  const shown = archivedProtection(line);
+  if (typeOf(line) === 'directory') return shown;
+
+  const plain = { ...shown, mode: shown.mode & ~SET_ID_BITS };
+  return isDevice(line) ? onlyRoot(plain) : plain;
+}
+
+export class Audience {
+  private readonly records = new RecordedStates();
+  /** By the volume's newest part. */
+  private readonly limits = new WeakMap<Listing, WeightedCache<string, Promise<RecordedLimits>>>();
+  private announced: Announced | null = null;
+
+  /** @param live null without a volume: only the catalogue counts */
+  constructor(private readonly history: History, private readonly live: LiveVolume | null) {}
+
+  /** @param line of that tree @throws as `Listing.scan` */
+  async protection(tree: Tree, line: InodeLine): Promise<Protection> {
+    const shown = harmless(line);
+    if (typeOf(line) === 'symlink') return shown;
+
+    try {
+      for (let attempt = 1; attempt <= ATTEMPTS; attempt++) {
+        const limits = await this.currentLimits();
+        if (limits?.parts.isVerified(tree.head.id) !== true) break;
+        if (linksOf(line).length > NAMES_MAX) return await this.ofLiveOwner(line, shown);
+
+        const recorded = await limits.of(tree, line);
+        const startMs = this.nowMs();
+        const verdict = await this.judge(limits, line, shown, recorded);
+        if (await this.isUpToDate(limits) && this.nowMs() - startMs <= VERDICT_MS) return verdict;
+      }
+    } catch (e) {
+      if (asScoutfsError(e).code !== VOLUME_UNAVAILABLE) throw e;
+    }
+    return onlyRoot(shown);
+  }
+
+  private nowMs(): number {
+    return this.history.recovery.effects.clock.monotonicMs();
+  }
+
+  /** @returns null if users may see nothing now */
+  private async currentLimits(): Promise<RecordedLimits | null> {
+    const { history, live } = this;
+    if (live === null) {
+      const listing = await history.refresh(RELIST_MS).catch(() => null);
+      const isAllowed = listing !== null && usersOf(listing.recovery.policy)?.restore === true;
+      return isAllowed ? await this.limitsOf(listing, '') : null;
+    }
+
+    const head = await live.headForUsers();
+    if (head === null) return null;
+
+    const listing = await this.listingUpTo(head);
+    return listing.unbroken.has(head) ? await this.limitsOf(listing, head) : null;
+  }
+
+  /** If the targets fail, it is the last listing, which is enough if it has the part. */
+  private async listingUpTo(head: string): Promise<Listing> {
+    const { history } = this;
+    const refresh = (ageMs: number): Promise<unknown> => history.refresh(ageMs).catch(() => null);
+
+    if (this.announced?.head !== head) {
+      const listed = history.listing.headers.has(head) ? Promise.resolve() : refresh(0);
+      this.announced = { head, sinceMs: this.nowMs(), listed };
+    }
+    const { sinceMs, listed } = this.announced;
+    await listed;
+
+    const isBehind = this.nowMs() - sinceMs < RELIST_MS && lacksPartsUpTo(history.listing, head);
+    await refresh(isBehind ? CATCH_UP_MS : RELIST_MS);
+    return history.listing;
+  }
+
+  private limitsOf(listing: Listing, head: string): Promise<RecordedLimits> {
+    const cache = this.limits.get(listing) ?? new WeightedCache(1);
+    this.limits.set(listing, cache);
+
+    return cache.getOrCompute(head, async () => {
+      const known = await this.live?.knownParts(head) ?? NO_KNOWN_PARTS;
+      return new RecordedLimits(await VerifiedParts.of(listing, known), this.records);
+    });
+  }
+
+  /** A chmod that a new part has recorded is in neither source if the inode is deleted at once. */
+  private async isUpToDate({ parts }: RecordedLimits): Promise<boolean> {
+    if (this.live === null) return true;
+
+    const head = await this.live.headForUsers();
+    return head !== null && parts.listing.unbroken.has(head);
+  }
+
+  /** `restore` denies nothing to the owner of a version who still owns the inode. */
+  private async ofLiveOwner(line: InodeLine, shown: Protection): Promise<Protection> {
+    const now = await this.live?.inode(line.ino);
+    return now?.uid === shown.uid ? onlyOwner(shown) : onlyRoot(shown);
+  }
+
+  private async judge(limits: RecordedLimits, line: InodeLine, shown: Protection,
+    recorded: Recorded): Promise<Protection> {
+    const { places, isUnsettled, earlierOwners } = recorded;
+    if (places.length === 0 && line.ino !== ROOT_INO) return onlyRoot(shown);
+    if (isUnsettled) return await this.ofLiveOwner(line, shown);
+
+    const heirs = places.flatMap((place) => place.heirs);
+    let now: LiveState | undefined;
+    for (const { path } of places) {
+      const heir = await this.live?.at(path) ?? null;
+      if (heir?.ino === line.ino) now = heir;
+      else if (heir !== null) heirs.push(heir);
+    }
+    now ??= await this.live?.inode(line.ino) ?? undefined;
+
+    const narrowed = narrow(shown, {
+      states: [...recorded.states, ...now ? [now] : [],
+        ...heirs.filter((heir) => typeOf(heir) === typeOf(line))],
+      gates: await this.gatesOf(limits, recorded, now),
+    });
+
+    // `restore` follows such an inode through the earlier branch, which takes all of its parts.
+    if (earlierOwners.size === 0) return narrowed;
+    const hasOneOwner = earlierOwners.size === 1 && earlierOwners.has(shown.uid);
+    return hasOneOwner ? onlyOwner(narrowed) : onlyRoot(narrowed);
+  }
+
+  /** The states of the directories that an inode was moved into, and of those above them. */
+  private async gatesOf(limits: RecordedLimits, { places, states }: Recorded,
+    now: LiveState | undefined): Promise<Protection[]> {
+    const pending: { dir: number; since: number }[] = [];
+    const addIfMoved = (parents: readonly number[], since: number): void => {
+      const [dir] = parents;
+      const hasMoved = places.some(({ above }) => !parents.includes(above.at(-1) ?? ROOT_INO));
+      if (hasMoved && dir !== undefined) pending.push({ dir, since });
+    };
+    for (const { links, since } of states) addIfMoved(links.map(({ dir }) => dir), since);
+    addIfMoved(now?.parents ?? [], NOW);
+
+    const gates: Protection[] = [];
+    const visitedSince = new Map<number, number>();
+    // An array visits the elements that are added during the loop.
+    for (const { dir, since } of pending) {
+      // The kernel checks a directory that is above all names of the entry.
+      if (places.every(({ above }) => above.includes(dir))) continue;
+      if (visitedSince.has(dir) && (visitedSince.get(dir) as number) <= since) continue;
+      visitedSince.set(dir, since);
+
+      const recorded = await limits.statesOf(dir, since);
+      const current = await this.live?.inode(dir) ?? null;
+      if (recorded.length === 0 && current === null) gates.push(NO_ACCESS);
+
+      for (const state of recorded) {
+        gates.push(state);
+        for (const link of state.links.slice(0, 1)) pending.push({ dir: link.dir, since });
+      }
+      if (current !== null) gates.push(current);
+      for (const parent of current?.parents ?? []) pending.push({ dir: parent, since: NOW });
+    }
+    return gates;
+  }
+}

@@ -1,0 +1,159 @@
+/**
+ * Narrows an owner, mode and ACL to what later ones still allow, for all users at once.
+ *
+ * A *class* is the set of users that one ACL entry, or the group or other bits of a mode, applies
+ * to. Group membership is unknown here, so a class keeps a right only if every possible member has
+ * it. Rights are those of `restore/user/rights.ts`: an owner has all.
+ *
+ * Invariants
+ *   - the kernel grants nobody more under the result than under any of the inputs
+ *   - a directory that may not be searched may not be listed, as in `restore`
+ *   - a file that may not be read may not be executed, because NFS lets an executor read it
+ *   - the result has an ACL if the input has one. The kernel asks for the mode and the ACL
+ *     separately, and without an ACL it would give the mask's rights to the owning group.
+ */
+import type { Acl, AclEntry } from '../../core/acl.js';
+import {
+  ACL_GROUP, ACL_GROUP_OBJ, ACL_MASK, ACL_NO_ID, ACL_OTHER, ACL_USER, ACL_USER_OBJ, decodeAcl,
+  encodeAcl, modeOf,
+} from '../../core/acl.js';
+import type { Protection } from '../restore/user/rights.js';
+import { ALL, READ, SEARCH } from '../restore/user/rights.js';
+import { typeOf } from '../volume/file_type.js';
+
+const ROOT_UID = 0;
+const RWX = 0o7;
+const OWNER_SHIFT = 6;
+const GROUP_SHIFT = 3;
+
+/** What the classes of a protection have, within the mask. */
+interface Grants {
+  owner: number;
+  users: Map<number, number>;
+  groups: Map<number, number>;
+  other: number;
+}
+
+/** What limits the access to an inode besides its own protection. */
+export interface Limits {
+  /** Of the inode at later times, and of the inodes that took its path. */
+  states: readonly Protection[];
+  /** Of directories that a user must be able to search. */
+  gates: readonly Protection[];
+}
+
+function entriesOfMode(mode: number): Acl {
+  return [
+    { tag: ACL_USER_OBJ, perm: (mode >> OWNER_SHIFT) & RWX, id: ACL_NO_ID },
+    { tag: ACL_GROUP_OBJ, perm: (mode >> GROUP_SHIFT) & RWX, id: ACL_NO_ID },
+    { tag: ACL_OTHER, perm: mode & RWX, id: ACL_NO_ID },
+  ];
+}
+
+/** The entries that decide. A malformed ACL grants nothing. */
+function entriesOf({ mode, acl }: Protection): Acl {
+  const entries = acl === null ? [] : decodeAcl(acl);
+  if (entries === null) return entriesOfMode(mode & (RWX << OWNER_SHIFT));
+
+  // Linux ignores an ACL if the group bits of the mode are 0.
+  const applies = entries.some(({ tag }) => tag === ACL_MASK) && (mode & RWX << GROUP_SHIFT) !== 0;
+  return applies ? entries : entriesOfMode(mode);
+}
+
+function grantsOf(protection: Protection): Grants {
+  const entries = entriesOf(protection);
+  const mask = entries.find(({ tag }) => tag === ACL_MASK)?.perm ?? RWX;
+  const grants: Grants = { owner: protection.uid, users: new Map(), groups: new Map(), other: 0 };
+  for (const { tag, id, perm } of entries) {
+    const gid = tag === ACL_GROUP ? id : protection.gid;
+    if (tag === ACL_OTHER) {
+      grants.other = perm;
+    } else if (tag === ACL_USER && !grants.users.has(id)) {
+      grants.users.set(id, perm & mask);
+    } else if (tag === ACL_GROUP || tag === ACL_GROUP_OBJ) {
+      grants.groups.set(gid, (grants.groups.get(gid) ?? 0) | (perm & mask));
+    }
+  }
+  return grants;
+}
+
+/** The rights that all entries have in common, apart from those for the excluded ids. */
+function common(entries: ReadonlyMap<number, number>, excluded?: ReadonlyMap<number, number>):
+number {
+  let rights = RWX;
+  for (const [id, perm] of entries) if (excluded?.has(id) !== true) rights &= perm;
+  return rights;
+}
+
+function leastOfUser(uid: number, later: Grants): number {
+  if (uid === later.owner) return RWX;
+  return later.users.get(uid) ?? later.other & common(later.groups);
+}
+
+/** What `later` gives to every member of a class of `shown`. */
+function leastOfClass({ tag, id }: AclEntry, gid: number, shown: Grants, later: Grants): number {
+  if (tag === ACL_USER) return leastOfUser(id, later);
+
+  // The named users of `shown` are in classes of their own, and so are its groups.
+  const ofUsers = common(later.users, shown.users);
+  if (tag === ACL_OTHER) return ofUsers & later.other & common(later.groups, shown.groups);
+
+  const ofGroup = later.groups.get(tag === ACL_GROUP ? id : gid);
+  return ofUsers & (ofGroup ?? later.other & common(later.groups));
+}
+
+const isClass = ({ tag }: AclEntry): boolean => tag !== ACL_USER_OBJ && tag !== ACL_MASK;
+
+/** @param allowed the most that a class may keep */
+function restrict(shown: Protection, allowed: (entry: AclEntry) => number): Protection {
+  const isDirectory = typeOf(shown) === 'directory';
+  const keep = (entry: AclEntry): number => {
+    const rights = entry.perm & allowed(entry);
+    if ((rights & (isDirectory ? SEARCH : READ)) === 0) return 0;
+
+    // Bits that give no access in a read-only view stay, so that a copy gets them.
+    const lacksNothing = !isDirectory || (entry.perm & ALL) === (rights & ALL);
+    return lacksNothing ? entry.perm : rights;
+  };
+
+  const before = entriesOf(shown);
+  const after = before.map((entry) => (isClass(entry) ? { ...entry, perm: keep(entry) } : entry));
+  const isClosed = after.every((entry) => !isClass(entry) || entry.perm === 0);
+  const entries = after.map((entry) =>
+    (isClosed && entry.tag === ACL_MASK ? { ...entry, perm: 0 } : entry));
+
+  return { uid: shown.uid, gid: shown.gid, mode: modeOf(entries, shown.mode),
+    acl: shown.acl && Buffer.from(encodeAcl(entries)) };
+}
+
+export function onlyOwner(shown: Protection): Protection {
+  return restrict(shown, () => 0);
+}
+
+export function onlyRoot(shown: Protection): Protection {
+  return { ...onlyOwner(shown), uid: ROOT_UID };
+}
+
+/** An owner who has lost the inode, or the way to it, is replaced by root. */
+export function narrow(shown: Protection, limits: Limits): Protection {
+  const own = grantsOf(shown);
+  const states = limits.states.map(grantsOf);
+  const gates = limits.gates.map(grantsOf);
+
+  const narrowed = restrict(shown, (entry) => {
+    const least = (later: Grants): number => leastOfClass(entry, shown.gid, own, later);
+    if (gates.some((gate) => (least(gate) & SEARCH) === 0)) return 0;
+    return states.reduce((rights, state) => rights & least(state), RWX);
+  });
+
+  const isStillOwner = states.every(({ owner }) => owner === shown.uid) &&
+    gates.every((gate) => (leastOfUser(shown.uid, gate) & SEARCH) !== 0);
+  return isStillOwner ? narrowed : { ...narrowed, uid: ROOT_UID };
+}
+
+/** Whether some user may have gained the right to read or search. */
+export function mayGrantMore(after: Protection, before: Protection): boolean {
+  const [own, earlier] = [grantsOf(after), grantsOf(before)];
+  return after.uid !== before.uid || entriesOf(after).filter(isClass).some((entry) =>
+    (entry.perm & ALL & ~leastOfClass(entry, after.gid, own, earlier)) !== 0);
+}
