@@ -10,11 +10,13 @@ import { errnoError } from '../../observe/errors.js';
 import { Coalescer } from '../../util/coalescer.js';
 import { isUnreadable } from '../catalogue/index/listing.js';
 import type { Share } from '../catalogue/index/records.js';
-import { PartStore } from '../catalogue/part_store.js';
+import type { PartStore } from '../catalogue/part_store.js';
+import { findOutdated } from '../restore/outdated_policy.js';
 import type { Recovery } from '../restore/recovery.js';
+import { PartLister } from './history_parts.js';
 import { Shared } from './history_shared.js';
 import type { Progress } from './history_tables.js';
-import { Tables, isCorruption } from './history_tables.js';
+import { Tables } from './history_tables.js';
 import type { Lasting } from './listing.js';
 import { Listing } from './listing.js';
 import { Slots } from './times_slots.js';
@@ -43,6 +45,16 @@ interface Current {
   held: AsyncDisposable;
 }
 
+/** Those of one policy. */
+interface Targets {
+  recovery: Recovery;
+  lister: PartLister;
+  shared: Shared;
+}
+
+const targetsOf = (recovery: Recovery): Targets =>
+  ({ recovery, lister: new PartLister(recovery), shared: new Shared(recovery) });
+
 function hasSameParts(a: PartStore, b: PartStore): boolean {
   return a.parts.length === b.parts.length && a.parts.every(({ id }, i) => id === b.parts[i]?.id) &&
     a.unreachable.join() === b.unreachable.join();
@@ -55,18 +67,20 @@ function hasSameTables(a: readonly Share[], b: readonly Share[]): boolean {
 
 export class History implements AsyncDisposable {
   private current: Current | undefined;
-  private targets: { recovery: Recovery; shared: Shared };
+  private targets: Targets;
   private readonly lasting: Lasting;
-  /** Each request is the time at or after which its listing must have begun. */
+  /** Each request is the time after which its listing must have begun. */
   private readonly refreshes = new Coalescer<number, Listing>(Infinity, async (requests) => {
     const listing = await this.listSince(requests.reduce((a, b) => Math.max(a, b)));
     return requests.map(() => listing);
   });
   private last: { startMs: number; result: Promise<Listing> } | undefined;
+  /** The value of `Tables.failures` when the last refresh began. */
+  private knownFailures = 0;
   private isClosed = false;
 
   private constructor(recovery: Recovery, private readonly o: HistoryOptions) {
-    this.targets = { recovery, shared: new Shared(recovery) };
+    this.targets = targetsOf(recovery);
     const tables = new Tables(o.progress ?? (() => undefined), () => { this.checkOpen(); });
     this.lasting = { tables, slots: new Slots(), caches: new TreeCaches() };
   }
@@ -98,6 +112,7 @@ export class History implements AsyncDisposable {
 
   /**
    * Lists the targets, unless a listing has begun less than `ageMs` ago. Its failure counts too.
+   * With an age, changes among the older parts of a long history can show a minute late.
    * @throws EIO if no target is reachable
    */
   refresh(ageMs = 0): Promise<Listing> {
@@ -106,7 +121,7 @@ export class History implements AsyncDisposable {
     return this.refreshes.request(sinceMs);
   }
 
-  /** Runs a task again with a new listing if a table fails: the keeper replaces them at any time. */
+  /** Repeats a task with a new listing if a table fails. The keeper replaces them at any time. */
   async attempt<T>(task: (listing: Listing) => Promise<T> | T): Promise<T> {
     for (let attempts = 1; ; attempts++) {
       this.checkOpen();
@@ -116,7 +131,9 @@ export class History implements AsyncDisposable {
         return await task(listing);
       } catch (e) {
         if (attempts === ATTEMPTS || !isUnreadable(e)) throw e;
-        if (listing === this.listing) await this.refresh(isCorruption(e) ? 0 : RETRY_MS);
+
+        const isNewFailure = this.lasting.tables.failures > this.knownFailures;
+        if (listing === this.listing) await this.refresh(isNewFailure ? 0 : RETRY_MS);
         if (listing === this.listing) throw e;
       }
     }
@@ -143,20 +160,25 @@ export class History implements AsyncDisposable {
 
   private listSince(sinceMs: number): Promise<Listing> {
     if (this.last === undefined || this.last.startMs <= sinceMs) {
-      this.last = { startMs: this.nowMs(), result: this.list() };
+      this.last = { startMs: this.nowMs(), result: this.list(sinceMs === Infinity) };
     }
     return this.last.result;
   }
 
-  private async list(): Promise<Listing> {
+  private async list(mustBeWhole: boolean): Promise<Listing> {
     this.checkOpen();
-    const store = await this.listParts();
-    const { recovery, shared } = this.targets;
-    for (const message of store.unreachable) recovery.warn(message);
-    if (store.reachable.length === 0) throw errnoError('EIO', store.unreachable.join('; '));
-
     const { current, lasting } = this;
-    const shares = await lasting.tables.update(recovery, store);
+    this.knownFailures = lasting.tables.failures;
+    if (current !== undefined) await this.followPolicy();
+
+    const { recovery, shared } = this.targets;
+    let store = await this.listParts(mustBeWhole);
+    if (!await lasting.tables.open(recovery, store)) {
+      store = await this.listParts(true);
+      await lasting.tables.open(recovery, store);
+    }
+
+    const shares = await lasting.tables.serve(recovery, store);
     const isUnchanged = current?.listing.recovery === recovery &&
       hasSameParts(current.listing.store, store) && hasSameTables(current.shares, shares);
     if (isUnchanged) return current.listing;
@@ -169,18 +191,23 @@ export class History implements AsyncDisposable {
     return listing;
   }
 
-  private async listParts(): Promise<PartStore> {
+  private async followPolicy(): Promise<void> {
     const { recovery, shared } = this.targets;
-    // A recovery has just listed its targets.
-    if (this.current === undefined) return recovery.store;
-
     const reopened = await this.o.reopen?.(recovery) ?? null;
-    if (reopened === null) {
-      return PartStore.list(recovery.pool.all.map(({ io }) => io), recovery.store.archive);
-    }
+    if (reopened === null) return;
 
-    this.targets = { recovery: reopened, shared: new Shared(reopened) };
+    this.targets = targetsOf(reopened);
     await shared.release();
-    return reopened.store;
+  }
+
+  private async listParts(mustBeWhole: boolean): Promise<PartStore> {
+    const { recovery, lister } = this.targets;
+    const store = await lister.list(mustBeWhole);
+    if (store.reachable.length === 0) throw errnoError('EIO', store.unreachable.join('; '));
+
+    for (const message of store.unreachable) recovery.warn(message);
+    const outdated = findOutdated(store, recovery.policy, recovery.revision);
+    if (outdated !== null) recovery.warn(outdated.message);
+    return store;
   }
 }

@@ -5,7 +5,8 @@
  * Invariants
  *   - every readable part of a listing is served by exactly one table
  *   - a footer or a part that was read is not read again while it is listed
- *   - a table that is corrupt on all targets is replaced by its parts
+ *   - a table that is unreadable on all targets is replaced by its parts, but only if a second
+ *     listing still has it. Otherwise the keeper has replaced it, and its successor is cheaper.
  *   - a scratch file is closed once no listing that has it is in use
  */
 import { asScoutfsError } from '../../observe/errors.js';
@@ -20,7 +21,7 @@ import { TableBuilder, mergeShares } from '../catalogue/index/records.js';
 import type { Table } from '../catalogue/index/table.js';
 import { TableWriter } from '../catalogue/index/table.js';
 import type { PartContents } from '../catalogue/part.js';
-import type { ListedObject, ListedPart, PartStore } from '../catalogue/part_store.js';
+import type { ListedObject, ListedPart, PartStore, ReadFailure } from '../catalogue/part_store.js';
 import type { Recovery } from '../restore/recovery.js';
 import { failureOf } from '../targets/target.js';
 import { Shared } from './history_shared.js';
@@ -32,24 +33,30 @@ const SORT_CHARS = 16 << 20;
 /** This many scratch tables of similar size are merged. */
 const MERGE_WIDTH = 8;
 const SMALLEST_TIER_BYTES = 256 << 10;
-/** A corrupt part is read again after this time, or when its replicas change. */
-const CORRUPT_PART_MS = 300_000;
+/** A part that is corrupt or needs another key is read again after this time. */
+const UNUSABLE_PART_MS = 300_000;
+/** After this many parts in a row that no target delivers, the older ones wait for a refresh. */
+const UNDELIVERED_PARTS_MAX = 8;
 
 export type Progress = (what: string, done: number, total: number, unit: string) => void;
 
 interface RemoteTable {
   /** Identifies the objects that it is read from. */
   replicas: string;
-  /** Null if they are corrupt. */
+  /** Null if its footer is unreadable, or if it is corrupt. */
   table: Table | null;
+  /** Why a read has failed. */
+  failure?: 'corrupt' | 'unavailable';
 }
 
 const describe = (replicas: readonly ListedObject[]): string =>
   replicas.map(({ target, key, size }) => `${target.name} ${key} ${size}`).join('\n');
 
 /** An encrypted object that is corrupt counts as missing. */
-export const isCorruption = (e: unknown): boolean =>
-  failureOf(e) === 'missing' || asScoutfsError(e).code === 'BAD_INDEX';
+function failureKind(e: unknown): 'corrupt' | 'unavailable' {
+  const isCorrupt = failureOf(e) === 'missing' || asScoutfsError(e).code === 'BAD_INDEX';
+  return isCorrupt ? 'corrupt' : 'unavailable';
+}
 
 function tierOf({ table }: Share): number {
   const multiple = Math.max(1, table.size / SMALLEST_TIER_BYTES);
@@ -57,21 +64,39 @@ function tierOf({ table }: Share): number {
 }
 
 export class Tables implements AsyncDisposable {
+  /** How many tables have had a failed read. */
+  failures = 0;
   private readonly cache = new BlockCache();
   /** By the hash of the footer. */
   private remote = new Map<string, RemoteTable>();
   private readonly local = new Map<Table, Shared>();
-  private readonly failed = new WeakSet<Table>();
-  private corruptParts = new Map<string, { replicas: string; untilMs: number }>();
+  /** Until when the parts with these replicas are not read. */
+  private readonly unusableParts = new Map<string, number>();
   private recovery: Recovery | null = null;
 
   /** @param check called during long work; it may throw */
   constructor(private readonly progress: Progress, private readonly check: () => void) {}
 
-  /** Which table serves which part of a listing. Calls must not overlap. */
-  async update(recovery: Recovery, store: PartStore): Promise<Share[]> {
-    await this.openRemote(recovery, store);
+  /**
+   * Reads the footers of new tables. Calls of this and of `serve` must not overlap.
+   * @returns false if one has just turned out to be unreadable, so that a new listing may help
+   */
+  async open(recovery: Recovery, store: PartStore): Promise<boolean> {
+    const remote = new Map<string, RemoteTable>();
+    await forEachLimit(listedTables(store), PARALLEL_TABLES, async (listed) => {
+      this.check();
+      remote.set(listed.pointer.hash, await this.openRemote(recovery, listed));
+    });
 
+    const isSettled = [...remote].every(([hash, { table }]) =>
+      table !== null || this.remote.has(hash));
+    this.remote = remote;
+    this.recovery = recovery;
+    return isSettled;
+  }
+
+  /** Which table serves which part of the listing that was given to `open`. */
+  async serve(recovery: Recovery, store: PartStore): Promise<Share[]> {
     const indexed = new Set(this.sharesIn(store).flatMap(({ parts }) => [...parts.keys()]));
     await this.sortParts(recovery, store, store.parts.filter(({ id }) => !indexed.has(id)));
     await this.mergeLocal(recovery, store);
@@ -96,9 +121,13 @@ export class Tables implements AsyncDisposable {
     return shares.flatMap(({ table }) => this.local.get(table) ?? []);
   }
 
-  /** Notes a failed read. If the next listing has the same objects, they were not just replaced. */
+  /** Notes a failed read, for the next call of `open`. */
   reportFailure(table: Table, e: unknown): void {
-    if (isCorruption(e)) this.failed.add(table);
+    const remote = this.remote.get(table.pointer.hash);
+    if (remote?.table !== table || remote.failure !== undefined || !isUnreadable(e)) return;
+
+    remote.failure = failureKind(e);
+    this.failures++;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -113,62 +142,43 @@ export class Tables implements AsyncDisposable {
       ({ id, size }) => store.find(id)?.replicas[0]?.size === size);
   }
 
-  private async openRemote(recovery: Recovery, store: PartStore): Promise<void> {
-    const remote = new Map<string, RemoteTable>();
-    await forEachLimit(listedTables(store), PARALLEL_TABLES, async (listed) => {
-      this.check();
-      const opened = await this.open(recovery, listed);
-      if (opened !== null) remote.set(listed.pointer.hash, opened);
-    });
-    this.remote = remote;
-    this.recovery = recovery;
-  }
-
-  /** Null if its targets cannot be read now. */
-  private async open(recovery: Recovery, listed: ListedTable): Promise<RemoteTable | null> {
+  private async openRemote(recovery: Recovery, listed: ListedTable): Promise<RemoteTable> {
     const replicas = describe(listed.replicas);
     const known = this.remote.get(listed.pointer.hash);
-    const giveUp = (): RemoteTable => {
+    const isSame = known?.replicas === replicas && recovery === this.recovery;
+    if (isSame && known.failure === undefined) return known;
+    if (isSame && known.failure === 'corrupt') {
       recovery.warn(`index table ${listed.replicas[0]?.key} is corrupt on all reachable targets; `
         + 'reading its catalogue parts instead');
-      return { replicas, table: null };
-    };
-
-    if (known?.replicas === replicas && recovery === this.recovery) {
-      return known.table !== null && this.failed.has(known.table) ? giveUp() : known;
+      return { ...known, table: null };
     }
 
     try {
-      const table = known?.table?.withSources(sourcesOf(listed)) ??
+      const intact = known?.failure === undefined ? known?.table : null;
+      const table = intact?.withSources(sourcesOf(listed)) ??
         await openTable(recovery.store.archive, listed);
       return { replicas, table: table.withCache(this.cache) };
     } catch (e) {
       if (!isUnreadable(e)) throw e;
-      return isCorruption(e) ? giveUp() : null;
+      return { replicas, table: null, failure: failureKind(e) };
     }
   }
 
   private async sortParts(recovery: Recovery, store: PartStore, unindexed: readonly ListedPart[]):
   Promise<void> {
-    const { clock, scratch } = recovery.effects;
-    const known = this.corruptParts;
-    this.corruptParts = new Map();
-    const parts = unindexed.filter(({ id, replicas }) => {
-      const corrupt = known.get(id);
-      if (corrupt?.replicas !== describe(replicas)) return true;
-      if (clock.monotonicMs() >= corrupt.untilMs) return true;
-
-      this.corruptParts.set(id, corrupt);
-      return false;
-    });
-
-    await using builder = new TableBuilder(scratch, SORT_CHARS);
+    const parts = this.worthReading(recovery, unindexed).reverse();
     const reads = mapAhead(parts, PARALLEL_PARTS, (part) => this.read(recovery, store, part));
+    await using builder = new TableBuilder(recovery.effects.scratch, SORT_CHARS);
+
     let done = 0;
+    let undelivered = 0;
     for await (const contents of reads) {
       this.check();
-      if (contents !== null) await builder.add(contents);
+      if (typeof contents === 'object') await builder.add(contents);
       this.progress('reading the catalogue', ++done, parts.length, 'parts');
+
+      undelivered = contents === 'undelivered' ? undelivered + 1 : 0;
+      if (undelivered === UNDELIVERED_PARTS_MAX) break;
     }
     if (builder.parts.length === 0) return;
 
@@ -178,21 +188,33 @@ export class Tables implements AsyncDisposable {
     }));
   }
 
+  /** Leaves out the parts whose objects were recently found to be unusable. */
+  private worthReading({ effects }: Recovery, parts: readonly ListedPart[]): ListedPart[] {
+    const nowMs = effects.clock.monotonicMs();
+    for (const [key, untilMs] of this.unusableParts) {
+      if (untilMs <= nowMs) this.unusableParts.delete(key);
+    }
+    return parts.filter(({ replicas }) => !this.unusableParts.has(describe(replicas)));
+  }
+
   private async read(recovery: Recovery, store: PartStore, part: ListedPart):
-  Promise<PartContents | null> {
-    const corruptions: boolean[] = [];
-    const contents = await store.read(part, ({ corrupt, message }) => {
-      corruptions.push(corrupt);
-      recovery.warn(message);
+  Promise<PartContents | 'unusable' | 'undelivered'> {
+    const failures: ReadFailure[] = [];
+    const contents = await store.read(part, (failure) => {
+      failures.push(failure);
+      recovery.warn(failure.message);
     });
 
-    if (contents === null && corruptions.every(Boolean)) {
-      const untilMs = recovery.effects.clock.monotonicMs() + CORRUPT_PART_MS;
-      this.corruptParts.set(part.id, { replicas: describe(part.replicas), untilMs });
+    if (contents !== null) {
+      // `sharesIn` compares the size with that of the first replica, which may be truncated.
+      const size = part.replicas[0]?.size ?? contents.size;
+      return { header: contents.header, size, batches: () => contents.batches() };
     }
-    // `sharesIn` takes a part of another size for a different one, but this one is verified.
-    return contents && { header: contents.header, size: part.replicas[0]?.size ?? 0,
-      batches: () => contents.batches() };
+    if (failures.some(({ corrupt, needsKey }) => !corrupt && !needsKey)) return 'undelivered';
+
+    const untilMs = recovery.effects.clock.monotonicMs() + UNUSABLE_PART_MS;
+    this.unusableParts.set(describe(part.replicas), untilMs);
+    return 'unusable';
   }
 
   /** Each listing can add a table, and each table costs every scan a search. */

@@ -7,6 +7,7 @@
  * Invariants
  *   - a listing never changes
  *   - a tree is given only if this listing has its whole chain, whatever the caches hold
+ *   - the newest state does not go back in time because a target has become unreachable
  *   - a part with invalid lines counts as missing, because the index lacks those lines
  */
 import { nowMs } from '../../observe/archive/stored.js';
@@ -19,7 +20,7 @@ import type { IndexedPart, KeyRange } from '../catalogue/index/table.js';
 import { ROOT_INO } from '../catalogue/line.js';
 import { Lineage } from '../catalogue/lineage.js';
 import type { PartContents, PartName } from '../catalogue/part.js';
-import { decodeBase, numberOfId } from '../catalogue/part.js';
+import { decodeBase, nameOfId, numberOfId, timelineOf } from '../catalogue/part.js';
 import type { ListedPart, PartStore } from '../catalogue/part_store.js';
 import { hasOrderedTimes } from '../catalogue/part_times.js';
 import { replay } from '../catalogue/replay.js';
@@ -60,6 +61,9 @@ function withBounds(share: Share): BoundedShare {
   return { ...share, first: numbers[0] ?? 0, last: numbers.at(-1) ?? 0 };
 }
 
+/** In the order of the history, for the ids of parts from different listings. */
+const isBefore = (a: string, b: string): boolean => timelineOf(a) + a < timelineOf(b) + b;
+
 /** `merged` would wait for the first batch of each source in turn. */
 async function started(batches: AsyncIterator<string[], void>):
 Promise<AsyncIterator<string[], void>> {
@@ -92,6 +96,8 @@ export class Listing {
   /** The ids of the parts that have a tree, and the lowest position among them. */
   private readonly complete = new Set<string>();
   private completeFrom: number | null = null;
+  /** The id of a part after `latest` that an earlier listing had on a target that is now down. */
+  private outOfReach: string | null = null;
 
   private constructor({ recovery, store, shares, resources }: ListingSource,
     private readonly lasting: Lasting, earlier: Listing | undefined) {
@@ -117,7 +123,7 @@ export class Listing {
   static async survey(source: ListingSource, lasting: Lasting, earlier?: Listing):
   Promise<Listing> {
     const listing = new Listing(source, lasting, earlier);
-    await listing.findLatest();
+    await listing.findLatest(earlier);
     await listing.findTimes();
     return listing;
   }
@@ -170,6 +176,9 @@ export class Listing {
     const { warn, effects: { clock } } = this.recovery;
     const { head, gaps } = atMs === undefined ? this.latest
       : await selectHead(await this.storeForTimes(), { atMs, nowMs: nowMs(clock), warn });
+    if (this.outOfReach !== null && nameOfId(this.outOfReach).timeMs <= (atMs ?? Infinity)) {
+      throw this.unlisted();
+    }
     if (gaps.length > 0 || !this.hasTree(head.id)) throw this.incomplete(head);
     return head;
   }
@@ -234,9 +243,15 @@ export class Listing {
       Promise.resolve(this.contentsOf(part, part.id === id ? lines : [])));
   }
 
-  private async findLatest(): Promise<void> {
+  private async findLatest(earlier: Listing | undefined): Promise<void> {
     const { head, gaps, isFinal } = await selectHead(this.store, { warn: this.recovery.warn });
     this.latest = { head, gaps, isFinal };
+
+    const known = earlier?.outOfReach ?? earlier?.latest.head.id;
+    if (known !== undefined && isBefore(head.id, known) && this.store.unreachable.length > 0) {
+      this.outOfReach = known;
+      if (!gaps.includes(known)) gaps.unshift(known);
+    }
 
     let part = this.headers.get(head.id);
     while (part !== undefined) {
@@ -279,8 +294,11 @@ export class Listing {
 
   /** Parts expire oldest first, but single ones stay for the last version of a file. */
   private incomplete({ id, number, position }: ListedPart): ScoutfsError {
-    const hasBase = typeof this.headers.get(id)?.base === 'number';
-    if (hasBase && position < (this.completeFrom ?? 0)) return this.unlisted();
+    const base = this.headers.get(id)?.base ?? null;
+    const mayHaveExpired = base !== null && position < (this.completeFrom ?? 0) &&
+      this.store.parts.every((part) =>
+        part.number < base || part.number > number || this.headers.has(part.id));
+    if (mayHaveExpired) return this.unlisted();
 
     return errnoError('EIO', `the catalogue is incomplete at part ${number}: make all targets `
       + "available, choose another time, or use 'scoutfs archive restore --allow-gaps'");

@@ -56,18 +56,22 @@ Map<string, string> {
   return names;
 }
 
-/** The ids of the interim parts: the next part of their timeline continues an earlier one. */
+/** The ids of the interim parts: the next regular part of their timeline bypasses them. */
 export function interimParts(parts: readonly PartName[], headers: ReadonlyMap<string, IndexedPart>):
 Set<string> {
-  const continued = new Set([...headers.values()].map(({ previous }) => previous));
   const interim = new Set<string>();
-  for (const timeline of timelinesOf(parts)) {
-    for (const [i, { id, number }] of timeline.entries()) {
-      const next = timeline[i + 1];
-      if (next === undefined || next.number === number || continued.has(id)) continue;
+  const continued = new Set<string | null>();
+  for (const timeline of timelinesOf(parts).reverse()) {
+    let next = { number: Infinity, previous: Infinity };
+    for (const { id, number } of timeline.reverse()) {
+      if (next.previous < number && number < next.number && !continued.has(id)) {
+        interim.add(id);
+        continue;
+      }
 
-      const previous = headers.get(next.id)?.previous ?? null;
-      if (previous !== null && numberOfId(previous) < number) interim.add(id);
+      const previous = headers.get(id)?.previous ?? null;
+      continued.add(previous);
+      next = { number, previous: previous === null ? Infinity : numberOfId(previous) };
     }
   }
   return interim;

@@ -5,7 +5,7 @@ import { KEYS } from '../codec_rig.js';
 import type { ArchiveRig } from './rig.js';
 
 /** Writes the identity file of the rig's node. @returns the targets for `writePolicy` */
-export function format2Targets(rig: ArchiveRig, identityText: string):
+export function format2Targets(rig: Pick<ArchiveRig, 'dir'>, identityText: string):
 Record<'encrypted' | 'compressed', string> {
   const identity = join(rig.dir, 'archive.age');
   writeFileSync(identity, identityText, { mode: 0o600 });

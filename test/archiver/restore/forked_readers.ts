@@ -1,4 +1,5 @@
 /** `ls` and `restore` on a `ForkedSite`, as root or as a user. */
+import { updateIndex } from '../../../host/archiver/catalogue/index/indexer.js';
 import type { HistoryRow } from '../../../host/archiver/restore/browse.js';
 import { Browser } from '../../../host/archiver/restore/browse.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
@@ -12,7 +13,7 @@ import type { Peer } from '../../../host/env/os/agent_socket.js';
 import { memoryScratch } from '../catalogue/oracle.js';
 import { SimCluster, contentsOf } from '../sim_cluster.js';
 import { simFileSystem, simRoot } from '../sim_tree.js';
-import { sourceOf } from './archive.js';
+import { EAGER_INDEX, sourceOf } from './archive.js';
 import { pathOf } from './browsing.js';
 import type { ForkedSite } from './forked_site.js';
 
@@ -74,4 +75,11 @@ Promise<string | null> {
 export function isStored({ s }: ForkedSite, text: string): boolean {
   return [s.near, s.far]
     .some(({ objects }) => [...objects.values()].some(({ bytes }) => bytes.includes(text)));
+}
+
+export function index({ s, mount }: ForkedSite): Promise<unknown> {
+  return s.with((ctx) => updateIndex({
+    random: ctx.effects.random, log: ctx.log, stop: ctx.stop, now: () => ctx.now(),
+    checkOwner: () => Promise.resolve(), catalogue: ctx.catalogue,
+  }, memoryScratch, false, EAGER_INDEX), mount.volume());
 }

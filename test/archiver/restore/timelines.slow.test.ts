@@ -5,20 +5,18 @@
  */
 import t from 'tap';
 import type { Test } from 'tap';
-import { updateIndex } from '../../../host/archiver/catalogue/index/indexer.js';
 import { parsePartKey, timelineOf } from '../../../host/archiver/catalogue/part.js';
 import { publish } from '../../../host/archiver/keeper/close_tips.js';
 import { listVersions } from '../../../host/archiver/restore/path_versions.js';
 import { seeded } from '../../lib/core.js';
 import { nightly } from '../../lib/mounted.js';
 import { SEEDED, seedRange } from '../../lib/seeds.js';
-import { memoryScratch } from '../catalogue/oracle.js';
 import { purgeIn } from '../purge_scene.js';
 import { BOB } from '../users/in_process.js';
-import { EAGER_INDEX, sourceOf } from './archive.js';
+import { sourceOf } from './archive.js';
 import type { Seen } from './forked_oracle.js';
 import { lastVersions, mayUserRead, purgeOf, seenAt } from './forked_oracle.js';
-import { isStored, list, read, restored } from './forked_readers.js';
+import { index, isStored, list, read, restored } from './forked_readers.js';
 import type { Moment, Version } from './forked_site.js';
 import { ForkedSite, PATHS } from './forked_site.js';
 import { put } from './site.js';
@@ -72,13 +70,6 @@ async function checkPurge(t: Test, site: ForkedSite, paths: readonly string[]): 
     t.strictSame({ isComplete, stored },
       { isComplete: !kept.some((text) => reported.includes(text)), stored: kept }, `purge ${path}`);
   }
-}
-
-function index({ s, mount }: ForkedSite): Promise<unknown> {
-  return s.with((ctx) => updateIndex({
-    random: ctx.effects.random, log: ctx.log, stop: ctx.stop, now: () => ctx.now(),
-    checkOwner: () => Promise.resolve(), catalogue: ctx.catalogue,
-  }, memoryScratch, false, EAGER_INDEX), mount.volume());
 }
 
 for (const seed of seedRange(nightly() ? 80 : 2)) {

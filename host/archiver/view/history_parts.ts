@@ -1,0 +1,59 @@
+/**
+ * Lists the catalogue on the targets again and again.
+ *
+ * A long history takes many requests to list, and it usually changes only at its end. So only the
+ * newest parts are listed, unless the tables or the reachable targets have changed.
+ *
+ * Invariant: a change among the older parts, such as their expiry, is missed for `WHOLE_MS` at most.
+ */
+import { TABLE_PREFIX } from '../catalogue/index/table.js';
+import { PartStore } from '../catalogue/part_store.js';
+import type { Recovery } from '../restore/recovery.js';
+
+/** With the tables, this many parts fit into one reply of S3. */
+const NEWEST_PARTS = 500;
+const WHOLE_MS = 60_000;
+
+function outlineOf({ reachable, others }: PartStore): string {
+  const tables = others.map(({ key }) => key).filter((key) => key.startsWith(TABLE_PREFIX));
+  return [...reachable.map(({ name }) => name), ...tables].join('\n');
+}
+
+export class PartLister {
+  /** The last listing that had all parts, and when it began. */
+  private whole: { store: PartStore; startMs: number };
+  private isFirst = true;
+
+  constructor(private readonly recovery: Recovery) {
+    this.whole = { store: recovery.store, startMs: this.nowMs() };
+  }
+
+  /** The first result is the listing that the recovery has just made. */
+  async list(mustBeWhole: boolean): Promise<PartStore> {
+    const { store: earlier, startMs: earlierMs } = this.whole;
+    if (this.isFirst) {
+      this.isFirst = false;
+      return earlier;
+    }
+
+    const startMs = this.nowMs();
+    const from = earlier.parts.at(-NEWEST_PARTS)?.number;
+    if (from !== undefined && !mustBeWhole && startMs - earlierMs < WHOLE_MS) {
+      const newest = await this.listFrom(from);
+      if (outlineOf(newest) === outlineOf(earlier)) return newest.withPartsBefore(from, earlier);
+    }
+
+    this.whole = { store: await this.listFrom(0), startMs };
+    return this.whole.store;
+  }
+
+  private listFrom(number: number): Promise<PartStore> {
+    const { pool, store } = this.recovery;
+    // A routine call spares two reads of the marker, each of which starts a program for a tape.
+    return PartStore.list(pool.all.map(({ io }) => io), store.archive, number, { isRoutine: true });
+  }
+
+  private nowMs(): number {
+    return this.recovery.effects.clock.monotonicMs();
+  }
+}
