@@ -4,7 +4,7 @@
  * A long history takes many requests to list, and it usually changes only at its end. So only the
  * newest parts are listed, unless the tables or the reachable targets have changed.
  *
- * Invariant: a change among the older parts, such as their expiry, is missed for `WHOLE_MS` at most.
+ * Invariant: a change among the older parts, such as expiry, is missed for at most a minute.
  */
 import { TABLE_PREFIX } from '../catalogue/index/table.js';
 import { PartStore } from '../catalogue/part_store.js';

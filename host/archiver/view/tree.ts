@@ -15,7 +15,6 @@ import type { InodeLine, Tombstone } from '../catalogue/line.js';
 import { ROOT_INO, decodeLine, inoOfLine } from '../catalogue/line.js';
 import { numberOfId } from '../catalogue/part.js';
 import type { ListedPart } from '../catalogue/part_store.js';
-import type { Listing } from './listing.js';
 import { lineRange, linksOf, nameRange } from './tree_records.js';
 
 const PAGE_NAMES = 1000;
@@ -49,6 +48,11 @@ export class TreeCaches {
   readonly pages = new WeightedCache<string, Page>(PAGED_NAMES_MAX);
 }
 
+/** See `Listing.scan`. */
+interface Index {
+  scan(ranges: readonly KeyRange[], first: number, last: number): AsyncIterable<string[]>;
+}
+
 interface LastLine {
   line: InodeLine | Tombstone;
   /** Greater for a later line. */
@@ -68,7 +72,7 @@ export class Tree {
    * @param base the number of the oldest part of the chain
    * @param ids of the parts of the chain
    */
-  constructor(readonly listing: Listing, readonly head: ListedPart, readonly base: number,
+  constructor(private readonly index: Index, readonly head: ListedPart, readonly base: number,
     readonly ids: ReadonlySet<string>, private readonly caches: TreeCaches) {}
 
   /** Null if the inode did not exist. The caller must not change the result. */
@@ -137,7 +141,7 @@ export class Tree {
   private async candidatesIn(range: KeyRange): Promise<Candidates> {
     const names = new Set<string>();
     const inodes = new Map<number, number>();
-    for await (const records of this.listing.scan([range], this.base, this.head.number)) {
+    for await (const records of this.index.scan([range], this.base, this.head.number)) {
       for (const record of records) {
         const part = partOf(record);
         if (!this.ids.has(part)) continue;
@@ -160,7 +164,7 @@ export class Tree {
     const oldest = sorted.reduce((min, [, first]) => Math.min(min, first), Infinity);
 
     const last = new Map<number, ReturnType<typeof parseLineRecord>>();
-    for await (const records of this.listing.scan(ranges, oldest, this.head.number)) {
+    for await (const records of this.index.scan(ranges, oldest, this.head.number)) {
       for (const record of records.map(parseLineRecord)) {
         if (this.ids.has(record.part)) last.set(inoOfLine(record.line) ?? NO_INO, record);
       }
