@@ -81,6 +81,11 @@ export class DirPacker implements DirSink {
     return true;
   }
 
+  /** Gives the entry that was just added an inode number that can exceed 2^53. */
+  setLastIno(ino: bigint): void {
+    this.view.setBigUint64(this.last, ino, true);
+  }
+
   /** Completes the last entry at the end of the directory. @returns bytes packed */
   finish(): number {
     // In an empty directory, ".." points to 2, where the first entry would be.

@@ -1,5 +1,5 @@
 /**
- * Logs each request to an agent with its uid.
+ * Logs each request to an agent or a history view with its uid.
  *
  * Invariants
  *   - a request gets its own line, or is counted in a line at the end of its minute
@@ -29,13 +29,19 @@ export class RequestLog {
 
   /** @param kind one of a fixed set, never the client's text */
   add(uid: number, kind: string, request: Fields = {}): void {
+    const subject = this.count(uid, kind);
+    if (subject !== null) this.log.info(subject + inodesText(request));
+  }
+
+  /** @returns the start of the request's line, which the caller logs; null if it gets no line */
+  count(uid: number, kind: string): string | null {
     const subject = `request of uid ${uid}: ${kind}`;
     const minute = this.minutes.get(subject) ??
       { requests: 0, timer: this.clock.after(MINUTE_MS, () => { this.endMinute(subject); }) };
     this.minutes.set(subject, minute);
 
     minute.requests++;
-    if (minute.requests <= LINES_PER_MINUTE) this.log.info(subject + inodesText(request));
+    return minute.requests <= LINES_PER_MINUTE ? subject : null;
   }
 
   flush(): void {

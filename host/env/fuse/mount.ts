@@ -94,7 +94,7 @@ export function realMountPoint(dir: string): string {
 }
 
 /** Whether the mount on `dir` belongs to a daemon that is gone. */
-async function isStale(dir: string): Promise<boolean> {
+export async function isStale(dir: string): Promise<boolean> {
   const probe = fsp.statfs(encodePath(dir)).then(
     () => false,
     (e: unknown) => ['ENOTCONN', 'ECONNABORTED'].includes(asScoutfsError(e).errno));
