@@ -109,6 +109,6 @@ export function startProgress(wanted: boolean, clock: Stopwatch = realClock,
 
 /** For the tools that can take hours: without `--json`, a log gets a line per minute too. */
 export function toolProgress(io: { json: boolean; env: { clock: Stopwatch } }, isQuiet = false,
-  stream: Terminal = process.stderr): Pick<Progress, 'update' | 'stop'> {
+  stream: Terminal = process.stderr): Progress {
   return isQuiet || (io.json && !stream.isTTY) ? SILENT : new Display(io.env.clock, stream);
 }

@@ -21,11 +21,9 @@ import { bytesText, printable } from '../../util/text.js';
 import type { Args, CommandIo } from '../command.js';
 import { snakeCase } from '../json_keys.js';
 import {
-  amountText, archiveCommand, deletionLog, messageOf, openVolume, showBytes, withArchive,
-  withProgress,
+  STOP_SIGNALS, amountText, archiveCommand, deletionLog, messageOf, openVolume, showBytes,
+  withArchive, withProgress,
 } from './session.js';
-
-const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
 
 async function isStagingOff(args: Args, volume: MountedVolume): Promise<boolean> {
   if (args.flag('no-stage')) return true;
@@ -77,10 +75,10 @@ export const runCommand = archiveCommand({
     const log = openLog({ write: (line) => { io.err(line.trimEnd()); } });
     const stop = new Stop(io.env.clock);
     const end = (): void => {
-      for (const signal of SIGNALS) process.off(signal, end);
+      for (const signal of STOP_SIGNALS) process.off(signal, end);
       stop.stop();
     };
-    for (const signal of SIGNALS) process.on(signal, end);
+    for (const signal of STOP_SIGNALS) process.on(signal, end);
     const noStage = await isStagingOff(args, volume);
     const [effects, stats] = [effectsOf(volume, io, log), new Stats()];
     const monitor =
