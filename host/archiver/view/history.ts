@@ -41,8 +41,8 @@ export interface HistoryOptions {
 interface Current {
   listing: Listing;
   shares: readonly Share[];
-  /** The hold on the listing. */
-  held: AsyncDisposable;
+  /** Ends the hold on the listing. */
+  release: () => Promise<void>;
 }
 
 /** Those of one policy. */
@@ -126,8 +126,8 @@ export class History implements AsyncDisposable {
     for (let attempts = 1; ; attempts++) {
       this.checkOpen();
       const { listing } = this;
+      const release = listing.hold();
       try {
-        await using _held = listing.hold();
         return await task(listing);
       } catch (e) {
         if (attempts === ATTEMPTS || !isUnreadable(e)) throw e;
@@ -135,6 +135,8 @@ export class History implements AsyncDisposable {
         const isNewFailure = this.lasting.tables.failures > this.knownFailures;
         if (listing === this.listing) await this.refresh(isNewFailure ? 0 : RETRY_MS);
         if (listing === this.listing) throw e;
+      } finally {
+        await release();
       }
     }
   }
@@ -145,7 +147,7 @@ export class History implements AsyncDisposable {
     this.isClosed = true;
     await this.last?.result.catch(() => undefined);
 
-    await this.current?.held[Symbol.asyncDispose]();
+    await this.current?.release();
     await this.lasting.tables[Symbol.asyncDispose]();
     await this.targets.shared.release();
   }
@@ -186,8 +188,8 @@ export class History implements AsyncDisposable {
     const resources = [shared, ...lasting.tables.filesOf(shares)];
     const listing =
       await Listing.survey({ recovery, store, shares, resources }, lasting, current?.listing);
-    this.current = { listing, shares, held: listing.hold() };
-    await current?.held[Symbol.asyncDispose]();
+    this.current = { listing, shares, release: listing.hold() };
+    await current?.release();
     return listing;
   }
 

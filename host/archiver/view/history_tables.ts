@@ -49,6 +49,14 @@ interface RemoteTable {
   failure?: 'corrupt' | 'unavailable';
 }
 
+interface UnusablePart {
+  replicas: string;
+  /** Otherwise it needs another key. */
+  isCorrupt: boolean;
+  /** Until then, these replicas are not read again. */
+  untilMs: number;
+}
+
 const describe = (replicas: readonly ListedObject[]): string =>
   replicas.map(({ target, key, size }) => `${target.name} ${key} ${size}`).join('\n');
 
@@ -70,8 +78,8 @@ export class Tables implements AsyncDisposable {
   /** By the hash of the footer. */
   private remote = new Map<string, RemoteTable>();
   private readonly local = new Map<Table, Shared>();
-  /** Until when the parts with these replicas are not read. */
-  private readonly unusableParts = new Map<string, number>();
+  /** By id. */
+  private readonly unusableParts = new Map<string, UnusablePart>();
   private recovery: Recovery | null = null;
 
   /** @param check called during long work; it may throw */
@@ -113,7 +121,7 @@ export class Tables implements AsyncDisposable {
 
   /** Whether all replicas of a part were corrupt in the last update. */
   isCorrupt(id: string): boolean {
-    return this.corruptParts.has(id);
+    return this.unusableParts.get(id)?.isCorrupt === true;
   }
 
   /** The scratch files of these shares. */
@@ -191,10 +199,12 @@ export class Tables implements AsyncDisposable {
   /** Leaves out the parts whose objects were recently found to be unusable. */
   private worthReading({ effects }: Recovery, parts: readonly ListedPart[]): ListedPart[] {
     const nowMs = effects.clock.monotonicMs();
-    for (const [key, untilMs] of this.unusableParts) {
-      if (untilMs <= nowMs) this.unusableParts.delete(key);
+    const byId = new Map(parts.map((part) => [part.id, part]));
+    for (const [id, { replicas, untilMs }] of this.unusableParts) {
+      const isValid = nowMs < untilMs && replicas === describe(byId.get(id)?.replicas ?? []);
+      if (!isValid) this.unusableParts.delete(id);
     }
-    return parts.filter(({ replicas }) => !this.unusableParts.has(describe(replicas)));
+    return parts.filter(({ id }) => !this.unusableParts.has(id));
   }
 
   private async read(recovery: Recovery, store: PartStore, part: ListedPart):
@@ -213,7 +223,8 @@ export class Tables implements AsyncDisposable {
     if (failures.some(({ corrupt, needsKey }) => !corrupt && !needsKey)) return 'undelivered';
 
     const untilMs = recovery.effects.clock.monotonicMs() + UNUSABLE_PART_MS;
-    this.unusableParts.set(describe(part.replicas), untilMs);
+    const isCorrupt = failures.every(({ corrupt }) => corrupt);
+    this.unusableParts.set(part.id, { replicas: describe(part.replicas), isCorrupt, untilMs });
     return 'unusable';
   }
 

@@ -130,18 +130,19 @@ export class Listing {
 
   /**
    * Keeps the scratch tables and the targets of this listing open, although a newer one exists.
+   * @returns the function that ends this
    * @throws BAD_INDEX if it is too late for that
    */
-  hold(): AsyncDisposable {
+  hold(): () => Promise<void> {
     const { resources } = this;
     if (!resources.every(({ isOpen }) => isOpen)) {
       throw new ScoutfsError('BAD_INDEX', 'EIO', { message: 'the index has been replaced' });
     }
 
     for (const resource of resources) resource.hold();
-    return { async [Symbol.asyncDispose]() {
+    return async () => {
       for (const resource of resources) await resource.release();
-    } };
+    };
   }
 
   /** Whether `tree` succeeds for a part. */
@@ -202,11 +203,15 @@ export class Listing {
    */
   async *scan(ranges: readonly KeyRange[], first: number, last = Infinity):
   AsyncGenerator<string[], void, undefined> {
-    await using _held = this.hold();
     const shares = this.shares.filter((share) => share.last >= first && share.first <= last);
-    const scans = shares.map((share) => started(this.scanShare(share, ranges)));
-    await Promise.allSettled(scans);
-    yield* merged(await Promise.all(scans));
+    const release = this.hold();
+    try {
+      const scans = shares.map((share) => started(this.scanShare(share, ranges)));
+      await Promise.allSettled(scans);
+      yield* merged(await Promise.all(scans));
+    } finally {
+      await release();
+    }
   }
 
   private async *scanShare(share: Share, ranges: readonly KeyRange[]):

@@ -87,7 +87,7 @@ void t.test('a gap gives EIO and an expired time ESTALE, although both are cache
   lose(a, 1, 4);
   const listing = await history.refresh();
   t.strictSame(await all(), ['ENOENT', 'ESTALE', 'f1 f2 f3', 'EIO', 'EIO']);
-  t.throws(() => listing.partAt(slot), { errno: 'ESTALE' });
+  t.throws(() => listing.partAt(slot), { code: 'ESTALE' });
   t.strictSame(listing.times.map(({ number }) => number), [3]);
 });
 
@@ -97,6 +97,7 @@ void t.test('a part that is corrupt, has invalid lines or is partial has no tree
   for (const target of [corrupt.near, corrupt.far]) target.corrupt(keyOf(1), 40);
   const history = await open(t, corrupt);
   t.strictSame([await pathsAt(history, 2), await pathsAt(history)], ['EIO', 'f3']);
+  t.ok(history.listing.isCorrupt(idOf(1)));
   const reads = corrupt.partsRead.length;
   await history.refresh();
   t.equal(corrupt.partsRead.length, reads, 'the corrupt part is not read at each refresh');
@@ -265,7 +266,7 @@ void t.test('targets fail and return, and the newest state never goes back', asy
   a.near.failing = 'down';
   a.far.failing = 'down';
   await t.rejects(history.attempt(async (listing) =>
-    (await listing.tree(listing.latest.head)).page(1)), { errno: 'EIO' });
+    (await listing.tree(listing.latest.head)).page(1)), { code: 'EIO' });
 
   a.far.failing = null;
   for (const round of ['at once', 'after another listing']) {
@@ -327,7 +328,7 @@ void t.test('a refresh reads only new parts, writes nothing and frees scratch sp
 
   await history[Symbol.asyncDispose]();
   t.equal(scratch.open, 0);
-  await t.rejects(history.refresh(), { errno: 'ESHUTDOWN' });
+  await t.rejects(history.refresh(), { code: 'ESHUTDOWN' });
 });
 
 void t.test('of a long history, a refresh lists the end, and all of it each minute', async (t) => {
