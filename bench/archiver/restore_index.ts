@@ -12,28 +12,20 @@ import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import type { InodeLine } from '../../host/archiver/catalogue/line.js';
 import { encodeLine } from '../../host/archiver/catalogue/line.js';
 import { PartBuilder, partId, partKey } from '../../host/archiver/catalogue/part.js';
 import { ContainerWriter } from '../../host/archiver/format/container.js';
-import { updateIndex } from '../../host/archiver/catalogue/index/indexer.js';
 import { encodeCopy, ledgerDir, objectName } from '../../host/archiver/state/ledger.js';
-import { parsePolicy } from '../../host/archiver/policy/parser.js';
 import type { Segment } from '../../host/archiver/state/record.js';
 import { encodeRecord, recordName } from '../../host/archiver/state/record.js';
 import { listVersions } from '../../host/archiver/restore/path_versions.js';
-import { Recovery } from '../../host/archiver/restore/recovery.js';
 import { restore } from '../../host/archiver/restore/restore.js';
 import { MARKER_KEY } from '../../host/archiver/targets/marker.js';
-import { openTarget } from '../../host/archiver/targets/open.js';
 import { collect } from '../../host/archiver/targets/target.js';
-import { Stop } from '../../host/archiver/stop.js';
-import { realTargetIo } from '../../host/env/archive_io.js';
-import { realClock } from '../../host/env/clock.js';
 import { realRandom } from '../../host/env/random.js';
 import type { Scratch } from '../../host/env/scratch.js';
 import { realScratch } from '../../host/env/scratch.js';
-import { silentLog } from '../../host/observe/log.js';
+import { DIR, FILE, indexParts, lineOf, openFolder } from './synthetic.js';
 
 const ARCHIVE = 'bench';
 const PART_INODES = 50_000;
@@ -41,7 +33,6 @@ const DIRECTORY_FILES = 1000;
 const RECENT_PARTS = 3;
 const RECENT_FILES = 1000;
 const ROUNDS = 5;
-const [FILE, DIR] = [0o100644, 0o40755];
 const [DATA_INO, FIRST_INO, CONTAINER] = [2, 1000, 1n];
 const DATA = Buffer.alloc(4096, 'data');
 /** File 42,042, which is in directory 42. */
@@ -53,17 +44,6 @@ interface Cost {
   cpuMs: number;
   scratchBytes: number;
   rssBytes: number;
-}
-
-function lineOf(ino: number, mode: number, dir: number, name: string, more: Partial<InodeLine> = {}):
-string {
-  const time = 1_700_000_000_000_000_000n + BigInt(ino) * 1_234_567n;
-  return encodeLine({
-    ino, mode, uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0, size: 0n, rdev: 0n,
-    atime: time, mtime: time, ctime: time, crtime: time, version: 0n, dataSeq: 0n, project: 0n,
-    retention: false, xattrs: [], target: Buffer.alloc(0), holes: [],
-    links: dir === 0 ? [] : [{ dir, name: Buffer.from(name) }], ...more,
-  });
 }
 
 const dirIno = (n: number): number =>
@@ -154,18 +134,11 @@ async function perform(what: string, target: string): Promise<void> {
         } };
     },
   };
-  const [clock, random] = [realClock, realRandom];
-  const policy = `targets: {near: {folder: ${JSON.stringify(target)}}}\nrules: [{copies: [near]}]`;
-  await using recovery = await Recovery.open({ clock, random, scratch, err: console.error,
-    openTarget: (spec) => openTarget(spec, { clock, random, io: realTargetIo }),
-  }, parsePolicy(Buffer.from(policy), 'policy'), null);
+  await using recovery = await openFolder(target, scratch);
   const source = { shown: DELETED_PATH, existing: 0,
     names: DELETED_PATH.split('/').map((name) => Buffer.from(name)) };
   if (what === 'index') {
-    await updateIndex({ random, log: silentLog, stop: new Stop(clock), now: () => Date.now(),
-      checkOwner: () => Promise.resolve(), catalogue: {
-        list: () => Promise.resolve(recovery.store), fullTargets: () => Promise.resolve([]) },
-    }, scratch, false);
+    await indexParts(recovery.store, scratch);
   } else if (what === 'versions') {
     await listVersions(recovery, source, null);
   } else {
