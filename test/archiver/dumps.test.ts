@@ -1,4 +1,4 @@
-/** The promises of docs/backup.md about dumps on the targets, on simulated targets. */
+/** The promises of docs/prepare.md about dumps on the targets, on simulated targets. */
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import t from 'tap';

@@ -1,7 +1,7 @@
 /**
  * A new mount in the slot of a failed leader is elected, and cannot fence that leader. The next
  * leader repeats the request before it commits, and fences no other mount.
- * Source: docs/fencing.md.
+ * Source: docs/reference/fencing.md.
  */
 import t from 'tap';
 import type { LocalMounts } from '../../host/env/os/local_mounts.js';

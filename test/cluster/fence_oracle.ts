@@ -1,6 +1,6 @@
 /**
- * The promise of docs/fencing.md for leaders: a server writes only after each earlier leader has
- * stopped or was confirmed as fenced.
+ * The promise of docs/reference/fencing.md for leaders: a server writes only after each earlier
+ * leader has stopped or was confirmed as fenced.
  *
  * A leader that has merely died does not count as fenced, because no other host can know that. A
  * forgotten fence request is therefore detected even if its mount never writes again.

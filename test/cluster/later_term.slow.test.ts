@@ -1,6 +1,6 @@
 /**
  * What mounts do when a later term has a leader, although nothing has closed their connections.
- * The times are simulated. Source: docs/host-failure.md.
+ * The times are simulated. Source: docs/reference/fencing.md.
  */
 import t from 'tap';
 import { BLOCK_SM_SIZE, ROOT_INO, SUPER_BLKNO } from '../../host/core/constants.js';

@@ -1,7 +1,7 @@
 /**
  * A hypervisor saves a host of a cluster, and its fence agent reports it as off. The host resumes
  * later, with the clocks and timers that it had, and without a network.
- * Source: docs/fencing.md.
+ * Source: docs/reference/fencing.md.
  */
 import t from 'tap';
 import { BLOCK_SM_SIZE, QUORUM_BLKNO, ROOT_INO, SUPER_BLKNO } from '../../host/core/constants.js';

@@ -242,7 +242,7 @@ t.test('a replaced host with stopped clocks completes no fsync', async (t) => {
   for (const options of [{}, { syncLog: true }, { syncLog: true, logsData: true }]) {
     const { hosts, world, first } = await mounted(options);
     const { ino } = await world.run(first.kernel.create(ROOT_INO, 'late'));
-    // docs/fencing.md exempts the first 0.1 s of this mode.
+    // docs/reference/fencing.md exempts the first 0.1 s of this mode.
     if (options.logsData === true) await world.clock.advance(100);
     const pausedMs = world.nowMs;
     await takeOver(hosts);

@@ -3,7 +3,7 @@
  * standby, or a cloned virtual machine. Each knows only the mounts that it has started since its
  * last boot.
  *
- * The oracles are the promises of docs/fencing.md:
+ * The oracles are the promises of docs/reference/fencing.md:
  *   - once the other host has acknowledged a write, an earlier mount neither acknowledges nor
  *     begins one
  *   - a mount is aborted only if its host was paused, or lost a race for the slot

@@ -1,5 +1,5 @@
 /**
- * Follows docs/deployment.md as written, on hosts that boot systemd (test/lib/machines.ts), with
+ * Follows docs/cluster.md as written, on hosts that boot systemd (test/lib/machines.ts), with
  * the installed .deb, a cluster key, and fence_ipmilan against simulated BMCs.
  *
  * Every block of the page runs, in order, on the hosts that its first line names. The test does
@@ -48,9 +48,9 @@ function isPlaintext({ protocol, payload }: Captured): boolean {
   return !startsWith(KEYED_MAGIC) && !startsWith(TLS_HANDSHAKE) && payload.includes(ZERO_RUN);
 }
 
-/** The blocks of the deployment guide and of host-failure.md that have not run yet. */
+/** The blocks of cluster.md and host-failure.md that have not run yet. */
 class Page {
-  private readonly examples = parseExamples(['deployment.md', 'host-failure.md']
+  private readonly examples = parseExamples(['cluster.md', 'host-failure.md']
     .map((name) => fs.readFileSync(join(repoDir, 'docs', name), 'utf8')).join('\n'));
 
   readonly blocks = this.examples.steps.map((step) => (wantsSyncLog()
@@ -101,7 +101,8 @@ async function changeAddress(t: Test, page: Page, members: readonly Machine[]): 
   await backgroundSetup(members);
 }
 
-async function replaceHost(t: Test, page: Page, site: Site, install: string): Promise<void> {
+/** @param addHost installs the package and joins the cluster */
+async function replaceHost(t: Test, page: Page, site: Site, addHost: string): Promise<void> {
   const [node1, dead, node3] = site.machines;
   if (node1 === undefined || dead === undefined || node3 === undefined) throw new Error('hosts');
   await dead.run('echo before > /mnt/archive/replaced; sync /mnt/archive/replaced');
@@ -112,8 +113,8 @@ async function replaceHost(t: Test, page: Page, site: Site, install: string): Pr
   dead.replaceDisk();
   await site.deliver(dead, '10.0.1.12');
   await page.run('node1, node3', [node1, node3]); // table
-  await dead.run(install);
-  t.match(await page.run('node2', [dead]), [/3 of 3 members are up/], 'the slot is in use again');
+  t.match(await dead.run(`${addHost}\nscoutfs cluster /mnt/archive`), '3 of 3 members are up',
+    'the slot is in use again');
   t.equal(await dead.run('cat /mnt/archive/replaced'), 'before\nbetween\n');
   t.ok(site.machines.every((m) => m.isOn), 'no other host was fenced');
 }
@@ -126,7 +127,7 @@ t.test('plaintext is detected', async (t) => {
   t.strictSame(recorded.filter((p) => !isPlaintext(p)), [], 'in every packet of upstream\'s');
 });
 
-t.test('deployment.md', { skip }, async (t) => {
+t.test('cluster.md and host-failure.md', { skip }, async (t) => {
   const page = new Page();
   t.strictSame(page.errors, [], 'follows the convention for examples');
   const site = await makeSite(t, MEMBERS + 1);
@@ -144,8 +145,11 @@ t.test('deployment.md', { skip }, async (t) => {
   t.equal(await members[0]?.run('echo $HOSTNAME'), 'node1.example.com\n');
   await page.run('every host', members); // package
   await page.run('node1', node1); // fence table
+  page.next('node1'); // setup_cluster.test.ts runs the block for an existing volume
   await page.run('node1', node1); // setup
-  await page.run('node2, node3', members.slice(1)); // join
+  const joinCluster = page.next('each joining host');
+  const addHost = `${install}\n${joinCluster}`;
+  await Promise.all(members.slice(1).map((m) => m.run(joinCluster)));
   await backgroundSetup(members);
   for (const out of await page.run('every host', members)) t.match(out, '3 of 3 members are up');
   t.equal(await members[0]?.run('cat /run/scoutfs/f.*/sync_log'), `${Number(wantsSyncLog())}\n`);
@@ -183,8 +187,8 @@ t.test('deployment.md', { skip }, async (t) => {
     t.match(await m.run(fencing), m.nr === MEMBERS - 1 ? '/mnt/archive is ready'
       : /fencing of 10.0.0.4 is not verified on .*10.0.0.3/, 'every member needs the new table');
   }
-  t.match(await page.run('node4', node4), [/mnt.archive is ready/], 'a host without a slot joins');
   for (const m of node4) {
+    t.match(await m.run(addHost), '/mnt/archive is ready', 'a host without a slot joins');
     await t.rejects(m.run('dpkg -r scoutfs'), /unmount all volumes of this host first: \/mnt/);
   }
   const upgrade = page.next('one host at a time');
@@ -195,8 +199,8 @@ t.test('deployment.md', { skip }, async (t) => {
       members.map((o) => textOn(o, '/var/tmp/drill.sums')).join(''));
     await t.resolves(m.run('sha256sum --check --strict sums'), 'the added host reads all files');
   }
-  await page.run('node4', node4); // stop
-  await page.run('node1, node2, node3', members);
+  const stop = page.next('node4, and then on all members');
+  for (const hosts of [node4, members]) await Promise.all(hosts.map((m) => m.run(stop)));
   t.ok(machines.every((m) => m.isOn), 'no other host was fenced');
   await t.resolves(leader.run('scoutfs check /dev/mapper/scoutfs-{meta,data}'), 'check');
 
@@ -208,6 +212,6 @@ t.test('deployment.md', { skip }, async (t) => {
   t.strictSame(packets.filter(isPlaintext).slice(0, 1), [], 'no packet is plaintext');
 
   await changeAddress(t, page, members);
-  await replaceHost(t, page, site, install);
+  await replaceHost(t, page, site, addHost);
   t.equal(page.blocks.length, 0, 'every block has run');
 });

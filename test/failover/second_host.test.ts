@@ -1,6 +1,6 @@
 /**
  * Two hosts with the same devices and the only quorum slot at 127.0.0.1, on real mounts. Each has
- * its own network namespace, run directory and loop devices. Source: docs/fencing.md.
+ * its own network namespace, run directory and loop devices. Source: docs/reference/fencing.md.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import * as fs from 'node:fs';

@@ -1,7 +1,7 @@
 /**
- * Follows docs/setup.md on a host that boots systemd, with the installed .deb and an encrypted
- * Garage bucket: one `setup`, a killed daemon, a reboot whose first mount fails, and a blank host
- * that has only the kit. setup_cluster.test.ts runs the blocks for a cluster.
+ * Follows the guide's `setup` and docs/reference/setup.md on a host that boots systemd, with the
+ * installed .deb and an encrypted Garage bucket: one `setup`, a killed daemon, a reboot whose first
+ * mount fails, and a blank host that has only the kit. setup_cluster.test.ts covers clusters.
  */
 import * as fs from 'node:fs';
 import { join } from 'node:path';
@@ -27,19 +27,26 @@ WantedBy=multi-user.target`;
 const blankDevices = (names: string): string =>
   `for d in ${names}; do truncate -s 64G /dev/mapper/$d; ln -s mapper/$d /dev/$d; done`;
 
-t.test('setup.md', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, async (t) => {
+/** The first block of the guide, which other tests skip, and the reference page of `setup`. */
+function setupPages(): string {
+  const read = (page: string): string => fs.readFileSync(join(repoDir, 'docs', page), 'utf8');
+  const [firstBlock = ''] = /```sh\n.*?```\n/s.exec(read('guide.md')) ?? [];
+  return firstBlock + read('reference/setup.md');
+}
+
+t.test('one host', { skip: skipWithoutSingleHost() || skipWithoutGarage() }, async (t) => {
   const garage = await startGarage();
   t.teardown(() => garage.stop());
   const host = new SingleHost(t);
   await host.forward(Number(new URL(garage.endpoint).port));
-  const page = parseExamples(fs.readFileSync(join(repoDir, 'docs/setup.md'), 'utf8')
+  const page = parseExamples(setupPages()
     .replace('https://s3.example.org/bucket', `${garage.endpoint}/${garage.bucket}`)
     .replace('eu-1', garage.region).replace('= ID', `= ${GARAGE_KEY_ID}`)
     .replace('= SECRET', `= ${GARAGE_SECRET}`)
     .replace('aws_access_key_id', '[default]\naws_access_key_id = UNUSED\n[archive]\n$&')
     .replace('--s3-keys s3.keys', '$& --profile archive'));
   const [setup = '', images = '', again = '', recover = '', takeover = '', undo = '', ...rest] =
-    page.steps.map((step) => step.shell).filter((shell) => !shell.startsWith('# On '));
+    page.steps.map((step) => step.shell);
   t.strictSame([...page.errors, ...rest], [], 'every block runs');
 
   await host.install();

@@ -1,9 +1,9 @@
 /**
  * `scoutfs setup --members` and `--join` on hosts that boot systemd, with simulated BMCs.
  *
- * The first case follows "Make a cluster" in docs/setup.md: a host with files grows to three, and
- * survives the loss of its leader. The second has the mistakes and interruptions, and a recovery.
- * The third has a host that the members cannot fence.
+ * The first case follows "Create the cluster" in docs/cluster.md: a host with files grows to
+ * three, and survives the loss of its leader. The second has the mistakes and interruptions, and a
+ * recovery. The third has a host that the members cannot fence.
  * Nightly only. `cli/setup_cluster` and `mounted/setup_cluster` have parsing and refusals.
  */
 import * as fs from 'node:fs';
@@ -29,9 +29,12 @@ const READ_RELEASED = `[ $(scoutfs stat -s online_blocks ${DIR}/numbers) = 0 ]
 const READY = `${DIR} is ready`;
 
 const skip = skipUnlessNightly() || skipWithoutSite();
-const page = fs.readFileSync(join(repoDir, 'docs/setup.md'), 'utf8');
-const [GROW = '', JOIN = ''] = parseExamples(page)
-  .steps.map(({ shell }) => shell.trim()).filter((shell) => shell.startsWith('# On '));
+const page = fs.readFileSync(join(repoDir, 'docs/cluster.md'), 'utf8');
+const [, FENCE_TABLE = '', MEMBERS = '', , JOIN_AND_REMOVE = ''] =
+  parseExamples(page).steps.map(({ shell }) => shell.trim());
+const GROW = `${FENCE_TABLE}\n${MEMBERS}`;
+/** The cases add options to the join, and inspect the join file. */
+const JOIN = JOIN_AND_REMOVE.replace('\nrm cluster.join', '');
 
 /** @returns all that the script prints @throws unless it exits with this status */
 function exits(m: Machine, status: number, script: string): Promise<string> {

@@ -1,5 +1,5 @@
 /**
- * Three stock Debian containers form a cluster as in docs/guide.md. They reboot one by one while
+ * Three stock Debian containers form a cluster as in docs/cluster.md. They reboot one by one while
  * all of them write, and then shut down together. No host is fenced, and no file is lost.
  */
 import t from 'tap';

@@ -19,7 +19,7 @@ import { repoDir } from '../lib/shared.js';
  * Developer pages, whose commands run tests and benchmarks, the generated metrics page, and
  * the pages that need systemd (test/failover/deployment.test.ts, test/failover/setup.test.ts).
  */
-const NOT_HOW_TO = new Set(['architecture.md', 'dependencies.md', 'deployment.md',
+const NOT_HOW_TO = new Set(['architecture.md', 'cluster.md', 'dependencies.md',
   'host-failure.md', 'metrics.md', 'performance.md', 'setup.md', 'testing.md']);
 
 /** Slow pages whose main commands mounted/recover and archiver/mounted/rebuild also run. */

@@ -1,6 +1,6 @@
 /**
  * The program's side of test/repair/devices.slow.test.ts: exit statuses, messages, holes in image files,
- * and what a mount does. The oracle is docs/recovery.md.
+ * and what a mount does. The oracle is docs/repair.md.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, readFileSync, readSync, rmSync, statSync,

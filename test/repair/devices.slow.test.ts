@@ -1,6 +1,6 @@
 /**
  * Repair and its devices: a data device that has lost data, an outdated super block, a mistaken
- * mkfs, and other hosts that use the volume meanwhile. The oracle is docs/recovery.md.
+ * mkfs, and other hosts that use the volume meanwhile. The oracle is docs/repair.md.
  */
 import { join } from 'node:path';
 import t from 'tap';

@@ -1,6 +1,6 @@
 /**
  * Repair and rebuild of invalid items, partly readable leaves, and the choice of `lost+found`.
- * The oracles are docs/reference/repair.md and, for dumps, docs/backup.md.
+ * The oracles are docs/reference/repair-report.md and, for dumps, docs/prepare.md.
  */
 import t from 'tap';
 import { BLOCK_LG_SIZE, BLOCK_SM_SIZE, DATA_EXTENT_TYPE, DIRENT_TYPE, DT_DIR, DT_FIFO, DT_REG,

@@ -1,6 +1,6 @@
 /**
  * Repair after several faults at once, on failing devices, and its rarer refusals. The oracles are
- * docs/recovery.md and docs/reference/repair.md.
+ * docs/repair.md and docs/reference/repair-report.md.
  */
 import { deepStrictEqual } from 'node:assert';
 import { createHash } from 'node:crypto';

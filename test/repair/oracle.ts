@@ -1,5 +1,5 @@
 /**
- * Compares a repaired volume with a manifest of the undamaged one, by the rules of recovery.md:
+ * Compares a repaired volume with a manifest of the undamaged one, by the rules of repair.md:
  *
  *   - every difference in contents, attributes, xattrs or names is listed, with a kind that allows it
  *   - no user has more access than before, and no file has another file's blocks

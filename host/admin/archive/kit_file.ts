@@ -131,7 +131,7 @@ export function readIdentities(path: string, io: Io): string[] {
 export function withSpareAdvice({ spare }: Kit, message: string): string {
   return !spare.map(recipientOf).some((key) => key !== '' && message.includes(key)) ? message
     : `${message}; the kit has such an identity under [spare]: use a newer kit, or follow `
-      + '"Edit a kit" in disaster-recovery.md of the manual';
+      + '"Edit a kit" in reference/recovery-kit.md of the manual';
 }
 
 const keysOf = ({ encrypt }: TargetSpec): string[] =>

@@ -76,7 +76,7 @@ interface Host {
 function requireSystemd({ hasSystemd }: Setup): void {
   if (hasSystemd) return;
   refuse('systemd is not running, and setup needs it for the fencing daemon and the mount of a '
-    + 'cluster: see "Without setup" in cluster.md of the manual');
+    + 'cluster: see "Without setup" in reference/cluster-network.md of the manual');
 }
 
 function clusterKeyOf({ s, v, entry }: Host): string {

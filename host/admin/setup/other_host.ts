@@ -31,8 +31,8 @@ function checkOwnSlot({ dir }: Setup, v: VolumePlan, entry: FstabEntry): void {
   if (optionOf(entry, 'quorum_slot_nr') === slot) return;
 
   refuse(`${v.meta} has the volume of a single host, and ${dir} in ${FSTAB} lacks its quorum slot: `
-    + 'give --members on that host to make a cluster again, or see "Undo" in setup.md of the '
-    + `manual; if this is that host, set quorum_slot_nr=${slot} in ${FSTAB}`);
+    + 'give --members on that host to make a cluster again, or see "Undo" in reference/setup.md '
+    + `of the manual; if this is that host, set quorum_slot_nr=${slot} in ${FSTAB}`);
 }
 
 /** For a volume that is not mounted here. The probe writes to the devices, so it is a step. */

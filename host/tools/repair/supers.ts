@@ -88,7 +88,7 @@ export function identify(meta: Device, metaSb: SuperBlock | undefined, data: Dev
   if (dataSb !== undefined && Buffer.compare(sb.uuid, dataSb.uuid) !== 0) {
     throw refusal('WRONG_DEVICE', `${meta.path} (uuid ${uuidText(sb.uuid)}) and ${data.path} (uuid `
       + `${uuidText(dataSb.uuid)}) belong to different volumes; check the device names; after a `
-      + 'mistaken mkfs, use --output if it hit the metadata device, or else see recovery.md');
+      + 'mistaken mkfs, use --output if it hit the metadata device, or else see repair.md');
   }
   if (sb.fmtVers < FORMAT_VERSION_MIN || sb.fmtVers > FORMAT_VERSION_MAX) {
     throw refusal('BAD_SUPER', `format version ${sb.fmtVers} is unknown; use a later release`);

@@ -1,6 +1,6 @@
 /**
  * The revisions of policies: which of kit and volume `adopt` uses, and how the targets show that a
- * kit or a policy file is outdated. The oracle is disaster-recovery.md.
+ * kit or a policy file is outdated. The oracle is prepare.md.
  */
 import t from 'tap';
 import { checkPolicyChange, forgetTarget, readPolicy, storePolicy }

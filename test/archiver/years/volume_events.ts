@@ -206,7 +206,7 @@ async function checkRolledForward({ site, oracle }: Routine, latest: Host['files
   if (extra !== undefined) site.violate('wrong bytes', `the roll-forward has left ${extra.path}`);
 }
 
-/** The metadata device is lost, or both are. The steps are those of docs/backup.md. */
+/** The metadata device is lost, or both are. Source: docs/reference/recovery-steps.md. */
 export async function oldDump(r: Routine, rollForward: boolean): Promise<void> {
   const { site, site: { production: lost } } = r;
   const [hasDevice, growing] = [site.oneIn(2), r.newPath()];
