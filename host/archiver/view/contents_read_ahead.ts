@@ -35,6 +35,8 @@ const MEMBER_BYTES = 1536;
 /** More than two tiny files earn. */
 const WINDOW_BYTES_MIN = 16 << 10;
 const WINDOW_BYTES_MAX = 4 << 20;
+/** It costs less than a request, so it stays for readers in another order, such as `cp -r`. */
+const WINDOW_KEPT_BYTES = 128 << 10;
 const CONTAINERS_MAX = 1000;
 const WINDOW_LIFE_MS = 60_000;
 /** The search enters further directories until it has seen so many entries. */
@@ -96,7 +98,7 @@ export class ReadAhead {
   private readonly clock: Clock;
   /** When each file with read-ahead was last read, oldest first. */
   private readonly streams = new Map<number, number>();
-  /** By container: the read-ahead that its small files have earned since the last one. */
+  /** By container: the read-ahead that its small files have earned. */
   private readonly windowsBytes: WeightedCache<bigint, number>;
 
   constructor(private readonly history: History, private readonly pieces: PieceCache) {
@@ -141,7 +143,7 @@ export class ReadAhead {
     const isEarned = windowBytes >= WINDOW_BYTES_MIN && windowBytes > length;
     if (!isEarned || this.pieces.pendingBytes >= PENDING_BYTES_MAX) return [];
 
-    this.windowsBytes.delete(container);
+    this.windowsBytes.set(container, Math.min(2 * windowBytes, WINDOW_KEPT_BYTES));
     return this.history.attempt((listing) => this.segmentsWithin(listing, source, windowBytes))
       .catch(() => []);
   }
