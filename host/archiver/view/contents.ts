@@ -32,6 +32,8 @@ import { ReadAhead, Stream } from './contents_read_ahead.js';
 import type { History } from './history.js';
 import type { Tree } from './tree.js';
 
+const CACHE_BYTES = 128 << 20;
+
 export interface OpenFile {
   readonly version: Version;
   /** Identifies it in the queues of the targets. */
@@ -64,9 +66,9 @@ export class Contents {
   private readonly readAhead: ReadAhead;
   private opens = 0;
 
-  constructor(history: History) {
+  constructor(history: History, cacheBytes = CACHE_BYTES) {
     this.probe = new CopyProbe(history.recovery.effects.clock);
-    this.pieces = new PieceCache(history, this.probe);
+    this.pieces = new PieceCache(history, this.probe, cacheBytes);
     this.locator = new Locator(history, this.probe, this.pieces);
     this.readAhead = new ReadAhead(history, this.pieces);
   }

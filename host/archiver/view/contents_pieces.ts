@@ -31,7 +31,6 @@ import type { CopyProbe } from './contents_copies.js';
 import { onlineFetcher } from './contents_copies.js';
 import type { History } from './history.js';
 
-export const CACHE_BYTES = 128 << 20;
 /** The memory of a cache entry besides its data. */
 const ENTRY_BYTES = 1000;
 const HASH_CACHE_BYTES = 16 << 20;
@@ -84,11 +83,16 @@ async function collected(chunks: Chunks, length: number): Promise<Buffer> {
 export class PieceCache {
   /** Of the pieces that are queued or being read. */
   pendingBytes = 0;
-  private readonly data = new WeightedCache<string, Promise<Buffer>>(CACHE_BYTES);
+  /** They enter the cache on arrival. Otherwise a long queue would evict them before their use. */
+  private readonly pending = new Map<string, Promise<Buffer>>();
+  private readonly data: WeightedCache<string, Buffer>;
   private readonly stored = new WeightedCache<string, Promise<PieceHashes>>(HASH_CACHE_BYTES);
   private readonly wholeReads = new Semaphore(1);
 
-  constructor(private readonly history: History, private readonly probe: CopyProbe) {}
+  constructor(private readonly history: History, private readonly probe: CopyProbe,
+    readonly cacheBytes: number) {
+    this.data = new WeightedCache(cacheBytes);
+  }
 
   get tuning(): Tuning {
     return { ...DEFAULT_TUNING, ...this.history.recovery.effects.tuning };
@@ -118,8 +122,9 @@ export class PieceCache {
   }
 
   /** Includes the pieces that are being fetched. */
-  cached(piece: Segment): Promise<Buffer> | undefined {
-    return this.data.get(keyOf(piece));
+  cached(piece: Segment): Promise<Buffer> | Buffer | undefined {
+    const key = keyOf(piece);
+    return this.data.get(key) ?? this.pending.get(key);
   }
 
   /**
@@ -128,18 +133,30 @@ export class PieceCache {
    */
   get(source: Source, piece: Segment, neighbours: readonly Segment[] = []): Promise<Buffer> {
     const cached = this.cached(piece);
-    if (cached !== undefined) return cached;
+    if (cached !== undefined) return Promise.resolve(cached);
 
     const requests: Request[] = [];
-    const request = (segment: Segment): Promise<Buffer> =>
-      this.data.getOrCompute(keyOf(segment), () => new Promise((resolve, reject) => {
-        requests.push({ segment, resolve, reject });
-      }), ENTRY_BYTES + segment.length);
-
-    const bytes = request(piece);
-    for (const neighbour of neighbours) void request(neighbour);
+    const bytes = this.request(piece, requests);
+    for (const neighbour of neighbours) {
+      if (this.cached(neighbour) === undefined) void this.request(neighbour, requests);
+    }
     void this.serve(source, requests);
     return bytes;
+  }
+
+  /** Adds a request to the list. The result may be ignored. */
+  private request(segment: Segment, requests: Request[]): Promise<Buffer> {
+    const key = keyOf(segment);
+    const result = new Promise<Buffer>((resolve, reject) => {
+      requests.push({ segment, resolve, reject });
+    });
+
+    this.pending.set(key, result);
+    result.then((bytes) => {
+      this.pending.delete(key);
+      this.data.set(key, bytes, ENTRY_BYTES + bytes.length);
+    }, () => this.pending.delete(key));
+    return result;
   }
 
   /** Settles every request, and never rejects. */

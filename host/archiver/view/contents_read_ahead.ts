@@ -4,7 +4,7 @@
  *
  * Invariants
  *   - read-ahead is earned by reading, so the first bytes and random reads cost little
- *   - all large files together read at most `STREAM_BYTES_MAX` ahead, which the cache keeps
+ *   - all large files together read at most `STREAMS_SHARE` of the cache ahead, which it keeps
  *   - its failures are not reported: the read that needs the data tries again
  */
 import type { Clock } from '../../env/clock.js';
@@ -15,16 +15,16 @@ import type { Segment } from '../state/record.js';
 import { typeOf } from '../volume/file_type.js';
 import { DataCatalogue } from './contents_catalogue.js';
 import type { Cut, PieceCache, Source } from './contents_pieces.js';
-import { CACHE_BYTES, pieceAt } from './contents_pieces.js';
+import { pieceAt } from './contents_pieces.js';
 import type { History } from './history.js';
 import type { Listing } from './listing.js';
 import type { DirectoryEntry, Tree } from './tree.js';
 
 /** Each byte that is read earns this much read-ahead. */
 const GROWTH = 4;
-const STREAM_BYTES_MAX = CACHE_BYTES / 4;
-/** Read-ahead pauses while this much is queued, because the targets are the limit. */
-const PENDING_BYTES_MAX = CACHE_BYTES / 2;
+const STREAMS_SHARE = 1 / 4;
+/** Read-ahead pauses while this share of the cache is queued, because the targets are the limit. */
+const PENDING_SHARE_MAX = 1 / 2;
 /** A file that was not read for this long leaves its share to the others. */
 const STREAM_IDLE_MS = 5000;
 /** The kernel sends several requests of a sequential read at once, in any order. */
@@ -118,9 +118,10 @@ export class ReadAhead {
       return;
     }
 
-    const windowBytes = Math.min(earnedBytes, STREAM_BYTES_MAX / this.countStreams(source.turn));
+    const shareBytes = STREAMS_SHARE * pieces.cacheBytes / this.countStreams(source.turn);
+    const windowBytes = Math.min(earnedBytes, shareBytes);
     let offset = Math.max(stream.aheadOffset, pieceEnd);
-    while (offset < wholeEnd && pieces.pendingBytes < PENDING_BYTES_MAX) {
+    while (offset < wholeEnd && !this.isPaused) {
       const next = pieceAt(cut, offset);
       if (next.offset + next.length > pieceEnd + windowBytes) break;
 
@@ -141,11 +142,15 @@ export class ReadAhead {
     const { container, length } = source.segment;
     const windowBytes = this.windowsBytes.get(container) ?? 0;
     const isEarned = windowBytes >= WINDOW_BYTES_MIN && windowBytes > length;
-    if (!isEarned || this.pieces.pendingBytes >= PENDING_BYTES_MAX) return [];
+    if (!isEarned || this.isPaused) return [];
 
     this.windowsBytes.set(container, Math.min(2 * windowBytes, WINDOW_KEPT_BYTES));
     return this.history.attempt((listing) => this.segmentsWithin(listing, source, windowBytes))
       .catch(() => []);
+  }
+
+  private get isPaused(): boolean {
+    return this.pieces.pendingBytes >= PENDING_SHARE_MAX * this.pieces.cacheBytes;
   }
 
   private async segmentsWithin(listing: Listing, { version, segment }: Source, windowBytes: number):

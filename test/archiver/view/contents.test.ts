@@ -23,7 +23,7 @@ import { Reader, numbered, watch } from './contents_rig.js';
 
 const KIB = 1024;
 const SMALL_PIECES = { effects: { tuning: { pieceBytes: 16 * KIB, smallBytes: 8 * KIB } } };
-const RECIPIENTS = `${KEYS[0].recipient}, ${KEYS[1].recipient}`;
+const ENCRYPTED = `, identity: /id, encrypt: [${KEYS[0].recipient}, ${KEYS[1].recipient}]`;
 const named = (name: string): [number, string][] => [[1, name]];
 
 t.test('only a copy of the same version is served, and the others fail at open', async (t) => {
@@ -240,7 +240,7 @@ for (const [layout, width, order] of [['one directory', 1000, 'by name'],
 
 for (const [fixture, name, options] of [['archive-1', 'near', ''],
   ['archive-2', 'compressed', ', compress: gzip'],
-  ['archive-2', 'encrypted', `, compress: gzip, identity: /id, encrypt: [${RECIPIENTS}]`]] as const) {
+  ['archive-2', 'encrypted', `, compress: gzip${ENCRYPTED}`]] as const) {
   t.test(`the files of ${fixture} on its target '${name}'`, async (t) => {
     const { dir, remove } = tempDir('contents');
     t.teardown(remove);
@@ -261,7 +261,8 @@ for (const [fixture, name, options] of [['archive-1', 'near', ''],
 
     const described = JSON.parse(fs.readFileSync(join(fixturesDir, fixture, 'tree.json'), 'utf8'));
     const sumOf = (text: string): string[] => (text.startsWith('link to ')
-      ? sumOf(described[text.slice('link to '.length)]) : /"sha256":"(\w+)"/.exec(text)?.slice(1) ?? []);
+      ? sumOf(described[text.slice('link to '.length)])
+      : /"sha256":"(\w+)"/.exec(text)?.slice(1) ?? []);
     const expected = Object.values(described as Record<string, string>).flatMap(sumOf);
 
     const tree = await r.history.listing.tree(await r.history.listing.select());

@@ -35,7 +35,8 @@ t.test('a large file costs the pieces that are read', async (t) => {
   const { s, r } = await withLargeFile(t);
   const seen = watch(s.near);
   const file = await r.open('large');
-  t.strictSame(await r.read(file, 40 * PIECE + 5, 100), LARGE.subarray(40 * PIECE + 5).subarray(0, 100));
+  const offset = 40 * PIECE + 5;
+  t.strictSame(await r.read(file, offset, 100), LARGE.subarray(offset, offset + 100));
   t.equal(seen.bytes, PIECE);
 
   t.ok((await r.readAll(file, 5000)).equals(LARGE));
@@ -55,6 +56,38 @@ t.test('a sequential read keeps all slots busy, and another file waits for one t
 
   t.ok((await s.clock.until(reading)).equals(LARGE));
   t.ok(s.clock.monotonicMs() - startMs <= 2000, '66 requests in four slots');
+});
+
+t.test('a file that is larger than the cache is downloaded once for each pass', async (t) => {
+  const { s, r } = await withLargeFile(t);
+  r.limitCache(32 * PIECE);
+  const seen = watch(s.near);
+  delayReads(s);
+
+  for (const passes of [1, 2]) {
+    t.ok((await r.readAll(await r.open('large'), PIECE / 4)).equals(LARGE));
+    t.equal(seen.bytes, passes * LARGE.length);
+  }
+});
+
+t.test('more readers than the cache has pieces download each piece once', async (t) => {
+  const { s, r } = await withLargeFile(t);
+  r.limitCache(32 * PIECE);
+  const seen = watch(s.near);
+  delayReads(s);
+
+  const readPiece = async (index: number): Promise<Buffer> => {
+    const file = await r.opening('large');
+    const chunks: Buffer[] = [];
+    for (let offset = index * PIECE; chunks.length < 3; offset += KIB) {
+      chunks.push(await r.contents.read(file, offset, KIB));
+    }
+    return Buffer.concat(chunks);
+  };
+  const indexes = Array.from({ length: 64 }, (_, i) => i);
+  const results = await s.clock.until(Promise.all(indexes.map(readPiece)));
+  t.ok(results.every((bytes, i) => bytes.equals(LARGE.subarray(i * PIECE, i * PIECE + 3 * KIB))));
+  t.equal(seen.bytes, 64 * PIECE);
 });
 
 t.test('a corrupt piece fails alone', async (t) => {
@@ -187,7 +220,8 @@ t.test('no tape is loaded, even if the other copy is lost under an open file', a
 });
 
 for (const isCold of [true, false]) {
-  t.test(`nothing is thawed ${isCold ? 'on a cold target' : 'after a lifecycle rule'}`, async (t) => {
+  const when = isCold ? 'on a cold target' : 'after a lifecycle rule';
+  t.test(`nothing is thawed ${when}`, async (t) => {
     const s = await Scene.start(ONE.replaceAll('near', 'far') + ON_DEMAND, isCold);
     await s.write('a', 'b');
     await archive(s);

@@ -15,7 +15,7 @@ import type { Scene } from '../scene.js';
 const READ_BYTES = 128 << 10;
 
 export class Reader {
-  readonly contents: Contents;
+  contents: Contents;
 
   private constructor(readonly clock: SimClock, readonly history: History) {
     this.contents = new Contents(history);
@@ -37,6 +37,11 @@ export class Reader {
     const policy = await s.with(async (ctx) => ctx.policy);
     const effects = { ...s.effects(), scratch: memoryScratch, err: () => undefined };
     return Reader.start(t, s.clock, Recovery.open(effects, policy, null, { failsOverEarly: true }));
+  }
+
+  /** Starts again with an empty cache of this size. */
+  limitCache(bytes: number): void {
+    this.contents = new Contents(this.history, bytes);
   }
 
   /** Leaves the clock to the caller. */
