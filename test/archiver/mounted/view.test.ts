@@ -33,7 +33,7 @@ t.test('the history of an encrypted archive', HOW, async (t) => {
   const rig = await SafetyRig.mounted(t);
   const [dir, kit, key] = [rig.path('view'), rig.path('kit'), rig.path('node.age')];
   const [node, spare] = [newIdentity(realRandom), newIdentity(realRandom)];
-  const containers = () => fs.readdirSync(rig.path('far/c'));
+  const containers = () => rig.containersWith('far', '');
   const writePolicy = (rest = '') => {
     fs.writeFileSync(rig.policy, `targets: {far: {folder: ${rig.path('far')}, compress: gzip,
       identity: ${key}, encrypt: [${node.recipient}, ${spare.recipient}]}}\n${rest}\n`);
@@ -43,7 +43,7 @@ t.test('the history of an encrypted archive', HOW, async (t) => {
   const copyAlone = (name: string) => {
     const before = containers();
     rig.mustArchive('copy', rig.file(name));
-    return rig.path('far/c', containers().find((each) => !before.includes(each)) ?? '');
+    return containers().find((each) => !before.includes(each)) ?? '';
   };
 
   fs.chmodSync(rig.dir, 0o755);
