@@ -55,6 +55,8 @@ if [ -d /run/systemd/system ]; then
   systemctl reset-failed scoutfs-doctor.service 2>/dev/null || true
   systemctl stop 'scoutfs-dump@*.timer' 'scoutfs-supervisor@*' 'scoutfs-mount-retry@*' || true
   systemctl disable scoutfs-dump@.timer scoutfs-archive@.service || true
+  systemctl stop 'scoutfs-history@*' || true
+  systemctl disable scoutfs-history@.service || true
   systemctl disable scoutfs-mount-retry@.service scoutfs-setup@.service || true
 fi
 rm -rf ${INSTALLATIONS}`,

@@ -8,6 +8,9 @@
  *   <!-- setup: SHELL -->        hidden commands that prepare the next examples
  *   <!-- check: SHELL -->        hidden commands that verify the previous ones
  */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { repoDir } from './shared.js';
 
 export interface Examples {
   /** The commands in page order, each step with the line on which it starts. */
@@ -69,4 +72,14 @@ export function parseExamples(markdown: string): Examples {
 export function scriptOf({ steps }: Examples): string {
   return ['set -e -o pipefail', ...steps.map(({ line, shell }) =>
     `echo '== line ${line}'\n${shell}\n[ $? = 0 ]`), ''].join('\n');
+}
+
+/** The first fenced block of a page in docs/ that contains `text`, with its last newline. */
+export function manualBlock(page: string, text: string): string {
+  const markdown = readFileSync(join(repoDir, 'docs', page), 'utf8');
+  const found = [...markdown.matchAll(/^```\w+\n([^]*?)^```$/gm)]
+    .map(([, body = '']) => body).find((body) => body.includes(text));
+
+  if (found === undefined) throw new Error(`docs/${page} has no block with ${text}`);
+  return found;
 }

@@ -37,7 +37,7 @@ function otherProcess(system: SystemFiles, pid: number): Finding[] {
   if (program.endsWith('/daemon_main.js')) return [];
 
   const name = program.endsWith('/scoutfs.js') ? `scoutfs ${command}` : basename(program, '.js');
-  const unit = /\/(scoutfs-(?:archive|supervisor|fenced)[^/\n]*\.service)$/m
+  const unit = /\/(scoutfs-(?:archive|history|supervisor|fenced)[^/\n]*\.service)$/m
     .exec(system.read(pidPath(pid, 'cgroup')))?.[1];
   return [warning('process', '', `${name} (process ${pid}) runs an outdated installation`,
     unit === undefined ? 'let it finish, or stop it and start it again'

@@ -19,6 +19,7 @@ import { isHeld, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { escapePath } from '../../env/os/path_bytes.js';
 import { endsDataWait } from '../../env/os/pending_signals.js';
 import { isSambaThread } from '../../env/os/proc.js';
+import { notifyReady } from '../../env/os/systemd.js';
 import { errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { printable } from '../../util/text.js';
@@ -102,6 +103,7 @@ Promise<void> {
     await session.ready;
     const chain = source.history.listing.latest;
     io.out(`${escapePath(dir)} shows the history up to ${catalogueText({ chain })}.`);
+    await notifyReady();
 
     await Promise.race([session.ended, signalled]);
   } finally {

@@ -47,6 +47,22 @@ export function systemctl(...words: string[]): Promise<string> {
   });
 }
 
+/**
+ * Tells systemd that this service has started, unless it is not of `Type=notify`. Node has no Unix
+ * datagram sockets, so a child process sends the message.
+ * @throws EIO
+ */
+export function notifyReady(): Promise<void> {
+  if (process.env['NOTIFY_SOCKET'] === undefined) return Promise.resolve();
+
+  return new Promise((resolve, reject) => {
+    execFile('systemd-notify', ['--ready'], (error) => {
+      if (error === null) resolve();
+      else reject(errnoError('EIO', `cannot notify systemd: ${error.message.trim()}`));
+    });
+  });
+}
+
 export async function unitProperty(unit: string, name: string): Promise<string> {
   return (await systemctl('show', '--value', '-p', name, '--', unit)).trim();
 }
