@@ -16,6 +16,7 @@ t.test('a drill, and then the loss of both devices and the host', { skip }, asyn
 
     lose_host
     recover 0 -n $KIT $NEW $DIR; says 'Load the dump'; says 'What will be lost'
+    omits 'archive mount'
     fingerprint /backup | diff targets -
     [ ! -e $CONFIG ]; [ $(stat -c %b /scratch/newmeta) = 0 ]
 
