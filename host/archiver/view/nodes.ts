@@ -31,8 +31,8 @@ import type { Tree } from './tree.js';
 /** The mount point. */
 export const TOP = 1n;
 /** The directory of the trees. */
-export const TIMES = 2n;
-export const TIMES_NAME = '.at';
+const TIMES = 2n;
+const TIMES_NAME = '.at';
 export const LATEST_NAME = 'latest';
 export const DIRECTORY_MODE = 0o040555;
 export const SYMLINK_MODE = 0o120777;

@@ -145,7 +145,8 @@ export const mountCommand = archiveCommand({
   json: false,
   description: 'Show every retained time as a read-only directory, until it is unmounted',
   options: [
-    { long: 'policy', value: 'FILE', description: 'Use no volume, but this policy or recovery kit' },
+    { long: 'policy', value: 'FILE',
+      description: 'Use no volume, but this policy or recovery kit' },
     { long: 'users',
       description: 'Let users read the versions that their permissions have allowed ever since' },
   ],
