@@ -33,7 +33,7 @@ export function checkShareable(s: Setup, d: Devices): void {
 
   const text = `${local} is a file on a local disk, but every host of a cluster needs both devices`;
   if (usesImages(s, d)) {
-    refuse(`${text}: use shared block devices; see "Shared storage" in cluster.md of the manual`);
+    refuse(`${text}: use shared block devices; see "Clusters" in reference/setup.md of the manual`);
   }
   s.warn(text);
 }
