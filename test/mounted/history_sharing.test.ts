@@ -14,7 +14,7 @@ const NFS_LIMIT_SECS = 1500;
 
 const SHARE = manualBlock('sharing.md', '[archive]') + manualBlock('sharing.md', 'shadow_copy2');
 
-/** The second share is a subdirectory of the volume. */
+/** The second share is a subdirectory of the volume, and the third is the view itself. */
 const SMB_CONF = `[global]
 ${['private dir', 'ncalrpc dir', 'lock directory', 'state directory', 'cache directory',
   'pid directory'].map((name) => `${name} = /run/samba`).join('\n')}
@@ -23,7 +23,9 @@ load printers = no
 interfaces = 127.0.0.1
 bind interfaces only = yes
 ${SHARE}
-${SHARE.replace('[archive]', '[team]').replace('path = /mnt/archive', '$&/team')}`;
+${SHARE.replace('[archive]', '[team]').replace('path = /mnt/archive', '$&/team')}
+[history]
+path = /mnt/archive-history`;
 
 /** A report is edited, a folder is deleted, and a file is made private after its last part. */
 const HISTORY = String.raw`
@@ -61,6 +63,8 @@ old=$(awk '/^@GMT-/ {time = $1} /^size: 6$/ {print time; exit}' out)
 [ -n "$old" ]
 smb team "get $old/report in-team"; [ "$(cat in-team)" = first ]
 smb archive "get $old/team/report in-volume"; [ "$(cat in-volume)" = first ]
+
+smb history "get $old/team/folder/notes direct"; [ "$(cat direct)" = lost ]
 
 # Samba before 4.19.4 needs the deleted folder to exist again.
 smb team "mkdir folder; get $old/folder/notes notes"; [ "$(cat notes)" = lost ]

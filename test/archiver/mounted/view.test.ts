@@ -7,6 +7,7 @@ import t from 'tap';
 import { newIdentity } from '../../../host/archiver.js';
 import { mountOn, mountTable } from '../../../host/env/os/mount_table.js';
 import { realRandom } from '../../../host/env/random.js';
+import { ERRNO } from '../../../host/observe/errors.js';
 import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
 import { bytesOf } from '../catalogue/tree.js';
@@ -110,7 +111,8 @@ t.test('the history of an encrypted archive', HOW, async (t) => {
       rig.archive('run', '--once');
       return !fs.existsSync(tree);
     }, 'the time expires', 180_000);
-    t.throws(() => fs.readdirSync(`/proc/self/fd/${directory.fd}/`), { code: 'ESTALE' },
+    // Node has no `code` for this errno.
+    t.throws(() => fs.readdirSync(`/proc/self/fd/${directory.fd}/`), { errno: -ERRNO.ESTALE },
       'an open directory fails, and does not look empty');
     t.ok(fs.readFileSync(`${dir}/latest/p/kept`).equals(LARGE), 'the newest state stays');
   });
