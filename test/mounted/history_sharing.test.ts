@@ -43,7 +43,9 @@ record
 chmod 600 $team/pay`;
 
 const START_SAMBA = String.raw`
-mkdir /run/samba; echo '${SMB_CONF}' >/etc/samba/smb.conf
+mkdir /run/samba; cat >/etc/samba/smb.conf <<'END'
+${SMB_CONF}
+END
 printf 'dummy\ndummy\n' | smbpasswd -s -a daemon
 setsid smbd -F --no-process-group </dev/null &
 smbd=$!
