@@ -18,6 +18,8 @@ modprobe -d /tmp/root -a nfsd nfsv3 nfsv4
 mount -t tmpfs none /var/lib/nfs
 mkdir /var/lib/nfs/{sm,sm.bak,v4recovery}; touch /var/lib/nfs/{etab,rmtab}
 mount -t nfsd none /proc/fs/nfsd
+# The guest's root file system cannot be exported, so the server gets another root directory.
+printf '[exports]\nrootdir=/tmp/srv\n' >/tmp/nfs.conf; mount --bind /tmp/nfs.conf /etc/nfs.conf
 rpcbind; rpc.statd --no-notify; rpc.mountd
 
 cd /tmp; umask 022
@@ -31,19 +33,17 @@ echo secret >volume/dir/private
 s archive run --once -p volume
 echo later >volume/dir/sub/file; chmod 600 volume/dir/private
 
-# The guest's root file system cannot be exported, so NFSv4 gets a root of its own.
 serve() {
   s archive mount -p volume --users srv/view &
   view=$!
   until mountpoint -q srv/view; do kill -0 $view; sleep 0.2; done
-  exportfs -o ro,no_subtree_check,fsid=0 127.0.0.1:/tmp/srv
-  exportfs -o "$options" 127.0.0.1:/tmp/srv/view/.at
+  exportfs -o "$options" 127.0.0.1:/view/.at
   rpc.nfsd --grace-time 10 --lease-time 10 8
 }
 stop() { rpc.nfsd 0; exportfs -ua; exportfs -f; umount srv/view; wait $view; }
 
 serve
-mount -t nfs -o vers=3,tcp,timeo=20 127.0.0.1:/tmp/srv/view/.at nfs3
+mount -t nfs -o vers=3,tcp,timeo=20 127.0.0.1:/view/.at nfs3
 mount -t nfs -o vers=4.2,timeo=20 127.0.0.1:/view/.at nfs4.2
 time=$(ls srv/view/.at | tail -n 1)
 for v in $VERSIONS; do

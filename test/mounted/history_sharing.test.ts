@@ -66,7 +66,7 @@ old=$(awk '/^@GMT-/ {time = $1} /^size: 6$/ {print time; exit}' out)
 smb team "get $old/report in-team"; [ "$(cat in-team)" = first ]
 smb archive "get $old/team/report in-volume"; [ "$(cat in-volume)" = first ]
 
-smb history "get $old/team/folder/notes direct"; [ "$(cat direct)" = lost ]
+smb history "get $(cut -d - -f 2- <<<$old)/team/folder/notes direct"; [ "$(cat direct)" = lost ]
 
 # Samba before 4.19.4 needs the deleted folder to exist again.
 smb team "mkdir folder; get $old/folder/notes notes"; [ "$(cat notes)" = lost ]
