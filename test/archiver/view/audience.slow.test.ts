@@ -9,6 +9,7 @@ import type { Protection } from '../../../host/archiver/restore/user/rights.js';
 import { archivedProtection } from '../../../host/archiver/restore/user/rights.js';
 import type { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
 import { seeded } from '../../lib/core.js';
+import { seedRange } from '../../lib/seeds.js';
 import { read } from '../restore/forked_readers.js';
 import { archive, rebuildIn, takeover } from '../restore/site.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
@@ -20,27 +21,36 @@ import {
 } from './audience_oracle.js';
 import { SharedView, simFiles } from './audience_site.js';
 
-const SEEDS = Number(process.env['SCOUTFS_SEEDS'] ?? 1);
+const SEEDS = seedRange(1);
 const AREAS = ['0', '1', '2', '3', '4'];
+const TIMEOUT_MS = 1_800_000;
+
+t.setTimeout(TIMEOUT_MS);
+
+/** How many verdicts grant access. */
+interface Counts {
+  restore: number;
+  view: number;
+  onlyArchivedModes: number;
+}
 
 class Trial {
   readonly leaks: string[] = [];
-  /** Of verdicts. */
-  readonly counts = { restore: 0, view: 0, onlyArchivedModes: 0 };
   private mount: SimMount;
   private readonly changes: RandomChanges;
   private view!: SharedView;
 
-  private constructor(readonly s: Scene, readonly below: Below) {
+  private constructor(readonly s: Scene, readonly below: Below, readonly counts: Counts) {
     this.mount = s.mount;
     this.changes = new RandomChanges(simFiles(s.mount), below);
   }
 
-  static async start(seed: number): Promise<Trial> {
-    const trial = new Trial(await Scene.start(`${TWO}${ON_DEMAND}keep: 30d\n`), seeded(seed));
+  static async start(seed: number, counts: Counts): Promise<Trial> {
+    const s = await Scene.start(`${TWO}${ON_DEMAND}keep: 30d\n`);
+    const trial = new Trial(s, seeded(seed), counts);
     for (const area of AREAS) await trial.changes.populate(area);
-    await archive(trial.s);
-    trial.view = await SharedView.open(trial.s);
+    await archive(s);
+    trial.view = await SharedView.open(s);
     return trial;
   }
 
@@ -120,7 +130,8 @@ class Trial {
     await s.clock.until((async () => {
       for (const item of items) {
         const line = lineOf(item);
-        shown.set(`${item.tree.head.id} ${line.ino}`, await view.audience.protection(item.tree, line));
+        const protection = await view.audience.protection(item.tree, line);
+        shown.set(`${item.tree.head.id} ${line.ino}`, protection);
       }
     })());
 
@@ -144,35 +155,32 @@ class Trial {
   }
 }
 
-interface Result {
-  title: string;
-  /** Of the grants of `restore`, which the view must give at least. */
-  share: number;
-  trials: Pick<Trial, 'leaks' | 'counts'>[];
+let checks = 0;
+
+/** @param share of the grants of `restore`, which the view must give at least */
+function check(title: string, share: number, run: (trial: Trial) => Promise<void>): void {
+  const offset = checks++;
+  void t.test(title, { timeout: TIMEOUT_MS }, async (t) => {
+    const sum = { restore: 0, view: 0, onlyArchivedModes: 0 };
+    for (const seed of SEEDS) {
+      const trial = await Trial.start(100 * seed + offset, sum);
+      await run(trial);
+      t.strictSame(trial.leaks.slice(0, 5), [], `seed ${seed}`);
+    }
+
+    t.ok(sum.view > share * sum.restore, `the view grants ${sum.view} of ${sum.restore}`);
+    t.ok(sum.onlyArchivedModes > 20, `archived modes would leak ${sum.onlyArchivedModes}`);
+  });
 }
 
-const results: Result[] = [];
-
-/** It runs before the first subtest, whose async hooks would triple the time. */
-async function check(title: string, share: number, run: (trial: Trial) => Promise<void>):
-Promise<void> {
-  const trials = [];
-  for (let seed = 1; seed <= SEEDS; seed++) {
-    const trial = await Trial.start(100 * seed + results.length);
-    await run(trial);
-    trials.push({ leaks: trial.leaks, counts: trial.counts });
-  }
-  results.push({ title, share, trials });
-}
-
-await check('one chain', 0.8, async (trial) => {
+check('one chain', 0.8, async (trial) => {
   for (const parts of [2, 1, 4]) {
     await trial.record(parts);
     await trial.judge();
   }
 });
 
-await check('interim parts', 0.7, async (trial) => {
+check('interim parts', 0.7, async (trial) => {
   for (let round = 0; round < 2 || trial.interimParts === 0; round++) {
     assert(round < 10, 'the agent writes interim parts');
     await trial.recordWithAgent();
@@ -182,7 +190,7 @@ await check('interim parts', 0.7, async (trial) => {
 
 for (const how of ['rebuild', 'dump'] as const) {
   for (const abandonedParts of [0, 4]) {
-    await check(`a ${how} that abandons ${abandonedParts} parts`, 0.4, async (trial) => {
+    check(`a ${how} that abandons ${abandonedParts} parts`, 0.4, async (trial) => {
       await trial.record(2);
       await trial.judge();
       await trial.fork(how, abandonedParts);
@@ -192,23 +200,12 @@ for (const how of ['rebuild', 'dump'] as const) {
 }
 
 for (const how of ['lost', 'corrupt'] as const) {
-  await check(`a ${how} part`, 0.4, async (trial) => {
+  check(`a ${how} part`, 0.4, async (trial) => {
     await trial.record(4);
     await trial.judge();
     await trial.damagePart(3 + trial.below(3), how);
     await trial.judge();
     await trial.record(2);
     await trial.judge();
-  });
-}
-
-for (const { title, share, trials } of results) {
-  void t.test(title, async (t) => {
-    for (const [i, { leaks }] of trials.entries()) t.strictSame(leaks.slice(0, 5), [], `seed ${i + 1}`);
-
-    const sum = (key: keyof Trial['counts']): number =>
-      trials.reduce((total, { counts }) => total + counts[key], 0);
-    t.ok(sum('view') > share * sum('restore'), `the view grants ${sum('view')} of ${sum('restore')}`);
-    t.ok(sum('onlyArchivedModes') > 20, `archived modes would leak ${sum('onlyArchivedModes')}`);
   });
 }

@@ -102,9 +102,8 @@ export class RandomChanges {
         () => { this.replaceDirectory(directory(), directory()); },
       ])();
     } catch (e) {
-      if (!/ENOENT|EEXIST|EINVAL|not found/.test(`${(e as Error).message} ${(e as { code?: string }).code}`)) {
-        throw e;
-      }
+      const { message, code } = e as NodeJS.ErrnoException;
+      if (!/ENOENT|EEXIST|EINVAL|not found/.test(`${message} ${code}`)) throw e;
     }
   }
 
@@ -115,7 +114,8 @@ export class RandomChanges {
   }
 
   private chown(path: string): void {
-    this.files.chown(path, this.pick([2001, 2001, 2001, 2002, 2003]), this.pick([3000, 3000, 3001]));
+    const { files, pick } = this;
+    files.chown(path, pick([2001, 2001, 2001, 2002, 2003]), pick([3000, 3000, 3001]));
   }
 
   private async create(path: string, type: 'file' | 'directory'): Promise<void> {

@@ -71,6 +71,7 @@ export class SharedView {
 
     this.opens++;
     await this.hang;
-    return { volume, submounts: this.submounts, [Symbol.asyncDispose]: async () => { this.opens--; } };
+    return { volume, submounts: this.submounts,
+      [Symbol.asyncDispose]: async () => { this.opens--; } };
   }
 }

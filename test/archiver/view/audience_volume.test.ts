@@ -1,0 +1,116 @@
+/** A shared view is root's only while it cannot know the permissions, and holds no volume open. */
+import t from 'tap';
+import { READ } from '../../../host/archiver/restore/user/rights.js';
+import { Audience } from '../../../host/archiver/view/audience.js';
+import type { Peer } from '../../../host/env/os/agent_socket.js';
+import { archive } from '../restore/site.js';
+import { ON_DEMAND, Scene, TWO } from '../scene.js';
+import { SimCluster } from '../sim_cluster.js';
+import type { Item } from './audience_oracle.js';
+import { USERS, itemsOf, kernelAllows, lineOf, pathOf } from './audience_oracle.js';
+import { SharedView, simFiles } from './audience_site.js';
+
+const POLICY = `${TWO}${ON_DEMAND}keep: 30d\n`;
+/** The manual's 5 s, without the kernel's cache. */
+const EFFECT_MS = 4000;
+const ALL = USERS.map(({ uid }) => uid);
+const OWNER = (USERS[0] as Peer).uid;
+
+/** One archived file that all users may read. */
+async function start() {
+  const s = await Scene.start(POLICY);
+  const files = simFiles(s.mount);
+  await files.write('file');
+  files.chown('file', OWNER, 3000);
+  await archive(s);
+
+  const view = await SharedView.open(s);
+  const items = await s.clock.until(itemsOf(view.history.listing));
+  const item = items.find((each) => pathOf(each) === 'file') as Item;
+
+  const readers = async (afterMs = EFFECT_MS, audience = view.audience): Promise<number[]> => {
+    await s.clock.advance(afterMs);
+    const shown = await s.clock.until(audience.protection(item.tree, lineOf(item)));
+    return USERS.filter((user) => kernelAllows(user, shown, READ)).map(({ uid }) => uid);
+  };
+  return { s, files, view, readers };
+}
+
+void t.test('a chmod and a chown take effect while the view is in use', async (t) => {
+  const { files, readers } = await start();
+  const afterUse = async (): Promise<number[]> => {
+    for (let i = 1; i < 20; i++) await readers(EFFECT_MS / 20);
+    return readers(EFFECT_MS / 20);
+  };
+  t.strictSame(await readers(), ALL);
+
+  files.protect('file', 0o600, null);
+  t.strictSame(await afterUse(), [OWNER]);
+  files.chown('file', OWNER + 1, 3000);
+  t.strictSame(await afterUse(), []);
+});
+
+void t.test('an idle view has the volume closed', async (t) => {
+  const { s, view, readers } = await start();
+  await readers();
+  t.equal(view.opens, 1);
+  await s.clock.advance(100);
+  t.equal(view.opens, 0);
+});
+
+void t.test('users are denied while the volume is unmounted, replaced or hung', async (t) => {
+  const { s, view, readers } = await start();
+  t.strictSame(await readers(), ALL);
+
+  view.mount = null;
+  t.strictSame(await readers(), [], 'unmounted');
+  view.mount = s.mount;
+  t.strictSame(await readers(), ALL);
+  t.match(view.warnings, [/only root can read/, /available again/]);
+
+  let respond = (): void => undefined;
+  view.hang = new Promise((resolve) => { respond = resolve; });
+  for (let i = 0; i < 4; i++) t.strictSame(await readers(), [], 'hung');
+  t.equal(view.opens, 1, 'the requests do not accumulate');
+  respond();
+  t.strictSame(await readers(), ALL);
+
+  view.mount = new SimCluster(s.clock, 3n).mount();
+  t.strictSame(await readers(), [], 'another volume');
+});
+
+void t.test('users are denied while the policy turns their restore off', async (t) => {
+  const { s, readers } = await start();
+  t.strictSame(await readers(), ALL);
+  await s.setPolicy(`${POLICY}users: {restore: off}\n`);
+  t.strictSame(await readers(), []);
+  await s.setPolicy(POLICY);
+  t.strictSame(await readers(), ALL);
+});
+
+void t.test('users are denied while the newest part is on no target', async (t) => {
+  const { s, files, readers } = await start();
+  t.strictSame(await readers(), ALL);
+
+  const before = new Set(s.near.objects.keys());
+  files.protect('file', 0o600, null);
+  await archive(s);
+  files.removeTree('file');
+
+  const away = [...s.near.objects].filter(([key]) => !before.has(key));
+  for (const [key] of away) for (const { objects } of [s.near, s.far]) objects.delete(key);
+  t.strictSame(await readers(), []);
+
+  for (const [key, object] of away) s.near.objects.set(key, object);
+  t.strictSame(await readers(), [OWNER], 'the part has the chmod');
+});
+
+void t.test('without a volume, a recorded chmod takes effect within a minute', async (t) => {
+  const { s, files, view, readers } = await start();
+  const audience = new Audience(view.history, null);
+  t.strictSame(await readers(0, audience), ALL);
+
+  files.protect('file', 0o600, null);
+  await archive(s);
+  t.strictSame(await readers(60_000, audience), [OWNER]);
+});
