@@ -23,6 +23,7 @@ const RANGE_SEEDS = {
   'archiver/sim': 5,
   'archiver/space': 20,
   'archiver/tape/crashes': 12,
+  'archiver/view/audience': 8,
   // These take longer, but the test checks its coverage only from 50 seeds on.
   'archiver/years': 50,
   'cluster/bad_quorum_block': 30,

@@ -1,6 +1,6 @@
 /**
  * A shared view grants nothing that a user's `restore` denies, on random histories with interim
- * parts, forks and lost parts. SCOUTFS_SEEDS=N runs more.
+ * parts, forks and lost parts.
  */
 import assert from 'node:assert/strict';
 import t from 'tap';
@@ -9,6 +9,7 @@ import type { Protection } from '../../../host/archiver/restore/user/rights.js';
 import { archivedProtection } from '../../../host/archiver/restore/user/rights.js';
 import type { UserAccess } from '../../../host/archiver/restore/user/user_access.js';
 import { seeded } from '../../lib/core.js';
+import { nightly } from '../../lib/mounted.js';
 import { seedRange } from '../../lib/seeds.js';
 import { read } from '../restore/forked_readers.js';
 import { archive, rebuildIn, takeover } from '../restore/site.js';
@@ -21,7 +22,7 @@ import {
 } from './audience_oracle.js';
 import { SharedView, simFiles } from './audience_site.js';
 
-const SEEDS = seedRange(1);
+const SEEDS = seedRange(nightly() ? 40 : 1);
 const AREAS = ['0', '1', '2', '3', '4'];
 const TIMEOUT_MS = 1_800_000;
 

@@ -50,6 +50,15 @@ void t.test('a chmod and a chown take effect while the view is in use', async (t
   t.strictSame(await afterUse(), []);
 });
 
+void t.test('a chmod under a later name outlasts the deletion', async (t) => {
+  const { s, files, readers } = await start();
+  files.rename('file', 'other');
+  files.protect('other', 0o600, null);
+  await archive(s);
+  files.removeTree('other');
+  t.strictSame(await readers(), [OWNER]);
+});
+
 void t.test('an idle view has the volume closed', async (t) => {
   const { s, view, readers } = await start();
   await readers();
