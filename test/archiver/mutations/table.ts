@@ -39,6 +39,7 @@ export const CASE_FILES = {
   'safety': () => import('../safety.test.js'),
   'slow_targets.slow': () => import('../slow_targets.slow.test.js'),
   'sweep': () => import('../sweep.test.js'),
+  'view/contents_agent': () => import('../view/contents_agent.test.js'),
 };
 
 /** A test file, and part of the title of one or more cases. */
@@ -336,6 +337,18 @@ export const MUTATIONS: readonly Mutation[] = [
   { name: 'a recovery ignores purge marks',
     test: ['forks_usable.slow', 'a target is down during a purge'],
     edits: [['restore/holdings.js', 'isPurged(c, segment)', 'false']] },
+  { name: 'the history view ignores purge marks',
+    test: ['view/contents_agent', 'a replica has the bytes: shared'],
+    edits: [['view/contents_catalogue.js', 'isPurged(container, segment)', 'false']] },
+  { name: 'the history view opens by an old listing',
+    test: ['view/contents_agent', 'a replica has the bytes: shared'],
+    edits: [['view/contents_locator.js', 'this.history.refresh(LISTING_AGE_MS)', SKIP]] },
+  { name: 'the history view loads a tape',
+    test: ['view/contents_agent', 'no tape is loaded'],
+    edits: [['store/fetch.js', 'this.d.isOnlineOnly === true', 'false', ' && spec']] },
+  { name: 'the history view thaws',
+    test: ['view/contents_agent', 'nothing is thawed after a lifecycle rule'],
+    edits: [['store/fetch.js', 'this.d.isOnlineOnly === true', 'false', ')']] },
   { name: 'a recovery puts no original back',
     test: ['forks_usable.slow', 'only the volume has the repack'],
     edits: [['recovery/originals.js', 'windows.isEmpty', 'true']] },
