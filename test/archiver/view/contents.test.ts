@@ -45,7 +45,7 @@ t.test('only a copy of the same version is served, and the others fail at open',
   a.part([archived(2, named('renamed'), late, { mtime: 7n }),
     file(3, named('never'), 3, 4, [recordOf(3, other)]),
     archived(7, named('reused'), other, { crtime: 99n })]);
-  a.part([archived(8, named('rebuilt'), other, { mtime: 7n })], { previous: null, base: 4 });
+  a.part([archived(8, named('rebuilt'), other, { mtime: 7n })], { previous: 0, base: 4 });
   a.near.objects.delete('c/2.00.tar');
 
   for (const isIndexed of [false, true]) {
@@ -255,15 +255,17 @@ for (const [fixture, name, options] of [['archive-1', 'near', ''],
     const policy = parsePolicy(Buffer.from(`targets: {${name}: {folder: /t${options}}}`), 'policy');
     const clock = new SimClock();
     const r = await Reader.start(t, clock, Recovery.open({
-      clock, random: realRandom, scratch: memoryScratch, openTarget: () => target, err: t.fail,
+      clock, random: realRandom, scratch: memoryScratch, openTarget: () => target,
+      err: (text) => { t.fail(text); },
       codec: syncCodec(new Map([['/id', identity]])), ...SMALL_PIECES.effects,
     }, policy, null));
 
-    const described = JSON.parse(fs.readFileSync(join(fixturesDir, fixture, 'tree.json'), 'utf8'));
+    const json = fs.readFileSync(join(fixturesDir, fixture, 'tree.json'), 'utf8');
+    const described = JSON.parse(json) as Record<string, string>;
     const sumOf = (text: string): string[] => (text.startsWith('link to ')
-      ? sumOf(described[text.slice('link to '.length)])
+      ? sumOf(described[text.slice('link to '.length)] as string)
       : /"sha256":"(\w+)"/.exec(text)?.slice(1) ?? []);
-    const expected = Object.values(described as Record<string, string>).flatMap(sumOf);
+    const expected = Object.values(described).flatMap(sumOf);
 
     const tree = await r.history.listing.tree(await r.history.listing.select());
     const sums: string[] = [];

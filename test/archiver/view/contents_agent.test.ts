@@ -99,7 +99,7 @@ t.test('a corrupt piece fails alone', async (t) => {
 
   const file = await r.open('large');
   t.ok((await r.read(file, 0, 9 * PIECE)).equals(LARGE.subarray(0, 9 * PIECE)));
-  await t.rejects(r.read(file, 9 * PIECE - 1, 2), { errno: 'EIO' });
+  await t.rejects(r.read(file, 9 * PIECE - 1, 2), { errno: 'EIO', message: /wrong SHA-256/ });
   t.ok((await r.read(file, 10 * PIECE, LARGE.length)).equals(LARGE.subarray(10 * PIECE)));
 });
 
@@ -215,7 +215,7 @@ t.test('no tape is loaded, even if the other copy is lost under an open file', a
   t.equal(await r.cat('both'), bytesOf('both').toString());
   const lost = await r.open('lost');
   for (const key of s.containers()) s.near.objects.delete(key);
-  await t.rejects(r.readAll(lost), { errno: 'ENOMEDIUM' });
+  await t.rejects(r.readAll(lost), { errno: 'ENOMEDIUM', message: /sequential target far/ });
   t.strictSame([seen.ops, seen.gets], [[], 0]);
 });
 
@@ -235,7 +235,7 @@ for (const isCold of [true, false]) {
     t.equal(await r.cat('a'), bytesOf('a').toString(), 'a thawed copy is read');
     const opened = await r.open('b');
     turn('cold');
-    await t.rejects(r.readAll(opened), { errno: 'ENOMEDIUM' });
+    await t.rejects(r.readAll(opened), { errno: 'ENOMEDIUM', message: /cold storage/ });
     t.match(await r.cat('a'), /^open ENOMEDIUM: target far: c\/.* is in cold storage/);
     t.notOk(seen.ops.includes('thaw'));
   });
