@@ -51,7 +51,7 @@ export interface Files {
   mkdir(path: string): void;
   /** Creates the file, or changes its data. */
   write(path: string): Promise<void> | void;
-  /** Replaces the mode and the ACL. */
+  /** Sets the mode. With a null ACL, a mounted volume keeps the earlier one, as after chmod(1). */
   protect(path: string, permissions: number, acl: Buffer | null): void;
   chown(path: string, uid: number, gid: number): void;
   rename(from: string, to: string): void;
