@@ -3,6 +3,7 @@
  *
  * Invariant: the printed command runs as it stands, and needs neither the devices nor the volume.
  */
+import { isoText } from '../../env/calendar.js';
 import { shellWord } from '../../util/text.js';
 
 /** A rebuild of this many files takes several minutes (docs/sizing.md). */
@@ -24,7 +25,7 @@ export function historyHint({ files, kitPath, dir, atMs }: PlannedRecovery): str
 
   const view = `${dir}-history`;
   // After ransomware, the latest state is the wrong one.
-  const tree = `${view}/${atMs === null ? 'latest' : new Date(atMs).toISOString()}`;
+  const tree = `${view}/${atMs === null ? 'latest' : isoText(atMs)}`;
 
   return [
     `The volume is unavailable until its ${files} files are recovered. To read them meanwhile in ${

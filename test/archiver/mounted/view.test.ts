@@ -7,7 +7,6 @@ import t from 'tap';
 import { newIdentity } from '../../../host/archiver.js';
 import { mountOn, mountTable } from '../../../host/env/os/mount_table.js';
 import { realRandom } from '../../../host/env/random.js';
-import { ERRNO } from '../../../host/observe/errors.js';
 import { skipWithout, skipWithoutFuse } from '../../lib/mounted.js';
 import { until } from '../../lib/until.js';
 import { bytesOf } from '../catalogue/tree.js';
@@ -111,9 +110,8 @@ t.test('the history of an encrypted archive', HOW, async (t) => {
       rig.archive('run', '--once');
       return !fs.existsSync(tree);
     }, 'the time expires', 180_000);
-    // Node has no `code` for this errno.
-    t.throws(() => fs.readdirSync(`/proc/self/fd/${directory.fd}/`), { errno: -ERRNO.ESTALE },
-      'an open directory fails, and does not look empty');
+    t.match(await run(`ls /proc/${process.pid}/fd/${directory.fd}/`),
+      { out: /^$/, err: /Stale file handle/ }, 'an open directory fails, and does not look empty');
     t.ok(fs.readFileSync(`${dir}/latest/p/kept`).equals(LARGE), 'the newest state stays');
   });
 
@@ -235,9 +233,10 @@ t.test('the history of an encrypted archive', HOW, async (t) => {
     const view = await mountView(t, rig, dir, ['--policy', kit]);
     t.equal(number(), before, 'inode numbers outlast a restart');
 
-    await using _busy = await fs.promises.open(`${dir}/latest/d/same`);
+    await using busy = await fs.promises.open(`${dir}/latest/d/same`);
     view.child.kill('SIGHUP');
     t.equal(await view.ended, 0, 'a signal ends a view that is in use');
     t.equal(mountOn(dir), null, 'and no mount is left');
+    await t.rejects(busy.read(Buffer.alloc(1)), { code: 'ENOTCONN' }, 'the open file fails');
   });
 });
