@@ -163,7 +163,28 @@ t.test('tables do not grow if their upload would block a target', async (t) => {
   t.ok(await tablesWith('folder: /f, parallel: 1') >= 48);
 });
 
-t.test('an agent indexes large parts at once, and run --once does not', async (t) => {
+t.test('large parts are indexed ahead of the schedule, and small ones are not', async (t) => {
+  const s = await sceneOf(TWO, { ...EAGER_INDEX, wakeLines: 50 });
+  const { archive } = await s.with((ctx) => ctx.catalogue.list());
+  const indexedAfter = async (keeper: Keeper, ...files: string[]): Promise<number> => {
+    await s.write(...files);
+    await keeper.writeCatalogue(0);
+    await keeper.updateIndexIfDue();
+    return (await indexedOn(s.near, archive)).flat().length;
+  };
+
+  await s.with(async (ctx) => {
+    const keeper = new Keeper(ctx);
+    const scheduled = await indexedAfter(keeper, 'first');
+    t.equal(await indexedAfter(keeper, 'small'), scheduled);
+
+    const large = await indexedAfter(keeper, ...Array.from({ length: 60 }, (_, n) => `f${n}`));
+    t.equal(large, (await ctx.catalogue.list()).parts.length);
+    t.equal(await indexedAfter(keeper, 'last'), large);
+  });
+});
+
+t.test('an agent indexes parts that it has just written, and run --once does not', async (t) => {
   const s = await sceneOf(TWO, { catalogueBytes: 0, pendingBytes: 1000, wakeLines: 50 });
   await s.write(...Array.from({ length: 60 }, (_, n) => `a${n}`));
   await s.once();
