@@ -150,7 +150,8 @@ export class Locator {
 
   private whyCorrupt(source: Source): Promise<string | null> {
     const { copy: { target, key }, segment } = source;
-    return this.verified.getOrCompute(`${target} ${key} ${segment.at}`, () =>
-      this.pieces.verify(source).then(() => null, (e: unknown) => asScoutfsError(e).message));
+    return this.verified
+      .getOrCompute(`${target} ${key} ${segment.at}`, () => this.pieces.verify(source))
+      .catch((e: unknown) => asScoutfsError(e).message);
   }
 }

@@ -60,8 +60,9 @@ interface Request extends Wanted {
 const keyOf = ({ container, at, length, sha256 }: Segment): string =>
   `${container} ${at} ${length} ${sha256}`;
 
-const unreadable = ({ reason }: Unfetched): Error =>
-  errnoError('EIO', `no readable copy: ${reason}`);
+/** `isLost`: every copy is missing or corrupt, so another attempt cannot succeed. */
+const unreadable = ({ outcome, reason }: Unfetched): Error =>
+  Object.assign(errnoError('EIO', `no readable copy: ${reason}`), { isLost: outcome === 'lost' });
 
 /** @param offset in the file */
 export function pieceAt(cut: Cut, offset: number): Segment {
@@ -116,9 +117,16 @@ export class PieceCache {
     return { whole: piece, ...await this.hashesOf(piece, () => this.computeHashes(source, piece)) };
   }
 
-  /** Reads the whole segment, and keeps nothing. @throws EIO unless some copy has it intact */
-  async verify(source: Source): Promise<void> {
-    await this.computeHashes(source, source.segment);
+  /**
+   * Reads the whole segment, and keeps nothing.
+   * @returns why no copy has it intact, or null
+   * @throws EIO if a copy cannot be read now
+   */
+  verify(source: Source): Promise<string | null> {
+    return this.computeHashes(source, source.segment).then(() => null, (e: unknown) => {
+      if (e instanceof Error && 'isLost' in e && e.isLost === true) return e.message;
+      throw e;
+    });
   }
 
   /** Includes the pieces that are being fetched. */

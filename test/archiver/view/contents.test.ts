@@ -11,6 +11,7 @@ import { parsePolicy } from '../../../host/archiver/policy/parser.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import { objectName } from '../../../host/archiver/state/ledger.js';
 import { CONFLICT } from '../../../host/archiver/state/record.js';
+import { TargetError } from '../../../host/archiver/targets/target.js';
 import { realRandom } from '../../../host/env/random.js';
 import { fixturesDir, tempDir } from '../../lib/shared.js';
 import { SimClock } from '../../lib/simclock.js';
@@ -138,6 +139,23 @@ t.test('the members beyond the end of a truncated object fail at open', async (t
   const r = await Reader.ofArchive(t, a);
   t.equal(await r.cat('kept'), 'kept');
   t.match(await r.cat('cut'), /^open EIO: .*truncated/);
+});
+
+t.test('a failed request does not count as corruption of a truncated object', async (t) => {
+  const a = new Archive(t);
+  const [kept, cut] = await a.pack([a.near], 'kept', 'cut');
+  a.part([archived(2, named('kept'), kept)]);
+  const object = a.near.objects.get('c/1.00.tar') as { bytes: Buffer };
+  object.bytes = object.bytes.subarray(0, cut.at);
+
+  const r = await Reader.ofArchive(t, a);
+  a.near.onStep = ({ op, key }) => {
+    if (op === 'get' && key.startsWith('c/')) throw new TargetError('down', 'near', 'reset');
+  };
+  t.match(await r.cat('kept'), /^open EIO: .*reset/);
+
+  a.near.onStep = null;
+  t.equal(await r.cat('kept'), 'kept');
 });
 
 for (const fault of ['down', 'slow', 'hanging', 'hanging in reads'] as const) {
