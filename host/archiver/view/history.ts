@@ -4,6 +4,7 @@
  * Invariants
  *   - it only lists and reads the catalogue, which a sequential target keeps on disk
  *   - one refresh runs at a time. If it fails, the listing before it remains.
+ *   - a refresh that sorts parts in place of an unreachable index starts over when that is back
  *   - an unchanged catalogue keeps its `Listing`, so callers can attach caches to that
  */
 import { errnoError } from '../../observe/errors.js';
@@ -13,7 +14,7 @@ import type { Share } from '../catalogue/index/records.js';
 import type { PartStore } from '../catalogue/part_store.js';
 import { findOutdated } from '../restore/outdated_policy.js';
 import type { Recovery } from '../restore/recovery.js';
-import { PartLister } from './history_parts.js';
+import { PartLister, Superseded } from './history_parts.js';
 import { Shared } from './history_shared.js';
 import type { Progress } from './history_tables.js';
 import { Tables } from './history_tables.js';
@@ -81,7 +82,7 @@ export class History implements AsyncDisposable {
 
   private constructor(recovery: Recovery, private readonly o: HistoryOptions) {
     this.targets = targetsOf(recovery);
-    const tables = new Tables(o.progress ?? (() => undefined), () => { this.checkOpen(); });
+    const tables = new Tables(o.progress ?? (() => undefined));
     this.lasting = { tables, slots: new Slots(), caches: new TreeCaches() };
   }
 
@@ -174,13 +175,7 @@ export class History implements AsyncDisposable {
     if (current !== undefined) await this.followPolicy();
 
     const { recovery, shared } = this.targets;
-    let store = await this.listParts(mustBeWhole);
-    if (!await lasting.tables.open(recovery, store)) {
-      store = await this.listParts(true);
-      await lasting.tables.open(recovery, store);
-    }
-
-    const shares = await lasting.tables.serve(recovery, store);
+    const { store, shares } = await this.openTables(await this.listParts(mustBeWhole));
     const isUnchanged = current?.listing.recovery === recovery &&
       hasSameParts(current.listing.store, store) && hasSameTables(current.shares, shares);
     if (isUnchanged) return current.listing;
@@ -191,6 +186,33 @@ export class History implements AsyncDisposable {
     this.current = { listing, shares, release: listing.hold() };
     await current?.release();
     return listing;
+  }
+
+  /** @returns the listing that it has ended up with, and the tables of its parts */
+  private async openTables(listed: PartStore): Promise<{ store: PartStore; shares: Share[] }> {
+    const { lasting: { tables }, targets: { recovery, lister } } = this;
+    const checkOpen = (): void => { this.checkOpen(); };
+
+    let store = listed;
+    if (!await tables.open(recovery, store, checkOpen)) {
+      store = await this.listParts(true);
+      await tables.open(recovery, store, checkOpen);
+    }
+
+    // Sorting the parts of an unreachable index can take hours, and every open waits for it.
+    const isDegraded = store.listErrors.length > 0 || tables.hasUnavailable;
+    const checkTargets = !isDegraded ? null : lister.watch(async (later) =>
+      later.reachable.length > store.reachable.length || await tables.isAnyBack(later));
+    try {
+      const shares = await tables.serve(recovery, store, () => {
+        checkOpen();
+        checkTargets?.();
+      });
+      return { store, shares };
+    } catch (e) {
+      if (e instanceof Superseded) return this.openTables(e.store);
+      throw e;
+    }
   }
 
   private async followPolicy(): Promise<void> {

@@ -13,6 +13,14 @@ import type { Recovery } from '../restore/recovery.js';
 /** With the tables, this many parts fit into one reply of S3. */
 const NEWEST_PARTS = 500;
 const WHOLE_MS = 60_000;
+const WATCH_MS = 10_000;
+
+/** Ends the work on a listing, because this one is better. */
+export class Superseded extends Error {
+  constructor(readonly store: PartStore) {
+    super('the listing is superseded');
+  }
+}
 
 function outlineOf({ reachable, others }: PartStore): string {
   const tables = others.map(({ key }) => key).filter((key) => key.startsWith(TABLE_PREFIX));
@@ -45,6 +53,27 @@ export class PartLister {
 
     this.whole = { store: await this.listFrom(0), startMs };
     return this.whole.store;
+  }
+
+  /**
+   * For long work on a listing. It lists again in the background, while the result is being called.
+   * @returns a function that throws Superseded once a listing is better
+   */
+  watch(isBetter: (store: PartStore) => Promise<boolean>): () => void {
+    let nextMs = this.nowMs() + WATCH_MS;
+    let better: PartStore | undefined;
+    const probe = async (): Promise<void> => {
+      const store = await this.listFrom(0);
+      if (await isBetter(store)) better = store;
+    };
+
+    return () => {
+      if (better !== undefined) throw new Superseded(better);
+      if (this.nowMs() < nextMs) return;
+
+      nextMs = Infinity;
+      void probe().catch(() => undefined).then(() => { nextMs = this.nowMs() + WATCH_MS; });
+    };
   }
 
   private listFrom(number: number): Promise<PartStore> {

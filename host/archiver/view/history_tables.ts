@@ -40,6 +40,9 @@ const UNDELIVERED_PARTS_MAX = 8;
 
 export type Progress = (what: string, done: number, total: number, unit: string) => void;
 
+/** Called during long work; it may throw. */
+type Check = () => void;
+
 interface RemoteTable {
   /** Identifies the objects that it is read from. */
   replicas: string;
@@ -66,6 +69,9 @@ function failureKind(e: unknown): 'corrupt' | 'unavailable' {
   return isCorrupt ? 'corrupt' : 'unavailable';
 }
 
+const isUnavailable = (remote?: RemoteTable): boolean =>
+  remote?.table === null && remote.failure === 'unavailable';
+
 function tierOf({ table }: Share): number {
   const multiple = Math.max(1, table.size / SMALLEST_TIER_BYTES);
   return Math.floor(Math.log(multiple) / Math.log(MERGE_WIDTH));
@@ -82,17 +88,16 @@ export class Tables implements AsyncDisposable {
   private readonly unusableParts = new Map<string, UnusablePart>();
   private recovery: Recovery | null = null;
 
-  /** @param check called during long work; it may throw */
-  constructor(private readonly progress: Progress, private readonly check: () => void) {}
+  constructor(private readonly progress: Progress) {}
 
   /**
    * Reads the footers of new tables. Calls of this and of `serve` must not overlap.
    * @returns false if one has just turned out to be unreadable, so that a new listing may help
    */
-  async open(recovery: Recovery, store: PartStore): Promise<boolean> {
+  async open(recovery: Recovery, store: PartStore, check: Check): Promise<boolean> {
     const remote = new Map<string, RemoteTable>();
     await forEachLimit(listedTables(store), PARALLEL_TABLES, async (listed) => {
-      this.check();
+      check();
       remote.set(listed.pointer.hash, await this.openRemote(recovery, listed));
     });
 
@@ -104,10 +109,10 @@ export class Tables implements AsyncDisposable {
   }
 
   /** Which table serves which part of the listing that was given to `open`. */
-  async serve(recovery: Recovery, store: PartStore): Promise<Share[]> {
+  async serve(recovery: Recovery, store: PartStore, check: Check): Promise<Share[]> {
     const indexed = new Set(this.sharesIn(store).flatMap(({ parts }) => [...parts.keys()]));
-    await this.sortParts(recovery, store, store.parts.filter(({ id }) => !indexed.has(id)));
-    await this.mergeLocal(recovery, store);
+    await this.sortParts(recovery, store, store.parts.filter(({ id }) => !indexed.has(id)), check);
+    await this.mergeLocal(recovery, store, check);
 
     const shares = this.sharesIn(store);
     const used = new Set(shares.map(({ table }) => table));
@@ -117,6 +122,20 @@ export class Tables implements AsyncDisposable {
       await file.release();
     }
     return shares;
+  }
+
+  /** Whether `open` has failed to read a table that may be intact. */
+  get hasUnavailable(): boolean {
+    return [...this.remote.values()].some(isUnavailable);
+  }
+
+  /** Whether one of those is readable now. */
+  async isAnyBack(store: PartStore): Promise<boolean> {
+    for (const listed of listedTables(store)) {
+      if (!isUnavailable(this.remote.get(listed.pointer.hash))) continue;
+      if (await openTable(store.archive, listed).then(() => true, () => false)) return true;
+    }
+    return false;
   }
 
   /** Whether all replicas of a part were corrupt in the last update. */
@@ -172,8 +191,8 @@ export class Tables implements AsyncDisposable {
     }
   }
 
-  private async sortParts(recovery: Recovery, store: PartStore, unindexed: readonly ListedPart[]):
-  Promise<void> {
+  private async sortParts(recovery: Recovery, store: PartStore, unindexed: readonly ListedPart[],
+    check: Check): Promise<void> {
     const parts = this.worthReading(recovery, unindexed).reverse();
     const reads = mapAhead(parts, PARALLEL_PARTS, (part) => this.read(recovery, store, part));
     await using builder = new TableBuilder(recovery.effects.scratch, SORT_CHARS);
@@ -181,7 +200,7 @@ export class Tables implements AsyncDisposable {
     let done = 0;
     let undelivered = 0;
     for await (const contents of reads) {
-      this.check();
+      check();
       if (typeof contents === 'object') await builder.add(contents);
       this.progress('reading the catalogue', ++done, parts.length, 'parts');
 
@@ -191,7 +210,7 @@ export class Tables implements AsyncDisposable {
     if (builder.parts.length === 0) return;
 
     await this.addLocal(recovery, (writer) => builder.finish(store.archive, writer, () => {
-      this.check();
+      check();
       this.progress('sorting the catalogue', writer.records, builder.records, 'records');
     }));
   }
@@ -229,12 +248,11 @@ export class Tables implements AsyncDisposable {
   }
 
   /** Each listing can add a table, and each table costs every scan a search. */
-  private async mergeLocal(recovery: Recovery, store: PartStore): Promise<void> {
+  private async mergeLocal(recovery: Recovery, store: PartStore, check: Check): Promise<void> {
     const local = this.sharesIn(store).filter(({ table }) => this.local.has(table));
     for (const shares of groupBy(local, tierOf).values()) {
       if (shares.length < MERGE_WIDTH) continue;
-      await this.addLocal(recovery,
-        (writer) => mergeShares(store.archive, shares, writer, this.check));
+      await this.addLocal(recovery, (writer) => mergeShares(store.archive, shares, writer, check));
     }
   }
 

@@ -282,6 +282,35 @@ void t.test('targets fail and return, and the newest state never goes back', asy
   t.equal(await pathsAt(history), 'f1 f2 f3 f4');
 });
 
+for (const fault of ['is down', 'fails its reads'] as const) {
+  void t.test(`the parts are read only while the target with the index ${fault}`, async (t) => {
+    const a = archiveOf(t, 200);
+    await a.index();
+    for (const table of a.tables(a.far)) a.far.objects.delete(table);
+    const scratch = strictScratch();
+    const history = await open(t, a, { effects: { scratch }, failsOverEarly: true });
+
+    let [isFailing, reads] = [true, 0];
+    a.near.onStep = ({ op, key }) => {
+      const isHit = fault === 'is down' || (op === 'get' && key.startsWith('n/'));
+      if (isFailing && isHit) throw new TargetError('refused', 'near', 'access denied');
+    };
+    for (const target of [a.near, a.far]) {
+      const get = target.get.bind(target);
+      target.get = async function* (key, range) {
+        yield* get(key, range);
+        if (!key.endsWith('.gz')) return;
+        isFailing = ++reads < 30;
+        await a.clock.advance(1000);
+      };
+    }
+
+    t.equal(await pathsAt(history, 2), 'f1 f2');
+    t.ok(reads >= 30 && reads < 70, `${reads} parts were read`);
+    t.strictSame([history.listing.store.unreachable, scratch.open], [[], 0]);
+  });
+}
+
 void t.test('the view follows the targets of a new policy', async (t) => {
   const { a } = await indexedArchive(t);
   let [isChanged, closes] = [false, 0];
