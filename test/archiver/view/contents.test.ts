@@ -7,6 +7,7 @@ import { createHash } from 'node:crypto';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import t from 'tap';
+import { TABLE_PREFIX } from '../../../host/archiver/catalogue/index/table.js';
 import { parsePolicy } from '../../../host/archiver/policy/parser.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import { objectName } from '../../../host/archiver/state/ledger.js';
@@ -186,6 +187,23 @@ for (const fault of ['down', 'slow', 'hanging', 'hanging in reads'] as const) {
     t.ok(r.clock.monotonicMs() <= 30_000, `the files do not each wait: ${r.clock.monotonicMs()}`);
   });
 }
+
+t.test('another target serves the index while one hangs in its reads', async (t) => {
+  const a = new Archive(t);
+  for (let i = 0; i < 20; i++) {
+    const [segment] = await a.pack([a.near, a.far], `text ${i}`);
+    a.part([archived(2 + i, named(`f${i}`), segment)]);
+    await a.index({ mergeTables: 100 });
+  }
+
+  const r = await Reader.ofArchive(t, a);
+  a.near.onStep = async ({ op, key }) => {
+    if (op === 'get' && key.startsWith(TABLE_PREFIX)) await new Promise(() => undefined);
+  };
+  for (let i = 0; i < 20; i++) t.equal(await r.cat(`f${i}`), `text ${i}`);
+  t.ok(r.clock.monotonicMs() <= 30_000, `the tables do not each wait: ${r.clock.monotonicMs()}`);
+  t.strictSame(a.partsRead, []);
+});
 
 t.test('a file whose only target is down fails at open until that is back', async (t) => {
   const a = new Archive(t);
