@@ -86,8 +86,6 @@ export class Listing {
   latest!: Pick<Chain, 'head' | 'gaps' | 'isFinal'>;
   /** The ids of `latest` and of its ancestors, back to a gap or a rebuild. */
   readonly unbroken = new Set<string>();
-  /** The number of the oldest of them. */
-  unbrokenFrom = 0;
   /** The parts that the view lists, in the order of the history. Each has a tree. */
   times: readonly ListedPart[] = [];
   private readonly resources: readonly Shared[];
@@ -261,7 +259,6 @@ export class Listing {
     let part = this.headers.get(head.id);
     while (part !== undefined) {
       this.unbroken.add(part.id);
-      this.unbrokenFrom = numberOfId(part.id);
       part = this.headers.get(part.previous ?? '');
     }
   }

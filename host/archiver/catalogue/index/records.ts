@@ -130,7 +130,7 @@ export interface Share {
   parts: ReadonlyMap<string, IndexedPart>;
 }
 
-/** The records of a share that begin with one of the prefixes; see `Table.scan`. */
+/** The records of a share that begin with a prefix. @param prefixes ascending and disjoint */
 export function scanShare(share: Share, prefixes: readonly string[] = ['']):
 AsyncGenerator<string[], void, undefined> {
   return scanShareRanges(share, prefixes.map(prefixRange));

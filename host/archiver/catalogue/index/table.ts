@@ -236,22 +236,19 @@ export class Table {
   }
 
   /**
-   * The records that begin with one of the prefixes, in order, in batches that are never empty.
-   * @param prefixes sorted; none begins with another
+   * The records in the ranges, in order, in batches that are never empty.
+   * @param ranges ascending and disjoint
    * @throws BAD_INDEX, TargetError
    */
-  scan(prefixes: readonly string[] = ['']): AsyncGenerator<string[], void, undefined> {
-    return this.scanRanges(prefixes.map(prefixRange));
-  }
-
-  /** As `scan`. @param ranges ascending and disjoint */
   scanRanges(ranges: readonly KeyRange[]): AsyncGenerator<string[], void, undefined> {
     return this.scanBlock(this.footer.root, this.footer.depth, ranges);
   }
 
   /** Reads every block. @throws BAD_INDEX, TargetError */
   async verify(check?: () => void): Promise<void> {
-    for (const batches = this.scan(); (await batches.next()).done !== true;) check?.();
+    for (const batches = this.scanRanges([prefixRange('')]); !(await batches.next()).done;) {
+      check?.();
+    }
   }
 
   /** The object as its first source has it, unverified. */
