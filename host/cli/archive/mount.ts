@@ -49,7 +49,8 @@ async function openSource(args: Args, io: CommandIo, dir: string, live: LiveVolu
   const archiveId = live?.archiveId() ?? kit?.archiveId ?? null;
   const openTargets = async (each: Policy): Promise<Recovery> => {
     await checkOutsideTargets(clock, dir, each);
-    return await Recovery.open(effects, each, archiveId, { revision: kit?.revision });
+    return await Recovery.open(effects, each, archiveId,
+      { revision: kit?.revision, failsOverEarly: true });
   };
   return await ViewSource.open(policy, { clock, log, live, openTargets });
 }

@@ -112,3 +112,26 @@ STORE_ROOT=${rig.path('store')} exec bash ${repoDir}/examples/command-target.sh 
     t.notMatch(fs.readFileSync(calls, 'utf8'), /^get c\//m);
   });
 });
+
+t.test('a view reads from the other target while one is silent', HOW, async (t) => {
+  const rig = await SafetyRig.mounted(t);
+  const { s3, target } = await startBucket(t, rig);
+  const near = target.replace('}', ', timeout: 1h}');
+  fs.writeFileSync(rig.policy, `after: 0s\ntargets: {near: ${near}, far: ${rig.folder('far')}}\n`);
+  rig.sh('echo text >f');
+  for (const words of [['init', rig.policy], ['run', '--once']]) {
+    t.equal((await archive(rig, ...words, '-p', rig.mnt)).status, 0);
+  }
+
+  const dir = rig.path('view');
+  await mountView(t, rig, dir, ['--policy', rig.policy]);
+  let stalls = 0;
+  s3.fault = ({ op, key }, serve) => {
+    if (op !== 'GetObject' || !key.startsWith('c/')) return serve();
+    stalls++;
+    return new Promise(() => undefined);
+  };
+
+  t.equal(await must(`timeout -s KILL 45 cat ${dir}/latest/f`), 'text\n');
+  t.equal(stalls, 1);
+});

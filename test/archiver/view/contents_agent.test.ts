@@ -219,6 +219,19 @@ t.test('no tape is loaded, even if the other copy is lost under an open file', a
   t.strictSame([seen.ops, seen.gets], [[], 0]);
 });
 
+t.test('a read outlasts a short outage of the only target beside a tape', async (t) => {
+  const { s } = await Scene.withTape(
+    `${ON_DEMAND}targets: {near: {folder: /n}, far: {command: /tape, sequential: true}}\n`);
+  await s.write('a');
+  await archive(s);
+  const r = await Reader.ofScene(t, s);
+  const opened = await r.open('a');
+
+  s.near.failing = 'down';
+  s.clock.after(10_000, () => { s.near.failing = null; });
+  t.strictSame(await r.readAll(opened), bytesOf('a'));
+});
+
 for (const isCold of [true, false]) {
   const when = isCold ? 'on a cold target' : 'after a lifecycle rule';
   t.test(`nothing is thawed ${when}`, async (t) => {
