@@ -3,7 +3,7 @@
  * counts requests and bytes. Every mount is a new process with an empty cache.
  */
 import type { ChildProcess } from 'node:child_process';
-import { execFileSync, spawn } from 'node:child_process';
+import { spawn } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -131,7 +131,7 @@ export async function measureMount(subject: Subject, dir: string,
   const cacheDir = fs.mkdtempSync(join(dir, 'cache-'));
   const child = subject.mount(mountPoint, cacheDir);
   const ended = finished(child, subject.name);
-  // It is awaited below, after the unmount.
+  // It is awaited below.
   ended.catch(() => undefined);
 
   try {
@@ -144,9 +144,10 @@ export async function measureMount(subject: Subject, dir: string,
     });
     return { ...usage, peakMib: peakMibOf(child) };
   } finally {
-    if (isMounted(mountPoint)) execFileSync('umount', ['-i', '--lazy', mountPoint]);
-    else child.kill();
-    await ended;
+    // An unmount does not end the process while another mount namespace has a copy of the mount.
+    // After the signal, restic exits with an error.
+    const isSignalled = child.kill('SIGINT');
+    await (isSignalled ? ended.catch(() => undefined) : ended);
     fs.rmSync(cacheDir, { recursive: true });
   }
 }
