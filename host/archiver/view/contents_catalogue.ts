@@ -1,6 +1,7 @@
 /**
  * What one listing of the catalogue says about a file's data: the records of its contents, and the
  * ledgers of their containers. It gives the answers of `restore --policy --at`, from the index.
+ * That is keyed by inode number, so it misses the later copies that a rebuilt volume has made.
  *
  * Invariants
  *   - all records that it gives for a line have the bytes of that line (`restore/later_copies.ts`)

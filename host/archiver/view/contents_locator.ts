@@ -139,7 +139,9 @@ export class Locator {
 
     const present = verdicts.find(isPresent);
     if (present === undefined) {
-      const reason = `its data is no longer in container ${segment.container}`;
+      const reason = ledger.copies.length === 0
+        ? `the catalogue names no copy of container ${segment.container}; ${USE_RESTORE}`
+        : `its data is no longer in container ${segment.container}`;
       return [...obstacles, { state: 'absent', reason }];
     }
 

@@ -64,6 +64,18 @@ t.test('only a copy of the same version is served, and the others fail at open',
   }
 });
 
+t.test('a file whose ledger is not in the catalogue is left to restore', async (t) => {
+  const a = new Archive(t);
+  const [segment] = await a.pack([a.near], 'text');
+  a.unwritten.clear();
+  a.part([archived(2, named('f'), segment)]);
+
+  const r = await Reader.ofArchive(t, a);
+  t.match(await r.cat('f'), /^open ENODATA: .*names no copy of container 1; use .*restore/);
+  await a.restore('f');
+  t.strictSame(a.files(), { f: 'text' });
+});
+
 t.test('holes read as zeros, at any size', async (t) => {
   const a = new Archive(t);
   const data = numbered(12 * KIB);
