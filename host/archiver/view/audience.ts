@@ -8,6 +8,7 @@
  *     volume now: on the inode, on its heirs, and on the directories that it was moved into
  *   - whatever is unknown is root's only
  *   - the result depends on no caller, so no cache of a kernel or a client can leak it
+ *   - beside a volume, only its newest part is worth a long wait for a listing
  *   - the result is at most `VERDICT_MS` older than the cache of `LiveVolume` allows
  */
 import { asScoutfsError } from '../../observe/errors.js';
@@ -20,7 +21,6 @@ import { NO_KNOWN_PARTS } from '../restore/user/known_parts.js';
 import type { Protection } from '../restore/user/rights.js';
 import { archivedProtection } from '../restore/user/rights.js';
 import { isDevice, typeOf } from '../volume/file_type.js';
-import type { History } from './history.js';
 import type { Listing } from './listing.js';
 import type { LiveState, LiveVolume } from './live_volume.js';
 import { VOLUME_UNAVAILABLE } from './live_volume.js';
@@ -28,6 +28,7 @@ import { narrow, onlyOwner, onlyRoot } from './narrow.js';
 import type { Recorded } from './recorded_limits.js';
 import { RecordedLimits } from './recorded_limits.js';
 import { RecordedStates } from './recorded_states.js';
+import type { ViewSource } from './source.js';
 import type { Tree } from './tree.js';
 import { linksOf } from './tree_records.js';
 import { VerifiedParts } from './verified_parts.js';
@@ -35,9 +36,9 @@ import { VerifiedParts } from './verified_parts.js';
 /** With the volume's cache and the kernel's, of 1 s each, a chmod takes effect within 5 s. */
 const VERDICT_MS = 2500;
 const ATTEMPTS = 3;
-/** The targets are listed this often while users are active, to notice lost and foreign parts. */
+/** Without a volume, the targets are listed this often while users are active. */
 const RELIST_MS = 60_000;
-/** And this often while a part that the volume has announced is missing. */
+/** And this often during the first minute in which a part of the volume is missing. */
 const CATCH_UP_MS = 2000;
 /** Each name costs a lookup in the volume for every verdict. */
 const NAMES_MAX = 1000;
@@ -80,9 +81,12 @@ export class Audience {
   /** By the volume's newest part. */
   private readonly limits = new WeakMap<Listing, WeightedCache<string, Promise<RecordedLimits>>>();
   private announced: Announced | null = null;
+  /** Null without a volume: only the catalogue counts. */
+  private readonly live: LiveVolume | null;
 
-  /** @param live null without a volume: only the catalogue counts */
-  constructor(private readonly history: History, private readonly live: LiveVolume | null) {}
+  constructor(private readonly source: ViewSource) {
+    this.live = source.live;
+  }
 
   /** @param line of that tree @throws as `Listing.scan` */
   async protection(tree: Tree, line: InodeLine): Promise<Protection> {
@@ -107,14 +111,15 @@ export class Audience {
   }
 
   private nowMs(): number {
-    return this.history.recovery.effects.clock.monotonicMs();
+    return this.source.history.recovery.effects.clock.monotonicMs();
   }
 
   /** @returns null if users may see nothing now */
   private async currentLimits(): Promise<RecordedLimits | null> {
-    const { history, live } = this;
+    const { source, live } = this;
     if (live === null) {
-      const listing = await history.refresh(RELIST_MS).catch(() => null);
+      const listing = await source.refresh(RELIST_MS)
+        .then(() => source.history.listing, () => null);
       const isAllowed = listing !== null && usersOf(listing.recovery.policy)?.restore === true;
       return isAllowed ? await this.limitsOf(listing, '') : null;
     }
@@ -128,7 +133,7 @@ export class Audience {
 
   /** If the targets fail, it is the last listing, which is enough if it has the part. */
   private async listingUpTo(head: string): Promise<Listing> {
-    const { history } = this;
+    const { history } = this.source;
     const refresh = (ageMs: number): Promise<unknown> => history.refresh(ageMs).catch(() => null);
 
     if (this.announced?.head !== head) {
@@ -137,9 +142,12 @@ export class Audience {
     }
     const { sinceMs, listed } = this.announced;
     await listed;
+    await this.source.catchUp();
 
-    const isBehind = this.nowMs() - sinceMs < RELIST_MS && lacksPartsUpTo(history.listing, head);
-    await refresh(isBehind ? CATCH_UP_MS : RELIST_MS);
+    if (this.nowMs() - sinceMs < RELIST_MS && lacksPartsUpTo(history.listing, head)) {
+      const relisted = refresh(CATCH_UP_MS);
+      if (!history.listing.headers.has(head)) await relisted;
+    }
     return history.listing;
   }
 

@@ -91,7 +91,7 @@ export class ViewOps {
   constructor(private readonly channel: Channel, private readonly source: ViewSource,
     private readonly o: ViewOptions) {
     this.contents = new Contents(source.history);
-    this.audience = o.isShared ? new Audience(source.history, source.live) : null;
+    this.audience = o.isShared ? new Audience(source) : null;
     this.accessLog = new AccessLog(source.history, o.clock, o.log);
   }
 

@@ -111,6 +111,21 @@ export class ViewSource implements AsyncDisposable {
     await this.refresh(Math.max(RELIST_OFTEN_MS, nowMs(this.o.clock) - atMs));
   }
 
+  /** Lists the targets, unless a successful listing is less than `ageMs` old. @throws EIO */
+  async refresh(ageMs: number): Promise<void> {
+    // `History` would make the caller wait for a listing that another request has started.
+    const startMs = this.o.clock.monotonicMs();
+    if (startMs - this.listedMs < ageMs) return;
+
+    const acceptedMs = Math.min(ageMs, RELIST_OFTEN_MS);
+    try {
+      await this.history.refresh(acceptedMs);
+      this.listedMs = Math.max(this.listedMs, startMs - acceptedMs);
+    } finally {
+      this.history.recovery.progress.stop();
+    }
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     await withTimeout(this.o.clock, CLOSE_WAIT_MS, this.history[Symbol.asyncDispose]());
   }
@@ -155,19 +170,5 @@ export class ViewSource implements AsyncDisposable {
 
     return !readsAlike(await live.policy(), history.recovery.policy) ||
       await live.isAheadOf(history.listing);
-  }
-
-  private async refresh(ageMs: number): Promise<void> {
-    // `History` would make the caller wait for a listing that another request has started.
-    const startMs = this.o.clock.monotonicMs();
-    if (startMs - this.listedMs < ageMs) return;
-
-    const acceptedMs = Math.min(ageMs, RELIST_OFTEN_MS);
-    try {
-      await this.history.refresh(acceptedMs);
-      this.listedMs = Math.max(this.listedMs, startMs - acceptedMs);
-    } finally {
-      this.history.recovery.progress.stop();
-    }
   }
 }

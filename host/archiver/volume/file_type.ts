@@ -16,7 +16,6 @@ export function typeOf({ mode }: { mode: number }): FileType | undefined {
   return TYPES.get(mode & S_IFMT);
 }
 
-
 export function isDevice({ mode }: { mode: number }): boolean {
   return [S_IFCHR, S_IFBLK].includes(mode & S_IFMT);
 }

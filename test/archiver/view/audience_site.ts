@@ -2,8 +2,9 @@
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import { ACCESS_ACL } from '../../../host/archiver/restore/user/rights.js';
 import { Audience } from '../../../host/archiver/view/audience.js';
-import { History } from '../../../host/archiver/view/history.js';
+import type { History } from '../../../host/archiver/view/history.js';
 import { LiveVolume } from '../../../host/archiver/view/live_volume.js';
+import { ViewSource } from '../../../host/archiver/view/source.js';
 import { Submounts } from '../../../host/env/os/submounts.js';
 import { errnoError } from '../../../host/observe/errors.js';
 import { memoryScratch } from '../catalogue/oracle.js';
@@ -45,22 +46,24 @@ export class SharedView {
   opens = 0;
   readonly warnings: string[] = [];
   history!: History;
-  live!: LiveVolume;
   audience!: Audience;
 
   private constructor(s: Scene) {
     this.mount = s.mount;
   }
 
-  static open(s: Scene): Promise<SharedView> {
+  static open(s: Scene, hasVolume = true): Promise<SharedView> {
     const view = new SharedView(s);
     return s.with(async ({ effects, policy, archive }) => {
       const recovery = await Recovery.open(
         { ...effects, scratch: memoryScratch, err: () => undefined }, policy, archive.id, {});
-      view.history = await History.open(recovery);
-      view.live = new LiveVolume('/volume', archive, () => view.openVolume(),
+      const live = new LiveVolume('/volume', archive, () => view.openVolume(),
         { clock: s.clock, warn: (message) => view.warnings.push(message) });
-      view.audience = new Audience(view.history, view.live);
+      const source = await ViewSource.open(policy, { clock: s.clock, log: effects.log,
+        live: hasVolume ? live : null, openTargets: () => Promise.resolve(recovery) });
+
+      view.history = source.history;
+      view.audience = new Audience(source);
       return view;
     });
   }

@@ -1,7 +1,6 @@
 /** A shared view is root's only while it cannot know the permissions, and holds no volume open. */
 import t from 'tap';
 import { READ } from '../../../host/archiver/restore/user/rights.js';
-import { Audience } from '../../../host/archiver/view/audience.js';
 import type { Peer } from '../../../host/env/os/agent_socket.js';
 import { archive } from '../restore/site.js';
 import { ON_DEMAND, Scene, TWO } from '../scene.js';
@@ -17,20 +16,20 @@ const ALL = USERS.map(({ uid }) => uid);
 const OWNER = (USERS[0] as Peer).uid;
 
 /** One archived file that all users may read. */
-async function start() {
+async function start(hasVolume = true) {
   const s = await Scene.start(POLICY);
   const files = simFiles(s.mount);
   await files.write('file');
   files.chown('file', OWNER, 3000);
   await archive(s);
 
-  const view = await SharedView.open(s);
+  const view = await SharedView.open(s, hasVolume);
   const items = await s.clock.until(itemsOf(view.history.listing));
   const item = items.find((each) => pathOf(each) === 'file') as Item;
 
-  const readers = async (afterMs = EFFECT_MS, audience = view.audience): Promise<number[]> => {
+  const readers = async (afterMs = EFFECT_MS): Promise<number[]> => {
     await s.clock.advance(afterMs);
-    const shown = await s.clock.until(audience.protection(item.tree, lineOf(item)));
+    const shown = await s.clock.until(view.audience.protection(item.tree, lineOf(item)));
     return USERS.filter((user) => kernelAllows(user, shown, READ)).map(({ uid }) => uid);
   };
   return { s, files, view, readers };
@@ -115,11 +114,37 @@ void t.test('users are denied while the newest part is on no target', async (t) 
 });
 
 void t.test('without a volume, a recorded chmod takes effect within a minute', async (t) => {
-  const { s, files, view, readers } = await start();
-  const audience = new Audience(view.history, null);
-  t.strictSame(await readers(0, audience), ALL);
+  const { s, files, readers } = await start(false);
+  t.strictSame(await readers(0), ALL);
 
   files.protect('file', 0o600, null);
   await archive(s);
-  t.strictSame(await readers(60_000, audience), [OWNER]);
+  t.strictSame(await readers(60_000), [OWNER]);
 });
+
+for (const hasVolume of [true, false]) {
+  void t.test(`a slow listing stalls no other request, volume: ${hasVolume}`, async (t) => {
+    const { s, view, readers } = await start(hasVolume);
+    const delayMs = async (afterMs: number): Promise<number> => {
+      const startMs = s.clock.monotonicMs() + afterMs;
+      t.strictSame(await readers(afterMs), ALL);
+      return s.clock.monotonicMs() - startMs;
+    };
+    await readers();
+
+    const list = s.far.list.bind(s.far);
+    s.far.list = async function* (...args) {
+      await s.clock.sleep(600_000);
+      yield* list(...args);
+    };
+
+    // As for the open of a file.
+    void view.history.refresh();
+    t.ok(await delayMs(1000) < 1000, "another request's listing");
+
+    // Without a volume, only a listing can show a chmod.
+    if (!hasVolume) return;
+    t.ok(await delayMs(60_000) < 6000, 'the periodic listing');
+    t.ok(await delayMs(1000) < 1000, 'the rest of that listing');
+  });
+}
