@@ -6,7 +6,7 @@
  *   - with the directories above it, an entry grants nothing that `UserAccess` denies
  *   - a class of users keeps a right only if it has had it in every later line and has it in the
  *     volume now: on the inode, on its heirs, and on the directories that it was moved into
- *   - whatever is unknown is root's only
+ *   - whatever is unknown is root's only; what takes too long to find out, the owner's
  *   - the result depends on no caller, so no cache of a kernel or a client can leak it
  *   - beside a volume, only its newest part is worth a long wait for a listing
  *   - the result is at most `VERDICT_MS` older than the cache of `LiveVolume` allows
@@ -23,7 +23,7 @@ import { archivedProtection } from '../restore/user/rights.js';
 import { isDevice, typeOf } from '../volume/file_type.js';
 import type { Listing } from './listing.js';
 import type { LiveState, LiveVolume } from './live_volume.js';
-import { VOLUME_UNAVAILABLE } from './live_volume.js';
+import { NAMES_MAX, VOLUME_UNAVAILABLE } from './live_volume.js';
 import { narrow, onlyOwner, onlyRoot } from './narrow.js';
 import type { Recorded } from './recorded_limits.js';
 import { RecordedLimits } from './recorded_limits.js';
@@ -40,8 +40,6 @@ const ATTEMPTS = 3;
 const RELIST_MS = 60_000;
 /** And this often during the first minute in which a part of the volume is missing. */
 const CATCH_UP_MS = 2000;
-/** Each name costs a lookup in the volume for every verdict. */
-const NAMES_MAX = 1000;
 /** As the first part of a move: only the volume has it. */
 const NOW = Infinity;
 
@@ -94,20 +92,22 @@ export class Audience {
     if (typeOf(line) === 'symlink') return shown;
 
     try {
-      for (let attempt = 1; attempt <= ATTEMPTS; attempt++) {
+      for (let failures = 0; ; failures++) {
         const limits = await this.currentLimits();
-        if (limits?.parts.isVerified(tree.head.id) !== true) break;
-        if (linksOf(line).length > NAMES_MAX) return await this.ofLiveOwner(line, shown);
+        if (limits?.parts.isVerified(tree.head.id) !== true) return onlyRoot(shown);
+        if (failures === ATTEMPTS || linksOf(line).length > NAMES_MAX) {
+          return await this.ofLiveOwner(line, shown);
+        }
 
         const recorded = await limits.of(tree, line);
-        const startMs = this.nowMs();
-        const verdict = await this.judge(limits, line, shown, recorded);
-        if (await this.isUpToDate(limits) && this.nowMs() - startMs <= VERDICT_MS) return verdict;
+        const untilMs = this.nowMs() + VERDICT_MS;
+        const verdict = await this.judge(limits, line, shown, recorded, untilMs);
+        if (await this.isUpToDate(limits) && this.nowMs() <= untilMs) return verdict;
       }
     } catch (e) {
       if (asScoutfsError(e).code !== VOLUME_UNAVAILABLE) throw e;
+      return onlyRoot(shown);
     }
-    return onlyRoot(shown);
   }
 
   private nowMs(): number {
@@ -175,8 +175,9 @@ export class Audience {
     return now?.uid === shown.uid ? onlyOwner(shown) : onlyRoot(shown);
   }
 
+  /** @param untilMs after this time the result is useless, so it gives up and denies access */
   private async judge(limits: RecordedLimits, line: InodeLine, shown: Protection,
-    recorded: Recorded): Promise<Protection> {
+    recorded: Recorded, untilMs: number): Promise<Protection> {
     const { places, isUnsettled, earlierOwners } = recorded;
     if (places.length === 0 && line.ino !== ROOT_INO) return onlyRoot(shown);
     if (isUnsettled) return await this.ofLiveOwner(line, shown);
@@ -184,6 +185,8 @@ export class Audience {
     const heirs = places.flatMap((place) => place.heirs);
     let now: LiveState | undefined;
     for (const { path } of places) {
+      if (this.nowMs() > untilMs) return onlyRoot(shown);
+
       const heir = await this.live?.at(path) ?? null;
       if (heir?.ino === line.ino) now = heir;
       else if (heir !== null) heirs.push(heir);
@@ -193,7 +196,7 @@ export class Audience {
     const narrowed = narrow(shown, {
       states: [...recorded.states, ...now ? [now] : [],
         ...heirs.filter((heir) => typeOf(heir) === typeOf(line))],
-      gates: await this.gatesOf(limits, recorded, now),
+      gates: await this.gatesOf(limits, recorded, now, untilMs),
     });
 
     // `restore` follows such an inode through the earlier branch, which takes all of its parts.
@@ -204,7 +207,7 @@ export class Audience {
 
   /** The states of the directories that an inode was moved into, and of those above them. */
   private async gatesOf(limits: RecordedLimits, { places, states }: Recorded,
-    now: LiveState | undefined): Promise<Protection[]> {
+    now: LiveState | undefined, untilMs: number): Promise<Protection[]> {
     const pending: { dir: number; since: number }[] = [];
     const addIfMoved = (parents: readonly number[], since: number): void => {
       const [dir] = parents;
@@ -218,6 +221,8 @@ export class Audience {
     const visitedSince = new Map<number, number>();
     // An array visits the elements that are added during the loop.
     for (const { dir, since } of pending) {
+      if (this.nowMs() > untilMs) return [NO_ACCESS];
+
       // The kernel checks a directory that is above all names of the entry.
       if (places.every(({ above }) => above.includes(dir))) continue;
       if (visitedSince.has(dir) && (visitedSince.get(dir) as number) <= since) continue;

@@ -29,11 +29,15 @@ import { typeOf } from '../volume/file_type.js';
 import { borrowMountedVolume, openMountedVolume } from '../volume/mounted_volume.js';
 import type { Link, PosixStat, Volume } from '../volume/volume.js';
 import { ROOT_INO } from '../volume/volume.js';
+import { onlyOwner } from './narrow.js';
 import type { OpenVolume } from './volume_visits.js';
 import { VolumeVisits } from './volume_visits.js';
 
 /** The `code` of the errors of the methods that need the volume. */
 export const VOLUME_UNAVAILABLE = 'VOLUME_UNAVAILABLE';
+
+/** Each name of a file costs calls to the volume in every verdict. More leave it to its owner. */
+export const NAMES_MAX = 100;
 
 const CACHE_MS = 1000;
 const CACHED_ANSWERS = 20_000;
@@ -58,10 +62,15 @@ async function borrow(mountPoint: string): Promise<OpenVolume> {
   return { volume, submounts, [Symbol.asyncDispose]: () => volume[Symbol.asyncDispose]() };
 }
 
-function stateOf(ino: bigint, { mode, uid, gid }: PosixStat, acl: Buffer | null, links: Link[]):
-LiveState {
-  const parents = new Set(links.map(({ dirIno }) => Number(dirIno)));
-  return { ino: Number(ino), mode, uid, gid, acl: acl && Buffer.from(acl), parents: [...parents] };
+async function stateOf(ino: bigint, { type, nlink, mode, uid, gid }: PosixStat, acl: Buffer | null,
+  links: () => Promise<Link[]> | Link[]): Promise<LiveState> {
+  const protection = { mode, uid, gid, acl: acl && Buffer.from(acl) };
+  if (type !== 'directory' && nlink > NAMES_MAX) {
+    return { ino: Number(ino), ...onlyOwner(protection), parents: [] };
+  }
+
+  const parents = new Set((await links()).map(({ dirIno }) => Number(dirIno)));
+  return { ino: Number(ino), ...protection, parents: [...parents] };
 }
 
 async function readState(volume: Volume, ino: bigint): Promise<LiveState | null> {
@@ -69,20 +78,23 @@ async function readState(volume: Volume, ino: bigint): Promise<LiveState | null>
   const [described = null] = await volume.batch?.describe([ino], 0, { evenIfOpen: true }) ?? [];
   if (described !== null) {
     const { posix, xattrs, links } = described;
-    return stateOf(ino, posix, xattrs.get(ACCESS_ACL)?.value ?? null, links);
+    return await stateOf(ino, posix, xattrs.get(ACCESS_ACL)?.value ?? null, () => links);
   }
 
   await using file = await volume.open(ino);
   if (file === null) return null;
 
   const acl = await unless(file.getXattr(ACCESS_ACL), 'EOPNOTSUPP');
-  return stateOf(ino, file.posix, acl, await volume.links(ino));
+  return await stateOf(ino, file.posix, acl, () => volume.links(ino));
 }
 
-/** @param dir the directory that all but the last name of the path lead to */
-async function readEntry({ volume, submounts }: OpenVolume, dir: number, path: readonly Buffer[]):
-Promise<LiveState | null> {
-  if (submounts.covers(path)) return { ...CLOSED_DIRECTORY, parents: [dir] };
+/**
+ * @param dir the directory that all but the last name of the path lead to
+ * @returns the inode number; that of `CLOSED_DIRECTORY` if another mount covers the path
+ */
+async function lookUp({ volume, submounts }: OpenVolume, dir: number, path: readonly Buffer[]):
+Promise<number | null> {
+  if (submounts.covers(path)) return CLOSED_DIRECTORY.ino;
 
   let ino = await volume.lookUp?.(BigInt(dir), path.at(-1) as Buffer);
   if (ino === undefined) {
@@ -90,7 +102,7 @@ Promise<LiveState | null> {
     await using file = await volume.openPath(joined);
     ino = file?.ino ?? null;
   }
-  return ino === null ? null : await readState(volume, ino);
+  return ino === null ? null : Number(ino);
 }
 
 async function readChainState(volume: Volume): Promise<CatalogueState | null> {
@@ -185,11 +197,14 @@ export class LiveVolume implements AsyncDisposable {
     let state = await this.inode(Number(ROOT_INO));
     for (const [i, name] of path.entries()) {
       if (state === null || typeOf(state) !== 'directory') return null;
-      if (state.ino === CLOSED_DIRECTORY.ino) return state;
 
       const dir = state.ino;
-      state = await this.find(`entry ${dir} ${name.toString('latin1')}`,
-        (opened) => readEntry(opened, dir, path.slice(0, i + 1)));
+      const ino = await this.find(`entry ${dir} ${name.toString('latin1')}`,
+        (opened) => lookUp(opened, dir, path.slice(0, i + 1)));
+      if (ino === CLOSED_DIRECTORY.ino) return { ...CLOSED_DIRECTORY, parents: [dir] };
+
+      // All names of an inode share its cached state.
+      state = ino === null ? null : await this.inode(ino);
     }
     return state;
   }
@@ -216,12 +231,11 @@ export class LiveVolume implements AsyncDisposable {
     }
   }
 
-  private find(key: string, read: (opened: OpenVolume) => Promise<LiveState | null>):
-  Promise<LiveState | null> {
+  private find<T>(key: string, read: (opened: OpenVolume) => Promise<T | null>): Promise<T | null> {
     return this.cached(key, async () => {
-      const state = await this.ask(read);
-      if (state === null) this.answers.delete('chain');
-      return state;
+      const found = await this.ask(read);
+      if (found === null) this.answers.delete('chain');
+      return found;
     });
   }
 

@@ -5,6 +5,7 @@ import { Audience } from '../../../host/archiver/view/audience.js';
 import type { History } from '../../../host/archiver/view/history.js';
 import { LiveVolume } from '../../../host/archiver/view/live_volume.js';
 import { ViewSource } from '../../../host/archiver/view/source.js';
+import type { Volume } from '../../../host/archiver/volume/volume.js';
 import { Submounts } from '../../../host/env/os/submounts.js';
 import { errnoError } from '../../../host/observe/errors.js';
 import { memoryScratch } from '../catalogue/oracle.js';
@@ -42,6 +43,8 @@ export class SharedView {
   /** While it is pending, the volume does not respond. */
   hang: Promise<void> | null = null;
   submounts = new Submounts();
+  /** Gets the volume of each open. */
+  onOpen: ((volume: Volume) => void) | null = null;
   /** How many opens of the volume have begun and were not closed. */
   opens = 0;
   readonly warnings: string[] = [];
@@ -72,6 +75,7 @@ export class SharedView {
     if (this.mount === null) throw errnoError('ENODEV', 'no volume is mounted');
     const volume = this.mount.volume();
 
+    this.onOpen?.(volume);
     this.opens++;
     await this.hang;
     return { volume, submounts: this.submounts,

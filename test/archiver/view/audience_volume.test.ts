@@ -16,11 +16,12 @@ const ALL = USERS.map(({ uid }) => uid);
 const OWNER = (USERS[0] as Peer).uid;
 
 /** One archived file that all users may read. */
-async function start(hasVolume = true) {
+async function start({ hasVolume = true, names = 1 } = {}) {
   const s = await Scene.start(POLICY);
   const files = simFiles(s.mount);
   await files.write('file');
   files.chown('file', OWNER, 3000);
+  for (let i = 1; i < names; i++) files.link('file', `name${i}`);
   await archive(s);
 
   const view = await SharedView.open(s, hasVolume);
@@ -56,6 +57,39 @@ void t.test('a chmod under a later name outlasts the deletion', async (t) => {
   await archive(s);
   files.removeTree('other');
   t.strictSame(await readers(), [OWNER]);
+});
+
+void t.test('a file with many hard links costs few listings of its names', async (t) => {
+  const { files, view, readers } = await start({ names: 100 });
+  let listings = 0;
+  view.onOpen = (volume) => {
+    const links = volume.links.bind(volume);
+    Object.defineProperty(volume, 'batch', { value: null });
+    volume.links = async (ino) => {
+      const found = await links(ino);
+      listings += Number(found.length > 1);
+      return found;
+    };
+  };
+
+  t.strictSame([await readers(), listings], [ALL, 1], 'one for all names');
+  files.link('file', 'another');
+  t.strictSame([await readers(), listings], [[OWNER], 1], 'none beyond 100 names');
+});
+
+void t.test('a verdict that takes too long ends, and leaves the file to its owner', async (t) => {
+  const { s, view, readers } = await start({ names: 100 });
+  view.onOpen = (volume) => {
+    const openPath = volume.openPath.bind(volume);
+    volume.openPath = async (path) => {
+      if (String(path).startsWith('name')) await s.clock.sleep(200);
+      return await openPath(path);
+    };
+  };
+
+  const startMs = s.clock.monotonicMs();
+  t.strictSame(await readers(0), [OWNER]);
+  t.ok(s.clock.monotonicMs() - startMs < 10_000, 'a whole verdict would take 20 s');
 });
 
 void t.test('an idle view has the volume closed', async (t) => {
@@ -114,7 +148,7 @@ void t.test('users are denied while the newest part is on no target', async (t) 
 });
 
 void t.test('without a volume, a recorded chmod takes effect within a minute', async (t) => {
-  const { s, files, readers } = await start(false);
+  const { s, files, readers } = await start({ hasVolume: false });
   t.strictSame(await readers(0), ALL);
 
   files.protect('file', 0o600, null);
@@ -124,7 +158,7 @@ void t.test('without a volume, a recorded chmod takes effect within a minute', a
 
 for (const hasVolume of [true, false]) {
   void t.test(`a slow listing stalls no other request, volume: ${hasVolume}`, async (t) => {
-    const { s, view, readers } = await start(hasVolume);
+    const { s, view, readers } = await start({ hasVolume });
     const delayMs = async (afterMs: number): Promise<number> => {
       const startMs = s.clock.monotonicMs() + afterMs;
       t.strictSame(await readers(afterMs), ALL);
