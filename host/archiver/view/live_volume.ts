@@ -41,6 +41,7 @@ export const NAMES_MAX = 100;
 
 const CACHE_MS = 1000;
 const CACHED_ANSWERS = 20_000;
+const LOOKUP_ATTEMPTS = 3;
 const SLASH = Buffer.from('/');
 
 /** An inode as the volume has it now. */
@@ -195,22 +196,33 @@ export class LiveVolume implements AsyncDisposable {
   /** @returns null if the path does not exist @throws VOLUME_UNAVAILABLE */
   async at(path: readonly Buffer[]): Promise<LiveState | null> {
     let state = await this.inode(Number(ROOT_INO));
-    for (const [i, name] of path.entries()) {
+    for (const i of path.keys()) {
       if (state === null || typeOf(state) !== 'directory') return null;
-
-      const dir = state.ino;
-      const ino = await this.find(`entry ${dir} ${name.toString('latin1')}`,
-        (opened) => lookUp(opened, dir, path.slice(0, i + 1)));
-      if (ino === CLOSED_DIRECTORY.ino) return { ...CLOSED_DIRECTORY, parents: [dir] };
-
-      // All names of an inode share its cached state.
-      state = ino === null ? null : await this.inode(ino);
+      if (state.ino === CLOSED_DIRECTORY.ino) return state;
+      state = await this.entry(state.ino, path.slice(0, i + 1));
     }
     return state;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.visits[Symbol.asyncDispose]();
+  }
+
+  /** All names of an inode share its cached state. The parameters are those of `lookUp`. */
+  private async entry(dir: number, path: readonly Buffer[]): Promise<LiveState | null> {
+    const key = `entry ${dir} ${path.at(-1)?.toString('latin1') ?? ''}`;
+    for (let attempt = 1; attempt <= LOOKUP_ATTEMPTS; attempt++) {
+      const ino = await this.find(key, (opened) => lookUp(opened, dir, path));
+      if (ino === null) return null;
+      if (ino === CLOSED_DIRECTORY.ino) return { ...CLOSED_DIRECTORY, parents: [dir] };
+
+      const state = await this.inode(ino);
+      if (state !== null) return state;
+
+      // After a save by rename, another inode has the name.
+      this.answers.delete(key);
+    }
+    throw new ScoutfsError(VOLUME_UNAVAILABLE, 'EAGAIN', { message: 'a name keeps changing' });
   }
 
   private cached<T>(key: string, ask: () => Promise<T>): Promise<T> {

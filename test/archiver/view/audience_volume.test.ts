@@ -92,6 +92,25 @@ void t.test('a verdict that takes too long ends, and leaves the file to its owne
   t.ok(s.clock.monotonicMs() - startMs < 10_000, 'a whole verdict would take 20 s');
 });
 
+void t.test('a save by rename during a lookup does not hide the heir', async (t) => {
+  const { s, files, view, readers } = await start();
+  for (const name of ['first', 'second']) {
+    await files.write(name);
+    files.chown(name, OWNER, 3000);
+    files.protect(name, 0o600, null);
+  }
+  files.rename('first', 'file');
+
+  view.onOpen = (volume) => {
+    volume.lookUp = (_, name) => {
+      const { ino } = s.mount.find(name.toString());
+      if (files.modeOf('second') !== null) files.rename('second', 'file');
+      return Promise.resolve(ino);
+    };
+  };
+  t.strictSame(await readers(), [OWNER]);
+});
+
 void t.test('an idle view has the volume closed', async (t) => {
   const { s, view, readers } = await start();
   await readers();
