@@ -8,10 +8,12 @@
  *     volume now: on the inode, on its heirs, and on the directories that it was moved into
  *   - whatever is unknown is root's only; what takes too long to find out, the owner's
  *   - the result depends on no caller, so no cache of a kernel or a client can leak it
+ *   - one user's many requests queue behind each other, and not before those of other users
  *   - beside a volume, only its newest part is worth a long wait for a listing
  *   - the result is at most `VERDICT_MS` older than the cache of `LiveVolume` allows
  */
 import { asScoutfsError } from '../../observe/errors.js';
+import { Gate } from '../../util/async.js';
 import { WeightedCache } from '../../util/weighted_cache.js';
 import type { InodeLine } from '../catalogue/line.js';
 import { ROOT_INO } from '../catalogue/line.js';
@@ -36,6 +38,9 @@ import { VerifiedParts } from './verified_parts.js';
 /** With the volume's cache and the kernel's, of 1 s each, a chmod takes effect within 5 s. */
 const VERDICT_MS = 2500;
 const ATTEMPTS = 3;
+/** The calls of all running verdicts share one queue to the volume. */
+const VERDICTS_PER_USER = 4;
+const USERS_MAX = 10_000;
 /** Without a volume, the targets are listed this often while users are active. */
 const RELIST_MS = 60_000;
 /** And this often during the first minute in which a part of the volume is missing. */
@@ -78,6 +83,8 @@ export class Audience {
   private readonly records = new RecordedStates();
   /** By the volume's newest part. */
   private readonly limits = new WeakMap<Listing, WeightedCache<string, Promise<RecordedLimits>>>();
+  /** By uid. */
+  private readonly turns = new WeightedCache<number, Gate>(USERS_MAX);
   private announced: Announced | null = null;
   /** Null without a volume: only the catalogue counts. */
   private readonly live: LiveVolume | null;
@@ -86,8 +93,17 @@ export class Audience {
     this.live = source.live;
   }
 
-  /** @param line of that tree @throws as `Listing.scan` */
-  async protection(tree: Tree, line: InodeLine): Promise<Protection> {
+  /**
+   * @param line of that tree
+   * @param uid of the caller, which decides only the order
+   * @throws as `Listing.scan`
+   */
+  protection(tree: Tree, line: InodeLine, uid: number): Promise<Protection> {
+    const turn = this.turns.getOrCompute(uid, () => new Gate(VERDICTS_PER_USER));
+    return turn.run(() => this.verdict(tree, line));
+  }
+
+  private async verdict(tree: Tree, line: InodeLine): Promise<Protection> {
     const shown = harmless(line);
     if (typeOf(line) === 'symlink') return shown;
 

@@ -76,9 +76,9 @@ export class ViewOps {
   private readonly files = new OpenFiles();
 
   private readonly handlers = new Map<number, NodeHandler>([
-    [OP.LOOKUP, (node, r) => this.lookup(node, nameIn(r, 0))],
-    [OP.GETATTR, async (node) => attrReply(node.id, await this.attr(node), CACHE_SEC)],
-    [OP.STATX, async (node) => statxReply(node.id, await this.attr(node), CACHE_SEC)],
+    [OP.LOOKUP, (node, r) => this.lookup(node, r)],
+    [OP.GETATTR, async (node, r) => attrReply(node.id, await this.attr(node, r), CACHE_SEC)],
+    [OP.STATX, async (node, r) => statxReply(node.id, await this.attr(node, r), CACHE_SEC)],
     [OP.READLINK, ({ line }) => line.target],
     [OP.OPENDIR, (_, r) => (this.admits(r) ? openReply(NO_HANDLE, 0) : 'EACCES')],
     [OP.READDIR, (node, r) =>
@@ -151,26 +151,27 @@ export class ViewOps {
     this.send(r, await this.withNode(id, (node) => handler(node, r)));
   }
 
-  private async protection({ id, tree, line }: ViewNode): Promise<Protection> {
+  private async protection({ id, tree, line }: ViewNode, { uid }: Request): Promise<Protection> {
     const { audience } = this;
-    if (audience !== null && tree !== null) return await audience.protection(tree, line);
+    if (audience !== null && tree !== null) return await audience.protection(tree, line, uid);
 
     const archived = archivedProtection(line);
     const isClosed = audience === null && isOwnDirectory(id);
     return isClosed ? { ...archived, mode: line.mode & ~GROUP_AND_OTHERS } : archived;
   }
 
-  private async attr(node: ViewNode): Promise<Attr> {
-    return attrOf(node.line, await this.protection(node), this.o.isShared);
+  private async attr(node: ViewNode, r: Request): Promise<Attr> {
+    return attrOf(node.line, await this.protection(node, r), this.o.isShared);
   }
 
-  private async lookup(dir: ViewNode, name: Buffer): Promise<Reply> {
+  private async lookup(dir: ViewNode, r: Request): Promise<Reply> {
+    const name = nameIn(r, 0);
     const id = await childOf(dir, name);
-    if (id !== null) return await this.entry(await nodeOf(dir.listing, id));
-    return dir.id === TOP ? await this.lookUpTime(name.toString()) : 'ENOENT';
+    if (id !== null) return await this.entry(await nodeOf(dir.listing, id), r);
+    return dir.id === TOP ? await this.lookUpTime(name.toString(), r) : 'ENOENT';
   }
 
-  private async lookUpTime(name: string): Promise<Reply> {
+  private async lookUpTime(name: string, r: Request): Promise<Reply> {
     const atMs = name === LATEST_NAME ? undefined : this.o.atMsOf(name, nowMs(this.o.clock));
     if (atMs === null) return 'ENOENT';
     if (atMs !== undefined) await this.source.requireUpTo(atMs);
@@ -181,7 +182,7 @@ export class ViewOps {
         return null;
       });
       if (part === null) return 'ENOENT';
-      return await this.entry(await nodeOf(listing, symlinkIdOf(listing, part)));
+      return await this.entry(await nodeOf(listing, symlinkIdOf(listing, part)), r);
     });
   }
 
@@ -189,9 +190,9 @@ export class ViewOps {
    * The kernel drops a cached ACL when it asks for attributes, but not when it gets them with a new
    * name, such as a second hard link. In a shared view it therefore has to ask.
    */
-  private async entry(node: ViewNode): Promise<Reply> {
+  private async entry(node: ViewNode, r: Request): Promise<Reply> {
     const attrSec = this.o.isShared ? 0 : CACHE_SEC;
-    return entryReply(node.id, generationOf(node), await this.attr(node), CACHE_SEC, attrSec);
+    return entryReply(node.id, generationOf(node), await this.attr(node, r), CACHE_SEC, attrSec);
   }
 
   private openFile(id: bigint): Promise<OpenFile> {
@@ -230,7 +231,8 @@ export class ViewOps {
   private async getxattr(node: ViewNode, r: Request): Promise<Reply> {
     const { line } = node;
     const name = nameIn(r, P.GETXATTR_IN.END).toString('latin1');
-    const protection = name === ACCESS_ACL ? await this.protection(node) : archivedProtection(line);
+    const protection =
+      name === ACCESS_ACL ? await this.protection(node, r) : archivedProtection(line);
     const stored = xattrsOf(line, protection, this.o.isShared).get(name);
 
     const isForSamba = name === DOS_ATTRIB && this.o.isSambaThread(r.pid, r.uid);
@@ -239,7 +241,7 @@ export class ViewOps {
   }
 
   private async listxattr(node: ViewNode, r: Request): Promise<Reply> {
-    const xattrs = xattrsOf(node.line, await this.protection(node), this.o.isShared);
+    const xattrs = xattrsOf(node.line, await this.protection(node, r), this.o.isShared);
     const list = [...xattrs.keys()].map((name) => `${name}\0`).join('');
     return sizedReply(Buffer.from(list, 'latin1'), r.u32(P.GETXATTR_IN.SIZE));
   }

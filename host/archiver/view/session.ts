@@ -2,7 +2,7 @@
  * Serves a history view on a FUSE connection.
  *
  * Invariants
- *   - every request runs on its own, so one that waits for a target delays no other
+ *   - every request runs on its own, so one that waits for a target delays no other user
  *   - a killed caller gets its reply at once. A signal with a handler ends only a long wait, so
  *     that programs get no EINTR from a call that a local file system would have completed.
  */

@@ -131,7 +131,7 @@ class Trial {
     await s.clock.until((async () => {
       for (const item of items) {
         const line = lineOf(item);
-        const protection = await view.audience.protection(item.tree, line);
+        const protection = await view.audience.protection(item.tree, line, 0);
         shown.set(`${item.tree.head.id} ${line.ino}`, protection);
       }
     })());

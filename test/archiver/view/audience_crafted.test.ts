@@ -32,7 +32,7 @@ Promise<{ restore: number[]; view: number[] }> {
     const { tree, root, entries } = item;
     const shown: Protection[] = [];
     for (const each of [root, ...entries.map(({ inode }) => inode)]) {
-      shown.push(await audience.protection(tree, each));
+      shown.push(await audience.protection(tree, each, BOB.uid));
     }
     if (kernelOpens(BOB, shown)) parts.view.push(tree.head.number);
     if (await restoreAllows(ofBob.access as UserAccess, item)) parts.restore.push(tree.head.number);

@@ -30,7 +30,7 @@ async function start({ hasVolume = true, names = 1 } = {}) {
 
   const readers = async (afterMs = EFFECT_MS): Promise<number[]> => {
     await s.clock.advance(afterMs);
-    const shown = await s.clock.until(view.audience.protection(item.tree, lineOf(item)));
+    const shown = await s.clock.until(view.audience.protection(item.tree, lineOf(item), OWNER));
     return USERS.filter((user) => kernelAllows(user, shown, READ)).map(({ uid }) => uid);
   };
   return { s, files, view, readers };
@@ -109,6 +109,30 @@ void t.test('a save by rename during a lookup does not hide the heir', async (t)
     };
   };
   t.strictSame(await readers(), [OWNER]);
+});
+
+void t.test("one user's many requests do not delay another user", async (t) => {
+  const { s, files, view, readers } = await start();
+  for (let i = 0; i < 200; i++) await files.write(`many${i}`);
+  await archive(s);
+  const items = await s.clock.until(view.history.refresh().then(itemsOf));
+  await readers();
+
+  view.onOpen = (volume) => {
+    const openPath = volume.openPath.bind(volume);
+    volume.openPath = async (path) => {
+      await s.clock.sleep(20);
+      return await openPath(path);
+    };
+  };
+  await s.clock.advance(EFFECT_MS);
+  const others = items.map((item) => view.audience.protection(item.tree, lineOf(item), OWNER + 1));
+  await s.clock.advance(300);
+
+  const startMs = s.clock.monotonicMs();
+  t.strictSame(await readers(0), ALL);
+  t.ok(s.clock.monotonicMs() - startMs < 500, 'the other requests take 2 s');
+  await s.clock.until(Promise.all(others));
 });
 
 void t.test('an idle view has the volume closed', async (t) => {
