@@ -9,7 +9,7 @@
  *   - whatever is unknown is root's only; what takes too long to find out, the owner's
  *   - the result depends on no caller, so no cache of a kernel or a client can leak it
  *   - one user's many requests queue behind each other, and not before those of other users
- *   - beside a volume, only its newest part is worth a long wait for a listing
+ *   - beside a volume, only its newest parts are worth a long wait for a listing
  *   - the result is at most `VERDICT_MS` older than the cache of `LiveVolume` allows
  */
 import { asScoutfsError } from '../../observe/errors.js';
@@ -160,9 +160,9 @@ export class Audience {
     await listed;
     await this.source.catchUp();
 
+    // An interim part can be the only one that has a chmod.
     if (this.nowMs() - sinceMs < RELIST_MS && lacksPartsUpTo(history.listing, head)) {
-      const relisted = refresh(CATCH_UP_MS);
-      if (!history.listing.headers.has(head)) await relisted;
+      await refresh(CATCH_UP_MS);
     }
     return history.listing;
   }

@@ -190,6 +190,36 @@ void t.test('users are denied while the newest part is on no target', async (t) 
   t.strictSame(await readers(), [OWNER], 'the part has the chmod');
 });
 
+void t.test('a chmod in an interim part counts as soon as that is uploaded', async (t) => {
+  const { s, files, view, readers } = await start();
+  const agent = s.agent(s.mount);
+  await s.clock.advance(20_000);
+  files.protect('file', 0o600, null);
+  await files.write('file');
+  await s.clock.advance(20_000);
+  files.removeTree('file');
+  agent.kill();
+  await s.clock.advance(600_000);
+  await archive(s);
+
+  // The view lists the targets between the regular part and its interim parts.
+  const { headers, unbroken, store } = await s.clock.until(view.history.refresh());
+  const keys = [...headers.keys()].filter((id) => !unbroken.has(id))
+    .map((id) => store.find(id)?.replicas[0]?.key);
+  const late = [...s.near.objects].filter(([key]) => keys.includes(key));
+  for (const [key] of late) for (const { objects } of [s.near, s.far]) objects.delete(key);
+  await s.clock.until(view.history.refresh());
+  t.strictSame(await readers(), ALL, 'no other part has the chmod');
+
+  for (const [key, object] of late) s.near.objects.set(key, object);
+  const list = s.near.list.bind(s.near);
+  s.near.list = async function* (...args) {
+    await s.clock.sleep(100);
+    yield* list(...args);
+  };
+  t.strictSame(await readers(), [OWNER]);
+});
+
 void t.test('without a volume, a recorded chmod takes effect within a minute', async (t) => {
   const { s, files, readers } = await start({ hasVolume: false });
   t.strictSame(await readers(0), ALL);
