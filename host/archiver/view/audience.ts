@@ -41,9 +41,9 @@ const ATTEMPTS = 3;
 /** The calls of all running verdicts share one queue to the volume. */
 const VERDICTS_PER_USER = 4;
 const USERS_MAX = 10_000;
-/** Without a volume, the targets are listed this often while users are active. */
+/** Without a volume, users are served from a listing of at most this age. */
 const RELIST_MS = 60_000;
-/** And this often during the first minute in which a part of the volume is missing. */
+/** The interval of listings during the first minute in which a part of the volume is missing. */
 const CATCH_UP_MS = 2000;
 /** As the first part of a move: only the volume has it. */
 const NOW = Infinity;
@@ -134,6 +134,8 @@ export class Audience {
   private async currentLimits(): Promise<RecordedLimits | null> {
     const { source, live } = this;
     if (live === null) {
+      // The next listing is ready before this one is too old, so only an idle view waits.
+      source.touch(RELIST_MS / 2);
       const listing = await source.refresh(RELIST_MS)
         .then(() => source.history.listing, () => null);
       const isAllowed = listing !== null && usersOf(listing.recovery.policy)?.restore === true;

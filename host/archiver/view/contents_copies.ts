@@ -110,6 +110,11 @@ export class CopyProbe {
       recovery.pool.find(name)?.isWorthTrying('read') === true);
   }
 
+  /** The target is tried last for a while. */
+  avoid(target: string): void {
+    this.avoidedUntilMs.set(target, this.clock.monotonicMs() + AVOID_MS);
+  }
+
   /** After a failed read, which contradicts the replies. */
   forget(): void {
     this.stats.clear();
@@ -173,9 +178,5 @@ export class CopyProbe {
 
     this.avoid(target.name);
     return { state: 'failing', reason };
-  }
-
-  private avoid(target: string): void {
-    this.avoidedUntilMs.set(target, this.clock.monotonicMs() + AVOID_MS);
   }
 }

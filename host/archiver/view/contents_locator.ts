@@ -103,6 +103,8 @@ export class Locator {
 
   private async search(listing: Listing, version: Version, turn: number,
     failed: ReadonlySet<string>): Promise<Location | Obstacle[]> {
+    for (const { target } of listing.store.listErrors) this.probe.avoid(target);
+
     const obstacles: Obstacle[] = [];
     for await (const record of DataCatalogue.of(listing).records(version)) {
       await this.refusePurged(listing, version, record);

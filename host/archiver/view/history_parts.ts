@@ -7,7 +7,7 @@
  * Invariant: a change among the older parts, such as expiry, is missed for at most a minute.
  */
 import { TABLE_PREFIX } from '../catalogue/index/table.js';
-import { PartStore } from '../catalogue/part_store.js';
+import type { PartStore } from '../catalogue/part_store.js';
 import type { Recovery } from '../restore/recovery.js';
 
 /** With the tables, this many parts fit into one reply of S3. */
@@ -77,9 +77,9 @@ export class PartLister {
   }
 
   private listFrom(number: number): Promise<PartStore> {
-    const { pool, store } = this.recovery;
+    const { recovery } = this;
     // A routine call spares two reads of the marker, each of which starts a program for a tape.
-    return PartStore.list(pool.all.map(({ io }) => io), store.archive, number, { isRoutine: true });
+    return recovery.list(recovery.store.archive, number, { isRoutine: true });
   }
 
   private nowMs(): number {

@@ -9,8 +9,10 @@
  *     listing still has it. Otherwise the keeper has replaced it, and its successor is cheaper.
  *   - a scratch file is closed once no listing that has it is in use
  */
+import type { Clock } from '../../env/clock.js';
 import { asScoutfsError } from '../../observe/errors.js';
-import { forEachLimit, groupBy, mapAhead } from '../../util/async.js';
+import { forEachLimit, groupBy, mapAhead, withTimeout } from '../../util/async.js';
+import { FAILOVER_MS } from '../catalogue/failover_lister.js';
 import { BlockCache } from '../catalogue/index/block_cache.js';
 import type { ListedTable } from '../catalogue/index/listing.js';
 import {
@@ -18,11 +20,12 @@ import {
 } from '../catalogue/index/listing.js';
 import type { Share } from '../catalogue/index/records.js';
 import { TableBuilder, mergeShares } from '../catalogue/index/records.js';
-import type { Table } from '../catalogue/index/table.js';
-import { TableWriter } from '../catalogue/index/table.js';
+import type { Source } from '../catalogue/index/table.js';
+import { Table, TableWriter } from '../catalogue/index/table.js';
 import type { PartContents } from '../catalogue/part.js';
 import type { ListedObject, ListedPart, PartStore, ReadFailure } from '../catalogue/part_store.js';
 import type { Recovery } from '../restore/recovery.js';
+import { StallError } from '../targets/stall.js';
 import { failureOf } from '../targets/target.js';
 import { Shared } from './history_shared.js';
 
@@ -37,6 +40,8 @@ const SMALLEST_TIER_BYTES = 256 << 10;
 const UNUSABLE_PART_MS = 300_000;
 /** After this many parts in a row that no target delivers, the older ones wait for a refresh. */
 const UNDELIVERED_PARTS_MAX = 8;
+/** A target that was slow to deliver a block is tried last for this long. */
+const SLOW_TARGET_MS = 60_000;
 
 export type Progress = (what: string, done: number, total: number, unit: string) => void;
 
@@ -86,6 +91,8 @@ export class Tables implements AsyncDisposable {
   private readonly local = new Map<Table, Shared>();
   /** By id. */
   private readonly unusableParts = new Map<string, UnusablePart>();
+  /** By the name of a target. */
+  private readonly slowUntilMs = new Map<string, number>();
   private recovery: Recovery | null = null;
 
   constructor(private readonly progress: Progress) {}
@@ -182,13 +189,34 @@ export class Tables implements AsyncDisposable {
 
     try {
       const intact = known?.failure === undefined ? known?.table : null;
-      const table = intact?.withSources(sourcesOf(listed)) ??
-        await openTable(recovery.store.archive, listed);
+      const sources = this.failoverSources(listed, recovery.effects.clock);
+      const table = intact?.withSources(sources) ??
+        await Table.open(recovery.store.archive, listed.pointer, sources);
       return { replicas, table: table.withCache(this.cache) };
     } catch (e) {
       if (!isUnreadable(e)) throw e;
       return { replicas, table: null, failure: failureKind(e) };
     }
+  }
+
+  /** Tries each replica for a short time, before it waits for a slow one. */
+  private failoverSources(listed: ListedTable, clock: Clock): Source[] {
+    const sources = sourcesOf(listed);
+    if (sources.length < 2) return sources;
+
+    const limit = (target: string, source: Source): Source => async (range) => {
+      if (clock.monotonicMs() < (this.slowUntilMs.get(target) ?? 0)) throw new StallError(target);
+
+      const bytes = await withTimeout(clock, FAILOVER_MS, source(range));
+      if (bytes !== null) return bytes;
+
+      this.slowUntilMs.set(target, clock.monotonicMs() + SLOW_TARGET_MS);
+      throw new StallError(target);
+    };
+    const limited = listed.replicas.flatMap((replica) =>
+      sourcesOf({ ...listed, replicas: [replica] })
+        .map((source) => limit(replica.target.name, source)));
+    return [...limited, ...sources];
   }
 
   private async sortParts(recovery: Recovery, store: PartStore, unindexed: readonly ListedPart[],

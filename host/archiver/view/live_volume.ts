@@ -162,6 +162,12 @@ export class LiveVolume implements AsyncDisposable {
     return head !== null && !headers.has(head);
   }
 
+  /** Whether the listing has the volume's newest part. False if the volume is unavailable. */
+  async isCoveredBy({ headers }: { headers: { has(id: string): boolean } }): Promise<boolean> {
+    const head = await this.head();
+    return head !== null && headers.has(head);
+  }
+
   /**
    * It is read again after each inode or name that was found missing.
    * @returns the id of the volume's newest part; null if there is none, if the volume is

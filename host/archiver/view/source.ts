@@ -10,7 +10,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { Clock } from '../../env/clock.js';
 import { nowMs } from '../../observe/archive/stored.js';
-import { asScoutfsError } from '../../observe/errors.js';
+import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { withTimeout } from '../../util/async.js';
 import type { Policy } from '../policy/policy.js';
@@ -92,9 +92,9 @@ export class ViewSource implements AsyncDisposable {
     return new ViewSource(history, startMs, o);
   }
 
-  /** For a request whose answer only expiry can change. It does not wait. */
-  touch(): void {
-    if (this.o.clock.monotonicMs() - this.updatedMs >= RELIST_RARELY_MS) this.start();
+  /** Starts an update if the last one is that old, and does not wait. The default suits expiry. */
+  touch(ageMs = RELIST_RARELY_MS): void {
+    if (this.o.clock.monotonicMs() - this.updatedMs >= ageMs) this.start();
   }
 
   /** For a request that should see the newest part. */
@@ -105,10 +105,22 @@ export class ViewSource implements AsyncDisposable {
     if (leftMs > 0 && this.failure === null) await withTimeout(clock, leftMs, done);
   }
 
-  /** A listing from before a time can lack its part, and would give an earlier one. @throws EIO */
+  /**
+   * A listing can lack the part of a time, and would then give an earlier one: if it is older than
+   * that time, or lacks a target.
+   * @throws EIO
+   */
   async requireUpTo(atMs: number): Promise<void> {
     if (atMs < this.history.listing.latest.head.timeMs) return;
     await this.refresh(Math.max(RELIST_OFTEN_MS, nowMs(this.o.clock) - atMs));
+
+    const { listing } = this.history;
+    const { unreachable } = listing.store;
+    if (unreachable.length === 0 || atMs < listing.latest.head.timeMs) return;
+    if (await this.live?.isCoveredBy(listing) === true) return;
+
+    throw errnoError('EIO', `an unreachable target may have newer catalogue parts (${
+      unreachable.join('; ')}); use 'latest', or remove the target from the policy if it is lost`);
   }
 
   /** Lists the targets, unless a successful listing is less than `ageMs` old. @throws EIO */

@@ -255,3 +255,18 @@ for (const hasVolume of [true, false]) {
     t.ok(await delayMs(1000) < 1000, 'the rest of that listing');
   });
 }
+
+void t.test('without a volume, active users do not wait for the periodic listing', async (t) => {
+  const { s, readers } = await start({ hasVolume: false });
+  await readers();
+
+  const list = s.far.list.bind(s.far);
+  s.far.list = async function* (...args) {
+    await s.clock.sleep(8000);
+    yield* list(...args);
+  };
+
+  const startMs = s.clock.monotonicMs();
+  for (let i = 0; i < 30; i++) t.strictSame(await readers(5000), ALL);
+  t.ok(s.clock.monotonicMs() - startMs < 30 * 5000 + 1000);
+});

@@ -21,7 +21,7 @@ import { memoryScratch } from '../catalogue/oracle.js';
 import { KEYS, syncCodec } from '../codec_rig.js';
 import { MemoryTarget } from '../memory_target.js';
 import { Archive, archived, file, recordOf, xattr } from '../restore/archive.js';
-import { Reader, numbered, watch } from './contents_rig.js';
+import { Reader, numbered, uncounted, watch } from './contents_rig.js';
 
 const KIB = 1024;
 const SMALL_PIECES = { effects: { tuning: { pieceBytes: 16 * KIB, smallBytes: 8 * KIB } } };
@@ -208,13 +208,17 @@ t.test('another target serves the index while one hangs in its reads', async (t)
     await a.index({ mergeTables: 100 });
   }
 
-  const r = await Reader.ofArchive(t, a);
+  const r = await Reader.ofArchive(t, a, { effects: uncounted(a) });
+  const partsRead: string[] = [];
+  a.far.onStep = ({ key }) => { if (key.endsWith('.gz')) partsRead.push(key); };
   a.near.onStep = async ({ op, key }) => {
+    if (key.endsWith('.gz')) partsRead.push(key);
     if (op === 'get' && key.startsWith(TABLE_PREFIX)) await new Promise(() => undefined);
   };
+  for (let i = 0; i < 20; i++) await r.open(`f${i}`);
+  t.ok(r.clock.monotonicMs() <= 6000, `the tables do not each wait: ${r.clock.monotonicMs()}`);
   for (let i = 0; i < 20; i++) t.equal(await r.cat(`f${i}`), `text ${i}`);
-  t.ok(r.clock.monotonicMs() <= 30_000, `the tables do not each wait: ${r.clock.monotonicMs()}`);
-  t.strictSame(a.partsRead, []);
+  t.strictSame(partsRead, []);
 });
 
 t.test('a file whose only target is down fails at open until that is back', async (t) => {

@@ -1,6 +1,7 @@
 /** Reads files through `Contents` under a simulated clock, as the view's server does. */
 import type { Test } from 'tap';
 import { ROOT_INO } from '../../../host/archiver/catalogue/line.js';
+import type { RecoveryEffects } from '../../../host/archiver/restore/recovery.js';
 import { Recovery } from '../../../host/archiver/restore/recovery.js';
 import type { OpenFile } from '../../../host/archiver/view/contents.js';
 import { Contents } from '../../../host/archiver/view/contents.js';
@@ -91,6 +92,10 @@ export class Reader {
     }
   }
 }
+
+/** The counting targets take turns of the event loop, during which a simulated clock runs on. */
+export const uncounted = (a: Archive): Pick<RecoveryEffects, 'openTarget'> =>
+  ({ openTarget: ({ name }) => (name === 'near' ? a.near : a.far) });
 
 /** Counts the requests for containers from now on. */
 export function watch(target: MemoryTarget): { ops: string[]; gets: number; bytes: number } {

@@ -1,0 +1,101 @@
+/**
+ * Lists the catalogue for a reader that processes wait for, and that can do without a target.
+ *
+ * Once one target has shown a catalogue, the others get a limited time. One that misses it counts
+ * as unreachable, and its request continues in the background.
+ *
+ * Invariants
+ *   - a target that is silent or down delays one listing. Later ones wait for it only briefly,
+ *     until it has completed a request.
+ *   - while no target has shown a catalogue, none is given up
+ *   - the entries come from requests that began after the call, so they have every earlier purge
+ *   - a target has one request at a time, because each can block a thread
+ */
+import type { Clock } from '../../env/clock.js';
+import { withTimeout } from '../../util/async.js';
+import { LATENCY_FACTOR, StallError } from '../targets/stall.js';
+import type { CallOptions, ObjectEntry, Target } from '../targets/target.js';
+import { TargetError } from '../targets/target.js';
+import { PartStore } from './part_store.js';
+
+/** How long a reader waits for a target if another one can serve it. */
+export const FAILOVER_MS = 3000;
+/** For a target that has failed. If it is back and fast, this listing has it already. */
+const RETRY_WAIT_MS = 100;
+
+/** The listings of one target. */
+class TargetLister {
+  /** Null if the last listing has succeeded. */
+  private failure: TargetError | null = null;
+  private durationMs = 0;
+  private running: Promise<unknown> | null = null;
+
+  constructor(readonly target: Target, private readonly clock: Clock) {}
+
+  /** @param isOptional resolves once another target has shown a catalogue @throws TargetError */
+  async list(request: () => AsyncIterable<ObjectEntry>, isOptional: Promise<void>):
+  Promise<ObjectEntry[]> {
+    const { clock } = this;
+    const waitMs = this.failure !== null ? RETRY_WAIT_MS
+      : Math.max(FAILOVER_MS, LATENCY_FACTOR * this.durationMs);
+    const caller = { isWaiting: true };
+    const entries = this.inTurn(request, caller);
+
+    await Promise.race([entries, isOptional]);
+    const result = await withTimeout(clock, waitMs, entries);
+    if (result !== null) return result;
+
+    caller.isWaiting = false;
+    this.failure ??= new StallError(this.target.name);
+    throw this.failure;
+  }
+
+  private async inTurn(request: () => AsyncIterable<ObjectEntry>, caller: { isWaiting: boolean }):
+  Promise<ObjectEntry[]> {
+    while (this.running !== null) await this.running;
+    if (!caller.isWaiting) return [];
+
+    const entries = this.collect(request());
+    this.running = entries.catch(() => undefined).then(() => { this.running = null; });
+    return await entries;
+  }
+
+  private async collect(listing: AsyncIterable<ObjectEntry>): Promise<ObjectEntry[]> {
+    const startMs = this.clock.monotonicMs();
+    const entries: ObjectEntry[] = [];
+    try {
+      for await (const entry of listing) entries.push(entry);
+    } catch (e) {
+      if (e instanceof TargetError) this.failure = e;
+      throw e;
+    }
+
+    this.failure = null;
+    this.durationMs = this.clock.monotonicMs() - startMs;
+    return entries;
+  }
+}
+
+export class FailoverLister {
+  private readonly listers: readonly TargetLister[];
+
+  constructor(targets: readonly Target[], clock: Clock) {
+    this.listers = targets.map((target) => new TargetLister(target, clock));
+  }
+
+  /** As `PartStore.list`. */
+  list(archive: string, from?: number, options?: CallOptions): Promise<PartStore> {
+    let onCatalogue: () => void;
+    const hasCatalogue = new Promise<void>((resolve) => { onCatalogue = resolve; });
+
+    const targets = this.listers.map((lister): Target => ({
+      ...lister.target,
+      async *list(...request) {
+        const entries = await lister.list(() => lister.target.list(...request), hasCatalogue);
+        if (entries.length > 0) onCatalogue();
+        yield* entries;
+      },
+    }));
+    return PartStore.list(targets, archive, from, options);
+  }
+}
