@@ -178,7 +178,7 @@ export class Listing {
     if (this.outOfReach !== null && nameOfId(this.outOfReach).timeMs <= (atMs ?? Infinity)) {
       throw this.unlisted();
     }
-    if (gaps.length > 0 || !this.hasTree(head.id)) throw this.incomplete(head);
+    if (gaps.length > 0 || !this.hasTree(head.id)) throw this.incomplete(head, gaps.at(-1));
     return head;
   }
 
@@ -294,15 +294,31 @@ export class Listing {
       : errnoError('ESTALE', 'that time has expired');
   }
 
+  /** The newest unreadable part of a chain. */
+  private firstGapFrom(headId: string): string | undefined {
+    const base = this.headers.get(headId)?.base ?? 0;
+    for (let id: string | null = headId; id !== null && numberOfId(id) >= base;) {
+      const header = this.headers.get(id);
+      if (header === undefined) return id;
+      id = header.previous;
+    }
+    return undefined;
+  }
+
   /** Parts expire oldest first, but single ones stay for the last version of a file. */
-  private incomplete({ id, number, position }: ListedPart): ScoutfsError {
+  private incomplete({ id, number, position }: ListedPart, gap = this.firstGapFrom(id)):
+  ScoutfsError {
     const base = this.headers.get(id)?.base ?? null;
     const mayHaveExpired = base !== null && position < (this.completeFrom ?? 0) &&
       this.store.parts.every((part) =>
         part.number < base || part.number > number || this.headers.has(part.id));
     if (mayHaveExpired) return this.unlisted();
 
-    return errnoError('EIO', `the catalogue is incomplete at part ${number}: make all targets `
-      + "available, choose another time, or use 'scoutfs archive restore --allow-gaps'");
+    const cause = gap === undefined
+      ? `the first scan of the volume had not finished at catalogue part ${number}: `
+      : `catalogue part ${numberOfId(gap)} is missing or corrupt on all reachable targets: make `
+        + 'all targets available, ';
+    return errnoError('EIO',
+      `${cause}choose another time, or use 'scoutfs archive restore --allow-gaps'`);
   }
 }

@@ -10,12 +10,13 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { Clock } from '../../env/clock.js';
 import { nowMs } from '../../observe/archive/stored.js';
-import { asScoutfsError, errnoError } from '../../observe/errors.js';
+import { ScoutfsError, asScoutfsError, errnoError } from '../../observe/errors.js';
 import type { Log } from '../../observe/log.js';
 import { withTimeout } from '../../util/async.js';
 import type { Policy } from '../policy/policy.js';
 import type { Recovery } from '../restore/recovery.js';
 import { History } from './history.js';
+import type { Listing } from './listing.js';
 import type { LiveVolume } from './live_volume.js';
 
 const RELIST_OFTEN_MS = 1000;
@@ -56,6 +57,18 @@ async function reopen(current: Recovery, o: SourceOptions): Promise<Recovery | n
   }
 }
 
+/** Warns if `latest` is unreadable, or may lack files. */
+async function checkLatest(listing: Listing): Promise<void> {
+  const { recovery, latest } = listing;
+  recovery.checkCurrent(latest);
+  await listing.select().catch((e: unknown) => {
+    recovery.warn(`latest is unreadable: ${asScoutfsError(e).message}`);
+  });
+
+  // An unreadable part after the head would look like the tip of another history.
+  if (latest.gaps.length === 0) await recovery.checkTips(latest);
+}
+
 export class ViewSource implements AsyncDisposable {
   readonly live: LiveVolume | null;
   private running: { sinceMs: number; done: Promise<void> } | null = null;
@@ -79,12 +92,16 @@ export class ViewSource implements AsyncDisposable {
     const history = await History.open(recovery, {
       reopen: (current) => reopen(current, o),
       progress: (what, done, total, unit) => { progress.update(what, done, total, unit); },
+    }).catch((e: unknown) => {
+      const { code, errno, message } = asScoutfsError(e);
+      const { parts, unreachable } = recovery.store;
+      if (code !== 'NO_CATALOGUE' || parts.length > 0 || unreachable.length > 0) throw e;
+      throw new ScoutfsError(code, errno,
+        { message: `${message}; write the first part with 'scoutfs archive run --once'` });
     }).finally(() => { progress.stop(); });
 
     try {
-      // These warn if `latest` may lack files.
-      recovery.checkCurrent(history.listing.latest);
-      await recovery.checkTips(history.listing.latest);
+      await checkLatest(history.listing);
     } catch (e) {
       await history[Symbol.asyncDispose]();
       throw e;

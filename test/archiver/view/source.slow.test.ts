@@ -5,6 +5,7 @@ import { TargetError } from '../../../host/archiver/targets/target.js';
 import { ViewSource } from '../../../host/archiver/view/source.js';
 import { silentLog } from '../../../host/observe/log.js';
 import { SimClock } from '../../lib/simclock.js';
+import { keyOf } from '../catalogue/crafted.js';
 import type { MemoryTarget } from '../memory_target.js';
 import { Archive, archived } from '../restore/archive.js';
 import { Reader, uncounted } from './contents_rig.js';
@@ -109,4 +110,24 @@ void t.test('a slow target is waited for, once it has replied or if it is alone'
   t.strictSame(await reachable(), ['near']);
   [a.near.failing, a.far.failing] = ['down', null];
   t.strictSame(await reachable(), ['far']);
+});
+
+void t.test('a corrupt newest part is not reported as a fork', async (t) => {
+  const a = await archiveOf(t, 3);
+  for (const target of [a.near, a.far]) target.corrupt(keyOf(3), 100);
+  await openSource(t, a);
+  t.match(a.err, /latest is unreadable: catalogue part 3 is missing or corrupt/);
+  t.notMatch(a.err, /forked/);
+});
+
+void t.test('a lost part is named at the start, and in the error of a later time', async (t) => {
+  const a = await archiveOf(t, 3);
+  for (const { objects } of [a.near, a.far]) objects.delete(keyOf(2));
+  const { history } = await openSource(t, a);
+  t.match(a.err, /latest is unreadable: catalogue part 2 is missing or corrupt/);
+  await t.rejects(history.listing.select(3000), { errno: 'EIO', message: /part 2 is missing/ });
+});
+
+void t.test('a new archive is refused with a way out', async (t) => {
+  await t.rejects(openSource(t, new Archive(t)), { message: /no catalogue; .*archive run --once/ });
 });
