@@ -3,6 +3,7 @@
  *
  * Invariants
  *   - the view is neither in a volume nor above one, so it keeps none from unmounting
+ *   - it hides no control socket, without which no volume can be managed
  *   - it hides no file that it needs itself, because it would then wait for its own reply
  */
 import * as fs from 'node:fs/promises';
@@ -13,6 +14,7 @@ import type { Clock } from '../../env/clock.js';
 import { isStale, realMountPoint } from '../../env/fuse/mount.js';
 import { isBelow, isScoutfs, mountOf, mountOn, mountTable } from '../../env/os/mount_table.js';
 import { decodePath, encodePath, escapePath } from '../../env/os/path_bytes.js';
+import { runRoot } from '../../env/os/rundir.js';
 import { asScoutfsError, errnoError } from '../../observe/errors.js';
 import { withTimeout } from '../../util/async.js';
 import { shellWord } from '../../util/text.js';
@@ -49,6 +51,12 @@ export async function checkMountPoint(given: string): Promise<string> {
   if (covered !== undefined) {
     throw errnoError('EINVAL', `a mount on ${shown} would hide the volume on ${
       escapePath(covered.dir)}; ${ELSEWHERE}`);
+  }
+
+  const runDir = await fs.realpath(runRoot()).catch(() => runRoot());
+  if (isBelow(runDir, dir) || isBelow(dir, runDir)) {
+    throw errnoError('EINVAL', `a mount on ${shown} would hide the control sockets in ${
+      escapePath(runDir)}; ${ELSEWHERE}`);
   }
 
   if (mountOn(dir, table)?.type === `fuse.${VIEW_SUBTYPE}`) {
