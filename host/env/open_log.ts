@@ -15,6 +15,8 @@ export interface LogOptions {
   prefix?: string;
   /** Log file, appended to; absent: standard error. */
   path?: string;
+  /** The names in the messages come from `escapePath`, whose backslashes must stay single. */
+  hasEscapedNames?: boolean;
   /** Where the lines go instead; for tests. */
   write?: (line: string) => void;
 }
@@ -26,7 +28,8 @@ export function openLog(opts: LogOptions = {}): Log {
   const writer = new LogWriter(opts.path === undefined ? STDERR : fs.openSync(opts.path, 'a'));
   const write = opts.write ?? ((line: string): void => { writer.write(line); });
   return makeLog(opts.level ?? 'info', (level, text, prefix) => {
-    const escaped = text.replaceAll('\\', '\\\\').replaceAll('\n', '\\n').replaceAll('\r', '\\r');
+    const quoted = opts.hasEscapedNames === true ? text : text.replaceAll('\\', '\\\\');
+    const escaped = quoted.replaceAll('\n', '\\n').replaceAll('\r', '\\r');
     write(`${new Date().toISOString()} ${level} ${prefix === '' ? '' : `${prefix} `}${escaped}\n`);
   }, opts.prefix);
 }

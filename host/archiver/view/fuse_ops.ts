@@ -128,9 +128,11 @@ export class ViewOps {
       await work;
     } catch (e) {
       const { errno, message } = asScoutfsError(e);
+      const hasName = r.opcode === OP.LOOKUP && errno !== 'ENAMETOOLONG' && errno !== 'EINVAL';
+      const name = hasName ? nameIn(r, 0) : null;
       if (!r.replied) this.channel.replyError(r, known.includes(errno) ? ERRNO[errno] : ERRNO.EIO);
       if (errno === 'ENAMETOOLONG') return;
-      this.accessLog.failed(r.uid, P.OP_NAMES[r.opcode] ?? '', id, message);
+      this.accessLog.failed(r.uid, P.OP_NAMES[r.opcode] ?? '', id, name, message);
     }
   }
 

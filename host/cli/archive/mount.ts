@@ -126,7 +126,9 @@ async function run(args: Args, io: CommandIo): Promise<number> {
   requireRoot();
 
   const dir = await checkMountPoint(args.positional(0));
-  const log = openLog({ write: (line) => { io.err(printable(line.trimEnd())); } });
+  const log = openLog({
+    hasEscapedNames: true, write: (line) => { io.err(printable(line.trimEnd())); },
+  });
   const warn = (message: string): void => { log.warn(message); };
   await using live = args.flag('policy') ? null
     : await LiveVolume.open(pathOf(args), { clock: io.env.clock, warn });

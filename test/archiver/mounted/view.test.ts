@@ -80,6 +80,12 @@ t.test('the history of an encrypted archive', HOW, async (t) => {
     t.match(view.err, /uid 0: failed open, \.at\/@GMT-[\d.-]+\/o\/never: \w/);
     t.match(view.err, /uid 0: failed read, \S+\/o\/rotten: .*far/);
 
+    fs.renameSync(rig.path('far'), rig.path('away'));
+    await until(async () => (await run(`ls ${dir}/0s`)).status !== 0, 'a new time fails');
+    fs.renameSync(rig.path('away'), rig.path('far'));
+    await until(() => view.err.includes('failed lookup'), 'the log has the failed lookup');
+    t.match(view.err, /uid 0: failed lookup, 0s: /);
+
     for (const [path, bytes] of intact) fs.writeFileSync(path, bytes);
     rig.sh('rm -r o');
   });
@@ -133,6 +139,7 @@ t.test('the history of an encrypted archive', HOW, async (t) => {
       [['-p', rig.mnt, kit], 1, /kit is not a directory/],
       [['-p', rig.mnt, rig.file('d')], 1, /is in the volume on /],
       [['-p', rig.mnt, rig.dir], 1, /would hide the volume on /],
+      [['-p', rig.mnt, rig.run], 1, /would hide the control sockets in /],
       [['-p', rig.mnt, rig.path('far/c')], 1, /is in the directory of target far/],
       [['-p', rig.path('one'), dir], 1, /scoutfs/],
       [['-p', rig.mnt, '--policy', kit, dir], 2, /either --policy or -p/],
@@ -152,7 +159,7 @@ t.test('the history of an encrypted archive', HOW, async (t) => {
     const cwd = `${dir}/latest/d`;
     t.equal(await must('cat a*b', { cwd, ...USER }), 'odd\n');
     await until(() => view.err.includes('uid 2001'), "the log has the user's open");
-    t.match(view.err, /uid 2001: open, \.at\/@GMT-[\d.-]+\/d\/a\\+xff\\+x0a b\n/);
+    t.match(view.err, /uid 2001: open, \.at\/@GMT-[\d.-]+\/d\/a\\xff\\x0a b\n/);
     t.equal(await must('stat -c %a program; stat -c %t:%T null', { cwd }), '755\n0:0\n',
       'no set-id bit and no device number');
 
