@@ -24,6 +24,7 @@ class Rig {
   demand: SpaceDemand | null = null;
   blockedOn: bigint[] = [];
   exhaustedSeq = 0n;
+  reserveBytes = RESERVE_BYTES;
   /** What the agent's clock is ahead of the mount's. */
   skewMs = 0;
   /** When the agent was killed. */
@@ -34,9 +35,9 @@ class Rig {
   private allocatedBlocks = 0;
   private spentBlocks = 0;
 
-  constructor(freeBytes: number, agent: 'local' | 'remote') {
+  constructor(freeBytes: number, agent: 'local' | 'remote', deviceBytes = DEVICE_BYTES) {
     this.openedAvail = this.freeBlocks = freeBytes / BLOCK;
-    this.m = new FakeMount({ dataBlocks: DEVICE_BYTES / BLOCK,
+    this.m = new FakeMount({ dataBlocks: deviceBytes / BLOCK,
       spaceGate: (m) => this.makeGate(m, agent) });
     const { alloc } = this.m;
     const take = alloc.alloc.bind(alloc);
@@ -89,8 +90,9 @@ class Rig {
       readPromises: () => {
         const ageMs = Math.max(clock.monotonicMs() % 10_000, clock.monotonicMs() - this.endedMs);
         return Promise.resolve(new Map([[PROMISE + agent, encodeJson({
-          at: nowMs(clock) - ageMs + this.skewMs, validMs: 30_000, reserveBytes: RESERVE_BYTES,
-          exhaustedSeq: this.exhaustedSeq, blockedOn: this.blockedOn })]]));
+          at: nowMs(clock) - ageMs + this.skewMs, validMs: 30_000,
+          reserveBytes: this.reserveBytes, exhaustedSeq: this.exhaustedSeq,
+          blockedOn: this.blockedOn })]]));
       },
       publish: (value) => Promise.resolve().then(() => {
         this.demand = value && demandOf(decodeJson(value, 'demand'));
@@ -240,14 +242,21 @@ async function sparse(r: Rig, reason: SleepReason = 'fault'): Promise<File> {
 }
 
 void t.test('a page fault on a hole waits at the reserve, but a reader does not', async (tt) => {
-  const r = new Rig(RESERVE_BYTES, 'remote');
-  const f = await sparse(r);
-  const fault = r.start(fill(f));
-  tt.strictSame([await fault(), r.demand?.inos], ['waiting', [BigInt(f.ino)]]);
-  tt.equal(await r.start(fill(f, 16))(), 'EAGAIN', 'nor does readahead');
-  tt.equal(await r.start(fill(f, 16, { mappable: undefined }))(), 'ok');
-  r.release(2 * MIB);
-  tt.equal(await fault(), 'ok');
+  // A small reserve has no room for readahead of holes, so the kernel reads single pages.
+  for (const [reserveMib, readahead] of [[2, 'EAGAIN'], [64, 'ok']] as const) {
+    const r = new Rig(reserveMib * MIB, 'remote', 16 * reserveMib * MIB);
+    r.reserveBytes = reserveMib * MIB;
+    const f = await sparse(r);
+
+    const fault = r.start(fill(f));
+    tt.strictSame([await fault(), r.demand?.inos], ['waiting', [BigInt(f.ino)]]);
+    tt.equal(await r.start(fill(f, 16))(), 'EAGAIN', 'nor does readahead');
+    tt.equal(await r.start(fill(f, 16, { mappable: undefined }))(), readahead);
+    tt.equal(await r.start(fill(f, 1, { mappable: undefined }))(), 'ok');
+
+    r.release(2 * MIB);
+    tt.equal(await fault(), 'ok');
+  }
 });
 
 void t.test('when the agents give up, only a page fault fails', async (tt) => {
