@@ -16,7 +16,7 @@ import type { Protection } from '../restore/user/rights.js';
 import { typeOf } from '../volume/file_type.js';
 import { mayGrantMore } from './narrow.js';
 import type { RecordedState, RecordedStates, StateRun } from './recorded_states.js';
-import { protectionKey, stateKey } from './recorded_states.js';
+import { protectionKey, runKey } from './recorded_states.js';
 import type { Tree } from './tree.js';
 import { linksOf } from './tree_records.js';
 import type { Deferral, VerifiedParts } from './verified_parts.js';
@@ -103,7 +103,7 @@ export class RecordedLimits {
 
   /** They can begin before the tree's part, because its chain bypasses interim parts. */
   private async runsFrom({ head, base }: Tree, line: InodeLine): Promise<StateRun[]> {
-    const shownKey = stateKey(line);
+    const shownKey = runKey(line);
     const isShown = ({ key, first }: StateRun): boolean => key === shownKey && first <= head.number;
 
     // The upper directories have a line in nearly every part.

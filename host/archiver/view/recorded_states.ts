@@ -61,7 +61,7 @@ export function protectionKey({ mode, uid, gid, acl }: Protection): string {
   return `${mode} ${uid} ${gid} ${acl?.toString('latin1') ?? ''}`;
 }
 
-export function stateKey(line: InodeLine): string {
+export function runKey(line: InodeLine): string {
   const names = line.links.map(({ dir, name }) => `${dir} ${name.toString('latin1')}`);
   return JSON.stringify([protectionKey(archivedProtection(line)), String(line.crtime), names]);
 }
@@ -69,7 +69,7 @@ export function stateKey(line: InodeLine): string {
 function parseState(record: string): Pick<StateRun, 'key' | 'value'> {
   const line = lineOf(record);
   if ('deleted' in line) return { key: '', value: null };
-  return { key: stateKey(line), value: { ...archivedProtection(line), links: line.links } };
+  return { key: runKey(line), value: { ...archivedProtection(line), links: line.links } };
 }
 
 function parseHolder(record: string): Pick<Run<number>, 'key' | 'value'> {
