@@ -23,23 +23,28 @@ export const FAILOVER_MS = 3000;
 /** For a target that has failed. If it is back and fast, this listing has it already. */
 const RETRY_WAIT_MS = 100;
 
+/** Listing the whole catalogue can take far longer than listing its newest parts. */
+type Extent = 'whole' | 'newest';
+
 /** The listings of one target. */
 class TargetLister {
   /** Null if the last listing has succeeded. */
   private failure: TargetError | null = null;
-  private durationMs = 0;
+  /** Of the last successful listings. */
+  private readonly durationsMs = new Map<Extent, number>();
   private running: Promise<unknown> | null = null;
 
   constructor(readonly target: Target, private readonly clock: Clock) {}
 
   /** @param isOptional resolves once another target has shown a catalogue @throws TargetError */
-  async list(request: () => AsyncIterable<ObjectEntry>, isOptional: Promise<void>):
+  async list(request: () => AsyncIterable<ObjectEntry>, extent: Extent, isOptional: Promise<void>):
   Promise<ObjectEntry[]> {
-    const { clock } = this;
+    const { clock, durationsMs } = this;
+    const expectedMs = durationsMs.get(extent) ?? durationsMs.get('whole') ?? 0;
     const waitMs = this.failure !== null ? RETRY_WAIT_MS
-      : Math.max(FAILOVER_MS, LATENCY_FACTOR * this.durationMs);
+      : Math.max(FAILOVER_MS, LATENCY_FACTOR * expectedMs);
     const caller = { isWaiting: true };
-    const entries = this.inTurn(request, caller);
+    const entries = this.inTurn(() => this.collect(request(), extent), caller);
 
     await Promise.race([entries, isOptional]);
     const result = await withTimeout(clock, waitMs, entries);
@@ -50,17 +55,18 @@ class TargetLister {
     throw this.failure;
   }
 
-  private async inTurn(request: () => AsyncIterable<ObjectEntry>, caller: { isWaiting: boolean }):
+  private async inTurn(request: () => Promise<ObjectEntry[]>, caller: { isWaiting: boolean }):
   Promise<ObjectEntry[]> {
     while (this.running !== null) await this.running;
     if (!caller.isWaiting) return [];
 
-    const entries = this.collect(request());
+    const entries = request();
     this.running = entries.catch(() => undefined).then(() => { this.running = null; });
     return await entries;
   }
 
-  private async collect(listing: AsyncIterable<ObjectEntry>): Promise<ObjectEntry[]> {
+  private async collect(listing: AsyncIterable<ObjectEntry>, extent: Extent):
+  Promise<ObjectEntry[]> {
     const startMs = this.clock.monotonicMs();
     const entries: ObjectEntry[] = [];
     try {
@@ -71,7 +77,7 @@ class TargetLister {
     }
 
     this.failure = null;
-    this.durationMs = this.clock.monotonicMs() - startMs;
+    this.durationsMs.set(extent, this.clock.monotonicMs() - startMs);
     return entries;
   }
 }
@@ -84,14 +90,16 @@ export class FailoverLister {
   }
 
   /** As `PartStore.list`. */
-  list(archive: string, from?: number, options?: CallOptions): Promise<PartStore> {
+  list(archive: string, from = 0, options?: CallOptions): Promise<PartStore> {
+    const extent = from > 0 ? 'newest' : 'whole';
     let onCatalogue: () => void;
     const hasCatalogue = new Promise<void>((resolve) => { onCatalogue = resolve; });
 
     const targets = this.listers.map((lister): Target => ({
       ...lister.target,
       async *list(...request) {
-        const entries = await lister.list(() => lister.target.list(...request), hasCatalogue);
+        const entries =
+          await lister.list(() => lister.target.list(...request), extent, hasCatalogue);
         if (entries.length > 0) onCatalogue();
         yield* entries;
       },

@@ -112,6 +112,23 @@ void t.test('a slow target is waited for, once it has replied or if it is alone'
   t.strictSame(await reachable(), ['far']);
 });
 
+void t.test('a target that is slow only to list all parts stays reachable', async (t) => {
+  const [a, clock] = [await archiveOf(t, 2), new SimClock()];
+  const list = a.far.list.bind(a.far);
+  a.far.list = async function* (prefix, after) {
+    await clock.sleep(after === undefined ? 7000 : 200);
+    yield* list(prefix, after);
+  };
+  const { history: { recovery } } = await openSource(t, a, clock);
+  await clock.advance(IDLE_MS);
+
+  for (const from of [2, 0, 2, 0]) {
+    const { unreachable } = await clock.until(recovery.list(recovery.store.archive, from));
+    t.strictSame(unreachable, [], `from part ${from}`);
+    await clock.advance(IDLE_MS);
+  }
+});
+
 void t.test('a corrupt newest part is not reported as a fork', async (t) => {
   const a = await archiveOf(t, 3);
   for (const target of [a.near, a.far]) target.corrupt(keyOf(3), 100);
