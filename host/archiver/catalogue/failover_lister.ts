@@ -16,6 +16,7 @@ import { withTimeout } from '../../util/async.js';
 import { LATENCY_FACTOR, StallError } from '../targets/stall.js';
 import type { CallOptions, ObjectEntry, Target } from '../targets/target.js';
 import { TargetError } from '../targets/target.js';
+import { parsePartKey } from './part.js';
 import { PartStore } from './part_store.js';
 
 /** How long a reader waits for a target if another one can serve it. */
@@ -100,7 +101,8 @@ export class FailoverLister {
       async *list(...request) {
         const entries =
           await lister.list(() => lister.target.list(...request), extent, hasCatalogue);
-        if (entries.length > 0) onCatalogue();
+        // A new target has an owner record before it has a part.
+        if (entries.some(({ key }) => parsePartKey(key) !== null)) onCatalogue();
         yield* entries;
       },
     }));

@@ -129,6 +129,17 @@ void t.test('a target that is slow only to list all parts stays reachable', asyn
   }
 });
 
+void t.test('a view waits for a slow target if the other one has no part yet', async (t) => {
+  const [a, clock] = [new Archive(t), new SimClock()];
+  await addFile(a, [a.far]);
+  const owner = 'n/owner.1.1.0123456789abcdef.1.0.forever.0.0.none.0123456789abcdef';
+  a.near.objects.set(owner, { bytes: Buffer.alloc(0), state: 'warm' });
+  a.far.onStep = async ({ op }) => { if (op === 'list') await clock.sleep(7000); };
+
+  const { history } = await openSource(t, a, clock);
+  t.equal((await history.listing.select()).number, 1);
+});
+
 void t.test('a corrupt newest part is not reported as a fork', async (t) => {
   const a = await archiveOf(t, 3);
   for (const target of [a.near, a.far]) target.corrupt(keyOf(3), 100);
