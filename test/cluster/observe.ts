@@ -583,11 +583,10 @@ export class Observer {
       const inode = model.get(ino);
       const want = inode?.xattrs.get(text(n));
       if (inode === undefined) return 'ENOENT';
-      if (want === undefined) return 'ENODATA';
       return {
         touched: [],
-        apply: (r: Uint8Array) => {
-          const got = Buffer.from(r).toString();
+        apply: (r: Uint8Array | null) => {
+          const got = r === null ? undefined : Buffer.from(r).toString();
           model.observed(this.life, inode);
           if (got !== want) this.wrong(`xattr ${text(n)} of ${ino}: ${got} instead of ${want}`);
           return null;
