@@ -33,7 +33,7 @@ const SLOW_LISTING_USE_MS = 1000;
 const SEGMENTS_PARALLEL = 8;
 const VERIFIED_MAX = 10_000;
 const VERIFIED_LIFE_MS = 60_000;
-const USE_RESTORE = "use 'scoutfs archive restore'";
+const USE_RESTORE = "use 'scoutfs archive restore PATH'";
 
 export interface Location {
   /** The name of the record. */

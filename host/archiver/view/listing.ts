@@ -319,6 +319,6 @@ export class Listing {
       : `catalogue part ${numberOfId(gap)} is missing or corrupt on all reachable targets: make `
         + 'all targets available, ';
     return errnoError('EIO',
-      `${cause}choose another time, or use 'scoutfs archive restore --allow-gaps'`);
+      `${cause}choose another time, or use 'scoutfs archive restore --allow-gaps PATH'`);
   }
 }
