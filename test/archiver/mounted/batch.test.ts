@@ -7,6 +7,7 @@ import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
+import { createInterface } from 'node:readline';
 import { isDeepStrictEqual, promisify } from 'node:util';
 import t from 'tap';
 import type { Test } from 'tap';
@@ -358,9 +359,11 @@ void t.test('batch calls', { skip: skipWithoutFuse() }, async (tt) => {
   });
   const [a, b] = [cluster.node(0), cluster.node(1)];
   const mount = await openFilesystem(a.mnt);
+  // A reply can arrive in two pieces.
+  const replies = createInterface({ input: mapper.stdout });
   const w: World = { a, b, mount, map: (...words) => {
     mapper.stdin.write(`${words.join(' ')}\n`);
-    return once(mapper.stdout, 'data');
+    return once(replies, 'line');
   } };
 
   await tt.test('the same results as the single calls', async (st) => {
