@@ -48,6 +48,8 @@ class Subject {
 }
 
 export class DataExerciser implements Exerciser {
+  /** Release 0.5.0 can neither punch holes nor zero ranges. */
+  canZero = true;
   private readonly rnd: Random;
   private readonly journal: Journal;
   private readonly subjects: Subject[];
@@ -73,7 +75,8 @@ export class DataExerciser implements Exerciser {
   step(): void {
     // some choices cannot be made, such as appending to what is full: choose again
     for (const before = this.journal.nr; this.journal.nr === before;) {
-      this[OPS.pick(this.rnd)](this.rnd.pick(this.subjects));
+      const op = OPS.pick(this.rnd);
+      if (op !== 'zero' || this.canZero) this[op](this.rnd.pick(this.subjects));
     }
   }
 

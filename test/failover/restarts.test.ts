@@ -59,8 +59,8 @@ async function archiveRound(node: ClusterNode): Promise<void> {
 }
 
 /** Mounts the cluster, and calls `restarts` while it is under load. */
-async function underLoad(t: Test, cluster: ClusterMounts, restarts: () => Promise<void>):
-Promise<void> {
+async function underLoad(t: Test, cluster: ClusterMounts, dataKind: string,
+  restarts: () => Promise<void>): Promise<void> {
   t.teardown(() => cluster.end());
   await cluster.mountAll();
   const first = cluster.node(0);
@@ -74,8 +74,8 @@ Promise<void> {
   const agent = first.start(['archive', 'run', '-p', first.mnt]);
   t.teardown(() => agent.child.kill('SIGKILL'));
 
-  const workers =
-    cluster.nodes.map((n) => new Worker(n.nr === 1 ? 'names' : 'data', n.p(`w${n.nr}`), n.nr + 1));
+  const workers = cluster.nodes
+    .map((n) => new Worker(n.nr === 1 ? 'names' : dataKind, n.p(`w${n.nr}`), n.nr + 1));
   t.teardown(() => { for (const w of workers) w.stop(); });
   const loads = workers.map((w) => repeat(async () => {
     const difference = await w.order({ run: 10 });
@@ -108,7 +108,7 @@ Promise<void> {
 
 t.test('restarts under load', HOW, async (t) => {
   const cluster = await ClusterMounts.make('restarts', { members: 3 });
-  await underLoad(t, cluster, async () => {
+  await underLoad(t, cluster, 'data', async () => {
     for (let i = 0; i < RESTARTS; i++) {
       const leader = await cluster.newLeader();
       await restart(i % 2 === 0 ? leader : cluster.node((leader.nr + 1 + (i >> 1) % 2) % 3));
@@ -122,7 +122,7 @@ t.test(`a rolling upgrade from ${RELEASE_0_5_0} under load`,
     const cluster = await ClusterMounts.make('restarts', { members: 3 });
     for (const { host } of cluster.nodes) host.program = program;
 
-    await underLoad(t, cluster, async () => {
+    await underLoad(t, cluster, 'data-without-zeroing', async () => {
       // An old leader serves a new mount, and then both releases take part in an election.
       const leader = await cluster.newLeader();
       for (const node of [1, 0, 2].map((offset) => cluster.node((leader.nr + offset) % 3))) {
