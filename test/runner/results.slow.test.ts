@@ -94,6 +94,9 @@ t.test('the committed list is valid, and names only existing files', async (t) =
   checkout.write('test/expected-skips.txt', list);
   t.strictSame(checkout.quick('--strict-skips', 'passes'),
     { status: 0, lines: ['2 passed, 0 failed, 0 skipped'] });
+
+  const exists = (name: string): boolean => ['test', 'slow.test']
+    .some((suffix) => fs.existsSync(join(repoDir, 'test', `${name}.${suffix}.ts`)));
   t.strictSame([...list.matchAll(/^[\w/]+/gm)].map(([name]) => name)
-    .filter((name) => !fs.existsSync(join(repoDir, 'test', `${name}.test.ts`))), []);
+    .filter((name) => !exists(name)), []);
 });
