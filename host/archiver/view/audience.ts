@@ -196,8 +196,12 @@ export class Audience {
   /** @param untilMs after this time the result is useless, so it gives up and denies access */
   private async judge(limits: RecordedLimits, line: InodeLine, shown: Protection,
     recorded: Recorded, untilMs: number): Promise<Protection> {
-    const { places, isUnsettled, earlierOwners } = recorded;
+    const { places, isUnsettled, isDeletedSurvivor } = recorded;
     if (places.length === 0 && line.ino !== ROOT_INO) return onlyRoot(shown);
+
+    // `restore` follows such an inode through all parts of the earlier branch, and can then deny
+    // even its only owner.
+    if (isDeletedSurvivor) return onlyRoot(shown);
     if (isUnsettled) return await this.ofLiveOwner(line, shown);
 
     const heirs = places.flatMap((place) => place.heirs);
@@ -211,16 +215,11 @@ export class Audience {
     }
     now ??= await this.live?.inode(line.ino) ?? undefined;
 
-    const narrowed = narrow(shown, {
+    return narrow(shown, {
       states: [...recorded.states, ...now ? [now] : [],
         ...heirs.filter((heir) => typeOf(heir) === typeOf(line))],
       gates: await this.gatesOf(limits, recorded, now, untilMs),
     });
-
-    // `restore` follows such an inode through the earlier branch, which takes all of its parts.
-    if (earlierOwners.size === 0) return narrowed;
-    const hasOneOwner = earlierOwners.size === 1 && earlierOwners.has(shown.uid);
-    return hasOneOwner ? onlyOwner(narrowed) : onlyRoot(narrowed);
   }
 
   /** The states of the directories that an inode was moved into, and of those above them. */

@@ -46,8 +46,8 @@ export interface Recorded {
   states: readonly DatedState[];
   /** The directory may list entries that were deleted while it was hidden. */
   isUnsettled: boolean;
-  /** If the inode has been deleted, its owners before a recovery or a missing part. */
-  earlierOwners: ReadonlySet<number>;
+  /** The inode has been deleted, and existed before a recovery or a missing part. */
+  isDeletedSurvivor: boolean;
 }
 
 const ROOT_PLACE: Place = { path: [], above: [], heirs: [], heirDirectories: [] };
@@ -96,8 +96,7 @@ export class RecordedLimits {
       places, states: datedStates(runs),
       isUnsettled: typeOf(line) === 'directory' &&
         await this.isUnsettled(tree, line.ino, places[0]?.above ?? []),
-      earlierOwners:
-        isDeleted ? await this.records.ownersInEarlierBranches(this.parts, line) : new Set(),
+      isDeletedSurvivor: isDeleted && await this.records.isInEarlierBranch(this.parts, line),
     };
   }
 

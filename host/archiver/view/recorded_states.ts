@@ -141,18 +141,16 @@ export class RecordedStates {
     return [...new Set(runs.map(({ value }) => value))];
   }
 
-  /** The owners that the same inode has had before a recovery or a missing part. */
-  async ownersInEarlierBranches(parts: VerifiedParts, { ino, crtime }: InodeLine):
-  Promise<Set<number>> {
-    const owners = new Set<number>();
-    if (!parts.hasEarlierBranch) return owners;
+  /** Whether the same inode has existed before a recovery or a missing part. */
+  async isInEarlierBranch(parts: VerifiedParts, { ino, crtime }: InodeLine): Promise<boolean> {
+    if (!parts.hasEarlierBranch) return false;
 
     for await (const records of parts.listing.scan([lineRange(ino, 0)], 0)) {
       for (const record of records.filter((each) => !parts.isOnlyInBranch(partOf(each)))) {
         const line = lineOf(record);
-        if (!('deleted' in line) && line.crtime === crtime) owners.add(line.uid);
+        if (!('deleted' in line) && line.crtime === crtime) return true;
       }
     }
-    return owners;
+    return false;
   }
 }

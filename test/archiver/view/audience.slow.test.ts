@@ -200,6 +200,15 @@ for (const how of ['rebuild', 'dump'] as const) {
   }
 }
 
+void t.test('a deleted inode whose path had a chown in the abandoned parts', async (t) => {
+  const trial = await Trial.start(2703, { restore: 0, view: 0, onlyArchivedModes: 0 });
+  await trial.record(2);
+  await trial.judge();
+  await trial.fork('rebuild', 4);
+  await trial.judge();
+  t.strictSame(trial.leaks, []);
+});
+
 for (const how of ['lost', 'corrupt'] as const) {
   check(`a ${how} part`, 0.4, async (trial) => {
     await trial.record(4);
