@@ -64,7 +64,8 @@ function lacksPartsUpTo({ headers, store }: Listing, head: string): boolean {
   if (previous === undefined) return true;
   if (previous === null) return false;
 
-  const [from, to] = [numberOfId(previous), numberOfId(head)];
+  const from = numberOfId(previous);
+  const to = numberOfId(head);
   const between = (): number =>
     store.parts.filter(({ number }) => number > from && number < to).length;
   return to > from + 1 && between() < to - from - 1;

@@ -44,10 +44,16 @@ export interface Location {
 
 /** The error names the obstacle that is the easiest to remove. */
 function errorOf({ line }: Version, obstacles: readonly Obstacle[]): Error {
-  const [failing, offline, absent] = ['failing', 'offline', 'absent']
-    .map((wanted) => obstacles.find(({ state }) => state === wanted)?.reason);
+  const reasonOf = (wanted: Obstacle['state']): string | undefined =>
+    obstacles.find(({ state }) => state === wanted)?.reason;
+
+  const failing = reasonOf('failing');
   if (failing !== undefined) return errnoError('EIO', failing);
+
+  const offline = reasonOf('offline');
   if (offline !== undefined) return errnoError('ENOMEDIUM', `${offline}; ${USE_RESTORE}`);
+
+  const absent = reasonOf('absent');
   if (absent !== undefined) return errnoError('ENODATA', `no readable copy: ${absent}`);
 
   return errnoError('ENODATA', currentRecord(line)?.inconsistentMs === undefined

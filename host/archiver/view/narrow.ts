@@ -134,7 +134,7 @@ export function onlyRoot(shown: Protection): Protection {
   return { ...onlyOwner(shown), uid: ROOT_UID };
 }
 
-/** An owner who has lost the inode, or the way to it, is replaced by root. */
+/** Root replaces the owner after a chown, or if the owner may not search one of the gates. */
 export function narrow(shown: Protection, limits: Limits): Protection {
   const own = grantsOf(shown);
   const states = limits.states.map(grantsOf);
@@ -153,7 +153,8 @@ export function narrow(shown: Protection, limits: Limits): Protection {
 
 /** Whether some user may have gained the right to read or search. */
 export function mayGrantMore(after: Protection, before: Protection): boolean {
-  const [own, earlier] = [grantsOf(after), grantsOf(before)];
+  const own = grantsOf(after);
+  const earlier = grantsOf(before);
   return after.uid !== before.uid || entriesOf(after).filter(isClass).some((entry) =>
     (entry.perm & ALL & ~leastOfClass(entry, after.gid, own, earlier)) !== 0);
 }

@@ -115,7 +115,8 @@ Promise<Run<T>[]> {
     const runs: Run<T>[] = [];
     for (const run of [earlier, known.runs, later].flat()) append(runs, run);
 
-    const [first, last] = [Math.min(since, known.first), parts.last];
+    const first = Math.min(since, known.first);
+    const last = parts.last;
     const bytes = runs.reduce((sum, { key }) => sum + OVERHEAD_BYTES + 3 * key.length, 0);
     known = { runs, first, last, fingerprint: parts.fingerprint(first, last) };
     subject.cache.set(subject.key, known, OVERHEAD_BYTES + bytes);

@@ -44,7 +44,8 @@ function settable(): { promise: Promise<void>; resolve(): void; reject(error: Er
 
 export function serveView(device: FuseDevice, source: ViewSource, o: SessionOptions): ViewSession {
   const { clock, log } = o;
-  const [ready, ended] = [settable(), settable()];
+  const ready = settable();
+  const ended = settable();
   const arrivalMs = new WeakMap<Request, number>();
 
   const fail = (message: string): void => {

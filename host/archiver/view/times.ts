@@ -13,10 +13,10 @@ import type { IndexedPart } from '../catalogue/index/table.js';
 import type { PartName } from '../catalogue/part.js';
 import { numberOfId } from '../catalogue/part.js';
 import { timelinesOf } from '../catalogue/positions.js';
+import { DAY_MS } from '../tuning.js';
 
 /** With it, a name has the default format of Samba's shadow_copy2. */
 export const TIME_PREFIX = '@GMT-';
-const DAY_MS = 86_400_000;
 const NEWEST_LISTED = 12;
 const HOURLY_MS = DAY_MS;
 const DAILY_MS = 60 * DAY_MS;

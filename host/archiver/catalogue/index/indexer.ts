@@ -144,10 +144,12 @@ class Pass {
 
   /** Other work needs the scratch directory too, so a table may take only half of what is free. */
   private async checkScratch(tableBytes: number): Promise<void> {
-    const [neededBytes, freeBytes] = [2 * tableBytes, await this.freeScratchBytes()];
+    const neededBytes = 2 * tableBytes;
+    const freeBytes = await this.freeScratchBytes();
     if (neededBytes <= freeBytes) return;
 
-    const [neededMib, freeMib] = [Math.ceil(neededBytes / MIB), Math.floor(freeBytes / MIB)];
+    const neededMib = Math.ceil(neededBytes / MIB);
+    const freeMib = Math.floor(freeBytes / MIB);
     throw errnoError('ENOSPC', `it needs ${neededMib} MiB of temporary space, and ${freeMib} MiB `
       + 'are free; set TMPDIR to another directory');
   }
@@ -298,7 +300,8 @@ export async function updateIndex(d: IndexerDeps, scratch: Scratch, verify: bool
   changed: Partial<IndexLimits> = {}): Promise<'done' | 'small' | 'failed'> {
   const limits = { ...INDEX_LIMITS, ...changed };
   for (let isFirst = true; ; isFirst = false) {
-    const [listedMs, store] = [d.now(), await d.catalogue.list()];
+    const listedMs = d.now();
+    const store = await d.catalogue.list();
     if (listedTables(store).length === 0 && store.parts.length < limits.catalogueParts &&
       bytesOf(store.parts.map(sizeOf)) < limits.catalogueBytes) return 'small';
 

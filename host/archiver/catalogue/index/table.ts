@@ -194,7 +194,8 @@ function requestsOf(children: readonly Child[], bytesMax: number): Child[][] {
   const requests: Child[][] = [];
   for (const child of children) {
     const request = requests.at(-1) ?? [];
-    const [first, last] = [request[0], request.at(-1)];
+    const first = request[0];
+    const last = request.at(-1);
     const isAdjacent = first !== undefined && last !== undefined &&
       last.offset + last.length === child.offset && child.offset - first.offset < bytesMax;
     if (isAdjacent && !first.records && !child.records) request.push(child);
