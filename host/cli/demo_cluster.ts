@@ -11,6 +11,7 @@ import { shellWord } from '../util/text.js';
 import type { CommandIo } from './command.js';
 import { startDemoArchive } from './demo_archive.js';
 import { programCommand } from './demo_command.js';
+import { demoKeyOption } from './demo_key.js';
 import { DemoSession } from './demo_session.js';
 import { mountVolume } from './mounting/mount_volume.js';
 
@@ -52,17 +53,19 @@ class DemoCluster {
 
   /** Mounts in parallel, because each mount waits for a majority. @throws the first failure */
   private async start(): Promise<void> {
-    const started = await Promise.allSettled(this.nodes.map((n) => this.mount(n)));
+    const key = await demoKeyOption(this.io, this.baseDir);
+    const started = await Promise.allSettled(this.nodes.map((n) => this.mount(n, key)));
     if (this.session.isInterrupted) return;
 
     for (const s of started) if (s.status === 'rejected') throw s.reason;
   }
 
-  private async mount(n: DemoNode): Promise<void> {
+  private async mount(n: DemoNode, keyOption: string): Promise<void> {
     fs.mkdirSync(n.dir, { recursive: true });
     await mountVolume(this.io.env.clock, {
       dataDevice: join(this.baseDir, 'data.img'), dir: n.dir,
-      options: `metadev_path=${join(this.baseDir, 'meta.img')},quorum_slot_nr=${n.nr},${OPTIONS}`,
+      options: [`metadev_path=${join(this.baseDir, 'meta.img')}`, `quorum_slot_nr=${n.nr}`,
+        keyOption, OPTIONS].join(),
       foreground: false, logPath: join(this.baseDir, `node${n.nr}.log`), logLevel: 'info',
     });
   }

@@ -22,6 +22,7 @@ import type { Args, CommandIo, CommandSpec } from '../command.js';
 import { startDemoArchive } from '../demo_archive.js';
 import { NODES_MAX, demoSlots, runDemoCluster } from '../demo_cluster.js';
 import { programCommand } from '../demo_command.js';
+import { demoKeyOption } from '../demo_key.js';
 import { DemoSession } from '../demo_session.js';
 import { checkHost, checkPlatform, mountVolume } from '../mounting/mount_volume.js';
 import { parseInRange } from '../values.js';
@@ -109,9 +110,10 @@ async function startSingleNode(args: Args, io: CommandIo, baseDir: string): Prom
   const dir = join(baseDir, 'mnt');
   fs.mkdirSync(dir, { recursive: true });
   if (mountAt(dir) === undefined) {
+    const key = await demoKeyOption(io, baseDir);
     await mountVolume(io.env.clock, {
       dataDevice: join(baseDir, 'data.img'), dir,
-      options: `metadev_path=${join(baseDir, 'meta.img')},quorum_slot_nr=0`,
+      options: `metadev_path=${join(baseDir, 'meta.img')},quorum_slot_nr=0,${key}`,
       foreground: false, logPath: join(baseDir, 'scoutfs.log'), logLevel: 'info',
     });
   }
