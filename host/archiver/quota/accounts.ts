@@ -7,6 +7,12 @@
  *   scoutfs.hide.totl.quota.KIND.ID.0 = BYTES
  *   100 KIND,L,- ID,U,S 0,L,- I FILES C         100 KIND,L,- ID,U,S 0,L,- D BYTES -
  *
+ * Only the matching rule with the highest priority is evaluated, so a limit that is reached gets a
+ * copy of its rule with a higher one.
+ *
+ * A limit applies after the user's mount has committed (10 s), an agent has charged the inode (2 s)
+ * and the mount has reread the total (10 s). Adding that copy takes the agent up to 7 s.
+ *
  * Id 0 is no account: project 0 means none, and a limit on root would stop the agent itself.
  * Spec: quota.md 1 and 2; xattr.md 8.
  */

@@ -4,6 +4,9 @@
  * A file belongs to this mount only if its device number is that of our FUSE connection. Bind
  * mounts and copies in other mount namespaces share that number. Another mount of the same volume
  * does not, although it has the same inode numbers. Spec: ioctl.md 5.5 and 7.
+ *
+ * FUSE does not identify the bind mount of a request, so a read-only one is recognized only if the
+ * caller's descriptor is found in procfs. That prevents accidents, not a deliberate bypass.
  */
 import type { Env } from '../../env/env.js';
 import type { CallerFile } from '../../env/os/caller_file.js';

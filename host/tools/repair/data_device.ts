@@ -2,7 +2,9 @@
  * Judges the data device: is it this volume's, and does it still have the files' data?
  *
  * The evidence is indirect (data_samples.ts), and a file may really consist of zeros. So samples
- * only stop a repair; the administrator then states what is lost.
+ * only stop a repair; the administrator then states what is lost. They stop it if all file data
+ * after some offset is zeros, if over a tenth of the sampled files end in a block of zeros, or if
+ * over half have data past EOF.
  *
  * Invariants
  *   - a device without the volume's super block is accepted only if the ends of files match it, or
